@@ -27,6 +27,7 @@ func waits() []wait {
 	const whole, waitedFor = "TestLifeOfWaitsThatEnd", "TestLifeOfAPrimaryThatIsWaitedFor"
 	return []wait{
 		{row: "an answer of etcd"},
+		{row: "the agent's own log"},
 		{row: "a checkpoint before", bounds: "member.FastPatience", test: whole},
 		{row: "`pghactl restart`", bounds: "agent.restartPatience", test: whole},
 		{row: "a clean shutdown", bounds: "fencer.defaultStopTimeout"},

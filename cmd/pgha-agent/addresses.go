@@ -38,8 +38,8 @@ A server that the configuration has disabled is enabled as soon as its member is
 			if err != nil {
 				return err
 			}
-			log, _, closeLog := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level})
-			defer closeLog()
+			log := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level}).Logger
+			defer flush(log)
 			store, err := openStore(c, log, nil)
 			if err != nil {
 				return err

@@ -45,8 +45,8 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 	// To standard error in any case: a file that root made here would not be the agent's to write.
 	plain := c.Log
 	plain.Dir = ""
-	log, _, closeLog := newLogger(plain)
-	defer closeLog()
+	log := newLogger(plain).Logger
+	defer flush(log)
 	h := &herald{c: c, log: log, since: time.Now(), id: incarnation()}
 	defer h.close()
 	pause := startSoon

@@ -71,8 +71,8 @@ func runEtcd(ctx context.Context, path string) error {
 		return fmt.Errorf("the embedded etcd member of %s runs already (lock %s)", c.Name, etcdLock(c))
 	}
 	defer func() { _ = lock.Close() }()
-	log, _, closeLog := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level})
-	defer closeLog()
+	log := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level}).Logger
+	defer flush(log)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var serving atomic.Pointer[etcdserver.Member]

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"os"
@@ -14,10 +15,18 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// newLogger builds the logger of section log: plain text or JSON, to standard error or to a file
-// that is rotated. Its level may be changed later.
-func newLogger(c config.Log) (log *zap.Logger, level zap.AtomicLevel, closeLog func()) {
-	level = zap.NewAtomicLevel()
+// logger is the log of a process. A disk that hangs, or an output that nobody reads, holds up nobody who writes to it (logQueue).
+type logger struct {
+	*zap.Logger
+	// level may be changed at any time.
+	level zap.AtomicLevel
+	// waiting is the same log for somebody who has time: it waits for the output, and loses no line.
+	waiting *zap.Logger
+}
+
+// newLogger builds the logger of section log: plain text or JSON, to standard error or to a file that is rotated.
+func newLogger(c config.Log) logger {
+	level := zap.NewAtomicLevel()
 	_ = level.UnmarshalText([]byte(c.Level)) // which was checked
 	enc := zap.NewProductionEncoderConfig()
 	enc.EncodeTime = zapcore.ISO8601TimeEncoder
@@ -26,17 +35,23 @@ func newLogger(c config.Log) (log *zap.Logger, level zap.AtomicLevel, closeLog f
 	if c.Type == "json" {
 		encoder = zapcore.NewJSONEncoder(enc)
 	}
-	sink, closeSink := zapcore.Lock(os.Stderr), func() {}
+	out := zapcore.Lock(os.Stderr)
 	if c.Dir != "" {
-		file := logFile{&lumberjack.Logger{Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)), MaxBackups: c.FileNum}, c}
-		sink, closeSink = zapcore.Lock(file), func() { _ = file.Close() }
+		out = zapcore.Lock(logFile{&lumberjack.Logger{Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)), MaxBackups: c.FileNum}, c})
 	}
-	log = zap.New(zapcore.NewCore(encoder, sink, level))
+	var static []zap.Field
 	for _, k := range slices.Sorted(maps.Keys(c.StaticFields)) {
-		log = log.With(zap.String(k, c.StaticFields[k]))
+		static = append(static, zap.String(k, c.StaticFields[k]))
 	}
-	return log, level, func() { _ = log.Sync(); closeSink() }
+	waiting := zap.New(zapcore.NewCore(encoder, out, level)).With(static...)
+	queue := newLogQueue(out, cmp.Or(c.MaxQueueSize, config.Default().Log.MaxQueueSize), func(lines uint64) {
+		waiting.Error("the log's output stood still, and lines were lost: see who reads it, or raise log.max_queue_size", zap.Uint64("lines", lines))
+	})
+	return logger{zap.New(zapcore.NewCore(encoder, queue, level)).With(static...), level, waiting}
 }
+
+// flush writes what is left of a log before its process ends, if that can be done soon.
+func flush(log *zap.Logger) { _ = log.Sync() }
 
 // logFile goes on in a new file at a Sync if its own was moved away or emptied, as logrotate does before it sends SIGHUP.
 type logFile struct {

@@ -77,8 +77,8 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
 	unlike := fencer.As(who.uid, who.gid, func() error { return beginLog(c.Log) }) // the file is of the agent's user, who writes to it
-	log, level, closeLog := newLogger(c.Log)
-	defer closeLog()
+	log := newLogger(c.Log)
+	defer flush(log.Logger)
 	if unlike != nil {
 		log.Warn("the log file may not have the permissions of log.mode", zap.Error(unlike))
 	}
@@ -105,7 +105,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if err := errors.Join(who.become(), fencer.DropWireRight()); err != nil {
 		return err
 	}
-	return serve(ctx, c, who, path, f, log, level, held, sigs)
+	return serve(ctx, c, who, path, f, log, held, sigs)
 }
 
 // portFree refuses to start a second agent in a shell, beside the service: it would take the fencer away from the first. One that is just leaving
@@ -160,7 +160,8 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	if err != nil {
 		return err
 	}
-	log, _, _ := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level})
+	log := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level})
+	defer flush(log.Logger)
 	if err := os.Setenv(logTypeVariable, c.Log.Type); err != nil {
 		return err
 	}
@@ -247,7 +248,8 @@ func fencerOptions(c *config.Config, who owner) fencer.Options {
 }
 
 // serve wires the parts and runs them until a signal or a failure ends them.
-func serve(ctx context.Context, c *config.Config, who owner, path string, f flags, log *zap.Logger, level zap.AtomicLevel, held *fencer.Client, sigs <-chan os.Signal) error {
+func serve(ctx context.Context, c *config.Config, who owner, path string, f flags, logs logger, held *fencer.Client, sigs <-chan os.Signal) error {
+	log := logs.Logger
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var parts *parts
@@ -258,11 +260,11 @@ func serve(ctx context.Context, c *config.Config, who owner, path string, f flag
 		return err
 	}
 	defer parts.close()
-	parts.level = level
+	parts.level = logs.level
 	_ = held.Close()
 	var pipe *os.File
 	if f.underInit {
-		go followServerLog(ctx, os.NewFile(heldLog, "postgres.log"), log)
+		go followServerLog(ctx, os.NewFile(heldLog, "postgres.log"), logs.waiting)
 		syscall.CloseOnExec(heldBeat)
 		pipe = os.NewFile(heldBeat, "beat")
 	}

@@ -58,8 +58,7 @@ func TestTheLogGoesOnInANewFile(t *testing.T) {
 	if err := beginLog(c); err != nil {
 		t.Fatal(err)
 	}
-	log, _, closeLog := newLogger(c)
-	defer closeLog()
+	log := newLogger(c)
 	path := filepath.Join(dir, "pgha-agent.log")
 	log.Info("before")
 	if err := os.Rename(path, path+".1"); err != nil {

@@ -56,6 +56,8 @@ type Log struct {
 	FileNum int `yaml:"file_num"`
 	// FileSize is when a log file is rotated.
 	FileSize Bytes `yaml:"file_size"`
+	// MaxQueueSize is how many lines may wait for an output that stands still. Further ones are lost.
+	MaxQueueSize int `yaml:"max_queue_size"`
 	// StaticFields are added to every line of type json.
 	StaticFields map[string]string `yaml:"static_fields"`
 	// DeduplicateHeartbeatLogs: a line of Pgha.HeartbeatLog is written when it changes only.

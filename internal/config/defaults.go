@@ -19,7 +19,7 @@ import (
 func Default() *Config {
 	return &Config{
 		Namespace: "/service",
-		Log:       Log{Type: "plain", Level: "info", FileNum: 4, FileSize: 25_000_000},
+		Log:       Log{Type: "plain", Level: "info", FileNum: 4, FileSize: 25_000_000, MaxQueueSize: 1000},
 		RestAPI:   RestAPI{VerifyClient: VerifyClientNone, ServerTokens: "original"},
 		Etcd3:     Etcd3{Protocol: "http", Port: portEtcd},
 		PostgreSQL: PostgreSQL{

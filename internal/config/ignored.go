@@ -27,7 +27,6 @@ func ignoredKeys() map[string]string {
 		"log.format":                 whyLogText,
 		"log.dateformat":             whyLogText,
 		"log.traceback_level":        whyLogText,
-		"log.max_queue_size":         "pgha logs without a queue",
 		"log.loggers":                "log.level holds for all parts of pgha",
 		"bootstrap.users":            "users have not been made this way since Patroni 4.0; use post_bootstrap",
 		"postgresql.use_slots":       whyDynamic,

@@ -174,6 +174,9 @@ func (v *validator) log() {
 	if l.Mode < 0 || l.Mode > 0o777 {
 		v.bad("log.mode", fmt.Sprintf("%#o", l.Mode), "want permissions, e.g. 0640")
 	}
+	if l.MaxQueueSize < 0 {
+		v.bad("log.max_queue_size", fmt.Sprint(l.MaxQueueSize), "want a number of lines, such as 1000")
+	}
 	if l.FileNum < 0 {
 		v.bad("log.file_num", fmt.Sprint(l.FileNum), "want 0 or more")
 	}

@@ -10,6 +10,7 @@ log:
   dir: /var/log/pgha              # for pgha-agent.log; without it the log goes to standard error
   mode: 0640                      # of that file
   file_num: 4
+  max_queue_size: 500
   file_size: 25MB
   deduplicate_heartbeat_logs: false
   static_fields: {datacenter: fra1}

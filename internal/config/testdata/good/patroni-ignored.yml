@@ -23,7 +23,6 @@ log:
   format: '%(asctime)s %(levelname)s: %(message)s'
   dateformat: '%H:%M'
   traceback_level: DEBUG
-  max_queue_size: 500
   loggers: {patroni.postmaster: WARNING}
 kubernetes: {namespace: default}
 bootstrap:

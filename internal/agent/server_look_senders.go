@@ -195,11 +195,14 @@ func callMe(c *config.Config, cluster *election.Cluster, upstream string) string
 	return postgres.OwnName(c.Name, c.PostgreSQL.ConnectAddress)
 }
 
-// guests are the processes that send log to somebody who is no member, by the server's last answer: a busy one may have given none to the last look.
-func (f *facts) guests() (pids []int) {
+// guests are those of the walsenders whose receiver is no member. If none are given, those of the server's last answer count: it may be too busy for another.
+func (f *facts) guests(senders []postgres.WalSender) (pids []int) {
 	f.Lock()
 	defer f.Unlock()
-	for _, w := range f.said.Replication {
+	if len(senders) == 0 {
+		senders = f.said.Replication
+	}
+	for _, w := range senders {
 		if _, member := namedMember(f.Known.Cluster.Members, f.obs.SyncNames, w.Member()); !member || f.senders.seen[w.PID] != 0 {
 			pids = append(pids, w.PID)
 		}

@@ -41,7 +41,7 @@ type serverRun struct {
 	known    func() *election.View
 	// seen is the server at the last look, guests are those who receive log from it and are no members.
 	seen    func() *postgres.Observation
-	guests  func() []int
+	guests  func([]postgres.WalSender) []int
 	scripts *callbacks
 	ownLog  *ownLog
 	fencer  runFencer
@@ -283,7 +283,10 @@ func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoi
 // wal_sender_timeout, a minute, or as long as it likes. The members' streams end by themselves; the others' are ended after a moment,
 // and begin anew elsewhere.
 func (s *serverRun) StopCleanly(ctx context.Context) error {
-	guests := s.guests()
+	octx, cancel := context.WithTimeout(ctx, guestPatience)
+	now, _ := s.pg.Observe(octx) // one may have come since the last look; without an answer that look counts
+	cancel()
+	guests := s.guests(now.Replication)
 	postmaster, _, _ := s.fencer.Server()
 	if err := s.fencer.Stop(ctx, fencer.Fast); err != nil || len(guests) == 0 || postmaster == 0 {
 		return err

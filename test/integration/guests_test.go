@@ -27,8 +27,8 @@ func TestLifeWithReceiversThatHang(t *testing.T) {
 		for _, logical := range []bool{false, true} {
 			s.chapter(fmt.Sprintf("%s, logical: %t", name, logical), func(s *story) {
 				old := s.settle()
-				s.deafReceiver(old, logical)
 				w := s.load(cluster.WriterOptions{})
+				s.deafReceiver(old, logical)
 				fault := cluster.Mono()
 				goes(old)
 				_, err := s.WaitPrimary(s.ctx, healTime, old)
@@ -49,7 +49,8 @@ func TestLifeWithReceiversThatHang(t *testing.T) {
 	}
 }
 
-// deafReceiver asks for a member's log and does not read it, until its connection is full.
+// deafReceiver asks for more of a member's log than its connection holds, and does not read it. It comes at the last moment, as a subscriber
+// does that fails and tries again: the agent has hardly looked at its server since.
 func (s *story) deafReceiver(from *cluster.Member, logical bool) {
 	s.Helper()
 	conn, err := s.Connect(s.ctx, from.DSN(), func(c *pgx.ConnConfig) {
@@ -67,9 +68,9 @@ func (s *story) deafReceiver(from *cluster.Member, logical bool) {
 		s.sql(from, "SELECT pg_create_logical_replication_slot('"+name+"', 'test_decoding')")
 		start = "START_REPLICATION SLOT " + name + " LOGICAL 0/0"
 	}
-	conn.PgConn().Exec(s.ctx, start)
 	s.sql(from, "DROP TABLE IF EXISTS filler")
 	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
+	conn.PgConn().Exec(s.ctx, start)
 	s.ok(s.WaitFor(s.ctx, noticeTime, "the receiver to be behind", func(ctx context.Context) (bool, string) {
 		behind, err := from.SQL(ctx, "SELECT pg_current_wal_lsn() - sent_lsn > 1000000 FROM pg_stat_replication WHERE application_name = 'archive'")
 		return behind == "t" || behind == "true", fmt.Sprint(behind, err)

@@ -82,12 +82,12 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if unlike != nil {
 		log.Warn("the log file may not have the permissions of log.mode", zap.Error(unlike))
 	}
-	withheld, err := postgres.Unmislead()
+	scriptEnv, withheld, err := postgres.Unmislead()
 	if err != nil {
 		return err
 	}
 	if len(withheld) > 0 {
-		log.Info("variables that PostgreSQL and scripts are not given: see Environment in docs/configuration.md", zap.Strings("names", withheld))
+		log.Info("variables that PostgreSQL and its programs are not given: see Environment in docs/configuration.md", zap.Strings("names", withheld))
 	}
 	runtime.MemProfileRate = 0 // nobody can ask for the profile, and its samples cost an idle agent time and pages
 	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit {
@@ -105,7 +105,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if err := errors.Join(who.become(), fencer.DropWireRight()); err != nil {
 		return err
 	}
-	return serve(ctx, c, who, path, f, log, held, sigs)
+	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, who, path, f, scriptEnv, log.Logger) })
 }
 
 // portFree refuses to start a second agent in a shell, beside the service: it would take the fencer away from the first. One that is just leaving
@@ -248,13 +248,13 @@ func fencerOptions(c *config.Config, who owner) fencer.Options {
 }
 
 // serve wires the parts and runs them until a signal or a failure ends them.
-func serve(ctx context.Context, c *config.Config, who owner, path string, f flags, logs logger, held *fencer.Client, sigs <-chan os.Signal) error {
+func serve(ctx context.Context, c *config.Config, path string, f flags, logs logger, held *fencer.Client, sigs <-chan os.Signal, wired func() (*parts, error)) error {
 	log := logs.Logger
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var parts *parts
 	if err := untilDone(ctx, c, func() (err error) {
-		parts, err = wire(c, who, path, f, log)
+		parts, err = wired()
 		return err
 	}); err != nil {
 		return err

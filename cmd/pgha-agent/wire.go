@@ -54,7 +54,7 @@ func (p *parts) close() {
 }
 
 // wire builds all parts. Nothing runs yet; on an error what was built is closed again.
-func wire(c *config.Config, who owner, path string, f flags, log *zap.Logger) (_ *parts, err error) {
+func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string, log *zap.Logger) (_ *parts, err error) {
 	wanted := c
 	c = nameInForce(c)
 	p := &parts{started: c}
@@ -69,7 +69,7 @@ func wire(c *config.Config, who owner, path string, f flags, log *zap.Logger) (_
 	if p.store, err = openStore(c, log, func() string { return etcdPassword(path, c) }); err != nil {
 		return nil, err
 	}
-	if p.pg, err = postgres.New(postgresOptions(c, who), log.Named("postgres")); err != nil {
+	if p.pg, err = postgres.New(postgresOptions(c, who, scriptEnv), log.Named("postgres")); err != nil {
 		return nil, err
 	}
 	if p.peers, err = client.New(peerOptions(c)); err != nil {
@@ -134,7 +134,7 @@ func openStore(c *config.Config, log *zap.Logger, newPassword func() string) (*e
 	return s, nil
 }
 
-func postgresOptions(c *config.Config, who owner) postgres.Options {
+func postgresOptions(c *config.Config, who owner, scriptEnv []string) postgres.Options {
 	p := c.PostgreSQL
 	addrs, port := p.ListenAddresses()
 	return postgres.Options{
@@ -142,7 +142,7 @@ func postgresOptions(c *config.Config, who owner) postgres.Options {
 		BinDir: p.BinDir, BinNames: binNames(p.BinName), ConfigBaseName: p.ConfigBaseName,
 		ListenAddresses: strings.Join(addrs, ","), Port: port, Database: p.Database,
 		Roles: roles(p.Authentication), PassFile: p.Pgpass, KrbSrvName: p.KrbSrvName,
-		UID: who.uid, GID: who.gid,
+		UID: who.uid, GID: who.gid, ScriptEnv: scriptEnv,
 	}
 }
 

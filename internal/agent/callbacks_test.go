@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +14,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/pgha/pgha/internal/config"
 
 	"github.com/pgha/pgha/internal/election"
 )
@@ -184,6 +188,39 @@ func TestAnAgentThatWaitsForScriptsShowsThatItLives(t *testing.T) {
 		a.scripts.await(t.Context(), a.alive)
 		if took := time.Since(begun); took != stopScripts || a.State().NextLoop < a.Now() {
 			t.Errorf("waited for %s, want %s; its loop seems to live: %t", took, stopScripts, a.State().NextLoop >= a.Now())
+		}
+	})
+}
+
+func TestANewCallbackEndsTheOneBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		running := map[string]bool{}
+		note := func(action string, runs bool) {
+			mu.Lock()
+			defer mu.Unlock()
+			running[action] = runs
+		}
+		c := &callbacks{
+			world: world{testClock(), t.Context(), new(sync.WaitGroup)}, troubles: untold(),
+			commands: func() config.Callbacks { return config.Callbacks{OnStart: "x", OnReload: "x", OnRoleChange: "x"} },
+			run: func(ctx context.Context, action, _ string, _ ...string) error {
+				note(action, true)
+				defer note(action, false)
+				<-ctx.Done()
+				return ctx.Err()
+			},
+		}
+		for _, step := range []struct{ action, want string }{
+			{"on_start", "map[on_start:true]"},
+			{"on_reload", "map[on_reload:true on_start:true]"},
+			{"on_role_change", "map[on_reload:true on_role_change:true on_start:false]"},
+		} {
+			c.tell(event{step.action, "primary"})
+			synctest.Wait()
+			if got := fmt.Sprint(running); got != step.want {
+				t.Errorf("after %s: %s, want %s", step.action, got, step.want)
+			}
 		}
 	})
 }

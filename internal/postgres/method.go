@@ -152,7 +152,7 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, su
 	}
 	s.log.Info("the data directory is filled by a command", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
 	script := func() error {
-		return s.runScript(ctx, helper{Name: m.Name, Path: words[0], Args: words[1:], Env: env})
+		return s.runScript(ctx, helper{Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env)})
 	}
 	if m.InPlace {
 		err = script()

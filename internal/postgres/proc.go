@@ -318,7 +318,7 @@ func (s *Server) RunCommand(ctx context.Context, name, command string, more ...s
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return s.runScript(ctx, helper{Name: name, Path: words[0], Args: append(words[1:], more...)})
+	return s.runScript(ctx, helper{Name: name, Path: words[0], Args: append(words[1:], more...), Env: s.opt.ScriptEnv})
 }
 
 func (s *Server) runScript(ctx context.Context, h helper) error {

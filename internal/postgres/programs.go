@@ -112,21 +112,23 @@ func versionOf(output string) (int, error) {
 }
 
 // Environment is what everything that the agent starts is given: the server with its archive_command, PostgreSQL's programs,
-// the operator's scripts. It is the service's own without what would mislead them and without the agent's secrets.
+// and the operator's scripts, which get Options.ScriptEnv besides. It is the service's own without what would mislead them and without the agent's secrets.
 func Environment() []string {
 	given, _ := passedOn(os.Environ())
 	return given
 }
 
-// Unmislead drops from this process what would mislead its own connections as well, and names all that goes no further.
-func Unmislead() (withheld []string, err error) {
+// Unmislead takes the variables out of this process that would mislead its own connections, and returns them as NAME=value for
+// Options.ScriptEnv. Withheld names all variables that PostgreSQL and its programs are not given.
+func Unmislead() (scriptEnv, withheld []string, err error) {
 	_, withheld = passedOn(os.Environ())
 	for _, name := range withheld {
 		if strings.HasPrefix(name, "PG") && slices.Contains(misleading(), name) { // the others the agent needs itself
+			scriptEnv = append(scriptEnv, name+"="+os.Getenv(name))
 			err = errors.Join(err, os.Unsetenv(name))
 		}
 	}
-	return withheld, err
+	return scriptEnv, withheld, err
 }
 
 func passedOn(environ []string) (given, withheld []string) {

@@ -74,6 +74,9 @@ type Options struct {
 	PassFile string
 	// KrbSrvName is what holds until a ConfigSpec names another.
 	KrbSrvName string
+	// ScriptEnv are the service's PGPORT, PGDATA and the like, as NAME=value. Callbacks, pre_promote, before_stop and the commands that
+	// make data get them, as under Patroni. PostgreSQL and its programs do not.
+	ScriptEnv []string
 	// UID and GID own the files and run the helper programs. They matter only when the agent is
 	// root; zero then means the owner of the data directory, or else the user "postgres".
 	UID, GID int

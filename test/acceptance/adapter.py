@@ -16,7 +16,8 @@ LOG = [
 
 # What pgha does otherwise, and why: by feature, the scenario and how the steps begin that are left out,
 # or replaced by another one.
-KEPT = 'while no standby streams, commits wait as there; the key names the old leader again when it is back'
+KEPT = ('commits wait as there, but the old leader is named only when it streams from the new one: '
+        'until then it may have WAL of its own, and must neither confirm a commit nor count for the next failover')
 DIFFERS = {
     'basic_replication': [
         ('check that synchronous_mode_strict forces primary to keep old', ['sync key in DCS has sync_standby=postgres-2', 'synchronous_standby_names on postgres-1'], KEPT),
@@ -36,8 +37,9 @@ DIFFERS = {
          'pgha drops no slot that it did not make; `pghactl list` says when one holds back log'),
     ],
     'permanent_slots': [
-        ('check that permanent slots are created on replicas', ['Logical slot test_logical is in sync between postgres-0 and postgres-3'],
-         'standbys restart for a new logical slot one after the other, not all at once'),
+        ('check that permanent slots are created on replicas',
+         [('Logical slot test_logical is in sync between postgres-0 and postgres-3', 'Logical slot test_logical is in sync between postgres-0 and postgres-3 after 30 seconds')],
+         'it has 20 s more: standbys restart for a new logical slot one after the other, so that one of them always serves and could lead'),
     ],
     'priority_failover': [
         ('check higher failover priority is respected', ['there is one of ["postgres-3 has equally tolerable'], 'postgres-3 may lead before postgres-2 has asked it'),

@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -13,7 +14,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeEnvironment: what the operator gives the service reaches the server, its archive_command and a new cluster.
+// TestLifeEnvironment: what the operator gives the service reaches the server, its archive_command and a new cluster. PGHOST
+// reaches scripts alone.
 func TestLifeEnvironment(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
@@ -23,8 +25,13 @@ func TestLifeEnvironment(t *testing.T) {
 		return []string{"PGBACKREST_STANZA=main", "PGHOST=nowhere", "PGSSLROOTCERT=/nowhere", "LC_ALL=C.UTF-8"}
 	}, Config: func(_ string, config map[string]any) {
 		config["bootstrap"].(map[string]any)["initdb"] = []any{map[string]any{"encoding": "UTF8"}, "data-checksums"}
+		config["postgresql"].(map[string]any)["callbacks"] = map[string]any{"on_start": `sh -c 'touch ` + archive + `/"started.$PGHOST"'`}
 	}})
 	primary := s.settle()
+	s.ok(s.WaitFor(s.ctx, noticeTime, "a callback that has PGHOST", func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(archive, "started.nowhere"))
+		return err == nil, fmt.Sprint(err)
+	}))
 	for _, statement := range []string{"CREATE TABLE to_archive ()", "SELECT pg_switch_wal()"} {
 		_, err := primary.SQL(s.ctx, statement)
 		s.ok(err)

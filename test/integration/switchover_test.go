@@ -86,6 +86,20 @@ func TestSwitchovers(t *testing.T) {
 		s.post("/failover", map[string]any{"candidate": candidate.Name}, http.StatusOK, candidate.Name)
 		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
 	})
+	s.chapter("in a pause, after which the former primary streams", func(s *story) {
+		old := s.settle()
+		candidate := s.Others(old)[0]
+		s.patch(map[string]any{"pause": true})
+		s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
+		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
+		s.ok(s.WaitFor(s.ctx, healTime, old.Name+" to stream", func(ctx context.Context) (bool, string) {
+			state, err := candidate.SQL(ctx, "SELECT state FROM pg_stat_replication WHERE application_name = '"+old.Name+"'")
+			return state == "streaming", fmt.Sprint(state, err)
+		}))
+		s.patchBy(candidate, map[string]any{"pause": nil})
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the end of the pause everywhere", s.paused(false)))
+	})
 	s.chapter("failover by hand while there is none", func(s *story) {
 		old := s.settle()
 		s.patch(map[string]any{"pause": true})

@@ -297,12 +297,15 @@ func (s *serverData) retire(unique election.Tristate) error {
 	return nil
 }
 
-// retired lists what was moved aside as the rules see it, newest first.
+// retired lists what was moved aside as the rules see it, newest first. Torn WAL comes last.
 func (s *serverData) retired() ([]election.Retired, error) {
 	all, err := s.pg.Retired()
 	out := make([]election.Retired, len(all))
 	for i, m := range all {
 		out[i] = election.Retired{Path: m.Path, Spare: m.Spare()}
+	}
+	for _, m := range s.pg.Torn() {
+		out = append(out, election.Retired{Path: m.Path, Torn: true, Age: time.Since(m.Moved)})
 	}
 	return out, err
 }
@@ -332,10 +335,10 @@ func (s *serverData) retiredWork(v *election.View) work {
 func (s *serverData) pruneRetired(context.Context) error {
 	tight, err := s.pg.SpaceIsTight()
 	all, err2 := s.retired()
-	if err := errors.Join(err, err2, s.pg.DropTorn()); err != nil {
+	if err := errors.Join(err, err2); err != nil {
 		return err
 	}
-	return s.dropRetired(election.SurplusOf(all, tight))
+	return errors.Join(s.dropRetired(election.SurplusOf(all, tight)), s.dropRetired(election.TornSurplusOf(all)))
 }
 
 // dropRetired removes retired data, unless the guard objects.

@@ -5,8 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -63,6 +66,40 @@ func TestRetiredDataIsPruned(t *testing.T) {
 	if err := s.dropRetired(surplusFor(dir, "20260103T000000.000Z-replaced")); err == nil || s.because() != "" {
 		t.Errorf("the guard lets the newest go: %v", err)
 	}
+}
+
+func TestTornWALIsRemovedAfterAWeekByARule(t *testing.T) {
+	const segment = "000000020000000000000003"
+	pg, dir := onDisk(t, map[string]string{
+		"data.pgha/torn_wal/" + segment: "x", "data/pg_wal/" + segment + ".torn": "x", "data/pg_wal/" + segment: "x", "data.pgha/torn_wal/notes/my.txt": "mine",
+	})
+	moved := time.Now()
+	synctest.Test(t, func(t *testing.T) {
+		core, logs := observer.New(zap.WarnLevel)
+		s := &serverData{troubles: untold(), pg: pg, metrics: newMetrics(nil, "", new(member.Counters))}
+		s.log = zap.New(core)
+		leftAfter := func(days time.Duration) []string {
+			<-time.After(time.Until(moved.Add(days * 24 * time.Hour)))
+			if err := s.pruneRetired(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			left, _ := filepath.Glob(filepath.Join(dir, "*/*_wal/*"))
+			return left
+		}
+		if left := leftAfter(6); len(left) != 4 || logs.Len() != 0 {
+			t.Errorf("after six days: left %q, logged %v", left, logs.All())
+		}
+		if err := s.dropRetired(election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/torn_wal", segment)}}); err == nil {
+			t.Error("the guard lets it go early")
+		}
+		left := leftAfter(8)
+		if len(left) != 2 || filepath.Base(left[0]) != segment || filepath.Base(left[1]) != "notes" {
+			t.Errorf("after eight days: left %q", left)
+		}
+		if s.because() != "retired.torn" || logs.FilterField(zap.String("rule", "retired.torn")).Len() != 1 {
+			t.Errorf("why names rule %q, logged %v", s.because(), logs.All())
+		}
+	})
 }
 
 func surplusFor(dir, name string) election.Removal {

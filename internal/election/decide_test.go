@@ -120,6 +120,9 @@ func TestEveryRuleIsHitByARow(t *testing.T) {
 	for _, r := range retiredRows() {
 		hit[SurplusOf(pieces(r.data), r.tight).Rule] = true
 	}
+	for _, r := range tornRows() {
+		hit[TornSurplusOf(pieces(r.data)).Rule] = true
+	}
 	for _, r := range Rules() {
 		if r.Stage != StageGuard && !hit[r.ID] {
 			t.Errorf("rule %s is hit by no row of the tables: add one", r.ID)

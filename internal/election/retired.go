@@ -1,6 +1,9 @@
 package election
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // Retired data is what a copy or a rewind replaced, and what was moved aside for that. It is kept for a while, on a volume that the
 // server needs as well.
@@ -10,7 +13,13 @@ type Retired struct {
 	Path string
 	// Spare: the leader had everything that is in it.
 	Spare bool
+	// Torn: it is a file of WAL that was moved aside because an older timeline has all that it holds. Age is how long ago that was.
+	Torn bool
+	Age  time.Duration
 }
+
+// tornStays is how long a person can still look at torn WAL.
+const tornStays = 7 * 24 * time.Hour
 
 // Removal says which retired data goes, and why.
 type Removal struct {
@@ -22,7 +31,7 @@ type Removal struct {
 type retiredRule struct {
 	id          RuleID
 	doc, reason string
-	tight       bool
+	tight, torn bool
 	// keep is how many pieces stay that may hold lost transactions, and all how many of both kinds if there are fewer.
 	keep, all int
 }
@@ -37,10 +46,27 @@ func retiredRules() []retiredRule {
 			id: "retired.enough", keep: 2, all: 2, reason: "two others are kept",
 			doc: "Two pieces stay. Those that may hold lost transactions come first, and the newer before the older.",
 		},
+		{
+			id: "retired.torn", torn: true, reason: "this torn WAL was moved aside more than a week ago",
+			doc: "Torn WAL stays for a week. It was moved aside because the files of an older timeline hold more. It does not count as a piece.",
+		},
 	}
 }
 
-// SurplusOf picks what need not be kept of retired data, newest first. tight: its volume is nearly full, or a copy needs the room.
+// TornSurplusOf picks the torn WAL that need not be kept of retired data.
+func TornSurplusOf(data []Retired) Removal {
+	rules := retiredRules()
+	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.torn })]
+	gone := Removal{Rule: rule.id, Reason: rule.reason}
+	for _, d := range data {
+		if d.Torn && d.Age > tornStays {
+			gone.Paths = append(gone.Paths, d.Path)
+		}
+	}
+	return gone
+}
+
+// SurplusOf picks what else need not be kept of retired data, newest first. tight: its volume is nearly full, or a copy needs the room.
 func SurplusOf(data []Retired, tight bool) Removal {
 	rules := retiredRules()
 	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.tight == tight })]
@@ -49,6 +75,7 @@ func SurplusOf(data []Retired, tight bool) Removal {
 	kept := 0
 	for _, d := range data {
 		switch {
+		case d.Torn: // it takes the place of no piece
 		case d.Spare:
 			spare = append(spare, d.Path)
 		case kept < rule.keep:
@@ -66,10 +93,14 @@ func SurplusViolation(data []Retired, gone []string) string {
 	newer := false // one that may hold lost transactions stays
 	for _, d := range data {
 		goes := slices.Contains(gone, d.Path)
-		if goes && !d.Spare && !newer {
+		if goes && d.Torn && d.Age <= tornStays {
+			return d.Path + " has not been kept for a week yet"
+		}
+		precious := !d.Spare && !d.Torn
+		if goes && precious && !newer {
 			return d.Path + " is the newest that may hold lost transactions"
 		}
-		newer = newer || !goes && !d.Spare
+		newer = newer || !goes && precious
 	}
 	return ""
 }

@@ -3,12 +3,17 @@ package election
 import (
 	"strings"
 	"testing"
+	"time"
 )
 
-// pieces are one letter each, newest first. A capital may hold lost transactions.
+// pieces are one letter each, newest first. A capital may hold lost transactions. A digit is torn WAL of so many days.
 func pieces(letters string) (all []Retired) {
 	for _, c := range letters {
-		all = append(all, Retired{Path: string(c), Spare: c >= 'a'})
+		piece := Retired{Path: string(c), Spare: c >= 'a', Age: 100 * 24 * time.Hour}
+		if c <= '9' {
+			piece.Torn, piece.Age = true, time.Duration(c-'0')*24*time.Hour
+		}
+		all = append(all, piece)
 	}
 	return all
 }
@@ -30,6 +35,29 @@ func retiredRows() []retiredRow {
 		{"abCD", false, "ab"},
 		{"abC", false, "b"},
 		{"abCD", true, "Dab"},
+		{"19AB", false, ""},
+		{"19AB", true, "B"},
+	}
+}
+
+func tornRows() []retiredRow {
+	return []retiredRow{
+		{data: "aBCD"},
+		{data: "067"},
+		{data: "8", goes: "8"},
+		{data: "aB1789", goes: "89"},
+	}
+}
+
+func TestTornWALIsKeptForAWeek(t *testing.T) {
+	for _, tc := range tornRows() {
+		gone := TornSurplusOf(pieces(tc.data))
+		if got := strings.Join(gone.Paths, ""); got != tc.goes || gone.Rule != "retired.torn" || gone.Reason == "" {
+			t.Errorf("%q: %+v, want %q", tc.data, gone, tc.goes)
+		}
+		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {
+			t.Errorf("%q: the second opinion refuses: %s", tc.data, why)
+		}
 	}
 }
 
@@ -55,6 +83,9 @@ func TestTheSecondOpinionOnRetiredData(t *testing.T) {
 		{"aBCd", "B", true},
 		{"aBCd", "BCad", true},
 		{"ab", "ba", false},
+		{"78", "8", false},
+		{"78", "7", true},
+		{"1B", "B", true}, // torn WAL does not stand in for it
 	} {
 		if why := SurplusViolation(pieces(tc.data), strings.Split(tc.goes, "")); (why != "") != tc.refused {
 			t.Errorf("%q of %q goes: %q", tc.goes, tc.data, why)

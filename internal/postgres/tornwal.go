@@ -29,7 +29,7 @@ import (
 // begins: the server must not set out for it. A history that came before any of its log goes in the same case: it
 // would stand in the way of a promotion here (ReserveTimeline). Who has the timeline sends both again. It comes before a
 // start as a standby, when no server runs: one that runs has them open and its goal in mind. The files go
-// to torn_wal in the state directory, for a week (DropTorn).
+// to torn_wal in the state directory, for a week (rule retired.torn).
 func (s *Server) MendWAL() error {
 	c, err := s.Control()
 	if err != nil {
@@ -127,18 +127,16 @@ func (s *Server) retireTorn(names []string) error {
 	return errors.Join(fsyncDir(dir), fsyncDir(s.inData("pg_wal")))
 }
 
-// DropTorn removes what was retired that way more than a week ago.
-func (s *Server) DropTorn() error {
-	const kept = 7 * 24 * time.Hour
+// Torn lists the files that were retired that way. RemoveRetired removes them.
+func (s *Server) Torn() (out []RetiredData) {
 	lie, _ := filepath.Glob(s.inState("torn_wal/*")) // the patterns are ours
 	beside, _ := filepath.Glob(s.inData("pg_wal", "*.torn"))
-	var errs []error
 	for _, path := range append(lie, beside...) {
-		if st, err := os.Lstat(path); err == nil && time.Since(time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())) > kept { // since it was moved
-			errs = append(errs, os.Remove(path))
+		if st, err := os.Lstat(path); err == nil && st.Mode().IsRegular() {
+			out = append(out, RetiredData{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())}) // a rename sets that time
 		}
 	}
-	return errors.Join(errs...)
+	return out
 }
 
 // walMender looks at the segments that several timelines have.

@@ -28,12 +28,12 @@ type declared struct {
 	}
 }
 
-// work waits until all members that run declare the same: otherwise the next leader, whose file is an older one, would carry that back.
+// work is the leader's. It waits until all members that run declare the same: otherwise the next leader, whose file is an older one, would carry that back.
 func (d *declared) work(v *election.View) work {
 	mine, snapshot := &d.settings().cfg.Pgha, d.snapshot()
 	own := mine.DeclaredID
 	kv, _ := snapshot.Get(dcs.KeyConfig)
-	if own == "" || !v.Own.Held() || kv.ModRevision == 0 {
+	if own == "" || kv.ModRevision == 0 {
 		d.setProblems(declaredTopic)
 		return nil
 	}

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
@@ -33,7 +34,6 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 		}
 		return do
 	}
-	due("a standby", false, false)
 	v.Own = election.Own{Revision: 1, Lease: 1}
 	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
 	says := func(id string) {
@@ -54,4 +54,16 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 	}
 	snapshot.KVs[0].Value, snapshot.KVs[0].ModRevision = stored, 6
 	due("it is in force", false, false)
+}
+
+func TestOnlyTheLeaderCarriesDeclaredSettingsAndTellsOfThem(t *testing.T) {
+	a := idle(t, Options{})
+	u := a.upkeeps.list[slices.IndexFunc(a.upkeeps.list, func(u *upkeep) bool { return u.Name == "carry declared settings" })]
+	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
+		a.setProblems(declaredTopic, "the files differ")
+		a.endProblems(v)
+		if leads := v.Own.Held(); u.while.now(v) != leads || a.has(declaredTopic) != leads {
+			t.Errorf("leads: %t, carries them: %t, tells of a problem: %t", leads, u.while.now(v), a.has(declaredTopic))
+		}
+	}
 }

@@ -67,8 +67,8 @@ func (t *troubles) has(topic string) bool {
 	return len(t.standing[topic]) > 0
 }
 
-// endProblems takes back what nobody looks after any more: what is said of a server that is down, of the clients of one that does
-// not lead, and of making a cluster that is there.
+// endProblems takes back what nobody looks after any more: what is said of a server that is down, of the clients and the declared
+// settings of a member that does not lead, and of making a cluster that is there.
 func (t *troubles) endProblems(v *election.View) {
 	var over []string
 	if v.Local.Server == election.ServerDown {
@@ -79,6 +79,9 @@ func (t *troubles) endProblems(v *election.View) {
 	}
 	if !election.LeadsRunning(v) && v.Local.Server != election.ServerSilent { // which may be one of them
 		over = append(over, "writes", "clients")
+	}
+	if !v.Own.Held() {
+		over = append(over, declaredTopic)
 	}
 	if v.Store.Cluster.Initialize.State == election.BootstrapDone {
 		over = append(over, "initdb")

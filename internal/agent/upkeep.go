@@ -83,7 +83,7 @@ func (a *Agent) allUpkeeps() []*upkeep {
 		{Step: named("let standbys of this timeline confirm commits"), while: primary, most: syncUpkeepTime, due: a.server.straysWork, first: true, sync: true},
 		{Step: named("have commits wait from a promotion on"), while: standby, most: syncUpkeepTime, due: a.server.voterWork, sync: true},
 		{Step: named("do the scheduled restart"), while: always, most: restartMost, due: a.restarts.work},
-		{Step: named("carry declared settings"), while: always, most: storeCall, due: a.declared.work},
+		{Step: named("carry declared settings"), while: leading, most: storeCall, due: a.declared.work},
 		{Step: named("remember for the next start"), while: always, most: fencerCall, due: a.unsaved},
 		{Step: named("remember who has slots"), while: always, most: fencerCall, due: a.server.serverSlots.unsaved},
 		{Step: named("remember the settings of a start"), while: always, most: fencerCall, due: a.server.startedWork, first: true},

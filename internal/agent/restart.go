@@ -18,7 +18,6 @@ import (
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -99,7 +98,7 @@ const scheduleFile = "restart.json"
 // restarts does the scheduled one.
 type restarts struct {
 	*troubles
-	pg *postgres.Server
+	pg stateKeeper
 	// state is what is published of the server, publish does so anew.
 	state   func() *restapi.State
 	publish func()

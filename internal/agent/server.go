@@ -18,12 +18,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// server is the own PostgreSQL server as the steps of the member need it. Each part has a file of its name.
+// server is the own PostgreSQL server as the steps of the member need it. Most parts have a file of their name.
 type server struct {
 	*serverLook
 	*serverFiles
 	*serverSync
 	*serverRun
+	*lastStart
+	*serverStop
 	*serverData
 	*serverSlots
 	*checkups
@@ -52,11 +54,13 @@ func (a *Agent) ownServer() *server {
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
-			world: a.world, troubles: a.troubles, pg: pg, settings: f.inForce, known: a.view, seen: f.seen, guests: f.guests,
+			world: a.world, troubles: a.troubles, pg: pg, settings: f.inForce, known: a.view, seen: f.seen,
 			scripts: a.scripts, ownLog: log, wire: a.opt.Fencer.Wire,
 		},
+		lastStart:  &lastStart{troubles: a.troubles, write: pg.NoteStarted},
+		serverStop: &serverStop{troubles: a.troubles, pg: pg, known: a.view, seen: f.seen, guests: f.guests},
 		serverData: &serverData{
-			troubles: a.troubles, pg: pg, settings: f.inForce, known: a.view, progress: a.progress, doing: f.detail, retry: f.retry,
+			troubles: a.troubles, pg: pg, against: pg, settings: f.inForce, known: a.view, progress: a.progress, doing: f.detail, retry: f.retry,
 		},
 		serverSlots: &serverSlots{troubles: a.troubles, pg: pg, facts: f},
 		checkups:    checks,
@@ -73,7 +77,7 @@ func (s *server) serve(m *member.Member, seen *metrics) {
 	s.ownLog.write = m.ChangeFiles
 	s.checkups.reload, s.checkups.lookAgain = m.Fencer.Reload, m.LookAgain
 	s.serverSync.lookAgain, s.steps, s.metrics = m.LookAgain, m, seen
-	s.serverRun.fencer = m.Fencer
+	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
 }
 
@@ -217,7 +221,7 @@ func (s *server) LogEnd(ctx context.Context, known election.LSN) (end election.L
 }
 
 // logFile is where the server's own first words go, before its logging is set up.
-func logFile(pg *postgres.Server) string { return filepath.Join(pg.Options().StateDir, "postgres.log") }
+func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "postgres.log") }
 
 // BeforeStandby settles who may have the log of a server that is down, has it archived, and mends its end.
 func (s *server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {

@@ -32,7 +32,7 @@ const (
 // checkups do that for the own server.
 type checkups struct {
 	*troubles
-	pg       *postgres.Server
+	pg       examined
 	settings func() *settings
 	seen     func() *postgres.Observation
 	// reload has the server read its files, lookAgain looks at it.
@@ -47,6 +47,20 @@ type checkups struct {
 	changed   []string // settings that were changed since
 	accessFor string   // the leader and the configuration for which logins are tried
 	accessAt  election.Instant
+}
+
+// examined is the server that they ask (internal/postgres).
+type examined interface {
+	Options() postgres.Options
+	ArchiverTrouble(ctx context.Context, log string) (string, error)
+	Overridden(ctx context.Context) (postgres.Overridden, error)
+	RunningOut(ctx context.Context) (problems []string, err error)
+	Doubts(ctx context.Context, rewinds bool) (problems []string, err error)
+	Renewed(ctx context.Context) (file string, err error)
+	CanStart(ctx context.Context) error
+	TryAccess(ctx context.Context, src postgres.Source, itself, rewind bool) (problems []string)
+	FullDisks() []string
+	Obstacles(ctx context.Context, before []postgres.CommitWait) (postgres.Obstacles, error)
 }
 
 // recheck has settings compared and logins tried soon.
@@ -95,7 +109,7 @@ func (c *checkups) accessWork(v *election.View) work {
 }
 
 func (c *checkups) checkArchiver(ctx context.Context) error {
-	trouble, err := c.pg.ArchiverTrouble(ctx, logFile(c.pg))
+	trouble, err := c.pg.ArchiverTrouble(ctx, logFile(c.pg.Options()))
 	switch {
 	case err != nil:
 		return err

@@ -30,6 +30,7 @@ const (
 type serverData struct {
 	*troubles
 	pg       *postgres.Server
+	against  comparer
 	settings func() *settings
 	known    func() *election.View
 	steps    dataSteps
@@ -41,6 +42,14 @@ type serverData struct {
 	mu        sync.Mutex
 	wanted    *election.Space // what a clone that was refused for want of room found; nil: none was
 	copyTakes int64           // what the source said a copy takes, when one failed half-way
+}
+
+// comparer sets the data here against a source's, and keeps the WAL that the source lacks (internal/postgres).
+type comparer interface {
+	IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error)
+	Divergence(ctx context.Context, src postgres.Source) (postgres.Divergence, error)
+	Volumes(ctx context.Context, p postgres.CopyPlan) ([]election.Volume, error)
+	KeepWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
 }
 
 // dataSteps are what the member does for whoever replaces its data.
@@ -82,7 +91,7 @@ func (s *serverData) Compare(ctx context.Context, v *election.View, with electio
 		return member.Comparison{}, err
 	}
 	src.Slot = s.settings().slotAt(v, with.Name)
-	d, err := s.pg.Divergence(ctx, src)
+	d, err := s.against.Divergence(ctx, src)
 	if err != nil {
 		return member.Comparison{}, err
 	}
@@ -183,7 +192,7 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 // spare says that nothing is lost with the directory any more. Without room for it the rewind goes on: the
 // member is needed, and what is lost was counted and reported.
 func (s *serverData) keepLost(ctx context.Context, leader postgres.Source) (spare bool, err error) {
-	d, err := s.pg.Divergence(ctx, leader)
+	d, err := s.against.Divergence(ctx, leader)
 	if err != nil {
 		return false, err
 	}
@@ -316,7 +325,7 @@ func (s *serverData) proveSources(ctx context.Context, v *election.View, src pos
 func (s *serverData) proveSource(ctx context.Context, v *election.View, src postgres.Source) (postgres.SourceInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	info, err := s.pg.IdentifySource(ctx, src)
+	info, err := s.against.IdentifySource(ctx, src)
 	if err != nil {
 		return info, classified{election.ClassPeer, fmt.Errorf("clone: the source does not let us in: %w", postgres.WithHint(err))}
 	}

@@ -43,7 +43,7 @@ func (s *serverData) archiveCommon(ctx context.Context, names []string, leader e
 	if err != nil {
 		return len(names), err
 	}
-	d, err := s.pg.Divergence(ctx, src)
+	d, err := s.against.Divergence(ctx, src)
 	if err != nil {
 		return len(names), err
 	}

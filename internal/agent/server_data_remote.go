@@ -89,7 +89,7 @@ func judge(v *election.View) (src election.Source, ok bool) {
 
 // stillParted looks again whether the remote cluster cannot be followed, before the data here is given up for a copy of it.
 func (s *serverData) stillParted(ctx context.Context, src postgres.Source) error {
-	d, err := s.pg.Divergence(ctx, src)
+	d, err := s.against.Divergence(ctx, src)
 	if err == nil && d.Verdict != postgres.VerdictNeedsRewind && d.Verdict != postgres.VerdictNeedsClone {
 		err = errors.New(d.Why)
 	}
@@ -107,7 +107,7 @@ func (s *serverData) canCopyRemote(ctx context.Context, from election.Source) er
 	if from.ConnURL != "" {
 		var src postgres.Source
 		if src, err = postgres.ParseSource(from.Name, from.ConnURL); err == nil {
-			_, err = s.pg.IdentifySource(ctx, src)
+			_, err = s.against.IdentifySource(ctx, src)
 		}
 	}
 	if err != nil {
@@ -127,7 +127,7 @@ func (s *serverData) CopyRemote(ctx context.Context, from election.Source) error
 	if err != nil {
 		return err
 	}
-	info, err := s.pg.IdentifySource(ctx, src)
+	info, err := s.against.IdentifySource(ctx, src)
 	if err != nil {
 		return err
 	}

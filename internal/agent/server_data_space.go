@@ -172,7 +172,7 @@ func (s *serverData) measureSpace(ctx context.Context, v *election.View, src pos
 	allowed := s.settings().effective
 	copied.Options = allowed.BaseBackup
 	s.with(func() { copied.AtLeast = s.copyTakes })
-	if space.Volumes, err = s.pg.Volumes(ctx, copied); err != nil {
+	if space.Volumes, err = s.against.Volumes(ctx, copied); err != nil {
 		return space, d, classified{election.ClassEnv, fmt.Errorf("clone: %w", err)}
 	}
 	space.Consent(*v, allowed.RemoveDataDirectoryOnDivergedTimelines, allowed.RemoveDataDirectoryOnRewindFailure)
@@ -201,7 +201,7 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 	if err != nil {
 		return election.Unknown, false, d, err
 	}
-	d, err = s.pg.Divergence(ctx, leader)
+	d, err = s.against.Divergence(ctx, leader)
 	if err != nil {
 		// Damaged data cannot be compared. It is then treated as the only copy of something.
 		s.log.Warn("old data not compared with the leader's", zap.Error(err))
@@ -212,7 +212,7 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 
 // keepWAL copies what is about to be lost; false: it could not.
 func (s *serverData) keepWAL(d postgres.Divergence, reserve int64) bool {
-	path, howto, err := s.pg.KeepWAL(d, reserve)
+	path, howto, err := s.against.KeepWAL(d, reserve)
 	if err != nil {
 		s.log.Warn("the WAL of what is lost is not kept", zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions), zap.Error(err))
 		return false

@@ -18,7 +18,7 @@ const (
 // rotateLog keeps the server's log from growing without end, and those of the fencer and of an etcd that the agent keeps.
 func (a *Agent) rotateLog(context.Context) error {
 	state := a.pg.Options().StateDir
-	return errors.Join(rotate(logFile(a.pg), serverLogMost), rotate(filepath.Join(state, "fencer.log"), serverLogMost), rotate(filepath.Join(state, "etcd.log"), serverLogMost))
+	return errors.Join(rotate(logFile(a.pg.Options()), serverLogMost), rotate(filepath.Join(state, "fencer.log"), serverLogMost), rotate(filepath.Join(state, "etcd.log"), serverLogMost))
 }
 
 // rotate copies the end of a file that is too long and empties it: the server has it open, and goes on in it. What

@@ -1,12 +1,8 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"os"
-	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -30,7 +26,9 @@ type serverLook struct {
 	pg    *postgres.Server
 	facts *facts
 
-	stray  atomic.Bool   // the last look without a server of the fencer's found one all the same
+	directory directoryLook
+	lives     lifeWatch
+
 	naming chan struct{} // holds one token while the copy of the data is being named
 	looked broadcaster   // after each look
 	// cancelled counts commits that were acknowledged without their standbys.
@@ -39,6 +37,7 @@ type serverLook struct {
 
 func newServerLook(t *troubles, pg *postgres.Server, f *facts) *serverLook {
 	w := &serverLook{troubles: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
+	w.directory, w.lives = directoryLook{pg, f}, lifeWatch{troubles: t, pg: pg, facts: f}
 	w.looked.init()
 	return w
 }
@@ -47,8 +46,8 @@ func newServerLook(t *troubles, pg *postgres.Server, f *facts) *serverLook {
 func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) {
 	var optime election.LSN
 	w.facts.with(func(f *facts) { optime = f.Known.Cluster.Status.Optime })
-	l.Data, l.DataDetail = w.dataState()
-	l.OfCluster = l.Data == election.DataPartial && w.copyBegun()
+	l.Data, l.DataDetail = w.directory.dataState()
+	l.OfCluster = l.Data == election.DataPartial && w.directory.copyBegun()
 	if l.Postmaster != 0 {
 		w.askServer(ctx, l)
 	}
@@ -58,7 +57,7 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 	}
 	// A script that makes the data may run a server of its own; they are partial until it is done.
 	if l.Stray = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Runs(); l.Stray {
-		w.stray.Store(true)
+		w.lives.stray.Store(true)
 	}
 	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {
 		l.DataID = w.dataID(l.Postmaster)
@@ -143,7 +142,7 @@ func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 	if o.Role == election.RoleStandby {
 		l.Relaxed = w.pg.Relaxed()
 	}
-	w.noteRestartByItself(o, l.Adopted)
+	w.lives.noteRestartByItself(o, l.Adopted)
 	if o.Role == election.RoleStandby && o.WalReceiver == nil {
 		if wal, err := w.pg.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
 			o.Timeline = max(o.Timeline, wal) // that of the log which it holds at its position
@@ -213,31 +212,6 @@ func replayWaits(o postgres.Observation) string {
 	return ""
 }
 
-// noteRestartByItself: a server begins anew under the same postmaster when one of its processes dies. A standby, which may do that in a pause, has
-// done so past MendWAL, and may say less than it has acknowledged. So has one that somebody started by hand. Such a copy of the data has no vote.
-func (w *serverLook) noteRestartByItself(o postgres.Observation, adopted bool) {
-	var before postgres.Life
-	now := o.Life()
-	w.facts.with(func(f *facts) { before, f.said = f.said.Life(), o })
-	known := before.Checkpointer != 0 && now.Checkpointer != 0
-	byHand := adopted && (w.stray.Load() || known && !before.Start.Equal(now.Start))
-	w.stray.Store(false)
-	switch {
-	case byHand:
-		w.happened("server.by_hand", "somebody else has started this server, and the agent goes on with it")
-	case !known || before.Checkpointer == now.Checkpointer || !before.Start.Equal(now.Start):
-		return
-	default:
-		w.happened("server.restarted", "PostgreSQL restarted by itself, which ended all its sessions: "+cmp.Or(w.pg.WhyEnded(logFile(w.pg), true), "see its log"))
-	}
-	if o.Role != election.RoleStandby {
-		return
-	}
-	if err := w.pg.DisownData(); err != nil {
-		w.log.Error("data not disowned", zap.Error(err))
-	}
-}
-
 // broadcaster wakes everybody who waits for the next look at the server.
 type broadcaster struct {
 	mu sync.Mutex
@@ -257,69 +231,6 @@ func (b *broadcaster) wake() {
 	defer b.mu.Unlock()
 	close(b.ch)
 	b.ch = make(chan struct{})
-}
-
-func (w *serverLook) dataState() (election.DataState, string) {
-	st, err := w.pg.DataDir()
-	detail := ""
-	if err != nil {
-		detail = err.Error()
-	}
-	switch st {
-	case postgres.DataMissing, postgres.DataEmpty:
-		made := false
-		w.facts.with(func(f *facts) { made = f.Known.Cluster.Initialize.State == election.BootstrapDone })
-		if why := w.pg.OldData(made); why != "" && !w.hadData() {
-			return election.DataForeign, why
-		}
-		return election.DataEmpty, detail
-	case postgres.DataCluster:
-		return election.DataCluster, detail
-	case postgres.DataPartial:
-		if w.publishedAlready() {
-			return election.DataCluster, detail
-		}
-		return election.DataPartial, detail
-	case postgres.DataForeign:
-		return election.DataForeign, w.pg.OldData(false)
-	default:
-		return election.DataUnreadable, detail
-	}
-}
-
-// hadData says that this member has had a server on its data directory: what lies beside is known to whoever set that up.
-func (w *serverLook) hadData() bool {
-	_, err := os.Stat(filepath.Join(w.pg.Options().StateDir, upstreamFile))
-	return err == nil
-}
-
-// copyBegun says that the unfinished directory was to be a copy of a cluster, and not a new one.
-func (w *serverLook) copyBegun() bool {
-	mark, err := w.pg.Unfinished()
-	return err == nil && mark != nil && (mark.Operation == "clone" || mark.Operation == "rewind")
-}
-
-// publishedAlready ends a bootstrap whose cluster is published and whose directory is still declared
-// unfinished: the agent died, or the answer was lost, between the two.
-func (w *serverLook) publishedAlready() bool {
-	var job election.Job
-	var in election.Initialize
-	w.facts.with(func(f *facts) { job, in = f.Job, f.Known.Cluster.Initialize })
-	if job.Kind == election.JobBootstrap {
-		return false
-	}
-	mark, err := w.pg.Unfinished()
-	if err != nil || mark == nil || mark.Operation != "initdb" {
-		return false
-	}
-	c, err := w.pg.Control()
-	if err != nil || c.State != postgres.ControlShutDown && !(w.pg.HasStandbySignal() && c.SystemID == mark.SystemID) {
-		return false
-	}
-	if in.State != election.BootstrapDone || in.SystemID != strconv.FormatUint(c.SystemID, 10) {
-		return false
-	}
-	return w.pg.FinishInit() == nil
 }
 
 // refused is what the files say of a server that answers, but with an error; nil: it is another error, or they do not say it. Such a server lives: it is

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"regexp"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -25,36 +24,24 @@ const (
 	promotePatience = election.Minute
 	// freeReplayEvery is how often a promotion ends the sessions that its replay waits for.
 	freeReplayEvery = 200 * time.Millisecond
-	// guestPatience is how long a shutdown may wait for receivers of log that are no members.
-	guestPatience = 500 * time.Millisecond
-	// remotePatience is that where one of them is the cluster to which this one steps down, which must have everything.
-	remotePatience = 10 * time.Second
-	pollEvery      = member.PollEvery
+	pollEvery       = member.PollEvery
 )
 
-// serverRun is how the own server is started, promoted and stopped. The fencer does it; these are the things round that.
+// serverRun is how the own server is started and promoted, and what comes before a stop. The fencer does it; these are the things round that.
 type serverRun struct {
 	world
 	*troubles
 	pg       *postgres.Server
 	settings func() *settings
 	known    func() *election.View
-	// seen is the server at the last look, guests are those who receive log from it and are no members.
+	// seen is the server at the last look.
 	seen    func() *postgres.Observation
-	guests  func([]postgres.WalSender) []int
 	scripts *callbacks
 	ownLog  *ownLog
 	fencer  runFencer
 	wire    wire.Endpoint
 
 	starting atomic.Pointer[postgres.StartLog] // of the last start
-	started  atomic.Bool                       // the settings of a start are to be remembered
-	left     atomic.Pointer[leftStreams]       // of a shutdown under way
-	// connecting is the walreceiver that had no connection at the last look.
-	connecting struct {
-		pid   int
-		since election.Instant
-	}
 }
 
 // runFencer is what the fencer is asked for beside the steps of the member.
@@ -79,7 +66,7 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		args, spec.Recover = append(args, recovery...), len(recovery) > 0
 	}
 	spec.Bin, spec.Args, spec.Env = bin, append([]string{bin}, args...), env
-	spec.LogFile, spec.Wire = logFile(s.pg), s.wire
+	spec.LogFile, spec.Wire = logFile(s.pg.Options()), s.wire
 	if why := s.pg.WhyEnded(spec.LogFile, false); why != "" {
 		s.happened("server.ended", "PostgreSQL ended by itself, and is started again: "+why)
 		s.pg.MakeTablespace(why)
@@ -143,17 +130,24 @@ func (s *serverRun) Accepts(ctx context.Context) bool {
 	return ready == postgres.Accepting
 }
 
+// lastStart remembers the settings with which the server has started.
+type lastStart struct {
+	*troubles
+	write   func() error
+	started atomic.Bool // they are yet to be written
+}
+
 // Started has the settings of this start remembered.
-func (s *serverRun) Started() { s.started.Store(true) }
+func (s *lastStart) Started() { s.started.Store(true) }
 
 // startedWork does that beside whoever says so: the disk may hang, and the server must be looked at all the same.
-func (s *serverRun) startedWork(*election.View) work {
+func (s *lastStart) startedWork(*election.View) work {
 	if !s.started.Load() {
 		return nil
 	}
 	return func(context.Context) error {
 		s.started.Store(false)
-		err := s.pg.NoteStarted()
+		err := s.write()
 		if err != nil {
 			s.log.Warn("the settings of this start are not kept", zap.Error(err))
 		}
@@ -171,16 +165,6 @@ func (s *serverRun) StartFailure() error {
 		return errors.New("the server exited")
 	}
 	return s.strayTimeline(logs.Failure())
-}
-
-// endSmartStop ends a shutdown that waits for clients, which a plain kill of the postmaster begins. New ones are refused meanwhile, and one client is
-// this agent.
-func (s *serverRun) endSmartStop(ctx context.Context) error {
-	if !s.pg.Stopping() {
-		return nil
-	}
-	s.happened("server.told_to_stop", "somebody told PostgreSQL to shut down as soon as all clients have left, and it takes no new ones: it is stopped now, and the agent goes on from there")
-	return s.fencer.Stop(ctx, fencer.Fast)
 }
 
 // strayTimeline: a standby takes the newest timeline of the archive for its own future. One above the cluster's own is another cluster's, made from a
@@ -278,62 +262,6 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
-// StopCleanly asks the server for a clean shutdown. PostgreSQL writes the last checkpoint only when every walsender has got rid of
-// what it has to send: one archive host that hangs, or a subscriber that is far behind, keeps the cluster without a primary for
-// wal_sender_timeout, a minute, or as long as it likes. The members' streams end by themselves; the others' are ended after a moment,
-// and begin anew elsewhere.
-func (s *serverRun) StopCleanly(ctx context.Context) error {
-	octx, cancel := context.WithTimeout(ctx, guestPatience)
-	now, _ := s.pg.Observe(octx) // one may have come since the last look; without an answer that look counts
-	cancel()
-	guests := s.guests(now.Replication)
-	postmaster, _, _ := s.fencer.Server()
-	if err := s.fencer.Stop(ctx, fencer.Fast); err != nil || len(guests) == 0 || postmaster == 0 {
-		return err
-	}
-	left := &leftStreams{postmaster, guests, guestPatience}
-	if s.known().Job.Detail == election.RemoteCluster {
-		left.patience = remotePatience
-	}
-	s.left.Store(left)
-	s.changed()
-	return nil
-}
-
-// leftStreams are those for which a shutdown may not wait for longer than a moment.
-type leftStreams struct {
-	postmaster int
-	pids       []int
-	patience   time.Duration
-}
-
-// streamsWork ends them.
-func (s *serverRun) streamsWork(*election.View) work {
-	left := s.left.Load()
-	if left == nil {
-		return nil
-	}
-	return func(ctx context.Context) error {
-		defer s.left.CompareAndSwap(left, nil)
-		shutsDown := func() bool { // and is not another server by now, whose shutdown would find nobody
-			postmaster, _, _ := s.fencer.Server()
-			return postmaster == left.postmaster
-		}
-		for sleepCtx(ctx, left.patience) && shutsDown() {
-			for _, pid := range left.pids {
-				ended, err := s.pg.EndBackend(left.postmaster, pid)
-				if err != nil {
-					return err
-				}
-				if ended {
-					s.log.Info("the shutdown waited for a receiver of WAL that is no member: its stream was ended", zap.Int("pid", pid))
-				}
-			}
-		}
-		return nil
-	}
-}
-
 // StopPatience is the user's pg_ctl_timeout, which is a minute if not given. A synchronous cluster loses nothing when its primary
 // is killed, and so may have a shorter time for that one.
 func (s *serverRun) StopPatience() time.Duration {
@@ -343,38 +271,6 @@ func (s *serverRun) StopPatience() time.Duration {
 		d = min(d, most)
 	}
 	return d
-}
-
-// StopHangs says that a standby's shutdown waits for a walreceiver that looks up the name of its source, and hears nothing
-// until the resolver gives up: half a minute where no name server answers. It has received nothing that could be lost.
-func (s *serverRun) StopHangs() bool {
-	pid, _, _ := s.fencer.Server()
-	return s.seen().WalReceiver == nil && s.pg.ReceiverConnects(pid) != 0
-}
-
-// connectMost is how long a walreceiver may take for a connection to one host. PostgreSQL sets it no limit, and where an answer got lost it waits for
-// two hours. The kernel gives a silent host up after little more than two minutes, and the next one has its turn then.
-const connectMost = 150 * time.Second
-
-// endHungReceiver ends one that takes longer. PostgreSQL starts another.
-func (s *serverRun) endHungReceiver(context.Context) error {
-	postmaster, _, _ := s.fencer.Server()
-	pid := 0
-	if s.seen().WalReceiver == nil {
-		pid = s.pg.ReceiverConnects(postmaster)
-	}
-	now := s.Now()
-	if pid == 0 || pid != s.connecting.pid {
-		s.connecting.pid, s.connecting.since = pid, now
-		return nil
-	}
-	hosts := 1 + strings.Count(s.known().Local.UpstreamConnURL, ",")
-	if now-s.connecting.since < time.Duration(hosts)*connectMost {
-		return nil
-	}
-	s.log.Warn("the walreceiver has been connecting for too long, and is ended: PostgreSQL starts another", zap.Int("pid", pid))
-	_, err := s.pg.EndBackend(postmaster, pid)
-	return err
 }
 
 // Answers asks a server once more that gave no answer a while ago.

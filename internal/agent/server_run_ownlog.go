@@ -5,16 +5,21 @@ import (
 	"sync/atomic"
 
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres"
 )
 
 // ownLog says who may receive the log of the own server: nobody, while it may have what the leader lacks.
 type ownLog struct {
-	pg *postgres.Server
+	pg logKeeper
 	// write has nobody else write the server's files meanwhile, reload has the server read them.
 	write  func(func() error) error
 	reload func(context.Context) error
 	kept   atomic.Bool // nobody receives it
+}
+
+// logKeeper keeps the log from others by pg_hba.conf (internal/postgres).
+type logKeeper interface {
+	KeepLog(keep bool) (changed bool, err error)
+	KeepsLog() bool
 }
 
 // keep has the server that is started next, or runs, give its log to nobody, or to whoever may have it.

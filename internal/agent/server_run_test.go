@@ -77,7 +77,7 @@ func (nextServer) Server() (postmaster int, dying, known bool) { return 8, false
 // What ends the streams of a shutdown must be free for the next one: a leader that led again soon was down for most of a minute.
 func TestTheStreamsOfAShutdownAreLeftWithItsServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &serverRun{fencer: nextServer{}}
+		s := &serverStop{fencer: nextServer{}}
 		s.left.Store(&leftStreams{postmaster: 7, patience: guestPatience})
 		begun := time.Now()
 		if err := s.streamsWork(nil)(t.Context()); err != nil || time.Since(begun) > 2*guestPatience || s.left.Load() != nil {

@@ -30,10 +30,17 @@ type slotFacts struct {
 // serverSlots are the replication slots of the own server.
 type serverSlots struct {
 	*troubles
-	pg    *postgres.Server
+	pg    slotKeeper
 	facts *facts
 	// noting is held while the list of the slots that were made is written.
 	noting sync.Mutex
+}
+
+// slotKeeper changes the slots themselves (internal/postgres).
+type slotKeeper interface {
+	stateKeeper
+	SetSlots(ctx context.Context, c election.SlotChanges) (postgres.SlotChanges, error)
+	CopySlots(ctx context.Context, src postgres.Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error)
 }
 
 // slotPolicy is what the configuration says of replication slots. A permanent one for a cluster of the other kind would keep log for nobody, and a standby

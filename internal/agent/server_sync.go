@@ -16,7 +16,7 @@ import (
 // serverSync is synchronous_standby_names of the own server: for whom its commits wait.
 type serverSync struct {
 	*troubles
-	pg     *postgres.Server
+	pg     syncSetter
 	reload func(context.Context) error
 	// seen is the server at the last look, answers says that it gave an answer then.
 	seen    func() *postgres.Observation
@@ -28,6 +28,16 @@ type serverSync struct {
 	mu sync.Mutex
 	// prepared is the life of the standby that is known to have loaded a setting that is not empty.
 	prepared postgres.Life
+}
+
+// syncSetter reads and changes the setting itself (internal/postgres).
+type syncSetter interface {
+	SyncNow(o postgres.Observation) (election.LocalSync, error)
+	SetSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.SyncResult, error)
+	LoadSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.Life, error)
+	DoubtHistories(names []string)
+	HasProven(o postgres.Observation) bool
+	AdmitProven(ctx context.Context, o postgres.Observation, reload postgres.Reload) (admitted []string, err error)
 }
 
 // prepare notes that a life of the server has loaded a setting that is not empty.

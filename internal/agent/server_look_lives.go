@@ -1,0 +1,52 @@
+package agent
+
+import (
+	"cmp"
+	"sync/atomic"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// lifeWatch notices a life of the server that the agent did not begin.
+type lifeWatch struct {
+	*troubles
+	pg    restarted
+	facts *facts
+
+	stray atomic.Bool // the last look without a server of the fencer's found one all the same
+}
+
+// restarted is such a server (internal/postgres).
+type restarted interface {
+	Options() postgres.Options
+	WhyEnded(path string, runs bool) string
+	DisownData() error
+}
+
+// noteRestartByItself: a server begins anew under the same postmaster when one of its processes dies. A standby, which may do that in a pause, has
+// done so past MendWAL, and may say less than it has acknowledged. So has one that somebody started by hand. Such a copy of the data has no vote.
+func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
+	var before postgres.Life
+	now := o.Life()
+	w.facts.with(func(f *facts) { before, f.said = f.said.Life(), o })
+	known := before.Checkpointer != 0 && now.Checkpointer != 0
+	byHand := adopted && (w.stray.Load() || known && !before.Start.Equal(now.Start))
+	w.stray.Store(false)
+	switch {
+	case byHand:
+		w.happened("server.by_hand", "somebody else has started this server, and the agent goes on with it")
+	case !known || before.Checkpointer == now.Checkpointer || !before.Start.Equal(now.Start):
+		return
+	default:
+		w.happened("server.restarted", "PostgreSQL restarted by itself, which ended all its sessions: "+cmp.Or(w.pg.WhyEnded(logFile(w.pg.Options()), true), "see its log"))
+	}
+	if o.Role != election.RoleStandby {
+		return
+	}
+	if err := w.pg.DisownData(); err != nil {
+		w.log.Error("data not disowned", zap.Error(err))
+	}
+}

@@ -1,6 +1,9 @@
 package agent
 
 import (
+	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -37,3 +40,19 @@ func testClock() func() election.Instant {
 func untold() *troubles {
 	return &troubles{log: zap.NewNop(), now: testClock(), why: new(journal), changed: func() {}}
 }
+
+// deeds are what fakes were asked to do, in order.
+type deeds []string
+
+func (d *deeds) did(format string, args ...any) { *d = append(*d, fmt.Sprintf(format, args...)) }
+
+// done returns them, and forgets them.
+func (d *deeds) done() string {
+	defer func() { *d = nil }()
+	return strings.Join(*d, ", ")
+}
+
+var errBroken = errors.New("broken")
+
+// said is what `pghactl list` shows.
+func (t *troubles) said() string { return strings.Join(t.add(nil), "; ") }

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"context"
+	"errors"
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
@@ -57,5 +59,26 @@ func TestWhatTheFilesAreToSay(t *testing.T) {
 		if p := wrote.Parameters; p["synchronized_standby_slots"] != r.waits || (p["hot_standby_feedback"] == "on") != r.standby {
 			t.Errorf("%s: parameters %v", name, p)
 		}
+	}
+}
+
+// archive remembers by which command it was to be read.
+type archive struct {
+	configFiles
+	restore string
+}
+
+func (a *archive) ArchiveReserved(_ context.Context, restore string) error {
+	a.restore = restore
+	return errBroken
+}
+
+// The archive may have a real timeline of that number, so it is read first. `pghactl why` shows a failure.
+func TestTimelinesThatWereLeftOutAreArchivedWithTheRestoreCommandAtHand(t *testing.T) {
+	pg, set := new(archive), new(settings)
+	set.effective.RecoveryConf = map[string]string{"restore_command": "fetch %f %p"}
+	s := &serverFiles{pg: pg, settings: func() *settings { return set }}
+	if err := s.reservedWork(&election.View{})(t.Context()); !errors.Is(err, errBroken) || pg.restore != "fetch %f %p" {
+		t.Errorf("%v, read by %q", err, pg.restore)
 	}
 }

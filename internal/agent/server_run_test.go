@@ -3,7 +3,6 @@ package agent
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pgha/pgha/internal/config"
@@ -69,19 +68,18 @@ func TestATimelineOfAnotherClusterIsNoFaultOfTheData(t *testing.T) {
 	}
 }
 
-// nextServer is a fencer whose server was started again.
-type nextServer struct{ runFencer }
-
-func (nextServer) Server() (postmaster int, dying, known bool) { return 8, false, true }
-
-// What ends the streams of a shutdown must be free for the next one: a leader that led again soon was down for most of a minute.
-func TestTheStreamsOfAShutdownAreLeftWithItsServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &serverStop{fencer: nextServer{}}
-		s.left.Store(&leftStreams{postmaster: 7, patience: guestPatience})
-		begun := time.Now()
-		if err := s.streamsWork(nil)(t.Context()); err != nil || time.Since(begun) > 2*guestPatience || s.left.Load() != nil {
-			t.Errorf("%v after %s, left %v", err, time.Since(begun), s.left.Load())
-		}
-	})
+func TestTheSettingsOfEachStartAreRememberedOnce(t *testing.T) {
+	s := &lastStart{troubles: untold()}
+	if s.startedWork(nil) != nil {
+		t.Error("due before any start")
+	}
+	s.Started()
+	s.write = func() error { s.Started(); return nil } // the disk is slow, and the server starts again
+	if err := s.startedWork(nil)(t.Context()); err != nil || s.startedWork(nil) == nil {
+		t.Fatalf("the second start is forgotten: %v", err)
+	}
+	s.write = func() error { return errBroken } // by a later try the files may have settings with which no server has started
+	if err := s.startedWork(nil)(t.Context()); !errors.Is(err, errBroken) || s.startedWork(nil) != nil {
+		t.Errorf("%v, due again: %t", err, s.startedWork(nil) != nil)
+	}
 }

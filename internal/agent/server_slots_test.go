@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -223,4 +225,38 @@ func TestAStandbyRestartsOnceForALogicalSlot(t *testing.T) {
 	lacks("it is gone again", nil, 6, 6)
 	f.effective.Parameters["wal_level"] = "replica"
 	lacks("no server would start with it", nil, 7, 0)
+}
+
+// slotServer is a server with its state directory.
+type slotServer struct {
+	slotKeeper
+	deeds
+	unwritten error
+}
+
+func (s *slotServer) SaveState(_ string, content []byte) error {
+	s.did("note %s", content)
+	return s.unwritten
+}
+
+func (s *slotServer) SetSlots(context.Context, election.SlotChanges) (postgres.SlotChanges, error) {
+	s.did("make")
+	return postgres.SlotChanges{}, nil
+}
+
+// Otherwise the next agent would take it for a stranger's, and keep WAL for it for ever.
+func TestAPermanentSlotIsNotedOnDiskBeforeItIsMade(t *testing.T) {
+	pg := new(slotServer)
+	k := &serverSlots{troubles: untold(), pg: pg, facts: &facts{Facts: new(member.Facts)}}
+	changes := election.SlotChanges{Make: []election.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
+	for _, step := range []struct {
+		unwritten error
+		did       string
+	}{{errBroken, `note ["cdc"]`}, {nil, `note ["cdc"], make`}, {nil, "make"}} {
+		pg.unwritten = step.unwritten
+		err := k.SetSlots(t.Context(), changes)
+		if did := pg.done(); !errors.Is(err, step.unwritten) || did != step.did || k.has("slots") != (err != nil) {
+			t.Errorf("%v, did %q, want %q; list says %q", err, did, step.did, k.said())
+		}
+	}
 }

@@ -68,6 +68,9 @@ func newAgent(n *node) *agent {
 		Name: n.name, Incarnation: a.inc, World: s, Store: a.store, Server: s, Peers: s, People: s, Upkeep: s, Log: a.logger(),
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
+	if n.w.cfg.Habits {
+		a.Self.APIURL = n.api
+	}
 	a.SafetyMargin = func(ttl time.Duration) time.Duration {
 		return election.MarginFloor(ttl) + time.Duration(n.w.cfg.Extra*float64(ttl))
 	}
@@ -94,6 +97,7 @@ func (a *agent) configure() {
 	p := election.Policy{
 		TTL: a.set.TTL, LoopWait: cfg.LoopWait, MaximumLag: cfg.MaximumLag, PrimaryStartTimeout: cfg.StartTimeout,
 		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots}, Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause,
+		MayRestore: cfg.Habits,
 	}
 	if a.set.Standby {
 		p.StandbyCluster, p.Remote = true, election.Source{Name: election.RemoteCluster, ConnURL: "postgres://remote:5432"}
@@ -220,7 +224,7 @@ func (a *agent) takeSnapshot(d delivery) {
 		if !is.Settings || !readable {
 			return false
 		}
-		a.set = set
+		a.set, a.Known.ConfigUnread = set, set.Unclear
 		a.configure()
 		return true
 	})

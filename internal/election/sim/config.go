@@ -52,6 +52,7 @@ type Config struct {
 	// Standby: it is made as a standby cluster. Stays: nobody promotes it. Lossy: failovers in the remote cluster lose log.
 	Standby, Stays, Lossy bool
 	Sites                 bool // it has a copy elsewhere, to which it gives the writes one day
+	Habits                bool // see the mark of that name
 	// Brisk: checkpoints, archives and catching up take no time, so nobody waits for them, and a former primary lends its log. The
 	// seeds of rare bugs are from such worlds.
 	Brisk bool
@@ -94,6 +95,7 @@ const (
 	Standby = 1 << 59 // it begins as a standby cluster
 	Slots   = 1 << 58 // members keep log for one another
 	Sites   = 1 << 57 // it becomes a standby cluster
+	Habits  = 1 << 56 // it has permanent slots with a reader, backups, and a Patroni now and then
 )
 
 // roughen has more kinds of faults happen, and happen more often.
@@ -130,6 +132,12 @@ func (c *Config) mark(e *engine, seed uint64) {
 	}
 	if seed&Slots != 0 {
 		c.KeepSlots = time.Minute
+	}
+	if seed&Habits != 0 {
+		c.Habits, c.KeepSlots = true, time.Minute
+		for _, kind := range []string{"take backup", "raise setting", "unclear configuration", "patroni", "reinit"} {
+			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
+		}
 	}
 	if seed&Paused != 0 {
 		c.Kinds = append(c.Kinds, weighted{"pause", 3 + e.rng.IntN(6)})

@@ -125,7 +125,7 @@ func (s shell) Rewind(ctx context.Context, v *election.View, act election.Rewind
 	}
 	w.checks.destroy(n, src, "rewind")
 	begin := n.disk.ctl.Timeline
-	n.disk.kind, n.disk.made = election.DataPartial, false
+	n.disk.kind, n.disk.made, n.disk.fresh = election.DataPartial, false, false
 	if !w.bug(BugKeepData) {
 		n.disk.data = ""
 	}
@@ -141,6 +141,9 @@ func (s shell) Rewind(ctx context.Context, v *election.View, act election.Rewind
 
 func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) error {
 	w, n, leader := s.w, s.n, v.Store.Cluster.Leader.Name
+	if act.Source == "" && w.cfg.Habits {
+		return s.restore(ctx)
+	}
 	if act.Source == "" { // nobody has a backup here
 		act.Source = election.RemoteCluster
 	}
@@ -181,7 +184,7 @@ func (n *node) clear() {
 	if n.disk.kind == election.DataPartial {
 		n.retire()
 	}
-	n.disk = disk{kind: election.DataPartial}
+	n.disk = disk{kind: election.DataPartial, fresh: true}
 }
 
 func (s shell) CopyRemote(ctx context.Context, _ election.Source) error {
@@ -205,6 +208,7 @@ func (s shell) Init(ctx context.Context) error {
 	}
 	n.disk, n.newestTL = w.newDisk(), 1
 	d := &n.disk
+	d.fresh = true
 	d.kind, d.ctl.State, d.ctl.Checkpoint, d.shut = election.DataPartial, postgres.ControlShutDown, d.end(), d.end()
 	return nil
 }

@@ -229,6 +229,8 @@ func (w *World) causeRare(kind string, n, other *node) {
 		w.change(fmt.Sprintf("synchronous mode %d, strict %t, %d nodes", mode, strict, nodes), func(s *settings) {
 			s.Mode, s.Strict, s.Nodes = mode, strict, nodes
 		})
+	case "take backup", "raise setting", "unclear configuration", "patroni":
+		w.causeHabit(kind)
 	case "pause":
 		w.pause()
 	case "rename":

@@ -27,6 +27,7 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		control := d.ctl
 		found.DataID, found.Signal, found.Control = d.data, d.signal, &control
 	}
+	found.OfCluster = found.Data == election.DataPartial && !d.fresh
 	if c := &s.Known.Cluster; c.Leader.Present && found.Data == election.DataCluster && c.Initialize.SystemID == d.systemID() {
 		n.members = election.HoldersOfData(*c, n.name)
 	}
@@ -39,6 +40,9 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		return nil
 	}
 	found.Said = pg.says()
+	if pg.outgrown && pg.state == srvStandby {
+		found.Outgrown = "max_connections"
+	}
 	found.Sync = election.LocalSync{Known: true, Setting: n.sync.setting}
 	if p := s.proof; pg.state == srvPrimary && p.pid == pg.pid && p.gen == n.sync.gen && p.barrier != 0 {
 		found.Sync.InForce, found.Sync.Barrier = true, p.barrier

@@ -12,7 +12,7 @@ type portrait struct {
 	tl              election.Timeline
 	lsn             election.LSN
 	// unchecked: promoted, and without a checkpoint since.
-	answering, standby, streaming, leaving, unchecked bool
+	answering, standby, streaming, leaving, unchecked, hasData bool
 }
 
 // Describe is the value of the own member key. Without positions it is mostly what it was.
@@ -21,7 +21,7 @@ func (s shell) Describe(v *election.View, positions bool) []byte {
 	is := portrait{
 		state: s.Policy.StateWord(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held), data: v.Local.DataID, api: s.n.api, tl: l.Timeline,
 		answering: s.Answering, standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.LeavingOn(v),
-		unchecked: !s.w.cfg.Brisk && held && v.Local.PromotedCheckpoint == election.No,
+		hasData: l.Data == election.DataCluster, unchecked: !s.w.cfg.Brisk && held && v.Local.PromotedCheckpoint == election.No,
 	}
 	if positions {
 		is.lsn = l.LSN
@@ -39,6 +39,9 @@ func (is portrait) encode(a *agent) []byte {
 		Version: "4.1.4", PghaVersion: "1", Incarnation: a.inc, DataID: is.data,
 	}}
 	if !is.answering {
+		if is.hasData {
+			m.DownTimeline = is.tl
+		}
 		return dcs.EncodeMember(m)
 	}
 	m.Timeline, m.XlogLocation = is.tl, is.lsn

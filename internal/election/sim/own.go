@@ -151,6 +151,9 @@ func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen
 	if err := s.Fencer.Reload(ctx); err != nil {
 		return f, true, err
 	}
+	if n.pg.goOn() {
+		return f, true, errNot("the server ends")
+	}
 	for pid := n.pg.pid; !n.pg.stands(); {
 		if n.pg.pid != pid || !s.Sleep(ctx, 10*time.Millisecond) {
 			return f, true, errNot("not proven")

@@ -29,6 +29,7 @@ type server struct {
 	local    bool          // it listens to nobody outside (bootstrap)
 	asked    bool          // promotion was requested
 	replayed election.LSN  // how far a standby has replayed
+	outgrown bool          // its replay is paused: the primary has a larger setting
 	received bool          // a walreceiver ran in this life
 	upstream string
 	stream   *stream
@@ -118,7 +119,7 @@ func (s *server) start(upstream string, local bool) {
 	s.begin()
 	s.since = w.now
 	w.note(s.n.index, "postmaster %d starts (standby %t, timeline %d, %s)", s.pid, d.signal, d.tl, d.end())
-	s.state, s.asked, s.local, s.received = srvStarting, false, local, false
+	s.state, s.asked, s.local, s.received, s.outgrown = srvStarting, false, local, false, false
 	s.master, s.sync, s.waiters, s.released = s.n.sync, s.n.sync, nil, 0
 	s.upstream = upstream
 	s.replayed = d.ctl.Checkpoint
@@ -200,7 +201,7 @@ func (s *server) noteReplay() {
 // promote ends recovery: everything in the local log is replayed first, then a new timeline begins. Numbers below the one that the leader
 // epoch reserved may have been used by others: their history files were put here so that PostgreSQL passes them over.
 func (s *server) promote() {
-	if s.state != srvStandby || s.asked {
+	if s.state != srvStandby || s.asked || s.goOn() {
 		return
 	}
 	s.asked = true

@@ -150,8 +150,10 @@ func (st *stream) deliver() {
 			to.tl, to.hist = last.tl, from.hist[:i]
 			st.to.n.learn(last.tl)
 		}
-		st.to.replayed = to.end()
-		st.to.noteReplay()
+		if !st.to.outgrown {
+			st.to.replayed = to.end()
+			st.to.noteReplay()
+		}
 		st.to.push()
 		st.reply()
 	}

@@ -14,6 +14,7 @@ type settings struct {
 	TTL time.Duration
 	election.SyncPolicy
 	Failsafe, Pause, Standby bool
+	Unclear                  bool `json:",omitempty"` // whether it asks for a standby cluster
 }
 
 func (s settings) encode() []byte {

@@ -134,6 +134,7 @@ func TestFreshSeedsKeepTheInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds of standby clusters", first|Standby, seeds/8)
 	all += tryFresh(t, "seeds with slots on standbys", first|Slots|Moved, seeds/8)
 	all += tryFresh(t, "seeds of clusters that become one", first|Sites, seeds/8)
+	all += tryFresh(t, "seeds with the habits of Patroni's users", first|Habits, seeds/8)
 	all += tryFresh(t, "long lives", first|Long|Paused, asked(livesVariable, freshLives))
 	fmt.Printf("sim: all of them: %.0f simulated cluster-hours, %.0f a CPU minute\n", all.Hours(), all.Hours()/(cpuTime(t)-used).Minutes())
 }

@@ -19,6 +19,7 @@ type record struct {
 // disk is a data directory.
 type disk struct {
 	kind   election.DataState
+	fresh  bool // it is unfinished, and was to be a new cluster
 	made   bool // a bootstrap has finished it, and only the mark of an unfinished directory is left to go
 	wal    []record
 	tl     election.Timeline
@@ -76,7 +77,7 @@ func copyOf(src *disk) disk {
 	c.signal = true
 	c.ctl.State = postgres.ControlInArchiveRecovery
 	c.ctl.MinRecoveryEndTimeline, c.ctl.MinRecoveryEnd = src.tl, src.end()
-	c.told, c.made = 0, false
+	c.told, c.made, c.fresh = 0, false, false
 	return c
 }
 

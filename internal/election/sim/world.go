@@ -32,6 +32,7 @@ type World struct {
 	wanted    settings // the configuration as the operators left it last
 	config    settingsRead
 	copies    int
+	backup    disk    // the last one
 	versions  *engine // draws what version an agent is of; nil: all are of this one
 }
 

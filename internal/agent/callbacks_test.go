@@ -16,7 +16,6 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/config"
-
 	"github.com/pgha/pgha/internal/election"
 )
 

@@ -130,3 +130,9 @@ func MayNameSystem(v View) bool {
 	c := &v.Store.Cluster
 	return !c.Leader.Present && c.Initialize.State == BootstrapNever && v.Local.SystemID != "" && v.Local.Data == DataCluster
 }
+
+// madeHere says that the unfinished directory is a new cluster that this member has published. The mark goes with the next look. Nobody else
+// has that data yet.
+func madeHere(v *View) bool {
+	return !v.Local.OfCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name
+}

@@ -316,6 +316,20 @@ func vacantRows() []row {
 			name: "a member without data restores a backup, where that needs no leader", view: vacant(), rule: "vacant.restore", want: []Action{Clone{}},
 			with: func(v *View) { v.Policy.MayRestore, v.Local = true, Local{Data: DataEmpty, Server: ServerDown} },
 		},
+		{ // seed 72057594037928019
+			name: "a member that has just published a new cluster restores nothing over it", view: vacant(), rule: "vacant.no_data", trouble: true,
+			with: func(v *View) {
+				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, Server: ServerDown}
+				v.Store.Cluster.LeaderEpoch.Holder = v.Self.Name
+			},
+		},
+		{
+			name: "a former leader restores a backup over its unfinished copy", view: vacant(), rule: "vacant.restore", want: []Action{Clone{Partial: true}},
+			with: func(v *View) {
+				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, OfCluster: true, Server: ServerDown}
+				v.Store.Cluster.LeaderEpoch.Holder = v.Self.Name
+			},
+		},
 		{
 			name: "a backup that could not be restored is tried again later", view: vacant(), rule: "vacant.restore", trouble: true, wake: time.Second,
 			with: func(v *View) {

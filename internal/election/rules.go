@@ -1168,10 +1168,11 @@ var roleRules = []rule{
 	{
 		id: "vacant.restore",
 		doc: "This member makes its data from a backup: its directory is empty, nobody leads, and a method of `create_replica_methods` needs no leader (`no_leader`). " +
-			"In a standby cluster of which no member that runs and may lead has data it copies the remote cluster. It leads only if it has enough, as any other standby.",
+			"In a standby cluster of which no member that runs and may lead has data it copies the remote cluster. It leads only if it has enough, as any other standby. " +
+			"A new cluster that this member has made and published is not replaced.",
 		when: func(v *View) bool {
 			return v.nobodyLeads() && (v.Policy.MayRestore || lostByAll(v)) && !v.Policy.Pause && v.Store.Cluster.Initialize.State == BootstrapDone &&
-				v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial)
+				v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial && !madeHere(v))
 		},
 		then: func(v *View) Plan {
 			if v.notYet(JobClone) > 0 {

@@ -77,7 +77,17 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
 	}
 	s.Gone = goneAfter(s.Gone, before, c, now)
 	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
+	if s.patroniLedSinceSync() {
+		// A Patroni leaves the sync key as it is while it wants no other set. It keeps its own fields true, and knows nothing of ours.
+		s.Cluster.Sync.QuorumConfig = nil
+	}
 	return back
+}
+
+// patroniLedSinceSync says that a Patroni wrote the last leader key, after the sync key was written. A key without a lease was written by hand.
+func (s *Store) patroniLedSinceSync() bool {
+	c := &s.Cluster
+	return patroniLedLast(s) && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || s.Vacancy.Lease != 0)
 }
 
 // TakeProof takes up the leader key as a read of it showed it at a revision, if that is newer than what is known.

@@ -113,3 +113,28 @@ func TestTheLastLeaderIsRemembered(t *testing.T) {
 		t.Errorf("got %s after %s, over %d", s.LastLeader, s.LedBefore, len(s.LastMembers))
 	}
 }
+
+// A Patroni writes the sync key only when it wants another set. Nobody could vote against it, and nobody could lead without votes
+// (seed 72057594037928524).
+func TestAQuorumConfigurationEndsWhenAPatroniLeads(t *testing.T) {
+	for name, c := range map[string]struct {
+		leader Leader
+		counts bool
+	}{
+		"the key of the leader epoch": {Leader{Present: true, Name: "a", ModRevision: 10, Lease: 1}, true},
+		"a Patroni's key":             {Leader{Present: true, Name: "a", ModRevision: 20, Lease: 2}, false},
+		"a key before the sync key":   {Leader{Present: true, Name: "a", ModRevision: 12, Lease: 1}, true},
+		"a key written by hand":       {Leader{Present: true, Name: "a", ModRevision: 20}, true},
+	} {
+		var s Store
+		for _, leader := range []Leader{c.leader, {}} {
+			s.Take(&Cluster{
+				Revision: s.Revision + 20, Leader: leader, LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
+				Sync: SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
+			}, nil, 1)
+			if got := s.Cluster.Sync.QuorumConfig != nil; got != c.counts {
+				t.Errorf("%s, present %t: counts %t", name, leader.Present, got)
+			}
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package lease_test
+
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/election/lease"
+)
+
+// The word about a lease may come after the next one was granted.
+func TestOnlyTheLeaseThatIsGoneIsReplaced(t *testing.T) {
+	t.Parallel()
+	k := withLease()
+	if k.Gone(6); k != withLease() || k.TTLOf(6) != 0 || k.TTLOf(7) != ttl {
+		t.Errorf("after the end of an earlier lease: %+v", k)
+	}
+	k.Gone(7)
+	if _, counts := k.Proven(lease.Round{Lease: 7}, lease.Answer{Sent: began, TTL: ttl, Holds: true}); counts {
+		t.Error("a late answer counts for a lease that is gone")
+	}
+	if got := k.Next(at(began)).Do; got != lease.Grant {
+		t.Errorf("request %d without a lease", got)
+	}
+}
+
+// The server may still be writable. Only Drop ends a leader lease, and says what to disarm.
+func TestALeaderLeaseIsRememberedAfterItsLeaseIsGone(t *testing.T) {
+	t.Parallel()
+	k := leading()
+	if k.Gone(7); k.Leader() != leading().Own || k.Drop(false) != 3 {
+		t.Errorf("keeper %+v", k)
+	}
+}
+
+// The fencer may have been armed again before its answer came.
+func TestOnlyTheArmThatWasDisarmedIsForgotten(t *testing.T) {
+	t.Parallel()
+	k := leading()
+	if k.Disarmed(2); k != leading() {
+		t.Errorf("after the end of an earlier arm: %+v", k)
+	}
+	k.Disarmed(3)
+	if ready, err := k.Ready(armed()); ready || err != nil {
+		t.Errorf("the fencer is not to be armed again: ready: %t, %v", ready, err)
+	}
+	if arm := k.Drop(false); arm != 0 {
+		t.Errorf("arm %d is disarmed twice", arm)
+	}
+}
+
+// Released stays: an earlier request for the same key may still be on its way.
+func TestAReleaseThatWasNotSentLeavesTheKeyInUse(t *testing.T) {
+	t.Parallel()
+	k := leading()
+	k.Release(50)
+	if _, err := k.Ready(armed()); err == nil {
+		t.Error("a server may start while the key may go")
+	}
+	k.NotSent()
+	if ready, err := k.Ready(armed()); !ready || err != nil || k.Own != leading().Own || k.Released != 50 {
+		t.Errorf("ready: %t, %v, keeper %+v", ready, err, k)
+	}
+}

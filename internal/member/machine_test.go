@@ -70,6 +70,9 @@ func (p *machine) do(what string) error {
 
 func (p *machine) down() {
 	pid := int(p.pid.Swap(0))
+	if pid == 0 {
+		return // a server that was told twice to stop exits once
+	}
 	p.m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: pid})
 	p.m.Fencer.Event(fencer.Event{Kind: fencer.EventDown, Pid: pid})
 }

@@ -1,0 +1,130 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// minutes is an upkeep that notes when decisions are made.
+type minutes struct {
+	begun election.Instant
+	soon  time.Duration
+	err   error
+	mu    sync.Mutex
+	at    []time.Duration
+}
+
+func (u *minutes) Decided(v *election.View, _ *election.Plan) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.at = append(u.at, v.Now-u.begun)
+}
+
+func (u *minutes) Begun(context.Context, *election.View, *election.Plan) (time.Duration, error) {
+	return u.soon, u.err
+}
+
+// decideFor runs the loop for a time. News from before that time is dropped.
+func decideFor(t *testing.T, m *Member, u *minutes, d time.Duration) error {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	defer cancel()
+	m.news, m.upkeep, u.begun = m.w.NewSignal(), u, m.w.Now()
+	err := m.Decide(ctx)
+	synctest.Wait()
+	return err
+}
+
+func TestWhenAMemberDecides(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct {
+		before func(*Member, *minutes)
+		want   []time.Duration
+	}{
+		"at the heartbeat":            {func(m *Member, _ *minutes) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
+		"without a configuration":     {func(m *Member, _ *minutes) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
+		"at news, and in step again":  {func(m *Member, _ *minutes) { time.AfterFunc(s, m.News) }, []time.Duration{0, s, 3 * s}},
+		"when the upkeep asks for it": {func(_ *Member, u *minutes) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
+		"when the plan asks for it": {
+			func(m *Member, _ *minutes) { m.Known.Seen, m.Local = true, election.Local{} }, []time.Duration{0, s, 2 * s, 3 * s, 4 * s},
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _ := onHost(t)
+			u := &minutes{}
+			c.before(m, u)
+			if err := decideFor(t, m, u, 9*s/2); !errors.Is(err, context.DeadlineExceeded) || !slices.Equal(u.at, c.want) {
+				t.Errorf("%s: decided at %v, want %v; %v", name, u.at, c.want, err)
+			}
+		})
+	}
+}
+
+func TestAFailureOfTheUpkeepEndsTheLoop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := onHost(t)
+		u := &minutes{err: errBroken}
+		if err := decideFor(t, m, u, time.Minute); !errors.Is(err, errBroken) || len(u.at) != 1 {
+			t.Errorf("decided at %v; %v", u.at, err)
+		}
+	})
+}
+
+// No plan asks for the member key or for the fencer's policy.
+func TestTheLoopPublishesAndTendsBesideThePlan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := onHost(t)
+		m.round(t.Context())
+		m.Known.Seen, m.Local = true, election.Local{At: m.w.Now()}
+		h.describe = func(bool) string { return "{}" }
+		h.connect(func(st *fencer.State) { st.Policy = fencer.PolicyObserve })
+		_ = decideFor(t, m, &minutes{}, time.Second/2)
+		if _, published := m.see(t).Member("a"); !published || h.fence().Policy != fencer.PolicyKill {
+			t.Errorf("published: %t, policy %q", published, h.fence().Policy)
+		}
+	})
+}
+
+// No news tells that a proof is missing. The heartbeat is too slow here.
+func TestALeaderWithoutAProofStopsItsServerBeforeTheFencerDoes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		write(t, m, dcs.WriteInitialize(m.Own.Revision, m.Known.Cluster.Initialize, systemID), dcs.PutConfig([]byte("{}")))
+		m.Policy.LoopWait, m.Local.PromotedCheckpoint = time.Hour, election.Yes
+		h.describe = func(bool) string { return "{}" }
+		left := m.Own.DemoteAt(m.MarginOf(m.Own)) - m.w.Now()
+		time.AfterFunc(left-time.Millisecond, func() {
+			if m.Fencer.IsDown() {
+				t.Error("the server is down before its time")
+			}
+		})
+		_ = decideFor(t, m, &minutes{}, left+5*time.Millisecond)
+		pass(retryPause)
+		if st := h.fence(); h.told() != "immediate" || m.Own.Held() || st.Armed || st.Token.Until <= m.w.Now() {
+			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.told(), m.Own, st, m.w.Now())
+		}
+	})
+}
+
+func TestAProofSinceTheDecisionPutsTheNextOneOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := asPrimary(t)
+		m.Policy.LoopWait = time.Hour
+		v := m.now()
+		pass(time.Second)
+		m.round(t.Context())
+		pass(2 * time.Second)
+		want := m.Own.DemoteAt(v.Policy.Margin) - m.w.Now() + time.Millisecond
+		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.Own == m.Own {
+			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.Own)
+		}
+	})
+}

@@ -1,0 +1,136 @@
+package member
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// After a release the member knows whether it leads. If it does, no request is on its way that could still take its key.
+func TestHowAReleaseEnds(t *testing.T) {
+	for name, c := range map[string]struct {
+		before    func(*host)
+		faults    memory.Faults
+		kept      bool
+		rewritten bool
+	}{
+		"it is done":                                {before: (*host).down},
+		"the answer was lost":                       {before: (*host).down, faults: memory.Faults{Writes: memory.UnknownDone}},
+		"the request was lost":                      {before: (*host).down, faults: memory.Faults{Writes: memory.UnknownNotDone}, kept: true, rewritten: true},
+		"the store is out of reach":                 {before: (*host).down, faults: memory.Faults{Partition: true}, kept: true},
+		"the server runs":                           {before: func(h *host) { h.connect(func(st *fencer.State) { st.Primary = false }) }, kept: true},
+		"only the fencer knows that a primary runs": {before: func(h *host) { h.down(); h.pid.Store(8) }, kept: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asPrimary(t)
+			before := m.Own.Revision
+			c.before(h)
+			m.faults(c.faults)
+			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
+			err := m.release(t.Context(), "a test")
+			pass(time.Second)
+			key := leaderKey(t, m)
+			if (err != nil) != c.kept || key.Present != c.kept || m.Own.Revision != key.ModRevision || m.Releasing != 0 {
+				t.Errorf("%s: %v, key %+v, keeper %+v", name, err, key, m.Keeper)
+			}
+			if c.kept && (key.ModRevision != before) != c.rewritten || !c.kept && h.fence().Armed {
+				t.Errorf("%s: revision %d, was %d; armed: %t", name, key.ModRevision, before, h.fence().Armed)
+			}
+		})
+	}
+}
+
+// The agent does not wait for ever. Its first request may still arrive, whatever becomes of a second one.
+func TestAnAgentThatStopsLeavesAReleaseOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		h.down()
+		m.Stopping = true
+		m.faults(memory.Faults{Writes: memory.UnknownNotDone})
+		begun := m.w.Now()
+		if err := m.release(t.Context(), "a test"); err == nil || m.w.Now()-begun > election.ReleasePatience {
+			t.Errorf("after %s: %v", m.w.Now()-begun, err)
+		}
+		m.faults(memory.Faults{Partition: true})
+		_ = m.release(t.Context(), "a test")
+		if _, err := m.ensureArmed(t.Context()); err == nil || h.fence().Armed {
+			t.Errorf("a primary may start under the key: %v", err)
+		}
+	})
+}
+
+// The others need not wait for the lease. A successor that lags does not keep the key here.
+func TestALeaderThatStopsReleasesItsKeyWithTheEndOfItsWAL(t *testing.T) {
+	for name, c := range map[string]struct {
+		successor string
+		lags      error
+	}{
+		"no successor":          {},
+		"a successor":           {successor: "b"},
+		"a successor that lags": {"b", errBroken},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asPrimary(t)
+			m.peers = heir{lacks: c.lags}
+			carry(m, election.StopServer{Fast: true, ReleaseAfter: true, Successor: c.successor})
+			res, ended := outcome(m, election.JobStop)
+			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.Own.Held() || h.fence().Armed {
+				t.Errorf("%s: result %+v, key %+v, release %+v, armed: %t", name, res, now.Leader, now.Release, h.fence().Armed)
+			}
+		})
+	}
+}
+
+// A store that was restored shows an old leader key. The leader writes over the key that it saw, and over no other.
+func TestALeaderPutsItsKeyBackOnlyOverTheOneThatItSaw(t *testing.T) {
+	for _, changed := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asPrimary(t)
+			passKey(t, m, "b")
+			if m.see(t); changed {
+				passKey(t, m, "c")
+			}
+			carry(m, election.PutBack{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
+			key, token := leaderKey(t, m), h.fence().Token
+			if (key.Name == "c") != changed || (m.Own.Revision == key.ModRevision) == changed || token.LeaderRevision != m.Own.Revision {
+				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.Own, token)
+			}
+		})
+	}
+}
+
+func TestAStrayKeyIsDeletedOnlyAsItWasSeen(t *testing.T) {
+	for _, changed := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _ := asStandby(t)
+			seen := m.Known.Cluster.Leader
+			if changed {
+				passKey(t, m, "c")
+			}
+			carry(m, election.DeleteStrayKey{Name: seen.Name, Revision: seen.ModRevision})
+			if _, failure := m.Last(&m.steps.strayKey); leaderKey(t, m).Present != changed || failure != "" {
+				t.Errorf("changed: %t: key %+v, failure %q", changed, leaderKey(t, m), failure)
+			}
+		})
+	}
+}
+
+// The watch may lag. The loser of a race learns from the store who has won.
+func TestTheLoserOfARaceKnowsTheWinner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := onHost(t)
+		m.round(t.Context())
+		if _, err := m.store.Apply(t.Context(), dcs.AcquireLeader("b", 0, *m.see(t), election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil)); err != nil {
+			t.Fatal(err)
+		}
+		carry(m, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: "a"}})
+		if v := m.now(); v.Store.Cluster.Leader.Name != "b" || v.Own.Held() || h.fence().Armed {
+			t.Errorf("known leader %+v, leader lease %+v, armed: %t", v.Store.Cluster.Leader, v.Own, h.fence().Armed)
+		}
+	})
+}

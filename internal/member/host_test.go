@@ -1,0 +1,281 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// host is a machine for tests that go on over time. Its fencer keeps a token and refuses as the real one does. Its data can be replaced.
+type host struct {
+	*machine
+	people *diary
+	// state is the fencer's own. The lock of the machine guards it.
+	state fencer.State
+	// during says what happens while the server does something.
+	during map[string]func()
+}
+
+// onHost is member a with a standby that runs. Its lease has the short ttl.
+func onHost(t *testing.T) (*Member, *host) {
+	t.Helper()
+	m, p := withServer(t)
+	h := &host{machine: p, people: &diary{answers: map[uint64]string{}}, state: fencer.State{PID: 1}, during: map[string]func(){}}
+	m.server, m.people, m.Policy.TTL = h, h.people, ttl
+	m.Local = election.Local{Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: election.RoleStandby, Timeline: 1}
+	h.connect(func(*fencer.State) {})
+	return m, h
+}
+
+// asPrimary is member a as the leader. Its server is a primary, and its fencer is armed.
+func asPrimary(t *testing.T) (*Member, *host) {
+	t.Helper()
+	m, h := onHost(t)
+	lead(t, m, "a")
+	m.see(t)
+	m.Local.Role = election.RolePrimary
+	h.connect(func(st *fencer.State) { st.Primary = true })
+	if _, err := m.ensureArmed(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return m, h
+}
+
+// asStandby is member a while b leads.
+func asStandby(t *testing.T) (*Member, *host) {
+	t.Helper()
+	m, h := onHost(t)
+	write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil), dcs.PutMember("b", 0, []byte("{}")))
+	return m, h
+}
+
+// passKey gives the leader key to another member, or to nobody if the name is empty. Member a does not see that.
+func passKey(t *testing.T, m *Member, to string) {
+	t.Helper()
+	op := dcs.Op{Key: dcs.KeyLeader, Value: []byte(to), Delete: to == ""}
+	if res, err := m.store.Apply(t.Context(), dcs.Txn{Then: []dcs.Op{op}}); err != nil || !res.Done {
+		t.Errorf("the leader key did not go to %q: %v", to, err)
+	}
+}
+
+// leaderKey is the key as the store has it. Member a does not see that.
+func leaderKey(t *testing.T, m *Member) election.Leader {
+	t.Helper()
+	c, err := m.store.Load(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c.Leader
+}
+
+// pass lets time go by in a bubble. Then it waits until everybody rests.
+func pass(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+func (h *host) with(fn func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	fn()
+}
+
+// connect changes the fencer, and the member connects to it anew.
+func (h *host) connect(change func(*fencer.State)) {
+	h.with(func() { change(&h.state) })
+	h.m.Fencer.Connected(h, h.fence())
+}
+
+// fence is what the fencer holds at this moment.
+func (h *host) fence() (st fencer.State) {
+	h.with(func() { st = h.state })
+	st.Postmaster = int(h.pid.Load())
+	return st
+}
+
+// fail makes something go wrong from now on. Nil mends it.
+func (h *host) fail(what string, err error) { h.with(func() { h.fails[what] = err }) }
+
+func (h *host) failure(what string) (err error) {
+	h.with(func() { err = h.fails[what] })
+	return err
+}
+
+func (h *host) work(what string) error {
+	if happens := h.during[what]; happens != nil {
+		happens()
+	}
+	return h.do(what)
+}
+
+// What a fencer does.
+
+func (h *host) State(context.Context) (fencer.State, error) { return h.fence(), nil }
+
+func (h *host) Arm(_ context.Context, t fencer.Token) (err error) {
+	h.with(func() {
+		if err = h.fails["arm"]; err == nil {
+			h.state.Armed, h.state.Token, h.state.LastArm = true, t, t.Arm
+		}
+	})
+	return err
+}
+
+func (h *host) Renew(_ context.Context, arm uint64, revision int64, until time.Duration) (err error) {
+	h.with(func() {
+		t := &h.state.Token
+		if err = h.fails["renew"]; !h.state.Armed || t.Arm != arm {
+			err = fencer.ErrArm
+		}
+		if err == nil {
+			t.LeaderRevision, t.Until = revision, max(t.Until, until)
+		}
+	})
+	return err
+}
+
+func (h *host) Disarm(context.Context, uint64) error {
+	if st := h.fence(); st.Postmaster != 0 && (st.Primary || st.Promoted) && st.Policy != fencer.PolicyObserve {
+		return fencer.ErrWritable
+	}
+	h.with(func() { h.state.Armed = false })
+	return nil
+}
+
+func (h *host) SetPolicy(_ context.Context, p fencer.Policy) error {
+	err := h.do(string(p))
+	if err == nil {
+		h.with(func() { h.state.Policy = p })
+	}
+	return err
+}
+
+func (h *host) Start(_ context.Context, spec fencer.StartSpec) (int, error) {
+	what := "standby"
+	if spec.Primary {
+		what = "primary"
+	}
+	if st := h.fence(); spec.Primary && (!st.Armed || st.Token.Arm != spec.Arm) {
+		return 0, fencer.ErrArm
+	}
+	if err := h.do(what); err != nil {
+		return 0, err
+	}
+	h.with(func() { h.state.Primary, h.state.Promoted = spec.Primary, false })
+	h.pid.Store(8)
+	return 8, nil
+}
+
+func (h *host) Signal(context.Context, syscall.Signal) error { return h.do("reload") }
+
+// What a server does.
+
+func (h *host) ArchiveLeft(context.Context, *election.View) func() {
+	_ = h.work("archive")
+	return func() { _ = h.do("tell") }
+}
+
+func (h *host) CanRewind(context.Context, *election.View, election.Rewind) error {
+	return h.failure("can")
+}
+
+func (h *host) CanClone(context.Context, *election.View, election.Clone) error {
+	return h.failure("can")
+}
+
+func (h *host) MayFollow(context.Context, *election.View, election.Follow) (Comparison, error) {
+	return h.compare()
+}
+
+func (h *host) Classify(err error) (election.FailureClass, time.Duration) {
+	switch {
+	case errors.Is(err, context.Canceled):
+		return election.ClassCanceled, 0
+	case errors.Is(err, errRefused):
+		return election.ClassRefused, time.Minute
+	}
+	return election.ClassOther, 0
+}
+
+var errRefused = errors.New("refused")
+
+func (h *host) Rewind(context.Context, *election.View, election.Rewind) error {
+	return h.work("rewind")
+}
+func (h *host) Clone(context.Context, *election.View, election.Clone) error   { return h.work("clone") }
+func (h *host) CanRestart(context.Context, *election.View) error              { return h.failure("can") }
+func (h *host) BeforeStandby(context.Context, *election.View, Upstream) error { return nil }
+func (h *host) StartAnyhow(_ context.Context, start, _ func() error) error    { return start() }
+func (h *host) Accepts(context.Context) bool                                  { return h.failure("accept") == nil }
+func (h *host) Answers(context.Context) bool                                  { return h.failure("answer") == nil }
+func (h *host) Unfreeze() error                                               { return h.do("unfreeze") }
+func (h *host) StartFailure() error                                           { return errBroken }
+func (h *host) CallMe(string) string                                          { return "" }
+func (h *host) Applied(Changed)                                               {}
+func (h *host) Status(*election.View, election.LSN) election.Status           { return election.Status{} }
+
+// diary keeps what people are told of jobs and commands.
+type diary struct {
+	noPeople
+	mu      sync.Mutex
+	jobs    []string
+	answers map[uint64]string
+}
+
+func (d *diary) note(what string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.jobs = append(d.jobs, what)
+}
+
+func (d *diary) JobStarts(job election.Job) { d.note(string(job.Kind) + " starts") }
+
+func (d *diary) JobEnds(job election.Job, _ election.Role, _ time.Duration, _ error) {
+	d.note(string(job.Kind) + " ends")
+}
+
+func (d *diary) Answer(id uint64, outcome string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if _, given := d.answers[id]; !given {
+		d.answers[id] = outcome
+	}
+}
+
+func (d *diary) told() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return strings.Join(d.jobs, ", ")
+}
+
+func (d *diary) answered() map[uint64]string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return maps.Clone(d.answers)
+}
+
+// outcome is how the last job of a kind ended.
+func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bool) {
+	results := m.now().Results
+	if i := slices.IndexFunc(results, func(r election.JobResult) bool { return r.Kind == kind }); i >= 0 {
+		return results[i], true
+	}
+	return res, false
+}
+
+// carry has the member carry out an action, and gives it a second.
+func carry(m *Member, act election.Action) {
+	m.Carry(m.now(), &election.Plan{Actions: []election.Action{act}})
+	pass(time.Second)
+}

@@ -1,0 +1,227 @@
+package member
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// lasting is work that takes a time and ends with an error, or with none.
+func lasting(d time.Duration, err error) func(context.Context) error {
+	return func(context.Context) error {
+		time.Sleep(d)
+		return err
+	}
+}
+
+func TestOneJobRunsAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := onHost(t)
+		begun := m.w.Now()
+		m.runJob(election.Job{Kind: election.JobClone}, lasting(time.Minute, nil))
+		pass(time.Second)
+		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
+		pass(time.Second)
+		if job := m.now().Job; job.Kind != election.JobClone || job.Since != begun {
+			t.Errorf("the job is %+v", job)
+		}
+		pass(time.Minute)
+		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
+		synctest.Wait()
+		if told := h.people.told(); told != "clone starts, clone ends, start starts, start ends" {
+			t.Errorf("people were told: %s", told)
+		}
+	})
+}
+
+func TestTheEndOfAJobBecomesAFact(t *testing.T) {
+	for name, c := range map[string]struct {
+		err  error
+		want election.JobResult // At counts from the end of the work
+	}{
+		"a success":                        {},
+		"a failure":                        {errBroken, election.JobResult{Err: "broken", Class: election.ClassOther, Failures: 1}},
+		"a failure that asks for patience": {errRefused, election.JobResult{Err: "refused", Class: election.ClassRefused, Failures: 1, At: time.Minute}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _ := onHost(t)
+			m.Doing = election.StateCreating
+			m.runJob(election.Job{Kind: election.JobClone, For: 50}, lasting(time.Second, c.err))
+			m.news.Wait(t.Context(), time.Millisecond) // the fencer has connected
+			want := c.want
+			want.Kind, want.For, want.At = election.JobClone, 50, want.At+m.w.Now()+time.Second
+			if !m.news.Wait(t.Context(), 2*time.Second) {
+				t.Errorf("%s: the end is no news", name)
+			}
+			synctest.Wait()
+			if got, _ := outcome(m, election.JobClone); got != want || m.Job != (election.Job{}) || m.Doing != "" {
+				t.Errorf("%s: result %+v, want %+v; job %+v, doing %q", name, got, want, m.Job, m.Doing)
+			}
+		})
+	}
+}
+
+// The end of a job is news, and the next decision may start the job again. That must not spin.
+func TestAJobThatFailsAtOnceTakesAMoment(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := onHost(t)
+		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, errBroken))
+		if pass(retryFirst / 2); m.now().Job.Kind == election.JobNone {
+			t.Error("the job is over at once")
+		}
+		if pass(retryFirst); m.now().Job.Kind != election.JobNone {
+			t.Error("the job goes on")
+		}
+	})
+}
+
+// watched is a host that tells of each look at its server.
+type watched struct {
+	*host
+	look func(context.Context)
+}
+
+func (w watched) See(ctx context.Context, s *Seen) func() {
+	w.look(ctx)
+	return w.host.See(ctx, s)
+}
+
+// The next decision must see what the job left behind. That holds for a job that was called off, too.
+func TestAJobIsOverOnlyAfterALookAtTheServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := onHost(t)
+		var during []election.JobKind
+		m.server = watched{h, func(ctx context.Context) {
+			if ctx.Err() == nil {
+				during = append(during, m.now().Job.Kind)
+			}
+		}}
+		m.runJob(election.Job{Kind: election.JobPromote}, lasting(time.Second, nil))
+		m.CancelJob("a test")
+		if pass(2 * time.Second); !slices.Equal(during, []election.JobKind{election.JobPromote}) {
+			t.Errorf("looked during the jobs %q", during)
+		}
+	})
+}
+
+// A program that is killed fails in its own words. Those say nothing of the data.
+func TestAJobThatIsCalledOffRunsUntilItHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := onHost(t)
+		m.runJob(election.Job{Kind: election.JobRewind}, func(ctx context.Context) error {
+			<-ctx.Done()
+			return lasting(2*time.Second, errBroken)(ctx)
+		})
+		carry(m, election.CancelJob{Why: "a test"})
+		if job := m.now().Job; job.Kind != election.JobRewind || !job.Cancelling {
+			t.Errorf("while it ends the job is %+v", job)
+		}
+		pass(2 * time.Second)
+		if res, _ := outcome(m, election.JobRewind); res.Class != election.ClassCanceled {
+			t.Errorf("result %+v", res)
+		}
+		if m.CancelJob("too late"); m.now().Job != (election.Job{}) {
+			t.Errorf("after its end the job is %+v", m.now().Job)
+		}
+	})
+}
+
+func TestEachLongActionRunsAsItsJob(t *testing.T) {
+	for _, c := range []struct {
+		act  election.Action
+		as   func(*testing.T) (*Member, *host)
+		down bool
+		kind election.JobKind
+		did  string
+	}{
+		{election.StartStandby{Upstream: "b", ConnURL: "postgres://b/"}, asStandby, true, election.JobStart, "standby"},
+		{election.StartPrimary{}, asPrimary, true, election.JobStart, "primary"},
+		{election.Demote{}, asPrimary, false, election.JobDemote, "immediate"},
+		{election.StopServer{Fast: true}, asPrimary, false, election.JobStop, "checkpoint clean"},
+		{election.RestartServer{}, asPrimary, false, election.JobRestart, "checkpoint clean primary"},
+		{election.RestartServer{}, asStandby, false, election.JobRestart, "clean standby"},
+		{election.Rewind{Source: "b"}, asStandby, false, election.JobRewind, "clean archive tell rewind"},
+		{election.Clone{Source: "b"}, asStandby, false, election.JobClone, "clean archive tell clone standby"},
+		{election.Clone{}, onHost, true, election.JobClone, "clone standby"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := c.as(t)
+			if c.down {
+				h.down()
+			}
+			carry(m, c.act)
+			if res, ended := outcome(m, c.kind); !ended || res.Err != "" || h.told() != c.did {
+				t.Errorf("%#v: did %q, want %q; result %+v", c.act, h.told(), c.did, res)
+			}
+		})
+	}
+}
+
+func TestNoPrimaryStartsUnderAKeyThatMayBeGone(t *testing.T) {
+	for name, change := range map[string]func(*Member){
+		"the leader lease is forgotten": func(m *Member) { m.Drop(true) },
+		"the key may be given away":     func(m *Member) { m.Release(m.Own.Revision) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asPrimary(t)
+			h.down()
+			v := m.now()
+			change(m)
+			if err := m.startPrimary(t.Context(), v); err == nil || h.told() != "" {
+				t.Errorf("%s: did %q, %v", name, h.told(), err)
+			}
+		})
+	}
+}
+
+// A leader whose server never comes up gives its key away. So a start that fails late must count as a failure.
+func TestAStartThatOutlastsItsJobCountsWhenItEnds(t *testing.T) {
+	for state, failures := range map[election.ServerState]int{election.ServerRunning: 0, election.ServerDown: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asStandby(t)
+			h.down()
+			h.fail("accept", errBroken)
+			carry(m, election.StartStandby{})
+			pass(startPatience)
+			m.noteLateStart(election.ServerStarting)
+			if res, ended := outcome(m, election.JobStart); ended || m.Job.Kind != election.JobNone {
+				t.Errorf("while the server starts: result %+v, job %+v", res, m.Job)
+			}
+			m.noteLateStart(state)
+			m.noteLateStart(election.ServerDown) // this says nothing of the start
+			if res, ended := outcome(m, election.JobStart); !ended || res.Failures != failures {
+				t.Errorf("server %v: result %+v", state, res)
+			}
+		})
+	}
+}
+
+func TestAnOperatorHearsHowTheRestartEnded(t *testing.T) {
+	for name, c := range map[string]struct {
+		act                election.Action
+		fails, did, answer string
+	}{
+		"a restart":                        {act: election.RestartServer{Command: 4}, did: "clean standby"},
+		"the server would not start again": {act: election.RestartServer{Command: 4}, fails: "can", answer: "broken"},
+		"a server that was down":           {act: election.StartStandby{}, did: "standby"},
+		"a server that stays down":         {act: election.StartStandby{}, fails: "standby", did: "standby", answer: "start: broken"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asStandby(t)
+			if _, start := c.act.(election.StartStandby); start {
+				h.down()
+			}
+			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
+			h.fail(c.fails, errBroken)
+			carry(m, c.act)
+			if got := h.people.answered(); !maps.Equal(got, map[uint64]string{4: c.answer}) || len(m.Commands) != 1 || h.told() != c.did {
+				t.Errorf("%s: did %q, answers %v, open commands %+v", name, h.told(), got, m.Commands)
+			}
+		})
+	}
+}

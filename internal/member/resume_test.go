@@ -1,0 +1,317 @@
+package member
+
+import (
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/election/lease"
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// restarted is a leader whose agent was away for a second and knows nothing. Its fencer has kept the token of the leader lease before.
+func restarted(t *testing.T) (m *Member, h *host, before election.Own) {
+	t.Helper()
+	m, h = asPrimary(t)
+	before = m.Own
+	m.Keeper, m.Known = lease.Keeper{}, election.Store{}
+	pass(time.Second)
+	return m, h, before
+}
+
+// keepLease runs the keeper until the test ends. The result says whether the leader lease of the life before is settled.
+func keepLease(t *testing.T, m *Member) (settled func() bool) {
+	var told atomic.Bool
+	go func() { _ = m.KeepLease(t.Context(), func() { told.Store(true) }) }()
+	synctest.Wait()
+	return told.Load
+}
+
+// The token of the fencer is a leader lease only by the store's word (docs/safety.md, hole 8).
+func TestANewAgentLeadsOnUnderAKeyThatItWroteAnew(t *testing.T) {
+	for name, meanwhile := range map[string]func(*testing.T, *Member, *host, election.Own){
+		"nothing happened": func(*testing.T, *Member, *host, election.Own) {},
+		"the agent before wrote the key anew and died": func(t *testing.T, m *Member, _ *host, own election.Own) {
+			write(t, m, dcs.RewriteLeader(*m.see(t), own, "a"))
+		},
+		"the store is out of reach for a while": func(_ *testing.T, m *Member, _ *host, _ election.Own) {
+			m.faults(memory.Faults{Partition: true})
+			time.AfterFunc(3*time.Second, func() { m.faults(memory.Faults{}) })
+		},
+		"the agent before left a paused primary": func(_ *testing.T, _ *Member, h *host, _ election.Own) {
+			h.connect(func(st *fencer.State) { st.Armed, st.Policy, st.Token.Until = false, fencer.PolicyObserve, 1 })
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h, before := restarted(t)
+			meanwhile(t, m, h, before)
+			found := max(before.Revision, m.Known.Cluster.Leader.ModRevision)
+			m.resume(t.Context())
+			own, key, st := m.Leader(), leaderKey(t, m), h.fence()
+			if own.Revision != key.ModRevision || own.Revision <= found || own.Lease != before.Lease || m.Releasing != 0 {
+				t.Errorf("%s: leader lease %+v, key %+v, found at revision %d", name, own, key, found)
+			}
+			if !st.Armed || st.Token.LeaderRevision != own.Revision || st.Token.Until != own.FenceAt(m.MarginOf(own)) || own.Sent <= before.Sent {
+				t.Errorf("%s: leader lease %+v, armed: %t, token %+v", name, own, st.Armed, st.Token)
+			}
+		})
+	}
+}
+
+// The agent before may have sent a release just before it died.
+func TestALateReleaseOfTheAgentBeforeComesToNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, before := restarted(t)
+		m.resume(t.Context())
+		res, err := m.store.Apply(t.Context(), dcs.ReleaseLeader(before.Revision, election.Release{Name: "a"}, nil))
+		if err != nil || res.Done || !m.Own.Held() {
+			t.Errorf("released: %t, %v, leader lease %+v", res.Done, err, m.Own)
+		}
+	})
+}
+
+// The agent before took over by votes. The old leader may still show itself.
+func TestANewAgentStaysHiddenAsLongAsTheOneBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h, _ := restarted(t)
+		from := m.w.Now() + time.Second
+		h.connect(func(st *fencer.State) { st.Token.ServeFrom = from })
+		m.resume(t.Context())
+		if kept := h.fence().Token.ServeFrom; m.Sync.ServeFrom != from || kept != from {
+			t.Errorf("shown from %s, the fencer keeps %s, want %s", m.Sync.ServeFrom, kept, from)
+		}
+	})
+}
+
+// A deadline that stays would strike the next standby. A primary keeps its deadline, and the deadline does not move.
+func TestATokenThatTheStoreRefutesIsNoLeaderLease(t *testing.T) {
+	for name, meanwhile := range map[string]func(*testing.T, *Member, election.Own){
+		"another member leads": func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "b") },
+		"a namesake leads":     func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "a") },
+		"the key is gone":      func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "") },
+		"the lease is gone": func(t *testing.T, m *Member, own election.Own) {
+			if err := m.store.(memoryStore).Revoke(t.Context(), own.Lease); err != nil {
+				t.Fatal(err)
+			}
+		},
+	} {
+		for _, runs := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				m, h, before := restarted(t)
+				if meanwhile(t, m, before); !runs {
+					h.down()
+				}
+				token, key := h.fence().Token, leaderKey(t, m)
+				m.resume(t.Context())
+				if now := leaderKey(t, m); m.Own.Held() || m.Lease.ID != 0 || now != key {
+					t.Errorf("%s: leader lease %+v, lease %d, key %+v", name, m.Own, m.Lease.ID, now)
+				}
+				if st := h.fence(); st.Armed != runs || (m.Armed != 0) != runs || st.Token != token {
+					t.Errorf("%s, the primary runs: %t: armed: %t, remembered arm %d, token %+v", name, runs, st.Armed, m.Armed, st.Token)
+				}
+			})
+		}
+	}
+}
+
+func TestANewAgentAsksTheStoreUntilTheDeadlineOfTheToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h, _ := restarted(t)
+		token := h.fence().Token
+		m.faults(memory.Faults{Partition: true})
+		settled := keepLease(t, m)
+		if pass(token.Until - m.w.Now() - retryPause); settled() {
+			t.Error("it gave up before the deadline")
+		}
+		pass(2 * retryPause)
+		if own, _ := m.LeaderLease(); !settled() || own.Held() || h.fence().Token != token {
+			t.Errorf("after the deadline: settled: %t, leader lease %+v, token %+v", settled(), own, h.fence().Token)
+		}
+	})
+}
+
+// The key may stand in a store that was restored.
+func TestAFencerThatWasDisarmedLeavesNothingToTakeUp(t *testing.T) {
+	for name, change := range map[string]func(*fencer.State){
+		"no pause":             func(*fencer.State) {},
+		"a standby in a pause": func(st *fencer.State) { st.Policy, st.Primary = fencer.PolicyObserve, false },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h, _ := restarted(t)
+			h.connect(func(st *fencer.State) { st.Armed = false; change(st) })
+			if m.resume(t.Context()); m.Own.Held() || h.fence().Armed {
+				t.Errorf("%s: leader lease %+v, armed: %t", name, m.Own, h.fence().Armed)
+			}
+		})
+	}
+}
+
+// A store that is full takes no writes, so a new agent cannot write the key anew. Only a writable server proves that nothing was given away.
+func TestAPrimaryOutlivesAStoreThatTakesNoWrites(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*host)
+		holds  bool
+	}{
+		"a primary":          {func(*host) {}, true},
+		"a promoted standby": {func(h *host) { h.connect(func(st *fencer.State) { st.Primary, st.Promoted = false, true }) }, true},
+		"a standby":          {func(h *host) { h.connect(func(st *fencer.State) { st.Primary = false }) }, false},
+		"no server":          {func(h *host) { h.down() }, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h, before := restarted(t)
+			c.change(h)
+			m.faults(memory.Faults{Writes: memory.UnknownNotDone})
+			settled := keepLease(t, m)
+			if pass(ttl / 2); settled() != c.holds {
+				t.Errorf("%s: settled: %t", name, settled())
+			}
+			if _, err := m.ensureArmed(t.Context()); err == nil {
+				t.Errorf("%s: a server may start under a key that was not written anew", name)
+			}
+			pass(3 * ttl)
+			own, _ := m.LeaderLease()
+			if fenced := h.fence().Token.Until <= m.w.Now(); fenced == c.holds || own.Held() != c.holds || leaderKey(t, m).Present != c.holds {
+				t.Errorf("%s: deadline passed: %t, leader lease %+v, key %+v", name, fenced, own, leaderKey(t, m))
+			}
+			m.faults(memory.Faults{})
+			pass(time.Second)
+			if _, err := m.ensureArmed(t.Context()); (err == nil) != c.holds || leaderKey(t, m).ModRevision == before.Revision {
+				t.Errorf("%s: after the store was mended: %v, key %+v", name, err, leaderKey(t, m))
+			}
+		})
+	}
+}
+
+func TestNobodyHoldsOnToTheKeyOfAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		own, token := m.Own, h.fence().Token
+		passKey(t, m, "b")
+		pass(time.Second)
+		if m.holdOn(t.Context(), own); h.fence().Token != token || m.Own != own {
+			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.Own)
+		}
+	})
+}
+
+func TestANewFencerGetsTheLeaderLease(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Member, *host)
+		armed  bool
+	}{
+		"a leader":                       {func(*Member, *host) {}, true},
+		"no leader":                      {func(m *Member, _ *host) { m.Drop(false) }, false},
+		"the key may be given away":      {func(m *Member, _ *host) { m.Release(m.Own.Revision) }, false},
+		"the life before is not settled": {func(m *Member, _ *host) { m.settled = func() {} }, false},
+		"the fencer refuses":             {func(_ *Member, h *host) { h.fail("arm", errBroken) }, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asPrimary(t)
+			before := h.fence().Token
+			pass(time.Second)
+			h.connect(func(st *fencer.State) { *st = fencer.State{PID: 2} })
+			c.change(m, h)
+			m.Reconnected(t.Context())
+			st, proves := h.fence(), m.prove.Wait(t.Context(), time.Millisecond)
+			if st.Armed != c.armed || proves != c.armed {
+				t.Errorf("%s: armed: %t, a proof is asked for: %t", name, st.Armed, proves)
+			}
+			// Only a proof moves the deadline.
+			if got := st.Token; c.armed && (got.Until != before.Until || got.LeaderRevision != before.LeaderRevision || got.Arm <= before.Arm) {
+				t.Errorf("%s: token %+v, was %+v", name, got, before)
+			}
+		})
+	}
+}
+
+func TestAFencerThatKeptItsTokenIsNotArmedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		before := h.fence().Token
+		h.connect(func(st *fencer.State) { st.PID = 2 })
+		if m.Reconnected(t.Context()); h.fence().Token != before {
+			t.Errorf("token %+v, was %+v", h.fence().Token, before)
+		}
+	})
+}
+
+// Only a pause lets a primary run on without the store (row H-181). It never gives a leader lease.
+func TestOnlyAPauseHoldsTheFencerOffWithoutAProof(t *testing.T) {
+	for _, paused := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h, _ := restarted(t)
+			m.Policy.Pause = paused
+			keepLease(t, m)
+			m.faults(memory.Faults{Partition: true})
+			proven, _ := m.LeaderLease()
+			fenced := false
+			for end := m.w.Now() + 3*ttl; m.w.Now() < end; pass(retryPause) {
+				fenced = fenced || h.fence().Token.Until <= m.w.Now()
+			}
+			if own, _ := m.LeaderLease(); fenced == paused || own != proven || h.fence().Token.LeaderRevision != own.Revision {
+				t.Errorf("paused: %t: deadline passed: %t, leader lease %+v, was %+v", paused, fenced, own, proven)
+			}
+		})
+	}
+}
+
+// The next agent finds the leader key by the revision in the token.
+func TestAPausedFencerKeepsTheRevisionOfAForgottenLeaderLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		revision := m.Own.Revision
+		m.Policy.Pause = true
+		m.drop(t.Context())
+		pass(ttl / 2)
+		m.holdPaused(t.Context())
+		if st := h.fence(); !st.Armed || st.Token.Until != m.w.Now()+ttl || st.Token.LeaderRevision != revision {
+			t.Errorf("armed: %t, token %+v at %s", st.Armed, st.Token, m.w.Now())
+		}
+	})
+}
+
+// A proof counts only after the fencer has taken the deadline (docs/safety.md, hole 11).
+func TestALeaderLeaseLastsWhileStoreAndFencerAgree(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*testing.T, *Member, *host)
+		lasts  bool
+	}{
+		"all is well":          {func(*testing.T, *Member, *host) {}, true},
+		"another member leads": {func(t *testing.T, m *Member, _ *host) { passKey(t, m, "b") }, false},
+		"the fencer refuses":   {func(_ *testing.T, _ *Member, h *host) { h.fail("renew", errBroken) }, false},
+		"the fencer is gone":   {func(_ *testing.T, m *Member, _ *host) { m.Fencer.Disconnected() }, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h, _ := restarted(t)
+			keepLease(t, m)
+			before, _ := m.LeaderLease()
+			c.change(t, m, h)
+			pass(3 * ttl)
+			v := m.now()
+			if c.lasts && v.Own.DemoteAt(v.Policy.Margin) <= v.Now || !c.lasts && v.Own != before {
+				t.Errorf("%s: leader lease %+v at %s, was %+v", name, v.Own, v.Now, before)
+			}
+			if key := leaderKey(t, m); (key.Name == "a") != c.lasts {
+				t.Errorf("%s: key %+v", name, key)
+			}
+		})
+	}
+}
+
+// Nobody renews the deadline while no agent runs (row H-180).
+func TestAnAgentThatLeavesAPausedPrimaryLiftsItsDeadline(t *testing.T) {
+	for _, failure := range []error{nil, errBroken} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asPrimary(t)
+			h.fail(string(fencer.PolicyObserve), failure)
+			m.HandsOff(t.Context())
+			if lifted := failure == nil; h.fence().Armed == lifted || m.Fencer.Spares() != lifted {
+				t.Errorf("failure %v: fencer %+v", failure, h.fence())
+			}
+		})
+	}
+}

@@ -1,0 +1,188 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/election"
+)
+
+// replacements are the jobs that destroy data, by what the server is told to do.
+func replacements() map[string]func(context.Context, *Member) error {
+	return map[string]func(context.Context, *Member) error{
+		"rewind": func(ctx context.Context, m *Member) error {
+			return m.rewind(ctx, m.now(), election.Rewind{Source: "b"})
+		},
+		"clone": func(ctx context.Context, m *Member) error { return m.clone(ctx, m.now(), election.Clone{Source: "b"}) },
+	}
+}
+
+// The shutdown and the archive take their time. Afterwards this data may be the best that is left.
+func TestDataStaysIfTheLeaderChangedSinceTheDecision(t *testing.T) {
+	for name, meanwhile := range map[string]func(*testing.T, *Member){
+		"another member leads, and the watch lags": func(t *testing.T, m *Member) { passKey(t, m, "c") },
+		"the same member leads anew":               func(t *testing.T, m *Member) { passKey(t, m, "b") },
+		"nobody leads, and the watch lags":         func(t *testing.T, m *Member) { passKey(t, m, "") },
+		"only the watch shows another key":         func(_ *testing.T, m *Member) { m.Known.Cluster.Leader.ModRevision++ },
+		"this member leads":                        func(_ *testing.T, m *Member) { m.Own.Revision = 120 },
+		"the store is out of reach":                func(_ *testing.T, m *Member) { m.faults(memory.Faults{Partition: true}) },
+	} {
+		for job, replace := range replacements() {
+			synctest.Test(t, func(t *testing.T) {
+				m, h := asStandby(t)
+				h.during["archive"] = func() { meanwhile(t, m) }
+				if err := replace(t.Context(), m); err == nil || h.told() != "clean archive" {
+					t.Errorf("%s, %s: did %q, %v", job, name, h.told(), err)
+				}
+			})
+		}
+	}
+}
+
+func TestDataIsReplacedOnlyUnderAServerThatIsDown(t *testing.T) {
+	for name, c := range map[string]struct {
+		fails []string
+		did   string
+	}{
+		"it cannot be done, so the server runs on": {fails: []string{"can"}},
+		"the server does not go down":              {[]string{"clean", "immediate", "kill"}, "clean immediate kill"},
+	} {
+		for job, replace := range replacements() {
+			synctest.Test(t, func(t *testing.T) {
+				m, h := asStandby(t)
+				for _, what := range c.fails {
+					h.fail(what, errBroken)
+				}
+				if err := replace(t.Context(), m); !errors.Is(err, errBroken) || h.told() != c.did {
+					t.Errorf("%s, %s: did %q, %v", job, name, h.told(), err)
+				}
+			})
+		}
+	}
+}
+
+// A vote that is still on its way would count for data that is gone (docs/safety.md, hole 9).
+func TestNoVoteOutlivesTheDataThatItSpeaksOf(t *testing.T) {
+	for _, writes := range []memory.Unknown{memory.Known, memory.UnknownNotDone, memory.UnknownDone} {
+		for job, replace := range replacements() {
+			synctest.Test(t, func(t *testing.T) {
+				m, h := asStandby(t)
+				write(t, m, dcs.WriteSync(m.Known.Cluster.Leader.ModRevision, 0, election.SyncState{Leader: "b", Standbys: []string{"a"}}))
+				late := dcs.CastVote(m.Known.Cluster, election.Vote{Name: "a", Epoch: 1, Timeline: 1, LSN: 100})
+				m.NoVote = true // that speaks of earlier lives only
+				h.during[job] = func() {
+					if res, err := m.store.Apply(t.Context(), late); err != nil || res.Done {
+						t.Errorf("%s: the vote arrived: %t, %v", job, res.Done, err)
+					}
+				}
+				m.faults(memory.Faults{Writes: writes})
+				err := replace(t.Context(), m)
+				if sure := writes == memory.Known; (err == nil) != sure || strings.Contains(h.told(), job) != sure {
+					t.Errorf("%s, fate %d of the withdrawal: did %q, %v", job, writes, h.told(), err)
+				}
+			})
+		}
+	}
+}
+
+// Old failures of a start would condemn the new data. A failure leaves the data diverged.
+func TestOnlyDataThatWasReplacedGetsAFreshRecord(t *testing.T) {
+	for _, failure := range []error{nil, errBroken} {
+		for job, replace := range replacements() {
+			synctest.Test(t, func(t *testing.T) {
+				m, h := asStandby(t)
+				m.Local.Divergence = election.DivergenceRewind
+				m.Results = m.Results.With(election.JobResult{Kind: election.JobStart, Err: "diverged"})
+				h.fail(job, failure)
+				err := replace(t.Context(), m)
+				_, remembered := outcome(m, election.JobStart)
+				if done := failure == nil; !errors.Is(err, failure) || remembered == done || (m.Local.Divergence == election.DivergenceNone) != done {
+					t.Errorf("%s: %v, divergence %v, results %+v", job, err, m.Local.Divergence, m.Results)
+				}
+				if failure != nil && !m.Fencer.IsDown() {
+					t.Errorf("%s: half done data was started: %q", job, h.told())
+				}
+			})
+		}
+	}
+}
+
+// A rewind follows from a verdict. So the verdict names the leader key that it was found for.
+func TestAComparisonCountsForTheLeaderThatWasCompared(t *testing.T) {
+	for name, c := range map[string]struct {
+		found Comparison
+		err   error
+		want  election.Divergence
+	}{
+		"diverged":   {found: Comparison{Verdict: election.DivergenceRewind}, want: election.DivergenceRewind},
+		"no verdict": {},
+		"a failure":  {found: Comparison{Verdict: election.DivergenceClone}, err: errBroken},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asStandby(t)
+			compared := m.Known.Cluster.Leader.ModRevision
+			h.compare = func() (Comparison, error) {
+				m.With(func() { m.Known.Cluster.Leader.ModRevision++ })
+				return c.found, c.err
+			}
+			carry(m, election.CompareHistory{Leader: "b"})
+			res, _ := outcome(m, election.JobCompare)
+			known := c.want != election.DivergenceUnknown
+			if l := m.Local; l.Divergence != c.want || (res.Err == "") != known || known && l.DivergenceFor != compared {
+				t.Errorf("%s: divergence %v for revision %d, compared %d; result %+v", name, l.Divergence, l.DivergenceFor, compared, res)
+			}
+		})
+	}
+}
+
+// The number of a timeline does not say whose history it is (docs/safety.md, hole 10).
+func TestAStandbyFollowsOnlyAHistoryThatFits(t *testing.T) {
+	for name, c := range map[string]struct {
+		verdict         election.Divergence
+		compare, reload error
+		follows         string
+	}{
+		"it fits":                            {follows: "b"},
+		"it has diverged":                    {verdict: election.DivergenceRewind, compare: errBroken},
+		"nobody knows":                       {compare: errBroken},
+		"the server does not read its files": {reload: errBroken},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asStandby(t)
+			h.compare = func() (Comparison, error) { return Comparison{Verdict: c.verdict}, c.compare }
+			h.fail("reload", c.reload)
+			carry(m, election.Follow{Upstream: "b", ConnURL: "postgres://b/"})
+			if l := m.now().Local; l.Upstream != c.follows || l.Divergence != c.verdict {
+				t.Errorf("%s: follows %q, divergence %v", name, l.Upstream, l.Divergence)
+			}
+		})
+	}
+}
+
+func TestWorkForALeaderEndsWithItsKey(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Member)
+		ends   bool
+	}{
+		"nothing happens":      {func(*Member) {}, false},
+		"another member leads": {func(m *Member) { m.Known.Cluster.Leader.ModRevision++ }, true},
+		"the agent stops":      {func(m *Member) { m.Stopping = true }, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _ := asStandby(t)
+			ctx, done := m.WhileLed(t.Context(), m.now(), time.Minute)
+			defer done()
+			pass(time.Second)
+			m.With(func() { c.change(m) })
+			if pass(time.Second / 2); (ctx.Err() != nil) != c.ends {
+				t.Errorf("%s: %v", name, ctx.Err())
+			}
+		})
+	}
+}

@@ -1,0 +1,41 @@
+package member
+
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// A store that was restored has an old configuration. The leader writes the newer one back, so it must not take the old one up.
+func TestWhenTheConfigurationInTheStoreCounts(t *testing.T) {
+	at := func(revision, configRevision int64) *election.Cluster {
+		return &election.Cluster{Revision: revision, ConfigRev: configRevision, Leader: election.Leader{Present: true, Name: "a", ModRevision: 5}}
+	}
+	for name, c := range map[string]struct {
+		leads       bool
+		next        *election.Cluster
+		config      string
+		back, taken bool
+	}{
+		"another key changed":            {next: at(101, 90), config: "new"},
+		"somebody changed it":            {next: at(101, 101), config: "newer", taken: true},
+		"a standby finds an old store":   {next: at(50, 40), config: "old", back: true, taken: true},
+		"the leader finds an old store":  {leads: true, next: at(50, 40), config: "old", back: true},
+		"an old store has the same text": {leads: true, next: at(50, 40), config: "new", back: true, taken: true},
+	} {
+		m, _, _ := lone(t)
+		var got Stored
+		note := func(s Stored) bool { got = s; return false }
+		m.Snapshot(at(100, 90), []byte("new"), nil, note)
+		if m.AppliedConfig = 90; c.leads {
+			m.Own.Revision = 5
+		}
+		m.Snapshot(c.next, []byte(c.config), nil, note)
+		if got.Back != c.back || got.Settings != c.taken || m.KeyStale != c.back || (m.AppliedConfig == 0) != (c.back || c.taken) {
+			t.Errorf("%s: back: %t, taken: %t, own key stale: %t, files of configuration %d", name, got.Back, got.Settings, m.KeyStale, m.AppliedConfig)
+		}
+		if m.Snapshot(at(200, 200), []byte("newest"), nil, note); !got.Settings {
+			t.Errorf("%s: the next change does not count", name)
+		}
+	}
+}

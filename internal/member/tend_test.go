@@ -1,0 +1,126 @@
+package member
+
+import (
+	"maps"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// tend lets the member tend three times. That leaves time to try again after a failure.
+func tend(m *Member) {
+	for range 3 {
+		m.Tend(m.now())
+		pass(time.Second)
+	}
+}
+
+// A fencer that only observes after a pause is no fence.
+func TestTheFencersPolicyFollowsThePause(t *testing.T) {
+	for name, c := range map[string]struct {
+		has, told      fencer.Policy
+		paused, unread bool
+	}{
+		"a new fencer":              {},
+		"a pause begins":            {has: fencer.PolicyKill, paused: true, told: fencer.PolicyObserve},
+		"a pause goes on":           {has: fencer.PolicyObserve, paused: true},
+		"a pause ends":              {has: fencer.PolicyObserve, told: fencer.PolicyKill},
+		"the last answer was lost":  {has: policyUnknown, told: fencer.PolicyKill},
+		"the store is not read yet": {has: fencer.PolicyObserve, unread: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := onHost(t)
+			h.connect(func(st *fencer.State) { st.Policy = c.has })
+			m.Policy.Pause, m.Known.Seen = c.paused, !c.unread
+			if tend(m); h.told() != string(c.told) {
+				t.Errorf("%s: the fencer was told %q, want %q", name, h.told(), c.told)
+			}
+		})
+	}
+}
+
+func TestAReloadIsRepeatedUntilItArrives(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asStandby(t)
+		m.Unread, m.Known.Cluster.ConfigRev = true, 9
+		h.fail("reload", errBroken)
+		carry(m, election.ApplyConfig{})
+		if l := m.now().Local; l.ConfigRev != 0 {
+			t.Errorf("configuration %d counts as applied", l.ConfigRev)
+		}
+		h.fail("reload", nil)
+		if tend(m); h.told() != "reload reload" || m.Unread {
+			t.Errorf("did %q, unread files: %t", h.told(), m.Unread)
+		}
+	})
+}
+
+// The request would otherwise destroy the data later, when this member leads no more.
+func TestALeaderDropsARequestForAFreshCopy(t *testing.T) {
+	for name, c := range map[string]struct {
+		as   func(*testing.T) (*Member, *host)
+		want map[uint64]string
+	}{
+		"a leader":  {asPrimary, map[uint64]string{5: "this member leads now"}},
+		"a standby": {asStandby, nil},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := c.as(t)
+			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
+			if tend(m); !maps.Equal(h.people.answered(), c.want) || len(m.Commands) != 2-len(c.want) {
+				t.Errorf("%s: answers %v, open commands %+v", name, h.people.answered(), m.Commands)
+			}
+		})
+	}
+}
+
+// The old leader may have archived WAL beyond the fork (docs/safety.md, hole 17).
+func TestTheArchiveStaysOffUntilAStandbyStreamsFromTheNewLeader(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Member, *host)
+		off    bool
+	}{
+		"it streams on the leader's timeline": {func(*Member, *host) {}, false},
+		"it does not stream":                  {func(m *Member, _ *host) { m.Local.Streaming = false }, true},
+		"it is on the old timeline":           {func(m *Member, _ *host) { m.Local.Timeline = 1 }, true},
+		"it is frozen":                        {func(m *Member, _ *host) { m.Freeze.Recorded = true }, true},
+		"the record stays on the disk":        {func(_ *Member, h *host) { h.fail("unfreeze", errBroken) }, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asStandby(t)
+			m.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 2}}
+			m.Local.Streaming, m.Local.Timeline, m.Freeze.RestoreOff, m.AppliedConfig = true, 2, true, 9
+			c.change(m, h)
+			if tend(m); m.Freeze.RestoreOff != c.off || (m.AppliedConfig != 0) != c.off {
+				t.Errorf("%s: freeze %+v, files of configuration %d", name, m.Freeze, m.AppliedConfig)
+			}
+		})
+	}
+}
+
+func TestAnOldDecisionEndsNoNewFreeze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asStandby(t)
+		m.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 1}}
+		m.Local.Streaming, m.Freeze.RestoreOff = true, true
+		v := m.now()
+		m.Freeze.Recorded = true
+		m.Tend(v)
+		if synctest.Wait(); !m.Freeze.Recorded || h.told() != "" {
+			t.Errorf("did %q, freeze %+v", h.told(), m.Freeze)
+		}
+	})
+}
+
+func TestAPrimaryEndsTheFreezeAgainstTheLeaderBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		m.Freeze = election.Freeze{Recorded: true, RestoreOff: true, LeaderRevision: m.Own.Revision - 1}
+		if tend(m); m.Freeze != (election.Freeze{}) || h.told() != "unfreeze" {
+			t.Errorf("did %q, freeze %+v", h.told(), m.Freeze)
+		}
+	})
+}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 type reinitOptions struct {
@@ -189,7 +188,7 @@ func (a *app) waitReinit(ctx context.Context, s *session, m cluster.Member, befo
 			if j.Kind == "" {
 				j.Kind = state
 			}
-			line.update(jobLabel(m, j), j.Done, j.Total, j.Rate)
+			line.update(cluster.JobLabel(m, j), j.Done, j.Total, j.Rate)
 			return state, false, nil
 		case st.State == election.StateRunning:
 			waited := a.env.now().Sub(idle) > reinitGrace
@@ -221,11 +220,3 @@ func (a *app) waitReinit(ctx context.Context, s *session, m cluster.Member, befo
 
 // reinitGrace is how long a member may take to show that it has begun.
 const reinitGrace = 5 * time.Second
-
-func jobLabel(m cluster.Member, j client.PeerJob) string {
-	label := fmt.Sprintf("member %s: %s", m.Name, j.Kind)
-	if j.Detail != "" {
-		label += " " + j.Detail
-	}
-	return label
-}

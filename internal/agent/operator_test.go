@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -88,7 +87,7 @@ func TestWhoIsAskedWhetherItMayLeadItselfGoesByItsTags(t *testing.T) {
 	} {
 		a := idle(t, Options{Config: &config.Config{Name: "a", Tags: tc.tags}})
 		a.facts.with(func(f *facts) { f.Answering = true })
-		if got := a.anyGood(t.Context(), []cluster.Member{{Member: election.Member{Name: "a"}}}, true); got != tc.may {
+		if got := a.wouldLead(t.Context(), election.Member{Name: "a"}, true); got != tc.may {
 			t.Errorf("%v: got %t", tc.tags, got)
 		}
 	}

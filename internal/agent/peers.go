@@ -145,13 +145,7 @@ func (p *peers) Candidate(ctx context.Context, m election.Member, byHand bool) e
 	if err != nil {
 		return fmt.Errorf("candidate %s does not answer: %w", m.Name, err)
 	}
-	if !s.Answering || s.Role == "primary" {
-		return fmt.Errorf("candidate %s is no running standby", m.Name)
-	}
-	if why := s.CannotLead(byHand); why != "" {
-		return fmt.Errorf("candidate %s cannot lead: %s", m.Name, why)
-	}
-	return nil
+	return election.JudgeCandidate(m.Name, s.AsCandidate(), byHand)
 }
 
 // CaughtUp asks a Patroni again and again; a pgha member answers when it is there. The own server has shut down.
@@ -190,18 +184,9 @@ func (p *peers) AskPromises(ctx context.Context, v *election.View, round uint64,
 	}
 	answers := p.client.FailsafeAll(ctx, targets, p.failsafeCall(v, round), patience)
 	p.promised(answers)
-	return refusalIn(answers)
-}
-
-// refusalIn names the first member that did not promise; empty: all did.
-func refusalIn(answers []client.FailsafeAnswer) string {
+	heard := map[string]election.PromiseAnswer{}
 	for _, got := range answers {
-		switch {
-		case got.Err != nil:
-			return got.Name + " does not answer: " + got.Err.Error()
-		case !got.Accepted:
-			return got.Name + " refuses: " + got.Text
-		}
+		heard[got.Name] = election.PromiseAnswer{Promised: got.Accepted, Words: got.Text, Err: got.Err}
 	}
-	return ""
+	return election.MissingPromise(v.Self.Name, members, heard)
 }

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"net/http"
-	"slices"
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
@@ -17,41 +16,29 @@ func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.Swit
 		return &r
 	}
 	move := cluster.Move{Leader: req.Leader, Candidate: req.Candidate, At: req.ScheduledAt, Failover: !req.IsSwitchover()}
-	switch why, now := c.Refusal(move); {
+	switch why, now := c.Refusal(move, func(m cluster.Member) bool { return a.wouldLead(ctx, m.Member, move.Failover) }); {
 	case now:
 		return refused(http.StatusBadRequest, why)
 	case why != "":
 		return refused(http.StatusPreconditionFailed, why)
 	case !move.At.IsZero():
 		return nil // by then all may be different
-	case !a.anyGood(ctx, c.Eligible(move), move.Failover):
-		return refused(http.StatusPreconditionFailed, move.Word()+" is not possible: no good candidates have been found")
 	}
 	// Only the leader can try it; whichever member was asked, the hand-over does so again.
 	if m, ok := c.Find(req.Candidate); ok && req.IsSwitchover() && c.Leader.Name == a.name() {
 		if err := a.server.CouldFollow(ctx, a.view(), m.Member); err != nil {
-			return refused(http.StatusPreconditionFailed, move.Word()+" is not possible: "+err.Error())
+			return refused(http.StatusPreconditionFailed, move.NotPossible(err.Error()))
 		}
 	}
 	return nil
 }
 
-// anyGood asks the candidates whether at least one of them answers and may lead.
-func (a *Agent) anyGood(ctx context.Context, candidates []cluster.Member, byHand bool) bool {
-	return slices.ContainsFunc(candidates, func(m cluster.Member) bool {
-		if m.Name == a.name() {
-			return a.wouldLead(byHand)
-		}
-		return a.peers.Candidate(ctx, m.Member, byHand) == nil
-	})
-}
-
-// wouldLead is what this member answers to that question.
-func (a *Agent) wouldLead(byHand bool) bool {
-	v := a.view()
-	leader := v.Store.Cluster.Leader.Name
-	if byHand {
-		leader = ""
+// wouldLead asks a member, which may be this one, whether it would lead.
+func (a *Agent) wouldLead(ctx context.Context, m election.Member, byHand bool) bool {
+	if m.Name != a.name() {
+		return a.peers.Candidate(ctx, m, byHand) == nil
 	}
-	return a.facts.lives() && !v.Self.Tags.NoFailover && election.CannotLeadIfAsked(*v, leader) == ""
+	own := election.OwnAnswer(*a.view(), a.facts.lives())
+	own.Primary = false // a request may name the own server while it is a primary without the leader key: the rules decide then
+	return election.JudgeCandidate(m.Name, own, byHand) == nil
 }

@@ -29,7 +29,8 @@ func (a *Agent) publish() {
 	// By what is known now: since the last decision a standby may have caught up.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
 	st.Soon = election.CouldLeadSoon(*v)
-	st.RefusesSwitchover, st.RefusesFailover = election.CannotLeadIfAsked(*v, v.Store.Cluster.Leader.Name), election.CannotLeadIfAsked(*v, "")
+	own := election.OwnAnswer(*v, a.facts.lives())
+	st.RefusesSwitchover, st.RefusesFailover = own.RefusesSwitchover, own.RefusesFailover
 	a.facts.with(func(f *facts) {
 		st.Name, st.Scope = f.cfg.Name, f.cfg.Scope
 		st.Epoch = f.Known.Cluster.LeaderEpoch.Epoch

@@ -28,6 +28,12 @@ func (m Move) Word() string {
 	return "switchover"
 }
 
+// NotPossible is how the REST interface says that the move cannot be done.
+func (m Move) NotPossible(why string) string { return m.Word() + " is not possible: " + why }
+
+// noGoodCandidates is the reason that programs look for when no member would lead (row R-107).
+const noGoodCandidates = "no good candidates have been found"
+
 // Level says what a check means for a move.
 type Level string
 
@@ -62,13 +68,16 @@ func impossible(reply, hint, format string, args ...any) Check {
 }
 
 // Refusal is how the REST interface refuses a move, empty: it does not. now: it may not even be asked for. What is scheduled is
-// judged when its time has come: by then all may be different.
-func (c *State) Refusal(m Move) (reply string, now bool) {
+// judged when its time has come: by then all may be different. wouldLead asks one member; the eligible ones are asked until one would.
+func (c *State) Refusal(m Move, wouldLead func(Member) bool) (reply string, now bool) {
 	later := !m.At.IsZero() && m.Leader == c.Leader.Name
 	for _, check := range c.Judge(m) {
 		if check.Reply != "" && (check.Now || !later) {
 			return check.Reply, check.Now
 		}
+	}
+	if m.At.IsZero() && !slices.ContainsFunc(c.Eligible(m), wouldLead) {
+		return m.NotPossible(noGoodCandidates), false
 	}
 	return "", false
 }
@@ -120,16 +129,15 @@ func (c *State) judgePause(m Move) []Check {
 
 // judgeStandbys says who can be chosen when nobody is named: in synchronous mode only a member that has every commit (row H-193).
 func (c *State) judgeStandbys(m Move) Check {
-	notPossible := m.Word() + " is not possible: "
 	all, fit := c.Candidates(), c.Eligible(m)
 	switch {
 	case len(c.Members) < 2:
-		return impossible(notPossible+"cluster does not have members except leader", "see: pghactl list "+c.Scope, "cluster %s has no other member", c.Scope)
+		return impossible(m.NotPossible("cluster does not have members except leader"), "see: pghactl list "+c.Scope, "cluster %s has no other member", c.Scope)
 	case len(all) == 0:
-		return impossible(notPossible+"no good candidates have been found", "see: pghactl list "+c.Scope+" -e",
+		return impossible(m.NotPossible(noGoodCandidates), "see: pghactl list "+c.Scope+" -e",
 			"all other members of cluster %s are tagged nofailover", c.Scope)
 	case len(fit) == 0:
-		return impossible(notPossible+"can not find sync_standby", "bring a standby to streaming, or choose what may be lost: pghactl failover",
+		return impossible(m.NotPossible("can not find sync_standby"), "bring a standby to streaming, or choose what may be lost: pghactl failover",
 			"there is no synchronous standby to switch over to")
 	case len(fit) < len(all):
 		return good("one of the synchronous standbys takes over: %s", JoinNames(fit))
@@ -160,10 +168,10 @@ func (c *State) judgeCandidate(move Move) []Check {
 		return []Check{impossible("candidate does not exists", "its members are: "+JoinNames(c.Members),
 			"cluster %s has no member %q", c.Scope, move.Candidate)}
 	case c.IsLeader(m):
-		return []Check{impossible(move.Word()+" is not possible: cluster does not have members except leader",
+		return []Check{impossible(move.NotPossible("cluster does not have members except leader"),
 			"choose another candidate: "+JoinNames(c.Candidates()), "member %s is already the leader of cluster %s", m.Name, c.Scope)}
 	case m.Member.Tags.NoFailover:
-		return []Check{impossible(move.Word()+" is not possible: no good candidates have been found",
+		return []Check{impossible(move.NotPossible(noGoodCandidates),
 			"choose another candidate, or take the tag off and reload its agent", "member %s is tagged nofailover", m.Name)}
 	}
 	var checks []Check

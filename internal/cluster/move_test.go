@@ -69,18 +69,19 @@ func TestHowAMoveIsRefused(t *testing.T) {
 	}{
 		{"now", false, Move{Leader: "a", Candidate: "b"}, "", false},
 		{"to nobody of this cluster", false, Move{Leader: "a", Candidate: "x"}, "candidate does not exists", false},
+		{"to one that would not lead", false, Move{Leader: "a", Candidate: "unwilling"}, "switchover is not possible: no good candidates have been found", false},
+		{"to anybody, and one would lead", false, Move{Leader: "a"}, "", false},
+		{"later, to one that would not lead now", false, Move{Leader: "a", Candidate: "unwilling", At: later}, "", false},
 		{"later, by when it may be one", false, Move{Leader: "a", Candidate: "x", At: later}, "", false},
 		{"later, from somebody else", false, Move{Leader: "b", At: later}, "leader name does not match", false},
 		{"later, in a pause", true, Move{Leader: "a", Candidate: "b", At: later}, "Can't schedule switchover in the paused state", true},
 		{"to anybody, in a pause", true, Move{Leader: "a"}, "Switchover is possible only to a specific candidate in a paused state", true},
 		{"to one, in a pause", true, Move{Leader: "a", Candidate: "b"}, "", false},
 	} {
-		c := &State{Scope: "demo", Cluster: election.Cluster{Leader: election.Leader{Present: true, Name: "a"}}}
+		c := ledByA()
+		c.Members = append(c.Members, Member{Member: election.Member{Name: "unwilling"}})
 		c.Config.Pause = r.pause
-		for _, name := range []string{"a", "b"} {
-			c.Members = append(c.Members, Member{Member: election.Member{Name: name, State: election.StateRunning}})
-		}
-		if reply, now := c.Refusal(r.move); reply != r.reply || now != r.now {
+		if reply, now := c.Refusal(r.move, func(m Member) bool { return m.Name != "unwilling" }); reply != r.reply || now != r.now {
 			t.Errorf("%s: got %q, at once: %t", r.name, reply, now)
 		}
 	}

@@ -1,5 +1,6 @@
 // Package cluster is what people are told about a cluster: its members with their roles, what is wrong with a remedy for each, and
-// whether a switchover may be done. It reads what the consensus store holds; pghactl and the REST interface share it.
+// whether a switchover may be done. It reads what the consensus store holds, and what members answer.
+// pghactl and the REST interface share it.
 package cluster
 
 import (
@@ -173,10 +174,7 @@ func (c *State) Lag(lsn election.LSN) (uint64, bool) {
 	if lsn == 0 || c.Status.Optime == 0 {
 		return 0, false
 	}
-	if lsn >= c.Status.Optime {
-		return 0, true
-	}
-	return uint64(c.Status.Optime - lsn), true
+	return election.Behind(c.Status.Optime, lsn), true
 }
 
 // Received is the position that failover decisions look at: what a member has, applied or not.

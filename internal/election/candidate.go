@@ -67,11 +67,11 @@ func ineligible(v *View) string {
 		return fmt.Sprintf("%s has data of a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
-	case lagMatters && !named(v) && !(c.Sync.Active() && ownCopyLed(v)) && behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
+	case lagMatters && !named(v) && !(c.Sync.Active() && ownCopyLed(v)) && Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the copy that led last holds every commit, whatever a leader
 		// that was left aside has published.
 		return fmt.Sprintf("it is %d bytes behind the last known position of the leader, more than maximum_lag_on_failover (%d)",
-			behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag)
+			Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag)
 	}
 	return ""
 }
@@ -116,24 +116,9 @@ func CannotLead(v View) string {
 	return votesNeeded(&v)
 }
 
-// CannotLeadIfAsked is why this standby could not lead even if a request named it, which asks for less
-// (row H-192); empty: it could. A request that names a leader is a switchover, one that names none a
-// failover by hand.
-func CannotLeadIfAsked(v View, leader string) string {
-	v.Store.Cluster.Failover = FailoverRequest{Leader: leader, Candidate: v.Self.Name}
-	return CannotLead(v)
-}
-
 func recentFailure(v *View, kind JobKind) bool {
 	r := v.Result(kind)
 	return r.Err != "" && r.Class != ClassCanceled && v.Now-r.At < max(failedPause, v.Policy.TTL)
-}
-
-func behind(leader, own LSN) uint64 {
-	if own >= leader {
-		return 0
-	}
-	return uint64(leader - own)
 }
 
 func inSyncSet(s SyncState, name string) bool {

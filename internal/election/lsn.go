@@ -15,6 +15,9 @@ func (l LSN) String() string {
 	return fmt.Sprintf("%X/%X", uint32(l>>32), uint32(l))
 }
 
+// Behind is how many bytes own lacks of the leader's position; zero if it is as far, or further.
+func Behind(leader, own LSN) uint64 { return uint64(leader - min(leader, own)) }
+
 // ParseLSN reads the "X/X" form that PostgreSQL prints.
 func ParseLSN(s string) (LSN, error) {
 	hi, lo, ok := strings.Cut(s, "/")

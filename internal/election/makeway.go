@@ -85,7 +85,7 @@ func (v *View) anotherCouldLead(settled bool) bool {
 	c := &v.Store.Cluster
 	for _, m := range c.Members {
 		at := max(m.XlogLocation, m.ReceiveLSN, m.ReplayLSN)
-		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) || !c.Sync.Active() && at != 0 && behind(c.Status.Optime, at) > v.Policy.MaximumLag
+		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) || !c.Sync.Active() && at != 0 && Behind(c.Status.Optime, at) > v.Policy.MaximumLag
 		if m.Name != v.Self.Name && m.State == StateRunning && !m.Tags.NoFailover && m.APIURL != "" && !(settled && barred) {
 			return true
 		}

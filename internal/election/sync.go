@@ -96,7 +96,7 @@ func syncCandidates(v *View) []syncCandidate {
 	}
 	all = slices.DeleteFunc(all, func(cand syncCandidate) bool {
 		limit := v.Policy.Sync.MaximumLag
-		return limit > 0 && cand.streams && behind(best, cand.lsn) > limit
+		return limit > 0 && cand.streams && Behind(best, cand.lsn) > limit
 	})
 	slices.SortFunc(all, func(a, b syncCandidate) int {
 		return cmp.Or(

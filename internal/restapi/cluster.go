@@ -155,11 +155,8 @@ func InSync(s election.SyncState, name string) bool {
 
 // lag renders a position and how far it is behind the leader's last known one, never negative.
 func lag(leader, own election.LSN) (position string, behind any) {
-	switch {
-	case own == 0:
+	if own == 0 {
 		return unknown, unknown
-	case own > leader:
-		return own.String(), 0
 	}
-	return own.String(), uint64(leader - own)
+	return own.String(), election.Behind(leader, own)
 }

@@ -143,7 +143,7 @@ func behind(leader, own election.LSN, limit int64) bool {
 		// A negative allowance asks to be ahead of the leader; nobody is.
 		return true
 	}
-	return leader > own && uint64(leader-own) > uint64(limit)
+	return election.Behind(leader, own) > uint64(limit)
 }
 
 // healthy answers one health check. The order of the names, and that they match anywhere in the

@@ -116,17 +116,15 @@ func (s shell) AskPromises(ctx context.Context, v *election.View, _ uint64, memb
 	for _, m := range members {
 		names = append(names, m.Name)
 	}
-	refused := askEach(ctx, s, names, patience, func(_ *task, b *agent, name string) string {
-		if b.n.name != name {
-			return "it is another"
+	heard := askEach(ctx, s, names, patience, func(_ *task, b *agent, name string) election.PromiseAnswer {
+		why := "it is another"
+		if b.n.name == name {
+			_, why = b.Promise(b.ctx(), s.n.name, b.now(), max(v.Own.TTL, v.Policy.TTL))
 		}
-		_, why := b.Promise(b.ctx(), s.n.name, b.now(), max(v.Own.TTL, v.Policy.TTL))
-		return why
+		return election.PromiseAnswer{Promised: why == "", Words: why}
 	})
-	for _, name := range names {
-		if why, heard := refused[name]; name != s.n.name && (!heard || why != "") {
-			return name + ": " + why
-		}
+	if why := election.MissingPromise(s.n.name, members, heard); why != "" {
+		return why
 	}
 	if s.w.bug(BugSetGivenUp) { // the set that was asked counts, whatever there is by now
 		s.Known.Cluster.Failsafe = append(slices.Clip(members), election.FailsafeMember{Name: s.n.name, APIURL: s.n.api})
@@ -135,11 +133,18 @@ func (s shell) AskPromises(ctx context.Context, v *election.View, _ uint64, memb
 	return ""
 }
 
-func (s shell) Candidate(_ context.Context, m election.Member, _ bool) error {
-	if n := s.w.node(m.Name); n == nil || !n.ask(s.w.running, 4*probeTime, func(_ *agent, reply func()) { reply() }) {
+// Candidate is answered by what the other agent saw at its last look.
+func (s shell) Candidate(_ context.Context, m election.Member, byHand bool) error {
+	var answer election.CandidateAnswer
+	if n := s.w.node(m.Name); n == nil || !n.ask(s.w.running, 4*probeTime, func(b *agent, reply func()) {
+		var v election.View
+		b.View(&v)
+		answer = election.OwnAnswer(v, b.Lives())
+		reply()
+	}) {
 		return errNot("the candidate does not answer")
 	}
-	return nil
+	return election.JudgeCandidate(m.Name, answer, byHand)
 }
 
 // CaughtUp waits until the candidate says that it has received the log up to end.

@@ -368,10 +368,10 @@ func TestWhoWouldLeadIfAsked(t *testing.T) {
 		{"a Patroni whose watchdog failed", PeerStatus{WatchdogFailed: true}, false, false},
 		{"tagged nofailover", PeerStatus{Tags: map[string]any{"nofailover": true}}, false, false},
 	} {
-		if got := r.peer.CannotLead(false) == ""; got != r.switched {
+		if got := r.peer.AsCandidate().Refusal(false) == ""; got != r.switched {
 			t.Errorf("%s: after a switchover: got %t", r.name, got)
 		}
-		if got := r.peer.CannotLead(true) == ""; got != r.byHand {
+		if got := r.peer.AsCandidate().Refusal(true) == ""; got != r.byHand {
 			t.Errorf("%s: after a failover by hand: got %t", r.name, got)
 		}
 	}

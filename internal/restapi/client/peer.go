@@ -59,19 +59,15 @@ type PeerJob struct {
 	Rate   float64 `json:"bytes_per_second"`
 }
 
-// CannotLead says why this member would not take the leader key if it were asked to, by a switchover or by a failover by hand;
-// empty: it would. A Patroni says less than a pgha agent.
-func (p PeerStatus) CannotLead(failover bool) string {
+// AsCandidate is the part of the answer that says whether the member would lead. A pgha member sets watchdog_failed whenever it
+// could not lead unasked, so only a Patroni is taken at that word.
+func (p PeerStatus) AsCandidate() election.CandidateAnswer {
 	noFailover, _ := p.Tags["nofailover"].(bool)
-	switch {
-	case noFailover:
-		return "it is tagged nofailover"
-	case p.Pgha.Version == "" && p.WatchdogFailed:
-		return "its watchdog does not work: repair the device, or set watchdog.mode to automatic"
-	case failover:
-		return p.Pgha.RefusesFailover
+	return election.CandidateAnswer{
+		Running: p.Answering, Primary: p.Role == restapi.RolePrimary, NoFailover: noFailover,
+		WatchdogFailed:    p.WatchdogFailed && p.Pgha.Version == "",
+		RefusesSwitchover: p.Pgha.RefusesSwitchover, RefusesFailover: p.Pgha.RefusesFailover,
 	}
-	return p.Pgha.RefusesSwitchover
 }
 
 // Peer asks one member. apiURL is the member's api_url, used with its own path.

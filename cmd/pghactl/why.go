@@ -295,8 +295,7 @@ const (
 	greetTimeout   = time.Second
 )
 
-// explain adds to each problem the last decision of the member it is about. A problem of the whole
-// cluster (there is no leader) is everybody's.
+// explain asks the members, and adds what they report to the problems.
 func (s *session) explain(ctx context.Context, v *cluster.View) {
 	limit := greetTimeout
 	for _, p := range v.Problems {
@@ -312,60 +311,11 @@ func (s *session) explain(ctx context.Context, v *cluster.View) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	addDecisions(v, s.askWhy(ctx, v.Source, members, 1))
-}
-
-func addDecisions(v *cluster.View, answers []memberWhy) {
-	byMember := map[string]memberWhy{}
-	for _, answer := range answers {
-		byMember[answer.Member] = answer
+	var reports []cluster.Report
+	for _, answer := range s.askWhy(ctx, v.Source, members, 1) {
+		reports = append(reports, cluster.Report{Member: answer.Member, Error: answer.Error, Now: answer.Now, Decisions: answer.Decisions})
 	}
-	told := map[string]bool{}
-	for i, p := range v.Problems {
-		answer, ok := byMember[p.Member]
-		if !ok || p.Severity == cluster.SeverityNotice || told[p.Member] {
-			continue
-		}
-		told[p.Member] = true
-		v.Problems[i] = withDecision(p, answer)
-	}
-	for _, answer := range answers {
-		if v.Leader == "" && !told[answer.Member] && (len(answer.Decisions) > 0 || answer.Error != "") {
-			p := cluster.Problem{Severity: cluster.SeverityWarning, Member: answer.Member, What: "does not take over"}
-			v.Problems = append(v.Problems, withDecision(p, answer))
-		}
-		addOwnWords(v, answer)
-	}
-}
-
-// addOwnWords adds what a member itself finds wrong and nothing has said yet.
-func addOwnWords(v *cluster.View, answer memberWhy) {
-	if answer.Now == nil {
-		return
-	}
-	for i := range v.Members {
-		if m := &v.Members[i]; answer.Now.NoWrites && m.Name == answer.Member {
-			m.State = "takes no writes"
-		}
-	}
-	for _, what := range answer.Now.Problems {
-		said := slices.ContainsFunc(v.Problems, func(p cluster.Problem) bool {
-			return (p.Member == "" || p.Member == answer.Member) && (strings.Contains(p.What, what) || p.Decision != nil && p.Decision.Reason == what)
-		})
-		if !said {
-			v.Problems = append(v.Problems, cluster.Problem{Severity: cluster.SeverityWarning, Member: answer.Member, What: what})
-		}
-	}
-}
-
-func withDecision(p cluster.Problem, answer memberWhy) cluster.Problem {
-	switch {
-	case answer.Error != "":
-		p.What += "; its agent does not answer: " + answer.Error
-	case len(answer.Decisions) > 0:
-		p.Decision = &answer.Decisions[0]
-	}
-	return p
+	v.AddReports(reports)
 }
 
 // statusOf asks one member how it is. It answers with the body whatever the state is (row R-034).

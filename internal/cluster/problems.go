@@ -42,7 +42,7 @@ type Decision struct {
 }
 
 // Problems looks at the stored state alone. What each member itself says about it (its last
-// decision) is added by whoever can ask it.
+// decision) is added by View.AddReports.
 func Problems(c *State) []Problem {
 	f := &finder{State: c}
 	f.inCluster()

@@ -56,6 +56,7 @@ func (m *Member) takeUp(ctx context.Context, f election.Fencer, ans lease.Answer
 		own = m.Own
 	})
 	if own = m.reclaim(ctx, own); !own.Held() {
+		m.layDown(ctx, f.Arm)
 		return
 	}
 	m.log.Info("leadership taken up again after a restart of the agent", zap.Int64("leader_revision", own.Revision))

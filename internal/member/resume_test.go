@@ -118,6 +118,24 @@ func TestATokenThatTheStoreRefutesIsNoLeaderLease(t *testing.T) {
 	}
 }
 
+// The deadline would strike the standby that is started next.
+func TestAKeyThatGoesWhileItIsTakenUpLeavesNoDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h, _ := restarted(t)
+		h.down()
+		f := m.Fencer.View()
+		m.With(func() { m.Resume(f, false, m.env()) })
+		proof, err := m.tryProof(t.Context(), StoreCall, f)
+		if err != nil || !proof.Holds {
+			t.Fatalf("%+v, %v", proof, err)
+		}
+		passKey(t, m, "b")
+		if m.takeUp(t.Context(), f, proof, h.fence().Token); m.Own.Held() || h.fence().Armed {
+			t.Errorf("leader lease %+v, armed: %t", m.Own, h.fence().Armed)
+		}
+	})
+}
+
 func TestANewAgentAsksTheStoreUntilTheDeadlineOfTheToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h, _ := restarted(t)

@@ -26,7 +26,7 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 			},
 			Slots: map[string]election.LSN{},
 		}
-		positions, _ := f.slotPositions(f.obs.Slots, f.Local.LSN)
+		positions, _ := f.SlotPositions(f.Local.Slots, f.Local.LSN)
 		for _, s := range positions {
 			call.Slots[s.Name] = s.LSN
 		}

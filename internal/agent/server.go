@@ -129,10 +129,7 @@ func classify(err error) election.FailureClass {
 // Status is what a leader publishes of itself.
 func (s *server) Status(v *election.View, optime election.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
-	s.facts.with(func(f *facts) {
-		status.GuestSlots = f.publishedGuests(v.Now)
-		status.Slots, status.RetainSlots = f.slotPositions(f.obs.Slots, optime)
-	})
+	s.facts.with(func(f *facts) { f.PublishSlots(&status, v.Now) })
 	return status
 }
 

@@ -88,14 +88,11 @@ func (f *facts) complete(l *member.Seen, answering bool) {
 		f.restored = standstill{o.ReplayLSN, now}
 	}
 	l.RestoringSince = f.restoreSince
-	l.Members, l.SlotsMissed = f.kept.members, f.missing(now)
+	l.Members = f.kept.members
 	if len(f.rawConfig) > 0 { // else it is not known what the configuration asks for
 		l.SlotsMade = f.slots.made
 	}
-	l.SlotsMoved = answering && f.slotsMoved(o.Slots)
-	if answering && o.Role == election.RoleStandby {
-		l.SlotsLackSince = f.lacksSlots(o.Slots, now)
-	}
+	f.SeeSlots(l, now)
 	f.obs = o
 }
 

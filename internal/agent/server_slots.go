@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -21,10 +22,8 @@ import (
 type slotFacts struct {
 	uses  map[string]slotUse // of the members with slots, as the state directory has them
 	made  []string           // those here that the configuration asked for, as the state directory has them
-	tried []string           // logical ones that the last start should have brought, and did not
 	told  election.Instant   // the look at the slots that was last told of
-	// missed are those that the leader before this one had, fresh the logical ones that were copied here a moment ago.
-	missed, fresh missedSlots
+	fresh member.SlotNames   // the logical ones that were copied here a moment ago
 }
 
 // serverSlots are the replication slots of the own server.
@@ -48,6 +47,7 @@ type slotKeeper interface {
 func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.SlotPolicy) {
 	p.KeepFor = d.MemberSlotsTTL
 	p.Synced, _ = pgoptions.ParseBool(parameters["sync_replication_slots"]) // what it is not reads as off
+	p.Logical = strings.EqualFold(parameters["wal_level"], "logical")
 	for _, s := range d.IgnoreSlots {
 		p.Ignore = append(p.Ignore, election.SlotPattern(s))
 	}
@@ -66,11 +66,6 @@ func standbySlots(list, self string) string {
 	return strings.Join(slices.DeleteFunc(strings.Split(list, ","), func(name string) bool {
 		return strings.Trim(name, ` "`) == election.SlotName(self)
 	}), ",")
-}
-
-// permanent says that the configuration asks for a slot.
-func (f *facts) permanent(name string) bool {
-	return slices.ContainsFunc(f.Policy.Slots.Permanent, func(w election.WantedSlot) bool { return w.Name == name })
 }
 
 // slotUse is what the state directory has of a member with a slot.
@@ -97,7 +92,7 @@ func (f *facts) slotUsers(now election.Instant) map[string]slotUse {
 		users[election.SlotName(m.Name)] = slotUse{m.Tags.ReplicateFrom == f.Self.Name, m.Tags.NoStream || m.Name == f.Self.Name}
 	}
 	f.Known.Gone = slices.DeleteFunc(slices.Clone(f.Known.Gone), func(g election.Gone) bool {
-		return now-g.Since >= f.Policy.Slots.KeepFor && !f.hasSlot(election.SlotName(g.Name))
+		return now-g.Since >= f.Policy.Slots.KeepFor && !f.HasSlot(election.SlotName(g.Name))
 	})
 	for i := range f.Known.Gone {
 		note(&f.Known.Gone[i].Member)
@@ -173,7 +168,7 @@ func (k *serverSlots) noteSlotsMade(names []string) error {
 // slotsStillMade leaves out those that are neither here nor asked for any more: the next one of that name is somebody else's. Callers hold the facts.
 func (f *facts) slotsStillMade() []string {
 	known := f.Answering && len(f.rawConfig) > 0
-	return slices.DeleteFunc(slices.Clone(f.slots.made), func(name string) bool { return known && !f.permanent(name) && !f.hasSlot(name) })
+	return slices.DeleteFunc(slices.Clone(f.slots.made), func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) })
 }
 
 // slotAtSource is the slot that this member streams by; empty: none. It makes sure of it itself: the agent of a source whose server
@@ -194,39 +189,6 @@ func (k *serverSlots) tellSlots(err error) {
 		k.setProblems("slots", fmt.Sprintf("replication slots cannot be set (%v): that is tried again; until then a member may lack "+
 			"its WAL, and WAL is kept for slots that nobody needs", err))
 	}
-}
-
-// slotPositions are what a leader publishes of its slots: how far the users of permanent ones, of those that PostgreSQL copies, and the members are, with its own position, and the names of
-// the members' (rows D-64 and D-65). The others keep the log that readers of permanent slots would need there; standbys of Patroni 4 keep the members', too.
-func (f *facts) slotPositions(slots []postgres.Slot, own election.LSN) (positions []election.SlotPosition, names []string) {
-	if !f.Policy.UseSlots {
-		return nil, nil
-	}
-	add := func(name string, at election.LSN, member bool) {
-		positions = append(positions, election.SlotPosition{Name: name, LSN: at})
-		if member && !f.permanent(name) {
-			names = append(names, name)
-		}
-	}
-	self := election.SlotName(f.Self.Name)
-	add(self, own, true)
-	for i := range slots {
-		s := &slots[i]
-		m, _ := f.Known.SlotUser(s.Name)
-		if member := m != nil && s.Physical; s.Position() != 0 && s.Name != self && (member || s.Failover || f.permanent(s.Name)) {
-			add(s.Name, s.Position(), member)
-		}
-	}
-	slices.SortFunc(positions, func(x, y election.SlotPosition) int { return strings.Compare(x.Name, y.Name) })
-	slices.Sort(names)
-	return positions, names
-}
-
-// slotsMoved says that a leader would publish something else about its slots than it has.
-func (f *facts) slotsMoved(slots []postgres.Slot) bool {
-	published := &f.Known.Cluster.Status
-	positions, _ := f.slotPositions(slots, published.Optime)
-	return f.Own.Held() && !slices.Equal(positions, published.Slots)
 }
 
 // sharedSlots names members whose names make the same slot, by which only one can stream at a time.
@@ -250,7 +212,7 @@ func (k *serverSlots) tellOfSlots(v *election.View) {
 	var guests []string
 	fresh := false
 	k.facts.with(func(f *facts) {
-		f.noteMissed(v)
+		f.noteFresh(v)
 		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.told != v.Local.At; fresh {
 			f.slots.told = v.Local.At
 			guests = f.guestWords(v.Own.Held(), v.SlotsTaken(), v.Now)

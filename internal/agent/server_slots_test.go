@@ -33,7 +33,7 @@ func TestALeaderPublishesHowFarItsSlotsAre(t *testing.T) {
 	f.Policy.Slots = slotPolicy(f.dynamic, nil)
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "c"}}
 	f.Known.Gone = []election.Gone{{Member: election.Member{Name: "b-1"}}}
-	positions, names := f.slotPositions(slots, 40)
+	positions, names := f.SlotPositions(slots, 40)
 	want := []election.SlotPosition{{Name: "a", LSN: 40}, {Name: "archive", LSN: 5}, {Name: "b_1", LSN: 20}, {Name: "c", LSN: 30}, {Name: "cdc", LSN: 7}, {Name: "copied", LSN: 8}}
 	if !slices.Equal(positions, want) || !slices.Equal(names, []string{"a", "b_1"}) {
 		t.Errorf("got %v, of members %q; want %v", positions, names, want)
@@ -47,7 +47,7 @@ func TestTheNextLifeKnowsWhoHasSlots(t *testing.T) {
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b-1"}, {Name: "fed", Tags: election.Tags{ReplicateFrom: "a"}}}
 	now := f.Policy.Slots.KeepFor + 5
 	f.Known.Gone = []election.Gone{{Member: election.Member{Name: "left"}, Since: 6}, {Member: election.Member{Name: "gone"}, Since: 5}, {Member: election.Member{Name: "still-here"}, Since: 5}}
-	f.obs.Slots = []postgres.Slot{{Name: "still_here"}}
+	f.Local.Slots = []postgres.Slot{{Name: "still_here"}}
 	dir := t.TempDir()
 	b, err := json.Marshal(f.slotUsers(now))
 	if err == nil {
@@ -101,7 +101,7 @@ func TestMembersWithOneSlotAreNamed(t *testing.T) {
 func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
 	f := idle(t, Options{}).facts
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
-	f.slots.missed = missedSlots{[]string{"barman", "debezium"}, 0}
+	f.SlotMemory.Missed.Names = []string{"barman", "debezium"}
 	f.Local.LSN = 3 * guestKeeps
 	slots := func(s ...postgres.Slot) []postgres.Slot { return s }
 	for _, c := range []struct {
@@ -113,23 +113,24 @@ func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
 	}{
 		{"missing", nil, true, 1, []string{"missing here: barman, debezium."}},
 		{"one was made anew", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman."}},
-		{"after a day", nil, true, guestMissed, nil},
+		{"after a day", nil, true, member.MissedFor, nil},
 		{"a standby needs none", nil, false, 1, nil},
 		{"left behind", slots(postgres.Slot{Name: "barman", RestartLSN: 1}), false, 1, []string{"pg_drop_replication_slot('barman')"}},
 		{"in use", slots(postgres.Slot{Name: "barman", RestartLSN: 1, Active: true}), false, 1, nil},
 		{"a member's", slots(postgres.Slot{Name: "b", RestartLSN: 1}), false, 1, nil},
-		{"a member's that does not stream", slots(postgres.Slot{Name: "b", RestartLSN: 1}), true, guestMissed, []string{"pg_wal grows for b"}},
+		{"a member's that does not stream", slots(postgres.Slot{Name: "b", RestartLSN: 1}), true, member.MissedFor, []string{"pg_wal grows for b"}},
 		{"outrun", slots(postgres.Slot{Name: "barman", WALStatus: "lost"}), false, 1, []string{"barman has lost its WAL"}},
 	} {
-		f.obs.Slots = c.slots
+		f.Local.Slots = c.slots
 		got := f.guestWords(c.leads, nil, c.now)
 		if len(got) != len(c.says) || len(got) > 0 && !strings.Contains(got[0], c.says[0]) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.says)
 		}
 	}
-	f.obs.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
-	if got := f.publishedGuests(1); !slices.Equal(got, []string{"barman", "debezium", "sub"}) {
-		t.Errorf("the next leader reads of %q", got)
+	f.Local.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
+	var status election.Status
+	if f.PublishSlots(&status, 1); !slices.Equal(status.GuestSlots, []string{"barman", "debezium", "sub"}) {
+		t.Errorf("the next leader reads of %q", status.GuestSlots)
 	}
 }
 
@@ -149,8 +150,7 @@ func TestALeaderWaitsForNoSlotOfItsOwn(t *testing.T) {
 func TestWhoFeedsALogicalSlotGivesFeedback(t *testing.T) {
 	f := idle(t, Options{}).facts
 	f.dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
-	f.Policy.Slots = slotPolicy(f.dynamic, nil)
-	f.effective.UseSlots, f.effective.Parameters = true, map[string]string{"wal_level": "logical"}
+	f.Policy.Slots = slotPolicy(f.dynamic, map[string]string{"wal_level": "logical"})
 	f.Self.Name = "a"
 	gives := func(when string, want bool) {
 		t.Helper()
@@ -175,30 +175,16 @@ func TestWhoFeedsALogicalSlotGivesFeedback(t *testing.T) {
 func TestALeaderTellsOfSlotsThatHadJustBeenCopied(t *testing.T) {
 	for after, told := range map[election.Instant]bool{slotFresh - 1: true, slotFresh: false} {
 		f := idle(t, Options{}).facts
-		f.slots.fresh = missedSlots{[]string{"cdc"}, 1}
-		f.noteMissed(&election.View{Now: 1 + after})
+		f.slots.fresh = member.SlotNames{Names: []string{"cdc"}, At: 1}
+		f.noteFresh(&election.View{Now: 1 + after})
 		if got := f.guestWords(false, nil, 1+after); len(got) != 0 {
 			t.Errorf("a standby says %q", got)
 		}
 		v := election.View{Now: 1 + 2*slotFresh, Own: election.Own{Revision: 7}}
-		f.noteMissed(&v)
+		f.noteFresh(&v)
 		if got := f.guestWords(true, nil, v.Now); (len(got) == 1 && strings.Contains(got[0], "cdc")) != told || !told && len(got) != 0 {
 			t.Errorf("copied %s before it led: %q", after, got)
 		}
-	}
-}
-
-// A Patroni that leads publishes the slots of the configuration alone.
-func TestALeaderAfterAPatroniKnowsWhichSlotItLacks(t *testing.T) {
-	f := idle(t, Options{}).facts
-	f.dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
-	f.Policy.Slots = slotPolicy(f.dynamic, nil)
-	v := election.View{Now: 1}
-	v.Store.Cluster.Leader.Present = true
-	v.Store.Cluster.Status.Slots = []election.SlotPosition{{Name: "b", LSN: 5}, {Name: "cdc", LSN: 5}}
-	f.noteMissed(&v)
-	if got := f.missing(1); !slices.Equal(got, []string{"cdc"}) {
-		t.Errorf("missing: %q", got)
 	}
 }
 
@@ -206,12 +192,13 @@ func TestALeaderAfterAPatroniKnowsWhichSlotItLacks(t *testing.T) {
 func TestAStandbyRestartsOnceForALogicalSlot(t *testing.T) {
 	f := idle(t, Options{}).facts
 	f.dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
-	f.Policy.Slots = slotPolicy(f.dynamic, nil)
-	f.effective.UseSlots, f.effective.Parameters = true, map[string]string{"wal_level": "logical"}
+	f.Policy.Slots = slotPolicy(f.dynamic, map[string]string{"wal_level": "logical"})
 	cdc := []postgres.Slot{{Name: "cdc"}}
 	lacks := func(when string, slots []postgres.Slot, now, want election.Instant) {
 		t.Helper()
-		if f.Local.SlotsLackSince = f.lacksSlots(slots, now); f.Local.SlotsLackSince != want {
+		seen := member.Seen{Said: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
+		f.SeeSlots(&seen, now)
+		if f.Local.SlotsLackSince = seen.SlotsLackSince; f.Local.SlotsLackSince != want {
 			t.Errorf("%s: since %d, want %d", when, f.Local.SlotsLackSince, want)
 		}
 	}
@@ -219,11 +206,11 @@ func TestAStandbyRestartsOnceForALogicalSlot(t *testing.T) {
 	f.Known.Cluster.Status.Slots = []election.SlotPosition{{Name: "cdc", LSN: 5}}
 	lacks("the leader has it", nil, 2, 2)
 	lacks("still", nil, 3, 2)
-	f.slots.tried = []string{"cdc"}
+	f.TrySlots()
 	lacks("a start did not bring it", nil, 4, 0)
 	lacks("the next one did", cdc, 5, 0)
 	lacks("it is gone again", nil, 6, 6)
-	f.effective.Parameters["wal_level"] = "replica"
+	f.Policy.Slots = slotPolicy(f.dynamic, map[string]string{"wal_level": "replica"})
 	lacks("no server would start with it", nil, 7, 0)
 }
 

@@ -50,7 +50,7 @@ func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	var lost []string
 	conf, there := s.Get(dcs.KeyConfig)
 	feedback, copied := false, 0
-	a.facts.with(func(f *facts) { feedback, copied = f.givesFeedback(), len(f.copiedSlots()) })
+	a.facts.with(func(f *facts) { feedback, copied = f.givesFeedback(), len(f.SlotsToCopy()) })
 	a.m.Snapshot(&c, conf.Value, vanished, func(is member.Stored) (dynamicChanged bool) {
 		f := &a.facts
 		if back, leads = is.Back, f.Leader().Held(); back {
@@ -65,7 +65,7 @@ func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 		if f.Upstream.CallMe != callMe(f.cfg, &c, f.Upstream.Name) || feedback != f.givesFeedback() {
 			f.AppliedConfig = 0
 		}
-		if copied != len(f.copiedSlots()) {
+		if copied != len(f.SlotsToCopy()) {
 			a.m.LookSoon() // this server may lack it
 		}
 		return is.Settings && f.takeDynamic(s, a.troubles)

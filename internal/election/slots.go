@@ -73,6 +73,8 @@ type SlotPolicy struct {
 	Permanent []WantedSlot
 	// Ignore are left alone.
 	Ignore []SlotPattern
+	// Logical: the servers can have logical slots (wal_level).
+	Logical bool
 	// Synced: PostgreSQL copies the leader's failover slots to standbys (sync_replication_slots).
 	Synced bool
 }

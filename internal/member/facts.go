@@ -39,6 +39,7 @@ type Facts struct {
 	Upstream     Upstream
 	FollowedAt   election.Instant // when Upstream last changed
 	SlotsMovedAt election.Instant // when replication slots were last moved on
+	SlotMemory   SlotMemory
 	Answers
 	looks looks
 	// AppliedConfig is the revision of the dynamic configuration that is written to the files; zero: it is to be written anew.
@@ -183,6 +184,7 @@ func (m *Member) View(v *election.View) {
 	}
 	v.Local.Upstream, v.Local.UpstreamConnURL = m.Upstream.Name, m.Upstream.ConnURL
 	v.Local.ConfigRev, v.Local.Freeze, v.Local.SlotsMovedAt = m.AppliedConfig, m.Freeze, m.SlotsMovedAt
+	v.Local.SlotsMissed = m.MissingSlots(v.Now)
 	m.Sync.overlay(&v.Local.Sync)
 	v.Fencer = m.Fencer.View()
 	v.Fencer.PromiseUntil = m.promisedUntil()

@@ -49,6 +49,7 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 		}
 		m.Race.Moved(c.LeaderEpoch.ModRevision)
 		settings = also(Stored{before, back, m.takeConfig(config, &before, back, leads)})
+		m.noteMissedSlots(m.w.Now())
 		another = before.Leader != c.Leader || before.Failover != c.Failover
 	})
 	if another {

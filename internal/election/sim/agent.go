@@ -99,6 +99,9 @@ func (a *agent) configure() {
 		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots}, Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause,
 		MayRestore: cfg.Habits,
 	}
+	if cfg.Habits {
+		p.Slots.Logical, p.Slots.Permanent = true, []election.WantedSlot{{Name: "archive", Permanent: true}, {Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true}}
+	}
 	if a.set.Standby {
 		p.StandbyCluster, p.Remote = true, election.Source{Name: election.RemoteCluster, ConnURL: "postgres://remote:5432"}
 	}

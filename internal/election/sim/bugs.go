@@ -74,6 +74,8 @@ const (
 	BugOutsider           Bug = "outsider"                  // a member leads that is not in the failsafe list, by whose promises the last leader may go on
 	BugPromoteStandby     Bug = "promote a standby cluster" // a member does not know that it leads a standby cluster
 	BugBlindStep          Bug = "blind step"                // nobody looks whether a remote cluster that is to take the writes has everything
+	BugSlotAnew           Bug = "slot made anew"            // a leader makes a logical slot anew that the leader before it had
+	BugSlotAhead          Bug = "slot moved ahead"          // a standby moves its copy of a logical slot on to the end of its own WAL
 	BugUnconfirmed        Bug = "unconfirmed rows"          // /primary answers 200 before the standbys have confirmed the log of a new primary
 )
 
@@ -92,6 +94,8 @@ func (a *agent) bend(v *election.View) {
 		v.Own.Sent = max(v.Own.Sent, v.Own.Promised)
 	case BugPromoteStandby:
 		v.Policy.StandbyCluster = v.Policy.StandbyCluster && c.Initialize.State != election.BootstrapDone
+	case BugSlotAnew:
+		v.Local.SlotsMissed = nil
 	case BugOldKey:
 		v.Store.Back = election.Back{}
 	case BugShortVacancy:

@@ -67,9 +67,13 @@ func controls() []deliberate {
 		{bug: BugOldKey, check: []string{LagBound, NothingLost, OneHistory, ExpiryRelease, OneWriter, NoGuess, Lively}, kinds: []string{"switchover", "restore store"}},
 		{bug: BugPromoteStandby, check: []string{NobodyWrites}, tune: func(c *Config) { c.Standby = true }},
 		{bug: BugBlindStep, check: []string{NothingLost}, tune: func(c *Config) { c.Sites, c.ReplicationLag = true, 3*time.Second }},
+		{bug: BugSlotAnew, check: []string{ReadsOn}, kinds: []string{"reinit", "power off", "mute replication"}, tune: withSlots},
+		{bug: BugSlotAhead, check: []string{ReadsOn}, kinds: []string{"switchover"}, tune: withSlots},
 		{bug: BugTwinTimelines, from: 623, check: []string{OneHistory}, kinds: []string{"isolate", "power off", "kill everything"}},
 	}
 }
+
+func withSlots(c *Config) { c.Habits, c.KeepSlots = true, time.Minute }
 
 // lateAnswers is a network in which many messages come after the caller's patience.
 func lateAnswers(c *Config) {

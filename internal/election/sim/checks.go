@@ -28,6 +28,7 @@ const (
 	NotGivenUp     = "I-19 nothing is given up that somebody is about to bring"
 	NothingShown   = "I-21 nothing that clients were shown is lost"
 	NotLedAstray   = "I-20 nobody takes log from a former primary that was not compared"
+	ReadsOn        = "I-22 the reader of a logical slot skips nothing"
 	NoNeedless     = "L2 no demotion right after a proof"
 	Lively         = "L1 one writable primary, all members streaming"
 )

@@ -32,12 +32,15 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		n.members = election.HoldersOfData(*c, n.name)
 	}
 	found.Members = n.members
+	if w.cfg.Habits {
+		complete = func() { s.SeeSlots(found, s.now()) }
+	}
 	if found.Postmaster == 0 {
-		return nil
+		return complete
 	}
 	found.Ready = pg.ready()
 	if found.Ready != postgres.Accepting || w.now < n.slowUntil && w.chance(0.2) { // who reads the control file waits for the disk
-		return nil
+		return complete
 	}
 	found.Said = pg.says()
 	if pg.outgrown && pg.state == srvStandby {
@@ -47,7 +50,7 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 	if p := s.proof; pg.state == srvPrimary && p.pid == pg.pid && p.gen == n.sync.gen && p.barrier != 0 {
 		found.Sync.InForce, found.Sync.Barrier = true, p.barrier
 	}
-	return nil
+	return complete
 }
 
 func (s shell) LogEnd(ctx context.Context, _ election.LSN) (election.LSN, error) {

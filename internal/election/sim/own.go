@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs"
@@ -33,28 +32,6 @@ func (s shell) Classify(err error) (election.FailureClass, time.Duration) {
 		return election.ClassStore, 0
 	}
 	return election.ClassOther, 0
-}
-
-// SetSlots changes the slots as they are by now. Nobody uses one, as far as anybody can see here.
-func (s shell) SetSlots(_ context.Context, c election.SlotChanges) error {
-	var slots []election.Slot // looks refer to the one before
-	for _, slot := range s.n.slots {
-		if i := slices.IndexFunc(c.Advance, func(w election.WantedSlot) bool { return w.Name == slot.Name }); i >= 0 {
-			slot.RestartLSN = min(c.Advance[i].Reached, s.n.disk.end())
-		}
-		if !slices.Contains(c.Drop, slot.Name) {
-			slots = append(slots, slot)
-		}
-	}
-	for _, w := range c.Make {
-		slots = append(slots, election.Slot{Name: w.Name, Physical: true, RestartLSN: max(s.n.disk.ctl.Checkpoint, 1)})
-	}
-	s.n.slots = slots
-	return nil
-}
-
-func (s shell) Status(v *election.View, optime election.LSN) election.Status {
-	return dcs.WithOptime(v.Store.Cluster.Status, optime)
 }
 
 func (s shell) History(*election.View) (rows []election.TimelineRecord, err error) {
@@ -202,7 +179,10 @@ func (s shell) StartFailure() error {
 	return failure{election.ClassEnv, "the server exited at its start"}
 }
 
-func (s shell) BeforeStandby(_ context.Context, v *election.View, _ member.Upstream) error {
+func (s shell) BeforeStandby(_ context.Context, v *election.View, up member.Upstream) error {
+	if up.ConnURL != "" {
+		s.copySlots(v)
+	}
 	if !s.w.cfg.Brisk || s.w.bug(BugLendsLog) {
 		s.n.keepsLog = election.KeepsOwnLog(*v, s.n.keepsLog)
 	}

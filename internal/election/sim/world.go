@@ -32,8 +32,9 @@ type World struct {
 	wanted    settings // the configuration as the operators left it last
 	config    settingsRead
 	copies    int
-	backup    disk    // the last one
-	versions  *engine // draws what version an agent is of; nil: all are of this one
+	backup    disk         // the last one
+	read      election.LSN // how far the reader of the logical slot has come; zero: it has not begun
+	versions  *engine      // draws what version an agent is of; nil: all are of this one
 }
 
 // NewWorld makes a cluster whose nodes are all switched on and whose disks are empty.
@@ -58,6 +59,9 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 			n.tags = cfg.Tags[i]
 		}
 		w.nodes = append(w.nodes, n)
+	}
+	if cfg.Habits {
+		w.readChanges()
 	}
 	if cfg.Standby {
 		w.addRemote(w.newDisk(), srvPrimary)

@@ -1,0 +1,35 @@
+package member
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// It knows that before its first decision, which would make the slot anew (seed 72057594037928095).
+func TestALeaderKnowsWhichLogicalSlotItLacks(t *testing.T) {
+	for name, status := range map[string]election.Status{
+		"by its own word before a restart": {ModRevision: 1, GuestSlots: []string{"cdc"}},
+		"after a Patroni":                  {ModRevision: 1, Slots: []election.SlotPosition{{Name: "b", LSN: 5}, {Name: "cdc", LSN: 5}}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _ := asPrimary(t)
+			m.Policy.Slots.Permanent = []election.WantedSlot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+			c := m.Known.Cluster
+			c.Status = status
+			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
+			if got := m.now().Local.SlotsMissed; !slices.Equal(got, []string{"cdc"}) {
+				t.Errorf("%s: missed %q", name, got)
+			}
+			// Somebody who knows its reader makes it, and drops it later.
+			m.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.w.Now())
+			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
+			if got := m.now().Local.SlotsMissed; len(got) != 0 {
+				t.Errorf("%s: after it was there: missed %q", name, got)
+			}
+		})
+	}
+}

@@ -87,7 +87,7 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
 // patroniLedSinceSync says that a Patroni wrote the last leader key, after the sync key was written. A key without a lease was written by hand.
 func (s *Store) patroniLedSinceSync() bool {
 	c := &s.Cluster
-	return patroniLedLast(s) && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || s.Vacancy.Lease != 0)
+	return patroniLedLast(s) && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || !c.Leader.Present)
 }
 
 // TakeProof takes up the leader key as a read of it showed it at a revision, if that is newer than what is known.
@@ -162,6 +162,10 @@ func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leade
 		case l.ModRevision > gone.Revision:
 			gone = Vacancy{Since: now, Revision: l.ModRevision, Lease: l.Lease}
 		}
+	}
+	if gone.Revision != 0 && gone.Lease == 0 {
+		// Somebody wrote that key by hand, and nobody led by it. The last leader is still that of the leader epoch, and votes count against it.
+		return Vacancy{Since: gone.Since}
 	}
 	return gone
 }

@@ -138,3 +138,17 @@ func TestAQuorumConfigurationEndsWhenAPatroniLeads(t *testing.T) {
 		}
 	}
 }
+
+// Who writes a name into the leader key to force a failover left a synchronous cluster without a primary for good (seed 72057594037927936).
+func TestVotesCountAfterAKeyThatWasWrittenByHand(t *testing.T) {
+	var v View
+	for _, leader := range []Leader{{Present: true, Name: "b", ModRevision: 20}, {}} {
+		v.Store.Take(&Cluster{
+			Revision: v.Store.Revision + 20, Leader: leader, LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
+			Sync: SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
+		}, nil, 1)
+	}
+	if _, counts := v.votingQuorumConfig(); !counts || vacancyProven(&v) {
+		t.Errorf("votes count: %t; the last leader is known to be silent: %t", counts, vacancyProven(&v))
+	}
+}

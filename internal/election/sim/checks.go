@@ -142,6 +142,10 @@ func (c *checks) leaderKey(before dcs.KV, had bool, after dcs.KV, has bool) {
 		c.note(-1, "leader key of %s (revision %d) is gone", before.Value, before.ModRevision)
 		return
 	}
+	if after.Lease == 0 {
+		c.note(-1, "an operator writes %s into the leader key", after.Value)
+		return
+	}
 	s := c.store
 	leaderEpoch := s.decoded().LeaderEpoch
 	name, last, ended := string(after.Value), c.holder, c.lastMod

@@ -135,7 +135,7 @@ func (c *Config) mark(e *engine, seed uint64) {
 	}
 	if seed&Habits != 0 {
 		c.Habits, c.KeepSlots = true, time.Minute
-		for _, kind := range []string{"take backup", "raise setting", "unclear configuration", "patroni", "reinit"} {
+		for _, kind := range []string{"take backup", "raise setting", "unclear configuration", "patroni", "stray key", "archive hangs", "reinit"} {
 			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 		}
 	}

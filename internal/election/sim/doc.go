@@ -14,6 +14,15 @@
 // confirmed may arrive late (syncrep.go). Members freeze, vote, take over and promise, with everything
 // that must outlive a process on the node's disk.
 //
+// The agent here is the member that ships (internal/member): the same code folds observations into facts, keeps the lease, arms the fencer,
+// votes, promises, and says until when /primary is green. In the place of internal/agent and its adapters stands the shell, which answers from
+// the simulated world. It repeats the shipped agent in three ways:
+//   - it starts the member's loops and connects them to store and fencer (agent.go, fencerclient.go);
+//   - it describes a member to the others, from a simulated server in place of an observed one (member.go, peers.go, look.go);
+//   - it orders the steps of a copy, a rewind and the wait for a promotion (data.go, own.go).
+//
+// Not simulated: upkeep, the short way of loading the synchronous setting before a promotion, and a Patroni that decides anything.
+//
 // Marks in a seed (config.go) say what is special in its world.
 //
 // A run has two phases. While faults happen, the invariants (checks.go) are looked at whenever the

@@ -173,7 +173,7 @@ func (w *World) causeMore(kind string, n, other *node) {
 					n.agent.leavePaused()
 					return
 				}
-				n.agent.Stopping = true
+				n.agent.Stopping, n.agent.StopAsked = true, n.now()
 				n.agent.News()
 			})
 		}
@@ -229,7 +229,7 @@ func (w *World) causeRare(kind string, n, other *node) {
 		w.change(fmt.Sprintf("synchronous mode %d, strict %t, %d nodes", mode, strict, nodes), func(s *settings) {
 			s.Mode, s.Strict, s.Nodes = mode, strict, nodes
 		})
-	case "take backup", "raise setting", "unclear configuration", "patroni":
+	case "take backup", "raise setting", "unclear configuration", "patroni", "stray key", "archive hangs":
 		w.causeHabit(kind)
 	case "pause":
 		w.pause()

@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// Some worlds have what Patroni's users bring along (Habits): backups to copy from, settings that grow, a configuration that is edited by hand,
+// Some worlds have what Patroni's users bring along (Habits): backups to copy from, an archive, settings that grow, keys that are edited by hand,
 // and a Patroni that takes the leader's place for a while. Their permanent slots are in slots.go.
 
 // causeHabit makes one of these happen.
@@ -30,6 +30,12 @@ func (w *World) causeHabit(kind string) {
 	case "unclear configuration":
 		w.change("nobody can tell whether it asks for a standby cluster", func(s *settings) { s.Unclear = true })
 		w.mending(w.spell(), func() { w.change("it is clear again", func(s *settings) { s.Unclear = false }) })
+	case "stray key":
+		w.store.write([]dcs.Op{{Key: dcs.KeyLeader, Value: []byte(w.victim().name)}})
+	case "archive hangs":
+		w.note(-1, "the archive hangs")
+		w.archiveHangs++
+		w.mending(10*time.Second+w.spell(), func() { w.archiveHangs-- })
 	case "patroni":
 		w.pause()
 		w.after(w.between(time.Second, 5*time.Second), leader.patroniVisits)
@@ -43,6 +49,9 @@ func (s *server) goOn() (ends bool) {
 	}
 	return s.outgrown
 }
+
+// restoring says that a standby whose stream has ended waits for a restore_command that hangs. It does nothing else meanwhile.
+func (s *server) restoring() bool { return s.asksArchive != 0 && s.w.archiveHangs > 0 }
 
 // restore makes the data of the last backup, which may be from a timeline that was given up since.
 func (s shell) restore(ctx context.Context) error {

@@ -46,6 +46,9 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 	if pg.outgrown && pg.state == srvStandby {
 		found.Outgrown = "max_connections"
 	}
+	if pg.restoring() && pg.state == srvStandby {
+		found.RestoringSince = pg.asksArchive
+	}
 	found.Sync = election.LocalSync{Known: true, Setting: n.sync.setting}
 	if p := s.proof; pg.state == srvPrimary && p.pid == pg.pid && p.gen == n.sync.gen && p.barrier != 0 {
 		found.Sync.InForce, found.Sync.Barrier = true, p.barrier

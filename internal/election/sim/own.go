@@ -145,7 +145,7 @@ func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen
 
 // stands says that no walreceiver runs and that everything received has been replayed: the log moves no more.
 func (s *server) stands() bool {
-	return s.state == srvStandby && !s.halted() && s.stream == nil && s.upstream == "" && (s.replayed >= s.disk().end() || s.w.bug(BugVoteReceiveLSN))
+	return s.state == srvStandby && !s.halted() && !s.restoring() && s.stream == nil && s.upstream == "" && (s.replayed >= s.disk().end() || s.w.bug(BugVoteReceiveLSN))
 }
 
 func (s shell) Unfreeze() error {

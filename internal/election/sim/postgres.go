@@ -22,20 +22,21 @@ const (
 // server is one PostgreSQL server: processes, not data.
 type server struct {
 	proc
-	state    serverState
-	failed   int           // how many starts in a row failed by chance
-	since    time.Duration // when it was started
-	open     bool          // there are backends that can acknowledge a commit
-	local    bool          // it listens to nobody outside (bootstrap)
-	asked    bool          // promotion was requested
-	replayed election.LSN  // how far a standby has replayed
-	outgrown bool          // its replay is paused: the primary has a larger setting
-	received bool          // a walreceiver ran in this life
-	upstream string
-	stream   *stream
-	dials    int
-	senders  []*stream // the streams to standbys, in the order in which they came
-	served   int       // counts them
+	state       serverState
+	failed      int              // how many starts in a row failed by chance
+	since       time.Duration    // when it was started
+	open        bool             // there are backends that can acknowledge a commit
+	local       bool             // it listens to nobody outside (bootstrap)
+	asked       bool             // promotion was requested
+	replayed    election.LSN     // how far a standby has replayed
+	outgrown    bool             // its replay is paused: the primary has a larger setting
+	received    bool             // a walreceiver ran in this life
+	asksArchive election.Instant // when its stream ended while the archive hung; zero: it did not
+	upstream    string
+	stream      *stream
+	dials       int
+	senders     []*stream // the streams to standbys, in the order in which they came
+	served      int       // counts them
 	// What the postmaster and the checkpointer have loaded.
 	master, sync syncFiles
 	waiters      []record     // commits that have not been acknowledged yet
@@ -121,7 +122,7 @@ func (s *server) start(upstream string, local bool) {
 	w.note(s.n.index, "postmaster %d starts (standby %t, timeline %d, %s)", s.pid, d.signal, d.tl, d.end())
 	s.state, s.asked, s.local, s.received, s.outgrown = srvStarting, false, local, false, false
 	s.master, s.sync, s.waiters, s.released = s.n.sync, s.n.sync, nil, 0
-	s.upstream = upstream
+	s.upstream, s.asksArchive = upstream, 0
 	s.replayed = d.ctl.Checkpoint
 	took := w.between(50*time.Millisecond, 400*time.Millisecond)
 	if d.ctl.State == postgres.ControlInProduction && !d.signal {

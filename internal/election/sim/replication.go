@@ -32,7 +32,9 @@ func (st *stream) close() {
 	st.closed = true
 	st.send(func() { st.ended = true })
 	if st.to.stream == st {
-		st.to.stream = nil
+		if st.to.stream, st.to.asksArchive = nil, 0; st.to.w.archiveHangs > 0 {
+			st.to.asksArchive = st.to.n.now()
+		}
 		st.to.dial(st.to.w.between(20*time.Millisecond, time.Second))
 	}
 }
@@ -48,7 +50,7 @@ func (s *server) dial(d time.Duration) {
 		if s.state != srvStandby || turn != s.dials || s.asked || s.stream != nil {
 			return
 		}
-		if s.upstream == "" || !s.connect() {
+		if s.upstream == "" || s.restoring() || !s.connect() {
 			s.dial(s.w.between(200*time.Millisecond, time.Second))
 		}
 	})

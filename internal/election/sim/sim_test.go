@@ -51,6 +51,8 @@ func corpus() []uint64 {
 		629, 693, Moved + 15, Paused + 295, Paused + 511, 576472013441140708, 576460752308425483, Paused + 33, Standby + 1941, 17077637435298,
 		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680, // the remote cluster loses log
 		229, 246, 576460761403425271,
+		Habits, Habits + 8, Habits + 28, Habits + 83, Habits + 159, Habits + 588, Habits + 1418, Habits + 1510, Rough + Habits + 31, Rough + Habits + 45,
+		Sites + Paused + 2, Sites + Paused + 920,
 	}
 	for s := range uint64(20) {
 		seeds = append(seeds, s, Moved+s, Standby+s, Sites+s)
@@ -98,6 +100,8 @@ func TestSeedsOfTheCorpusKeepTheInvariants(t *testing.T) {
 		"title.pause_lost", "pause.take_free_key", "pause.release", "pause.primary_without_key", "pause.no_leader", "race.wait_resumed", "store.put_back", "store.stay",
 		"title.let_go", "remote.start", "remote.make_way", "remote.follow", "remote.steady", "leader.reserve",
 		"remote.step_down", "remote.lead_on", "remote.diverged", "remote.keep_data", "remote.restart", "remote.not_streaming", "bootstrap.ask_remote", "bootstrap.join_remote",
+		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.outgrown", "member.copy_slots", "reconcile.logical_slots",
+		"vacant.restore", "leader.wait_config", "store.stray_key", "freeze.restore_hangs", "freeze.start", "stop.sign_off",
 	} {
 		if reached[id] == 0 {
 			t.Errorf("rule %s was never reached", id)
@@ -133,7 +137,8 @@ func TestFreshSeedsKeepTheInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with renames and an older store", first|Moved, seeds/8)
 	all += tryFresh(t, "seeds of standby clusters", first|Standby, seeds/8)
 	all += tryFresh(t, "seeds with slots on standbys", first|Slots|Moved, seeds/8)
-	all += tryFresh(t, "seeds of clusters that become one", first|Sites, seeds/8)
+	all += tryFresh(t, "seeds of clusters that become one", first|Sites, seeds/16)
+	all += tryFresh(t, "seeds of paused clusters that become one", first|Sites|Paused, seeds/16)
 	all += tryFresh(t, "seeds with the habits of Patroni's users", first|Habits, seeds/8)
 	all += tryFresh(t, "long lives", first|Long|Paused, asked(livesVariable, freshLives))
 	fmt.Printf("sim: all of them: %.0f simulated cluster-hours, %.0f a CPU minute\n", all.Hours(), all.Hours()/(cpuTime(t)-used).Minutes())

@@ -62,13 +62,13 @@ func (s shell) copySlots(v *election.View) {
 	}
 }
 
-// readChanges is who reads by the logical slot, at whichever primary clients are sent to. It begins when the slot is published. It may get changes
+// readChanges is who reads by the logical slot, at whichever primary clients are sent to. It begins when the leader sees the slot published. It may get changes
 // twice, and it may find no slot: people are told of that. But a slot that is ahead of it leaves changes out, and nobody would know.
 func (w *World) readChanges() {
 	w.after(w.between(200*time.Millisecond, 2*time.Second), w.readChanges)
 	for _, n := range w.nodes {
 		i := n.slot(feed)
-		if i < 0 || !n.pg.canAck() || !w.checks.healthy(n) || w.read == 0 && !w.store.decoded().Status.HasSlot(feed) {
+		if i < 0 || !n.pg.canAck() || !w.checks.healthy(n) || w.read == 0 && !n.agent.Known.Cluster.Status.HasSlot(feed) {
 			continue
 		}
 		if at := n.slots[i].ConfirmedLSN; w.read != 0 && at > w.read {

@@ -22,19 +22,20 @@ type World struct {
 	net    *network
 	checks *checks
 
-	recording bool
-	story     []string
-	violation *Violation
-	healed    bool
-	mends     []func()
-	records   uint64
-	systems   uint64
-	wanted    settings // the configuration as the operators left it last
-	config    settingsRead
-	copies    int
-	backup    disk         // the last one
-	read      election.LSN // how far the reader of the logical slot has come; zero: it has not begun
-	versions  *engine      // draws what version an agent is of; nil: all are of this one
+	recording    bool
+	story        []string
+	violation    *Violation
+	healed       bool
+	mends        []func()
+	records      uint64
+	systems      uint64
+	wanted       settings // the configuration as the operators left it last
+	config       settingsRead
+	copies       int
+	backup       disk         // the last one
+	archiveHangs int          // for how many reasons
+	read         election.LSN // how far the reader of the logical slot has come; zero: it has not begun
+	versions     *engine      // draws what version an agent is of; nil: all are of this one
 }
 
 // NewWorld makes a cluster whose nodes are all switched on and whose disks are empty.

@@ -56,8 +56,8 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 		l.Data, l.DataDetail = election.DataCluster, "" // for want of file handles, say: the server has its data
 	}
 	// A script that makes the data may run a server of its own; they are partial until it is done.
-	if l.Stray = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Runs(); l.Stray {
-		w.lives.stray.Store(true)
+	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Runs(); l.UnknownServer {
+		w.lives.unknownServer.Store(true)
 	}
 	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {
 		l.DataID = w.dataID(l.Postmaster)

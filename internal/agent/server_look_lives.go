@@ -16,7 +16,7 @@ type lifeWatch struct {
 	pg    restarted
 	facts *facts
 
-	stray atomic.Bool // the last look without a server of the fencer's found one all the same
+	unknownServer atomic.Bool // the last look without a server of the fencer's found one all the same
 }
 
 // restarted is such a server (internal/postgres).
@@ -33,8 +33,8 @@ func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
 	now := o.Life()
 	w.facts.with(func(f *facts) { before, f.said = f.said.Life(), o })
 	known := before.Checkpointer != 0 && now.Checkpointer != 0
-	byHand := adopted && (w.stray.Load() || known && !before.Start.Equal(now.Start))
-	w.stray.Store(false)
+	byHand := adopted && (w.unknownServer.Load() || known && !before.Start.Equal(now.Start))
+	w.unknownServer.Store(false)
 	switch {
 	case byHand:
 		w.happened("server.by_hand", "somebody else has started this server, and the agent goes on with it")

@@ -24,23 +24,23 @@ func TestAStandbyThatTheAgentDidNotStartLosesItsVote(t *testing.T) {
 	standby, primary := election.RoleStandby, election.RolePrimary
 	first := life(standby, 1, 7)
 	for name, r := range map[string]struct {
-		before, now    postgres.Observation
-		adopted, stray bool
-		told, did      string
+		before, now            postgres.Observation
+		adopted, unknownServer bool
+		told, did              string
 	}{
 		"it runs on":                       {before: first, now: first},
 		"the agent restarted it":           {before: first, now: life(standby, 2, 8)},
 		"a new agent finds it":             {now: first, adopted: true},
 		"its checkpointer is not known":    {before: first, now: life(standby, 1, 0)},
-		"the agent started it after a try": {before: first, now: life(standby, 2, 8), stray: true},
+		"the agent started it after a try": {before: first, now: life(standby, 2, 8), unknownServer: true},
 		"it restarted by itself":           {before: first, now: life(standby, 1, 8), told: "server.restarted", did: "disown"},
 		"somebody restarted it":            {before: first, now: life(standby, 2, 8), adopted: true, told: "server.by_hand", did: "disown"},
-		"somebody started it":              {now: first, adopted: true, stray: true, told: "server.by_hand", did: "disown"},
+		"somebody started it":              {now: first, adopted: true, unknownServer: true, told: "server.by_hand", did: "disown"},
 		"a primary restarted by itself":    {before: life(primary, 1, 7), now: life(primary, 1, 8), told: "server.restarted"},
 	} {
 		pg := new(disowned)
 		w := &lifeWatch{troubles: untold(), pg: pg, facts: &facts{Facts: new(member.Facts), said: r.before}}
-		w.stray.Store(r.stray)
+		w.unknownServer.Store(r.unknownServer)
 		w.noteRestartByItself(r.now, r.adopted)
 		w.noteRestartByItself(r.now, r.adopted) // the next look finds nothing new
 		if did := pg.done(); w.because() != r.told || did != r.did {

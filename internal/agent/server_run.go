@@ -164,12 +164,12 @@ func (s *serverRun) StartFailure() error {
 	if logs == nil {
 		return errors.New("the server exited")
 	}
-	return s.strayTimeline(logs.Failure())
+	return s.foreignTimeline(logs.Failure())
 }
 
-// strayTimeline: a standby takes the newest timeline of the archive for its own future. One above the cluster's own is another cluster's, made from a
+// foreignTimeline: a standby takes the newest timeline of the archive for its own future. One above the cluster's own is another cluster's, made from a
 // backup of this one, which archives to the same place. No copy mends that.
-func (s *serverRun) strayTimeline(err error) error {
+func (s *serverRun) foreignTimeline(err error) error {
 	c := &s.known().Store.Cluster
 	lead, _ := c.Member(c.Leader.Name)
 	asked := regexp.MustCompile(`requested timeline (\d+) `).FindStringSubmatch(fmt.Sprint(err))

@@ -62,7 +62,7 @@ func TestATimelineOfAnotherClusterIsNoFaultOfTheData(t *testing.T) {
 		"FATAL:  could not locate a valid checkpoint record":                   false,
 	} {
 		var c classified
-		if got := errors.As(s.strayTimeline(errors.New(text)), &c) && c.class == election.ClassEnv; got != want {
+		if got := errors.As(s.foreignTimeline(errors.New(text)), &c) && c.class == election.ClassEnv; got != want {
 			t.Errorf("%s: %t", text, got)
 		}
 	}

@@ -117,8 +117,8 @@ func (s *serverSync) noteCommitsWait(v *election.View) {
 // syncUpkeepTime bounds a change of the setting that nobody waits for.
 const syncUpkeepTime = 5 * time.Second
 
-// straysWork has standbys confirm commits that did not count yet, once they follow this primary's own timeline.
-func (s *serverSync) straysWork(v *election.View) work {
+// unprovenWork has standbys confirm commits that did not count yet, once they follow this primary's own timeline.
+func (s *serverSync) unprovenWork(v *election.View) work {
 	if !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
 		return nil
 	}

@@ -138,14 +138,14 @@ func TestAVoterKeepsTheSettingThatItHas(t *testing.T) {
 
 func TestStandbysConfirmCommitsOnceTheyFollowThisTimeline(t *testing.T) {
 	s := synchronous()
-	if s.part.straysWork(&s.view) != nil {
+	if s.part.unprovenWork(&s.view) != nil {
 		t.Error("one is let in before it has proven that")
 	}
-	if s.proven = true; s.part.straysWork(&election.View{}) != nil {
+	if s.proven = true; s.part.unprovenWork(&election.View{}) != nil {
 		t.Error("the user's own setting is changed")
 	}
 	for _, s.failure = range []error{nil, errBroken} { // the files may have changed in either case
-		err := s.part.straysWork(&s.view)(t.Context())
+		err := s.part.unprovenWork(&s.view)(t.Context())
 		if did := s.done(); !errors.Is(err, s.failure) || did != "admit, look" {
 			t.Errorf("%v, did %q", err, did)
 		}

@@ -80,7 +80,7 @@ func (a *Agent) allUpkeeps() []*upkeep {
 	stopping := scope{"while a shutdown waits for receivers", func(*election.View) bool { return a.server.left.Load() != nil }}
 	all := []*upkeep{
 		// Before a change of the set, which would wait for those that are ready.
-		{Step: named("let standbys of this timeline confirm commits"), while: primary, most: syncUpkeepTime, due: a.server.straysWork, first: true, sync: true},
+		{Step: named("let standbys of this timeline confirm commits"), while: primary, most: syncUpkeepTime, due: a.server.unprovenWork, first: true, sync: true},
 		{Step: named("have commits wait from a promotion on"), while: standby, most: syncUpkeepTime, due: a.server.voterWork, sync: true},
 		{Step: named("do the scheduled restart"), while: always, most: restartMost, due: a.restarts.work},
 		{Step: named("carry declared settings"), while: leading, most: storeCall, due: a.declared.work},

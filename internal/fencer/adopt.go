@@ -71,10 +71,10 @@ func (s *server) take(r *running, last *durableServer) {
 	s.adoptRunning(r)
 }
 
-// findStray takes up a server that somebody else has started since this fencer last knew of one, with pg_ctl for example. It must not be
-// taken for down: the leader key would go to another member beside it. One that was killed and hangs on the disk is none: it is silent.
+// findUnknownServer takes up a server that somebody else has started since this fencer last knew of one, with pg_ctl for example. It must
+// not be taken for down: the leader key would go to another member beside it. One that was killed and hangs on the disk is none: it is silent.
 // Callers hold opMu.
-func (s *server) findStray() (found bool) {
+func (s *server) findUnknownServer() (found bool) {
 	if s.nothingRuns() != nil || s.placeData() != nil {
 		return false
 	}
@@ -100,11 +100,11 @@ func (s *server) findStray() (found bool) {
 	return true
 }
 
-// adoptStray is findStray for an agent that sees a server of which this fencer does not know.
-func (s *server) adoptStray() {
+// adoptUnknownServer is findUnknownServer for an agent that sees a server of which this fencer does not know.
+func (s *server) adoptUnknownServer() {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
-	s.findStray()
+	s.findUnknownServer()
 }
 
 // recall completes an adopted server with what the fencer before wrote down. A server that was

@@ -47,7 +47,7 @@ func (s *server) answer(a *agentConn, req request) {
 		case opPromise:
 			err = s.promise(req.Until)
 		case opAdopt:
-			s.adoptStray()
+			s.adoptUnknownServer()
 		case opPolicy:
 			err = s.setPolicy(a, req.ID, req.Policy)
 		case opShutdown:
@@ -301,7 +301,7 @@ func (s *server) disarm(arm uint64) error {
 	if err != nil {
 		return err
 	}
-	if s.findStray() { // in a pause, too: its agent means to give up the key of a server that is down
+	if s.findUnknownServer() { // in a pause, too: its agent means to give up the key of a server that is down
 		return fmt.Errorf("%w: somebody has just started it", ErrWritable)
 	}
 	s.mu.Lock()

@@ -57,7 +57,7 @@ func (s *server) start(spec StartSpec) (int, error) {
 
 // mayStart refuses while anything of the data directory lives.
 func (s *server) mayStart(spec StartSpec) error {
-	s.findStray()
+	s.findUnknownServer()
 	if err := s.nothingRuns(); err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 			m.Fencer.Doubt(ctx)
 		}
 		complete = m.server.See(ctx, &s)
-		if s.Stray && !m.Fencer.Asking() {
+		if s.UnknownServer && !m.Fencer.Asking() {
 			if err := m.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
 				m.server.RenewFencer(ctx) // the next one finds the server when it begins
 			}

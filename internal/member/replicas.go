@@ -40,7 +40,7 @@ func (r *replicas) look(o *postgres.Observation, now election.Instant) (senders 
 			last = r.replied[j]
 		}
 		replied = append(replied, last)
-		if w.State == postgres.StrangerStandby || primary && (w.State == postgres.StrayStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
+		if w.State == postgres.StrangerStandby || primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
 			continue // as if it had not come yet
 		}
 		senders = append(senders, election.Walsender{Name: name, State: w.State, LSN: w.FlushLSN, Applied: w.AppliedLSN, SyncState: w.SyncState})

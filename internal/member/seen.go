@@ -16,8 +16,8 @@ type Seen struct {
 	// Postmaster is that of the server, by the fencer's word; zero: there is none. Dying: some of its processes may be left.
 	Postmaster int
 	Dying      bool
-	// Stray: a server runs that the fencer does not know of. Somebody else has started it. Adopted: the fencer did not start the one that it knows.
-	Stray, Adopted bool
+	// UnknownServer: a server runs that the fencer does not know of. Somebody else has started it. Adopted: the fencer did not start the one that it knows.
+	UnknownServer, Adopted bool
 	// Said is what the server answered; nil: nothing. Refused: it answered with an error, and Said comes from its files.
 	Said    *postgres.Observation
 	Refused bool

@@ -262,7 +262,7 @@ func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
 	o.loaded = row.ConfLoadTime
 	obs, err := row.observation()
 	obs.Version, obs.PendingRestart = o.version, o.pending
-	s.markStrays(&obs)
+	s.markUnproven(&obs)
 	if err == nil {
 		obs.CancelledWaits, err = s.cancelledWaits(ctx, obs, row.Waits)
 	}

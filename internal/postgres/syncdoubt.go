@@ -27,12 +27,12 @@ func (w WalSender) followsHere(begin election.LSN) bool {
 	return w.State == "streaming" && begin < w.FlushLSN && w.FlushLSN <= w.SentLSN
 }
 
-// StrayStandby is the state of a standby that PostgreSQL says is streaming, and that has no log of the primary's own
+// UnprovenStandby is the state of a standby that PostgreSQL says is streaming, and that has no log of the primary's own
 // timeline: not yet, or because it went its own way.
-const StrayStandby = "unproven"
+const UnprovenStandby = "unproven"
 
-// markStrays has no standby count as streaming that does not follow the primary's own timeline (yet).
-func (s *Server) markStrays(o *Observation) {
+// markUnproven has no standby count as streaming that does not follow the primary's own timeline (yet).
+func (s *Server) markUnproven(o *Observation) {
 	if o.Role != election.RolePrimary {
 		return
 	}
@@ -45,7 +45,7 @@ func (s *Server) markStrays(o *Observation) {
 	}
 	for i := range o.Replication {
 		if w := &o.Replication[i]; w.State == "streaming" && !w.followsHere(s.obs.begin) {
-			w.State = StrayStandby
+			w.State = UnprovenStandby
 		}
 	}
 }
@@ -54,13 +54,13 @@ func (s *Server) markStrays(o *Observation) {
 func (s *Server) DoubtHistories(names []string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
-	s.sync.strays = append([]string{}, names...)
+	s.sync.unproven = append([]string{}, names...)
 }
 
 // inDoubt are the names that do not count yet; after a restart of the agent, those that a text says are. Callers hold s.sync.mu.
 func (k *syncKnown) inDoubt(text string) []string {
-	if k.strays != nil {
-		return k.strays
+	if k.unproven != nil {
+		return k.unproven
 	}
 	out := []string{}
 	if names, err := conf.ParseSyncNames(text); err == nil {
@@ -85,11 +85,11 @@ func (s *Server) HasProven(o Observation) bool {
 // believe takes those out of doubt that are not in the setting, and follow. Callers hold the lock.
 func (k *syncKnown) believe(o Observation, text string) {
 	if o.Role == election.RolePrimary {
-		k.strays = slices.DeleteFunc(k.strays, func(n string) bool { return !strings.Contains(text, n+doubt) && o.follows(n) })
+		k.unproven = slices.DeleteFunc(k.unproven, func(n string) bool { return !strings.Contains(text, n+doubt) && o.follows(n) })
 	}
 }
 
-// follows says that a standby of this name streams, which markStrays has looked into.
+// follows says that a standby of this name streams, which markUnproven has looked into.
 func (o Observation) follows(name string) bool {
 	return slices.ContainsFunc(o.Replication, func(w WalSender) bool { return w.State == "streaming" && strings.EqualFold(w.Member(), name) })
 }
@@ -124,21 +124,21 @@ func (s *Server) admit(o Observation) (text string, admitted []string, err error
 	if err != nil {
 		return "", nil, err
 	}
-	strays := []string{}
+	unproven := []string{}
 	for _, n := range s.sync.inDoubt(was) {
 		if o.follows(n) {
 			admitted = append(admitted, n)
 		} else {
-			strays = append(strays, n)
+			unproven = append(unproven, n)
 		}
 	}
-	if text, err = settingText(set, strays, s.sync.apartNow(was)); err != nil || text == was {
+	if text, err = settingText(set, unproven, s.sync.apartNow(was)); err != nil || text == was {
 		return "", nil, err
 	}
 	if _, err := s.patchConfig(map[string]string{SyncNamesSetting: text}); err != nil {
 		return "", nil, err
 	}
-	s.sync.strays = strays
+	s.sync.unproven = unproven
 	s.sync.doubted = append(s.sync.doubted, admitted...)
 	if s.sync.text == was {
 		s.sync.text = text
@@ -257,14 +257,14 @@ func (k *syncKnown) apartNow(text string) map[string]string {
 
 // settingText renders a setting with the names that count: of a standby in doubt none that anybody could have, of one that shares
 // its name with a stranger the one that only it has.
-func settingText(set election.SyncSetting, strays []string, apart map[string]string) (string, error) {
+func settingText(set election.SyncSetting, unproven []string, apart map[string]string) (string, error) {
 	text, err := SyncText(set)
-	if err != nil || text == "" || len(strays)+len(apart) == 0 {
+	if err != nil || text == "" || len(unproven)+len(apart) == 0 {
 		return text, err
 	}
 	set.Names = slices.Clone(set.Names)
 	for i, n := range set.Names {
-		if slices.Contains(strays, n) {
+		if slices.Contains(unproven, n) {
 			set.Names[i] = n + doubt
 		} else if own := apart[n]; own != "" {
 			set.Names[i] = own

@@ -80,8 +80,8 @@ type syncKnown struct {
 	proven  bool
 	// doubted are standbys named by settings that were never proven to be gone again.
 	doubted []string
-	// strays are standbys that may be ahead of this primary, and do not count until they are known to follow it; nil: not known.
-	strays []string
+	// unproven names the standbys that may be ahead of this primary, and do not count until they are known to follow it; nil: not known.
+	unproven []string
 	// apart are the names of members that share their plain one with a stranger; nil: not known.
 	apart map[string]string
 }

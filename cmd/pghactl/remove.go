@@ -128,9 +128,9 @@ func (s *session) deleteAll(ctx context.Context, c *cluster.State) (int, error) 
 	ctx, cancel := context.WithTimeout(ctx, 6*loadTimeout)
 	defer cancel()
 	kvs := c.Snapshot.KVs
-	guard := []dcs.Cmp{{Key: dcs.KeyLeader, Kind: dcs.CmpModRevision, Revision: c.Leader.ModRevision}}
+	sameLeader := []dcs.Cmp{{Key: dcs.KeyLeader, Kind: dcs.CmpModRevision, Revision: c.Leader.ModRevision}}
 	for start := 0; start < len(kvs); start += deleteBatch {
-		txn := dcs.Txn{If: guard}
+		txn := dcs.Txn{If: sameLeader}
 		for _, kv := range kvs[start:min(start+deleteBatch, len(kvs))] {
 			txn.Then = append(txn.Then, dcs.Op{Key: kv.Key, Delete: true})
 		}
@@ -141,7 +141,7 @@ func (s *session) deleteAll(ctx context.Context, c *cluster.State) (int, error) 
 		if !res.Done {
 			return start, withHint(fmt.Errorf("the leader of cluster %s changed meanwhile; nothing was deleted", c.Scope), "look again: pghactl list %s", c.Scope)
 		}
-		guard = nil
+		sameLeader = nil
 	}
 	return len(kvs), nil
 }

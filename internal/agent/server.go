@@ -210,7 +210,7 @@ func (s *server) Finish() error {
 // LogEnd reads a log that a crash may have left in any state.
 func (s *server) LogEnd(ctx context.Context, known election.LSN) (end election.LSN, err error) {
 	err = errors.New("the end of the log was not found") // by a mistake of ours
-	_ = s.guarded("find the end of the WAL", func(ctx context.Context) error {
+	_ = s.recovering("find the end of the WAL", func(ctx context.Context) error {
 		end, err = s.pg.LogEnd(ctx, known)
 		return err
 	})(ctx)

@@ -176,11 +176,11 @@ func (a *Agent) troubleWords(last election.Plan) []string {
 	if why := a.server.noSpace(); why != "" && !strings.Contains(last.Reason, why) {
 		out = append(out, why) // a standby that goes on says nothing of it by itself
 	}
-	guard, alive := a.m.Fencer.State()
-	if guard.Wire == fencer.WireFailed {
+	st, alive := a.m.Fencer.State()
+	if st.Wire == fencer.WireFailed {
 		out = append(out, "the server is not fenced on the wire (pgha.wire_fence): the fencer may not, or cannot; its log says why")
 	}
-	if old := otherBuild(guard, alive); old != "" {
+	if old := otherBuild(st, alive); old != "" {
 		out = append(out, old)
 	}
 	out = append(out, a.lasting()...)

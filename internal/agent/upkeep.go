@@ -143,7 +143,7 @@ func (u *upkeep) inScope(life context.Context, v *election.View) bool {
 
 // within calls work off with its scope.
 func (k *upkeeps) within(span context.Context, name string, do work) work {
-	do = k.guarded(name, do)
+	do = k.recovering(name, do)
 	return func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
@@ -152,9 +152,9 @@ func (k *upkeeps) within(span context.Context, name string, do work) work {
 	}
 }
 
-// guarded tells of a panic in work, and the agent goes on: what is kept in order here is not worth an outage. In any
+// recovering tells of a panic in work, and the agent goes on: what is kept in order here is not worth an outage. In any
 // other step a panic ends the agent, and the next one starts from what store, fencer and disk say.
-func (t *troubles) guarded(name string, do work) work {
+func (t *troubles) recovering(name string, do work) work {
 	return func(ctx context.Context) error {
 		defer func() {
 			what := recover()

@@ -291,7 +291,7 @@ func TestOnceKnowsWhatMayBeSentAgain(t *testing.T) {
 		{"release", dcs.ReleaseLeader(5, election.Release{}, nil), true},
 		{"hand over", dcs.HandOver(dcs.HandOverSpec{LeaderRevision: 5}), true},
 		{"status compares, but writes another key", dcs.WriteStatus(5, election.Status{}), false},
-		{"unguarded", dcs.PutConfig(nil), false},
+		{"unconditional", dcs.PutConfig(nil), false},
 		{"finish", dcs.BootstrapFinish(dcs.FinishSpec{Claim: 5}), true},
 		{"claim", dcs.BootstrapClaim("a", "i", 1), false},
 		{"take over", dcs.TakeOver("b", 1, seen, election.TakeOver{Over: 5}), true},

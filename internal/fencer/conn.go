@@ -189,7 +189,7 @@ func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 		s.srv.observed = false // so that this agent is told as well
 	}
 	s.mu.Unlock()
-	defer s.wakeGuard()
+	defer s.wakePatrol()
 	if old != nil {
 		old.bye(ErrSuperseded.Error())
 	}

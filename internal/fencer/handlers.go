@@ -122,7 +122,7 @@ func (s *server) arm(t Token) error {
 	}
 	s.watch.kick()
 	s.kickSecond()
-	s.wakeGuard()
+	s.wakePatrol()
 	s.knowPrimary()
 	s.dog.use(t.Watchdog)
 	s.log.Info("armed", slog.Uint64("epoch", t.Arm), slog.Int64("lease", t.Lease),
@@ -316,7 +316,7 @@ func (s *server) disarm(arm uint64) error {
 		return err
 	}
 	s.watch.kick()
-	s.wakeGuard()
+	s.wakePatrol()
 	_ = s.save() // a failure shows in State.Problems
 	s.log.Info("disarmed", slog.Uint64("epoch", arm))
 	return nil
@@ -359,7 +359,7 @@ func (s *server) setPolicy(a *agentConn, id uint64, p Policy) error {
 	if !s.obey(a, id, p) {
 		return ErrSuperseded
 	}
-	s.wakeGuard()
+	s.wakePatrol()
 	kick(s.dog.kick) // in a pause no device resets the machine
 	return s.save()  // without wire.mu: no renewal waits for the disk
 }

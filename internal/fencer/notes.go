@@ -44,7 +44,7 @@ func (s *server) lapsed(n note) {
 	s.log.Warn("deadline passed, and the server is left as it is, which is the policy", slog.Duration("until", n.until))
 	s.emit(Event{Kind: EventLapsed, At: n.at, Arm: arm, Reason: "deadline passed without renewal"})
 	s.saveSoon()
-	s.wakeGuard() // after that word: what it sees is the news that follows
+	s.wakePatrol() // after that word: what it sees is the news that follows
 }
 
 func (s *server) exited(n note) {
@@ -93,7 +93,7 @@ func (s *server) down(n note) {
 	s.liftUnarmed()
 	s.wire.mu.Unlock()
 	s.saveSoon()
-	s.wakeGuard()
+	s.wakePatrol()
 	s.emit(Event{Kind: EventDown, Pid: pid, At: n.at, Reason: n.reason.String(), Lingering: lingering})
 	s.log.Info("server is down", slog.Int("pid", pid), slog.String("reason", n.reason.String()),
 		slog.Any("lingering", lingering))

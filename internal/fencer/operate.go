@@ -307,7 +307,7 @@ func (s *server) adoptRunning(r *running) {
 	}
 	s.mu.Unlock()
 	s.watch.watch(r.pidfd, group)
-	s.wakeGuard()
+	s.wakePatrol()
 }
 
 // promote writes the request that PostgreSQL looks for, and signals. The token is checked before

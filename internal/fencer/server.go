@@ -126,7 +126,7 @@ type server struct {
 	scan    *scanner
 	saveMu  sync.Mutex
 	dirty   chan struct{}
-	wake    chan struct{} // for the guard of unarmed servers
+	wake    chan struct{} // for the patrol of unarmed servers
 	quit    chan struct{}
 	inits   bool
 	handled atomic.Uint64
@@ -341,7 +341,7 @@ func (s *server) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wg sync.WaitGroup
-	parts := []func(context.Context){s.accept, s.saver, s.guard}
+	parts := []func(context.Context){s.accept, s.saver, s.patrol}
 	if !s.opts.NoSecond {
 		s.second = newSecond(s)
 		parts = append(parts, s.second.run)

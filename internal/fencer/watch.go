@@ -182,7 +182,7 @@ func (w *watcher) deadlinePassed() bool {
 }
 
 // lapse ends a token whose deadline has passed while the policy is to let the server be (pause mode):
-// what is left is a writable server without a token, which is the guard's. It returns false if the
+// what is left is a writable server without a token, which is the patrol's. It returns false if the
 // server is to be brought down.
 func (w *watcher) lapse() bool {
 	if !w.sh.letBe.Load() {

@@ -163,7 +163,7 @@ func (w *wireFence) put(left time.Duration, renewal bool) error {
 		}
 		w.log.Warn("the fence on the wire was not as it was left", slog.String("table", w.end.Table()), slog.Bool("there", up))
 	}
-	err := w.conn.Guard(w.end, w.secret, left)
+	err := w.conn.PutUp(w.end, w.secret, left)
 	if err == nil {
 		w.up.Store(true)
 	}

@@ -271,7 +271,7 @@ func TestWireWithoutStateStaysUntilTheServerIsKnown(t *testing.T) {
 			signalPid(t, st.PID, syscall.SIGKILL)
 			b.expect(c, EventClosed)
 			must(t, os.Remove(filepath.Join(b.run, stateName)))
-			must(t, b.conn.Guard(b.e, wire.Secret{}, 0))
+			must(t, b.conn.PutUp(b.e, wire.Secret{}, 0))
 			c, st = b.connect()
 			if st.Postmaster != pid || !st.StateLost {
 				t.Fatalf("unexpected state %+v", st)

@@ -126,7 +126,7 @@ func (m *Member) armWon(ctx context.Context, own election.Own) error {
 	done := false
 	m.With(func() {
 		f := m.Fencer.View()
-		done = m.Guarded(f) && f.Revision == own.Revision
+		done = m.FencerHolds(f) && f.Revision == own.Revision
 	})
 	if done {
 		return nil

@@ -35,12 +35,12 @@ type Cluster struct {
 	// Proxy is nil without Options.HAProxy.
 	Proxy *Proxy
 
-	ports  *ports
-	fabric *fabric
-	client *host // where this process and the proxy live in namespaces; nil on loopback
-	user   *credential
-	guard  *guard
-	closed bool
+	ports   *ports
+	fabric  *fabric
+	client  *host // where this process and the proxy live in namespaces; nil on loopback
+	user    *credential
+	janitor *janitor
+	closed  bool
 	// writers counts the writers of the run; each has a range of ids of its own.
 	writers atomic.Int64
 }
@@ -131,7 +131,7 @@ func (c *Cluster) makeDir() error {
 	if err := os.WriteFile(filepath.Join(c.Dir, marker), []byte(c.Options.Scope+"\n"), 0o644); err != nil {
 		return fmt.Errorf("run directory: %w", err)
 	}
-	c.guard, err = startGuard(c.Dir, c.Options.KeepDir)
+	c.janitor, err = startJanitor(c.Dir, c.Options.KeepDir)
 	return err
 }
 
@@ -228,7 +228,7 @@ func (c *Cluster) Pghactl(args ...string) (string, error) {
 // Release leaves the cluster running when this process ends.
 func (c *Cluster) Release() error {
 	c.closed = true
-	return c.guard.dismiss()
+	return c.janitor.dismiss()
 }
 
 // Close kills everything of the run, waits until it is gone, and removes the directory unless
@@ -251,7 +251,7 @@ func (c *Cluster) Close() error {
 			errs = append(errs, m.unmount(), m.openWire())
 		}
 	}
-	errs = append(errs, c.guard.dismiss())
+	errs = append(errs, c.janitor.dismiss())
 	c.fabric.close()
 	c.ports.release()
 	if c.Dir != "" && !c.Options.KeepDir {

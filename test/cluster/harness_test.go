@@ -331,7 +331,7 @@ func TestMain(m *testing.M) {
 	os.Exit(3)
 }
 
-func TestTheGuardCleansUpAfterATestThatDied(t *testing.T) {
+func TestTheJanitorCleansUpAfterATestThatDied(t *testing.T) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), "PGHA_TEST_DIE=1")
 	out, err := cmd.Output()

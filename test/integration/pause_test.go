@@ -98,7 +98,7 @@ func theFencerIsToldOfAPause(s *story) {
 		s.patch(map[string]any{"pause": true})
 		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to let its server be", policy(fencer.PolicyObserve)))
 		s.patch(map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to be on its guard", policy(fencer.PolicyKill)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to be ready to kill", policy(fencer.PolicyKill)))
 	}
 }
 

@@ -65,8 +65,8 @@ func (p *installed) put(mark string) (version string) {
 	return version
 }
 
-// guarded is what a member says of its agent and of its fencer.
-type guarded struct {
+// buildsStatus is what a member says of its agent and of its fencer.
+type buildsStatus struct {
 	Pgha struct {
 		Version string `json:"version"`
 	} `json:"pgha"`
@@ -80,11 +80,11 @@ type guarded struct {
 	} `json:"loop"`
 }
 
-// waitGuarded waits until agent and fencer are of these builds, and the agent says so if they differ.
-func (s *story) waitGuarded(m *cluster.Member, agent, fencer string) (g guarded) {
+// waitBuilds waits until agent and fencer are of these builds, and the agent says so if they differ.
+func (s *story) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsStatus) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("agent %s and fencer %s on %s", agent, fencer, m.Name), func(ctx context.Context) (bool, string) {
-		g = guarded{}
+		g = buildsStatus{}
 		answer, err := m.HTTP(ctx, http.MethodGet, "/pgha/status", nil)
 		if err != nil || json.Unmarshal([]byte(answer.Body), &g) != nil {
 			return false, fmt.Sprint(answer, err)
@@ -111,11 +111,11 @@ func TestAnUpgradeReachesTheFencer(t *testing.T) {
 		w := s.load(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: noticeTime, StatementTimeout: noticeTime})
 		fault := cluster.Mono()
 		for _, m := range s.Members {
-			old := s.waitGuarded(m, before, before)
+			old := s.waitBuilds(m, before, before)
 			s.ok(m.Kill9(s.ctx, cluster.Agent))
 			s.ok(m.Start())
 			s.settle()
-			if now := s.waitGuarded(m, after, before); now.Fencer.PID != old.Fencer.PID {
+			if now := s.waitBuilds(m, after, before); now.Fencer.PID != old.Fencer.PID {
 				s.Errorf("the fencer of %s did not stay: %+v, then %+v", m.Name, old.Fencer, now.Fencer)
 			}
 		}
@@ -135,7 +135,7 @@ func TestAnUpgradeReachesTheFencer(t *testing.T) {
 			if err != nil || answer.Code != http.StatusOK {
 				s.Fatalf("restart of %s: %v %v", m.Name, answer, err)
 			}
-			if now := s.waitGuarded(m, after, after); now.Fencer.Wire == "failed" {
+			if now := s.waitBuilds(m, after, after); now.Fencer.Wire == "failed" {
 				s.Errorf("the new fencer of %s has fewer rights than the old one: %+v", m.Name, now.Fencer)
 			}
 			s.ok(s.WaitFor(s.ctx, noticeTime, "both processes of the old fencer to be gone", func(context.Context) (bool, string) {

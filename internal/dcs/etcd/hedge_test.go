@@ -85,7 +85,7 @@ func TestAHalfOpenEndpointIsNotNoticed(t *testing.T) {
 		{"load", func(ctx context.Context, s *etcd.Store) error { _, err := s.Load(ctx); return err }},
 		{"lease gone", func(ctx context.Context, s *etcd.Store) error { _, err := s.LeaseGone(ctx, id); return err }},
 		{"grant", func(ctx context.Context, s *etcd.Store) error { _, err := s.Grant(ctx, 10*time.Second); return err }},
-		{"guarded write", func(ctx context.Context, s *etcd.Store) error {
+		{"conditional write", func(ctx context.Context, s *etcd.Store) error {
 			res, err := s.Apply(ctx, dcs.Txn{
 				If:   []dcs.Cmp{{Key: dcs.KeyLeader, Kind: dcs.CmpModRevision, Revision: rev}},
 				Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte("a"), Lease: id}},
@@ -115,7 +115,7 @@ func TestAHalfOpenEndpointIsNotNoticed(t *testing.T) {
 				rev = res.Revision
 				th.proxies[0].set(m) // the one that is preferred, with its connection open
 				defer th.mend()
-				if m == deaf && c.name == "guarded write" {
+				if m == deaf && c.name == "conditional write" {
 					// The first copy is carried out and its answer lost; the second finds its
 					// condition gone. Nobody can tell the caller more than that.
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -260,7 +260,7 @@ func TestAWriteFailsOverWhenItWasCertainlyNotSent(t *testing.T) {
 		p.set(refusing)
 	}
 	s := th.store(t, nil)
-	within(t, "unguarded write", time.Second, func(ctx context.Context) error {
+	within(t, "unconditional write", time.Second, func(ctx context.Context) error {
 		_, err := s.Apply(ctx, dcs.PutConfig([]byte("{}")))
 		return err
 	})

@@ -55,25 +55,25 @@ func (k Keeper) Ready(f election.Fencer) (bool, error) {
 	case k.MayGo(k.Own.Revision):
 		return false, errors.New("it is not known yet whether the leader key was given away")
 	default:
-		return k.Guarded(f), nil
+		return k.FencerHolds(f), nil
 	}
 }
 
-// Guarded says that the fencer is known to hold the leader lease.
-func (k Keeper) Guarded(f election.Fencer) bool {
+// FencerHolds says that the fencer is known to hold the leader lease.
+func (k Keeper) FencerHolds(f election.Fencer) bool {
 	return f.Alive && f.Armed && k.Armed != 0 && f.Arm == k.Armed
 }
 
 // MayExchange says that the lease may be exchanged for another as far as the fencer goes. One that is not known to hold the
 // leader lease may have been asked to, and hear only later of a deadline that the present lease gave: the key must hang on
 // that lease until then (docs/safety.md, hole 22).
-func (k Keeper) MayExchange(f election.Fencer) bool { return !k.Leader().Held() || k.Guarded(f) }
+func (k Keeper) MayExchange(f election.Fencer) bool { return !k.Leader().Held() || k.FencerHolds(f) }
 
 // Shorten says whether the fencer must be armed anew before the leader key moves to a lease that gives this deadline. A
 // renewal never moves a deadline back: without a new number the fencer would let a server whose agent dies now write on
 // beyond the end of the new lease.
 func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error) {
-	if !k.Guarded(f) {
+	if !k.FencerHolds(f) {
 		return false, errors.New("the fencer is not known to hold this leader lease")
 	}
 	return f.Until > until, nil

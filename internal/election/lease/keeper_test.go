@@ -193,7 +193,7 @@ func TestANumberThatWasTakenUnheardIsFound(t *testing.T) {
 	k := leading()
 	late := armed()
 	late.Arm = 4
-	if k.FindArmed(late); !k.Guarded(late) {
+	if k.FindArmed(late); !k.FencerHolds(late) {
 		t.Errorf("armed under %d, the fencer under %d", k.Armed, late.Arm)
 	}
 	late.Arm, late.Revision = 5, 49

@@ -17,8 +17,8 @@ var ErrClosed = errors.New("the wire is closed")
 // Secret lets a fencer that may not change rules take the fence away; see Knock.
 type Secret [16]byte
 
-// Guard puts the fence up, or replaces it in one step: the port is open for left.
-func (c *Conn) Guard(e Endpoint, secret Secret, left time.Duration) error {
+// PutUp puts the fence up, or replaces it in one step: the port is open for left.
+func (c *Conn) PutUp(e Endpoint, secret Secret, left time.Duration) error {
 	err := c.commit(func(t *batch) {
 		r := rules{batch: t, e: e, table: e.Table()}
 		r.remove()

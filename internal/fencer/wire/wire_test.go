@@ -129,7 +129,7 @@ func TestFenceOpensClosesAndGoes(t *testing.T) {
 			if !talks(t, client, server, "before") {
 				t.Fatal("no traffic without a fence")
 			}
-			ok(t, c.Guard(s.e, Secret{1}, long))
+			ok(t, c.PutUp(s.e, Secret{1}, long))
 			if !talks(t, client, server, "open") {
 				t.Fatal("no traffic while the fence is open")
 			}
@@ -167,7 +167,7 @@ func TestTheKernelClosesAlone(t *testing.T) {
 	client, server := s.pair(t)
 	// A machine that stands still between the two lines gets another try, with more time.
 	for left := time.Second; ; left *= 2 {
-		helper := exec.CommandContext(t.Context(), "/proc/self/exe", "guard", strconv.Itoa(int(s.e.Port)), left.String())
+		helper := exec.CommandContext(t.Context(), "/proc/self/exe", "put-up", strconv.Itoa(int(s.e.Port)), left.String())
 		if out, err := helper.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
@@ -190,7 +190,7 @@ func TestRenewalExtends(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	client, server := s.pair(t)
-	ok(t, c.Guard(s.e, Secret{}, 2*time.Second))
+	ok(t, c.PutUp(s.e, Secret{}, 2*time.Second))
 	first := time.Now()
 	ok(t, c.Renew(s.e, long))
 	for time.Since(first) < 3*time.Second {
@@ -208,7 +208,7 @@ func TestRenewalExtends(t *testing.T) {
 func TestALateRenewalOpensNothing(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
-	ok(t, c.Guard(s.e, Secret{}, time.Millisecond))
+	ok(t, c.PutUp(s.e, Secret{}, time.Millisecond))
 	s.closes(t)
 	if err := c.Renew(s.e, long); !errors.Is(err, ErrClosed) {
 		t.Fatalf("renewal of a closed port: %v", err)
@@ -217,7 +217,7 @@ func TestALateRenewalOpensNothing(t *testing.T) {
 	if err := c.Renew(Endpoint{Port: 1}, long); !errors.Is(err, ErrClosed) {
 		t.Fatalf("renewal without a fence: %v", err)
 	}
-	ok(t, c.Guard(s.e, Secret{}, long))
+	ok(t, c.PutUp(s.e, Secret{}, long))
 	client, server := s.pair(t)
 	if !talks(t, client, server, "new leader epoch") {
 		t.Fatal("a new fence does not open")
@@ -238,7 +238,7 @@ func TestAddressesNarrowTheFence(t *testing.T) {
 	}()
 	narrow := NewEndpoint([]string{"127.0.0.1"}, int(s.e.Port))
 	nc, ns := neighbour.pair(t)
-	ok(t, c.Guard(narrow, Secret{}, 0))
+	ok(t, c.PutUp(narrow, Secret{}, 0))
 	s.closes(t)
 	if !talks(t, nc, ns, "neighbour") {
 		t.Fatal("the same port of another address was closed")
@@ -250,7 +250,7 @@ func TestKnockLiftsForAProcessWithoutRights(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	secret := Secret{7, 8, 9}
-	ok(t, c.Guard(s.e, secret, 0))
+	ok(t, c.PutUp(s.e, secret, 0))
 	s.closes(t)
 	if err := Knock(s.e, Secret{7, 8}); !errors.Is(err, ErrNoFence) {
 		t.Fatalf("knock with a wrong secret: %v", err)
@@ -266,7 +266,7 @@ func TestKnockLiftsForAProcessWithoutRights(t *testing.T) {
 	if !talks(t, client, server, "lifted") {
 		t.Fatal("the knock was not heard")
 	}
-	ok(t, c.Guard(s.e, secret, 0)) // and it does not outlive a new fence
+	ok(t, c.PutUp(s.e, secret, 0)) // and it does not outlive a new fence
 	s.closes(t)
 }
 
@@ -326,7 +326,7 @@ func BenchmarkRenew(b *testing.B) {
 		b.Fatal(err)
 	}
 	e := Endpoint{Port: 5432}
-	if err := c.Guard(e, Secret{}, long); err != nil {
+	if err := c.PutUp(e, Secret{}, long); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()
@@ -374,5 +374,5 @@ func play(what, port, arg string) error {
 	if err != nil {
 		return err
 	}
-	return c.Guard(e, Secret{}, left)
+	return c.PutUp(e, Secret{}, left)
 }

@@ -8,21 +8,21 @@ import (
 	"time"
 )
 
-// How often the guard looks when nothing tells it to. An idle fencer should wake as seldom as it can.
+// How often the patrol looks when nothing tells it to. An idle fencer should wake as seldom as it can.
 const (
-	guardEvery = time.Second
-	// guardWatched is for a server whose pg_control is watched: the look is a second line behind the
+	patrolEvery = time.Second
+	// patrolWatched is for a server whose pg_control is watched: the look is a second line behind the
 	// events.
-	guardWatched = 5 * time.Second
-	// guardAway is for when there is nothing to see: no server, or a token. The end of either state wakes
-	// the guard.
-	guardAway = time.Minute
+	patrolWatched = 5 * time.Second
+	// patrolAway is for when there is nothing to see: no server, or a token. The end of either state wakes
+	// the patrol.
+	patrolAway = time.Minute
 )
 
-// guard watches a server that runs without a token: if it becomes writable (a promotion by hand, a
+// patrol watches a server that runs without a token: if it becomes writable (a promotion by hand, a
 // recovery target with action promote, a plain start after a promotion that crashed), it is killed
 // after a short grace (docs/safety.md, hole 14). It reads the disk, so it has a goroutine of its own.
-func (s *server) guard(ctx context.Context) {
+func (s *server) patrol(ctx context.Context) {
 	var w controlWatch
 	defer w.end()
 	for {
@@ -30,11 +30,11 @@ func (s *server) guard(ctx context.Context) {
 		r := s.srv
 		s.mu.Unlock()
 		w.follow(r, s.opts.DataDir)
-		wait := guardAway
+		wait := patrolAway
 		if r != nil {
-			wait = s.guardOnce(w.works())
+			wait = s.patrolOnce(w.works())
 			if s.identifyAgain(r) {
-				wait = min(wait, guardEvery)
+				wait = min(wait, patrolEvery)
 			}
 		}
 		timer := time.NewTimer(wait)
@@ -60,7 +60,7 @@ type controlWatch struct {
 }
 
 // follow makes the watch that of the server at hand. Where there is none to be had, the looks every
-// guardEvery remain.
+// patrolEvery remain.
 func (w *controlWatch) follow(r *running, dataDir string) {
 	if w.of == r && (r == nil || w.works()) {
 		return
@@ -102,15 +102,15 @@ func (w *controlWatch) end() {
 	}
 }
 
-func (s *server) wakeGuard() {
+func (s *server) wakePatrol() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
-// guardOnce looks once and returns when to look again. watched: a change of pg_control will be told.
-func (s *server) guardOnce(watched bool) time.Duration {
+// patrolOnce looks once and returns when to look again. watched: a change of pg_control will be told.
+func (s *server) patrolOnce(watched bool) time.Duration {
 	s.mu.Lock()
 	r := s.srv
 	state, busy := s.sh.state(), s.watch.busy()
@@ -125,9 +125,9 @@ func (s *server) guardOnce(watched bool) time.Duration {
 	switch {
 	case unarmed:
 	case state == stateArmed && !busy:
-		return guardAway
+		return patrolAway
 	default:
-		return guardEvery // the server is being killed
+		return patrolEvery // the server is being killed
 	}
 	c, err := readControl(s.opts.DataDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -139,7 +139,7 @@ func (s *server) guardOnce(watched bool) time.Duration {
 	}
 	wait := s.judge(r, writable)
 	if watched && err == nil && !writable {
-		wait = guardWatched
+		wait = patrolWatched
 	}
 	return wait
 }
@@ -150,7 +150,7 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 	// Armed or gone while the file was read.
 	if s.srv != r || s.sh.state() != stateIdle || s.watch.busy() {
 		s.mu.Unlock()
-		return guardEvery
+		return patrolEvery
 	}
 	now := Now()
 	if !r.looked {
@@ -159,7 +159,7 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 	if !writable {
 		r.writableSince, r.observed = 0, false
 		s.mu.Unlock()
-		return guardEvery
+		return patrolEvery
 	}
 	if r.writableSince == 0 {
 		r.writableSince = now
@@ -190,7 +190,7 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 	if kill {
 		s.watch.ask(reasonUnarmed)
 	}
-	return min(guardEvery, max(killAt-now, time.Millisecond))
+	return min(patrolEvery, max(killAt-now, time.Millisecond))
 }
 
 func (s *server) tellUnarmed(pid int, kill bool, left time.Duration) {

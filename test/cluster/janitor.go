@@ -8,17 +8,17 @@ import (
 	"syscall"
 )
 
-// guard is a small shell script that outlives this process. If this process ends without saying
+// janitor is a small shell script that outlives this process. If this process ends without saying
 // goodbye (a panic, a test timeout, kill -9), its end of the pipe closes, and the script kills
 // what the run left behind and removes its directory.
-type guard struct {
+type janitor struct {
 	cmd  *exec.Cmd
 	line io.WriteCloser
 }
 
-// guardScript reads its directory and program names from the environment, so that its own command
+// janitorScript reads its directory and program names from the environment, so that its own command
 // line never matches its search.
-const guardScript = `
+const janitorScript = `
 read -r word
 [ "$word" = goodbye ] && exit 0
 quiet=0 rounds=0
@@ -38,8 +38,8 @@ for volume in "$RUN_DIR"/*/volume; do umount "$volume"; done 2>/dev/null
 [ -n "$RUN_KEEP" ] || rm -rf "$RUN_DIR"
 `
 
-func startGuard(dir string, keep bool) (*guard, error) {
-	cmd := exec.Command("/bin/sh", "-c", guardScript)
+func startJanitor(dir string, keep bool) (*janitor, error) {
+	cmd := exec.Command("/bin/sh", "-c", janitorScript)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "RUN_DIR=" + dir, "RUN_PROGRAMS=" + strings.Join(ourPrograms(), " ")}
 	if keep {
 		cmd.Env = append(cmd.Env, "RUN_KEEP=1")
@@ -48,27 +48,27 @@ func startGuard(dir string, keep bool) (*guard, error) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	line, err := cmd.StdinPipe()
 	if err != nil {
-		return nil, fmt.Errorf("start guard: %w", err)
+		return nil, fmt.Errorf("start janitor: %w", err)
 	}
 	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start guard: %w", err)
+		return nil, fmt.Errorf("start janitor: %w", err)
 	}
-	return &guard{cmd, line}, nil
+	return &janitor{cmd, line}, nil
 }
 
-// dismiss ends the guard without a kill.
-func (g *guard) dismiss() error {
+// dismiss ends the janitor without a kill.
+func (g *janitor) dismiss() error {
 	if g == nil {
 		return nil
 	}
 	if _, err := io.WriteString(g.line, "goodbye\n"); err != nil {
-		return fmt.Errorf("dismiss guard: %w", err)
+		return fmt.Errorf("dismiss janitor: %w", err)
 	}
 	if err := g.line.Close(); err != nil {
-		return fmt.Errorf("dismiss guard: %w", err)
+		return fmt.Errorf("dismiss janitor: %w", err)
 	}
 	if err := g.cmd.Wait(); err != nil {
-		return fmt.Errorf("dismiss guard: %w", err)
+		return fmt.Errorf("dismiss janitor: %w", err)
 	}
 	return nil
 }

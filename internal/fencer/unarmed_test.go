@@ -9,7 +9,7 @@ import (
 )
 
 // An idle fencer wakes seldom, but never at the price of not seeing what it is there for.
-func TestGuardLooksAsSeldomAsTheEventsAllow(t *testing.T) {
+func TestThePatrolLooksAsSeldomAsTheEventsAllow(t *testing.T) {
 	sh := newTestShared(t)
 	data := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(data, "global"), 0o700))
@@ -21,21 +21,21 @@ func TestGuardLooksAsSeldomAsTheEventsAllow(t *testing.T) {
 	s.log = slog.New(slog.DiscardHandler)
 	look := func(state string, watched bool, want time.Duration) {
 		t.Helper()
-		if got := s.guardOnce(watched); got != want {
+		if got := s.patrolOnce(watched); got != want {
 			t.Errorf("%s, watched %v: next look after %s, want %s", state, watched, got, want)
 		}
 	}
-	look("a standby", true, guardWatched)
-	look("a standby", false, guardEvery)
+	look("a standby", true, patrolWatched)
+	look("a standby", false, patrolEvery)
 	sh.arm(Now()+time.Hour, rawNow()+time.Hour)
-	look("armed", true, guardAway)
+	look("armed", true, patrolAway)
 	w.active.Store(1)
-	look("armed and being killed", true, guardEvery)
+	look("armed and being killed", true, patrolEvery)
 	w.active.Store(0)
 	sh.disarm()
 	head[controlStateOffset] = controlInProduction
 	must(t, os.WriteFile(filepath.Join(data, "global", "pg_control"), head, 0o600))
-	if got := s.guardOnce(true); got > time.Second {
+	if got := s.patrolOnce(true); got > time.Second {
 		t.Errorf("writable without a token: next look after %s, later than the grace", got)
 	}
 }

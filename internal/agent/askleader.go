@@ -14,7 +14,7 @@ import (
 // farthestAnswer is what one question may take at all, whatever the silence is.
 const farthestAnswer = 5 * time.Second
 
-// contact puts questions to the leader.
+// leaderHeartbeat puts questions to the leader.
 type leaderHeartbeat struct {
 	now func() election.Instant
 	// askAgent returns when the question was sent that the leader's agent answered.

@@ -135,11 +135,11 @@ func (c *callbacks) byItself(v *election.View, p *election.Plan) []event {
 	if v.Stopping || v.Job.Kind != election.JobNone {
 		return nil
 	}
-	title := []string{restapi.RoleStandbyLeader, restapi.RoleReplica}
+	standbyRoles := []string{restapi.RoleStandbyLeader, restapi.RoleReplica}
 	switch now := v.Policy.PublishedRole(&v.Local, v.Own.Held()); {
 	case c.told == restapi.RolePrimary && v.Local.Server == election.ServerDown && (!v.Own.Held() || plans[election.ReleaseLeader](p)):
 		c.told = demotedRole
-	case v.Local.Server == election.ServerRunning && now != c.told && slices.Contains(title, now) && slices.Contains(title, c.told):
+	case v.Local.Server == election.ServerRunning && now != c.told && slices.Contains(standbyRoles, now) && slices.Contains(standbyRoles, c.told):
 		c.told = now
 	default:
 		return nil

@@ -36,9 +36,9 @@ func (a *Agent) sayHeartbeat(v *election.View, p *election.Plan) {
 
 func heartbeatWords(v *election.View, p *election.Plan, away bool) string {
 	var words string
-	title := "leader"
+	leaderRole := "leader"
 	if v.Policy.StandbyCluster {
-		title = "standby leader"
+		leaderRole = "standby leader"
 	}
 	leader, runs := v.Store.Cluster.Leader.Name, v.Local.Server == election.ServerRunning
 	switch {
@@ -53,9 +53,9 @@ func heartbeatWords(v *election.View, p *election.Plan, away bool) string {
 	case away:
 		words = "DCS is not accessible"
 	case runs && v.Own.Held() && (v.Local.Role == election.RolePrimary) != v.Policy.StandbyCluster:
-		words = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, title)
+		words = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, leaderRole)
 	case runs && v.Local.Role == election.RoleStandby && leader != "" && leader != v.Self.Name:
-		words = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)", v.Self.Name, title, leader)
+		words = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)", v.Self.Name, leaderRole, leader)
 	default:
 		words = p.Reason
 	}

@@ -82,7 +82,7 @@ func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting,
 func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigSpec) error {
 	published := v.Store.Cluster.Sync
 	if !member.Managed(v.Policy.Sync.Mode, published) || v.Store.Cluster.Initialize.State != election.BootstrapDone {
-		// What a standby had loaded for a promotion (tendVoter) may go with the files.
+		// What a standby had loaded for a promotion (voterWork) may go with the files.
 		s.prepare(postgres.Life{})
 		return nil // in a directory that was just made there is nothing to keep
 	}

@@ -65,9 +65,9 @@ func TestEncodersGiveTheIncumbentsBytes(t *testing.T) {
 			EncodeHistory([]election.TimelineRecord{{Timeline: 1, Switch: 2, Reason: "r", Timestamp: "t", NewLeader: "a"}, {Timeline: 2, Switch: 3, Reason: "r"}}),
 			`[[1,2,"r","t","a"],[2,3,"r"]]`,
 		},
-		"no history": {EncodeHistory(nil), `[]`},
-		"failsafe":   {EncodeFailsafe([]election.FailsafeMember{{Name: "b", APIURL: "u"}, {Name: "a", APIURL: "v"}}), `{"a":"v","b":"u"}`},
-		"reign":      {EncodeLeaderEpoch(election.LeaderEpoch{Epoch: 1, Holder: "a"}), `{"epoch":1,"holder":"a","parent_timeline":0,"next_timeline":0,"lsn":0}`},
+		"no history":   {EncodeHistory(nil), `[]`},
+		"failsafe":     {EncodeFailsafe([]election.FailsafeMember{{Name: "b", APIURL: "u"}, {Name: "a", APIURL: "v"}}), `{"a":"v","b":"u"}`},
+		"leader epoch": {EncodeLeaderEpoch(election.LeaderEpoch{Epoch: 1, Holder: "a"}), `{"epoch":1,"holder":"a","parent_timeline":0,"next_timeline":0,"lsn":0}`},
 		"whole leader epoch": {
 			EncodeLeaderEpoch(election.LeaderEpoch{Epoch: 1, Holder: "a", Lease: 2, TTL: 3 * time.Second, StatusRevision: 4}),
 			`{"epoch":1,"holder":"a","parent_timeline":0,"next_timeline":0,"lsn":0,"lease":2,"ttl_ms":3000,"status_revision":4}`,
@@ -114,7 +114,7 @@ func TestWhatIsEncodedDecodesToTheSame(t *testing.T) {
 			Epoch: rapid.Uint64().Draw(t, "epoch"), Holder: names(t, "holder"), ParentTimeline: election.Timeline(rapid.Uint32().Draw(t, "tl")),
 			NextTimeline: election.Timeline(rapid.Uint32().Draw(t, "next")), LSN: lsn(t, "lsn"), ModRevision: 7,
 		}
-		same("reign", leaderEpoch, DecodeLeaderEpoch(kv("x", string(EncodeLeaderEpoch(leaderEpoch)))))
+		same("leader epoch", leaderEpoch, DecodeLeaderEpoch(kv("x", string(EncodeLeaderEpoch(leaderEpoch)))))
 		release := election.Release{
 			LeaderRevision: rapid.Int64Min(0).Draw(t, "rev"), Name: names(t, "name"), Checkpoint: lsn(t, "cp"),
 			Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Reason: rapid.String().Draw(t, "reason"), ModRevision: 7,
@@ -134,7 +134,7 @@ func TestWhatIsEncodedDecodesToTheSame(t *testing.T) {
 		if len(set) > 0 {
 			withVotes := sync
 			withVotes.QuorumConfig = anyQuorumConfig(t, set)
-			same("electorate", withVotes, DecodeSync(kv("x", string(EncodeSync(withVotes)))))
+			same("quorum configuration", withVotes, DecodeSync(kv("x", string(EncodeSync(withVotes)))))
 		}
 		vote := election.Vote{
 			Name: "b", Data: names(t, "data"), Epoch: rapid.Uint64Min(1).Draw(t, "of"), LeaderRevision: rapid.Int64Min(1).Draw(t, "against"),

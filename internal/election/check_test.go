@@ -40,8 +40,8 @@ func progresses(p Plan) bool {
 		p.Rule == "stop.sign_off" && p.Wake > 0
 }
 
-// safeTitle: the key is ours by revision, and two sound margins of time are left.
-func safeTitle(v View) bool {
+// safeLeaderLease: the key is ours by revision, and two sound margins of time are left.
+func safeLeaderLease(v View) bool {
 	o, c := v.Own, v.Store.Cluster
 	left := max(o.Sent, o.Promised) + o.TTL - v.Now
 	newer := c.Revision > o.Revision && c.Leader.Present && c.Leader.ModRevision != o.Revision
@@ -70,7 +70,7 @@ func fault(v View, a Action) string {
 	switch {
 	case isCopy && copied.Source == "" && !c.Leader.Present && v.Own.Revision == 0 && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial):
 		return "" // a backup, where there is nothing
-	case makesWritable(v, a) && !safeTitle(v):
+	case makesWritable(v, a) && !safeLeaderLease(v):
 		return "writable without a leader lease"
 	case makesWritable(v, a) && !v.Fencer.Alive:
 		return "writable without a fencer"
@@ -100,7 +100,7 @@ func fault(v View, a Action) string {
 			return "the key is taken without a lease or while it is there"
 		}
 		if v.Store.Vacancy.LeaseGone != Yes && c.Release == (Release{}) && v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
-			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeTitle(v) && !armedForTheLastLeaderEpoch(v) &&
+			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) && !armedForTheLastLeaderEpoch(v) &&
 			(v.Local.Role != RolePrimary || lastPromotion(&v) != v.Self.Name) {
 			return "the key is taken from a holder that may still write"
 		}

@@ -38,9 +38,9 @@ func (r row) build() View {
 func allRows() []row {
 	var all []row
 	for _, part := range [][]row{
-		blockRows(), jobRows(), stopRows(), titleRows(), pauseRows(), ownerRows(), startRows(), switchoverRows(),
+		blockRows(), jobRows(), stopRows(), leaderLeaseRows(), pauseRows(), ownerRows(), startRows(), switchoverRows(),
 		memberDataRows(), memberDownRows(), memberRunningRows(), bootstrapRows(), vacantRows(), raceRows(), reconcileRows(),
-		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncTitleRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), soonRows(), wentBackRows(), remoteRows(),
+		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), soonRows(), wentBackRows(), remoteRows(),
 	} {
 		all = append(all, part...)
 	}

@@ -216,7 +216,7 @@ func TestGuardLetsAHolderPutItsKeyBack(t *testing.T) {
 	}
 }
 
-func TestGuardLetsAPausedTitleBeForgotten(t *testing.T) {
+func TestGuardLetsAPausedLeaderLeaseBeForgotten(t *testing.T) {
 	v := healthyLeader()
 	v.Policy.Pause = true
 	if why := Violation(v, Plan{Actions: []Action{ForgetLeader{}}}); why != "" {

@@ -70,7 +70,7 @@ func TestTheLinesKeepTheirOrderAndLeaveTimeForARenewal(t *testing.T) {
 	}
 }
 
-func TestTitleIsGoodUntilItsMargin(t *testing.T) {
+func TestALeaderLeaseIsGoodUntilItsMargin(t *testing.T) {
 	another := Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 	for _, tc := range []struct {
 		name string

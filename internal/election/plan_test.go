@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestADecisionIsMadeBeforeTheTitleRunsIntoItsMargin(t *testing.T) {
+func TestADecisionIsMadeBeforeTheLeaderLeaseRunsIntoItsMargin(t *testing.T) {
 	led := View{Now: 100 * time.Second, Own: Own{Revision: 1, Sent: 95 * time.Second, TTL: 10 * time.Second}, Policy: Policy{Margin: MarginFloor(10 * time.Second)}}
 	line := led.Own.DemoteAt(led.Policy.Margin) - led.Now + time.Millisecond
 	for _, r := range []struct {

@@ -213,7 +213,7 @@ func TestTheMostAdvancedEligibleMemberWins(t *testing.T) {
 	})
 }
 
-func TestOnlyOneOfTwoViewsOfTheSameKeyHasATitle(t *testing.T) {
+func TestOnlyOneOfTwoViewsOfTheSameKeyHasALeaderLease(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		// Whatever two members believe to hold, a snapshot newer than both leaves one leader lease at most.
 		c := anyCluster(t)

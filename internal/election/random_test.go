@@ -177,7 +177,7 @@ func anyView(t *rapid.T) View {
 			LeaseGone: chance(t, "lease gone", Unknown, No, Yes), Replaced: chance(t, "replaced", false, false, false, true),
 		}
 	}
-	if chance(t, "title", true, false) {
+	if chance(t, "leader lease", true, false) {
 		v.Own = Own{Revision: leaderRev, Lease: leaseOf("b"), Sent: anyInstant(t, "sent"), TTL: chance(t, "granted", testTTL, testTTL, 30*time.Second)}
 	}
 	v.Lease = chance(t, "lease", leaseOf("b"), leaseOf("b"), 0)

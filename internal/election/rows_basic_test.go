@@ -219,7 +219,7 @@ func stopRows() []row {
 	}
 }
 
-func titleRows() []row {
+func leaderLeaseRows() []row {
 	taken := func(v *View) {
 		v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 	}

@@ -168,8 +168,8 @@ func shutDownAt(end LSN) func(*View) {
 	}
 }
 
-// syncTitleRows are those of who comes to lead a synchronous cluster, and how, other than by votes.
-func syncTitleRows() []row {
+// syncLeaderLeaseRows are those of who comes to lead a synchronous cluster, and how, other than by votes.
+func syncLeaderLeaseRows() []row {
 	voter := func(f func(*View)) func(*View) {
 		return func(v *View) {
 			gone(v)

@@ -531,7 +531,7 @@ func freezeRows() []row {
 	}
 }
 
-// reign2 lets c begin the next leader epoch.
+// epoch2 lets c begin the next leader epoch.
 func epoch2(v *View) {
 	v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 	v.Store.Cluster.LeaderEpoch = LeaderEpoch{Epoch: 2, Holder: "c", ModRevision: 95, Lease: leaseOf("c"), NextTimeline: 2, ParentTimeline: 1}

@@ -16,7 +16,7 @@ type View struct {
 	Lease  LeaseID
 	Local  Local
 	Fencer Fencer
-	// Contact with the leader, as a voter sees it.
+	// LeaderHeartbeat is what a voter hears of the leader.
 	LeaderHeartbeat LeaderHeartbeat
 	// Failsafe is the last round of promises that this leader asked for.
 	Failsafe FailsafeRound

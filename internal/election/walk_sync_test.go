@@ -42,7 +42,7 @@ func TestExhaustiveWalkOfAVoter(t *testing.T) {
 	views, hit := 0, make(map[RuleID]bool)
 	walk([]DataState{DataCluster}, []bool{true, false}, func(l Local) {
 		for key := range keyStates {
-			for title := range titleStates {
+			for own := range leaderLeaseStates {
 				for _, sync := range quorumConfigs {
 					for i, state := range voterStates {
 						v := lostVoter()
@@ -52,7 +52,7 @@ func TestExhaustiveWalkOfAVoter(t *testing.T) {
 						if key == keyOther { // the one that the votes are against; keyOtherStarting is a Patroni's
 							v.Store.Cluster.Leader.ModRevision = leaderRev
 						}
-						walkTitle(&v, title)
+						walkLeaderLease(&v, own)
 						publish(&v, sync)
 						if sync.Leader == "" {
 							v.Store.Cluster.Sync = SyncState{}

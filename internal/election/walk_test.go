@@ -22,14 +22,14 @@ const (
 	keyStates
 )
 
-type titleState uint8
+type leaderLeaseState uint8
 
 const (
-	titleNone titleState = iota
-	titleGood
-	titleAtMargin
-	titleExpired
-	titleStates
+	leaderLeaseNone leaderLeaseState = iota
+	leaderLeaseGood
+	leaderLeaseAtMargin
+	leaderLeaseExpired
+	leaderLeaseStates
 )
 
 func walkKey(v *View, k keyState) {
@@ -60,15 +60,15 @@ func walkKey(v *View, k keyState) {
 	}
 }
 
-func walkTitle(v *View, s titleState) {
-	if s == titleNone {
+func walkLeaderLease(v *View, s leaderLeaseState) {
+	if s == leaderLeaseNone {
 		return
 	}
 	v.Own = Own{Revision: leaderRev, Lease: leaseOf("b"), Sent: testNow - time.Second, TTL: testTTL}
 	switch s {
-	case titleAtMargin:
+	case leaderLeaseAtMargin:
 		v.Own.Sent = testNow - testTTL + 2*testMargin
-	case titleExpired:
+	case leaderLeaseExpired:
 		v.Own.Sent = testNow - 2*testTTL
 	}
 }
@@ -95,12 +95,12 @@ func TestExhaustiveWalk(t *testing.T) {
 	try := func(jobs ...Job) func(Local) {
 		return func(l Local) {
 			for key := range keyStates {
-				for title := range titleStates {
+				for own := range leaderLeaseStates {
 					base := vacant()
 					base.Store.Cluster.Members = []Member{testMember("a", "primary"), testMember("b", "replica"), testMember("c", "replica")}
 					base.Local = l
 					walkKey(&base, key)
-					walkTitle(&base, title)
+					walkLeaderLease(&base, own)
 					for _, job := range jobs {
 						for _, pause := range bools {
 							for _, stopping := range bools {

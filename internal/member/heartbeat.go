@@ -10,7 +10,7 @@ import (
 // Voters ask their leader several times within the silence after which they may replace it. Here are the two ends of that: what a leader
 // knows of its voters, and until when it may show itself by that (docs/safety.md, hole 12).
 
-// hearing is when each voter last heard this leader.
+// voterHeartbeats is when each voter last heard this leader.
 type voterHeartbeats struct {
 	revision int64 // of the leader key
 	at       map[string]election.Instant

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// histories lists the history files in pg_wal, with a mark at the burnt ones.
+// histories lists the history files in pg_wal, with a mark at the reserved ones.
 func (n *node) histories() []string {
 	n.t.Helper()
 	files, err := filepath.Glob(n.inData("pg_wal", "*.history"))
@@ -30,7 +30,7 @@ func (n *node) histories() []string {
 		}
 		name := strings.TrimLeft(strings.TrimSuffix(filepath.Base(f), ".history"), "0")
 		if string(b) == reservedText {
-			name += " burnt"
+			name += " reserved"
 		}
 		out = append(out, name)
 	}
@@ -66,7 +66,7 @@ func TestAPromotionTakesTheReservedTimeline(t *testing.T) {
 	if err := c.ReserveTimeline(t.Context(), 1, 4, c.reload); err != nil {
 		t.Fatal(err)
 	}
-	c.wantHistories("reserved", "2 burnt", "3 burnt")
+	c.wantHistories("reserved", "2 reserved", "3 reserved")
 	// The startup process looks for new timelines again and again, and does not take these.
 	pgtest.Wait(t, "the standby saw the reserved numbers and refused them", func() (bool, string) {
 		return strings.Count(c.pm.Log(), "new timeline 3 is not a child") > 1, c.pm.Log()
@@ -136,9 +136,9 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	if o := d.waitStreaming(n); o.Timeline != 4 {
 		t.Errorf("timeline %d", o.Timeline)
 	}
-	d.wantHistories("follows", "2 burnt", "3 burnt", "4")
+	d.wantHistories("follows", "2 reserved", "3 reserved", "4")
 	d.configure(ConfigSpec{Standby: true, Upstream: &src})
-	d.wantHistories("written again while it follows", "2 burnt", "3 burnt", "4")
+	d.wantHistories("written again while it follows", "2 reserved", "3 reserved", "4")
 
 	// Without a walreceiver nothing but the log itself says which timeline it is on.
 	d.configure(ConfigSpec{Standby: true, Frozen: true})

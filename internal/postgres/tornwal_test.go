@@ -90,7 +90,7 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 		t.Errorf("the history of a timeline that begins beyond the log is still there: %v", err)
 	}
 
-	// Nor may a number be left that was burnt before it: the server would set out for that one.
+	// Nor may a number be left that was reserved before it: the server would set out for that one.
 	for tl, text := range map[election.Timeline]string{2: reservedText, 3: fmt.Sprintf("1\t%s\tno recovery target specified\n", fork)} {
 		if err := b.writeDurably(b.historyPath(tl), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

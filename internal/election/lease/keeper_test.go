@@ -360,7 +360,7 @@ func TestPromisesCountOnlyForTheLeaderThatAsked(t *testing.T) {
 }
 
 // A leader lease just won counts from a keep-alive, which a former leader of the store may have answered.
-func TestATitleIsSureInOneRaftTerm(t *testing.T) {
+func TestALeaderLeaseIsSureInOneRaftTerm(t *testing.T) {
 	t.Parallel()
 	k := withLease()
 	if _, sure := k.Lease.LeaderLease(50, 9); !sure {

@@ -300,7 +300,7 @@ func (w *world) adopt(s *State, i int, rev revision) {
 		return // it is not known yet whether it was given away
 	}
 	s.leases[i].age[l.lease.generation()] = fresh
-	m.own = title{rev: rev, lease: l.lease, promised: over}
+	m.own = leaderLease{rev: rev, lease: l.lease, promised: over}
 	if r := w.content(m.snap).leaderEpoch; int(r.holder) == i+1 {
 		m.own.next = r.next
 	}
@@ -321,7 +321,7 @@ func (w *world) arm(s *State, i int) bool {
 // drop forgets the leader lease. The fencer refuses to be disarmed while the server may be writable.
 func (w *world) drop(s *State, i int) {
 	m := &s.m[i]
-	m.own = title{promised: over}
+	m.own = leaderLease{promised: over}
 	if w.cfg.Bug == BugReleaseForgotten {
 		m.giving = 0
 	}

@@ -283,7 +283,7 @@ func (w *world) startAgent(s *State, i int) bool {
 	if t.armed != 0 && t.age < strikes && c.leader.rev == t.rev && c.leader.lease == t.lease && s.leaseAlive(t.lease) {
 		s.leases[t.lease.member()].age[t.lease.generation()] = fresh
 		m.lease, m.tok.age = t.lease, fresh
-		m.own = title{rev: t.rev, lease: t.lease, promised: over}
+		m.own = leaderLease{rev: t.rev, lease: t.lease, promised: over}
 		if int(c.leaderEpoch.holder) == i+1 {
 			m.own.next = c.leaderEpoch.next
 		}
@@ -296,7 +296,7 @@ func (w *world) startAgent(s *State, i int) bool {
 	}
 	if w.cfg.Bug == BugAdoptByValue && int(c.leader.name) == i+1 && s.leaseAlive(c.leader.lease) {
 		m.lease = c.leader.lease
-		m.own = title{rev: c.leader.rev, lease: c.leader.lease, promised: over}
+		m.own = leaderLease{rev: c.leader.rev, lease: c.leader.lease, promised: over}
 		w.arm(s, i)
 	}
 	return true

@@ -233,8 +233,8 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 	return true
 }
 
-// burn resolves a hand-over or release whose outcome is not known: the key is written anew under the
-// same lease, so that the old request can never be carried out, or it turns out to be gone.
+// invalidate resolves a hand-over or release whose outcome is not known: the key is written anew under
+// the same lease, so that the old request can never be carried out, or it turns out to be gone.
 func (w *world) invalidate(s *State, i int) {
 	m := &s.m[i]
 	c := w.content(s.store)

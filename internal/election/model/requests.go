@@ -30,7 +30,7 @@ func (w *world) answered(s *State, i, r int) bool {
 	case txnAcquire, txnTakeOver:
 		m.racing = 0
 		if done {
-			m.own = title{rev: q.rev, lease: leaseOf(tx), epoch: tx.epoch, age: q.age, next: tx.next, promised: over}
+			m.own = leaderLease{rev: q.rev, lease: leaseOf(tx), epoch: tx.epoch, age: q.age, next: tx.next, promised: over}
 			if w.cfg.Bug == BugSentAtReceive {
 				m.own.age = fresh
 			}
@@ -66,7 +66,7 @@ func (w *world) answered(s *State, i, r int) bool {
 }
 
 // unknown tells the agent that the outcome is not known. Of most requests nothing follows: the next
-// snapshot shows. Of giving the key away everything follows, so the key is burnt.
+// snapshot shows. Of giving the key away everything follows, so its old revision is invalidated.
 func (w *world) unknown(s *State, i, r int) bool {
 	m := &s.m[i]
 	kind := w.txn(m.req[r].txn).kind

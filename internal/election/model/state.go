@@ -136,8 +136,8 @@ type gap struct {
 	waited uint8
 }
 
-// leader lease is election.Own.
-type title struct {
+// leaderLease is election.Own.
+type leaderLease struct {
 	rev      revision
 	lease    leaseID
 	epoch    uint8
@@ -242,7 +242,7 @@ type member struct {
 	agent    uint8
 	snap     ref
 	gap      gap
-	own      title
+	own      leaderLease
 	lease    leaseID
 	kept     request // a round of proof under way; only status and age are used
 	job      job

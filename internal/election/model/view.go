@@ -17,7 +17,7 @@ type viewKey struct {
 	self     uint8
 	snap     ref
 	gap      gap
-	own      title
+	own      leaderLease
 	lease    leaseID
 	job      job
 	probes   probes

@@ -241,7 +241,7 @@ func (w *world) first() State {
 	}
 	a := &s.m[0]
 	a.server, a.up, a.recv, a.conn, a.signal = serverPrimary, 0, 0, 0, 0
-	a.own = title{rev: 16, lease: a.lease, epoch: 1, promised: over}
+	a.own = leaderLease{rev: 16, lease: a.lease, epoch: 1, promised: over}
 	a.tok = token{armed: 1, rev: 16, lease: a.lease}
 	a.now, a.before = set, [2]setting{set, set}
 	if w.sync() {
@@ -254,7 +254,7 @@ func (w *world) first() State {
 	}
 	for i := range w.n {
 		if w.cfg.Dead&(1<<i) != 0 {
-			s.m[i].agent, s.m[i].own = 0, title{promised: over}
+			s.m[i].agent, s.m[i].own = 0, leaderLease{promised: over}
 		}
 	}
 	if w.cfg.OldRace {

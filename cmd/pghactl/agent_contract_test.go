@@ -87,7 +87,7 @@ func TestRealAgentAnswersAreUnderstood(t *testing.T) {
 			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []string{"slow disk"},
 			Upkeep: []restapi.UpkeepStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "no answer"}, {Name: "try logins"}},
 		},
-		bonds: bonds{
+		commitments: commitments{
 			Frozen:     &frozenView{Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000},
 			LostLeader: 50, PromiseMS: 3000, Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: "no"},
 		},

@@ -29,7 +29,7 @@ type memberWhy struct {
 	Reachable bool                 `json:"reachable"`
 	Now       *restapi.CurrentRule `json:"now,omitempty"` // the plan in force
 	Error     string               `json:"error,omitempty"`
-	bonds
+	commitments
 	Decisions []cluster.Decision `json:"decisions"` // newest first
 }
 
@@ -181,7 +181,7 @@ func (s *session) askWhy(ctx context.Context, c *cluster.State, members []cluste
 			if doc.Now.Rule != "" {
 				answer.Now = &doc.Now
 			}
-			answer.bonds = doc.bonds
+			answer.commitments = doc.commitments
 			answer.Decisions = append(answer.Decisions, doc.Decisions[:min(last, len(doc.Decisions))]...)
 			answers[i] = answer
 			return nil
@@ -207,7 +207,7 @@ func (s *session) askRole(ctx context.Context, m cluster.Member, answer *memberW
 type whyDocument struct {
 	Name string              `json:"name"`
 	Now  restapi.CurrentRule `json:"now"`
-	bonds
+	commitments
 	Decisions []cluster.Decision `json:"decisions"`
 }
 

@@ -232,8 +232,8 @@ func (c *callbacks) script(ctx context.Context, e event) {
 	if command == "" || ctx.Err() != nil {
 		return
 	}
-	ended := c.tellWhile("callbacks", lastingAfter, fmt.Sprintf("the callback %s has been running for more than %s, and keeps back those that follow: "+
-		"it is ended after %s", e.action, minutes(lastingAfter), minutes(callbackTime)))
+	ended := c.tellWhile("callbacks", stalledAfter, fmt.Sprintf("the callback %s has been running for more than %s, and keeps back those that follow: "+
+		"it is ended after %s", e.action, minutes(stalledAfter), minutes(callbackTime)))
 	cctx, cancel := context.WithTimeout(ctx, callbackTime)
 	defer cancel()
 	err := c.run(cctx, e.action, command, e.action, e.role, c.scope)

@@ -183,7 +183,7 @@ func (a *Agent) troubleWords(last election.Plan) []string {
 	if old := otherBuild(st, alive); old != "" {
 		out = append(out, old)
 	}
-	out = append(out, a.lasting()...)
+	out = append(out, a.stalled()...)
 	starved, before := false, false
 	a.facts.with(func(f *facts) {
 		if f.StoreErr != "" {

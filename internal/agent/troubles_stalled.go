@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// lastingAfter is how long something may take before `list` says that it does.
-	lastingAfter = election.Minute
+	// stalledAfter is how long something may take before `list` says that it does.
+	stalledAfter = election.Minute
 )
 
 // standstill is since when replay has not moved.
@@ -28,12 +28,12 @@ func (a *Agent) takesNoWrites(v *election.View) bool {
 	return known && v.Own.Held() && v.Local.Role == election.RolePrimary
 }
 
-// lasting says what has been going on for long without an end in sight: nothing here is cut off for that alone.
-func (a *Agent) lasting() []string {
+// stalled says what has been going on for long without an end in sight: nothing here is cut off for that alone.
+func (a *Agent) stalled() []string {
 	var out []string
 	job, p := a.view().Job, a.progress.view()
 	endless := job.Kind != election.JobNone && job.Kind != election.JobPromote // which ends when its replay stands still
-	if now := a.Now(); endless && now-max(job.Since, p.moved) > lastingAfter {
+	if now := a.Now(); endless && now-max(job.Since, p.moved) > stalledAfter {
 		what := string(job.Kind)
 		if job.Detail != "" {
 			what += " (" + job.Detail + ")"
@@ -43,7 +43,7 @@ func (a *Agent) lasting() []string {
 	}
 	var since election.Instant
 	a.facts.with(func(f *facts) {
-		if still := a.Now() - f.restored.since; f.restoreSince != 0 && still > lastingAfter {
+		if still := a.Now() - f.restored.since; f.restoreSince != 0 && still > stalledAfter {
 			out = append(out, fmt.Sprintf("restore_command has been running for %s, and nothing is replayed meanwhile: "+
 				"it hangs, or the archive is slow", minutes(still)))
 		}
@@ -51,7 +51,7 @@ func (a *Agent) lasting() []string {
 			since = f.Local.Since
 		}
 	})
-	if since != 0 && a.Now()-since > lastingAfter {
+	if since != 0 && a.Now()-since > stalledAfter {
 		st, _ := a.m.Fencer.State()
 		doing := "its log says why"
 		if words := a.pg.Recovering(st.Postmaster); words != "" {

@@ -26,12 +26,12 @@ import (
 // on by itself when that is mended.
 
 const (
-	startSoon  = 100 * time.Millisecond // the first pause: a leader's lease goes on running out
-	startRetry = 3 * time.Second
-	ailingTTL  = 5 * startRetry
-	// ailingSlot is how long a member that cannot start keeps its replication slot on the leader, as one that
+	startSoon      = 100 * time.Millisecond // the first pause: a leader's lease goes on running out
+	startRetry     = 3 * time.Second
+	cannotStartTTL = 5 * startRetry
+	// cannotStartSlot is how long a member that cannot start keeps its replication slot on the leader, as one that
 	// is gone does (member_slots_ttl): the log that it holds back must not fill the leader's disk.
-	ailingSlot = 30 * time.Minute
+	cannotStartSlot = 30 * time.Minute
 )
 
 // untilDone tries a step of the start until it succeeds, or a signal or ctx ends the agent.
@@ -115,7 +115,7 @@ func (h *herald) publish(ctx context.Context, why string) (err error) {
 		}
 	}
 	if h.lease == 0 {
-		g, err := h.store.Grant(ctx, ailingTTL)
+		g, err := h.store.Grant(ctx, cannotStartTTL)
 		if err != nil {
 			return err
 		}
@@ -127,7 +127,7 @@ func (h *herald) publish(ctx context.Context, why string) (err error) {
 		Member:    election.Member{State: election.StateStartFailed, Role: "uninitialized", Version: buildinfo.PatroniVersion, PghaVersion: buildinfo.Version()},
 		PghaExtra: map[string]any{dcs.ExtraCannotStart: why},
 	}
-	if time.Since(h.since) > ailingSlot {
+	if time.Since(h.since) > cannotStartSlot {
 		m.Tags = map[string]any{"nostream": true}
 	}
 	value := dcs.EncodeMember(m)

@@ -14,7 +14,7 @@ func TestAnArchiveThatHangsIsToldOf(t *testing.T) {
 	a := idle(t, Options{})
 	for since, says := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
 		a.facts.with(func(f *facts) { f.restoreSince, f.restored.since = a.Now()-time.Hour, a.Now()-since })
-		if got := strings.Join(a.lasting(), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
+		if got := strings.Join(a.stalled(), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
 			t.Errorf("after %s: %q, want %q", since, got, says)
 		}
 	}
@@ -48,7 +48,7 @@ func TestALongJobIsToldOf(t *testing.T) {
 			if c.moved != 0 {
 				a.progress.moved = a.Now() - c.moved
 			}
-			if got := strings.Join(a.lasting(), "\n"); !strings.HasPrefix(got, c.says) || c.says == "" && got != "" {
+			if got := strings.Join(a.stalled(), "\n"); !strings.HasPrefix(got, c.says) || c.says == "" && got != "" {
 				t.Errorf("got %q, want %q", got, c.says)
 			}
 		})

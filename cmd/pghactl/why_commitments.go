@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// bonds is what binds a member's hands, or its vote: a part of its answer to /pgha/why.
-type bonds struct {
+// commitments are a member's freeze, vote, promise and synchronous set: a part of its answer to /pgha/why.
+type commitments struct {
 	Frozen     *frozenView         `json:"frozen,omitempty"`
 	LostLeader int64               `json:"lost_leader,omitempty"`
 	PromiseMS  int64               `json:"promise_remaining_ms,omitempty"`
@@ -46,7 +46,7 @@ func (l *lsnText) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-func (b bonds) print(w io.Writer) {
+func (b commitments) print(w io.Writer) {
 	span := func(ms int64) time.Duration { return roundDuration(time.Duration(ms) * time.Millisecond) }
 	if f := b.Frozen; f != nil {
 		text := fmt.Sprintf("for %s against the leader key of revision %d (epoch %d)", span(f.AgeMS), f.LeaderRevision, f.Epoch)

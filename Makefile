@@ -50,7 +50,7 @@ STATES ?= 1000000
 # to `make integration-all`, with all whose name begins with TestLife: what ordinary settings, files and habits do to a cluster.
 LONG := TestLife.*|TestTroubles|TestConfiguration|TestBootstrapSurvivesPowerLossAtAnyMoment|TestMembersJoinByTheRulesOfTheBootstrap|$\
 	TestSynchronousModeOfChosenStandbys|TestARestartUnderAFullStore|TestAStandbyThatWasOutrunComesBack|$\
-	TestMembersHealWhereThereIsNoRoomForTwoCopies|TestScheduledRestarts|$\
+	TestMembersHealWhereThereIsNoSpaceForTwoCopies|TestScheduledRestarts|$\
 	TestEtcdIsTheServiceManagers|TestAnUpgradeReachesTheFencer|TestCallbacksTellWhatBecameOfTheServer|$\
 	TestBootstrapSurvivesRandomPowerLoss|TestPermanent.*|TestAStandbyThatWasAwayFollowsTheNextLeader|TestASlowArchiveKeepsNobodyFromLeading|TestAnArchiveThatHangsKeepsNobodyFromVoting|$\
 	TestAStandbyCluster.*|TestTwoSitesTakeTheWritesInTurn|$\

@@ -29,9 +29,9 @@ func newReinitCmd(a *app) *cobra.Command {
 		Short: "Rebuild standbys from another member's data",
 		Long: `Throw a standby's data away and copy it anew from another member. The leader is never rebuilt.
 
-The agent moves the old data aside first. Where there is no room for both, it removes the old data, whatever
+The agent moves the old data aside first. Where there is no space for both, it removes the old data, whatever
 that holds. Nothing happens while there is no leader to copy from, or while no copy could be made: login,
-slot, options and room are tried before the server is stopped. With --wait the progress is shown until the
+slot, options and space are tried before the server is stopped. With --wait the progress is shown until the
 member runs again; --wait-only just shows it.`,
 		Example: `  pghactl reinit demo c --wait
   pghactl reinit demo c --force --from-leader
@@ -160,7 +160,7 @@ func (a *app) startReinit(ctx context.Context, s *session, m cluster.Member, ask
 }
 
 // waitReinit shows how far a rebuild is and ends when the member runs again, on other data than it had
-// before. A member that stays as it is for a while has refused: there was no room for a copy, say. Where
+// before. A member that stays as it is for a while has refused: there was no space for a copy, say. Where
 // the data have no name (a Patroni member, or nobody asked before), it must have been seen at work, or
 // stay as it is for a while.
 func (a *app) waitReinit(ctx context.Context, s *session, m cluster.Member, before string, limit time.Duration) actionResult {

@@ -40,7 +40,7 @@ type serverData struct {
 	retry    func(election.JobKind) // has the next job of a kind begin at once, although the last one failed
 
 	mu        sync.Mutex
-	wanted    *election.Space // what a clone that was refused for want of room found; nil: none was
+	wanted    *election.Space // what a clone that was refused for want of space found; nil: none was
 	copyTakes int64           // what the source said a copy takes, when one failed half-way
 }
 
@@ -167,7 +167,7 @@ func (s *serverData) CanRewind(ctx context.Context, v *election.View, act electi
 	return nil
 }
 
-// Rewind keeps the WAL that it gives up, where there is room for it, and runs pg_rewind.
+// Rewind keeps the WAL that it gives up, where there is space for it, and runs pg_rewind.
 func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.Rewind) error {
 	src, err := postgres.ParseSource(act.Source, act.ConnURL)
 	if err != nil {
@@ -189,7 +189,7 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 }
 
 // keepLost copies the WAL that the rewind gives up, which nobody else has, to where it can be read later.
-// spare says that nothing is lost with the directory any more. Without room for it the rewind goes on: the
+// spare says that nothing is lost with the directory any more. Without space for it the rewind goes on: the
 // member is needed, and what is lost was counted and reported.
 func (s *serverData) keepLost(ctx context.Context, leader postgres.Source) (spare bool, err error) {
 	d, err := s.against.Divergence(ctx, leader)
@@ -261,7 +261,7 @@ func (s *serverData) Clone(ctx context.Context, v *election.View, act election.C
 	return errors.Join(errs...)
 }
 
-// baseBackup makes room, and copies. What was there is moved aside where there is room for both.
+// baseBackup makes space, and copies. What was there is moved aside where there is space for both.
 func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postgres.Source) error {
 	src, err := s.canCopy(ctx, v, src, false)
 	if err != nil {
@@ -280,7 +280,7 @@ func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postg
 	return err
 }
 
-// copyFrom runs pg_basebackup. What a copy that failed has made is removed at once: the room is needed. One that was called off leaves
+// copyFrom runs pg_basebackup. What a copy that failed has made is removed at once: the space is needed. One that was called off leaves
 // that to the next. made: it becomes a new cluster, which is unfinished until Finish.
 func (s *serverData) copyFrom(ctx context.Context, src postgres.Source, made bool) error {
 	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().effective.BaseBackup, KeepMark: made}, s.progress.set)

@@ -14,19 +14,19 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A fresh copy needs room that the old data may take. What goes, if anything, election.MakeSpace decides;
+// A fresh copy needs space that the old data may take. What goes, if anything, election.MakeSpace decides;
 // here the sizes are found, and the outcome is carried out.
 
-// spacePause is how much longer than after any other failure a clone waits that found no room. It ends
-// when there is room (spaceWork).
+// spacePause is how much longer than after any other failure a clone waits that found no space. It ends
+// when there is space (spaceWork).
 const spacePause = 10 * time.Minute
 
-// noSpaceError is the refusal to touch the old data for a copy that has no room beside it.
+// noSpaceError is the refusal to touch the old data for a copy that has no space beside it.
 type noSpaceError struct{ plan election.SpacePlan }
 
 func (e noSpaceError) Error() string { return "clone: " + e.plan.Reason }
 
-// checkSpace finds out whether the clone would be refused for want of room. A server that runs is not
+// checkSpace finds out whether the clone would be refused for want of space. A server that runs is not
 // stopped for such a clone, and the source is not asked for a copy.
 func (s *serverData) checkSpace(ctx context.Context, v *election.View, src postgres.Source) error {
 	space, _, err := s.measureSpace(ctx, v, src)
@@ -45,7 +45,7 @@ func (s *serverData) refusedSpace(space election.Space, plan election.SpacePlan)
 	return classified{election.ClassEnv, noSpaceError{plan}}
 }
 
-// noSpace says why the last clone was refused, if it was for want of room.
+// noSpace says why the last clone was refused, if it was for want of space.
 func (s *serverData) noSpace() string {
 	var space *election.Space
 	s.with(func() { space = s.wanted })
@@ -83,7 +83,7 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 			return s.giveUpData(ctx, v, src, space, plan, lost)
 		}
 		old, superseded := s.surplus(space.Unique)
-		if err = s.retire(space.Unique); err == nil && plan.DropOld { // not before: a rename needs no room
+		if err = s.retire(space.Unique); err == nil && plan.DropOld { // not before: a rename needs no space
 			return s.dropRetired(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: append(old, superseded...)})
 		}
 		if err == nil || space.Stuck != "" {
@@ -222,7 +222,7 @@ func (s *serverData) keepWAL(d postgres.Divergence, reserve int64) bool {
 	return true
 }
 
-// spaceWork ends the pause of a clone that found no room as soon as it would find some.
+// spaceWork ends the pause of a clone that found no space as soon as it would find some.
 func (s *serverData) spaceWork(v *election.View) work {
 	var space *election.Space
 	s.with(func() {
@@ -257,7 +257,7 @@ func (s *serverData) spaceWork(v *election.View) work {
 	}
 }
 
-// clearPartial makes room for a copy where something was left half done.
+// clearPartial makes space for a copy where something was left half done.
 func (s *serverData) clearPartial() error {
 	st, err := s.pg.DataDir()
 	if err != nil || st != postgres.DataPartial {
@@ -297,7 +297,7 @@ func (s *serverData) retire(unique election.Tristate) error {
 	return nil
 }
 
-// retired lists what was moved aside as the rules see it, newest first. Torn WAL comes last.
+// retired lists the retired data as the rules see it, newest first. Torn WAL comes last.
 func (s *serverData) retired() ([]election.Retired, error) {
 	all, err := s.pg.Retired()
 	out := make([]election.Retired, len(all))
@@ -310,11 +310,11 @@ func (s *serverData) retired() ([]election.Retired, error) {
 	return out, err
 }
 
-// surplus is what may go of retired data if a copy needs room: at once, and in addition once the present data is retired, too.
+// surplus is what may go of retired data if a copy needs space: at once, and in addition once the present data is retired, too.
 func (s *serverData) surplus(unique election.Tristate) (old, superseded []string) {
 	all, err := s.retired()
 	if err != nil {
-		s.log.Warn("what was moved aside is not known", zap.Error(err))
+		s.log.Warn("retired data is not known", zap.Error(err))
 		return nil, nil
 	}
 	old = election.SurplusOf(all, true).Paths

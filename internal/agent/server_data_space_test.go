@@ -111,7 +111,7 @@ func TestWhatWasLeftHalfDone(t *testing.T) {
 	for name, r := range map[string]struct {
 		mark   string
 		rule   string
-		keptAs string // the reason in the name of what was moved aside
+		keptAs string // the reason in the name of the retired data
 	}{
 		"a copy":                      {mark: `{"operation":"clone"}`, rule: "room.unfinished"},
 		"a rewind":                    {mark: `{"operation":"rewind"}`, keptAs: "replaced"},

@@ -140,7 +140,7 @@ func toBeReplaced(t *testing.T) *replaced {
 	return r
 }
 
-// left names what is on the disk: the data if it is in its place, then the reasons of what was moved aside, oldest first.
+// left names what is on the disk: the data if it is in its place, then the reasons of the retired data, oldest first.
 func (r *replaced) left() string {
 	var names []string
 	if _, err := os.Stat(filepath.Join(r.dir, "data/base/1")); err == nil {
@@ -168,7 +168,7 @@ func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
 	}{
 		"the copy fits beside it":       {change: func(r *replaced) { r.volume.Free = 100 }, left: "older old replaced"},
 		"it fits, and nothing is lost":  {change: func(r *replaced) { r.volume.Free = 100; r.nothingLost() }, left: "older old nothing-lost"},
-		"it fits without earlier data":  {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "room.drop_old"},
+		"it fits without retired data":  {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "room.drop_old"},
 		"spare data supersedes none":    {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "room.drop_old"},
 		"commits would be lost":         {change: func(*replaced) {}, left: untouched, fails: "holds transactions"},
 		"the data cannot be compared":   {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may hold"},
@@ -176,7 +176,7 @@ func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
 		"an operator gave it up":        {change: (*replaced).reinit, left: "older old", rule: "room.operator", did: keeps},
 		"the lost WAL cannot be kept":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "room.operator", did: keeps},
 		"the copy would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "does not fit"},
-		"earlier data must go, too": {
+		"retired data must go, too": {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "room.operator", did: "keep the WAL and leave 30",
 		},
 		"the leader goes during the measuring": {change: func(r *replaced) { r.volume.Free, r.calledOff = 100, 1 }, left: untouched, fails: "broken"},
@@ -204,7 +204,7 @@ func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
 	}
 }
 
-// A rule that is wrong must not cost anything, not even earlier data.
+// A rule that is wrong must not cost anything, not even retired data.
 func TestTheGuardKeepsDataThatNobodyGaveUp(t *testing.T) {
 	r := toBeReplaced(t)
 	wrong := election.SpacePlan{Fate: election.DataRemoved, DropOld: true}

@@ -45,7 +45,7 @@ func rotate(path string, most int64) (err error) {
 		_, err = io.Copy(to, io.LimitReader(from, most))
 	}
 	if err = errors.Join(err, to.Close()); err != nil {
-		// Without room for a copy the log is what has to go.
+		// Without space for a copy the log is what has to go.
 		err = fmt.Errorf("copy: %w", errors.Join(err, os.Remove(path+".1")))
 	}
 	return errors.Join(err, os.Truncate(path, 0))

@@ -101,7 +101,7 @@ func (a *Agent) allUpkeeps() []*upkeep {
 		{Step: named("compare settings"), while: calm, most: checkTime, due: a.server.settingsWork},
 		{Step: named("try logins"), while: calm, most: checkTime, due: a.server.accessWork},
 		{Step: named("remove old data"), while: idle, every: time.Minute, most: time.Minute, due: a.server.retiredWork},
-		{Step: named("look for room for a copy"), while: idle, every: time.Second, most: time.Minute, due: a.server.spaceWork},
+		{Step: named("look for space for a copy"), while: idle, every: time.Second, most: time.Minute, due: a.server.spaceWork},
 	}
 	if a.opt.MoveEtcd != nil { // it does not stay on the primary's node (docs/safety.md, hole 20)
 		all = append(all, &upkeep{Step: named("move etcd's leadership"), while: leading, every: etcdEvery, most: 3 * storeCall, due: whenever(a.opt.MoveEtcd)})

@@ -12,7 +12,7 @@ func TestFailuresAreCountedByKind(t *testing.T) {
 		want int
 	}{
 		{JobResult{Kind: JobStart, Err: "no port"}, 1},
-		{JobResult{Kind: JobClone, Err: "no room"}, 1},
+		{JobResult{Kind: JobClone, Err: "no space"}, 1},
 		{JobResult{Kind: JobStart, Err: "no port"}, 2},
 		{JobResult{Kind: JobStart, Err: "called off", Class: ClassCanceled}, 2},
 		{JobResult{Kind: JobStart}, 0},
@@ -35,7 +35,7 @@ func TestFailuresAreCountedByKind(t *testing.T) {
 }
 
 func TestAMemberPublishesWhatItsServerDoes(t *testing.T) {
-	failed := Results{{Kind: JobClone, Err: "no room"}}
+	failed := Results{{Kind: JobClone, Err: "no space"}}
 	for _, r := range []struct {
 		doing   MemberState
 		local   Local

@@ -66,7 +66,7 @@ func TornSurplusOf(data []Retired) Removal {
 	return gone
 }
 
-// SurplusOf picks what else need not be kept of retired data, newest first. tight: its volume is nearly full, or a copy needs the room.
+// SurplusOf picks what else need not be kept of retired data, newest first. tight: its volume is nearly full, or a copy needs the space.
 func SurplusOf(data []Retired, tight bool) Removal {
 	rules := retiredRules()
 	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.tight == tight })]

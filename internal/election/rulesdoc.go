@@ -18,7 +18,7 @@ const (
 	StageReconcile Stage = "reconcile"
 	// StageSpace: asked by the clone job before the old data makes way; the first that applies decides.
 	StageSpace Stage = "room"
-	// StageRetired: asked every minute about what was moved aside; the one that fits the volume decides.
+	// StageRetired: asked every minute about retired data; the one that fits the volume decides.
 	StageRetired Stage = "retired"
 	// StageGuard: what a person sees when the second opinion refuses a plan.
 	StageGuard Stage = "guard"
@@ -69,8 +69,8 @@ func RulesMarkdown() string {
 	}{
 		{StageRole, "Role rules", "The first that applies makes the plan, and the others are not asked."},
 		{StageReconcile, "Reconcile rules", "They are asked when the role rule is marked *steady*. Each that applies adds its action."},
-		{StageSpace, "Room for a copy", "Asked by the clone job, with sizes in hand, right before the old data makes way. The first that applies decides."},
-		{StageRetired, "Retired data", "What was moved aside, or kept of what a rewind gave up, is looked through every minute. What is surplus is removed."},
+		{StageSpace, "Space for a copy", "Asked by the clone job, with sizes in hand, right before the old data makes way. The first that applies decides."},
+		{StageRetired, "Retired data", "Retired data is what a copy replaced, or what was kept of what a rewind gave up. It is looked through every minute. What is surplus is removed."},
 		{StageGuard, "Defects", "Neither of these should ever be seen."},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| # | rule | meaning |\n|---|---|---|\n", s.title, s.text)

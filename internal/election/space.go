@@ -5,17 +5,17 @@ import (
 	"slices"
 )
 
-// Where a fresh copy of the data needs room that the old data takes, somebody must decide what goes.
+// Where a fresh copy of the data needs space that the old data takes, somebody must decide what goes.
 // That is decided here: the rules of this file are asked by the clone job, with sizes in hand, right
 // before it touches anything.
 
-// Volume is a file system that the fresh copy needs room on. Sizes are in bytes.
+// Volume is a file system that the fresh copy needs space on. Sizes are in bytes.
 type Volume struct {
 	Path string // a directory on it, for people
 	Free int64
 	Need int64 // what the copy will take; zero: nothing, or not known
 	Own  int64 // what the present data takes
-	// Old is what is surplus of what was moved aside earlier, and Superseded what becomes so in addition
+	// Old is what is surplus of earlier retired data, and Superseded what becomes so in addition
 	// when the present data is moved aside, too.
 	Old, Superseded int64
 }
@@ -50,12 +50,12 @@ const (
 	DataRemoved
 )
 
-// SpacePlan says how to make room for a fresh copy.
+// SpacePlan says how to make space for a fresh copy.
 type SpacePlan struct {
 	Rule   RuleID
 	Reason string
 	Fate   DataFate
-	// DropOld: the surplus of what was moved aside earlier is removed, too, before the copy is made.
+	// DropOld: the surplus of earlier retired data is removed, too, before the copy is made.
 	DropOld bool
 }
 
@@ -81,15 +81,15 @@ func spaceRules() []spaceRule {
 			doc:  "The old data is moved aside: the fresh copy fits beside it.",
 			when: func(r *Space) bool { return r.Stuck == "" && r.fits(nothing) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "there is room for the copy beside the old data", Fate: DataIsRetired}
+				return SpacePlan{Reason: "there is space for the copy beside the old data", Fate: DataIsRetired}
 			},
 		},
 		{
 			id:   "room.drop_old",
-			doc:  "The old data is moved aside, and what is surplus of earlier such data is removed: then the fresh copy fits.",
+			doc:  "The old data is moved aside, and what is surplus of earlier retired data is removed: then the fresh copy fits.",
 			when: func(r *Space) bool { return r.Stuck == "" && r.fits(earlier) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "what was moved aside earlier makes room for the copy", Fate: DataIsRetired, DropOld: true}
+				return SpacePlan{Reason: "earlier retired data makes space for the copy", Fate: DataIsRetired, DropOld: true}
 			},
 		},
 		{
@@ -102,25 +102,25 @@ func spaceRules() []spaceRule {
 		},
 		{
 			id:   "room.nothing_lost",
-			doc:  "The old data is removed: there is room for only one of the two, and the leader has every transaction that is in it.",
+			doc:  "The old data is removed: there is space for only one of the two, and the leader has every transaction that is in it.",
 			when: func(r *Space) bool { return r.Unique == No },
 			then: func(r *Space) SpacePlan { return r.remove("the leader has everything that is in it") },
 		},
 		{
 			id:   "room.operator",
-			doc:  "The old data is removed: there is room for only one of the two, and an operator asked for the fresh copy.",
+			doc:  "The old data is removed: there is space for only one of the two, and an operator asked for the fresh copy.",
 			when: func(r *Space) bool { return r.Operator },
 			then: func(r *Space) SpacePlan { return r.remove("an operator asked for a fresh copy") },
 		},
 		{
 			id:   "room.setting",
-			doc:  "The old data is removed: there is room for only one of the two, and a setting allows that for data that has diverged (`remove_data_directory_on_…`).",
+			doc:  "The old data is removed: there is space for only one of the two, and a setting allows that for data that has diverged (`remove_data_directory_on_…`).",
 			when: func(r *Space) bool { return r.Setting != "" },
 			then: func(r *Space) SpacePlan { return r.remove(r.Setting + " is on") },
 		},
 		{
 			id:   "room.would_lose",
-			doc:  "Nothing is touched: there is room for only one of the two, and the old data may hold transactions that no other member has.",
+			doc:  "Nothing is touched: there is space for only one of the two, and the old data may hold transactions that no other member has.",
 			when: func(*Space) bool { return true },
 			then: func(r *Space) SpacePlan {
 				has := "may hold"
@@ -184,7 +184,7 @@ func earlier(v Volume) int64 { return v.Old + v.Superseded }
 func own(v Volume) int64     { return v.Own }
 func inPlace(v Volume) int64 { return v.Old + v.Own }
 
-// fits says whether the copy has room everywhere once that much more is free.
+// fits says whether the copy has space everywhere once that much more is free.
 func (r *Space) fits(more func(Volume) int64) bool {
 	return !slices.ContainsFunc(r.Volumes, func(v Volume) bool { return v.Need > v.Free+more(v) })
 }

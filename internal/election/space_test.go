@@ -47,7 +47,7 @@ func spaceRows() []spaceRow {
 			rule: "room.nothing_lost", fate: DataRemoved, drop: true,
 		},
 		{
-			name: "a mount point with room enough", space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
+			name: "a mount point with enough space", space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
 			rule: "room.nothing_lost", fate: DataRemoved, says: mount,
 		},
 		{name: "more than half full, an operator's word", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "room.operator", fate: DataRemoved},
@@ -67,7 +67,7 @@ func spaceRows() []spaceRow {
 	}
 }
 
-func TestRoomForACopy(t *testing.T) {
+func TestSpaceForACopy(t *testing.T) {
 	for _, r := range spaceRows() {
 		t.Run(r.name, func(t *testing.T) {
 			got := MakeSpace(r.space)

@@ -9,11 +9,11 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// full is a server whose disk has no room for a copy.
+// full is a server whose disk has no space for a copy.
 type full struct{ Server }
 
 func (full) CanClone(context.Context, *election.View, election.Clone) error {
-	return errors.New("no room")
+	return errors.New("no space")
 }
 
 // asked keeps the answers to commands.
@@ -38,7 +38,7 @@ func TestACopyThatIsCalledOffEndsNoLaterRequest(t *testing.T) {
 	if err := m.clone(t.Context(), m.now(), election.Clone{Source: "b"}); err == nil || len(m.Commands) != 0 {
 		t.Errorf("its own copy leaves the request open: %v", err)
 	}
-	if !maps.Equal(told.answers, map[uint64]string{4: "no room"}) {
+	if !maps.Equal(told.answers, map[uint64]string{4: "no space"}) {
 		t.Errorf("answers %v", told.answers)
 	}
 }

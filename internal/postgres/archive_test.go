@@ -103,7 +103,7 @@ func TestWhichWALIsCommon(t *testing.T) {
 	}
 }
 
-func TestWhatWasMovedAsideAndIsSpare(t *testing.T) {
+func TestRetiredDataThatIsSpare(t *testing.T) {
 	for reason, want := range map[string]bool{
 		SpareReason: true,
 		"replaced":  false,

@@ -19,7 +19,7 @@ import (
 // pg_rewind removes it. Before that, the WAL from there on is copied to where data directories are moved
 // aside. Copied, not linked: pg_rewind may write to the very files.
 
-// LostWALReason begins the reason of such an aside. It goes on with the timeline and the position of the fork,
+// LostWALReason begins the reason of such retired data. It goes on with the timeline and the position of the fork,
 // and with how many transactions are lost, or where the log ends if that is not known.
 const LostWALReason = "rewound-wal"
 
@@ -34,11 +34,11 @@ func lostWALReason(d Divergence) string {
 // keptReadme is the file that says how to read the WAL beside it.
 const keptReadme = "README"
 
-// ErrNoSpace says that something would have been kept if there had been room.
-var ErrNoSpace = errors.New("no room to keep it")
+// ErrNoSpace says that something would have been kept if there had been space.
+var ErrNoSpace = errors.New("no space to keep it")
 
 // KeepWAL copies the local WAL that lies beyond the fork, with the histories of the timelines, and returns
-// where it is and how to read it. Room for reserve bytes stays free on that file system.
+// where it is and how to read it. Space for reserve bytes stays free on that file system.
 func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []string, err error) {
 	spans, files, size, err := s.beyondFork(d)
 	if err != nil {
@@ -66,7 +66,7 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 		return "", nil, fmt.Errorf("keep wal: %w: %d MB of WAL, with %d MB free in %s, of which %d must stay free", ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
 	}
 	path = filepath.Join(dir, time.Now().UTC().Format(retiredStamp)+"-"+reason)
-	// Under this name it is no aside: what a crash leaves half-copied is removed by the next copy.
+	// Under this name it is not retired data: what a crash leaves half-copied is removed by the next copy.
 	tmp := filepath.Join(dir, "copying-wal")
 	if err := os.RemoveAll(tmp); err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)

@@ -15,7 +15,7 @@ import (
 func (n *node) keepsLost(d Divergence, commits int) {
 	n.t.Helper()
 	if path, _, err := n.KeepWAL(d, 1<<60); !errors.Is(err, ErrNoSpace) {
-		n.t.Fatalf("kept at %q on a volume without that much room: %v", path, err)
+		n.t.Fatalf("kept at %q on a volume without that much space: %v", path, err)
 	}
 	if err := os.MkdirAll(filepath.Join(n.opt.StateDir, "aside", "copying-wal", "x"), 0o700); err != nil {
 		n.t.Fatal(err) // what an earlier try left must not be in the way

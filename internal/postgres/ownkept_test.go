@@ -116,7 +116,7 @@ func TestDataWithADirectoryOfAnotherUserStays(t *testing.T) {
 	n.wantFile("certs/a.pem", "mine")
 }
 
-// A rewind needs no room beside the WAL, so whatever lies there is none of its business.
+// A rewind needs no space beside the WAL, so whatever lies there is none of its business.
 func TestARewindKeepsAForeignFileBesideTheWAL(t *testing.T) {
 	n := newNode(t, "n")
 	n.makeCluster()

@@ -23,7 +23,7 @@ type RetiredData struct {
 	Reason string
 }
 
-// SpareReason is the reason of what was moved aside although the leader had everything in it.
+// SpareReason is the reason of data that was retired although the leader had everything in it.
 const SpareReason = "nothing-lost"
 
 // Spare says that nothing is lost with it: the leader had everything, or no transaction was in the WAL that was kept.
@@ -37,7 +37,7 @@ func (a RetiredData) Spare() bool {
 	return kept && len(parts) == 4 && parts[3] == "0"
 }
 
-// Retired lists what was moved aside, newest first.
+// Retired lists the retired data, newest first.
 func (s *Server) Retired() ([]RetiredData, error) {
 	dir := filepath.Join(s.opt.StateDir, "aside")
 	entries, err := os.ReadDir(dir)
@@ -60,7 +60,7 @@ func (s *Server) Retired() ([]RetiredData, error) {
 	return out, nil
 }
 
-// SpaceIsTight says that the volume of what was moved aside has less than a quarter of its room left.
+// SpaceIsTight says that the volume of the retired data has less than a quarter of its space left.
 func (s *Server) SpaceIsTight() (bool, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(s.opt.StateDir, &fs); err != nil {
@@ -69,12 +69,12 @@ func (s *Server) SpaceIsTight() (bool, error) {
 	return fs.Bavail < fs.Blocks/4, nil
 }
 
-// RemoveRetired deletes what was moved aside.
+// RemoveRetired deletes retired data.
 func (s *Server) RemoveRetired(paths ...string) error {
 	for _, path := range paths {
 		for _, dir := range append(linkedRetired(path), path) {
 			if err := os.RemoveAll(dir); err != nil {
-				return fmt.Errorf("remove what was moved aside: %w", err)
+				return fmt.Errorf("remove retired data: %w", err)
 			}
 		}
 	}

@@ -58,7 +58,7 @@ type Options struct {
 	Scope     string // cluster_name
 	DataDir   string
 	ConfigDir string // default DataDir
-	StateDir  string // default DataDir + ".pgha"; marks, moved-aside directories, the password file
+	StateDir  string // default DataDir + ".pgha"; marks, retired data, the password file
 	BinDir    string // default: search PATH
 	// BinNames renames programs (row C-071), by their usual name.
 	BinNames map[string]string

@@ -27,11 +27,11 @@ type CopyPlan struct {
 	Options []Option
 	// AtLeast is what an earlier try found the copy to take.
 	AtLeast int64
-	// Old and Superseded are paths of what was moved aside, as in election.Volume.
+	// Old and Superseded are paths of retired data, as in election.Volume.
 	Old, Superseded []string
 }
 
-// Volumes measures the file systems that a fresh copy of the source would need room on. Need is what the
+// Volumes measures the file systems that a fresh copy of the source would need space on. Need is what the
 // source says that it holds, with something for WAL; if it does not say, what the present data takes.
 func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, error) {
 	rctx, cancel := context.WithTimeout(ctx, remoteTime)

@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestMembersHealWhereThereIsNoRoomForTwoCopies: on volumes that the data fills by more than half a fresh copy
+// TestMembersHealWhereThereIsNoSpaceForTwoCopies: on volumes that the data fills by more than half a fresh copy
 // takes the place of the old one, unless that would lose something that nobody gave up.
-func TestMembersHealWhereThereIsNoRoomForTwoCopies(t *testing.T) {
+func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
 	t.Parallel()
 	const size = 480 << 20
 	s := begin(t, cluster.Options{

@@ -179,7 +179,7 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 	return nil
 }
 
-// clear makes room for the data of a new cluster.
+// clear makes space for the data of a new cluster.
 func (n *node) clear() {
 	if n.disk.kind == election.DataPartial {
 		n.retire()

@@ -266,7 +266,7 @@ func (w *World) blink() {
 	}
 }
 
-// killAmidst kills an agent as soon as it is doing something. Then there is room on the disk again.
+// killAmidst kills an agent as soon as it is doing something. Then there is space on the disk again.
 func (n *node) killAmidst(until, again time.Duration, doing func(*agent) bool) {
 	switch {
 	case n.w.now > until || n.agent == nil:

@@ -41,7 +41,7 @@ func (f *fencer) comes() bool { return *f.starting > 0 && !f.w.bug(BugOvertakenS
 // goes: the server does not count as down yet.
 func (f *fencer) goes() bool { return f.busy || f.comes() }
 
-// saveSoon writes the file, for which there is always room; nobody waits for that.
+// saveSoon writes the file, for which there is always space; nobody waits for that.
 func (f *fencer) saveSoon() {
 	f.w.after(5*time.Millisecond, func() {
 		if f.alive && f.n.power {

@@ -80,7 +80,7 @@ func credential() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(err1, err2)
 }
 
-// root is where the directories of tests are made: in memory where there is room, because a sync of the test machine's
+// root is where the directories of tests are made: in memory where there is space, because a sync of the test machine's
 // disk also waits for what every other test wrote there; $PGHA_TEST_DIR puts them elsewhere.
 func root() string {
 	var fs unix.Statfs_t

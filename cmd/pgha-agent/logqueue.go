@@ -3,6 +3,8 @@ package main
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"os"
 	"sync"
 	"time"
 
@@ -42,7 +44,7 @@ func newLogQueue(out zapcore.WriteSyncer, most int, tellLost func(lines uint64))
 	return &logQueue{out: out, most: most, tellLost: tellLost}
 }
 
-// Write reports no error: zap would write that to standard error, which may be what blocks.
+// Write reports no error: zap would write that to standard error, which may be what blocks. Drain tells of it.
 func (q *logQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	if q.stalled && len(q.waiting) >= q.most {
@@ -95,6 +97,9 @@ func (q *logQueue) drain(w logWork) {
 			err = q.out.Sync()
 		} else {
 			_, err = q.out.Write(w.line)
+		}
+		if err != nil && w.line != nil { // a full disk, say
+			fmt.Fprintf(os.Stderr, "pgha-agent: the log cannot be written: %v: %s", err, w.line)
 		}
 		done := w.done
 		w, more = q.next()

@@ -86,6 +86,7 @@ func (p *patient) CanStart(context.Context) error               { return p.wontS
 func (p *patient) Overridden(context.Context) (postgres.Overridden, error) {
 	return p.overridden, p.failure
 }
+
 func (p *patient) ArchiverTrouble(context.Context, string) (string, error) {
 	return p.archiver, p.failure
 }

@@ -47,7 +47,9 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 	var optime election.LSN
 	w.facts.with(func(f *facts) { optime = f.Known.Cluster.Status.Optime })
 	l.Data, l.DataDetail = w.directory.dataState()
-	l.OfCluster = l.Data == election.DataPartial && w.directory.copyBegun()
+	if l.Data == election.DataPartial {
+		l.OfCluster, l.NewCluster = w.directory.begun()
+	}
 	if l.Postmaster != 0 {
 		w.askServer(ctx, l)
 	}

@@ -60,10 +60,13 @@ func (w *directoryLook) hadData() bool {
 	return err == nil
 }
 
-// copyBegun says that the unfinished directory was to be a copy of a cluster, and not a new one.
-func (w *directoryLook) copyBegun() bool {
+// begun says what the unfinished directory was to be.
+func (w *directoryLook) begun() (aCopy, newCluster bool) {
 	mark, err := w.pg.Unfinished()
-	return err == nil && mark != nil && (mark.Operation == "clone" || mark.Operation == "rewind")
+	if err != nil || mark == nil {
+		return false, false
+	}
+	return mark.Operation == "clone" || mark.Operation == "rewind", mark.Operation == "initdb"
 }
 
 // publishedAlready ends a bootstrap whose cluster is published and whose directory is still declared

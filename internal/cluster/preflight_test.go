@@ -36,7 +36,10 @@ func TestThePreflightEndsWithWhatTheLastMemberSays(t *testing.T) {
 		{"it refuses a failover", failover, client.PeerPgha{RefusesFailover: "no fencer"}, nil, impossible("", mend, "member b cannot lead: no fencer")},
 		{"the leader is no candidate", Move{Leader: "a"}, notInSet, nil, good("the agent of a answers: replica, running")},
 		{
-			"nobody is asked after a stop", Move{Leader: "b"}, client.PeerPgha{}, nil,
+			"nobody is asked after a stop",
+			Move{Leader: "b"},
+			client.PeerPgha{},
+			nil,
 			impossible("leader name does not match", "the leader is a", "member b is not the leader of cluster demo"),
 		},
 	} {

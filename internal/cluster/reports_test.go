@@ -21,7 +21,8 @@ func TestWhatMembersReportJoinsTheProblems(t *testing.T) {
 	}{
 		{"all is well", "a", Report{Decisions: decided}, nil, nil},
 		{
-			"the first problem gets the last decision", "a", Report{Decisions: decided},
+			"the first problem gets the last decision", "a",
+			Report{Decisions: decided},
 			[]Problem{notice, down, down},
 			[]Problem{notice, of("b", "is down", &decided[0]), down},
 		},
@@ -29,7 +30,8 @@ func TestWhatMembersReportJoinsTheProblems(t *testing.T) {
 		{"nobody leads", "", Report{Decisions: decided}, nil, []Problem{of("b", "does not take over", &decided[0])}},
 		{"nobody leads, and it has decided nothing", "", Report{}, nil, nil},
 		{
-			"nothing is said twice", "", Report{Decisions: decided, Now: finds("down", "no space", "no etcd", "slow")},
+			"nothing is said twice", "",
+			Report{Decisions: decided, Now: finds("down", "no space", "no etcd", "slow")},
 			[]Problem{down, of("", "no etcd", nil), of("c", "slow", nil)},
 			[]Problem{of("b", "is down", &decided[0]), of("", "no etcd", nil), of("c", "slow", nil), of("b", "slow", nil)},
 		},

@@ -134,5 +134,5 @@ func MayNameSystem(v View) bool {
 // madeHere says that the unfinished directory is a new cluster that this member has published. The mark goes with the next look. Nobody else
 // has that data yet.
 func madeHere(v *View) bool {
-	return !v.Local.OfCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name
+	return v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name
 }

@@ -359,7 +359,7 @@ func cloneViolation(v *View, a Clone) string {
 		if v.Own.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown || v.Local.Data != DataEmpty && v.Local.Data != DataPartial {
 			return "a backup is restored beside a leader, or where there is data"
 		}
-		if v.Local.Data == DataPartial && !v.Local.OfCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
+		if v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
 			return "a backup is restored over the cluster that this member has made"
 		}
 		return ""

@@ -48,6 +48,8 @@ type Local struct {
 	DataDetail string // in words, for reasons
 	// OfCluster: what is unfinished here (DataPartial) was to be a copy of a cluster, which thus exists somewhere.
 	OfCluster bool
+	// NewCluster: it was to be a new cluster. Neither is true of data that were being removed.
+	NewCluster bool
 	// Members are the others with data that were there when this member last saw somebody lead; nil: not known.
 	Members  []string
 	SystemID string

@@ -319,14 +319,14 @@ func vacantRows() []row {
 		{ // seed 72057594037928019
 			name: "a member that has just published a new cluster restores nothing over it", view: vacant(), rule: "vacant.no_data", trouble: true,
 			with: func(v *View) {
-				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, Server: ServerDown}
+				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, NewCluster: true, Server: ServerDown}
 				v.Store.Cluster.LeaderEpoch.Holder = v.Self.Name
 			},
 		},
 		{
-			name: "a former leader restores a backup over its unfinished copy", view: vacant(), rule: "vacant.restore", want: []Action{Clone{Partial: true}},
+			name: "a former leader restores a backup over what is left of its data", view: vacant(), rule: "vacant.restore", want: []Action{Clone{Partial: true}},
 			with: func(v *View) {
-				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, OfCluster: true, Server: ServerDown}
+				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, Server: ServerDown}
 				v.Store.Cluster.LeaderEpoch.Holder = v.Self.Name
 			},
 		},

@@ -84,10 +84,11 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
 	return back
 }
 
-// patroniLedSinceSync says that a Patroni wrote the last leader key, after the sync key was written. A key without a lease was written by hand.
+// patroniLedSinceSync says that a Patroni wrote the last leader key, after the sync key was written. A key without a lease was written by hand,
+// and a leader epoch that is missing was deleted by hand.
 func (s *Store) patroniLedSinceSync() bool {
 	c := &s.Cluster
-	return patroniLedLast(s) && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || !c.Leader.Present)
+	return patroniLedLast(s) && c.LeaderEpoch.ModRevision != 0 && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || !c.Leader.Present)
 }
 
 // TakeProof takes up the leader key as a read of it showed it at a revision, if that is newer than what is known.
@@ -147,7 +148,11 @@ func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leade
 		// Gone before this agent looked: the last leader epoch tells which lease it hung on.
 		gone.Lease = after.LeaderEpoch.Lease
 	}
-	if r := &after.LeaderEpoch; gone.Revision != 0 && r.ModRevision > gone.Revision {
+	known := gone.Revision
+	if known == 0 && v.Since != 0 {
+		known = before.LeaderEpoch.ModRevision
+	}
+	if r := &after.LeaderEpoch; (known != 0 || v.Since != 0) && r.ModRevision > known {
 		// Somebody led since, whose key is gone as well.
 		gone = Vacancy{Since: now, Revision: r.ModRevision, Lease: r.Lease}
 	}

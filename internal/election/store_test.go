@@ -44,6 +44,11 @@ func TestTheVacancyIsThatOfTheKeyThatWentLast(t *testing.T) {
 			want: Vacancy{Since: now, Revision: 9, Lease: 90},
 		},
 		{
+			name: "somebody led since a key went of which nothing was known", before: Vacancy{Since: 1}, from: gone,
+			to:   Cluster{ClusterID: 1, LeaderEpoch: LeaderEpoch{Epoch: 4, Lease: 90, ModRevision: 9}},
+			want: Vacancy{Since: now, Revision: 9, Lease: 90},
+		},
+		{
 			name: "somebody led since, and news of that deletion has not come yet", from: led, vanished: key(7, 70),
 			to:   Cluster{ClusterID: 1, LeaderEpoch: LeaderEpoch{Epoch: 4, Lease: 90, ModRevision: 9}},
 			want: Vacancy{Since: now, Revision: 9, Lease: 90},
@@ -136,6 +141,17 @@ func TestAQuorumConfigurationEndsWhenAPatroniLeads(t *testing.T) {
 				t.Errorf("%s, present %t: counts %t", name, leader.Present, got)
 			}
 		}
+	}
+}
+
+func TestAQuorumConfigurationOutlastsALeaderEpochThatWasDeleted(t *testing.T) {
+	var s Store
+	s.Take(&Cluster{
+		Revision: 30, Leader: Leader{Present: true, Name: "a", ModRevision: 20, Lease: 1},
+		Sync: SyncState{Leader: "a", ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
+	}, nil, 1)
+	if s.Cluster.Sync.QuorumConfig == nil {
+		t.Error("the leader is taken for a Patroni, and would be replaced by time")
 	}
 }
 

@@ -213,17 +213,21 @@ var errRefused = errors.New("refused")
 func (h *host) Rewind(context.Context, *election.View, election.Rewind) error {
 	return h.work("rewind")
 }
-func (h *host) Clone(context.Context, *election.View, election.Clone) error   { return h.work("clone") }
+
+func (h *host) Clone(context.Context, *election.View, election.Clone) error { return h.work("clone") }
+
 func (h *host) CanRestart(context.Context, *election.View) error              { return h.failure("can") }
 func (h *host) BeforeStandby(context.Context, *election.View, Upstream) error { return nil }
 func (h *host) StartAnyhow(_ context.Context, start, _ func() error) error    { return start() }
 func (h *host) Accepts(context.Context) bool                                  { return h.failure("accept") == nil }
-func (h *host) Answers(context.Context) bool                                  { return h.failure("answer") == nil }
-func (h *host) Unfreeze() error                                               { return h.do("unfreeze") }
-func (h *host) StartFailure() error                                           { return errBroken }
-func (h *host) CallMe(string) string                                          { return "" }
-func (h *host) Applied(Changed)                                               {}
-func (h *host) Status(*election.View, election.LSN) election.Status           { return election.Status{} }
+
+func (h *host) Answers(context.Context) bool { return h.failure("answer") == nil }
+
+func (h *host) Unfreeze() error                                     { return h.do("unfreeze") }
+func (h *host) StartFailure() error                                 { return errBroken }
+func (h *host) CallMe(string) string                                { return "" }
+func (h *host) Applied(Changed)                                     {}
+func (h *host) Status(*election.View, election.LSN) election.Status { return election.Status{} }
 
 // diary keeps what people are told of jobs and commands.
 type diary struct {

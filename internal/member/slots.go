@@ -109,6 +109,9 @@ func (f *Facts) SlotPositions(slots []election.Slot, own election.LSN) (position
 // a restart of its agent, what it lacked before.
 func (f *Facts) noteMissedSlots(now election.Instant) {
 	st, missed := &f.Known.Cluster.Status, &f.SlotMemory.Missed
+	if back := &f.Known.Back; missed.At != 0 && (st.ModRevision == 0 || back.At != 0 && st.ModRevision <= back.Revision) {
+		return // the store has lost what this member remembers
+	}
 	if !f.Own.Held() || missed.At == 0 || st.ModRevision < f.Own.Revision && st.ModRevision != f.SlotMemory.status {
 		names := slices.Clone(st.GuestSlots)
 		for _, w := range f.Policy.Slots.Permanent { // a Patroni that leads publishes no other

@@ -24,6 +24,12 @@ func TestALeaderKnowsWhichLogicalSlotItLacks(t *testing.T) {
 			if got := m.now().Local.SlotsMissed; !slices.Equal(got, []string{"cdc"}) {
 				t.Errorf("%s: missed %q", name, got)
 			}
+			lost := c
+			lost.Status = election.Status{}
+			m.Snapshot(&lost, nil, nil, func(Stored) bool { return false })
+			if got := m.now().Local.SlotsMissed; len(got) != 1 {
+				t.Errorf("%s: without a status key: missed %q", name, got)
+			}
 			// Somebody who knows its reader makes it, and drops it later.
 			m.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.w.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })

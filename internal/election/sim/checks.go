@@ -138,14 +138,18 @@ func (c *checks) deadline(n *node, t real.Token) {
 
 // leaderKey sees every change of the leader key, in the store, at the moment it is true.
 func (c *checks) leaderKey(before dcs.KV, had bool, after dcs.KV, has bool) {
-	if !has {
+	switch {
+	case !has:
 		c.note(-1, "leader key of %s (revision %d) is gone", before.Value, before.ModRevision)
-		return
-	}
-	if after.Lease == 0 {
+	case after.Lease == 0:
 		c.note(-1, "an operator writes %s into the leader key", after.Value)
-		return
+	default:
+		c.newHolder(had, after)
 	}
+}
+
+// newHolder looks at a leader key that an agent wrote. Had: it took the place of another.
+func (c *checks) newHolder(had bool, after dcs.KV) {
 	s := c.store
 	leaderEpoch := s.decoded().LeaderEpoch
 	name, last, ended := string(after.Value), c.holder, c.lastMod

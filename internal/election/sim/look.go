@@ -27,7 +27,9 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		control := d.ctl
 		found.DataID, found.Signal, found.Control = d.data, d.signal, &control
 	}
-	found.OfCluster = found.Data == election.DataPartial && !d.fresh
+	if found.Data == election.DataPartial {
+		found.OfCluster, found.NewCluster = !d.fresh, d.fresh
+	}
 	if c := &s.Known.Cluster; c.Leader.Present && found.Data == election.DataCluster && c.Initialize.SystemID == d.systemID() {
 		n.members = election.HoldersOfData(*c, n.name)
 	}

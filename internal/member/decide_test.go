@@ -16,6 +16,7 @@ import (
 
 // minutes is an upkeep that notes when decisions are made.
 type minutes struct {
+	news  time.Duration // when there is some; zero: never
 	begun election.Instant
 	soon  time.Duration
 	err   error
@@ -38,6 +39,9 @@ func decideFor(t *testing.T, m *Member, u *minutes, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
 	m.news, m.upkeep, u.begun = m.w.NewSignal(), u, m.w.Now()
+	if u.news > 0 {
+		time.AfterFunc(u.news, m.News)
+	}
 	err := m.Decide(ctx)
 	synctest.Wait()
 	return err
@@ -51,7 +55,7 @@ func TestWhenAMemberDecides(t *testing.T) {
 	}{
 		"at the heartbeat":            {func(m *Member, _ *minutes) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
 		"without a configuration":     {func(m *Member, _ *minutes) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
-		"at news, and in step again":  {func(m *Member, _ *minutes) { time.AfterFunc(s, m.News) }, []time.Duration{0, s, 3 * s}},
+		"at news, and in step again":  {func(_ *Member, u *minutes) { u.news = s }, []time.Duration{0, s, 3 * s}},
 		"when the upkeep asks for it": {func(_ *Member, u *minutes) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
 		"when the plan asks for it": {
 			func(m *Member, _ *minutes) { m.Known.Seen, m.Local = true, election.Local{} }, []time.Duration{0, s, 2 * s, 3 * s, 4 * s},

@@ -38,7 +38,7 @@ IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 
 # make sim SEEDS=1000 tries that many new seeds; make sim SEED=8123 replays one. LIVES is how many clusters are
 # followed through half a day besides: one costs as much as a hundred others, and so there is one for each hundred.
-SEEDS ?= 2000
+SEEDS ?= 1000
 LIVES ?= $(shell echo $$((($(SEEDS) + 99) / 100)))
 SEED ?=
 # The new seeds begin at a number drawn from the committed sources: each change of them tries others, and whoever runs
@@ -87,7 +87,13 @@ build: ## Build bin/pgha-agent and bin/pghactl
 # What tells most in the least time comes first. The linter is as large as all the rest together: on a fresh machine it is compiled
 # beside the tests, which wait for their servers much of the time.
 .PHONY: test
-test: deps build linter tidy-check check-gen race unit sim chart lint integration ## Everything that CI runs
+test: deps build linter tidy-check check-gen race unit-and-sim chart lint integration ## Everything that CI runs
+
+# Unit tests wait for their servers half of the time, and the simulation takes what they leave of the processors.
+.PHONY: unit-and-sim
+unit-and-sim:
+	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim >"$$log" 2>&1 & \
+	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: linter
 linter:

@@ -143,7 +143,8 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.restarts = &restarts{troubles: a.troubles, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
 	a.namesakes = &namesakes{
 		troubles: a.troubles, client: o.Peers, name: o.Config.Name, incarnation: o.Incarnation,
-		written: a.facts.keyRevision, giveWay: a.facts.giveWay, leads: func() bool { own, _ := a.m.LeaderLease(); return own.Held() },
+		written: a.facts.keyRevision, giveWay: a.facts.giveWay,
+		leads: func() bool { own, _ := a.m.LeaderLease(); return own.Held() && a.Now() < own.ExpiresAt() }, // a machine that slept holds one that is over
 	}
 	a.declared = &declared{troubles: a.troubles, settings: a.facts.inForce, snapshot: a.facts.stored, store: a.storeConfig}
 	people := &people{troubles: a.troubles, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}

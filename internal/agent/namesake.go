@@ -27,7 +27,9 @@ const namesakeTime = 3 * time.Second
 var _ restapi.NamesakeObserver = (*Agent)(nil)
 
 // Namesake takes up that another agent of this name asked from somewhere, before it gives way.
-func (a *Agent) Namesake(from, incarnation string) { a.namesakes.askedBy(from, incarnation) }
+func (a *Agent) Namesake(from, incarnation string) (stays bool) {
+	return a.namesakes.askedBy(from, incarnation)
+}
 
 // namesakes are other agents of this member's name.
 type namesakes struct {
@@ -43,6 +45,7 @@ type namesakes struct {
 	mu    sync.Mutex
 	lives error            // one lives, so this one ends
 	asked int64            // the revision of the own key whose writer was asked
+	asker string           // the incarnation that asked last, until this agent has asked it in turn
 	told  election.Instant // when another one last gave way to this one
 }
 
@@ -73,12 +76,14 @@ func (n *namesakes) at(ctx context.Context, apiURL string) error {
 	return fmt.Errorf("%w: %s answers at %s; give this one another name, or stop that one", ErrNamesake, n.name, apiURL)
 }
 
-// askedBy tells of another one that gave way. One that finds the key of its own life before asks itself.
-func (n *namesakes) askedBy(from, incarnation string) {
-	if incarnation == n.incarnation {
-		return
-	}
+// askedBy tells of another one that gives way, unless this one does already. One that finds the key of its own life before asks itself.
+func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
 	n.mu.Lock()
+	if stays = n.lives == nil; !stays || incarnation == n.incarnation {
+		n.mu.Unlock()
+		return stays
+	}
+	n.asker = incarnation
 	now := n.now()
 	known := n.told != 0 && now-n.told < time.Minute // a service manager starts it again and again
 	if !known {
@@ -89,6 +94,7 @@ func (n *namesakes) askedBy(from, incarnation string) {
 		n.happened("member.namesake", fmt.Sprintf("another agent is called %s, too, and has been refused: the one at %s, a copy of this machine perhaps, or a second container with its volume. "+
 			"Give it another name and its own addresses, or stop it", n.name, from))
 	}
+	return true
 }
 
 // ownKey says whether the own member key may be written, and whose it is if its writer is to be asked first. One that another life of an
@@ -115,17 +121,22 @@ func (n *namesakes) work(v *election.View) work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		err := n.at(ctx, m.APIURL)
-		if n.leads() {
-			err = nil // the other finds the key of a leader, and gives way
-		}
-		n.mu.Lock()
-		n.asked, n.lives = m.ModRevision, err
-		n.mu.Unlock()
-		if err != nil {
-			n.giveWay()
-		}
+		n.decide(m, n.at(ctx, m.APIURL))
 		return nil
+	}
+}
+
+// decide gives way to the writer of the own key if it lives. Where both have asked before either has decided, the greater incarnation stays.
+func (n *namesakes) decide(m election.Member, lives error) {
+	leads := n.leads() // the other finds the key of a leader, and gives way
+	n.mu.Lock()
+	if leads || n.asker != "" && n.asker == m.Incarnation && n.incarnation > m.Incarnation {
+		lives = nil
+	}
+	n.asked, n.asker, n.lives = m.ModRevision, "", lives
+	n.mu.Unlock()
+	if lives != nil {
+		n.giveWay()
 	}
 }
 

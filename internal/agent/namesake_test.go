@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"unicode"
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -99,5 +100,30 @@ func TestANamesakeIsToldOfOnce(t *testing.T) {
 	got := n.add(nil)
 	if len(got) != 1 || !strings.Contains(got[0], "another agent is called a, too") || !strings.Contains(got[0], "10.0.0.9") {
 		t.Errorf("got %q", got)
+	}
+}
+
+// Each wrote over the other's key, and both asked at their heartbeat: both ended.
+func TestOfTwoNamesakesThatAskEachOtherOneStays(t *testing.T) {
+	// A capital: that one's question arrives. A small letter: it has the answer, and decides.
+	for _, order := range []string{"AaBb", "BbAa", "ABab", "ABba", "BAab", "BAba"} {
+		agents := map[rune]*namesakes{}
+		lives, ended := map[rune]error{}, 0
+		for _, who := range "ab" {
+			agents[who] = &namesakes{troubles: untold(), name: "n", incarnation: string(who), leads: func() bool { return false }, giveWay: func() { ended++ }}
+		}
+		for _, step := range order {
+			who := unicode.ToLower(step)
+			other := 'a' + 'b' - who
+			switch {
+			case step == who:
+				agents[who].decide(election.Member{Incarnation: string(other), ModRevision: 9}, lives[who])
+			case agents[other].askedBy("10.0.0.9", string(who)):
+				lives[who] = ErrNamesake
+			}
+		}
+		if ended != 1 {
+			t.Errorf("%s: %d give way", order, ended)
+		}
 	}
 }

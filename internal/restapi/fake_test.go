@@ -79,8 +79,9 @@ func (n *fakeNode) Heartbeat(from string, revision int64, heard election.Instant
 	}
 }
 
-func (n *fakeNode) Namesake(from, incarnation string) {
+func (n *fakeNode) Namesake(from, incarnation string) bool {
 	n.namesakes = append(n.namesakes, from+" "+incarnation)
+	return incarnation != "heir"
 }
 
 func (n *fakeNode) Fresh(ctx context.Context) *State {

@@ -17,7 +17,10 @@ func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
 	if incarnation, asks := strings.CutPrefix(r.URL.RawQuery, NamesakeQuery); asks {
 		if n, ok := s.node.(NamesakeObserver); ok {
 			host, _, _ := net.SplitHostPort(r.RemoteAddr) // it is always of that form
-			n.Namesake(host, incarnation)
+			if !n.Namesake(host, incarnation) {
+				w.WriteHeader(http.StatusServiceUnavailable)
+				return
+			}
 		}
 	}
 	st := s.node.State()

@@ -75,7 +75,8 @@ const NamesakeQuery = "namesake="
 // NamesakeObserver is a Node that wants to know of that.
 type NamesakeObserver interface {
 	// Namesake says that an agent of this name asked from a host, this very one perhaps. Anybody may; it must not block.
-	Namesake(from, incarnation string)
+	// If this agent does not stay, the answer is 503, and the other need not give way.
+	Namesake(from, incarnation string) (stays bool)
 }
 
 // Node is the agent as the HTTP server sees it.

@@ -367,4 +367,7 @@ func TestANamesakeThatAsksIsHeardOf(t *testing.T) {
 	if !slices.Equal(node.namesakes, []string{"192.0.2.1 life"}) { // httptest's client
 		t.Errorf("got %v", node.namesakes)
 	}
+	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"heir", "").Code; got != http.StatusServiceUnavailable {
+		t.Errorf("an agent that gives way answers %d", got)
+	}
 }

@@ -74,7 +74,8 @@ type checks struct {
 	epoch   uint64
 	// The holder was named by an operator: in any request, or in a failover by hand.
 	named, byHand bool
-	byTime        bool // it took the key of a cluster that was not synchronous (any more)
+	byTime        bool  // it took the key of a cluster that was not synchronous (any more), or after a Patroni
+	patroni       int64 // the revision of the last leader key that a Patroni wrote
 	optime        election.LSN
 	// status is the revision of the status key at the last takeover, fork where the last leader that was
 	// promoted left the older timeline, with the status that was known when it took over.
@@ -187,7 +188,7 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 		c.optime = min(c.optime, c.fork.at) // nothing was published of that timeline
 	}
 	if c.kind == epochRace || c.kind == epochVotes {
-		c.byTime = c.kind == epochRace && !c.sync.on
+		c.byTime = c.kind == epochRace && (!c.sync.on || ended == c.patroni)
 		f := s.decoded().Failover
 		c.named = f.Candidate == name
 		c.byHand = c.named && !f.IsSwitchover() && c.kind == epochRace

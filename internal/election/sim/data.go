@@ -152,6 +152,9 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 	if !serves && !w.bug(BugStaleSource) {
 		return errSource
 	}
+	if serves && act.Source == leader && src.pg.state != srvPrimary && !v.Policy.StandbyCluster && !w.bug(BugCloneOnGuess) {
+		return failure{election.ClassPeer, "clone: the leader is no primary yet"}
+	}
 	if serves && act.Source != election.RemoteCluster && act.Source != leader && !w.bug(BugCloneOnGuess) {
 		judge = w.node(leader) // what the replica lacks lives on there
 		if !n.reads(judge) || judge.pg.state != srvPrimary && !v.Policy.StandbyCluster || judge.disk.tl != src.disk.tl || !slices.Equal(judge.disk.hist, src.disk.hist) {

@@ -91,5 +91,6 @@ func (n *node) patroniVisits() {
 			ConnURL: "postgres://" + n.name + ":5432/postgres", APIURL: n.api, State: election.StateRunning, Role: "primary", Version: "4.1.4",
 		}})
 		w.store.write(append(dcs.PutMember(n.name, lease, key).Then, dcs.Op{Key: dcs.KeyLeader, Value: k.Value, Lease: lease}))
+		w.checks.patroni = w.store.rev
 	})
 }

@@ -19,9 +19,9 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 	s := begin(t, cluster.Options{TTL: 5 * time.Second})
 	spare := s.standby()
 	s.chapter("a copy of the leader is started beside it: it is refused", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
 		leader := s.settle()
-		s.becomes(spare, leader)
+		s.becomes(spare, leader) // the leader stands still meanwhile, which on a busy machine a client would notice
+		w := s.load(cluster.WriterOptions{})
 		fault := cluster.Mono()
 		s.ok(spare.Start())
 		s.oneStays(leader, spare)

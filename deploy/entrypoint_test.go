@@ -8,12 +8,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // stub writes a program that says how it was called.
 func stub(t *testing.T, dir, name, script string) {
 	t.Helper()
-	if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script), 0o755); err != nil {
+	if err := pgtest.WriteProgram(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -323,7 +325,6 @@ func TestPostBootstrapMakesTheNamedDatabaseAndRunsScripts(t *testing.T) {
 	for name, text := range map[string]string{
 		filepath.Join(scripts, "1.sql"): "SELECT 1",
 		filepath.Join(scripts, "2.sh"):  "function say() { echo script of $POSTGRES_USER; }; say",
-		filepath.Join(scripts, "3.sh"):  `#!/bin/sh` + "\n" + `echo "by $0 with $POSTGRES_PASSWORD in $PGDATABASE"`,
 		filepath.Join(scripts, "notes"): "echo no",
 		passwords:                       `/a\:b:5432:*:postgres:it\:s a \\secret` + "\n",
 	} {
@@ -331,7 +332,7 @@ func TestPostBootstrapMakesTheNamedDatabaseAndRunsScripts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := os.Chmod(filepath.Join(scripts, "3.sh"), 0o700); err != nil {
+	if err := pgtest.WriteProgram(filepath.Join(scripts, "3.sh"), []byte("#!/bin/sh\n"+`echo "by $0 with $POSTGRES_PASSWORD in $PGDATABASE"`)); err != nil {
 		t.Fatal(err)
 	}
 	const file = "--file %/1.sql host=x dbname=postgres dbname="

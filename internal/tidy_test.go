@@ -9,6 +9,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -170,6 +171,24 @@ func TestNothingIsLeftToDoInTheCode(t *testing.T) {
 		for i, line := range strings.Split(string(read(t, path)), "\n") {
 			if m := marks.FindString(line); m != "" {
 				t.Errorf("%s:%d: %s left in the code", path, i+1, m)
+			}
+		}
+	}
+}
+
+// Its comment says why.
+func TestProgramsAreWrittenByWriteProgram(t *testing.T) {
+	for _, path := range files(t, func(path string) bool {
+		return strings.HasSuffix(path, ".go") && path != "internal/postgres/pgtest/programs.go"
+	}) {
+		set, f := parse(t, path)
+		for n := range ast.Preorder(f) {
+			call, ok := n.(*ast.CallExpr)
+			if !ok || types.ExprString(call.Fun) != "os.WriteFile" {
+				continue
+			}
+			if mode, _ := strconv.ParseInt(types.ExprString(call.Args[2]), 0, 32); mode&0o111 != 0 {
+				t.Errorf("%s: use pgtest.WriteProgram", set.Position(call.Pos()))
 			}
 		}
 	}

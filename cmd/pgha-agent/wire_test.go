@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -100,7 +101,7 @@ func TestAnOldPostgreSQLIsRefusedAtOnce(t *testing.T) {
 	c.PostgreSQL.BinDir, c.PostgreSQL.BinName.Postgres = bin, "postgres"
 	for version, refused := range map[string]bool{"12.9": true, "13.22 (Debian)": true, "14.1": false} {
 		script := "#!/bin/sh\necho 'postgres (PostgreSQL) " + version + "'\n"
-		if err := os.WriteFile(filepath.Join(bin, "postgres"), []byte(script), 0o755); err != nil {
+		if err := pgtest.WriteProgram(filepath.Join(bin, "postgres"), []byte(script)); err != nil {
 			t.Fatal(err)
 		}
 		if err := needPrograms(c); errors.Is(err, errTooOld) != refused || !refused && err != nil {

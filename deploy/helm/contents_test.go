@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // environment is what the container of a pod is given, with something for what only a cluster knows.
@@ -93,7 +94,7 @@ func entrypoint(t *testing.T, dir string, variables []string) []string {
 	t.Helper()
 	bin := t.TempDir()
 	for name, script := range map[string]string{"pgha-agent": "env", "pg_isready": "exit 0"} {
-		if err := os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755); err != nil {
+		if err := pgtest.WriteProgram(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n")); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // bench is one member's directories and the client connected to its fencer.
@@ -206,7 +208,7 @@ func (b *bench) standin() string {
 	}
 	content, err := os.ReadFile(self)
 	must(b.t, err)
-	must(b.t, os.WriteFile(path, content, 0o755))
+	must(b.t, pgtest.WriteProgram(path, content))
 	return path
 }
 

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // container is the fencer as process 1 of a PID namespace.
@@ -89,7 +91,7 @@ func (c *container) lines(word string) int { return strings.Count(c.out.String()
 func TestInitRestartsACrashingAgentReapsAndPassesItsStatusOn(t *testing.T) {
 	b := newBench(t)
 	script := filepath.Join(b.root, "agent.sh")
-	must(t, os.WriteFile(script, []byte(`#!/bin/sh
+	must(t, pgtest.WriteProgram(script, []byte(`#!/bin/sh
 (sleep 0.05 &) # an orphan that somebody must reap
 n=$(cat "$1" 2>/dev/null || echo 0); n=$((n+1)); echo $n >"$1"
 trap 'echo got hup' HUP
@@ -97,7 +99,7 @@ trap 'exit 7' TERM
 echo run $n
 [ $n -lt 3 ] && exit 1
 while :; do sleep 0.02; done
-`), 0o700))
+`)))
 	c := startContainer(t, b, script, filepath.Join(b.root, "count"))
 	c.wait("third run", func() (bool, string) { return c.lines("run 3") == 1, c.out.String() })
 	must(t, c.cmd.Process.Signal(syscall.SIGHUP))

@@ -499,7 +499,7 @@ func TestPostgresFencerWithoutRoot(t *testing.T) {
 	must(t, err)
 	content, err := os.ReadFile(self)
 	must(t, err)
-	must(t, os.WriteFile(copied, content, 0o755))
+	must(t, pgtest.WriteProgram(copied, content))
 	cmd := exec.CommandContext(t.Context(), copied, commandLine(b.opts)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: b.cred}
 	cmd.Stderr = os.Stderr

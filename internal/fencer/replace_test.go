@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // otherFile makes the fencers of a bench start from a program file of their own, as an installed one, and
@@ -20,7 +22,7 @@ func (b *bench) otherFile() (install func()) {
 	path := filepath.Join(b.root, "pgha-agent")
 	install = func() {
 		b.t.Helper()
-		must(b.t, os.WriteFile(path+".new", content, 0o755))
+		must(b.t, pgtest.WriteProgram(path+".new", content))
 		must(b.t, os.Rename(path+".new", path))
 	}
 	install()

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/fencer/wire"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // wired is a bench in a network namespace of its own, with a port that stands for the server's: who
@@ -364,7 +365,7 @@ func (b *wired) startAs(uid int) {
 	program := filepath.Join(b.root, "fencer.test")
 	content, err := os.ReadFile("/proc/self/exe")
 	must(b.t, err)
-	must(b.t, os.WriteFile(program, content, 0o755))
+	must(b.t, pgtest.WriteProgram(program, content))
 	log, err := os.OpenFile(filepath.Join(b.run, logName), os.O_APPEND|os.O_WRONLY, 0)
 	must(b.t, err)
 	defer func() { _ = log.Close() }()

@@ -21,7 +21,7 @@ func TestWhetherAServerWouldStartAgain(t *testing.T) {
 	life := n.sql("SELECT pg_postmaster_start_time()")
 	older, silent := filepath.Join(pgtest.Dir(t), "postgres"), filepath.Join(pgtest.Dir(t), "postgres")
 	for path, text := range map[string]string{older: "echo 'postgres (PostgreSQL) 13.1'", silent: "test \"$1\" != --version || exec " + n.bin("postgres") + " --version"} {
-		if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text+"\n"), 0o755); err != nil {
+		if err := pgtest.WriteProgram(path, []byte("#!/bin/sh\n"+text+"\n")); err != nil {
 			t.Fatal(err)
 		}
 	}

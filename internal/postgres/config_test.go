@@ -214,7 +214,7 @@ func TestPostBootstrapMakesRolesWithoutSecretsInTheLog(t *testing.T) {
 	out := filepath.Join(filepath.Dir(n.opt.DataDir), "out")
 	script := filepath.Join(filepath.Dir(n.opt.DataDir), "post init.sh")
 	text := "#!/bin/sh\nset -e\necho \"$1\" > " + out + "\npsql -Atc 'show synchronous_commit' \"$2\" >> " + out + "\npsql -Atc 'show cluster_name' postgres >> " + out + "\n"
-	if err := os.WriteFile(script, []byte(text), 0o755); err != nil {
+	if err := pgtest.WriteProgram(script, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 	command := "'" + script + "' \"a b\""

@@ -25,7 +25,7 @@ func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
 	pgtest.Run(t, "mkdir", "-p", filepath.Join(theirs, "PG_15_202209061", "5"))
 	command := filepath.Join(dir, "method")
 	text := fmt.Sprintf("#!/bin/sh\nmkdir -p \"%s/pg_tblspc\" && echo 15 >\"%[1]s/PG_VERSION\" && ln -s %s \"%[1]s/pg_tblspc/16384\"\n", b.opt.DataDir, theirs)
-	if err := os.WriteFile(command, []byte(text), 0o755); err != nil {
+	if err := pgtest.WriteProgram(command, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 	m := Method{Name: "backup", Command: command}
@@ -105,7 +105,7 @@ func TestAMethodIsNotStoppedByALostServersFile(t *testing.T) {
 	s.initDB()
 	pid, command := s.inData("postmaster.pid"), filepath.Join(pgtest.Dir(t), "method")
 	pgtest.Run(t, "sh", "-c", fmt.Sprintf("echo 99999999 >%q", pid))
-	if err := os.WriteFile(command, fmt.Appendf(nil, "#!/bin/sh\ntest ! -e %q\n", pid), 0o755); err != nil {
+	if err := pgtest.WriteProgram(command, fmt.Appendf(nil, "#!/bin/sh\ntest ! -e %q\n", pid)); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.CloneBy(t.Context(), Source{}, 0, Method{Name: "delta", Command: command, InPlace: true}); err != nil {

@@ -29,7 +29,7 @@ func TestWhatACopyNeedsIsKnownBefore(t *testing.T) {
 		older: "#!/bin/sh\necho 'postgres (PostgreSQL) 14.9'\n", filepath.Join(foreign, "precious"): "x",
 		picky: "#!/bin/sh\necho 'pg_basebackup (PostgreSQL) 15.1'\n[ \"$1\" = --version ]\n",
 	} {
-		if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
+		if err := pgtest.WriteProgram(path, []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -81,7 +81,7 @@ func TestScriptsAreGivenWhatTheServiceWasAndMayLeaveSomethingRunning(t *testing.
 id -un; pwd; echo "$PGHOST.$PGBACKREST_STANZA.$LC_ALL $1"
 (read line < "$0.go"; echo lives; echo "$line" > "$0.left") &
 `
-	if err := os.WriteFile(script, []byte(text), 0o755); err != nil {
+	if err := pgtest.WriteProgram(script, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 	pgtest.Run(t, "mkfifo", script+".go")

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // fakeServer puts a program into a directory that says a version.
@@ -14,7 +16,7 @@ func fakeServer(t *testing.T, dir, name, version string) {
 		t.Fatal(err)
 	}
 	script := "#!/bin/sh\necho 'postgres (PostgreSQL) " + version + "'\n"
-	if err := os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755); err != nil {
+	if err := pgtest.WriteProgram(filepath.Join(dir, name), []byte(script)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -29,7 +31,7 @@ func TestProgramsAreFoundWithoutBinDir(t *testing.T) {
 	fakeServer(t, at("two", "17", "bin"), "postgres", "17beta1")
 	fakeServer(t, at("own"), "pg_server", "14.9")
 	fakeServer(t, at("broken"), "postgres", "")
-	if err := os.WriteFile(at("broken", "postgres"), []byte("#!/bin/sh\necho libicu.so.72: cannot open >&2; exit 127\n"), 0o755); err != nil {
+	if err := pgtest.WriteProgram(at("broken", "postgres"), []byte("#!/bin/sh\necho libicu.so.72: cannot open >&2; exit 127\n")); err != nil {
 		t.Fatal(err)
 	}
 	for _, version := range []string{"15", "16", "17", "13"} {

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/fencer/wire"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // Passwords of the run's PostgreSQL roles. They protect nothing: the servers listen on loopback
@@ -131,7 +132,7 @@ func (m *Member) Install(source string) error {
 		return fmt.Errorf("install on %s: %w", m.Name, err)
 	}
 	path := m.installed()
-	if err := errors.Join(os.WriteFile(path+".new", content, 0o755), os.Rename(path+".new", path)); err != nil {
+	if err := errors.Join(pgtest.WriteProgram(path+".new", content), os.Rename(path+".new", path)); err != nil {
 		return fmt.Errorf("install on %s: %w", m.Name, err)
 	}
 	m.source = source

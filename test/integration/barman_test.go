@@ -23,7 +23,7 @@ func newBarman(t *testing.T) barman {
 	t.Helper()
 	dir := pgtest.Dir(t)
 	ssh := "#!/bin/sh\nwhile [ \"${1#-}\" != \"$1\" ]; do shift; done\nshift\nexec sh -c \"$*\"\n"
-	if err := os.WriteFile(filepath.Join(dir, "ssh"), []byte(ssh), 0o755); err != nil {
+	if err := pgtest.WriteProgram(filepath.Join(dir, "ssh"), []byte(ssh)); err != nil {
 		t.Fatal(err)
 	}
 	b := barman{dir: dir, file: filepath.Join(dir, "barman.conf")}

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -36,8 +37,8 @@ type hung struct{ dir string }
 func (h hung) script(s *story, name, args, otherwise string) string {
 	s.Helper()
 	path := filepath.Join(h.dir, name)
-	s.ok(os.WriteFile(path, fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in %s) if rm %s.hangs 2>/dev/null; then echo $$ >%[2]s.pid; exec sleep 1000; fi;; esac\n%s\n",
-		args, path, otherwise), 0o755))
+	s.ok(pgtest.WriteProgram(path, fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in %s) if rm %s.hangs 2>/dev/null; then echo $$ >%[2]s.pid; exec sleep 1000; fi;; esac\n%s\n",
+		args, path, otherwise)))
 	return path
 }
 

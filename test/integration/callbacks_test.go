@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -25,7 +26,7 @@ func TestCallbacksTellWhatBecameOfTheServer(t *testing.T) {
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	script := filepath.Join(dir, "tell")
 	text := "#!/bin/sh\necho \"$2 $3 $4\" >> \"$0.$1\"\nsleep 0.3\necho done >> \"$0.$1\"\n"
-	if err := os.WriteFile(script, []byte(text), 0o755); err != nil {
+	if err := pgtest.WriteProgram(script, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Chmod(dir, 0o777); err != nil {

@@ -40,7 +40,7 @@ func (b backedUp) script(t *testing.T, name, text string) string {
 	path := filepath.Join(b.dir, name)
 	text = "#!/bin/sh\nset -e\nPATH=" + postgresBin + ":$PATH\necho \"$@\" >>" + path + ".args\n" +
 		"for a; do case $a in --datadir=*) datadir=${a#*=};; --connstring=*) connstring=${a#*=};; esac; done\n" + text + "\n"
-	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
+	if err := pgtest.WriteProgram(path, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 	return path

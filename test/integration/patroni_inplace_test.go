@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -29,7 +30,7 @@ func patroni(t *testing.T, program string) string {
 	begins := map[string]string{"patroni": "patroni.__main__ import main", "patronictl": "patroni.ctl import ctl as main"}[program]
 	path := filepath.Join(t.TempDir(), program)
 	text := fmt.Sprintf("#!/usr/bin/python3\nimport sys\nsys.path.insert(0, %q)\nfrom %s\nif __name__ == '__main__':\n    main()\n", repo, begins)
-	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
+	if err := pgtest.WriteProgram(path, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 	return path
@@ -158,7 +159,7 @@ func (s *story) types(lines []string, m *cluster.Member, program string) {
 		"systemctl":  `echo "$@" >` + asked,
 		"socat":      "cat >" + asked,
 	} {
-		s.ok(os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+does+"\n"), 0o755))
+		s.ok(pgtest.WriteProgram(filepath.Join(dir, name), []byte("#!/bin/sh\n"+does+"\n")))
 	}
 	before, after := "patroni", "pgha-agent"
 	if program != s.Options.Agent {

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -118,7 +119,7 @@ func (s *story) withoutRewind(m *cluster.Member) string {
 
 func (s *story) replaceRewind(dir, script string) {
 	s.Helper()
-	s.ok(os.WriteFile(filepath.Join(dir, "pg_rewind"), []byte("#!/bin/sh\n"+script), 0o755))
+	s.ok(pgtest.WriteProgram(filepath.Join(dir, "pg_rewind"), []byte("#!/bin/sh\n"+script)))
 }
 
 // dyingRewind is such a directory in which pg_rewind says what the real one says before its first write,

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -71,7 +72,7 @@ func privateNames(t *testing.T) nameService {
 		n.agent: fmt.Sprintf("#!/bin/sh\nexec unshare --mount sh -c 'mount --bind %s /etc/hosts && mount --bind %s /etc/resolv.conf && exec %s \"$@\"' agent \"$@\"\n",
 			n.hosts, resolver, filepath.Join(bin, "pgha-agent")),
 	} {
-		if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
+		if err := pgtest.WriteProgram(path, []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -81,7 +82,7 @@ func privateNames(t *testing.T) nameService {
 func (n nameService) add(addr, name string) {
 	known, err := os.ReadFile(n.hosts)
 	if err == nil {
-		err = os.WriteFile(n.hosts, append(known, addr+" "+name+"\n"...), 0o755)
+		err = os.WriteFile(n.hosts, append(known, addr+" "+name+"\n"...), 0o644)
 	}
 	if err != nil {
 		n.t.Fatal(err)
@@ -92,7 +93,7 @@ func (n nameService) add(addr, name string) {
 func (n nameService) forget() {
 	known, err := os.ReadFile(n.hosts)
 	if err == nil {
-		err = os.WriteFile(n.hosts, []byte(strings.ReplaceAll(string(known), ".test", ".gone")), 0o755)
+		err = os.WriteFile(n.hosts, []byte(strings.ReplaceAll(string(known), ".test", ".gone")), 0o644)
 	}
 	if err != nil {
 		n.t.Fatal(err)

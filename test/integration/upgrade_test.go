@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -56,7 +57,7 @@ func (p *installed) put(mark string) (version string) {
 	p.Helper()
 	version = mark + p.version[len(mark):]
 	stamped := bytes.ReplaceAll(p.content, []byte(p.version), []byte(version))
-	if err := os.WriteFile(p.path+".new", stamped, 0o755); err != nil {
+	if err := pgtest.WriteProgram(p.path+".new", stamped); err != nil {
 		p.Fatal(err)
 	}
 	if err := os.Rename(p.path+".new", p.path); err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -167,7 +168,7 @@ func withRight(t *testing.T) string {
 		}
 		if err == nil {
 			t.Cleanup(func() { _ = os.RemoveAll(dir) })
-			err = errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "pgha-agent"), content, 0o755))
+			err = errors.Join(os.Chmod(dir, 0o755), pgtest.WriteProgram(filepath.Join(dir, "pgha-agent"), content))
 		}
 	}
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -51,6 +52,14 @@ func Programs() (dir string, remove func(), err error) {
 	return dir, remove, nil
 }
 
+// WriteProgram writes a file that is going to be run. By os.WriteFile it may fail to start with "text file busy": a child that another
+// test forks meanwhile has the file open for writing until its own exec. So nobody forks while it is open.
+func WriteProgram(path string, content []byte) error {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	return os.WriteFile(path, content, 0o755) //nolint:gosec // the user postgres runs it
+}
+
 func fill(dir, bin string) error {
 	programs, err := os.ReadDir(bin)
 	if err != nil {
@@ -67,7 +76,7 @@ func fill(dir, bin string) error {
 	}
 	made := filepath.Join(dir, "made")
 	err = errors.Join(
-		os.WriteFile(filepath.Join(dir, "initdb"), initdbThatRemembers, 0o755),
+		WriteProgram(filepath.Join(dir, "initdb"), initdbThatRemembers),
 		os.Chmod(dir, 0o755),
 		os.Mkdir(made, 0o700),
 	)

@@ -86,7 +86,7 @@ linters:
         config-alone:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/pgha/pgha/internal/pgoptions]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat]
         adapters:
           list-mode: lax
           files: ["**/internal/dcs/**", "**/internal/postgres/**", "**/internal/restapi/**", "**/internal/fencer/**"]

@@ -55,7 +55,7 @@ func TestImageIsConfiguredByItsEntrypoint(t *testing.T) {
 	stdout, stderr, status := runEntrypoint(t,
 		"PATRONI_NAME=a", "POSTGRES_USER=admin", "POSTGRES_PASSWORD=x", "PATRONI_REPLICATION_PASSWORD=y",
 		"PATRONI_RESTAPI_USERNAME=pgha", "PATRONI_RESTAPI_PASSWORD_FILE="+secretFile(t, "z"))
-	if status != 0 || strings.Contains(stderr, "\twarn\t") {
+	if status != 0 || strings.Contains(stderr, " WARNING: ") {
 		t.Fatalf("exit status %d: %s", status, stderr)
 	}
 	got, err := config.Load("docker/pgha.yml", strings.Split(stdout, "\n"))

@@ -38,7 +38,7 @@ A server that the configuration has disabled is enabled as soon as its member is
 			if err != nil {
 				return err
 			}
-			log := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level}).Logger
+			log := newStderrLogger(c.Log)
 			defer flush(log)
 			store, err := openStore(c, log, nil)
 			if err != nil {

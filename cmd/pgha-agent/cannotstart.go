@@ -43,9 +43,7 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 		return nil
 	}
 	// To standard error in any case: a file that root made here would not be the agent's to write.
-	plain := c.Log
-	plain.Dir = ""
-	log := newLogger(plain).Logger
+	log := newStderrLogger(c.Log)
 	defer flush(log)
 	h := &herald{c: c, log: log, since: time.Now(), id: incarnation()}
 	defer h.close()

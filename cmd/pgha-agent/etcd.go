@@ -71,7 +71,7 @@ func runEtcd(ctx context.Context, path string) error {
 		return fmt.Errorf("the embedded etcd member of %s runs already (lock %s)", c.Name, etcdLock(c))
 	}
 	defer func() { _ = lock.Close() }()
-	log := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level}).Logger
+	log := newStderrLogger(c.Log)
 	defer flush(log)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -24,7 +24,7 @@ const (
 // too long, nobody waits any more until the queue has run empty.
 type logQueue struct {
 	out  zapcore.WriteSyncer
-	most int
+	most func() int
 	// tellLost is called with the number of lines that did not fit, when all others have been written.
 	tellLost func(lines uint64)
 
@@ -40,14 +40,14 @@ type logWork struct {
 	done chan error
 }
 
-func newLogQueue(out zapcore.WriteSyncer, most int, tellLost func(lines uint64)) *logQueue {
+func newLogQueue(out zapcore.WriteSyncer, most func() int, tellLost func(lines uint64)) *logQueue {
 	return &logQueue{out: out, most: most, tellLost: tellLost}
 }
 
 // Write reports no error: zap would write that to standard error, which may be what blocks. Drain tells of it.
 func (q *logQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
-	if q.stalled && len(q.waiting) >= q.most {
+	if q.stalled && len(q.waiting) >= q.most() {
 		q.lost++
 		q.mu.Unlock()
 		return len(line), nil

@@ -29,8 +29,8 @@ func main() {
 
 // runFencer writes in the format of the agent's log, which process 1 of a container hands down.
 func runFencer(args []string) error {
-	log := newLogger(config.Log{Type: os.Getenv(logTypeVariable)})
-	defer flush(log.Logger)
+	log := newStderrLogger(handedDownLog())
+	defer flush(log)
 	return fencer.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
 }
 

@@ -160,9 +160,9 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	if err != nil {
 		return err
 	}
-	log := newLogger(config.Log{Type: c.Log.Type, Level: c.Log.Level})
-	defer flush(log.Logger)
-	if err := os.Setenv(logTypeVariable, c.Log.Type); err != nil {
+	log := newStderrLogger(c.Log)
+	defer flush(log)
+	if err := handDownLog(c.Log); err != nil {
 		return err
 	}
 	code, err := fencer.RunInit(ctx, fencer.InitOptions{
@@ -260,7 +260,7 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		return err
 	}
 	defer parts.close()
-	parts.level = logs.level
+	parts.log = logs.section
 	_ = held.Close()
 	var pipe *os.File
 	if f.underInit {
@@ -298,7 +298,7 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		select {
 		case err := <-done:
 			notify(log, daemon.SdNotifyStopping)
-			return lastWord(log, c.Log.Dir == "", ignoreCanceled(err))
+			return lastWord(log, logs.section.toStderr(), ignoreCanceled(err))
 		case s := <-sigs:
 			log.Info("signal", zap.Stringer("signal", s))
 			switch {

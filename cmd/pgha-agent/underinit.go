@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"log/slog"
 	"net"
@@ -26,8 +27,22 @@ const (
 	heldBeat // made anew for each agent: where it shows that it lives
 )
 
-// logTypeVariable is log.type for the fencer's second process, which reads no configuration.
-const logTypeVariable = "PGHA_LOG_TYPE"
+// logVariable is section log for the fencer's second process, which reads no configuration. The agent inherits it too, so it has not the
+// name of a setting: that would win over the file at a reload.
+const logVariable = "FENCER_LOG"
+
+func handDownLog(c config.Log) error {
+	text, err := json.Marshal(config.Log{Type: c.Type, Format: c.Format, DateFormat: c.DateFormat, StaticFields: c.StaticFields})
+	if err != nil {
+		return err
+	}
+	return os.Setenv(logVariable, string(text))
+}
+
+func handedDownLog() (c config.Log) {
+	_ = json.Unmarshal([]byte(os.Getenv(logVariable)), &c) // without it the defaults hold
+	return c
+}
 
 // heldFiles opens them. The port may be taken, or be another one in the next configuration: an agent that finds it is not its
 // own opens one itself, and says what is wrong.

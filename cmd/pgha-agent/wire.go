@@ -34,7 +34,7 @@ type parts struct {
 	peers *client.Client
 	agent *agent.Agent
 	rest  *restapi.Server
-	level zap.AtomicLevel // of the log
+	log   *logSection
 
 	started *config.Config                // what all parts began with
 	newest  atomic.Pointer[config.Config] // what was read last
@@ -66,7 +66,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	if err := needPrograms(c); err != nil {
 		return nil, err
 	}
-	if p.store, err = openStore(c, log, func() string { return etcdPassword(path, c) }); err != nil {
+	if p.store, err = openStore(c, log, func() (string, string, bool) { return etcdLogin(path) }); err != nil {
 		return nil, err
 	}
 	if p.pg, err = postgres.New(postgresOptions(c, who, scriptEnv), log.Named("postgres")); err != nil {
@@ -96,12 +96,13 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	return p, nil
 }
 
-// etcdPassword is the password that stands in the configuration now, or the one of the start if that cannot be read.
-func etcdPassword(path string, started *config.Config) string {
-	if c, err := config.Load(path, os.Environ()); err == nil {
-		return c.Etcd3.Password.Reveal()
+// etcdLogin is the user that stands in the configuration now, if that can be read.
+func etcdLogin(path string) (user, password string, ok bool) {
+	c, err := config.Load(path, os.Environ())
+	if err != nil {
+		return "", "", false
 	}
-	return started.Etcd3.Password.Reveal()
+	return c.Etcd3.Username, c.Etcd3.Password.Reveal(), true
 }
 
 // nameInForce lets a member that was renamed while its vote may stand keep its name for this life of the agent, which
@@ -123,10 +124,10 @@ func incarnation() string {
 	return hex.EncodeToString(b[:])
 }
 
-// openStore opens the store as a program does that stays. newPassword may be nil.
-func openStore(c *config.Config, log *zap.Logger, newPassword func() string) (*etcd.Store, error) {
+// openStore opens the store as a program does that stays. login may be nil.
+func openStore(c *config.Config, log *zap.Logger, login etcd.Login) (*etcd.Store, error) {
 	s, err := consensus.Open(c.Etcd3, c.Namespace+"/"+c.Scope, consensus.Options{
-		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), NewPassword: newPassword, Log: log.Named("etcd"),
+		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Log: log.Named("etcd"),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("etcd3: %w", err)
@@ -217,7 +218,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	if err := findPrograms(context.Background(), c); err != nil {
 		log.Warn("PostgreSQL's programs", zap.Error(err)) // those that were found at the start stay in use
 	}
-	p.pg.SetRoles(roles(c.PostgreSQL.Authentication)) // before the agent writes the server's files
+	p.pg.Reconfigure(postgresOptions(c, owner{}, nil)) // before the agent writes the server's files
 	p.newest.Store(c)
 	go func() {
 		p.renew.Lock()
@@ -228,9 +229,8 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 }
 
 func (p *parts) takeOver(c *config.Config) {
-	_ = p.level.UnmarshalText([]byte(c.Log.Level))
-	peers := peerOptions(c)
-	p.peers.Authenticate(peers.Username, peers.Password)
+	p.agent.NoteReloaded("log", p.log.reload(c.Log))
+	p.agent.NoteReloaded("ctl", p.peers.Authenticate(peerOptions(c)))
 	ctx, cancel := context.WithTimeout(context.Background(), restStop)
 	defer cancel()
 	p.agent.NoteRest(c.RestAPI, p.rest.Reload(ctx, restOptions(c)))
@@ -241,9 +241,7 @@ func (p *parts) takeOver(c *config.Config) {
 func waitForRestart(old, c *config.Config) []string {
 	var names []string
 	store, newStore := old.Etcd3, c.Etcd3
-	newStore.Password = store.Password // read anew when etcd refuses the old one
-	log, newLog := old.Log, c.Log
-	newLog.Level = log.Level
+	newStore.Username, newStore.Password = store.Username, store.Password // read anew for each log-in
 	pgha, newPgha := old.Pgha, c.Pgha
 	newPgha.Declared, newPgha.DeclaredID = pgha.Declared, pgha.DeclaredID
 	for _, s := range []struct {
@@ -254,12 +252,10 @@ func waitForRestart(old, c *config.Config) []string {
 		{"scope", old.Scope, c.Scope},
 		{"namespace", old.Namespace, c.Namespace},
 		{"etcd3", store, newStore},
-		{"log", log, newLog},
-		{"ctl.certfile", old.Ctl.CertFile, c.Ctl.CertFile},
-		{"postgresql.listen", old.PostgreSQL.Listen, c.PostgreSQL.Listen},
 		{"postgresql.data_dir", old.PostgreSQL.DataDir, c.PostgreSQL.DataDir},
 		{"postgresql.config_dir", old.PostgreSQL.ConfigDir, c.PostgreSQL.ConfigDir},
-		{"postgresql.bin_name", old.PostgreSQL.BinName, c.PostgreSQL.BinName},
+		{"postgresql.config_base_name", old.PostgreSQL.ConfigBaseName, c.PostgreSQL.ConfigBaseName},
+		{"postgresql.database", old.PostgreSQL.Database, c.PostgreSQL.Database},
 		{"postgresql.pgpass", old.PostgreSQL.Pgpass, c.PostgreSQL.Pgpass},
 		{"postgresql.bin_dir", old.PostgreSQL.BinDir, cmp.Or(c.PostgreSQL.BinDir, old.PostgreSQL.BinDir)},
 		{"watchdog", old.Watchdog, c.Watchdog},

@@ -41,7 +41,7 @@ func TestTheChartFencesUnderALimitOfCPU(t *testing.T) {
 
 var (
 	struck = regexp.MustCompile(`server is being killed.*"until": "([^"]+)"`)
-	downAt = regexp.MustCompile(`(\S+)\tinfo\tfencer\tserver is down.*the deadline passed`)
+	downAt = regexp.MustCompile(`(\S+ \S+) INFO: fencer: server is down.*the deadline passed`)
 )
 
 // strike has a deadline pass under the load of so many backends, and gives what came how long after it.
@@ -89,7 +89,7 @@ func (n *node) strike(w *writer, busy int) (lastWrite, silent time.Duration) {
 	uptime, uerr := os.ReadFile("/proc/uptime") // the same clock
 	now := time.Now()
 	sinceBoot, _ := strconv.ParseFloat(strings.Fields(string(uptime))[0], 64)
-	gone, gerr := time.Parse(time.RFC3339, down[1])
+	gone, gerr := time.Parse(time.DateTime, down[1]) // a container has UTC
 	if err != nil || uerr != nil || gerr != nil {
 		n.t.Fatal(err, uerr, gerr)
 	}

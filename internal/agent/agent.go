@@ -251,9 +251,6 @@ func keepIdentity(old, next *config.Config) *config.Config {
 	c := *next
 	c.Name, c.Scope, c.Namespace, c.PostgreSQL.DataDir = old.Name, old.Scope, old.Namespace, old.PostgreSQL.DataDir
 	c.RestAPI = old.RestAPI // until NoteRest
-	if c.PostgreSQL.Listen != old.PostgreSQL.Listen {
-		c.PostgreSQL.Listen, c.PostgreSQL.ConnectAddress = old.PostgreSQL.Listen, old.PostgreSQL.ConnectAddress
-	}
 	return &c
 }
 

@@ -11,7 +11,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/fencer/wire"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 const (
@@ -36,6 +38,19 @@ type fencerLink struct {
 	reached chan struct{}
 	// makesWay is the fencer that was asked to leave to another one, which it starts.
 	makesWay atomic.Int64
+	// started is where the server listens that this agent started last; nil: as in opt.
+	started atomic.Pointer[wire.Endpoint]
+}
+
+// wireOf is the port that the fencer is to close for a server that is started with these arguments. The configuration does not say so: a
+// reload may have changed it since they were made.
+func (l *fencerLink) wireOf(args []string) wire.Endpoint {
+	e := fencer.ListensAt(postgres.ListensBy(args))
+	if l.opt.Wire.IsZero() || e.IsZero() {
+		return l.opt.Wire
+	}
+	l.started.Store(&e)
+	return e
 }
 
 // linkedFencer takes up what the fencer says (internal/member).
@@ -95,6 +110,9 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 	ctx, cancel := context.WithTimeout(ctx, fencerConnect)
 	defer cancel()
 	opts := l.opt
+	if e := l.started.Load(); e != nil {
+		opts.Wire = *e
+	}
 	last, _ := l.fencer.State()
 	if makesWay := int(l.makesWay.Load()); makesWay != 0 && makesWay == last.PID {
 		opts.Patience = successorPatience

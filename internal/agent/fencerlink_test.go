@@ -69,3 +69,15 @@ func TestAFencerOfAnotherBuildIsNamedWithWhatEndsIt(t *testing.T) {
 		}
 	}
 }
+
+func TestTheFencerClosesThePortThatTheServerIsStartedWith(t *testing.T) {
+	configured, moved := fencer.ListensAt([]string{"10.0.0.1"}, 5432), fencer.ListensAt([]string{"10.0.0.2", "localhost"}, 6432)
+	args := []string{"-D", "/data", "--listen_addresses=10.0.0.2,localhost", "--max_connections=100", "--port=6432"}
+	l := &fencerLink{opt: fencer.Options{Wire: configured}}
+	if got := l.wireOf(args); !got.Equal(moved) || !l.started.Load().Equal(moved) {
+		t.Errorf("got %v, and for the next fencer %v, want %v", got, l.started.Load(), moved)
+	}
+	if got := new(fencerLink).wireOf(args); !got.IsZero() {
+		t.Errorf("with wire_fence off: got %v", got)
+	}
+}

@@ -45,6 +45,10 @@ func (a *Agent) ownServer() *server {
 	log := &ownLog{pg: pg}
 	checks := &checkups{troubles: a.troubles, pg: pg, settings: f.inForce, seen: f.seen}
 	sync := &serverSync{troubles: a.troubles, pg: pg, seen: f.seen, answers: f.answers, known: a.view}
+	link := &fencerLink{
+		troubles: a.troubles, opt: a.opt.Fencer, hello: fencer.Hello{Name: a.opt.Config.Name, Incarnation: a.opt.Incarnation},
+		reached: make(chan struct{}),
+	}
 	return &server{
 		troubles: a.troubles, pg: pg, facts: f, describe: a.describe,
 		serverLook: newServerLook(a.troubles, pg, f),
@@ -55,7 +59,7 @@ func (a *Agent) ownServer() *server {
 		serverSync: sync,
 		serverRun: &serverRun{
 			world: a.world, troubles: a.troubles, pg: pg, settings: f.inForce, known: a.view, seen: f.seen,
-			scripts: a.scripts, ownLog: log, wire: a.opt.Fencer.Wire,
+			scripts: a.scripts, ownLog: log, wire: link.wireOf,
 		},
 		lastStart:  &lastStart{troubles: a.troubles, write: pg.NoteStarted},
 		serverStop: &serverStop{troubles: a.troubles, pg: pg, known: a.view, seen: f.seen, guests: f.guests},
@@ -64,10 +68,7 @@ func (a *Agent) ownServer() *server {
 		},
 		serverSlots: &serverSlots{troubles: a.troubles, pg: pg, facts: f},
 		checkups:    checks,
-		fencerLink: &fencerLink{
-			troubles: a.troubles, opt: a.opt.Fencer, hello: fencer.Hello{Name: a.opt.Config.Name, Incarnation: a.opt.Incarnation},
-			reached: make(chan struct{}),
-		},
+		fencerLink:  link,
 	}
 }
 

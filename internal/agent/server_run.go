@@ -39,7 +39,7 @@ type serverRun struct {
 	scripts *callbacks
 	ownLog  *ownLog
 	fencer  runFencer
-	wire    wire.Endpoint
+	wire    func(args []string) wire.Endpoint
 
 	starting atomic.Pointer[postgres.StartLog] // of the last start
 }
@@ -54,6 +54,7 @@ type runFencer interface {
 
 func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSpec, error) {
 	bin, args, env := s.pg.StartArgs()
+	spec.Wire = s.wire(args)
 	if local {
 		var err error
 		if bin, args, env, err = s.pg.LocalStartArgs(); err != nil {
@@ -66,7 +67,7 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		args, spec.Recover = append(args, recovery...), len(recovery) > 0
 	}
 	spec.Bin, spec.Args, spec.Env = bin, append([]string{bin}, args...), env
-	spec.LogFile, spec.Wire = logFile(s.pg.Options()), s.wire
+	spec.LogFile = logFile(s.pg.Options())
 	if why := s.pg.WhyEnded(spec.LogFile, false); why != "" {
 		s.happened("server.ended", "PostgreSQL ended by itself, and is started again: "+why)
 		s.pg.MakeTablespace(why)

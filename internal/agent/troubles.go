@@ -215,6 +215,15 @@ func (a *Agent) NoteRestart(settings []string) {
 	a.setProblems("reload", "changed in the configuration file, and in force only when the agent is restarted (PostgreSQL runs on): "+strings.Join(settings, ", "))
 }
 
+// NoteReloaded takes up why a section of the file, as it was read again, could not be taken over; nil: it was.
+func (a *Agent) NoteReloaded(section string, err error) {
+	if err == nil {
+		a.setProblems("reload " + section)
+		return
+	}
+	a.setProblems("reload "+section, section+": what the configuration file says now is not all in force: "+err.Error()+"; mend it, and reload again")
+}
+
 // NoteRest takes up where the REST API answers after the file was read again, or why it goes on answering where it did: nobody is told
 // an address at which nobody answers.
 func (a *Agent) NoteRest(now config.RestAPI, err error) {

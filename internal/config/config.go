@@ -2,6 +2,8 @@ package config
 
 import (
 	"time"
+
+	"github.com/pgha/pgha/internal/logformat"
 )
 
 // Config is the node-local configuration: one file (or directory of files), with environment
@@ -48,7 +50,10 @@ type Log struct {
 	Type string `yaml:"type"`
 	// Level is "debug", "info", "warn" or "error", whatever spelling the file used.
 	Level string `yaml:"level"`
-	// Dir, if set, is where pgha-agent.log is written; otherwise the log goes to standard error.
+	// Format and DateFormat describe a line: see logformat.Options. A list is kept as its text in JSON.
+	Format     string `yaml:"format" config:"textOrList"`
+	DateFormat string `yaml:"dateformat"`
+	// Dir, if set, is where patroni.log is written; otherwise the log goes to standard error.
 	Dir string `yaml:"dir"`
 	// Mode are the permissions of that file; zero: what the umask leaves.
 	Mode int `yaml:"mode"`
@@ -62,6 +67,11 @@ type Log struct {
 	StaticFields map[string]string `yaml:"static_fields"`
 	// DeduplicateHeartbeatLogs: a line of Pgha.HeartbeatLog is written when it changes only.
 	DeduplicateHeartbeatLogs bool `yaml:"deduplicate_heartbeat_logs"`
+}
+
+// Line is how a line of this log is written.
+func (l Log) Line() logformat.Options {
+	return logformat.Options{JSON: l.Type == "json", Format: l.Format, DateFormat: l.DateFormat, Static: l.StaticFields}
 }
 
 // Credentials is a user name and a password.

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"reflect"
@@ -15,7 +16,8 @@ import (
 // stopping at the first problem.
 //
 // Tags: yaml:"name" and alias:"other,names" as usual; config:"gucs" marks a map whose keys are
-// case-insensitive names of PostgreSQL settings; config:"lines" a list whose items may contain commas.
+// case-insensitive names of PostgreSQL settings; config:"lines" a list whose items may contain commas;
+// config:"textOrList" a text that may be given as a list.
 type decoder struct {
 	problems Problems
 	// ignored lists settings that are known and have no effect.
@@ -176,6 +178,10 @@ func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 			v.Set(target)
 		}
 		return
+	}
+	if mode == "textOrList" && n.kind == listNode {
+		text, _ := json.Marshal(n.toAny()) // fails for an infinite number alone, and then the default holds
+		n = newText(string(text), n.origin)
 	}
 	switch v.Interface().(type) {
 	case Secret:

@@ -8,7 +8,6 @@ import (
 // Reasons why a known setting has no effect.
 const (
 	whyThreads     = "pgha has no such pool"
-	whyLogText     = "pgha writes its own line format"
 	whyDynamic     = "it is read from /config only; change it with pghactl edit-config"
 	whyOtherStores = "another consensus store is configured, and it is used"
 	// whyNotEtcd2: members of one cluster that do not see each other could both lead.
@@ -24,9 +23,7 @@ func ignoredKeys() map[string]string {
 		"restapi.thread_pool_size":   whyThreads,
 		"restapi.request_queue_size": "the queue of the kernel is used",
 		"restapi.ciphers":            "the cipher suites are those that Go holds to be safe",
-		"log.format":                 whyLogText,
-		"log.dateformat":             whyLogText,
-		"log.traceback_level":        whyLogText,
+		"log.traceback_level":        "pgha logs no tracebacks",
 		"log.loggers":                "log.level holds for all parts of pgha",
 		"bootstrap.users":            "users have not been made this way since Patroni 4.0; use post_bootstrap",
 		"postgresql.use_slots":       whyDynamic,

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/logformat"
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
@@ -170,6 +171,12 @@ func (v *validator) log() {
 	v.oneOf("log.type", l.Type, "plain", "json")
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, l.Level) {
 		v.bad("log.level", l.Level, "want DEBUG, INFO, WARNING or ERROR")
+	}
+	if _, err := logformat.New(logformat.Options{JSON: l.Line().JSON, Format: l.Format}); err != nil {
+		v.bad("log.format", l.Format, err.Error())
+	}
+	if _, err := logformat.New(logformat.Options{DateFormat: l.DateFormat}); err != nil {
+		v.bad("log.dateformat", l.DateFormat, err.Error())
 	}
 	if l.Mode < 0 || l.Mode > 0o777 {
 		v.bad("log.mode", fmt.Sprintf("%#o", l.Mode), "want permissions, e.g. 0640")

@@ -37,14 +37,14 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 		}
 	}
 	if conn, err := s.connectReplication(ctx, src); err != nil {
-		refused(s.roles.Load().Replication.Username, "postgresql.authentication.replication", "a fresh copy, and replication,", err)
+		refused(s.now.Load().Replication.Username, "postgresql.authentication.replication", "a fresh copy, and replication,", err)
 	} else {
 		_ = conn.Close(ctx)
 	}
 	who := "rewind"
-	if s.roles.Load().Rewind.Username == s.roles.Load().Superuser.Username {
+	if s.now.Load().Rewind.Username == s.now.Load().Superuser.Username {
 		who = "superuser"
-	} else if s.roles.Load().Superuser.Password != "" {
+	} else if s.now.Load().Superuser.Password != "" {
 		s.trySuperuser(ctx, refused)
 	}
 	if !rewind {
@@ -52,12 +52,12 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 	}
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
-		refused(s.roles.Load().Rewind.Username, "postgresql.authentication."+who, "pg_rewind", err)
+		refused(s.now.Load().Rewind.Username, "postgresql.authentication."+who, "pg_rewind", err)
 		return problems
 	}
 	defer closeConn(conn)
 	if missing := missingRights(ctx, conn); len(missing) > 0 {
-		list, role := strings.Join(missing, ", "), pgx.Identifier{s.roles.Load().Rewind.Username}.Sanitize()
+		list, role := strings.Join(missing, ", "), pgx.Identifier{s.now.Load().Rewind.Username}.Sanitize()
 		problems = append(problems, fmt.Sprintf("pg_rewind would fail: its role lacks a right. On the primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
 			conn.Config().Database, list, role))
 	}
@@ -81,7 +81,7 @@ func (s *Server) trySuperuser(ctx context.Context, refused func(role, setting, p
 	if err != nil || strings.HasPrefix(addrs[len(addrs)-1].Host, "/") {
 		return
 	}
-	cfg, err := s.driverConfig(addrs[len(addrs)-1], s.opt.Database, s.roles.Load().Superuser, localConnectTimeout)
+	cfg, err := s.driverConfig(addrs[len(addrs)-1], s.opt.Database, s.now.Load().Superuser, localConnectTimeout)
 	if err != nil {
 		return
 	}
@@ -91,7 +91,7 @@ func (s *Server) trySuperuser(ctx context.Context, refused func(role, setting, p
 		return
 	}
 	if sqlState(err) == codeWrongPassword {
-		refused(s.roles.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's own sessions over TCP", err)
+		refused(s.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's own sessions over TCP", err)
 	}
 }
 
@@ -129,7 +129,7 @@ func (s *Server) RunningOut(ctx context.Context) (problems []string, err error) 
 	err = s.withKept(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
-			[]string{s.roles.Load().Superuser.Username, s.roles.Load().Replication.Username, s.roles.Load().Rewind.Username}, passwordNotice)
+			[]string{s.now.Load().Superuser.Username, s.now.Load().Replication.Username, s.now.Load().Rewind.Username}, passwordNotice)
 		if err != nil {
 			return err
 		}

@@ -44,7 +44,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	if err != nil {
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
-	env, cleanup, err := s.helperPassFile(src, s.roles.Load().Replication)
+	env, cleanup, err := s.helperPassFile(src, s.now.Load().Replication)
 	if err != nil {
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
@@ -120,7 +120,7 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 		return nil, err
 	}
 	// The database name matters to nobody, but row H-103 and password files expect one.
-	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.roles.Load().Replication, "replication", major))
+	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Replication, "replication", major))
 	if err != nil {
 		return nil, err
 	}

@@ -76,7 +76,7 @@ func TestWhetherAServerWouldStartAgain(t *testing.T) {
 	}
 	b := newNode(t, "b")
 	b.must(b.BaseBackup(t.Context(), n.source(), BackupOptions{}, nil))
-	b.must(b.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.opt.Port)}, true))
+	b.must(b.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}, true))
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 	if err := b.CanRewind(t.Context(), n.source(), true); err == nil || !strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ProblemRefused {
 		t.Errorf("a missing right of the rewind role: %v", err)

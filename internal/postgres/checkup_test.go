@@ -158,7 +158,7 @@ func (n *node) loginsFail(t *testing.T) {
 	n.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) TO rewinder")
 	for role, words := range map[string]string{"repl": "a fresh copy", "rewinder": "pg_rewind", "postgres": "over TCP"} {
 		was := n.sql("SELECT rolpassword FROM pg_authid WHERE rolname = '" + role + "'")
-		local := "host=" + filepath.Dir(n.opt.DataDir) + " port=" + fmt.Sprint(n.opt.Port) + " user=postgres dbname=postgres"
+		local := "host=" + filepath.Dir(n.opt.DataDir) + " port=" + fmt.Sprint(n.Options().Port) + " user=postgres dbname=postgres"
 		for _, step := range []struct {
 			password string
 			words    []string

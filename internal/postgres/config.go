@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 
@@ -155,10 +156,10 @@ func (w *configWriter) keepOriginal() error {
 
 // writePassFile writes the walreceiver's password (row H-227).
 func (w *configWriter) writePassFile() error {
-	if w.spec.Upstream == nil || w.s.roles.Load().Replication.Password == "" {
+	if w.spec.Upstream == nil || w.s.now.Load().Replication.Password == "" {
 		return nil
 	}
-	text, err := passText(*w.spec.Upstream, w.s.roles.Load().Replication)
+	text, err := passText(*w.spec.Upstream, w.s.now.Load().Replication)
 	if err != nil {
 		return err
 	}
@@ -397,6 +398,19 @@ func (s *Server) StartArgs() (bin string, args, env []string) {
 	}
 	s.mu.Unlock()
 	return s.bin("postgres"), args, s.serverEnvironment()
+}
+
+// ListensBy is where a server listens that is started with these arguments of StartArgs. Port 0: they do not say.
+func ListensBy(args []string) (addresses []string, port int) {
+	for _, a := range args {
+		if list, ok := strings.CutPrefix(a, "--listen_addresses="); ok {
+			addresses = strings.Split(list, ",")
+		}
+		if number, ok := strings.CutPrefix(a, "--port="); ok {
+			port, _ = strconv.Atoi(number)
+		}
+	}
+	return addresses, port
 }
 
 // HasStandbySignal says that a start of this directory would be a standby's.

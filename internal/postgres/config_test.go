@@ -233,7 +233,7 @@ func TestPostBootstrapMakesRolesWithoutSecretsInTheLog(t *testing.T) {
 		t.Errorf("%s", roles)
 	}
 	dsn, err := conf.RenderConnInfo(map[string]string{
-		"host": "127.0.0.1", "port": n.source().Port, "user": n.roles.Load().Rewind.Username, "password": n.roles.Load().Rewind.Password,
+		"host": "127.0.0.1", "port": n.source().Port, "user": n.now.Load().Rewind.Username, "password": n.now.Load().Rewind.Password,
 		"dbname": "postgres", "sslmode": "disable",
 	})
 	if err != nil {

@@ -48,7 +48,7 @@ func (s *Server) localAddresses() ([]address, error) {
 	if err != nil {
 		return nil, err
 	}
-	port := cmp.Or(pm.Port, fmt.Sprint(s.opt.Port))
+	port := cmp.Or(pm.Port, fmt.Sprint(s.now.Load().Port))
 	var out []address
 	if strings.HasPrefix(pm.SocketDir, "/") {
 		out = append(out, address{pm.SocketDir, port})
@@ -133,7 +133,7 @@ func (s *Server) connectLocal(ctx context.Context, database string, settings map
 	}
 	var errs []error
 	for _, a := range addrs {
-		cfg, err := s.driverConfig(a, database, s.roles.Load().Superuser, localConnectTimeout)
+		cfg, err := s.driverConfig(a, database, s.now.Load().Superuser, localConnectTimeout)
 		if err != nil {
 			return nil, address{}, err
 		}

@@ -84,10 +84,10 @@ func passText(src Source, cred Credentials) (string, error) {
 // hold up a shutdown of its primary, nor stay in the synchronous set: unless the user has set a time for all, this
 // one asks for a short one.
 func (s *Server) primaryConnInfo(src Source, major int, ownTimeout bool) (string, error) {
-	kv := connKeywords(s.roles.Load().Replication, major)
-	kv["user"], kv["host"], kv["port"] = s.roles.Load().Replication.Username, src.Host, src.Port
+	kv := connKeywords(s.now.Load().Replication, major)
+	kv["user"], kv["host"], kv["port"] = s.now.Load().Replication.Username, src.Host, src.Port
 	kv["dbname"] = cmp.Or(src.Database, s.opt.Database)
-	if s.roles.Load().Replication.Password != "" {
+	if s.now.Load().Replication.Password != "" {
 		kv["passfile"] = s.opt.PassFile
 	}
 	kv["application_name"], kv["krbsrvname"] = cmp.Or(src.CallMe, s.opt.Name), s.krbSrvName()

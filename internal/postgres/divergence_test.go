@@ -195,7 +195,7 @@ func TestRewindGoesByThePrimaryOfSeveralHosts(t *testing.T) {
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
 	b.waitStreaming(a)
-	c := newStandby(t, "c", b, func(o *Options) { o.ListenAddresses, o.Port = "127.0.0.2", b.opt.Port })
+	c := newStandby(t, "c", b, func(o *Options) { o.ListenAddresses, o.Port = "127.0.0.2", b.Options().Port })
 	c.waitStreaming(b)
 	b.promote()
 	c.waitFor("the new timeline", func(o Observation) bool { return o.Timeline == 2 })

@@ -80,7 +80,7 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	if err := s.begin(Mark{Operation: "initdb"}); err != nil {
 		return fmt.Errorf("initdb: %w", err)
 	}
-	if pw := s.roles.Load().Superuser.Password; pw != "" {
+	if pw := s.now.Load().Superuser.Password; pw != "" {
 		path := filepath.Join(s.opt.StateDir, "initdb.pw")
 		if err := s.writeDurably(path, []byte(pw+"\n"), 0o600); err != nil {
 			return fmt.Errorf("initdb: %w", err)
@@ -195,14 +195,14 @@ func (s *Server) PostBootstrap(ctx context.Context, command string) error {
 		return fmt.Errorf("post bootstrap: %w", err)
 	}
 	defer closeConn(conn)
-	err = makeRole(ctx, conn, s.roles.Load().Superuser, "SUPERUSER LOGIN")
+	err = makeRole(ctx, conn, s.now.Load().Superuser, "SUPERUSER LOGIN")
 	if err == nil && command != "" {
 		err = s.runPostBootstrap(ctx, command)
 	}
-	if r := s.roles.Load().Replication; err == nil && r.Username != "" && r.Username != s.roles.Load().Superuser.Username {
+	if r := s.now.Load().Replication; err == nil && r.Username != "" && r.Username != s.now.Load().Superuser.Username {
 		err = makeRole(ctx, conn, r, "REPLICATION LOGIN")
 	}
-	if r := s.roles.Load().Rewind; err == nil && r.Username != s.roles.Load().Superuser.Username {
+	if r := s.now.Load().Rewind; err == nil && r.Username != s.now.Load().Superuser.Username {
 		err = makeRewindRole(ctx, conn, r)
 	}
 	if err != nil {
@@ -258,12 +258,12 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	}
 	src := Source{Host: addrs[0].Host, Port: addrs[0].Port}
 	dsn, err := conf.RenderConnInfo(map[string]string{
-		"host": src.Host, "port": src.Port, "user": s.roles.Load().Superuser.Username, "dbname": s.opt.Database,
+		"host": src.Host, "port": src.Port, "user": s.now.Load().Superuser.Username, "dbname": s.opt.Database,
 	})
 	if err != nil {
 		return err
 	}
-	env, cleanup, err := s.helperPassFile(src, s.roles.Load().Superuser)
+	env, cleanup, err := s.helperPassFile(src, s.now.Load().Superuser)
 	if err != nil {
 		return err
 	}
@@ -271,7 +271,7 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	settings := sessionSettings(s.major(), connectionSettings(), transactionSettings())
 	settings["synchronous_commit"] = "local"
 	// Those that connect without the connection string find the server, too, which is nowhere else yet.
-	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port, "PGUSER="+s.roles.Load().Superuser.Username)
+	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port, "PGUSER="+s.now.Load().Superuser.Username)
 	return s.runScript(ctx, helper{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
 }
 
@@ -308,7 +308,7 @@ func scramVerifier(password string) (string, error) {
 // there. So roles can be made before any of them has a password.
 func (s *Server) LocalStartArgs() (bin string, args, env []string, err error) {
 	const longest = 107 // bytes, of the path of a socket
-	if socket := filepath.Join(s.opt.StateDir, fmt.Sprint(".s.PGSQL.", s.opt.Port)); len(socket) > longest {
+	if socket := filepath.Join(s.opt.StateDir, fmt.Sprint(".s.PGSQL.", s.now.Load().Port)); len(socket) > longest {
 		return "", nil, nil, fmt.Errorf("the bootstrap needs the socket %s, whose path is longer than %d bytes: set a shorter pgha.state_dir", socket, longest)
 	}
 	bin, args, env = s.StartArgs()

@@ -55,11 +55,11 @@ func newNode(t *testing.T, name string, change ...func(*Options)) *node {
 }
 
 func (n *node) source() Source {
-	return Source{Name: n.opt.Name, Host: "127.0.0.1", Port: strconv.Itoa(n.opt.Port)}
+	return Source{Name: n.opt.Name, Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}
 }
 
 func (n *node) dsn() string {
-	return fmt.Sprintf("host=127.0.0.1 port=%d user=postgres password='su:per\\'s' dbname=postgres sslmode=disable", n.opt.Port)
+	return fmt.Sprintf("host=127.0.0.1 port=%d user=postgres password='su:per\\'s' dbname=postgres sslmode=disable", n.Options().Port)
 }
 
 func (n *node) sql(sql string) string {
@@ -223,7 +223,7 @@ func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
 
 	b := newStandby(t, "b", a)
 	ob := b.waitStreaming(a)
-	if ob.Role != election.RoleStandby || ob.Timeline != 1 || ob.SystemID != o.SystemID || ob.WalReceiver.Port != a.opt.Port {
+	if ob.Role != election.RoleStandby || ob.Timeline != 1 || ob.SystemID != o.SystemID || ob.WalReceiver.Port != a.Options().Port {
 		t.Fatalf("standby observed as %+v", ob)
 	}
 	pgtest.Wait(t, "the primary reports its standby", func() (bool, string) {

@@ -56,11 +56,11 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 		if err != nil {
 			return err
 		}
-		if dsn, err = conf.RenderConnInfo(s.helperConnInfo(src, s.roles.Load().Replication, s.opt.Database, major)); err != nil {
+		if dsn, err = conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Replication, s.opt.Database, major)); err != nil {
 			return err
 		}
 		var cleanup func()
-		if env, cleanup, err = s.helperPassFile(src, s.roles.Load().Replication); err != nil {
+		if env, cleanup, err = s.helperPassFile(src, s.now.Load().Replication); err != nil {
 			return err
 		}
 		defer cleanup()

@@ -322,12 +322,12 @@ func canMap(megabytes int) error {
 // server starts if it gets one of them.
 func (s *Server) canListen(ctx context.Context) error {
 	_, now := s.ListensOn()
-	port := strconv.Itoa(s.opt.Port)
+	port := strconv.Itoa(s.now.Load().Port)
 	if now == port {
 		port = "0"
 	}
 	var errs []error
-	for host := range strings.SplitSeq(s.opt.ListenAddresses, ",") {
+	for host := range strings.SplitSeq(s.now.Load().ListenAddresses, ",") {
 		if host = strings.TrimSpace(host); host == "*" {
 			host = ""
 		}

@@ -42,7 +42,7 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 	client := pgproto3.NewFrontend(conn, conn)
 	client.SetMaxBodyLen(1 << 16) // another protocol's first bytes may read as any length
 	client.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{
-		"user": s.roles.Load().Superuser.Username, "database": s.opt.Database, "application_name": applicationName,
+		"user": s.now.Load().Superuser.Username, "database": s.opt.Database, "application_name": applicationName,
 	}})
 	err = client.Flush()
 	var answer pgproto3.BackendMessage

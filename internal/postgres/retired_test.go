@@ -156,7 +156,9 @@ func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
 	pgtest.Run(t, "mkdir", space)
 	a.sql("CREATE TABLESPACE s LOCATION '" + space + "'")
 	a.sql("CREATE TABLE t TABLESPACE s AS SELECT i, repeat('y', 500) AS v FROM generate_series(1, 20000) i")
-	b.SetRoles(Roles{Superuser: b.roles.Load().Superuser})
+	without := b.Options()
+	without.Roles = Roles{Superuser: without.Superuser}
+	b.Reconfigure(without)
 	plan.Source = a.source()
 	plan.Options = []Option{{Name: "tablespace-mapping", Value: space + "=" + filepath.Join(other, "s")}}
 	vs, err := b.Volumes(t.Context(), plan)

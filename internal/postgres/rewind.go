@@ -53,7 +53,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	if err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
-	env, cleanup, err := s.helperPassFile(src, s.roles.Load().Rewind)
+	env, cleanup, err := s.helperPassFile(src, s.now.Load().Rewind)
 	if err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
@@ -168,7 +168,7 @@ func (s *Server) openDatabase(ctx context.Context, src Source) string {
 }
 
 func (s *Server) rewindArgs(src Source, o RewindOptions, major int) ([]string, error) {
-	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.roles.Load().Rewind, cmp.Or(src.Database, s.opt.Database), major))
+	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Rewind, cmp.Or(src.Database, s.opt.Database), major))
 	if err != nil {
 		return nil, err
 	}

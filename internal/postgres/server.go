@@ -44,12 +44,12 @@ type Roles struct {
 	Rewind Credentials
 }
 
-func (r Roles) complete() *Roles {
+func (r Roles) complete() Roles {
 	r.Superuser.Username = cmp.Or(r.Superuser.Username, "postgres")
 	if r.Rewind.Username == "" {
 		r.Rewind = r.Superuser
 	}
-	return &r
+	return r
 }
 
 // Options describe the local server. Paths should be absolute.
@@ -89,8 +89,8 @@ type Progress func(done, total int64)
 // Server is one local PostgreSQL server. Its methods may be called from several goroutines;
 // the long ones (InitDB, BaseBackup, Rewind, Retire) exclude one another through the caller.
 type Server struct {
-	opt   Options
-	roles atomic.Pointer[Roles]
+	opt   Options // without what Reconfigure changes
+	now   atomic.Pointer[Options]
 	log   *zap.Logger
 	asKid *syscall.Credential // nil when the agent is not root
 
@@ -142,15 +142,12 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	opt.ConfigBaseName = cmp.Or(opt.ConfigBaseName, "postgresql")
 	opt.Database = cmp.Or(opt.Database, "postgres")
 	opt.PassFile = cmp.Or(opt.PassFile, filepath.Join(opt.StateDir, "pgpass"))
-	if opt.Port == 0 {
-		opt.Port = 5432
-	}
 	if inside(opt.StateDir, opt.DataDir) {
 		return nil, fmt.Errorf("postgres: state directory %s: must lie outside the data directory, which is copied and replaced", opt.StateDir)
 	}
 	s := &Server{opt: opt, log: log, refused: map[string]refusal{}}
-	s.SetRoles(opt.Roles)
-	s.opt.Roles = Roles{} // they may change
+	s.opt.Roles, s.opt.ListenAddresses, s.opt.Port, s.opt.BinNames = Roles{}, "", 0, nil
+	s.Reconfigure(opt)
 	cred, err := helperCredential(opt)
 	if err != nil {
 		return nil, err
@@ -186,16 +183,16 @@ func resolveLinks(path string) string {
 // Close ends the kept connection. The server goes on.
 func (s *Server) Close() { s.obs.close() }
 
-// Options returns the options with defaults filled in, and the roles as they are now.
-func (s *Server) Options() Options {
-	opt := s.opt
-	opt.Roles = *s.roles.Load()
-	return opt
-}
+// Options returns the options as they are now, with defaults filled in.
+func (s *Server) Options() Options { return *s.now.Load() }
 
-// SetRoles replaces the roles and their passwords. Sessions that are open stay; the next ConfigSpec that is written has
-// the walreceiver use the new password.
-func (s *Server) SetRoles(r Roles) { s.roles.Store(r.complete()) }
+// Reconfigure takes over Roles, ListenAddresses, Port and BinNames, and no other option. Sessions that are open stay, and a running server
+// listens where it did. The next ConfigSpec that is written has the new address, and has the walreceiver use the new password.
+func (s *Server) Reconfigure(opt Options) {
+	now := s.opt
+	now.Roles, now.ListenAddresses, now.Port, now.BinNames = opt.complete(), opt.ListenAddresses, cmp.Or(opt.Port, 5432), opt.BinNames
+	s.now.Store(&now)
+}
 
 // inside says whether path is dir or lies below it.
 func inside(path, dir string) bool {
@@ -238,7 +235,7 @@ func ownerOf(dataDir string) (uid, gid int, err error) {
 
 // bin finds a program of PostgreSQL by its usual name.
 func (s *Server) bin(name string) string {
-	if n := s.opt.BinNames[name]; n != "" {
+	if n := s.now.Load().BinNames[name]; n != "" {
 		name = n
 	}
 	if s.opt.BinDir == "" || filepath.IsAbs(name) {

@@ -93,7 +93,7 @@ func (w *configWriter) control() error {
 
 // decided are the settings that the user cannot override.
 func (w *configWriter) decided() {
-	opt := w.s.opt
+	opt := w.s.Options()
 	set := func(name, value string) { w.settings[name], w.cmdline[name] = value, value }
 	if opt.ListenAddresses != "" {
 		set("listen_addresses", opt.ListenAddresses)

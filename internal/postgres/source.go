@@ -272,7 +272,7 @@ func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*p
 
 // connectReplication opens a replication connection to a source, as the replication user.
 func (s *Server) connectReplication(ctx context.Context, src Source) (*pgconn.PgConn, error) {
-	cfg, err := s.remoteConfig(src, "replication", s.roles.Load().Replication)
+	cfg, err := s.remoteConfig(src, "replication", s.now.Load().Replication)
 	if err != nil {
 		return nil, err
 	}
@@ -301,7 +301,7 @@ func (e lastTryError) Error() string {
 
 // connectSource opens an SQL connection to a source, as the rewind user.
 func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, error) {
-	cfg, err := s.remoteConfig(src, cmp.Or(src.Database, s.opt.Database), s.roles.Load().Rewind)
+	cfg, err := s.remoteConfig(src, cmp.Or(src.Database, s.opt.Database), s.now.Load().Rewind)
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,9 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -43,7 +46,7 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 			pg["connect_address"] = pg["listen"]
 		}))
 		s.reload(leader)
-		s.tells("only when the agent is restarted (postgresql runs on): name, scope, postgresql.listen", "list", s.Options.Scope)
+		s.tells("only when the agent is restarted (postgresql runs on): name, scope", "list", s.Options.Scope)
 		told("postgres://"+leader.PG(), "conn_url")
 		s.staysPrimary(leader, 2*s.Options.TTL)
 		s.ok(leader.WriteConfig())
@@ -81,5 +84,60 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 	})
 	if now := s.settle(); now != leader || now.PostmasterPID() != server {
 		t.Errorf("%s leads, and not %s with the server that it had", now.Name, leader.Name)
+	}
+}
+
+// TestLifeOfAReload: what Patroni takes over at a reload needs no restart of the agent (row C-012).
+func TestLifeOfAReload(t *testing.T) {
+	t.Parallel()
+	s := begin(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}})
+	primary := s.settle()
+	agent := primary.AgentPID()
+	reload := func(s *story, change func(config, postgresql map[string]any)) {
+		s.ok(primary.Reconfigure(func(config map[string]any) { change(config, config["postgresql"].(map[string]any)) }))
+		s.reload(primary)
+	}
+	has := func(s *story, path, pattern string) {
+		s.Helper()
+		s.ok(s.WaitFor(s.ctx, noticeTime, path+" to have "+pattern, func(context.Context) (bool, string) {
+			text, err := os.ReadFile(path)
+			return regexp.MustCompile(pattern).Match(text), fmt.Sprint(string(text), err)
+		}))
+	}
+	s.chapter("the log moves to a file, in another format", func(s *story) {
+		reload(s, func(config, _ map[string]any) { config["log"] = map[string]any{"dir": "/proc/nowhere"} })
+		s.tells("log: what the configuration file says now is not all in force", "list")
+		dir := filepath.Join(primary.Dir(), "log")
+		reload(s, func(config, _ map[string]any) {
+			config["log"] = map[string]any{"dir": dir, "type": "json", "dateformat": "%s", "format": []any{map[string]any{"asctime": "at"}, "levelname", "message"}}
+			config["pgha"] = map[string]any{"heartbeat_log": true}
+		})
+		has(s, filepath.Join(dir, "patroni.log"), `(?m)^{"at":"\d+","levelname":"INFO","message":"no action. I am \(.\), the leader with the lock"}$`)
+	})
+	s.chapter("the server moves to another port, and is started by another name", func(s *story) {
+		port, program := primary.PGPort+1, filepath.Join(primary.Dir(), "started-so")
+		s.ok(os.Symlink(filepath.Join(s.Options.PostgresBin, "postgres"), program))
+		reload(s, func(_, postgresql map[string]any) {
+			address := fmt.Sprint(primary.Address, ":", port)
+			postgresql["listen"], postgresql["connect_address"], postgresql["bin_name"] = address, address, map[string]any{"postgres": program}
+		})
+		s.tells(fmt.Sprintf("port: %d->%d", primary.PGPort, port), "list", "-f", "pretty")
+		follows := func(port int) {
+			s.Helper()
+			s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprint("the standby to stream from port ", port), func(ctx context.Context) (bool, string) {
+				from, err := s.Others(primary)[0].SQL(ctx, "SELECT sender_port::text FROM pg_stat_wal_receiver WHERE status = 'streaming'")
+				return from == fmt.Sprint(port), fmt.Sprint(from, err)
+			}))
+			has(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, port)) // which the fencer would close
+		}
+		follows(primary.PGPort)
+		if out, err := s.Pghactl("restart", s.Options.Scope, primary.Name, "--force"); err != nil {
+			s.Fatal(out, err)
+		}
+		follows(port)
+		has(s, fmt.Sprintf("/proc/%d/cmdline", primary.PostmasterPID()), "started-so")
+	})
+	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "in force") {
+		t.Errorf("agent %d, before %d: %s %v", primary.AgentPID(), agent, out, err)
 	}
 }

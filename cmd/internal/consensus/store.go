@@ -14,16 +14,16 @@ type Options struct {
 	Discover bool
 	// ClusterID is that of the store that was last used; zero: not known.
 	ClusterID uint64
-	// NewPassword gives the password as it is configured now. It may be nil.
-	NewPassword func() string
-	Log         *zap.Logger
+	// Login may be nil.
+	Login etcd.Login
+	Log   *zap.Logger
 }
 
 // Open makes the client of a cluster's keys, which lie under base. It connects when it is first used.
 func Open(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 	return etcd.New(etcd.Options{
 		Endpoints: e.Endpoints(), Protocol: e.Protocol, DefaultPort: e.Port, SRV: e.SRV, SRVSuffix: e.SRVSuffix,
-		Discover: o.Discover && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(), NewPassword: o.NewPassword,
+		Discover: o.Discover && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(), Login: o.Login,
 		TLS:      etcd.TLS{CAFile: e.CACert, CertFile: e.Cert, KeyFile: e.Key},
 		BasePath: base, Logger: o.Log, ClusterID: o.ClusterID,
 	})

@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
@@ -32,15 +33,17 @@ type endpoint struct {
 	cluster    pb.ClusterClient
 	maint      pb.MaintenanceClient
 
-	user, password string
-	auth           pb.AuthClient
-	login          chan struct{} // holds one value while nobody reads or changes the token
-	token          string
-	authOff        bool
-	newPassword    func() string
-	refused        error     // the answer to the last log-in, unless it succeeded
-	refusedAt      time.Time // when that came
+	user       user // who was let in last, or else the first one
+	auth       pb.AuthClient
+	login      chan struct{} // holds one value while nobody reads or changes the token
+	token      string
+	authOff    bool // requests are sent without a token
+	configured Login
+	refused    error     // the answer to the last log-in, unless it succeeded
+	refusedAt  time.Time // when that came
 }
+
+type user struct{ name, password string }
 
 // Buffers and windows are small: an agent's values are a few hundred bytes, and it must idle in a
 // few megabytes.
@@ -73,7 +76,7 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	login := make(chan struct{}, 1)
 	login <- struct{}{}
 	return &endpoint{
-		login: login, target: t, client: client, user: o.Username, password: o.Password, newPassword: o.NewPassword,
+		login: login, target: t, client: client, user: user{o.Username, o.Password}, authOff: o.Username == "", configured: o.Login,
 		kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
 		cluster: pb.NewClusterClient(conn), maint: pb.NewMaintenanceClient(conn), auth: pb.NewAuthClient(conn),
 	}, nil
@@ -132,9 +135,6 @@ func markSent(ctx context.Context) {
 func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *endpoint) (T, error)) (T, error) {
 	// Without this a server that lost its leader would sit on the request instead of saying so.
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-	if e.user == "" {
-		return call(ctx, e)
-	}
 	var zero T
 	for attempt := 0; ; attempt++ {
 		token, err := e.currentToken(ctx)
@@ -164,31 +164,48 @@ func (e *endpoint) currentToken(ctx context.Context) (string, error) {
 	if e.token != "" || e.authOff {
 		return e.token, nil
 	}
-	if e.refused != nil {
-		if time.Since(e.refusedAt) < loginPause {
-			return "", e.refused
-		}
-		if e.newPassword != nil {
-			e.password = e.newPassword()
+	if e.refused != nil && time.Since(e.refusedAt) < loginPause {
+		return "", e.refused
+	}
+	now := e.user
+	if e.configured != nil {
+		if name, password, ok := e.configured(); ok && name != "" {
+			now = user{name, password}
 		}
 	}
+	err := e.logIn(ctx, now)
+	if errors.Is(err, dcs.ErrAuth) && now != e.user && e.user.name != "" {
+		if before := e.logIn(ctx, e.user); !errors.Is(before, dcs.ErrAuth) {
+			err = before
+		}
+	}
+	if e.refused = nil; errors.Is(err, dcs.ErrAuth) {
+		e.refused, e.refusedAt = err, time.Now()
+	}
+	return e.token, err
+}
+
+// logIn gets a token, or finds that none is needed. A refusal is an ErrAuth.
+func (e *endpoint) logIn(ctx context.Context, u user) error {
+	if u.name == "" {
+		e.authOff = true
+		return nil
+	}
 	// The flag of a write is not for the log-in.
-	resp, err := e.auth.Authenticate(context.WithValue(ctx, sentKey{}, nil), &pb.AuthenticateRequest{Name: e.user, Password: e.password})
-	e.refused = nil
+	resp, err := e.auth.Authenticate(context.WithValue(ctx, sentKey{}, nil), &pb.AuthenticateRequest{Name: u.name, Password: u.password})
 	if authOff(err) {
 		e.authOff = true
-		return "", nil
+		return nil
 	}
 	if err != nil {
 		v, translated := judge(err)
 		if v == verdictFinal {
-			e.refused, e.refusedAt = fmt.Errorf("log in as %q: %w", e.user, asAuth(translated)), time.Now()
-			return "", e.refused
+			translated = asAuth(translated)
 		}
-		return "", fmt.Errorf("log in as %q: %w", e.user, translated)
+		return fmt.Errorf("log in as %q: %w", u.name, translated)
 	}
-	e.token = resp.Token
-	return e.token, nil
+	e.user, e.token = u, resp.Token
+	return nil
 }
 
 // asAuth makes a definite refusal of the log-in an ErrAuth, whatever its text.

@@ -32,10 +32,9 @@ type Options struct {
 	Discover bool
 
 	Username, Password string
-	// NewPassword, if set, gives the password as it is configured now. It is asked after a log-in was refused: somebody who
-	// changes the password of a store in use writes it into the configuration files first.
-	NewPassword func() string
-	TLS         TLS
+	// Login, if set, is asked whenever etcd has refused a request for its token, or for the lack of one.
+	Login Login
+	TLS   TLS
 
 	// BasePath is "/" + namespace + "/" + scope (row D-01).
 	BasePath string
@@ -55,6 +54,10 @@ type Options struct {
 	// Logger may be nil.
 	Logger *zap.Logger
 }
+
+// Login gives the user as it is configured now; ok is false if that is not known. Where etcd refuses that user, the one before is tried:
+// somebody who changes the password of a store in use writes it into the configuration files first.
+type Login func() (user, password string, ok bool)
 
 // TLS says how connections are secured. The files are read anew at each handshake, so renewed
 // certificates need no restart.

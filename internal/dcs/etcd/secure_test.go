@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -187,40 +188,57 @@ func TestUsersAndPasswords(t *testing.T) {
 	})
 }
 
-// A password is changed while the store is in use: first in the configuration, then in etcd.
-func TestAChangedPasswordIsTakenUp(t *testing.T) {
+// Users are changed while the store is in use: first in the configuration, then in etcd. No request fails.
+func TestChangedUsersAreTakenUp(t *testing.T) {
 	nd := startCluster(t, 1)[0]
-	enableUsers(t, nd)
-	s, err := etcd.New(etcd.Options{
-		Endpoints: []string{nd.client}, Username: "pgha", Password: "secret", BasePath: "/service/demo",
-		NewPassword: func() string { return "changed" },
-	})
+	var configured atomic.Pointer[[2]string]
+	var asked atomic.Int64
+	s, err := etcd.New(etcd.Options{Endpoints: []string{nd.client}, BasePath: "/service/demo", Login: func() (string, string, bool) {
+		asked.Add(1)
+		return configured.Load()[0], configured.Load()[1], true
+	}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.Close() })
-	if _, err := s.Load(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	conn := nd.conn(t)
-	root, err := pb.NewAuthClient(conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "root", Password: "root"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, root.Token)
-	if _, err := pb.NewAuthClient(conn).UserChangePassword(ctx, &pb.AuthUserChangePasswordRequest{Name: "pgha", Password: "changed"}); err != nil {
-		t.Fatal(err)
-	}
-	refused := 0
-	eventually(t, "the new password is used", func() (bool, string) {
-		_, err := s.Load(t.Context())
-		if errors.Is(err, dcs.ErrAuth) {
-			refused++
+	auth := pb.NewAuthClient(nd.conn(t))
+	ok := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
 		}
-		return err == nil, fmt.Sprint(err)
-	})
-	if refused == 0 {
-		t.Error("the old password was never refused: the case that this is about did not happen")
+	}
+	root := func() context.Context {
+		in, err := auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "root", Password: "root"})
+		ok(in, err)
+		return metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, in.Token)
+	}
+	password := func(to string) func() {
+		return func() {
+			ok(auth.UserChangePassword(root(), &pb.AuthUserChangePasswordRequest{Name: "pgha", Password: to}))
+		}
+	}
+	ok(s.Load(t.Context()))
+	for _, step := range []struct {
+		name, user, password string
+		inEtcd               func()
+	}{
+		{"etcd gets users", "pgha", "secret", func() { enableUsers(t, nd) }},
+		{"the token ends before etcd has the new password", "pgha", "changed", password("secret")},
+		{"etcd has it", "pgha", "changed", password("changed")},
+		{"the user loses its rights to another", "root", "root", func() {
+			ok(auth.UserRevokeRole(root(), &pb.AuthUserRevokeRoleRequest{Name: "pgha", Role: "pgha"}))
+		}},
+	} {
+		configured.Store(&[2]string{step.user, step.password})
+		step.inEtcd()
+		before := asked.Load()
+		if _, err := s.Load(t.Context()); err != nil {
+			t.Fatalf("%s: %v", step.name, err)
+		}
+		if asked.Load() == before {
+			t.Errorf("%s: etcd refused nothing: the case that this is about did not happen", step.name)
+		}
 	}
 }
 

@@ -57,7 +57,7 @@ func Programs() (dir string, remove func(), err error) {
 func WriteProgram(path string, content []byte) error {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
-	return os.WriteFile(path, content, 0o755) //nolint:gosec // the user postgres runs it
+	return os.WriteFile(path, content, 0o755)
 }
 
 func fill(dir, bin string) error {

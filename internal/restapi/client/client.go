@@ -40,13 +40,36 @@ type Options struct {
 type Client struct {
 	opts Options
 	user atomic.Pointer[url.Userinfo]
+	keys atomic.Pointer[keyPair] // nil: no certificate
 	tls  *tls.Config
 	http *http.Client
 }
 
-// Authenticate has all further requests sent as another user; an empty name is nobody.
-func (c *Client) Authenticate(username, password string) {
-	c.user.Store(url.UserPassword(username, password))
+// Authenticate has all further requests sent with the user and the certificate of o. An empty name is nobody. If the certificate cannot be
+// read, the one before stays.
+func (c *Client) Authenticate(o Options) error {
+	c.user.Store(url.UserPassword(o.Username, o.Password))
+	var keys *keyPair
+	if o.CertFile != "" {
+		keys = &keyPair{opts: o}
+		if _, err := keys.get(nil); err != nil {
+			return fmt.Errorf("api client: certificate: %w", err)
+		}
+	}
+	c.keys.Store(keys)
+	return nil
+}
+
+func (c *Client) certificate(i *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	none, keys := new(tls.Certificate), c.keys.Load()
+	if keys == nil {
+		return none, nil
+	}
+	cert, err := keys.get(i)
+	if err == nil && (i.SupportsCertificate(cert) != nil || !forClients(cert.Leaf)) {
+		cert = none // whoever can do without one would break off for a wrong one
+	}
+	return cert, err
 }
 
 // maxAnswer bounds what is read of one answer.
@@ -75,22 +98,6 @@ func New(o Options) (*Client, error) {
 			return nil, fmt.Errorf("api client: certificate authority: %s holds no certificate", o.CAFile)
 		}
 	}
-	if o.CertFile != "" {
-		keys := &keyPair{opts: o}
-		if _, err := keys.get(nil); err != nil {
-			return nil, fmt.Errorf("api client: certificate: %w", err)
-		}
-		t.GetClientCertificate = func(i *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert, err := keys.get(i)
-			if err != nil {
-				return nil, err
-			}
-			if wrong := i.SupportsCertificate(cert); wrong != nil || !forClients(cert.Leaf) {
-				cert = new(tls.Certificate) // none: whoever can do without one would break off for a wrong one
-			}
-			return cert, nil
-		}
-	}
 	c := &Client{opts: o, tls: t, http: &http.Client{
 		Transport: &http.Transport{
 			// No proxy: peers are named by address, and a proxy would answer for a dead one.
@@ -103,7 +110,10 @@ func New(o Options) (*Client, error) {
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
-	c.Authenticate(o.Username, o.Password)
+	t.GetClientCertificate = c.certificate
+	if err := c.Authenticate(o); err != nil {
+		return nil, err
+	}
 	return c, nil
 }
 

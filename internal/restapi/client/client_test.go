@@ -2,6 +2,12 @@ package client
 
 import (
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +15,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -375,4 +383,42 @@ func TestWhoWouldLeadIfAsked(t *testing.T) {
 			t.Errorf("%s: after a failover by hand: got %t", r.name, got)
 		}
 	}
+}
+
+func TestAnotherCertificateIsShownFromThenOn(t *testing.T) {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		for _, c := range r.TLS.PeerCertificates {
+			fmt.Fprint(w, c.Subject.CommonName)
+		}
+	}))
+	s.TLS = &tls.Config{ClientAuth: tls.RequestClientCert}
+	s.StartTLS()
+	defer s.Close()
+	c := newClient(t, Options{Insecure: true})
+	for _, step := range []struct {
+		file, shown string
+		fails       bool
+	}{{"", "", false}, {selfSigned(t, "one"), "one", false}, {selfSigned(t, "two"), "two", false}, {"/nonexistent", "two", true}, {"", "", false}} {
+		if err := c.Authenticate(Options{CertFile: step.file}); (err != nil) != step.fails {
+			t.Errorf("%q: %v", step.file, err)
+		}
+		if got, err := c.Do(t.Context(), http.MethodGet, s.URL, "/", nil); err != nil || got.Text != step.shown {
+			t.Errorf("%q: the server saw %q, %v, want %q", step.file, got.Text, err, step.shown)
+		}
+	}
+}
+
+// selfSigned is a file with a certificate and its key.
+func selfSigned(t *testing.T, name string) string {
+	t.Helper()
+	public, key, err := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: name}}
+	cert, certErr := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	der, keyErr := x509.MarshalPKCS8PrivateKey(key)
+	path := filepath.Join(t.TempDir(), name)
+	text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})...)
+	if err := errors.Join(err, certErr, keyErr, os.WriteFile(path, text, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return path
 }

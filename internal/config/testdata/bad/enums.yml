@@ -12,5 +12,5 @@ postgresql:
   data_dir: /data/pg
   authentication:
     replication: {username: replicator, password: rep-pass, sslmode: full, gssencmode: "yes", channel_binding: must, sslnegotiation: fast}
-log: {type: xml, level: LOUD, mode: 01777}
+log: {type: xml, level: LOUD, mode: 01777, format: '%(mesage)s', dateformat: '%Q'}
 watchdog: {mode: sometimes, safety_margin: -3, driver: mine, device: watchdog}

@@ -7,7 +7,9 @@ namespace: /service               # prefix of all keys in etcd
 log:
   type: json                      # plain or json
   level: INFO                     # DEBUG, INFO, WARNING, ERROR
-  dir: /var/log/pgha              # for pgha-agent.log; without it the log goes to standard error
+  format: [message, levelname: level, asctime: '@timestamp']  # for plain: '%(asctime)s %(levelname)s: %(message)s'
+  dateformat: '%Y-%m-%dT%H:%M:%S%z'
+  dir: /var/log/pgha              # for patroni.log; without it the log goes to standard error
   mode: 0640                      # of that file
   file_num: 4
   max_queue_size: 500

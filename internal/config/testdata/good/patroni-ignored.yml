@@ -20,8 +20,6 @@ thread_stack_size: 512kB
 ttl: 30
 loop_wait: 10
 log:
-  format: '%(asctime)s %(levelname)s: %(message)s'
-  dateformat: '%H:%M'
   traceback_level: DEBUG
   loggers: {patroni.postmaster: WARNING}
 kubernetes: {namespace: default}

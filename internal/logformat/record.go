@@ -1,0 +1,98 @@
+package logformat
+
+import (
+	"cmp"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.uber.org/zap/zapcore"
+)
+
+// record is an entry as a format sees it.
+type record struct {
+	zapcore.Entry
+	date  string
+	since time.Duration // the format was read
+}
+
+// attribute is a string, an int or a float64. Nil: Python's LogRecord has none of that name, or it means nothing here.
+func (r *record) attribute(name string) any {
+	level, number := r.level()
+	file := r.Caller.File[strings.LastIndexByte(r.Caller.File, '/')+1:]
+	switch name {
+	case "asctime":
+		return r.date
+	case "created":
+		return float64(r.Time.UnixMicro()) / 1e6
+	case "msecs":
+		return float64(r.Time.Nanosecond() / 1e6)
+	case "relativeCreated":
+		return float64(r.since.Microseconds()) / 1e3
+	case "levelname":
+		return level
+	case "levelno":
+		return number
+	case "message", "msg":
+		return r.Message
+	case "name":
+		return cmp.Or(r.LoggerName, "pgha")
+	case "pathname":
+		return r.Caller.File
+	case "filename":
+		return file
+	case "module":
+		return strings.TrimSuffix(file, ".go")
+	case "lineno":
+		return r.Caller.Line
+	case "funcName":
+		return strings.TrimPrefix(path.Ext(r.Caller.Function), ".")
+	case "process", "thread": // a goroutine has no thread of its own
+		return os.Getpid()
+	case "processName":
+		return "MainProcess"
+	case "threadName", "taskName":
+		return "MainThread"
+	}
+	return nil
+}
+
+// level is Python's name and number.
+func (r *record) level() (string, int) {
+	switch {
+	case r.Level < zapcore.InfoLevel:
+		return "DEBUG", 10
+	case r.Level == zapcore.InfoLevel:
+		return "INFO", 20
+	case r.Level == zapcore.WarnLevel:
+		return "WARNING", 30
+	case r.Level == zapcore.ErrorLevel:
+		return "ERROR", 40
+	}
+	return "CRITICAL", 50
+}
+
+// convert gives a value the type that a verb of package fmt takes. Python does that unasked.
+func convert(value any, verb byte) any {
+	var number float64
+	var text string
+	switch v := value.(type) {
+	case int:
+		number, text = float64(v), strconv.Itoa(v)
+	case float64:
+		if number, text = v, strconv.FormatFloat(v, 'f', -1, 64); !strings.Contains(text, ".") {
+			text += ".0"
+		}
+	default:
+		return value
+	}
+	switch verb {
+	case 's':
+		return text
+	case 'd', 'x', 'X', 'o':
+		return int64(number)
+	}
+	return number
+}

@@ -120,7 +120,7 @@ func (a *app) writeConfig(ctx context.Context, s *session, c *cluster.State, bef
 	if err := a.checkConfig(c, before, after); err != nil {
 		return err
 	}
-	if err := ask.confirm("Apply these changes to cluster " + c.Scope + "?"); errors.Is(err, errAborted) && a.env.patronictl {
+	if err := ask.confirm(ask.words("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?")); errors.Is(err, errAborted) && a.env.patronictl {
 		return nil // no is an answer, too
 	} else if err != nil {
 		return err

@@ -54,7 +54,7 @@ func (a *app) flushRestarts(ctx context.Context, s *session, c *cluster.State, n
 	if err != nil {
 		return err
 	}
-	if err := a.confirmOn(c, force, "drop the scheduled restarts of "+cluster.JoinNames(members)); err != nil {
+	if err := a.confirmOn(c, force, "drop the scheduled restarts of "+cluster.JoinNames(members), sureTo("flush", members)); err != nil {
 		return err
 	}
 	res := &results{app: a}
@@ -81,7 +81,7 @@ func (a *app) flushSwitchover(ctx context.Context, s *session, c *cluster.State,
 		res.add(actionResult{Action: "flush switchover", OK: true, Message: "no pending scheduled switchover", old: "No pending scheduled switchover"})
 		return res.finish("flush")
 	}
-	if err := a.confirmOn(c, force, "drop the switchover scheduled for "+c.Failover.ScheduledAt.UTC().Format("2006-01-02T15:04:05Z")); err != nil {
+	if err := a.confirmOn(c, force, "drop the switchover scheduled for "+c.Failover.ScheduledAt.UTC().Format("2006-01-02T15:04:05Z"), ""); err != nil {
 		return err
 	}
 	for _, m := range leaderFirst(c) {

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -14,7 +15,7 @@ import (
 )
 
 // Called by the name patronictl, through a link, this program keeps that tool's habits, for scripts that were written for it:
-// its tables, its wording of errors, an exit status of 0 where an agent refuses, and answers that are read from a pipe.
+// its tables, its questions, its wording of errors, an exit status of 0 where an agent refuses, and answers that are read from a pipe.
 
 func calledPatronictl(program string) bool { return filepath.Base(program) == "patronictl" }
 
@@ -29,6 +30,26 @@ func patronictlWords(err error, hint string) string {
 		}
 	}
 	return text
+}
+
+// sureTo is patronictl's question before something is done to members.
+func sureTo(action string, members []cluster.Member) string {
+	return "Are you sure you want to " + action + " members " + cluster.JoinNames(members) + "?"
+}
+
+// inAnHour is the example in its questions for a time.
+func (a *app) inAnHour() string { return a.env.now().Add(time.Hour).Format("2006-01-02T15:04") }
+
+// oldMoveQuestion is its question before a switchover or a failover.
+func oldMoveQuestion(c *cluster.State, opt moveOptions) string {
+	what := opt.Word() + " cluster " + c.Scope
+	if !opt.At.IsZero() {
+		what = "schedule switchover of cluster " + c.Scope + " at " + opt.At.Format("2006-01-02T15:04:05-07:00")
+	}
+	if c.Leader.Present {
+		what += ", demoting current leader " + c.Leader.Name
+	}
+	return "Are you sure you want to " + what + "?"
 }
 
 // show prints a cluster before something is done to it, and afterwards.

@@ -25,15 +25,27 @@ func newAsker(e *env, force bool) *asker {
 // canAsk says whether somebody is there to answer.
 func (a *asker) canAsk() bool { return !a.force && (a.env.stdinTTY || a.env.patronictl) }
 
+// words chooses between the own question and that of patronictl, for which scripts wait.
+func (a *asker) words(own, old string, args ...any) string {
+	if a.env.patronictl {
+		return fmt.Sprintf(old, args...)
+	}
+	return own
+}
+
 // line asks for one line; an empty answer gives def.
 func (a *asker) line(question, def string) (string, error) {
 	if def != "" {
 		question += " [" + def + "]"
 	}
-	fmt.Fprintf(a.env.stderr, "%s: ", question)
+	out := a.env.stderr
+	if a.env.patronictl {
+		out = a.env.stdout
+	}
+	fmt.Fprintf(out, "%s: ", question)
 	text, err := a.in.ReadString('\n')
 	if err != nil && (err != io.EOF || text == "") {
-		fmt.Fprintln(a.env.stderr)
+		fmt.Fprintln(out)
 		return "", errAborted
 	}
 	text = strings.TrimSpace(text)

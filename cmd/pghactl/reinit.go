@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -73,7 +74,7 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 	for _, m := range members {
 		a.env.say("cluster %s: member %s (%s, %s): its data is replaced by a copy%s", c.Scope, m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m), reinitWarning(c, m))
 	}
-	if err := ask.confirm("Go ahead?"); err != nil {
+	if err := ask.confirm(ask.words("Go ahead?", "%s", sureTo("reinitialize", members))); err != nil {
 		return err
 	}
 	res := &results{app: a}
@@ -112,7 +113,8 @@ func (a *app) reinitMembers(c *cluster.State, names []string, ask *asker) ([]clu
 		if !ask.canAsk() {
 			return nil, withHint(usagef("which member?"), "name the members to rebuild: pghactl reinit %s MEMBER…", c.Scope)
 		}
-		answer, err := ask.line("Which member do you want to rebuild ("+cluster.JoinNames(c.Members)+")", "")
+		standbys := cluster.JoinNames(slices.DeleteFunc(slices.Clone(c.Members), c.IsLeader))
+		answer, err := ask.line(ask.words("Which member do you want to rebuild ("+standbys+")", "Which member do you want to reinitialize [%s]? []", standbys), "")
 		if err != nil {
 			return nil, err
 		}
@@ -147,7 +149,7 @@ func (a *app) startReinit(ctx context.Context, s *session, m cluster.Member, ask
 	busy := rep.Code == http.StatusServiceUnavailable && strings.HasSuffix(rep.Text, " already in progress")
 	if busy && ask.canAsk() && !opt.cancel {
 		a.env.say("member %s: %s", m.Name, rep.Text)
-		if ask.confirm("Cancel it and rebuild the member anyway?") == nil {
+		if ask.confirm(ask.words("Cancel it and rebuild the member anyway?", "Do you want to cancel it and reinitialize anyway?")) == nil {
 			body["force"] = true
 			rep, err = s.ask(ctx, m, http.MethodPost, "/reinitialize", body)
 		}

@@ -80,7 +80,7 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 	defer s.close()
 	ask := newAsker(a.env, opt.force)
 	if a.env.patronictl && opt.scheduled == "" && ask.canAsk() {
-		answer, err := ask.line("When should the restart take place", "now")
+		answer, err := ask.line("When should the restart take place (e.g. "+a.inAnHour()+") ", "now")
 		if err != nil {
 			return err
 		}
@@ -108,26 +108,34 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 			what += fmt.Sprintf(" (%s is the leader: writes stop meanwhile)", m.Name)
 		}
 	}
-	if err := a.confirmOn(c, opt.force, what); err != nil {
+	old := sureTo("restart", members)
+	if !at.IsZero() {
+		old = strings.Replace(sureTo("schedule restart of", members), "?", " at "+at.Format("2006-01-02 15:04:05-07:00")+"?", 1)
+	}
+	if err := a.confirmOn(c, opt.force, what, old); err != nil {
 		return err
 	}
 	if a.env.patronictl && opt.version == "" && ask.canAsk() {
-		if opt.version, err = ask.line("Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)", ""); err != nil {
+		if opt.version, err = ask.line("Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)  []", ""); err != nil {
 			return err
 		}
 	}
 	return a.restartAll(ctx, s, members, opt, at)
 }
 
-// confirmOn says what will happen to a cluster and asks.
-func (a *app) confirmOn(c *cluster.State, force bool, what string) error {
+// confirmOn says what will happen to a cluster and asks. old is patronictl's question; empty: it has none.
+func (a *app) confirmOn(c *cluster.State, force bool, what, old string) error {
+	if a.env.patronictl && old == "" {
+		return nil
+	}
 	if a.env.patronictl {
 		if err := a.show(a.env.stdout, cluster.ViewOf(c, "")); err != nil {
 			return err
 		}
 	}
 	a.env.say("cluster %s: %s", c.Scope, what)
-	return newAsker(a.env, force).confirm("Go ahead?")
+	ask := newAsker(a.env, force)
+	return ask.confirm(ask.words("Go ahead?", "%s", old))
 }
 
 // restartMembers chooses and orders the members.
@@ -261,7 +269,7 @@ func (a *app) runReload(ctx context.Context, args []string, role string, force b
 	if err != nil {
 		return err
 	}
-	if err := a.confirmOn(c, force, "reload the configuration of "+cluster.JoinNames(members)); err != nil {
+	if err := a.confirmOn(c, force, "reload the configuration of "+cluster.JoinNames(members), sureTo("reload", members)); err != nil {
 		return err
 	}
 	res := &results{app: a}

@@ -49,7 +49,8 @@ func (a *app) promoteCluster(ctx context.Context, name string, force bool, limit
 	if !c.Config.StandbyCluster && !config.NamesStandbyCluster(c.Config.Raw) {
 		return fmt.Errorf("cluster %s is not a standby cluster", c.Scope)
 	}
-	if err := newAsker(a.env, force).confirm("Promote the standby cluster " + c.Scope + "?"); err != nil {
+	ask := newAsker(a.env, force)
+	if err := ask.confirm(ask.words("Promote the standby cluster "+c.Scope+"?", "Are you sure you want to promote %s cluster?", c.Scope)); err != nil {
 		return err
 	}
 	if err := s.patchConfig(ctx, c, map[string]any{"standby_cluster": nil}); err != nil {

@@ -118,11 +118,11 @@ func (a *app) runMove(ctx context.Context, name string, opt moveOptions) error {
 	}
 	if a.env.patronictl && opt.Failover && c.Config.SyncMode != "" && c.Sync.Leader != "" && !c.InSync(opt.Candidate) {
 		// Whoever is used to patronictl answers twice.
-		if err := ask.confirm("Are you sure you want to fail over to the asynchronous member " + opt.Candidate + "?"); err != nil {
+		if err := ask.confirm("Are you sure you want to failover to the asynchronous node " + opt.Candidate + "?"); err != nil {
 			return err
 		}
 	}
-	if err := ask.confirm(moveQuestion(c, opt)); err != nil {
+	if err := ask.confirm(ask.words(moveQuestion(c, opt), "%s", oldMoveQuestion(c, opt))); err != nil {
 		return err
 	}
 	if opt.Failover { // a switchover names its leader, and the agents compare it
@@ -161,7 +161,7 @@ func (a *app) completeMove(c *cluster.State, opt *moveOptions, ask *asker) (err 
 		if !opt.Failover {
 			question += ", empty for the best one"
 		}
-		if opt.Candidate, err = ask.line(question, ""); err != nil {
+		if opt.Candidate, err = ask.line(ask.words(question, "Candidate ['%s'] []", strings.ReplaceAll(cluster.JoinNames(candidates), ", ", "', '")), ""); err != nil {
 			return err
 		}
 	}
@@ -169,7 +169,7 @@ func (a *app) completeMove(c *cluster.State, opt *moveOptions, ask *asker) (err 
 		return withHint(usagef("a failover needs a candidate"), "name it: --candidate %s", candidates[0].Name)
 	}
 	if !opt.Failover && opt.scheduled == "" && ask.canAsk() {
-		answer, err := ask.line("When (such as 2031-05-04T03:00Z or +30m)", "now")
+		answer, err := ask.line(ask.words("When (such as 2031-05-04T03:00Z or +30m)", "When should the switchover take place (e.g. %s ) ", a.inAnHour()), "now")
 		if err != nil {
 			return err
 		}
@@ -182,7 +182,11 @@ func (a *app) completeMove(c *cluster.State, opt *moveOptions, ask *asker) (err 
 // completeLeader settles whom a switchover takes the leader key from.
 func (a *app) completeLeader(c *cluster.State, opt *moveOptions, ask *asker) (err error) {
 	if opt.Leader == "" && a.env.patronictl && ask.canAsk() {
-		if opt.Leader, err = ask.line("Primary", c.Leader.Name); err != nil {
+		role := "Primary"
+		if c.Config.StandbyCluster {
+			role = "Standby Leader"
+		}
+		if opt.Leader, err = ask.line(role, c.Leader.Name); err != nil {
 			return err
 		}
 	}

@@ -57,6 +57,7 @@ type row struct {
 	takes string // what its value is; empty: it has none
 	check func(string) error
 	drop  string // why it is not passed on
+	spare bool   // the program does its work without it: what would be refused is dropped
 	never string // why it cannot work
 }
 
@@ -76,6 +77,9 @@ func (p Program) Judge(given []Option, major int) Outcome {
 	for _, g := range given {
 		g.Name = strings.TrimLeft(strings.TrimSpace(g.Name), "-")
 		o, drop, refuse := p.judge(g, major)
+		if refuse != "" && slices.ContainsFunc(p.rows, func(r row) bool { return r.name == g.Name && r.spare }) {
+			drop, refuse = refuse, ""
+		}
 		switch {
 		case refuse != "":
 			out.Refused = append(out.Refused, Remark{g.Name, g.Value, refuse})
@@ -109,8 +113,6 @@ func (p Program) judge(g Option, major int) (o Option, drop, refuse string) {
 	switch {
 	case r.never != "":
 		return o, "", r.never
-	case r.drop != "" && r.check != nil && value != "" && r.check(value) != nil:
-		return o, "", r.check(value).Error()
 	case r.drop != "":
 		return o, r.drop, ""
 	case major > 0 && major < r.since:

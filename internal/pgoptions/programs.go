@@ -5,7 +5,7 @@ package pgoptions
 func BaseBackup() Program {
 	return Program{Name: "pg_basebackup", rows: []row{
 		{name: "pgdata", short: "D", takes: "DIRECTORY", drop: whyOurs + ", to postgresql.data_dir"},
-		{name: "format", short: "F", takes: "plain", check: plainFormat, drop: whyOurs},
+		{name: "format", short: "F", takes: "plain", drop: "a server needs the plain format"},
 		{name: "max-rate", short: "r", takes: "RATE, e.g. 100M", check: maxRate},
 		{name: "write-recovery-conf", short: "R", drop: whyOurs},
 		{name: "target", short: "t", since: 15, takes: "TARGET", never: "remove it: the copy must arrive here"},
@@ -14,7 +14,7 @@ func BaseBackup() Program {
 		{name: "wal-method", short: "X", takes: "METHOD", drop: whyOurs},
 		{name: "xlog-method", takes: "METHOD", drop: whyOurs},
 		{name: "gzip", short: "z", drop: "a data directory is not compressed; compress: server-gzip packs it on its way"},
-		{name: "compress", short: "Z", takes: "server-gzip", since: 15, check: compression},
+		{name: "compress", short: "Z", takes: "server-gzip", since: 15, check: compression, spare: true},
 		{name: "checkpoint", short: "c", takes: "fast or spread", check: oneOf("fast", "spread")},
 		{name: "create-slot", short: "C", drop: whyOurs},
 		{name: "slot", short: "S", takes: "NAME", drop: whyOurs},

@@ -213,7 +213,8 @@ func TestWhatIsWrittenForAnOption(t *testing.T) {
 		{Option{Name: "check", Value: "fast"}, "want its whole name: checkpoint"},
 		{Option{Name: "nonsense"}, "pg_basebackup has no such option: remove it"},
 		{Option{Name: ""}, "pg_basebackup has no such option: remove it"},
-		{Option{Name: "format", Value: "tar"}, "remove it: a server needs the plain format"},
+		{Option{Name: "format", Value: "tar"}, "dropped"},
+		{Option{Name: "compress", Value: "gzip"}, "dropped"},
 		{Option{Name: "label", Value: "a\nb"}, "want a value without line breaks and other control characters"},
 	} {
 		out := BaseBackup().Judge([]Option{c.given}, 0)

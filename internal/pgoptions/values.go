@@ -18,13 +18,6 @@ func absolute(s string) error {
 	return nil
 }
 
-func plainFormat(s string) error {
-	if s != "p" && s != "plain" {
-		return errors.New("remove it: a server needs the plain format")
-	}
-	return nil
-}
-
 // maxRate is a number of kB/s, or one with k or M behind it.
 func maxRate(s string) error {
 	const least, most = 32, 1 << 20

@@ -20,7 +20,11 @@ import (
 func findPrograms(ctx context.Context, c *config.Config) error {
 	p := &c.PostgreSQL
 	if p.BinDir != "" {
-		major, err := postgres.ProgramMajor(ctx, filepath.Join(p.BinDir, p.BinName.Postgres))
+		server := p.BinName.Postgres
+		if !filepath.IsAbs(server) {
+			server = filepath.Join(p.BinDir, server)
+		}
+		major, err := postgres.ProgramMajor(ctx, server)
 		if err != nil {
 			return err
 		}

@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -16,6 +18,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/pgha/pgha/cmd/internal/consensus"
 	"github.com/pgha/pgha/internal/agent"
@@ -66,7 +69,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	if err := needPrograms(c); err != nil {
 		return nil, err
 	}
-	if p.store, err = openStore(c, log, func() (string, string, bool) { return etcdLogin(path) }); err != nil {
+	if p.store, err = openStore(c, log, etcdLogin(func() (*config.Config, error) { return config.Load(path, os.Environ()) })); err != nil {
 		return nil, err
 	}
 	if p.pg, err = postgres.New(postgresOptions(c, who, scriptEnv), log.Named("postgres")); err != nil {
@@ -96,13 +99,29 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	return p, nil
 }
 
-// etcdLogin is the user that stands in the configuration now, if that can be read.
-func etcdLogin(path string) (user, password string, ok bool) {
-	c, err := config.Load(path, os.Environ())
-	if err != nil {
+// loginPatience is how long a log-in to etcd waits for the configuration to be read. Its disk may hang, and the lease must be renewed.
+const loginPatience = 100 * time.Millisecond
+
+// etcdLogin gives the user that stands in the configuration now, or else the one that was read last.
+func etcdLogin(load func() (*config.Config, error)) etcd.Login {
+	var reading singleflight.Group
+	var last atomic.Pointer[config.Etcd3]
+	return func() (user, password string, ok bool) {
+		select {
+		case <-time.After(loginPatience):
+		case <-reading.DoChan("", func() (any, error) {
+			c, err := load()
+			if err == nil {
+				last.Store(&c.Etcd3)
+			}
+			return nil, err
+		}):
+		}
+		if e := last.Load(); e != nil {
+			return e.Username, e.Password.Reveal(), true
+		}
 		return "", "", false
 	}
-	return c.Etcd3.Username, c.Etcd3.Password.Reveal(), true
 }
 
 // nameInForce lets a member that was renamed while its vote may stand keep its name for this life of the agent, which
@@ -215,10 +234,13 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := findPrograms(context.Background(), c); err != nil {
-		log.Warn("PostgreSQL's programs", zap.Error(err)) // those that were found at the start stay in use
+	missing := findPrograms(context.Background(), c)
+	if missing != nil {
+		log.Warn("PostgreSQL's programs", zap.Error(missing))
 	}
-	p.pg.Reconfigure(postgresOptions(c, owner{}, nil)) // before the agent writes the server's files
+	now, unusable := takenOver(p.pg.Options(), postgresOptions(c, owner{}, nil), missing)
+	p.agent.NoteReloaded("postgresql.bin_name", unusable)
+	p.pg.Reconfigure(now) // before the agent writes the server's files
 	p.newest.Store(c)
 	go func() {
 		p.renew.Lock()
@@ -226,6 +248,18 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 		p.takeOver(p.newest.Load())
 	}()
 	return c, nil
+}
+
+// takenOver keeps the names of the programs that are in use, unless the new ones were found in the directory that is. The error says why.
+func takenOver(old, now postgres.Options, missing error) (postgres.Options, error) {
+	if missing == nil && now.BinDir != old.BinDir {
+		missing = errors.New("they are names in another bin_dir, which waits for a restart of the agent")
+	}
+	if missing == nil || maps.Equal(now.BinNames, old.BinNames) {
+		return now, nil
+	}
+	now.BinNames = old.BinNames
+	return now, missing
 }
 
 func (p *parts) takeOver(c *config.Config) {

@@ -6,12 +6,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -135,6 +137,48 @@ func TestAnOldPostgreSQLIsRefusedAtOnce(t *testing.T) {
 		}
 		if err := needPrograms(c); errors.Is(err, errTooOld) != refused || !refused && err != nil {
 			t.Errorf("%s: %v", version, err)
+		}
+	}
+}
+
+func TestALogInDoesNotWaitForADiskThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := make(chan string, 1)
+		login := etcdLogin(func() (*config.Config, error) { return &config.Config{Etcd3: config.Etcd3{Username: <-disk}}, nil })
+		wants := func(want string) {
+			t.Helper()
+			if got, _, ok := login(); got != want || ok != (want != "") {
+				t.Errorf("got %q, %t, want %q", got, ok, want)
+			}
+		}
+		wants("")
+		disk <- "first"
+		synctest.Wait()
+		wants("first") // it hangs again
+		disk <- "second"
+		synctest.Wait()
+		disk <- "third"
+		wants("third")
+	})
+}
+
+func TestNamesOfProgramsAreTakenOverOnlyIfTheyWereFound(t *testing.T) {
+	named := func(dir, name string) postgres.Options {
+		return postgres.Options{BinDir: dir, BinNames: map[string]string{"postgres": name}}
+	}
+	for _, c := range []struct {
+		read    postgres.Options
+		missing error
+		want    string
+		told    bool
+	}{
+		{named("/bin", "new"), nil, "new", false},
+		{named("/bin", "typo"), os.ErrNotExist, "old", true},
+		{named("/opt", "new"), nil, "old", true},
+		{named("", "old"), os.ErrNotExist, "old", false}, // packages are being upgraded
+	} {
+		if got, err := takenOver(named("/bin", "old"), c.read, c.missing); got.BinNames["postgres"] != c.want || (err != nil) != c.told {
+			t.Errorf("%+v: got %v, %v", c, got.BinNames, err)
 		}
 	}
 }

@@ -235,6 +235,7 @@ func (a *Agent) ReloadNow() error {
 		return fmt.Errorf("reload: the old configuration stays: %w", err)
 	}
 	a.facts.with(func(f *facts) {
+		f.listens.keep(f.cfg.PostgreSQL)
 		f.configure(keepIdentity(f.cfg, c), f.dynamic)
 		f.AppliedConfig, f.Unread = 0, true // its certificates and included files may have changed, too
 		f.reloadAsked = f.Local.Server == election.ServerRunning

@@ -11,7 +11,10 @@ import (
 // listening is where a server is reached that was started with an earlier configuration, perhaps.
 type listening struct {
 	postmaster int
-	host, port string
+	hosts      []string
+	port       string
+	// told is its address by the configuration in which postgresql.listen was listen.
+	listen, told string
 }
 
 // noteAddress takes up where the server listens, once for each server.
@@ -26,14 +29,28 @@ func (w *serverLook) noteAddress(postmaster int, answering bool) {
 	if known || !answering {
 		return
 	}
-	host, port := w.pg.ListensOn()
-	w.facts.with(func(f *facts) { f.listens = listening{postmaster, host, port} })
+	hosts, port := w.pg.ListensOn()
+	w.facts.with(func(f *facts) {
+		f.listens = listening{postmaster: postmaster, hosts: hosts, port: port}
+		f.listens.keep(f.cfg.PostgreSQL)
+	})
+}
+
+// keep remembers what others are told by a configuration, before another one takes its place.
+func (l *listening) keep(p config.PostgreSQL) {
+	if l.postmaster != 0 && (l.told == "" || l.listen == p.Listen) {
+		l.listen, l.told = p.Listen, connectAddress(p, *l)
+	}
 }
 
 // connectAddress is what others are told to connect to. Where postgresql.listen was changed while the server runs on, that
-// is the old address until the server restarts: nobody answers at the new one, and every standby would lose its stream. What
-// connect_address has from elsewhere (a name, a forwarded port) stays.
+// is the old address until the server restarts: nobody answers at the new one, and every standby would lose its stream. An agent
+// that began after the change knows the old address from the server alone: what connect_address has from elsewhere (a name, a forwarded
+// port) stays then.
 func connectAddress(p config.PostgreSQL, now listening) string {
+	if now.told != "" && now.listen != p.Listen && !now.is(p) {
+		return now.told
+	}
 	host, port, err := net.SplitHostPort(p.ConnectAddress)
 	if err != nil {
 		return p.ConnectAddress
@@ -42,11 +59,17 @@ func connectAddress(p config.PostgreSQL, now listening) string {
 	if now.port != "" && port == strconv.Itoa(listen) {
 		port = now.port
 	}
-	everywhere := []string{"", "*", "0.0.0.0", "::"}
-	if slices.Contains(hosts, host) && !slices.Contains(everywhere, now.host) && !slices.Contains(hosts, now.host) {
-		host = now.host
+	answers := func(at string) bool { return slices.Contains([]string{host, "", "*", "0.0.0.0", "::"}, at) }
+	if len(now.hosts) > 0 && !slices.ContainsFunc(now.hosts, answers) && slices.Contains(hosts, host) {
+		host = now.hosts[max(0, slices.IndexFunc(now.hosts, func(at string) bool { return at != "localhost" && !net.ParseIP(at).IsLoopback() }))]
 	}
 	return net.JoinHostPort(host, port)
+}
+
+// is says that the server listens as a configuration has it.
+func (l listening) is(p config.PostgreSQL) bool {
+	hosts, port := p.ListenAddresses()
+	return slices.Equal(hosts, l.hosts) && strconv.Itoa(port) == l.port
 }
 
 // serverURL is the connection address that members/<name> shows. Callers hold the facts.

@@ -14,17 +14,45 @@ func TestOthersAreToldWhereTheServerReallyListens(t *testing.T) {
 		now                   listening
 		want                  string
 	}{
-		{"as configured", "0.0.0.0:5432", "10.0.0.1:5432", listening{1, "0.0.0.0", "5432"}, "10.0.0.1:5432"},
+		{"as configured", "0.0.0.0:5432", "10.0.0.1:5432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
 		{"no server yet", "0.0.0.0:5432", "10.0.0.1:5432", listening{}, "10.0.0.1:5432"},
-		{"another port from the next start on", "0.0.0.0:6432", "10.0.0.1:6432", listening{1, "0.0.0.0", "5432"}, "10.0.0.1:5432"},
-		{"a forwarded port", "0.0.0.0:6432", "db.example.org:15432", listening{1, "*", "5432"}, "db.example.org:15432"},
-		{"another address from the next start on", "10.0.0.9:5432", "10.0.0.9:5432", listening{1, "10.0.0.1", "5432"}, "10.0.0.1:5432"},
-		{"another name for the same", "0.0.0.0:5432", "new.example.org:5432", listening{1, "0.0.0.0", "5432"}, "new.example.org:5432"},
-		{"one of several", "10.0.0.1,127.0.0.1:5432", "10.0.0.1:5432", listening{1, "127.0.0.1", "5432"}, "10.0.0.1:5432"},
-		{"version 6", "[::1]:6432", "[::1]:6432", listening{1, "::1", "5432"}, "[::1]:5432"},
+		{"another port from the next start on", "0.0.0.0:6432", "10.0.0.1:6432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
+		{"a forwarded port", "0.0.0.0:6432", "db.example.org:15432", on("5432", "*"), "db.example.org:15432"},
+		{"another address from the next start on", "10.0.0.9:5432", "10.0.0.9:5432", on("5432", "10.0.0.1"), "10.0.0.1:5432"},
+		{"another name for the same", "0.0.0.0:5432", "new.example.org:5432", on("5432", "0.0.0.0"), "new.example.org:5432"},
+		{"one of several", "10.0.0.1,127.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"the first of several goes", "10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"the second of several changes", "127.0.0.1,10.0.0.2:5432", "10.0.0.2:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"version 6", "[::1]:6432", "[::1]:6432", on("5432", "::1"), "[::1]:5432"},
 	} {
 		if got := connectAddress(config.PostgreSQL{Listen: tc.listen, ConnectAddress: tc.connect}, tc.now); got != tc.want {
 			t.Errorf("%s: %s, want %s", tc.name, got, tc.want)
+		}
+	}
+}
+
+func on(port string, hosts ...string) listening {
+	return listening{postmaster: 1, hosts: hosts, port: port}
+}
+
+func TestAReloadTellsNoAddressAtWhichTheServerDoesNotListenYet(t *testing.T) {
+	a := idle(t, Options{})
+	file := &config.Config{PostgreSQL: config.PostgreSQL{Listen: "10.0.0.1:5432", ConnectAddress: "10.0.0.1:5432"}}
+	a.facts.configure(file, config.DefaultDynamic())
+	a.facts.listens = on("5432", "10.0.0.1")
+	a.opt.Reload = func() (*config.Config, error) { return file, nil }
+	for _, step := range []struct{ listen, connect, want string }{
+		{"10.0.0.1:5432", "old.example.org:5432", "old.example.org:5432"},
+		{"0.0.0.0:5432", "10.0.0.2:5432", "old.example.org:5432"},
+		{"10.0.0.2:6432", "new.example.org:16432", "old.example.org:5432"},
+		{"10.0.0.1:5432", "10.0.0.1:5432", "10.0.0.1:5432"},
+	} {
+		file = &config.Config{PostgreSQL: config.PostgreSQL{Listen: step.listen, ConnectAddress: step.connect}}
+		if err := a.ReloadNow(); err != nil {
+			t.Fatal(err)
+		}
+		if got := a.facts.serverURL(); got != "postgres://"+step.want+"/" {
+			t.Errorf("%+v: got %s", step, got)
 		}
 	}
 }

@@ -7,10 +7,14 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/fencer/wire"
 )
 
 // restore takes over what the fencer before left: the token first of all. A deadline that passed
@@ -96,8 +100,36 @@ func (s *server) findUnknownServer() (found bool) {
 	s.log.Warn("somebody else has started this server", slog.Int("pid", r.pid))
 	s.own.warn(s.log, s.claim())
 	s.take(r, nil)
+	s.followServer()
 	s.saveSoon()
 	return true
+}
+
+// followServer moves the fence on the wire to a server that somebody else has started: the configuration may have changed since the last start.
+func (s *server) followServer() {
+	pidFile, _ := os.ReadFile(filepath.Join(s.opts.DataDir, "postmaster.pid")) // without it nothing is known
+	s.mu.Lock()
+	last := s.d.Wire
+	s.mu.Unlock()
+	if now := movedTo(last, pidFile); !now.Equal(last) {
+		s.setEndpoint(now, true)
+	}
+}
+
+// movedTo is last, unless postmaster.pid says that the server listens elsewhere. That file names the first address alone: if that one is
+// new, the fence is for the port on every address.
+func movedTo(last wire.Endpoint, pidFile []byte) wire.Endpoint {
+	lines := append(strings.Split(string(pidFile), "\n"), make([]string, 6)...)
+	port, _ := strconv.Atoi(strings.TrimSpace(lines[3]))
+	first := wire.NewEndpoint(lines[5:6], port)
+	covered := len(last.Addresses) == 0 || lines[5] == "" || len(first.Addresses) > 0 && slices.Contains(last.Addresses, first.Addresses[0])
+	switch {
+	case last.IsZero() || first.IsZero():
+		return last
+	case covered: // another server of the machine may have that port at another address
+		return wire.Endpoint{Port: first.Port, Addresses: last.Addresses}
+	}
+	return wire.Endpoint{Port: first.Port}
 }
 
 // adoptUnknownServer is findUnknownServer for an agent that sees a server of which this fencer does not know.

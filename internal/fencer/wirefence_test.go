@@ -410,3 +410,24 @@ func TestTheNextFencerIsRootToo(t *testing.T) {
 	}
 	must(t, c.Renew(b.ctx(), 1, 12, Now()+2*time.Minute))
 }
+
+// The configuration has changed since the last start, and the next one is by hand.
+func TestTheWireFenceFollowsAServerThatSomebodyElseHasStarted(t *testing.T) {
+	last := ListensAt([]string{"10.0.0.1", "localhost"}, 5432)
+	for where, want := range map[string]wire.Endpoint{
+		"5432\n/tmp\n10.0.0.1":  last,
+		"5432\n/tmp\nlocalhost": last,
+		"5432\n/tmp":            last, // it has not written its address yet
+		"":                      last,
+		"6432\n/tmp\n10.0.0.1":  {Port: 6432, Addresses: last.Addresses},
+		"5432\n/tmp\n10.0.0.2":  {Port: 5432},
+		"5432\n/tmp\n*":         {Port: 5432},
+	} {
+		if got := movedTo(last, []byte("7\n/data\n1700000000\n"+where+"\n")); !got.Equal(want) {
+			t.Errorf("%q: got %v, want %v", where, got, want)
+		}
+	}
+	if got := movedTo(wire.Endpoint{}, []byte("7\n/data\n1\n6432\n")); !got.IsZero() {
+		t.Errorf("with wire_fence off: got %v", got)
+	}
+}

@@ -404,7 +404,7 @@ func (s *Server) StartArgs() (bin string, args, env []string) {
 func ListensBy(args []string) (addresses []string, port int) {
 	for _, a := range args {
 		if list, ok := strings.CutPrefix(a, "--listen_addresses="); ok {
-			addresses = strings.Split(list, ",")
+			addresses = strings.Split(strings.ReplaceAll(list, " ", ""), ",")
 		}
 		if number, ok := strings.CutPrefix(a, "--port="); ok {
 			port, _ = strconv.Atoi(number)

@@ -43,14 +43,18 @@ func (s *Server) readPostmasterFile() (postmasterFile, error) {
 	return postmasterFile{PID: max(pid, -pid), Port: line(3), SocketDir: line(4), Host: line(5), Single: pid < 0, Status: line(7)}, nil
 }
 
-// ListensOn is where the running server is reached, as it was started: the first of its addresses and its port. Empty: not
-// known. The configuration may say something else by now, which counts from the next start.
-func (s *Server) ListensOn() (host, port string) {
+// ListensOn is where the running server is reached, as it was started: its addresses and its port. Of one that was started by hand only the
+// first address is known. Empty: not known. The configuration may say something else by now, which counts from the next start.
+func (s *Server) ListensOn() (hosts []string, port string) {
 	pm, err := s.readPostmasterFile()
 	if err != nil {
-		return "", ""
+		return nil, ""
 	}
-	return pm.Host, pm.Port
+	started, _ := os.ReadFile(s.inData("postmaster.opts")) // each argument is in double quotes
+	if hosts, _ = ListensBy(strings.Split(string(started), `"`)); len(hosts) == 0 {
+		hosts = []string{pm.Host}
+	}
+	return hosts, pm.Port
 }
 
 // Runs says that a server works on the data directory, whoever has started it. A session of a single user is none.

@@ -136,6 +136,15 @@ func TestLifeOfAReload(t *testing.T) {
 		}
 		follows(port)
 		has(s, fmt.Sprintf("/proc/%d/cmdline", primary.PostmasterPID()), "started-so")
+
+		s.Log("it moves back, by hand in a pause")
+		s.pause(true)
+		reload(s, func(_, _ map[string]any) {})
+		has(s, filepath.Join(primary.DataDir(), "postgresql.conf"), fmt.Sprintf(`port = '%d'`, primary.PGPort))
+		s.byHand(primary, `pg_ctl -D . -w -m fast stop && pg_ctl -D . -w -l "$1" start`)
+		s.pause(false)
+		has(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, primary.PGPort))
+		s.settle()
 	})
 	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "in force") {
 		t.Errorf("agent %d, before %d: %s %v", primary.AgentPID(), agent, out, err)

@@ -135,54 +135,79 @@ func markSent(ctx context.Context) {
 func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *endpoint) (T, error)) (T, error) {
 	// Without this a server that lost its leader would sit on the request instead of saying so.
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+	with := func(token string) (T, error) {
+		if token == "" {
+			return call(ctx, e)
+		}
+		return call(metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token), e)
+	}
 	var zero T
 	for attempt := 0; ; attempt++ {
-		token, err := e.currentToken(ctx)
+		token, displaced, err := e.currentToken(ctx)
 		if err != nil {
 			return zero, err
 		}
-		callCtx := ctx
-		if token != "" {
-			callCtx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
+		v, err := with(token)
+		if err == nil || !tokenRejected(err) {
+			return v, err
 		}
-		v, err := call(callCtx, e)
-		if err == nil || attempt > 0 || !tokenRejected(err) {
+		if displaced.name != "" { // the new user may not have been given its role yet
+			if token, ok := e.goBack(ctx, displaced); ok {
+				return with(token)
+			}
+		}
+		if attempt > 0 {
 			return v, err
 		}
 		e.dropToken(ctx, token)
 	}
 }
 
-// currentToken logs in if there is no token yet.
-func (e *endpoint) currentToken(ctx context.Context) (string, error) {
+// goBack logs in as the user before, if that still can be done.
+func (e *endpoint) goBack(ctx context.Context, u user) (token string, ok bool) {
 	select {
 	case <-e.login:
 	case <-ctx.Done():
-		return "", ctx.Err()
+		return "", false
+	}
+	defer func() { e.login <- struct{}{} }()
+	ok = e.logIn(ctx, u) == nil
+	return e.token, ok
+}
+
+// currentToken logs in if there is no token yet. displaced is the user before, if this call has logged in as another.
+func (e *endpoint) currentToken(ctx context.Context) (token string, displaced user, err error) {
+	select {
+	case <-e.login:
+	case <-ctx.Done():
+		return "", displaced, ctx.Err()
 	}
 	defer func() { e.login <- struct{}{} }()
 	if e.token != "" || e.authOff {
-		return e.token, nil
+		return e.token, displaced, nil
 	}
 	if e.refused != nil && time.Since(e.refusedAt) < loginPause {
-		return "", e.refused
+		return "", displaced, e.refused
 	}
-	now := e.user
+	last, now := e.user, e.user
 	if e.configured != nil {
 		if name, password, ok := e.configured(); ok && name != "" {
 			now = user{name, password}
 		}
 	}
-	err := e.logIn(ctx, now)
-	if errors.Is(err, dcs.ErrAuth) && now != e.user && e.user.name != "" {
-		if before := e.logIn(ctx, e.user); !errors.Is(before, dcs.ErrAuth) {
+	err = e.logIn(ctx, now)
+	if errors.Is(err, dcs.ErrAuth) && now != last && last.name != "" {
+		if before := e.logIn(ctx, last); !errors.Is(before, dcs.ErrAuth) {
 			err = before
 		}
 	}
 	if e.refused = nil; errors.Is(err, dcs.ErrAuth) {
 		e.refused, e.refusedAt = err, time.Now()
 	}
-	return e.token, err
+	if e.user.name != last.name {
+		displaced = last
+	}
+	return e.token, displaced, err
 }
 
 // logIn gets a token, or finds that none is needed. A refusal is an ErrAuth.

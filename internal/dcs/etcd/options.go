@@ -55,7 +55,7 @@ type Options struct {
 	Logger *zap.Logger
 }
 
-// Login gives the user as it is configured now; ok is false if that is not known. Where etcd refuses that user, the one before is tried:
+// Login gives the user as it is configured now; ok is false if that is not known. It must not block. Where etcd refuses that user, the one before is tried:
 // somebody who changes the password of a store in use writes it into the configuration files first.
 type Login func() (user, password string, ok bool)
 

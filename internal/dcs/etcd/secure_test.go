@@ -226,6 +226,10 @@ func TestChangedUsersAreTakenUp(t *testing.T) {
 		{"etcd gets users", "pgha", "secret", func() { enableUsers(t, nd) }},
 		{"the token ends before etcd has the new password", "pgha", "changed", password("secret")},
 		{"etcd has it", "pgha", "changed", password("changed")},
+		{"the token ends before a new user has its role", "next", "next", func() {
+			ok(auth.UserAdd(root(), &pb.AuthUserAddRequest{Name: "next", Password: "next"}))
+			password("changed")()
+		}},
 		{"the user loses its rights to another", "root", "root", func() {
 			ok(auth.UserRevokeRole(root(), &pb.AuthUserRevokeRoleRequest{Name: "pgha", Role: "pgha"}))
 		}},

@@ -111,7 +111,7 @@ func (f *facts) serverState() restapi.ServerState {
 	o, l := f.obs, f.Local
 	leads := f.Leader().Held() && f.Job.Kind != election.JobPromote // else another site may take the writes, because it is a standby
 	s := restapi.ServerState{
-		ObservedAt: l.At, State: f.Policy.StateWord(f.Doing, &f.Local, f.Results), Role: f.Policy.PublishedRole(&f.Local, leads), Answering: f.Lives(), SystemID: l.SystemID,
+		ObservedAt: l.At, State: f.stateWord(), Role: f.Policy.PublishedRole(&f.Local, leads), Answering: f.Lives(), SystemID: l.SystemID,
 		DataIncarnation: l.DataID, Frozen: f.frozenState(),
 	}
 	switch {
@@ -337,4 +337,13 @@ func (f *facts) failsafeUntil(v *election.View) election.Instant {
 		until = max(until, f.Promises.OkAt+v.Own.TTL)
 	}
 	return until
+}
+
+// stateWord is the state to publish (row D-28). Callers hold the facts.
+func (f *facts) stateWord() election.MemberState {
+	word := f.Policy.StateWord(f.Doing, &f.Local, f.Results)
+	if b := f.cfg.Bootstrap; b != nil && b.Method != initdbMethod && !f.Policy.StandbyCluster {
+		return word.ByMethod(&f.Local)
+	}
+	return word
 }

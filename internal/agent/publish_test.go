@@ -85,3 +85,28 @@ func TestTheHistoryIsThatOfTheServersFile(t *testing.T) {
 		t.Errorf("the last change was at %s, not at %s", rows[1].Timestamp, made)
 	}
 }
+
+func TestABootstrapByAMethodHasItsOwnStates(t *testing.T) {
+	failed := election.Results{{Kind: election.JobBootstrap, Err: "no backup"}}
+	for _, c := range []struct {
+		method  string
+		doing   election.MemberState
+		server  election.ServerState
+		results election.Results
+		want    election.MemberState
+	}{
+		{initdbMethod, election.StateInitializing, election.ServerDown, nil, "initializing new cluster"},
+		{initdbMethod, "", election.ServerDown, failed, "initdb failed"},
+		{"pgbackrest", election.StateInitializing, election.ServerDown, nil, "running custom bootstrap script"},
+		{"pgbackrest", election.StateInitializing, election.ServerStarting, nil, "starting after custom bootstrap"},
+		{"pgbackrest", "", election.ServerDown, failed, "custom bootstrap failed"},
+		{"pgbackrest", "", election.ServerRunning, nil, "running"},
+	} {
+		f := &idle(t, Options{}).facts
+		f.cfg = &config.Config{Bootstrap: &config.Bootstrap{Method: c.method}}
+		f.Doing, f.Local.Server, f.Results = c.doing, c.server, c.results
+		if got := f.stateWord(); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}

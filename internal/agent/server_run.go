@@ -193,14 +193,17 @@ func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile st
 	if command == "" {
 		return nil
 	}
-	patience := s.StopPatience()
-	defer s.tellWhile(name, scriptSoon, fmt.Sprintf("%s has been running for more than %s, and %s: it is ended after %s (postgresql.pg_ctl_timeout)",
-		name, scriptSoon, meanwhile, patience))()
+	patience, setting := s.StopPatience(), "postgresql.pg_ctl_timeout"
+	if patience == s.settings().dynamic.PrimaryStopTimeout {
+		setting = "primary_stop_timeout"
+	}
+	defer s.tellWhile(name, scriptSoon, fmt.Sprintf("%s has been running for more than %s, and %s: it is ended after %s (%s)",
+		name, scriptSoon, meanwhile, patience, setting))()
 	sctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	err := s.pg.RunCommand(sctx, name, command)
 	if sctx.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%s has not ended within %s (postgresql.pg_ctl_timeout)", name, patience)
+		return fmt.Errorf("%s has not ended within %s (%s)", name, patience, setting)
 	}
 	return err
 }

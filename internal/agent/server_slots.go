@@ -104,20 +104,22 @@ func (f *facts) slotUsers(now election.Instant) map[string]slotUse {
 }
 
 // unsaved writes who has slots here, and which were made because the configuration asked for them, where that changed.
-func (k *serverSlots) unsaved(*election.View) work {
+func (k *serverSlots) unsaved(v *election.View) work {
 	var users map[string]slotUse
+	found := v.SlotsFound()
 	same := true
 	k.facts.with(func(f *facts) {
 		if f.Answering {
 			users = f.slotUsers(k.now())
-			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillMade()) == len(f.slots.made)
+			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillMade()) == len(f.slots.made) &&
+				!slices.ContainsFunc(found, func(name string) bool { return !slices.Contains(f.slots.made, name) })
 		}
 	})
 	if same {
 		return nil
 	}
 	return func(context.Context) error {
-		if err := errors.Join(k.noteSlotsMade(nil), saveState(k.pg, slotUsersFile, users)); err != nil {
+		if err := errors.Join(k.noteSlotsMade(found), saveState(k.pg, slotUsersFile, users)); err != nil {
 			return err
 		}
 		k.facts.with(func(f *facts) { f.slots.uses = users })

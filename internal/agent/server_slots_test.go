@@ -247,3 +247,18 @@ func TestAPermanentSlotIsNotedOnDiskBeforeItIsMade(t *testing.T) {
 		}
 	}
 }
+
+func TestAPermanentSlotOfAPatroniIsNotedToo(t *testing.T) {
+	pg, f := new(slotServer), &facts{Facts: new(member.Facts), now: func() election.Instant { return 1 }}
+	k := &serverSlots{troubles: untold(), pg: pg, facts: f}
+	f.Answering = true
+	v := &election.View{Local: election.Local{Slots: []election.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
+	v.Policy.Slots.Permanent = []election.WantedSlot{{Name: "barman", Permanent: true}}
+	save := k.unsaved(v)
+	if save == nil {
+		t.Fatal("nothing is to be noted")
+	}
+	if err := save(t.Context()); err != nil || !slices.Equal(f.slots.made, []string{"barman"}) || k.unsaved(v) != nil {
+		t.Errorf("noted %q, %v", f.slots.made, err)
+	}
+}

@@ -200,7 +200,7 @@ func stateProblem(c *State, m Member) (what, remedy string) {
 		return "PostgreSQL ended without a shutdown", "the agent starts it again, or says why not: pghactl why; PostgreSQL's log says what happened"
 	case election.StateStopping:
 		return "PostgreSQL is stopping", "wait; a clean end may take a while"
-	case election.StateStartFailed, election.StateInitFailed:
+	case election.StateStartFailed, election.StateInitFailed, election.StateRestoreFailed:
 		return fmt.Sprintf("PostgreSQL does not run (%s)", m.State),
 			fmt.Sprintf("mend that, and it starts by itself. Only if the data is beyond repair: pghactl reinit %s %s", c.Scope, m.Name)
 	case "", election.StateUnknown:

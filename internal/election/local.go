@@ -102,7 +102,7 @@ type Local struct {
 	// Slots are the replication slots, by name; never changed.
 	Slots      []Slot
 	SlotsKnown bool
-	// SlotsMade are those here that were made because the configuration asked for them.
+	// SlotsMade are those here that were made because the configuration asked for them, by whomever (SlotsFound).
 	SlotsMade []string
 	// SlotsMissed are those that the leader before this one had, and this one lacks.
 	SlotsMissed []string

@@ -66,6 +66,9 @@ const (
 	StateUnknown       MemberState = "unknown"
 	StateInitializing  MemberState = "initializing new cluster"
 	StateInitFailed    MemberState = "initdb failed"
+	StateRestoring     MemberState = "running custom bootstrap script"
+	StateRestoreFailed MemberState = "custom bootstrap failed"
+	StateRecovering    MemberState = "starting after custom bootstrap"
 	StateCreating      MemberState = "creating replica"
 	StateRunning       MemberState = "running"
 	StateStarting      MemberState = "starting"
@@ -118,6 +121,19 @@ func (p *Policy) StateWord(doing MemberState, l *Local, results Results) MemberS
 	case ServerUnknown:
 	}
 	return StateUnknown
+}
+
+// ByMethod is the word of a member whose bootstrap.method is not initdb.
+func (s MemberState) ByMethod(l *Local) MemberState {
+	switch {
+	case s == StateInitFailed:
+		return StateRestoreFailed
+	case s != StateInitializing:
+		return s
+	case l.Server == ServerDown || l.Server == ServerUnknown:
+		return StateRestoring
+	}
+	return StateRecovering
 }
 
 const roleStandbyLeader = "standby_leader"

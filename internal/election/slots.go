@@ -302,6 +302,19 @@ func (v *View) taken(s *Slot, w *WantedSlot) bool {
 	return w.Permanent && !w.fits(s) && !slices.Contains(v.Local.SlotsMade, s.Name)
 }
 
+// SlotsFound are those that the configuration asks for and that somebody else has made here: a Patroni, say. They count as made for it from now
+// on, or they would keep log for ever once it asks no more. One that PostgreSQL fails over itself does not need the configuration.
+func (v *View) SlotsFound() (names []string) {
+	for i := range v.Local.Slots {
+		s := &v.Local.Slots[i]
+		w, wanted := v.wantedSlot(s.Name)
+		if wanted && w.Permanent && w.fits(s) && !s.Temporary && !s.Failover && !v.ignored(s) && !slices.Contains(v.Local.SlotsMade, s.Name) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
 // SlotsTaken are the names of those.
 func (v *View) SlotsTaken() (names []string) {
 	for i := range v.Local.Slots {

@@ -223,3 +223,25 @@ func TestSlotNameFollowsTheMemberName(t *testing.T) {
 		}
 	}
 }
+
+func TestSlotsOfAPatroniCountAsMadeForTheConfiguration(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		slot  Slot
+		found bool
+	}{
+		{"a physical one", physical("backup"), true},
+		{"a logical one that is read by", logical("cdc", func(s *Slot) { s.Active = true }), true},
+		{"one that is not asked for", physical("other"), false},
+		{"a member's", physical("b"), false},
+		{"one of another kind", physical("cdc"), false},
+		{"a temporary one", physical("backup", func(s *Slot) { s.Temporary = true }), false},
+		{"one that PostgreSQL fails over", logical("cdc", func(s *Slot) { s.Failover = true }), false},
+	} {
+		v := slotWorld(true)
+		v.Local.Slots, v.Local.SlotsMade = []Slot{c.slot}, nil
+		if got := v.SlotsFound(); (len(got) == 1) != c.found {
+			t.Errorf("%s: got %q", c.name, got)
+		}
+	}
+}

@@ -126,6 +126,24 @@ func TestPgBackRest(t *testing.T) {
 			s.Errorf("%s has other data than before, error %v", m.Name, err)
 		}
 	})
+	s.chapter("with no_leader a cluster that has lost all data comes back", func(s *story) {
+		p := s.settle()
+		s.sql(p, "CREATE TABLE archived AS SELECT 1")
+		b.run(s, p, "check") // which waits for the archive
+		for _, m := range append(s.Others(p), p) {
+			s.wipe(m)
+		}
+		for _, m := range s.Members {
+			s.ok(m.Reconfigure(func(file map[string]any) {
+				lay(file, map[string]any{"postgresql": map[string]any{"pgbackrest": map[string]any{"no_leader": true}}})
+			}))
+		}
+		s.MarkLogs()
+		s.ok(s.StartAll())
+		p = s.settle()
+		b.made(s, p, `"in_place": false`)
+		s.sql(p, "SELECT count(*) FROM archived")
+	})
 	p := s.settle()
 	s.sql(p, "INSERT INTO rows VALUES ('in time')")
 	point := s.sql(p, "SELECT clock_timestamp()")

@@ -5,12 +5,12 @@ package integration
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -49,7 +49,8 @@ func (s *story) keepsSubscriber(copied bool) {
 	everywhere := s.consumerSlots(copied)
 	first, err := strconv.ParseInt(s.sql(s.settle(), "SELECT max(id) FROM ledger"), 10, 64)
 	s.ok(err)
-	changes := s.readChanges("reader")
+	changes, soFar := s.readChanges("reader")
+	confirmed := map[int]int64{} // by how many rows the reader had: the id up to which every member's slot was then
 	sub := pgtest.Start(t)
 	sub.SQL(t, "CREATE TABLE ledger (id bigint PRIMARY KEY, at timestamptz)")
 	sub.SQL(t, "CREATE SUBSCRIPTION feed CONNECTION '"+s.ProxyDSN()+"' PUBLICATION feed WITH (create_slot = false)")
@@ -57,6 +58,8 @@ func (s *story) keepsSubscriber(copied bool) {
 		for _, dies := range []bool{false, true} { // whoever made the slot hands over first
 			old := s.settle()
 			everywhere()
+			id := s.confirmedEverywhere(old)
+			confirmed[len(soFar())] = id
 			if dies {
 				s.ok(old.PowerOff(s.ctx))
 			} else {
@@ -84,13 +87,31 @@ func (s *story) keepsSubscriber(copied bool) {
 	s.slot(last, "reader", "confirmed_flush_lsn > '"+end+"'")
 	got, err := pgtest.Query(s.ctx, sub.DSN(), "SELECT json_agg(id) FROM ledger")
 	s.ok(err)
-	subscriber, reader := s.compare(got, rows, 0), s.compare(changes(), rows, first)
+	subscriber, reader := s.compare(s.numbers(got), s.numbers(rows), 0), s.compare(changes(), s.numbers(rows), first)
 	t.Logf("%d changes of the primary\nsubscriber: %s\nreader: %s", 2*rounds, subscriber, reader)
 	// Before PostgreSQL 17 both get what no standby has yet. If the primary dies then, the subscriber, who knows where it was, goes on from there.
 	if len(reader.missed) > 0 || len(subscriber.missed) > 0 && len(subscriber.gone) == 0 || copied && len(subscriber.gone)+len(reader.gone) > 0 {
 		t.Errorf("somebody missed rows, or has some that are gone\n%s", s.Dump(s.ctx))
 	}
+	for had, id := range confirmed {
+		if again := slices.Min(soFar()[had:]); again <= id {
+			t.Errorf("the reader got row %d again, though every slot was past row %d", again, id)
+		}
+	}
 	s.judge(nothingLost, 0, w, nil)
+}
+
+// confirmedEverywhere waits until the reader's slot is past the newest row on every member, and returns its id. What is older PostgreSQL does
+// not send again.
+func (s *story) confirmedEverywhere(primary *cluster.Member) int64 {
+	s.Helper()
+	id, err := strconv.ParseInt(s.sql(primary, "SELECT max(id) FROM ledger"), 10, 64)
+	s.ok(err)
+	at := s.sql(primary, "SELECT pg_current_wal_lsn()")
+	for _, m := range s.Members {
+		s.slot(m, "reader", "confirmed_flush_lsn > '"+at+"'")
+	}
+	return id
 }
 
 // consumerSlots makes a slot for a subscriber and one for a reader of changes. The result waits until every member has both.
@@ -122,8 +143,8 @@ func (s *story) consumerSlots(copied bool) (everywhere func()) {
 }
 
 // readChanges has pg_recvlogical read by a slot from whoever is primary, and starts it again whenever it ends. It goes on from where the slot is, and
-// not, as a subscriber does, from where it was itself. The result ends it, and has the ids of the rows in JSON.
-func (s *story) readChanges(slot string) (ids func() string) {
+// not, as a subscriber does, from where it was itself. The results are the ids of the rows; all ends it first.
+func (s *story) readChanges(slot string) (all, soFar func() []int64) {
 	file, done := filepath.Join(s.TempDir(), "changes"), make(chan struct{})
 	ctx, stop := context.WithCancel(s.ctx)
 	go func() {
@@ -140,16 +161,22 @@ func (s *story) readChanges(slot string) (ids func() string) {
 	}()
 	end := func() { stop(); <-done }
 	s.Cleanup(end)
-	return func() string {
-		end()
+	soFar = func() []int64 {
 		text, err := os.ReadFile(file)
 		s.ok(err)
-		var all []string
-		for _, id := range regexp.MustCompile(`INSERT: id\[bigint\]:(\d+)`).FindAllStringSubmatch(string(text), -1) {
-			all = append(all, id[1])
+		var ids []string
+		for _, id := range regexp.MustCompile(`INSERT: id\[bigint\]:(\d+) `).FindAllStringSubmatch(string(text), -1) {
+			ids = append(ids, id[1])
 		}
-		return "[" + strings.Join(all, ",") + "]"
+		return s.numbers("[" + strings.Join(ids, ",") + "]")
 	}
+	return func() []int64 { end(); return soFar() }, soFar
+}
+
+// numbers reads a list in JSON.
+func (s *story) numbers(list string) (ids []int64) {
+	s.ok(json.Unmarshal([]byte(list), &ids))
+	return ids
 }
 
 // consumed is what somebody got of the rows there are: what not, what besides, and how many again, at once at most.
@@ -162,10 +189,8 @@ func (c consumed) String() string {
 	return fmt.Sprintf("%d rows, %d of them again, at most %d at once; missed %v, has %v that are gone", c.rows, c.again, c.atOnce, c.missed, c.gone)
 }
 
-// compare takes lists of ids in JSON. Rows up to the first id need not be there.
-func (s *story) compare(got, want string, first int64) (c consumed) {
-	var ids, rows []int64
-	s.ok(errors.Join(json.Unmarshal([]byte(got), &ids), json.Unmarshal([]byte(want), &rows)))
+// compare takes lists of ids. Rows up to the first id need not be there.
+func (s *story) compare(ids, rows []int64, first int64) (c consumed) {
 	there, seen, run := map[int64]bool{}, map[int64]bool{}, 0
 	for _, id := range rows {
 		there[id] = true

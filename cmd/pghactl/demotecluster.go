@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,9 @@ cluster, and nobody here takes writes any more.
 
 The other one must be a copy of this cluster. If it cannot be followed, or lacks anything that was written
 here, this cluster stays as it was; unless you allow it to give that up.
+
+With --restore-command and no --host the two know each other by their archives alone. This cluster stays
+as it was unless its archive gets everything. Promote the other one when it has replayed that.
 
 With --promote the other one is a standby cluster of this one, and takes the writes as soon as it has
 everything: a switchover between two sites, in which nothing is lost. Interrupted, the same command goes on
@@ -67,8 +71,8 @@ type demotedView struct {
 }
 
 func (a *app) demoteCluster(ctx context.Context, name string, opt demotion) error {
-	if opt.host == "" {
-		return withHint(usagef("which cluster is it to follow?"), "say where that one is: --host")
+	if opt.host == "" && (opt.restore == "" || opt.giveUp) { // pg_rewind needs a server
+		return withHint(usagef("which cluster is it to follow?"), "say where that one is: --host; --restore-command will do unless commits are given up")
 	}
 	s, c, err := a.openCluster(ctx, name)
 	if err != nil {
@@ -78,7 +82,9 @@ func (a *app) demoteCluster(ctx context.Context, name string, opt demotion) erro
 	if c.Config.StandbyCluster {
 		return fmt.Errorf("cluster %s is a standby cluster already", c.Scope)
 	}
-	if err := newAsker(a.env, opt.force).confirm(fmt.Sprintf("Make cluster %s a standby cluster, in which nobody can write, of the one at %s?", c.Scope, opt.host)); err != nil {
+	ask := newAsker(a.env, opt.force)
+	question := fmt.Sprintf("Make cluster %s a standby cluster, in which nobody can write, of the one at %s?", c.Scope, cmp.Or(opt.host, "the archive"))
+	if err := ask.confirm(ask.words(question, "Are you sure you want to demote %s cluster?", c.Scope)); err != nil {
 		return err
 	}
 	if err := s.demote(ctx, c, opt); err != nil {
@@ -88,12 +94,15 @@ func (a *app) demoteCluster(ctx context.Context, name string, opt demotion) erro
 	if err != nil {
 		return err
 	}
-	return a.result(demotedView{c.Scope, leader, opt.host}, "Success: cluster %s is a standby cluster, and %s leads it", c.Scope, leader)
+	return a.result(demotedView{c.Scope, leader, cmp.Or(opt.host, "archive")}, "Success: cluster %s is a standby cluster, and %s leads it", c.Scope, leader)
 }
 
 // demote writes the section.
 func (s *session) demote(ctx context.Context, c *cluster.State, opt demotion) error {
-	section := map[string]any{"host": opt.host, "port": opt.port}
+	section := map[string]any{}
+	if opt.host != "" {
+		section["host"], section["port"] = opt.host, opt.port
+	}
 	for key, value := range map[string]string{"primary_slot_name": opt.slot, "restore_command": opt.restore} {
 		if value != "" {
 			section[key] = value
@@ -119,7 +128,7 @@ func (s *session) awaitDemoted(ctx context.Context, c *cluster.State, limit time
 		lead, _ := now.LeadingMember()
 		leader = lead.Name
 		if !now.Config.StandbyCluster {
-			return "", true, s.whyLedOn(ctx, now, lead)
+			return "", true, s.whyLedOn(ctx, c)
 		}
 		return "the server of " + leader + " is still to become a standby", lead.Role == restapi.RoleStandbyLeader && lead.State == election.StateRunning, nil
 	})
@@ -130,7 +139,8 @@ func (s *session) awaitDemoted(ctx context.Context, c *cluster.State, limit time
 }
 
 // whyLedOn is the reason for which a leader has taken the section out again.
-func (s *session) whyLedOn(ctx context.Context, c *cluster.State, lead cluster.Member) error {
+func (s *session) whyLedOn(ctx context.Context, c *cluster.State) error {
+	lead, _ := c.LeadingMember() // who was asked; in a synchronous cluster another one may lead by now
 	why := "standby_cluster is gone from the configuration again"
 	var doc restapi.WhyDocument
 	if s.askJSON(ctx, lead, "/pgha/why", &doc) == nil {
@@ -140,5 +150,5 @@ func (s *session) whyLedOn(ctx context.Context, c *cluster.State, lead cluster.M
 			}
 		}
 	}
-	return withHint(fmt.Errorf("%s; %s leads on", why, lead.Name), "see: pghactl why %s", c.Scope)
+	return withHint(fmt.Errorf("%s; cluster %s leads on", why, c.Scope), "see: pghactl why %s", c.Scope)
 }

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"go.uber.org/zap"
@@ -48,4 +49,36 @@ func (s *serverData) archiveCommon(ctx context.Context, names []string, leader e
 		return len(names), err
 	}
 	return s.pg.ArchiveLeft(ctx, names, d)
+}
+
+func (s *serverData) CanArchive(ctx context.Context) error {
+	if section := s.settings().dynamic.StandbyCluster; section == nil || section.RestoreCommand == "" {
+		return errors.New("standby_cluster names neither a host nor a restore_command")
+	}
+	_, err := s.pg.ArchiveCommand(ctx)
+	if err == nil {
+		var trouble string
+		if trouble, err = s.pg.ArchiverTrouble(ctx, logFile(s.pg.Options())); trouble != "" {
+			err = errors.New(trouble)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("standby_cluster names no host, so the other cluster needs the archive: %w", err)
+	}
+	return nil
+}
+
+func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
+	err := s.pg.ArchiveAll(ctx, last)
+	switch {
+	case err != nil && last:
+		s.setProblems("archive end", fmt.Sprintf("the archive has every commit, but not the shutdown checkpoint of this former primary (%v): "+
+			"once the other cluster is promoted, name its host in standby_cluster, for pg_rewind. (This stays until the agent is restarted)", err))
+	case err != nil:
+		err = fmt.Errorf("the archive lacks some of the WAL: %w", err)
+	case last:
+		c, _ := s.pg.Control() // for people alone
+		s.happened("cluster.archived", fmt.Sprintf("the archive has all WAL, the shutdown checkpoint at %s too: promote the other cluster when it is past that", c.Checkpoint))
+	}
+	return err
 }

@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"sync/atomic"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -23,6 +25,14 @@ type serverFiles struct {
 	feedback func() bool
 	reloaded func(changed bool) []event
 	recheck  func(changed []string)
+
+	// lastRestore is the restore_command that this server had as a standby. That of a standby cluster goes with its promotion.
+	lastRestore atomic.Pointer[string]
+	// reserved is since when the server is on its timeline, and when reservedWork was last due. The decisions alone use it.
+	reserved struct {
+		timeline    election.Timeline
+		since, last election.Instant
+	}
 }
 
 // configFiles are the files themselves (internal/postgres).
@@ -45,6 +55,9 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	spec := postgres.ConfigSpec{
 		Standby: standby, Parameters: files.Parameters, RecoveryConf: set.recoveryConf(v), CustomConf: eff.CustomConf,
 		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" && election.WithoutArchive(v),
+	}
+	if restore := spec.RecoveryConf["restore_command"]; standby && restore != "" {
+		s.lastRestore.Store(&restore)
 	}
 	if standby && s.feedback() { // row C-186
 		spec.Parameters["hot_standby_feedback"] = "on"
@@ -125,8 +138,20 @@ func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next electio
 	return s.pg.ReserveTimeline(ctx, current, next, s.reload)
 }
 
-// reservedWork keeps recoveries from the archive from ending at a timeline number that was left out.
+// reservedWork keeps recoveries from the archive from ending at a timeline number that was left out. Another cluster may be waiting for
+// that, so it is due all through the first minute of a timeline, and then once a minute.
 func (s *serverFiles) reservedWork(v *election.View) work {
+	r := &s.reserved
+	if r.timeline != v.Local.Timeline {
+		r.timeline, r.since = v.Local.Timeline, v.Now
+	}
+	if v.Now-r.since > time.Minute && v.Now-r.last < time.Minute {
+		return nil
+	}
+	r.last = v.Now
 	restore := s.settings().recoveryConf(v)["restore_command"]
+	if last := s.lastRestore.Load(); restore == "" && last != nil {
+		restore = *last
+	}
 	return func(ctx context.Context) error { return s.pg.ArchiveReserved(ctx, restore) }
 }

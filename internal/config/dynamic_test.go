@@ -325,7 +325,8 @@ func TestRefusedSettingsAreNotWrittenAnew(t *testing.T) {
 		refused       bool
 	}{
 		{plain, standby, false},
-		{plain, `{"ttl":10,"standby_cluster":{"restore_command":"cp"}}`, true}, // an archive cannot say that it has everything
+		{plain, `{"ttl":10,"standby_cluster":{"restore_command":"cp"}}`, false},
+		{plain, `{"ttl":10,"standby_cluster":{"port":5432}}`, true},
 		{standby, standby, false},
 		{standby, `{"ttl":20,"standby_cluster":{"host":"h"}}`, false},
 		{standby, plain, false},

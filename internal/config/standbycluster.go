@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// whyNoHost is why a section may not be added that names an archive alone.
-const whyNoHost = "standby_cluster: a cluster that has a primary becomes a standby cluster only of one that has everything, and can say so: it needs a host"
+// whyNoHost is why a section may not be added that names a port alone.
+const whyNoHost = "standby_cluster: nothing says where the other cluster is: it needs a host or a restore_command"
 
 // WhyUnclear is said of a section that names no source.
 const WhyUnclear = "it names no host, port or restore_command; to promote this cluster remove the section: pghactl promote-cluster"

@@ -9,7 +9,7 @@ func stepDownViolation(v *View, a Action) string {
 	l := &v.Local
 	switch a := a.(type) {
 	case StepDown:
-		if !v.Policy.StandbyCluster || a.To.ConnURL == "" || a.To != v.Policy.Remote || v.Own.Revision == 0 {
+		if !v.Policy.StandbyCluster || a.To != v.Policy.Remote || v.Own.Revision == 0 {
 			return "a primary steps down for nobody, or without the leader key"
 		}
 	case LeadOn:

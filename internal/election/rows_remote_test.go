@@ -213,9 +213,16 @@ func remoteRows() []row {
 			},
 		},
 		{
-			name: "there is only an archive to follow", view: healthyLeader(), rule: "remote.lead_on", trouble: true, says: "names no host",
+			name: "there is only an archive to follow", view: healthyLeader(), rule: "remote.step_down", want: []Action{StepDown{}},
 			with: func(v *View) { v.Policy.StandbyCluster = true },
-			want: []Action{LeadOn{Why: "standby_cluster names no host, which alone can say whether it has everything"}},
+		},
+		{
+			name: "the archive has brought a timeline of the remote cluster", view: standbyLeader(), rule: "remote.steady", also: []RuleID{"sync.turn_off"},
+			with: func(v *View) { archiveAlone(v); v.Local.Timeline, v.Store.Cluster.Sync.ModRevision = 19, 60 }, want: []Action{DeleteSync{}},
+		},
+		{
+			name: "it has brought none yet", view: standbyLeader(), rule: "remote.steady",
+			with: func(v *View) { archiveAlone(v); v.Local.Timeline, v.Store.Cluster.Sync.ModRevision = 0, 60 },
 		},
 		{
 			name: "what was acknowledged here is in the remote cluster's log", view: standbyLeader(), rule: "remote.steady", also: []RuleID{"sync.turn_off"},
@@ -344,4 +351,8 @@ func remoteRows() []row {
 			},
 		},
 	}
+}
+
+func archiveAlone(v *View) {
+	v.Policy.Remote, v.Local.Upstream, v.Local.UpstreamConnURL, v.Local.Streaming = Source{}, "", "", false
 }

@@ -345,7 +345,7 @@ var roleRules = []rule{
 	{
 		id: "remote.lead_on",
 		doc: "The leader takes `standby_cluster` out of the configuration and stays the primary, because it cannot follow the remote cluster, " +
-			"or that one lacks some of its WAL.",
+			"or that one lacks some of its WAL. Where the section names no host: because its WAL does not get to its archive.",
 		when: func(v *View) bool { return v.mustStepDown() && !v.steppedDown() && whyLeadOn(v) != "" },
 		then: func(v *View) Plan {
 			why := whyLeadOn(v)
@@ -355,7 +355,7 @@ var roleRules = []rule{
 	{
 		id: "remote.step_down",
 		doc: "The leader stops its primary, because the configuration asks for a standby cluster. First it looks whether it could follow the remote cluster, " +
-			"and afterwards whether that one has all of its WAL.",
+			"and afterwards whether that one has all of its WAL. Where the section names no host, its archive must have all.",
 		when: func(v *View) bool { return v.mustStepDown() && !v.steppedDown() },
 		then: func(v *View) Plan {
 			return do("the configuration asks for a standby cluster", StepDown{To: v.Policy.Remote})

@@ -35,10 +35,7 @@ func ownMember(v *View) string {
 
 // whyLeadOn says why the primary cannot step down; empty: it can, or has yet to find out.
 func whyLeadOn(v *View) string {
-	if v.Policy.Remote.ConnURL == "" {
-		return "standby_cluster names no host, which alone can say whether it has everything"
-	}
-	if name := ownMember(v); name != "" {
+	if name := ownMember(v); name != "" && v.Policy.Remote.ConnURL != "" {
 		return "standby_cluster names " + name + ", which is a member of this very cluster"
 	}
 	if r := v.Result(JobHandOver); r.For == v.Store.Cluster.ConfigRev {
@@ -51,7 +48,8 @@ func whyLeadOn(v *View) string {
 // acknowledged here, so that it does not matter any more who leads here.
 func (v *View) remoteWentOn() bool {
 	r := &v.Store.Cluster.LeaderEpoch
-	return v.Local.Streaming && v.Local.Timeline != r.ParentTimeline && v.Local.Timeline != r.NextTimeline
+	fed := v.Local.Streaming || v.Policy.Remote.ConnURL == "" && v.Local.Timeline > r.ParentTimeline
+	return fed && v.Local.Timeline != r.ParentTimeline && v.Local.Timeline != r.NextTimeline
 }
 
 // leftRemote says that the history of a standby cluster's leader went another way than the remote cluster's.

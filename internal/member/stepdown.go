@@ -15,14 +15,11 @@ import (
 const remotePatience = 5 * time.Second
 
 // stepDown stops the primary of a cluster that is to follow another one. It fails if that one cannot be followed, or is a standby that lacks anything
-// which was written here: what the files say is still a primary's then, and the rules have it lead on.
+// which was written here: what the files say is still a primary's then, and the rules have it lead on. Where the other cluster has no address, the archive
+// stands for it.
 func (m *Member) stepDown(ctx context.Context, v *election.View, act election.StepDown) error {
 	if !m.Fencer.IsDown() { // else the agent before this one has stopped it
-		found, err := m.compareRemote(ctx, v, act.To)
-		if err == nil && found.Lacks > v.Policy.MaximumLag {
-			err = fmt.Errorf("it is %d bytes behind, more than maximum_lag_on_failover (%d)", found.Lacks, v.Policy.MaximumLag)
-		}
-		if err != nil {
+		if err := m.couldStepDown(ctx, v, act.To); err != nil {
 			return err
 		}
 		if goesOn := m.checkpointFirst(ctx, FastPatience); goesOn {
@@ -37,6 +34,9 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 	if c, err := m.server.Control(); err != nil || !c.ShutDown {
 		return errors.Join(errors.New("the server went down without a clean shutdown"), err)
 	}
+	if act.To.ConnURL == "" {
+		return m.leaveToArchive(ctx, v)
+	}
 	wctx, cancel := m.w.Within(ctx, remotePatience)
 	defer cancel()
 	for {
@@ -50,6 +50,40 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 			return err
 		}
 	}
+}
+
+// couldStepDown finds out what can be known while the primary runs.
+func (m *Member) couldStepDown(ctx context.Context, v *election.View, to election.Source) error {
+	if to.ConnURL == "" {
+		ctx, cancel := m.w.Within(ctx, compareTime)
+		defer cancel()
+		return m.server.CanArchive(ctx)
+	}
+	found, err := m.compareRemote(ctx, v, to)
+	if err == nil && found.Lacks > v.Policy.MaximumLag {
+		err = fmt.Errorf("it is %d bytes behind, more than maximum_lag_on_failover (%d)", found.Lacks, v.Policy.MaximumLag)
+	}
+	return err
+}
+
+// leaveToArchive brings all WAL of a primary that has shut down to the archive.
+//
+// PostgreSQL begins a new segment for the shutdown checkpoint, and archives those before, which have every commit. The other cluster needs the
+// new one too, or it is promoted at a point before the end of the WAL here, and cannot be followed. But a primary that went on would fill that
+// segment, and find its name taken in the archive. So the server is made a standby first: it writes again on a new timeline only.
+func (m *Member) leaveToArchive(ctx context.Context, v *election.View) error {
+	archive := func(last bool) error {
+		ctx, cancel := m.w.Within(ctx, FastPatience)
+		defer cancel()
+		return m.server.ArchiveAll(ctx, last)
+	}
+	if err := archive(false); err != nil {
+		return err
+	}
+	if _, err := m.WriteFiles(v, true, Upstream{}); err != nil {
+		return err
+	}
+	return archive(true)
 }
 
 // compareRemote says how the local history stands to that of the remote cluster; an error: it cannot be followed, or was not asked. If that one has gone

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -49,6 +50,37 @@ func TestAPrimaryStepsDownOnlyWhereNothingIsLost(t *testing.T) {
 			err := m.stepDown(t.Context(), m.now(), election.StepDown{To: election.Source{Name: election.RemoteCluster, ConnURL: "postgres://r/"}})
 			if (err != nil) != c.refused || p.told() != c.did {
 				t.Errorf("%s: did %q, want %q; %v", name, p.told(), c.did, err)
+			}
+		})
+	}
+}
+
+// archiving is a server with an archive.
+type archiving struct{ *machine }
+
+func (p archiving) CanArchive(context.Context) error { return p.fails["works"] }
+
+func (p archiving) ArchiveAll(_ context.Context, last bool) error {
+	return p.do(map[bool]string{false: "commits", true: "last"}[last])
+}
+
+func (p archiving) Configure(_ *election.View, standby bool, _ Upstream) (Changed, error) {
+	return Changed{}, p.do(map[bool]string{false: "primary", true: "standby"}[standby])
+}
+
+// The server is a standby only when the archive has every commit, and its last segment goes there only when it is one.
+func TestAPrimaryLeavesItsWALToTheArchiveInThisOrder(t *testing.T) {
+	for fails, want := range map[string]string{
+		"nothing": "checkpoint clean commits standby last",
+		"works":   "",
+		"commits": "checkpoint clean commits",
+		"standby": "checkpoint clean commits standby",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, p := withServer(t)
+			m.server, p.fails[fails] = archiving{p}, errBroken
+			if err := m.stepDown(t.Context(), m.now(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.told() != want {
+				t.Errorf("%s fails: did %q, want %q; %v", fails, p.told(), want, err)
 			}
 		})
 	}

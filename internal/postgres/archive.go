@@ -164,19 +164,12 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 	if len(names) == 0 {
 		return 0, nil
 	}
-	mode, err := s.offlineSetting(ctx, "archive_mode")
-	if err != nil {
-		return len(names), fmt.Errorf("archive: %w", err)
-	}
-	if mode == "off" {
-		return 0, nil
-	}
-	command, err := s.offlineSetting(ctx, "archive_command")
+	command, err := s.ArchiveCommand(ctx)
 	switch {
+	case errors.Is(err, errNoArchive):
+		return 0, nil
 	case err != nil:
 		return len(names), fmt.Errorf("archive: %w", err)
-	case command == "" || command == "(disabled)":
-		return len(names), errors.New("archive: no archive_command is set")
 	}
 	s.log.Info("archiving what the last primary here had not archived", zap.Int("files", len(names)))
 	// One file may be there already, and be refused for that. Two in a row are an archive that fails.
@@ -193,6 +186,48 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 	}
 	s.log.Info("archived", zap.Int("files", len(names)-left))
 	return left, failed
+}
+
+var errNoArchive = errors.New("archive_mode is off")
+
+// ArchiveCommand is the one that the server's files have. An error says that there is none, or that it would not be run.
+func (s *Server) ArchiveCommand(ctx context.Context) (string, error) {
+	mode, err := s.offlineSetting(ctx, "archive_mode")
+	if err != nil {
+		return "", err
+	}
+	if mode == "off" {
+		return "", errNoArchive
+	}
+	command, err := s.offlineSetting(ctx, "archive_command")
+	if err == nil && (command == "" || command == "(disabled)") {
+		err = errors.New("no archive_command is set")
+	}
+	return command, err
+}
+
+// ArchiveAll does what the archiver of a primary that has shut down has left. last: for the segment of the shutdown checkpoint too, which
+// is not full. The server must never write to that one again.
+func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
+	command, err := s.ArchiveCommand(ctx)
+	if err != nil {
+		return err
+	}
+	c, err := s.Control()
+	if err != nil {
+		return err
+	}
+	if last {
+		name := walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
+		if err := s.writeDurably(s.inData("pg_wal", "archive_status", name+readySuffix), nil, 0o600); err != nil {
+			return err
+		}
+	}
+	names, err := s.readyToArchive()
+	for i := 0; err == nil && i < len(names); i++ {
+		err = s.archiveFile(ctx, command, names[i])
+	}
+	return err
 }
 
 // archiveFile does for one file what the archiver does.

@@ -50,9 +50,6 @@ DIFFERS = {
     'standby_cluster': [
         ('check failover', [('postgres-1 is replicating from postgres-0', 'Status code on GET http://127.0.0.1:8009/standby_leader is 200 after 32 seconds')],
          'it does, as batman1/postgres-1: the remote cluster may have a member of the same name, for which commits wait'),
-        ('demote cluster', ['I demote cluster batman', '"members/postgres-0" key in DCS has role', '"members/postgres-0" key in DCS has state'],
-         'a primary steps down only for a cluster that can say that it has everything, not for an archive'),
-        ('promote cluster', ['table foo2 is present'], 'postgres-0 has not become a standby'),
     ],
 }
 

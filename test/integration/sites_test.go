@@ -3,7 +3,10 @@
 package integration
 
 import (
+	"context"
+	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -176,4 +179,75 @@ func (s *story) data() (all []os.FileInfo) {
 		all = append(all, info)
 	}
 	return all
+}
+
+// TestLifeOfTwoSitesThatShareAnArchive: they take the writes in turn though neither can reach the other (row L-35).
+func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
+	t.Parallel()
+	archive := filepath.Join(t.TempDir(), "archive")
+	settings, restore := archiveTo(t, archive), "cp "+archive+"/%f %p"
+	works := "cmp -s %p " + archive + "/%f || { test ! -e " + archive + "/%f && cp %p " + archive + "/.%f && mv " + archive + "/.%f " + archive + "/%f; }" // a name is for one content
+	settings["archive_command"] = works
+	o := cluster.Options{Scope: "near", Names: []string{"a", "b"}, Parameters: settings}
+	if err := o.SetMode(cluster.Quorum); err != nil {
+		t.Fatal(err)
+	}
+	near := begin(t, o)
+	near.sql(near.settle(), "CREATE TABLE copied AS SELECT 1 AS n")
+	far := begin(t, cluster.Options{Scope: "far", Names: []string{"d"}, Idle: true, Parameters: settings, DCS: map[string]any{
+		"standby_cluster": map[string]any{"host": near.addresses(), "restore_command": restore},
+	}})
+	far.ok(far.StartAll())
+	far.standbyLeader(1, 1)
+	far.patch(map[string]any{"standby_cluster": map[string]any{"host": nil}})
+	data, rows := near.data(), 1
+	insert := func(s *story) {
+		s.sql(s.settle(), "INSERT INTO copied VALUES (2)")
+		rows++
+	}
+	ctl := func(s *story, command ...string) {
+		s.Helper()
+		if out, err := s.Pghactl(append(command, "--force")...); err != nil {
+			s.Fatal(out, err)
+		}
+	}
+
+	t.Log("an archive that does not get everything changes nothing")
+	near.patch(parameters(map[string]any{"archive_command": "false"}))
+	near.shows(near.settle(), "archive_command", "false")
+	insert(near)
+	if out, err := near.Pghactl("demote-cluster", "--restore-command", restore, "--force"); err == nil || !strings.Contains(out+err.Error(), "archive") {
+		t.Fatalf("demoted for nothing: %s %v", out, err)
+	}
+	near.patch(parameters(map[string]any{"archive_command": works}))
+	near.shows(near.settle(), "archive_command", works)
+	near.ok(near.WaitFor(near.ctx, healTime, "the archiver to catch up", func(ctx context.Context) (bool, string) {
+		left, err := near.settle().SQL(ctx, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'")
+		return left == "0", fmt.Sprint(left, err)
+	}))
+
+	t.Log("a cluster that takes the writes back finds no name taken in the archive")
+	ctl(near, "demote-cluster", "--restore-command", restore)
+	ctl(near, "promote-cluster")
+
+	for _, turn := range []struct{ from, to *story }{{near, far}, {far, near}} {
+		t.Log(turn.to.Options.Scope, " takes the writes")
+		insert(turn.from)
+		ctl(turn.from, "demote-cluster", "--restore-command", restore)
+		turn.from.tells("the archive has all wal", "why")
+		turn.to.standbyLeader(len(turn.to.Members), rows)
+		ctl(turn.to, "promote-cluster")
+		insert(turn.to)
+		turn.to.sql(turn.to.settle(), "SELECT pg_switch_wal()")
+		turn.from.standbyLeader(len(turn.from.Members), rows)
+		turn.from.ok(turn.from.WaitFor(near.ctx, noticeTime, "no synchronous set in a standby cluster", func(ctx context.Context) (bool, string) {
+			set, err := turn.from.Get(ctx, "sync")
+			return err == nil && set == "", fmt.Sprint(set, err)
+		}))
+	}
+	for i, now := range near.data() {
+		if !os.SameFile(now, data[i]) {
+			t.Errorf("%s was copied anew", near.Members[i].Name)
+		}
+	}
 }

@@ -105,6 +105,9 @@ func (a *agent) configure() {
 	if a.set.Standby {
 		p.StandbyCluster, p.Remote = true, election.Source{Name: election.RemoteCluster, ConnURL: "postgres://remote:5432"}
 	}
+	if cfg.ByArchive {
+		p.Remote = election.Source{}
+	}
 	a.Configure(p, member.Kept{Sync: own.sync(), FailsafeMode: own.Failsafe, Slots: p.Slots}, a.now())
 }
 

@@ -52,6 +52,7 @@ type Config struct {
 	// Standby: it is made as a standby cluster. Stays: nobody promotes it. Lossy: failovers in the remote cluster lose log.
 	Standby, Stays, Lossy bool
 	Sites                 bool // it has a copy elsewhere, to which it gives the writes one day
+	ByArchive             bool // the section names no host then; that site is never promoted, and this one takes the writes back
 	Habits                bool // see the mark of that name
 	// Brisk: checkpoints, archives and catching up take no time, so nobody waits for them, and a former primary lends its log. The
 	// seeds of rare bugs are from such worlds.
@@ -150,6 +151,7 @@ func (c *Config) mark(e *engine, seed uint64) {
 	if seed&Sites != 0 && seed&Moved == 0 { // whose agents take a configuration as they find it
 		c.Sites, c.Versions, c.KeepWAL = true, false, 0
 	}
+	c.ByArchive = c.Sites && !c.Stays && newEngine(seed^0x4141414141414141).chance(0.3)
 	c.Lossy = (c.Standby || c.Sites) && newEngine(seed^0x3737313137373131).chance(0.5)
 	if c.Stays && !c.Lossy && seed&Moved == 0 { // else a person decides what is given up, or who is gone
 		c.Kinds = append(c.Kinds, weighted{"lose store", 1})

@@ -73,7 +73,9 @@ func (w *World) promoteCluster() {
 	k, _ := w.store.get(dcs.KeyLeader)
 	h, _ := w.store.get(dcs.KeyHistory)
 	past, _ := dcs.DecodeHistory(h.Value)
-	if leader := w.node(string(k.Value)); leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline {
+	leader := w.node(string(k.Value))
+	unfit := leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
+	if unfit && !w.cfg.ByArchive { // there nobody can copy from elsewhere, and rule remote.keep_data advises this
 		w.after(w.cfg.TTL, w.promoteCluster)
 		return
 	}

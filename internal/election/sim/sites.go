@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"context"
+	"errors"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -30,6 +32,10 @@ func (w *World) switchSites() {
 		r.pg.follow(leader.name) // as a proxy has it
 		if r.pg.stream != nil && w.chance(0.3) {
 			w.change("it is to follow the other site", func(s *settings) { s.Standby = true })
+		}
+	case w.cfg.ByArchive:
+		if w.chance(0.3) {
+			w.promoteCluster()
 		}
 	case !w.wanted.Standby || leader.pg.state != srvStandby || leader.upstream != election.RemoteCluster:
 	case leader.disk.prefixOf(&r.disk) || w.bug(BugBlindStep):
@@ -67,4 +73,13 @@ func (c *checks) leadsStandbys(n *node) {
 	if _, _, broken := c.forget(&n.disk); broken {
 		c.fail(NothingLost, n, "it leads a standby cluster without commits that a synchronous cluster had acknowledged")
 	}
+}
+
+func (s shell) CanArchive(ctx context.Context) error { return s.ArchiveAll(ctx, false) }
+
+func (s shell) ArchiveAll(context.Context, bool) error {
+	if s.n.w.chance(0.1) {
+		return errors.New("the archive fails")
+	}
+	return nil
 }

@@ -146,7 +146,7 @@ func incarnation() string {
 // openStore opens the store as a program does that stays. login may be nil.
 func openStore(c *config.Config, log *zap.Logger, login etcd.Login) (*etcd.Store, error) {
 	s, err := consensus.Open(c.Etcd3, c.Namespace+"/"+c.Scope, consensus.Options{
-		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Log: log.Named("etcd"),
+		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("etcd3: %w", err)

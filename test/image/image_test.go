@@ -39,7 +39,7 @@ func readmeCommand(t *testing.T, host string) []string {
 }
 
 // entry is the form of every line of a container's log.
-var entry = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z\t(debug|info|warn|error)\t`)
+var entry = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (DEBUG|INFO|WARNING|ERROR): `)
 
 // C6, C7, C11, C14: the README's first command gives a server, whose log says how to go on.
 func TestOneCommandGivesAServer(t *testing.T) {
@@ -51,7 +51,7 @@ func TestOneCommandGivesAServer(t *testing.T) {
 		return strings.Contains(text, "psql -h a -U postgres") && strings.Contains(text, "PGHA_JOIN=a"), tail(text, 5)
 	})
 	text := logs(t.Context(), a)
-	if !strings.Contains(text, "\tpostgresql\tdatabase system is ready to accept connections") {
+	if !strings.Contains(text, " postgresql: database system is ready to accept connections") {
 		t.Error("PostgreSQL's messages are not in the log")
 	}
 	for line := range strings.Lines(text) {

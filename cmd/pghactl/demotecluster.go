@@ -68,6 +68,8 @@ type demotedView struct {
 	Cluster string `json:"cluster"`
 	Leader  string `json:"leader"`
 	Follows string `json:"follows"`
+	// End is where the WAL ends that the other cluster gets by the archive.
+	End string `json:"end_lsn,omitempty"`
 }
 
 func (a *app) demoteCluster(ctx context.Context, name string, opt demotion) error {
@@ -94,7 +96,26 @@ func (a *app) demoteCluster(ctx context.Context, name string, opt demotion) erro
 	if err != nil {
 		return err
 	}
-	return a.result(demotedView{c.Scope, leader, cmp.Or(opt.host, "archive")}, "Success: cluster %s is a standby cluster, and %s leads it", c.Scope, leader)
+	view := demotedView{Cluster: c.Scope, Leader: leader, Follows: opt.host}
+	if opt.host == "" {
+		return a.demotedToArchive(ctx, s, c, view)
+	}
+	return a.result(view, "Success: cluster %s is a standby cluster, and %s leads it", c.Scope, leader)
+}
+
+// demotedToArchive says how far the other cluster must come. Only the primary that stepped down has seen to it that the archive has so much.
+func (a *app) demotedToArchive(ctx context.Context, s *session, before *cluster.State, view demotedView) error {
+	now, err := s.load(ctx)
+	if err != nil {
+		return err
+	}
+	lead, _ := now.LeadingMember()
+	if view.Leader != before.Leader.Name {
+		return withHint(fmt.Errorf("cluster %s is a standby cluster, but %s was lost on the way, and the archive may lack its last commits", now.Scope, cmp.Or(before.Leader.Name, "its primary")),
+			"do not promote the other cluster. Take the writes back, and try again: pghactl promote-cluster %s", now.Scope)
+	}
+	view.Follows, view.End = "archive", lead.Received().String()
+	return a.result(view, "Success: cluster %s is a standby cluster, and %s leads it. Promote the other one when it has replayed to %s", view.Cluster, view.Leader, view.End)
 }
 
 // demote writes the section.

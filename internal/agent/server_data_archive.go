@@ -55,14 +55,7 @@ func (s *serverData) CanArchive(ctx context.Context) error {
 	if section := s.settings().dynamic.StandbyCluster; section == nil || section.RestoreCommand == "" {
 		return errors.New("standby_cluster names neither a host nor a restore_command")
 	}
-	_, err := s.pg.ArchiveCommand(ctx)
-	if err == nil {
-		var trouble string
-		if trouble, err = s.pg.ArchiverTrouble(ctx, logFile(s.pg.Options())); trouble != "" {
-			err = errors.New(trouble)
-		}
-	}
-	if err != nil {
+	if err := s.pg.CanArchive(ctx, logFile(s.pg.Options())); err != nil {
 		return fmt.Errorf("standby_cluster names no host, so the other cluster needs the archive: %w", err)
 	}
 	return nil
@@ -70,15 +63,13 @@ func (s *serverData) CanArchive(ctx context.Context) error {
 
 func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
 	err := s.pg.ArchiveAll(ctx, last)
-	switch {
-	case err != nil && last:
-		s.setProblems("archive end", fmt.Sprintf("the archive has every commit, but not the shutdown checkpoint of this former primary (%v): "+
-			"once the other cluster is promoted, name its host in standby_cluster, for pg_rewind. (This stays until the agent is restarted)", err))
-	case err != nil:
-		err = fmt.Errorf("the archive lacks some of the WAL: %w", err)
-	case last:
-		c, _ := s.pg.Control() // for people alone
-		s.happened("cluster.archived", fmt.Sprintf("the archive has all WAL, the shutdown checkpoint at %s too: promote the other cluster when it is past that", c.Checkpoint))
+	if err == nil {
+		return nil
 	}
-	return err
+	if last && s.pg.HasStandbySignal() { // there is no way back
+		s.happened("archive.end", fmt.Sprintf("the archive has every commit, but not the shutdown checkpoint of this former primary (%v): "+
+			"this cluster can follow the other one only by a host in standby_cluster, for pg_rewind", err))
+		return nil
+	}
+	return fmt.Errorf("the archive lacks some of the WAL: %w", err)
 }

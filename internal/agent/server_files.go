@@ -59,6 +59,10 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if restore := spec.RecoveryConf["restore_command"]; standby && restore != "" {
 		s.lastRestore.Store(&restore)
 	}
+	const retry = "wal_retrieve_retry_interval"
+	if c := set.dynamic.StandbyCluster; standby && c != nil && c.Host == "" && up.ConnURL == "" && spec.Parameters[retry] == "" {
+		spec.Parameters[retry] = "2s" // each try runs restore_command, and may copy a whole segment again
+	}
 	if standby && s.feedback() { // row C-186
 		spec.Parameters["hot_standby_feedback"] = "on"
 	}

@@ -109,6 +109,9 @@ func (k *serverSlots) unsaved(v *election.View) work {
 	found := v.SlotsFound()
 	same := true
 	k.facts.with(func(f *facts) {
+		if len(f.rawConfig) == 0 {
+			found = nil // bootstrap.dcs may be years old
+		}
 		if f.Answering {
 			users = f.slotUsers(k.now())
 			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillMade()) == len(f.slots.made) &&

@@ -254,6 +254,11 @@ func TestAPermanentSlotOfAPatroniIsNotedToo(t *testing.T) {
 	f.Answering = true
 	v := &election.View{Local: election.Local{Slots: []election.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
 	v.Policy.Slots.Permanent = []election.WantedSlot{{Name: "barman", Permanent: true}}
+	if k.unsaved(v) != nil {
+		t.Error("noted before /config was read")
+	}
+	f.rawConfig = []byte("{}")
+	f.Policy, f.Local = v.Policy, v.Local
 	save := k.unsaved(v)
 	if save == nil {
 		t.Fatal("nothing is to be noted")

@@ -123,7 +123,8 @@ type ServerData interface {
 	ArchiveLeft(ctx context.Context, v *election.View) (tell func())
 	// CanArchive says why the running primary could not leave its WAL to another cluster by the archive, or not follow that one by it.
 	CanArchive(ctx context.Context) error
-	// ArchiveAll brings what is left of a primary that has shut down to the archive. last: the segment of the shutdown checkpoint too.
+	// ArchiveAll brings what is left of a primary that has shut down to the archive. last: the segment of the shutdown checkpoint too, and
+	// the server is a standby from then on.
 	ArchiveAll(ctx context.Context, last bool) error
 	// Rewind and Clone replace the data. The server is down, and all conditions but those of the source were looked at a moment ago.
 	Rewind(ctx context.Context, v *election.View, act election.Rewind) error

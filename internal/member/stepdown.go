@@ -35,7 +35,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 		return errors.Join(errors.New("the server went down without a clean shutdown"), err)
 	}
 	if act.To.ConnURL == "" {
-		return m.leaveToArchive(ctx, v)
+		return m.leaveToArchive(ctx)
 	}
 	wctx, cancel := m.w.Within(ctx, remotePatience)
 	defer cancel()
@@ -70,17 +70,15 @@ func (m *Member) couldStepDown(ctx context.Context, v *election.View, to electio
 //
 // PostgreSQL begins a new segment for the shutdown checkpoint, and archives those before, which have every commit. The other cluster needs the
 // new one too, or it is promoted at a point before the end of the WAL here, and cannot be followed. But a primary that went on would fill that
-// segment, and find its name taken in the archive. So the server is made a standby first: it writes again on a new timeline only.
-func (m *Member) leaveToArchive(ctx context.Context, v *election.View) error {
+// segment, and find its name taken in the archive. So ArchiveAll makes the server a standby first, which writes again on a new timeline only. Up to
+// then the primary may lead on.
+func (m *Member) leaveToArchive(ctx context.Context) error {
 	archive := func(last bool) error {
 		ctx, cancel := m.w.Within(ctx, FastPatience)
 		defer cancel()
 		return m.server.ArchiveAll(ctx, last)
 	}
 	if err := archive(false); err != nil {
-		return err
-	}
-	if _, err := m.WriteFiles(v, true, Upstream{}); err != nil {
 		return err
 	}
 	return archive(true)

@@ -64,17 +64,12 @@ func (p archiving) ArchiveAll(_ context.Context, last bool) error {
 	return p.do(map[bool]string{false: "commits", true: "last"}[last])
 }
 
-func (p archiving) Configure(_ *election.View, standby bool, _ Upstream) (Changed, error) {
-	return Changed{}, p.do(map[bool]string{false: "primary", true: "standby"}[standby])
-}
-
-// The server is a standby only when the archive has every commit, and its last segment goes there only when it is one.
+// The server is a standby only when the archive has every commit.
 func TestAPrimaryLeavesItsWALToTheArchiveInThisOrder(t *testing.T) {
 	for fails, want := range map[string]string{
-		"nothing": "checkpoint clean commits standby last",
+		"nothing": "checkpoint clean commits last",
 		"works":   "",
 		"commits": "checkpoint clean commits",
-		"standby": "checkpoint clean commits standby",
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

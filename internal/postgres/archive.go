@@ -206,8 +206,27 @@ func (s *Server) ArchiveCommand(ctx context.Context) (string, error) {
 	return command, err
 }
 
+// CanArchive says why the running primary could not bring all of its WAL to the archive, by itself and by ArchiveAll. log is as for ArchiverTrouble.
+func (s *Server) CanArchive(ctx context.Context, log string) error {
+	if _, err := s.ArchiveCommand(ctx); err != nil {
+		return err
+	}
+	var a archiverAnswer
+	if err := s.askKept(ctx, archiverQuery, &a); err != nil {
+		return err
+	}
+	if !a.On {
+		return errors.New("archive_mode waits for a restart of the server")
+	}
+	trouble, err := s.ArchiverTrouble(ctx, log)
+	if trouble != "" {
+		return errors.New(trouble)
+	}
+	return err
+}
+
 // ArchiveAll does what the archiver of a primary that has shut down has left. last: for the segment of the shutdown checkpoint too, which
-// is not full. The server must never write to that one again.
+// is not full. The server must never write to that one again, so it is made a standby first.
 func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	command, err := s.ArchiveCommand(ctx)
 	if err != nil {
@@ -217,9 +236,13 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	if err != nil {
 		return err
 	}
+	// A server that archives changes to a new segment before it shuts down. One that does not has marked nothing as ready.
+	if uint64(c.Checkpoint)%uint64(c.WALSegmentSize) != walLongHeader {
+		return errors.New("the server ran without archive_mode: restart it first")
+	}
 	if last {
-		name := walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
-		if err := s.writeDurably(s.inData("pg_wal", "archive_status", name+readySuffix), nil, 0o600); err != nil {
+		ready := s.inData("pg_wal", "archive_status", walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))+readySuffix)
+		if err := inTurn(s.WriteStandbySignal, func() error { return s.writeDurably(ready, nil, 0o600) }); err != nil {
 			return err
 		}
 	}

@@ -2,9 +2,11 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
@@ -116,4 +118,71 @@ func TestRetiredDataThatIsSpare(t *testing.T) {
 			t.Errorf("%s: %t", reason, got)
 		}
 	}
+}
+
+// archivesBy writes the server's files. Without a command archive_mode is off.
+func (n *node) archivesBy(command string) {
+	parameters := n.parameters()
+	if command != "" {
+		parameters["archive_mode"], parameters["archive_command"] = "on", command
+	}
+	n.configure(ConfigSpec{Parameters: parameters})
+}
+
+// leftToArchive is a primary that has shut down, and the segment of its checkpoint.
+func leftToArchive(t *testing.T, command string) (a *node, last string) {
+	t.Helper()
+	a = newPrimary(t, "a")
+	a.pm.Stop()
+	a.archivesBy(command)
+	a.launch()
+	a.sql("CREATE TABLE left_to_the_archive ()")
+	a.pm.Stop()
+	c, err := a.Control()
+	a.must(err)
+	return a, walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
+}
+
+// A primary that went on would have its archiver send the segment that it writes to.
+func TestTheLastSegmentIsMarkedForTheArchiveOnAStandbyOnly(t *testing.T) {
+	t.Parallel()
+	a, last := leftToArchive(t, "test -e postmaster.pid")
+	ready := a.inData("pg_wal", "archive_status", last+readySuffix)
+	a.must(a.ArchiveAll(t.Context(), false))
+	if _, err := os.Stat(ready); err == nil || a.HasStandbySignal() {
+		t.Fatal("it could not lead on any more")
+	}
+	failed := a.ArchiveAll(t.Context(), true)
+	if _, err := os.Stat(ready); failed == nil || err != nil || !a.HasStandbySignal() {
+		t.Errorf("%v; the mark: %v; a standby: %t", failed, err, a.HasStandbySignal())
+	}
+}
+
+func TestAnArchiveModeThatWaitedForARestartHasArchivedNothing(t *testing.T) {
+	t.Parallel()
+	a, _ := leftToArchive(t, "")
+	a.launch()
+	a.sql("DROP TABLE left_to_the_archive")
+	a.archivesBy("true")
+	running := a.CanArchive(t.Context(), "")
+	a.pm.Stop()
+	for _, err := range []error{running, a.ArchiveAll(t.Context(), false)} {
+		if err == nil || !strings.Contains(err.Error(), "restart") {
+			t.Errorf("got %v", err)
+		}
+	}
+}
+
+func TestASegmentThatWasOnItsWayFromTheArchiveIsPutInItsPlace(t *testing.T) {
+	t.Parallel()
+	a, last := leftToArchive(t, "")
+	place, restored := a.inData("pg_wal", last), a.inData("pg_wal", "RECOVERYXLOG")
+	whole, err := os.ReadFile(place)
+	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.MendWAL()))
+	if _, err := os.Stat(place); err == nil {
+		t.Fatal("half a segment was taken")
+	}
+	a.must(errors.Join(os.WriteFile(restored, whole, 0o600), a.MendWAL()))
+	a.launch()
+	a.sql("TABLE left_to_the_archive")
 }

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -35,6 +36,9 @@ func (s *Server) MendWAL() error {
 	if err != nil {
 		return fmt.Errorf("mend wal: %w", err)
 	}
+	if err := s.placeRestored(c); err != nil {
+		return fmt.Errorf("mend wal: %w", err)
+	}
 	m := walMender{dir: s.inData("pg_wal"), control: c, files: map[election.Timeline][]uint64{}}
 	if err := m.list(); err != nil {
 		return fmt.Errorf("mend wal: %w", err)
@@ -66,6 +70,30 @@ func (s *Server) MendWAL() error {
 		return err
 	}
 	return s.ForgetReservations() // one that stood before a history that went is the newest now
+}
+
+// placeRestored ends what a standby was killed in. To keep a segment from the archive PostgreSQL removes the one of that name, syncs the new
+// one, and renames it. In between the segment is gone, and restore_command, which would bring it again, may be gone by the next start.
+func (s *Server) placeRestored(c ControlData) error {
+	restored := s.inData("pg_wal", "RECOVERYXLOG")
+	f, err := os.Open(restored)
+	if err != nil {
+		return nil // the usual case
+	}
+	defer func() { _ = f.Close() }()
+	var header [walLongHeader]byte
+	st, err := f.Stat()
+	if _, short := f.ReadAt(header[:], 0); err != nil || short != nil || st.Size() != int64(c.WALSegmentSize) {
+		return err
+	}
+	tl, at := election.Timeline(binary.LittleEndian.Uint32(header[4:])), binary.LittleEndian.Uint64(header[8:])
+	needed := tl == max(c.Timeline, c.MinRecoveryEndTimeline) && at <= uint64(max(c.Checkpoint, c.MinRecoveryEnd))
+	place := s.inData("pg_wal", walFileName(tl, at, uint64(c.WALSegmentSize)))
+	if _, err := os.Lstat(place); err == nil || !needed || binary.LittleEndian.Uint64(header[walShortHeader:]) != c.SystemID {
+		return nil
+	}
+	s.log.Warn("a segment from the archive is put in its place: the server was stopped before it had done that", zap.String("file", filepath.Base(place)))
+	return errors.Join(f.Sync(), os.Rename(restored, place), fsyncDir(s.inData("pg_wal")))
 }
 
 // mendHistories moves those aside that say where a timeline begins which this server has not reached, and of which it

@@ -205,11 +205,13 @@ func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
 		s.sql(s.settle(), "INSERT INTO copied VALUES (2)")
 		rows++
 	}
-	ctl := func(s *story, command ...string) {
+	ctl := func(s *story, command ...string) string {
 		s.Helper()
-		if out, err := s.Pghactl(append(command, "--force")...); err != nil {
+		out, err := s.Pghactl(append(command, "--force")...)
+		if err != nil {
 			s.Fatal(out, err)
 		}
+		return out
 	}
 
 	t.Log("an archive that does not get everything changes nothing")
@@ -233,9 +235,12 @@ func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
 	for _, turn := range []struct{ from, to *story }{{near, far}, {far, near}} {
 		t.Log(turn.to.Options.Scope, " takes the writes")
 		insert(turn.from)
-		ctl(turn.from, "demote-cluster", "--restore-command", restore)
-		turn.from.tells("the archive has all wal", "why")
-		turn.to.standbyLeader(len(turn.to.Members), rows)
+		_, end, _ := strings.Cut(ctl(turn.from, "demote-cluster", "--restore-command", restore), "has replayed to ")
+		next := turn.to.standbyLeader(len(turn.to.Members), rows)
+		turn.to.ok(turn.to.WaitFor(near.ctx, healTime, "the other site to come to "+end, func(ctx context.Context) (bool, string) {
+			at, err := next.SQL(ctx, "SELECT pg_last_wal_replay_lsn()::text")
+			return at == strings.TrimSpace(end), fmt.Sprint(at, err)
+		}))
 		ctl(turn.to, "promote-cluster")
 		insert(turn.to)
 		turn.to.sql(turn.to.settle(), "SELECT pg_switch_wal()")
@@ -250,4 +255,37 @@ func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
 			t.Errorf("%s was copied anew", near.Members[i].Name)
 		}
 	}
+}
+
+// TestLifeOfAPrimaryThatDiesBeforeItsArchiveHasAll: its successor has the last commit, the archive has not, and nobody is told to promote the other site.
+func TestLifeOfAPrimaryThatDiesBeforeItsArchiveHasAll(t *testing.T) {
+	t.Parallel()
+	archive := filepath.Join(t.TempDir(), "archive")
+	o := cluster.Options{TTL: 4 * time.Second, Parameters: archiveTo(t, archive)}
+	o.Parameters["archive_command"] = fmt.Sprintf("if rm %s/hang; then touch %[1]s/hangs; sleep 100; fi; cp %%p %[1]s/%%f", archive)
+	if err := o.SetMode(cluster.Quorum); err != nil {
+		t.Fatal(err)
+	}
+	s := begin(t, o)
+	primary := s.settle()
+	s.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")
+	s.ok(os.WriteFile(filepath.Join(archive, "hang"), nil, 0o644))
+	said := make(chan string, 1)
+	go func() {
+		out, err := s.Pghactl("demote-cluster", "--restore-command", "cp "+archive+"/%f %p", "--force")
+		said <- fmt.Sprint(out, err)
+	}()
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the archiver to hang", func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(archive, "hangs"))
+		return err == nil, fmt.Sprint(err)
+	}))
+	s.ok(primary.PowerOff(s.ctx))
+	if out := <-said; !strings.Contains(out, "do not promote the other cluster") {
+		t.Fatal(out)
+	}
+	if out, err := s.Pghactl("promote-cluster", "--force"); err != nil {
+		t.Fatal(out, err)
+	}
+	s.ok(primary.PowerOn(s.ctx))
+	s.sql(s.settle(), "TABLE copied")
 }

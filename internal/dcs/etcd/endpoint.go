@@ -34,6 +34,7 @@ type endpoint struct {
 	maint      pb.MaintenanceClient
 
 	user       user // who was let in last, or else the first one
+	before     user // the other one before that, as long as it is let in
 	auth       pb.AuthClient
 	login      chan struct{} // holds one value while nobody reads or changes the token
 	token      string
@@ -143,7 +144,7 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 	}
 	var zero T
 	for attempt := 0; ; attempt++ {
-		token, displaced, err := e.currentToken(ctx)
+		token, err := e.currentToken(ctx)
 		if err != nil {
 			return zero, err
 		}
@@ -151,12 +152,10 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 		if err == nil || !tokenRejected(err) {
 			return v, err
 		}
-		if displaced.name != "" { // the new user may not have been given its role yet
-			if token, ok := e.goBack(ctx, displaced); ok {
+		if attempt > 0 {
+			if token, ok := e.goBack(ctx); ok { // a new user may not have been given its role yet
 				return with(token)
 			}
-		}
-		if attempt > 0 {
 			return v, err
 		}
 		e.dropToken(ctx, token)
@@ -164,30 +163,36 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 }
 
 // goBack logs in as the user before, if that still can be done.
-func (e *endpoint) goBack(ctx context.Context, u user) (token string, ok bool) {
+func (e *endpoint) goBack(ctx context.Context) (token string, ok bool) {
 	select {
 	case <-e.login:
 	case <-ctx.Done():
 		return "", false
 	}
 	defer func() { e.login <- struct{}{} }()
-	ok = e.logIn(ctx, u) == nil
-	return e.token, ok
+	if e.before.name == "" {
+		return "", false
+	}
+	err := e.logIn(ctx, e.before)
+	if err == nil || errors.Is(err, dcs.ErrAuth) {
+		e.before = user{} // the next log-in tries the new one first again
+	}
+	return e.token, err == nil
 }
 
-// currentToken logs in if there is no token yet. displaced is the user before, if this call has logged in as another.
-func (e *endpoint) currentToken(ctx context.Context) (token string, displaced user, err error) {
+// currentToken logs in if there is no token yet.
+func (e *endpoint) currentToken(ctx context.Context) (string, error) {
 	select {
 	case <-e.login:
 	case <-ctx.Done():
-		return "", displaced, ctx.Err()
+		return "", ctx.Err()
 	}
 	defer func() { e.login <- struct{}{} }()
 	if e.token != "" || e.authOff {
-		return e.token, displaced, nil
+		return e.token, nil
 	}
 	if e.refused != nil && time.Since(e.refusedAt) < loginPause {
-		return "", displaced, e.refused
+		return "", e.refused
 	}
 	last, now := e.user, e.user
 	if e.configured != nil {
@@ -195,7 +200,7 @@ func (e *endpoint) currentToken(ctx context.Context) (token string, displaced us
 			now = user{name, password}
 		}
 	}
-	err = e.logIn(ctx, now)
+	err := e.logIn(ctx, now)
 	if errors.Is(err, dcs.ErrAuth) && now != last && last.name != "" {
 		if before := e.logIn(ctx, last); !errors.Is(before, dcs.ErrAuth) {
 			err = before
@@ -205,9 +210,9 @@ func (e *endpoint) currentToken(ctx context.Context) (token string, displaced us
 		e.refused, e.refusedAt = err, time.Now()
 	}
 	if e.user.name != last.name {
-		displaced = last
+		e.before = last
 	}
-	return e.token, displaced, err
+	return e.token, err
 }
 
 // logIn gets a token, or finds that none is needed. A refusal is an ErrAuth.

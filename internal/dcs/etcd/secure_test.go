@@ -228,15 +228,18 @@ func TestChangedUsersAreTakenUp(t *testing.T) {
 		{"etcd has it", "pgha", "changed", password("changed")},
 		{"the token ends before a new user has its role", "next", "next", func() {
 			ok(auth.UserAdd(root(), &pb.AuthUserAddRequest{Name: "next", Password: "next"}))
+			g, err := s.Grant(t.Context(), time.Minute)
+			ok(g, err)
 			password("changed")()
+			ok(s.KeepAlive(t.Context(), g.ID)) // which any user may do
 		}},
 		{"the user loses its rights to another", "root", "root", func() {
 			ok(auth.UserRevokeRole(root(), &pb.AuthUserRevokeRoleRequest{Name: "pgha", Role: "pgha"}))
 		}},
 	} {
 		configured.Store(&[2]string{step.user, step.password})
-		step.inEtcd()
 		before := asked.Load()
+		step.inEtcd()
 		if _, err := s.Load(t.Context()); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}

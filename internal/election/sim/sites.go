@@ -77,8 +77,10 @@ func (c *checks) leadsStandbys(n *node) {
 
 func (s shell) CanArchive(ctx context.Context) error { return s.ArchiveAll(ctx, false) }
 
-func (s shell) ArchiveAll(context.Context, bool) error {
-	if s.n.w.chance(0.1) {
+func (s shell) ArchiveAll(_ context.Context, last bool) error {
+	if last {
+		s.n.disk.signal = true
+	} else if s.n.w.chance(0.1) {
 		return errors.New("the archive fails")
 	}
 	return nil

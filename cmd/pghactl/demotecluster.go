@@ -110,9 +110,9 @@ func (a *app) demotedToArchive(ctx context.Context, s *session, before *cluster.
 		return err
 	}
 	lead, _ := now.LeadingMember()
-	if view.Leader != before.Leader.Name {
+	if lead.Name != before.Leader.Name || lead.Received() == 0 {
 		return withHint(fmt.Errorf("cluster %s is a standby cluster, but %s was lost on the way, and the archive may lack its last commits", now.Scope, cmp.Or(before.Leader.Name, "its primary")),
-			"do not promote the other cluster. Take the writes back, and try again: pghactl promote-cluster %s", now.Scope)
+			"do not promote the other cluster. Take the writes back: pghactl promote-cluster %s. Try again when the lost member is back, which archives what it has left", now.Scope)
 	}
 	view.Follows, view.End = "archive", lead.Received().String()
 	return a.result(view, "Success: cluster %s is a standby cluster, and %s leads it. Promote the other one when it has replayed to %s", view.Cluster, view.Leader, view.End)

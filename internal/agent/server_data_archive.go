@@ -63,13 +63,26 @@ func (s *serverData) CanArchive(ctx context.Context) error {
 
 func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
 	err := s.pg.ArchiveAll(ctx, last)
-	if err == nil {
-		return nil
-	}
-	if last && s.pg.HasStandbySignal() { // there is no way back
-		s.happened("archive.end", fmt.Sprintf("the archive has every commit, but not the shutdown checkpoint of this former primary (%v): "+
-			"this cluster can follow the other one only by a host in standby_cluster, for pg_rewind", err))
+	if err == nil || last && s.pg.HasStandbySignal() { // there is no way back: owedWork goes on with it
 		return nil
 	}
 	return fmt.Errorf("the archive lacks some of the WAL: %w", err)
+}
+
+// owedWork brings the last segment of a primary that has stepped down to the archive, where that failed or its agent died.
+func (s *serverData) owedWork(v *election.View) work {
+	const topic = "archive end"
+	if !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Local.Role != election.RoleStandby {
+		s.setProblems(topic)
+		return nil
+	}
+	return func(ctx context.Context) error {
+		if err := s.pg.ArchiveOwed(ctx); err != nil {
+			s.setProblems(topic, fmt.Sprintf("the archive has every commit, but not the shutdown checkpoint of this former primary (%v): "+
+				"mend archive_command before the other cluster is promoted, or this one cannot follow it by the archive", err))
+		} else {
+			s.setProblems(topic)
+		}
+		return nil
+	}
 }

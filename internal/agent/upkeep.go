@@ -92,6 +92,7 @@ func (a *Agent) allUpkeeps() []*upkeep {
 		{Step: named("let others receive WAL"), while: always, most: fencerCall, due: a.server.ownLog.work},
 		{Step: named("keep the password file"), while: standby, every: 10 * time.Second, most: lookTimeout, due: whenever(a.pg.KeepPassFile)},
 		{Step: named("archive the timelines that were left out"), while: writable, every: time.Second, most: 5 * time.Minute, due: a.server.reservedWork},
+		{Step: named("archive the end of a former primary"), while: calm, every: 5 * time.Second, most: archiveTime, due: a.server.owedWork},
 		{Step: named("rotate the server's log"), while: always, every: time.Minute, most: time.Minute, due: whenever(a.rotateLog)},
 		{Step: named("look for what keeps clients from writing"), while: writable, every: obstacleLook, most: lookTimeout, due: whenever(a.server.findObstacles)},
 		{Step: named("end a shutdown that waits for clients"), while: served, every: 5 * time.Second, most: fencerCall, due: whenever(a.server.endSmartStop)},

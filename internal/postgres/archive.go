@@ -253,6 +253,23 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	return err
 }
 
+// ArchiveOwed tries again what ArchiveAll has left of the last segment. The archiver of a standby does not.
+func (s *Server) ArchiveOwed(ctx context.Context) error {
+	c, err := s.Control()
+	if err != nil {
+		return err
+	}
+	name := walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
+	if _, err := os.Lstat(s.inData("pg_wal", "archive_status", name+readySuffix)); err != nil || uint64(c.Checkpoint)%uint64(c.WALSegmentSize) != walLongHeader {
+		return nil
+	}
+	command, err := s.ArchiveCommand(ctx)
+	if err != nil {
+		return err
+	}
+	return s.archiveFile(ctx, command, name)
+}
+
 // archiveFile does for one file what the archiver does.
 func (s *Server) archiveFile(ctx context.Context, command, name string) error {
 	err := s.archive(ctx, command, name)

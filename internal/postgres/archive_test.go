@@ -156,6 +156,14 @@ func TestTheLastSegmentIsMarkedForTheArchiveOnAStandbyOnly(t *testing.T) {
 	if _, err := os.Stat(ready); failed == nil || err != nil || !a.HasStandbySignal() {
 		t.Errorf("%v; the mark: %v; a standby: %t", failed, err, a.HasStandbySignal())
 	}
+	if err := a.ArchiveOwed(t.Context()); err == nil {
+		t.Error("it is not tried again")
+	}
+	a.archivesBy("true")
+	a.must(a.ArchiveOwed(t.Context()))
+	if _, err := os.Stat(ready); err == nil {
+		t.Error("it is still owed")
+	}
 }
 
 func TestAnArchiveModeThatWaitedForARestartHasArchivedNothing(t *testing.T) {
@@ -177,12 +185,18 @@ func TestASegmentThatWasOnItsWayFromTheArchiveIsPutInItsPlace(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "")
 	place, restored := a.inData("pg_wal", last), a.inData("pg_wal", "RECOVERYXLOG")
+	c, err := a.Control()
+	a.must(err)
 	whole, err := os.ReadFile(place)
 	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.MendWAL()))
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("half a segment was taken")
 	}
-	a.must(errors.Join(os.WriteFile(restored, whole, 0o600), a.MendWAL()))
+	a.must(errors.Join(os.WriteFile(restored, whole, 0o600), os.WriteFile(a.historyPath(2), []byte("1\t0/1\tx\n"), 0o600), a.placeRestored(c)))
+	if _, err := os.Stat(place); err == nil {
+		t.Fatal("a segment was taken that may be of a newer timeline")
+	}
+	a.must(errors.Join(os.Remove(a.historyPath(2)), a.MendWAL()))
 	a.launch()
 	a.sql("TABLE left_to_the_archive")
 }

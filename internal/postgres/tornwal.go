@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -76,24 +77,31 @@ func (s *Server) MendWAL() error {
 // one, and renames it. In between the segment is gone, and restore_command, which would bring it again, may be gone by the next start.
 func (s *Server) placeRestored(c ControlData) error {
 	restored := s.inData("pg_wal", "RECOVERYXLOG")
-	f, err := os.Open(restored)
-	if err != nil {
-		return nil // the usual case
+	content, err := os.ReadFile(restored)
+	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[walShortHeader:]) != c.SystemID {
+		return nil // there is none, which is usual, or it is not all there
 	}
-	defer func() { _ = f.Close() }()
-	var header [walLongHeader]byte
-	st, err := f.Stat()
-	if _, short := f.ReadAt(header[:], 0); err != nil || short != nil || st.Size() != int64(c.WALSegmentSize) {
+	// The first segment of a timeline begins with pages of its parent: the last page says whose it is. If a newer timeline is known, that may
+	// have begun within this page.
+	var tl election.Timeline
+	at := binary.LittleEndian.Uint64(content[8:])
+	for page := 0; page < len(content) && binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
+		tl = election.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
+	}
+	histories, err := fs.Glob(os.DirFS(s.inData("pg_wal")), "*.history")
+	name := walFileName(tl, at, uint64(c.WALSegmentSize))
+	_, missing := os.Lstat(s.inData("pg_wal", name))
+	if err != nil || missing == nil || tl < c.Timeline || len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
 		return err
 	}
-	tl, at := election.Timeline(binary.LittleEndian.Uint32(header[4:])), binary.LittleEndian.Uint64(header[8:])
-	needed := tl == max(c.Timeline, c.MinRecoveryEndTimeline) && at <= uint64(max(c.Checkpoint, c.MinRecoveryEnd))
-	place := s.inData("pg_wal", walFileName(tl, at, uint64(c.WALSegmentSize)))
-	if _, err := os.Lstat(place); err == nil || !needed || binary.LittleEndian.Uint64(header[walShortHeader:]) != c.SystemID {
-		return nil
-	}
-	s.log.Warn("a segment from the archive is put in its place: the server was stopped before it had done that", zap.String("file", filepath.Base(place)))
-	return errors.Join(f.Sync(), os.Rename(restored, place), fsyncDir(s.inData("pg_wal")))
+	s.log.Warn("a segment from the archive is put in its place: the server was stopped before it had done that", zap.String("file", name))
+	return inTurn(
+		func() error {
+			return s.writeDurably(s.inData("pg_wal", "archive_status", name+doneSuffix), nil, s.fileMode())
+		},
+		func() error { return s.writeDurably(s.inData("pg_wal", name), content, s.fileMode()) },
+		func() error { return os.Remove(restored) },
+	)
 }
 
 // mendHistories moves those aside that say where a timeline begins which this server has not reached, and of which it

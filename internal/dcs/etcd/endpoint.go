@@ -153,7 +153,7 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 			return v, err
 		}
 		if attempt > 0 {
-			if token, ok := e.goBack(ctx); ok { // a new user may not have been given its role yet
+			if token, ok := e.goBack(ctx, token); ok { // a new user may not have been given its role yet
 				return with(token)
 			}
 			return v, err
@@ -163,13 +163,16 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 }
 
 // goBack logs in as the user before, if that still can be done.
-func (e *endpoint) goBack(ctx context.Context) (token string, ok bool) {
+func (e *endpoint) goBack(ctx context.Context, refused string) (token string, ok bool) {
 	select {
 	case <-e.login:
 	case <-ctx.Done():
 		return "", false
 	}
 	defer func() { e.login <- struct{}{} }()
+	if e.token != refused && e.token != "" {
+		return e.token, true // another request was first
+	}
 	if e.before.name == "" {
 		return "", false
 	}

@@ -76,11 +76,25 @@ func (w *World) promoteCluster() {
 	leader := w.node(string(k.Value))
 	unfit := leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
 	if unfit && !w.cfg.ByArchive { // there nobody can copy from elsewhere, and rule remote.keep_data advises this
+		w.giveUpKept()
 		w.after(w.cfg.TTL, w.promoteCluster)
 		return
 	}
 	w.handed = false
 	w.change("the end of the standby cluster", func(s *settings) { s.Standby = false })
+}
+
+// giveUpKept has an operator follow the advice of rule remote.keep_data where nothing else helps: the other site has the writes, and the
+// only data here are a former primary's that went another way.
+func (w *World) giveUpKept() {
+	holders := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.disk.kind != election.DataCluster })
+	if !w.healed || !w.handed || len(holders) != 1 {
+		return
+	}
+	if n := holders[0]; n.agent != nil && n.agent.last != nil && n.agent.last.Local.Remote.Parted && election.DecideOn(n.agent.last).Rule == "remote.keep_data" {
+		w.note(n.index, "an operator empties the data directory")
+		n.disk = disk{kind: election.DataEmpty}
+	}
 }
 
 // livelyStandby says whether a standby cluster is as it should be; otherwise what is missing.

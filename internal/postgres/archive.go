@@ -261,7 +261,7 @@ func (s *Server) ArchiveOwed(ctx context.Context) error {
 	}
 	name := walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
 	if _, err := os.Lstat(s.inData("pg_wal", "archive_status", name+readySuffix)); err != nil || uint64(c.Checkpoint)%uint64(c.WALSegmentSize) != walLongHeader {
-		return nil
+		return nil //nolint:nilerr // nothing is owed
 	}
 	command, err := s.ArchiveCommand(ctx)
 	if err != nil {

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -121,6 +122,9 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 		if errors.Is(err, pgx.ErrNoRows) {
 			err = errors.New("the leader has no such slot, or has lost its WAL")
 		}
+		if err == nil {
+			err = s.copySnapshot(ctx, conn, state)
+		}
 		if err != nil {
 			failed = append(failed, fmt.Errorf("slot %s: %w", name, err))
 			continue
@@ -140,6 +144,23 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 		copied = append(copied, name)
 	}
 	return copied, errors.Join(failed...)
+}
+
+// copySnapshot copies the snapshot from which decoding by a slot begins. Without it PostgreSQL builds a new one where transactions ran at that
+// point, and leaves out those that commit meanwhile, without an error. A slot that has not moved yet has none, and needs none.
+func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, state []byte) error {
+	const restartAt = 96 // restart_lsn in ReplicationSlotOnDisk, of PostgreSQL 14 to 18
+	if len(state) < restartAt+8 {
+		return errors.New("its state file is too short")
+	}
+	at := binary.NativeEndian.Uint64(state[restartAt:])
+	path := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", at>>32, uint32(at))
+	var snapshot []byte
+	err := conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)", path).Scan(&snapshot)
+	if err != nil || snapshot == nil {
+		return err
+	}
+	return s.writeDurably(s.inData(path), snapshot, s.fileMode())
 }
 
 // readSlots reads the slots of any server.

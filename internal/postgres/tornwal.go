@@ -79,7 +79,7 @@ func (s *Server) placeRestored(c ControlData) error {
 	restored := s.inData("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
 	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[walShortHeader:]) != c.SystemID {
-		return nil // there is none, which is usual, or it is not all there
+		return nil //nolint:nilerr // there is none, which is usual, or it is not all there
 	}
 	// The first segment of a timeline begins with pages of its parent: the last page says whose it is. If a newer timeline is known, that may
 	// have begun within this page.

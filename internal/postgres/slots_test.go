@@ -1,0 +1,60 @@
+package postgres
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+// On a server that is never idle a slot begins where transactions run. Decoding from there needs the snapshot that the primary has kept:
+// without it PostgreSQL builds one first, and silently leaves out what commits meanwhile.
+func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
+	t.Parallel()
+	logical := func(n *node) map[string]string {
+		parameters := n.parameters()
+		parameters["wal_level"], parameters["wal_keep_size"] = "logical", "32MB"
+		return parameters
+	}
+	a := newPrimary(t, "a")
+	a.pm.Stop()
+	a.configure(ConfigSpec{Parameters: logical(a)})
+	a.launch()
+	b, src := newNode(t, "b"), a.source()
+	b.must(b.BaseBackup(t.Context(), src, BackupOptions{}, nil))
+	a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
+	const read = "SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('feed', NULL, NULL)"
+	var open *pgx.Conn
+	for range 5 { // one transaction begins before the other ends
+		next, err := pgx.Connect(t.Context(), a.dsn())
+		a.must(err)
+		defer closeConn(next)
+		_, err = next.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
+		a.must(err)
+		if open != nil {
+			_, err = open.Exec(t.Context(), "COMMIT")
+			a.must(err)
+		}
+		open = next
+		a.sql("CHECKPOINT")
+		a.sql(read)
+	}
+
+	_, err := b.CopySlots(t.Context(), src, []election.WantedSlot{{Name: "feed", Database: "postgres", Plugin: "test_decoding"}}, func([]string) error { return nil })
+	b.must(err)
+	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
+	b.launch()
+	end := a.sql("SELECT pg_logical_emit_message(true, 'x', 'the news')")
+	pgtest.Wait(t, "b has the news", func() (bool, string) {
+		got, err := pgtest.Query(t.Context(), b.dsn(), "SELECT pg_last_wal_replay_lsn() > '"+end+"'")
+		return got == "t", fmt.Sprint(got, err)
+	})
+	b.promote()
+	if got := b.sql(read); !strings.Contains(got, "the news") {
+		t.Errorf("the reader got %q", got)
+	}
+}

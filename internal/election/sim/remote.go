@@ -75,7 +75,9 @@ func (w *World) promoteCluster() {
 	past, _ := dcs.DecodeHistory(h.Value)
 	leader := w.node(string(k.Value))
 	unfit := leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
-	if unfit && !w.cfg.ByArchive { // there nobody can copy from elsewhere, and rule remote.keep_data advises this
+	// Rule remote.keep_data advises to take the writes back where nobody leads. By an archive nobody can copy from elsewhere either.
+	advised := w.cfg.ByArchive || w.healed && !w.handed && leader == nil && slices.ContainsFunc(w.nodes, (*node).keepsData)
+	if unfit && !advised {
 		w.giveUpKept()
 		w.after(w.cfg.TTL, w.promoteCluster)
 		return
@@ -91,10 +93,14 @@ func (w *World) giveUpKept() {
 	if !w.healed || !w.handed || len(holders) != 1 {
 		return
 	}
-	if n := holders[0]; n.agent != nil && n.agent.last != nil && n.agent.last.Local.Remote.Parted && election.DecideOn(n.agent.last).Rule == "remote.keep_data" {
+	if n := holders[0]; n.keepsData() && n.agent.last.Local.Remote.Parted {
 		w.note(n.index, "an operator empties the data directory")
 		n.disk = disk{kind: election.DataEmpty}
 	}
+}
+
+func (n *node) keepsData() bool {
+	return n.agent != nil && n.agent.last != nil && election.DecideOn(n.agent.last).Rule == "remote.keep_data"
 }
 
 // livelyStandby says whether a standby cluster is as it should be; otherwise what is missing.

@@ -52,7 +52,7 @@ func corpus() []uint64 {
 		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680, // the remote cluster loses log
 		229, 246, 576460761403425271,
 		Habits, Habits + 8, Habits + 28, Habits + 83, Habits + 159, Habits + 588, Habits + 111, Habits + 1418, Habits + 1510, Rough + Habits + 31, Rough + Habits + 45,
-		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, 1152921545606851078, 2377900644251632702,
+		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, Sites + 10806, 1152921545606851078, 2377900644251632702,
 	}
 	for s := range uint64(20) {
 		seeds = append(seeds, s, Moved+s, Standby+s, Sites+s)

@@ -60,7 +60,8 @@ func connectAddress(p config.PostgreSQL, now listening) string {
 		port = now.port
 	}
 	answers := func(at string) bool { return slices.Contains([]string{host, "", "*", "0.0.0.0", "::"}, at) }
-	if len(now.hosts) > 0 && !slices.ContainsFunc(now.hosts, answers) && slices.Contains(hosts, host) {
+	firstAlone := len(now.hosts) == 1 && slices.Contains(hosts, now.hosts[0]) // no more is known of a server that was started by hand
+	if len(now.hosts) > 0 && !firstAlone && !slices.ContainsFunc(now.hosts, answers) && slices.Contains(hosts, host) {
 		host = now.hosts[max(0, slices.IndexFunc(now.hosts, func(at string) bool { return at != "localhost" && !net.ParseIP(at).IsLoopback() }))]
 	}
 	return net.JoinHostPort(host, port)

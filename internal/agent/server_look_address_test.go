@@ -21,6 +21,7 @@ func TestOthersAreToldWhereTheServerReallyListens(t *testing.T) {
 		{"another address from the next start on", "10.0.0.9:5432", "10.0.0.9:5432", on("5432", "10.0.0.1"), "10.0.0.1:5432"},
 		{"another name for the same", "0.0.0.0:5432", "new.example.org:5432", on("5432", "0.0.0.0"), "new.example.org:5432"},
 		{"one of several", "10.0.0.1,127.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"started by hand, so that only the first of several is known", "127.0.0.1,10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1"), "10.0.0.1:5432"},
 		{"the first of several goes", "10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
 		{"the second of several changes", "127.0.0.1,10.0.0.2:5432", "10.0.0.2:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
 		{"version 6", "[::1]:6432", "[::1]:6432", on("5432", "::1"), "[::1]:5432"},

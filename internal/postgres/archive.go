@@ -164,7 +164,7 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 	if len(names) == 0 {
 		return 0, nil
 	}
-	command, err := s.ArchiveCommand(ctx)
+	command, err := s.configuredArchiver(ctx)
 	switch {
 	case errors.Is(err, errNoArchive):
 		return 0, nil
@@ -190,8 +190,8 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 
 var errNoArchive = errors.New("archive_mode is off")
 
-// ArchiveCommand is the one that the server's files have. An error says that there is none, or that it would not be run.
-func (s *Server) ArchiveCommand(ctx context.Context) (string, error) {
+// configuredArchiver is the archive_command that the server's files have. An error says that there is none, or that it would not be run.
+func (s *Server) configuredArchiver(ctx context.Context) (string, error) {
 	mode, err := s.offlineSetting(ctx, "archive_mode")
 	if err != nil {
 		return "", err
@@ -208,7 +208,7 @@ func (s *Server) ArchiveCommand(ctx context.Context) (string, error) {
 
 // CanArchive says why the running primary could not bring all of its WAL to the archive, by itself and by ArchiveAll. log is as for ArchiverTrouble.
 func (s *Server) CanArchive(ctx context.Context, log string) error {
-	if _, err := s.ArchiveCommand(ctx); err != nil {
+	if _, err := s.configuredArchiver(ctx); err != nil {
 		return err
 	}
 	var a archiverAnswer
@@ -228,7 +228,7 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 // ArchiveAll does what the archiver of a primary that has shut down has left. last: for the segment of the shutdown checkpoint too, which
 // is not full. The server must never write to that one again, so it is made a standby first.
 func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
-	command, err := s.ArchiveCommand(ctx)
+	command, err := s.configuredArchiver(ctx)
 	if err != nil {
 		return err
 	}
@@ -237,11 +237,12 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		return err
 	}
 	// A server that archives changes to a new segment before it shuts down. One that does not has marked nothing as ready.
-	if uint64(c.Checkpoint)%uint64(c.WALSegmentSize) != walLongHeader {
+	name, fresh := c.checkpointSegment()
+	if !fresh {
 		return errors.New("the server ran without archive_mode: restart it first")
 	}
 	if last {
-		ready := s.inData("pg_wal", "archive_status", walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))+readySuffix)
+		ready := s.inData("pg_wal", "archive_status", name+readySuffix)
 		if err := inTurn(s.WriteStandbySignal, func() error { return s.writeDurably(ready, nil, 0o600) }); err != nil {
 			return err
 		}
@@ -253,17 +254,23 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	return err
 }
 
+// checkpointSegment is the file of the last checkpoint. fresh: that is the first record in it.
+func (c ControlData) checkpointSegment() (name string, fresh bool) {
+	at, size := uint64(c.Checkpoint), uint64(c.WALSegmentSize)
+	return walFileName(c.Timeline, at, size), at%size == walLongHeader
+}
+
 // ArchiveOwed tries again what ArchiveAll has left of the last segment. The archiver of a standby does not.
 func (s *Server) ArchiveOwed(ctx context.Context) error {
 	c, err := s.Control()
 	if err != nil {
 		return err
 	}
-	name := walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
-	if _, err := os.Lstat(s.inData("pg_wal", "archive_status", name+readySuffix)); err != nil || uint64(c.Checkpoint)%uint64(c.WALSegmentSize) != walLongHeader {
+	name, fresh := c.checkpointSegment()
+	if _, err := os.Lstat(s.inData("pg_wal", "archive_status", name+readySuffix)); err != nil || !fresh {
 		return nil //nolint:nilerr // nothing is owed
 	}
-	command, err := s.ArchiveCommand(ctx)
+	command, err := s.configuredArchiver(ctx)
 	if err != nil {
 		return err
 	}

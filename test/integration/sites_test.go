@@ -272,7 +272,8 @@ func TestLifeOfAPrimaryThatDiesBeforeItsArchiveHasAll(t *testing.T) {
 	s.ok(os.WriteFile(filepath.Join(archive, "hang"), nil, 0o644))
 	said := make(chan string, 1)
 	go func() {
-		out, err := s.Pghactl("demote-cluster", "--restore-command", "cp "+archive+"/%f %p", "--force")
+		// By a standby's file: a process that names the primary's counts as one of that machine, and dies with it.
+		out, err := s.Cluster.Run(s.Options.Ctl, "-c", s.Others(primary)[0].ConfigFile(), "demote-cluster", "--restore-command", "cp "+archive+"/%f %p", "--force")
 		said <- fmt.Sprint(out, err)
 	}()
 	s.ok(s.WaitFor(s.ctx, noticeTime, "the archiver to hang", func(context.Context) (bool, string) {

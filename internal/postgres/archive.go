@@ -119,6 +119,9 @@ const (
 // The archiver's marks in pg_wal/archive_status.
 const readySuffix, doneSuffix = ".ready", ".done"
 
+// owedSuffix is a mark of ours beside them, which no archiver heeds: the file is ready once the server is a standby.
+const owedSuffix = ".owed"
+
 // readyToArchive lists the WAL files that wait for the archiver, the oldest first.
 func (s *Server) readyToArchive() (names []string, err error) {
 	entries, err := os.ReadDir(s.inData("pg_wal", "archive_status"))
@@ -242,8 +245,11 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		return errors.New("the server ran without archive_mode: restart it first")
 	}
 	if last {
-		ready := s.inData("pg_wal", "archive_status", name+readySuffix)
-		if err := inTurn(s.WriteStandbySignal, func() error { return s.writeDurably(ready, nil, 0o600) }); err != nil {
+		status := s.inData("pg_wal", "archive_status", name)
+		if err := s.writeDurably(status+owedSuffix, nil, s.fileMode()); err != nil {
+			return err
+		}
+		if err := inTurn(s.WriteStandbySignal, func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
 			return err
 		}
 	}
@@ -260,15 +266,25 @@ func (c ControlData) checkpointSegment() (name string, fresh bool) {
 	return walFileName(c.Timeline, at, size), at%size == walLongHeader
 }
 
-// ArchiveOwed tries again what ArchiveAll has left of the last segment. The archiver of a standby does not.
+// ArchiveOwed does on a standby what ArchiveAll has left of the last segment. Its archiver does not, unless archive_mode is always.
 func (s *Server) ArchiveOwed(ctx context.Context) error {
 	c, err := s.Control()
 	if err != nil {
 		return err
 	}
 	name, fresh := c.checkpointSegment()
-	if _, err := os.Lstat(s.inData("pg_wal", "archive_status", name+readySuffix)); err != nil || !fresh {
+	if !fresh {
+		return nil
+	}
+	status := s.inData("pg_wal", "archive_status", name)
+	if err := os.Rename(status+owedSuffix, status+readySuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if _, err := os.Lstat(status + readySuffix); err != nil {
 		return nil //nolint:nilerr // nothing is owed
+	}
+	if mode, err := s.offlineSetting(ctx, "archive_mode"); err != nil || mode == "always" {
+		return err
 	}
 	command, err := s.configuredArchiver(ctx)
 	if err != nil {

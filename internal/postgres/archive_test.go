@@ -166,6 +166,29 @@ func TestTheLastSegmentIsMarkedForTheArchiveOnAStandbyOnly(t *testing.T) {
 	}
 }
 
+func TestTheLastSegmentIsOwedFromTheMomentThatTheServerIsAStandby(t *testing.T) {
+	t.Parallel()
+	a, last := leftToArchive(t, "true")
+	status := a.inData("pg_wal", "archive_status", last)
+	a.must(os.Mkdir(status+readySuffix, 0o700)) // ArchiveAll ends right after the signal, as if the agent had died
+	if err := a.ArchiveAll(t.Context(), true); err == nil || !a.HasStandbySignal() {
+		t.Fatalf("%v; a standby: %t", err, a.HasStandbySignal())
+	}
+	a.must(os.Remove(status + readySuffix))
+	for _, step := range []struct{ mode, mark string }{
+		{"always", readySuffix}, // the server's own archiver has it: two must not write one file
+		{"on", doneSuffix},
+	} {
+		parameters := a.parameters()
+		parameters["archive_mode"], parameters["archive_command"] = step.mode, "true"
+		a.configure(ConfigSpec{Parameters: parameters})
+		a.must(a.ArchiveOwed(t.Context()))
+		if _, err := os.Stat(status + step.mark); err != nil {
+			t.Errorf("archive_mode = %s: %v", step.mode, err)
+		}
+	}
+}
+
 func TestAnArchiveModeThatWaitedForARestartHasArchivedNothing(t *testing.T) {
 	t.Parallel()
 	a, _ := leftToArchive(t, "")

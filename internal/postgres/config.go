@@ -151,7 +151,7 @@ func (w *configWriter) keepOriginal() error {
 	if err := os.Rename(w.mainFile(), w.baseFile()); err != nil {
 		return err
 	}
-	return fsyncDir(w.s.opt.ConfigDir)
+	return fsync(w.s.opt.ConfigDir)
 }
 
 // writePassFile writes the walreceiver's password (row H-227).

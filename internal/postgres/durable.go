@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fsyncDir makes the entries of a directory durable.
-func fsyncDir(dir string) error {
-	f, err := os.Open(dir)
+// fsync makes a file durable, or the entries of a directory.
+func fsync(path string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (s *Server) writeDurably(path string, content []byte, mode fs.FileMode) err
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, errors.Join(err, os.Remove(tmp)))
 	}
-	if err := fsyncDir(dir); err != nil {
+	if err := fsync(dir); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil
@@ -113,7 +113,7 @@ func removeDurably(path string) error {
 	if err != nil {
 		return err
 	}
-	return fsyncDir(filepath.Dir(path))
+	return fsync(filepath.Dir(path))
 }
 
 // ensureDir makes a directory of the server's user, with the parents that are missing.
@@ -135,7 +135,7 @@ func (s *Server) ensureDir(dir string) error {
 			return err
 		}
 	}
-	return fsyncDir(parent)
+	return fsync(parent)
 }
 
 // fileMode is the mode of files made for the server: like the data directory's, readable for
@@ -171,7 +171,7 @@ func (s *Server) syncTree() error {
 			return fmt.Errorf("sync %s: %w", d, err)
 		}
 	}
-	return fsyncDir(filepath.Dir(s.opt.DataDir))
+	return fsync(filepath.Dir(s.opt.DataDir))
 }
 
 // smallFileMax is far more than any file that is read whole at every look at the server.

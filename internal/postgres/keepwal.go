@@ -75,7 +75,7 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 	if err := s.copyWAL(tmp, files, howto, d); err != nil {
 		return "", nil, errors.Join(fmt.Errorf("keep wal: %w", err), os.RemoveAll(tmp))
 	}
-	if err := errors.Join(os.Rename(tmp, path), fsyncDir(dir)); err != nil {
+	if err := errors.Join(os.Rename(tmp, path), fsync(dir)); err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)
 	}
 	s.log.Info("wal beyond the fork kept", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))

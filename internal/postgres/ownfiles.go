@@ -99,10 +99,10 @@ func (s *Server) takeOwn(before *Mark, goes bool) (err error) {
 		func() error { return errors.Join(s.ensureDir(s.opt.StateDir), s.ensureDir(begun)) },
 		func() error { return s.takeAll(begun, goes) },
 		func() error {
-			return errors.Join(s.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), s.opt.DataDir), fsyncDir(begun))
+			return errors.Join(s.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), s.opt.DataDir), fsync(begun))
 		},
 		func() error { return os.Rename(begun, own) },
-		func() error { return fsyncDir(s.opt.StateDir) },
+		func() error { return fsync(s.opt.StateDir) },
 	)
 }
 
@@ -267,7 +267,7 @@ func (s *Server) returnOwn() error {
 				return fmt.Errorf("own files: %w", err)
 			}
 		}
-		if err := errors.Join(fsyncDir(s.opt.DataDir), os.RemoveAll(dir)); err != nil {
+		if err := errors.Join(fsync(s.opt.DataDir), os.RemoveAll(dir)); err != nil {
 			return fmt.Errorf("own files: %w", err)
 		}
 	}

@@ -156,7 +156,7 @@ func emptyDir(dir string) error {
 			return err
 		}
 	}
-	return fsyncDir(dir)
+	return fsync(dir)
 }
 
 // Moving aside renames, it never copies: it takes no space and no time, and undoes itself when
@@ -249,7 +249,7 @@ func (s *Server) Retire(reason string) (path string, err error) {
 		parents = append(parents, filepath.Dir(l.target))
 	}
 	for _, parent := range parents {
-		if err := fsyncDir(parent); err != nil {
+		if err := fsync(parent); err != nil {
 			return path, fmt.Errorf("move aside: %w", err)
 		}
 	}
@@ -348,7 +348,7 @@ func (s *Server) moveData(path string) error {
 		}
 		return errors.Join(append(errs, os.Remove(path))...)
 	}
-	return fsyncDir(s.opt.DataDir)
+	return fsync(s.opt.DataDir)
 }
 
 // ways are where links may lead out of a data directory: the WAL and the tablespaces.

@@ -115,16 +115,7 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 	var failed []error // one slot that cannot be had keeps no other away
 	for _, w := range want {
 		name := w.Name
-		var state []byte
-		err := conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
-			WHERE s.slot_type = 'logical' AND NOT s.temporary AND s.wal_status <> 'lost' AND s.slot_name::text = $1
-			AND s.database::text = $2 AND s.plugin::text = $3`, name, w.Database, w.Plugin).Scan(&state)
-		if errors.Is(err, pgx.ErrNoRows) {
-			err = errors.New("the leader has no such slot, or has lost its WAL")
-		}
-		if err == nil {
-			err = s.copySnapshot(ctx, conn, state)
-		}
+		state, err := s.copySnapshot(ctx, conn, func() ([]byte, error) { return slotState(ctx, conn, w) })
 		if err != nil {
 			failed = append(failed, fmt.Errorf("slot %s: %w", name, err))
 			continue
@@ -136,7 +127,7 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 			func() error { return s.ensureDir(half) },
 			func() error { return s.writeDurably(filepath.Join(half, "state"), state, s.fileMode()) },
 			func() error { return os.Rename(half, filepath.Join(dir, name)) },
-			func() error { return fsyncDir(dir) },
+			func() error { return fsync(dir) },
 		)
 		if err != nil {
 			return copied, fmt.Errorf("slot %s: %w", name, err)
@@ -146,21 +137,46 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 	return copied, errors.Join(failed...)
 }
 
-// copySnapshot copies the snapshot from which decoding by a slot begins. Without it PostgreSQL builds a new one where transactions ran at that
-// point, and leaves out those that commit meanwhile, without an error. A slot that has not moved yet has none, and needs none.
-func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, state []byte) error {
+// slotState reads the file in which a server keeps a logical slot.
+func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (state []byte, err error) {
+	err = conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
+		WHERE s.slot_type = 'logical' AND NOT s.temporary AND s.wal_status <> 'lost' AND s.slot_name::text = $1
+		AND s.database::text = $2 AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).Scan(&state)
+	if errors.Is(err, pgx.ErrNoRows) {
+		err = errors.New("the leader has no such slot, or has lost its WAL")
+	}
+	return state, err
+}
+
+// copySnapshot copies the snapshot from which decoding by a slot begins, and returns the state of the slot that goes with it. Without the snapshot
+// PostgreSQL builds a new one where transactions ran at that point, and leaves out those that commit meanwhile, without an error.
+//
+// A slot that has never moved has none, and needs none. But a checkpoint removes that of a slot which has just moved on: so the state is read again.
+func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
 	const restartAt = 96 // restart_lsn in ReplicationSlotOnDisk, of PostgreSQL 14 to 18
-	if len(state) < restartAt+8 {
-		return errors.New("its state file is too short")
+	for missing := ""; ; {
+		state, err := readState()
+		if err != nil {
+			return nil, err
+		}
+		if len(state) < restartAt+8 {
+			return nil, errors.New("its state file is too short")
+		}
+		at := binary.NativeEndian.Uint64(state[restartAt:])
+		path := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", at>>32, uint32(at))
+		if path == missing {
+			return state, nil
+		}
+		var snapshot []byte
+		err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)", path).Scan(&snapshot)
+		if err != nil {
+			return nil, err
+		}
+		if snapshot != nil {
+			return state, s.writeDurably(s.inData(path), snapshot, s.fileMode())
+		}
+		missing = path
 	}
-	at := binary.NativeEndian.Uint64(state[restartAt:])
-	path := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", at>>32, uint32(at))
-	var snapshot []byte
-	err := conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)", path).Scan(&snapshot)
-	if err != nil || snapshot == nil {
-		return err
-	}
-	return s.writeDurably(s.inData(path), snapshot, s.fileMode())
 }
 
 // readSlots reads the slots of any server.

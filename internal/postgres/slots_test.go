@@ -2,7 +2,9 @@ package postgres
 
 import (
 	"fmt"
+	"os"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -29,22 +31,39 @@ func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
 	a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
 	const read = "SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('feed', NULL, NULL)"
 	var open *pgx.Conn
-	for range 5 { // one transaction begins before the other ends
-		next, err := pgx.Connect(t.Context(), a.dsn())
-		a.must(err)
-		defer closeConn(next)
-		_, err = next.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
-		a.must(err)
-		if open != nil {
-			_, err = open.Exec(t.Context(), "COMMIT")
+	work := func() {
+		for range 5 { // one transaction begins before the other ends
+			next, err := pgx.Connect(t.Context(), a.dsn())
 			a.must(err)
+			t.Cleanup(func() { closeConn(next) })
+			_, err = next.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
+			a.must(err)
+			if open != nil {
+				_, err = open.Exec(t.Context(), "COMMIT")
+				a.must(err)
+			}
+			open = next
+			a.sql("CHECKPOINT")
+			a.sql(read)
 		}
-		open = next
-		a.sql("CHECKPOINT")
-		a.sql(read)
 	}
+	work()
+	feed := election.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
 
-	_, err := b.CopySlots(t.Context(), src, []election.WantedSlot{{Name: "feed", Database: "postgres", Plugin: "test_decoding"}}, func([]string) error { return nil })
+	// The slot moves on between the two files, and the snapshot of the state that was read is gone.
+	conn, err := b.connectSource(t.Context(), src)
+	b.must(err)
+	defer closeConn(conn)
+	moveOn := sync.OnceFunc(work)
+	_, err = b.copySnapshot(t.Context(), conn, func() ([]byte, error) {
+		defer moveOn()
+		return slotState(t.Context(), conn, feed)
+	})
+	b.must(err)
+	at := strings.Replace(a.sql("SELECT restart_lsn FROM pg_replication_slots"), "/", "-", 1)
+	b.must(os.Remove(b.inData("pg_logical", "snapshots", at+".snap")))
+
+	_, err = b.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()

@@ -99,8 +99,9 @@ func (s *Server) placeRestored(c ControlData) error {
 		func() error {
 			return s.writeDurably(s.inData("pg_wal", "archive_status", name+doneSuffix), nil, s.fileMode())
 		},
-		func() error { return s.writeDurably(s.inData("pg_wal", name), content, s.fileMode()) },
-		func() error { return os.Remove(restored) },
+		func() error { return fsync(restored) }, // it is renamed: the volume may have no room for a copy
+		func() error { return os.Rename(restored, s.inData("pg_wal", name)) },
+		func() error { return fsync(s.inData("pg_wal")) },
 	)
 }
 
@@ -160,7 +161,7 @@ func (s *Server) retireTorn(names []string) error {
 			return err
 		}
 	}
-	return errors.Join(fsyncDir(dir), fsyncDir(s.inData("pg_wal")))
+	return errors.Join(fsync(dir), fsync(s.inData("pg_wal")))
 }
 
 // Torn lists the files that were retired that way. RemoveRetired removes them.

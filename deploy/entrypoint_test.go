@@ -6,11 +6,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
+
+// logLine is the agent's default line, by which the entrypoint's messages are collected too.
+var logLine = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (INFO|WARNING|ERROR): entrypoint: `)
 
 // stub writes a program that says how it was called.
 func stub(t *testing.T, dir, name, script string) {
@@ -39,6 +43,11 @@ func runEntrypointWith(t *testing.T, args []string, environment ...string) (stdo
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	err := cmd.Run()
+	for line := range strings.Lines(errOut.String()) {
+		if !logLine.MatchString(line) {
+			t.Errorf("not in the format of the agent's log: %q", line)
+		}
+	}
 	if exit := new(exec.ExitError); errors.As(err, &exit) {
 		return out.String(), errOut.String(), exit.ExitCode()
 	}

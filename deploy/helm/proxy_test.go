@@ -1,10 +1,10 @@
 package helm_test
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,7 +12,46 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 )
+
+// standIn is an agent behind the real REST interface: the proxy reads the text of its answers.
+type standIn struct {
+	restapi.Node
+	scope string
+	role  *atomic.Int32
+}
+
+const (
+	asPrimary = iota
+	nearStandby
+	farStandby
+)
+
+func (standIn) Now() election.Instant { return 0 }
+
+func (a standIn) LeaderUntil() election.Instant {
+	if a.role.Load() == asPrimary {
+		return time.Second
+	}
+	return 0
+}
+
+func (a standIn) State() *restapi.State {
+	const position = 64 << 20
+	server := restapi.ServerState{State: election.StateRunning, Answering: true, Role: restapi.RoleReplica, Received: position, Replayed: position}
+	switch a.role.Load() {
+	case asPrimary:
+		server.Role, server.Writable = restapi.RolePrimary, election.Yes
+	case farStandby:
+		server.Received, server.Replayed = position/2, position/2
+	}
+	return &restapi.State{Scope: a.scope, Server: server, ViewUntil: time.Second, View: restapi.ViewState{Leader: "a", LeaderOptime: position}}
+}
 
 // A pod that is gone leaves its address to others, and the next one there may be the primary of another cluster.
 func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
@@ -22,9 +61,7 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	socket, file := filepath.Join(dir, "s"), filepath.Join(dir, "haproxy.cfg")
-	text := readFile(t, filepath.Join(written(t, objects(t, "")), "haproxy.cfg"))
-	_, scope, _ := strings.Cut(text, `"scope":"`)
-	scope, _, _ = strings.Cut(scope, `"`)
+	text := readFile(t, filepath.Join(written(t, objects(t, "scope: shop.1")), "haproxy.cfg"))
 
 	agents := [2]net.Listener{}
 	agents[0], err = net.Listen("tcp", "127.0.0.21:0")
@@ -35,16 +72,16 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 	if agents[1], err = net.Listen("tcp", "127.0.0.22:"+port); err != nil {
 		t.Fatal(err)
 	}
-	var near atomic.Bool // it is not, at first: as a standby it is further behind than port 5433 is for
-	for i, answer := range []string{scope, "another"} {
-		server := &http.Server{ReadHeaderTimeout: time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/replica" && (r.URL.Query().Get("lag") != "16MB" || !near.Load()) {
-				w.WriteHeader(http.StatusServiceUnavailable)
-			}
-			fmt.Fprintf(w, `{"state":"running","role":"primary","patroni":{"version":"4.0.0","scope":"%s","name":"x"}}`, answer)
-		})}
-		go func() { _ = server.Serve(agents[i]) }()
-		t.Cleanup(func() { _ = server.Close() })
+	var role atomic.Int32
+	for i, scope := range []string{"shop.1", "shop-1"} {
+		server, err := restapi.New(restapi.Options{Listeners: agents[i : i+1]}, standIn{scope: scope, role: &role}, nil, zap.NewNop())
+		if err == nil {
+			err = server.Start()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = server.Stop(context.Background()) })
 	}
 	for _, listen := range []string{`"${POD_IP}:5432"`, `"${POD_IP}:5433"`, `"${POD_IP}:7000"`, "127.0.0.1:5432", "127.0.0.1:5433", "127.0.0.1:7000"} {
 		text = strings.Replace(text, "bind "+listen, "bind unix@"+filepath.Join(dir, fmt.Sprint(len(text))), 1)
@@ -101,7 +138,8 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 		}
 	}
 	eventually("the own member is up, the other cluster's down", are("primary", "UP DOWN"))
-	eventually("a standby that is far behind gets no clients", are("replicas", "DOWN DOWN"))
-	near.Store(true)
-	eventually("one that is near does", are("replicas", "UP DOWN"))
+	role.Store(nearStandby)
+	eventually("a standby that is near gets clients", are("replicas", "UP DOWN"))
+	role.Store(farStandby)
+	eventually("one that is far behind gets none", are("replicas", "DOWN DOWN"))
 }

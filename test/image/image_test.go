@@ -128,6 +128,7 @@ func TestThreeMembersReplaceALostOne(t *testing.T) {
 	net := network(t)
 	a := start(t, "a", readmeCommand(t, "a")...)
 	podman(t, "network", "connect", "--alias", "a", net, a)
+	accepts(t, a) // among three without data any may make the cluster
 	for _, host := range []string{"b", "c"} {
 		args := readmeCommand(t, host)
 		for i := range args {

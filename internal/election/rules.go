@@ -1361,7 +1361,7 @@ var reconcileRules = []reconcileRule{
 	},
 	{
 		id:  "reconcile.status",
-		doc: "The leader publishes the LSN that it has reached, and how far the users of its replication slots are, at most once in each `loop_wait`.",
+		doc: "The leader publishes the LSN that it has reached, and how far the users of its replication slots are, at most once in each `loop_wait`. A slot that has come or gone is published at once.",
 		when: func(v *View) bool {
 			return v.leadsReady() && v.Local.LSN != 0 && (v.Local.LSN != v.Store.Cluster.Status.Optime || v.Local.SlotsMoved) &&
 				(v.Store.StatusAt == 0 || v.Now-v.Store.StatusAt >= v.Policy.LoopWait)

@@ -21,7 +21,7 @@ type Store struct {
 	FailoverAt Instant
 	// ResumedAt is when this agent saw a pause end, zero if never.
 	ResumedAt Instant
-	// StatusAt is when this agent last wrote the status key, zero if never.
+	// StatusAt is when this agent last wrote the status key. Zero: never, or not since a replication slot has come or gone.
 	StatusAt  Instant
 	SyncWrite SyncWrite
 	// LastLeader is who was last seen to lead, LedBefore who led before that one.

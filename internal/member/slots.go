@@ -40,6 +40,10 @@ func (f *Facts) SeeSlots(l *Seen, now election.Instant) {
 	published := &f.Known.Cluster.Status
 	positions, _ := f.SlotPositions(l.Said.Slots, published.Optime)
 	l.SlotsMoved = f.Own.Held() && !slices.Equal(positions, published.Slots)
+	before, _ := f.SlotPositions(f.Local.Slots, published.Optime)
+	if l.SlotsMoved && !slices.EqualFunc(positions, before, func(x, y election.SlotPosition) bool { return x.Name == y.Name }) {
+		f.Known.StatusAt = 0 // a slot has come or gone, and a successor must know that
+	}
 	if l.Said.Role == election.RoleStandby {
 		l.SlotsLackSince = f.lacksSlots(l.Said.Slots, now)
 	}

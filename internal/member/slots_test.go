@@ -39,3 +39,29 @@ func TestALeaderKnowsWhichLogicalSlotItLacks(t *testing.T) {
 		})
 	}
 }
+
+func TestASlotThatComesOrGoesDoesNotWaitForTheHeartbeat(t *testing.T) {
+	var f Facts
+	f.Own.Revision, f.Policy.UseSlots = 1, true
+	f.Known.Cluster.Members = []election.Member{{Name: "b"}}
+	at := func(lsn election.LSN) []election.Slot {
+		return []election.Slot{{Name: "b", Physical: true, RestartLSN: lsn}}
+	}
+	for _, look := range []struct {
+		what  string
+		slots []election.Slot
+		waits bool
+	}{
+		{"it comes", at(1), false},
+		{"it is still there, and the write has failed", at(1), true},
+		{"it moves", at(2), true},
+		{"it goes", nil, false},
+	} {
+		f.Known.StatusAt = 1
+		f.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: look.slots}}, 2)
+		if waits := f.Known.StatusAt != 0; waits != look.waits {
+			t.Errorf("%s: waits: %t", look.what, waits)
+		}
+		f.Local.Slots = look.slots
+	}
+}

@@ -30,7 +30,7 @@ RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./intern
 	./internal/config/... ./internal/dcs ./internal/dcs/memory/...
 # These take the longest, and go tests packages in the order given.
 LONGEST_PKGS := ./internal/postgres ./internal/fencer ./internal/dcs/etcd
-SIM_PKGS := ./internal/election/sim/...
+SIM_PKGS := ./test/sim/...
 # Tests with real servers keep their data in memory where there is enough: each fresh copy has the kernel write out
 # the file system that it shares with all others.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
@@ -152,7 +152,7 @@ sim: ## Simulate whole clusters: the kept seeds, SEEDS new ones and LIVES long o
 
 .PHONY: check-model
 check-model: ## Walk bounded worlds exhaustively, up to STATES states each
-	@PGHA_MODEL_STATES='$(STATES)' $(STAGE) check-model go test -v -count=1 -timeout 24h $(TEST_ARGS) ./internal/election/model
+	@PGHA_MODEL_STATES='$(STATES)' $(STAGE) check-model go test -v -count=1 -timeout 24h $(TEST_ARGS) ./test/model
 
 # The last stage of `make test`: nothing is printed after Go's own result lines. Its clusters mostly wait, so
 # there are more of them at once than processors. The storms have the machine for themselves: their

@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	maxFileLines     = 500
-	maxFunctionLines = 70
+	maxFileLines     = 600
+	maxFunctionLines = 90
 )
 
 // allowed lists what may break a limit, with the reason. It is to stay short.

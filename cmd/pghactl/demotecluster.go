@@ -166,7 +166,7 @@ func (s *session) whyLedOn(ctx context.Context, c *cluster.State) error {
 	var doc restapi.WhyDocument
 	if s.askJSON(ctx, lead, "/pgha/why", &doc) == nil {
 		for _, d := range doc.Decisions {
-			if d.Rule == "remote.lead_on" {
+			if d.Rule == "remote.stay_primary" {
 				why = d.Reason
 			}
 		}

@@ -26,7 +26,7 @@ x-member: &member
   # busy processor or for swapped-out memory. Elsewhere no container would start with it.
   #ulimits: {rtprio: 20, memlock: -1}
   # The fencer alone takes it up: the kernel closes PostgreSQL's port when the lease has run out, even
-  # if the whole container stood still (pgha.wire_fence).
+  # if the whole container stood still (pgha.network_fence).
   cap_add: [NET_ADMIN]
   environment: &environment
     PATRONI_ETCD3_HOSTS: etcd1:2379,etcd2:2379,etcd3:2379

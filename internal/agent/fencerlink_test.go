@@ -78,6 +78,6 @@ func TestTheFencerClosesThePortThatTheServerIsStartedWith(t *testing.T) {
 		t.Errorf("got %v, and for the next fencer %v, want %v", got, l.started.Load(), moved)
 	}
 	if got := new(fencerLink).wireOf(args); !got.IsZero() {
-		t.Errorf("with wire_fence off: got %v", got)
+		t.Errorf("with network_fence off: got %v", got)
 	}
 }

@@ -80,7 +80,7 @@ type kept struct {
 // keptLeaderEpoch is the newest leader epoch that an agent with this state directory saw, and under which keys.
 type keptLeaderEpoch struct {
 	Path        string               `json:"path"`
-	LeaderEpoch election.LeaderEpoch `json:"reign"`
+	LeaderEpoch election.LeaderEpoch `json:"leader_epoch"`
 }
 
 func epochPath(c *config.Config) string { return c.Namespace + "/" + c.Scope }

@@ -168,7 +168,7 @@ func TestWhoseKeysAreGoneIsAskedAllTheSame(t *testing.T) {
 	answering := func(scope, name string) election.Member {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"state":"stopped","role":"demoted","patroni":{"version":"4.1.4","scope":"`+scope+`","name":"`+name+`"},
-				"pgha":{"version":"1","could_lead_soon":{"timeline":3,"location":200,"without_store":true}}}`)
+				"pgha":{"version":"1","eligible_soon":{"timeline":3,"location":200,"without_store":true}}}`)
 		}))
 		t.Cleanup(srv.Close)
 		return election.Member{Name: name, APIURL: srv.URL + "/patroni"}

@@ -45,7 +45,7 @@ func (t *troubles) because() string {
 }
 
 func TestRetiredDataIsPruned(t *testing.T) {
-	const aside = "data.pgha/aside/"
+	const aside = "data.pgha/preserved/"
 	pg, dir := onDisk(t, map[string]string{
 		aside + "20260101T000000.000Z-replaced/PG_VERSION": "17", aside + "20260102T000000.000Z-replaced/PG_VERSION": "17",
 		aside + "20260103T000000.000Z-replaced/PG_VERSION": "17", aside + "notes/my.txt": "mine",
@@ -59,7 +59,7 @@ func TestRetiredDataIsPruned(t *testing.T) {
 			t.Errorf("%s: %v, want it to stay: %t", name, err, stays)
 		}
 	}
-	if rule := s.because(); !strings.HasPrefix(rule, "retired.") {
+	if rule := s.because(); !strings.HasPrefix(rule, "preserved.") {
 		t.Errorf("why names rule %q", rule)
 	}
 	*s.why = journal{}
@@ -96,14 +96,14 @@ func TestTornWALIsRemovedAfterAWeekByARule(t *testing.T) {
 		if len(left) != 2 || filepath.Base(left[0]) != segment || filepath.Base(left[1]) != "notes" {
 			t.Errorf("after eight days: left %q", left)
 		}
-		if s.because() != "retired.torn" || logs.FilterField(zap.String("rule", "retired.torn")).Len() != 1 {
+		if s.because() != "preserved.torn" || logs.FilterField(zap.String("rule", "preserved.torn")).Len() != 1 {
 			t.Errorf("why names rule %q, logged %v", s.because(), logs.All())
 		}
 	})
 }
 
 func surplusFor(dir, name string) election.Removal {
-	return election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/aside", name)}}
+	return election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/preserved", name)}}
 }
 
 // What pgha left half done is removed. What somebody's data may be part of is kept.
@@ -113,7 +113,7 @@ func TestWhatWasLeftHalfDone(t *testing.T) {
 		rule   string
 		keptAs string // the reason in the name of the retired data
 	}{
-		"a copy":                      {mark: `{"operation":"clone"}`, rule: "room.unfinished"},
+		"a copy":                      {mark: `{"operation":"clone"}`, rule: "space.unfinished"},
 		"a rewind":                    {mark: `{"operation":"rewind"}`, keptAs: "replaced"},
 		"a rewind that loses nothing": {mark: `{"operation":"rewind","spare":true}`, keptAs: "nothing-lost"},
 	} {
@@ -128,7 +128,7 @@ func TestWhatWasLeftHalfDone(t *testing.T) {
 				t.Fatal(err)
 			}
 			left, _ := filepath.Glob(filepath.Join(dir, "data/*"))
-			kept, _ := filepath.Glob(filepath.Join(dir, "data.pgha/aside/*-"+r.keptAs))
+			kept, _ := filepath.Glob(filepath.Join(dir, "data.pgha/preserved/*-"+r.keptAs))
 			if len(left) != 0 || (len(kept) == 1) != (r.keptAs != "") || s.because() != r.rule {
 				t.Errorf("left %v, kept %v, rule %q", left, kept, s.because())
 			}

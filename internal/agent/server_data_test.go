@@ -129,7 +129,7 @@ func toBeReplaced(t *testing.T) *replaced {
 	r.view, r.sources = ledByB()
 	pg, dir := onDisk(t, map[string]string{
 		"data/PG_VERSION": "17", "data/global/pg_control": "", "data/base/1": "", "data/pg_wal/00000001.history": "",
-		"data.pgha/aside/20200101T000000.000Z-older/PG_VERSION": "17", "data.pgha/aside/20200102T000000.000Z-old/PG_VERSION": "17",
+		"data.pgha/preserved/20200101T000000.000Z-older/PG_VERSION": "17", "data.pgha/preserved/20200102T000000.000Z-old/PG_VERSION": "17",
 	})
 	r.dir, r.volume = dir, election.Volume{Path: dir, Need: 100, Own: 100}
 	r.lost = postgres.Divergence{Verdict: postgres.VerdictNeedsRewind, LocalLSN: 110, SourceLSN: 200, LostBytes: 10, SourceInRecovery: election.No}
@@ -146,7 +146,7 @@ func (r *replaced) left() string {
 	if _, err := os.Stat(filepath.Join(r.dir, "data/base/1")); err == nil {
 		names = append(names, "data")
 	}
-	aside, _ := filepath.Glob(filepath.Join(r.dir, "data.pgha/aside/*"))
+	aside, _ := filepath.Glob(filepath.Join(r.dir, "data.pgha/preserved/*"))
 	for _, path := range aside {
 		_, reason, _ := strings.Cut(filepath.Base(path), "Z-")
 		names = append(names, reason)
@@ -168,16 +168,16 @@ func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
 	}{
 		"the copy fits beside it":       {change: func(r *replaced) { r.volume.Free = 100 }, left: "older old replaced"},
 		"it fits, and nothing is lost":  {change: func(r *replaced) { r.volume.Free = 100; r.nothingLost() }, left: "older old nothing-lost"},
-		"it fits without retired data":  {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "room.drop_old"},
-		"spare data supersedes none":    {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "room.drop_old"},
+		"it fits without retired data":  {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "space.prune"},
+		"spare data supersedes none":    {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "space.prune"},
 		"commits would be lost":         {change: func(*replaced) {}, left: untouched, fails: "holds transactions"},
 		"the data cannot be compared":   {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may hold"},
-		"the leader has everything":     {change: (*replaced).nothingLost, left: "older old", rule: "room.nothing_lost"},
-		"an operator gave it up":        {change: (*replaced).reinit, left: "older old", rule: "room.operator", did: keeps},
-		"the lost WAL cannot be kept":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "room.operator", did: keeps},
+		"the leader has everything":     {change: (*replaced).nothingLost, left: "older old", rule: "space.nothing_lost"},
+		"an operator gave it up":        {change: (*replaced).reinit, left: "older old", rule: "space.operator", did: keeps},
+		"the lost WAL cannot be kept":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "space.operator", did: keeps},
 		"the copy would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "does not fit"},
 		"retired data must go, too": {
-			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "room.operator", did: "keep the WAL and leave 30",
+			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "space.operator", did: "keep the WAL and leave 30",
 		},
 		"the leader goes during the measuring": {change: func(r *replaced) { r.volume.Free, r.calledOff = 100, 1 }, left: untouched, fails: "broken"},
 		"the leader goes while WAL is kept": {

@@ -178,7 +178,7 @@ func (a *Agent) troubleWords(last election.Plan) []string {
 	}
 	st, alive := a.m.Fencer.State()
 	if st.Wire == fencer.WireFailed {
-		out = append(out, "the server is not fenced on the wire (pgha.wire_fence): the fencer may not, or cannot; its log says why")
+		out = append(out, "the server is not fenced on the wire (pgha.network_fence): the fencer may not, or cannot; its log says why")
 	}
 	if old := otherBuild(st, alive); old != "" {
 		out = append(out, old)

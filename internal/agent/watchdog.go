@@ -40,7 +40,7 @@ func fencerLacks(c *config.Config) func(st fencer.State, armed bool) string {
 	}
 	return func(st fencer.State, armed bool) string {
 		if wire && !st.Wire.Works() {
-			return "its fencer cannot close the wire (pgha.wire_fence: required)"
+			return "its fencer cannot close the wire (pgha.network_fence: required)"
 		}
 		if device == "" || st.Policy == fencer.PolicyObserve {
 			return ""

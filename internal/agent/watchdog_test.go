@@ -65,7 +65,7 @@ func TestWhatIsRequiredAndMissingKeepsAMemberFromLeading(t *testing.T) {
 		{"it was not", dog, fencer.State{}, true, "could not arm"},
 		{"none is armed in a pause", dog, fencer.State{Policy: fencer.PolicyObserve}, true, ""},
 		{"the device is missing", gone, fencer.State{}, false, "no such file"},
-		{"the wire cannot be closed", wire, fencer.State{Wire: fencer.WireFailed}, false, "wire_fence"},
+		{"the wire cannot be closed", wire, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
 		{"it can", wire, fencer.State{Wire: fencer.WireReady}, true, ""},
 	} {
 		if got := fencerLacks(test.c)(test.st, test.armed); !strings.Contains(got, test.want) || got != "" && test.want == "" {

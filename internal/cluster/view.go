@@ -22,7 +22,7 @@ type View struct {
 	Pause         bool                 `json:"pause"`
 	Synchronous   string               `json:"synchronous_mode"`
 	SyncStandbys  []string             `json:"sync_standbys,omitempty"`
-	QuorumConfig  *QuorumConfig        `json:"electorate,omitempty"`
+	QuorumConfig  *QuorumConfig        `json:"quorum_config,omitempty"`
 	Votes         []Vote               `json:"votes,omitempty"`
 	Members       []MemberView         `json:"members"`
 	Switchover    *ScheduledSwitchover `json:"scheduled_switchover,omitempty"`

@@ -191,7 +191,7 @@ type Pgha struct {
 	// one. Use Margin, which applies the floor.
 	SafetyMargin time.Duration `yaml:"safety_margin"`
 	// WireFence says whether the kernel closes PostgreSQL's port when the lease has run out.
-	WireFence WireFence `yaml:"wire_fence"`
+	WireFence WireFence `yaml:"network_fence"`
 	// HeartbeatLog: the agent logs every loop_wait how it is, in Patroni's words.
 	HeartbeatLog bool         `yaml:"heartbeat_log"`
 	Etcd         EmbeddedEtcd `yaml:"etcd"`

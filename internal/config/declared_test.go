@@ -21,8 +21,8 @@ func TestDeclare(t *testing.T) {
 		},
 		{
 			"pgha's own settings can be declared, too",
-			`{"pgha":{"takeover":"time"}}`, `{"pgha":{"takeover_silence":1}}`,
-			`{"pgha":{"declared":{"pgha":{"takeover_silence":1}},"takeover":"time","takeover_silence":1}}`,
+			`{"pgha":{"failover_method":"time"}}`, `{"pgha":{"failover_timeout":1}}`,
+			`{"pgha":{"declared":{"pgha":{"failover_timeout":1}},"failover_method":"time","failover_timeout":1}}`,
 		},
 		{"nothing is declared any more", `{"pgha":{"declared":{"ttl":20}},"ttl":20}`, `{}`, `{"pgha":{"declared":{}}}`},
 	} {

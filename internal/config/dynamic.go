@@ -65,9 +65,9 @@ type Dynamic struct {
 	WrittenMode     SyncMode
 	WrittenFailsafe bool
 	// TakeoverSilence is how long a primary of a synchronous cluster answers none of its voters before
-	// they freeze and vote (pgha.takeover_silence): from 300 ms to less than half of TTL.
+	// they freeze and vote (pgha.failover_timeout): from 300 ms to less than half of TTL.
 	TakeoverSilence time.Duration
-	// TakeoverTimeOnly switches the takeover by votes off (pgha.takeover: time): a successor then waits
+	// TakeoverTimeOnly switches the takeover by votes off (pgha.failover_method: time): a successor then waits
 	// for the lease in every mode.
 	TakeoverTimeOnly bool
 	// PostgreSQL is what Effective merges with the local file.

@@ -14,8 +14,8 @@ const pghaSection = "pgha"
 
 // The settings of that section.
 const (
-	keySilence  = "takeover_silence"
-	keyTakeover = "takeover"
+	keySilence  = "failover_timeout"
+	keyTakeover = "failover_method"
 )
 
 // silenceFloor keeps a voter from taking a moment's load for the loss of the primary: it has to miss
@@ -26,7 +26,7 @@ const silenceFloor = 300 * time.Millisecond
 // gain little on one that waits for the lease.
 func silenceCeiling(ttl time.Duration) time.Duration { return ttl/2 - 100*time.Millisecond }
 
-// takeover reads pgha.takeover_silence and pgha.takeover. TTL must have been read before.
+// takeover reads pgha.failover_timeout and pgha.failover_method. TTL must have been read before.
 func (r *dynamicReader) takeover(d *Dynamic) {
 	d.TakeoverSilence, d.TakeoverTimeOnly = defaultSilence, false
 	v := r.values[pghaSection]

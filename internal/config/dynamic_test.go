@@ -131,7 +131,7 @@ func TestEveryDynamicKeyIsRead(t *testing.T) {
 		"synchronous_node_count": 2, "failsafe_mode": true, "check_timeline": 1, "pause": true, "member_slots_ttl": "30min",
 		"standby_cluster": {"host": ["a","b"], "port": "5433", "restore_command": "cp", "archive_cleanup_command": "rm", "other": 1},
 		"slots": {"phys": null, "cdc": {"database": "app", "plugin": "pgoutput"}},
-		"ignore_slots": [{"name": "x", "type": "logical"}, {}], "pgha": {"takeover": "time", "takeover_silence": "1s"}
+		"ignore_slots": [{"name": "x", "type": "logical"}, {}], "pgha": {"failover_method": "time", "failover_timeout": "1s"}
 	}`)
 	if len(warnings) != 0 {
 		t.Errorf("got %d warnings: %v", len(warnings), warnings)

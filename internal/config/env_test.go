@@ -91,7 +91,7 @@ func TestEveryVariableReachesAKnownSetting(t *testing.T) {
 
 func TestVariablesOfEveryShape(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml",
-		"PGHA_STATE_DIR=/state", "PGHA_SAFETY_MARGIN=2.5", "PGHA_WIRE_FENCE=Required",
+		"PGHA_STATE_DIR=/state", "PGHA_SAFETY_MARGIN=2.5", "PGHA_NETWORK_FENCE=Required",
 		"PGHA_DECLARED={postgresql: {parameters: {max_connections: '200', 'work_mem': 'it''s'}}}", "PATRONI_LOG_STATIC_FIELDS={a: b, c: 1}", "PATRONI_LOG_TYPE=json",
 		"PATRONI_LOGLEVEL=DEBUG", "PATRONI_LOG_FILE_SIZE=1MB",
 		"PATRONI_RESTAPI_USERNAME=admin", "PATRONI_RESTAPI_PASSWORD=12 34#", "PATRONI_RESTAPI_ALLOWLIST=[10.0.0.0/8, host1]",
@@ -104,7 +104,7 @@ func TestVariablesOfEveryShape(t *testing.T) {
 	checks := map[string]bool{
 		"state_dir":       c.Pgha.StateDir == "/state",
 		"safety_margin":   c.Pgha.SafetyMargin == 2500*time.Millisecond,
-		"wire_fence":      c.Pgha.WireFence == WireFenceRequired,
+		"network_fence":   c.Pgha.WireFence == WireFenceRequired,
 		"declared":        reflect.DeepEqual(c.Pgha.Declared, declared),
 		"static_fields":   c.Log.StaticFields["a"] == "b" && c.Log.StaticFields["c"] == "1",
 		"level":           c.Log.Level == "debug",

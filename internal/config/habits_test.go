@@ -157,7 +157,7 @@ func TestWhatCannotBeMeantKeepsTheAgentFromStarting(t *testing.T) {
 		{"top", "restapi: {listen: 10.0.0.1:8008, connect_address: '10.0.0.1,127.0.0.1:8008'}", "restapi.connect_address: \"10.0.0.1,127.0.0.1:8008\": want one address"},
 		{"top", "consul: {host: 10.0.0.1}", "consul: unsupported consensus store"},
 		{"restapi", "allowlist: [10.0.0.0/255.0.255.0]", "restapi.allowlist[0]: \"10.0.0.0/255.0.255.0\": want a host name"},
-		{"top", "pgha: {wire_fense: required}", "did you mean wire_fence?"},
+		{"top", "pgha: {wire_fense: required}", "did you mean network_fence?"},
 		{"top", "scope: [a]", "scope: a list: want one value"},
 		{"top", "name: {{ inventory_hostname }}", "and a template its values"},
 		{"postgresql", "data_dir: data/postgresql0", "want an absolute path"},

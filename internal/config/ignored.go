@@ -27,8 +27,8 @@ func ignoredKeys() map[string]string {
 		"log.loggers":                "log.level holds for all parts of pgha",
 		"bootstrap.users":            "users have not been made this way since Patroni 4.0; use post_bootstrap",
 		"postgresql.use_slots":       whyDynamic,
-		"pgha.takeover":              whyDynamic,
-		"pgha.takeover_silence":      whyDynamic,
+		"pgha.failover_method":       whyDynamic,
+		"pgha.failover_timeout":      whyDynamic,
 		"dcs_api":                    "give the store in section etcd3",
 	}
 	for _, key := range dynamicKeys() {

@@ -87,7 +87,7 @@ func (v *validator) directories() {
 	}
 	v.outside("pgha.state_dir", g.StateDir, data, "postgresql.data_dir")
 	if !slices.Contains([]WireFence{WireFenceOff, WireFenceAuto, WireFenceRequired}, g.WireFence) {
-		v.bad("pgha.wire_fence", string(g.WireFence), "want auto, off or required")
+		v.bad("pgha.network_fence", string(g.WireFence), "want auto, off or required")
 	}
 	if g.SafetyMargin != 0 {
 		// 3 s is the shortest ttl there can be.

@@ -37,7 +37,7 @@ func faults(v View, p Plan) []string {
 // server has not been looked at yet.
 func progresses(p Plan) bool {
 	return len(p.Actions) > 0 || p.Rule == "stop.done" || p.Rule == "job.running" || p.Rule == "local.unobserved" ||
-		p.Rule == "stop.sign_off" && p.Wake > 0
+		p.Rule == "stop.announce" && p.Wake > 0
 }
 
 // safeLeaderLease: the key is ours by revision, and two sound margins of time are left.

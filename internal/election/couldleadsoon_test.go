@@ -17,7 +17,7 @@ func soonRows() []row {
 		}
 	}
 	waits := func(name, says string, s Soon, more func(*View)) row {
-		return row{name: name, view: vacant(), rule: "race.await", says: says, with: with(s, more), wake: raceRetry}
+		return row{name: name, view: vacant(), rule: "race.wait_better", says: says, with: with(s, more), wake: raceRetry}
 	}
 	leads := func(name string, s Soon, more func(*View)) row {
 		return row{name: name, view: vacant(), rule: "race.acquire", want: crown(), with: with(s, more)}

@@ -116,7 +116,7 @@ func raceRows() []row {
 			with: func(v *View) { v.Probes.StartedAt = testNow },
 		},
 		{
-			name: "a Patroni that was asked to go and has more than anybody else may lead again", view: vacant(), rule: "race.recall", trouble: true, wake: raceRetry,
+			name: "a Patroni that was asked to go and has more than anybody else may lead again", view: vacant(), rule: "race.cancel_switchover", trouble: true, wake: raceRetry,
 			with: patroniGone(101, nil), want: []Action{ClearFailover{Revision: 90, Why: "no member has all that a has"}}, says: "given up",
 		},
 		{

@@ -39,15 +39,15 @@ type retiredRule struct {
 func retiredRules() []retiredRule {
 	return []retiredRule{
 		{
-			id: "retired.full", tight: true, keep: 1, reason: "the volume is nearly full",
+			id: "preserved.disk_full", tight: true, keep: 1, reason: "the volume is nearly full",
 			doc: "The volume is nearly full. Only the newest piece that may hold lost transactions stays.",
 		},
 		{
-			id: "retired.enough", keep: 2, all: 2, reason: "two others are kept",
+			id: "preserved.limit", keep: 2, all: 2, reason: "two others are kept",
 			doc: "Two pieces stay. Those that may hold lost transactions come first, and the newer before the older.",
 		},
 		{
-			id: "retired.torn", torn: true, reason: "this torn WAL was moved aside more than a week ago",
+			id: "preserved.torn", torn: true, reason: "this torn WAL was moved aside more than a week ago",
 			doc: "Torn WAL stays for a week. It was moved aside because the files of an older timeline hold more. It does not count as a piece.",
 		},
 	}

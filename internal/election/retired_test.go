@@ -52,7 +52,7 @@ func tornRows() []retiredRow {
 func TestTornWALIsKeptForAWeek(t *testing.T) {
 	for _, tc := range tornRows() {
 		gone := TornSurplusOf(pieces(tc.data))
-		if got := strings.Join(gone.Paths, ""); got != tc.goes || gone.Rule != "retired.torn" || gone.Reason == "" {
+		if got := strings.Join(gone.Paths, ""); got != tc.goes || gone.Rule != "preserved.torn" || gone.Reason == "" {
 			t.Errorf("%q: %+v, want %q", tc.data, gone, tc.goes)
 		}
 		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {
@@ -64,7 +64,7 @@ func TestTornWALIsKeptForAWeek(t *testing.T) {
 func TestWhatIsKeptOfRetiredData(t *testing.T) {
 	for _, tc := range retiredRows() {
 		gone := SurplusOf(pieces(tc.data), tc.tight)
-		if got := strings.Join(gone.Paths, ""); got != tc.goes || (gone.Rule == "retired.full") != tc.tight || gone.Reason == "" {
+		if got := strings.Join(gone.Paths, ""); got != tc.goes || (gone.Rule == "preserved.disk_full") != tc.tight || gone.Reason == "" {
 			t.Errorf("%q, tight %t: %+v, want %q", tc.data, tc.tight, gone, tc.goes)
 		}
 		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {

@@ -53,7 +53,7 @@ func jobRows() []row {
 	clone := func(v *View) { v.Job = Job{Kind: JobClone, Detail: "a", For: leaderRev} }
 	return []row{
 		{
-			name: "a start of a primary is called off when the margin is reached", view: healthyLeader(), rule: "job.title_lost", trouble: true,
+			name: "a start of a primary is called off when the margin is reached", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobStart, Writable: true}
 				v.Own.Sent = testNow - testTTL + 2*testMargin
@@ -61,7 +61,7 @@ func jobRows() []row {
 			want: []Action{CancelJob{Why: "leader key not safely held"}},
 		},
 		{
-			name: "a promotion is called off when the key is another's", view: healthyLeader(), rule: "job.title_lost", trouble: true,
+			name: "a promotion is called off when the key is another's", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobPromote, Writable: true}
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -77,7 +77,7 @@ func jobRows() []row {
 			with: func(v *View) { v.Job = Job{Kind: JobPromote, Writable: true} }, says: "the promote job is running",
 		},
 		{
-			name: "a clone is called off when the agent stops", view: downStandby(), rule: "job.stop_asked",
+			name: "a clone is called off when the agent stops", view: downStandby(), rule: "job.stop_requested",
 			with: func(v *View) { clone(v); v.Stopping = true }, want: []Action{CancelJob{Why: "agent stops"}},
 		},
 		{
@@ -85,7 +85,7 @@ func jobRows() []row {
 			with: func(v *View) { v.Job = Job{Kind: JobDemote}; v.Stopping = true },
 		},
 		{
-			name: "a clone is called off when its source lost the key", view: downStandby(), rule: "job.source_gone",
+			name: "a clone is called off when its source lost the key", view: downStandby(), rule: "job.source_changed",
 			with: func(v *View) {
 				clone(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -101,7 +101,7 @@ func jobRows() []row {
 			with: func(v *View) { clone(v); v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "a comparison is called off when its leader leads no more", view: downStandby(), rule: "job.compare_moot",
+			name: "a comparison is called off when its leader leads no more", view: downStandby(), rule: "job.compare_obsolete",
 			with: func(v *View) {
 				v.Job = Job{Kind: JobCompare, Detail: "a", For: v.Store.Cluster.Leader.ModRevision}
 				v.Store.Cluster.Revision++
@@ -137,14 +137,14 @@ func stopRows() []row {
 			want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a synchronous standby signs off first", view: syncVoter(), rule: "stop.sign_off", with: stop,
+			name: "a synchronous standby signs off first", view: syncVoter(), rule: "stop.announce", with: stop,
 		},
 		{
 			name: "a synchronous standby that the primary has let go", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "c"))) }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a change of the set has begun, and the old one still names the member", view: syncVoter(), rule: "stop.sign_off",
+			name: "a change of the set has begun, and the old one still names the member", view: syncVoter(), rule: "stop.announce",
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "c"))) },
 		},
 		{
@@ -152,7 +152,7 @@ func stopRows() []row {
 			with: func(v *View) { stop(v); v.Policy.Sync.Strict = true; publish(v, syncOf(setOf(1, "b"))) }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "the only voter of a set that may be empty", view: syncVoter(), rule: "stop.sign_off",
+			name: "the only voter of a set that may be empty", view: syncVoter(), rule: "stop.announce",
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "b"))) },
 		},
 		{
@@ -167,7 +167,7 @@ func stopRows() []row {
 			name: "a frozen voter has no primary to sign off with", view: frozenVoter(), rule: "stop.server", with: stop, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a standby that Patroni's fields name", view: syncVoter(), rule: "stop.sign_off",
+			name: "a standby that Patroni's fields name", view: syncVoter(), rule: "stop.announce",
 			with: func(v *View) { stop(v); publish(v, SyncState{Leader: "a", Standbys: []string{"B"}}) },
 		},
 		{
@@ -192,11 +192,11 @@ func stopRows() []row {
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
-			name: "a lease that is over needs no release, so a silent store cannot hold up the end", view: healthyLeader(), rule: "stop.forget",
+			name: "a lease that is over needs no release, so a silent store cannot hold up the end", view: healthyLeader(), rule: "stop.leave_lease",
 			with: func(v *View) { down(v); v.Own.Sent = testNow - testTTL }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "a store that takes no release does not hold up the end", view: healthyLeader(), rule: "stop.forget",
+			name: "a store that takes no release does not hold up the end", view: healthyLeader(), rule: "stop.leave_lease",
 			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow-time.Minute, testNow-ReleasePatience }, want: []Action{ForgetLeader{}},
 		},
 		{
@@ -205,7 +205,7 @@ func stopRows() []row {
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
-			name: "a key that is another's is not released", view: healthyLeader(), rule: "stop.forget",
+			name: "a key that is another's is not released", view: healthyLeader(), rule: "stop.leave_lease",
 			with: func(v *View) {
 				down(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -229,26 +229,26 @@ func leaderLeaseRows() []row {
 	return []row{
 		{
 			name: "paused and out of time, the leader lease is forgotten and the server runs on (row H-181)", view: healthyLeader(),
-			rule: "title.pause_lost", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "paused, out of time and the key expired: the server still runs on (row H-174)", view: healthyLeader(),
-			rule: "title.pause_lost", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "paused and the key taken, the server runs on (row H-057)", view: healthyLeader(),
-			rule: "title.pause_lost", trouble: true, with: func(v *View) { v.Policy.Pause = true; taken(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; taken(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "out of time with the server down", view: healthyLeader(), rule: "title.forget",
+			name: "out of time with the server down", view: healthyLeader(), rule: "lease.lost_server_down",
 			with: func(v *View) { v.Local.Server = ServerDown; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "taken by another member", view: healthyLeader(), rule: "title.taken", trouble: true, with: taken, says: "taken over by c",
+			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", trouble: true, with: taken, says: "taken over by c",
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "taken by somebody of the own name under another lease (hole 8)", view: healthyLeader(), rule: "title.taken", trouble: true,
+			name: "taken by somebody of the own name under another lease (hole 8)", view: healthyLeader(), rule: "lease.taken", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 },
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
@@ -261,7 +261,7 @@ func leaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "the margin is reached to the nanosecond", view: healthyLeader(), rule: "title.margin", trouble: true, with: late,
+			name: "the margin is reached to the nanosecond", view: healthyLeader(), rule: "lease.expiring", trouble: true, with: late,
 			want: []Action{Demote{Why: why}},
 		},
 		{
@@ -270,24 +270,24 @@ func leaderLeaseRows() []row {
 		},
 		{
 			name: "the floor of the granted time to live counts when the configured margin is below it", view: healthyLeader(),
-			rule: "title.margin", trouble: true, want: []Action{Demote{Why: why}},
+			rule: "lease.expiring", trouble: true, want: []Action{Demote{Why: why}},
 			with: func(v *View) {
 				v.Own.TTL = 30 * time.Second
 				v.Own.Sent = testNow - 30*time.Second + 2*MarginFloor(30*time.Second)
 			},
 		},
 		{
-			name: "a running server of unknown role is silenced as well", view: healthyLeader(), rule: "title.margin", trouble: true,
+			name: "a running server of unknown role is silenced as well", view: healthyLeader(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerSilent, RoleUnknown }, want: []Action{Demote{Why: why}},
 		},
 		{
-			name: "the holder puts its deleted key back", view: healthyLeader(), rule: "title.vanished", trouble: true, with: vanished,
+			name: "the holder puts its deleted key back", view: healthyLeader(), rule: "lease.key_deleted", trouble: true, with: vanished,
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
 				Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev,
 			}}},
 		},
 		{
-			name: "a key put back while the server starts keeps the timelines of its leader epoch", view: healthyLeader(), rule: "title.vanished", trouble: true,
+			name: "a key put back while the server starts keeps the timelines of its leader epoch", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Local.Server, v.Local.Timeline = ServerStarting, 0
@@ -298,7 +298,7 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "a key that went after another had led since is not put back", view: healthyLeader(), rule: "title.taken", trouble: true,
+			name: "a key that went after another had led since is not put back", view: healthyLeader(), rule: "lease.taken", trouble: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ModRevision = "c", v.Own.Revision+1
@@ -306,7 +306,7 @@ func leaderLeaseRows() []row {
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "a key put back before the promotion keeps the timeline that it reserved", view: healthyLeader(), rule: "title.vanished", trouble: true,
+			name: "a key put back before the promotion keeps the timeline that it reserved", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) {
 				vanished(v)
 				r := &v.Store.Cluster.LeaderEpoch
@@ -317,22 +317,22 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "without a lease there is nothing to hang it on", view: healthyLeader(), rule: "title.vanished", trouble: true,
+			name: "without a lease there is nothing to hang it on", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) { vanished(v); v.Lease = 0 }, wake: vanishedRetry,
 		},
 		{
-			name: "the key hangs on the own lease: it was handed over", view: healthyStandby(), rule: "title.adopt",
+			name: "the key hangs on the own lease: it was handed over", view: healthyStandby(), rule: "lease.adopt",
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: leaseOf("b")}
 			},
 			want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "the own write that put the key back is seen before its answer: no reason to fall silent", view: healthyLeader(), rule: "title.adopt",
+			name: "the own write that put the key back is seen before its answer: no reason to fall silent", view: healthyLeader(), rule: "lease.adopt",
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "a key on the own lease does not stretch time", view: healthyLeader(), rule: "title.margin", trouble: true,
+			name: "a key on the own lease does not stretch time", view: healthyLeader(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; late(v) }, want: []Action{Demote{Why: why}},
 		},
 	}

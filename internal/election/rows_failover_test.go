@@ -45,19 +45,19 @@ func failoverRows() []row {
 			with: func(v *View) { v.Policy.MaximumLag = 1; setProbe(v, "b", func(p *Probe) { p.LSN = 50 }) },
 		},
 		{
-			name: "a request that made this member the leader moves nobody", view: hung(""), rule: "leader.silent", trouble: true,
+			name: "a request that made this member the leader moves nobody", view: hung(""), rule: "leader.unresponsive", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Failover = FailoverRequest{Candidate: "a", ModRevision: leaderRev - 1} },
 		},
 		{
-			name: "the candidate is asked first", view: hung(""), rule: "failover.ask", trouble: true, want: []Action{ProbePeers{}},
+			name: "the candidate is asked first", view: hung(""), rule: "failover.probe_candidate", trouble: true, want: []Action{ProbePeers{}},
 			with: func(v *View) { v.Probes = Probes{} },
 		},
 		{
-			name: "what the candidate said before the request does not count", view: hung(""), rule: "failover.ask", trouble: true, want: []Action{ProbePeers{}},
+			name: "what the candidate said before the request does not count", view: hung(""), rule: "failover.probe_candidate", trouble: true, want: []Action{ProbePeers{}},
 			with: func(v *View) { v.Store.FailoverAt = testNow - 300*time.Millisecond },
 		},
 		{
-			name: "a candidate that does not answer is asked again", view: hung(""), rule: "failover.ask", trouble: true,
+			name: "a candidate that does not answer is asked again", view: hung(""), rule: "failover.probe_candidate", trouble: true,
 			with: func(v *View) { setProbe(v, "b", func(p *Probe) { *p = Probe{Name: "b"} }) },
 		},
 		{
@@ -65,7 +65,7 @@ func failoverRows() []row {
 			want: []Action{NameCandidate{Leader: "a", Candidate: "b", Revision: 90}},
 		},
 		{name: "in a synchronous cluster a switchover is done by its voters", view: hungSync("a"), rule: "failover.stop_server", trouble: true, want: clean},
-		{name: "a switchover waits for a server that may answer again", view: hung("a"), rule: "leader.silent", trouble: true},
+		{name: "a switchover waits for a server that may answer again", view: hung("a"), rule: "leader.unresponsive", trouble: true},
 		{name: "a switchover waits for the end of a recovery", view: hung("a"), rule: "leader.starting", with: func(v *View) { starting(v); late(v) }},
 		{
 			name: "a server that hangs is restarted by an operator's word", view: hung("a"), rule: "leader.restart_command", with: restart,

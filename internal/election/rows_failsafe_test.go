@@ -98,11 +98,11 @@ func failsafeRows() []row {
 			},
 		},
 		{
-			name: "the margin ends what promises do not", view: cutOff(), rule: "title.margin", trouble: true,
+			name: "the margin ends what promises do not", view: cutOff(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { v.Own.Sent = testNow - 7*time.Second }, want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{
-			name: "the store is back without the key, and the promises hold", view: cutOff(), rule: "title.vanished", trouble: true,
+			name: "the store is back without the key, and the promises hold", view: cutOff(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) {
 				v.Own.Sent, v.Own.Promised = testNow-2*testTTL, testNow-time.Second
 				v.Store.Cluster.Leader = Leader{}

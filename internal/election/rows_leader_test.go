@@ -12,11 +12,11 @@ func ownerRows() []row {
 			with: func(v *View) { v.Local = Local{} }, wake: time.Second,
 		},
 		{
-			name: "the directory is gone under the running server", view: healthyLeader(), rule: "leader.data_gone", trouble: true,
+			name: "the directory is gone under the running server", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
 			with: func(v *View) { v.Local.Data = DataEmpty }, want: []Action{Demote{Why: "data directory gone"}},
 		},
 		{
-			name: "the directory is gone and the server down", view: healthyLeader(), rule: "leader.data_gone", trouble: true,
+			name: "the directory is gone and the server down", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
 			with: func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown },
 			want: []Action{ReleaseLeader{Why: "data directory gone"}},
 		},
@@ -25,11 +25,11 @@ func ownerRows() []row {
 			with: func(v *View) { v.Fencer = Fencer{} },
 		},
 		{
-			name: "the postmaster is gone and its processes may be left", view: healthyLeader(), rule: "leader.dying",
+			name: "the postmaster is gone and its processes may be left", view: healthyLeader(), rule: "leader.wait_backends",
 			with: func(v *View) { v.Local.Server = ServerDying },
 		},
 		{
-			name: "the postmaster does not answer", view: healthyLeader(), rule: "leader.silent", trouble: true,
+			name: "the postmaster does not answer", view: healthyLeader(), rule: "leader.unresponsive", trouble: true,
 			with: func(v *View) { v.Local.Server = ServerSilent },
 		},
 		{
@@ -122,7 +122,7 @@ func startRows() []row {
 			want: []Action{ReleaseLeader{Why: "timeline 2, which was reserved for this leader, is used already"}},
 		},
 		{
-			name: "a server that does not come up gives the key up", view: healthyLeader(), rule: "leader.give_up", trouble: true,
+			name: "a server that does not come up gives the key up", view: healthyLeader(), rule: "leader.start_failed", trouble: true,
 			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 3, time.Second)} }),
 			want: []Action{ReleaseLeader{Why: "server does not start"}},
 		},
@@ -157,27 +157,27 @@ func switchoverRows() []row {
 	}
 	rows := []row{
 		{
-			name: "the local server is looked at once more first", view: asked("b"), rule: "switchover.look",
+			name: "the local server is looked at once more first", view: asked("b"), rule: "switchover.observe",
 			with: func(v *View) { v.Store.FailoverAt = testNow; v.Local.At = testNow - time.Millisecond }, wake: 50 * time.Millisecond,
 		},
 		{
-			name: "a candidate that cannot have connected yet is waited for", view: asked("b"), rule: "switchover.look", wake: 50 * time.Millisecond,
+			name: "a candidate that cannot have connected yet is waited for", view: asked("b"), rule: "switchover.observe", wake: 50 * time.Millisecond,
 			with: func(v *View) { v.Local.Since, v.Local.Walsenders = testNow-time.Second, nil },
 		},
 		{
 			name: "scheduled for later", view: asked("b"), rule: "switchover.scheduled", with: at(time.Hour), wake: time.Hour,
 		},
 		{
-			name: "without a candidate the most advanced standby is named", view: asked(""), rule: "switchover.name_candidate",
+			name: "without a candidate the most advanced standby is named", view: asked(""), rule: "switchover.choose_candidate",
 			with: func(v *View) { v.Local.Walsenders[0].LSN = 90 }, want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
-			name: "without a candidate the higher priority is named among equals", view: asked(""), rule: "switchover.name_candidate",
+			name: "without a candidate the higher priority is named among equals", view: asked(""), rule: "switchover.choose_candidate",
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 }) },
 			want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
-			name: "without a candidate the first by name is named among equals", view: asked(""), rule: "switchover.name_candidate",
+			name: "without a candidate the first by name is named among equals", view: asked(""), rule: "switchover.choose_candidate",
 			with: func(v *View) { c := v.Store.Cluster.Members; c[1], c[2] = c[2], c[1] },
 			want: []Action{NameCandidate{Candidate: "b", Revision: 90}},
 		},

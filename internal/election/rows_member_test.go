@@ -29,7 +29,7 @@ func memberDataRows() []row {
 			with: func(v *View) { primary(v); v.Local.Server = ServerStarting },
 		},
 		{
-			name: "the key bears the own name and is not ours: only reads are served", view: downStandby(), rule: "member.own_name", trouble: true,
+			name: "the key bears the own name and is not ours: only reads are served", view: downStandby(), rule: "member.unowned_leader_key", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99} },
 			want: []Action{StartStandby{}},
 		},
@@ -331,7 +331,7 @@ func memberRunningRows() []row {
 			name: "on its way up", view: healthyStandby(), rule: "member.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second,
 		},
 		{
-			name: "a leader key that somebody wrote by hand is deleted", view: healthyStandby(), rule: "store.stray_key", trouble: true,
+			name: "a leader key that somebody wrote by hand is deleted", view: healthyStandby(), rule: "store.key_without_lease", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader.Lease = 0 }, want: []Action{DeleteStrayKey{Name: "a", Revision: leaderRev}},
 		},
 		{
@@ -339,7 +339,7 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Store.Cluster.Leader.Lease, v.Policy.Pause = 0, true },
 		},
 		{
-			name: "a leader without an address leaves a standby without a source", view: healthyStandby(), rule: "member.let_go", want: []Action{Follow{}},
+			name: "a leader without an address leaves a standby without a source", view: healthyStandby(), rule: "member.unfollow", want: []Action{Follow{}},
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
@@ -412,7 +412,7 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Local.Role, v.Local.Signal, v.Local.ConfigRev = RoleUnknown, false, 7 },
 		},
 		{
-			name: "an operator's restart of a synchronous standby", view: syncVoter(), rule: "member.sign_off",
+			name: "an operator's restart of a synchronous standby", view: syncVoter(), rule: "member.announce_restart",
 			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow}} },
 		},
 		{
@@ -446,7 +446,7 @@ func memberRunningRows() []row {
 			},
 		},
 		{
-			name: "the replay waits for larger settings", view: healthyStandby(), rule: "member.outgrown",
+			name: "the replay waits for larger settings", view: healthyStandby(), rule: "member.restart_for_settings",
 			with: func(v *View) { v.Local.Outgrown = "max_connections" }, want: []Action{RestartServer{}},
 		},
 		{

@@ -152,11 +152,11 @@ func remoteRows() []row {
 			with: func(v *View) { v.Results = Results{{Kind: JobHandOver, At: testNow, For: v.Store.Cluster.ConfigRev}} },
 		},
 		{
-			name: "the remote cluster lacks something", view: steppingDown(), rule: "remote.lead_on", trouble: true, want: []Action{LeadOn{Why: "it lacks 7 bytes"}},
+			name: "the remote cluster lacks something", view: steppingDown(), rule: "remote.stay_primary", trouble: true, want: []Action{LeadOn{Why: "it lacks 7 bytes"}},
 			with: func(v *View) { v.Results = Results{stepFailed(v, "it lacks 7 bytes")} },
 		},
 		{
-			name: "the remote cluster cannot be followed", view: healthyLeader(), rule: "remote.lead_on", trouble: true, want: []Action{LeadOn{Why: "no answer"}},
+			name: "the remote cluster cannot be followed", view: healthyLeader(), rule: "remote.stay_primary", trouble: true, want: []Action{LeadOn{Why: "no answer"}},
 			with: func(v *View) { standbyCluster(v); v.Results = Results{stepFailed(v, "no answer")} },
 		},
 		{name: "a former primary's data come back", view: returning(), rule: "remote.keep_data", want: []Action{CompareHistory{Leader: RemoteCluster}}},
@@ -200,7 +200,7 @@ func remoteRows() []row {
 			},
 		},
 		{
-			name: "it is to follow itself", view: healthyLeader(), rule: "remote.lead_on", trouble: true, says: "names b,",
+			name: "it is to follow itself", view: healthyLeader(), rule: "remote.stay_primary", trouble: true, says: "names b,",
 			with: func(v *View) { standbyCluster(v); v.Policy.Remote.ConnURL = "postgres://10.9.0.1,b:5432" },
 			want: []Action{LeadOn{Why: "standby_cluster names b, which is a member of this very cluster"}},
 		},
@@ -241,21 +241,21 @@ func remoteRows() []row {
 			with: func(v *View) { v.Local.Outgrown = "max_connections" }, says: "max_connections",
 		},
 		{
-			name: "a switchover", view: standbyLeader(), rule: "remote.make_way", want: []Action{Follow{}}, with: switchoverToB,
+			name: "a switchover", view: standbyLeader(), rule: "remote.hand_over", want: []Action{Follow{}}, with: switchoverToB,
 		},
 		{
-			name: "and the slot at the remote cluster is free", view: standbyLeader(), rule: "remote.make_way", want: []Action{ReleaseLeader{Why: "switchover to b"}},
+			name: "and the slot at the remote cluster is free", view: standbyLeader(), rule: "remote.hand_over", want: []Action{ReleaseLeader{Why: "switchover to b"}},
 			with: func(v *View) {
 				switchoverToB(v)
 				v.Local.Upstream, v.Local.UpstreamConnURL, v.Local.Streaming = "", "", false
 			},
 		},
 		{
-			name: "the lease ends and the standby runs on", view: standbyLeader(), rule: "title.let_go", trouble: true, want: []Action{ForgetLeader{}},
+			name: "the lease ends and the standby runs on", view: standbyLeader(), rule: "lease.lost_as_standby", trouble: true, want: []Action{ForgetLeader{}},
 			with: func(v *View) { v.Now = v.Own.DemoteAt(testMargin) },
 		},
 		{
-			name: "the lease ends after the fencer has asked for the promotion", view: standbyLeader(), rule: "title.margin", trouble: true,
+			name: "the lease ends after the fencer has asked for the promotion", view: standbyLeader(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { v.Now, v.Fencer.Promoted = v.Own.DemoteAt(testMargin), true }, want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{

@@ -271,8 +271,8 @@ func freezeRows() []row {
 		return row{name: name, view: lostVoter(), rule: "member.steady", with: with}
 	}
 	return []row{
-		{name: "the leader is lost: the others are asked", view: lostVoter(), rule: "freeze.ask", trouble: true, want: []Action{ProbePeers{}}},
-		{name: "the others still reach the leader", view: lostVoter(), rule: "freeze.ask", trouble: true, with: func(v *View) { heard(v) }, wake: freezeWake},
+		{name: "the leader is lost: the others are asked", view: lostVoter(), rule: "freeze.probe", trouble: true, want: []Action{ProbePeers{}}},
+		{name: "the others still reach the leader", view: lostVoter(), rule: "freeze.probe", trouble: true, with: func(v *View) { heard(v) }, wake: freezeWake},
 		{
 			name: "the others still reach the leader, and an operator asks for something", view: lostVoter(), rule: "member.restart_command",
 			with: func(v *View) { heard(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
@@ -294,12 +294,12 @@ func freezeRows() []row {
 			with: func(v *View) { cast(v, voteOf("c", 90)) }, want: freeze,
 		},
 		{
-			name: "one that could decide alone needs another's word", view: lostVoter(), rule: "freeze.ask", trouble: true, wake: freezeWake,
+			name: "one that could decide alone needs another's word", view: lostVoter(), rule: "freeze.probe", trouble: true, wake: freezeWake,
 			with: func(v *View) { alone(v); heard(v) },
 		},
 		{name: "one that could decide alone has another's word", view: lostVoter(), rule: "freeze.freeze", trouble: true, with: func(v *View) { alone(v); heard(v, "c") }, want: freeze},
 		{
-			name: "one that could decide alone, and hears nobody of those that are there", view: lostVoter(), rule: "freeze.ask", trouble: true, wake: freezeWake,
+			name: "one that could decide alone, and hears nobody of those that are there", view: lostVoter(), rule: "freeze.probe", trouble: true, wake: freezeWake,
 			with: func(v *View) {
 				alone(v)
 				v.Probes = Probes{StartedAt: testNow - 150*time.Millisecond, DoneAt: testNow - 50*time.Millisecond}
@@ -357,9 +357,9 @@ func freezeRows() []row {
 			want: []Action{CastVote{Vote: Vote{Name: "b", Data: dataOf("b"), Epoch: 1, LeaderRevision: leaderRev, Timeline: 1, LSN: 100}}},
 		},
 		{name: "one vote of two", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true, with: func(v *View) { cast(v, voteOf("b", 100)) }},
-		{name: "both votes", view: winner(), rule: "freeze.take_over", want: victory(leaderRev, voteOf("b", 100), voteOf("c", 90))},
+		{name: "both votes", view: winner(), rule: "freeze.acquire", want: victory(leaderRev, voteOf("b", 100), voteOf("c", 90))},
 		{
-			name: "both votes, and both logs end at the same place: each of the two has everything", view: frozenVoter(), rule: "freeze.take_over",
+			name: "both votes, and both logs end at the same place: each of the two has everything", view: frozenVoter(), rule: "freeze.acquire",
 			with: func(v *View) { cast(v, voteOf("b", 100), voteOf("c", 100)) },
 			want: []Action{func() Action {
 				t := victory(leaderRev, voteOf("b", 100), voteOf("c", 100))[0].(TakeOver)
@@ -367,9 +367,9 @@ func freezeRows() []row {
 				return t
 			}()},
 		},
-		{name: "both votes, the key gone", view: winner(), rule: "freeze.take_over", with: gone, want: victory(0, voteOf("b", 100), voteOf("c", 90))},
+		{name: "both votes, the key gone", view: winner(), rule: "freeze.acquire", with: gone, want: victory(0, voteOf("b", 100), voteOf("c", 90))},
 		{
-			name: "a promise bars no takeover by votes", view: winner(), rule: "freeze.take_over", with: func(v *View) { v.Fencer.PromiseUntil = testNow + time.Minute },
+			name: "a promise bars no takeover by votes", view: winner(), rule: "freeze.acquire", with: func(v *View) { v.Fencer.PromiseUntil = testNow + time.Minute },
 			want: victory(leaderRev, voteOf("b", 100), voteOf("c", 90)),
 		},
 		{
@@ -384,7 +384,7 @@ func freezeRows() []row {
 			},
 		},
 		{
-			name: "the other holds more, does nothing, and is not needed", view: frozenVoter(), rule: "freeze.take_over", want: []Action{TakeOver{
+			name: "the other holds more, does nothing, and is not needed", view: frozenVoter(), rule: "freeze.acquire", want: []Action{TakeOver{
 				LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}, Over: leaderRev,
 				Votes: []Vote{voteOf("b", 100), voteOf("d", 90)},
 				Sync:  SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inheriting(2, "b", "c", "d"), setOf(2, "c", "d")}}},
@@ -432,7 +432,7 @@ func freezeRows() []row {
 			},
 		},
 		{
-			name: "a vote from the past counts", view: frozenVoter(), rule: "freeze.take_over",
+			name: "a vote from the past counts", view: frozenVoter(), rule: "freeze.acquire",
 			with: func(v *View) {
 				v.Store.Cluster.LeaderEpoch.ParentTimeline, v.Store.Cluster.LeaderEpoch.NextTimeline = 2, 3
 				v.Local.Freeze.Timeline, v.Local.Timeline = 2, 2

@@ -59,11 +59,11 @@ func bootstrapRows() []row {
 			}, says: "was a primary's",
 		},
 		{
-			name: "the remote cluster may have all that a primary left", view: emptyStore(), rule: "bootstrap.ask_remote", with: leftForRemote,
+			name: "the remote cluster may have all that a primary left", view: emptyStore(), rule: "bootstrap.probe_remote", with: leftForRemote,
 			want: []Action{CompareHistory{Leader: RemoteCluster}},
 		},
 		{
-			name: "or a standby", view: emptyStore(), rule: "bootstrap.ask_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
+			name: "or a standby", view: emptyStore(), rule: "bootstrap.probe_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
 			with: func(v *View) { leftForRemote(v); v.Local.Signal, v.Local.CleanShutdown = true, No },
 		},
 		{
@@ -88,7 +88,7 @@ func bootstrapRows() []row {
 			},
 		},
 		{
-			name: "it had a while ago", view: emptyStore(), rule: "bootstrap.ask_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
+			name: "it had a while ago", view: emptyStore(), rule: "bootstrap.probe_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
 			with: func(v *View) {
 				leftForRemote(v)
 				askedAndFound(v, DivergenceNone)
@@ -104,11 +104,11 @@ func bootstrapRows() []row {
 			with: func(v *View) { leftForRemote(v); v.Results = Results{failed(JobCompare, ClassPeer, 1, 0)} },
 		},
 		{
-			name: "a primary crashed, whose log has an end, too", view: emptyStore(), rule: "bootstrap.ask_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
+			name: "a primary crashed, whose log has an end, too", view: emptyStore(), rule: "bootstrap.probe_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
 			with: func(v *View) { leftForRemote(v); v.Local.CleanShutdown = No },
 		},
 		{
-			name: "a former primary does not lead before those who may have led since", view: emptyStore(), rule: "bootstrap.others_first", trouble: true,
+			name: "a former primary does not lead before those who may have led since", view: emptyStore(), rule: "bootstrap.wait_members", trouble: true,
 			with: func(v *View) {
 				data(false, testSystem)(v)
 				v.Local.Members = []string{"a", "c"}
@@ -116,7 +116,7 @@ func bootstrapRows() []row {
 			}, says: "c may have led",
 		},
 		{
-			name: "a former primary leaves it to one with data of a later timeline", view: emptyStore(), rule: "bootstrap.others_first", trouble: true,
+			name: "a former primary leaves it to one with data of a later timeline", view: emptyStore(), rule: "bootstrap.wait_members", trouble: true,
 			with: func(v *View) {
 				data(false, testSystem)(v)
 				v.Store.Cluster.Members = []Member{{Name: "c", DownTimeline: v.Local.Timeline + 1}}

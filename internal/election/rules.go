@@ -47,7 +47,7 @@ var roleRules = []rule{
 
 	// A job runs.
 	{
-		id:   "job.title_lost",
+		id:   "job.lease_lost",
 		doc:  "The agent calls off a job that may make the server writable: the leader lease is about to end, or another member has taken the leader key.",
 		when: func(v *View) bool { return v.Job.Writable && v.jobRuns() && !v.leads() },
 		then: func(v *View) Plan {
@@ -55,7 +55,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "job.stop_asked",
+		id:   "job.stop_requested",
 		doc:  "The agent was told to stop. It calls off a clone, a rewind, a comparison or a bootstrap first.",
 		when: func(v *View) bool { return v.Stopping && v.jobRuns() && cancelledByStop(v.Job.Kind) },
 		then: func(v *View) Plan {
@@ -63,7 +63,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "job.source_gone",
+		id:   "job.source_changed",
 		doc:  "The agent calls off a clone, to begin it again: another member leads now than the one that it copies from.",
 		when: cloneSourceReplaced,
 		then: func(v *View) Plan {
@@ -71,7 +71,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "job.compare_moot",
+		id: "job.compare_obsolete",
 		doc: "The agent calls off the comparison of its history with a member that does not lead any more. " +
 			"The comparison may wait long for a node that is cut off, and this member may have to lead.",
 		when: func(v *View) bool {
@@ -116,7 +116,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "stop.forget",
+		id:   "stop.leave_lease",
 		doc:  "The agent stops and leaves the leader key to expire: it has lost the key already, or etcd does not answer.",
 		when: func(v *View) bool { return v.Stopping && v.down() && v.Own.Held() },
 		then: func(v *View) Plan {
@@ -130,7 +130,7 @@ var roleRules = []rule{
 		then: func(v *View) Plan { return do("the agent stops, and its server is down") },
 	},
 	{
-		id: "stop.sign_off",
+		id: "stop.announce",
 		doc: "The agent stops, and first says in its member key that it is leaving: commits may wait for this standby. " +
 			"The shutdown waits until the primary has taken it out of the synchronous set, for two `loop_wait` at most (row H-137).",
 		when: func(v *View) bool { return v.Stopping && v.signsOff(v.StopAsked) },
@@ -151,14 +151,14 @@ var roleRules = []rule{
 
 	// etcd was restored from an older copy.
 	{
-		id: "store.put_back",
+		id: "store.restore_leader_key",
 		doc: "The primary writes its leader key again, over the old one, and with it the set of synchronous standbys. It does so in a pause, too. " +
 			"etcd went back in time, as after a restore from an older copy, and shows who led before (hole 25).",
 		when: func(v *View) bool { return v.outdated() && mayPutBack(v) },
 		then: putBack,
 	},
 	{
-		id: "store.stay",
+		id: "store.wait_after_rollback",
 		doc: "This member stays as it is: it neither follows another leader, nor leads, nor makes a new cluster. etcd went back in time and shows who led before the last leader. " +
 			"That one writes its leader key again, or the old key expires (hole 25).",
 		when: func(v *View) bool {
@@ -171,7 +171,7 @@ var roleRules = []rule{
 
 	// Is the leader key still this member's? Nothing below is asked of one that held the key and does not hold it safely now.
 	{
-		id:   "title.pause_lost",
+		id:   "lease.lost_in_pause",
 		doc:  "Paused: the agent drops its claim to the leader key and leaves the server running. The leader lease is about to end, or another member has taken the key.",
 		when: func(v *View) bool { return v.Policy.Pause && v.Own.Held() && !v.leads() },
 		then: func(v *View) Plan {
@@ -179,13 +179,13 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "title.forget",
+		id:   "lease.lost_server_down",
 		doc:  "The agent drops its claim to the leader key, and its server is down already. The leader lease is about to end, or another member has taken the key.",
 		when: func(v *View) bool { return v.Own.Held() && !v.leads() && v.down() },
 		then: func(v *View) Plan { return do("the leader key is lost, and the server is down", ForgetLeader{}) },
 	},
 	{
-		id: "title.let_go",
+		id: "lease.lost_as_standby",
 		doc: "The leader of a standby cluster drops its claim to the leader key, and its server, which is a standby, runs on. " +
 			"The leader lease is about to end, or another member has taken the key.",
 		when: func(v *View) bool { return v.Own.Held() && !v.leads() && onlyReads(v) },
@@ -194,7 +194,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "title.taken",
+		id:   "lease.taken",
 		doc:  "The agent stops its server at once: another member has taken the leader key. It goes by the revision of the key, not by the name in it (holes 4 and 8).",
 		when: (*View).keyTaken,
 		then: func(v *View) Plan {
@@ -202,7 +202,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "title.margin",
+		id:   "lease.expiring",
 		doc:  "The agent stops its server at once: the leader lease was not renewed in time, and another member may lead when it ends.",
 		when: func(v *View) bool { return v.Own.Held() && v.Now >= v.Own.DemoteAt(v.Policy.Margin) },
 		then: func(v *View) Plan {
@@ -210,7 +210,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "title.vanished",
+		id:   "lease.key_deleted",
 		doc:  "The leader writes its leader key again: somebody deleted the key, and nobody else may take it before the lease would have ended.",
 		when: func(v *View) bool { return v.keyVanished() && v.leads() },
 		then: func(v *View) Plan {
@@ -221,7 +221,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "title.adopt",
+		id:   "lease.adopt",
 		doc:  "This member leads from now on: the leader key hangs on its own lease. Either the last leader handed the key over, or this agent wrote it and the answer was lost.",
 		when: func(v *View) bool { return (!v.Own.Held() || v.keyMoved()) && v.keyOnOwnLease() },
 		then: func(v *View) Plan {
@@ -229,7 +229,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "store.stray_key",
+		id: "store.key_without_lease",
 		doc: "This member deletes the leader key: it hangs on no lease. Somebody wrote it by hand, so nobody holds it, and it would never expire. " +
 			"Who leads then follows as after any deletion. Paused: the key stays.",
 		when: func(v *View) bool { return v.strayKey() && !v.Own.Held() && !v.Policy.Pause },
@@ -307,7 +307,7 @@ var roleRules = []rule{
 		then: func(v *View) Plan { return do("the agent has not looked at its server yet").wake(time.Second) },
 	},
 	{
-		id:   "leader.data_gone",
+		id:   "leader.data_missing",
 		doc:  "The leader stops its server and then gives up the leader key to somebody who has the data: its data directory is gone or cannot be read.",
 		when: func(v *View) bool { return v.leads() && v.Local.Data != DataCluster },
 		then: func(v *View) Plan {
@@ -326,7 +326,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "leader.dying",
+		id:   "leader.wait_backends",
 		doc:  "The leader waits until no process of its server is left. The postmaster is gone, but a backend could still acknowledge a commit (hole 7).",
 		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerDying },
 		then: func(v *View) Plan {
@@ -334,7 +334,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "leader.give_up",
+		id:   "leader.start_failed",
 		doc:  "The leader gives up the leader key, so that a standby takes over: its server failed to start three times.",
 		when: func(v *View) bool { return v.leads() && v.down() && startHopeless(v) },
 		then: func(v *View) Plan {
@@ -343,7 +343,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "remote.lead_on",
+		id: "remote.stay_primary",
 		doc: "The leader takes `standby_cluster` out of the configuration and stays the primary, because it cannot follow the remote cluster, " +
 			"or that one lacks some of its WAL. Where the section names no host: because its WAL does not get to its archive.",
 		when: func(v *View) bool { return v.mustStepDown() && !v.steppedDown() && whyLeadOn(v) != "" },
@@ -439,7 +439,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:  "failover.ask",
+		id:  "failover.probe_candidate",
 		doc: "A leader whose server hangs or recovers asks the candidate that an operator named whether it may lead, before it makes way.",
 		when: func(v *View) bool {
 			return v.leads() && v.askedToGo() && (!candidateHeard(v) || candidateUnfit(v) != "")
@@ -515,7 +515,7 @@ var roleRules = []rule{
 		then: restartForOperator,
 	},
 	{
-		id: "leader.silent",
+		id: "leader.unresponsive",
 		doc: "The leader keeps the leader key although its server does not answer, and a person is told. " +
 			"An overloaded server looks the same, and to kill it could cost more than it saves.",
 		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerSilent },
@@ -551,7 +551,7 @@ var roleRules = []rule{
 
 	// This member leads, its server runs, and an operator asks for a switchover.
 	{
-		id: "switchover.look",
+		id: "switchover.observe",
 		doc: "The leader looks at who streams from it before it judges a switchover: the request is newer than the last look, " +
 			"or the candidate has not had time to connect.",
 		when: func(v *View) bool {
@@ -580,7 +580,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 	{
-		id:   "switchover.name_candidate",
+		id:   "switchover.choose_candidate",
 		doc:  "The leader names the most advanced standby that streams from it: the switchover was asked for without a candidate.",
 		when: func(v *View) bool { return v.switchoverAsked() && v.Store.Cluster.Failover.Candidate == "" },
 		then: func(v *View) Plan {
@@ -589,7 +589,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "remote.make_way",
+		id: "remote.hand_over",
 		doc: "The leader of a standby cluster gives up the leader key to the candidate of a switchover, and its server, which is a standby, runs on. " +
 			"First it lets go of the remote cluster, where both use one replication slot.",
 		when: func(v *View) bool { return v.switchoverAsked() && v.standby() },
@@ -770,7 +770,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "freeze.take_over",
+		id: "freeze.acquire",
 		doc: "A frozen standby takes the leader key: enough standbys have voted, and it holds at least as much WAL as each vote that is counted. " +
 			"The transaction checks that leader, synchronous set and votes are still the same (hole 17).",
 		when: func(v *View) bool { return v.frozenVoter() && cannotLead(v) == "" && winningVotes(v) != nil },
@@ -799,7 +799,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:  "freeze.ask",
+		id:  "freeze.probe",
 		doc: "A synchronous standby asks the other members, again and again, whether they have lost the leader, too. The leader does not answer this one any more (hole 19).",
 		when: func(v *View) bool {
 			// What an operator asks for is not held up by the wait for their answers.
@@ -820,7 +820,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "member.own_name",
+		id: "member.unowned_leader_key",
 		doc: "This member waits until the leader key expires, and neither renews nor takes it: the key bears its name, but this agent did not write it. " +
 			"Another with the same name may have (hole 8).",
 		when: func(v *View) bool { return v.otherLeads() && v.Store.Cluster.Leader.Name == v.Self.Name },
@@ -920,7 +920,7 @@ var roleRules = []rule{
 
 	// Another member leads, and this one's server is up, or on its way.
 	{
-		id: "member.sign_off",
+		id: "member.announce_restart",
 		doc: "This standby says in its member key that it is leaving, before the restart that an operator asked for: commits may wait for it. " +
 			"The restart waits until the primary has taken it out of the synchronous set, for two `loop_wait` at most (row H-137).",
 		when: func(v *View) bool {
@@ -939,7 +939,7 @@ var roleRules = []rule{
 		then: restartForOperator,
 	},
 	{
-		id:  "member.outgrown",
+		id:  "member.restart_for_settings",
 		doc: "The agent restarts its standby, because PostgreSQL has paused the replay: the primary has a larger setting, which a standby takes over only at its start.",
 		when: func(v *View) bool {
 			return v.otherLeads() && v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.notYet(JobRestart) == 0
@@ -980,7 +980,7 @@ var roleRules = []rule{
 		then: rejoin,
 	},
 	{
-		id: "member.let_go",
+		id: "member.unfollow",
 		doc: "This standby follows nobody until the new leader's address is known. It followed a former leader, " +
 			"which could still send it WAL that the new one lacks (hole 23).",
 		when: func(v *View) bool {
@@ -1065,7 +1065,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id:   "bootstrap.ask_remote",
+		id:   "bootstrap.probe_remote",
 		doc:  "This member asks the remote cluster whether it has all of the data here: etcd knows of no cluster, and the configuration asks for a standby cluster.",
 		when: func(v *View) bool { return mayJoinRemote(v) && !askedRemote(v) && v.notYet(JobCompare) == 0 },
 		then: func(v *View) Plan {
@@ -1081,7 +1081,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "bootstrap.others_first",
+		id: "bootstrap.wait_members",
 		doc: "This member waits for another, which may have led after it: one that it knew is not back yet, or one has data of a later timeline. " +
 			"etcd knows of no cluster, and the data directory here was a primary's.",
 		when: func(v *View) bool {
@@ -1269,7 +1269,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 	{
-		id: "race.recall",
+		id: "race.cancel_switchover",
 		doc: "This member clears the request for a switchover, so that the Patroni that gave up the leader key for it may lead again: " +
 			"no other member that answered has all of its WAL.",
 		when: func(v *View) bool { return v.nobodyLeads() && better(v) != "" && outrunByPatroni(v) },
@@ -1288,7 +1288,7 @@ var roleRules = []rule{
 		},
 	},
 	{
-		id: "race.await",
+		id: "race.wait_better",
 		doc: "This member waits for a better leader that may be ready soon. Another member has more WAL, and its server is starting: it waits for one `ttl` at most. " +
 			"Another member has more WAL, and does not reach etcd yet: five seconds at most. One with a higher `failover_priority` has not answered yet: a second. " +
 			"It does not wait for a member whose agent is silent. There is one exception: " +

@@ -17,9 +17,9 @@ const (
 	// StageReconcile: each of these that applies adds its action to a steady plan.
 	StageReconcile Stage = "reconcile"
 	// StageSpace: asked by the clone job before the old data makes way; the first that applies decides.
-	StageSpace Stage = "room"
+	StageSpace Stage = "space"
 	// StageRetired: asked every minute about retired data; the one that fits the volume decides.
-	StageRetired Stage = "retired"
+	StageRetired Stage = "preserved"
 	// StageGuard: what a person sees when the second opinion refuses a plan.
 	StageGuard Stage = "guard"
 )

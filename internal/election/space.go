@@ -69,7 +69,7 @@ type spaceRule struct {
 func spaceRules() []spaceRule {
 	return []spaceRule{
 		{
-			id:   "room.unfinished",
+			id:   "space.unfinished",
 			doc:  "What is in the data directory is removed: pgha began to make a copy or a new cluster there, or to remove one, and did not finish.",
 			when: func(r *Space) bool { return r.Unfinished },
 			then: func(*Space) SpacePlan {
@@ -77,7 +77,7 @@ func spaceRules() []spaceRule {
 			},
 		},
 		{
-			id:   "room.beside",
+			id:   "space.preserve",
 			doc:  "The old data is moved aside: the fresh copy fits beside it.",
 			when: func(r *Space) bool { return r.Stuck == "" && r.fits(nothing) },
 			then: func(*Space) SpacePlan {
@@ -85,7 +85,7 @@ func spaceRules() []spaceRule {
 			},
 		},
 		{
-			id:   "room.drop_old",
+			id:   "space.prune",
 			doc:  "The old data is moved aside, and what is surplus of earlier retired data is removed: then the fresh copy fits.",
 			when: func(r *Space) bool { return r.Stuck == "" && r.fits(earlier) },
 			then: func(*Space) SpacePlan {
@@ -93,7 +93,7 @@ func spaceRules() []spaceRule {
 			},
 		},
 		{
-			id:   "room.too_small",
+			id:   "space.too_small",
 			doc:  "Nothing is touched: the fresh copy would not even fit in the place of the old data.",
 			when: func(r *Space) bool { return !r.fits(inPlace) },
 			then: func(r *Space) SpacePlan {
@@ -101,25 +101,25 @@ func spaceRules() []spaceRule {
 			},
 		},
 		{
-			id:   "room.nothing_lost",
+			id:   "space.nothing_lost",
 			doc:  "The old data is removed: there is space for only one of the two, and the leader has every transaction that is in it.",
 			when: func(r *Space) bool { return r.Unique == No },
 			then: func(r *Space) SpacePlan { return r.remove("the leader has everything that is in it") },
 		},
 		{
-			id:   "room.operator",
+			id:   "space.operator",
 			doc:  "The old data is removed: there is space for only one of the two, and an operator asked for the fresh copy.",
 			when: func(r *Space) bool { return r.Operator },
 			then: func(r *Space) SpacePlan { return r.remove("an operator asked for a fresh copy") },
 		},
 		{
-			id:   "room.setting",
+			id:   "space.setting",
 			doc:  "The old data is removed: there is space for only one of the two, and a setting allows that for data that has diverged (`remove_data_directory_on_…`).",
 			when: func(r *Space) bool { return r.Setting != "" },
 			then: func(r *Space) SpacePlan { return r.remove(r.Setting + " is on") },
 		},
 		{
-			id:   "room.would_lose",
+			id:   "space.would_lose",
 			doc:  "Nothing is touched: there is space for only one of the two, and the old data may hold transactions that no other member has.",
 			when: func(*Space) bool { return true },
 			then: func(r *Space) SpacePlan {

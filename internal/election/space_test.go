@@ -25,44 +25,44 @@ func spaceRows() []spaceRow {
 	half := volume(40, 63, 60, 0, 0)
 	mount := "it is a mount point"
 	return []spaceRow{
-		{name: "a copy that was left half done", space: Space{Volumes: volume(1, 63, 60, 0, 0), Unfinished: true}, rule: "room.unfinished", fate: DataRemoved},
-		{name: "a volume less than half full", space: Space{Volumes: volume(70, 32, 30, 0, 0)}, rule: "room.beside", fate: DataIsRetired},
-		{name: "sizes that nobody knows", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "room.beside", fate: DataIsRetired},
-		{name: "an earlier copy in the way", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "room.drop_old", fate: DataIsRetired, drop: true},
+		{name: "a copy that was left half done", space: Space{Volumes: volume(1, 63, 60, 0, 0), Unfinished: true}, rule: "space.unfinished", fate: DataRemoved},
+		{name: "a volume less than half full", space: Space{Volumes: volume(70, 32, 30, 0, 0)}, rule: "space.preserve", fate: DataIsRetired},
+		{name: "sizes that nobody knows", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "space.preserve", fate: DataIsRetired},
+		{name: "an earlier copy in the way", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataIsRetired, drop: true},
 		{
 			name: "a copy that this data supersedes", space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
-			rule: "room.drop_old", fate: DataIsRetired, drop: true,
+			rule: "space.prune", fate: DataIsRetired, drop: true,
 		},
 		{
 			name: "a source that has outgrown the volume", space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
-			rule: "room.too_small", says: "needs 110.0 GB on /pg, which has 100.0 GB for it",
+			rule: "space.too_small", says: "needs 110.0 GB on /pg, which has 100.0 GB for it",
 		},
 		{
 			name: "an empty directory on a volume that is too small", space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: No},
-			rule: "room.too_small",
+			rule: "space.too_small",
 		},
-		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: No}, rule: "room.nothing_lost", fate: DataRemoved},
+		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: No}, rule: "space.nothing_lost", fate: DataRemoved},
 		{
 			name: "nothing lost, and only without the earlier copy", space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, Stuck: mount},
-			rule: "room.nothing_lost", fate: DataRemoved, drop: true,
+			rule: "space.nothing_lost", fate: DataRemoved, drop: true,
 		},
 		{
 			name: "a mount point with enough space", space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
-			rule: "room.nothing_lost", fate: DataRemoved, says: mount,
+			rule: "space.nothing_lost", fate: DataRemoved, says: mount,
 		},
-		{name: "more than half full, an operator's word", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "room.operator", fate: DataRemoved},
-		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "room.setting", fate: DataRemoved, says: setting},
+		{name: "more than half full, an operator's word", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
+		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "space.setting", fate: DataRemoved, says: setting},
 		{
 			name: "more than half full, and something is here alone", space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
-			rule: "room.would_lose", says: "/pg/data holds transactions that the leader does not have, and there is no room for a fresh copy beside it: it needs 63.0 GB on /pg, which has 40.0 GB for it: make room, or give this data up with `pghactl reinit c`",
+			rule: "space.would_lose", says: "/pg/data holds transactions that the leader does not have, and there is no room for a fresh copy beside it: it needs 63.0 GB on /pg, which has 40.0 GB for it: make room, or give this data up with `pghactl reinit c`",
 		},
 		{
 			name: "a mount point, and nothing is proven", space: Space{Volumes: volume(70, 32, 30, 0, 0), Stuck: mount},
-			rule: "room.would_lose", says: mount,
+			rule: "space.would_lose", says: mount,
 		},
 		{
 			name: "one of two volumes is too full", space: Space{Volumes: append(volume(70, 32, 30, 0, 0), half...)},
-			rule: "room.would_lose",
+			rule: "space.would_lose",
 		},
 	}
 }

@@ -92,7 +92,7 @@ type SyncPolicy struct {
 	MaximumLag uint64
 	// Silence is how long a leader must be unreachable before its voters freeze.
 	Silence time.Duration
-	// TimeOnly switches takeovers by frozen votes off (pgha.takeover: time).
+	// TimeOnly switches takeovers by frozen votes off (pgha.failover_method: time).
 	TimeOnly bool
 }
 

@@ -80,7 +80,7 @@ func TestExhaustiveWalkOfAVoter(t *testing.T) {
 		}
 	})
 	for _, id := range []RuleID{
-		"freeze.take_over", "freeze.vote", "freeze.prove", "freeze.withdraw", "freeze.thaw", "freeze.ask", "freeze.freeze", "freeze.start", "stop.withdraw_vote",
+		"freeze.acquire", "freeze.vote", "freeze.prove", "freeze.withdraw", "freeze.thaw", "freeze.probe", "freeze.freeze", "freeze.start", "stop.withdraw_vote",
 		"race.wait_votes", "leader.promote", "leader.crash_release",
 	} {
 		if !hit[id] {

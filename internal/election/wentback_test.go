@@ -42,64 +42,64 @@ func wentBackRows() []row {
 		return []Action{PutBack{Sync: s, LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
 	}
 	return []row{
-		{name: "the primary puts its key back", view: deposed(), rule: "store.put_back", trouble: true, want: again(SyncState{}), wake: vanishedRetry},
+		{name: "the primary puts its key back", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}), wake: vanishedRetry},
 		{
-			name: "with what commits wait for", view: deposed(), rule: "store.put_back", trouble: true, want: again(sync),
+			name: "with what commits wait for", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(sync),
 			with: func(v *View) { v.Store.Back.Sync = sync },
 		},
 		{
-			name: "in a pause, too, where its leader lease has run out meanwhile", view: deposed(), rule: "store.put_back", trouble: true, want: again(SyncState{}),
+			name: "in a pause, too, where its leader lease has run out meanwhile", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
 			with: func(v *View) { v.Policy.Pause, v.Own = true, Own{} },
 		},
 		{
-			name: "by an agent that has just started", view: deposed(), rule: "store.put_back", trouble: true, want: again(SyncState{}),
+			name: "by an agent that has just started", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
 			with: func(v *View) { v.Own = Own{} },
 		},
 		{
-			name: "where the old key is gone already", view: deposed(), rule: "store.put_back", trouble: true, want: again(SyncState{}),
+			name: "where the old key is gone already", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "not before it has a lease there", view: deposed(), rule: "store.put_back", trouble: true, wake: vanishedRetry,
+			name: "not before it has a lease there", view: deposed(), rule: "store.restore_leader_key", trouble: true, wake: vanishedRetry,
 			with: func(v *View) { v.Lease = 0 },
 		},
 		{
-			name: "nor when its time is over", view: deposed(), rule: "title.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "nor when its time is over", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Own.Sent = testNow - testTTL },
 		},
 		{
 			// Seed 1152930652406195828: the fencer had been frozen, and its deadline had passed.
-			name: "nor when the fencer has not heard of more time", view: deposed(), rule: "title.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "nor when the fencer has not heard of more time", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Fencer.Until = testNow },
 		},
 		{
-			name: "nor over a key that was won since", view: deposed(), rule: "title.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "nor over a key that was won since", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) {
 				v.Store.Cluster.Revision = 150
 				v.Store.Cluster.LeaderEpoch.ModRevision, v.Store.Cluster.Leader.ModRevision = 145, 145
 			},
 		},
-		{name: "the old key gives no leader lease to one that follows another", view: formerLeader(), rule: "store.stay", trouble: true, says: "when a led: b leads since"},
+		{name: "the old key gives no leader lease to one that follows another", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true, says: "when a led: b leads since"},
 		{
-			name: "nor in a pause", view: formerLeader(), rule: "store.stay", trouble: true,
+			name: "nor in a pause", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) { v.Policy.Pause = true },
 		},
 		{
-			name: "nor to one whose server is down, and was a primary then", view: formerLeader(), rule: "store.stay", trouble: true,
+			name: "nor to one whose server is down, and was a primary then", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerDown, RoleUnknown, false },
 		},
 		{
-			name: "a standby stays with the primary", view: formerLeader(), rule: "store.stay", trouble: true,
+			name: "a standby stays with the primary", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) { v.Self.Name, v.Lease = "c", leaseOf("c") },
 		},
 		{
-			name: "nor does anybody make a new cluster where the store is empty now", view: formerLeader(), rule: "store.stay", trouble: true,
+			name: "nor does anybody make a new cluster where the store is empty now", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) {
 				v.Store.Cluster, v.Local = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}, emptyStore().Local
 			},
 		},
 		{
-			name: "the primary takes an empty store up", view: deposed(), rule: "store.put_back", trouble: true,
+			name: "the primary takes an empty store up", view: deposed(), rule: "store.restore_leader_key", trouble: true,
 			with: func(v *View) {
 				v.Store.Cluster = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}
 			},

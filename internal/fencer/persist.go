@@ -40,8 +40,8 @@ type durable struct {
 	Server *durableServer `json:"server,omitempty"`
 
 	// Wire is what may be closed on the wire, WireSecret opens it for a fencer that may do no more.
-	Wire       wire.Endpoint `json:"wire"`
-	WireSecret wire.Secret   `json:"wire_secret"`
+	Wire       wire.Endpoint `json:"network_fence"`
+	WireSecret wire.Secret   `json:"network_fence_secret"`
 }
 
 // durableServer describes the postmaster that runs, or is just being started (Pid 0).

@@ -97,7 +97,7 @@ type Hello struct {
 	// fills it in if it is zero. An agent older than the connected one is refused.
 	Started int64 `json:"started"`
 	// Wire as in Options; Connect fills it in.
-	Wire wire.Endpoint `json:"wire"`
+	Wire wire.Endpoint `json:"network_fence"`
 	// DataDir makes sure that both mean the same server. Connect fills it in.
 	DataDir string `json:"data_dir"`
 }
@@ -130,7 +130,7 @@ type State struct {
 	// KillMethod is "cgroup" or "scan".
 	KillMethod string `json:"kill_method"`
 	// Wire is the fence on the wire; empty: this fencer is older than that.
-	Wire WireState `json:"wire,omitempty"`
+	Wire WireState `json:"network_fence,omitempty"`
 	// Watchdog: the device of the token resets the machine if the server is not down soon after T.
 	Watchdog bool `json:"watchdog,omitempty"`
 	// FencedAt is the CLOCK_BOOTTIME of the last strike at a deadline; 0: none in this boot.
@@ -151,7 +151,7 @@ type State struct {
 	Program string `json:"program,omitempty"`
 	// PID of the fencer, SecondPID of its second (0: none).
 	PID       int `json:"pid"`
-	SecondPID int `json:"second_pid"`
+	SecondPID int `json:"backup_pid"`
 	// LastExit of a postmaster, if LastExitPid is not 0.
 	LastExitPid int        `json:"last_exit_pid"`
 	LastExit    ExitStatus `json:"last_exit"`
@@ -189,7 +189,7 @@ type StartSpec struct {
 	// Recover has a primary that was restored from a backup recover first, as its arguments say.
 	Recover bool `json:"recover,omitempty"`
 	// Wire is where this server will listen; see Options.
-	Wire wire.Endpoint `json:"wire"`
+	Wire wire.Endpoint `json:"network_fence"`
 }
 
 // StopMode is one of PostgreSQL's ways to shut down.

@@ -428,6 +428,6 @@ func TestTheWireFenceFollowsAServerThatSomebodyElseHasStarted(t *testing.T) {
 		}
 	}
 	if got := movedTo(wire.Endpoint{}, []byte("7\n/data\n1\n6432\n")); !got.IsZero() {
-		t.Errorf("with wire_fence off: got %v", got)
+		t.Errorf("with network_fence off: got %v", got)
 	}
 }

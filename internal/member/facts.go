@@ -77,7 +77,7 @@ type Facts struct {
 type Upstream struct {
 	Name    string `json:"name"`
 	ConnURL string `json:"conn_url"`
-	CallMe  string `json:"call_me,omitempty"` // the name under which this member streams; empty: its plain one
+	CallMe  string `json:"stream_name,omitempty"` // the name under which this member streams; empty: its plain one
 }
 
 // Options are the parts of a member.

@@ -71,7 +71,7 @@ func (m *Member) release(ctx context.Context, why string) error {
 }
 
 // settleRelease is rewrite for as long as this agent lives. One that stops waits no longer than releaseTime: the key goes with its lease,
-// whatever became of the release, and rule stop.forget ends the rest.
+// whatever became of the release, and rule stop.leave_lease ends the rest.
 func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
 	ctx := m.w.Life()
 	stopping := false

@@ -24,7 +24,7 @@ type logSearch struct {
 const logEndTime = 5 * election.Minute
 
 // findLogEnd says where the log of a server that does not answer ends; zero while that is looked for: the others wait for who may
-// have more than they have (rule race.await). Callers hold the lock.
+// have more than they have (rule race.wait_better). Callers hold the lock.
 func (m *Member) findLogEnd(data string, known, least election.LSN) election.LSN {
 	if m.looks.logEnd.lsn != 0 && m.looks.logEnd.data == data {
 		return m.looks.logEnd.lsn

@@ -13,7 +13,7 @@ import (
 )
 
 // How the leader key is won: taken from nobody, taken over by votes, put back, or adopted after a hand-over. Of an unknown outcome
-// nothing follows: if it was done the key hangs on the own lease, and the snapshot that shows it leads to rule title.adopt.
+// nothing follows: if it was done the key hangs on the own lease, and the snapshot that shows it leads to rule lease.adopt.
 
 // acquire tries to create the leader key.
 func (m *Member) acquire(ctx context.Context, v *election.View, act election.AcquireLeader) error {

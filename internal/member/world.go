@@ -2,7 +2,7 @@
 // key, votes, promises, and carries out what election.Decide says.
 //
 // It touches nothing itself. Time, the consensus store, the fencer and the server are interfaces: internal/agent fills them with
-// those of a machine, internal/election/sim with simulated ones. Both run this code, so what the simulation has tried is what ships.
+// those of a machine, test/sim with simulated ones. Both run this code, so what the simulation has tried is what ships.
 package member
 
 import (

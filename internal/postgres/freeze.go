@@ -294,7 +294,7 @@ type FreezeRecord struct {
 	// Since is when the freeze was begun; zero if that was before the machine last started, whose
 	// clock began anew then.
 	Since     election.Instant `json:"since"`
-	Fruitless int              `json:"fruitless"` // freezes in a row before this one that came to nothing
+	Fruitless int              `json:"abandoned"` // freezes in a row before this one that came to nothing
 }
 
 // ErrFrozen says that a freeze record forbids to follow this upstream.

@@ -17,7 +17,7 @@ func (n *node) keepsLost(d Divergence, commits int) {
 	if path, _, err := n.KeepWAL(d, 1<<60); !errors.Is(err, ErrNoSpace) {
 		n.t.Fatalf("kept at %q on a volume without that much space: %v", path, err)
 	}
-	if err := os.MkdirAll(filepath.Join(n.opt.StateDir, "aside", "copying-wal", "x"), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(n.opt.StateDir, "preserved", "copying-wal", "x"), 0o700); err != nil {
 		n.t.Fatal(err) // what an earlier try left must not be in the way
 	}
 	path, howto, err := n.KeepWAL(d, 0)

@@ -39,7 +39,7 @@ func (a RetiredData) Spare() bool {
 
 // Retired lists the retired data, newest first.
 func (s *Server) Retired() ([]RetiredData, error) {
-	dir := filepath.Join(s.opt.StateDir, "aside")
+	dir := filepath.Join(s.opt.StateDir, "preserved")
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -187,7 +187,7 @@ func (s *Server) CanRetire() error {
 }
 
 func (s *Server) retiredDir() (string, error) {
-	dir := filepath.Join(s.opt.StateDir, "aside")
+	dir := filepath.Join(s.opt.StateDir, "preserved")
 	if err := errors.Join(s.ensureDir(s.opt.StateDir), s.ensureDir(dir)); err != nil {
 		return "", fmt.Errorf("aside directory: %w", err)
 	}
@@ -201,7 +201,7 @@ func sameVolume(one, other string) (bool, error) {
 	return a.Dev == b.Dev, err
 }
 
-// Retire renames the data directory to <state_dir>/aside/<time>-<reason>, with the
+// Retire renames the data directory to <state_dir>/preserved/<time>-<reason>, with the
 // directories that pg_wal and tablespaces link to, and returns the new path. This member's own files wait for
 // the next copy (ownfiles.go). The server must be down. Where the directory itself cannot be renamed, its contents are. A missing or empty data
 // directory gives an empty path and no error.

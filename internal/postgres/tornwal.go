@@ -31,7 +31,7 @@ import (
 // begins: the server must not set out for it. A history that came before any of its log goes in the same case: it
 // would stand in the way of a promotion here (ReserveTimeline). Who has the timeline sends both again. It comes before a
 // start as a standby, when no server runs: one that runs has them open and its goal in mind. The files go
-// to torn_wal in the state directory, for a week (rule retired.torn).
+// to torn_wal in the state directory, for a week (rule preserved.torn).
 func (s *Server) MendWAL() error {
 	c, err := s.Control()
 	if err != nil {

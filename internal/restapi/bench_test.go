@@ -22,7 +22,7 @@ func BenchmarkHealth(b *testing.B) {
 		{"HEAD primary", http.MethodHead, "/primary"},
 		{"OPTIONS root", http.MethodOptions, "/"},
 		{"GET primary", http.MethodGet, "/primary"},
-		{"GET heartbeat", http.MethodGet, "/pgha/pulse?from=b&for=50&echo=1000000000000&trip=400000"},
+		{"GET heartbeat", http.MethodGet, "/pgha/heartbeat?from=b&for=50&echo=1000000000000&trip=400000"},
 		{"GET replica with lag", http.MethodGet, "/replica?lag=1MB"},
 	} {
 		b.Run(bb.name, func(b *testing.B) {

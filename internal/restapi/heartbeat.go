@@ -24,7 +24,7 @@ const (
 )
 
 // HeartbeatPath is where heartbeats are asked for, with the parameters of HeartbeatQuery.
-const HeartbeatPath = "/pgha/pulse"
+const HeartbeatPath = "/pgha/heartbeat"
 
 // HeartbeatQuery is what a voter says in a question.
 type HeartbeatQuery struct {

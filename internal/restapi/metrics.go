@@ -203,9 +203,9 @@ func (c *collector) addTakeover() {
 	}
 	count("pgha_votes_cast_total", "Votes that this member cast.", func(n Counters) uint64 { return n.VotesCast })
 	count("pgha_freezes_total", "Freezes of this member in order to vote.", func(n Counters) uint64 { return n.Freezes })
-	count("pgha_fruitless_freezes_total", "Freezes that ended with the same leader.",
+	count("pgha_abandoned_freezes_total", "Freezes that ended with the same leader.",
 		func(n Counters) uint64 { return n.FruitlessFreezes })
-	count("pgha_vote_takeovers_total", "Takeovers of this member by votes.", func(n Counters) uint64 { return n.VoteTakeovers })
+	count("pgha_quorum_failovers_total", "Takeovers of this member by votes.", func(n Counters) uint64 { return n.VoteTakeovers })
 	count("pgha_failsafe_promises_total", "Promises not to race that this member gave to a leader without a store.",
 		func(n Counters) uint64 { return n.PromisesGiven })
 	count("pgha_sync_waits_cancelled_total", "Commits that were acknowledged before they were replicated, because the wait was cancelled.",
@@ -221,7 +221,7 @@ func (c *collector) addTakeover() {
 	c.number("pgha_sync_quorum", "Votes that a takeover needs.", func(m moment) float64 { return float64(m.State.Sync.Quorum) })
 	c.number("pgha_sync_lowered_settings", "Settings (of server, databases, roles) by which commits wait for less than synchronous_commit = on.",
 		func(m moment) float64 { return float64(m.State.Sync.Lowered) })
-	c.flag("pgha_sync_in_force", "1 if PostgreSQL is proven to go by the present setting.",
+	c.flag("pgha_sync_applied", "1 if PostgreSQL is proven to go by the present setting.",
 		func(m moment) bool { return m.State.Sync.InForce == election.Yes })
 }
 

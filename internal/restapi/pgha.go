@@ -43,12 +43,12 @@ func (s *Server) getPgha(w http.ResponseWriter, r *http.Request) {
 		s.getStatus(w)
 	case "/pgha/caught-up":
 		s.getCaughtUp(w, r)
-	case "/pgha/pulse":
+	case "/pgha/heartbeat":
 		s.getHeartbeat(w, r)
 	default:
 		s.writeError(w, http.StatusNotFound, apiError{
 			Code: "not_found", Message: "no such endpoint",
-			Hint: "there are /pgha/why, /pgha/status, /pgha/caught-up and /pgha/pulse",
+			Hint: "there are /pgha/why, /pgha/status, /pgha/caught-up and /pgha/heartbeat",
 		})
 	}
 }
@@ -71,7 +71,7 @@ type SyncStatus struct {
 	Voters  []string `json:"voters"`
 	Wait    int      `json:"wait"`
 	Quorum  int      `json:"quorum"`
-	InForce string   `json:"in_force"` // yes, no, unknown
+	InForce string   `json:"applied"` // yes, no, unknown
 }
 
 func (m moment) upkeep() (out []UpkeepStatus) {
@@ -105,7 +105,7 @@ type CurrentRule struct {
 	Problems []string `json:"problems,omitempty"`
 	NoWrites bool     `json:"no_writes,omitempty"`
 	// Upkeep is what is kept in order beside the decisions.
-	Upkeep []UpkeepStatus `json:"upkeep,omitempty"`
+	Upkeep []UpkeepStatus `json:"tasks,omitempty"`
 }
 
 // UpkeepStatus says when something was looked after last, and why that failed, if it did.
@@ -175,7 +175,7 @@ type fencerStatus struct {
 	Postmaster  int      `json:"postmaster_pid,omitempty"`
 	Priority    string   `json:"priority,omitempty"`
 	KillMethod  string   `json:"kill_method,omitempty"`
-	Wire        string   `json:"wire,omitempty"`
+	Wire        string   `json:"network_fence,omitempty"`
 	FencedAgeMS *int64   `json:"fenced_age_ms,omitempty"`
 	PromiseMS   int64    `json:"promise_remaining_ms,omitempty"`
 	Problems    []string `json:"problems,omitempty"`

@@ -71,7 +71,7 @@ type pghaStatus struct {
 	ObservedAge     int64         `json:"observed_age_ms"`
 	UpstreamAge     *int64        `json:"upstream_age_ms,omitempty"`
 	LatestEnd       election.LSN  `json:"latest_end,omitempty"`
-	ReadingLog      bool          `json:"reading_log,omitempty"`
+	ReadingLog      bool          `json:"replaying_wal,omitempty"`
 	LostLeader      int64         `json:"lost_leader,omitempty"`
 	Frozen          *frozenStatus `json:"frozen,omitempty"`
 	PromiseMS       int64         `json:"promise_remaining_ms,omitempty"`
@@ -81,7 +81,7 @@ type pghaStatus struct {
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
 	Timeline          election.Timeline `json:"timeline,omitempty"` // known even when the server is silent
-	Soon              *soonStatus       `json:"could_lead_soon,omitempty"`
+	Soon              *soonStatus       `json:"eligible_soon,omitempty"`
 }
 
 // soonStatus is where the log ends of a member that cannot lead yet; without a location it does not know.

@@ -17,7 +17,7 @@ func (s *story) hangs(w *cluster.Writer) (old *cluster.Member) {
 	s.ok(old.Freeze(s.ctx, cluster.Server))
 	s.ok(s.WaitFor(s.ctx, noticeTime, "why to say that the server does not answer", func(ctx context.Context) (bool, string) {
 		why := old.Why(ctx)
-		return strings.Contains(why, "leader.silent"), why
+		return strings.Contains(why, "leader.unresponsive"), why
 	}))
 	before := w.Ledger.Count()
 	// A takeover by votes would not take a third of a long lease, and one by time no more than a short one.

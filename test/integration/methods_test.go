@@ -117,7 +117,7 @@ func TestLifeFromABackup(t *testing.T) {
 		if words := strings.Fields(string(args)); !slices.Equal(words, []string{"--stanza=main"}) {
 			s.Errorf("without parameters the method got %q", words)
 		}
-		if retired, _ := os.ReadDir(filepath.Join(m.StateDir(), "aside")); len(retired) > 0 {
+		if retired, _ := os.ReadDir(filepath.Join(m.StateDir(), "preserved")); len(retired) > 0 {
 			s.Errorf("the old data was moved aside: %v", retired)
 		}
 	})

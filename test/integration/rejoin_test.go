@@ -191,7 +191,7 @@ func (s *story) keptWAL(l loss) {
 	if n < len(l.rows) || n > len(l.rows)+l.unknown {
 		s.Errorf("%d transactions were reported as lost; clients miss %d, and do not know of %d", n, len(l.rows), l.unknown)
 	}
-	readme, err := filepath.Glob(filepath.Join(l.old.StateDir(), "aside", "*-rewound-wal-*", "README"))
+	readme, err := filepath.Glob(filepath.Join(l.old.StateDir(), "preserved", "*-rewound-wal-*", "README"))
 	if err != nil || len(readme) != 1 {
 		s.Fatalf("kept WAL: %q, %v", readme, err)
 	}

@@ -31,7 +31,7 @@ func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
 		m := s.standby()
 		s.moreThanHalfFull(m)
 		s.reinit(m)
-		if !m.Logged("old data removed", "room.nothing_lost") {
+		if !m.Logged("old data removed", "space.nothing_lost") {
 			s.Errorf("the old data of %s was not removed for the copy", m.Name)
 		}
 	})
@@ -51,7 +51,7 @@ func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
 		s.ok(err)
 		s.settle()
 		s.follows(l)
-		if !l.old.Logged("old data removed", "room.setting") || !l.old.Logged("the WAL of what is lost is kept") {
+		if !l.old.Logged("old data removed", "space.setting") || !l.old.Logged("the WAL of what is lost is kept") {
 			s.Errorf("%s did not do as the setting says, or kept nothing of what was lost", l.old.Name)
 		}
 	})

@@ -300,7 +300,7 @@ func TestSynchronousModesChangeUnderLoad(t *testing.T) {
 		leaving := s.standby()
 		fault := cluster.Mono()
 		s.ok(leaving.Stop(s.ctx))
-		if !leaving.Logged("stop.sign_off") {
+		if !leaving.Logged("stop.announce") {
 			s.Errorf("%s stopped while commits waited for it", leaving.Name)
 		}
 		s.voters(1)

@@ -74,7 +74,7 @@ type buildsStatus struct {
 	Fencer struct {
 		Version string `json:"version"`
 		PID     int    `json:"pid"`
-		Wire    string `json:"wire"`
+		Wire    string `json:"network_fence"`
 	} `json:"fencer"`
 	Loop struct {
 		Problems []string `json:"problems"`

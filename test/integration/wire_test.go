@@ -25,7 +25,7 @@ import (
 func wired(fence string) cluster.Options {
 	return cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true, TTL: 8 * time.Second,
-		Config: func(_ string, config map[string]any) { config["pgha"] = map[string]any{"wire_fence": fence} },
+		Config: func(_ string, config map[string]any) { config["pgha"] = map[string]any{"network_fence": fence} },
 	}
 }
 
@@ -35,7 +35,7 @@ func wired(fence string) cluster.Options {
 func TestTheWireIsClosedWhenNoProcessIsLeftToFence(t *testing.T) {
 	t.Parallel()
 	for _, fence := range []string{"required", "off"} {
-		t.Run("wire_fence "+fence, func(t *testing.T) {
+		t.Run("network_fence "+fence, func(t *testing.T) {
 			t.Parallel()
 			s := begin(t, wired(fence))
 			s.chapter("agent and both fencer processes are killed", func(s *story) {
@@ -132,7 +132,7 @@ func TestTheWireIsClosedWithoutRoot(t *testing.T) {
 		s.ok(s.WaitFor(s.ctx, noticeTime, "the next fencer to keep the wire", func(ctx context.Context) (bool, string) {
 			answer, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
 			next := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, old.FencerPID())
-			return err == nil && strings.Contains(answer.Body, next) && strings.Contains(answer.Body, `"wire":"up"`), fmt.Sprint(answer, err)
+			return err == nil && strings.Contains(answer.Body, next) && strings.Contains(answer.Body, `"network_fence":"up"`), fmt.Sprint(answer, err)
 		}))
 	})
 }
@@ -218,7 +218,7 @@ func TestNoLeaderWithoutARequiredFence(t *testing.T) {
 	s := &story{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
 	s.ok(s.WaitFor(s.ctx, bootTime, "the member to say what it lacks", func(ctx context.Context) (bool, string) {
 		out, err := s.Pghactl("why")
-		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.wire_fence: required"), fmt.Sprint(out, err)
+		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.network_fence: required"), fmt.Sprint(out, err)
 	}))
 	s.ok(s.Holds(s.ctx, s.Options.TTL, "nobody leads", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)

@@ -73,7 +73,7 @@ func clusterOptions(o options) (cluster.Options, error) {
 		Config: func(_ string, config map[string]any) {
 			config["etcd3"] = map[string]any{"hosts": relayAddresses(o.etcd)}
 			if o.sabotage == noFencer { // the kernel's fence would keep what the fencer does not
-				config["pgha"] = map[string]any{"wire_fence": "off"}
+				config["pgha"] = map[string]any{"network_fence": "off"}
 			}
 		},
 	}

@@ -184,10 +184,10 @@ func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 func parsePgha(o object) PeerPgha {
 	p := PeerPgha{
 		Version: get[string](o, "version"), Incarnation: get[string](o, "incarnation"), DataIncarnation: get[string](o, "data_incarnation"),
-		ReadingLog: get[bool](o, "reading_log"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
+		ReadingLog: get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
 		RefusesSwitchover: get[string](o, "refuses_switchover"), RefusesFailover: get[string](o, "refuses_failover"),
 	}
-	if s, ok := parseObject(o["could_lead_soon"]); ok {
+	if s, ok := parseObject(o["eligible_soon"]); ok {
 		p.Soon = election.Soon{
 			Expected: true, Timeline: get[election.Timeline](s, "timeline"), LSN: get[election.LSN](s, "location"), NoStore: get[bool](s, "without_store"),
 		}

@@ -31,7 +31,7 @@ spec:
             {{- include "pgha.field" (list "PGHA_ADDRESS" "status.podIP") | nindent 12 }}
             - {name: PATRONI_POSTGRESQL_DATA_DIR, value: {{ printf "%s/%s" .Values.persistence.mountPath .Values.persistence.dataDirectory | quote }}}
             - {name: PGHA_EMBEDDED_ETCD_ENABLED, value: "false"}
-            - {name: PGHA_WIRE_FENCE, value: {{ ternary "auto" "off" .Values.fence.wire | quote }}}
+            - {name: PGHA_NETWORK_FENCE, value: {{ ternary "auto" "off" .Values.fence.wire | quote }}}
             - {name: POSTGRES_DB, value: {{ .Values.database | quote }}}
             {{- include "pgha.secret" (list $ "POSTGRES_USER" "username") | nindent 12 }}
             {{- include "pgha.secret" (list $ "POSTGRES_PASSWORD" "superuser") | nindent 12 }}

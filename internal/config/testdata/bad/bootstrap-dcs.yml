@@ -16,6 +16,6 @@ bootstrap:
     retry_timeout: [1]
     synchronous_mode: sometimes
     standby_cluster: 10.0.0.9
-    pgha: {takeover: vote}
+    pgha: {failover_method: vote}
     postgresql:
       parameters: none

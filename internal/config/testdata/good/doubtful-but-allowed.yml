@@ -20,7 +20,7 @@ bootstrap:
     loop_wait: 4
     maximum_lag_on_failver: 12
     maximum_lag_on_failover: 1MB
-    pgha: {takeover_silence: 3, takeover_silenc: 1}
+    pgha: {failover_timeout: 3, takeover_silenc: 1}
     postgresql: {parameters: {max_connections: 3, port: 1}}
 tags:
   nofailover: "false"

@@ -71,8 +71,8 @@ bootstrap:                        # used once, by the member that initializes th
     check_timeline: false
     member_slots_ttl: 30min
     pgha:
-      takeover_silence: 700ms     # in the synchronous modes: how long a primary must be silent
-      takeover: quorum            # quorum, time
+      failover_timeout: 700ms     # in the synchronous modes: how long a primary must be silent
+      failover_method: quorum            # quorum, time
     slots:
       archive_stream: {type: physical}
       cdc: {type: logical, database: app, plugin: pgoutput}
@@ -222,7 +222,7 @@ tags:
 pgha:
   state_dir: /var/lib/postgresql/17/main.pgha
   safety_margin: 1.6              # seconds; at least ttl/8 + 0.3
-  wire_fence: auto                # off, auto or required
+  network_fence: auto                # off, auto or required
   heartbeat_log: false            # a line for each loop_wait, in Patroni's words
   # The cluster's settings, where files are to say them: carried into /config whenever they change here.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}

@@ -38,7 +38,7 @@
 //
 // The rules, the transactions and the shape of what is published are the code that ships. What an agent does between two decisions is not: it
 // runs in steps that wait, on clocks and connections, and here each step must be a pure function of a state of some hundred bytes, of which
-// there are millions in each world. So these are written again, as small as that allows; internal/election/sim runs the code itself.
+// there are millions in each world. So these are written again, as small as that allows; test/sim runs the code itself.
 //
 //   - internal/election/lease, the lease and the leader lease: clock.go (renew, extend, grant, startAgent) and adopt, arm and drop in act.go.
 //     Its times are ages here.

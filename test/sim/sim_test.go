@@ -92,16 +92,16 @@ func TestSeedsOfTheCorpusKeepTheInvariants(t *testing.T) {
 		}
 	}
 	for _, id := range []string{
-		"title.margin", "title.vanished", "leader.restart_in_place", "leader.promote", "leader.steady", "leader.dying",
+		"lease.expiring", "lease.key_deleted", "leader.restart_in_place", "leader.promote", "leader.steady", "leader.wait_backends",
 		"member.follow", "member.clone", "member.compare", "member.steady", "member.down_diverged", "race.acquire",
 		"race.wait_lease", "race.yield", "race.not_eligible", "bootstrap.claim", "bootstrap.run", "switchover.hand_over",
-		"switchover.refused", "stop.done", "freeze.freeze", "freeze.vote", "freeze.take_over", "freeze.withdraw", "freeze.thaw",
+		"switchover.refused", "stop.done", "freeze.freeze", "freeze.vote", "freeze.acquire", "freeze.withdraw", "freeze.thaw",
 		"leader.failsafe", "leader.crash_release", "race.wait_votes",
-		"title.pause_lost", "pause.take_free_key", "pause.release", "pause.primary_without_key", "pause.no_leader", "race.wait_resumed", "store.put_back", "store.stay",
-		"title.let_go", "remote.start", "remote.make_way", "remote.follow", "remote.steady", "leader.reserve",
-		"remote.step_down", "remote.lead_on", "remote.diverged", "remote.keep_data", "remote.restart", "remote.not_streaming", "bootstrap.ask_remote", "bootstrap.join_remote",
-		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.outgrown", "member.copy_slots", "reconcile.logical_slots",
-		"vacant.restore", "leader.wait_config", "store.stray_key", "freeze.restore_hangs", "freeze.start", "stop.sign_off",
+		"lease.lost_in_pause", "pause.take_free_key", "pause.release", "pause.primary_without_key", "pause.no_leader", "race.wait_resumed", "store.restore_leader_key", "store.wait_after_rollback",
+		"lease.lost_as_standby", "remote.start", "remote.hand_over", "remote.follow", "remote.steady", "leader.reserve",
+		"remote.step_down", "remote.stay_primary", "remote.diverged", "remote.keep_data", "remote.restart", "remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
+		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.restart_for_settings", "member.copy_slots", "reconcile.logical_slots",
+		"vacant.restore", "leader.wait_config", "store.key_without_lease", "freeze.restore_hangs", "freeze.start", "stop.announce",
 	} {
 		if reached[id] == 0 {
 			t.Errorf("rule %s was never reached", id)

@@ -421,7 +421,7 @@ func (c *checks) health(n *node) {
 
 // plan looks at every plan.
 func (c *checks) plan(n *node, v *election.View, p election.Plan) {
-	if age := v.Now - v.Own.Sent; p.Rule == "title.margin" && age < v.Own.TTL/3 {
+	if age := v.Now - v.Own.Sent; p.Rule == "lease.expiring" && age < v.Own.TTL/3 {
 		c.fail(NoNeedless, n, "a leader lease proven %s ago, for %s, is given up", age, v.Own.TTL)
 	}
 	if p.Rule == "race.acquire" {

@@ -10,4 +10,4 @@ postgresql:
   data_dir: /data/pg
   authentication:
     replication: {username: replicator, password: rep-pass}
-pgha: {wire_fence: sometimes}
+pgha: {network_fence: sometimes}

@@ -79,6 +79,10 @@ linters:
           list-mode: strict
           files: ["**/internal/fencer/*.go", "!$test"]
           allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer/wire]
+        problem-alone:
+          list-mode: strict
+          files: ["**/internal/problem/*.go", "!$test"]
+          allow: [$gostd]
         kube-alone:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]

@@ -91,6 +91,15 @@ linters:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
           allow: [$gostd, go.yaml.in/yaml/v3, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat]
+        logging-alone:
+          list-mode: strict
+          files: ["**/internal/logging/*.go", "!$test"]
+          allow:
+            - $gostd
+            - go.uber.org/zap
+            - gopkg.in/natefinch/lumberjack.v2
+            - github.com/pgha/pgha/internal/config
+            - github.com/pgha/pgha/internal/logformat
         adapters:
           list-mode: lax
           files: ["**/internal/dcs/**", "**/internal/postgres/**", "**/internal/restapi/**", "**/internal/fencer/**"]

@@ -20,6 +20,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/logging"
 )
 
 func newAddressesCommand() *cobra.Command {
@@ -38,8 +39,8 @@ A server that the configuration has disabled is enabled as soon as its member is
 			if err != nil {
 				return err
 			}
-			log := newStderrLogger(c.Log)
-			defer flush(log)
+			log := logging.NewStderr(c.Log)
+			defer logging.Flush(log)
 			store, err := openStore(c, log, nil)
 			if err != nil {
 				return err

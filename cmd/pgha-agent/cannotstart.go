@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -43,8 +44,8 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 		return nil
 	}
 	// To standard error in any case: a file that root made here would not be the agent's to write.
-	log := newStderrLogger(c.Log)
-	defer flush(log)
+	log := logging.NewStderr(c.Log)
+	defer logging.Flush(log)
 	h := &herald{c: c, log: log, since: time.Now(), id: incarnation()}
 	defer h.close()
 	pause := startSoon

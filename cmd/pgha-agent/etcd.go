@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/logging"
 )
 
 func newEtcdCommand() *cobra.Command {
@@ -71,8 +72,8 @@ func runEtcd(ctx context.Context, path string) error {
 		return fmt.Errorf("the embedded etcd member of %s runs already (lock %s)", c.Name, etcdLock(c))
 	}
 	defer func() { _ = lock.Close() }()
-	log := newStderrLogger(c.Log)
-	defer flush(log)
+	log := logging.NewStderr(c.Log)
+	defer logging.Flush(log)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var serving atomic.Pointer[etcdserver.Member]

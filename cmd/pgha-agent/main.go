@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/logging"
 )
 
 func main() {
@@ -29,8 +30,8 @@ func main() {
 
 // runFencer writes in the format of the agent's log, which process 1 of a container hands down.
 func runFencer(args []string) error {
-	log := newStderrLogger(handedDownLog())
-	defer flush(log)
+	log := logging.NewStderr(handedDownLog())
+	defer logging.Flush(log)
 	return fencer.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
 }
 

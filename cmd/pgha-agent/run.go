@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -76,9 +77,9 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	sigs := make(chan os.Signal, 4)
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
-	unlike := fencer.As(who.uid, who.gid, func() error { return beginLog(c.Log) }) // the file is of the agent's user, who writes to it
-	log := newLogger(c.Log)
-	defer flush(log.Logger)
+	unlike := fencer.As(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) }) // the file is of the agent's user, who writes to it
+	log := logging.New(c.Log)
+	defer logging.Flush(log.Logger)
 	if unlike != nil {
 		log.Warn("the log file may not have the permissions of log.mode", zap.Error(unlike))
 	}
@@ -160,8 +161,8 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	if err != nil {
 		return err
 	}
-	log := newStderrLogger(c.Log)
-	defer flush(log)
+	log := logging.NewStderr(c.Log)
+	defer logging.Flush(log)
 	if err := handDownLog(c.Log); err != nil {
 		return err
 	}
@@ -248,7 +249,7 @@ func fencerOptions(c *config.Config, who owner) fencer.Options {
 }
 
 // serve wires the parts and runs them until a signal or a failure ends them.
-func serve(ctx context.Context, c *config.Config, path string, f flags, logs logger, held *fencer.Client, sigs <-chan os.Signal, wired func() (*parts, error)) error {
+func serve(ctx context.Context, c *config.Config, path string, f flags, logs logging.Logger, held *fencer.Client, sigs <-chan os.Signal, wired func() (*parts, error)) error {
 	log := logs.Logger
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -260,11 +261,11 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		return err
 	}
 	defer parts.close()
-	parts.log = logs.section
+	parts.log = logs
 	_ = held.Close()
 	var pipe *os.File
 	if f.underInit {
-		go followServerLog(ctx, os.NewFile(heldLog, "postgres.log"), logs.waiting)
+		go logging.FollowServerLog(ctx, os.NewFile(heldLog, "postgres.log"), logs.Blocking)
 		syscall.CloseOnExec(heldBeat)
 		pipe = os.NewFile(heldBeat, "beat")
 	}
@@ -298,7 +299,7 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		select {
 		case err := <-done:
 			notify(log, daemon.SdNotifyStopping)
-			return lastWord(log, logs.section.toStderr(), ignoreCanceled(err))
+			return lastWord(log, logs.ToStderr(), ignoreCanceled(err))
 		case s := <-sigs:
 			log.Info("signal", zap.Stringer("signal", s))
 			switch {

@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -37,7 +38,7 @@ type parts struct {
 	peers *client.Client
 	agent *agent.Agent
 	rest  *restapi.Server
-	log   *logSection
+	log   logging.Logger
 
 	started *config.Config                // what all parts began with
 	newest  atomic.Pointer[config.Config] // what was read last
@@ -263,7 +264,7 @@ func takenOver(old, now postgres.Options, missing error) (postgres.Options, erro
 }
 
 func (p *parts) takeOver(c *config.Config) {
-	p.agent.NoteReloaded("log", p.log.reload(c.Log))
+	p.agent.NoteReloaded("log", p.log.Reload(c.Log))
 	p.agent.NoteReloaded("ctl", p.peers.Authenticate(peerOptions(c)))
 	ctx, cancel := context.WithTimeout(context.Background(), restStop)
 	defer cancel()

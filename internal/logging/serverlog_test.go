@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"context"
@@ -42,7 +42,7 @@ func TestServerLogGoesOnWhereTheLastAgentStopped(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			followServerLog(ctx, kept, zap.New(core))
+			FollowServerLog(ctx, kept, zap.New(core))
 		}()
 		for deadline := time.Now().Add(10 * time.Second); seen.Len() == before && time.Now().Before(deadline); {
 			<-time.After(time.Millisecond)

@@ -1,4 +1,6 @@
-package main
+// Package logging builds the loggers of pgha's processes from the log section of the configuration, and forwards
+// PostgreSQL's own log to them. A blocked output never blocks the caller, which may be renewing the leader lease.
+package logging
 
 import (
 	"cmp"
@@ -16,33 +18,33 @@ import (
 	"github.com/pgha/pgha/internal/logformat"
 )
 
-// logger is the log of a process. A disk that hangs, or an output that nobody reads, holds up nobody who writes to it (logQueue).
-type logger struct {
+// Logger is the log of a process. A disk that hangs, or an output that nobody reads, holds up nobody who writes to it (logQueue).
+type Logger struct {
 	*zap.Logger
-	// waiting is the same log for somebody who has time: it waits for the output, and loses no line.
-	waiting *zap.Logger
-	section *logSection
+	// Blocking is the same log for somebody who has time: it waits for the output, and loses no line.
+	Blocking *zap.Logger
+	section  *logSection
 }
 
-// newLogger builds the logger of section log: plain text or JSON, to standard error or to a file that is rotated.
-func newLogger(c config.Log) logger {
+// New builds the logger of section log: plain text or JSON, to standard error or to a file that is rotated.
+func New(c config.Log) Logger {
 	s := &logSection{level: zap.NewAtomicLevel()}
 	s.set(c)
 	waiting := zap.New(logCore{section: s, out: s}, zap.AddCaller())
 	queue := newLogQueue(s, func() int { return cmp.Or(s.now.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) }, func(lines uint64) {
 		waiting.Error("the log's output stood still, and lines were lost: see who reads it, or raise log.max_queue_size", zap.Uint64("lines", lines))
 	})
-	return logger{zap.New(logCore{section: s, out: queue}, zap.AddCaller()), waiting, s}
+	return Logger{zap.New(logCore{section: s, out: queue}, zap.AddCaller()), waiting, s}
 }
 
-// newStderrLogger is for a process beside the agent, or before it: the file is the agent's alone.
-func newStderrLogger(c config.Log) *zap.Logger {
+// NewStderr is for a process beside the agent, or before it: the file is the agent's alone.
+func NewStderr(c config.Log) *zap.Logger {
 	c.Dir = ""
-	return newLogger(c).Logger
+	return New(c).Logger
 }
 
-// flush writes what is left of a log before its process ends, if that can be done soon.
-func flush(log *zap.Logger) { _ = log.Sync() }
+// Flush writes what is left of a log before its process ends, if that can be done soon.
+func Flush(log *zap.Logger) { _ = log.Sync() }
 
 // logSection is section log as it is in force. It writes to the output that this names.
 type logSection struct {
@@ -56,12 +58,13 @@ type logSettings struct {
 	file   *logFile // nil: standard error
 }
 
-// reload takes over all of c. If the file cannot be made, the output stays what it was, and the error says why. Calls do not overlap.
-func (s *logSection) reload(c config.Log) error {
+// Reload takes over all of c. If the file cannot be made, the output stays what it was, and the error says why. Calls do not overlap.
+func (l Logger) Reload(c config.Log) error {
+	s := l.section
 	old := s.now.Load()
 	var err error
 	if !sameFile(old.Log, c) {
-		if err = beginLog(c); err != nil {
+		if err = CreateFile(c); err != nil {
 			c.Dir, c.Mode, c.FileNum, c.FileSize = old.Dir, old.Mode, old.FileNum, old.FileSize
 		}
 	}
@@ -92,7 +95,8 @@ func (s *logSection) set(c config.Log) {
 	}
 }
 
-func (s *logSection) toStderr() bool { return s.now.Load().file == nil }
+// ToStderr reports whether the log is written to standard error.
+func (l Logger) ToStderr() bool { return l.section.now.Load().file == nil }
 
 func (s *logSection) Write(line []byte) (int, error) {
 	if file := s.now.Load().file; file != nil {
@@ -147,9 +151,9 @@ type logFile struct {
 // logPath is the file that log shippers and logrotate know (row C-032).
 func logPath(c config.Log) string { return filepath.Join(c.Dir, "patroni.log") }
 
-// beginLog makes the log file, if there is to be one, with its permissions: a log shipper may be another user, and lumberjack would let the
+// CreateFile makes the log file, if there is to be one, with its permissions: a log shipper may be another user, and lumberjack would let the
 // owner alone read it. The files that follow are made like this one.
-func beginLog(c config.Log) error {
+func CreateFile(c config.Log) error {
 	if c.Dir == "" {
 		return nil
 	}
@@ -170,5 +174,5 @@ func (f logFile) Sync() error {
 	if st, err := os.Stat(f.Filename); err == nil && st.Size() > 0 {
 		return nil
 	}
-	return errors.Join(f.Close(), beginLog(f.c))
+	return errors.Join(f.Close(), CreateFile(f.c))
 }

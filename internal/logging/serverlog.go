@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"bytes"
@@ -17,9 +17,9 @@ import (
 // serverLogLook is how often the server's log is looked at for something new.
 const serverLogLook = 250 * time.Millisecond
 
-// followServerLog passes on what PostgreSQL writes to its standard error, as entries of this log: a container's output is
+// FollowServerLog passes on what PostgreSQL writes to its standard error, as entries of this log: a container's output is
 // where people look. It begins where the file stands.
-func followServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
+func FollowServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
 	p := serverLogParser{log: log.Named("postgresql")}
 	buf := make([]byte, 64<<10)
 	tick := time.NewTicker(serverLogLook)

@@ -74,6 +74,7 @@ linters:
             - github.com/pgha/pgha/internal/dcs$
             - github.com/pgha/pgha/internal/fencer$
             - github.com/pgha/pgha/internal/postgres$
+            - github.com/pgha/pgha/internal/postgres/wal$
         # The fencer must be small enough to be read whole: no etcd, no SQL, no logger.
         fencer-small:
           list-mode: strict

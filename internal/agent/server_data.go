@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 const (
@@ -74,7 +75,7 @@ func (s *serverData) with(fn func()) {
 
 func (s *serverData) Control() (member.Control, error) {
 	c, err := s.pg.Control()
-	return member.Control{ShutDown: c.State == postgres.ControlShutDown, Checkpoint: c.Checkpoint, Timeline: c.Timeline}, err
+	return member.Control{ShutDown: c.State == wal.ShutDown, Checkpoint: c.Checkpoint, Timeline: c.Timeline}, err
 }
 
 func (s *serverData) ShutdownEnd() (election.LSN, error) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // directoryLook finds out what the data directory holds.
@@ -21,7 +22,7 @@ type dataDirectory interface {
 	DataDir() (postgres.DataDirState, error)
 	OldData(copied bool) string
 	Unfinished() (*postgres.Mark, error)
-	Control() (postgres.ControlData, error)
+	Control() (wal.ControlData, error)
 	HasStandbySignal() bool
 	FinishInit() error
 }
@@ -83,7 +84,7 @@ func (w *directoryLook) publishedAlready() bool {
 		return false
 	}
 	c, err := w.pg.Control()
-	if err != nil || c.State != postgres.ControlShutDown && !(w.pg.HasStandbySignal() && c.SystemID == mark.SystemID) {
+	if err != nil || c.State != wal.ShutDown && !(w.pg.HasStandbySignal() && c.SystemID == mark.SystemID) {
 		return false
 	}
 	if in.State != election.BootstrapDone || in.SystemID != strconv.FormatUint(c.SystemID, 10) {

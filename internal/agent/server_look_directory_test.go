@@ -6,26 +6,27 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // halfMade is a data directory that is declared unfinished.
 type halfMade struct {
 	dataDirectory
 	mark              postgres.Mark
-	control           postgres.ControlData
+	control           wal.ControlData
 	signal, finished  bool
 	unread, unwritten error
 }
 
-func (*halfMade) DataDir() (postgres.DataDirState, error)  { return postgres.DataPartial, nil }
-func (h *halfMade) Unfinished() (*postgres.Mark, error)    { return &h.mark, nil }
-func (h *halfMade) Control() (postgres.ControlData, error) { return h.control, h.unread }
-func (h *halfMade) HasStandbySignal() bool                 { return h.signal }
-func (h *halfMade) FinishInit() error                      { h.finished = h.unwritten == nil; return h.unwritten }
+func (*halfMade) DataDir() (postgres.DataDirState, error) { return postgres.DataPartial, nil }
+func (h *halfMade) Unfinished() (*postgres.Mark, error)   { return &h.mark, nil }
+func (h *halfMade) Control() (wal.ControlData, error)     { return h.control, h.unread }
+func (h *halfMade) HasStandbySignal() bool                { return h.signal }
+func (h *halfMade) FinishInit() error                     { h.finished = h.unwritten == nil; return h.unwritten }
 
 // An unfinished directory is removed. One whose cluster is published is the only copy of that cluster.
 func TestABootstrapIsFinishedOnlyWhenItsOwnClusterIsPublished(t *testing.T) {
-	recovers := func(h *halfMade) { h.control.State, h.signal = postgres.ControlInArchiveRecovery, true }
+	recovers := func(h *halfMade) { h.control.State, h.signal = wal.InArchiveRecovery, true }
 	for name, r := range map[string]struct {
 		change   func(*halfMade, *facts)
 		finished bool
@@ -37,11 +38,11 @@ func TestABootstrapIsFinishedOnlyWhenItsOwnClusterIsPublished(t *testing.T) {
 		"nothing is published":                  {func(_ *halfMade, f *facts) { f.Known.Cluster.Initialize = election.Initialize{SystemID: "42"} }, false},
 		"another member's cluster is published": {func(_ *halfMade, f *facts) { f.Known.Cluster.Initialize.SystemID = "43" }, false},
 		"it is half a copy of that cluster":     {func(h *halfMade, _ *facts) { h.mark.Operation = "clone" }, false},
-		"its server was not shut down":          {func(h *halfMade, _ *facts) { h.control.State = postgres.ControlInProduction }, false},
+		"its server was not shut down":          {func(h *halfMade, _ *facts) { h.control.State = wal.InProduction }, false},
 		"pg_control cannot be read":             {func(h *halfMade, _ *facts) { h.unread = errBroken }, false},
 		"the mark cannot be removed":            {func(h *halfMade, _ *facts) { h.unwritten = errBroken }, false},
 	} {
-		pg := &halfMade{mark: postgres.Mark{Operation: "initdb", SystemID: 42}, control: postgres.ControlData{SystemID: 42, State: postgres.ControlShutDown}}
+		pg := &halfMade{mark: postgres.Mark{Operation: "initdb", SystemID: 42}, control: wal.ControlData{SystemID: 42, State: wal.ShutDown}}
 		f := &facts{Facts: new(member.Facts)}
 		f.Known.Cluster.Initialize = election.Initialize{State: election.BootstrapDone, SystemID: "42"}
 		r.change(pg, f)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Seen is one look at the server: what it says itself, and what its files say where it says nothing.
@@ -24,7 +25,7 @@ type Seen struct {
 	// Ready is how it answers new connections where Said is nil.
 	Ready postgres.Readiness
 	// Control is what pg_control says of data whose server does not answer; nil: it was not, or could not be read.
-	Control *postgres.ControlData
+	Control *wal.ControlData
 	// Unsure: who some of its standbys are will be known a moment later.
 	Unsure bool
 	// Relaxed: the files of this standby have settings as the primary needed them, and it needs less by now.
@@ -131,7 +132,7 @@ func (m *Member) readSilence(ready postgres.Readiness, l *election.Local) {
 }
 
 // readFiles is for data whose server does not answer.
-func (m *Member) readFiles(c *postgres.ControlData, l *election.Local) {
+func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
 	prev := &m.Local
 	if c == nil {
 		l.SystemID = prev.SystemID
@@ -139,9 +140,9 @@ func (m *Member) readFiles(c *postgres.ControlData, l *election.Local) {
 	}
 	// A promotion takes the signal file away before it ends. Started as a primary, the server would write on on the old timeline, though the next one
 	// has its history already.
-	l.Signal = l.Signal || c.State == postgres.ControlInArchiveRecovery || c.State == postgres.ControlShutDownInRecovery
+	l.Signal = l.Signal || c.State == wal.InArchiveRecovery || c.State == wal.ShutDownInRecovery
 	l.SystemID = strconv.FormatUint(c.SystemID, 10)
-	l.CleanShutdown = election.KnownBool(c.State == postgres.ControlShutDown || c.State == postgres.ControlShutDownInRecovery)
+	l.CleanShutdown = election.KnownBool(c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery)
 	l.Timeline = max(c.Timeline, c.MinRecoveryEndTimeline)
 	l.LSN = max(c.Checkpoint, c.MinRecoveryEnd)
 	if l.Server == election.ServerDown || l.Server == election.ServerStarting && l.Signal {

@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // What a decision rests on follows from what server, fencer and files say, and from the look before.
@@ -20,8 +21,8 @@ func TestWhatFollowsFromALook(t *testing.T) {
 	primary := postgres.Observation{Role: election.RolePrimary, Timeline: 3, SystemID: 7, FlushLSN: 500, CheckpointTimeline: 2}
 	standby := postgres.Observation{Role: election.RoleStandby, Timeline: 3, SystemID: 7, StartTime: time.Unix(9, 0), ReceiveLSN: 500, ReplayLSN: 400}
 	running := election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400, DataID: "x"}
-	crashed := postgres.ControlData{SystemID: 7, State: postgres.ControlInProduction, Checkpoint: 300, Timeline: 3}
-	promoting := postgres.ControlData{SystemID: 7, State: postgres.ControlInArchiveRecovery, MinRecoveryEnd: 450, MinRecoveryEndTimeline: 4, Timeline: 3}
+	crashed := wal.ControlData{SystemID: 7, State: wal.InProduction, Checkpoint: 300, Timeline: 3}
+	promoting := wal.ControlData{SystemID: 7, State: wal.InArchiveRecovery, MinRecoveryEnd: 450, MinRecoveryEndTimeline: 4, Timeline: 3}
 	for name, c := range map[string]struct {
 		before    election.Local
 		seen      Seen
@@ -102,7 +103,7 @@ type endOfLog struct {
 
 func (endOfLog) See(_ context.Context, s *Seen) func() {
 	s.Data, s.DataID = election.DataCluster, "x"
-	s.Control = &postgres.ControlData{State: postgres.ControlInProduction, Checkpoint: 300}
+	s.Control = &wal.ControlData{State: wal.InProduction, Checkpoint: 300}
 	return nil
 }
 

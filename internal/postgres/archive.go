@@ -15,6 +15,8 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // archiverQuery: what the archiver's last try came to, where it is to archive at all. The server would look at each file that waits,
@@ -149,7 +151,7 @@ func (s *Server) Unarchived() ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("unarchived wal: %w", err)
 	}
-	if c.State != ControlShutDown && c.State != ControlShuttingDown && c.State != ControlInProduction {
+	if c.State != wal.ShutDown && c.State != wal.ShuttingDown && c.State != wal.InProduction {
 		return nil, nil // a standby's marks came with its copy, or were its business long ago
 	}
 	return names, nil
@@ -240,7 +242,7 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		return err
 	}
 	// A server that archives changes to a new segment before it shuts down. One that does not has marked nothing as ready.
-	name, fresh := c.checkpointSegment()
+	name, fresh := c.CheckpointSegment()
 	if !fresh {
 		return errors.New("the server ran without archive_mode: restart it first")
 	}
@@ -249,7 +251,7 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		if err := s.writeDurably(status+owedSuffix, nil, s.fileMode()); err != nil {
 			return err
 		}
-		if err := inTurn(s.WriteStandbySignal, func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
+		if err := fsutil.Sequence(s.WriteStandbySignal, func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
 			return err
 		}
 	}
@@ -260,19 +262,13 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	return err
 }
 
-// checkpointSegment is the file of the last checkpoint. fresh: that is the first record in it.
-func (c ControlData) checkpointSegment() (name string, fresh bool) {
-	at, size := uint64(c.Checkpoint), uint64(c.WALSegmentSize)
-	return walFileName(c.Timeline, at, size), at%size == walLongHeader
-}
-
 // ArchiveOwed does on a standby what ArchiveAll has left of the last segment. Its archiver does not, unless archive_mode is always.
 func (s *Server) ArchiveOwed(ctx context.Context) error {
 	c, err := s.Control()
 	if err != nil {
 		return err
 	}
-	name, fresh := c.checkpointSegment()
+	name, fresh := c.CheckpointSegment()
 	if !fresh {
 		return nil
 	}
@@ -335,7 +331,7 @@ func commonWAL(name string, d Divergence, segSize election.LSN) bool {
 	if tl < d.ForkTimeline || strings.HasSuffix(name, ".history") {
 		return true
 	}
-	_, segment, ok := parseSegmentName(name[:min(len(name), 24)], segSize)
+	_, segment, ok := wal.ParseFileName(name[:min(len(name), 24)], segSize)
 	return ok && (segment+1)*segSize <= d.ForkLSN
 }
 

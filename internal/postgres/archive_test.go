@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 func TestWhatAPrimaryHadNotArchivedGoesToTheArchive(t *testing.T) {
@@ -35,7 +36,7 @@ func TestWhatAPrimaryHadNotArchivedGoesToTheArchive(t *testing.T) {
 		t.Fatalf("%v, %v", names, err)
 	}
 	const size = 1 << 20
-	_, second, _ := parseSegmentName(names[1], size)
+	_, second, _ := wal.ParseFileName(names[1], size)
 	d := Divergence{Verdict: VerdictNeedsRewind, ForkTimeline: 1, ForkLSN: (second+1)*size + 5}
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -140,7 +141,7 @@ func leftToArchive(t *testing.T, command string) (a *node, last string) {
 	a.pm.Stop()
 	c, err := a.Control()
 	a.must(err)
-	return a, walFileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
+	return a, wal.FileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
 }
 
 // A primary that went on would have its archiver send the segment that it writes to.

@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // BackupOptions of BaseBackup.
@@ -100,7 +101,7 @@ func (s *Server) finishClone(keepMark bool) error {
 	if keepMark {
 		last = s.markMade
 	}
-	return inTurn(s.dropRole, s.WriteStandbySignal, s.alignModes, s.returnOwn, s.syncTree, s.keepSpaces, last)
+	return fsutil.Sequence(s.dropRole, s.WriteStandbySignal, s.alignModes, s.returnOwn, s.syncTree, s.keepSpaces, last)
 }
 
 // dropRole removes the files by which another server was what it was.
@@ -220,7 +221,7 @@ func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) 
 		case len(entries) > 0 && (foreign || !slices.Contains(begun, dir)):
 			continue
 		case len(entries) > 0:
-			if err := emptyDir(dir); err != nil {
+			if err := fsutil.EmptyDir(dir); err != nil {
 				return fmt.Errorf("unfinished copy of a tablespace: %w", err)
 			}
 			s.log.Warn("unfinished copy of a tablespace removed", zap.String("path", dir))
@@ -262,7 +263,7 @@ func (s *Server) sourceSpaces(ctx context.Context, src Source) ([]space, error) 
 
 // keepSpaces: the copy is whole, and what lies in its tablespaces is no leftover.
 func (s *Server) keepSpaces() error {
-	return removeDurably(s.inState(spacesFile))
+	return fsutil.Remove(s.inState(spacesFile))
 }
 
 // Where an administrator has put the WAL or a tablespace on another volume, a fresh copy goes there, too: links lead there from

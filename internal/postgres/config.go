@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // ConfigSpec is what shall be in the configuration files.
@@ -89,7 +90,7 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 	defer s.files.Unlock()
 	s.krbSrv.Store(&spec.KrbSrvName)
 	w := configWriter{s: s, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}}}
-	if err := inTurn(w.checkFreeze, w.checkTarget, w.forgetReservations, s.keepSpaces, s.bringOwnBack, w.keepOriginal, w.writePassFile,
+	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.keepSpaces, s.bringOwnBack, w.keepOriginal, w.writePassFile,
 		w.writeLines, w.cleanAutoConf, w.compose, w.closeModes, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("write configuration: %w", err)
 	}
@@ -151,7 +152,7 @@ func (w *configWriter) keepOriginal() error {
 	if err := os.Rename(w.mainFile(), w.baseFile()); err != nil {
 		return err
 	}
-	return fsync(w.s.opt.ConfigDir)
+	return fsutil.Sync(w.s.opt.ConfigDir)
 }
 
 // writePassFile writes the walreceiver's password (row H-227).
@@ -182,7 +183,7 @@ func (s *Server) keepPassLines() error {
 	if err := s.ensureDir(filepath.Dir(path)); err != nil {
 		return err
 	}
-	old, err := readSmall(path, smallFileMax)
+	old, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -10,6 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // DataDirState says what the data directory is, from its files alone.
@@ -52,7 +55,7 @@ type Mark struct {
 
 // madeBy says that a system was made by the initdb that the mark speaks of, which died before it could say so: the upper
 // half of a system identifier is the second in which it was made.
-func (m *Mark) madeBy(c ControlData) bool {
+func (m *Mark) madeBy(c wal.ControlData) bool {
 	const longest = 60 // from the mark to the identifier, in seconds
 	after := int64(c.SystemID>>32) - m.Started.Unix()
 	return after >= 0 && after <= longest
@@ -70,7 +73,7 @@ func (m *Mark) foreign(s *Server) bool {
 
 // Unfinished returns the mark of an operation that began and did not finish; nil if there is none.
 func (s *Server) Unfinished() (*Mark, error) {
-	b, err := readSmall(filepath.Join(s.opt.StateDir, markFile), smallFileMax)
+	b, err := fsutil.ReadSmall(filepath.Join(s.opt.StateDir, markFile), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // no mark is the normal case
 	}
@@ -101,7 +104,7 @@ func (s *Server) Leftover() (bool, error) {
 	}
 	switch mark.Operation {
 	case "clone":
-		label, err := readSmall(s.inData("backup_label"), smallFileMax)
+		label, err := fsutil.ReadSmall(s.inData("backup_label"), fsutil.SmallFileMax)
 		return err == nil && mark.Label != "" && strings.Contains(string(label), mark.Label), nil
 	case "initdb":
 		c, err := s.Control()
@@ -144,7 +147,7 @@ func (s *Server) DisownData() error {
 
 // finish takes the mark away. What the operation made must be durable before.
 func (s *Server) finish() error {
-	if err := removeDurably(filepath.Join(s.opt.StateDir, markFile)); err != nil {
+	if err := fsutil.Remove(filepath.Join(s.opt.StateDir, markFile)); err != nil {
 		return fmt.Errorf("mark of an unfinished operation: %w", err)
 	}
 	return nil
@@ -325,7 +328,7 @@ func clusterAt(pattern string) (dir, major string) {
 	found, _ := filepath.Glob(filepath.Join(pattern, "global", "pg_control"))
 	for _, control := range found {
 		dir := filepath.Dir(filepath.Dir(control))
-		if b, err := readSmall(filepath.Join(dir, "PG_VERSION"), smallFileMax); err == nil {
+		if b, err := fsutil.ReadSmall(filepath.Join(dir, "PG_VERSION"), fsutil.SmallFileMax); err == nil {
 			return dir, strings.TrimSpace(string(b))
 		}
 	}
@@ -334,12 +337,12 @@ func clusterAt(pattern string) (dir, major string) {
 
 // serves says that a server runs on a directory: then somebody has a use for it there.
 func serves(dir string) bool {
-	b, err := readSmall(filepath.Join(dir, "postmaster.pid"), smallFileMax)
+	b, err := fsutil.ReadSmall(filepath.Join(dir, "postmaster.pid"), fsutil.SmallFileMax)
 	if err != nil {
 		return false
 	}
 	pid, _, _ := strings.Cut(string(b), "\n")
-	name, err := readSmall(filepath.Join("/proc", strings.TrimSpace(pid), "comm"), smallFileMax)
+	name, err := fsutil.ReadSmall(filepath.Join("/proc", strings.TrimSpace(pid), "comm"), fsutil.SmallFileMax)
 	return err == nil && strings.HasPrefix(string(name), "postgres")
 }
 

@@ -81,14 +81,6 @@ func TestDataDirIsToldByItsFiles(t *testing.T) {
 	}
 }
 
-func TestStateDirInsideTheDataDirIsRefused(t *testing.T) {
-	for dir, ok := range map[string]bool{"/d/data/x": false, "/d/data": false, "/d/data.pgha": true, "/d/..data": true} {
-		if got := !inside(dir, "/d/data"); got != ok {
-			t.Errorf("%s: %v", dir, got)
-		}
-	}
-}
-
 func TestMoveAsideKeepsTablespacesAndWALTogether(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t)

@@ -13,6 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // A data identity names this very copy of the data. A vote or an acknowledgement counts only for the
@@ -125,7 +127,7 @@ func (k *knownDisk) of(major, minor uint32) string {
 
 // knownIdentity reads the identity, or says why there is none for what lies in the data directory.
 // What cannot be read binds nothing, so it counts as another copy.
-func (s *Server) knownIdentity(c ControlData) (id dataIdentity, why string) {
+func (s *Server) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
 	err := s.loadJSON(dataIDFile, &id)
 	if errors.Is(err, fs.ErrNotExist) {
 		return id, "there was none"
@@ -133,7 +135,7 @@ func (s *Server) knownIdentity(c ControlData) (id dataIdentity, why string) {
 	if err != nil || id.ID == "" {
 		return id, "the old one cannot be read"
 	}
-	text, err := readSmall(s.inData(dataIDMarker), smallFileMax)
+	text, err := fsutil.ReadSmall(s.inData(dataIDMarker), fsutil.SmallFileMax)
 	if err != nil {
 		return id, "the data directory has no marker"
 	}
@@ -156,9 +158,9 @@ func (s *Server) knownIdentity(c ControlData) (id dataIdentity, why string) {
 
 // newIdentity makes a new identity. A crash in between leaves one that does not match its marker,
 // and so another new one.
-func (s *Server) newIdentity(c ControlData, why string) (string, error) {
+func (s *Server) newIdentity(c wal.ControlData, why string) (string, error) {
 	id := dataIdentity{ID: rand.Text(), Checkpoint: c.Checkpoint}
-	err := inTurn(
+	err := fsutil.Sequence(
 		func() error { return s.ensureDir(s.opt.StateDir) },
 		s.dropDataID,
 		func() error { return s.writeDurably(s.inData(dataIDMarker), []byte(id.ID+"\n"), s.fileMode()) },
@@ -175,7 +177,7 @@ func (s *Server) newIdentity(c ControlData, why string) (string, error) {
 // dropDataID forgets the identity, durably. Whatever changes the data calls it before its first write.
 func (s *Server) dropDataID() error {
 	s.idKnown = dataIdentity{}
-	return removeDurably(filepath.Join(s.opt.StateDir, dataIDFile))
+	return fsutil.Remove(filepath.Join(s.opt.StateDir, dataIDFile))
 }
 
 // markerBirth looks at the marker file and at the disk below it.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Verdict is the outcome of comparing own history with a source's.
@@ -160,7 +161,7 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		d.Why = fmt.Sprintf("the system identifiers differ: here %d, there %d", local.SystemID, source.SystemID)
 		return d
 	}
-	own, its := spans(local.Timeline, local.History), spans(source.Timeline, source.History)
+	own, its := wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History)
 	common := commonSpans(own, its)
 	if common < 0 {
 		d.Verdict, d.Why = VerdictNeedsClone, "the histories have no timeline in common"
@@ -191,17 +192,6 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		diverged(&d)
 	}
 	return d
-}
-
-// spans lists timelines with where they begin, oldest first.
-func spans(tl election.Timeline, h election.History) []walSpan {
-	var out []walSpan
-	begin := election.LSN(0)
-	for _, e := range h {
-		out = append(out, walSpan{e.Timeline, begin})
-		begin = e.Switch
-	}
-	return append(out, walSpan{tl, begin})
 }
 
 func sameTimeline(d *Divergence) {
@@ -261,7 +251,7 @@ func (s *Server) localPosition(ctx context.Context) (Position, error) {
 	if p.History, err = s.TimelineHistory(p.Timeline); err != nil {
 		return Position{}, err
 	}
-	if c.State == ControlShutDown {
+	if c.State == wal.ShutDown {
 		p.Clean = true
 		p.LSN, err = s.ShutdownCheckpointEnd(c)
 		return p, err
@@ -272,21 +262,21 @@ func (s *Server) localPosition(ctx context.Context) (Position, error) {
 
 // endOfWAL finds where valid WAL ends after anything but a clean shutdown of a primary. What a
 // standby received but did not replay counts too: it would be replayed at the next start. known is a position that the log is known to have reached.
-func (s *Server) endOfWAL(ctx context.Context, c ControlData, p Position, known election.LSN) (election.LSN, error) {
-	r, err := newWALReader(s.inData("pg_wal"), c, p.Timeline, p.History)
+func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, known election.LSN) (election.LSN, error) {
+	r, err := wal.NewReader(s.inData("pg_wal"), c, p.Timeline, p.History)
 	if err != nil {
 		return 0, err
 	}
-	r.calledOff = ctx.Err
+	r.Interrupt = ctx.Err
 	from := max(c.MinRecoveryEnd, c.Checkpoint)
-	if at, ok := r.recordBefore(known, from); ok {
+	if at, ok := r.RecordBefore(known, from); ok {
 		from = at
 	}
-	scan, err := r.scan(from, 0, ^uint64(0))
+	scan, err := r.Scan(from, 0, ^uint64(0))
 	switch {
 	case err == nil:
 		return scan.End, nil
-	case from == c.MinRecoveryEnd && (errors.Is(err, errNoRecord) || errors.Is(err, errNoSegment)):
+	case from == c.MinRecoveryEnd && (errors.Is(err, wal.ErrNoRecord) || errors.Is(err, wal.ErrNoSegment)):
 		return from, nil // nothing follows what was replayed
 	default:
 		return 0, fmt.Errorf("end of WAL after %s: %w", from, err)
@@ -318,7 +308,7 @@ func (s *Server) countLost(d *Divergence, local Position) {
 	if err != nil {
 		return
 	}
-	if scan, err := r.scan(d.ForkLSN, d.ForkLSN, lostScanLimit); err == nil {
+	if scan, err := r.Scan(d.ForkLSN, d.ForkLSN, lostScanLimit); err == nil {
 		d.LostTransactions, d.LostAtLeast = scan.Commits, scan.Stopped
 	}
 }
@@ -338,7 +328,7 @@ type walWindow struct {
 
 // proofWindows picks what to compare, for own timelines (oldest first) of which the first
 // common+1 are the source's too. Everything lies before the local end.
-func proofWindows(own []walSpan, common int, end election.LSN, segSize uint64) []walWindow {
+func proofWindows(own []wal.Span, common int, end election.LSN, segSize uint64) []walWindow {
 	// At the very start of a timeline all that is there came from the one before.
 	for common > 0 && own[common].Begin >= end {
 		common--
@@ -359,15 +349,15 @@ func proofWindows(own []walSpan, common int, end election.LSN, segSize uint64) [
 
 // prove compares own WAL with the source's and corrects the verdict.
 func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *Divergence) {
-	own, its := spans(local.Timeline, local.History), spans(d.SourceTimeline, d.SourceHistory)
+	own, its := wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory)
 	common := commonSpans(own, its)
 	r, err := s.readWAL(local.Timeline, local.History)
 	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
 		return
 	}
 	gone := false
-	for _, w := range proofWindows(own, common, min(local.LSN, d.SourceLSN), r.segSize) {
-		mine, err := r.bytes(w.Start, w.End)
+	for _, w := range proofWindows(own, common, min(local.LSN, d.SourceLSN), r.SegmentSize()) {
+		mine, err := r.Bytes(w.Start, w.End)
 		if err != nil {
 			continue
 		}
@@ -378,7 +368,7 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 		}
 		if !bytes.Equal(mine, theirs) {
 			d.Proven = election.No
-			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, own[slices.IndexFunc(own, func(sp walSpan) bool { return sp.Timeline == w.Timeline })].Begin
+			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, own[slices.IndexFunc(own, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
 			d.Why = fmt.Sprintf("the WAL of timeline %d differs between %s and %s, though the histories look equal", w.Timeline, w.Start, w.End)
 			return
@@ -391,28 +381,27 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 		d.Verdict, d.LostBytes = VerdictStreamable, 0
 		d.Why = "own WAL ends with the same bytes as the source's"
 	}
-	if gone && d.Verdict == VerdictStreamable && s.outrun(ctx, src, local.LSN, its, d.SourceLSN) {
+	if gone && d.Verdict == VerdictStreamable && s.outrun(ctx, src, local.LSN, d) {
 		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf("the source has removed the WAL after %s, which this server needs next", local.LSN)
 	}
 }
 
 // outrun says that a server whose WAL ends at lsn could not stream from the source, which has removed what
 // comes next, nor get it from an archive.
-func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, its []walSpan, sourceEnd election.LSN) bool {
+func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d *Divergence) bool {
 	archive, _, err := s.fileSetting("restore_command")
 	c, err2 := s.Control()
-	if err != nil || err2 != nil || lsn >= sourceEnd {
+	if err != nil || err2 != nil || lsn >= d.SourceLSN {
 		return false
 	}
-	here, err := newWALReader(s.inData("pg_wal"), c, 1, nil)
+	here, err := wal.NewReader(s.inData("pg_wal"), c, d.SourceTimeline, d.SourceHistory)
 	if err != nil {
 		return false
 	}
-	here.spans = slices.Clone(its)
-	slices.Reverse(here.spans)
-	if _, err := here.record(lsn); err == nil {
+	if _, err := here.Record(lsn); err == nil {
 		return false // it was received before, and is yet to be replayed
 	}
+	its := wal.Spans(d.SourceTimeline, d.SourceHistory)
 	next := its[0]
 	for _, sp := range its {
 		if sp.Begin <= lsn {
@@ -420,32 +409,17 @@ func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, i
 		}
 	}
 	_, err = src.fetch(ctx, walWindow{next.Timeline, lsn, lsn + 1})
-	return walRemoved(err) && (archive == "" || s.archiveLacks(ctx, archive, here.files(uint64(lsn))))
+	return walRemoved(err) && (archive == "" || s.archiveLacks(ctx, archive, here.Files(uint64(lsn))))
 }
 
 // walRemoved says that a server refused to stream because it does not have the segment any more.
 func walRemoved(err error) bool { return sqlState(err) == codeUndefinedFile }
 
 // commonSpans is the index of the last timeline that two servers share; -1 if none.
-func commonSpans(own, its []walSpan) int {
+func commonSpans(own, its []wal.Span) int {
 	common := -1
 	for common+1 < min(len(own), len(its)) && own[common+1] == its[common+1] {
 		common++
 	}
 	return common
-}
-
-// bytes reads raw WAL from pg_wal.
-func (r *walReader) bytes(from, to election.LSN) ([]byte, error) {
-	out := make([]byte, 0, to-from)
-	for at := uint64(from); at < uint64(to); {
-		if err := r.load(at); err != nil {
-			return nil, err
-		}
-		part := r.chunk[at-r.chunkAt:]
-		part = part[:min(uint64(len(part)), uint64(to)-at)]
-		out = append(out, part...)
-		at += uint64(len(part))
-	}
-	return out, nil
 }

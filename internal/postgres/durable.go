@@ -10,17 +10,9 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
-)
 
-// fsync makes a file durable, or the entries of a directory.
-func fsync(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	err = f.Sync()
-	return errors.Join(err, f.Close())
-}
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+)
 
 // writeDurably replaces a file so that after a crash it has either the old or the new content:
 // a temporary file beside it, fsync, rename, fsync of the directory. The owner is set when the
@@ -40,7 +32,7 @@ func (s *Server) writeDurably(path string, content []byte, mode fs.FileMode) err
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, errors.Join(err, os.Remove(tmp)))
 	}
-	if err := fsync(dir); err != nil {
+	if err := fsutil.Sync(dir); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil
@@ -57,7 +49,7 @@ func (s *Server) giveFile(f *os.File) error {
 // SaveState keeps a file of the agent's in the state directory, durably. Nothing to keep removes it.
 func (s *Server) SaveState(name string, content []byte) error {
 	if len(content) == 0 {
-		return removeDurably(s.inState(name))
+		return fsutil.Remove(s.inState(name))
 	}
 	_, err := s.writeIfDifferent(s.inState(name), content, 0o600)
 	return err
@@ -74,21 +66,11 @@ func (s *Server) saveJSON(name string, value any) error {
 
 // loadJSON reads what saveJSON has kept.
 func (s *Server) loadJSON(name string, value any) error {
-	b, err := readSmall(s.inState(name), smallFileMax)
+	b, err := fsutil.ReadSmall(s.inState(name), fsutil.SmallFileMax)
 	if err != nil {
 		return err
 	}
 	return json.Unmarshal(b, value)
-}
-
-// inTurn does one thing after the other until one fails.
-func inTurn(steps ...func() error) error {
-	for _, step := range steps {
-		if err := step(); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // writeIfDifferent is writeDurably, but leaves a file alone that already has this content and
@@ -102,18 +84,6 @@ func (s *Server) writeIfDifferent(path string, content []byte, mode fs.FileMode)
 		}
 	}
 	return true, s.writeDurably(path, content, mode)
-}
-
-// removeDurably deletes one file; a missing one is no error.
-func removeDurably(path string) error {
-	err := os.Remove(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	return fsync(filepath.Dir(path))
 }
 
 // ensureDir makes a directory of the server's user, with the parents that are missing.
@@ -135,7 +105,7 @@ func (s *Server) ensureDir(dir string) error {
 			return err
 		}
 	}
-	return fsync(parent)
+	return fsutil.Sync(parent)
 }
 
 // fileMode is the mode of files made for the server: like the data directory's, readable for
@@ -171,44 +141,5 @@ func (s *Server) syncTree() error {
 			return fmt.Errorf("sync %s: %w", d, err)
 		}
 	}
-	return fsync(filepath.Dir(s.opt.DataDir))
-}
-
-// smallFileMax is far more than any file that is read whole at every look at the server.
-const smallFileMax = 1 << 20
-
-// readSmall reads a regular file, at most n bytes of it, as os.ReadFile does. It is for what is read at
-// every look at an idle server: os.ReadFile first offers the descriptor to the poller, in vain, which
-// more than doubles the system calls.
-func readSmall(path string, n int) ([]byte, error) {
-	fail := func(op string, err error) ([]byte, error) {
-		return nil, &fs.PathError{Op: op, Path: path, Err: err}
-	}
-	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	for errors.Is(err, unix.EINTR) {
-		fd, err = unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	}
-	if err != nil {
-		return fail("open", err)
-	}
-	defer func() { _ = unix.Close(fd) }()
-	buf := make([]byte, min(n, 2048))
-	for have := 0; ; {
-		got, err := unix.Read(fd, buf[have:])
-		switch {
-		case errors.Is(err, unix.EINTR):
-			continue
-		case err != nil:
-			return fail("read", err)
-		case got == 0, have+got == n:
-			return buf[:have+got], nil
-		}
-		have += got
-		if have > smallFileMax {
-			return fail("read", fmt.Errorf("longer than %d bytes", smallFileMax))
-		}
-		if have == len(buf) {
-			buf = append(buf, make([]byte, min(len(buf), n-len(buf)))...)
-		}
-	}
+	return fsutil.Sync(filepath.Dir(s.opt.DataDir))
 }

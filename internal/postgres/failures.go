@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // FailureKind says why a helper program or a connection failed, as far as its words tell.
@@ -254,7 +256,7 @@ func (l StartLog) note(path string) {
 
 // collected lists the files that the logging collector writes to.
 func (l StartLog) collected() []string {
-	b, err := readSmall(filepath.Join(l.data, currentLogfiles), smallFileMax)
+	b, err := fsutil.ReadSmall(filepath.Join(l.data, currentLogfiles), fsutil.SmallFileMax)
 	if err != nil {
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // A voter freezes: it stops the walreceiver for good, so that it acknowledges nothing more to the
@@ -353,7 +354,7 @@ func (s *Server) writeFreezeRecord(rec FreezeRecord) error {
 // RemoveFreezeRecord ends a freeze, durably: the vote is known to be withdrawn, or this member
 // follows, or is, the leader that came after. The files stay frozen until the next WriteConfig.
 func (s *Server) RemoveFreezeRecord() error {
-	if err := removeDurably(filepath.Join(s.opt.StateDir, freezeFile)); err != nil {
+	if err := fsutil.Remove(filepath.Join(s.opt.StateDir, freezeFile)); err != nil {
 		return fmt.Errorf("freeze record: %w", err)
 	}
 	return nil

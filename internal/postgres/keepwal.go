@@ -13,6 +13,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // What a server wrote beyond the point where its history and the leader's part is nowhere else, and
@@ -75,7 +77,7 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 	if err := s.copyWAL(tmp, files, howto, d); err != nil {
 		return "", nil, errors.Join(fmt.Errorf("keep wal: %w", err), os.RemoveAll(tmp))
 	}
-	if err := errors.Join(os.Rename(tmp, path), fsync(dir)); err != nil {
+	if err := errors.Join(os.Rename(tmp, path), fsutil.Sync(dir)); err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)
 	}
 	s.log.Info("wal beyond the fork kept", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))
@@ -83,7 +85,7 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 }
 
 // beyondFork lists the own timelines from the fork on, and the files that hold them.
-func (s *Server) beyondFork(d Divergence) (after []walSpan, files []string, size int64, err error) {
+func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, size int64, err error) {
 	c, err := s.Control()
 	if err != nil {
 		return nil, nil, 0, err
@@ -92,7 +94,7 @@ func (s *Server) beyondFork(d Divergence) (after []walSpan, files []string, size
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	for _, sp := range spans(d.LocalTimeline, h) {
+	for _, sp := range wal.Spans(d.LocalTimeline, h) {
 		if sp.Timeline >= d.ForkTimeline {
 			after = append(after, sp)
 		}
@@ -123,19 +125,19 @@ func (s *Server) beyondFork(d Divergence) (after []walSpan, files []string, size
 }
 
 // holdsBeyond says whether a segment file has something of these timelines between the fork and the end.
-func holdsBeyond(name string, after []walSpan, d Divergence, segSize election.LSN) bool {
+func holdsBeyond(name string, after []wal.Span, d Divergence, segSize election.LSN) bool {
 	if segSize == 0 || d.LocalLSN == 0 {
 		return false
 	}
-	tl, segment, ok := parseSegmentName(name, segSize)
+	tl, segment, ok := wal.ParseFileName(name, segSize)
 	if !ok || segment < d.ForkLSN/segSize || segment > (d.LocalLSN-1)/segSize {
 		return false // what is named for the future is a recycled file
 	}
-	return slices.ContainsFunc(after, func(sp walSpan) bool { return sp.Timeline == tl })
+	return slices.ContainsFunc(after, func(sp wal.Span) bool { return sp.Timeline == tl })
 }
 
 // readingWAL are the commands that show what was kept, a line for each timeline.
-func readingWAL(path string, after []walSpan, d Divergence) []string {
+func readingWAL(path string, after []wal.Span, d Divergence) []string {
 	var out []string
 	path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 	for i, sp := range after {
@@ -154,7 +156,7 @@ func (s *Server) copyWAL(dir string, files, howto []string, d Divergence) error 
 		return err
 	}
 	for _, name := range files {
-		if err := copyFile(s.inData("pg_wal", name), filepath.Join(dir, name), s.giveFile); err != nil {
+		if err := fsutil.CopyFile(s.inData("pg_wal", name), filepath.Join(dir, name), s.giveFile); err != nil {
 			return err
 		}
 	}

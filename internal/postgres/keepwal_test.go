@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // keepsLost keeps the WAL beyond a fork and reads it again as the message says.
@@ -51,7 +52,7 @@ func (n *node) keepsLost(d Divergence, commits int) {
 
 func TestWhichSegmentsLieBeyondTheFork(t *testing.T) {
 	const mb = 1 << 20
-	after := []walSpan{{2, 10 * mb}, {5, 18 * mb}}
+	after := []wal.Span{{Timeline: 2, Begin: 10 * mb}, {Timeline: 5, Begin: 18 * mb}}
 	d := Divergence{ForkTimeline: 2, ForkLSN: 16*mb + 5, LocalTimeline: 5, LocalLSN: 20 * mb}
 	for name, want := range map[string]bool{
 		"000000020000000000000010": true,

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 func TestMain(m *testing.M) { pgtest.Main(m) }
@@ -237,7 +238,7 @@ func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
 	// Clean switchover: a is shut down with everything sent, b promoted, a follows without rewind.
 	a.pm.Stop()
 	c, err := a.Control()
-	if err != nil || c.State != ControlShutDown {
+	if err != nil || c.State != wal.ShutDown {
 		t.Fatalf("%+v, %v", c, err)
 	}
 	end, err := a.ShutdownCheckpointEnd(c)
@@ -399,4 +400,13 @@ func TestInterruptedCloneIsPartialAndCanBeMovedAsideAndRepeated(t *testing.T) {
 	}
 	b.follow(a)
 	b.waitStreaming(a)
+}
+
+// files gives a Server that looks at a directory without any server running in it.
+func filesOf(t *testing.T, dataDir string) *Server {
+	t.Helper()
+	n := newNode(t, "files", func(o *Options) {
+		o.DataDir, o.StateDir = dataDir, filepath.Join(filepath.Dir(dataDir), "files.pgha")
+	})
+	return n.Server
 }

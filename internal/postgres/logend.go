@@ -5,43 +5,43 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // LogEnd is where the log on disk really ends, of a server that is down or reads its log. pg_control names the last checkpoint,
 // behind which there can be gigabytes. Known is a position that the log is known to have reached, to begin there; zero: none.
 func (s *Server) LogEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
 	c, err := s.Control()
-	var r *walReader
+	var r *wal.Reader
 	if err == nil {
 		r, err = s.readWALTo(max(c.Checkpoint, c.MinRecoveryEnd, known))
 	}
 	if err != nil {
 		return 0, fmt.Errorf("end of the WAL: %w", err)
 	}
-	r.calledOff = ctx.Err
-	from, ok := r.recordBefore(known, c.Checkpoint)
+	r.Interrupt = ctx.Err
+	from, ok := r.RecordBefore(known, c.Checkpoint)
 	if !ok {
 		from = c.Checkpoint
 	}
-	found, err := r.scan(from, from, ^uint64(0))
+	found, err := r.Scan(from, from, ^uint64(0))
 	if err != nil {
 		return 0, fmt.Errorf("end of the WAL: %w", err)
 	}
-	if tl, err := s.WALTimeline(found.End); err != nil || tl != r.spans[0].Timeline {
+	if tl, err := s.WALTimeline(found.End); err != nil || tl != r.Timeline() {
 		return found.End, errors.Join(err, errors.New("end of the WAL: a newer timeline goes on from there"))
 	}
 	return found.End, nil
 }
 
 // readWALTo reads the log of the newest timeline that this server has at a position.
-func (s *Server) readWALTo(lsn election.LSN) (*walReader, error) {
+func (s *Server) readWALTo(lsn election.LSN) (*wal.Reader, error) {
 	tl, err := s.WALTimeline(lsn)
 	if err != nil {
 		return nil, err
@@ -51,27 +51,6 @@ func (s *Server) readWALTo(lsn election.LSN) (*walReader, error) {
 		return nil, err
 	}
 	return s.readWAL(tl, history)
-}
-
-// recordBefore finds where a record begins in the last pages before a position, no further back than to the least.
-func (r *walReader) recordBefore(known, least election.LSN) (election.LSN, bool) {
-	if known <= least {
-		return 0, false
-	}
-	for at := uint64(known-1) / r.block * r.block; at > uint64(least); at -= r.block {
-		page, header, err := r.page(at)
-		if err != nil {
-			return 0, false
-		}
-		next := firstIn(page, header)
-		begin := election.LSN(at + next)
-		if next >= r.block || begin >= known {
-			continue
-		}
-		_, err = r.record(begin)
-		return begin, err == nil
-	}
-	return 0, false
 }
 
 // A server can live, serve its clients, and have nothing but errors for pgha: nobody may log in any more by pg_hba.conf, the
@@ -117,9 +96,9 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 	}
 	o := Observation{SystemID: c.SystemID, Version: s.major() * 10000}
 	switch c.State {
-	case ControlInProduction:
+	case wal.InProduction:
 		o.Role = election.RolePrimary
-	case ControlInArchiveRecovery:
+	case wal.InArchiveRecovery:
 		o.Role = election.RoleStandby
 	default:
 		return o, fmt.Errorf("pg_control: the server is %s", c.State)
@@ -169,7 +148,7 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	}
 	tl := max(c.Timeline, c.MinRecoveryEndTimeline)
 	for _, e := range entries {
-		own, number, ok := parseSegmentName(e.Name(), size)
+		own, number, ok := wal.ParseFileName(e.Name(), size)
 		// At a segment's very beginning the position is the end of the one before.
 		if ok && (number == segment || lsn%size == 0 && number+1 == segment) {
 			tl = max(tl, own)
@@ -178,15 +157,19 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	return tl, nil
 }
 
-// parseSegmentName reads the name of a WAL file: timeline, and segment counted from the log's begin.
-func parseSegmentName(name string, size election.LSN) (election.Timeline, election.LSN, bool) {
-	if len(name) != 24 {
-		return 0, 0, false
+// readWAL reads the log of this server.
+func (s *Server) readWAL(tl election.Timeline, h election.History) (*wal.Reader, error) {
+	c, err := s.Control()
+	if err != nil {
+		return nil, err
 	}
-	tl, err1 := strconv.ParseUint(name[:8], 16, 32)
-	number, err2 := strconv.ParseUint(name[8:], 16, 64) // as many segments as make 4 GB, and those of the rest
-	if err1 != nil || err2 != nil {
-		return 0, 0, false
-	}
-	return election.Timeline(tl), election.LSN(number>>32)*(1<<32/size) + election.LSN(uint32(number)), true
+	return wal.NewReader(s.inData("pg_wal"), c, tl, h)
+}
+
+// Control reads the pg_control file of the data directory.
+func (s *Server) Control() (wal.ControlData, error) { return wal.ReadControl(s.opt.DataDir) }
+
+// ShutdownCheckpointEnd returns where the WAL of a cleanly stopped primary ends. See wal.ShutdownCheckpointEnd.
+func (s *Server) ShutdownCheckpointEnd(c wal.ControlData) (election.LSN, error) {
+	return wal.ShutdownCheckpointEnd(s.inData("pg_wal"), c)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 func TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd(t *testing.T) {
@@ -49,7 +50,7 @@ func TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd(t *testing.T) {
 	// The next record begins there, or behind the header of the next page.
 	next := read("redo_lsn FROM pg_control_checkpoint()")
 	for _, end := range ends {
-		if end <= known || end > next || next > end+walLongHeader {
+		if end <= known || end > next || next > end+wal.LongHeaderSize {
 			t.Errorf("the log ends at %s, its recovery ended at %s (pg_control said %s)", end, next, c.Checkpoint)
 		}
 	}

@@ -18,6 +18,8 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Method is a command of the user's that fills the data directory, from a backup mostly, in place of pg_basebackup or initdb.
@@ -75,7 +77,7 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 	if !m.NoParams {
 		m.Args = append([]Option{{Name: "role", Value: "replica"}, {Name: "connstring", Value: dsn}}, m.Args...)
 	}
-	err := s.fill(ctx, m, env, Mark{Operation: "clone", Source: src.String()}, func(c ControlData) error {
+	err := s.fill(ctx, m, env, Mark{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
 		if c.SystemID != system && system != 0 {
 			return fmt.Errorf("it made a copy of system %d, the cluster is %d", c.SystemID, system)
 		}
@@ -95,7 +97,7 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 
 // canCatchUp says that the log since the backup is gone. The server would wait for it for ever.
 func (s *Server) canCatchUp(ctx context.Context, src Source) error {
-	label, err := readSmall(s.inData("backup_label"), smallFileMax)
+	label, err := fsutil.ReadSmall(s.inData("backup_label"), fsutil.SmallFileMax)
 	var hi, lo uint64
 	var tl election.Timeline
 	if err != nil {
@@ -117,7 +119,7 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 }
 
 // fill runs the command of a method, and looks whether it has left a complete cluster that suits.
-func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, suits func(ControlData) error) error {
+func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, suits func(wal.ControlData) error) error {
 	words, err := splitCommand(m.Command)
 	if err != nil {
 		return err
@@ -168,7 +170,7 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, su
 		err = errors.Join(err, s.restoreMark(before), s.bringOwnBack())
 	case !m.InPlace && ctx.Err() == nil:
 		// The backup is still where it was. The links of the copy may lead to somebody else's data, so they are removed and not followed.
-		err = errors.Join(err, emptyDir(s.opt.DataDir), s.finish())
+		err = errors.Join(err, fsutil.EmptyDir(s.opt.DataDir), s.finish())
 	}
 	return err
 }
@@ -219,7 +221,7 @@ func (s *Server) stamp() uint64 {
 	return sum.Sum64()
 }
 
-func (s *Server) checkFilled(ctx context.Context, suits func(ControlData) error) error {
+func (s *Server) checkFilled(ctx context.Context, suits func(wal.ControlData) error) error {
 	if err := s.missingFile(); err != nil {
 		return fmt.Errorf("it ended well and left no complete cluster: %w", err)
 	}
@@ -244,9 +246,9 @@ type Recovery struct {
 // InitBy makes a new cluster by a command of the user's (row H-017). TakeRecovery says what comes next. As with InitDB the directory stays declared unfinished.
 func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 	s.recovery = nil
-	var made ControlData
+	var made wal.ControlData
 	mark := Mark{Operation: "initdb"}
-	err := s.fill(ctx, m, nil, mark, func(c ControlData) error { made = c; return nil })
+	err := s.fill(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
 		return fmt.Errorf("bootstrap by method %s: %w", m.Name, err)
 	}
@@ -266,7 +268,7 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 		s.recovery = recoveryArgs(settings)
 	}
 	if err == nil {
-		err = inTurn(s.alignModes, s.returnOwn, s.syncTree)
+		err = fsutil.Sequence(s.alignModes, s.returnOwn, s.syncTree)
 	}
 	if err != nil {
 		return fmt.Errorf("bootstrap by method %s: %w", m.Name, err)

@@ -3,7 +3,6 @@ package postgres
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,6 +12,8 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // A data directory holds more than the cluster's data: configuration, certificates, scripts and logs of this very machine,
@@ -95,14 +96,14 @@ func (s *Server) takeOwn(before *Mark, goes bool) (err error) {
 	if before != nil && !slices.Contains([]string{"rewind", "move aside", "remove"}, before.Operation) {
 		return nil // an unfinished copy of our own has nothing of this member
 	}
-	return inTurn(
+	return fsutil.Sequence(
 		func() error { return errors.Join(s.ensureDir(s.opt.StateDir), s.ensureDir(begun)) },
 		func() error { return s.takeAll(begun, goes) },
 		func() error {
-			return errors.Join(s.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), s.opt.DataDir), fsync(begun))
+			return errors.Join(s.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), s.opt.DataDir), fsutil.Sync(begun))
 		},
 		func() error { return os.Rename(begun, own) },
-		func() error { return fsync(s.opt.StateDir) },
+		func() error { return fsutil.Sync(s.opt.StateDir) },
 	)
 }
 
@@ -225,28 +226,13 @@ func copyEntry(from, to string, e fs.DirEntry) error {
 	case !e.Type().IsRegular():
 		return nil // a socket or a pipe is made anew by whoever needs it
 	}
-	return copyFile(from, to, func(out *os.File) error {
+	return fsutil.CopyFile(from, to, func(out *os.File) error {
 		mode := info.Mode().Perm()
 		if sys, ok := info.Sys().(*syscall.Stat_t); ok && out.Chown(int(sys.Uid), int(sys.Gid)) != nil {
 			mode &= 0o700 // PostgreSQL wants a key that is its own to be nobody else's
 		}
 		return out.Chmod(mode)
 	})
-}
-
-// copyFile copies one file durably; give says whose it is to be. The directory is the caller's to sync.
-func copyFile(from, to string, give func(*os.File) error) error {
-	in, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = in.Close() }()
-	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(out, in)
-	return errors.Join(err, give(out), out.Sync(), out.Close())
 }
 
 // returnOwn puts everything back into its place, over what came from elsewhere.
@@ -267,7 +253,7 @@ func (s *Server) returnOwn() error {
 				return fmt.Errorf("own files: %w", err)
 			}
 		}
-		if err := errors.Join(fsync(s.opt.DataDir), os.RemoveAll(dir)); err != nil {
+		if err := errors.Join(fsutil.Sync(s.opt.DataDir), os.RemoveAll(dir)); err != nil {
 			return fmt.Errorf("own files: %w", err)
 		}
 	}

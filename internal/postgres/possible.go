@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // What stands here is asked before a server that works is stopped: could that be done which is to come after? It changes
@@ -308,7 +309,7 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 
 // canMap asks the kernel for as much shared memory as the server will, and gives it back untouched.
 func canMap(megabytes int) error {
-	if mode, err := readSmall("/proc/sys/vm/overcommit_memory", smallFileMax); err != nil || strings.TrimSpace(string(mode)) == "2" {
+	if mode, err := fsutil.ReadSmall("/proc/sys/vm/overcommit_memory", fsutil.SmallFileMax); err != nil || strings.TrimSpace(string(mode)) == "2" {
 		return nil //nolint:nilerr // what the running server has would count twice
 	}
 	b, err := unix.Mmap(-1, 0, megabytes<<20, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // Reload has the running server read its files again. It returns once the signal is sent.
@@ -78,7 +79,7 @@ func (s *Server) writePatched(lines []string, change map[string]string) error {
 
 // fileSetting reads one setting from pgha's postgresql.conf.
 func (s *Server) fileSetting(name string) (value string, given bool, err error) {
-	b, err := readSmall(s.mainFile(), smallFileMax)
+	b, err := fsutil.ReadSmall(s.mainFile(), fsutil.SmallFileMax)
 	if err != nil {
 		return "", false, err
 	}

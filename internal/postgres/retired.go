@@ -14,6 +14,8 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // RetiredData is something that was moved away: a data directory, or the WAL that a rewind gave up.
@@ -128,35 +130,19 @@ func (s *Server) RemoveData() error {
 	if err := s.takeOwn(before, true); err != nil {
 		return fmt.Errorf("remove data: %w", err)
 	}
-	if err := removeDurably(s.inData("global", "pg_control")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := fsutil.Remove(s.inData("global", "pg_control")); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove data: %w", err)
 	}
 	for _, l := range links {
-		if err := emptyDir(l.target); err != nil {
+		if err := fsutil.EmptyDir(l.target); err != nil {
 			return fmt.Errorf("remove data: %w", err)
 		}
 	}
-	if err := emptyDir(s.opt.DataDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := fsutil.EmptyDir(s.opt.DataDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove data: %w", err)
 	}
 	s.log.Warn("data directory emptied", zap.String("path", s.opt.DataDir))
 	return s.finish()
-}
-
-func emptyDir(dir string) error {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return err
-	}
-	for _, e := range entries {
-		if e.Name() == "lost+found" {
-			continue
-		}
-		if err := os.RemoveAll(filepath.Join(dir, e.Name())); err != nil {
-			return err
-		}
-	}
-	return fsync(dir)
 }
 
 // Moving aside renames, it never copies: it takes no space and no time, and undoes itself when
@@ -249,7 +235,7 @@ func (s *Server) Retire(reason string) (path string, err error) {
 		parents = append(parents, filepath.Dir(l.target))
 	}
 	for _, parent := range parents {
-		if err := fsync(parent); err != nil {
+		if err := fsutil.Sync(parent); err != nil {
 			return path, fmt.Errorf("move aside: %w", err)
 		}
 	}
@@ -348,7 +334,7 @@ func (s *Server) moveData(path string) error {
 		}
 		return errors.Join(append(errs, os.Remove(path))...)
 	}
-	return fsync(s.opt.DataDir)
+	return fsutil.Sync(s.opt.DataDir)
 }
 
 // ways are where links may lead out of a data directory: the WAL and the tablespaces.
@@ -400,7 +386,7 @@ func (s *Server) links() ([]outLink, error) {
 
 // checkOwned refuses a linked directory that is not this server's alone.
 func (s *Server) checkOwned(link, target string) error {
-	if data, err := filepath.EvalSymlinks(s.opt.DataDir); err != nil || inside(target, data) {
+	if data, err := filepath.EvalSymlinks(s.opt.DataDir); err != nil || fsutil.Inside(target, data) {
 		return errors.Join(errors.New("leads back into the data directory"), err)
 	}
 	entries, err := os.ReadDir(target)

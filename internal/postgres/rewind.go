@@ -15,6 +15,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // RewindOptions of Rewind.
@@ -93,7 +95,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
 	done = !strings.Contains(out, "no rewind required")
-	if err := inTurn(restore, s.finishRewind); err != nil {
+	if err := fsutil.Sequence(restore, s.finishRewind); err != nil {
 		return done, fmt.Errorf("rewind from %s: %w", src, err)
 	}
 	return done, nil
@@ -116,18 +118,18 @@ func (s *Server) primaryAmong(ctx context.Context, src Source) Source {
 }
 
 // rewindPreconditions refuses what would fail or harm.
-func (s *Server) rewindPreconditions(ctx context.Context, src Source) (ControlData, error) {
+func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.ControlData, error) {
 	if err := s.requireStopped(); err != nil {
-		return ControlData{}, err
+		return wal.ControlData{}, err
 	}
 	st, err := s.DataDir()
 	if err != nil {
-		return ControlData{}, err
+		return wal.ControlData{}, err
 	}
 	if st != DataCluster {
 		mark, err := s.Unfinished()
 		if err != nil || st != DataPartial || mark == nil || mark.Operation != "rewind" {
-			return ControlData{}, errors.Join(fmt.Errorf("%w: %w: it is %s", ErrCannotRewind, ErrDataDir, st), err)
+			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: it is %s", ErrCannotRewind, ErrDataDir, st), err)
 		}
 	}
 	c, err := s.Control()
@@ -154,9 +156,6 @@ func (s *Server) rewindPreconditions(ctx context.Context, src Source) (ControlDa
 	}
 	return c, nil
 }
-
-// CanRewind says whether the data directory meets pg_rewind's condition (row H-080).
-func (c ControlData) CanRewind() bool { return c.DataChecksums || c.WALLogHints }
 
 // openDatabase names the database of the source that pg_rewind can connect to.
 func (s *Server) openDatabase(ctx context.Context, src Source) string {
@@ -197,7 +196,7 @@ func sameFile(a, b string) bool {
 // more of it than the source has, and its own before the fork: the server would ask for what lies in between
 // for ever.
 func (s *Server) canRecover() error {
-	label, err := readSmall(s.inData("backup_label"), smallFileMax)
+	label, err := fsutil.ReadSmall(s.inData("backup_label"), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // nothing was rewound
 	}
@@ -218,7 +217,7 @@ func (s *Server) canRecover() error {
 	var last election.LSN
 	have := map[election.LSN]bool{} // whatever the timeline: a later one's segment begins with its parent's log
 	for _, e := range entries {
-		if _, n, ok := parseSegmentName(e.Name(), election.LSN(c.WALSegmentSize)); ok {
+		if _, n, ok := wal.ParseFileName(e.Name(), election.LSN(c.WALSegmentSize)); ok {
 			have[n], last = true, max(last, n)
 		}
 	}
@@ -237,19 +236,19 @@ func (s *Server) canRecover() error {
 // finishRewind puts the member's own files back, removes what marks the source's role, makes everything durable and takes the mark
 // away. Started without a signal, the directory would recover and then write on a timeline of its own.
 func (s *Server) finishRewind() error {
-	return inTurn(s.returnOwn, s.canRecover, s.dropRole, s.WriteStandbySignal, s.syncTree, s.finish)
+	return fsutil.Sequence(s.returnOwn, s.canRecover, s.dropRole, s.WriteStandbySignal, s.syncTree, s.finish)
 }
 
 // prepareRecovery makes way for the crash recovery of a directory that was not shut down cleanly, which
 // pg_rewind does itself, in single-user mode: that refuses to run with a signal
 // file, and takes the postmaster.pid of a lost power supply for a running server once its number is
 // another process's. Before 15 it looks for a postgresql.conf in the data directory alone. restore puts back what a start as a standby needs.
-func (s *Server) prepareRecovery(c ControlData) (restore func() error, err error) {
-	if c.State == ControlShutDown || c.State == ControlShutDownInRecovery {
+func (s *Server) prepareRecovery(c wal.ControlData) (restore func() error, err error) {
+	if c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery {
 		return func() error { return nil }, nil
 	}
 	for _, name := range []string{"standby.signal", "recovery.signal", "postmaster.pid"} {
-		if err := removeDurably(s.inData(name)); err != nil {
+		if err := fsutil.Remove(s.inData(name)); err != nil {
 			return nil, err
 		}
 	}
@@ -261,6 +260,6 @@ func (s *Server) prepareRecovery(c ControlData) (restore func() error, err error
 	if err != nil {
 		return nil, err
 	}
-	restore = func() error { return errors.Join(removeDurably(path), s.WriteStandbySignal()) }
+	restore = func() error { return errors.Join(fsutil.Remove(path), s.WriteStandbySignal()) }
 	return restore, s.writeDurably(path, []byte(text), 0o600)
 }

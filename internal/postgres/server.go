@@ -8,12 +8,13 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // Errors that callers branch on.
@@ -142,7 +143,7 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	opt.ConfigBaseName = cmp.Or(opt.ConfigBaseName, "postgresql")
 	opt.Database = cmp.Or(opt.Database, "postgres")
 	opt.PassFile = cmp.Or(opt.PassFile, filepath.Join(opt.StateDir, "pgpass"))
-	if inside(opt.StateDir, opt.DataDir) {
+	if fsutil.Inside(opt.StateDir, opt.DataDir) {
 		return nil, fmt.Errorf("postgres: state directory %s: must lie outside the data directory, which is copied and replaced", opt.StateDir)
 	}
 	s := &Server{opt: opt, log: log, refused: map[string]refusal{}}
@@ -192,12 +193,6 @@ func (s *Server) Reconfigure(opt Options) {
 	now := s.opt
 	now.Roles, now.ListenAddresses, now.Port, now.BinNames = opt.complete(), opt.ListenAddresses, cmp.Or(opt.Port, 5432), opt.BinNames
 	s.now.Store(&now)
-}
-
-// inside says whether path is dir or lies below it.
-func inside(path, dir string) bool {
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && rel != ".." && !strings.HasPrefix(rel, "../")
 }
 
 // helperCredential finds the user that owns the data, for an agent that is root.

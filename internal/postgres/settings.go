@@ -124,7 +124,7 @@ func (w *configWriter) applyFloor() error {
 	if err != nil {
 		return err
 	}
-	for name, floor := range c.demands() {
+	for name, floor := range c.StandbyMinimums() {
 		if n, err := strconv.Atoi(w.settings[name]); err == nil && n < floor {
 			v := strconv.Itoa(floor)
 			w.settings[name], w.cmdline[name] = v, v
@@ -145,17 +145,8 @@ func (s *Server) Relaxed() bool {
 	c, err := s.Control()
 	return err == nil && slices.ContainsFunc(lifted, func(name string) bool {
 		n, err := strconv.Atoi(given[name])
-		return err == nil && c.demands()[name] < n
+		return err == nil && c.StandbyMinimums()[name] < n
 	})
-}
-
-// demands are the least values with which a standby replays the log of the primary that wrote this.
-func (c ControlData) demands() map[string]int {
-	return map[string]int{
-		"max_connections": c.MaxConnections, "max_prepared_transactions": c.MaxPreparedXacts,
-		"max_locks_per_transaction": c.MaxLocksPerXact, "max_worker_processes": c.MaxWorkerProcesses,
-		"max_wal_senders": c.MaxWALSenders,
-	}
 }
 
 // Outgrown names the settings of the running standby that are smaller than its log demands, for which PostgreSQL pauses the
@@ -165,7 +156,7 @@ func (s *Server) Outgrown(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	demands := c.demands()
+	demands := c.StandbyMinimums()
 	var small []string
 	err = s.withKept(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, "SELECT name, setting::int FROM pg_settings WHERE name = ANY($1)", slices.Sorted(maps.Keys(demands)))

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // SlotChanges says what SetSlots did, by slot name.
@@ -122,12 +123,12 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 		}
 		// PostgreSQL does not start with half a slot, and removes what is called .tmp.
 		half := filepath.Join(dir, name+".tmp")
-		err = inTurn(
+		err = fsutil.Sequence(
 			func() error { return os.RemoveAll(half) },
 			func() error { return s.ensureDir(half) },
 			func() error { return s.writeDurably(filepath.Join(half, "state"), state, s.fileMode()) },
 			func() error { return os.Rename(half, filepath.Join(dir, name)) },
-			func() error { return fsync(dir) },
+			func() error { return fsutil.Sync(dir) },
 		)
 		if err != nil {
 			return copied, fmt.Errorf("slot %s: %w", name, err)

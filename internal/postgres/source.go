@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Source is another server to copy from, to compare with or to follow. The credentials are
@@ -103,7 +104,7 @@ func identify(ctx context.Context, conn *pgconn.PgConn) (info SourceInfo, err er
 	}
 	if tl > 1 {
 		if row, err = replicationRow(ctx, conn, fmt.Sprintf("TIMELINE_HISTORY %d", tl), 2); err == nil {
-			info.History, err = ParseHistory(info.Timeline, row[1])
+			info.History, err = wal.ParseHistory(info.Timeline, row[1])
 		}
 	}
 	return info, err

@@ -14,6 +14,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // ErrNoHistory says that the history file of a timeline is not here. That is not an empty history.
@@ -35,7 +37,7 @@ func (s *Server) TimelineHistory(tl election.Timeline) (election.History, error)
 	if err != nil {
 		return nil, fmt.Errorf("timeline %d: history: %w", tl, err)
 	}
-	return ParseHistory(tl, string(b))
+	return wal.ParseHistory(tl, string(b))
 }
 
 // TimelineBegan is when this server made a timeline, or got its history; zero: not known.
@@ -44,40 +46,6 @@ func (s *Server) TimelineBegan(tl election.Timeline) (at time.Time) {
 		at = st.ModTime()
 	}
 	return at
-}
-
-// ParseHistory reads the text of a history file: a line "parent<TAB>switch point<TAB>reason" for
-// each ancestor. Timelines and switch points must rise, and stay below the timeline itself.
-func ParseHistory(tl election.Timeline, text string) (election.History, error) {
-	var h election.History
-	for n, line := range strings.Split(text, "\n") {
-		line = strings.TrimSpace(line)
-		if line == "" || strings.HasPrefix(line, "#") {
-			continue
-		}
-		var e election.HistoryEntry
-		var at string
-		_, err := fmt.Sscan(line, &e.Timeline, &at)
-		if err == nil {
-			e.Switch, err = election.ParseLSN(at)
-		}
-		switch {
-		case err != nil:
-			err = fmt.Errorf("want a timeline and a position: %w", err)
-		case e.Timeline == 0 || e.Timeline >= tl:
-			err = fmt.Errorf("timeline %d cannot be an ancestor", e.Timeline)
-		case len(h) > 0 && (e.Timeline <= h[len(h)-1].Timeline || e.Switch < h[len(h)-1].Switch):
-			err = errors.New("out of order")
-		}
-		if err != nil {
-			return nil, fmt.Errorf("history of timeline %d: line %d: %w", tl, n+1, err)
-		}
-		if words := strings.SplitN(line, "\t", 3); len(words) == 3 {
-			e.Reason = words[2]
-		}
-		h = append(h, e)
-	}
-	return h, nil
 }
 
 // A promotion takes the first timeline number after its own for which the server finds no history
@@ -225,7 +193,7 @@ func (s *Server) ForgetReservations() error {
 		if !strings.HasPrefix(string(b), reservedText) {
 			return nil
 		}
-		if err := removeDurably(s.historyPath(newest)); err != nil {
+		if err := fsutil.Remove(s.historyPath(newest)); err != nil {
 			return fmt.Errorf("forget reservations: %w", err)
 		}
 	}

@@ -240,3 +240,13 @@ func TestAPromotionDoesNotAskTheArchiveForReservedTimelines(t *testing.T) {
 		t.Errorf("restore_command stays %q: %v", now, err)
 	}
 }
+
+func TestTimelineHistory_NeedsFileExceptForFirstTimeline(t *testing.T) {
+	s := newNode(t, "n").Server
+	if h, err := s.TimelineHistory(1); h != nil || err != nil {
+		t.Errorf("%v, %v", h, err)
+	}
+	if _, err := s.TimelineHistory(2); !errors.Is(err, ErrNoHistory) {
+		t.Errorf("%v", err)
+	}
+}

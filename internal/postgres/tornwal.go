@@ -15,6 +15,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // A standby that follows a new primary receives the segment in which it stands once more, from its
@@ -40,34 +42,34 @@ func (s *Server) MendWAL() error {
 	if err := s.placeRestored(c); err != nil {
 		return fmt.Errorf("mend wal: %w", err)
 	}
-	m := walMender{dir: s.inData("pg_wal"), control: c, files: map[election.Timeline][]uint64{}}
-	if err := m.list(); err != nil {
+	m, err := wal.ListSegments(s.inData("pg_wal"), c)
+	if err != nil {
 		return fmt.Errorf("mend wal: %w", err)
 	}
-	for _, tl := range slices.Sorted(maps.Keys(m.files)) {
+	for _, tl := range slices.Sorted(maps.Keys(m.Files)) {
 		history, err := s.TimelineHistory(tl)
 		if err != nil {
 			continue // without its ancestors nothing can be said of it
 		}
-		by, reached, err := m.torn(tl, history)
+		by, reached, err := m.Torn(tl, history)
 		if err != nil {
 			return fmt.Errorf("mend wal: timeline %d: %w", tl, err)
 		}
 		if by == 0 {
 			continue
 		}
-		names := m.names(tl)
+		names := m.Names(tl)
 		if !reached {
 			names = append([]string{filepath.Base(s.historyPath(tl))}, names...)
 		}
 		if err := s.retireTorn(names); err != nil {
 			return fmt.Errorf("mend wal: timeline %d: %w", tl, err)
 		}
-		delete(m.files, tl)
+		delete(m.Files, tl)
 		s.log.Warn("segments that end before those of an older timeline were moved aside",
 			zap.Uint32("timeline", uint32(tl)), zap.Uint32("ancestor", uint32(by)), zap.Strings("files", names))
 	}
-	if err := s.mendHistories(&m); err != nil {
+	if err := s.mendHistories(m, c.Timeline); err != nil {
 		return err
 	}
 	return s.ForgetReservations() // one that stood before a history that went is the newest now
@@ -75,10 +77,10 @@ func (s *Server) MendWAL() error {
 
 // placeRestored ends what a standby was killed in. To keep a segment from the archive PostgreSQL removes the one of that name, syncs the new
 // one, and renames it. In between the segment is gone, and restore_command, which would bring it again, may be gone by the next start.
-func (s *Server) placeRestored(c ControlData) error {
+func (s *Server) placeRestored(c wal.ControlData) error {
 	restored := s.inData("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
-	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[walShortHeader:]) != c.SystemID {
+	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
 		return nil //nolint:nilerr // there is none, which is usual, or it is not all there
 	}
 	// The first segment of a timeline begins with pages of its parent: the last page says whose it is. If a newer timeline is known, that may
@@ -89,34 +91,34 @@ func (s *Server) placeRestored(c ControlData) error {
 		tl = election.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
 	}
 	histories, err := fs.Glob(os.DirFS(s.inData("pg_wal")), "*.history")
-	name := walFileName(tl, at, uint64(c.WALSegmentSize))
+	name := wal.FileName(tl, at, uint64(c.WALSegmentSize))
 	_, missing := os.Lstat(s.inData("pg_wal", name))
 	if err != nil || missing == nil || tl < c.Timeline || len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
 		return err
 	}
 	s.log.Warn("a segment from the archive is put in its place: the server was stopped before it had done that", zap.String("file", name))
-	return inTurn(
+	return fsutil.Sequence(
 		func() error {
 			return s.writeDurably(s.inData("pg_wal", "archive_status", name+doneSuffix), nil, s.fileMode())
 		},
-		func() error { return fsync(restored) }, // it is renamed: the volume may have no room for a copy
+		func() error { return fsutil.Sync(restored) }, // it is renamed: the volume may have no room for a copy
 		func() error { return os.Rename(restored, s.inData("pg_wal", name)) },
-		func() error { return fsync(s.inData("pg_wal")) },
+		func() error { return fsutil.Sync(s.inData("pg_wal")) },
 	)
 }
 
 // mendHistories moves those aside that say where a timeline begins which this server has not reached, and of which it
 // has no log.
-func (s *Server) mendHistories(m *walMender) error {
-	for tl := m.control.Timeline + 1; ; tl++ {
+func (s *Server) mendHistories(m *wal.Segments, current election.Timeline) error {
+	for tl := current + 1; ; tl++ {
 		history, err := s.TimelineHistory(tl)
 		if errors.Is(err, ErrNoHistory) {
 			return nil
 		}
-		if err != nil || len(m.files[tl]) > 0 {
+		if err != nil || len(m.Files[tl]) > 0 {
 			continue
 		}
-		ahead, err := m.ahead(history)
+		ahead, err := m.EndsBefore(history)
 		if err != nil {
 			return fmt.Errorf("mend wal: history of timeline %d: %w", tl, err)
 		}
@@ -128,21 +130,6 @@ func (s *Server) mendHistories(m *walMender) error {
 		}
 		s.log.Warn("moved aside the history file of a timeline that begins after the end of the WAL here", zap.Uint32("timeline", uint32(tl)))
 	}
-}
-
-// ahead says that the log here ends before the point at which its newest timeline in a history was left.
-func (m *walMender) ahead(h election.History) (bool, error) {
-	for _, e := range slices.Backward(h) {
-		files := m.files[e.Timeline]
-		if len(files) == 0 {
-			continue
-		}
-		known := max(m.control.Checkpoint, m.control.MinRecoveryEnd)
-		from := max(files[0], uint64(known)/uint64(m.control.WALSegmentSize))
-		end, err := m.end(e.Timeline, from, e.Switch)
-		return max(end, known) < e.Switch, err
-	}
-	return false, nil
 }
 
 func (s *Server) retireTorn(names []string) error {
@@ -161,7 +148,7 @@ func (s *Server) retireTorn(names []string) error {
 			return err
 		}
 	}
-	return errors.Join(fsync(dir), fsync(s.inData("pg_wal")))
+	return errors.Join(fsutil.Sync(dir), fsutil.Sync(s.inData("pg_wal")))
 }
 
 // Torn lists the files that were retired that way. RemoveRetired removes them.
@@ -174,94 +161,4 @@ func (s *Server) Torn() (out []RetiredData) {
 		}
 	}
 	return out
-}
-
-// walMender looks at the segments that several timelines have.
-type walMender struct {
-	dir     string
-	control ControlData
-	files   map[election.Timeline][]uint64 // segment numbers, sorted
-}
-
-func (m *walMender) list() error {
-	if m.control.WALSegmentSize == 0 {
-		return errors.New("pg_control names no segment size")
-	}
-	entries, err := os.ReadDir(m.dir)
-	if err != nil {
-		return err
-	}
-	for _, e := range entries { // sorted by name
-		if tl, n, ok := parseSegmentName(e.Name(), election.LSN(m.control.WALSegmentSize)); ok {
-			m.files[tl] = append(m.files[tl], uint64(n))
-		}
-	}
-	return nil
-}
-
-func (m *walMender) names(tl election.Timeline) []string {
-	size := uint64(m.control.WALSegmentSize)
-	var out []string
-	for _, n := range m.files[tl] {
-		out = append(out, walFileName(tl, n*size, size))
-	}
-	return out
-}
-
-// torn finds the ancestor that has all segments of the timeline, and more of the log; zero: none. It says
-// too whether the ancestor's log reaches to where the timelines part.
-func (m *walMender) torn(tl election.Timeline, h election.History) (by election.Timeline, reached bool, err error) {
-	first := m.files[tl][0]
-	for _, e := range slices.Backward(h) {
-		covered := !slices.ContainsFunc(m.files[tl], func(n uint64) bool { return !slices.Contains(m.files[e.Timeline], n) })
-		if !covered {
-			continue
-		}
-		its, err := m.end(e.Timeline, first, e.Switch)
-		if err != nil {
-			return 0, false, err
-		}
-		own, err := m.end(tl, first, min(its, e.Switch))
-		if err != nil {
-			return 0, false, err
-		}
-		if own < min(its, e.Switch) {
-			return e.Timeline, its >= e.Switch, nil
-		}
-	}
-	return 0, false, nil
-}
-
-// end is where the log in the files of one timeline ends, from a segment on; it looks no further than
-// to enough.
-func (m *walMender) end(tl election.Timeline, segment uint64, enough election.LSN) (election.LSN, error) {
-	r, err := newWALReader(m.dir, m.control, tl, nil) // these files and no others
-	if err != nil {
-		return 0, err
-	}
-	end := election.LSN(segment * r.segSize)
-	for at := uint64(end); slices.Contains(m.files[tl], at/r.segSize) && election.LSN(at) < enough; at += r.block {
-		p, header, err := r.page(at)
-		if errors.Is(err, errNoRecord) {
-			break
-		}
-		if err != nil {
-			return 0, err
-		}
-		end = max(end, r.lastIn(at, p, header))
-	}
-	return end, nil
-}
-
-// lastIn is the end of the last whole record that begins in a page; its beginning if none does.
-func (r *walReader) lastIn(at uint64, page []byte, header uint64) election.LSN {
-	end := election.LSN(at)
-	for pos := at + firstIn(page, header); pos < at+r.block; {
-		rec, err := r.record(election.LSN(pos))
-		if err != nil {
-			break
-		}
-		end, pos = rec.End, uint64(rec.End)
-	}
-	return end
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // walFile is the segment of a timeline that holds a position.
@@ -18,7 +19,7 @@ func (n *node) walFile(tl election.Timeline, at election.LSN) string {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	return n.inData("pg_wal", walFileName(tl, uint64(at), uint64(c.WALSegmentSize)))
+	return n.inData("pg_wal", wal.FileName(tl, uint64(at), uint64(c.WALSegmentSize)))
 }
 
 // beginNextTimeline gives a stopped standby what it has when a primary died that had begun timeline 2

@@ -8,6 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // The own data directory as a member's code meets it.
@@ -17,7 +18,7 @@ func (s shell) Control() (member.Control, error) {
 	if s.w.bug(BugHandOverEarly) && s.Doing == election.StateStopping {
 		return member.Control{ShutDown: true, Checkpoint: d.end() + 1, Timeline: d.tl}, nil
 	}
-	return member.Control{ShutDown: d.ctl.State == postgres.ControlShutDown, Checkpoint: d.ctl.Checkpoint, Timeline: d.ctl.Timeline}, nil
+	return member.Control{ShutDown: d.ctl.State == wal.ShutDown, Checkpoint: d.ctl.Checkpoint, Timeline: d.ctl.Timeline}, nil
 }
 
 func (s shell) ShutdownEnd() (election.LSN, error) {
@@ -52,7 +53,7 @@ func (s shell) divergence(with string) (d postgres.Divergence, err error) {
 	}
 	mine, its := &s.n.disk, &src.disk
 	d = postgres.CompareHistories(
-		postgres.Position{SystemID: mine.ctl.SystemID, Timeline: mine.tl, LSN: mine.end(), History: mine.hist, Clean: mine.ctl.State == postgres.ControlShutDown},
+		postgres.Position{SystemID: mine.ctl.SystemID, Timeline: mine.tl, LSN: mine.end(), History: mine.hist, Clean: mine.ctl.State == wal.ShutDown},
 		postgres.SourceInfo{SystemID: its.ctl.SystemID, Timeline: its.tl, LSN: its.end(), History: its.hist, InRecovery: election.KnownBool(src.pg.state == srvStandby)},
 	)
 	same := mine.prefixOf(its) || its.prefixOf(mine)
@@ -212,7 +213,7 @@ func (s shell) Init(ctx context.Context) error {
 	n.disk, n.newestTL = w.newDisk(), 1
 	d := &n.disk
 	d.fresh = true
-	d.kind, d.ctl.State, d.ctl.Checkpoint, d.shut = election.DataPartial, postgres.ControlShutDown, d.end(), d.end()
+	d.kind, d.ctl.State, d.ctl.Checkpoint, d.shut = election.DataPartial, wal.ShutDown, d.end(), d.end()
 	return nil
 }
 

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // serverState is where a server is in its life.
@@ -125,7 +125,7 @@ func (s *server) start(upstream string, local bool) {
 	s.upstream, s.asksArchive = upstream, 0
 	s.replayed = d.ctl.Checkpoint
 	took := w.between(50*time.Millisecond, 400*time.Millisecond)
-	if d.ctl.State == postgres.ControlInProduction && !d.signal {
+	if d.ctl.State == wal.InProduction && !d.signal {
 		took += w.tail(0, w.cfg.RecoveryMax)
 	}
 	took += s.n.slowDisk()
@@ -153,7 +153,7 @@ func (s *server) start(upstream string, local bool) {
 // lead lets a server write.
 func (s *server) lead(promoted bool) {
 	d := s.disk()
-	d.ctl.State, d.signal = postgres.ControlInProduction, false
+	d.ctl.State, d.signal = wal.InProduction, false
 	s.state, s.replayed = srvPrimary, d.end()
 	s.w.checks.primary(s.n, promoted)
 	s.setOpen(true)
@@ -173,7 +173,7 @@ func (s *server) overflow() {
 
 func (s *server) becomeStandby() {
 	w, d := s.w, s.disk()
-	d.ctl.State = postgres.ControlInArchiveRecovery
+	d.ctl.State = wal.InArchiveRecovery
 	s.state = srvStandby
 	s.catchUpReplay()
 	s.dial(0)
@@ -250,7 +250,7 @@ func (s *server) stopFast() {
 		s.hangUp()
 		s.state = srvStopping
 		s.later(w.between(10*time.Millisecond, 200*time.Millisecond), func() {
-			s.disk().ctl.State = postgres.ControlShutDownInRecovery
+			s.disk().ctl.State = wal.ShutDownInRecovery
 			s.noteReplay()
 			s.exit("stopped")
 		})
@@ -262,7 +262,7 @@ func (s *server) stopFast() {
 			s.later(w.tail(5*time.Millisecond, 3*time.Second)+s.n.slowDisk(), func() {
 				d := s.disk()
 				d.append(w.newRecord(d.tl, d.end(), 120))
-				d.ctl = postgres.ControlData{SystemID: d.ctl.SystemID, State: postgres.ControlShutDown, Checkpoint: d.end() - 120, Timeline: d.tl}
+				d.ctl = wal.ControlData{SystemID: d.ctl.SystemID, State: wal.ShutDown, Checkpoint: d.end() - 120, Timeline: d.tl}
 				d.shut = d.end()
 				w.note(s.n.index, "shutdown checkpoint ends at %s", d.end())
 				s.push()

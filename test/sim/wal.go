@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // record is one entry of the write-ahead log. Its id is unique in the world, so two logs are on one
@@ -25,7 +25,7 @@ type disk struct {
 	tl     election.Timeline
 	hist   election.History
 	signal bool // standby.signal
-	ctl    postgres.ControlData
+	ctl    wal.ControlData
 	shut   election.LSN // the end of the last shutdown checkpoint's record
 	data   string       // names this copy
 	told   election.LSN // the furthest position that a reply of this copy has named
@@ -75,7 +75,7 @@ func copyOf(src *disk) disk {
 	c.wal = slices.Clip(c.wal)
 	c.hist = slices.Clone(c.hist)
 	c.signal = true
-	c.ctl.State = postgres.ControlInArchiveRecovery
+	c.ctl.State = wal.InArchiveRecovery
 	c.ctl.MinRecoveryEndTimeline, c.ctl.MinRecoveryEnd = src.tl, src.end()
 	c.told, c.made, c.fresh = 0, false, false
 	return c

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // World is one simulated cluster and everything round it.
@@ -118,7 +118,7 @@ func (w *World) newData() string {
 // newDisk is the data of a new cluster.
 func (w *World) newDisk() disk {
 	w.systems++
-	d := disk{kind: election.DataCluster, data: w.newData(), tl: 1, ctl: postgres.ControlData{SystemID: 7_000_000_000_000_010_000 + w.systems, Timeline: 1}}
+	d := disk{kind: election.DataCluster, data: w.newData(), tl: 1, ctl: wal.ControlData{SystemID: 7_000_000_000_000_010_000 + w.systems, Timeline: 1}}
 	d.append(w.newRecord(1, 0, 20_000_000))
 	return d
 }

@@ -1,4 +1,4 @@
-package postgres
+package fsutil
 
 import (
 	"bytes"
@@ -21,21 +21,29 @@ func TestReadSmallReadsWhatReadFileReads(t *testing.T) {
 	for _, size := range []int{0, 1, 2047, 2048, 2049, 4096, 100_000} {
 		want := []byte(strings.Repeat("abcdefg", size/7+1)[:size])
 		put(want)
-		for _, most := range []int{1, 512, 2048, 5000, smallFileMax} {
-			got, err := readSmall(path, most)
+		for _, most := range []int{1, 512, 2048, 5000, SmallFileMax} {
+			got, err := ReadSmall(path, most)
 			if err != nil || !bytes.Equal(got, want[:min(size, most)]) {
 				t.Errorf("%d bytes, at most %d: got %d bytes, %v", size, most, len(got), err)
 			}
 		}
 	}
-	put(make([]byte, smallFileMax+10_000))
-	if _, err := readSmall(path, 1<<30); err == nil {
+	put(make([]byte, SmallFileMax+10_000))
+	if _, err := ReadSmall(path, 1<<30); err == nil {
 		t.Error("a file beyond the bound was read")
 	}
-	if _, err := readSmall(filepath.Join(dir, "none"), 10); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := ReadSmall(filepath.Join(dir, "none"), 10); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("unexpected %v", err)
 	}
-	if _, err := readSmall(dir, 10); err == nil {
+	if _, err := ReadSmall(dir, 10); err == nil {
 		t.Error("a directory was read")
+	}
+}
+
+func TestStateDirInsideTheDataDirIsRefused(t *testing.T) {
+	for dir, ok := range map[string]bool{"/d/data/x": false, "/d/data": false, "/d/data.pgha": true, "/d/..data": true} {
+		if got := !Inside(dir, "/d/data"); got != ok {
+			t.Errorf("%s: %v", dir, got)
+		}
 	}
 }

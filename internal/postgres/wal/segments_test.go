@@ -1,4 +1,4 @@
-package postgres
+package wal
 
 import "testing"
 
@@ -15,7 +15,7 @@ func TestSegmentNamesAreRead(t *testing.T) {
 		{"000000020000000000000005.partial", 0, 0, false},
 		{"archive_status", 0, 0, false},
 	} {
-		tl, number, ok := parseSegmentName(r.name, 16<<20)
+		tl, number, ok := ParseFileName(r.name, 16<<20)
 		if uint32(tl) != r.tl || uint64(number) != r.number || ok != r.ok {
 			t.Errorf("%s: got timeline %d, segment %d, %v", r.name, tl, number, ok)
 		}

@@ -1,4 +1,4 @@
-package postgres
+package wal
 
 import (
 	"encoding/binary"
@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math"
+	"path/filepath"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // ControlState is the state in pg_control.
@@ -15,13 +17,13 @@ type ControlState uint32
 
 // The states of pg_control, as PostgreSQL numbers them.
 const (
-	ControlStartup            ControlState = iota
-	ControlShutDown                        // clean shutdown of a primary
-	ControlShutDownInRecovery              // clean shutdown of a standby
-	ControlShuttingDown                    // shutdown checkpoint under way, or died in it
-	ControlInCrashRecovery
-	ControlInArchiveRecovery // a standby that runs, or died
-	ControlInProduction      // a primary that runs, or died
+	Startup            ControlState = iota
+	ShutDown                        // clean shutdown of a primary
+	ShutDownInRecovery              // clean shutdown of a standby
+	ShuttingDown                    // shutdown checkpoint under way, or died in it
+	InCrashRecovery
+	InArchiveRecovery // a standby that runs, or died
+	InProduction      // a primary that runs, or died
 )
 
 // String is the word that pg_controldata prints.
@@ -99,12 +101,12 @@ func controlCRCOffset(version uint32) (int, bool) {
 
 // Control reads global/pg_control directly, without a child process. The server rewrites the
 // file in place, so a reading can be torn: the checksum tells, and it is read again.
-func (s *Server) Control() (ControlData, error) {
-	path := s.inData("global", "pg_control")
+func ReadControl(dataDir string) (ControlData, error) {
+	path := filepath.Join(dataDir, "global", "pg_control")
 	var err error
 	for range 5 {
 		var raw []byte
-		if raw, err = readSmall(path, ctlMaxSize); err != nil {
+		if raw, err = fsutil.ReadSmall(path, ctlMaxSize); err != nil {
 			return ControlData{}, fmt.Errorf("%w: %w", ErrControl, err)
 		}
 		var c ControlData
@@ -160,4 +162,22 @@ func parseControl(b []byte) (ControlData, error) {
 		WALSegmentSize:         le.Uint32(b[ctlWALSegSize:]),
 		DataChecksums:          le.Uint32(b[ctlChecksums:]) != 0,
 	}, nil
+}
+
+// checkpointSegment is the file of the last checkpoint. fresh: that is the first record in it.
+func (c ControlData) CheckpointSegment() (name string, fresh bool) {
+	at, size := uint64(c.Checkpoint), uint64(c.WALSegmentSize)
+	return FileName(c.Timeline, at, size), at%size == LongHeaderSize
+}
+
+// CanRewind says whether the data directory meets pg_rewind's condition (row H-080).
+func (c ControlData) CanRewind() bool { return c.DataChecksums || c.WALLogHints }
+
+// demands are the least values with which a standby replays the log of the primary that wrote this.
+func (c ControlData) StandbyMinimums() map[string]int {
+	return map[string]int{
+		"max_connections": c.MaxConnections, "max_prepared_transactions": c.MaxPreparedXacts,
+		"max_locks_per_transaction": c.MaxLocksPerXact, "max_worker_processes": c.MaxWorkerProcesses,
+		"max_wal_senders": c.MaxWALSenders,
+	}
 }

@@ -1,0 +1,122 @@
+// Package fsutil provides the file system primitives that the postgres packages share.
+package fsutil
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// fsync makes a file durable, or the entries of a directory.
+func Sync(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	err = f.Sync()
+	return errors.Join(err, f.Close())
+}
+
+// removeDurably deletes one file; a missing one is no error.
+func Remove(path string) error {
+	err := os.Remove(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return Sync(filepath.Dir(path))
+}
+
+// inTurn does one thing after the other until one fails.
+func Sequence(steps ...func() error) error {
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// smallFileMax is far more than any file that is read whole at every look at the server.
+const SmallFileMax = 1 << 20
+
+// readSmall reads a regular file, at most n bytes of it, as os.ReadFile does. It is for what is read at
+// every look at an idle server: os.ReadFile first offers the descriptor to the poller, in vain, which
+// more than doubles the system calls.
+func ReadSmall(path string, n int) ([]byte, error) {
+	fail := func(op string, err error) ([]byte, error) {
+		return nil, &fs.PathError{Op: op, Path: path, Err: err}
+	}
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	for errors.Is(err, unix.EINTR) {
+		fd, err = unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	}
+	if err != nil {
+		return fail("open", err)
+	}
+	defer func() { _ = unix.Close(fd) }()
+	buf := make([]byte, min(n, 2048))
+	for have := 0; ; {
+		got, err := unix.Read(fd, buf[have:])
+		switch {
+		case errors.Is(err, unix.EINTR):
+			continue
+		case err != nil:
+			return fail("read", err)
+		case got == 0, have+got == n:
+			return buf[:have+got], nil
+		}
+		have += got
+		if have > SmallFileMax {
+			return fail("read", fmt.Errorf("longer than %d bytes", SmallFileMax))
+		}
+		if have == len(buf) {
+			buf = append(buf, make([]byte, min(len(buf), n-len(buf)))...)
+		}
+	}
+}
+
+// inside says whether path is dir or lies below it.
+func Inside(path, dir string) bool {
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && rel != ".." && !strings.HasPrefix(rel, "../")
+}
+
+// copyFile copies one file durably; give says whose it is to be. The directory is the caller's to sync.
+func CopyFile(from, to string, give func(*os.File) error) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = in.Close() }()
+	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, give(out), out.Sync(), out.Close())
+}
+
+func EmptyDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if e.Name() == "lost+found" {
+			continue
+		}
+		if err := os.RemoveAll(filepath.Join(dir, e.Name())); err != nil {
+			return err
+		}
+	}
+	return Sync(dir)
+}

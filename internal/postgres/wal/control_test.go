@@ -1,0 +1,140 @@
+package wal
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+func TestMain(m *testing.M) { pgtest.Main(m) }
+
+// controlText is what pg_controldata says, by label.
+func controlText(t *testing.T, dataDir string) map[string]string {
+	t.Helper()
+	m := map[string]string{}
+	for line := range strings.SplitSeq(pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_controldata"), "-D", dataDir), "\n") {
+		if k, v, ok := strings.Cut(line, ":"); ok {
+			m[k] = strings.TrimSpace(v)
+		}
+	}
+	return m
+}
+
+func TestControlDataAgreesWithPgControldata(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t, "max_connections=37", "max_worker_processes=9", "max_wal_senders=7",
+		"max_prepared_transactions=3", "max_locks_per_transaction=71", "track_commit_timestamp=on", "wal_level=logical")
+	check := func() ControlData {
+		t.Helper()
+		c, err := ReadControl(pg.DataDir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := controlText(t, pg.DataDir)
+		for label, got := range map[string]string{
+			"Database system identifier":         fmt.Sprint(c.SystemID),
+			"Database cluster state":             c.State.String(),
+			"Latest checkpoint location":         c.Checkpoint.String(),
+			"Latest checkpoint's TimeLineID":     fmt.Sprint(c.Timeline),
+			"Minimum recovery ending location":   c.MinRecoveryEnd.String(),
+			"Min recovery ending loc's timeline": fmt.Sprint(c.MinRecoveryEndTimeline),
+			"wal_log_hints setting":              map[bool]string{true: "on", false: "off"}[c.WALLogHints],
+			"max_connections setting":            fmt.Sprint(c.MaxConnections),
+			"max_worker_processes setting":       fmt.Sprint(c.MaxWorkerProcesses),
+			"max_wal_senders setting":            fmt.Sprint(c.MaxWALSenders),
+			"max_prepared_xacts setting":         fmt.Sprint(c.MaxPreparedXacts),
+			"max_locks_per_xact setting":         fmt.Sprint(c.MaxLocksPerXact),
+			"WAL block size":                     fmt.Sprint(c.WALBlockSize),
+			"Bytes per WAL segment":              fmt.Sprint(c.WALSegmentSize),
+			"Data page checksum version":         map[bool]string{true: "1", false: "0"}[c.DataChecksums],
+		} {
+			if w, ok := want[label]; !ok || w != got {
+				t.Errorf("%s: got %s, pg_controldata says %q", label, got, w)
+			}
+		}
+		return c
+	}
+	if c := check(); c.State != InProduction || c.MaxConnections != 37 {
+		t.Errorf("%+v", c)
+	}
+	pg.Stop()
+	if c := check(); c.State != ShutDown {
+		t.Errorf("%+v", c)
+	}
+	if err := os.WriteFile(filepath.Join(pg.DataDir, "standby.signal"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	pg.Restart(t)
+	pg.SQL(t, "CHECKPOINT")
+	if c := check(); c.State != InArchiveRecovery {
+		t.Errorf("%+v", c)
+	}
+	pg.Stop()
+	if c := check(); c.State != ShutDownInRecovery || c.MinRecoveryEnd == 0 {
+		t.Errorf("%+v", c)
+	}
+}
+
+// This one needs no pg_controldata, so it can run with any version's server alone.
+func TestControlDataHoldsTheSettingsOfTheLastRun(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t, "max_connections=41", "max_worker_processes=11", "max_wal_senders=6",
+		"max_prepared_transactions=4", "max_locks_per_transaction=73", "track_commit_timestamp=on", "wal_level=logical")
+	id := pg.SQL(t, "SELECT system_identifier FROM pg_control_system()")
+	pg.Stop()
+	c, err := ReadControl(pg.DataDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if end, err := ShutdownCheckpointEnd(filepath.Join(pg.DataDir, "pg_wal"), c); err != nil || end <= c.Checkpoint {
+		t.Errorf("shutdown checkpoint at %s ends at %s: %v", c.Checkpoint, end, err)
+	}
+	want := ControlData{
+		SystemID: c.SystemID, State: ShutDown, Checkpoint: c.Checkpoint, Timeline: 1, WALLogHints: true,
+		MaxConnections: 41, MaxWorkerProcesses: 11, MaxWALSenders: 6, MaxPreparedXacts: 4, MaxLocksPerXact: 73,
+		WALBlockSize: 8192, WALSegmentSize: 16 << 20, DataChecksums: true,
+	}
+	if fmt.Sprint(int64(c.SystemID)) != id || c != want {
+		t.Errorf("system %s\n got %+v\nwant %+v", id, c, want)
+	}
+}
+
+func TestControlDataIsNotBelievedWithoutItsChecksum(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t)
+	path := filepath.Join(pg.DataDir, "global", "pg_control")
+	pg.Stop()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, change := range map[string]func([]byte) []byte{
+		"one bit":     func(b []byte) []byte { b[ctlCheckpoint] ^= 1; return b },
+		"torn":        func(b []byte) []byte { clear(b[128:]); return b },
+		"short":       func(b []byte) []byte { return b[:200] },
+		"empty":       func([]byte) []byte { return nil },
+		"new version": func(b []byte) []byte { binary.LittleEndian.PutUint32(b[ctlVersion:], 9900); return b },
+	} {
+		changed := change(append([]byte(nil), b...))
+		if err := os.WriteFile(path, changed, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if c, err := ReadControl(pg.DataDir); !errors.Is(err, ErrControl) {
+			t.Errorf("%s: %+v, %v", name, c, err)
+		}
+	}
+}
+
+func FuzzParseControlNeverPanics(f *testing.F) {
+	seed := make([]byte, ctlMaxSize)
+	binary.LittleEndian.PutUint32(seed[ctlVersion:], 1300)
+	f.Add(seed)
+	f.Add([]byte("short"))
+	f.Fuzz(func(_ *testing.T, b []byte) { _, _ = parseControl(b) })
+}

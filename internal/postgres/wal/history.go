@@ -1,0 +1,60 @@
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// walSpan is a timeline and where it begins.
+type Span struct {
+	Timeline election.Timeline
+	Begin    election.LSN
+}
+
+// spans lists timelines with where they begin, oldest first.
+func Spans(tl election.Timeline, h election.History) []Span {
+	var out []Span
+	begin := election.LSN(0)
+	for _, e := range h {
+		out = append(out, Span{e.Timeline, begin})
+		begin = e.Switch
+	}
+	return append(out, Span{tl, begin})
+}
+
+// ParseHistory reads the text of a history file: a line "parent<TAB>switch point<TAB>reason" for
+// each ancestor. Timelines and switch points must rise, and stay below the timeline itself.
+func ParseHistory(tl election.Timeline, text string) (election.History, error) {
+	var h election.History
+	for n, line := range strings.Split(text, "\n") {
+		line = strings.TrimSpace(line)
+		if line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		var e election.HistoryEntry
+		var at string
+		_, err := fmt.Sscan(line, &e.Timeline, &at)
+		if err == nil {
+			e.Switch, err = election.ParseLSN(at)
+		}
+		switch {
+		case err != nil:
+			err = fmt.Errorf("want a timeline and a position: %w", err)
+		case e.Timeline == 0 || e.Timeline >= tl:
+			err = fmt.Errorf("timeline %d cannot be an ancestor", e.Timeline)
+		case len(h) > 0 && (e.Timeline <= h[len(h)-1].Timeline || e.Switch < h[len(h)-1].Switch):
+			err = errors.New("out of order")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("history of timeline %d: line %d: %w", tl, n+1, err)
+		}
+		if words := strings.SplitN(line, "\t", 3); len(words) == 3 {
+			e.Reason = words[2]
+		}
+		h = append(h, e)
+	}
+	return h, nil
+}

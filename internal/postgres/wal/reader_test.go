@@ -1,0 +1,137 @@
+package wal
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+// dumpLine is what pg_waldump prints for one record.
+var dumpLine = regexp.MustCompile(`rmgr: (\S+)\s+len \(rec/tot\):\s*\d+/\s*(\d+), tx:\s*(\d+), lsn: ([0-9A-F]+/[0-9A-F]+), prev ([0-9A-F]+/[0-9A-F]+), desc: (\S+)`)
+
+// compareWithWaldump reads the log with both, from a position on, and returns how many records
+// and how many of them cross a page.
+func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from election.LSN) (records, crossing int) {
+	t.Helper()
+	r, err := NewReader(filepath.Join(dataDir, "pg_wal"), c, c.Timeline, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	end, err := ShutdownCheckpointEnd(filepath.Join(dataDir, "pg_wal"), c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_waldump"), "-p", filepath.Join(dataDir, "pg_wal"),
+		"-t", strconv.Itoa(int(c.Timeline)), "-s", from.String(), "-e", end.String())
+	commits := 0
+	last := Record{End: from}
+	for line := range strings.SplitSeq(out, "\n") {
+		m := dumpLine.FindStringSubmatch(line)
+		if m == nil {
+			continue
+		}
+		records++
+		rec, err := r.Record(last.End)
+		if err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		at, err1 := election.ParseLSN(m[4])
+		prev, err2 := election.ParseLSN(m[5])
+		if err1 != nil || err2 != nil || rec.Start != at || rec.Prev != prev || strconv.Itoa(int(rec.XID)) != m[3] {
+			t.Fatalf("record %+v, pg_waldump says %s", rec, line)
+		}
+		if uint64(rec.Start)/8192 != uint64(rec.End-1)/8192 {
+			crossing++
+		}
+		if rec.isCommit() != (m[1] == "Transaction" && (strings.HasPrefix(m[6], "COMMIT") || strings.HasPrefix(m[6], "PREPARE"))) {
+			t.Fatalf("commit or not: %s", line)
+		}
+		if rec.isCommit() {
+			commits++
+		}
+		last = rec
+	}
+	if last.Start != c.Checkpoint || last.End != end {
+		t.Fatalf("last record %+v, want the shutdown checkpoint at %s ending at %s", last, c.Checkpoint, end)
+	}
+	scan, err := r.Scan(from, 0, 1<<40)
+	if err != nil || scan.End != end || scan.Records != records || scan.Commits != commits {
+		t.Fatalf("scan %+v, %v; want end %s, %d records, %d commits", scan, err, end, records, commits)
+	}
+	return records, crossing
+}
+
+func TestShutdownCheckpointEndAgreesWithPgWaldump(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t, "autovacuum=off", "max_prepared_transactions=5", "wal_keep_size=128MB")
+	from, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	pg.SQL(t, "CREATE TABLE t AS SELECT i, repeat('z', 300) AS v FROM generate_series(1, 3000) i")
+	pg.SQL(t, "BEGIN; INSERT INTO t VALUES (0, 'a'); PREPARE TRANSACTION 'p'")
+	pg.SQL(t, "COMMIT PREPARED 'p'")
+	pg.SQL(t, "BEGIN; INSERT INTO t VALUES (0, 'b'); ROLLBACK")
+	pg.SQL(t, "SELECT pg_switch_wal()")
+	pg.SQL(t, "INSERT INTO t VALUES (1, repeat(md5('q'), 5000))")
+	pg.Stop()
+	c, err := ReadControl(pg.DataDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	records, crossing := compareWithWaldump(t, pg.DataDir, c, from)
+	if records < 3000 || crossing < 50 {
+		t.Errorf("only %d records, %d across pages: the test shows nothing", records, crossing)
+	}
+}
+
+// The shutdown checkpoint record is made to cross a page boundary, by filling the page before
+// with records of known length until it must.
+func TestShutdownCheckpointEndAcrossAPageBoundary(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t, "autovacuum=off", "bgwriter_lru_maxpages=0", "checkpoint_timeout=1d")
+	seen := ""
+	for range 12 {
+		// The record takes 114 bytes: it must start within that of the page's end. What the
+		// shutdown itself writes before it is measured by the round before.
+		for try := 0; ; try++ {
+			at, err := election.ParseLSN(pg.SQL(t, "SELECT pg_current_wal_insert_lsn()"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			left := 8192 - int(at)%8192
+			if left < 100 && left > 24 || try > 200 {
+				break
+			}
+			size := min(max(left-140, 8), 2000)
+			pg.SQL(t, fmt.Sprintf("SELECT pg_logical_emit_message(false, 'x', repeat('x', %d))", size))
+		}
+		pg.Stop()
+		c, err := ReadControl(pg.DataDir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		compareWithWaldump(t, pg.DataDir, c, c.Checkpoint)
+		end, err := ShutdownCheckpointEnd(filepath.Join(pg.DataDir, "pg_wal"), c)
+		if err != nil {
+			t.Fatal(err)
+		}
+		seen += fmt.Sprintf("%s..%s ", c.Checkpoint, end)
+		pg.Restart(t)
+		if uint64(c.Checkpoint)/8192 != uint64(end-1)/8192 {
+			// The server's own word for where the record ended: the next record starts behind it.
+			next, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
+			if err != nil || next != c.Checkpoint {
+				t.Fatalf("%s, %v", next, err)
+			}
+			return
+		}
+	}
+	t.Fatalf("no checkpoint record crossed a page: %s", seen)
+}

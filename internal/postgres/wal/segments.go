@@ -1,0 +1,138 @@
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// walFileName is the name of the segment file that holds a position.
+func FileName(tl election.Timeline, at, segSize uint64) string {
+	seg, perID := at/segSize, (uint64(1)<<32)/segSize
+	return fmt.Sprintf("%08X%08X%08X", uint32(tl), seg/perID, seg%perID)
+}
+
+// parseSegmentName reads the name of a WAL file: timeline, and segment counted from the log's begin.
+func ParseFileName(name string, size election.LSN) (election.Timeline, election.LSN, bool) {
+	if len(name) != 24 {
+		return 0, 0, false
+	}
+	tl, err1 := strconv.ParseUint(name[:8], 16, 32)
+	number, err2 := strconv.ParseUint(name[8:], 16, 64) // as many segments as make 4 GB, and those of the rest
+	if err1 != nil || err2 != nil {
+		return 0, 0, false
+	}
+	return election.Timeline(tl), election.LSN(number>>32)*(1<<32/size) + election.LSN(uint32(number)), true
+}
+
+// walMender looks at the segments that several timelines have.
+type Segments struct {
+	dir     string
+	control ControlData
+	Files   map[election.Timeline][]uint64 // segment numbers, sorted
+}
+
+// ListSegments lists the segment files in dir, which is a pg_wal directory.
+func ListSegments(dir string, c ControlData) (*Segments, error) {
+	m := &Segments{dir: dir, control: c, Files: map[election.Timeline][]uint64{}}
+	if m.control.WALSegmentSize == 0 {
+		return nil, errors.New("pg_control names no segment size")
+	}
+	entries, err := os.ReadDir(m.dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries { // sorted by name
+		if tl, n, ok := ParseFileName(e.Name(), election.LSN(m.control.WALSegmentSize)); ok {
+			m.Files[tl] = append(m.Files[tl], uint64(n))
+		}
+	}
+	return m, nil
+}
+
+// Names returns the file names of the segments of a timeline, oldest first.
+func (m *Segments) Names(tl election.Timeline) []string {
+	size := uint64(m.control.WALSegmentSize)
+	var out []string
+	for _, n := range m.Files[tl] {
+		out = append(out, FileName(tl, n*size, size))
+	}
+	return out
+}
+
+// ahead says that the log here ends before the point at which its newest timeline in a history was left.
+func (m *Segments) EndsBefore(h election.History) (bool, error) {
+	for _, e := range slices.Backward(h) {
+		files := m.Files[e.Timeline]
+		if len(files) == 0 {
+			continue
+		}
+		known := max(m.control.Checkpoint, m.control.MinRecoveryEnd)
+		from := max(files[0], uint64(known)/uint64(m.control.WALSegmentSize))
+		end, err := m.end(e.Timeline, from, e.Switch)
+		return max(end, known) < e.Switch, err
+	}
+	return false, nil
+}
+
+// torn finds the ancestor that has all segments of the timeline, and more of the log; zero: none. It says
+// too whether the ancestor's log reaches to where the timelines part.
+func (m *Segments) Torn(tl election.Timeline, h election.History) (by election.Timeline, reached bool, err error) {
+	first := m.Files[tl][0]
+	for _, e := range slices.Backward(h) {
+		covered := !slices.ContainsFunc(m.Files[tl], func(n uint64) bool { return !slices.Contains(m.Files[e.Timeline], n) })
+		if !covered {
+			continue
+		}
+		its, err := m.end(e.Timeline, first, e.Switch)
+		if err != nil {
+			return 0, false, err
+		}
+		own, err := m.end(tl, first, min(its, e.Switch))
+		if err != nil {
+			return 0, false, err
+		}
+		if own < min(its, e.Switch) {
+			return e.Timeline, its >= e.Switch, nil
+		}
+	}
+	return 0, false, nil
+}
+
+// end is where the log in the files of one timeline ends, from a segment on; it looks no further than
+// to enough.
+func (m *Segments) end(tl election.Timeline, segment uint64, enough election.LSN) (election.LSN, error) {
+	r, err := NewReader(m.dir, m.control, tl, nil) // these files and no others
+	if err != nil {
+		return 0, err
+	}
+	end := election.LSN(segment * r.segSize)
+	for at := uint64(end); slices.Contains(m.Files[tl], at/r.segSize) && election.LSN(at) < enough; at += r.block {
+		p, header, err := r.page(at)
+		if errors.Is(err, ErrNoRecord) {
+			break
+		}
+		if err != nil {
+			return 0, err
+		}
+		end = max(end, r.lastIn(at, p, header))
+	}
+	return end, nil
+}
+
+// lastIn is the end of the last whole record that begins in a page; its beginning if none does.
+func (r *Reader) lastIn(at uint64, page []byte, header uint64) election.LSN {
+	end := election.LSN(at)
+	for pos := at + firstIn(page, header); pos < at+r.block; {
+		rec, err := r.Record(election.LSN(pos))
+		if err != nil {
+			break
+		}
+		end, pos = rec.End, uint64(rec.End)
+	}
+	return end
+}

@@ -1,8 +1,6 @@
 package restapi
 
 import (
-	"crypto/aes"
-	"crypto/cipher"
 	"crypto/pbkdf2"
 	"crypto/sha1" //nolint:gosec // the default PRF of PBKDF2 in old key files
 	"crypto/sha256"
@@ -14,6 +12,9 @@ import (
 	"errors"
 	"fmt"
 	"hash"
+	"sync"
+
+	"github.com/youmark/pkcs8"
 )
 
 // decryptKey returns the PEM of a private key without its encryption: the PKCS #8 form that
@@ -43,22 +44,38 @@ func decryptKey(data []byte, password string) ([]byte, error) {
 			plain.Bytes, err = decryptPKCS8(block.Bytes, password)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("decrypt private key: %w", err)
+			return nil, fmt.Errorf("could not decrypt the private key (wrong password, damaged file or unsupported encryption): %w", err)
 		}
 		return pem.EncodeToMemory(plain), nil
 	}
 }
 
-type encryptedKey struct {
-	Algorithm pkix.AlgorithmIdentifier
-	Data      []byte
+// decryptPKCS8 decrypts an encrypted PKCS #8 key and returns it in DER form.
+func decryptPKCS8(der []byte, password string) (plain []byte, err error) {
+	// The library panics if the IV or the ciphertext has an invalid length.
+	defer func() {
+		if r := recover(); r != nil {
+			plain, err = nil, fmt.Errorf("malformed key: %v", r)
+		}
+	}()
+	registerPBKDF2()
+	key, err := pkcs8.ParsePKCS8PrivateKey(der, []byte(password))
+	if err != nil {
+		return nil, err
+	}
+	return x509.MarshalPKCS8PrivateKey(key)
 }
 
-type pbes2Params struct {
-	KDF    pkix.AlgorithmIdentifier
-	Cipher pkix.AlgorithmIdentifier
-}
+// registerPBKDF2 replaces the library's PBKDF2, which lacks HMAC-SHA512 and does not limit the iteration count.
+var registerPBKDF2 = sync.OnceFunc(func() { //nolint:gochecknoglobals // the library's registry is global
+	oid := asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 5, 12}
+	pkcs8.RegisterKDF(oid, func() pkcs8.KDFParameters { return new(pbkdf2Params) })
+})
 
+// maxIterations keeps a damaged file from hanging the agent. OpenSSL writes 2048 or 600000.
+const maxIterations = 10_000_000
+
+// pbkdf2Params is PBKDF2-params of RFC 8018.
 type pbkdf2Params struct {
 	Salt       []byte
 	Iterations int
@@ -66,66 +83,21 @@ type pbkdf2Params struct {
 	PRF        pkix.AlgorithmIdentifier `asn1:"optional"`
 }
 
-var errKeyFormat = errors.New("this kind of encryption is not supported (want PBES2 with PBKDF2 and AES-CBC)")
-
-// maxIterations keeps a broken file from hanging the agent; OpenSSL writes 2048 or 600000.
-const maxIterations = 10_000_000
-
-// decryptPKCS8 undoes PBES2 (RFC 8018) with PBKDF2 and AES in CBC mode.
-func decryptPKCS8(der []byte, password string) ([]byte, error) {
-	var outer encryptedKey
-	if _, err := asn1.Unmarshal(der, &outer); err != nil {
-		return nil, err
+// DeriveKey implements pkcs8.KDFParameters.
+func (p *pbkdf2Params) DeriveKey(password []byte, size int) ([]byte, error) {
+	if p.Iterations < 1 || p.Iterations > maxIterations {
+		return nil, fmt.Errorf("PBKDF2 iteration count %d is out of range", p.Iterations)
 	}
-	if outer.Algorithm.Algorithm.String() != "1.2.840.113549.1.5.13" {
-		return nil, errKeyFormat
+	var prf func() hash.Hash
+	switch p.PRF.Algorithm.String() {
+	case "", "1.2.840.113549.2.7":
+		prf = sha1.New
+	case "1.2.840.113549.2.9":
+		prf = sha256.New
+	case "1.2.840.113549.2.11":
+		prf = sha512.New
+	default:
+		return nil, errors.New("PBKDF2 must use HMAC with SHA-1, SHA-256 or SHA-512")
 	}
-	var params pbes2Params
-	if _, err := asn1.Unmarshal(outer.Algorithm.Parameters.FullBytes, &params); err != nil {
-		return nil, err
-	}
-	if params.KDF.Algorithm.String() != "1.2.840.113549.1.5.12" {
-		return nil, errKeyFormat
-	}
-	var kdf pbkdf2Params
-	if _, err := asn1.Unmarshal(params.KDF.Parameters.FullBytes, &kdf); err != nil {
-		return nil, err
-	}
-	keyLen := map[string]int{
-		"2.16.840.1.101.3.4.1.2": 16, "2.16.840.1.101.3.4.1.22": 24, "2.16.840.1.101.3.4.1.42": 32,
-	}[params.Cipher.Algorithm.String()]
-	prf := map[string]func() hash.Hash{
-		"": sha1.New, "1.2.840.113549.2.7": sha1.New, "1.2.840.113549.2.9": sha256.New, "1.2.840.113549.2.11": sha512.New,
-	}[kdf.PRF.Algorithm.String()]
-	if keyLen == 0 || prf == nil || kdf.Iterations < 1 || kdf.Iterations > maxIterations {
-		return nil, errKeyFormat
-	}
-	var iv []byte
-	if _, err := asn1.Unmarshal(params.Cipher.Parameters.FullBytes, &iv); err != nil {
-		return nil, err
-	}
-	key, err := pbkdf2.Key(prf, password, kdf.Salt, kdf.Iterations, keyLen)
-	if err != nil {
-		return nil, err
-	}
-	return decryptCBC(key, iv, outer.Data)
-}
-
-var errKeyPassword = errors.New("wrong password, or the file is damaged")
-
-func decryptCBC(key, iv, data []byte) ([]byte, error) {
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return nil, err
-	}
-	if len(iv) != block.BlockSize() || len(data) == 0 || len(data)%block.BlockSize() != 0 {
-		return nil, errKeyPassword
-	}
-	plain := make([]byte, len(data))
-	cipher.NewCBCDecrypter(block, iv).CryptBlocks(plain, data)
-	pad := int(plain[len(plain)-1])
-	if pad < 1 || pad > block.BlockSize() {
-		return nil, errKeyPassword
-	}
-	return plain[:len(plain)-pad], nil
+	return pbkdf2.Key(prf, string(password), p.Salt, p.Iterations, size)
 }

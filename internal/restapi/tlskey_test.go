@@ -1,9 +1,12 @@
 package restapi
 
 import (
+	"encoding/asn1"
+	"encoding/pem"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -32,6 +35,32 @@ func TestEncryptedKeysAreRead(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestDecryptKey_ReportsWrongPasswordAndDamage(t *testing.T) {
+	_, keyFile := newAuthority(t, "ca").issue(t, "server", 5)
+	good, err := exec.Command("openssl", "pkcs8", "-topk8", "-v2", "aes-256-cbc", "-in", keyFile, "-passout", "pass:right").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	block, _ := pem.Decode(good)
+	var key struct {
+		Algorithm asn1.RawValue
+		Data      []byte
+	}
+	if _, err := asn1.Unmarshal(block.Bytes, &key); err != nil {
+		t.Fatal(err)
+	}
+	key.Data = key.Data[1:] // no longer a multiple of the block size
+	if block.Bytes, err = asn1.Marshal(key); err != nil {
+		t.Fatal(err)
+	}
+	for password, data := range map[string][]byte{"wrong": good, "right": pem.EncodeToMemory(block)} {
+		_, err := decryptKey(data, password)
+		if err == nil || !strings.Contains(err.Error(), "wrong password, damaged file") {
+			t.Errorf("password %q: got %v", password, err)
+		}
 	}
 }
 

@@ -75,11 +75,11 @@ linters:
             - github.com/pgha/pgha/internal/fencer$
             - github.com/pgha/pgha/internal/postgres$
             - github.com/pgha/pgha/internal/postgres/wal$
-        # The fencer must be small enough to be read whole: no etcd, no SQL, no logger.
-        fencer-small:
+        # The fencer must stay auditable: no etcd, no SQL, no logging library.
+        fencer-imports:
           list-mode: strict
-          files: ["**/internal/fencer/*.go", "!$test"]
-          allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer/wire]
+          files: ["**/internal/fencer/**", "!$test"]
+          allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer]
         problem-alone:
           list-mode: strict
           files: ["**/internal/problem/*.go", "!$test"]

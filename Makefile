@@ -29,7 +29,7 @@ STAGE := tools/stage.sh
 RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./internal/restapi/... \
 	./internal/config/... ./internal/dcs ./internal/dcs/memory/...
 # These take the longest, and go tests packages in the order given.
-LONGEST_PKGS := ./internal/postgres ./internal/fencer ./internal/dcs/etcd
+LONGEST_PKGS := ./internal/postgres ./internal/fencer/daemon ./internal/dcs/etcd
 SIM_PKGS := ./test/sim/...
 # Tests with real servers keep their data in memory where there is enough: each fresh copy has the kernel write out
 # the file system that it shares with all others.

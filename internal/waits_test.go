@@ -30,7 +30,7 @@ func waits() []wait {
 		{row: "the agent's own log"},
 		{row: "a checkpoint before", bounds: "member.FastPatience", test: whole},
 		{row: "`pghactl restart`", bounds: "agent.restartPatience", test: whole},
-		{row: "a clean shutdown", bounds: "fencer.defaultStopTimeout"},
+		{row: "a clean shutdown", bounds: "daemon.defaultStopTimeout"},
 		{row: "a standby's receiver that looks up"},
 		{row: "a standby's receiver that has no connection"},
 		{row: "etcd, when an agent"},

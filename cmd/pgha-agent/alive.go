@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -25,7 +26,7 @@ func beat(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Lo
 	if pipe == nil && (err != nil || watched == 0) {
 		return
 	}
-	tick := time.NewTicker(fencer.BeatEvery)
+	tick := time.NewTicker(fencerd.BeatEvery)
 	defer tick.Stop()
 	for {
 		if st := node.State(); node.Now() < st.NextLoop+st.TTL {

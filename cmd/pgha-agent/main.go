@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
 )
 
@@ -32,7 +33,7 @@ func main() {
 func runFencer(args []string) error {
 	log := logging.NewStderr(handedDownLog())
 	defer logging.Flush(log)
-	return fencer.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
+	return fencerd.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
 }
 
 // exitError carries the exit code of a process that has said all it had to say.

@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
@@ -166,8 +167,8 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	if err := handDownLog(c.Log); err != nil {
 		return err
 	}
-	code, err := fencer.RunInit(ctx, fencer.InitOptions{
-		ServerOptions: fencer.ServerOptions{
+	code, err := fencerd.RunInit(ctx, fencerd.InitOptions{
+		ServerOptions: fencerd.ServerOptions{
 			Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir, UID: who.uid, GID: who.gid,
 			Version: buildinfo.Version(), Log: slog.New(slogHandler{log.Named("fencer")}),
 		},

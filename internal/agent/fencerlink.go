@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/fencer"
-	"github.com/pgha/pgha/internal/fencer/wire"
+	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -39,12 +39,12 @@ type fencerLink struct {
 	// makesWay is the fencer that was asked to leave to another one, which it starts.
 	makesWay atomic.Int64
 	// started is where the server listens that this agent started last; nil: as in opt.
-	started atomic.Pointer[wire.Endpoint]
+	started atomic.Pointer[netfence.Endpoint]
 }
 
 // wireOf is the port that the fencer is to close for a server that is started with these arguments. The configuration does not say so: a
 // reload may have changed it since they were made.
-func (l *fencerLink) wireOf(args []string) wire.Endpoint {
+func (l *fencerLink) wireOf(args []string) netfence.Endpoint {
 	e := fencer.ListensAt(postgres.ListensBy(args))
 	if l.opt.Wire.IsZero() || e.IsZero() {
 		return l.opt.Wire

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
-	"github.com/pgha/pgha/internal/fencer/wire"
+	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -39,7 +39,7 @@ type serverRun struct {
 	scripts *callbacks
 	ownLog  *ownLog
 	fencer  runFencer
-	wire    func(args []string) wire.Endpoint
+	wire    func(args []string) netfence.Endpoint
 
 	starting atomic.Pointer[postgres.StartLog] // of the last start
 }

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
 // Client is an agent's connection to its fencer. All methods may be called concurrently; a renewal
@@ -23,7 +25,7 @@ type Client struct {
 
 	mu      sync.Mutex
 	nextID  uint64
-	waiting map[uint64]chan response
+	waiting map[uint64]chan Response
 	closed  bool
 	reason  string
 
@@ -38,13 +40,13 @@ type Client struct {
 // returns ErrSuperseded if a newer agent is connected. The context bounds the whole of it.
 func Connect(ctx context.Context, opts Options, hello Hello) (*Client, State, error) {
 	if hello.Started == 0 {
-		ticks, err := processStart(os.Getpid())
+		ticks, err := sys.ProcessStartTime(os.Getpid())
 		if err != nil {
 			return nil, State{}, fmt.Errorf("connect to fencer: own start time: %w", err)
 		}
 		hello.Started = ticks
 	}
-	hello.DataDir, hello.Wire = absolute(opts.DataDir), opts.Wire
+	hello.DataDir, hello.Wire = sys.Absolute(opts.DataDir), opts.Wire
 	for began := Now(); ; {
 		c, st, err := connectOnce(ctx, opts, hello)
 		// A fencer that is just being killed still takes connections, and resets them.
@@ -71,13 +73,13 @@ func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State
 	}
 	c := &Client{
 		conn:    conn,
-		waiting: make(map[uint64]chan response),
+		waiting: make(map[uint64]chan Response),
 		events:  make(chan Event, eventsAhead),
 		gone:    make(chan struct{}),
 		quit:    make(chan struct{}),
 	}
 	c.wg.Go(c.read)
-	resp, err := c.call(ctx, request{Op: opHello, Hello: &hello})
+	resp, err := c.call(ctx, Request{Op: OpHello, Hello: &hello})
 	if err == nil && resp.State == nil {
 		err = errors.New("answer without state")
 	}
@@ -90,7 +92,7 @@ func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State
 
 // Alive asks the fencer of a run directory whether it answers, as a bystander: its agent stays connected. None is started.
 func Alive(ctx context.Context, dir string) error {
-	conn, err := dial(ctx, dir)
+	conn, err := sys.Dial(ctx, dir)
 	if err != nil {
 		return err
 	}
@@ -98,20 +100,20 @@ func Alive(ctx context.Context, dir string) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		_ = conn.SetDeadline(deadline)
 	}
-	line, err := encodeLine(request{ID: 1, Op: opState})
+	line, err := EncodeLine(Request{ID: 1, Op: OpState})
 	if err != nil {
 		return err
 	}
 	if _, err := conn.Write(line); err != nil {
 		return err
 	}
-	_, err = readLine(bufio.NewReader(conn))
+	_, err = ReadLine(bufio.NewReader(conn))
 	return err
 }
 
 // State asks the fencer what it knows.
 func (c *Client) State(ctx context.Context) (State, error) {
-	resp, err := c.call(ctx, request{Op: opState})
+	resp, err := c.call(ctx, Request{Op: OpState})
 	if err != nil {
 		return State{}, fmt.Errorf("fencer state: %w", err)
 	}
@@ -125,26 +127,26 @@ func (c *Client) State(ctx context.Context) (State, error) {
 // Until has passed, and with ErrArm if a newer token is armed or this one was ended by a strike.
 // An arm of the same number as the present one acts as a renewal.
 func (c *Client) Arm(ctx context.Context, t Token) error {
-	return c.do(ctx, request{Op: opArm, Token: &t})
+	return c.Do(ctx, Request{Op: OpArm, Token: &t})
 }
 
 // Renew moves T to until (absolute CLOCK_BOOTTIME), never backwards. Its return without error means
 // that the fencer has taken the new T over; only then does the renewal count. ErrArm: another
 // token is armed or none. ErrPast: the old T has passed, and nothing can bring it back.
 func (c *Client) Renew(ctx context.Context, arm uint64, leaderRevision int64, until time.Duration) error {
-	return c.do(ctx, request{Op: opRenew, Arm: arm, LeaderRevision: leaderRevision, Until: until})
+	return c.Do(ctx, Request{Op: OpRenew, Arm: arm, LeaderRevision: leaderRevision, Until: until})
 }
 
 // Disarm gives the token back: only when no server runs, or the running one is a standby that was
 // not told to promote. Otherwise ErrWritable. Disarming the last arm again is no error.
 func (c *Client) Disarm(ctx context.Context, arm uint64) error {
-	return c.do(ctx, request{Op: opDisarm, Arm: arm})
+	return c.Do(ctx, Request{Op: OpDisarm, Arm: arm})
 }
 
 // Start starts a postmaster and returns its process id as soon as the program runs. See StartSpec
 // for what Primary means. ErrOrphans, ErrRunning, ErrBusy, ErrArm, ErrPast.
 func (c *Client) Start(ctx context.Context, spec StartSpec) (int, error) {
-	resp, err := c.call(ctx, request{Op: opStart, Start: &spec})
+	resp, err := c.call(ctx, Request{Op: OpStart, Start: &spec})
 	if err != nil {
 		return 0, fmt.Errorf("fencer start: %w", err)
 	}
@@ -153,24 +155,24 @@ func (c *Client) Start(ctx context.Context, spec StartSpec) (int, error) {
 
 // Promote tells the running standby to promote. Arm and deadline are checked last.
 func (c *Client) Promote(ctx context.Context, arm uint64) error {
-	return c.do(ctx, request{Op: opPromote, Arm: arm})
+	return c.Do(ctx, Request{Op: OpPromote, Arm: arm})
 }
 
 // Stop signals the postmaster to shut down and returns. EventExited and EventDown follow.
 func (c *Client) Stop(ctx context.Context, mode StopMode) error {
-	return c.do(ctx, request{Op: opStop, Mode: mode})
+	return c.Do(ctx, Request{Op: OpStop, Mode: mode})
 }
 
 // Signal sends a signal to the postmaster: SIGHUP to reload, or one of the signals of Stop.
 // Others are refused, since SIGUSR1 can promote.
 func (c *Client) Signal(ctx context.Context, sig syscall.Signal) error {
-	return c.do(ctx, request{Op: opSignal, Signal: int(sig)})
+	return c.Do(ctx, Request{Op: OpSignal, Signal: int(sig)})
 }
 
 // Kill runs the down procedure and returns when no process of this server is left. The token
 // stays as it is.
 func (c *Client) Kill(ctx context.Context) error {
-	return c.do(ctx, request{Op: opKill})
+	return c.Do(ctx, Request{Op: OpKill})
 }
 
 // Promise records durably (over the death of fencer and agent, not over a reboot) that this member
@@ -178,31 +180,31 @@ func (c *Client) Kill(ctx context.Context) error {
 // becomes shorter. Only its return without error means that the record is written: a promise must not
 // be given on any other outcome, though the fencer may hold to it.
 func (c *Client) Promise(ctx context.Context, until time.Duration) error {
-	return c.do(ctx, request{Op: opPromise, Until: until})
+	return c.Do(ctx, Request{Op: OpPromise, Until: until})
 }
 
 // SetPolicy says what becomes of a writable server without a token, and of one whose deadline passes:
 // it is killed, or let be (pause mode). A deadline that passes meanwhile ends the token (EventLapsed), and
 // nothing else. The policy outlives agent and fencer, not a reboot.
 func (c *Client) SetPolicy(ctx context.Context, p Policy) error {
-	return c.do(ctx, request{Op: opPolicy, Policy: p})
+	return c.Do(ctx, Request{Op: OpPolicy, Policy: p})
 }
 
 // Adopt has the fencer look for a server that somebody else has started on the data directory, which State names then.
 func (c *Client) Adopt(ctx context.Context) error {
-	return c.do(ctx, request{Op: opAdopt})
+	return c.Do(ctx, Request{Op: OpAdopt})
 }
 
 // Shutdown asks the fencer to exit; refused with ErrRunning while a server runs.
 func (c *Client) Shutdown(ctx context.Context) error {
-	return c.do(ctx, request{Op: opShutdown})
+	return c.Do(ctx, Request{Op: OpShutdown})
 }
 
 // Replace has the fencer make way for one of the program that now lies where its own was started from,
 // with the same rights. It is refused with ErrRunning while a server runs, and for process 1 of a
 // container. Its return without error means that the next one is on its way: Connect with some Patience.
 func (c *Client) Replace(ctx context.Context) error {
-	return c.do(ctx, request{Op: opShutdown, Successor: true})
+	return c.Do(ctx, Request{Op: OpShutdown, Successor: true})
 }
 
 // Events carries what happens, in order. The last one is EventClosed, then the channel is closed.
@@ -220,19 +222,20 @@ func (c *Client) Close() error {
 	return nil
 }
 
-func (c *Client) do(ctx context.Context, req request) error {
+// Do sends a request and returns the error of its response.
+func (c *Client) Do(ctx context.Context, req Request) error {
 	if _, err := c.call(ctx, req); err != nil {
 		return fmt.Errorf("fencer %s: %w", req.Op, err)
 	}
 	return nil
 }
 
-func (c *Client) call(ctx context.Context, req request) (response, error) {
-	answer := make(chan response, 1)
+func (c *Client) call(ctx context.Context, req Request) (Response, error) {
+	answer := make(chan Response, 1)
 	c.mu.Lock()
 	if c.closed {
 		c.mu.Unlock()
-		return response{}, c.closedError()
+		return Response{}, c.closedError()
 	}
 	c.nextID++
 	req.ID = c.nextID
@@ -244,7 +247,7 @@ func (c *Client) call(ctx context.Context, req request) (response, error) {
 		c.mu.Unlock()
 	}()
 	if err := c.write(ctx, req); err != nil {
-		return response{}, err
+		return Response{}, err
 	}
 	select {
 	case resp := <-answer:
@@ -255,10 +258,10 @@ func (c *Client) call(ctx context.Context, req request) (response, error) {
 		case resp := <-answer:
 			return resp, errorFrom(resp)
 		default:
-			return response{}, c.closedError()
+			return Response{}, c.closedError()
 		}
 	case <-ctx.Done():
-		return response{}, ctx.Err()
+		return Response{}, ctx.Err()
 	}
 }
 
@@ -271,8 +274,8 @@ func (c *Client) closedError() error {
 	return fmt.Errorf("%w: %s", ErrClosed, c.reason)
 }
 
-func (c *Client) write(ctx context.Context, req request) error {
-	line, err := encodeLine(req)
+func (c *Client) write(ctx context.Context, req Request) error {
+	line, err := EncodeLine(req)
 	if err != nil {
 		return err
 	}
@@ -305,14 +308,14 @@ func (c *Client) read() {
 	reader := bufio.NewReader(c.conn)
 	reason := ""
 	for {
-		line, err := readLine(reader)
+		line, err := ReadLine(reader)
 		if err != nil {
 			if reason == "" {
 				reason = err.Error()
 			}
 			break
 		}
-		var resp response
+		var resp Response
 		if err := json.Unmarshal(line, &resp); err != nil {
 			reason = fmt.Sprintf("decode answer: %v", err)
 			_ = c.conn.Close()
@@ -342,7 +345,7 @@ func (c *Client) tell(e Event) {
 	}
 }
 
-func (c *Client) answer(resp response) {
+func (c *Client) answer(resp Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if ch, ok := c.waiting[resp.ID]; ok {

@@ -14,21 +14,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
 const (
-	socketName = "fencer.sock"
-	lockName   = "fencer.lock"
-	readyName  = "fencer.ready"
-	stateName  = "fencer.json"
-	logName    = "fencer.log"
-
-	dialEvery     = 5 * time.Millisecond
-	launchTimeout = 15 * time.Second
+	dialEvery = 5 * time.Millisecond
+	// LaunchTimeout bounds the start of a fencer.
+	LaunchTimeout = 15 * time.Second
 	relaunchAfter = 3 * time.Second
-
-	// ownProgram is the program of this process, also after its file was replaced.
-	ownProgram = "/proc/self/exe"
 )
 
 // KernelSuffices says why no fencer can work here. It takes hold of processes by pidfd, and would take a server for none without.
@@ -46,13 +40,13 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	if err := KernelSuffices(); err != nil {
 		return nil, err
 	}
-	if (owner{uid: opts.UID, gid: opts.GID}).foreign() && !mayKill() {
+	if (sys.Owner{UID: opts.UID, GID: opts.GID}).Foreign() && !sys.CanKill() {
 		return nil, errors.New("root without CAP_KILL cannot end PostgreSQL, which is another user's: leave it in CapabilityBoundingSet=, or start the agent as that user")
 	}
 	if err := makeRunDir(opts); err != nil {
 		return nil, err
 	}
-	conn, err := dial(ctx, opts.Dir)
+	conn, err := sys.Dial(ctx, opts.Dir)
 	if err == nil {
 		return conn, nil
 	}
@@ -62,7 +56,7 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	if opts.Log != nil {
 		opts.Log.Info("starting fencer", slog.String("run_dir", opts.Dir))
 	}
-	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
+	ctx, cancel := context.WithTimeout(ctx, LaunchTimeout)
 	defer cancel()
 	patience := Now() + opts.Patience
 	tick := time.NewTicker(dialEvery)
@@ -71,7 +65,7 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 		// Again after a while: the one that was started may have found the lock taken by one that
 		// was about to leave.
 		if Now() >= patience && (launched == 0 || Now()-launched > relaunchAfter) {
-			if launched == 0 && !opts.runDirTaken() && opts.dataTaken(10*lockRetry) {
+			if launched == 0 && !opts.runDirTaken() && opts.dataTaken(10*sys.LockRetryInterval) {
 				return nil, fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed) // its log alone would tell
 			}
 			if err := launch(ctx, opts); err != nil {
@@ -79,7 +73,7 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 			}
 			launched = Now()
 		}
-		conn, err = dial(ctx, opts.Dir)
+		conn, err = sys.Dial(ctx, opts.Dir)
 		if err == nil || !notListening(err) {
 			return conn, err
 		}
@@ -87,33 +81,13 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 		case <-tick.C:
 		case <-ctx.Done():
 			return nil, fmt.Errorf("started fencer does not answer (see %s): %w",
-				filepath.Join(opts.Dir, logName), err)
+				filepath.Join(opts.Dir, sys.LogName), err)
 		}
 	}
 }
 
 func notListening(err error) bool {
 	return errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.ENOENT)
-}
-
-// dial goes through a descriptor of the directory, because the path of a socket may have no more
-// than 107 bytes.
-func dial(ctx context.Context, dir string) (*net.UnixConn, error) {
-	d, err := os.Open(dir)
-	if err != nil {
-		return nil, fmt.Errorf("open run directory: %w", err)
-	}
-	defer func() { _ = d.Close() }()
-	var dialer net.Dialer
-	conn, err := dialer.DialContext(ctx, "unix", socketPath(d))
-	if err != nil {
-		return nil, err
-	}
-	return conn.(*net.UnixConn), nil
-}
-
-func socketPath(dir *os.File) string {
-	return "/proc/self/fd/" + strconv.Itoa(int(dir.Fd())) + "/" + socketName
 }
 
 func makeRunDir(opts Options) error {
@@ -134,21 +108,22 @@ func makeRunDir(opts Options) error {
 
 // launch starts the fencer so that it is no child of the agent: the first process starts the real
 // one in a session of its own and exits. The agent has nothing to reap later.
-func launch(ctx context.Context, opts Options) error { return launchWith(ctx, opts, commandLine(opts)) }
+func launch(ctx context.Context, opts Options) error { return Launch(ctx, opts, CommandLine(opts)) }
 
-func launchWith(ctx context.Context, opts Options, args []string) error {
+// Launch starts a detached fencer with the given arguments.
+func Launch(ctx context.Context, opts Options, args []string) error {
 	binary := opts.Binary
 	if binary == "" {
-		binary = ownProgram // the same build, whatever lies in its place by now
+		binary = sys.SelfExe // the same build, whatever lies in its place by now
 	}
-	logFile, err := owner{uid: opts.UID, gid: opts.GID}.openLog(filepath.Join(opts.Dir, logName))
+	logFile, err := sys.Owner{UID: opts.UID, GID: opts.GID}.OpenLog(filepath.Join(opts.Dir, sys.LogName))
 	if err != nil {
 		return fmt.Errorf("launch fencer: %w", err)
 	}
 	defer func() { _ = logFile.Close() }()
 	args = append(args, "--detach")
 	cmd := exec.CommandContext(ctx, binary, args...)
-	if binary == ownProgram {
+	if binary == sys.SelfExe {
 		cmd.Args[0] = os.Args[0] // a name that people know
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
@@ -160,19 +135,19 @@ func launchWith(ctx context.Context, opts Options, args []string) error {
 	return nil
 }
 
-// commandLine are the arguments after the program's name.
-func commandLine(opts Options) []string {
+// CommandLine are the arguments after the program's name.
+func CommandLine(opts Options) []string {
 	args := []string{
-		"fencer", "--dir", absolute(opts.Dir), "--data-dir", absolute(opts.DataDir),
+		"fencer", "--dir", sys.Absolute(opts.Dir), "--data-dir", sys.Absolute(opts.DataDir),
 		"--uid", strconv.Itoa(opts.UID), "--gid", strconv.Itoa(opts.GID),
 	}
 	return append(args, opts.ExtraArgs...)
 }
 
-func absolute(path string) string {
-	abs, err := filepath.Abs(path)
-	if err != nil {
-		return path
-	}
-	return abs
-}
+// As runs fn with the file system rights of a user, if this process is root: the names that it is given are that user's
+// to choose.
+func As(uid, gid int, fn func() error) error { return sys.Owner{UID: uid, GID: gid}.Do(fn) }
+
+// DropWireRight drops CAP_NET_ADMIN, which only the fencer needs, from this process and its future children. An agent
+// calls it once its fencer is running.
+func DropWireRight() error { return sys.DropNetAdmin() }

@@ -19,23 +19,24 @@ const maxLine = 1 << 20
 
 // Operations. Those with the number of an arm are refused if it is not the present one.
 const (
-	opHello    = "hello"
-	opState    = "state"
-	opArm      = "arm"
-	opRenew    = "renew"
-	opDisarm   = "disarm"
-	opStart    = "start"
-	opPromote  = "promote"
-	opStop     = "stop"
-	opSignal   = "signal"
-	opKill     = "kill"
-	opPromise  = "promise"
-	opPolicy   = "policy"
-	opAdopt    = "adopt"
-	opShutdown = "shutdown"
+	OpHello    = "hello"
+	OpState    = "state"
+	OpArm      = "arm"
+	OpRenew    = "renew"
+	OpDisarm   = "disarm"
+	OpStart    = "start"
+	OpPromote  = "promote"
+	OpStop     = "stop"
+	OpSignal   = "signal"
+	OpKill     = "kill"
+	OpPromise  = "promise"
+	OpPolicy   = "policy"
+	OpAdopt    = "adopt"
+	OpShutdown = "shutdown"
 )
 
-type request struct {
+// Request is a message from the agent to the fencer.
+type Request struct {
 	ID uint64 `json:"id"`
 	Op string `json:"op"`
 
@@ -52,8 +53,8 @@ type request struct {
 	Successor bool `json:"successor,omitempty"`
 }
 
-// response answers a request (ID > 0) or carries an event (ID 0).
-type response struct {
+// Response answers a request (ID > 0) or carries an event (ID 0).
+type Response struct {
 	ID    uint64 `json:"id,omitempty"`
 	Code  string `json:"code,omitempty"`
 	Error string `json:"error,omitempty"`
@@ -62,9 +63,9 @@ type response struct {
 	Event *Event `json:"event,omitempty"`
 }
 
-// readLine returns the next line without its end. A line longer than maxLine is an error, after
+// ReadLine returns the next line without its end. A line longer than maxLine is an error, after
 // which the connection is of no use.
-func readLine(r *bufio.Reader) ([]byte, error) {
+func ReadLine(r *bufio.Reader) ([]byte, error) {
 	var line []byte
 	for {
 		part, err := r.ReadSlice('\n')
@@ -84,32 +85,33 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 	}
 }
 
-// decodeRequest parses and checks one request line: what an operation needs is there. One that this
+// DecodeRequest parses and checks one request line: what an operation needs is there. One that this
 // fencer does not know has all it needs.
-func decodeRequest(line []byte) (request, error) {
-	var req request
+func DecodeRequest(line []byte) (Request, error) {
+	var req Request
 	if err := json.Unmarshal(line, &req); err != nil {
-		return request{}, fmt.Errorf("decode request: %w", err)
+		return Request{}, fmt.Errorf("decode request: %w", err)
 	}
 	if req.ID == 0 {
-		return request{}, errors.New("decode request: no id")
+		return Request{}, errors.New("decode request: no id")
 	}
 	missing := false
 	switch req.Op {
-	case opHello:
+	case OpHello:
 		missing = req.Hello == nil
-	case opArm:
+	case OpArm:
 		missing = req.Token == nil
-	case opStart:
+	case OpStart:
 		missing = req.Start == nil || req.Start.Bin == "" || len(req.Start.Args) == 0
 	}
 	if missing {
-		return request{}, fmt.Errorf("decode request: %s without its argument", req.Op)
+		return Request{}, fmt.Errorf("decode request: %s without its argument", req.Op)
 	}
 	return req, nil
 }
 
-func encodeLine(v any) ([]byte, error) {
+// EncodeLine returns v as one line of JSON.
+func EncodeLine(v any) ([]byte, error) {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return nil, fmt.Errorf("encode line: %w", err)
@@ -157,7 +159,7 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
-func errorFrom(r response) error {
+func errorFrom(r Response) error {
 	if r.Code == "" {
 		return nil
 	}
@@ -168,4 +170,9 @@ func errorFrom(r response) error {
 		}
 	}
 	return e
+}
+
+// ErrorResponse returns the response that reports err for the request id.
+func ErrorResponse(id uint64, err error) Response {
+	return Response{ID: id, Code: codeOf(err), Error: err.Error()}
 }

@@ -5,7 +5,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/pgha/pgha/internal/fencer/wire"
+	"github.com/pgha/pgha/internal/fencer/internal/sys"
+	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
 // Errors that a caller branches on. Each comes back from the fencer with its own text; use
@@ -66,7 +67,7 @@ type Options struct {
 	UID, GID int
 	// Wire is where the server listens, to be closed on the wire soon after T; zero: there is to be
 	// no such fence. A server that runs keeps what it was started with.
-	Wire wire.Endpoint
+	Wire netfence.Endpoint
 	// Patience is how long a fencer that does not listen is waited for before one is started: the
 	// second of one that was root starts another that is root too.
 	Patience time.Duration
@@ -77,7 +78,9 @@ type Options struct {
 }
 
 // ListensAt is Options.Wire for a server with these listen_addresses.
-func ListensAt(addresses []string, port int) wire.Endpoint { return wire.NewEndpoint(addresses, port) }
+func ListensAt(addresses []string, port int) netfence.Endpoint {
+	return netfence.NewEndpoint(addresses, port)
+}
 
 // Policy says what becomes of a writable server without a token, and of one whose deadline passes.
 type Policy string
@@ -97,7 +100,7 @@ type Hello struct {
 	// fills it in if it is zero. An agent older than the connected one is refused.
 	Started int64 `json:"started"`
 	// Wire as in Options; Connect fills it in.
-	Wire wire.Endpoint `json:"network_fence"`
+	Wire netfence.Endpoint `json:"network_fence"`
 	// DataDir makes sure that both mean the same server. Connect fills it in.
 	DataDir string `json:"data_dir"`
 }
@@ -189,7 +192,7 @@ type StartSpec struct {
 	// Recover has a primary that was restored from a backup recover first, as its arguments say.
 	Recover bool `json:"recover,omitempty"`
 	// Wire is where this server will listen; see Options.
-	Wire wire.Endpoint `json:"network_fence"`
+	Wire netfence.Endpoint `json:"network_fence"`
 }
 
 // StopMode is one of PostgreSQL's ways to shut down.
@@ -244,4 +247,27 @@ type Event struct {
 	Reason string `json:"reason,omitempty"`
 	// Lingering: see State.
 	Lingering []int `json:"lingering,omitempty"`
+}
+
+// Now returns CLOCK_BOOTTIME, the clock of every absolute time in this package. It includes the time that the machine
+// was suspended and cannot be set.
+func Now() time.Duration { return sys.Now() }
+
+// Outdated says that the fencer runs another program than the calling process.
+func (s State) Outdated() bool { return s.Program != sys.ExecutableID() }
+
+// Replaceable says that Replace can do something about that: the fencer knows how, and is not the first
+// process of a container, with which it ends.
+func (s State) Replaceable() bool { return s.Program != "" && s.PID != 1 }
+
+// Watchdog is a device that resets the machine unless it is written to in time (rows C-125 to C-128).
+type Watchdog struct {
+	// Device is its path; empty: none is to be used.
+	Device string `json:"device"`
+	// Timeout is how long after the last write it resets the machine, in whole seconds.
+	Timeout time.Duration `json:"timeout"`
+	// After is how long after T it does so at the latest, unless the server is down by then.
+	After time.Duration `json:"after"`
+	// Testing: it is a pipe, and whoever reads it is told the timeout in words.
+	Testing bool `json:"testing,omitempty"`
 }

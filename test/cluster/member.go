@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/fencer/wire"
+	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -117,11 +117,11 @@ func (m *Member) openWire() error {
 	if m.host != nil || m.PGPort == 0 || os.Geteuid() != 0 {
 		return nil
 	}
-	conn, err := wire.Dial()
+	conn, err := netfence.Dial()
 	if err != nil {
 		return nil //nolint:nilerr // then there was no fence either
 	}
-	return errors.Join(conn.Lift(wire.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
+	return errors.Join(conn.Lift(netfence.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
 }
 
 // Install gives the member a program of its own, in the place of the one that it had and while that may run,

@@ -1,0 +1,467 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// farthest bounds T: a time farther away than this is a mistake of the caller, and one that would
+// disable the fence.
+const farthest = time.Hour
+
+// answer carries out one request. Whatever is refused has changed nothing.
+func (s *server) answer(a *agentConn, req fencer.Request) {
+	s.tidy()
+	resp := fencer.Response{ID: req.ID}
+	var err error
+	if !s.current(a) {
+		err = fencer.ErrSuperseded
+	} else {
+		switch req.Op {
+		case fencer.OpState, fencer.OpHello:
+		case fencer.OpArm:
+			err = s.arm(*req.Token)
+		case fencer.OpRenew:
+			err = s.renew(req.Arm, req.LeaderRevision, req.Until)
+		case fencer.OpDisarm:
+			err = s.disarm(req.Arm)
+		case fencer.OpStart:
+			resp.Pid, err = s.start(*req.Start)
+		case fencer.OpPromote:
+			err = s.promote(req.Arm)
+		case fencer.OpStop:
+			err = s.stop(req.Mode)
+		case fencer.OpSignal:
+			err = s.signal(syscall.Signal(req.Signal))
+		case fencer.OpKill:
+			err = s.kill(a.gone)
+		case fencer.OpPromise:
+			err = s.promise(req.Until)
+		case fencer.OpAdopt:
+			s.adoptUnknownServer()
+		case fencer.OpPolicy:
+			err = s.setPolicy(a, req.ID, req.Policy)
+		case fencer.OpShutdown:
+			err = s.shutdown(req.Successor)
+		default:
+			err = fmt.Errorf("operation %q: %w", req.Op, fencer.ErrUnsupported)
+		}
+	}
+	s.expect(req, -1)
+	if err != nil {
+		a.reply(fencer.ErrorResponse(req.ID, err))
+		return
+	}
+	if req.Op == fencer.OpState || req.Op == fencer.OpHello {
+		state := s.state()
+		resp.State = &state
+	}
+	a.reply(resp)
+	if req.Op == fencer.OpShutdown {
+		close(s.quit)
+	}
+}
+
+func (s *server) state() fencer.State {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	st := fencer.State{
+		Armed: s.d.Armed, Token: s.d.Token, LastArm: s.d.LastArm,
+		Busy: s.watch.busy() || s.starting > 0, Starting: s.starting > 0, Lingering: s.lingering(),
+		Priority: s.watch.priority, KillMethod: "scan",
+		FencedAt: s.d.FencedAt, PromiseUntil: s.d.PromiseUntil, StateLost: s.stateLost, LostAt: s.d.LostAt,
+		Policy: s.d.Policy, PID: os.Getpid(), Version: s.opts.Version, Program: s.program,
+		Wire: s.wire.state(), Watchdog: s.dog.held.Load(), SecondPID: int(s.sh.spare[spareSecond].Load()), LastExitPid: s.lastExitPid, LastExit: s.lastExit,
+		Problems: slices.Clone(s.problems),
+	}
+	if st.Policy == "" {
+		st.Policy = fencer.PolicyKill
+	}
+	if s.groups.usable() {
+		st.KillMethod = "cgroup"
+	}
+	for _, p := range []string{s.saveProblem, s.wire.trouble(), s.dog.trouble()} {
+		if p != "" {
+			st.Problems = append(st.Problems, p)
+		}
+	}
+	if s.srv != nil {
+		st.Postmaster, st.Adopted = s.srv.pid, s.srv.adopted
+		st.Primary, st.Promoted = s.srv.primary, s.srv.promoted
+		if s.srv.cgroup == nil {
+			st.KillMethod = "scan"
+		}
+	}
+	return st
+}
+
+// checkUntil refuses deadlines that have passed or are absurdly far.
+func checkUntil(until time.Duration) error {
+	now := fencer.Now()
+	if until <= now {
+		return fmt.Errorf("%w: by %s", fencer.ErrPast, now-until)
+	}
+	if until > now+farthest {
+		return fmt.Errorf("deadline is %s away, more than %s", until-now, farthest)
+	}
+	return nil
+}
+
+func (s *server) arm(t fencer.Token) error {
+	if err := s.setToken(t); err != nil {
+		return err
+	}
+	s.watch.kick()
+	s.kickSecond()
+	s.wakePatrol()
+	s.knowPrimary()
+	s.dog.use(t.Watchdog)
+	s.log.Info("armed", slog.Uint64("epoch", t.Arm), slog.Int64("lease", t.Lease),
+		slog.Int64("leader_revision", t.LeaderRevision), slog.Duration("until", t.Until))
+	// The token counts from here on in any case. A file that cannot be written is no reason to
+	// refuse: the next fencer would find a writable server without a token, and kill it.
+	_ = s.save() // a failure shows in State.Problems
+	return nil
+}
+
+// knowPrimary writes down whether a server that was adopted is a primary, while there is a token: the next agent takes up a leader lease only for one.
+func (s *server) knowPrimary() {
+	s.mu.Lock()
+	r := s.srv
+	asked := r != nil && r.adopted && !r.primary && !r.promoted
+	s.mu.Unlock()
+	if !asked {
+		return
+	}
+	c, err := readControl(s.opts.DataDir)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil && s.srv == r && c.writableSince(r.control, r.since) {
+		r.primary = true
+		s.d.Server = r.durable()
+	}
+}
+
+// setToken makes the token count, first on the wire, so that the wire never closes before T.
+func (s *server) setToken(t fencer.Token) error {
+	s.wire.mu.Lock()
+	defer s.wire.mu.Unlock()
+	s.mu.Lock()
+	err := s.mayArm(t)
+	renewal := s.d.Armed && t.Arm == s.d.Token.Arm
+	later := t.Until > s.d.Token.Until
+	s.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if (!renewal || later) && !s.sh.letBe.Load() {
+		if err := s.wire.until(t.Until, renewal); err != nil {
+			return err
+		}
+	}
+	defer s.liftUnarmed() // if the token does not come to count after all
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.mayArm(t); err != nil {
+		return err
+	}
+	if renewal {
+		if err := s.extend(t.Until); err != nil {
+			return err
+		}
+		s.d.Token.Lease, s.d.Token.LeaderRevision, s.d.Token.Watchdog = t.Lease, t.LeaderRevision, t.Watchdog
+		return nil
+	}
+	raw := rawDeadline(t.Until)
+	s.sh.arm(t.Until, raw)
+	s.d.Armed, s.d.Token, s.d.UntilRaw = true, t, raw
+	s.d.LastArm = max(s.d.LastArm, t.Arm)
+	return nil
+}
+
+// mayArm says whether a token can count. Callers hold mu.
+func (s *server) mayArm(t fencer.Token) error {
+	if err := checkUntil(t.Until); err != nil {
+		return err
+	}
+	if s.sh.state() == stateStruck {
+		return fmt.Errorf("%w: deadline of epoch %d passed", fencer.ErrBusy, s.d.Token.Arm)
+	}
+	if s.d.Armed && t.Arm == s.d.Token.Arm {
+		return s.mayExtend()
+	}
+	if t.Arm == 0 || t.Arm <= s.d.EndedArm || s.d.Armed && t.Arm < s.d.Token.Arm {
+		return fmt.Errorf("%w: %d; armed is %d, ended %d", fencer.ErrArm, t.Arm, s.d.Token.Arm, s.d.EndedArm)
+	}
+	if s.srv != nil && s.srv.condemned {
+		return fmt.Errorf("%w: %s", fencer.ErrBusy, reasonUnarmed)
+	}
+	return nil
+}
+
+// mayExtend says that the armed T has not passed. Callers hold mu.
+func (s *server) mayExtend() error {
+	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
+		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, s.d.Token.Arm)
+	}
+	return nil
+}
+
+// extend moves the armed T forward. Callers hold mu.
+func (s *server) extend(until time.Duration) error {
+	if err := s.mayExtend(); err != nil {
+		return err
+	}
+	if until <= s.d.Token.Until {
+		return nil
+	}
+	raw := rawDeadline(until)
+	if !s.sh.renew(until, raw) {
+		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, s.d.Token.Arm)
+	}
+	s.d.Token.Until, s.d.UntilRaw = until, raw
+	return nil
+}
+
+// checkArm is the test that every message passes that speaks for a token. Callers hold mu.
+func (s *server) checkArm(arm uint64) error {
+	if s.d.Armed && s.d.Token.Arm == arm {
+		return nil
+	}
+	if arm != 0 && arm == s.d.EndedArm {
+		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, arm)
+	}
+	if !s.d.Armed {
+		return fmt.Errorf("%w: %d; nothing is armed", fencer.ErrArm, arm)
+	}
+	return fmt.Errorf("%w: %d; armed is %d", fencer.ErrArm, arm, s.d.Token.Arm)
+}
+
+// checkToken says that the server may be made writable at this very moment.
+func (s *server) checkToken(arm uint64) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.checkArm(arm); err != nil {
+		return err
+	}
+	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
+		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, arm)
+	}
+	return nil
+}
+
+func (s *server) renew(arm uint64, revision int64, until time.Duration) error {
+	s.wire.mu.Lock() // no other token meanwhile
+	defer s.wire.mu.Unlock()
+	s.mu.Lock()
+	err := errors.Join(s.checkArm(arm), checkUntil(until))
+	if err == nil {
+		err = s.mayExtend()
+	}
+	later := until > s.d.Token.Until
+	s.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if later && !s.sh.letBe.Load() {
+		if err := s.wire.until(until, true); err != nil {
+			return err
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.extend(until); err != nil {
+		s.wire.shut() // T passed while the kernel was asked
+		return err
+	}
+	s.d.Token.LeaderRevision = revision
+	s.saveSoon()
+	return nil
+}
+
+func (s *server) disarm(arm uint64) error {
+	s.opMu.Lock() // no start or promotion meanwhile
+	defer s.opMu.Unlock()
+	s.mu.Lock()
+	armed, last := s.d.Armed, s.d.LastArm
+	err := s.checkArm(arm)
+	s.mu.Unlock()
+	if !armed && arm == last {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if s.findUnknownServer() { // in a pause, too: its agent means to give up the key of a server that is down
+		return fmt.Errorf("%w: somebody has just started it", fencer.ErrWritable)
+	}
+	s.mu.Lock()
+	paused := s.d.Policy == fencer.PolicyObserve
+	s.mu.Unlock()
+	// A paused cluster is the operator's: the writable server may be left to itself.
+	if err := s.notWritable(); err != nil && !paused {
+		return err
+	}
+	s.knowPrimary()
+	if err := s.dropToken(); err != nil {
+		return err
+	}
+	s.watch.kick()
+	s.wakePatrol()
+	_ = s.save() // a failure shows in State.Problems
+	s.log.Info("disarmed", slog.Uint64("epoch", arm))
+	return nil
+}
+
+// dropToken makes no token count, and opens the wire.
+func (s *server) dropToken() error {
+	s.wire.mu.Lock()
+	defer s.wire.mu.Unlock()
+	s.mu.Lock()
+	if s.sh.state() != stateArmed {
+		s.mu.Unlock()
+		return fmt.Errorf("%w: the deadline passed", fencer.ErrBusy)
+	}
+	s.sh.disarm()
+	s.d.Armed = false
+	s.mu.Unlock()
+	s.liftUnarmed()
+	return nil
+}
+
+func (s *server) promise(until time.Duration) error {
+	s.mu.Lock()
+	if until > fencer.Now()+farthest {
+		s.mu.Unlock()
+		return fmt.Errorf("promise is more than %s long", farthest)
+	}
+	s.d.PromiseUntil = max(s.d.PromiseUntil, until)
+	s.mu.Unlock()
+	// A promise that could be forgotten must not be given (docs/safety.md, hole 15).
+	return s.save()
+}
+
+// setPolicy takes over a policy. One that was asked for before the newest by the same agent, and comes to its
+// turn only now, is not: the agent has given it up.
+func (s *server) setPolicy(a *agentConn, id uint64, p fencer.Policy) error {
+	if p != fencer.PolicyKill && p != fencer.PolicyObserve {
+		return fmt.Errorf("policy %q is unknown", p)
+	}
+	if !s.obey(a, id, p) {
+		return fencer.ErrSuperseded
+	}
+	s.wakePatrol()
+	kick(s.dog.kick) // in a pause no device resets the machine
+	return s.save()  // without wire.mu: no renewal waits for the disk
+}
+
+func (s *server) obey(a *agentConn, id uint64, p fencer.Policy) bool {
+	s.wire.mu.Lock()
+	defer s.wire.mu.Unlock()
+	s.mu.Lock()
+	if s.policyBy == a && id < s.policyID {
+		s.mu.Unlock()
+		return false
+	}
+	s.policyBy, s.policyID = a, id
+	if s.srv != nil && s.d.Policy == fencer.PolicyObserve && p == fencer.PolicyKill {
+		s.srv.writableSince = 0 // the grace begins now
+	}
+	s.d.Policy = p
+	s.sh.letBe.Store(p == fencer.PolicyObserve)
+	armed, deadline := s.d.Armed, s.d.Token.Until
+	s.mu.Unlock()
+	switch {
+	case s.sh.state() == stateStruck: // until the server is proven down
+	case s.sh.letBe.Load():
+		s.wire.lift() // the kernel would not know of the policy if every process died
+	case armed:
+		// A deadline that has passed is the watcher's, and what fails shows in State.
+		_ = s.wire.until(deadline, false)
+	}
+	return true
+}
+
+func (s *server) signal(sig syscall.Signal) error {
+	switch sig {
+	case syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT:
+	default:
+		return fmt.Errorf("signal %s is not for the agent to send", sig)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.srv == nil {
+		return fencer.ErrNotRunning
+	}
+	if err := unix.PidfdSendSignal(s.srv.pidfd, sig, nil, 0); err != nil {
+		return fmt.Errorf("signal %s: %w", sig, err)
+	}
+	return nil
+}
+
+func (s *server) stop(mode fencer.StopMode) error {
+	switch mode {
+	case fencer.Smart:
+		return s.signal(syscall.SIGTERM)
+	case fencer.Fast:
+		return s.signal(syscall.SIGINT)
+	case fencer.Immediate:
+		return s.signal(syscall.SIGQUIT)
+	}
+	return fmt.Errorf("stop mode %q is unknown", mode)
+}
+
+// saver writes the state file behind renewals, the newest only.
+func (s *server) saver(ctx context.Context) {
+	for {
+		select {
+		case <-s.dirty:
+			_ = s.save() // a failure shows in State.Problems
+		case <-ctx.Done():
+			_ = s.save()
+			return
+		}
+	}
+}
+
+func (s *server) saveSoon() {
+	select {
+	case s.dirty <- struct{}{}:
+	default:
+	}
+}
+
+// save writes the state file. A failure is kept as a problem until a save succeeds.
+func (s *server) save() error {
+	s.saveMu.Lock()
+	defer s.saveMu.Unlock()
+	s.mu.Lock()
+	d := s.d
+	if d.Server != nil {
+		c := *d.Server
+		d.Server = &c
+	}
+	s.mu.Unlock()
+	d.Version, d.BootID = durableVersion, s.boot
+	err := saveDurable(s.own, s.opts.Dir, d)
+	s.mu.Lock()
+	s.saveProblem = ""
+	if err != nil {
+		s.saveProblem = err.Error()
+	}
+	s.mu.Unlock()
+	return err
+}
+
+func collectGarbage() { runtime.GC() }

@@ -1,0 +1,435 @@
+package daemon
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/fencer/internal/sys"
+	"github.com/pgha/pgha/internal/fencer/netfence"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+// wired is a bench in a network namespace of its own, with a port that stands for the server's: who
+// listens there does not matter to the kernel.
+type wired struct {
+	*bench
+	conn *netfence.Conn
+	l    net.Listener
+	e    netfence.Endpoint
+}
+
+func newWired(t *testing.T, extra ...string) *wired {
+	t.Helper()
+	runtime.LockOSThread() // never unlocked: the thread ends with the test's goroutine
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		t.Fatalf("the tests of the wire fence need root and nftables: new network namespace: %v", err)
+	}
+	raiseLoopback(t)
+	b := &wired{bench: newBench(t, extra...)}
+	var err error
+	b.l, err = net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { _ = b.l.Close() })
+	b.e = fencer.ListensAt([]string{"127.0.0.1"}, b.l.Addr().(*net.TCPAddr).Port)
+	b.opts.Wire = b.e
+	b.conn, err = netfence.Dial()
+	must(t, err)
+	t.Cleanup(func() { _ = b.conn.Close() })
+	return b
+}
+
+func raiseLoopback(t *testing.T) {
+	t.Helper()
+	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	must(t, err)
+	defer func() { _ = unix.Close(s) }()
+	ifr, err := unix.NewIfreq("lo")
+	must(t, err)
+	ifr.SetUint16(unix.IFF_UP)
+	must(t, unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, ifr))
+}
+
+// open says whether the port answers a new client. The kernel does so at once, but a busy machine may have this process wait for
+// its turn, and the time would be over before the answer is looked at.
+func (b *wired) open() bool {
+	d := net.Dialer{Timeout: time.Second}
+	c, err := d.Dial("tcp", b.l.Addr().String())
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
+}
+
+func (b *wired) up() bool {
+	b.t.Helper()
+	up, err := b.conn.Up(b.e)
+	must(b.t, err)
+	return up
+}
+
+// starts starts the stand-in as that server.
+func (b *wired) starts(c *fencer.Client, primary bool, arm uint64) int {
+	b.t.Helper()
+	_ = os.Remove(filepath.Join(b.data, "ready"))
+	pid, err := c.Start(b.ctx(), fencer.StartSpec{
+		Bin: b.standin(), Args: []string{"postgres", "standin", b.data, "1"},
+		Env:     append(os.Environ(), "PGHA_TEST_ROOT="+b.root),
+		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm, Wire: b.e,
+	})
+	must(b.t, err)
+	b.wait("stand-in is ready", func() (bool, string) {
+		_, err := os.Stat(filepath.Join(b.data, "ready"))
+		return err == nil, fmt.Sprint(err)
+	})
+	return pid
+}
+
+func (b *wired) want(c *fencer.Client, want fencer.WireState) {
+	b.t.Helper()
+	if st := b.state(c); st.Wire != want {
+		b.t.Fatalf("the wire is %q, want %q; problems %q", st.Wire, want, st.Problems)
+	}
+}
+
+func TestWireFenceFollowsTheToken(t *testing.T) {
+	b := newWired(t)
+	c, st := b.connect()
+	if st.Wire != fencer.WireReady || b.up() {
+		t.Fatalf("before a token: %q, up %v, problems %q", st.Wire, b.up(), st.Problems)
+	}
+	b.starts(c, false, 0)
+	if b.up() || !b.open() {
+		t.Fatal("a standby is fenced")
+	}
+	b.arm(c, 1, time.Minute)
+	b.want(c, fencer.WireUp)
+	if !b.up() || !b.open() {
+		t.Fatalf("armed: up %v, open %v", b.up(), b.open())
+	}
+	must(t, c.Disarm(b.ctx(), 1))
+	b.want(c, fencer.WireReady)
+	if b.up() || !b.open() {
+		t.Fatalf("disarmed: up %v, open %v", b.up(), b.open())
+	}
+	b.arm(c, 2, time.Minute)
+	b.arm(c, 3, 300*time.Millisecond) // brought forward
+	b.expect(c, fencer.EventDown)
+	b.want(c, fencer.WireReady)
+	if b.up() || !b.open() {
+		t.Fatalf("proven down: up %v, open %v", b.up(), b.open())
+	}
+	must(t, c.Shutdown(b.ctx()))
+}
+
+// TestWireNeverClosesBeforeTheDeadline renews a short deadline many times: the port must answer at
+// every moment.
+func TestWireNeverClosesBeforeTheDeadline(t *testing.T) {
+	b := newWired(t)
+	c, _ := b.connect()
+	const lease = 3 * time.Second
+	b.arm(c, 1, time.Minute)
+	b.starts(c, true, 1)
+	until := b.arm(c, 2, lease)
+	for end := fencer.Now() + 3*lease; fencer.Now() < end; sys.Sleep(20 * time.Millisecond) {
+		if open := b.open(); !open && fencer.Now() < until {
+			t.Fatalf("closed %s before the deadline", until-fencer.Now())
+		}
+		until = fencer.Now() + lease
+		must(t, c.Renew(b.ctx(), 2, 12, until))
+	}
+}
+
+// TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled is the hole that no process can close: agent,
+// fencer and second are killed together, and the server lives on.
+func TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled(t *testing.T) {
+	for _, fenced := range []bool{true, false} {
+		t.Run(fmt.Sprintf("fenced %v", fenced), func(t *testing.T) {
+			b := newWired(t)
+			if !fenced {
+				b.opts.Wire, b.e = netfence.Endpoint{}, netfence.Endpoint{}
+			}
+			c, _ := b.connect()
+			b.wait("second", func() (bool, string) { st := b.state(c); return st.SecondPID != 0, "none" })
+			b.arm(c, 1, time.Minute)
+			pid := b.starts(c, true, 1)
+			until := b.arm(c, 2, 2*time.Second)
+			st := b.state(c)
+			for _, p := range []int{st.PID, st.SecondPID} {
+				signalPid(t, p, syscall.SIGSTOP)
+			}
+			for _, p := range []int{st.SecondPID, st.PID} {
+				signalPid(t, p, syscall.SIGKILL)
+			}
+			closed := func() (bool, string) {
+				if !alive(pid) {
+					t.Fatal("the server is dead: nothing is shown")
+				}
+				if fencer.Now() < until && !b.open() && fencer.Now() < until {
+					t.Fatal("closed before the deadline")
+				}
+				return !b.open(), "open"
+			}
+			if !fenced {
+				// A look that takes too long on a busy machine says nothing: what no fence has closed is found open later.
+				b.wait("the deadline to be over", func() (bool, string) { return fencer.Now() > until+time.Second, "" })
+				b.wait("the port that no fence closes", func() (bool, string) { shut, _ := closed(); return !shut, "closed" })
+				return
+			}
+			b.wait("the port to be closed", closed)
+			if late := fencer.Now() - until; late > 20*time.Second {
+				t.Errorf("closed %s after the deadline", late)
+			}
+			// The next fencer first silences the server, and only then opens the port again.
+			c, _ = b.connect()
+			b.wait("the server to be down", func() (bool, string) {
+				st := b.state(c)
+				return st.Postmaster == 0 && !st.Busy && !st.Armed, fmt.Sprintf("%+v", st)
+			})
+			if alive(pid) {
+				t.Fatal("the server lives")
+			}
+			b.wait("the port to be open again", func() (bool, string) { return !b.up() && b.open(), "closed" })
+			b.wait("the fencer to say so", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+		})
+	}
+}
+
+// TestTheKernelHasNoHandInAPause: the server of a paused cluster is let be, also when nobody is left who
+// could tell the kernel; after the pause the token that still counts has its fence again.
+func TestTheKernelHasNoHandInAPause(t *testing.T) {
+	b := newWired(t)
+	c, _ := b.connect()
+	b.arm(c, 1, time.Minute)
+	b.starts(c, true, 1)
+	b.want(c, fencer.WireUp)
+	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
+	if b.up() {
+		t.Fatal("fenced during a pause")
+	}
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
+	if b.up() {
+		t.Fatal("fenced by a renewal during a pause")
+	}
+	c, _ = b.connect() // an agent that was started again
+	if b.up() {
+		t.Fatal("fenced by a hello during a pause")
+	}
+	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
+	if !b.up() || !b.open() {
+		t.Fatalf("after the pause: up %v, open %v", b.up(), b.open())
+	}
+	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
+	b.arm(c, 2, 300*time.Millisecond)
+	b.expect(c, fencer.EventLapsed)
+	if b.up() || !b.open() {
+		t.Fatalf("lapsed: up %v, open %v", b.up(), b.open())
+	}
+}
+
+// TestALaterFencerRenewsTheFence: the token lives on, and so does the fence.
+func TestALaterFencerRenewsTheFence(t *testing.T) {
+	b := newWired(t)
+	c, st := b.connect()
+	b.arm(c, 1, time.Minute)
+	b.starts(c, true, 1)
+	signalPid(t, st.PID, syscall.SIGKILL)
+	b.expect(c, fencer.EventClosed)
+	c, _ = b.connect()
+	b.want(c, fencer.WireUp)
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
+	if !b.up() || !b.open() {
+		t.Fatalf("up %v, open %v", b.up(), b.open())
+	}
+	// All rules of the machine are loaded anew.
+	must(t, b.conn.Lift(b.e))
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+3*time.Minute))
+	if !b.up() || !b.open() {
+		t.Fatalf("after somebody removed it: up %v, open %v", b.up(), b.open())
+	}
+}
+
+// TestWireWithoutStateStaysUntilTheServerIsKnown: the files of the fencer are lost, a fence is there.
+func TestWireWithoutStateStaysUntilTheServerIsKnown(t *testing.T) {
+	for _, writable := range []bool{true, false} {
+		t.Run(fmt.Sprintf("writable %v", writable), func(t *testing.T) {
+			b := newWired(t, "--no-second", "--adopt-grace", "1s")
+			c, st := b.connect()
+			if writable {
+				b.arm(c, 1, time.Minute)
+			}
+			pid := b.starts(c, writable, 1)
+			signalPid(t, st.PID, syscall.SIGKILL)
+			b.expect(c, fencer.EventClosed)
+			must(t, os.Remove(filepath.Join(b.run, sys.StateName)))
+			must(t, b.conn.PutUp(b.e, netfence.Secret{}, 0))
+			c, st = b.connect()
+			if st.Postmaster != pid || !st.StateLost {
+				t.Fatalf("unexpected state %+v", st)
+			}
+			for b.up() {
+				sys.Sleep(5 * time.Millisecond)
+			}
+			if alive(pid) == writable {
+				t.Fatalf("the port was opened with the server alive %v", alive(pid))
+			}
+			b.wait("the fencer to know", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+		})
+	}
+}
+
+// TestAFencerWithoutRightsTakesOver: its agent has given up the rights of root. It cannot renew the
+// fence of the fencer before, so it takes it out of the way and says so.
+func TestAFencerWithoutRightsTakesOver(t *testing.T) {
+	b := newWired(t)
+	for dir := b.root; dir != "/" && dir != os.TempDir(); dir = filepath.Dir(dir) {
+		must(t, os.Chmod(dir, 0o755))
+	}
+	must(t, os.Mkdir(b.run, 0o700))
+	const nobody = 65534
+	must(t, filepath.Walk(b.root, func(path string, _ os.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+		return os.Chown(path, nobody, nobody)
+	}))
+	b.opts.UID, b.opts.GID = nobody, nobody
+	c, st := b.connect()
+	if st.Wire != fencer.WireReady {
+		t.Fatalf("the wire is %q: %q", st.Wire, st.Problems)
+	}
+	b.wait("second", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	b.arm(c, 1, time.Minute)
+	b.starts(c, true, 1)
+	for _, p := range []int{st.SecondPID, st.PID} {
+		signalPid(t, p, syscall.SIGKILL)
+	}
+	b.expect(c, fencer.EventClosed)
+	b.startAs(nobody)
+	c, st = b.connect()
+	if st.Wire != fencer.WireFailed || !strings.Contains(strings.Join(st.Problems, "\n"), "CAP_NET_ADMIN") {
+		t.Fatalf("the wire is %q: %q", st.Wire, st.Problems)
+	}
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
+	// What the fencer before put up would close now.
+	if err := b.conn.Renew(b.e, 0); err != nil {
+		t.Fatal(err)
+	}
+	if !b.open() {
+		t.Fatal("the port is closed although the token counts")
+	}
+	// An agent that is started as root again replaces that fencer: the fence, long opened by word, is made anew.
+	b.wait("second", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	for _, p := range []int{st.SecondPID, st.PID} {
+		signalPid(t, p, syscall.SIGKILL)
+	}
+	b.expect(c, fencer.EventClosed)
+	c, _ = b.connect()
+	b.want(c, fencer.WireUp)
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+3*time.Minute))
+	if !b.up() || !b.open() {
+		t.Fatalf("root again: up %v, open %v", b.up(), b.open())
+	}
+	must(t, c.Kill(b.ctx()))
+}
+
+// TestAFenceThatSomebodyEmptiedIsMadeAnew: a closed fence with the deadline ahead is not the fencer's doing.
+func TestAFenceThatSomebodyEmptiedIsMadeAnew(t *testing.T) {
+	b := newWired(t)
+	c, _ := b.connect()
+	b.arm(c, 1, time.Minute)
+	b.starts(c, true, 1)
+	must(t, b.conn.Renew(b.e, 0))
+	if b.open() {
+		t.Fatal("an emptied fence is open")
+	}
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
+	if !b.up() || !b.open() {
+		t.Fatalf("renewed: up %v, open %v", b.up(), b.open())
+	}
+}
+
+// startAs starts a fencer as another user, and waits until it listens.
+func (b *wired) startAs(uid int) {
+	b.t.Helper()
+	program := filepath.Join(b.root, "fencer.test")
+	content, err := os.ReadFile("/proc/self/exe")
+	must(b.t, err)
+	must(b.t, pgtest.WriteProgram(program, content))
+	log, err := os.OpenFile(filepath.Join(b.run, sys.LogName), os.O_APPEND|os.O_WRONLY, 0)
+	must(b.t, err)
+	defer func() { _ = log.Close() }()
+	cmd := exec.CommandContext(b.t.Context(), program, fencer.CommandLine(b.opts)...)
+	cmd.Stderr, cmd.Dir = log, "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(uid)}}
+	must(b.t, cmd.Start())
+	b.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	b.wait("fencer of uid "+strconv.Itoa(uid)+" listens", func() (bool, string) {
+		conn, err := sys.Dial(b.ctx(), b.run)
+		if err == nil {
+			_ = conn.Close()
+		}
+		content, _ := os.ReadFile(filepath.Join(b.run, sys.LogName))
+		lines := bytes.Split(bytes.TrimSpace(content), []byte("\n"))
+		return err == nil, string(lines[len(lines)-1])
+	})
+}
+
+// TestTheNextFencerIsRootToo: the agent has given up being root, but the second has not.
+func TestTheNextFencerIsRootToo(t *testing.T) {
+	b := newWired(t)
+	c, st := b.connect()
+	b.wait("second", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	b.arm(c, 1, time.Minute)
+	b.starts(c, true, 1)
+	signalPid(t, st.PID, syscall.SIGKILL)
+	b.expect(c, fencer.EventClosed)
+	b.wait("a fencer that nobody but the second can have started", func() (bool, string) {
+		conn, err := sys.Dial(b.ctx(), b.run)
+		if err == nil {
+			_ = conn.Close()
+		}
+		return err == nil, fmt.Sprint(err)
+	})
+	c, again := b.connect()
+	if again.PID == st.PID || !again.Armed || again.Wire != fencer.WireUp {
+		t.Fatalf("unexpected state %+v", again)
+	}
+	if st, ok := statOf(again.PID); !ok || st.PPID == os.Getpid() {
+		t.Fatalf("the fencer is a child of the test: %+v", st)
+	}
+	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
+}
+
+// The configuration has changed since the last start, and the next one is by hand.
+func TestTheWireFenceFollowsAServerThatSomebodyElseHasStarted(t *testing.T) {
+	last := fencer.ListensAt([]string{"10.0.0.1", "localhost"}, 5432)
+	for where, want := range map[string]netfence.Endpoint{
+		"5432\n/tmp\n10.0.0.1":  last,
+		"5432\n/tmp\nlocalhost": last,
+		"5432\n/tmp":            last, // it has not written its address yet
+		"":                      last,
+		"6432\n/tmp\n10.0.0.1":  {Port: 6432, Addresses: last.Addresses},
+		"5432\n/tmp\n10.0.0.2":  {Port: 5432},
+		"5432\n/tmp\n*":         {Port: 5432},
+	} {
+		if got := movedTo(last, []byte("7\n/data\n1700000000\n"+where+"\n")); !got.Equal(want) {
+			t.Errorf("%q: got %v, want %v", where, got, want)
+		}
+	}
+	if got := movedTo(netfence.Endpoint{}, []byte("7\n/data\n1\n6432\n")); !got.IsZero() {
+		t.Errorf("with network_fence off: got %v", got)
+	}
+}

@@ -1,0 +1,166 @@
+package daemon
+
+import (
+	"bufio"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/fencer/netfence"
+)
+
+// An agent that was upgraded talks to the fencer that it found, a fencer starts the next one by a command
+// line of its own, and that one reads its state. testdata/versions has what each version says in these
+// places. A file that was released is never changed: who changes what is said adds the next one, and
+// everything here must go on understanding all of them.
+const versionSpoken = "testdata/versions/1.txt"
+
+func versionRequests() []fencer.Request {
+	endpoint := netfence.NewEndpoint([]string{"10.0.0.1"}, 5432)
+	until := 100 * time.Second
+	requests := []fencer.Request{
+		{Op: fencer.OpHello, Hello: &fencer.Hello{Name: "a", Incarnation: "i", Started: 5, Wire: endpoint, DataDir: "/data"}},
+		{Op: fencer.OpState},
+		{Op: fencer.OpArm, Token: &fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: until}},
+		{Op: fencer.OpRenew, Arm: 4, LeaderRevision: 7, Until: until},
+		{Op: fencer.OpDisarm, Arm: 4},
+		{Op: fencer.OpStart, Start: &fencer.StartSpec{Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"}, LogFile: "/log", Primary: true, Arm: 4, Wire: endpoint}},
+		{Op: fencer.OpPromote, Arm: 4},
+		{Op: fencer.OpStop, Mode: fencer.Fast},
+		{Op: fencer.OpSignal, Signal: 1},
+		{Op: fencer.OpKill},
+		{Op: fencer.OpPromise, Until: until},
+		{Op: fencer.OpPolicy, Policy: fencer.PolicyObserve},
+		{Op: fencer.OpShutdown},
+		{Op: fencer.OpShutdown, Successor: true},
+	}
+	for i := range requests {
+		requests[i].ID = uint64(i + 1)
+	}
+	return requests
+}
+
+func versionAnswers() []fencer.Response {
+	exit := fencer.ExitStatus{Known: true, Code: 1, Signal: 9}
+	return []fencer.Response{
+		{ID: 1, State: &fencer.State{
+			Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second}, LastArm: 4, Postmaster: 11,
+			Adopted: true, Primary: true, Promoted: true, Busy: true, Starting: true, Lingering: []int{12}, Priority: "fifo",
+			KillMethod: "cgroup", Wire: fencer.WireUp, FencedAt: 1, PromiseUntil: 2, StateLost: true, LostAt: 3, Policy: fencer.PolicyObserve,
+			Version: "0.1.0", Program: "1:2", PID: 13, SecondPID: 14, LastExitPid: 15, LastExit: exit, Problems: []string{"p"},
+		}},
+		{ID: 6, Pid: 11},
+		{ID: 2, Code: "epoch", Error: "words: other arm epoch"},
+		{Event: &fencer.Event{Kind: fencer.EventExited, Pid: 11, Status: exit, At: 5}},
+		{Event: &fencer.Event{Kind: fencer.EventDown, Pid: 11, At: 5, Reason: "the postmaster exited", Lingering: []int{12}}},
+		{Event: &fencer.Event{Kind: fencer.EventFenced, At: 5, Arm: 4, Reason: "r"}},
+		{Event: &fencer.Event{Kind: fencer.EventLapsed, At: 5, Arm: 4, Reason: "r"}},
+		{Event: &fencer.Event{Kind: fencer.EventKilled, Pid: 11, At: 5, Reason: "r"}},
+		{Event: &fencer.Event{Kind: fencer.EventObserved, Pid: 11, At: 5, Reason: "r"}},
+		{Event: &fencer.Event{Kind: fencer.EventClosed, At: 5, Reason: fencer.ErrSuperseded.Error()}},
+	}
+}
+
+func versionState() durable {
+	return durable{
+		Version: durableVersion, BootID: "boot", Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
+		UntilRaw: 99 * time.Second, LastArm: 4, EndedArm: 3, FencedAt: 1, PromiseUntil: 2, LostAt: 3, Policy: fencer.PolicyObserve,
+		Server: &durableServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1, ExeIno: 2},
+		Wire:   netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
+	}
+}
+
+func versionOptions() ServerOptions {
+	return ServerOptions{
+		Dir: "/run", DataDir: "/data", UID: 5, GID: 6, UnarmedGrace: time.Second, AdoptGrace: 10 * time.Second,
+		IdleExit: time.Minute, ScanOnly: true, OOMScore: "0",
+	}
+}
+
+func versionLines(t *testing.T) string {
+	t.Helper()
+	var b strings.Builder
+	add := func(kind string, v any) {
+		line, err := fencer.EncodeLine(v)
+		must(t, err)
+		b.WriteString(kind + " " + string(line))
+	}
+	for _, r := range versionRequests() {
+		add("request", r)
+	}
+	for _, r := range versionAnswers() {
+		add("answer", r)
+	}
+	add("state", versionState())
+	add("command", versionOptions().commandLine())
+	return b.String()
+}
+
+func TestWhatOtherVersionsHearIsWhatWasSaid(t *testing.T) {
+	want, err := os.ReadFile(versionSpoken)
+	if err != nil {
+		t.Error(err)
+	}
+	if got := versionLines(t); got != string(want) {
+		t.Errorf("what is said to other versions changed. Keep %s, add the next file, and see that the last version understands it:\n%s",
+			versionSpoken, got)
+	}
+}
+
+func TestOtherVersionsAreUnderstood(t *testing.T) {
+	files, err := filepath.Glob("testdata/versions/*.txt")
+	if err != nil || len(files) == 0 {
+		t.Fatal("no files", err)
+	}
+	for _, name := range files {
+		file, err := os.Open(name)
+		must(t, err)
+		requests, answers := versionRequests(), versionAnswers()
+		lines := bufio.NewScanner(file)
+		for lines.Scan() {
+			kind, text, _ := strings.Cut(lines.Text(), " ")
+			newer := strings.ReplaceAll(strings.ReplaceAll(text, "{", `{"of_a_newer_version":[1],`), ",}", "}")
+			for _, text := range []string{text, newer} {
+				var got, want any
+				var err error
+				switch kind {
+				case "request":
+					want = requests[0]
+					got, err = fencer.DecodeRequest([]byte(text))
+				case "answer":
+					var r fencer.Response
+					err = json.Unmarshal([]byte(text), &r)
+					got, want = r, answers[0]
+				case "state":
+					want = versionState()
+					got, err = decodeDurable([]byte(text))
+				case "command":
+					var args []string
+					must(t, json.Unmarshal([]byte(text), &args))
+					var c command
+					c, err = parseCommand(args[1:])
+					got, want = c.opts, versionOptions()
+				}
+				if err != nil || !reflect.DeepEqual(got, want) {
+					t.Errorf("%s: %s\ngot  %+v, error %v\nwant %+v", name, text, got, err, want)
+				}
+			}
+			switch kind {
+			case "request":
+				requests = requests[1:]
+			case "answer":
+				answers = answers[1:]
+			}
+		}
+		must(t, lines.Err())
+		must(t, file.Close())
+		if len(requests)+len(answers) > 0 {
+			t.Errorf("%s ends early: %d requests and %d answers are missing", name, len(requests), len(answers))
+		}
+	}
+}

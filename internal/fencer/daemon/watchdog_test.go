@@ -1,0 +1,134 @@
+package daemon
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// fakeDevice is a pipe in the place of a watchdog device: it keeps what is written to it, and when.
+type fakeDevice struct {
+	fencer.Watchdog
+	b    *bench
+	mu   sync.Mutex
+	said string
+	last time.Duration // the last write that puts the reset off
+}
+
+func newFakeDevice(b *bench) *fakeDevice {
+	b.t.Helper()
+	path := filepath.Join(b.root, "watchdog")
+	must(b.t, unix.Mkfifo(path, 0o600))
+	pipe, err := os.OpenFile(path, os.O_RDWR, 0)
+	must(b.t, err)
+	d := &fakeDevice{b: b, Watchdog: fencer.Watchdog{Device: path, Timeout: time.Second, After: 400 * time.Millisecond, Testing: true}}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		buf := make([]byte, 64)
+		for {
+			n, err := pipe.Read(buf)
+			if err != nil {
+				return
+			}
+			d.mu.Lock()
+			d.said += string(buf[:n])
+			if buf[n-1] != 'V' {
+				d.last = fencer.Now()
+			}
+			d.mu.Unlock()
+		}
+	}()
+	b.t.Cleanup(func() { _ = pipe.Close(); <-done })
+	return d
+}
+
+func (d *fakeDevice) arm(c *fencer.Client, arm uint64, lease time.Duration) (until time.Duration) {
+	d.b.t.Helper()
+	until = fencer.Now() + lease
+	must(d.b.t, c.Arm(d.b.ctx(), fencer.Token{Arm: arm, Until: until, Watchdog: d.Watchdog}))
+	return until
+}
+
+// hears waits until what was written since the last call has these words, and returns when the machine would have been reset.
+func (d *fakeDevice) hears(what, words string) (reset time.Duration) {
+	d.b.t.Helper()
+	d.b.wait("the device hears "+what, func() (bool, string) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		reset = d.last + d.Timeout
+		if said := d.said; strings.Contains(said, words) {
+			d.said = ""
+			return true, ""
+		}
+		return false, fmt.Sprintf("%q", d.said)
+	})
+	return reset
+}
+
+func TestTheWatchdogWouldResetTheMachineSoonAfterTheDeadline(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	d := newFakeDevice(b)
+	c, _ := b.connect()
+	d.arm(c, 1, time.Minute)
+	if st := b.state(c); !st.Watchdog {
+		t.Fatalf("armed without the device: %q", st.Problems)
+	}
+	b.startStandin(c, 5, true, 1)
+	d.hears("its timeout and that all is well", "1")
+	until := d.arm(c, 2, 3*time.Second)
+	reset := d.hears("that the server is down", "V")
+	stopped := fencer.Now()
+	b.expect(c, fencer.EventDown)
+	if reset <= until || reset >= until+d.Timeout {
+		t.Errorf("the machine would have been reset %s after the deadline, want more than nothing and less than %s", reset-until, d.Timeout)
+	}
+	if stopped < until {
+		t.Errorf("stopped %s before the deadline", until-stopped)
+	}
+	if st := b.state(c); st.Watchdog {
+		t.Error("the server is down, and the device is said to be held")
+	}
+}
+
+func TestTheWatchdogFollowsTheToken(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	d := newFakeDevice(b)
+	c, st := b.connect()
+	d.arm(c, 1, time.Minute)
+	b.startStandin(c, 1, true, 1)
+	d.hears("the timeout", "Ctimeout=1\n1")
+	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
+	d.hears("of the pause", "V")
+	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
+	d.hears("of the end of the pause", "Ctimeout=1\n1")
+	must(t, syscall.Kill(st.PID, syscall.SIGKILL))
+	c, _ = b.connect()
+	d.hears("the next fencer", "Ctimeout=1\n1")
+	must(t, c.Kill(b.ctx()))
+	must(t, c.Disarm(b.ctx(), 1))
+	d.hears("the end of the token", "V")
+}
+
+func TestADeviceThatCannotBeHadIsNamed(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	c, _ := b.connect()
+	for i, test := range []struct{ device, why string }{{b.root + "/none", "no such file"}, {os.DevNull, "no watchdog"}} {
+		must(t, c.Arm(b.ctx(), fencer.Token{Arm: uint64(i + 1), Until: fencer.Now() + time.Minute, Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second}}))
+		if st := b.state(c); st.Watchdog || !strings.Contains(strings.Join(st.Problems, "\n"), test.why) {
+			t.Errorf("%s: held %t, problems %q, want %q", test.device, st.Watchdog, st.Problems, test.why)
+		}
+	}
+}

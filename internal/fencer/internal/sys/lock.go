@@ -1,0 +1,37 @@
+package sys
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// LockTimeout is how long a fencer waits for a lock whose holder may be exiting.
+	LockTimeout = 2 * time.Second
+	// LockRetryInterval is the interval between attempts to take a lock.
+	LockRetryInterval = 10 * time.Millisecond
+)
+
+// OpenControlFile opens pg_control, on which the lock of a data directory is taken.
+func OpenControlFile(o Owner, dataDir string) (f *os.File, err error) {
+	err = o.Do(func() error {
+		// For writing: NFS gives no lock otherwise.
+		f, err = os.OpenFile(filepath.Join(dataDir, "global", "pg_control"), os.O_RDWR|unix.O_NOFOLLOW, 0)
+		return err
+	})
+	return f, err
+}
+
+// LockFile waits for a moment: whoever had the lock may be dying just now.
+func LockFile(f *os.File, patience time.Duration) error {
+	for until := Now() + patience; ; Sleep(LockRetryInterval) {
+		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if again := errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, unix.EINTR); !again || Now() > until {
+			return err
+		}
+	}
+}

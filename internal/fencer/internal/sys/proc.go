@@ -1,0 +1,106 @@
+package sys
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// ProcStat are the fields of /proc/<pid>/stat that matter here.
+type ProcStat struct {
+	State byte
+	PPID  int
+	TTY   bool
+	Start int64 // clock ticks since boot
+}
+
+// ParseStat reads a stat line. The program's name stands in parentheses and may itself contain
+// parentheses and blanks, so fields are counted from the last one.
+func ParseStat(line []byte) (ProcStat, bool) {
+	i := bytes.LastIndexByte(line, ')')
+	if i < 0 || i+2 >= len(line) {
+		return ProcStat{}, false
+	}
+	var st ProcStat
+	field := 3
+	rest := line[i+2:]
+	for len(rest) > 0 {
+		end := bytes.IndexByte(rest, ' ')
+		word := rest
+		if end >= 0 {
+			word, rest = rest[:end], rest[end+1:]
+		} else {
+			rest = nil
+		}
+		switch field {
+		case 3:
+			if len(word) != 1 {
+				return ProcStat{}, false
+			}
+			st.State = word[0]
+		case 4:
+			st.PPID = int(Atoi(word))
+		case 7:
+			st.TTY = Atoi(word) != 0
+		case 22:
+			st.Start = Atoi(word)
+			return st, true
+		}
+		field++
+	}
+	return ProcStat{}, false
+}
+
+// Atoi without allocation; anything but digits ends the number.
+func Atoi(b []byte) int64 {
+	var n int64
+	neg := false
+	for i, c := range b {
+		if i == 0 && c == '-' {
+			neg = true
+			continue
+		}
+		if c < '0' || c > '9' || n > 1<<52 {
+			break
+		}
+		n = n*10 + int64(c-'0')
+	}
+	if neg {
+		return -n
+	}
+	return n
+}
+
+// Dead says that the state letter is one that never runs again: zombies have no memory, no
+// descriptors and no working directory.
+func (st ProcStat) Dead() bool { return st.State == 'Z' || st.State == 'X' || st.State == 'x' }
+
+// ProcessStartTime is the start time of a process in clock ticks since boot. Together with the process
+// id it names a process for good.
+func ProcessStartTime(pid int) (int64, error) {
+	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	if err != nil {
+		return 0, fmt.Errorf("process start: %w", err)
+	}
+	st, ok := ParseStat(line)
+	if !ok {
+		return 0, fmt.Errorf("process start: cannot parse stat of %d", pid)
+	}
+	return st.Start, nil
+}
+
+// ExecutableID tells the program file of this process from every other, a newer one of the same name too.
+// It is compared while both run, so that its number is not given to another file.
+func ExecutableID() string {
+	var st unix.Stat_t
+	if err := unix.Stat(SelfExe, &st); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("%x:%x", st.Dev, st.Ino)
+}
+
+// SelfExe is the executable of this process, even after its file was replaced.
+const SelfExe = "/proc/self/exe"

@@ -84,6 +84,14 @@ linters:
           list-mode: strict
           files: ["**/internal/problem/*.go", "!$test"]
           allow: [$gostd]
+        # Features plug in through internal/feature. The rule covers every package under internal/ except the two that
+        # it protects, so a new package needs no entry here.
+        features-isolated:
+          list-mode: lax
+          files: ["**/internal/**", "!**/internal/agent/**", "!**/internal/member/**"]
+          deny:
+            - {pkg: github.com/pgha/pgha/internal/agent, desc: "use internal/feature, and register the feature in cmd/pgha-agent"}
+            - {pkg: github.com/pgha/pgha/internal/member, desc: "features read the member's state through feature.Member"}
         kube-alone:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]

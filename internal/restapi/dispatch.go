@@ -16,6 +16,9 @@ import (
 // counts only for health checks and below /pgha.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	defer s.recovered(w, r)
+	if s.serveMounted(w, r) {
+		return
+	}
 	switch r.Method {
 	case http.MethodGet:
 		s.get(w, r)

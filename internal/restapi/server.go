@@ -21,6 +21,7 @@ type Server struct {
 	heartbeats HeartbeatObserver // node, if it is one; else nil
 	log        *zap.Logger
 	metrics    http.Handler
+	mounts     []mount
 	http       *http.Server
 	settings   atomic.Pointer[settings]
 

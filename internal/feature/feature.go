@@ -1,0 +1,98 @@
+// Package feature is the interface between the agent and features that do not take part in failover, such as backups
+// or a connection pooler. A feature registers any number of the following with a Host, in cmd/pgha-agent:
+//
+//   - a Task: short and periodic;
+//   - a Service: long-running, and restarted when it returns;
+//   - an Operation: started on request, with an ID, progress and a result in the consensus store.
+//
+// Every function of a feature runs on a goroutine of its own, never on the decision loop. A panic, or a function that
+// ignores its canceled context, is reported as a problem and leaves the agent running.
+//
+// See docs/development/features.md.
+package feature
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// Reasons for which the context of a feature ends. context.Cause returns them.
+var (
+	ErrNotLeader = errors.New("this member does not hold a valid leader lease")
+	ErrCanceled  = errors.New("the operation was canceled")
+)
+
+// State describes the local member at one moment.
+type State struct {
+	Name  string // member name
+	Scope string // cluster name
+	// Joined reports that the agent has read the consensus store and found no other agent with its name. Leader and
+	// Paused are unreliable until then.
+	Joined   bool
+	Leader   string // name of the leader; empty if there is none
+	Paused   bool   // the cluster is in maintenance mode
+	Running  bool   // the local PostgreSQL responds
+	Writable bool   // the local PostgreSQL is a primary that accepts connections
+}
+
+// Member gives read-only access to the local member. Its methods perform no I/O and are safe for concurrent use.
+type Member interface {
+	State() State
+	// LeaderFor returns how much longer this member may act as the leader unless its lease is renewed. The result is
+	// zero or negative whenever GET /leader would fail, which includes a handover and a restart of PostgreSQL.
+	LeaderFor() time.Duration
+}
+
+// Env is what the agent provides to a feature.
+type Env struct {
+	Member Member
+	Log    *zap.Logger
+	// Problems shows problems in pghactl list and in the metrics. Use the feature's name as the source.
+	Problems problem.Reporter
+}
+
+// Task is short work that is repeated. The agent schedules it together with its built-in tasks and lists it in
+// pghactl why. Two runs of one task never overlap.
+type Task struct {
+	Name string
+	// Interval is the minimum time between two starts, at least one second. A due task starts after the agent's next
+	// decision, which is up to loop_wait later.
+	Interval time.Duration
+	// Timeout limits one run.
+	Timeout time.Duration
+	// LeaderOnly skips the task on other members and cancels a run when the leader lease ends.
+	LeaderOnly bool
+	Run        func(ctx context.Context, env Env) error
+}
+
+// Service is work that runs as long as the agent does. If Run returns or panics before its context ends, the failure
+// is reported as a problem and Run is called again after a delay that grows from 1 s to 30 s.
+type Service struct {
+	Name string
+	// LeaderOnly runs the service only while the leader lease is valid. Its context ends when the lease does, even if
+	// the consensus store is unreachable and the decision loop is stalled.
+	LeaderOnly bool
+	Run        func(ctx context.Context, env Env) error
+}
+
+// Operation is a kind of long work that is started on request. It runs on the member that received the request. A
+// cluster has at most one unfinished operation of each kind.
+type Operation struct {
+	// Kind identifies the operation in requests, such as "backup".
+	Kind string
+	// LeaderOnly refuses a request on other members and interrupts the operation when the leader lease ends.
+	LeaderOnly bool
+	// Resumable calls Run again after a restart of the agent, with the last checkpoint. Otherwise a restart leaves the
+	// operation recorded as interrupted.
+	Resumable bool
+	// Validate, if set, checks the parameters of a request before anything is recorded.
+	Validate func(params json.RawMessage) error
+	// Run does the work. Its result is stored as JSON of at most MaxDocument bytes.
+	Run func(ctx context.Context, env Env, run *Execution) (result any, err error)
+}

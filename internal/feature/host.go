@@ -1,0 +1,158 @@
+package feature
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const (
+	// minInterval limits how often a task can wake the decision loop, which the end of each run does.
+	minInterval = time.Second
+	// The delay before a service is restarted doubles from minBackoff to maxBackoff.
+	minBackoff = time.Second
+	maxBackoff = 30 * time.Second
+	// stableAfter is how long a restarted service must run before its failure is forgotten.
+	stableAfter = 30 * time.Second
+	// shutdownTimeout is how long features may delay the agent's exit. It is short because the next agent must be
+	// running before the leader lease expires.
+	shutdownTimeout = 250 * time.Millisecond
+)
+
+// Host runs features. Register all of them before calling Run or Handler.
+type Host struct {
+	// OnBusy, if set, is called with true when an operation starts while none is running, and with false when the last
+	// one ends. It must not block.
+	OnBusy func(busy bool)
+
+	env      Env
+	records  Records
+	services []Service
+	kinds    map[string]Operation
+	// wake makes runOperations read the store.
+	wake chan struct{}
+	// wg counts the goroutines that Run waits for.
+	wg sync.WaitGroup
+
+	mu      sync.Mutex
+	running map[uint64]bool // IDs of the operations that this process runs
+}
+
+// NewHost returns a Host without features that records operations in store.
+func NewHost(env Env, store dcs.Store) *Host {
+	return &Host{
+		env: env, records: NewRecords(store), kinds: map[string]Operation{},
+		wake: make(chan struct{}, 1), running: map[uint64]bool{},
+	}
+}
+
+// AddService registers s.
+func (h *Host) AddService(s Service) { h.services = append(h.services, s) }
+
+// AddOperation registers a kind of operation.
+func (h *Host) AddOperation(o Operation) { h.kinds[o.Kind] = o }
+
+// IsolatedTask is a Task prepared for the agent's scheduler. Its Run does not panic and returns as soon as its context
+// ends, whatever the feature does.
+type IsolatedTask struct {
+	Name              string
+	Interval, Timeout time.Duration
+	LeaderOnly        bool
+	Run               func(context.Context) error
+}
+
+// Isolate prepares t for the agent's scheduler.
+func (h *Host) Isolate(t Task) IsolatedTask {
+	var running atomic.Bool
+	run := func(ctx context.Context) error {
+		if t.LeaderOnly && !h.isLeader() {
+			return nil
+		}
+		if !running.CompareAndSwap(false, true) {
+			return errors.New("the previous run has not returned")
+		}
+		ctx, cancel := h.whileLeader(ctx, t.LeaderOnly)
+		defer cancel(nil)
+		result := h.spawn(ctx, t.Name, func(ctx context.Context) error {
+			defer running.Store(false)
+			return t.Run(ctx, h.envFor(t.Name))
+		})
+		select {
+		case err := <-result:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return IsolatedTask{
+		Name: t.Name, Interval: max(t.Interval, minInterval), Timeout: t.Timeout, LeaderOnly: t.LeaderOnly, Run: run,
+	}
+}
+
+func (h *Host) envFor(name string) Env {
+	env := h.env
+	env.Log = env.Log.With(zap.String("feature", name))
+	return env
+}
+
+// Run runs services and operations until ctx ends. It then waits at most 250 ms for them to return.
+func (h *Host) Run(ctx context.Context) {
+	for _, s := range h.services {
+		h.wg.Go(func() { h.runService(ctx, s) })
+	}
+	h.wg.Go(func() { h.runOperations(ctx) })
+	<-ctx.Done()
+	stopped := make(chan struct{})
+	go func() {
+		h.wg.Wait()
+		close(stopped)
+	}()
+	select {
+	case <-stopped:
+	case <-time.After(shutdownTimeout):
+		h.env.Log.Warn("a service or operation did not stop in time; the agent exits without waiting for it")
+	}
+}
+
+// runService restarts s until ctx ends. It never starts s while the previous call is still running.
+func (h *Host) runService(ctx context.Context, s Service) {
+	source, backoff := "feature "+s.Name+" service", minBackoff
+	for await(ctx, func() bool { return !s.LeaderOnly || h.isLeader() }) {
+		runCtx, cancel := h.whileLeader(ctx, s.LeaderOnly)
+		result := h.spawn(runCtx, s.Name, func(ctx context.Context) error { return s.Run(ctx, h.envFor(s.Name)) })
+		var err error
+		select {
+		case err = <-result:
+		case <-time.After(stableAfter):
+			backoff = minBackoff
+			h.env.Problems.Clear(source)
+			h.env.Problems.Clear(panicSource(s.Name))
+			err = <-result
+		}
+		expected := runCtx.Err() != nil
+		cancel(nil)
+		if expected {
+			h.env.Problems.Clear(source)
+			continue
+		}
+		if err == nil {
+			err = errors.New("it returned without an error")
+		}
+		if !errors.Is(err, errPanic) {
+			h.env.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v", s.Name, err))
+		}
+		sleep(ctx, backoff)
+		backoff = min(2*backoff, maxBackoff)
+		if s.LeaderOnly && !h.isLeader() { // it is not restarted here, so the failure is no longer current
+			h.env.Problems.Clear(source)
+			h.env.Problems.Clear(panicSource(s.Name))
+		}
+	}
+}

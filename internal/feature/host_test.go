@@ -1,0 +1,187 @@
+package feature
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// panickingError is an error whose Error method panics, as that of a nil pointer does.
+type panickingError struct{}
+
+func (panickingError) Error() string { panic("nil receiver") }
+
+func TestTask_PanicIsReportedUntilNextGoodRun(t *testing.T) {
+	for name, crash := range map[string]func() error{
+		"panic":          func() error { panic("bug") },
+		"Goexit":         func() error { runtime.Goexit(); return nil },
+		"panic in Error": func() error { return panickingError{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := newAgent(t, newStore(), "a")
+			task := a.Isolate(Task{Name: "check", Run: func(context.Context, Env) error { return crash() }})
+			if err := task.Run(t.Context()); !errors.Is(err, errPanic) {
+				t.Errorf("got error %v, want a panic", err)
+			}
+			a.wantProblems(t, problem.FeaturePanicked)
+			crash = func() error { return nil }
+			if err := task.Run(t.Context()); err != nil {
+				t.Error(err)
+			}
+			a.wantProblems(t)
+		})
+	}
+}
+
+func TestTask_HangingRunReleasesSchedulerAndIsNotRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, release, runs := newAgent(t, newStore(), "a"), make(chan struct{}), atomic.Int32{}
+		task := a.Isolate(Task{Name: "check", Run: func(context.Context, Env) error {
+			runs.Add(1)
+			<-release
+			return nil
+		}})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := task.Run(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got error %v, want a timeout", err)
+		}
+		if err := task.Run(t.Context()); err == nil || runs.Load() != 1 {
+			t.Errorf("second run: got error %v and %d runs, want an error and 1 run", err, runs.Load())
+		}
+		advance(stuckAfter)
+		a.wantProblems(t, problem.FeatureStuck)
+		close(release)
+		advance(0)
+		a.wantProblems(t)
+	})
+}
+
+func TestTask_LeaderOnlyFollowsLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, causes := newAgent(t, newStore(), "a"), make(chan error, 2)
+		task := a.Isolate(Task{Name: "check", LeaderOnly: true, Run: func(ctx context.Context, _ Env) error {
+			<-ctx.Done()
+			causes <- context.Cause(ctx)
+			return nil
+		}})
+		_ = task.Run(t.Context())
+		if advance(0); len(causes) != 0 {
+			t.Fatal("the task ran on a standby")
+		}
+		a.leadFor(time.Second)
+		_ = task.Run(t.Context())
+		if err := <-causes; !errors.Is(err, ErrNotLeader) {
+			t.Errorf("got cause %v", err)
+		}
+	})
+}
+
+func TestService_RestartsWithBackoff(t *testing.T) {
+	for want, fail := range map[problem.Code]func() error{
+		problem.ServiceFailed:   func() error { return errors.New("connection refused") },
+		problem.FeaturePanicked: func() error { panic("bug") },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			a, begin := newAgent(t, newStore(), "a"), time.Now()
+			var starts []int
+			a.AddService(Service{Name: "labels", Run: func(ctx context.Context, _ Env) error {
+				if starts = append(starts, int(time.Since(begin).Seconds())); len(starts) < 8 {
+					return fail()
+				}
+				<-ctx.Done()
+				return nil
+			}})
+			a.run(t)
+			advance(100 * time.Second)
+			if want := []int{0, 1, 3, 7, 15, 31, 61, 91}; !slices.Equal(starts, want) {
+				t.Errorf("started at %v s, want %v", starts, want)
+			}
+			a.wantProblems(t, want)
+			advance(stableAfter)
+			a.wantProblems(t)
+		})
+	}
+}
+
+func TestService_LeaderOnlyEndsWithLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, running := newAgent(t, newStore(), "a"), atomic.Bool{}
+		a.AddService(Service{Name: "schedule", LeaderOnly: true, Run: func(ctx context.Context, _ Env) error {
+			running.Store(true)
+			<-ctx.Done()
+			running.Store(false)
+			return ctx.Err()
+		}})
+		a.run(t)
+		check := func(after time.Duration, want bool, when string) {
+			t.Helper()
+			if advance(after); running.Load() != want {
+				t.Fatalf("%s: running is %t", when, !want)
+			}
+		}
+		check(time.Minute, false, "on a standby")
+		a.leadFor(time.Second)
+		check(leasePollInterval, true, "after becoming the leader")
+		const ttl = 3*time.Second + 7*time.Millisecond // not a multiple of the poll interval
+		a.leadFor(ttl)
+		check(ttl-time.Nanosecond, true, "just before the renewed lease expires")
+		check(time.Nanosecond, false, "when the lease expires")
+		a.leadFor(time.Hour)
+		check(leasePollInterval, true, "with a new lease")
+		a.leadFor(0)
+		check(leasePollInterval, false, "after a handover")
+		a.wantProblems(t)
+	})
+}
+
+func TestService_HangingDoesNotDelayExit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, release := newAgent(t, newStore(), "a"), make(chan struct{})
+		defer close(release)
+		a.AddService(Service{Name: "hang", Run: func(context.Context, Env) error {
+			<-release
+			return nil
+		}})
+		stop := a.run(t)
+		advance(time.Second)
+		begin := time.Now()
+		if stop(); time.Since(begin) != shutdownTimeout {
+			t.Errorf("the exit took %s, want %s", time.Since(begin), shutdownTimeout)
+		}
+	})
+}
+
+// The agent runs with GOMAXPROCS=1. The runtime preempts a busy feature, so timers such as the lease's still fire.
+func TestService_BusyLoopDoesNotStarveTimers(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	a, started, done := newAgent(t, newStore(), "a"), make(chan struct{}), atomic.Bool{}
+	defer done.Store(true)
+	a.AddService(Service{Name: "busy", Run: func(ctx context.Context, _ Env) error {
+		close(started)
+		for !done.Load() { //nolint:revive // a loop that never yields is the subject of the test
+		}
+		<-ctx.Done()
+		return nil
+	}})
+	a.run(t)
+	<-started
+	var delays []time.Duration
+	for range 11 {
+		begin := time.Now()
+		time.Sleep(time.Millisecond)
+		delays = append(delays, time.Since(begin))
+	}
+	slices.Sort(delays)
+	if median := delays[5]; median > 500*time.Millisecond { // half the shortest renewal interval of a lease
+		t.Errorf("a 1 ms timer fired after %v", delays)
+	}
+	t.Logf("a 1 ms timer fired after %v", delays)
+}

@@ -1,0 +1,95 @@
+package feature
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+)
+
+// OperationsPath is the path under which Handler serves.
+const OperationsPath = "/pgha/operations"
+
+// Handler serves the REST API of operations. The caller must authenticate every request other than GET.
+//
+//	GET  /pgha/operations              list all retained operations
+//	GET  /pgha/operations/ID           show one
+//	POST /pgha/operations              start one on this member: {"kind": "...", "params": {...}}
+//	POST /pgha/operations/ID/cancel    request its cancellation
+func (h *Host) Handler() http.Handler {
+	mux := http.NewServeMux()
+	handle := func(pattern string, success int, serve func(*http.Request) (any, error)) {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			body, err := serve(r)
+			code := success
+			if err != nil {
+				code, body = errorResponse(err)
+			}
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(code)
+			_ = json.NewEncoder(w).Encode(body) // fails only if the client has disconnected
+		})
+	}
+	handle("GET "+OperationsPath, http.StatusOK, func(r *http.Request) (any, error) {
+		records, err := h.records.List(r.Context())
+		return map[string][]Record{"operations": records}, err
+	})
+	handle("GET "+OperationsPath+"/{id}", http.StatusOK, func(r *http.Request) (any, error) {
+		id, err := ParseID(r.PathValue("id"))
+		if err != nil {
+			return nil, err
+		}
+		return h.records.Get(r.Context(), id)
+	})
+	handle("POST "+OperationsPath, http.StatusAccepted, func(r *http.Request) (any, error) {
+		var request struct {
+			Kind   string          `json:"kind"`
+			Params json.RawMessage `json:"params"`
+		}
+		decoder := json.NewDecoder(r.Body)
+		decoder.DisallowUnknownFields()
+		if err := decoder.Decode(&request); err != nil {
+			return nil, fmt.Errorf(`%w: expected a JSON object with "kind" and optional "params": %w`, ErrInvalid, err)
+		}
+		return h.Start(r.Context(), request.Kind, request.Params)
+	})
+	handle("POST "+OperationsPath+"/{id}/cancel", http.StatusAccepted, func(r *http.Request) (any, error) {
+		id, err := ParseID(r.PathValue("id"))
+		if err != nil {
+			return nil, err
+		}
+		return h.records.Cancel(r.Context(), id)
+	})
+	handle("/", 0, func(r *http.Request) (any, error) {
+		return nil, fmt.Errorf("%w: %s %s", errNoEndpoint, r.Method, r.URL.Path)
+	})
+	return mux
+}
+
+var errNoEndpoint = errors.New("no such endpoint")
+
+// ParseID parses the ID of an operation. Its error wraps ErrInvalid.
+func ParseID(s string) (uint64, error) {
+	id, err := strconv.ParseUint(s, 10, 64)
+	if err != nil {
+		return 0, fmt.Errorf("%w: operation ID %q is not a number", ErrInvalid, s)
+	}
+	return id, nil
+}
+
+// errorResponse returns the status and the body for err, in the format of all errors under /pgha/.
+func errorResponse(err error) (int, any) {
+	status, code := http.StatusServiceUnavailable, "unavailable"
+	switch {
+	case errors.Is(err, ErrInvalid):
+		status, code = http.StatusBadRequest, "bad_request"
+	case errors.Is(err, ErrNotFound), errors.Is(err, errNoEndpoint):
+		status, code = http.StatusNotFound, "not_found"
+	case errors.Is(err, ErrConflict):
+		status, code = http.StatusConflict, "conflict"
+	case errors.Is(err, errPanic):
+		status, code = http.StatusInternalServerError, "internal"
+	}
+	return status, map[string]any{"error": map[string]string{"code": code, "message": err.Error()}}
+}

@@ -1,0 +1,54 @@
+package feature
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+func TestHandler_Requests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newAgent(t, newStore(), "a")
+		a.AddOperation(Operation{Kind: "work", Run: untilCanceled, Validate: func(params json.RawMessage) error {
+			switch string(params) {
+			case `"bad"`:
+				return errors.New("bad is not allowed")
+			case `"panic"`:
+				panic("bug")
+			}
+			return nil
+		}})
+		a.run(t)
+		for _, c := range []struct {
+			method, path, body string
+			code               int
+			contains           string
+		}{
+			{"GET", "", "", 200, `{"operations":[]}`},
+			{"POST", "", `{"kind":"other"}`, 400, `this agent supports [\"work\"]`},
+			{"POST", "", `{"kind":"work","parameters":1}`, 400, `unknown field`},
+			{"POST", "", `{"kind":"work","params":"bad"}`, 400, "bad is not allowed"},
+			{"POST", "", `{"kind":"work","params":"panic"}`, 500, `"code":"internal"`},
+			{"POST", "", `{"kind":"work","params":"` + strings.Repeat("x", MaxDocument) + `"}`, 400, "at most 4096 bytes"},
+			{"POST", "", `{"kind":"work","params":{"n":1}}`, 202, `"id":1,"kind":"work","member":"a","status":"pending"`},
+			{"POST", "", `{"kind":"work"}`, 409, "operation 1 (work) is still running on member a"},
+			{"GET", "", "", 200, `"params":{"n":1}`},
+			{"GET", "/2", "", 404, `"code":"not_found"`},
+			{"GET", "/x", "", 400, "not a number"},
+			{"GET", "/1/cancel", "", 404, "no such endpoint"},
+			{"POST", "/1/cancel", "", 202, `"cancel_requested":true`},
+			{"GET", "/1", "", 200, `"status":"canceled"`},
+			{"POST", "/1/cancel", "", 409, "already finished"},
+		} {
+			w := httptest.NewRecorder()
+			a.Handler().ServeHTTP(w, httptest.NewRequest(c.method, OperationsPath+c.path, strings.NewReader(c.body)))
+			if w.Code != c.code || !strings.Contains(w.Body.String(), c.contains) {
+				t.Errorf("%s %s %.40s: got %d %s, want %d with %s", c.method, c.path, c.body, w.Code, w.Body, c.code, c.contains)
+			}
+			advance(syncInterval)
+		}
+	})
+}

@@ -1,8 +1,8 @@
 apiVersion: v2
 name: pgha
-description: PostgreSQL that stays writable, on etcd and HAProxy of its own
+description: Highly available PostgreSQL with automatic failover, bundled with etcd and HAProxy
 type: application
 version: 0.1.0
-appVersion: "0.1.0" # the tag of the image, unless image.tag names another
+appVersion: "0.1.0" # default for image.tag
 kubeVersion: ">=1.27.0-0"
 keywords: [postgresql, database, high-availability, patroni]

@@ -1,160 +1,165 @@
-# All values of the chart with their defaults. docs/kubernetes.md has the stories: install, upgrade, move, repair.
+# Default values of the pgha chart. See docs/reference/helm-values.md and docs/how-to/kubernetes.md.
 
-# Members of the database cluster, each with a volume of its own. Three outlive the loss of any one.
+# Number of PostgreSQL members. Each has its own volume. Three members tolerate the loss of one.
 replicas: 3
 
-# Objects are called RELEASE-pgha.
-nameOverride: "" # another word in the place of "pgha"
-fullnameOverride: "" # another name as a whole
-# The cluster's name in etcd. By default that of the namespace and of the objects; clusters that share an etcd need different ones.
+# Objects are named RELEASE-pgha by default.
+nameOverride: "" # replaces "pgha" in object names
+fullnameOverride: "" # replaces the whole name
+# Cluster name in etcd (default: NAMESPACE-RELEASE-pgha). Clusters that share an etcd must use different scopes.
 scope: ""
 
-# One image for database, etcd and proxy: deploy/docker/Dockerfile.
+# The image for PostgreSQL, etcd and HAProxy, built from deploy/docker/Dockerfile.
 image:
-  repository: pgha # with the registry that the nodes reach: registry.example.com/pgha
-  tag: "" # by default the chart's appVersion
+  repository: pgha # include a registry that the nodes can reach: registry.example.com/pgha
+  tag: "" # default: the chart's appVersion
   pullPolicy: IfNotPresent # or Always, Never
-  pullSecrets: [] # names of Secrets for that registry
+  pullSecrets: [] # names of image pull Secrets
 
-# What counts when the cluster is made, and never again: later changes here change nothing in the database. A password that is
-# not given is made once, in the cluster, and kept in the Secret RELEASE-pgha-credentials, which outlives the release.
+# Credentials are applied at bootstrap only; later changes do not affect the database. Missing passwords are generated
+# in the cluster and stored in the Secret RELEASE-pgha-credentials, which is kept on uninstall.
 credentials:
-  username: "" # of the superuser, by default postgres
-  superuser: "" # his password
-  admin: "" # password of the role "admin", which owns the database and makes others: for applications
-  standby: "" # password of the role by which members copy from each other
-  restapi: "" # password for whoever asks an agent to change something
-  # A Secret of yours in their place, with the key "superuser" and, if you want, "username", "admin", "standby" and "restapi".
+  username: "" # superuser name (default: postgres)
+  superuser: "" # superuser password
+  admin: "" # password of the application role "admin", which owns the database and has CREATEDB and CREATEROLE
+  standby: "" # password of the replication role
+  restapi: "" # password for REST API requests that change state
+  # Use an existing Secret instead. Required key: superuser. Optional keys: username, admin, standby, restapi.
   existingSecret: ""
-# Made with the cluster. By default one that is called like the superuser.
+# Database to create at bootstrap (default: the superuser name).
 database: ""
-# Options of initdb.
+# Options for initdb.
 initdb: [{encoding: UTF8}, {locale: en_US.UTF-8}, data-checksums]
 
-# These reach a running cluster, too, as `pghactl edit-config` does: what you changed by hand stays until it changes here.
-# Commits wait for chosen standbys ("on") or for any ("quorum"), so that no failover loses one; "off" does not wait.
+# The next five values are also applied to a running cluster. A setting that was changed with `pghactl edit-config`
+# keeps its value until it is changed here.
+
+# "off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of
+# standbys. With "on" and "quorum", a failover loses no acknowledged commit.
 synchronousMode: "off"
-# With a synchronous mode: commits wait even when no standby is left.
+# In a synchronous mode, block commits when no standby is available.
 strict: false
-# PostgreSQL's settings: {shared_buffers: 1GB, max_connections: 200}
+# PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
 parameters: {}
-# pg_hba.conf as a whole. Members reach each other by the line for replication and by the last one. With tls you may say hostssl.
+# The complete pg_hba.conf. Members connect to each other through the last two rules. Use hostssl to require TLS.
 pgHba:
   - local all all trust
   - local replication all trust
   - host replication all all scram-sha-256
   - host all all all scram-sha-256
-# Every other dynamic setting, by its name in docs/configuration.md.
+# Any other dynamic setting, under its name in the configuration reference.
 settings:
-  ttl: 10 # seconds until a lost primary's lease is over
-  loop_wait: 3 # seconds between two looks, if nothing happens
-  retry_timeout: 3 # seconds for an answer of etcd
-  maximum_lag_on_failover: 1048576 # bytes that may be lost with a primary when commits wait for nobody
-  failsafe_mode: true # with etcd away, the primary goes on while every member agrees
-  postgresql: {use_pg_rewind: true, use_slots: true} # a former primary is rewound; the primary keeps the log that standbys lack
+  ttl: 10 # leader lease duration, in seconds
+  loop_wait: 3 # polling interval when there are no events, in seconds
+  retry_timeout: 3 # etcd request timeout, in seconds
+  maximum_lag_on_failover: 1048576 # bytes of WAL that an asynchronous failover may lose
+  failsafe_mode: true # during an etcd outage, keep the primary running as long as all members confirm it
+  postgresql: {use_pg_rewind: true, use_slots: true} # rewind a former primary; retain WAL for standbys
 
-# A Secret with tls.crt and tls.key, such as cert-manager makes. PostgreSQL offers TLS with it; `hostssl` in pgHba insists on it.
+# TLS for PostgreSQL and, optionally, for internal traffic.
 tls:
-  existingSecret: "" # its name
-  # Agents and etcd speak TLS with it, too. It needs ca.crt then, and the names in docs/kubernetes.md. To be decided before the install: a
-  # cluster that runs cannot change from one to the other without standing still.
+  existingSecret: "" # Secret with tls.crt and tls.key, for example from cert-manager
+  # Also use the certificate for the REST API and etcd. Requires ca.crt and the DNS names that are listed in
+  # docs/how-to/kubernetes.md. Set this at install time: changing it later requires downtime.
   internal: false
 
-# Of each member.
+# Resources of each member. With all defaults the release requests 2020m CPU; see profiles/laptop.yaml for less.
 resources:
-  requests: {cpu: 500m} # memory: as much as the limit, so that a full node does not kill the database
-  limits: {memory: 1Gi} # no cpu: a limit would slow the fencer down, too
-# Labels of the nodes that members may run on, and taints that they bear. Etcd and the proxy go by them, too, unless they have their own.
-nodeSelector: {} # {disk: fast}
-tolerations: [] # [{key: workload, operator: Equal, value: database, effect: NoSchedule}]
-# Your own affinity, of the members alone, takes the place of antiAffinity and zones.
+  requests: {cpu: 500m} # the memory request defaults to the limit, which protects the pod under memory pressure
+  limits: {memory: 1Gi} # no CPU limit, because throttling would also delay the fencer
+# Node labels that members require, for example {disk: fast}. Also the default for etcd and the proxy.
+nodeSelector: {}
+tolerations: [] # likewise: [{key: workload, operator: Equal, value: database, effect: NoSchedule}]
+# Custom affinity for the members. For these pods it replaces antiAffinity and zones.
 affinity: {}
-# Members on different nodes: preferred, or required (more members than nodes then wait).
+# Spread members and etcd across nodes: preferred or required. With required, surplus pods stay Pending.
 antiAffinity: preferred
-# The same for zones, of the database and of etcd.
+# Spread members and etcd across zones.
 zones:
   spread: preferred # or required
-# A PriorityClass of the cluster: where nodes are full, other pods make way for these.
+# PriorityClass of all pods.
 priorityClassName: ""
-# Of the pods of members, etcd and proxy. A change replaces them all, one by one.
+# Annotations of the member, etcd and proxy pods. A change triggers a rolling update of all of them.
 podAnnotations: {}
-# More environment variables of the members, as in a container: [{name: TZ, value: Europe/Berlin}]
+# Extra environment variables of the members, for example [{name: TZ, value: Europe/Berlin}].
 env: []
 
-# The volume of each member. It outlives the release. docs/kubernetes.md has how to enlarge one.
+# The data volume of each member. It is kept on uninstall. See docs/how-to/kubernetes.md for resizing.
 persistence:
-  size: 10Gi # of the data and its log
-  storageClass: "" # by default the cluster's own
-  accessModes: [ReadWriteOnce] # ReadWriteOncePod, where the driver has it, lets one pod at a time have the volume
-  annotations: {} # of the claims, for backup tools, say
-  mountPath: /var/lib/postgresql/data # where PostgreSQL finds it
-  subPath: "" # a directory of the volume to mount in the place of the whole
-  dataDirectory: pgdata # below mountPath
-  name: data # volumes are called NAME-RELEASE-pgha-0
-# A volume of its own for the write-ahead log. To be decided before the install.
+  size: 10Gi # includes WAL unless walPersistence is enabled
+  storageClass: "" # default: the cluster's default StorageClass
+  accessModes: [ReadWriteOnce] # ReadWriteOncePod restricts the volume to one pod, if the driver supports it
+  annotations: {} # PersistentVolumeClaim annotations, for example for backup tools
+  mountPath: /var/lib/postgresql/data # mount point in the container
+  subPath: "" # mount only this directory of the volume
+  dataDirectory: pgdata # data directory, relative to mountPath
+  name: data # claims are named NAME-RELEASE-pgha-0 and so on
+# A separate volume for WAL. Set this at install time.
 walPersistence:
-  enabled: false # true: it is made
-  size: 5Gi # the rest as above
-  storageClass: "" # by default the cluster's own, not that of persistence
-  accessModes: [ReadWriteOnce] # as above
-  annotations: {} # as above
+  enabled: false # create the volume
+  size: 5Gi # size per member
+  storageClass: "" # default: the cluster's default StorageClass, not persistence.storageClass
+  accessModes: [ReadWriteOnce] # see persistence
+  annotations: {} # see persistence
 
-# The consensus store: members of its own, or an etcd (v3) that you have.
+# The chart deploys etcd unless hosts or srv points to an external etcd (API v3).
 etcd:
-  replicas: 3 # 1, 3, 5 or 7; it may change at any time
-  hosts: [] # [etcd-0.example.com:2379, …]. For its user: PATRONI_ETCD3_USERNAME and PATRONI_ETCD3_PASSWORD in env
-  srv: "" # or the domain whose SRV records name them
-  tlsSecret: "" # a Secret with ca.crt, tls.crt and tls.key for such an etcd
-  persistence: {size: 2Gi, storageClass: "", accessModes: [ReadWriteOnce], annotations: {}} # of each of its members, as above
-  resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # of each of its members
-  # Where its pods run. By default those of the database, whose affinity is not taken over.
-  nodeSelector: {}
-  tolerations: [] # the same
+  replicas: 3 # 1, 3, 5 or 7; can be changed at any time
+  # External endpoints, for example [etcd-0.example.com:2379]. For authentication, set PATRONI_ETCD3_USERNAME and
+  # PATRONI_ETCD3_PASSWORD in env.
+  hosts: []
+  srv: "" # alternatively, a domain whose SRV records list the endpoints
+  tlsSecret: "" # Secret with ca.crt, tls.crt and tls.key for the external etcd
+  persistence: {size: 2Gi, storageClass: "", accessModes: [ReadWriteOnce], annotations: {}} # per etcd member
+  resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # per etcd member
+  nodeSelector: {} # default: the top-level nodeSelector; the top-level affinity is not inherited
+  tolerations: [] # default: the top-level tolerations
 
-# HAProxy, the address for applications: port 5432 leads to the primary, 5433 to standbys.
+# HAProxy routes port 5432 to the primary and port 5433 to the standbys.
 proxy:
-  enabled: true # false: the Service leads to the primary's pod, as soon as Kubernetes has been told which that is
-  replicas: 2 # pods of it: with one alone, clients wait for a new one when its node is lost
-  maximumLag: 16MB # standbys further behind get no connections
-  resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # of each
-  # Where its pods run, as with etcd.
-  nodeSelector: {}
-  tolerations: [] # the same
+  enabled: true # if false, the Service selects the primary's pod by its role label
+  replicas: 2 # with a single proxy, losing its node blocks clients until the pod is replaced
+  maximumLag: 16MB # standbys with more replication lag receive no connections
+  resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # per proxy
+  nodeSelector: {} # default: the top-level nodeSelector
+  tolerations: [] # default: the top-level tolerations
 
-# The Service RELEASE-pgha for applications.
+# The Service RELEASE-pgha, which applications connect to.
 service:
   type: ClusterIP # or NodePort, LoadBalancer
-  annotations: {} # for the cloud's load balancer: {service.beta.kubernetes.io/aws-load-balancer-scheme: internal}
-  loadBalancerSourceRanges: [] # networks that a load balancer lets in: [10.0.0.0/8]
-# How the pods of the members show who is what. The Services RELEASE-pgha-primary and -replica go by it.
+  annotations: {} # for example {service.beta.kubernetes.io/aws-load-balancer-scheme: internal}
+  loadBalancerSourceRanges: [] # networks that the load balancer accepts, for example [10.0.0.0/8]
+# The pod label that shows a member's role. The Services RELEASE-pgha-primary and -replica select on it.
 roleLabel:
-  name: role # of the label
-  primary: primary # its value on the primary's pod
-  replica: replica # its value on those of standbys that run
+  name: role # label key
+  primary: primary # value on the primary
+  replica: replica # value on running standbys
 
-# Who may connect, by NetworkPolicies: "cluster" (any pod, and with another service.type whoever that lets in), "namespace" (pods of this
-# one), or a list of peers as in a NetworkPolicy: [{podSelector: {matchLabels: {app: shop}}}, {ipBlock: {cidr: 10.0.0.0/8}}]
+# NetworkPolicy rules.
 access:
-  from: cluster # one of them
-  monitoring: [] # such peers that may read the metrics, at the ports 8008 (agents) and 7000 (proxy)
+  # Clients of PostgreSQL: "cluster" (any pod, plus external clients unless service.type is ClusterIP), "namespace",
+  # or a list of NetworkPolicy peers such as [{podSelector: {matchLabels: {app: shop}}}, {ipBlock: {cidr: 10.0.0.0/8}}].
+  from: cluster
+  monitoring: [] # NetworkPolicy peers that may scrape metrics on ports 8008 (agents) and 7000 (proxy)
 
-# What the agents may do in this namespace: label, replace and comment on their own pods, and make the missing passwords. With
-# create: false that is for you to allow; `helm template` shows the Role.
+# The agents need permission to label and delete the release's pods, to create Events and to store generated passwords.
 rbac:
-  create: true # a Role with just that
-# The account by which they do it.
+  create: true # if false, grant these permissions yourself; `helm template` with the default prints the Role
+# The ServiceAccount of the members.
 serviceAccount:
-  create: true # false: there is one, by default "default"
-  name: "" # by default that of the objects
-  annotations: {} # for the cloud's identities, say
+  create: true # if false, an existing account is used
+  name: "" # default: RELEASE-pgha, or "default" if create is false
+  annotations: {} # for example for cloud workload identity
 
-# What silences a lost primary, beside the fencer, which kills it.
+# Fencing in addition to the fencer, which kills a primary whose lease has expired.
 fence:
-  wire: false # true: the kernel closes the port of a lost primary, even if all its processes stand still. Needs NET_ADMIN and a namespace that allows it
-# PostgreSQL must not be killed because it is slow: there is no liveness probe. Where a policy demands one, it asks the fencer alone.
+  # Block PostgreSQL's port with nftables when the lease expires, even if all processes in the pod are frozen.
+  # Requires NET_ADMIN and a namespace that allows it.
+  network: false
+# There is no liveness probe by default, because a slow PostgreSQL must not be killed.
 livenessProbe:
-  enabled: false # true: there is that one
-# For handing over and a clean shutdown, before Kubernetes kills.
+  enabled: false # add a probe that checks only the fencer, for clusters whose policy requires one
+# Time for the handover and a clean shutdown before Kubernetes kills the pod.
 terminationGracePeriodSeconds: 200
-# The user who owns the volumes: that of the image. 101 and 103 are those of Spilo.
+# Owner of the volumes. The default matches the image; Spilo uses uid 101 and gid 103.
 user: {uid: 999, gid: 999}

@@ -1,4 +1,4 @@
-# Everything that is off by default, on.
+# Enables every optional feature.
 replicas: 5
 fullnameOverride: orders
 scope: orders
@@ -26,5 +26,5 @@ service: {type: LoadBalancer, annotations: {example.com/internal: "true"}, loadB
 roleLabel: {name: spilo-role, primary: master, replica: replica}
 access: {from: [{podSelector: {matchLabels: {app: shop}}}, {ipBlock: {cidr: 10.0.0.0/8}}], monitoring: [{namespaceSelector: {matchLabels: {name: monitoring}}}]}
 serviceAccount: {annotations: {example.com/role: orders}}
-fence: {wire: true}
+fence: {network: true}
 livenessProbe: {enabled: true}

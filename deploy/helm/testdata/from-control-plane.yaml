@@ -1,4 +1,4 @@
-# The default values of the Control Plane template, in the words of this chart.
+# The default values of the Control Plane template, translated to this chart.
 replicas: 3
 credentials: {username: username, superuser: password}
 database: test

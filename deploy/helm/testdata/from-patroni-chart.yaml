@@ -1,11 +1,12 @@
-# The default values of Patroni's chart, in the words of this one. The volumes are those of its release.
+# The default values of Patroni's chart, translated to this chart. The claim names match the old release.
 replicas: 5
 fullnameOverride: my-release-patroni
 credentials: {superuser: tea, admin: cola, standby: pinacolada}
 env: [{name: PATRONI_REPLICATION_USERNAME, value: standby}]
 persistence: {size: 2Gi, mountPath: /home/postgres/pgdata, dataDirectory: pgroot/data, name: storage-volume}
-# Spilo's archive_mode comes along with the data, and its archive_command does not. Passwords from before PostgreSQL 14 are known to md5 alone, which takes the others, too.
+# The data directory has Spilo's archive_mode setting, but its archive_command is not in this image.
 parameters: {archive_command: /bin/true}
+# Passwords set before PostgreSQL 14 are MD5 hashes. The md5 method also accepts SCRAM passwords.
 pgHba: [local all all trust, local replication all trust, host replication all all md5, host all all all md5]
 roleLabel: {name: spilo-role, primary: master, replica: replica}
 user: {uid: 101, gid: 103}

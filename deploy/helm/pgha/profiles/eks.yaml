@@ -1,6 +1,6 @@
 # Amazon EKS: helm install pg deploy/helm/pgha -f deploy/helm/pgha/profiles/eks.yaml
 #
-# Needs the add-on aws-ebs-csi-driver and this StorageClass; EKS makes none for gp3 by itself:
+# Requires the aws-ebs-csi-driver add-on and this StorageClass, which EKS does not create:
 #   {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: gp3}, provisioner: ebs.csi.aws.com,
 #    parameters: {type: gp3, encrypted: "true"}, volumeBindingMode: WaitForFirstConsumer, allowVolumeExpansion: true}
 antiAffinity: required
@@ -12,5 +12,5 @@ persistence: {size: 100Gi, storageClass: gp3}
 walPersistence: {enabled: true, size: 20Gi, storageClass: gp3}
 etcd:
   persistence: {storageClass: gp3}
-# Rights in AWS, for an archive_command of yours:
+# AWS permissions for a custom archive_command:
 # serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/database"}}

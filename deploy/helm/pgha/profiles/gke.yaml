@@ -1,6 +1,6 @@
 # Google GKE: helm install pg deploy/helm/pgha -f deploy/helm/pgha/profiles/gke.yaml
 #
-# premium-rwo (SSD) is there in every cluster.
+# premium-rwo (SSD) exists in every GKE cluster.
 antiAffinity: required
 resources:
   requests: {cpu: "2"}
@@ -10,5 +10,5 @@ persistence: {size: 100Gi, storageClass: premium-rwo}
 walPersistence: {enabled: true, size: 20Gi, storageClass: premium-rwo}
 etcd:
   persistence: {storageClass: premium-rwo}
-# Rights in Google Cloud, for an archive_command of yours:
+# Google Cloud permissions for a custom archive_command:
 # serviceAccount: {annotations: {iam.gke.io/gcp-service-account: database@PROJECT.iam.gserviceaccount.com}}

@@ -1,4 +1,4 @@
-# k3s and RKE2 install the chart by this resource. On a server of the cluster:
+# k3s and RKE2 install the chart from this resource. Run on a server node:
 #   helm package deploy/helm/pgha --destination /var/lib/rancher/k3s/server/static/charts
 #   kubectl apply -f deploy/helm/pgha/profiles/k3s.yaml
 apiVersion: helm.cattle.io/v1
@@ -9,7 +9,8 @@ spec:
   targetNamespace: databases
   createNamespace: true
   valuesContent: |
-    image: {repository: registry.example.com/pgha} # yours. Without one: podman save pgha | k3s ctr images import - on each node, and localhost/pgha here
+    # Without a registry, run `podman save pgha | k3s ctr images import -` on each node and use localhost/pgha.
+    image: {repository: registry.example.com/pgha}
     persistence: {size: 20Gi, storageClass: local-path}
     etcd: {persistence: {storageClass: local-path}}
     service: {type: LoadBalancer}

@@ -1,10 +1,10 @@
-{{/* F, with which all names begin. The values are checked here, once, because nothing is rendered without it. */}}
+{{/* The prefix of all object names. Every template uses it, so it also validates the values (once). */}}
 {{- define "pgha.name" -}}
 {{- if not .Values.checked }}{{ $_ := set .Values "checked" true }}{{ include "pgha.check" . }}{{ end -}}
 {{- $name := .Values.nameOverride | default .Chart.Name -}}
 {{- if not (contains $name .Release.Name) }}{{ $name = printf "%s-%s" .Release.Name $name }}{{ else }}{{ $name = .Release.Name }}{{ end -}}
 {{- $name = .Values.fullnameOverride | default $name -}}
-{{- if gt (len $name) 45 }}{{ fail (printf "%s is too long for the name of a StatefulSet: give another one of 45 letters at most, fullnameOverride" $name) }}{{ end -}}
+{{- if gt (len $name) 45 }}{{ fail (printf "the name %s is too long for a StatefulSet; set fullnameOverride to at most 45 characters" $name) }}{{ end -}}
 {{ $name }}
 {{- end }}
 
@@ -20,26 +20,27 @@
 {{ .Values.serviceAccount.name | default (ternary (include "pgha.name" .) "default" .Values.serviceAccount.create) }}
 {{- end }}
 
-{{- define "pgha.ownEtcd" -}}
+{{- define "pgha.deploysEtcd" -}}
 {{ if not (or .Values.etcd.hosts .Values.etcd.srv) }}true{{ end }}
 {{- end }}
 
-{{/* The Secret by which agents and an etcd of our own have TLS, too, and that of whatever etcd there is. */}}
+{{/* The TLS Secret for the REST API and the bundled etcd, or empty. */}}
 {{- define "pgha.internalTLS" -}}
 {{ if .Values.tls.internal }}{{ .Values.tls.existingSecret }}{{ end }}
 {{- end }}
 
+{{/* The TLS Secret for connections to etcd, bundled or external, or empty. */}}
 {{- define "pgha.etcdTLS" -}}
-{{ if include "pgha.ownEtcd" . }}{{ include "pgha.internalTLS" . }}{{ else }}{{ .Values.etcd.tlsSecret }}{{ end }}
+{{ if include "pgha.deploysEtcd" . }}{{ include "pgha.internalTLS" . }}{{ else }}{{ .Values.etcd.tlsSecret }}{{ end }}
 {{- end }}
 
-{{/* The following take (list $ COMPONENT), of member, etcd, proxy and test. */}}
+{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy or test. */}}
 {{- define "pgha.selector" -}}
 app.kubernetes.io/instance: {{ (index . 0).Release.Name }}
 app.kubernetes.io/component: {{ index . 1 }}
 {{- end }}
 
-{{/* The same as a label selector. */}}
+{{/* pgha.selector as a LabelSelector. */}}
 {{- define "pgha.pods" -}}
 {{ dict "matchLabels" (include "pgha.selector" . | fromYaml) | toJson }}
 {{- end }}
@@ -50,22 +51,22 @@ app.kubernetes.io/name: {{ (index . 0).Chart.Name }}
 app.kubernetes.io/managed-by: {{ (index . 0).Release.Service }}
 {{- end }}
 
-{{/* metadata of an object: (list $ COMPONENT SUFFIX) */}}
+{{/* Object metadata: (list $ COMPONENT SUFFIX) */}}
 {{- define "pgha.metadata" -}}
 name: {{ include "pgha.name" (index . 0) }}{{ index . 2 }}
 labels: {{- include "pgha.labels" . | nindent 2 }}
 {{- end }}
 
-{{/* What every pod says of where it runs and as whom: Pod Security "restricted". */}}
+{{/* Scheduling and security settings of every pod. They comply with the "restricted" Pod Security Standard. */}}
 {{- define "pgha.pod" -}}
 {{- $ := index . 0 }}{{ $component := index . 1 }}{{ $v := $.Values -}}
-{{- $own := index $v $component | default dict -}}
+{{- $overrides := index $v $component | default dict -}}
 securityContext:
   runAsNonRoot: true
   runAsUser: {{ $v.user.uid }}
   runAsGroup: {{ $v.user.gid }}
   fsGroup: {{ $v.user.gid }}
-  # The volume's owner is set once, and not at each start for every file.
+  # Avoid a recursive change of ownership on every start.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- with $v.image.pullSecrets }}
@@ -73,10 +74,10 @@ imagePullSecrets: {{- range . }}
   - name: {{ quote . }}
 {{- end }}
 {{- end }}
-{{- with $own.nodeSelector | default $v.nodeSelector }}
+{{- with $overrides.nodeSelector | default $v.nodeSelector }}
 nodeSelector: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with $own.tolerations | default $v.tolerations }}
+{{- with $overrides.tolerations | default $v.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with $v.priorityClassName }}
@@ -87,11 +88,11 @@ affinity: {{- toYaml $v.affinity | nindent 2 }}
 {{- else if ne $component "test" }}
 affinity:
   podAntiAffinity:
-{{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (include "pgha.pods" . | fromJson) }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (include "pgha.pods" . | fromJson) }}
 {{- if and (eq $v.antiAffinity "required") (ne $component "proxy") }}
-    requiredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list $apart) | nindent 6 }}
+    requiredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list $term) | nindent 6 }}
 {{- else }}
-    preferredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list (dict "weight" 100 "podAffinityTerm" $apart)) | nindent 6 }}
+    preferredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list (dict "weight" 100 "podAffinityTerm" $term)) | nindent 6 }}
 {{- end }}
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
@@ -101,20 +102,20 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* What every container says: (list $ RESOURCES WIRE). WIRE gives its fencer the right to close the wire, which it takes from the
-rights of its file. */}}
+{{/* Settings of every container: (list $ RESOURCES NET_ADMIN). NET_ADMIN enables the network fence. The fencer acquires
+it as a file capability, which requires allowPrivilegeEscalation. */}}
 {{- define "pgha.container" -}}
-{{- $v := (index . 0).Values }}{{ $wire := last . -}}
+{{- $v := (index . 0).Values }}{{ $netAdmin := last . -}}
 image: {{ printf "%s:%s" $v.image.repository ($v.image.tag | default (index . 0).Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $v.image.pullPolicy }}
 securityContext:
-  allowPrivilegeEscalation: {{ $wire }}
+  allowPrivilegeEscalation: {{ $netAdmin }}
   readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]{{ if $wire }}, add: [NET_ADMIN]{{ end }}}
+  capabilities: {drop: [ALL]{{ if $netAdmin }}, add: [NET_ADMIN]{{ end }}}
 resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 
-{{/* A claim of a StatefulSet: (list $ VALUES NAME COMPONENT) */}}
+{{/* A volume claim template: (list $ VALUES NAME COMPONENT) */}}
 {{- define "pgha.claim" -}}
 - metadata:
     name: {{ index . 2 | quote }}
@@ -132,7 +133,7 @@ resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* What containers of all kinds see: the configuration, and what may be written although the image is read-only. */}}
+{{/* Common mounts: configuration, certificates, and scratch space for the read-only root file system. */}}
 {{- define "pgha.mounts" -}}
 - {name: config, mountPath: /etc/pgha}
 - {name: scratch, mountPath: /tmp, subPath: tmp}
@@ -159,7 +160,7 @@ resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* annotations of a pod: (list $ SETTINGS). What is not read again while a pod runs makes new pods when it changes. */}}
+{{/* Pod annotations: (list $ SETTINGS). The hash triggers a rolling update for settings that are read only at startup. */}}
 {{- define "pgha.annotations" -}}
 {{- $v := (index . 0).Values -}}
 pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256sum | trunc 16 | quote }}
@@ -168,7 +169,7 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256su
 {{- end }}
 {{- end }}
 
-{{/* A variable that a Secret has: (list $ VARIABLE KEY) */}}
+{{/* An environment variable from the credentials Secret: (list $ VARIABLE KEY) */}}
 {{- define "pgha.secret" -}}
 - name: {{ index . 1 }}
   valueFrom:
@@ -185,14 +186,14 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256su
   valueFrom: {fieldRef: {fieldPath: {{ index . 1 }}}}
 {{- end }}
 
-{{/* Where etcd is, as the agents and the proxy are told. */}}
+{{/* The etcd endpoints for the agents and the proxy. */}}
 {{- define "pgha.etcdHosts" -}}
 {{- $name := printf "%s-etcd" (include "pgha.name" .) }}{{ $hosts := list -}}
 {{- range until (int .Values.etcd.replicas) }}{{ $hosts = append $hosts (printf "%s-%d.%s:2379" $name . $name) }}{{ end -}}
 {{ .Values.etcd.hosts | default $hosts | toJson }}
 {{- end }}
 
-{{/* The dynamic settings as one document: what /config holds. */}}
+{{/* The dynamic configuration, in the format of the /config key. */}}
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
 {{- $named := dict "synchronous_mode" $v.synchronousMode "synchronous_mode_strict" $v.strict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}

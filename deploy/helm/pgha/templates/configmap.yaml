@@ -11,7 +11,7 @@ data:
       certfile: /etc/pgha-tls/tls.crt
       keyfile: /etc/pgha-tls/tls.key
     ctl:
-      insecure: true # no certificate can name the addresses of pods
+      insecure: true # the certificate cannot list pod IP addresses
 {{- end }}
     etcd3:
 {{- with .Values.etcd.srv }}
@@ -50,7 +50,7 @@ data:
         proxy: {{ include "pgha.name" . }}-proxy
 {{- end }}
       declared: {{- include "pgha.settings" . | nindent 8 }}
-  # Run once, when the cluster is made: a role for applications, which need not be superusers.
+  # Runs once at bootstrap and creates an application role without superuser privileges.
   admin.sh: |
     psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --set "database=$POSTGRES_DB" "$1" <<'SQL'
     \set password ''
@@ -65,7 +65,7 @@ data:
   passwd: |
     postgres:x:{{ int64 .Values.user.uid }}:{{ int64 .Values.user.gid }}::/var/lib/postgresql:/bin/bash
 {{- end }}
-{{- if include "pgha.ownEtcd" . }}
+{{- if include "pgha.deploysEtcd" . }}
   etcd.yml: |
     scope: {{ include "pgha.scope" . | quote }}
     pgha:

@@ -1,4 +1,4 @@
-{{- if include "pgha.ownEtcd" . }}
+{{- if include "pgha.deploysEtcd" . }}
 {{- $name := printf "%s-etcd" (include "pgha.name" .) -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -7,6 +7,8 @@ spec:
   replicas: {{ .Values.etcd.replicas }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
+  # A replaced pod has a new IP address, and cluster DNS typically caches the old one for 30 seconds.
+  minReadySeconds: 35
   selector: {{ include "pgha.pods" (list $ "etcd") }}
   template:
     metadata:
@@ -15,7 +17,8 @@ spec:
     spec:
       {{- include "pgha.pod" (list $ "etcd") | nindent 6 }}
       automountServiceAccountToken: false
-      # Who is still needed for the majority waits until others are taken out, and they hear of a new list after a minute.
+      # During a scale-down, a member that is still needed for quorum delays its shutdown until the others have been
+      # removed. The new member list can take a minute to reach the pods.
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       containers:
         - name: etcd
@@ -30,11 +33,16 @@ spec:
             - {name: peer, containerPort: 2380}
           readinessProbe:
 {{- if include "pgha.internalTLS" . }}
-            tcpSocket: {port: client} # the kubelet has no certificate to show
+            # The kubelet has no client certificate, so it cannot request /health.
+            exec: {command: [pgha-agent, etcd-ready, /etc/pgha/etcd.yml]}
+            timeoutSeconds: 5
 {{- else }}
             httpGet: {path: /health, port: client}
 {{- end }}
             periodSeconds: 5
+          lifecycle:
+            # A drain can evict this pod together with the primary. Let the handover finish on a complete etcd cluster.
+            preStop: {exec: {command: [sleep, "10"]}}
           volumeMounts:
             - {name: data, mountPath: /var/lib/pgha}
             {{- include "pgha.mounts" . | nindent 12 }}

@@ -1,11 +1,17 @@
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
+metadata:
+  {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
+{{- if include "pgha.deploysEtcd" . }}
+  annotations:
+    # The primary's pod is replaced only when this StatefulSet is up to date and available.
+    pgha/etcd-statefulset: {{ include "pgha.name" . }}-etcd
+{{- end }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "pgha.name" . }}-members
   podManagementPolicy: Parallel
-  # A changed template is rolled out by the leader's agent: standbys first, itself last, after handing over.
+  # The leader's agent performs rolling updates: standbys first, then the primary, which hands over.
   updateStrategy: {type: OnDelete}
   selector: {{ include "pgha.pods" (list $ "member") }}
   template:
@@ -25,13 +31,13 @@ spec:
 {{- end }}
       containers:
         - name: postgres
-          {{- include "pgha.container" (list $ .Values.resources .Values.fence.wire) | nindent 10 }}
+          {{- include "pgha.container" (list $ .Values.resources .Values.fence.network) | nindent 10 }}
           env:
             {{- include "pgha.field" (list "PATRONI_NAME" "metadata.name") | nindent 12 }}
             {{- include "pgha.field" (list "PGHA_ADDRESS" "status.podIP") | nindent 12 }}
             - {name: PATRONI_POSTGRESQL_DATA_DIR, value: {{ printf "%s/%s" .Values.persistence.mountPath .Values.persistence.dataDirectory | quote }}}
             - {name: PGHA_EMBEDDED_ETCD_ENABLED, value: "false"}
-            - {name: PGHA_NETWORK_FENCE, value: {{ ternary "auto" "off" .Values.fence.wire | quote }}}
+            - {name: PGHA_NETWORK_FENCE, value: {{ ternary "auto" "off" .Values.fence.network | quote }}}
             - {name: POSTGRES_DB, value: {{ .Values.database | quote }}}
             {{- include "pgha.secret" (list $ "POSTGRES_USER" "username") | nindent 12 }}
             {{- include "pgha.secret" (list $ "POSTGRES_PASSWORD" "superuser") | nindent 12 }}
@@ -44,7 +50,7 @@ spec:
           ports:
             - {name: postgres, containerPort: 5432}
             - {name: agent, containerPort: 8008}
-          # Neither the store nor who leads counts here: a standby is ready, too.
+          # Readiness depends neither on etcd nor on the role, so standbys are ready too.
           readinessProbe:
             httpGet: {path: /readiness, port: agent, scheme: {{ ternary "HTTPS" "HTTP" (ne (include "pgha.internalTLS" .) "") }}}
             periodSeconds: 5

@@ -1,18 +1,20 @@
 {{- if .Values.proxy.enabled }}
 apiVersion: apps/v1
-kind: StatefulSet # its pods have names that a Role can name
+kind: StatefulSet # stable pod names can be listed in the Role
 metadata: {{- include "pgha.metadata" (list $ "proxy" "-proxy") | nindent 2 }}
 spec:
   replicas: {{ .Values.proxy.replicas }}
   serviceName: {{ include "pgha.name" . }}
   podManagementPolicy: Parallel
-  minReadySeconds: 5 # for the Service to take one in before the next is replaced
+  minReadySeconds: 5 # time for a new proxy to join the Service before the next one is replaced
   selector: {{ include "pgha.pods" (list $ "proxy") }}
   template:
     metadata:
       labels:
         {{- include "pgha.labels" (list $ "proxy") | nindent 8 }}
-        serves: {{ ternary "no" "yes" .Values.rbac.create | quote }} # the leader's agent says "yes" while it answers, and any agent "no": so a lost node is out long before Kubernetes sees it
+        # The leader sets "yes" when the proxy responds, and any agent sets "no" when it stops responding. This
+        # removes a failed node from the Service long before Kubernetes detects the failure.
+        serves: {{ ternary "no" "yes" .Values.rbac.create | quote }}
       annotations: {{- include "pgha.annotations" (list $ (tpl (.Files.Get "haproxy.cfg") .)) | nindent 8 }}
     spec:
       {{- include "pgha.pod" (list $ "proxy") | nindent 6 }}
@@ -30,7 +32,8 @@ spec:
           readinessProbe:
             httpGet: {path: /alive, port: metrics}
             periodSeconds: 5
-          lifecycle: # until the leader's agent has seen it, and nobody is sent here any more; then its clients leave in turn, not all at once
+          lifecycle:
+            # Wait until the leader has removed this pod from the Service, then close its sessions one at a time.
             preStop: {exec: {command: [sh, -c, sleep 8; pgha-agent end-sessions /tmp/haproxy.sock]}}
           volumeMounts:
             {{- include "pgha.mounts" . | nindent 12 }}

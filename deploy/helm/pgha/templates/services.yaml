@@ -1,5 +1,5 @@
 {{- $name := include "pgha.name" . }}{{ $v := .Values -}}
-# For applications. Kubernetes calls all pods unready after its API server was away; they are served all the same.
+# The Service for applications. It ignores readiness, because Kubernetes marks all pods unready after an API server outage.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ spec:
   selector:
     {{- include "pgha.selector" (list $ "proxy") | nindent 4 }}
 {{- if $v.rbac.create }}
-    serves: "yes" # said by the agents
+    serves: "yes" # set by the agents
 {{- end }}
   ports:
     - {name: primary, port: 5432, targetPort: primary}
@@ -43,7 +43,7 @@ spec:
     - {name: postgres, port: 5432, targetPort: postgres}
 {{- end }}
 ---
-# Names for the pods.
+# Headless Services provide DNS names for the pods.
 apiVersion: v1
 kind: Service
 metadata: {{- include "pgha.metadata" (list $ "member" "-members") | nindent 2 }}
@@ -54,7 +54,7 @@ spec:
   ports:
     - {name: postgres, port: 5432}
     - {name: agent, port: 8008}
-{{- if include "pgha.ownEtcd" . }}
+{{- if include "pgha.deploysEtcd" . }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,4 +1,4 @@
-# `helm test`: writes by the address for applications and reads it on a standby.
+# `helm test`: writes a row through the application Service and reads it from a standby.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -22,9 +22,14 @@ spec:
       args:
         - |
           export PGUSER="${PGUSER:-postgres}"
+          # A NetworkPolicy controller needs a moment to admit a new pod, so the first connections can be refused.
+          for try in $(seq 60); do
+            ! pg_isready -q -h {{ include "pgha.name" . }} -p 5432 || break
+            sleep 1
+          done
           primary="psql -qtAX -v ON_ERROR_STOP=1 -h {{ include "pgha.name" . }} -p 5432"
           $primary -c 'CREATE TABLE IF NOT EXISTS pgha_helm_test (written text)' -c "INSERT INTO pgha_helm_test VALUES ('$HOSTNAME')"
-          echo "written through {{ include "pgha.name" . }}:5432"
+          echo "wrote a row through {{ include "pgha.name" . }}:5432"
 {{- if gt (int .Values.replicas) 1 }}
           standby="psql -qtAX -h {{ include "pgha.name" . }}{{ ternary " -p 5433" "-replica" .Values.proxy.enabled }}"
           for try in $(seq 30); do
@@ -33,8 +38,8 @@ spec:
             sleep 1
           done
           $primary -c 'DROP TABLE pgha_helm_test'
-          [ "$found" = standby ] || { echo "no standby has it after 30 s: see pghactl list"; exit 1; }
-          echo "read on a standby"
+          [ "$found" = standby ] || { echo "could not read the row from a standby within 30 s; check pghactl list"; exit 1; }
+          echo "read the row from a standby"
 {{- else }}
           $primary -c 'DROP TABLE pgha_helm_test'
 {{- end }}

@@ -1,4 +1,4 @@
-# Everything off that can be, and what the user has already.
+# Disables every optional feature and uses existing Secrets and an external etcd.
 replicas: 1
 credentials: {existingSecret: mine}
 etcd: {hosts: ["etcd-0.example.com:2379", "etcd-1.example.com:2379"], tlsSecret: etcd-client}

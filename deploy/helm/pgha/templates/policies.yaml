@@ -7,12 +7,13 @@
 {{- $_ := set $peers $component (dict "podSelector" (include "pgha.pods" (list $ $component) | fromJson)) }}
 {{- end }}
 {{- $clients := append $from $peers.test }}
+{{- /* Each rule is (list PEERS PORT...). The agents probe port 7000 before they add a proxy to the Service. */}}
 {{- $rules := dict
   "member" (list (list $clients 5432) (list (list $peers.member $peers.proxy) 5432 8008) (list $v.access.monitoring 8008))
-  "proxy" (list (list $clients 5432 5433) (list $v.access.monitoring 7000))
+  "proxy" (list (list $clients 5432 5433) (list (list $peers.member) 7000) (list $v.access.monitoring 7000))
   "etcd" (list (list (list $peers.member $peers.proxy $peers.etcd) 2379) (list (list $peers.etcd) 2380)) }}
 {{- if not $v.proxy.enabled }}{{ $_ := unset $rules "proxy" }}{{ end }}
-{{- if not (include "pgha.ownEtcd" .) }}{{ $_ := unset $rules "etcd" }}{{ end }}
+{{- if not (include "pgha.deploysEtcd" .) }}{{ $_ := unset $rules "etcd" }}{{ end }}
 {{- $replicas := dict "member" $v.replicas "proxy" $v.proxy.replicas "etcd" $v.etcd.replicas }}
 {{- range $component, $rules := $rules }}
 {{- $suffix := ternary "" (printf "-%s" $component) (eq $component "member") }}
@@ -32,7 +33,7 @@ spec:
 {{- end }}{{ end }}
 {{- if gt (int (get $replicas $component)) 1 }}
 ---
-# One at a time, so that nodes can be drained. A single one has no budget, which nothing could ever meet.
+# Drains evict one pod at a time. A single replica has no budget, so that its node can still be drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "pgha.metadata" (list $ $component $suffix) | nindent 2 }}

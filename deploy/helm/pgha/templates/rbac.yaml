@@ -15,7 +15,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
 rules:
-  # Pods show who is the primary, and are replaced one by one when their template has changed.
+  # The leader maintains the role labels and deletes outdated pods during a rolling update.
   - apiGroups: [""]
     resources: [pods]
     resourceNames: {{- range until (int $v.replicas) }}
@@ -23,7 +23,7 @@ rules:
 {{- end }}
     verbs: [get, patch, delete]
 {{- if $v.proxy.enabled }}
-  # A proxy that does not answer is taken out of the Service.
+  # The agents remove an unresponsive proxy from the Service by changing its label.
   - apiGroups: [""]
     resources: [pods]
     resourceNames: {{- range until (int $v.proxy.replicas) }}
@@ -33,9 +33,16 @@ rules:
 {{- end }}
   - apiGroups: [apps]
     resources: [statefulsets]
-    resourceNames: [{{ $name }}{{ if $v.proxy.enabled }}, {{ $name }}-proxy{{ end }}]
+    resourceNames:
+      - {{ $name }}
+{{- if $v.proxy.enabled }}
+      - {{ $name }}-proxy
+{{- end }}
+{{- if include "pgha.deploysEtcd" . }}
+      - {{ $name }}-etcd
+{{- end }}
     verbs: [get]
-  # What is wrong with a member is shown by `kubectl describe pod`.
+  # Problems are published as Events, which `kubectl describe pod` shows.
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create]
@@ -55,13 +62,13 @@ subjects:
 {{- end }}
 {{- if not $v.credentials.existingSecret }}
 ---
-# What was given counts when the cluster is made. The keys in use are written by the members, once, and not by Helm.
+# Helm writes only the initial-* keys. On first start the members copy or generate the keys that are actually used.
 apiVersion: v1
 kind: Secret
 metadata:
   {{- include "pgha.metadata" (list $ "member" "-credentials") | nindent 2 }}
   annotations:
-    helm.sh/resource-policy: keep # the volumes stay, too, and their passwords are these
+    helm.sh/resource-policy: keep # the retained volumes need these passwords
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
 data:
   initial-username: {{ $v.credentials.username | default "postgres" | b64enc }}

@@ -1,4 +1,4 @@
-# Words that YAML takes for something else unless they are quoted.
+# Strings that YAML parses as other types unless they are quoted.
 scope: "1e3"
 image: {repository: localhost:5000/pgha, tag: "15", pullSecrets: ["null"]}
 credentials: {username: "on", superuser: "0", admin: "yes: {no}", standby: "'\"$(id)", restapi: "#"}

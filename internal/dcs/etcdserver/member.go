@@ -301,7 +301,7 @@ func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
 }
 
 // dial connects to a client port, with the member's own certificate where TLS is on.
-func (c *Config) dial(scheme, address string) (*grpc.ClientConn, error) {
+func (c *Config) dial(scheme, address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	creds := insecure.NewCredentials()
 	if scheme == "https" {
 		cfg, err := c.ClientTLS.info().ClientConfig()
@@ -310,5 +310,6 @@ func (c *Config) dial(scheme, address string) (*grpc.ClientConn, error) {
 		}
 		creds = credentials.NewTLS(cfg)
 	}
-	return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())
+	options = append(options, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())
+	return grpc.NewClient("passthrough:///"+address, options...)
 }

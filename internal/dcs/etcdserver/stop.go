@@ -32,7 +32,7 @@ func stopKey(id types.ID) string { return stopPrefix + id.String() }
 
 // notes opens the store by this member's own client port, since etcd's server must not be called once it ends by itself.
 func (m *Member) notes(ctx context.Context, use func(context.Context, *grpc.ClientConn)) {
-	conn, err := m.cfg.dial(m.cfg.ClientTLS.scheme(), m.cfg.AdvertiseClient)
+	conn, err := m.cfg.dialLocal()
 	if err != nil {
 		return
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -92,7 +93,7 @@ func New(o Options) (*Agent, error) {
 		return nil, errors.New("agent: configuration, store, server and logger are needed")
 	}
 	a := assemble(context.Background(), o)
-	if held, err := o.Postgres.DataDir(); err == nil && held == postgres.DataCluster { // else it was another cluster's
+	if held, err := o.Postgres.Data.State(); err == nil && held == datadir.Cluster { // else it was another cluster's
 		a.facts.rawConfig = keptDynamic(o.Postgres.Options())
 		a.facts.kept.config = loadState[json.RawMessage](o.Postgres.Options().StateDir, dynamicFile) // a Patroni's is yet to be kept as ours
 		if len(loadState[json.RawMessage](o.Postgres.Options().DataDir, patroniDynamicFile)) > 0 {

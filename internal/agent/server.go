@@ -181,7 +181,7 @@ func (s *server) OwnConfig() ([]byte, error) {
 
 // NewCluster is what a new cluster is published with.
 func (s *server) NewCluster() (made member.NewCluster, err error) {
-	c, err := s.pg.Control()
+	c, err := s.pg.Data.Control()
 	if err != nil {
 		return made, err
 	}
@@ -233,7 +233,7 @@ func (s *server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	if err := s.pg.MendWAL(); err != nil {
 		// The server may do without, and then say less than it has acknowledged: such a copy has no vote.
 		s.log.Warn("cannot look for damaged WAL segments; this copy of the data counts as a new one, and does not vote on commits that it confirmed before", zap.Error(err))
-		return s.pg.DisownData()
+		return s.pg.Data.ResetID()
 	}
 	return nil
 }

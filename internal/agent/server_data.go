@@ -74,12 +74,12 @@ func (s *serverData) with(fn func()) {
 }
 
 func (s *serverData) Control() (member.Control, error) {
-	c, err := s.pg.Control()
+	c, err := s.pg.Data.Control()
 	return member.Control{ShutDown: c.State == wal.ShutDown, Checkpoint: c.Checkpoint, Timeline: c.Timeline}, err
 }
 
 func (s *serverData) ShutdownEnd() (election.LSN, error) {
-	c, err := s.pg.Control()
+	c, err := s.pg.Data.Control()
 	if err != nil {
 		return 0, err
 	}
@@ -288,7 +288,7 @@ func (s *serverData) copyFrom(ctx context.Context, src postgres.Source, made boo
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	if ours, lerr := s.pg.Leftover(); lerr == nil && ours {
+	if ours, lerr := s.pg.Data.IsLeftover(); lerr == nil && ours {
 		err = errors.Join(err, s.clearPartial())
 	}
 	return err

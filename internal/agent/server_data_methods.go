@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 // Copies and clusters made by commands of the user's: from a backup of pgBackRest, WAL-G or Barman, say.
@@ -138,8 +139,8 @@ func systemOf(v *election.View) (uint64, error) {
 // mayWorkOnOld says that a method gets the old data to work on (keep_data): it saves most of the transfer, and is the end of that data. Where
 // something could be lost with it, it is moved aside as for any other copy.
 func (s *serverData) mayWorkOnOld(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
-	st, err := s.pg.DataDir()
-	if err != nil || !m.KeepData || st != postgres.DataCluster && st != postgres.DataPartial {
+	st, err := s.pg.Data.State()
+	if err != nil || !m.KeepData || st != datadir.Cluster && st != datadir.Partial {
 		return false, err
 	}
 	unique, _, _, err := s.unique(ctx, v)

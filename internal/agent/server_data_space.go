@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 // A fresh copy needs space that the old data may take. What goes, if anything, election.MakeSpace decides;
@@ -57,7 +58,7 @@ func (s *serverData) noSpace() string {
 
 // makeSpace clears the data directory for a copy. The server is down.
 func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgres.Source) error {
-	leftover, err := s.pg.Leftover()
+	leftover, err := s.pg.Data.IsLeftover()
 	if err != nil {
 		return err
 	}
@@ -134,7 +135,7 @@ func (s *serverData) removeData(space election.Space, plan election.SpacePlan) e
 		s.metrics.guard()
 		return fmt.Errorf("removal of the data refused: %s", why)
 	}
-	if err := s.pg.RemoveData(); err != nil {
+	if err := s.pg.Data.Clear(); err != nil {
 		return classified{election.ClassEnv, fmt.Errorf("remove the data: %w", err)}
 	}
 	s.tellRemoved("old data", plan.Rule, plan.Reason, s.pg.Options().DataDir)
@@ -151,19 +152,19 @@ func (s *serverData) tellRemoved(what string, rule election.RuleID, reason strin
 func (s *serverData) measureSpace(ctx context.Context, v *election.View, src postgres.Source) (space election.Space, d postgres.Divergence, err error) {
 	opt := s.pg.Options()
 	space = election.Space{Member: v.Self.Name, DataDir: opt.DataDir, Unique: election.No}
-	leftover, err := s.pg.Leftover()
+	leftover, err := s.pg.Data.IsLeftover()
 	if err != nil {
 		return space, d, err
 	}
-	st, err := s.pg.DataDir()
+	st, err := s.pg.Data.State()
 	if err != nil {
 		return space, d, err
 	}
-	if !leftover && st != postgres.DataMissing && st != postgres.DataEmpty {
+	if !leftover && st != datadir.Missing && st != datadir.Empty {
 		if space.Unique, space.HalfRewound, d, err = s.unique(ctx, v); err != nil {
 			return space, d, err
 		}
-		if err := s.pg.CanRetire(); err != nil {
+		if err := s.pg.Data.CanPreserve(); err != nil {
 			space.Stuck = err.Error()
 		}
 	}
@@ -181,7 +182,7 @@ func (s *serverData) measureSpace(ctx context.Context, v *election.View, src pos
 
 // unique says whether the data has something that the leader does not have.
 func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.Tristate, halfRewound bool, d postgres.Divergence, err error) {
-	mark, err := s.pg.Unfinished()
+	mark, err := s.pg.Data.Unfinished()
 	if err != nil {
 		return election.Unknown, false, d, err
 	}
@@ -240,7 +241,7 @@ func (s *serverData) spaceWork(v *election.View) work {
 	now.Consent(*v, allowed.RemoveDataDirectoryOnDivergedTimelines, allowed.RemoveDataDirectoryOnRewindFailure)
 	return func(context.Context) (err error) {
 		for i := range now.Volumes {
-			if now.Volumes[i].Free, err = postgres.FreeSpace(now.Volumes[i].Path); err != nil {
+			if now.Volumes[i].Free, err = datadir.FreeSpace(now.Volumes[i].Path); err != nil {
 				return err
 			}
 		}
@@ -259,12 +260,12 @@ func (s *serverData) spaceWork(v *election.View) work {
 
 // clearPartial makes space for a copy where something was left half done.
 func (s *serverData) clearPartial() error {
-	st, err := s.pg.DataDir()
-	if err != nil || st != postgres.DataPartial {
+	st, err := s.pg.Data.State()
+	if err != nil || st != datadir.Partial {
 		return err
 	}
-	leftover, err := s.pg.Leftover()
-	mark, merr := s.pg.Unfinished()
+	leftover, err := s.pg.Data.IsLeftover()
+	mark, merr := s.pg.Data.Unfinished()
 	if err := errors.Join(err, merr); err != nil {
 		return err
 	}
@@ -285,9 +286,9 @@ func (s *serverData) clearPartial() error {
 func (s *serverData) retire(unique election.Tristate) error {
 	reason := "replaced"
 	if unique == election.No {
-		reason = postgres.SpareReason
+		reason = datadir.ReasonRedundant
 	}
-	path, err := s.pg.Retire(reason)
+	path, err := s.pg.Data.Preserve(reason)
 	if err != nil {
 		return classified{election.ClassEnv, fmt.Errorf("move the data directory aside: %w", err)}
 	}
@@ -299,7 +300,7 @@ func (s *serverData) retire(unique election.Tristate) error {
 
 // retired lists the retired data as the rules see it, newest first. Torn WAL comes last.
 func (s *serverData) retired() ([]election.Retired, error) {
-	all, err := s.pg.Retired()
+	all, err := s.pg.Data.ListPreserved()
 	out := make([]election.Retired, len(all))
 	for i, m := range all {
 		out[i] = election.Retired{Path: m.Path, Spare: m.Spare()}
@@ -333,7 +334,7 @@ func (s *serverData) retiredWork(v *election.View) work {
 
 // pruneRetired removes what is surplus of retired data.
 func (s *serverData) pruneRetired(context.Context) error {
-	tight, err := s.pg.SpaceIsTight()
+	tight, err := s.pg.Data.LowOnSpace()
 	all, err2 := s.retired()
 	if err := errors.Join(err, err2); err != nil {
 		return err
@@ -354,7 +355,7 @@ func (s *serverData) dropRetired(gone election.Removal) error {
 		s.metrics.guard()
 		return fmt.Errorf("removal of retired data refused: %s", why)
 	}
-	if err := s.pg.RemoveRetired(gone.Paths...); err != nil {
+	if err := s.pg.Data.RemovePreserved(gone.Paths...); err != nil {
 		return err
 	}
 	s.tellRemoved("retired data", gone.Rule, gone.Reason, gone.Paths...)

@@ -37,7 +37,7 @@ type serverLook struct {
 
 func newServerLook(t *troubles, pg *postgres.Server, f *facts) *serverLook {
 	w := &serverLook{troubles: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
-	w.directory, w.lives = directoryLook{pg, f}, lifeWatch{troubles: t, pg: pg, facts: f}
+	w.directory, w.lives = directoryLook{pg, pg.Data, f}, lifeWatch{troubles: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
 	w.looked.init()
 	return w
 }
@@ -58,7 +58,7 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 		l.Data, l.DataDetail = election.DataCluster, "" // for want of file handles, say: the server has its data
 	}
 	// A script that makes the data may run a server of its own; they are partial until it is done.
-	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Runs(); l.UnknownServer {
+	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Data.Running(); l.UnknownServer {
 		w.lives.unknownServer.Store(true)
 	}
 	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {
@@ -110,7 +110,7 @@ func (w *serverLook) dataID(postmaster int) string {
 	}
 	found := make(chan string, 1)
 	go func() {
-		id, _ := w.pg.DataIDUnder(postmaster)
+		id, _ := w.pg.Data.CachedID(postmaster)
 		<-w.naming
 		found <- id
 	}()
@@ -168,7 +168,7 @@ func (w *serverLook) askWhy(ctx context.Context, err error, l *member.Seen) {
 // readControl reads what pg_control and the signal file say of a server that does not answer.
 func (w *serverLook) readControl(l *member.Seen) {
 	l.Signal = w.pg.HasStandbySignal()
-	c, err := w.pg.Control()
+	c, err := w.pg.Data.Control()
 	if err != nil {
 		l.DataDetail = err.Error()
 		return

@@ -7,49 +7,55 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // directoryLook finds out what the data directory holds.
 type directoryLook struct {
-	pg    dataDirectory
+	pg    initializer
+	dir   dataDirectory
 	facts *facts
 }
 
 // dataDirectory is the directory itself (internal/postgres).
 type dataDirectory interface {
-	Options() postgres.Options
-	DataDir() (postgres.DataDirState, error)
-	OldData(copied bool) string
-	Unfinished() (*postgres.Mark, error)
+	State() (datadir.State, error)
+	DescribeConflict(clone bool) string
+	Unfinished() (*datadir.Marker, error)
 	Control() (wal.ControlData, error)
+}
+
+// initializer is the part of postgres.Server that completes a bootstrap.
+type initializer interface {
+	Options() postgres.Options
 	HasStandbySignal() bool
 	FinishInit() error
 }
 
 func (w *directoryLook) dataState() (election.DataState, string) {
-	st, err := w.pg.DataDir()
+	st, err := w.dir.State()
 	detail := ""
 	if err != nil {
 		detail = err.Error()
 	}
 	switch st {
-	case postgres.DataMissing, postgres.DataEmpty:
+	case datadir.Missing, datadir.Empty:
 		made := false
 		w.facts.with(func(f *facts) { made = f.Known.Cluster.Initialize.State == election.BootstrapDone })
-		if why := w.pg.OldData(made); why != "" && !w.hadData() {
+		if why := w.dir.DescribeConflict(made); why != "" && !w.hadData() {
 			return election.DataForeign, why
 		}
 		return election.DataEmpty, detail
-	case postgres.DataCluster:
+	case datadir.Cluster:
 		return election.DataCluster, detail
-	case postgres.DataPartial:
+	case datadir.Partial:
 		if w.publishedAlready() {
 			return election.DataCluster, detail
 		}
 		return election.DataPartial, detail
-	case postgres.DataForeign:
-		return election.DataForeign, w.pg.OldData(false)
+	case datadir.Foreign:
+		return election.DataForeign, w.dir.DescribeConflict(false)
 	default:
 		return election.DataUnreadable, detail
 	}
@@ -63,7 +69,7 @@ func (w *directoryLook) hadData() bool {
 
 // begun says what the unfinished directory was to be.
 func (w *directoryLook) begun() (aCopy, newCluster bool) {
-	mark, err := w.pg.Unfinished()
+	mark, err := w.dir.Unfinished()
 	if err != nil || mark == nil {
 		return false, false
 	}
@@ -79,11 +85,11 @@ func (w *directoryLook) publishedAlready() bool {
 	if job.Kind == election.JobBootstrap {
 		return false
 	}
-	mark, err := w.pg.Unfinished()
+	mark, err := w.dir.Unfinished()
 	if err != nil || mark == nil || mark.Operation != "initdb" {
 		return false
 	}
-	c, err := w.pg.Control()
+	c, err := w.dir.Control()
 	if err != nil || c.State != wal.ShutDown && !(w.pg.HasStandbySignal() && c.SystemID == mark.SystemID) {
 		return false
 	}

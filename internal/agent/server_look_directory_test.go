@@ -5,24 +5,25 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // halfMade is a data directory that is declared unfinished.
 type halfMade struct {
 	dataDirectory
-	mark              postgres.Mark
+	initializer
+	mark              datadir.Marker
 	control           wal.ControlData
 	signal, finished  bool
 	unread, unwritten error
 }
 
-func (*halfMade) DataDir() (postgres.DataDirState, error) { return postgres.DataPartial, nil }
-func (h *halfMade) Unfinished() (*postgres.Mark, error)   { return &h.mark, nil }
-func (h *halfMade) Control() (wal.ControlData, error)     { return h.control, h.unread }
-func (h *halfMade) HasStandbySignal() bool                { return h.signal }
-func (h *halfMade) FinishInit() error                     { h.finished = h.unwritten == nil; return h.unwritten }
+func (*halfMade) State() (datadir.State, error)          { return datadir.Partial, nil }
+func (h *halfMade) Unfinished() (*datadir.Marker, error) { return &h.mark, nil }
+func (h *halfMade) Control() (wal.ControlData, error)    { return h.control, h.unread }
+func (h *halfMade) HasStandbySignal() bool               { return h.signal }
+func (h *halfMade) FinishInit() error                    { h.finished = h.unwritten == nil; return h.unwritten }
 
 // An unfinished directory is removed. One whose cluster is published is the only copy of that cluster.
 func TestABootstrapIsFinishedOnlyWhenItsOwnClusterIsPublished(t *testing.T) {
@@ -42,11 +43,11 @@ func TestABootstrapIsFinishedOnlyWhenItsOwnClusterIsPublished(t *testing.T) {
 		"pg_control cannot be read":             {func(h *halfMade, _ *facts) { h.unread = errBroken }, false},
 		"the mark cannot be removed":            {func(h *halfMade, _ *facts) { h.unwritten = errBroken }, false},
 	} {
-		pg := &halfMade{mark: postgres.Mark{Operation: "initdb", SystemID: 42}, control: wal.ControlData{SystemID: 42, State: wal.ShutDown}}
+		pg := &halfMade{mark: datadir.Marker{Operation: "initdb", SystemID: 42}, control: wal.ControlData{SystemID: 42, State: wal.ShutDown}}
 		f := &facts{Facts: new(member.Facts)}
 		f.Known.Cluster.Initialize = election.Initialize{State: election.BootstrapDone, SystemID: "42"}
 		r.change(pg, f)
-		if state, _ := (&directoryLook{pg, f}).dataState(); pg.finished != r.finished || (state == election.DataCluster) != r.finished {
+		if state, _ := (&directoryLook{pg, pg, f}).dataState(); pg.finished != r.finished || (state == election.DataCluster) != r.finished {
 			t.Errorf("%s: %v, finished: %t", name, state, pg.finished)
 		}
 	}

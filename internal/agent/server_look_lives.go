@@ -13,8 +13,9 @@ import (
 // lifeWatch notices a life of the server that the agent did not begin.
 type lifeWatch struct {
 	*troubles
-	pg    restarted
-	facts *facts
+	pg      restarted
+	resetID func() error // gives the data directory a new ID
+	facts   *facts
 
 	unknownServer atomic.Bool // the last look without a server of the fencer's found one all the same
 }
@@ -23,7 +24,6 @@ type lifeWatch struct {
 type restarted interface {
 	Options() postgres.Options
 	WhyEnded(path string, runs bool) string
-	DisownData() error
 }
 
 // noteRestartByItself: a server begins anew under the same postmaster when one of its processes dies. A standby, which may do that in a pause, has
@@ -46,7 +46,7 @@ func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
 	if o.Role != election.RoleStandby {
 		return
 	}
-	if err := w.pg.DisownData(); err != nil {
+	if err := w.resetID(); err != nil {
 		w.log.Error("data not disowned", zap.Error(err))
 	}
 }

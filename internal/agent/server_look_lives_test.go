@@ -14,7 +14,7 @@ type disowned struct{ deeds }
 
 func (*disowned) Options() postgres.Options    { return postgres.Options{} }
 func (*disowned) WhyEnded(string, bool) string { return "out of memory" }
-func (d *disowned) DisownData() error          { d.did("disown"); return nil }
+func (d *disowned) ResetID() error             { d.did("disown"); return nil }
 
 // Nobody has mended its WAL, so it may say less than it has acknowledged.
 func TestAStandbyThatTheAgentDidNotStartLosesItsVote(t *testing.T) {
@@ -39,7 +39,7 @@ func TestAStandbyThatTheAgentDidNotStartLosesItsVote(t *testing.T) {
 		"a primary restarted by itself":    {before: life(primary, 1, 7), now: life(primary, 1, 8), told: "server.restarted"},
 	} {
 		pg := new(disowned)
-		w := &lifeWatch{troubles: untold(), pg: pg, facts: &facts{Facts: new(member.Facts), said: r.before}}
+		w := &lifeWatch{troubles: untold(), pg: pg, resetID: pg.ResetID, facts: &facts{Facts: new(member.Facts), said: r.before}}
 		w.unknownServer.Store(r.unknownServer)
 		w.noteRestartByItself(r.now, r.adopted)
 		w.noteRestartByItself(r.now, r.adopted) // the next look finds nothing new

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 const (
@@ -158,7 +159,7 @@ func (s *lastStart) startedWork(*election.View) work {
 
 func (s *serverRun) StartFailure() error {
 	// The programs of another version may stumble over a setting first, which would say nothing of the cause.
-	if _, err := s.pg.MatchingMajor(s.life); errors.Is(err, postgres.ErrDataDir) {
+	if _, err := s.pg.MatchingMajor(s.life); errors.Is(err, datadir.ErrWrongState) {
 		return err
 	}
 	logs := s.starting.Load()

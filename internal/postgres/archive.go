@@ -57,7 +57,7 @@ func (s *Server) ArchiverTrouble(ctx context.Context, log string) (string, error
 		return "", fmt.Errorf("archiver: %w", err)
 	}
 	if a.Waiting = int64(len(names)); a.Waiting > 0 {
-		first, err := os.Stat(s.inData("pg_wal", "archive_status", names[0]+readySuffix))
+		first, err := os.Stat(s.Data.Path("pg_wal", "archive_status", names[0]+readySuffix))
 		a.Late = err == nil && time.Since(first.ModTime()) > archiveLate
 	}
 	if a.Waiting == 0 || a.Command && !a.Failing && !a.Late || !a.Command && a.Waiting < 2 {
@@ -126,7 +126,7 @@ const owedSuffix = ".owed"
 
 // readyToArchive lists the WAL files that wait for the archiver, the oldest first.
 func (s *Server) readyToArchive() (names []string, err error) {
-	entries, err := os.ReadDir(s.inData("pg_wal", "archive_status"))
+	entries, err := os.ReadDir(s.Data.Path("pg_wal", "archive_status"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (s *Server) Unarchived() ([]string, error) {
 	if len(names) == 0 {
 		return nil, nil
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return nil, fmt.Errorf("unarchived wal: %w", err)
 	}
@@ -161,7 +161,7 @@ func (s *Server) Unarchived() ([]string, error) {
 // is common with d's source: what lies beyond the fork would lead others astray. It returns
 // how many were left out although they are common.
 func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) (left int, err error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return 0, fmt.Errorf("archive: %w", err)
 	}
@@ -237,7 +237,7 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	if err != nil {
 		return err
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return err
 	}
@@ -247,8 +247,8 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		return errors.New("the server ran without archive_mode: restart it first")
 	}
 	if last {
-		status := s.inData("pg_wal", "archive_status", name)
-		if err := s.writeDurably(status+owedSuffix, nil, s.fileMode()); err != nil {
+		status := s.Data.Path("pg_wal", "archive_status", name)
+		if err := s.Data.WriteFile(status+owedSuffix, nil, s.Data.FileMode()); err != nil {
 			return err
 		}
 		if err := fsutil.Sequence(s.WriteStandbySignal, func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
@@ -264,7 +264,7 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 
 // ArchiveOwed does on a standby what ArchiveAll has left of the last segment. Its archiver does not, unless archive_mode is always.
 func (s *Server) ArchiveOwed(ctx context.Context) error {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return err
 	}
@@ -272,7 +272,7 @@ func (s *Server) ArchiveOwed(ctx context.Context) error {
 	if !fresh {
 		return nil
 	}
-	status := s.inData("pg_wal", "archive_status", name)
+	status := s.Data.Path("pg_wal", "archive_status", name)
 	if err := os.Rename(status+owedSuffix, status+readySuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -293,7 +293,7 @@ func (s *Server) ArchiveOwed(ctx context.Context) error {
 func (s *Server) archiveFile(ctx context.Context, command, name string) error {
 	err := s.archive(ctx, command, name)
 	if err == nil {
-		status := s.inData("pg_wal", "archive_status", name)
+		status := s.Data.Path("pg_wal", "archive_status", name)
 		err = os.Rename(status+readySuffix, status+doneSuffix)
 	}
 	return err
@@ -370,7 +370,7 @@ func (s *Server) archiveLacks(ctx context.Context, command string, names []strin
 // restores says that a restore_command brings a file. It is asked as the server would ask it, and the file is removed.
 func (s *Server) restores(ctx context.Context, command, name string) bool {
 	const to = "pg_wal/RECOVERYPGHA"
-	defer func() { _ = os.Remove(s.inData(to)) }()
+	defer func() { _ = os.Remove(s.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands remove from the archive what comes before %r
 	line := strings.NewReplacer("%%", "%", "%p", to, "%f", name, "%r", none).Replace(command)
 	return s.runScript(ctx, helper{Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir}) == nil

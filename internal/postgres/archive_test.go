@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -108,14 +109,14 @@ func TestWhichWALIsCommon(t *testing.T) {
 
 func TestRetiredDataThatIsSpare(t *testing.T) {
 	for reason, want := range map[string]bool{
-		SpareReason: true,
-		"replaced":  false,
+		datadir.ReasonRedundant: true,
+		"replaced":              false,
 		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0}):                                     true,
 		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 500}):                                   false,
 		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true}):                  false,
 		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000)}): false,
 	} {
-		if got := (RetiredData{Reason: reason}).Spare(); got != want {
+		if got := (datadir.Preserved{Reason: reason}).Spare(); got != want {
 			t.Errorf("%s: %t", reason, got)
 		}
 	}
@@ -139,7 +140,7 @@ func leftToArchive(t *testing.T, command string) (a *node, last string) {
 	a.launch()
 	a.sql("CREATE TABLE left_to_the_archive ()")
 	a.pm.Stop()
-	c, err := a.Control()
+	c, err := a.Data.Control()
 	a.must(err)
 	return a, wal.FileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
 }
@@ -148,7 +149,7 @@ func leftToArchive(t *testing.T, command string) (a *node, last string) {
 func TestTheLastSegmentIsMarkedForTheArchiveOnAStandbyOnly(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "test -e postmaster.pid")
-	ready := a.inData("pg_wal", "archive_status", last+readySuffix)
+	ready := a.Data.Path("pg_wal", "archive_status", last+readySuffix)
 	a.must(a.ArchiveAll(t.Context(), false))
 	if _, err := os.Stat(ready); err == nil || a.HasStandbySignal() {
 		t.Fatal("it could not lead on any more")
@@ -170,7 +171,7 @@ func TestTheLastSegmentIsMarkedForTheArchiveOnAStandbyOnly(t *testing.T) {
 func TestTheLastSegmentIsOwedFromTheMomentThatTheServerIsAStandby(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "true")
-	status := a.inData("pg_wal", "archive_status", last)
+	status := a.Data.Path("pg_wal", "archive_status", last)
 	a.must(os.Mkdir(status+readySuffix, 0o700)) // ArchiveAll ends right after the signal, as if the agent had died
 	if err := a.ArchiveAll(t.Context(), true); err == nil || !a.HasStandbySignal() {
 		t.Fatalf("%v; a standby: %t", err, a.HasStandbySignal())
@@ -208,8 +209,8 @@ func TestAnArchiveModeThatWaitedForARestartHasArchivedNothing(t *testing.T) {
 func TestASegmentThatWasOnItsWayFromTheArchiveIsPutInItsPlace(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "")
-	place, restored := a.inData("pg_wal", last), a.inData("pg_wal", "RECOVERYXLOG")
-	c, err := a.Control()
+	place, restored := a.Data.Path("pg_wal", last), a.Data.Path("pg_wal", "RECOVERYXLOG")
+	c, err := a.Data.Control()
 	a.must(err)
 	whole, err := os.ReadFile(place)
 	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.MendWAL()))

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
@@ -36,7 +35,7 @@ type BackupOptions struct {
 // It makes one attempt, and leaves behind what it made when that fails, for the caller to clear (Leftover). A failure of the program is a
 // *HelperError.
 func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, progress Progress) error {
-	if err := s.requireStopped(); err != nil {
+	if err := s.Data.RequireStopped(); err != nil {
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
 	label := fmt.Sprintf("pgha %s %d", s.opt.Name, time.Now().UnixNano())
@@ -50,13 +49,13 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
 	defer cleanup()
-	if err := s.requireFillable(); err != nil {
+	if err := s.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
 	if err := s.readySpaces(ctx, src, o.Options); err != nil {
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
-	if err := s.begin(Mark{Operation: "clone", Source: src.String(), Label: label}); err != nil {
+	if err := s.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
 		return fmt.Errorf("clone from %s: %w", src, err)
 	}
 	s.log.Info("clone started", zap.String("source", src.String()))
@@ -97,17 +96,17 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 // takes the mark away. A copy is never a running server, nor one that recovers by itself: started without a signal it would become a
 // primary of its own.
 func (s *Server) finishClone(keepMark bool) error {
-	last := s.finish
+	last := s.Data.Finish
 	if keepMark {
 		last = s.markMade
 	}
-	return fsutil.Sequence(s.dropRole, s.WriteStandbySignal, s.alignModes, s.returnOwn, s.syncTree, s.keepSpaces, last)
+	return fsutil.Sequence(s.dropRole, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll, s.keepSpaces, last)
 }
 
 // dropRole removes the files by which another server was what it was.
 func (s *Server) dropRole() error {
 	for _, name := range []string{"recovery.signal", "standby.signal", "postmaster.pid", "promote"} {
-		if err := os.RemoveAll(s.inData(name)); err != nil {
+		if err := os.RemoveAll(s.Data.Path(name)); err != nil {
 			return err
 		}
 	}
@@ -231,12 +230,12 @@ func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) 
 	if len(next) == 0 {
 		return nil
 	}
-	return s.saveJSON(spacesFile, next)
+	return s.Data.SaveJSON(spacesFile, next)
 }
 
 // begunSpaces are the directories of tablespaces that a clone of ours began to fill and did not finish.
 func (s *Server) begunSpaces() (begun []string) {
-	_ = s.loadJSON(spacesFile, &begun) // what cannot be read names nothing to empty
+	_ = s.Data.LoadJSON(spacesFile, &begun) // what cannot be read names nothing to empty
 	return begun
 }
 
@@ -263,61 +262,13 @@ func (s *Server) sourceSpaces(ctx context.Context, src Source) ([]space, error) 
 
 // keepSpaces: the copy is whole, and what lies in its tablespaces is no leftover.
 func (s *Server) keepSpaces() error {
-	return fsutil.Remove(s.inState(spacesFile))
-}
-
-// Where an administrator has put the WAL or a tablespace on another volume, a fresh copy goes there, too: links lead there from
-// the data directory, and after it was replaced from the state directory.
-
-// noteLayout keeps the links of the data directory in dir, where they lead to wherever they are read from.
-func (s *Server) noteLayout(dir string) error {
-	wal, spaces := s.layout()
-	links := map[string]string{}
-	if wal != "" {
-		links["pg_wal"] = wal
-	}
-	for id, target := range spaces {
-		links[filepath.Join("pg_tblspc", id)] = target
-	}
-	for name, target := range links {
-		to := filepath.Join(dir, name)
-		if err := s.ensureDir(filepath.Dir(to)); err != nil {
-			return err
-		}
-		if err := os.Symlink(target, to); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-	}
-	return nil
-}
-
-// layout says where this member has its WAL, if that is a link, and its tablespaces, by their object id.
-func (s *Server) layout() (wal string, spaces map[string]string) {
-	from := s.ownDir()
-	if _, err := os.Lstat(from); err != nil {
-		from = s.opt.DataDir
-	}
-	spaces = map[string]string{}
-	link := filepath.Join(from, "pg_wal")
-	if target, err := os.Readlink(link); err == nil { // only then: a directory above the data may be a link, too
-		wal = target // it may be gone, and can be made again
-		if target, err := filepath.EvalSymlinks(link); err == nil {
-			wal = target
-		}
-	}
-	entries, _ := os.ReadDir(filepath.Join(from, "pg_tblspc"))
-	for _, e := range entries {
-		if target, err := os.Readlink(filepath.Join(from, "pg_tblspc", e.Name())); err == nil {
-			spaces[e.Name()] = filepath.Clean(target)
-		}
-	}
-	return wal, spaces
+	return fsutil.Remove(s.Data.StatePath(spacesFile))
 }
 
 // placed adds to the options of a copy where this member has its WAL and its tablespaces, unless they say otherwise.
 func (s *Server) placed(ctx context.Context, src Source, options []Option) []Option {
 	out := slices.Clone(options)
-	wal, spaces := s.layout()
+	wal, spaces := s.Data.Layout()
 	if wal != "" && !pgoptions.Has(options, "waldir") {
 		out = append(out, Option{Name: "waldir", Value: wal})
 	}
@@ -348,7 +299,7 @@ func (s *Server) placeWAL(options, given []Option) []Option {
 		}
 		err := fillable(o.Value, false)
 		if err != nil {
-			s.log.Warn("the WAL changes its place: it was on another volume by a link", zap.String("was", o.Value), zap.String("is", s.inData("pg_wal")), zap.Error(err))
+			s.log.Warn("the WAL changes its place: it was on another volume by a link", zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
 		}
 		return err != nil
 	})

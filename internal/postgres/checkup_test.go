@@ -68,7 +68,7 @@ func (n *node) overridden(t *testing.T) {
 	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 || !strings.Contains(o.Elsewhere["work_mem"][0], `ALTER DATABASE "template1" RESET work_mem`) {
 		t.Errorf("a database of its own: %v, %v", o.Elsewhere, err)
 	}
-	original, err := os.OpenFile(n.inData("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
+	original, err := os.OpenFile(n.Data.Path("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,11 +90,11 @@ func (n *node) overridden(t *testing.T) {
 
 func (n *node) archiverFails(t *testing.T) {
 	n.pm.Stop()
-	if err := os.WriteFile(n.inData("postgresql.base.conf"), nil, 0o600); err != nil {
+	if err := os.WriteFile(n.Data.Path("postgresql.base.conf"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	p := n.parameters()
-	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("while test -e %q; do sleep 0.1; done; test -e %q", n.inData("hang"), n.inData("archive"))
+	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("while test -e %q; do sleep 0.1; done; test -e %q", n.Data.Path("hang"), n.Data.Path("archive"))
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
 	trouble := func() ([]string, error) {
@@ -104,21 +104,21 @@ func (n *node) archiverFails(t *testing.T) {
 	wants(t, trouble)
 	n.sql("SELECT pg_switch_wal()")
 	wants(t, trouble, "archive_command fails for 0000", "it failed with exit code 1", "1MB of WAL or more")
-	if err := os.WriteFile(n.inData("archive"), nil, 0o600); err != nil {
+	if err := os.WriteFile(n.Data.Path("archive"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	n.fillSegment() // after some failures the archiver waits for the next file
 	wants(t, trouble)
 	// While this is there no file gets to the archive.
-	if err := os.WriteFile(n.inData("hang"), nil, 0o600); err != nil {
+	if err := os.WriteFile(n.Data.Path("hang"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	segments, err := filepath.Glob(n.inData("pg_wal", "00000001????????????????"))
+	segments, err := filepath.Glob(n.Data.Path("pg_wal", "00000001????????????????"))
 	if err != nil || len(segments) == 0 {
 		t.Fatalf("no log in pg_wal: %v", err)
 	}
 	// The archiver removes what belongs to a segment that is gone.
-	left, old := n.inData("pg_wal", "archive_status", filepath.Base(segments[0])+".ready"), time.Now().Add(-time.Hour)
+	left, old := n.Data.Path("pg_wal", "archive_status", filepath.Base(segments[0])+".ready"), time.Now().Add(-time.Hour)
 	if err := os.WriteFile(left, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +126,7 @@ func (n *node) archiverFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	wants(t, trouble, "archive_command hangs, or is too slow", "nothing was archived since")
-	for _, path := range []string{left, n.inData("hang")} {
+	for _, path := range []string{left, n.Data.Path("hang")} {
 		if err := os.RemoveAll(path); err != nil {
 			t.Fatal(err)
 		}

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
@@ -79,7 +80,7 @@ const OldestMajor = 14
 // cleans postgresql.auto.conf of recovery settings. It writes only what differs. The server may
 // run; the caller has it reload through the fencer.
 func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
-	major, err := s.MajorVersion()
+	major, err := s.Data.MajorVersion()
 	if err != nil {
 		return Changed{}, fmt.Errorf("write configuration: %w", err)
 	}
@@ -90,7 +91,7 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 	defer s.files.Unlock()
 	s.krbSrv.Store(&spec.KrbSrvName)
 	w := configWriter{s: s, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}}}
-	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.keepSpaces, s.bringOwnBack, w.keepOriginal, w.writePassFile,
+	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.keepSpaces, s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
 		w.writeLines, w.cleanAutoConf, w.compose, w.closeModes, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("write configuration: %w", err)
 	}
@@ -130,7 +131,7 @@ func (w *configWriter) baseFile() string { return w.inConfig(w.s.opt.ConfigBaseN
 
 // put writes a file if it differs.
 func (w *configWriter) put(path, text string, mode fs.FileMode) error {
-	written, err := w.s.writeIfDifferent(path, []byte(text), mode)
+	written, err := w.s.Data.WriteIfChanged(path, []byte(text), mode)
 	if written {
 		w.changed.Written = append(w.changed.Written, path)
 	}
@@ -180,7 +181,7 @@ func (s *Server) keepPassLines() error {
 		return nil
 	}
 	path := resolveLinks(s.opt.PassFile)
-	if err := s.ensureDir(filepath.Dir(path)); err != nil {
+	if err := s.Data.EnsureDir(filepath.Dir(path)); err != nil {
 		return err
 	}
 	old, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
@@ -188,7 +189,7 @@ func (s *Server) keepPassLines() error {
 		return err
 	}
 	// The walreceiver reads this file at each connection: a change needs no reload.
-	_, err = s.writeIfDifferent(path, []byte(conf.MergePassFile(string(old), s.passLines)), 0o600)
+	_, err = s.Data.WriteIfChanged(path, []byte(conf.MergePassFile(string(old), s.passLines)), 0o600)
 	return err
 }
 
@@ -197,7 +198,7 @@ func (s *Server) keepPassLines() error {
 func (w *configWriter) closeModes() error {
 	paths := map[string]fs.FileMode{w.s.opt.DataDir: 0o750}
 	if key := cmp.Or(w.settings["ssl_key_file"], "server.key"); filepath.IsLocal(key) {
-		paths[w.s.inData(key)] = 0o700
+		paths[w.s.Data.Path(key)] = 0o700
 	}
 	for path, most := range paths {
 		st, err := os.Stat(path)
@@ -227,7 +228,7 @@ func (w *configWriter) writeLines() error {
 		if f.guc == "hba_file" && w.s.KeepsLog() {
 			text = keepsLogFirst(text)
 		}
-		if err := w.put(path, text, w.s.fileMode()); err != nil {
+		if err := w.put(path, text, w.s.Data.FileMode()); err != nil {
 			return err
 		}
 	}
@@ -276,7 +277,7 @@ func (w *configWriter) writeMain() error {
 	for name, why := range w.changed.Dropped {
 		w.s.log.Warn("setting dropped, the server would not start with it", zap.String("setting", name), zap.String("reason", why))
 	}
-	return w.put(w.mainFile(), text, w.s.fileMode())
+	return w.put(w.mainFile(), text, w.s.Data.FileMode())
 }
 
 func (w *configWriter) render(settings map[string]string) (string, error) {
@@ -343,9 +344,9 @@ func (w *configWriter) needRestart() {
 
 // checkTarget refuses data that was restored to be recovered up to some point: as a member it would go on to the end of all log.
 func (w *configWriter) checkTarget() error {
-	_, ends := os.Lstat(w.s.inData("recovery.signal"))
-	_, standby := os.Lstat(w.s.inData("standby.signal"))
-	b, err := os.ReadFile(w.s.inData(autoConf))
+	_, ends := os.Lstat(w.s.Data.Path("recovery.signal"))
+	_, standby := os.Lstat(w.s.Data.Path("standby.signal"))
+	b, err := os.ReadFile(w.s.Data.Path(autoConf))
 	if ends != nil || standby == nil || err != nil {
 		return nil // whoever reads it next says so
 	}
@@ -356,7 +357,7 @@ func (w *configWriter) checkTarget() error {
 			if w.spec.Upstream != nil {
 				remedy = "to have it follow " + w.spec.Upstream.Name + ", remove recovery.signal"
 			}
-			return fmt.Errorf("%w: this data was restored to be recovered up to %s = '%s', which the agent does not do: %s", ErrDataDir, name, set.Value, remedy)
+			return fmt.Errorf("%w: this data was restored to be recovered up to %s = '%s', which the agent does not do: %s", datadir.ErrWrongState, name, set.Value, remedy)
 		}
 	}
 	return nil
@@ -365,7 +366,7 @@ func (w *configWriter) checkTarget() error {
 // cleanAutoConf takes recovery settings out of postgresql.auto.conf, where pg_basebackup -R and
 // ALTER SYSTEM leave them: they would win over ours (row C-192).
 func (w *configWriter) cleanAutoConf() error {
-	path := w.s.inData(autoConf)
+	path := w.s.Data.Path(autoConf)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -377,7 +378,7 @@ func (w *configWriter) cleanAutoConf() error {
 		set := conf.ParseLine(line)
 		return isRecoverySetting(strings.ToLower(set.Name))
 	})
-	return w.put(path, strings.Join(kept, "\n"), w.s.fileMode())
+	return w.put(path, strings.Join(kept, "\n"), w.s.Data.FileMode())
 }
 
 // WriteStandbySignal makes the next start one as a standby, durably.
@@ -385,7 +386,7 @@ func (s *Server) WriteStandbySignal() error {
 	if s.HasStandbySignal() {
 		return nil
 	}
-	return s.writeDurably(s.inData("standby.signal"), nil, s.fileMode())
+	return s.Data.WriteFile(s.Data.Path("standby.signal"), nil, s.Data.FileMode())
 }
 
 // StartArgs is the command line for the fencer (row C-190), and the environment: what is given here beats ALTER
@@ -416,6 +417,6 @@ func ListensBy(args []string) (addresses []string, port int) {
 
 // HasStandbySignal says that a start of this directory would be a standby's.
 func (s *Server) HasStandbySignal() bool {
-	_, err := os.Stat(s.inData("standby.signal"))
+	_, err := os.Stat(s.Data.Path("standby.signal"))
 	return err == nil
 }

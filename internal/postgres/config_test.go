@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -38,38 +39,38 @@ func TestWriteConfigRendersWhatTheServerTakes(t *testing.T) {
 		"nosuch_setting": "1", "random_page_cost": "many", "auto_explain.log_min_duration": "5s", "bad name": "x",
 	})
 	base := "max_connections = 77\nwal_receiver_timeout = 9s\n"
-	if err := os.WriteFile(n.inData("postgresql.conf"), []byte(base), 0o600); err != nil {
+	if err := os.WriteFile(n.Data.Path("postgresql.conf"), []byte(base), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	auto := "# Do not edit\nwork_mem = '1MB'\nprimary_conninfo = 'host=old'\nrecovery_target_time = 'x'\n"
-	if err := os.WriteFile(n.inData("postgresql.auto.conf"), []byte(auto), 0o600); err != nil {
+	if err := os.WriteFile(n.Data.Path("postgresql.auto.conf"), []byte(auto), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// As a backup tool leaves it: somebody wants the data as it was at that time.
-	if err := os.WriteFile(n.inData("recovery.signal"), nil, 0o600); err != nil {
+	if err := os.WriteFile(n.Data.Path("recovery.signal"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.WriteConfig(ConfigSpec{Parameters: p}); err == nil || !strings.Contains(err.Error(), "recovery_target_time") {
 		t.Errorf("a recovery to a point in time is not refused: %v", err)
 	}
-	if err := os.Remove(n.inData("recovery.signal")); err != nil {
+	if err := os.Remove(n.Data.Path("recovery.signal")); err != nil {
 		t.Fatal(err)
 	}
 	ch := n.configure(ConfigSpec{Parameters: p})
 	if _, ok := ch.Dropped["nosuch_setting"]; !ok || len(ch.Dropped) != 2 || ch.Dropped["random_page_cost"] == "" {
 		t.Errorf("dropped %v", ch.Dropped)
 	}
-	if b, err := os.ReadFile(n.inData("postgresql.base.conf")); err != nil || string(b) != base {
+	if b, err := os.ReadFile(n.Data.Path("postgresql.base.conf")); err != nil || string(b) != base {
 		t.Errorf("the original file was not kept: %q, %v", b, err)
 	}
-	if b, err := os.ReadFile(n.inData("postgresql.auto.conf")); err != nil || string(b) != "# Do not edit\nwork_mem = '1MB'\n" {
+	if b, err := os.ReadFile(n.Data.Path("postgresql.auto.conf")); err != nil || string(b) != "# Do not edit\nwork_mem = '1MB'\n" {
 		t.Errorf("postgresql.auto.conf: %q, %v", b, err)
 	}
-	got := readSettings(t, n.inData("postgresql.conf"))
+	got := readSettings(t, n.Data.Path("postgresql.conf"))
 	for k, want := range map[string]string{
 		"work_mem": "7MB", "max_connections": "100", "wal_level": "replica", "wal_keep_size": "128MB", "hot_standby": "on",
 		"cluster_name": "it's", "log_line_prefix": `a "%p" 'x\y'`, "auto_explain.log_min_duration": "5s",
-		"hba_file": n.inData("pg_hba.conf"),
+		"hba_file": n.Data.Path("pg_hba.conf"),
 	} {
 		if got[k] != want {
 			t.Errorf("%s = %q, want %q", k, got[k], want)
@@ -129,7 +130,7 @@ func (n *node) standbySteps(p map[string]string) {
 	if !slices.Contains(args, "--max_connections=200") || !slices.Contains(args, "--max_wal_senders=20") || !slices.Contains(args, "--cluster_name=it's") {
 		t.Errorf("command line %q", args)
 	}
-	got := readSettings(t, n.inData("postgresql.conf"))
+	got := readSettings(t, n.Data.Path("postgresql.conf"))
 	if got["restore_command"] != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" || got["recovery_target_time"] != "" ||
 		got["recovery_target_timeline"] != "latest" || got["primary_slot_name"] != "node_one" {
 		t.Errorf("%v", got)
@@ -163,8 +164,8 @@ func (n *node) standbySteps(p map[string]string) {
 	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded || !slices.Equal(ch.Settings, []string{"primary_conninfo", "recovery_min_apply_delay", "restore_command"}) {
 		t.Errorf("freezing: %+v, %v", ch, err)
 	}
-	left, err := filepath.Glob(n.inData("*new-*"))
-	check, err2 := filepath.Glob(n.inData("*.check"))
+	left, err := filepath.Glob(n.Data.Path("*new-*"))
+	check, err2 := filepath.Glob(n.Data.Path("*.check"))
 	if err != nil || err2 != nil || len(left)+len(check) != 0 {
 		t.Errorf("left behind: %v %v", left, check)
 	}
@@ -191,7 +192,7 @@ func TestInitDBGetsNoOptionThatItDoesNotKnowOrThatPghaSets(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if st, err := n.DataDir(); st != DataMissing || err != nil {
+	if st, err := n.Data.State(); st != datadir.Missing || err != nil {
 		t.Errorf("%s, %v", st, err)
 	}
 	for _, name := range []string{"pgdata", "--pwfile", "nosync", "sync-only", "version"} {
@@ -321,12 +322,12 @@ func TestAServerStartsAgainAfterItsFilesWereOpenedToAll(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	n.pm.Stop()
-	makeFiles(t, n.opt.DataDir, "server.key")
-	pgtest.Own(t, n.inData("server.key"))
+	pgtest.MakeFiles(t, n.opt.DataDir, "server.key")
+	pgtest.Own(t, n.Data.Path("server.key"))
 	pgtest.Run(t, "chmod", "-R", "755", n.opt.DataDir)
 	n.configure(ConfigSpec{})
 	n.launch()
-	if st, err := os.Stat(n.inData("server.key")); err != nil || st.Mode().Perm() != 0o700 {
+	if st, err := os.Stat(n.Data.Path("server.key")); err != nil || st.Mode().Perm() != 0o700 {
 		t.Errorf("the key: %v, %v", st.Mode(), err)
 	}
 }
@@ -339,10 +340,10 @@ func TestLeftoversOfTheOldFileDoNotCount(t *testing.T) {
 	b.pm.Stop()
 	left := "data_directory = '/var/lib/postgresql/elsewhere'\n"
 	if b.major() < 16 {
-		makeFiles(t, filepath.Dir(b.opt.DataDir), "trigger")
+		pgtest.MakeFiles(t, filepath.Dir(b.opt.DataDir), "trigger")
 		left += "promote_trigger_file = '" + filepath.Join(filepath.Dir(b.opt.DataDir), "trigger") + "'\n"
 	}
-	f, err := os.OpenFile(b.inData("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
+	f, err := os.OpenFile(b.Data.Path("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	b.must(err)
 	_, err = f.WriteString(left)
 	b.must(errors.Join(err, f.Close()))
@@ -358,13 +359,13 @@ func TestACopyThatLacksADatabaseIsNone(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE DATABASE large")
-	from, to := a.inData("base", a.sql("SELECT oid FROM pg_database WHERE datname = 'large'")), filepath.Join(filepath.Dir(a.opt.DataDir), "large")
+	from, to := a.Data.Path("base", a.sql("SELECT oid FROM pg_database WHERE datname = 'large'")), filepath.Join(filepath.Dir(a.opt.DataDir), "large")
 	a.must(errors.Join(os.Rename(from, to), os.Symlink(to, from)))
 	b := newNode(t, "b")
 	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || !strings.Contains(err.Error(), "the copy is not whole") {
 		t.Errorf("%v", err)
 	}
-	b.wantState(t, DataPartial)
+	b.wantState(t, datadir.Partial)
 }
 
 // certbot and playbooks renew a certificate and tell nobody.
@@ -373,11 +374,11 @@ func TestARenewedCertificateIsNoticed(t *testing.T) {
 	n := newPrimary(t, "n")
 	n.pm.Stop()
 	issue := func() {
-		pgtest.Run(t, "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=n", "-keyout", n.inData("server.key"), "-out", n.inData("server.crt"))
+		pgtest.Run(t, "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=n", "-keyout", n.Data.Path("server.key"), "-out", n.Data.Path("server.crt"))
 	}
 	renewed := func(want bool) {
 		t.Helper()
-		if file, err := n.Renewed(t.Context()); err != nil || want != strings.HasPrefix(file, n.inData("server.")) {
+		if file, err := n.Renewed(t.Context()); err != nil || want != strings.HasPrefix(file, n.Data.Path("server.")) {
 			t.Errorf("renewed: %q, %v, want %t", file, err, want)
 		}
 	}

@@ -41,7 +41,7 @@ func (a address) network() (network, addr string) {
 // localAddresses lists how the local server may be reached, the Unix socket first. The running
 // postmaster's own file is believed before the configuration.
 func (s *Server) localAddresses() ([]address, error) {
-	pm, err := s.readPostmasterFile()
+	pm, err := s.Data.ReadPIDFile()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: no postmaster.pid", ErrNotRunning)
 	}
@@ -299,7 +299,7 @@ func sessionOptions(settings map[string]string) string {
 
 // major is the version of the own data; 0: there is none.
 func (s *Server) major() int {
-	v, _ := s.MajorVersion()
+	v, _ := s.Data.MajorVersion()
 	return v
 }
 

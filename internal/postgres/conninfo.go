@@ -33,11 +33,11 @@ func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cle
 	if len(files) == 0 {
 		return nil, cleanup, nil
 	}
-	if err := s.ensureDir(s.opt.StateDir); err != nil {
+	if err := s.Data.EnsureDir(s.opt.StateDir); err != nil {
 		return nil, nil, err
 	}
 	for variable, text := range files {
-		if err := s.writeDurably(s.helperFile(variable), []byte(text), 0o600); err != nil {
+		if err := s.Data.WriteFile(s.helperFile(variable), []byte(text), 0o600); err != nil {
 			return nil, nil, err
 		}
 		env = append(env, variable+"="+s.helperFile(variable))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -113,7 +114,7 @@ func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error)
 func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) {
 	o, err := s.ObserveOrRead(ctx)
 	if err == nil && o.Role != election.RoleStandby {
-		err = fmt.Errorf("%w: the server is a %s", ErrDataDir, o.Role)
+		err = fmt.Errorf("%w: the server is a %s", datadir.ErrWrongState, o.Role)
 	}
 	var local Position
 	if err == nil {
@@ -235,14 +236,14 @@ func diverged(d *Divergence) {
 
 // localPosition finds the end of the local WAL, from the running server or from the files.
 func (s *Server) localPosition(ctx context.Context) (Position, error) {
-	if err := s.requireStopped(); err != nil {
+	if err := s.Data.RequireStopped(); err != nil {
 		o, err := s.ObserveOrRead(ctx)
 		if err != nil {
 			return Position{}, err
 		}
 		return s.positionOf(o)
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return Position{}, err
 	}
@@ -263,7 +264,7 @@ func (s *Server) localPosition(ctx context.Context) (Position, error) {
 // endOfWAL finds where valid WAL ends after anything but a clean shutdown of a primary. What a
 // standby received but did not replay counts too: it would be replayed at the next start. known is a position that the log is known to have reached.
 func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, known election.LSN) (election.LSN, error) {
-	r, err := wal.NewReader(s.inData("pg_wal"), c, p.Timeline, p.History)
+	r, err := wal.NewReader(s.Data.Path("pg_wal"), c, p.Timeline, p.History)
 	if err != nil {
 		return 0, err
 	}
@@ -390,11 +391,11 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 // comes next, nor get it from an archive.
 func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d *Divergence) bool {
 	archive, _, err := s.fileSetting("restore_command")
-	c, err2 := s.Control()
+	c, err2 := s.Data.Control()
 	if err != nil || err2 != nil || lsn >= d.SourceLSN {
 		return false
 	}
-	here, err := wal.NewReader(s.inData("pg_wal"), c, d.SourceTimeline, d.SourceHistory)
+	here, err := wal.NewReader(s.Data.Path("pg_wal"), c, d.SourceTimeline, d.SourceHistory)
 	if err != nil {
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -127,7 +128,7 @@ func TestAnotherClusterIsNeverMixedIn(t *testing.T) {
 	if _, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); !errors.Is(err, ErrCannotRewind) {
 		t.Errorf("%v", err)
 	}
-	if st, err := a.DataDir(); st != DataCluster || err != nil {
+	if st, err := a.Data.State(); st != datadir.Cluster || err != nil {
 		t.Errorf("%s, %v", st, err)
 	}
 	b.pm.Stop()
@@ -150,7 +151,7 @@ func TestRewindThatCannotLogInLeavesTheClusterWhole(t *testing.T) {
 	if !errors.As(err, &h) || h.Kind != FailurePassword || strings.Contains(err.Error(), "password=") {
 		t.Fatalf("%v", err)
 	}
-	if st, err := bad.DataDir(); st != DataCluster || err != nil {
+	if st, err := bad.Data.State(); st != datadir.Cluster || err != nil {
 		t.Errorf("%s, %v", st, err)
 	}
 }
@@ -184,7 +185,7 @@ func (n *node) recycle() {
 			n.sql("SELECT pg_switch_wal()")
 		}
 		n.sql("CHECKPOINT")
-		files, err := filepath.Glob(n.inData("pg_wal", strings.Repeat("[0-9A-F]", 24)))
+		files, err := filepath.Glob(n.Data.Path("pg_wal", strings.Repeat("[0-9A-F]", 24)))
 		kept := slices.DeleteFunc(files, func(f string) bool { return filepath.Base(f)[8:] > last[8:] })
 		return err == nil && len(kept) == 0, fmt.Sprint(kept, err)
 	})
@@ -222,7 +223,7 @@ func TestARewindFromWhichNoRecoveryCouldBeginFails(t *testing.T) {
 	if !errors.Is(err, ErrCannotRewind) || !strings.Contains(err.Error(), "has removed the WAL") {
 		t.Fatalf("%v", err)
 	}
-	a.wantState(t, DataPartial)
+	a.wantState(t, datadir.Partial)
 }
 
 // TestARewindOfAServerWithItsConfigurationElsewhere: Debian keeps it in /etc. Before 15 pg_rewind does not ask where it is.
@@ -248,7 +249,7 @@ func TestARewindOfAServerWithItsConfigurationElsewhere(t *testing.T) {
 	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); err != nil || !done {
 		t.Fatalf("%t, %v", done, err)
 	}
-	if _, err := os.Lstat(a.inData("postgresql.conf")); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(a.Data.Path("postgresql.conf")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a postgresql.conf was left in the data directory: %v", err)
 	}
 	a.follow(b)

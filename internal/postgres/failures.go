@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
@@ -199,7 +200,7 @@ func Classify(err error) Problem {
 	if !errors.As(err, &h) {
 		_, unreachable := errors.AsType[*pgconn.ConnectError](err)
 		switch {
-		case errors.Is(err, os.ErrPermission), errors.Is(err, ErrDataDir):
+		case errors.Is(err, os.ErrPermission), errors.Is(err, datadir.ErrWrongState):
 			return ProblemEnvironment
 		case unreachable || pgconn.Timeout(err):
 			return ProblemPeer
@@ -237,7 +238,7 @@ const currentLogfiles = "current_logfiles"
 func (s *Server) MarkLogs(path string) StartLog {
 	l := StartLog{path: path, data: s.opt.DataDir, ends: map[string]int64{}, dirs: map[string]bool{}}
 	l.note(path)
-	for _, file := range append(l.collected(), s.inData("log", "x")) { // log is log_directory's default
+	for _, file := range append(l.collected(), s.Data.Path("log", "x")) { // log is log_directory's default
 		dir := filepath.Dir(file)
 		entries, err := os.ReadDir(dir)
 		l.dirs[dir] = err == nil || os.IsNotExist(err)

@@ -311,7 +311,7 @@ type storedFreeze struct {
 // that cannot be read is an error, and the member stays frozen against everybody.
 func (s *Server) FreezeRecord() (*FreezeRecord, error) {
 	var st storedFreeze
-	err := s.loadJSON(freezeFile, &st)
+	err := s.Data.LoadJSON(freezeFile, &st)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // no record is the normal case
 	}
@@ -341,9 +341,9 @@ func FrozenName(stateDir string) string {
 
 // writeFreezeRecord puts the record down, durably.
 func (s *Server) writeFreezeRecord(rec FreezeRecord) error {
-	err := s.ensureDir(s.opt.StateDir)
+	err := s.Data.EnsureDir(s.opt.StateDir)
 	if err == nil {
-		err = s.saveJSON(freezeFile, storedFreeze{rec, s.opt.Name, bootID()})
+		err = s.Data.SaveJSON(freezeFile, storedFreeze{rec, s.opt.Name, bootID()})
 	}
 	if err != nil {
 		return fmt.Errorf("freeze record: %w", err)

@@ -143,7 +143,7 @@ func (n *node) gateWhileFrozen(a *node) {
 	src := a.source()
 	conf := func() string {
 		t.Helper()
-		s := readSettings(t, n.inData("postgresql.conf"))
+		s := readSettings(t, n.Data.Path("postgresql.conf"))
 		return s["primary_conninfo"] + "|" + s["restore_command"]
 	}
 	spec := ConfigSpec{

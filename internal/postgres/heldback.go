@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -33,11 +32,11 @@ func (s *Server) NoteStarted() error {
 	if err != nil {
 		return err
 	}
-	altered, err := os.ReadFile(s.inData(autoConf))
+	altered, err := os.ReadFile(s.Data.Path(autoConf))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return errors.Join(s.SaveState(startedFile, b), s.SaveState(startedAltered, altered))
+	return errors.Join(s.Data.SaveState(startedFile, b), s.Data.SaveState(startedAltered, altered))
 }
 
 // HoldBack has the next WriteConfig put the settings of the last good start in the place of those that changed since. False:
@@ -49,7 +48,7 @@ func (s *Server) HoldBack(failure error) bool {
 	}
 	held := s.holdBackAltered()
 	var good map[string]string
-	if b, err := os.ReadFile(s.inState(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
+	if b, err := os.ReadFile(s.Data.StatePath(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
 		return held
 	}
 	atStart := s.restartSettings()
@@ -122,13 +121,11 @@ type heldAltered struct {
 	changed          []string
 }
 
-func (s *Server) inState(name string) string { return filepath.Join(s.opt.StateDir, name) }
-
 // holdBackAltered takes back what ALTER SYSTEM has changed since the last good start, as far as it matters at a start. The whole file
 // is kept in the state directory.
 func (s *Server) holdBackAltered() bool {
-	then, err := os.ReadFile(s.inState(startedAltered))
-	now, err2 := os.ReadFile(s.inData(autoConf))
+	then, err := os.ReadFile(s.Data.StatePath(startedAltered))
+	now, err2 := os.ReadFile(s.Data.Path(autoConf))
 	if err != nil || err2 != nil {
 		return false
 	}
@@ -137,10 +134,10 @@ func (s *Server) holdBackAltered() bool {
 	if len(changed) == 0 {
 		return false
 	}
-	if err := s.SaveState(refusedAltered, now); err != nil {
+	if err := s.Data.SaveState(refusedAltered, now); err != nil {
 		return false
 	}
-	if err := s.writeDurably(s.inData(autoConf), []byte(next), s.fileMode()); err != nil {
+	if err := s.Data.WriteFile(s.Data.Path(autoConf), []byte(next), s.Data.FileMode()); err != nil {
 		s.log.Warn("settings of ALTER SYSTEM are not taken back", zap.Error(err))
 		return false
 	}
@@ -154,7 +151,7 @@ func (s *Server) standingAltered() *heldAltered {
 	if held == nil {
 		return nil
 	}
-	if now, err := os.ReadFile(s.inData(autoConf)); err != nil || !bytes.Equal(now, held.instead) {
+	if now, err := os.ReadFile(s.Data.Path(autoConf)); err != nil || !bytes.Equal(now, held.instead) {
 		s.altered.Store(nil)
 		return nil
 	}
@@ -191,8 +188,8 @@ func (s *Server) giveBackAltered() {
 	if held == nil {
 		return
 	}
-	if err := s.writeDurably(s.inData(autoConf), held.refused, s.fileMode()); err != nil {
-		s.log.Warn("settings of ALTER SYSTEM are not given back", zap.String("kept", s.inState(refusedAltered)), zap.Error(err))
+	if err := s.Data.WriteFile(s.Data.Path(autoConf), held.refused, s.Data.FileMode()); err != nil {
+		s.log.Warn("settings of ALTER SYSTEM are not given back", zap.String("kept", s.Data.StatePath(refusedAltered)), zap.Error(err))
 	}
 	s.altered.Store(nil)
 }
@@ -204,7 +201,7 @@ func (s *Server) heldBackAltered() []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("PostgreSQL did not start with what ALTER SYSTEM has set, and goes on without: %s. "+
-		"ALTER SYSTEM SET another value; the file as it was is %s", strings.Join(held.changed, ", "), s.inState(refusedAltered))}
+		"ALTER SYSTEM SET another value; the file as it was is %s", strings.Join(held.changed, ", "), s.Data.StatePath(refusedAltered))}
 }
 
 // InEnglish has the next WriteConfig make the server speak English, after a start that failed for a reason that was not understood and may

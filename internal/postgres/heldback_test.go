@@ -83,13 +83,13 @@ func TestWhatAlterSystemLeftIsHeldBack(t *testing.T) {
 	a.pm = pgtest.Launch(t, bin, args, env)
 	<-a.pm.Done()
 	failure := &StartError{Output: a.pm.Log()}
-	operators, err := os.ReadFile(a.inData(autoConf))
+	operators, err := os.ReadFile(a.Data.Path(autoConf))
 	a.must(err)
 	if !a.HoldBack(failure) {
 		t.Fatalf("nothing is held back after %s", a.pm.Log())
 	}
 	a.HoldNothingBack()
-	if b, err := os.ReadFile(a.inData(autoConf)); err != nil || string(b) != string(operators) || len(a.HeldBack()) != 0 {
+	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) || len(a.HeldBack()) != 0 {
 		t.Errorf("the operator's file is not back: %s %v %q", b, err, a.HeldBack())
 	}
 	a.HoldBack(failure)
@@ -113,7 +113,7 @@ func TestARemedyByAlterSystemStays(t *testing.T) {
 	n.initDB()
 	n.configure(ConfigSpec{Parameters: n.parameters()})
 	n.must(n.NoteStarted())
-	altered := func(line string) { n.must(os.WriteFile(n.inData(autoConf), []byte(line), 0o600)) }
+	altered := func(line string) { n.must(os.WriteFile(n.Data.Path(autoConf), []byte(line), 0o600)) }
 	altered("shared_buffers = '7TB'\n")
 	if !n.HoldBack(&StartError{Output: "FATAL:  no memory"}) || len(n.HeldBack()) != 1 {
 		t.Fatalf("it is not held back: %q", n.HeldBack())
@@ -124,7 +124,7 @@ func TestARemedyByAlterSystemStays(t *testing.T) {
 		t.Errorf("after the remedy it still says %q", got)
 	}
 	n.HoldNothingBack()
-	if b, err := os.ReadFile(n.inData(autoConf)); err != nil || string(b) != remedy {
+	if b, err := os.ReadFile(n.Data.Path(autoConf)); err != nil || string(b) != remedy {
 		t.Errorf("the remedy is gone: %q %v", b, err)
 	}
 }

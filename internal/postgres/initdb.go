@@ -23,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 // initTime bounds initdb, which takes seconds: the other members wait for it.
@@ -74,15 +75,15 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	if err != nil {
 		return err
 	}
-	if err := s.requireFillable(); err != nil {
+	if err := s.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("initdb: %w", err)
 	}
-	if err := s.begin(Mark{Operation: "initdb"}); err != nil {
+	if err := s.Data.Begin(datadir.Marker{Operation: "initdb"}); err != nil {
 		return fmt.Errorf("initdb: %w", err)
 	}
 	if pw := s.now.Load().Superuser.Password; pw != "" {
 		path := filepath.Join(s.opt.StateDir, "initdb.pw")
-		if err := s.writeDurably(path, []byte(pw+"\n"), 0o600); err != nil {
+		if err := s.Data.WriteFile(path, []byte(pw+"\n"), 0o600); err != nil {
 			return fmt.Errorf("initdb: %w", err)
 		}
 		defer func() { _ = os.Remove(path) }()
@@ -97,13 +98,13 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	cancel()
 	stop()
 	if err != nil {
-		if st, derr := s.DataDir(); derr == nil && (st == DataEmpty || st == DataMissing) {
-			err = errors.Join(err, s.finish()) // it has cleared up; what somebody puts there now is no leftover
+		if st, derr := s.Data.State(); derr == nil && (st == datadir.Empty || st == datadir.Missing) {
+			err = errors.Join(err, s.Data.Finish()) // it has cleared up; what somebody puts there now is no leftover
 		}
 		return err
 	}
 	s.log.Info("the new databases have the locale of this service, unless bootstrap.initdb names one", zap.String("locale", localeOf(output)))
-	if err := s.syncTree(); err != nil {
+	if err := s.Data.SyncAll(); err != nil {
 		return fmt.Errorf("initdb: %w", err)
 	}
 	return s.markMade()
@@ -111,11 +112,11 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 
 // markMade declares a directory unfinished whose cluster is made and not published yet.
 func (s *Server) markMade() error {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("new cluster: %w", err)
 	}
-	return s.begin(Mark{Operation: "initdb", SystemID: c.SystemID})
+	return s.Data.Begin(datadir.Marker{Operation: "initdb", SystemID: c.SystemID})
 }
 
 // initArgs checks the options and adds ours (row C-042).
@@ -153,7 +154,7 @@ func watchSize(dir string, progress Progress) (stop func()) {
 		tick := time.NewTicker(500 * time.Millisecond)
 		defer tick.Stop()
 		for {
-			progress(treeSize(context.Background(), dir), 0)
+			progress(datadir.TreeSize(context.Background(), dir), 0)
 			select {
 			case <-tick.C:
 			case <-quit:
@@ -169,7 +170,7 @@ func (s *Server) AppendHBA(lines []string) error {
 	path := filepath.Join(s.opt.ConfigDir, "pg_hba.conf")
 	made, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) { // config_dir is another one
-		made, err = os.ReadFile(s.inData("pg_hba.conf"))
+		made, err = os.ReadFile(s.Data.Path("pg_hba.conf"))
 	}
 	if err != nil {
 		return fmt.Errorf("pg_hba.conf: %w", err)
@@ -178,7 +179,7 @@ func (s *Server) AppendHBA(lines []string) error {
 	if err != nil {
 		return fmt.Errorf("bootstrap.pg_hba: %w", err)
 	}
-	if _, err := s.writeIfDifferent(path, append(made, "\n"+text...), s.fileMode()); err != nil {
+	if _, err := s.Data.WriteIfChanged(path, append(made, "\n"+text...), s.Data.FileMode()); err != nil {
 		return fmt.Errorf("pg_hba.conf: %w", err)
 	}
 	return nil
@@ -313,7 +314,7 @@ func (s *Server) LocalStartArgs() (bin string, args, env []string, err error) {
 	}
 	bin, args, env = s.StartArgs()
 	hba := filepath.Join(s.opt.StateDir, "bootstrap_hba.conf")
-	if err := s.writeDurably(hba, []byte("local all all trust\n"), 0o600); err != nil {
+	if err := s.Data.WriteFile(hba, []byte("local all all trust\n"), 0o600); err != nil {
 		return "", nil, nil, fmt.Errorf("pg_hba for the bootstrap: %w", err)
 	}
 	args = append(localOnly(args), "--listen_addresses=", "--unix_socket_directories="+s.opt.StateDir, "--hba_file="+hba)
@@ -329,4 +330,4 @@ func localOnly(args []string) []string {
 }
 
 // FinishInit declares a bootstrapped directory finished.
-func (s *Server) FinishInit() error { return s.finish() }
+func (s *Server) FinishInit() error { return s.Data.Finish() }

@@ -13,24 +13,17 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
-
-// What a server wrote beyond the point where its history and the leader's part is nowhere else, and
-// pg_rewind removes it. Before that, the WAL from there on is copied to where data directories are moved
-// aside. Copied, not linked: pg_rewind may write to the very files.
-
-// LostWALReason begins the reason of such retired data. It goes on with the timeline and the position of the fork,
-// and with how many transactions are lost, or where the log ends if that is not known.
-const LostWALReason = "rewound-wal"
 
 func lostWALReason(d Divergence) string {
 	what := strconv.Itoa(d.LostTransactions)
 	if d.LostTransactions < 0 || d.LostAtLeast {
 		what = d.LocalLSN.String()
 	}
-	return cleanReason(fmt.Sprintf("%s-%d-%s-%s", LostWALReason, uint32(d.ForkTimeline), d.ForkLSN, what))
+	return datadir.SanitizeReason(fmt.Sprintf("%s-%d-%s-%s", datadir.ReasonDivergedWAL, uint32(d.ForkTimeline), d.ForkLSN, what))
 }
 
 // keptReadme is the file that says how to read the WAL beside it.
@@ -46,12 +39,12 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 	if err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)
 	}
-	dir, err := s.retiredDir()
+	dir, err := s.Data.EnsurePreservedDir()
 	if err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)
 	}
 	reason := lostWALReason(d)
-	retired, err := s.Retired()
+	retired, err := s.Data.ListPreserved()
 	if err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)
 	}
@@ -60,14 +53,14 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 			return a.Path, readingWAL(a.Path, spans, d), nil // kept by an earlier try
 		}
 	}
-	free, err := FreeSpace(dir)
+	free, err := datadir.FreeSpace(dir)
 	if err != nil {
 		return "", nil, fmt.Errorf("keep wal: %w", err)
 	}
 	if size+reserve > free {
 		return "", nil, fmt.Errorf("keep wal: %w: %d MB of WAL, with %d MB free in %s, of which %d must stay free", ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
 	}
-	path = filepath.Join(dir, time.Now().UTC().Format(retiredStamp)+"-"+reason)
+	path = filepath.Join(dir, time.Now().UTC().Format(datadir.TimestampLayout)+"-"+reason)
 	// Under this name it is not retired data: what a crash leaves half-copied is removed by the next copy.
 	tmp := filepath.Join(dir, "copying-wal")
 	if err := os.RemoveAll(tmp); err != nil {
@@ -86,7 +79,7 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 
 // beyondFork lists the own timelines from the fork on, and the files that hold them.
 func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, size int64, err error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -99,7 +92,7 @@ func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, siz
 			after = append(after, sp)
 		}
 	}
-	entries, err := os.ReadDir(s.inData("pg_wal"))
+	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -152,15 +145,15 @@ func readingWAL(path string, after []wal.Span, d Divergence) []string {
 
 // copyWAL fills a new directory, durably.
 func (s *Server) copyWAL(dir string, files, howto []string, d Divergence) error {
-	if err := s.ensureDir(dir); err != nil {
+	if err := s.Data.EnsureDir(dir); err != nil {
 		return err
 	}
 	for _, name := range files {
-		if err := fsutil.CopyFile(s.inData("pg_wal", name), filepath.Join(dir, name), s.giveFile); err != nil {
+		if err := fsutil.CopyFile(s.Data.Path("pg_wal", name), filepath.Join(dir, name), s.Data.Chown); err != nil {
 			return err
 		}
 	}
 	text := fmt.Sprintf("WAL that only this member had: from %s, where timeline %d was left, to %s.\nThe leader's history does not have it. To read it:\n\n    %s\n",
 		d.ForkLSN, uint32(d.ForkTimeline), d.LocalLSN, strings.Join(howto, "\n    "))
-	return s.writeDurably(filepath.Join(dir, keptReadme), []byte(text), 0o600)
+	return s.Data.WriteFile(filepath.Join(dir, keptReadme), []byte(text), 0o600)
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -28,8 +29,8 @@ func (n *node) keepsLost(d Divergence, commits int) {
 	if again, _, err := n.KeepWAL(d, 0); again != path || err != nil {
 		n.t.Errorf("kept a second time: %s and %s, %v", path, again, err)
 	}
-	retired, err := n.Retired()
-	if err != nil || len(retired) != 1 || retired[0].Path != path || !strings.HasPrefix(retired[0].Reason, LostWALReason) {
+	retired, err := n.Data.ListPreserved()
+	if err != nil || len(retired) != 1 || retired[0].Path != path || !strings.HasPrefix(retired[0].Reason, datadir.ReasonDivergedWAL) {
 		n.t.Errorf("%+v, %v", retired, err)
 	}
 	readme, err := os.ReadFile(filepath.Join(path, keptReadme))

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zaptest"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -237,7 +238,7 @@ func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
 
 	// Clean switchover: a is shut down with everything sent, b promoted, a follows without rewind.
 	a.pm.Stop()
-	c, err := a.Control()
+	c, err := a.Data.Control()
 	if err != nil || c.State != wal.ShutDown {
 		t.Fatalf("%+v, %v", c, err)
 	}
@@ -291,12 +292,12 @@ func (n *node) rewinds(b *node) {
 	if err := n.Checkpoint(t.Context()); err != nil { // or pg_rewind would be misled by the old timeline in pg_control
 		t.Fatal(err)
 	}
-	hba, err := os.ReadFile(b.inData("pg_hba.conf"))
+	hba, err := os.ReadFile(b.Data.Path("pg_hba.conf"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	own := string(hba) + "# b's own\n"
-	if err := os.WriteFile(b.inData("pg_hba.conf"), []byte(own), 0o600); err != nil {
+	if err := os.WriteFile(b.Data.Path("pg_hba.conf"), []byte(own), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// As it is found when b had been started as a standby and then lost its power: the crash recovery
@@ -304,22 +305,22 @@ func (n *node) rewinds(b *node) {
 	if err := b.WriteStandbySignal(); err != nil {
 		t.Fatal(err)
 	}
-	pid, err := os.ReadFile(n.inData("postmaster.pid"))
+	pid, err := os.ReadFile(n.Data.Path("postmaster.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	number, _, _ := strings.Cut(string(pid), "\n")
-	if err := os.WriteFile(b.inData("postmaster.pid"), []byte(number+"\n"+b.opt.DataDir+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(b.Data.Path("postmaster.pid"), []byte(number+"\n"+b.opt.DataDir+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	done, err := b.Rewind(t.Context(), n.source(), RewindOptions{}, nil)
 	if err != nil || !done {
 		t.Fatalf("%t, %v", done, err)
 	}
-	if got, _ := os.ReadFile(b.inData("pg_hba.conf")); string(got) != own {
+	if got, _ := os.ReadFile(b.Data.Path("pg_hba.conf")); string(got) != own {
 		t.Fatalf("pg_hba.conf came from the source:\n%s", got)
 	}
-	if st, err := b.DataDir(); st != DataCluster || err != nil {
+	if st, err := b.Data.State(); st != datadir.Cluster || err != nil {
 		t.Fatalf("after the rewind: %s, %v", st, err)
 	}
 	b.follow(n)
@@ -355,7 +356,7 @@ func TestCloneFailuresSayWhatIsWrong(t *testing.T) {
 			if strings.Contains(err.Error(), "wrong\n") || strings.Contains(err.Error(), "re wind") {
 				t.Errorf("the password is in the message: %v", err)
 			}
-			if st, err := b.DataDir(); st == DataCluster || err != nil {
+			if st, err := b.Data.State(); st == datadir.Cluster || err != nil {
 				t.Errorf("after a failed clone: %s, %v", st, err)
 			}
 		})
@@ -378,24 +379,24 @@ func TestInterruptedCloneIsPartialAndCanBeMovedAsideAndRepeated(t *testing.T) {
 	if !errors.Is(err, context.Canceled) || total < 20<<20 {
 		t.Fatalf("%v, total %d", err, total)
 	}
-	if st, err := b.DataDir(); st != DataPartial || err != nil {
+	if st, err := b.Data.State(); st != datadir.Partial || err != nil {
 		t.Fatalf("%s, %v", st, err)
 	}
 	b.wantLeftover(t, true)
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); !errors.Is(err, ErrDataDir) {
+	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); !errors.Is(err, datadir.ErrWrongState) {
 		t.Fatalf("a partial directory was filled: %v", err)
 	}
-	path, err := b.Retire("clone failed")
+	path, err := b.Data.Preserve("clone failed")
 	if err != nil || !strings.HasSuffix(path, "-clone-failed") {
 		t.Fatalf("%s, %v", path, err)
 	}
-	if st, err := b.DataDir(); st != DataMissing || err != nil {
+	if st, err := b.Data.State(); st != datadir.Missing || err != nil {
 		t.Fatalf("%s, %v", st, err)
 	}
 	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	if st, err := b.DataDir(); st != DataCluster || err != nil {
+	if st, err := b.Data.State(); st != datadir.Cluster || err != nil {
 		t.Fatalf("%s, %v", st, err)
 	}
 	b.follow(a)

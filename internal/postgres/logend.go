@@ -17,7 +17,7 @@ import (
 // LogEnd is where the log on disk really ends, of a server that is down or reads its log. pg_control names the last checkpoint,
 // behind which there can be gigabytes. Known is a position that the log is known to have reached, to begin there; zero: none.
 func (s *Server) LogEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	var r *wal.Reader
 	if err == nil {
 		r, err = s.readWALTo(max(c.Checkpoint, c.MinRecoveryEnd, known))
@@ -90,7 +90,7 @@ func (s *Server) ObserveOrRead(ctx context.Context) (Observation, error) {
 // ObserveFiles says of a running server what its files know: role, system, timeline, and where the log ends, of which a standby
 // may not have replayed the last part yet. reached is a position that the server is known to have had.
 func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observation, error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return Observation{}, err
 	}
@@ -133,7 +133,7 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 // WALTimeline is the highest timeline of which this server holds the log at a position: the one a
 // standby has received up to there, also when pg_control does not say so yet.
 func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return 0, err
 	}
@@ -142,7 +142,7 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	}
 	size := election.LSN(c.WALSegmentSize)
 	segment := lsn / size
-	entries, err := os.ReadDir(s.inData("pg_wal"))
+	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
 	if err != nil {
 		return 0, fmt.Errorf("wal timeline: %w", err)
 	}
@@ -159,17 +159,14 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 
 // readWAL reads the log of this server.
 func (s *Server) readWAL(tl election.Timeline, h election.History) (*wal.Reader, error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return nil, err
 	}
-	return wal.NewReader(s.inData("pg_wal"), c, tl, h)
+	return wal.NewReader(s.Data.Path("pg_wal"), c, tl, h)
 }
-
-// Control reads the pg_control file of the data directory.
-func (s *Server) Control() (wal.ControlData, error) { return wal.ReadControl(s.opt.DataDir) }
 
 // ShutdownCheckpointEnd returns where the WAL of a cleanly stopped primary ends. See wal.ShutdownCheckpointEnd.
 func (s *Server) ShutdownCheckpointEnd(c wal.ControlData) (election.LSN, error) {
-	return wal.ShutdownCheckpointEnd(s.inData("pg_wal"), c)
+	return wal.ShutdownCheckpointEnd(s.Data.Path("pg_wal"), c)
 }

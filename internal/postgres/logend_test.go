@@ -26,7 +26,7 @@ func TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd(t *testing.T) {
 	known := read("pg_current_wal_flush_lsn()")
 	pg.SQL(t, "INSERT INTO t SELECT i, repeat(md5('q'), 5000) FROM generate_series(1, 200) i")
 	pg.Crash()
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -77,7 +78,7 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 	if !m.NoParams {
 		m.Args = append([]Option{{Name: "role", Value: "replica"}, {Name: "connstring", Value: dsn}}, m.Args...)
 	}
-	err := s.fill(ctx, m, env, Mark{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
+	err := s.fill(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
 		if c.SystemID != system && system != 0 {
 			return fmt.Errorf("it made a copy of system %d, the cluster is %d", c.SystemID, system)
 		}
@@ -97,7 +98,7 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 
 // canCatchUp says that the log since the backup is gone. The server would wait for it for ever.
 func (s *Server) canCatchUp(ctx context.Context, src Source) error {
-	label, err := fsutil.ReadSmall(s.inData("backup_label"), fsutil.SmallFileMax)
+	label, err := fsutil.ReadSmall(s.Data.Path("backup_label"), fsutil.SmallFileMax)
 	var hi, lo uint64
 	var tl election.Timeline
 	if err != nil {
@@ -107,7 +108,7 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 		return fmt.Errorf("backup_label: %.60q: no start of recovery", label)
 	}
 	_, file, _ := strings.Cut(string(label), "(file ")
-	if _, err := os.Stat(s.inData("pg_wal", file[:min(24, len(file))])); err == nil {
+	if _, err := os.Stat(s.Data.Path("pg_wal", file[:min(24, len(file))])); err == nil {
 		return nil
 	}
 	from, its := election.LSN(hi<<32|lo), &sourceLog{s: s, src: src}
@@ -119,7 +120,7 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 }
 
 // fill runs the command of a method, and looks whether it has left a complete cluster that suits.
-func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, suits func(wal.ControlData) error) error {
+func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.Marker, suits func(wal.ControlData) error) error {
 	words, err := splitCommand(m.Command)
 	if err != nil {
 		return err
@@ -130,26 +131,26 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, su
 	for _, o := range m.Args {
 		words = append(words, "--"+o.Name+"="+o.Value)
 	}
-	before, err := s.Unfinished()
+	before, err := s.Data.Unfinished()
 	if err == nil {
-		err = s.requireStopped()
+		err = s.Data.RequireStopped()
 	}
 	if err == nil && !m.InPlace {
-		err = s.requireFillable()
+		err = s.Data.PrepareEmpty()
 	}
 	if err != nil {
 		return err
 	}
 	mark.Spare, mark.Foreign = true, !m.InPlace
-	if err := s.begin(mark); err != nil {
+	if err := s.Data.Begin(mark); err != nil {
 		return err
 	}
 	var old uint64
 	if m.InPlace { // the command may remove what its backup does not have
-		if err := s.takeOwn(before, true); err != nil {
+		if err := s.Data.SaveLocalFiles(before, true); err != nil {
 			return err
 		}
-		_ = os.Remove(s.inData("postmaster.pid")) // of a lost server: pgBackRest would refuse its work, and says so if this fails
+		_ = os.Remove(s.Data.Path("postmaster.pid")) // of a lost server: pgBackRest would refuse its work, and says so if this fails
 		old = s.stamp()
 	}
 	s.log.Info("the data directory is filled by a command", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
@@ -167,10 +168,10 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark Mark, su
 	switch {
 	case err == nil:
 	case m.InPlace && old != 0 && s.stamp() == old: // it has refused before it began, and the old data is as good as it was
-		err = errors.Join(err, s.restoreMark(before), s.bringOwnBack())
+		err = errors.Join(err, s.Data.RestoreMarker(before), s.Data.RecoverLocalFiles())
 	case !m.InPlace && ctx.Err() == nil:
 		// The backup is still where it was. The links of the copy may lead to somebody else's data, so they are removed and not followed.
-		err = errors.Join(err, fsutil.EmptyDir(s.opt.DataDir), s.finish())
+		err = errors.Join(err, fsutil.EmptyDir(s.opt.DataDir), s.Data.Finish())
 	}
 	return err
 }
@@ -185,10 +186,10 @@ func (s *Server) fillMissing(ctx context.Context, script func() error) error {
 	}
 	err = script()
 	if _, missing := os.Lstat(dir); missing == nil {
-		_ = makeAlike(dir, filepath.Join(s.ownDir(), ownDataDir)) // where that has been kept
+		_ = s.Data.RestoreAttributes() // where that has been kept
 		return errors.Join(err, os.Chmod(dir, before.Mode().Perm()))
 	}
-	if made := s.ensureDir(dir); made != nil || err == nil || ctx.Err() != nil {
+	if made := s.Data.EnsureDir(dir); made != nil || err == nil || ctx.Err() != nil {
 		return errors.Join(err, made)
 	}
 	return script()
@@ -196,13 +197,13 @@ func (s *Server) fillMissing(ctx context.Context, script func() error) error {
 
 // stamp is another number after any change to the data or to what it links to; zero: it cannot be told.
 func (s *Server) stamp() uint64 {
-	links, err := s.links()
+	links, err := s.Data.Links()
 	if err != nil {
 		return 0
 	}
 	dirs := []string{resolveLinks(s.opt.DataDir)}
 	for _, l := range links {
-		dirs = append(dirs, l.target)
+		dirs = append(dirs, l.Target)
 	}
 	sum := fnv.New64a()
 	for _, dir := range dirs {
@@ -222,10 +223,10 @@ func (s *Server) stamp() uint64 {
 }
 
 func (s *Server) checkFilled(ctx context.Context, suits func(wal.ControlData) error) error {
-	if err := s.missingFile(); err != nil {
+	if err := s.Data.CheckComplete(); err != nil {
 		return fmt.Errorf("it ended well and left no complete cluster: %w", err)
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err == nil {
 		err = suits(c)
 	}
@@ -247,7 +248,7 @@ type Recovery struct {
 func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 	s.recovery = nil
 	var made wal.ControlData
-	mark := Mark{Operation: "initdb"}
+	mark := datadir.Marker{Operation: "initdb"}
 	err := s.fill(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
 		return fmt.Errorf("bootstrap by method %s: %w", m.Name, err)
@@ -268,13 +269,13 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 		s.recovery = recoveryArgs(settings)
 	}
 	if err == nil {
-		err = fsutil.Sequence(s.alignModes, s.returnOwn, s.syncTree)
+		err = fsutil.Sequence(s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll)
 	}
 	if err != nil {
 		return fmt.Errorf("bootstrap by method %s: %w", m.Name, err)
 	}
 	mark.SystemID, mark.Spare, mark.Foreign = made.SystemID, true, true
-	return s.begin(mark)
+	return s.Data.Begin(mark)
 }
 
 const latest = "latest"
@@ -286,12 +287,12 @@ func targets() []string {
 
 // leftRecovery is what the command has written for the server's first start; empty: that is to be no recovery.
 func (s *Server) leftRecovery() map[string]string {
-	if _, err := os.Stat(s.inData("recovery.signal")); err != nil && !s.HasStandbySignal() {
+	if _, err := os.Stat(s.Data.Path("recovery.signal")); err != nil && !s.HasStandbySignal() {
 		return nil
 	}
 	out := map[string]string{"recovery_target_timeline": latest}
 	for _, name := range []string{s.opt.ConfigBaseName + ".conf", autoConf} {
-		text, err := os.ReadFile(s.inData(name))
+		text, err := os.ReadFile(s.Data.Path(name))
 		if err != nil {
 			continue // it has none
 		}

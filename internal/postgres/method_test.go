@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -16,7 +17,7 @@ import (
 func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
 	t.Parallel()
 	a, b := newPrimary(t, "a"), newNode(t, "b")
-	system, err := a.Control()
+	system, err := a.Data.Control()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +35,7 @@ func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
 		if _, lost := os.Stat(filepath.Join(theirs, "PG_15_202209061", "5")); err != nil || lost != nil {
 			t.Errorf("%s: %v; the other server's tablespace: %v", what, err, lost)
 		}
-		if st, err := b.DataDir(); st != DataEmpty && st != DataMissing || err != nil {
+		if st, err := b.Data.State(); st != datadir.Empty && st != datadir.Missing || err != nil {
 			t.Errorf("%s: the data directory is %s, %v", what, st, err)
 		}
 	}
@@ -43,10 +44,10 @@ func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
 	}
 	check("after the failure", nil)
 	for what, clear := range map[string]func() error{
-		"removed": b.RemoveData, "moved aside": func() error { _, err := b.Retire("replaced"); return err },
+		"removed": b.Data.Clear, "moved aside": func() error { _, err := b.Data.Preserve("replaced"); return err },
 	} {
 		pgtest.Run(t, command) // as if the agent had died then
-		if err := b.begin(Mark{Operation: "clone", Foreign: true}); err != nil {
+		if err := b.Data.Begin(datadir.Marker{Operation: "clone", Foreign: true}); err != nil {
 			t.Fatal(err)
 		}
 		check(what, clear())
@@ -103,7 +104,7 @@ func TestAMethodIsNotStoppedByALostServersFile(t *testing.T) {
 	t.Parallel()
 	s := newNode(t, "a")
 	s.initDB()
-	pid, command := s.inData("postmaster.pid"), filepath.Join(pgtest.Dir(t), "method")
+	pid, command := s.Data.Path("postmaster.pid"), filepath.Join(pgtest.Dir(t), "method")
 	pgtest.Run(t, "sh", "-c", fmt.Sprintf("echo 99999999 >%q", pid))
 	if err := pgtest.WriteProgram(command, fmt.Appendf(nil, "#!/bin/sh\ntest ! -e %q\n", pid)); err != nil {
 		t.Fatal(err)

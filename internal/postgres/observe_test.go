@@ -42,11 +42,11 @@ func TestObserveComesBackAfterARestartAndKnowsItsOwnServer(t *testing.T) {
 	// Another server at the address in postmaster.pid must not be taken for ours.
 	other := newPrimary(t, "other")
 	a.pm.Stop()
-	file, err := os.ReadFile(other.inData("postmaster.pid"))
+	file, err := os.ReadFile(other.Data.Path("postmaster.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(a.inData("postmaster.pid"), file, 0o600); err != nil {
+	if err := os.WriteFile(a.Data.Path("postmaster.pid"), file, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if o, err := a.Observe(t.Context()); !errors.Is(err, ErrOtherServer) {
@@ -55,7 +55,7 @@ func TestObserveComesBackAfterARestartAndKnowsItsOwnServer(t *testing.T) {
 	if err := a.Checkpoint(t.Context()); !errors.Is(err, ErrOtherServer) {
 		t.Errorf("another server: %v", err)
 	}
-	if err := os.Remove(a.inData("postmaster.pid")); err != nil {
+	if err := os.Remove(a.Data.Path("postmaster.pid")); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -122,13 +122,13 @@ func TestReadyTellsAStandbyThatIsNotConsistent(t *testing.T) {
 	if err := b2.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32M"}}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	wal, err := os.ReadDir(b2.inData("pg_wal"))
+	wal, err := os.ReadDir(b2.Data.Path("pg_wal"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range wal {
 		if len(e.Name()) == 24 {
-			if err := os.Remove(b2.inData("pg_wal", e.Name())); err != nil {
+			if err := os.Remove(b2.Data.Path("pg_wal", e.Name())); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -90,8 +90,8 @@ const obstacleQuery = `SELECT
 
 // FullDisks says which file systems of the server take no more data, in sentences.
 func (s *Server) FullDisks() (out []string) {
-	dirs := []string{s.opt.DataDir, s.inData("pg_wal")}
-	spaces, _ := filepath.Glob(s.inData("pg_tblspc", "*")) // the pattern is ours
+	dirs := []string{s.opt.DataDir, s.Data.Path("pg_wal")}
+	spaces, _ := filepath.Glob(s.Data.Path("pg_tblspc", "*")) // the pattern is ours
 	seen := map[uint64]bool{}
 	for _, dir := range append(dirs, spaces...) {
 		var st, beside unix.Stat_t
@@ -103,7 +103,7 @@ func (s *Server) FullDisks() (out []string) {
 		if why == "" {
 			continue
 		}
-		if old, _ := s.Retired(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil && beside.Dev == st.Dev {
+		if old, _ := s.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil && beside.Dev == st.Dev {
 			why += ". " + old[0].Path + " is old data that PostgreSQL does not need: move it away"
 		}
 		out = append(out, why)

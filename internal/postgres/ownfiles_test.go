@@ -24,7 +24,7 @@ var perHost = []string{
 func (n *node) mark() {
 	n.t.Helper()
 	for _, name := range perHost {
-		path := n.inData(name)
+		path := n.Data.Path(name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			n.t.Fatal(err)
 		}
@@ -47,10 +47,10 @@ func (n *node) mark() {
 func (n *node) elsewhere(name string) (place string) {
 	n.t.Helper()
 	place = filepath.Join(pgtest.Dir(n.t), filepath.Base(name))
-	if err := os.Rename(n.inData(name), place); err != nil {
+	if err := os.Rename(n.Data.Path(name), place); err != nil {
 		n.t.Fatal(err)
 	}
-	if err := os.Symlink(place, n.inData(name)); err != nil {
+	if err := os.Symlink(place, n.Data.Path(name)); err != nil {
 		n.t.Fatal(err)
 	}
 	return place
@@ -74,10 +74,10 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 	b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "tablespace-mapping", Value: spaceA + "=" + spaceB}}}, nil))
 	a.mark()
 	b.mark()
-	b.must(os.MkdirAll(a.inData("extension_data"), 0o700))
-	b.must(os.WriteFile(a.inData("extension_data", "1.tbl"), []byte("data"), 0o600))
-	pgtest.Own(t, a.inData("extension_data"))
-	pgtest.Own(t, a.inData("extension_data", "1.tbl"))
+	b.must(os.MkdirAll(a.Data.Path("extension_data"), 0o700))
+	b.must(os.WriteFile(a.Data.Path("extension_data", "1.tbl"), []byte("data"), 0o600))
+	pgtest.Own(t, a.Data.Path("extension_data"))
+	pgtest.Own(t, a.Data.Path("extension_data", "1.tbl"))
 	wal, audit := b.elsewhere("pg_wal"), b.elsewhere("audit")
 	b.must(os.Chmod(b.opt.DataDir, 0o750))
 	b.must(unix.Setxattr(b.opt.DataDir, "user.label", []byte("b"), 0))
@@ -88,17 +88,17 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 		do   func(*testing.T)
 	}{
 		{"a copy beside the old data", func(t *testing.T) {
-			if _, err := b.Retire("replaced"); err != nil {
+			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
 			copyAnew(t)
 		}},
 		{"a copy in the place of the old data", func(t *testing.T) {
-			b.must(b.RemoveData())
+			b.must(b.Data.Clear())
 			copyAnew(t)
 		}},
 		{"a copy after two that failed", func(t *testing.T) {
-			if _, err := b.Retire("replaced"); err != nil {
+			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
 			if err := b.BaseBackup(t.Context(), Source{Name: "x", Host: "127.0.0.1", Port: "1"}, BackupOptions{}, nil); err == nil {
@@ -109,7 +109,7 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 			if err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32k"}}}, func(int64, int64) { cancel() }); err == nil {
 				t.Fatal("copied although called off")
 			}
-			b.must(b.RemoveData())
+			b.must(b.Data.Clear())
 			copyAnew(t)
 		}},
 		{"a rewind", func(t *testing.T) {
@@ -127,20 +127,20 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 		t.Run(way.name, func(t *testing.T) {
 			way.do(t)
 			for _, name := range perHost {
-				text, err := os.ReadFile(b.inData(name))
+				text, err := os.ReadFile(b.Data.Path(name))
 				if err != nil || !strings.Contains(string(text), "# of b\n") || strings.Contains(string(text), "# of a\n") {
 					t.Errorf("%s is not b's own any more: %v\n%s", name, err, text)
 				}
 			}
 			for link, place := range map[string]string{"pg_wal": wal, "audit": audit, "pg_tblspc/" + a.sql("SELECT oid FROM pg_tablespace WHERE spcname = 's'"): spaceB} {
-				if got, err := os.Readlink(b.inData(link)); err != nil || got != place {
+				if got, err := os.Readlink(b.Data.Path(link)); err != nil || got != place {
 					t.Errorf("%s leads to %q, not to %s: %v", link, got, place, err)
 				}
 			}
 			if segments, err := filepath.Glob(filepath.Join(wal, "0*")); err != nil || len(segments) == 0 {
 				t.Errorf("no WAL in %s: %v", wal, err)
 			}
-			if text, err := os.ReadFile(b.inData("extension_data", "1.tbl")); string(text) != "data" {
+			if text, err := os.ReadFile(b.Data.Path("extension_data", "1.tbl")); string(text) != "data" {
 				t.Errorf("data of an extension did not come from the source: %v", err)
 			}
 			b.wantModes(t)
@@ -158,13 +158,11 @@ func TestANewCopyIsOpenToTheSameGroup(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.pm.Stop()
-	if err := openToGroup(a.opt.DataDir); err != nil { // as initdb --allow-group-access
-		t.Fatal(err)
-	}
+	pgtest.Run(t, "chmod", "-R", "g+rX", a.opt.DataDir) // like initdb --allow-group-access
 	a.launch()
 	b := newStandby(t, "b", a)
 	for _, path := range []string{".", "base"} {
-		if st, err := os.Stat(b.inData(path)); err != nil || st.Mode().Perm() != 0o750 {
+		if st, err := os.Stat(b.Data.Path(path)); err != nil || st.Mode().Perm() != 0o750 {
 			t.Errorf("%s: %v, %v", path, st.Mode(), err)
 		}
 	}
@@ -178,7 +176,7 @@ func (n *node) wantModes(t *testing.T) {
 		t.Errorf("the attributes of the data directory are gone: %v", err)
 	}
 	for path, want := range map[string]fs.FileMode{".": 0o750, "base": 0o750, "global/pg_control": 0o640, "server.key": 0o600} {
-		if st, err := os.Stat(n.inData(path)); err != nil || st.Mode().Perm() != want {
+		if st, err := os.Stat(n.Data.Path(path)); err != nil || st.Mode().Perm() != want {
 			t.Errorf("%s: mode %v, want %v: %v", path, st.Mode(), want, err)
 		}
 	}

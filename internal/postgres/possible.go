@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
@@ -171,12 +172,12 @@ func (s *Server) sourceSlots(ctx context.Context, src Source) ([]Slot, error) {
 // canFill looks at the directories that a copy fills: what is there now, other than this server's own, pg_basebackup refuses.
 func (s *Server) canFill(ctx context.Context, src Source, options []Option) error {
 	ours, begun := []string{s.opt.DataDir}, s.begunSpaces()
-	links, err := s.links()
+	links, err := s.Data.Links()
 	if err != nil {
 		return err
 	}
 	for _, l := range links {
-		ours = append(ours, l.target)
+		ours = append(ours, l.Target)
 	}
 	places := []string{s.opt.DataDir}
 	for _, o := range options {
@@ -254,14 +255,14 @@ func (s *Server) CanStart(ctx context.Context) error {
 
 // MatchingMajor is the version of the data and of the programs, which may have been replaced since the server was started.
 func (s *Server) MatchingMajor(ctx context.Context) (int, error) {
-	data, err := s.MajorVersion()
+	data, err := s.Data.MajorVersion()
 	if err != nil {
 		return 0, err
 	}
 	major, err := s.programMajor(ctx, "postgres")
 	if err == nil && major != data {
 		err = fmt.Errorf("%w: it is of PostgreSQL %d, and %s is of %d: name the programs of %d in postgresql.bin_dir, or upgrade the data with pg_upgrade",
-			ErrDataDir, data, s.bin("postgres"), major, data)
+			datadir.ErrWrongState, data, s.bin("postgres"), major, data)
 	}
 	return major, err
 }
@@ -270,7 +271,7 @@ func (s *Server) MatchingMajor(ctx context.Context) (int, error) {
 // certificates, and reckons its shared memory. The running one is not disturbed: the trial has a data directory of its own, of links.
 func (s *Server) tryStart(ctx context.Context, major int) error {
 	trial := filepath.Join(s.opt.StateDir, "trial")
-	if err := errors.Join(os.RemoveAll(trial), s.ensureDir(trial)); err != nil {
+	if err := errors.Join(os.RemoveAll(trial), s.Data.EnsureDir(trial)); err != nil {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(trial) }()
@@ -282,7 +283,7 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 		if strings.HasPrefix(e.Name(), "postmaster.") {
 			continue
 		}
-		if err := os.Symlink(s.inData(e.Name()), filepath.Join(trial, e.Name())); err != nil {
+		if err := os.Symlink(s.Data.Path(e.Name()), filepath.Join(trial, e.Name())); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -87,7 +88,7 @@ func TestWhatACopyNeedsIsKnownBefore(t *testing.T) {
 			if (err == nil) != (tc.says == "") || err != nil && !strings.Contains(err.Error(), tc.says) || src.Slot != tc.slot {
 				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.says)
 			}
-			if st, err := b.DataDir(); st != DataMissing || err != nil {
+			if st, err := b.Data.State(); st != datadir.Missing || err != nil {
 				t.Errorf("the look left something behind: %s, %v", st, err)
 			}
 			if err != nil {
@@ -120,7 +121,7 @@ func TestACopyKnowsItsOwnPlaceByAnyName(t *testing.T) {
 	wal, alias := b.elsewhere("pg_wal"), filepath.Join(pgtest.Dir(t), "alias")
 	b.must(os.Symlink(filepath.Dir(wal), alias))
 	b.must(os.Remove(filepath.Join(wal, "x")))
-	makeFiles(t, wal, "000000010000000000000001")
+	pgtest.MakeFiles(t, wal, "000000010000000000000001")
 	b.must(b.canFill(t.Context(), Source{Host: "127.0.0.1", Port: "1"}, []Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
 }
 
@@ -138,14 +139,14 @@ func TestADataDirectoryBelowALinkIsCopiedAgain(t *testing.T) {
 	for range 2 {
 		src, err := b.CanCopy(t.Context(), a.source(), nil, false)
 		b.must(err)
-		_, err = b.Retire("replaced")
+		_, err = b.Data.Preserve("replaced")
 		b.must(err)
 		b.must(b.BaseBackup(t.Context(), src, BackupOptions{}, nil))
 	}
 	// A link that leads into the data itself is known by any path.
-	b.must(os.Rename(b.inData("pg_wal"), b.inData("wal")))
-	b.must(os.Symlink("wal", b.inData("pg_wal")))
-	if err := b.CanRetire(); err == nil || !strings.Contains(err.Error(), "back into the data directory") {
+	b.must(os.Rename(b.Data.Path("pg_wal"), b.Data.Path("wal")))
+	b.must(os.Symlink("wal", b.Data.Path("pg_wal")))
+	if err := b.Data.CanPreserve(); err == nil || !strings.Contains(err.Error(), "back into the data directory") {
 		t.Errorf("%v", err)
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 // ProgramSearch looks for PostgreSQL's programs where the configuration does not name their directory.
@@ -27,7 +29,7 @@ type ProgramSearch struct {
 // Find gives the directory and the major version. PATH comes first, as for any program; then what is installed, if only one version
 // is, or the data names it.
 func (p ProgramSearch) Find(ctx context.Context) (dir string, major int, err error) {
-	need, _ := majorIn(p.DataDir)               // zero: there is no data, or it cannot be read
+	need, _ := datadir.MajorVersion(p.DataDir)  // zero: there is no data, or it cannot be read
 	var other []string                          // those of another version
 	var broken error                            // one that does not run
 	versionIn := func(dir string) (major int) { // zero: no program that runs

@@ -74,7 +74,7 @@ func (s *Server) writePatched(lines []string, change map[string]string) error {
 		}
 		lines = append(lines[:at], append([]string{line}, lines[at:]...)...)
 	}
-	return s.writeDurably(s.mainFile(), []byte(strings.Join(lines, "\n")+"\n"), s.fileMode())
+	return s.Data.WriteFile(s.mainFile(), []byte(strings.Join(lines, "\n")+"\n"), s.Data.FileMode())
 }
 
 // fileSetting reads one setting from pgha's postgresql.conf.
@@ -170,7 +170,7 @@ func (s *Server) Renewed(ctx context.Context) (string, error) {
 		AND name IN ('ssl_cert_file', 'ssl_key_file', 'ssl_ca_file', 'ssl_crl_file') AND pg_catalog.current_setting('ssl') = 'on')`, &loaded, &files)
 	for _, file := range files {
 		if !filepath.IsAbs(file) {
-			file = s.inData(file)
+			file = s.Data.Path(file)
 		}
 		var st unix.Stat_t
 		if unix.Stat(file, &st) != nil {
@@ -213,7 +213,7 @@ func (s *Server) KeepLog(keep bool) (changed bool, err error) {
 	if keep {
 		text = keepsLogFirst(text)
 	}
-	changed, err = s.writeIfDifferent(s.hbaFile(), []byte(text), s.fileMode())
+	changed, err = s.Data.WriteIfChanged(s.hbaFile(), []byte(text), s.Data.FileMode())
 	if err != nil {
 		return changed, fmt.Errorf("restrict who receives WAL: %w", err)
 	}

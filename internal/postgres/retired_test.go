@@ -2,116 +2,14 @@ package postgres
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
-
-func (s *Server) wantState(t *testing.T, want DataDirState) {
-	t.Helper()
-	if st, err := s.DataDir(); st != want || err != nil {
-		t.Errorf("%s, %v; want %s", st, err, want)
-	}
-}
-
-// Whatever a removal got to before it was interrupted, the rest never reads as a cluster and can be removed.
-func TestARemovalThatWasInterruptedGoesOn(t *testing.T) {
-	for _, gone := range []string{"", "global/pg_control", "PG_VERSION", "base", "pg_tblspc"} {
-		t.Run("after "+gone, func(t *testing.T) {
-			s := newNode(t, "n").Server
-			makeFiles(t, s.opt.DataDir, clusterFiles...)
-			space := filepath.Join(filepath.Dir(s.opt.DataDir), "space")
-			makeFiles(t, space, "./")
-			if err := os.Symlink(space, s.inData("pg_tblspc", "1")); err != nil {
-				t.Fatal(err)
-			}
-			if err := s.begin(Mark{Operation: "remove"}); err != nil {
-				t.Fatal(err)
-			}
-			if gone != "" {
-				if err := os.RemoveAll(s.inData(gone)); err != nil {
-					t.Fatal(err)
-				}
-			}
-			s.wantState(t, DataPartial)
-			if err := s.RemoveData(); err != nil {
-				t.Fatal(err)
-			}
-			s.wantState(t, DataEmpty)
-		})
-	}
-}
-
-func TestRemoveDataOnMountPoints(t *testing.T) {
-	t.Run("with the lost+found that comes with them", func(t *testing.T) {
-		s := newNode(t, "n").Server
-		mountTmpfs(t, s.opt.DataDir, "4m")
-		makeFiles(t, s.opt.DataDir, append([]string{"lost+found/"}, clusterFiles...)...)
-		if err := s.RemoveData(); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.requireFillable(); err != nil {
-			t.Errorf("no copy can be made there now: %v", err)
-		}
-	})
-	t.Run("with something in lost+found", func(t *testing.T) {
-		s := newNode(t, "n").Server
-		makeFiles(t, s.opt.DataDir, append([]string{"lost+found/#12"}, clusterFiles...)...)
-		if err := s.RemoveData(); err == nil || !strings.Contains(err.Error(), "lost+found") {
-			t.Errorf("%v", err)
-		}
-		s.wantState(t, DataCluster)
-	})
-	t.Run("with a tablespace that is one", func(t *testing.T) {
-		s := newNode(t, "n").Server
-		makeFiles(t, s.opt.DataDir, clusterFiles...)
-		major, err := s.MajorVersion()
-		space := filepath.Join(filepath.Dir(s.opt.DataDir), "space")
-		makeFiles(t, space, "lost+found/", fmt.Sprintf("PG_%d_1/5/6", major))
-		if err := errors.Join(err, os.MkdirAll(s.inData("pg_tblspc"), 0o700), os.Symlink(space, s.inData("pg_tblspc", "16400")), s.RemoveData()); err != nil {
-			t.Fatal(err)
-		}
-		if e, err := os.ReadDir(space); err != nil || len(e) != 0 {
-			t.Errorf("left: %v, %v", e, err)
-		}
-	})
-	t.Run("with a pg_wal on a volume of its own", func(t *testing.T) {
-		s := newNode(t, "n").Server
-		makeFiles(t, s.opt.DataDir, clusterFiles...)
-		wal := filepath.Join(filepath.Dir(s.opt.DataDir), "wal")
-		mountTmpfs(t, wal, "4m")
-		makeFiles(t, wal, "000000010000000000000001")
-		if err := os.RemoveAll(s.inData("pg_wal")); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Symlink(wal, s.inData("pg_wal")); err != nil {
-			t.Fatal(err)
-		}
-		makeFiles(t, wal, "archive/000000010000000000000001")
-		if err := s.RemoveData(); err == nil || !strings.Contains(err.Error(), `holds "archive" beside the WAL`) {
-			t.Errorf("with somebody's archive beside it: %v", err)
-		}
-		s.wantState(t, DataCluster)
-		if err := os.RemoveAll(filepath.Join(wal, "archive")); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.CanRetire(); err == nil || !strings.Contains(err.Error(), "mount point") {
-			t.Errorf("%v", err)
-		}
-		if err := s.RemoveData(); err != nil {
-			t.Fatal(err)
-		}
-		if e, err := os.ReadDir(wal); err != nil || len(e) != 0 {
-			t.Errorf("left: %v, %v", e, err)
-		}
-	})
-}
 
 func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
 	t.Parallel()
@@ -119,7 +17,7 @@ func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE big AS SELECT i, repeat('y', 500) AS v FROM generate_series(1, 40000) i")
 	b := newNode(t, "b")
-	mountTmpfs(t, b.opt.DataDir, "300m")
+	pgtest.MountTmpfs(t, b.opt.DataDir, "300m")
 	aside := filepath.Join(b.opt.DataDir, "base", "old")
 	if err := os.Mkdir(filepath.Dir(aside), 0o700); err != nil {
 		t.Fatal(err)
@@ -137,21 +35,21 @@ func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
 		return v[0]
 	}
 	v := get()
-	if v.Need < 40*mb+walSpace || v.Need > 80*mb+walSpace || v.Free != 297*mb || v.Own != 3*mb || v.Old != 3*mb || v.Superseded != 0 {
+	if v.Need < 40*mb+datadir.WALReserve || v.Need > 80*mb+datadir.WALReserve || v.Free != 297*mb || v.Own != 3*mb || v.Old != 3*mb || v.Superseded != 0 {
 		t.Errorf("%+v", v)
 	}
 	plan.AtLeast = 200 * mb
-	if v = get(); v.Need != 210*mb+walSpace {
+	if v = get(); v.Need != 210*mb+datadir.WALReserve {
 		t.Errorf("what an earlier try found does not count: %+v", v)
 	}
 	// Without an answer the present data is the measure.
 	plan.AtLeast, plan.Source.Port = 0, "1"
-	if v = get(); v.Need < 3*mb+walSpace || v.Need > 4*mb+walSpace {
+	if v = get(); v.Need < 3*mb+datadir.WALReserve || v.Need > 4*mb+datadir.WALReserve {
 		t.Errorf("%+v", v)
 	}
 	// Tablespaces count where they go.
 	other := filepath.Join(filepath.Dir(b.opt.DataDir), "elsewhere")
-	mountTmpfs(t, other, "50m")
+	pgtest.MountTmpfs(t, other, "50m")
 	space := filepath.Join(filepath.Dir(a.opt.DataDir), "space")
 	pgtest.Run(t, "mkdir", space)
 	a.sql("CREATE TABLESPACE s LOCATION '" + space + "'")
@@ -202,7 +100,7 @@ func TestACloneWithATablespaceCanBeRepeated(t *testing.T) {
 	a := newPrimary(t, "a")
 	space, there := filepath.Join(filepath.Dir(a.opt.DataDir), "space"), filepath.Join(filepath.Dir(a.opt.DataDir), "there")
 	for _, dir := range []string{space, there} {
-		makeFiles(t, dir, "./")
+		pgtest.MakeFiles(t, dir, "./")
 		pgtest.Own(t, dir)
 	}
 	a.sql("CREATE TABLESPACE s LOCATION '" + space + "'")
@@ -220,7 +118,7 @@ func TestACloneWithATablespaceCanBeRepeated(t *testing.T) {
 	if err == nil || readErr != nil || len(left) == 0 {
 		t.Fatalf("the copy was not interrupted in the tablespace: %v, %v, %v", err, left, readErr)
 	}
-	if err := b.RemoveData(); err != nil {
+	if err := b.Data.Clear(); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil); err != nil {

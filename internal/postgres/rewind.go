@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -46,7 +47,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	if err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
-	major, err := s.MajorVersion()
+	major, err := s.Data.MajorVersion()
 	if err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
@@ -60,15 +61,15 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
 	defer cleanup()
-	before, err := s.Unfinished()
+	before, err := s.Data.Unfinished()
 	if err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
-	if err := s.begin(Mark{Operation: "rewind", Source: src.String(), Spare: o.Spare}); err != nil {
+	if err := s.Data.Begin(datadir.Marker{Operation: "rewind", Source: src.String(), Spare: o.Spare}); err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
 	// pg_rewind removes what the source does not have, and refuses a link where the source has a directory.
-	if err := s.takeOwn(before, true); err != nil {
+	if err := s.Data.SaveLocalFiles(before, true); err != nil {
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
 	restore, err := s.prepareRecovery(c)
@@ -90,7 +91,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	})
 	if err != nil {
 		if !writing.Load() {
-			err = errors.Join(err, restore(), s.restoreMark(before), s.bringOwnBack())
+			err = errors.Join(err, restore(), s.Data.RestoreMarker(before), s.Data.RecoverLocalFiles())
 		}
 		return false, fmt.Errorf("rewind from %s: %w", src, err)
 	}
@@ -119,20 +120,20 @@ func (s *Server) primaryAmong(ctx context.Context, src Source) Source {
 
 // rewindPreconditions refuses what would fail or harm.
 func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.ControlData, error) {
-	if err := s.requireStopped(); err != nil {
+	if err := s.Data.RequireStopped(); err != nil {
 		return wal.ControlData{}, err
 	}
-	st, err := s.DataDir()
+	st, err := s.Data.State()
 	if err != nil {
 		return wal.ControlData{}, err
 	}
-	if st != DataCluster {
-		mark, err := s.Unfinished()
-		if err != nil || st != DataPartial || mark == nil || mark.Operation != "rewind" {
-			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: it is %s", ErrCannotRewind, ErrDataDir, st), err)
+	if st != datadir.Cluster {
+		mark, err := s.Data.Unfinished()
+		if err != nil || st != datadir.Partial || mark == nil || mark.Operation != "rewind" {
+			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: it is %s", ErrCannotRewind, datadir.ErrWrongState, st), err)
 		}
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return c, fmt.Errorf("%w: %w", ErrCannotRewind, err)
 	}
@@ -173,7 +174,7 @@ func (s *Server) rewindArgs(src Source, o RewindOptions, major int) ([]string, e
 	}
 	args := []string{"--target-pgdata=" + s.opt.DataDir, "--source-server=" + dsn, "--progress", "--no-sync"}
 	// pg_rewind gives up where the file that it reads has no restore_command.
-	usual := sameFile(s.mainFile(), s.inData("postgresql.conf"))
+	usual := sameFile(s.mainFile(), s.Data.Path("postgresql.conf"))
 	if archive, _, err := s.fileSetting("restore_command"); err == nil && archive != "" && (major >= 15 || usual) {
 		args = append(args, "--restore-target-wal")
 	}
@@ -196,7 +197,7 @@ func sameFile(a, b string) bool {
 // more of it than the source has, and its own before the fork: the server would ask for what lies in between
 // for ever.
 func (s *Server) canRecover() error {
-	label, err := fsutil.ReadSmall(s.inData("backup_label"), fsutil.SmallFileMax)
+	label, err := fsutil.ReadSmall(s.Data.Path("backup_label"), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // nothing was rewound
 	}
@@ -206,11 +207,11 @@ func (s *Server) canRecover() error {
 	if archive, _, err := s.fileSetting("restore_command"); err != nil || archive != "" {
 		return nil //nolint:nilerr // an archive may have it
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(s.inData("pg_wal"))
+	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
 	if err != nil {
 		return err
 	}
@@ -236,7 +237,7 @@ func (s *Server) canRecover() error {
 // finishRewind puts the member's own files back, removes what marks the source's role, makes everything durable and takes the mark
 // away. Started without a signal, the directory would recover and then write on a timeline of its own.
 func (s *Server) finishRewind() error {
-	return fsutil.Sequence(s.returnOwn, s.canRecover, s.dropRole, s.WriteStandbySignal, s.syncTree, s.finish)
+	return fsutil.Sequence(s.Data.RestoreLocalFiles, s.canRecover, s.dropRole, s.WriteStandbySignal, s.Data.SyncAll, s.Data.Finish)
 }
 
 // prepareRecovery makes way for the crash recovery of a directory that was not shut down cleanly, which
@@ -248,11 +249,11 @@ func (s *Server) prepareRecovery(c wal.ControlData) (restore func() error, err e
 		return func() error { return nil }, nil
 	}
 	for _, name := range []string{"standby.signal", "recovery.signal", "postmaster.pid"} {
-		if err := fsutil.Remove(s.inData(name)); err != nil {
+		if err := fsutil.Remove(s.Data.Path(name)); err != nil {
 			return nil, err
 		}
 	}
-	path := s.inData("postgresql.conf")
+	path := s.Data.Path("postgresql.conf")
 	if _, err := os.Lstat(path); s.major() >= 15 || !errors.Is(err, fs.ErrNotExist) {
 		return s.WriteStandbySignal, nil
 	}
@@ -261,5 +262,5 @@ func (s *Server) prepareRecovery(c wal.ControlData) (restore func() error, err e
 		return nil, err
 	}
 	restore = func() error { return errors.Join(fsutil.Remove(path), s.WriteStandbySignal()) }
-	return restore, s.writeDurably(path, []byte(text), 0o600)
+	return restore, s.Data.WriteFile(path, []byte(text), 0o600)
 }

@@ -8,12 +8,14 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
@@ -24,8 +26,6 @@ var (
 	// ErrOtherServer says that the server at the local address serves another data directory:
 	// nothing it says may be believed, and nothing may be done to it.
 	ErrOtherServer = errors.New("another server answers at the local address")
-	// ErrDataDir says that the data directory is not in the state the operation needs.
-	ErrDataDir = errors.New("the data directory is not in the state that this needs")
 )
 
 // Credentials are those of one of the three roles (rows C-075 to C-078).
@@ -90,6 +90,9 @@ type Progress func(done, total int64)
 // Server is one local PostgreSQL server. Its methods may be called from several goroutines;
 // the long ones (InitDB, BaseBackup, Rewind, Retire) exclude one another through the caller.
 type Server struct {
+	// Data is the data directory of the server.
+	Data *datadir.Dir
+
 	opt   Options // without what Reconfigure changes
 	now   atomic.Pointer[Options]
 	log   *zap.Logger
@@ -101,20 +104,14 @@ type Server struct {
 
 	// files is held by whoever changes the configuration files, from reading them to the last write.
 	files     sync.Mutex
-	passLines string     // what the password file is to hold of ours; under files
-	idMu      sync.Mutex // for the data identity
-	// idDisk and idKnown are the disk and the identity for as long as the postmaster lives under which they
-	// were looked at.
-	idDisk  knownDisk
-	idKnown dataIdentity
-	sync    syncKnown
-	parsed  parsedFile
-	walEnd  walEnd
-	lacking lackingSegment         // of one comparison at a time
-	krbSrv  atomic.Pointer[string] // of the last ConfigSpec
-	remote  patience
-	altered atomic.Pointer[heldAltered]
-	madeDir bool // the data directory was missing, and nothing says which mode it had
+	passLines string // what the password file is to hold of ours; under files
+	sync      syncKnown
+	parsed    parsedFile
+	walEnd    walEnd
+	lacking   lackingSegment         // of one comparison at a time
+	krbSrv    atomic.Pointer[string] // of the last ConfigSpec
+	remote    patience
+	altered   atomic.Pointer[heldAltered]
 
 	mu      sync.Mutex
 	cmdline map[string]string // command line settings of the last WriteConfig (row C-190)
@@ -153,7 +150,7 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.asKid = cred
+	s.asKid, s.Data = cred, datadir.New(opt.DataDir, opt.StateDir, cred, log)
 	s.obs.init()
 	return s, nil
 }
@@ -239,7 +236,19 @@ func (s *Server) bin(name string) string {
 	return filepath.Join(s.opt.BinDir, name)
 }
 
-// inData joins path elements below the data directory.
-func (s *Server) inData(elem ...string) string {
-	return filepath.Join(append([]string{s.opt.DataDir}, elem...)...)
+// ListensOn is where the running server is reached, as it was started: its addresses and its port. Of one that was started by hand only the
+// first address is known. Empty: not known. The configuration may say something else by now, which counts from the next start.
+func (s *Server) ListensOn() (hosts []string, port string) {
+	pm, err := s.Data.ReadPIDFile()
+	if err != nil {
+		return nil, ""
+	}
+	started, _ := os.ReadFile(s.Data.Path("postmaster.opts")) // each argument is in double quotes
+	if hosts, _ = ListensBy(strings.Split(string(started), `"`)); len(hosts) == 0 {
+		hosts = []string{pm.Host}
+	}
+	return hosts, pm.Port
 }
+
+// SaveState durably writes one of the agent's files in the state directory. Empty content removes the file.
+func (s *Server) SaveState(name string, content []byte) error { return s.Data.SaveState(name, content) }

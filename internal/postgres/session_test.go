@@ -55,7 +55,7 @@ func disturbed(a, b *node, some map[string]string) error {
 	}
 	for _, n := range []*node{a, b} {
 		// Where ALTER SYSTEM writes: a server takes what it can use, and passes the rest over.
-		if err := os.WriteFile(n.inData("postgresql.auto.conf"), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(n.Data.Path("postgresql.auto.conf"), []byte(text), 0o600); err != nil {
 			return err
 		}
 		n.pm.Reload()

@@ -120,7 +120,7 @@ func (w *configWriter) applyFloor() error {
 	if !w.spec.Standby {
 		return nil
 	}
-	c, err := w.s.Control()
+	c, err := w.s.Data.Control()
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (s *Server) Relaxed() bool {
 	if len(lifted) == 0 {
 		return false
 	}
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	return err == nil && slices.ContainsFunc(lifted, func(name string) bool {
 		n, err := strconv.Atoi(given[name])
 		return err == nil && c.StandbyMinimums()[name] < n
@@ -152,7 +152,7 @@ func (s *Server) Relaxed() bool {
 // Outgrown names the settings of the running standby that are smaller than its log demands, for which PostgreSQL pauses the
 // replay; empty: none.
 func (s *Server) Outgrown(ctx context.Context) (string, error) {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return "", err
 	}
@@ -263,7 +263,7 @@ func (s *Server) dropRefused(w *configWriter) error {
 		if err != nil {
 			return err
 		}
-		if err := s.writeDurably(path, []byte(text), 0o600); err != nil {
+		if err := s.Data.WriteFile(path, []byte(text), 0o600); err != nil {
 			return err
 		}
 		out, err := s.checkConfig(path)

@@ -93,7 +93,7 @@ func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Wan
 // CopySlots copies logical slots of the primary into the data of a server that is down: PostgreSQL reads them at its start only. Those that are
 // there stay. note is told of the others before one is written.
 func (s *Server) CopySlots(ctx context.Context, src Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error) {
-	dir := s.inData("pg_replslot")
+	dir := s.Data.Path("pg_replslot")
 	var names []string
 	want = slices.DeleteFunc(slices.Clone(want), func(w election.WantedSlot) bool {
 		_, err := os.Lstat(filepath.Join(dir, w.Name))
@@ -125,8 +125,8 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 		half := filepath.Join(dir, name+".tmp")
 		err = fsutil.Sequence(
 			func() error { return os.RemoveAll(half) },
-			func() error { return s.ensureDir(half) },
-			func() error { return s.writeDurably(filepath.Join(half, "state"), state, s.fileMode()) },
+			func() error { return s.Data.EnsureDir(half) },
+			func() error { return s.Data.WriteFile(filepath.Join(half, "state"), state, s.Data.FileMode()) },
 			func() error { return os.Rename(half, filepath.Join(dir, name)) },
 			func() error { return fsutil.Sync(dir) },
 		)
@@ -174,7 +174,7 @@ func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState fun
 			return nil, err
 		}
 		if snapshot != nil {
-			return state, s.writeDurably(s.inData(path), snapshot, s.fileMode())
+			return state, s.Data.WriteFile(s.Data.Path(path), snapshot, s.Data.FileMode())
 		}
 		missing = path
 	}

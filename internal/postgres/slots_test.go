@@ -61,7 +61,7 @@ func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
 	})
 	b.must(err)
 	at := strings.Replace(a.sql("SELECT restart_lsn FROM pg_replication_slots"), "/", "-", 1)
-	b.must(os.Remove(b.inData("pg_logical", "snapshots", at+".snap")))
+	b.must(os.Remove(b.Data.Path("pg_logical", "snapshots", at+".snap")))
 
 	_, err = b.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
 	b.must(err)

@@ -22,12 +22,12 @@ func TestStartFailureIsFoundWhereTheServerLogs(t *testing.T) {
 			set := n.parameters()
 			set["logging_collector"] = collector
 			n.configure(ConfigSpec{Parameters: set})
-			if err := os.RemoveAll(n.inData("pg_wal")); err != nil {
+			if err := os.RemoveAll(n.Data.Path("pg_wal")); err != nil {
 				t.Fatal(err)
 			}
-			makeFiles(t, n.opt.DataDir, "pg_wal/archive_status/")
+			pgtest.MakeFiles(t, n.opt.DataDir, "pg_wal/archive_status/")
 			for _, dir := range []string{"pg_wal", "pg_wal/archive_status"} {
-				pgtest.Own(t, n.inData(dir))
+				pgtest.Own(t, n.Data.Path(dir))
 			}
 			stderr := filepath.Join(filepath.Dir(n.opt.DataDir), "stderr.log")
 			logs := n.MarkLogs(stderr)

@@ -62,7 +62,7 @@ const reservedText = "# pgha: this number was reserved by a leader epoch that is
 var ErrTimelineTaken = errors.New("the timeline number cannot be reserved here")
 
 func (s *Server) historyPath(tl election.Timeline) string {
-	return s.inData("pg_wal", fmt.Sprintf("%08X.history", uint32(tl)))
+	return s.Data.Path("pg_wal", fmt.Sprintf("%08X.history", uint32(tl)))
 }
 
 // ReserveTimeline makes the next promotion of this standby, which is on timeline current, take the
@@ -96,7 +96,7 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 		s.log.Warn("the promotion asks the archive for each timeline number that is left out, and takes longer", zap.Error(err))
 	}
 	for _, tl := range slices.Backward(missing) { // whoever looks for the first one finds all or none
-		if err := s.writeDurably(s.historyPath(tl), []byte(reservedText), s.fileMode()); err != nil {
+		if err := s.Data.WriteFile(s.historyPath(tl), []byte(reservedText), s.Data.FileMode()); err != nil {
 			return fmt.Errorf("reserve timeline %d: %w", next, err)
 		}
 		s.log.Info("timeline number reserved", zap.Uint32("timeline", uint32(tl)), zap.Uint32("next", uint32(next)))
@@ -174,7 +174,7 @@ func (s *Server) mayBeFollowed(current, tl election.Timeline, h election.History
 // nothing after them. A number between two real timelines stays, because those who follow look for
 // an unbroken row.
 func (s *Server) ForgetReservations() error {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("forget reservations: %w", err)
 	}
@@ -205,12 +205,12 @@ func (s *Server) ForgetReservations() error {
 // before, and the lowest number comes last: until then nobody is led to a number that has no log. A number that somebody used after all has its history there,
 // as restore_command shows; without one nothing is done. The archiver never hears of these files: one that is refused would keep it from all log.
 func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("archive reserved timelines: %w", err)
 	}
 	status := func(tl election.Timeline) string {
-		return s.inData("pg_wal", "archive_status", filepath.Base(s.historyPath(tl))) + doneSuffix
+		return s.Data.Path("pg_wal", "archive_status", filepath.Base(s.historyPath(tl))) + doneSuffix
 	}
 	has := func(path string) bool { _, err := os.Lstat(path); return err == nil }
 	var reserved []election.Timeline
@@ -236,12 +236,12 @@ func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
 		if !s.restores(ctx, restore, name) {
 			// Barman wants a line in each history. Nobody can follow one that parted before there was any log.
 			text := fmt.Sprintf("%s%d\t0/1\treserved\n", reservedText, tl-1)
-			if err = s.writeDurably(s.historyPath(tl), []byte(text), s.fileMode()); err == nil {
+			if err = s.Data.WriteFile(s.historyPath(tl), []byte(text), s.Data.FileMode()); err == nil {
 				err = s.archive(ctx, command, name, "PGBACKREST_ARCHIVE_ASYNC=n") // else it looks for a mark that only PostgreSQL makes
 			}
 		}
 		if err == nil {
-			err = s.writeDurably(status(tl), nil, s.fileMode())
+			err = s.Data.WriteFile(status(tl), nil, s.Data.FileMode())
 		}
 		if err != nil {
 			return fmt.Errorf("archive reserved timeline %d: %w", tl, err)

@@ -18,7 +18,7 @@ import (
 // histories lists the history files in pg_wal, with a mark at the reserved ones.
 func (n *node) histories() []string {
 	n.t.Helper()
-	files, err := filepath.Glob(n.inData("pg_wal", "*.history"))
+	files, err := filepath.Glob(n.Data.Path("pg_wal", "*.history"))
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestATimelineThatIsTakenIsNotReserved(t *testing.T) {
 	s := newNode(t, "n").Server
 	write := func(tl election.Timeline, text string) {
 		t.Helper()
-		makeFiles(t, s.opt.DataDir, "pg_wal/")
+		pgtest.MakeFiles(t, s.opt.DataDir, "pg_wal/")
 		if err := os.WriteFile(s.historyPath(tl), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -201,7 +201,7 @@ func TestATimelineThatIsTakenIsNotReserved(t *testing.T) {
 	if err := s.ReserveTimeline(t.Context(), 4, 7, nil); err != nil {
 		t.Error(err)
 	}
-	files, err := filepath.Glob(s.inData("pg_wal", "*"))
+	files, err := filepath.Glob(s.Data.Path("pg_wal", "*"))
 	if err != nil || len(files) != 2 {
 		t.Errorf("%v, %v", files, err)
 	}

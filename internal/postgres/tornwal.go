@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -35,14 +36,14 @@ import (
 // start as a standby, when no server runs: one that runs has them open and its goal in mind. The files go
 // to torn_wal in the state directory, for a week (rule preserved.torn).
 func (s *Server) MendWAL() error {
-	c, err := s.Control()
+	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("mend wal: %w", err)
 	}
 	if err := s.placeRestored(c); err != nil {
 		return fmt.Errorf("mend wal: %w", err)
 	}
-	m, err := wal.ListSegments(s.inData("pg_wal"), c)
+	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
 	if err != nil {
 		return fmt.Errorf("mend wal: %w", err)
 	}
@@ -78,7 +79,7 @@ func (s *Server) MendWAL() error {
 // placeRestored ends what a standby was killed in. To keep a segment from the archive PostgreSQL removes the one of that name, syncs the new
 // one, and renames it. In between the segment is gone, and restore_command, which would bring it again, may be gone by the next start.
 func (s *Server) placeRestored(c wal.ControlData) error {
-	restored := s.inData("pg_wal", "RECOVERYXLOG")
+	restored := s.Data.Path("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
 	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
 		return nil //nolint:nilerr // there is none, which is usual, or it is not all there
@@ -90,20 +91,20 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 	for page := 0; page < len(content) && binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
 		tl = election.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
 	}
-	histories, err := fs.Glob(os.DirFS(s.inData("pg_wal")), "*.history")
+	histories, err := fs.Glob(os.DirFS(s.Data.Path("pg_wal")), "*.history")
 	name := wal.FileName(tl, at, uint64(c.WALSegmentSize))
-	_, missing := os.Lstat(s.inData("pg_wal", name))
+	_, missing := os.Lstat(s.Data.Path("pg_wal", name))
 	if err != nil || missing == nil || tl < c.Timeline || len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
 		return err
 	}
 	s.log.Warn("a segment from the archive is put in its place: the server was stopped before it had done that", zap.String("file", name))
 	return fsutil.Sequence(
 		func() error {
-			return s.writeDurably(s.inData("pg_wal", "archive_status", name+doneSuffix), nil, s.fileMode())
+			return s.Data.WriteFile(s.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, s.Data.FileMode())
 		},
 		func() error { return fsutil.Sync(restored) }, // it is renamed: the volume may have no room for a copy
-		func() error { return os.Rename(restored, s.inData("pg_wal", name)) },
-		func() error { return fsutil.Sync(s.inData("pg_wal")) },
+		func() error { return os.Rename(restored, s.Data.Path("pg_wal", name)) },
+		func() error { return fsutil.Sync(s.Data.Path("pg_wal")) },
 	)
 }
 
@@ -134,12 +135,12 @@ func (s *Server) mendHistories(m *wal.Segments, current election.Timeline) error
 
 func (s *Server) retireTorn(names []string) error {
 	dir := filepath.Join(s.opt.StateDir, "torn_wal")
-	if err := errors.Join(s.ensureDir(s.opt.StateDir), s.ensureDir(dir)); err != nil {
+	if err := errors.Join(s.Data.EnsureDir(s.opt.StateDir), s.Data.EnsureDir(dir)); err != nil {
 		return err
 	}
 	// The newest segment first and the history last: whenever this ends, what is left is of one piece.
 	for _, name := range slices.Backward(names) {
-		from := s.inData("pg_wal", name)
+		from := s.Data.Path("pg_wal", name)
 		err := os.Rename(from, filepath.Join(dir, name))
 		if errors.Is(err, syscall.EXDEV) { // pg_wal is a link to another volume
 			err = os.Rename(from, from+".torn")
@@ -148,16 +149,16 @@ func (s *Server) retireTorn(names []string) error {
 			return err
 		}
 	}
-	return errors.Join(fsutil.Sync(dir), fsutil.Sync(s.inData("pg_wal")))
+	return errors.Join(fsutil.Sync(dir), fsutil.Sync(s.Data.Path("pg_wal")))
 }
 
 // Torn lists the files that were retired that way. RemoveRetired removes them.
-func (s *Server) Torn() (out []RetiredData) {
-	lie, _ := filepath.Glob(s.inState("torn_wal/*")) // the patterns are ours
-	beside, _ := filepath.Glob(s.inData("pg_wal", "*.torn"))
+func (s *Server) Torn() (out []datadir.Preserved) {
+	lie, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are ours
+	beside, _ := filepath.Glob(s.Data.Path("pg_wal", "*.torn"))
 	for _, path := range append(lie, beside...) {
 		if st, err := os.Lstat(path); err == nil && st.Mode().IsRegular() {
-			out = append(out, RetiredData{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())}) // a rename sets that time
+			out = append(out, datadir.Preserved{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())}) // a rename sets that time
 		}
 	}
 	return out

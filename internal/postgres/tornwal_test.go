@@ -15,11 +15,11 @@ import (
 // walFile is the segment of a timeline that holds a position.
 func (n *node) walFile(tl election.Timeline, at election.LSN) string {
 	n.t.Helper()
-	c, err := n.Control()
+	c, err := n.Data.Control()
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	return n.inData("pg_wal", wal.FileName(tl, uint64(at), uint64(c.WALSegmentSize)))
+	return n.Data.Path("pg_wal", wal.FileName(tl, uint64(at), uint64(c.WALSegmentSize)))
 }
 
 // beginNextTimeline gives a stopped standby what it has when a primary died that had begun timeline 2
@@ -34,11 +34,11 @@ func (n *node) beginNextTimeline(end, fork election.LSN, pages int) (file string
 		old[i] = 0
 	}
 	file = n.walFile(2, end)
-	if err := n.writeDurably(file, old, 0o600); err != nil {
+	if err := n.Data.WriteFile(file, old, 0o600); err != nil {
 		n.t.Fatal(err)
 	}
 	history := fmt.Sprintf("1\t%s\tno recovery target specified\n", fork)
-	if err := n.writeDurably(n.historyPath(2), []byte(history), 0o600); err != nil {
+	if err := n.Data.WriteFile(n.historyPath(2), []byte(history), 0o600); err != nil {
 		n.t.Fatal(err)
 	}
 	return file
@@ -93,7 +93,7 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 
 	// Nor may a number be left that was reserved before it: the server would set out for that one.
 	for tl, text := range map[election.Timeline]string{2: reservedText, 3: fmt.Sprintf("1\t%s\tno recovery target specified\n", fork)} {
-		if err := b.writeDurably(b.historyPath(tl), []byte(text), 0o600); err != nil {
+		if err := b.Data.WriteFile(b.historyPath(tl), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}

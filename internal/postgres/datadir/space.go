@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"context"
@@ -7,59 +7,51 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/pgha/pgha/internal/election"
 )
 
 // walSpace is the least that a fresh copy gets for the WAL that arrives while it is made and after.
-const walSpace = 64 << 20
+const WALReserve = 64 << 20
 
-// CopyPlan is what Volumes measures.
-type CopyPlan struct {
-	Source  Source
-	Options []Option
-	// AtLeast is what an earlier try found the copy to take.
+// Demand describes the disk space that a base backup needs.
+type Demand struct {
+	// Sizes maps each local target directory to the bytes that the source stores there. The key "" is the data
+	// directory. Sizes is empty if the size of the source is unknown.
+	Sizes map[string]int64
+	// AtLeast is a lower bound in bytes, from an earlier attempt.
 	AtLeast int64
-	// Old and Superseded are paths of retired data, as in election.Volume.
+	// Old and Superseded are paths of preserved data, as in election.Volume.
 	Old, Superseded []string
 }
 
 // Volumes measures the file systems that a fresh copy of the source would need space on. Need is what the
 // source says that it holds, with something for WAL; if it does not say, what the present data takes.
-func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, error) {
-	rctx, cancel := context.WithTimeout(ctx, remoteTime)
-	defer cancel()
-	m, opts := measure{}, s.placed(rctx, p.Source, p.Options)
-	main, err := m.at(s.opt.DataDir)
+func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) {
+	var m measure
+	main, err := m.at(d.path)
 	if err != nil {
 		return nil, fmt.Errorf("free space: %w", err)
 	}
-	links, err := s.links()
+	links, err := d.Links()
 	if err != nil {
-		s.log.Warn("size of the data directory without what it links to", zap.Error(err))
+		d.log.Warn("size of the data directory without what it links to", zap.Error(err))
 	}
-	dirs := s.clusterEntries()
+	dirs := d.clusterEntries()
 	for _, l := range links {
-		dirs = append(dirs, l.target)
-		if _, err := m.at(l.target); err != nil {
+		dirs = append(dirs, l.Target)
+		if _, err := m.at(l.Target); err != nil {
 			return nil, fmt.Errorf("free space: %w", err)
 		}
 	}
-	places, err := s.sourceSizes(rctx, p.Source)
-	if err != nil {
-		s.log.Warn("the source does not say how large it is: the present data is the measure", zap.Error(err))
-	}
-	for place, size := range places {
+	for place, size := range p.Sizes {
 		v := main
 		if place != "" {
-			if v, err = m.at(mapped(place, opts)); err != nil {
+			if v, err = m.at(place); err != nil {
 				return nil, fmt.Errorf("free space: %w", err)
 			}
 		}
@@ -70,23 +62,23 @@ func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, er
 	m.held(ctx, func(v *election.Volume, n int64) { v.Superseded += n }, withLinked(p.Superseded)...)
 	for i := range m.volumes {
 		v := &m.volumes[i]
-		if len(places) == 0 {
+		if len(p.Sizes) == 0 {
 			v.Need = v.Own
 		}
 		v.Need += v.Need / 20
 	}
 	if v := &m.volumes[main]; v.Need > 0 || p.AtLeast > 0 {
-		v.Need = max(v.Need, p.AtLeast+p.AtLeast/20) + max(walSpace, treeSize(ctx, s.inData("pg_wal")))
+		v.Need = max(v.Need, p.AtLeast+p.AtLeast/20) + max(WALReserve, TreeSize(ctx, d.Path("pg_wal")))
 	}
 	return m.volumes, ctx.Err()
 }
 
 // clusterEntries are the parts of the data directory that a copy replaces.
-func (s *Server) clusterEntries() (paths []string) {
-	entries, _ := os.ReadDir(s.opt.DataDir) // see held
+func (d *Dir) clusterEntries() (paths []string) {
+	entries, _ := os.ReadDir(d.path) // see held
 	for _, e := range entries {
-		if ofCluster(s.opt.DataDir, e) {
-			paths = append(paths, s.inData(e.Name()))
+		if ofCluster(d.path, e) {
+			paths = append(paths, d.Path(e.Name()))
 		}
 	}
 	return paths
@@ -145,7 +137,7 @@ func (m *measure) held(ctx context.Context, add func(*election.Volume, int64), d
 	}
 }
 
-func treeSize(ctx context.Context, dir string) (n int64) {
+func TreeSize(ctx context.Context, dir string) (n int64) {
 	if target, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = target
 	}
@@ -174,45 +166,4 @@ func FreeSpace(path string) (int64, error) {
 		return 0, &os.PathError{Op: "statfs", Path: path, Err: err}
 	}
 	return int64(st.Bavail) * st.Bsize, nil
-}
-
-// mapped is where pg_basebackup puts a tablespace.
-func mapped(location string, options []Option) string {
-	for _, o := range options {
-		from, to, ok := strings.Cut(o.Value, "=")
-		if ok && o.Name == "tablespace-mapping" && filepath.Clean(from) == location {
-			return to
-		}
-	}
-	return location
-}
-
-// sourceSizes asks a source how much it holds, by the location of its tablespaces; "" is the data directory
-// itself. The rewind role need not be allowed to ask for tablespaces: without any, databases say the same.
-func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
-	conn, err := s.connectSource(ctx, src)
-	if err != nil {
-		return nil, err
-	}
-	defer closeConn(conn)
-	const spaces = "SELECT count(*) FROM pg_catalog.pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"
-	var n int
-	if err := conn.QueryRow(ctx, spaces).Scan(&n); err != nil {
-		return nil, fmt.Errorf("source %s: %w", src, err)
-	}
-	query := "SELECT '', sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
-	if n > 0 {
-		query = "SELECT pg_catalog.pg_tablespace_location(oid), coalesce(sum(pg_catalog.pg_tablespace_size(oid)), 0)::bigint FROM pg_catalog.pg_tablespace GROUP BY 1"
-	}
-	rows, err := conn.Query(ctx, query)
-	if err != nil {
-		return nil, fmt.Errorf("source %s: %w", src, err)
-	}
-	out := make(map[string]int64)
-	var place string
-	var size int64
-	if _, err := pgx.ForEachRow(rows, []any{&place, &size}, func() error { out[place] = size; return nil }); err != nil {
-		return nil, fmt.Errorf("source %s: size: %w", src, err)
-	}
-	return out, nil
 }

@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"encoding/json"
@@ -16,20 +16,20 @@ import (
 )
 
 // DataDirState says what the data directory is, from its files alone.
-type DataDirState uint8
+type State uint8
 
 // The states of a data directory. Only a missing or an empty one may be filled.
 const (
-	DataUnknown    DataDirState = iota
-	DataMissing                 // does not exist
-	DataEmpty                   // holds nothing but dot files and lost+found
-	DataCluster                 // a complete cluster
-	DataPartial                 // an initdb, clone or rewind began here and did not finish
-	DataForeign                 // files that are no cluster
-	DataUnreadable              // exists, but cannot be read
+	Unknown    State = iota
+	Missing          // does not exist
+	Empty            // holds nothing but dot files and lost+found
+	Cluster          // a complete cluster
+	Partial          // an initdb, clone or rewind began here and did not finish
+	Foreign          // files that are no cluster
+	Unreadable       // exists, but cannot be read
 )
 
-func (d DataDirState) String() string {
+func (d State) String() string {
 	return [...]string{"unknown", "missing", "empty", "cluster", "partial", "foreign", "unreadable"}[d]
 }
 
@@ -38,7 +38,7 @@ func (d DataDirState) String() string {
 const markFile = "unfinished.json"
 
 // Mark describes an operation that changes the data directory and has not finished.
-type Mark struct {
+type Marker struct {
 	Operation string    `json:"operation"` // initdb, clone, rewind, move aside or remove
 	Source    string    `json:"source,omitempty"`
 	Started   time.Time `json:"started"`
@@ -55,7 +55,7 @@ type Mark struct {
 
 // madeBy says that a system was made by the initdb that the mark speaks of, which died before it could say so: the upper
 // half of a system identifier is the second in which it was made.
-func (m *Mark) madeBy(c wal.ControlData) bool {
+func (m *Marker) madeBy(c wal.ControlData) bool {
 	const longest = 60 // from the mark to the identifier, in seconds
 	after := int64(c.SystemID>>32) - m.Started.Unix()
 	return after >= 0 && after <= longest
@@ -63,24 +63,24 @@ func (m *Mark) madeBy(c wal.ControlData) bool {
 
 // foreign says that the directory holds another cluster than the one that a bootstrap of ours left unfinished:
 // somebody has made it since, by hand.
-func (m *Mark) foreign(s *Server) bool {
+func (m *Marker) foreign(d *Dir) bool {
 	if m == nil || m.Operation != "initdb" || m.SystemID == 0 {
 		return false
 	}
-	c, err := s.Control()
+	c, err := d.Control()
 	return err == nil && c.SystemID != m.SystemID
 }
 
 // Unfinished returns the mark of an operation that began and did not finish; nil if there is none.
-func (s *Server) Unfinished() (*Mark, error) {
-	b, err := fsutil.ReadSmall(filepath.Join(s.opt.StateDir, markFile), fsutil.SmallFileMax)
+func (d *Dir) Unfinished() (*Marker, error) {
+	b, err := fsutil.ReadSmall(filepath.Join(d.stateDir, markFile), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // no mark is the normal case
 	}
 	if err != nil {
 		return nil, fmt.Errorf("mark of an unfinished operation: %w", err)
 	}
-	m := &Mark{}
+	m := &Marker{}
 	if err := json.Unmarshal(b, m); err != nil || m.Operation == "" {
 		// The mark is written whole or not at all. Whatever this is, it says that something began.
 		m.Operation = "unknown"
@@ -91,12 +91,12 @@ func (s *Server) Unfinished() (*Mark, error) {
 // Leftover says that the data directory holds nothing but what an initdb, a clone or a removal of our own
 // left half done. The mark alone is no proof: somebody may have restored a backup there since. A pg_control
 // is the last file that a clone gets and the first one that a removal takes.
-func (s *Server) Leftover() (bool, error) {
-	mark, err := s.Unfinished()
+func (d *Dir) IsLeftover() (bool, error) {
+	mark, err := d.Unfinished()
 	if err != nil || mark == nil {
 		return false, err
 	}
-	switch _, err := os.Stat(s.inData("global", "pg_control")); {
+	switch _, err := os.Stat(d.Path("global", "pg_control")); {
 	case errors.Is(err, fs.ErrNotExist):
 		return mark.Operation == "clone" || mark.Operation == "initdb" || mark.Operation == "remove", nil
 	case err != nil:
@@ -104,10 +104,10 @@ func (s *Server) Leftover() (bool, error) {
 	}
 	switch mark.Operation {
 	case "clone":
-		label, err := fsutil.ReadSmall(s.inData("backup_label"), fsutil.SmallFileMax)
+		label, err := fsutil.ReadSmall(d.Path("backup_label"), fsutil.SmallFileMax)
 		return err == nil && mark.Label != "" && strings.Contains(string(label), mark.Label), nil
 	case "initdb":
-		c, err := s.Control()
+		c, err := d.Control()
 		// Of a restored cluster many copies may have the same identifier.
 		return err == nil && !mark.Foreign && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.madeBy(c)), nil
 	}
@@ -116,38 +116,38 @@ func (s *Server) Leftover() (bool, error) {
 
 // begin puts the mark down, durably, before the first byte of the data directory changes. Whatever
 // comes out of it is another copy of the data, so the identity goes first.
-func (s *Server) begin(m Mark) error {
-	if err := s.ensureDir(s.opt.StateDir); err != nil {
+func (d *Dir) Begin(m Marker) error {
+	if err := d.EnsureDir(d.stateDir); err != nil {
 		return fmt.Errorf("state directory: %w", err)
 	}
-	m.Started, m.DataDir = time.Now().UTC(), s.opt.DataDir
-	if err := s.DisownData(); err != nil {
+	m.Started, m.DataDir = time.Now().UTC(), d.path
+	if err := d.ResetID(); err != nil {
 		return err
 	}
-	return s.restoreMark(&m)
+	return d.RestoreMarker(&m)
 }
 
 // restoreMark writes a mark as it is; nil takes away what is there.
-func (s *Server) restoreMark(m *Mark) error {
+func (d *Dir) RestoreMarker(m *Marker) error {
 	if m == nil {
-		return s.finish()
+		return d.Finish()
 	}
-	return s.saveJSON(markFile, m)
+	return d.SaveJSON(markFile, m)
 }
 
 // DisownData makes this copy of the data another one, which nobody has counted on yet.
-func (s *Server) DisownData() error {
-	s.idMu.Lock()
-	defer s.idMu.Unlock()
-	if err := s.dropDataID(); err != nil {
+func (d *Dir) ResetID() error {
+	d.idMu.Lock()
+	defer d.idMu.Unlock()
+	if err := d.dropDataID(); err != nil {
 		return fmt.Errorf("data identity: %w", err)
 	}
 	return nil
 }
 
 // finish takes the mark away. What the operation made must be durable before.
-func (s *Server) finish() error {
-	if err := fsutil.Remove(filepath.Join(s.opt.StateDir, markFile)); err != nil {
+func (d *Dir) Finish() error {
+	if err := fsutil.Remove(filepath.Join(d.stateDir, markFile)); err != nil {
 		return fmt.Errorf("mark of an unfinished operation: %w", err)
 	}
 	return nil
@@ -155,27 +155,27 @@ func (s *Server) finish() error {
 
 // DataDir looks at the data directory and at the marks of unfinished operations. With
 // DataUnreadable, and only then, it also returns an error, which says why.
-func (s *Server) DataDir() (DataDirState, error) {
-	mark, err := s.Unfinished()
+func (d *Dir) State() (State, error) {
+	mark, err := d.Unfinished()
 	if err != nil {
-		return DataUnreadable, err
+		return Unreadable, err
 	}
-	if err := s.missingFile(); err != nil {
-		return s.incomplete(mark, err)
+	if err := d.CheckComplete(); err != nil {
+		return d.incomplete(mark, err)
 	}
 	switch {
 	case mark == nil:
-		return DataCluster, nil
-	case mark.foreign(s):
-		return DataCluster, s.finish()
+		return Cluster, nil
+	case mark.foreign(d):
+		return Cluster, d.Finish()
 	}
-	return DataPartial, nil
+	return Partial, nil
 }
 
 // missingFile looks for what every cluster has.
-func (s *Server) missingFile() error {
+func (d *Dir) CheckComplete() error {
 	for _, needed := range []string{"PG_VERSION", "global/pg_control", "base", "pg_wal"} {
-		if _, err := os.Stat(s.inData(needed)); err != nil {
+		if _, err := os.Stat(d.Path(needed)); err != nil {
 			return err
 		}
 	}
@@ -183,21 +183,21 @@ func (s *Server) missingFile() error {
 }
 
 // incomplete says what a directory is in which something is missing, or could not be looked at.
-func (s *Server) incomplete(mark *Mark, missing error) (DataDirState, error) {
-	entries, err := os.ReadDir(s.opt.DataDir)
+func (d *Dir) incomplete(mark *Marker, missing error) (State, error) {
+	entries, err := os.ReadDir(d.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return DataMissing, nil
+		return Missing, nil
 	case err != nil:
-		return DataUnreadable, fmt.Errorf("data directory: %w", err)
+		return Unreadable, fmt.Errorf("data directory: %w", err)
 	case !holdsAnything(entries):
-		return DataEmpty, nil
+		return Empty, nil
 	case mark != nil:
-		return DataPartial, nil
+		return Partial, nil
 	case errors.Is(missing, fs.ErrNotExist):
-		return DataForeign, nil
+		return Foreign, nil
 	}
-	return DataUnreadable, fmt.Errorf("data directory: %w", missing)
+	return Unreadable, fmt.Errorf("data directory: %w", missing)
 }
 
 // holdsAnything says whether there is more than what an empty file system comes with.
@@ -211,10 +211,10 @@ func holdsAnything(entries []os.DirEntry) bool {
 }
 
 // MajorVersion is the version of the data, as 15.
-func (s *Server) MajorVersion() (int, error) { return majorIn(s.opt.DataDir) }
+func (d *Dir) MajorVersion() (int, error) { return MajorVersion(d.path) }
 
 // majorIn reads PG_VERSION.
-func majorIn(dir string) (int, error) {
+func MajorVersion(dir string) (int, error) {
 	b, err := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
 	if err != nil {
 		return 0, fmt.Errorf("PG_VERSION: %w", err)
@@ -228,52 +228,52 @@ func majorIn(dir string) (int, error) {
 
 // requireFillable refuses unless the data directory may be filled by initdb or a clone, and
 // makes it if it is missing.
-func (s *Server) requireFillable() error {
-	st, err := s.DataDir()
+func (d *Dir) PrepareEmpty() error {
+	st, err := d.State()
 	if err != nil {
 		return err
 	}
-	if st != DataMissing && st != DataEmpty {
-		return fmt.Errorf("%w: %s is %s: move it aside first", ErrDataDir, s.opt.DataDir, st)
+	if st != Missing && st != Empty {
+		return fmt.Errorf("%w: %s is %s: move it aside first", ErrWrongState, d.path, st)
 	}
-	err = makeAlike(s.opt.DataDir, filepath.Join(s.ownDir(), ownDataDir))
+	err = d.RestoreAttributes()
 	first := errors.Is(err, fs.ErrNotExist) // there was none before
 	if err != nil && !first {
 		return fmt.Errorf("data directory: %w", err)
 	}
-	s.madeDir = first && st == DataMissing
-	err = s.ensureDir(s.opt.DataDir)
+	d.madeDir = first && st == Missing
+	err = d.EnsureDir(d.path)
 	if err == nil {
-		err = s.takeDots() // pg_basebackup and initdb count dot files as content
+		err = d.takeDots() // pg_basebackup and initdb count dot files as content
 	}
 	var entries []os.DirEntry
 	if err == nil {
-		entries, err = os.ReadDir(s.opt.DataDir)
+		entries, err = os.ReadDir(d.path)
 	}
 	if err != nil {
 		return fmt.Errorf("data directory: %w", err)
 	}
 	if len(entries) != 0 {
-		return fmt.Errorf("%w: %s holds %q, which pg_basebackup and initdb refuse: use a directory below it", ErrDataDir, s.opt.DataDir, entries[0].Name())
+		return fmt.Errorf("%w: %s holds %q, which pg_basebackup and initdb refuse: use a directory below it", ErrWrongState, d.path, entries[0].Name())
 	}
-	if s.asKid != nil {
-		return os.Chown(s.opt.DataDir, int(s.asKid.Uid), int(s.asKid.Gid))
+	if d.owner != nil {
+		return os.Chown(d.path, int(d.owner.Uid), int(d.owner.Gid))
 	}
 	return nil
 }
 
 // requireStopped refuses while postmaster.pid names a living process. The caller stops the
 // server; this is the second look.
-func (s *Server) requireStopped() error {
-	pm, err := s.readPostmasterFile()
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errNoPID) && s.oldPostmasterFile() {
+func (d *Dir) RequireStopped() error {
+	pm, err := d.ReadPIDFile()
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errNoPID) && d.oldPostmasterFile() {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if s.holdsDataDir(pm.PID) {
-		return fmt.Errorf("%w: process %d in postmaster.pid is alive", ErrDataDir, pm.PID)
+	if d.holdsDataDir(pm.PID) {
+		return fmt.Errorf("%w: process %d in postmaster.pid is alive", ErrWrongState, pm.PID)
 	}
 	return nil
 }
@@ -283,14 +283,14 @@ func (s *Server) requireStopped() error {
 
 // OldData says what is in the way of filling the data directory, and which setting takes it up; empty: nothing. copied: it would be a
 // copy of a running cluster, and after an upgrade of that one the version before may stay where it was.
-func (s *Server) OldData(copied bool) string {
-	st, err := s.DataDir()
+func (d *Dir) DescribeConflict(copied bool) string {
+	st, err := d.State()
 	if err != nil {
 		return ""
 	}
-	dir := s.opt.DataDir
+	dir := d.path
 	const setting = "postgresql.data_dir"
-	if st == DataForeign {
+	if st == Foreign {
 		for _, below := range []string{"*", "*/*"} {
 			if at, major := clusterAt(filepath.Join(dir, below)); at != "" {
 				return fmt.Sprintf("%s: %s is no cluster, but %s is one, of PostgreSQL %s: name that to take it up", setting, dir, at, major)
@@ -298,7 +298,7 @@ func (s *Server) OldData(copied bool) string {
 		}
 		return fmt.Sprintf("%s: %s holds %s and no complete cluster: move that away, or name another directory", setting, dir, someNames(dir))
 	}
-	if st != DataMissing && st != DataEmpty {
+	if st != Missing && st != Empty {
 		return ""
 	}
 	for above := filepath.Dir(dir); above != "/"; above = filepath.Dir(above) {

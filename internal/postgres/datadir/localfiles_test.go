@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"os"
@@ -10,22 +10,22 @@ import (
 )
 
 // ownFile is a file of a member's own: text says whose.
-func (n *node) ownFile(name, text string) {
+func (n *fixture) ownFile(name, text string) {
 	n.t.Helper()
-	makeFiles(n.t, n.opt.DataDir, name)
-	n.must(os.WriteFile(n.inData(name), []byte(text), 0o600))
+	pgtest.MakeFiles(n.t, n.path, name)
+	n.must(os.WriteFile(n.Path(name), []byte(text), 0o600))
 }
 
-func (n *node) wantFile(name, text string) {
+func (n *fixture) wantFile(name, text string) {
 	n.t.Helper()
-	if got, err := os.ReadFile(n.inData(name)); err != nil || string(got) != text {
+	if got, err := os.ReadFile(n.Path(name)); err != nil || string(got) != text {
 		n.t.Errorf("%s: %d bytes, %.20q, want %d: %v", name, len(got), got, len(text), err)
 	}
 }
 
 // makeCluster fills the data directory as a copy of another member's does.
-func (n *node) makeCluster() {
-	makeFiles(n.t, n.opt.DataDir, clusterFiles...)
+func (n *fixture) makeCluster() {
+	pgtest.MakeFiles(n.t, n.path, clusterFiles...)
 	for _, name := range []string{"pg_hba.conf", "log/server.log", "base/1"} {
 		n.ownFile(name, "of the source")
 	}
@@ -34,36 +34,36 @@ func (n *node) makeCluster() {
 // A link to old data must not come back over a fresh copy: the result would be half of the one, half of the other.
 func TestTheClustersOwnDirectoriesAreNeverTheHosts(t *testing.T) {
 	for _, name := range clusterDirs() {
-		n := newNode(t, "n")
-		makeFiles(t, n.opt.DataDir, append([]string{name + "/"}, clusterFiles...)...)
+		n := newFixture(t)
+		pgtest.MakeFiles(t, n.path, append([]string{name + "/"}, clusterFiles...)...)
 		n.elsewhere(name)
-		n.must(n.takeOwn(nil, true))
-		n.must(os.RemoveAll(n.opt.DataDir))
+		n.must(n.SaveLocalFiles(nil, true))
+		n.must(os.RemoveAll(n.path))
 		n.makeCluster()
-		makeFiles(t, n.opt.DataDir, name+"/new")
-		n.must(n.returnOwn())
+		pgtest.MakeFiles(t, n.path, name+"/new")
+		n.must(n.RestoreLocalFiles())
 		n.wantFile(name+"/new", "15\n")
 	}
 }
 
 // Things that cannot be renamed are copied: as a whole, or the old data keeps them.
 func TestOwnFilesOutliveADataDirectoryOnAVolumeOfItsOwn(t *testing.T) {
-	n := newNode(t, "n")
-	mountTmpfs(t, n.opt.DataDir, "80m")
+	n := newFixture(t)
+	pgtest.MountTmpfs(t, n.path, "80m")
 	n.makeCluster()
 	logs := filepath.Join(pgtest.Dir(t), "logs")
-	makeFiles(t, logs, "./")
+	pgtest.MakeFiles(t, logs, "./")
 	large := strings.Repeat("x", ownSmall+1)
 	n.must(os.WriteFile(filepath.Join(logs, "server.log"), []byte(large), 0o600))
-	n.must(os.RemoveAll(n.inData("log")))
-	n.must(os.Symlink(logs, n.inData("log")))
+	n.must(os.RemoveAll(n.Path("log")))
+	n.must(os.Symlink(logs, n.Path("log")))
 	n.ownFile("certs/a.pem", "mine")
 	n.ownFile(".psqlrc", "mine")
-	n.must(n.RemoveData())
-	n.must(n.requireFillable())
+	n.must(n.Clear())
+	n.must(n.PrepareEmpty())
 	n.makeCluster()
-	n.must(n.finish())
-	n.must(n.bringOwnBack())
+	n.must(n.Finish())
+	n.must(n.RecoverLocalFiles())
 	n.wantFile("certs/a.pem", "mine")
 	n.wantFile(".psqlrc", "mine")
 	n.wantFile("log/server.log", large)
@@ -71,73 +71,73 @@ func TestOwnFilesOutliveADataDirectoryOnAVolumeOfItsOwn(t *testing.T) {
 	// The next copy lands on another volume than the one that they were renamed on.
 	n.must(os.Mkdir(n.ownDir(), 0o700))
 	n.must(os.WriteFile(filepath.Join(n.ownDir(), "server.log"), []byte(large), 0o600))
-	n.must(n.bringOwnBack())
+	n.must(n.RecoverLocalFiles())
 	n.wantFile("server.log", large)
 }
 
 func TestDotFilesOfAVolumeAreInNoCopysWay(t *testing.T) {
-	n := newNode(t, "n")
-	mountTmpfs(t, n.opt.DataDir, "4m")
+	n := newFixture(t)
+	pgtest.MountTmpfs(t, n.path, "4m")
 	n.ownFile(".profile", "mine")
-	n.must(n.requireFillable())
+	n.must(n.PrepareEmpty())
 	n.makeCluster()
-	n.must(n.bringOwnBack())
+	n.must(n.RecoverLocalFiles())
 	n.wantFile(".profile", "mine")
 }
 
 // What cannot be kept keeps the data: nothing has happened to it.
 func TestDataWhoseOwnFilesCannotBeKeptStays(t *testing.T) {
-	n := newNode(t, "n")
-	mountTmpfs(t, n.opt.StateDir, "64k")
+	n := newFixture(t)
+	pgtest.MountTmpfs(t, n.stateDir, "64k")
 	n.makeCluster()
 	n.ownFile("certs/a.pem", "mine")
 	n.ownFile("certs/b.pem", strings.Repeat("x", 100<<10))
-	if err := n.RemoveData(); err == nil || !strings.Contains(err.Error(), "no space left") {
+	if err := n.Clear(); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("%v", err)
 	}
-	n.wantState(t, DataCluster)
+	n.wantState(t, Cluster)
 	n.wantFile("certs/a.pem", "mine")
 	n.wantFile("pg_hba.conf", "of the source")
-	if left, err := filepath.Glob(filepath.Join(n.opt.StateDir, "own*")); err != nil || len(left) != 0 {
+	if left, err := filepath.Glob(filepath.Join(n.stateDir, "own*")); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v %v", left, err)
 	}
 }
 
 // What a robot keeps there as root could neither be rewound nor removed, once that has begun.
 func TestDataWithADirectoryOfAnotherUserStays(t *testing.T) {
-	n := newNode(t, "n")
+	n := newFixture(t)
 	n.makeCluster()
 	n.ownFile("certs/a.pem", "mine")
-	n.must(os.Chown(n.inData("certs"), 4711, 4711))
-	if err := n.RemoveData(); err == nil || !strings.Contains(err.Error(), "certs belongs to another user") {
+	n.must(os.Chown(n.Path("certs"), 4711, 4711))
+	if err := n.Clear(); err == nil || !strings.Contains(err.Error(), "certs belongs to another user") {
 		t.Errorf("%v", err)
 	}
-	n.wantState(t, DataCluster)
+	n.wantState(t, Cluster)
 	n.wantFile("certs/a.pem", "mine")
 }
 
 // A rewind needs no space beside the WAL, so whatever lies there is none of its business.
 func TestARewindKeepsAForeignFileBesideTheWAL(t *testing.T) {
-	n := newNode(t, "n")
+	n := newFixture(t)
 	n.makeCluster()
 	wal := n.elsewhere("pg_wal")
-	makeFiles(t, wal, "archive/1")
-	n.must(n.takeOwn(nil, true))
-	if got, _ := n.layout(); got != wal {
+	pgtest.MakeFiles(t, wal, "archive/1")
+	n.must(n.SaveLocalFiles(nil, true))
+	if got, _ := n.Layout(); got != wal {
 		t.Errorf("the WAL is in %q, not in %s", got, wal)
 	}
 }
 
 // Between the old data and the copy the agent may be started anew, and makes the directory as any other.
 func TestACopyHasTheModeOfTheOldDataAfterARestart(t *testing.T) {
-	n := newNode(t, "n")
+	n := newFixture(t)
 	n.makeCluster()
-	n.must(os.Chmod(n.opt.DataDir, 0o750))
-	_, err := n.Retire("replaced")
+	n.must(os.Chmod(n.path, 0o750))
+	_, err := n.Preserve("replaced")
 	n.must(err)
-	n.must(os.Mkdir(n.opt.DataDir, 0o700))
-	n.must(n.requireFillable())
-	if st, err := os.Stat(n.opt.DataDir); err != nil || st.Mode().Perm() != 0o750 {
+	n.must(os.Mkdir(n.path, 0o700))
+	n.must(n.PrepareEmpty())
+	if st, err := os.Stat(n.path); err != nil || st.Mode().Perm() != 0o750 {
 		t.Errorf("%v, %v", st.Mode(), err)
 	}
 }

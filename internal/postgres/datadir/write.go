@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ import (
 // writeDurably replaces a file so that after a crash it has either the old or the new content:
 // a temporary file beside it, fsync, rename, fsync of the directory. The owner is set when the
 // agent is root, so that PostgreSQL can read it.
-func (s *Server) writeDurably(path string, content []byte, mode fs.FileMode) error {
+func (d *Dir) WriteFile(path string, content []byte, mode fs.FileMode) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".new-*")
 	if err != nil {
@@ -25,7 +25,7 @@ func (s *Server) writeDurably(path string, content []byte, mode fs.FileMode) err
 	}
 	tmp := f.Name()
 	_, err = f.Write(content)
-	err = errors.Join(err, f.Chmod(mode), s.giveFile(f), f.Sync(), f.Close())
+	err = errors.Join(err, f.Chmod(mode), d.Chown(f), f.Sync(), f.Close())
 	if err == nil {
 		err = os.Rename(tmp, path)
 	}
@@ -39,34 +39,34 @@ func (s *Server) writeDurably(path string, content []byte, mode fs.FileMode) err
 }
 
 // giveFile gives a file to the server's user, for an agent that is root.
-func (s *Server) giveFile(f *os.File) error {
-	if s.asKid == nil {
+func (d *Dir) Chown(f *os.File) error {
+	if d.owner == nil {
 		return nil
 	}
-	return f.Chown(int(s.asKid.Uid), int(s.asKid.Gid))
+	return f.Chown(int(d.owner.Uid), int(d.owner.Gid))
 }
 
 // SaveState keeps a file of the agent's in the state directory, durably. Nothing to keep removes it.
-func (s *Server) SaveState(name string, content []byte) error {
+func (d *Dir) SaveState(name string, content []byte) error {
 	if len(content) == 0 {
-		return fsutil.Remove(s.inState(name))
+		return fsutil.Remove(d.StatePath(name))
 	}
-	_, err := s.writeIfDifferent(s.inState(name), content, 0o600)
+	_, err := d.WriteIfChanged(d.StatePath(name), content, 0o600)
 	return err
 }
 
 // saveJSON keeps a value in the state directory, durably.
-func (s *Server) saveJSON(name string, value any) error {
+func (d *Dir) SaveJSON(name string, value any) error {
 	b, err := json.Marshal(value)
 	if err != nil {
 		return err
 	}
-	return s.SaveState(name, b)
+	return d.SaveState(name, b)
 }
 
 // loadJSON reads what saveJSON has kept.
-func (s *Server) loadJSON(name string, value any) error {
-	b, err := fsutil.ReadSmall(s.inState(name), fsutil.SmallFileMax)
+func (d *Dir) LoadJSON(name string, value any) error {
+	b, err := fsutil.ReadSmall(d.StatePath(name), fsutil.SmallFileMax)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (s *Server) loadJSON(name string, value any) error {
 
 // writeIfDifferent is writeDurably, but leaves a file alone that already has this content and
 // mode: its time stamp is what others look at.
-func (s *Server) writeIfDifferent(path string, content []byte, mode fs.FileMode) (written bool, err error) {
+func (d *Dir) WriteIfChanged(path string, content []byte, mode fs.FileMode) (written bool, err error) {
 	old, err := os.ReadFile(path)
 	if err == nil && bytes.Equal(old, content) {
 		st, err := os.Stat(path)
@@ -83,11 +83,11 @@ func (s *Server) writeIfDifferent(path string, content []byte, mode fs.FileMode)
 			return false, nil
 		}
 	}
-	return true, s.writeDurably(path, content, mode)
+	return true, d.WriteFile(path, content, mode)
 }
 
 // ensureDir makes a directory of the server's user, with the parents that are missing.
-func (s *Server) ensureDir(dir string) error {
+func (d *Dir) EnsureDir(dir string) error {
 	if st, err := os.Stat(dir); err == nil && st.IsDir() {
 		return nil
 	}
@@ -100,8 +100,8 @@ func (s *Server) ensureDir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if s.asKid != nil {
-		if err := os.Chown(dir, int(s.asKid.Uid), int(s.asKid.Gid)); err != nil {
+	if d.owner != nil {
+		if err := os.Chown(dir, int(d.owner.Uid), int(d.owner.Gid)); err != nil {
 			return err
 		}
 	}
@@ -110,8 +110,8 @@ func (s *Server) ensureDir(dir string) error {
 
 // fileMode is the mode of files made for the server: like the data directory's, readable for
 // the group where that is (row H-228).
-func (s *Server) fileMode() fs.FileMode {
-	if st, err := os.Stat(s.opt.DataDir); err == nil && st.Mode().Perm()&0o050 == 0o050 {
+func (d *Dir) FileMode() fs.FileMode {
+	if st, err := os.Stat(d.path); err == nil && st.Mode().Perm()&0o050 == 0o050 {
 		return 0o640
 	}
 	return 0o600
@@ -120,14 +120,14 @@ func (s *Server) fileMode() fs.FileMode {
 // syncTree makes everything below the data directory durable, also what hangs on symbolic links
 // (pg_wal, tablespaces): one call per file system rather than one per file. It reports write
 // errors that happened since the file system was mounted or last asked (Linux 5.8).
-func (s *Server) syncTree() error {
-	dirs, err := ways(s.opt.DataDir)
+func (d *Dir) SyncAll() error {
+	dirs, err := ways(d.path)
 	if err != nil {
 		return fmt.Errorf("sync: %w", err)
 	}
 	done := map[uint64]bool{}
-	for _, d := range append(dirs, s.opt.DataDir) {
-		f, err := os.Open(d)
+	for _, dir := range append(dirs, d.path) {
+		f, err := os.Open(dir)
 		if err != nil {
 			return fmt.Errorf("sync: %w", err)
 		}
@@ -138,8 +138,8 @@ func (s *Server) syncTree() error {
 			err = unix.Syncfs(int(f.Fd()))
 		}
 		if err = errors.Join(err, f.Close()); err != nil {
-			return fmt.Errorf("sync %s: %w", d, err)
+			return fmt.Errorf("sync %s: %w", dir, err)
 		}
 	}
-	return fsutil.Sync(filepath.Dir(s.opt.DataDir))
+	return fsutil.Sync(filepath.Dir(d.path))
 }

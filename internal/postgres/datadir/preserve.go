@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"errors"
@@ -19,29 +19,29 @@ import (
 )
 
 // RetiredData is something that was moved away: a data directory, or the WAL that a rewind gave up.
-type RetiredData struct {
+type Preserved struct {
 	Path   string
 	Moved  time.Time
 	Reason string
 }
 
 // SpareReason is the reason of data that was retired although the leader had everything in it.
-const SpareReason = "nothing-lost"
+const ReasonRedundant = "nothing-lost"
 
 // Spare says that nothing is lost with it: the leader had everything, or no transaction was in the WAL that was kept.
-func (a RetiredData) Spare() bool {
-	if a.Reason == SpareReason {
+func (a Preserved) Spare() bool {
+	if a.Reason == ReasonRedundant {
 		return true
 	}
-	what, kept := strings.CutPrefix(a.Reason, LostWALReason+"-")
+	what, kept := strings.CutPrefix(a.Reason, ReasonDivergedWAL+"-")
 	// The timeline, the two halves of the fork's position and the number: where that is not known, a position stands for it.
 	parts := strings.Split(what, "-")
 	return kept && len(parts) == 4 && parts[3] == "0"
 }
 
 // Retired lists the retired data, newest first.
-func (s *Server) Retired() ([]RetiredData, error) {
-	dir := filepath.Join(s.opt.StateDir, "preserved")
+func (d *Dir) ListPreserved() ([]Preserved, error) {
+	dir := filepath.Join(d.stateDir, "preserved")
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -49,30 +49,30 @@ func (s *Server) Retired() ([]RetiredData, error) {
 	if err != nil {
 		return nil, fmt.Errorf("aside: %w", err)
 	}
-	var out []RetiredData
+	var out []Preserved
 	for _, e := range entries {
 		stamp, reason, ok := strings.Cut(e.Name(), "Z-")
-		t, err := time.Parse(retiredStamp, stamp+"Z")
+		t, err := time.Parse(TimestampLayout, stamp+"Z")
 		if !ok || err != nil || !e.IsDir() {
 			continue // not ours to list, and so not ours to remove
 		}
-		out = append(out, RetiredData{Path: filepath.Join(dir, e.Name()), Moved: t, Reason: reason})
+		out = append(out, Preserved{Path: filepath.Join(dir, e.Name()), Moved: t, Reason: reason})
 	}
-	slices.SortFunc(out, func(a, b RetiredData) int { return b.Moved.Compare(a.Moved) })
+	slices.SortFunc(out, func(a, b Preserved) int { return b.Moved.Compare(a.Moved) })
 	return out, nil
 }
 
 // SpaceIsTight says that the volume of the retired data has less than a quarter of its space left.
-func (s *Server) SpaceIsTight() (bool, error) {
+func (d *Dir) LowOnSpace() (bool, error) {
 	var fs unix.Statfs_t
-	if err := unix.Statfs(s.opt.StateDir, &fs); err != nil {
-		return false, fmt.Errorf("free space of %s: %w", s.opt.StateDir, err)
+	if err := unix.Statfs(d.stateDir, &fs); err != nil {
+		return false, fmt.Errorf("free space of %s: %w", d.stateDir, err)
 	}
 	return fs.Bavail < fs.Blocks/4, nil
 }
 
 // RemoveRetired deletes retired data.
-func (s *Server) RemoveRetired(paths ...string) error {
+func (d *Dir) RemovePreserved(paths ...string) error {
 	for _, path := range paths {
 		for _, dir := range append(linkedRetired(path), path) {
 			if err := os.RemoveAll(dir); err != nil {
@@ -99,20 +99,20 @@ func linkedRetired(path string) (out []string) {
 // to (row H-229), but for this member's own files, which wait for the next copy (ownfiles.go). It is for callers that were told so by somebody: prefer Retire. The server must be down.
 // From before the first file goes until the last is gone the directory reads as DataPartial, and without
 // its pg_control, which goes first, no PostgreSQL starts on it either.
-func (s *Server) RemoveData() error {
-	if err := s.requireStopped(); err != nil {
+func (d *Dir) Clear() error {
+	if err := d.RequireStopped(); err != nil {
 		return err
 	}
-	links, err := s.links()
+	links, err := d.Links()
 	if err != nil {
 		return fmt.Errorf("remove data: %w", err)
 	}
 	// A mount point has one, and no copy can be made beside it. It is empty unless a check of the file
 	// system saved something there, and such a check makes it anew.
-	found := []string{s.inData("lost+found")}
+	found := []string{d.Path("lost+found")}
 	for _, l := range links {
-		if filepath.Base(l.link) != "pg_wal" {
-			found = append(found, filepath.Join(l.target, "lost+found"))
+		if filepath.Base(l.Path) != "pg_wal" {
+			found = append(found, filepath.Join(l.Target, "lost+found"))
 		}
 	}
 	for _, path := range found {
@@ -120,61 +120,61 @@ func (s *Server) RemoveData() error {
 			return fmt.Errorf("remove data: %w: nothing can be copied into a directory that holds it", err)
 		}
 	}
-	before, err := s.Unfinished()
+	before, err := d.Unfinished()
 	if err != nil {
 		return err
 	}
-	if err := s.begin(Mark{Operation: "remove"}); err != nil {
+	if err := d.Begin(Marker{Operation: "remove"}); err != nil {
 		return err
 	}
-	if err := s.takeOwn(before, true); err != nil {
+	if err := d.SaveLocalFiles(before, true); err != nil {
 		return fmt.Errorf("remove data: %w", err)
 	}
-	if err := fsutil.Remove(s.inData("global", "pg_control")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := fsutil.Remove(d.Path("global", "pg_control")); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove data: %w", err)
 	}
 	for _, l := range links {
-		if err := fsutil.EmptyDir(l.target); err != nil {
+		if err := fsutil.EmptyDir(l.Target); err != nil {
 			return fmt.Errorf("remove data: %w", err)
 		}
 	}
-	if err := fsutil.EmptyDir(s.opt.DataDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := fsutil.EmptyDir(d.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove data: %w", err)
 	}
-	s.log.Warn("data directory emptied", zap.String("path", s.opt.DataDir))
-	return s.finish()
+	d.log.Warn("data directory emptied", zap.String("path", d.path))
+	return d.Finish()
 }
 
 // Moving aside renames, it never copies: it takes no space and no time, and undoes itself when
 // one of its renames fails. What it cannot rename it refuses with the reason.
 
-const retiredStamp = "20060102T150405.000Z"
+const TimestampLayout = "20060102T150405.000Z"
 
 // CanRetire says why Retire would refuse once the server is down; nil if it should work. It changes
 // nothing but for making the aside directory.
-func (s *Server) CanRetire() error {
-	links, err := s.links()
+func (d *Dir) CanPreserve() error {
+	links, err := d.Links()
 	if err != nil {
 		return fmt.Errorf("move aside: %w", err)
 	}
 	if err := canRename(links); err != nil {
 		return err
 	}
-	dir, err := s.retiredDir()
+	dir, err := d.EnsurePreservedDir()
 	if err != nil {
 		return err
 	}
-	if same, err := sameVolume(s.opt.DataDir, dir); err != nil {
+	if same, err := sameVolume(d.path, dir); err != nil {
 		return fmt.Errorf("move aside: %w", err)
 	} else if !same {
-		return fmt.Errorf("move aside: %s and %s are on different file systems: set state_dir beside the data, or data_dir below its mount point", s.opt.DataDir, dir)
+		return fmt.Errorf("move aside: %s and %s are on different file systems: set state_dir beside the data, or data_dir below its mount point", d.path, dir)
 	}
 	return nil
 }
 
-func (s *Server) retiredDir() (string, error) {
-	dir := filepath.Join(s.opt.StateDir, "preserved")
-	if err := errors.Join(s.ensureDir(s.opt.StateDir), s.ensureDir(dir)); err != nil {
+func (d *Dir) EnsurePreservedDir() (string, error) {
+	dir := filepath.Join(d.stateDir, "preserved")
+	if err := errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(dir)); err != nil {
 		return "", fmt.Errorf("aside directory: %w", err)
 	}
 	return dir, nil
@@ -191,24 +191,24 @@ func sameVolume(one, other string) (bool, error) {
 // directories that pg_wal and tablespaces link to, and returns the new path. This member's own files wait for
 // the next copy (ownfiles.go). The server must be down. Where the directory itself cannot be renamed, its contents are. A missing or empty data
 // directory gives an empty path and no error.
-func (s *Server) Retire(reason string) (path string, err error) {
-	if err := s.requireStopped(); err != nil {
+func (d *Dir) Preserve(reason string) (path string, err error) {
+	if err := d.RequireStopped(); err != nil {
 		return "", err
 	}
-	st, err := s.DataDir()
+	st, err := d.State()
 	if err != nil {
 		return "", err
 	}
-	if st == DataMissing || st == DataEmpty {
-		return "", s.finish()
+	if st == Missing || st == Empty {
+		return "", d.Finish()
 	}
-	dir, err := s.retiredDir()
+	dir, err := d.EnsurePreservedDir()
 	if err != nil {
 		return "", err
 	}
-	stamp := time.Now().UTC().Format(retiredStamp)
-	path = filepath.Join(dir, stamp+"-"+cleanReason(reason))
-	links, err := s.links()
+	stamp := time.Now().UTC().Format(TimestampLayout)
+	path = filepath.Join(dir, stamp+"-"+SanitizeReason(reason))
+	links, err := d.Links()
 	if err != nil {
 		return "", fmt.Errorf("move aside: %w", err)
 	}
@@ -216,75 +216,75 @@ func (s *Server) Retire(reason string) (path string, err error) {
 		return "", err
 	}
 	// A crash between the renames leaves neither place complete: the mark says so.
-	before, err := s.Unfinished()
+	before, err := d.Unfinished()
 	if err != nil {
 		return "", err
 	}
-	if err := s.begin(Mark{Operation: "move aside"}); err != nil {
+	if err := d.Begin(Marker{Operation: "move aside"}); err != nil {
 		return "", err
 	}
-	if err := s.takeOwn(before, false); err != nil {
+	if err := d.SaveLocalFiles(before, false); err != nil {
 		return "", fmt.Errorf("move aside: %w", err)
 	}
-	if err := s.moveAll(links, stamp, path, before); err != nil {
-		return "", fmt.Errorf("move aside: %w", errors.Join(err, s.bringOwnBack()))
+	if err := d.moveAll(links, stamp, path, before); err != nil {
+		return "", fmt.Errorf("move aside: %w", errors.Join(err, d.RecoverLocalFiles()))
 	}
 	// Until the renames are durable the mark stands: after a loss of power, what was moved may be back in its place.
-	parents := []string{dir, filepath.Dir(s.opt.DataDir)}
+	parents := []string{dir, filepath.Dir(d.path)}
 	for _, l := range links {
-		parents = append(parents, filepath.Dir(l.target))
+		parents = append(parents, filepath.Dir(l.Target))
 	}
 	for _, parent := range parents {
 		if err := fsutil.Sync(parent); err != nil {
 			return path, fmt.Errorf("move aside: %w", err)
 		}
 	}
-	if err := s.finish(); err != nil {
+	if err := d.Finish(); err != nil {
 		return path, fmt.Errorf("move aside: %w", err)
 	}
-	s.log.Info("data directory moved aside", zap.String("path", path), zap.String("reason", reason))
+	d.log.Info("data directory moved aside", zap.String("path", path), zap.String("reason", reason))
 	return path, nil
 }
 
-func cleanReason(reason string) string {
+func SanitizeReason(reason string) string {
 	clean := regexp.MustCompile("[^A-Za-z0-9_-]").ReplaceAllString(reason, "-")
 	return clean[:min(len(clean), 60)]
 }
 
 // moveAll carries out the renames; if one fails, those before it are undone, and the mark is what it was before.
-func (s *Server) moveAll(links []outLink, stamp, path string, before *Mark) error {
-	aside := func(l outLink) string { return l.target + ".aside-" + stamp }
+func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
+	aside := func(l Link) string { return l.Target + ".aside-" + stamp }
 	done := 0
 	undo := func(cause error) error {
 		var failed error
 		for _, l := range slices.Backward(links[:done]) {
-			_ = os.Remove(l.target) // the empty directory put in its place
-			failed = errors.Join(failed, os.Rename(aside(l), l.target))
+			_ = os.Remove(l.Target) // the empty directory put in its place
+			failed = errors.Join(failed, os.Rename(aside(l), l.Target))
 		}
 		if failed == nil {
-			failed = s.restoreMark(before)
+			failed = d.RestoreMarker(before)
 		}
 		return errors.Join(cause, failed)
 	}
 	for _, l := range links {
-		st, err := os.Stat(l.target)
+		st, err := os.Stat(l.Target)
 		if err == nil {
-			err = os.Rename(l.target, aside(l))
+			err = os.Rename(l.Target, aside(l))
 		}
 		if err != nil {
 			return undo(err)
 		}
 		done++
-		if err := remakeDir(l.target, st); err != nil {
+		if err := remakeDir(l.Target, st); err != nil {
 			return undo(err)
 		}
 	}
-	if err := s.moveData(path); err != nil {
+	if err := d.moveData(path); err != nil {
 		return undo(err)
 	}
 	// The links inside lead to where their targets went. A relative one leads nowhere from its new place, so they are not looked at again.
 	for _, l := range links {
-		link := filepath.Join(path, strings.TrimPrefix(l.link, s.opt.DataDir))
+		link := filepath.Join(path, strings.TrimPrefix(l.Path, d.path))
 		tmp := link + ".new"
 		if err := errors.Join(os.Symlink(aside(l), tmp), os.Rename(tmp, link)); err != nil {
 			return err
@@ -309,12 +309,12 @@ func remakeDir(dir string, like fs.FileInfo) error {
 
 // moveData renames the data directory, or its entries where the directory itself cannot go (its
 // parent belongs to somebody else, or it is a mount point).
-func (s *Server) moveData(path string) error {
-	err := os.Rename(s.opt.DataDir, path)
+func (d *Dir) moveData(path string) error {
+	err := os.Rename(d.path, path)
 	if err == nil {
 		return nil
 	}
-	entries, err2 := os.ReadDir(s.opt.DataDir)
+	entries, err2 := os.ReadDir(d.path)
 	if err2 != nil {
 		return errors.Join(err, err2)
 	}
@@ -322,19 +322,19 @@ func (s *Server) moveData(path string) error {
 		return err
 	}
 	for i, e := range entries {
-		err := os.Rename(s.inData(e.Name()), filepath.Join(path, e.Name()))
+		err := os.Rename(d.Path(e.Name()), filepath.Join(path, e.Name()))
 		if err == nil || e.Name() == "lost+found" {
 			continue
 		}
 		errs := []error{err}
 		for _, back := range entries[:i] {
 			if back.Name() != "lost+found" {
-				errs = append(errs, os.Rename(filepath.Join(path, back.Name()), s.inData(back.Name())))
+				errs = append(errs, os.Rename(filepath.Join(path, back.Name()), d.Path(back.Name())))
 			}
 		}
 		return errors.Join(append(errs, os.Remove(path))...)
 	}
-	return fsutil.Sync(s.opt.DataDir)
+	return fsutil.Sync(d.path)
 }
 
 // ways are where links may lead out of a data directory: the WAL and the tablespaces.
@@ -351,19 +351,19 @@ func ways(dataDir string) ([]string, error) {
 }
 
 // outLink is a link of the data directory to a part of the cluster that lies elsewhere.
-type outLink struct{ link, target string }
+type Link struct{ Path, Target string }
 
 // links lists where pg_wal and the tablespaces lead out of the data directory. It refuses a link that it
 // does not understand, because half a cluster moved or removed is worse than none.
-func (s *Server) links() ([]outLink, error) {
-	if mark, err := s.Unfinished(); err != nil || mark != nil && mark.Foreign {
+func (d *Dir) Links() ([]Link, error) {
+	if mark, err := d.Unfinished(); err != nil || mark != nil && mark.Foreign {
 		return nil, err
 	}
-	all, err := ways(s.opt.DataDir)
+	all, err := ways(d.path)
 	if err != nil {
 		return nil, err
 	}
-	var out []outLink
+	var out []Link
 	for _, link := range all {
 		st, err := os.Lstat(link)
 		if errors.Is(err, fs.ErrNotExist) || err == nil && st.IsDir() {
@@ -376,17 +376,17 @@ func (s *Server) links() ([]outLink, error) {
 		if err != nil {
 			return nil, fmt.Errorf("link %s: %w", link, err)
 		}
-		if err := s.checkOwned(link, target); err != nil {
+		if err := d.checkOwned(link, target); err != nil {
 			return nil, fmt.Errorf("link %s to %s: %w", link, target, err)
 		}
-		out = append(out, outLink{link, target})
+		out = append(out, Link{Path: link, Target: target})
 	}
 	return out, nil
 }
 
 // checkOwned refuses a linked directory that is not this server's alone.
-func (s *Server) checkOwned(link, target string) error {
-	if data, err := filepath.EvalSymlinks(s.opt.DataDir); err != nil || fsutil.Inside(target, data) {
+func (d *Dir) checkOwned(link, target string) error {
+	if data, err := filepath.EvalSymlinks(d.path); err != nil || fsutil.Inside(target, data) {
 		return errors.Join(errors.New("leads back into the data directory"), err)
 	}
 	entries, err := os.ReadDir(target)
@@ -396,7 +396,7 @@ func (s *Server) checkOwned(link, target string) error {
 	what, own := "WAL", ownWAL
 	if filepath.Base(link) != "pg_wal" {
 		version := "PG_" // of an unfinished copy none may be known
-		if major, err := s.MajorVersion(); err == nil {
+		if major, err := d.MajorVersion(); err == nil {
 			version = fmt.Sprintf("PG_%d_", major)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -425,18 +425,26 @@ func ownWAL(name string) bool {
 }
 
 // canRename refuses links to directories that cannot be renamed.
-func canRename(links []outLink) error {
+func canRename(links []Link) error {
 	for _, l := range links {
-		parent := filepath.Dir(l.target)
+		parent := filepath.Dir(l.Target)
 		err := unix.Access(parent, unix.W_OK)
 		if err != nil {
 			err = fmt.Errorf("cannot be renamed in its parent: %w", err)
-		} else if same, serr := sameVolume(l.target, parent); serr != nil || !same {
+		} else if same, serr := sameVolume(l.Target, parent); serr != nil || !same {
 			err = errors.Join(errors.New("is a mount point, which cannot be renamed"), serr)
 		}
 		if err != nil {
-			return fmt.Errorf("move aside: link %s to %s: %w", l.link, l.target, err)
+			return fmt.Errorf("move aside: link %s to %s: %w", l.Path, l.Target, err)
 		}
 	}
 	return nil
 }
+
+// What a server wrote beyond the point where its history and the leader's part is nowhere else, and
+// pg_rewind removes it. Before that, the WAL from there on is copied to where data directories are moved
+// aside. Copied, not linked: pg_rewind may write to the very files.
+
+// LostWALReason begins the reason of such retired data. It goes on with the timeline and the position of the fork,
+// and with how many transactions are lost, or where the log ends if that is not known.
+const ReasonDivergedWAL = "rewound-wal"

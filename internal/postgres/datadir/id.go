@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"crypto/rand"
@@ -28,9 +28,9 @@ import (
 // back to an earlier snapshot).
 
 const (
-	dataIDFile   = "data_id.json"   // in the state directory
-	dataIDMarker = "pgha.data_id"   // in the data directory
-	sysBlock     = "/sys/dev/block" // where Linux names disks
+	dataIDFile = "data_id.json"   // in the state directory
+	IDFile     = "pgha.data_id"   // in the data directory
+	sysBlock   = "/sys/dev/block" // where Linux names disks
 )
 
 // dataIdentity is the content of dataIDFile.
@@ -52,60 +52,60 @@ type fileBirth struct {
 // DataID is the identity of this copy of the data: random, kept through restarts of agent, server
 // and machine, and another one after a clone, a rewind, a move, or when somebody else put other
 // data in the place. It is created if there is none. ErrDataDir unless the directory is a complete cluster.
-func (s *Server) DataID() (string, error) { return s.DataIDUnder(0) }
+func (d *Dir) ID() (string, error) { return d.CachedID(0) }
 
 // DataIDUnder is DataID while a postmaster runs on the directory: its process id, or zero for none. What
 // cannot change while that very process runs is not looked at again, so that an idle agent stays cheap:
 // a server that runs has a complete directory, and since it works in it, the file system cannot be
 // exchanged for one on another disk, nor its files for those of another copy. Of what this program does to
 // the data nothing is missed: it drops the identity first, also the one in memory.
-func (s *Server) DataIDUnder(postmaster int) (string, error) {
-	s.idMu.Lock()
-	defer s.idMu.Unlock()
-	if postmaster == 0 || postmaster != s.idDisk.postmaster {
-		s.idDisk, s.idKnown = knownDisk{}, dataIdentity{}
+func (d *Dir) CachedID(postmaster int) (string, error) {
+	d.idMu.Lock()
+	defer d.idMu.Unlock()
+	if postmaster == 0 || postmaster != d.idDisk.postmaster {
+		d.idDisk, d.idKnown = knownDisk{}, dataIdentity{}
 	}
-	if s.idKnown.ID == "" {
-		if err := s.requireCluster(postmaster); err != nil {
+	if d.idKnown.ID == "" {
+		if err := d.requireCluster(postmaster); err != nil {
 			return "", fmt.Errorf("data identity: %w", err)
 		}
 	}
-	c, err := s.Control()
+	c, err := d.Control()
 	if err != nil {
 		return "", fmt.Errorf("data identity: %w", err)
 	}
-	known, why := s.idKnown, ""
+	known, why := d.idKnown, ""
 	if known.ID == "" || c.Checkpoint < known.Checkpoint {
-		known, why = s.knownIdentity(c)
+		known, why = d.knownIdentity(c)
 	}
-	s.idDisk.postmaster = postmaster
+	d.idDisk.postmaster = postmaster
 	if why != "" {
-		return s.newIdentity(c, why)
+		return d.newIdentity(c, why)
 	}
 	if c.Checkpoint != known.Checkpoint {
 		known.Checkpoint = c.Checkpoint
-		if err := s.saveJSON(dataIDFile, known); err != nil {
+		if err := d.SaveJSON(dataIDFile, known); err != nil {
 			return "", fmt.Errorf("data identity: %w", err)
 		}
 	}
 	if postmaster != 0 {
-		s.idKnown = known
+		d.idKnown = known
 	}
 	return known.ID, nil
 }
 
 // requireCluster refuses unless the directory is a complete cluster with no operation under way.
-func (s *Server) requireCluster(postmaster int) error {
-	if postmaster != 0 && s.idDisk.postmaster == postmaster {
-		mark, err := s.Unfinished()
+func (d *Dir) requireCluster(postmaster int) error {
+	if postmaster != 0 && d.idDisk.postmaster == postmaster {
+		mark, err := d.Unfinished()
 		if err == nil && mark != nil {
-			err = fmt.Errorf("%w: it is %s", ErrDataDir, DataPartial)
+			err = fmt.Errorf("%w: it is %s", ErrWrongState, Partial)
 		}
 		return err
 	}
-	st, err := s.DataDir()
-	if err == nil && st != DataCluster {
-		err = fmt.Errorf("%w: it is %s", ErrDataDir, st)
+	st, err := d.State()
+	if err == nil && st != Cluster {
+		err = fmt.Errorf("%w: it is %s", ErrWrongState, st)
 	}
 	return err
 }
@@ -127,22 +127,22 @@ func (k *knownDisk) of(major, minor uint32) string {
 
 // knownIdentity reads the identity, or says why there is none for what lies in the data directory.
 // What cannot be read binds nothing, so it counts as another copy.
-func (s *Server) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
-	err := s.loadJSON(dataIDFile, &id)
+func (d *Dir) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
+	err := d.LoadJSON(dataIDFile, &id)
 	if errors.Is(err, fs.ErrNotExist) {
 		return id, "there was none"
 	}
 	if err != nil || id.ID == "" {
 		return id, "the old one cannot be read"
 	}
-	text, err := fsutil.ReadSmall(s.inData(dataIDMarker), fsutil.SmallFileMax)
+	text, err := fsutil.ReadSmall(d.Path(IDFile), fsutil.SmallFileMax)
 	if err != nil {
 		return id, "the data directory has no marker"
 	}
 	if strings.TrimSpace(string(text)) != id.ID {
 		return id, "the data directory has the marker of another copy"
 	}
-	birth, disk, err := s.markerBirth()
+	birth, disk, err := d.markerBirth()
 	switch {
 	case err != nil:
 		return id, "the marker cannot be looked at"
@@ -158,31 +158,31 @@ func (s *Server) knownIdentity(c wal.ControlData) (id dataIdentity, why string) 
 
 // newIdentity makes a new identity. A crash in between leaves one that does not match its marker,
 // and so another new one.
-func (s *Server) newIdentity(c wal.ControlData, why string) (string, error) {
+func (d *Dir) newIdentity(c wal.ControlData, why string) (string, error) {
 	id := dataIdentity{ID: rand.Text(), Checkpoint: c.Checkpoint}
 	err := fsutil.Sequence(
-		func() error { return s.ensureDir(s.opt.StateDir) },
-		s.dropDataID,
-		func() error { return s.writeDurably(s.inData(dataIDMarker), []byte(id.ID+"\n"), s.fileMode()) },
-		func() (err error) { id.Marker, id.Disk, err = s.markerBirth(); return err },
-		func() error { return s.saveJSON(dataIDFile, id) },
+		func() error { return d.EnsureDir(d.stateDir) },
+		d.dropDataID,
+		func() error { return d.WriteFile(d.Path(IDFile), []byte(id.ID+"\n"), d.FileMode()) },
+		func() (err error) { id.Marker, id.Disk, err = d.markerBirth(); return err },
+		func() error { return d.SaveJSON(dataIDFile, id) },
 	)
 	if err != nil {
 		return "", fmt.Errorf("data identity: %w", err)
 	}
-	s.log.Info("new identity of the data", zap.String("data_id", id.ID), zap.String("reason", why))
+	d.log.Info("new identity of the data", zap.String("data_id", id.ID), zap.String("reason", why))
 	return id.ID, nil
 }
 
 // dropDataID forgets the identity, durably. Whatever changes the data calls it before its first write.
-func (s *Server) dropDataID() error {
-	s.idKnown = dataIdentity{}
-	return fsutil.Remove(filepath.Join(s.opt.StateDir, dataIDFile))
+func (d *Dir) dropDataID() error {
+	d.idKnown = dataIdentity{}
+	return fsutil.Remove(filepath.Join(d.stateDir, dataIDFile))
 }
 
 // markerBirth looks at the marker file and at the disk below it.
-func (s *Server) markerBirth() (fileBirth, string, error) {
-	path := s.inData(dataIDMarker)
+func (d *Dir) markerBirth() (fileBirth, string, error) {
+	path := d.Path(IDFile)
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil {
 		return fileBirth{}, "", fmt.Errorf("%s: %w", path, err)
@@ -191,7 +191,7 @@ func (s *Server) markerBirth() (fileBirth, string, error) {
 	if st.Mask&unix.STATX_BTIME != 0 {
 		out.Birth = st.Btime.Sec*1e9 + int64(st.Btime.Nsec)
 	}
-	return out, s.idDisk.of(st.Dev_major, st.Dev_minor), nil
+	return out, d.idDisk.of(st.Dev_major, st.Dev_minor), nil
 }
 
 // diskName is what the kernel knows a disk by beyond a restart: a volume that was restored from a

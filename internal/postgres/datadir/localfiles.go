@@ -1,4 +1,4 @@
-package postgres
+package datadir
 
 import (
 	"errors"
@@ -31,7 +31,7 @@ const (
 	ownSmall, ownFew = 16 << 20, 10000
 )
 
-func (s *Server) ownDir() string { return filepath.Join(s.opt.StateDir, ownDirName) }
+func (d *Dir) ownDir() string { return filepath.Join(d.stateDir, ownDirName) }
 
 // ofCluster says that an entry at the top of a data directory is the cluster's, which every copy must have from its source. Of a
 // directory that nobody knows it is assumed: extensions keep tables in some. Links are an administrator's, but that of the WAL.
@@ -42,7 +42,7 @@ func ofCluster(dir string, e os.DirEntry) bool {
 	case !e.IsDir():
 		switch name {
 		case "PG_VERSION", "backup_label", "backup_label.old", "tablespace_map", "tablespace_map.old", "backup_manifest", "recovery.signal",
-			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", dataIDMarker:
+			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", IDFile:
 			return true
 		}
 		return strings.HasSuffix(name, ".tmp") || strings.HasSuffix(name, ".check")
@@ -78,18 +78,18 @@ func onlyTexts(dir string) bool {
 // takeOwn puts this member's own things into safety, where the data directory still holds them: before is the mark of the
 // operation that was under way until now. Small ones leave a copy behind, for whoever reads or starts the old data. goes: what stays
 // there will be gone. After an error everything is as it was.
-func (s *Server) takeOwn(before *Mark, goes bool) (err error) {
+func (d *Dir) SaveLocalFiles(before *Marker, goes bool) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("own files: %w", errors.Join(err, s.restoreMark(before), s.bringOwnBack()))
+			err = fmt.Errorf("own files: %w", errors.Join(err, d.RestoreMarker(before), d.RecoverLocalFiles()))
 		}
 	}()
-	own, begun := s.ownDir(), filepath.Join(s.opt.StateDir, ownDirBegun)
+	own, begun := d.ownDir(), filepath.Join(d.stateDir, ownDirBegun)
 	if _, err := os.Lstat(own); err == nil {
 		if before != nil {
 			return nil // what lies in the data directory since may be another member's
 		}
-		if err := s.returnOwn(); err != nil {
+		if err := d.RestoreLocalFiles(); err != nil {
 			return err
 		}
 	}
@@ -97,38 +97,38 @@ func (s *Server) takeOwn(before *Mark, goes bool) (err error) {
 		return nil // an unfinished copy of our own has nothing of this member
 	}
 	return fsutil.Sequence(
-		func() error { return errors.Join(s.ensureDir(s.opt.StateDir), s.ensureDir(begun)) },
-		func() error { return s.takeAll(begun, goes) },
+		func() error { return errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(begun)) },
+		func() error { return d.takeAll(begun, goes) },
 		func() error {
-			return errors.Join(s.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), s.opt.DataDir), fsutil.Sync(begun))
+			return errors.Join(d.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), d.path), fsutil.Sync(begun))
 		},
 		func() error { return os.Rename(begun, own) },
-		func() error { return fsutil.Sync(s.opt.StateDir) },
+		func() error { return fsutil.Sync(d.stateDir) },
 	)
 }
 
 // takeAll moves what is not the cluster's out of the data directory. goes: what stays there will be gone.
-func (s *Server) takeAll(to string, goes bool) error {
-	entries, err := os.ReadDir(s.opt.DataDir)
+func (d *Dir) takeAll(to string, goes bool) error {
+	entries, err := os.ReadDir(d.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, e := range entries {
-		if path := s.inData(e.Name()); goes && e.IsDir() && e.Name() != "lost+found" && closedTo(s.inData("base"), path) {
+		if path := d.Path(e.Name()); goes && e.IsDir() && e.Name() != "lost+found" && closedTo(d.Path("base"), path) {
 			// Neither pg_rewind nor a removal could end what it began. No os.ErrPermission: it is not tried again and again for that.
 			return fmt.Errorf("%s belongs to another user than the server: chown it", path)
 		}
 	}
 	for _, e := range entries {
-		if ofCluster(s.opt.DataDir, e) {
+		if ofCluster(d.path, e) {
 			continue
 		}
-		if err := s.takeOne(s.inData(e.Name()), filepath.Join(to, e.Name())); err != nil {
+		if err := d.takeOne(d.Path(e.Name()), filepath.Join(to, e.Name())); err != nil {
 			if goes && !errors.Is(err, errLarge) {
 				return err
 			}
 			// It is in the way of nothing: the old data keeps it.
-			s.log.Warn("a file of this member's own stays with the old data", zap.String("path", s.inData(e.Name())), zap.Error(err))
+			d.log.Warn("a file of this member's own stays with the old data", zap.String("path", d.Path(e.Name())), zap.Error(err))
 		}
 	}
 	return nil
@@ -145,12 +145,12 @@ func closedTo(owner, dir string) bool {
 }
 
 // takeOne moves something, and leaves a copy where that is cheap: of a link, what it leads to.
-func (s *Server) takeOne(from, to string) error {
+func (d *Dir) takeOne(from, to string) error {
 	if _, err := os.Lstat(to); err == nil {
 		return nil // taken before a crash: what is left is the copy
 	}
 	if os.Rename(from, to) != nil {
-		return s.takeCopy(from, to)
+		return d.takeCopy(from, to)
 	}
 	what := to
 	if target, err := filepath.EvalSymlinks(to); err == nil {
@@ -163,11 +163,11 @@ func (s *Server) takeOne(from, to string) error {
 }
 
 // takeCopy copies something into the state directory: all of it, or nothing.
-func (s *Server) takeCopy(from, to string) error {
+func (d *Dir) takeCopy(from, to string) error {
 	if err := checkSmall(from); err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
-	part := filepath.Join(s.opt.StateDir, ownPart)
+	part := filepath.Join(d.stateDir, ownPart)
 	err := errors.Join(os.RemoveAll(part), copyTree(from, part))
 	if err == nil {
 		err = os.Rename(part, to)
@@ -236,8 +236,8 @@ func copyEntry(from, to string, e fs.DirEntry) error {
 }
 
 // returnOwn puts everything back into its place, over what came from elsewhere.
-func (s *Server) returnOwn() error {
-	for _, dir := range []string{s.ownDir(), filepath.Join(s.opt.StateDir, ownDirBegun)} {
+func (d *Dir) RestoreLocalFiles() error {
+	for _, dir := range []string{d.ownDir(), filepath.Join(d.stateDir, ownDirBegun)} {
 		entries, err := os.ReadDir(dir)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -249,18 +249,18 @@ func (s *Server) returnOwn() error {
 			if e.Name() == "pg_wal" || e.Name() == "pg_tblspc" || e.Name() == ownDataDir {
 				continue // these say where things are, and how
 			}
-			if err := s.returnOne(filepath.Join(dir, e.Name()), s.inData(e.Name())); err != nil {
+			if err := d.returnOne(filepath.Join(dir, e.Name()), d.Path(e.Name())); err != nil {
 				return fmt.Errorf("own files: %w", err)
 			}
 		}
-		if err := errors.Join(fsutil.Sync(s.opt.DataDir), os.RemoveAll(dir)); err != nil {
+		if err := errors.Join(fsutil.Sync(d.path), os.RemoveAll(dir)); err != nil {
 			return fmt.Errorf("own files: %w", err)
 		}
 	}
 	return nil
 }
 
-func (s *Server) returnOne(from, to string) error {
+func (d *Dir) returnOne(from, to string) error {
 	is, err := os.Lstat(from)
 	if err != nil {
 		return err
@@ -278,16 +278,16 @@ func (s *Server) returnOne(from, to string) error {
 }
 
 // bringOwnBack does the same where it was interrupted, or where somebody has restored the data by hand since.
-func (s *Server) bringOwnBack() error {
-	if _, err := os.Lstat(s.ownDir()); err != nil {
-		if _, err := os.Lstat(filepath.Join(s.opt.StateDir, ownDirBegun)); err != nil {
+func (d *Dir) RecoverLocalFiles() error {
+	if _, err := os.Lstat(d.ownDir()); err != nil {
+		if _, err := os.Lstat(filepath.Join(d.stateDir, ownDirBegun)); err != nil {
 			return nil //nolint:nilerr // nothing is kept
 		}
 	}
-	if st, err := s.DataDir(); err != nil || st != DataCluster {
+	if st, err := d.State(); err != nil || st != Cluster {
 		return err
 	}
-	return s.returnOwn()
+	return d.RestoreLocalFiles()
 }
 
 // makeAlike makes an empty directory of the same owner, mode and attributes (ACLs, the label of SELinux) as another.
@@ -316,8 +316,8 @@ func makeAlike(dir, like string) error {
 }
 
 // takeDots clears an otherwise empty data directory of dot files, which pg_basebackup and initdb refuse.
-func (s *Server) takeDots() error {
-	entries, err := os.ReadDir(s.opt.DataDir)
+func (d *Dir) takeDots() error {
+	entries, err := os.ReadDir(d.path)
 	if err != nil {
 		return err
 	}
@@ -325,11 +325,11 @@ func (s *Server) takeDots() error {
 		if !strings.HasPrefix(e.Name(), ".") {
 			continue
 		}
-		if err := s.ensureDir(s.ownDir()); err != nil {
+		if err := d.EnsureDir(d.ownDir()); err != nil {
 			return err
 		}
-		from, to := s.inData(e.Name()), filepath.Join(s.ownDir(), e.Name())
-		if os.Rename(from, to) == nil || s.takeCopy(from, to) != nil {
+		from, to := d.Path(e.Name()), filepath.Join(d.ownDir(), e.Name())
+		if os.Rename(from, to) == nil || d.takeCopy(from, to) != nil {
 			continue // what stays is named by the caller
 		}
 		if err := os.RemoveAll(from); err != nil {
@@ -341,21 +341,21 @@ func (s *Server) takeDots() error {
 
 // alignModes gives a copy the mode of its directory: a group that may read there (row H-228) may read all of it. The source's files
 // have the mode of the source's directory, and so has a directory that nobody made here.
-func (s *Server) alignModes() error {
-	st, err := os.Stat(s.inData("PG_VERSION"))
-	if err == nil && s.madeDir && st.Mode().Perm()&0o040 != 0 {
-		return os.Chmod(s.opt.DataDir, 0o750) //nolint:gosec // as open to the group as the source is
+func (d *Dir) AlignModes() error {
+	st, err := os.Stat(d.Path("PG_VERSION"))
+	if err == nil && d.madeDir && st.Mode().Perm()&0o040 != 0 {
+		return os.Chmod(d.path, 0o750) //nolint:gosec // as open to the group as the source is
 	}
-	if err != nil || st.Mode().Perm() == s.fileMode() || s.fileMode() == 0o600 {
+	if err != nil || st.Mode().Perm() == d.FileMode() || d.FileMode() == 0o600 {
 		return err
 	}
-	links, err := s.links()
+	links, err := d.Links()
 	if err != nil {
 		return err
 	}
-	dirs := s.clusterEntries() // keys, for one, must stay closed
+	dirs := d.clusterEntries() // keys, for one, must stay closed
 	for _, l := range links {
-		dirs = append(dirs, l.target)
+		dirs = append(dirs, l.Target)
 	}
 	for _, dir := range dirs {
 		if st, err := os.Lstat(dir); err == nil && st.Mode()&fs.ModeSymlink != 0 {
@@ -386,4 +386,57 @@ func openToGroup(path string) error {
 		}
 		return nil
 	})
+}
+
+// Where an administrator has put the WAL or a tablespace on another volume, a fresh copy goes there, too: links lead there from
+// the data directory, and after it was replaced from the state directory.
+
+// noteLayout keeps the links of the data directory in dir, where they lead to wherever they are read from.
+func (d *Dir) noteLayout(dir string) error {
+	wal, spaces := d.Layout()
+	links := map[string]string{}
+	if wal != "" {
+		links["pg_wal"] = wal
+	}
+	for id, target := range spaces {
+		links[filepath.Join("pg_tblspc", id)] = target
+	}
+	for name, target := range links {
+		to := filepath.Join(dir, name)
+		if err := d.EnsureDir(filepath.Dir(to)); err != nil {
+			return err
+		}
+		if err := os.Symlink(target, to); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// layout says where this member has its WAL, if that is a link, and its tablespaces, by their object id.
+func (d *Dir) Layout() (wal string, spaces map[string]string) {
+	from := d.ownDir()
+	if _, err := os.Lstat(from); err != nil {
+		from = d.path
+	}
+	spaces = map[string]string{}
+	link := filepath.Join(from, "pg_wal")
+	if target, err := os.Readlink(link); err == nil { // only then: a directory above the data may be a link, too
+		wal = target // it may be gone, and can be made again
+		if target, err := filepath.EvalSymlinks(link); err == nil {
+			wal = target
+		}
+	}
+	entries, _ := os.ReadDir(filepath.Join(from, "pg_tblspc"))
+	for _, e := range entries {
+		if target, err := os.Readlink(filepath.Join(from, "pg_tblspc", e.Name())); err == nil {
+			spaces[e.Name()] = filepath.Clean(target)
+		}
+	}
+	return wal, spaces
+}
+
+// RestoreAttributes gives the data directory the mode and extended attributes that were saved with the local files.
+func (d *Dir) RestoreAttributes() error {
+	return makeAlike(d.path, filepath.Join(d.ownDir(), ownDataDir))
 }

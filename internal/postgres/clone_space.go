@@ -1,0 +1,84 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+)
+
+// CopyPlan is what Volumes measures.
+type CopyPlan struct {
+	Source  Source
+	Options []Option
+	// AtLeast is what an earlier try found the copy to take.
+	AtLeast int64
+	// Old and Superseded are paths of retired data, as in election.Volume.
+	Old, Superseded []string
+}
+
+// Volumes measures the file systems that a base backup of the source would use. See datadir.Dir.Volumes.
+func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, error) {
+	rctx, cancel := context.WithTimeout(ctx, remoteTime)
+	defer cancel()
+	opts := s.placed(rctx, p.Source, p.Options)
+	sizes, err := s.sourceSizes(rctx, p.Source)
+	if err != nil {
+		s.log.Warn("the source does not say how large it is: the present data is the measure", zap.Error(err))
+	}
+	need := map[string]int64{}
+	for place, size := range sizes {
+		if place != "" {
+			place = mapped(place, opts)
+		}
+		need[place] += size
+	}
+	return s.Data.Volumes(ctx, datadir.Demand{Sizes: need, AtLeast: p.AtLeast, Old: p.Old, Superseded: p.Superseded})
+}
+
+// mapped is where pg_basebackup puts a tablespace.
+func mapped(location string, options []Option) string {
+	for _, o := range options {
+		from, to, ok := strings.Cut(o.Value, "=")
+		if ok && o.Name == "tablespace-mapping" && filepath.Clean(from) == location {
+			return to
+		}
+	}
+	return location
+}
+
+// sourceSizes asks a source how much it holds, by the location of its tablespaces; "" is the data directory
+// itself. The rewind role need not be allowed to ask for tablespaces: without any, databases say the same.
+func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
+	conn, err := s.connectSource(ctx, src)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(conn)
+	const spaces = "SELECT count(*) FROM pg_catalog.pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"
+	var n int
+	if err := conn.QueryRow(ctx, spaces).Scan(&n); err != nil {
+		return nil, fmt.Errorf("source %s: %w", src, err)
+	}
+	query := "SELECT '', sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
+	if n > 0 {
+		query = "SELECT pg_catalog.pg_tablespace_location(oid), coalesce(sum(pg_catalog.pg_tablespace_size(oid)), 0)::bigint FROM pg_catalog.pg_tablespace GROUP BY 1"
+	}
+	rows, err := conn.Query(ctx, query)
+	if err != nil {
+		return nil, fmt.Errorf("source %s: %w", src, err)
+	}
+	out := make(map[string]int64)
+	var place string
+	var size int64
+	if _, err := pgx.ForEachRow(rows, []any{&place, &size}, func() error { out[place] = size; return nil }); err != nil {
+		return nil, fmt.Errorf("source %s: size: %w", src, err)
+	}
+	return out, nil
+}

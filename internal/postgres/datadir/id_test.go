@@ -1,0 +1,80 @@
+package datadir
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+// The mark of the operation cannot be written here, as after a crash between the two writes: the
+// identity is gone by then.
+func TestDataIDIsForgottenBeforeAnythingElseIsWritten(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t)
+	pgtest.MakeFiles(t, s.stateDir, dataIDFile, markFile+"/")
+	if err := s.Begin(Marker{Operation: "rewind", Source: "b"}); err == nil {
+		t.Fatal("the mark was written over a directory")
+	}
+	if _, err := os.Stat(filepath.Join(s.stateDir, dataIDFile)); !errors.Is(err, os.ErrNotExist) {
+		t.Fatalf("the identity is still there: %v", err)
+	}
+}
+
+// While one server runs neither its disk nor its files are looked at again, and an operation that began still
+// counts.
+func TestWhatARunningServerHoldsIsNotLookedAtAgain(t *testing.T) {
+	t.Parallel()
+	n := fixtureAt(t, pgtest.Start(t).DataDir)
+	id, err := n.ID()
+	if err != nil || id == "" {
+		t.Fatalf("data identity %q, %v", id, err)
+	}
+	under := func(postmaster int) {
+		t.Helper()
+		if got, err := n.CachedID(postmaster); got != id || err != nil {
+			t.Fatalf("under %d: %q, %v; want %q", postmaster, got, err, id)
+		}
+	}
+	under(42)
+	if !n.idDisk.known || n.idDisk.postmaster != 42 {
+		t.Fatalf("under a server that runs: %+v", n.idDisk)
+	}
+	marker := n.Path(IDFile)
+	pgtest.Run(t, "mv", marker, marker+".away")
+	under(42)
+	pgtest.Run(t, "mv", marker+".away", marker)
+	n.idDisk.name = "another" // a disk that was exchanged, as it was known under the server before
+	under(43)
+	under(0)
+	if n.idDisk.postmaster != 0 {
+		t.Fatalf("without a server: %+v", n.idDisk)
+	}
+	under(43)
+	if err := n.Begin(Marker{Operation: "rewind", Source: "b"}); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := n.CachedID(43); !errors.Is(err, ErrWrongState) {
+		t.Fatalf("while an operation is under way: %q, %v", got, err)
+	}
+}
+
+func TestADiskIsKnownByTheNameThatItKeeps(t *testing.T) {
+	root := t.TempDir()
+	pgtest.MakeFiles(t, root, "devices/vda/wwid", "devices/vda/vda1/partition", "devices/dm-0/dm/uuid", "devices/ram/x")
+	for name, to := range map[string]string{"254:1": "devices/vda/vda1", "253:0": "devices/dm-0", "1:0": "devices/ram"} {
+		if err := os.Symlink(filepath.Join(root, to), filepath.Join(root, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, tc := range []struct {
+		major, minor uint32
+		want         string
+	}{{254, 1, "wwid 15"}, {253, 0, "dm/uuid 15"}, {1, 0, ""}, {9, 9, ""}} {
+		if got := diskName(root, tc.major, tc.minor); got != tc.want {
+			t.Errorf("%d:%d: %q, want %q", tc.major, tc.minor, got, tc.want)
+		}
+	}
+}

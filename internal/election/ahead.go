@@ -2,22 +2,23 @@ package election
 
 import "slices"
 
-// Level says which members are known to have no more log than the one that begins a leader epoch. PostgreSQL lets a standby
-// confirm whatever it has, of whichever history (docs/safety.md, hole 21), so the word of all others counts later.
+// CaughtUp identifies the members that are known to have no more WAL than the member that starts a leader epoch.
+// PostgreSQL lets a standby acknowledge any WAL that it has, from any history (docs/safety.md, hazard 21), so
+// acknowledgments from all other members count only later.
 type Level struct {
-	Epoch uint64   // the leader epoch that it is about
-	All   bool     // the last leader stopped cleanly, and the new one has everything that it wrote
-	Names []string // the voters that were counted: the new leader has at least what each of them has
+	Epoch uint64   // the leader epoch that this applies to
+	All   bool     // the previous leader shut down cleanly, and the new one has all of its WAL
+	Names []string // the counted voters; the new leader has at least as much WAL as each
 }
 
-// LevelOfAcquisition is for a leader key that is taken from nobody.
+// CaughtUpAtAcquisition returns the CaughtUp for the acquisition of a vacant leader key.
 func LevelOfAcquisition(v View, epoch uint64) Level {
 	rel := v.Store.Cluster.Release
 	return Level{Epoch: epoch, All: rel.LeaderRevision != 0 && rel.LeaderRevision == v.Store.Vacancy.Revision &&
 		rel.Checkpoint != 0 && rel.Checkpoint <= v.Local.LSN && rel.Timeline == v.Local.Timeline}
 }
 
-// LevelOfTakeover is for a leader key that is taken by votes.
+// CaughtUpAtQuorumFailover returns the CaughtUp for a quorum failover.
 func LevelOfTakeover(act TakeOver) Level {
 	l := Level{Epoch: act.LeaderEpoch.Epoch}
 	for _, vote := range act.Votes {
@@ -26,15 +27,15 @@ func LevelOfTakeover(act TakeOver) Level {
 	return l
 }
 
-// MayBeAhead are those of the named standbys that may have received more than this member, which is about to be
-// promoted. (A voter takes nothing from the archive until it streams from here.)
+// MayBeAhead returns those of the named standbys that may have received more WAL than this member, which is about to be
+// promoted. A voter does not restore from the archive until it streams from the new leader.
 func (l Level) MayBeAhead(v View, names []string) []string {
 	c := &v.Store.Cluster
 	switch {
 	case c.Release.ModRevision == v.Own.Revision && c.Release.Checkpoint != 0:
-		return nil // handed over, once this member had all that the last leader wrote
+		return nil // the handover waited until this member had all of the previous leader's WAL
 	case l.Epoch != c.LeaderEpoch.Epoch || c.LeaderEpoch.Holder != v.Self.Name:
-		l = Level{} // of another leader epoch
+		l = Level{} // belongs to another leader epoch
 	case l.All:
 		return nil
 	}

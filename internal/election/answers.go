@@ -2,21 +2,21 @@ package election
 
 import "fmt"
 
-// What do the answers of other members mean? The agent, pghactl and the simulation fetch answers, and judge them here.
+// This file evaluates responses from other members. The agent, pghactl and the simulator fetch them.
 
-// CandidateAnswer is what a member says of itself at the moment when somebody wants it to lead.
+// CandidateStatus is the status that a member reports when it is proposed as the leader.
 type CandidateAnswer struct {
-	Running    bool // its server answers
+	Running    bool // its server responds
 	Primary    bool
 	NoFailover bool
-	// WatchdogFailed is the word of a Patroni. A pgha member gives its reasons instead.
+	// WatchdogFailed is reported by Patroni. A pgha member reports the reasons below instead.
 	WatchdogFailed bool
-	// Why it would not lead if a switchover, or a failover by hand, named it; empty: it would.
+	// The reasons why the member would refuse a switchover or a manual failover; empty if it would accept.
 	RefusesSwitchover, RefusesFailover string
 }
 
-// OwnAnswer is what this member answers. running says that its server answers.
-// A request that names a member asks less of it than the race does (row H-192).
+// LocalCandidateStatus returns the status that this member reports. running is true if its server responds. A request
+// that names a member imposes fewer conditions than the leader race (row H-192).
 func OwnAnswer(v View, running bool) CandidateAnswer {
 	refuses := func(leader string) string {
 		v.Store.Cluster.Failover = FailoverRequest{Leader: leader, Candidate: v.Self.Name}
@@ -28,7 +28,8 @@ func OwnAnswer(v View, running bool) CandidateAnswer {
 	}
 }
 
-// Refusal says why the member would not take the leader key; empty: it would. byHand: a failover asks, which may lose commits.
+// Refusal returns the reason why the member would not acquire the leader key, or "". manual selects a manual failover,
+// which may lose commits.
 func (a CandidateAnswer) Refusal(byHand bool) string {
 	switch {
 	case a.NoFailover:
@@ -41,8 +42,8 @@ func (a CandidateAnswer) Refusal(byHand bool) string {
 	return a.RefusesSwitchover
 }
 
-// JudgeCandidate returns nil if a member may be handed the leader key, by its own answer.
-// The error says that it is no running standby, or gives its Refusal.
+// CheckCandidate returns an error if, according to its own status, the member is not a running standby or refuses to
+// lead.
 func JudgeCandidate(name string, a CandidateAnswer, byHand bool) error {
 	if !a.Running || a.Primary {
 		return fmt.Errorf("candidate %s is no running standby", name)
@@ -53,15 +54,15 @@ func JudgeCandidate(name string, a CandidateAnswer, byHand bool) error {
 	return nil
 }
 
-// PromiseAnswer is what came of asking one member for a promise.
+// PromiseResponse is the result of requesting a promise from one member.
 type PromiseAnswer struct {
 	Promised bool
-	Words    string // why it refuses
-	Err      error  // why it did not answer
+	Words    string // why the member refused
+	Err      error  // why the request failed
 }
 
-// MissingPromise names the first member of a failsafe set that did not promise, and says why; empty: all did.
-// The member that asks, self, needs no promise of its own.
+// MissingPromise describes the first member of a failsafe set that did not promise, or returns "" if all did. The
+// requesting member, self, is skipped.
 func MissingPromise(self string, set []FailsafeMember, answers map[string]PromiseAnswer) string {
 	for _, m := range set {
 		switch got, heard := answers[m.Name]; {

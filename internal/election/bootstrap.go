@@ -5,25 +5,27 @@ import (
 	"time"
 )
 
-// Who makes a cluster that etcd knows nothing of?
+// This file decides which member bootstraps a cluster that does not exist in the store.
 
-// bootstrap says that nobody leads, and how far the cluster's first start has come.
+// bootstrap reports whether there is no leader and the bootstrap state is s.
 func (v *View) bootstrap(s BootstrapState) bool {
 	return v.nobodyLeads() && v.Store.Cluster.Initialize.State == s
 }
 
-// fillable says that the directory holds nothing of worth, nor a sign that the cluster exists. What is to be a standby cluster is made by a
-// copy, too.
+// fillable reports whether the data directory contains neither valuable data nor evidence that the cluster exists. An
+// unfinished clone is no such evidence for a standby cluster, which is bootstrapped by cloning.
 func fillable(v *View) bool {
 	return v.Local.Data == DataEmpty || v.Local.Data == DataPartial && (!v.Local.OfCluster || v.Policy.StandbyCluster)
 }
 
-// knowsOrigin says that there is something to make the cluster from: a standby cluster is a copy of the remote one, or of its backup.
+// hasOrigin reports whether the cluster can be created. A standby cluster needs the remote cluster's address or a
+// backup.
 func knowsOrigin(v *View) bool {
 	return !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Policy.MayRestore
 }
 
-// origin is what the cluster is a copy of; none: it is a new one. Without an address there is a backup alone.
+// origin returns the source to clone the cluster from, or the zero value for a new cluster. A source without an address
+// means a backup.
 func origin(v *View) Source {
 	if !v.Policy.StandbyCluster {
 		return Source{}
@@ -31,7 +33,7 @@ func origin(v *View) Source {
 	return Source{Name: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}
 }
 
-// mayMakeCluster says that this member may make the cluster, and has where.
+// mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.
 func mayMakeCluster(v *View) bool {
 	return fillable(v) && knowsOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Lacks == "" && v.Lease != 0 && v.down()
 }
@@ -72,10 +74,11 @@ func waitForBootstrap(v *View) Plan {
 	}
 }
 
-// A store that was lost looks like one that never held a cluster. What the members have tells the difference.
+// A store that lost its data is indistinguishable from one that never had a cluster. Only the members' data directories
+// show the difference.
 
-// HolderOfData names another member that has data; empty: none is known to. While there is one, no new cluster is
-// made: clients would be led to an empty database in place of theirs.
+// MemberWithData returns the name of another member that has data, or "" if none is known. While one exists, no new
+// cluster is bootstrapped, because clients would be routed to an empty database.
 func HolderOfData(c Cluster, self string) string {
 	if names := HoldersOfData(c, self); len(names) > 0 {
 		return names[0]
@@ -83,13 +86,13 @@ func HolderOfData(c Cluster, self string) string {
 	return ""
 }
 
-// wasPrimary says that the directory holds a cluster that a primary left.
+// wasPrimary reports whether the data directory was last used by a primary.
 func wasPrimary(v *View) bool {
 	return v.Local.Data == DataCluster && !v.Local.Signal && v.Local.SystemID != ""
 }
 
-// ledSince names a member that may have led after this one: one that was there when this one last saw a leader and has not
-// published itself in the new store yet, or one with data of a later timeline; empty: none.
+// possibleLaterLeader returns a member that may have led after this one, or "". That is a member that existed when this
+// one last observed a leader and has not registered in the new store yet, or a member on a later timeline.
 func ledSince(v *View) string {
 	for _, name := range v.Local.Members {
 		if v.Store.Cluster.member(name) == nil {
@@ -108,7 +111,7 @@ func onLaterTimeline(v *View) string {
 	return ""
 }
 
-// HoldersOfData are the other members that have data, sorted by name.
+// MembersWithData returns the sorted names of the other members that have data.
 func HoldersOfData(c Cluster, self string) []string {
 	names := []string{}
 	for _, m := range c.Members {
@@ -124,15 +127,16 @@ func hasData(m Member) bool {
 	return m.DataID != "" || slices.Contains([]string{"primary", "replica", "demoted", roleStandbyLeader}, m.Role)
 }
 
-// MayNameSystem says that this member's data may be made the cluster's when an operator names it to lead: nobody
-// does, and the store knows of no system. A standby does not do that unasked, since its primary may only be late.
+// MayInitializeFromData reports whether this member's data may become the cluster's data if an operator names it as the
+// candidate: there is no leader, and the store has no system identifier. A standby never does this automatically,
+// because its primary may only be slow to start.
 func MayNameSystem(v View) bool {
 	c := &v.Store.Cluster
 	return !c.Leader.Present && c.Initialize.State == BootstrapNever && v.Local.SystemID != "" && v.Local.Data == DataCluster
 }
 
-// madeHere says that the unfinished directory is a new cluster that this member has published. The mark goes with the next look. Nobody else
-// has that data yet.
+// bootstrappedHere reports whether the directory marked as unfinished is a new cluster that this member has already
+// published. The next observation clears the mark. No other member has this data yet.
 func madeHere(v *View) bool {
 	return v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name
 }

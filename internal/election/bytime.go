@@ -2,15 +2,16 @@ package election
 
 import "fmt"
 
-// In a synchronous cluster time alone makes no leader: that the old one is silent says nothing about who
-// holds what it acknowledged. A vacant key is taken by votes, or by one that is known to hold everything.
+// In a synchronous cluster, lease expiry is not sufficient to elect a leader: knowing that the old leader is fenced
+// does not show which member has its acknowledged commits. A vacant key is acquired by quorum failover, or by a member
+// that is known to have all of them.
 
-// ownCopyLed says that this member led last, and on this very copy of its data: it holds all that was
-// ever acknowledged (the copy is known by its name only where a Patroni wrote the key last).
+// localDataLedLast reports whether this member was the last leader, with the same data ID, and therefore has every
+// acknowledged commit. If Patroni wrote the sync key last, only the member name can be compared.
 func ownCopyLed(v *View) bool {
 	s := v.Store.Cluster.Sync
 	if s.Leader != v.Self.Name || v.standby() && released(&v.Store.Cluster, v.Store.Vacancy) && lacksReleased(v) {
-		return false // the second: a snapshot was put back
+		return false // in the second case the data was restored from a snapshot
 	}
 	if s.QuorumConfig == nil {
 		return true
@@ -19,13 +20,14 @@ func ownCopyLed(v *View) bool {
 	return (current || v.Store.Vacancy.Replaced) && v.Local.DataID != "" && s.QuorumConfig.LeaderData == v.Local.DataID
 }
 
-// holdsFinalCheckpoint says that the last leader shut down cleanly, and that this member, one of its
-// standbys, has all of its log.
+// holdsFinalCheckpoint reports whether the last leader shut down cleanly and this member, one of its synchronous
+// standbys, has all of its WAL.
 func holdsFinalCheckpoint(v *View) bool {
 	return holdsFinalLog(v) && inSyncSet(v.Store.Cluster.Sync, v.Self.Name)
 }
 
-// holdsFinalLog is that of a member, whatever it is called: the data and the release record tell.
+// holdsFinalWAL is like holdsFinalCheckpoint but ignores the member's name. It uses only the data and the release
+// record.
 func holdsFinalLog(v *View) bool {
 	c := &v.Store.Cluster
 	r := c.Release
@@ -33,8 +35,8 @@ func holdsFinalLog(v *View) bool {
 		r.Timeline != 0 && r.Timeline == v.Local.Timeline
 }
 
-// cannotBeAhead says that a member that is further, or preferred, is no reason to stand back: it may
-// not take the key by time, and this one may.
+// cannotBeAhead reports whether a member with more WAL or a higher priority can be ignored, because it may not acquire
+// the key on lease expiry while this member may.
 func cannotBeAhead(v *View, p Probe) bool {
 	s := v.Store.Cluster.Sync
 	if !s.Active() {
@@ -43,8 +45,8 @@ func cannotBeAhead(v *View, p Probe) bool {
 	return !inSyncSet(s, p.Name) || v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0 || s.QuorumConfig != nil && ownCopyLed(v) && !v.Store.Vacancy.Replaced
 }
 
-// timeBarred says why this member must not take the vacant key of a synchronous cluster without votes;
-// empty: it may, or the cluster is not synchronous.
+// expiryRefusal returns the reason why this member must not acquire the vacant key of a synchronous cluster without
+// votes. It returns "" if it may, or if the cluster is asynchronous.
 func timeBarred(v *View) string {
 	if !v.Store.Cluster.Sync.Active() || byHand(v) || ownCopyLed(v) || holdsFinalCheckpoint(v) {
 		return ""
@@ -55,8 +57,8 @@ func timeBarred(v *View) string {
 	return tooFewHeard(v)
 }
 
-// votesNeeded is why this member cannot take the key by time, whatever the others say; empty: it may be
-// that it can.
+// votesNeeded returns the reason why this member cannot acquire the key on lease expiry regardless of the probe
+// results, or "" if it possibly can.
 func votesNeeded(v *View) string {
 	s := v.Store.Cluster.Sync
 	if !s.Active() || s.QuorumConfig == nil || byHand(v) || ownCopyLed(v) || holdsFinalCheckpoint(v) ||
@@ -66,8 +68,8 @@ func votesNeeded(v *View) string {
 	return "the cluster is synchronous: the next leader needs the votes of frozen standbys, or is the member that led last, with its data as it was"
 }
 
-// tooFewHeard says why the members that answered are too few to be sure that this one holds every commit
-// that was acknowledged; empty: they are enough (rows H-027 and H-028).
+// tooFewResponses returns the reason why the probe responses do not prove that this member has every acknowledged
+// commit, or "" if they do (rows H-027 and H-028).
 func tooFewHeard(v *View) string {
 	s := v.Store.Cluster.Sync
 	if s.QuorumConfig == nil {
@@ -87,9 +89,9 @@ func tooFewHeard(v *View) string {
 	return ""
 }
 
-// heardBehind counts those of the names that are this member, or answered as a standby that is not
-// further. The answer of one that may not lead is no vote in a Patroni cluster (row H-024); where pgha keeps the set, all
-// that matters is that it is known to hold no more: it may be the only one that is asked to confirm commits.
+// countNotAhead counts the names that are this member, or that responded as a standby with no more WAL. In a Patroni
+// cluster, the response of a member that may not lead does not count (row H-024). If pgha manages the set, it does
+// count, because that member may be the only one that acknowledges commits.
 func heardBehind(v *View, names []string) int {
 	n := 0
 	seen := make(map[string]bool)
@@ -112,7 +114,8 @@ func heardBehind(v *View, names []string) int {
 	return n
 }
 
-// acquireSync is what the sync key becomes when this member takes a vacant key; nil leaves it.
+// acquireSync returns the sync key to write when this member acquires a vacant leader key, or nil to leave it
+// unchanged.
 func acquireSync(v *View) *SyncState {
 	s := v.Store.Cluster.Sync
 	switch {

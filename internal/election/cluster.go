@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Leader is the leader key as stored (rows D-17 to D-24). The name in it proves nothing: ownership
-// is the mod revision that this agent itself wrote (docs/safety.md, holes 4 and 8).
+// Leader is the leader key as stored (rows D-17 to D-24). The name does not prove ownership; only the mod revision that
+// this agent wrote does (docs/safety.md, hazards 4 and 8).
 type Leader struct {
 	Present     bool
 	Name        string
@@ -14,42 +14,43 @@ type Leader struct {
 	Lease       LeaseID
 }
 
-// BootstrapState says how far the cluster's first start has come (row D-45).
+// BootstrapState is the progress of the cluster's bootstrap (row D-45).
 type BootstrapState uint8
 
-// Bootstrap states. The zero value is "not known".
+// Bootstrap states. The zero value means unknown.
 const (
 	BootstrapUnknown BootstrapState = iota
-	BootstrapNever                  // no initialize key: nobody ever made this cluster
-	BootstrapRunning                // initialize is empty: somebody is at it, or died at it
+	BootstrapNever                  // no initialize key: the cluster was never bootstrapped
+	BootstrapRunning                // initialize is empty: a bootstrap is running or was interrupted
 	BootstrapDone                   // initialize holds the system identifier
 )
 
-// Initialize is the decoded initialize key, with pgha's note of who bootstraps.
+// Initialize is the decoded initialize key, together with pgha's record of the bootstrapping member.
 type Initialize struct {
 	State       BootstrapState
-	SystemID    string // decimal, only when Done
+	SystemID    string // decimal; set only in BootstrapDone
 	ModRevision int64
-	// Runner is the member that says it bootstraps, under its lease; empty when it is gone or
-	// a Patroni bootstraps.
+	// Runner is the member that holds the bootstrap claim under its lease. It is empty if that lease has expired or a
+	// Patroni member is bootstrapping.
 	Runner string
-	// RunnerEver says that a pgha member began this bootstrap, so that a missing Runner means
-	// that it died (and not that a Patroni, which leaves no such note, is at work).
+	// RunnerEver is true if a pgha member started this bootstrap. An empty Runner then means that the member died,
+	// rather than that Patroni, which writes no claim, is bootstrapping.
 	RunnerEver bool
 }
 
-// FailoverRequest is the decoded failover key (rows D-52 to D-55). The zero value is no request.
+// FailoverRequest is the decoded failover key (rows D-52 to D-55). The zero value means no request.
 type FailoverRequest struct {
 	Leader      string
 	Candidate   string
-	ScheduledAt time.Time // zero: now
+	ScheduledAt time.Time // zero means immediately
 	ModRevision int64
 }
 
-// IsZero says that nobody asked for anything.
+// IsZero reports whether there is no request.
 func (f FailoverRequest) IsZero() bool { return f.Leader == "" && f.Candidate == "" }
 
-// IsSwitchover tells a switchover (a leader is named) from a manual failover (row D-53).
+// IsSwitchover reports whether the request names a leader, which distinguishes a switchover from a manual failover (row
+// D-53).
 func (f FailoverRequest) IsSwitchover() bool { return f.Leader != "" }
 
 // SyncState is the decoded sync key (rows D-56 to D-61).
@@ -58,49 +59,47 @@ type SyncState struct {
 	Quorum      int
 	Standbys    []string // sorted
 	ModRevision int64
-	// Quorum configuration is pgha's own part of the key. Nil: a Patroni wrote the key last, which drops the
-	// part, so that no takeover by votes may believe it (docs/safety.md, hole 18).
+	// QuorumConfig is pgha's extension of the key. It is nil if Patroni wrote the key last, because Patroni drops the
+	// field; a quorum failover is then impossible (docs/safety.md, hazard 18).
 	QuorumConfig *QuorumConfig
 }
 
-// Active says that synchronous replication is in force as far as a failover is concerned (row D-57).
+// Active reports whether a failover must treat the cluster as synchronous (row D-57).
 func (s SyncState) Active() bool { return s.Leader != "" }
 
-// QuorumConfig says whose votes a takeover needs. It is published by the leader, and compared by its
-// revision in the transaction that takes over.
+// QuorumConfig defines whose votes a quorum failover needs. The leader publishes it, and the failover transaction
+// compares its revision.
 type QuorumConfig struct {
-	// Epoch of the leader epoch that published it.
+	// Epoch is the leader epoch in which it was published.
 	Epoch uint64
-	// LeaderData names the leader's copy of the data: that copy holds every commit the leader ever
-	// acknowledged, so that it may lead again without votes.
+	// LeaderData is the leader's data ID. That data directory contains every commit that the leader acknowledged, so it
+	// may lead again without votes.
 	LeaderData string
-	// Sets: a takeover needs the quorum of each of them. One in the steady state; several while the
-	// set changes or a new leader epoch has not yet inherited all commits of the last one (docs/safety.md,
-	// hole 3). None: nobody but the leader may lead.
+	// Sets lists the voter sets; a failover needs a quorum of each. There is one in the steady state, and several while
+	// the set changes or until the set of a new leader epoch has all commits of the previous one (docs/safety.md,
+	// hazard 3). If Sets is empty, only the current leader may lead.
 	Sets []VoterSet
 }
 
-// VoterSet is a set of members together with how many commits wait for and how many votes a takeover
-// needs. Wait + Quorum = len(Voters) + 1, unless the set only inherits: then Wait is zero.
+// VoterSet is a set of members, with the number of them that a commit waits for and the number of votes that a failover
+// needs. Wait + Quorum = len(Voters) + 1, except in an inherited set, where Wait is zero.
 type VoterSet struct {
 	Voters []Voter // sorted by name
 	Wait   int
 	Quorum int
 }
 
-// Voter is one member with the copy of the data that counts: a vote with another copy is none
-// (docs/safety.md, hole 9).
+// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/safety.md, hazard 9).
 type Voter struct{ Name, Data string }
 
-// Vote is the decoded pgha/vote/<name> key: this member has frozen, and its log ends at LSN. It hangs
-// on no lease and outlives its agent. A vote that was withdrawn leaves the key behind, empty, so that
-// its revision still tells a late vote from one that may count.
+// Vote is the decoded pgha/vote/<name> key: the member is frozen and its WAL ends at LSN. The key has no lease and
+// outlives the agent. Withdrawing a vote empties the key instead of deleting it, so that its revision still
+// distinguishes a delayed vote from a valid one.
 type Vote struct {
 	Name string
 	Data string
-	// Epoch and LeaderRevision are the leader epoch it was cast against. Each leader epoch is begun, and each
-	// leader key rewritten, in a transaction that writes the leader epoch as well: LeaderRevision is
-	// LeaderEpoch.ModRevision.
+	// Epoch and LeaderRevision identify the leader epoch that the vote is against. Every transaction that starts an
+	// epoch or rewrites the leader key also writes the epoch key, so LeaderRevision equals LeaderEpoch.ModRevision.
 	Epoch          uint64
 	LeaderRevision int64
 	Timeline       Timeline
@@ -108,7 +107,7 @@ type Vote struct {
 	ModRevision    int64
 }
 
-// Standing says that there is a vote in the key, rather than the trace of one.
+// Active reports whether the key contains a vote, as opposed to the empty value that a withdrawal leaves.
 func (v Vote) Standing() bool { return v.LeaderRevision != 0 }
 
 // Status is the decoded status key (rows D-62 to D-68).
@@ -116,58 +115,58 @@ type Status struct {
 	Optime      LSN
 	Slots       []SlotPosition // sorted by name
 	RetainSlots []string
-	GuestSlots  []string // the leader's slots that are no member's, sorted
+	GuestSlots  []string // the leader's slots that belong to no member, sorted
 	ModRevision int64
 }
 
-// HasSlot says that the leader has published where a slot of its stands.
+// HasSlot reports whether the leader has published a position for the named slot.
 func (s *Status) HasSlot(name string) bool {
 	return slices.ContainsFunc(s.Slots, func(p SlotPosition) bool { return p.Name == name })
 }
 
-// SlotPosition is one replication slot's position as published.
+// SlotPosition is the published position of a replication slot.
 type SlotPosition struct {
 	Name string
 	LSN  LSN
 }
 
-// LeaderEpoch is the decoded pgha/epoch key: a takeover reserves the next timeline in it, so that two
-// nodes can never make the same timeline number unnoticed (docs/safety.md, hole 10).
+// LeaderEpoch is the decoded pgha/epoch key. Each new leader reserves the next timeline in it, so that two members
+// cannot create the same timeline ID undetected (docs/safety.md, hazard 10).
 type LeaderEpoch struct {
 	Epoch          uint64
 	Holder         string
 	ParentTimeline Timeline
 	NextTimeline   Timeline
 	LSN            LSN
-	// Lease that the leader key hung on when the leader epoch began.
+	// Lease is the lease that the leader key was attached to when the epoch started.
 	Lease LeaseID
-	// TTL that this lease was granted; zero: not known.
+	// TTL is the granted TTL of that lease, or zero if unknown.
 	TTL time.Duration
-	// StatusRevision is that of the status key when the leader epoch began; zero: not known.
+	// StatusRevision is the revision of the status key when the epoch started, or zero if unknown.
 	StatusRevision int64
 	ModRevision    int64
 }
 
-// Release is the decoded pgha/release key: the leader key of LeaderRevision was given up after
-// the server was proven down, so a successor need not wait (docs/safety.md, hole 5).
+// Release is the decoded pgha/release key. It records that the leader key at LeaderRevision was released after the
+// server was proven down, so the successor need not wait (docs/safety.md, hazard 5).
 type Release struct {
 	LeaderRevision int64
 	Name           string
-	// Checkpoint is the end of the shutdown checkpoint; zero if the shutdown was not clean.
+	// Checkpoint is the end of the shutdown checkpoint, or zero if the shutdown was not clean.
 	Checkpoint  LSN
 	Timeline    Timeline
 	Reason      string
 	ModRevision int64
 }
 
-// Offer is the decoded pgha/offer/<name> key: "hand the leader key over to this lease".
+// Offer is the decoded pgha/offer/<name> key, by which a standby offers its lease for a handover of the leader key.
 type Offer struct {
 	Name        string
-	Lease       LeaseID // the lease the key hangs on
+	Lease       LeaseID // the lease that the offer key is attached to
 	Incarnation string
-	// For is the leader revision the offer was made for.
+	// For is the revision of the leader key that the offer applies to.
 	For int64
-	// TTL that this lease was granted; zero: not known.
+	// TTL is the granted TTL of the lease, or zero if unknown.
 	TTL         time.Duration
 	ModRevision int64
 }
@@ -181,7 +180,7 @@ type TimelineRecord struct {
 	NewLeader string
 }
 
-// Cluster is the consensus store's content, decoded, at one revision. Slices are sorted by name.
+// Cluster is the decoded content of the store at one revision. Slices are sorted by name.
 type Cluster struct {
 	Revision    int64
 	ClusterID   uint64
@@ -200,7 +199,7 @@ type Cluster struct {
 	HistoryRev  int64
 	Failsafe    []FailsafeMember
 	FailsafeRev int64
-	// ConfigRev is the revision of the config key, zero if absent. Its content is not here.
+	// ConfigRev is the revision of the config key, or zero if it is absent. The content is not included.
 	ConfigRev int64
 }
 
@@ -210,7 +209,7 @@ type FailsafeMember struct {
 	APIURL string
 }
 
-// Member finds a member by name.
+// Member returns the member with the given name.
 func (c *Cluster) Member(name string) (Member, bool) {
 	if m := c.member(name); m != nil {
 		return *m, true
@@ -218,7 +217,7 @@ func (c *Cluster) Member(name string) (Member, bool) {
 	return Member{}, false
 }
 
-// member is Member for many questions: nothing is copied. Nil: there is none.
+// member is like Member but avoids the copy. It returns nil if there is no such member.
 func (c *Cluster) member(name string) *Member {
 	for i := range c.Members {
 		if c.Members[i].Name == name {
@@ -228,7 +227,7 @@ func (c *Cluster) member(name string) *Member {
 	return nil
 }
 
-// Vote finds the vote of a member.
+// Vote returns the vote of the named member.
 func (c *Cluster) Vote(name string) (Vote, bool) {
 	for i := range c.Votes {
 		if c.Votes[i].Name == name {
@@ -238,7 +237,7 @@ func (c *Cluster) Vote(name string) (Vote, bool) {
 	return Vote{}, false
 }
 
-// Offer finds the offer of a member.
+// Offer returns the offer of the named member.
 func (c *Cluster) Offer(name string) (Offer, bool) {
 	for _, o := range c.Offers {
 		if o.Name == name {

@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// Soon is what a member says of itself that cannot lead at the moment, and whose hindrance may pass by itself: its server is on
-// its way up, it reads its log, or it has lost sight of the store. Who led last is mostly one of these when a whole cluster has
-// stood still, and has rows that nobody else has. The zero value is a member that has nothing of the kind to say.
+// PendingCandidate is reported by a member that cannot lead now but probably can soon: its server is starting or
+// replaying WAL, or it cannot reach the store. After an outage of the whole cluster the last leader is usually in this
+// state, and has rows that no other member has. The zero value means that this does not apply.
 type Soon struct {
 	Expected bool
 	Timeline Timeline
-	// LSN is where its log really ends, not what pg_control names; zero: not known yet.
+	// LSN is the actual end of its WAL, not the position in pg_control. It is zero if not yet known.
 	LSN LSN
-	// NoStore: it does not reach the store, and nobody knows for how long.
+	// NoStore is true if the member cannot reach the store, which may last indefinitely.
 	NoStore bool
 }
 
-// storelessPatience is how long a member with more log is waited for that does not reach the store.
+// noStoreTimeout is how long to wait for a member that has more WAL but cannot reach the store.
 const storelessPatience = 5 * time.Second
 
-// CouldLeadSoon is what this member tells the others, so that they wait for it where it has more than they have.
+// PendingCandidacy returns the status that this member reports so that peers with less WAL wait for it.
 func CouldLeadSoon(v View) Soon {
 	l := &v.Local
 	switch {
@@ -35,7 +35,7 @@ func CouldLeadSoon(v View) Soon {
 	case l.Server != ServerRunning || l.Role != RoleStandby:
 		return Soon{}
 	case l.LSN == 0:
-		return s // it still reads what it had received
+		return s // still replaying the WAL that it had received
 	case s.NoStore:
 		s.LSN = l.LSN
 		return s
@@ -43,8 +43,9 @@ func CouldLeadSoon(v View) Soon {
 	return Soon{}
 }
 
-// awaited says which member is waited for, because it has, or may have, more log and could lead soon; empty: none. How long is
-// left of that is the second result. In a synchronous cluster the votes say who has everything that was acknowledged.
+// awaitedCandidate returns the reason to wait for a member that has, or may have, more WAL and could lead soon, and the
+// remaining wait. The reason is "" if there is no such member. In a synchronous cluster the votes determine which
+// member has all acknowledged commits.
 func awaited(v *View) (why string, left time.Duration) {
 	c, gap := &v.Store.Cluster, &v.Store.Vacancy
 	if named(v) || c.Sync.Active() || gap.Since == 0 {
@@ -56,9 +57,9 @@ func awaited(v *View) (why string, left time.Duration) {
 	if released(c, *gap) && !lacksReleased(v) {
 		return "", 0
 	}
-	begin := max(gap.Since, v.Local.Since) // a whole cluster that starts waits for its slowest server, not for the store
+	begin := max(gap.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
 	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *gap) && gap.Revision == 0 && !p.Answered && !p.Soon.Expected && begin+v.Policy.TTL > v.Now {
-		// This agent has just started: so may the others, and who led last be the last of them.
+		// This agent has just started. The other agents may be starting too, and the last leader may be the slowest.
 		why, left = fmt.Sprintf("%s shut down as the leader with more WAL, and does not answer yet", c.Release.Name), begin+v.Policy.TTL-v.Now
 	}
 	for _, p := range v.Probes.Answers {
@@ -81,14 +82,14 @@ func awaited(v *View) (why string, left time.Duration) {
 	return why, left
 }
 
-// lacksReleased says that a leader which shut down cleanly, with nobody there to take over, had more log than this member.
+// lacksReleased reports whether a leader that shut down cleanly without a successor had more WAL than this member.
 func lacksReleased(v *View) bool {
 	r, l := &v.Store.Cluster.Release, &v.Local
 	return r.Checkpoint != 0 && (l.Timeline < r.Timeline || l.Timeline == r.Timeline && l.LSN < r.Checkpoint)
 }
 
-// preferred names a member with a higher failover_priority that has not answered, or does not know yet that it has all of the log. Who has
-// answered as one that may lead is judged by what it has (better).
+// preferred returns a member with a higher failover_priority that has not responded, or has not yet established that it
+// has all WAL. Members that responded as eligible are compared by betterCandidate.
 func preferred(v *View) string {
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]

@@ -2,30 +2,29 @@ package election
 
 import "time"
 
-// IDs that no row of the tables bears: both stand for a defect.
+// Rule IDs that are not in the rule tables. Both indicate a bug.
 const (
 	ruleRefused RuleID = "guard.refused"
 	ruleNone    RuleID = "decide.none"
 )
 
-// rule is one row of the table in rules.go. When and then look at nothing but the View.
+// rule is one entry of the table in rules.go. Its functions depend only on the View.
 type rule struct {
 	id  RuleID
 	doc string
-	// when says whether the rule applies.
+	// when reports whether the rule applies.
 	when func(*View) bool
-	// then makes the plan; Rule is filled in by Decide.
+	// then builds the plan. Decide sets Plan.Rule.
 	then func(*View) Plan
-	// steady: the reconcile rules add their actions to this plan.
+	// steady lets the reconcile rules add their actions to the plan.
 	steady bool
 }
 
-// Decide walks the role rules in order; the first that applies makes the plan. A steady plan gets
-// the actions of every reconcile rule that applies. The guard then looks at the result with eyes
-// of its own (guard.go).
+// Decide evaluates the role rules in order and returns the plan of the first one that applies. A steady plan also gets
+// the actions of every reconcile rule that applies. The guard (guard.go) then checks the result independently.
 func Decide(v View) Plan { return DecideOn(&v) }
 
-// DecideOn is Decide for a caller that decides very often: the View is not copied, nor changed.
+// DecideOn is like Decide but does not copy the View. It does not modify v.
 func DecideOn(v *View) Plan {
 	for i := range roleRules {
 		r := &roleRules[i]
@@ -39,11 +38,12 @@ func DecideOn(v *View) Plan {
 		}
 		return guarded(v, p)
 	}
-	// Every View has a rule (the exhaustive walk shows it); getting here is a defect, shown as one.
+	// The exhaustive test shows that some rule applies to every View, so reaching this point is a bug.
 	return Plan{Rule: ruleNone, Reason: "no rule applies", Trouble: true}
 }
 
-// The plans of the rules: do has nothing amiss, waits names what it waits for, and of trouble a person should hear.
+// Plan constructors: do is for normal operation, waits names the awaited event, and problem marks the plan for the
+// operator's attention.
 
 func do(reason string, actions ...Action) Plan { return Plan{Reason: reason, Actions: actions} }
 
@@ -55,7 +55,7 @@ func trouble(reason, change string, actions ...Action) Plan {
 	return Plan{Reason: reason, Change: change, Trouble: true, Actions: actions}
 }
 
-// wake decides again after that time at the latest.
+// wake sets the maximum time until the next decision.
 func (p Plan) wake(after time.Duration) Plan {
 	p.Wake = after
 	return p
@@ -63,7 +63,7 @@ func (p Plan) wake(after time.Duration) Plan {
 
 func ago(d time.Duration) string { return d.Round(10 * time.Millisecond).String() }
 
-// refuseSystem is for a data directory of another cluster.
+// refuseSystem returns the plan for a data directory that belongs to another cluster.
 func refuseSystem(v *View) Plan {
 	p := trouble("the data directory has the system identifier "+v.Local.SystemID+", and the cluster has "+v.Store.Cluster.Initialize.SystemID,
 		"another data_dir or scope in the configuration. If this is the cluster's new data, after pg_upgrade for one: "+
@@ -75,7 +75,7 @@ func refuseSystem(v *View) Plan {
 	case !v.down() && v.Local.Server != ServerUnknown && v.Local.Role == RolePrimary:
 		p.Actions = []Action{Demote{Why: "system identifier mismatch"}}
 	case v.Own.Held() && v.standby():
-		p.Actions = []Action{makeWay()} // the key is for another
+		p.Actions = []Action{makeWay()} // release the key to another member
 	}
 	return p
 }

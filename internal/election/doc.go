@@ -1,23 +1,22 @@
-// Package election decides: who may lead, who follows whom, when a server is started, promoted,
-// demoted, rewound or cloned. It is pure. Its input is one value, View; its output another, Plan.
-// It starts no goroutine, reads no clock, does no I/O and keeps no state, so the same code runs
-// under the real agent, the simulator and the exhaustive check.
+// Package election decides which member may lead, which upstream each member follows, and when PostgreSQL is started,
+// promoted, demoted, rewound or cloned. It is a pure function from a View to a Plan: it starts no goroutine, reads no
+// clock, does no I/O and keeps no state. The agent, the simulator and the exhaustive check therefore run the same code.
 //
-// What it guarantees, given that the View is true:
+// Provided that the View is accurate, the package guarantees the following:
 //
-//   - a plan that makes a server writable exists only while this agent owns the leader key, by the
-//     revision that it wrote itself, and the safety margin of its lease is not yet touched;
-//   - a plan that removes or overwrites data exists only for a node that does not own the key,
-//     whose directory is known, while another member is known to lead the same system;
-//   - a plan that lets a commit be acknowledged by fewer standbys than the published quorum configuration takes
-//     for granted, or that takes over from fewer frozen votes than each published set asks for, does
-//     not exist; nor one that lets a member follow a leader that a vote of its own stands against;
-//   - a fact that was not observed (the zero value) never leads to either.
+//   - A plan makes a server writable only while this agent owns the leader key, identified by the revision that the
+//     agent wrote, and the lease has not entered its safety margin.
+//   - A plan removes or overwrites data only on a member that does not own the leader key, when the content of the data
+//     directory is known and another member is known to lead the same system.
+//   - No plan lets fewer standbys acknowledge a commit than the published quorum configuration assumes, performs a
+//     quorum failover with fewer votes than each published set requires, or lets a member follow a leader against which
+//     it has an active vote.
+//   - An unobserved fact (the zero value) never leads to a writable server or to data removal.
 //
-// What it does not guarantee: that nobody else writes. That is the work of the lease arithmetic
-// (lease.go) together with the fencer, which is another process.
+// The package does not guarantee that no other server accepts writes. That follows from the lease arithmetic (lease.go)
+// together with the fencer, which is a separate process.
 //
-// Decide walks the table in rules.go from top to bottom. The first role rule whose condition holds gives the plan;
-// if it is a steady one, every reconcile rule that matches adds its action. Rule IDs are stable:
-// logs, metrics, the API, pghactl and docs/rules.md all speak them.
+// Decide evaluates the table in rules.go from top to bottom. The first role rule whose condition holds produces the
+// plan. If that rule is marked steady, every matching reconcile rule adds its action. Rule IDs are stable: they appear
+// in logs, metrics, the API, pghactl and docs/reference/rules.md.
 package election

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// PatroniTTL is the least time to live that a Patroni can be configured with, and so the least promise
-// that is worth anything to one that leads.
+// PatroniTTL is the minimum TTL that Patroni accepts, and therefore the shortest promise that is useful to a Patroni
+// leader.
 const PatroniTTL = 20 * time.Second
 
-// failsafeWanted is the set that a failsafe round must ask, as the members are now: all that can be
-// asked, and this member itself. With failsafe mode off it is empty, so that it bars nobody.
+// failsafeWanted returns the failsafe set for the current membership: all members with an API address, and this member.
+// It is empty if failsafe mode is off, so that it excludes no member.
 func failsafeWanted(v *View) []FailsafeMember {
 	if !v.Policy.FailsafeMode {
 		return nil
@@ -25,7 +25,7 @@ func failsafeWanted(v *View) []FailsafeMember {
 			out = append(out, FailsafeMember{Name: m.Name, APIURL: m.APIURL})
 		}
 	}
-	// Without itself in it a leader could not use the set.
+	// A leader cannot use a set that it is not in.
 	if self, ok := failsafeMember(v.Store.Cluster.Failsafe, v.Self.Name); ok && !inFailsafe(out, v.Self.Name) {
 		out = append(out, self)
 	}
@@ -48,8 +48,8 @@ func failsafeMember(list []FailsafeMember, name string) (FailsafeMember, bool) {
 	return FailsafeMember{}, false
 }
 
-// failsafeStale says that the set in the store is not the one it should be. While failsafe mode is on, a
-// set without this member in it is none.
+// failsafeStale reports whether the failsafe set in the store needs updating. In failsafe mode, a set that omits this
+// member is never written.
 func failsafeStale(v *View) bool {
 	if !v.Policy.FailsafeMode {
 		return len(v.Store.Cluster.Failsafe) != 0
@@ -57,27 +57,27 @@ func failsafeStale(v *View) bool {
 	have, want := slices.Clone(v.Store.Cluster.Failsafe), failsafeWanted(v)
 	sortFailsafe(have)
 	if !inFailsafe(want, v.Self.Name) {
-		return false // this member's own key is not there yet
+		return false // this member's key does not exist yet
 	}
 	return !slices.Equal(have, want)
 }
 
-// failsafeReady says that there is a set that this leader wrote or confirmed in this leader epoch: nobody else
-// can have changed it since, so that nobody outside it can take the key.
+// failsafeReady reports whether this leader wrote or confirmed the failsafe set in the current epoch. No other member
+// can have changed it since, so no member outside the set can acquire the key.
 func (v *View) failsafeReady() bool {
 	c := &v.Store.Cluster
 	return v.Policy.FailsafeMode && c.FailsafeRev != 0 && c.Leader.Present && c.Leader.ModRevision == v.Own.Revision &&
 		v.bars()
 }
 
-// bars says that the failsafe set keeps everybody outside it from the key, and that no write on its way
-// may end that.
+// failsafeExcludes reports whether the failsafe set keeps all other members from acquiring the key, and no write in
+// flight can change that.
 func (v *View) bars() bool {
 	return inFailsafe(v.Store.Cluster.Failsafe, v.Self.Name) && !v.Failsafe.Opening
 }
 
-// membersToAsk are the members whose promises let this leader lead on without the store: all of the
-// failsafe set but itself, and those of a set whose writing is of unknown outcome.
+// promiseTargets returns the members whose promises this leader needs to continue without the store: the other members
+// of the failsafe set, and those of any set whose write has an unknown outcome.
 func (v *View) membersToAsk() []FailsafeMember {
 	var out []FailsafeMember
 	for _, list := range [][]FailsafeMember{v.Store.Cluster.Failsafe, v.Failsafe.Unsettled} {
@@ -91,8 +91,8 @@ func (v *View) membersToAsk() []FailsafeMember {
 	return out
 }
 
-// RoundMisses says why a round in which all of the members asked have promised does not let this leader lead
-// on; empty: it does. What counts is the set as it is, or may be, when the round has ended.
+// RoundInvalid returns the reason why a round in which all contacted members promised does not extend the leader lease,
+// or "" if it does. The check uses the set as it is, or may be, at the end of the round.
 func RoundMisses(v View, asked []FailsafeMember) string {
 	if !v.bars() {
 		return "the failsafe list was given up while the members were asked"
@@ -105,14 +105,14 @@ func RoundMisses(v View, asked []FailsafeMember) string {
 	return ""
 }
 
-// restsOnPromises says that the leader lease lasts longer than the lease is proven for, or may do so any moment.
-// Until it is proven again the failsafe set stays: whom it does not name has promised nothing.
+// reliesOnPromises reports whether promises extend the leader lease beyond its last proof, or may do so at any time.
+// The failsafe set must not change until the next proof, because members outside it have promised nothing.
 func (v *View) restsOnPromises() bool {
 	return v.Failsafe.Asking || v.Failsafe.Unanswered || v.Own.Held() && v.Own.Promised > v.Own.Sent
 }
 
-// failsafeDue says that it is time for a round: the store has been silent for longer than a renewal may
-// take, and the last round is a third of the time to live ago, or failed a while ago.
+// failsafeDue reports whether a failsafe round is due: the store has been unresponsive for longer than a renewal may
+// take, and the last round succeeded a third of the TTL ago or failed long enough ago to retry.
 func (v *View) failsafeDue() bool {
 	if !v.leads() || !v.failsafeReady() || v.Failsafe.Asking || v.Stopping {
 		return false
@@ -122,9 +122,9 @@ func (v *View) failsafeDue() bool {
 		(v.Failsafe.DoneAt == 0 || v.Now-v.Failsafe.DoneAt >= v.Own.TTL/12)
 }
 
-// MayPromise says why this member must not promise a primary without a store, of that name, to stay out
-// of the race; empty: it may. The promise must be on disk with the fencer before it is given, and no
-// race may begin between this question and that.
+// MayPromise returns the reason why this member must refuse a failsafe promise to the named primary, or "" if it may
+// promise. The fencer must persist the promise before it is given, and no leader race may start between this check and
+// that write.
 func MayPromise(v View, asker string) string {
 	c := &v.Store.Cluster
 	vote, _ := c.Vote(v.Self.Name)
@@ -147,17 +147,17 @@ func MayPromise(v View, asker string) string {
 	return ""
 }
 
-// PromiseLength is for how long a promise holds, counted from the receipt of the request: asked is the
-// time to live that the primary named, zero if it named none.
+// PromiseLength returns the duration of a promise, counted from receipt of the request. requested is the TTL that the
+// primary specified, or zero.
 func PromiseLength(v View, asked time.Duration) time.Duration {
 	if asked == 0 {
-		asked = PatroniTTL // a Patroni asks, and does not say for how long
+		asked = PatroniTTL // Patroni does not specify a duration
 	}
 	return max(asked, LongestPromise(v.Store.Cluster, v.Policy.TTL))
 }
 
-// LongestPromise is what a member of this cluster promises to a primary that names no time to live, and so
-// what it has to wait out when the record of its promises is lost.
+// LongestPromise returns the duration that a member of this cluster promises to a primary that specifies no TTL. A
+// member that has lost its record of promises must wait this long.
 func LongestPromise(c Cluster, ttl time.Duration) time.Duration {
 	length := max(ttl, c.LeaderEpoch.TTL)
 	for _, m := range c.Members {
@@ -168,10 +168,10 @@ func LongestPromise(c Cluster, ttl time.Duration) time.Duration {
 	return length
 }
 
-// promised says that this member has promised not to race yet.
+// promised reports whether this member is bound by an unexpired promise.
 func (v *View) promised() bool { return v.Fencer.PromiseUntil > v.Now }
 
-// askPromises asks all who could take the leader key not to do so.
+// requestPromises requests a promise from every member that could acquire the leader key.
 func askPromises(v *View) Plan {
 	who := v.membersToAsk()
 	p := trouble(fmt.Sprintf("etcd has not answered for %s, %d members are asked not to take the leader key", ago(v.Now-v.Own.Sent), len(who)),

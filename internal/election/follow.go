@@ -1,28 +1,30 @@
 package election
 
-// From whom does this member take its log, and from whom its data?
+// This file selects the upstream for streaming and the source for clones.
 
-// Source is a server to take log or a copy from. It need not be a member.
+// Source is a server to stream or clone from. It need not be a member.
 type Source struct{ Name, ConnURL string }
 
-// RemoteCluster is what the source of a standby cluster is called. No member can have that name.
+// RemoteCluster is the source name used by a standby cluster. It is not a valid member name.
 const RemoteCluster = "remote/cluster"
 
-// uncompared says that a member led before the present leader, and does not follow that one yet: the end of its log may be
-// nobody else's.
+// uncompared reports whether m was the previous leader and does not stream from the current one yet, so that it may
+// have diverged WAL.
 func (v *View) uncompared(m *Member) bool {
 	return m.Name == v.Store.LedBefore && m.Name != v.Store.Cluster.Leader.Name && m.IsPgha() && m.ReplicationState != "streaming"
 }
 
-// KeepsOwnLog says that a server which is to start as a standby gives its log to nobody: it was a primary when it ran last, and its
-// history has not been compared with the leader's. So may it have done before; only to lead, or to follow who does, ends that. Other
-// standbys, and receivers that are no members, would have to be rewound with it, or could not go on with the next leader's log.
+// WithholdsWAL reports whether a server that is about to start as a standby must refuse replication connections: it
+// last ran as a primary, and its history has not been compared with the leader's. before is true if it already refused
+// them; only leading or following the leader ends that. Otherwise other standbys and external WAL receivers would have
+// to be rewound with it, or could not continue with the next leader's WAL.
 func KeepsOwnLog(v View, before bool) bool {
 	return v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown && !v.Own.Held() && !v.Self.Tags.NoStream
 }
 
-// source is whom to stream from: the member named by replicatefrom if it runs and is not on an older timeline than this one, else
-// the leader (row H-089). The leader of a standby cluster streams from the remote cluster (row H-183).
+// source returns the upstream to stream from: the replicatefrom member if it is running and not on an older timeline
+// than this member, and otherwise the leader (row H-089). The leader of a standby cluster streams from the remote
+// cluster (row H-183).
 func (v *View) source() (Source, bool) {
 	c := &v.Store.Cluster
 	if v.Policy.StandbyCluster && v.Own.Held() {
@@ -40,23 +42,23 @@ func (v *View) source() (Source, bool) {
 	return Source{m.Name, m.ConnURL}, ok && m.ConnURL != ""
 }
 
-// LetsGoFirst says that a standby stops following its old source before the new one can be asked whether it may be followed. That
-// one may not be promoted for seconds, and a former leader that starts as a standby meanwhile hands on the end of its log, which
-// the new leader lacks: the standby would have to be rewound with it.
+// MustUnfollowFirst reports whether a standby must disconnect from its old upstream before it checks that it can follow
+// the new one. The new leader may take seconds to promote. A former leader that restarts as a standby in that time
+// would send WAL that the new leader lacks, and this standby would have to be rewound too.
 func LetsGoFirst(v View, upstream string) bool {
 	c, now := &v.Store.Cluster, v.Local.Upstream
 	return now != "" && now != upstream && c.Leader.Present && now != c.Leader.Name
 }
 
-// TooEarlyToFollow says that a running standby must not be pointed at its leader yet: that one is not promoted and has
-// less log. The histories part with the promotion, and the standby would follow the leader's to that point for ever.
+// TooEarlyToFollow reports whether a running standby must not follow the leader yet because the leader is not promoted
+// and has less WAL. The histories diverge at the promotion, and the standby would be stuck at that point indefinitely.
 func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs LSN) bool {
 	return upstream == v.Store.Cluster.Leader.Name && !v.Policy.StandbyCluster && inRecovery == Yes && own > theirs
 }
 
-// cloneSource is the member to copy from: one that is tagged clonefrom, which spares the leader, or the one that
-// this member streams from, if either follows the leader closely; else the leader (row H-100). It is the leader
-// as well after a copy that failed, and after one that turned out to be of no use.
+// cloneSource returns the member to clone from. It prefers a member tagged clonefrom, which offloads the leader, and
+// then this member's upstream, provided that they follow the leader; otherwise it returns the leader (row H-100). It
+// also returns the leader after a failed or unusable clone.
 func (v *View) cloneSource() (*Member, bool) {
 	if v.Result(JobClone).Failures == 0 && !v.CopyWasUseless() {
 		if m := v.taggedSource(); m != nil {
@@ -72,14 +74,15 @@ func (v *View) cloneSource() (*Member, bool) {
 	return m, ok && m.Name != v.Self.Name && m.ConnURL != ""
 }
 
-// CopyWasUseless says that a copy was made to follow the present leader, and that another one is wanted unasked.
+// CloneWasUnusable reports whether a clone for the current leader succeeded and another one is needed without an
+// operator's request.
 func (v *View) CopyWasUseless() bool {
 	last := v.Result(JobClone)
 	_, asked := v.command(CommandReinit)
 	return last.At != 0 && last.Err == "" && last.For == v.Store.Cluster.Leader.ModRevision && !asked
 }
 
-// taggedSource is the most advanced of the replicas tagged clonefrom, the first by name among equals.
+// taggedSource returns the most advanced replica tagged clonefrom. Ties go to the first by name.
 func (v *View) taggedSource() *Member {
 	var best *Member
 	for i := range v.Store.Cluster.Members {
@@ -91,15 +94,15 @@ func (v *View) taggedSource() *Member {
 	return best
 }
 
-// followsLeader says that another member is a replica that streams on the leader's timeline, so that a copy of it
-// can follow the leader. It may lack the leader's last commits, which the copy receives from there.
+// followsLeader reports whether m is another replica that streams on the leader's timeline, so that a clone of it can
+// follow the leader. The clone receives any missing commits from the leader.
 func (v *View) followsLeader(m *Member) bool {
 	leader, ok := v.leaderMember()
 	return ok && m.Name != v.Self.Name && m.Name != leader.Name && m.State == StateRunning && m.Role == "replica" &&
 		m.ReplicationState == "streaming" && m.Timeline != 0 && m.Timeline == leader.Timeline && m.ConnURL != ""
 }
 
-// copyOf clones from a member. The copy follows whom this member is to follow anyway.
+// cloneFrom returns the action to clone from src. The clone follows this member's usual upstream.
 func copyOf(v *View, src *Member) Clone {
 	c := Clone{Source: src.Name, ConnURL: src.ConnURL}
 	if up, ok := v.source(); ok && up.Name != src.Name {

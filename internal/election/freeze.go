@@ -8,24 +8,25 @@ import (
 	"time"
 )
 
-// Times of a takeover by votes. They bound waiting; no safety rests on them.
+// Timeouts of a quorum failover. They only limit waiting; safety does not depend on them.
 const (
-	// freezeLimit is how long a voter stays frozen against a leader that still leads.
+	// freezeLimit is how long a voter stays frozen while the leader still holds the key.
 	freezeLimit = 2 * time.Second
-	// betterFirst is how long a voter leaves the takeover to a better one.
+	// yieldTimeout is how long a voter yields to a better candidate.
 	betterFirst = time.Second
-	// backOffMost bounds the pause after freezes that came to nothing.
+	// maxBackOff limits the delay after abandoned freezes.
 	backOffMost = 30 * time.Second
-	// freezeWake is when a frozen member looks again.
+	// freezeWake is the decision interval of a frozen member.
 	freezeWake = 50 * time.Millisecond
-	// restorePatience is how long a restore_command may keep a voter from freezing: one that is only slow costs less than a restart.
+	// restoreTimeout is how long a restore_command may delay a freeze. Waiting for a slow command is cheaper than a
+	// restart.
 	restorePatience = 8 * time.Second
-	// lostAskAgain is when the others are asked again whether they have lost the leader, too.
+	// lostProbeInterval is the interval between probes for whether the other members have lost the leader too.
 	lostAskAgain = 200 * time.Millisecond
 )
 
-// against is the revision of the leader key that this member is bound against: by its freeze record,
-// by a vote of its own that stands, or by one that may still arrive. Zero: it is free.
+// against returns the revision of the leader key that this member is bound against by its freeze record, an active vote
+// or a vote in flight. It returns zero if the member is not bound.
 func (v *View) against() int64 {
 	rev := int64(0)
 	if v.Local.Freeze.Recorded {
@@ -39,15 +40,15 @@ func (v *View) against() int64 {
 	return rev
 }
 
-// bound says that this member is frozen against a leader epoch that may not be over. A leader epoch is over for good
-// once a newer one stands in the store: no transaction that compares it can succeed any more.
+// bound reports whether this member is frozen against a leader epoch that may not have ended. An epoch has ended
+// permanently once the store has a newer one, because no transaction that compares it can succeed.
 func (v *View) bound() bool {
 	rev := v.against()
 	return rev != 0 && v.Store.Cluster.LeaderEpoch.ModRevision <= rev
 }
 
-// boundToLeader says that it is the present leader that this member may not follow: the one it is bound
-// against, or one that came to lead without a leader epoch of its own (a Patroni), until the vote is withdrawn.
+// boundToLeader reports whether this member must not follow the current leader. That is the case if it is bound against
+// that leader, or if the leader has no epoch (Patroni) and the vote has not been withdrawn.
 func (v *View) boundToLeader() bool {
 	l, rev := &v.Store.Cluster.Leader, v.against()
 	if !l.Present || rev == 0 {
@@ -56,28 +57,28 @@ func (v *View) boundToLeader() bool {
 	return l.ModRevision == rev || v.bound() && v.voteOut()
 }
 
-// free says that neither a freeze nor a vote of this member is against anybody who may still lead.
+// free reports whether this member has no freeze or vote against a member that may still lead.
 func (v *View) free() bool { return !v.bound() && !v.boundToLeader() }
 
-// voteOut says that a vote of this member stands, or may still arrive.
+// voteOutstanding reports whether this member has an active vote or a vote in flight.
 func (v *View) voteOut() bool {
 	vote, ok := v.Store.Cluster.Vote(v.Self.Name)
 	return ok && vote.Standing() || v.Local.Freeze.VoteSent
 }
 
-// frozen says that the freeze record is one against the present leader epoch.
+// frozen reports whether the freeze record is against the current leader epoch.
 func (v *View) frozen() bool {
 	f, r := &v.Local.Freeze, &v.Store.Cluster.LeaderEpoch
 	return f.Recorded && f.LeaderRevision == r.ModRevision && f.Epoch == r.Epoch
 }
 
-// frozenVoter says that this member has a vote and froze to use it; whether the server is proven frozen is another matter.
+// frozenVoter reports whether this member may vote and has recorded a freeze. The freeze may not be proven yet.
 func (v *View) frozenVoter() bool { return v.frozen() && v.mayVote() && v.standby() }
 
-// mayNotFollow says that this member's server is no primary, and that it is bound against the leader.
+// mayNotFollow reports whether this member is bound against the leader and its server is not a primary.
 func (v *View) mayNotFollow() bool { return !v.Own.Held() && v.boundToLeader() && !v.writable() }
 
-// mayVote says that votes may end the present leader epoch and that this copy of the data has one.
+// mayVote reports whether a quorum failover may end the current leader epoch and the local data ID is a voter.
 func (v *View) mayVote() bool {
 	if v.Policy.Pause || v.Policy.Sync.TimeOnly || v.Local.Data != DataCluster || v.Own.Held() {
 		return false
@@ -86,7 +87,7 @@ func (v *View) mayVote() bool {
 	return ok && v.Store.Cluster.Leader.Name != v.Self.Name && e.has(v.Self.Name, v.Local.DataID)
 }
 
-// thawWhy says why a member that is bound against the leader should follow it again; empty: it should not.
+// thawReason returns the reason why a member that is bound against the leader should follow it again, or "".
 func thawWhy(v *View) string {
 	f := v.Local.Freeze
 	switch {
@@ -104,7 +105,7 @@ func thawWhy(v *View) string {
 	return ""
 }
 
-// backOff is how long this member must still wait before it freezes again.
+// backOff returns how long this member must wait before it freezes again.
 func backOff(v *View) time.Duration {
 	f := v.Local.Freeze
 	if f.Fruitless == 0 {
@@ -114,9 +115,9 @@ func backOff(v *View) time.Duration {
 	return max(0, f.LastThaw+min(wait, backOffMost)-v.Now)
 }
 
-// lostToo says that enough others have lost the leader, too, for a takeover to come about. A standing
-// vote says so as well. With a quorum of one this member would decide alone: then another one must confirm,
-// if there is any; a member that hears nobody at all is more likely cut off itself.
+// quorumLostLeader reports whether enough members have lost the leader for a quorum failover to succeed. An active vote
+// counts as such a report. With a quorum of one, a second member must confirm if there is one, because a member that
+// reaches no peer is more likely to be partitioned itself.
 func lostToo(v *View) bool {
 	e, ok := v.votingQuorumConfig()
 	if !ok || len(e.Sets) == 0 {
@@ -156,13 +157,13 @@ func lostToo(v *View) bool {
 	return !alone || !others || len(gone) > 1
 }
 
-// lostAsked says that the others were asked a moment ago whether they have lost the leader.
+// lostProbeFresh reports whether the other members were recently probed for whether they have lost the leader.
 func lostAsked(v *View) bool {
 	p := v.Probes
 	return p.DoneAt != 0 && !probing(v) && v.Now-p.DoneAt <= lostAskAgain
 }
 
-// ownVote is the vote that the frozen server calls for.
+// ownVote returns the vote that corresponds to the frozen server's position.
 func ownVote(v *View) Vote {
 	f, r := v.Local.Freeze, v.Store.Cluster.LeaderEpoch
 	return Vote{
@@ -171,7 +172,7 @@ func ownVote(v *View) Vote {
 	}
 }
 
-// voteCast says that the vote in the store is the one that the frozen server calls for.
+// voteCast reports whether the vote in the store equals ownVote.
 func voteCast(v *View) bool {
 	vote, ok := v.Store.Cluster.Vote(v.Self.Name)
 	if !ok {
@@ -181,9 +182,9 @@ func voteCast(v *View) bool {
 	return vote == ownVote(v)
 }
 
-// winningVotes are the votes by which this member takes over: all that do not lie beyond its own log. Any
-// votes that reach the quorum of every set will do, if the winner holds at least as much as each of them.
-// Nil: this member cannot take over.
+// winningVotes returns the votes with which this member can win, namely all that are not ahead of its own WAL, or nil
+// if it cannot win. Any votes that reach the quorum of every set suffice, provided that the winner has at least as much
+// WAL as each of them.
 func winningVotes(v *View) []Vote {
 	own, ok := v.Store.Cluster.Vote(v.Self.Name)
 	if !ok || !v.frozen() || !v.Local.Freeze.Proven || !voteCast(v) {
@@ -205,7 +206,7 @@ func winningVotes(v *View) []Vote {
 	return counted
 }
 
-// betterVoter names the voter that the takeover is left to for a moment; empty: nobody.
+// betterVoter returns the voter that this member briefly yields to, or "".
 func betterVoter(v *View) string {
 	own, _ := v.Store.Cluster.Vote(v.Self.Name)
 	if v.Now-v.Local.Freeze.Since >= betterFirst {
@@ -213,7 +214,7 @@ func betterVoter(v *View) string {
 	}
 	priority := func(name string) int {
 		if name == v.Store.Cluster.Failover.Candidate {
-			return math.MaxInt // an operator's word
+			return math.MaxInt // the operator's choice wins a tie
 		}
 		if name == v.Self.Name {
 			return v.Self.Tags.FailoverPriority
@@ -237,22 +238,22 @@ func betterVoter(v *View) string {
 	return best.Name
 }
 
-// takeOver is the transaction that ends the present leader epoch by votes.
+// quorumFailover returns the transaction that ends the current leader epoch by votes.
 func takeOver(v *View, votes []Vote) TakeOver {
 	leaderEpoch := nextLeaderEpoch(v)
-	// What the vote says is where the log ends; from there the new timeline branches off.
+	// The new timeline branches off at the position in this member's vote.
 	leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
 	return TakeOver{LeaderEpoch: leaderEpoch, Over: v.Store.Cluster.Leader.ModRevision, Votes: votes, Sync: *inheritedSync(v, votes)}
 }
 
-// ownVoteRevision is the revision of the own vote key; zero: it is absent.
+// ownVoteRevision returns the revision of this member's vote key, or zero if it is absent.
 func ownVoteRevision(v *View) int64 {
 	vote, _ := v.Store.Cluster.Vote(v.Self.Name)
 	return vote.ModRevision
 }
 
-// wantsFreeze says that this member has a vote, is free, and has lost the leader. One that may take the
-// vacant key without votes does that.
+// wantsFreeze reports whether this member is a voter, is not frozen and has lost the leader. A member that may acquire
+// the vacant key without votes does so instead.
 func wantsFreeze(v *View) bool {
 	if holderAwaited(v) || !v.Store.Cluster.Leader.Present && ineligible(v) == "" && timeBarred(v) == "" {
 		return false

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// guarded is the second opinion: the few sacred rules, checked again on the finished plan, in
-// other words than the rules that made it. A plan that breaks one is dropped, and the cluster is
-// left as it is; the fencer's deadline stands behind that. The reason says what was refused.
+// guarded checks the safety invariants on a finished plan, independently of the rules that produced it. A plan that
+// violates one is replaced by an empty plan whose reason describes the violation. The cluster is left unchanged, and
+// the fencer's deadline still applies.
 func guarded(v *View, p Plan) Plan {
 	if why := violation(v, p); why != "" {
 		return Plan{Rule: ruleRefused, Trouble: true, Reason: fmt.Sprintf("plan of rule %s refused: %s", p.Rule, why)}
@@ -17,8 +17,8 @@ func guarded(v *View, p Plan) Plan {
 	return p
 }
 
-// Violation says which sacred rule a plan breaks; empty: none. It is exported so that simulation
-// and model can ask it about mutated plans.
+// Violation returns the safety invariant that a plan violates, or "". It is exported so that the simulator and the
+// model checker can test mutated plans.
 func Violation(v View, p Plan) string { return violation(&v, p) }
 
 func violation(v *View, p Plan) string {
@@ -40,7 +40,7 @@ func violation(v *View, p Plan) string {
 	return ""
 }
 
-// actionViolation is one flat list of sacred rules, to be read side by side.
+// actionViolation checks one action. It is a flat list so that the invariants can be reviewed together.
 func actionViolation(v *View, a Action) string {
 	if why := cmp.Or(syncViolation(v, a), keptViolation(v, a)); why != "" {
 		return why
@@ -96,12 +96,12 @@ func actionViolation(v *View, a Action) string {
 		return bootstrapViolation(v)
 	case SetSlots:
 		return slotsViolation(v, a)
-	default: // what can neither write, nor destroy, nor give the leader lease away
+	default: // the other actions cannot enable writes, destroy data or release the leader lease
 	}
 	return ""
 }
 
-// letGoViolation: nobody else may lead while this server can write.
+// releaseViolation checks that no other member can lead while this server can write.
 func letGoViolation(v *View, a Action) string {
 	_, forgets := a.(ForgetLeader)
 	switch {
@@ -113,7 +113,7 @@ func letGoViolation(v *View, a Action) string {
 	return "the leader key is released while the server is not proven down"
 }
 
-// bootstrapViolation: a cluster is only made where there is none, and in a directory that has none.
+// bootstrapViolation checks that neither the cluster nor local data exists.
 func bootstrapViolation(v *View) string {
 	switch {
 	case v.Store.Cluster.Initialize.State == BootstrapDone || v.Store.Cluster.Leader.Present:
@@ -124,14 +124,14 @@ func bootstrapViolation(v *View) string {
 	return ""
 }
 
-// OnlyReads says that the server runs as the standby that it stays in a standby cluster.
+// ReadOnlyLeader reports whether the server is a running standby in a standby cluster and is not being promoted.
 func OnlyReads(v View) bool { return onlyReads(&v) }
 
 func onlyReads(v *View) bool {
 	return v.Policy.StandbyCluster && v.Local.Server == ServerRunning && v.Local.Role == RoleStandby && !v.Fencer.Promoted
 }
 
-// adoptionViolation is about who makes a cluster of the data that it has.
+// adoptionViolation checks the creation of a cluster from existing data.
 func adoptionViolation(v *View) string {
 	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.Own.Revision == 0 && (r.At == 0 || r.Parted || r.Behind != 0 || v.Now-r.At > time.Minute) {
 		return "a standby cluster is made from data that nobody has compared with the remote cluster"
@@ -144,7 +144,8 @@ func adoptionViolation(v *View) string {
 	return ""
 }
 
-// madeWritableViolation: in a standby cluster nobody is promoted, or started as a primary.
+// madeWritableViolation is like writableViolation, and also forbids promoting or starting a primary in a standby
+// cluster.
 func madeWritableViolation(v *View) string {
 	if v.Policy.StandbyCluster {
 		return "a writable server in a standby cluster"
@@ -152,7 +153,7 @@ func madeWritableViolation(v *View) string {
 	return writableViolation(v)
 }
 
-// syncViolation asks the sacred rules of the synchronous modes (guard_sync.go).
+// syncViolation checks the invariants of the synchronous modes (guard_sync.go).
 func syncViolation(v *View, a Action) string {
 	switch a := a.(type) {
 	case WriteSync:
@@ -195,13 +196,13 @@ func syncViolation(v *View, a Action) string {
 		if a.Upstream != "" {
 			return boundViolation(v)
 		}
-	default: // what touches neither commits nor votes
+	default: // the other actions affect neither commits nor votes
 	}
 	return ""
 }
 
-// writableViolation: no writable PostgreSQL without the key by its revision, the margin of its
-// lease and a living fencer.
+// writableViolation checks that a writable server has the leader key at its own revision, a lease outside its safety
+// margin and a live fencer.
 func writableViolation(v *View) string {
 	switch {
 	case v.Own.Revision == 0:
@@ -220,8 +221,8 @@ func writableViolation(v *View) string {
 	return ""
 }
 
-// stopViolation: a leader's server that does not answer may only be slow. It is stopped for nobody but an operator
-// who asked for another leader, and a synchronous cluster's only for one whom the voters judge.
+// stopViolation protects a leader's unresponsive server, which may only be slow. It is stopped only when an operator
+// requests another leader, and in a synchronous cluster only if the voters verify the candidate.
 func stopViolation(v *View, a StopServer) string {
 	f := v.Store.Cluster.Failover
 	switch {
@@ -237,7 +238,7 @@ func stopViolation(v *View, a StopServer) string {
 	return ""
 }
 
-// guardMargin is the configured margin, or the floor that is sound for the granted time to live.
+// guardMargin returns the configured margin, raised to the floor for the granted TTL.
 func guardMargin(v *View) time.Duration {
 	return max(v.Policy.Margin, v.Own.TTL/8+300*time.Millisecond)
 }
@@ -250,7 +251,7 @@ func acquireViolation(v *View) string {
 	case v.Own.Revision != 0 && v.Store.Cluster.LeaderEpoch.ModRevision > v.Own.Revision && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name:
 		return "a key that was another's is put back as the own"
 	case v.Own.Held() && v.Now < max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-2*guardMargin(v):
-		return "" // its own key, deleted under it
+		return "" // this member's key was deleted while its lease is valid
 	case v.Store.Back.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) && v.Now-v.Store.Back.At < max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL)+v.Policy.Margin:
 		return "the leader key is taken on the word of a store that went back in time"
 	case gap.Since != 0 && v.Now-gap.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
@@ -263,19 +264,20 @@ func acquireViolation(v *View) string {
 	case gap.Lease != 0 && gap.LeaseGone == Yes:
 		return ""
 	case gap.Patroni != "" && gap.Revision > v.Store.Cluster.LeaderEpoch.ModRevision && v.Probes.StartedAt >= gap.Since && patronisWithoutWord(v) == 0:
-		return "" // the key was a Patroni's, and every Patroni is a standby since
+		return "" // Patroni held the key, and every Patroni member has since reported being a standby
 	case v.Fencer.Revision != 0 && v.Fencer.Revision == v.Store.Cluster.LeaderEpoch.ModRevision && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name &&
 		(gap.Revision == 0 || gap.Revision == v.Fencer.Revision) && v.Local.Role == RolePrimary:
-		return "" // the former holder is this server
+		return "" // this server was the former holder
 	case v.Local.Role == RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name && lastPromotion(v) == v.Self.Name:
-		return "" // and so it is if a Patroni led with it
+		return "" // likewise, when Patroni managed this server
 	case v.Store.Cluster.LeaderEpoch.Epoch == 0 && v.Store.Cluster.Status.ModRevision == 0 && gap.Revision == 0:
 		return ""
 	}
 	return "the leader key is taken while its last lease may still be running"
 }
 
-// lastPromotion is the member that made the timeline which this server is on, as long as nothing newer is known. Nobody made the first.
+// lastPromoted returns the member that created this server's timeline, or "" if a newer timeline or leader is known.
+// Timeline 1 is not created by a promotion.
 func lastPromotion(v *View) string {
 	c := &v.Store.Cluster
 	who := ""
@@ -291,13 +293,14 @@ func lastPromotion(v *View) string {
 		return c.LeaderEpoch.Holder
 	}
 	if seen := v.Store.LastLeader; seen != "" && seen != who {
-		return "" // who may have promoted itself since
+		return "" // that leader may have been promoted since
 	}
 	return who
 }
 
-// patronisWithoutWord counts the Patroni members, and the former holder, that have not said in the last round that they are
-// standbys. That their server is down is enough from those that a switchover takes the lead from, with all that was written.
+// unconfirmedPatronis counts the Patroni members, including the former holder, that did not report being a standby in
+// the last probe. A server that is down is accepted if a switchover took the key from Patroni and this member has all
+// published WAL.
 func patronisWithoutWord(v *View) (n int) {
 	names := []string{v.Store.Vacancy.Patroni}
 	for _, m := range v.Store.Cluster.Members {
@@ -315,8 +318,8 @@ func patronisWithoutWord(v *View) (n int) {
 	return n
 }
 
-// destroyViolation: data is only ever removed or overwritten on a node that has no leader lease, under a
-// leader that is another member and known to serve the same system.
+// destroyViolation checks that data is removed or overwritten only on a member without a leader lease, and only while
+// another member is known to lead the same system.
 func destroyViolation(v *View, source string) string {
 	c := &v.Store.Cluster
 	leader, ok := c.Member(c.Leader.Name)

@@ -2,9 +2,10 @@ package election
 
 import "slices"
 
-// The sacred rules of clusters that follow another one, or are to.
+// This file checks the invariants of standby clusters and of the transition to one.
 
-// stepDownViolation: a primary steps down only for the cluster that the configuration names, and only a primary takes that out of it.
+// stepDownViolation checks that a primary steps down only for the configured remote cluster, and that only a primary
+// removes standby_cluster from the configuration.
 func stepDownViolation(v *View, a Action) string {
 	l := &v.Local
 	switch a := a.(type) {
@@ -21,7 +22,8 @@ func stepDownViolation(v *View, a Action) string {
 	return ""
 }
 
-// keptViolation: in a standby cluster a former primary's data stay as they are until the remote cluster has all of them, or may still get them, or a person gives them up.
+// formerPrimaryViolation checks that a standby cluster leaves a former primary's data untouched until the remote
+// cluster has all of its WAL or can still receive it, or until an operator discards it.
 func keptViolation(v *View, a Action) string {
 	l := &v.Local
 	_, asked := v.command(CommandReinit)
@@ -36,7 +38,8 @@ func keptViolation(v *View, a Action) string {
 	return ""
 }
 
-// remoteViolation: the leader of a standby cluster gives up only what parted from the remote cluster, and never a primary's, nor the only data there is.
+// remoteViolation checks that the leader of a standby cluster discards only data that diverged from the remote cluster,
+// and never a primary's data or the only data in the cluster.
 func remoteViolation(v *View, connURL string, found ...Divergence) string {
 	l, others := &v.Local, slices.DeleteFunc(slices.Clone(v.Store.Cluster.Members), func(m Member) bool { return m.Name == v.Self.Name })
 	switch {

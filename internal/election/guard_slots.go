@@ -2,8 +2,8 @@ package election
 
 import "slices"
 
-// slotsViolation: with a slot goes the log that its user needs next. One is dropped only if pgha made it, nobody uses it, and no member that
-// streams from here is left without.
+// slotsViolation checks slot removals, which also release the WAL that the slot's consumer needs. A slot is dropped
+// only if pgha manages it, it is not in use, and no member that streams from this server needs it.
 func slotsViolation(v *View, a SetSlots) string {
 	for _, name := range a.Drop {
 		i := slices.IndexFunc(v.Local.Slots, func(s Slot) bool { return s.Name == name })
@@ -17,7 +17,7 @@ func slotsViolation(v *View, a SetSlots) string {
 		case v.Policy.Pause:
 			return "a replication slot is dropped in a pause"
 		case s.Failover && !s.Synced && !s.Active && !s.Temporary && !v.Own.Held() && v.Store.Cluster.Status.position(name) != 0:
-			continue // the leader has it, and PostgreSQL copies that
+			continue // the leader has the slot, and PostgreSQL synchronizes it from there
 		case s.Active || s.Temporary || s.Failover || s.Synced:
 			return "a replication slot is dropped that is in use, or PostgreSQL's own affair"
 		case m == nil && !anew && !slices.Contains(v.Local.SlotsMade, name):

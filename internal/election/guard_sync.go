@@ -2,14 +2,14 @@ package election
 
 import "slices"
 
-// The sacred rules of the synchronous modes and of failsafe, in other words than the rules that keep
-// them: by trying out what may have been acknowledged against who may take over.
+// This file checks the invariants of the synchronous modes and of failsafe mode. Unlike the rules, it enumerates the
+// standbys that may have acknowledged a commit and compares them with the possible quorums.
 
-// bruteLimit is the number of names up to which every possible set of acknowledging standbys is tried.
+// bruteLimit is the maximum number of names for which all subsets of acknowledging standbys are enumerated.
 const bruteLimit = 16
 
-// escapes says that a commit acknowledged by this setting can be missed by a quorum of the set: some
-// choice of standbys that may have released it leaves a quorum of voters that knows nothing of it.
+// quorumCanMiss reports whether a quorum of set can miss a commit acknowledged under s, that is, whether some choice of
+// acknowledging standbys leaves a quorum of voters without the commit.
 func escapes(s SyncSetting, set VoterSet) bool {
 	if s.Wait <= 0 || len(s.Names) < s.Wait {
 		return set.Quorum <= len(set.Voters) && s.Wait <= 0
@@ -44,7 +44,7 @@ func countBits(mask uint32) int {
 	return n
 }
 
-// tooLargeToTry counts instead: the worst choice takes those that are no voters first.
+// quorumCanMissByCount is the counting form of quorumCanMiss. In the worst case the non-voters acknowledge first.
 func tooLargeToTry(s SyncSetting, set VoterSet) bool {
 	strangers := 0
 	for _, name := range s.Names {
@@ -55,8 +55,8 @@ func tooLargeToTry(s SyncSetting, set VoterSet) bool {
 	return len(set.Voters)-max(0, s.Wait-strangers) >= set.Quorum
 }
 
-// openSets are the sets whose quorums a takeover from this state of the key needs. Nobody may take over
-// when there are none, which Patroni's fields say by naming nobody.
+// openSets returns the sets whose quorums a failover needs under s. If there are none, no failover is allowed;
+// Patroni's fields express that by listing no standby.
 func openSets(s SyncState) []VoterSet {
 	if s.QuorumConfig != nil {
 		return s.QuorumConfig.Sets
@@ -71,13 +71,13 @@ func openSets(s SyncState) []VoterSet {
 	return []VoterSet{set}
 }
 
-// covered says that no takeover that the key allows can miss a commit acknowledged by this setting.
+// covered reports whether no failover that key allows can miss a commit acknowledged under s.
 func covered(s SyncSetting, key SyncState) bool {
 	sets := openSets(key)
 	return len(sets) == 0 || slices.ContainsFunc(sets, func(set VoterSet) bool { return !escapes(s, without(set, key.Leader)) })
 }
 
-// without leaves the leader out of a set: it does not vote against itself.
+// without returns set without the leader, which does not vote against itself.
 func without(set VoterSet, leader string) VoterSet {
 	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(v Voter) bool { return v.Name == leader })
 	return set
@@ -87,7 +87,7 @@ func sameQuorum(a, b VoterSet) bool {
 	return a.Quorum == b.Quorum && slices.Equal(a.Voters, b.Voters)
 }
 
-// includes says that every set of the first list is in the second.
+// includes reports whether every set in old is also in all.
 func includes(old, all []VoterSet) bool {
 	for _, s := range old {
 		if !slices.ContainsFunc(all, func(o VoterSet) bool { return sameQuorum(s, o) }) {
@@ -97,7 +97,7 @@ func includes(old, all []VoterSet) bool {
 	return true
 }
 
-// sameKey says that a write leaves the key as it is.
+// sameKey reports whether writing s leaves the key unchanged.
 func sameKey(s, have SyncState) bool {
 	old, next := openSets(have), openSets(s)
 	return s.Leader == have.Leader && s.Quorum == have.Quorum && slices.Equal(s.Standbys, have.Standbys) &&
@@ -114,7 +114,7 @@ func writeSyncViolation(v *View, s SyncState) string {
 	case s.QuorumConfig != nil && s.QuorumConfig.LeaderData != v.Local.DataID:
 		return "the sync key names another copy of the data than the leader's"
 	case v.Store.SyncWrite.Sent && sameKey(s, have):
-		return "" // what is there once more, whoever wrote it
+		return "" // rewrites the current value, regardless of its author
 	case len(s.Standbys) > 0 && (len(next) != 1 || !slices.Equal(s.Standbys, next[0].Names()) || s.Quorum != next[0].Quorum-1):
 		return "the sync key tells Patroni members of a set that is not the only one"
 	case len(next) == 0:
@@ -122,9 +122,9 @@ func writeSyncViolation(v *View, s SyncState) string {
 	}
 	now := v.Local.Sync
 	own := have.Leader == v.Self.Name && (have.QuorumConfig == nil || have.QuorumConfig.LeaderData == v.Local.DataID)
-	fewer := s.QuorumConfig == nil && s.Quorum < have.Quorum // a Patroni may ask for more votes than there are voters, which openSets takes for all
+	fewer := s.QuorumConfig == nil && s.Quorum < have.Quorum // Patroni may require more votes than there are voters, which openSets treats as all voters
 	if before := openSets(have); own && !fewer && len(before) > 0 && includes(before, next) {
-		return "" // it only asks for more than before
+		return "" // only adds requirements
 	}
 	if !now.Known || now.Foreign || !now.InForce || now.Barrier == 0 {
 		return "a set is published alone whose setting is not proven to be in force"
@@ -137,8 +137,7 @@ func writeSyncViolation(v *View, s SyncState) string {
 	return "a set is published whose quorums may miss an acknowledged commit"
 }
 
-// missesBarrier says that some quorum of the set may lack what was acknowledged before the setting came
-// into force.
+// missesBarrier reports whether some quorum of set may lack commits acknowledged before the setting took effect.
 func missesBarrier(v *View, set VoterSet) bool {
 	ignorant := 0
 	for _, voter := range set.Voters {
@@ -154,12 +153,13 @@ func missesBarrier(v *View, set VoterSet) bool {
 	return ignorant >= set.Quorum
 }
 
-// settingViolation: nothing weaker than what is published, before the publishing is known.
+// settingViolation checks that the setting is never weaker than the published configuration requires, and does not
+// change while a write of the sync key is pending.
 func settingViolation(v *View, s SyncSetting) string {
 	have := v.Store.Cluster.Sync
 	switch {
 	case v.Own.Revision == 0 && v.Local.Role == RoleStandby && s.Wait > 0:
-		// No effect yet, and what stands when it gets one is judged with the promotion.
+		// The setting has no effect on a standby. It is checked again at promotion.
 	case have.Active() && have.Leader != v.Self.Name:
 		return "the setting is changed under the quorum configuration of another leader"
 	case have.Active() && !covered(s, have):
@@ -226,7 +226,7 @@ func votesViolation(v *View, votes []Vote) string {
 	return ""
 }
 
-// countedViolation judges one vote that a takeover counts.
+// countedViolation checks one vote that a quorum failover counts.
 func countedViolation(v *View, vote Vote) string {
 	c := &v.Store.Cluster
 	stored, ok := c.Vote(vote.Name)
@@ -243,9 +243,9 @@ func countedViolation(v *View, vote Vote) string {
 	return ""
 }
 
-// quorumConfigViolation judges the key that comes with a new leader epoch: Patroni's fields name nobody, and what
-// is open to a takeover asks for the old quorums as well, or for so many of the same voters that one of them has voted with
-// all that the winner has.
+// quorumConfigViolation checks the sync key that starts a leader epoch. Patroni's fields must list no standby. Any
+// failover that the key allows must also require the old quorums, or enough of the same voters to include one whose
+// vote covered all of the winner's WAL.
 func quorumConfigViolation(v *View, s SyncState, epoch uint64, votes []Vote) string {
 	next := openSets(s)
 	switch {
@@ -279,11 +279,12 @@ func inheritedBy(next []VoterSet, old VoterSet, v *View, votes []Vote) bool {
 	})
 }
 
-// acquireSyncViolation: time alone makes no leader of a synchronous cluster.
+// acquireSyncViolation checks that promises are kept and that lease expiry is not the only basis for leading a
+// synchronous cluster.
 func acquireSyncViolation(v *View, a AcquireLeader) string {
 	c := &v.Store.Cluster
 	s, rel := c.Sync, c.Release
-	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision && v.Store.Back.At == 0 // who was promised it has said so
+	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision && v.Store.Back.At == 0 // the leader that received the promise released its key
 	if v.Fencer.PromiseUntil > v.Now && v.Own.Revision == 0 && !down {
 		return "a promise not to race is broken"
 	}
@@ -308,7 +309,7 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	return quorumConfigViolation(v, *a.Sync, a.LeaderEpoch.Epoch, nil)
 }
 
-// boundViolation: a member never follows the holder that its vote, or its freeze, is against.
+// boundViolation checks that a member never follows the leader that its vote or freeze is against.
 func boundViolation(v *View) string {
 	c, f := &v.Store.Cluster, v.Local.Freeze
 	if !c.Leader.Present {
@@ -360,7 +361,7 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 	if v.Local.Freeze.Recorded {
 		against = max(against, v.Local.Freeze.LeaderRevision)
 	}
-	free := v.Own.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows nobody anyway
+	free := v.Own.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
 	if w.LeaderRevision == 0 && !free && against >= c.LeaderEpoch.ModRevision && (!c.Leader.Present || c.Leader.ModRevision == against) {
 		return "a vote is withdrawn without asking whether its leader still leads"
 	}
@@ -392,7 +393,7 @@ func handOverSyncViolation(v *View, h HandOver) string {
 		return "a hand-over with a sync key that is not the candidate's own"
 	}
 	sets := openSets(*h.Sync)
-	whole := func(s VoterSet) bool { // each of its voters holds everything
+	whole := func(s VoterSet) bool { // every voter of s has all commits
 		return !slices.ContainsFunc(s.Voters, func(o Voter) bool { return o.Name != v.Self.Name && o.Name != h.Candidate })
 	}
 	if len(sets) > 0 && !slices.ContainsFunc(sets, whole) {

@@ -6,25 +6,25 @@ import (
 	"time"
 )
 
-// LeaderHeartbeat is what this member's own questions to the leader came to. It is only kept in the
-// synchronous modes.
+// LeaderHeartbeat is the state of this member's heartbeats to the leader. It is maintained only in the synchronous
+// modes.
 type LeaderHeartbeat struct {
-	// Revision of the leader key whose holder is asked.
+	// Revision is the revision of the leader key whose holder is monitored.
 	Revision int64
-	// HeardAt is when the question was sent that its agent or its server last answered, or, before
-	// the first answer, when the asking began.
+	// LastResponseAt is the send time of the last heartbeat that the leader's agent or server responded to. Before the
+	// first response it is the start of monitoring.
 	HeardAt Instant
-	// Silent counts the questions in a row that neither agent nor server answered.
+	// Missed counts the consecutive heartbeats that neither the agent nor the server responded to.
 	Silent int
 }
 
-// Lost says that a leader has been silent for long enough to be voted against: for the silence, and for
-// several questions, because one lost packet is no dead node.
+// Lost reports whether the leader has been unresponsive long enough to vote against it: for the failover timeout, and
+// for several heartbeats, because one lost packet does not indicate a failed node.
 func (c LeaderHeartbeat) Lost(now Instant, silence time.Duration) bool {
 	return c.Revision != 0 && c.Silent >= lostAfter && now-c.HeardAt >= silence
 }
 
-// Ask begins to count anew when the holder of another leader key is asked; zero: nobody is.
+// Track resets the state when the monitored leader key changes. A zero revision stops monitoring.
 func (c *LeaderHeartbeat) Ask(revision int64, now Instant) {
 	if c.Revision == revision {
 		return
@@ -35,19 +35,19 @@ func (c *LeaderHeartbeat) Ask(revision int64, now Instant) {
 	}
 }
 
-// Answered takes up an answer to a question that was sent at a moment, however late it comes.
+// RecordResponse records a response, however late, to the heartbeat sent at the given time.
 func (c *LeaderHeartbeat) Answered(sent Instant) {
 	if sent >= c.HeardAt {
 		c.HeardAt, c.Silent = sent, 0
 	}
 }
 
-// Unanswered counts a question that neither agent nor server has answered in time.
+// RecordMiss records a heartbeat that neither the agent nor the server responded to in time.
 func (c *LeaderHeartbeat) Unanswered() { c.Silent++ }
 
-// WhomToAsk is the revision of the leader key whose holder a member asks whether it is there: of the present one, or for as long as
-// there is none of the last one asked, whose key vanished. Zero: nobody, where no takeover by votes is possible (votes false, or no
-// synchronous replication) or this member's word is not wanted.
+// HeartbeatTarget returns the revision of the leader key whose holder this member monitors: the current key or, during
+// a vacancy, the deleted key that it monitored last. It returns zero if a quorum failover is impossible (votes is false
+// or replication is asynchronous) or does not involve this member.
 func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
 	c := &s.Cluster
 	switch {
@@ -61,8 +61,8 @@ func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
 	return 0
 }
 
-// wants says that a member's word about the leader may be wanted: it is a voter, or some set is content with one vote, which another
-// member then has to confirm (docs/safety.md, hole 19).
+// involves reports whether a failover may depend on the named member's heartbeats: it is a voter, or some set has a
+// quorum of one, which a second member must confirm (docs/safety.md, hazard 19).
 func (e *QuorumConfig) wants(name string) bool {
 	return e != nil && slices.ContainsFunc(e.Sets, func(s VoterSet) bool {
 		return s.Quorum == 1 && len(s.Voters) > 0 || slices.ContainsFunc(s.Voters, func(v Voter) bool { return strings.EqualFold(v.Name, name) })

@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// A new leader epoch does not know at once which commits of the one before were acknowledged by whom. So what
-// it publishes asks for the old quorums as well, until its own set holds everything (docs/safety.md,
-// hole 3). Patroni's fields name nobody meanwhile.
+// A new leader does not initially know which standbys acknowledged the commits of the previous epoch. Its quorum
+// configuration therefore also requires the old quorums until its own set has all commits (docs/safety.md, hazard 3).
+// Patroni's fields list no standby during that time.
 
-// inheritedSync is the sync key with which this member takes over from the leader epoch before: the sets it
-// finds, which wait for nothing any more, and its own new one. Voters whose counted votes say as much as this member's hold
-// everything, too, so a quorum need not be larger than to have one of those in it.
+// inheritedSync returns the sync key with which this member succeeds the previous epoch: the existing sets, which
+// commits no longer wait for, and its own new set. Voters whose counted votes equal this member's also have all
+// commits, so a quorum only needs to be large enough to include one of them.
 func inheritedSync(v *View, votes []Vote) *SyncState {
 	e := v.Store.Cluster.Sync.QuorumConfig
 	if e == nil || v.Local.DataID == "" {
@@ -31,7 +31,7 @@ func inheritedSync(v *View, votes []Vote) *SyncState {
 	}}
 }
 
-// mayLack counts the voters of a set that have not voted with as much as the winner, who has the most.
+// mayLack counts the voters of s that did not vote with as much WAL as the winner, which has the most.
 func mayLack(s VoterSet, votes []Vote) int {
 	n := len(s.Voters)
 	for _, vote := range votes {
@@ -42,8 +42,8 @@ func mayLack(s VoterSet, votes []Vote) int {
 	return n
 }
 
-// ownSync is the sync key of a member that leads without knowing whom the leader epoch before waited for: until
-// it has a set of its own nobody else may lead.
+// leaderOnlySync returns the sync key of a leader that does not know which standbys the previous epoch waited for. No
+// other member may lead until it has established its own set.
 func ownSync(v *View) *SyncState {
 	s := &SyncState{Leader: v.Self.Name}
 	if v.Local.DataID != "" {
@@ -52,16 +52,16 @@ func ownSync(v *View) *SyncState {
 	return s
 }
 
-// nextSet is the set of a new leader epoch: the voters of the old one and its leader, without the new leader.
-// Commits wait for as many as before. A former leader that is lost is left out if the others are enough for that: while it is away
-// a takeover would need it.
+// nextSet returns the set of a new leader epoch: the previous voters and the former leader, without the new leader.
+// Commits wait for as many standbys as before. A lost former leader is omitted if the other voters suffice, because a
+// failover would otherwise need its vote while it is down.
 func nextSet(e *QuorumConfig, former Voter, leader string, lost bool) VoterSet {
 	byName := make(map[string]Voter)
 	wait := 1
 	if e != nil {
 		for _, s := range e.Sets {
 			for _, voter := range s.Voters {
-				byName[voter.Name] = voter // of two copies of one member the newer set names the newer
+				byName[voter.Name] = voter // if a member has two data IDs, the newer set has the newer one
 			}
 			wait = max(wait, s.Wait)
 		}
@@ -82,9 +82,8 @@ func nextSet(e *QuorumConfig, former Voter, leader string, lost bool) VoterSet {
 	return set
 }
 
-// handOverSync is the sync key with which the candidate is handed the leader key; nil leaves it. Both
-// the old leader and the candidate hold every commit then, so the vote of either of them covers all that
-// was acknowledged before.
+// handOverSync returns the sync key to write with a handover, or nil to leave it unchanged. The old leader and the
+// candidate both have every commit at that point, so a vote from either covers all earlier acknowledgments.
 func handOverSync(v *View, candidate string) *SyncState {
 	c := &v.Store.Cluster
 	m, _ := c.Member(candidate)
@@ -110,7 +109,8 @@ func handOverSync(v *View, candidate string) *SyncState {
 	return s
 }
 
-// settingOnceLeader is the setting that a voter would need if it came to lead by votes; zero: it is none.
+// settingOnceLeader returns the setting that this voter would need after winning a quorum failover, or the zero value
+// if it is not a voter.
 func settingOnceLeader(v *View) SyncSetting {
 	e, ok := v.votingQuorumConfig()
 	if !ok || !e.has(v.Self.Name, v.Local.DataID) {
@@ -120,7 +120,7 @@ func settingOnceLeader(v *View) SyncSetting {
 	return settingOf(nextSet(&e, former, v.Self.Name, true), v.Policy.Sync.Mode != SyncOn)
 }
 
-// mustPrepare says that a voter's server does not hold that setting yet.
+// mustPrepare reports whether a voter's server does not have settingOnceLeader yet.
 func mustPrepare(v *View) bool {
 	if !v.standby() || v.Own.Held() || !v.Local.Sync.Known {
 		return false
@@ -129,8 +129,8 @@ func mustPrepare(v *View) bool {
 	return want.Wait > 0 && !v.Local.Sync.Setting.Equal(want)
 }
 
-// setToWaitFor is the published set that a promoted leader's commits must reach; Wait zero: there is none.
-// A key that a Patroni wrote says nothing of how many commits wait for: as many as its quorum needs.
+// setToWaitFor returns the published set that a promoted leader's commits must reach; Wait is zero if there is none. A
+// key written by Patroni has no wait count, so it is derived from the quorum.
 func setToWaitFor(v *View) VoterSet {
 	s := v.Store.Cluster.Sync
 	if s.Leader != v.Self.Name {
@@ -151,8 +151,8 @@ func setToWaitFor(v *View) VoterSet {
 	return set
 }
 
-// settingTooWeak says that the setting in the server's files may acknowledge a commit that a takeover by
-// the published sets could miss.
+// settingTooWeak reports whether the setting in the server's files could acknowledge a commit that a failover under the
+// published sets would miss.
 func settingTooWeak(v *View) bool {
 	s := v.Store.Cluster.Sync
 	if !v.Local.Sync.Known || s.Leader != v.Self.Name {
@@ -170,8 +170,8 @@ func settingTooWeak(v *View) bool {
 	return len(sets) > 0 && (s.QuorumConfig != nil || len(sets[0].Voters) > 0)
 }
 
-// meets says that every choice of standbys that may release a commit has a voter in common with every
-// quorum of the set, the leader not counted.
+// intersects reports whether every choice of acknowledging standbys shares a voter with every quorum of set, not
+// counting the leader.
 func meets(s SyncSetting, set VoterSet, leader string) bool {
 	n, strangers := 0, 0
 	for _, voter := range set.Voters {
@@ -187,9 +187,9 @@ func meets(s SyncSetting, set VoterSet, leader string) bool {
 	return s.Wait > len(s.Names) || n-max(0, s.Wait-strangers) < set.Quorum
 }
 
-// SyncForPromotion is the setting of synchronous_standby_names that must stand before this member, which
-// holds the leader key, is promoted: that of the newest set it published. Where it published none, its
-// commits wait for any of the members that run, as in the steady state, until it has looked at them.
+// SyncForPromotion returns the synchronous_standby_names that must be applied before this member, which holds the
+// leader key, is promoted. That is the setting of its newest published set. If it has published none, commits wait for
+// any of the running members, as in the steady state, until the leader has observed its standbys.
 func SyncForPromotion(v View) SyncSetting { return v.syncForPromotion() }
 
 func (v *View) syncForPromotion() SyncSetting {
@@ -216,8 +216,9 @@ func (v *View) syncForPromotion() SyncSetting {
 	return SyncSetting{}
 }
 
-// MustStartWith is the setting that a server starts with as the primary whose files have another one, or none: commits must not wait for nobody while the
-// published quorum configuration says that they do. The zero value: it starts with what it has.
+// StartupSyncSetting returns the setting with which a primary must start if its files lack one: commits must wait for
+// standbys whenever the published quorum configuration assumes that they do. The zero value means that the current
+// setting stays.
 func MustStartWith(v *View, has SyncSetting) SyncSetting {
 	if has.Wait > 0 || v.Store.Cluster.Sync.Leader != v.Self.Name {
 		return SyncSetting{}
@@ -225,7 +226,7 @@ func MustStartWith(v *View, has SyncSetting) SyncSetting {
 	return PublishedSetting(v.Store.Cluster.Sync, v.Policy.Sync.Mode)
 }
 
-// PublishedSetting is the setting that belongs to the published sync key.
+// PublishedSetting returns the setting that corresponds to the published sync key.
 func PublishedSetting(s SyncState, mode SyncMode) SyncSetting {
 	out := SyncSetting{Any: mode != SyncOn}
 	switch {

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// JobKind names a long local piece of work. At most one runs at a time.
+// JobKind identifies a long-running local operation. At most one job runs at a time.
 type JobKind string
 
-// Kinds of jobs.
+// Job kinds.
 const (
 	JobNone      JobKind = ""
 	JobBootstrap JobKind = "bootstrap"
@@ -28,44 +28,44 @@ type Job struct {
 	Kind   JobKind
 	Since  Instant
 	Detail string
-	// Writable: the job starts or promotes a server that may become writable.
+	// Writable is true if the job starts or promotes a server that may become writable.
 	Writable   bool
 	Cancelling bool
-	// For is the leader revision that the job is about.
+	// For is the revision of the leader key that the job applies to.
 	For int64
 }
 
-// FailureClass sorts failures by what may be done about them. Only ClassData says that the
-// directory itself is bad; everything else must never lead to its removal.
+// FailureClass classifies failures by their possible remedy. Only ClassData indicates a bad data directory; no other
+// class may lead to its removal.
 type FailureClass string
 
 // Failure classes.
 const (
 	ClassNone     FailureClass = ""
-	ClassData     FailureClass = "data"     // the directory cannot be used: corrupt, history missing, WAL gone
-	ClassEnv      FailureClass = "env"      // port, disk, permission, missing binary, bad setting
-	ClassPeer     FailureClass = "peer"     // the other side: unreachable, busy, not ready
-	ClassRefused  FailureClass = "refused"  // a login, a right or an option is missing: trying again does not mend that
-	ClassStore    FailureClass = "store"    // the consensus store did not answer; it says nothing of the data
-	ClassCanceled FailureClass = "canceled" // called off
+	ClassData     FailureClass = "data"    // the directory is unusable: corrupt, or history or WAL is missing
+	ClassEnv      FailureClass = "env"     // port, disk, permission, missing binary, bad setting
+	ClassPeer     FailureClass = "peer"    // the other server is unreachable, busy or not ready
+	ClassRefused  FailureClass = "refused" // a login, privilege or option is missing; retrying does not help
+	ClassStore    FailureClass = "store"   // the store did not respond; implies nothing about the data
+	ClassCanceled FailureClass = "canceled"
 	ClassOther    FailureClass = "other"
 )
 
-// JobResult is the last outcome of a kind of job.
+// JobResult is the last result of one kind of job.
 type JobResult struct {
 	Kind     JobKind
 	At       Instant
-	Err      string // empty: it succeeded
+	Err      string // empty on success
 	Class    FailureClass
-	Failures int // in a row
-	// For is the leader revision that the job was about.
+	Failures int // consecutive failures
+	// For is the revision of the leader key that the job applied to.
 	For int64
 }
 
-// Result finds the last outcome of a kind of job.
+// Result returns the last result of the given kind of job.
 func (v *View) Result(kind JobKind) JobResult { return v.Results.of(kind) }
 
-// Results are the last outcomes, one of each kind of job, sorted by kind. They are never changed, only replaced.
+// Results holds the last result of each kind of job, sorted by kind. It is immutable; updates return a new slice.
 type Results []JobResult
 
 func (rs Results) of(kind JobKind) JobResult {
@@ -77,13 +77,13 @@ func (rs Results) of(kind JobKind) JobResult {
 	return JobResult{Kind: kind}
 }
 
-// failed says that a kind of job has failed since a moment, and was not called off.
+// failed reports whether a job of the given kind failed at or after since. Cancellation does not count.
 func (rs Results) failed(kind JobKind, since Instant) bool {
 	r := rs.of(kind)
 	return r.Err != "" && r.Class != ClassCanceled && r.At >= since
 }
 
-// With records an outcome.
+// With returns rs with r recorded.
 func (rs Results) With(r JobResult) Results {
 	i, found := slices.BinarySearchFunc(rs, r.Kind, func(o JobResult, kind JobKind) int { return cmp.Compare(o.Kind, kind) })
 	if r.Err != "" && found {
@@ -100,12 +100,12 @@ func (rs Results) With(r JobResult) Results {
 	return slices.Insert(next, i, r)
 }
 
-// Without forgets outcomes that say nothing any more, for instance after a fresh clone.
+// Without returns rs without the results of the given kinds, which become obsolete after a clone, for example.
 func (rs Results) Without(kinds ...JobKind) Results {
 	return slices.DeleteFunc(slices.Clone(rs), func(r JobResult) bool { return slices.Contains(kinds, r.Kind) })
 }
 
-// JobFor is the job that a long action is; none for an action that is none.
+// JobFor returns the job that executes act, or the zero Job if act is not long-running.
 func JobFor(v *View, act Action) Job {
 	job := Job{For: v.Store.Cluster.Leader.ModRevision}
 	switch act := act.(type) {
@@ -139,14 +139,14 @@ func JobFor(v *View, act Action) Job {
 	return job
 }
 
-// jobRuns says that a job runs that nobody has called off yet.
+// jobRuns reports whether a job is running and has not been canceled.
 func (v *View) jobRuns() bool { return v.Job.Kind != JobNone && !v.Job.Cancelling }
 
 func cancelledByStop(k JobKind) bool {
 	return k == JobClone || k == JobRewind || k == JobCompare || k == JobBootstrap
 }
 
-// cloneSourceReplaced says that a clone copies from the leader, and that another member leads by now.
+// cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.
 func cloneSourceReplaced(v *View) bool {
 	c := &v.Store.Cluster
 	return v.Job.Kind == JobClone && v.jobRuns() && v.Job.For != 0 && c.Leader.Present && c.Leader.ModRevision != v.Job.For &&

@@ -2,17 +2,17 @@ package election
 
 import "time"
 
-// Data that is there already becomes a standby cluster without a copy, if the remote cluster has all of it.
+// Existing data can form a standby cluster without a clone if the remote cluster has all of its WAL.
 
-// mayJoinRemote says that the remote cluster can be asked that.
+// mayJoinRemote reports whether the local data can be compared with the remote cluster for that purpose.
 func mayJoinRemote(v *View) bool {
 	l := &v.Local
 	return v.bootstrap(BootstrapNever) && v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && l.Data == DataCluster && l.SystemID != "" &&
 		(v.standby() || v.down()) && mayHaveMore(v) == ""
 }
 
-// mayHaveMore names a member that may have log which the remote cluster lacks, and would give it up to follow this one: one that was a primary, or
-// that is away and may have led since; empty: none.
+// mayHaveMore returns a member that may have WAL that the remote cluster lacks and would lose it by following this
+// member, or "". That is a former primary, or an absent member that may have led since.
 func mayHaveMore(v *View) string {
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]
@@ -23,46 +23,49 @@ func mayHaveMore(v *View) string {
 	return ledSince(v)
 }
 
-// Asked is what the remote cluster said when it was asked whether it has all of the data here.
+// RemoteComparison is the result of checking whether the remote cluster has all of the local WAL.
 type Asked struct {
-	At Instant // of the question; zero: it was not
-	Of string  // the ConnURL that was asked
-	// Parted: it went on without some of the data, which would be lost if this member followed it.
+	At Instant // time of the check; zero if none was made
+	Of string  // the ConnURL that was checked
+	// Diverged is true if the remote cluster continued without some of the local WAL, which would be lost by following
+	// it.
 	Parted bool
-	// Behind is how many bytes of WAL it lacks as a standby, which may get them yet.
+	// Behind is the number of WAL bytes that the remote cluster, as a standby, lacks but may still receive.
 	Behind uint64
-	Detail string // in words
+	Detail string // human-readable
 }
 
-// askPartedAgain is when it is asked again that went on without some of the data. Mostly a person decides by then.
+// divergedRecheckInterval is the interval between checks of a remote cluster that has diverged. An operator usually
+// intervenes before then.
 const askPartedAgain = 5 * Minute
 
-// askedRemote says that it was asked a moment ago.
+// remoteCheckFresh reports whether the comparison with the remote cluster is recent.
 func askedRemote(v *View) bool {
 	r := &v.Local.Remote
 	return r.At != 0 && (v.Now-r.At < compareAgain || r.Parted && v.Now-r.At < askPartedAgain)
 }
 
-// hasAllOfIt says that it has.
+// remoteHasAllWAL reports whether a recent comparison showed that the remote cluster has all of the local WAL.
 func hasAllOfIt(v *View) bool {
 	r := &v.Local.Remote
 	return mayJoinRemote(v) && askedRemote(v) && !r.Parted && r.Behind == 0
 }
 
-// remoteMayLack says that the data here were a primary's, and that the remote cluster of this standby cluster may have gone on without some of them.
+// remoteMayLack reports whether the local data is a former primary's and the remote cluster of this standby cluster may
+// have continued without some of its WAL.
 func remoteMayLack(v *View) bool {
 	l := &v.Local
 	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.Own.Held() && !(askedRemote(v) && !l.Remote.Parted) && !v.givenUp()
 }
 
-// givenUp says that what only such data have is given up: by a person, who knew of their timeline, or by a failover of this very cluster, which left
-// them behind.
+// lossAccepted reports whether WAL that exists only in the local data has been abandoned, either by an operator who
+// specified its timeline or by a failover within this cluster.
 func (v *View) givenUp() bool {
 	tl := v.Local.Timeline
 	return tl != 0 && (tl <= v.Policy.GivesUp || tl < clusterTimeline(&v.Store.Cluster))
 }
 
-// keepForRemote leaves such data as they are, and asks the remote cluster.
+// keepForRemote leaves a former primary's data untouched and compares it with the remote cluster.
 func keepForRemote(v *View) Plan {
 	why, r := "the data here were a primary's, and ", v.Result(JobCompare)
 	switch {
@@ -85,7 +88,7 @@ func keepForRemote(v *View) Plan {
 	return p.wake(time.Second)
 }
 
-// whyNotJoined says why the data here does not become a standby cluster, and what would change that.
+// joinRefusal returns the plan that explains why the local data cannot form a standby cluster, and how to resolve that.
 func whyNotJoined(v *View) Plan {
 	const instead = "an empty data directory, which gets a copy of the remote cluster; or a configuration without standby_cluster, for a cluster of its own"
 	why := "the data directory here was a primary's"

@@ -6,17 +6,18 @@ import (
 	"time"
 )
 
-// ReleasePatience is how long a member that stops tries to give the leader key up while the store does not answer. The key
-// goes with its lease then: nobody is served sooner by an agent that waits for that, and a machine may be about to go down.
+// ReleaseTimeout is how long a stopping member tries to release the leader key while the store is unresponsive. After
+// that the key expires with its lease. Waiting longer would not speed up the failover, and the machine may be shutting
+// down.
 const ReleasePatience = 3 * time.Second
 
-// signOffLoops is how many loop_waits a member that is about to stop its server waits for the primary
-// to leave it out of the synchronous set (row H-137).
+// signOffLoops is the number of loop_wait periods that a member waits, before it stops its server, for the primary to
+// remove it from the synchronous set (row H-137).
 const signOffLoops = 2
 
-// LeavingOn says that this standby's server is about to go down on purpose. Its member key then carries
-// the tag nosync, by which a primary, a Patroni too, takes it out of the synchronous set before
-// commits have to wait for it (row H-137).
+// Leaving reports whether this standby's server is about to be stopped deliberately. Its member key then carries the
+// nosync tag, so that the primary, whether pgha or Patroni, removes it from the synchronous set before commits block on
+// it (row H-137).
 func LeavingOn(v *View) bool {
 	if v.Own.Held() || v.Local.Role != RoleStandby {
 		return false
@@ -25,9 +26,9 @@ func LeavingOn(v *View) bool {
 	return v.Stopping || restart || v.Job.Kind == JobRestart
 }
 
-// signsOff says that the stop of this standby's server, asked for at an instant, still waits for the
-// primary to let it go. It never waits for a primary that cannot: one that is not there, that was not
-// heard of, or that has nobody else and must keep the set.
+// awaitsSyncRemoval reports whether a stop requested at the given time must still wait for the primary to remove this
+// standby from the synchronous set. It never waits for a primary that cannot do so: one that is absent, is not known to
+// be alive, or has no other standby and must keep the set.
 func (v *View) signsOff(asked Instant) bool {
 	c := &v.Store.Cluster
 	return LeavingOn(v) && !v.Policy.Pause && v.Store.Cluster.Sync.Active() && !v.Self.Tags.NoSync &&
@@ -38,7 +39,7 @@ func (v *View) signsOff(asked Instant) bool {
 
 func (v *View) signOffBound() time.Duration { return signOffLoops * v.Policy.LoopWait }
 
-// awaits says that commits may wait for a member, and that the leader could do without it.
+// canRemove reports whether commits may wait for the named member and the leader could remove it from the set.
 func (s SyncState) awaits(name string, strict bool) bool {
 	sets := [][]string{s.Standbys}
 	if s.QuorumConfig != nil {
@@ -53,7 +54,7 @@ func (s SyncState) awaits(name string, strict bool) bool {
 	return !alone && slices.ContainsFunc(sets, named)
 }
 
-// signOff is the plan while that wait lasts.
+// waitForSyncRemoval returns the plan while awaitsSyncRemoval holds.
 func (v *View) signOff(what string, asked Instant) Plan {
 	return Plan{
 		Reason: what + ": the primary takes this member out of the synchronous set first",

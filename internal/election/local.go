@@ -2,175 +2,182 @@ package election
 
 import "slices"
 
-// DataState says what the data directory holds.
+// DataState classifies the content of the data directory.
 type DataState uint8
 
-// States of the data directory. Only DataEmpty and DataPartial may be filled without asking what
-// would be lost.
+// Data directory states. Only DataEmpty and DataPartial may be overwritten without checking for data loss.
 const (
 	DataUnknown    DataState = iota
 	DataEmpty                // missing or empty
 	DataCluster              // a PostgreSQL cluster
-	DataPartial              // an unfinished clone or rewind of our own, never to be started
-	DataForeign              // files that are no PostgreSQL cluster
-	DataUnreadable           // it is there, but cannot be read
+	DataPartial              // an unfinished clone or rewind by pgha; must never be started
+	DataForeign              // files that are not a PostgreSQL cluster
+	DataUnreadable           // exists but cannot be read
 )
 
-// ServerState says what the local postmaster does.
+// ServerState is the state of the local PostgreSQL server.
 type ServerState uint8
 
-// Server states. ServerDown means that no process of the server is left, not that its postmaster
-// is dead (docs/safety.md, hole 7).
+// Server states. ServerDown means that no server process is left, which is more than the exit of the postmaster
+// (docs/safety.md, hazard 7).
 const (
 	ServerUnknown  ServerState = iota
-	ServerDown                 // proven: no process left
-	ServerDying                // the postmaster is gone or going, processes may be left
+	ServerDown                 // proven to have no process left
+	ServerDying                // the postmaster has exited or is exiting; other processes may remain
 	ServerStarting             // does not accept connections yet
-	ServerRunning              // answers
-	ServerSilent               // there is a postmaster that does not answer
+	ServerRunning              // responds to queries
+	ServerSilent               // the postmaster exists but does not respond
 )
 
-// Divergence is how the local history stands to the leader's.
+// Divergence is the relation of the local timeline history to the leader's.
 type Divergence uint8
 
-// Outcomes of comparing histories.
+// Results of a history comparison.
 const (
 	DivergenceUnknown    Divergence = iota
-	DivergenceNone                  // can stream as it is
-	DivergenceRewind                // went its own way; pg_rewind can bring it back
-	DivergenceClone                 // cannot be brought back: equal timeline number, other history, or WAL gone
-	DivergenceWrongOwner            // another system identifier
+	DivergenceNone                  // can stream without changes
+	DivergenceRewind                // diverged; pg_rewind can repair it
+	DivergenceClone                 // needs a clone: same timeline ID with another history, or WAL was removed
+	DivergenceWrongOwner            // different system identifier
 )
 
-// Local is the own server and its directory.
+// Local is the observed state of the local server and its data directory.
 type Local struct {
 	Data       DataState
-	DataDetail string // in words, for reasons
-	// OfCluster: what is unfinished here (DataPartial) was to be a copy of a cluster, which thus exists somewhere.
+	DataDetail string // human-readable detail for reasons
+	// OfCluster is true if the unfinished data (DataPartial) is a clone, which implies that the cluster exists
+	// elsewhere.
 	OfCluster bool
-	// NewCluster: it was to be a new cluster. Neither is true of data that were being removed.
+	// NewCluster is true if the unfinished data is a new cluster. Both are false after an interrupted removal.
 	NewCluster bool
-	// Members are the others with data that were there when this member last saw somebody lead; nil: not known.
+	// Members lists the other members that had data when this member last observed a leader. It is nil if unknown.
 	Members  []string
 	SystemID string
 
-	// At is when all this was observed.
+	// At is the time of the observation.
 	At     Instant
 	Server ServerState
-	Since  Instant // in this server state since
+	Since  Instant // when the server entered this state
 	Role   Role
-	// Signal: standby.signal is there, so a start would be a standby's.
+	// Signal is true if standby.signal exists, so that the server would start as a standby.
 	Signal bool
-	// CleanShutdown: pg_control says "shut down" (Yes) or anything else (No).
+	// CleanShutdown is Yes if the state in pg_control is "shut down", and No for any other state.
 	CleanShutdown Tristate
 	Timeline      Timeline
-	// LSN: a primary's flush position, a standby's max(received, replayed), or for a server that
-	// is down what pg_control names.
+	// LSN is the flush position of a primary, max(received, replayed) of a standby, or the position in pg_control if
+	// the server is down.
 	LSN LSN
-	// PromotedFree: this server was seen to become a primary while nobody led.
+	// PromotedWithoutLeader is true if the server was observed to become a primary while there was no leader.
 	PromotedFree bool
-	// LogEnd is where the log on disk ends, while the server is down, starting, or a standby that reads it; zero: not known.
+	// WALEnd is the end of the WAL on disk while the server is down, starting, or replaying local WAL as a standby. It
+	// is zero if unknown.
 	LogEnd LSN
-	// Upstream is the member that the written configuration follows; empty: none.
+	// Upstream is the member that the configuration files point to, or empty.
 	Upstream        string
 	UpstreamConnURL string
 	Streaming       bool
-	// StreamingLostAt is when streaming was last seen to end, zero while it runs or never ran.
+	// StreamingLostAt is when streaming was last observed to stop. It is zero while streaming and if streaming never
+	// started.
 	StreamingLostAt Instant
-	// Divergence against the leader key of revision DivergenceFor, as it was found at DivergedAt.
+	// Divergence is the result of the comparison made at DivergedAt with the holder of leader key revision
+	// DivergenceFor.
 	Divergence       Divergence
 	DivergedAt       Instant
 	DivergenceFor    int64
 	DivergenceDetail string
 	LostBytes        uint64
-	// Remote is how the data here stand to those of the remote cluster, where this member has asked.
+	// Remote is the result of the comparison with the remote cluster, if one was made.
 	Remote Asked
-	// Walsenders are the standbys connected to this primary, by application name.
+	// Walsenders lists the standbys connected to this primary, by application name.
 	Walsenders []Walsender
-	// Strangers are members whose name somebody else has, and whom the server cannot tell from him: he may confirm commits for them.
+	// AmbiguousNames lists members whose name is also used by an unknown standby that PostgreSQL cannot distinguish
+	// from them. That standby could acknowledge commits in their place.
 	Strangers []string
-	// Streamed says when each standby was last seen streaming from this primary, sorted by name.
-	// Names that went stay in it.
+	// Streamed records when each standby was last observed streaming from this primary, sorted by name. Disconnected
+	// standbys stay in the list.
 	Streamed []Streamed
-	// PendingRestart: settings have changed that the server takes over at its next start only.
+	// PendingRestart is true if a changed parameter takes effect only after a restart.
 	PendingRestart bool
-	// Outgrown names the settings for which PostgreSQL has paused the replay of this standby: the primary has larger ones, and
-	// only a restart enlarges them here.
+	// InsufficientSettings names the parameters for which PostgreSQL has paused recovery on this standby. Their values
+	// are higher on the primary, and raising them requires a restart.
 	Outgrown string
-	// ConfigRev is the revision of the dynamic configuration that is written to the files.
+	// ConfigRev is the revision of the dynamic configuration that was last written to the files.
 	ConfigRev int64
-	// Slots are the replication slots, by name; never changed.
+	// Slots lists the replication slots, sorted by name. The slice is immutable.
 	Slots      []Slot
 	SlotsKnown bool
-	// SlotsMade are those here that were made because the configuration asked for them, by whomever (SlotsFound).
+	// SlotsCreated names the local slots that exist because the configuration requested them, regardless of which
+	// program created them (see SlotsToAdopt).
 	SlotsMade []string
-	// SlotsMissed are those that the leader before this one had, and this one lacks.
+	// SlotsMissed names the slots that the previous leader had and this one lacks.
 	SlotsMissed []string
-	// SlotsMovedAt is when slots were last moved on.
+	// SlotsAdvancedAt is when slots were last advanced.
 	SlotsMovedAt Instant
-	// Redo is where the log begins that a server keeps in any case: at the last checkpoint.
+	// Redo is the redo point of the last checkpoint. The server always retains WAL from there on.
 	Redo LSN
-	// SlotsMoved: what a leader has published of its slots is not how they are.
+	// SlotsMoved is true if the leader's slots differ from their published state.
 	SlotsMoved bool
-	// SlotsLackSince is when this standby was first seen without a logical slot that its next start would bring; zero: it lacks none.
+	// SlotsMissingSince is when this standby was first observed to lack a logical slot that a restart would create. It
+	// is zero if none is missing.
 	SlotsLackSince Instant
-	// RestoringSince is when the first look in a row found a restore_command running; zero: the last look found none.
+	// RestoringSince is the time of the first of the consecutive observations that found restore_command running. It is
+	// zero if the last observation found none.
 	RestoringSince Instant
-	// DataID names this copy of the data: it is random and replaced by each clone and rewind.
+	// DataID identifies this instance of the data. It is random, and every clone and rewind replaces it.
 	DataID string
-	// Sync is the state of synchronous replication of the own primary.
+	// Sync is the state of synchronous replication on the local server.
 	Sync LocalSync
-	// Freeze is what this member did to its server in order to vote.
+	// Freeze is the local state of this member's freeze and vote.
 	Freeze Freeze
-	// PromotedCheckpoint: Yes when pg_control shows the running timeline (row D-32). On a standby that takes a restartpoint.
+	// PromotedCheckpoint is Yes once pg_control shows the current timeline (row D-32). On a standby this requires a
+	// restartpoint.
 	PromotedCheckpoint Tristate
 }
 
-// Walsender is one standby as the primary sees it.
+// Walsender describes one standby from the primary's point of view.
 type Walsender struct {
 	Name  string
 	State string
-	LSN   LSN // flushed there
-	// Applied is what it has replayed, if commits wait for that (row H-130); else zero.
+	LSN   LSN // flush position of the standby
+	// Applied is the standby's replay position if commits wait for replay (row H-130), and zero otherwise.
 	Applied LSN
-	// SyncState is the server's word: async, potential, sync or quorum.
+	// SyncState is pg_stat_replication.sync_state: async, potential, sync or quorum.
 	SyncState string
 }
 
-// Streamed is when a standby was last seen streaming.
+// Streamed records when a standby was last observed streaming.
 type Streamed struct {
 	Name string
 	At   Instant
 }
 
-// LocalSync is synchronous_standby_names as this server has it.
+// LocalSync is the state of synchronous_standby_names on the local server.
 type LocalSync struct {
 	Known bool
-	// Setting that the files hold and the server was told to load.
+	// Setting is the value in the configuration files, for which a reload was requested.
 	Setting SyncSetting
-	// Foreign: the server's value is not one that pgha wrote.
+	// Foreign is true if the server's value was not written by pgha.
 	Foreign bool
-	// InForce: the present setting is proven to be what backends and walsenders go by
-	// (docs/safety.md, hole 13). Barrier is the end of the log that was read after that: commits that did
-	// not wait by this setting lie before it.
+	// Applied is true once backends and walsenders are proven to use Setting (docs/safety.md, hazard 13). Barrier is
+	// the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
 	InForce bool
 	Barrier LSN
-	// Copies are the members named in the setting with the DataID that each had published when the
-	// barrier was read: what a name acknowledged before that may have been another copy. Nil: not known.
+	// DataIDs lists the members named in Setting with the data ID that each had published when Barrier was read.
+	// Earlier acknowledgments under the same name may have come from other data. It is nil if unknown.
 	Copies []Voter
 }
 
-// SyncSetting is the content of synchronous_standby_names. The zero value waits for nobody.
+// SyncSetting is a parsed value of synchronous_standby_names. The zero value waits for no standby.
 type SyncSetting struct {
-	// Any: any Wait of the names; otherwise the first Wait of them.
+	// Any selects ANY Wait of Names instead of FIRST Wait.
 	Any   bool
 	Wait  int
 	Names []string // sorted
 }
 
-// After makes this look at the server, which was begun at a moment, the next one after another: what lasts keeps the moment when it
-// began, and what was found out by other means stays. followedAt is when the files were last pointed at another source, led says that
-// somebody leads. The other was not begun later.
+// After links this observation, started at the time at, to the previous one, which must not have started later. It
+// carries over the start times of conditions that persist, and results obtained by other means. followedAt is when the
+// upstream in the files last changed; led is true if there is a leader.
 func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	l.At, l.Since = at, before.Since
 	if l.Server != before.Server {
@@ -190,12 +197,12 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	l.DivergenceDetail, l.LostBytes = before.DivergenceDetail, before.LostBytes
 	l.Remote = before.Remote
 	if l.Streaming && led {
-		l.Divergence = DivergenceUnknown // a stream is the better answer
+		l.Divergence = DivergenceUnknown // streaming supersedes the comparison
 	}
 }
 
-// Settling says that something is about to change that nobody reports, so that the next look should follow soon.
-// fromArchive: this member never streams.
+// Settling reports whether the state is about to change without a notification, so that the next observation should
+// follow soon. fromArchive is true if this member never streams.
 func (l *Local) Settling(led, fromArchive bool) bool {
 	switch l.Server {
 	case ServerStarting, ServerDying, ServerSilent:
@@ -207,14 +214,14 @@ func (l *Local) Settling(led, fromArchive bool) bool {
 	}
 }
 
-// SyncSettling is Settling for a primary that manages its synchronous standbys: enough of them are there, and the barrier is not
-// behind them yet.
+// SyncSettling is like Settling for a primary that manages synchronous standbys: enough of them are connected, but they
+// have not flushed up to the barrier yet.
 func (l *Local) SyncSettling() bool {
 	s := &l.Sync
 	return !s.Known || s.InForce && l.confirmed(1) >= s.Setting.Wait && l.confirmed(s.Barrier) < s.Setting.Wait
 }
 
-// confirmed counts the standbys of the setting in force that have made the log durable up to a position.
+// confirmed counts the standbys in the applied setting that have flushed WAL up to lsn.
 func (l *Local) confirmed(lsn LSN) int {
 	n := 0
 	for i := range l.Walsenders {
@@ -236,8 +243,8 @@ func (l *Local) streams() int {
 	return n
 }
 
-// Differs says whether a decision could come out otherwise than after another look. Positions move all the time and are read at the
-// heartbeat.
+// Differs reports whether the two observations could lead to different decisions. It ignores WAL positions, which
+// change constantly and are read by the periodic decision.
 func (l *Local) Differs(b *Local) bool {
 	s, t := &l.Sync, &b.Sync
 	return l.Data != b.Data || l.Server != b.Server || l.Role != b.Role || l.Timeline != b.Timeline ||
@@ -249,23 +256,24 @@ func (l *Local) Differs(b *Local) bool {
 		l.confirmed(s.Barrier) != b.confirmed(t.Barrier)
 }
 
-// down says that no process of the server is left.
+// down reports whether no server process is left.
 func (v *View) down() bool { return v.Local.Server == ServerDown }
 
-// primary says that the server runs and is a primary.
+// primary reports whether the server is running as a primary.
 func (v *View) primary() bool { return v.Local.Server == ServerRunning && v.Local.Role == RolePrimary }
 
-// standby says that the server runs and is a standby.
+// standby reports whether the server is running as a standby.
 func (v *View) standby() bool { return v.Local.Server == ServerRunning && v.Local.Role == RoleStandby }
 
-// writable says that the server is a primary, or is on its way to be one. A promotion under way ends whenever it
-// likes, and on the timeline that was reserved when it began: in a later leader epoch that number would be another's.
+// writable reports whether the server is a primary or is becoming one. A promotion in progress can complete at any
+// time, on the timeline reserved when it started; in a later leader epoch that timeline ID would belong to another
+// member.
 func (v *View) writable() bool {
 	return v.Fencer.Promoted && v.standby() || v.Local.Role == RolePrimary && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent ||
 		v.Local.Server == ServerStarting && !v.Local.Signal)
 }
 
-// knownStandby says that the server, whatever it does at the moment, is no primary.
+// knownStandby reports whether the server, in any state, is known not to be a primary.
 func (v *View) knownStandby() bool {
 	return v.Local.Role == RoleStandby || v.Local.Role == RoleUnknown && v.Local.Signal
 }

@@ -6,19 +6,18 @@ import (
 	"strings"
 )
 
-// LSN is a position in the write-ahead log, in bytes since the log began.
-// Positions compare only within one timeline history.
+// LSN is a byte position in the write-ahead log. Positions are comparable only within one timeline history.
 type LSN uint64
 
-// String writes the position the way PostgreSQL does: two hexadecimal halves.
+// String formats the position in PostgreSQL's X/X notation.
 func (l LSN) String() string {
 	return fmt.Sprintf("%X/%X", uint32(l>>32), uint32(l))
 }
 
-// Behind is how many bytes own lacks of the leader's position; zero if it is as far, or further.
+// Behind returns the number of bytes by which own trails leader, or zero if it does not.
 func Behind(leader, own LSN) uint64 { return uint64(leader - min(leader, own)) }
 
-// ParseLSN reads the "X/X" form that PostgreSQL prints.
+// ParseLSN parses PostgreSQL's X/X notation.
 func ParseLSN(s string) (LSN, error) {
 	hi, lo, ok := strings.Cut(s, "/")
 	if !ok {
@@ -35,22 +34,22 @@ func ParseLSN(s string) (LSN, error) {
 	return LSN(h<<32 | l), nil
 }
 
-// Timeline numbers one branch of the write-ahead log. Zero means unknown.
+// Timeline is a PostgreSQL timeline ID. Zero means unknown.
 type Timeline uint32
 
-// HistoryEntry is one ancestor of a timeline: it was left at Switch.
+// HistoryEntry is an ancestor timeline and the position at which its child branched off.
 type HistoryEntry struct {
 	Timeline Timeline
 	Switch   LSN
-	Reason   string // for people
+	Reason   string // informational
 }
 
-// History lists the ancestors of a timeline, oldest first, without the timeline itself.
-// Two servers are on the same history only if the whole list is equal: two nodes that were
-// promoted apart can both have made "timeline 2" (docs/safety.md, hole 10).
+// History lists the ancestors of a timeline, oldest first, excluding the timeline itself. Two servers share a history
+// only if the whole list is equal, because two independently promoted servers can both create timeline 2
+// (docs/safety.md, hazard 10).
 type History []HistoryEntry
 
-// SameBranch says whether two histories agree entry by entry.
+// SameBranch reports whether two histories have the same timelines and switch points.
 func (h History) SameBranch(other History) bool {
 	if len(h) != len(other) {
 		return false

@@ -5,20 +5,21 @@ import (
 	"time"
 )
 
-// Does a leader whose server does not serve make way for another member?
+// This file decides when a leader whose server is unavailable releases the leader key to another member.
 
-// startAttempts is how often a leader tries to start its own server again before it lets others in.
+// startAttempts is the number of times that a leader tries to start its server before it releases the key.
 const startAttempts = 3
 
-// candidatePatience is how long a candidate that does not answer, or must not lead, is asked again. What it says
-// may be older than the request.
+// candidateTimeout is how long an unresponsive or ineligible candidate is probed again. Its status may predate the
+// request.
 const candidatePatience = 3 * time.Second
 
-// makeWay stops a standby that holds the leader key and is not to lead. It was never writable, so an immediate stop loses nothing; a clean
-// one may take its minute, above all where replay stands still, and there is no primary for as long.
+// stopAndRelease stops a standby that holds the leader key but will not lead. The server was never writable, so an
+// immediate shutdown loses nothing. A clean shutdown can take a minute, especially if replay is stalled, and the
+// cluster would have no primary for that time.
 func makeWay() StopServer { return StopServer{ReleaseAfter: true} }
 
-// promote makes a standby the primary, or another member the leader where that fails.
+// promote promotes the standby, or releases the key if promotion has failed.
 func promote(v *View) Plan {
 	if r := v.Result(JobPromote); r.Err != "" && r.For == v.Own.Revision && (r.Failures >= startAttempts || r.Class == ClassRefused) {
 		return trouble("promotion failed: "+r.Err, "", makeWay())
@@ -26,16 +27,16 @@ func promote(v *View) Plan {
 	return do("this member holds the leader key", Promote{Sync: v.syncForPromotion()})
 }
 
-// WithoutArchive says that the server starts without restore_command before it is promoted again. PostgreSQL asks the archive for the last
-// segment once more in a promotion, and gives up if that is damaged: a primary that crashed while it archived leaves half of it.
-// What the archive had is in the own log by then.
+// WithoutArchive reports whether the server must start without restore_command before promotion is retried. During
+// promotion PostgreSQL fetches the last segment from the archive again and fails if it is damaged, as after a primary
+// crashed while archiving it. The server has already restored the rest of the archive by then.
 func WithoutArchive(v *View) bool {
 	r := v.Result(JobPromote)
 	return v.Own.Held() && r.Err != "" && r.For == v.Own.Revision
 }
 
-// votersRun says that members which look well reach the quorum of every published set, and that one of
-// them may lead.
+// votersRun reports whether the members that appear healthy reach the quorum of every published set, and at least one
+// of them may lead.
 func votersRun(v *View) bool {
 	sets, mine := v.published()
 	if !mine || len(sets) == 0 || v.Policy.Sync.TimeOnly {
@@ -58,15 +59,15 @@ func votersRun(v *View) bool {
 	return able
 }
 
-// reservationUsed says that the server is on the timeline that the present leader epoch, its own, reserved, or on a
-// newer one: its next promotion would make a number that nobody reserved.
+// reservationUsed reports whether the server is already on the timeline reserved by this member's current epoch, or on
+// a newer one. Another promotion would create an unreserved timeline ID.
 func reservationUsed(v *View) bool {
 	r := v.Store.Cluster.LeaderEpoch
 	return r.Holder == v.Self.Name && r.ModRevision == v.Own.Revision && v.Local.Timeline != 0 && v.Local.Timeline >= r.NextTimeline
 }
 
-// mustStartAsStandby says that a leader's server is down and must not start straight as a primary: it would make a new timeline by
-// itself, or acknowledge commits that a takeover could miss.
+// mustStartAsStandby reports whether a leader's server is down and must not start directly as a primary, because it
+// would create a new timeline on its own or acknowledge commits that a failover could miss.
 func mustStartAsStandby(v *View) bool { return v.down() && (v.Local.Signal || settingTooWeak(v)) }
 
 func startHopeless(v *View) bool {
@@ -79,8 +80,8 @@ func startsTooLong(v *View) bool {
 	return v.Local.Server == ServerStarting && most > 0 && v.Now-v.Local.Since > most
 }
 
-// anotherCouldLead says that some other member looks able to lead, by what it published. settled: nobody has written for minutes, so that the
-// positions tell who is too far behind.
+// anotherCouldLead reports whether another member appears eligible according to its published state. settled is true if
+// there have been no writes for minutes, so that the published positions show which members lag too far.
 func (v *View) anotherCouldLead(settled bool) bool {
 	c := &v.Store.Cluster
 	for _, m := range c.Members {
@@ -93,14 +94,14 @@ func (v *View) anotherCouldLead(settled bool) bool {
 	return false
 }
 
-// unready says that the server neither serves nor is down: it hangs, or it recovers.
+// unready reports whether the server is neither available nor down, that is, unresponsive or in recovery.
 func (v *View) unready() bool {
 	return v.Local.Server == ServerSilent || v.Local.Server == ServerStarting
 }
 
-// askedToGo says that a due request wants another leader than this one, whose server is not ready, and that it
-// is worth no more waiting. A switchover promises good order: where that is out of reach it waits for the server,
-// unless the voters of a synchronous cluster can see to it that nothing is lost.
+// failoverDue reports whether a due request calls for replacing this leader, whose server is not ready, without further
+// waiting. A switchover must not lose data, so it waits for the server unless the voters of a synchronous cluster can
+// guarantee that.
 func (v *View) askedToGo() bool {
 	f := v.Store.Cluster.Failover
 	if !v.unready() || f.IsZero() || v.requestDone() || v.untilScheduled() > 0 {
@@ -109,13 +110,13 @@ func (v *View) askedToGo() bool {
 	return !f.IsSwitchover() || votersDecide(v) || v.Local.Server == ServerSilent && v.askedFor() > switchoverTime
 }
 
-// ordered says that an operator asked for something that a server which is not ready is no reason against.
+// operatorOverride reports whether an operator's request applies even though the server is not ready.
 func (v *View) ordered() bool {
 	_, restart := v.command(CommandRestart)
 	return v.askedToGo() || restart && v.Local.Server == ServerSilent && v.Local.Role == RolePrimary
 }
 
-// votersDecide says that this leader's voters will elect one that holds every commit, once its server is down.
+// votersDecide reports whether this leader's voters will elect a member that has every commit once its server is down.
 func votersDecide(v *View) bool {
 	return v.Store.Cluster.Sync.Active() && !v.Policy.Pause && votersRun(v)
 }
@@ -127,8 +128,8 @@ func unreadyWords(v *View) string {
 	return "has not answered for " + ago(v.Now-v.Local.Since)
 }
 
-// goRefusal says why a leader whose server is not ready does not make way; empty: it does, or its candidate has
-// yet to be heard.
+// failoverRefusal returns the reason why a leader whose server is not ready refuses the request. It returns "" if it
+// accepts, or if the candidate has not responded yet.
 func goRefusal(v *View) string {
 	f := v.Store.Cluster.Failover
 	if why := misplaced(v); why != "" {
@@ -154,7 +155,7 @@ func goRefusal(v *View) string {
 	return ""
 }
 
-// askCandidate asks the members again and again what they say of themselves.
+// probeCandidate probes the members repeatedly until the candidate's status is known.
 func askCandidate(v *View) Plan {
 	p := trouble("asking "+v.Store.Cluster.Failover.Candidate+" whether it may lead", "its answer").wake(raceRetry)
 	if !probing(v) && (!candidateHeard(v) || v.Now-v.Probes.DoneAt > raceRetry/2) {
@@ -163,13 +164,13 @@ func askCandidate(v *View) Plan {
 	return p
 }
 
-// candidateHeard says that the members were asked since the request was made, a moment ago.
+// candidateProbed reports whether a recent probe started after the request was made.
 func candidateHeard(v *View) bool {
 	p := v.Probes
 	return p.DoneAt != 0 && !probing(v) && p.StartedAt >= v.Store.FailoverAt && v.Now-p.DoneAt <= probeFresh
 }
 
-// candidateUnfit says why the candidate would not take over, by its own answer; empty: it would.
+// candidateUnfit returns the reason why the candidate would not take over, according to its response, or "".
 func candidateUnfit(v *View) string {
 	name := v.Store.Cluster.Failover.Candidate
 	switch a, ok := v.Probes.Answer(name); {

@@ -2,22 +2,22 @@ package election
 
 import "time"
 
-// Instant is a reading of the local CLOCK_BOOTTIME, as time since boot. It never jumps when
-// somebody sets the wall clock, and means nothing on another machine.
+// Instant is a reading of the local CLOCK_BOOTTIME, as time since boot. It is unaffected by changes to the wall clock
+// and is meaningless on another machine.
 type Instant = time.Duration
 
-// Tristate is a fact that may not be known. Its zero value is Unknown, so that a probe that
-// failed, or was never made, cannot read as an answer.
+// Tristate is a boolean that may be unknown. The zero value is Unknown, so a failed or skipped probe cannot be mistaken
+// for a result.
 type Tristate uint8
 
-// The three answers.
+// Tristate values.
 const (
 	Unknown Tristate = iota
 	No
 	Yes
 )
 
-// KnownBool turns a fact that was really observed into a Tristate.
+// KnownBool converts an observed boolean to a Tristate.
 func KnownBool(b bool) Tristate {
 	if b {
 		return Yes
@@ -25,10 +25,10 @@ func KnownBool(b bool) Tristate {
 	return No
 }
 
-// Role is what a PostgreSQL server does, as it says itself.
+// Role is the role that a PostgreSQL server reports.
 type Role uint8
 
-// Roles. RolePrimary means "not in recovery"; it says nothing about the leader key.
+// Roles. RolePrimary means "not in recovery" and implies nothing about the leader key.
 const (
 	RoleUnknown Role = iota
 	RolePrimary
@@ -46,19 +46,19 @@ func (r Role) String() string {
 	}
 }
 
-// Tags are the settings of one member that the others must know (rows C-129 to C-138).
+// Tags are the per-member settings that other members need (rows C-129 to C-138).
 type Tags struct {
-	NoFailover       bool   // never a leader
-	FailoverPriority int    // default 1; among equals the higher one leads
-	NoLoadBalance    bool   // /replica answers 503
-	NoSync           bool   // never a synchronous standby
+	NoFailover       bool   // never becomes the leader
+	FailoverPriority int    // default 1; the higher value wins a tie
+	NoLoadBalance    bool   // /replica returns 503
+	NoSync           bool   // never becomes a synchronous standby
 	SyncPriority     int    // default 1
 	NoStream         bool   // replicates from the archive only
 	CloneFrom        bool   // preferred source of pg_basebackup
 	ReplicateFrom    string // name of another member, for cascading
 }
 
-// MemberState is the word of rows D-28 for what a member's server is doing.
+// MemberState is the published state of a member's server (row D-28).
 type MemberState string
 
 // The states that pgha publishes.
@@ -81,7 +81,8 @@ const (
 	StateCrashed       MemberState = "crashed"
 )
 
-// StateWord is the state to publish. doing is what a job says that it makes the server do; empty: it goes by the look at the server.
+// PublishedState returns the state to publish. doing is the state set by the running job; if it is empty, the state is
+// derived from the observation.
 func (p *Policy) StateWord(doing MemberState, l *Local, results Results) MemberState {
 	if doing != "" {
 		return doing
@@ -114,7 +115,7 @@ func (p *Policy) StateWord(doing MemberState, l *Local, results Results) MemberS
 				return StateInitFailed
 			}
 		}
-		if l.Data == DataCluster && l.CleanShutdown == No && !p.Pause { // in a pause it stays down, and nobody need look into it
+		if l.Data == DataCluster && l.CleanShutdown == No && !p.Pause { // while paused it stays down, which needs no attention
 			return StateCrashed
 		}
 		return StateStopped
@@ -123,7 +124,7 @@ func (p *Policy) StateWord(doing MemberState, l *Local, results Results) MemberS
 	return StateUnknown
 }
 
-// ByMethod is the word of a member whose bootstrap.method is not initdb.
+// ByMethod maps s to the state of a member whose bootstrap.method is not initdb.
 func (s MemberState) ByMethod(l *Local) MemberState {
 	switch {
 	case s == StateInitFailed:
@@ -138,7 +139,7 @@ func (s MemberState) ByMethod(l *Local) MemberState {
 
 const roleStandbyLeader = "standby_leader"
 
-// PublishedRole is the role to publish (row D-29). leads: this member holds the leader key.
+// PublishedRole returns the role to publish (row D-29). leads is true if this member holds the leader key.
 func (p *Policy) PublishedRole(l *Local, leads bool) string {
 	if role := l.RoleWord(); role != RoleStandby.String() || !leads || !p.StandbyCluster {
 		return role
@@ -146,7 +147,7 @@ func (p *Policy) PublishedRole(l *Local, leads bool) string {
 	return roleStandbyLeader
 }
 
-// RoleWord is the role of the server as such.
+// RoleName returns the role of the server, regardless of the leader key.
 func (l *Local) RoleWord() string {
 	switch {
 	case l.Server == ServerRunning || l.Server == ServerSilent:
@@ -160,10 +161,10 @@ func (l *Local) RoleWord() string {
 	}
 }
 
-// Member is what one agent last published about itself in members/<name> (rows D-25 to D-44).
+// Member is the state that an agent last published in members/<name> (rows D-25 to D-44).
 type Member struct {
 	Name             string
-	ConnURL          string // postgres://host:port/database, no credentials
+	ConnURL          string // postgres://host:port/database, without credentials
 	APIURL           string // http(s)://host:port/patroni
 	State            MemberState
 	Role             string // as published: primary, replica, standby_leader, demoted, promoted, uninitialized
@@ -173,40 +174,43 @@ type Member struct {
 	ReplayLSN        LSN
 	ReplicationState string
 	Tags             Tags
-	Version          string // the Patroni-compatible number
-	// PghaVersion is empty for a real Patroni: such a member neither freezes nor offers a lease.
+	Version          string // the Patroni-compatible version
+	// PghaVersion is empty for a Patroni member, which neither freezes nor offers a lease.
 	PghaVersion string
-	// DownTimeline is that of the data while the server is down; zero: not known.
+	// DownTimeline is the timeline of the data while the server is down, or zero if unknown.
 	DownTimeline Timeline
-	// Incarnation changes with each start of the agent process.
+	// Incarnation changes each time the agent process starts.
 	Incarnation string
-	// DataID names the member's copy of the data; empty: not known.
+	// DataID identifies the member's instance of the data. It is empty if unknown.
 	DataID string
-	// CheckpointAfterPromote is No while the server, freshly promoted, has not yet written a
-	// checkpoint on its new timeline (row D-32): pg_rewind from it would see the old one.
+	// CheckpointAfterPromote is No until a newly promoted server has written a checkpoint on its new timeline (row
+	// D-32). Until then pg_rewind would read the old timeline from it.
 	CheckpointAfterPromote Tristate
 	PendingRestart         bool
 	Pause                  bool
 	Stream                 Stream
-	// Lease is the lease that members/<name> hangs on, zero if none.
+	// Lease is the lease that members/<name> is attached to, or zero.
 	Lease LeaseID
 	// ModRevision is the revision of the last write of the key.
 	ModRevision int64
 }
 
-// Stream is what agents agree on so that a leader can tell a member's stream from that of a stranger with the same name.
+// Stream holds the information that lets the leader distinguish a member's replication connection from that of an
+// unknown standby with the same name.
 type Stream struct {
-	// OwnName is a name for its stream that nobody but the member has; empty: it can only take its plain one.
+	// UniqueName is an application name that only this member uses. It is empty if the member can use only its plain
+	// name.
 	OwnName string
-	// Receiver tells one stream of the member from the one before; empty: it has none, or does not say. Slot: it uses its slot.
+	// Receiver distinguishes the member's current connection from the previous one. It is empty if there is none or it
+	// is not reported. Slot is true if the connection uses the member's slot.
 	Receiver string
 	Slot     bool
-	// Apart are the members, a line each, whose own names this member, which leads, goes by.
+	// UniquelyNamed lists, one per line, the members that this leader identifies by their unique names.
 	Apart string
 }
 
-// IsPgha says whether the member is run by pgha rather than by Patroni.
+// IsPgha reports whether the member is run by pgha rather than by Patroni.
 func (m Member) IsPgha() bool { return m.PghaVersion != "" }
 
-// LeaseID names a lease of the consensus store. Zero is no lease.
+// LeaseID identifies a lease in the store. Zero means no lease.
 type LeaseID int64

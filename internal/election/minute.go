@@ -4,6 +4,6 @@ package election
 
 import "time"
 
-// Minute is what every bound of a minute or more is counted in. With the tag quickminutes it is short, so that a test of the whole
-// sees such waits end.
+// Minute is the unit of all timeouts of a minute or more. The quickminutes build tag shortens it so that end-to-end
+// tests can observe these timeouts.
 const Minute = time.Minute //nolint:revive // it is one

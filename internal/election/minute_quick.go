@@ -4,5 +4,5 @@ package election
 
 import "time"
 
-// Minute of an agent that is made for tests.
+// Minute is shortened in test builds.
 const Minute = 3 * time.Second //nolint:revive // it is one

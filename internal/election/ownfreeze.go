@@ -1,38 +1,40 @@
 package election
 
-// Freeze is the local side of a vote. The record is on disk before anything is frozen.
+// Freeze is the local state of a vote. The record is written to disk before the server is frozen.
 type Freeze struct {
-	// Recorded, with the leader epoch it is against.
+	// Recorded is true if a freeze against Epoch and LeaderRevision is on record.
 	Recorded       bool
 	Epoch          uint64
 	LeaderRevision int64
-	// Proven: no walreceiver runs, restore is off and the startup process has read that. Only then
-	// are Timeline and LSN the end of the log, which moves no more.
+	// Proven is true once no WAL receiver is running, archive recovery is off and the startup process has loaded these
+	// settings. Only then are Timeline and LSN the final end of WAL.
 	Proven   bool
 	Timeline Timeline
 	LSN      LSN
-	// VoteSent: a vote of this freeze was sent, or may have been (the record was found when the agent
-	// started), and no withdrawal since then is known to be done. Such a vote may still arrive.
+	// VoteSent is true if a vote for this freeze was sent, or may have been because the record predates this agent
+	// process, and no later withdrawal is known to have succeeded. Such a vote may still arrive.
 	VoteSent bool
-	// Votes counts the votes that were sent in this life of the agent.
+	// Votes counts the votes sent by this agent process.
 	Votes uint64
-	// Since is when the freeze was begun; Fruitless counts the freezes in a row that came to nothing,
+	// Since is the start of the freeze. Abandoned counts consecutive freezes that did not lead to a failover, and
 	// LastThaw is when the last of them ended.
 	Since     Instant
 	Fruitless int
 	LastThaw  Instant
-	// RestoreOff: the archive stays off until this member streams from the new leader (hole 17).
+	// RestoreOff keeps archive recovery off until this member streams from the new leader (hazard 17).
 	RestoreOff bool
 }
 
-// FoundFrozen is a freeze that an earlier life of the agent recorded. Whether it voted is not known, so it counts as having.
+// RecoveredFreeze returns the state of a freeze recorded by an earlier agent process. That process may have voted, so
+// the vote is assumed to have been sent.
 func FoundFrozen(epoch uint64, leaderRevision int64, since Instant, fruitless int) Freeze {
 	return Freeze{
 		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, VoteSent: true, RestoreOff: true, Since: since, Fruitless: fruitless,
 	}
 }
 
-// Record notes that this member follows the holder of a leader key no longer. One more try against the same key is the same freeze.
+// Record notes that this member no longer follows the holder of a leader key. A retry against the same key continues
+// the same freeze.
 func (f *Freeze) Record(epoch uint64, leaderRevision int64, now Instant) {
 	next := Freeze{
 		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, RestoreOff: true, Since: now,
@@ -44,8 +46,8 @@ func (f *Freeze) Record(epoch uint64, leaderRevision int64, now Instant) {
 	*f = next
 }
 
-// SendVote notes that a vote may be on its way from now on. It is refused unless the server is frozen at this moment, exactly as the
-// vote says.
+// SendVote notes that a vote may be in flight from now on. It returns false unless the server is currently frozen
+// exactly as the vote states.
 func (f *Freeze) SendVote(vote Vote) bool {
 	if !f.Recorded || !f.Proven || f.Epoch != vote.Epoch || f.LeaderRevision != vote.LeaderRevision || f.LSN != vote.LSN || f.Timeline != vote.Timeline {
 		return false
@@ -55,14 +57,15 @@ func (f *Freeze) SendVote(vote Vote) bool {
 	return true
 }
 
-// VotesEnded notes that no vote can arrive any more of those that were sent when Votes was read: a newer one may be on its way.
+// VotesEnded notes that none of the votes sent up to the given value of Votes can still arrive. A newer vote may be in
+// flight.
 func (f *Freeze) VotesEnded(votes uint64) {
 	if f.Votes == votes {
 		f.VoteSent = false
 	}
 }
 
-// Thaw ends a freeze that came to nothing, unless a vote of it may still arrive.
+// Thaw ends an abandoned freeze and reports whether it did. It refuses while a vote may still arrive.
 func (f *Freeze) Thaw(now Instant) bool {
 	if !f.Recorded || f.VoteSent {
 		return false
@@ -71,23 +74,24 @@ func (f *Freeze) Thaw(now Instant) bool {
 	return true
 }
 
-// Release notes that the server follows the holder of another leader key than the one it froze against, or holds it. The record stays
-// until the archive may be used again.
+// Release notes that the server follows or holds a leader key other than the one that it froze against. The record
+// remains until archive recovery may be enabled again.
 func (f *Freeze) Release(leaderRevision int64) {
 	if f.Recorded && f.LeaderRevision != leaderRevision {
 		*f = Freeze{RestoreOff: true, Votes: f.Votes}
 	}
 }
 
-// MayRestore says that a member whose freeze is over may use the archive again: it leads, or streams from the new leader on its timeline.
-// Before, the old leader may have archived log beyond the point where their histories part (docs/safety.md, hole 17).
+// MayRestore reports whether a member whose freeze has ended may use the archive again: it leads, or it streams from
+// the new leader on that leader's timeline. Until then the archive may contain WAL from the old leader beyond the point
+// of divergence (docs/safety.md, hazard 17).
 func MayRestore(v *View) bool {
 	leader := v.Store.Cluster.member(v.Store.Cluster.Leader.Name)
 	return LeadsRunning(v) ||
 		leader != nil && v.Local.Streaming && leader.Role == "primary" && leader.Timeline != 0 && v.Local.Timeline == leader.Timeline
 }
 
-// LeadsRunning says that this member leads and its server runs as the primary.
+// LeadsRunning reports whether this member holds the leader lease and its server is running as the primary.
 func LeadsRunning(v *View) bool {
 	return v.Own.Held() && v.Local.Server == ServerRunning && v.Local.Role == RolePrimary
 }

@@ -7,23 +7,23 @@ import (
 	"time"
 )
 
-// RuleID names a rule for good. Logs, metrics, API and docs speak it.
+// RuleID is the stable identifier of a rule, used in logs, metrics, the API and the documentation.
 type RuleID string
 
-// Plan is what one decision came to.
+// Plan is the result of one decision.
 type Plan struct {
 	Rule   RuleID
 	Reason string
-	// Change says, in words, what would lead to another decision. Empty when nothing is amiss.
+	// Change describes the event or action that would change the decision. It is empty in normal operation.
 	Change string
-	// Trouble marks a plan that a person should hear about.
+	// Problem marks a plan that should be reported to the operator.
 	Trouble bool
 	Actions []Action
-	// Wake is the longest time after which to decide again, even without news. Zero: the heartbeat.
+	// Wake is the maximum time until the next decision if no event occurs. Zero selects the default interval.
 	Wake time.Duration
 }
 
-// String is the one line that logs and tools show.
+// String returns the one-line form shown in logs and tools.
 func (p Plan) String() string {
 	names := make([]string, len(p.Actions))
 	for i, a := range p.Actions {
@@ -35,161 +35,162 @@ func (p Plan) String() string {
 	return fmt.Sprintf("%s: %s [%s]", p.Rule, p.Reason, strings.Join(names, ", "))
 }
 
-// Action is one thing to do. The set is closed.
+// Action is one step of a plan. The set of implementations is closed.
 //
 //sumtype:decl
 type Action interface {
-	// name is the action in words.
+	// name returns a human-readable description.
 	name() string
 }
 
-// ActionText names an action in words, with whom it is about.
+// ActionText returns a human-readable description of an action, including its target.
 func ActionText(a Action) string { return a.name() }
 
-// ClaimBootstrap tries to become the member that makes the cluster; the winner goes on with the
-// bootstrap job. Reclaim takes over from a pgha member that died at it.
+// ClaimBootstrap tries to acquire the bootstrap claim; the winner runs the bootstrap job. Reclaim takes the claim over
+// from a pgha member that died during bootstrap.
 type ClaimBootstrap struct{ Reclaim bool }
 
-// Bootstrap makes the first cluster in an empty directory: by a copy of From, if that is somebody, which is a standby cluster then.
+// Bootstrap creates the cluster in an empty directory. If From is set, it clones that source to form a standby cluster.
 type Bootstrap struct{ From Source }
 
-// WriteInitialize publishes the own system identifier as the cluster's.
+// WriteInitialize publishes the local system identifier as the cluster's.
 type WriteInitialize struct{}
 
-// ProbePeers starts a round of questions to all other members.
+// ProbePeers starts a probe of all other members.
 type ProbePeers struct{}
 
-// AskLease asks the store whether the lease of the vanished leader key is gone.
+// CheckLease queries the store for whether the lease of the deleted leader key has expired.
 type AskLease struct{ Lease LeaseID }
 
-// AcquireLeader tries to create the leader key under the own lease. Sync is what the sync key becomes
-// in the same transaction; nil leaves it.
+// AcquireLeader tries to create the leader key under the agent's lease. Sync is written to the sync key in the same
+// transaction; nil leaves the key unchanged.
 type AcquireLeader struct {
 	LeaderEpoch LeaderEpoch
 	Sync        *SyncState
 }
 
-// PutBack writes the leader key of a running primary over the older one that a store shows which went back in time, with the
-// sync key as it was.
+// RestoreLeaderKey overwrites the outdated leader key in a rolled-back store with that of the running primary, and
+// restores the sync key.
 type PutBack struct {
 	LeaderEpoch LeaderEpoch
 	Sync        SyncState
 }
 
-// TakeOver replaces the leader key, or creates it, by the frozen votes that it names: one transaction
-// compares the leader key, the sync key, the leader epoch and each vote counted, and publishes the
-// quorum configuration that inherits the old one.
+// QuorumFailover replaces or creates the leader key on the basis of Votes. A single transaction compares the leader
+// key, the sync key, the epoch key and each counted vote, and publishes a quorum configuration that inherits the old
+// one.
 type TakeOver struct {
 	LeaderEpoch LeaderEpoch
-	// Over is the revision of the leader key that is replaced; zero: the key is absent.
+	// Over is the revision of the leader key to replace, or zero if the key is absent.
 	Over  int64
 	Votes []Vote
 	Sync  SyncState
 }
 
-// SetSync makes a setting of synchronous_standby_names the one in force, and proves that.
+// SetSync applies a value of synchronous_standby_names and verifies that it is in effect.
 type SetSync struct{ Setting SyncSetting }
 
-// WriteSync publishes whose votes a takeover needs, over the version that was seen.
+// WriteSync publishes the quorum configuration, provided that the sync key still has the observed revision.
 type WriteSync struct{ State SyncState }
 
-// DeleteSync removes the sync key: synchronous replication was switched off.
+// DeleteSync removes the sync key after synchronous replication has been disabled.
 type DeleteSync struct{}
 
-// FreezeServer records durably that this member stops following the holder of a leader key, stops
-// its walreceiver and its restore, and proves it.
+// FreezeServer durably records that this member stops following the holder of a leader key, then stops the WAL receiver
+// and archive recovery and verifies that both have stopped.
 type FreezeServer struct {
 	Epoch          uint64
 	LeaderRevision int64
 	Leader         string
 }
 
-// CastVote publishes where the frozen log ends.
+// CastVote publishes the end of the frozen server's WAL.
 type CastVote struct{ Vote Vote }
 
-// WithdrawVote empties the own vote key of that revision (zero: it is absent, and a vote on its way is
-// shut out), while the leader of LeaderRevision still leads. Only when that is known to be done may the
-// server follow that leader again. LeaderRevision zero: another leads by now, whoever it is.
+// WithdrawVote empties this member's vote key at Revision, provided that the leader at LeaderRevision still leads. A
+// zero Revision means that the key is absent; the write then blocks a vote that is still in flight. The server may
+// follow that leader again only after the write is known to have succeeded. LeaderRevision is zero if another member
+// leads by now.
 type WithdrawVote struct{ Revision, LeaderRevision int64 }
 
-// Thaw removes the freeze record; the server follows again by the next decision.
+// Thaw removes the freeze record. The next decision lets the server follow the leader again.
 type Thaw struct{ Why string }
 
-// AskPromises asks every member of the failsafe set not to race.
+// RequestPromises requests a promise not to compete for the leader key from every member of the failsafe set.
 type AskPromises struct{ Members []FailsafeMember }
 
-// AdoptHandOver takes up the leader key that was handed over to this member's offered lease.
+// AdoptHandOver adopts a leader key that was handed over to this member's offered lease.
 type AdoptHandOver struct{ Revision int64 }
 
-// Promote arms the fencer and makes the running standby writable. Sync stands in the server's
-// configuration before the signal is given.
+// Promote arms the fencer and promotes the running standby. Sync is applied before the promotion is signaled.
 type Promote struct{ Sync SyncSetting }
 
-// StartPrimary arms the fencer and starts the server as the primary it was.
+// StartPrimary arms the fencer and restarts the former primary as a primary.
 type StartPrimary struct{}
 
-// StartStandby starts the server as a standby. Upstream may be empty: it then serves reads and
-// waits.
+// StartStandby starts the server as a standby. If Upstream is empty, the server only serves reads and waits.
 type StartStandby struct{ Upstream, ConnURL string }
 
-// Follow points the running standby at another source, by reload.
+// Follow changes the upstream of the running standby with a reload.
 type Follow struct{ Upstream, ConnURL string }
 
-// Demote silences the local server at once, the hard way, and proves it down.
+// Demote kills the local server immediately and proves that it is down.
 type Demote struct{ Why string }
 
-// StopServer stops the server. Fast leaves a clean shutdown behind; otherwise it is immediate.
-// ReleaseAfter gives up the leader key with a release record once the server is down, or, if a Successor is named, as soon as
-// that has all of the log and nothing can write here any more: the archiver may take its time.
+// StopServer stops the server, with a fast shutdown if Fast is set and an immediate one otherwise. ReleaseAfter
+// releases the leader key with a release record once the server is down. If Successor is set, the key is released as
+// soon as that member has all WAL and the server can no longer write, without waiting for the archiver.
 //
-// Hangs: it has a moment for a clean shutdown, and is killed then.
+// Stalled allows a short time for a clean shutdown and then kills the server.
 type StopServer struct {
 	Fast, ReleaseAfter bool
 	Hangs              bool
 	Successor          string
 }
 
-// ReleaseLeader deletes the own leader key with a release record. The server is down, or the standby that it stays in a standby cluster.
+// ReleaseLeader deletes this member's leader key and writes a release record. The server must be down, or be a standby
+// in a standby cluster.
 type ReleaseLeader struct{ Why string }
 
-// ForgetLeader drops the own leader lease without touching the store: it is proven to be another's.
+// ForgetLeader drops the local leader lease without writing to the store, because the lease is lost.
 type ForgetLeader struct{}
 
-// HandOver stops the server cleanly and gives the leader key to the candidate's offered lease.
-// OfferRevision zero: the candidate is a Patroni, which is given the key by releasing it.
+// HandOver shuts the server down cleanly and moves the leader key to the candidate's offered lease. If OfferRevision is
+// zero, the candidate is a Patroni member and the key is released instead.
 type HandOver struct {
 	Candidate     string
 	OfferRevision int64
-	// Sync is what the sync key becomes with the hand-over; nil leaves it (asynchronous mode).
+	// Sync is written to the sync key with the handover. It is nil in asynchronous mode.
 	Sync *SyncState
 }
 
-// StepDown stops the primary cleanly, and sees that the remote cluster which this one is to follow has all of its log. The leader key stays.
+// StepDown shuts the primary down cleanly and verifies that the remote cluster to follow has all of its WAL. The member
+// keeps the leader key.
 type StepDown struct{ To Source }
 
-// LeadOn takes standby_cluster out of the configuration: the primary cannot step down.
+// StayPrimary removes standby_cluster from the configuration because the primary cannot step down.
 type LeadOn struct{ Why string }
 
-// OfferLease publishes "hand the leader key to my lease", for this leader revision.
+// OfferLease publishes this member's lease as the handover target for the given leader key revision.
 type OfferLease struct{ For int64 }
 
-// WithdrawOffer deletes the own offer.
+// WithdrawOffer deletes this member's offer.
 type WithdrawOffer struct{ Revision int64 }
 
-// DeleteStrayKey deletes a leader key that hangs on no lease.
+// DeleteUnleasedKey deletes a leader key that has no lease.
 type DeleteStrayKey struct {
 	Name     string
 	Revision int64
 }
 
-// NameCandidate writes the chosen candidate into the failover request. Leader, if not empty, is written as
-// well, which makes a failover by hand a switchover.
+// SetCandidate writes the selected candidate to the failover request. A non-empty Leader is written too, which turns a
+// manual failover into a switchover.
 type NameCandidate struct {
 	Leader, Candidate string
 	Revision          int64
 }
 
-// Over is the request as it becomes.
+// Over returns f with the action applied.
 func (a NameCandidate) Over(f FailoverRequest) FailoverRequest {
 	f.Leader, f.Candidate = cmp.Or(a.Leader, f.Leader), a.Candidate
 	return f
@@ -201,41 +202,41 @@ type ClearFailover struct {
 	Why      string
 }
 
-// CompareHistory finds out whether the local history can stream from the leader.
+// CompareHistory checks whether the local data can stream from the leader.
 type CompareHistory struct{ Leader string }
 
-// Rewind stops the server if need be and runs pg_rewind against the leader.
+// Rewind stops the server if necessary and runs pg_rewind against the leader.
 type Rewind struct{ Source, ConnURL string }
 
-// Clone fills the directory with a copy, by pg_basebackup or a command of the user's. What is there is moved aside first.
+// Clone fills the data directory using pg_basebackup or a user-defined command. Existing data is preserved first.
 type Clone struct {
-	// Source is empty where nobody leads: the copy comes from a backup.
+	// Source is empty if there is no leader and the data is restored from a backup.
 	Source, ConnURL string
-	// Upstream is whom the copy follows, with its address; empty: the source.
+	// Upstream and UpstreamConnURL identify the server that the clone follows. If empty, it follows Source.
 	Upstream, UpstreamConnURL string
-	// Partial: what is there is our own unfinished copy and holds nothing of worth.
+	// Partial is true if the directory contains only an unfinished clone by pgha, which can be discarded.
 	Partial bool
 }
 
-// RestartServer stops the server and starts it again in the role it has.
+// RestartServer restarts the server in its current role.
 type RestartServer struct{ Command uint64 }
 
-// RefuseCommand answers an operator's command that cannot be done.
+// RefuseCommand rejects an operator's command.
 type RefuseCommand struct {
 	Command uint64
 	Why     string
 }
 
-// CancelJob calls the running job off.
+// CancelJob cancels the running job.
 type CancelJob struct{ Why string }
 
 // ApplyConfig writes the configuration files and reloads.
 type ApplyConfig struct{}
 
-// SetSlots makes, moves on and drops replication slots.
+// SetSlots creates, advances and drops replication slots.
 type SetSlots struct{ SlotChanges }
 
-// AddLogicalSlots waits until all transactions have ended that run now.
+// AddLogicalSlots creates logical slots, which blocks until all running transactions have ended.
 type AddLogicalSlots struct{ Slots []WantedSlot }
 
 // WriteStatus publishes the leader's position.
@@ -244,14 +245,14 @@ type WriteStatus struct{ Optime LSN }
 // WriteHistory publishes the timeline history.
 type WriteHistory struct{}
 
-// WriteFailsafe publishes the members that a failsafe round must ask.
+// WriteFailsafe publishes the members that a failsafe round must contact.
 type WriteFailsafe struct{ Members []FailsafeMember }
 
-// RestoreConfig writes the remembered dynamic configuration back to a store that lost it.
+// RestoreConfig writes the cached dynamic configuration back to a store that has lost it.
 type RestoreConfig struct{}
 
-// CheckpointNow runs a CHECKPOINT in the background after a promotion, so that pg_rewind can use
-// this server as its source.
+// CheckpointNow runs CHECKPOINT in the background after a promotion, so that pg_rewind can use this server as its
+// source.
 type CheckpointNow struct{}
 
 func (ClaimBootstrap) name() string   { return "claim bootstrap" }
@@ -312,12 +313,12 @@ func (s SyncSetting) String() string {
 	return fmt.Sprintf("%d of %s", s.Wait, strings.Join(s.Names, ","))
 }
 
-// ActionName is the kind of an action without its arguments: a closed set, fit for a label.
+// ActionName returns the type name of an action. The set of names is closed and suitable as a metric label.
 func ActionName(a Action) string {
 	return strings.TrimPrefix(fmt.Sprintf("%T", a), "election.")
 }
 
-// IsJob says that the action is long work for the one job slot.
+// IsJob reports whether the action is long-running and occupies the single job slot.
 func IsJob(a Action) bool {
 	switch a.(type) {
 	case Bootstrap, Promote, StartPrimary, StartStandby, Demote, StopServer, HandOver, StepDown, CompareHistory, Rewind, Clone, RestartServer:
@@ -327,8 +328,9 @@ func IsJob(a Action) bool {
 	}
 }
 
-// NextDecision is how long a loop may wait for news after a decision, at most the time given: until the plan asks for the next one, the
-// leader lease runs into its margin, or promises are due because the store is silent.
+// NextDecision returns how long the decision loop may wait for an event, up to limit. The wait ends when the plan
+// requests it, when the leader lease enters its margin, or when failsafe promises are due because the store is
+// unresponsive.
 func NextDecision(v *View, p *Plan, most time.Duration) time.Duration {
 	if p.Wake > 0 {
 		most = min(most, p.Wake)

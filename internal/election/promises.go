@@ -5,41 +5,42 @@ import (
 	"time"
 )
 
-// FailsafeRound is a round of questions by a leader that cannot reach the store.
+// FailsafeRound is a round of promise requests by a leader that cannot reach the store.
 type FailsafeRound struct {
-	// Members that were asked: those of the failsafe key of FailsafeRev, which this leader wrote or
-	// confirmed in this leader epoch. Asking while a round runs.
+	// Members are the members to contact: those in the failsafe key at FailsafeRev, which this leader wrote or
+	// confirmed in the current epoch. InFlight is true while a round runs.
 	Members     []FailsafeMember
 	FailsafeRev int64
 	Asking      bool
-	// Unsettled are the members of a failsafe set that this leader sent to the store without learning
-	// whether it arrived. They must be asked as well: some candidate may have read that set.
+	// Unsettled lists the members of failsafe sets whose write has an unknown outcome. They must be contacted too,
+	// because a candidate may have read such a set.
 	Unsettled []FailsafeMember
-	// Opening: one of those sets is without this leader, which bars nobody: no promises make up for that.
+	// Opening is true if one of those sets omits this leader. Such a set excludes no candidate, so promises cannot
+	// extend the lease.
 	Opening bool
-	// DoneAt is when the last round ended; Refused names the first member that did not promise, and
-	// why. Empty: all did, and Own.Promised moved.
+	// DoneAt is when the last round ended. Refused describes the first member that did not promise; it is empty if all
+	// promised and LeaderLease.Promised advanced.
 	DoneAt  Instant
 	Refused string
-	// Unanswered: all promised, and the fencer was handed the deadline that follows from it and did not answer. It may
-	// take that over whenever it likes, so the leader lease counts as resting on those promises.
+	// FencerUnconfirmed is true if all members promised but the fencer did not acknowledge the resulting deadline. It
+	// may apply the deadline at any time, so the leader lease is treated as relying on those promises.
 	Unanswered bool
 }
 
-// FailsafeRounds is what a leader knows of its rounds of promises, and of the failsafe sets that it sent to the store. Of the round in
-// it only what was asked for counts: Seen gives it as decisions see it.
+// FailsafeRounds tracks a leader's failsafe rounds and its writes of the failsafe set. Last is incomplete; use Snapshot
+// to obtain the round for a decision.
 type FailsafeRounds struct {
 	Last FailsafeRound
-	// unanswered is when the last round was begun whose deadline the fencer was handed and did not confirm.
+	// unconfirmedAt is the start of the last round whose deadline the fencer did not acknowledge.
 	unanswered Instant
-	// written: a write of the failsafe set is not settled yet. It compared the set's revision over, under the leader key of revision
-	// own. Until the snapshot shows another set, its members are asked as well.
+	// written is true while a write of the failsafe set is unsettled. The write compared set revision over, under
+	// leader key revision own. Its members are contacted too until the snapshot shows another set.
 	written   bool
 	over, own int64
 }
 
-// Seen is the last round as decisions see it. The set is known only if this leader wrote or saw it in its own leader epoch: nobody but the
-// leader changes it.
+// Snapshot returns the last round for use in a decision. The set is known only if this leader wrote or observed it in
+// its own epoch, during which no other member changes it.
 func (f *FailsafeRounds) Seen(own Own, c *Cluster) FailsafeRound {
 	r := FailsafeRound{
 		Asking: f.Last.Asking, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused, Unanswered: own.Held() && f.unanswered > own.Sent,
@@ -54,9 +55,9 @@ func (f *FailsafeRounds) Seen(own Own, c *Cluster) FailsafeRound {
 	return r
 }
 
-// Write notes that a failsafe set is about to be sent, as was decided on a View. From then on some candidate may have read it. It is
-// refused if promises were asked for since: either the write is known when a round ends, or the round is known here. first: no write
-// that compares the same may still arrive.
+// Write notes that a failsafe set, decided on v, is about to be sent; from then on a candidate may have read it. ok is
+// false if promises have been requested since v was built, so either a round sees the write when it ends or the write
+// sees the round here. first is true if no other write with the same comparison can still arrive.
 func (f *FailsafeRounds) Write(v *View, members []FailsafeMember) (first, ok bool) {
 	if f.Last.Asking || f.Last.DoneAt != v.Failsafe.DoneAt {
 		return false, false
@@ -72,29 +73,31 @@ func (f *FailsafeRounds) Write(v *View, members []FailsafeMember) (first, ok boo
 	return first, true
 }
 
-// Unwritten notes that the first write was certainly not carried out.
+// Unwritten notes that the first write definitely failed.
 func (f *FailsafeRounds) Unwritten() { f.written = false }
 
-// Begin notes that promises are being asked for.
+// Begin notes the start of a round.
 func (f *FailsafeRounds) Begin() { f.Last.Asking = true }
 
-// Unconfirmed notes that everybody promised in a round that was begun at a moment, and that the fencer did not confirm the deadline.
+// Unconfirmed notes that all members promised in the round with the given start time, but the fencer did not
+// acknowledge the deadline.
 func (f *FailsafeRounds) Unconfirmed(begun Instant) { f.unanswered = begun }
 
-// End notes how the round came out; refused is empty if it lets the leader lead on.
+// End records the result of the round. refused is empty if the round extends the leader lease.
 func (f *FailsafeRounds) End(refused string, now Instant) {
 	f.Last.Asking, f.Last.DoneAt, f.Last.Refused = false, now, refused
 }
 
-// RoundPatience bounds one round: rounds are repeated every third of the ttl, and an answer must leave time for the fencer to take the
-// deadline over.
+// RoundTimeout returns the timeout of one round. Rounds repeat every third of the TTL, and must leave time for the
+// fencer to acknowledge the deadline.
 func RoundPatience(ttl time.Duration) time.Duration {
 	return max(min(ttl/6, 2*time.Second), 300*time.Millisecond)
 }
 
-// PromisedUntil is until when a member must not race by time. given is the end of the last promise that its fencer knows of, lostAt
-// when the fencer's record was lost, if it was: what may have been promised before is waited out. Without a failsafe set nobody can
-// have asked. While somebody leads there is no race to stay out of, and a planned change of the leader need not wait.
+// PromisedUntil returns the time until which a member must not acquire the key on lease expiry. given is the end of the
+// last promise in the fencer's record. lostAt is when that record was lost, if it was; any promise that it may have
+// contained is waited out. That wait is unnecessary without a failsafe set, because no promise can have been requested,
+// and while there is a leader, because there is no race and a planned change need not wait.
 func PromisedUntil(c *Cluster, ttl time.Duration, given, lostAt Instant) Instant {
 	if lostAt == 0 || c.FailsafeRev == 0 || c.Leader.Present {
 		return given
@@ -102,7 +105,7 @@ func PromisedUntil(c *Cluster, ttl time.Duration, given, lostAt Instant) Instant
 	return max(given, lostAt+LongestPromise(*c, ttl))
 }
 
-// promisesDue is when the next round of promises is due, unless the store answers before.
+// promisesDue returns when the next failsafe round is due, unless the store responds first.
 func (v *View) promisesDue() Instant {
 	own := &v.Own
 	due := max(own.Sent+own.TTL*5/12+time.Millisecond, v.Failsafe.DoneAt+own.TTL/12)

@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// StrictPlaceholder stands in synchronous_standby_names when commits must wait and there is no standby
-// that they could wait for. A Patroni knows it as well (row H-135).
+// StrictPlaceholder is put in synchronous_standby_names when commits must wait but no standby is available. Patroni
+// recognizes it too (row H-135).
 const StrictPlaceholder = "__patroni_strict_sync_replica_placeholder__"
 
-// Equal says that two sets are the same: voters, copies and numbers.
+// Equal reports whether two sets have the same voters, data IDs and counts.
 func (s VoterSet) Equal(o VoterSet) bool {
 	return s.Wait == o.Wait && s.Quorum == o.Quorum && slices.Equal(s.Voters, o.Voters)
 }
 
-// Voter finds a voter by name.
+// Voter returns the voter with the given name.
 func (s VoterSet) Voter(name string) (Voter, bool) {
 	for _, v := range s.Voters {
 		if v.Name == name {
@@ -24,7 +24,7 @@ func (s VoterSet) Voter(name string) (Voter, bool) {
 	return Voter{}, false
 }
 
-// Names of the voters, sorted.
+// Names returns the sorted names of the voters.
 func (s VoterSet) Names() []string {
 	names := make([]string, len(s.Voters))
 	for i, v := range s.Voters {
@@ -33,7 +33,7 @@ func (s VoterSet) Names() []string {
 	return names
 }
 
-// Equal says that two settings ask for the same. All that wait for nobody are equal.
+// Equal reports whether two settings are equivalent. All settings that wait for no standby are equal.
 func (s SyncSetting) Equal(o SyncSetting) bool {
 	if s.Wait == 0 || o.Wait == 0 {
 		return s.Wait == o.Wait
@@ -41,7 +41,7 @@ func (s SyncSetting) Equal(o SyncSetting) bool {
 	return s.Any == o.Any && s.Wait == o.Wait && slices.Equal(s.Names, o.Names)
 }
 
-// settingOf is the setting by which every commit that is acknowledged has reached Wait of the voters.
+// settingOf returns the setting under which every acknowledged commit has reached Wait of the voters.
 func settingOf(set VoterSet, anyOf bool) SyncSetting {
 	if set.Wait == 0 || len(set.Voters) == 0 {
 		return SyncSetting{}
@@ -49,7 +49,7 @@ func settingOf(set VoterSet, anyOf bool) SyncSetting {
 	return SyncSetting{Any: anyOf, Wait: set.Wait, Names: set.Names()}
 }
 
-// has says that this very copy of the member's data is a voter of some set.
+// has reports whether the member, with this data ID, is a voter in some set.
 func (e QuorumConfig) has(name, data string) bool {
 	for _, s := range e.Sets {
 		if v, ok := s.Voter(name); ok && v.Data == data && data != "" {
@@ -59,8 +59,8 @@ func (e QuorumConfig) has(name, data string) bool {
 	return false
 }
 
-// Satisfied says that the votes reach the quorum of every set. A vote counts in a set only with the
-// copy of the data that the set names. Without a set nobody may take over.
+// Satisfied reports whether the votes reach the quorum of every set. A vote counts in a set only if its data ID
+// matches. It returns false if there are no sets.
 func (e QuorumConfig) Satisfied(votes []Vote) bool {
 	for _, s := range e.Sets {
 		n := 0
@@ -76,9 +76,9 @@ func (e QuorumConfig) Satisfied(votes []Vote) bool {
 	return len(e.Sets) > 0
 }
 
-// VotingQuorumConfig is the quorum configuration by whose votes the present leader epoch may be ended, if there is one:
-// published by pgha, for the holder of this very leader epoch, and the leader key, as it is or as it was before
-// it went, is the one of this leader epoch (a Patroni that led since left the leader epoch as it was).
+// VotingQuorumConfig returns the quorum configuration whose votes may end the current leader epoch, if there is one. It
+// must have been published by pgha for the holder of this epoch, and the current or last leader key must belong to this
+// epoch. A Patroni member that led since would have left the epoch key unchanged.
 func VotingQuorumConfig(v View) (QuorumConfig, bool) { return v.votingQuorumConfig() }
 
 func (v *View) votingQuorumConfig() (QuorumConfig, bool) {
@@ -91,29 +91,29 @@ func (v *View) votingQuorumConfig() (QuorumConfig, bool) {
 		return *e, c.Leader.ModRevision == c.LeaderEpoch.ModRevision
 	}
 	gap := v.Store.Vacancy
-	// In a store that was restored, votes stand that their voters withdrew long ago.
+	// A restored store may contain votes that were withdrawn long ago.
 	return *e, !gap.Replaced && (gap.Revision == 0 || gap.Revision == c.LeaderEpoch.ModRevision)
 }
 
-// branch says how a timeline stands to the history of the leader epoch's leader.
+// branch is the relation of a timeline to the history of the epoch's leader.
 type branch uint8
 
-// The kinds of branches, the less useful first.
+// Branch kinds, in increasing order of usefulness.
 const (
-	// branchDead: it was begun by a leader epoch whose end the present one did not build on.
+	// branchDead was created in an epoch that the current one did not build on.
 	branchDead branch = iota
-	// branchPast: older than the timeline that the leader came from. It may be its past or not.
+	// branchPast is older than the leader's parent timeline, and may or may not be an ancestor.
 	branchPast
-	// branchParent: the timeline that the leader came from, and which it is on until it is promoted.
+	// branchParent is the timeline that the leader is on until it is promoted.
 	branchParent
-	// branchOwn: the timeline of the leader epoch itself.
+	// branchOwn is the timeline of the epoch itself.
 	branchOwn
 )
 
-// branchOf sorts a timeline. Numbers alone do not order logs: a leader that fell before anybody followed
-// it leaves a timeline with a high number that lacks what its successor, on an older one, had
-// acknowledged. Such a timeline lies between the one that the present leader came from and its own, since
-// each leader epoch reserves a higher one than all before.
+// branchOf classifies a timeline. Timeline IDs do not order WAL on their own: a leader that failed before any standby
+// followed it leaves a high ID that lacks commits acknowledged by its successor on an older timeline. Because each
+// epoch reserves a higher ID than all earlier ones, such a timeline is between the current leader's parent timeline and
+// its own.
 func (r LeaderEpoch) branchOf(tl Timeline) branch {
 	switch {
 	case tl >= r.NextTimeline:
@@ -126,8 +126,9 @@ func (r LeaderEpoch) branchOf(tl Timeline) branch {
 	return branchDead
 }
 
-// CountVotes gives the votes that stand against the present leader epoch, by name. Each is a frozen copy of the
-// data that some set of the quorum configuration names, on no dead branch. It is empty if no takeover may rest on votes.
+// CountVotes returns the active votes against the current leader epoch, sorted by name. Each is from a frozen voter of
+// the quorum configuration, with a matching data ID, that is not on a dead branch. The result is empty if a quorum
+// failover is not allowed.
 func CountVotes(v View) []Vote { return v.countVotes() }
 
 func (v *View) countVotes() []Vote {
@@ -150,10 +151,9 @@ func (v *View) againstThisLeaderEpoch(vote Vote) bool {
 	return vote.Standing() && vote.Epoch == r.Epoch && vote.LeaderRevision == r.ModRevision
 }
 
-// compareVotes orders votes that are on no dead branch by how much they hold of what the leader of the
-// leader epoch had acknowledged. Whoever is on a newer timeline has gone past the point where it was branched
-// off, by a leader that held everything acknowledged before. Of two votes from the past (branchPast) the
-// order may be wrong: such a vote counts, and never wins.
+// compareVotes orders votes that are not on a dead branch by how many of the epoch's acknowledged commits they contain.
+// A member on a newer timeline has passed the branch point, which was created by a leader that had all earlier
+// acknowledged commits. Two branchPast votes may be misordered; such a vote counts but never wins.
 func compareVotes(a, b Vote) int {
 	if c := cmp.Compare(a.Timeline, b.Timeline); c != 0 {
 		return c
@@ -161,11 +161,11 @@ func compareVotes(a, b Vote) int {
 	return cmp.Compare(a.LSN, b.LSN)
 }
 
-// lostAfter is how many questions in a row must stay unanswered before a leader counts as lost.
+// lostAfter is the number of consecutive missed heartbeats after which the leader is considered lost.
 const lostAfter = 3
 
-// LostLeader is the revision of the leader key whose holder this member has lost sight of; zero: none.
-// It is what peers are told in Probe.Lost. A key that is gone for good counts as well.
+// LostLeader returns the revision of the leader key whose holder this member has lost, or zero. A proven vacancy also
+// counts. Peers receive the value in Probe.Lost.
 func LostLeader(v View) int64 {
 	if v.lost() {
 		return v.Store.Cluster.LeaderEpoch.ModRevision
@@ -173,7 +173,7 @@ func LostLeader(v View) int64 {
 	return 0
 }
 
-// lost says that the holder of the present leader epoch does not answer any more, or is proven to be none.
+// lost reports whether the holder of the current epoch is unresponsive or is proven to have stopped leading.
 func (v *View) lost() bool {
 	c := &v.Store.Cluster
 	if c.LeaderEpoch.ModRevision == 0 || c.Leader.Present && c.Leader.ModRevision != c.LeaderEpoch.ModRevision {

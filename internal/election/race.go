@@ -2,30 +2,30 @@ package election
 
 import "time"
 
-// Does this member take the vacant leader key now, or does it wait for somebody? Who may take it at all is in candidate.go.
+// This file decides whether a member acquires the vacant leader key now or waits. Eligibility is in eligibility.go.
 
-// Pace of the race.
+// Timing of the leader race.
 const (
-	// probeFresh is how old a round of answers may be when a candidate acts on it.
+	// probeFresh is the maximum age of the probe results that a candidate acts on.
 	probeFresh = time.Second
-	// raceRetry is when a candidate that stands back looks again.
+	// raceRetry is the decision interval of a candidate that yields.
 	raceRetry = 300 * time.Millisecond
-	// retakePatience is how long an agent that has just started, or has just heard of the end of a pause, waits
-	// before it silences a server that led last.
+	// retakeTimeout is how long an agent waits, after its start or the end of a pause, before it demotes a server that
+	// was the last leader.
 	retakePatience = time.Second
-	// leaseAsk is how often the store is asked about the vanished key's lease.
+	// leaseCheckInterval is the interval between queries for the lease of the deleted key.
 	leaseAsk = 100 * time.Millisecond
 )
 
 func probing(v *View) bool { return v.Probes.StartedAt > v.Probes.DoneAt }
 
-// probesUsable says that there is a finished round, begun after the key went and fresh enough.
+// probesUsable reports whether a probe that started after the key was deleted has finished recently.
 func probesUsable(v *View) bool {
 	p := v.Probes
 	return p.DoneAt != 0 && !probing(v) && p.StartedAt >= v.Store.Vacancy.Since && v.Now-p.DoneAt <= probeFresh
 }
 
-// probeUnlessFresh asks the other members, unless their answers are fresh or on their way.
+// probeUnlessFresh probes the other members unless a probe is fresh or running.
 func probeUnlessFresh(v *View) []Action {
 	if probing(v) || probesUsable(v) {
 		return nil
@@ -33,7 +33,7 @@ func probeUnlessFresh(v *View) []Action {
 	return []Action{ProbePeers{}}
 }
 
-// probeAgain asks the other members again and again, while this one waits for another answer.
+// probeAgain probes the other members repeatedly while this member waits for their status to change.
 func probeAgain(v *View) []Action {
 	if probing(v) || v.Now-v.Probes.DoneAt <= raceRetry/2 {
 		return nil
@@ -41,8 +41,8 @@ func probeAgain(v *View) []Action {
 	return []Action{ProbePeers{}}
 }
 
-// candidateAwaited says that an operator named another member, which answers and may lead. What keeps it from taking the key need not
-// show in its answers, so this has an end.
+// candidateAwaited reports whether an operator named another member that responds and is eligible. The wait is bounded,
+// because the candidate may be blocked for a reason that its responses do not show.
 func candidateAwaited(v *View) bool {
 	f := v.Store.Cluster.Failover
 	since := max(v.Store.Vacancy.Since, v.Store.FailoverAt)
@@ -54,7 +54,7 @@ func candidateAwaited(v *View) bool {
 	return ok && a.Answered && !a.NoFailover && !a.WatchdogFailed && a.LSN != 0
 }
 
-// waitForLease finds out whether the last leader may still write.
+// waitForLease returns the plan that determines whether the last leader may still write.
 func waitForLease(v *View) Plan {
 	p := waits(vacancyWhy(v), "word from the last leader that its server is down, the end of its lease, or "+ago(v.vacancyWait())+" of waiting").wake(leaseAsk)
 	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseGone != Yes {
@@ -64,7 +64,7 @@ func waitForLease(v *View) Plan {
 	return p
 }
 
-// acquire takes the vacant key.
+// acquire returns the action that acquires the vacant key.
 func acquire(v *View) AcquireLeader {
 	return AcquireLeader{LeaderEpoch: nextLeaderEpoch(v), Sync: acquireSync(v)}
 }

@@ -4,15 +4,15 @@ package election
 type reconcileRule struct {
 	id  RuleID
 	doc string
-	// when and then are those of a role rule. A rule has either these two, or a step.
+	// when and then work as in a role rule. A rule has either both of them or a step.
 	when func(*View) bool
 	then func(*View) Action
-	// step is the one that a leader's set of synchronous standbys must take for the rule to apply. To find that out costs more
-	// than all other rules, so it is done once for all.
+	// step is the transition of the synchronous set for which the rule applies. Computing the next transition costs
+	// more than all other rules together, so it is done once per decision.
 	step syncMove
 }
 
-// applies says whether the rule does, given the next step of the set.
+// applies reports whether the rule applies, given the next transition of the synchronous set.
 func (r *reconcileRule) applies(v *View, next syncStep) bool {
 	if r.step != syncRest {
 		return r.step == next.move
@@ -36,7 +36,7 @@ func reconcile(v *View, p *Plan) {
 	}
 }
 
-// reloadable says that there is a server to read its files again, and that it is known for which role they are written.
+// reloadable reports whether there is a server to reload and the role to write its files for is known.
 func (v *View) reloadable() bool {
 	switch v.Local.Server {
 	case ServerStarting, ServerRunning, ServerSilent:

@@ -6,30 +6,31 @@ import (
 	"time"
 )
 
-// How does this member come to follow the leader: by a start, a comparison of histories, pg_rewind or a fresh copy?
+// This file decides how a member rejoins the leader: by a start, a history comparison, pg_rewind or a clone.
 
-// Times of the rejoin ladder. They bound waiting, never safety.
+// Timeouts and limits for rejoining. Safety does not depend on them.
 const (
-	// streamGrace is how long a standby may be without a stream before its history is compared.
+	// streamGrace is how long a standby may fail to stream before its history is compared.
 	streamGrace = 2 * time.Second
-	// compareAgain is how old a comparison may be that found nothing while there is still no stream: the
-	// leader may have removed since what this standby needs next.
+	// compareInterval is how long a comparison that found no divergence stays valid while the standby is not streaming.
+	// The leader may since have removed WAL that the standby needs.
 	compareAgain = 30 * time.Second
-	// rewindAttempts is how often pg_rewind may fail before the directory is moved aside and cloned.
+	// rewindAttempts is the number of pg_rewind failures after which the directory is preserved and cloned again.
 	rewindAttempts = 2
-	// checkpointPatience is how long a rewind waits for the leader's first checkpoint. After that it goes on without, and
-	// ends in a copy.
+	// checkpointTimeout is how long a rewind waits for the leader's first checkpoint. After that it proceeds, and falls
+	// back to a clone.
 	checkpointPatience = 15 * Minute
-	// retryFirst and retryMost bound the pause after failures, which doubles each time.
+	// minRetryWait and maxRetryWait bound the exponential backoff after failures.
 	retryFirst = time.Second
 	retryMost  = time.Minute
-	// startGrace is how long a standby whose source is gone may be on its way up: mostly it reads its own log, and would have to do so again.
+	// startGrace is how long a standby whose upstream is unavailable may take to start. It is usually replaying local
+	// WAL, which a restart would repeat.
 	startGrace = 30 * time.Second
-	// retryStore bounds it where only the store did not answer.
+	// maxStoreRetryWait bounds the backoff if only the store was unresponsive.
 	retryStore = 4 * time.Second
 )
 
-// retryWait is how long to wait after n failures in a row.
+// retryWait returns the backoff after n consecutive failures.
 func retryWait(n int) time.Duration {
 	if n <= 0 {
 		return 0
@@ -40,14 +41,14 @@ func retryWait(n int) time.Duration {
 	return min(retryFirst<<(n-1), retryMost)
 }
 
-// notYet says how long a kind of job must still wait after its last failure; zero: it may run.
+// retryIn returns the remaining backoff for the given kind of job, or zero if it may run.
 func (v *View) notYet(kind JobKind) time.Duration {
 	r := v.Result(kind)
 	if r.Err == "" || r.Class == ClassCanceled {
 		return 0
 	}
 	wait := retryWait(r.Failures)
-	if r.Class == ClassStore { // what is there to do has not been tried
+	if r.Class == ClassStore { // the operation itself was not attempted
 		wait = min(wait, retryStore)
 	}
 	return max(0, r.At+wait-v.Now)
@@ -61,7 +62,7 @@ func waitFor(v *View, kind JobKind, what string) Plan {
 	}
 }
 
-// leaderMember is what the leader published.
+// leaderMember returns the leader's published state.
 func (v *View) leaderMember() (*Member, bool) {
 	if m := v.Store.Cluster.member(v.Store.Cluster.Leader.Name); m != nil {
 		return m, true
@@ -69,15 +70,16 @@ func (v *View) leaderMember() (*Member, bool) {
 	return &Member{}, false
 }
 
-// leaderServes says that the leader's server is known to be a primary, or what it is to be in a standby cluster, so that there is
-// something to copy from or to compare with.
+// leaderServes reports whether the leader is known to be running as a primary, or as the standby leader of a standby
+// cluster, so that it can be cloned or compared with.
 func (v *View) leaderServes() bool {
 	m, ok := v.leaderMember()
 	leads := m.Role == "primary" || m.Role == "promoted" || m.Role == roleStandbyLeader && (v.Policy.StandbyCluster || v.Store.ConfigUnread)
 	return ok && m.State == StateRunning && leads && m.ConnURL != ""
 }
 
-// diverged is the comparison with the present leader, or Unknown if it was made for another one.
+// diverged returns the result of the comparison with the current leader, or DivergenceUnknown if it was made with
+// another leader.
 func (v *View) diverged() Divergence {
 	if v.Local.DivergenceFor != v.Store.Cluster.Leader.ModRevision {
 		return DivergenceUnknown
@@ -85,7 +87,7 @@ func (v *View) diverged() Divergence {
 	return v.Local.Divergence
 }
 
-// clone fills an empty directory.
+// clone returns the plan for an empty data directory.
 func clone(v *View) Plan {
 	src, ok := v.cloneSource()
 	leader := v.Store.Cluster.Leader.Name
@@ -97,7 +99,7 @@ func clone(v *View) Plan {
 	case !ok:
 		return Plan{Reason: "nothing to clone from yet", Change: "a leader with a connection address"}
 	case !v.leaderServes():
-		// Even a copy from another standby waits: without a leader it could not follow anybody.
+		// A clone from another standby waits too, because it would have no leader to follow.
 		return Plan{Reason: "the leader " + v.Store.Cluster.Leader.Name + " does not serve yet", Change: "its promotion"}
 	case v.notYet(JobClone) > 0:
 		return waitFor(v, JobClone, "the clone")
@@ -111,7 +113,8 @@ func clone(v *View) Plan {
 	return Plan{Reason: reason, Actions: []Action{c}}
 }
 
-// waitForData is for a member without data while nobody leads. Only an operator knows whether the data of those that do not run is lost.
+// waitForData returns the plan for a member without data while there is no leader. Only an operator can determine
+// whether the data of the absent members is lost.
 func waitForData(v *View) Plan {
 	reason, change := "nobody leads, and there is no usable data here", "a leader to clone from"
 	if v.Local.DataDetail != "" {
@@ -124,7 +127,7 @@ func waitForData(v *View) Plan {
 	return trouble(reason, change)
 }
 
-// reinit copies the data anew, as an operator asked.
+// reinit returns the plan for an operator's reinitialize command.
 func reinit(v *View) Plan {
 	src, ok := v.cloneSource()
 	if c, _ := v.command(CommandReinit); c.FromLeader {
@@ -147,33 +150,33 @@ func reinit(v *View) Plan {
 	return do("an operator asked for a fresh copy", copyOf(v, src))
 }
 
-// handedOver says that this server was shut down by its own agent, to hand the leader key over to the present leader, and has
-// not run since: its files are still a primary's. The leader holds all of its log then.
+// handedOver reports whether this server was shut down for a handover to the current leader and has not run since, so
+// that its files are still a primary's. The leader has all of its WAL in that case.
 func handedOver(v *View) bool {
 	r, d := v.Store.Cluster.Release, v.diverged()
 	return r.Name == v.Self.Name && r.Checkpoint != 0 && r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision && r.Timeline == v.Local.Timeline &&
 		v.Local.CleanShutdown == Yes && !v.Local.Signal && (d == DivergenceUnknown || d == DivergenceNone) && v.Result(JobStart).Class != ClassData
 }
 
-// dataDoesNotStart says that the server does not start because of its data, and that pg_rewind is no way out.
+// dataDoesNotStart reports whether the server fails to start because of its data and pg_rewind cannot help.
 func dataDoesNotStart(v *View) bool {
 	r, d := v.Result(JobStart), v.diverged()
 	return r.Class == ClassData && r.Failures >= 2 && d != DivergenceWrongOwner && d != DivergenceRewind &&
 		(d != DivergenceUnknown || v.Result(JobCompare).Failures >= startAttempts)
 }
 
-// mustRejoin says that the local history went its own way.
+// mustRejoin reports whether the local history has diverged from the leader's.
 func mustRejoin(v *View) bool {
 	d := v.diverged()
 	return (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner) && !v.Policy.Pause && v.Local.Data == DataCluster
 }
 
-// rejoin brings a history back that went its own way.
+// rejoin returns the plan for a diverged history.
 func rejoin(v *View) Plan {
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
 		p := trouble("the leader serves another system: "+v.Local.DivergenceDetail, "the right leader, or the right data_dir")
-		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareAgain { // an address may have been another's for a moment
+		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareAgain { // the address may have briefly belonged to another server
 			p.Actions = []Action{CompareHistory{Leader: v.Store.Cluster.Leader.Name}}
 		}
 		p.Wake = compareAgain
@@ -203,14 +206,14 @@ func rejoin(v *View) Plan {
 	return cloneOver(v, why)
 }
 
-// rewindHopeful says that pg_rewind is worth another try: it has not failed often yet, or it failed
-// for reasons that pass by themselves, and that a copy would meet as well.
+// shouldRetryRewind reports whether pg_rewind should be tried again: it has attempts left, or it failed for a transient
+// reason that would also affect a clone.
 func rewindHopeful(v *View) bool {
 	r := v.Result(JobRewind)
 	return r.Failures < rewindAttempts || r.Class == ClassPeer || r.Class == ClassEnv || r.Class == ClassStore
 }
 
-// cloneOver clones over a directory that is moved aside first.
+// cloneOver returns the plan to clone over existing data, which is preserved first.
 func cloneOver(v *View, why string) Plan {
 	src, ok := v.cloneSource()
 	switch {
@@ -225,7 +228,7 @@ func cloneOver(v *View, why string) Plan {
 func compareBeforeStart(v *View) Plan {
 	switch {
 	case !v.leaderServes() && v.Local.Signal:
-		// It was a standby anyway: to start it can lose nothing.
+		// It was already a standby, so starting it cannot lose data.
 		return waits("the leader does not serve yet", "its promotion", startForReads(v)...)
 	case !v.leaderServes():
 		return waits("the leader does not serve yet", "its promotion")
@@ -235,14 +238,14 @@ func compareBeforeStart(v *View) Plan {
 	return do("the server is down", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
 }
 
-// mustCompare says that a standby has been without a stream for a while, and that its history may be the reason.
+// mustCompare reports whether a standby has not streamed for a while and its history may be the cause.
 func mustCompare(v *View) bool {
 	return !v.Local.Streaming && v.leaderServes() &&
 		(v.diverged() == DivergenceUnknown || v.diverged() == DivergenceNone && v.Now-v.Result(JobCompare).At > compareAgain) &&
 		v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > streamGrace && v.notYet(JobCompare) == 0 && !v.Self.Tags.NoStream
 }
 
-// startForReads starts a stopped standby so that it serves reads, when nothing better can be done.
+// startForReads starts a stopped standby without an upstream, so that it at least serves reads.
 func startForReads(v *View) []Action {
 	if v.Local.Data == DataCluster && v.Local.Server == ServerDown && v.notYet(JobStart) == 0 && !v.Policy.Pause && !remoteMayLack(v) {
 		return []Action{StartStandby{}}
@@ -250,7 +253,7 @@ func startForReads(v *View) []Action {
 	return nil
 }
 
-// startStandby starts the server as a standby, after a pause if that has failed before.
+// startStandby starts the server as a standby, with backoff after failures.
 func startStandby(v *View, reason string, start StartStandby) Plan {
 	if v.notYet(JobStart) > 0 {
 		return waitFor(v, JobStart, "the start")
@@ -258,7 +261,7 @@ func startStandby(v *View, reason string, start StartStandby) Plan {
 	return do(reason, start)
 }
 
-// mustStartAnew says that a standby is not ready, and that its start may never end by itself.
+// mustRestartUnready reports whether a standby is not ready and may never finish starting without a restart.
 func mustStartAnew(v *View) bool {
 	return v.Local.Server == ServerStarting && v.Local.Role != RolePrimary && v.knownStandby() &&
 		!v.Policy.Pause && v.notYet(JobStop) == 0 && whyStartAnew(v) != ""
@@ -291,12 +294,12 @@ func notStreaming(v *View) Plan {
 	return p
 }
 
-// withoutStream says that a standby has not streamed for so long that a person should hear of it.
+// streamOverdue reports whether a standby has not streamed for long enough to report a problem.
 func withoutStream(v *View) bool {
 	return !v.Local.Streaming && v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > 2*streamGrace
 }
 
-// restartStandby is for a standby that leads.
+// restartStandby returns the restart plan for the leader of a standby cluster.
 func restartStandby(v *View) Plan {
 	if v.restartAsked() {
 		return restartForOperator(v)
@@ -304,7 +307,8 @@ func restartStandby(v *View) Plan {
 	return do("the replay is paused until a restart, as the primary has a larger "+v.Local.Outgrown, RestartServer{})
 }
 
-// waitForPrimary is for a member with data that may not make a cluster of it, though etcd knows of none.
+// waitForPrimary returns the plan for a member that has data but may not initialize the cluster from it, although the
+// store has no cluster.
 func waitForPrimary(v *View) Plan {
 	switch {
 	case v.Policy.StandbyCluster && v.Local.SystemID != "":

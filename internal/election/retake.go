@@ -2,34 +2,37 @@ package election
 
 import "cmp"
 
-// May a running primary without the leader key take it?
+// This file decides whether a running primary without the leader key may acquire it.
 
-// whyNotRetake says why a running primary may not take a vacant key; empty: it may.
+// retakeRefusal returns the reason why a running primary may not acquire the vacant key, or "" if it may.
 func whyNotRetake(v *View) string {
 	if v.Policy.StandbyCluster {
 		return "the configuration asks for a standby cluster, in which there is no primary"
 	}
 	if why := cmp.Or(ineligible(v), leftBehind(v)); why != "" {
-		return why // an operator may name one that was left behind, which leads on a timeline of its own then
+		return why // an operator may name a member on an old timeline, which then leads on a new timeline
 	}
-	// By a person (row H-175), when the server of the last leader was down. One that was only cut off writes on in a pause.
+	// Promoted manually (row H-175) while the last leader's server was down. A leader that was only partitioned keeps
+	// writing during a pause.
 	promoted := v.Policy.Pause && v.Local.PromotedFree && !v.Store.Cluster.Sync.Active() && released(&v.Store.Cluster, v.Store.Vacancy)
 	if last := v.Store.Cluster.LeaderEpoch.Holder; last != "" && last != v.Self.Name && !byHand(v) && !patroniLed(v) && !promoted {
-		// Its promotion may never have got into the published history.
+		// Its promotion may be missing from the published history.
 		return last + " led last, and may have commits that are missing here"
 	}
 	return timeBarred(v)
 }
 
-// retakesSoon says that this server led last, and that its agent has not had time yet to find what it needs to take the key again.
+// retakesSoon reports whether this server was the last leader and its agent has not yet had time to gather the facts
+// needed to acquire the key again.
 func retakesSoon(v *View) bool {
-	silent := v.Local.Server == ServerSilent // the agent that asks was frozen, perhaps, and not the server
+	silent := v.Local.Server == ServerSilent // the agent may have been suspended, rather than the server
 	return (serverLed(v) || patroniLed(v)) && (silent || v.Local.Server == ServerRunning) &&
 		v.Now-max(v.Store.SeenAt, v.Store.ResumedAt) < retakePatience &&
 		(silent || v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0)
 }
 
-// leavePrimaryWithoutKey is for a pause, in which no server is stopped.
+// leavePrimaryWithoutKey returns the plan for a primary without the leader key during a pause, when no server is
+// stopped.
 func leavePrimaryWithoutKey(v *View) Plan {
 	reason, change := "paused: this server is a primary without the leader key", "the end of the lease before"
 	if why := whyNotRetake(v); why != "" || !v.nobodyLeads() {
@@ -46,13 +49,14 @@ func leavePrimaryWithoutKey(v *View) Plan {
 	}
 	p := trouble(reason, change)
 	if gap := v.Store.Vacancy; gap.Lease != 0 && gap.LeaseGone != Yes && v.nobodyLeads() {
-		p.Actions, p.Wake = []Action{AskLease{Lease: gap.Lease}}, leaseAsk // it takes the key as soon as that is over
+		p.Actions, p.Wake = []Action{AskLease{Lease: gap.Lease}}, leaseAsk // acquire the key as soon as the lease expires
 	}
 	return p
 }
 
-// leftByPatroni says that a Patroni of this name led with the server that is the primary here, and has ended: no leader epoch of pgha belongs
-// to its key. It cannot live on: this agent has its address. The key goes with its lease if it is not taken over before.
+// leftByPatroni reports whether a Patroni member of the same name led with the local primary and has exited: its key
+// has no pgha leader epoch, and it cannot still be running because this agent has its address. The key expires with its
+// lease unless it is taken over first.
 func leftByPatroni(v *View) bool {
 	c := &v.Store.Cluster
 	m := c.member(v.Self.Name)
@@ -61,8 +65,8 @@ func leftByPatroni(v *View) bool {
 		v.Local.Server == ServerRunning && v.Local.Role == RolePrimary && c.Initialize.State == BootstrapDone && c.Initialize.SystemID == v.Local.SystemID && v.Lease != c.Leader.Lease
 }
 
-// patroniLed says the same when that key has expired: this server was promoted last, or none ever was, no agent of pgha has led since, and
-// nobody else was seen to.
+// patroniLed is like leftByPatroni for a key that has expired: this server was promoted last, or no server ever was, no
+// pgha agent has led since, and no other leader was observed.
 func patroniLed(v *View) bool {
 	c, tl := &v.Store.Cluster, v.Local.Timeline
 	if !v.primary() || cmp.Or(v.Store.LastLeader, v.Self.Name) != v.Self.Name ||

@@ -5,23 +5,24 @@ import (
 	"time"
 )
 
-// Retired data is what a copy or a rewind replaced, and what was moved aside for that. It is kept for a while, on a volume that the
-// server needs as well.
+// Preserved data is data that a clone or rewind replaced. It is kept for a limited time, on a volume that the server
+// also needs.
 
-// Retired is a piece of it.
+// Preserved is one item of preserved data.
 type Retired struct {
 	Path string
-	// Spare: the leader had everything that is in it.
+	// Redundant is true if the leader had all of its transactions.
 	Spare bool
-	// Torn: it is a file of WAL that was moved aside because an older timeline has all that it holds. Age is how long ago that was.
+	// Torn is true for a WAL file that was moved away because an older timeline contains all of its records. Age is the
+	// time since the move.
 	Torn bool
 	Age  time.Duration
 }
 
-// tornStays is how long a person can still look at torn WAL.
+// tornRetention is how long torn WAL is kept for inspection.
 const tornStays = 7 * 24 * time.Hour
 
-// Removal says which retired data goes, and why.
+// Removal lists the preserved data to remove and the reason.
 type Removal struct {
 	Rule   RuleID
 	Reason string
@@ -32,7 +33,8 @@ type retiredRule struct {
 	id          RuleID
 	doc, reason string
 	tight, torn bool
-	// keep is how many pieces stay that may hold lost transactions, and all how many of both kinds if there are fewer.
+	// keep is the number of items to keep that may contain lost transactions. If there are fewer, redundant items are
+	// kept up to a total of all.
 	keep, all int
 }
 
@@ -53,7 +55,7 @@ func retiredRules() []retiredRule {
 	}
 }
 
-// TornSurplusOf picks the torn WAL that need not be kept of retired data.
+// TornSurplusOf selects the torn WAL files that no longer need to be kept.
 func TornSurplusOf(data []Retired) Removal {
 	rules := retiredRules()
 	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.torn })]
@@ -66,7 +68,8 @@ func TornSurplusOf(data []Retired) Removal {
 	return gone
 }
 
-// SurplusOf picks what else need not be kept of retired data, newest first. tight: its volume is nearly full, or a copy needs the space.
+// SurplusOf selects the other preserved data that no longer needs to be kept. data is sorted newest first. tight is
+// true if the volume is nearly full or a clone needs the space.
 func SurplusOf(data []Retired, tight bool) Removal {
 	rules := retiredRules()
 	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.tight == tight })]
@@ -75,7 +78,7 @@ func SurplusOf(data []Retired, tight bool) Removal {
 	kept := 0
 	for _, d := range data {
 		switch {
-		case d.Torn: // it takes the place of no piece
+		case d.Torn: // does not count toward the limit
 		case d.Spare:
 			spare = append(spare, d.Path)
 		case kept < rule.keep:
@@ -88,9 +91,10 @@ func SurplusOf(data []Retired, tight bool) Removal {
 	return gone
 }
 
-// SurplusViolation is the second opinion on the removal of retired data, newest first, in words of its own; empty: it may go ahead.
+// SurplusViolation independently checks a removal of preserved data, and returns "" if it is safe. data is sorted
+// newest first.
 func SurplusViolation(data []Retired, gone []string) string {
-	newer := false // one that may hold lost transactions stays
+	newer := false // a newer item that may contain lost transactions is kept
 	for _, d := range data {
 		goes := slices.Contains(gone, d.Path)
 		if goes && d.Torn && d.Age <= tornStays {

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// roleRules are asked from top to bottom, and the first that applies makes the plan. Their order is their meaning: a rule
-// may rely on it that none above it applied.
+// roleRules are evaluated from top to bottom, and the first that applies produces the plan. The order is significant:
+// each rule may assume that no earlier rule applied.
 //
 //nolint:gochecknoglobals // a constant in all but name
 var roleRules = []rule{
-	// What must be known before anything is done.
+	// Facts that must be known before any action.
 	{
 		id:   "store.unread",
 		doc:  "The agent does nothing: it has not read etcd yet since it started. The fencer watches a running server meanwhile.",
@@ -36,7 +36,7 @@ var roleRules = []rule{
 		then: refuseSystem,
 	},
 
-	// A leader that cannot reach etcd. This comes before everything that needs the leader key, jobs included.
+	// The leader cannot reach etcd. This precedes everything that needs the leader key, including jobs.
 	{
 		id: "leader.failsafe",
 		doc: "The leader asks every other member for a promise not to take the leader key: etcd has been silent for longer than a renewal may take, " +
@@ -45,7 +45,7 @@ var roleRules = []rule{
 		then: askPromises,
 	},
 
-	// A job runs.
+	// A job is running.
 	{
 		id:   "job.lease_lost",
 		doc:  "The agent calls off a job that may make the server writable: the leader lease is about to end, or another member has taken the leader key.",
@@ -94,7 +94,7 @@ var roleRules = []rule{
 		},
 	},
 
-	// The agent was told to stop, and its server with it.
+	// The agent is stopping, together with its server.
 	{
 		id: "stop.withdraw_vote",
 		doc: "The agent stops and withdraws its vote against the leader, if etcd answers. A vote is valid only while the server receives no WAL, " +
@@ -149,7 +149,7 @@ var roleRules = []rule{
 		},
 	},
 
-	// etcd was restored from an older copy.
+	// etcd was restored from an older backup.
 	{
 		id: "store.restore_leader_key",
 		doc: "The primary writes its leader key again, over the old one, and with it the set of synchronous standbys. It does so in a pause, too. " +
@@ -162,14 +162,15 @@ var roleRules = []rule{
 		doc: "This member stays as it is: it neither follows another leader, nor leads, nor makes a new cluster. etcd went back in time and shows who led before the last leader. " +
 			"That one writes its leader key again, or the old key expires (hole 25).",
 		when: func(v *View) bool {
-			// Longer than the old key can last it may be a newer one, written before this agent looked.
+			// A key that outlasts the old one may be a newer key, written before this agent first read the store.
 			c := &v.Store.Cluster
 			return v.outdated() && !v.Own.Held() && v.Now-v.Store.Back.At < staleKeys*v.Policy.TTL && (c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
 		},
 		then: stayWithLastLeader,
 	},
 
-	// Is the leader key still this member's? Nothing below is asked of one that held the key and does not hold it safely now.
+	// The leader lease is lost or in doubt. The rules after this group never apply to a member that held the key and no
+	// longer holds it safely.
 	{
 		id:   "lease.lost_in_pause",
 		doc:  "Paused: the agent drops its claim to the leader key and leaves the server running. The leader lease is about to end, or another member has taken the key.",
@@ -246,7 +247,8 @@ var roleRules = []rule{
 		then: takeOverPatroni,
 	},
 
-	// The cluster is paused: these keep the rules below from starting, stopping and promoting servers (rows H-174 to H-181).
+	// The cluster is paused. These rules keep later rules from starting, stopping or promoting servers (rows H-174 to
+	// H-181).
 	{
 		id: "pause.take_free_key",
 		doc: "Paused: a running primary takes the free leader key. It does not if another member has led after it, " +
@@ -297,7 +299,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 
-	// This member leads: its server is down, or not what it should be.
+	// This member is the leader, and its server is down or in the wrong state.
 	{
 		id:  "leader.unobserved",
 		doc: "The leader waits: its agent has just started and has not looked at the server yet.",
@@ -367,7 +369,7 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.leadsStandbyCluster() && v.down() },
 		then: func(v *View) Plan {
 			r := v.Policy.Remote
-			if !v.free() { // against the leader that it took over from, as long as the news of that is on its way
+			if !v.free() { // still frozen against the previous leader until the snapshot shows the new epoch
 				r = Source{}
 			}
 			return startStandby(v, "the server is down", StartStandby{Upstream: r.Name, ConnURL: r.ConnURL})
@@ -426,8 +428,9 @@ var roleRules = []rule{
 		then: func(v *View) Plan { return do("the leader's server is down", StartPrimary{}) },
 	},
 
-	// An operator asks for another leader, and the server of this one hangs or recovers. It cannot shut down in good order and
-	// wait for the candidate, as switchover.hand_over does. Without such a word nothing is killed on a guess.
+	// An operator requested another leader while this leader's server is unresponsive or in recovery. It cannot shut
+	// down cleanly and wait for the candidate, as switchover.hand_over does. Without such a request the server is never
+	// killed on suspicion.
 	{
 		id: "failover.refused",
 		doc: "A leader whose server hangs or recovers refuses to make way for the candidate that an operator named, and says why: " +
@@ -470,7 +473,7 @@ var roleRules = []rule{
 		},
 	},
 
-	// This member leads: its server is on its way up, hangs, or is to be promoted.
+	// This member is the leader, and its server is starting, unresponsive or awaiting promotion.
 	{
 		id:   "leader.start_timeout",
 		doc:  "The leader stops its server and gives up the leader key: the start takes longer than `primary_start_timeout`, and another member could lead.",
@@ -549,7 +552,7 @@ var roleRules = []rule{
 		then: promote,
 	},
 
-	// This member leads, its server runs, and an operator asks for a switchover.
+	// This member is the leader, its server is running, and an operator requested a switchover.
 	{
 		id: "switchover.observe",
 		doc: "The leader looks at who streams from it before it judges a switchover: the request is newer than the last look, " +
@@ -615,7 +618,7 @@ var roleRules = []rule{
 		then:   func(v *View) Plan { return waits("waiting for the candidate to offer its lease", "the offer") },
 		steady: true,
 	},
-	// This member leads a standby cluster, or what is to be one.
+	// This member leads a standby cluster, or a cluster that is to become one.
 	{
 		id: "remote.diverged",
 		doc: "The leader of a standby cluster stops its standby and runs pg_rewind: its history has diverged from the remote cluster's, where a failover has lost commits. " +
@@ -684,8 +687,9 @@ var roleRules = []rule{
 		steady: true,
 	},
 
-	// A synchronous standby lost the leader, and froze: its server receives no WAL, so that it can vote for a new leader. Whoever
-	// is frozen against the leader does nothing else until it is free again. First what ends that, then what a takeover needs.
+	// A synchronous standby has lost the leader and is frozen: it receives no WAL, so that it can vote for a new
+	// leader. A frozen member does nothing else until the freeze ends. The rules that end a freeze come first, followed
+	// by the steps of a quorum failover.
 	{
 		id: "freeze.withdraw_replaced",
 		doc: "This member withdraws its vote before it follows anybody: the leader that it voted against has been replaced by a Patroni, " +
@@ -802,7 +806,7 @@ var roleRules = []rule{
 		id:  "freeze.probe",
 		doc: "A synchronous standby asks the other members, again and again, whether they have lost the leader, too. The leader does not answer this one any more (hole 19).",
 		when: func(v *View) bool {
-			// What an operator asks for is not held up by the wait for their answers.
+			// Waiting for the responses must not delay an operator's request.
 			calm := len(v.Commands) == 0 && v.Store.Cluster.Failover.IsZero() && v.Store.Cluster.Leader.Present
 			return wantsFreeze(v) && (calm || !lostAsked(v) && !probing(v))
 		},
@@ -810,7 +814,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 
-	// Another member leads: this one's server and data, and what an operator asks for.
+	// Another member is the leader: rules for the local server, its data and operator commands.
 	{
 		id:   "member.demote",
 		doc:  "The agent stops its server at once: it is a primary, and another member holds the leader key.",
@@ -864,7 +868,7 @@ var roleRules = []rule{
 		then: reinit,
 	},
 
-	// Another member leads, and this one's server is down.
+	// Another member is the leader, and the local server is down.
 	{
 		id: "member.pause_down",
 		doc: "Paused: the agent does not start its server, which is down. The exceptions are a restart by hand (row H-176), and a leader that has just handed over: " +
@@ -918,7 +922,7 @@ var roleRules = []rule{
 		},
 	},
 
-	// Another member leads, and this one's server is up, or on its way.
+	// Another member is the leader, and the local server is running or starting.
 	{
 		id: "member.announce_restart",
 		doc: "This standby says in its member key that it is leaving, before the restart that an operator asked for: commits may wait for it. " +
@@ -972,7 +976,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 
-	// Another member leads, and this one's server is a running standby.
+	// Another member is the leader, and the local server is a running standby.
 	{
 		id:   "member.diverged",
 		doc:  "This member stops its standby and runs pg_rewind: its history has diverged from the leader's. The rest is as in `member.down_diverged`.",
@@ -1053,7 +1057,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 
-	// Nobody leads, and etcd knows of no cluster.
+	// There is no leader, and the cluster is not initialized in etcd.
 	{
 		id:  "bootstrap.adopt_existing",
 		doc: "This member makes the cluster from its data directory, which was a primary's: etcd knows of no cluster.",
@@ -1139,7 +1143,7 @@ var roleRules = []rule{
 		then: waitForBootstrap,
 	},
 
-	// Nobody leads: this member's server.
+	// There is no leader: rules for the local server.
 	{
 		id:  "vacant.retake",
 		doc: "A running primary takes the leader key: nobody leads, and the last leader is known to be silent. This happens when pgha takes over a running cluster from another manager.",
@@ -1210,7 +1214,7 @@ var roleRules = []rule{
 		steady: true,
 	},
 
-	// Nobody leads, and this member's server is a running standby: does it take the leader key?
+	// There is no leader, and the local server is a running standby: the leader race.
 	{
 		id:   "race.not_eligible",
 		doc:  "This member does not take the leader key, because it must not lead. Nobody leads.",
@@ -1218,7 +1222,7 @@ var roleRules = []rule{
 		then: func(v *View) Plan {
 			why, change := "nobody leads, and this member must not: "+ineligible(v), "another member, or a failover by hand that names this one"
 			if v.Self.Tags.NoFailover {
-				return waits(why, change).wake(time.Second) // as somebody wants it
+				return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
 			}
 			return trouble(why, change).wake(time.Second)
 		},
@@ -1309,11 +1313,11 @@ var roleRules = []rule{
 	},
 }
 
-// reconcileRules are all asked when the plan is a steady one. Each that applies adds its action.
+// reconcileRules are all evaluated for a steady plan. Each rule that applies adds its action.
 //
 //nolint:gochecknoglobals // a constant in all but name
 var reconcileRules = []reconcileRule{
-	// The configuration, and the cluster's keys in etcd.
+	// The configuration and the cluster's keys in etcd.
 	{
 		id:  "reconcile.config",
 		doc: "The agent writes the dynamic configuration to the server's files and reloads, because it has changed. It does so while the server starts or hangs, too: a setting may be the cause.",
@@ -1345,7 +1349,7 @@ var reconcileRules = []reconcileRule{
 		},
 	},
 
-	// What the leader publishes, and keeps for the others.
+	// State that the leader publishes or retains for other members.
 	{
 		id: "reconcile.slots",
 		doc: "The agent makes, advances and drops replication slots on its server. There is one for each member that streams from here, and for each that the configuration asks for. " +
@@ -1393,12 +1397,12 @@ var reconcileRules = []reconcileRule{
 		when: func(v *View) bool {
 			vote, ok := v.Store.Cluster.Vote(v.Self.Name)
 			return ok && vote.Standing() && vote.LeaderRevision < v.Store.Cluster.LeaderEpoch.ModRevision &&
-				(v.Store.Cluster.Leader.Present || !v.Local.Freeze.Recorded) // frozen, it may have voted again
+				(v.Store.Cluster.Leader.Present || !v.Local.Freeze.Recorded) // if it is frozen, it may have voted again
 		},
 		then: func(v *View) Action { return WithdrawVote{Revision: ownVoteRevision(v)} },
 	},
 
-	// What commits wait for: the leader takes one step at a time (sync.go), so at most one of these applies.
+	// Synchronous replication. The leader takes one step at a time (sync.go), so at most one of these applies.
 	{
 		id: "sync.activate",
 		doc: "The leader publishes that nobody else may lead, until a set of standbys is known to hold every commit. The synchronous mode was switched on, " +

@@ -7,33 +7,33 @@ import (
 
 //go:generate go run ./genrules -o ../../docs/rules.md
 
-// Stage says at which point of a decision a rule is asked.
+// Stage is the point of a decision at which a rule is evaluated.
 type Stage string
 
-// Stages of a decision, in order.
+// Decision stages, in order.
 const (
-	// StageRole: exactly one of these rules makes the plan, the first that applies.
+	// StageRole rules produce the plan; only the first that applies is used.
 	StageRole Stage = "role"
-	// StageReconcile: each of these that applies adds its action to a steady plan.
+	// StageReconcile rules each add an action to a steady plan.
 	StageReconcile Stage = "reconcile"
-	// StageSpace: asked by the clone job before the old data makes way; the first that applies decides.
+	// StageSpace rules are evaluated by the clone job before it replaces the old data; the first that applies decides.
 	StageSpace Stage = "space"
-	// StageRetired: asked every minute about retired data; the one that fits the volume decides.
+	// StagePreserved rules are evaluated every minute; the one that matches the state of the volume decides.
 	StageRetired Stage = "preserved"
-	// StageGuard: what a person sees when the second opinion refuses a plan.
+	// StageGuard rules are reported when the guard rejects a plan or no rule applies.
 	StageGuard Stage = "guard"
 )
 
-// RuleDoc describes one rule for documents and tools.
+// RuleDoc describes one rule for documentation and tools.
 type RuleDoc struct {
 	ID    RuleID
 	Doc   string
 	Stage Stage
-	// Steady: the reconcile rules add their actions to this rule's plan.
+	// Steady is true if the reconcile rules add their actions to this rule's plan.
 	Steady bool
 }
 
-// Rules lists all rules in the order in which they are asked.
+// Rules returns all rules in evaluation order.
 func Rules() []RuleDoc {
 	var all []RuleDoc
 	for _, r := range roleRules {
@@ -58,7 +58,7 @@ func Rules() []RuleDoc {
 	})
 }
 
-// RulesMarkdown is the text of docs/rules.md.
+// RulesMarkdown returns the content of docs/reference/rules.md.
 func RulesMarkdown() string {
 	var b strings.Builder
 	b.WriteString(rulesPreface)

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// A takeover by votes does not wait for the lease, so in the synchronous modes a leader may show itself as
-// one only while its voters cannot have frozen, and its successor only when that time is over
-// (docs/safety.md, hole 12). The fractions of the silence here belong together: with each clock up to 6 % off,
-// ServeUntil of the old leader ends before ServeFrom of the new one begins.
+// A quorum failover does not wait for the lease to expire. In the synchronous modes a leader may therefore report
+// itself as primary only while its voters cannot have frozen, and its successor only after that period (docs/safety.md,
+// hazard 12). The fractions of the failover timeout in this file depend on each other: with each clock off by up to 6%,
+// ServeUntil of the old leader precedes ServeFrom of the new one.
 
-// Reached is the last moment at which so many voters of the set heard the leader that the others are too
-// few to take over; zero: never. heard is by name in lower case.
+// Reached returns the last time at which so many voters had received a heartbeat response that the remaining ones
+// cannot form a quorum, or zero if there is no such time. heartbeats is keyed by lower-case member name.
 func (s VoterSet) Reached(heard map[string]Instant) Instant {
 	var space [8]Instant
 	at := space[:0]
@@ -29,23 +29,25 @@ func (s VoterSet) Reached(heard map[string]Instant) Instant {
 	return at[len(at)-need]
 }
 
-// ServeUntil is how long a leader may show itself, as far as its voters are concerned. They freeze no
-// sooner than the silence after they last heard it; a quarter of that is left over for clocks and for a
-// voter that asks late. A proof of ownership counts for a little less than half of it.
+// ServeUntil returns the time until which the voters allow a leader to report itself as primary. Voters freeze no
+// earlier than the failover timeout after their last heartbeat response; a quarter of the timeout is reserved for clock
+// drift and late heartbeats. A proof of ownership is valid for slightly less than half of the timeout.
 func ServeUntil(own Own, reached Instant, silence time.Duration) Instant {
 	return max(own.Sent+silence*7/16, reached+silence*3/4)
 }
 
-// ProveAt is when a leader proves its ownership early, unless enough voters are heard of by then. A voter
-// asks every quarter of the silence and tells of its question before: just before it asks again, the last
-// known is half of the silence ago, though all is well. So the moment lies a little later than that. No
-// safety rests on it: what a leader may show ends at ServeUntil whether it proves or not, and its leader lease at
-// its own lines. It decides only how long a proof may take before a leader with silent voters turns red: three
-// sixteenths of the silence.
+// ProveAt returns the time at which a leader proves ownership early, unless enough heartbeats arrive first. A voter
+// sends a heartbeat every quarter of the failover timeout and reports the result of the previous one. Just before the
+// next heartbeat, the last known response is thus half a timeout old even in a healthy cluster, so ProveAt is slightly
+// later than that.
+//
+// Safety does not depend on it: the health check fails at ServeUntil with or without a proof, and the leader lease has
+// its own deadlines. ProveAt only determines how long a proof may take before a leader with unresponsive voters fails
+// its health check, namely 3/16 of the timeout.
 func ProveAt(reached Instant, silence time.Duration) Instant { return reached + silence*9/16 }
 
-// ServeFrom is when a leader that took over by votes may first show itself. If the key was vacant nobody
-// needed to be silent before, so the old leader may have been heard a moment ago.
+// ServeFrom returns the time from which the winner of a quorum failover may report itself as primary. If the key was
+// vacant, the voters did not wait for the failover timeout, so the old leader may have responded just before.
 func ServeFrom(now Instant, silence time.Duration, vacant bool) Instant {
 	if vacant {
 		return now + silence*7/8

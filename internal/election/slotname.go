@@ -5,17 +5,17 @@ import (
 	"strings"
 )
 
-// maxIdentifier is PostgreSQL's limit for names: NAMEDATALEN - 1 bytes.
+// maxIdentifier is PostgreSQL's maximum identifier length, NAMEDATALEN - 1 bytes.
 const maxIdentifier = 63
 
 func fitForSlot(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '_' }
 
-// SlotName gives the name of the replication slot of a member (row H-107): lower case, "-" and
-// "." become "_", anything else outside [a-z0-9_] becomes "u" and its code point in four decimal
-// digits, and the whole is cut to 63. Two members can end up with one name.
+// SlotName returns the name of a member's replication slot (row H-107). The member name is lower-cased, "-" and "."
+// become "_", any other character outside [a-z0-9_] becomes "u" and its four-digit decimal code point, and the result
+// is truncated to 63 bytes. Two members can map to the same slot name.
 func SlotName(member string) string {
 	if len(member) <= maxIdentifier && !strings.ContainsFunc(member, func(r rune) bool { return !fitForSlot(r) }) {
-		return member // as most are, and every decision asks for some
+		return member // fast path: most names are valid, and every decision calls this
 	}
 	var b strings.Builder
 	for _, r := range strings.ToLower(member) {

@@ -7,25 +7,25 @@ import (
 	"time"
 )
 
-// Slot is a replication slot of a server; the names are those of the statement that reads it.
+// Slot is a replication slot. The JSON names match the columns of the query that reads it.
 type Slot struct {
 	Name         string `json:"name"`
 	Physical     bool   `json:"physical"`
 	Temporary    bool   `json:"temporary"`
 	Active       bool   `json:"active"`
 	ActivePID    int    `json:"active_pid"`
-	RestartLSN   LSN    `json:"restart"`    // zero: nothing reserved
+	RestartLSN   LSN    `json:"restart"`    // zero if no WAL is reserved
 	WALStatus    string `json:"wal_status"` // reserved, extended, unreserved, lost
 	Failover     bool   `json:"failover"`   // PostgreSQL 17
 	Synced       bool   `json:"synced"`     // PostgreSQL 17
-	ConfirmedLSN LSN    `json:"confirmed"`  // what the user of a logical slot has confirmed
-	Database     string `json:"database"`   // of a logical slot
+	ConfirmedLSN LSN    `json:"confirmed"`  // position confirmed by the consumer of a logical slot
+	Database     string `json:"database"`   // logical slots only
 	Plugin       string `json:"plugin"`
-	// Xmin: it keeps vacuum from removing rows.
+	// Xmin is true if the slot prevents vacuum from removing rows.
 	Xmin bool `json:"xmin"`
 }
 
-// Position is how far the user of the slot is.
+// Position returns the position of the slot's consumer.
 func (s *Slot) Position() LSN {
 	if s.Physical {
 		return s.RestartLSN
@@ -33,29 +33,30 @@ func (s *Slot) Position() LSN {
 	return s.ConfirmedLSN
 }
 
-// inUse says that somebody reads by it, or that PostgreSQL looks after it itself.
+// inUse reports whether the slot has a consumer or is managed by PostgreSQL.
 func (s *Slot) inUse() bool { return s.Active || s.Temporary || s.Failover || s.Synced }
 
-// WantedSlot is a slot that a server is to have. Database and Plugin are those of a logical one.
+// WantedSlot is a slot that a server should have. Database and Plugin are set for a logical slot.
 type WantedSlot struct {
 	Name, Database, Plugin string
-	// Permanent: the configuration asks for it. All others are members'.
+	// Permanent is true for a slot defined in the configuration. All other slots belong to members.
 	Permanent bool
-	// Reached is how far its user is, who reads elsewhere. Here the slot is moved on to there. Zero: it reads here, or nobody knows.
+	// Reached is the position of a consumer that reads from another server; the local slot is advanced to it. It is
+	// zero if the consumer reads from this server or its position is unknown.
 	Reached LSN
 }
 
-// Logical says that changes are read by it, not log.
+// Logical reports whether w is a logical slot.
 func (w *WantedSlot) Logical() bool { return w.Plugin != "" }
 
 func (w *WantedSlot) fits(s *Slot) bool {
 	return s.Physical != w.Logical() && (s.Physical || s.Database == w.Database && s.Plugin == w.Plugin)
 }
 
-// SlotPattern is an entry of ignore_slots (row H-118): what it gives must all fit.
+// SlotPattern is an entry of ignore_slots (row H-118). All non-empty fields must match.
 type SlotPattern struct{ Name, Type, Database, Plugin string }
 
-// Matches says whether the pattern means a slot.
+// Matches reports whether the pattern matches s.
 func (p SlotPattern) Matches(s *Slot) bool {
 	kind := "logical"
 	if s.Physical {
@@ -65,34 +66,37 @@ func (p SlotPattern) Matches(s *Slot) bool {
 		cmp.Or(p.Database, s.Database) == s.Database && cmp.Or(p.Plugin, s.Plugin) == s.Plugin
 }
 
-// SlotPolicy is what the configuration says of replication slots.
+// SlotPolicy is the configuration of replication slots.
 type SlotPolicy struct {
-	// KeepFor is how long log is kept for a member that is away (row H-117). Zero: a member has a slot only while it is there, and only where it streams from.
+	// KeepFor is how long WAL is retained for an absent member (row H-117). If it is zero, a member has a slot only
+	// while it is present and only on its upstream.
 	KeepFor time.Duration
-	// Permanent are the slots that are to be there whoever leads.
+	// Permanent lists the slots that must exist on every leader.
 	Permanent []WantedSlot
-	// Ignore are left alone.
+	// Ignore lists the slots that pgha does not touch.
 	Ignore []SlotPattern
-	// Logical: the servers can have logical slots (wal_level).
+	// Logical is true if wal_level allows logical slots.
 	Logical bool
-	// Synced: PostgreSQL copies the leader's failover slots to standbys (sync_replication_slots).
+	// Synced is true if PostgreSQL synchronizes the leader's failover slots to standbys (sync_replication_slots).
 	Synced bool
 }
 
-// Gone is a member whose key is gone, as it was.
+// DepartedMember is the last state of a member whose key has been deleted.
 type Gone struct {
 	Member
 	Since Instant
 }
 
-// goneAfter is who is gone after a snapshot. A name that makes the same slot is the same member: of those that were there before this agent
-// only the slots are known, from its own last life or from the leader. What the leader told before is not learned again: the time of that one may be over.
+// departedAfter updates the list of departed members from one snapshot to the next. Names that map to the same slot
+// count as one member, because members that left before this agent started are known only by their slots, from the
+// previous agent process or from the leader. Slots that the leader had already published are not added again, because
+// their retention may have ended.
 func goneAfter(gone []Gone, before, after *Cluster, now Instant) []Gone {
 	back := func(g Gone) bool {
 		return slices.ContainsFunc(after.Members, func(m Member) bool { return SlotName(m.Name) == SlotName(g.Name) })
 	}
 	if slices.ContainsFunc(gone, back) {
-		gone = slices.DeleteFunc(slices.Clone(gone), back) // decisions refer to the one before
+		gone = slices.DeleteFunc(slices.Clone(gone), back) // clone it, because decisions still refer to the old slice
 	}
 	for i := range before.Members {
 		if m := &before.Members[i]; after.member(m.Name) == nil {
@@ -108,7 +112,8 @@ func goneAfter(gone []Gone, before, after *Cluster, now Instant) []Gone {
 	return gone
 }
 
-// SlotUser is the member whose slot has that name, and since when it is gone; zero: it is there. Nil: the slot is no member's.
+// SlotUser returns the member that owns the named slot and the time of its departure, which is zero if it is present. m
+// is nil if the slot belongs to no member.
 func (s *Store) SlotUser(name string) (m *Member, gone Instant) {
 	for i := range s.Cluster.Members {
 		if m = &s.Cluster.Members[i]; SlotName(m.Name) == name {
@@ -123,14 +128,15 @@ func (s *Store) SlotUser(name string) (m *Member, gone Instant) {
 	return nil, 0
 }
 
-// feeds says that a member streams from here, or will when it is back. One whose source is gone follows the leader (row H-096).
+// feeds reports whether m streams from this server, or will when it returns. A member whose upstream is absent follows
+// the leader (row H-096).
 func (v *View) feeds(m *Member) bool {
 	from := m.Tags.ReplicateFrom
 	return from == v.Self.Name || v.Own.Held() && (from == "" || from == m.Name || v.Store.Cluster.member(from) == nil)
 }
 
-// memberSlot is the slot that another member has here: where it streams from, and on each member that may lead, which then has the log
-// that the other needs (row H-108).
+// memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
+// every member that may lead, so that a new leader has the WAL that it needs (row H-108).
 func (v *View) memberSlot(m *Member, gone Instant) (w WantedSlot, wanted bool) {
 	w.Name = SlotName(m.Name)
 	switch keep := v.Policy.Slots.KeepFor; {
@@ -139,12 +145,13 @@ func (v *View) memberSlot(m *Member, gone Instant) (w WantedSlot, wanted bool) {
 	case v.feeds(m):
 		return w, true
 	default:
-		w.Reached = max(m.XlogLocation, v.Store.Cluster.Status.position(w.Name)) // without the store only the leader says it
+		w.Reached = max(m.XlogLocation, v.Store.Cluster.Status.position(w.Name)) // without its member key, only the leader reports its position
 		return w, keep > 0 && (v.Own.Held() || !v.Self.Tags.NoFailover)
 	}
 }
 
-// wantedSlot is the slot that there should be by a name. A member's counts before one of that name that the configuration asks for (row H-113).
+// wantedSlot returns the slot that should exist under the given name. A member's slot takes precedence over a
+// configured slot of the same name (row H-113).
 func (v *View) wantedSlot(name string) (w WantedSlot, wanted bool) {
 	if name == SlotName(v.Self.Name) {
 		return w, false
@@ -175,15 +182,17 @@ func (s *Status) position(slot string) LSN {
 	return 0
 }
 
-// spoiled says that a physical slot is to be made anew (row H-110): it keeps no log, or it would hold back vacuum for ever, as its user is elsewhere.
-// That waits until the user needs no more than a new slot keeps, which is the log from the last checkpoint on. A logical slot is never made anew:
-// its user would not notice what it misses.
+// mustRecreate reports whether a physical slot must be recreated (row H-110): it retains no WAL, or it would hold back
+// vacuum indefinitely because its consumer reads elsewhere. Recreation waits until the consumer needs no more than a
+// new slot retains, which is the WAL since the last checkpoint. A logical slot is never recreated, because its consumer
+// would not notice the gap.
 func (v *View) spoiled(s *Slot, w *WantedSlot) bool {
 	return s.Physical && (s.RestartLSN == 0 || s.WALStatus == "lost" || s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo))
 }
 
-// moveTo is how far a slot is moved on whose user reads elsewhere (row H-109). That of the leader stays at the last checkpoint, from which on the log is kept
-// anyway: if another leads, the leader of today is rewound, and needs it from there.
+// advanceTarget returns the position to which a slot is advanced when its consumer reads elsewhere (row H-109). The
+// leader's slot stays at the last checkpoint, from which WAL is retained anyway: after a failover the current leader is
+// rewound and needs WAL from there.
 func (v *View) moveTo(w *WantedSlot) LSN {
 	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
 		return min(w.Reached, v.Local.Redo)
@@ -191,14 +200,14 @@ func (v *View) moveTo(w *WantedSlot) LSN {
 	return w.Reached
 }
 
-// SlotChanges is what is to be done about the slots of a server, in this order.
+// SlotChanges lists the changes to a server's slots, in the order of execution.
 type SlotChanges struct {
 	Drop    []string
 	Advance []WantedSlot
 	Make    []WantedSlot
 }
 
-// Nothing says that all slots are as they should be.
+// Empty reports whether there are no changes.
 func (c *SlotChanges) Nothing() bool { return len(c.Drop)+len(c.Make)+len(c.Advance) == 0 }
 
 func (c SlotChanges) String() string {
@@ -221,16 +230,18 @@ func (c SlotChanges) String() string {
 	return strings.Join(words, " ")
 }
 
-// superseded says that PostgreSQL is to copy a logical slot from the leader, and cannot: this server has one of that name from when it led (row H-112).
-// The leader must have said since it leads that it has the slot: else this may be the only one.
+// superseded reports whether a logical slot left from this server's time as leader prevents PostgreSQL from
+// synchronizing the leader's slot of the same name (row H-112). The leader must have published the slot in its current
+// epoch; otherwise the local slot may be the only one.
 func (v *View) superseded(s *Slot) bool {
 	st, since := &v.Store.Cluster.Status, v.Store.Cluster.LeaderEpoch.ModRevision
 	return v.Policy.Slots.Synced && !v.Own.Held() && s.Failover && !s.Synced && !s.Active && !s.Temporary &&
 		st.position(s.Name) != 0 && since != 0 && st.ModRevision > since
 }
 
-// SlotChanges says what is to be done about the slots of the own server. Strangers' are left alone, unlike by Patroni (row H-111): what is dropped is a
-// member's, or was made because the configuration asked for it. Logical ones are made by a rule of their own.
+// SlotChanges returns the changes that the local server's slots need. Unlike Patroni, pgha does not drop unmanaged
+// slots (row H-111): it drops only member slots and slots that were created for the configuration. Logical slots are
+// created by a separate rule.
 func (v *View) SlotChanges() (c SlotChanges) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
@@ -243,9 +254,9 @@ func (v *View) SlotChanges() (c SlotChanges) {
 			if w.Reached = v.moveTo(&w); w.Reached > s.Position() {
 				c.Advance = append(c.Advance, w)
 			}
-		case v.Policy.Pause: // nothing is dropped (row H-174)
+		case v.Policy.Pause: // no slot is dropped while paused (row H-174)
 		case wanted:
-			if c.add(v, &w) || slices.Contains(v.Local.SlotsMade, s.Name) { // else nobody would have one
+			if c.add(v, &w) || slices.Contains(v.Local.SlotsMade, s.Name) { // otherwise no slot would remain
 				c.Drop = append(c.Drop, s.Name)
 			}
 		default:
@@ -267,7 +278,7 @@ func (v *View) SlotChanges() (c SlotChanges) {
 	return c
 }
 
-// lacks has a slot made that is wanted and not there.
+// addMissing schedules the creation of the named slot if it is wanted and absent.
 func (c *SlotChanges) lacks(v *View, name string) {
 	if v.hasSlot(name) {
 		return
@@ -277,8 +288,8 @@ func (c *SlotChanges) lacks(v *View, name string) {
 	}
 }
 
-// add has a physical slot made. One that the configuration asks for is made on a standby only when it is known how far its user is: else it would keep
-// log for ever.
+// add schedules the creation of a physical slot and reports whether it did. A permanent slot is created on a standby
+// only when its consumer's position is known; otherwise it would retain WAL indefinitely.
 func (c *SlotChanges) add(v *View, w *WantedSlot) bool {
 	if w.Logical() || w.Permanent && !v.Own.Held() && w.Reached == 0 {
 		return false
@@ -297,13 +308,14 @@ func (v *View) ignored(s *Slot) bool {
 	return slices.ContainsFunc(v.Policy.Slots.Ignore, func(p SlotPattern) bool { return p.Matches(s) })
 }
 
-// taken says that the configuration asks for a slot, and somebody else's of another kind has its name.
+// conflicts reports whether an unmanaged slot of another kind has the name of a configured slot.
 func (v *View) taken(s *Slot, w *WantedSlot) bool {
 	return w.Permanent && !w.fits(s) && !slices.Contains(v.Local.SlotsMade, s.Name)
 }
 
-// SlotsFound are those that the configuration asks for and that somebody else has made here: a Patroni, say. They count as made for it from now
-// on, or they would keep log for ever once it asks no more. One that PostgreSQL fails over itself does not need the configuration.
+// SlotsToAdopt returns the configured slots that another program, such as Patroni, created on this server. They are
+// managed from now on; otherwise they would retain WAL indefinitely after their removal from the configuration.
+// Failover slots are excluded, because PostgreSQL maintains them without the configuration.
 func (v *View) SlotsFound() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
@@ -315,7 +327,7 @@ func (v *View) SlotsFound() (names []string) {
 	return names
 }
 
-// SlotsTaken are the names of those.
+// SlotConflicts returns the names of configured slots that conflict with unmanaged ones.
 func (v *View) SlotsTaken() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
@@ -326,12 +338,13 @@ func (v *View) SlotsTaken() (names []string) {
 	return names
 }
 
-// tendsSlots says that the own server is what this member's slots are kept on: a leader's, or a standby that follows one.
+// managesSlots reports whether this member manages slots on its server, which must be the leader's or a standby that
+// follows a leader.
 func (v *View) tendsSlots() bool {
 	return v.Policy.UseSlots && v.Local.SlotsKnown && (v.leadsReady() || v.otherLeads() && v.standby())
 }
 
-// slotsAmiss says that slots are to be changed. Those that only have to be moved on wait for the heartbeat.
+// slotsNeedChange reports whether any slot must be changed. Slots that only need advancing wait for the next loop_wait.
 func slotsAmiss(v *View) bool {
 	if !v.tendsSlots() {
 		return false
@@ -340,8 +353,8 @@ func slotsAmiss(v *View) bool {
 	return len(c.Drop)+len(c.Make) > 0 || len(c.Advance) > 0 && v.Now-v.Local.SlotsMovedAt >= v.Policy.LoopWait
 }
 
-// logicalMissing are the logical slots that a primary is to make. One that the primary before it had is not made anew: its user would not notice
-// what it misses.
+// logicalMissing returns the logical slots that a primary must create. A slot that the previous primary had is not
+// recreated, because its consumer would not notice the gap.
 func logicalMissing(v *View) (out []WantedSlot) {
 	if !v.leadsRunning() || !v.tendsSlots() {
 		return nil
@@ -356,10 +369,10 @@ func logicalMissing(v *View) (out []WantedSlot) {
 	return out
 }
 
-// slotTurn is how long after one standby the next one restarts for a logical slot.
+// slotTurn is the delay between the restarts of successive standbys for a logical slot.
 const slotTurn = 10 * time.Second
 
-// slotsDue says that it is this standby's turn to restart for a logical slot.
+// slotsDue reports whether it is this standby's turn to restart for a logical slot.
 func slotsDue(v *View) bool {
 	turn := Instant(0)
 	for i := range v.Store.Cluster.Members {

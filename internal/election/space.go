@@ -5,57 +5,56 @@ import (
 	"slices"
 )
 
-// Where a fresh copy of the data needs space that the old data takes, somebody must decide what goes.
-// That is decided here: the rules of this file are asked by the clone job, with sizes in hand, right
-// before it touches anything.
+// The rules in this file decide whether old data is preserved or removed when a clone needs its disk space. The clone
+// job evaluates them, with measured sizes, just before it changes anything.
 
-// Volume is a file system that the fresh copy needs space on. Sizes are in bytes.
+// Volume is a file system on which the clone needs space. Sizes are in bytes.
 type Volume struct {
-	Path string // a directory on it, for people
+	Path string // a directory on the volume, for messages
 	Free int64
-	Need int64 // what the copy will take; zero: nothing, or not known
-	Own  int64 // what the present data takes
-	// Old is what is surplus of earlier retired data, and Superseded what becomes so in addition
-	// when the present data is moved aside, too.
+	Need int64 // size of the clone; zero if none or unknown
+	Own  int64 // size of the current data
+	// Old is the size of the preserved data that is already surplus. Superseded is the additional size that becomes
+	// surplus when the current data is preserved too.
 	Old, Superseded int64
 }
 
-// Space is what is known when a fresh copy is about to replace the data.
+// Space holds the facts that are known just before a clone replaces the data.
 type Space struct {
 	Member  string
 	DataDir string
 	Volumes []Volume
-	// Stuck says why the data cannot be moved aside; empty: it can.
+	// MoveError is the reason why the data cannot be moved to the preserved directory, or "" if it can.
 	Stuck string
-	// Unique says whether the data holds transactions that the leader does not have. No is a proof; an
-	// empty directory and an unfinished copy of our own hold none.
+	// Unique indicates whether the data contains transactions that the leader lacks. No means proven; it applies to an
+	// empty directory and to an unfinished clone by pgha.
 	Unique Tristate
-	// HalfRewound: a rewind began in the directory and did not finish.
+	// HalfRewound is true if a rewind of the directory was interrupted.
 	HalfRewound bool
-	// Operator: a person asked for the fresh copy.
+	// Operator is true if an operator requested the clone.
 	Operator bool
-	// Setting is the name of the setting that allows to remove the data in this case, if one is on.
+	// Setting is the name of the enabled setting that allows removing the data in this case, if any.
 	Setting string
-	// Unfinished: all that is there is what a copy, an initdb or a removal of pgha's own left half done.
+	// Unfinished is true if the directory contains only the remains of an interrupted clone, initdb or removal by pgha.
 	Unfinished bool
 }
 
-// DataFate is what becomes of the old data.
+// DataDisposition is the treatment of the old data.
 type DataFate uint8
 
-// The fates. The zero value touches nothing.
+// Dispositions. The zero value changes nothing.
 const (
 	DataStays DataFate = iota
 	DataIsRetired
 	DataRemoved
 )
 
-// SpacePlan says how to make space for a fresh copy.
+// SpacePlan describes how to free disk space for a clone.
 type SpacePlan struct {
 	Rule   RuleID
 	Reason string
 	Fate   DataFate
-	// DropOld: the surplus of earlier retired data is removed, too, before the copy is made.
+	// Prune also removes surplus preserved data before the clone starts.
 	DropOld bool
 }
 
@@ -134,7 +133,7 @@ func spaceRules() []spaceRule {
 	}
 }
 
-// MakeSpace decides what becomes of the old data.
+// PlanSpace decides whether the old data is preserved, removed or left in place.
 func MakeSpace(r Space) SpacePlan {
 	for _, rule := range spaceRules() {
 		if rule.when(&r) {
@@ -146,7 +145,7 @@ func MakeSpace(r Space) SpacePlan {
 	return SpacePlan{Rule: ruleNone, Reason: "no rule applied"}
 }
 
-// RemovalViolation is the second opinion on a removal, in words of its own; empty: it may go ahead.
+// RemovalViolation independently checks a removal of the old data, and returns "" if it is safe.
 func RemovalViolation(r Space) string {
 	if r.Unfinished {
 		if r.HalfRewound || r.Unique == Yes {
@@ -165,8 +164,8 @@ func RemovalViolation(r Space) string {
 	return ""
 }
 
-// Consent notes who gave the data up, if somebody did: an operator who asked for a fresh copy, or one of
-// the two settings (rows H-086 and H-087), in the case that it is about.
+// Consent records any permission to discard the data: an operator's reinitialize command, or one of the two settings
+// (rows H-086 and H-087) in the situation that it applies to.
 func (r *Space) Consent(v View, onDiverged, onRewindFailure bool) {
 	_, r.Operator = v.command(CommandReinit)
 	d := v.diverged()
@@ -184,7 +183,7 @@ func earlier(v Volume) int64 { return v.Old + v.Superseded }
 func own(v Volume) int64     { return v.Own }
 func inPlace(v Volume) int64 { return v.Old + v.Own }
 
-// fits says whether the copy has space everywhere once that much more is free.
+// fits reports whether the clone fits on every volume once the space returned by more has been freed.
 func (r *Space) fits(more func(Volume) int64) bool {
 	return !slices.ContainsFunc(r.Volumes, func(v Volume) bool { return v.Need > v.Free+more(v) })
 }
@@ -196,7 +195,7 @@ func (r *Space) remove(why string) SpacePlan {
 	}
 }
 
-// obstacle says why the old data cannot stay beside the copy.
+// preserveRefusal returns the reason why the old data cannot be kept next to the clone.
 func (r *Space) obstacle() string {
 	if r.fits(earlier) {
 		return r.Stuck
@@ -204,7 +203,7 @@ func (r *Space) obstacle() string {
 	return r.lacking(earlier)
 }
 
-// lacking names the first volume on which the copy does not fit.
+// shortfall describes the first volume on which the clone does not fit.
 func (r *Space) lacking(more func(Volume) int64) string {
 	for _, v := range r.Volumes {
 		if free := v.Free + more(v); v.Need > free {

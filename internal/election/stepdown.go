@@ -6,22 +6,23 @@ import (
 	"time"
 )
 
-// A cluster with a primary becomes a standby cluster: standby_cluster appears in its configuration. The section is there only for as long as
-// the cluster is one or may become one, so whoever reads it knows that nobody is made writable here.
+// A cluster with a primary becomes a standby cluster when standby_cluster is added to its configuration. The section is
+// present only while the cluster is, or may become, a standby cluster, so its presence guarantees that no server is
+// made writable.
 
-// mustStepDown says that this member leads a cluster that is to follow another one, and that its server is a primary, or was one when it
-// stopped.
+// mustStepDown reports whether this member leads a cluster that is to become a standby cluster, and its server is a
+// primary or was one when it stopped.
 func (v *View) mustStepDown() bool {
 	return v.leadsStandbyCluster() && !v.Policy.Pause && (v.primary() || v.down() && !v.Local.Signal)
 }
 
-// steppedDown says that its server has stopped for that, and may start as a standby.
+// steppedDown reports whether the server has stopped for that purpose and may start as a standby.
 func (v *View) steppedDown() bool {
 	r := v.Result(JobHandOver)
 	return v.down() && r.At != 0 && r.Err == "" && r.For == v.Store.Cluster.ConfigRev
 }
 
-// ownMember is a member that the section names as the remote cluster; empty: it names none.
+// memberNamedAsRemote returns the member of this cluster that standby_cluster points to, or "".
 func ownMember(v *View) string {
 	hosts, port, _ := strings.Cut(strings.TrimPrefix(v.Policy.Remote.ConnURL, "postgres://"), ":")
 	for _, m := range v.Store.Cluster.Members {
@@ -33,7 +34,7 @@ func ownMember(v *View) string {
 	return ""
 }
 
-// whyLeadOn says why the primary cannot step down; empty: it can, or has yet to find out.
+// stepDownRefusal returns the reason why the primary cannot step down, or "" if it can or has not tried yet.
 func whyLeadOn(v *View) string {
 	if name := ownMember(v); name != "" && v.Policy.Remote.ConnURL != "" {
 		return "standby_cluster names " + name + ", which is a member of this very cluster"
@@ -44,62 +45,64 @@ func whyLeadOn(v *View) string {
 	return ""
 }
 
-// remoteWentOn says that this standby has log of a timeline that the remote cluster began. That one has everything then which was ever
-// acknowledged here, so that it does not matter any more who leads here.
+// remoteAdvanced reports whether this standby has WAL from a timeline that the remote cluster created. The remote
+// cluster then has every commit ever acknowledged here, so any member may lead this cluster.
 func (v *View) remoteWentOn() bool {
 	r := &v.Store.Cluster.LeaderEpoch
 	fed := v.Local.Streaming || v.Policy.Remote.ConnURL == "" && v.Local.Timeline > r.ParentTimeline
 	return fed && v.Local.Timeline != r.ParentTimeline && v.Local.Timeline != r.NextTimeline
 }
 
-// leftRemote says that the history of a standby cluster's leader went another way than the remote cluster's.
+// divergedFromRemote reports whether the history of a standby cluster's leader has diverged from the remote cluster's.
 func (v *View) leftRemote() bool {
 	d := v.diverged()
 	return v.Local.DivergenceFor == v.Own.Revision && !v.Local.Streaming && !v.Policy.Pause && v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner)
 }
 
-// ledByStandby says that the last leader led a standby cluster, as this one will: whoever leads gets what he lacks from the remote cluster. The
-// numbers that its leader epoch left out tell that (ForeignTimelines).
+// ledByStandby reports whether the last leader led a standby cluster, as this member will, so that any leader gets
+// missing WAL from the remote cluster. The timeline IDs that its epoch skipped show this (see ForeignTimelines).
 func ledByStandby(v *View) bool {
 	r := &v.Store.Cluster.LeaderEpoch
 	return v.Policy.StandbyCluster && r.NextTimeline > r.ParentTimeline+ForeignTimelines
 }
 
-// lastOfStandbyCluster says that each other member of a standby cluster is there and has lost its data. Nobody gets back what this one lacks by
-// waiting for them, and the remote cluster has the rest.
+// lastOfStandbyCluster reports whether all other members of a standby cluster are present and have lost their data.
+// Waiting for them cannot recover any WAL, and the remote cluster has the rest.
 func lastOfStandbyCluster(v *View) bool {
 	c := &v.Store.Cluster
 	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && HolderOfData(*c, v.Self.Name) == "" && v.Local.Members != nil &&
 		!slices.ContainsFunc(v.Local.Members, func(name string) bool { return c.member(name) == nil })
 }
 
-// lostByAll says that no member of a standby cluster that may lead has data, as far as anybody can see, and that there is a remote cluster to copy.
+// lostByAll reports whether no eligible member of a standby cluster is known to have data, and there is a remote
+// cluster to clone.
 func lostByAll(v *View) bool {
 	c := &v.Store.Cluster
 	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" &&
 		!slices.ContainsFunc(HoldersOfData(*c, v.Self.Name), func(name string) bool { return !c.member(name).Tags.NoFailover })
 }
 
-// alone says that there is no other member.
+// onlyMember reports whether the cluster has no other member.
 func (v *View) alone() bool {
 	return !slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool { return m.Name != v.Self.Name })
 }
 
-// rejoinRemote brings the leader of a standby cluster back to the remote history: by pg_rewind, or by a copy. Begun and not finished both leave no
-// usable data here, so that another member must have some. The others follow afterwards, as they do any leader.
+// rejoinRemote returns the leader of a standby cluster to the remote history, by pg_rewind or a clone. Either leaves no
+// usable data if interrupted, so another member must have data. The other members then follow as they would any leader.
 func rejoinRemote(v *View) Plan {
 	r, parted := v.Policy.Remote, "the history here has diverged from the remote cluster's: "+v.Local.DivergenceDetail
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
 		p := trouble(parted, "another remote cluster, or a new standby cluster in empty directories")
-		if v.Now-v.Local.DivergedAt > compareAgain { // an address may have been another's for a moment
+		if v.Now-v.Local.DivergedAt > compareAgain { // the address may have briefly belonged to another server
 			p.Actions = []Action{Follow{Upstream: r.Name, ConnURL: r.ConnURL}}
 		}
 		return p.wake(compareAgain)
 	case !v.alone() && !v.anotherCouldLead(false):
 		return waits(parted, "another member with data that runs").wake(time.Second)
 	case v.Store.Cluster.Sync.ModRevision != 0 && v.Policy.Sync.Mode == SyncOff:
-		// The remote cluster went on by itself. The key would keep everybody from leading whose data is not what it was.
+		// The remote cluster has continued independently. The sync key would bar every member whose data ID has changed
+		// from leading.
 		return trouble(parted, "", DeleteSync{}).wake(time.Second)
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && rewindHopeful(v):
 		if v.notYet(JobRewind) > 0 {

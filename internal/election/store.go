@@ -1,62 +1,65 @@
 package election
 
-// Store is what is known of the consensus store.
+// Store is the agent's knowledge of the consensus store.
 type Store struct {
-	// Seen: the cluster was read at least once in this life of the agent.
+	// Seen is true once this agent process has read the cluster state.
 	Seen bool
-	// FreshAt is when the store last answered anything.
+	// FreshAt is the time of the last response from the store.
 	FreshAt Instant
-	// SeenAt is when this agent first read the cluster.
+	// SeenAt is when this agent first read the cluster state.
 	SeenAt  Instant
 	Cluster Cluster
-	// Revision of the last snapshot. That of Cluster may be newer, by a proof of the leader key.
+	// Revision is the revision of the last snapshot. Cluster.Revision may be newer after a read of the leader key.
 	Revision int64
 	Vacancy  Vacancy
 	Back     Back
-	// OldConfig: the dynamic configuration in the store is older than the one that this agent goes by.
+	// OldConfig is true if the dynamic configuration in the store is older than the one that this agent uses.
 	OldConfig bool
-	// ConfigUnread: that in the store cannot be read, and may ask for a standby cluster, of which this agent does not know.
+	// ConfigUnread is true if the configuration in the store cannot be parsed. It might define a standby cluster.
 	ConfigUnread bool
-	// FailoverAt is when this agent first saw the present failover request.
+	// FailoverAt is when this agent first observed the current failover request.
 	FailoverAt Instant
-	// ResumedAt is when this agent saw a pause end, zero if never.
+	// ResumedAt is when this agent last observed the end of a pause, or zero.
 	ResumedAt Instant
-	// StatusAt is when this agent last wrote the status key. Zero: never, or not since a replication slot has come or gone.
+	// StatusAt is when this agent last wrote the status key. It is reset to zero when a replication slot is created or
+	// dropped.
 	StatusAt  Instant
 	SyncWrite SyncWrite
-	// LastLeader is who was last seen to lead, LedBefore who led before that one.
+	// LastLeader is the last observed leader, and PreviousLeader the one before it.
 	LastLeader, LedBefore string
-	// LastMembers are the members at the time when somebody was last seen to lead.
+	// LastMembers lists the members at the last time that a leader was observed.
 	LastMembers []Member
 	Gone        []Gone
 }
 
-// SyncWrite is a write or deletion of the sync key that this agent sent and whose outcome its snapshot
-// does not show yet, be it known otherwise or not. What an earlier life of the agent sent is void before its leader lease counts.
+// SyncWrite is a write or deletion of the sync key that this agent sent and that the snapshot does not reflect yet,
+// even if its outcome is known by other means. Requests from an earlier incarnation of the agent are invalidated before
+// its leader lease takes effect.
 type SyncWrite struct {
 	Sent bool
-	// Over is the revision of the key that the write compares; zero: it was absent. Once the snapshot
-	// shows another the write has arrived, or never will.
+	// Over is the revision that the write compares, or zero if the key was absent. Once the snapshot shows another
+	// revision, the write has either been applied or can no longer be.
 	Over int64
 }
 
-// syncUnsettled says that the sync key may change any moment by a write of this agent's own.
+// syncUnsettled reports whether a pending write from this agent may still change the sync key.
 func (v *View) syncUnsettled() bool {
 	w := v.Store.SyncWrite
 	return w.Sent && w.Over == v.Store.Cluster.Sync.ModRevision
 }
 
-// Fresh says that the store answered within the time to live.
+// Fresh reports whether the store has responded within the last TTL.
 func (v *View) Fresh() bool {
 	return v.Store.Seen && v.Now-v.Store.FreshAt < v.Policy.TTL
 }
 
-// Take makes a newer snapshot the present one. vanished are the leader keys that were deleted since the last one, those without a
-// revision of which the store does not know any more how they ended. back: the store was restored from an older copy.
+// ApplySnapshot replaces the current snapshot with a newer one. vanished lists the leader keys deleted since the
+// previous snapshot; an entry without a revision means that the store no longer has the key's final value. The result
+// is true if the store was rolled back.
 func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
 	before := &s.Cluster
 	back = wentBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision)
-	if back = back || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; back { // the second: etcd's revision may be raised at a restore
+	if back = back || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; back { // a restore may bump etcd's revision
 		if before.LeaderEpoch.Epoch >= s.Back.LeaderEpoch.Epoch {
 			s.Back.LeaderEpoch, s.Back.Sync = before.LeaderEpoch, before.Sync
 		}
@@ -78,20 +81,21 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
 	s.Gone = goneAfter(s.Gone, before, c, now)
 	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
 	if s.patroniLedSinceSync() {
-		// A Patroni leaves the sync key as it is while it wants no other set. It keeps its own fields true, and knows nothing of ours.
+		// Patroni rewrites the sync key only when its set changes. It maintains its own fields but not ours.
 		s.Cluster.Sync.QuorumConfig = nil
 	}
 	return back
 }
 
-// patroniLedSinceSync says that a Patroni wrote the last leader key, after the sync key was written. A key without a lease was written by hand,
-// and a leader epoch that is missing was deleted by hand.
+// patroniLedSinceSync reports whether Patroni wrote the last leader key after the sync key was written. A leader key
+// without a lease and a missing epoch key result from manual edits and do not count.
 func (s *Store) patroniLedSinceSync() bool {
 	c := &s.Cluster
 	return patroniLedLast(s) && c.LeaderEpoch.ModRevision != 0 && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || !c.Leader.Present)
 }
 
-// TakeProof takes up the leader key as a read of it showed it at a revision, if that is newer than what is known.
+// ApplyLeaderRead records the leader key as read at the given revision, and reports whether that is newer than the
+// current state.
 func (s *Store) TakeProof(l Leader, revision int64, now Instant) (newer bool) {
 	if revision <= s.Cluster.Revision {
 		return false
@@ -103,30 +107,30 @@ func (s *Store) TakeProof(l Leader, revision int64, now Instant) (newer bool) {
 	return true
 }
 
-// TakeLease takes up the store's word on whether a lease is gone.
+// ApplyLeaseStatus records whether the store reported a lease as expired.
 func (s *Store) TakeLease(lease LeaseID, gone bool) {
 	if s.Vacancy.Since != 0 && s.Vacancy.Lease == lease {
 		s.Vacancy.LeaseGone = KnownBool(gone)
 	}
 }
 
-// Vacancy describes a leader key that is not there.
+// Vacancy describes the absence of the leader key.
 type Vacancy struct {
-	// Since is when this agent saw the key gone; zero if the key is there.
+	// Since is when this agent observed that the key was absent. It is zero while the key exists.
 	Since Instant
-	// Revision and Lease of the key that went, when that is known.
+	// Revision and Lease are those of the deleted key, if known.
 	Revision int64
 	Lease    LeaseID
-	// LeaseGone is the store's own word about Lease.
+	// LeaseExpired is the status of Lease as reported by the store.
 	LeaseGone Tristate
-	// Patroni is who held the key, if that is known to have been a Patroni.
+	// Patroni is the name of the last holder, if it is known to be a Patroni member.
 	Patroni string
-	// Replaced: the store is not the one that held the key, so that its word about leases and
-	// releases means nothing and only time counts.
+	// Replaced is true if this store is not the one that held the key. Its leases and release records are then
+	// meaningless, and only waiting proves the vacancy.
 	Replaced bool
 }
 
-// vacancyAfter follows the leader key's absence from one snapshot to the next.
+// vacancyAfter updates the vacancy from one snapshot to the next.
 func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leader, now Instant) Vacancy {
 	if after.Leader.Present {
 		return Vacancy{}
@@ -134,7 +138,7 @@ func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leade
 	gone := Vacancy{Since: now}
 	switch {
 	case back || before.ClusterID != 0 && before.ClusterID != after.ClusterID:
-		// Another store than before, or an older copy: whatever it says about old leases means nothing.
+		// The store was replaced or rolled back, so its information about old leases is meaningless.
 		gone.Replaced = true
 		return gone
 	case before.Leader.Present:
@@ -144,8 +148,8 @@ func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leade
 		}
 	case v.Since != 0:
 		gone = v
-	case after.LeaderEpoch.Lease != 0: // v is the zero value: this is the first look
-		// Gone before this agent looked: the last leader epoch tells which lease it hung on.
+	case after.LeaderEpoch.Lease != 0: // v is zero, so this is the first snapshot
+		// The key was deleted before the agent started. The last leader epoch records its lease.
 		gone.Lease = after.LeaderEpoch.Lease
 	}
 	known := gone.Revision
@@ -153,13 +157,12 @@ func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leade
 		known = before.LeaderEpoch.ModRevision
 	}
 	if r := &after.LeaderEpoch; (known != 0 || v.Since != 0) && r.ModRevision > known {
-		// Somebody led since, whose key is gone as well.
+		// Another member has led in between, and its key was deleted too.
 		gone = Vacancy{Since: now, Revision: r.ModRevision, Lease: r.Lease}
 	}
-	// The store's own word about what was deleted is newer than the last snapshot: the key may have
-	// come and gone in between, or hung on another lease at its end. If the store does not know any
-	// more (its history is compacted), the last value seen must not be believed either; what the store says now is worth
-	// what it is at a first look, unless the leader epoch is gone, too.
+	// Deletion events are newer than the last snapshot: the key may have been created and deleted in between, or moved
+	// to another lease. If the history has been compacted, the last observed value is unreliable too. The current
+	// content is then treated like a first snapshot, unless the epoch key is also missing.
 	for _, l := range vanished {
 		switch {
 		case l.ModRevision == 0:
@@ -169,7 +172,8 @@ func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leade
 		}
 	}
 	if gone.Revision != 0 && gone.Lease == 0 {
-		// Somebody wrote that key by hand, and nobody led by it. The last leader is still that of the leader epoch, and votes count against it.
+		// A key without a lease was written manually and made no member the leader. The last leader is still the holder
+		// of the epoch, and votes count against that epoch.
 		return Vacancy{Since: gone.Since}
 	}
 	return gone

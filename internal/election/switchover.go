@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// May a switchover be done, and to whom?
+// This file decides whether a switchover is possible and selects its candidate.
 
-// switchoverTime is how long a candidate gets to offer its lease before the request is given up.
+// switchoverTimeout is how long a candidate has to offer its lease before the request is canceled.
 const switchoverTime = 10 * time.Second
 
-// switchoverStale is how late a scheduled switchover may still begin (row H-194).
+// switchoverStale returns how late a scheduled switchover may still start (row H-194).
 func switchoverStale(v *View) time.Duration {
 	return max(v.Policy.LoopWait*3/2, 10*time.Second)
 }
 
-// switchoverAsked says that this member leads, with a server that runs, and is asked to hand over.
+// switchoverRequested reports whether this member leads with a running server and has a pending switchover request.
 func (v *View) switchoverAsked() bool {
 	return !v.Store.Cluster.Failover.IsZero() && v.leadsReady() && !v.requestDone()
 }
 
-// candidateReady says that the candidate has offered its lease, or is a Patroni, which cannot.
+// candidateReady reports whether the candidate has offered its lease or is a Patroni member, which cannot.
 func candidateReady(v *View) bool {
 	name := v.Store.Cluster.Failover.Candidate
 	_, offered := usableOffer(v, name)
@@ -34,7 +34,8 @@ func handOver(v *View) Plan {
 	return do("switchover to "+name, HandOver{Candidate: name, OfferRevision: o.ModRevision, Sync: handOverSync(v, name)})
 }
 
-// HandOverAgain is a hand-over that is under way, with the synchronous set as it is now; why: the candidate may not be handed the key any more.
+// HandOverAgain updates a handover in progress with the current synchronous set. why is non-empty if the candidate may
+// no longer receive the key.
 func HandOverAgain(v *View, act HandOver) (next HandOver, why string) {
 	if why := candidateRefusal(v, act.Candidate); why != "" {
 		return act, why
@@ -43,7 +44,7 @@ func HandOverAgain(v *View, act HandOver) (next HandOver, why string) {
 	return act, actionViolation(v, act)
 }
 
-// mustOffer says that a switchover names this member, which could lead, and that it has not offered its lease for that yet.
+// mustOffer reports whether a switchover names this member, which is eligible and has not yet offered its lease for it.
 func mustOffer(v *View) bool {
 	c := &v.Store.Cluster
 	o, offered := c.Offer(v.Self.Name)
@@ -51,7 +52,7 @@ func mustOffer(v *View) bool {
 		v.Local.Streaming && (!offered || o.For != c.Leader.ModRevision || o.Lease != v.Lease) && v.untilScheduled() <= 0
 }
 
-// onItsWay says that a member does not stream from this leader yet, or not at the moment, and may do so soon.
+// mayConnectSoon reports whether the named member is not streaming from this leader now but may be soon.
 func onItsWay(v *View, name string) bool {
 	if _, streams := walsender(v, name); streams || name == "" || misplaced(v) != "" {
 		return false
@@ -59,8 +60,8 @@ func onItsWay(v *View, name string) bool {
 	return memberRefusal(v, name) == "" && v.streamsStill(name)
 }
 
-// requestDone says that the failover request has been fulfilled: this member came to lead after it was written, and
-// it named this one, or nobody (as a Patroni leaves it that gave up the lead).
+// requestDone reports whether the failover request is fulfilled: this member became the leader after it was written,
+// and it names this member or, as left by a Patroni leader that stepped down, no candidate.
 func (v *View) requestDone() bool {
 	f := v.Store.Cluster.Failover
 	if f.Leader == v.Self.Name || f.ModRevision >= v.Own.Revision {
@@ -69,7 +70,8 @@ func (v *View) requestDone() bool {
 	return f.Candidate == v.Self.Name || f.Candidate == "" && f.Leader != "" && v.untilScheduled() <= 0
 }
 
-// untilScheduled is how long a scheduled switchover is still away; zero or less: due, or not scheduled.
+// untilScheduled returns the time until a scheduled switchover. It is zero or negative if the request is due or not
+// scheduled.
 func (v *View) untilScheduled() time.Duration {
 	at := v.Store.Cluster.Failover.ScheduledAt
 	if at.IsZero() {
@@ -78,8 +80,8 @@ func (v *View) untilScheduled() time.Duration {
 	return at.Sub(v.Wall)
 }
 
-// usableOffer is the candidate's offer, if it was made for the key as it is now, under the lease
-// that the candidate's own member key hangs on.
+// usableOffer returns the candidate's offer if it was made for the current leader key, under the lease that the
+// candidate's member key is attached to.
 func usableOffer(v *View, name string) (Offer, bool) {
 	o, ok := v.Store.Cluster.Offer(name)
 	if !ok || o.For != v.Own.Revision || o.Lease == 0 {
@@ -91,7 +93,7 @@ func usableOffer(v *View, name string) (Offer, bool) {
 	return o, true
 }
 
-// misplaced says why a request cannot be meant for this leader, or not now; empty: it can.
+// invalidRequest returns the reason why the request does not apply to this leader at this time, or "".
 func misplaced(v *View) string {
 	f := v.Store.Cluster.Failover
 	switch {
@@ -109,7 +111,7 @@ func misplaced(v *View) string {
 	return ""
 }
 
-// refusal says why the switchover that was asked for cannot be done; empty: it can.
+// switchoverRefusal returns the reason why the requested switchover is impossible, or "".
 func refusal(v *View) string {
 	if why := misplaced(v); why != "" {
 		return why
@@ -135,7 +137,7 @@ func refusal(v *View) string {
 	return ""
 }
 
-// askedFor is how long the present request has been due; zero: not known.
+// pendingFor returns how long the current request has been due, or zero if unknown.
 func (v *View) askedFor() time.Duration {
 	if v.Store.FailoverAt == 0 {
 		return 0
@@ -147,7 +149,7 @@ func (v *View) askedFor() time.Duration {
 	return waited
 }
 
-// memberRefusal says why a member cannot lead, by what it published; empty: it can.
+// memberRefusal returns the reason why a member cannot lead, according to its published state, or "".
 func memberRefusal(v *View, name string) string {
 	m, ok := v.Store.Cluster.Member(name)
 	if !ok {
@@ -165,7 +167,7 @@ func memberRefusal(v *View, name string) string {
 	return ""
 }
 
-// candidateRefusal says why a member cannot be handed the key; empty: it can.
+// candidateRefusal returns the reason why the key cannot be handed over to a member, or "".
 func candidateRefusal(v *View, name string) string {
 	if why := memberRefusal(v, name); why != "" {
 		return why
@@ -187,8 +189,8 @@ func candidateRefusal(v *View, name string) string {
 	return ""
 }
 
-// namesSomebody says that the sync key names anybody but the leader. While it names nobody, because the
-// set is just being made, a hand-over is no less safe: the candidate waits for the leader's last byte.
+// listsStandbys reports whether the sync key names any member other than the leader. While it names none because the
+// set is being established, a handover is still safe: the candidate waits for all of the leader's WAL.
 func namesSomebody(s SyncState) bool {
 	return s.Active() && (len(s.Standbys) > 0 || s.QuorumConfig != nil && len(s.QuorumConfig.Sets) > 0)
 }
@@ -202,15 +204,16 @@ func walsender(v *View, name string) (Walsender, bool) {
 	return Walsender{}, false
 }
 
-// successor is the standby that may lead when this leader goes by itself, whatever else was asked for; empty: none is fit.
+// successor returns the standby that should lead when this leader shuts down, regardless of any pending request, or ""
+// if none is eligible.
 func successor(v *View) string {
 	w := *v
 	w.Store.Cluster.Failover = FailoverRequest{Leader: v.Self.Name}
 	return bestStandby(&w)
 }
 
-// bestStandby is the standby to name when the operator named none: the highest priority among the
-// most advanced, the first by name among equals. Empty: none is fit.
+// bestStandby selects the candidate if the operator named none: the most advanced standby, then the highest priority,
+// then the first by name. It returns "" if none is eligible.
 func bestStandby(v *View) string {
 	best, bestLSN, bestPriority := "", LSN(0), 0
 	for _, m := range v.Store.Cluster.Members {
@@ -226,8 +229,8 @@ func bestStandby(v *View) string {
 	return best
 }
 
-// SyncBars says that the sync key alone keeps a switchover from going to a member: whoever asks for one can
-// be told before anything is written. It is what the rule switchover.refused goes by.
+// SyncExcludes reports whether the sync key rules out a switchover to candidate, so that a client can be informed
+// before the request is written. The rule switchover.refused applies the same check.
 func SyncBars(s SyncState, candidate string) bool {
 	return namesSomebody(s) && !inSyncSet(s, candidate)
 }

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// syncGraceFloor is the least time for which a voter that stopped streaming keeps its place.
+// syncGraceFloor is the minimum time for which a voter stays in the set after it stops streaming.
 const syncGraceFloor = 2 * time.Second
 
-// syncGrace is how long a voter may be without a stream before the set does without it. One that has
-// voted against this leader is frozen on purpose, and given longer to come back.
+// syncGrace returns how long a voter may be disconnected before it is removed from the set. A voter that has voted
+// against this leader is deliberately frozen and gets more time.
 func (v *View) syncGrace(name string) Instant {
 	grace := max(2*v.Policy.Sync.Silence, syncGraceFloor)
 	if vote, ok := v.Store.Cluster.Vote(name); ok && v.againstThisLeaderEpoch(vote) {
@@ -20,16 +20,16 @@ func (v *View) syncGrace(name string) Instant {
 	return grace
 }
 
-// streamsStill says that a standby streams, or did so a moment ago.
+// streamedRecently reports whether a standby is streaming or was within its grace period.
 func (v *View) streamsStill(name string) bool {
 	if _, ok := walsender(v, name); ok {
 		return true
 	}
 	seen := slices.ContainsFunc(v.Local.Streamed, func(s Streamed) bool { return s.Name == name })
 	if !seen && voterCame(v) {
-		return false // another has come, and it has not
+		return false // another voter has connected, and this one has not
 	}
-	// Nobody can have streamed from a primary before it was one.
+	// No standby can have streamed from this server before it became the primary.
 	at := max(v.Store.SeenAt, v.Local.Since, v.Result(JobPromote).At, v.Result(JobStart).At, v.Result(JobRestart).At)
 	for _, s := range v.Local.Streamed {
 		if s.Name == name {
@@ -39,16 +39,16 @@ func (v *View) streamsStill(name string) bool {
 	return v.Now-at < v.syncGrace(name)
 }
 
-// voterCame says that somebody streams whom commits can wait for. Until then a new leader gives its voters time to come: whose
-// stream begins with old log, a backup, or a receiver for an archive is no reason to do without them, which would leave nobody
-// but this leader who may lead.
+// voterConnected reports whether a standby that commits can wait for is streaming. Until then a new leader gives its
+// voters time to connect. A standby that is still catching up, a backup or an archiving WAL receiver is no reason to
+// drop the voters, which would leave this leader as the only eligible member.
 func voterCame(v *View) bool {
 	return slices.ContainsFunc(v.Local.Walsenders, func(w Walsender) bool {
 		if w.State != "streaming" {
 			return false
 		}
 		m, there := v.Store.Cluster.Member(w.Name)
-		if !there { // perhaps its agent is gone
+		if !there { // its agent may be down
 			return slices.Contains(v.Local.Sync.Setting.Names, w.Name)
 		}
 		_, ok := syncCandidateOf(v, &m)
@@ -56,8 +56,8 @@ func voterCame(v *View) bool {
 	})
 }
 
-// published is what the store shows of the own quorum configuration: the sets, and whether they are this
-// leader's at all, made from the copy of the data that it runs on.
+// published returns the sets of the quorum configuration in the store. mine is true if this leader published them with
+// its current data ID.
 func (v *View) published() (sets []VoterSet, mine bool) {
 	s := v.Store.Cluster.Sync
 	if s.QuorumConfig == nil || s.Leader != v.Self.Name || v.Local.DataID == "" ||
@@ -67,7 +67,7 @@ func (v *View) published() (sets []VoterSet, mine bool) {
 	return s.QuorumConfig.Sets, true
 }
 
-// syncCandidate is a standby that may be in the set.
+// syncCandidate is a standby that is eligible for the synchronous set.
 type syncCandidate struct {
 	voter    Voter
 	member   *Member
@@ -77,8 +77,8 @@ type syncCandidate struct {
 	failover bool
 }
 
-// syncCandidates lists who may be in the set, best first: who may lead before who may not, then by
-// sync_priority, then who is in the set already, then the most advanced, then by name.
+// syncCandidates returns the eligible standbys, best first. They are ordered by eligibility for failover,
+// sync_priority, current membership in the set, WAL position and name.
 func syncCandidates(v *View) []syncCandidate {
 	var all []syncCandidate
 	best := v.Local.LSN
@@ -88,7 +88,7 @@ func syncCandidates(v *View) []syncCandidate {
 			all = append(all, cand)
 		}
 	}
-	if len(all) > 1 { // with more than one, the lag is that behind the best of them (row H-130)
+	if len(all) > 1 { // with several candidates, lag is measured against the most advanced (row H-130)
 		best = 0
 		for _, cand := range all {
 			best = max(best, cand.lsn)
@@ -128,7 +128,7 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 	cand.current = slices.Contains(v.Local.Sync.Setting.Names, m.Name)
 	w, streams := walsender(v, m.Name)
 	cand.lsn, cand.streams = w.LSN, streams
-	if w.Applied != 0 { // one that replays nothing holds up every commit
+	if w.Applied != 0 { // a standby that does not replay would block every commit
 		cand.lsn = min(w.LSN, w.Applied)
 	}
 	if streams {
@@ -137,13 +137,14 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 	return cand, cand.current && v.streamsStill(m.Name)
 }
 
-// wantedSet is the set that the configuration and the standbys call for. No voters: there is nobody.
+// wantedSet returns the set that the configuration and the available standbys call for. It has no voters if no standby
+// is eligible.
 func wantedSet(v *View) VoterSet {
 	nodes := max(v.Policy.Sync.Nodes, 1)
 	var chosen []Voter
 	for _, cand := range syncCandidates(v) {
-		// A voter that may not lead can only get in the way of a takeover: it is taken for want of
-		// better ones (rows H-128 and H-145).
+		// A voter that may not lead can only hinder a failover, so it is used only if there are too few others (rows
+		// H-128 and H-145).
 		if len(chosen) >= nodes && (v.Policy.Sync.Mode == SyncOn || !cand.failover) {
 			break
 		}
@@ -159,8 +160,8 @@ func wantedSet(v *View) VoterSet {
 	return VoterSet{Voters: chosen, Wait: wait, Quorum: n - wait + 1}
 }
 
-// keepMissing adds the voters of the present setting whose member key is gone, because their agent is,
-// while they stream or did so a moment ago.
+// keepMissing adds the voters of the current setting whose member key has expired because their agent is down, as long
+// as they are streaming or were recently.
 func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
 	sets, mine := v.published()
 	if !mine || len(sets) == 0 {
@@ -180,13 +181,13 @@ func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
 	return chosen
 }
 
-// hasPatroni says that some voter is no pgha member. Such a set gives no right to a takeover by votes.
+// hasPatroni reports whether some voter is not a pgha member. Such a set does not allow a quorum failover.
 func hasPatroni(set VoterSet) bool {
 	return slices.ContainsFunc(set.Voters, func(v Voter) bool { return v.Data == "" })
 }
 
-// syncPublished is the sync key for these sets. Patroni's fields name voters only in the steady state
-// of one set: until then a Patroni lets nobody but the leader lead.
+// syncPublished returns the sync key for the given sets. Patroni's fields list voters only in the steady state with one
+// set; otherwise Patroni allows only the current leader to lead.
 func syncPublished(v *View, sets []VoterSet) SyncState {
 	s := SyncState{Leader: v.Self.Name}
 	if len(sets) == 1 {
@@ -199,7 +200,7 @@ func syncPublished(v *View, sets []VoterSet) SyncState {
 	return s
 }
 
-// flushed says that enough voters of the set have all of the log up to the barrier.
+// flushed reports whether enough voters of set have flushed WAL up to the barrier.
 func flushed(v *View, set VoterSet) bool {
 	n := 0
 	for _, voter := range set.Voters {
@@ -210,7 +211,7 @@ func flushed(v *View, set VoterSet) bool {
 	return v.Local.Sync.Barrier != 0 && set.Wait > 0 && n >= set.Wait
 }
 
-// syncMove is one step of the set machine.
+// syncMove is a transition of the state machine for the synchronous set.
 type syncMove uint8
 
 const (
@@ -225,24 +226,24 @@ const (
 	syncSettle
 )
 
-// syncStep is what the set machine does next. Every change goes the same way, each step from facts
-// only, so that a leader that starts anew at any point goes on from there: publish the old sets
-// together with the new one; make the new setting the one in force; when enough of the new voters hold
-// all that was acknowledged by the old one, publish the new set alone.
+// syncStep is the next step of that state machine. Each step depends only on observed facts, so a leader that restarts
+// at any point continues from there. Every change follows the same sequence: publish the old sets together with the new
+// one, apply the new setting, and publish only the new set once enough of its voters have every commit acknowledged
+// under the old setting.
 type syncStep struct {
 	move    syncMove
 	state   SyncState
 	setting SyncSetting
 }
 
-// action is what carries the step out.
+// action returns the action that executes the step.
 func (s syncStep) action() Action {
 	switch s.move {
 	case syncApply, syncRelax:
 		return SetSync{Setting: s.setting}
 	case syncTurnOff:
 		return DeleteSync{}
-	default: // everything else is published
+	default: // all other steps write the sync key
 		return WriteSync{State: s.state}
 	}
 }
@@ -255,15 +256,15 @@ func nextSyncStep(v *View) syncStep {
 		return syncStep{}
 	}
 	step := wantedSyncStep(v)
-	// What a setting must cover is what the store shows, and what may still arrive there. Until that is
-	// one and the same the setting stays; writing what the store shows once more makes it so. Where nothing is to
-	// change, a removal of the key may be on its way, from before the mode was switched on again.
+	// A setting must cover both the value in the store and any write still in flight. It stays unchanged until the two
+	// are the same, which rewriting the stored value ensures. Even if nothing is to change, a deletion of the key may
+	// be in flight from before the mode was enabled again.
 	settles := step.move == syncApply && !v.Local.Sync.Setting.Equal(step.setting) || step.move == syncRelax ||
 		step.move == syncRest && v.Policy.Sync.Mode != SyncOff
 	if settles && v.syncUnsettled() && v.Store.Cluster.Sync.ModRevision != 0 {
 		state := v.Store.Cluster.Sync
 		if state.Leader != v.Self.Name || state.QuorumConfig != nil && state.QuorumConfig.LeaderData != v.Local.DataID {
-			return syncStep{} // another leader's, in a snapshot from before the takeover, or the own copy of the data is not known yet
+			return syncStep{} // the snapshot predates the failover, or the local data ID is not known yet
 		}
 		state.ModRevision = 0
 		return syncStep{move: syncSettle, state: state}
@@ -289,7 +290,7 @@ func wantedSyncStep(v *View) syncStep {
 	want := wantedSet(v)
 	switch {
 	case len(want.Voters) == 0 && v.Policy.Sync.Strict && namesVoters(v) && now.Setting.Wait > 0 && !now.Foreign:
-		return syncStep{} // a set that a Patroni knows, too: it is kept, and commits wait
+		return syncStep{} // keep a set in Patroni's format; commits block
 	case len(want.Voters) == 0 && !mine:
 		return syncStep{move: syncActivate, state: syncPublished(v, nil)}
 	case len(want.Voters) == 0:
@@ -302,28 +303,28 @@ func wantedSyncStep(v *View) syncStep {
 	return syncWith(v, want, sets)
 }
 
-// namesVoters says that the key is this leader's and names, by Patroni's fields alone, who may lead.
+// namesVoters reports whether the sync key belongs to this leader and lists eligible members in Patroni's fields only.
 func namesVoters(v *View) bool {
 	s := v.Store.Cluster.Sync
 	return s.QuorumConfig == nil && s.Leader == v.Self.Name && len(s.Standbys) > 0
 }
 
-// settled says that the server is known to go by this very setting.
+// settled reports whether s is proven to be in effect on the server.
 func settled(v *View, s SyncSetting) bool {
 	now := v.Local.Sync
 	return !now.Foreign && now.InForce && now.Setting.Equal(s)
 }
 
-// sameCopies says that the barrier was read for these very copies of the voters' data. One that was cloned
-// anew goes by the same name, and lacks what the copy before it acknowledged since an older barrier.
+// sameDataIDs reports whether the barrier was read with the voters' current data IDs. A member that was cloned again
+// has the same name but lacks the commits that its previous data acknowledged after an older barrier.
 func sameCopies(v *View, set VoterSet) bool {
 	copies := v.Local.Sync.Copies
 	return copies == nil || !slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(copies, o) })
 }
 
-// CopiesNamed are the standbys of a setting with the copies of the data that stand behind the names now, for
-// LocalSync.Copies. One whose member key is gone, because its agent is, goes by the copy that the newest
-// published set names: whatever else comes back under that name publishes itself before it can become a voter.
+// VotersOfSetting returns the standbys of a setting with their current data IDs, for LocalSync.DataIDs. For a member
+// whose key has expired because its agent is down, it uses the data ID in the newest published set. Any other data that
+// returns under that name is published before it can become a voter.
 func CopiesNamed(s SyncSetting, c Cluster) []Voter {
 	out := make([]Voter, 0, len(s.Names))
 	for _, name := range s.Names {
@@ -342,7 +343,7 @@ func CopiesNamed(s SyncSetting, c Cluster) []Voter {
 	return out
 }
 
-// syncWith moves towards a set of pgha members.
+// syncWith returns the next step toward a set of pgha members.
 func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 	setting := settingOf(want, v.Policy.Sync.Mode == SyncQuorum)
 	alone := len(sets) == 1 && sets[0].Equal(want)
@@ -359,8 +360,8 @@ func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 	return syncStep{}
 }
 
-// needed are the published sets that cannot be left out yet: only the one that the setting in force
-// belongs to, if its voters hold everything acknowledged before; otherwise all.
+// needed returns the published sets that cannot be dropped yet. That is only the set of the applied setting if its
+// voters have all earlier acknowledged commits, and otherwise all sets.
 func needed(v *View, sets []VoterSet) []VoterSet {
 	for _, s := range sets {
 		if s.Wait > 0 && settled(v, settingOf(s, v.Local.Sync.Setting.Any)) && sameCopies(v, s) && flushed(v, s) {
@@ -370,8 +371,8 @@ func needed(v *View, sets []VoterSet) []VoterSet {
 	return slices.Clone(sets)
 }
 
-// syncWithPatroni moves towards a set with a Patroni in it. There is room for one set only, so the
-// way leads through the set of nobody, in which only the leader may lead.
+// syncWithPatroni returns the next step toward a set that includes a Patroni member. Patroni's format holds only one
+// set, so the change passes through the empty set, under which only the leader may lead.
 func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncStep {
 	setting := settingOf(want, v.Policy.Sync.Mode == SyncQuorum)
 	goal, have := syncPublished(v, []VoterSet{want}), v.Store.Cluster.Sync
@@ -389,11 +390,11 @@ func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncSte
 	return syncStep{move: syncActivate, state: syncPublished(v, nil)}
 }
 
-// syncWithNobody is for a leader without a single standby that could be in the set.
+// syncWithoutStandbys returns the next step for a leader that has no eligible standby.
 func syncWithNobody(v *View, sets []VoterSet) syncStep {
 	now := v.Local.Sync
 	if v.Policy.Sync.Strict {
-		// Commits wait. The setting stays what it is, unless it waits for nobody.
+		// Commits must block. Keep the setting unless it waits for no standby.
 		switch {
 		case now.Setting.Wait > 0 && !now.Foreign:
 			return syncStep{}
@@ -411,7 +412,7 @@ func syncWithNobody(v *View, sets []VoterSet) syncStep {
 	return syncStep{}
 }
 
-// CommitsWait says that strict mode keeps all commits waiting, because there is no standby to wait for.
+// CommitsBlocked reports whether strict mode blocks all commits because no synchronous standby is available.
 func CommitsWait(v View) bool {
 	return v.leadsRunning() && v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict && v.Local.Sync.Known && len(wantedSet(&v).Voters) == 0
 }
@@ -420,7 +421,7 @@ func strictSetting(v *View) SyncSetting {
 	return SyncSetting{Any: v.Policy.Sync.Mode == SyncQuorum, Wait: 1, Names: []string{StrictPlaceholder}}
 }
 
-// lastWaiting is the newest published set that commits wait by; without voters: there is none.
+// lastWaiting returns the newest published set that commits wait for, or an empty set.
 func lastWaiting(sets []VoterSet) VoterSet {
 	for _, s := range slices.Backward(sets) {
 		if s.Wait > 0 {

@@ -2,64 +2,66 @@ package election
 
 import "time"
 
-// View is everything a decision rests on: facts and the moment they are judged at. It is built
-// fresh for each decision and never changed afterwards.
+// View is the complete input of a decision: the observed facts and the current time. It is built for each decision and
+// is immutable afterwards.
 type View struct {
 	Now  Instant
-	Wall time.Time // only for "at what time of day": scheduled switchovers
+	Wall time.Time // used only for scheduled switchovers
 
 	Self   Self
 	Policy Policy
 	Store  Store
 	Own    Own
-	// Lease is the agent's own lease, on which members/<self> hangs. Zero: none yet.
+	// Lease is the agent's lease, to which members/<self> is attached. It is zero until one is granted.
 	Lease  LeaseID
 	Local  Local
 	Fencer Fencer
-	// LeaderHeartbeat is what a voter hears of the leader.
+	// LeaderHeartbeat is the state of this member's heartbeats to the leader.
 	LeaderHeartbeat LeaderHeartbeat
-	// Failsafe is the last round of promises that this leader asked for.
+	// Failsafe is the last round of failsafe promises that this leader requested.
 	Failsafe FailsafeRound
 	Job      Job
-	// Results holds the last outcome of each kind of job, sorted by kind.
+	// Results holds the last result of each kind of job, sorted by kind.
 	Results Results
-	// Probes are the answers of the last round of questions to the other members, by name.
+	// Probes holds the responses to the last probe of the other members, sorted by name.
 	Probes Probes
-	// Commands are what an operator asked of this very member and nobody has done yet.
+	// Commands are the pending operator requests addressed to this member.
 	Commands []Command
-	// Racing: a transaction that takes the leader key was sent and its outcome is not known yet.
+	// Racing is true while a transaction to acquire the leader key has been sent and its outcome is unknown.
 	Racing bool
-	// Stopping: the agent was told to stop together with its server, at StopAsked.
+	// Stopping is true once the agent has been requested, at StopRequestedAt, to stop together with PostgreSQL.
 	Stopping  bool
 	StopAsked Instant
 }
 
-// Self is what this member is.
+// Self describes the local member.
 type Self struct {
 	Name string
-	// APIURL is where this agent answers, as its member key says.
+	// APIURL is the address of this agent's REST API, as published in its member key.
 	APIURL string
 	Tags   Tags
-	// Pods is how the names of all members begin, where they are pods of one StatefulSet.
+	// PodPrefix is the common prefix of all member names if the members are pods of one StatefulSet.
 	Pods string
-	// MayBootstrap says that the local file has a bootstrap section, and that the cluster which it describes is the one to be made.
+	// MayBootstrap is true if the local configuration has a bootstrap section that describes the cluster to create.
 	MayBootstrap bool
 }
 
-// Policy is the effective configuration, as far as decisions depend on it.
+// Policy is the part of the effective configuration that decisions depend on.
 type Policy struct {
 	TTL                 time.Duration
 	Margin              time.Duration
 	LoopWait            time.Duration
-	MaximumLag          uint64        // bytes, maximum_lag_on_failover
-	CheckTimeline       bool          // nobody leads who has not reached the last leader's timeline
-	PrimaryStartTimeout time.Duration // how long a restart in place may take before others are let in
+	MaximumLag          uint64        // maximum_lag_on_failover, in bytes
+	CheckTimeline       bool          // a candidate must have reached the last leader's timeline
+	PrimaryStartTimeout time.Duration // time allowed for a restart in place before failing over
 	UseRewind           bool
-	MayRestore          bool // a copy can be made without a source, from a backup
+	MayRestore          bool // data can be restored from a backup, without a source server
 	Pause               bool
-	// StandbyCluster: the leader's server is a standby of Remote, and nobody is promoted. Remote is empty where it has an archive alone.
+	// StandbyCluster is true if the leader's server is a standby of Remote and no member is promoted. Remote is empty
+	// if the cluster replicates from an archive only.
 	StandbyCluster bool
-	// GivesUp is the newest timeline of former primaries that may give up what the remote cluster lacks; zero: none may.
+	// DiscardUpTo is the newest timeline on which a former primary may discard WAL that the remote cluster lacks. Zero
+	// allows none.
 	GivesUp      Timeline
 	Remote       Source
 	UseSlots     bool
@@ -71,60 +73,61 @@ type Policy struct {
 // SyncMode is the configured kind of synchronous replication.
 type SyncMode uint8
 
-// The modes. SyncOn waits for all of a few chosen standbys, SyncQuorum for any few of all.
+// Synchronous modes. SyncOn waits for all of a few selected standbys; SyncQuorum waits for any n of all standbys.
 const (
 	SyncOff SyncMode = iota
 	SyncOn
 	SyncQuorum
 )
 
-// SyncPolicy is the configuration of the synchronous modes.
+// SyncPolicy is the configuration of synchronous replication.
 type SyncPolicy struct {
 	Mode SyncMode
-	// Strict: commits wait even when no standby is left (synchronous_mode_strict).
+	// Strict blocks commits even when no standby is left (synchronous_mode_strict).
 	Strict bool
-	// Own is the user's own synchronous_standby_names, which count where Mode is off; zero: none, or
-	// something that pgha never writes.
+	// UserSetting is the user's synchronous_standby_names, which applies when Mode is SyncOff. It is zero if the
+	// parameter is unset or has a form that pgha never writes.
 	Own SyncSetting
-	// Nodes is synchronous_node_count, at least 1: how many standbys a commit waits for.
+	// Nodes is synchronous_node_count, the number of standbys that a commit waits for. It is at least 1.
 	Nodes int
-	// MaximumLag is maximum_lag_on_syncnode in bytes, zero: none (row H-130).
+	// MaximumLag is maximum_lag_on_syncnode in bytes. Zero means no limit (row H-130).
 	MaximumLag uint64
-	// Silence is how long a leader must be unreachable before its voters freeze.
+	// FailoverTimeout is how long the leader must be unreachable before its voters freeze.
 	Silence time.Duration
-	// TimeOnly switches takeovers by frozen votes off (pgha.failover_method: time).
+	// TimeOnly disables quorum failover (pgha.failover_method: time).
 	TimeOnly bool
 }
 
-// Fencer is what the fencer last acknowledged.
+// Fencer is the state that the fencer last acknowledged.
 type Fencer struct {
 	Alive bool
 	Armed bool
-	// Arm is the number of the last arm.
+	// Arm is the sequence number of the last arm request.
 	Arm   uint64
 	Until Instant
-	// Revision of the leader key that its token, armed or over, was last for, and its lease; zero: none in this boot.
+	// Revision and Lease identify the leader key that the fencer's token, armed or expired, was last issued for. They
+	// are zero if there has been no token since boot.
 	Revision int64
 	Lease    LeaseID
-	// Promoted: it has told the running server, which began as a standby, to become a primary.
+	// Promoted is true if the fencer has signaled the running server, which started as a standby, to promote.
 	Promoted bool
-	// PromiseUntil: this member has promised a primary without a store not to race before that
-	// (docs/safety.md, hole 15). Zero: no promise.
+	// PromiseUntil is the end of this member's failsafe promise not to compete for the leader key (docs/safety.md,
+	// hazard 15). It is zero if there is no promise.
 	PromiseUntil Instant
-	// Lacks is what the configuration asks of it and it does not have, in words; empty: nothing.
+	// Unmet describes a configured requirement that the fencer cannot meet. It is empty if there is none.
 	Lacks string
 }
 
-// Probes is one round of questions put to the other members.
+// Probes is one round of status requests to the other members.
 type Probes struct {
-	// StartedAt and DoneAt bound the round; DoneAt zero while it runs. A round ends when all have
-	// answered or the time allowed is over.
+	// StartedAt and DoneAt bound the round; DoneAt is zero while it runs. A round ends when all members have responded
+	// or it times out.
 	StartedAt Instant
 	DoneAt    Instant
 	Answers   []Probe
 }
 
-// Answer finds what a member said in the round.
+// Response returns the named member's response in this round.
 func (p Probes) Answer(name string) (Probe, bool) {
 	for _, a := range p.Answers {
 		if a.Name == name {
@@ -134,11 +137,12 @@ func (p Probes) Answer(name string) (Probe, bool) {
 	return Probe{}, false
 }
 
-// Probe is one member's answer. A member that did not answer has Answered false.
+// Probe is one member's response. Responded is false if there was none.
 type Probe struct {
 	Name     string
 	Answered bool
-	// Role is known of a Patroni that is not Answered, too: a standby, if its server is down and was demoted before.
+	// Role may be set for a Patroni member even if Responded is false: it is RoleStandby if the server was demoted and
+	// is down.
 	Role           Role
 	Timeline       Timeline
 	LSN            LSN
@@ -146,16 +150,16 @@ type Probe struct {
 	Priority       int
 	WatchdogFailed bool
 	Streaming      bool
-	// Lost is the revision of the leader key whose holder this member has lost sight of; zero: none.
+	// Lost is the revision of the leader key whose holder the member cannot reach, or zero.
 	Lost int64
-	// Soon is known of members that are not Answered, too: their agent answers, and their server does not yet.
+	// Pending may be set even if Responded is false: the member's agent is up but its server is not ready yet.
 	Soon Soon
 }
 
-// CommandKind is what an operator may ask of one member.
+// CommandKind identifies an operation that an operator can request from one member.
 type CommandKind string
 
-// Commands.
+// Command kinds.
 const (
 	CommandRestart CommandKind = "restart"
 	CommandReinit  CommandKind = "reinitialize"
@@ -178,7 +182,7 @@ func (v *View) command(kind CommandKind) (Command, bool) {
 	return Command{}, false
 }
 
-// restartAsked says that an operator asked for a restart of the server, which runs or hangs.
+// restartRequested reports whether an operator requested a restart and the server is running or unresponsive.
 func (v *View) restartAsked() bool {
 	_, asked := v.command(CommandRestart)
 	return asked && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent)

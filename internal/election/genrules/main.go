@@ -1,5 +1,5 @@
-// Command genrules writes docs/rules.md from the rules of package election, to standard output or
-// to the file named by -o. It stands here and not under tools, which is a module of its own.
+// Command genrules generates docs/reference/rules.md from the rules of package election and writes it to standard
+// output or to the file named by -o. It is not under tools because that is a separate module.
 package main
 
 import (

@@ -1,24 +1,25 @@
-// Package lease keeps an agent's lease in the store and proves, round after round, that the leader key on it is
-// still the one that this agent wrote. It is pure: the time and the answers come in, requests and deadlines go out.
-// The agent and the simulation carry the requests out, and hold the lock if there is one.
+// Package lease maintains an agent's lease in the store and proves in each round that the leader key attached to it is
+// still the one that this agent wrote. It is pure: it takes the time and the store's responses, and returns requests
+// and deadlines. The agent and the simulator execute the requests and provide any locking.
 //
-// A keeper is in one of these states:
+// A Keeper is in one of these states:
 //
-//	state      | what it has                           | what a round does                          | what ends it
-//	-----------|---------------------------------------|--------------------------------------------|------------------------------
-//	no lease   | nothing                               | asks for a lease                           | Granted
-//	lease      | the member key hangs on it            | keeps it alive                             | Won; Gone
-//	foreign    | a leader key hangs on it that this    | keeps it alive for half of its ttl, then   | Won; GiveUp: no lease
-//	           | agent has not won                     | lets it run out                            |
-//	claim      | the claim to make the cluster         | keeps it alive, reads the claim            | Won, when the cluster is there;
-//	           |                                       |                                            | Drop, if nobody came to use it
-//	leads      | the leader key                        | keeps it alive, then reads the key; the    | Drop
-//	           |                                       | fencer gets the new deadline               |
-//	releasing  | the leader key, which a request may   | the same; nothing is armed for it          | Drop: it was given away;
-//	           | give away at any moment               |                                            | Settled: it was not
-//	over       | a leader key that was not proven in   | nothing: the lease runs out                | Drop, when the server is down
-//	           | time                                  |                                            |
+//	state     | holds                              | action in each round               | ends with
+//	----------|------------------------------------|------------------------------------|----------------------------
+//	no lease  | nothing                            | request a lease                    | Granted
+//	lease     | the member key                     | keep the lease alive               | Won; Expired
+//	foreign   | a leader key that this agent has   | keep the lease alive for half its  | Won; Abandon (no lease)
+//	          | not won                            | TTL, then let it expire            |
+//	claim     | the bootstrap claim                | keep alive, then read the claim    | Won, after the bootstrap;
+//	          |                                    |                                    | Drop, if it was never used
+//	leads     | the leader key                     | keep alive, read the key, send the | Drop
+//	          |                                    | new deadline to the fencer         |
+//	releasing | the leader key, which a request in | the same, but the fencer is not    | Drop, if it was released;
+//	          | flight may release at any time     | armed for the key                  | Settled, if it was not
+//	over      | a leader key that was not proven   | none; the lease expires            | Drop, when the server is
+//	          | in time                            |                                    | down
 //
-// A round counts from the moment before its first request was sent, if both answers came in one raft term, and only
-// after the fencer has taken the new deadline over (docs/safety.md, holes 4, 6 and 11).
+// A round extends the leader lease from the time just before its first request was sent. It takes effect only if both
+// responses are from the same Raft term, and only after the fencer has acknowledged the new deadline (docs/safety.md,
+// hazards 4, 6 and 11).
 package lease

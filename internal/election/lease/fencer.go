@@ -7,23 +7,24 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Order is what the fencer must be told before a new proof counts.
+// FencerAction is the fencer request that must succeed before a new proof takes effect.
 type Order uint8
 
-// The orders.
+// Fencer actions.
 const (
-	// Refused: no proof counts. A member that has no fencer, or one that hangs, cannot come to lead: its leader lease must run
-	// out. Nor does the proof of a key that was written anew since, under another lease perhaps.
+	// Refused means that the proof does not count. A member whose fencer is missing or stalled cannot lead, so its
+	// leader lease must expire. A proof is also refused if the key has since been rewritten, possibly under another
+	// lease.
 	Refused Order = iota
-	// Nothing: it is not armed yet, so nothing can be writable.
+	// Nothing means that the fencer is not armed yet, so the server cannot be writable.
 	Nothing
-	// Renew: the new deadline.
+	// Renew sends the new deadline.
 	Renew
-	// ArmAgain: its deadline passed during a pause, while the leader lease outlived it.
+	// ArmAgain rearms a fencer whose deadline passed during a pause while the leader lease remained valid.
 	ArmAgain
 )
 
-// Extend says what the fencer must be told before the leader lease counts from a new proof.
+// Extend returns the fencer request that must succeed before a new proof extends the leader lease.
 func (k Keeper) Extend(own election.Own, f election.Fencer, paused bool) Order {
 	switch {
 	case k.Armed == 0 && f.Alive:
@@ -39,15 +40,15 @@ func (k Keeper) Extend(own election.Own, f election.Fencer, paused bool) Order {
 	}
 }
 
-// FindArmed looks for a number that the fencer has taken for the leader lease although its answer came too late.
+// FindArmed recovers the arm number if the fencer accepted an arm request for the leader lease but responded too late.
 func (k *Keeper) FindArmed(f election.Fencer) {
 	if f.Armed && f.Revision == k.Own.Revision && f.Lease == k.Own.Lease {
 		k.Armed = f.Arm
 	}
 }
 
-// Ready says whether the fencer holds the leader lease, so that a server may start under it; if not, it is to be armed.
-// An error says why it must not be.
+// Ready reports whether the fencer is armed for the leader lease, so that a server may start under it. If it is not,
+// the caller must arm it. An error means that it must not be armed.
 func (k Keeper) Ready(f election.Fencer) (bool, error) {
 	switch {
 	case !k.Own.Held():
@@ -59,19 +60,19 @@ func (k Keeper) Ready(f election.Fencer) (bool, error) {
 	}
 }
 
-// FencerHolds says that the fencer is known to hold the leader lease.
+// FencerHolds reports whether the fencer is known to be armed for the leader lease.
 func (k Keeper) FencerHolds(f election.Fencer) bool {
 	return f.Alive && f.Armed && k.Armed != 0 && f.Arm == k.Armed
 }
 
-// MayExchange says that the lease may be exchanged for another as far as the fencer goes. One that is not known to hold the
-// leader lease may have been asked to, and hear only later of a deadline that the present lease gave: the key must hang on
-// that lease until then (docs/safety.md, hole 22).
+// MayExchange reports whether the fencer's state allows replacing the lease. A fencer that is not known to be armed may
+// still process a delayed request with a deadline derived from the current lease, so the key must stay attached to that
+// lease (docs/safety.md, hazard 22).
 func (k Keeper) MayExchange(f election.Fencer) bool { return !k.Leader().Held() || k.FencerHolds(f) }
 
-// Shorten says whether the fencer must be armed anew before the leader key moves to a lease that gives this deadline. A
-// renewal never moves a deadline back: without a new number the fencer would let a server whose agent dies now write on
-// beyond the end of the new lease.
+// Shorten reports whether the fencer must be rearmed before the leader key moves to a lease with the given deadline. A
+// renewal never moves a deadline earlier. Without a new arm number, the server could keep writing past the end of the
+// new lease if the agent died.
 func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error) {
 	if !k.FencerHolds(f) {
 		return false, errors.New("the fencer is not known to hold this leader lease")
@@ -79,8 +80,9 @@ func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error)
 	return f.Until > until, nil
 }
 
-// HoldOff is until when a paused cluster's fencer must be held off its server, whatever the store says: a paused primary
-// runs on without it (row H-181). Promise 1 rests on the operator then. Zero: nothing need be done.
+// HoldOff returns the deadline that keeps the fencer from killing the server of a paused cluster, or zero if none is
+// needed. A paused primary keeps running without the store (row H-181); the single-writer guarantee P1 is then the
+// operator's responsibility.
 func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
 	switch {
 	case k.Armed == 0 || !e.Paused || f.Alive && !f.Armed, k.Own.Held() && e.Now < k.Own.DemoteAt(e.Margin):
@@ -90,8 +92,8 @@ func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
 	}
 }
 
-// patience is the least time that a renewal waits for the fencer.
+// minFencerTimeout is the lower bound of FencerTimeout.
 const patience = 300 * time.Millisecond
 
-// Patience is how long a renewal waits for the fencer.
+// FencerTimeout returns how long a renewal waits for the fencer.
 func Patience(own election.Own) time.Duration { return max(own.TTL/6, patience) }

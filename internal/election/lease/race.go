@@ -1,18 +1,18 @@
 package lease
 
-// Race keeps promises and races apart. A member that promised a primary without a store not to race must not win a
-// race that it had begun before, and one whose race is not over must not promise (docs/safety.md, hole 15).
+// Race makes failsafe promises and leader races mutually exclusive. A member that has promised must not win a race that
+// it started earlier, and a member with an unfinished race must not promise (docs/safety.md, hazard 15).
 type Race struct {
-	// running: a transaction that takes the leader key is in flight.
+	// running is true while a transaction to acquire the leader key is in flight.
 	running bool
-	// unknown: the outcome of such a transaction is not known, and over is the revision of the leader epoch that it compared.
-	// Once that has moved on the transaction can no longer be carried out.
+	// unknown is true if the outcome of such a transaction is unknown; over is the epoch revision that it compared. The
+	// transaction can no longer succeed once that revision has changed.
 	unknown bool
 	over    int64
 }
 
-// Begin opens a race over a leader epoch. A race by time is refused while a promise holds; why says so. votes: a takeover
-// by frozen votes does not rest on the old leader's time, so no promise bars it.
+// Begin starts a race against the epoch at revision over, or returns the reason for refusing. A promise forbids a race
+// based on lease expiry. It does not forbid a quorum failover (votes), which does not depend on the old leader's lease.
 func (r *Race) Begin(over int64, votes, promised bool) (why string) {
 	switch {
 	case !votes && promised:
@@ -21,16 +21,16 @@ func (r *Race) Begin(over int64, votes, promised bool) (why string) {
 		return "another race is under way"
 	}
 	r.running = true
-	r.unknown = r.unknown && r.over == over // what compared an older epoch can never come true
+	r.unknown = r.unknown && r.over == over // a transaction that compared an older epoch cannot succeed
 	r.over = over
 	return ""
 }
 
-// End closes a race. open: it may have been carried out, or may still be.
+// End finishes a race. open is true if the transaction may have been applied or may still be.
 func (r *Race) End(open bool) { r.running, r.unknown = false, r.unknown || open }
 
-// Moved takes up the revision of the leader epoch that the store shows.
+// Moved records the epoch revision observed in the store.
 func (r *Race) Moved(epoch int64) { r.unknown = r.unknown && epoch == r.over }
 
-// Open says that a race is in flight or of unknown outcome.
+// Open reports whether a race is in flight or has an unknown outcome.
 func (r *Race) Open() bool { return r.running || r.unknown }

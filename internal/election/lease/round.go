@@ -7,67 +7,67 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Env is what a round depends on besides the keeper.
+// Env holds the inputs of a round that are not part of the Keeper.
 type Env struct {
 	Now    election.Instant
-	TTL    time.Duration // as it is configured
-	Margin time.Duration // of the leader lease
+	TTL    time.Duration // as configured
+	Margin time.Duration // safety margin of the leader lease
 	Paused bool
-	// Bootstrapping: the job runs that a claim is made for.
+	// Bootstrapping is true while the bootstrap job is running.
 	Bootstrapping bool
-	// Bears: the store showed a leader key on the present lease.
+	// HasLeaderKey is true if the store showed a leader key attached to the current lease.
 	Bears bool
-	// Winning: a leader key is being won under the present lease.
+	// Winning is true while a leader key is being acquired under the current lease.
 	Winning bool
 }
 
-// Request is what a round asks for.
+// Request is the operation that a round performs.
 type Request uint8
 
-// The requests.
+// Requests.
 const (
-	// Wait: nothing. The leader lease is over for this agent, and its server is being silenced. Were the lease kept
-	// alive meanwhile, a server that cannot be proven down would block everybody for ever.
+	// Wait sends nothing. The leader lease has ended and the server is being fenced. Keeping the lease alive would
+	// block failover indefinitely if the server cannot be proven down.
 	Wait Request = iota
-	// Grant: a lease.
+	// Grant requests a new lease.
 	Grant
-	// KeepAlive: a keep-alive of the lease.
+	// KeepAlive renews the lease.
 	KeepAlive
-	// ProveClaim: a keep-alive, then a read of the claim to make the cluster.
+	// ProveClaim renews the lease and then reads the bootstrap claim.
 	ProveClaim
-	// Prove: a keep-alive, then a read of the leader key.
+	// Prove renews the lease and then reads the leader key.
 	Prove
-	// DropClaim: nobody came to use the claim, and it is no leader key that a decision could give up. Without this the
-	// agent would never have a lease again.
+	// DropClaim drops a bootstrap claim that was never used. No rule releases it, because it is not a leader key, so
+	// the agent would otherwise never get a lease again.
 	DropClaim
-	// GiveUp: the lease bears a leader key that is not this agent's, and is not kept alive any more. It is not revoked,
-	// for a server may run on its word: it runs out.
+	// Abandon stops renewing a lease that carries a leader key that this agent does not own. The lease is left to
+	// expire rather than revoked, because a server may still be running under it.
 	GiveUp
 )
 
-// Round is one round: what is asked for, how long the answer may take, and when the next round is due.
+// Round describes one round: the request, its timeout and the delay until the next round.
 type Round struct {
 	Do     Request
 	Lease  election.LeaseID
 	Own    election.Own
 	Within time.Duration
-	// Every is how long to rest after a success, Retry after a failure.
+	// Interval is the delay after a success, and Retry the delay after a failure.
 	Every, Retry time.Duration
 }
 
-// Next begins a round.
+// Next starts a round.
 func (k *Keeper) Next(e Env) Round {
 	r := Round{Lease: k.Lease.ID, Own: k.Own, Every: election.RenewEvery(e.TTL), Within: GrantWithin(e.TTL)}
 	for _, ttl := range []time.Duration{k.Lease.TTL, k.Own.TTL} {
-		if ttl > 0 { // the lease that counts, not the one that is asked for by now
+		if ttl > 0 { // use the granted TTL, which may differ from the configured one
 			r.Every = min(r.Every, election.RenewEvery(ttl))
 		}
 	}
 	r.Retry = max(r.Every/8, 50*time.Millisecond)
 	end := k.Own.DemoteAt(e.Margin)
 	if k.Own.Held() {
-		// Most of what is left, for a store that answers slowly. One server of it that hangs takes none of that: the
-		// others are asked meanwhile.
+		// Allow most of the remaining time, for a slow store. A single stalled endpoint does not use it up, because the
+		// other endpoints are tried concurrently.
 		r.Within = max((end-e.Now)*2/3, 100*time.Millisecond)
 	}
 	over := k.Own.Held() && e.Now >= end
@@ -91,9 +91,9 @@ func (k *Keeper) Next(e Env) Round {
 	return r
 }
 
-// bearsForeign says that the lease has borne a leader key for too long that this agent has not won. As long as somebody
-// keeps such a lease alive, nobody leads and nobody else may. A key that was just won or handed over is taken up within
-// moments; one that is not by half the time to live will never be.
+// holdsForeignKey reports whether a leader key that this agent has not won has been attached to the lease for too long.
+// While such a lease is renewed, there is no leader and none can be elected. A key that was just won or handed over is
+// adopted almost immediately; one that is not adopted within half the TTL never will be.
 func (k *Keeper) bearsForeign(e Env) bool {
 	switch {
 	case k.Own.Held() || !e.Bears:
@@ -109,19 +109,20 @@ func (k *Keeper) bearsForeign(e Env) bool {
 	return true
 }
 
-// Answer is what the store said to a keep-alive, and to the read after it.
+// Response is the store's response to a keep-alive and to the read that follows it.
 type Answer struct {
-	Sent election.Instant // the moment before the keep-alive was sent
+	Sent election.Instant // taken just before the keep-alive was sent
 	TTL  time.Duration
 	Term uint64
-	// Holds: the lease lives, and what was read hangs on it as this agent wrote it.
+	// Holds is true if the lease is alive and the key that was read is attached to it as this agent wrote it.
 	Holds bool
-	// Key is the revision of the leader key that hangs on the lease, whoever wrote it; zero: there is none, or it was not read.
+	// Key is the revision of the leader key attached to the lease, regardless of its author. It is zero if there is
+	// none or it was not read.
 	Key int64
 }
 
-// Proven takes up the answer to a round that found everything as it should be. It returns the leader lease as it will
-// be once the fencer has taken its deadline over. ok is false if there is another lease by now.
+// Proven records the response to a successful round. It returns the leader lease that takes effect once the fencer has
+// acknowledged its deadline. ok is false if the lease has been replaced since the round started.
 func (k *Keeper) Proven(r Round, a Answer) (own election.Own, ok bool) {
 	if k.Lease.ID != r.Lease {
 		return election.Own{}, false
@@ -133,8 +134,9 @@ func (k *Keeper) Proven(r Round, a Answer) (own election.Own, ok bool) {
 	return own, true
 }
 
-// Promised is the leader lease as it will be, once the fencer has taken its deadline over, by a round of promises that was
-// begun at the moment sent, and in which every member promised. It never brings back one that has run into its margin.
+// Promised returns the leader lease as extended by a failsafe round that started at sent and in which every member
+// promised. It takes effect once the fencer has acknowledged its deadline. A lease that has entered its margin is never
+// extended.
 func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election.Own, error) {
 	own := k.Leader()
 	switch {
@@ -147,21 +149,21 @@ func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election
 	return own, nil
 }
 
-// KeptAlive takes up the answer to a keep-alive of a lease.
+// KeptAlive records the response to a keep-alive.
 func (k *Keeper) KeptAlive(id election.LeaseID, a Answer) {
 	if k.Lease.ID == id {
 		k.Lease.Sent, k.Lease.TTL, k.Lease.Term = a.Sent, a.TTL, a.Term
 	}
 }
 
-// GrantWithin is how long the store may take to grant a lease.
+// GrantTimeout returns the timeout for a lease grant.
 func GrantWithin(ttl time.Duration) time.Duration { return max(ttl/3, time.Second) }
 
-// Fresh says that the lease was granted or kept alive a moment ago, so that a leader key may be put on it.
+// Fresh reports whether the lease was granted or renewed recently enough to attach a leader key to it.
 func (k Keeper) Fresh(now election.Instant) bool { return now-k.Lease.Sent < k.Lease.TTL/10 }
 
-// WantsTTL says that the lease was asked for with another time to live than is configured now. What the store granted
-// is no measure: it may have a minimum of its own.
+// NeedsNewTTL reports whether the lease was requested with a TTL other than the configured one. The granted TTL is not
+// compared, because the store may enforce a minimum.
 func (k Keeper) WantsTTL(ttl time.Duration) bool {
 	return k.Lease.Asked != 0 && k.Lease.Asked != ttl && !k.Claim
 }

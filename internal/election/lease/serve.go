@@ -6,26 +6,27 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Serving is what decides, besides the leader lease, until when a member may show itself as the primary.
+// Serving holds the inputs, other than the leader lease, that determine how long a member may report itself as primary.
 type Serving struct {
 	Now    election.Instant
 	Margin time.Duration
-	// Serves: its server is a primary that serves its clients, and nobody is about to stop it.
+	// Serves is true if the server is a primary that accepts clients and is not about to be stopped.
 	Serves bool
 	Fencer election.Fencer
-	// Refuted: the store has shown that the leader key is not this member's any more.
+	// Refuted is true if the store has shown that this member no longer holds the leader key.
 	Refuted bool
-	// From is when a member that took over by votes may first show itself: the one before may be green until then.
+	// From is when the winner of a quorum failover may first report itself as primary. The previous leader may pass its
+	// health check until then.
 	From election.Instant
-	// Voters: others may take over by votes, without waiting for the lease. Heard is when the last of them heard this member
-	// without whom they are too few, and Silence the time after which they may.
+	// Voters is true if a quorum failover can occur before the lease expires. HeartbeatAt is the last time at which
+	// enough voters had a heartbeat response to prevent one, and FailoverTimeout is how long they wait after that.
 	Voters  bool
 	Heard   election.Instant
 	Silence time.Duration
 }
 
-// ServeUntil is until when this member may show itself as the primary; zero: it may not now. It is worked out whenever
-// somebody asks, so that nothing has to happen for it to end.
+// ServeUntil returns the time until which this member may report itself as primary, or zero if it may not. It is
+// computed for each request, so it expires without any action by the agent.
 func (k Keeper) ServeUntil(s Serving) election.Instant {
 	own := k.Leader()
 	if !s.Serves || s.Refuted || !own.Held() || !s.Fencer.Alive || !s.Fencer.Armed || s.Now < s.From {
@@ -38,15 +39,15 @@ func (k Keeper) ServeUntil(s Serving) election.Instant {
 	return until
 }
 
-// ProofDue is when ownership should be proven after the round that was begun last, unless enough voters are heard of by then.
-// A primary that has lost its standbys but not the store proves it at their pace: it is shown as one only as long as ownership
-// was proven a moment ago.
+// ProofDue returns when to prove ownership after the round that started at started, unless enough heartbeats arrive
+// first. A primary that reaches the store but not its standbys proves ownership at the heartbeat rate, because it then
+// passes its health check only shortly after a proof.
 func ProofDue(heard, begun election.Instant, silence time.Duration) election.Instant {
 	return max(election.ProveAt(heard, silence), begun+silence/4)
 }
 
-// Succeeded says that a snapshot of the store shows another leader key than the own one, or a later leader epoch of another member, whose
-// key is gone. A key that hangs on the own lease was just written anew.
+// Superseded reports whether a snapshot shows a leader key other than this member's, or a later epoch of another member
+// whose key has been deleted. A key attached to this member's lease has merely been rewritten.
 func (k Keeper) Succeeded(c *election.Cluster) bool {
 	l, e, own := &c.Leader, &c.LeaderEpoch, k.Leader()
 	another := l.Present && l.ModRevision != own.Revision && l.Lease != k.Lease.ID

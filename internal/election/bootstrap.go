@@ -9,7 +9,7 @@ import (
 
 // bootstrap reports whether there is no leader and the bootstrap state is s.
 func (v *View) bootstrap(s BootstrapState) bool {
-	return v.nobodyLeads() && v.Store.Cluster.Initialize.State == s
+	return v.noLeader() && v.Store.Cluster.Initialize.State == s
 }
 
 // fillable reports whether the data directory contains neither valuable data nor evidence that the cluster exists. An
@@ -20,7 +20,7 @@ func fillable(v *View) bool {
 
 // hasOrigin reports whether the cluster can be created. A standby cluster needs the remote cluster's address or a
 // backup.
-func knowsOrigin(v *View) bool {
+func hasOrigin(v *View) bool {
 	return !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Policy.MayRestore
 }
 
@@ -34,12 +34,12 @@ func origin(v *View) Source {
 }
 
 // mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.
-func mayMakeCluster(v *View) bool {
-	return fillable(v) && knowsOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Lacks == "" && v.Lease != 0 && v.down()
+func mayBootstrap(v *View) bool {
+	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Lacks == "" && v.Lease != 0 && v.down()
 }
 
 func claimBootstrap(v *View, reason string, claim ClaimBootstrap) Plan {
-	if v.notYet(JobBootstrap) > 0 {
+	if v.retryIn(JobBootstrap) > 0 {
 		return waitFor(v, JobBootstrap, "the bootstrap")
 	}
 	return do(reason, claim)
@@ -47,15 +47,15 @@ func claimBootstrap(v *View, reason string, claim ClaimBootstrap) Plan {
 
 func waitForClaim(v *View) Plan {
 	switch {
-	case !knowsOrigin(v):
-		return trouble("a standby cluster is a copy of the remote one, and the configuration names neither its address nor a way to restore its backup",
+	case !hasOrigin(v):
+		return problem("a standby cluster is a copy of the remote one, and the configuration names neither its address nor a way to restore its backup",
 			"in bootstrap.dcs standby_cluster.host, or a method in standby_cluster.create_replica_methods that has no_leader")
 	case v.Local.OfCluster && !v.Policy.StandbyCluster:
-		return trouble("etcd knows of no cluster, and there was one: a copy of it was begun here", "the start of a member that has the data")
+		return problem("etcd knows of no cluster, and there was one: a copy of it was begun here", "the start of a member that has the data")
 	case v.Fencer.Lacks != "":
-		return trouble("this member does not make the cluster: "+v.Fencer.Lacks, "another member that may")
+		return problem("this member does not make the cluster: "+v.Fencer.Lacks, "another member that may")
 	case v.Local.Data == DataForeign:
-		return trouble("this member does not make the cluster: "+v.Local.DataDetail, "an empty directory, or another data_dir")
+		return problem("this member does not make the cluster: "+v.Local.DataDetail, "an empty directory, or another data_dir")
 	}
 	p := waits("waiting for another member to make the cluster", "a member with a bootstrap section and an empty data directory")
 	p.Trouble = v.Local.Data != DataEmpty
@@ -65,10 +65,10 @@ func waitForClaim(v *View) Plan {
 func waitForBootstrap(v *View) Plan {
 	switch runner := v.Store.Cluster.Initialize.Runner; runner {
 	case v.Self.Name:
-		return trouble("this member was to make the cluster, and a server or other data stand in the way here",
+		return problem("this member was to make the cluster, and a server or other data stand in the way here",
 			"the end of its lease, or an operator who removes the initialize key")
 	case "":
-		return trouble("somebody began to make the cluster, and nothing says who", "its end, or an operator who removes the initialize key")
+		return problem("somebody began to make the cluster, and nothing says who", "its end, or an operator who removes the initialize key")
 	default:
 		return waits("waiting for "+runner+" to make the cluster", "a leader").wake(time.Second)
 	}
@@ -93,7 +93,7 @@ func wasPrimary(v *View) bool {
 
 // possibleLaterLeader returns a member that may have led after this one, or "". That is a member that existed when this
 // one last observed a leader and has not registered in the new store yet, or a member on a later timeline.
-func ledSince(v *View) string {
+func possibleLaterLeader(v *View) string {
 	for _, name := range v.Local.Members {
 		if v.Store.Cluster.member(name) == nil {
 			return name
@@ -137,6 +137,6 @@ func MayNameSystem(v View) bool {
 
 // bootstrappedHere reports whether the directory marked as unfinished is a new cluster that this member has already
 // published. The next observation clears the mark. No other member has this data yet.
-func madeHere(v *View) bool {
+func bootstrappedHere(v *View) bool {
 	return v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name
 }

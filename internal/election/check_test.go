@@ -101,7 +101,7 @@ func fault(v View, a Action) string {
 		}
 		if v.Store.Vacancy.LeaseGone != Yes && c.Release == (Release{}) && v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
 			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) && !armedForTheLastLeaderEpoch(v) &&
-			(v.Local.Role != RolePrimary || lastPromotion(&v) != v.Self.Name) {
+			(v.Local.Role != RolePrimary || lastPromoted(&v) != v.Self.Name) {
 			return "the key is taken from a holder that may still write"
 		}
 	case Demote:

@@ -51,7 +51,7 @@ func waits(reason, change string, actions ...Action) Plan {
 	return Plan{Reason: reason, Change: change, Actions: actions}
 }
 
-func trouble(reason, change string, actions ...Action) Plan {
+func problem(reason, change string, actions ...Action) Plan {
 	return Plan{Reason: reason, Change: change, Trouble: true, Actions: actions}
 }
 
@@ -65,7 +65,7 @@ func ago(d time.Duration) string { return d.Round(10 * time.Millisecond).String(
 
 // refuseSystem returns the plan for a data directory that belongs to another cluster.
 func refuseSystem(v *View) Plan {
-	p := trouble("the data directory has the system identifier "+v.Local.SystemID+", and the cluster has "+v.Store.Cluster.Initialize.SystemID,
+	p := problem("the data directory has the system identifier "+v.Local.SystemID+", and the cluster has "+v.Store.Cluster.Initialize.SystemID,
 		"another data_dir or scope in the configuration. If this is the cluster's new data, after pg_upgrade for one: "+
 			"pghactl remove, as docs/operations.md says. Only if it is an old copy: an emptied directory")
 	switch {
@@ -75,7 +75,7 @@ func refuseSystem(v *View) Plan {
 	case !v.down() && v.Local.Server != ServerUnknown && v.Local.Role == RolePrimary:
 		p.Actions = []Action{Demote{Why: "system identifier mismatch"}}
 	case v.Own.Held() && v.standby():
-		p.Actions = []Action{makeWay()} // release the key to another member
+		p.Actions = []Action{stopAndRelease()} // release the key to another member
 	}
 	return p
 }

@@ -67,18 +67,18 @@ func failsafeStale(v *View) bool {
 func (v *View) failsafeReady() bool {
 	c := &v.Store.Cluster
 	return v.Policy.FailsafeMode && c.FailsafeRev != 0 && c.Leader.Present && c.Leader.ModRevision == v.Own.Revision &&
-		v.bars()
+		v.failsafeExcludes()
 }
 
 // failsafeExcludes reports whether the failsafe set keeps all other members from acquiring the key, and no write in
 // flight can change that.
-func (v *View) bars() bool {
+func (v *View) failsafeExcludes() bool {
 	return inFailsafe(v.Store.Cluster.Failsafe, v.Self.Name) && !v.Failsafe.Opening
 }
 
 // promiseTargets returns the members whose promises this leader needs to continue without the store: the other members
 // of the failsafe set, and those of any set whose write has an unknown outcome.
-func (v *View) membersToAsk() []FailsafeMember {
+func (v *View) promiseTargets() []FailsafeMember {
 	var out []FailsafeMember
 	for _, list := range [][]FailsafeMember{v.Store.Cluster.Failsafe, v.Failsafe.Unsettled} {
 		for _, m := range list {
@@ -93,12 +93,12 @@ func (v *View) membersToAsk() []FailsafeMember {
 
 // RoundInvalid returns the reason why a round in which all contacted members promised does not extend the leader lease,
 // or "" if it does. The check uses the set as it is, or may be, at the end of the round.
-func RoundMisses(v View, asked []FailsafeMember) string {
-	if !v.bars() {
+func RoundMisses(v View, requested []FailsafeMember) string {
+	if !v.failsafeExcludes() {
 		return "the failsafe list was given up while the members were asked"
 	}
-	for _, m := range v.membersToAsk() {
-		if !slices.Contains(asked, m) {
+	for _, m := range v.promiseTargets() {
+		if !slices.Contains(requested, m) {
 			return m.Name + " became part of the failsafe list while the members were asked"
 		}
 	}
@@ -107,7 +107,7 @@ func RoundMisses(v View, asked []FailsafeMember) string {
 
 // reliesOnPromises reports whether promises extend the leader lease beyond its last proof, or may do so at any time.
 // The failsafe set must not change until the next proof, because members outside it have promised nothing.
-func (v *View) restsOnPromises() bool {
+func (v *View) reliesOnPromises() bool {
 	return v.Failsafe.Asking || v.Failsafe.Unanswered || v.Own.Held() && v.Own.Promised > v.Own.Sent
 }
 
@@ -125,11 +125,11 @@ func (v *View) failsafeDue() bool {
 // MayPromise returns the reason why this member must refuse a failsafe promise to the named primary, or "" if it may
 // promise. The fencer must persist the promise before it is given, and no leader race may start between this check and
 // that write.
-func MayPromise(v View, asker string) string {
+func MayPromise(v View, requester string) string {
 	c := &v.Store.Cluster
 	vote, _ := c.Vote(v.Self.Name)
 	switch {
-	case asker == v.Self.Name:
+	case requester == v.Self.Name:
 		return "it asks itself"
 	case v.Own.Held():
 		return "it holds the leader key itself"
@@ -141,7 +141,7 @@ func MayPromise(v View, asker string) string {
 		return "its own server is a primary"
 	case v.Local.Freeze.Recorded || v.Local.Freeze.VoteSent || vote.Standing() && v.bound():
 		return "it is frozen against the leader, or has voted for its end"
-	case v.Fresh() && c.Leader.Present && c.Leader.Name != asker:
+	case v.Fresh() && c.Leader.Present && c.Leader.Name != requester:
 		return fmt.Sprintf("%s holds the leader key", c.Leader.Name)
 	}
 	return ""
@@ -149,11 +149,11 @@ func MayPromise(v View, asker string) string {
 
 // PromiseLength returns the duration of a promise, counted from receipt of the request. requested is the TTL that the
 // primary specified, or zero.
-func PromiseLength(v View, asked time.Duration) time.Duration {
-	if asked == 0 {
-		asked = PatroniTTL // Patroni does not specify a duration
+func PromiseLength(v View, requested time.Duration) time.Duration {
+	if requested == 0 {
+		requested = PatroniTTL // Patroni does not specify a duration
 	}
-	return max(asked, LongestPromise(v.Store.Cluster, v.Policy.TTL))
+	return max(requested, LongestPromise(v.Store.Cluster, v.Policy.TTL))
 }
 
 // LongestPromise returns the duration that a member of this cluster promises to a primary that specifies no TTL. A
@@ -172,10 +172,10 @@ func LongestPromise(c Cluster, ttl time.Duration) time.Duration {
 func (v *View) promised() bool { return v.Fencer.PromiseUntil > v.Now }
 
 // requestPromises requests a promise from every member that could acquire the leader key.
-func askPromises(v *View) Plan {
-	who := v.membersToAsk()
-	p := trouble(fmt.Sprintf("etcd has not answered for %s, %d members are asked not to take the leader key", ago(v.Now-v.Own.Sent), len(who)),
-		"an answer from a majority of etcd", AskPromises{Members: who}).wake(freezeWake)
+func requestPromises(v *View) Plan {
+	targets := v.promiseTargets()
+	p := problem(fmt.Sprintf("etcd has not answered for %s, %d members are asked not to take the leader key", ago(v.Now-v.Own.Sent), len(targets)),
+		"an answer from a majority of etcd", AskPromises{Members: targets}).wake(freezeWake)
 	if v.Failsafe.Refused != "" {
 		p.Reason += "; the last time refused by " + v.Failsafe.Refused
 	}

@@ -11,7 +11,7 @@ const RemoteCluster = "remote/cluster"
 // uncompared reports whether m was the previous leader and does not stream from the current one yet, so that it may
 // have diverged WAL.
 func (v *View) uncompared(m *Member) bool {
-	return m.Name == v.Store.LedBefore && m.Name != v.Store.Cluster.Leader.Name && m.IsPgha() && m.ReplicationState != "streaming"
+	return m.Name == v.Store.PreviousLeader && m.Name != v.Store.Cluster.Leader.Name && m.IsPgha() && m.ReplicationState != "streaming"
 }
 
 // WithholdsWAL reports whether a server that is about to start as a standby must refuse replication connections: it
@@ -78,8 +78,8 @@ func (v *View) cloneSource() (*Member, bool) {
 // operator's request.
 func (v *View) CopyWasUseless() bool {
 	last := v.Result(JobClone)
-	_, asked := v.command(CommandReinit)
-	return last.At != 0 && last.Err == "" && last.For == v.Store.Cluster.Leader.ModRevision && !asked
+	_, requested := v.command(CommandReinit)
+	return last.At != 0 && last.Err == "" && last.For == v.Store.Cluster.Leader.ModRevision && !requested
 }
 
 // taggedSource returns the most advanced replica tagged clonefrom. Ties go to the first by name.
@@ -103,7 +103,7 @@ func (v *View) followsLeader(m *Member) bool {
 }
 
 // cloneFrom returns the action to clone from src. The clone follows this member's usual upstream.
-func copyOf(v *View, src *Member) Clone {
+func cloneFrom(v *View, src *Member) Clone {
 	c := Clone{Source: src.Name, ConnURL: src.ConnURL}
 	if up, ok := v.source(); ok && up.Name != src.Name {
 		c.Upstream, c.UpstreamConnURL = up.Name, up.ConnURL

@@ -13,16 +13,16 @@ const (
 	// freezeLimit is how long a voter stays frozen while the leader still holds the key.
 	freezeLimit = 2 * time.Second
 	// yieldTimeout is how long a voter yields to a better candidate.
-	betterFirst = time.Second
+	yieldTimeout = time.Second
 	// maxBackOff limits the delay after abandoned freezes.
-	backOffMost = 30 * time.Second
+	maxBackOff = 30 * time.Second
 	// freezeWake is the decision interval of a frozen member.
 	freezeWake = 50 * time.Millisecond
 	// restoreTimeout is how long a restore_command may delay a freeze. Waiting for a slow command is cheaper than a
 	// restart.
-	restorePatience = 8 * time.Second
+	restoreTimeout = 8 * time.Second
 	// lostProbeInterval is the interval between probes for whether the other members have lost the leader too.
-	lostAskAgain = 200 * time.Millisecond
+	lostProbeInterval = 200 * time.Millisecond
 )
 
 // against returns the revision of the leader key that this member is bound against by its freeze record, an active vote
@@ -54,14 +54,14 @@ func (v *View) boundToLeader() bool {
 	if !l.Present || rev == 0 {
 		return false
 	}
-	return l.ModRevision == rev || v.bound() && v.voteOut()
+	return l.ModRevision == rev || v.bound() && v.voteOutstanding()
 }
 
 // free reports whether this member has no freeze or vote against a member that may still lead.
 func (v *View) free() bool { return !v.bound() && !v.boundToLeader() }
 
 // voteOutstanding reports whether this member has an active vote or a vote in flight.
-func (v *View) voteOut() bool {
+func (v *View) voteOutstanding() bool {
 	vote, ok := v.Store.Cluster.Vote(v.Self.Name)
 	return ok && vote.Standing() || v.Local.Freeze.VoteSent
 }
@@ -88,7 +88,7 @@ func (v *View) mayVote() bool {
 }
 
 // thawReason returns the reason why a member that is bound against the leader should follow it again, or "".
-func thawWhy(v *View) string {
+func thawReason(v *View) string {
 	f := v.Local.Freeze
 	switch {
 	case v.Policy.Pause:
@@ -112,20 +112,20 @@ func backOff(v *View) time.Duration {
 		return 0
 	}
 	wait := max(v.Policy.Sync.Silence, 100*time.Millisecond) << min(f.Fruitless, 9)
-	return max(0, f.LastThaw+min(wait, backOffMost)-v.Now)
+	return max(0, f.LastThaw+min(wait, maxBackOff)-v.Now)
 }
 
 // quorumLostLeader reports whether enough members have lost the leader for a quorum failover to succeed. An active vote
 // counts as such a report. With a quorum of one, a second member must confirm if there is one, because a member that
 // reaches no peer is more likely to be partitioned itself.
-func lostToo(v *View) bool {
+func quorumLostLeader(v *View) bool {
 	e, ok := v.votingQuorumConfig()
 	if !ok || len(e.Sets) == 0 {
 		return false
 	}
-	gone := map[string]bool{v.Self.Name: true}
+	lost := map[string]bool{v.Self.Name: true}
 	for _, vote := range v.countVotes() {
-		gone[vote.Name] = true
+		lost[vote.Name] = true
 	}
 	others := false
 	leader := v.Store.Cluster.LeaderEpoch.Holder
@@ -135,32 +135,32 @@ func lostToo(v *View) bool {
 			continue
 		}
 		if p.Lost == v.Store.Cluster.LeaderEpoch.ModRevision {
-			gone[p.Name] = true
+			lost[p.Name] = true
 		}
 	}
 	for _, m := range v.Store.Cluster.Members {
 		others = others || m.IsPgha() && m.Name != v.Self.Name && m.Name != leader
 	}
-	alone := false
+	quorumOfOne := false
 	for _, s := range e.Sets {
 		n := 0
 		for _, voter := range s.Voters {
-			if gone[voter.Name] {
+			if lost[voter.Name] {
 				n++
 			}
 		}
 		if n < s.Quorum {
 			return false
 		}
-		alone = alone || s.Quorum == 1
+		quorumOfOne = quorumOfOne || s.Quorum == 1
 	}
-	return !alone || !others || len(gone) > 1
+	return !quorumOfOne || !others || len(lost) > 1
 }
 
 // lostProbeFresh reports whether the other members were recently probed for whether they have lost the leader.
-func lostAsked(v *View) bool {
+func lostProbeFresh(v *View) bool {
 	p := v.Probes
-	return p.DoneAt != 0 && !probing(v) && v.Now-p.DoneAt <= lostAskAgain
+	return p.DoneAt != 0 && !probing(v) && v.Now-p.DoneAt <= lostProbeInterval
 }
 
 // ownVote returns the vote that corresponds to the frozen server's position.
@@ -209,7 +209,7 @@ func winningVotes(v *View) []Vote {
 // betterVoter returns the voter that this member briefly yields to, or "".
 func betterVoter(v *View) string {
 	own, _ := v.Store.Cluster.Vote(v.Self.Name)
-	if v.Now-v.Local.Freeze.Since >= betterFirst {
+	if v.Now-v.Local.Freeze.Since >= yieldTimeout {
 		return ""
 	}
 	priority := func(name string) int {
@@ -224,8 +224,8 @@ func betterVoter(v *View) string {
 	}
 	best := own
 	for _, vote := range v.countVotes() {
-		m, there := v.Store.Cluster.Member(vote.Name)
-		if vote.Name == v.Self.Name || !there || m.Tags.NoFailover {
+		m, present := v.Store.Cluster.Member(vote.Name)
+		if vote.Name == v.Self.Name || !present || m.Tags.NoFailover {
 			continue
 		}
 		if cmp.Or(compareVotes(vote, best), cmp.Compare(priority(vote.Name), priority(best.Name)), cmp.Compare(best.Name, vote.Name)) > 0 {
@@ -239,7 +239,7 @@ func betterVoter(v *View) string {
 }
 
 // quorumFailover returns the transaction that ends the current leader epoch by votes.
-func takeOver(v *View, votes []Vote) TakeOver {
+func quorumFailover(v *View, votes []Vote) TakeOver {
 	leaderEpoch := nextLeaderEpoch(v)
 	// The new timeline branches off at the position in this member's vote.
 	leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
@@ -255,7 +255,7 @@ func ownVoteRevision(v *View) int64 {
 // wantsFreeze reports whether this member is a voter, is not frozen and has lost the leader. A member that may acquire
 // the vacant key without votes does so instead.
 func wantsFreeze(v *View) bool {
-	if holderAwaited(v) || !v.Store.Cluster.Leader.Present && ineligible(v) == "" && timeBarred(v) == "" {
+	if holderAwaited(v) || !v.Store.Cluster.Leader.Present && ineligible(v) == "" && expiryRefusal(v) == "" {
 		return false
 	}
 	return v.mayVote() && v.standby() && !v.frozen() && v.lost() && backOff(v) == 0
@@ -285,9 +285,9 @@ func waitVotesReason(v *View) string {
 	return fmt.Sprintf("frozen against the leader; %d votes do not reach the quorum", n)
 }
 
-func askWhoLostIt(v *View) Plan {
-	p := trouble("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" does not answer", "an answer of the leader, or as many members that have lost it as a takeover needs").wake(freezeWake)
-	if !lostAsked(v) && !probing(v) {
+func probeLostLeader(v *View) Plan {
+	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" does not answer", "an answer of the leader, or as many members that have lost it as a takeover needs").wake(freezeWake)
+	if !lostProbeFresh(v) && !probing(v) {
 		p.Actions = []Action{ProbePeers{}}
 	}
 	return p

@@ -42,7 +42,7 @@ func violation(v *View, p Plan) string {
 
 // actionViolation checks one action. It is a flat list so that the invariants can be reviewed together.
 func actionViolation(v *View, a Action) string {
-	if why := cmp.Or(syncViolation(v, a), keptViolation(v, a)); why != "" {
+	if why := cmp.Or(syncViolation(v, a), formerPrimaryViolation(v, a)); why != "" {
 		return why
 	}
 	switch a := a.(type) {
@@ -64,11 +64,11 @@ func actionViolation(v *View, a Action) string {
 	case StopServer:
 		return stopViolation(v, a)
 	case ReleaseLeader, ForgetLeader:
-		return letGoViolation(v, a)
+		return releaseViolation(v, a)
 	case AcquireLeader:
 		return acquireViolation(v)
 	case PutBack:
-		return putBackViolation(v, a)
+		return restoreKeyViolation(v, a)
 	case AdoptHandOver:
 		if l := v.Store.Cluster.Leader; !l.Present || v.Lease == 0 || l.Lease != v.Lease || l.ModRevision != a.Revision {
 			return "a leader key is adopted that does not hang on the own lease"
@@ -102,7 +102,7 @@ func actionViolation(v *View, a Action) string {
 }
 
 // releaseViolation checks that no other member can lead while this server can write.
-func letGoViolation(v *View, a Action) string {
+func releaseViolation(v *View, a Action) string {
 	_, forgets := a.(ForgetLeader)
 	switch {
 	case v.Local.Server == ServerDown || onlyReads(v) || forgets && v.Policy.Pause:
@@ -244,7 +244,7 @@ func guardMargin(v *View) time.Duration {
 }
 
 func acquireViolation(v *View) string {
-	gap := v.Store.Vacancy
+	vacancy := v.Store.Vacancy
 	switch {
 	case v.Store.Cluster.Leader.Present:
 		return "the leader key is taken while it is there"
@@ -254,23 +254,23 @@ func acquireViolation(v *View) string {
 		return "" // this member's key was deleted while its lease is valid
 	case v.Store.Back.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) && v.Now-v.Store.Back.At < max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL)+v.Policy.Margin:
 		return "the leader key is taken on the word of a store that went back in time"
-	case gap.Since != 0 && v.Now-gap.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
+	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
-	case gap.Replaced:
+	case vacancy.Replaced:
 		return "the leader key is taken on the word of another store than the one that held it"
-	case v.Store.Cluster.Release.LeaderRevision != 0 && v.Store.Cluster.Release.LeaderRevision >= gap.Revision &&
+	case v.Store.Cluster.Release.LeaderRevision != 0 && v.Store.Cluster.Release.LeaderRevision >= vacancy.Revision &&
 		v.Store.Cluster.Release.ModRevision > v.Store.Cluster.LeaderEpoch.ModRevision:
 		return ""
-	case gap.Lease != 0 && gap.LeaseGone == Yes:
+	case vacancy.Lease != 0 && vacancy.LeaseGone == Yes:
 		return ""
-	case gap.Patroni != "" && gap.Revision > v.Store.Cluster.LeaderEpoch.ModRevision && v.Probes.StartedAt >= gap.Since && patronisWithoutWord(v) == 0:
+	case vacancy.Patroni != "" && vacancy.Revision > v.Store.Cluster.LeaderEpoch.ModRevision && v.Probes.StartedAt >= vacancy.Since && unconfirmedPatronis(v) == 0:
 		return "" // Patroni held the key, and every Patroni member has since reported being a standby
 	case v.Fencer.Revision != 0 && v.Fencer.Revision == v.Store.Cluster.LeaderEpoch.ModRevision && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name &&
-		(gap.Revision == 0 || gap.Revision == v.Fencer.Revision) && v.Local.Role == RolePrimary:
+		(vacancy.Revision == 0 || vacancy.Revision == v.Fencer.Revision) && v.Local.Role == RolePrimary:
 		return "" // this server was the former holder
-	case v.Local.Role == RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name && lastPromotion(v) == v.Self.Name:
+	case v.Local.Role == RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name && lastPromoted(v) == v.Self.Name:
 		return "" // likewise, when Patroni managed this server
-	case v.Store.Cluster.LeaderEpoch.Epoch == 0 && v.Store.Cluster.Status.ModRevision == 0 && gap.Revision == 0:
+	case v.Store.Cluster.LeaderEpoch.Epoch == 0 && v.Store.Cluster.Status.ModRevision == 0 && vacancy.Revision == 0:
 		return ""
 	}
 	return "the leader key is taken while its last lease may still be running"
@@ -278,30 +278,30 @@ func acquireViolation(v *View) string {
 
 // lastPromoted returns the member that created this server's timeline, or "" if a newer timeline or leader is known.
 // Timeline 1 is not created by a promotion.
-func lastPromotion(v *View) string {
+func lastPromoted(v *View) string {
 	c := &v.Store.Cluster
-	who := ""
+	name := ""
 	if v.Local.Timeline == 1 {
-		who = v.Self.Name
+		name = v.Self.Name
 	}
 	for _, r := range c.History {
-		if who = r.NewLeader; r.Timeline >= v.Local.Timeline {
+		if name = r.NewLeader; r.Timeline >= v.Local.Timeline {
 			return ""
 		}
 	}
 	if c.LeaderEpoch.ModRevision > c.HistoryRev {
 		return c.LeaderEpoch.Holder
 	}
-	if seen := v.Store.LastLeader; seen != "" && seen != who {
+	if seen := v.Store.LastLeader; seen != "" && seen != name {
 		return "" // that leader may have been promoted since
 	}
-	return who
+	return name
 }
 
 // unconfirmedPatronis counts the Patroni members, including the former holder, that did not report being a standby in
 // the last probe. A server that is down is accepted if a switchover took the key from Patroni and this member has all
 // published WAL.
-func patronisWithoutWord(v *View) (n int) {
+func unconfirmedPatronis(v *View) (n int) {
 	names := []string{v.Store.Vacancy.Patroni}
 	for _, m := range v.Store.Cluster.Members {
 		if !m.IsPgha() && m.Name != v.Self.Name {
@@ -310,8 +310,8 @@ func patronisWithoutWord(v *View) (n int) {
 	}
 	for _, name := range names {
 		a, ok := v.Probes.Answer(name)
-		asked := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni && v.Store.Cluster.Status.Optime <= v.Local.LSN
-		if !ok || a.Role != RoleStandby || !a.Answered && !asked {
+		requested := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni && v.Store.Cluster.Status.Optime <= v.Local.LSN
+		if !ok || a.Role != RoleStandby || !a.Answered && !requested {
 			n++
 		}
 	}
@@ -388,8 +388,8 @@ func cloneViolation(v *View, a Clone) string {
 	if v.Local.SystemID != "" && in.State == BootstrapDone && v.Local.SystemID != in.SystemID {
 		return "a directory of another system is overwritten"
 	}
-	_, asked := v.command(CommandReinit)
-	if asked || v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind ||
+	_, requested := v.command(CommandReinit)
+	if requested || v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind ||
 		v.Result(JobStart).Class == ClassData {
 		return ""
 	}

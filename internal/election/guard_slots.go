@@ -11,8 +11,8 @@ func slotsViolation(v *View, a SetSlots) string {
 			return "a replication slot is dropped that nobody has seen"
 		}
 		s := v.Local.Slots[i]
-		m, gone := v.Store.SlotUser(name)
-		anew := slices.ContainsFunc(a.Make, func(w WantedSlot) bool { return w.Name == name })
+		m, departedAt := v.Store.SlotUser(name)
+		recreated := slices.ContainsFunc(a.Make, func(w WantedSlot) bool { return w.Name == name })
 		switch {
 		case v.Policy.Pause:
 			return "a replication slot is dropped in a pause"
@@ -20,9 +20,9 @@ func slotsViolation(v *View, a SetSlots) string {
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
 		case s.Active || s.Temporary || s.Failover || s.Synced:
 			return "a replication slot is dropped that is in use, or PostgreSQL's own affair"
-		case m == nil && !anew && !slices.Contains(v.Local.SlotsMade, name):
+		case m == nil && !recreated && !slices.Contains(v.Local.SlotsMade, name):
 			return "a stranger's replication slot is dropped"
-		case m == nil || gone != 0 || m.Name == v.Self.Name || m.Tags.NoStream || anew:
+		case m == nil || departedAt != 0 || m.Name == v.Self.Name || m.Tags.NoStream || recreated:
 		case m.Tags.ReplicateFrom == v.Self.Name || m.Tags.ReplicateFrom == "" && v.Own.Held():
 			return "a member that streams from here loses its replication slot"
 		}

@@ -10,26 +10,26 @@ const bruteLimit = 16
 
 // quorumCanMiss reports whether a quorum of set can miss a commit acknowledged under s, that is, whether some choice of
 // acknowledging standbys leaves a quorum of voters without the commit.
-func escapes(s SyncSetting, set VoterSet) bool {
+func quorumCanMiss(s SyncSetting, set VoterSet) bool {
 	if s.Wait <= 0 || len(s.Names) < s.Wait {
 		return set.Quorum <= len(set.Voters) && s.Wait <= 0
 	}
 	names := s.Names
 	if len(names) > bruteLimit {
-		return tooLargeToTry(s, set)
+		return quorumCanMissByCount(s, set)
 	}
 	for mask := range uint32(1) << len(names) {
 		if countBits(mask) != s.Wait {
 			continue
 		}
-		ignorant := 0
+		lacking := 0
 		for _, voter := range set.Voters {
 			i := slices.Index(names, voter.Name)
 			if i < 0 || mask&(1<<i) == 0 {
-				ignorant++
+				lacking++
 			}
 		}
-		if ignorant >= set.Quorum {
+		if lacking >= set.Quorum {
 			return true
 		}
 	}
@@ -45,14 +45,14 @@ func countBits(mask uint32) int {
 }
 
 // quorumCanMissByCount is the counting form of quorumCanMiss. In the worst case the non-voters acknowledge first.
-func tooLargeToTry(s SyncSetting, set VoterSet) bool {
-	strangers := 0
+func quorumCanMissByCount(s SyncSetting, set VoterSet) bool {
+	nonVoters := 0
 	for _, name := range s.Names {
 		if _, ok := set.Voter(name); !ok {
-			strangers++
+			nonVoters++
 		}
 	}
-	return len(set.Voters)-max(0, s.Wait-strangers) >= set.Quorum
+	return len(set.Voters)-max(0, s.Wait-nonVoters) >= set.Quorum
 }
 
 // openSets returns the sets whose quorums a failover needs under s. If there are none, no failover is allowed;
@@ -74,7 +74,7 @@ func openSets(s SyncState) []VoterSet {
 // covered reports whether no failover that key allows can miss a commit acknowledged under s.
 func covered(s SyncSetting, key SyncState) bool {
 	sets := openSets(key)
-	return len(sets) == 0 || slices.ContainsFunc(sets, func(set VoterSet) bool { return !escapes(s, without(set, key.Leader)) })
+	return len(sets) == 0 || slices.ContainsFunc(sets, func(set VoterSet) bool { return !quorumCanMiss(s, without(set, key.Leader)) })
 }
 
 // without returns set without the leader, which does not vote against itself.
@@ -130,7 +130,7 @@ func writeSyncViolation(v *View, s SyncState) string {
 		return "a set is published alone whose setting is not proven to be in force"
 	}
 	for _, set := range next {
-		if !escapes(now.Setting, set) && !missesBarrier(v, set) {
+		if !quorumCanMiss(now.Setting, set) && !missesBarrier(v, set) {
 			return ""
 		}
 	}
@@ -139,7 +139,7 @@ func writeSyncViolation(v *View, s SyncState) string {
 
 // missesBarrier reports whether some quorum of set may lack commits acknowledged before the setting took effect.
 func missesBarrier(v *View, set VoterSet) bool {
-	ignorant := 0
+	lacking := 0
 	for _, voter := range set.Voters {
 		have := false
 		for _, w := range v.Local.Walsenders {
@@ -147,10 +147,10 @@ func missesBarrier(v *View, set VoterSet) bool {
 			have = have || !other && w.Name == voter.Name && w.State == "streaming" && w.LSN >= v.Local.Sync.Barrier
 		}
 		if !have {
-			ignorant++
+			lacking++
 		}
 	}
-	return ignorant >= set.Quorum
+	return lacking >= set.Quorum
 }
 
 // settingViolation checks that the setting is never weaker than the published configuration requires, and does not
@@ -291,9 +291,9 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	if s.Leader == "" || v.Own.Revision != 0 {
 		return ""
 	}
-	copyLed := s.Leader == v.Self.Name && (s.QuorumConfig == nil || s.QuorumConfig.LeaderData == v.Local.DataID && v.Local.DataID != "")
+	ledLast := s.Leader == v.Self.Name && (s.QuorumConfig == nil || s.QuorumConfig.LeaderData == v.Local.DataID && v.Local.DataID != "")
 	switch {
-	case copyLed:
+	case ledLast:
 	case c.Failover.Candidate == v.Self.Name && c.Failover.Leader == "":
 	case rel.Checkpoint != 0 && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline && rel.LeaderRevision != 0:
 	case v.Policy.Pause && v.Local.Role == RolePrimary:
@@ -301,7 +301,7 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 		return "the key of a synchronous cluster is taken by time alone"
 	}
 	if a.Sync == nil {
-		if !copyLed {
+		if !ledLast {
 			return "the key of a synchronous cluster is taken under the quorum configuration of another"
 		}
 		return ""

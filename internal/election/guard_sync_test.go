@@ -145,10 +145,10 @@ func TestCountingAndTryingAgree(t *testing.T) {
 			set.Voters = append(set.Voters, Voter{Name: n, Data: dataOf(n)})
 		}
 		set.Quorum = rapid.IntRange(1, len(set.Voters)).Draw(t, "quorum")
-		if tried, counted := !escapes(s, set), meets(s, set, "a"); tried != counted {
+		if tried, counted := !quorumCanMiss(s, set), intersects(s, set, "a"); tried != counted {
 			t.Fatalf("%s against %d of %v: tried %t, counted %t", s, set.Quorum, set.Voters, tried, counted)
 		}
-		if s.Wait > 0 && s.Wait <= len(s.Names) && tooLargeToTry(s, set) != escapes(s, set) {
+		if s.Wait > 0 && s.Wait <= len(s.Names) && quorumCanMissByCount(s, set) != quorumCanMiss(s, set) {
 			t.Fatalf("%s against %d of %v: the large way differs", s, set.Quorum, set.Voters)
 		}
 	})

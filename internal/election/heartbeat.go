@@ -20,8 +20,8 @@ type LeaderHeartbeat struct {
 
 // Lost reports whether the leader has been unresponsive long enough to vote against it: for the failover timeout, and
 // for several heartbeats, because one lost packet does not indicate a failed node.
-func (c LeaderHeartbeat) Lost(now Instant, silence time.Duration) bool {
-	return c.Revision != 0 && c.Silent >= lostAfter && now-c.HeardAt >= silence
+func (c LeaderHeartbeat) Lost(now Instant, timeout time.Duration) bool {
+	return c.Revision != 0 && c.Silent >= lostAfter && now-c.HeardAt >= timeout
 }
 
 // Track resets the state when the monitored leader key changes. A zero revision stops monitoring.
@@ -51,7 +51,7 @@ func (c *LeaderHeartbeat) Unanswered() { c.Silent++ }
 func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
 	c := &s.Cluster
 	switch {
-	case !s.Seen || !votes || !c.Sync.Active() || !c.Sync.QuorumConfig.wants(self) || c.Leader.Present && c.Leader.Name == self:
+	case !s.Seen || !votes || !c.Sync.Active() || !c.Sync.QuorumConfig.involves(self) || c.Leader.Present && c.Leader.Name == self:
 		return 0
 	case c.Leader.Present:
 		return c.Leader.ModRevision
@@ -63,7 +63,7 @@ func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
 
 // involves reports whether a failover may depend on the named member's heartbeats: it is a voter, or some set has a
 // quorum of one, which a second member must confirm (docs/safety.md, hazard 19).
-func (e *QuorumConfig) wants(name string) bool {
+func (e *QuorumConfig) involves(name string) bool {
 	return e != nil && slices.ContainsFunc(e.Sets, func(s VoterSet) bool {
 		return s.Quorum == 1 && len(s.Voters) > 0 || slices.ContainsFunc(s.Voters, func(v Voter) bool { return strings.EqualFold(v.Name, name) })
 	})

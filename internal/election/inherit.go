@@ -16,7 +16,7 @@ import (
 func inheritedSync(v *View, votes []Vote) *SyncState {
 	e := v.Store.Cluster.Sync.QuorumConfig
 	if e == nil || v.Local.DataID == "" {
-		return ownSync(v)
+		return leaderOnlySync(v)
 	}
 	sets := make([]VoterSet, 0, len(e.Sets)+1)
 	for _, s := range e.Sets {
@@ -24,7 +24,7 @@ func inheritedSync(v *View, votes []Vote) *SyncState {
 	}
 	next := nextSet(e, Voter{Name: v.Store.Cluster.Sync.Leader, Data: e.LeaderData}, v.Self.Name, true)
 	if len(next.Voters) == 0 {
-		return ownSync(v)
+		return leaderOnlySync(v)
 	}
 	return &SyncState{Leader: v.Self.Name, QuorumConfig: &QuorumConfig{
 		Epoch: v.Store.Cluster.LeaderEpoch.Epoch + 1, LeaderData: v.Local.DataID, Sets: append(sets, next),
@@ -44,7 +44,7 @@ func mayLack(s VoterSet, votes []Vote) int {
 
 // leaderOnlySync returns the sync key of a leader that does not know which standbys the previous epoch waited for. No
 // other member may lead until it has established its own set.
-func ownSync(v *View) *SyncState {
+func leaderOnlySync(v *View) *SyncState {
 	s := &SyncState{Leader: v.Self.Name}
 	if v.Local.DataID != "" {
 		s.QuorumConfig = &QuorumConfig{Epoch: v.Store.Cluster.LeaderEpoch.Epoch + 1, LeaderData: v.Local.DataID}
@@ -163,7 +163,7 @@ func settingTooWeak(v *View) bool {
 		sets = s.QuorumConfig.Sets
 	}
 	for _, set := range sets {
-		if meets(v.Local.Sync.Setting, set, v.Self.Name) {
+		if intersects(v.Local.Sync.Setting, set, v.Self.Name) {
 			return false
 		}
 	}
@@ -172,8 +172,8 @@ func settingTooWeak(v *View) bool {
 
 // intersects reports whether every choice of acknowledging standbys shares a voter with every quorum of set, not
 // counting the leader.
-func meets(s SyncSetting, set VoterSet, leader string) bool {
-	n, strangers := 0, 0
+func intersects(s SyncSetting, set VoterSet, leader string) bool {
+	n, nonVoters := 0, 0
 	for _, voter := range set.Voters {
 		if voter.Name != leader {
 			n++
@@ -181,10 +181,10 @@ func meets(s SyncSetting, set VoterSet, leader string) bool {
 	}
 	for _, name := range s.Names {
 		if _, ok := set.Voter(name); !ok || name == leader {
-			strangers++
+			nonVoters++
 		}
 	}
-	return s.Wait > len(s.Names) || n-max(0, s.Wait-strangers) < set.Quorum
+	return s.Wait > len(s.Names) || n-max(0, s.Wait-nonVoters) < set.Quorum
 }
 
 // SyncForPromotion returns the synchronous_standby_names that must be applied before this member, which holds the

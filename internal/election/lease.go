@@ -47,14 +47,16 @@ func (o Own) Rehung(revision int64, lease LeaseID, ttl time.Duration, sent Insta
 func (o Own) Held() bool { return o.Revision != 0 }
 
 // DemoteAt returns the time at which the agent demotes the server.
-func (o Own) DemoteAt(margin time.Duration) Instant { return o.since() + o.TTL - 2*o.sound(margin) }
+func (o Own) DemoteAt(margin time.Duration) Instant {
+	return o.since() + o.TTL - 2*o.safeMargin(margin)
+}
 
 // FenceAt returns the time at which the fencer kills the server.
-func (o Own) FenceAt(margin time.Duration) Instant { return o.since() + o.TTL - o.sound(margin) }
+func (o Own) FenceAt(margin time.Duration) Instant { return o.since() + o.TTL - o.safeMargin(margin) }
 
 // safeMargin returns margin, raised to the floor for the granted TTL. The granted TTL can exceed the configured one
 // that the margin was chosen for: ttl may have just been lowered, or the store may enforce a minimum.
-func (o Own) sound(margin time.Duration) time.Duration {
+func (o Own) safeMargin(margin time.Duration) time.Duration {
 	// A margin chosen for a longer TTL must not consume a shorter lease that is still in use.
 	return max(min(margin, o.TTL/4), MarginFloor(o.TTL))
 }

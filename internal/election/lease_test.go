@@ -108,7 +108,7 @@ func TestRetryWaitDoublesUpToAMinute(t *testing.T) {
 	if got := retryWait(-1); got != 0 {
 		t.Errorf("retryWait(-1): got %s", got)
 	}
-	if got := retryWait(1 << 40); got != retryMost {
+	if got := retryWait(1 << 40); got != maxRetryWait {
 		t.Errorf("retryWait of very many: got %s", got)
 	}
 }

@@ -68,7 +68,7 @@ type Local struct {
 	// the server is down.
 	LSN LSN
 	// PromotedWithoutLeader is true if the server was observed to become a primary while there was no leader.
-	PromotedFree bool
+	PromotedWithoutLeader bool
 	// WALEnd is the end of the WAL on disk while the server is down, starting, or replaying local WAL as a standby. It
 	// is zero if unknown.
 	LogEnd LSN
@@ -183,8 +183,8 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	if l.Server != before.Server {
 		l.Since = at
 	}
-	l.PromotedFree = !led && l.Role == RolePrimary && l.Server == ServerRunning &&
-		(before.PromotedFree || before.Role == RoleStandby && before.Server == ServerRunning)
+	l.PromotedWithoutLeader = !led && l.Role == RolePrimary && l.Server == ServerRunning &&
+		(before.PromotedWithoutLeader || before.Role == RoleStandby && before.Server == ServerRunning)
 	switch {
 	case l.Streaming:
 		l.StreamingLostAt = 0

@@ -60,8 +60,8 @@ func TestAPromotionWhileNobodyLedIsRemembered(t *testing.T) {
 		want bool
 	}{{primary, true, false}, {primary, false, false}, {standby, false, false}, {primary, false, true}, {primary, false, true}, {primary, true, false}, {primary, false, false}} {
 		step.next.After(&l, Instant(i), 0, step.led)
-		if l = step.next; l.PromotedFree != step.want {
-			t.Errorf("step %d: %t", i, l.PromotedFree)
+		if l = step.next; l.PromotedWithoutLeader != step.want {
+			t.Errorf("step %d: %t", i, l.PromotedWithoutLeader)
 		}
 	}
 }

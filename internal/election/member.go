@@ -141,14 +141,14 @@ const roleStandbyLeader = "standby_leader"
 
 // PublishedRole returns the role to publish (row D-29). leads is true if this member holds the leader key.
 func (p *Policy) PublishedRole(l *Local, leads bool) string {
-	if role := l.RoleWord(); role != RoleStandby.String() || !leads || !p.StandbyCluster {
+	if role := l.RoleName(); role != RoleStandby.String() || !leads || !p.StandbyCluster {
 		return role
 	}
 	return roleStandbyLeader
 }
 
 // RoleName returns the role of the server, regardless of the leader key.
-func (l *Local) RoleWord() string {
+func (l *Local) RoleName() string {
 	switch {
 	case l.Server == ServerRunning || l.Server == ServerSilent:
 		return l.Role.String()

@@ -274,14 +274,14 @@ func (Thaw) name() string             { return "thaw" }
 func (AskPromises) name() string      { return "ask for promises" }
 func (Promote) name() string          { return "promote" }
 func (StartPrimary) name() string     { return "start primary" }
-func (a StartStandby) name() string   { return "start standby of " + orNobody(a.Upstream) }
-func (a Follow) name() string         { return "follow " + orNobody(a.Upstream) }
+func (a StartStandby) name() string   { return "start standby of " + orNone(a.Upstream) }
+func (a Follow) name() string         { return "follow " + orNone(a.Upstream) }
 func (Demote) name() string           { return "demote" }
 func (StopServer) name() string       { return "stop server" }
 func (ReleaseLeader) name() string    { return "release leader" }
 func (ForgetLeader) name() string     { return "forget leader" }
 func (a HandOver) name() string       { return "hand over to " + a.Candidate }
-func (a StepDown) name() string       { return "step down for " + orNobody(a.To.Name) }
+func (a StepDown) name() string       { return "step down for " + orNone(a.To.Name) }
 func (LeadOn) name() string           { return "take standby_cluster out of the configuration" }
 func (OfferLease) name() string       { return "offer lease" }
 func (WithdrawOffer) name() string    { return "withdraw offer" }
@@ -331,20 +331,20 @@ func IsJob(a Action) bool {
 // NextDecision returns how long the decision loop may wait for an event, up to limit. The wait ends when the plan
 // requests it, when the leader lease enters its margin, or when failsafe promises are due because the store is
 // unresponsive.
-func NextDecision(v *View, p *Plan, most time.Duration) time.Duration {
+func NextDecision(v *View, p *Plan, limit time.Duration) time.Duration {
 	if p.Wake > 0 {
-		most = min(most, p.Wake)
+		limit = min(limit, p.Wake)
 	}
 	if left := v.Own.DemoteAt(v.Policy.Margin) - v.Now; v.Own.Held() && left > 0 {
-		most = min(most, left+time.Millisecond)
+		limit = min(limit, left+time.Millisecond)
 	}
 	if v.Own.Held() && v.Policy.FailsafeMode {
-		most = min(most, max(v.promisesDue()-v.Now, v.Own.TTL/24))
+		limit = min(limit, max(v.promisesDue()-v.Now, v.Own.TTL/24))
 	}
-	return max(most, 2*time.Millisecond)
+	return max(limit, 2*time.Millisecond)
 }
 
-func orNobody(s string) string {
+func orNone(s string) string {
 	if s == "" {
 		return "nobody"
 	}

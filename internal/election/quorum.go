@@ -90,9 +90,9 @@ func (v *View) votingQuorumConfig() (QuorumConfig, bool) {
 	if c.Leader.Present {
 		return *e, c.Leader.ModRevision == c.LeaderEpoch.ModRevision
 	}
-	gap := v.Store.Vacancy
+	vacancy := v.Store.Vacancy
 	// A restored store may contain votes that were withdrawn long ago.
-	return *e, !gap.Replaced && (gap.Revision == 0 || gap.Revision == c.LeaderEpoch.ModRevision)
+	return *e, !vacancy.Replaced && (vacancy.Revision == 0 || vacancy.Revision == c.LeaderEpoch.ModRevision)
 }
 
 // branch is the relation of a timeline to the history of the epoch's leader.
@@ -182,7 +182,7 @@ func (v *View) lost() bool {
 	if !c.Leader.Present && vacancyProven(v) {
 		return true
 	}
-	heard := v.LeaderHeartbeat
-	heard.HeardAt = max(heard.HeardAt, v.Store.SeenAt)
-	return heard.Revision == c.LeaderEpoch.ModRevision && heard.Lost(v.Now, v.Policy.Sync.Silence)
+	heartbeat := v.LeaderHeartbeat
+	heartbeat.HeardAt = max(heartbeat.HeardAt, v.Store.SeenAt)
+	return heartbeat.Revision == c.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, v.Policy.Sync.Silence)
 }

@@ -12,9 +12,9 @@ const (
 	raceRetry = 300 * time.Millisecond
 	// retakeTimeout is how long an agent waits, after its start or the end of a pause, before it demotes a server that
 	// was the last leader.
-	retakePatience = time.Second
+	retakeTimeout = time.Second
 	// leaseCheckInterval is the interval between queries for the lease of the deleted key.
-	leaseAsk = 100 * time.Millisecond
+	leaseCheckInterval = 100 * time.Millisecond
 )
 
 func probing(v *View) bool { return v.Probes.StartedAt > v.Probes.DoneAt }
@@ -47,7 +47,7 @@ func candidateAwaited(v *View) bool {
 	f := v.Store.Cluster.Failover
 	since := max(v.Store.Vacancy.Since, v.Store.FailoverAt)
 	if f.Candidate == "" || f.Candidate == v.Self.Name || v.untilScheduled() > 0 || !probesUsable(v) ||
-		since != 0 && v.Now-since > v.vacancyWait()+failedPause {
+		since != 0 && v.Now-since > v.vacancyWait()+failureHoldoff {
 		return false
 	}
 	a, ok := v.Probes.Answer(f.Candidate)
@@ -56,7 +56,7 @@ func candidateAwaited(v *View) bool {
 
 // waitForLease returns the plan that determines whether the last leader may still write.
 func waitForLease(v *View) Plan {
-	p := waits(vacancyWhy(v), "word from the last leader that its server is down, the end of its lease, or "+ago(v.vacancyWait())+" of waiting").wake(leaseAsk)
+	p := waits(vacancyUnproven(v), "word from the last leader that its server is down, the end of its lease, or "+ago(v.vacancyWait())+" of waiting").wake(leaseCheckInterval)
 	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseGone != Yes {
 		p.Actions = append(p.Actions, AskLease{Lease: l})
 	}

@@ -92,16 +92,16 @@ func raceRows() []row {
 			},
 		},
 		{
-			name: "while the lease may be running the store is asked about it", view: vacant(), rule: "race.wait_lease", wake: leaseAsk,
+			name: "while the lease may be running the store is asked about it", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) { v.Store.Vacancy.LeaseGone = Unknown }, want: []Action{AskLease{Lease: leaseOf("a")}},
 		},
 		{
-			name: "while the lease may be running the peers are probed already", view: vacant(), rule: "race.wait_lease", wake: leaseAsk,
+			name: "while the lease may be running the peers are probed already", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) { v.Store.Vacancy.LeaseGone = No; v.Probes = Probes{} },
 			want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{
-			name: "a lease that nobody knows cannot be asked about", view: vacant(), rule: "race.wait_lease", wake: leaseAsk,
+			name: "a lease that nobody knows cannot be asked about", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) { v.Store.Vacancy = Vacancy{Since: testNow - time.Second} },
 		},
 		{
@@ -419,7 +419,7 @@ func TestVacancyProof(t *testing.T) {
 		{"the store was replaced: that it never saw a leader proves nothing", func(v *View) { fresh(v); v.Store.Vacancy.Replaced = true }, false},
 		{"the store was replaced: a longer ttl may have gone with it", func(v *View) { v.Store.Vacancy = Vacancy{Since: testNow - wait, Replaced: true} }, false},
 		{"the store was replaced, and the longest usual ttl and margin waited", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - VacancyWait(unheardTTL, v.Policy.Margin), Replaced: true}
+			v.Store.Vacancy = Vacancy{Since: testNow - VacancyWait(assumedLostTTL, v.Policy.Margin), Replaced: true}
 		}, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -427,7 +427,7 @@ func TestVacancyProof(t *testing.T) {
 			tc.with(&v)
 			v.Probes.StartedAt = max(v.Probes.StartedAt, v.Store.Vacancy.Since)
 			if got := vacancyProven(&v); got != tc.proven {
-				t.Errorf("proven: got %t, want %t (%q)", got, tc.proven, vacancyWhy(&v))
+				t.Errorf("proven: got %t, want %t (%q)", got, tc.proven, vacancyUnproven(&v))
 			}
 			if v.Store.Vacancy.Since == 0 {
 				return

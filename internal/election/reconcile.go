@@ -14,14 +14,14 @@ type reconcileRule struct {
 
 // applies reports whether the rule applies, given the next transition of the synchronous set.
 func (r *reconcileRule) applies(v *View, next syncStep) bool {
-	if r.step != syncRest {
+	if r.step != syncIdle {
 		return r.step == next.move
 	}
 	return r.when(v)
 }
 
 func (r *reconcileRule) action(v *View, next syncStep) Action {
-	if r.step != syncRest {
+	if r.step != syncIdle {
 		return next.action()
 	}
 	return r.then(v)

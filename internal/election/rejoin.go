@@ -14,20 +14,20 @@ const (
 	streamGrace = 2 * time.Second
 	// compareInterval is how long a comparison that found no divergence stays valid while the standby is not streaming.
 	// The leader may since have removed WAL that the standby needs.
-	compareAgain = 30 * time.Second
+	compareInterval = 30 * time.Second
 	// rewindAttempts is the number of pg_rewind failures after which the directory is preserved and cloned again.
 	rewindAttempts = 2
 	// checkpointTimeout is how long a rewind waits for the leader's first checkpoint. After that it proceeds, and falls
 	// back to a clone.
-	checkpointPatience = 15 * Minute
+	checkpointTimeout = 15 * Minute
 	// minRetryWait and maxRetryWait bound the exponential backoff after failures.
-	retryFirst = time.Second
-	retryMost  = time.Minute
+	minRetryWait = time.Second
+	maxRetryWait = time.Minute
 	// startGrace is how long a standby whose upstream is unavailable may take to start. It is usually replaying local
 	// WAL, which a restart would repeat.
 	startGrace = 30 * time.Second
 	// maxStoreRetryWait bounds the backoff if only the store was unresponsive.
-	retryStore = 4 * time.Second
+	maxStoreRetryWait = 4 * time.Second
 )
 
 // retryWait returns the backoff after n consecutive failures.
@@ -36,29 +36,29 @@ func retryWait(n int) time.Duration {
 		return 0
 	}
 	if n > 7 {
-		return retryMost
+		return maxRetryWait
 	}
-	return min(retryFirst<<(n-1), retryMost)
+	return min(minRetryWait<<(n-1), maxRetryWait)
 }
 
 // retryIn returns the remaining backoff for the given kind of job, or zero if it may run.
-func (v *View) notYet(kind JobKind) time.Duration {
+func (v *View) retryIn(kind JobKind) time.Duration {
 	r := v.Result(kind)
 	if r.Err == "" || r.Class == ClassCanceled {
 		return 0
 	}
 	wait := retryWait(r.Failures)
 	if r.Class == ClassStore { // the operation itself was not attempted
-		wait = min(wait, retryStore)
+		wait = min(wait, maxStoreRetryWait)
 	}
 	return max(0, r.At+wait-v.Now)
 }
 
-func waitFor(v *View, kind JobKind, what string) Plan {
+func waitFor(v *View, kind JobKind, operation string) Plan {
 	r := v.Result(kind)
 	return Plan{
-		Reason: fmt.Sprintf("%s failed %d times, the last time: %s", what, r.Failures, r.Err), Trouble: true,
-		Change: "the next try in " + ago(v.notYet(kind)), Wake: max(v.notYet(kind), 50*time.Millisecond),
+		Reason: fmt.Sprintf("%s failed %d times, the last time: %s", operation, r.Failures, r.Err), Trouble: true,
+		Change: "the next try in " + ago(v.retryIn(kind)), Wake: max(v.retryIn(kind), 50*time.Millisecond),
 	}
 }
 
@@ -93,7 +93,7 @@ func clone(v *View) Plan {
 	leader := v.Store.Cluster.Leader.Name
 	switch {
 	case v.Self.Pods != "" && strings.TrimRight(leader, "0123456789") != v.Self.Pods:
-		return trouble("the leader "+leader+" is a pod of another StatefulSet than this member: two clusters have one scope", "another scope for the new one")
+		return problem("the leader "+leader+" is a pod of another StatefulSet than this member: two clusters have one scope", "another scope for the new one")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:
 		return Plan{Reason: "waiting for the bootstrap to finish", Change: "a leader that serves"}
 	case !ok:
@@ -101,14 +101,14 @@ func clone(v *View) Plan {
 	case !v.leaderServes():
 		// A clone from another standby waits too, because it would have no leader to follow.
 		return Plan{Reason: "the leader " + v.Store.Cluster.Leader.Name + " does not serve yet", Change: "its promotion"}
-	case v.notYet(JobClone) > 0:
+	case v.retryIn(JobClone) > 0:
 		return waitFor(v, JobClone, "the clone")
 	}
 	reason := "the data directory is empty"
 	if v.Local.Data == DataPartial {
 		reason = "the data directory holds an unfinished copy"
 	}
-	c := copyOf(v, src)
+	c := cloneFrom(v, src)
 	c.Partial = v.Local.Data == DataPartial
 	return Plan{Reason: reason, Actions: []Action{c}}
 }
@@ -124,7 +124,7 @@ func waitForData(v *View) Plan {
 		reason += "; no other member that runs has any"
 		change = "a member that has the data. If it is lost for good: pghactl remove CLUSTER, and a new, empty cluster is made"
 	}
-	return trouble(reason, change)
+	return problem(reason, change)
 }
 
 // reinit returns the plan for an operator's reinitialize command.
@@ -147,7 +147,7 @@ func reinit(v *View) Plan {
 			Actions: []Action{RefuseCommand{Command: c.ID, Why: why}},
 		}
 	}
-	return do("an operator asked for a fresh copy", copyOf(v, src))
+	return do("an operator asked for a fresh copy", cloneFrom(v, src))
 }
 
 // handedOver reports whether this server was shut down for a handover to the current leader and has not run since, so
@@ -175,23 +175,23 @@ func mustRejoin(v *View) bool {
 func rejoin(v *View) Plan {
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
-		p := trouble("the leader serves another system: "+v.Local.DivergenceDetail, "the right leader, or the right data_dir")
-		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareAgain { // the address may have briefly belonged to another server
+		p := problem("the leader serves another system: "+v.Local.DivergenceDetail, "the right leader, or the right data_dir")
+		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareInterval { // the address may have briefly belonged to another server
 			p.Actions = []Action{CompareHistory{Leader: v.Store.Cluster.Leader.Name}}
 		}
-		p.Wake = compareAgain
+		p.Wake = compareInterval
 		return p
 	case !v.leaderServes():
 		return Plan{Reason: "the history here has diverged from the leader's, and the leader does not serve yet", Change: "its promotion"}
-	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && rewindHopeful(v):
+	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		m, _ := v.leaderMember()
-		if left := v.Local.DivergedAt + checkpointPatience - v.Now; m.CheckpointAfterPromote == No && left > 0 {
+		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == No && left > 0 {
 			return Plan{
 				Reason: "the history here has diverged from the leader's, and " + m.Name + " has not finished its first checkpoint as leader, which pg_rewind needs",
-				Change: "that checkpoint, or the end of " + checkpointPatience.String(), Trouble: true, Wake: left,
+				Change: "that checkpoint, or the end of " + checkpointTimeout.String(), Trouble: true, Wake: left,
 			}
 		}
-		if v.notYet(JobRewind) > 0 {
+		if v.retryIn(JobRewind) > 0 {
 			return waitFor(v, JobRewind, "pg_rewind")
 		}
 		return Plan{
@@ -208,7 +208,7 @@ func rejoin(v *View) Plan {
 
 // shouldRetryRewind reports whether pg_rewind should be tried again: it has attempts left, or it failed for a transient
 // reason that would also affect a clone.
-func rewindHopeful(v *View) bool {
+func shouldRetryRewind(v *View) bool {
 	r := v.Result(JobRewind)
 	return r.Failures < rewindAttempts || r.Class == ClassPeer || r.Class == ClassEnv || r.Class == ClassStore
 }
@@ -218,11 +218,11 @@ func cloneOver(v *View, why string) Plan {
 	src, ok := v.cloneSource()
 	switch {
 	case !ok || !v.leaderServes():
-		return trouble(why, "a leader that serves")
-	case v.notYet(JobClone) > 0:
+		return problem(why, "a leader that serves")
+	case v.retryIn(JobClone) > 0:
 		return waitFor(v, JobClone, "the clone")
 	}
-	return trouble(why, "", copyOf(v, src))
+	return problem(why, "", cloneFrom(v, src))
 }
 
 func compareBeforeStart(v *View) Plan {
@@ -232,7 +232,7 @@ func compareBeforeStart(v *View) Plan {
 		return waits("the leader does not serve yet", "its promotion", startForReads(v)...)
 	case !v.leaderServes():
 		return waits("the leader does not serve yet", "its promotion")
-	case v.notYet(JobCompare) > 0:
+	case v.retryIn(JobCompare) > 0:
 		return waitFor(v, JobCompare, "the comparison with the leader")
 	}
 	return do("the server is down", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
@@ -241,13 +241,13 @@ func compareBeforeStart(v *View) Plan {
 // mustCompare reports whether a standby has not streamed for a while and its history may be the cause.
 func mustCompare(v *View) bool {
 	return !v.Local.Streaming && v.leaderServes() &&
-		(v.diverged() == DivergenceUnknown || v.diverged() == DivergenceNone && v.Now-v.Result(JobCompare).At > compareAgain) &&
-		v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > streamGrace && v.notYet(JobCompare) == 0 && !v.Self.Tags.NoStream
+		(v.diverged() == DivergenceUnknown || v.diverged() == DivergenceNone && v.Now-v.Result(JobCompare).At > compareInterval) &&
+		v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > streamGrace && v.retryIn(JobCompare) == 0 && !v.Self.Tags.NoStream
 }
 
 // startForReads starts a stopped standby without an upstream, so that it at least serves reads.
 func startForReads(v *View) []Action {
-	if v.Local.Data == DataCluster && v.Local.Server == ServerDown && v.notYet(JobStart) == 0 && !v.Policy.Pause && !remoteMayLack(v) {
+	if v.Local.Data == DataCluster && v.Local.Server == ServerDown && v.retryIn(JobStart) == 0 && !v.Policy.Pause && !remoteMayLack(v) {
 		return []Action{StartStandby{}}
 	}
 	return nil
@@ -255,23 +255,23 @@ func startForReads(v *View) []Action {
 
 // startStandby starts the server as a standby, with backoff after failures.
 func startStandby(v *View, reason string, start StartStandby) Plan {
-	if v.notYet(JobStart) > 0 {
+	if v.retryIn(JobStart) > 0 {
 		return waitFor(v, JobStart, "the start")
 	}
 	return do(reason, start)
 }
 
 // mustRestartUnready reports whether a standby is not ready and may never finish starting without a restart.
-func mustStartAnew(v *View) bool {
+func mustRestartUnready(v *View) bool {
 	return v.Local.Server == ServerStarting && v.Local.Role != RolePrimary && v.knownStandby() &&
-		!v.Policy.Pause && v.notYet(JobStop) == 0 && whyStartAnew(v) != ""
+		!v.Policy.Pause && v.retryIn(JobStop) == 0 && unreadyRestartReason(v) != ""
 }
 
-func stopToStartAnew(v *View) Plan {
-	return do("the server is not ready, and "+whyStartAnew(v), StopServer{Fast: true})
+func stopUnready(v *View) Plan {
+	return do("the server is not ready, and "+unreadyRestartReason(v), StopServer{Fast: true})
 }
 
-func whyStartAnew(v *View) string {
+func unreadyRestartReason(v *View) string {
 	l := &v.Local
 	if l.PendingRestart {
 		return "a changed setting needs a restart"
@@ -286,22 +286,22 @@ func whyStartAnew(v *View) string {
 }
 
 func notStreaming(v *View) Plan {
-	p := waits("the standby does not stream from "+orNobody(v.Local.Upstream), "the stream").wake(time.Second)
+	p := waits("the standby does not stream from "+orNone(v.Local.Upstream), "the stream").wake(time.Second)
 	if r := v.Result(JobCompare); r.Err != "" {
 		p.Reason += ": " + r.Err
 	}
-	p.Trouble = withoutStream(v)
+	p.Trouble = streamOverdue(v)
 	return p
 }
 
 // streamOverdue reports whether a standby has not streamed for long enough to report a problem.
-func withoutStream(v *View) bool {
+func streamOverdue(v *View) bool {
 	return !v.Local.Streaming && v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > 2*streamGrace
 }
 
 // restartStandby returns the restart plan for the leader of a standby cluster.
 func restartStandby(v *View) Plan {
-	if v.restartAsked() {
+	if v.restartRequested() {
 		return restartForOperator(v)
 	}
 	return do("the replay is paused until a restart, as the primary has a larger "+v.Local.Outgrown, RestartServer{})
@@ -312,10 +312,10 @@ func restartStandby(v *View) Plan {
 func waitForPrimary(v *View) Plan {
 	switch {
 	case v.Policy.StandbyCluster && v.Local.SystemID != "":
-		return whyNotJoined(v)
+		return joinRefusal(v)
 	case !v.Local.Signal:
-		return trouble("etcd knows of no cluster, and the system identifier here cannot be read", "a readable pg_control")
+		return problem("etcd knows of no cluster, and the system identifier here cannot be read", "a readable pg_control")
 	}
-	return trouble("etcd knows of no cluster, and this server is a standby",
+	return problem("etcd knows of no cluster, and this server is a standby",
 		"the start of the primary's agent; if that is gone for good: pghactl failover --candidate "+v.Self.Name)
 }

@@ -5,7 +5,7 @@ import "cmp"
 // This file decides whether a running primary without the leader key may acquire it.
 
 // retakeRefusal returns the reason why a running primary may not acquire the vacant key, or "" if it may.
-func whyNotRetake(v *View) string {
+func retakeRefusal(v *View) string {
 	if v.Policy.StandbyCluster {
 		return "the configuration asks for a standby cluster, in which there is no primary"
 	}
@@ -14,42 +14,42 @@ func whyNotRetake(v *View) string {
 	}
 	// Promoted manually (row H-175) while the last leader's server was down. A leader that was only partitioned keeps
 	// writing during a pause.
-	promoted := v.Policy.Pause && v.Local.PromotedFree && !v.Store.Cluster.Sync.Active() && released(&v.Store.Cluster, v.Store.Vacancy)
-	if last := v.Store.Cluster.LeaderEpoch.Holder; last != "" && last != v.Self.Name && !byHand(v) && !patroniLed(v) && !promoted {
+	promoted := v.Policy.Pause && v.Local.PromotedWithoutLeader && !v.Store.Cluster.Sync.Active() && released(&v.Store.Cluster, v.Store.Vacancy)
+	if last := v.Store.Cluster.LeaderEpoch.Holder; last != "" && last != v.Self.Name && !manualFailover(v) && !patroniLed(v) && !promoted {
 		// Its promotion may be missing from the published history.
 		return last + " led last, and may have commits that are missing here"
 	}
-	return timeBarred(v)
+	return expiryRefusal(v)
 }
 
 // retakesSoon reports whether this server was the last leader and its agent has not yet had time to gather the facts
 // needed to acquire the key again.
 func retakesSoon(v *View) bool {
-	silent := v.Local.Server == ServerSilent // the agent may have been suspended, rather than the server
-	return (serverLed(v) || patroniLed(v)) && (silent || v.Local.Server == ServerRunning) &&
-		v.Now-max(v.Store.SeenAt, v.Store.ResumedAt) < retakePatience &&
-		(silent || v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0)
+	unresponsive := v.Local.Server == ServerSilent // the agent may have been suspended, rather than the server
+	return (serverLed(v) || patroniLed(v)) && (unresponsive || v.Local.Server == ServerRunning) &&
+		v.Now-max(v.Store.SeenAt, v.Store.ResumedAt) < retakeTimeout &&
+		(unresponsive || v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0)
 }
 
 // leavePrimaryWithoutKey returns the plan for a primary without the leader key during a pause, when no server is
 // stopped.
 func leavePrimaryWithoutKey(v *View) Plan {
 	reason, change := "paused: this server is a primary without the leader key", "the end of the lease before"
-	if why := whyNotRetake(v); why != "" || !v.nobodyLeads() {
+	if why := retakeRefusal(v); why != "" || !v.noLeader() {
 		reason += ". The end of the pause stops it, and what was written to it is lost"
 		change = "nothing: copy what you need of it (pg_dump) before the pause ends"
-		if v.nobodyLeads() {
+		if v.noLeader() {
 			reason += ". It must not take the key: " + why
 		}
-		asked := *v
-		asked.Store.Cluster.Failover = FailoverRequest{Candidate: v.Self.Name}
-		if v.nobodyLeads() && whyNotRetake(&asked) == "" {
+		hypothetical := *v
+		hypothetical.Store.Cluster.Failover = FailoverRequest{Candidate: v.Self.Name}
+		if v.noLeader() && retakeRefusal(&hypothetical) == "" {
 			change = "a failover by hand to this member before the pause ends: it leads then, with all that it has"
 		}
 	}
-	p := trouble(reason, change)
-	if gap := v.Store.Vacancy; gap.Lease != 0 && gap.LeaseGone != Yes && v.nobodyLeads() {
-		p.Actions, p.Wake = []Action{AskLease{Lease: gap.Lease}}, leaseAsk // acquire the key as soon as the lease expires
+	p := problem(reason, change)
+	if vacancy := v.Store.Vacancy; vacancy.Lease != 0 && vacancy.LeaseGone != Yes && v.noLeader() {
+		p.Actions, p.Wake = []Action{AskLease{Lease: vacancy.Lease}}, leaseCheckInterval // acquire the key as soon as the lease expires
 	}
 	return p
 }
@@ -82,7 +82,7 @@ func patroniLed(v *View) bool {
 func takeOverPatroni(v *View) Plan {
 	const reason = "this server is the primary that a Patroni of this name has left behind"
 	if v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0 {
-		return waits(reason, "a lease, and the own position").wake(vanishedRetry)
+		return waits(reason, "a lease, and the own position").wake(shortRetry)
 	}
-	return do(reason, PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Cluster.Sync}).wake(vanishedRetry)
+	return do(reason, PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Cluster.Sync}).wake(shortRetry)
 }

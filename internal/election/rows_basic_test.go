@@ -318,7 +318,7 @@ func leaderLeaseRows() []row {
 		},
 		{
 			name: "without a lease there is nothing to hang it on", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
-			with: func(v *View) { vanished(v); v.Lease = 0 }, wake: vanishedRetry,
+			with: func(v *View) { vanished(v); v.Lease = 0 }, wake: shortRetry,
 		},
 		{
 			name: "the key hangs on the own lease: it was handed over", view: healthyStandby(), rule: "lease.adopt",
@@ -359,15 +359,15 @@ func pauseRows() []row {
 	taken := PutBack{LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}
 	return []row{
 		{
-			name: "a running primary that a Patroni of this name left behind leads on", view: testView("a"), rule: "member.take_over_patroni", wake: vanishedRetry,
+			name: "a running primary that a Patroni of this name left behind leads on", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
 			with: pause(ofPatroni), want: []Action{taken},
 		},
 		{
-			name: "so it does when the pause ended before this agent saw it", view: testView("a"), rule: "member.take_over_patroni", wake: vanishedRetry,
+			name: "so it does when the pause ended before this agent saw it", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
 			with: ofPatroni, want: []Action{taken},
 		},
 		{
-			name: "and while the agent has no lease yet", view: testView("a"), rule: "member.take_over_patroni", wake: vanishedRetry,
+			name: "and while the agent has no lease yet", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
 			with: func(v *View) { ofPatroni(v); v.Lease = 0 },
 		},
 		{
@@ -396,14 +396,14 @@ func pauseRows() []row {
 			name: "a server that somebody promoted while nobody led takes the free key", view: vacant(), rule: "pause.take_free_key",
 			with: pause(func(v *View) {
 				primary(v)
-				v.Local.PromotedFree, v.Local.Timeline = true, 2
+				v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2
 				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: 96}
 			}),
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 3 + ForeignTimelines, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
 			name: "not if the last leader may write on", view: vacant(), rule: "pause.primary_without_key", trouble: true, says: "is lost",
-			with: pause(func(v *View) { primary(v); v.Local.PromotedFree, v.Local.Timeline = true, 2 }),
+			with: pause(func(v *View) { primary(v); v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2 }),
 		},
 		{
 			name: "a free key is not taken before its vacancy is proven", view: vacant(), rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, trouble: true,

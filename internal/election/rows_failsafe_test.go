@@ -279,7 +279,7 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{Promote{Sync: anyOf(1, "c")}},
 		},
 		{
-			name: "the winner waits until it sees what it published", view: syncVoter(), rule: "leader.wait_snapshot", wake: vanishedRetry,
+			name: "the winner waits until it sees what it published", view: syncVoter(), rule: "leader.wait_snapshot", wake: shortRetry,
 			with: func(v *View) { took(v); v.Store.Cluster.Revision = 94 },
 		},
 		{

@@ -211,7 +211,7 @@ func switchoverRows() []row {
 		},
 		{
 			name: "a scheduled switchover gives its candidate time from the moment it is due", view: asked("b"), rule: "switchover.wait_offer",
-			with: func(v *View) { at(-switchoverTime / 2)(v); v.Store.FailoverAt = testNow - time.Hour },
+			with: func(v *View) { at(-switchoverTimeout / 2)(v); v.Store.FailoverAt = testNow - time.Hour },
 		},
 	}
 	for _, r := range []struct {

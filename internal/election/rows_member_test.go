@@ -186,11 +186,11 @@ func memberDownRows() []row {
 				badData(v)
 				diverged(DivergenceWrongOwner)(v)
 				v.Results = append([]JobResult{{Kind: JobCompare, At: testNow - time.Second}}, v.Results...)
-			}, says: "another system", wake: compareAgain,
+			}, says: "another system", wake: compareInterval,
 		},
 		{
 			name: "whether it is another system's is looked at again", view: downStandby(), rule: "member.down_diverged", trouble: true,
-			with: diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareAgain,
+			with: diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
 		},
 		{
 			name: "a directory is not replaced because a port is taken", view: downStandby(), rule: "member.start", trouble: true,
@@ -254,7 +254,7 @@ func memberDownRows() []row {
 			name: "a rewind does not wait for that checkpoint for ever", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
-				v.Local.DivergedAt = v.Now - checkpointPatience
+				v.Local.DivergedAt = v.Now - checkpointTimeout
 				setMember(v, "a", func(m *Member) { m.CheckpointAfterPromote = No })
 			},
 			want: rewind,
@@ -349,7 +349,7 @@ func memberRunningRows() []row {
 			name: "a former leader that is not compared yet is no source of a cascade", view: healthyStandby(), rule: "member.follow", want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
-				v.Self.Tags.ReplicateFrom, v.Store.LedBefore = "a", "a"
+				v.Self.Tags.ReplicateFrom, v.Store.PreviousLeader = "a", "a"
 				setMember(v, "a", func(m *Member) { m.Role, m.ReplicationState = "replica", "" })
 			},
 		},
@@ -357,7 +357,7 @@ func memberRunningRows() []row {
 			name: "a former leader that follows the new one is", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
-				v.Self.Tags.ReplicateFrom, v.Store.LedBefore = "a", "a"
+				v.Self.Tags.ReplicateFrom, v.Store.PreviousLeader = "a", "a"
 				setMember(v, "a", func(m *Member) { m.Role, m.ReplicationState = "replica", "streaming" })
 			},
 		},

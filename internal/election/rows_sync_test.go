@@ -341,11 +341,11 @@ func freezeRows() []row {
 		{name: "recorded, not proven", view: frozenVoter(), rule: "freeze.prove", with: func(v *View) { v.Local.Freeze.Proven = false }, want: freeze},
 		{
 			name: "not proven: the archive takes its time", view: frozenVoter(), rule: "freeze.prove", want: freeze,
-			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restorePatience },
+			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout },
 		},
 		{
 			name: "not proven: the archive hangs", view: frozenVoter(), rule: "freeze.restore_hangs", trouble: true, want: []Action{StopServer{Hangs: true}},
-			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restorePatience-1 },
+			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout-1 },
 		},
 		{
 			name: "proven: the vote", view: frozenVoter(), rule: "freeze.vote",
@@ -595,7 +595,7 @@ func TestAQuorumSetEndsWhereThatOfPatroniDoes(t *testing.T) {
 			v.Local.Sync.Setting, v.Local.Sync.Barrier = anyOf(c.wait, before...), 90
 		}
 		var steps []syncMove
-		for step := nextSyncStep(&v); step.move != syncRest && len(steps) < 9; step = nextSyncStep(&v) {
+		for step := nextSyncStep(&v); step.move != syncIdle && len(steps) < 9; step = nextSyncStep(&v) {
 			switch a := step.action().(type) {
 			case WriteSync:
 				publish(&v, a.State)

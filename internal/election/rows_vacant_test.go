@@ -241,11 +241,11 @@ func vacantRows() []row {
 			name: "a primary whose agent was away takes the key by which it led last, whatever became of the lease", view: pausedAway(), rule: "vacant.retake", want: back(),
 		},
 		{
-			name: "an agent that has just started waits for a lease", view: pausedAway(), rule: "vacant.retake_soon", wake: vanishedRetry,
+			name: "an agent that has just started waits for a lease", view: pausedAway(), rule: "vacant.retake_soon", wake: shortRetry,
 			with: func(v *View) { v.Lease, v.Store.SeenAt = 0, testNow-999*time.Millisecond },
 		},
 		{
-			name: "a server that led last and does not answer just now is waited for", view: pausedAway(), rule: "vacant.retake_soon", wake: vanishedRetry,
+			name: "a server that led last and does not answer just now is waited for", view: pausedAway(), rule: "vacant.retake_soon", wake: shortRetry,
 			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerSilent, testNow-999*time.Millisecond },
 		},
 		{
@@ -253,7 +253,7 @@ func vacantRows() []row {
 			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerSilent, testNow-time.Second },
 		},
 		{
-			name: "an agent that lost its lease during a pause waits for another", view: pausedAway(), rule: "vacant.retake_soon", wake: vanishedRetry,
+			name: "an agent that lost its lease during a pause waits for another", view: pausedAway(), rule: "vacant.retake_soon", wake: shortRetry,
 			with: func(v *View) {
 				v.Lease, v.Store.SeenAt, v.Store.ResumedAt = 0, time.Second, testNow-999*time.Millisecond
 			},
@@ -263,7 +263,7 @@ func vacantRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: first}},
 		},
 		{
-			name: "and waits for a lease to do so", view: vacant(), rule: "vacant.retake_soon", wake: vanishedRetry,
+			name: "and waits for a lease to do so", view: vacant(), rule: "vacant.retake_soon", wake: shortRetry,
 			with: ofPatroni(func(v *View) { v.Lease = 0 }),
 		},
 		{

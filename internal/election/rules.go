@@ -16,7 +16,7 @@ var roleRules = []rule{
 		id:   "store.unread",
 		doc:  "The agent does nothing: it has not read etcd yet since it started. The fencer watches a running server meanwhile.",
 		when: func(v *View) bool { return !v.Store.Seen && !v.Stopping },
-		then: func(v *View) Plan { return trouble("etcd has not answered yet", "an answer from any etcd member") },
+		then: func(v *View) Plan { return problem("etcd has not answered yet", "an answer from any etcd member") },
 	},
 	{
 		id:  "local.unobserved",
@@ -42,7 +42,7 @@ var roleRules = []rule{
 		doc: "The leader asks every other member for a promise not to take the leader key: etcd has been silent for longer than a renewal may take, " +
 			"and `failsafe_mode` is on. If all promise, it leads on for another `ttl`. A refusal or no answer changes nothing (hole 15).",
 		when: (*View).failsafeDue,
-		then: askPromises,
+		then: requestPromises,
 	},
 
 	// A job is running.
@@ -51,7 +51,7 @@ var roleRules = []rule{
 		doc:  "The agent calls off a job that may make the server writable: the leader lease is about to end, or another member has taken the leader key.",
 		when: func(v *View) bool { return v.Job.Writable && v.jobRuns() && !v.leads() },
 		then: func(v *View) Plan {
-			return trouble("the "+string(v.Job.Kind)+" job needs the leader key, which this member does not hold safely any more", "", CancelJob{Why: "leader key not safely held"})
+			return problem("the "+string(v.Job.Kind)+" job needs the leader key, which this member does not hold safely any more", "", CancelJob{Why: "leader key not safely held"})
 		},
 	},
 	{
@@ -100,7 +100,7 @@ var roleRules = []rule{
 		doc: "The agent stops and withdraws its vote against the leader, if etcd answers. A vote is valid only while the server receives no WAL, " +
 			"and nobody sees to that once the server is started without pgha.",
 		when: func(v *View) bool {
-			return v.Stopping && v.down() && !v.Own.Held() && v.voteOut() && v.bound() && v.Fresh()
+			return v.Stopping && v.down() && !v.Own.Held() && v.voteOutstanding() && v.bound() && v.Fresh()
 		},
 		then: withdrawVoteToStop,
 	},
@@ -133,8 +133,8 @@ var roleRules = []rule{
 		id: "stop.announce",
 		doc: "The agent stops, and first says in its member key that it is leaving: commits may wait for this standby. " +
 			"The shutdown waits until the primary has taken it out of the synchronous set, for two `loop_wait` at most (row H-137).",
-		when: func(v *View) bool { return v.Stopping && v.signsOff(v.StopAsked) },
-		then: func(v *View) Plan { return v.signOff("the agent stops", v.StopAsked) },
+		when: func(v *View) bool { return v.Stopping && v.awaitsSyncRemoval(v.StopAsked) },
+		then: func(v *View) Plan { return v.waitForSyncRemoval("the agent stops", v.StopAsked) },
 	},
 	{
 		id: "stop.server",
@@ -154,8 +154,8 @@ var roleRules = []rule{
 		id: "store.restore_leader_key",
 		doc: "The primary writes its leader key again, over the old one, and with it the set of synchronous standbys. It does so in a pause, too. " +
 			"etcd went back in time, as after a restore from an older copy, and shows who led before (hole 25).",
-		when: func(v *View) bool { return v.outdated() && mayPutBack(v) },
-		then: putBack,
+		when: func(v *View) bool { return v.outdated() && mayRestoreKey(v) },
+		then: restoreLeaderKey,
 	},
 	{
 		id: "store.wait_after_rollback",
@@ -164,9 +164,9 @@ var roleRules = []rule{
 		when: func(v *View) bool {
 			// A key that outlasts the old one may be a newer key, written before this agent first read the store.
 			c := &v.Store.Cluster
-			return v.outdated() && !v.Own.Held() && v.Now-v.Store.Back.At < staleKeys*v.Policy.TTL && (c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
+			return v.outdated() && !v.Own.Held() && v.Now-v.Store.Back.At < staleKeyTTLs*v.Policy.TTL && (c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
 		},
-		then: stayWithLastLeader,
+		then: waitAfterRollback,
 	},
 
 	// The leader lease is lost or in doubt. The rules after this group never apply to a member that held the key and no
@@ -176,7 +176,7 @@ var roleRules = []rule{
 		doc:  "Paused: the agent drops its claim to the leader key and leaves the server running. The leader lease is about to end, or another member has taken the key.",
 		when: func(v *View) bool { return v.Policy.Pause && v.Own.Held() && !v.leads() },
 		then: func(v *View) Plan {
-			return trouble("paused: this member does not hold the leader key safely any more, and its server is left as it is", "the end of the pause", ForgetLeader{})
+			return problem("paused: this member does not hold the leader key safely any more, and its server is left as it is", "the end of the pause", ForgetLeader{})
 		},
 	},
 	{
@@ -191,7 +191,7 @@ var roleRules = []rule{
 			"The leader lease is about to end, or another member has taken the key.",
 		when: func(v *View) bool { return v.Own.Held() && !v.leads() && onlyReads(v) },
 		then: func(v *View) Plan {
-			return trouble("this member does not hold the leader key safely any more, and its server only reads", "an answer from a majority of etcd", ForgetLeader{})
+			return problem("this member does not hold the leader key safely any more, and its server only reads", "an answer from a majority of etcd", ForgetLeader{})
 		},
 	},
 	{
@@ -199,7 +199,7 @@ var roleRules = []rule{
 		doc:  "The agent stops its server at once: another member has taken the leader key. It goes by the revision of the key, not by the name in it (holes 4 and 8).",
 		when: (*View).keyTaken,
 		then: func(v *View) Plan {
-			return trouble("the leader key was taken over by "+cmp.Or(v.Store.Cluster.Leader.Name, v.Store.Cluster.LeaderEpoch.Holder), "", Demote{Why: "leader key taken"})
+			return problem("the leader key was taken over by "+cmp.Or(v.Store.Cluster.Leader.Name, v.Store.Cluster.LeaderEpoch.Holder), "", Demote{Why: "leader key taken"})
 		},
 	},
 	{
@@ -207,7 +207,7 @@ var roleRules = []rule{
 		doc:  "The agent stops its server at once: the leader lease was not renewed in time, and another member may lead when it ends.",
 		when: func(v *View) bool { return v.Own.Held() && v.Now >= v.Own.DemoteAt(v.Policy.Margin) },
 		then: func(v *View) Plan {
-			return trouble("the leader lease was last renewed "+ago(v.Now-v.Own.Sent)+" ago and is about to end", "an answer from a majority of etcd", Demote{Why: "lease margin reached"})
+			return problem("the leader lease was last renewed "+ago(v.Now-v.Own.Sent)+" ago and is about to end", "an answer from a majority of etcd", Demote{Why: "lease margin reached"})
 		},
 	},
 	{
@@ -216,9 +216,9 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.keyVanished() && v.leads() },
 		then: func(v *View) Plan {
 			if v.Lease == 0 {
-				return trouble("the leader key was deleted together with its lease", "a new lease").wake(vanishedRetry)
+				return problem("the leader key was deleted together with its lease", "a new lease").wake(shortRetry)
 			}
-			return trouble("the leader key was deleted, and its lease is still good", "", AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
+			return problem("the leader key was deleted, and its lease is still good", "", AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
 		},
 	},
 	{
@@ -233,10 +233,10 @@ var roleRules = []rule{
 		id: "store.key_without_lease",
 		doc: "This member deletes the leader key: it hangs on no lease. Somebody wrote it by hand, so nobody holds it, and it would never expire. " +
 			"Who leads then follows as after any deletion. Paused: the key stays.",
-		when: func(v *View) bool { return v.strayKey() && !v.Own.Held() && !v.Policy.Pause },
+		when: func(v *View) bool { return v.unleasedKey() && !v.Own.Held() && !v.Policy.Pause },
 		then: func(v *View) Plan {
 			l := &v.Store.Cluster.Leader
-			return trouble("the leader key names "+l.Name+" and hangs on no lease", "", DeleteStrayKey{Name: l.Name, Revision: l.ModRevision})
+			return problem("the leader key names "+l.Name+" and hangs on no lease", "", DeleteStrayKey{Name: l.Name, Revision: l.ModRevision})
 		},
 	},
 	{
@@ -255,8 +255,8 @@ var roleRules = []rule{
 			"because the commits made there would be lost.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return v.Policy.Pause && v.nobodyLeads() && !v.Own.Held() && v.primary() && in.State == BootstrapDone && in.SystemID == v.Local.SystemID &&
-				vacancyProven(v) && whyNotRetake(v) == ""
+			return v.Policy.Pause && v.noLeader() && !v.Own.Held() && v.primary() && in.State == BootstrapDone && in.SystemID == v.Local.SystemID &&
+				vacancyProven(v) && retakeRefusal(v) == ""
 		},
 		then: func(v *View) Plan {
 			return do("paused: the leader key is free, and this server is a primary", acquire(v))
@@ -267,7 +267,7 @@ var roleRules = []rule{
 		doc:  "Paused: the leader gives up the leader key, because its server is down. Nobody is started or promoted.",
 		when: func(v *View) bool { return v.Policy.Pause && v.Own.Held() && v.down() && v.Local.Data == DataCluster },
 		then: func(v *View) Plan {
-			return trouble("paused: the leader's server is down", "", ReleaseLeader{Why: "server down while paused"})
+			return problem("paused: the leader's server is down", "", ReleaseLeader{Why: "server down while paused"})
 		},
 	},
 	{
@@ -280,10 +280,10 @@ var roleRules = []rule{
 		id:  "pause.no_leader",
 		doc: "Paused: nobody leads, and only a member that an operator names may take the leader key.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.nobodyLeads() && !v.Own.Held() && v.Store.Cluster.Failover.Candidate != v.Self.Name
+			return v.Policy.Pause && v.noLeader() && !v.Own.Held() && v.Store.Cluster.Failover.Candidate != v.Self.Name
 		},
 		then: func(v *View) Plan {
-			return trouble("paused: the cluster has no leader", "the end of the pause, or a failover by hand")
+			return problem("paused: the cluster has no leader", "the end of the pause, or a failover by hand")
 		},
 		steady: true,
 	},
@@ -291,7 +291,7 @@ var roleRules = []rule{
 		id:  "pause.leader_not_running",
 		doc: "Paused: the leader does nothing about its server, which does not answer, or is starting or stopping. An operator can ask for another leader or a restart.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.Own.Held() && v.Local.Server != ServerRunning && !v.ordered()
+			return v.Policy.Pause && v.Own.Held() && v.Local.Server != ServerRunning && !v.operatorOverride()
 		},
 		then: func(v *View) Plan {
 			return waits("paused: the leader's server is not running", "the end of the pause, or a failover or restart by hand")
@@ -314,9 +314,9 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.leads() && v.Local.Data != DataCluster },
 		then: func(v *View) Plan {
 			if v.down() {
-				return trouble("the data directory is gone: "+v.Local.DataDetail, "", ReleaseLeader{Why: "data directory gone"})
+				return problem("the data directory is gone: "+v.Local.DataDetail, "", ReleaseLeader{Why: "data directory gone"})
 			}
-			return trouble("the data directory is gone under the running server: "+v.Local.DataDetail, "", Demote{Why: "data directory gone"})
+			return problem("the data directory is gone under the running server: "+v.Local.DataDetail, "", Demote{Why: "data directory gone"})
 		},
 	},
 	{
@@ -324,7 +324,7 @@ var roleRules = []rule{
 		doc:  "The leader waits for its fencer, which does not answer. `/primary` answers 503 until it does, and the deadline that the fencer was given stands.",
 		when: func(v *View) bool { return v.leads() && !v.Fencer.Alive },
 		then: func(v *View) Plan {
-			return trouble("the fencer does not answer", "a fencer that starts again and takes over the server")
+			return problem("the fencer does not answer", "a fencer that starts again and takes over the server")
 		},
 	},
 	{
@@ -338,20 +338,20 @@ var roleRules = []rule{
 	{
 		id:   "leader.start_failed",
 		doc:  "The leader gives up the leader key, so that a standby takes over: its server failed to start three times.",
-		when: func(v *View) bool { return v.leads() && v.down() && startHopeless(v) },
+		when: func(v *View) bool { return v.leads() && v.down() && startExhausted(v) },
 		then: func(v *View) Plan {
 			r := v.Result(JobStart)
-			return trouble(fmt.Sprintf("the server failed to start %d times: %s", r.Failures, r.Err), "", ReleaseLeader{Why: "server does not start"})
+			return problem(fmt.Sprintf("the server failed to start %d times: %s", r.Failures, r.Err), "", ReleaseLeader{Why: "server does not start"})
 		},
 	},
 	{
 		id: "remote.stay_primary",
 		doc: "The leader takes `standby_cluster` out of the configuration and stays the primary, because it cannot follow the remote cluster, " +
 			"or that one lacks some of its WAL. Where the section names no host: because its WAL does not get to its archive.",
-		when: func(v *View) bool { return v.mustStepDown() && !v.steppedDown() && whyLeadOn(v) != "" },
+		when: func(v *View) bool { return v.mustStepDown() && !v.steppedDown() && stepDownRefusal(v) != "" },
 		then: func(v *View) Plan {
-			why := whyLeadOn(v)
-			return trouble("this cluster does not become a standby cluster: "+why, "", LeadOn{Why: why})
+			why := stepDownRefusal(v)
+			return problem("this cluster does not become a standby cluster: "+why, "", LeadOn{Why: why})
 		},
 	},
 	{
@@ -385,9 +385,9 @@ var roleRules = []rule{
 		then: func(v *View) Plan {
 			why := fmt.Sprintf("timeline %d, which was reserved for this leader, is used already", v.Store.Cluster.LeaderEpoch.NextTimeline)
 			if v.down() {
-				return trouble(why, "", ReleaseLeader{Why: why})
+				return problem(why, "", ReleaseLeader{Why: why})
 			}
-			return trouble(why, "", makeWay())
+			return problem(why, "", stopAndRelease())
 		},
 	},
 	{
@@ -397,7 +397,7 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.leads() && mustStartAsStandby(v) },
 		then: func(v *View) Plan {
 			if !v.Local.Signal {
-				return trouble("synchronous_standby_names in the server's files asks for less than what is published", "", StartStandby{})
+				return problem("synchronous_standby_names in the server's files asks for less than what is published", "", StartStandby{})
 			}
 			return do("the server stopped before its promotion", StartStandby{})
 		},
@@ -408,7 +408,7 @@ var roleRules = []rule{
 			"They lose nothing, and are faster than a crash recovery.",
 		when: func(v *View) bool { return v.leads() && v.down() && votersRun(v) },
 		then: func(v *View) Plan {
-			return trouble("the server is down, and enough synchronous standbys run to take over", "", ReleaseLeader{Why: "server down"})
+			return problem("the server is down, and enough synchronous standbys run to take over", "", ReleaseLeader{Why: "server down"})
 		},
 	},
 	{
@@ -418,7 +418,7 @@ var roleRules = []rule{
 			return v.leads() && v.down() && v.Policy.PrimaryStartTimeout == 0 && v.anotherCouldLead(false)
 		},
 		then: func(v *View) Plan {
-			return trouble("the server is down, and primary_start_timeout is 0", "", ReleaseLeader{Why: "server down"})
+			return problem("the server is down, and primary_start_timeout is 0", "", ReleaseLeader{Why: "server down"})
 		},
 	},
 	{
@@ -435,30 +435,30 @@ var roleRules = []rule{
 		id: "failover.refused",
 		doc: "A leader whose server hangs or recovers refuses to make way for the candidate that an operator named, and says why: " +
 			"that one cannot or must not take over. Nothing was touched.",
-		when: func(v *View) bool { return v.leads() && v.askedToGo() && goRefusal(v) != "" },
+		when: func(v *View) bool { return v.leads() && v.failoverDue() && failoverRefusal(v) != "" },
 		then: func(v *View) Plan {
-			why := goRefusal(v)
-			return trouble("failover refused: "+why, "", ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
+			why := failoverRefusal(v)
+			return problem("failover refused: "+why, "", ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
 		},
 	},
 	{
 		id:  "failover.probe_candidate",
 		doc: "A leader whose server hangs or recovers asks the candidate that an operator named whether it may lead, before it makes way.",
 		when: func(v *View) bool {
-			return v.leads() && v.askedToGo() && (!candidateHeard(v) || candidateUnfit(v) != "")
+			return v.leads() && v.failoverDue() && (!candidateProbed(v) || candidateUnfit(v) != "")
 		},
-		then: askCandidate,
+		then: probeCandidate,
 	},
 	{
 		id: "failover.keep_commits",
 		doc: "A leader whose server hangs or recovers turns a failover by hand into a switchover, because the cluster is synchronous. " +
 			"The candidate is preferred then, but leads only if it holds every acknowledged commit.",
 		when: func(v *View) bool {
-			return v.leads() && v.askedToGo() && v.Store.Cluster.Sync.Active() && !v.Store.Cluster.Failover.IsSwitchover()
+			return v.leads() && v.failoverDue() && v.Store.Cluster.Sync.Active() && !v.Store.Cluster.Failover.IsSwitchover()
 		},
 		then: func(v *View) Plan {
 			f := v.Store.Cluster.Failover
-			return trouble("the synchronous standbys vote on whether "+f.Candidate+" holds every commit", "",
+			return problem("the synchronous standbys vote on whether "+f.Candidate+" holds every commit", "",
 				NameCandidate{Leader: v.Self.Name, Candidate: f.Candidate, Revision: f.ModRevision})
 		},
 	},
@@ -466,9 +466,9 @@ var roleRules = []rule{
 		id: "failover.stop_server",
 		doc: "A leader whose server hangs or recovers stops the server and gives up the leader key: an operator asked for another leader, which may lead. " +
 			"The stop is clean if that works at once, and by force otherwise.",
-		when: func(v *View) bool { return v.leads() && v.askedToGo() },
+		when: func(v *View) bool { return v.leads() && v.failoverDue() },
 		then: func(v *View) Plan {
-			return trouble("an operator asked for "+v.Store.Cluster.Failover.Candidate+" to lead, and the server here "+unreadyWords(v), "",
+			return problem("an operator asked for "+v.Store.Cluster.Failover.Candidate+" to lead, and the server here "+unreadyState(v), "",
 				StopServer{Fast: v.Local.Server == ServerSilent, ReleaseAfter: true})
 		},
 	},
@@ -479,7 +479,7 @@ var roleRules = []rule{
 		doc:  "The leader stops its server and gives up the leader key: the start takes longer than `primary_start_timeout`, and another member could lead.",
 		when: func(v *View) bool { return v.leads() && startsTooLong(v) && v.anotherCouldLead(true) },
 		then: func(v *View) Plan {
-			return trouble("the server has been starting for "+ago(v.Now-v.Local.Since), "", StopServer{ReleaseAfter: true})
+			return problem("the server has been starting for "+ago(v.Now-v.Local.Since), "", StopServer{ReleaseAfter: true})
 		},
 	},
 	{
@@ -496,25 +496,25 @@ var roleRules = []rule{
 		doc: "The leader of a standby cluster restarts its standby: an operator asked for that, or PostgreSQL has paused the replay, " +
 			"as the remote primary has a larger setting, which a standby takes over only at its start.",
 		when: func(v *View) bool {
-			outgrown := v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.notYet(JobRestart) == 0
-			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && (v.restartAsked() || outgrown)
+			needsRestart := v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.retryIn(JobRestart) == 0
+			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && (v.restartRequested() || needsRestart)
 		},
 		then: restartStandby,
 	},
 	{
 		id:   "remote.refuse_restart",
 		doc:  "Paused: the leader refuses to restart its server, which is a primary: the configuration asks for a standby cluster, and none is started as a primary there.",
-		when: func(v *View) bool { return v.leadsStandbyCluster() && v.restartAsked() },
+		when: func(v *View) bool { return v.leadsStandbyCluster() && v.restartRequested() },
 		then: func(v *View) Plan {
 			c, _ := v.command(CommandRestart)
 			why := "the configuration asks for a standby cluster, in which no server is started as a primary"
-			return trouble("restart refused: "+why, "", RefuseCommand{Command: c.ID, Why: why})
+			return problem("restart refused: "+why, "", RefuseCommand{Command: c.ID, Why: why})
 		},
 	},
 	{
 		id:   "leader.restart_command",
 		doc:  "The leader restarts its server, which runs or hangs, because an operator asked for that.",
-		when: func(v *View) bool { return v.leads() && v.restartAsked() && v.Local.Role == RolePrimary },
+		when: func(v *View) bool { return v.leads() && v.restartRequested() && v.Local.Role == RolePrimary },
 		then: restartForOperator,
 	},
 	{
@@ -523,7 +523,7 @@ var roleRules = []rule{
 			"An overloaded server looks the same, and to kill it could cost more than it saves.",
 		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerSilent },
 		then: func(v *View) Plan {
-			return trouble("the server has not answered for "+ago(v.Now-v.Local.Since), "an answer, its exit, or a failover or restart by hand")
+			return problem("the server has not answered for "+ago(v.Now-v.Local.Since), "an answer, its exit, or a failover or restart by hand")
 		},
 		steady: true,
 	},
@@ -534,14 +534,14 @@ var roleRules = []rule{
 		when: func(v *View) bool {
 			return v.toBePromoted() && v.snapshotOld() && (v.Policy.Sync.Mode != SyncOff || v.Store.Cluster.Sync.Active())
 		},
-		then: func(v *View) Plan { return do("waiting for etcd to show the synchronous set").wake(vanishedRetry) },
+		then: func(v *View) Plan { return do("waiting for etcd to show the synchronous set").wake(shortRetry) },
 	},
 	{
 		id:   "leader.wait_config",
 		doc:  "The leader does not promote its standby: it cannot read the configuration in etcd, which may ask for a standby cluster.",
 		when: func(v *View) bool { return v.toBePromoted() && v.Store.ConfigUnread },
 		then: func(v *View) Plan {
-			return trouble("it is not known whether this is a standby cluster", "a configuration that can be read: pghactl edit-config")
+			return problem("it is not known whether this is a standby cluster", "a configuration that can be read: pghactl edit-config")
 		},
 	},
 	{
@@ -558,7 +558,7 @@ var roleRules = []rule{
 		doc: "The leader looks at who streams from it before it judges a switchover: the request is newer than the last look, " +
 			"or the candidate has not had time to connect.",
 		when: func(v *View) bool {
-			return v.switchoverAsked() && (v.Local.At < v.Store.FailoverAt || onItsWay(v, v.Store.Cluster.Failover.Candidate))
+			return v.switchoverRequested() && (v.Local.At < v.Store.FailoverAt || mayConnectSoon(v, v.Store.Cluster.Failover.Candidate))
 		},
 		then: func(v *View) Plan {
 			return do("looking at the standbys before the switchover").wake(50 * time.Millisecond)
@@ -567,16 +567,16 @@ var roleRules = []rule{
 	{
 		id:   "switchover.refused",
 		doc:  "The leader refuses a switchover that cannot be done, and says why. Nothing was touched.",
-		when: func(v *View) bool { return v.switchoverAsked() && refusal(v) != "" },
+		when: func(v *View) bool { return v.switchoverRequested() && switchoverRefusal(v) != "" },
 		then: func(v *View) Plan {
-			why := refusal(v)
-			return trouble("switchover refused: "+why, "", ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
+			why := switchoverRefusal(v)
+			return problem("switchover refused: "+why, "", ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
 		},
 	},
 	{
 		id:   "switchover.scheduled",
 		doc:  "The leader leads on: the switchover is scheduled for later.",
-		when: func(v *View) bool { return v.switchoverAsked() && v.untilScheduled() > 0 },
+		when: func(v *View) bool { return v.switchoverRequested() && v.untilScheduled() > 0 },
 		then: func(v *View) Plan {
 			return do("a switchover is scheduled for " + v.Store.Cluster.Failover.ScheduledAt.UTC().Format(time.RFC3339)).wake(v.untilScheduled())
 		},
@@ -585,7 +585,7 @@ var roleRules = []rule{
 	{
 		id:   "switchover.choose_candidate",
 		doc:  "The leader names the most advanced standby that streams from it: the switchover was asked for without a candidate.",
-		when: func(v *View) bool { return v.switchoverAsked() && v.Store.Cluster.Failover.Candidate == "" },
+		when: func(v *View) bool { return v.switchoverRequested() && v.Store.Cluster.Failover.Candidate == "" },
 		then: func(v *View) Plan {
 			best := bestStandby(v)
 			return do("chose "+best+" for the switchover", NameCandidate{Candidate: best, Revision: v.Store.Cluster.Failover.ModRevision})
@@ -595,11 +595,11 @@ var roleRules = []rule{
 		id: "remote.hand_over",
 		doc: "The leader of a standby cluster gives up the leader key to the candidate of a switchover, and its server, which is a standby, runs on. " +
 			"First it lets go of the remote cluster, where both use one replication slot.",
-		when: func(v *View) bool { return v.switchoverAsked() && v.standby() },
+		when: func(v *View) bool { return v.switchoverRequested() && v.standby() },
 		then: func(v *View) Plan {
 			why := "switchover to " + v.Store.Cluster.Failover.Candidate
 			if v.Local.Upstream != "" {
-				return do(why, Follow{}).wake(vanishedRetry)
+				return do(why, Follow{}).wake(shortRetry)
 			}
 			return do(why, ReleaseLeader{Why: why})
 		},
@@ -608,13 +608,13 @@ var roleRules = []rule{
 		id: "switchover.hand_over",
 		doc: "The leader shuts its server down cleanly, waits until the candidate has all of the WAL, and hands the leader key over in one transaction. " +
 			"The candidate has offered its lease for the key, or is a Patroni, which cannot (hole 16).",
-		when: func(v *View) bool { return v.switchoverAsked() && candidateReady(v) },
+		when: func(v *View) bool { return v.switchoverRequested() && candidateReady(v) },
 		then: handOver,
 	},
 	{
 		id:     "switchover.wait_offer",
 		doc:    "The leader leads on until the candidate of the switchover has offered its lease for the leader key.",
-		when:   (*View).switchoverAsked,
+		when:   (*View).switchoverRequested,
 		then:   func(v *View) Plan { return waits("waiting for the candidate to offer its lease", "the offer") },
 		steady: true,
 	},
@@ -623,7 +623,7 @@ var roleRules = []rule{
 		id: "remote.diverged",
 		doc: "The leader of a standby cluster stops its standby and runs pg_rewind: its history has diverged from the remote cluster's, where a failover has lost commits. " +
 			"Where pg_rewind cannot help, it copies the remote cluster anew. It does neither while no other member has data and runs, unless it is the only member.",
-		when: func(v *View) bool { return v.followsRemote() && v.leftRemote() && v.free() },
+		when: func(v *View) bool { return v.followsRemote() && v.divergedFromRemote() && v.free() },
 		then: rejoinRemote,
 	},
 	{
@@ -636,8 +636,8 @@ var roleRules = []rule{
 		},
 		then: func(v *View) Plan {
 			r := v.Policy.Remote
-			p := do("the source is now "+orNobody(r.Name), Follow{Upstream: r.Name, ConnURL: r.ConnURL}).wake(time.Second)
-			p.Trouble = r.ConnURL != "" && withoutStream(v)
+			p := do("the source is now "+orNone(r.Name), Follow{Upstream: r.Name, ConnURL: r.ConnURL}).wake(time.Second)
+			p.Trouble = r.ConnURL != "" && streamOverdue(v)
 			return p
 		},
 		steady: true,
@@ -666,7 +666,7 @@ var roleRules = []rule{
 			if v.Policy.Remote.ConnURL == "" {
 				return do("this member leads the standby cluster, and gets its WAL from the archive")
 			}
-			return do("this member leads the standby cluster, and follows " + orNobody(v.Local.Upstream))
+			return do("this member leads the standby cluster, and follows " + orNone(v.Local.Upstream))
 		},
 		steady: true,
 	},
@@ -675,7 +675,7 @@ var roleRules = []rule{
 		doc:  "Paused: the leader stays the primary, although the configuration asks for a standby cluster.",
 		when: func(v *View) bool { return v.Policy.StandbyCluster && v.leadsRunning() },
 		then: func(v *View) Plan {
-			return trouble("paused: this server is a primary, and the configuration asks for a standby cluster", "the end of the pause")
+			return problem("paused: this server is a primary, and the configuration asks for a standby cluster", "the end of the pause")
 		},
 		steady: true,
 	},
@@ -703,18 +703,18 @@ var roleRules = []rule{
 		id: "freeze.withdraw",
 		doc: "This member withdraws its vote against the leader: the leader answers again, too few members voted, or this member has no vote any more. " +
 			"Only when etcd has confirmed that may it follow the leader again (hole 1).",
-		when: func(v *View) bool { return v.mayNotFollow() && thawWhy(v) != "" && v.voteOut() },
+		when: func(v *View) bool { return v.mayNotFollow() && thawReason(v) != "" && v.voteOutstanding() },
 		then: func(v *View) Plan {
-			return trouble("withdrawing the vote: "+thawWhy(v), "word from etcd that it is withdrawn",
+			return problem("withdrawing the vote: "+thawReason(v), "word from etcd that it is withdrawn",
 				WithdrawVote{Revision: ownVoteRevision(v), LeaderRevision: v.against()}).wake(freezeWake)
 		},
 	},
 	{
 		id:   "freeze.thaw",
 		doc:  "This member ends its freeze and follows the leader again: the takeover came to nothing, and no vote of this member is left.",
-		when: func(v *View) bool { return v.mayNotFollow() && thawWhy(v) != "" },
+		when: func(v *View) bool { return v.mayNotFollow() && thawReason(v) != "" },
 		then: func(v *View) Plan {
-			return do("no longer frozen: "+thawWhy(v), Thaw{Why: thawWhy(v)}).wake(freezeWake)
+			return do("no longer frozen: "+thawReason(v), Thaw{Why: thawReason(v)}).wake(freezeWake)
 		},
 	},
 	{
@@ -739,10 +739,10 @@ var roleRules = []rule{
 			"so that it cannot stop receiving WAL.",
 		when: func(v *View) bool {
 			since := v.Local.RestoringSince
-			return v.frozenVoter() && !v.Local.Freeze.Proven && since != 0 && v.Now-since > restorePatience
+			return v.frozenVoter() && !v.Local.Freeze.Proven && since != 0 && v.Now-since > restoreTimeout
 		},
 		then: func(v *View) Plan {
-			return trouble("the restore_command does not end: the server is restarted without it, because this member must vote", "", StopServer{Hangs: true}).wake(freezeWake)
+			return problem("the restore_command does not end: the server is restarted without it, because this member must vote", "", StopServer{Hangs: true}).wake(freezeWake)
 		},
 	},
 	{
@@ -780,7 +780,7 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.frozenVoter() && cannotLead(v) == "" && winningVotes(v) != nil },
 		then: func(v *View) Plan {
 			votes := winningVotes(v)
-			return do(fmt.Sprintf("the votes of %d frozen members suffice", len(votes)), takeOver(v, votes)).wake(freezeWake)
+			return do(fmt.Sprintf("the votes of %d frozen members suffice", len(votes)), quorumFailover(v, votes)).wake(freezeWake)
 		},
 	},
 	{
@@ -788,7 +788,7 @@ var roleRules = []rule{
 		doc:  "A frozen standby waits: the votes do not reach the quorum yet, or this member must not lead.",
 		when: func(v *View) bool { return v.frozenVoter() && v.Store.Cluster.Leader.Present },
 		then: func(v *View) Plan {
-			return trouble(waitVotesReason(v), "more votes, an answer of the leader, or "+ago(freezeLimit)+" of waiting").wake(freezeWake)
+			return problem(waitVotesReason(v), "more votes, an answer of the leader, or "+ago(freezeLimit)+" of waiting").wake(freezeWake)
 		},
 	},
 	{
@@ -796,10 +796,10 @@ var roleRules = []rule{
 		doc: "A synchronous standby freezes, which means that it stops receiving WAL and can vote for a new leader. " +
 			"As many members as a takeover needs have lost the leader, or the leader key is gone for good. The freeze outlives a restart of agent and server (hole 2).",
 		when: func(v *View) bool {
-			return wantsFreeze(v) && (lostToo(v) || v.nobodyLeads() && vacancyProven(v) && len(v.Store.Cluster.Sync.QuorumConfig.Sets) > 0)
+			return wantsFreeze(v) && (quorumLostLeader(v) || v.noLeader() && vacancyProven(v) && len(v.Store.Cluster.Sync.QuorumConfig.Sets) > 0)
 		},
 		then: func(v *View) Plan {
-			return trouble("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is lost", "", freezeNow(v)).wake(freezeWake)
+			return problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is lost", "", freezeNow(v)).wake(freezeWake)
 		},
 	},
 	{
@@ -807,10 +807,10 @@ var roleRules = []rule{
 		doc: "A synchronous standby asks the other members, again and again, whether they have lost the leader, too. The leader does not answer this one any more (hole 19).",
 		when: func(v *View) bool {
 			// Waiting for the responses must not delay an operator's request.
-			calm := len(v.Commands) == 0 && v.Store.Cluster.Failover.IsZero() && v.Store.Cluster.Leader.Present
-			return wantsFreeze(v) && (calm || !lostAsked(v) && !probing(v))
+			idle := len(v.Commands) == 0 && v.Store.Cluster.Failover.IsZero() && v.Store.Cluster.Leader.Present
+			return wantsFreeze(v) && (idle || !lostProbeFresh(v) && !probing(v))
 		},
-		then:   askWhoLostIt,
+		then:   probeLostLeader,
 		steady: true,
 	},
 
@@ -820,7 +820,7 @@ var roleRules = []rule{
 		doc:  "The agent stops its server at once: it is a primary, and another member holds the leader key.",
 		when: func(v *View) bool { return v.otherLeads() && v.writable() },
 		then: func(v *View) Plan {
-			return trouble("the server is a primary, and "+v.Store.Cluster.Leader.Name+" holds the leader key", "", Demote{Why: "another member leads"})
+			return problem("the server is a primary, and "+v.Store.Cluster.Leader.Name+" holds the leader key", "", Demote{Why: "another member leads"})
 		},
 	},
 	{
@@ -829,7 +829,7 @@ var roleRules = []rule{
 			"Another with the same name may have (hole 8).",
 		when: func(v *View) bool { return v.otherLeads() && v.Store.Cluster.Leader.Name == v.Self.Name },
 		then: func(v *View) Plan {
-			return trouble("the leader key bears this member's name, but this agent did not write it", "its expiry", startForReads(v)...)
+			return problem("the leader key bears this member's name, but this agent did not write it", "its expiry", startForReads(v)...)
 		},
 	},
 	{
@@ -837,7 +837,7 @@ var roleRules = []rule{
 		doc:  "The agent does nothing to its data directory, because it cannot read it.",
 		when: func(v *View) bool { return v.otherLeads() && v.Local.Data == DataUnreadable },
 		then: func(v *View) Plan {
-			return trouble("the data directory cannot be read: "+v.Local.DataDetail, "a readable directory")
+			return problem("the data directory cannot be read: "+v.Local.DataDetail, "a readable directory")
 		},
 	},
 	{
@@ -846,7 +846,7 @@ var roleRules = []rule{
 			"or is empty beside old data.",
 		when: func(v *View) bool { return v.otherLeads() && v.Local.Data == DataForeign },
 		then: func(v *View) Plan {
-			return trouble("the data directory is not filled: "+v.Local.DataDetail, "an empty directory, or another data_dir")
+			return problem("the data directory is not filled: "+v.Local.DataDetail, "an empty directory, or another data_dir")
 		},
 	},
 	{
@@ -862,8 +862,8 @@ var roleRules = []rule{
 		id:  "member.reinit_command",
 		doc: "This member replaces its data by a fresh copy, because an operator asked for that.",
 		when: func(v *View) bool {
-			_, asked := v.command(CommandReinit)
-			return v.otherLeads() && asked && (v.down() || v.knownStandby())
+			_, requested := v.command(CommandReinit)
+			return v.otherLeads() && requested && (v.down() || v.knownStandby())
 		},
 		then: reinit,
 	},
@@ -928,25 +928,25 @@ var roleRules = []rule{
 		doc: "This standby says in its member key that it is leaving, before the restart that an operator asked for: commits may wait for it. " +
 			"The restart waits until the primary has taken it out of the synchronous set, for two `loop_wait` at most (row H-137).",
 		when: func(v *View) bool {
-			c, asked := v.command(CommandRestart)
-			return v.otherLeads() && v.standby() && asked && v.signsOff(c.Asked)
+			c, requested := v.command(CommandRestart)
+			return v.otherLeads() && v.standby() && requested && v.awaitsSyncRemoval(c.Asked)
 		},
 		then: func(v *View) Plan {
 			c, _ := v.command(CommandRestart)
-			return v.signOff("an operator asked for a restart", c.Asked)
+			return v.waitForSyncRemoval("an operator asked for a restart", c.Asked)
 		},
 	},
 	{
 		id:   "member.restart_command",
 		doc:  "The agent restarts its standby, which runs or hangs, because an operator asked for that.",
-		when: func(v *View) bool { return v.otherLeads() && v.restartAsked() && v.Local.Role == RoleStandby },
+		when: func(v *View) bool { return v.otherLeads() && v.restartRequested() && v.Local.Role == RoleStandby },
 		then: restartForOperator,
 	},
 	{
 		id:  "member.restart_for_settings",
 		doc: "The agent restarts its standby, because PostgreSQL has paused the replay: the primary has a larger setting, which a standby takes over only at its start.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.notYet(JobRestart) == 0
+			return v.otherLeads() && v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.retryIn(JobRestart) == 0
 		},
 		then: func(v *View) Plan {
 			return do("the replay is paused until a restart, as the primary has a larger "+v.Local.Outgrown, RestartServer{})
@@ -963,8 +963,8 @@ var roleRules = []rule{
 		id: "member.restart_unready",
 		doc: "The agent stops a standby that takes no connections yet, and starts it anew. Settings have changed that need a restart. " +
 			"Or the standby has been starting for half a minute, and the member that it would get its WAL from is gone.",
-		when: func(v *View) bool { return v.otherLeads() && mustStartAnew(v) },
-		then: stopToStartAnew,
+		when: func(v *View) bool { return v.otherLeads() && mustRestartUnready(v) },
+		then: stopUnready,
 	},
 	{
 		id:  "member.wait_server",
@@ -1015,7 +1015,7 @@ var roleRules = []rule{
 		doc:  "The agent compares its standby's history with the leader's, because the standby has not streamed for a while. It does so again and again while there is no stream.",
 		when: func(v *View) bool { return v.otherLeads() && v.standby() && mustCompare(v) },
 		then: func(v *View) Plan {
-			return trouble("the standby does not stream", "", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
+			return problem("the standby does not stream", "", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
 		},
 	},
 	{
@@ -1053,7 +1053,7 @@ var roleRules = []rule{
 		id:     "member.steady",
 		doc:    "Another member leads, and this standby follows it.",
 		when:   func(v *View) bool { return v.otherLeads() && v.standby() },
-		then:   func(v *View) Plan { return do("following " + orNobody(v.Local.Upstream)) },
+		then:   func(v *View) Plan { return do("following " + orNone(v.Local.Upstream)) },
 		steady: true,
 	},
 
@@ -1062,7 +1062,7 @@ var roleRules = []rule{
 		id:  "bootstrap.adopt_existing",
 		doc: "This member makes the cluster from its data directory, which was a primary's: etcd knows of no cluster.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapNever) && wasPrimary(v) && ledSince(v) == "" && !v.Policy.StandbyCluster
+			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) == "" && !v.Policy.StandbyCluster
 		},
 		then: func(v *View) Plan {
 			return do("the cluster is made from the existing data directory", WriteInitialize{})
@@ -1071,7 +1071,7 @@ var roleRules = []rule{
 	{
 		id:   "bootstrap.probe_remote",
 		doc:  "This member asks the remote cluster whether it has all of the data here: etcd knows of no cluster, and the configuration asks for a standby cluster.",
-		when: func(v *View) bool { return mayJoinRemote(v) && !askedRemote(v) && v.notYet(JobCompare) == 0 },
+		when: func(v *View) bool { return mayJoinRemote(v) && !remoteCheckFresh(v) && v.retryIn(JobCompare) == 0 },
 		then: func(v *View) Plan {
 			return do("the data here may be a copy of the remote cluster", CompareHistory{Leader: RemoteCluster})
 		},
@@ -1079,7 +1079,7 @@ var roleRules = []rule{
 	{
 		id:   "bootstrap.join_remote",
 		doc:  "This member makes a standby cluster from its data directory, without a copy: the remote cluster has all of it.",
-		when: hasAllOfIt,
+		when: remoteHasAllWAL,
 		then: func(v *View) Plan {
 			return do("the remote cluster has all of the data here", WriteInitialize{})
 		},
@@ -1089,10 +1089,10 @@ var roleRules = []rule{
 		doc: "This member waits for another, which may have led after it: one that it knew is not back yet, or one has data of a later timeline. " +
 			"etcd knows of no cluster, and the data directory here was a primary's.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapNever) && wasPrimary(v) && ledSince(v) != "" && !v.Policy.StandbyCluster
+			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) != "" && !v.Policy.StandbyCluster
 		},
 		then: func(v *View) Plan {
-			return trouble("etcd knows of no cluster, and "+ledSince(v)+" may have led after this member",
+			return problem("etcd knows of no cluster, and "+possibleLaterLeader(v)+" may have led after this member",
 				"its start; if it is gone for good: pghactl failover --candidate "+v.Self.Name)
 		},
 	},
@@ -1107,7 +1107,7 @@ var roleRules = []rule{
 	{
 		id:   "bootstrap.claim",
 		doc:  "This member asks for the right to make the cluster: nobody ever made it, the data directory is empty, and the configuration says how.",
-		when: func(v *View) bool { return v.bootstrap(BootstrapNever) && mayMakeCluster(v) },
+		when: func(v *View) bool { return v.bootstrap(BootstrapNever) && mayBootstrap(v) },
 		then: func(v *View) Plan { return claimBootstrap(v, "the cluster does not exist yet", ClaimBootstrap{}) },
 	},
 	{
@@ -1121,7 +1121,7 @@ var roleRules = []rule{
 		doc: "This member makes the cluster: initdb, start, roles, publish; or, if it is to be a standby cluster, a copy of the remote one or of its backup. " +
 			"It never does that in a directory that holds something else.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapRunning) && v.Store.Cluster.Initialize.Runner == v.Self.Name && v.Lease != 0 && fillable(v) && knowsOrigin(v) && v.down()
+			return v.bootstrap(BootstrapRunning) && v.Store.Cluster.Initialize.Runner == v.Self.Name && v.Lease != 0 && fillable(v) && hasOrigin(v) && v.down()
 		},
 		then: func(v *View) Plan { return do("this member makes the cluster", Bootstrap{From: origin(v)}) },
 	},
@@ -1130,7 +1130,7 @@ var roleRules = []rule{
 		doc: "This member asks for the right to make the cluster afresh: the member that was making it has died.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return v.bootstrap(BootstrapRunning) && in.Runner == "" && in.RunnerEver && mayMakeCluster(v)
+			return v.bootstrap(BootstrapRunning) && in.Runner == "" && in.RunnerEver && mayBootstrap(v)
 		},
 		then: func(v *View) Plan {
 			return claimBootstrap(v, "the member that was making the cluster is gone", ClaimBootstrap{Reclaim: true})
@@ -1148,7 +1148,7 @@ var roleRules = []rule{
 		id:  "vacant.retake",
 		doc: "A running primary takes the leader key: nobody leads, and the last leader is known to be silent. This happens when pgha takes over a running cluster from another manager.",
 		when: func(v *View) bool {
-			return v.nobodyLeads() && v.primary() && whyNotRetake(v) == "" && vacancyProven(v)
+			return v.noLeader() && v.primary() && retakeRefusal(v) == "" && vacancyProven(v)
 		},
 		then: func(v *View) Plan { return do("this server is a primary, and nobody leads", acquire(v)) },
 	},
@@ -1156,17 +1156,17 @@ var roleRules = []rule{
 		id: "vacant.retake_soon",
 		doc: "The agent leaves its primary running for up to a second, until it has what it needs to take the leader key. " +
 			"Nobody leads, and this very server led last: its agent was away during a pause.",
-		when: func(v *View) bool { return v.nobodyLeads() && retakesSoon(v) },
+		when: func(v *View) bool { return v.noLeader() && retakesSoon(v) },
 		then: func(v *View) Plan {
-			return waits("this server is a primary and led last", "a lease, and the own position").wake(vanishedRetry)
+			return waits("this server is a primary and led last", "a lease, and the own position").wake(shortRetry)
 		},
 	},
 	{
 		id:   "vacant.demote",
 		doc:  "The agent stops its server at once: it is a primary without the leader key, and another member may lead, or may soon.",
-		when: func(v *View) bool { return v.nobodyLeads() && v.writable() },
+		when: func(v *View) bool { return v.noLeader() && v.writable() },
 		then: func(v *View) Plan {
-			return trouble("this server is a primary without the leader key", "", Demote{Why: "primary without the leader key"})
+			return problem("this server is a primary without the leader key", "", Demote{Why: "primary without the leader key"})
 		},
 	},
 	{
@@ -1175,11 +1175,11 @@ var roleRules = []rule{
 			"In a standby cluster of which no member that runs and may lead has data it copies the remote cluster. It leads only if it has enough, as any other standby. " +
 			"A new cluster that this member has made and published is not replaced.",
 		when: func(v *View) bool {
-			return v.nobodyLeads() && (v.Policy.MayRestore || lostByAll(v)) && !v.Policy.Pause && v.Store.Cluster.Initialize.State == BootstrapDone &&
-				v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial && !madeHere(v))
+			return v.noLeader() && (v.Policy.MayRestore || lostByAll(v)) && !v.Policy.Pause && v.Store.Cluster.Initialize.State == BootstrapDone &&
+				v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial && !bootstrappedHere(v))
 		},
 		then: func(v *View) Plan {
-			if v.notYet(JobClone) > 0 {
+			if v.retryIn(JobClone) > 0 {
 				return waitFor(v, JobClone, "the copy from a backup")
 			}
 			return do("nobody leads, and a copy can be made all the same", Clone{Partial: v.Local.Data == DataPartial})
@@ -1189,13 +1189,13 @@ var roleRules = []rule{
 		id: "vacant.no_data",
 		doc: "This member waits for a leader to copy from: nobody leads, and it has no usable data. If no member that runs has any, " +
 			"it says how to begin anew.",
-		when: func(v *View) bool { return v.nobodyLeads() && v.Local.Data != DataCluster },
+		when: func(v *View) bool { return v.noLeader() && v.Local.Data != DataCluster },
 		then: waitForData,
 	},
 	{
 		id:   "vacant.start",
 		doc:  "The agent starts its server as a standby, although nobody leads. It can then serve reads and take part in the election.",
-		when: func(v *View) bool { return v.nobodyLeads() && v.down() },
+		when: func(v *View) bool { return v.noLeader() && v.down() },
 		then: func(v *View) Plan {
 			return startStandby(v, "nobody leads, and the server is down", StartStandby{})
 		},
@@ -1203,13 +1203,13 @@ var roleRules = []rule{
 	{
 		id:   "vacant.restart_unready",
 		doc:  "The agent stops a standby that takes no connections yet, and starts it anew: settings have changed that need a restart. Nobody leads.",
-		when: func(v *View) bool { return v.nobodyLeads() && mustStartAnew(v) },
-		then: stopToStartAnew,
+		when: func(v *View) bool { return v.noLeader() && mustRestartUnready(v) },
+		then: stopUnready,
 	},
 	{
 		id:     "vacant.wait_server",
 		doc:    "The agent waits for its server, which is starting or stopping. Nobody leads.",
-		when:   func(v *View) bool { return v.nobodyLeads() && !v.standby() },
+		when:   func(v *View) bool { return v.noLeader() && !v.standby() },
 		then:   func(v *View) Plan { return do("nobody leads, and the server is not ready").wake(time.Second) },
 		steady: true,
 	},
@@ -1218,13 +1218,13 @@ var roleRules = []rule{
 	{
 		id:   "race.not_eligible",
 		doc:  "This member does not take the leader key, because it must not lead. Nobody leads.",
-		when: func(v *View) bool { return v.nobodyLeads() && ineligible(v) != "" },
+		when: func(v *View) bool { return v.noLeader() && ineligible(v) != "" },
 		then: func(v *View) Plan {
 			why, change := "nobody leads, and this member must not: "+ineligible(v), "another member, or a failover by hand that names this one"
 			if v.Self.Tags.NoFailover {
 				return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
 			}
-			return trouble(why, change).wake(time.Second)
+			return problem(why, change).wake(time.Second)
 		},
 		steady: true,
 	},
@@ -1232,7 +1232,7 @@ var roleRules = []rule{
 		id: "race.wait_resumed",
 		doc: "This member leaves the leader key to the member that led last, for one `ttl` at most: the key expired during a pause that has just ended, " +
 			"and that member's server may still run. An operator who asks for another leader ends the wait.",
-		when: func(v *View) bool { return v.nobodyLeads() && holderAwaited(v) },
+		when: func(v *View) bool { return v.noLeader() && holderAwaited(v) },
 		then: func(v *View) Plan {
 			left := v.Store.ResumedAt + v.Policy.TTL - v.Now
 			return waits("the pause has just ended: "+lastHolder(v)+", which led last, may take the leader key again", ago(left)+" of waiting").wake(min(raceRetry, left))
@@ -1242,7 +1242,7 @@ var roleRules = []rule{
 		id: "race.leave_to_candidate",
 		doc: "This member leaves the leader key to the candidate that an operator named, which answers and may lead. " +
 			"It waits for as long as it may take to know that the last leader is silent, and ten seconds more.",
-		when: func(v *View) bool { return v.nobodyLeads() && candidateAwaited(v) },
+		when: func(v *View) bool { return v.noLeader() && candidateAwaited(v) },
 		then: func(v *View) Plan {
 			return waits("the leader key is left to the named candidate "+v.Store.Cluster.Failover.Candidate, "it stops answering", probeUnlessFresh(v)...).wake(raceRetry)
 		},
@@ -1251,13 +1251,13 @@ var roleRules = []rule{
 		id: "race.wait_lease",
 		doc: "This member waits until the last leader is known to be silent: the leader key is gone, but its holder may write until the lease ends. " +
 			"The agent asks etcd about the lease, and a Patroni whether its server is a standby. If neither tells, it waits for the `ttl` and a margin (hole 5).",
-		when: func(v *View) bool { return v.nobodyLeads() && !vacancyProven(v) },
+		when: func(v *View) bool { return v.noLeader() && !vacancyProven(v) },
 		then: waitForLease,
 	},
 	{
 		id:   "race.probe",
 		doc:  "This member asks the others how much WAL they have, before it takes the leader key. It waits a few hundred milliseconds at most for their answers.",
-		when: func(v *View) bool { return v.nobodyLeads() && !probesUsable(v) },
+		when: func(v *View) bool { return v.noLeader() && !probesUsable(v) },
 		then: func(v *View) Plan {
 			return do("asking the other members how much WAL they have", probeUnlessFresh(v)...).wake(raceRetry)
 		},
@@ -1266,9 +1266,9 @@ var roleRules = []rule{
 		id: "race.wait_votes",
 		doc: "This member does not take the leader key of a synchronous cluster, because it may lack an acknowledged commit. " +
 			"It waits for the votes of the synchronous standbys, or for the member that led last.",
-		when: func(v *View) bool { return v.nobodyLeads() && timeBarred(v) != "" },
+		when: func(v *View) bool { return v.noLeader() && expiryRefusal(v) != "" },
 		then: func(v *View) Plan {
-			return trouble(timeBarred(v), "more members, the return of "+v.Store.Cluster.Sync.Leader+", or a failover by hand", probeAgain(v)...).wake(raceRetry)
+			return problem(expiryRefusal(v), "more members, the return of "+v.Store.Cluster.Sync.Leader+", or a failover by hand", probeAgain(v)...).wake(raceRetry)
 		},
 		steady: true,
 	},
@@ -1276,19 +1276,19 @@ var roleRules = []rule{
 		id: "race.cancel_switchover",
 		doc: "This member clears the request for a switchover, so that the Patroni that gave up the leader key for it may lead again: " +
 			"no other member that answered has all of its WAL.",
-		when: func(v *View) bool { return v.nobodyLeads() && better(v) != "" && outrunByPatroni(v) },
+		when: func(v *View) bool { return v.noLeader() && betterCandidate(v) != "" && outrunByPatroni(v) },
 		then: func(v *View) Plan {
 			f := v.Store.Cluster.Failover
 			why := "no member has all that " + f.Leader + " has"
-			return trouble("switchover given up: "+why, f.Leader+", which may lead again", ClearFailover{Revision: f.ModRevision, Why: why}).wake(raceRetry)
+			return problem("switchover given up: "+why, f.Leader+", which may lead again", ClearFailover{Revision: f.ModRevision, Why: why}).wake(raceRetry)
 		},
 	},
 	{
 		id:   "race.yield",
 		doc:  "This member leaves the leader key to another that answered and is the better leader.",
-		when: func(v *View) bool { return v.nobodyLeads() && better(v) != "" },
+		when: func(v *View) bool { return v.noLeader() && betterCandidate(v) != "" },
 		then: func(v *View) Plan {
-			return waits("the leader key is left to a better member: "+better(v), "it stops answering", probeAgain(v)...).wake(raceRetry)
+			return waits("the leader key is left to a better member: "+betterCandidate(v), "it stops answering", probeAgain(v)...).wake(raceRetry)
 		},
 	},
 	{
@@ -1297,16 +1297,16 @@ var roleRules = []rule{
 			"Another member has more WAL, and does not reach etcd yet: five seconds at most. One with a higher `failover_priority` has not answered yet: a second. " +
 			"It does not wait for a member whose agent is silent. There is one exception: " +
 			"this agent has just started, and the silent member shut down as the leader with more WAL than this one has.",
-		when: func(v *View) bool { why, _ := awaited(v); return v.nobodyLeads() && why != "" },
+		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },
 		then: func(v *View) Plan {
-			why, left := awaited(v)
+			why, left := awaitedCandidate(v)
 			return waits("waiting: "+why, "its return, its silence, or "+ago(left)+" of waiting", probeAgain(v)...).wake(min(raceRetry, left))
 		},
 	},
 	{
 		id:   "race.acquire",
 		doc:  "This member takes the leader key: the last leader is known to be silent, and no member that answered has more WAL.",
-		when: (*View).nobodyLeads,
+		when: (*View).noLeader,
 		then: func(v *View) Plan {
 			return do("nobody leads, and no member that answered has more WAL", acquire(v)).wake(raceRetry)
 		},
@@ -1354,7 +1354,7 @@ var reconcileRules = []reconcileRule{
 		id: "reconcile.slots",
 		doc: "The agent makes, advances and drops replication slots on its server. There is one for each member that streams from here, and for each that the configuration asks for. " +
 			"A member that may lead also keeps one for every other member, and for one that left until `member_slots_ttl` is over. So it still has the WAL that they need when it becomes the leader (row H-108).",
-		when: slotsAmiss,
+		when: slotsNeedChange,
 		then: func(v *View) Action { return SetSlots{v.SlotChanges()} },
 	},
 	{
@@ -1388,7 +1388,7 @@ var reconcileRules = []reconcileRule{
 		id: "reconcile.failsafe",
 		doc: "The leader publishes whom it must ask in `failsafe_mode`, because the members have changed, or removes that list (row D-72). " +
 			"The list stays while the leader leads by the members' promises, or asks for them.",
-		when: func(v *View) bool { return v.leadsReady() && failsafeStale(v) && !v.restsOnPromises() },
+		when: func(v *View) bool { return v.leadsReady() && failsafeStale(v) && !v.reliesOnPromises() },
 		then: func(v *View) Action { return WriteFailsafe{Members: failsafeWanted(v)} },
 	},
 	{

@@ -36,7 +36,7 @@ func TestEveryRuleHasItsParts(t *testing.T) {
 		}
 	}
 	for _, r := range reconcileRules {
-		if parts := r.when != nil && r.then != nil; parts == (r.step != syncRest) {
+		if parts := r.when != nil && r.then != nil; parts == (r.step != syncIdle) {
 			t.Errorf("rule %s needs a condition and an action, or a step", r.id)
 		}
 	}

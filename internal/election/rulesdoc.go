@@ -19,7 +19,7 @@ const (
 	// StageSpace rules are evaluated by the clone job before it replaces the old data; the first that applies decides.
 	StageSpace Stage = "space"
 	// StagePreserved rules are evaluated every minute; the one that matches the state of the volume decides.
-	StageRetired Stage = "preserved"
+	StagePreserved Stage = "preserved"
 	// StageGuard rules are reported when the guard rejects a plan or no rule applies.
 	StageGuard Stage = "guard"
 )
@@ -45,8 +45,8 @@ func Rules() []RuleDoc {
 	for _, r := range spaceRules() {
 		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StageSpace})
 	}
-	for _, r := range retiredRules() {
-		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StageRetired})
+	for _, r := range preservedRules() {
+		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StagePreserved})
 	}
 	return append(all, RuleDoc{
 		ID: ruleRefused, Stage: StageGuard,
@@ -70,7 +70,7 @@ func RulesMarkdown() string {
 		{StageRole, "Role rules", "The first that applies makes the plan, and the others are not asked."},
 		{StageReconcile, "Reconcile rules", "They are asked when the role rule is marked *steady*. Each that applies adds its action."},
 		{StageSpace, "Space for a copy", "Asked by the clone job, with sizes in hand, right before the old data makes way. The first that applies decides."},
-		{StageRetired, "Retired data", "Retired data is what a copy replaced, or what was kept of what a rewind gave up. It is looked through every minute. What is surplus is removed."},
+		{StagePreserved, "Retired data", "Retired data is what a copy replaced, or what was kept of what a rewind gave up. It is looked through every minute. What is surplus is removed."},
 		{StageGuard, "Defects", "Neither of these should ever be seen."},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| # | rule | meaning |\n|---|---|---|\n", s.title, s.text)

@@ -13,11 +13,11 @@ import (
 
 // Reached returns the last time at which so many voters had received a heartbeat response that the remaining ones
 // cannot form a quorum, or zero if there is no such time. heartbeats is keyed by lower-case member name.
-func (s VoterSet) Reached(heard map[string]Instant) Instant {
+func (s VoterSet) Reached(heartbeats map[string]Instant) Instant {
 	var space [8]Instant
 	at := space[:0]
 	for _, v := range s.Voters {
-		if t, ok := heard[strings.ToLower(v.Name)]; ok {
+		if t, ok := heartbeats[strings.ToLower(v.Name)]; ok {
 			at = append(at, t)
 		}
 	}
@@ -32,8 +32,8 @@ func (s VoterSet) Reached(heard map[string]Instant) Instant {
 // ServeUntil returns the time until which the voters allow a leader to report itself as primary. Voters freeze no
 // earlier than the failover timeout after their last heartbeat response; a quarter of the timeout is reserved for clock
 // drift and late heartbeats. A proof of ownership is valid for slightly less than half of the timeout.
-func ServeUntil(own Own, reached Instant, silence time.Duration) Instant {
-	return max(own.Sent+silence*7/16, reached+silence*3/4)
+func ServeUntil(own Own, reached Instant, timeout time.Duration) Instant {
+	return max(own.Sent+timeout*7/16, reached+timeout*3/4)
 }
 
 // ProveAt returns the time at which a leader proves ownership early, unless enough heartbeats arrive first. A voter
@@ -44,13 +44,13 @@ func ServeUntil(own Own, reached Instant, silence time.Duration) Instant {
 // Safety does not depend on it: the health check fails at ServeUntil with or without a proof, and the leader lease has
 // its own deadlines. ProveAt only determines how long a proof may take before a leader with unresponsive voters fails
 // its health check, namely 3/16 of the timeout.
-func ProveAt(reached Instant, silence time.Duration) Instant { return reached + silence*9/16 }
+func ProveAt(reached Instant, timeout time.Duration) Instant { return reached + timeout*9/16 }
 
 // ServeFrom returns the time from which the winner of a quorum failover may report itself as primary. If the key was
 // vacant, the voters did not wait for the failover timeout, so the old leader may have responded just before.
-func ServeFrom(now Instant, silence time.Duration, vacant bool) Instant {
+func ServeFrom(now Instant, timeout time.Duration, vacant bool) Instant {
 	if vacant {
-		return now + silence*7/8
+		return now + timeout*7/8
 	}
-	return now + silence/2
+	return now + timeout/2
 }

@@ -91,30 +91,30 @@ type Gone struct {
 // count as one member, because members that left before this agent started are known only by their slots, from the
 // previous agent process or from the leader. Slots that the leader had already published are not added again, because
 // their retention may have ended.
-func goneAfter(gone []Gone, before, after *Cluster, now Instant) []Gone {
-	back := func(g Gone) bool {
+func departedAfter(departed []Gone, before, after *Cluster, now Instant) []Gone {
+	returned := func(g Gone) bool {
 		return slices.ContainsFunc(after.Members, func(m Member) bool { return SlotName(m.Name) == SlotName(g.Name) })
 	}
-	if slices.ContainsFunc(gone, back) {
-		gone = slices.DeleteFunc(slices.Clone(gone), back) // clone it, because decisions still refer to the old slice
+	if slices.ContainsFunc(departed, returned) {
+		departed = slices.DeleteFunc(slices.Clone(departed), returned) // clone it, because decisions still refer to the old slice
 	}
 	for i := range before.Members {
 		if m := &before.Members[i]; after.member(m.Name) == nil {
-			gone = append(slices.Clip(gone), Gone{*m, now})
+			departed = append(slices.Clip(departed), Gone{*m, now})
 		}
 	}
 	for _, slot := range after.Status.RetainSlots {
-		s := Store{Cluster: *after, Gone: gone}
+		s := Store{Cluster: *after, Gone: departed}
 		if m, _ := s.SlotUser(slot); m == nil && !slices.Contains(before.Status.RetainSlots, slot) {
-			gone = append(slices.Clip(gone), Gone{Member{Name: slot}, now})
+			departed = append(slices.Clip(departed), Gone{Member{Name: slot}, now})
 		}
 	}
-	return gone
+	return departed
 }
 
 // SlotUser returns the member that owns the named slot and the time of its departure, which is zero if it is present. m
 // is nil if the slot belongs to no member.
-func (s *Store) SlotUser(name string) (m *Member, gone Instant) {
+func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 	for i := range s.Cluster.Members {
 		if m = &s.Cluster.Members[i]; SlotName(m.Name) == name {
 			return m, 0
@@ -137,10 +137,10 @@ func (v *View) feeds(m *Member) bool {
 
 // memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
 // every member that may lead, so that a new leader has the WAL that it needs (row H-108).
-func (v *View) memberSlot(m *Member, gone Instant) (w WantedSlot, wanted bool) {
+func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted bool) {
 	w.Name = SlotName(m.Name)
 	switch keep := v.Policy.Slots.KeepFor; {
-	case m.Tags.NoStream || gone != 0 && v.Now-gone >= keep:
+	case m.Tags.NoStream || departed != 0 && v.Now-departed >= keep:
 		return w, false
 	case v.feeds(m):
 		return w, true
@@ -156,8 +156,8 @@ func (v *View) wantedSlot(name string) (w WantedSlot, wanted bool) {
 	if name == SlotName(v.Self.Name) {
 		return w, false
 	}
-	if m, gone := v.Store.SlotUser(name); m != nil {
-		if w, wanted = v.memberSlot(m, gone); wanted {
+	if m, departed := v.Store.SlotUser(name); m != nil {
+		if w, wanted = v.memberSlot(m, departed); wanted {
 			return w, true
 		}
 	}
@@ -186,14 +186,14 @@ func (s *Status) position(slot string) LSN {
 // vacuum indefinitely because its consumer reads elsewhere. Recreation waits until the consumer needs no more than a
 // new slot retains, which is the WAL since the last checkpoint. A logical slot is never recreated, because its consumer
 // would not notice the gap.
-func (v *View) spoiled(s *Slot, w *WantedSlot) bool {
+func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
 	return s.Physical && (s.RestartLSN == 0 || s.WALStatus == "lost" || s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo))
 }
 
 // advanceTarget returns the position to which a slot is advanced when its consumer reads elsewhere (row H-109). The
 // leader's slot stays at the last checkpoint, from which WAL is retained anyway: after a failover the current leader is
 // rewound and needs WAL from there.
-func (v *View) moveTo(w *WantedSlot) LSN {
+func (v *View) advanceTarget(w *WantedSlot) LSN {
 	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
 		return min(w.Reached, v.Local.Redo)
 	}
@@ -211,23 +211,23 @@ type SlotChanges struct {
 func (c *SlotChanges) Nothing() bool { return len(c.Drop)+len(c.Make)+len(c.Advance) == 0 }
 
 func (c SlotChanges) String() string {
-	var words []string
+	var parts []string
 	if len(c.Drop) > 0 {
-		words = append(words, "drop", strings.Join(c.Drop, " "))
+		parts = append(parts, "drop", strings.Join(c.Drop, " "))
 	}
 	for i, w := range c.Advance {
 		if i == 0 {
-			words = append(words, "move")
+			parts = append(parts, "move")
 		}
-		words = append(words, w.Name, "to", w.Reached.String())
+		parts = append(parts, w.Name, "to", w.Reached.String())
 	}
 	for i, w := range c.Make {
 		if i == 0 {
-			words = append(words, "make")
+			parts = append(parts, "make")
 		}
-		words = append(words, w.Name)
+		parts = append(parts, w.Name)
 	}
-	return strings.Join(words, " ")
+	return strings.Join(parts, " ")
 }
 
 // superseded reports whether a logical slot left from this server's time as leader prevents PostgreSQL from
@@ -249,9 +249,9 @@ func (v *View) SlotChanges() (c SlotChanges) {
 		switch {
 		case v.superseded(s) && !v.ignored(s) && !v.Policy.Pause:
 			c.Drop = append(c.Drop, s.Name)
-		case s.inUse() || v.ignored(s) || wanted && v.taken(s, &w):
-		case wanted && w.fits(s) && !v.spoiled(s, &w):
-			if w.Reached = v.moveTo(&w); w.Reached > s.Position() {
+		case s.inUse() || v.ignored(s) || wanted && v.conflicts(s, &w):
+		case wanted && w.fits(s) && !v.mustRecreate(s, &w):
+			if w.Reached = v.advanceTarget(&w); w.Reached > s.Position() {
 				c.Advance = append(c.Advance, w)
 			}
 		case v.Policy.Pause: // no slot is dropped while paused (row H-174)
@@ -266,20 +266,20 @@ func (v *View) SlotChanges() (c SlotChanges) {
 		}
 	}
 	for i := range v.Store.Cluster.Members {
-		c.lacks(v, SlotName(v.Store.Cluster.Members[i].Name))
+		c.addMissing(v, SlotName(v.Store.Cluster.Members[i].Name))
 	}
 	for i := range v.Store.Gone {
-		c.lacks(v, SlotName(v.Store.Gone[i].Name))
+		c.addMissing(v, SlotName(v.Store.Gone[i].Name))
 	}
 	for i := range v.Policy.Slots.Permanent {
-		c.lacks(v, v.Policy.Slots.Permanent[i].Name)
+		c.addMissing(v, v.Policy.Slots.Permanent[i].Name)
 	}
 	slices.SortFunc(c.Make, func(a, b WantedSlot) int { return strings.Compare(a.Name, b.Name) })
 	return c
 }
 
 // addMissing schedules the creation of the named slot if it is wanted and absent.
-func (c *SlotChanges) lacks(v *View, name string) {
+func (c *SlotChanges) addMissing(v *View, name string) {
 	if v.hasSlot(name) {
 		return
 	}
@@ -309,7 +309,7 @@ func (v *View) ignored(s *Slot) bool {
 }
 
 // conflicts reports whether an unmanaged slot of another kind has the name of a configured slot.
-func (v *View) taken(s *Slot, w *WantedSlot) bool {
+func (v *View) conflicts(s *Slot, w *WantedSlot) bool {
 	return w.Permanent && !w.fits(s) && !slices.Contains(v.Local.SlotsMade, s.Name)
 }
 
@@ -331,7 +331,7 @@ func (v *View) SlotsFound() (names []string) {
 func (v *View) SlotsTaken() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
-		if w, wanted := v.wantedSlot(s.Name); wanted && v.taken(s, &w) && !v.ignored(s) {
+		if w, wanted := v.wantedSlot(s.Name); wanted && v.conflicts(s, &w) && !v.ignored(s) {
 			names = append(names, s.Name)
 		}
 	}
@@ -340,13 +340,13 @@ func (v *View) SlotsTaken() (names []string) {
 
 // managesSlots reports whether this member manages slots on its server, which must be the leader's or a standby that
 // follows a leader.
-func (v *View) tendsSlots() bool {
+func (v *View) managesSlots() bool {
 	return v.Policy.UseSlots && v.Local.SlotsKnown && (v.leadsReady() || v.otherLeads() && v.standby())
 }
 
 // slotsNeedChange reports whether any slot must be changed. Slots that only need advancing wait for the next loop_wait.
-func slotsAmiss(v *View) bool {
-	if !v.tendsSlots() {
+func slotsNeedChange(v *View) bool {
+	if !v.managesSlots() {
 		return false
 	}
 	c := v.SlotChanges()
@@ -356,7 +356,7 @@ func slotsAmiss(v *View) bool {
 // logicalMissing returns the logical slots that a primary must create. A slot that the previous primary had is not
 // recreated, because its consumer would not notice the gap.
 func logicalMissing(v *View) (out []WantedSlot) {
-	if !v.leadsRunning() || !v.tendsSlots() {
+	if !v.leadsRunning() || !v.managesSlots() {
 		return nil
 	}
 	for _, w := range v.Policy.Slots.Permanent {
@@ -381,5 +381,5 @@ func slotsDue(v *View) bool {
 		}
 	}
 	since := v.Local.SlotsLackSince
-	return since != 0 && !v.Policy.Pause && v.Now-since >= turn && v.notYet(JobRestart) == 0
+	return since != 0 && !v.Policy.Pause && v.Now-since >= turn && v.retryIn(JobRestart) == 0
 }

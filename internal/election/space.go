@@ -40,12 +40,12 @@ type Space struct {
 }
 
 // DataDisposition is the treatment of the old data.
-type DataFate uint8
+type DataDisposition uint8
 
 // Dispositions. The zero value changes nothing.
 const (
-	DataStays DataFate = iota
-	DataIsRetired
+	DataStays DataDisposition = iota
+	DataPreserved
 	DataRemoved
 )
 
@@ -53,7 +53,7 @@ const (
 type SpacePlan struct {
 	Rule   RuleID
 	Reason string
-	Fate   DataFate
+	Fate   DataDisposition
 	// Prune also removes surplus preserved data before the clone starts.
 	DropOld bool
 }
@@ -78,25 +78,25 @@ func spaceRules() []spaceRule {
 		{
 			id:   "space.preserve",
 			doc:  "The old data is moved aside: the fresh copy fits beside it.",
-			when: func(r *Space) bool { return r.Stuck == "" && r.fits(nothing) },
+			when: func(r *Space) bool { return r.Stuck == "" && r.fits(freeNothing) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "there is space for the copy beside the old data", Fate: DataIsRetired}
+				return SpacePlan{Reason: "there is space for the copy beside the old data", Fate: DataPreserved}
 			},
 		},
 		{
 			id:   "space.prune",
 			doc:  "The old data is moved aside, and what is surplus of earlier retired data is removed: then the fresh copy fits.",
-			when: func(r *Space) bool { return r.Stuck == "" && r.fits(earlier) },
+			when: func(r *Space) bool { return r.Stuck == "" && r.fits(freeSurplus) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "earlier retired data makes space for the copy", Fate: DataIsRetired, DropOld: true}
+				return SpacePlan{Reason: "earlier retired data makes space for the copy", Fate: DataPreserved, DropOld: true}
 			},
 		},
 		{
 			id:   "space.too_small",
 			doc:  "Nothing is touched: the fresh copy would not even fit in the place of the old data.",
-			when: func(r *Space) bool { return !r.fits(inPlace) },
+			when: func(r *Space) bool { return !r.fits(freeInPlace) },
 			then: func(r *Space) SpacePlan {
-				return SpacePlan{Reason: "a fresh copy does not fit, not even in the place of the old data: " + r.lacking(inPlace) + ": enlarge the volume or free space on it"}
+				return SpacePlan{Reason: "a fresh copy does not fit, not even in the place of the old data: " + r.shortfall(freeInPlace) + ": enlarge the volume or free space on it"}
 			},
 		},
 		{
@@ -127,7 +127,7 @@ func spaceRules() []spaceRule {
 					has = "holds"
 				}
 				return SpacePlan{Reason: fmt.Sprintf("%s %s transactions that the leader does not have, and there is no room for a fresh copy beside it: %s: make room, or give this data up with `pghactl reinit %s`",
-					r.DataDir, has, r.obstacle(), r.Member)}
+					r.DataDir, has, r.preserveRefusal(), r.Member)}
 			},
 		},
 	}
@@ -178,10 +178,10 @@ func (r *Space) Consent(v View, onDiverged, onRewindFailure bool) {
 	}
 }
 
-func nothing(Volume) int64   { return 0 }
-func earlier(v Volume) int64 { return v.Old + v.Superseded }
-func own(v Volume) int64     { return v.Own }
-func inPlace(v Volume) int64 { return v.Old + v.Own }
+func freeNothing(Volume) int64   { return 0 }
+func freeSurplus(v Volume) int64 { return v.Old + v.Superseded }
+func freeCurrent(v Volume) int64 { return v.Own }
+func freeInPlace(v Volume) int64 { return v.Old + v.Own }
 
 // fits reports whether the clone fits on every volume once the space returned by more has been freed.
 func (r *Space) fits(more func(Volume) int64) bool {
@@ -190,21 +190,21 @@ func (r *Space) fits(more func(Volume) int64) bool {
 
 func (r *Space) remove(why string) SpacePlan {
 	return SpacePlan{
-		Reason: "no room for a fresh copy beside the old data (" + r.obstacle() + "), and " + why,
-		Fate:   DataRemoved, DropOld: !r.fits(own),
+		Reason: "no room for a fresh copy beside the old data (" + r.preserveRefusal() + "), and " + why,
+		Fate:   DataRemoved, DropOld: !r.fits(freeCurrent),
 	}
 }
 
 // preserveRefusal returns the reason why the old data cannot be kept next to the clone.
-func (r *Space) obstacle() string {
-	if r.fits(earlier) {
+func (r *Space) preserveRefusal() string {
+	if r.fits(freeSurplus) {
 		return r.Stuck
 	}
-	return r.lacking(earlier)
+	return r.shortfall(freeSurplus)
 }
 
 // shortfall describes the first volume on which the clone does not fit.
-func (r *Space) lacking(more func(Volume) int64) string {
+func (r *Space) shortfall(more func(Volume) int64) string {
 	for _, v := range r.Volumes {
 		if free := v.Free + more(v); v.Need > free {
 			return fmt.Sprintf("it needs %s on %s, which has %s for it", megabytes(v.Need), v.Path, megabytes(free))

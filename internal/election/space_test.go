@@ -9,7 +9,7 @@ type spaceRow struct {
 	name  string
 	space Space
 	rule  RuleID
-	fate  DataFate
+	fate  DataDisposition
 	drop  bool
 	says  string
 }
@@ -26,12 +26,12 @@ func spaceRows() []spaceRow {
 	mount := "it is a mount point"
 	return []spaceRow{
 		{name: "a copy that was left half done", space: Space{Volumes: volume(1, 63, 60, 0, 0), Unfinished: true}, rule: "space.unfinished", fate: DataRemoved},
-		{name: "a volume less than half full", space: Space{Volumes: volume(70, 32, 30, 0, 0)}, rule: "space.preserve", fate: DataIsRetired},
-		{name: "sizes that nobody knows", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "space.preserve", fate: DataIsRetired},
-		{name: "an earlier copy in the way", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataIsRetired, drop: true},
+		{name: "a volume less than half full", space: Space{Volumes: volume(70, 32, 30, 0, 0)}, rule: "space.preserve", fate: DataPreserved},
+		{name: "sizes that nobody knows", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "space.preserve", fate: DataPreserved},
+		{name: "an earlier copy in the way", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataPreserved, drop: true},
 		{
 			name: "a copy that this data supersedes", space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
-			rule: "space.prune", fate: DataIsRetired, drop: true,
+			rule: "space.prune", fate: DataPreserved, drop: true,
 		},
 		{
 			name: "a source that has outgrown the volume", space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},

@@ -26,7 +26,7 @@ type Store struct {
 	StatusAt  Instant
 	SyncWrite SyncWrite
 	// LastLeader is the last observed leader, and PreviousLeader the one before it.
-	LastLeader, LedBefore string
+	LastLeader, PreviousLeader string
 	// LastMembers lists the members at the last time that a leader was observed.
 	LastMembers []Member
 	Gone        []Gone
@@ -56,16 +56,16 @@ func (v *View) Fresh() bool {
 // ApplySnapshot replaces the current snapshot with a newer one. vanished lists the leader keys deleted since the
 // previous snapshot; an entry without a revision means that the store no longer has the key's final value. The result
 // is true if the store was rolled back.
-func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
+func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (rollback bool) {
 	before := &s.Cluster
-	back = wentBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision)
-	if back = back || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; back { // a restore may bump etcd's revision
+	rollback = rolledBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision)
+	if rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; rollback { // a restore may bump etcd's revision
 		if before.LeaderEpoch.Epoch >= s.Back.LeaderEpoch.Epoch {
 			s.Back.LeaderEpoch, s.Back.Sync = before.LeaderEpoch, before.Sync
 		}
 		s.Back.At, s.Back.Revision = now, c.Revision
 	}
-	s.Vacancy = vacancyAfter(s.Vacancy, before, c, back, vanished, now)
+	s.Vacancy = vacancyAfter(s.Vacancy, before, c, rollback, vanished, now)
 	if before.Failover.ModRevision != c.Failover.ModRevision {
 		s.FailoverAt = now
 	}
@@ -75,16 +75,16 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (back bool) {
 	if c.Leader.Present {
 		s.LastMembers = c.Members
 		if s.LastLeader != c.Leader.Name {
-			s.LastLeader, s.LedBefore = c.Leader.Name, s.LastLeader
+			s.LastLeader, s.PreviousLeader = c.Leader.Name, s.LastLeader
 		}
 	}
-	s.Gone = goneAfter(s.Gone, before, c, now)
+	s.Gone = departedAfter(s.Gone, before, c, now)
 	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
 	if s.patroniLedSinceSync() {
 		// Patroni rewrites the sync key only when its set changes. It maintains its own fields but not ours.
 		s.Cluster.Sync.QuorumConfig = nil
 	}
-	return back
+	return rollback
 }
 
 // patroniLedSinceSync reports whether Patroni wrote the last leader key after the sync key was written. A leader key
@@ -131,13 +131,13 @@ type Vacancy struct {
 }
 
 // vacancyAfter updates the vacancy from one snapshot to the next.
-func vacancyAfter(v Vacancy, before, after *Cluster, back bool, vanished []Leader, now Instant) Vacancy {
+func vacancyAfter(v Vacancy, before, after *Cluster, rollback bool, vanished []Leader, now Instant) Vacancy {
 	if after.Leader.Present {
 		return Vacancy{}
 	}
 	gone := Vacancy{Since: now}
 	switch {
-	case back || before.ClusterID != 0 && before.ClusterID != after.ClusterID:
+	case rollback || before.ClusterID != 0 && before.ClusterID != after.ClusterID:
 		// The store was replaced or rolled back, so its information about old leases is meaningless.
 		gone.Replaced = true
 		return gone

@@ -114,8 +114,8 @@ func TestTheLastLeaderIsRemembered(t *testing.T) {
 	for i, name := range []string{"a", "b", "b", ""} {
 		s.Take(&Cluster{Revision: int64(i), Leader: Leader{Present: name != "", Name: name}, Members: make([]Member, len(name))}, nil, 1)
 	}
-	if s.LastLeader != "b" || s.LedBefore != "a" || len(s.LastMembers) != 1 {
-		t.Errorf("got %s after %s, over %d", s.LastLeader, s.LedBefore, len(s.LastMembers))
+	if s.LastLeader != "b" || s.PreviousLeader != "a" || len(s.LastMembers) != 1 {
+		t.Errorf("got %s after %s, over %d", s.LastLeader, s.PreviousLeader, len(s.LastMembers))
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 // This file decides whether a switchover is possible and selects its candidate.
 
 // switchoverTimeout is how long a candidate has to offer its lease before the request is canceled.
-const switchoverTime = 10 * time.Second
+const switchoverTimeout = 10 * time.Second
 
 // switchoverStale returns how late a scheduled switchover may still start (row H-194).
 func switchoverStale(v *View) time.Duration {
@@ -16,7 +16,7 @@ func switchoverStale(v *View) time.Duration {
 }
 
 // switchoverRequested reports whether this member leads with a running server and has a pending switchover request.
-func (v *View) switchoverAsked() bool {
+func (v *View) switchoverRequested() bool {
 	return !v.Store.Cluster.Failover.IsZero() && v.leadsReady() && !v.requestDone()
 }
 
@@ -53,11 +53,11 @@ func mustOffer(v *View) bool {
 }
 
 // mayConnectSoon reports whether the named member is not streaming from this leader now but may be soon.
-func onItsWay(v *View, name string) bool {
-	if _, streams := walsender(v, name); streams || name == "" || misplaced(v) != "" {
+func mayConnectSoon(v *View, name string) bool {
+	if _, streams := walsender(v, name); streams || name == "" || invalidRequest(v) != "" {
 		return false
 	}
-	return memberRefusal(v, name) == "" && v.streamsStill(name)
+	return memberRefusal(v, name) == "" && v.streamedRecently(name)
 }
 
 // requestDone reports whether the failover request is fulfilled: this member became the leader after it was written,
@@ -94,7 +94,7 @@ func usableOffer(v *View, name string) (Offer, bool) {
 }
 
 // invalidRequest returns the reason why the request does not apply to this leader at this time, or "".
-func misplaced(v *View) string {
+func invalidRequest(v *View) string {
 	f := v.Store.Cluster.Failover
 	switch {
 	case f.Leader != "" && f.Leader != v.Self.Name:
@@ -112,8 +112,8 @@ func misplaced(v *View) string {
 }
 
 // switchoverRefusal returns the reason why the requested switchover is impossible, or "".
-func refusal(v *View) string {
-	if why := misplaced(v); why != "" {
+func switchoverRefusal(v *View) string {
+	if why := invalidRequest(v); why != "" {
 		return why
 	}
 	f := v.Store.Cluster.Failover
@@ -131,14 +131,14 @@ func refusal(v *View) string {
 		return why
 	}
 	_, offered := usableOffer(v, f.Candidate)
-	if m, _ := v.Store.Cluster.Member(f.Candidate); m.IsPgha() && !offered && v.askedFor() > switchoverTime {
-		return fmt.Sprintf("%s has not offered to take over within %s", f.Candidate, switchoverTime)
+	if m, _ := v.Store.Cluster.Member(f.Candidate); m.IsPgha() && !offered && v.pendingFor() > switchoverTimeout {
+		return fmt.Sprintf("%s has not offered to take over within %s", f.Candidate, switchoverTimeout)
 	}
 	return ""
 }
 
 // pendingFor returns how long the current request has been due, or zero if unknown.
-func (v *View) askedFor() time.Duration {
+func (v *View) pendingFor() time.Duration {
 	if v.Store.FailoverAt == 0 {
 		return 0
 	}
@@ -172,7 +172,7 @@ func candidateRefusal(v *View, name string) string {
 	if why := memberRefusal(v, name); why != "" {
 		return why
 	}
-	if s := v.Store.Cluster.Sync; v.Store.Cluster.Failover.IsSwitchover() && namesSomebody(s) && !inSyncSet(s, name) {
+	if s := v.Store.Cluster.Sync; v.Store.Cluster.Failover.IsSwitchover() && listsStandbys(s) && !inSyncSet(s, name) {
 		return fmt.Sprintf("the cluster is synchronous, and %s is not in its set", name)
 	}
 	w, ok := walsender(v, name)
@@ -191,7 +191,7 @@ func candidateRefusal(v *View, name string) string {
 
 // listsStandbys reports whether the sync key names any member other than the leader. While it names none because the
 // set is being established, a handover is still safe: the candidate waits for all of the leader's WAL.
-func namesSomebody(s SyncState) bool {
+func listsStandbys(s SyncState) bool {
 	return s.Active() && (len(s.Standbys) > 0 || s.QuorumConfig != nil && len(s.QuorumConfig.Sets) > 0)
 }
 
@@ -232,5 +232,5 @@ func bestStandby(v *View) string {
 // SyncExcludes reports whether the sync key rules out a switchover to candidate, so that a client can be informed
 // before the request is written. The rule switchover.refused applies the same check.
 func SyncBars(s SyncState, candidate string) bool {
-	return namesSomebody(s) && !inSyncSet(s, candidate)
+	return listsStandbys(s) && !inSyncSet(s, candidate)
 }

@@ -21,12 +21,12 @@ func (v *View) syncGrace(name string) Instant {
 }
 
 // streamedRecently reports whether a standby is streaming or was within its grace period.
-func (v *View) streamsStill(name string) bool {
+func (v *View) streamedRecently(name string) bool {
 	if _, ok := walsender(v, name); ok {
 		return true
 	}
 	seen := slices.ContainsFunc(v.Local.Streamed, func(s Streamed) bool { return s.Name == name })
-	if !seen && voterCame(v) {
+	if !seen && voterConnected(v) {
 		return false // another voter has connected, and this one has not
 	}
 	// No standby can have streamed from this server before it became the primary.
@@ -42,13 +42,13 @@ func (v *View) streamsStill(name string) bool {
 // voterConnected reports whether a standby that commits can wait for is streaming. Until then a new leader gives its
 // voters time to connect. A standby that is still catching up, a backup or an archiving WAL receiver is no reason to
 // drop the voters, which would leave this leader as the only eligible member.
-func voterCame(v *View) bool {
+func voterConnected(v *View) bool {
 	return slices.ContainsFunc(v.Local.Walsenders, func(w Walsender) bool {
 		if w.State != "streaming" {
 			return false
 		}
-		m, there := v.Store.Cluster.Member(w.Name)
-		if !there { // its agent may be down
+		m, present := v.Store.Cluster.Member(w.Name)
+		if !present { // its agent may be down
 			return slices.Contains(v.Local.Sync.Setting.Names, w.Name)
 		}
 		_, ok := syncCandidateOf(v, &m)
@@ -100,14 +100,14 @@ func syncCandidates(v *View) []syncCandidate {
 	})
 	slices.SortFunc(all, func(a, b syncCandidate) int {
 		return cmp.Or(
-			yesFirst(a.failover, b.failover), cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority),
-			yesFirst(a.current, b.current), cmp.Compare(b.lsn, a.lsn), strings.Compare(a.voter.Name, b.voter.Name),
+			trueFirst(a.failover, b.failover), cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority),
+			trueFirst(a.current, b.current), cmp.Compare(b.lsn, a.lsn), strings.Compare(a.voter.Name, b.voter.Name),
 		)
 	})
 	return all
 }
 
-func yesFirst(a, b bool) int {
+func trueFirst(a, b bool) int {
 	switch {
 	case a == b:
 		return 0
@@ -134,7 +134,7 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 	if streams {
 		return cand, m.State == StateRunning || cand.current
 	}
-	return cand, cand.current && v.streamsStill(m.Name)
+	return cand, cand.current && v.streamedRecently(m.Name)
 }
 
 // wantedSet returns the set that the configuration and the available standbys call for. It has no voters if no standby
@@ -171,10 +171,10 @@ func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
 		if v.Policy.Sync.Mode == SyncOn && len(chosen) >= nodes {
 			break
 		}
-		if _, there := v.Store.Cluster.Member(voter.Name); there || voter.Name == v.Self.Name || slices.Contains(v.Local.Strangers, voter.Name) {
+		if _, present := v.Store.Cluster.Member(voter.Name); present || voter.Name == v.Self.Name || slices.Contains(v.Local.Strangers, voter.Name) {
 			continue
 		}
-		if slices.Contains(v.Local.Sync.Setting.Names, voter.Name) && v.streamsStill(voter.Name) {
+		if slices.Contains(v.Local.Sync.Setting.Names, voter.Name) && v.streamedRecently(voter.Name) {
 			chosen = append(chosen, voter)
 		}
 	}
@@ -215,7 +215,7 @@ func flushed(v *View, set VoterSet) bool {
 type syncMove uint8
 
 const (
-	syncRest syncMove = iota
+	syncIdle syncMove = iota
 	syncActivate
 	syncAnnounce
 	syncApply
@@ -249,7 +249,7 @@ func (s syncStep) action() Action {
 }
 
 func nextSyncStep(v *View) syncStep {
-	if v.followsRemote() && v.remoteWentOn() && v.Policy.Sync.Mode == SyncOff && v.Store.Cluster.Sync.ModRevision != 0 {
+	if v.followsRemote() && v.remoteAdvanced() && v.Policy.Sync.Mode == SyncOff && v.Store.Cluster.Sync.ModRevision != 0 {
 		return syncStep{move: syncTurnOff}
 	}
 	if !v.leadsRunning() {
@@ -260,7 +260,7 @@ func nextSyncStep(v *View) syncStep {
 	// are the same, which rewriting the stored value ensures. Even if nothing is to change, a deletion of the key may
 	// be in flight from before the mode was enabled again.
 	settles := step.move == syncApply && !v.Local.Sync.Setting.Equal(step.setting) || step.move == syncRelax ||
-		step.move == syncRest && v.Policy.Sync.Mode != SyncOff
+		step.move == syncIdle && v.Policy.Sync.Mode != SyncOff
 	if settles && v.syncUnsettled() && v.Store.Cluster.Sync.ModRevision != 0 {
 		state := v.Store.Cluster.Sync
 		if state.Leader != v.Self.Name || state.QuorumConfig != nil && state.QuorumConfig.LeaderData != v.Local.DataID {
@@ -294,7 +294,7 @@ func wantedSyncStep(v *View) syncStep {
 	case len(want.Voters) == 0 && !mine:
 		return syncStep{move: syncActivate, state: syncPublished(v, nil)}
 	case len(want.Voters) == 0:
-		return syncWithNobody(v, sets)
+		return syncWithoutStandbys(v, sets)
 	case hasPatroni(want):
 		return syncWithPatroni(v, want, sets, mine)
 	case !mine:
@@ -317,9 +317,9 @@ func settled(v *View, s SyncSetting) bool {
 
 // sameDataIDs reports whether the barrier was read with the voters' current data IDs. A member that was cloned again
 // has the same name but lacks the commits that its previous data acknowledged after an older barrier.
-func sameCopies(v *View, set VoterSet) bool {
-	copies := v.Local.Sync.Copies
-	return copies == nil || !slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(copies, o) })
+func sameDataIDs(v *View, set VoterSet) bool {
+	ids := v.Local.Sync.Copies
+	return ids == nil || !slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(ids, o) })
 }
 
 // VotersOfSetting returns the standbys of a setting with their current data IDs, for LocalSync.DataIDs. For a member
@@ -328,9 +328,9 @@ func sameCopies(v *View, set VoterSet) bool {
 func CopiesNamed(s SyncSetting, c Cluster) []Voter {
 	out := make([]Voter, 0, len(s.Names))
 	for _, name := range s.Names {
-		m, there := c.Member(name)
+		m, present := c.Member(name)
 		voter := Voter{Name: name, Data: m.DataID}
-		if !there && c.Sync.QuorumConfig != nil {
+		if !present && c.Sync.QuorumConfig != nil {
 			for _, set := range slices.Backward(c.Sync.QuorumConfig.Sets) {
 				if known, in := set.Voter(name); in {
 					voter = known
@@ -346,15 +346,15 @@ func CopiesNamed(s SyncSetting, c Cluster) []Voter {
 // syncWith returns the next step toward a set of pgha members.
 func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 	setting := settingOf(want, v.Policy.Sync.Mode == SyncQuorum)
-	alone := len(sets) == 1 && sets[0].Equal(want)
+	onlySet := len(sets) == 1 && sets[0].Equal(want)
 	switch {
 	case len(sets) > 0 && !slices.ContainsFunc(sets, want.Equal):
 		return syncStep{move: syncAnnounce, state: syncPublished(v, append(needed(v, sets), want))}
-	case !settled(v, setting) || !sameCopies(v, want):
+	case !settled(v, setting) || !sameDataIDs(v, want):
 		return syncStep{move: syncApply, setting: setting}
-	case alone && slices.Equal(v.Store.Cluster.Sync.Standbys, want.Names()) && v.Store.Cluster.Sync.Quorum == want.Quorum-1:
+	case onlySet && slices.Equal(v.Store.Cluster.Sync.Standbys, want.Names()) && v.Store.Cluster.Sync.Quorum == want.Quorum-1:
 		return syncStep{}
-	case alone || flushed(v, want):
+	case onlySet || flushed(v, want):
 		return syncStep{move: syncConfirm, state: syncPublished(v, []VoterSet{want})}
 	}
 	return syncStep{}
@@ -364,7 +364,7 @@ func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 // voters have all earlier acknowledged commits, and otherwise all sets.
 func needed(v *View, sets []VoterSet) []VoterSet {
 	for _, s := range sets {
-		if s.Wait > 0 && settled(v, settingOf(s, v.Local.Sync.Setting.Any)) && sameCopies(v, s) && flushed(v, s) {
+		if s.Wait > 0 && settled(v, settingOf(s, v.Local.Sync.Setting.Any)) && sameDataIDs(v, s) && flushed(v, s) {
 			return []VoterSet{s}
 		}
 	}
@@ -376,11 +376,11 @@ func needed(v *View, sets []VoterSet) []VoterSet {
 func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncStep {
 	setting := settingOf(want, v.Policy.Sync.Mode == SyncQuorum)
 	goal, have := syncPublished(v, []VoterSet{want}), v.Store.Cluster.Sync
-	there := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys) && have.QuorumConfig == nil
+	present := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys) && have.QuorumConfig == nil
 	switch {
-	case there && settled(v, setting):
+	case present && settled(v, setting):
 		return syncStep{}
-	case there && v.Local.Sync.Setting.Equal(setting), mine && len(sets) == 0 && !(settled(v, setting) && sameCopies(v, want)):
+	case present && v.Local.Sync.Setting.Equal(setting), mine && len(sets) == 0 && !(settled(v, setting) && sameDataIDs(v, want)):
 		return syncStep{move: syncApply, setting: setting}
 	case mine && len(sets) == 0 && flushed(v, want):
 		return syncStep{move: syncConfirm, state: goal}
@@ -391,7 +391,7 @@ func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncSte
 }
 
 // syncWithoutStandbys returns the next step for a leader that has no eligible standby.
-func syncWithNobody(v *View, sets []VoterSet) syncStep {
+func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 	now := v.Local.Sync
 	if v.Policy.Sync.Strict {
 		// Commits must block. Keep the setting unless it waits for no standby.

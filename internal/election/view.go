@@ -183,9 +183,9 @@ func (v *View) command(kind CommandKind) (Command, bool) {
 }
 
 // restartRequested reports whether an operator requested a restart and the server is running or unresponsive.
-func (v *View) restartAsked() bool {
-	_, asked := v.command(CommandRestart)
-	return asked && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent)
+func (v *View) restartRequested() bool {
+	_, requested := v.command(CommandRestart)
+	return requested && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent)
 }
 
 func restartForOperator(v *View) Plan {

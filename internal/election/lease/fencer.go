@@ -93,7 +93,7 @@ func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
 }
 
 // minFencerTimeout is the lower bound of FencerTimeout.
-const patience = 300 * time.Millisecond
+const minFencerTimeout = 300 * time.Millisecond
 
 // FencerTimeout returns how long a renewal waits for the fencer.
-func Patience(own election.Own) time.Duration { return max(own.TTL/6, patience) }
+func Patience(own election.Own) time.Duration { return max(own.TTL/6, minFencerTimeout) }

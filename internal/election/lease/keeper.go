@@ -144,12 +144,12 @@ func (k *Keeper) Moved(was, revision int64, l Lease) {
 // be in flight, and the caller must rewrite the key under the same lease, which changes the revision that the request
 // compares.
 func Fate(own election.Own, c *election.Cluster, name string) (revision int64, known bool) {
-	namesake, taken := c.Member(name)
+	other, taken := c.Member(name)
 	l := c.Leader
 	switch {
 	case !l.Present || l.Lease != own.Lease:
 		return 0, true
-	case l.Name != name && taken && namesake.Lease != own.Lease:
+	case l.Name != name && taken && other.Lease != own.Lease:
 		return 0, true // this member was renamed to another member's name; two members with one name must not lead
 	default:
 		return l.ModRevision, l.ModRevision != own.Revision && l.Name == name // an earlier attempt succeeded

@@ -236,7 +236,7 @@ func TestWhatBecameOfAKeyThatWasToBeGivenAway(t *testing.T) {
 	key := func(name string, id election.LeaseID, revision int64) election.Leader {
 		return election.Leader{Present: true, Name: name, Lease: id, ModRevision: revision}
 	}
-	namesake := []election.Member{{Name: "a", Lease: 8}}
+	other := []election.Member{{Name: "a", Lease: 8}}
 	for _, c := range []struct {
 		name     string
 		leader   election.Leader
@@ -249,7 +249,7 @@ func TestWhatBecameOfAKeyThatWasToBeGivenAway(t *testing.T) {
 		{"as it was: the request may still arrive", key("a", 7, 50), nil, 50, false},
 		{"written anew by an earlier try", key("a", 7, 60), nil, 60, true},
 		{"under the name of before", key("old", 7, 50), nil, 50, false},
-		{"under the name of before, and another member has the new one", key("old", 7, 50), namesake, 0, true},
+		{"under the name of before, and another member has the new one", key("old", 7, 50), other, 0, true},
 	} {
 		revision, known := lease.Fate(own, &election.Cluster{Leader: c.leader, Members: c.members}, "a")
 		if revision != c.revision || known != c.known {
@@ -400,9 +400,9 @@ func TestUntilWhenAMemberIsShownAsThePrimary(t *testing.T) {
 			t.Errorf("%s: shown until %s", name, k.ServeUntil(s))
 		}
 	}
-	heard := green
-	heard.Voters, heard.Heard, heard.Silence = true, began, time.Second
-	if until := k.ServeUntil(heard); until <= began || until >= began+time.Second {
+	heartbeatAt := green
+	heartbeatAt.Voters, heartbeatAt.Heard, heartbeatAt.Silence = true, began, time.Second
+	if until := k.ServeUntil(heartbeatAt); until <= began || until >= began+time.Second {
 		t.Errorf("with voters that have just heard it: shown until %s", until)
 	}
 }

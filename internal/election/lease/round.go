@@ -78,7 +78,7 @@ func (k *Keeper) Next(e Env) Round {
 		r.Do = DropClaim
 	case over && !e.Paused:
 		r.Do = Wait
-	case k.bearsForeign(e):
+	case k.holdsForeignKey(e):
 		r.Do = GiveUp
 		k.Lease = Lease{}
 	case k.Claim:
@@ -94,7 +94,7 @@ func (k *Keeper) Next(e Env) Round {
 // holdsForeignKey reports whether a leader key that this agent has not won has been attached to the lease for too long.
 // While such a lease is renewed, there is no leader and none can be elected. A key that was just won or handed over is
 // adopted almost immediately; one that is not adopted within half the TTL never will be.
-func (k *Keeper) bearsForeign(e Env) bool {
+func (k *Keeper) holdsForeignKey(e Env) bool {
 	switch {
 	case k.Own.Held() || !e.Bears:
 		k.foreign = 0

@@ -42,8 +42,8 @@ func (k Keeper) ServeUntil(s Serving) election.Instant {
 // ProofDue returns when to prove ownership after the round that started at started, unless enough heartbeats arrive
 // first. A primary that reaches the store but not its standbys proves ownership at the heartbeat rate, because it then
 // passes its health check only shortly after a proof.
-func ProofDue(heard, begun election.Instant, silence time.Duration) election.Instant {
-	return max(election.ProveAt(heard, silence), begun+silence/4)
+func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) election.Instant {
+	return max(election.ProveAt(heartbeatAt, timeout), started+timeout/4)
 }
 
 // Superseded reports whether a snapshot shows a leader key other than this member's, or a later epoch of another member

@@ -152,7 +152,7 @@ func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
 // acquired is the sync key with which the rules let a member take over.
 func acquired(v *View, votes []Vote) *SyncState {
 	if v.Store.Cluster.Sync.QuorumConfig == nil {
-		return ownSync(v)
+		return leaderOnlySync(v)
 	}
 	return inheritedSync(v, votes)
 }

@@ -12,17 +12,17 @@ const startAttempts = 3
 
 // candidateTimeout is how long an unresponsive or ineligible candidate is probed again. Its status may predate the
 // request.
-const candidatePatience = 3 * time.Second
+const candidateTimeout = 3 * time.Second
 
 // stopAndRelease stops a standby that holds the leader key but will not lead. The server was never writable, so an
 // immediate shutdown loses nothing. A clean shutdown can take a minute, especially if replay is stalled, and the
 // cluster would have no primary for that time.
-func makeWay() StopServer { return StopServer{ReleaseAfter: true} }
+func stopAndRelease() StopServer { return StopServer{ReleaseAfter: true} }
 
 // promote promotes the standby, or releases the key if promotion has failed.
 func promote(v *View) Plan {
 	if r := v.Result(JobPromote); r.Err != "" && r.For == v.Own.Revision && (r.Failures >= startAttempts || r.Class == ClassRefused) {
-		return trouble("promotion failed: "+r.Err, "", makeWay())
+		return problem("promotion failed: "+r.Err, "", stopAndRelease())
 	}
 	return do("this member holds the leader key", Promote{Sync: v.syncForPromotion()})
 }
@@ -70,14 +70,14 @@ func reservationUsed(v *View) bool {
 // would create a new timeline on its own or acknowledge commits that a failover could miss.
 func mustStartAsStandby(v *View) bool { return v.down() && (v.Local.Signal || settingTooWeak(v)) }
 
-func startHopeless(v *View) bool {
+func startExhausted(v *View) bool {
 	r := v.Result(JobStart)
 	return r.Err != "" && r.Class != ClassCanceled && r.Failures >= startAttempts
 }
 
 func startsTooLong(v *View) bool {
-	most := v.Policy.PrimaryStartTimeout
-	return v.Local.Server == ServerStarting && most > 0 && v.Now-v.Local.Since > most
+	limit := v.Policy.PrimaryStartTimeout
+	return v.Local.Server == ServerStarting && limit > 0 && v.Now-v.Local.Since > limit
 }
 
 // anotherCouldLead reports whether another member appears eligible according to its published state. settled is true if
@@ -102,18 +102,18 @@ func (v *View) unready() bool {
 // failoverDue reports whether a due request calls for replacing this leader, whose server is not ready, without further
 // waiting. A switchover must not lose data, so it waits for the server unless the voters of a synchronous cluster can
 // guarantee that.
-func (v *View) askedToGo() bool {
+func (v *View) failoverDue() bool {
 	f := v.Store.Cluster.Failover
 	if !v.unready() || f.IsZero() || v.requestDone() || v.untilScheduled() > 0 {
 		return false
 	}
-	return !f.IsSwitchover() || votersDecide(v) || v.Local.Server == ServerSilent && v.askedFor() > switchoverTime
+	return !f.IsSwitchover() || votersDecide(v) || v.Local.Server == ServerSilent && v.pendingFor() > switchoverTimeout
 }
 
 // operatorOverride reports whether an operator's request applies even though the server is not ready.
-func (v *View) ordered() bool {
+func (v *View) operatorOverride() bool {
 	_, restart := v.command(CommandRestart)
-	return v.askedToGo() || restart && v.Local.Server == ServerSilent && v.Local.Role == RolePrimary
+	return v.failoverDue() || restart && v.Local.Server == ServerSilent && v.Local.Role == RolePrimary
 }
 
 // votersDecide reports whether this leader's voters will elect a member that has every commit once its server is down.
@@ -121,7 +121,7 @@ func votersDecide(v *View) bool {
 	return v.Store.Cluster.Sync.Active() && !v.Policy.Pause && votersRun(v)
 }
 
-func unreadyWords(v *View) string {
+func unreadyState(v *View) string {
 	if v.Local.Server == ServerStarting {
 		return "is still starting"
 	}
@@ -130,16 +130,16 @@ func unreadyWords(v *View) string {
 
 // failoverRefusal returns the reason why a leader whose server is not ready refuses the request. It returns "" if it
 // accepts, or if the candidate has not responded yet.
-func goRefusal(v *View) string {
+func failoverRefusal(v *View) string {
 	f := v.Store.Cluster.Failover
-	if why := misplaced(v); why != "" {
+	if why := invalidRequest(v); why != "" {
 		return why
 	}
 	switch sync := v.Store.Cluster.Sync.Active(); {
 	case f.Candidate == "":
-		return fmt.Sprintf("the server of %s %s, so that it cannot choose the best standby: name a candidate", v.Self.Name, unreadyWords(v))
+		return fmt.Sprintf("the server of %s %s, so that it cannot choose the best standby: name a candidate", v.Self.Name, unreadyState(v))
 	case !sync && f.IsSwitchover():
-		return fmt.Sprintf("the server of %s %s, so that nothing can be handed over in good order: a failover does without", v.Self.Name, unreadyWords(v))
+		return fmt.Sprintf("the server of %s %s, so that nothing can be handed over in good order: a failover does without", v.Self.Name, unreadyState(v))
 	case sync && v.Policy.Pause:
 		return "the cluster is synchronous and paused, so that nobody votes on who holds every commit: resume it first"
 	case sync && !votersRun(v):
@@ -149,23 +149,23 @@ func goRefusal(v *View) string {
 	if why := memberRefusal(v, f.Candidate); why != "" {
 		return why
 	}
-	if candidateHeard(v) && v.askedFor() > candidatePatience {
+	if candidateProbed(v) && v.pendingFor() > candidateTimeout {
 		return candidateUnfit(v)
 	}
 	return ""
 }
 
 // probeCandidate probes the members repeatedly until the candidate's status is known.
-func askCandidate(v *View) Plan {
-	p := trouble("asking "+v.Store.Cluster.Failover.Candidate+" whether it may lead", "its answer").wake(raceRetry)
-	if !probing(v) && (!candidateHeard(v) || v.Now-v.Probes.DoneAt > raceRetry/2) {
+func probeCandidate(v *View) Plan {
+	p := problem("asking "+v.Store.Cluster.Failover.Candidate+" whether it may lead", "its answer").wake(raceRetry)
+	if !probing(v) && (!candidateProbed(v) || v.Now-v.Probes.DoneAt > raceRetry/2) {
 		p.Actions = []Action{ProbePeers{}}
 	}
 	return p
 }
 
 // candidateProbed reports whether a recent probe started after the request was made.
-func candidateHeard(v *View) bool {
+func candidateProbed(v *View) bool {
 	p := v.Probes
 	return p.DoneAt != 0 && !probing(v) && p.StartedAt >= v.Store.FailoverAt && v.Now-p.DoneAt <= probeFresh
 }

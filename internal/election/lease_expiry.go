@@ -8,7 +8,7 @@ import "fmt"
 
 // localDataLedLast reports whether this member was the last leader, with the same data ID, and therefore has every
 // acknowledged commit. If Patroni wrote the sync key last, only the member name can be compared.
-func ownCopyLed(v *View) bool {
+func localDataLedLast(v *View) bool {
 	s := v.Store.Cluster.Sync
 	if s.Leader != v.Self.Name || v.standby() && released(&v.Store.Cluster, v.Store.Vacancy) && lacksReleased(v) {
 		return false // in the second case the data was restored from a snapshot
@@ -23,12 +23,12 @@ func ownCopyLed(v *View) bool {
 // holdsFinalCheckpoint reports whether the last leader shut down cleanly and this member, one of its synchronous
 // standbys, has all of its WAL.
 func holdsFinalCheckpoint(v *View) bool {
-	return holdsFinalLog(v) && inSyncSet(v.Store.Cluster.Sync, v.Self.Name)
+	return holdsFinalWAL(v) && inSyncSet(v.Store.Cluster.Sync, v.Self.Name)
 }
 
 // holdsFinalWAL is like holdsFinalCheckpoint but ignores the member's name. It uses only the data and the release
 // record.
-func holdsFinalLog(v *View) bool {
+func holdsFinalWAL(v *View) bool {
 	c := &v.Store.Cluster
 	r := c.Release
 	return released(c, v.Store.Vacancy) && !v.Store.Vacancy.Replaced && r.Checkpoint != 0 && v.Local.LSN >= r.Checkpoint &&
@@ -42,26 +42,26 @@ func cannotBeAhead(v *View, p Probe) bool {
 	if !s.Active() {
 		return false
 	}
-	return !inSyncSet(s, p.Name) || v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0 || s.QuorumConfig != nil && ownCopyLed(v) && !v.Store.Vacancy.Replaced
+	return !inSyncSet(s, p.Name) || v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0 || s.QuorumConfig != nil && localDataLedLast(v) && !v.Store.Vacancy.Replaced
 }
 
 // expiryRefusal returns the reason why this member must not acquire the vacant key of a synchronous cluster without
 // votes. It returns "" if it may, or if the cluster is asynchronous.
-func timeBarred(v *View) string {
-	if !v.Store.Cluster.Sync.Active() || byHand(v) || ownCopyLed(v) || holdsFinalCheckpoint(v) {
+func expiryRefusal(v *View) string {
+	if !v.Store.Cluster.Sync.Active() || manualFailover(v) || localDataLedLast(v) || holdsFinalCheckpoint(v) {
 		return ""
 	}
 	if why := votesNeeded(v); why != "" {
 		return why
 	}
-	return tooFewHeard(v)
+	return tooFewResponses(v)
 }
 
 // votesNeeded returns the reason why this member cannot acquire the key on lease expiry regardless of the probe
 // results, or "" if it possibly can.
 func votesNeeded(v *View) string {
 	s := v.Store.Cluster.Sync
-	if !s.Active() || s.QuorumConfig == nil || byHand(v) || ownCopyLed(v) || holdsFinalCheckpoint(v) ||
+	if !s.Active() || s.QuorumConfig == nil || manualFailover(v) || localDataLedLast(v) || holdsFinalCheckpoint(v) ||
 		v.Policy.Sync.TimeOnly || v.Store.Vacancy.Replaced {
 		return ""
 	}
@@ -70,16 +70,16 @@ func votesNeeded(v *View) string {
 
 // tooFewResponses returns the reason why the probe responses do not prove that this member has every acknowledged
 // commit, or "" if they do (rows H-027 and H-028).
-func tooFewHeard(v *View) string {
+func tooFewResponses(v *View) string {
 	s := v.Store.Cluster.Sync
 	if s.QuorumConfig == nil {
-		if n := heardBehind(v, append([]string{s.Leader}, s.Standbys...)); n < s.Quorum+1 {
+		if n := countNotAhead(v, append([]string{s.Leader}, s.Standbys...)); n < s.Quorum+1 {
 			return fmt.Sprintf("the cluster is synchronous: %d of %d needed members are known to have no more WAL than this one", n, s.Quorum+1)
 		}
 		return ""
 	}
 	for _, set := range s.QuorumConfig.Sets {
-		if n := heardBehind(v, set.Names()); n < set.Quorum {
+		if n := countNotAhead(v, set.Names()); n < set.Quorum {
 			return fmt.Sprintf("the cluster is synchronous: %d of %d needed members are known to have no more WAL than this one", n, set.Quorum)
 		}
 	}
@@ -92,7 +92,7 @@ func tooFewHeard(v *View) string {
 // countNotAhead counts the names that are this member, or that responded as a standby with no more WAL. In a Patroni
 // cluster, the response of a member that may not lead does not count (row H-024). If pgha manages the set, it does
 // count, because that member may be the only one that acknowledges commits.
-func heardBehind(v *View, names []string) int {
+func countNotAhead(v *View, names []string) int {
 	n := 0
 	seen := make(map[string]bool)
 	for _, name := range names {
@@ -121,10 +121,10 @@ func acquireSync(v *View) *SyncState {
 	switch {
 	case !s.Active():
 		return nil
-	case s.QuorumConfig != nil && ownCopyLed(v):
+	case s.QuorumConfig != nil && localDataLedLast(v):
 		return nil
-	case holdsFinalCheckpoint(v) || v.Policy.Sync.TimeOnly && timeBarred(v) == "" && !byHand(v):
+	case holdsFinalCheckpoint(v) || v.Policy.Sync.TimeOnly && expiryRefusal(v) == "" && !manualFailover(v):
 		return inheritedSync(v, nil)
 	}
-	return ownSync(v)
+	return leaderOnlySync(v)
 }

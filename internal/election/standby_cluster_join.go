@@ -20,7 +20,7 @@ func mayHaveMore(v *View) string {
 			return m.Name
 		}
 	}
-	return ledSince(v)
+	return possibleLaterLeader(v)
 }
 
 // RemoteComparison is the result of checking whether the remote cluster has all of the local WAL.
@@ -37,30 +37,30 @@ type Asked struct {
 
 // divergedRecheckInterval is the interval between checks of a remote cluster that has diverged. An operator usually
 // intervenes before then.
-const askPartedAgain = 5 * Minute
+const divergedRecheckInterval = 5 * Minute
 
 // remoteCheckFresh reports whether the comparison with the remote cluster is recent.
-func askedRemote(v *View) bool {
+func remoteCheckFresh(v *View) bool {
 	r := &v.Local.Remote
-	return r.At != 0 && (v.Now-r.At < compareAgain || r.Parted && v.Now-r.At < askPartedAgain)
+	return r.At != 0 && (v.Now-r.At < compareInterval || r.Parted && v.Now-r.At < divergedRecheckInterval)
 }
 
 // remoteHasAllWAL reports whether a recent comparison showed that the remote cluster has all of the local WAL.
-func hasAllOfIt(v *View) bool {
+func remoteHasAllWAL(v *View) bool {
 	r := &v.Local.Remote
-	return mayJoinRemote(v) && askedRemote(v) && !r.Parted && r.Behind == 0
+	return mayJoinRemote(v) && remoteCheckFresh(v) && !r.Parted && r.Behind == 0
 }
 
 // remoteMayLack reports whether the local data is a former primary's and the remote cluster of this standby cluster may
 // have continued without some of its WAL.
 func remoteMayLack(v *View) bool {
 	l := &v.Local
-	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.Own.Held() && !(askedRemote(v) && !l.Remote.Parted) && !v.givenUp()
+	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.Own.Held() && !(remoteCheckFresh(v) && !l.Remote.Parted) && !v.lossAccepted()
 }
 
 // lossAccepted reports whether WAL that exists only in the local data has been abandoned, either by an operator who
 // specified its timeline or by a failover within this cluster.
-func (v *View) givenUp() bool {
+func (v *View) lossAccepted() bool {
 	tl := v.Local.Timeline
 	return tl != 0 && (tl <= v.Policy.GivesUp || tl < clusterTimeline(&v.Store.Cluster))
 }
@@ -71,25 +71,25 @@ func keepForRemote(v *View) Plan {
 	switch {
 	case v.Policy.Remote.ConnURL == "":
 		why += "standby_cluster names no host, which alone can say whether it has all of them"
-	case askedRemote(v):
+	case remoteCheckFresh(v):
 		why += "the remote cluster went on without some of them: " + v.Local.Remote.Detail
-	case v.notYet(JobCompare) == 0:
+	case v.retryIn(JobCompare) == 0:
 		return do(why+"the remote cluster may lack some of them", CompareHistory{Leader: RemoteCluster})
 	default:
 		why += "it is not known whether the remote cluster has all of them: " + r.Err
 	}
-	p := trouble(why, "to give up what only they have: pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, copy the directory before that, or before pghactl promote-cluster")
-	if v.nobodyLeads() {
-		p = trouble(why, "to take writes here: pghactl promote-cluster; to give up what only they have: an empty data directory, which gets a copy")
+	p := problem(why, "to give up what only they have: pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, copy the directory before that, or before pghactl promote-cluster")
+	if v.noLeader() {
+		p = problem(why, "to take writes here: pghactl promote-cluster; to give up what only they have: an empty data directory, which gets a copy")
 	}
-	if c, asked := v.command(CommandRestart); asked {
+	if c, requested := v.command(CommandRestart); requested {
 		p.Actions = append(p.Actions, RefuseCommand{Command: c.ID, Why: why})
 	}
 	return p.wake(time.Second)
 }
 
 // joinRefusal returns the plan that explains why the local data cannot form a standby cluster, and how to resolve that.
-func whyNotJoined(v *View) Plan {
+func joinRefusal(v *View) Plan {
 	const instead = "an empty data directory, which gets a copy of the remote cluster; or a configuration without standby_cluster, for a cluster of its own"
 	why := "the data directory here was a primary's"
 	if v.Local.Signal {
@@ -99,12 +99,12 @@ func whyNotJoined(v *View) Plan {
 	case v.Policy.Remote.ConnURL == "":
 		why += ", and only a remote cluster with a host can say whether it has all of it"
 	case mayHaveMore(v) != "":
-		return trouble("etcd knows of no cluster, the configuration asks for a standby cluster, and "+mayHaveMore(v)+" may have data that the remote cluster lacks",
+		return problem("etcd knows of no cluster, the configuration asks for a standby cluster, and "+mayHaveMore(v)+" may have data that the remote cluster lacks",
 			"a standby cluster made by "+mayHaveMore(v)+"; or, to give up what only that one has: pghactl failover --candidate "+v.Self.Name).wake(time.Second)
-	case askedRemote(v):
+	case remoteCheckFresh(v):
 		why += ", and the remote cluster does not have all of it: " + v.Local.Remote.Detail
 	case r.Err != "":
 		why += ", and it is not known whether the remote cluster has all of it: " + r.Err
 	}
-	return trouble("etcd knows of no cluster, the configuration asks for a standby cluster, and "+why, instead).wake(time.Second)
+	return problem("etcd knows of no cluster, the configuration asks for a standby cluster, and "+why, instead).wake(time.Second)
 }

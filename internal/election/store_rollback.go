@@ -7,7 +7,7 @@ package election
 
 // staleKeyTTLs is the number of TTLs for which an outdated leader key may survive: until its lease is abandoned, one
 // TTL after that, and as long again whenever etcd elects a new leader.
-const staleKeys = 5
+const staleKeyTTLs = 5
 
 // Rollback records a rollback of the store. The zero value means that none was detected.
 type Back struct {
@@ -22,7 +22,7 @@ type Back struct {
 // rolledBack reports whether the store was restored from an older backup. Revisions only increase, so a revision below
 // the last observed one indicates a rollback. So does a lower revision of the epoch key, in case later writes have let
 // the store's revision catch up. A missing epoch key was deleted manually.
-func wentBack(before LeaderEpoch, seen int64, now LeaderEpoch, revision int64) bool {
+func rolledBack(before LeaderEpoch, seen int64, now LeaderEpoch, revision int64) bool {
 	return revision < max(seen, before.ModRevision) || now.ModRevision != 0 && now.ModRevision < before.ModRevision
 }
 
@@ -37,7 +37,7 @@ func (v *View) outdated() bool {
 // LeaderEpochToKeep returns the epoch that the agent should persist, so that it also detects a rollback after a
 // restart.
 func LeaderEpochToKeep(v *View) (LeaderEpoch, bool) {
-	return v.Store.Cluster.LeaderEpoch, v.Store.Seen && (!v.outdated() || v.Now-v.Store.Back.At > staleKeys*v.Policy.TTL)
+	return v.Store.Cluster.LeaderEpoch, v.Store.Seen && (!v.outdated() || v.Now-v.Store.Back.At > staleKeyTTLs*v.Policy.TTL)
 }
 
 // ledLast reports whether the newest epoch belongs to this server, which is still the primary.
@@ -55,31 +55,31 @@ func (v *View) newestLeaderEpoch() LeaderEpoch {
 }
 
 // mayRestoreKey reports whether this primary holds the newest epoch and no other member can have a leader lease.
-func mayPutBack(v *View) bool {
+func mayRestoreKey(v *View) bool {
 	// An agent that has just started has no leader lease yet, but its fencer is still armed.
 	return v.ledLast() && (v.Policy.Pause ||
 		v.Fencer.Armed && v.Now < v.Fencer.Until && (!v.Own.Held() || v.Now < v.Own.DemoteAt(v.Policy.Margin)))
 }
 
-func putBack(v *View) Plan {
+func restoreLeaderKey(v *View) Plan {
 	if v.Lease == 0 {
-		return trouble("etcd went back in time, and knows neither this leader nor its lease", "a new lease").wake(vanishedRetry)
+		return problem("etcd went back in time, and knows neither this leader nor its lease", "a new lease").wake(shortRetry)
 	}
-	return trouble("etcd went back in time, and does not know this leader", "", PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(vanishedRetry)
+	return problem("etcd went back in time, and does not know this leader", "", PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(shortRetry)
 }
 
-func stayWithLastLeader(v *View) Plan {
+func waitAfterRollback(v *View) Plan {
 	before := "there was no cluster"
 	if l := v.Store.Cluster.Leader; l.Present {
 		before = l.Name + " led"
 	}
 	last := v.Store.Back.LeaderEpoch.Holder
-	return trouble("etcd went back in time, to when "+before+": "+last+" leads since", "the leader key of "+last+", or the end of the old one")
+	return problem("etcd went back in time, to when "+before+": "+last+" leads since", "the leader key of "+last+", or the end of the old one")
 }
 
 // restoreKeyViolation checks that a leader key is replaced only by the primary of a later epoch, while no other member
 // can have a leader lease.
-func putBackViolation(v *View, a PutBack) string {
+func restoreKeyViolation(v *View, a PutBack) string {
 	b, c := v.Store.Back, &v.Store.Cluster
 	if m := c.member(v.Self.Name); m != nil && !m.IsPgha() && b.LeaderEpoch.Epoch == 0 && v.Own.Revision == 0 && c.Leader.Name == v.Self.Name && c.LeaderEpoch.ModRevision < c.Leader.ModRevision &&
 		v.Local.Role == RolePrimary && v.Local.SystemID == c.Initialize.SystemID {

@@ -23,7 +23,7 @@ func (v *View) steppedDown() bool {
 }
 
 // memberNamedAsRemote returns the member of this cluster that standby_cluster points to, or "".
-func ownMember(v *View) string {
+func memberNamedAsRemote(v *View) string {
 	hosts, port, _ := strings.Cut(strings.TrimPrefix(v.Policy.Remote.ConnURL, "postgres://"), ":")
 	for _, m := range v.Store.Cluster.Members {
 		at, _, _ := strings.Cut(strings.TrimPrefix(m.ConnURL, "postgres://"), "/")
@@ -35,8 +35,8 @@ func ownMember(v *View) string {
 }
 
 // stepDownRefusal returns the reason why the primary cannot step down, or "" if it can or has not tried yet.
-func whyLeadOn(v *View) string {
-	if name := ownMember(v); name != "" && v.Policy.Remote.ConnURL != "" {
+func stepDownRefusal(v *View) string {
+	if name := memberNamedAsRemote(v); name != "" && v.Policy.Remote.ConnURL != "" {
 		return "standby_cluster names " + name + ", which is a member of this very cluster"
 	}
 	if r := v.Result(JobHandOver); r.For == v.Store.Cluster.ConfigRev {
@@ -47,14 +47,14 @@ func whyLeadOn(v *View) string {
 
 // remoteAdvanced reports whether this standby has WAL from a timeline that the remote cluster created. The remote
 // cluster then has every commit ever acknowledged here, so any member may lead this cluster.
-func (v *View) remoteWentOn() bool {
+func (v *View) remoteAdvanced() bool {
 	r := &v.Store.Cluster.LeaderEpoch
 	fed := v.Local.Streaming || v.Policy.Remote.ConnURL == "" && v.Local.Timeline > r.ParentTimeline
 	return fed && v.Local.Timeline != r.ParentTimeline && v.Local.Timeline != r.NextTimeline
 }
 
 // divergedFromRemote reports whether the history of a standby cluster's leader has diverged from the remote cluster's.
-func (v *View) leftRemote() bool {
+func (v *View) divergedFromRemote() bool {
 	d := v.diverged()
 	return v.Local.DivergenceFor == v.Own.Revision && !v.Local.Streaming && !v.Policy.Pause && v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner)
 }
@@ -83,34 +83,34 @@ func lostByAll(v *View) bool {
 }
 
 // onlyMember reports whether the cluster has no other member.
-func (v *View) alone() bool {
+func (v *View) onlyMember() bool {
 	return !slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool { return m.Name != v.Self.Name })
 }
 
 // rejoinRemote returns the leader of a standby cluster to the remote history, by pg_rewind or a clone. Either leaves no
 // usable data if interrupted, so another member must have data. The other members then follow as they would any leader.
 func rejoinRemote(v *View) Plan {
-	r, parted := v.Policy.Remote, "the history here has diverged from the remote cluster's: "+v.Local.DivergenceDetail
+	r, reason := v.Policy.Remote, "the history here has diverged from the remote cluster's: "+v.Local.DivergenceDetail
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
-		p := trouble(parted, "another remote cluster, or a new standby cluster in empty directories")
-		if v.Now-v.Local.DivergedAt > compareAgain { // the address may have briefly belonged to another server
+		p := problem(reason, "another remote cluster, or a new standby cluster in empty directories")
+		if v.Now-v.Local.DivergedAt > compareInterval { // the address may have briefly belonged to another server
 			p.Actions = []Action{Follow{Upstream: r.Name, ConnURL: r.ConnURL}}
 		}
-		return p.wake(compareAgain)
-	case !v.alone() && !v.anotherCouldLead(false):
-		return waits(parted, "another member with data that runs").wake(time.Second)
+		return p.wake(compareInterval)
+	case !v.onlyMember() && !v.anotherCouldLead(false):
+		return waits(reason, "another member with data that runs").wake(time.Second)
 	case v.Store.Cluster.Sync.ModRevision != 0 && v.Policy.Sync.Mode == SyncOff:
 		// The remote cluster has continued independently. The sync key would bar every member whose data ID has changed
 		// from leading.
-		return trouble(parted, "", DeleteSync{}).wake(time.Second)
-	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && rewindHopeful(v):
-		if v.notYet(JobRewind) > 0 {
+		return problem(reason, "", DeleteSync{}).wake(time.Second)
+	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
+		if v.retryIn(JobRewind) > 0 {
 			return waitFor(v, JobRewind, "pg_rewind")
 		}
-		return trouble(parted, "", Rewind{Source: r.Name, ConnURL: r.ConnURL})
-	case v.notYet(JobClone) > 0:
+		return problem(reason, "", Rewind{Source: r.Name, ConnURL: r.ConnURL})
+	case v.retryIn(JobClone) > 0:
 		return waitFor(v, JobClone, "the copy of the remote cluster")
 	}
-	return trouble(parted, "", Clone{Source: r.Name, ConnURL: r.ConnURL})
+	return problem(reason, "", Clone{Source: r.Name, ConnURL: r.ConnURL})
 }

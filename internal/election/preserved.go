@@ -20,7 +20,7 @@ type Retired struct {
 }
 
 // tornRetention is how long torn WAL is kept for inspection.
-const tornStays = 7 * 24 * time.Hour
+const tornRetention = 7 * 24 * time.Hour
 
 // Removal lists the preserved data to remove and the reason.
 type Removal struct {
@@ -29,7 +29,7 @@ type Removal struct {
 	Paths  []string
 }
 
-type retiredRule struct {
+type preservedRule struct {
 	id          RuleID
 	doc, reason string
 	tight, torn bool
@@ -38,8 +38,8 @@ type retiredRule struct {
 	keep, all int
 }
 
-func retiredRules() []retiredRule {
-	return []retiredRule{
+func preservedRules() []preservedRule {
+	return []preservedRule{
 		{
 			id: "preserved.disk_full", tight: true, keep: 1, reason: "the volume is nearly full",
 			doc: "The volume is nearly full. Only the newest piece that may hold lost transactions stays.",
@@ -57,54 +57,54 @@ func retiredRules() []retiredRule {
 
 // TornSurplusOf selects the torn WAL files that no longer need to be kept.
 func TornSurplusOf(data []Retired) Removal {
-	rules := retiredRules()
-	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.torn })]
-	gone := Removal{Rule: rule.id, Reason: rule.reason}
+	rules := preservedRules()
+	rule := rules[slices.IndexFunc(rules, func(r preservedRule) bool { return r.torn })]
+	removal := Removal{Rule: rule.id, Reason: rule.reason}
 	for _, d := range data {
-		if d.Torn && d.Age > tornStays {
-			gone.Paths = append(gone.Paths, d.Path)
+		if d.Torn && d.Age > tornRetention {
+			removal.Paths = append(removal.Paths, d.Path)
 		}
 	}
-	return gone
+	return removal
 }
 
 // SurplusOf selects the other preserved data that no longer needs to be kept. data is sorted newest first. tight is
 // true if the volume is nearly full or a clone needs the space.
 func SurplusOf(data []Retired, tight bool) Removal {
-	rules := retiredRules()
-	rule := rules[slices.IndexFunc(rules, func(r retiredRule) bool { return r.tight == tight })]
-	gone := Removal{Rule: rule.id, Reason: rule.reason}
-	var spare []string
+	rules := preservedRules()
+	rule := rules[slices.IndexFunc(rules, func(r preservedRule) bool { return r.tight == tight })]
+	removal := Removal{Rule: rule.id, Reason: rule.reason}
+	var redundant []string
 	kept := 0
 	for _, d := range data {
 		switch {
 		case d.Torn: // does not count toward the limit
 		case d.Spare:
-			spare = append(spare, d.Path)
+			redundant = append(redundant, d.Path)
 		case kept < rule.keep:
 			kept++
 		default:
-			gone.Paths = append(gone.Paths, d.Path)
+			removal.Paths = append(removal.Paths, d.Path)
 		}
 	}
-	gone.Paths = append(gone.Paths, spare[min(max(0, rule.all-kept), len(spare)):]...)
-	return gone
+	removal.Paths = append(removal.Paths, redundant[min(max(0, rule.all-kept), len(redundant)):]...)
+	return removal
 }
 
 // SurplusViolation independently checks a removal of preserved data, and returns "" if it is safe. data is sorted
 // newest first.
-func SurplusViolation(data []Retired, gone []string) string {
+func SurplusViolation(data []Retired, removal []string) string {
 	newer := false // a newer item that may contain lost transactions is kept
 	for _, d := range data {
-		goes := slices.Contains(gone, d.Path)
-		if goes && d.Torn && d.Age <= tornStays {
+		removed := slices.Contains(removal, d.Path)
+		if removed && d.Torn && d.Age <= tornRetention {
 			return d.Path + " has not been kept for a week yet"
 		}
-		precious := !d.Spare && !d.Torn
-		if goes && precious && !newer {
+		unique := !d.Spare && !d.Torn
+		if removed && unique && !newer {
 			return d.Path + " is the newest that may hold lost transactions"
 		}
-		newer = newer || !goes && precious
+		newer = newer || !removed && unique
 	}
 	return ""
 }

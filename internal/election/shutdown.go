@@ -11,9 +11,9 @@ import (
 // down.
 const ReleasePatience = 3 * time.Second
 
-// signOffLoops is the number of loop_wait periods that a member waits, before it stops its server, for the primary to
+// syncRemovalLoops is the number of loop_wait periods that a member waits, before it stops its server, for the primary to
 // remove it from the synchronous set (row H-137).
-const signOffLoops = 2
+const syncRemovalLoops = 2
 
 // Leaving reports whether this standby's server is about to be stopped deliberately. Its member key then carries the
 // nosync tag, so that the primary, whether pgha or Patroni, removes it from the synchronous set before commits block on
@@ -29,18 +29,18 @@ func LeavingOn(v *View) bool {
 // awaitsSyncRemoval reports whether a stop requested at the given time must still wait for the primary to remove this
 // standby from the synchronous set. It never waits for a primary that cannot do so: one that is absent, is not known to
 // be alive, or has no other standby and must keep the set.
-func (v *View) signsOff(asked Instant) bool {
+func (v *View) awaitsSyncRemoval(requestedAt Instant) bool {
 	c := &v.Store.Cluster
 	return LeavingOn(v) && !v.Policy.Pause && v.Store.Cluster.Sync.Active() && !v.Self.Tags.NoSync &&
 		v.Local.Server == ServerRunning && v.Local.Streaming && !v.Local.Freeze.Recorded && !v.frozen() &&
 		v.Fresh() && c.Leader.Present && strings.EqualFold(c.Leader.Name, c.Sync.Leader) &&
-		c.Sync.awaits(v.Self.Name, v.Policy.Sync.Strict) && v.Now < asked+v.signOffBound()
+		c.Sync.canRemove(v.Self.Name, v.Policy.Sync.Strict) && v.Now < requestedAt+v.syncRemovalTimeout()
 }
 
-func (v *View) signOffBound() time.Duration { return signOffLoops * v.Policy.LoopWait }
+func (v *View) syncRemovalTimeout() time.Duration { return syncRemovalLoops * v.Policy.LoopWait }
 
 // canRemove reports whether commits may wait for the named member and the leader could remove it from the set.
-func (s SyncState) awaits(name string, strict bool) bool {
+func (s SyncState) canRemove(name string, strict bool) bool {
 	sets := [][]string{s.Standbys}
 	if s.QuorumConfig != nil {
 		for _, set := range s.QuorumConfig.Sets {
@@ -50,16 +50,16 @@ func (s SyncState) awaits(name string, strict bool) bool {
 	named := func(names []string) bool {
 		return slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, name) })
 	}
-	alone := strict && len(sets[len(sets)-1]) == 1 && named(sets[len(sets)-1])
-	return !alone && slices.ContainsFunc(sets, named)
+	onlyStandby := strict && len(sets[len(sets)-1]) == 1 && named(sets[len(sets)-1])
+	return !onlyStandby && slices.ContainsFunc(sets, named)
 }
 
 // waitForSyncRemoval returns the plan while awaitsSyncRemoval holds.
-func (v *View) signOff(what string, asked Instant) Plan {
+func (v *View) waitForSyncRemoval(prefix string, requestedAt Instant) Plan {
 	return Plan{
-		Reason: what + ": the primary takes this member out of the synchronous set first",
-		Change: "a set without this member, or the end of " + v.signOffBound().String(),
-		Wake:   max(asked+v.signOffBound()-v.Now, time.Millisecond),
+		Reason: prefix + ": the primary takes this member out of the synchronous set first",
+		Change: "a set without this member, or the end of " + v.syncRemovalTimeout().String(),
+		Wake:   max(requestedAt+v.syncRemovalTimeout()-v.Now, time.Millisecond),
 	}
 }
 

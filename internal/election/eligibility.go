@@ -9,7 +9,7 @@ import (
 )
 
 // failureHoldoff is how long a member stays out of the leader race after its promotion or start failed.
-const failedPause = 10 * time.Second
+const failureHoldoff = 10 * time.Second
 
 // cannotLead returns the reason why this member cannot lead, however it would obtain the key, or "" if it can.
 func cannotLead(v *View) string {
@@ -42,18 +42,18 @@ func ineligible(v *View) string {
 		return why
 	}
 	c := &v.Store.Cluster
-	lagMatters := !byHand(v) && !ledByStandby(v) && !lastOfStandbyCluster(v)
+	lagMatters := !manualFailover(v) && !ledByStandby(v) && !lastOfStandbyCluster(v)
 	switch {
 	case v.promised() && !c.Leader.Present && !EndedWhole(v):
 		// A promise covers only a vacant key. A handover by the holder is still allowed.
 		return "it promised a primary that cannot reach etcd not to take the leader key for another " + ago(v.Fencer.PromiseUntil-v.Now)
-	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !byHand(v):
+	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
-	case c.Sync.Active() && !byHand(v) && !ownCopyLed(v) && c.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead:
+	case c.Sync.Active() && !manualFailover(v) && !localDataLedLast(v) && c.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead:
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.
 		return fmt.Sprintf("its timeline %d is no part of the leader's history", v.Local.Timeline)
-	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(EndedWhole(v) && byHand(v)) && !(onlyPghaSoFar(v) && (c.LeaderEpoch.Holder == v.Self.Name || nobodyRestsOnPromises(v))):
+	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(EndedWhole(v) && manualFailover(v)) && !(onlyPghaMembers(v) && (c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v))):
 		if EndedWhole(v) {
 			return fmt.Sprintf("this member was away when the last leader shut down (it is not in the failsafe list (%s)), and may lack data of that one: "+
 				"start that one, or name this member with pghactl failover --candidate", failsafeNames(c.Failsafe))
@@ -62,12 +62,12 @@ func ineligible(v *View) string {
 		return fmt.Sprintf("this member is not in the failsafe list (%s), and nothing proves that the last leader is down. "+
 			"If it has a new name and a new address, start it once with the former name. If the machine of whoever led last is off for certain: etcdctl del the cluster's key failsafe",
 			failsafeNames(c.Failsafe))
-	case nobodyEverLed(c) && !byHand(v) && onLaterTimeline(v) != "":
+	case neverHadLeader(c) && !manualFailover(v) && onLaterTimeline(v) != "":
 		// The store was lost or the cluster is being adopted, so only the data shows which member led last.
 		return fmt.Sprintf("%s has data of a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
-	case lagMatters && !named(v) && !(c.Sync.Active() && ownCopyLed(v)) && Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
+	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) && Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
 		return fmt.Sprintf("it is %d bytes behind the last known position of the leader, more than maximum_lag_on_failover (%d)",
@@ -103,7 +103,7 @@ func named(v *View) bool {
 
 // manualFailover reports whether an operator requested a failover to this member regardless of the current leader, and
 // thereby accepted possible data loss.
-func byHand(v *View) bool { return named(v) && !v.Store.Cluster.Failover.IsSwitchover() }
+func manualFailover(v *View) bool { return named(v) && !v.Store.Cluster.Failover.IsSwitchover() }
 
 // CannotLead returns the reason why this running standby could not lead if the key were vacant now. It returns "" if it
 // could, or if the server is not a running standby. The reason is reported to peers so that they do not yield to this
@@ -120,7 +120,7 @@ func CannotLead(v View) string {
 
 func recentFailure(v *View, kind JobKind) bool {
 	r := v.Result(kind)
-	return r.Err != "" && r.Class != ClassCanceled && v.Now-r.At < max(failedPause, v.Policy.TTL)
+	return r.Err != "" && r.Class != ClassCanceled && v.Now-r.At < max(failureHoldoff, v.Policy.TTL)
 }
 
 func inSyncSet(s SyncState, name string) bool {
@@ -158,12 +158,12 @@ func inFailsafe(list []FailsafeMember, name string) bool {
 // noLeaderReliesOnPromises reports whether no leader can be running on promises from the failsafe list, in which case
 // the list excludes no member. Either the last leader shut down and this member has all of its WAL, or the last leader
 // was this server, under any name and address. A copy of its directories does not qualify (fencer/persist.go).
-func nobodyRestsOnPromises(v *View) bool {
+func noLeaderReliesOnPromises(v *View) bool {
 	// Compare the lease, which belongs to one agent. The revision may be newer than the fencer's if the agent died
 	// before updating the fencer.
 	r := &v.Store.Cluster.LeaderEpoch
 	ledHere := r.Lease != 0 && v.Fencer.Lease == r.Lease
-	return !v.outdated() && (holdsFinalLog(v) || ledHere)
+	return !v.outdated() && (holdsFinalWAL(v) || ledHere)
 }
 
 // LeaderEndedCleanly reports whether the last leader released its key in the store with its server down, so that no
@@ -192,29 +192,29 @@ func clusterTimeline(c *Cluster) Timeline {
 // vacancyProven reports whether the deleted leader key may be acquired: its holder released it with the server down,
 // its lease is known to have expired, or more time has passed than the lease could have lasted (docs/safety.md, hazard
 // 5).
-func vacancyProven(v *View) bool { return vacancyWhy(v) == "" }
+func vacancyProven(v *View) bool { return vacancyUnproven(v) == "" }
 
 // vacancyUnproven returns the reason why the vacancy is not proven yet, or "" if it is.
-func vacancyWhy(v *View) string {
-	c, gap := &v.Store.Cluster, v.Store.Vacancy
+func vacancyUnproven(v *View) string {
+	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
 	switch {
-	case gap.Since == 0:
+	case vacancy.Since == 0:
 		return "the agent has not seen yet that the leader key is gone"
 	case v.Store.Back.At != 0 && v.Now-v.Store.Back.At < v.vacancyWait() && (v.outdated() || !ownServerLed(v)):
 		// Neither the old key nor its lease describes the last leader, whose leader lease may last as long as the TTL
 		// of the newest epoch; the key may also have moved to another lease. After that wait the old key is treated
 		// like any other, because a member that found it on its own lease may have continued to lead with it.
 		return "etcd went back in time, so only waiting makes sure that the last leader is silent"
-	case gap.Replaced && v.Now-gap.Since < v.vacancyWait():
+	case vacancy.Replaced && v.Now-vacancy.Since < v.vacancyWait():
 		return "etcd was replaced, so only waiting makes sure that the last leader is silent"
-	case released(c, gap), ownServerLed(v), patroniLed(v):
+	case released(c, vacancy), ownServerLed(v), patroniLed(v):
 		return ""
-	case gap.Lease != 0 && gap.LeaseGone == Yes, patronisFollow(v):
+	case vacancy.Lease != 0 && vacancy.LeaseGone == Yes, patronisFollow(v):
 		return ""
-	case gap.Lease == 0 && gap.Revision == 0 && nobodyEverLed(c) && onlyPghaSoFar(v):
+	case vacancy.Lease == 0 && vacancy.Revision == 0 && neverHadLeader(c) && onlyPghaMembers(v):
 		// This store has never had a leader, so there is no former holder to wait for.
 		return ""
-	case v.Now-gap.Since >= v.vacancyWait():
+	case v.Now-vacancy.Since >= v.vacancyWait():
 		return ""
 	}
 	return "the last leader's lease may still be running"
@@ -226,7 +226,7 @@ func vacancyWhy(v *View) string {
 func patronisFollow(v *View) bool {
 	follows := func(name string) bool {
 		a, _ := v.Probes.Answer(name)
-		return a.Role == RoleStandby && (a.Answered || patroniMadeWay(v))
+		return a.Role == RoleStandby && (a.Answered || patroniSteppedDown(v))
 	}
 	holder := v.Store.Vacancy.Patroni
 	if holder == "" || !probesUsable(v) || !follows(holder) {
@@ -243,7 +243,7 @@ func patronisFollow(v *View) bool {
 // patroniSteppedDown reports whether a switchover was requested from the Patroni member that held the deleted key, and
 // this member has all WAL up to the position published after that server shut down. There is then no need to wait for
 // it to restart as a standby.
-func patroniMadeWay(v *View) bool {
+func patroniSteppedDown(v *View) bool {
 	f := v.Store.Cluster.Failover
 	return f.Leader != "" && f.Leader == v.Store.Vacancy.Patroni && v.untilScheduled() <= 0 && v.Local.LSN >= v.Store.Cluster.Status.Optime
 }
@@ -255,19 +255,19 @@ func ownServerLed(v *View) bool { return v.Local.Server == ServerRunning && serv
 
 // serverLed is like ownServerLed but also accepts a server that is currently unresponsive.
 func serverLed(v *View) bool {
-	r, gap := v.Store.Cluster.LeaderEpoch, v.Store.Vacancy
-	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name && !gap.Replaced &&
-		(gap.Revision == 0 || gap.Revision == r.ModRevision) && v.Local.Role == RolePrimary &&
-		onlyPghaSoFar(v)
+	r, vacancy := v.Store.Cluster.LeaderEpoch, v.Store.Vacancy
+	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name && !vacancy.Replaced &&
+		(vacancy.Revision == 0 || vacancy.Revision == r.ModRevision) && v.Local.Role == RolePrimary &&
+		onlyPghaMembers(v)
 }
 
 // holderAwaited reports whether the key expired during a pause that has just ended. Its holder is not known to have
 // failed, its agent may be restarting, and no failover was requested.
 func holderAwaited(v *View) bool {
-	c, gap, since := &v.Store.Cluster, v.Store.Vacancy, v.Store.ResumedAt
+	c, vacancy, since := &v.Store.Cluster, v.Store.Vacancy, v.Store.ResumedAt
 	last := lastHolder(v)
-	return since != 0 && v.Now-since < v.Policy.TTL && !c.Leader.Present && gap.Since != 0 && gap.Since <= since && !gap.Replaced &&
-		last != "" && last != v.Self.Name && c.Failover.IsZero() && !released(c, gap)
+	return since != 0 && v.Now-since < v.Policy.TTL && !c.Leader.Present && vacancy.Since != 0 && vacancy.Since <= since && !vacancy.Replaced &&
+		last != "" && last != v.Self.Name && c.Failover.IsZero() && !released(c, vacancy)
 }
 
 // lastHolder returns the holder of the deleted leader key, if known. Patroni does not write a leader epoch.
@@ -277,34 +277,34 @@ func lastHolder(v *View) string {
 
 // assumedLostTTL is the longest TTL in common use, Patroni's default. The TTL may have been raised to it just before
 // the store was lost.
-const unheardTTL = 30 * time.Second
+const assumedLostTTL = 30 * time.Second
 
 // vacancyWait returns how long it takes to prove a vacancy by waiting. It uses the TTL granted in the last leader epoch
 // if that exceeds the configured TTL. Patroni does not record its TTL, but never uses less than PatroniTTL.
 func (v *View) vacancyWait() time.Duration {
 	ttl := max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL, v.Store.Cluster.LeaderEpoch.TTL) // two epochs after a rollback
-	if !onlyPghaSoFar(v) {
+	if !onlyPghaMembers(v) {
 		ttl = max(ttl, PatroniTTL)
 	}
-	if unheard := max(ttl, unheardTTL); v.Store.Vacancy.Replaced || v.Store.Back.At != 0 && v.Now-v.Store.Back.At < VacancyWait(unheard, v.Policy.Margin) {
-		ttl = unheard // the store may have lost a TTL change that this member never observed
+	if assumed := max(ttl, assumedLostTTL); v.Store.Vacancy.Replaced || v.Store.Back.At != 0 && v.Now-v.Store.Back.At < VacancyWait(assumed, v.Policy.Margin) {
+		ttl = assumed // the store may have lost a TTL change that this member never observed
 	}
 	return VacancyWait(ttl, v.Policy.Margin)
 }
 
 // neverHadLeader reports whether the store shows no trace of a leader: no leader epoch from pgha, and no position or
 // history from Patroni.
-func nobodyEverLed(c *Cluster) bool {
+func neverHadLeader(c *Cluster) bool {
 	return c.LeaderEpoch.Epoch == 0 && c.Status.ModRevision == 0 && !c.HistorySeen
 }
 
 // released reports whether the release record refers to the deleted leader key.
-func released(c *Cluster, gap Vacancy) bool {
+func released(c *Cluster, vacancy Vacancy) bool {
 	if c.Release.LeaderRevision == 0 || c.Release.ModRevision <= c.LeaderEpoch.ModRevision {
 		return false // no record, or one from an older leader epoch
 	}
-	if gap.Revision != 0 {
-		return c.Release.LeaderRevision == gap.Revision
+	if vacancy.Revision != 0 {
+		return c.Release.LeaderRevision == vacancy.Revision
 	}
 	// The key was deleted before this agent started. A Patroni leader writes no epoch but does publish its position, so
 	// a record older than that position is not from the last leader.
@@ -312,7 +312,7 @@ func released(c *Cluster, gap Vacancy) bool {
 }
 
 // onlyPghaMembers reports whether there is no Patroni member, which could have led without leaving a trace.
-func onlyPghaSoFar(v *View) bool {
+func onlyPghaMembers(v *View) bool {
 	for _, m := range v.Store.Cluster.Members {
 		if !m.IsPgha() && m.Name != v.Self.Name {
 			return false
@@ -323,7 +323,7 @@ func onlyPghaSoFar(v *View) bool {
 
 // betterCandidate returns the reason why another member should lead instead of this one, or "". Only members that
 // responded count, so an unresponsive member delays a failover by at most one probe.
-func better(v *View) string {
+func betterCandidate(v *View) string {
 	c := &v.Store.Cluster
 	for _, p := range v.Probes.Answers {
 		if !p.Answered || p.Name == v.Self.Name {
@@ -383,7 +383,7 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 		return prev
 	}
 	// An operator may have named a member that is behind the cluster's timeline.
-	known := max(v.Local.Timeline, clusterTimeline(&v.Store.Cluster), timelineAbout(v))
+	known := max(v.Local.Timeline, clusterTimeline(&v.Store.Cluster), newestMemberTimeline(v))
 	used := max(prev.NextTimeline, known)
 	if v.Policy.StandbyCluster || known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Back.At == 0 && !patroniLedLast(&v.Store) {
 		// A timeline ID that no epoch reserved comes from a remote cluster. IDs are not skipped again for every leader
@@ -409,7 +409,7 @@ func patroniLedLast(s *Store) bool {
 
 // newestMemberTimeline returns the newest timeline that any member is known to be on. A rolled-back store no longer
 // records which IDs were reserved.
-func timelineAbout(v *View) (newest Timeline) {
+func newestMemberTimeline(v *View) (newest Timeline) {
 	for i := range v.Store.Cluster.Members {
 		newest = max(newest, v.Store.Cluster.Members[i].Timeline, v.Store.Cluster.Members[i].DownTimeline)
 	}

@@ -18,7 +18,7 @@ type Soon struct {
 }
 
 // noStoreTimeout is how long to wait for a member that has more WAL but cannot reach the store.
-const storelessPatience = 5 * time.Second
+const noStoreTimeout = 5 * time.Second
 
 // PendingCandidacy returns the status that this member reports so that peers with less WAL wait for it.
 func CouldLeadSoon(v View) Soon {
@@ -46,29 +46,29 @@ func CouldLeadSoon(v View) Soon {
 // awaitedCandidate returns the reason to wait for a member that has, or may have, more WAL and could lead soon, and the
 // remaining wait. The reason is "" if there is no such member. In a synchronous cluster the votes determine which
 // member has all acknowledged commits.
-func awaited(v *View) (why string, left time.Duration) {
-	c, gap := &v.Store.Cluster, &v.Store.Vacancy
-	if named(v) || c.Sync.Active() || gap.Since == 0 {
+func awaitedCandidate(v *View) (why string, left time.Duration) {
+	c, vacancy := &v.Store.Cluster, &v.Store.Vacancy
+	if named(v) || c.Sync.Active() || vacancy.Since == 0 {
 		return "", 0
 	}
-	if name := preferred(v); name != "" && v.Now-gap.Since < betterFirst {
-		return name + " has the higher failover_priority, and has not said yet that it could lead", betterFirst - (v.Now - gap.Since)
+	if name := preferred(v); name != "" && v.Now-vacancy.Since < yieldTimeout {
+		return name + " has the higher failover_priority, and has not said yet that it could lead", yieldTimeout - (v.Now - vacancy.Since)
 	}
-	if released(c, *gap) && !lacksReleased(v) {
+	if released(c, *vacancy) && !lacksReleased(v) {
 		return "", 0
 	}
-	begin := max(gap.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
-	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *gap) && gap.Revision == 0 && !p.Answered && !p.Soon.Expected && begin+v.Policy.TTL > v.Now {
+	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
+	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Answered && !p.Soon.Expected && begin+v.Policy.TTL > v.Now {
 		// This agent has just started. The other agents may be starting too, and the last leader may be the slowest.
 		why, left = fmt.Sprintf("%s shut down as the leader with more WAL, and does not answer yet", c.Release.Name), begin+v.Policy.TTL-v.Now
 	}
 	for _, p := range v.Probes.Answers {
 		s := p.Soon
-		patience := v.Policy.TTL
+		timeout := v.Policy.TTL
 		if s.NoStore {
-			patience = min(patience, storelessPatience)
+			timeout = min(timeout, noStoreTimeout)
 		}
-		rest := begin + patience - v.Now
+		rest := begin + timeout - v.Now
 		switch {
 		case !s.Expected || rest <= left || p.Name == v.Self.Name || p.Name == c.Failover.Leader && v.untilScheduled() <= 0:
 		case s.LSN == 0:

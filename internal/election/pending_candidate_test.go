@@ -40,15 +40,15 @@ func soonRows() []row {
 	}
 	late := Probe{Answered: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
 	return []row{
-		waits("one with a higher priority has not answered yet", "c has the higher failover_priority", Soon{}, preferred(Probe{}, betterFirst/2)),
-		waits("one with a higher priority has not seen yet that it has all of the log", "c has the higher failover_priority", Soon{}, preferred(late, betterFirst/2)),
-		leads("one with a higher priority is silent for a second", Soon{}, preferred(Probe{}, betterFirst)),
+		waits("one with a higher priority has not answered yet", "c has the higher failover_priority", Soon{}, preferred(Probe{}, yieldTimeout/2)),
+		waits("one with a higher priority has not seen yet that it has all of the log", "c has the higher failover_priority", Soon{}, preferred(late, yieldTimeout/2)),
+		leads("one with a higher priority is silent for a second", Soon{}, preferred(Probe{}, yieldTimeout)),
 		waits("who led last has more log and is on its way up", "a has 70 bytes more", ahead, nil),
 		waits("who led last does not know yet where its log ends", "not known yet", Soon{Expected: true, Timeline: 1}, nil),
 		waits("a member on a later timeline is on its way up", "timeline 2", Soon{Expected: true, Timeline: 2, LSN: 90}, nil),
-		waits("a member with more log does not reach the store yet", "a has 70 bytes more", cut, since(storelessPatience-time.Second)),
+		waits("a member with more log does not reach the store yet", "a has 70 bytes more", cut, since(noStoreTimeout-time.Second)),
 		leads("a member with more log is waited for as long as the ttl", ahead, since(testTTL)),
-		leads("and for five seconds without the store", cut, since(storelessPatience)),
+		leads("and for five seconds without the store", cut, since(noStoreTimeout)),
 		leads("a member on its way up has no more than this one", Soon{Expected: true, Timeline: 1, LSN: 100}, nil),
 		leads("a member on its way up is on an older timeline", Soon{Expected: true, LSN: 170}, nil),
 		leads("one that cannot lead soon is not waited for", Soon{}, nil),

@@ -24,13 +24,13 @@ func stepDownViolation(v *View, a Action) string {
 
 // formerPrimaryViolation checks that a standby cluster leaves a former primary's data untouched until the remote
 // cluster has all of its WAL or can still receive it, or until an operator discards it.
-func keptViolation(v *View, a Action) string {
+func formerPrimaryViolation(v *View, a Action) string {
 	l := &v.Local
-	_, asked := v.command(CommandReinit)
+	_, requested := v.command(CommandReinit)
 	switch a.(type) {
 	case StartStandby, Rewind, Clone:
-		answered := l.Remote.At != 0 && !l.Remote.Parted
-		if v.Policy.StandbyCluster && v.Own.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown && !l.Signal && !asked && !answered && !v.givenUp() {
+		confirmed := l.Remote.At != 0 && !l.Remote.Parted
+		if v.Policy.StandbyCluster && v.Own.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown && !l.Signal && !requested && !confirmed && !v.lossAccepted() {
 			return "data of a former primary are given up that the remote cluster may lack"
 		}
 	default:

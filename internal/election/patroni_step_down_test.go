@@ -29,7 +29,7 @@ func TestAPatroniThatMadeWayIsBelieved(t *testing.T) {
 			v.Probes.StartedAt = max(v.Probes.StartedAt, v.Store.Vacancy.Since)
 			setProbe(&v, "c", func(p *Probe) { *p = Probe{Name: "c", Role: tc.role} })
 			if got := vacancyProven(&v); got != tc.proven {
-				t.Errorf("proven %t: %q", got, vacancyWhy(&v))
+				t.Errorf("proven %t: %q", got, vacancyUnproven(&v))
 			}
 			if refused := acquireViolation(&v); (refused == "") != tc.proven {
 				t.Errorf("the guard says %q", refused)

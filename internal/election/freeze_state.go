@@ -27,9 +27,9 @@ type Freeze struct {
 
 // RecoveredFreeze returns the state of a freeze recorded by an earlier agent process. That process may have voted, so
 // the vote is assumed to have been sent.
-func FoundFrozen(epoch uint64, leaderRevision int64, since Instant, fruitless int) Freeze {
+func FoundFrozen(epoch uint64, leaderRevision int64, since Instant, abandoned int) Freeze {
 	return Freeze{
-		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, VoteSent: true, RestoreOff: true, Since: since, Fruitless: fruitless,
+		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, VoteSent: true, RestoreOff: true, Since: since, Fruitless: abandoned,
 	}
 }
 

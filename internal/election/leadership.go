@@ -5,7 +5,7 @@ import "time"
 // Leadership is determined by the revision of the leader key that this agent wrote and by the time left on its lease.
 
 // shortRetry is the decision interval while waiting for an imminent fact, such as a new lease for a deleted key.
-const vanishedRetry = 50 * time.Millisecond
+const shortRetry = 50 * time.Millisecond
 
 // leads reports whether this member is the leader: it holds the key at its own revision, no newer observation
 // contradicts that, and the lease has not entered its margin.
@@ -32,7 +32,7 @@ func (v *View) toBePromoted() bool { return v.leads() && v.standby() && !v.Polic
 func (v *View) otherLeads() bool { return v.Store.Cluster.Leader.Present && !v.Own.Held() }
 
 // noLeader reports whether the leader key is absent. Its last holder may still be writing.
-func (v *View) nobodyLeads() bool { return !v.Store.Cluster.Leader.Present }
+func (v *View) noLeader() bool { return !v.Store.Cluster.Leader.Present }
 
 // snapshotOld reports whether the snapshot predates this member's leader lease, and therefore shows the previous
 // leader's quorum configuration.
@@ -74,7 +74,7 @@ func (v *View) keyVanished() bool {
 }
 
 // unleasedKey reports whether the leader key has no lease. Agents never write such a key.
-func (v *View) strayKey() bool {
+func (v *View) unleasedKey() bool {
 	l := &v.Store.Cluster.Leader
 	return l.Present && l.Lease == 0
 }

@@ -42,7 +42,7 @@ func wentBackRows() []row {
 		return []Action{PutBack{Sync: s, LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
 	}
 	return []row{
-		{name: "the primary puts its key back", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}), wake: vanishedRetry},
+		{name: "the primary puts its key back", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}), wake: shortRetry},
 		{
 			name: "with what commits wait for", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(sync),
 			with: func(v *View) { v.Store.Back.Sync = sync },
@@ -60,7 +60,7 @@ func wentBackRows() []row {
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "not before it has a lease there", view: deposed(), rule: "store.restore_leader_key", trouble: true, wake: vanishedRetry,
+			name: "not before it has a lease there", view: deposed(), rule: "store.restore_leader_key", trouble: true, wake: shortRetry,
 			with: func(v *View) { v.Lease = 0 },
 		},
 		{
@@ -108,12 +108,12 @@ func wentBackRows() []row {
 		{
 			name: "but not for ever", view: formerLeader(), rule: "member.follow",
 			with: func(v *View) {
-				v.Self.Name, v.Lease, v.Store.Back.At = "c", leaseOf("c"), testNow-staleKeys*testTTL
+				v.Self.Name, v.Lease, v.Store.Back.At = "c", leaseOf("c"), testNow-staleKeyTTLs*testTTL
 			},
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "an old key that its holder renewed was deleted: its lease is waited for", view: formerLeader(), rule: "race.wait_lease", wake: leaseAsk,
+			name: "an old key that its holder renewed was deleted: its lease is waited for", view: formerLeader(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				w := vacant()
 				v.Store.Back.At = testNow - 2*testTTL
@@ -125,7 +125,7 @@ func wentBackRows() []row {
 			want: []Action{AskLease{Lease: leaseOf("a")}},
 		},
 		{
-			name: "the key hung on another lease when the store went back (sim seed 1152921505506851546)", view: vacant(), rule: "race.wait_lease", wake: leaseAsk,
+			name: "the key hung on another lease when the store went back (sim seed 1152921505506851546)", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				v.Store.Back = Back{At: testNow - time.Second, Revision: storeRev - 1, LeaderEpoch: v.Store.Cluster.LeaderEpoch}
 			},
@@ -134,7 +134,7 @@ func wentBackRows() []row {
 			name: "the next leader epoch counts on from the newest", view: formerLeader(), rule: "race.acquire", wake: raceRetry,
 			with: func(v *View) {
 				w := vacant()
-				v.Store.Back.At = testNow - VacancyWait(unheardTTL, v.Policy.Margin)
+				v.Store.Back.At = testNow - VacancyWait(assumedLostTTL, v.Policy.Margin)
 				v.Self.Name, v.Lease = "b", leaseOf("b")
 				v.Store.Cluster.Leader, v.Store.Cluster.Members = Leader{}, w.Store.Cluster.Members
 				v.Store.Vacancy, v.Probes = w.Store.Vacancy, w.Probes
@@ -182,7 +182,7 @@ func TestWentBack(t *testing.T) {
 		"a new, empty store":                          {LeaderEpoch{}, 1, true},
 		"somebody deleted the keys":                   {LeaderEpoch{}, 55, false},
 	} {
-		if got := wentBack(before, 50, c.now, c.revision); got != c.want {
+		if got := rolledBack(before, 50, c.now, c.revision); got != c.want {
 			t.Errorf("%s: got %t", name, got)
 		}
 	}
@@ -206,7 +206,7 @@ func TestWhatAnOlderStoreHasForgottenCounts(t *testing.T) {
 	if _, keep := LeaderEpochToKeep(&v); keep {
 		t.Error("the next life of the agent is to believe the older leader epoch")
 	}
-	v.Now = v.Store.Back.At + (staleKeys+1)*testTTL
+	v.Now = v.Store.Back.At + (staleKeyTTLs+1)*testTTL
 	if _, keep := LeaderEpochToKeep(&v); !keep {
 		t.Error("a leader epoch that nobody put right is never believed")
 	}

@@ -32,7 +32,7 @@ type FailsafeRound struct {
 type FailsafeRounds struct {
 	Last FailsafeRound
 	// unconfirmedAt is the start of the last round whose deadline the fencer did not acknowledge.
-	unanswered Instant
+	unconfirmedAt Instant
 	// written is true while a write of the failsafe set is unsettled. The write compared set revision over, under
 	// leader key revision own. Its members are contacted too until the snapshot shows another set.
 	written   bool
@@ -43,7 +43,7 @@ type FailsafeRounds struct {
 // its own epoch, during which no other member changes it.
 func (f *FailsafeRounds) Seen(own Own, c *Cluster) FailsafeRound {
 	r := FailsafeRound{
-		Asking: f.Last.Asking, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused, Unanswered: own.Held() && f.unanswered > own.Sent,
+		Asking: f.Last.Asking, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused, Unanswered: own.Held() && f.unconfirmedAt > own.Sent,
 	}
 	if !own.Held() || c.Revision < own.Revision {
 		return r
@@ -81,7 +81,7 @@ func (f *FailsafeRounds) Begin() { f.Last.Asking = true }
 
 // Unconfirmed notes that all members promised in the round with the given start time, but the fencer did not
 // acknowledge the deadline.
-func (f *FailsafeRounds) Unconfirmed(begun Instant) { f.unanswered = begun }
+func (f *FailsafeRounds) Unconfirmed(started Instant) { f.unconfirmedAt = started }
 
 // End records the result of the round. refused is empty if the round extends the leader lease.
 func (f *FailsafeRounds) End(refused string, now Instant) {

@@ -30,13 +30,13 @@ func OwnAnswer(v View, running bool) CandidateAnswer {
 
 // Refusal returns the reason why the member would not acquire the leader key, or "". manual selects a manual failover,
 // which may lose commits.
-func (a CandidateAnswer) Refusal(byHand bool) string {
+func (a CandidateAnswer) Refusal(manual bool) string {
 	switch {
 	case a.NoFailover:
 		return "it is tagged nofailover"
 	case a.WatchdogFailed:
 		return "its watchdog does not work: repair the device, or set watchdog.mode to automatic"
-	case byHand:
+	case manual:
 		return a.RefusesFailover
 	}
 	return a.RefusesSwitchover
@@ -44,11 +44,11 @@ func (a CandidateAnswer) Refusal(byHand bool) string {
 
 // CheckCandidate returns an error if, according to its own status, the member is not a running standby or refuses to
 // lead.
-func JudgeCandidate(name string, a CandidateAnswer, byHand bool) error {
+func JudgeCandidate(name string, a CandidateAnswer, manual bool) error {
 	if !a.Running || a.Primary {
 		return fmt.Errorf("candidate %s is no running standby", name)
 	}
-	if why := a.Refusal(byHand); why != "" {
+	if why := a.Refusal(manual); why != "" {
 		return fmt.Errorf("candidate %s cannot lead: %s", name, why)
 	}
 	return nil
@@ -63,11 +63,11 @@ type PromiseAnswer struct {
 
 // MissingPromise describes the first member of a failsafe set that did not promise, or returns "" if all did. The
 // requesting member, self, is skipped.
-func MissingPromise(self string, set []FailsafeMember, answers map[string]PromiseAnswer) string {
+func MissingPromise(self string, set []FailsafeMember, responses map[string]PromiseAnswer) string {
 	for _, m := range set {
-		switch got, heard := answers[m.Name]; {
+		switch got, ok := responses[m.Name]; {
 		case m.Name == self:
-		case !heard:
+		case !ok:
 			return m.Name + " does not answer"
 		case got.Err != nil:
 			return m.Name + " does not answer: " + got.Err.Error()

@@ -14,19 +14,20 @@ import (
 )
 
 const (
-	// initCheck is how long initdb may take to look at its options.
+	// initCheckTimeout bounds the validation of initdb's options.
 	initCheck = 10 * time.Second
-	// freezeTime bounds one try to freeze. What is not proven by then is tried again.
+	// freezeTimeout bounds one attempt to freeze. A freeze that is not confirmed by then is retried.
 	freezeTime = 3 * time.Second
-	// checkpointTime is how long a new leader's first checkpoint may take before it is asked for again.
+	// checkpointTimeout is how long a new leader's first checkpoint may take before it is requested again.
 	checkpointTime = 10 * election.Minute
-	// logicalSlotTime bounds one try to make logical slots: that waits for the end of all transactions that run.
+	// logicalSlotTimeout bounds one attempt to create logical slots, which waits for all running transactions.
 	logicalSlotTime = time.Minute
-	// probeTime bounds one round of questions to the other members, with the word of a Patroni.
+	// probeTimeout bounds one round of probes of the other members, including the confirmation from a Patroni member.
 	probeTime = 2500 * time.Millisecond
 )
 
-// Carry carries out a plan: short steps beside the loop, long ones as the one job. The View must not change afterwards.
+// Execute starts the actions of a plan: short steps run concurrently with the decision loop, and a long action becomes
+// the job. The caller must not modify v afterwards.
 func (m *Member) Carry(v *election.View, p *election.Plan) {
 	for _, act := range p.Actions {
 		if election.IsJob(act) {
@@ -37,7 +38,7 @@ func (m *Member) Carry(v *election.View, p *election.Plan) {
 	}
 }
 
-// lead carries out what has to do with who leads; false: it is nothing of that.
+// executeLeadership starts an action that affects leadership. It returns false for any other action.
 func (m *Member) lead(v *election.View, act election.Action) bool {
 	s := &m.steps
 	switch act := act.(type) {
@@ -90,7 +91,8 @@ func (m *Member) lead(v *election.View, act election.Action) bool {
 	return true
 }
 
-// serve carries out what has to do with the server and with people; false: it is nothing of that.
+// executeLocal starts an action that affects the local server or an operator's command. It returns false for any other
+// action.
 func (m *Member) serve(v *election.View, act election.Action) bool {
 	s := &m.steps
 	switch act := act.(type) {
@@ -114,7 +116,7 @@ func (m *Member) serve(v *election.View, act election.Action) bool {
 	case election.CheckpointNow:
 		m.Once(&s.checkpoint, checkpointTime, func(ctx context.Context) error {
 			err := m.server.Checkpoint(ctx)
-			m.LookAgain(ctx) // the news that it is done, before it is asked for again
+			m.LookAgain(ctx) // observe the result, or the next plan would request it again
 			return err
 		})
 	default:
@@ -125,12 +127,13 @@ func (m *Member) serve(v *election.View, act election.Action) bool {
 
 func (m *Member) setSlots(ctx context.Context, c election.SlotChanges) error {
 	err := m.server.SetSlots(ctx, c)
-	m.LookAgain(ctx) // else they are asked for again
+	m.LookAgain(ctx) // observe the result, or the next plan would repeat the changes
 	return err
 }
 
-// Everybody is who may answer, this member aside: the members, those who were there when somebody was last seen to lead, and those of the
-// failsafe set. If all nodes were cut off from the store, the first to come back would see nobody else. Callers hold the lock.
+// OtherMembers returns every other member that may respond to a probe: the registered members, those that were
+// registered when a leader was last seen, and the failsafe set. The last two matter after a store outage, when the
+// first member to reconnect sees no other member key. The caller must hold the lock.
 func (f *Facts) Everybody() (all []election.Member) {
 	add := func(m election.Member) {
 		if m.Name != f.Self.Name && !slices.ContainsFunc(all, func(o election.Member) bool { return o.Name == m.Name }) {
@@ -146,12 +149,12 @@ func (f *Facts) Everybody() (all []election.Member) {
 	return all
 }
 
-// probe asks all others and keeps their answers.
+// probe queries all other members and records their responses.
 func (m *Member) probe(ctx context.Context) error {
 	started := m.w.Now()
 	var others []election.Member
 	m.With(func() { m.Probes.StartedAt, others = started, m.Everybody() })
-	m.LookSoon() // the own position is compared with theirs, so it must be as fresh
+	m.LookSoon() // the local WAL position is compared with theirs, so it must be equally recent
 	answers := m.peers.Probe(ctx, others)
 	m.With(func() {
 		m.Probes = election.Probes{StartedAt: started, DoneAt: max(m.w.Now(), started+1), Answers: answers}
@@ -159,7 +162,7 @@ func (m *Member) probe(ctx context.Context) error {
 	return nil
 }
 
-// Adopt makes the cluster that etcd does not know from the data here.
+// Adopt returns the transaction that initializes the cluster in the store from the existing local data.
 func (m *Member) Adopt(v *election.View) dcs.Txn {
 	if !v.Policy.StandbyCluster {
 		return dcs.AdoptInitialize(v.Store.Cluster.Initialize, v.Local.SystemID)
@@ -168,7 +171,7 @@ func (m *Member) Adopt(v *election.View) dcs.Txn {
 	return dcs.AdoptStandby(v.Store.Cluster.Initialize, v.Local.SystemID, config, over)
 }
 
-// plainWrite is a write to the store that follows from what was decided on.
+// plainWrite executes an action that is a single write to the store.
 func (m *Member) plainWrite(v *election.View, act election.Action) {
 	s, own := &m.steps, v.Own.Revision
 	txn, plain := dcs.ForAction(v, act)
@@ -208,14 +211,14 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 	case election.LeadOn:
 		config, err := m.server.OwnConfig()
 		if err != nil {
-			m.log.Error("standby_cluster stays in the configuration", zap.Error(err))
+			m.log.Error("could not remove standby_cluster from the configuration", zap.Error(err))
 			return
 		}
-		m.people.Happened("standby_cluster.refused", "this cluster does not become a standby cluster: "+act.Why)
+		m.people.Happened("standby_cluster.refused", "refused to convert this cluster to a standby cluster: "+act.Why)
 		step, txn = &s.config, dcs.RestoreConfig(own, v.Store.Cluster.ConfigRev, config)
 	default:
 		if !plain {
-			m.log.Error("action not carried out", zap.String("action", election.ActionText(act)))
+			m.log.Error("internal error: the plan contains an unknown action", zap.String("action", election.ActionText(act)))
 			return
 		}
 		step = &s.initialize
@@ -226,7 +229,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 	}
 }
 
-// clearFailover empties an operator's request, and tells why.
+// clearFailover removes an operator's failover or switchover request and reports the reason.
 func (m *Member) clearFailover(v *election.View, act election.ClearFailover, txn dcs.Txn) {
 	s, what := &m.steps.failover, election.ActionText(act)
 	if m.written(s, what, v.Store.Cluster.Revision) || !m.begin(s) {
@@ -241,48 +244,48 @@ func (m *Member) clearFailover(v *election.View, act election.ClearFailover, txn
 func (m *Member) writeHistory(ctx context.Context, v *election.View) error {
 	rows, err := m.server.History(v)
 	if err != nil {
-		return fmt.Errorf("timeline history: %w", err)
+		return fmt.Errorf("could not read the timeline history: %w", err)
 	}
 	if slices.Equal(rows, v.Store.Cluster.History) {
-		// The numbers have a gap that no writing closes.
+		// The timeline numbers have a gap, which writing the history again would not close.
 		m.With(func() { m.historyDone = v.Local.Timeline })
 		return nil
 	}
 	return m.write(ctx, &m.steps.history, "", dcs.WriteHistory(v.Own.Revision, rows))
 }
 
-// Tended is something that a member keeps in order whatever is decided, and when it does.
+// Task is a background step that a member runs independently of the plan. While describes when it runs.
 type Tended struct {
 	*Step
 	While string
 }
 
-// Tended is all of that, for `pghactl why`.
+// Tasks lists the member's background steps for `pghactl why`.
 func (m *Member) Tended() []Tended {
 	s := &m.steps
 	return []Tended{
 		{&s.publish, "always"},
 		{&s.policy, "always"},
-		{&s.reload, "while the server has files to read"},
-		{&s.searchLog, "while it is not known where the log ends"},
+		{&s.reload, "while a configuration reload is pending"},
+		{&s.searchLog, "while the end of the local WAL is unknown"},
 		{&s.endFreeze, "after a freeze"},
 	}
 }
 
-// Tend keeps in order what no plan asks for.
+// RunTasks starts the background steps that are due. No plan requests them.
 func (m *Member) Tend(v *election.View) {
 	m.endFreeze(v)
 	for _, c := range v.Commands {
 		if v.Own.Held() && c.Kind == election.CommandReinit {
-			// It cannot be meant for a leader, and must not come true in another life.
-			m.FinishCommand(c.ID, "this member leads now")
+			// A reinit cannot apply to a leader, and must not run later when this member is a standby again.
+			m.FinishCommand(c.ID, "this member has become the leader")
 		}
 	}
 	if m.Fencer.ReloadOwed() {
 		m.Once(&m.steps.reload, FencerCall, m.reload)
 	}
-	// The fencer's policy towards a writable server that is not armed, or not any more, is that of the pause mode, whatever else is going on: left at
-	// "observe" after a pause, a fence would be missing.
+	// The fencer's policy for a writable server without a deadline always follows maintenance mode. If it stayed at
+	// "observe" after a pause, the server would not be fenced.
 	want := fencer.PolicyKill
 	if v.Policy.Pause {
 		want = fencer.PolicyObserve

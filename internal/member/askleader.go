@@ -9,23 +9,24 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A leader is asked whether it is there by those on whose word a takeover by votes rests: in the synchronous modes only. Everywhere else
-// nobody is asked.
+// Voters send heartbeats to the leader, because a quorum failover depends on their detecting its loss. This applies
+// only to the synchronous modes; otherwise no heartbeats are sent.
 
-// PaceOfSilence is into how many questions the silence is divided after which a leader counts as lost.
+// HeartbeatsPerTimeout is the number of heartbeats that a voter sends within one failover timeout.
 const PaceOfSilence = 4
 
-// nobodyToAsk is how long to wait for somebody to ask if nothing is heard of the store.
+// idleHeartbeatWait is how long the heartbeat loop sleeps without a target, unless a change in the store wakes it.
 const nobodyToAsk = time.Hour
 
-// leader is whom a member asks. Its zero value is nobody.
+// leader is the target of heartbeats. The zero value means no target.
 type leader struct {
 	election.Member
-	revision int64 // of its key
+	revision int64 // revision of the leader key
 	lost     bool
 }
 
-// whomToAsk is the leader to ask, and where: its member key may go first. Callers hold the lock.
+// heartbeatTarget returns the leader to send heartbeats to. It remembers the address, because the leader's member key
+// may expire before the leader key. The caller must hold the lock.
 func (f *Facts) whomToAsk() leader {
 	c, last := &f.Known.Cluster, f.asked
 	switch revision := election.WhomToAsk(f.Self.Name, !f.Policy.Sync.TimeOnly && !f.Policy.Pause, &f.Known, last.revision); {
@@ -40,12 +41,12 @@ func (f *Facts) whomToAsk() leader {
 		next.Member = last.Member
 	}
 	if next.APIURL == "" && next.ConnURL == "" {
-		return leader{} // a leader that nobody can ask cannot be silent
+		return leader{} // a leader without an address cannot be considered unresponsive
 	}
 	return next
 }
 
-// KeepHeartbeat asks for as long as there is somebody to ask.
+// KeepHeartbeat sends heartbeats to the leader whenever this member is a voter. It returns when ctx ends.
 func (m *Member) KeepHeartbeat(ctx context.Context) error {
 	for ctx.Err() == nil {
 		var to leader
@@ -72,7 +73,8 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// Heard takes up an answer of the leader, however late: when the question was sent. What it changes is told with the next question's outcome.
+// RecordHeartbeat records a response of the leader, even a late one. sent is the time of the request. A resulting
+// change of state is reported after the next heartbeat.
 func (m *Member) Heard(revision int64, sent election.Instant) {
 	m.With(func() {
 		if m.LeaderHeartbeat.Revision == revision {
@@ -81,7 +83,8 @@ func (m *Member) Heard(revision int64, sent election.Instant) {
 	})
 }
 
-// noteLeaderHeartbeat takes up what a question came to, and has it decided again when the leader was lost or found.
+// noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
+// recovered.
 func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, heard bool) {
 	var state election.LeaderHeartbeat
 	lost := to.lost
@@ -99,16 +102,16 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, heard boo
 		return
 	}
 	if lost {
-		m.log.Warn("the leader does not answer", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
+		m.log.Warn("leader is not responding to heartbeats", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
 			zap.Duration("silent_for", m.w.Now()-state.HeardAt), zap.Int("questions", state.Silent))
 	} else {
-		m.log.Info("the leader answers again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))
+		m.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))
 	}
 	m.people.Publish()
 	m.News()
 }
 
-// SilentLeader is the name of the leader that was lost sight of; empty: none.
+// UnresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.
 func (m *Member) SilentLeader() string {
 	m.Lock()
 	defer m.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Who is asked decides who may find a leader silent.
-func TestWhomToAsk(t *testing.T) {
+// The heartbeat target determines which leader a member can consider lost.
+func TestHeartbeatTarget(t *testing.T) {
 	a := election.Member{Name: "a", APIURL: "http://10.0.0.1:8008/patroni", ConnURL: "postgres://10.0.0.1:5432/postgres"}
 	led := election.Cluster{
 		Leader: election.Leader{Present: true, Name: "a", ModRevision: 7}, LeaderEpoch: election.LeaderEpoch{ModRevision: 7},
@@ -21,12 +21,12 @@ func TestWhomToAsk(t *testing.T) {
 		change     func(*Facts)
 		last, want leader
 	}{
-		"a voter asks the leader": {func(*Facts) {}, leader{}, want},
-		"the last leader is asked on after its key went": {
+		"a voter sends heartbeats to the leader": {func(*Facts) {}, leader{}, want},
+		"heartbeats continue after the leader key is deleted": {
 			func(f *Facts) { f.Known.Cluster.Leader, f.Known.Vacancy.Revision = election.Leader{}, 7 }, want, want,
 		},
-		"a leader whose member key went first keeps its address": {func(f *Facts) { f.Known.Cluster.Members = nil }, want, want},
-		"a leader without an address cannot be silent":           {func(f *Facts) { f.Known.Cluster.Members = nil }, leader{}, leader{}},
+		"the address is kept when the member key expires first": {func(f *Facts) { f.Known.Cluster.Members = nil }, want, want},
+		"a leader without an address is not monitored":          {func(f *Facts) { f.Known.Cluster.Members = nil }, leader{}, leader{}},
 	} {
 		f := &Facts{Self: election.Self{Name: "b"}, Known: election.Store{Seen: true, Cluster: led}, asked: r.last}
 		r.change(f)
@@ -36,7 +36,7 @@ func TestWhomToAsk(t *testing.T) {
 	}
 }
 
-// silentLeader answers for as long as its patience is left.
+// silentLeader responds to a fixed number of heartbeats.
 type silentLeader struct {
 	Peers
 	answers int
@@ -47,8 +47,8 @@ func (l *silentLeader) Ask(context.Context, election.Member, int64, bool, time.D
 	return time.Hour + time.Minute, l.answers >= 0
 }
 
-// A leader is lost when it has been silent for as long as the configuration says, and another one begins anew.
-func TestALeaderThatFallsSilentIsLost(t *testing.T) {
+// A leader is lost after the failover timeout. A new leader key resets the timer.
+func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		m.peers = &silentLeader{answers: 8}
@@ -61,14 +61,14 @@ func TestALeaderThatFallsSilentIsLost(t *testing.T) {
 		defer cancel()
 		go func() { _ = m.KeepHeartbeat(ctx) }()
 		if time.Sleep(1500 * time.Millisecond); m.SilentLeader() != "" {
-			t.Error("lost while it answered")
+			t.Error("leader considered lost while it responded")
 		}
 		if time.Sleep(time.Hour); m.SilentLeader() != "a" {
 			t.Errorf("not lost: %+v", m.now().LeaderHeartbeat)
 		}
 		m.With(func() { m.Known.Cluster.Leader.ModRevision = 9 })
 		if time.Sleep(600 * time.Millisecond); m.SilentLeader() != "" || m.now().LeaderHeartbeat.Revision != 9 {
-			t.Errorf("another key of the leader's does not begin anew: %+v", m.now().LeaderHeartbeat)
+			t.Errorf("a new leader key did not reset the heartbeat state: %+v", m.now().LeaderHeartbeat)
 		}
 	})
 }

@@ -12,13 +12,14 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// How the first cluster is made. A member claims that, makes the data, and publishes the system identifier and takes the leader key in one transaction.
-// A server that is armed by the claim alone never accepts a client's commit.
+// Bootstrap of a new cluster. A member claims the bootstrap, creates the data directory, and then publishes the system
+// identifier and acquires the leader key in one transaction. A server that is armed only under the claim never accepts
+// a client's commit.
 
-// claimBootstrap tries to become the one who makes the cluster.
+// claimBootstrap tries to acquire the right to bootstrap the cluster.
 func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election.Initialize) error {
 	if err := m.server.CanInit(ctx); err != nil {
-		return err // another member may be the one where it works
+		return err // leave the bootstrap to a member on which initdb works
 	}
 	ctx, cancel := m.w.Within(ctx, StoreCall)
 	defer cancel()
@@ -35,33 +36,34 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 	}
 	res, err := m.store.Apply(ctx, txn)
 	if err != nil {
-		return fmt.Errorf("claim the bootstrap: %w", err)
+		return fmt.Errorf("could not claim the bootstrap: %w", err)
 	}
 	if !res.Done {
-		m.log.Info("another member makes the cluster")
+		m.log.Info("another member is bootstrapping the cluster")
 		return nil
 	}
 	own, _ := l.LeaderLease(res.Revision, res.RaftTerm)
 	return m.take(ctx, own, true)
 }
 
-// nobodyHasData asks the store whether another member has data. Then the cluster is not new: its store was lost, and clients must not be led to an empty
-// database in its place.
+// checkNoMemberHasData returns an error if the store shows that another member has data. In that case the cluster is
+// not new but has lost its store, and clients must not be routed to an empty database.
 func (m *Member) nobodyHasData(ctx context.Context) error {
 	ctx, cancel := m.w.Within(ctx, StoreCall)
 	defer cancel()
 	c, err := m.store.Load(ctx)
 	if err != nil {
-		return fmt.Errorf("make a new cluster: %w", err)
+		return fmt.Errorf("could not bootstrap a new cluster: %w", err)
 	}
 	if name := election.HolderOfData(c, m.name); name != "" {
-		return fmt.Errorf("make a new cluster: member %s has data of one; if nobody leads it: pghactl failover --candidate %s", name, name)
+		return fmt.Errorf("refusing to bootstrap a new cluster: member %s already has data; if no leader is "+
+			"elected, run: pghactl failover --candidate %s", name, name)
 	}
 	return nil
 }
 
-// awaitClaim is the revision of the own claim; zero: this life has made none. The store's news of it may be faster than the answer to the transaction that
-// made it.
+// awaitClaim returns the revision of this member's bootstrap claim, or zero if this process has made none. It waits for
+// a claim in flight, because the watch event can arrive before the transaction's response.
 func (m *Member) awaitClaim(ctx context.Context) (claim int64) {
 	for {
 		underWay := false
@@ -77,9 +79,9 @@ func (m *Member) bootstrap(ctx context.Context, v *election.View, act election.B
 	claim := m.awaitClaim(ctx)
 	if claim == 0 {
 		if _, err := m.apply(ctx, dcs.BootstrapCancel(v.Store.Cluster.Initialize.ModRevision)); err != nil {
-			return fmt.Errorf("bootstrap: give up a claim of an earlier life: %w", err)
+			return fmt.Errorf("could not cancel the bootstrap claim of a previous agent process: %w", err)
 		}
-		return errors.New("bootstrap: the claim was made by an earlier life of this agent; it is given up and made again")
+		return errors.New("bootstrap was claimed by a previous agent process; the claim was cancelled and will be retried")
 	}
 	defer func() {
 		if err != nil {
@@ -88,22 +90,23 @@ func (m *Member) bootstrap(ctx context.Context, v *election.View, act election.B
 	}()
 	copied := act.From.Name != ""
 	if copied {
-		err = m.server.CopyRemote(ctx, act.From) // which has its roles, and starts as a standby when this member leads
+		// the clone has its roles already, and starts as a standby when this member leads
+		err = m.server.CopyRemote(ctx, act.From)
 	} else if err = m.server.Init(ctx); err == nil {
 		err = m.populate(ctx, v)
 	}
 	if err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
+		return fmt.Errorf("could not bootstrap the cluster: %w", err)
 	}
 	return m.publishCluster(ctx, claim, copied)
 }
 
-// populate starts the server for itself alone, has its roles made, and stops it cleanly.
+// populate starts the server without client access, creates the roles, and shuts it down cleanly.
 func (m *Member) populate(ctx context.Context, v *election.View) error {
 	if _, err := m.WriteFiles(v, false, Upstream{}); err != nil {
 		return err
 	}
-	m.server.RenewFencer(ctx) // one before this version would start a restored cluster without its recovery
+	m.server.RenewFencer(ctx) // an outdated fencer could start a restored cluster without its recovery settings
 	arm, err := m.ensureArmed(ctx)
 	if err != nil {
 		return err
@@ -124,15 +127,15 @@ func (m *Member) populate(ctx context.Context, v *election.View) error {
 	return m.shutdown(ctx, true)
 }
 
-// undoBootstrap ends a bootstrap that failed: its server is stopped, its claim given up. Both are tried again for a while: a fencer that is being replaced
-// comes back soon, and whether the cluster was published after all (its answer lost) is known only when the store has answered, because that answer is what
-// keeps a late publication from coming true.
+// undoBootstrap cleans up after a failed bootstrap: it stops the server and cancels the claim. Both are retried for a
+// while. A fencer that is being replaced returns soon. And if the response to the publication was lost, only a
+// successful cancellation prevents the delayed request from taking effect.
 func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
 	ctx, cancel := m.w.Within(ctx, killPatience)
 	defer cancel()
 	for err := m.shutdown(ctx, false); err != nil; err = m.shutdown(ctx, false) {
 		if !m.w.Sleep(ctx, retryPause) {
-			m.log.Error("server of a failed bootstrap not stopped", zap.Error(err))
+			m.log.Error("could not stop PostgreSQL after a failed bootstrap", zap.Error(err))
 			return
 		}
 	}
@@ -143,13 +146,13 @@ func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
 			return
 		}
 		if !m.w.Sleep(ctx, retryPause) {
-			m.log.Warn("bootstrap not cancelled in the store", zap.Error(err))
+			m.log.Warn("could not cancel the bootstrap claim in etcd", zap.Error(err))
 			return
 		}
 	}
 }
 
-// publishCluster publishes the cluster and takes the leader key. copied: it is a standby cluster.
+// publishCluster publishes the new cluster and acquires the leader key. cloned is true for a standby cluster.
 func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) error {
 	if err := m.await(ctx, &m.steps.win); err != nil {
 		return err
@@ -157,7 +160,7 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	defer m.letGo(&m.steps.win)
 	made, err := m.server.NewCluster()
 	if err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
+		return fmt.Errorf("could not bootstrap the cluster: %w", err)
 	}
 	if err := m.nobodyHasData(ctx); err != nil {
 		return err
@@ -169,17 +172,17 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	var seen election.Cluster
 	m.With(func() { seen = m.Known.Cluster })
 	epoch := election.LeaderEpoch{Epoch: seen.LeaderEpoch.Epoch + 1, Holder: m.name, NextTimeline: max(1, made.Timeline), Lease: l.ID, TTL: l.TTL}
-	if copied { // its server is yet to be promoted
+	if copied { // the server has not been promoted yet
 		epoch.ParentTimeline, epoch.NextTimeline = made.Timeline, made.Timeline+1+election.ForeignTimelines
 	}
 	res, err := m.apply(ctx, dcs.BootstrapFinish(dcs.FinishSpec{
 		Self: m.name, Lease: l.ID, Claim: claim, SystemID: made.SystemID, Config: made.Config, ConfigRevision: made.ConfigRevision, Seen: seen, LeaderEpoch: epoch,
 	}))
 	if err != nil {
-		return fmt.Errorf("publish the new cluster: %w", err)
+		return fmt.Errorf("could not publish the new cluster: %w", err)
 	}
 	if !res.Done {
-		return errors.New("publish the new cluster: somebody else took it over meanwhile")
+		return errors.New("could not publish the new cluster: another member has taken over the bootstrap")
 	}
 	if err := m.server.Finish(); err != nil {
 		return err
@@ -189,7 +192,7 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	own, sure := l.LeaderLease(res.Revision, res.RaftTerm)
 	if !sure {
 		m.With(func() { m.Won(election.Own{}, false) })
-		return nil // the leader key hangs on the own lease, so it is adopted, with a proof of its own
+		return nil // the leader key is attached to this member's lease, so it will be adopted after a proof of ownership
 	}
 	return m.take(ctx, own, false)
 }

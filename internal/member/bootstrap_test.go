@@ -9,24 +9,24 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A cluster is published whole, or somebody else may try.
-func TestHowANewClusterComesAbout(t *testing.T) {
+// A bootstrap either publishes a complete cluster or leaves the way free for another member.
+func TestBootstrap_Outcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		fails  string
-		faults memory.Faults // from the claim on, for a second
+		faults memory.Faults // applies for one second after the claim
 		before func(*Member)
 		did    string
-		system string // that was published; empty: the way is free
+		system string // the published system identifier, or empty if the claim was cancelled
 		failed bool
 	}{
-		"all goes well":            {did: "init start populate clean", system: systemID},
-		"initdb fails":             {fails: "init", did: "init", failed: true},
-		"its roles cannot be made": {fails: "populate", did: "init start populate immediate", failed: true},
-		"the answer to the publication is lost": {
+		"success":             {did: "init start populate clean", system: systemID},
+		"initdb fails":        {fails: "init", did: "init", failed: true},
+		"role creation fails": {fails: "populate", did: "init start populate immediate", failed: true},
+		"the response to the publication is lost": {
 			faults: memory.Faults{Writes: memory.UnknownDone}, did: "init start populate clean", system: systemID, failed: true,
 		},
-		"the publication is lost":    {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "init start populate clean", failed: true},
-		"an earlier life claimed it": {before: func(m *Member) { m.Own, m.Claim = election.Own{}, false }, failed: true},
+		"the publication is lost":                 {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "init start populate clean", failed: true},
+		"a previous agent process made the claim": {before: func(m *Member) { m.Own, m.Claim = election.Own{}, false }, failed: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// Compared is what a comparison of histories comes to.
+// NewComparison converts the result of comparing two timeline histories to the form that the rules use.
 func Compared(d postgres.Divergence) Comparison {
 	found := Comparison{Why: lostWords(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: map[postgres.Verdict]election.Divergence{
 		postgres.VerdictStreamable: election.DivergenceNone, postgres.VerdictNeedsRewind: election.DivergenceRewind,
@@ -36,16 +36,16 @@ func lostWords(d postgres.Divergence) string {
 	return s
 }
 
-// MayFollow says why a running standby may not be pointed at a source to whose history its own stands like that. The comparison is
-// empty where nothing follows from it for this member.
+// MayFollow returns an error if a running standby must not follow source, given the comparison d of their histories.
+// The returned Comparison is empty unless the standby has to be repaired.
 func MayFollow(v *election.View, source string, d postgres.Divergence) (Comparison, error) {
 	switch {
 	case election.TooEarlyToFollow(*v, source, d.SourceInRecovery, d.LocalLSN, d.SourceLSN):
-		return Comparison{}, fmt.Errorf("it is not promoted yet, and this server has %d bytes more", d.LocalLSN-d.SourceLSN)
+		return Comparison{}, fmt.Errorf("the source is not promoted yet, and this server is %d bytes of WAL ahead of it", d.LocalLSN-d.SourceLSN)
 	case d.Verdict == postgres.VerdictStreamable:
 		return Comparison{}, nil
 	case source != v.Store.Cluster.Leader.Name && source != election.RemoteCluster:
-		return Comparison{}, errors.New(d.Why) // nothing is lost to a member that does not lead
+		return Comparison{}, errors.New(d.Why) // never discard WAL in favor of a member that is not the leader
 	}
 	return Compared(d), errors.New(d.Why)
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A verdict may cost this member its data. Only the leader's history is worth that.
-func TestOnlyTheLeadersHistoryCondemnsTheDataHere(t *testing.T) {
+// A verdict can cause the local data to be overwritten, so only the leader's history may produce one.
+func TestMayFollow_VerdictOnlyFromLeader(t *testing.T) {
 	v := &election.View{}
 	v.Store.Cluster.Leader = election.Leader{Present: true, Name: "b"}
 	for name, c := range map[string]struct {
@@ -17,11 +17,11 @@ func TestOnlyTheLeadersHistoryCondemnsTheDataHere(t *testing.T) {
 		follows bool
 		want    election.Divergence
 	}{
-		"the leader's history fits":      {source: "b", found: postgres.VerdictStreamable, follows: true},
-		"it parts from the leader's":     {source: "b", found: postgres.VerdictNeedsRewind, want: election.DivergenceRewind},
-		"no rewind reaches the leader's": {source: "b", found: postgres.VerdictNeedsClone, want: election.DivergenceClone},
-		"the leader is another system":   {source: "b", found: postgres.VerdictDifferentSystem, want: election.DivergenceWrongOwner},
-		"it parts from a standby's":      {source: "c", found: postgres.VerdictNeedsRewind},
+		"compatible with the leader":               {source: "b", found: postgres.VerdictStreamable, follows: true},
+		"diverged from the leader":                 {source: "b", found: postgres.VerdictNeedsRewind, want: election.DivergenceRewind},
+		"cannot be rewound to the leader":          {source: "b", found: postgres.VerdictNeedsClone, want: election.DivergenceClone},
+		"the leader has another system identifier": {source: "b", found: postgres.VerdictDifferentSystem, want: election.DivergenceWrongOwner},
+		"diverged from a standby":                  {source: "c", found: postgres.VerdictNeedsRewind},
 	} {
 		if got, err := MayFollow(v, c.source, postgres.Divergence{Verdict: c.found}); got.Verdict != c.want || (err == nil) != c.follows {
 			t.Errorf("%s: verdict %v, %v", name, got.Verdict, err)

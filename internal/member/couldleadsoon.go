@@ -6,7 +6,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// SoonSaid is what members said last that could lead soon.
+// EligibilityCache holds, by member name, the last report of whether the member will soon be eligible to lead.
 type SoonSaid map[string]heardSoon
 
 type heardSoon struct {
@@ -14,10 +14,10 @@ type heardSoon struct {
 	said election.Soon
 }
 
-// soonKept is for how long that counts: a machine on which a server recovers does not answer each question in time.
+// eligibilityTTL is how long a cached report is used. A host that is busy with recovery may miss some probes.
 const soonKept = 2 * time.Second
 
-// Keep takes up new answers, and fills in what those said that did not answer this time.
+// Update caches new responses, and fills in recent cached reports for the members that did not respond.
 func (s SoonSaid) Keep(now election.Instant, answers []election.Probe, heard func(i int) bool) {
 	for i := range answers {
 		a := &answers[i]

@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestWhoCouldLeadSoonMayMissAQuestion(t *testing.T) {
+func TestEligibilityCache_ToleratesMissedProbe(t *testing.T) {
 	said := election.Soon{Expected: true, Timeline: 1, LSN: 170}
 	kept, now := SoonSaid{}, time.Minute
 	for _, round := range []struct {
@@ -23,6 +23,6 @@ func TestWhoCouldLeadSoonMayMissAQuestion(t *testing.T) {
 	kept["b"] = heardSoon{now - soonKept, said}
 	answers := []election.Probe{{Name: "b"}}
 	if kept.Keep(now, answers, func(int) bool { return false }); answers[0].Soon != (election.Soon{}) {
-		t.Errorf("a silence of %s changes nothing: %+v", soonKept, answers[0])
+		t.Errorf("cached report still used after %s: %+v", soonKept, answers[0])
 	}
 }

@@ -8,22 +8,23 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Upkeep is what is kept in order beside the decisions. It never changes who may write.
+// Hooks lets the agent run background work around each decision. That work never changes which server may write.
 type Upkeep interface {
-	// Decided: a plan was made, and is about to be carried out.
+	// Decided is called when a plan has been made, before it is executed.
 	Decided(v *election.View, p *election.Plan)
-	// Begun: all of it is under way. An error ends the member's life. soon is when it wants to be asked again at the latest; zero: it does
-	// not mind.
+	// Started is called when all actions of the plan have been started. An error stops the member. soon is the longest
+	// time until the next call, or zero for no preference.
 	Begun(ctx context.Context, v *election.View, p *election.Plan) (soon time.Duration, err error)
 }
 
-// usualLoopWait is that of a configuration which says nothing.
+// defaultLoopWait applies when loop_wait is not configured.
 const usualLoopWait = 3 * time.Second
 
-// News wakes whoever decides: something changed that a decision may rest on. It does not wait.
+// Wake triggers a new decision, because a fact may have changed. It does not block.
 func (m *Member) News() { m.news.Raise() }
 
-// Decide decides and acts whenever there is news, and at the heartbeat, until ctx or the member's life ends.
+// Decide runs the decision loop. It decides and acts after each Wake and at least every loop_wait, until ctx ends or a
+// hook returns an error.
 func (m *Member) Decide(ctx context.Context) error {
 	for ctx.Err() == nil {
 		v := m.now()
@@ -42,14 +43,15 @@ func (m *Member) Decide(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// untilNext is how long nothing need be decided if there is no news: until the heartbeat, what the plan waits for, or a line of the lease.
+// untilNext returns how long the loop may sleep unless it is woken: until the next loop_wait tick, the time that the
+// plan waits for, or a lease deadline.
 func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duration) time.Duration {
 	heartbeat := cmp.Or(v.Policy.LoopWait, usualLoopWait)
 	wake := InStep(m.w.Now(), heartbeat, heartbeat)
 	if soon > 0 {
 		wake = min(wake, soon)
 	}
-	if own, _ := m.LeaderLease(); own.Held() { // a proof since the decision puts off what is due without one
+	if own, _ := m.LeaderLease(); own.Held() { // a renewal since the decision postpones the lease deadlines
 		later := *v
 		later.Now, later.Own = m.w.Now(), own
 		v = &later

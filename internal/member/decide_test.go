@@ -14,9 +14,9 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// minutes is an upkeep that notes when decisions are made.
+// decisionLog is a Hooks that records the time of each decision.
 type minutes struct {
-	news  time.Duration // when there is some; zero: never
+	news  time.Duration // when to call Wake, or zero
 	begun election.Instant
 	soon  time.Duration
 	err   error
@@ -34,7 +34,7 @@ func (u *minutes) Begun(context.Context, *election.View, *election.Plan) (time.D
 	return u.soon, u.err
 }
 
-// decideFor runs the loop for a time. News from before that time is dropped.
+// decideFor runs the decision loop for d. Earlier wake-ups are discarded.
 func decideFor(t *testing.T, m *Member, u *minutes, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
@@ -47,17 +47,17 @@ func decideFor(t *testing.T, m *Member, u *minutes, d time.Duration) error {
 	return err
 }
 
-func TestWhenAMemberDecides(t *testing.T) {
+func TestDecide_Schedule(t *testing.T) {
 	const s = time.Second
 	for name, c := range map[string]struct {
 		before func(*Member, *minutes)
 		want   []time.Duration
 	}{
-		"at the heartbeat":            {func(m *Member, _ *minutes) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
-		"without a configuration":     {func(m *Member, _ *minutes) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
-		"at news, and in step again":  {func(_ *Member, u *minutes) { u.news = s }, []time.Duration{0, s, 3 * s}},
-		"when the upkeep asks for it": {func(_ *Member, u *minutes) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
-		"when the plan asks for it": {
+		"every loop_wait":                  {func(m *Member, _ *minutes) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
+		"without a configuration":          {func(m *Member, _ *minutes) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
+		"on a wake-up, then aligned again": {func(_ *Member, u *minutes) { u.news = s }, []time.Duration{0, s, 3 * s}},
+		"when a hook requests it":          {func(_ *Member, u *minutes) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
+		"when the plan requests it": {
 			func(m *Member, _ *minutes) { m.Known.Seen, m.Local = true, election.Local{} }, []time.Duration{0, s, 2 * s, 3 * s, 4 * s},
 		},
 	} {
@@ -72,7 +72,7 @@ func TestWhenAMemberDecides(t *testing.T) {
 	}
 }
 
-func TestAFailureOfTheUpkeepEndsTheLoop(t *testing.T) {
+func TestDecide_HookErrorEndsLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
 		u := &minutes{err: errBroken}
@@ -82,8 +82,8 @@ func TestAFailureOfTheUpkeepEndsTheLoop(t *testing.T) {
 	})
 }
 
-// No plan asks for the member key or for the fencer's policy.
-func TestTheLoopPublishesAndTendsBesideThePlan(t *testing.T) {
+// No plan requests the member key or the fencer's policy.
+func TestDecide_PublishesAndRunsTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		m.round(t.Context())
@@ -97,8 +97,8 @@ func TestTheLoopPublishesAndTendsBesideThePlan(t *testing.T) {
 	})
 }
 
-// No news tells that a proof is missing. The heartbeat is too slow here.
-func TestALeaderWithoutAProofStopsItsServerBeforeTheFencerDoes(t *testing.T) {
+// A missing proof causes no wake-up, and loop_wait is too long in this test to catch it.
+func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		write(t, m, dcs.WriteInitialize(m.Own.Revision, m.Known.Cluster.Initialize, systemID), dcs.PutConfig([]byte("{}")))
@@ -107,7 +107,7 @@ func TestALeaderWithoutAProofStopsItsServerBeforeTheFencerDoes(t *testing.T) {
 		left := m.Own.DemoteAt(m.MarginOf(m.Own)) - m.w.Now()
 		time.AfterFunc(left-time.Millisecond, func() {
 			if m.Fencer.IsDown() {
-				t.Error("the server is down before its time")
+				t.Error("the server was stopped too early")
 			}
 		})
 		_ = decideFor(t, m, &minutes{}, left+5*time.Millisecond)
@@ -118,7 +118,7 @@ func TestALeaderWithoutAProofStopsItsServerBeforeTheFencerDoes(t *testing.T) {
 	})
 }
 
-func TestAProofSinceTheDecisionPutsTheNextOneOff(t *testing.T) {
+func TestUntilNext_RenewalPostponesDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
 		m.Policy.LoopWait = time.Hour

@@ -12,75 +12,78 @@ import (
 	"github.com/pgha/pgha/internal/election/lease"
 )
 
-// Facts are what a member knows. Their lock is never held across anything that waits.
+// Facts is the state that a member has observed. Its lock is never held across a blocking call.
 type Facts struct {
 	sync.Mutex
 
-	// Self and Policy are the configuration in force.
+	// Self and Policy are the configuration in effect.
 	Self       election.Self
 	Policy     election.Policy
 	configured election.Policy
 	kept       Kept
 	config     []byte // the dynamic configuration in the store
-	// SafetyMargin is the margin that a time to live has.
+	// SafetyMargin returns the safety margin for a lease TTL.
 	SafetyMargin func(ttl time.Duration) time.Duration
 
-	// Known is the consensus store; StoreErr why it does not answer, empty: it does.
+	// Known is the last observed content of the consensus store. StoreErr is the last error, or empty if the store is
+	// reachable.
 	Known    election.Store
 	StoreErr string
-	// Keeper has the lease and the leader lease.
+	// Keeper holds the state of the member's lease and of the leader lease.
 	lease.Keeper
 	Race lease.Race
-	// Refuted is the revision of a leader key that a read showed to be another's.
+	// Refuted is the revision of a leader key that a read has shown to belong to another member.
 	Refuted int64
 
-	// Local is the own server as it was last looked at, Upstream whom its files follow.
+	// Local is the last observation of the local server. Upstream is the member that it is configured to follow.
 	Local        election.Local
 	Upstream     Upstream
 	FollowedAt   election.Instant // when Upstream last changed
-	SlotsMovedAt election.Instant // when replication slots were last moved on
+	SlotsMovedAt election.Instant // when replication slots were last advanced
 	SlotMemory   SlotMemory
 	Answers
 	looks looks
-	// AppliedConfig is the revision of the dynamic configuration that is written to the files; zero: it is to be written anew.
+	// AppliedConfig is the revision of the dynamic configuration in the server's files. Zero forces a rewrite.
 	AppliedConfig int64
-	// Unread: files were written that the server has not read yet. RestartOwed: some of them count after a restart only.
+	// Unread is set while the server has not reloaded the written files. RestartOwed is set if some of the changes
+	// require a restart.
 	Unread, RestartOwed bool
 
 	Sync            SyncFacts
 	Freeze          election.Freeze
-	NoVote          bool // it is certain that no vote of an earlier life or copy can arrive any more
+	NoVote          bool // no vote of a previous agent process or data directory can still arrive
 	Promises        Promises
 	LeaderHeartbeat election.LeaderHeartbeat
 	asked           leader
 	voterHeartbeats voterHeartbeats
 
 	key ownKey
-	// KeyStale: the own member key is to be written anew. KeyRevision is that of its last write that is known to be done.
+	// KeyStale forces a rewrite of the member key. KeyRevision is the revision of its last confirmed write.
 	KeyStale    bool
 	KeyRevision int64
 
-	// Job is the running job, Doing what it makes of the server; empty: nothing that others must be told.
+	// Job is the running job. Doing is the member state that the job publishes, or empty if it has none.
 	Job     election.Job
 	Doing   election.MemberState
 	Results election.Results
-	// Commands are what an operator asked of this member.
+	// Commands are the pending requests of an operator.
 	Commands  []election.Command
 	Probes    election.Probes
 	Stopping  bool
 	StopAsked election.Instant
 
-	historyDone election.Timeline // the published history cannot be made to fit this timeline better
+	historyDone election.Timeline // the timeline for which the published history is already as complete as possible
 }
 
-// Upstream is whom a server's files follow; the zero value: nobody. The state directory keeps it.
+// Upstream is the member that a server is configured to follow. The zero value means none. It is persisted in the state
+// directory.
 type Upstream struct {
 	Name    string `json:"name"`
 	ConnURL string `json:"conn_url"`
-	CallMe  string `json:"stream_name,omitempty"` // the name under which this member streams; empty: its plain one
+	CallMe  string `json:"stream_name,omitempty"` // application_name for streaming; empty for the member name
 }
 
-// Options are the parts of a member.
+// Options holds the dependencies of a Member.
 type Options struct {
 	Name, Incarnation string
 	World             World
@@ -92,7 +95,7 @@ type Options struct {
 	Log               *zap.Logger
 }
 
-// Member is one life of one member.
+// Member runs the steps of one cluster member for the lifetime of one agent process.
 type Member struct {
 	Facts
 	Fencer *Fencer
@@ -107,42 +110,42 @@ type Member struct {
 	upkeep            Upkeep
 	log               *zap.Logger
 
-	// news wakes whoever decides, look whoever looks at the server, asks whoever asks the leader whether it is there.
+	// These signals wake the decision loop, the server observer and the heartbeat loop.
 	news, look, asks Signal
-	// arming is held while the fencer is armed or renewed, so that two who need it armed do not end each other's arm.
+	// arming is held while the fencer is armed or renewed, so that concurrent callers do not replace each other's arm.
 	arming Lock
-	// racing is held while a promise is made durable, and while a race begins.
+	// racing is held while a failsafe promise is persisted and while a leader race begins.
 	racing Lock
-	// files is held by whatever writes the server's configuration.
+	// files serializes writes to the server's configuration files.
 	files Lock
-	// prove asks for a proof of ownership at once.
+	// prove requests an immediate proof of ownership.
 	prove   Signal
 	settled func()
 	steps   steps
-	// callOff ends the running job.
+	// cancelJob cancels the running job.
 	callOff context.CancelFunc
-	// lateStart: the outcome of a start is open, although its job is over.
+	// lateStart is set when a start job has ended but the outcome of the start is still unknown.
 	lateStart bool
 }
 
-// People are told what they should know; `pghactl why` and `list` show it.
+// Reporter receives the events that operators see in `pghactl why` and `pghactl list`.
 type People interface {
-	// Result says what came of the last decision.
+	// Result reports the outcome of the last decision.
 	Result(what string)
-	// Happened tells of something that is over by now. The ID is the same each time.
+	// Happened reports a past event. Events of the same kind have the same id.
 	Happened(id, what string)
-	// Refused tells whoever asked for a switchover why there is none.
+	// Refused reports why a requested switchover was refused.
 	Refused(why string)
-	// Answer tells whoever asked for something how it came out; empty: it is done. Only the first answer counts.
+	// Reply reports the outcome of a command; empty means success. Only the first reply to a command counts.
 	Answer(command uint64, outcome string)
-	// JobStarts and JobEnds tell of long work. before is the role that the server had; err is why it failed.
+	// JobStarts and JobEnds report the job. before is the server's role when the job began, and err is its failure.
 	JobStarts(job election.Job)
 	JobEnds(job election.Job, before election.Role, took time.Duration, err error)
-	// Publish makes the present facts what health checks and other members are told.
+	// Publish updates the status that health checks and other members see.
 	Publish()
 }
 
-// New makes a member that knows nothing yet.
+// New returns a member that has not observed anything yet.
 func New(o Options) *Member {
 	w := o.World
 	m := &Member{
@@ -154,21 +157,21 @@ func New(o Options) *Member {
 	return m
 }
 
-// With reads or changes the facts.
+// With calls fn with the facts locked.
 func (m *Member) With(fn func()) {
 	m.Lock()
 	defer m.Unlock()
 	fn()
 }
 
-// LeaderLease is the leader lease, and the lease.
+// LeaderLease returns the leader lease, if any, and the ID of the member's lease.
 func (m *Member) LeaderLease() (election.Own, election.LeaseID) {
 	m.Lock()
 	defer m.Unlock()
 	return m.Leader(), m.Lease.ID
 }
 
-// View fills in what the next decision is made of, at this moment. Slices in it are shared, and never changed.
+// View fills v with the current input of a decision. Its slices are shared and must not be modified.
 func (m *Member) View(v *election.View) {
 	m.Lock()
 	defer m.Unlock()
@@ -179,7 +182,7 @@ func (m *Member) View(v *election.View) {
 	v.Job, v.Results, v.Probes, v.Commands = m.Job, m.Results, m.Probes, slices.Clip(m.Commands)
 	v.Stopping, v.StopAsked = m.Stopping, m.StopAsked
 	v.Policy.Margin = m.MarginOf(own)
-	if v.Local.Remote.Of != v.Policy.Remote.ConnURL { // the answer was another cluster's
+	if v.Local.Remote.Of != v.Policy.Remote.ConnURL { // the response came from a previously configured remote cluster
 		v.Local.Remote = election.Asked{}
 	}
 	v.Local.Upstream, v.Local.UpstreamConnURL = m.Upstream.Name, m.Upstream.ConnURL
@@ -190,15 +193,15 @@ func (m *Member) View(v *election.View) {
 	v.Fencer.PromiseUntil = m.promisedUntil()
 }
 
-// Now is the View of this moment.
+// now returns the current View.
 func (m *Member) now() *election.View {
 	v := new(election.View)
 	m.View(v)
 	return v
 }
 
-// MarginOf is the safety margin of a leader lease: that of the lease which counts, not of the one that is asked for by now. Without one
-// it is that of the configured time to live. Callers hold the lock.
+// MarginOf returns the safety margin of a leader lease, based on the TTL of that lease even if the configured TTL has
+// changed since. Without a leader lease it uses the configured TTL. The caller must hold the lock.
 func (f *Facts) MarginOf(own election.Own) time.Duration {
 	ttl := f.Policy.TTL
 	if own.Held() && own.TTL > 0 {
@@ -207,27 +210,28 @@ func (f *Facts) MarginOf(own election.Own) time.Duration {
 	return f.SafetyMargin(ttl)
 }
 
-// offering says that this member, which does not lead, has offered its lease for a hand-over: the key may come to hang on it at any
-// moment, so it is not exchanged for another. Callers hold the lock.
+// offering reports whether this standby has offered its lease for a handover. The leader key may be attached to that
+// lease at any moment, so the lease must not be replaced. The caller must hold the lock.
 func (f *Facts) offering() bool {
 	_, offered := f.Known.Cluster.Offer(f.Self.Name)
 	return offered && !f.Leader().Held()
 }
 
-// state is what a job says that it makes of the server.
+// doing sets the member state that the running job publishes.
 func (m *Member) doing(s election.MemberState) {
 	m.With(func() { m.Doing = s })
 	m.News()
 }
 
-// Kept is the part of the policy that a primary keeps while its cluster is to follow another one: its commits are promised what they were.
+// PrimaryPolicy is the part of the policy that a primary retains while its cluster is being converted to a standby
+// cluster, so that its commits keep their durability guarantees.
 type Kept struct {
 	Sync         election.SyncPolicy
 	FailsafeMode bool
 	Slots        election.SlotPolicy
 }
 
-// Configure makes a policy the one in force from a moment on. kept counts only for a standby cluster. Callers hold the lock.
+// Configure puts a policy into effect at now. kept applies only to a standby cluster. The caller must hold the lock.
 func (f *Facts) Configure(p election.Policy, kept Kept, now election.Instant) {
 	if f.configured.Pause && !p.Pause {
 		f.Known.ResumedAt = now
@@ -236,7 +240,8 @@ func (f *Facts) Configure(p election.Policy, kept Kept, now election.Instant) {
 	f.govern()
 }
 
-// govern goes by the configured policy, or by what a primary keeps. Callers hold the lock.
+// updatePolicy derives the effective policy from the configured one and the server's role. The caller must hold the
+// lock.
 func (f *Facts) govern() {
 	f.Policy = f.configured
 	if k := &f.kept; f.Policy.StandbyCluster && f.Local.Role == election.RolePrimary {

@@ -13,58 +13,58 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// How the fencer is talked to. None of these bounds moves a deadline: that is the fencer's own.
+// Timeouts for requests to the fencer. None of them affects the fencer's deadline.
 const (
-	// FencerCall bounds a short request.
+	// FencerTimeout bounds a short request.
 	FencerCall = 2 * time.Second
-	// fencerStart is longer: the fencer syncs files and runs a program before it answers.
+	// fencerStartTimeout is longer, because the fencer syncs files and starts a program before it responds.
 	fencerStart = 10 * time.Second
-	// fencerPatience is the least time that a renewal waits for the fencer.
+	// minFencerTimeout is the minimum time that a renewal waits for the fencer.
 	fencerPatience = 300 * time.Millisecond
-	// doubtEvery is how often the fencer is asked again whether a server that was going down or coming up still is.
+	// recheckInterval is how often the fencer's state is queried while the server is starting or stopping.
 	doubtEvery = time.Second
 )
 
-// policyUnknown is neither policy: what was told last may have been taken over, or not.
+// policyUnknown means that the last SetPolicy request may or may not have been applied.
 const policyUnknown fencer.Policy = "unknown"
 
 var errNoFencer = errors.New("the fencer is not connected")
 
-// ErrMayNotLead says that the fencer lacks something without which the configuration lets nobody lead.
-var ErrMayNotLead = errors.New("this member may not lead")
+// ErrMayNotLead is returned when the fencer lacks a capability that the configuration requires of a leader.
+var ErrMayNotLead = errors.New("this member is not allowed to become the leader")
 
-// Fencer is the connection to the fencer, and what the fencer last said.
+// Fencer is the connection to the fencer process and the state that it last reported.
 type Fencer struct {
 	w          World
 	log        *zap.Logger
-	news, look Signal // the member's
-	// Lacks says what the configuration insists on and this fencer does not have, in words; empty: nothing. armed: it has just been given a
-	// token. Nil: the configuration insists on nothing.
+	news, look Signal // shared with the Member
+	// Lacks describes a capability that the configuration requires and the fencer lacks, or returns "". armed is true
+	// right after the fencer received a token. Nil means that nothing is required.
 	Lacks func(st fencer.State, armed bool) string
-	// Watchdog is the device that belongs to a leader lease. Nil: none.
+	// Watchdog returns the watchdog settings for a leader lease. Nil means no watchdog.
 	Watchdog func(ttl time.Duration) fencer.Watchdog
 
 	mu     sync.Mutex
-	client FencerClient // nil: not connected
+	client FencerClient // nil while disconnected
 	state  fencer.State
-	// dying: the postmaster's exit was reported, its silence not yet.
+	// dying is set when the postmaster has exited but other server processes may remain.
 	dying bool
-	// unanswered: a start was asked for and not answered, and what was heard since may be older than it.
+	// startUnconfirmed is set when a start request got no response. Events received since may predate the start.
 	unanswered bool
-	// asking: a start is being asked for.
+	// starting is set while a start request is in flight.
 	asking bool
-	// exited and downed are the last postmasters of which that was reported: an event may overtake the answer to the start that it
-	// belongs to, or be late and speak of an earlier server.
+	// exited and downed are the PIDs in the last EventExited and EventDown. An event can overtake the response to its
+	// start request, or arrive late and refer to an earlier server.
 	exited, downed int
-	askedAt        election.Instant // when the state was last asked for out of doubt
-	// told counts what changed the state here: an answer about the state that was overtaken by an event, or by a call of our own,
-	// is old news.
+	askedAt        election.Instant // time of the last Recheck query
+	// generation counts local changes of the state. A state response is stale if an event or another request has
+	// changed the state since the query was sent.
 	told uint64
-	// reloads counts what the server was to read again, reloaded up to which of them it was told.
+	// reloads counts requested reloads, and reloaded is the last one that reached the server.
 	reloads, reloaded uint64
-	// silent: asked to hold a leader lease, it gave no answer, nor to anything since.
+	// stalled is set when the fencer has not responded to an arm request or to any request since.
 	silent bool
-	// asked is the last arm that the fencer was asked to arm.
+	// lastRequestedArm is the highest arm number that was sent to the fencer.
 	asked uint64
 	// down is raised at each EventDown.
 	down Signal
@@ -76,10 +76,10 @@ func (g *Fencer) with(fn func()) {
 	fn()
 }
 
-// Connected takes up a new connection, and what the fencer said on it.
+// Connected records a new connection and the state that the fencer reported on it.
 func (g *Fencer) Connected(c FencerClient, st fencer.State) {
 	g.with(func() {
-		g.told++ // what the fencer before answers yet is old news
+		g.told++ // responses from the previous fencer are stale
 		g.client, g.state = c, st
 		g.dying, g.unanswered = st.Busy, st.Starting
 	})
@@ -87,13 +87,13 @@ func (g *Fencer) Connected(c FencerClient, st fencer.State) {
 	g.news.Raise()
 }
 
-// Disconnected takes up that the connection broke.
+// Disconnected records that the connection was lost.
 func (g *Fencer) Disconnected() {
 	g.with(func() { g.client = nil })
 	g.news.Raise()
 }
 
-// View is the fencer as decisions see it, but for its promises.
+// View returns the fencer's state as the rules see it, without the failsafe promise.
 func (g *Fencer) View() election.Fencer {
 	st, alive := g.State()
 	t := &st.Token
@@ -110,7 +110,7 @@ func (g *Fencer) lacks(st fencer.State, armed bool) string {
 	return g.Lacks(st, armed)
 }
 
-// mayLead asks the fencer, which has been armed, whether it has all that the configuration insists on.
+// mayLead checks that the armed fencer has every capability that the configuration requires.
 func (g *Fencer) mayLead(ctx context.Context) error {
 	if g.Lacks == nil {
 		return nil
@@ -123,45 +123,47 @@ func (g *Fencer) mayLead(ctx context.Context) error {
 	return nil
 }
 
-// State is what the fencer last said, and whether the connection stands.
+// State returns the fencer's last reported state and whether it is connected.
 func (g *Fencer) State() (fencer.State, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state, g.client != nil
 }
 
-// Server says whether a postmaster runs, is dying, or is proven down; known is false without word from the fencer.
+// Server returns the postmaster's PID, or zero, and whether server processes are still exiting. known is false while
+// the fencer is disconnected.
 func (g *Fencer) Server() (pid int, dying, known bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state.Postmaster, g.dying || g.state.Busy, g.client != nil
 }
 
-// Asking says that a start is being asked for at this moment.
+// Starting reports whether a start request is in flight.
 func (g *Fencer) Asking() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.asking
 }
 
-// Event takes up what the fencer tells by itself.
+// Event handles an event from the fencer.
 func (g *Fencer) Event(ev fencer.Event) {
 	log := g.log.With(zap.Int("pid", ev.Pid), zap.String("fencer_reason", ev.Reason))
-	switch g.note(ev); ev.Kind { // not under the lock: health checks need it, and a log may hang
+	switch g.note(ev); ev.Kind { // log outside the lock: health checks need the lock, and logging can block
 	case fencer.EventExited:
 		log.Warn("postmaster exited", zap.Bool("status_known", ev.Status.Known), zap.Int("code", ev.Status.Code), zap.Int("signal", ev.Status.Signal))
 	case fencer.EventDown:
-		log.Info("server is down")
+		log.Info("PostgreSQL is stopped")
 	case fencer.EventFenced:
-		log.Error("the fencer silenced the server: its deadline passed")
+		log.Error("fencer killed PostgreSQL: the leader lease deadline passed")
 	case fencer.EventLapsed:
-		log.Warn("the fencer's deadline passed during the pause: the server runs on without a fence")
+		log.Warn("leader lease deadline passed while the cluster is paused: PostgreSQL keeps running without fencing")
 	case fencer.EventKilled:
-		log.Error("the fencer silenced a writable server without a leader lease")
+		log.Error("fencer killed PostgreSQL: it was writable although this member does not hold the leader lease")
 	case fencer.EventObserved:
-		log.Warn("the fencer sees a writable server without a leader lease and lets it be")
+		log.Warn("PostgreSQL is writable without the leader lease; not fencing it, because the cluster is paused or " +
+			"not managed yet")
 	case fencer.EventClosed:
-		log.Warn("fencer connection closed")
+		log.Warn("lost the connection to the fencer process")
 	}
 	g.look.Raise()
 	g.news.Raise()
@@ -179,8 +181,10 @@ func (g *Fencer) note(ev fencer.Event) {
 		}
 	case fencer.EventDown:
 		g.downed = ev.Pid
-		if g.state.Postmaster == 0 || ev.Pid == g.state.Postmaster { // no process id: of what an earlier server left
-			// After an unanswered start only a State says that no server comes up: this one went down before it, perhaps.
+		// without a postmaster, the event is about leftover processes of an earlier server
+		if g.state.Postmaster == 0 || ev.Pid == g.state.Postmaster {
+			// After an unconfirmed start, only a State can show that no server is starting: this event may predate the
+			// start.
 			g.state.Postmaster, g.dying, g.state.Busy = 0, false, g.unanswered
 			g.state.Lingering = ev.Lingering
 		}
@@ -197,46 +201,47 @@ func (g *Fencer) note(ev fencer.Event) {
 	}
 }
 
-// ended: the token of an arm counts no more; an event may come after the answer to the next arm. Callers hold mu.
+// ended records that an arm has expired. Its event may arrive after the response to the next arm request. The caller
+// must hold mu.
 func (g *Fencer) ended(arm uint64) {
 	if arm == 0 || arm == g.state.Token.Arm {
 		g.state.Armed = false
 	}
 }
 
-// Spares says that the fencer, if there is one, has been told to let the server be.
+// Observing reports whether the fencer is disconnected or has the policy not to kill the server.
 func (g *Fencer) Spares() bool {
 	st, alive := g.State()
 	return !alive || st.Policy == fencer.PolicyObserve
 }
 
-// Obeys says that the fencer, if there is one, has the policy that is wanted.
+// HasPolicy reports whether the fencer is disconnected or has the given policy.
 func (g *Fencer) Obeys(want fencer.Policy) bool {
 	st, alive := g.State()
 	return !alive || st.Policy == want || st.Policy == "" && want == fencer.PolicyKill
 }
 
-// IsDown says that no process of the server is left, by the fencer's word.
+// IsDown reports whether the fencer has confirmed that no server process is left.
 func (g *Fencer) IsDown() bool {
 	pid, dying, known := g.Server()
 	return known && pid == 0 && !dying
 }
 
-// WaitDown waits until the server is proven down, or ctx ends.
+// WaitDown waits until the server is proven down or ctx ends.
 func (g *Fencer) WaitDown(ctx context.Context) error {
 	for !g.IsDown() {
 		if ctx.Err() != nil {
-			return fmt.Errorf("wait for the server to be down: %w", ctx.Err())
+			return fmt.Errorf("could not confirm that PostgreSQL has stopped: %w", ctx.Err())
 		}
 		if !g.down.Wait(ctx, doubtEvery) && ctx.Err() == nil {
-			_ = g.Refresh(ctx) // the event may have gone to a connection that broke
+			_ = g.Refresh(ctx) // the event may have been lost with a connection
 		}
 	}
 	return nil
 }
 
-// Doubt asks the fencer again when it has been said for a while that the server is going down or coming up: the event that ends that
-// may have been lost with a connection.
+// Recheck queries the fencer's state, at most once per recheckInterval. It is called while the server is starting or
+// stopping, because the final event may have been lost with a connection.
 func (g *Fencer) Doubt(ctx context.Context) {
 	due := false
 	g.with(func() {
@@ -249,8 +254,9 @@ func (g *Fencer) Doubt(ctx context.Context) {
 	}
 }
 
-// Refresh asks the fencer for its state. If something changed it meanwhile, the answer may be older and is not taken: a server that
-// went down in between would seem to run for ever, and one that was started in between to be down.
+// Refresh queries the fencer's state. The response is discarded if the state changed while the query was in flight.
+// Otherwise a server that has just stopped would appear to run forever, and one that has just started would appear to
+// be down.
 func (g *Fencer) Refresh(ctx context.Context) error {
 	var st fencer.State
 	var told uint64
@@ -268,7 +274,7 @@ func (g *Fencer) Refresh(ctx context.Context) error {
 			return
 		}
 		if g.state.Policy == policyUnknown {
-			st.Policy = policyUnknown // what was told last may have been overtaken by this question
+			st.Policy = policyUnknown // this query may have overtaken the last SetPolicy request
 		}
 		g.state = st
 		g.dying, g.unanswered = st.Busy, st.Starting

@@ -12,8 +12,8 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// Call is a short request. Once sent it is carried out: the job that asks may be called off meanwhile, and is told the outcome all
-// the same, or what is remembered of the server would be wrong from then on.
+// Call sends a short request. Once sent, the request is not cancelled with ctx: the caller must learn the outcome even
+// if its job is cancelled, or the recorded server state would stay wrong.
 func (g *Fencer) Call(ctx context.Context, fn func(context.Context, FencerClient) error) error {
 	return g.callWithin(ctx, FencerCall, fn)
 }
@@ -27,7 +27,7 @@ func (g *Fencer) callWithin(ctx context.Context, most time.Duration, fn func(con
 	return g.on(ctx, fn)
 }
 
-// on runs a call on the connection that stands.
+// on calls fn with the current connection.
 func (g *Fencer) on(ctx context.Context, fn func(context.Context, FencerClient) error) error {
 	g.mu.Lock()
 	c := g.client
@@ -38,21 +38,21 @@ func (g *Fencer) on(ctx context.Context, fn func(context.Context, FencerClient) 
 	return fn(ctx, c)
 }
 
-// arm gives the fencer a token, with a fresh arm unless it has one, and returns that arm.
+// arm sends the fencer a token and returns its arm number. It allocates a new number if the token has none.
 func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 	if t.Arm == 0 {
 		t.Arm = g.nextArm()
 	}
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
 	if errors.Is(err, fencer.ErrArm) || errors.Is(err, fencer.ErrPast) {
-		// The arm remembered here has ended meanwhile: take the next one after the fencer's own.
+		// The recorded arm has expired in the meantime. Use the number after the fencer's last one.
 		_ = g.Refresh(ctx)
 		t.Arm = g.nextArm()
 		err = g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
 	}
 	if err != nil {
-		// It may have taken the token all the same. One that says nothing at all would keep this member from leading, and its leader
-		// lease from ending.
+		// The fencer may have accepted the token anyway. A fencer that does not respond at all would prevent both this
+		// member from leading and its leader lease from ending.
 		if g.Refresh(context.WithoutCancel(ctx)) != nil {
 			g.with(func() { g.silent = true })
 			g.unresponsive(err)
@@ -65,8 +65,8 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 	return t.Arm, nil
 }
 
-// nextArm is one that the fencer was never asked to arm. A request that was given up on may be heard after the next one, and within
-// an arm the later deadline counts.
+// nextArm returns an arm number that was never sent before. A request that timed out may be processed after its
+// successor, and within one arm the later deadline wins.
 func (g *Fencer) nextArm() uint64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -74,8 +74,8 @@ func (g *Fencer) nextArm() uint64 {
 	return g.asked
 }
 
-// took notes a token that the fencer has taken. Within an arm it moves its deadline only forward, whatever it is told: one that is
-// to lie earlier needs an arm of its own.
+// recordToken records a token that the fencer has accepted. Within one arm the fencer only moves the deadline forward,
+// so an earlier deadline needs a new arm.
 func (g *Fencer) took(t fencer.Token) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -87,12 +87,13 @@ func (g *Fencer) took(t fencer.Token) {
 	g.state.LastArm = max(g.state.LastArm, t.Arm)
 }
 
-// renew moves the deadline; it returns once the fencer has taken it over.
+// renew extends the deadline. It returns when the fencer has acknowledged it.
 func (g *Fencer) renew(ctx context.Context, arm uint64, lease election.LeaseID, revision int64, until election.Instant) error {
 	st, _ := g.State()
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error {
 		if t := st.Token; t.Arm == arm && t.Lease != int64(lease) {
-			// It has not heard of the present lease, by which alone the next agent can take the leader lease up.
+			// The token does not name the current lease yet. The next agent process needs it to resume the leader
+			// lease.
 			t.Lease, t.LeaderRevision, t.Until = int64(lease), revision, until
 			return c.Arm(ctx, t)
 		}
@@ -110,28 +111,28 @@ func (g *Fencer) renew(ctx context.Context, arm uint64, lease election.LeaseID, 
 	return nil
 }
 
-// answers says whether a fencer answers that has given no answer lately.
+// responsive reports whether the fencer responds. It sends a query only if the fencer has stalled recently.
 func (g *Fencer) answers(ctx context.Context) bool {
 	silent := false
 	g.with(func() { silent = g.silent })
 	return !silent || g.Refresh(ctx) == nil
 }
 
-// unresponsive makes way for a new fencer when the present one does not answer: it is killed if this user may do that, and the next
-// one adopts the server with the same token. If not, the leader lease runs out, and the second fencer strikes.
+// unresponsive kills a fencer that does not respond, if the agent is permitted to. Its replacement adopts the server
+// with the same token. Otherwise the leader lease expires and the backup fencer kills the server.
 func (g *Fencer) unresponsive(err error) {
 	st, _ := g.State()
 	if !errors.Is(err, context.DeadlineExceeded) || st.PID <= 1 {
 		return
 	}
 	if kerr := g.w.EndFencer(st.PID); kerr != nil {
-		g.log.Error("the fencer hangs and cannot be replaced", zap.Int("fencer_pid", st.PID), zap.Error(kerr))
+		g.log.Error("fencer process is not responding, and could not be killed to replace it", zap.Int("fencer_pid", st.PID), zap.Error(kerr))
 		return
 	}
-	g.log.Warn("the fencer hangs and is replaced", zap.Int("fencer_pid", st.PID))
+	g.log.Warn("fencer process was not responding; killed it and starting a new one", zap.Int("fencer_pid", st.PID))
 }
 
-// disarm is for a server that is down or in recovery; the fencer checks that itself. Zero: there is nothing to disarm.
+// disarm removes the deadline of a server that is down or in recovery, which the fencer verifies. Arm zero is a no-op.
 func (g *Fencer) disarm(ctx context.Context, arm uint64) error {
 	if arm == 0 {
 		return nil
@@ -153,7 +154,7 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 	g.with(func() {
 		g.told++
 		g.asking = true
-		g.exited, g.downed = 0, 0 // process ids come back, in a container soon
+		g.exited, g.downed = 0, 0 // PIDs are reused, quickly so in a container
 	})
 	err := g.callWithin(ctx, fencerStart, func(ctx context.Context, c FencerClient) (err error) {
 		pid, err = c.Start(ctx, spec)
@@ -162,13 +163,13 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 	g.with(func() {
 		g.asking = false
 		if err != nil {
-			// The request may still be on its way, or something else runs: until the fencer has said how things stand, the server does
-			// not count as down.
+			// The request may still be in flight, or another server may be running. The server does not count as down
+			// until the fencer has reported its state.
 			g.state.Busy, g.unanswered, g.askedAt = true, true, 0
 			return
 		}
 		g.told++
-		g.state.Busy, g.unanswered = false, false // by this start, if anything: none succeeds while a server goes down
+		g.state.Busy, g.unanswered = false, false // no start succeeds while an earlier server is still exiting
 		switch pid {
 		case g.downed:
 			g.state.Postmaster, g.dying = 0, false
@@ -183,7 +184,7 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 	return err
 }
 
-// Promote tells the running standby to become a primary. The server is down or a primary at the end.
+// Promote requests the promotion of the running standby. The server ends up either as a primary or down.
 func (g *Fencer) Promote(ctx context.Context, arm uint64) error {
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Promote(ctx, arm) })
 	if err == nil || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, fencer.ErrClosed) {
@@ -192,31 +193,32 @@ func (g *Fencer) Promote(ctx context.Context, arm uint64) error {
 	return err
 }
 
-// Stop tells the postmaster to shut down.
+// Stop signals the postmaster to shut down.
 func (g *Fencer) Stop(ctx context.Context, mode fencer.StopMode) error {
 	return g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Stop(ctx, mode) })
 }
 
-// Reload has the server read its files again. One that failed is owed: what was written before it would otherwise seem to be in force,
-// and never be asked for again.
+// Reload signals the server to reload its configuration. A failed reload stays pending, because the written settings
+// would otherwise be considered applied and never be reloaded.
 func (g *Fencer) Reload(ctx context.Context) error {
 	var n uint64
 	g.with(func() { g.reloads++; n = g.reloads })
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Signal(ctx, syscall.SIGHUP) })
-	if err == nil || errors.Is(err, fencer.ErrNotRunning) { // a server that starts reads them anyway
+	if err == nil || errors.Is(err, fencer.ErrNotRunning) { // a server reads its files at startup anyway
 		g.with(func() { g.reloaded = max(g.reloaded, n) })
 	}
 	return err
 }
 
-// ReloadOwed says that a reload did not reach a server that runs, as far as is known.
+// ReloadPending reports whether a requested reload has not reached the running server.
 func (g *Fencer) ReloadOwed() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.reloaded < g.reloads && g.client != nil && g.state.Postmaster != 0
 }
 
-// promise records durably that this member does not race before until. Only its return without error means that the record is written.
+// promise persists that this member will not race for the leader key before until. The promise is durable only if the
+// result is nil.
 func (g *Fencer) promise(ctx context.Context, until election.Instant) error {
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Promise(ctx, until) })
 	if err != nil {
@@ -229,7 +231,7 @@ func (g *Fencer) promise(ctx context.Context, until election.Instant) error {
 	return nil
 }
 
-// adopt has the fencer take up a server that it does not know of.
+// adopt makes the fencer supervise a running server that it did not start.
 func (g *Fencer) adopt(ctx context.Context) error {
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Adopt(ctx) })
 	if err == nil {
@@ -242,25 +244,25 @@ func (g *Fencer) adopt(ctx context.Context) error {
 	return err
 }
 
-// Replace asks the fencer to make way for another one, which it starts. The server is down.
+// Replace requests that the fencer start a successor and exit. The server must be down.
 func (g *Fencer) Replace(ctx context.Context) error {
 	return g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Replace(ctx) })
 }
 
-// Kill runs the down procedure; it returns when no process is left.
+// Kill kills the server and returns when none of its processes is left.
 func (g *Fencer) Kill(ctx context.Context) error {
 	return g.on(ctx, func(ctx context.Context, c FencerClient) error { return c.Kill(ctx) })
 }
 
-// SetPolicy tells the fencer what becomes of a server without a token, and remembers it: what was told before a pause must be told
-// again after it.
+// SetPolicy sets how the fencer treats a writable server without a token. The policy is recorded, so that it is set
+// again after a pause.
 func (g *Fencer) SetPolicy(ctx context.Context, p fencer.Policy) error {
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.SetPolicy(ctx, p) })
 	g.with(func() {
 		g.told++
 		g.state.Policy = p
 		if err != nil {
-			g.state.Policy = policyUnknown // it may have been taken over, and is told until there is an answer
+			g.state.Policy = policyUnknown // it may have been applied; repeat the request until it is confirmed
 		}
 	})
 	return err

@@ -13,30 +13,30 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// How the leader key is given away: released when no process of the server is left, or handed over when it has shut down. While a request
-// that gives it away may be carried out, nothing writable starts under it.
+// Giving up the leader key. It is released when no server process is left, or handed over after a clean shutdown. While
+// a request that gives it up may still take effect, no writable server is started under it.
 
-// release gives the leader key up with a record that the server is down, or only reads, as in a standby cluster.
+// release deletes the leader key and records that the server is down or, in a standby cluster, read-only.
 func (m *Member) release(ctx context.Context, why string) error {
 	own, _ := m.LeaderLease()
 	if !own.Held() {
 		return nil
 	}
-	// From here on nothing is armed any more for this key: a start that was decided meanwhile either sees that, or its deadline is seen
-	// here and taken back.
+	// From here on the fencer is not armed again for this key. A concurrent start either sees this flag, or its
+	// deadline is seen and removed below.
 	before := false
 	m.With(func() {
 		before = m.MayGo(own.Revision)
 		m.Release(own.Revision)
 	})
 	undo := func() {
-		if !before { // else an earlier request may still be on its way
+		if !before { // otherwise an earlier request may still be in flight
 			m.With(m.NotSent)
 		}
 	}
 	if !m.Fencer.IsDown() && !election.OnlyReads(*m.now()) {
 		undo()
-		return errors.New("the server is not proven down")
+		return errors.New("could not release the leader key: PostgreSQL is not confirmed to be stopped")
 	}
 	rec := election.Release{Name: m.name, Reason: why}
 	var status *election.Status
@@ -46,32 +46,33 @@ func (m *Member) release(ctx context.Context, why string) error {
 			m.With(func() { s := dcs.WithOptime(m.Known.Cluster.Status, c.Checkpoint); status = &s })
 		}
 	}
-	// Disarmed first: the fencer does that behind any start that is still under way, and refuses if that made the server writable.
+	// Disarm first. The fencer processes this after any start in flight, and refuses if that start made the server
+	// writable.
 	armed := uint64(0)
 	m.With(func() { armed = m.Armed })
 	if err := m.Fencer.disarm(ctx, armed); err != nil {
 		undo()
-		return fmt.Errorf("release the leader key: %w", err)
+		return fmt.Errorf("could not release the leader key: %w", err)
 	}
 	res, err := m.store.Apply(ctx, dcs.ReleaseLeader(own.Revision, rec, status))
 	switch {
 	case errors.Is(err, dcs.ErrUnavailable):
 		undo()
-		return fmt.Errorf("release the leader key: %w", err)
+		return fmt.Errorf("could not release the leader key: %w", err)
 	case err != nil:
 		kept, berr := m.settleRelease(own)
 		if berr != nil || kept {
-			return fmt.Errorf("release the leader key: %w", errors.Join(err, berr))
+			return fmt.Errorf("could not release the leader key: %w", errors.Join(err, berr))
 		}
 	case !res.Done:
-		m.log.Warn("leader key not released: it is another's already")
+		m.log.Warn("did not release the leader key: another member already holds it")
 	}
 	m.drop(context.WithoutCancel(ctx))
 	return nil
 }
 
-// settleRelease is rewrite for as long as this agent lives. One that stops waits no longer than releaseTime: the key goes with its lease,
-// whatever became of the release, and rule stop.leave_lease ends the rest.
+// settleRelease resolves a release with an unknown outcome, retrying for as long as the agent runs. A stopping agent
+// waits at most releaseTimeout: the key expires with its lease in any case, and rule stop.leave_lease takes over.
 func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
 	ctx := m.w.Life()
 	stopping := false
@@ -84,18 +85,18 @@ func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
 	return m.rewrite(ctx, own)
 }
 
-// releaseTime is how long a member that stops waits for the store's word: no longer than its leader lease lasts, for then the key is gone
-// with its lease.
+// releaseTimeout returns how long a stopping member waits for the store. It is capped by the leader lease, because the
+// key expires with the lease.
 func (m *Member) releaseTime(own election.Own) election.Instant {
 	return max(0, min(own.ExpiresAt()-m.w.Now(), election.ReleasePatience))
 }
 
-// giveKey carries out the transaction that gives the leader key away. After an outcome that is not known the server stays down until the
-// store's word says which it was.
+// giveKey applies a transaction that releases or hands over the leader key. If the outcome is unknown, the server stays
+// down until the store has resolved it.
 func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) error {
 	own, _ := m.LeaderLease()
 	if !own.Held() || own.Revision != v.Own.Revision {
-		return errors.New("the leader key is not this member's any more")
+		return errors.New("this member no longer holds the leader key")
 	}
 	m.With(func() { m.Release(own.Revision) })
 	res, err := m.apply(ctx, txn)
@@ -115,22 +116,23 @@ func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) err
 	case berr != nil:
 		return errors.Join(err, berr)
 	case kept:
-		return fmt.Errorf("not carried out: %w", err)
+		return fmt.Errorf("the request did not take effect: %w", err)
 	}
-	m.log.Info("leader key was given away after all")
+	m.log.Info("leader key was released or handed over although the response was lost")
 	return nil
 }
 
-// apply is a transaction within the usual time.
+// apply applies a transaction with the default timeout.
 func (m *Member) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
 	ctx, cancel := m.w.Within(ctx, StoreCall)
 	defer cancel()
 	return m.store.Apply(ctx, txn)
 }
 
-// rewrite resolves a hand-over or release whose outcome is not known. A read alone would not do: the request may still be on its way.
-// Writing the key anew under the same lease makes its revision another, so that the old request can never be carried out; if that fails,
-// it was carried out already. The leader epoch is written with it, since votes are cast against the one revision that both keys bear.
+// rewrite resolves a handover or release whose outcome is unknown. A read is not enough, because the request may still
+// be in flight. Rewriting the key under the same lease changes its revision, so the old request can no longer succeed;
+// if the rewrite fails, the old request has already succeeded. The leader epoch is rewritten too, because votes refer
+// to the revision that both keys share.
 func (m *Member) rewrite(ctx context.Context, own election.Own) (kept bool, err error) {
 	for {
 		revision, known := m.tryRewrite(ctx, own)
@@ -142,12 +144,13 @@ func (m *Member) rewrite(ctx context.Context, own election.Own) (kept bool, err 
 			return revision != 0, nil
 		}
 		if !m.w.Sleep(ctx, retryPause) {
-			return false, fmt.Errorf("outcome not known: %w", ctx.Err())
+			return false, fmt.Errorf("could not determine whether the request took effect: %w", ctx.Err())
 		}
 	}
 }
 
-// tryRewrite returns the revision under which the key is still held, zero if it is not; known is false if that is not known yet.
+// tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
+// the outcome is still unknown.
 func (m *Member) tryRewrite(ctx context.Context, own election.Own) (revision int64, known bool) {
 	ctx, cancel := m.w.Within(ctx, StoreCall)
 	defer cancel()
@@ -161,35 +164,37 @@ func (m *Member) tryRewrite(ctx context.Context, own election.Own) (revision int
 	own.Revision = revision
 	res, err := m.store.Apply(ctx, dcs.RewriteLeader(c, own, m.name))
 	if err != nil || !res.Done {
-		return 0, false // looked at again
+		return 0, false // the caller retries
 	}
 	return res.Revision, true
 }
 
-// deleteStray deletes a leader key that nobody holds.
+// deleteStray deletes a leader key that is not attached to a lease.
 func (m *Member) deleteStray(ctx context.Context, act election.DeleteStrayKey) error {
 	err := m.write(ctx, &m.steps.strayKey, "", dcs.DropStrayLeader(act.Revision))
 	if errors.Is(err, errChanged) {
-		return nil // somebody else was quicker
+		return nil // another member deleted it first
 	}
 	if err == nil {
-		m.people.Happened("etcd.stray_leader", fmt.Sprintf("deleted a leader key that named %q and hung on no lease: no agent wrote it, and it would never have expired", act.Name))
+		m.people.Happened("etcd.stray_leader", fmt.Sprintf("deleted a leader key for %q that had no lease: it was "+
+			"not written by an agent and would never have expired", act.Name))
 	}
 	return err
 }
 
-// drop forgets the leader lease. The server is down or in recovery; the fencer checks that itself.
+// drop forgets the leader lease. The server must be down or in recovery, which the fencer verifies.
 func (m *Member) drop(ctx context.Context) {
 	down := m.Fencer.IsDown()
 	var armed uint64
-	m.With(func() { armed = m.Drop(m.Policy.Pause && !down) }) // a paused cluster's server is left as it is, and holdPaused keeps the fencer from it
+	// in a pause the server keeps running, and holdPaused prevents fencing
+	m.With(func() { armed = m.Drop(m.Policy.Pause && !down) })
 	if err := m.Fencer.disarm(ctx, armed); err != nil {
-		m.log.Warn("fencer not disarmed", zap.Error(err))
+		m.log.Warn("could not disarm the fencer", zap.Error(err))
 	}
 }
 
-// HandsOff is called before an agent ends that leaves a paused cluster's server running (row H-180): nobody will renew the fencer's
-// deadline meanwhile, so it is lifted. The token stays with the fencer for the agent that comes next.
+// Detach prepares for the agent to exit while the server of a paused cluster keeps running (row H-180). It removes the
+// fencer's deadline, which would not be renewed. The fencer keeps the token for the next agent process.
 func (m *Member) HandsOff(ctx context.Context) {
 	if m.Fencer.IsDown() {
 		return
@@ -203,8 +208,10 @@ func (m *Member) HandsOff(ctx context.Context) {
 		err = m.Fencer.disarm(ctx, armed)
 	}
 	if err != nil {
-		m.log.Warn("paused: the fencer keeps its deadline, and will silence the server then", zap.Error(err))
+		m.log.Warn("could not remove the fencer's deadline while paused: the fencer will kill PostgreSQL unless the "+
+			"agent is started again", zap.Error(err))
 		return
 	}
-	m.log.Warn("paused: the server runs on without agent or fence; start the agent before the pause ends")
+	m.log.Warn("cluster is paused: PostgreSQL keeps running without an agent or fencing; start the agent before " +
+		"resuming")
 }

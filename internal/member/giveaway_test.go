@@ -11,20 +11,20 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// After a release the member knows whether it leads. If it does, no request is on its way that could still take its key.
-func TestHowAReleaseEnds(t *testing.T) {
+// After a release the outcome is known. If the member still leads, no request is in flight that could remove its key.
+func TestRelease_Outcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		before    func(*host)
 		faults    memory.Faults
 		kept      bool
 		rewritten bool
 	}{
-		"it is done":                                {before: (*host).down},
-		"the answer was lost":                       {before: (*host).down, faults: memory.Faults{Writes: memory.UnknownDone}},
-		"the request was lost":                      {before: (*host).down, faults: memory.Faults{Writes: memory.UnknownNotDone}, kept: true, rewritten: true},
-		"the store is out of reach":                 {before: (*host).down, faults: memory.Faults{Partition: true}, kept: true},
-		"the server runs":                           {before: func(h *host) { h.connect(func(st *fencer.State) { st.Primary = false }) }, kept: true},
-		"only the fencer knows that a primary runs": {before: func(h *host) { h.down(); h.pid.Store(8) }, kept: true},
+		"success":                  {before: (*host).down},
+		"the response is lost":     {before: (*host).down, faults: memory.Faults{Writes: memory.UnknownDone}},
+		"the request was lost":     {before: (*host).down, faults: memory.Faults{Writes: memory.UnknownNotDone}, kept: true, rewritten: true},
+		"the store is unreachable": {before: (*host).down, faults: memory.Faults{Partition: true}, kept: true},
+		"the server runs":          {before: func(h *host) { h.connect(func(st *fencer.State) { st.Primary = false }) }, kept: true},
+		"only the fencer has detected a running primary": {before: func(h *host) { h.down(); h.pid.Store(8) }, kept: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
@@ -45,8 +45,8 @@ func TestHowAReleaseEnds(t *testing.T) {
 	}
 }
 
-// The agent does not wait for ever. Its first request may still arrive, whatever becomes of a second one.
-func TestAnAgentThatStopsLeavesAReleaseOpen(t *testing.T) {
+// A stopping agent does not wait indefinitely. Its first request may still be applied, whatever happens to a second.
+func TestRelease_StoppingAgentLeavesOutcomeUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		h.down()
@@ -64,8 +64,8 @@ func TestAnAgentThatStopsLeavesAReleaseOpen(t *testing.T) {
 	})
 }
 
-// The others need not wait for the lease. A successor that lags does not keep the key here.
-func TestALeaderThatStopsReleasesItsKeyWithTheEndOfItsWAL(t *testing.T) {
+// The other members need not wait for the lease, and a lagging successor does not prevent the release.
+func TestStop_LeaderReleasesKeyWithWALEnd(t *testing.T) {
 	for name, c := range map[string]struct {
 		successor string
 		lags      error
@@ -86,8 +86,8 @@ func TestALeaderThatStopsReleasesItsKeyWithTheEndOfItsWAL(t *testing.T) {
 	}
 }
 
-// A store that was restored shows an old leader key. The leader writes over the key that it saw, and over no other.
-func TestALeaderPutsItsKeyBackOnlyOverTheOneThatItSaw(t *testing.T) {
+// A restored store shows an old leader key. The leader overwrites only the revision that it observed.
+func TestRestoreLeaderKey_OnlyOverObservedRevision(t *testing.T) {
 	for _, changed := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
@@ -104,7 +104,7 @@ func TestALeaderPutsItsKeyBackOnlyOverTheOneThatItSaw(t *testing.T) {
 	}
 }
 
-func TestAStrayKeyIsDeletedOnlyAsItWasSeen(t *testing.T) {
+func TestDeleteStrayKey_OnlyObservedRevision(t *testing.T) {
 	for _, changed := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asStandby(t)
@@ -120,8 +120,8 @@ func TestAStrayKeyIsDeletedOnlyAsItWasSeen(t *testing.T) {
 	}
 }
 
-// The watch may lag. The loser of a race learns from the store who has won.
-func TestTheLoserOfARaceKnowsTheWinner(t *testing.T) {
+// The watch may lag, so the loser of a race reads the winner from the store.
+func TestAcquire_LoserReadsWinner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		m.round(t.Context())

@@ -13,60 +13,65 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Bounds of a hand-over. If one is passed before the key is given away, the server is started again in place: nothing is lost but time.
+// Timeouts of a handover. If one expires before the key is handed over, the server is restarted in place and no data is
+// lost.
 const (
 	shutdownPatience = 30 * time.Second
-	// hastyPatience bounds the checkpoint before a failover by hand, and the wait for a server that did not shut down cleanly.
+	// forcedTimeout bounds the checkpoint before a manual failover, and the wait for a server that did not shut down
+	// cleanly.
 	hastyPatience = 5 * time.Second
-	// syncSettled bounds the wait for a change of the synchronous set that was under way when the hand-over began.
+	// syncChangeTimeout bounds the wait for a change of the synchronous set that was in progress when the handover
+	// began.
 	syncSettled = 2 * time.Second
-	// drainReserve is what is left of the fencer's deadline when the archiver is not waited for any more.
+	// drainReserve is the time before the fencer's deadline at which the member stops waiting for the archiver.
 	drainReserve = time.Second
 )
 
-// handOver is a planned change of the leader (docs/safety.md, hole 16): checkpoint, clean shutdown, wait until the candidate has the end of the
-// shutdown checkpoint, hand the key over to the lease that it offered, in one transaction. Once pg_control says "shut down" no process can write any
-// more, so the archiver may go on draining meanwhile.
+// handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, shuts down
+// cleanly, waits until the candidate has received the shutdown checkpoint, and moves the key to the candidate's offered
+// lease in one transaction. Once pg_control reports a clean shutdown no process can write, so the archiver may still be
+// running.
 func (m *Member) handOver(ctx context.Context, v *election.View, act election.HandOver) error {
 	planned := v.Store.Cluster.Failover.IsSwitchover()
 	target, ok := v.Store.Cluster.Member(act.Candidate)
 	if !ok {
-		return fmt.Errorf("hand over: %s is not a member any more", act.Candidate)
+		return fmt.Errorf("could not hand over leadership: %s is no longer a member", act.Candidate)
 	}
 	err := m.peers.Candidate(ctx, target, !planned)
 	if err == nil && planned {
 		err = m.server.CouldFollow(ctx, v, target)
 	}
 	if err != nil {
-		return fmt.Errorf("hand over: %w", err)
+		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
 	before, err := m.server.Control()
 	if err != nil {
-		return fmt.Errorf("hand over: %w", err)
+		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
 	patience, checkpoint := FastPatience, FastPatience
 	if !planned {
-		// The server may answer and its disk hang, which is why it must go. One that is only busy is served by its clients for as long as the
-		// checkpoint takes.
+		// The server may respond although its disk hangs, which can be the reason for the failover. A server that is
+		// only busy keeps serving clients during the checkpoint.
 		patience, checkpoint = hastyPatience, FastPatience/2
 	}
 	if goesOn := m.checkpointFirst(ctx, checkpoint); goesOn && planned {
-		return fmt.Errorf("hand over: the checkpoint before it takes longer than %s, and nobody could write while the shutdown waits for it: "+
-			"it goes on, ask again in some minutes", checkpoint)
+		return fmt.Errorf("could not hand over leadership: the preceding checkpoint takes longer than %s, and "+
+			"writes would be blocked while the shutdown waits for it; the checkpoint continues, so retry in a few "+
+			"minutes", checkpoint)
 	}
 	if v, act, err = m.stillToHandOver(ctx, v, act); err != nil {
-		return fmt.Errorf("hand over: %w", err)
+		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
 	start := m.w.Now()
 	m.doing(election.StateStopping)
 	m.people.Publish()
 	m.server.BeforeStop(ctx)
 	if err := m.server.StopCleanly(ctx); err != nil {
-		return fmt.Errorf("hand over: %w", err)
+		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
 	end, control, err := m.waitShutDown(ctx, before, max(patience, shutdownPatience))
 	if err != nil {
-		return m.settleDown(ctx, patience, fmt.Errorf("hand over: %w", err))
+		return m.settleDown(ctx, patience, fmt.Errorf("could not hand over leadership: %w", err))
 	}
 	stopped := m.w.Now() - start
 	err = m.peers.CaughtUp(ctx, target, end)
@@ -78,18 +83,19 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 		}
 	}
 	if err != nil {
-		return m.settleDown(ctx, FastPatience, fmt.Errorf("hand over: %w", err))
+		return m.settleDown(ctx, FastPatience, fmt.Errorf("could not hand over leadership: %w", err))
 	}
 	m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
 		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.w.Now()-start), zap.Stringer("checkpoint_end", end))
 	if err := m.drain(ctx); err != nil {
-		return fmt.Errorf("after the hand-over: %w", err)
+		return fmt.Errorf("could not stop PostgreSQL after the handover: %w", err)
 	}
 	return nil
 }
 
-// leave is the hand-over of a leader that stops for good, or for a reboot: nobody was named, so the key is released, with the same proof that nothing
-// can write here any more, once a successor has everything. An error says that the key is still held; the shutdown goes on.
+// leave is the handover of a leader whose agent is stopping, for example for a reboot. There is no named candidate, so
+// the key is released once a successor has all WAL, with the same proof that this server cannot write. After an error
+// the key is still held, and the shutdown continues.
 func (m *Member) leave(ctx context.Context, v *election.View, successor string) error {
 	m.server.BeforeStop(ctx)
 	target, _ := v.Store.Cluster.Member(successor)
@@ -120,7 +126,8 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	return m.drain(ctx)
 }
 
-// drain leaves the archiver what time there is: the fencer's deadline is not moved any more. The rest goes to the archive before the next start.
+// drain lets the archiver run until shortly before the fencer's deadline, which is no longer extended. The remaining
+// WAL is archived before the next start.
 func (m *Member) drain(ctx context.Context) error {
 	patience := FastPatience
 	if f := m.Fencer.View(); f.Armed {
@@ -133,8 +140,8 @@ func (m *Member) drain(ctx context.Context) error {
 	return nil
 }
 
-// settleDown ends a hand-over that failed after the server was told to stop: what is left of it is brought down, so that the next decision starts from a
-// known state.
+// settleDown makes sure that a server that was signalled to stop is down, killing it after the timeout, so that the
+// next decision starts from a known state.
 func (m *Member) settleDown(ctx context.Context, patience time.Duration, cause error) error {
 	ctx = context.WithoutCancel(ctx)
 	if m.downWithin(ctx, patience) == nil {
@@ -143,8 +150,8 @@ func (m *Member) settleDown(ctx context.Context, patience time.Duration, cause e
 	return errors.Join(cause, m.Kill(ctx))
 }
 
-// stillToHandOver looks once more right before the server is stopped: the checkpoint before that may have taken long. It gives what the key is handed over
-// by: a change of the synchronous set that is under way is waited for.
+// recheckHandOver validates the handover again right before the shutdown, because the checkpoint may have taken long.
+// It waits for a change of the synchronous set that is in progress, and returns the View and action to use.
 func (m *Member) stillToHandOver(ctx context.Context, before *election.View, act election.HandOver) (*election.View, election.HandOver, error) {
 	wctx, cancel := m.w.Within(ctx, syncSettled)
 	defer cancel()
@@ -159,26 +166,26 @@ func (m *Member) stillToHandOver(ctx context.Context, before *election.View, act
 			return now, next, err
 		}
 		if !m.w.Sleep(wctx, PollEvery) {
-			return now, next, cmp.Or(err, errors.New("the synchronous set is being changed"))
+			return now, next, cmp.Or(err, errors.New("a change of the synchronous standbys is in progress"))
 		}
 	}
 }
 
-// errNotNow is wrapped by a refusal that the next moment may end.
-var errNotNow = errors.New("the synchronous set changed meanwhile")
+// errTransient is wrapped by a refusal that may no longer apply a moment later.
+var errNotNow = errors.New("the synchronous standbys have changed")
 
-// handOverNow is a hand-over as it is to be done by a later View than the one it was decided on. The key is handed over
-// with the synchronous set, which may have changed.
+// handOverNow updates a handover for a View that is newer than the one it was decided on. The key is handed over
+// together with the synchronous set, which may have changed.
 func handOverNow(before, now *election.View, act election.HandOver) (election.HandOver, error) {
 	was, is := &before.Store.Cluster, &now.Store.Cluster
 	offer, _ := is.Offer(act.Candidate)
 	switch {
 	case is.Failover.ModRevision != was.Failover.ModRevision:
-		return act, errors.New("the request was changed or withdrawn meanwhile")
+		return act, errors.New("the request was changed or cancelled")
 	case act.OfferRevision != 0 && offer.ModRevision != act.OfferRevision:
-		return act, fmt.Errorf("%s has withdrawn its offer, or made another", act.Candidate)
+		return act, fmt.Errorf("%s has withdrawn or replaced its offer to become the leader", act.Candidate)
 	case now.Own.Revision != before.Own.Revision || is.LeaderEpoch.ModRevision != was.LeaderEpoch.ModRevision:
-		return act, errors.New("the leader key changed meanwhile")
+		return act, errors.New("the leader key has changed")
 	case is.Sync.ModRevision == was.Sync.ModRevision:
 		return act, nil
 	}
@@ -189,7 +196,7 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 	return next, nil
 }
 
-// waitShutDown waits until pg_control says that this run has shut down cleanly.
+// waitShutDown waits until pg_control reports a clean shutdown after the checkpoint in before.
 func (m *Member) waitShutDown(ctx context.Context, before Control, patience time.Duration) (end election.LSN, c Control, err error) {
 	ctx, cancel := m.w.Within(ctx, patience)
 	defer cancel()
@@ -200,10 +207,10 @@ func (m *Member) waitShutDown(ctx context.Context, before Control, patience time
 			return end, c, err
 		}
 		if m.Fencer.IsDown() && (err != nil || !c.ShutDown) {
-			return 0, c, errors.New("the server went down without a clean shutdown")
+			return 0, c, errors.New("PostgreSQL exited without a clean shutdown")
 		}
 		if !m.w.Sleep(ctx, PollEvery) {
-			return 0, c, fmt.Errorf("clean shutdown: %w", ctx.Err())
+			return 0, c, fmt.Errorf("could not complete a clean shutdown: %w", ctx.Err())
 		}
 	}
 }

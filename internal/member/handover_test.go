@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// switchingLeader is a, which leads b and c in quorum mode and is about to hand over to b.
+// switchingLeader returns the View of a, which leads b and c in quorum mode and is about to hand over to b.
 func switchingLeader() election.View {
 	now := time.Hour
 	v := election.View{
@@ -62,8 +62,8 @@ func setOfB(revision int64, more ...string) election.SyncState {
 	}
 }
 
-// The synchronous set is published anew while the checkpoint before a switchover runs: no reason to refuse it.
-func TestASwitchoverOutlivesAChangeOfTheSynchronousSet(t *testing.T) {
+// A change of the synchronous set during the checkpoint before a switchover is no reason to refuse the switchover.
+func TestHandOver_SurvivesSyncSetChange(t *testing.T) {
 	before := switchingLeader()
 	act, ok := election.Decide(before).Actions[0].(election.HandOver)
 	if !ok {
@@ -72,12 +72,12 @@ func TestASwitchoverOutlivesAChangeOfTheSynchronousSet(t *testing.T) {
 	scheduled := func(v *election.View) { v.Store.Cluster.Failover.ScheduledAt = before.Wall }
 	for name, c := range map[string]struct {
 		both, with func(*election.View)
-		refused    string // empty: it goes on
-		waits      bool   // the next moment may end the refusal
+		refused    string // empty if the handover proceeds
+		waits      bool   // the refusal is transient
 	}{
 		"nothing changed":          {},
 		"another set with b in it": {with: func(v *election.View) { v.Store.Cluster.Sync = setOfB(101, "c") }},
-		"a long checkpoint before what was scheduled": {both: scheduled, with: func(v *election.View) {
+		"a long checkpoint before a scheduled switchover": {both: scheduled, with: func(v *election.View) {
 			v.Store.Cluster.Sync, v.Wall = setOfB(101, "c"), v.Wall.Add(time.Minute)
 		}},
 		"a set without b": {with: func(v *election.View) {
@@ -86,7 +86,7 @@ func TestASwitchoverOutlivesAChangeOfTheSynchronousSet(t *testing.T) {
 			set.Voters[0] = election.Voter{Name: "c", Data: "data-c"}
 			v.Store.Cluster.Sync.Standbys = set.Names()
 		}, refused: "b is not in its set", waits: true},
-		"the request withdrawn": {with: func(v *election.View) { v.Store.Cluster.Failover = election.FailoverRequest{ModRevision: 101} }, refused: "withdrawn"},
+		"the request withdrawn": {with: func(v *election.View) { v.Store.Cluster.Failover = election.FailoverRequest{ModRevision: 101} }, refused: "cancelled"},
 		"another offer":         {with: func(v *election.View) { v.Store.Cluster.Offers = nil }, refused: "offer"},
 		"another leader epoch":  {with: func(v *election.View) { v.Store.Cluster.LeaderEpoch.ModRevision = 101 }, refused: "leader key"},
 	} {
@@ -105,14 +105,14 @@ func TestASwitchoverOutlivesAChangeOfTheSynchronousSet(t *testing.T) {
 		case c.refused == "" && err != nil:
 			t.Errorf("%s: refused: %v", name, err)
 		case c.refused == "" && (next.Candidate != "b" || next.OfferRevision != 92 || next.Sync == nil):
-			t.Errorf("%s: goes on with %+v", name, next)
+			t.Errorf("%s: proceeds with %+v", name, next)
 		case c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused) || errors.Is(err, errNotNow) != c.waits):
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-// heir is the candidate of a switchover.
+// fakeCandidate is the candidate of a switchover.
 type heir struct {
 	Peers
 	refuses, lacks error
@@ -121,25 +121,25 @@ type heir struct {
 func (h heir) Candidate(context.Context, election.Member, bool) error        { return h.refuses }
 func (h heir) CaughtUp(context.Context, election.Member, election.LSN) error { return h.lacks }
 
-// The leader key goes to a candidate that has everything, or stays where it was. In between no server runs.
-func TestHowTheLeaderKeyIsHandedOver(t *testing.T) {
+// The leader key either moves to a candidate that has all WAL or stays in place. No server runs in between.
+func TestHandOver_Outcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		heir   heir
 		fails  string
 		deaf   []string
-		faults memory.Faults // for a second
-		did    string        // empty: the server runs on
+		faults memory.Faults // applies for one second
+		did    string        // empty if the server keeps running
 		leader string
 	}{
-		"all goes well":                      {did: "checkpoint clean", leader: "b"},
-		"the candidate refuses":              {heir: heir{refuses: errBroken}, leader: "a"},
-		"this server could not follow it":    {fails: "follow", leader: "a"},
-		"the checkpoint before does not end": {deaf: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
-		"the server does not shut down":      {deaf: []string{"clean"}, did: "checkpoint clean kill", leader: "a"},
-		"the candidate lacks the end":        {heir: heir{lacks: errBroken}, did: "checkpoint clean", leader: "a"},
-		"the store is out of reach":          {faults: memory.Faults{Partition: true}, did: "checkpoint clean", leader: "a"},
-		"the answer is lost":                 {faults: memory.Faults{Writes: memory.UnknownDone}, did: "checkpoint clean", leader: "b"},
-		"the request is lost":                {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "checkpoint clean", leader: "a"},
+		"success":                               {did: "checkpoint clean", leader: "b"},
+		"the candidate refuses":                 {heir: heir{refuses: errBroken}, leader: "a"},
+		"this server could not follow it":       {fails: "follow", leader: "a"},
+		"the preceding checkpoint does not end": {deaf: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
+		"the server does not shut down":         {deaf: []string{"clean"}, did: "checkpoint clean kill", leader: "a"},
+		"the candidate lacks the last WAL":      {heir: heir{lacks: errBroken}, did: "checkpoint clean", leader: "a"},
+		"the store is unreachable":              {faults: memory.Faults{Partition: true}, did: "checkpoint clean", leader: "a"},
+		"the response is lost":                  {faults: memory.Faults{Writes: memory.UnknownDone}, did: "checkpoint clean", leader: "b"},
+		"the request is lost":                   {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "checkpoint clean", leader: "a"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

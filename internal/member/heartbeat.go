@@ -7,16 +7,18 @@ import (
 	"github.com/pgha/pgha/internal/election/lease"
 )
 
-// Voters ask their leader several times within the silence after which they may replace it. Here are the two ends of that: what a leader
-// knows of its voters, and until when it may show itself by that (docs/safety.md, hole 12).
+// Voters send several heartbeats within the failover timeout, after which they may replace the leader. This file is the
+// leader's side: it tracks those heartbeats and derives how long the leader may pass its health check (hazard 12 in
+// docs/concepts/safety.md).
 
-// voterHeartbeats is when each voter last heard this leader.
+// voterHeartbeats holds the last time at which each voter received a response from this leader.
 type voterHeartbeats struct {
-	revision int64 // of the leader key
+	revision int64 // revision of the leader key
 	at       map[string]election.Instant
 }
 
-// HeardBy notes that a voter heard this leader: the last question of it that was answered here was asked at or after a moment.
+// RecordVoterHeartbeat records that a voter received a response from this leader to a heartbeat sent at or after the
+// given time.
 func (m *Member) HeardBy(voter string, revision int64, heard election.Instant) {
 	m.Lock()
 	defer m.Unlock()
@@ -40,9 +42,9 @@ func (m *Member) HeardBy(voter string, revision int64, heard election.Instant) {
 	h.at[name] = max(h.at[name], heard)
 }
 
-// takeoverSets are the sets of voters that may take over from this leader without waiting for its lease; none where no such takeover is
-// possible. Of several sets in the sync key it is the last: a change under way ends with that one. A key that was sent and is not seen yet
-// may be the one in force, so its last set counts as well. Callers hold the lock.
+// failoverSets calls each for every set of voters that can replace this leader without waiting for its lease. If the
+// sync key has several sets, only the last counts, because a change in progress ends with it. A write of the key that
+// is not confirmed yet may already be in effect, so its last set counts too. The caller must hold the lock.
 func (f *Facts) takeoverSets(each func(*election.VoterSet)) {
 	if f.Policy.Sync.TimeOnly || f.Policy.Pause {
 		return
@@ -64,8 +66,9 @@ func lastSet(s *election.SyncState) *election.VoterSet {
 	return &s.QuorumConfig.Sets[len(s.QuorumConfig.Sets)-1]
 }
 
-// heardByVoters is the last moment at which so many voters of each such set heard this leader that the others are too few to take over;
-// zero: never. voters is false where there is no such set. Callers hold the lock.
+// lastQuorumHeartbeat returns the last time at which, in every such set, so many voters had a response from this leader
+// that the rest could not form a quorum. Zero means never. voters is false if there is no such set. The caller must
+// hold the lock.
 func (m *Member) heardByVoters() (at election.Instant, voters bool) {
 	own := m.Leader()
 	m.takeoverSets(func(set *election.VoterSet) {
@@ -81,13 +84,14 @@ func (m *Member) heardByVoters() (at election.Instant, voters bool) {
 	return at, voters
 }
 
-// leads says that the server is what a leader's is to be, and that what its clients see is confirmed. Callers hold the lock.
+// leads reports whether the server has the role of a leader and all data visible to clients is confirmed. The caller
+// must hold the lock.
 func (m *Member) leads() bool {
 	return m.Local.Role == election.RolePrimary && m.gate.passed || m.Policy.StandbyCluster && m.Local.Role == election.RoleStandby
 }
 
-// ServeUntil is until when this member may show itself as the leader; zero: it may not now. It is worked out from what is known at this
-// moment, so that an answer that was on its way when a hand-over began leaves nothing behind.
+// ServeUntil returns until when this member may pass health checks as the leader, or zero if it may not. It is computed
+// from the current facts on each call, so a response that was in flight when a handover began has no lasting effect.
 func (m *Member) ServeUntil() election.Instant {
 	m.Lock()
 	defer m.Unlock()
@@ -99,7 +103,7 @@ func (m *Member) ServeUntil() election.Instant {
 	now := m.w.Now()
 	s := lease.Serving{
 		Now: now, Margin: m.MarginOf(own), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, Silence: m.Policy.Sync.Silence,
-		// An agent that has just started does not know yet who may replace it.
+		// An agent that has not read the store yet cannot determine which members may replace it.
 		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
 		Refuted: m.Refuted == own.Revision || m.Succeeded(&m.Known.Cluster),
 	}

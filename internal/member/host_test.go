@@ -17,17 +17,18 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// host is a machine for tests that go on over time. Its fencer keeps a token and refuses as the real one does. Its data can be replaced.
+// host is a fake for tests that run over time. Its fencer keeps a token and rejects requests like the real one, and its
+// data can be overwritten.
 type host struct {
 	*machine
 	people *diary
-	// state is the fencer's own. The lock of the machine guards it.
+	// state is the fencer's state, guarded by the machine's lock.
 	state fencer.State
-	// during says what happens while the server does something.
+	// during holds callbacks that run during a server operation.
 	during map[string]func()
 }
 
-// onHost is member a with a standby that runs. Its lease has the short ttl.
+// onHost returns member a with a running standby and the short TTL.
 func onHost(t *testing.T) (*Member, *host) {
 	t.Helper()
 	m, p := withServer(t)
@@ -38,7 +39,7 @@ func onHost(t *testing.T) (*Member, *host) {
 	return m, h
 }
 
-// asPrimary is member a as the leader. Its server is a primary, and its fencer is armed.
+// asPrimary returns member a as the leader, with a primary and an armed fencer.
 func asPrimary(t *testing.T) (*Member, *host) {
 	t.Helper()
 	m, h := onHost(t)
@@ -52,7 +53,7 @@ func asPrimary(t *testing.T) (*Member, *host) {
 	return m, h
 }
 
-// asStandby is member a while b leads.
+// asStandby returns member a as a standby of b.
 func asStandby(t *testing.T) (*Member, *host) {
 	t.Helper()
 	m, h := onHost(t)
@@ -60,16 +61,17 @@ func asStandby(t *testing.T) (*Member, *host) {
 	return m, h
 }
 
-// passKey gives the leader key to another member, or to nobody if the name is empty. Member a does not see that.
+// passKey gives the leader key to another member, or deletes it if the name is empty. Member a does not observe the
+// change.
 func passKey(t *testing.T, m *Member, to string) {
 	t.Helper()
 	op := dcs.Op{Key: dcs.KeyLeader, Value: []byte(to), Delete: to == ""}
 	if res, err := m.store.Apply(t.Context(), dcs.Txn{Then: []dcs.Op{op}}); err != nil || !res.Done {
-		t.Errorf("the leader key did not go to %q: %v", to, err)
+		t.Errorf("could not give the leader key to %q: %v", to, err)
 	}
 }
 
-// leaderKey is the key as the store has it. Member a does not see that.
+// leaderKey reads the key from the store without updating member a.
 func leaderKey(t *testing.T, m *Member) election.Leader {
 	t.Helper()
 	c, err := m.store.Load(t.Context())
@@ -79,7 +81,7 @@ func leaderKey(t *testing.T, m *Member) election.Leader {
 	return c.Leader
 }
 
-// pass lets time go by in a bubble. Then it waits until everybody rests.
+// pass advances the synctest clock and waits until all goroutines are blocked.
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -91,20 +93,20 @@ func (h *host) with(fn func()) {
 	fn()
 }
 
-// connect changes the fencer, and the member connects to it anew.
+// connect changes the fencer's state and reconnects the member.
 func (h *host) connect(change func(*fencer.State)) {
 	h.with(func() { change(&h.state) })
 	h.m.Fencer.Connected(h, h.fence())
 }
 
-// fence is what the fencer holds at this moment.
+// fence returns the fencer's current state.
 func (h *host) fence() (st fencer.State) {
 	h.with(func() { st = h.state })
 	st.Postmaster = int(h.pid.Load())
 	return st
 }
 
-// fail makes something go wrong from now on. Nil mends it.
+// fail makes an operation fail from now on. Nil clears the failure.
 func (h *host) fail(what string, err error) { h.with(func() { h.fails[what] = err }) }
 
 func (h *host) failure(what string) (err error) {
@@ -119,7 +121,7 @@ func (h *host) work(what string) error {
 	return h.do(what)
 }
 
-// What a fencer does.
+// Methods of FencerClient.
 
 func (h *host) State(context.Context) (fencer.State, error) { return h.fence(), nil }
 
@@ -179,7 +181,7 @@ func (h *host) Start(_ context.Context, spec fencer.StartSpec) (int, error) {
 
 func (h *host) Signal(context.Context, syscall.Signal) error { return h.do("reload") }
 
-// What a server does.
+// Methods of Server.
 
 func (h *host) ArchiveLeft(context.Context, *election.View) func() {
 	_ = h.work("archive")
@@ -229,7 +231,7 @@ func (h *host) CallMe(string) string                                { return "" 
 func (h *host) Applied(Changed)                                     {}
 func (h *host) Status(*election.View, election.LSN) election.Status { return election.Status{} }
 
-// diary keeps what people are told of jobs and commands.
+// recorder records the reports about jobs and commands.
 type diary struct {
 	noPeople
 	mu      sync.Mutex
@@ -269,7 +271,7 @@ func (d *diary) answered() map[uint64]string {
 	return maps.Clone(d.answers)
 }
 
-// outcome is how the last job of a kind ended.
+// outcome returns the result of the last job of a kind.
 func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bool) {
 	results := m.now().Results
 	if i := slices.IndexFunc(results, func(r election.JobResult) bool { return r.Kind == kind }); i >= 0 {
@@ -278,7 +280,7 @@ func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bo
 	return res, false
 }
 
-// carry has the member carry out an action, and gives it a second.
+// execute runs an action and waits one second.
 func carry(m *Member, act election.Action) {
 	m.Carry(m.now(), &election.Plan{Actions: []election.Action{act}})
 	pass(time.Second)

@@ -12,9 +12,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Long work. One job runs at a time; its end is news.
+// Jobs are long-running actions. One job runs at a time, and its end wakes the decision loop.
 
-// startJob turns a long action into the running job.
+// startJob starts a long action as the job.
 func (m *Member) startJob(v *election.View, act election.Action) {
 	var do func(context.Context) error
 	switch act := act.(type) {
@@ -47,13 +47,13 @@ func (m *Member) startJob(v *election.View, act election.Action) {
 	case election.RestartServer:
 		do = func(ctx context.Context) error { return m.restart(ctx, v, act) }
 	default:
-		m.log.Error("job not carried out", zap.String("action", election.ActionText(act)))
+		m.log.Error("internal error: the plan contains an unknown job", zap.String("action", election.ActionText(act)))
 		return
 	}
 	m.runJob(election.JobFor(v, act), do)
 }
 
-// runJob starts a job unless one runs. Its outcome becomes a fact.
+// runJob starts a job unless one is running. Its outcome is recorded in the facts.
 func (m *Member) runJob(job election.Job, do func(context.Context) error) {
 	m.Lock()
 	defer m.Unlock()
@@ -75,31 +75,32 @@ func (m *Member) runJob(job election.Job, do func(context.Context) error) {
 
 func (m *Member) endJob(ctx context.Context, job election.Job, before election.Role, err error) {
 	took := m.w.Now() - job.Since
-	m.people.JobEnds(job, before, took, err) // first: once the job counts as done the agent may end
+	m.people.JobEnds(job, before, took, err) // report first: the agent may exit as soon as the job counts as done
 	res := election.JobResult{Kind: job.Kind, At: m.w.Now(), For: job.For}
 	if err != nil {
 		class, pause := m.server.Classify(err)
 		res.Err, res.Class = err.Error(), class
-		res.At += pause // the pause after a failure counts from here
+		res.At += pause // the backoff after a failure starts here
 		m.people.Result(string(job.Kind) + ": " + err.Error())
 		if took < retryFirst {
 			m.w.Sleep(ctx, retryFirst)
 		}
 	}
 	m.With(func() {
-		if job.Kind != election.JobStart || !m.lateStart || err != nil { // else it has not succeeded yet
+		// a start with an unknown outcome is not a success yet
+		if job.Kind != election.JobStart || !m.lateStart || err != nil {
 			m.Results = m.Results.With(res)
 		}
 		m.Doing = ""
 	})
-	// Look before the job counts as over, so that the next decision sees what it left behind.
+	// Observe the server before the job counts as done, so that the next decision sees its effects.
 	m.LookAgain(ctx)
 	m.With(func() { m.Job = election.Job{} })
 	m.people.Publish()
 	m.News()
 }
 
-// CancelJob calls the running job off; it ends by itself soon after.
+// CancelJob cancels the running job. It does not wait for the job to end.
 func (m *Member) CancelJob(why string) {
 	var callOff context.CancelFunc
 	var kind election.JobKind
@@ -111,11 +112,11 @@ func (m *Member) CancelJob(why string) {
 	})
 	if callOff != nil {
 		callOff()
-		m.log.Warn("job called off", zap.String("job", string(kind)), zap.String("why", why))
+		m.log.Warn("job cancelled", zap.String("job", string(kind)), zap.String("why", why))
 	}
 }
 
-// FinishCommand drops an operator's command and tells whoever waits for it.
+// FinishCommand removes an operator's command and reports its outcome to the requester.
 func (m *Member) FinishCommand(id uint64, outcome string) {
 	m.With(func() {
 		m.Commands = slices.DeleteFunc(slices.Clone(m.Commands), func(c election.Command) bool { return c.ID == id })
@@ -123,7 +124,7 @@ func (m *Member) FinishCommand(id uint64, outcome string) {
 	m.people.Answer(id, outcome)
 }
 
-// answerRestart: where the server was down, its start is the restart that an operator asked for.
+// replyToRestart completes pending restart commands: starting a stopped server satisfies them.
 func (m *Member) answerRestart(v *election.View, err error) {
 	outcome := ""
 	if err != nil {
@@ -136,17 +137,17 @@ func (m *Member) answerRestart(v *election.View, err error) {
 	}
 }
 
-// StillDestructive looks again right before data is touched: the leader key may have come here, or the leader gone, since that was decided.
-// The store itself is asked, because what the watch last said may be old.
+// ConfirmDestructive returns an error if the leader has changed since v, for example to this member. It is called right
+// before data is overwritten, and reads the store directly because the watch may lag.
 func (m *Member) StillDestructive(ctx context.Context, v *election.View) error {
 	if own, _ := m.LeaderLease(); own.Held() && !v.Own.Held() {
-		return errors.New("this member holds the leader key now; its data is not touched")
+		return errors.New("refusing to overwrite data: this member now holds the leader key")
 	}
 	ctx, cancel := m.w.Within(ctx, StoreCall)
 	defer cancel()
 	p, err := m.store.Prove(ctx)
 	if err != nil {
-		return fmt.Errorf("the data is not touched while it is not known who leads: %w", err)
+		return fmt.Errorf("refusing to overwrite data: could not determine the current leader: %w", err)
 	}
 	then := v.Store.Cluster.Leader.ModRevision
 	var now election.Leader
@@ -157,13 +158,14 @@ func (m *Member) StillDestructive(ctx context.Context, v *election.View) error {
 	return nil
 }
 
-// errLeaderChanged says nothing of the data.
-var errLeaderChanged = fmt.Errorf("the leader changed since this was decided; the data is not touched: %w", ErrStore)
+// errLeaderChanged does not indicate a problem with the data.
+var errLeaderChanged = fmt.Errorf("did not overwrite data, because the leader has changed: %w", ErrStore)
 
-// ErrStore marks failures that say nothing of the server or its data.
-var ErrStore = errors.New("the store shows another state")
+// ErrStore marks failures that are caused by a change in the store, not by the server or its data.
+var ErrStore = errors.New("the cluster state in etcd has changed")
 
-// WhileLed ends a context when the leader key is not what it was in the View any more, or this agent is to stop.
+// WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
+// the agent is stopping.
 func (m *Member) WhileLed(ctx context.Context, v *election.View, most time.Duration) (context.Context, context.CancelFunc) {
 	const every = 200 * time.Millisecond
 	then := v.Store.Cluster.Leader.ModRevision
@@ -179,24 +181,24 @@ func (m *Member) WhileLed(ctx context.Context, v *election.View, most time.Durat
 	return ctx, func() { done(); cancel() }
 }
 
-// compare finds out how the local history stands to the leader's.
+// compare compares the local timeline history with the leader's.
 func (m *Member) compare(ctx context.Context, v *election.View, leader string) error {
 	with, ok := v.Store.Cluster.Member(leader)
 	if leader == election.RemoteCluster {
 		with, ok = election.Member{Name: leader, ConnURL: v.Policy.Remote.ConnURL}, true
 	}
 	if !ok {
-		return fmt.Errorf("compare: %s is not a member", leader)
+		return fmt.Errorf("could not compare timeline histories: %s is not a member", leader)
 	}
 	ctx, cancel := m.w.Within(ctx, logEndTime+compareTime)
 	defer cancel()
 	begun := m.w.Now()
 	found, err := m.server.Compare(ctx, v, with)
 	if err != nil {
-		return fmt.Errorf("compare with %s: %w", leader, err)
+		return fmt.Errorf("could not compare the timeline history with %s: %w", leader, err)
 	}
 	if found.Verdict == election.DivergenceUnknown {
-		return fmt.Errorf("compare with %s: %s", leader, found.Why)
+		return fmt.Errorf("could not compare the timeline history with %s: %s", leader, found.Why)
 	}
 	if leader == election.RemoteCluster {
 		m.With(func() { m.Local.Remote = remoteSays(found, begun, with.ConnURL) })
@@ -206,19 +208,19 @@ func (m *Member) compare(ctx context.Context, v *election.View, leader string) e
 	return nil
 }
 
-// remoteSays is what a comparison with the remote cluster says of the data here.
+// remoteResult converts a comparison with the remote cluster to the form that the rules use.
 func remoteSays(found Comparison, at election.Instant, of string) election.Asked {
 	a := election.Asked{At: at, Of: of, Behind: found.Lacks, Detail: found.Why}
 	if found.Verdict != election.DivergenceNone {
 		a.Parted = found.Verdict == election.DivergenceWrongOwner || found.LostBytes > 0 && !found.NoCommits
 	}
 	if a.Behind > 0 {
-		a.Detail = fmt.Sprintf("it lacks %d bytes of WAL", a.Behind)
+		a.Detail = fmt.Sprintf("the remote cluster lacks %d bytes of WAL", a.Behind)
 	}
 	return a
 }
 
-// compareTime bounds one comparison, once the end of the own log is known.
+// compareTimeout bounds one comparison, after the end of the local WAL has been found.
 const compareTime = 30 * time.Second
 
 func (m *Member) takeComparison(v *election.View, found Comparison) {
@@ -229,19 +231,19 @@ func (m *Member) takeComparison(v *election.View, found Comparison) {
 	})
 }
 
-// rewind brings the data back to the leader's history. What is left half done is never started.
+// rewind runs pg_rewind against the leader. A partly rewound data directory is never started.
 func (m *Member) rewind(ctx context.Context, v *election.View, act election.Rewind) error {
 	if err := m.server.CanRewind(ctx, v, act); err != nil {
 		return err
 	}
 	if err := m.shutdown(ctx, true); err != nil {
-		return fmt.Errorf("rewind: %w", err)
+		return fmt.Errorf("could not rewind: %w", err)
 	}
 	if err := m.beforeLoss(ctx, v); err != nil {
-		return fmt.Errorf("rewind: %w", err)
+		return fmt.Errorf("could not rewind: %w", err)
 	}
 	if err := m.server.Rewind(ctx, v, act); err != nil {
-		return fmt.Errorf("rewind: %w", err)
+		return fmt.Errorf("could not rewind: %w", err)
 	}
 	m.With(func() {
 		m.Local.Divergence = election.DivergenceNone
@@ -250,7 +252,7 @@ func (m *Member) rewind(ctx context.Context, v *election.View, act election.Rewi
 	return nil
 }
 
-// beforeLoss is what comes between the end of the server and that of its data.
+// prepareOverwrite runs the steps between stopping the server and overwriting its data.
 func (m *Member) beforeLoss(ctx context.Context, v *election.View) error {
 	tell := m.server.ArchiveLeft(ctx, v)
 	if err := m.StillDestructive(ctx, v); err != nil {
@@ -264,9 +266,9 @@ func (m *Member) beforeLoss(ctx context.Context, v *election.View) error {
 	return nil
 }
 
-// clone replaces the data by a copy of the source, and starts that.
+// clone replaces the data directory with a base backup of the source and starts the server.
 func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone) (err error) {
-	asked := uint64(0) // the request for a fresh copy that this is done for; one that came later waits for its own
+	asked := uint64(0) // the reinit command that this clone serves; a later command gets its own clone
 	if i := slices.IndexFunc(v.Commands, func(c election.Command) bool { return c.Kind == election.CommandReinit }); i >= 0 {
 		asked = v.Commands[i].ID
 	}
@@ -277,7 +279,7 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 		outcome := ""
 		if err != nil {
 			outcome = err.Error()
-			m.people.Happened("reinit.failed", "the fresh copy that an operator asked for was not made: "+outcome)
+			m.people.Happened("reinit.failed", "could not reinitialize the member: "+outcome)
 		}
 		m.FinishCommand(asked, outcome)
 	}()
@@ -287,13 +289,13 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	if err := m.server.CanClone(ctx, v, act); err != nil {
 		return err
 	}
-	m.people.Answer(asked, "") // nothing speaks against it
+	m.people.Answer(asked, "") // the command is accepted
 	m.doing(election.StateCreating)
 	if err := m.takeDown(ctx, v, true); err != nil {
-		return fmt.Errorf("clone: %w", err)
+		return fmt.Errorf("could not clone: %w", err)
 	}
 	if err := m.beforeLoss(ctx, v); err != nil {
-		return fmt.Errorf("clone: %w", err)
+		return fmt.Errorf("could not clone: %w", err)
 	}
 	m.With(func() { m.Upstream = Upstream{} })
 	if err := m.server.Clone(ctx, v, act); err != nil {
@@ -310,10 +312,11 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	return m.startStandby(ctx, v, up)
 }
 
-// restore fills an empty directory from a backup while nobody leads, and starts that as a standby of nobody.
+// restore fills an empty data directory from a backup while there is no leader, and starts it as a standby without an
+// upstream.
 func (m *Member) restore(ctx context.Context, v *election.View, act election.Clone) error {
 	if err := m.voidVote(ctx, true); err != nil {
-		return fmt.Errorf("restore: %w", err)
+		return fmt.Errorf("could not restore from a backup: %w", err)
 	}
 	m.doing(election.StateCreating)
 	if err := m.server.Clone(ctx, v, act); err != nil {

@@ -9,14 +9,14 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// full is a server whose disk has no space for a copy.
+// full is a server without disk space for a clone.
 type full struct{ Server }
 
 func (full) CanClone(context.Context, *election.View, election.Clone) error {
 	return errors.New("no space")
 }
 
-// asked keeps the answers to commands.
+// replyRecorder records the replies to commands.
 type asked struct {
 	People
 	answers map[uint64]string
@@ -25,20 +25,20 @@ type asked struct {
 func (a asked) Happened(string, string)          {}
 func (a asked) Answer(id uint64, outcome string) { a.answers[id] = outcome }
 
-// `pghactl reinit --force` calls the copy off that is being made. The end of that one is no answer to the request.
-func TestACopyThatIsCalledOffEndsNoLaterRequest(t *testing.T) {
+// `pghactl reinit --force` cancels the running clone. The end of that clone must not complete the new request.
+func TestClone_CancelledCloneDoesNotCompleteLaterRequest(t *testing.T) {
 	m, _, _ := lone(t)
 	told := asked{answers: map[uint64]string{}}
 	m.server, m.people = full{}, told
 	before := m.now()
 	m.Commands = []election.Command{{ID: 4, Kind: election.CommandReinit}}
 	if err := m.clone(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(told.answers) != 0 || len(m.Commands) != 1 {
-		t.Errorf("the request was ended by a copy that was begun before it: %v, %v", err, told.answers)
+		t.Errorf("the request was completed by a clone that started before it: %v, %v", err, told.answers)
 	}
 	if err := m.clone(t.Context(), m.now(), election.Clone{Source: "b"}); err == nil || len(m.Commands) != 0 {
-		t.Errorf("its own copy leaves the request open: %v", err)
+		t.Errorf("the request is still pending after its own clone: %v", err)
 	}
 	if !maps.Equal(told.answers, map[uint64]string{4: "no space"}) {
-		t.Errorf("answers %v", told.answers)
+		t.Errorf("replies %v", told.answers)
 	}
 }

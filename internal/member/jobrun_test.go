@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// lasting is work that takes a time and ends with an error, or with none.
+// lasting returns work that takes d and returns err.
 func lasting(d time.Duration, err error) func(context.Context) error {
 	return func(context.Context) error {
 		time.Sleep(d)
@@ -19,7 +19,7 @@ func lasting(d time.Duration, err error) func(context.Context) error {
 	}
 }
 
-func TestOneJobRunsAtATime(t *testing.T) {
+func TestJob_OneAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		begun := m.w.Now()
@@ -34,19 +34,19 @@ func TestOneJobRunsAtATime(t *testing.T) {
 		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
 		synctest.Wait()
 		if told := h.people.told(); told != "clone starts, clone ends, start starts, start ends" {
-			t.Errorf("people were told: %s", told)
+			t.Errorf("reported: %s", told)
 		}
 	})
 }
 
-func TestTheEndOfAJobBecomesAFact(t *testing.T) {
+func TestJob_ResultIsRecorded(t *testing.T) {
 	for name, c := range map[string]struct {
 		err  error
-		want election.JobResult // At counts from the end of the work
+		want election.JobResult // At is relative to the end of the work
 	}{
-		"a success":                        {},
-		"a failure":                        {errBroken, election.JobResult{Err: "broken", Class: election.ClassOther, Failures: 1}},
-		"a failure that asks for patience": {errRefused, election.JobResult{Err: "refused", Class: election.ClassRefused, Failures: 1, At: time.Minute}},
+		"a success":                    {},
+		"a failure":                    {errBroken, election.JobResult{Err: "broken", Class: election.ClassOther, Failures: 1}},
+		"a failure with extra backoff": {errRefused, election.JobResult{Err: "refused", Class: election.ClassRefused, Failures: 1, At: time.Minute}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := onHost(t)
@@ -56,7 +56,7 @@ func TestTheEndOfAJobBecomesAFact(t *testing.T) {
 			want := c.want
 			want.Kind, want.For, want.At = election.JobClone, 50, want.At+m.w.Now()+time.Second
 			if !m.news.Wait(t.Context(), 2*time.Second) {
-				t.Errorf("%s: the end is no news", name)
+				t.Errorf("%s: the end of the job did not wake the loop", name)
 			}
 			synctest.Wait()
 			if got, _ := outcome(m, election.JobClone); got != want || m.Job != (election.Job{}) || m.Doing != "" {
@@ -66,21 +66,21 @@ func TestTheEndOfAJobBecomesAFact(t *testing.T) {
 	}
 }
 
-// The end of a job is news, and the next decision may start the job again. That must not spin.
-func TestAJobThatFailsAtOnceTakesAMoment(t *testing.T) {
+// The end of a job wakes the loop, which may start the job again. That must not become a busy loop.
+func TestJob_ImmediateFailureBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
 		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, errBroken))
 		if pass(retryFirst / 2); m.now().Job.Kind == election.JobNone {
-			t.Error("the job is over at once")
+			t.Error("the job ended without a backoff")
 		}
 		if pass(retryFirst); m.now().Job.Kind != election.JobNone {
-			t.Error("the job goes on")
+			t.Error("the job is still running")
 		}
 	})
 }
 
-// watched is a host that tells of each look at its server.
+// watched is a host that reports each observation of its server.
 type watched struct {
 	*host
 	look func(context.Context)
@@ -91,8 +91,8 @@ func (w watched) See(ctx context.Context, s *Seen) func() {
 	return w.host.See(ctx, s)
 }
 
-// The next decision must see what the job left behind. That holds for a job that was called off, too.
-func TestAJobIsOverOnlyAfterALookAtTheServer(t *testing.T) {
+// The next decision must see the effects of a job, even of a cancelled one.
+func TestJob_EndsAfterObservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		var during []election.JobKind
@@ -104,13 +104,13 @@ func TestAJobIsOverOnlyAfterALookAtTheServer(t *testing.T) {
 		m.runJob(election.Job{Kind: election.JobPromote}, lasting(time.Second, nil))
 		m.CancelJob("a test")
 		if pass(2 * time.Second); !slices.Equal(during, []election.JobKind{election.JobPromote}) {
-			t.Errorf("looked during the jobs %q", during)
+			t.Errorf("observed during the jobs %q", during)
 		}
 	})
 }
 
-// A program that is killed fails in its own words. Those say nothing of the data.
-func TestAJobThatIsCalledOffRunsUntilItHasEnded(t *testing.T) {
+// A killed program fails with its own error, which must not be taken as a verdict on the data.
+func TestJob_CancelledJobRunsUntilItReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
 		m.runJob(election.Job{Kind: election.JobRewind}, func(ctx context.Context) error {
@@ -131,7 +131,7 @@ func TestAJobThatIsCalledOffRunsUntilItHasEnded(t *testing.T) {
 	})
 }
 
-func TestEachLongActionRunsAsItsJob(t *testing.T) {
+func TestExecute_LongActionsRunAsJobs(t *testing.T) {
 	for _, c := range []struct {
 		act  election.Action
 		as   func(*testing.T) (*Member, *host)
@@ -162,10 +162,10 @@ func TestEachLongActionRunsAsItsJob(t *testing.T) {
 	}
 }
 
-func TestNoPrimaryStartsUnderAKeyThatMayBeGone(t *testing.T) {
+func TestStartPrimary_RefusedIfKeyMayBeReleased(t *testing.T) {
 	for name, change := range map[string]func(*Member){
-		"the leader lease is forgotten": func(m *Member) { m.Drop(true) },
-		"the key may be given away":     func(m *Member) { m.Release(m.Own.Revision) },
+		"the leader lease was dropped":   func(m *Member) { m.Drop(true) },
+		"the key may have been released": func(m *Member) { m.Release(m.Own.Revision) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
@@ -179,8 +179,8 @@ func TestNoPrimaryStartsUnderAKeyThatMayBeGone(t *testing.T) {
 	}
 }
 
-// A leader whose server never comes up gives its key away. So a start that fails late must count as a failure.
-func TestAStartThatOutlastsItsJobCountsWhenItEnds(t *testing.T) {
+// A leader whose server never starts must release its key, so a late failure must count as a failure.
+func TestStart_LateOutcomeIsRecorded(t *testing.T) {
 	for state, failures := range map[election.ServerState]int{election.ServerRunning: 0, election.ServerDown: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
@@ -193,7 +193,7 @@ func TestAStartThatOutlastsItsJobCountsWhenItEnds(t *testing.T) {
 				t.Errorf("while the server starts: result %+v, job %+v", res, m.Job)
 			}
 			m.noteLateStart(state)
-			m.noteLateStart(election.ServerDown) // this says nothing of the start
+			m.noteLateStart(election.ServerDown) // unrelated to the start
 			if res, ended := outcome(m, election.JobStart); !ended || res.Failures != failures {
 				t.Errorf("server %v: result %+v", state, res)
 			}
@@ -201,7 +201,7 @@ func TestAStartThatOutlastsItsJobCountsWhenItEnds(t *testing.T) {
 	}
 }
 
-func TestAnOperatorHearsHowTheRestartEnded(t *testing.T) {
+func TestRestart_RepliesToOperator(t *testing.T) {
 	for name, c := range map[string]struct {
 		act                election.Action
 		fails, did, answer string
@@ -209,7 +209,7 @@ func TestAnOperatorHearsHowTheRestartEnded(t *testing.T) {
 		"a restart":                        {act: election.RestartServer{Command: 4}, did: "clean standby"},
 		"the server would not start again": {act: election.RestartServer{Command: 4}, fails: "can", answer: "broken"},
 		"a server that was down":           {act: election.StartStandby{}, did: "standby"},
-		"a server that stays down":         {act: election.StartStandby{}, fails: "standby", did: "standby", answer: "start: broken"},
+		"a server that stays down":         {act: election.StartStandby{}, fails: "standby", did: "standby", answer: "could not start PostgreSQL: broken"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
@@ -220,7 +220,7 @@ func TestAnOperatorHearsHowTheRestartEnded(t *testing.T) {
 			h.fail(c.fails, errBroken)
 			carry(m, c.act)
 			if got := h.people.answered(); !maps.Equal(got, map[uint64]string{4: c.answer}) || len(m.Commands) != 1 || h.told() != c.did {
-				t.Errorf("%s: did %q, answers %v, open commands %+v", name, h.told(), got, m.Commands)
+				t.Errorf("%s: did %q, replies %v, pending commands %+v", name, h.told(), got, m.Commands)
 			}
 		})
 	}

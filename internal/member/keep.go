@@ -15,14 +15,14 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// How the lease is kept. What is asked for, and what an answer changes, says the state machine of internal/election/lease; here is what
-// carries that out.
+// Lease renewal. The state machine in internal/election/lease decides which request to send and how its response
+// changes the state. This file performs the requests.
 
-// retryPause is between two tries of what has to come about.
+// retryPause is the interval between attempts of an operation that must eventually succeed.
 const retryPause = 100 * time.Millisecond
 
-// KeepLease first settles whether the fencer's token is still a leader lease, and says so by settled. Then it keeps the lease and proves
-// that the leader key is this member's, until ctx ends.
+// KeepLease first determines whether the fencer's token is still a valid leader lease, and then calls settled. It
+// renews the lease and proves ownership of the leader key until ctx ends.
 func (m *Member) KeepLease(ctx context.Context, settled func()) error {
 	m.With(func() { m.settled = settled })
 	m.resume(ctx)
@@ -39,7 +39,7 @@ func (m *Member) KeepLease(ctx context.Context, settled func()) error {
 	return ctx.Err()
 }
 
-// isSettled tells once that it is known what became of the leader lease of the life before.
+// notifySettled reports, once, that the leader lease of the previous agent process has been resumed or dropped.
 func (m *Member) isSettled() {
 	var tell func()
 	m.With(func() { tell, m.settled = m.settled, nil })
@@ -48,11 +48,11 @@ func (m *Member) isSettled() {
 	}
 }
 
-// ProveNow asks for a proof of ownership at once.
+// ProveNow requests an immediate proof of ownership.
 func (m *Member) ProveNow() { m.prove.Raise() }
 
-// rest waits for the next round: for its regular time, for whoever asks for one at once, or for the moment at which too few voters are
-// known to hear this leader.
+// waitForRound waits until the next round is due, ProveNow is called, or too few voters have recently had a response
+// from this leader.
 func (m *Member) rest(ctx context.Context, begun, next election.Instant) {
 	for ctx.Err() == nil {
 		due := next
@@ -71,7 +71,7 @@ func (m *Member) rest(ctx context.Context, begun, next election.Instant) {
 	}
 }
 
-// env is what the state machine goes by besides. Callers hold the lock.
+// env returns the inputs of the lease state machine. The caller must hold the lock.
 func (m *Member) env() lease.Env {
 	l := &m.Known.Cluster.Leader
 	return lease.Env{
@@ -80,7 +80,7 @@ func (m *Member) env() lease.Env {
 	}
 }
 
-// round keeps the lease and proves the leader lease once. It returns how long to wait for the next.
+// round renews the lease and proves ownership of the leader key once. It returns the time until the next round.
 func (m *Member) round(ctx context.Context) time.Duration {
 	var e lease.Env
 	var r lease.Round
@@ -99,7 +99,7 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		m.drop(ctx)
 		return 0
 	case lease.GiveUp:
-		m.log.Warn("lease given up: it bears a leader key that is not this agent's", zap.Int64("lease", int64(r.Lease)))
+		m.log.Warn("abandoning the etcd lease: a leader key that this agent did not write is attached to it", zap.Int64("lease", int64(r.Lease)))
 		return 0
 	case lease.Wait:
 		return r.Retry
@@ -125,7 +125,7 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	case own.Held() && !m.extend(ctx, own):
 		return r.Retry
 	}
-	// Until the store was read the local file's ttl counts, and is not the cluster's.
+	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
 	m.With(func() {
 		exchange = m.Known.Seen && m.WantsTTL(e.TTL) && m.Job.Kind == election.JobNone && !m.offering()
 	})
@@ -135,7 +135,7 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	return max(r.Every-(m.w.Now()-ans.Sent), 10*time.Millisecond)
 }
 
-// ask carries out what a round asks the store.
+// sendRound sends the requests of one round to the store.
 func (m *Member) ask(ctx context.Context, r lease.Round) (lease.Answer, error) {
 	ctx, cancel := m.w.Within(ctx, r.Within)
 	defer cancel()
@@ -147,7 +147,7 @@ func (m *Member) ask(ctx context.Context, r lease.Round) (lease.Answer, error) {
 		return ans, err
 	}
 	if r.Do == lease.ProveClaim {
-		// A transaction that writes nothing, and is done while the claim stands.
+		// This transaction writes nothing, and succeeds while the claim exists.
 		res, err := m.store.Apply(ctx, dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.Own.Revision}}})
 		if err != nil {
 			return ans, err
@@ -158,8 +158,8 @@ func (m *Member) ask(ctx context.Context, r lease.Round) (lease.Answer, error) {
 	return ans, nil
 }
 
-// proof is one round of proof: keep-alive first, then the read of the key, in one raft term. The answer does not hold if the store says
-// that the key is another's, gone, or its lease over.
+// proof proves ownership of the leader key: a keep-alive followed by a read of the key, within one raft term. The
+// result does not hold if the key belongs to another member, the key is missing, or its lease has expired.
 func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Answer, error) {
 	ans, err := m.keepAlive(ctx, id)
 	if err != nil || !ans.Holds {
@@ -167,12 +167,13 @@ func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64)
 	}
 	p, err := m.store.Prove(ctx)
 	if err != nil {
-		return ans, fmt.Errorf("prove ownership: %w", err)
+		return ans, fmt.Errorf("could not verify ownership of the leader key: %w", err)
 	}
 	if p.RaftTerm != ans.Term {
-		// A member of the store that has not heard of its new leader may have sent the keep-alive to the old one, whose word about
-		// leases is worth nothing. The next round counts.
-		return ans, fmt.Errorf("prove ownership: raft term changed from %d to %d in between", ans.Term, p.RaftTerm)
+		// An etcd member that has not learned of its new leader may have forwarded the keep-alive to the old one, whose
+		// lease state is not authoritative. The next round will count.
+		return ans, fmt.Errorf("could not verify ownership of the leader key: etcd's raft term changed from %d to "+
+			"%d during the check", ans.Term, p.RaftTerm)
 	}
 	m.heard()
 	if p.Present && p.Leader.Lease == id {
@@ -191,14 +192,14 @@ func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Answ
 		return lease.Answer{}, nil
 	}
 	if err != nil {
-		return lease.Answer{}, fmt.Errorf("keep-alive: %w", err)
+		return lease.Answer{}, fmt.Errorf("could not renew the lease: %w", err)
 	}
 	return lease.Answer{Sent: sent, TTL: ka.TTL, Term: ka.RaftTerm, Holds: true}, nil
 }
 
-// extend hands the new deadline to the fencer. Only when the fencer has taken it over does the renewal count, for the leader lease and
-// for /primary (docs/safety.md, hole 11): a fencer that is frozen or gone lets the leader lease run into its margin, whatever the store
-// says.
+// extend passes the new deadline to the fencer. A renewal counts, for the leader lease and for /primary, only after the
+// fencer has acknowledged it (hazard 11 in docs/concepts/safety.md). If the fencer is stalled or dead, the leader lease
+// therefore runs out even though the store renews it.
 func (m *Member) extend(ctx context.Context, own election.Own) bool {
 	m.arming.Lock()
 	defer m.arming.Unlock()
@@ -217,7 +218,7 @@ func (m *Member) extend(ctx context.Context, own election.Own) bool {
 	case lease.ArmAgain:
 		arm, err := m.Fencer.arm(ctx, m.token(own))
 		if err != nil {
-			m.log.Error("paused: fencer not armed again", zap.Error(err))
+			m.log.Error("could not re-arm the fencer while the cluster is paused", zap.Error(err))
 			return false
 		}
 		m.With(func() { m.Armed = arm })
@@ -231,13 +232,13 @@ func (m *Member) extend(ctx context.Context, own election.Own) bool {
 	return true
 }
 
-// notRenewed finds out what is wrong with a fencer that did not take a deadline. Callers hold arming.
+// notRenewed diagnoses a fencer that did not accept a deadline. The caller must hold arming.
 func (m *Member) notRenewed(ctx context.Context, err error) {
-	m.log.Error("fencer did not take the new deadline", zap.Error(err))
+	m.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues", zap.Error(err))
 	ctx, cancel := m.w.Within(context.WithoutCancel(ctx), fencerPatience)
 	defer cancel()
 	switch {
-	case errors.Is(err, context.DeadlineExceeded): // a disk that hangs keeps it from a renewal, not from this
+	case errors.Is(err, context.DeadlineExceeded): // a stalled disk blocks a renewal but not a state query
 		if m.Fencer.Refresh(ctx) != nil {
 			m.Fencer.unresponsive(err)
 		}
@@ -247,7 +248,7 @@ func (m *Member) notRenewed(ctx context.Context, err error) {
 	}
 }
 
-// token is what the fencer is armed with for a leader lease.
+// token returns the fencer token for a leader lease.
 func (m *Member) token(own election.Own) (t fencer.Token) {
 	m.With(func() {
 		t = fencer.Token{Lease: int64(own.Lease), LeaderRevision: own.Revision, Until: own.FenceAt(m.MarginOf(own)), ServeFrom: m.Sync.ServeFrom}
@@ -258,7 +259,7 @@ func (m *Member) token(own election.Own) (t fencer.Token) {
 	return t
 }
 
-// holdPaused keeps an armed fencer from striking while the cluster is paused.
+// holdPaused keeps extending the deadline of an armed fencer while the cluster is paused.
 func (m *Member) holdPaused(ctx context.Context) {
 	var until election.Instant
 	var armed uint64
@@ -267,24 +268,24 @@ func (m *Member) holdPaused(ctx context.Context) {
 	m.With(func() {
 		f = m.Fencer.View()
 		until, armed = m.HoldOff(f, m.env()), m.Armed
-		revision = cmp.Or(m.Own.Revision, f.Revision) // what it was last armed for stays known
+		revision = cmp.Or(m.Own.Revision, f.Revision) // keep the revision that the fencer was last armed for
 	})
 	if until == 0 {
 		return
 	}
 	if err := m.Fencer.renew(ctx, armed, f.Lease, revision, until); err != nil {
-		m.log.Warn("paused: fencer not held back", zap.Error(err))
+		m.log.Warn("could not postpone the fencer's deadline while the cluster is paused", zap.Error(err))
 	}
 }
 
-// newLease asks for a lease.
+// newLease requests a lease from the store.
 func (m *Member) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
 	sent := m.w.Now()
 	ctx, cancel := m.w.Within(ctx, lease.GrantWithin(ttl))
 	defer cancel()
 	g, err := m.store.Grant(ctx, ttl)
 	if err != nil {
-		return lease.Lease{}, fmt.Errorf("grant a lease: %w", err)
+		return lease.Lease{}, fmt.Errorf("could not create a lease: %w", err)
 	}
 	return lease.Lease{ID: g.ID, TTL: g.TTL, Asked: ttl, Sent: sent}, nil
 }
@@ -299,24 +300,25 @@ func (m *Member) grant(ctx context.Context, ttl time.Duration) error {
 	return nil
 }
 
-// lost: the store says that the lease or the key is not what it was.
+// lost handles a response showing that the lease or the leader key has changed.
 func (m *Member) lost(ctx context.Context, id election.LeaseID) {
 	ctx, cancel := m.w.Within(ctx, StoreCall)
 	defer cancel()
 	if gone, err := m.store.LeaseGone(ctx, id); err == nil && gone {
 		m.With(func() { m.Gone(id) })
-		m.log.Warn("lease is gone", zap.Int64("lease", int64(id)))
+		m.log.Warn("the member's etcd lease has expired or was revoked", zap.Int64("lease", int64(id)))
 	}
 	m.News()
 }
 
-// fresh makes sure that the lease was kept alive a moment ago, before it is put under a key.
+// fresh returns the member's lease, renewing it first unless that was done a moment ago. It is called before a key is
+// attached to the lease.
 func (m *Member) fresh(ctx context.Context) (l lease.Lease, err error) {
 	fresh := false
 	m.With(func() { l, fresh = m.Lease, m.Fresh(m.w.Now()) })
 	switch {
 	case l.ID == 0:
-		return l, errors.New("no lease yet")
+		return l, errors.New("the member has no etcd lease yet")
 	case fresh:
 		return l, nil
 	}
@@ -334,13 +336,13 @@ func (m *Member) fresh(ctx context.Context) (l lease.Lease, err error) {
 	return l, nil
 }
 
-// changeTTL moves to a lease with the new time to live. The old lease is kept until the key is known to hang on the new one, and the
-// smaller of both counts until then (docs/safety.md, hole 4).
+// changeTTL switches to a lease with a new TTL. The old lease is kept until the leader key is known to be attached to
+// the new one, and the shorter TTL applies until then (hazard 4 in docs/concepts/safety.md).
 func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	if !m.hold(&m.steps.win) {
-		return // a leader key is being won: the next round sees to it
+		return // the leader key is being acquired; retry in the next round
 	}
-	defer m.News() // what was to be won meanwhile is decided on again
+	defer m.News() // an acquisition that was blocked by this step is decided again
 	defer m.letGo(&m.steps.win)
 	may := false
 	m.With(func() { may = m.MayExchange(m.Fencer.View()) })
@@ -349,18 +351,18 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	}
 	l, err := m.newLease(ctx, ttl)
 	if err != nil {
-		m.log.Warn("lease with the new ttl not granted", zap.Error(err))
+		m.log.Warn("could not create a lease with the new ttl", zap.Error(err))
 		return
 	}
-	// The new lease is ours from here on: the watch may show the key on it before the answer to the transaction is here.
+	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
 	var before lease.Lease
 	var own election.Own
 	m.With(func() { before, own = m.Exchange(l), m.Own })
 	if own.Held() {
 		revision, err := m.rehang(ctx, own, l)
 		if err != nil {
-			m.With(func() { m.Lease = before }) // the next round tries again
-			m.log.Warn("leader key not moved to the lease with the new ttl", zap.Error(err))
+			m.With(func() { m.Lease = before }) // retry in the next round
+			m.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
 			return
 		}
 		m.With(func() { m.Moved(own.Revision, revision, l) })
@@ -370,8 +372,8 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	m.ProveNow()
 }
 
-// rehang hangs the leader key on a new lease. An answer that was lost is looked for until the old leader lease is over: the key hangs on
-// one of the two leases, and only that one may be kept alive.
+// reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
+// because the key is attached to one of the two leases and only that one may be renewed.
 func (m *Member) rehang(ctx context.Context, own election.Own, l lease.Lease) (int64, error) {
 	var epoch election.LeaderEpoch
 	var end election.Instant
@@ -387,7 +389,7 @@ func (m *Member) rehang(ctx context.Context, own election.Own, l lease.Lease) (i
 		case done:
 			return revision, nil
 		case err == nil:
-			return 0, errors.New("something changed meanwhile")
+			return 0, errors.New("the keys in etcd were changed concurrently")
 		case m.w.Now() >= end:
 			return 0, err
 		}
@@ -405,11 +407,11 @@ func (m *Member) tryRehang(ctx context.Context, txn dcs.Txn, id election.LeaseID
 		return res.Revision, res.Done, err
 	}
 	p, err := m.store.Prove(ctx)
-	// An earlier try may have been carried out.
+	// An earlier attempt may have succeeded.
 	return p.Leader.ModRevision, err == nil && p.Present && p.Leader.Lease == id, err
 }
 
-// shorten brings the fencer's deadline forward before the key hangs on a shorter lease.
+// shorten moves the fencer's deadline earlier before the key is attached to a shorter lease.
 func (m *Member) shorten(ctx context.Context, own election.Own, l lease.Lease) error {
 	next := m.token(election.Own{Revision: own.Revision, Lease: own.Lease, Sent: l.Sent, TTL: l.TTL})
 	m.arming.Lock()
@@ -421,14 +423,14 @@ func (m *Member) shorten(ctx context.Context, own election.Own, l lease.Lease) e
 	}
 	armed, err := m.Fencer.arm(ctx, next)
 	if err != nil {
-		return fmt.Errorf("bring the deadline forward: %w", err)
+		return fmt.Errorf("could not move the fencer's deadline earlier: %w", err)
 	}
 	m.With(func() { m.Armed = armed })
 	return nil
 }
 
-// refreshToken gives the fencer the leader lease as it is now, under the same arm, for the agent that comes after a restart: it must
-// find the lease that the key really hangs on.
+// refreshToken updates the fencer's token within the same arm, so that a restarted agent finds the lease that the key
+// is actually attached to.
 func (m *Member) refreshToken(ctx context.Context) {
 	m.arming.Lock()
 	defer m.arming.Unlock()
@@ -441,6 +443,6 @@ func (m *Member) refreshToken(ctx context.Context) {
 	token := m.token(own)
 	token.Arm = armed
 	if _, err := m.Fencer.arm(ctx, token); err != nil {
-		m.log.Error("fencer did not take the new lease", zap.Error(err))
+		m.log.Error("could not update the lease in the fencer's token", zap.Error(err))
 	}
 }

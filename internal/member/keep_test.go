@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// lead makes the member the leader by a transaction of its own.
+// lead makes the member the leader with a direct transaction.
 func lead(t *testing.T, m *Member, as string) election.Own {
 	t.Helper()
 	m.round(t.Context())
@@ -27,27 +27,28 @@ func lead(t *testing.T, m *Member, as string) election.Own {
 	return m.Own
 }
 
-// A claim to make the cluster is no leader lease that a decision could give up. One that nobody came to use must not keep the agent from ever
-// having a lease again, and so a member key.
-func TestAClaimThatRanOutLeavesTheAgentALease(t *testing.T) {
+// No rule releases a bootstrap claim. An unused claim must not prevent the agent from getting a new lease and member
+// key.
+func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		m.round(t.Context())
 		before := m.Lease.ID
 		m.Own, m.Claim = election.Own{Revision: 5, Lease: before, Sent: m.w.Now(), TTL: ttl}, true
-		time.Sleep(2 * ttl) // the store was out of reach until both were over
+		time.Sleep(2 * ttl) // the store was unreachable until both expired
 		for range 5 {
 			m.round(t.Context())
 		}
 		if gone, err := m.store.LeaseGone(t.Context(), m.Lease.ID); m.Lease.ID == 0 || m.Lease.ID == before || gone || err != nil || m.Claim {
-			t.Errorf("lease %d, then %d, gone: %t, error %v, claim %t", before, m.Lease.ID, gone, err, m.Claim)
+			t.Errorf("lease %d, then %d, expired: %t, error %v, claim %t", before, m.Lease.ID, gone, err, m.Claim)
 		}
 	})
 }
 
-// A fencer that did not answer when it was to be armed may hear of it later, with the deadline that the present lease gave. Were the key on a
-// shorter one by then, a server could write on after the key is gone (docs/safety.md, hole 22).
-func TestTheLeaseStaysWhileTheFencerMayHearOfItsDeadline(t *testing.T) {
+// A fencer that did not respond to an arm request may process it later, with the deadline of the current lease. If the
+// key had moved to a shorter lease by then, the server could write after the key expires (hazard 22 in
+// docs/concepts/safety.md).
+func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 	for _, mute := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, f := lone(t)
@@ -72,9 +73,9 @@ func TestTheLeaseStaysWhileTheFencerMayHearOfItsDeadline(t *testing.T) {
 	}
 }
 
-// The agent of a leader that was renamed finds the key under its old name, and leads on under the new one. It does not where another member
-// is called so.
-func TestARenamedLeaderLeadsOn(t *testing.T) {
+// A renamed leader finds the key under its old name and continues under the new one, unless another member has that
+// name.
+func TestReclaim_RenamedLeader(t *testing.T) {
 	for _, taken := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
@@ -103,18 +104,18 @@ func TestARenamedLeaderLeadsOn(t *testing.T) {
 	}
 }
 
-// A leader proves its leader lease before its time when its voters fall silent, and not sooner. Where no takeover by votes is possible, or it
-// does not lead, nothing but the regular time counts.
-func TestVotersThatAreHeardPutTheProofOff(t *testing.T) {
+// A leader proves ownership early only when its voters' heartbeats stop. Without a possible quorum failover, or on a
+// standby, only the regular interval applies.
+func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 	const silence, heardFor, regular = 700 * time.Millisecond, 5 * time.Second, time.Minute
 	for name, c := range map[string]struct {
 		change func(*Member)
 		early  bool
 	}{
-		"voters":       {func(*Member) {}, true},
-		"by time only": {func(m *Member) { m.Policy.Sync.TimeOnly = true }, false},
-		"no leader":    {func(m *Member) { m.Own = election.Own{} }, false},
-		"no voters":    {func(m *Member) { m.Known.Cluster.Sync = election.SyncState{} }, false},
+		"voters":                        {func(*Member) {}, true},
+		"failover by lease expiry only": {func(m *Member) { m.Policy.Sync.TimeOnly = true }, false},
+		"no leader":                     {func(m *Member) { m.Own = election.Own{} }, false},
+		"no voters":                     {func(m *Member) { m.Known.Cluster.Sync = election.SyncState{} }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
@@ -140,25 +141,25 @@ func TestVotersThatAreHeardPutTheProofOff(t *testing.T) {
 	}
 }
 
-func TestNoArmIsAskedForTwice(t *testing.T) {
+func TestArm_NumbersAreNeverReused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, f := lone(t)
 		f.mute = true
 		for want := uint64(1); want <= 3; want++ {
 			if _, err := m.Fencer.arm(t.Context(), fencer.Token{}); err == nil || f.armed[len(f.armed)-1].Arm != want {
-				t.Fatalf("asked for epoch %d, want %d; error %v", f.armed[len(f.armed)-1].Arm, want, err)
+				t.Fatalf("requested arm %d, want %d; error %v", f.armed[len(f.armed)-1].Arm, want, err)
 			}
 		}
 		m.Fencer.took(fencer.Token{Arm: 9})
 		if next := m.Fencer.nextArm(); next != 10 {
-			t.Errorf("after epoch 9 comes %d", next)
+			t.Errorf("arm 9 is followed by %d", next)
 		}
 	})
 }
 
-// What is remembered of the fencer's deadline decides whether a shorter lease needs a new epoch: it must never lie before the fencer's own,
-// which within an epoch moves only forward.
-func TestTheDeadlineThatIsRememberedIsTheFencersOwn(t *testing.T) {
+// The recorded deadline determines whether a shorter lease needs a new arm. It must never be earlier than the fencer's,
+// which only moves forward within one arm.
+func TestFencer_RecordedDeadlineMatchesFencer(t *testing.T) {
 	const early, late election.Instant = 5 * time.Second, 30 * time.Second
 	renew := func(g *Fencer, epoch uint64, until election.Instant) {
 		if err := g.renew(context.Background(), epoch, 70, 11, until); err != nil {
@@ -170,10 +171,10 @@ func TestTheDeadlineThatIsRememberedIsTheFencersOwn(t *testing.T) {
 		want election.Instant
 	}{
 		"a renewal": {func(g *Fencer) { renew(g, 4, late+1) }, late + 1},
-		"a renewal that is behind, after a lease was changed": {func(g *Fencer) { renew(g, 4, early) }, late},
-		"a renewal of an epoch that is over":                  {func(g *Fencer) { renew(g, 3, late+1) }, late},
-		"the same epoch again":                                {func(g *Fencer) { g.took(fencer.Token{Arm: 4, LeaderRevision: 11, Until: early}) }, late},
-		"a new epoch":                                         {func(g *Fencer) { g.took(fencer.Token{Arm: 5, LeaderRevision: 11, Until: early}) }, early},
+		"an earlier renewal after a lease change": {func(g *Fencer) { renew(g, 4, early) }, late},
+		"a renewal of an expired arm":             {func(g *Fencer) { renew(g, 3, late+1) }, late},
+		"the same arm again":                      {func(g *Fencer) { g.took(fencer.Token{Arm: 4, LeaderRevision: 11, Until: early}) }, late},
+		"a new arm":                               {func(g *Fencer) { g.took(fencer.Token{Arm: 5, LeaderRevision: 11, Until: early}) }, early},
 	} {
 		m, _, _ := lone(t)
 		m.Fencer.took(fencer.Token{Arm: 4, LeaderRevision: 10, Until: late})
@@ -184,15 +185,15 @@ func TestTheDeadlineThatIsRememberedIsTheFencersOwn(t *testing.T) {
 	}
 }
 
-// A policy whose answer was lost may count or not: it is told again, whichever it was.
-func TestAPolicyWithoutAnswerIsUnknown(t *testing.T) {
+// After a lost response the policy may or may not be in effect, so it is sent again in either case.
+func TestSetPolicy_UnknownAfterLostResponse(t *testing.T) {
 	m, _, _ := lone(t)
 	m.Fencer.Disconnected()
 	if err := m.Fencer.SetPolicy(t.Context(), fencer.PolicyObserve); err == nil || m.Fencer.state.Policy != policyUnknown {
 		t.Errorf("without a fencer: %v, policy %q", err, m.Fencer.state.Policy)
 	}
 	m.Fencer.state.Token.Arm, m.Fencer.state.Armed = 5, true
-	m.Fencer.Event(fencer.Event{Kind: fencer.EventLapsed, Arm: 4}) // late news of an earlier token
+	m.Fencer.Event(fencer.Event{Kind: fencer.EventLapsed, Arm: 4}) // late event of an earlier token
 	if !m.Fencer.View().Armed {
 		t.Error("an event of an earlier token ended this one")
 	}
@@ -201,20 +202,20 @@ func TestAPolicyWithoutAnswerIsUnknown(t *testing.T) {
 	}
 }
 
-// What was written to the server's files and not read by it would seem to be in force.
-func TestAReloadThatFailedIsOwed(t *testing.T) {
+// Settings that were written but not reloaded would otherwise be considered applied.
+func TestReload_FailureStaysPending(t *testing.T) {
 	m, _, f := lone(t)
 	m.Fencer.Disconnected()
 	if err := m.Fencer.Reload(t.Context()); err == nil {
-		t.Error("read by a server without a fencer")
+		t.Error("reload succeeded without a fencer")
 	}
 	if m.Fencer.Connected(f, fencer.State{PID: 1, Postmaster: 7}); !m.Fencer.ReloadOwed() {
 		t.Error("forgotten")
 	}
 }
 
-// A job that is called off while its request is under way must hear what came of it: the fencer carries it out.
-func TestARequestToTheFencerIsNotCalledOff(t *testing.T) {
+// The fencer executes a request even if its job is cancelled, so the job must learn the outcome.
+func TestFencerCall_NotCancelledInFlight(t *testing.T) {
 	m, _, _ := lone(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	err := m.Fencer.Call(ctx, func(ctx context.Context, _ FencerClient) error {
@@ -222,16 +223,16 @@ func TestARequestToTheFencerIsNotCalledOff(t *testing.T) {
 		return ctx.Err()
 	})
 	if err != nil {
-		t.Errorf("called off on its way: %v", err)
+		t.Errorf("cancelled in flight: %v", err)
 	}
 	sent := false
 	if err := m.Fencer.Call(ctx, func(context.Context, FencerClient) error { sent = true; return nil }); err == nil || sent {
-		t.Errorf("sent for a job that was called off before: %t, %v", sent, err)
+		t.Errorf("sent although the job was already cancelled: %t, %v", sent, err)
 	}
 }
 
-// A start that failed says nothing about what runs: until the fencer has been asked, the server does not count as down.
-func TestAfterAFailedStartTheFencerIsAsked(t *testing.T) {
+// After a failed start request, the server does not count as down until the fencer has been queried.
+func TestStart_FailureLeavesStateUnknown(t *testing.T) {
 	m, _, f := lone(t)
 	m.Fencer.Disconnected()
 	if err := m.Fencer.Start(t.Context(), fencer.StartSpec{}); err == nil {

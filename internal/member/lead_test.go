@@ -11,9 +11,9 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// A leader may show itself as one for as long as too few voters can have lost it. The test asks every choice of voters that may have:
-// whatever the numbers, so many that a takeover needs must not have been silent for the whole silence.
-func TestTooFewVotersForATakeoverHaveLostALeaderThatIsShown(t *testing.T) {
+// A leader may pass its health check only while too few voters can have lost it. For every quorum size, fewer voters
+// than a failover needs may have reached the failover timeout.
+func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 	const silence = 700 * time.Millisecond
 	heardAt := map[string]election.Instant{"b": 10 * time.Second, "c": 11 * time.Second, "d": 12 * time.Second}
 	heard := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
@@ -33,7 +33,7 @@ func TestTooFewVotersForATakeoverHaveLostALeaderThatIsShown(t *testing.T) {
 			}
 		}
 		if lost >= quorum || until <= 10*time.Second {
-			t.Errorf("quorum %d: green until %s, when %d voters can have frozen", quorum, until, lost)
+			t.Errorf("quorum %d: healthy until %s, when %d voters may have frozen", quorum, until, lost)
 		}
 	}
 	one := map[string]election.Instant{"b": 10 * time.Second}
@@ -44,12 +44,13 @@ func TestTooFewVotersForATakeoverHaveLostALeaderThatIsShown(t *testing.T) {
 		t.Errorf("one voter of two, where two votes are needed: reached at %s, want 10s", got)
 	}
 	if got := heard(8, 2, one, "b", "c"); got != 0 {
-		t.Errorf("what was heard of another key counts: %s", got)
+		t.Errorf("heartbeats for another leader key count: %s", got)
 	}
 }
 
-// Whatever was heard of, proven or looked at when a job began that stops the server: from then on nobody is sent to it.
-func TestALeaderThatIsAboutToStopIsNotShownAsOne(t *testing.T) {
+// Once a job that stops the server has begun, the health check fails, whatever heartbeats, proofs or observations
+// arrive.
+func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	m, _, f := lone(t)
 	now := m.w.Now()
 	m.Fencer.Connected(f, fencer.State{Armed: true, Postmaster: 7, Token: fencer.Token{Arm: 3, LeaderRevision: 50, Lease: 9, Until: now + 25*time.Second}})
@@ -58,24 +59,24 @@ func TestALeaderThatIsAboutToStopIsNotShownAsOne(t *testing.T) {
 	m.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 	m.Answering, m.gate.passed = true, true
 	if m.ServeUntil() <= now {
-		t.Fatal("a leader that serves is not shown as one")
+		t.Fatal("a serving leader fails its health check")
 	}
 	m.doing(election.StateStopping)
 	m.HeardBy("b", 50, now)
 	m.Prolong(election.Own{Revision: 50, Sent: m.w.Now(), TTL: 30 * time.Second})
 	if until := m.ServeUntil(); until != 0 {
-		t.Errorf("shown for another %s", until-now)
+		t.Errorf("healthy for another %s", until-now)
 	}
 	m.doing("")
 	m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: 7})
 	if until := m.ServeUntil(); until != 0 {
-		t.Errorf("shown for another %s, though its server has just exited", until-now)
+		t.Errorf("healthy for another %s although its server has exited", until-now)
 	}
 }
 
-// Files that were decided on a while ago must not point a server at the leader that it froze against since, nor take the numbers from one that
-// is being promoted.
-func TestLateDecisionsWriteNoFiles(t *testing.T) {
+// An outdated decision must not point the server at a leader that it has since frozen against, or discard the timeline
+// reservation of a promotion.
+func TestWriteFiles_OutdatedDecisionRefused(t *testing.T) {
 	up := Upstream{Name: "b", ConnURL: "postgres://b/"}
 	for name, c := range map[string]struct {
 		change  func(*Member)
@@ -86,8 +87,8 @@ func TestLateDecisionsWriteNoFiles(t *testing.T) {
 		"another leads":                         {func(m *Member) { m.Known.Cluster.Leader.ModRevision = 120 }, up, false},
 		"it froze, and another leads":           {func(m *Member) { m.Known.Cluster.Leader.ModRevision, m.Freeze.RestoreOff = 120, true }, up, true},
 		"it froze, and the same one leads":      {func(m *Member) { m.Freeze.RestoreOff = true }, up, false},
-		"it leads by now":                       {func(m *Member) { m.Own.Revision = 120 }, up, true},
-		"it leads by now, and files for nobody": {func(m *Member) { m.Own.Revision = 120 }, Upstream{}, false},
+		"it has become the leader":              {func(m *Member) { m.Own.Revision = 120 }, up, true},
+		"it has become the leader, no upstream": {func(m *Member) { m.Own.Revision = 120 }, Upstream{}, false},
 		"it is being promoted":                  {func(m *Member) { m.Job.Kind = election.JobPromote }, Upstream{}, true},
 	} {
 		m, _, _ := lone(t)
@@ -100,8 +101,9 @@ func TestLateDecisionsWriteNoFiles(t *testing.T) {
 	}
 }
 
-// A leader whose server crashed gives its key up for another to take. What was decided while the key was going must not take it back.
-func TestAKeyThatWasGivenUpIsNotPutBack(t *testing.T) {
+// A leader whose server crashed releases its key for another member. A decision made during the release must not
+// reacquire it.
+func TestAcquire_ReleasedKeyIsNotRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		lead(t, m, "a")
@@ -118,13 +120,13 @@ func TestAKeyThatWasGivenUpIsNotPutBack(t *testing.T) {
 	})
 }
 
-// downServer is one whose data directory says nothing.
+// downServer is a server whose pg_control cannot be read.
 type downServer struct{ serving }
 
 func (downServer) Control() (Control, error) { return Control{}, errors.New("none") }
 
-// A step that fails is tried again later and later, and one that was written is not written again before the watch shows it.
-func TestAStepIsNotRepeatedAtOnce(t *testing.T) {
+// A failing step backs off, and a completed write is not repeated before the watch shows it.
+func TestStep_Backoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		s, tried := &Step{Name: "try"}, 0
@@ -135,7 +137,7 @@ func TestAStepIsNotRepeatedAtOnce(t *testing.T) {
 			t.Errorf("tried %d times within ten seconds", tried)
 		}
 		tried = 0
-		time.Sleep(time.Hour) // a race that was lost last month does not slow the next one down
+		time.Sleep(time.Hour) // an old failure must not slow down the next attempt
 		for begun := m.w.Now(); m.w.Now() < begun+time.Second; time.Sleep(time.Millisecond) {
 			m.Once(s, time.Second, func(context.Context) error { tried++; return errors.New("no") })
 		}
@@ -143,10 +145,10 @@ func TestAStepIsNotRepeatedAtOnce(t *testing.T) {
 			t.Errorf("tried %d times within a second, long after it failed last", tried)
 		}
 		if m.wrote(s, "offer", 11); !m.written(s, "offer", 10) || m.written(s, "offer", 11) || m.written(s, "another", 10) {
-			t.Error("what is awaited is not the write that was done")
+			t.Error("the pending write is not the completed one")
 		}
 		if time.Sleep(2 * pendingMost); m.written(s, "offer", 10) {
-			t.Error("awaited for ever")
+			t.Error("the pending write never times out")
 		}
 	})
 }

@@ -7,24 +7,24 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// logEnd is where the log on disk ends in a copy of the data, until a server writes to it again.
+// walEnd is the end of the WAL on disk in one data directory. It is valid until a server writes there again.
 type logEnd struct {
-	data string // its identity
+	data string // ID of the data directory
 	lsn  election.LSN
-	read bool // the log was read to its end; else lsn is only what it has at least
+	read bool // the WAL was read to its end; otherwise lsn is a lower bound
 }
 
-// logSearch is for the end of a log: known is how far it was seen to go, least what it has in any case.
+// walSearch is a request to find the end of the WAL. known is the last observed position, and least is a lower bound.
 type logSearch struct {
 	data         string
 	known, least election.LSN
 }
 
-// logEndTime is more than it takes to read all that a server keeps between two checkpoints.
+// walEndTimeout is longer than it takes to read all WAL between two checkpoints.
 const logEndTime = 5 * election.Minute
 
-// findLogEnd says where the log of a server that does not answer ends; zero while that is looked for: the others wait for who may
-// have more than they have (rule race.wait_better). Callers hold the lock.
+// findWALEnd returns the end of the WAL of a server that does not respond, or zero while the search is running. Until
+// then the other members wait, because this one may be ahead (rule race.wait_better). The caller must hold the lock.
 func (m *Member) findLogEnd(data string, known, least election.LSN) election.LSN {
 	if m.looks.logEnd.lsn != 0 && m.looks.logEnd.data == data {
 		return m.looks.logEnd.lsn
@@ -33,7 +33,7 @@ func (m *Member) findLogEnd(data string, known, least election.LSN) election.LSN
 	return 0
 }
 
-// searchLog looks for the end of a log, if it is to be looked for.
+// searchWAL starts the search for the end of the WAL if one was requested.
 func (m *Member) searchLog() {
 	var s *logSearch
 	var since election.Instant
@@ -43,8 +43,9 @@ func (m *Member) searchLog() {
 	m.Once(&m.steps.searchLog, logEndTime, func(ctx context.Context) error {
 		end, err := m.server.LogEnd(ctx, s.known)
 		m.With(func() {
-			if m.Local.Since == since || m.Local.Signal { // else it may have been written to
-				m.looks.logEnd = logEnd{s.data, max(end, s.least), err == nil} // whatever it came to: the others wait for it
+			if m.Local.Since == since || m.Local.Signal { // otherwise the server may have written more
+				// record even a failure, because other members are waiting
+				m.looks.logEnd = logEnd{s.data, max(end, s.least), err == nil}
 			}
 		})
 		m.LookSoon()
@@ -52,10 +53,11 @@ func (m *Member) searchLog() {
 	})
 }
 
-// readPosition says how far a standby is. What it had received before its start it reads again, and serves sessions meanwhile: until it is through
-// nobody knows how far it is, and others may lead only if they know that of enough members. It is through as soon as it has replayed what is found on disk.
-// With a restore_command that takes longer than wal_retrieve_retry_interval it never waits between two questions to its archive, which would tell the same
-// (postgres.ReadAll). Callers hold the lock.
+// readPosition determines a standby's WAL position. After a start, a standby accepts sessions while it replays the WAL
+// that it had received earlier. Its position is unknown until that replay ends, and an election needs the positions of
+// enough members. The replay has ended when it reaches the end of the WAL on disk. postgres.ReadAll alone cannot detect
+// this if restore_command takes longer than wal_retrieve_retry_interval, because the startup process then never waits
+// between attempts. The caller must hold the lock.
 func (m *Member) readPosition(o *postgres.Observation, l *election.Local) {
 	end := m.looks.logEnd
 	known := end.read && end.data == l.DataID && l.DataID != ""
@@ -66,7 +68,7 @@ func (m *Member) readPosition(o *postgres.Observation, l *election.Local) {
 	case m.looks.readAll == o.Life():
 		l.LSN, m.looks.logEnd = max(o.ReceiveLSN, o.ReplayLSN), logEnd{}
 	case l.DataID != "" && !known:
-		m.looks.logEnd = logEnd{} // looked for anew
+		m.looks.logEnd = logEnd{} // search again
 		m.findLogEnd(l.DataID, o.ReplayLSN, o.ReplayLSN)
 		fallthrough
 	default:

@@ -8,21 +8,21 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// With a restore_command that takes longer than the pause between two of its calls, a standby was asked for years without being seen to
-// wait: its position stayed unknown, and the only server of a cluster did not become its primary again.
-func TestAStandbyThatAsksItsArchiveHasAPosition(t *testing.T) {
+// If restore_command takes longer than the interval between its calls, the startup process is never observed waiting.
+// The position used to stay unknown, and the only server of a cluster was never promoted again.
+func TestReadPosition_SlowRestoreCommand(t *testing.T) {
 	asking := postgres.Observation{Role: election.RoleStandby, StartTime: time.Unix(100, 0), StartupWait: "RestoreCommand", ReplayLSN: 100}
 	for name, test := range map[string]struct {
 		end  logEnd
 		data string
 		want election.LSN
 	}{
-		"it has replayed all that was on disk":   {logEnd{"x", 100, true}, "x", 100},
-		"it has not":                             {logEnd{"x", 101, true}, "x", 0},
-		"the log could not be read":              {logEnd{"x", 100, false}, "x", 0},
-		"that was the log of another copy":       {logEnd{"y", 100, true}, "x", 0},
-		"nobody knows which copy runs":           {logEnd{"", 100, true}, "", 0},
-		"the log was not looked at before start": {logEnd{}, "x", 0},
+		"it has replayed all that was on disk":      {logEnd{"x", 100, true}, "x", 100},
+		"it has not":                                {logEnd{"x", 101, true}, "x", 0},
+		"the WAL could not be read":                 {logEnd{"x", 100, false}, "x", 0},
+		"the WAL belongs to another data directory": {logEnd{"y", 100, true}, "x", 0},
+		"the data directory ID is unknown":          {logEnd{"", 100, true}, "", 0},
+		"the WAL was not read before the start":     {logEnd{}, "x", 0},
 	} {
 		m, _, _ := lone(t)
 		m.looks.logEnd = test.end

@@ -9,10 +9,10 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// LookSoon wakes whoever looks at the server. It does not wait.
+// ObserveSoon wakes the server observer. It does not block.
 func (m *Member) LookSoon() { m.look.Raise() }
 
-// KeepLooking looks at the server whenever somebody asks for it, and at a pace of its own.
+// KeepObserving observes the server periodically and after each ObserveSoon, until ctx ends.
 func (m *Member) KeepLooking(ctx context.Context) error {
 	for ctx.Err() == nil {
 		m.look.Wait(ctx, m.untilLook(m.lookOnce(ctx)))
@@ -20,17 +20,18 @@ func (m *Member) KeepLooking(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// lookTime bounds a look at the server that a step asks for.
+// observeTimeout bounds an observation that a step requests.
 const lookTime = 3 * time.Second
 
-// LookAgain looks at the server, whatever became of the patience of whoever asks: what was seen before would be believed.
+// ObserveNow observes the server even if ctx has ended, because the previous observation would otherwise be taken as
+// current.
 func (m *Member) LookAgain(ctx context.Context) {
 	ctx, cancel := m.w.Within(context.WithoutCancel(ctx), lookTime)
 	defer cancel()
 	m.lookOnce(ctx)
 }
 
-// lookOnce looks at the server and makes what it finds the present facts. It says whether things are in motion.
+// observeOnce observes the server and updates the facts. It reports whether the server's state is still changing.
 func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 	began := m.w.Now()
 	var s Seen
@@ -44,7 +45,7 @@ func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 		complete = m.server.See(ctx, &s)
 		if s.UnknownServer && !m.Fencer.Asking() {
 			if err := m.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
-				m.server.RenewFencer(ctx) // the next one finds the server when it begins
+				m.server.RenewFencer(ctx) // a new fencer adopts the server when it starts
 			}
 		}
 	}
@@ -52,11 +53,11 @@ func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 	settling = true
 	m.With(func() {
 		if began < m.Local.At {
-			return // a look that was begun later is in already
+			return // a newer observation has already been recorded
 		}
 		if known {
 			m.read(&s, began)
-		} else { // The last known state stands: nothing writable can be started meanwhile, because only the fencer starts.
+		} else { // The last known state remains valid: only the fencer can start a writable server.
 			s.Local, s.SlotsKnown = m.Local, false
 		}
 		if complete != nil {
@@ -72,17 +73,19 @@ func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 	return settling
 }
 
-// The pace of looks at the server. What is known of by events is looked at at once; these are for what nobody reports.
+// Intervals between observations. Events trigger an immediate observation; polling covers changes without an event.
 const (
 	lookSettling = 100 * time.Millisecond // while the server or its role is changing
-	// lookSync is for the primary of a synchronous cluster: a standby that is gone keeps its commits waiting until that is noticed.
+	// observeSyncInterval applies to the primary of a synchronous cluster, where a lost standby blocks commits until it
+	// is detected.
 	lookSync = time.Second
-	// lookConfirmed is for a primary that only the confirmation by its standbys keeps from being shown as one. It ends after a while.
+	// observeConfirmInterval applies, for a limited time, while a primary only needs its standbys' confirmation to pass
+	// the health check.
 	lookConfirmed     = 20 * time.Millisecond
 	confirmedPatience = 5 * time.Second
 )
 
-// untilLook is how long to wait for the next look if nobody asks for one.
+// untilObservation returns the time until the next periodic observation.
 func (m *Member) untilLook(settling bool) (d time.Duration) {
 	m.With(func() {
 		now := m.w.Now()
@@ -93,15 +96,16 @@ func (m *Member) untilLook(settling bool) (d time.Duration) {
 			d = lookConfirmed
 		case settling:
 			d = lookSettling
-		case primary && m.Local.Server == election.ServerRunning, m.Policy.Pause && m.Local.Server == election.ServerDown: // somebody may start it by hand
+		// the server may be started manually
+		case primary && m.Local.Server == election.ServerRunning, m.Policy.Pause && m.Local.Server == election.ServerDown:
 			d = min(d, lookSync)
 		}
 	})
 	return d
 }
 
-// takeLook makes a look that was begun at a moment the present one. changed: a decision could come out otherwise; settling: the next look
-// should follow soon. Callers hold the lock.
+// recordObservation records an observation that began at the given time. changed reports that a decision could now
+// differ, and settling that the next observation should follow soon. The caller must hold the lock.
 func (f *Facts) takeLook(s *Seen, at election.Instant) (changed, settling bool) {
 	next, led := &s.Local, f.Known.Cluster.Leader.Present
 	next.After(&f.Local, at, f.FollowedAt, led)

@@ -17,17 +17,17 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// machine is a PostgreSQL with its fencer. It does what it is told, unless a test says otherwise.
+// machine is a fake PostgreSQL server with its fencer. Requests succeed unless a test configures otherwise.
 type machine struct {
 	serving
 	*quietFencer
 	m   *Member
 	pid atomic.Int64
 	mu  sync.Mutex
-	// did is what it was told, in order; deaf what of that it does not hear, fails what goes wrong.
+	// did lists the requests in order, ignored those without an effect, and fails those that fail.
 	did, deaf []string
 	fails     map[string]error
-	hangs     bool // its shutdown waits for what will not come
+	hangs     bool // its shutdown cannot complete
 	control   Control
 	compare   func() (Comparison, error)
 	describe  func(positions bool) string
@@ -37,11 +37,11 @@ const systemID = "7500000000000000007"
 
 var errBroken = errors.New("broken")
 
-// withServer is member a with a server that runs.
+// withServer returns member a with a running server.
 func withServer(t *testing.T) (*Member, *machine) {
 	t.Helper()
 	m, _, f := lone(t)
-	m.Policy.TTL = time.Hour // no test is about that
+	m.Policy.TTL = time.Hour // long enough not to matter
 	p := &machine{quietFencer: f, m: m, fails: map[string]error{}}
 	p.pid.Store(7)
 	m.server = p
@@ -49,7 +49,7 @@ func withServer(t *testing.T) (*Member, *machine) {
 	return m, p
 }
 
-// See is late: another look is in already. So the facts are those that the test has given.
+// Observe makes its own result outdated, so that the facts set by the test remain.
 func (p *machine) See(context.Context, *Seen) func() {
 	p.m.With(func() { p.m.Local.At = p.m.w.Now() + 1 })
 	return nil
@@ -71,7 +71,7 @@ func (p *machine) do(what string) error {
 func (p *machine) down() {
 	pid := int(p.pid.Swap(0))
 	if pid == 0 {
-		return // a server that was told twice to stop exits once
+		return // a server that is signalled twice exits once
 	}
 	p.m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: pid})
 	p.m.Fencer.Event(fencer.Event{Kind: fencer.EventDown, Pid: pid})
@@ -86,7 +86,7 @@ func (p *machine) stop(how string) error {
 	return nil
 }
 
-// What a fencer does.
+// Methods of FencerClient.
 
 func (p *machine) State(ctx context.Context) (fencer.State, error) {
 	st, err := p.quietFencer.State(ctx)
@@ -109,7 +109,7 @@ func (p *machine) Signal(context.Context, syscall.Signal) error      { return ni
 
 func (p *machine) Promote(context.Context, uint64) error { return p.do("promote") }
 
-// What a server does.
+// Methods of Server.
 
 func (p *machine) LoadSync(context.Context, election.SyncSetting, []string) (bool, error) {
 	return true, p.do("load")
@@ -171,10 +171,10 @@ func (p *machine) RenewFencer(context.Context)        {}
 func (p *machine) BeforeStop(context.Context)         {}
 func (p *machine) Started()                           {}
 
-// faults are those of the member's way to the store.
+// faults injects faults between the member and the store.
 func (m *Member) faults(f memory.Faults) { m.store.(memoryStore).Store.(*memory.Store).SetFaults(f) }
 
-// write is a transaction of somebody's that must be done. The member sees it.
+// write applies transactions that must succeed, and lets the member observe the result.
 func write(t *testing.T, m *Member, txns ...dcs.Txn) {
 	t.Helper()
 	for _, txn := range txns {
@@ -185,7 +185,7 @@ func write(t *testing.T, m *Member, txns ...dcs.Txn) {
 	m.see(t)
 }
 
-// see makes the store as it is the one that is known.
+// see updates the member's snapshot of the store.
 func (m *Member) see(t *testing.T) *election.Cluster {
 	t.Helper()
 	c, err := m.store.Load(t.Context())

@@ -12,53 +12,55 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Failsafe mode: a leader that cannot reach the store leads on as long as every member of the failsafe set promises not to race for the
-// leader key (docs/safety.md, hole 15).
+// Failsafe mode: a leader that cannot reach the store remains the leader as long as every member of the failsafe set
+// promises not to race for the leader key (hazard 15 in docs/concepts/safety.md).
 
-// Promises are what a leader knows of its rounds of promises, and a member of those that it gave.
+// Promises is the state of failsafe mode: the rounds that a leader has run, and the promises that a standby has given.
 type Promises struct {
 	election.FailsafeRounds
 	Round uint64
-	OkAt  election.Instant // when the last round was begun in which everybody promised
-	Given election.Instant // the end of the last promise that was given to a primary
+	OkAt  election.Instant // start of the last round in which all members promised
+	Given election.Instant // end of the last promise given to a primary
 }
 
-// Peers are the other members.
+// Peers sends requests to the other members.
 type Peers interface {
-	// Probe asks others, and gives what they answered.
+	// Probe queries the given members and returns their responses.
 	Probe(ctx context.Context, others []election.Member) []election.Probe
-	// Ask asks a leader, whose key has a revision, whether it is there. It gives when the question was sent that it answered, within a time. Later
-	// answers count too (Heard). mute: this member is bound against the leader, so its question is no sign that the leader is heard by one that
-	// could still follow it.
+	// Heartbeat sends a heartbeat to the leader whose key has the given revision, and waits at most within. It returns
+	// the send time of the heartbeat that got a response; late responses go to RecordHeartbeat. mute is set when this
+	// member is frozen or has voted, so the leader must not count the heartbeat as coming from a follower.
 	Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, heard bool)
-	// AskPromises puts the question to all of them, and says who refused, or did not answer; empty: all promised.
+	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
+	// and returns "" if all promised.
 	AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, patience time.Duration) (refused string)
-	// Candidate says why a member that is to lead cannot be reached, or would not lead. byHand: by a failover, which may lose commits.
+	// Candidate returns an error if the candidate is unreachable or not eligible. manual is true for a manual failover,
+	// which may lose commits.
 	Candidate(ctx context.Context, m election.Member, byHand bool) error
-	// CaughtUp waits until a member has received the log up to a position.
+	// CaughtUp waits until a member has received the WAL up to end.
 	CaughtUp(ctx context.Context, m election.Member, end election.LSN) error
 }
 
-// writePromisers publishes the members that a round must ask. From the sending on until the snapshot shows another set, those of both are
-// asked: some candidate may have read the new one.
+// writePromisers publishes the failsafe set. From the time the request is sent until the watch shows the new set, a
+// round must include both sets, because a candidate may already have read the new one.
 func (m *Member) writePromisers(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
 	first, ok := false, false
 	m.With(func() { first, ok = m.Promises.Write(v, members) })
 	if !ok {
-		return errors.New("write the failsafe set: promises were asked for since that was decided")
+		return errors.New("did not write the failsafe set: a failsafe round has started since the decision")
 	}
 	err := m.write(ctx, &m.steps.writeFailsafe, "", dcs.WriteFailsafe(v.Own.Revision, v.Store.Cluster.FailsafeRev, members))
 	if errors.Is(err, dcs.ErrUnavailable) && first {
 		m.With(m.Promises.Unwritten)
 	}
 	if err != nil {
-		return fmt.Errorf("write the failsafe set: %w", err)
+		return fmt.Errorf("could not write the failsafe set: %w", err)
 	}
 	return nil
 }
 
-// askPromises puts one round to the members of the failsafe set. Only if all of them promise does the leader lease count from the moment
-// before the first question; anything else changes nothing.
+// requestPromises runs one failsafe round. If all members promise, the leader lease is extended, counted from before
+// the first request. Otherwise nothing changes.
 func (m *Member) askPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
 	var round uint64
 	m.With(func() {
@@ -87,31 +89,34 @@ func (m *Member) askPromises(ctx context.Context, v *election.View, members []el
 	})
 	if refused == "" {
 		m.Count.FailsafeRoundsOK.Add(1)
-		m.log.Info("failsafe: every member promised not to race", zap.Int("asked", len(members)), zap.Duration("took", m.w.Now()-sent))
+		m.log.Info("failsafe mode: all members confirmed this leader", zap.Int("asked", len(members)), zap.Duration("took", m.w.Now()-sent))
 		return nil
 	}
 	m.Count.FailsafeRoundsFailed.Add(1)
 	if was != refused {
-		m.log.Warn("failsafe: not everybody promised, the lease runs out", zap.String("why", refused))
+		m.log.Warn("failsafe mode: not all members confirmed this leader; the primary will be demoted unless they "+
+			"do or etcd becomes reachable", zap.String("why", refused))
 	}
 	return nil
 }
 
-// leadByPromises lets the leader lease count from a round in which everybody promised, once the fencer has taken the new deadline over.
+// extendByPromises extends the leader lease after a successful failsafe round, once the fencer has accepted the new
+// deadline.
 func (m *Member) leadByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
 	var own election.Own
 	m.With(func() { own, err = m.Promised(revision, sent, m.env()) })
 	if err == nil && !m.extend(ctx, own) {
-		err = errors.New("the fencer did not take the new deadline")
+		err = errors.New("could not extend the fencer's deadline")
 	}
 	return err
 }
 
-// Promise answers a primary of a name that cannot reach the store: it may go on if this member promises not to race for as long as it
-// relies on that. The request was received at a moment, and names a time to live; zero: none. The promise is with the fencer, durably,
-// before it is given. The View is the one that was judged.
+// Promise handles a failsafe request from a primary that cannot reach the store. The primary may continue if this
+// member promises not to race for as long as the primary relies on it. received is the arrival time of the request, and
+// ttl is the TTL that it names, or zero. The fencer persists the promise before it is given. Promise returns the View
+// that it evaluated, and the reason for a refusal.
 func (m *Member) Promise(ctx context.Context, asker string, received election.Instant, ttl time.Duration) (v *election.View, refused string) {
-	m.racing.Lock() // no race begins between the judgement and the record
+	m.racing.Lock() // no race may begin between the check and the record
 	defer m.racing.Unlock()
 	v = m.now()
 	if why := election.MayPromise(*v, asker); why != "" {
@@ -122,7 +127,7 @@ func (m *Member) Promise(ctx context.Context, asker string, received election.In
 	}
 	until := received + election.PromiseLength(*v, ttl)
 	if err := m.Fencer.promise(ctx, until); err != nil {
-		return v, "the promise could not be recorded: " + err.Error()
+		return v, "could not persist the promise: " + err.Error()
 	}
 	first := false
 	m.With(func() {
@@ -131,13 +136,14 @@ func (m *Member) Promise(ctx context.Context, asker string, received election.In
 	})
 	m.Count.Promises.Add(1)
 	if first {
-		m.log.Warn("failsafe: promised the primary not to race", zap.String("to", asker), zap.Duration("for", until-m.w.Now()))
+		m.log.Warn("failsafe mode: the primary cannot reach etcd; this member will not start an election", zap.String("to", asker), zap.Duration("for", until-m.w.Now()))
 	}
 	m.News()
 	return v, ""
 }
 
-// promisedUntil is until when this member must not race by time. Callers hold the lock.
+// promisedUntil returns the time before which this member must not acquire the leader key after a lease expiry. The
+// caller must hold the lock.
 func (m *Member) promisedUntil() election.Instant {
 	st, _ := m.Fencer.State()
 	return election.PromisedUntil(&m.Known.Cluster, m.Policy.TTL, st.PromiseUntil, st.LostAt)

@@ -9,8 +9,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A primary that nobody races against may go on writing without the store (docs/safety.md, hole 15).
-func TestAPromiseBarsTheRaceByTime(t *testing.T) {
+// A primary may keep writing without the store only while no member races against it (hazard 15 in
+// docs/concepts/safety.md).
+func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 	for name, c := range map[string]struct {
 		before  func(*Member, *machine)
 		refused bool
@@ -18,7 +19,7 @@ func TestAPromiseBarsTheRaceByTime(t *testing.T) {
 		"it is kept":                           {before: func(*Member, *machine) {}},
 		"it cannot be recorded":                {before: func(_ *Member, p *machine) { p.fails["promise"] = errBroken }, refused: true},
 		"this member is already racing":        {before: func(m *Member, _ *machine) { m.beginRace(5, false) }, refused: true},
-		"this member is frozen for a takeover": {before: func(m *Member, _ *machine) { m.Freeze.Recorded = true }, refused: true},
+		"this member is frozen for a failover": {before: func(m *Member, _ *machine) { m.Freeze.Recorded = true }, refused: true},
 		"the mode is off":                      {before: func(m *Member, _ *machine) { m.Policy.FailsafeMode = false }, refused: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -31,13 +32,13 @@ func TestAPromiseBarsTheRaceByTime(t *testing.T) {
 			}
 			m.Race.End(false)
 			if barred := m.beginRace(5, false); (barred != "") == c.refused {
-				t.Errorf("%s: the race is barred: %q", name, barred)
+				t.Errorf("%s: the race is blocked: %q", name, barred)
 			}
 			if c.refused {
 				return
 			}
 			if barred := m.beginRace(5, true); barred != "" {
-				t.Errorf("%s: a takeover by votes is barred: %s", name, barred)
+				t.Errorf("%s: a quorum failover is blocked: %s", name, barred)
 			}
 			m.Race.End(false)
 			time.Sleep(2*ttl - time.Millisecond)
@@ -51,7 +52,7 @@ func TestAPromiseBarsTheRaceByTime(t *testing.T) {
 	}
 }
 
-// promisers answer a round of promises.
+// promisers responds to a failsafe round.
 type promisers struct {
 	Peers
 	answer func() (refused string)
@@ -62,8 +63,9 @@ func (p promisers) AskPromises(context.Context, *election.View, uint64, []electi
 	return p.answer()
 }
 
-// The leader lease counts longer only if everybody has promised who could race, and the fencer knows.
-func TestALeaderLeadsOnByThePromisesOfAll(t *testing.T) {
+// The leader lease is extended only if every member that could race has promised, and the fencer has accepted the
+// deadline.
+func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 	b, c := election.FailsafeMember{Name: "b"}, election.FailsafeMember{Name: "c"}
 	for name, r := range map[string]struct {
 		answer func(*Member, *machine) string
@@ -75,8 +77,8 @@ func TestALeaderLeadsOnByThePromisesOfAll(t *testing.T) {
 			m.Known.Cluster.Failsafe = append(m.Known.Cluster.Failsafe, c)
 			return ""
 		}},
-		"the fencer is frozen": {answer: func(_ *Member, p *machine) string { p.mute = true; return "" }},
-		"the key is another's": {answer: func(m *Member, _ *machine) string { m.Own.Revision++; return "" }},
+		"the fencer is frozen":         {answer: func(_ *Member, p *machine) string { p.mute = true; return "" }},
+		"another member holds the key": {answer: func(m *Member, _ *machine) string { m.Own.Revision++; return "" }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

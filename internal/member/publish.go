@@ -10,36 +10,38 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// ownKey is what is known of members/<name>.
+// ownKey is the state of this member's key, members/<name>.
 type ownKey struct {
-	// value was written last, quiet is the same without positions.
+	// value is the last written value. quiet is the same value without WAL positions.
 	value, quiet []byte
 	lease        election.LeaseID
-	// at is when it was tried last, failed that nothing came of it.
+	// at is the time of the last attempt, and failed its outcome.
 	at     election.Instant
 	failed bool
 }
 
-// ownKeyPause is the least time until a write is repeated that failed, or that the store does not show.
+// ownKeyPause is the minimum interval before a write is repeated that failed or that the store does not show.
 const ownKeyPause = time.Second
 
-// due says whether the key must be written now, or may be because of the heartbeat. Callers hold the lock.
+// due reports whether the key must be written now, and whether it may be because loop_wait has elapsed. The caller must
+// hold the lock.
 func (m *Member) due(v *election.View, quiet []byte) (must, may bool) {
 	k, ago := &m.key, m.w.Now()-m.key.at
 	if k.failed && ago < ownKeyPause {
 		return false, false
 	}
 	stored, present := m.Known.Cluster.Member(v.Self.Name)
-	// A write of unknown outcome may arrive after a newer one.
+	// A write with an unknown outcome may be applied after a newer one.
 	missing := !present || stored.Lease != v.Lease || stored.ModRevision > m.KeyRevision
 	must = m.KeyStale || k.lease != v.Lease || !slices.Equal(k.quiet, quiet) || missing && ago > ownKeyPause
 	return must, ago >= v.Policy.LoopWait-StepSlack(v.Policy.LoopWait)
 }
 
-// publish writes members/<name> when its content changed (row D-25). Mere positions are written at the heartbeat only, so that an idle
-// cluster writes nothing.
+// publish writes members/<name> when its content has changed (row D-25). Changes of WAL positions alone are written
+// once per loop_wait, and an idle cluster writes nothing.
 func (m *Member) publish(v *election.View) {
-	if v.Lease == 0 || !v.Store.Seen || v.Local.At == 0 { // until the first look the word of the life before stands
+	// keep the previous agent process's value until the first observation
+	if v.Lease == 0 || !v.Store.Seen || v.Local.At == 0 {
 		return
 	}
 	quiet := m.server.Describe(v, false)

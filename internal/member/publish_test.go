@@ -9,8 +9,9 @@ import (
 	"github.com/pgha/pgha/internal/dcs/memory"
 )
 
-// An idle cluster writes nothing. What others decide by is written at once, mere positions at the heartbeat.
-func TestWhenTheOwnKeyIsWritten(t *testing.T) {
+// An idle cluster writes nothing. Changes that affect decisions are written immediately, and WAL positions once per
+// loop_wait.
+func TestPublish_Schedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		state, position := "running", 1
@@ -32,13 +33,13 @@ func TestWhenTheOwnKeyIsWritten(t *testing.T) {
 		}{
 			{name: "there is none yet", writes: true},
 			{name: "nothing changed"},
-			{name: "the server moved on", change: func() { position++ }},
-			{name: "the heartbeat after that", after: heartbeat, writes: true},
+			{name: "the WAL position advanced", change: func() { position++ }},
+			{name: "loop_wait later", after: heartbeat, writes: true},
 			{name: "nothing changed for long", after: heartbeat},
 			{name: "the state changed", change: func() { state = "stopping" }, writes: true},
-			{name: "somebody deleted it", after: heartbeat, change: func() { m.Known.Cluster.Members = nil }, writes: true},
-			{name: "the state changed, and the store is away", change: func() { state = "stopped"; m.faults(memory.Faults{Partition: true}) }},
-			{name: "the store is back just now", change: func() { m.faults(memory.Faults{}) }},
+			{name: "the key was deleted", after: heartbeat, change: func() { m.Known.Cluster.Members = nil }, writes: true},
+			{name: "the state changed while the store is unreachable", change: func() { state = "stopped"; m.faults(memory.Faults{Partition: true}) }},
+			{name: "the store has just recovered", change: func() { m.faults(memory.Faults{}) }},
 			{name: "a moment later", after: ownKeyPause, writes: true},
 		} {
 			time.Sleep(step.after)
@@ -51,7 +52,7 @@ func TestWhenTheOwnKeyIsWritten(t *testing.T) {
 			if wrote := m.Count.Writes.Load() != before; wrote != step.writes {
 				t.Errorf("%s: written: %t", step.name, wrote)
 			}
-			if step.name != "the state changed, and the store is away" {
+			if step.name != "the state changed while the store is unreachable" {
 				m.see(t)
 			}
 		}

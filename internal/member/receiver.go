@@ -8,23 +8,22 @@ import (
 )
 
 const (
-	// receiverAge is how long a walreceiver must have been streaming to be believed. PostgreSQL calls it
-	// that from when its connection is made, before it is known whether the source has what it asks for.
+	// receiverAge is how long a WAL receiver must report "streaming" before that is trusted. PostgreSQL reports it as
+	// soon as the connection is made, before the source is known to have the requested WAL.
 	receiverAge = 50 * time.Millisecond
-	// receiverAgain is the same for one that had stopped before. A source whose timeline this server has
-	// left behind sends it the end of the old one over and over again, several times a second, and the
-	// process stays the same.
+	// receiverAgain replaces receiverAge for a receiver that has stopped streaming before. A source on an older
+	// timeline sends the end of that timeline several times a second, always to the same receiver process.
 	receiverAgain = 500 * time.Millisecond
 )
 
-// receiver is what was seen of the walreceiver by one look after the other.
+// receiver tracks the WAL receiver across observations.
 type receiver struct {
 	pid   int
-	since election.Instant // the first look in a row that saw it stream; zero: the last one did not
-	again bool             // it had stopped before that
+	since election.Instant // first of the consecutive observations in which it streamed, or zero
+	again bool             // it has stopped streaming before
 }
 
-// look says whether the standby streams.
+// observe reports whether the standby is streaming.
 func (r *receiver) look(w *postgres.WalReceiver, now election.Instant) bool {
 	if w == nil {
 		*r = receiver{}

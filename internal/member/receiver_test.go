@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-func TestAStreamIsBelievedWhenItLasts(t *testing.T) {
+func TestReceiver_StreamingMustPersist(t *testing.T) {
 	const streaming, waiting = "streaming", "waiting"
 	type look struct {
 		after  time.Duration
@@ -21,12 +21,12 @@ func TestAStreamIsBelievedWhenItLasts(t *testing.T) {
 		looks []look
 		want  []bool
 	}{
-		{"one that stays", []look{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}}, []bool{false, true, true}},
-		{"one that has just come", []look{{0, 7, streaming}, {10 * ms, 7, streaming}}, []bool{false, false}},
+		{"stable receiver", []look{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}}, []bool{false, true, true}},
+		{"new receiver", []look{{0, 7, streaming}, {10 * ms, 7, streaming}}, []bool{false, false}},
 		{"another process each time", []look{{0, 7, streaming}, {100 * ms, 8, streaming}, {100 * ms, 9, streaming}}, []bool{false, false, false}},
 		{"none in between", []look{{0, 7, streaming}, {100 * ms, 0, ""}, {100 * ms, 7, streaming}}, []bool{false, false, false}},
 		{
-			"the same process begins again and again",
+			"the same process restarts streaming repeatedly",
 			[]look{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, waiting}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, waiting}, {100 * ms, 7, streaming}},
 			[]bool{false, true, false, false, false, false, false},
 		},

@@ -9,18 +9,18 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// staleReply is how long a standby may leave log unconfirmed that was sent to it before its walsender,
-// which PostgreSQL keeps for wal_sender_timeout, counts as a leftover of a standby that is gone.
+// staleReply is how long a standby may leave sent WAL unconfirmed before it counts as disconnected. PostgreSQL keeps
+// the WAL sender of a lost standby until wal_sender_timeout.
 const staleReply = 2 * time.Second
 
-// replicas follows the standbys of the own primary from one look to the next.
+// replicas tracks the standbys of the local primary across observations.
 type replicas struct {
 	replied  []reply
 	streamed []election.Streamed
 }
 
-// reply is the last news from the walsender of a process. The time in it is the standby's own clock, so it only tells
-// one reply from another.
+// reply is the last status that a WAL sender received. Its timestamp is from the standby's clock, so it only
+// distinguishes replies.
 type reply struct {
 	pid     int
 	at      time.Time
@@ -28,11 +28,12 @@ type reply struct {
 	since   election.Instant
 }
 
-// look takes up an observation: the standbys that count as connected, and when each was last streaming. One that leads nobody has them all.
+// observe returns the standbys that count as connected, and when each last streamed. On a standby, stale and unproven
+// WAL senders are not filtered out.
 func (r *replicas) look(o *postgres.Observation, now election.Instant) (senders []election.Walsender, streamed []election.Streamed) {
 	primary := o.Role == election.RolePrimary
 	replied := r.replied[:0:0]
-	streamed = slices.Clone(r.streamed) // decisions refer to the one before
+	streamed = slices.Clone(r.streamed) // earlier Views share the old slice
 	for i := range o.Replication {
 		w := &o.Replication[i]
 		name, last := w.Member(), reply{w.PID, w.ReplyTime, w.FlushLSN, now}
@@ -41,7 +42,7 @@ func (r *replicas) look(o *postgres.Observation, now election.Instant) (senders 
 		}
 		replied = append(replied, last)
 		if w.State == postgres.StrangerStandby || primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
-			continue // as if it had not come yet
+			continue // treat it as not connected yet
 		}
 		senders = append(senders, election.Walsender{Name: name, State: w.State, LSN: w.FlushLSN, Applied: w.AppliedLSN, SyncState: w.SyncState})
 		if w.State != "streaming" {

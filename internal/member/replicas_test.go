@@ -14,8 +14,8 @@ func sender(name string, lsn election.LSN) postgres.WalSender {
 	return postgres.WalSender{PID: int(name[0]), ApplicationName: name, State: "streaming", FlushLSN: lsn, SentLSN: lsn}
 }
 
-// PostgreSQL keeps the walsender of a dead node for a minute; nobody may wait for it that long.
-func TestReplicasLeaveOutALeftover(t *testing.T) {
+// PostgreSQL keeps the WAL sender of a dead host for a minute. Commits must not wait that long.
+func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
 	var r replicas
 	names := func(list []election.Walsender) (out []string) {
 		for _, w := range list {
@@ -37,7 +37,7 @@ func TestReplicasLeaveOutALeftover(t *testing.T) {
 		t.Errorf("left out too early: %s", diff)
 	}
 	if diff := cmp.Diff([]string{"c"}, look(2*time.Second+staleReply)); diff != "" {
-		t.Errorf("the leftover counts: %s", diff)
+		t.Errorf("the stale WAL sender counts: %s", diff)
 	}
 	dead.SentLSN = dead.FlushLSN
 	if diff := cmp.Diff([]string{"b", "c"}, look(time.Hour)); diff != "" {

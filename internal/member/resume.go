@@ -10,10 +10,10 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// An agent that starts finds the token that its fencer kept while no agent ran. It is a leader lease only if the store still shows the
-// very revision, under a lease that lives (docs/safety.md, hole 8).
+// A starting agent finds the token that the fencer kept while no agent was running. The token is a valid leader lease
+// only if the store still shows the same revision attached to a live lease (hazard 8 in docs/concepts/safety.md).
 
-// resume tries until the store has answered or the token's deadline is over.
+// resume retries until the store has responded or the token's deadline has passed.
 func (m *Member) resume(ctx context.Context) {
 	st, _ := m.Fencer.State()
 	f := m.Fencer.View()
@@ -24,17 +24,17 @@ func (m *Member) resume(ctx context.Context) {
 		ans, err := m.tryProof(ctx, min(StoreCall, until-m.w.Now()), f)
 		switch {
 		case err != nil:
-			m.log.Warn("token of the fencer not confirmed yet", zap.Error(err))
+			m.log.Warn("could not confirm the leader lease of the previous agent process in etcd; retrying", zap.Error(err))
 			if !m.w.Sleep(ctx, retryPause) {
 				return
 			}
 		case ans.Holds:
 			m.takeUp(ctx, f, ans, st.Token)
 			return
-		case ans.Key != 0: // nobody else puts a key under this lease
-			f.Revision = ans.Key // the life before died between the store and the fencer
+		case ans.Key != 0: // no other member attaches a key to this lease
+			f.Revision = ans.Key // the previous process died after writing the key and before updating the fencer
 		default:
-			m.log.Warn("token of the fencer is no leader lease any more", zap.Int64("leader_revision", f.Revision))
+			m.log.Warn("leader lease was lost while the agent was not running", zap.Int64("leader_revision", f.Revision))
 			m.layDown(ctx, f.Arm)
 			return
 		}
@@ -47,11 +47,12 @@ func (m *Member) tryProof(ctx context.Context, within election.Instant, f electi
 	return m.proof(ctx, f.Lease, f.Revision)
 }
 
-// takeUp makes the leader lease of the life before this one's.
+// resumeLease continues the leader lease of the previous agent process.
 func (m *Member) takeUp(ctx context.Context, f election.Fencer, ans lease.Answer, t fencer.Token) {
 	var own election.Own
 	m.With(func() {
-		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom) // that life may have taken over by votes a moment ago
+		// the previous process may have just completed a quorum failover
+		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom)
 		m.Resumed(f, ans)
 		own = m.Own
 	})
@@ -59,10 +60,10 @@ func (m *Member) takeUp(ctx context.Context, f election.Fencer, ans lease.Answer
 		m.layDown(ctx, f.Arm)
 		return
 	}
-	m.log.Info("leadership taken up again after a restart of the agent", zap.Int64("leader_revision", own.Revision))
+	m.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", own.Revision))
 	if !f.Armed {
 		if _, err := m.ensureArmed(ctx); err != nil {
-			m.log.Error("fencer not armed again", zap.Error(err))
+			m.log.Error("could not re-arm the fencer", zap.Error(err))
 		}
 	} else if w := m.Fencer.Watchdog; w != nil && w(own.TTL) != t.Watchdog {
 		m.refreshToken(ctx)
@@ -70,18 +71,19 @@ func (m *Member) takeUp(ctx context.Context, f election.Fencer, ans lease.Answer
 	m.extend(ctx, own)
 }
 
-// layDown disarms the fencer of a leader lease that is over: its deadline would strike the standby that is started next. A server that may
-// be writable keeps it, until it is down.
+// disarmExpired disarms the fencer after the leader lease has ended, because its deadline would kill the standby that
+// is started next. If the server may be writable, the deadline stays until the server is down.
 func (m *Member) layDown(ctx context.Context, armed uint64) {
 	if err := m.Fencer.disarm(ctx, armed); err != nil {
-		m.log.Info("fencer stays armed until the server is down", zap.Error(err))
+		m.log.Info("fencer stays armed until PostgreSQL has stopped", zap.Error(err))
 		return
 	}
 	m.With(func() { m.Disarmed(armed) })
 }
 
-// reclaim writes the key anew that an earlier life held: a hand-over, a release or a change of the sync key of that life may still be on
-// its way, and compares the old revision. It returns the leader lease as it is now, or none.
+// reclaim rewrites the leader key of the previous agent process. A handover, release or change of the sync key by that
+// process may still be in flight, and is conditional on the old revision. reclaim returns the current leader lease, if
+// any.
 func (m *Member) reclaim(ctx context.Context, own election.Own) election.Own {
 	m.With(func() { m.Release(own.Revision) })
 	done := m.w.Go(func(ctx context.Context) {
@@ -92,15 +94,16 @@ func (m *Member) reclaim(ctx context.Context, own election.Own) election.Own {
 	kept, err := m.rewrite(ctx, own)
 	done()
 	if err != nil || !kept {
-		m.log.Warn("the leader key went while no agent ran", zap.Error(err))
+		m.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
 		m.With(func() { m.Lose(own) })
 	}
-	now, _ := m.LeaderLease() // own belongs to the renewals, one of which may be on its way
+	now, _ := m.LeaderLease() // do not use own: a concurrent renewal may be reading it
 	return now
 }
 
-// holdOn renews a leader lease whose key cannot be written anew yet, because the store takes no writes (it is full, say) and answers all
-// the same. The server that runs under it must not die of that. It is writable, so nothing was given away: that comes after its end.
+// renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
+// for example when it is full. That must not stop the running server. The server is writable, so the key has not been
+// given up: that happens only after a shutdown.
 func (m *Member) holdOn(ctx context.Context, own election.Own) {
 	st, alive := m.Fencer.State()
 	if !alive || !st.Armed || !st.Primary && !st.Promoted || st.Postmaster == 0 {
@@ -111,11 +114,11 @@ func (m *Member) holdOn(ctx context.Context, own election.Own) {
 	if ans, err := m.proof(ctx, own.Lease, own.Revision); err == nil && ans.Holds {
 		own.Sent, own.TTL = ans.Sent, min(ans.TTL, own.TTL)
 		m.extend(ctx, own)
-		m.isSettled() // that is known; until the key is written anew nothing is loosened or started under it
+		m.isSettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
 	}
 }
 
-// Reconnected gives the fencer its token again if a new one has none: one that restarted has it from its file.
+// Reconnected re-arms a new fencer that has no token. A restarted fencer normally reads the token from its state file.
 func (m *Member) Reconnected(ctx context.Context) {
 	held := false
 	m.With(func() { held = m.settled == nil && m.Own.Held() })
@@ -123,7 +126,7 @@ func (m *Member) Reconnected(ctx context.Context) {
 		return
 	}
 	if _, err := m.ensureArmed(ctx); err != nil {
-		m.log.Error("fencer not armed again", zap.Error(err))
+		m.log.Error("could not re-arm the fencer", zap.Error(err))
 		return
 	}
 	m.ProveNow()

@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// restarted is a leader whose agent was away for a second and knows nothing. Its fencer has kept the token of the leader lease before.
+// restarted returns a leader whose agent has restarted after one second. Its fencer still has the previous token.
 func restarted(t *testing.T) (m *Member, h *host, before election.Own) {
 	t.Helper()
 	m, h = asPrimary(t)
@@ -23,7 +23,7 @@ func restarted(t *testing.T) (m *Member, h *host, before election.Own) {
 	return m, h, before
 }
 
-// keepLease runs the keeper until the test ends. The result says whether the leader lease of the life before is settled.
+// keepLease runs KeepLease until the test ends. The result reports whether the previous leader lease is settled.
 func keepLease(t *testing.T, m *Member) (settled func() bool) {
 	var told atomic.Bool
 	go func() { _ = m.KeepLease(t.Context(), func() { told.Store(true) }) }()
@@ -31,18 +31,18 @@ func keepLease(t *testing.T, m *Member) (settled func() bool) {
 	return told.Load
 }
 
-// The token of the fencer is a leader lease only by the store's word (docs/safety.md, hole 8).
-func TestANewAgentLeadsOnUnderAKeyThatItWroteAnew(t *testing.T) {
+// The fencer's token is a leader lease only if the store confirms it (hazard 8 in docs/concepts/safety.md).
+func TestResume_RewritesLeaderKey(t *testing.T) {
 	for name, meanwhile := range map[string]func(*testing.T, *Member, *host, election.Own){
 		"nothing happened": func(*testing.T, *Member, *host, election.Own) {},
-		"the agent before wrote the key anew and died": func(t *testing.T, m *Member, _ *host, own election.Own) {
+		"the previous agent rewrote the key and died": func(t *testing.T, m *Member, _ *host, own election.Own) {
 			write(t, m, dcs.RewriteLeader(*m.see(t), own, "a"))
 		},
-		"the store is out of reach for a while": func(_ *testing.T, m *Member, _ *host, _ election.Own) {
+		"the store is unreachable for a while": func(_ *testing.T, m *Member, _ *host, _ election.Own) {
 			m.faults(memory.Faults{Partition: true})
 			time.AfterFunc(3*time.Second, func() { m.faults(memory.Faults{}) })
 		},
-		"the agent before left a paused primary": func(_ *testing.T, _ *Member, h *host, _ election.Own) {
+		"the previous agent left a paused primary": func(_ *testing.T, _ *Member, h *host, _ election.Own) {
 			h.connect(func(st *fencer.State) { st.Armed, st.Policy, st.Token.Until = false, fencer.PolicyObserve, 1 })
 		},
 	} {
@@ -62,8 +62,8 @@ func TestANewAgentLeadsOnUnderAKeyThatItWroteAnew(t *testing.T) {
 	}
 }
 
-// The agent before may have sent a release just before it died.
-func TestALateReleaseOfTheAgentBeforeComesToNothing(t *testing.T) {
+// The previous agent may have sent a release just before it died.
+func TestResume_LateReleaseHasNoEffect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, before := restarted(t)
 		m.resume(t.Context())
@@ -74,26 +74,26 @@ func TestALateReleaseOfTheAgentBeforeComesToNothing(t *testing.T) {
 	})
 }
 
-// The agent before took over by votes. The old leader may still show itself.
-func TestANewAgentStaysHiddenAsLongAsTheOneBefore(t *testing.T) {
+// The previous agent completed a quorum failover, and the old leader may still pass its health check.
+func TestResume_KeepsServeFrom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h, _ := restarted(t)
 		from := m.w.Now() + time.Second
 		h.connect(func(st *fencer.State) { st.Token.ServeFrom = from })
 		m.resume(t.Context())
 		if kept := h.fence().Token.ServeFrom; m.Sync.ServeFrom != from || kept != from {
-			t.Errorf("shown from %s, the fencer keeps %s, want %s", m.Sync.ServeFrom, kept, from)
+			t.Errorf("healthy from %s, the fencer has %s, want %s", m.Sync.ServeFrom, kept, from)
 		}
 	})
 }
 
-// A deadline that stays would strike the next standby. A primary keeps its deadline, and the deadline does not move.
-func TestATokenThatTheStoreRefutesIsNoLeaderLease(t *testing.T) {
+// A leftover deadline would kill the next standby. A running primary keeps its deadline, which is not extended.
+func TestResume_RefutedTokenIsDropped(t *testing.T) {
 	for name, meanwhile := range map[string]func(*testing.T, *Member, election.Own){
-		"another member leads": func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "b") },
-		"a namesake leads":     func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "a") },
-		"the key is gone":      func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "") },
-		"the lease is gone": func(t *testing.T, m *Member, own election.Own) {
+		"another member leads":              func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "b") },
+		"a member with the same name leads": func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "a") },
+		"the key was deleted":               func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "") },
+		"the lease was revoked": func(t *testing.T, m *Member, own election.Own) {
 			if err := m.store.(memoryStore).Revoke(t.Context(), own.Lease); err != nil {
 				t.Fatal(err)
 			}
@@ -118,8 +118,8 @@ func TestATokenThatTheStoreRefutesIsNoLeaderLease(t *testing.T) {
 	}
 }
 
-// The deadline would strike the standby that is started next.
-func TestAKeyThatGoesWhileItIsTakenUpLeavesNoDeadline(t *testing.T) {
+// A leftover deadline would kill the standby that is started next.
+func TestResume_KeyLostDuringResumeDisarms(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h, _ := restarted(t)
 		h.down()
@@ -136,14 +136,14 @@ func TestAKeyThatGoesWhileItIsTakenUpLeavesNoDeadline(t *testing.T) {
 	})
 }
 
-func TestANewAgentAsksTheStoreUntilTheDeadlineOfTheToken(t *testing.T) {
+func TestResume_RetriesUntilTokenDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h, _ := restarted(t)
 		token := h.fence().Token
 		m.faults(memory.Faults{Partition: true})
 		settled := keepLease(t, m)
 		if pass(token.Until - m.w.Now() - retryPause); settled() {
-			t.Error("it gave up before the deadline")
+			t.Error("stopped retrying before the deadline")
 		}
 		pass(2 * retryPause)
 		if own, _ := m.LeaderLease(); !settled() || own.Held() || h.fence().Token != token {
@@ -152,8 +152,8 @@ func TestANewAgentAsksTheStoreUntilTheDeadlineOfTheToken(t *testing.T) {
 	})
 }
 
-// The key may stand in a store that was restored.
-func TestAFencerThatWasDisarmedLeavesNothingToTakeUp(t *testing.T) {
+// The key may exist only because the store was restored.
+func TestResume_DisarmedFencerGivesNoLease(t *testing.T) {
 	for name, change := range map[string]func(*fencer.State){
 		"no pause":             func(*fencer.State) {},
 		"a standby in a pause": func(st *fencer.State) { st.Policy, st.Primary = fencer.PolicyObserve, false },
@@ -168,8 +168,9 @@ func TestAFencerThatWasDisarmedLeavesNothingToTakeUp(t *testing.T) {
 	}
 }
 
-// A store that is full takes no writes, so a new agent cannot write the key anew. Only a writable server proves that nothing was given away.
-func TestAPrimaryOutlivesAStoreThatTakesNoWrites(t *testing.T) {
+// A full store rejects writes, so a new agent cannot rewrite the key. Only a writable server proves that the key was
+// not released.
+func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*host)
 		holds  bool
@@ -188,7 +189,7 @@ func TestAPrimaryOutlivesAStoreThatTakesNoWrites(t *testing.T) {
 				t.Errorf("%s: settled: %t", name, settled())
 			}
 			if _, err := m.ensureArmed(t.Context()); err == nil {
-				t.Errorf("%s: a server may start under a key that was not written anew", name)
+				t.Errorf("%s: a server may start under a key that was not rewritten", name)
 			}
 			pass(3 * ttl)
 			own, _ := m.LeaderLease()
@@ -198,13 +199,13 @@ func TestAPrimaryOutlivesAStoreThatTakesNoWrites(t *testing.T) {
 			m.faults(memory.Faults{})
 			pass(time.Second)
 			if _, err := m.ensureArmed(t.Context()); (err == nil) != c.holds || leaderKey(t, m).ModRevision == before.Revision {
-				t.Errorf("%s: after the store was mended: %v, key %+v", name, err, leaderKey(t, m))
+				t.Errorf("%s: after the store recovered: %v, key %+v", name, err, leaderKey(t, m))
 			}
 		})
 	}
 }
 
-func TestNobodyHoldsOnToTheKeyOfAnother(t *testing.T) {
+func TestRenewUnclaimed_NotForAnotherLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		own, token := m.Own, h.fence().Token
@@ -216,16 +217,16 @@ func TestNobodyHoldsOnToTheKeyOfAnother(t *testing.T) {
 	})
 }
 
-func TestANewFencerGetsTheLeaderLease(t *testing.T) {
+func TestReconnected_ArmsNewFencer(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Member, *host)
 		armed  bool
 	}{
 		"a leader":                       {func(*Member, *host) {}, true},
 		"no leader":                      {func(m *Member, _ *host) { m.Drop(false) }, false},
-		"the key may be given away":      {func(m *Member, _ *host) { m.Release(m.Own.Revision) }, false},
-		"the life before is not settled": {func(m *Member, _ *host) { m.settled = func() {} }, false},
-		"the fencer refuses":             {func(_ *Member, h *host) { h.fail("arm", errBroken) }, false},
+		"the key may have been released": {func(m *Member, _ *host) { m.Release(m.Own.Revision) }, false},
+		"the previous leader lease is not settled": {func(m *Member, _ *host) { m.settled = func() {} }, false},
+		"the fencer refuses":                       {func(_ *Member, h *host) { h.fail("arm", errBroken) }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
@@ -236,7 +237,7 @@ func TestANewFencerGetsTheLeaderLease(t *testing.T) {
 			m.Reconnected(t.Context())
 			st, proves := h.fence(), m.prove.Wait(t.Context(), time.Millisecond)
 			if st.Armed != c.armed || proves != c.armed {
-				t.Errorf("%s: armed: %t, a proof is asked for: %t", name, st.Armed, proves)
+				t.Errorf("%s: armed: %t, proof requested: %t", name, st.Armed, proves)
 			}
 			// Only a proof moves the deadline.
 			if got := st.Token; c.armed && (got.Until != before.Until || got.LeaderRevision != before.LeaderRevision || got.Arm <= before.Arm) {
@@ -246,7 +247,7 @@ func TestANewFencerGetsTheLeaderLease(t *testing.T) {
 	}
 }
 
-func TestAFencerThatKeptItsTokenIsNotArmedAgain(t *testing.T) {
+func TestReconnected_KeepsExistingToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		before := h.fence().Token
@@ -257,8 +258,8 @@ func TestAFencerThatKeptItsTokenIsNotArmedAgain(t *testing.T) {
 	})
 }
 
-// Only a pause lets a primary run on without the store (row H-181). It never gives a leader lease.
-func TestOnlyAPauseHoldsTheFencerOffWithoutAProof(t *testing.T) {
+// Only a pause lets a primary keep running without the store (row H-181). It never extends the leader lease.
+func TestHoldPaused_OnlyWhilePaused(t *testing.T) {
 	for _, paused := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, _ := restarted(t)
@@ -278,7 +279,7 @@ func TestOnlyAPauseHoldsTheFencerOffWithoutAProof(t *testing.T) {
 }
 
 // The next agent finds the leader key by the revision in the token.
-func TestAPausedFencerKeepsTheRevisionOfAForgottenLeaderLease(t *testing.T) {
+func TestHoldPaused_KeepsRevisionOfDroppedLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		revision := m.Own.Revision
@@ -292,16 +293,16 @@ func TestAPausedFencerKeepsTheRevisionOfAForgottenLeaderLease(t *testing.T) {
 	})
 }
 
-// A proof counts only after the fencer has taken the deadline (docs/safety.md, hole 11).
-func TestALeaderLeaseLastsWhileStoreAndFencerAgree(t *testing.T) {
+// A proof counts only after the fencer has accepted the deadline (hazard 11 in docs/concepts/safety.md).
+func TestKeepLease_NeedsStoreAndFencer(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*testing.T, *Member, *host)
 		lasts  bool
 	}{
-		"all is well":          {func(*testing.T, *Member, *host) {}, true},
-		"another member leads": {func(t *testing.T, m *Member, _ *host) { passKey(t, m, "b") }, false},
-		"the fencer refuses":   {func(_ *testing.T, _ *Member, h *host) { h.fail("renew", errBroken) }, false},
-		"the fencer is gone":   {func(_ *testing.T, m *Member, _ *host) { m.Fencer.Disconnected() }, false},
+		"no fault":                   {func(*testing.T, *Member, *host) {}, true},
+		"another member leads":       {func(t *testing.T, m *Member, _ *host) { passKey(t, m, "b") }, false},
+		"the fencer refuses":         {func(_ *testing.T, _ *Member, h *host) { h.fail("renew", errBroken) }, false},
+		"the fencer is disconnected": {func(_ *testing.T, m *Member, _ *host) { m.Fencer.Disconnected() }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, _ := restarted(t)
@@ -320,8 +321,8 @@ func TestALeaderLeaseLastsWhileStoreAndFencerAgree(t *testing.T) {
 	}
 }
 
-// Nobody renews the deadline while no agent runs (row H-180).
-func TestAnAgentThatLeavesAPausedPrimaryLiftsItsDeadline(t *testing.T) {
+// The deadline is not renewed while no agent runs (row H-180).
+func TestDetach_RemovesDeadline(t *testing.T) {
 	for _, failure := range []error{nil, errBroken} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)

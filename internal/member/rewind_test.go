@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// replacements are the jobs that destroy data, by what the server is told to do.
+// replacements returns the jobs that overwrite data, keyed by the server operation.
 func replacements() map[string]func(context.Context, *Member) error {
 	return map[string]func(context.Context, *Member) error{
 		"rewind": func(ctx context.Context, m *Member) error {
@@ -23,15 +23,15 @@ func replacements() map[string]func(context.Context, *Member) error {
 	}
 }
 
-// The shutdown and the archive take their time. Afterwards this data may be the best that is left.
-func TestDataStaysIfTheLeaderChangedSinceTheDecision(t *testing.T) {
+// The shutdown and archiving take time, after which this data may be the most recent that is left.
+func TestOverwrite_RefusedAfterLeaderChange(t *testing.T) {
 	for name, meanwhile := range map[string]func(*testing.T, *Member){
 		"another member leads, and the watch lags": func(t *testing.T, m *Member) { passKey(t, m, "c") },
-		"the same member leads anew":               func(t *testing.T, m *Member) { passKey(t, m, "b") },
-		"nobody leads, and the watch lags":         func(t *testing.T, m *Member) { passKey(t, m, "") },
+		"the same member leads with a new key":     func(t *testing.T, m *Member) { passKey(t, m, "b") },
+		"no leader, and the watch lags":            func(t *testing.T, m *Member) { passKey(t, m, "") },
 		"only the watch shows another key":         func(_ *testing.T, m *Member) { m.Known.Cluster.Leader.ModRevision++ },
 		"this member leads":                        func(_ *testing.T, m *Member) { m.Own.Revision = 120 },
-		"the store is out of reach":                func(_ *testing.T, m *Member) { m.faults(memory.Faults{Partition: true}) },
+		"the store is unreachable":                 func(_ *testing.T, m *Member) { m.faults(memory.Faults{Partition: true}) },
 	} {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
@@ -45,13 +45,13 @@ func TestDataStaysIfTheLeaderChangedSinceTheDecision(t *testing.T) {
 	}
 }
 
-func TestDataIsReplacedOnlyUnderAServerThatIsDown(t *testing.T) {
+func TestOverwrite_RequiresStoppedServer(t *testing.T) {
 	for name, c := range map[string]struct {
 		fails []string
 		did   string
 	}{
-		"it cannot be done, so the server runs on": {fails: []string{"can"}},
-		"the server does not go down":              {[]string{"clean", "immediate", "kill"}, "clean immediate kill"},
+		"a precondition fails, and the server keeps running": {fails: []string{"can"}},
+		"the server does not stop":                           {[]string{"clean", "immediate", "kill"}, "clean immediate kill"},
 	} {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
@@ -67,15 +67,15 @@ func TestDataIsReplacedOnlyUnderAServerThatIsDown(t *testing.T) {
 	}
 }
 
-// A vote that is still on its way would count for data that is gone (docs/safety.md, hole 9).
-func TestNoVoteOutlivesTheDataThatItSpeaksOf(t *testing.T) {
+// A vote still in flight would count for data that no longer exists (hazard 9 in docs/concepts/safety.md).
+func TestOverwrite_InvalidatesVote(t *testing.T) {
 	for _, writes := range []memory.Unknown{memory.Known, memory.UnknownNotDone, memory.UnknownDone} {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
 				m, h := asStandby(t)
 				write(t, m, dcs.WriteSync(m.Known.Cluster.Leader.ModRevision, 0, election.SyncState{Leader: "b", Standbys: []string{"a"}}))
 				late := dcs.CastVote(m.Known.Cluster, election.Vote{Name: "a", Epoch: 1, Timeline: 1, LSN: 100})
-				m.NoVote = true // that speaks of earlier lives only
+				m.NoVote = true // covers only previous agent processes
 				h.during[job] = func() {
 					if res, err := m.store.Apply(t.Context(), late); err != nil || res.Done {
 						t.Errorf("%s: the vote arrived: %t, %v", job, res.Done, err)
@@ -84,15 +84,15 @@ func TestNoVoteOutlivesTheDataThatItSpeaksOf(t *testing.T) {
 				m.faults(memory.Faults{Writes: writes})
 				err := replace(t.Context(), m)
 				if sure := writes == memory.Known; (err == nil) != sure || strings.Contains(h.told(), job) != sure {
-					t.Errorf("%s, fate %d of the withdrawal: did %q, %v", job, writes, h.told(), err)
+					t.Errorf("%s, withdrawal outcome %d: did %q, %v", job, writes, h.told(), err)
 				}
 			})
 		}
 	}
 }
 
-// Old failures of a start would condemn the new data. A failure leaves the data diverged.
-func TestOnlyDataThatWasReplacedGetsAFreshRecord(t *testing.T) {
+// Old start failures must not count against the new data. After a failed job the data is still diverged.
+func TestOverwrite_ResetsResultsOnSuccess(t *testing.T) {
 	for _, failure := range []error{nil, errBroken} {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
@@ -106,15 +106,15 @@ func TestOnlyDataThatWasReplacedGetsAFreshRecord(t *testing.T) {
 					t.Errorf("%s: %v, divergence %v, results %+v", job, err, m.Local.Divergence, m.Results)
 				}
 				if failure != nil && !m.Fencer.IsDown() {
-					t.Errorf("%s: half done data was started: %q", job, h.told())
+					t.Errorf("%s: partly overwritten data was started: %q", job, h.told())
 				}
 			})
 		}
 	}
 }
 
-// A rewind follows from a verdict. So the verdict names the leader key that it was found for.
-func TestAComparisonCountsForTheLeaderThatWasCompared(t *testing.T) {
+// A verdict can cause a rewind, so it records the leader key that it applies to.
+func TestCompare_VerdictNamesLeaderRevision(t *testing.T) {
 	for name, c := range map[string]struct {
 		found Comparison
 		err   error
@@ -141,17 +141,17 @@ func TestAComparisonCountsForTheLeaderThatWasCompared(t *testing.T) {
 	}
 }
 
-// The number of a timeline does not say whose history it is (docs/safety.md, hole 10).
-func TestAStandbyFollowsOnlyAHistoryThatFits(t *testing.T) {
+// Equal timeline numbers do not imply equal history (hazard 10 in docs/concepts/safety.md).
+func TestFollow_RequiresCompatibleHistory(t *testing.T) {
 	for name, c := range map[string]struct {
 		verdict         election.Divergence
 		compare, reload error
 		follows         string
 	}{
-		"it fits":                            {follows: "b"},
-		"it has diverged":                    {verdict: election.DivergenceRewind, compare: errBroken},
-		"nobody knows":                       {compare: errBroken},
-		"the server does not read its files": {reload: errBroken},
+		"compatible":       {follows: "b"},
+		"it has diverged":  {verdict: election.DivergenceRewind, compare: errBroken},
+		"unknown outcome":  {compare: errBroken},
+		"the reload fails": {reload: errBroken},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
@@ -165,7 +165,7 @@ func TestAStandbyFollowsOnlyAHistoryThatFits(t *testing.T) {
 	}
 }
 
-func TestWorkForALeaderEndsWithItsKey(t *testing.T) {
+func TestWhileSameLeader(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Member)
 		ends   bool

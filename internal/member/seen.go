@@ -9,50 +9,55 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// Seen is one look at the server: what it says itself, and what its files say where it says nothing.
+// Observation is one observation of the server: its response to queries or, if it does not respond, the content of its
+// files.
 type Seen struct {
-	// Local is at first what only the files can tell: the data with their name, whether a server that does not answer would start as a standby, and
-	// the setting of the synchronous standbys. The rest follows from what is below.
+	// Local initially holds only what the files show: the data directory and its ID, whether the server would start as
+	// a standby, and synchronous_standby_names. The rest is derived from the fields below.
 	election.Local
-	// Postmaster is that of the server, by the fencer's word; zero: there is none. Dying: some of its processes may be left.
+	// Postmaster is the PID that the fencer reports, or zero. Dying is set while server processes may be left.
 	Postmaster int
 	Dying      bool
-	// UnknownServer: a server runs that the fencer does not know of. Somebody else has started it. Adopted: the fencer did not start the one that it knows.
+	// UnknownServer is set when a server is running that the fencer does not supervise, because another program started
+	// it. Adopted is set when the fencer supervises a server that it did not start.
 	UnknownServer, Adopted bool
-	// Said is what the server answered; nil: nothing. Refused: it answered with an error, and Said comes from its files.
+	// Response is the server's response, or nil. Refused is set when the server returned an error; Response then comes
+	// from its files.
 	Said    *postgres.Observation
 	Refused bool
-	// Ready is how it answers new connections where Said is nil.
+	// Ready is the result of a connection attempt when Response is nil.
 	Ready postgres.Readiness
-	// Control is what pg_control says of data whose server does not answer; nil: it was not, or could not be read.
+	// Control is the content of pg_control if the server does not respond. It is nil if the file was not or could not
+	// be read.
 	Control *wal.ControlData
-	// Unsure: who some of its standbys are will be known a moment later.
+	// Unsure is set when some standbys cannot be identified until a moment later.
 	Unsure bool
-	// Relaxed: the files of this standby have settings as the primary needed them, and it needs less by now.
+	// Relaxed is set when this standby's files hold settings raised to match the primary, and the primary has since
+	// lowered them.
 	Relaxed bool
 }
 
-// looks is what lasts from one look at the server to the next.
+// observerState is the state that is kept between observations.
 type looks struct {
 	receiver receiver
 	replicas replicas
-	// readAll is the life of the standby that is known to have read all the log there is.
+	// readAll identifies the server run that is known to have replayed all WAL on disk.
 	readAll postgres.Life
 	logEnd  logEnd
-	// search is a log whose end is to be looked for.
+	// search is a pending request to find the end of the WAL.
 	search *logSearch
-	// frozenSince is when the server was started for which the freeze was proven.
+	// frozenSince is the start time of the server run for which the freeze was proven.
 	frozenSince time.Time
 }
 
-// read works out what follows from a look that was begun at a moment. Callers hold the lock.
+// read derives the local state from an observation that began at the given time. The caller must hold the lock.
 func (m *Member) read(s *Seen, at election.Instant) {
 	l, prev := &s.Local, &m.Local
 	switch {
 	case s.Postmaster == 0 && s.Dying:
 		l.Server, l.Role, l.SystemID = election.ServerDying, prev.Role, prev.SystemID
 		if l.Data == election.DataCluster {
-			l.DataID = prev.DataID // else a standby would lose its place in the synchronous set by a restart
+			l.DataID = prev.DataID // otherwise a restart would remove the standby from the synchronous set
 		}
 		return
 	case s.Postmaster == 0:
@@ -61,7 +66,7 @@ func (m *Member) read(s *Seen, at election.Instant) {
 		o := s.Said
 		l.Server, l.Role, l.Timeline, l.LSN = election.ServerRunning, o.Role, o.Timeline, max(o.FlushLSN, o.ReceiveLSN)
 		l.SystemID, l.Signal = strconv.FormatUint(o.SystemID, 10), o.Role == election.RoleStandby
-		l.Streaming = prev.Streaming && l.Signal // nothing speaks against it
+		l.Streaming = prev.Streaming && l.Signal // assume no change
 	case s.Said != nil:
 		m.readAnswer(s.Said, l, at)
 	default:
@@ -75,7 +80,7 @@ func (m *Member) read(s *Seen, at election.Instant) {
 	}
 }
 
-// readAnswer is for a server that answers.
+// readResponse handles a server that responds.
 func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at election.Instant) {
 	prev := &m.Local
 	l.Server, l.Role, l.Timeline = election.ServerRunning, o.Role, o.Timeline
@@ -85,21 +90,21 @@ func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at elect
 	l.Walsenders, l.Streamed = m.looks.replicas.look(o, at)
 	if o.Role == election.RolePrimary {
 		if prev.Role == election.RoleStandby {
-			m.AppliedConfig = 0 // its files are still a standby's
+			m.AppliedConfig = 0 // the configuration files are still those of a standby
 		}
 		if l.DataID == "" && l.Data == election.DataCluster {
-			l.DataID = prev.DataID // nobody exchanges what a primary writes to
+			l.DataID = prev.DataID // the data directory of a running primary is not replaced
 		}
 		l.LSN, m.looks.logEnd = o.FlushLSN, logEnd{}
 		l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == o.Timeline)
 		return
 	}
 	l.Signal = true
-	// What another life of the server reads of its log is proven anew.
+	// After a server restart the freeze must be proven again.
 	m.Freeze.Proven = m.Freeze.Proven && m.looks.frozenSince.Equal(o.StartTime)
 	m.readPosition(o, l)
 	w := o.WalReceiver
-	if w == nil { // pg_control alone lags behind until the next restartpoint
+	if w == nil { // pg_control lags until the next restartpoint
 		l.Timeline = max(l.Timeline, o.CheckpointTimeline)
 		if prev.Server == election.ServerRunning && prev.Role == election.RoleStandby {
 			l.Timeline = max(l.Timeline, prev.Timeline)
@@ -107,12 +112,12 @@ func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at elect
 	}
 	l.Streaming = m.looks.receiver.look(w, at)
 	if w != nil && w.LatestEndLSN != 0 && w.LatestEndLSN < o.ReplayLSN {
-		l.Streaming = false // a source that has less than this server sends it the end of a common past, over and over
+		l.Streaming = false // a source that is behind this server repeatedly sends the end of their common history
 	}
 	l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == l.Timeline)
 }
 
-// readSilence is for a server that has a postmaster and says nothing.
+// readUnresponsive handles a server whose postmaster runs but does not respond.
 func (m *Member) readSilence(ready postgres.Readiness, l *election.Local) {
 	prev := &m.Local
 	l.Role = prev.Role
@@ -120,7 +125,7 @@ func (m *Member) readSilence(ready postgres.Readiness, l *election.Local) {
 	case ready == postgres.Starting || ready == postgres.NotConsistent,
 		ready == postgres.NoAnswer && prev.Server != election.ServerRunning && prev.Server != election.ServerSilent:
 		l.Server, l.PendingRestart = election.ServerStarting, m.RestartOwed
-		if st, _ := m.Fencer.State(); st.Primary { // nobody has seen its role yet, but it was started as one
+		if st, _ := m.Fencer.State(); st.Primary { // its role has not been observed yet, but it was started as a primary
 			l.Role = election.RolePrimary
 		}
 	case ready == postgres.ShuttingDown:
@@ -131,15 +136,15 @@ func (m *Member) readSilence(ready postgres.Readiness, l *election.Local) {
 	}
 }
 
-// readFiles is for data whose server does not answer.
+// readFiles derives the state from the files of a server that does not respond.
 func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
 	prev := &m.Local
 	if c == nil {
 		l.SystemID = prev.SystemID
 		return
 	}
-	// A promotion takes the signal file away before it ends. Started as a primary, the server would write on on the old timeline, though the next one
-	// has its history already.
+	// A promotion removes the signal file before it completes. If the server were then started as a primary, it would
+	// continue on the old timeline although the history file of the new one already exists.
 	l.Signal = l.Signal || c.State == wal.InArchiveRecovery || c.State == wal.ShutDownInRecovery
 	l.SystemID = strconv.FormatUint(c.SystemID, 10)
 	l.CleanShutdown = election.KnownBool(c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery)
@@ -148,6 +153,6 @@ func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
 	if l.Server == election.ServerDown || l.Server == election.ServerStarting && l.Signal {
 		l.LogEnd = m.findLogEnd(l.DataID, prev.LSN, l.LSN)
 	} else {
-		m.looks.logEnd = logEnd{} // it may write, also before the next look
+		m.looks.logEnd = logEnd{} // the server may write before the next observation
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// What a decision rests on follows from what server, fencer and files say, and from the look before.
-func TestWhatFollowsFromALook(t *testing.T) {
+// The local state is derived from the server, the fencer, the files and the previous observation.
+func TestRead_DerivesLocalState(t *testing.T) {
 	const data = election.DataCluster
 	primary := postgres.Observation{Role: election.RolePrimary, Timeline: 3, SystemID: 7, FlushLSN: 500, CheckpointTimeline: 2}
 	standby := postgres.Observation{Role: election.RoleStandby, Timeline: 3, SystemID: 7, StartTime: time.Unix(9, 0), ReceiveLSN: 500, ReplayLSN: 400}
@@ -41,40 +41,40 @@ func TestWhatFollowsFromALook(t *testing.T) {
 			false,
 			election.Local{Server: election.ServerRunning, Role: election.RoleStandby, Signal: true, SystemID: "7", Timeline: 3, LSN: 500, PromotedCheckpoint: election.No, SlotsKnown: true},
 		},
-		"one that answers with an error": {
+		"a server that returns an error": {
 			running,
 			Seen{Postmaster: 1, Said: &primary, Refused: true},
 			false,
 			election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500},
 		},
-		"one that stands still is what it was": {
+		"a stalled server keeps its last state": {
 			running,
 			Seen{Postmaster: 1, Ready: postgres.NoAnswer},
 			false,
 			election.Local{Server: election.ServerSilent, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400},
 		},
-		"one that never answered starts": {
+		"a server that has never responded is starting": {
 			election.Local{Server: election.ServerDown},
 			Seen{Postmaster: 1, Ready: postgres.NoAnswer},
 			true,
 			election.Local{Server: election.ServerStarting, Role: election.RolePrimary},
 		},
-		"one that shuts down": {
+		"a server that is shutting down": {
 			running,
 			Seen{Postmaster: 1, Ready: postgres.ShuttingDown},
 			false,
 			election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7"},
 		},
-		"one on its way down keeps its copy of the data": {
+		"an exiting server keeps its data directory ID": {
 			running, Seen{Dying: true}, false, election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7", DataID: "x"},
 		},
-		"one that crashed": {
+		"a crashed server": {
 			running,
 			Seen{Control: &crashed},
 			false,
 			election.Local{Server: election.ServerDown, SystemID: "7", Timeline: 3, LSN: 300, CleanShutdown: election.No},
 		},
-		"one that died in its promotion must start as a standby": {
+		"a server that died during promotion must start as a standby": {
 			running,
 			Seen{Control: &promoting},
 			false,
@@ -95,7 +95,7 @@ func TestWhatFollowsFromALook(t *testing.T) {
 	}
 }
 
-// endOfLog is a server that is down and whose log ends somewhere.
+// endOfWAL is a stopped server whose WAL ends at a given position.
 type endOfLog struct {
 	serving
 	end election.LSN
@@ -109,36 +109,36 @@ func (endOfLog) See(_ context.Context, s *Seen) func() {
 
 func (e endOfLog) LogEnd(context.Context, election.LSN) (election.LSN, error) { return e.end, nil }
 
-// The others wait for who may have more than they have, so the end of the log is looked for at once, and once.
-func TestTheEndOfTheLogOfACrashedServerIsLookedFor(t *testing.T) {
+// Other members wait for one that may be ahead, so the end of the WAL is searched immediately, and only once.
+func TestFindWALEnd_CrashedServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		m.server = endOfLog{end: 480}
 		m.LookAgain(t.Context())
 		if m.Local.LogEnd != 0 {
-			t.Errorf("known at once: %s", m.Local.LogEnd)
+			t.Errorf("known before the search: %s", m.Local.LogEnd)
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
 		m.server = endOfLog{end: 990}
 		m.LookAgain(t.Context())
 		if m.Local.LogEnd != 480 {
-			t.Errorf("the log ends at %s, want 0/1E0", m.Local.LogEnd)
+			t.Errorf("the WAL ends at %s, want 0/1E0", m.Local.LogEnd)
 		}
 	})
 }
 
-// A cluster that was configured to follow another one has a primary until it steps down: its commits are promised what they were.
-func TestAPrimaryKeepsItsPromisesUntilItFollows(t *testing.T) {
+// While a cluster is being converted to a standby cluster, its primary keeps the durability guarantees of its commits.
+func TestConfigure_PrimaryKeepsPolicyUntilDemoted(t *testing.T) {
 	m, _, _ := lone(t)
 	quorum := election.SyncPolicy{Mode: election.SyncQuorum}
 	m.Local.Role = election.RolePrimary
 	m.Configure(election.Policy{StandbyCluster: true}, Kept{Sync: quorum, FailsafeMode: true}, 0)
 	if m.Policy.Sync.Mode != quorum.Mode || !m.Policy.FailsafeMode || !m.Policy.StandbyCluster {
-		t.Errorf("the primary goes by %+v", m.Policy)
+		t.Errorf("the primary uses %+v", m.Policy)
 	}
 	m.takeLook(&Seen{Local: election.Local{Role: election.RoleStandby}}, time.Second)
 	if m.Policy.Sync.Mode != election.SyncOff || m.Policy.FailsafeMode {
-		t.Errorf("the standby goes by %+v", m.Policy)
+		t.Errorf("the standby uses %+v", m.Policy)
 	}
 }

@@ -8,162 +8,175 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// Server is the own PostgreSQL server with its files and its data, as far as the steps of a member need them.
+// Server is the local PostgreSQL server, including its configuration and data directory, as a Member uses it.
 type Server interface {
 	ServerFiles
 	ServerRun
 	ServerData
 	SetSlots(ctx context.Context, c election.SlotChanges) error
-	// Status is what a leader publishes with its position, History the timeline history.
+	// Status returns the status that a leader publishes with its WAL position. History returns the timeline history.
 	Status(v *election.View, optime election.LSN) election.Status
 	History(v *election.View) ([]election.TimelineRecord, error)
-	// Config is the dynamic configuration to write back to a store that has lost it, or has one that nobody can read, of a revision. Nil: none.
+	// Config returns the dynamic configuration to restore when the store has lost it or holds an invalid one, and the
+	// revision to replace. config is nil if there is none.
 	Config() (config []byte, over int64)
-	// OwnConfig is that of a cluster that follows no other one: without standby_cluster.
+	// OwnConfig returns the dynamic configuration without standby_cluster.
 	OwnConfig() ([]byte, error)
-	// See looks at the server and fills in what it finds. What it returns, if anything, is called under the lock of the Facts, just before that becomes the
-	// present, and may still add to it.
+	// Observe observes the server and fills in s. If complete is not nil, it is called with the Facts locked just
+	// before s is recorded, and may add to it.
 	See(ctx context.Context, s *Seen) (complete func())
-	// LogEnd is where the log on disk ends, which was seen to go as far as known.
+	// WALEnd returns the end of the WAL on disk, which is known to reach at least known.
 	LogEnd(ctx context.Context, known election.LSN) (election.LSN, error)
-	// Describe is what this member publishes of itself, with the positions of its log or without; nil: nothing just now.
+	// Describe returns the value of the member key, with or without WAL positions. Nil means that nothing should be
+	// published now.
 	Describe(v *election.View, positions bool) []byte
-	// Classify says what may be done about a failure, and how much longer than usual a job waits after it.
+	// Classify returns the class of a failure and the additional delay before the job is retried.
 	Classify(err error) (election.FailureClass, time.Duration)
 }
 
-// ServerFiles is the configuration.
+// ServerFiles manages the server's configuration.
 type ServerFiles interface {
-	// Configure writes the files for a role and a source. The server goes by them after a reload, or after a start.
+	// Configure writes the configuration files for a role and an upstream. They take effect at the next reload or
+	// start.
 	Configure(v *election.View, standby bool, up Upstream) (Changed, error)
-	// CallMe is the name under which this member streams from another; empty: its plain one.
+	// StreamName returns the application_name for streaming from upstream, or "" for the member name.
 	CallMe(upstream string) string
-	// Applied is told when a changed dynamic configuration has reached the server.
+	// Applied is called when a changed dynamic configuration has reached the server.
 	Applied(changed Changed)
-	// KeepUpstream keeps for the next life whom the files follow.
+	// KeepUpstream persists the configured upstream for the next agent process.
 	KeepUpstream(up Upstream) error
-	// SetSync makes a setting of synchronous_standby_names the one in force, and proves it as far as that is possible in the time given.
+	// SetSync applies a value of synchronous_standby_names and proves that it is in effect, as far as ctx allows.
 	SetSync(ctx context.Context, setting election.SyncSetting) (SyncProof, error)
-	// LoadSync is a shorter way to that for a standby which is about to be promoted, where there is one; done: what tells commits to wait has
-	// loaded the setting. ahead are those who may have received more than this member: their word counts later.
+	// LoadSync is a faster alternative to SetSync for a standby that is about to be promoted. done reports that the
+	// checkpointer, which makes commits wait, has loaded the setting. ahead lists standbys that may have more WAL than
+	// this member; their confirmations count only later.
 	LoadSync(ctx context.Context, setting election.SyncSetting, ahead []string) (done bool, err error)
-	// Freeze records durably that this member follows the holder of a leader key no longer. It stops the walreceiver and the restore and proves
-	// that. recorded: the record stands, whatever became of the proof.
+	// Freeze persists that this member no longer follows the holder of a leader key, stops the WAL receiver and
+	// restore_command, and proves that they have stopped. recorded reports that the record was written, even if the
+	// proof failed.
 	Freeze(ctx context.Context, rec Freezing) (f Frozen, recorded bool, err error)
-	// Unfreeze removes the record.
+	// Unfreeze removes the freeze record.
 	Unfreeze() error
-	// ReserveTimeline makes the next promotion begin a timeline of that number. Zero, or no more than the current one: it is refused.
+	// ReserveTimeline makes the next promotion use timeline next. It fails if next is not greater than current.
 	ReserveTimeline(ctx context.Context, current, next election.Timeline) error
 }
 
-// Changed says what became of the files.
+// Changed describes the effect of writing the configuration files.
 type Changed struct {
 	Files bool
-	// Settings are the names of those that changed; RestartNeeded: some of them count after a restart only.
+	// Settings lists the changed parameters. RestartNeeded is set if some of them require a restart.
 	Settings      []string
 	RestartNeeded bool
 }
 
-// SyncProof says whether a setting is in force, and if not, why that is not known.
+// SyncProof reports whether a value of synchronous_standby_names is proven to be in effect, and if not, why.
 type SyncProof struct {
 	InForce bool
-	// Loaded: what tells commits to wait has loaded it, or one before it that is not empty.
+	// Loaded is set when the checkpointer has loaded this value or an earlier one that is not empty.
 	Loaded bool
 	Why    string
 }
 
-// ServerRun is how the server is started and stopped. The fencer does it; these are the things round that.
+// ServerRun holds the steps around starting and stopping the server, which the fencer itself performs.
 type ServerRun interface {
-	// RenewFencer puts a fencer of this agent's build in the place of an older one. The server is down, and about to be started.
+	// RenewFencer replaces a fencer of an older build. The server must be down and about to be started.
 	RenewFencer(ctx context.Context)
-	// StartSpec completes what the fencer is asked to start. local: a server that nobody outside can reach.
+	// StartSpec completes a start request for the fencer. If local is true, the server accepts no remote connections.
 	StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSpec, error)
-	// StartAnyhow runs start. Where the server does not start by its new files, it may have them written again in another way, and start it again.
+	// StartWithFallback calls start. If the server fails to start with its new configuration, it may call write with a
+	// fallback configuration and start again.
 	StartAnyhow(ctx context.Context, start, write func() error) error
-	// Accepts says that the server takes connections.
+	// Accepts reports whether the server accepts connections.
 	Accepts(ctx context.Context) bool
-	// Started and StartFailure take up how the last start came out.
+	// Started records a successful start. StartFailure records a failed one and returns its cause.
 	Started()
 	StartFailure() error
-	// BeforeStandby is what has to be done with the data of a server that is down before it starts as a standby.
+	// BeforeStandby prepares the data directory of a stopped server for a start as a standby.
 	BeforeStandby(ctx context.Context, v *election.View, up Upstream) error
-	// BeforePromotion runs the user's script, and lets others have the log. AwaitPromotion waits for the end of recovery.
+	// BeforePromotion runs the pre_promote script and allows replication connections. AwaitPromotion waits for the end
+	// of recovery.
 	BeforePromotion(ctx context.Context) error
 	AwaitPromotion(ctx context.Context) error
-	// BeforeStop runs the user's script. Its outcome does not matter.
+	// BeforeStop runs the before_stop script and ignores its result.
 	BeforeStop(ctx context.Context)
-	// Checkpoint makes a shutdown short.
+	// Checkpoint runs a checkpoint, which shortens a following shutdown.
 	Checkpoint(ctx context.Context) error
-	// StopCleanly asks for a clean shutdown, which waits for nobody but the members.
+	// StopCleanly requests a clean shutdown that waits only for standbys that are members.
 	StopCleanly(ctx context.Context) error
-	// StopPatience is how long a clean shutdown may take. StopHangs: this one waits for something that will not come.
+	// StopTimeout returns how long a clean shutdown may take. StopHangs reports that the current shutdown cannot
+	// complete.
 	StopPatience() time.Duration
 	StopHangs() bool
-	// Answers asks the server once more whether it answers at all.
+	// Responds checks once more whether the server responds at all.
 	Answers(ctx context.Context) bool
-	// CanRestart says why a server that runs would not start again.
+	// CanRestart returns an error if the running server would fail to start again.
 	CanRestart(ctx context.Context, v *election.View) error
 }
 
-// ServerData is the data directory.
+// ServerData manages the data directory.
 type ServerData interface {
 	Control() (Control, error)
-	// ShutdownEnd is where the record of a shutdown checkpoint ends.
+	// ShutdownEnd returns the end of the shutdown checkpoint record.
 	ShutdownEnd() (election.LSN, error)
-	// Compare says how the local history stands to a member's.
+	// Compare compares the local timeline history with that of another member.
 	Compare(ctx context.Context, v *election.View, with election.Member) (Comparison, error)
-	// MayFollow says why a running standby may not be pointed at another source, and how their histories stand where that is known.
+	// MayFollow returns an error if the running standby must not follow a new upstream, and the comparison if one was
+	// made.
 	MayFollow(ctx context.Context, v *election.View, act election.Follow) (Comparison, error)
-	// CouldFollow says why this server could not follow a member that becomes the leader.
+	// CouldFollow returns an error if this server could not follow m once m is the leader.
 	CouldFollow(ctx context.Context, v *election.View, m election.Member) error
-	// CanRewind, CanClone look whether it can be done, before anything is taken away.
+	// CanRewind and CanClone check the preconditions before any data is modified.
 	CanRewind(ctx context.Context, v *election.View, act election.Rewind) error
 	CanClone(ctx context.Context, v *election.View, act election.Clone) error
-	// ArchiveLeft brings what a former primary has not archived to the archive. The result is to be called when it is certain that the data go.
+	// ArchiveLeft archives the WAL that a former primary has not archived. The caller calls report once it is certain
+	// that the data will be overwritten.
 	ArchiveLeft(ctx context.Context, v *election.View) (tell func())
-	// CanArchive says why the running primary could not leave its WAL to another cluster by the archive, or not follow that one by it.
+	// CanArchive returns an error if the running primary could not pass its WAL to another cluster through the archive,
+	// or follow that cluster from it.
 	CanArchive(ctx context.Context) error
-	// ArchiveAll brings what is left of a primary that has shut down to the archive. last: the segment of the shutdown checkpoint too, and
-	// the server is a standby from then on.
+	// ArchiveAll archives the remaining WAL of a primary that has shut down. If last is true it includes the segment of
+	// the shutdown checkpoint, and the server is a standby from then on.
 	ArchiveAll(ctx context.Context, last bool) error
-	// Rewind and Clone replace the data. The server is down, and all conditions but those of the source were looked at a moment ago.
+	// Rewind and Clone overwrite the data. The server must be down, and the caller has just checked all preconditions
+	// except those of the source.
 	Rewind(ctx context.Context, v *election.View, act election.Rewind) error
 	Clone(ctx context.Context, v *election.View, act election.Clone) error
-	// Init makes the data of a new cluster, which is unfinished until Finish. Populate makes its roles; the server runs for itself alone.
-	// CopyRemote makes those of a standby cluster, unfinished as well.
+	// Init creates the data directory of a new cluster, and CopyRemote that of a standby cluster. Either is marked as
+	// unfinished until Finish. Populate creates the roles while the server accepts only local connections.
 	Init(ctx context.Context) error
 	CopyRemote(ctx context.Context, from election.Source) error
 	Populate(ctx context.Context) error
 	Finish() error
-	// NewCluster is what a new cluster is published with.
+	// NewCluster describes a new cluster for its publication in the store.
 	NewCluster() (NewCluster, error)
-	// CanInit says why no cluster could be made here.
+	// CanInit returns an error if this member could not bootstrap a cluster.
 	CanInit(ctx context.Context) error
 }
 
-// NewCluster is what a new cluster is published with.
+// NewCluster describes a new cluster for its publication in the store.
 type NewCluster struct {
 	SystemID string
-	Timeline election.Timeline // a restored one has left the first behind
+	Timeline election.Timeline // greater than 1 for a cluster restored from a backup
 	Config   []byte
-	// ConfigRevision is that of the configuration which the store has already; zero: it has none.
+	// ConfigRevision is the revision of the configuration that is already in the store, or zero.
 	ConfigRevision int64
 }
 
-// Control is what pg_control says.
+// Control holds the fields of pg_control that a Member uses.
 type Control struct {
-	ShutDown   bool // cleanly, as a primary
+	ShutDown   bool // shut down cleanly as a primary
 	Checkpoint election.LSN
 	Timeline   election.Timeline
 }
 
-// Comparison is how the local history stands to another one.
+// Comparison is the result of comparing the local timeline history with another one.
 type Comparison struct {
 	Verdict   election.Divergence
 	Why       string
 	LostBytes uint64
-	// NoCommits: no transaction that was committed is in what would be lost.
+	// NoCommits is set when the diverged WAL contains no committed transaction.
 	NoCommits bool
-	// Lacks is how much of the log here a standby does not have yet that can be followed.
+	// Lacks is the number of bytes of local WAL that the other server, a standby that could be followed, has not
+	// received yet.
 	Lacks uint64
 }

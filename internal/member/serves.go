@@ -9,30 +9,32 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// StallPatience is how long a server may answer no look and count as serving its clients, whose sessions the proxy would end
-// otherwise: a checkpoint whose sync takes its time holds up whoever reads the control file, and nobody else.
+// StallTimeout is how long a server may fail to respond to observations and still pass health checks. A failed check
+// makes the proxy end client sessions, but a slow checkpoint sync blocks only readers of the control file.
 const StallPatience = 10 * time.Second
 
-// Answers is how the server has answered those who looked at it.
+// Responses records how the server responded to recent observations.
 type Answers struct {
-	// Answering: it answered the last look. AnsweredAt is when one was last answered, AnsweredBy the postmaster that did.
+	// Responding is set if the last observation got a response. RespondedAt is the time of the last response, and
+	// RespondedBy the postmaster that gave it.
 	Answering  bool
 	AnsweredAt election.Instant
 	AnsweredBy int
-	// Accepts: it took connections all the same since.
+	// Accepts is set if the server still accepted connections at the last observation.
 	Accepts bool
 	gate    gate
 }
 
-// Lives says that the server answers, be it with an error. Callers hold the lock.
+// Responsive reports whether the server responds, even if with an error. The caller must hold the lock.
 func (f *Facts) Lives() bool {
 	return f.Answering || f.Accepts && f.Local.Server == election.ServerRunning
 }
 
-// Serves says that the server of a postmaster serves its clients, or seems to stand still for a moment. Callers hold the lock.
+// Serves reports whether the server with the given postmaster serves clients or is only briefly stalled. The caller
+// must hold the lock.
 func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 	if postmaster == 0 {
-		return false // it has just exited, and nobody has looked since
+		return false // it has exited since the last observation
 	}
 	switch f.Local.Server {
 	case election.ServerRunning:
@@ -44,10 +46,11 @@ func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 	}
 }
 
-// noteAnswer takes up whether the server answered a look. It says whether to look again soon: something is about to change that nobody reports.
+// noteResponse records whether the server responded. It reports whether to observe again soon, because a change without
+// an event is expected.
 func (f *Facts) noteAnswer(s *Seen) (unsure bool) {
 	l := &s.Local
-	free := f.Known.Seen && !f.Managed() // before the store was read nobody knows what commits wait for
+	free := f.Known.Seen && !f.Managed() // before the store is read, it is unknown which standbys commits wait for
 	f.Accepts = s.Said != nil || s.Ready == postgres.Accepting
 	if f.Answering = s.Said != nil && !s.Refused; !f.Answering {
 		f.gate.passed = f.gate.passed || l.Server == election.ServerRunning && free
@@ -61,16 +64,16 @@ func (f *Facts) noteAnswer(s *Seen) (unsure bool) {
 	return f.Managed() && (!open || s.Unsure || l.SyncSettling())
 }
 
-// gate holds /primary back after a start or a promotion until the commits of the last life are
-// confirmed: rows of a commit that nobody confirmed are visible on a restarted primary, and must not be
-// served as committed (docs/safety.md, section 5).
+// gate delays /primary after a start or promotion until the standbys have confirmed all earlier commits. A restarted
+// primary shows the rows of unconfirmed commits, and they must not be served as committed (section 5 of
+// docs/concepts/safety.md).
 type gate struct {
-	life   postgres.Life // of the server
-	end    election.LSN  // of the log when it was first seen as a primary
+	life   postgres.Life // the server run
+	end    election.LSN  // end of the WAL when the server was first observed as a primary
 	passed bool
 }
 
-// look takes up one look at the own primary and says whether the gate is open.
+// observe processes an observation of the local primary and reports whether the gate is open.
 func (g *gate) look(o *postgres.Observation, l *election.Local, managed bool) bool {
 	if g.life != o.Life() {
 		*g = gate{life: o.Life(), end: max(o.FlushLSN, o.WriteLSN)}
@@ -81,7 +84,7 @@ func (g *gate) look(o *postgres.Observation, l *election.Local, managed bool) bo
 	return g.passed
 }
 
-// confirmed counts the named standbys that stream and have made the log durable up to a position.
+// confirmed counts the streaming standbys in setting that have flushed the WAL up to lsn.
 func confirmed(senders []election.Walsender, setting election.SyncSetting, lsn election.LSN) int {
 	var seen []string
 	for _, w := range senders {

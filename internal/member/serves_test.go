@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A primary that starts shows rows that nobody confirmed. It is not shown as one before they are.
-func TestGateWaitsForTheStandbys(t *testing.T) {
+// A restarted primary shows unconfirmed rows. It fails its health check until they are confirmed.
+func TestGate_WaitsForStandbys(t *testing.T) {
 	setting := func(wait int) election.LocalSync {
 		return election.LocalSync{Known: true, Setting: election.SyncSetting{Any: true, Wait: wait, Names: []string{"b", "c"}}}
 	}
@@ -25,7 +25,7 @@ func TestGateWaitsForTheStandbys(t *testing.T) {
 		t.Error("open without a standby")
 	}
 	if look(setting(1), at("b", 499)) {
-		t.Error("open although the standby lacks the end of the log")
+		t.Error("open although the standby lacks the end of the WAL")
 	}
 	if look(setting(1), at("x", 900)) {
 		t.Error("opened by a standby that commits do not wait for")
@@ -34,38 +34,38 @@ func TestGateWaitsForTheStandbys(t *testing.T) {
 		t.Error("one standby, connected twice, counts for two")
 	}
 	if !look(setting(1), at("b", 500)) {
-		t.Error("shut although the standby has everything")
+		t.Error("closed although the standby has all WAL")
 	}
 	if !look(setting(1)) {
-		t.Error("shut again without a restart")
+		t.Error("closed again without a restart")
 	}
 	o.StartTime = o.StartTime.Add(time.Hour)
 	if look(setting(1)) {
-		t.Error("open after a restart, before anybody confirmed")
+		t.Error("open after a restart, before any confirmation")
 	}
 	if !look(setting(1), at("b", 900)) {
-		t.Error("shut after a restart that was confirmed")
+		t.Error("closed after a restart that was confirmed")
 	}
 	o.CheckpointerPID = 8
 	if look(setting(1)) {
-		t.Error("open after the crash of a backend, before anybody confirmed")
+		t.Error("open after a backend crash, before any confirmation")
 	}
 	if look(election.LocalSync{}, at("b", 900)) {
-		t.Error("opened although it is not known what commits wait for")
+		t.Error("open although synchronous_standby_names is unknown")
 	}
 	if look(election.LocalSync{Known: true, Foreign: true}) {
 		t.Error("opened by a setting that is not pgha's")
 	}
 	if !look(election.LocalSync{Known: true}) {
-		t.Error("shut although commits wait for nobody")
+		t.Error("closed although commits wait for no standby")
 	}
 	if l := (election.Local{Sync: setting(1)}); !(&gate{}).look(&o, &l, false) {
-		t.Error("shut in asynchronous mode")
+		t.Error("closed in asynchronous mode")
 	}
 }
 
-// An agent that has just started does not know yet what commits wait for: its first look must not open the gate.
-func TestTheGateWaitsForTheStore(t *testing.T) {
+// A new agent has not read the synchronous mode yet, so its first observation must not open the gate.
+func TestGate_WaitsForStore(t *testing.T) {
 	m, _, _ := lone(t)
 	seen := Seen{Postmaster: 7, Said: &postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
 	seen.Server, seen.Role = election.ServerRunning, election.RolePrimary
@@ -74,6 +74,6 @@ func TestTheGateWaitsForTheStore(t *testing.T) {
 	}
 	m.Known.Seen = true
 	if m.noteAnswer(&seen); !m.gate.passed {
-		t.Error("shut in asynchronous mode")
+		t.Error("closed in asynchronous mode")
 	}
 }

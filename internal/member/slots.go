@@ -8,33 +8,34 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// What a member knows of replication slots beyond a look at its server. The rules go by it: a logical slot that is made anew, or moved too far,
-// loses changes without an error. Callers of all these functions hold the lock.
+// State about replication slots that outlasts one observation. The rules need it, because a logical slot that is
+// recreated or advanced too far loses changes without an error. All functions in this file require the caller to hold
+// the lock.
 
-// MissedFor is how long a leader names the slots of others that it lacks: who does not need them has nothing to do.
+// MissedFor is how long a leader reports unmanaged slots that it lacks. After that they are assumed to be unused.
 const MissedFor = 24 * time.Hour
 
-// SlotNames are slots, and the moment that they speak of.
+// SlotNames is a list of slot names and the time at which it was current.
 type SlotNames struct {
 	Names []string
 	At    election.Instant
 }
 
-// SlotMemory lasts from one look at the server to the next.
+// SlotMemory is the slot state that is kept between observations.
 type SlotMemory struct {
-	// Missed are the slots, other than members', that the last leader published.
+	// Missed lists the slots, except member slots, that the last leader published.
 	Missed SlotNames
-	status int64 // the revision of the status key that they were read from
-	// tried are the logical slots that the last start should have brought, and did not.
+	status int64 // revision of the status key that they were read from
+	// tried lists the logical slots that the last start should have copied but did not.
 	tried []string
 }
 
-// SeeSlots adds to a look what follows from its slots.
+// ObserveSlots completes an observation with the facts derived from its slots.
 func (f *Facts) SeeSlots(l *Seen, now election.Instant) {
 	if l.Said == nil || l.Refused {
 		return
 	}
-	if missed := &f.SlotMemory.Missed; f.Own.Held() { // who drops one of these later knows that
+	if missed := &f.SlotMemory.Missed; f.Own.Held() { // a slot that is dropped later was dropped on purpose
 		missed.Names = slices.DeleteFunc(missed.Names, func(name string) bool { return hasSlot(l.Said.Slots, name) })
 	}
 	published := &f.Known.Cluster.Status
@@ -42,26 +43,26 @@ func (f *Facts) SeeSlots(l *Seen, now election.Instant) {
 	l.SlotsMoved = f.Own.Held() && !slices.Equal(positions, published.Slots)
 	before, _ := f.SlotPositions(f.Local.Slots, published.Optime)
 	if l.SlotsMoved && !slices.EqualFunc(positions, before, func(x, y election.SlotPosition) bool { return x.Name == y.Name }) {
-		f.Known.StatusAt = 0 // a slot has come or gone, and a successor must know that
+		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
 	}
 	if l.Said.Role == election.RoleStandby {
 		l.SlotsLackSince = f.lacksSlots(l.Said.Slots, now)
 	}
 }
 
-// HasSlot says that the server had a slot at the last look.
+// HasSlot reports whether the server had the slot at the last observation.
 func (f *Facts) HasSlot(name string) bool { return hasSlot(f.Local.Slots, name) }
 
 func hasSlot(slots []election.Slot, name string) bool {
 	return slices.ContainsFunc(slots, func(s election.Slot) bool { return s.Name == name })
 }
 
-// Permanent says that the configuration asks for a slot.
+// Permanent reports whether the slot is configured as a permanent slot.
 func (f *Facts) Permanent(name string) bool {
 	return slices.ContainsFunc(f.Policy.Slots.Permanent, func(w election.WantedSlot) bool { return w.Name == name })
 }
 
-// GuestSlots are the slots here that are no member's: a subscriber's, a backup tool's.
+// UnmanagedSlots returns the local slots that belong to no member, such as those of subscribers and backup tools.
 func (f *Facts) GuestSlots() (out []election.Slot) {
 	for _, s := range f.Local.Slots {
 		if m, _ := f.Known.SlotUser(s.Name); m == nil && !s.Temporary {
@@ -71,7 +72,8 @@ func (f *Facts) GuestSlots() (out []election.Slot) {
 	return out
 }
 
-// PublishSlots adds a leader's slots to its status: how far they are, and which the next leader should have, or miss.
+// PublishSlots adds the leader's slots to its status: their positions, and the names that the next leader should have
+// or report as missing.
 func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 	status.Slots, status.RetainSlots = f.SlotPositions(f.Local.Slots, status.Optime)
 	status.GuestSlots = f.MissingSlots(now)
@@ -83,8 +85,9 @@ func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 	slices.Sort(status.GuestSlots)
 }
 
-// SlotPositions says how far the leader itself is, and the users of its slots: members, readers of permanent slots, and of those that PostgreSQL
-// copies. Names are the members' slots among them (rows D-64 and D-65). Standbys keep the WAL that these users would need there.
+// SlotPositions returns the positions of the leader itself and of its member slots, permanent slots and failover slots.
+// names lists the member slots among them (rows D-64 and D-65). Standbys retain the WAL that these consumers would need
+// after a failover.
 func (f *Facts) SlotPositions(slots []election.Slot, own election.LSN) (positions []election.SlotPosition, names []string) {
 	if !f.Policy.UseSlots {
 		return nil, nil
@@ -109,16 +112,16 @@ func (f *Facts) SlotPositions(slots []election.Slot, own election.LSN) (position
 	return positions, names
 }
 
-// noteMissedSlots keeps what a successor would have to know of the leader's slots. A leader reads that until it has published its own: after
-// a restart of its agent, what it lacked before.
+// noteMissedSlots records the leader's slots for the case that this member succeeds it. A leader keeps reading them
+// until it has published its own status, so that the list of missing slots survives an agent restart.
 func (f *Facts) noteMissedSlots(now election.Instant) {
 	st, missed := &f.Known.Cluster.Status, &f.SlotMemory.Missed
 	if back := &f.Known.Back; missed.At != 0 && (st.ModRevision == 0 || back.At != 0 && st.ModRevision <= back.Revision) {
-		return // the store has lost what this member remembers
+		return // the store has lost the status that this member remembers
 	}
 	if !f.Own.Held() || missed.At == 0 || st.ModRevision < f.Own.Revision && st.ModRevision != f.SlotMemory.status {
 		names := slices.Clone(st.GuestSlots)
-		for _, w := range f.Policy.Slots.Permanent { // a Patroni that leads publishes no other
+		for _, w := range f.Policy.Slots.Permanent { // a Patroni leader publishes only permanent slots
 			if w.Logical() && st.HasSlot(w.Name) && !slices.Contains(names, w.Name) {
 				names = append(names, w.Name)
 			}
@@ -127,8 +130,8 @@ func (f *Facts) noteMissedSlots(now election.Instant) {
 	}
 }
 
-// MissingSlots are those that the leader before this one had, and this server lacks. A physical one that the configuration asks for is made
-// anew at once. A logical one is missing until somebody who knows its reader makes it.
+// MissingSlots returns the slots that the previous leader had and this server lacks. A permanent physical slot is
+// recreated immediately. A logical slot stays missing until an operator creates it.
 func (f *Facts) MissingSlots(now election.Instant) []string {
 	wanted, missed := f.Policy.Slots.Permanent, f.SlotMemory.Missed
 	return slices.DeleteFunc(slices.Clone(missed.Names), func(name string) bool {
@@ -137,7 +140,8 @@ func (f *Facts) MissingSlots(now election.Instant) []string {
 	})
 }
 
-// LogicalSlots are the permanent logical slots that a member of these tags should have in order to lead one day (row H-114).
+// LogicalSlots returns the permanent logical slots that a member with these tags needs in order to become the leader
+// (row H-114).
 func (f *Facts) LogicalSlots(t election.Tags) (want []election.WantedSlot) {
 	if t.NoFailover || f.belowArchive(t) || !f.Policy.UseSlots || !f.Policy.Slots.Logical {
 		return nil
@@ -150,9 +154,10 @@ func (f *Facts) LogicalSlots(t election.Tags) (want []election.WantedSlot) {
 	return want
 }
 
-// belowArchive says that a member, or one on the way from the primary to it, never streams: the primary does not hear what a logical slot there needs.
+// belowArchive reports whether a member, or one of its upstreams, never streams. The primary then receives no feedback
+// about the needs of a logical slot on that member.
 func (f *Facts) belowArchive(t election.Tags) bool {
-	for range len(f.Known.Cluster.Members) + 1 { // some may follow each other
+	for range len(f.Known.Cluster.Members) + 1 { // bounded, because replicatefrom may form a cycle
 		if t.NoStream {
 			return true
 		}
@@ -162,12 +167,13 @@ func (f *Facts) belowArchive(t election.Tags) bool {
 	return false
 }
 
-// SlotsToCopy are the logical slots that this member should have, and that the leader has.
+// SlotsToCopy returns the logical slots that this member needs and the leader has.
 func (f *Facts) SlotsToCopy() []election.WantedSlot {
 	return slices.DeleteFunc(f.LogicalSlots(f.Self.Tags), func(w election.WantedSlot) bool { return !f.Known.Cluster.Status.HasSlot(w.Name) })
 }
 
-// TrySlots is SlotsToCopy for a standby that is about to start. What this start does not bring is no reason for another.
+// TrySlots is SlotsToCopy for a standby that is about to start. A slot that this start fails to copy does not cause
+// another restart.
 func (f *Facts) TrySlots() []election.WantedSlot {
 	want := f.SlotsToCopy()
 	f.SlotMemory.tried = nil
@@ -177,7 +183,7 @@ func (f *Facts) TrySlots() []election.WantedSlot {
 	return want
 }
 
-// lacksSlots says since when this standby lacks a logical slot that its next start may bring; zero: it lacks none.
+// lacksSlots returns since when this standby has lacked a logical slot that a restart could copy, or zero.
 func (f *Facts) lacksSlots(slots []election.Slot, now election.Instant) election.Instant {
 	var missing []string
 	for _, w := range f.SlotsToCopy() {

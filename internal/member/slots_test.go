@@ -9,11 +9,11 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// It knows that before its first decision, which would make the slot anew (seed 72057594037928095).
-func TestALeaderKnowsWhichLogicalSlotItLacks(t *testing.T) {
+// The missing slot must be known before the first decision, which would otherwise recreate it (seed 72057594037928095).
+func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 	for name, status := range map[string]election.Status{
-		"by its own word before a restart": {ModRevision: 1, GuestSlots: []string{"cdc"}},
-		"after a Patroni":                  {ModRevision: 1, Slots: []election.SlotPosition{{Name: "b", LSN: 5}, {Name: "cdc", LSN: 5}}},
+		"from its own status before a restart": {ModRevision: 1, GuestSlots: []string{"cdc"}},
+		"after a Patroni":                      {ModRevision: 1, Slots: []election.SlotPosition{{Name: "b", LSN: 5}, {Name: "cdc", LSN: 5}}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asPrimary(t)
@@ -30,17 +30,17 @@ func TestALeaderKnowsWhichLogicalSlotItLacks(t *testing.T) {
 			if got := m.now().Local.SlotsMissed; len(got) != 1 {
 				t.Errorf("%s: without a status key: missed %q", name, got)
 			}
-			// Somebody who knows its reader makes it, and drops it later.
+			// An operator creates the slot and drops it later.
 			m.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.w.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
 			if got := m.now().Local.SlotsMissed; len(got) != 0 {
-				t.Errorf("%s: after it was there: missed %q", name, got)
+				t.Errorf("%s: after it existed: missed %q", name, got)
 			}
 		})
 	}
 }
 
-func TestASlotThatComesOrGoesDoesNotWaitForTheHeartbeat(t *testing.T) {
+func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 	var f Facts
 	f.Own.Revision, f.Policy.UseSlots = 1, true
 	f.Known.Cluster.Members = []election.Member{{Name: "b"}}
@@ -52,10 +52,10 @@ func TestASlotThatComesOrGoesDoesNotWaitForTheHeartbeat(t *testing.T) {
 		slots []election.Slot
 		waits bool
 	}{
-		{"it comes", at(1), false},
-		{"it is still there, and the write has failed", at(1), true},
-		{"it moves", at(2), true},
-		{"it goes", nil, false},
+		{"created", at(1), false},
+		{"unchanged after a failed write", at(1), true},
+		{"advanced", at(2), true},
+		{"dropped", nil, false},
 	} {
 		f.Known.StatusAt = 1
 		f.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: look.slots}}, 2)

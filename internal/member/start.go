@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// startPatience is how long a start is waited for. A server that is still recovering then goes on doing so; it is the rules that decide what
-	// that means.
+	// startTimeout is how long a start job waits. A server that is still in recovery then continues, and the rules
+	// decide what follows.
 	startPatience = 5 * time.Second
-	// followTime is what comparing histories with a server on another continent may take, some thirty answers of it.
+	// followTimeout allows for a history comparison of about thirty round trips to another continent.
 	followTime = 15 * time.Second
 )
 
-// WriteFiles writes the server's configuration for a role and a source, unless what was decided on is outdated by now.
+// WriteFiles writes the server's configuration for a role and an upstream. It fails if the decision in v is outdated.
 func (m *Member) WriteFiles(v *election.View, standby bool, up Upstream) (Changed, error) {
 	m.files.Lock()
 	defer m.files.Unlock()
@@ -51,37 +51,37 @@ func (m *Member) WriteFiles(v *election.View, standby bool, up Upstream) (Change
 	return changed, nil
 }
 
-// ChangeFiles runs something else that writes the server's files.
+// ChangeFiles calls write while holding the lock on the configuration files.
 func (m *Member) ChangeFiles(write func() error) error {
 	m.files.Lock()
 	defer m.files.Unlock()
 	return write()
 }
 
-// outdated says why files that were decided on a while ago may not be written any more.
+// outdated returns an error if the files for an earlier decision must no longer be written.
 func (m *Member) outdated(v *election.View, standby bool, up Upstream) error {
 	m.Lock()
 	defer m.Unlock()
 	follows := up.ConnURL != ""
 	switch own := m.Leader(); {
 	case standby && m.Job.Kind == election.JobPromote:
-		return errors.New("the server is being promoted") // and would lose the numbers that are reserved for that
+		return errors.New("the server is being promoted") // writing would discard the timeline reservation
 	case follows && m.Freeze.RestoreOff && m.Known.Cluster.Leader.ModRevision != v.Store.Cluster.Leader.ModRevision:
-		// Whom v names may be the one that the freeze was against.
-		return errors.New("the leader key changed since this was decided, and this member is or was frozen")
+		// v may name the leader that this member froze against.
+		return errors.New("the leader key has changed since the decision, and this member is or was frozen for a failover")
 	case follows && own.Held() && !v.Own.Held():
-		return errors.New("this member has won the leader key since this was decided")
+		return errors.New("this member has acquired the leader key since the decision")
 	}
 	return nil
 }
 
-// forgetUpstream notes that the running server does not know yet what the files say: written is not followed.
+// forgetUpstream records that the running server has not loaded the upstream in its files.
 func (m *Member) forgetUpstream() error {
 	m.With(func() { m.Upstream = Upstream{} })
 	return m.server.KeepUpstream(Upstream{})
 }
 
-// point has the running standby follow another source, or nobody.
+// point makes the running standby follow up, which may be empty.
 func (m *Member) point(ctx context.Context, v *election.View, up Upstream) error {
 	if _, err := m.WriteFiles(v, true, up); err != nil {
 		return err
@@ -92,7 +92,7 @@ func (m *Member) point(ctx context.Context, v *election.View, up Upstream) error
 	return nil
 }
 
-// reload has the server read its files.
+// reload makes the server reload its configuration.
 func (m *Member) reload(ctx context.Context) error {
 	err := m.Fencer.Reload(ctx)
 	if err == nil {
@@ -101,7 +101,7 @@ func (m *Member) reload(ctx context.Context) error {
 	return err
 }
 
-// applyConfig writes the files for the present role and has the server read them.
+// applyConfig writes the files for the current role and reloads them.
 func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 	standby := v.Local.Role != election.RolePrimary
 	var up Upstream
@@ -115,7 +115,7 @@ func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 	unread := false
 	m.With(func() {
 		if v.Local.Server == election.ServerStarting && slices.Contains(changed.Settings, "restore_command") {
-			m.RestartOwed = true // the server may wait for the end of the old one, which hangs
+			m.RestartOwed = true // the startup process may be blocked in the old command
 		}
 		unread = m.Unread || changed.Files
 	})
@@ -130,10 +130,10 @@ func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 	return nil
 }
 
-// follow points the running standby at another source. Their histories are compared first: by its timeline's number alone it could stream from
-// one whose history is not its own (docs/safety.md, hole 10). What has diverged is left to the rules.
+// follow switches the running standby to another upstream. It compares their histories first, because equal timeline
+// numbers do not imply equal history (hazard 10 in docs/concepts/safety.md). The rules handle a divergence.
 func (m *Member) follow(ctx context.Context, v *election.View, act election.Follow) error {
-	ctx, done := m.WhileLed(ctx, v, followTime) // another leader is not kept waiting
+	ctx, done := m.WhileLed(ctx, v, followTime) // stop early if the leader changes
 	defer done()
 	if act.Upstream == "" || election.LetsGoFirst(*v, act.Upstream) {
 		if err := m.point(ctx, v, Upstream{}); err != nil {
@@ -146,10 +146,10 @@ func (m *Member) follow(ctx context.Context, v *election.View, act election.Foll
 	if v.Local.Server == election.ServerRunning {
 		found, err := m.server.MayFollow(ctx, v, act)
 		if err != nil {
-			if found.Verdict != election.DivergenceUnknown { // what has become of others says nothing of this member
+			if found.Verdict != election.DivergenceUnknown { // a problem of the upstream is no verdict on the local data
 				m.takeComparison(v, found)
 			}
-			return fmt.Errorf("follow %s: %w", act.Upstream, err)
+			return fmt.Errorf("could not follow %s: %w", act.Upstream, err)
 		}
 	}
 	if err := m.voidVote(ctx, false); err != nil {
@@ -167,7 +167,7 @@ func (m *Member) startStandby(ctx context.Context, v *election.View, up Upstream
 	m.doing(election.StateStarting)
 	if up.ConnURL != "" {
 		if err := m.voidVote(ctx, false); err != nil {
-			return fmt.Errorf("start standby: %w", err)
+			return fmt.Errorf("could not start PostgreSQL as a standby: %w", err)
 		}
 	}
 	write := func() error {
@@ -175,22 +175,22 @@ func (m *Member) startStandby(ctx context.Context, v *election.View, up Upstream
 		return err
 	}
 	if err := write(); err != nil {
-		return fmt.Errorf("start standby: %w", err)
+		return fmt.Errorf("could not start PostgreSQL as a standby: %w", err)
 	}
 	if m.Fencer.IsDown() {
 		if err := m.server.BeforeStandby(ctx, v, up); err != nil {
-			return fmt.Errorf("start standby: %w", err)
+			return fmt.Errorf("could not start PostgreSQL as a standby: %w", err)
 		}
 	}
 	m.server.RenewFencer(ctx)
 	err := m.server.StartAnyhow(ctx, func() error { return m.launch(ctx, fencer.StartSpec{}) }, write)
 	if errors.Is(err, fencer.ErrRunning) || errors.Is(err, fencer.ErrBusy) {
-		return errors.Join(err, m.forgetUpstream()) // what runs was started before and has not read the files
+		return errors.Join(err, m.forgetUpstream()) // a server was already running and has not read the files
 	}
 	return err
 }
 
-// startPrimary starts the server as the primary it was, armed.
+// startPrimary arms the fencer and starts a former primary as a primary again.
 func (m *Member) startPrimary(ctx context.Context, v *election.View) error {
 	m.doing(election.StateStarting)
 	write := func() error {
@@ -198,34 +198,34 @@ func (m *Member) startPrimary(ctx context.Context, v *election.View) error {
 		return err
 	}
 	if err := write(); err != nil {
-		return fmt.Errorf("start primary: %w", err)
+		return fmt.Errorf("could not start PostgreSQL as the primary: %w", err)
 	}
 	arm, err := m.ensureArmed(ctx)
 	if err != nil {
-		return fmt.Errorf("start primary: %w", err)
+		return fmt.Errorf("could not start PostgreSQL as the primary: %w", err)
 	}
 	return m.server.StartAnyhow(ctx, func() error { return m.launch(ctx, fencer.StartSpec{Primary: true, Arm: arm}) }, write)
 }
 
-// launch starts the postmaster and waits until it accepts connections, exits, or has been given the usual time.
+// launch starts the postmaster and waits until it accepts connections or exits, for at most startTimeout.
 func (m *Member) launch(ctx context.Context, spec fencer.StartSpec) error {
 	spec, err := m.server.StartSpec(spec, false)
 	if err != nil {
 		return err
 	}
 	if err := m.Fencer.Start(ctx, spec); err != nil {
-		return fmt.Errorf("start: %w", err)
+		return fmt.Errorf("could not start PostgreSQL: %w", err)
 	}
-	m.With(func() { m.Unread, m.RestartOwed = false, false }) // it has read the files as they are
+	m.With(func() { m.Unread, m.RestartOwed = false, false }) // the server has read the current files
 	accepts, err := m.awaitAccepting(ctx, m.w.Now()+startPatience)
 	if err == nil && !accepts {
-		m.log.Info("server is still starting")
+		m.log.Info("PostgreSQL is still starting")
 		m.With(func() { m.lateStart = true })
 	}
 	return err
 }
 
-// awaitAccepting waits until a server that was started accepts connections, at most until a moment; zero: for as long as it takes.
+// awaitAccepting waits until a started server accepts connections or until the given time. Zero means no limit.
 func (m *Member) awaitAccepting(ctx context.Context, until election.Instant) (bool, error) {
 	for {
 		switch {
@@ -242,8 +242,8 @@ func (m *Member) awaitAccepting(ctx context.Context, until election.Instant) (bo
 	}
 }
 
-// noteLateStart ends a start that took longer than its job, by the last look at the server. One that fails then counts as every other: a leader
-// whose server never comes up gives its key to a member that can.
+// noteLateStart records the outcome of a start that outlasted its job. A late failure counts like any other, so that a
+// leader whose server never starts releases the leader key.
 func (m *Member) noteLateStart(now election.ServerState) {
 	late := false
 	m.With(func() {
@@ -261,13 +261,13 @@ func (m *Member) noteLateStart(now election.ServerState) {
 		err := m.server.StartFailure()
 		res.Err = err.Error()
 		res.Class, _ = m.server.Classify(err)
-		m.log.Warn("the server exited before it accepted connections", zap.Error(err))
+		m.log.Warn("PostgreSQL exited during startup, before accepting connections", zap.Error(err))
 	}
 	m.With(func() { m.Results = m.Results.With(res) })
 	m.News()
 }
 
-// promote arms the fencer, promotes, and returns when the server is a primary.
+// promote arms the fencer, promotes the server, and returns when it is a primary.
 func (m *Member) promote(ctx context.Context, v *election.View, act election.Promote) error {
 	begun := m.w.Now()
 	arm, err := m.ensureArmed(ctx)
@@ -285,24 +285,25 @@ func (m *Member) promote(ctx context.Context, v *election.View, act election.Pro
 		err = m.server.AwaitPromotion(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("promote: %w", err)
+		return fmt.Errorf("could not promote PostgreSQL: %w", err)
 	}
-	m.log.Info("server promoted", zap.Duration("prepared", ready-begun), zap.Duration("recovery_ended", m.w.Now()-ready))
+	m.log.Info("promoted to primary", zap.Duration("prepared", ready-begun), zap.Duration("recovery_ended", m.w.Now()-ready))
 	m.LookAgain(ctx)
 	m.people.Publish()
-	// The files of the new role; nobody waits for them.
+	// Clients do not wait for the primary's configuration to be written.
 	changed, err := m.WriteFiles(v, false, Upstream{})
 	if err == nil && changed.Files {
 		err = m.reload(ctx)
 	}
 	if err != nil {
-		m.log.Warn("configuration of the new role not applied", zap.Error(err))
+		m.log.Warn("could not apply the primary's configuration after the promotion", zap.Error(err))
 	}
 	return nil
 }
 
-// readyToLead is what a standby still needs right before it is promoted: the standbys that its commits wait for, never an empty set by accident
-// (docs/safety.md, holes 3 and 13), and the timeline number that was reserved for this leader epoch (hole 10).
+// readyToLead prepares a standby right before its promotion. It sets the synchronous standbys, so that the set is never
+// empty by accident (hazards 3 and 13 in docs/concepts/safety.md), and reserves the timeline of this leader epoch
+// (hazard 10).
 func (m *Member) readyToLead(ctx context.Context, v *election.View, setting election.SyncSetting) error {
 	now, err := m.seenEpoch(ctx)
 	if err != nil {
@@ -310,10 +311,10 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 	}
 	if Managed(now.Policy.Sync.Mode, now.Store.Cluster.Sync) {
 		if published := election.SyncForPromotion(*now); !published.Equal(setting) {
-			m.log.Info("synchronous standbys of the promotion changed with the news", zap.Stringer("to", published), zap.Stringer("from", setting))
+			m.log.Info("synchronous standbys for the promotion have changed since the decision", zap.Stringer("to", published), zap.Stringer("from", setting))
 			setting = published
 		}
-		// What was begun before this leader epoch must not write its setting over this one.
+		// A change that began before this leader epoch must not overwrite this setting.
 		if err := m.await(ctx, &m.steps.setSync); err != nil {
 			return err
 		}
@@ -321,31 +322,31 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 		var level election.Level
 		m.With(func() { level = m.Sync.Level })
 		if err := m.loadSync(ctx, setting, level.MayBeAhead(*now, setting.Names)); err != nil {
-			return fmt.Errorf("synchronous standbys: %w", err)
+			return fmt.Errorf("could not set the synchronous standbys: %w", err)
 		}
 	}
 	epoch := now.Store.Cluster.LeaderEpoch
 	switch {
 	case epoch.Holder != v.Self.Name:
-		m.log.Warn("no timeline number is reserved for this promotion", zap.String("epoch_of", epoch.Holder))
+		m.log.Warn("promoting without a reserved timeline number: the leader epoch in etcd belongs to another member", zap.String("epoch_of", epoch.Holder))
 		return nil
 	case epoch.NextTimeline <= v.Local.Timeline:
-		return fmt.Errorf("timeline %d, reserved for this leader epoch, is used", epoch.NextTimeline)
+		return fmt.Errorf("timeline %d, which is reserved for this leader epoch, is already in use", epoch.NextTimeline)
 	}
-	m.files.Lock() // behind whatever still writes the files of the standby, which forgets reservations
+	m.files.Lock() // wait for writers of the standby's files, which clear the reservation
 	defer m.files.Unlock()
 	return m.server.ReserveTimeline(ctx, v.Local.Timeline, epoch.NextTimeline)
 }
 
-// newsPatience is how long the watch may take to show what was just written before the store itself is read.
+// watchLagTimeout is how long the watch may take to show a write before the store is read directly.
 const newsPatience = 200 * time.Millisecond
 
-// seenEpoch is a View that has the own leader epoch: what its commits wait for is published with it. The watch may lag behind, by seconds where the
-// network is slow; then the store is read.
+// seenEpoch returns a View that includes this member's leader epoch and the synchronous set published with it. On a
+// slow network the watch can lag by seconds; the store is then read directly.
 func (m *Member) seenEpoch(ctx context.Context) (*election.View, error) {
 	for until := m.w.Now() + newsPatience; ; {
 		v := m.now()
-		// Not the revision of the cluster: a read of the leader key may have shown nothing but that.
+		// Do not use the cluster's revision: a read of only the leader key may have advanced it.
 		if v.Store.Revision >= v.Own.Revision {
 			return v, nil
 		}
@@ -356,14 +357,14 @@ func (m *Member) seenEpoch(ctx context.Context) (*election.View, error) {
 		defer cancel()
 		c, err := m.store.Load(ctx)
 		if err != nil {
-			return v, fmt.Errorf("the store's news lag behind the takeover: %w", err)
+			return v, fmt.Errorf("could not read the new leader epoch from etcd: %w", err)
 		}
 		v.Store.Cluster, v.Store.Revision = c, c.Revision
 		return v, nil
 	}
 }
 
-// restart stops the server and starts it again in the role it has.
+// restart stops the server and starts it again in the same role.
 func (m *Member) restart(ctx context.Context, v *election.View, act election.RestartServer) (err error) {
 	defer func() {
 		outcome := ""
@@ -378,12 +379,13 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 	primary := v.Local.Role == election.RolePrimary
 	if primary && v.Local.Server == election.ServerRunning {
 		if goesOn := m.checkpointFirst(ctx, FastPatience); goesOn && act.Command != 0 {
-			return errors.New("restart: the checkpoint before it takes more than a minute, and nobody could write until it has ended: ask again in some minutes")
+			return errors.New("could not restart PostgreSQL: the preceding checkpoint takes more than a minute, and " +
+				"writes would be blocked until it ends; retry in a few minutes")
 		}
 	}
 	m.doing(election.StateRestarting)
 	if err := m.takeDown(ctx, v, true); err != nil {
-		return fmt.Errorf("restart: %w", err)
+		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}
 	if primary {
 		m.server.RenewFencer(ctx)

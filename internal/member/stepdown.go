@@ -11,28 +11,28 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// remotePatience is how long a remote cluster is asked again that gives no answer. Nobody can write meanwhile.
+// remoteTimeout is how long an unresponsive remote cluster is retried. No server accepts writes during that time.
 const remotePatience = 5 * time.Second
 
-// stepDown stops the primary of a cluster that is to follow another one. It fails if that one cannot be followed, or is a standby that lacks anything
-// which was written here: what the files say is still a primary's then, and the rules have it lead on. Where the other cluster has no address, the archive
-// stands for it.
+// stepDown stops the primary of a cluster that is being converted to a standby cluster. It fails if the remote cluster
+// cannot be followed, or is a standby that lacks local WAL. The files then still describe a primary, and the rules
+// start it again. If the remote cluster has no address, the archive takes its place.
 func (m *Member) stepDown(ctx context.Context, v *election.View, act election.StepDown) error {
-	if !m.Fencer.IsDown() { // else the agent before this one has stopped it
+	if !m.Fencer.IsDown() { // otherwise the previous agent process has stopped it
 		if err := m.couldStepDown(ctx, v, act.To); err != nil {
 			return err
 		}
 		if goesOn := m.checkpointFirst(ctx, FastPatience); goesOn {
-			return fmt.Errorf("the checkpoint before the shutdown takes longer than %s: it goes on, ask again in some minutes", FastPatience)
+			return fmt.Errorf("the checkpoint before the shutdown takes longer than %s; it continues, so retry in a few minutes", FastPatience)
 		}
 		start := m.w.Now()
 		if err := m.shutdown(ctx, true); err != nil {
 			return err
 		}
-		m.log.Info("server stopped, to follow the remote cluster", zap.Duration("shutdown", m.w.Now()-start))
+		m.log.Info("stopped PostgreSQL in order to follow the remote cluster", zap.Duration("shutdown", m.w.Now()-start))
 	}
 	if c, err := m.server.Control(); err != nil || !c.ShutDown {
-		return errors.Join(errors.New("the server went down without a clean shutdown"), err)
+		return errors.Join(errors.New("PostgreSQL exited without a clean shutdown"), err)
 	}
 	if act.To.ConnURL == "" {
 		return m.leaveToArchive(ctx)
@@ -43,7 +43,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 		found, err := m.compareRemote(wctx, v, act.To)
 		switch {
 		case err == nil && found.Lacks > 0:
-			return fmt.Errorf("it lacks the last %d bytes of WAL", found.Lacks)
+			return fmt.Errorf("the remote cluster lacks the last %d bytes of WAL", found.Lacks)
 		case err == nil:
 			return nil
 		case found.Verdict != election.DivergenceUnknown || !m.w.Sleep(wctx, PollEvery*20):
@@ -52,7 +52,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 	}
 }
 
-// couldStepDown finds out what can be known while the primary runs.
+// couldStepDown runs the checks that are possible while the primary is running.
 func (m *Member) couldStepDown(ctx context.Context, v *election.View, to election.Source) error {
 	if to.ConnURL == "" {
 		ctx, cancel := m.w.Within(ctx, compareTime)
@@ -61,17 +61,18 @@ func (m *Member) couldStepDown(ctx context.Context, v *election.View, to electio
 	}
 	found, err := m.compareRemote(ctx, v, to)
 	if err == nil && found.Lacks > v.Policy.MaximumLag {
-		err = fmt.Errorf("it is %d bytes behind, more than maximum_lag_on_failover (%d)", found.Lacks, v.Policy.MaximumLag)
+		err = fmt.Errorf("the remote cluster is %d bytes behind, more than maximum_lag_on_failover (%d)", found.Lacks, v.Policy.MaximumLag)
 	}
 	return err
 }
 
-// leaveToArchive brings all WAL of a primary that has shut down to the archive.
+// leaveToArchive archives all WAL of a primary that has shut down.
 //
-// PostgreSQL begins a new segment for the shutdown checkpoint, and archives those before, which have every commit. The other cluster needs the
-// new one too, or it is promoted at a point before the end of the WAL here, and cannot be followed. But a primary that went on would fill that
-// segment, and find its name taken in the archive. So ArchiveAll makes the server a standby first, which writes again on a new timeline only. Up to
-// then the primary may lead on.
+// PostgreSQL starts a new segment for the shutdown checkpoint and archives the earlier ones, which contain all commits.
+// The other cluster also needs the new segment, or it would be promoted before the end of the local WAL and could not
+// be followed. However, a primary that resumed would fill that segment and find its name already taken in the archive.
+// ArchiveAll therefore first makes the server a standby, which can write again only on a new timeline. Before that step
+// the server may still resume as the primary.
 func (m *Member) leaveToArchive(ctx context.Context) error {
 	archive := func(last bool) error {
 		ctx, cancel := m.w.Within(ctx, FastPatience)
@@ -84,8 +85,9 @@ func (m *Member) leaveToArchive(ctx context.Context) error {
 	return archive(true)
 }
 
-// compareRemote says how the local history stands to that of the remote cluster; an error: it cannot be followed, or was not asked. If that one has gone
-// its own way as a primary, this one follows by pg_rewind once it is a standby (rule remote.diverged).
+// compareRemote compares the local history with that of the remote cluster. It returns an error if that cluster cannot
+// be followed or did not respond. If it has diverged as a primary, this server follows it with pg_rewind after becoming
+// a standby (rule remote.diverged).
 func (m *Member) compareRemote(ctx context.Context, v *election.View, remote election.Source) (Comparison, error) {
 	ctx, cancel := m.w.Within(ctx, compareTime)
 	defer cancel()

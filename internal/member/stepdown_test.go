@@ -9,24 +9,24 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A primary is stopped for a remote cluster only where that can be followed, and gives nothing up that was written here.
-func TestAPrimaryStepsDownOnlyWhereNothingIsLost(t *testing.T) {
+// A primary is stopped only if the remote cluster can be followed and no local WAL would be lost.
+func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 	same := func(lacks uint64) Comparison { return Comparison{Verdict: election.DivergenceNone, Lacks: lacks} }
 	for name, c := range map[string]struct {
 		before, after Comparison
-		away          time.Duration // for how long the remote cluster does not answer after the shutdown
+		away          time.Duration // how long the remote cluster is unreachable after the shutdown
 		deaf          []string
-		did           string // empty: the server runs on
+		did           string // empty if the server keeps running
 		refused       bool
 	}{
 		"it has everything":           {before: same(50), after: same(0), did: "checkpoint clean"},
-		"it is away for a moment":     {after: same(0), away: 2 * time.Second, did: "checkpoint clean"},
-		"it stays away":               {after: same(0), away: time.Hour, did: "checkpoint clean", refused: true},
+		"it is briefly unreachable":   {after: same(0), away: 2 * time.Second, did: "checkpoint clean"},
+		"it stays unreachable":        {after: same(0), away: time.Hour, did: "checkpoint clean", refused: true},
 		"it lacks the end":            {before: same(50), after: same(10), did: "checkpoint clean", refused: true},
 		"it is far behind":            {before: same(2 << 20), refused: true},
 		"it has another history":      {before: Comparison{Verdict: election.DivergenceClone, Why: "x"}, refused: true},
 		"the checkpoint does not end": {deaf: []string{"checkpoint"}, did: "checkpoint", refused: true},
-		"pg_rewind is not to be used": {before: Comparison{Verdict: election.DivergenceRewind, Why: "x"}, refused: true},
+		"pg_rewind is disabled":       {before: Comparison{Verdict: election.DivergenceRewind, Why: "x"}, refused: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
@@ -64,8 +64,8 @@ func (p archiving) ArchiveAll(_ context.Context, last bool) error {
 	return p.do(map[bool]string{false: "commits", true: "last"}[last])
 }
 
-// The server is a standby only when the archive has every commit.
-func TestAPrimaryLeavesItsWALToTheArchiveInThisOrder(t *testing.T) {
+// The server becomes a standby only after the archive has every commit.
+func TestStepDown_ArchiveOrder(t *testing.T) {
 	for fails, want := range map[string]string{
 		"nothing": "checkpoint clean commits last",
 		"works":   "",

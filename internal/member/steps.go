@@ -12,19 +12,19 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Pauses between tries of a step that fails: the first, and the longest.
+// The initial and maximum backoff after a failed step.
 const (
 	retryFirst = 50 * time.Millisecond
 	retryMost  = 2 * time.Second
-	// complainEvery is how often the same failure of the same step is logged.
+	// repeatLogInterval is how often the same failure of a step is logged.
 	complainEvery = 10 * time.Second
-	// pendingMost is how long a write that was done is waited for in the watch before it is made again.
+	// pendingTimeout is how long a completed write may be missing from the watch before it is repeated.
 	pendingMost = 2 * time.Second
-	// PollEvery is how often something is looked for that nobody reports.
+	// PollInterval is the interval for polling conditions that have no event.
 	PollEvery = 5 * time.Millisecond
 )
 
-// Counters count what dashboards show.
+// Counters holds the counters that are exported as metrics.
 type Counters struct {
 	Writes, RenewalsOK, RenewalsFailed     atomic.Uint64
 	Votes, Freezes, FruitlessFreezes       atomic.Uint64
@@ -32,21 +32,22 @@ type Counters struct {
 	FailsafeRoundsOK, FailsafeRoundsFailed atomic.Uint64
 }
 
-// Step is something short that a member does beside its decisions, one at a time. Its zero value has not been done yet.
+// Step is the state of a short action that runs concurrently with the decision loop, at most once at a time. The zero
+// value has never run.
 type Step struct {
-	// Name is for people.
+	// Name appears in the log and in `pghactl why`.
 	Name string
 
 	busy     bool
-	begun    election.Instant // last; zero: never
+	begun    election.Instant // start of the last run, or zero
 	failures int
-	// after: it failed, and is not tried again before.
+	// after is the earliest time for a retry after a failure.
 	after election.Instant
-	// said is the failure that was logged last, saidAt when that was.
+	// logged is the last logged failure, and loggedAt its time.
 	said   string
 	saidAt election.Instant
-	// pending is a write that was done and is not in the snapshot yet, so that a decision made from the older snapshot does not repeat
-	// it: an offer made twice is another offer.
+	// pending is a completed write that the snapshot does not show yet. A decision based on the older snapshot must not
+	// repeat it: a repeated offer, for example, would replace the first.
 	pending struct {
 		what     string
 		revision int64
@@ -54,16 +55,16 @@ type Step struct {
 	}
 }
 
-// steps are those that carry out decisions.
+// steps holds the steps that execute plans.
 type steps struct {
 	forget, probe, askLease Step
-	// win takes, adopts or claims the leader key, and exchanges the lease that it hangs on: from the choice of the lease until the fencer is
-	// armed nothing else may do one of these, or the fencer would get the deadline of another lease.
+	// win acquires, adopts or claims the leader key, or replaces its lease. These exclude each other from the choice of
+	// the lease until the fencer is armed, or the fencer could get the deadline of the wrong lease.
 	win     Step
 	release Step
-	// strayKey deletes a leader key that nobody holds.
+	// strayKey deletes a leader key without a lease.
 	strayKey Step
-	// freeze, vote: freezing and thawing, casting and withdrawing never run at the same time.
+	// Freezing and thawing exclude each other, as do casting and withdrawing a vote.
 	freeze, vote                                   Step
 	endFreeze                                      Step
 	setSync, writeSync                             Step
@@ -77,27 +78,28 @@ type steps struct {
 
 func newSteps() steps {
 	return steps{
-		forget: Step{Name: "forget leader"}, probe: Step{Name: "probe peers"}, askLease: Step{Name: "ask lease"},
-		win: Step{Name: "win the leader key"}, release: Step{Name: "release leader"}, strayKey: Step{Name: "delete a leader key without a lease"}, freeze: Step{Name: "freeze"}, vote: Step{Name: "vote"}, endFreeze: Step{Name: "restore from the archive again"},
+		forget: Step{Name: "drop the leader lease"}, probe: Step{Name: "probe other members"}, askLease: Step{Name: "check the former leader's lease"},
+		win: Step{Name: "acquire the leader key"}, release: Step{Name: "release the leader key"}, strayKey: Step{Name: "delete a leader key without a lease"}, freeze: Step{Name: "freeze"}, vote: Step{Name: "vote"}, endFreeze: Step{Name: "re-enable restore_command"},
 		setSync: Step{Name: "set synchronous standbys"}, writeSync: Step{Name: "write the sync key"},
-		askPromises: Step{Name: "ask for promises"}, writeFailsafe: Step{Name: "write failsafe"}, follow: Step{Name: "follow"},
-		apply: Step{Name: "apply configuration"}, slots: Step{Name: "set slots"}, logicalSlots: Step{Name: "make logical slots"}, checkpoint: Step{Name: "checkpoint"},
-		reload: Step{Name: "reload again"}, policy: Step{Name: "fencer policy"},
-		status: Step{Name: "write status"}, history: Step{Name: "write history"}, config: Step{Name: "restore configuration"},
-		initialize: Step{Name: "write initialize"}, offer: Step{Name: "offer lease"}, withdrawOffer: Step{Name: "withdraw offer"},
-		nameCandidate: Step{Name: "name candidate"}, failover: Step{Name: "clear failover"}, publish: Step{Name: "publish member"},
+		askPromises: Step{Name: "request failsafe promises"}, writeFailsafe: Step{Name: "write the failsafe key"}, follow: Step{Name: "follow"},
+		apply: Step{Name: "apply configuration"}, slots: Step{Name: "update replication slots"}, logicalSlots: Step{Name: "create logical slots"}, checkpoint: Step{Name: "checkpoint"},
+		reload: Step{Name: "retry the configuration reload"}, policy: Step{Name: "set the fencer policy"},
+		status: Step{Name: "write the status key"}, history: Step{Name: "write the history key"}, config: Step{Name: "restore the configuration in etcd"},
+		initialize: Step{Name: "write the initialize key"}, offer: Step{Name: "offer to become the leader"}, withdrawOffer: Step{Name: "withdraw the offer to become the leader"},
+		nameCandidate: Step{Name: "choose a switchover candidate"}, failover: Step{Name: "clear the failover request"}, publish: Step{Name: "write the member key"},
 		searchLog: Step{Name: "find the end of the WAL"},
 	}
 }
 
-// Once does a step beside the loop, unless it is under way, or failed a moment ago. Its end is news.
+// Once starts a step in the background, unless it is running or backing off after a failure. Its end wakes the decision
+// loop.
 func (m *Member) Once(s *Step, most time.Duration, do func(context.Context) error) {
 	if m.begin(s) {
 		m.run(s, most, do)
 	}
 }
 
-// onceHolding is Once for a step that is not done while another one is, nor that one meanwhile.
+// onceHolding is like Once, but also holds another step, so that the two exclude each other.
 func (m *Member) onceHolding(held, s *Step, most time.Duration, do func(context.Context) error) {
 	if !m.hold(held) {
 		return
@@ -112,7 +114,7 @@ func (m *Member) onceHolding(held, s *Step, most time.Duration, do func(context.
 	})
 }
 
-// begin says that a step may be done now, and holds it.
+// begin marks a step as running. It returns false if the step is running or backing off.
 func (m *Member) begin(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
@@ -121,13 +123,13 @@ func (m *Member) begin(s *Step) bool {
 		return false
 	}
 	if now-s.after > complainEvery {
-		s.failures = 0 // what failed long ago says nothing of this time
+		s.failures = 0 // an old failure does not increase the backoff
 	}
 	s.busy, s.begun = true, now
 	return true
 }
 
-// run does a step that was begun.
+// run runs a step after begin.
 func (m *Member) run(s *Step, most time.Duration, do func(context.Context) error) {
 	m.w.Go(func(ctx context.Context) {
 		err := m.bounded(ctx, most, do)
@@ -144,7 +146,7 @@ func (m *Member) bounded(ctx context.Context, most time.Duration, do func(contex
 	return do(ctx)
 }
 
-// ended takes up how a step came out. It returns how long to wait before it may be tried again.
+// ended records the outcome of a step and returns the backoff before the next attempt.
 func (m *Member) ended(s *Step, err error) (pause time.Duration) {
 	fresh := false
 	m.With(func() {
@@ -164,7 +166,7 @@ func (m *Member) ended(s *Step, err error) (pause time.Duration) {
 	if err != nil && !errors.Is(err, context.Canceled) {
 		m.people.Result(s.Name + ": " + err.Error())
 		if fresh && errors.Is(err, errChanged) {
-			m.log.Info("action came to nothing", zap.String("action", s.Name), zap.Error(err))
+			m.log.Info("action had no effect", zap.String("action", s.Name), zap.Error(err))
 		} else if fresh {
 			m.log.Warn("action failed", zap.String("action", s.Name), zap.Error(err))
 		}
@@ -172,7 +174,7 @@ func (m *Member) ended(s *Step, err error) (pause time.Duration) {
 	return pause
 }
 
-// hold takes a step as one takes a lock; false: it is under way.
+// hold takes a step like a lock. It returns false if the step is running.
 func (m *Member) hold(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
@@ -185,31 +187,31 @@ func (m *Member) hold(s *Step) bool {
 
 func (m *Member) letGo(s *Step) { m.With(func() { s.busy = false }) }
 
-// await is hold for as long as it takes.
+// await is like hold, but waits until the step is free or ctx ends.
 func (m *Member) await(ctx context.Context, s *Step) error {
 	for !m.hold(s) {
 		if !m.w.Sleep(ctx, PollEvery) {
-			return errors.New(s.Name + ": still under way")
+			return errors.New(s.Name + ": still in progress")
 		}
 	}
 	return nil
 }
 
-// UnderWay says that a step is being done.
+// Running reports whether a step is running.
 func (m *Member) UnderWay(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
 	return s.busy
 }
 
-// MayBegin says that a step may be done now: it is not under way, and did not fail a moment ago.
+// MayBegin reports whether a step is neither running nor backing off.
 func (m *Member) MayBegin(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
 	return !s.busy && m.w.Now() >= s.after
 }
 
-// Last says when a step was begun last, zero: never, and why it failed then, if it did.
+// Last returns when a step last started, or zero, and its error text if that run failed.
 func (m *Member) Last(s *Step) (begun election.Instant, failure string) {
 	m.Lock()
 	defer m.Unlock()
@@ -219,7 +221,7 @@ func (m *Member) Last(s *Step) (begun election.Instant, failure string) {
 	return s.begun, failure
 }
 
-// written says that a write was done and that the snapshot of a revision does not show it yet.
+// written reports whether a completed write is not yet visible in the snapshot at revision seen.
 func (m *Member) written(s *Step, what string, seen int64) bool {
 	m.Lock()
 	defer m.Unlock()
@@ -227,7 +229,7 @@ func (m *Member) written(s *Step, what string, seen int64) bool {
 	return p.what == what && p.revision > seen && m.w.Now()-p.at <= pendingMost
 }
 
-// write carries out a transaction that a step consists of.
+// write applies the transaction of a step.
 func (m *Member) write(ctx context.Context, s *Step, what string, txn dcs.Txn) error {
 	res, err := m.store.Apply(ctx, txn)
 	if err != nil {
@@ -245,13 +247,13 @@ func (m *Member) wrote(s *Step, what string, revision int64) {
 	m.With(func() { s.pending.what, s.pending.revision, s.pending.at = what, revision, m.w.Now() })
 }
 
-var errChanged = errors.New("somebody else changed it at the same time")
+var errChanged = errors.New("another member changed the key concurrently")
 
-// smallestStep: shorter waits are for something that is under way, and are kept as they are.
+// minAlignedWait is the shortest interval that AlignWait aligns. Shorter waits belong to work in progress.
 const smallestStep = time.Second
 
-// InStep is how long to wait, at most d, so that what waits for the same heartbeat is woken by the same multiple of it. Where nothing happens, waking up costs an
-// agent more than what it does when awake.
+// AlignWait returns a wait of at most d that ends on a multiple of heartbeat, so that all periodic work wakes at the
+// same time. In an idle agent the wake-ups cost more CPU than the work.
 func InStep(now election.Instant, d, heartbeat time.Duration) time.Duration {
 	if heartbeat < smallestStep || d < heartbeat {
 		return d
@@ -263,6 +265,6 @@ func InStep(now election.Instant, d, heartbeat time.Duration) time.Duration {
 	return end - now
 }
 
-// StepSlack is by how much two heartbeats may lie closer together than the time between them: what is to be done at each is not left to the next one because the
-// last took a moment.
+// TickSlack returns how much shorter than heartbeat the gap between two ticks may appear. Periodic work uses it so that
+// a slow previous run does not make it skip a tick.
 func StepSlack(heartbeat time.Duration) time.Duration { return heartbeat / 16 }

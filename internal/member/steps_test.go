@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestWhatWaitsForTheSameHeartbeatWakesTogether(t *testing.T) {
+func TestAlignWait(t *testing.T) {
 	const s = time.Second
 	for _, tc := range []struct {
 		now, wait, heartbeat, want time.Duration

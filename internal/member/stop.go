@@ -14,26 +14,26 @@ import (
 )
 
 const (
-	// FastPatience is how long a clean shutdown may take, unless the user says otherwise, and a checkpoint before it.
+	// FastTimeout is the default limit for a clean shutdown and for the checkpoint before it.
 	FastPatience = election.Minute
-	// hungPatience is what a server that does not answer gets to stop cleanly.
+	// hungTimeout is how long an unresponsive server gets to shut down cleanly.
 	hungPatience = 3 * time.Second
-	// receiverPatience is how long a shutdown waits for a walreceiver that is not connected.
+	// receiverTimeout is how long a shutdown waits for a WAL receiver that is not connected.
 	receiverPatience  = 2 * time.Second
 	immediateWait     = 500 * time.Millisecond
 	immediatePatience = 5 * time.Second
 	killPatience      = 20 * time.Second
 )
 
-// demote silences the server: the immediate way first, then by force, well before the fencer would. The leader lease is forgotten when nothing is
-// left that could write.
+// demote fences the server well before the fencer's deadline: first by an immediate shutdown, then by killing it. The
+// leader lease is dropped when no process is left that could write.
 func (m *Member) demote(ctx context.Context, v *election.View) error {
 	m.doing(election.StateStopping)
-	// A demotion must not be called off with the agent's context half way: it has its own bound.
+	// A demotion must not be cancelled halfway with the agent's context. It has its own timeout.
 	ctx, cancel := m.w.Within(context.WithoutCancel(ctx), killPatience)
 	defer cancel()
 	if err := m.Fencer.Stop(ctx, fencer.Immediate); err != nil && !errors.Is(err, fencer.ErrNotRunning) {
-		m.log.Warn("immediate stop", zap.Error(err))
+		m.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
 	}
 	wait := immediateWait
 	if v.Own.Held() {
@@ -41,7 +41,7 @@ func (m *Member) demote(ctx context.Context, v *election.View) error {
 	}
 	if m.downWithin(ctx, wait) != nil {
 		if err := m.Kill(ctx); err != nil {
-			return fmt.Errorf("demote: %w", err)
+			return fmt.Errorf("could not demote PostgreSQL: %w", err)
 		}
 	}
 	m.drop(ctx)
@@ -54,7 +54,7 @@ func (m *Member) downWithin(ctx context.Context, patience time.Duration) error {
 	return m.Fencer.WaitDown(ctx)
 }
 
-// Kill runs the down procedure, and returns when no process of the server is left.
+// Kill kills the server and returns when none of its processes is left.
 func (m *Member) Kill(ctx context.Context) error {
 	ctx, cancel := m.w.Within(ctx, killPatience)
 	defer cancel()
@@ -64,12 +64,13 @@ func (m *Member) Kill(ctx context.Context) error {
 	return m.Fencer.WaitDown(ctx)
 }
 
-// stopOrKill brings a server down that may hang: it gets a moment to stop cleanly, which loses nothing if it was only slow.
+// stopOrKill stops a server that may be hung. It first allows a short clean shutdown, which loses nothing if the server
+// was only slow.
 func (m *Member) stopOrKill(ctx context.Context) error {
 	if err := m.stopAndWait(ctx, fencer.Fast, hungPatience); err == nil || ctx.Err() != nil {
 		return err
 	}
-	m.log.Warn("the server hangs and does not stop, it is killed")
+	m.log.Warn("PostgreSQL is unresponsive and did not shut down; killing it")
 	return m.Kill(ctx)
 }
 
@@ -84,7 +85,7 @@ func (m *Member) stopAndWait(ctx context.Context, mode fencer.StopMode, patience
 	return m.downWithin(ctx, patience)
 }
 
-// shutdown goes down the ladder: fast, immediate, kill. It returns when no process is left.
+// shutdown escalates from a fast shutdown to an immediate one to a kill. It returns when no process is left.
 func (m *Member) shutdown(ctx context.Context, fast bool) error {
 	if m.Fencer.IsDown() {
 		return nil
@@ -97,7 +98,7 @@ func (m *Member) shutdown(ctx context.Context, fast bool) error {
 	return m.bringDown(ctx, patience)
 }
 
-// bringDown is shutdown without the user's script, with what is left of the patience for a clean one.
+// bringDown is like shutdown but skips the before_stop script. timeout is the time left for a clean shutdown.
 func (m *Member) bringDown(ctx context.Context, patience time.Duration) error {
 	if patience > 0 {
 		err := m.stopAndWait(ctx, fencer.Fast, min(patience, receiverPatience))
@@ -107,7 +108,7 @@ func (m *Member) bringDown(ctx context.Context, patience time.Duration) error {
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		m.log.Warn("fast shutdown takes too long, going on with an immediate one")
+		m.log.Warn("fast shutdown of PostgreSQL timed out; requesting an immediate shutdown")
 	}
 	if err := m.stopAndWait(ctx, fencer.Immediate, immediatePatience); err == nil || ctx.Err() != nil {
 		return err
@@ -115,8 +116,8 @@ func (m *Member) bringDown(ctx context.Context, patience time.Duration) error {
 	return m.Kill(ctx)
 }
 
-// takeDown is shutdown for a server that may hang. One that does would not hear an immediate shutdown either. When the agent stops nobody asked for
-// haste, and a slow server is not to lose for it what it has not sent yet.
+// takeDown is like shutdown for a server that may be hung and would ignore an immediate shutdown too. When the agent
+// itself is stopping there is no urgency, so a slow server keeps its time to send the remaining WAL.
 func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) error {
 	if v.Stopping || v.Local.Server != election.ServerSilent || m.Fencer.IsDown() || m.server.Answers(ctx) {
 		return m.shutdown(ctx, fast)
@@ -124,19 +125,20 @@ func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) erro
 	return m.stopOrKill(ctx)
 }
 
-// checkpointFirst makes the shutdown short: what it would have to write is written before anybody is sent away. Failing is no reason not to stop. It
-// says whether the checkpoint goes on, which the shutdown would wait for.
+// checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. A failure does not
+// prevent the shutdown. It reports whether the checkpoint is still running, in which case the shutdown would wait for
+// it.
 func (m *Member) checkpointFirst(ctx context.Context, patience time.Duration) (goesOn bool) {
 	ctx, cancel := m.w.Within(ctx, patience)
 	defer cancel()
 	err := m.server.Checkpoint(ctx)
 	if err != nil {
-		m.log.Warn("checkpoint before the shutdown", zap.Error(err))
+		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
 	}
 	return err != nil && ctx.Err() != nil
 }
 
-// stopServer shuts the server down and, if asked, gives the leader key up with a record.
+// stopServer shuts the server down and, if requested, releases the leader key.
 func (m *Member) stopServer(ctx context.Context, v *election.View, act election.StopServer) error {
 	inOrder := act.Fast && v.Local.Role == election.RolePrimary && v.Local.Server == election.ServerRunning
 	if inOrder {
@@ -149,13 +151,13 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 		if err == nil {
 			return nil
 		}
-		m.log.Warn("the leader key is not released before the server is down", zap.Error(err))
+		m.log.Warn("could not release the leader key early; releasing it after PostgreSQL has stopped", zap.Error(err))
 		if err := m.bringDown(ctx, m.server.StopPatience()-(m.w.Now()-begun)); err != nil {
-			return fmt.Errorf("stop: %w", err)
+			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
 		}
 		if errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome) {
 			m.StoreTrouble(err)
-			return fmt.Errorf("stop: %w", err) // rule stop.release knows how long that is worth another try
+			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err) // rule stop.release decides whether to retry
 		}
 	}
 	down := m.stopOrKill
@@ -163,7 +165,7 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 		down = func(ctx context.Context) error { return m.takeDown(ctx, v, act.Fast) }
 	}
 	if err := down(ctx); err != nil {
-		return fmt.Errorf("stop: %w", err)
+		return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
 	}
 	if !act.ReleaseAfter {
 		return nil

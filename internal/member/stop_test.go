@@ -9,8 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Whatever a server does not hear: it goes down, in a time that is known.
-func TestHowAServerIsBroughtDown(t *testing.T) {
+// The server stops within a known time, whichever signals it ignores.
+func TestShutdown_Escalation(t *testing.T) {
 	const s = time.Second
 	shutdown := func(ctx context.Context, m *Member) error { return m.shutdown(ctx, true) }
 	demote := func(ctx context.Context, m *Member) error { return m.demote(ctx, m.now()) }
@@ -21,14 +21,14 @@ func TestHowAServerIsBroughtDown(t *testing.T) {
 		did   string
 		took  time.Duration
 	}{
-		"a shutdown":                        {how: shutdown, did: "clean"},
-		"a shutdown that takes too long":    {how: shutdown, deaf: []string{"clean"}, did: "clean immediate", took: 60 * s},
-		"a shutdown that waits for nothing": {how: shutdown, deaf: []string{"clean"}, hangs: true, did: "clean immediate", took: 2 * s},
-		"a shutdown of a server that hears nothing": {
+		"a shutdown":                      {how: shutdown, did: "clean"},
+		"a shutdown that takes too long":  {how: shutdown, deaf: []string{"clean"}, did: "clean immediate", took: 60 * s},
+		"a shutdown that cannot complete": {how: shutdown, deaf: []string{"clean"}, hangs: true, did: "clean immediate", took: 2 * s},
+		"a shutdown of a server that ignores all signals": {
 			how: shutdown, deaf: []string{"clean", "immediate"}, did: "clean immediate kill", took: 65 * s,
 		},
 		"a demotion": {how: demote, did: "immediate"},
-		"a demotion of a server that hears nothing": {how: demote, deaf: []string{"immediate"}, did: "immediate kill", took: s / 2},
+		"a demotion of a server that ignores all signals": {how: demote, deaf: []string{"immediate"}, did: "immediate kill", took: s / 2},
 		"a server that hangs": {how: func(ctx context.Context, m *Member) error {
 			return m.stopServer(ctx, m.now(), election.StopServer{Hangs: true})
 		}, deaf: []string{"clean"}, did: "clean kill", took: 3 * s},
@@ -47,8 +47,8 @@ func TestHowAServerIsBroughtDown(t *testing.T) {
 	}
 }
 
-// A leader that is demoted must be down before its margin begins, and keeps no leader lease.
-func TestADemotionLeavesTimeForTheFencer(t *testing.T) {
+// A demoted server must be down before the safety margin begins, and the leader lease must be dropped.
+func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		m.Own = election.Own{Revision: 5, Lease: 1, Sent: m.w.Now(), TTL: ttl}

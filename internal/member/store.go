@@ -10,12 +10,12 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// heard notes that the store answered.
+// storeResponded records a successful response of the store.
 func (m *Member) heard() {
 	m.With(func() { m.Known.FreshAt, m.StoreErr = m.w.Now(), "" })
 }
 
-// StoreTrouble notes that the store does not answer, and logs each kind of message once.
+// StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
 func (m *Member) StoreTrouble(err error) {
 	changed := false
 	m.With(func() {
@@ -23,29 +23,29 @@ func (m *Member) StoreTrouble(err error) {
 		m.StoreErr = err.Error()
 	})
 	if changed {
-		m.log.Warn("consensus store", zap.Error(err))
+		m.log.Warn("etcd request failed", zap.Error(err))
 	}
 }
 
-// Stored is what a snapshot of the store brought.
+// Stored describes the effect of a new snapshot of the store.
 type Stored struct {
-	// Before is what was known before it. Back: the store went back in time.
+	// Before is the previous snapshot. Back is set when the store was rolled back.
 	Before election.Cluster
 	Back   bool
-	// Settings: the dynamic configuration is another one, and is to count from now on.
+	// Settings is set when a changed dynamic configuration must take effect.
 	Settings bool
 }
 
-// Snapshot makes a snapshot of the store the present one, and has whoever waits for it hear of that. config is the dynamic configuration as it is
-// there; nil: there is none. vanished are the leader keys that were deleted since the last one. also is done under the same lock, and says whether
-// other settings are in force by now.
+// Snapshot records a snapshot of the store and wakes the loops that depend on it. config is the stored dynamic
+// configuration, or nil. vanished lists the leader keys deleted since the previous snapshot. also is called under the
+// same lock, and reports whether the effective settings have changed.
 func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []election.Leader, also func(Stored) (settings bool)) {
 	settings, another := false, false
 	m.With(func() {
 		before, leads := m.Known.Cluster, m.Leader().Held()
 		back := m.Known.Take(c, vanished, m.w.Now())
 		if m.StoreErr = ""; back {
-			m.KeyStale, m.AppliedConfig = true, 0 // the own key may be an old one as well, and revisions come again
+			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat
 		}
 		m.Race.Moved(c.LeaderEpoch.ModRevision)
 		settings = also(Stored{before, back, m.takeConfig(config, &before, back, leads)})
@@ -62,9 +62,10 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	m.News()
 }
 
-// takeConfig says whether the dynamic configuration is to be read. After the store went back in time revisions come again, perhaps before this
-// member looks: what the key says counts. The leader has the last word then: it writes back what counted until now. The others take up what they find
-// meanwhile. Callers hold the lock.
+// takeConfig reports whether the dynamic configuration must be read. After a rollback of the store, revision numbers
+// repeat, possibly before this member notices, so the content is compared as well. The leader then writes back the
+// configuration that was in effect, and the other members use the stored one until it has. The caller must hold the
+// lock.
 func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads bool) bool {
 	k, c := &m.Known, &m.Known.Cluster
 	another := !bytes.Equal(m.config, config)
@@ -81,8 +82,8 @@ func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads
 	return true
 }
 
-// contradicted takes up what a read of the leader key showed, which may be newer than the watch: the leader lease that the read was for must
-// not outlive it. One won since then is another matter.
+// contradicted records a read of the leader key, which may be newer than the watch. It ends the leader lease that the
+// read was made for, but not one acquired since.
 func (m *Member) contradicted(p dcs.Proof, revision int64) {
 	m.With(func() {
 		now := m.w.Now()
@@ -91,13 +92,13 @@ func (m *Member) contradicted(p dcs.Proof, revision int64) {
 		}
 		own := m.Leader()
 		if p.Present || own.Revision != revision || now >= own.Promised+own.TTL-2*m.MarginOf(own) {
-			m.Refuted = revision // a key that is merely gone is put back while promises hold
+			m.Refuted = revision // a key that was only deleted is restored while failsafe promises hold
 		}
 	})
 	m.News()
 }
 
-// askLease asks the store whether the vanished key's lease is over.
+// checkLease queries whether the lease of the deleted leader key has ended.
 func (m *Member) askLease(ctx context.Context, id election.LeaseID) error {
 	gone, err := m.store.LeaseGone(ctx, id)
 	if err != nil {

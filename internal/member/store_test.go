@@ -6,8 +6,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A store that was restored has an old configuration. The leader writes the newer one back, so it must not take the old one up.
-func TestWhenTheConfigurationInTheStoreCounts(t *testing.T) {
+// A restored store has an old configuration. The leader writes the newer one back, so it must not apply the old one.
+func TestSnapshot_ConfigurationAfterRollback(t *testing.T) {
 	at := func(revision, configRevision int64) *election.Cluster {
 		return &election.Cluster{Revision: revision, ConfigRev: configRevision, Leader: election.Leader{Present: true, Name: "a", ModRevision: 5}}
 	}
@@ -18,7 +18,7 @@ func TestWhenTheConfigurationInTheStoreCounts(t *testing.T) {
 		back, taken bool
 	}{
 		"another key changed":            {next: at(101, 90), config: "new"},
-		"somebody changed it":            {next: at(101, 101), config: "newer", taken: true},
+		"the configuration changed":      {next: at(101, 101), config: "newer", taken: true},
 		"a standby finds an old store":   {next: at(50, 40), config: "old", back: true, taken: true},
 		"the leader finds an old store":  {leads: true, next: at(50, 40), config: "old", back: true},
 		"an old store has the same text": {leads: true, next: at(50, 40), config: "new", back: true, taken: true},

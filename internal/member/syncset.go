@@ -10,42 +10,44 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// How the synchronous set changes: the setting of the server, and the sync key that says whose votes a takeover needs. While either may change
-// any moment, nothing rests on it.
+// Changes of the synchronous set. It has two parts: the server's synchronous_standby_names, and the sync key that
+// defines the votes a quorum failover needs. No decision relies on either while a change to it is in flight.
 
 const (
-	// setSyncTime bounds one try to prove a setting. What is not proven by then is tried again.
+	// setSyncTimeout bounds one attempt to apply and prove a setting. An unproven setting is retried.
 	setSyncTime = 5 * time.Second
-	// syncLoadPatience is how long a promotion waits for its server to take the synchronous standbys over.
+	// syncLoadTimeout is how long a promotion waits for the server to load the synchronous standbys.
 	syncLoadPatience = 10 * time.Second
-	// proofPatience is how long a change of the sync key waits for a proof of ownership.
+	// proofTimeout is how long a change of the sync key waits for a proof of ownership.
 	proofPatience = 500 * time.Millisecond
 )
 
-// SyncFacts is what is known of synchronous replication of the own server, beyond what it says itself.
+// SyncFacts is the state of synchronous replication that the server itself does not report.
 type SyncFacts struct {
-	// ServeFrom is when this member, which took over by votes, may first show itself as the leader: by then the one it replaced has stopped
-	// doing so (docs/safety.md, hole 12).
+	// ServeFrom is the earliest time at which this member may pass the leader health check after a quorum failover. The
+	// replaced leader has stopped passing it by then (hazard 12 in docs/concepts/safety.md).
 	ServeFrom election.Instant
-	// Level is of the leader epoch that this member tried last to begin.
+	// Level belongs to the leader epoch that this member last tried to begin.
 	Level election.Level
-	// changing is the setting that was decided on last, while that change has not ended yet.
+	// changing is the setting being applied, or nil.
 	changing *election.SyncSetting
-	// endedAt is when the last change ended, whatever came of it: a look that began before may have seen the setting that it replaced.
+	// endedAt is when the last change ended, successfully or not. An observation that began earlier may show the old
+	// setting.
 	endedAt election.Instant
-	// copies are the standbys of the setting that was last proven, with the copies of the data that they had before the barrier was read.
+	// copies lists the standbys of the last proven setting, with the data directory IDs that they had before the
+	// barrier was read.
 	copies []election.Voter
-	// unsure: a takeover from a leader that may live was sent, and it is not known whether it was carried out.
+	// unsure is set when a quorum failover from a possibly live leader was sent and its outcome is unknown.
 	unsure bool
-	// sent are the last sets of the sync keys that were sent over the present one, one for each try.
+	// sent holds the last set of each sync key value that was sent to replace the current one.
 	sent []election.VoterSet
 }
 
-// Outdated says that a look at the server which began at a moment may have seen a setting that was replaced since.
+// Outdated reports whether an observation that began at the given time may show a setting that has since been replaced.
 func (s *SyncFacts) Outdated(began election.Instant) bool { return began < s.endedAt }
 
-// overlay takes back what a change under way makes uncertain. While another setting is on its way to the files nothing is known: it may be
-// the one in force at any moment.
+// overlay marks as unknown whatever a change in progress makes uncertain. A setting that is being written may take
+// effect at any moment.
 func (s *SyncFacts) overlay(l *election.LocalSync) {
 	if l.InForce {
 		l.Copies = s.copies
@@ -57,17 +59,17 @@ func (s *SyncFacts) overlay(l *election.LocalSync) {
 	l.InForce = false
 }
 
-// Managed says that synchronous_standby_names is pgha's and not the user's: a synchronous mode is configured, or was and its sync key still
-// stands. Until that key is known to be gone, nothing may empty the setting.
+// Managed reports whether pgha controls synchronous_standby_names: a synchronous mode is configured, or the sync key of
+// an earlier one still exists. The setting must not be cleared until that key is known to be deleted.
 func Managed(mode election.SyncMode, published election.SyncState) bool {
 	return mode != election.SyncOff || published.Active()
 }
 
-// Managed is that by the newest facts. Callers hold the lock.
+// Managed calls the function Managed with the current facts. The caller must hold the lock.
 func (f *Facts) Managed() bool { return Managed(f.Policy.Sync.Mode, f.Known.Cluster.Sync) }
 
-// changeSync begins to make a setting of synchronous_standby_names the one in force. From now until that has ended nothing counts as in
-// force: what is published meanwhile must cover the old setting and the new one.
+// changeSync starts applying a value of synchronous_standby_names. Until it ends, no value counts as being in effect,
+// so anything published in that time must cover both the old and the new value.
 func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 	if !m.begin(&m.steps.setSync) {
 		return
@@ -79,44 +81,44 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 		var copies []election.Voter
 		m.With(func() {
 			copies = election.CopiesNamed(setting, m.Known.Cluster)
-			// A setting that was decided on from another sync key is not made; nor while a change of the key by an earlier life may still be on
-			// its way.
+			// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
+			// key may still be in flight.
 			old = m.Known.Cluster.Sync.ModRevision != key || m.Known.SyncWrite != sent || m.MayGo(own)
 		})
 		defer m.With(func() { m.Sync.changing = nil })
 		if old {
-			m.w.Sleep(ctx, PollEvery) // for the news
+			m.w.Sleep(ctx, PollEvery) // wait for the watch
 			return nil
 		}
 		proof, err := m.server.SetSync(ctx, setting)
 		m.With(func() {
 			m.Sync.endedAt = m.w.Now()
-			m.Local.Sync.Known, m.Local.Sync.InForce = false, false // what was seen of the setting before says nothing any more
+			m.Local.Sync.Known, m.Local.Sync.InForce = false, false // earlier observations of the setting are obsolete
 			if err == nil && proof.InForce {
 				m.Sync.copies = copies
 			}
 			if err == nil && setting.Wait == 0 && !m.Managed() {
-				m.AppliedConfig = 0 // the setting is the user's again
+				m.AppliedConfig = 0 // the user controls the setting again
 			}
 		})
 		if err != nil {
-			return fmt.Errorf("set synchronous standbys: %w", err) // the next look says what stands in the files
+			return fmt.Errorf("could not set the synchronous standbys: %w", err) // the next observation reads the setting from the files
 		}
 		if !proof.InForce && proof.Why != "" {
-			m.people.Result("set synchronous standbys: not proven yet: " + proof.Why)
+			m.people.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
 		}
 		m.LookAgain(ctx)
 		return nil
 	})
 }
 
-// OnceInSync is Once for something else that changes synchronous_standby_names: one change at a time.
+// OnceInSync is like Once for another step that changes synchronous_standby_names. Only one change runs at a time.
 func (m *Member) OnceInSync(s *Step, most time.Duration, change func(context.Context) error) {
 	m.onceHolding(&m.steps.setSync, s, most, change)
 }
 
-// loadSync has a standby that is about to be promoted take the setting over. A server whose checkpointer has not, would acknowledge commits
-// that nobody else has.
+// loadSync makes a standby load the setting before its promotion. Until the checkpointer has loaded it, the server
+// would acknowledge commits that no standby has.
 func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {
 	ctx, cancel := m.w.Within(ctx, syncLoadPatience)
 	defer cancel()
@@ -125,15 +127,15 @@ func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahe
 		var proof SyncProof
 		proof, err = m.server.SetSync(ctx, setting)
 		if done = proof.Loaded || proof.InForce || setting.Wait == 0; err == nil && !done && !m.w.Sleep(ctx, PollEvery) {
-			return errors.New("not taken over by the server: " + proof.Why)
+			return errors.New("PostgreSQL has not loaded the setting: " + proof.Why)
 		}
 	}
 	return err
 }
 
-// writeSync changes the sync key, or removes it if state is nil. From before the sending on it is a fact that the key may change any moment:
-// until the snapshot shows another, no setting may rest on what it shows now. One that was certainly not carried out is forgotten again,
-// unless an earlier one like it may still be.
+// writeSync changes the sync key, or deletes it if state is nil. Before sending, it records that the key may change at
+// any moment, so no setting is derived from the current value until the snapshot shows a new one. The record is cleared
+// if the write certainly failed and no earlier attempt may still succeed.
 func (m *Member) writeSync(v *election.View, state *election.SyncState) {
 	own, over := v.Own.Revision, v.Store.Cluster.Sync.ModRevision
 	if m.written(&m.steps.writeSync, "", v.Store.Cluster.Revision) || !m.begin(&m.steps.writeSync) {
@@ -162,8 +164,9 @@ func (m *Member) writeSync(v *election.View, state *election.SyncState) {
 	})
 }
 
-// boundBy lets a sync key that is about to be sent count for how long this member may show itself as the leader. Where it is the first that
-// allows a takeover, ownership is proven before, so that the check does not turn red for want of a proof that nobody needed until now.
+// boundBy makes a sync key that is about to be sent limit how long this member passes the leader health check. If it is
+// the first key that permits a quorum failover, ownership is proven first, so that the check does not fail for lack of
+// a recent proof.
 func (m *Member) boundBy(ctx context.Context, sent *election.SyncState) {
 	set := lastSet(sent)
 	if set == nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// tend lets the member tend three times. That leaves time to try again after a failure.
+// runTasks runs the background steps three times, which leaves time for a retry after a failure.
 func tend(m *Member) {
 	for range 3 {
 		m.Tend(m.now())
@@ -18,31 +18,31 @@ func tend(m *Member) {
 	}
 }
 
-// A fencer that only observes after a pause is no fence.
-func TestTheFencersPolicyFollowsThePause(t *testing.T) {
+// After a pause the fencer must stop merely observing, or there would be no fencing.
+func TestRunTasks_FencerPolicyFollowsPause(t *testing.T) {
 	for name, c := range map[string]struct {
 		has, told      fencer.Policy
 		paused, unread bool
 	}{
-		"a new fencer":              {},
-		"a pause begins":            {has: fencer.PolicyKill, paused: true, told: fencer.PolicyObserve},
-		"a pause goes on":           {has: fencer.PolicyObserve, paused: true},
-		"a pause ends":              {has: fencer.PolicyObserve, told: fencer.PolicyKill},
-		"the last answer was lost":  {has: policyUnknown, told: fencer.PolicyKill},
-		"the store is not read yet": {has: fencer.PolicyObserve, unread: true},
+		"a new fencer":               {},
+		"a pause begins":             {has: fencer.PolicyKill, paused: true, told: fencer.PolicyObserve},
+		"a pause continues":          {has: fencer.PolicyObserve, paused: true},
+		"a pause ends":               {has: fencer.PolicyObserve, told: fencer.PolicyKill},
+		"the last response was lost": {has: policyUnknown, told: fencer.PolicyKill},
+		"the store is not read yet":  {has: fencer.PolicyObserve, unread: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := onHost(t)
 			h.connect(func(st *fencer.State) { st.Policy = c.has })
 			m.Policy.Pause, m.Known.Seen = c.paused, !c.unread
 			if tend(m); h.told() != string(c.told) {
-				t.Errorf("%s: the fencer was told %q, want %q", name, h.told(), c.told)
+				t.Errorf("%s: the fencer received %q, want %q", name, h.told(), c.told)
 			}
 		})
 	}
 }
 
-func TestAReloadIsRepeatedUntilItArrives(t *testing.T) {
+func TestRunTasks_ReloadIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asStandby(t)
 		m.Unread, m.Known.Cluster.ConfigRev = true, 9
@@ -58,27 +58,27 @@ func TestAReloadIsRepeatedUntilItArrives(t *testing.T) {
 	})
 }
 
-// The request would otherwise destroy the data later, when this member leads no more.
-func TestALeaderDropsARequestForAFreshCopy(t *testing.T) {
+// The request would otherwise overwrite the data later, when this member is a standby again.
+func TestRunTasks_LeaderDropsReinitRequest(t *testing.T) {
 	for name, c := range map[string]struct {
 		as   func(*testing.T) (*Member, *host)
 		want map[uint64]string
 	}{
-		"a leader":  {asPrimary, map[uint64]string{5: "this member leads now"}},
+		"a leader":  {asPrimary, map[uint64]string{5: "this member has become the leader"}},
 		"a standby": {asStandby, nil},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := c.as(t)
 			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
 			if tend(m); !maps.Equal(h.people.answered(), c.want) || len(m.Commands) != 2-len(c.want) {
-				t.Errorf("%s: answers %v, open commands %+v", name, h.people.answered(), m.Commands)
+				t.Errorf("%s: replies %v, pending commands %+v", name, h.people.answered(), m.Commands)
 			}
 		})
 	}
 }
 
-// The old leader may have archived WAL beyond the fork (docs/safety.md, hole 17).
-func TestTheArchiveStaysOffUntilAStandbyStreamsFromTheNewLeader(t *testing.T) {
+// The old leader may have archived WAL beyond the fork (hazard 17 in docs/concepts/safety.md).
+func TestEndFreeze_RestoreOffUntilStreaming(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Member, *host)
 		off    bool
@@ -87,7 +87,7 @@ func TestTheArchiveStaysOffUntilAStandbyStreamsFromTheNewLeader(t *testing.T) {
 		"it does not stream":                  {func(m *Member, _ *host) { m.Local.Streaming = false }, true},
 		"it is on the old timeline":           {func(m *Member, _ *host) { m.Local.Timeline = 1 }, true},
 		"it is frozen":                        {func(m *Member, _ *host) { m.Freeze.Recorded = true }, true},
-		"the record stays on the disk":        {func(_ *Member, h *host) { h.fail("unfreeze", errBroken) }, true},
+		"the record cannot be removed":        {func(_ *Member, h *host) { h.fail("unfreeze", errBroken) }, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
@@ -101,7 +101,7 @@ func TestTheArchiveStaysOffUntilAStandbyStreamsFromTheNewLeader(t *testing.T) {
 	}
 }
 
-func TestAnOldDecisionEndsNoNewFreeze(t *testing.T) {
+func TestEndFreeze_OldViewKeepsNewFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asStandby(t)
 		m.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 1}}
@@ -115,7 +115,7 @@ func TestAnOldDecisionEndsNoNewFreeze(t *testing.T) {
 	})
 }
 
-func TestAPrimaryEndsTheFreezeAgainstTheLeaderBefore(t *testing.T) {
+func TestEndFreeze_PrimaryEndsEarlierFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		m.Freeze = election.Freeze{Recorded: true, RestoreOff: true, LeaderRevision: m.Own.Revision - 1}

@@ -12,14 +12,14 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A takeover by votes: a standby that has lost its leader records that it follows it no longer, stops its walreceiver and its restore, and
-// publishes where its log ends.
+// Quorum failover. A standby that has lost its leader records that it no longer follows it, stops its WAL receiver and
+// restore_command, and publishes the end of its WAL as a vote.
 
-// Frozen is where the log of a frozen server ends. It holds for that life of the server.
+// Frozen is the end of the WAL of a frozen server. It is valid for one server run.
 type Frozen struct {
 	Timeline election.Timeline
 	LSN      election.LSN
-	// Since is when that server was started.
+	// Since is the start time of that server run.
 	Since time.Time
 }
 
@@ -32,8 +32,8 @@ type Freezing struct {
 	Fruitless      int
 }
 
-// freeze records durably that this member follows the holder of a leader key no longer, stops its walreceiver and its restore, and proves
-// that. Where the log then ends may be voted with.
+// freeze persists that this member no longer follows the holder of a leader key, stops the WAL receiver and
+// restore_command, and proves that they have stopped. The end of the WAL can then be used in a vote.
 func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 	m.files.Lock()
 	defer m.files.Unlock()
@@ -44,7 +44,7 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		next := m.Freeze
 		next.Record(act.Epoch, act.LeaderRevision, m.w.Now())
 		rec.Since, rec.Fruitless = next.Since, next.Fruitless
-		m.Upstream = Upstream{} // what the files follow from here on is nobody
+		m.Upstream = Upstream{} // the files name no upstream from here on
 	})
 	frozen, recorded, err := m.server.Freeze(ctx, rec)
 	m.With(func() {
@@ -57,19 +57,19 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("freeze: %w", err)
+		return fmt.Errorf("could not stop WAL replication for the failover vote: %w", err)
 	}
 	if !again {
 		m.Count.Freezes.Add(1)
 	}
-	m.log.Warn("frozen: this member follows the leader no longer", zap.String("leader", act.Leader), zap.Int64("leader_revision", act.LeaderRevision),
+	m.log.Warn("leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover", zap.String("leader", act.Leader), zap.Int64("leader_revision", act.LeaderRevision),
 		zap.Uint32("timeline", uint32(frozen.Timeline)), zap.Stringer("lsn", frozen.LSN))
 	m.LookAgain(ctx)
 	return nil
 }
 
-// castVote publishes where the frozen log ends. Of an unknown outcome nothing follows: the freeze holds until the vote is seen, or known to
-// be withdrawn.
+// castVote publishes the end of the frozen WAL. An unknown outcome needs no handling: the freeze lasts until the vote
+// is seen or known to be withdrawn.
 func (m *Member) castVote(v *election.View, vote election.Vote) {
 	what := fmt.Sprintf("against %d at %s", vote.LeaderRevision, vote.LSN)
 	if m.written(&m.steps.vote, what, v.Store.Cluster.Revision) {
@@ -91,17 +91,17 @@ func (m *Member) castVote(v *election.View, vote election.Vote) {
 			m.With(func() { m.Freeze.VotesEnded(count) })
 		}
 		if err != nil {
-			return fmt.Errorf("cast the vote: %w", err)
+			return fmt.Errorf("could not cast the failover vote: %w", err)
 		}
 		m.Count.Votes.Add(1)
-		m.log.Warn("voted for a takeover", zap.Int64("leader_revision", vote.LeaderRevision), zap.Uint64("epoch", vote.Epoch),
+		m.log.Warn("voted for a quorum failover", zap.Int64("leader_revision", vote.LeaderRevision), zap.Uint64("epoch", vote.Epoch),
 			zap.Uint32("timeline", uint32(vote.Timeline)), zap.Stringer("lsn", vote.LSN))
 		return nil
 	})
 }
 
-// withdrawVote empties the own vote key. Only when that is known to be done does a vote count as withdrawn: one that is still on its way
-// cannot arrive after it.
+// withdrawVote empties this member's vote key. A vote counts as withdrawn only after that write is confirmed, because a
+// vote still in flight can then no longer be applied.
 func (m *Member) withdrawVote(v *election.View, act election.WithdrawVote) {
 	what := fmt.Sprintf("withdrawn %d", act.Revision)
 	if m.written(&m.steps.vote, what, v.Store.Cluster.Revision) {
@@ -111,17 +111,18 @@ func (m *Member) withdrawVote(v *election.View, act election.WithdrawVote) {
 		count := uint64(0)
 		m.With(func() { count = m.Freeze.Votes })
 		if err := m.write(ctx, &m.steps.vote, what, dcs.WithdrawVote(m.name, act.Revision, act.LeaderRevision)); err != nil {
-			return fmt.Errorf("withdraw the vote: %w", err)
+			return fmt.Errorf("could not withdraw the failover vote: %w", err)
 		}
 		m.With(func() { m.Freeze.VotesEnded(count) })
-		m.log.Info("vote withdrawn", zap.Int64("leader_revision", act.LeaderRevision))
+		m.log.Info("failover vote withdrawn", zap.Int64("leader_revision", act.LeaderRevision))
 		return nil
 	})
 }
 
-// voidVote makes sure that no vote that this member cast earlier can arrive any more: before its copy of the data is replaced, and before it
-// follows anybody in a life that lost the record of what it did. Such a vote would still count for a copy that is gone, while the new one
-// acknowledges commits under the same name (docs/safety.md, hole 9). Only the store's word that it is done will do.
+// voidVote makes sure that no earlier vote of this member can still be applied. It runs before the data directory is
+// replaced, and before following an upstream when the record of earlier votes was lost. Such a vote would count for
+// data that no longer exists, while the new data acknowledges commits under the same name (hazard 9 in
+// docs/concepts/safety.md). Only a confirmed write is sufficient.
 func (m *Member) voidVote(ctx context.Context, replaced bool) error {
 	needed, count := false, uint64(0)
 	m.With(func() { needed, count = m.Known.Cluster.Sync.Active() && (replaced || !m.NoVote), m.Freeze.Votes })
@@ -132,7 +133,7 @@ func (m *Member) voidVote(ctx context.Context, replaced bool) error {
 	defer cancel()
 	seen, err := m.store.Load(ctx)
 	if err != nil {
-		return fmt.Errorf("void the own vote: %w", err)
+		return fmt.Errorf("could not invalidate this member's earlier failover vote: %w", err)
 	}
 	vote, _ := seen.Vote(m.name)
 	res, err := m.store.Apply(ctx, dcs.WithdrawVote(m.name, vote.ModRevision, 0))
@@ -140,7 +141,7 @@ func (m *Member) voidVote(ctx context.Context, replaced bool) error {
 		err = errChanged
 	}
 	if err != nil {
-		return fmt.Errorf("void the own vote: %w", err)
+		return fmt.Errorf("could not invalidate this member's earlier failover vote: %w", err)
 	}
 	m.Count.Writes.Add(1)
 	m.With(func() {
@@ -150,7 +151,7 @@ func (m *Member) voidVote(ctx context.Context, replaced bool) error {
 	return nil
 }
 
-// thaw ends a freeze that came to nothing. A vote that was sent must be known to be withdrawn before.
+// thaw ends a freeze that did not lead to a failover. A vote that was sent must be known to be withdrawn.
 func (m *Member) thaw(ctx context.Context, why string) error {
 	m.files.Lock()
 	defer m.files.Unlock()
@@ -164,24 +165,24 @@ func (m *Member) thaw(ctx context.Context, why string) error {
 	case !before.Recorded:
 		return nil
 	case !thawed:
-		return errors.New("thaw: the vote is not known to be withdrawn")
+		return errors.New("cannot resume replication yet: the withdrawal of the failover vote is not confirmed")
 	}
 	if err := m.server.Unfreeze(); err != nil {
 		m.With(func() { m.Freeze = before })
-		return fmt.Errorf("thaw: %w", err)
+		return fmt.Errorf("could not resume replication after the freeze: %w", err)
 	}
 	m.Count.FruitlessFreezes.Add(1)
-	m.log.Warn("thawed: the freeze came to nothing", zap.String("why", why), zap.Duration("frozen_for", m.w.Now()-before.Since),
+	m.log.Warn("failover did not take place; resuming replication", zap.String("why", why), zap.Duration("frozen_for", m.w.Now()-before.Since),
 		zap.Int("fruitless", before.Fruitless+1))
 	m.LookAgain(ctx)
 	return nil
 }
 
-// endFreeze gives the archive back once this member streams from the new leader on its timeline: before, the old one may have archived log
-// beyond the point where their histories part (docs/safety.md, hole 17).
+// endFreeze re-enables restore_command once this member streams from the new leader on its timeline. Earlier, it could
+// restore WAL that the old leader archived after the histories diverged (hazard 17 in docs/concepts/safety.md).
 func (m *Member) endFreeze(v *election.View) {
 	if v.Local.Freeze.Recorded && election.LeadsRunning(v) {
-		// Recorded by a freeze that ended only after this member came to lead.
+		// The record comes from a freeze that completed after this member became the leader.
 		m.With(func() { m.Freeze.Release(v.Own.Revision) })
 	}
 	if z := v.Local.Freeze; !z.RestoreOff || z.Recorded || !election.MayRestore(v) {
@@ -193,14 +194,14 @@ func (m *Member) endFreeze(v *election.View) {
 		over := false
 		m.With(func() { over = m.Freeze.RestoreOff && !m.Freeze.Recorded })
 		if !over {
-			return nil // it froze again meanwhile, and that record counts
+			return nil // a newer freeze has written its own record
 		}
 		if err := m.server.Unfreeze(); err != nil {
-			return fmt.Errorf("end freeze: %w", err)
+			return fmt.Errorf("could not re-enable restore_command after the failover: %w", err)
 		}
 		m.With(func() {
 			m.Freeze = election.Freeze{Votes: m.Freeze.Votes}
-			m.AppliedConfig = 0 // the files are written with the archive again
+			m.AppliedConfig = 0 // rewrite the files with restore_command
 		})
 		return nil
 	})

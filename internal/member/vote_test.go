@@ -10,16 +10,17 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A vote that may still arrive would count for a server that follows its leader again (docs/safety.md, hole 1).
-func TestAMemberStaysFrozenWhileItsVoteMayArrive(t *testing.T) {
+// A vote that may still be applied would count for a server that follows its leader again (hazard 1 in
+// docs/concepts/safety.md).
+func TestThaw_RefusedWhileVoteInFlight(t *testing.T) {
 	for name, c := range map[string]struct {
 		faults  memory.Faults
 		arrives bool
 	}{
-		"it was cast":                {arrives: true},
-		"the store was out of reach": {faults: memory.Faults{Partition: true}},
-		"the answer was lost":        {faults: memory.Faults{Writes: memory.UnknownDone}, arrives: true},
-		"nobody knows what was lost": {faults: memory.Faults{Writes: memory.UnknownNotDone}, arrives: true},
+		"it was cast":                  {arrives: true},
+		"the store was unreachable":    {faults: memory.Faults{Partition: true}},
+		"the response is lost":         {faults: memory.Faults{Writes: memory.UnknownDone}, arrives: true},
+		"unknown outcome, not applied": {faults: memory.Faults{Writes: memory.UnknownNotDone}, arrives: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := withServer(t)
@@ -47,14 +48,14 @@ func TestAMemberStaysFrozenWhileItsVoteMayArrive(t *testing.T) {
 				t.Errorf("%s: still frozen after the vote was withdrawn: %v", name, err)
 			}
 			if left, _ := m.see(t).Vote("a"); left.Standing() {
-				t.Errorf("%s: the vote stands: %+v", name, left)
+				t.Errorf("%s: the vote is still present: %+v", name, left)
 			}
 		})
 	}
 }
 
-// What a member voted with must be where its log ends: a vote for another position is not sent.
-func TestOnlyTheFrozenPositionIsVotedWith(t *testing.T) {
+// A vote must name the end of the frozen WAL. A vote for any other position is not sent.
+func TestCastVote_OnlyFrozenPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))

@@ -11,8 +11,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A member leads by a key that it knows to be its own. One that it may have won it takes up by a proof, and promises nothing until then.
-func TestHowTheLeaderKeyIsWon(t *testing.T) {
+// A member leads only with a key that it has confirmed as its own. After an unknown outcome it adopts the key with a
+// proof, and gives no promise until then.
+func TestAcquire_Outcomes(t *testing.T) {
 	const silence = time.Second
 	acquire := func(ctx context.Context, m *Member) error {
 		return m.acquire(ctx, m.now(), election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
@@ -23,15 +24,15 @@ func TestHowTheLeaderKeyIsWon(t *testing.T) {
 	for name, c := range map[string]struct {
 		win         func(context.Context, *Member) error
 		faults      memory.Faults
-		held, found bool          // at once, and after the store has shown it
-		hidden      time.Duration // for how long the old leader may still show itself
+		held, found bool          // immediately, and after the watch has shown the key
+		hidden      time.Duration // how long the old leader may still pass its health check
 	}{
-		"taken":                           {win: acquire, held: true, found: true},
-		"taken, and the answer was lost":  {win: acquire, faults: memory.Faults{Writes: memory.UnknownDone}, found: true},
-		"not taken, as nobody knows":      {win: acquire, faults: memory.Faults{Writes: memory.UnknownNotDone}},
-		"out of reach":                    {win: acquire, faults: memory.Faults{Partition: true}},
-		"taken over":                      {win: takeOver, held: true, found: true, hidden: silence / 2},
-		"taken over, the answer was lost": {win: takeOver, faults: memory.Faults{Writes: memory.UnknownDone}, found: true, hidden: silence * 7 / 8},
+		"taken":                          {win: acquire, held: true, found: true},
+		"acquired, response lost":        {win: acquire, faults: memory.Faults{Writes: memory.UnknownDone}, found: true},
+		"not acquired, outcome unknown":  {win: acquire, faults: memory.Faults{Writes: memory.UnknownNotDone}},
+		"unreachable":                    {win: acquire, faults: memory.Faults{Partition: true}},
+		"quorum failover":                {win: takeOver, held: true, found: true, hidden: silence / 2},
+		"quorum failover, response lost": {win: takeOver, faults: memory.Faults{Writes: memory.UnknownDone}, found: true, hidden: silence * 7 / 8},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
@@ -62,19 +63,20 @@ func TestHowTheLeaderKeyIsWon(t *testing.T) {
 	}
 }
 
-// A standby becomes a primary with the standbys that its commits wait for, and on a timeline that is nobody else's (docs/safety.md, holes 3 and 10).
-func TestWhatComesBeforeAPromotion(t *testing.T) {
+// A promotion first sets the synchronous standbys and reserves a unique timeline (hazards 3 and 10 in
+// docs/concepts/safety.md).
+func TestPromote_Preparation(t *testing.T) {
 	for name, c := range map[string]struct {
 		before func(*Member, *machine)
 		did    string
 		fails  bool
 	}{
-		"asynchronous":             {did: "reserve promote"},
-		"synchronous":              {before: func(m *Member, _ *machine) { m.Policy.Sync.Mode = election.SyncOn }, did: "load reserve promote"},
-		"the setting fails":        {before: func(m *Member, p *machine) { m.Policy.Sync.Mode, p.fails["load"] = election.SyncOn, errBroken }, did: "load", fails: true},
-		"the number is used":       {before: func(m *Member, _ *machine) { m.Local.Timeline = 5 }, fails: true},
-		"the key is given away":    {before: func(m *Member, _ *machine) { m.Release(m.Own.Revision) }, fails: true},
-		"the fencer hears nothing": {before: func(_ *Member, p *machine) { p.mute = true }, fails: true},
+		"asynchronous":                {did: "reserve promote"},
+		"synchronous":                 {before: func(m *Member, _ *machine) { m.Policy.Sync.Mode = election.SyncOn }, did: "load reserve promote"},
+		"the setting fails":           {before: func(m *Member, p *machine) { m.Policy.Sync.Mode, p.fails["load"] = election.SyncOn, errBroken }, did: "load", fails: true},
+		"the timeline is in use":      {before: func(m *Member, _ *machine) { m.Local.Timeline = 5 }, fails: true},
+		"the key is being released":   {before: func(m *Member, _ *machine) { m.Release(m.Own.Revision) }, fails: true},
+		"the fencer does not respond": {before: func(_ *Member, p *machine) { p.mute = true }, fails: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

@@ -1,8 +1,9 @@
-// Package member is one member of a cluster: what it knows, and the steps by which it keeps its lease, wins and gives away the leader
-// key, votes, promises, and carries out what election.Decide says.
+// Package member implements one member of a cluster: its observed state, and the steps by which it renews its lease,
+// acquires and releases the leader key, votes, gives failsafe promises, and executes the plans of election.Decide.
 //
-// It touches nothing itself. Time, the consensus store, the fencer and the server are interfaces: internal/agent fills them with
-// those of a machine, test/sim with simulated ones. Both run this code, so what the simulation has tried is what ships.
+// The package performs no I/O itself. The clock, the consensus store, the fencer and the server are interfaces, which
+// internal/agent implements for a real host and test/sim for a simulated one. The simulator therefore tests the code
+// that ships.
 package member
 
 import (
@@ -15,43 +16,43 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// World is where a member lives: time, and work beside work.
+// Runtime provides the clock, goroutines and locks that a member runs on.
 type World interface {
-	// Now is the clock of all lease arithmetic, Wall the one on the wall.
+	// Now is the monotonic clock used for all lease arithmetic. Wall is the wall clock.
 	Now() election.Instant
 	Wall() time.Time
-	// Sleep waits. It returns false if the context ended first.
+	// Sleep waits for d. It returns false if ctx ends first.
 	Sleep(ctx context.Context, d time.Duration) bool
-	// Within bounds a context by a time of this world.
+	// WithTimeout is like context.WithTimeout on the runtime's clock.
 	Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
-	// Insist is Within for what must not be called off half way: the deadline of ctx counts, its cancellation does not.
+	// Uninterruptible is like WithTimeout, but inherits only the deadline of ctx and not its cancellation.
 	Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
-	// Life ends with the member.
+	// Context returns a context that ends when the member stops.
 	Life() context.Context
-	// Go runs work beside. The work's context ends with the member's life, or when it is called off.
+	// Go runs work concurrently. Its context ends when the member stops or cancel is called.
 	Go(work func(context.Context)) (callOff context.CancelFunc)
 	NewSignal() Signal
 	NewLock() Lock
 
-	// EndFencer kills a fencer that does not answer, if this process may do that.
+	// KillFencer kills an unresponsive fencer, if this process has permission to.
 	EndFencer(pid int) error
 }
 
-// Signal wakes the one who waits for it.
+// Signal wakes one waiter.
 type Signal interface {
-	// Raise wakes whoever waits, or the next one to come. It does not wait itself.
+	// Raise wakes the current waiter, or else the next one. It does not block.
 	Raise()
-	// Wait returns true when the signal is raised, and false when the time is over or the context ended.
+	// Wait returns true when the signal is raised, and false when d has elapsed or ctx has ended.
 	Wait(ctx context.Context, d time.Duration) bool
 }
 
-// Lock may be held across something that waits, unlike the lock of the Facts.
+// Lock is a mutex that, unlike the lock of Facts, may be held across blocking calls.
 type Lock interface {
 	Lock()
 	Unlock()
 }
 
-// Store is what a member asks of the consensus store; dcs.Store says what each answer means.
+// Store is the part of dcs.Store that a member uses.
 type Store interface {
 	Load(ctx context.Context) (election.Cluster, error)
 	Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error)
@@ -59,11 +60,11 @@ type Store interface {
 	LeaseGone(ctx context.Context, id election.LeaseID) (bool, error)
 	Prove(ctx context.Context) (dcs.Proof, error)
 	Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error)
-	// WhyNot says which conditions of a transaction do not hold.
+	// WhyNot returns an error that names the conditions of txn that do not hold.
 	WhyNot(ctx context.Context, txn dcs.Txn) error
 }
 
-// FencerClient is a connection to the fencer; fencer.Client says what each call means.
+// FencerClient is a connection to the fencer. See fencer.Client for the meaning of each method.
 type FencerClient interface {
 	State(ctx context.Context) (fencer.State, error)
 	Arm(ctx context.Context, t fencer.Token) error
@@ -80,5 +81,5 @@ type FencerClient interface {
 	Adopt(ctx context.Context) error
 }
 
-// StoreCall bounds one short request to the store. It moves no line of the lease.
+// StoreTimeout bounds one short request to the store. It does not affect any lease deadline.
 const StoreCall = 2 * time.Second

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// bubble is a world whose clock moves only when everybody waits (testing/synctest).
+// bubble is a Runtime whose clock advances only when all goroutines are blocked (testing/synctest).
 type bubble struct {
 	begun time.Time
 	life  context.Context
@@ -71,7 +71,7 @@ func (b bell) Wait(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-// memoryStore is a whole store in memory.
+// memoryStore adapts the in-memory store to Store.
 type memoryStore struct{ dcs.Store }
 
 func (s memoryStore) Load(ctx context.Context) (election.Cluster, error) {
@@ -81,7 +81,7 @@ func (s memoryStore) Load(ctx context.Context) (election.Cluster, error) {
 
 func (s memoryStore) WhyNot(context.Context, dcs.Txn) error { return errChanged }
 
-// quietFencer takes whatever it is told, unless it is mute.
+// quietFencer accepts every request, or blocks if it is mute.
 type quietFencer struct {
 	FencerClient
 	mute  bool
@@ -120,12 +120,12 @@ func (noPeople) Result(string)           {}
 func (noPeople) Happened(string, string) {}
 func (noPeople) Publish()                {}
 
-// serving is a server that nobody asks anything.
+// serving is a Server that must not be called.
 type serving struct{ Server }
 
 const ttl = 10 * time.Second
 
-// lone is member a in a bubble, with a store in memory and a fencer.
+// lone returns member a in a synctest bubble, with an in-memory store and a fencer.
 func lone(t *testing.T) (*Member, *memory.Server, *quietFencer) {
 	t.Helper()
 	w := bubble{begun: time.Now(), life: t.Context(), wg: new(sync.WaitGroup)}

@@ -15,48 +15,48 @@ import (
 
 const (
 	// initCheckTimeout bounds the validation of initdb's options.
-	initCheck = 10 * time.Second
+	initCheckTimeout = 10 * time.Second
 	// freezeTimeout bounds one attempt to freeze. A freeze that is not confirmed by then is retried.
-	freezeTime = 3 * time.Second
+	freezeTimeout = 3 * time.Second
 	// checkpointTimeout is how long a new leader's first checkpoint may take before it is requested again.
-	checkpointTime = 10 * election.Minute
+	checkpointTimeout = 10 * election.Minute
 	// logicalSlotTimeout bounds one attempt to create logical slots, which waits for all running transactions.
-	logicalSlotTime = time.Minute
+	logicalSlotTimeout = time.Minute
 	// probeTimeout bounds one round of probes of the other members, including the confirmation from a Patroni member.
-	probeTime = 2500 * time.Millisecond
+	probeTimeout = 2500 * time.Millisecond
 )
 
 // Execute starts the actions of a plan: short steps run concurrently with the decision loop, and a long action becomes
 // the job. The caller must not modify v afterwards.
-func (m *Member) Carry(v *election.View, p *election.Plan) {
+func (m *Member) Execute(v *election.View, p *election.Plan) {
 	for _, act := range p.Actions {
 		if election.IsJob(act) {
 			m.startJob(v, act)
-		} else if !m.lead(v, act) && !m.serve(v, act) {
+		} else if !m.executeLeadership(v, act) && !m.executeLocal(v, act) {
 			m.plainWrite(v, act)
 		}
 	}
 }
 
 // executeLeadership starts an action that affects leadership. It returns false for any other action.
-func (m *Member) lead(v *election.View, act election.Action) bool {
+func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
 	s := &m.steps
 	switch act := act.(type) {
 	case election.ForgetLeader:
-		m.Once(&s.forget, FencerCall, func(ctx context.Context) error {
+		m.Once(&s.forget, FencerTimeout, func(ctx context.Context) error {
 			m.drop(ctx)
 			return nil
 		})
 	case election.AskLease:
-		m.Once(&s.askLease, StoreCall, func(ctx context.Context) error { return m.askLease(ctx, act.Lease) })
+		m.Once(&s.checkLease, StoreCall, func(ctx context.Context) error { return m.checkLease(ctx, act.Lease) })
 	case election.ClaimBootstrap:
-		m.Once(&s.win, initCheck+StoreCall, func(ctx context.Context) error {
+		m.Once(&s.win, initCheckTimeout+StoreCall, func(ctx context.Context) error {
 			return m.claimBootstrap(ctx, act.Reclaim, v.Store.Cluster.Initialize)
 		})
 	case election.AcquireLeader:
 		m.Once(&s.win, StoreCall, func(ctx context.Context) error { return m.acquire(ctx, v, act) })
 	case election.PutBack:
-		m.Once(&s.win, 2*StoreCall, func(ctx context.Context) error { return m.putBack(ctx, v, act) })
+		m.Once(&s.win, 2*StoreCall, func(ctx context.Context) error { return m.restoreLeaderKey(ctx, v, act) })
 	case election.TakeOver:
 		m.Once(&s.win, StoreCall, func(ctx context.Context) error { return m.takeOver(ctx, v, act) })
 	case election.AdoptHandOver:
@@ -66,7 +66,7 @@ func (m *Member) lead(v *election.View, act election.Action) bool {
 	case election.DeleteStrayKey:
 		m.Once(&s.strayKey, StoreCall, func(ctx context.Context) error { return m.deleteStray(ctx, act) })
 	case election.FreezeServer:
-		m.Once(&s.freeze, freezeTime, func(ctx context.Context) error { return m.freeze(ctx, act) })
+		m.Once(&s.freeze, freezeTimeout, func(ctx context.Context) error { return m.freeze(ctx, act) })
 	case election.Thaw:
 		m.Once(&s.freeze, StoreCall, func(ctx context.Context) error { return m.thaw(ctx, act.Why) })
 	case election.CastVote:
@@ -80,7 +80,7 @@ func (m *Member) lead(v *election.View, act election.Action) bool {
 	case election.DeleteSync:
 		m.writeSync(v, nil)
 	case election.AskPromises:
-		m.Once(&s.askPromises, StoreCall+FencerCall, func(ctx context.Context) error { return m.askPromises(ctx, v, act.Members) })
+		m.Once(&s.requestPromises, StoreCall+FencerTimeout, func(ctx context.Context) error { return m.requestPromises(ctx, v, act.Members) })
 	case election.WriteFailsafe:
 		if !m.written(&s.writeFailsafe, "", v.Store.Cluster.Revision) {
 			m.Once(&s.writeFailsafe, StoreCall, func(ctx context.Context) error { return m.writePromisers(ctx, v, act.Members) })
@@ -93,7 +93,7 @@ func (m *Member) lead(v *election.View, act election.Action) bool {
 
 // executeLocal starts an action that affects the local server or an operator's command. It returns false for any other
 // action.
-func (m *Member) serve(v *election.View, act election.Action) bool {
+func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 	s := &m.steps
 	switch act := act.(type) {
 	case election.CancelJob:
@@ -101,9 +101,9 @@ func (m *Member) serve(v *election.View, act election.Action) bool {
 	case election.RefuseCommand:
 		m.FinishCommand(act.Command, act.Why)
 	case election.ProbePeers:
-		m.Once(&s.probe, probeTime, m.probe)
+		m.Once(&s.probe, probeTimeout, m.probe)
 	case election.Follow:
-		m.Once(&s.follow, followTime, func(ctx context.Context) error { return m.follow(ctx, v, act) })
+		m.Once(&s.follow, followTimeout, func(ctx context.Context) error { return m.follow(ctx, v, act) })
 	case election.ApplyConfig:
 		m.Once(&s.apply, StoreCall, func(ctx context.Context) error { return m.applyConfig(ctx, v) })
 	case election.SetSlots:
@@ -112,9 +112,9 @@ func (m *Member) serve(v *election.View, act election.Action) bool {
 		}
 		m.Once(&s.slots, StoreCall, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
 	case election.AddLogicalSlots:
-		m.Once(&s.logicalSlots, logicalSlotTime, func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Make: act.Slots}) })
+		m.Once(&s.logicalSlots, logicalSlotTimeout, func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Make: act.Slots}) })
 	case election.CheckpointNow:
-		m.Once(&s.checkpoint, checkpointTime, func(ctx context.Context) error {
+		m.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
 			err := m.server.Checkpoint(ctx)
 			m.LookAgain(ctx) // observe the result, or the next plan would request it again
 			return err
@@ -151,13 +151,13 @@ func (f *Facts) Everybody() (all []election.Member) {
 
 // probe queries all other members and records their responses.
 func (m *Member) probe(ctx context.Context) error {
-	started := m.w.Now()
+	started := m.rt.Now()
 	var others []election.Member
 	m.With(func() { m.Probes.StartedAt, others = started, m.Everybody() })
 	m.LookSoon() // the local WAL position is compared with theirs, so it must be equally recent
-	answers := m.peers.Probe(ctx, others)
+	replies := m.peers.Probe(ctx, others)
 	m.With(func() {
-		m.Probes = election.Probes{StartedAt: started, DoneAt: max(m.w.Now(), started+1), Answers: answers}
+		m.Probes = election.Probes{StartedAt: started, DoneAt: max(m.rt.Now(), started+1), Answers: replies}
 	})
 	return nil
 }
@@ -214,7 +214,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 			m.log.Error("could not remove standby_cluster from the configuration", zap.Error(err))
 			return
 		}
-		m.people.Happened("standby_cluster.refused", "refused to convert this cluster to a standby cluster: "+act.Why)
+		m.reporter.Happened("standby_cluster.refused", "refused to convert this cluster to a standby cluster: "+act.Why)
 		step, txn = &s.config, dcs.RestoreConfig(own, v.Store.Cluster.ConfigRev, config)
 	default:
 		if !plain {
@@ -236,7 +236,7 @@ func (m *Member) clearFailover(v *election.View, act election.ClearFailover, txn
 		return
 	}
 	m.log.Info("failover request cleared", zap.String("why", act.Why))
-	m.people.Refused(act.Why)
+	m.reporter.Refused(act.Why)
 	m.run(s, StoreCall, func(ctx context.Context) error { return m.write(ctx, s, what, txn) })
 }
 
@@ -267,13 +267,13 @@ func (m *Member) Tended() []Tended {
 		{&s.publish, "always"},
 		{&s.policy, "always"},
 		{&s.reload, "while a configuration reload is pending"},
-		{&s.searchLog, "while the end of the local WAL is unknown"},
+		{&s.searchWAL, "while the end of the local WAL is unknown"},
 		{&s.endFreeze, "after a freeze"},
 	}
 }
 
 // RunTasks starts the background steps that are due. No plan requests them.
-func (m *Member) Tend(v *election.View) {
+func (m *Member) RunTasks(v *election.View) {
 	m.endFreeze(v)
 	for _, c := range v.Commands {
 		if v.Own.Held() && c.Kind == election.CommandReinit {
@@ -281,8 +281,8 @@ func (m *Member) Tend(v *election.View) {
 			m.FinishCommand(c.ID, "this member has become the leader")
 		}
 	}
-	if m.Fencer.ReloadOwed() {
-		m.Once(&m.steps.reload, FencerCall, m.reload)
+	if m.Fencer.ReloadPending() {
+		m.Once(&m.steps.reload, FencerTimeout, m.reload)
 	}
 	// The fencer's policy for a writable server without a deadline always follows maintenance mode. If it stayed at
 	// "observe" after a pause, the server would not be fenced.
@@ -290,7 +290,7 @@ func (m *Member) Tend(v *election.View) {
 	if v.Policy.Pause {
 		want = fencer.PolicyObserve
 	}
-	if v.Store.Seen && !m.Fencer.Obeys(want) {
-		m.Once(&m.steps.policy, FencerCall, func(ctx context.Context) error { return m.Fencer.SetPolicy(ctx, want) })
+	if v.Store.Seen && !m.Fencer.HasPolicy(want) {
+		m.Once(&m.steps.policy, FencerTimeout, func(ctx context.Context) error { return m.Fencer.SetPolicy(ctx, want) })
 	}
 }

@@ -16,7 +16,7 @@ import (
 const PaceOfSilence = 4
 
 // idleHeartbeatWait is how long the heartbeat loop sleeps without a target, unless a change in the store wakes it.
-const nobodyToAsk = time.Hour
+const idleHeartbeatWait = time.Hour
 
 // leader is the target of heartbeats. The zero value means no target.
 type leader struct {
@@ -27,8 +27,8 @@ type leader struct {
 
 // heartbeatTarget returns the leader to send heartbeats to. It remembers the address, because the leader's member key
 // may expire before the leader key. The caller must hold the lock.
-func (f *Facts) whomToAsk() leader {
-	c, last := &f.Known.Cluster, f.asked
+func (f *Facts) heartbeatTarget() leader {
+	c, last := &f.Known.Cluster, f.target
 	switch revision := election.WhomToAsk(f.Self.Name, !f.Policy.Sync.TimeOnly && !f.Policy.Pause, &f.Known, last.revision); {
 	case revision == 0:
 		return leader{}
@@ -53,21 +53,21 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 		var pace time.Duration
 		mute := false
 		m.With(func() {
-			to = m.whomToAsk()
-			m.asked = to
-			m.LeaderHeartbeat.Ask(to.revision, m.w.Now())
+			to = m.heartbeatTarget()
+			m.target = to
+			m.LeaderHeartbeat.Ask(to.revision, m.rt.Now())
 			pace = m.Policy.Sync.Silence / PaceOfSilence
 			mute = m.Freeze.Recorded || m.Freeze.VoteSent
 		})
 		if to.revision == 0 {
-			m.asks.Wait(ctx, nobodyToAsk)
+			m.heartbeatSignal.Wait(ctx, idleHeartbeatWait)
 			continue
 		}
-		begun := m.w.Now()
-		sent, heard := m.peers.Ask(ctx, to.Member, to.revision, mute, pace)
+		started := m.rt.Now()
+		sent, responded := m.peers.Ask(ctx, to.Member, to.revision, mute, pace)
 		if ctx.Err() == nil {
-			m.noteLeaderHeartbeat(to, sent, heard)
-			m.w.Sleep(ctx, begun+pace-m.w.Now())
+			m.noteLeaderHeartbeat(to, sent, responded)
+			m.rt.Sleep(ctx, started+pace-m.rt.Now())
 		}
 	}
 	return ctx.Err()
@@ -85,29 +85,29 @@ func (m *Member) Heard(revision int64, sent election.Instant) {
 
 // noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
 // recovered.
-func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, heard bool) {
+func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, responded bool) {
 	var state election.LeaderHeartbeat
 	lost := to.lost
 	m.With(func() {
-		if heard {
+		if responded {
 			m.LeaderHeartbeat.Answered(sent)
 		} else {
 			m.LeaderHeartbeat.Unanswered()
 		}
 		state = m.LeaderHeartbeat
-		lost = state.Lost(m.w.Now(), m.Policy.Sync.Silence)
-		m.asked.lost = lost
+		lost = state.Lost(m.rt.Now(), m.Policy.Sync.Silence)
+		m.target.lost = lost
 	})
 	if lost == to.lost {
 		return
 	}
 	if lost {
 		m.log.Warn("leader is not responding to heartbeats", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
-			zap.Duration("silent_for", m.w.Now()-state.HeardAt), zap.Int("questions", state.Silent))
+			zap.Duration("silent_for", m.rt.Now()-state.HeardAt), zap.Int("questions", state.Silent))
 	} else {
 		m.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))
 	}
-	m.people.Publish()
+	m.reporter.Publish()
 	m.News()
 }
 
@@ -115,8 +115,8 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, heard boo
 func (m *Member) SilentLeader() string {
 	m.Lock()
 	defer m.Unlock()
-	if !m.asked.lost {
+	if !m.target.lost {
 		return ""
 	}
-	return m.asked.Name
+	return m.target.Name
 }

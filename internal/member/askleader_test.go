@@ -28,9 +28,9 @@ func TestHeartbeatTarget(t *testing.T) {
 		"the address is kept when the member key expires first": {func(f *Facts) { f.Known.Cluster.Members = nil }, want, want},
 		"a leader without an address is not monitored":          {func(f *Facts) { f.Known.Cluster.Members = nil }, leader{}, leader{}},
 	} {
-		f := &Facts{Self: election.Self{Name: "b"}, Known: election.Store{Seen: true, Cluster: led}, asked: r.last}
+		f := &Facts{Self: election.Self{Name: "b"}, Known: election.Store{Seen: true, Cluster: led}, target: r.last}
 		r.change(f)
-		if got := f.whomToAsk(); got != r.want {
+		if got := f.heartbeatTarget(); got != r.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, r.want)
 		}
 	}
@@ -39,19 +39,19 @@ func TestHeartbeatTarget(t *testing.T) {
 // silentLeader responds to a fixed number of heartbeats.
 type silentLeader struct {
 	Peers
-	answers int
+	replies int
 }
 
 func (l *silentLeader) Ask(context.Context, election.Member, int64, bool, time.Duration) (election.Instant, bool) {
-	l.answers--
-	return time.Hour + time.Minute, l.answers >= 0
+	l.replies--
+	return time.Hour + time.Minute, l.replies >= 0
 }
 
 // A leader is lost after the failover timeout. A new leader key resets the timer.
 func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
-		m.peers = &silentLeader{answers: 8}
+		m.peers = &silentLeader{replies: 8}
 		m.Self.Name, m.Policy.Sync.Silence = "b", time.Second
 		m.Known.Seen = true
 		m.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}

@@ -21,9 +21,9 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 	if err := m.server.CanInit(ctx); err != nil {
 		return err // leave the bootstrap to a member on which initdb works
 	}
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
-	if err := m.nobodyHasData(ctx); err != nil {
+	if err := m.checkNoMemberHasData(ctx); err != nil {
 		return err
 	}
 	l, err := m.fresh(ctx)
@@ -48,8 +48,8 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 
 // checkNoMemberHasData returns an error if the store shows that another member has data. In that case the cluster is
 // not new but has lost its store, and clients must not be routed to an empty database.
-func (m *Member) nobodyHasData(ctx context.Context) error {
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+func (m *Member) checkNoMemberHasData(ctx context.Context) error {
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	c, err := m.store.Load(ctx)
 	if err != nil {
@@ -66,9 +66,9 @@ func (m *Member) nobodyHasData(ctx context.Context) error {
 // a claim in flight, because the watch event can arrive before the transaction's response.
 func (m *Member) awaitClaim(ctx context.Context) (claim int64) {
 	for {
-		underWay := false
-		m.With(func() { claim, underWay = m.Own.Revision-m.Leader().Revision, m.steps.win.busy })
-		if claim != 0 || !underWay || !m.w.Sleep(ctx, PollEvery) {
+		running := false
+		m.With(func() { claim, running = m.Own.Revision-m.Leader().Revision, m.steps.win.busy })
+		if claim != 0 || !running || !m.rt.Sleep(ctx, PollEvery) {
 			return claim
 		}
 	}
@@ -131,10 +131,10 @@ func (m *Member) populate(ctx context.Context, v *election.View) error {
 // while. A fencer that is being replaced returns soon. And if the response to the publication was lost, only a
 // successful cancellation prevents the delayed request from taking effect.
 func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
-	ctx, cancel := m.w.Within(ctx, killPatience)
+	ctx, cancel := m.rt.Within(ctx, killTimeout)
 	defer cancel()
 	for err := m.shutdown(ctx, false); err != nil; err = m.shutdown(ctx, false) {
-		if !m.w.Sleep(ctx, retryPause) {
+		if !m.rt.Sleep(ctx, retryPause) {
 			m.log.Error("could not stop PostgreSQL after a failed bootstrap", zap.Error(err))
 			return
 		}
@@ -145,7 +145,7 @@ func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
 		if err == nil {
 			return
 		}
-		if !m.w.Sleep(ctx, retryPause) {
+		if !m.rt.Sleep(ctx, retryPause) {
 			m.log.Warn("could not cancel the bootstrap claim in etcd", zap.Error(err))
 			return
 		}
@@ -157,12 +157,12 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	if err := m.await(ctx, &m.steps.win); err != nil {
 		return err
 	}
-	defer m.letGo(&m.steps.win)
+	defer m.unhold(&m.steps.win)
 	made, err := m.server.NewCluster()
 	if err != nil {
 		return fmt.Errorf("could not bootstrap the cluster: %w", err)
 	}
-	if err := m.nobodyHasData(ctx); err != nil {
+	if err := m.checkNoMemberHasData(ctx); err != nil {
 		return err
 	}
 	l, err := m.fresh(ctx)

@@ -45,8 +45,8 @@ func TestBootstrap_Outcomes(t *testing.T) {
 			err := m.bootstrap(t.Context(), m.now(), election.Bootstrap{})
 			time.Sleep(time.Second)
 			now := m.see(t)
-			if (err != nil) != c.failed || p.told() != c.did || now.Initialize.SystemID != c.system || (now.Initialize.ModRevision != 0) != (c.system != "") {
-				t.Errorf("%s: %v; did %q, published %+v", name, err, p.told(), now.Initialize)
+			if (err != nil) != c.failed || p.calls() != c.did || now.Initialize.SystemID != c.system || (now.Initialize.ModRevision != 0) != (c.system != "") {
+				t.Errorf("%s: %v; did %q, published %+v", name, err, p.calls(), now.Initialize)
 			}
 			if led := now.Leader.Name == "a"; led != (c.system != "") || m.Leader().Held() != (err == nil) || !m.Fencer.IsDown() {
 				t.Errorf("%s: leader %+v, own lease %+v, down: %t", name, now.Leader, m.Own, m.Fencer.IsDown())

@@ -10,7 +10,7 @@ import (
 
 // NewComparison converts the result of comparing two timeline histories to the form that the rules use.
 func Compared(d postgres.Divergence) Comparison {
-	found := Comparison{Why: lostWords(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: map[postgres.Verdict]election.Divergence{
+	found := Comparison{Why: describeLoss(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: map[postgres.Verdict]election.Divergence{
 		postgres.VerdictStreamable: election.DivergenceNone, postgres.VerdictNeedsRewind: election.DivergenceRewind,
 		postgres.VerdictNeedsClone: election.DivergenceClone, postgres.VerdictDifferentSystem: election.DivergenceWrongOwner,
 	}[d.Verdict]}
@@ -21,7 +21,7 @@ func Compared(d postgres.Divergence) Comparison {
 	return found
 }
 
-func lostWords(d postgres.Divergence) string {
+func describeLoss(d postgres.Divergence) string {
 	s := d.Why
 	if d.LostBytes > 0 {
 		s += fmt.Sprintf("; %d bytes of WAL beyond the fork at %s", d.LostBytes, d.ForkLSN)

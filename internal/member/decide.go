@@ -18,10 +18,10 @@ type Upkeep interface {
 }
 
 // defaultLoopWait applies when loop_wait is not configured.
-const usualLoopWait = 3 * time.Second
+const defaultLoopWait = 3 * time.Second
 
 // Wake triggers a new decision, because a fact may have changed. It does not block.
-func (m *Member) News() { m.news.Raise() }
+func (m *Member) News() { m.wakeup.Raise() }
 
 // Decide runs the decision loop. It decides and acts after each Wake and at least every loop_wait, until ctx ends or a
 // hook returns an error.
@@ -29,16 +29,16 @@ func (m *Member) Decide(ctx context.Context) error {
 	for ctx.Err() == nil {
 		v := m.now()
 		p := election.DecideOn(v)
-		m.upkeep.Decided(v, &p)
-		m.Carry(v, &p)
-		m.people.Publish()
+		m.hooks.Decided(v, &p)
+		m.Execute(v, &p)
+		m.reporter.Publish()
 		m.publish(v)
-		m.Tend(v)
-		soon, err := m.upkeep.Begun(ctx, v, &p)
+		m.RunTasks(v)
+		soon, err := m.hooks.Begun(ctx, v, &p)
 		if err != nil {
 			return err
 		}
-		m.news.Wait(ctx, m.untilNext(v, &p, soon))
+		m.wakeup.Wait(ctx, m.untilNext(v, &p, soon))
 	}
 	return ctx.Err()
 }
@@ -46,14 +46,14 @@ func (m *Member) Decide(ctx context.Context) error {
 // untilNext returns how long the loop may sleep unless it is woken: until the next loop_wait tick, the time that the
 // plan waits for, or a lease deadline.
 func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duration) time.Duration {
-	heartbeat := cmp.Or(v.Policy.LoopWait, usualLoopWait)
-	wake := InStep(m.w.Now(), heartbeat, heartbeat)
+	heartbeat := cmp.Or(v.Policy.LoopWait, defaultLoopWait)
+	wake := AlignWait(m.rt.Now(), heartbeat, heartbeat)
 	if soon > 0 {
 		wake = min(wake, soon)
 	}
 	if own, _ := m.LeaderLease(); own.Held() { // a renewal since the decision postpones the lease deadlines
 		later := *v
-		later.Now, later.Own = m.w.Now(), own
+		later.Now, later.Own = m.rt.Now(), own
 		v = &later
 	}
 	return election.NextDecision(v, p, wake)

@@ -15,32 +15,32 @@ import (
 )
 
 // decisionLog is a Hooks that records the time of each decision.
-type minutes struct {
-	news  time.Duration // when to call Wake, or zero
-	begun election.Instant
-	soon  time.Duration
-	err   error
-	mu    sync.Mutex
-	at    []time.Duration
+type decisionLog struct {
+	wakeup  time.Duration // when to call Wake, or zero
+	started election.Instant
+	soon    time.Duration
+	err     error
+	mu      sync.Mutex
+	at      []time.Duration
 }
 
-func (u *minutes) Decided(v *election.View, _ *election.Plan) {
+func (u *decisionLog) Decided(v *election.View, _ *election.Plan) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.at = append(u.at, v.Now-u.begun)
+	u.at = append(u.at, v.Now-u.started)
 }
 
-func (u *minutes) Begun(context.Context, *election.View, *election.Plan) (time.Duration, error) {
+func (u *decisionLog) Begun(context.Context, *election.View, *election.Plan) (time.Duration, error) {
 	return u.soon, u.err
 }
 
 // decideFor runs the decision loop for d. Earlier wake-ups are discarded.
-func decideFor(t *testing.T, m *Member, u *minutes, d time.Duration) error {
+func decideFor(t *testing.T, m *Member, u *decisionLog, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
-	m.news, m.upkeep, u.begun = m.w.NewSignal(), u, m.w.Now()
-	if u.news > 0 {
-		time.AfterFunc(u.news, m.News)
+	m.wakeup, m.hooks, u.started = m.rt.NewSignal(), u, m.rt.Now()
+	if u.wakeup > 0 {
+		time.AfterFunc(u.wakeup, m.News)
 	}
 	err := m.Decide(ctx)
 	synctest.Wait()
@@ -50,20 +50,20 @@ func decideFor(t *testing.T, m *Member, u *minutes, d time.Duration) error {
 func TestDecide_Schedule(t *testing.T) {
 	const s = time.Second
 	for name, c := range map[string]struct {
-		before func(*Member, *minutes)
+		before func(*Member, *decisionLog)
 		want   []time.Duration
 	}{
-		"every loop_wait":                  {func(m *Member, _ *minutes) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
-		"without a configuration":          {func(m *Member, _ *minutes) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
-		"on a wake-up, then aligned again": {func(_ *Member, u *minutes) { u.news = s }, []time.Duration{0, s, 3 * s}},
-		"when a hook requests it":          {func(_ *Member, u *minutes) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
+		"every loop_wait":                  {func(m *Member, _ *decisionLog) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
+		"without a configuration":          {func(m *Member, _ *decisionLog) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
+		"on a wake-up, then aligned again": {func(_ *Member, u *decisionLog) { u.wakeup = s }, []time.Duration{0, s, 3 * s}},
+		"when a hook requests it":          {func(_ *Member, u *decisionLog) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
 		"when the plan requests it": {
-			func(m *Member, _ *minutes) { m.Known.Seen, m.Local = true, election.Local{} }, []time.Duration{0, s, 2 * s, 3 * s, 4 * s},
+			func(m *Member, _ *decisionLog) { m.Known.Seen, m.Local = true, election.Local{} }, []time.Duration{0, s, 2 * s, 3 * s, 4 * s},
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := onHost(t)
-			u := &minutes{}
+			u := &decisionLog{}
 			c.before(m, u)
 			if err := decideFor(t, m, u, 9*s/2); !errors.Is(err, context.DeadlineExceeded) || !slices.Equal(u.at, c.want) {
 				t.Errorf("%s: decided at %v, want %v; %v", name, u.at, c.want, err)
@@ -75,7 +75,7 @@ func TestDecide_Schedule(t *testing.T) {
 func TestDecide_HookErrorEndsLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
-		u := &minutes{err: errBroken}
+		u := &decisionLog{err: errBroken}
 		if err := decideFor(t, m, u, time.Minute); !errors.Is(err, errBroken) || len(u.at) != 1 {
 			t.Errorf("decided at %v; %v", u.at, err)
 		}
@@ -87,10 +87,10 @@ func TestDecide_PublishesAndRunsTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		m.round(t.Context())
-		m.Known.Seen, m.Local = true, election.Local{At: m.w.Now()}
+		m.Known.Seen, m.Local = true, election.Local{At: m.rt.Now()}
 		h.describe = func(bool) string { return "{}" }
 		h.connect(func(st *fencer.State) { st.Policy = fencer.PolicyObserve })
-		_ = decideFor(t, m, &minutes{}, time.Second/2)
+		_ = decideFor(t, m, &decisionLog{}, time.Second/2)
 		if _, published := m.see(t).Member("a"); !published || h.fence().Policy != fencer.PolicyKill {
 			t.Errorf("published: %t, policy %q", published, h.fence().Policy)
 		}
@@ -104,16 +104,16 @@ func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 		write(t, m, dcs.WriteInitialize(m.Own.Revision, m.Known.Cluster.Initialize, systemID), dcs.PutConfig([]byte("{}")))
 		m.Policy.LoopWait, m.Local.PromotedCheckpoint = time.Hour, election.Yes
 		h.describe = func(bool) string { return "{}" }
-		left := m.Own.DemoteAt(m.MarginOf(m.Own)) - m.w.Now()
+		left := m.Own.DemoteAt(m.MarginOf(m.Own)) - m.rt.Now()
 		time.AfterFunc(left-time.Millisecond, func() {
 			if m.Fencer.IsDown() {
 				t.Error("the server was stopped too early")
 			}
 		})
-		_ = decideFor(t, m, &minutes{}, left+5*time.Millisecond)
+		_ = decideFor(t, m, &decisionLog{}, left+5*time.Millisecond)
 		pass(retryPause)
-		if st := h.fence(); h.told() != "immediate" || m.Own.Held() || st.Armed || st.Token.Until <= m.w.Now() {
-			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.told(), m.Own, st, m.w.Now())
+		if st := h.fence(); h.calls() != "immediate" || m.Own.Held() || st.Armed || st.Token.Until <= m.rt.Now() {
+			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.calls(), m.Own, st, m.rt.Now())
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestUntilNext_RenewalPostponesDecision(t *testing.T) {
 		pass(time.Second)
 		m.round(t.Context())
 		pass(2 * time.Second)
-		want := m.Own.DemoteAt(v.Policy.Margin) - m.w.Now() + time.Millisecond
+		want := m.Own.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
 		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.Own == m.Own {
 			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.Own)
 		}

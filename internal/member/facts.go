@@ -42,19 +42,19 @@ type Facts struct {
 	SlotsMovedAt election.Instant // when replication slots were last advanced
 	SlotMemory   SlotMemory
 	Answers
-	looks looks
+	observer observerState
 	// AppliedConfig is the revision of the dynamic configuration in the server's files. Zero forces a rewrite.
 	AppliedConfig int64
-	// Unread is set while the server has not reloaded the written files. RestartOwed is set if some of the changes
+	// Unread is set while the server has not reloaded the written files. RestartPending is set if some of the changes
 	// require a restart.
-	Unread, RestartOwed bool
+	Unread, RestartPending bool
 
 	Sync            SyncFacts
 	Freeze          election.Freeze
 	NoVote          bool // no vote of a previous agent process or data directory can still arrive
 	Promises        Promises
 	LeaderHeartbeat election.LeaderHeartbeat
-	asked           leader
+	target          leader
 	voterHeartbeats voterHeartbeats
 
 	key ownKey
@@ -102,16 +102,16 @@ type Member struct {
 	Count  Counters
 
 	name, incarnation string
-	w                 World
+	rt                World
 	store             Store
 	server            Server
 	peers             Peers
-	people            People
-	upkeep            Upkeep
+	reporter          People
+	hooks             Upkeep
 	log               *zap.Logger
 
 	// These signals wake the decision loop, the server observer and the heartbeat loop.
-	news, look, asks Signal
+	wakeup, observeSignal, heartbeatSignal Signal
 	// arming is held while the fencer is armed or renewed, so that concurrent callers do not replace each other's arm.
 	arming Lock
 	// racing is held while a failsafe promise is persisted and while a leader race begins.
@@ -123,7 +123,7 @@ type Member struct {
 	settled func()
 	steps   steps
 	// cancelJob cancels the running job.
-	callOff context.CancelFunc
+	cancelJob context.CancelFunc
 	// lateStart is set when a start job has ended but the outcome of the start is still unknown.
 	lateStart bool
 }
@@ -149,11 +149,11 @@ type People interface {
 func New(o Options) *Member {
 	w := o.World
 	m := &Member{
-		name: o.Name, incarnation: o.Incarnation, w: w, store: o.Store, server: o.Server, peers: o.Peers, people: o.People, upkeep: o.Upkeep, log: o.Log,
-		news: w.NewSignal(), look: w.NewSignal(), asks: w.NewSignal(), prove: w.NewSignal(),
+		name: o.Name, incarnation: o.Incarnation, rt: w, store: o.Store, server: o.Server, peers: o.Peers, reporter: o.People, hooks: o.Upkeep, log: o.Log,
+		wakeup: w.NewSignal(), observeSignal: w.NewSignal(), heartbeatSignal: w.NewSignal(), prove: w.NewSignal(),
 		arming: w.NewLock(), racing: w.NewLock(), files: w.NewLock(), steps: newSteps(),
 	}
-	m.Fencer = &Fencer{w: w, log: o.Log, news: m.news, look: m.look, down: w.NewSignal()}
+	m.Fencer = &Fencer{rt: w, log: o.Log, wakeup: m.wakeup, observeSignal: m.observeSignal, down: w.NewSignal()}
 	return m
 }
 
@@ -176,7 +176,7 @@ func (m *Member) View(v *election.View) {
 	m.Lock()
 	defer m.Unlock()
 	own := m.Leader()
-	v.Now, v.Wall = m.w.Now(), m.w.Wall()
+	v.Now, v.Wall = m.rt.Now(), m.rt.Wall()
 	v.Self, v.Policy, v.Store, v.Own, v.Lease, v.Local = m.Self, m.Policy, m.Known, own, m.Lease.ID, m.Local
 	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Seen(own, &m.Known.Cluster), m.Race.Open()
 	v.Job, v.Results, v.Probes, v.Commands = m.Job, m.Results, m.Probes, slices.Clip(m.Commands)
@@ -237,12 +237,12 @@ func (f *Facts) Configure(p election.Policy, kept Kept, now election.Instant) {
 		f.Known.ResumedAt = now
 	}
 	f.configured, f.kept = p, kept
-	f.govern()
+	f.updatePolicy()
 }
 
 // updatePolicy derives the effective policy from the configured one and the server's role. The caller must hold the
 // lock.
-func (f *Facts) govern() {
+func (f *Facts) updatePolicy() {
 	f.Policy = f.configured
 	if k := &f.kept; f.Policy.StandbyCluster && f.Local.Role == election.RolePrimary {
 		f.Policy.Sync, f.Policy.FailsafeMode, f.Policy.Slots = k.Sync, k.FailsafeMode, k.Slots

@@ -16,13 +16,13 @@ import (
 // Timeouts for requests to the fencer. None of them affects the fencer's deadline.
 const (
 	// FencerTimeout bounds a short request.
-	FencerCall = 2 * time.Second
+	FencerTimeout = 2 * time.Second
 	// fencerStartTimeout is longer, because the fencer syncs files and starts a program before it responds.
-	fencerStart = 10 * time.Second
+	fencerStartTimeout = 10 * time.Second
 	// minFencerTimeout is the minimum time that a renewal waits for the fencer.
-	fencerPatience = 300 * time.Millisecond
+	minFencerTimeout = 300 * time.Millisecond
 	// recheckInterval is how often the fencer's state is queried while the server is starting or stopping.
-	doubtEvery = time.Second
+	recheckInterval = time.Second
 )
 
 // policyUnknown means that the last SetPolicy request may or may not have been applied.
@@ -35,9 +35,9 @@ var ErrMayNotLead = errors.New("this member is not allowed to become the leader"
 
 // Fencer is the connection to the fencer process and the state that it last reported.
 type Fencer struct {
-	w          World
-	log        *zap.Logger
-	news, look Signal // shared with the Member
+	rt                    World
+	log                   *zap.Logger
+	wakeup, observeSignal Signal // shared with the Member
 	// Lacks describes a capability that the configuration requires and the fencer lacks, or returns "". armed is true
 	// right after the fencer received a token. Nil means that nothing is required.
 	Lacks func(st fencer.State, armed bool) string
@@ -50,22 +50,22 @@ type Fencer struct {
 	// dying is set when the postmaster has exited but other server processes may remain.
 	dying bool
 	// startUnconfirmed is set when a start request got no response. Events received since may predate the start.
-	unanswered bool
+	startUnconfirmed bool
 	// starting is set while a start request is in flight.
-	asking bool
+	starting bool
 	// exited and downed are the PIDs in the last EventExited and EventDown. An event can overtake the response to its
 	// start request, or arrive late and refer to an earlier server.
 	exited, downed int
-	askedAt        election.Instant // time of the last Recheck query
+	recheckedAt    election.Instant // time of the last Recheck query
 	// generation counts local changes of the state. A state response is stale if an event or another request has
 	// changed the state since the query was sent.
-	told uint64
+	generation uint64
 	// reloads counts requested reloads, and reloaded is the last one that reached the server.
 	reloads, reloaded uint64
 	// stalled is set when the fencer has not responded to an arm request or to any request since.
-	silent bool
+	stalled bool
 	// lastRequestedArm is the highest arm number that was sent to the fencer.
-	asked uint64
+	lastRequestedArm uint64
 	// down is raised at each EventDown.
 	down Signal
 }
@@ -79,18 +79,18 @@ func (g *Fencer) with(fn func()) {
 // Connected records a new connection and the state that the fencer reported on it.
 func (g *Fencer) Connected(c FencerClient, st fencer.State) {
 	g.with(func() {
-		g.told++ // responses from the previous fencer are stale
+		g.generation++ // responses from the previous fencer are stale
 		g.client, g.state = c, st
-		g.dying, g.unanswered = st.Busy, st.Starting
+		g.dying, g.startUnconfirmed = st.Busy, st.Starting
 	})
-	g.look.Raise()
-	g.news.Raise()
+	g.observeSignal.Raise()
+	g.wakeup.Raise()
 }
 
 // Disconnected records that the connection was lost.
 func (g *Fencer) Disconnected() {
 	g.with(func() { g.client = nil })
-	g.news.Raise()
+	g.wakeup.Raise()
 }
 
 // View returns the fencer's state as the rules see it, without the failsafe promise.
@@ -142,7 +142,7 @@ func (g *Fencer) Server() (pid int, dying, known bool) {
 func (g *Fencer) Asking() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.asking
+	return g.starting
 }
 
 // Event handles an event from the fencer.
@@ -165,14 +165,14 @@ func (g *Fencer) Event(ev fencer.Event) {
 	case fencer.EventClosed:
 		log.Warn("lost the connection to the fencer process")
 	}
-	g.look.Raise()
-	g.news.Raise()
+	g.observeSignal.Raise()
+	g.wakeup.Raise()
 }
 
 func (g *Fencer) note(ev fencer.Event) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.told++
+	g.generation++
 	switch ev.Kind {
 	case fencer.EventExited:
 		g.exited = ev.Pid
@@ -185,7 +185,7 @@ func (g *Fencer) note(ev fencer.Event) {
 		if g.state.Postmaster == 0 || ev.Pid == g.state.Postmaster {
 			// After an unconfirmed start, only a State can show that no server is starting: this event may predate the
 			// start.
-			g.state.Postmaster, g.dying, g.state.Busy = 0, false, g.unanswered
+			g.state.Postmaster, g.dying, g.state.Busy = 0, false, g.startUnconfirmed
 			g.state.Lingering = ev.Lingering
 		}
 		g.down.Raise()
@@ -216,7 +216,7 @@ func (g *Fencer) Spares() bool {
 }
 
 // HasPolicy reports whether the fencer is disconnected or has the given policy.
-func (g *Fencer) Obeys(want fencer.Policy) bool {
+func (g *Fencer) HasPolicy(want fencer.Policy) bool {
 	st, alive := g.State()
 	return !alive || st.Policy == want || st.Policy == "" && want == fencer.PolicyKill
 }
@@ -233,7 +233,7 @@ func (g *Fencer) WaitDown(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return fmt.Errorf("could not confirm that PostgreSQL has stopped: %w", ctx.Err())
 		}
-		if !g.down.Wait(ctx, doubtEvery) && ctx.Err() == nil {
+		if !g.down.Wait(ctx, recheckInterval) && ctx.Err() == nil {
 			_ = g.Refresh(ctx) // the event may have been lost with a connection
 		}
 	}
@@ -242,11 +242,11 @@ func (g *Fencer) WaitDown(ctx context.Context) error {
 
 // Recheck queries the fencer's state, at most once per recheckInterval. It is called while the server is starting or
 // stopping, because the final event may have been lost with a connection.
-func (g *Fencer) Doubt(ctx context.Context) {
+func (g *Fencer) Recheck(ctx context.Context) {
 	due := false
 	g.with(func() {
-		if due = g.w.Now()-g.askedAt > doubtEvery; due {
-			g.askedAt = g.w.Now()
+		if due = g.rt.Now()-g.recheckedAt > recheckInterval; due {
+			g.recheckedAt = g.rt.Now()
 		}
 	})
 	if due {
@@ -259,8 +259,8 @@ func (g *Fencer) Doubt(ctx context.Context) {
 // be down.
 func (g *Fencer) Refresh(ctx context.Context) error {
 	var st fencer.State
-	var told uint64
-	g.with(func() { told = g.told })
+	var generation uint64
+	g.with(func() { generation = g.generation })
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) (err error) {
 		st, err = c.State(ctx)
 		return err
@@ -269,15 +269,15 @@ func (g *Fencer) Refresh(ctx context.Context) error {
 		return err
 	}
 	g.with(func() {
-		g.silent = false
-		if g.told != told {
+		g.stalled = false
+		if g.generation != generation {
 			return
 		}
 		if g.state.Policy == policyUnknown {
 			st.Policy = policyUnknown // this query may have overtaken the last SetPolicy request
 		}
 		g.state = st
-		g.dying, g.unanswered = st.Busy, st.Starting
+		g.dying, g.startUnconfirmed = st.Busy, st.Starting
 	})
 	return nil
 }

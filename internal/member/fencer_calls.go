@@ -15,14 +15,14 @@ import (
 // Call sends a short request. Once sent, the request is not cancelled with ctx: the caller must learn the outcome even
 // if its job is cancelled, or the recorded server state would stay wrong.
 func (g *Fencer) Call(ctx context.Context, fn func(context.Context, FencerClient) error) error {
-	return g.callWithin(ctx, FencerCall, fn)
+	return g.callWithin(ctx, FencerTimeout, fn)
 }
 
-func (g *Fencer) callWithin(ctx context.Context, most time.Duration, fn func(context.Context, FencerClient) error) error {
+func (g *Fencer) callWithin(ctx context.Context, timeout time.Duration, fn func(context.Context, FencerClient) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	ctx, cancel := g.w.Insist(ctx, most)
+	ctx, cancel := g.rt.Insist(ctx, timeout)
 	defer cancel()
 	return g.on(ctx, fn)
 }
@@ -54,14 +54,14 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 		// The fencer may have accepted the token anyway. A fencer that does not respond at all would prevent both this
 		// member from leading and its leader lease from ending.
 		if g.Refresh(context.WithoutCancel(ctx)) != nil {
-			g.with(func() { g.silent = true })
+			g.with(func() { g.stalled = true })
 			g.unresponsive(err)
 		}
 		if st, _ := g.State(); !st.Armed || st.Token.Arm != t.Arm || st.Token.LeaderRevision != t.LeaderRevision || st.Token.Lease != t.Lease {
 			return 0, err
 		}
 	}
-	g.took(t)
+	g.recordToken(t)
 	return t.Arm, nil
 }
 
@@ -70,19 +70,19 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 func (g *Fencer) nextArm() uint64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.asked = max(g.state.LastArm, g.asked) + 1
-	return g.asked
+	g.lastRequestedArm = max(g.state.LastArm, g.lastRequestedArm) + 1
+	return g.lastRequestedArm
 }
 
 // recordToken records a token that the fencer has accepted. Within one arm the fencer only moves the deadline forward,
 // so an earlier deadline needs a new arm.
-func (g *Fencer) took(t fencer.Token) {
+func (g *Fencer) recordToken(t fencer.Token) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.state.Armed && g.state.Token.Arm == t.Arm {
 		t.Until = max(t.Until, g.state.Token.Until)
 	}
-	g.told++
+	g.generation++
 	g.state.Armed, g.state.Token = true, t
 	g.state.LastArm = max(g.state.LastArm, t.Arm)
 }
@@ -103,7 +103,7 @@ func (g *Fencer) renew(ctx context.Context, arm uint64, lease election.LeaseID, 
 		return err
 	}
 	g.with(func() {
-		g.told++
+		g.generation++
 		if t := &g.state.Token; t.Arm == arm {
 			t.Until, t.LeaderRevision, t.Lease = max(t.Until, until), revision, int64(lease)
 		}
@@ -112,10 +112,10 @@ func (g *Fencer) renew(ctx context.Context, arm uint64, lease election.LeaseID, 
 }
 
 // responsive reports whether the fencer responds. It sends a query only if the fencer has stalled recently.
-func (g *Fencer) answers(ctx context.Context) bool {
-	silent := false
-	g.with(func() { silent = g.silent })
-	return !silent || g.Refresh(ctx) == nil
+func (g *Fencer) responsive(ctx context.Context) bool {
+	stalled := false
+	g.with(func() { stalled = g.stalled })
+	return !stalled || g.Refresh(ctx) == nil
 }
 
 // unresponsive kills a fencer that does not respond, if the agent is permitted to. Its replacement adopts the server
@@ -125,7 +125,7 @@ func (g *Fencer) unresponsive(err error) {
 	if !errors.Is(err, context.DeadlineExceeded) || st.PID <= 1 {
 		return
 	}
-	if kerr := g.w.EndFencer(st.PID); kerr != nil {
+	if kerr := g.rt.EndFencer(st.PID); kerr != nil {
 		g.log.Error("fencer process is not responding, and could not be killed to replace it", zap.Int("fencer_pid", st.PID), zap.Error(kerr))
 		return
 	}
@@ -142,7 +142,7 @@ func (g *Fencer) disarm(ctx context.Context, arm uint64) error {
 		return err
 	}
 	g.with(func() {
-		g.told++
+		g.generation++
 		g.state.Armed = false
 	})
 	return nil
@@ -152,24 +152,24 @@ func (g *Fencer) disarm(ctx context.Context, arm uint64) error {
 func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 	var pid int
 	g.with(func() {
-		g.told++
-		g.asking = true
+		g.generation++
+		g.starting = true
 		g.exited, g.downed = 0, 0 // PIDs are reused, quickly so in a container
 	})
-	err := g.callWithin(ctx, fencerStart, func(ctx context.Context, c FencerClient) (err error) {
+	err := g.callWithin(ctx, fencerStartTimeout, func(ctx context.Context, c FencerClient) (err error) {
 		pid, err = c.Start(ctx, spec)
 		return err
 	})
 	g.with(func() {
-		g.asking = false
+		g.starting = false
 		if err != nil {
 			// The request may still be in flight, or another server may be running. The server does not count as down
 			// until the fencer has reported its state.
-			g.state.Busy, g.unanswered, g.askedAt = true, true, 0
+			g.state.Busy, g.startUnconfirmed, g.recheckedAt = true, true, 0
 			return
 		}
-		g.told++
-		g.state.Busy, g.unanswered = false, false // no start succeeds while an earlier server is still exiting
+		g.generation++
+		g.state.Busy, g.startUnconfirmed = false, false // no start succeeds while an earlier server is still exiting
 		switch pid {
 		case g.downed:
 			g.state.Postmaster, g.dying = 0, false
@@ -180,7 +180,7 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 			g.state.Primary, g.state.Promoted, g.state.Adopted = spec.Primary, false, false
 		}
 	})
-	g.look.Raise()
+	g.observeSignal.Raise()
 	return err
 }
 
@@ -211,7 +211,7 @@ func (g *Fencer) Reload(ctx context.Context) error {
 }
 
 // ReloadPending reports whether a requested reload has not reached the running server.
-func (g *Fencer) ReloadOwed() bool {
+func (g *Fencer) ReloadPending() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.reloaded < g.reloads && g.client != nil && g.state.Postmaster != 0
@@ -225,7 +225,7 @@ func (g *Fencer) promise(ctx context.Context, until election.Instant) error {
 		return err
 	}
 	g.with(func() {
-		g.told++
+		g.generation++
 		g.state.PromiseUntil = max(g.state.PromiseUntil, until)
 	})
 	return nil
@@ -238,8 +238,8 @@ func (g *Fencer) adopt(ctx context.Context) error {
 		err = g.Refresh(ctx)
 	}
 	if pid, _, _ := g.Server(); pid != 0 {
-		g.look.Raise()
-		g.news.Raise()
+		g.observeSignal.Raise()
+		g.wakeup.Raise()
 	}
 	return err
 }
@@ -259,7 +259,7 @@ func (g *Fencer) Kill(ctx context.Context) error {
 func (g *Fencer) SetPolicy(ctx context.Context, p fencer.Policy) error {
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.SetPolicy(ctx, p) })
 	g.with(func() {
-		g.told++
+		g.generation++
 		g.state.Policy = p
 		if err != nil {
 			g.state.Policy = policyUnknown // it may have been applied; repeat the request until it is confirmed

@@ -74,12 +74,12 @@ func (m *Member) release(ctx context.Context, why string) error {
 // settleRelease resolves a release with an unknown outcome, retrying for as long as the agent runs. A stopping agent
 // waits at most releaseTimeout: the key expires with its lease in any case, and rule stop.leave_lease takes over.
 func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
-	ctx := m.w.Life()
+	ctx := m.rt.Life()
 	stopping := false
 	m.With(func() { stopping = m.Stopping })
 	if stopping {
 		var cancel context.CancelFunc
-		ctx, cancel = m.w.Within(ctx, m.releaseTime(own))
+		ctx, cancel = m.rt.Within(ctx, m.releaseTimeout(own))
 		defer cancel()
 	}
 	return m.rewrite(ctx, own)
@@ -87,8 +87,8 @@ func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
 
 // releaseTimeout returns how long a stopping member waits for the store. It is capped by the leader lease, because the
 // key expires with the lease.
-func (m *Member) releaseTime(own election.Own) election.Instant {
-	return max(0, min(own.ExpiresAt()-m.w.Now(), election.ReleasePatience))
+func (m *Member) releaseTimeout(own election.Own) election.Instant {
+	return max(0, min(own.ExpiresAt()-m.rt.Now(), election.ReleasePatience))
 }
 
 // giveKey applies a transaction that releases or hands over the leader key. If the outcome is unknown, the server stays
@@ -124,7 +124,7 @@ func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) err
 
 // apply applies a transaction with the default timeout.
 func (m *Member) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	return m.store.Apply(ctx, txn)
 }
@@ -143,7 +143,7 @@ func (m *Member) rewrite(ctx context.Context, own election.Own) (kept bool, err 
 			}
 			return revision != 0, nil
 		}
-		if !m.w.Sleep(ctx, retryPause) {
+		if !m.rt.Sleep(ctx, retryPause) {
 			return false, fmt.Errorf("could not determine whether the request took effect: %w", ctx.Err())
 		}
 	}
@@ -152,7 +152,7 @@ func (m *Member) rewrite(ctx context.Context, own election.Own) (kept bool, err 
 // tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
 // the outcome is still unknown.
 func (m *Member) tryRewrite(ctx context.Context, own election.Own) (revision int64, known bool) {
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	c, err := m.store.Load(ctx)
 	if err != nil {
@@ -176,7 +176,7 @@ func (m *Member) deleteStray(ctx context.Context, act election.DeleteStrayKey) e
 		return nil // another member deleted it first
 	}
 	if err == nil {
-		m.people.Happened("etcd.stray_leader", fmt.Sprintf("deleted a leader key for %q that had no lease: it was "+
+		m.reporter.Happened("etcd.stray_leader", fmt.Sprintf("deleted a leader key for %q that had no lease: it was "+
 			"not written by an agent and would never have expired", act.Name))
 	}
 	return err
@@ -199,7 +199,7 @@ func (m *Member) HandsOff(ctx context.Context) {
 	if m.Fencer.IsDown() {
 		return
 	}
-	ctx, cancel := m.w.Within(ctx, 2*FencerCall)
+	ctx, cancel := m.rt.Within(ctx, 2*FencerTimeout)
 	defer cancel()
 	armed := uint64(0)
 	m.With(func() { armed = m.Armed })

@@ -52,9 +52,9 @@ func TestRelease_StoppingAgentLeavesOutcomeUnknown(t *testing.T) {
 		h.down()
 		m.Stopping = true
 		m.faults(memory.Faults{Writes: memory.UnknownNotDone})
-		begun := m.w.Now()
-		if err := m.release(t.Context(), "a test"); err == nil || m.w.Now()-begun > election.ReleasePatience {
-			t.Errorf("after %s: %v", m.w.Now()-begun, err)
+		started := m.rt.Now()
+		if err := m.release(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleasePatience {
+			t.Errorf("after %s: %v", m.rt.Now()-started, err)
 		}
 		m.faults(memory.Faults{Partition: true})
 		_ = m.release(t.Context(), "a test")
@@ -76,8 +76,8 @@ func TestStop_LeaderReleasesKeyWithWALEnd(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
-			m.peers = heir{lacks: c.lags}
-			carry(m, election.StopServer{Fast: true, ReleaseAfter: true, Successor: c.successor})
+			m.peers = fakeCandidate{lacks: c.lags}
+			execute(m, election.StopServer{Fast: true, ReleaseAfter: true, Successor: c.successor})
 			res, ended := outcome(m, election.JobStop)
 			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.Own.Held() || h.fence().Armed {
 				t.Errorf("%s: result %+v, key %+v, release %+v, armed: %t", name, res, now.Leader, now.Release, h.fence().Armed)
@@ -95,7 +95,7 @@ func TestRestoreLeaderKey_OnlyOverObservedRevision(t *testing.T) {
 			if m.see(t); changed {
 				passKey(t, m, "c")
 			}
-			carry(m, election.PutBack{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
+			execute(m, election.PutBack{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
 			key, token := leaderKey(t, m), h.fence().Token
 			if (key.Name == "c") != changed || (m.Own.Revision == key.ModRevision) == changed || token.LeaderRevision != m.Own.Revision {
 				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.Own, token)
@@ -112,7 +112,7 @@ func TestDeleteStrayKey_OnlyObservedRevision(t *testing.T) {
 			if changed {
 				passKey(t, m, "c")
 			}
-			carry(m, election.DeleteStrayKey{Name: seen.Name, Revision: seen.ModRevision})
+			execute(m, election.DeleteStrayKey{Name: seen.Name, Revision: seen.ModRevision})
 			if _, failure := m.Last(&m.steps.strayKey); leaderKey(t, m).Present != changed || failure != "" {
 				t.Errorf("changed: %t: key %+v, failure %q", changed, leaderKey(t, m), failure)
 			}
@@ -128,7 +128,7 @@ func TestAcquire_LoserReadsWinner(t *testing.T) {
 		if _, err := m.store.Apply(t.Context(), dcs.AcquireLeader("b", 0, *m.see(t), election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil)); err != nil {
 			t.Fatal(err)
 		}
-		carry(m, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: "a"}})
+		execute(m, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: "a"}})
 		if v := m.now(); v.Store.Cluster.Leader.Name != "b" || v.Own.Held() || h.fence().Armed {
 			t.Errorf("known leader %+v, leader lease %+v, armed: %t", v.Store.Cluster.Leader, v.Own, h.fence().Armed)
 		}

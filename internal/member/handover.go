@@ -16,13 +16,13 @@ import (
 // Timeouts of a handover. If one expires before the key is handed over, the server is restarted in place and no data is
 // lost.
 const (
-	shutdownPatience = 30 * time.Second
+	shutdownTimeout = 30 * time.Second
 	// forcedTimeout bounds the checkpoint before a manual failover, and the wait for a server that did not shut down
 	// cleanly.
-	hastyPatience = 5 * time.Second
+	forcedTimeout = 5 * time.Second
 	// syncChangeTimeout bounds the wait for a change of the synchronous set that was in progress when the handover
 	// began.
-	syncSettled = 2 * time.Second
+	syncChangeTimeout = 2 * time.Second
 	// drainReserve is the time before the fencer's deadline at which the member stops waiting for the archiver.
 	drainReserve = time.Second
 )
@@ -48,34 +48,34 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	patience, checkpoint := FastPatience, FastPatience
+	timeout, checkpoint := FastPatience, FastPatience
 	if !planned {
 		// The server may respond although its disk hangs, which can be the reason for the failover. A server that is
 		// only busy keeps serving clients during the checkpoint.
-		patience, checkpoint = hastyPatience, FastPatience/2
+		timeout, checkpoint = forcedTimeout, FastPatience/2
 	}
-	if goesOn := m.checkpointFirst(ctx, checkpoint); goesOn && planned {
+	if running := m.checkpointFirst(ctx, checkpoint); running && planned {
 		return fmt.Errorf("could not hand over leadership: the preceding checkpoint takes longer than %s, and "+
 			"writes would be blocked while the shutdown waits for it; the checkpoint continues, so retry in a few "+
 			"minutes", checkpoint)
 	}
-	if v, act, err = m.stillToHandOver(ctx, v, act); err != nil {
+	if v, act, err = m.recheckHandOver(ctx, v, act); err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	start := m.w.Now()
+	start := m.rt.Now()
 	m.doing(election.StateStopping)
-	m.people.Publish()
+	m.reporter.Publish()
 	m.server.BeforeStop(ctx)
 	if err := m.server.StopCleanly(ctx); err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	end, control, err := m.waitShutDown(ctx, before, max(patience, shutdownPatience))
+	end, control, err := m.waitShutDown(ctx, before, max(timeout, shutdownTimeout))
 	if err != nil {
-		return m.settleDown(ctx, patience, fmt.Errorf("could not hand over leadership: %w", err))
+		return m.settleDown(ctx, timeout, fmt.Errorf("could not hand over leadership: %w", err))
 	}
-	stopped := m.w.Now() - start
+	stopped := m.rt.Now() - start
 	err = m.peers.CaughtUp(ctx, target, end)
-	caught := m.w.Now() - start
+	caught := m.rt.Now() - start
 	if err == nil {
 		var txn dcs.Txn
 		if txn, err = dcs.HandOverTo(v, act, control.Checkpoint, end, control.Timeline); err == nil {
@@ -86,7 +86,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 		return m.settleDown(ctx, FastPatience, fmt.Errorf("could not hand over leadership: %w", err))
 	}
 	m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
-		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.w.Now()-start), zap.Stringer("checkpoint_end", end))
+		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
 	if err := m.drain(ctx); err != nil {
 		return fmt.Errorf("could not stop PostgreSQL after the handover: %w", err)
 	}
@@ -103,7 +103,7 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	if err != nil {
 		return err
 	}
-	start := m.w.Now()
+	start := m.rt.Now()
 	if err := m.server.StopCleanly(ctx); err != nil {
 		return err
 	}
@@ -117,23 +117,23 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	status := dcs.WithOptime(v.Store.Cluster.Status, control.Checkpoint)
 	rec := election.Release{Name: m.name, Checkpoint: end, Timeline: control.Timeline, Reason: "server stopped"}
 	own, _ := m.LeaderLease()
-	kctx, cancel := m.w.Within(ctx, m.releaseTime(own))
+	kctx, cancel := m.rt.Within(ctx, m.releaseTimeout(own))
 	defer cancel()
 	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.Own.Revision, rec, &status)); err != nil {
 		return err
 	}
-	m.log.Info("leader key released", zap.String("successor", successor), zap.Duration("after", m.w.Now()-start), zap.Stringer("checkpoint_end", end))
+	m.log.Info("leader key released", zap.String("successor", successor), zap.Duration("after", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
 	return m.drain(ctx)
 }
 
 // drain lets the archiver run until shortly before the fencer's deadline, which is no longer extended. The remaining
 // WAL is archived before the next start.
 func (m *Member) drain(ctx context.Context) error {
-	patience := FastPatience
+	timeout := FastPatience
 	if f := m.Fencer.View(); f.Armed {
-		patience = max(0, min(patience, f.Until-m.w.Now()-drainReserve))
+		timeout = max(0, min(timeout, f.Until-m.rt.Now()-drainReserve))
 	}
-	if err := m.settleDown(ctx, patience, nil); err != nil {
+	if err := m.settleDown(ctx, timeout, nil); err != nil {
 		return err
 	}
 	m.drop(context.WithoutCancel(ctx))
@@ -142,9 +142,9 @@ func (m *Member) drain(ctx context.Context) error {
 
 // settleDown makes sure that a server that was signalled to stop is down, killing it after the timeout, so that the
 // next decision starts from a known state.
-func (m *Member) settleDown(ctx context.Context, patience time.Duration, cause error) error {
+func (m *Member) settleDown(ctx context.Context, timeout time.Duration, cause error) error {
 	ctx = context.WithoutCancel(ctx)
-	if m.downWithin(ctx, patience) == nil {
+	if m.downWithin(ctx, timeout) == nil {
 		return cause
 	}
 	return errors.Join(cause, m.Kill(ctx))
@@ -152,8 +152,8 @@ func (m *Member) settleDown(ctx context.Context, patience time.Duration, cause e
 
 // recheckHandOver validates the handover again right before the shutdown, because the checkpoint may have taken long.
 // It waits for a change of the synchronous set that is in progress, and returns the View and action to use.
-func (m *Member) stillToHandOver(ctx context.Context, before *election.View, act election.HandOver) (*election.View, election.HandOver, error) {
-	wctx, cancel := m.w.Within(ctx, syncSettled)
+func (m *Member) recheckHandOver(ctx context.Context, before *election.View, act election.HandOver) (*election.View, election.HandOver, error) {
+	wctx, cancel := m.rt.Within(ctx, syncChangeTimeout)
 	defer cancel()
 	for {
 		now := m.now()
@@ -162,17 +162,17 @@ func (m *Member) stillToHandOver(ctx context.Context, before *election.View, act
 		case err == nil && !m.UnderWay(&m.steps.writeSync) && !m.written(&m.steps.writeSync, "", now.Store.Cluster.Revision):
 			target, _ := now.Store.Cluster.Member(act.Candidate)
 			return now, next, m.peers.Candidate(ctx, target, !now.Store.Cluster.Failover.IsSwitchover())
-		case err != nil && !errors.Is(err, errNotNow):
+		case err != nil && !errors.Is(err, errTransient):
 			return now, next, err
 		}
-		if !m.w.Sleep(wctx, PollEvery) {
+		if !m.rt.Sleep(wctx, PollEvery) {
 			return now, next, cmp.Or(err, errors.New("a change of the synchronous standbys is in progress"))
 		}
 	}
 }
 
 // errTransient is wrapped by a refusal that may no longer apply a moment later.
-var errNotNow = errors.New("the synchronous standbys have changed")
+var errTransient = errors.New("the synchronous standbys have changed")
 
 // handOverNow updates a handover for a View that is newer than the one it was decided on. The key is handed over
 // together with the synchronous set, which may have changed.
@@ -191,14 +191,14 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 	}
 	next, why := election.HandOverAgain(now, act)
 	if why != "" {
-		return act, fmt.Errorf("%w: %s", errNotNow, why)
+		return act, fmt.Errorf("%w: %s", errTransient, why)
 	}
 	return next, nil
 }
 
 // waitShutDown waits until pg_control reports a clean shutdown after the checkpoint in before.
-func (m *Member) waitShutDown(ctx context.Context, before Control, patience time.Duration) (end election.LSN, c Control, err error) {
-	ctx, cancel := m.w.Within(ctx, patience)
+func (m *Member) waitShutDown(ctx context.Context, before Control, timeout time.Duration) (end election.LSN, c Control, err error) {
+	ctx, cancel := m.rt.Within(ctx, timeout)
 	defer cancel()
 	for {
 		c, err = m.server.Control()
@@ -209,7 +209,7 @@ func (m *Member) waitShutDown(ctx context.Context, before Control, patience time
 		if m.Fencer.IsDown() && (err != nil || !c.ShutDown) {
 			return 0, c, errors.New("PostgreSQL exited without a clean shutdown")
 		}
-		if !m.w.Sleep(ctx, PollEvery) {
+		if !m.rt.Sleep(ctx, PollEvery) {
 			return 0, c, fmt.Errorf("could not complete a clean shutdown: %w", ctx.Err())
 		}
 	}

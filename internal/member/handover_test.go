@@ -106,37 +106,37 @@ func TestHandOver_SurvivesSyncSetChange(t *testing.T) {
 			t.Errorf("%s: refused: %v", name, err)
 		case c.refused == "" && (next.Candidate != "b" || next.OfferRevision != 92 || next.Sync == nil):
 			t.Errorf("%s: proceeds with %+v", name, next)
-		case c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused) || errors.Is(err, errNotNow) != c.waits):
+		case c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused) || errors.Is(err, errTransient) != c.waits):
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
 // fakeCandidate is the candidate of a switchover.
-type heir struct {
+type fakeCandidate struct {
 	Peers
 	refuses, lacks error
 }
 
-func (h heir) Candidate(context.Context, election.Member, bool) error        { return h.refuses }
-func (h heir) CaughtUp(context.Context, election.Member, election.LSN) error { return h.lacks }
+func (h fakeCandidate) Candidate(context.Context, election.Member, bool) error        { return h.refuses }
+func (h fakeCandidate) CaughtUp(context.Context, election.Member, election.LSN) error { return h.lacks }
 
 // The leader key either moves to a candidate that has all WAL or stays in place. No server runs in between.
 func TestHandOver_Outcomes(t *testing.T) {
 	for name, c := range map[string]struct {
-		heir   heir
-		fails  string
-		deaf   []string
-		faults memory.Faults // applies for one second
-		did    string        // empty if the server keeps running
-		leader string
+		fakeCandidate fakeCandidate
+		fails         string
+		ignored       []string
+		faults        memory.Faults // applies for one second
+		did           string        // empty if the server keeps running
+		leader        string
 	}{
 		"success":                               {did: "checkpoint clean", leader: "b"},
-		"the candidate refuses":                 {heir: heir{refuses: errBroken}, leader: "a"},
+		"the candidate refuses":                 {fakeCandidate: fakeCandidate{refuses: errBroken}, leader: "a"},
 		"this server could not follow it":       {fails: "follow", leader: "a"},
-		"the preceding checkpoint does not end": {deaf: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
-		"the server does not shut down":         {deaf: []string{"clean"}, did: "checkpoint clean kill", leader: "a"},
-		"the candidate lacks the last WAL":      {heir: heir{lacks: errBroken}, did: "checkpoint clean", leader: "a"},
+		"the preceding checkpoint does not end": {ignored: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
+		"the server does not shut down":         {ignored: []string{"clean"}, did: "checkpoint clean kill", leader: "a"},
+		"the candidate lacks the last WAL":      {fakeCandidate: fakeCandidate{lacks: errBroken}, did: "checkpoint clean", leader: "a"},
 		"the store is unreachable":              {faults: memory.Faults{Partition: true}, did: "checkpoint clean", leader: "a"},
 		"the response is lost":                  {faults: memory.Faults{Writes: memory.UnknownDone}, did: "checkpoint clean", leader: "b"},
 		"the request is lost":                   {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "checkpoint clean", leader: "a"},
@@ -152,14 +152,14 @@ func TestHandOver_Outcomes(t *testing.T) {
 				dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.Own.Revision}),
 				dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
 			offer, _ := m.Known.Cluster.Offer("b")
-			m.peers, p.deaf, p.fails[c.fails] = c.heir, c.deaf, errBroken
+			m.peers, p.ignored, p.fails[c.fails] = c.fakeCandidate, c.ignored, errBroken
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
 			err = m.handOver(t.Context(), m.now(), election.HandOver{Candidate: "b", OfferRevision: offer.ModRevision})
 			time.Sleep(time.Second)
 			now := m.see(t)
-			if now.Leader.Name != c.leader || (err == nil) != (c.leader == "b") || p.told() != c.did {
-				t.Errorf("%s: %s leads, did %q, %v", name, now.Leader.Name, p.told(), err)
+			if now.Leader.Name != c.leader || (err == nil) != (c.leader == "b") || p.calls() != c.did {
+				t.Errorf("%s: %s leads, did %q, %v", name, now.Leader.Name, p.calls(), err)
 			}
 			if own := m.Leader(); c.leader == "a" && own.Revision != now.Leader.ModRevision || c.leader == "b" && own.Held() || m.Releasing != 0 {
 				t.Errorf("%s: leader lease %+v, key %+v", name, own, now.Leader)

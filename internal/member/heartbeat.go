@@ -19,14 +19,14 @@ type voterHeartbeats struct {
 
 // RecordVoterHeartbeat records that a voter received a response from this leader to a heartbeat sent at or after the
 // given time.
-func (m *Member) HeardBy(voter string, revision int64, heard election.Instant) {
+func (m *Member) HeardBy(voter string, revision int64, responded election.Instant) {
 	m.Lock()
 	defer m.Unlock()
 	if own := m.Leader(); !own.Held() || own.Revision != revision {
 		return
 	}
 	known := false
-	m.takeoverSets(func(set *election.VoterSet) {
+	m.failoverSets(func(set *election.VoterSet) {
 		for i := range set.Voters {
 			known = known || strings.EqualFold(set.Voters[i].Name, voter)
 		}
@@ -39,13 +39,13 @@ func (m *Member) HeardBy(voter string, revision int64, heard election.Instant) {
 		h.revision, h.at = revision, make(map[string]election.Instant)
 	}
 	name := strings.ToLower(voter)
-	h.at[name] = max(h.at[name], heard)
+	h.at[name] = max(h.at[name], responded)
 }
 
 // failoverSets calls each for every set of voters that can replace this leader without waiting for its lease. If the
 // sync key has several sets, only the last counts, because a change in progress ends with it. A write of the key that
 // is not confirmed yet may already be in effect, so its last set counts too. The caller must hold the lock.
-func (f *Facts) takeoverSets(each func(*election.VoterSet)) {
+func (f *Facts) failoverSets(each func(*election.VoterSet)) {
 	if f.Policy.Sync.TimeOnly || f.Policy.Pause {
 		return
 	}
@@ -69,15 +69,15 @@ func lastSet(s *election.SyncState) *election.VoterSet {
 // lastQuorumHeartbeat returns the last time at which, in every such set, so many voters had a response from this leader
 // that the rest could not form a quorum. Zero means never. voters is false if there is no such set. The caller must
 // hold the lock.
-func (m *Member) heardByVoters() (at election.Instant, voters bool) {
+func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
 	own := m.Leader()
-	m.takeoverSets(func(set *election.VoterSet) {
-		heard := election.Instant(0)
+	m.failoverSets(func(set *election.VoterSet) {
+		responded := election.Instant(0)
 		if m.voterHeartbeats.revision == own.Revision {
-			heard = set.Reached(m.voterHeartbeats.at)
+			responded = set.Reached(m.voterHeartbeats.at)
 		}
-		if !voters || heard < at {
-			at = heard
+		if !voters || responded < at {
+			at = responded
 		}
 		voters = true
 	})
@@ -100,13 +100,13 @@ func (m *Member) ServeUntil() election.Instant {
 		return 0
 	}
 	postmaster, _, _ := m.Fencer.Server()
-	now := m.w.Now()
+	now := m.rt.Now()
 	s := lease.Serving{
 		Now: now, Margin: m.MarginOf(own), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, Silence: m.Policy.Sync.Silence,
 		// An agent that has not read the store yet cannot determine which members may replace it.
 		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
 		Refuted: m.Refuted == own.Revision || m.Succeeded(&m.Known.Cluster),
 	}
-	s.Heard, s.Voters = m.heardByVoters()
+	s.Heard, s.Voters = m.lastQuorumHeartbeat()
 	return m.Keeper.ServeUntil(s)
 }

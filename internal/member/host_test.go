@@ -21,7 +21,7 @@ import (
 // data can be overwritten.
 type host struct {
 	*machine
-	people *diary
+	reporter *recorder
 	// state is the fencer's state, guarded by the machine's lock.
 	state fencer.State
 	// during holds callbacks that run during a server operation.
@@ -32,8 +32,8 @@ type host struct {
 func onHost(t *testing.T) (*Member, *host) {
 	t.Helper()
 	m, p := withServer(t)
-	h := &host{machine: p, people: &diary{answers: map[uint64]string{}}, state: fencer.State{PID: 1}, during: map[string]func(){}}
-	m.server, m.people, m.Policy.TTL = h, h.people, ttl
+	h := &host{machine: p, reporter: &recorder{replies: map[uint64]string{}}, state: fencer.State{PID: 1}, during: map[string]func(){}}
+	m.server, m.reporter, m.Policy.TTL = h, h.reporter, ttl
 	m.Local = election.Local{Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: election.RoleStandby, Timeline: 1}
 	h.connect(func(*fencer.State) {})
 	return m, h
@@ -232,43 +232,43 @@ func (h *host) Applied(Changed)                                     {}
 func (h *host) Status(*election.View, election.LSN) election.Status { return election.Status{} }
 
 // recorder records the reports about jobs and commands.
-type diary struct {
-	noPeople
+type recorder struct {
+	noReporter
 	mu      sync.Mutex
 	jobs    []string
-	answers map[uint64]string
+	replies map[uint64]string
 }
 
-func (d *diary) note(what string) {
+func (d *recorder) note(what string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.jobs = append(d.jobs, what)
 }
 
-func (d *diary) JobStarts(job election.Job) { d.note(string(job.Kind) + " starts") }
+func (d *recorder) JobStarts(job election.Job) { d.note(string(job.Kind) + " starts") }
 
-func (d *diary) JobEnds(job election.Job, _ election.Role, _ time.Duration, _ error) {
+func (d *recorder) JobEnds(job election.Job, _ election.Role, _ time.Duration, _ error) {
 	d.note(string(job.Kind) + " ends")
 }
 
-func (d *diary) Answer(id uint64, outcome string) {
+func (d *recorder) Answer(id uint64, outcome string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if _, given := d.answers[id]; !given {
-		d.answers[id] = outcome
+	if _, given := d.replies[id]; !given {
+		d.replies[id] = outcome
 	}
 }
 
-func (d *diary) told() string {
+func (d *recorder) reports() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return strings.Join(d.jobs, ", ")
 }
 
-func (d *diary) answered() map[uint64]string {
+func (d *recorder) replied() map[uint64]string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return maps.Clone(d.answers)
+	return maps.Clone(d.replies)
 }
 
 // outcome returns the result of the last job of a kind.
@@ -281,7 +281,7 @@ func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bo
 }
 
 // execute runs an action and waits one second.
-func carry(m *Member, act election.Action) {
-	m.Carry(m.now(), &election.Plan{Actions: []election.Action{act}})
+func execute(m *Member, act election.Action) {
+	m.Execute(m.now(), &election.Plan{Actions: []election.Action{act}})
 	pass(time.Second)
 }

@@ -23,7 +23,7 @@ func (m *Member) startJob(v *election.View, act election.Action) {
 	case election.StartStandby:
 		do = func(ctx context.Context) error {
 			err := m.startStandby(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL})
-			m.answerRestart(v, err)
+			m.replyToRestart(v, err)
 			return err
 		}
 	case election.StartPrimary:
@@ -60,11 +60,11 @@ func (m *Member) runJob(job election.Job, do func(context.Context) error) {
 	if m.Job.Kind != election.JobNone {
 		return
 	}
-	job.Since = m.w.Now()
+	job.Since = m.rt.Now()
 	m.Job, m.lateStart = job, false
 	before := m.Local.Role
-	m.callOff = m.w.Go(func(ctx context.Context) {
-		m.people.JobStarts(job)
+	m.cancelJob = m.rt.Go(func(ctx context.Context) {
+		m.reporter.JobStarts(job)
 		err := do(ctx)
 		if err != nil && ctx.Err() != nil && !errors.Is(err, context.Canceled) {
 			err = fmt.Errorf("%w (%w)", context.Canceled, err)
@@ -74,16 +74,16 @@ func (m *Member) runJob(job election.Job, do func(context.Context) error) {
 }
 
 func (m *Member) endJob(ctx context.Context, job election.Job, before election.Role, err error) {
-	took := m.w.Now() - job.Since
-	m.people.JobEnds(job, before, took, err) // report first: the agent may exit as soon as the job counts as done
-	res := election.JobResult{Kind: job.Kind, At: m.w.Now(), For: job.For}
+	took := m.rt.Now() - job.Since
+	m.reporter.JobEnds(job, before, took, err) // report first: the agent may exit as soon as the job counts as done
+	res := election.JobResult{Kind: job.Kind, At: m.rt.Now(), For: job.For}
 	if err != nil {
 		class, pause := m.server.Classify(err)
 		res.Err, res.Class = err.Error(), class
 		res.At += pause // the backoff after a failure starts here
-		m.people.Result(string(job.Kind) + ": " + err.Error())
-		if took < retryFirst {
-			m.w.Sleep(ctx, retryFirst)
+		m.reporter.Result(string(job.Kind) + ": " + err.Error())
+		if took < minBackoff {
+			m.rt.Sleep(ctx, minBackoff)
 		}
 	}
 	m.With(func() {
@@ -96,22 +96,22 @@ func (m *Member) endJob(ctx context.Context, job election.Job, before election.R
 	// Observe the server before the job counts as done, so that the next decision sees its effects.
 	m.LookAgain(ctx)
 	m.With(func() { m.Job = election.Job{} })
-	m.people.Publish()
+	m.reporter.Publish()
 	m.News()
 }
 
 // CancelJob cancels the running job. It does not wait for the job to end.
 func (m *Member) CancelJob(why string) {
-	var callOff context.CancelFunc
+	var cancelJob context.CancelFunc
 	var kind election.JobKind
 	m.With(func() {
 		if m.Job.Kind != election.JobNone && !m.Job.Cancelling {
 			m.Job.Cancelling = true
-			callOff, kind = m.callOff, m.Job.Kind
+			cancelJob, kind = m.cancelJob, m.Job.Kind
 		}
 	})
-	if callOff != nil {
-		callOff()
+	if cancelJob != nil {
+		cancelJob()
 		m.log.Warn("job cancelled", zap.String("job", string(kind)), zap.String("why", why))
 	}
 }
@@ -121,11 +121,11 @@ func (m *Member) FinishCommand(id uint64, outcome string) {
 	m.With(func() {
 		m.Commands = slices.DeleteFunc(slices.Clone(m.Commands), func(c election.Command) bool { return c.ID == id })
 	})
-	m.people.Answer(id, outcome)
+	m.reporter.Answer(id, outcome)
 }
 
 // replyToRestart completes pending restart commands: starting a stopped server satisfies them.
-func (m *Member) answerRestart(v *election.View, err error) {
+func (m *Member) replyToRestart(v *election.View, err error) {
 	outcome := ""
 	if err != nil {
 		outcome = err.Error()
@@ -143,7 +143,7 @@ func (m *Member) StillDestructive(ctx context.Context, v *election.View) error {
 	if own, _ := m.LeaderLease(); own.Held() && !v.Own.Held() {
 		return errors.New("refusing to overwrite data: this member now holds the leader key")
 	}
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	p, err := m.store.Prove(ctx)
 	if err != nil {
@@ -166,12 +166,12 @@ var ErrStore = errors.New("the cluster state in etcd has changed")
 
 // WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
 // the agent is stopping.
-func (m *Member) WhileLed(ctx context.Context, v *election.View, most time.Duration) (context.Context, context.CancelFunc) {
+func (m *Member) WhileLed(ctx context.Context, v *election.View, timeout time.Duration) (context.Context, context.CancelFunc) {
 	const every = 200 * time.Millisecond
 	then := v.Store.Cluster.Leader.ModRevision
-	ctx, cancel := m.w.Within(ctx, most)
-	done := m.w.Go(func(look context.Context) {
-		for over := false; !over && m.w.Sleep(look, every); {
+	ctx, cancel := m.rt.Within(ctx, timeout)
+	done := m.rt.Go(func(observe context.Context) {
+		for over := false; !over && m.rt.Sleep(observe, every); {
 			m.With(func() { over = m.Stopping || m.Known.Cluster.Leader.ModRevision != then })
 			if over {
 				cancel()
@@ -190,9 +190,9 @@ func (m *Member) compare(ctx context.Context, v *election.View, leader string) e
 	if !ok {
 		return fmt.Errorf("could not compare timeline histories: %s is not a member", leader)
 	}
-	ctx, cancel := m.w.Within(ctx, logEndTime+compareTime)
+	ctx, cancel := m.rt.Within(ctx, walEndTimeout+compareTimeout)
 	defer cancel()
-	begun := m.w.Now()
+	started := m.rt.Now()
 	found, err := m.server.Compare(ctx, v, with)
 	if err != nil {
 		return fmt.Errorf("could not compare the timeline history with %s: %w", leader, err)
@@ -201,7 +201,7 @@ func (m *Member) compare(ctx context.Context, v *election.View, leader string) e
 		return fmt.Errorf("could not compare the timeline history with %s: %s", leader, found.Why)
 	}
 	if leader == election.RemoteCluster {
-		m.With(func() { m.Local.Remote = remoteSays(found, begun, with.ConnURL) })
+		m.With(func() { m.Local.Remote = remoteResult(found, started, with.ConnURL) })
 		return nil
 	}
 	m.takeComparison(v, found)
@@ -209,7 +209,7 @@ func (m *Member) compare(ctx context.Context, v *election.View, leader string) e
 }
 
 // remoteResult converts a comparison with the remote cluster to the form that the rules use.
-func remoteSays(found Comparison, at election.Instant, of string) election.Asked {
+func remoteResult(found Comparison, at election.Instant, of string) election.Asked {
 	a := election.Asked{At: at, Of: of, Behind: found.Lacks, Detail: found.Why}
 	if found.Verdict != election.DivergenceNone {
 		a.Parted = found.Verdict == election.DivergenceWrongOwner || found.LostBytes > 0 && !found.NoCommits
@@ -221,12 +221,12 @@ func remoteSays(found Comparison, at election.Instant, of string) election.Asked
 }
 
 // compareTimeout bounds one comparison, after the end of the local WAL has been found.
-const compareTime = 30 * time.Second
+const compareTimeout = 30 * time.Second
 
 func (m *Member) takeComparison(v *election.View, found Comparison) {
 	m.With(func() {
 		l := &m.Local
-		l.Divergence, l.DivergenceFor, l.DivergedAt = found.Verdict, v.Store.Cluster.Leader.ModRevision, m.w.Now()
+		l.Divergence, l.DivergenceFor, l.DivergedAt = found.Verdict, v.Store.Cluster.Leader.ModRevision, m.rt.Now()
 		l.DivergenceDetail, l.LostBytes = found.Why, found.LostBytes
 	})
 }
@@ -239,7 +239,7 @@ func (m *Member) rewind(ctx context.Context, v *election.View, act election.Rewi
 	if err := m.shutdown(ctx, true); err != nil {
 		return fmt.Errorf("could not rewind: %w", err)
 	}
-	if err := m.beforeLoss(ctx, v); err != nil {
+	if err := m.prepareOverwrite(ctx, v); err != nil {
 		return fmt.Errorf("could not rewind: %w", err)
 	}
 	if err := m.server.Rewind(ctx, v, act); err != nil {
@@ -253,12 +253,12 @@ func (m *Member) rewind(ctx context.Context, v *election.View, act election.Rewi
 }
 
 // prepareOverwrite runs the steps between stopping the server and overwriting its data.
-func (m *Member) beforeLoss(ctx context.Context, v *election.View) error {
-	tell := m.server.ArchiveLeft(ctx, v)
+func (m *Member) prepareOverwrite(ctx context.Context, v *election.View) error {
+	report := m.server.ArchiveLeft(ctx, v)
 	if err := m.StillDestructive(ctx, v); err != nil {
 		return err
 	}
-	tell()
+	report()
 	if err := m.voidVote(ctx, true); err != nil {
 		return err
 	}
@@ -268,20 +268,20 @@ func (m *Member) beforeLoss(ctx context.Context, v *election.View) error {
 
 // clone replaces the data directory with a base backup of the source and starts the server.
 func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone) (err error) {
-	asked := uint64(0) // the reinit command that this clone serves; a later command gets its own clone
+	commandID := uint64(0) // the reinit command that this clone serves; a later command gets its own clone
 	if i := slices.IndexFunc(v.Commands, func(c election.Command) bool { return c.Kind == election.CommandReinit }); i >= 0 {
-		asked = v.Commands[i].ID
+		commandID = v.Commands[i].ID
 	}
 	defer func() {
-		if asked == 0 {
+		if commandID == 0 {
 			return
 		}
 		outcome := ""
 		if err != nil {
 			outcome = err.Error()
-			m.people.Happened("reinit.failed", "could not reinitialize the member: "+outcome)
+			m.reporter.Happened("reinit.failed", "could not reinitialize the member: "+outcome)
 		}
-		m.FinishCommand(asked, outcome)
+		m.FinishCommand(commandID, outcome)
 	}()
 	if act.Source == "" {
 		return m.restore(ctx, v, act)
@@ -289,12 +289,12 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	if err := m.server.CanClone(ctx, v, act); err != nil {
 		return err
 	}
-	m.people.Answer(asked, "") // the command is accepted
+	m.reporter.Answer(commandID, "") // the command is accepted
 	m.doing(election.StateCreating)
 	if err := m.takeDown(ctx, v, true); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
-	if err := m.beforeLoss(ctx, v); err != nil {
+	if err := m.prepareOverwrite(ctx, v); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
 	m.With(func() { m.Upstream = Upstream{} })

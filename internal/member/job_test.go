@@ -17,28 +17,28 @@ func (full) CanClone(context.Context, *election.View, election.Clone) error {
 }
 
 // replyRecorder records the replies to commands.
-type asked struct {
+type replyRecorder struct {
 	People
-	answers map[uint64]string
+	replies map[uint64]string
 }
 
-func (a asked) Happened(string, string)          {}
-func (a asked) Answer(id uint64, outcome string) { a.answers[id] = outcome }
+func (a replyRecorder) Happened(string, string)          {}
+func (a replyRecorder) Answer(id uint64, outcome string) { a.replies[id] = outcome }
 
 // `pghactl reinit --force` cancels the running clone. The end of that clone must not complete the new request.
 func TestClone_CancelledCloneDoesNotCompleteLaterRequest(t *testing.T) {
 	m, _, _ := lone(t)
-	told := asked{answers: map[uint64]string{}}
-	m.server, m.people = full{}, told
+	got := replyRecorder{replies: map[uint64]string{}}
+	m.server, m.reporter = full{}, got
 	before := m.now()
 	m.Commands = []election.Command{{ID: 4, Kind: election.CommandReinit}}
-	if err := m.clone(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(told.answers) != 0 || len(m.Commands) != 1 {
-		t.Errorf("the request was completed by a clone that started before it: %v, %v", err, told.answers)
+	if err := m.clone(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(got.replies) != 0 || len(m.Commands) != 1 {
+		t.Errorf("the request was completed by a clone that started before it: %v, %v", err, got.replies)
 	}
 	if err := m.clone(t.Context(), m.now(), election.Clone{Source: "b"}); err == nil || len(m.Commands) != 0 {
 		t.Errorf("the request is still pending after its own clone: %v", err)
 	}
-	if !maps.Equal(told.answers, map[uint64]string{4: "no space"}) {
-		t.Errorf("replies %v", told.answers)
+	if !maps.Equal(got.replies, map[uint64]string{4: "no space"}) {
+		t.Errorf("replies %v", got.replies)
 	}
 }

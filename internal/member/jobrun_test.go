@@ -22,19 +22,19 @@ func lasting(d time.Duration, err error) func(context.Context) error {
 func TestJob_OneAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
-		begun := m.w.Now()
+		started := m.rt.Now()
 		m.runJob(election.Job{Kind: election.JobClone}, lasting(time.Minute, nil))
 		pass(time.Second)
 		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
 		pass(time.Second)
-		if job := m.now().Job; job.Kind != election.JobClone || job.Since != begun {
+		if job := m.now().Job; job.Kind != election.JobClone || job.Since != started {
 			t.Errorf("the job is %+v", job)
 		}
 		pass(time.Minute)
 		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
 		synctest.Wait()
-		if told := h.people.told(); told != "clone starts, clone ends, start starts, start ends" {
-			t.Errorf("reported: %s", told)
+		if got := h.reporter.reports(); got != "clone starts, clone ends, start starts, start ends" {
+			t.Errorf("reported: %s", got)
 		}
 	})
 }
@@ -52,10 +52,10 @@ func TestJob_ResultIsRecorded(t *testing.T) {
 			m, _ := onHost(t)
 			m.Doing = election.StateCreating
 			m.runJob(election.Job{Kind: election.JobClone, For: 50}, lasting(time.Second, c.err))
-			m.news.Wait(t.Context(), time.Millisecond) // the fencer has connected
+			m.wakeup.Wait(t.Context(), time.Millisecond) // the fencer has connected
 			want := c.want
-			want.Kind, want.For, want.At = election.JobClone, 50, want.At+m.w.Now()+time.Second
-			if !m.news.Wait(t.Context(), 2*time.Second) {
+			want.Kind, want.For, want.At = election.JobClone, 50, want.At+m.rt.Now()+time.Second
+			if !m.wakeup.Wait(t.Context(), 2*time.Second) {
 				t.Errorf("%s: the end of the job did not wake the loop", name)
 			}
 			synctest.Wait()
@@ -71,10 +71,10 @@ func TestJob_ImmediateFailureBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
 		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, errBroken))
-		if pass(retryFirst / 2); m.now().Job.Kind == election.JobNone {
+		if pass(minBackoff / 2); m.now().Job.Kind == election.JobNone {
 			t.Error("the job ended without a backoff")
 		}
-		if pass(retryFirst); m.now().Job.Kind != election.JobNone {
+		if pass(minBackoff); m.now().Job.Kind != election.JobNone {
 			t.Error("the job is still running")
 		}
 	})
@@ -83,11 +83,11 @@ func TestJob_ImmediateFailureBacksOff(t *testing.T) {
 // watched is a host that reports each observation of its server.
 type watched struct {
 	*host
-	look func(context.Context)
+	observe func(context.Context)
 }
 
 func (w watched) See(ctx context.Context, s *Seen) func() {
-	w.look(ctx)
+	w.observe(ctx)
 	return w.host.See(ctx, s)
 }
 
@@ -117,7 +117,7 @@ func TestJob_CancelledJobRunsUntilItReturns(t *testing.T) {
 			<-ctx.Done()
 			return lasting(2*time.Second, errBroken)(ctx)
 		})
-		carry(m, election.CancelJob{Why: "a test"})
+		execute(m, election.CancelJob{Why: "a test"})
 		if job := m.now().Job; job.Kind != election.JobRewind || !job.Cancelling {
 			t.Errorf("while it ends the job is %+v", job)
 		}
@@ -154,9 +154,9 @@ func TestExecute_LongActionsRunAsJobs(t *testing.T) {
 			if c.down {
 				h.down()
 			}
-			carry(m, c.act)
-			if res, ended := outcome(m, c.kind); !ended || res.Err != "" || h.told() != c.did {
-				t.Errorf("%#v: did %q, want %q; result %+v", c.act, h.told(), c.did, res)
+			execute(m, c.act)
+			if res, ended := outcome(m, c.kind); !ended || res.Err != "" || h.calls() != c.did {
+				t.Errorf("%#v: did %q, want %q; result %+v", c.act, h.calls(), c.did, res)
 			}
 		})
 	}
@@ -172,8 +172,8 @@ func TestStartPrimary_RefusedIfKeyMayBeReleased(t *testing.T) {
 			h.down()
 			v := m.now()
 			change(m)
-			if err := m.startPrimary(t.Context(), v); err == nil || h.told() != "" {
-				t.Errorf("%s: did %q, %v", name, h.told(), err)
+			if err := m.startPrimary(t.Context(), v); err == nil || h.calls() != "" {
+				t.Errorf("%s: did %q, %v", name, h.calls(), err)
 			}
 		})
 	}
@@ -186,8 +186,8 @@ func TestStart_LateOutcomeIsRecorded(t *testing.T) {
 			m, h := asStandby(t)
 			h.down()
 			h.fail("accept", errBroken)
-			carry(m, election.StartStandby{})
-			pass(startPatience)
+			execute(m, election.StartStandby{})
+			pass(startTimeout)
 			m.noteLateStart(election.ServerStarting)
 			if res, ended := outcome(m, election.JobStart); ended || m.Job.Kind != election.JobNone {
 				t.Errorf("while the server starts: result %+v, job %+v", res, m.Job)
@@ -203,13 +203,13 @@ func TestStart_LateOutcomeIsRecorded(t *testing.T) {
 
 func TestRestart_RepliesToOperator(t *testing.T) {
 	for name, c := range map[string]struct {
-		act                election.Action
-		fails, did, answer string
+		act                  election.Action
+		fails, did, response string
 	}{
 		"a restart":                        {act: election.RestartServer{Command: 4}, did: "clean standby"},
-		"the server would not start again": {act: election.RestartServer{Command: 4}, fails: "can", answer: "broken"},
+		"the server would not start again": {act: election.RestartServer{Command: 4}, fails: "can", response: "broken"},
 		"a server that was down":           {act: election.StartStandby{}, did: "standby"},
-		"a server that stays down":         {act: election.StartStandby{}, fails: "standby", did: "standby", answer: "could not start PostgreSQL: broken"},
+		"a server that stays down":         {act: election.StartStandby{}, fails: "standby", did: "standby", response: "could not start PostgreSQL: broken"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
@@ -218,9 +218,9 @@ func TestRestart_RepliesToOperator(t *testing.T) {
 			}
 			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
 			h.fail(c.fails, errBroken)
-			carry(m, c.act)
-			if got := h.people.answered(); !maps.Equal(got, map[uint64]string{4: c.answer}) || len(m.Commands) != 1 || h.told() != c.did {
-				t.Errorf("%s: did %q, replies %v, pending commands %+v", name, h.told(), got, m.Commands)
+			execute(m, c.act)
+			if got := h.reporter.replied(); !maps.Equal(got, map[uint64]string{4: c.response}) || len(m.Commands) != 1 || h.calls() != c.did {
+				t.Errorf("%s: did %q, replies %v, pending commands %+v", name, h.calls(), got, m.Commands)
 			}
 		})
 	}

@@ -26,25 +26,25 @@ const retryPause = 100 * time.Millisecond
 func (m *Member) KeepLease(ctx context.Context, settled func()) error {
 	m.With(func() { m.settled = settled })
 	m.resume(ctx)
-	m.isSettled()
+	m.notifySettled()
 	for ctx.Err() == nil {
 		m.holdPaused(ctx)
-		begun := m.w.Now()
+		started := m.rt.Now()
 		wait := m.round(ctx)
 		heartbeat := time.Duration(0)
 		m.With(func() { heartbeat = m.Policy.LoopWait })
-		now := m.w.Now()
-		m.rest(ctx, begun, now+InStep(now, wait, heartbeat))
+		now := m.rt.Now()
+		m.waitForRound(ctx, started, now+AlignWait(now, wait, heartbeat))
 	}
 	return ctx.Err()
 }
 
 // notifySettled reports, once, that the leader lease of the previous agent process has been resumed or dropped.
-func (m *Member) isSettled() {
-	var tell func()
-	m.With(func() { tell, m.settled = m.settled, nil })
-	if tell != nil {
-		tell()
+func (m *Member) notifySettled() {
+	var report func()
+	m.With(func() { report, m.settled = m.settled, nil })
+	if report != nil {
+		report()
 	}
 }
 
@@ -53,19 +53,19 @@ func (m *Member) ProveNow() { m.prove.Raise() }
 
 // waitForRound waits until the next round is due, ProveNow is called, or too few voters have recently had a response
 // from this leader.
-func (m *Member) rest(ctx context.Context, begun, next election.Instant) {
+func (m *Member) waitForRound(ctx context.Context, started, next election.Instant) {
 	for ctx.Err() == nil {
 		due := next
 		m.With(func() {
-			if heard, voters := m.heardByVoters(); voters && m.Leader().Held() {
-				due = min(due, lease.ProofDue(heard, begun, m.Policy.Sync.Silence))
+			if responded, voters := m.lastQuorumHeartbeat(); voters && m.Leader().Held() {
+				due = min(due, lease.ProofDue(responded, started, m.Policy.Sync.Silence))
 			}
 		})
-		left := due - m.w.Now()
+		left := due - m.rt.Now()
 		if left <= 0 && due < next {
 			return
 		}
-		if m.prove.Wait(ctx, max(left, time.Millisecond)) || m.w.Now() >= next {
+		if m.prove.Wait(ctx, max(left, time.Millisecond)) || m.rt.Now() >= next {
 			return
 		}
 	}
@@ -75,7 +75,7 @@ func (m *Member) rest(ctx context.Context, begun, next election.Instant) {
 func (m *Member) env() lease.Env {
 	l := &m.Known.Cluster.Leader
 	return lease.Env{
-		Now: m.w.Now(), TTL: m.Policy.TTL, Margin: m.MarginOf(m.Own), Paused: m.Policy.Pause, Bootstrapping: m.Job.Kind == election.JobBootstrap,
+		Now: m.rt.Now(), TTL: m.Policy.TTL, Margin: m.MarginOf(m.Own), Paused: m.Policy.Pause, Bootstrapping: m.Job.Kind == election.JobBootstrap,
 		Bears: l.Present && l.Lease == m.Lease.ID, Winning: m.steps.win.busy,
 	}
 }
@@ -105,20 +105,20 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		return r.Retry
 	default:
 	}
-	ans, err := m.ask(ctx, r)
+	resp, err := m.sendRound(ctx, r)
 	if err != nil {
 		m.StoreTrouble(err)
 		m.Count.RenewalsFailed.Add(1)
 		return r.Retry
 	}
-	if !ans.Holds {
+	if !resp.Holds {
 		m.lost(ctx, r.Lease)
 		return r.Retry
 	}
 	m.Count.RenewalsOK.Add(1)
 	var own election.Own
 	var same, exchange bool
-	m.With(func() { own, same = m.Proven(r, ans) })
+	m.With(func() { own, same = m.Proven(r, resp) })
 	switch {
 	case !same:
 		return 0
@@ -132,61 +132,61 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	if exchange {
 		m.changeTTL(ctx, e.TTL)
 	}
-	return max(r.Every-(m.w.Now()-ans.Sent), 10*time.Millisecond)
+	return max(r.Every-(m.rt.Now()-resp.Sent), 10*time.Millisecond)
 }
 
 // sendRound sends the requests of one round to the store.
-func (m *Member) ask(ctx context.Context, r lease.Round) (lease.Answer, error) {
-	ctx, cancel := m.w.Within(ctx, r.Within)
+func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Answer, error) {
+	ctx, cancel := m.rt.Within(ctx, r.Within)
 	defer cancel()
 	if r.Do == lease.Prove {
 		return m.proof(ctx, r.Lease, r.Own.Revision)
 	}
-	ans, err := m.keepAlive(ctx, r.Lease)
-	if err != nil || !ans.Holds {
-		return ans, err
+	resp, err := m.keepAlive(ctx, r.Lease)
+	if err != nil || !resp.Holds {
+		return resp, err
 	}
 	if r.Do == lease.ProveClaim {
 		// This transaction writes nothing, and succeeds while the claim exists.
 		res, err := m.store.Apply(ctx, dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.Own.Revision}}})
 		if err != nil {
-			return ans, err
+			return resp, err
 		}
-		ans.Holds = res.Done
+		resp.Holds = res.Done
 	}
-	m.heard()
-	return ans, nil
+	m.storeResponded()
+	return resp, nil
 }
 
 // proof proves ownership of the leader key: a keep-alive followed by a read of the key, within one raft term. The
 // result does not hold if the key belongs to another member, the key is missing, or its lease has expired.
 func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Answer, error) {
-	ans, err := m.keepAlive(ctx, id)
-	if err != nil || !ans.Holds {
-		return ans, err
+	resp, err := m.keepAlive(ctx, id)
+	if err != nil || !resp.Holds {
+		return resp, err
 	}
 	p, err := m.store.Prove(ctx)
 	if err != nil {
-		return ans, fmt.Errorf("could not verify ownership of the leader key: %w", err)
+		return resp, fmt.Errorf("could not verify ownership of the leader key: %w", err)
 	}
-	if p.RaftTerm != ans.Term {
+	if p.RaftTerm != resp.Term {
 		// An etcd member that has not learned of its new leader may have forwarded the keep-alive to the old one, whose
 		// lease state is not authoritative. The next round will count.
-		return ans, fmt.Errorf("could not verify ownership of the leader key: etcd's raft term changed from %d to "+
-			"%d during the check", ans.Term, p.RaftTerm)
+		return resp, fmt.Errorf("could not verify ownership of the leader key: etcd's raft term changed from %d to "+
+			"%d during the check", resp.Term, p.RaftTerm)
 	}
-	m.heard()
+	m.storeResponded()
 	if p.Present && p.Leader.Lease == id {
-		ans.Key = p.Leader.ModRevision
+		resp.Key = p.Leader.ModRevision
 	}
-	if ans.Holds = ans.Key == revision; !ans.Holds {
+	if resp.Holds = resp.Key == revision; !resp.Holds {
 		m.contradicted(p, revision)
 	}
-	return ans, nil
+	return resp, nil
 }
 
 func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Answer, error) {
-	sent := m.w.Now()
+	sent := m.rt.Now()
 	ka, err := m.store.KeepAlive(ctx, id)
 	if errors.Is(err, dcs.ErrLeaseNotFound) {
 		return lease.Answer{}, nil
@@ -203,7 +203,7 @@ func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Answ
 func (m *Member) extend(ctx context.Context, own election.Own) bool {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	ctx, cancel := m.w.Within(ctx, lease.Patience(own))
+	ctx, cancel := m.rt.Within(ctx, lease.Patience(own))
 	defer cancel()
 	var order lease.Order
 	var armed uint64
@@ -212,7 +212,7 @@ func (m *Member) extend(ctx context.Context, own election.Own) bool {
 	case lease.Refused:
 		return false
 	case lease.Nothing:
-		if !m.Fencer.answers(ctx) {
+		if !m.Fencer.responsive(ctx) {
 			return false
 		}
 	case lease.ArmAgain:
@@ -235,7 +235,7 @@ func (m *Member) extend(ctx context.Context, own election.Own) bool {
 // notRenewed diagnoses a fencer that did not accept a deadline. The caller must hold arming.
 func (m *Member) notRenewed(ctx context.Context, err error) {
 	m.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues", zap.Error(err))
-	ctx, cancel := m.w.Within(context.WithoutCancel(ctx), fencerPatience)
+	ctx, cancel := m.rt.Within(context.WithoutCancel(ctx), minFencerTimeout)
 	defer cancel()
 	switch {
 	case errors.Is(err, context.DeadlineExceeded): // a stalled disk blocks a renewal but not a state query
@@ -280,8 +280,8 @@ func (m *Member) holdPaused(ctx context.Context) {
 
 // newLease requests a lease from the store.
 func (m *Member) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
-	sent := m.w.Now()
-	ctx, cancel := m.w.Within(ctx, lease.GrantWithin(ttl))
+	sent := m.rt.Now()
+	ctx, cancel := m.rt.Within(ctx, lease.GrantWithin(ttl))
 	defer cancel()
 	g, err := m.store.Grant(ctx, ttl)
 	if err != nil {
@@ -302,7 +302,7 @@ func (m *Member) grant(ctx context.Context, ttl time.Duration) error {
 
 // lost handles a response showing that the lease or the leader key has changed.
 func (m *Member) lost(ctx context.Context, id election.LeaseID) {
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	if gone, err := m.store.LeaseGone(ctx, id); err == nil && gone {
 		m.With(func() { m.Gone(id) })
@@ -315,22 +315,22 @@ func (m *Member) lost(ctx context.Context, id election.LeaseID) {
 // attached to the lease.
 func (m *Member) fresh(ctx context.Context) (l lease.Lease, err error) {
 	fresh := false
-	m.With(func() { l, fresh = m.Lease, m.Fresh(m.w.Now()) })
+	m.With(func() { l, fresh = m.Lease, m.Fresh(m.rt.Now()) })
 	switch {
 	case l.ID == 0:
 		return l, errors.New("the member has no etcd lease yet")
 	case fresh:
 		return l, nil
 	}
-	ans, err := m.keepAlive(ctx, l.ID)
-	if err == nil && !ans.Holds {
+	resp, err := m.keepAlive(ctx, l.ID)
+	if err == nil && !resp.Holds {
 		err = dcs.ErrLeaseNotFound
 	}
 	if err != nil {
 		return l, err
 	}
 	m.With(func() {
-		m.KeptAlive(l.ID, ans)
+		m.KeptAlive(l.ID, resp)
 		l = m.Lease
 	})
 	return l, nil
@@ -343,7 +343,7 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 		return // the leader key is being acquired; retry in the next round
 	}
 	defer m.News() // an acquisition that was blocked by this step is decided again
-	defer m.letGo(&m.steps.win)
+	defer m.unhold(&m.steps.win)
 	may := false
 	m.With(func() { may = m.MayExchange(m.Fencer.View()) })
 	if !may {
@@ -359,7 +359,7 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	var own election.Own
 	m.With(func() { before, own = m.Exchange(l), m.Own })
 	if own.Held() {
-		revision, err := m.rehang(ctx, own, l)
+		revision, err := m.reattach(ctx, own, l)
 		if err != nil {
 			m.With(func() { m.Lease = before }) // retry in the next round
 			m.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
@@ -374,7 +374,7 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 
 // reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
 // because the key is attached to one of the two leases and only that one may be renewed.
-func (m *Member) rehang(ctx context.Context, own election.Own, l lease.Lease) (int64, error) {
+func (m *Member) reattach(ctx context.Context, own election.Own, l lease.Lease) (int64, error) {
 	var epoch election.LeaderEpoch
 	var end election.Instant
 	m.With(func() { epoch, end = m.Known.Cluster.LeaderEpoch, own.DemoteAt(m.MarginOf(own)) })
@@ -384,23 +384,23 @@ func (m *Member) rehang(ctx context.Context, own election.Own, l lease.Lease) (i
 	}
 	txn := dcs.RehangLeader(m.name, l.ID, own.Revision, epoch)
 	for {
-		revision, done, err := m.tryRehang(ctx, txn, l.ID)
+		revision, done, err := m.tryReattach(ctx, txn, l.ID)
 		switch {
 		case done:
 			return revision, nil
 		case err == nil:
 			return 0, errors.New("the keys in etcd were changed concurrently")
-		case m.w.Now() >= end:
+		case m.rt.Now() >= end:
 			return 0, err
 		}
-		if !m.w.Sleep(ctx, retryPause) {
+		if !m.rt.Sleep(ctx, retryPause) {
 			return 0, ctx.Err()
 		}
 	}
 }
 
-func (m *Member) tryRehang(ctx context.Context, txn dcs.Txn, id election.LeaseID) (revision int64, done bool, err error) {
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+func (m *Member) tryReattach(ctx context.Context, txn dcs.Txn, id election.LeaseID) (revision int64, done bool, err error) {
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	res, err := m.store.Apply(ctx, txn)
 	if err != nil || res.Done {

@@ -23,7 +23,7 @@ func lead(t *testing.T, m *Member, as string) election.Own {
 	if m.Known.Cluster, err = m.store.Load(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	m.Own = election.Own{Revision: res.Revision, Lease: id, Sent: m.w.Now(), TTL: m.Lease.TTL}
+	m.Own = election.Own{Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.Lease.TTL}
 	return m.Own
 }
 
@@ -34,7 +34,7 @@ func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 		m, _, _ := lone(t)
 		m.round(t.Context())
 		before := m.Lease.ID
-		m.Own, m.Claim = election.Own{Revision: 5, Lease: before, Sent: m.w.Now(), TTL: ttl}, true
+		m.Own, m.Claim = election.Own{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}, true
 		time.Sleep(2 * ttl) // the store was unreachable until both expired
 		for range 5 {
 			m.round(t.Context())
@@ -107,7 +107,7 @@ func TestReclaim_RenamedLeader(t *testing.T) {
 // A leader proves ownership early only when its voters' heartbeats stop. Without a possible quorum failover, or on a
 // standby, only the regular interval applies.
 func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
-	const silence, heardFor, regular = 700 * time.Millisecond, 5 * time.Second, time.Minute
+	const failoverTimeout, heardFor, regular = 700 * time.Millisecond, 5 * time.Second, time.Minute
 	for name, c := range map[string]struct {
 		change func(*Member)
 		early  bool
@@ -119,21 +119,21 @@ func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
-			m.Own = election.Own{Revision: 7, Lease: 1, Sent: m.w.Now(), TTL: time.Hour}
-			m.Policy.Sync.Silence = silence
+			m.Own = election.Own{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
+			m.Policy.Sync.Silence = failoverTimeout
 			m.Known.Cluster.Sync = election.SyncState{ModRevision: 1, Leader: "a", QuorumConfig: voters(1, "b", "c")}
 			c.change(m)
-			begun := m.w.Now()
+			started := m.rt.Now()
 			go func() {
-				for range heardFor / (silence / 4) {
-					m.HeardBy("b", 7, m.w.Now())
-					m.HeardBy("C", 7, m.w.Now())
-					time.Sleep(silence / 4)
+				for range heardFor / (failoverTimeout / 4) {
+					m.HeardBy("b", 7, m.rt.Now())
+					m.HeardBy("C", 7, m.rt.Now())
+					time.Sleep(failoverTimeout / 4)
 				}
 			}()
-			m.rest(t.Context(), begun, begun+regular)
-			rested := m.w.Now() - begun
-			if c.early && (rested < heardFor || rested > heardFor+silence) || !c.early && rested < regular {
+			m.waitForRound(t.Context(), started, started+regular)
+			rested := m.rt.Now() - started
+			if c.early && (rested < heardFor || rested > heardFor+failoverTimeout) || !c.early && rested < regular {
 				t.Errorf("%s: a round after %s", name, rested)
 			}
 			time.Sleep(heardFor)
@@ -150,7 +150,7 @@ func TestArm_NumbersAreNeverReused(t *testing.T) {
 				t.Fatalf("requested arm %d, want %d; error %v", f.armed[len(f.armed)-1].Arm, want, err)
 			}
 		}
-		m.Fencer.took(fencer.Token{Arm: 9})
+		m.Fencer.recordToken(fencer.Token{Arm: 9})
 		if next := m.Fencer.nextArm(); next != 10 {
 			t.Errorf("arm 9 is followed by %d", next)
 		}
@@ -173,11 +173,11 @@ func TestFencer_RecordedDeadlineMatchesFencer(t *testing.T) {
 		"a renewal": {func(g *Fencer) { renew(g, 4, late+1) }, late + 1},
 		"an earlier renewal after a lease change": {func(g *Fencer) { renew(g, 4, early) }, late},
 		"a renewal of an expired arm":             {func(g *Fencer) { renew(g, 3, late+1) }, late},
-		"the same arm again":                      {func(g *Fencer) { g.took(fencer.Token{Arm: 4, LeaderRevision: 11, Until: early}) }, late},
-		"a new arm":                               {func(g *Fencer) { g.took(fencer.Token{Arm: 5, LeaderRevision: 11, Until: early}) }, early},
+		"the same arm again":                      {func(g *Fencer) { g.recordToken(fencer.Token{Arm: 4, LeaderRevision: 11, Until: early}) }, late},
+		"a new arm":                               {func(g *Fencer) { g.recordToken(fencer.Token{Arm: 5, LeaderRevision: 11, Until: early}) }, early},
 	} {
 		m, _, _ := lone(t)
-		m.Fencer.took(fencer.Token{Arm: 4, LeaderRevision: 10, Until: late})
+		m.Fencer.recordToken(fencer.Token{Arm: 4, LeaderRevision: 10, Until: late})
 		c.next(m.Fencer)
 		if st, _ := m.Fencer.State(); st.Token.Until != c.want {
 			t.Errorf("%s: got %s, want %s", name, st.Token.Until, c.want)
@@ -209,7 +209,7 @@ func TestReload_FailureStaysPending(t *testing.T) {
 	if err := m.Fencer.Reload(t.Context()); err == nil {
 		t.Error("reload succeeded without a fencer")
 	}
-	if m.Fencer.Connected(f, fencer.State{PID: 1, Postmaster: 7}); !m.Fencer.ReloadOwed() {
+	if m.Fencer.Connected(f, fencer.State{PID: 1, Postmaster: 7}); !m.Fencer.ReloadPending() {
 		t.Error("forgotten")
 	}
 }

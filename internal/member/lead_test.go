@@ -14,21 +14,21 @@ import (
 // A leader may pass its health check only while too few voters can have lost it. For every quorum size, fewer voters
 // than a failover needs may have reached the failover timeout.
 func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
-	const silence = 700 * time.Millisecond
+	const failoverTimeout = 700 * time.Millisecond
 	heardAt := map[string]election.Instant{"b": 10 * time.Second, "c": 11 * time.Second, "d": 12 * time.Second}
-	heard := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
+	responded := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
 		m, _, _ := lone(t)
 		m.Own = election.Own{Revision: 7}
 		m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(quorum, names...)}
 		m.voterHeartbeats = voterHeartbeats{revision: revision, at: at}
-		reached, _ := m.heardByVoters()
+		reached, _ := m.lastQuorumHeartbeat()
 		return reached
 	}
 	for quorum := 1; quorum <= 3; quorum++ {
-		until := election.ServeUntil(election.Own{}, heard(7, quorum, heardAt, "b", "c", "d"), silence)
+		until := election.ServeUntil(election.Own{}, responded(7, quorum, heardAt, "b", "c", "d"), failoverTimeout)
 		lost := 0
 		for _, at := range heardAt {
-			if until >= at+silence {
+			if until >= at+failoverTimeout {
 				lost++
 			}
 		}
@@ -37,13 +37,13 @@ func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 		}
 	}
 	one := map[string]election.Instant{"b": 10 * time.Second}
-	if got := heard(7, 1, one, "b", "c"); got != 0 {
+	if got := responded(7, 1, one, "b", "c"); got != 0 {
 		t.Errorf("one voter of two, where one vote is enough: reached at %s, want never", got)
 	}
-	if got := heard(7, 2, one, "b", "c"); got != 10*time.Second {
+	if got := responded(7, 2, one, "b", "c"); got != 10*time.Second {
 		t.Errorf("one voter of two, where two votes are needed: reached at %s, want 10s", got)
 	}
-	if got := heard(8, 2, one, "b", "c"); got != 0 {
+	if got := responded(8, 2, one, "b", "c"); got != 0 {
 		t.Errorf("heartbeats for another leader key count: %s", got)
 	}
 }
@@ -52,7 +52,7 @@ func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 // arrive.
 func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	m, _, f := lone(t)
-	now := m.w.Now()
+	now := m.rt.Now()
 	m.Fencer.Connected(f, fencer.State{Armed: true, Postmaster: 7, Token: fencer.Token{Arm: 3, LeaderRevision: 50, Lease: 9, Until: now + 25*time.Second}})
 	m.Own, m.Lease.ID, m.Armed = election.Own{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}, 9, 3
 	m.Known.Seen = true
@@ -63,7 +63,7 @@ func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	}
 	m.doing(election.StateStopping)
 	m.HeardBy("b", 50, now)
-	m.Prolong(election.Own{Revision: 50, Sent: m.w.Now(), TTL: 30 * time.Second})
+	m.Prolong(election.Own{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s", until-now)
 	}
@@ -130,7 +130,7 @@ func TestStep_Backoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		s, tried := &Step{Name: "try"}, 0
-		for begun := m.w.Now(); m.w.Now() < begun+10*time.Second; time.Sleep(time.Millisecond) {
+		for started := m.rt.Now(); m.rt.Now() < started+10*time.Second; time.Sleep(time.Millisecond) {
 			m.Once(s, time.Second, func(context.Context) error { tried++; return errors.New("no") })
 		}
 		if tried < 8 || tried > 12 {
@@ -138,7 +138,7 @@ func TestStep_Backoff(t *testing.T) {
 		}
 		tried = 0
 		time.Sleep(time.Hour) // an old failure must not slow down the next attempt
-		for begun := m.w.Now(); m.w.Now() < begun+time.Second; time.Sleep(time.Millisecond) {
+		for started := m.rt.Now(); m.rt.Now() < started+time.Second; time.Sleep(time.Millisecond) {
 			m.Once(s, time.Second, func(context.Context) error { tried++; return errors.New("no") })
 		}
 		if tried < 4 {
@@ -147,7 +147,7 @@ func TestStep_Backoff(t *testing.T) {
 		if m.wrote(s, "offer", 11); !m.written(s, "offer", 10) || m.written(s, "offer", 11) || m.written(s, "another", 10) {
 			t.Error("the pending write is not the completed one")
 		}
-		if time.Sleep(2 * pendingMost); m.written(s, "offer", 10) {
+		if time.Sleep(2 * pendingTimeout); m.written(s, "offer", 10) {
 			t.Error("the pending write never times out")
 		}
 	})

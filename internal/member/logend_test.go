@@ -13,19 +13,19 @@ import (
 func TestReadPosition_SlowRestoreCommand(t *testing.T) {
 	asking := postgres.Observation{Role: election.RoleStandby, StartTime: time.Unix(100, 0), StartupWait: "RestoreCommand", ReplayLSN: 100}
 	for name, test := range map[string]struct {
-		end  logEnd
+		end  walEnd
 		data string
 		want election.LSN
 	}{
-		"it has replayed all that was on disk":      {logEnd{"x", 100, true}, "x", 100},
-		"it has not":                                {logEnd{"x", 101, true}, "x", 0},
-		"the WAL could not be read":                 {logEnd{"x", 100, false}, "x", 0},
-		"the WAL belongs to another data directory": {logEnd{"y", 100, true}, "x", 0},
-		"the data directory ID is unknown":          {logEnd{"", 100, true}, "", 0},
-		"the WAL was not read before the start":     {logEnd{}, "x", 0},
+		"it has replayed all that was on disk":      {walEnd{"x", 100, true}, "x", 100},
+		"it has not":                                {walEnd{"x", 101, true}, "x", 0},
+		"the WAL could not be read":                 {walEnd{"x", 100, false}, "x", 0},
+		"the WAL belongs to another data directory": {walEnd{"y", 100, true}, "x", 0},
+		"the data directory ID is unknown":          {walEnd{"", 100, true}, "", 0},
+		"the WAL was not read before the start":     {walEnd{}, "x", 0},
 	} {
 		m, _, _ := lone(t)
-		m.looks.logEnd = test.end
+		m.observer.walEnd = test.end
 		l := election.Local{DataID: test.data}
 		if m.readPosition(&asking, &l); l.LSN != test.want {
 			t.Errorf("%s: at %s, want %s", name, l.LSN, test.want)

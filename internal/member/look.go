@@ -10,37 +10,37 @@ import (
 )
 
 // ObserveSoon wakes the server observer. It does not block.
-func (m *Member) LookSoon() { m.look.Raise() }
+func (m *Member) LookSoon() { m.observeSignal.Raise() }
 
 // KeepObserving observes the server periodically and after each ObserveSoon, until ctx ends.
 func (m *Member) KeepLooking(ctx context.Context) error {
 	for ctx.Err() == nil {
-		m.look.Wait(ctx, m.untilLook(m.lookOnce(ctx)))
+		m.observeSignal.Wait(ctx, m.untilObservation(m.observeOnce(ctx)))
 	}
 	return ctx.Err()
 }
 
 // observeTimeout bounds an observation that a step requests.
-const lookTime = 3 * time.Second
+const observeTimeout = 3 * time.Second
 
 // ObserveNow observes the server even if ctx has ended, because the previous observation would otherwise be taken as
 // current.
 func (m *Member) LookAgain(ctx context.Context) {
-	ctx, cancel := m.w.Within(context.WithoutCancel(ctx), lookTime)
+	ctx, cancel := m.rt.Within(context.WithoutCancel(ctx), observeTimeout)
 	defer cancel()
-	m.lookOnce(ctx)
+	m.observeOnce(ctx)
 }
 
 // observeOnce observes the server and updates the facts. It reports whether the server's state is still changing.
-func (m *Member) lookOnce(ctx context.Context) (settling bool) {
-	began := m.w.Now()
+func (m *Member) observeOnce(ctx context.Context) (settling bool) {
+	began := m.rt.Now()
 	var s Seen
 	var complete func()
 	pid, dying, known := m.Fencer.Server()
 	st, _ := m.Fencer.State()
 	if s.Postmaster, s.Dying, s.Adopted = pid, dying, st.Adopted; known {
 		if pid == 0 && dying {
-			m.Fencer.Doubt(ctx)
+			m.Fencer.Recheck(ctx)
 		}
 		complete = m.server.See(ctx, &s)
 		if s.UnknownServer && !m.Fencer.Asking() {
@@ -63,9 +63,9 @@ func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 		if complete != nil {
 			complete()
 		}
-		changed, settling = m.takeLook(&s, began)
+		changed, settling = m.recordObservation(&s, began)
 	})
-	m.searchLog()
+	m.searchWAL()
 	m.noteLateStart(s.Server)
 	if changed {
 		m.News()
@@ -75,30 +75,30 @@ func (m *Member) lookOnce(ctx context.Context) (settling bool) {
 
 // Intervals between observations. Events trigger an immediate observation; polling covers changes without an event.
 const (
-	lookSettling = 100 * time.Millisecond // while the server or its role is changing
+	observeSettlingInterval = 100 * time.Millisecond // while the server or its role is changing
 	// observeSyncInterval applies to the primary of a synchronous cluster, where a lost standby blocks commits until it
 	// is detected.
-	lookSync = time.Second
+	observeSyncInterval = time.Second
 	// observeConfirmInterval applies, for a limited time, while a primary only needs its standbys' confirmation to pass
 	// the health check.
-	lookConfirmed     = 20 * time.Millisecond
-	confirmedPatience = 5 * time.Second
+	observeConfirmInterval = 20 * time.Millisecond
+	confirmTimeout         = 5 * time.Second
 )
 
 // untilObservation returns the time until the next periodic observation.
-func (m *Member) untilLook(settling bool) (d time.Duration) {
+func (m *Member) untilObservation(settling bool) (d time.Duration) {
 	m.With(func() {
-		now := m.w.Now()
-		d = InStep(now, m.Policy.LoopWait, m.Policy.LoopWait)
+		now := m.rt.Now()
+		d = AlignWait(now, m.Policy.LoopWait, m.Policy.LoopWait)
 		primary := m.Managed() && m.Local.Role == election.RolePrimary
 		switch {
-		case primary && m.Answering && !m.gate.passed && now-m.Local.Since < confirmedPatience:
-			d = lookConfirmed
+		case primary && m.Answering && !m.gate.passed && now-m.Local.Since < confirmTimeout:
+			d = observeConfirmInterval
 		case settling:
-			d = lookSettling
+			d = observeSettlingInterval
 		// the server may be started manually
 		case primary && m.Local.Server == election.ServerRunning, m.Policy.Pause && m.Local.Server == election.ServerDown:
-			d = min(d, lookSync)
+			d = min(d, observeSyncInterval)
 		}
 	})
 	return d
@@ -106,7 +106,7 @@ func (m *Member) untilLook(settling bool) (d time.Duration) {
 
 // recordObservation records an observation that began at the given time. changed reports that a decision could now
 // differ, and settling that the next observation should follow soon. The caller must hold the lock.
-func (f *Facts) takeLook(s *Seen, at election.Instant) (changed, settling bool) {
+func (f *Facts) recordObservation(s *Seen, at election.Instant) (changed, settling bool) {
 	next, led := &s.Local, f.Known.Cluster.Leader.Present
 	next.After(&f.Local, at, f.FollowedAt, led)
 	if f.Sync.Outdated(at) {
@@ -116,7 +116,7 @@ func (f *Facts) takeLook(s *Seen, at election.Instant) (changed, settling bool) 
 	another := next.Role != f.Local.Role
 	f.Local = *next
 	if another {
-		f.govern()
+		f.updatePolicy()
 	}
-	return changed, f.noteAnswer(s) || next.Settling(led, f.Self.Tags.NoStream)
+	return changed, f.noteResponse(s) || next.Settling(led, f.Self.Tags.NoStream)
 }

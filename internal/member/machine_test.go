@@ -25,12 +25,12 @@ type machine struct {
 	pid atomic.Int64
 	mu  sync.Mutex
 	// did lists the requests in order, ignored those without an effect, and fails those that fail.
-	did, deaf []string
-	fails     map[string]error
-	hangs     bool // its shutdown cannot complete
-	control   Control
-	compare   func() (Comparison, error)
-	describe  func(positions bool) string
+	did, ignored []string
+	fails        map[string]error
+	hangs        bool // its shutdown cannot complete
+	control      Control
+	compare      func() (Comparison, error)
+	describe     func(positions bool) string
 }
 
 const systemID = "7500000000000000007"
@@ -51,11 +51,11 @@ func withServer(t *testing.T) (*Member, *machine) {
 
 // Observe makes its own result outdated, so that the facts set by the test remain.
 func (p *machine) See(context.Context, *Seen) func() {
-	p.m.With(func() { p.m.Local.At = p.m.w.Now() + 1 })
+	p.m.With(func() { p.m.Local.At = p.m.rt.Now() + 1 })
 	return nil
 }
 
-func (p *machine) told() string {
+func (p *machine) calls() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return strings.Join(p.did, " ")
@@ -78,7 +78,7 @@ func (p *machine) down() {
 }
 
 func (p *machine) stop(how string) error {
-	if err := p.do(how); err != nil || slices.Contains(p.deaf, how) {
+	if err := p.do(how); err != nil || slices.Contains(p.ignored, how) {
 		return err
 	}
 	p.control = Control{ShutDown: how == "clean", Checkpoint: 200, Timeline: 1}
@@ -128,7 +128,7 @@ func (p *machine) BeforePromotion(context.Context) error { return nil }
 func (p *machine) AwaitPromotion(context.Context) error  { return nil }
 
 func (p *machine) Checkpoint(ctx context.Context) error {
-	if slices.Contains(p.deaf, "checkpoint") {
+	if slices.Contains(p.ignored, "checkpoint") {
 		<-ctx.Done()
 	}
 	return errors.Join(p.do("checkpoint"), ctx.Err())

@@ -30,13 +30,13 @@ type Peers interface {
 	// Heartbeat sends a heartbeat to the leader whose key has the given revision, and waits at most within. It returns
 	// the send time of the heartbeat that got a response; late responses go to RecordHeartbeat. mute is set when this
 	// member is frozen or has voted, so the leader must not count the heartbeat as coming from a follower.
-	Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, heard bool)
+	Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, responded bool)
 	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
 	// and returns "" if all promised.
-	AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, patience time.Duration) (refused string)
+	AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) (refused string)
 	// Candidate returns an error if the candidate is unreachable or not eligible. manual is true for a manual failover,
 	// which may lose commits.
-	Candidate(ctx context.Context, m election.Member, byHand bool) error
+	Candidate(ctx context.Context, m election.Member, manual bool) error
 	// CaughtUp waits until a member has received the WAL up to end.
 	CaughtUp(ctx context.Context, m election.Member, end election.LSN) error
 }
@@ -61,20 +61,20 @@ func (m *Member) writePromisers(ctx context.Context, v *election.View, members [
 
 // requestPromises runs one failsafe round. If all members promise, the leader lease is extended, counted from before
 // the first request. Otherwise nothing changes.
-func (m *Member) askPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
+func (m *Member) requestPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
 	var round uint64
 	m.With(func() {
 		m.Promises.Round++
 		m.Promises.Begin()
 		round = m.Promises.Round
 	})
-	sent := m.w.Now()
+	sent := m.rt.Now()
 	refused := m.peers.AskPromises(ctx, v, round, members, election.RoundPatience(v.Own.TTL))
 	if refused == "" {
 		refused = election.RoundMisses(*m.now(), members)
 	}
 	if refused == "" {
-		if err := m.leadByPromises(ctx, v.Own.Revision, sent); err != nil {
+		if err := m.extendByPromises(ctx, v.Own.Revision, sent); err != nil {
 			refused = err.Error()
 			m.With(func() { m.Promises.Unconfirmed(sent) })
 		}
@@ -82,14 +82,14 @@ func (m *Member) askPromises(ctx context.Context, v *election.View, members []el
 	var was string
 	m.With(func() {
 		was = m.Promises.Last.Refused
-		m.Promises.End(refused, m.w.Now())
+		m.Promises.End(refused, m.rt.Now())
 		if refused == "" {
 			m.Promises.OkAt = sent
 		}
 	})
 	if refused == "" {
 		m.Count.FailsafeRoundsOK.Add(1)
-		m.log.Info("failsafe mode: all members confirmed this leader", zap.Int("asked", len(members)), zap.Duration("took", m.w.Now()-sent))
+		m.log.Info("failsafe mode: all members confirmed this leader", zap.Int("asked", len(members)), zap.Duration("took", m.rt.Now()-sent))
 		return nil
 	}
 	m.Count.FailsafeRoundsFailed.Add(1)
@@ -102,7 +102,7 @@ func (m *Member) askPromises(ctx context.Context, v *election.View, members []el
 
 // extendByPromises extends the leader lease after a successful failsafe round, once the fencer has accepted the new
 // deadline.
-func (m *Member) leadByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
+func (m *Member) extendByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
 	var own election.Own
 	m.With(func() { own, err = m.Promised(revision, sent, m.env()) })
 	if err == nil && !m.extend(ctx, own) {
@@ -115,11 +115,11 @@ func (m *Member) leadByPromises(ctx context.Context, revision int64, sent electi
 // member promises not to race for as long as the primary relies on it. received is the arrival time of the request, and
 // ttl is the TTL that it names, or zero. The fencer persists the promise before it is given. Promise returns the View
 // that it evaluated, and the reason for a refusal.
-func (m *Member) Promise(ctx context.Context, asker string, received election.Instant, ttl time.Duration) (v *election.View, refused string) {
+func (m *Member) Promise(ctx context.Context, requester string, received election.Instant, ttl time.Duration) (v *election.View, refused string) {
 	m.racing.Lock() // no race may begin between the check and the record
 	defer m.racing.Unlock()
 	v = m.now()
-	if why := election.MayPromise(*v, asker); why != "" {
+	if why := election.MayPromise(*v, requester); why != "" {
 		return v, why
 	}
 	if !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0 {
@@ -131,12 +131,12 @@ func (m *Member) Promise(ctx context.Context, asker string, received election.In
 	}
 	first := false
 	m.With(func() {
-		first = m.Promises.Given < m.w.Now()
+		first = m.Promises.Given < m.rt.Now()
 		m.Promises.Given = max(m.Promises.Given, until)
 	})
 	m.Count.Promises.Add(1)
 	if first {
-		m.log.Warn("failsafe mode: the primary cannot reach etcd; this member will not start an election", zap.String("to", asker), zap.Duration("for", until-m.w.Now()))
+		m.log.Warn("failsafe mode: the primary cannot reach etcd; this member will not start an election", zap.String("to", requester), zap.Duration("for", until-m.rt.Now()))
 	}
 	m.News()
 	return v, ""

@@ -26,7 +26,7 @@ func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 			m, p := withServer(t)
 			m.Policy.FailsafeMode, m.Policy.TTL = true, ttl
 			c.before(m, p)
-			_, why := m.Promise(t.Context(), "b", m.w.Now(), 2*ttl)
+			_, why := m.Promise(t.Context(), "b", m.rt.Now(), 2*ttl)
 			if (why != "") != c.refused {
 				t.Errorf("%s: refused: %q", name, why)
 			}
@@ -55,12 +55,12 @@ func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 // promisers responds to a failsafe round.
 type promisers struct {
 	Peers
-	answer func() (refused string)
+	response func() (refused string)
 }
 
 func (p promisers) AskPromises(context.Context, *election.View, uint64, []election.FailsafeMember, time.Duration) string {
 	time.Sleep(100 * time.Millisecond)
-	return p.answer()
+	return p.response()
 }
 
 // The leader lease is extended only if every member that could race has promised, and the fencer has accepted the
@@ -68,17 +68,17 @@ func (p promisers) AskPromises(context.Context, *election.View, uint64, []electi
 func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 	b, c := election.FailsafeMember{Name: "b"}, election.FailsafeMember{Name: "c"}
 	for name, r := range map[string]struct {
-		answer func(*Member, *machine) string
-		counts bool
+		response func(*Member, *machine) string
+		counts   bool
 	}{
-		"all promise": {answer: func(*Member, *machine) string { return "" }, counts: true},
-		"one refuses": {answer: func(*Member, *machine) string { return "b: no" }},
-		"another one joins": {answer: func(m *Member, _ *machine) string {
+		"all promise": {response: func(*Member, *machine) string { return "" }, counts: true},
+		"one refuses": {response: func(*Member, *machine) string { return "b: no" }},
+		"another one joins": {response: func(m *Member, _ *machine) string {
 			m.Known.Cluster.Failsafe = append(m.Known.Cluster.Failsafe, c)
 			return ""
 		}},
-		"the fencer is frozen":         {answer: func(_ *Member, p *machine) string { p.mute = true; return "" }},
-		"another member holds the key": {answer: func(m *Member, _ *machine) string { m.Own.Revision++; return "" }},
+		"the fencer is frozen":         {response: func(_ *Member, p *machine) string { p.mute = true; return "" }},
+		"another member holds the key": {response: func(m *Member, _ *machine) string { m.Own.Revision++; return "" }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
@@ -88,9 +88,9 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Second)
-			m.peers = promisers{answer: func() string { return r.answer(m, p) }}
-			sent := m.w.Now()
-			if err := m.askPromises(t.Context(), m.now(), []election.FailsafeMember{b}); err != nil {
+			m.peers = promisers{response: func() string { return r.response(m, p) }}
+			sent := m.rt.Now()
+			if err := m.requestPromises(t.Context(), m.now(), []election.FailsafeMember{b}); err != nil {
 				t.Fatal(err)
 			}
 			var want election.Instant

@@ -26,7 +26,7 @@ const ownKeyPause = time.Second
 // due reports whether the key must be written now, and whether it may be because loop_wait has elapsed. The caller must
 // hold the lock.
 func (m *Member) due(v *election.View, quiet []byte) (must, may bool) {
-	k, ago := &m.key, m.w.Now()-m.key.at
+	k, ago := &m.key, m.rt.Now()-m.key.at
 	if k.failed && ago < ownKeyPause {
 		return false, false
 	}
@@ -61,7 +61,7 @@ func (m *Member) publish(v *election.View) {
 	m.Once(&m.steps.publish, StoreCall, func(ctx context.Context) error {
 		res, err := m.store.Apply(ctx, dcs.PutMember(v.Self.Name, v.Lease, value))
 		m.With(func() {
-			if m.key.at, m.key.failed = m.w.Now(), err != nil; err == nil {
+			if m.key.at, m.key.failed = m.rt.Now(), err != nil; err == nil {
 				m.key.value, m.key.quiet, m.key.lease = value, quiet, v.Lease
 				m.KeyStale, m.KeyRevision = false, res.Revision
 			}

@@ -22,7 +22,7 @@ func TestPublish_Schedule(t *testing.T) {
 			return fmt.Sprintf(`{"state":%q}`, state)
 		}
 		m.see(t)
-		m.Local.At = m.w.Now()
+		m.Local.At = m.rt.Now()
 		m.round(t.Context())
 		heartbeat := m.Policy.LoopWait
 		for _, step := range []struct {

@@ -24,7 +24,7 @@ type receiver struct {
 }
 
 // observe reports whether the standby is streaming.
-func (r *receiver) look(w *postgres.WalReceiver, now election.Instant) bool {
+func (r *receiver) observe(w *postgres.WalReceiver, now election.Instant) bool {
 	if w == nil {
 		*r = receiver{}
 		return false

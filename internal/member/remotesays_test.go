@@ -20,7 +20,7 @@ func TestRemoteResult(t *testing.T) {
 		"it has removed the required WAL":         {found: Comparison{Verdict: election.DivergenceClone}},
 		"it has another system identifier":        {found: Comparison{Verdict: election.DivergenceWrongOwner}, parted: true},
 	} {
-		if got := remoteSays(c.found, 5, "there"); got.At != 5 || got.Of != "there" || got.Parted != c.parted || got.Behind != c.behind {
+		if got := remoteResult(c.found, 5, "there"); got.At != 5 || got.Of != "there" || got.Parted != c.parted || got.Behind != c.behind {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

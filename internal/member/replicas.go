@@ -30,7 +30,7 @@ type reply struct {
 
 // observe returns the standbys that count as connected, and when each last streamed. On a standby, stale and unproven
 // WAL senders are not filtered out.
-func (r *replicas) look(o *postgres.Observation, now election.Instant) (senders []election.Walsender, streamed []election.Streamed) {
+func (r *replicas) observe(o *postgres.Observation, now election.Instant) (senders []election.Walsender, streamed []election.Streamed) {
 	primary := o.Role == election.RolePrimary
 	replied := r.replied[:0:0]
 	streamed = slices.Clone(r.streamed) // earlier Views share the old slice

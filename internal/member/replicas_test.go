@@ -25,25 +25,25 @@ func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
 	}
 	dead, live := sender("b", 100), sender("c", 100)
 	dead.SentLSN = 200
-	look := func(now election.Instant) []string {
+	observe := func(now election.Instant) []string {
 		live.ReplyTime = time.Unix(0, int64(now))
-		got, _ := r.look(&postgres.Observation{Role: election.RolePrimary, Replication: []postgres.WalSender{dead, live}}, now)
+		got, _ := r.observe(&postgres.Observation{Role: election.RolePrimary, Replication: []postgres.WalSender{dead, live}}, now)
 		return names(got)
 	}
-	if diff := cmp.Diff([]string{"b", "c"}, look(time.Second)); diff != "" {
+	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Second)); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff([]string{"b", "c"}, look(time.Second+staleReply)); diff != "" {
+	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Second+staleReply)); diff != "" {
 		t.Errorf("left out too early: %s", diff)
 	}
-	if diff := cmp.Diff([]string{"c"}, look(2*time.Second+staleReply)); diff != "" {
+	if diff := cmp.Diff([]string{"c"}, observe(2*time.Second+staleReply)); diff != "" {
 		t.Errorf("the stale WAL sender counts: %s", diff)
 	}
 	dead.SentLSN = dead.FlushLSN
-	if diff := cmp.Diff([]string{"b", "c"}, look(time.Hour)); diff != "" {
+	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Hour)); diff != "" {
 		t.Errorf("a standby that has nothing to confirm was left out: %s", diff)
 	}
-	_, streamed := r.look(&postgres.Observation{Role: election.RolePrimary}, 2*time.Hour)
+	_, streamed := r.observe(&postgres.Observation{Role: election.RolePrimary}, 2*time.Hour)
 	want := []election.Streamed{{Name: "b", At: time.Hour}, {Name: "c", At: time.Hour}}
 	if diff := cmp.Diff(want, streamed); diff != "" {
 		t.Errorf("last seen: %s", diff)

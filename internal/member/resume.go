@@ -20,44 +20,44 @@ func (m *Member) resume(ctx context.Context) {
 	left := st.Policy == fencer.PolicyObserve && st.Postmaster != 0 && (st.Primary || st.Promoted)
 	var until election.Instant
 	m.With(func() { until = m.Resume(f, left, m.env()) })
-	for m.w.Now() < until && ctx.Err() == nil {
-		ans, err := m.tryProof(ctx, min(StoreCall, until-m.w.Now()), f)
+	for m.rt.Now() < until && ctx.Err() == nil {
+		resp, err := m.tryProof(ctx, min(StoreCall, until-m.rt.Now()), f)
 		switch {
 		case err != nil:
 			m.log.Warn("could not confirm the leader lease of the previous agent process in etcd; retrying", zap.Error(err))
-			if !m.w.Sleep(ctx, retryPause) {
+			if !m.rt.Sleep(ctx, retryPause) {
 				return
 			}
-		case ans.Holds:
-			m.takeUp(ctx, f, ans, st.Token)
+		case resp.Holds:
+			m.resumeLease(ctx, f, resp, st.Token)
 			return
-		case ans.Key != 0: // no other member attaches a key to this lease
-			f.Revision = ans.Key // the previous process died after writing the key and before updating the fencer
+		case resp.Key != 0: // no other member attaches a key to this lease
+			f.Revision = resp.Key // the previous process died after writing the key and before updating the fencer
 		default:
 			m.log.Warn("leader lease was lost while the agent was not running", zap.Int64("leader_revision", f.Revision))
-			m.layDown(ctx, f.Arm)
+			m.disarmExpired(ctx, f.Arm)
 			return
 		}
 	}
 }
 
 func (m *Member) tryProof(ctx context.Context, within election.Instant, f election.Fencer) (lease.Answer, error) {
-	ctx, cancel := m.w.Within(ctx, within)
+	ctx, cancel := m.rt.Within(ctx, within)
 	defer cancel()
 	return m.proof(ctx, f.Lease, f.Revision)
 }
 
 // resumeLease continues the leader lease of the previous agent process.
-func (m *Member) takeUp(ctx context.Context, f election.Fencer, ans lease.Answer, t fencer.Token) {
+func (m *Member) resumeLease(ctx context.Context, f election.Fencer, resp lease.Answer, t fencer.Token) {
 	var own election.Own
 	m.With(func() {
 		// the previous process may have just completed a quorum failover
 		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom)
-		m.Resumed(f, ans)
+		m.Resumed(f, resp)
 		own = m.Own
 	})
 	if own = m.reclaim(ctx, own); !own.Held() {
-		m.layDown(ctx, f.Arm)
+		m.disarmExpired(ctx, f.Arm)
 		return
 	}
 	m.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", own.Revision))
@@ -73,7 +73,7 @@ func (m *Member) takeUp(ctx context.Context, f election.Fencer, ans lease.Answer
 
 // disarmExpired disarms the fencer after the leader lease has ended, because its deadline would kill the standby that
 // is started next. If the server may be writable, the deadline stays until the server is down.
-func (m *Member) layDown(ctx context.Context, armed uint64) {
+func (m *Member) disarmExpired(ctx context.Context, armed uint64) {
 	if err := m.Fencer.disarm(ctx, armed); err != nil {
 		m.log.Info("fencer stays armed until PostgreSQL has stopped", zap.Error(err))
 		return
@@ -86,9 +86,9 @@ func (m *Member) layDown(ctx context.Context, armed uint64) {
 // any.
 func (m *Member) reclaim(ctx context.Context, own election.Own) election.Own {
 	m.With(func() { m.Release(own.Revision) })
-	done := m.w.Go(func(ctx context.Context) {
-		for m.w.Sleep(ctx, election.RenewEvery(own.TTL)) {
-			m.holdOn(ctx, own)
+	done := m.rt.Go(func(ctx context.Context) {
+		for m.rt.Sleep(ctx, election.RenewEvery(own.TTL)) {
+			m.renewUnclaimed(ctx, own)
 		}
 	})
 	kept, err := m.rewrite(ctx, own)
@@ -104,17 +104,17 @@ func (m *Member) reclaim(ctx context.Context, own election.Own) election.Own {
 // renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
 // for example when it is full. That must not stop the running server. The server is writable, so the key has not been
 // given up: that happens only after a shutdown.
-func (m *Member) holdOn(ctx context.Context, own election.Own) {
+func (m *Member) renewUnclaimed(ctx context.Context, own election.Own) {
 	st, alive := m.Fencer.State()
 	if !alive || !st.Armed || !st.Primary && !st.Promoted || st.Postmaster == 0 {
 		return
 	}
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
-	if ans, err := m.proof(ctx, own.Lease, own.Revision); err == nil && ans.Holds {
-		own.Sent, own.TTL = ans.Sent, min(ans.TTL, own.TTL)
+	if resp, err := m.proof(ctx, own.Lease, own.Revision); err == nil && resp.Holds {
+		own.Sent, own.TTL = resp.Sent, min(resp.TTL, own.TTL)
 		m.extend(ctx, own)
-		m.isSettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
+		m.notifySettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
 	}
 }
 

@@ -25,15 +25,15 @@ func restarted(t *testing.T) (m *Member, h *host, before election.Own) {
 
 // keepLease runs KeepLease until the test ends. The result reports whether the previous leader lease is settled.
 func keepLease(t *testing.T, m *Member) (settled func() bool) {
-	var told atomic.Bool
-	go func() { _ = m.KeepLease(t.Context(), func() { told.Store(true) }) }()
+	var got atomic.Bool
+	go func() { _ = m.KeepLease(t.Context(), func() { got.Store(true) }) }()
 	synctest.Wait()
-	return told.Load
+	return got.Load
 }
 
 // The fencer's token is a leader lease only if the store confirms it (hazard 8 in docs/concepts/safety.md).
 func TestResume_RewritesLeaderKey(t *testing.T) {
-	for name, meanwhile := range map[string]func(*testing.T, *Member, *host, election.Own){
+	for name, change := range map[string]func(*testing.T, *Member, *host, election.Own){
 		"nothing happened": func(*testing.T, *Member, *host, election.Own) {},
 		"the previous agent rewrote the key and died": func(t *testing.T, m *Member, _ *host, own election.Own) {
 			write(t, m, dcs.RewriteLeader(*m.see(t), own, "a"))
@@ -48,7 +48,7 @@ func TestResume_RewritesLeaderKey(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, before := restarted(t)
-			meanwhile(t, m, h, before)
+			change(t, m, h, before)
 			found := max(before.Revision, m.Known.Cluster.Leader.ModRevision)
 			m.resume(t.Context())
 			own, key, st := m.Leader(), leaderKey(t, m), h.fence()
@@ -78,7 +78,7 @@ func TestResume_LateReleaseHasNoEffect(t *testing.T) {
 func TestResume_KeepsServeFrom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h, _ := restarted(t)
-		from := m.w.Now() + time.Second
+		from := m.rt.Now() + time.Second
 		h.connect(func(st *fencer.State) { st.Token.ServeFrom = from })
 		m.resume(t.Context())
 		if kept := h.fence().Token.ServeFrom; m.Sync.ServeFrom != from || kept != from {
@@ -89,7 +89,7 @@ func TestResume_KeepsServeFrom(t *testing.T) {
 
 // A leftover deadline would kill the next standby. A running primary keeps its deadline, which is not extended.
 func TestResume_RefutedTokenIsDropped(t *testing.T) {
-	for name, meanwhile := range map[string]func(*testing.T, *Member, election.Own){
+	for name, change := range map[string]func(*testing.T, *Member, election.Own){
 		"another member leads":              func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "b") },
 		"a member with the same name leads": func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "a") },
 		"the key was deleted":               func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "") },
@@ -102,7 +102,7 @@ func TestResume_RefutedTokenIsDropped(t *testing.T) {
 		for _, runs := range []bool{true, false} {
 			synctest.Test(t, func(t *testing.T) {
 				m, h, before := restarted(t)
-				if meanwhile(t, m, before); !runs {
+				if change(t, m, before); !runs {
 					h.down()
 				}
 				token, key := h.fence().Token, leaderKey(t, m)
@@ -130,7 +130,7 @@ func TestResume_KeyLostDuringResumeDisarms(t *testing.T) {
 			t.Fatalf("%+v, %v", proof, err)
 		}
 		passKey(t, m, "b")
-		if m.takeUp(t.Context(), f, proof, h.fence().Token); m.Own.Held() || h.fence().Armed {
+		if m.resumeLease(t.Context(), f, proof, h.fence().Token); m.Own.Held() || h.fence().Armed {
 			t.Errorf("leader lease %+v, armed: %t", m.Own, h.fence().Armed)
 		}
 	})
@@ -142,7 +142,7 @@ func TestResume_RetriesUntilTokenDeadline(t *testing.T) {
 		token := h.fence().Token
 		m.faults(memory.Faults{Partition: true})
 		settled := keepLease(t, m)
-		if pass(token.Until - m.w.Now() - retryPause); settled() {
+		if pass(token.Until - m.rt.Now() - retryPause); settled() {
 			t.Error("stopped retrying before the deadline")
 		}
 		pass(2 * retryPause)
@@ -193,7 +193,7 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 			}
 			pass(3 * ttl)
 			own, _ := m.LeaderLease()
-			if fenced := h.fence().Token.Until <= m.w.Now(); fenced == c.holds || own.Held() != c.holds || leaderKey(t, m).Present != c.holds {
+			if fenced := h.fence().Token.Until <= m.rt.Now(); fenced == c.holds || own.Held() != c.holds || leaderKey(t, m).Present != c.holds {
 				t.Errorf("%s: deadline passed: %t, leader lease %+v, key %+v", name, fenced, own, leaderKey(t, m))
 			}
 			m.faults(memory.Faults{})
@@ -211,7 +211,7 @@ func TestRenewUnclaimed_NotForAnotherLeader(t *testing.T) {
 		own, token := m.Own, h.fence().Token
 		passKey(t, m, "b")
 		pass(time.Second)
-		if m.holdOn(t.Context(), own); h.fence().Token != token || m.Own != own {
+		if m.renewUnclaimed(t.Context(), own); h.fence().Token != token || m.Own != own {
 			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.Own)
 		}
 	})
@@ -268,8 +268,8 @@ func TestHoldPaused_OnlyWhilePaused(t *testing.T) {
 			m.faults(memory.Faults{Partition: true})
 			proven, _ := m.LeaderLease()
 			fenced := false
-			for end := m.w.Now() + 3*ttl; m.w.Now() < end; pass(retryPause) {
-				fenced = fenced || h.fence().Token.Until <= m.w.Now()
+			for end := m.rt.Now() + 3*ttl; m.rt.Now() < end; pass(retryPause) {
+				fenced = fenced || h.fence().Token.Until <= m.rt.Now()
 			}
 			if own, _ := m.LeaderLease(); fenced == paused || own != proven || h.fence().Token.LeaderRevision != own.Revision {
 				t.Errorf("paused: %t: deadline passed: %t, leader lease %+v, was %+v", paused, fenced, own, proven)
@@ -287,8 +287,8 @@ func TestHoldPaused_KeepsRevisionOfDroppedLease(t *testing.T) {
 		m.drop(t.Context())
 		pass(ttl / 2)
 		m.holdPaused(t.Context())
-		if st := h.fence(); !st.Armed || st.Token.Until != m.w.Now()+ttl || st.Token.LeaderRevision != revision {
-			t.Errorf("armed: %t, token %+v at %s", st.Armed, st.Token, m.w.Now())
+		if st := h.fence(); !st.Armed || st.Token.Until != m.rt.Now()+ttl || st.Token.LeaderRevision != revision {
+			t.Errorf("armed: %t, token %+v at %s", st.Armed, st.Token, m.rt.Now())
 		}
 	})
 }

@@ -25,7 +25,7 @@ func replacements() map[string]func(context.Context, *Member) error {
 
 // The shutdown and archiving take time, after which this data may be the most recent that is left.
 func TestOverwrite_RefusedAfterLeaderChange(t *testing.T) {
-	for name, meanwhile := range map[string]func(*testing.T, *Member){
+	for name, change := range map[string]func(*testing.T, *Member){
 		"another member leads, and the watch lags": func(t *testing.T, m *Member) { passKey(t, m, "c") },
 		"the same member leads with a new key":     func(t *testing.T, m *Member) { passKey(t, m, "b") },
 		"no leader, and the watch lags":            func(t *testing.T, m *Member) { passKey(t, m, "") },
@@ -36,9 +36,9 @@ func TestOverwrite_RefusedAfterLeaderChange(t *testing.T) {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
 				m, h := asStandby(t)
-				h.during["archive"] = func() { meanwhile(t, m) }
-				if err := replace(t.Context(), m); err == nil || h.told() != "clean archive" {
-					t.Errorf("%s, %s: did %q, %v", job, name, h.told(), err)
+				h.during["archive"] = func() { change(t, m) }
+				if err := replace(t.Context(), m); err == nil || h.calls() != "clean archive" {
+					t.Errorf("%s, %s: did %q, %v", job, name, h.calls(), err)
 				}
 			})
 		}
@@ -59,8 +59,8 @@ func TestOverwrite_RequiresStoppedServer(t *testing.T) {
 				for _, what := range c.fails {
 					h.fail(what, errBroken)
 				}
-				if err := replace(t.Context(), m); !errors.Is(err, errBroken) || h.told() != c.did {
-					t.Errorf("%s, %s: did %q, %v", job, name, h.told(), err)
+				if err := replace(t.Context(), m); !errors.Is(err, errBroken) || h.calls() != c.did {
+					t.Errorf("%s, %s: did %q, %v", job, name, h.calls(), err)
 				}
 			})
 		}
@@ -83,8 +83,8 @@ func TestOverwrite_InvalidatesVote(t *testing.T) {
 				}
 				m.faults(memory.Faults{Writes: writes})
 				err := replace(t.Context(), m)
-				if sure := writes == memory.Known; (err == nil) != sure || strings.Contains(h.told(), job) != sure {
-					t.Errorf("%s, withdrawal outcome %d: did %q, %v", job, writes, h.told(), err)
+				if sure := writes == memory.Known; (err == nil) != sure || strings.Contains(h.calls(), job) != sure {
+					t.Errorf("%s, withdrawal outcome %d: did %q, %v", job, writes, h.calls(), err)
 				}
 			})
 		}
@@ -106,7 +106,7 @@ func TestOverwrite_ResetsResultsOnSuccess(t *testing.T) {
 					t.Errorf("%s: %v, divergence %v, results %+v", job, err, m.Local.Divergence, m.Results)
 				}
 				if failure != nil && !m.Fencer.IsDown() {
-					t.Errorf("%s: partly overwritten data was started: %q", job, h.told())
+					t.Errorf("%s: partly overwritten data was started: %q", job, h.calls())
 				}
 			})
 		}
@@ -131,7 +131,7 @@ func TestCompare_VerdictNamesLeaderRevision(t *testing.T) {
 				m.With(func() { m.Known.Cluster.Leader.ModRevision++ })
 				return c.found, c.err
 			}
-			carry(m, election.CompareHistory{Leader: "b"})
+			execute(m, election.CompareHistory{Leader: "b"})
 			res, _ := outcome(m, election.JobCompare)
 			known := c.want != election.DivergenceUnknown
 			if l := m.Local; l.Divergence != c.want || (res.Err == "") != known || known && l.DivergenceFor != compared {
@@ -157,7 +157,7 @@ func TestFollow_RequiresCompatibleHistory(t *testing.T) {
 			m, h := asStandby(t)
 			h.compare = func() (Comparison, error) { return Comparison{Verdict: c.verdict}, c.compare }
 			h.fail("reload", c.reload)
-			carry(m, election.Follow{Upstream: "b", ConnURL: "postgres://b/"})
+			execute(m, election.Follow{Upstream: "b", ConnURL: "postgres://b/"})
 			if l := m.now().Local; l.Upstream != c.follows || l.Divergence != c.verdict {
 				t.Errorf("%s: follows %q, divergence %v", name, l.Upstream, l.Divergence)
 			}

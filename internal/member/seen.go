@@ -38,14 +38,14 @@ type Seen struct {
 }
 
 // observerState is the state that is kept between observations.
-type looks struct {
+type observerState struct {
 	receiver receiver
 	replicas replicas
 	// readAll identifies the server run that is known to have replayed all WAL on disk.
 	readAll postgres.Life
-	logEnd  logEnd
+	walEnd  walEnd
 	// search is a pending request to find the end of the WAL.
-	search *logSearch
+	search *walSearch
 	// frozenSince is the start time of the server run for which the freeze was proven.
 	frozenSince time.Time
 }
@@ -68,9 +68,9 @@ func (m *Member) read(s *Seen, at election.Instant) {
 		l.SystemID, l.Signal = strconv.FormatUint(o.SystemID, 10), o.Role == election.RoleStandby
 		l.Streaming = prev.Streaming && l.Signal // assume no change
 	case s.Said != nil:
-		m.readAnswer(s.Said, l, at)
+		m.readResponse(s.Said, l, at)
 	default:
-		m.readSilence(s.Ready, l)
+		m.readUnresponsive(s.Ready, l)
 	}
 	if s.Said == nil && l.Data == election.DataCluster {
 		m.readFiles(s.Control, l)
@@ -81,13 +81,13 @@ func (m *Member) read(s *Seen, at election.Instant) {
 }
 
 // readResponse handles a server that responds.
-func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at election.Instant) {
+func (m *Member) readResponse(o *postgres.Observation, l *election.Local, at election.Instant) {
 	prev := &m.Local
 	l.Server, l.Role, l.Timeline = election.ServerRunning, o.Role, o.Timeline
 	l.SystemID = strconv.FormatUint(o.SystemID, 10)
 	l.PendingRestart = len(o.PendingRestart) > 0
 	l.Slots, l.SlotsKnown, l.Redo = o.Slots, true, o.RedoLSN
-	l.Walsenders, l.Streamed = m.looks.replicas.look(o, at)
+	l.Walsenders, l.Streamed = m.observer.replicas.observe(o, at)
 	if o.Role == election.RolePrimary {
 		if prev.Role == election.RoleStandby {
 			m.AppliedConfig = 0 // the configuration files are still those of a standby
@@ -95,13 +95,13 @@ func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at elect
 		if l.DataID == "" && l.Data == election.DataCluster {
 			l.DataID = prev.DataID // the data directory of a running primary is not replaced
 		}
-		l.LSN, m.looks.logEnd = o.FlushLSN, logEnd{}
+		l.LSN, m.observer.walEnd = o.FlushLSN, walEnd{}
 		l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == o.Timeline)
 		return
 	}
 	l.Signal = true
 	// After a server restart the freeze must be proven again.
-	m.Freeze.Proven = m.Freeze.Proven && m.looks.frozenSince.Equal(o.StartTime)
+	m.Freeze.Proven = m.Freeze.Proven && m.observer.frozenSince.Equal(o.StartTime)
 	m.readPosition(o, l)
 	w := o.WalReceiver
 	if w == nil { // pg_control lags until the next restartpoint
@@ -110,7 +110,7 @@ func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at elect
 			l.Timeline = max(l.Timeline, prev.Timeline)
 		}
 	}
-	l.Streaming = m.looks.receiver.look(w, at)
+	l.Streaming = m.observer.receiver.observe(w, at)
 	if w != nil && w.LatestEndLSN != 0 && w.LatestEndLSN < o.ReplayLSN {
 		l.Streaming = false // a source that is behind this server repeatedly sends the end of their common history
 	}
@@ -118,13 +118,13 @@ func (m *Member) readAnswer(o *postgres.Observation, l *election.Local, at elect
 }
 
 // readUnresponsive handles a server whose postmaster runs but does not respond.
-func (m *Member) readSilence(ready postgres.Readiness, l *election.Local) {
+func (m *Member) readUnresponsive(ready postgres.Readiness, l *election.Local) {
 	prev := &m.Local
 	l.Role = prev.Role
 	switch {
 	case ready == postgres.Starting || ready == postgres.NotConsistent,
 		ready == postgres.NoAnswer && prev.Server != election.ServerRunning && prev.Server != election.ServerSilent:
-		l.Server, l.PendingRestart = election.ServerStarting, m.RestartOwed
+		l.Server, l.PendingRestart = election.ServerStarting, m.RestartPending
 		if st, _ := m.Fencer.State(); st.Primary { // its role has not been observed yet, but it was started as a primary
 			l.Role = election.RolePrimary
 		}
@@ -151,8 +151,8 @@ func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
 	l.Timeline = max(c.Timeline, c.MinRecoveryEndTimeline)
 	l.LSN = max(c.Checkpoint, c.MinRecoveryEnd)
 	if l.Server == election.ServerDown || l.Server == election.ServerStarting && l.Signal {
-		l.LogEnd = m.findLogEnd(l.DataID, prev.LSN, l.LSN)
+		l.LogEnd = m.findWALEnd(l.DataID, prev.LSN, l.LSN)
 	} else {
-		m.looks.logEnd = logEnd{} // the server may write before the next observation
+		m.observer.walEnd = walEnd{} // the server may write before the next observation
 	}
 }

@@ -96,31 +96,31 @@ func TestRead_DerivesLocalState(t *testing.T) {
 }
 
 // endOfWAL is a stopped server whose WAL ends at a given position.
-type endOfLog struct {
+type endOfWAL struct {
 	serving
 	end election.LSN
 }
 
-func (endOfLog) See(_ context.Context, s *Seen) func() {
+func (endOfWAL) See(_ context.Context, s *Seen) func() {
 	s.Data, s.DataID = election.DataCluster, "x"
 	s.Control = &wal.ControlData{State: wal.InProduction, Checkpoint: 300}
 	return nil
 }
 
-func (e endOfLog) LogEnd(context.Context, election.LSN) (election.LSN, error) { return e.end, nil }
+func (e endOfWAL) LogEnd(context.Context, election.LSN) (election.LSN, error) { return e.end, nil }
 
 // Other members wait for one that may be ahead, so the end of the WAL is searched immediately, and only once.
 func TestFindWALEnd_CrashedServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
-		m.server = endOfLog{end: 480}
+		m.server = endOfWAL{end: 480}
 		m.LookAgain(t.Context())
 		if m.Local.LogEnd != 0 {
 			t.Errorf("known before the search: %s", m.Local.LogEnd)
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
-		m.server = endOfLog{end: 990}
+		m.server = endOfWAL{end: 990}
 		m.LookAgain(t.Context())
 		if m.Local.LogEnd != 480 {
 			t.Errorf("the WAL ends at %s, want 0/1E0", m.Local.LogEnd)
@@ -137,7 +137,7 @@ func TestConfigure_PrimaryKeepsPolicyUntilDemoted(t *testing.T) {
 	if m.Policy.Sync.Mode != quorum.Mode || !m.Policy.FailsafeMode || !m.Policy.StandbyCluster {
 		t.Errorf("the primary uses %+v", m.Policy)
 	}
-	m.takeLook(&Seen{Local: election.Local{Role: election.RoleStandby}}, time.Second)
+	m.recordObservation(&Seen{Local: election.Local{Role: election.RoleStandby}}, time.Second)
 	if m.Policy.Sync.Mode != election.SyncOff || m.Policy.FailsafeMode {
 		t.Errorf("the standby uses %+v", m.Policy)
 	}

@@ -130,7 +130,7 @@ type ServerData interface {
 	CanClone(ctx context.Context, v *election.View, act election.Clone) error
 	// ArchiveLeft archives the WAL that a former primary has not archived. The caller calls report once it is certain
 	// that the data will be overwritten.
-	ArchiveLeft(ctx context.Context, v *election.View) (tell func())
+	ArchiveLeft(ctx context.Context, v *election.View) (report func())
 	// CanArchive returns an error if the running primary could not pass its WAL to another cluster through the archive,
 	// or follow that cluster from it.
 	CanArchive(ctx context.Context) error

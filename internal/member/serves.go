@@ -48,7 +48,7 @@ func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 
 // noteResponse records whether the server responded. It reports whether to observe again soon, because a change without
 // an event is expected.
-func (f *Facts) noteAnswer(s *Seen) (unsure bool) {
+func (f *Facts) noteResponse(s *Seen) (unsure bool) {
 	l := &s.Local
 	free := f.Known.Seen && !f.Managed() // before the store is read, it is unknown which standbys commits wait for
 	f.Accepts = s.Said != nil || s.Ready == postgres.Accepting
@@ -60,7 +60,7 @@ func (f *Facts) noteAnswer(s *Seen) (unsure bool) {
 	if l.Role != election.RolePrimary {
 		return false
 	}
-	open := f.gate.look(s.Said, l, !free)
+	open := f.gate.observe(s.Said, l, !free)
 	return f.Managed() && (!open || s.Unsure || l.SyncSettling())
 }
 
@@ -74,13 +74,13 @@ type gate struct {
 }
 
 // observe processes an observation of the local primary and reports whether the gate is open.
-func (g *gate) look(o *postgres.Observation, l *election.Local, managed bool) bool {
+func (g *gate) observe(o *postgres.Observation, l *election.Local, managed bool) bool {
 	if g.life != o.Life() {
 		*g = gate{life: o.Life(), end: max(o.FlushLSN, o.WriteLSN)}
 	}
 	set := l.Sync.Setting
-	nobody := set.Wait == 0 && l.Sync.Known && !l.Sync.Foreign
-	g.passed = g.passed || !managed || nobody || set.Wait > 0 && confirmed(l.Walsenders, set, g.end) >= set.Wait
+	noWait := set.Wait == 0 && l.Sync.Known && !l.Sync.Foreign
+	g.passed = g.passed || !managed || noWait || set.Wait > 0 && confirmed(l.Walsenders, set, g.end) >= set.Wait
 	return g.passed
 }
 

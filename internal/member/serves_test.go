@@ -18,48 +18,48 @@ func TestGate_WaitsForStandbys(t *testing.T) {
 	}
 	o := postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(100, 0), CheckpointerPID: 7, FlushLSN: 500}
 	var g gate
-	look := func(s election.LocalSync, senders ...election.Walsender) bool {
-		return g.look(&o, &election.Local{Sync: s, Walsenders: senders}, true)
+	observe := func(s election.LocalSync, senders ...election.Walsender) bool {
+		return g.observe(&o, &election.Local{Sync: s, Walsenders: senders}, true)
 	}
-	if look(setting(1)) {
+	if observe(setting(1)) {
 		t.Error("open without a standby")
 	}
-	if look(setting(1), at("b", 499)) {
+	if observe(setting(1), at("b", 499)) {
 		t.Error("open although the standby lacks the end of the WAL")
 	}
-	if look(setting(1), at("x", 900)) {
+	if observe(setting(1), at("x", 900)) {
 		t.Error("opened by a standby that commits do not wait for")
 	}
-	if look(setting(2), at("b", 499), at("b", 900), at("B", 900)) {
+	if observe(setting(2), at("b", 499), at("b", 900), at("B", 900)) {
 		t.Error("one standby, connected twice, counts for two")
 	}
-	if !look(setting(1), at("b", 500)) {
+	if !observe(setting(1), at("b", 500)) {
 		t.Error("closed although the standby has all WAL")
 	}
-	if !look(setting(1)) {
+	if !observe(setting(1)) {
 		t.Error("closed again without a restart")
 	}
 	o.StartTime = o.StartTime.Add(time.Hour)
-	if look(setting(1)) {
+	if observe(setting(1)) {
 		t.Error("open after a restart, before any confirmation")
 	}
-	if !look(setting(1), at("b", 900)) {
+	if !observe(setting(1), at("b", 900)) {
 		t.Error("closed after a restart that was confirmed")
 	}
 	o.CheckpointerPID = 8
-	if look(setting(1)) {
+	if observe(setting(1)) {
 		t.Error("open after a backend crash, before any confirmation")
 	}
-	if look(election.LocalSync{}, at("b", 900)) {
+	if observe(election.LocalSync{}, at("b", 900)) {
 		t.Error("open although synchronous_standby_names is unknown")
 	}
-	if look(election.LocalSync{Known: true, Foreign: true}) {
+	if observe(election.LocalSync{Known: true, Foreign: true}) {
 		t.Error("opened by a setting that is not pgha's")
 	}
-	if !look(election.LocalSync{Known: true}) {
+	if !observe(election.LocalSync{Known: true}) {
 		t.Error("closed although commits wait for no standby")
 	}
-	if l := (election.Local{Sync: setting(1)}); !(&gate{}).look(&o, &l, false) {
+	if l := (election.Local{Sync: setting(1)}); !(&gate{}).observe(&o, &l, false) {
 		t.Error("closed in asynchronous mode")
 	}
 }
@@ -69,11 +69,11 @@ func TestGate_WaitsForStore(t *testing.T) {
 	m, _, _ := lone(t)
 	seen := Seen{Postmaster: 7, Said: &postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
 	seen.Server, seen.Role = election.ServerRunning, election.RolePrimary
-	if m.noteAnswer(&seen); m.gate.passed {
+	if m.noteResponse(&seen); m.gate.passed {
 		t.Error("open before the store was read")
 	}
 	m.Known.Seen = true
-	if m.noteAnswer(&seen); !m.gate.passed {
+	if m.noteResponse(&seen); !m.gate.passed {
 		t.Error("closed in asynchronous mode")
 	}
 }

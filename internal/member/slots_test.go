@@ -31,7 +31,7 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 				t.Errorf("%s: without a status key: missed %q", name, got)
 			}
 			// An operator creates the slot and drops it later.
-			m.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.w.Now())
+			m.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.rt.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
 			if got := m.now().Local.SlotsMissed; len(got) != 0 {
 				t.Errorf("%s: after it existed: missed %q", name, got)
@@ -47,7 +47,7 @@ func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 	at := func(lsn election.LSN) []election.Slot {
 		return []election.Slot{{Name: "b", Physical: true, RestartLSN: lsn}}
 	}
-	for _, look := range []struct {
+	for _, step := range []struct {
 		what  string
 		slots []election.Slot
 		waits bool
@@ -58,10 +58,10 @@ func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 		{"dropped", nil, false},
 	} {
 		f.Known.StatusAt = 1
-		f.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: look.slots}}, 2)
-		if waits := f.Known.StatusAt != 0; waits != look.waits {
-			t.Errorf("%s: waits: %t", look.what, waits)
+		f.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: step.slots}}, 2)
+		if waits := f.Known.StatusAt != 0; waits != step.waits {
+			t.Errorf("%s: waits: %t", step.what, waits)
 		}
-		f.Local.Slots = look.slots
+		f.Local.Slots = step.slots
 	}
 }

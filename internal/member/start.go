@@ -16,9 +16,9 @@ import (
 const (
 	// startTimeout is how long a start job waits. A server that is still in recovery then continues, and the rules
 	// decide what follows.
-	startPatience = 5 * time.Second
+	startTimeout = 5 * time.Second
 	// followTimeout allows for a history comparison of about thirty round trips to another continent.
-	followTime = 15 * time.Second
+	followTimeout = 15 * time.Second
 )
 
 // WriteFiles writes the server's configuration for a role and an upstream. It fails if the decision in v is outdated.
@@ -40,10 +40,10 @@ func (m *Member) WriteFiles(v *election.View, standby bool, up Upstream) (Change
 	}
 	m.With(func() {
 		if m.Upstream != up {
-			m.FollowedAt = m.w.Now()
+			m.FollowedAt = m.rt.Now()
 		}
 		m.Upstream = up
-		m.Unread, m.RestartOwed = m.Unread || changed.Files, m.RestartOwed || changed.RestartNeeded
+		m.Unread, m.RestartPending = m.Unread || changed.Files, m.RestartPending || changed.RestartNeeded
 		if l := &v.Store.Cluster.Leader; l.Present && (up.ConnURL != "" || !standby) {
 			m.Freeze.Release(l.ModRevision)
 		}
@@ -115,7 +115,7 @@ func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 	unread := false
 	m.With(func() {
 		if v.Local.Server == election.ServerStarting && slices.Contains(changed.Settings, "restore_command") {
-			m.RestartOwed = true // the startup process may be blocked in the old command
+			m.RestartPending = true // the startup process may be blocked in the old command
 		}
 		unread = m.Unread || changed.Files
 	})
@@ -133,7 +133,7 @@ func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 // follow switches the running standby to another upstream. It compares their histories first, because equal timeline
 // numbers do not imply equal history (hazard 10 in docs/concepts/safety.md). The rules handle a divergence.
 func (m *Member) follow(ctx context.Context, v *election.View, act election.Follow) error {
-	ctx, done := m.WhileLed(ctx, v, followTime) // stop early if the leader changes
+	ctx, done := m.WhileLed(ctx, v, followTimeout) // stop early if the leader changes
 	defer done()
 	if act.Upstream == "" || election.LetsGoFirst(*v, act.Upstream) {
 		if err := m.point(ctx, v, Upstream{}); err != nil {
@@ -216,8 +216,8 @@ func (m *Member) launch(ctx context.Context, spec fencer.StartSpec) error {
 	if err := m.Fencer.Start(ctx, spec); err != nil {
 		return fmt.Errorf("could not start PostgreSQL: %w", err)
 	}
-	m.With(func() { m.Unread, m.RestartOwed = false, false }) // the server has read the current files
-	accepts, err := m.awaitAccepting(ctx, m.w.Now()+startPatience)
+	m.With(func() { m.Unread, m.RestartPending = false, false }) // the server has read the current files
+	accepts, err := m.awaitAccepting(ctx, m.rt.Now()+startTimeout)
 	if err == nil && !accepts {
 		m.log.Info("PostgreSQL is still starting")
 		m.With(func() { m.lateStart = true })
@@ -234,9 +234,9 @@ func (m *Member) awaitAccepting(ctx context.Context, until election.Instant) (bo
 		case m.server.Accepts(ctx):
 			m.server.Started()
 			return true, nil
-		case until != 0 && m.w.Now() >= until:
+		case until != 0 && m.rt.Now() >= until:
 			return false, nil
-		case !m.w.Sleep(ctx, PollEvery):
+		case !m.rt.Sleep(ctx, PollEvery):
 			return false, ctx.Err()
 		}
 	}
@@ -254,7 +254,7 @@ func (m *Member) noteLateStart(now election.ServerState) {
 	if !late {
 		return
 	}
-	res := election.JobResult{Kind: election.JobStart, At: m.w.Now()}
+	res := election.JobResult{Kind: election.JobStart, At: m.rt.Now()}
 	if now == election.ServerRunning {
 		m.server.Started()
 	} else {
@@ -269,7 +269,7 @@ func (m *Member) noteLateStart(now election.ServerState) {
 
 // promote arms the fencer, promotes the server, and returns when it is a primary.
 func (m *Member) promote(ctx context.Context, v *election.View, act election.Promote) error {
-	begun := m.w.Now()
+	started := m.rt.Now()
 	arm, err := m.ensureArmed(ctx)
 	if err == nil {
 		err = m.server.BeforePromotion(ctx)
@@ -277,7 +277,7 @@ func (m *Member) promote(ctx context.Context, v *election.View, act election.Pro
 	if err == nil {
 		err = m.readyToLead(ctx, v, act.Sync)
 	}
-	ready := m.w.Now()
+	ready := m.rt.Now()
 	if err == nil {
 		err = m.Fencer.Promote(ctx, arm)
 	}
@@ -287,9 +287,9 @@ func (m *Member) promote(ctx context.Context, v *election.View, act election.Pro
 	if err != nil {
 		return fmt.Errorf("could not promote PostgreSQL: %w", err)
 	}
-	m.log.Info("promoted to primary", zap.Duration("prepared", ready-begun), zap.Duration("recovery_ended", m.w.Now()-ready))
+	m.log.Info("promoted to primary", zap.Duration("prepared", ready-started), zap.Duration("recovery_ended", m.rt.Now()-ready))
 	m.LookAgain(ctx)
-	m.people.Publish()
+	m.reporter.Publish()
 	// Clients do not wait for the primary's configuration to be written.
 	changed, err := m.WriteFiles(v, false, Upstream{})
 	if err == nil && changed.Files {
@@ -318,7 +318,7 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 		if err := m.await(ctx, &m.steps.setSync); err != nil {
 			return err
 		}
-		defer m.letGo(&m.steps.setSync)
+		defer m.unhold(&m.steps.setSync)
 		var level election.Level
 		m.With(func() { level = m.Sync.Level })
 		if err := m.loadSync(ctx, setting, level.MayBeAhead(*now, setting.Names)); err != nil {
@@ -339,21 +339,21 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 }
 
 // watchLagTimeout is how long the watch may take to show a write before the store is read directly.
-const newsPatience = 200 * time.Millisecond
+const watchLagTimeout = 200 * time.Millisecond
 
 // seenEpoch returns a View that includes this member's leader epoch and the synchronous set published with it. On a
 // slow network the watch can lag by seconds; the store is then read directly.
 func (m *Member) seenEpoch(ctx context.Context) (*election.View, error) {
-	for until := m.w.Now() + newsPatience; ; {
+	for until := m.rt.Now() + watchLagTimeout; ; {
 		v := m.now()
 		// Do not use the cluster's revision: a read of only the leader key may have advanced it.
 		if v.Store.Revision >= v.Own.Revision {
 			return v, nil
 		}
-		if m.w.Now() < until && m.w.Sleep(ctx, PollEvery) {
+		if m.rt.Now() < until && m.rt.Sleep(ctx, PollEvery) {
 			continue
 		}
-		ctx, cancel := m.w.Within(ctx, StoreCall)
+		ctx, cancel := m.rt.Within(ctx, StoreCall)
 		defer cancel()
 		c, err := m.store.Load(ctx)
 		if err != nil {
@@ -378,7 +378,7 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 	}
 	primary := v.Local.Role == election.RolePrimary
 	if primary && v.Local.Server == election.ServerRunning {
-		if goesOn := m.checkpointFirst(ctx, FastPatience); goesOn && act.Command != 0 {
+		if running := m.checkpointFirst(ctx, FastPatience); running && act.Command != 0 {
 			return errors.New("could not restart PostgreSQL: the preceding checkpoint takes more than a minute, and " +
 				"writes would be blocked until it ends; retry in a few minutes")
 		}

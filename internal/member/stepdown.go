@@ -12,7 +12,7 @@ import (
 )
 
 // remoteTimeout is how long an unresponsive remote cluster is retried. No server accepts writes during that time.
-const remotePatience = 5 * time.Second
+const remoteTimeout = 5 * time.Second
 
 // stepDown stops the primary of a cluster that is being converted to a standby cluster. It fails if the remote cluster
 // cannot be followed, or is a standby that lacks local WAL. The files then still describe a primary, and the rules
@@ -22,14 +22,14 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 		if err := m.couldStepDown(ctx, v, act.To); err != nil {
 			return err
 		}
-		if goesOn := m.checkpointFirst(ctx, FastPatience); goesOn {
+		if running := m.checkpointFirst(ctx, FastPatience); running {
 			return fmt.Errorf("the checkpoint before the shutdown takes longer than %s; it continues, so retry in a few minutes", FastPatience)
 		}
-		start := m.w.Now()
+		start := m.rt.Now()
 		if err := m.shutdown(ctx, true); err != nil {
 			return err
 		}
-		m.log.Info("stopped PostgreSQL in order to follow the remote cluster", zap.Duration("shutdown", m.w.Now()-start))
+		m.log.Info("stopped PostgreSQL in order to follow the remote cluster", zap.Duration("shutdown", m.rt.Now()-start))
 	}
 	if c, err := m.server.Control(); err != nil || !c.ShutDown {
 		return errors.Join(errors.New("PostgreSQL exited without a clean shutdown"), err)
@@ -37,7 +37,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 	if act.To.ConnURL == "" {
 		return m.leaveToArchive(ctx)
 	}
-	wctx, cancel := m.w.Within(ctx, remotePatience)
+	wctx, cancel := m.rt.Within(ctx, remoteTimeout)
 	defer cancel()
 	for {
 		found, err := m.compareRemote(wctx, v, act.To)
@@ -46,7 +46,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 			return fmt.Errorf("the remote cluster lacks the last %d bytes of WAL", found.Lacks)
 		case err == nil:
 			return nil
-		case found.Verdict != election.DivergenceUnknown || !m.w.Sleep(wctx, PollEvery*20):
+		case found.Verdict != election.DivergenceUnknown || !m.rt.Sleep(wctx, PollEvery*20):
 			return err
 		}
 	}
@@ -55,7 +55,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 // couldStepDown runs the checks that are possible while the primary is running.
 func (m *Member) couldStepDown(ctx context.Context, v *election.View, to election.Source) error {
 	if to.ConnURL == "" {
-		ctx, cancel := m.w.Within(ctx, compareTime)
+		ctx, cancel := m.rt.Within(ctx, compareTimeout)
 		defer cancel()
 		return m.server.CanArchive(ctx)
 	}
@@ -75,7 +75,7 @@ func (m *Member) couldStepDown(ctx context.Context, v *election.View, to electio
 // the server may still resume as the primary.
 func (m *Member) leaveToArchive(ctx context.Context) error {
 	archive := func(last bool) error {
-		ctx, cancel := m.w.Within(ctx, FastPatience)
+		ctx, cancel := m.rt.Within(ctx, FastPatience)
 		defer cancel()
 		return m.server.ArchiveAll(ctx, last)
 	}
@@ -89,7 +89,7 @@ func (m *Member) leaveToArchive(ctx context.Context) error {
 // be followed or did not respond. If it has diverged as a primary, this server follows it with pg_rewind after becoming
 // a standby (rule remote.diverged).
 func (m *Member) compareRemote(ctx context.Context, v *election.View, remote election.Source) (Comparison, error) {
-	ctx, cancel := m.w.Within(ctx, compareTime)
+	ctx, cancel := m.rt.Within(ctx, compareTimeout)
 	defer cancel()
 	found, err := m.server.Compare(ctx, v, election.Member{Name: remote.Name, ConnURL: remote.ConnURL})
 	switch {

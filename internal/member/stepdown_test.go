@@ -15,7 +15,7 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 	for name, c := range map[string]struct {
 		before, after Comparison
 		away          time.Duration // how long the remote cluster is unreachable after the shutdown
-		deaf          []string
+		ignored       []string
 		did           string // empty if the server keeps running
 		refused       bool
 	}{
@@ -25,12 +25,12 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 		"it lacks the end":            {before: same(50), after: same(10), did: "checkpoint clean", refused: true},
 		"it is far behind":            {before: same(2 << 20), refused: true},
 		"it has another history":      {before: Comparison{Verdict: election.DivergenceClone, Why: "x"}, refused: true},
-		"the checkpoint does not end": {deaf: []string{"checkpoint"}, did: "checkpoint", refused: true},
+		"the checkpoint does not end": {ignored: []string{"checkpoint"}, did: "checkpoint", refused: true},
 		"pg_rewind is disabled":       {before: Comparison{Verdict: election.DivergenceRewind, Why: "x"}, refused: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Policy.MaximumLag, p.deaf = 1<<20, c.deaf
+			m.Policy.MaximumLag, p.ignored = 1<<20, c.ignored
 			stopped := election.Instant(0)
 			p.compare = func() (Comparison, error) {
 				switch {
@@ -40,16 +40,16 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 					}
 					return c.before, nil
 				case stopped == 0:
-					stopped = m.w.Now()
+					stopped = m.rt.Now()
 				}
-				if m.w.Now()-stopped < c.away {
+				if m.rt.Now()-stopped < c.away {
 					return Comparison{}, errBroken
 				}
 				return c.after, nil
 			}
 			err := m.stepDown(t.Context(), m.now(), election.StepDown{To: election.Source{Name: election.RemoteCluster, ConnURL: "postgres://r/"}})
-			if (err != nil) != c.refused || p.told() != c.did {
-				t.Errorf("%s: did %q, want %q; %v", name, p.told(), c.did, err)
+			if (err != nil) != c.refused || p.calls() != c.did {
+				t.Errorf("%s: did %q, want %q; %v", name, p.calls(), c.did, err)
 			}
 		})
 	}
@@ -74,8 +74,8 @@ func TestStepDown_ArchiveOrder(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			m.server, p.fails[fails] = archiving{p}, errBroken
-			if err := m.stepDown(t.Context(), m.now(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.told() != want {
-				t.Errorf("%s fails: did %q, want %q; %v", fails, p.told(), want, err)
+			if err := m.stepDown(t.Context(), m.now(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.calls() != want {
+				t.Errorf("%s fails: did %q, want %q; %v", fails, p.calls(), want, err)
 			}
 		})
 	}

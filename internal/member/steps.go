@@ -14,12 +14,12 @@ import (
 
 // The initial and maximum backoff after a failed step.
 const (
-	retryFirst = 50 * time.Millisecond
-	retryMost  = 2 * time.Second
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = 2 * time.Second
 	// repeatLogInterval is how often the same failure of a step is logged.
-	complainEvery = 10 * time.Second
+	repeatLogInterval = 10 * time.Second
 	// pendingTimeout is how long a completed write may be missing from the watch before it is repeated.
-	pendingMost = 2 * time.Second
+	pendingTimeout = 2 * time.Second
 	// PollInterval is the interval for polling conditions that have no event.
 	PollEvery = 5 * time.Millisecond
 )
@@ -39,13 +39,13 @@ type Step struct {
 	Name string
 
 	busy     bool
-	begun    election.Instant // start of the last run, or zero
+	started  election.Instant // start of the last run, or zero
 	failures int
 	// after is the earliest time for a retry after a failure.
 	after election.Instant
 	// logged is the last logged failure, and loggedAt its time.
-	said   string
-	saidAt election.Instant
+	logged   string
+	loggedAt election.Instant
 	// pending is a completed write that the snapshot does not show yet. A decision based on the older snapshot must not
 	// repeat it: a repeated offer, for example, would replace the first.
 	pending struct {
@@ -57,7 +57,7 @@ type Step struct {
 
 // steps holds the steps that execute plans.
 type steps struct {
-	forget, probe, askLease Step
+	forget, probe, checkLease Step
 	// win acquires, adopts or claims the leader key, or replaces its lease. These exclude each other from the choice of
 	// the lease until the fencer is armed, or the fencer could get the deadline of the wrong lease.
 	win     Step
@@ -68,48 +68,48 @@ type steps struct {
 	freeze, vote                                   Step
 	endFreeze                                      Step
 	setSync, writeSync                             Step
-	askPromises, writeFailsafe                     Step
+	requestPromises, writeFailsafe                 Step
 	follow, apply, slots, logicalSlots, checkpoint Step
 	reload, policy                                 Step
 	status, history, config, initialize            Step
 	offer, withdrawOffer, nameCandidate, failover  Step
-	publish, searchLog                             Step
+	publish, searchWAL                             Step
 }
 
 func newSteps() steps {
 	return steps{
-		forget: Step{Name: "drop the leader lease"}, probe: Step{Name: "probe other members"}, askLease: Step{Name: "check the former leader's lease"},
+		forget: Step{Name: "drop the leader lease"}, probe: Step{Name: "probe other members"}, checkLease: Step{Name: "check the former leader's lease"},
 		win: Step{Name: "acquire the leader key"}, release: Step{Name: "release the leader key"}, strayKey: Step{Name: "delete a leader key without a lease"}, freeze: Step{Name: "freeze"}, vote: Step{Name: "vote"}, endFreeze: Step{Name: "re-enable restore_command"},
 		setSync: Step{Name: "set synchronous standbys"}, writeSync: Step{Name: "write the sync key"},
-		askPromises: Step{Name: "request failsafe promises"}, writeFailsafe: Step{Name: "write the failsafe key"}, follow: Step{Name: "follow"},
+		requestPromises: Step{Name: "request failsafe promises"}, writeFailsafe: Step{Name: "write the failsafe key"}, follow: Step{Name: "follow"},
 		apply: Step{Name: "apply configuration"}, slots: Step{Name: "update replication slots"}, logicalSlots: Step{Name: "create logical slots"}, checkpoint: Step{Name: "checkpoint"},
 		reload: Step{Name: "retry the configuration reload"}, policy: Step{Name: "set the fencer policy"},
 		status: Step{Name: "write the status key"}, history: Step{Name: "write the history key"}, config: Step{Name: "restore the configuration in etcd"},
 		initialize: Step{Name: "write the initialize key"}, offer: Step{Name: "offer to become the leader"}, withdrawOffer: Step{Name: "withdraw the offer to become the leader"},
 		nameCandidate: Step{Name: "choose a switchover candidate"}, failover: Step{Name: "clear the failover request"}, publish: Step{Name: "write the member key"},
-		searchLog: Step{Name: "find the end of the WAL"},
+		searchWAL: Step{Name: "find the end of the WAL"},
 	}
 }
 
 // Once starts a step in the background, unless it is running or backing off after a failure. Its end wakes the decision
 // loop.
-func (m *Member) Once(s *Step, most time.Duration, do func(context.Context) error) {
+func (m *Member) Once(s *Step, timeout time.Duration, do func(context.Context) error) {
 	if m.begin(s) {
-		m.run(s, most, do)
+		m.run(s, timeout, do)
 	}
 }
 
 // onceHolding is like Once, but also holds another step, so that the two exclude each other.
-func (m *Member) onceHolding(held, s *Step, most time.Duration, do func(context.Context) error) {
+func (m *Member) onceHolding(held, s *Step, timeout time.Duration, do func(context.Context) error) {
 	if !m.hold(held) {
 		return
 	}
 	if !m.begin(s) {
-		m.letGo(held)
+		m.unhold(held)
 		return
 	}
-	m.run(s, most, func(ctx context.Context) error {
-		defer m.letGo(held)
+	m.run(s, timeout, func(ctx context.Context) error {
+		defer m.unhold(held)
 		return do(ctx)
 	})
 }
@@ -118,30 +118,30 @@ func (m *Member) onceHolding(held, s *Step, most time.Duration, do func(context.
 func (m *Member) begin(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
-	now := m.w.Now()
+	now := m.rt.Now()
 	if s.busy || now < s.after {
 		return false
 	}
-	if now-s.after > complainEvery {
+	if now-s.after > repeatLogInterval {
 		s.failures = 0 // an old failure does not increase the backoff
 	}
-	s.busy, s.begun = true, now
+	s.busy, s.started = true, now
 	return true
 }
 
 // run runs a step after begin.
-func (m *Member) run(s *Step, most time.Duration, do func(context.Context) error) {
-	m.w.Go(func(ctx context.Context) {
-		err := m.bounded(ctx, most, do)
+func (m *Member) run(s *Step, timeout time.Duration, do func(context.Context) error) {
+	m.rt.Go(func(ctx context.Context) {
+		err := m.bounded(ctx, timeout, do)
 		if pause := m.ended(s, err); pause > 0 {
-			m.w.Sleep(ctx, pause)
+			m.rt.Sleep(ctx, pause)
 		}
 		m.News()
 	})
 }
 
-func (m *Member) bounded(ctx context.Context, most time.Duration, do func(context.Context) error) error {
-	ctx, cancel := m.w.Within(ctx, most)
+func (m *Member) bounded(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
+	ctx, cancel := m.rt.Within(ctx, timeout)
 	defer cancel()
 	return do(ctx)
 }
@@ -155,16 +155,16 @@ func (m *Member) ended(s *Step, err error) (pause time.Duration) {
 			s.failures = 0
 			return
 		}
-		now := m.w.Now()
-		pause = min(retryFirst<<min(s.failures, 10), retryMost)
+		now := m.rt.Now()
+		pause = min(minBackoff<<min(s.failures, 10), maxBackoff)
 		s.failures++
 		s.after = now + pause
-		if fresh = s.said != err.Error() || now-s.saidAt >= complainEvery; fresh {
-			s.said, s.saidAt = err.Error(), now
+		if fresh = s.logged != err.Error() || now-s.loggedAt >= repeatLogInterval; fresh {
+			s.logged, s.loggedAt = err.Error(), now
 		}
 	})
 	if err != nil && !errors.Is(err, context.Canceled) {
-		m.people.Result(s.Name + ": " + err.Error())
+		m.reporter.Result(s.Name + ": " + err.Error())
 		if fresh && errors.Is(err, errChanged) {
 			m.log.Info("action had no effect", zap.String("action", s.Name), zap.Error(err))
 		} else if fresh {
@@ -185,12 +185,12 @@ func (m *Member) hold(s *Step) bool {
 	return true
 }
 
-func (m *Member) letGo(s *Step) { m.With(func() { s.busy = false }) }
+func (m *Member) unhold(s *Step) { m.With(func() { s.busy = false }) }
 
 // await is like hold, but waits until the step is free or ctx ends.
 func (m *Member) await(ctx context.Context, s *Step) error {
 	for !m.hold(s) {
-		if !m.w.Sleep(ctx, PollEvery) {
+		if !m.rt.Sleep(ctx, PollEvery) {
 			return errors.New(s.Name + ": still in progress")
 		}
 	}
@@ -208,17 +208,17 @@ func (m *Member) UnderWay(s *Step) bool {
 func (m *Member) MayBegin(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
-	return !s.busy && m.w.Now() >= s.after
+	return !s.busy && m.rt.Now() >= s.after
 }
 
 // Last returns when a step last started, or zero, and its error text if that run failed.
-func (m *Member) Last(s *Step) (begun election.Instant, failure string) {
+func (m *Member) Last(s *Step) (started election.Instant, failure string) {
 	m.Lock()
 	defer m.Unlock()
 	if s.failures > 0 {
-		failure = s.said
+		failure = s.logged
 	}
-	return s.begun, failure
+	return s.started, failure
 }
 
 // written reports whether a completed write is not yet visible in the snapshot at revision seen.
@@ -226,7 +226,7 @@ func (m *Member) written(s *Step, what string, seen int64) bool {
 	m.Lock()
 	defer m.Unlock()
 	p := &s.pending
-	return p.what == what && p.revision > seen && m.w.Now()-p.at <= pendingMost
+	return p.what == what && p.revision > seen && m.rt.Now()-p.at <= pendingTimeout
 }
 
 // write applies the transaction of a step.
@@ -244,18 +244,18 @@ func (m *Member) write(ctx context.Context, s *Step, what string, txn dcs.Txn) e
 
 func (m *Member) wrote(s *Step, what string, revision int64) {
 	m.Count.Writes.Add(1)
-	m.With(func() { s.pending.what, s.pending.revision, s.pending.at = what, revision, m.w.Now() })
+	m.With(func() { s.pending.what, s.pending.revision, s.pending.at = what, revision, m.rt.Now() })
 }
 
 var errChanged = errors.New("another member changed the key concurrently")
 
 // minAlignedWait is the shortest interval that AlignWait aligns. Shorter waits belong to work in progress.
-const smallestStep = time.Second
+const minAlignedWait = time.Second
 
 // AlignWait returns a wait of at most d that ends on a multiple of heartbeat, so that all periodic work wakes at the
 // same time. In an idle agent the wake-ups cost more CPU than the work.
-func InStep(now election.Instant, d, heartbeat time.Duration) time.Duration {
-	if heartbeat < smallestStep || d < heartbeat {
+func AlignWait(now election.Instant, d, heartbeat time.Duration) time.Duration {
+	if heartbeat < minAlignedWait || d < heartbeat {
 		return d
 	}
 	end := (now + d) / heartbeat * heartbeat

@@ -20,7 +20,7 @@ func TestAlignWait(t *testing.T) {
 		{301 * s, 0, 3 * s, 0},
 		{301 * s, 3 * s, 0, 3 * s},
 	} {
-		got := InStep(tc.now, tc.wait, tc.heartbeat)
+		got := AlignWait(tc.now, tc.wait, tc.heartbeat)
 		if got != tc.want {
 			t.Errorf("at %s, a wait of %s with a heartbeat of %s: %s, want %s", tc.now, tc.wait, tc.heartbeat, got, tc.want)
 		}

@@ -17,12 +17,12 @@ const (
 	// FastTimeout is the default limit for a clean shutdown and for the checkpoint before it.
 	FastPatience = election.Minute
 	// hungTimeout is how long an unresponsive server gets to shut down cleanly.
-	hungPatience = 3 * time.Second
+	hungTimeout = 3 * time.Second
 	// receiverTimeout is how long a shutdown waits for a WAL receiver that is not connected.
-	receiverPatience  = 2 * time.Second
-	immediateWait     = 500 * time.Millisecond
-	immediatePatience = 5 * time.Second
-	killPatience      = 20 * time.Second
+	receiverTimeout  = 2 * time.Second
+	immediateWait    = 500 * time.Millisecond
+	immediateTimeout = 5 * time.Second
+	killTimeout      = 20 * time.Second
 )
 
 // demote fences the server well before the fencer's deadline: first by an immediate shutdown, then by killing it. The
@@ -30,7 +30,7 @@ const (
 func (m *Member) demote(ctx context.Context, v *election.View) error {
 	m.doing(election.StateStopping)
 	// A demotion must not be cancelled halfway with the agent's context. It has its own timeout.
-	ctx, cancel := m.w.Within(context.WithoutCancel(ctx), killPatience)
+	ctx, cancel := m.rt.Within(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	if err := m.Fencer.Stop(ctx, fencer.Immediate); err != nil && !errors.Is(err, fencer.ErrNotRunning) {
 		m.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
@@ -48,15 +48,15 @@ func (m *Member) demote(ctx context.Context, v *election.View) error {
 	return nil
 }
 
-func (m *Member) downWithin(ctx context.Context, patience time.Duration) error {
-	ctx, cancel := m.w.Within(ctx, patience)
+func (m *Member) downWithin(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := m.rt.Within(ctx, timeout)
 	defer cancel()
 	return m.Fencer.WaitDown(ctx)
 }
 
 // Kill kills the server and returns when none of its processes is left.
 func (m *Member) Kill(ctx context.Context) error {
-	ctx, cancel := m.w.Within(ctx, killPatience)
+	ctx, cancel := m.rt.Within(ctx, killTimeout)
 	defer cancel()
 	if err := m.Fencer.Kill(ctx); err != nil {
 		return err
@@ -67,14 +67,14 @@ func (m *Member) Kill(ctx context.Context) error {
 // stopOrKill stops a server that may be hung. It first allows a short clean shutdown, which loses nothing if the server
 // was only slow.
 func (m *Member) stopOrKill(ctx context.Context) error {
-	if err := m.stopAndWait(ctx, fencer.Fast, hungPatience); err == nil || ctx.Err() != nil {
+	if err := m.stopAndWait(ctx, fencer.Fast, hungTimeout); err == nil || ctx.Err() != nil {
 		return err
 	}
 	m.log.Warn("PostgreSQL is unresponsive and did not shut down; killing it")
 	return m.Kill(ctx)
 }
 
-func (m *Member) stopAndWait(ctx context.Context, mode fencer.StopMode, patience time.Duration) error {
+func (m *Member) stopAndWait(ctx context.Context, mode fencer.StopMode, timeout time.Duration) error {
 	stop := func(ctx context.Context) error { return m.Fencer.Stop(ctx, mode) }
 	if mode == fencer.Fast {
 		stop = m.server.StopCleanly
@@ -82,7 +82,7 @@ func (m *Member) stopAndWait(ctx context.Context, mode fencer.StopMode, patience
 	if err := stop(ctx); err != nil && !errors.Is(err, fencer.ErrNotRunning) && !errors.Is(err, fencer.ErrBusy) {
 		return err
 	}
-	return m.downWithin(ctx, patience)
+	return m.downWithin(ctx, timeout)
 }
 
 // shutdown escalates from a fast shutdown to an immediate one to a kill. It returns when no process is left.
@@ -90,27 +90,27 @@ func (m *Member) shutdown(ctx context.Context, fast bool) error {
 	if m.Fencer.IsDown() {
 		return nil
 	}
-	patience := time.Duration(0)
+	timeout := time.Duration(0)
 	if fast {
 		m.server.BeforeStop(ctx)
-		patience = m.server.StopPatience()
+		timeout = m.server.StopPatience()
 	}
-	return m.bringDown(ctx, patience)
+	return m.bringDown(ctx, timeout)
 }
 
 // bringDown is like shutdown but skips the before_stop script. timeout is the time left for a clean shutdown.
-func (m *Member) bringDown(ctx context.Context, patience time.Duration) error {
-	if patience > 0 {
-		err := m.stopAndWait(ctx, fencer.Fast, min(patience, receiverPatience))
-		if err != nil && ctx.Err() == nil && patience > receiverPatience && !m.server.StopHangs() {
-			err = m.downWithin(ctx, patience-receiverPatience)
+func (m *Member) bringDown(ctx context.Context, timeout time.Duration) error {
+	if timeout > 0 {
+		err := m.stopAndWait(ctx, fencer.Fast, min(timeout, receiverTimeout))
+		if err != nil && ctx.Err() == nil && timeout > receiverTimeout && !m.server.StopHangs() {
+			err = m.downWithin(ctx, timeout-receiverTimeout)
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
 		m.log.Warn("fast shutdown of PostgreSQL timed out; requesting an immediate shutdown")
 	}
-	if err := m.stopAndWait(ctx, fencer.Immediate, immediatePatience); err == nil || ctx.Err() != nil {
+	if err := m.stopAndWait(ctx, fencer.Immediate, immediateTimeout); err == nil || ctx.Err() != nil {
 		return err
 	}
 	return m.Kill(ctx)
@@ -128,8 +128,8 @@ func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) erro
 // checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. A failure does not
 // prevent the shutdown. It reports whether the checkpoint is still running, in which case the shutdown would wait for
 // it.
-func (m *Member) checkpointFirst(ctx context.Context, patience time.Duration) (goesOn bool) {
-	ctx, cancel := m.w.Within(ctx, patience)
+func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) (running bool) {
+	ctx, cancel := m.rt.Within(ctx, timeout)
 	defer cancel()
 	err := m.server.Checkpoint(ctx)
 	if err != nil {
@@ -146,13 +146,13 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 	}
 	m.doing(election.StateStopping)
 	if inOrder && act.ReleaseAfter && act.Successor != "" {
-		begun := m.w.Now()
+		started := m.rt.Now()
 		err := m.leave(ctx, v, act.Successor)
 		if err == nil {
 			return nil
 		}
 		m.log.Warn("could not release the leader key early; releasing it after PostgreSQL has stopped", zap.Error(err))
-		if err := m.bringDown(ctx, m.server.StopPatience()-(m.w.Now()-begun)); err != nil {
+		if err := m.bringDown(ctx, m.server.StopPatience()-(m.rt.Now()-started)); err != nil {
 			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
 		}
 		if errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome) {
@@ -170,7 +170,7 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 	if !act.ReleaseAfter {
 		return nil
 	}
-	ctx, cancel := m.w.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.Within(ctx, StoreCall)
 	defer cancel()
 	return m.release(ctx, "server stopped")
 }

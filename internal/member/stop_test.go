@@ -15,33 +15,33 @@ func TestShutdown_Escalation(t *testing.T) {
 	shutdown := func(ctx context.Context, m *Member) error { return m.shutdown(ctx, true) }
 	demote := func(ctx context.Context, m *Member) error { return m.demote(ctx, m.now()) }
 	for name, c := range map[string]struct {
-		how   func(context.Context, *Member) error
-		deaf  []string
-		hangs bool
-		did   string
-		took  time.Duration
+		how     func(context.Context, *Member) error
+		ignored []string
+		hangs   bool
+		did     string
+		took    time.Duration
 	}{
 		"a shutdown":                      {how: shutdown, did: "clean"},
-		"a shutdown that takes too long":  {how: shutdown, deaf: []string{"clean"}, did: "clean immediate", took: 60 * s},
-		"a shutdown that cannot complete": {how: shutdown, deaf: []string{"clean"}, hangs: true, did: "clean immediate", took: 2 * s},
+		"a shutdown that takes too long":  {how: shutdown, ignored: []string{"clean"}, did: "clean immediate", took: 60 * s},
+		"a shutdown that cannot complete": {how: shutdown, ignored: []string{"clean"}, hangs: true, did: "clean immediate", took: 2 * s},
 		"a shutdown of a server that ignores all signals": {
-			how: shutdown, deaf: []string{"clean", "immediate"}, did: "clean immediate kill", took: 65 * s,
+			how: shutdown, ignored: []string{"clean", "immediate"}, did: "clean immediate kill", took: 65 * s,
 		},
 		"a demotion": {how: demote, did: "immediate"},
-		"a demotion of a server that ignores all signals": {how: demote, deaf: []string{"immediate"}, did: "immediate kill", took: s / 2},
+		"a demotion of a server that ignores all signals": {how: demote, ignored: []string{"immediate"}, did: "immediate kill", took: s / 2},
 		"a server that hangs": {how: func(ctx context.Context, m *Member) error {
 			return m.stopServer(ctx, m.now(), election.StopServer{Hangs: true})
-		}, deaf: []string{"clean"}, did: "clean kill", took: 3 * s},
+		}, ignored: []string{"clean"}, did: "clean kill", took: 3 * s},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			p.deaf, p.hangs = c.deaf, c.hangs
-			begun := m.w.Now()
+			p.ignored, p.hangs = c.ignored, c.hangs
+			started := m.rt.Now()
 			if err := c.how(t.Context(), m); err != nil || !m.Fencer.IsDown() {
 				t.Errorf("%s: down: %t, %v", name, m.Fencer.IsDown(), err)
 			}
-			if took := (m.w.Now() - begun).Truncate(s / 10); took != c.took || p.told() != c.did {
-				t.Errorf("%s: did %q within %s, want %q within %s", name, p.told(), took, c.did, c.took)
+			if took := (m.rt.Now() - started).Truncate(s / 10); took != c.took || p.calls() != c.did {
+				t.Errorf("%s: did %q within %s, want %q within %s", name, p.calls(), took, c.did, c.took)
 			}
 		})
 	}
@@ -51,15 +51,15 @@ func TestShutdown_Escalation(t *testing.T) {
 func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
-		m.Own = election.Own{Revision: 5, Lease: 1, Sent: m.w.Now(), TTL: ttl}
+		m.Own = election.Own{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
 		m.SafetyMargin = func(time.Duration) time.Duration { return time.Second / 2 }
-		p.deaf = []string{"immediate"}
-		begun, v := m.w.Now(), m.now()
+		p.ignored = []string{"immediate"}
+		started, v := m.rt.Now(), m.now()
 		if err := m.demote(t.Context(), v); err != nil || m.Own.Held() {
 			t.Errorf("%v, leader lease %+v", err, m.Own)
 		}
-		if took := m.w.Now() - begun; took > v.Policy.Margin/3 || p.told() != "immediate kill" {
-			t.Errorf("did %q within %s, with a margin of %s", p.told(), took, v.Policy.Margin)
+		if took := m.rt.Now() - started; took > v.Policy.Margin/3 || p.calls() != "immediate kill" {
+			t.Errorf("did %q within %s, with a margin of %s", p.calls(), took, v.Policy.Margin)
 		}
 	})
 }

@@ -11,8 +11,8 @@ import (
 )
 
 // storeResponded records a successful response of the store.
-func (m *Member) heard() {
-	m.With(func() { m.Known.FreshAt, m.StoreErr = m.w.Now(), "" })
+func (m *Member) storeResponded() {
+	m.With(func() { m.Known.FreshAt, m.StoreErr = m.rt.Now(), "" })
 }
 
 // StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
@@ -43,13 +43,13 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	settings, another := false, false
 	m.With(func() {
 		before, leads := m.Known.Cluster, m.Leader().Held()
-		back := m.Known.Take(c, vanished, m.w.Now())
+		back := m.Known.Take(c, vanished, m.rt.Now())
 		if m.StoreErr = ""; back {
 			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat
 		}
 		m.Race.Moved(c.LeaderEpoch.ModRevision)
 		settings = also(Stored{before, back, m.takeConfig(config, &before, back, leads)})
-		m.noteMissedSlots(m.w.Now())
+		m.noteMissedSlots(m.rt.Now())
 		another = before.Leader != c.Leader || before.Failover != c.Failover
 	})
 	if another {
@@ -58,7 +58,7 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	if another || settings {
 		m.ProveNow()
 	}
-	m.asks.Raise()
+	m.heartbeatSignal.Raise()
 	m.News()
 }
 
@@ -86,7 +86,7 @@ func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads
 // read was made for, but not one acquired since.
 func (m *Member) contradicted(p dcs.Proof, revision int64) {
 	m.With(func() {
-		now := m.w.Now()
+		now := m.rt.Now()
 		if !m.Known.TakeProof(dcs.ProvenLeader(p), p.Revision, now) {
 			return
 		}
@@ -99,14 +99,14 @@ func (m *Member) contradicted(p dcs.Proof, revision int64) {
 }
 
 // checkLease queries whether the lease of the deleted leader key has ended.
-func (m *Member) askLease(ctx context.Context, id election.LeaseID) error {
+func (m *Member) checkLease(ctx context.Context, id election.LeaseID) error {
 	gone, err := m.store.LeaseGone(ctx, id)
 	if err != nil {
 		return err
 	}
 	m.With(func() { m.Known.TakeLease(id, gone) })
 	if !gone {
-		m.w.Sleep(ctx, retryPause)
+		m.rt.Sleep(ctx, retryPause)
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 	for _, r := range []struct {
 		name           string
 		changing       *election.SyncSetting
-		known, inForce bool
+		known, applied bool
 	}{
 		{"no change", nil, true, true},
 		{"another setting", &other, false, false},
@@ -30,10 +30,10 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 	} {
 		s, l := SyncFacts{changing: r.changing, copies: copies}, have
 		s.overlay(&l)
-		if l.Known != r.known || l.InForce != r.inForce {
-			t.Errorf("%s: known %t, applied %t, want %t and %t", r.name, l.Known, l.InForce, r.known, r.inForce)
+		if l.Known != r.known || l.InForce != r.applied {
+			t.Errorf("%s: known %t, applied %t, want %t and %t", r.name, l.Known, l.InForce, r.known, r.applied)
 		}
-		if diff := cmp.Diff(copies, l.Copies); r.inForce && diff != "" {
+		if diff := cmp.Diff(copies, l.Copies); r.applied && diff != "" {
 			t.Errorf("%s: %s", r.name, diff)
 		}
 	}
@@ -46,7 +46,7 @@ func TestRecordObservation_DiscardsSettingSeenBeforeChange(t *testing.T) {
 	m, _, _ := lone(t)
 	m.Sync.endedAt = 2 * time.Second
 	for began, known := range map[election.Instant]bool{time.Second: false, 3 * time.Second: true} {
-		m.takeLook(&Seen{Local: election.Local{Sync: have}}, began)
+		m.recordObservation(&Seen{Local: election.Local{Sync: have}}, began)
 		if l := m.Local; l.Sync.Known != known || l.Sync.InForce != known {
 			t.Errorf("an observation that began at %s: %+v", began, l.Sync)
 		}
@@ -77,8 +77,8 @@ func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
 				t.Errorf("%s: in effect while it is being changed", name)
 			}
 			time.Sleep(2 * time.Second)
-			if p.told() != c.did || m.now().Local.Sync.InForce == (c.did != "") {
-				t.Errorf("%s: did %q, then %+v", name, p.told(), m.now().Local.Sync)
+			if p.calls() != c.did || m.now().Local.Sync.InForce == (c.did != "") {
+				t.Errorf("%s: did %q, then %+v", name, p.calls(), m.now().Local.Sync)
 			}
 		})
 	}
@@ -118,7 +118,7 @@ func TestOnceInSync_OneChangeAtATime(t *testing.T) {
 		change := func(name string) (s *Step) {
 			s = &Step{Name: name}
 			m.OnceInSync(s, time.Minute, func(ctx context.Context) error {
-				m.w.Sleep(ctx, time.Second)
+				m.rt.Sleep(ctx, time.Second)
 				m.With(func() { did = append(did, name) })
 				return errBroken
 			})

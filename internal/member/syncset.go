@@ -15,11 +15,11 @@ import (
 
 const (
 	// setSyncTimeout bounds one attempt to apply and prove a setting. An unproven setting is retried.
-	setSyncTime = 5 * time.Second
+	setSyncTimeout = 5 * time.Second
 	// syncLoadTimeout is how long a promotion waits for the server to load the synchronous standbys.
-	syncLoadPatience = 10 * time.Second
+	syncLoadTimeout = 10 * time.Second
 	// proofTimeout is how long a change of the sync key waits for a proof of ownership.
-	proofPatience = 500 * time.Millisecond
+	proofTimeout = 500 * time.Millisecond
 )
 
 // SyncFacts is the state of synchronous replication that the server itself does not report.
@@ -76,7 +76,7 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 	}
 	m.With(func() { m.Sync.changing = &setting })
 	key, sent, own := v.Store.Cluster.Sync.ModRevision, v.Store.SyncWrite, v.Own.Revision
-	m.run(&m.steps.setSync, setSyncTime, func(ctx context.Context) error {
+	m.run(&m.steps.setSync, setSyncTimeout, func(ctx context.Context) error {
 		old := false
 		var copies []election.Voter
 		m.With(func() {
@@ -87,12 +87,12 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 		})
 		defer m.With(func() { m.Sync.changing = nil })
 		if old {
-			m.w.Sleep(ctx, PollEvery) // wait for the watch
+			m.rt.Sleep(ctx, PollEvery) // wait for the watch
 			return nil
 		}
 		proof, err := m.server.SetSync(ctx, setting)
 		m.With(func() {
-			m.Sync.endedAt = m.w.Now()
+			m.Sync.endedAt = m.rt.Now()
 			m.Local.Sync.Known, m.Local.Sync.InForce = false, false // earlier observations of the setting are obsolete
 			if err == nil && proof.InForce {
 				m.Sync.copies = copies
@@ -105,7 +105,7 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 			return fmt.Errorf("could not set the synchronous standbys: %w", err) // the next observation reads the setting from the files
 		}
 		if !proof.InForce && proof.Why != "" {
-			m.people.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
+			m.reporter.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
 		}
 		m.LookAgain(ctx)
 		return nil
@@ -113,20 +113,20 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 }
 
 // OnceInSync is like Once for another step that changes synchronous_standby_names. Only one change runs at a time.
-func (m *Member) OnceInSync(s *Step, most time.Duration, change func(context.Context) error) {
-	m.onceHolding(&m.steps.setSync, s, most, change)
+func (m *Member) OnceInSync(s *Step, timeout time.Duration, change func(context.Context) error) {
+	m.onceHolding(&m.steps.setSync, s, timeout, change)
 }
 
 // loadSync makes a standby load the setting before its promotion. Until the checkpointer has loaded it, the server
 // would acknowledge commits that no standby has.
 func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {
-	ctx, cancel := m.w.Within(ctx, syncLoadPatience)
+	ctx, cancel := m.rt.Within(ctx, syncLoadTimeout)
 	defer cancel()
 	done, err := m.server.LoadSync(ctx, setting, ahead)
 	for err == nil && !done {
 		var proof SyncProof
 		proof, err = m.server.SetSync(ctx, setting)
-		if done = proof.Loaded || proof.InForce || setting.Wait == 0; err == nil && !done && !m.w.Sleep(ctx, PollEvery) {
+		if done = proof.Loaded || proof.InForce || setting.Wait == 0; err == nil && !done && !m.rt.Sleep(ctx, PollEvery) {
 			return errors.New("PostgreSQL has not loaded the setting: " + proof.Why)
 		}
 	}
@@ -172,13 +172,13 @@ func (m *Member) boundBy(ctx context.Context, sent *election.SyncState) {
 	if set == nil {
 		return
 	}
-	begun, voters := m.w.Now(), false
-	if m.With(func() { _, voters = m.heardByVoters() }); !voters {
+	started, voters := m.rt.Now(), false
+	if m.With(func() { _, voters = m.lastQuorumHeartbeat() }); !voters {
 		m.ProveNow()
-		pctx, cancel := m.w.Within(ctx, proofPatience)
+		pctx, cancel := m.rt.Within(ctx, proofTimeout)
 		defer cancel()
 		for {
-			if own, _ := m.LeaderLease(); own.Sent >= begun || !m.w.Sleep(pctx, PollEvery) {
+			if own, _ := m.LeaderLease(); own.Sent >= started || !m.rt.Sleep(pctx, PollEvery) {
 				break
 			}
 		}

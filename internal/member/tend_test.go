@@ -11,9 +11,9 @@ import (
 )
 
 // runTasks runs the background steps three times, which leaves time for a retry after a failure.
-func tend(m *Member) {
+func runTasks(m *Member) {
 	for range 3 {
-		m.Tend(m.now())
+		m.RunTasks(m.now())
 		pass(time.Second)
 	}
 }
@@ -21,22 +21,22 @@ func tend(m *Member) {
 // After a pause the fencer must stop merely observing, or there would be no fencing.
 func TestRunTasks_FencerPolicyFollowsPause(t *testing.T) {
 	for name, c := range map[string]struct {
-		has, told      fencer.Policy
+		has, got       fencer.Policy
 		paused, unread bool
 	}{
 		"a new fencer":               {},
-		"a pause begins":             {has: fencer.PolicyKill, paused: true, told: fencer.PolicyObserve},
+		"a pause begins":             {has: fencer.PolicyKill, paused: true, got: fencer.PolicyObserve},
 		"a pause continues":          {has: fencer.PolicyObserve, paused: true},
-		"a pause ends":               {has: fencer.PolicyObserve, told: fencer.PolicyKill},
-		"the last response was lost": {has: policyUnknown, told: fencer.PolicyKill},
+		"a pause ends":               {has: fencer.PolicyObserve, got: fencer.PolicyKill},
+		"the last response was lost": {has: policyUnknown, got: fencer.PolicyKill},
 		"the store is not read yet":  {has: fencer.PolicyObserve, unread: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := onHost(t)
 			h.connect(func(st *fencer.State) { st.Policy = c.has })
 			m.Policy.Pause, m.Known.Seen = c.paused, !c.unread
-			if tend(m); h.told() != string(c.told) {
-				t.Errorf("%s: the fencer received %q, want %q", name, h.told(), c.told)
+			if runTasks(m); h.calls() != string(c.got) {
+				t.Errorf("%s: the fencer received %q, want %q", name, h.calls(), c.got)
 			}
 		})
 	}
@@ -47,13 +47,13 @@ func TestRunTasks_ReloadIsRetried(t *testing.T) {
 		m, h := asStandby(t)
 		m.Unread, m.Known.Cluster.ConfigRev = true, 9
 		h.fail("reload", errBroken)
-		carry(m, election.ApplyConfig{})
+		execute(m, election.ApplyConfig{})
 		if l := m.now().Local; l.ConfigRev != 0 {
 			t.Errorf("configuration %d counts as applied", l.ConfigRev)
 		}
 		h.fail("reload", nil)
-		if tend(m); h.told() != "reload reload" || m.Unread {
-			t.Errorf("did %q, unread files: %t", h.told(), m.Unread)
+		if runTasks(m); h.calls() != "reload reload" || m.Unread {
+			t.Errorf("did %q, unread files: %t", h.calls(), m.Unread)
 		}
 	})
 }
@@ -70,8 +70,8 @@ func TestRunTasks_LeaderDropsReinitRequest(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := c.as(t)
 			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
-			if tend(m); !maps.Equal(h.people.answered(), c.want) || len(m.Commands) != 2-len(c.want) {
-				t.Errorf("%s: replies %v, pending commands %+v", name, h.people.answered(), m.Commands)
+			if runTasks(m); !maps.Equal(h.reporter.replied(), c.want) || len(m.Commands) != 2-len(c.want) {
+				t.Errorf("%s: replies %v, pending commands %+v", name, h.reporter.replied(), m.Commands)
 			}
 		})
 	}
@@ -94,7 +94,7 @@ func TestEndFreeze_RestoreOffUntilStreaming(t *testing.T) {
 			m.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 2}}
 			m.Local.Streaming, m.Local.Timeline, m.Freeze.RestoreOff, m.AppliedConfig = true, 2, true, 9
 			c.change(m, h)
-			if tend(m); m.Freeze.RestoreOff != c.off || (m.AppliedConfig != 0) != c.off {
+			if runTasks(m); m.Freeze.RestoreOff != c.off || (m.AppliedConfig != 0) != c.off {
 				t.Errorf("%s: freeze %+v, files of configuration %d", name, m.Freeze, m.AppliedConfig)
 			}
 		})
@@ -108,9 +108,9 @@ func TestEndFreeze_OldViewKeepsNewFreeze(t *testing.T) {
 		m.Local.Streaming, m.Freeze.RestoreOff = true, true
 		v := m.now()
 		m.Freeze.Recorded = true
-		m.Tend(v)
-		if synctest.Wait(); !m.Freeze.Recorded || h.told() != "" {
-			t.Errorf("did %q, freeze %+v", h.told(), m.Freeze)
+		m.RunTasks(v)
+		if synctest.Wait(); !m.Freeze.Recorded || h.calls() != "" {
+			t.Errorf("did %q, freeze %+v", h.calls(), m.Freeze)
 		}
 	})
 }
@@ -119,8 +119,8 @@ func TestEndFreeze_PrimaryEndsEarlierFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		m.Freeze = election.Freeze{Recorded: true, RestoreOff: true, LeaderRevision: m.Own.Revision - 1}
-		if tend(m); m.Freeze != (election.Freeze{}) || h.told() != "unfreeze" {
-			t.Errorf("did %q, freeze %+v", h.told(), m.Freeze)
+		if runTasks(m); m.Freeze != (election.Freeze{}) || h.calls() != "unfreeze" {
+			t.Errorf("did %q, freeze %+v", h.calls(), m.Freeze)
 		}
 	})
 }

@@ -42,7 +42,7 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 	m.With(func() {
 		again = m.Freeze.Recorded && m.Freeze.LeaderRevision == act.LeaderRevision
 		next := m.Freeze
-		next.Record(act.Epoch, act.LeaderRevision, m.w.Now())
+		next.Record(act.Epoch, act.LeaderRevision, m.rt.Now())
 		rec.Since, rec.Fruitless = next.Since, next.Fruitless
 		m.Upstream = Upstream{} // the files name no upstream from here on
 	})
@@ -53,7 +53,7 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		}
 		if err == nil {
 			m.Freeze.Proven, m.Freeze.Timeline, m.Freeze.LSN = true, frozen.Timeline, frozen.LSN
-			m.looks.frozenSince = frozen.Since
+			m.observer.frozenSince = frozen.Since
 		}
 	})
 	if err != nil {
@@ -129,7 +129,7 @@ func (m *Member) voidVote(ctx context.Context, replaced bool) error {
 	if !needed {
 		return nil
 	}
-	ctx, cancel := m.w.Within(ctx, 2*StoreCall)
+	ctx, cancel := m.rt.Within(ctx, 2*StoreCall)
 	defer cancel()
 	seen, err := m.store.Load(ctx)
 	if err != nil {
@@ -159,7 +159,7 @@ func (m *Member) thaw(ctx context.Context, why string) error {
 	thawed := false
 	m.With(func() {
 		before = m.Freeze
-		thawed = m.Freeze.Thaw(m.w.Now())
+		thawed = m.Freeze.Thaw(m.rt.Now())
 	})
 	switch {
 	case !before.Recorded:
@@ -172,7 +172,7 @@ func (m *Member) thaw(ctx context.Context, why string) error {
 		return fmt.Errorf("could not resume replication after the freeze: %w", err)
 	}
 	m.Count.FruitlessFreezes.Add(1)
-	m.log.Warn("failover did not take place; resuming replication", zap.String("why", why), zap.Duration("frozen_for", m.w.Now()-before.Since),
+	m.log.Warn("failover did not take place; resuming replication", zap.String("why", why), zap.Duration("frozen_for", m.rt.Now()-before.Since),
 		zap.Int("fruitless", before.Fruitless+1))
 	m.LookAgain(ctx)
 	return nil
@@ -188,7 +188,7 @@ func (m *Member) endFreeze(v *election.View) {
 	if z := v.Local.Freeze; !z.RestoreOff || z.Recorded || !election.MayRestore(v) {
 		return
 	}
-	m.onceHolding(&m.steps.freeze, &m.steps.endFreeze, FencerCall, func(context.Context) error {
+	m.onceHolding(&m.steps.freeze, &m.steps.endFreeze, FencerTimeout, func(context.Context) error {
 		m.files.Lock()
 		defer m.files.Unlock()
 		over := false

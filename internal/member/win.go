@@ -110,7 +110,7 @@ func (m *Member) take(ctx context.Context, own election.Own, claim bool) error {
 	voters := false
 	m.With(func() {
 		m.Won(own, claim)
-		_, voters = m.heardByVoters()
+		_, voters = m.lastQuorumHeartbeat()
 	})
 	if err := m.armWon(ctx, own); err != nil {
 		return err
@@ -180,14 +180,14 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 	if err != nil {
 		return err
 	}
-	ans, err := m.proof(ctx, l.ID, revision)
+	resp, err := m.proof(ctx, l.ID, revision)
 	if err != nil {
 		return err
 	}
-	if !ans.Holds {
+	if !resp.Holds {
 		return errors.New("the leader key is no longer attached to this agent's lease")
 	}
-	own := election.Own{Revision: revision, Lease: l.ID, Sent: ans.Sent, TTL: ans.TTL}
+	own := election.Own{Revision: revision, Lease: l.ID, Sent: resp.Sent, TTL: resp.TTL}
 	given := false
 	m.With(func() { given = m.Released == revision })
 	if given {
@@ -208,7 +208,7 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 
 // restoreLeaderKey overwrites the old leader key in a store that was rolled back. It then adopts the key with a proof
 // of ownership, as after a handover.
-func (m *Member) putBack(ctx context.Context, v *election.View, act election.PutBack) error {
+func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act election.PutBack) error {
 	l, err := m.fresh(ctx)
 	if err != nil {
 		m.ProveNow() // the restored store may not have this lease
@@ -233,7 +233,7 @@ func (m *Member) putBack(ctx context.Context, v *election.View, act election.Put
 func (m *Member) takenFromLive(known, vacant bool) {
 	m.Sync.unsure = !known
 	if known {
-		m.Sync.ServeFrom = election.ServeFrom(m.w.Now(), m.Policy.Sync.Silence, vacant)
+		m.Sync.ServeFrom = election.ServeFrom(m.rt.Now(), m.Policy.Sync.Silence, vacant)
 	}
 }
 
@@ -242,6 +242,6 @@ func (m *Member) takenFromLive(known, vacant bool) {
 func (m *Member) beginRace(over int64, free bool) (why string) {
 	m.racing.Lock() // wait for a promise in progress
 	defer m.racing.Unlock()
-	m.With(func() { why = m.Race.Begin(over, free, m.promisedUntil() > m.w.Now()) })
+	m.With(func() { why = m.Race.Begin(over, free, m.promisedUntil() > m.rt.Now()) })
 	return why
 }

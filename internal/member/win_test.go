@@ -14,7 +14,7 @@ import (
 // A member leads only with a key that it has confirmed as its own. After an unknown outcome it adopts the key with a
 // proof, and gives no promise until then.
 func TestAcquire_Outcomes(t *testing.T) {
-	const silence = time.Second
+	const failoverTimeout = time.Second
 	acquire := func(ctx context.Context, m *Member) error {
 		return m.acquire(ctx, m.now(), election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
 	}
@@ -31,12 +31,12 @@ func TestAcquire_Outcomes(t *testing.T) {
 		"acquired, response lost":        {win: acquire, faults: memory.Faults{Writes: memory.UnknownDone}, found: true},
 		"not acquired, outcome unknown":  {win: acquire, faults: memory.Faults{Writes: memory.UnknownNotDone}},
 		"unreachable":                    {win: acquire, faults: memory.Faults{Partition: true}},
-		"quorum failover":                {win: takeOver, held: true, found: true, hidden: silence / 2},
-		"quorum failover, response lost": {win: takeOver, faults: memory.Faults{Writes: memory.UnknownDone}, found: true, hidden: silence * 7 / 8},
+		"quorum failover":                {win: takeOver, held: true, found: true, hidden: failoverTimeout / 2},
+		"quorum failover, response lost": {win: takeOver, faults: memory.Faults{Writes: memory.UnknownDone}, found: true, hidden: failoverTimeout * 7 / 8},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Policy.Sync.Silence = silence
+			m.Policy.Sync.Silence = failoverTimeout
 			if c.hidden != 0 {
 				write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
 			}
@@ -56,7 +56,7 @@ func TestAcquire_Outcomes(t *testing.T) {
 			if own.Held() != c.found || c.found && (own.Revision != m.Known.Cluster.Leader.ModRevision || p.armed[len(p.armed)-1].LeaderRevision != own.Revision) {
 				t.Errorf("%s: leader lease %+v, key %+v, armed %+v", name, own, m.Known.Cluster.Leader, p.armed)
 			}
-			if hidden := max(0, m.Sync.ServeFrom-m.w.Now()); hidden != c.hidden {
+			if hidden := max(0, m.Sync.ServeFrom-m.rt.Now()); hidden != c.hidden {
 				t.Errorf("%s: hidden for %s, want %s", name, hidden, c.hidden)
 			}
 		})
@@ -85,8 +85,8 @@ func TestPromote_Preparation(t *testing.T) {
 			if c.before != nil {
 				c.before(m, p)
 			}
-			if err := m.promote(t.Context(), m.now(), election.Promote{}); (err != nil) != c.fails || p.told() != c.did {
-				t.Errorf("%s: did %q, want %q; %v", name, p.told(), c.did, err)
+			if err := m.promote(t.Context(), m.now(), election.Promote{}); (err != nil) != c.fails || p.calls() != c.did {
+				t.Errorf("%s: did %q, want %q; %v", name, p.calls(), c.did, err)
 			}
 		})
 	}

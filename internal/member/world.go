@@ -30,7 +30,7 @@ type World interface {
 	// Context returns a context that ends when the member stops.
 	Life() context.Context
 	// Go runs work concurrently. Its context ends when the member stops or cancel is called.
-	Go(work func(context.Context)) (callOff context.CancelFunc)
+	Go(work func(context.Context)) (cancel context.CancelFunc)
 	NewSignal() Signal
 	NewLock() Lock
 

@@ -17,17 +17,17 @@ import (
 
 // bubble is a Runtime whose clock advances only when all goroutines are blocked (testing/synctest).
 type bubble struct {
-	begun time.Time
-	life  context.Context
-	wg    *sync.WaitGroup
+	started time.Time
+	life    context.Context
+	wg      *sync.WaitGroup
 }
 
-func (b bubble) Now() election.Instant { return time.Hour + time.Since(b.begun) }
+func (b bubble) Now() election.Instant { return time.Hour + time.Since(b.started) }
 func (b bubble) Wall() time.Time       { return time.Now() }
 func (b bubble) Life() context.Context { return b.life }
 func (b bubble) EndFencer(int) error   { return errors.New("not mine") }
 func (b bubble) NewLock() Lock         { return new(sync.Mutex) }
-func (b bubble) NewSignal() Signal     { return make(bell, 1) }
+func (b bubble) NewSignal() Signal     { return make(chanSignal, 1) }
 
 func (b bubble) Sleep(ctx context.Context, d time.Duration) bool {
 	select {
@@ -52,16 +52,16 @@ func (b bubble) Go(work func(context.Context)) context.CancelFunc {
 	return cancel
 }
 
-type bell chan struct{}
+type chanSignal chan struct{}
 
-func (b bell) Raise() {
+func (b chanSignal) Raise() {
 	select {
 	case b <- struct{}{}:
 	default:
 	}
 }
 
-func (b bell) Wait(ctx context.Context, d time.Duration) bool {
+func (b chanSignal) Wait(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-b:
 		return true
@@ -88,7 +88,7 @@ type quietFencer struct {
 	armed []fencer.Token
 }
 
-func (f *quietFencer) answer(ctx context.Context) error {
+func (f *quietFencer) response(ctx context.Context) error {
 	if f.mute {
 		<-ctx.Done()
 		return ctx.Err()
@@ -98,27 +98,27 @@ func (f *quietFencer) answer(ctx context.Context) error {
 
 func (f *quietFencer) Arm(ctx context.Context, t fencer.Token) error {
 	f.armed = append(f.armed, t)
-	return f.answer(ctx)
+	return f.response(ctx)
 }
 
 func (f *quietFencer) Renew(ctx context.Context, _ uint64, _ int64, _ time.Duration) error {
-	return f.answer(ctx)
+	return f.response(ctx)
 }
-func (f *quietFencer) Disarm(ctx context.Context, _ uint64) error { return f.answer(ctx) }
+func (f *quietFencer) Disarm(ctx context.Context, _ uint64) error { return f.response(ctx) }
 
 func (f *quietFencer) State(ctx context.Context) (fencer.State, error) {
 	if len(f.armed) == 0 {
-		return fencer.State{PID: 1}, f.answer(ctx)
+		return fencer.State{PID: 1}, f.response(ctx)
 	}
 	last := f.armed[len(f.armed)-1]
-	return fencer.State{PID: 1, Armed: true, Token: last, LastArm: last.Arm}, f.answer(ctx)
+	return fencer.State{PID: 1, Armed: true, Token: last, LastArm: last.Arm}, f.response(ctx)
 }
 
-type noPeople struct{ People }
+type noReporter struct{ People }
 
-func (noPeople) Result(string)           {}
-func (noPeople) Happened(string, string) {}
-func (noPeople) Publish()                {}
+func (noReporter) Result(string)           {}
+func (noReporter) Happened(string, string) {}
+func (noReporter) Publish()                {}
 
 // serving is a Server that must not be called.
 type serving struct{ Server }
@@ -128,9 +128,9 @@ const ttl = 10 * time.Second
 // lone returns member a in a synctest bubble, with an in-memory store and a fencer.
 func lone(t *testing.T) (*Member, *memory.Server, *quietFencer) {
 	t.Helper()
-	w := bubble{begun: time.Now(), life: t.Context(), wg: new(sync.WaitGroup)}
+	w := bubble{started: time.Now(), life: t.Context(), wg: new(sync.WaitGroup)}
 	server := memory.NewServer(w.Now)
-	m := New(Options{Name: "a", Incarnation: "1", World: w, Store: memoryStore{server.Store("/service/test")}, Server: serving{}, People: noPeople{}, Log: zap.NewNop()})
+	m := New(Options{Name: "a", Incarnation: "1", World: w, Store: memoryStore{server.Store("/service/test")}, Server: serving{}, People: noReporter{}, Log: zap.NewNop()})
 	m.Self.Name = "a"
 	m.Policy = election.Policy{TTL: ttl, LoopWait: 3 * time.Second}
 	m.SafetyMargin = election.MarginFloor

@@ -121,7 +121,7 @@ It may also be a directory of such files.`,
 	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "what SIGTERM does to PostgreSQL: stop or keep")
 	cmd.Flags().BoolVar(&f.underInit, "under-init", false, "the parent is the fencer as process 1 (internal)")
 	_ = cmd.Flags().MarkHidden("under-init")
-	cmd.AddCommand(newEtcdCommand(), newEtcdReadyCommand())
+	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	return cmd
 }

@@ -1,0 +1,52 @@
+package setup
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"strings"
+)
+
+// complete reads the options that the command line left open: the token after "--token -" and, on a terminal, the
+// hosts and the token of a joining host. It repeats a prompt until the answer is valid.
+func complete(ctx context.Context, o *Options, m machine, console Console) error {
+	lines := bufio.NewScanner(console.In)
+	prompt := func(label string, accept func(answer string) error) error {
+		for {
+			if console.Interactive {
+				fmt.Fprint(console.Err, label+": ")
+			}
+			if !lines.Scan() {
+				return fmt.Errorf("could not read %q from standard input: unexpected end of input", label)
+			}
+			err := accept(strings.TrimSpace(lines.Text()))
+			if err == nil || !console.Interactive {
+				return err
+			}
+			fmt.Fprintln(console.Err, err)
+		}
+	}
+	if console.Interactive && len(o.Hosts) == 0 {
+		err := prompt("Addresses of all hosts, separated by commas", func(answer string) error {
+			o.Hosts = splitHosts(answer)
+			_, _, err := locate(ctx, *o, m)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if console.Interactive && o.Token == "" {
+		if address, _, err := locate(ctx, *o, m); err == nil && address != o.Hosts[0] {
+			o.Token = "-"
+		}
+	}
+	if o.Token != "-" {
+		return nil
+	}
+	return prompt("Token printed by the first host", func(answer string) error {
+		o.Token = answer
+		_, err := tokenFlag(answer)
+		return err
+	})
+}

@@ -1,0 +1,149 @@
+package setup
+
+import (
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+)
+
+// configurationFormat is the configuration file, with {placeholders} for the values.
+const configurationFormat = `# Written by "pgha-agent init". This file contains passwords; do not make it world-readable.
+# To configure another host of this cluster, run there:
+#   {join}
+scope: {cluster}
+name: {name}
+
+restapi:
+  listen: 0.0.0.0:8008
+  connect_address: {rest_address}
+  authentication:
+    username: pgha
+    password: {rest_password}
+
+postgresql:
+  listen: {pg_listen}
+  connect_address: {pg_address}
+  data_dir: {data_dir}
+  bin_dir: {bin_dir}
+  use_unix_socket: true
+  authentication:
+    superuser:
+      username: postgres
+      password: {superuser_password}
+    replication:
+      username: replicator
+      password: {replication_password}
+  parameters:
+    unix_socket_directories: /run/postgresql
+  pg_hba:
+    - local all all peer
+    - local replication all peer
+    - host all all all scram-sha-256
+    - host replication replicator all scram-sha-256
+
+# This section is used only to bootstrap the cluster. Make later changes with "pghactl edit-config".
+bootstrap:
+  dcs:
+    ttl: 10
+    loop_wait: 3
+    retry_timeout: 3
+    maximum_lag_on_failover: 1048576
+    failsafe_mode: true
+    synchronous_mode: {synchronous_mode}
+    postgresql:
+      use_pg_rewind: true
+      use_slots: true
+  initdb:
+    - encoding: UTF8
+    - locale: C.UTF-8
+    - data-checksums
+
+pgha:
+  # The embedded etcd does not authenticate clients or peers. Only the members may be able to reach its ports.
+  etcd:
+    enabled: true
+    data_dir: {etcd_dir}
+    listen_client: {etcd_listen_client}
+    listen_peer: {etcd_listen_peer}
+    advertise_client: {etcd_client}
+    advertise_peer: {etcd_peer}
+    # Keep this list identical on all hosts. The first entry creates the etcd cluster once all of them are running.
+    join: [{etcd_hosts}]
+`
+
+func (p *plan) configuration() []byte {
+	q := strconv.Quote
+	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.SynchronousMode]
+	return []byte(strings.NewReplacer(
+		"{join}", p.joinCommand(),
+		"{cluster}", q(p.Cluster),
+		"{name}", q(p.Name),
+		"{rest_address}", q(hostPort(p.Address, restPort)),
+		"{rest_password}", q(p.token.password("restapi")),
+		"{pg_listen}", q(hostPort("*", p.Port)),
+		"{pg_address}", q(hostPort(p.Address, p.Port)),
+		"{data_dir}", q(p.DataDir),
+		"{bin_dir}", q(p.BinDir),
+		"{superuser_password}", q(p.token.password("superuser")),
+		"{replication_password}", q(p.token.password("replication")),
+		"{synchronous_mode}", mode,
+		"{etcd_dir}", q(p.EtcdDir),
+		"{etcd_listen_client}", q(hostPort(p.EtcdListen, etcdClientPort)),
+		"{etcd_listen_peer}", q(hostPort(p.EtcdListen, etcdPeerPort)),
+		"{etcd_client}", q(hostPort(p.Address, etcdClientPort)),
+		"{etcd_peer}", q(hostPort(p.Address, etcdPeerPort)),
+		"{etcd_hosts}", `"`+strings.Join(p.endpoints(etcdClientPort), `", "`)+`"`,
+	).Replace(configurationFormat))
+}
+
+// nextSteps returns the text that is printed after the configuration was written.
+func (p *plan) nextSteps() string {
+	var b strings.Builder
+	step := func(text, command string) { fmt.Fprintf(&b, "\n%s\n\n    %s\n", text, command) }
+	fmt.Fprintf(&b, "Wrote %s for member %s of cluster %s (PostgreSQL %d).\n", p.Output, p.Name, p.Cluster, p.PGVersion)
+	if p.Output != DefaultOutput {
+		fmt.Fprintf(&b, "The systemd units read %s; copy the file there before you start them.\n", DefaultOutput)
+	}
+	if !p.Joining && len(p.Hosts) > 1 {
+		step("Run this on each of the other hosts. Keep the token secret: all passwords are derived from it.", p.joinCommand())
+	}
+	step("Start pgha. A new cluster comes up when it has been started on all hosts.",
+		"systemctl enable --now pgha-etcd pgha-agent")
+	if !p.Joining {
+		step("Check the cluster with \"pghactl list\", then connect to the primary:", fmt.Sprintf(
+			"PGPASSWORD=%s psql 'postgresql://postgres@%s/postgres?target_session_attrs=read-write&connect_timeout=2'",
+			p.token.password("superuser"), strings.Join(p.endpoints(p.Port), ",")))
+	}
+	if len(p.Hosts) < 3 {
+		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")
+	}
+	b.WriteString("\nWarning: etcd (ports 2379 and 2380) has no authentication, and anyone who can connect to it controls\n" +
+		"the cluster. Use a trusted network, or allow only the members to reach these ports.\n")
+	return b.String()
+}
+
+// joinCommand returns the command for the other hosts. It carries every option that must be equal on all members.
+func (p *plan) joinCommand() string {
+	command := fmt.Sprintf("pgha-agent init --hosts %s --pg-version %d", strings.Join(p.Hosts, ","), p.PGVersion)
+	if p.Cluster != DefaultCluster {
+		command += " --cluster " + p.Cluster
+	}
+	if p.Port != DefaultPort {
+		command += " --port " + strconv.Itoa(p.Port)
+	}
+	if p.SynchronousMode != DefaultSynchronousMode {
+		command += " --synchronous-mode " + p.SynchronousMode
+	}
+	return command + " --token " + p.token.String()
+}
+
+func (p *plan) endpoints(port int) []string {
+	list := make([]string, len(p.Hosts))
+	for i, host := range p.Hosts {
+		list[i] = hostPort(host, port)
+	}
+	return list
+}
+
+func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }

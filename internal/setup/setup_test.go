@@ -1,0 +1,232 @@
+package setup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+// testMachine returns a host with one address, on which the given PostgreSQL versions report themselves as installed.
+func testMachine(t *testing.T, hostname, address string, versions ...string) machine {
+	t.Helper()
+	root := t.TempDir()
+	for _, version := range versions {
+		dir, script := filepath.Join(root, version), "#!/bin/sh\necho 'postgres (PostgreSQL) "+version+".1'\n"
+		if err := errors.Join(os.Mkdir(dir, 0o700), pgtest.WriteProgram(dir+"/postgres", []byte(script))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	names := map[string]string{"db1": "127.0.1.1", "db2": "10.0.0.2", "db3": "10.0.0.3"}
+	return machine{
+		hostname:    hostname,
+		addresses:   []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr(address)},
+		binPatterns: []string{root + "/*"},
+		lookup: func(_ context.Context, host string) ([]netip.Addr, error) {
+			if ip, ok := names[host]; ok {
+				host = ip
+			}
+			ip, err := netip.ParseAddr(host)
+			return []netip.Addr{ip}, err
+		},
+	}
+}
+
+func defaults() Options {
+	return Options{
+		Hosts:   []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"},
+		Cluster: DefaultCluster, Port: DefaultPort, SynchronousMode: DefaultSynchronousMode, Output: DefaultOutput,
+	}
+}
+
+// load returns the plan and its configuration as the agent reads it, which must produce no warning.
+func load(t *testing.T, o Options, m machine) (*plan, *config.Config) {
+	t.Helper()
+	p, err := newPlan(t.Context(), o, m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := config.Parse("pgha.yml", p.configuration(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(c.Warnings)+len(c.Ignored) > 0 {
+		t.Errorf("warnings %v, ignored settings %v", c.Warnings, c.Ignored)
+	}
+	return p, c
+}
+
+func passwords(c *config.Config) []string {
+	auth := c.PostgreSQL.Authentication
+	return []string{auth.Superuser.Password.Reveal(), auth.Replication.Password.Reveal(), c.RestAPI.Authentication.Password.Reveal()}
+}
+
+func TestPlan_JoiningHostSharesPasswordsAndEtcdMembers(t *testing.T) {
+	o := defaults()
+	p, first := load(t, o, testMachine(t, "db1.example.com", "10.0.0.1", "15"))
+	_, unrelated := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
+	o.Token = p.token.String()
+	_, second := load(t, o, testMachine(t, "db2", "10.0.0.2", "15"))
+
+	if !slices.Equal(passwords(first), passwords(second)) {
+		t.Errorf("passwords differ: %q and %q", passwords(first), passwords(second))
+	}
+	if all := slices.Compact(slices.Sorted(slices.Values(append(passwords(first), passwords(unrelated)...)))); len(all) != 6 {
+		t.Errorf("passwords are reused between accounts or clusters: %q", all)
+	}
+	want := []string{"10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"}
+	if !slices.Equal(first.Pgha.Etcd.Join, want) || !slices.Equal(second.Pgha.Etcd.Join, want) {
+		t.Errorf("join = %q and %q, want %q", first.Pgha.Etcd.Join, second.Pgha.Etcd.Join, want)
+	}
+	if first.Name != "db1" || second.PostgreSQL.ConnectAddress != "10.0.0.2:5432" {
+		t.Errorf("first name = %q, second address = %q", first.Name, second.PostgreSQL.ConnectAddress)
+	}
+}
+
+func TestPlan_JoinCommandCarriesClusterWideOptions(t *testing.T) {
+	for _, mode := range []string{"on", "quorum"} {
+		o := defaults()
+		o.Cluster, o.Port, o.SynchronousMode, o.PGVersion, o.DataDir = "orders", 5433, mode, 17, `/srv/a "b" #c`
+		p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15", "17"))
+		want := "pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pg-version 17 --cluster orders --port 5433 " +
+			"--synchronous-mode " + mode + " --token " + p.token.String() + "\n"
+		if !strings.Contains(p.nextSteps(), want) {
+			t.Errorf("output does not contain %q:\n%s", want, p.nextSteps())
+		}
+		if c.PostgreSQL.DataDir != o.DataDir || filepath.Base(c.PostgreSQL.BinDir) != "17" {
+			t.Errorf("data_dir = %q, bin_dir = %q", c.PostgreSQL.DataDir, c.PostgreSQL.BinDir)
+		}
+	}
+}
+
+func TestPlan_EtcdAddresses(t *testing.T) {
+	for _, tc := range []struct{ name, hosts, address, local, listen, advertise string }{
+		{"IPv4", "10.0.0.1,10.0.0.2,10.0.0.3", "", "10.0.0.1", "10.0.0.1:2379", "10.0.0.1:2379"},
+		{"IPv6", "fd00::1,fd00::2,fd00::3", "", "fd00::1", "[fd00::1]:2379", "[fd00::1]:2379"},
+		{"name that resolves to loopback", "db1,db2,db3", "", "10.0.0.1", "0.0.0.0:2379", "db1:2379"},
+		{"NAT", "192.0.2.1,192.0.2.2,192.0.2.3", "192.0.2.1", "10.0.0.1", "0.0.0.0:2379", "192.0.2.1:2379"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			o := defaults()
+			o.Hosts, o.Address = splitHosts(tc.hosts), tc.address
+			_, c := load(t, o, testMachine(t, "db1", tc.local, "15"))
+			if e := c.Pgha.Etcd; e.ListenClient != tc.listen || e.AdvertiseClient != tc.advertise || e.Join[0] != tc.advertise {
+				t.Errorf("listen_client = %q, advertise_client = %q, join = %q", e.ListenClient, e.AdvertiseClient, e.Join)
+			}
+		})
+	}
+}
+
+func TestPlan_RejectsInvalidFlags(t *testing.T) {
+	hosts := func(list string) func(*Options) { return func(o *Options) { o.Hosts = splitHosts(list) } }
+	valid := newToken().String()
+	for want, change := range map[string]func(*Options){
+		`--hosts: required`:                                        hosts(""),
+		`--hosts "10.0.0.1:5432": not an IP address`:               hosts("10.0.0.1:5432"),
+		`--hosts "10.0.0.256": not an IP address`:                  hosts("10.0.0.1,10.0.0.256"),
+		`--hosts "10.0.0.1": listed twice`:                         hosts("10.0.0.1,10.0.0.1"),
+		`--hosts "127.0.0.1": the other members cannot connect`:    hosts("127.0.0.1,10.0.0.2"),
+		`--hosts "db9": could not resolve`:                         hosts("10.0.0.1,db9"),
+		`--hosts "10.0.0.1,db1": several entries`:                  hosts("10.0.0.1,db1"),
+		`none of these is an address of this host (10.0.0.1)`:      hosts("10.0.0.2,10.0.0.3"),
+		`--token: required`:                                        hosts("10.0.0.2,10.0.0.1"),
+		`--token: the value does not have the form`:                func(o *Options) { o.Token = "secret" },
+		`--token: the checksum does not match`:                     func(o *Options) { o.Token = valid[:len(valid)-1] },
+		`--address "10.0.0.9": not one of --hosts`:                 func(o *Options) { o.Address = "10.0.0.9" },
+		`--cluster "a/b": must start`:                              func(o *Options) { o.Cluster = "a/b" },
+		`--name "a b": must start`:                                 func(o *Options) { o.Name = "a b" },
+		`--name "localhost": member names must be unique`:          func(o *Options) { o.Name = "localhost" },
+		`--port "2379": not a usable port`:                         func(o *Options) { o.Port = 2379 },
+		`--synchronous-mode "yes": unknown mode`:                   func(o *Options) { o.SynchronousMode = "yes" },
+		`--data-dir "data": not an absolute path`:                  func(o *Options) { o.DataDir = "data" },
+		`--bin-dir "/nonexistent": `:                               func(o *Options) { o.BinDir = "/nonexistent" },
+		`--pg-version: required, because several versions`:         func(o *Options) { o.PGVersion = 0 },
+		`--pg-version "16": this version is not installed (found:`: func(o *Options) { o.PGVersion = 16 },
+		`--pg-version "13": this version is not supported`:         func(o *Options) { o.PGVersion = 13 },
+	} {
+		o := defaults()
+		o.PGVersion = 15
+		change(&o)
+		_, err := newPlan(t.Context(), o, testMachine(t, "db1", "10.0.0.1", "13", "15"))
+		if e, ok := errors.AsType[*FlagError](err); !ok || !strings.Contains(e.Error(), want) || e.Hint == "" {
+			t.Errorf("error = %v, want %s and a hint", err, want)
+		} else if o.Token != "" && strings.Contains(e.Error(), o.Token) {
+			t.Errorf("error reveals the token: %v", err)
+		}
+	}
+}
+
+// The expected values were computed with "openssl dgst -sha256 -hmac". Hosts with different pgha versions rely on them.
+func TestToken_DerivationIsStable(t *testing.T) {
+	tok, err := parseToken("pgha1-ABCDEFGHIJKLMNOPQRSTUVWXYZ-ded83d")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := tok.password("superuser"), "07b9dda427a24c9a950045b442c4e155"; got != want {
+		t.Errorf("password = %s, want %s", got, want)
+	}
+}
+
+func TestComplete_RepeatsPromptUntilAnswerIsValid(t *testing.T) {
+	o, want := defaults(), newToken().String()
+	o.Hosts = nil
+	var prompts bytes.Buffer
+	in := strings.NewReader("10.0.0.9\n10.0.0.1, 10.0.0.2, 10.0.0.3\nwrong\n" + want + "\n")
+	err := complete(t.Context(), &o, testMachine(t, "db2", "10.0.0.2"), Console{In: in, Err: &prompts, Interactive: true})
+	if err != nil || o.Token != want || !slices.Equal(o.Hosts, defaults().Hosts) {
+		t.Errorf("options = %+v, error = %v", o, err)
+	}
+	if n := strings.Count(prompts.String(), "hint: "); n != 2 {
+		t.Errorf("got %d errors, want 2:\n%s", n, &prompts)
+	}
+}
+
+func TestComplete_ReadsTokenFromPipe(t *testing.T) {
+	o, want := defaults(), newToken().String()
+	o.Token = "-"
+	if err := complete(t.Context(), &o, machine{}, Console{In: strings.NewReader(want)}); err != nil || o.Token != want {
+		t.Errorf("token = %q, error = %v", o.Token, err)
+	}
+	o.Token = "-"
+	if err := complete(t.Context(), &o, machine{}, Console{In: strings.NewReader("")}); err == nil {
+		t.Error("empty input was accepted")
+	}
+}
+
+func TestRun_NeverOverwritesConfiguration(t *testing.T) {
+	o := defaults()
+	o.Output = filepath.Join(t.TempDir(), "pgha", "pgha.yml")
+	if err := writeConfiguration(o.Output, []byte("old"), -1); err != nil {
+		t.Fatal(err)
+	}
+	if err := Run(t.Context(), o, Console{}); err == nil || !strings.Contains(err.Error(), "already exists") {
+		t.Errorf("Run returned %v", err)
+	}
+	if err := writeConfiguration(o.Output, []byte("new"), -1); !errors.Is(err, os.ErrExist) {
+		t.Errorf("writeConfiguration returned %v", err)
+	}
+	if text, _ := os.ReadFile(o.Output); string(text) != "old" {
+		t.Errorf("the file now contains %q", text)
+	}
+}
+
+func TestCheckEmpty_RejectsExistingData(t *testing.T) {
+	empty, used := t.TempDir(), t.TempDir()
+	if err := errors.Join(os.Mkdir(empty+"/lost+found", 0o700), os.Mkdir(used+"/base", 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	for _, dirs := range [][2]string{{empty, empty + "/missing"}, {used, empty}, {empty, used}} {
+		err := checkEmpty(&plan{Options: Options{DataDir: dirs[0]}, EtcdDir: dirs[1]})
+		if (err != nil) != slices.Contains(dirs[:], used) {
+			t.Errorf("directories %q: error = %v", dirs, err)
+		}
+	}
+}

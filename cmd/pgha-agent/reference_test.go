@@ -1,0 +1,15 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/pgha/pgha/cmd/internal/clidoc"
+)
+
+//go:generate env PGHA_WRITE_REFERENCE=1 go test -count=1 -run ^TestReference_MatchesHelp .
+
+func TestReference_MatchesHelp(t *testing.T) {
+	if err := clidoc.Sync(newCommand(), "../.."); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,126 @@
+# Builds a release from a tag. docs/development/releasing.md describes the procedure and the required settings.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  IMAGE: ${{ vars.IMAGE_REPOSITORY }}
+  # The tag without a suffix refers to this PostgreSQL version, which is also the default in the Dockerfile.
+  DEFAULT_PG: "15"
+
+jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
+  vulncheck:
+    uses: ./.github/workflows/vulncheck.yml
+
+  dist:
+    name: Packages and chart
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache: false
+      - name: Check the settings
+        run: |
+          : "${IMAGE:?set the repository variable IMAGE_REPOSITORY}"
+          test "v$(tools/version.sh)" = "$GITHUB_REF_NAME"
+      - run: .github/in-debian.sh make deps package-test
+      - run: make dist
+      - name: Package the chart
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          sed -i "s|^  repository: pgha\b.*|  repository: $IMAGE|" deploy/helm/pgha/values.yaml
+          grep -qxF "  repository: $IMAGE" deploy/helm/pgha/values.yaml
+          helm package deploy/helm/pgha --version "$version" --app-version "$version" --destination dist
+          cd dist && sha256sum "pgha-$version.tgz" >>SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist/
+          if-no-files-found: error
+
+  image:
+    name: Images for ${{ matrix.arch }}
+    needs: [test, vulncheck, dist]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    permissions:
+      contents: read
+      packages: write
+    strategy:
+      matrix:
+        include:
+          - {arch: amd64, runner: ubuntu-24.04}
+          - {arch: arm64, runner: ubuntu-24.04-arm}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Build, check and push
+        env:
+          ARCH: ${{ matrix.arch }}
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          for pg in 14 15 16 17 18; do
+            tag=$IMAGE:$version-pg$pg-$ARCH
+            docker build -f deploy/docker/Dockerfile --build-arg "VERSION=$version" --build-arg "PG_MAJOR=$pg" -t "$tag" .
+            test "$(docker run --rm --entrypoint pgha-agent "$tag" --version)" = "pgha-agent $version"
+            docker run --rm --entrypoint postgres "$tag" --version | grep -F "(PostgreSQL) $pg."
+            docker push "$tag"
+          done
+
+  publish:
+    needs: image
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: dist
+      - name: Publish the multi-architecture images and the chart
+        env:
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          for pg in 14 15 16 17 18; do
+            docker buildx imagetools create --tag "$IMAGE:$version-pg$pg" "$IMAGE:$version-pg$pg"-{amd64,arm64}
+          done
+          docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version-pg$DEFAULT_PG"
+          helm registry login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          helm push "dist/pgha-$version.tgz" "oci://${IMAGE%/*}/charts"
+      - name: Create a draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          awk '/^## / { n++ } n == 1' CHANGELOG.md >notes.md
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "pgha $GITHUB_REF_NAME" --notes-file notes.md dist/*

@@ -15,9 +15,7 @@ export PATH := $(PATH):/usr/local/go/bin:/usr/local/sbin:/usr/sbin:/sbin
 export GOFLAGS := -trimpath -buildvcs=false -ldflags=-w
 export CGO_ENABLED := 0
 
-# The programs say the version that Go stamps into them from git, where there is a commit at all.
-VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
-STAMP := $(shell git rev-parse --quiet --verify HEAD >/dev/null 2>&1 && echo true || echo false)
+VERSION := $(shell tools/version.sh)
 COMMANDS := pgha-agent pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
@@ -82,7 +80,8 @@ deps: ## Install the missing system packages (Debian 12, as root)
 
 .PHONY: build
 build: ## Build bin/pgha-agent and bin/pghactl
-	@$(STAGE) build go build -buildvcs=$(STAMP) -ldflags '-s -w' -o bin/ $(addprefix ./cmd/,$(COMMANDS))
+	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' \
+		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
 
 # What tells most in the least time comes first. The linter is as large as all the rest together: on a fresh machine it is compiled
 # beside the tests, which wait for their servers much of the time.
@@ -234,3 +233,29 @@ fuzz: ## Run every fuzzer for FUZZTIME
 .PHONY: clean
 clean: ## Remove what was built
 	rm -rf bin dist
+
+# Releases. tools/release/go.mod pins nFPM, cyclonedx-gomod, actionlint and govulncheck.
+ARCHES ?= amd64 arm64
+release-tool = "$$(go -C tools/release tool -n $(1))"
+
+.PHONY: dist
+dist: ## Build packages, archives, SBOMs and checksums for ARCHES in dist/
+	@VERSION='$(VERSION)' ARCHES='$(ARCHES)' $(STAGE) dist tools/dist.sh
+
+.PHONY: package-test
+package-test: ## Follow the quick start with the .deb on three systemd containers; upgrade, fail over and purge (as root)
+	@tools/deps.sh image
+	@$(STAGE) host-image tools/image.sh host
+	@export ARCHES=$$(go env GOHOSTARCH) FORMATS=deb; \
+	VERSION=0.0.1 $(STAGE) old-package tools/dist.sh dist/package-test/old; \
+	VERSION=0.0.2 $(STAGE) new-package tools/dist.sh dist/package-test/new
+	@eval "$$(tools/image.sh env)"; \
+	$(STAGE) --last package-test go test -tags image -count=1 -timeout 30m -v $(TEST_ARGS) ./test/packaging
+
+.PHONY: lint-workflows
+lint-workflows: ## Check the GitHub workflows with actionlint
+	@$(STAGE) lint-workflows $(call release-tool,actionlint) .github/workflows/*.yml
+
+.PHONY: vulncheck
+vulncheck: ## Check the programs against the Go vulnerability database (needs network access)
+	@$(STAGE) vulncheck $(call release-tool,govulncheck) ./cmd/...

@@ -1,16 +1,19 @@
 #!/usr/bin/env bash
-# Builds the container image with podman, and what it is tested with: deploy/docker/Dockerfile as it is.
+# Builds container images with podman.
 #
-# The images that it starts from are made here of Debian's packages, once, and kept outside the tree: no registry, no account, no
-# limit. Podman's storage is one of its own, too, so that nothing of the user's is touched; `eval "$(tools/image.sh env)"` lets
-# podman see it.
+#     tools/image.sh        builds the image "pgha" from deploy/docker/Dockerfile; PG_MAJOR selects PostgreSQL
+#     tools/image.sh host   builds the image "pgha-test-host" for the package test
+#     tools/image.sh env    prints the variables with which podman finds these images
+#
+# The base images are built once from Debian's packages and cached outside the repository, so no registry, account or
+# pull limit is involved. Podman uses separate storage, which leaves the user's images and containers untouched.
 set -euo pipefail
 
 readonly CACHE=${PGHA_IMAGE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/pgha-image}
 readonly DEBIAN=docker.io/library/debian:bookworm-slim GO=docker.io/library/golang:1.26-bookworm HAPROXY=docker.io/library/haproxy:2.6
 export CONTAINERS_CONF=$CACHE/containers.conf CONTAINERS_STORAGE_CONF=$CACHE/storage.conf
 
-# What works as root on any machine, also where there is no systemd and limits may not be raised.
+# These settings work as root on any machine, even without systemd or the right to raise resource limits.
 settings() {
     mkdir -p "$CACHE"
     cat >"$CONTAINERS_CONF" <<'EOF'
@@ -31,22 +34,22 @@ runroot = "/run/pgha-image"
 EOF
 }
 
-# The scheduler gives all containers together what it gives one program of the machine: on a busy one they would all but stand still.
-weigh() {
+# By default all containers together get the CPU share of a single process, which starves them on a busy machine.
+raise_cpu_share() {
     local cpu=/sys/fs/cgroup/cpu/libpod_parent
     if [ -w /sys/fs/cgroup/cpu/cpu.shares ]; then
         mkdir -p $cpu && echo 12288 >$cpu/cpu.shares
     fi
 }
 
-# The mounts that debootstrap makes end with its namespace.
+# debootstrap runs in a separate mount namespace, so that it cannot leave mounts behind.
 debian() {
     podman image exists $DEBIAN && [ -d "$CACHE/debian" ] && return
     rm -rf "$CACHE/debian.new"
     unshare --mount debootstrap --variant=minbase --include=ca-certificates bookworm "$CACHE/debian.new"
     rm -rf "$CACHE/debian" "$CACHE/debian.new/var/cache/apt/archives"/*.deb
     mv "$CACHE/debian.new" "$CACHE/debian"
-    # Whoever stands between this machine and its registries is known to this machine's certificates.
+    # The host's CA bundle includes the certificate of any proxy between this machine and the package mirrors.
     cp -L /etc/ssl/certs/ca-certificates.crt "$CACHE/debian/etc/ssl/certs/"
     tar -C "$CACHE/debian" --one-file-system -c . | podman import -q - $DEBIAN
 }
@@ -76,10 +79,14 @@ if [ "${1:-}" = env ]; then
 fi
 cd "$(dirname "$0")/.."
 settings
-weigh
+raise_cpu_share
 debian
+if [ "${1:-}" = host ]; then
+    exec podman build --network=host -t pgha-test-host test/packaging
+fi
 go_image
 haproxy
-# Go's caches are this machine's: nothing is fetched or compiled twice.
+# Share the host's Go caches, so that nothing is downloaded or compiled twice.
 podman build --network=host --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
+    --build-arg "VERSION=$(tools/version.sh)" ${PG_MAJOR:+--build-arg "PG_MAJOR=$PG_MAJOR"} \
     -f deploy/docker/Dockerfile -t pgha .

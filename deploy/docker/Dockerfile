@@ -1,13 +1,15 @@
-# PostgreSQL 15 with its agent, and HAProxy for containers of their own. Build from the top of the repository:
+# PostgreSQL with pgha. The image also contains HAProxy, for use in separate containers.
+# Build it from the root of the repository:
 #
-#     docker build -f deploy/docker/Dockerfile -t pgha .
+#     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) --build-arg PG_MAJOR=15 -t pgha .
 #
-# PID 1 of the container is pgha-agent. As PID 1 it is the fencer: it reaps processes, keeps the
-# deadline, and starts the agent proper as its child, so that a crash of the agent is not the end
-# of the container.
+# pgha-agent runs as PID 1, where it acts as the fencer: it reaps processes, enforces the lease deadline and runs the
+# agent as a child process. A crash of the agent therefore does not stop the container.
 
 ARG GO_IMAGE=docker.io/library/golang:1.26-bookworm
 ARG BASE_IMAGE=docker.io/library/debian:bookworm-slim
+ARG PG_MAJOR=15
+ARG VERSION=0.1.0-dev
 
 FROM ${GO_IMAGE} AS build
 WORKDIR /src
@@ -16,11 +18,15 @@ RUN go mod download
 COPY cmd ./cmd
 COPY internal ./internal
 ENV CGO_ENABLED=0 GOFLAGS="-trimpath -buildvcs=false"
-RUN go build -ldflags "-s -w" -o /out/ ./cmd/pgha-agent ./cmd/pghactl
+ARG VERSION
+RUN go build -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION" \
+    -o /out/ ./cmd/pgha-agent ./cmd/pghactl
 
 FROM ${BASE_IMAGE} AS postgres
-# The ids of the official image: volumes stay readable, whatever base comes next.
-# postgresql-common first: the server's package would make a cluster of its own otherwise.
+ARG PG_MAJOR
+# The user and group IDs are those of the official image, so volumes stay readable when the base image changes.
+# postgresql-common is configured first, because the server package would otherwise create a cluster.
+# Each Debian release has one PostgreSQL version. Other versions come from the PostgreSQL project's APT repository.
 RUN set -eux; \
     export DEBIAN_FRONTEND=noninteractive; \
     groupadd --system --gid 999 postgres; \
@@ -31,38 +37,45 @@ RUN set -eux; \
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/pgha.conf; \
     sed -i 's/^# *\(en_US.UTF-8 UTF-8\)/\1/' /etc/locale.gen; \
     locale-gen; \
-    apt-get install -y --no-install-recommends postgresql-15 postgresql-client-15 haproxy; \
+    apt-cache show "postgresql-$PG_MAJOR" 2>/dev/null | grep -q '^Version:' || sh /usr/share/postgresql-common/pgdg/apt.*.sh -y; \
+    apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" haproxy; \
     rm -rf /var/lib/apt/lists/*; \
     install -d -o postgres -g postgres -m 0755 /etc/pgha /docker-entrypoint-initdb.d; \
     install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data; \
     install -d -o postgres -g postgres -m 3777 /run/postgresql
 
-# The right to close the wire, for a container that is given it (cap_add: NET_ADMIN). "p" and not "ep":
-# without it the program starts all the same. Only the fencer takes it up; the agent gives it away.
-# In a stage of its own: a layer above the copy would store the program twice.
+# The network fence needs CAP_NET_ADMIN (cap_add: NET_ADMIN). The capability is permitted ("p") but not effective
+# ("ep"), so the program also starts in containers without it. Only the fencer uses it; the agent drops it.
+# This is a separate stage, because setcap in a layer after COPY would store the program twice.
 FROM postgres AS programs
 COPY --from=build /out/pgha-agent /usr/bin/
 RUN setcap cap_net_admin+p /usr/bin/pgha-agent
 
 FROM postgres
+ARG PG_MAJOR
 COPY --from=programs /usr/bin/pgha-agent /usr/bin/
 COPY --from=build /out/pghactl /usr/lib/pgha/
-COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap /usr/lib/pgha/
+COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap deploy/docker/pgha.yml /usr/lib/pgha/
 COPY deploy/docker/pghactl /usr/bin/
-RUN ln -s pghactl /usr/lib/pgha/patronictl && ln -s pghactl /usr/bin/patronictl
-COPY deploy/docker/pgha-initdb /usr/lib/postgresql/15/bin/
-COPY deploy/docker/pgha.yml /etc/pgha/pgha.yml
-COPY deploy/docker/pgha.yml /usr/lib/pgha/pgha.yml
+COPY deploy/docker/pgha-initdb /usr/lib/postgresql/${PG_MAJOR}/bin/
+RUN set -eux; \
+    ln -s pghactl /usr/lib/pgha/patronictl; \
+    ln -s pghactl /usr/bin/patronictl; \
+    sed -i "s,/usr/lib/postgresql/[0-9]*/,/usr/lib/postgresql/$PG_MAJOR/," /usr/lib/pgha/pgha.yml; \
+    cp /usr/lib/pgha/pgha.yml /etc/pgha/pgha.yml
 
-# RES_OPTIONS: a standby that looks up the name of a primary that is gone must not take half a minute to stop.
-ENV LANG=en_US.UTF-8 PATH=/usr/lib/postgresql/15/bin:$PATH RES_OPTIONS="timeout:1 attempts:2" \
+# Without RES_OPTIONS, a standby that is resolving the name of a lost primary can take 30 seconds to stop.
+ENV LANG=en_US.UTF-8 PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH RES_OPTIONS="timeout:1 attempts:2" \
     PGPASSFILE=/run/postgresql/.pgpass PGHACTL_CONFIG_FILE=/etc/pgha/pgha.yml PATRONICTL_CONFIG_FILE=/etc/pgha/pgha.yml
-# By number: Kubernetes cannot tell of a name that it is not root's.
+ARG VERSION
+LABEL org.opencontainers.image.title=pgha org.opencontainers.image.version=$VERSION \
+    org.opencontainers.image.description="PostgreSQL $PG_MAJOR with high availability and automatic failover"
+# The IDs are numeric, because Kubernetes cannot verify runAsNonRoot for a user name.
 USER 999:999
-# The volume holds data/pgdata, beside it what the agent must remember, data/pgdata.pgha, and the embedded etcd, data/etcd.
+# The volume holds the data directory (pgdata), the agent's state (pgdata.pgha) and the embedded etcd's data (etcd).
 VOLUME /var/lib/postgresql/data
 EXPOSE 5432 8008 2379 2380
-# No HEALTHCHECK: a member that clones or recovers answers to no client for hours, and must not be replaced for that.
-# Whoever wants one asks the agent: GET /liveness on port 8008.
+# There is no HEALTHCHECK: during a clone or recovery a member can refuse clients for hours and must not be replaced.
+# If you need a health check, use GET /liveness on port 8008.
 ENTRYPOINT ["/usr/lib/pgha/entrypoint"]
 CMD ["/etc/pgha/pgha.yml"]

@@ -1,4 +1,4 @@
-// Package buildinfo tells the programs their version.
+// Package buildinfo provides the version of the programs.
 package buildinfo
 
 import (
@@ -6,16 +6,21 @@ import (
 	"strings"
 )
 
-// PatroniVersion is what members/<name> shows, so that a Patroni peer knows which protocol it
-// meets (row D-30).
+// PatroniVersion is published in members/<name>, so that a Patroni member can select the protocol to use (row D-30).
 const PatroniVersion = "4.1.4"
 
-// Version is what Go recorded at the build, without the leading v: the tag, or a version made from the
-// commit, with "+dirty" where the files differed from it.
+// version is set at link time to the output of tools/version.sh.
+var version string
+
+// Version returns the version of this build without a leading "v", for example "0.1.0". A plain "go build" or
+// "go install" reports the module version that Go recorded, or "0.1.0-dev" if there is none.
 func Version() string {
+	if version != "" {
+		return version
+	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok || info.Main.Version == "" || info.Main.Version == "(devel)" {
-		return "0.1.0-dev" // built without git
+		return "0.1.0-dev"
 	}
 	return strings.TrimPrefix(info.Main.Version, "v")
 }

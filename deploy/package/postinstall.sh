@@ -1,0 +1,23 @@
+#!/bin/sh
+# Runs after an installation or upgrade, for both dpkg and rpm. It never enables a unit or starts a stopped one.
+set -e
+
+[ -d /run/systemd/system ] || exit 0
+systemctl daemon-reload || true
+
+if ! systemctl is-active --quiet pgha-agent.service; then
+    [ -e /etc/pgha/pgha.yml ] || echo 'pgha: to configure this host, run "pgha-agent init".'
+elif [ "$(systemctl --version | awk 'NR == 1 { print $2 + 0 }')" -lt 244 ]; then
+    # These versions ignore RestartKillSignal, so a restart would stop PostgreSQL.
+    echo 'pgha: to run the new agent, use "systemctl kill --kill-who=main --signal=USR1 pgha-agent".'
+elif [ -x /usr/sbin/policy-rc.d ] && ! /usr/sbin/policy-rc.d pgha-agent restart; then
+    echo 'pgha: policy-rc.d forbids a restart; to run the new agent, use "systemctl restart pgha-agent".'
+else
+    # PostgreSQL and the fencer keep running, and a leader keeps its lease.
+    systemctl try-restart pgha-agent.service || echo 'pgha: could not restart the agent; see "journalctl -u pgha-agent".' >&2
+fi
+
+# etcd is not restarted here, because several hosts may be upgraded at the same time.
+if systemctl is-active --quiet pgha-etcd.service; then
+    echo 'pgha: to run the new etcd, use "systemctl restart pgha-etcd" on one host at a time.'
+fi

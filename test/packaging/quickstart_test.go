@@ -1,0 +1,192 @@
+//go:build image
+
+package packaging
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// The Makefile builds the same sources as two versions.
+const (
+	oldPackage, oldVersion = "../../dist/package-test/old", "0.0.1"
+	newPackage, newVersion = "../../dist/package-test/new", "0.0.2"
+)
+
+const (
+	dataDir       = "/var/lib/pgha/15/main"
+	debianDataDir = "/var/lib/postgresql/15/main"
+)
+
+// cluster is the result of the quick start.
+type cluster struct {
+	t     *testing.T
+	hosts []*host
+	psql  string // the command that init printed; it connects to the current primary
+}
+
+func TestPackage_QuickStartUpgradeFailoverAndPurge(t *testing.T) {
+	c := &cluster{t: t, hosts: startHosts(t)}
+	c.install()
+	c.initialize()
+	c.start()
+	c.upgrade()
+	c.killPrimary()
+	c.purge()
+}
+
+func (c *cluster) install() {
+	for _, h := range c.hosts {
+		h.upload(oldPackage)
+		h.run(documented(c.t, "apt install postgresql ./pgha_*.deb"))
+		h.waitFor(sql("SHOW data_directory"), debianDataDir)
+	}
+	h := c.hosts[0]
+	h.expect("pgha-agent --version", "pgha-agent "+oldVersion)
+	h.run(`cd /usr/share && ls man/man1/{pgha-agent,pghactl}.1.gz bash-completion/completions/{pgha-agent,pghactl} \
+		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
+	h.run("pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml")
+}
+
+// printedCommand returns the indented line of init's output that starts with prefix.
+func (c *cluster) printedCommand(output, prefix string) string {
+	c.t.Helper()
+	line := regexp.MustCompile(`(?m)^    ` + prefix + `.*$`).FindString(output)
+	if line == "" {
+		c.t.Fatalf("init printed no command that starts with %q", prefix)
+	}
+	return strings.TrimSpace(line)
+}
+
+func (c *cluster) initialize() {
+	first, second, third := c.hosts[0], c.hosts[1], c.hosts[2]
+	command := documented(c.t, fmt.Sprintf("pgha-agent init --hosts %s,%s,%s", first.address, second.address, third.address))
+	output := first.show(command)
+	join := c.printedCommand(output, "pgha-agent init")
+	c.psql = c.printedCommand(output, "PGPASSWORD=")
+	first.expectFailure(command, "already exists")
+
+	// Debian's cluster is left alone if it is in use, or if that cannot be determined.
+	second.run(sql("CREATE TABLE precious ()"))
+	second.expectFailure(join, "contains tables")
+	second.run(sql("DROP TABLE precious"))
+	second.run("pg_ctlcluster 15 main stop")
+	second.expectFailure(join, "is stopped but starts at boot")
+	second.run("pg_ctlcluster 15 main start")
+	second.show(join)
+
+	// On a terminal, which script(1) provides, init prompts for the hosts and the token.
+	fields := strings.Fields(join)
+	third.show(fmt.Sprintf(`printf '%s\n%s\n' | script -qec 'pgha-agent init' /dev/null`, fields[3], fields[len(fields)-1]))
+
+	for _, h := range c.hosts {
+		h.expect("stat -c '%U:%G %a' /etc/pgha/pgha.yml", "root:postgres 640")
+		h.expect("cat "+debianDataDir+"/PG_VERSION", "15")
+	}
+}
+
+// query returns a command that runs a query on the primary, over the network.
+func (c *cluster) query(query string) string { return fmt.Sprintf("%s -XAtq -c %q", c.psql, query) }
+
+func (c *cluster) waitForStandbys(from *host, n int) {
+	c.t.Helper()
+	from.waitFor(c.query("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"),
+		fmt.Sprint(n))
+	from.waitFor("pghactl list | grep -c '|.*streaming\\| streaming '", fmt.Sprint(n))
+}
+
+// primary returns the primary and the other hosts.
+func (c *cluster) primary() (*host, []*host) {
+	c.t.Helper()
+	address := c.hosts[0].run(c.query("SELECT host(inet_server_addr())"))
+	i := slices.IndexFunc(c.hosts, func(h *host) bool { return h.address == address })
+	if i < 0 {
+		c.t.Fatalf("the primary has the unknown address %q", address)
+	}
+	return c.hosts[i], slices.Delete(slices.Clone(c.hosts), i, i+1)
+}
+
+func (c *cluster) start() {
+	for _, h := range c.hosts {
+		h.run(documented(c.t, "systemctl enable --now pgha-etcd pgha-agent"))
+	}
+	h := c.hosts[0]
+	c.waitForStandbys(h, 2)
+	h.show(documented(c.t, "pghactl list"))
+	h.show(c.psql + ` -c "CREATE TABLE t AS SELECT 1 AS n" -c "SELECT inet_server_addr()"`)
+}
+
+func (c *cluster) upgrade() {
+	identity := sql("SELECT pg_is_in_recovery(), pg_postmaster_start_time(), timeline_id FROM pg_control_checkpoint()") +
+		" && systemctl show --property MainPID pgha-etcd"
+	snapshot := func() (all []string) {
+		for _, h := range c.hosts {
+			all = append(all, h.run(identity))
+		}
+		return all
+	}
+	before := snapshot()
+	for i, h := range c.hosts {
+		h.upload(newPackage)
+		h.show("apt install ./pgha_*.deb")
+		h.waitFor(`pghactl list --extended --format json | grep -c '"pgha_version": "`+newVersion+`"'`, fmt.Sprint(i+1))
+	}
+	// A lease that the new agent had failed to take over would expire within one ttl (10 s) of its start.
+	last := c.hosts[len(c.hosts)-1]
+	last.waitFor(`echo $(($(ps -o etimes= -p "$(systemctl show --property MainPID --value pgha-agent)") > 15))`, "1")
+	if after := snapshot(); !slices.Equal(before, after) {
+		c.t.Fatalf("the upgrade changed a role or restarted PostgreSQL or etcd:\nbefore: %q\nafter:  %q", before, after)
+	}
+	last.run(c.query("INSERT INTO t VALUES (2)"))
+	last.show("pghactl list")
+}
+
+func (c *cluster) killPrimary() {
+	old, others := c.primary()
+	for _, h := range others {
+		h.waitFor(sql("SELECT count(*) FROM t"), "2") // replication is asynchronous
+	}
+	mustPodman(c.t, "kill", old.container())
+	h := others[0]
+	h.waitFor(c.query("SELECT pg_is_in_recovery()"), "f")
+	h.show(c.psql + ` -c "INSERT INTO t VALUES (3)" -c "SELECT inet_server_addr()"`)
+	c.waitForStandbys(h, 1)
+	h.show("pghactl list")
+
+	// After a reboot the old primary rejoins, and Debian's cluster does not take the port back.
+	mustPodman(c.t, "start", old.container())
+	old.waitForBoot()
+	old.waitFor(sql("SELECT pg_is_in_recovery(), count(*) FROM t"), "t|3")
+	c.waitForStandbys(h, 2)
+	h.show("pghactl list")
+}
+
+func (c *cluster) purge() {
+	_, standbys := c.primary()
+	h := standbys[0]
+	h.show("apt remove pgha")
+	h.expect("pgrep -c 'postgres|pgha-agent'", "0")
+	const checksum = "find /etc/pgha /var/lib/pgha /var/lib/postgresql -type f -print0 | sort -z | xargs -0 cat | cksum"
+	before := h.run(checksum)
+	h.show("apt purge pgha")
+	h.expect(checksum, before)
+	h.expect("ls /usr/bin/pgha* /etc/systemd/system/*/pgha* 2>/dev/null", "")
+	h.expect("/usr/lib/postgresql/15/bin/pg_controldata "+dataDir+" | grep -o 'shut down in recovery'", "shut down in recovery")
+
+	// The remaining two etcd members are both needed. Removing the package must neither hang nor stop one of them.
+	other := standbys[1]
+	if out := other.show("apt purge pgha"); !strings.Contains(out, "the etcd member keeps running") {
+		c.t.Error("the removal did not report that etcd keeps running")
+	}
+	other.run(c.query("INSERT INTO t VALUES (4)"))
+
+	// A reinstalled member continues with its old data directory.
+	inode := h.run("stat -c %i " + dataDir + "/PG_VERSION")
+	h.run("apt install ./pgha_*.deb && systemctl enable --now pgha-etcd pgha-agent")
+	h.waitFor(sql("SELECT count(*) FROM t"), "4")
+	h.expect("stat -c %i "+dataDir+"/PG_VERSION", inode)
+	other.waitFor("pgrep -c 'postgres|pgha-agent'", "0")
+}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // findPrograms fills in where PostgreSQL's programs are if the configuration does not say so, and notes the options that their
@@ -24,14 +25,14 @@ func findPrograms(ctx context.Context, c *config.Config) error {
 		if !filepath.IsAbs(server) {
 			server = filepath.Join(p.BinDir, server)
 		}
-		major, err := postgres.ProgramMajor(ctx, server)
+		major, err := proc.MajorVersion(ctx, server)
 		if err != nil {
 			return err
 		}
 		c.ForVersion(major)
 		return tooOld(major)
 	}
-	dir, major, err := postgres.ProgramSearch{DataDir: p.DataDir, Server: p.BinName.Postgres, Path: os.Getenv("PATH")}.Find(ctx)
+	dir, major, err := proc.Search{DataDir: p.DataDir, Server: p.BinName.Postgres, Path: os.Getenv("PATH")}.Find(ctx)
 	if err != nil {
 		return err
 	}

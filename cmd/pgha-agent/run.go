@@ -24,7 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
-	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -84,7 +84,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if unlike != nil {
 		log.Warn("the log file may not have the permissions of log.mode", zap.Error(unlike))
 	}
-	scriptEnv, withheld, err := postgres.Unmislead()
+	scriptEnv, withheld, err := proc.ScrubEnvironment()
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -328,7 +329,7 @@ func (s *serverData) proveSource(ctx context.Context, v *election.View, src post
 	defer cancel()
 	info, err := s.against.IdentifySource(ctx, src)
 	if err != nil {
-		return info, classified{election.ClassPeer, fmt.Errorf("clone: the source does not let us in: %w", postgres.WithHint(err))}
+		return info, classified{election.ClassPeer, fmt.Errorf("clone: the source does not let us in: %w", proc.WithHint(err))}
 	}
 	if id := strconv.FormatUint(info.SystemID, 10); id != v.Store.Cluster.Initialize.SystemID {
 		return info, classified{election.ClassPeer, fmt.Errorf("clone: %s serves system %s, the cluster is %s", src, id, v.Store.Cluster.Initialize.SystemID)}

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // The remote cluster that a standby cluster is a copy of. Its roles and passwords are those of this one.
@@ -111,7 +112,7 @@ func (s *serverData) canCopyRemote(ctx context.Context, from election.Source) er
 		}
 	}
 	if err != nil {
-		err = fmt.Errorf("the remote cluster cannot be copied: %w", postgres.WithHint(err))
+		err = fmt.Errorf("the remote cluster cannot be copied: %w", proc.WithHint(err))
 		s.setProblems("initdb", err.Error())
 		return err
 	}

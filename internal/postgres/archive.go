@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -309,7 +310,7 @@ func (s *Server) archive(ctx context.Context, command, name string, env ...strin
 			}
 		}
 		actx, cancel := context.WithTimeout(ctx, archiveTime)
-		err = s.runScript(actx, helper{Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env})
+		err = s.runner.RunScript(actx, proc.Cmd{Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env})
 		cancel()
 		if err == nil {
 			return nil
@@ -338,7 +339,7 @@ func commonWAL(name string, d Divergence, segSize election.LSN) bool {
 // offlineSetting is what a server that does not run would begin with, whichever file says so.
 func (s *Server) offlineSetting(ctx context.Context, name string) (string, error) {
 	_, args, _ := s.StartArgs()
-	out, err := s.run(ctx, helper{Name: "postgres", Path: s.bin("postgres"), Args: append(args, "-C", name)})
+	out, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: append(args, "-C", name)})
 	if err != nil {
 		return "", err
 	}
@@ -373,5 +374,5 @@ func (s *Server) restores(ctx context.Context, command, name string) bool {
 	defer func() { _ = os.Remove(s.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands remove from the archive what comes before %r
 	line := strings.NewReplacer("%%", "%", "%p", to, "%f", name, "%r", none).Replace(command)
-	return s.runScript(ctx, helper{Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir}) == nil
+	return s.runner.RunScript(ctx, proc.Cmd{Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir}) == nil
 }

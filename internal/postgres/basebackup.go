@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // BackupOptions of BaseBackup.
@@ -66,7 +67,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	}
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(s.major(), connectionSettings(), transactionSettings())))
 	var skipped string // a link among the data: the server warns, and leaves out what it leads to
-	_, err = s.run(ctx, helper{
+	_, err = s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args, Env: env,
 		OnLine: func(line string) {
 			// The message ends with the name, as those about checksums do not.
@@ -75,9 +76,9 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 			}
 			reportProgress(line, progress)
 		},
-		Silence: copySilence(args),
+		IdleTimeout: copySilence(args),
 	})
-	if h, ok := errors.AsType[*HelperError](err); ok && strings.HasPrefix(h.Status, "no progress") {
+	if h, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(h.Status, "no progress") {
 		h.Hint += "; where the source has millions of files, basebackup: [no-estimate-size] spares it the counting"
 	}
 	if err == nil && skipped != "" {
@@ -164,13 +165,13 @@ func (s *Server) judged(p pgoptions.Program, options []Option, major int) []Opti
 
 // programMajor asks a program for its version.
 func (s *Server) programMajor(ctx context.Context, name string) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, versionTime)
+	ctx, cancel := context.WithTimeout(ctx, proc.VersionTimeout)
 	defer cancel()
-	out, err := s.run(ctx, helper{Name: name, Path: s.bin(name), Args: []string{"--version"}})
+	out, err := s.runner.Run(ctx, proc.Cmd{Name: name, Path: s.bin(name), Args: []string{"--version"}})
 	if err != nil {
 		return 0, err
 	}
-	major, err := versionOf(out)
+	major, err := proc.ParseVersion(out)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", name, err)
 	}

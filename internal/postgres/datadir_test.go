@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 func TestCloneOntoAFullDiskSaysSo(t *testing.T) {
@@ -15,8 +16,8 @@ func TestCloneOntoAFullDiskSaysSo(t *testing.T) {
 	b := newNode(t, "b")
 	pgtest.MountTmpfs(t, b.opt.DataDir, "12m")
 	err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)
-	var h *HelperError
-	if !errors.As(err, &h) || h.Kind != FailureDiskFull {
+	var h *proc.ExitError
+	if !errors.As(err, &h) || h.Kind != proc.FailureDiskFull {
 		t.Fatalf("%v", err)
 	}
 	if st, err := b.Data.State(); st != datadir.Partial && st != datadir.Empty || err != nil {
@@ -29,8 +30,8 @@ func TestInitDBOntoAFullDiskLeavesNoCluster(t *testing.T) {
 	n := newNode(t, "n", func(o *Options) { o.BinDir = pgtest.Installed(t) })
 	pgtest.MountTmpfs(t, n.opt.DataDir, "6m")
 	err := n.InitDB(t.Context(), nil, nil)
-	var h *HelperError
-	if !errors.As(err, &h) || h.Kind != FailureDiskFull {
+	var h *proc.ExitError
+	if !errors.As(err, &h) || h.Kind != proc.FailureDiskFull {
 		t.Fatalf("%v", err)
 	}
 	if st, err := n.Data.State(); st == datadir.Cluster || err != nil {

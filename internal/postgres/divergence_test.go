@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 func TestHistoriesAreComparedAsWholeLists(t *testing.T) {
@@ -147,8 +148,8 @@ func TestRewindThatCannotLogInLeavesTheClusterWhole(t *testing.T) {
 	b.promote()
 	bad := newNode(t, "a", func(o *Options) { *o = a.Options(); o.Rewind.Password = "wrong" })
 	_, err := bad.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
-	var h *HelperError
-	if !errors.As(err, &h) || h.Kind != FailurePassword || strings.Contains(err.Error(), "password=") {
+	var h *proc.ExitError
+	if !errors.As(err, &h) || h.Kind != proc.FailurePassword || strings.Contains(err.Error(), "password=") {
 		t.Fatalf("%v", err)
 	}
 	if st, err := bad.Data.State(); st != datadir.Cluster || err != nil {

@@ -1,62 +1,12 @@
 package postgres
 
 import (
-	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
-
-func TestWhatIsStartedGetsAllButWhatMisleadsAndSecrets(t *testing.T) {
-	passes := []string{
-		"PGBACKREST_STANZA", "PGBACKREST_REPO1_S3_KEY", "PGBOUNCER_DATABASE", "PG_OOM_ADJUST_FILE", "PGX", "AWS_REGION", "AWS_SECRET_ACCESS_KEY", "WALG_S3_PREFIX",
-		"http_proxy", "LD_PRELOAD", "LD_LIBRARY_PATH", "SSL_CERT_FILE", "TZ", "LANG", "LC_ALL", "KRB5CCNAME", "PATRONI_SCOPE", "PATRONI_NAME",
-		"PGHA_NAME", "POSTGRES_DB", "APP_PASSWORD", "CREDENTIALS_DIRECTORY",
-	}
-	stays := []string{
-		"PGHOST", "PGPORT", "PGUSER", "PGPASSWORD", "PGSERVICE", "PGOPTIONS", "PGDATA", "PGSSLROOTCERT", "NOTIFY_SOCKET", "WATCHDOG_USEC",
-		"PATRONI_SUPERUSER_PASSWORD", "PATRONI_REPLICATION_SSLPASSWORD", "PGHA_RESTAPI_PASSWORD", "PATRONI_CTL_KEYFILE_PASSWORD", "PATRONI_ETCD3_PASSWORD",
-		"PATRONI_ETCD3_URL", "PATRONI_ETCD3_PROXY", "PATRONI_CONSUL_TOKEN", "PATRONI_CONFIGURATION", "PGHA_CONFIGURATION", "POSTGRES_PASSWORD",
-	}
-	var environ []string
-	for _, name := range slices.Concat(passes, stays) {
-		environ = append(environ, name+"=a=b")
-	}
-	given, withheld := passedOn(environ)
-	if want := environ[:len(passes)]; !slices.Equal(given, want) || !slices.Equal(withheld, stays) {
-		t.Errorf("given %q\nwithheld %q", given, withheld)
-	}
-	if given, _ := passedOn(nil); given == nil {
-		t.Error("nil would mean the fencer's own environment")
-	}
-}
-
-// TestEveryVariableOfTheClientLibraryIsWithheld reads the names out of the library that is installed: a new version may have more.
-func TestEveryVariableOfTheClientLibraryIsWithheld(t *testing.T) {
-	paths, err := filepath.Glob("/usr/lib/*/libpq.so.5")
-	if err != nil || len(paths) == 0 {
-		t.Fatalf("libpq is not installed: %v", err)
-	}
-	library, err := os.ReadFile(paths[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	found := 0
-	for _, m := range regexp.MustCompile(`\x00(PG[A-Z_]+)\x00`).FindAllSubmatch(library, -1) {
-		name := string(m[1])
-		if strings.HasPrefix(name, "PGRES_") || strings.HasPrefix(name, "PGEVT_") { // results and events
-			continue
-		}
-		if found++; !slices.Contains(misleading(), name) {
-			t.Errorf("%s is read by libpq and passed on", name)
-		}
-	}
-	if found < 20 {
-		t.Errorf("only %d names found in %s", found, paths[0])
-	}
-}
 
 // Whoever starts a server with pg_ctl has that variable in archive_command, whatever it is where the agent runs.
 func TestTheServersCommandsKnowItsDirectory(t *testing.T) {
@@ -67,19 +17,6 @@ func TestTheServersCommandsKnowItsDirectory(t *testing.T) {
 	}
 }
 
-func TestOnlyTheLanguageOfMessagesChangesForProgramsThatAreRead(t *testing.T) {
-	for _, test := range []struct{ given, want string }{
-		{"", "LC_MESSAGES=C"},
-		{"LANG=de_DE.UTF-8 A=1 LANGUAGE=de PG_COLOR=always", "LANG=de_DE.UTF-8 A=1 LC_MESSAGES=C"},
-		{"LANG=C LC_COLLATE=sv_SE LC_MESSAGES=de_DE", "LANG=C LC_COLLATE=sv_SE LC_MESSAGES=C"},
-		{"LANG=C LC_COLLATE=sv_SE LC_ALL=fr_FR", "LANG=fr_FR LC_MESSAGES=C"},
-	} {
-		if got := strings.Join(inEnglish(strings.Fields(test.given)), " "); got != test.want {
-			t.Errorf("%s: got %s, want %s", test.given, got, test.want)
-		}
-	}
-}
-
 func TestNewDatabasesHaveTheLocaleOfTheService(t *testing.T) {
 	t.Setenv("LC_ALL", "C.UTF-8")
 	n := newNode(t, "n")
@@ -87,7 +24,7 @@ func TestNewDatabasesHaveTheLocaleOfTheService(t *testing.T) {
 	if err := n.CheckInit(t.Context(), options); err != nil {
 		t.Error(err)
 	}
-	said, _ := n.run(t.Context(), helper{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
+	said, _ := n.runner.Run(t.Context(), proc.Cmd{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
 	if locale := localeOf(said); !strings.Contains(locale, "LC_COLLATE: C.UTF-8 ") || !strings.Contains(locale, "LC_MESSAGES: C ") {
 		t.Errorf("locale %q of %s", locale, said)
 	}

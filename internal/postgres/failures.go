@@ -3,7 +3,6 @@ package postgres
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -16,90 +15,8 @@ import (
 
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
-
-// FailureKind says why a helper program or a connection failed, as far as its words tell.
-type FailureKind string
-
-// The kinds of failure.
-const (
-	FailureOther              FailureKind = ""
-	FailurePassword           FailureKind = "password"
-	FailureNotAllowed         FailureKind = "not_allowed" // pg_hba.conf refuses, or the role lacks REPLICATION
-	FailureUnreachable        FailureKind = "unreachable"
-	FailureNotReady           FailureKind = "not_ready" // the source starts up or stops
-	FailureTooManyConnections FailureKind = "too_many_connections"
-	FailureTooManySenders     FailureKind = "too_many_senders"
-	FailureSlot               FailureKind = "slot"
-	FailureDiskFull           FailureKind = "disk_full"
-	FailureNotEmpty           FailureKind = "not_empty"
-	FailureFilePermission     FailureKind = "file_permission"
-	FailureWALRemoved         FailureKind = "wal_removed"
-	FailureNotClean           FailureKind = "not_clean" // pg_rewind: the target was not shut down
-	FailureOtherSystem        FailureKind = "other_system"
-	FailureNoHints            FailureKind = "no_hints" // pg_rewind: neither checksums nor wal_log_hints
-	FailureDamaged            FailureKind = "damaged"
-	FailureLocale             FailureKind = "locale" // initdb: this machine does not have it
-)
-
-// wordRule says what it means if one of some words is in a text.
-type wordRule[T any] struct {
-	means T
-	hint  string
-	words []string
-}
-
-// firstRule finds the first that holds; else one that says nothing.
-func firstRule[T any](rules []wordRule[T], text string) (none wordRule[T]) {
-	text = strings.ToLower(text)
-	for _, r := range rules {
-		if slices.ContainsFunc(r.words, func(w string) bool { return strings.Contains(text, w) }) {
-			return r
-		}
-	}
-	return none
-}
-
-// failureRules are tried in order: what is more to the point comes first.
-func failureRules() []wordRule[FailureKind] {
-	return []wordRule[FailureKind]{
-		{FailureDiskFull, "no space left where the data goes: free some, or enlarge the volume", []string{"no space left on device", "disk quota exceeded", "file too large"}},
-		{FailurePassword, "the password for this role is wrong, or there is no such role: compare authentication in the configuration with the roles of the source", []string{"password authentication failed", "fe_sendauth: no password supplied", "pam authentication failed", "ldap authentication failed", "scram authentication failed", "sqlstate 28p01"}},
-		{FailureNotAllowed, "pg_hba.conf of the source does not let this role in for replication", []string{"no pg_hba.conf entry", "pg_hba.conf rejects"}},
-		{FailureNotAllowed, "the role needs the REPLICATION attribute", []string{"must be superuser or replication role", "permission denied to start wal sender"}},
-		{FailureNotAllowed, "the role may not read what pg_rewind needs: grant EXECUTE on pg_ls_dir, pg_stat_file and pg_read_binary_file", []string{"permission denied for function"}},
-		{FailureNotAllowed, "the role may not log in there, or lacks a right: see authentication in the configuration, and the role on the source", []string{"permission denied for", "is not permitted to log in", "too many connections for role", "too many connections for database", "sqlstate 28000", "sqlstate 42501"}},
-		{FailureTooManySenders, "raise max_wal_senders on the source", []string{"exceeds max_wal_senders", "number of requested standby connections"}},
-		{FailureSlot, "raise max_replication_slots on the source, or drop slots that nobody uses", []string{"all replication slots are in use", "sqlstate 53400"}},
-		{FailureSlot, "the slot is missing on the source or in use by another", []string{"replication slot"}},
-		{FailureTooManyConnections, "the source has no free connection", []string{"too many clients", "remaining connection slots", "sqlstate 53300"}},
-		{FailureWALRemoved, "the source no longer has the WAL that is needed", []string{"has already been removed", "could not find previous wal record", "could not find common ancestor"}},
-		{FailureOtherSystem, "source and target are different clusters", []string{"are from different systems"}},
-		{FailureNoHints, "neither data checksums nor wal_log_hints are on: clone instead", []string{"needs to use either data checksums"}},
-		{FailureNotClean, "the server must be shut down cleanly first", []string{"must be shut down cleanly", "target server must be shut down"}},
-		{FailureNotEmpty, "move the directory aside first", []string{"exists but is not empty"}},
-		{FailureNotReady, "the source is not ready yet", []string{"the database system is starting up", "the database system is shutting down", "not yet accepting connections", "in recovery mode", "sqlstate 57p03"}},
-		{FailureUnreachable, "nobody answers there: is the source running, and the address right?", []string{"connection refused", "could not translate host name", "no route to host", "network is unreachable", "connection timed out", "timeout expired", "connection reset", "server closed the connection unexpectedly", "no such file or directory\n\tis the server running"}},
-		{FailureDamaged, "pg_control is damaged: clone instead", []string{"incorrect checksum in control file", "unexpected control file size", "invalid control file"}},
-		{FailureLocale, "this machine does not have that locale: install it (`locale -a` lists what there is) and restart the agent, or name another in the file: bootstrap.initdb: [{locale: C.UTF-8}]", []string{"invalid locale"}},
-		{FailureFilePermission, "a file in the data directory cannot be written by the server's user", []string{"permission denied"}},
-	}
-}
-
-// classify reads the output of a helper program, which speaks English, or an error of our own connections: of that the words are in
-// the language of the server, and the state is not.
-func classify(output string) (FailureKind, string) {
-	r := firstRule(failureRules(), output)
-	return r.means, r.hint
-}
-
-// WithHint adds what an operator may do, where an error's words tell.
-func WithHint(err error) error {
-	if _, hint := classify(err.Error()); hint != "" {
-		return fmt.Errorf("%w (%s)", err, hint)
-	}
-	return err
-}
 
 // Problem sorts failures by what may be done about them. Only ProblemData speaks against the data
 // directory itself.
@@ -122,27 +39,70 @@ type StartError struct {
 }
 
 func (e *StartError) Error() string {
-	return withReason("the server exited while starting", fatalLines(e.Output), e.Hint)
+	return proc.FormatFailure("the server exited while starting", fatalLines(e.Output), e.Hint)
 }
 
 // startRules are tried in order. A cause outside the directory is looked for first: nothing may be
 // removed because a port was taken or a disk was full.
-func startRules() []wordRule[Problem] {
-	return []wordRule[Problem]{
-		{ProblemEnvironment, "no space left: free some or enlarge the volume", []string{"no space left on device", "disk quota exceeded"}},
-		{ProblemEnvironment, "another program uses the port: see postgresql.listen", []string{"could not bind", "address already in use", "could not create any tcp/ip sockets", "could not create any unix-domain sockets"}},
-		{ProblemEnvironment, "a setting is wrong: see postgresql.parameters, and what ALTER SYSTEM left in postgresql.auto.conf", []string{"configuration file", "invalid value for parameter", "unrecognized configuration parameter", "could not access file", "insufficient shared memory", "could not load server certificate", "could not load pg_hba.conf", "could not map anonymous shared memory", "insufficient parameter settings"}},
-		{ProblemEnvironment, "the data is of another major version: postgresql.bin_dir names the programs, which must be of that one, or upgrade the data", []string{"database files are incompatible with server"}},
-		{ProblemEnvironment, "the primary has a tablespace there: make the directory, for the user of PostgreSQL", []string{"create this directory for the tablespace"}},
-		{ProblemEnvironment, "another server runs on this directory", []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"}},
-		{ProblemEnvironment, "a file is not the server's to use", []string{"permission denied", "has group or world access", "has wrong ownership", "has invalid permissions", "read-only file system"}},
-		{ProblemData, "the data directory cannot be recovered from", []string{
-			"could not locate a valid checkpoint record", "could not locate required checkpoint record",
-			"invalid checkpoint record", "requested timeline", "not a child of server's history",
-			"incorrect checksum in control file", "wal ends before end of online backup", "invalid page in block",
-			"hot standby is not possible because", "could not find redo location", "pg_control",
-			"is not a valid data directory", "backup_label",
-		}},
+func startRules() []proc.Pattern[Problem] {
+	return []proc.Pattern[Problem]{
+		{
+			Value:      ProblemEnvironment,
+			Hint:       "no space left: free some or enlarge the volume",
+			Substrings: []string{"no space left on device", "disk quota exceeded"},
+		},
+		{
+			Value: ProblemEnvironment,
+			Hint:  "another program uses the port: see postgresql.listen",
+			Substrings: []string{
+				"could not bind", "address already in use", "could not create any tcp/ip sockets",
+				"could not create any unix-domain sockets",
+			},
+		},
+		{
+			Value: ProblemEnvironment,
+			Hint:  "a setting is wrong: see postgresql.parameters, and what ALTER SYSTEM left in postgresql.auto.conf",
+			Substrings: []string{
+				"configuration file", "invalid value for parameter", "unrecognized configuration parameter",
+				"could not access file", "insufficient shared memory", "could not load server certificate",
+				"could not load pg_hba.conf", "could not map anonymous shared memory",
+				"insufficient parameter settings",
+			},
+		},
+		{
+			Value:      ProblemEnvironment,
+			Hint:       "the data is of another major version: postgresql.bin_dir names the programs, which must be of that one, or upgrade the data",
+			Substrings: []string{"database files are incompatible with server"},
+		},
+		{
+			Value:      ProblemEnvironment,
+			Hint:       "the primary has a tablespace there: make the directory, for the user of PostgreSQL",
+			Substrings: []string{"create this directory for the tablespace"},
+		},
+		{
+			Value:      ProblemEnvironment,
+			Hint:       "another server runs on this directory",
+			Substrings: []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"},
+		},
+		{
+			Value: ProblemEnvironment,
+			Hint:  "a file is not the server's to use",
+			Substrings: []string{
+				"permission denied", "has group or world access", "has wrong ownership", "has invalid permissions",
+				"read-only file system",
+			},
+		},
+		{
+			Value: ProblemData,
+			Hint:  "the data directory cannot be recovered from",
+			Substrings: []string{
+				"could not locate a valid checkpoint record", "could not locate required checkpoint record",
+				"invalid checkpoint record", "requested timeline", "not a child of server's history",
+				"incorrect checksum in control file", "wal ends before end of online backup",
+				"invalid page in block", "hot standby is not possible because", "could not find redo location",
+				"pg_control", "is not a valid data directory", "backup_label",
+			},
+		},
 	}
 }
 
@@ -186,7 +146,7 @@ func fatalLines(out string) string {
 		}
 	}
 	if len(picked) == 0 {
-		return lastLines(out, 2)
+		return proc.LastLines(out, 2)
 	}
 	return strings.Join(picked[max(0, len(picked)-2):], "; ")
 }
@@ -196,7 +156,7 @@ func Classify(err error) Problem {
 	if start, ok := errors.AsType[*StartError](err); ok {
 		return start.Problem
 	}
-	var h *HelperError
+	var h *proc.ExitError
 	if !errors.As(err, &h) {
 		_, unreachable := errors.AsType[*pgconn.ConnectError](err)
 		switch {
@@ -208,13 +168,13 @@ func Classify(err error) Problem {
 		return ProblemOther
 	}
 	switch h.Kind {
-	case FailurePassword, FailureNotAllowed, FailureFilePermission:
+	case proc.FailurePassword, proc.FailureNotAllowed, proc.FailureFilePermission:
 		return ProblemRefused
-	case FailureUnreachable, FailureNotReady, FailureTooManyConnections, FailureTooManySenders, FailureSlot, FailureOtherSystem:
+	case proc.FailureUnreachable, proc.FailureNotReady, proc.FailureTooManyConnections, proc.FailureTooManySenders, proc.FailureSlot, proc.FailureOtherSystem:
 		return ProblemPeer
-	case FailureDiskFull, FailureNotEmpty, FailureLocale:
+	case proc.FailureDiskFull, proc.FailureNotEmpty, proc.FailureLocale:
 		return ProblemEnvironment
-	case FailureWALRemoved, FailureDamaged, FailureNoHints:
+	case proc.FailureWALRemoved, proc.FailureDamaged, proc.FailureNoHints:
 		return ProblemData
 	default:
 		return ProblemOther
@@ -333,8 +293,8 @@ func lastEnd(log string, runs bool) (why string) {
 
 // startFailure reads what a server said before it exited.
 func startFailure(out, hint string) error {
-	r := firstRule(startRules(), out)
-	return &StartError{Problem: r.means, Output: out, Hint: cmp.Or(r.hint, hint)}
+	r := proc.Match(startRules(), out)
+	return &StartError{Problem: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 
 // tailOf is the end of what a file holds from a position on.
@@ -351,6 +311,6 @@ func tailOf(path string, from int64) string {
 	if size < from { // it was begun anew
 		from = 0
 	}
-	b, _ := io.ReadAll(io.NewSectionReader(f, max(from, size-outputTail), outputTail)) // what can be read is told
+	b, _ := io.ReadAll(io.NewSectionReader(f, max(from, size-proc.OutputTail), proc.OutputTail)) // what can be read is told
 	return string(b)
 }

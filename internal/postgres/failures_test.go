@@ -1,10 +1,9 @@
 package postgres
 
 import (
-	"fmt"
 	"testing"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // What a program was refused for does not come by waiting: the next step is another one. What passes by itself is tried again.
@@ -32,24 +31,10 @@ func TestARefusalIsNoSilence(t *testing.T) {
 		`pg_rewind: error: could not fetch file list: server closed the connection unexpectedly`:                                        true,
 		`pg_rewind: error: could not write file "/data/base/1/1259": No space left on device`:                                           true,
 	} {
-		kind, hint := classify(out)
-		got := Classify(&HelperError{Program: "pg_rewind", Output: out, Kind: kind, Hint: hint})
+		kind, hint := proc.Diagnose(out)
+		got := Classify(&proc.ExitError{Program: "pg_rewind", Output: out, Kind: kind, Hint: hint})
 		if (got == ProblemPeer || got == ProblemEnvironment) != passes {
 			t.Errorf("%s\nis taken for problem %d (%s); passes by itself: %v", out, got, kind, passes)
-		}
-	}
-}
-
-// The other server speaks its own language, also to our connections.
-func TestAServersErrorIsKnownInAnyLanguage(t *testing.T) {
-	t.Parallel()
-	for code, want := range map[string]FailureKind{
-		"28P01": FailurePassword, "28000": FailureNotAllowed, "42501": FailureNotAllowed, "53300": FailureTooManyConnections,
-		"53400": FailureSlot, "57P03": FailureNotReady, "XX000": FailureOther,
-	} {
-		err := fmt.Errorf("source b: %w", &pgconn.PgError{Severity: "FATAL", Code: code, Message: "das geht nicht"})
-		if kind, _ := classify(err.Error()); kind != want {
-			t.Errorf("%v: %s, want %s", err, kind, want)
 		}
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // initTime bounds initdb, which takes seconds: the other members wait for it.
@@ -42,13 +43,13 @@ func (s *Server) CheckInit(ctx context.Context, options []Option) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.run(ctx, helper{Name: "initdb", Path: s.bin("initdb"), Args: append(args, "--auth-local=trust", "--auth-host=trust")})
-	h, failed := errors.AsType[*HelperError](err)
+	_, err = s.runner.Run(ctx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: append(args, "--auth-local=trust", "--auth-host=trust")})
+	h, failed := errors.AsType[*proc.ExitError](err)
 	switch {
-	case failed && h.Kind == FailureNotEmpty:
+	case failed && h.Kind == proc.FailureNotEmpty:
 		return nil
-	case failed && h.Kind == FailureLocale:
-		_, said, _ := strings.Cut(lastLines(h.Output, 1), "error: ")
+	case failed && h.Kind == proc.FailureLocale:
+		_, said, _ := strings.Cut(proc.LastLines(h.Output, 1), "error: ")
 		return fmt.Errorf("initdb: %s (this service has LC_ALL=%q, LANG=%q): %s", said, os.Getenv("LC_ALL"), os.Getenv("LANG"), h.Hint)
 	case err == nil:
 		return errors.New("initdb: takes / for an empty directory")
@@ -91,7 +92,7 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	}
 	stop := watchSize(s.opt.DataDir, progress)
 	ictx, cancel := context.WithTimeout(ctx, initTime)
-	output, err := s.run(ictx, helper{Name: "initdb", Path: s.bin("initdb"), Args: args})
+	output, err := s.runner.Run(ictx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: args})
 	if ictx.Err() != nil && ctx.Err() == nil {
 		err = fmt.Errorf("initdb has not ended within %s", initTime) // another member may make the cluster
 	}
@@ -249,7 +250,7 @@ func makeRewindRole(ctx context.Context, conn *pgx.Conn, cred Credentials) error
 
 // runPostBootstrap runs the operator's command, which gets a connection string as its last argument.
 func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
-	words, err := splitCommand(command)
+	words, err := proc.SplitCommand(command)
 	if err != nil {
 		return fmt.Errorf("command: %w", err)
 	}
@@ -273,7 +274,7 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	settings["synchronous_commit"] = "local"
 	// Those that connect without the connection string find the server, too, which is nowhere else yet.
 	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port, "PGUSER="+s.now.Load().Superuser.Username)
-	return s.runScript(ctx, helper{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
+	return s.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
 }
 
 // scramVerifier makes what PostgreSQL stores for a SCRAM-SHA-256 password.

@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -338,18 +339,18 @@ func TestCloneFailuresSayWhatIsWrong(t *testing.T) {
 		name   string
 		change func(*Options)
 		src    Source
-		want   FailureKind
+		want   proc.FailureKind
 	}{
-		{"wrong password", func(o *Options) { o.Replication.Password = "wrong" }, a.source(), FailurePassword},
-		{"no password", func(o *Options) { o.Replication.Password = "" }, a.source(), FailurePassword},
-		{"nobody listens", func(*Options) {}, Source{Name: "x", Host: "127.0.0.1", Port: "1"}, FailureUnreachable},
-		{"role without replication", func(o *Options) { o.Replication = o.Rewind }, a.source(), FailureNotAllowed},
-		{"slot cannot be made", func(*Options) {}, Source{Host: "127.0.0.1", Port: a.source().Port, Slot: "NoSuch"}, FailureSlot},
+		{"wrong password", func(o *Options) { o.Replication.Password = "wrong" }, a.source(), proc.FailurePassword},
+		{"no password", func(o *Options) { o.Replication.Password = "" }, a.source(), proc.FailurePassword},
+		{"nobody listens", func(*Options) {}, Source{Name: "x", Host: "127.0.0.1", Port: "1"}, proc.FailureUnreachable},
+		{"role without replication", func(o *Options) { o.Replication = o.Rewind }, a.source(), proc.FailureNotAllowed},
+		{"slot cannot be made", func(*Options) {}, Source{Host: "127.0.0.1", Port: a.source().Port, Slot: "NoSuch"}, proc.FailureSlot},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			b := newNode(t, "b", tc.change)
 			err := b.BaseBackup(t.Context(), tc.src, BackupOptions{}, nil)
-			var h *HelperError
+			var h *proc.ExitError
 			if !errors.As(err, &h) || h.Kind != tc.want || h.Hint == "" {
 				t.Fatalf("got %v (%+v), want %s", err, h, tc.want)
 			}

@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -40,7 +41,7 @@ type Method struct {
 
 // CanRun says why the command cannot be run.
 func (m Method) CanRun() error {
-	words, err := splitCommand(m.Command)
+	words, err := proc.SplitCommand(m.Command)
 	if err == nil {
 		_, err = exec.LookPath(words[0])
 	}
@@ -121,7 +122,7 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 
 // fill runs the command of a method, and looks whether it has left a complete cluster that suits.
 func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.Marker, suits func(wal.ControlData) error) error {
-	words, err := splitCommand(m.Command)
+	words, err := proc.SplitCommand(m.Command)
 	if err != nil {
 		return err
 	}
@@ -155,7 +156,7 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.
 	}
 	s.log.Info("the data directory is filled by a command", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
 	script := func() error {
-		return s.runScript(ctx, helper{Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env)})
+		return s.runner.RunScript(ctx, proc.Cmd{Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env)})
 	}
 	if m.InPlace {
 		err = script()

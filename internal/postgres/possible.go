@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // What stands here is asked before a server that works is stopped: could that be done which is to come after? It changes
@@ -88,8 +89,8 @@ func (s *Server) tryBackupOptions(ctx context.Context, src Source, options []Opt
 		return err
 	}
 	args = append(args, "--pgdata="+nowhere, "--dbname="+source)
-	_, err = s.run(ctx, helper{Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args})
-	if h, ok := errors.AsType[*HelperError](err); ok && h.Kind == FailureUnreachable {
+	_, err = s.runner.Run(ctx, proc.Cmd{Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args})
+	if h, ok := errors.AsType[*proc.ExitError](err); ok && h.Kind == proc.FailureUnreachable {
 		return nil
 	}
 	if err == nil {
@@ -103,8 +104,8 @@ func (s *Server) takeSeats(ctx context.Context, src Source, need int, mine bool)
 	for range need {
 		conn, err := s.connectReplication(ctx, src)
 		if err != nil {
-			kind, hint := classify(err.Error())
-			if mine && len(seats) == need-1 && len(seats) > 0 && (kind == FailureTooManySenders || kind == FailureTooManyConnections) {
+			kind, hint := proc.Diagnose(err.Error())
+			if mine && len(seats) == need-1 && len(seats) > 0 && (kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
 				return seats, nil
 			}
 			return seats, notServed(src, err, kind, hint)
@@ -122,8 +123,8 @@ func closeSeats(seats []*pgconn.PgConn) {
 	}
 }
 
-func notServed(src Source, err error, kind FailureKind, hint string) error {
-	return &HelperError{Program: "replication from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "), Kind: kind, Hint: hint}
+func notServed(src Source, err error, kind proc.FailureKind, hint string) error {
+	return &proc.ExitError{Program: "replication from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "), Kind: kind, Hint: hint}
 }
 
 // slotAt finds a slot at a source: empty if a new one can be made, as a trial shows, else the member's own. streams: that one
@@ -135,8 +136,8 @@ func (s *Server) slotAt(ctx context.Context, conn *pgconn.PgConn, src Source, st
 		_, err = conn.Exec(ctx, "DROP_REPLICATION_SLOT "+trial).ReadAll()
 		return "", err
 	}
-	kind, hint := classify(err.Error())
-	if kind != FailureSlot {
+	kind, hint := proc.Diagnose(err.Error())
+	if kind != proc.FailureSlot {
 		return "", notServed(src, err, kind, hint)
 	}
 	own := election.SlotName(s.opt.Name)
@@ -231,13 +232,13 @@ func (s *Server) CanRewind(ctx context.Context, src Source, slots bool) error {
 	}
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
-		kind, hint := classify(err.Error())
+		kind, hint := proc.Diagnose(err.Error())
 		return notServed(src, err, kind, hint)
 	}
 	defer closeConn(conn)
 	if missing := missingRights(ctx, conn); len(missing) > 0 {
 		err := errors.New("permission denied for function " + strings.Join(missing, ", "))
-		kind, hint := classify(err.Error())
+		kind, hint := proc.Diagnose(err.Error())
 		return notServed(src, err, kind, hint)
 	}
 	return s.CanStream(ctx, src, slots)
@@ -293,8 +294,8 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 	}
 	_, args, env := s.StartArgs()
 	args = append(args, "--data_directory="+trial, "--log_destination=stderr", "--log_min_messages=log", "-C", ask)
-	out, err := s.run(ctx, helper{Name: "postgres", Path: s.bin("postgres"), Args: args, Env: env})
-	if h, ok := errors.AsType[*HelperError](err); ok {
+	out, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: args, Env: env})
+	if h, ok := errors.AsType[*proc.ExitError](err); ok {
 		return startFailure(h.Output, "")
 	}
 	if err != nil || major < 15 {

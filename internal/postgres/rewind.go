@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -79,7 +80,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	s.log.Info("rewind started", zap.String("source", src.String()))
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(), readingSettings())))
 	var writing atomic.Bool
-	out, err := s.run(ctx, helper{
+	out, err := s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_rewind", Path: s.bin("pg_rewind"), Args: args, Env: env,
 		OnLine: func(line string) {
 			// pg_rewind says this once it has read both sides, before its first write.

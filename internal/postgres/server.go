@@ -2,11 +2,13 @@ package postgres
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,8 +17,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // Errors that callers branch on.
@@ -93,10 +97,10 @@ type Server struct {
 	// Data is the data directory of the server.
 	Data *datadir.Dir
 
-	opt   Options // without what Reconfigure changes
-	now   atomic.Pointer[Options]
-	log   *zap.Logger
-	asKid *syscall.Credential // nil when the agent is not root
+	opt    Options // without what Reconfigure changes
+	now    atomic.Pointer[Options]
+	log    *zap.Logger
+	runner proc.Runner
 
 	obs observer
 	// recovery is added to the arguments of the first start of a cluster that was restored.
@@ -150,7 +154,8 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.asKid, s.Data = cred, datadir.New(opt.DataDir, opt.StateDir, cred, log)
+	s.runner = proc.Runner{Credential: cred, Log: log}
+	s.Data = datadir.New(opt.DataDir, opt.StateDir, cred, log)
 	s.obs.init()
 	return s, nil
 }
@@ -252,3 +257,28 @@ func (s *Server) ListensOn() (hosts []string, port string) {
 
 // SaveState durably writes one of the agent's files in the state directory. Empty content removes the file.
 func (s *Server) SaveState(name string, content []byte) error { return s.Data.SaveState(name, content) }
+
+// Option is one option of a helper program.
+type Option = pgoptions.Option
+
+// RunCommand runs an operator's script, with more arguments if given, as the server's user and
+// waits for it. What it says goes to the log.
+func (s *Server) RunCommand(ctx context.Context, name, command string, more ...string) error {
+	words, err := proc.SplitCommand(command)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return s.runner.RunScript(ctx, proc.Cmd{Name: name, Path: words[0], Args: append(words[1:], more...), Env: s.opt.ScriptEnv})
+}
+
+// serverEnvironment is that of the postmaster.
+func (s *Server) serverEnvironment() []string {
+	env := append(proc.Environment(), "PGDATA="+s.opt.DataDir) // as pg_ctl has it: an archive_command may count on it
+	if n := os.Getenv("PG_MALLOC_ARENA_MAX"); n != "" {        // for the server alone, as Patroni has it
+		env = append(slices.DeleteFunc(env, func(e string) bool { return strings.HasPrefix(e, "MALLOC_ARENA_MAX=") }), "MALLOC_ARENA_MAX="+n)
+	}
+	if name := s.krbSrvName(); name != "" {
+		env = append(env, "PGKRBSRVNAME="+name)
+	}
+	return env
+}

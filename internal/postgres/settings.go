@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // defaultSettings stand first in postgresql.conf, so that the original file and the user's
@@ -243,7 +244,7 @@ func (s *Server) restartSettings() map[string]bool {
 			out[strings.ToLower(f[0])] = true
 		}
 	}
-	_, err := s.run(ctx, helper{Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: note})
+	_, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: note})
 	if err != nil {
 		s.log.Warn("the server does not list its settings; some that need a restart may go unseen", zap.Error(err))
 		return out
@@ -369,12 +370,12 @@ func (w *configWriter) noteGiven() {
 func (s *Server) checkConfig(path string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	h := helper{Name: "postgres", Path: s.bin("postgres"), Args: []string{"-D", s.opt.DataDir, "--config-file=" + path, "-C", "config_file"}}
-	if output, err = s.run(ctx, h); err == nil {
+	h := proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"-D", s.opt.DataDir, "--config-file=" + path, "-C", "config_file"}}
+	if output, err = s.runner.Run(ctx, h); err == nil {
 		return output, nil
 	}
 	h.Args = append(h.Args, "--lc_messages=C")
-	if english, again := s.run(ctx, h); again != nil {
+	if english, again := s.runner.Run(ctx, h); again != nil {
 		return english, again
 	}
 	return output, err

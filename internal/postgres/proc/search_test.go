@@ -1,4 +1,4 @@
-package postgres
+package proc
 
 import (
 	"os"
@@ -62,7 +62,7 @@ func TestProgramsAreFoundWithoutBinDir(t *testing.T) {
 		if c.server == "" {
 			c.server = "postgres"
 		}
-		dir, major, err := ProgramSearch{DataDir: at(c.data), Server: c.server, Path: c.path, Places: []string{c.places}}.Find(t.Context())
+		dir, major, err := Search{DataDir: at(c.data), Server: c.server, Path: c.path, Places: []string{c.places}}.Find(t.Context())
 		if dir != c.dir || major != c.major || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 			t.Errorf("%s: got %q, %d, %v; want %q, %d, %q", c.name, dir, major, err, c.dir, c.major, c.err)
 		}

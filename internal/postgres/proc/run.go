@@ -1,4 +1,6 @@
-package postgres
+// Package proc finds and runs PostgreSQL's programs and the operator's scripts, and classifies their failures.
+// It never starts the postmaster; only the fencer does that.
+package proc
 
 import (
 	"bytes"
@@ -10,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -18,8 +19,6 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
-
-	"github.com/pgha/pgha/internal/pgoptions"
 )
 
 // stopGrace is how long a helper program may take to end after SIGTERM before SIGKILL.
@@ -32,10 +31,17 @@ const (
 )
 
 // outputTail is how much of a helper's output is kept for messages.
-const outputTail = 16 << 10
+const OutputTail = 16 << 10
+
+// Runner runs commands and logs their outcome.
+type Runner struct {
+	// Credential is the user that commands run as. If it is nil, they run as the current user.
+	Credential *syscall.Credential
+	Log        *zap.Logger
+}
 
 // helper is one run of a program that comes with PostgreSQL, or of an operator's script.
-type helper struct {
+type Cmd struct {
 	Name string // for messages
 	Path string
 	Args []string
@@ -46,54 +52,25 @@ type helper struct {
 	// OnLine sees every line of output as it comes, from one goroutine.
 	OnLine func(line string)
 	// Silence is how long it may say nothing before it is given up; zero: for ever.
-	Silence time.Duration
-}
-
-// HelperError is a helper program that failed.
-type HelperError struct {
-	Program string
-	Status  string // as "exit status 1"
-	Output  string // the last lines
-	Kind    FailureKind
-	Hint    string // what an operator may do; empty if nothing is known
-}
-
-func (e *HelperError) Error() string {
-	return withReason(e.Program+": "+e.Status, lastLines(e.Output, 3), e.Hint)
-}
-
-// withReason adds to a message what a program said, and what an operator may do.
-func withReason(msg, said, hint string) string {
-	if said != "" {
-		msg += ": " + said
-	}
-	if hint != "" {
-		msg += " (" + hint + ")"
-	}
-	return msg
-}
-
-func lastLines(s string, n int) string {
-	lines := slices.DeleteFunc(strings.Split(s, "\n"), func(line string) bool { return strings.TrimSpace(line) == "" })
-	return strings.TrimSpace(strings.Join(lines[max(0, len(lines)-n):], "; "))
+	IdleTimeout time.Duration
 }
 
 // run starts a helper program in a process group of its own, as the server's user, and waits for
 // it. When ctx ends, the group gets SIGTERM, and SIGKILL after a grace. The kernel kills the
 // program should this process die, so it is never left behind. Only what a script started in the background and left is.
-func (s *Server) run(ctx context.Context, h helper) (output string, err error) {
+func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	if err := ctx.Err(); err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
 	}
 	tail := &tailWriter{onLine: h.OnLine}
 	cmd := exec.Command(h.Path, h.Args...)
-	cmd.Dir, cmd.Env = cmp.Or(h.Dir, "/"), append(inEnglish(Environment()), h.Env...)
+	cmd.Dir, cmd.Env = cmp.Or(h.Dir, "/"), append(withEnglishMessages(Environment()), h.Env...)
 	lastWords := helperOutput
 	if h.Script {
 		cmd.Dir, cmd.Env = cmp.Or(h.Dir, ownDir()), append(Environment(), h.Env...)
 		lastWords = scriptOutput
 	}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: s.asKid}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: r.Credential}
 	drained, opened, err := tail.attach(cmd)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
@@ -116,7 +93,7 @@ func (s *Server) run(ctx context.Context, h helper) (output string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
 	}
-	hctx, heard := tail.within(ctx, h.Silence)
+	hctx, heard := tail.within(ctx, h.IdleTimeout)
 	err = awaitGroup(hctx, cmd.Process.Pid, done, h.Script)
 	silent := heard()
 	select {
@@ -124,7 +101,7 @@ func (s *Server) run(ctx context.Context, h helper) (output string, err error) {
 	case <-time.After(lastWords): // something that it started has its output still
 	}
 	output = tail.String()
-	s.log.Debug("helper program ended", zap.String("program", h.Name), zap.Duration("took", time.Since(begun)), zap.Error(err))
+	r.Log.Debug("helper program ended", zap.String("program", h.Name), zap.Duration("took", time.Since(begun)), zap.Error(err))
 	if err == nil {
 		return output, nil
 	}
@@ -132,13 +109,13 @@ func (s *Server) run(ctx context.Context, h helper) (output string, err error) {
 		return output, fmt.Errorf("%s: stopped: %w", h.Name, cause)
 	}
 	if silent {
-		return output, &HelperError{
-			Program: h.Name, Status: "no progress for " + h.Silence.String(), Output: output, Kind: FailureUnreachable,
+		return output, &ExitError{
+			Program: h.Name, Status: "no progress for " + h.IdleTimeout.String(), Output: output, Kind: FailureUnreachable,
 			Hint: "the other server, or a disk, stands still: it is tried again",
 		}
 	}
-	failed := &HelperError{Program: h.Name, Status: err.Error(), Output: output}
-	failed.Kind, failed.Hint = classify(output)
+	failed := &ExitError{Program: h.Name, Status: err.Error(), Output: output}
+	failed.Kind, failed.Hint = Diagnose(output)
 	return output, failed
 }
 
@@ -237,7 +214,7 @@ func (w *tailWriter) Write(p []byte) (int, error) {
 		w.quiet.Reset(w.most)
 	}
 	w.tail = append(w.tail, p...)
-	if over := len(w.tail) - outputTail; over > 0 {
+	if over := len(w.tail) - OutputTail; over > 0 {
 		w.tail = append(w.tail[:0], w.tail[over:]...)
 	}
 	if w.onLine == nil {
@@ -254,7 +231,7 @@ func (w *tailWriter) Write(p []byte) (int, error) {
 		}
 		w.line = append(w.line[:0], w.line[i+1:]...)
 	}
-	if len(w.line) > outputTail {
+	if len(w.line) > OutputTail {
 		w.line = w.line[:0]
 	}
 	return len(p), nil
@@ -268,7 +245,7 @@ func (w *tailWriter) String() string {
 
 // splitCommand splits an operator's command into words, with quotes and backslashes as in a
 // shell, but without its expansions.
-func splitCommand(s string) ([]string, error) {
+func SplitCommand(s string) ([]string, error) {
 	var words []string
 	var b strings.Builder
 	quote, in := byte(0), false
@@ -308,24 +285,12 @@ func splitCommand(s string) ([]string, error) {
 	return words, nil
 }
 
-// Option is one option of a helper program.
-type Option = pgoptions.Option
-
-// RunCommand runs an operator's script, with more arguments if given, as the server's user and
-// waits for it. What it says goes to the log.
-func (s *Server) RunCommand(ctx context.Context, name, command string, more ...string) error {
-	words, err := splitCommand(command)
-	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	return s.runScript(ctx, helper{Name: name, Path: words[0], Args: append(words[1:], more...), Env: s.opt.ScriptEnv})
-}
-
-func (s *Server) runScript(ctx context.Context, h helper) error {
+// RunScript runs an operator's script and logs each line of its output.
+func (r Runner) RunScript(ctx context.Context, h Cmd) error {
 	h.Script = true
 	h.OnLine = func(line string) {
-		s.log.Info("a script says", zap.String("script", h.Name), zap.String("output", line))
+		r.Log.Info("a script says", zap.String("script", h.Name), zap.String("output", line))
 	}
-	_, err := s.run(ctx, h)
+	_, err := r.Run(ctx, h)
 	return err
 }

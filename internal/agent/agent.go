@@ -4,16 +4,14 @@
 //
 // One goroutine decides, one keeps the lease, one watches the store, one observes the local server, one owns the
 // fencer's connection, one asks the leader whether it is there; a job has a goroutine of its own. They share the
-// facts (facts.go), each under its one lock, and have the member decide anew when something changed.
+// facts (server.Facts), each under its one lock, and have the member decide anew when something changed.
 package agent
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,13 +19,18 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgha/pgha/internal/agent/callback"
+	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/agent/peer"
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -56,7 +59,7 @@ type Options struct {
 // Agent is one member's agent.
 type Agent struct {
 	opt   Options
-	world world
+	world host.Runtime
 	// endLife ends the world's life.
 	endLife context.CancelFunc
 	store   dcs.Store
@@ -64,13 +67,13 @@ type Agent struct {
 
 	// m carries out what concerns leading; the rest of this package is the machine round it.
 	m     *member.Member
-	facts facts
+	facts server.Facts
 
-	*troubles
-	peers    *peers
-	scripts  *callbacks
-	server   *server
-	progress *progress
+	*agentproblem.Tracker
+	peers    *peer.Peers
+	scripts  *callback.Runner
+	server   *server.Server
+	progress *server.Progress
 	metrics  *metrics
 	outcomes outcomes
 
@@ -79,7 +82,9 @@ type Agent struct {
 	beat      heartbeat
 	wall      wallClock
 	declared  *declared
-	upkeeps   upkeeps
+	tasks     task.Runner
+	// starved is set while tags.nostream is on and there is no restore_command.
+	starved atomic.Bool
 
 	published atomic.Pointer[publication]
 
@@ -93,28 +98,8 @@ func New(o Options) (*Agent, error) {
 		return nil, errors.New("agent: configuration, store, server and logger are needed")
 	}
 	a := assemble(context.Background(), o)
-	if held, err := o.Postgres.Data.State(); err == nil && held == datadir.Cluster { // else it was another cluster's
-		a.facts.rawConfig = keptDynamic(o.Postgres.Options())
-		a.facts.kept.config = loadState[json.RawMessage](o.Postgres.Options().StateDir, dynamicFile) // a Patroni's is yet to be kept as ours
-		if len(loadState[json.RawMessage](o.Postgres.Options().DataDir, patroniDynamicFile)) > 0 {
-			a.facts.kept.config = nil // and to be removed then
-		}
-	}
-	a.facts.configure(o.Config, firstDynamic(o.Config, a.facts.rawConfig))
-	a.facts.Upstream = loadState[member.Upstream](o.Postgres.Options().StateDir, upstreamFile)
-	a.facts.recallSlotUsers(o.Postgres.Options().StateDir, o.Config.Name)
-	a.facts.slots.made = loadState[[]string](o.Postgres.Options().StateDir, slotsMadeFile)
-	a.server.ownLog.kept.Store(o.Postgres.KeepsLog())
-	a.facts.kept.store = KnownStore(o.Postgres.Options().StateDir)
-	a.facts.recallLeaderEpoch(o.Postgres.Options().StateDir, o.Config)
-	if len(a.facts.rawConfig) > 0 || a.facts.dynamic.StandbyCluster == nil {
-		// Whoever makes a standby cluster of this data removes the configuration that is kept here: nobody of the former cluster is waited for.
-		a.facts.kept.members = loadState[[]string](o.Postgres.Options().StateDir, membersFile)
-	}
+	a.server.Restore(o.Config)
 	a.restarts.next.Store(loadSchedule(o.Postgres.Options().StateDir, o.Log))
-	// The agent before may have died between writing the files and having the server read them.
-	a.facts.Unread = true
-	a.facts.loadFreeze(a.pg, a.log)
 	a.publish()
 	return a, nil
 }
@@ -128,54 +113,43 @@ func assemble(ctx context.Context, o Options) *Agent {
 		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}),
 	}
 	life, end := context.WithCancel(ctx)
-	a.world, a.endLife = world{o.Clock, life, new(sync.WaitGroup)}, end
-	a.troubles = &troubles{log: o.Log, now: o.Clock, why: new(journal), changed: a.poke}
-	a.progress = &progress{now: o.Clock}
-	a.scripts = &callbacks{
-		world: a.world, troubles: a.troubles, run: o.Postgres.RunCommand, scope: o.Config.Scope, role: a.publishedRole,
-		commands: func() config.Callbacks { return a.facts.inForce().effective.Callbacks },
+	a.world, a.endLife = host.New(life, o.Clock), end
+	a.Tracker = agentproblem.NewTracker(o.Log, o.Clock, a.poke)
+	a.progress = &server.Progress{Clock: o.Clock}
+	a.scripts = &callback.Runner{
+		Runtime: a.world, Tracker: a.Tracker, Run: o.Postgres.RunCommand, Scope: o.Config.Scope, Role: a.publishedRole,
+		Commands: func() config.Callbacks { return a.facts.CurrentSettings().Effective.Callbacks },
 	}
-	a.peers = &peers{
-		troubles: a.troubles, client: o.Peers, leaderHeartbeat: newLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock), scope: o.Config.Scope,
-		known: a.view, failsafeCall: a.failsafeCall, promised: a.facts.hearMembers,
-		shutDown: func() { a.scripts.tell(a.scripts.shutDown()...) },
+	a.peers = &peer.Peers{
+		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock), Scope: o.Config.Scope,
+		View: a.view, FailsafeCall: a.failsafeCall, Promised: func(answers []client.FailsafeAnswer) { hearMembers(&a.facts, answers) },
+		ShutDown: func() { a.scripts.Notify(a.scripts.ShutDown()...) },
 	}
-	a.server = a.ownServer()
-	a.restarts = &restarts{troubles: a.troubles, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
+	a.server = server.New(server.Options{
+		Runtime: a.world, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts, Progress: a.progress,
+		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view, Describe: a.describe,
+	})
+	a.restarts = &restarts{Tracker: a.Tracker, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
 	a.namesakes = &namesakes{
-		troubles: a.troubles, client: o.Peers, name: o.Config.Name, incarnation: o.Incarnation,
-		written: a.facts.keyRevision, giveWay: a.facts.giveWay,
+		Tracker: a.Tracker, client: o.Peers, name: o.Config.Name, incarnation: o.Incarnation,
+		written: a.facts.MemberKeyRevision, giveWay: a.facts.StopUnlessPaused,
 		leads: func() bool { own, _ := a.m.LeaderLease(); return own.Held() && a.Now() < own.ExpiresAt() }, // a machine that slept holds one that is over
 	}
-	a.declared = &declared{troubles: a.troubles, settings: a.facts.inForce, snapshot: a.facts.stored, store: a.storeConfig}
-	people := &people{troubles: a.troubles, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}
+	a.declared = &declared{Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig}
+	people := &people{Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}
 	a.m = member.New(member.Options{
 		Name: o.Config.Name, Incarnation: o.Incarnation, World: a.world, Store: store{o.Store}, Server: a.server, Peers: a.peers,
 		People: people, Upkeep: a, Log: o.Log,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	people.metrics = a.metrics
-	a.server.serve(a.m, a.metrics)
-	a.peers.silentLeader, a.peers.leaderHeartbeat.heard = a.m.SilentLeader, a.m.Heard
+	a.server.Attach(a.m, a.metrics)
+	a.peers.SilentLeader, a.peers.Heartbeat.Heard = a.m.SilentLeader, a.m.Heard
 	a.m.Fencer.Lacks = fencerLacks(o.Config)
 	a.m.Fencer.Watchdog = func(ttl time.Duration) fencer.Watchdog { return watchdogOf(o.Config.Watchdog, ttl) }
-	a.facts.Facts, a.facts.now = &a.m.Facts, o.Clock
-	a.upkeeps = upkeeps{a.world, a.troubles, a.m, a.allUpkeeps()}
+	a.facts.Facts, a.facts.Clock = &a.m.Facts, o.Clock
+	a.tasks = task.Runner{Runtime: a.world, Tracker: a.Tracker, Steps: a.m, Tasks: a.allTasks()}
 	return a
-}
-
-// firstDynamic is what counts until the store has shown something that can be used: what counted last, or what this
-// member would write for a new cluster, so that its first lease has the right time to live.
-func firstDynamic(c *config.Config, kept json.RawMessage) config.Dynamic {
-	if d, _, err := config.ParseDynamic(kept); err == nil && len(kept) > 0 {
-		return d
-	}
-	if raw, err := c.InitialDynamic(); err == nil {
-		if d, _, err := config.ParseDynamic(raw); err == nil {
-			return d
-		}
-	}
-	return config.DefaultDynamic()
 }
 
 // Run blocks until ctx ends, or until an orderly stop (Stop) has brought the server down. The
@@ -186,8 +160,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	defer context.AfterFunc(ctx, a.endLife)()
 	a.tellConfig(a.opt.Config)
-	a.scripts.noteRights(a.facts.inForce().effective)
-	g.Go(func() error { return a.server.fencerLink.keep(ctx) })
+	a.scripts.CheckPrivileges(a.facts.CurrentSettings().Effective)
+	g.Go(func() error { return a.server.KeepFencerConnected(ctx) })
 	g.Go(func() error { return a.watchStore(ctx) })
 	g.Go(func() error { return a.afterFencer(ctx, a.keepLease) })
 	g.Go(func() error { return a.afterFencer(ctx, a.m.KeepLooking) })
@@ -195,7 +169,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return a.m.Decide(ctx) })
 	err := g.Wait()
 	a.endLife()
-	a.world.wg.Wait()
+	a.world.Wait()
 	if errors.Is(err, errStopped) || errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -207,7 +181,7 @@ func (a *Agent) afterFencer(ctx context.Context, do func(context.Context) error)
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-a.server.reached:
+	case <-a.server.FencerReached:
 		return do(ctx)
 	}
 }
@@ -221,7 +195,7 @@ var errStopped = errors.New("stopped")
 
 // Stop asks for an orderly stop: the server is shut down, the leader key released, then Run ends.
 func (a *Agent) Stop() {
-	a.facts.with(func(f *facts) { f.Stopping, f.StopAsked = true, f.now() })
+	a.facts.With(func(f *server.Facts) { f.RequestStop(f.Clock()) })
 	a.poke()
 }
 
@@ -232,28 +206,13 @@ func (a *Agent) ReloadNow() error {
 	}
 	c, err := a.opt.Reload()
 	if err != nil {
-		a.setProblems("configuration file", "the configuration file is not used, and what was read before stays: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+		a.SetProblems("configuration file", "the configuration file is not used, and what was read before stays: "+strings.ReplaceAll(err.Error(), "\n", "; "))
 		return fmt.Errorf("reload: the old configuration stays: %w", err)
 	}
-	a.facts.with(func(f *facts) {
-		f.listens.keep(f.cfg.PostgreSQL)
-		f.configure(keepIdentity(f.cfg, c), f.dynamic)
-		f.AppliedConfig, f.Unread = 0, true // its certificates and included files may have changed, too
-		f.reloadAsked = f.Local.Server == election.ServerRunning
-		f.KeyStale = true
-	})
+	a.facts.Reload(c)
 	a.tellConfig(c)
 	a.poke()
 	return nil
-}
-
-// keepIdentity is a configuration that was read again, with what a life of the agent never changes: who it is, for its lease,
-// its keys and its server go by that. The next life does, and takes along what bears the old name (dcs.RewriteLeader).
-func keepIdentity(old, next *config.Config) *config.Config {
-	c := *next
-	c.Name, c.Scope, c.Namespace, c.PostgreSQL.DataDir = old.Name, old.Scope, old.Namespace, old.PostgreSQL.DataDir
-	c.RestAPI = old.RestAPI // until NoteRest
-	return &c
 }
 
 // poke has the member decide anew. It never blocks.
@@ -267,8 +226,8 @@ func (a *Agent) Decided(v *election.View, p *election.Plan) {
 	a.watchClock()
 	a.note(v, *p)
 	a.sayHeartbeat(v, p)
-	a.scripts.tell(a.scripts.byItself(v, p)...)
-	a.upkeeps.begin(v, true)
+	a.scripts.Notify(a.scripts.WithoutJob(v, p)...)
+	a.tasks.Begin(v, true)
 }
 
 // Begun keeps the rest in order, and says whether this life of the agent is over.
@@ -280,17 +239,17 @@ func (a *Agent) Begun(ctx context.Context, v *election.View, p *election.Plan) (
 
 // tend looks after what changes with the facts, and begins what else is due.
 func (a *Agent) tend(v *election.View) {
-	a.server.tellOfSlots(v)
-	a.scripts.tell(a.scripts.foundRunning(v)...)
-	a.server.noteCommitsWait(v)
+	a.server.ReportSlots(v)
+	a.scripts.Notify(a.scripts.FoundRunning(v)...)
+	a.server.ReportBlockedCommits(v)
 	a.endProblems(v)
-	a.upkeeps.begin(v, false)
+	a.tasks.Begin(v, false)
 }
 
 // lastWord publishes the stopped state; the key stays until its lease runs out (row H-233).
 func (a *Agent) lastWord(ctx context.Context, v *election.View) {
 	silent := false
-	a.facts.with(func(f *facts) { silent = f.StoreErr != "" })
+	a.facts.With(func(f *server.Facts) { silent = f.StoreErr != "" })
 	if v.Lease == 0 || silent {
 		return
 	}
@@ -298,7 +257,7 @@ func (a *Agent) lastWord(ctx context.Context, v *election.View) {
 	defer cancel()
 	value := dcs.EncodeMember(a.memberData(a.State(), v))
 	if _, err := a.store.Apply(wctx, dcs.PutMember(v.Self.Name, v.Lease, value)); err != nil {
-		a.log.Warn("stopped state not published", zap.Error(err))
+		a.Log.Warn("stopped state not published", zap.Error(err))
 	}
 }
 
@@ -307,7 +266,7 @@ const etcdEvery = 30 * time.Second
 
 // note remembers and logs a decision, once per change.
 func (a *Agent) note(v *election.View, p election.Plan) {
-	if !a.why.add(v, p) {
+	if !a.Journal.Add(v, p) {
 		return
 	}
 	a.metrics.decision(p)
@@ -324,11 +283,21 @@ func (a *Agent) note(v *election.View, p election.Plan) {
 	}
 	switch {
 	case p.Rule == "guard.refused":
-		a.metrics.guard()
-		a.log.Error("plan refused by the guard", fields...)
+		a.metrics.GuardRefused()
+		a.Log.Error("plan refused by the guard", fields...)
 	case p.Trouble:
-		a.log.Warn("decision changed", fields...)
+		a.Log.Warn("decision changed", fields...)
 	default:
-		a.log.Info("decision changed", fields...)
+		a.Log.Info("decision changed", fields...)
 	}
 }
+
+// view is what a decision would be made of at this moment.
+func (a *Agent) view() *election.View {
+	v := new(election.View)
+	a.m.View(v)
+	return v
+}
+
+// name is this member's.
+func (a *Agent) name() string { return a.opt.Config.Name }

@@ -50,6 +50,6 @@ func (a *Agent) watchClock() {
 	if step < 0 {
 		way = "back"
 	}
-	a.happened("clock.set", fmt.Sprintf("the clock of this machine was set %s by %s: no lease depends on it, but scheduled work and the times in logs do",
+	a.ReportEvent("clock.set", fmt.Sprintf("the clock of this machine was set %s by %s: no lease depends on it, but scheduled work and the times in logs do",
 		way, step.Abs().Round(time.Second)))
 }

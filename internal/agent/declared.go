@@ -6,6 +6,9 @@ import (
 	"fmt"
 	"strings"
 
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -16,8 +19,8 @@ const declaredTopic = "declared settings"
 
 // declared has the leader carry what the members' files declare (pgha.declared) into /config.
 type declared struct {
-	*troubles
-	settings func() *settings
+	*agentproblem.Tracker
+	settings func() *server.Settings
 	snapshot func() dcs.Snapshot
 	// store writes a configuration in the place of another one.
 	store func(ctx context.Context, before, next []byte, txn dcs.Txn) restapi.Reply
@@ -29,12 +32,12 @@ type declared struct {
 }
 
 // work is the leader's. It waits until all members that run declare the same: otherwise the next leader, whose file is an older one, would carry that back.
-func (d *declared) work(v *election.View) work {
-	mine, snapshot := &d.settings().cfg.Pgha, d.snapshot()
+func (d *declared) work(v *election.View) task.Work {
+	mine, snapshot := &d.settings().Config.Pgha, d.snapshot()
 	own := mine.DeclaredID
 	kv, _ := snapshot.Get(dcs.KeyConfig)
 	if own == "" || kv.ModRevision == 0 {
-		d.setProblems(declaredTopic)
+		d.SetProblems(declaredTopic)
 		return nil
 	}
 	if d.done.declaration == own && d.done.config == kv.ModRevision {
@@ -42,14 +45,14 @@ func (d *declared) work(v *election.View) work {
 	}
 	next, changed, err := config.Declare(kv.Value, mine.Declared)
 	if err != nil || !changed {
-		d.setProblems(declaredTopic) // what cannot be read is named already
+		d.SetProblems(declaredTopic) // what cannot be read is named already
 		d.done.declaration, d.done.config = own, kv.ModRevision
 		return nil
 	}
 	for _, m := range v.Store.Cluster.Members {
 		raw, _ := snapshot.Get(dcs.PrefixMembers + m.Name)
 		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != own {
-			d.setProblems(declaredTopic, fmt.Sprintf("pgha.declared: the files of %s and %s declare different settings, and neither is carried out: "+
+			d.SetProblems(declaredTopic, fmt.Sprintf("pgha.declared: the files of %s and %s declare different settings, and neither is carried out: "+
 				"give all members the same, then pghactl reload", v.Self.Name, m.Name))
 			return nil
 		}
@@ -58,11 +61,11 @@ func (d *declared) work(v *election.View) work {
 		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 		if !reply.OK() {
 			why := strings.TrimSpace(reply.Text)
-			d.setProblems(declaredTopic, "pgha.declared: the declared settings are not in force: "+why)
+			d.SetProblems(declaredTopic, "pgha.declared: the declared settings are not in force: "+why)
 			return errors.New(why)
 		}
-		d.setProblems(declaredTopic)
-		d.log.Info("the cluster's configuration says now what the files declare (pgha.declared)")
+		d.SetProblems(declaredTopic)
+		d.Log.Info("the cluster's configuration says now what the files declare (pgha.declared)")
 		return nil
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -14,23 +17,23 @@ import (
 
 // What the files declare is carried into the cluster's configuration by the leader, once, and not while they differ.
 func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
-	set := &settings{cfg: new(config.Config)}
-	set.cfg.Pgha.DeclaredID, set.cfg.Pgha.Declared = "one", map[string]any{"ttl": 25}
+	set := &server.Settings{Config: new(config.Config)}
+	set.Config.Pgha.DeclaredID, set.Config.Pgha.Declared = "one", map[string]any{"ttl": 25}
 	var stored []byte
 	snapshot := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl":30}`), ModRevision: 5}}}
 	d := &declared{
-		troubles: untold(), settings: func() *settings { return set }, snapshot: func() dcs.Snapshot { return snapshot },
+		Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set }, snapshot: func() dcs.Snapshot { return snapshot },
 		store: func(_ context.Context, _, next []byte, _ dcs.Txn) restapi.Reply {
 			stored = next
 			return restapi.ConfigDocument(next)
 		},
 	}
 	v := &election.View{Self: election.Self{Name: "a"}}
-	due := func(when string, want, trouble bool) work {
+	due := func(when string, want, trouble bool) task.Work {
 		t.Helper()
 		do := d.work(v)
-		if (do != nil) != want || d.has(declaredTopic) != trouble {
-			t.Errorf("%s: due %t, a problem: %t", when, do != nil, d.has(declaredTopic))
+		if (do != nil) != want || d.Has(declaredTopic) != trouble {
+			t.Errorf("%s: due %t, a problem: %t", when, do != nil, d.Has(declaredTopic))
 		}
 		return do
 	}
@@ -58,12 +61,12 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 
 func TestOnlyTheLeaderCarriesDeclaredSettingsAndTellsOfThem(t *testing.T) {
 	a := idle(t, Options{})
-	u := a.upkeeps.list[slices.IndexFunc(a.upkeeps.list, func(u *upkeep) bool { return u.Name == "carry declared settings" })]
+	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "carry declared settings" })]
 	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
-		a.setProblems(declaredTopic, "the files differ")
+		a.SetProblems(declaredTopic, "the files differ")
 		a.endProblems(v)
-		if leads := v.Own.Held(); u.while.now(v) != leads || a.has(declaredTopic) != leads {
-			t.Errorf("leads: %t, carries them: %t, tells of a problem: %t", leads, u.while.now(v), a.has(declaredTopic))
+		if leads := v.Own.Held(); u.While.Active(v) != leads || a.Has(declaredTopic) != leads {
+			t.Errorf("leads: %t, carries them: %t, tells of a problem: %t", leads, u.While.Active(v), a.Has(declaredTopic))
 		}
 	}
 }

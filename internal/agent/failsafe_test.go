@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -25,7 +26,7 @@ func TestAPromiseSaysHowFarAMemberIs(t *testing.T) {
 	a := idle(t, Options{})
 	before := []election.Member{{Name: "b", XlogLocation: 5}, {Name: "c", XlogLocation: 5}}
 	a.facts.Known.Cluster.Members = before
-	a.facts.hearMembers([]client.FailsafeAnswer{{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}}})
+	hearMembers(&a.facts, []client.FailsafeAnswer{{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}}})
 	if now := a.facts.Known.Cluster.Members; now[0].XlogLocation != 9 || now[1].XlogLocation != 5 || before[0].XlogLocation != 5 {
 		t.Errorf("now %v, before %v", now, before)
 	}
@@ -35,9 +36,9 @@ func TestAPromiseSaysHowFarAMemberIs(t *testing.T) {
 func TestAPromiseBringsThePositionsOfSlots(t *testing.T) {
 	t.Parallel()
 	a := idle(t, Options{})
-	a.facts.with(func(f *facts) {
-		f.hearSlots(map[string]election.LSN{"z": 3, "cdc": 7})
-		f.hearSlots(nil) // a primary that has none says nothing of those that were there
+	a.facts.With(func(f *server.Facts) {
+		hearSlots(f, map[string]election.LSN{"z": 3, "cdc": 7})
+		hearSlots(f, nil) // a primary that has none says nothing of those that were there
 		want := []election.SlotPosition{{Name: "cdc", LSN: 7}, {Name: "z", LSN: 3}}
 		if got := f.Known.Cluster.Status.Slots; !slices.Equal(got, want) {
 			t.Errorf("got %v", got)

@@ -65,7 +65,7 @@ func newMetrics(reg prometheus.Registerer, version string, done *member.Counters
 }
 
 func (m *metrics) decision(p election.Plan) { m.decisions.WithLabelValues(string(p.Rule)).Inc() }
-func (m *metrics) guard()                   { m.guarded.Inc() }
+func (m *metrics) GuardRefused()            { m.guarded.Inc() }
 
 func (m *metrics) loop(d time.Duration, actions []election.Action) {
 	m.loopTime.Observe(d.Seconds())
@@ -79,7 +79,7 @@ func (m *metrics) job(kind election.JobKind, err error, took time.Duration) {
 	m.jobTime.WithLabelValues(string(kind)).Observe(took.Seconds())
 }
 
-func (m *metrics) lost(bytes int64, txns int) {
+func (m *metrics) DivergedWAL(bytes int64, txns int) {
 	m.lostBytes.Add(float64(max(0, bytes)))
 	m.lostTxns.Add(float64(max(0, txns)))
 }

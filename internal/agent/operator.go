@@ -9,10 +9,14 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/agent/peer"
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -42,13 +46,13 @@ func (a *Agent) HandsOff(ctx context.Context) {
 // Now is the clock of the lease.
 func (a *Agent) Now() election.Instant { return a.world.Now() }
 
-// freshTime is how long an answer waits for a look at the server: who races waits for no answer longer than probeTime, and a
+// freshTime is how long an answer waits for a look at the server: who races waits for no answer longer than peer.ProbeTimeout, and a
 // server that is starting takes longer to look at.
-const freshTime = probeTime / 2
+const freshTime = peer.ProbeTimeout / 2
 
 // Fresh looks at the server once more and returns the state after it.
 func (a *Agent) Fresh(ctx context.Context) *restapi.State {
-	ch := a.server.looked.wait()
+	ch := a.server.NextObservation()
 	a.m.LookSoon()
 	select {
 	case <-ch:
@@ -72,12 +76,12 @@ func (a *Agent) Cluster(ctx context.Context) (restapi.ClusterView, error) {
 			view.Members[kv.Key[len(dcs.PrefixMembers):]] = kv.Value
 		}
 	}
-	a.facts.with(func(f *facts) {
-		view.Scope = f.cfg.Scope
-		view.Pause = f.dynamic.Pause
-		view.StandbyCluster = f.dynamic.StandbyCluster != nil
-		if f.dynamic.SynchronousMode != config.SyncOff {
-			view.SynchronousMode = f.dynamic.SynchronousMode.String()
+	a.facts.With(func(f *server.Facts) {
+		view.Scope = f.Config.Scope
+		view.Pause = f.Dynamic.Pause
+		view.StandbyCluster = f.Dynamic.StandbyCluster != nil
+		if f.Dynamic.SynchronousMode != config.SyncOff {
+			view.SynchronousMode = f.Dynamic.SynchronousMode.String()
 		}
 	})
 	return view, nil
@@ -110,7 +114,7 @@ func (a *Agent) PatchConfig(ctx context.Context, patch json.RawMessage) restapi.
 // PutConfig replaces the dynamic configuration.
 func (a *Agent) PutConfig(ctx context.Context, doc json.RawMessage) restapi.Reply {
 	var before json.RawMessage
-	a.facts.with(func(f *facts) { before = f.rawConfig })
+	a.facts.With(func(f *server.Facts) { before = f.RawConfig })
 	return a.storeConfig(ctx, before, doc, dcs.PutConfig(doc))
 }
 
@@ -120,8 +124,8 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 		return restapi.Refused(http.StatusBadRequest, err.Error())
 	}
 	refused := config.Refusal(before, doc)
-	a.facts.with(func(f *facts) {
-		refused = cmp.Or(refused, whyNotStepDown(d.StandbyCluster, f.dynamic.StandbyCluster, f.Known.Cluster), tooShortForPatroni(d.TTL, f.dynamic.TTL, f.Known.Cluster.Members), tooNewForPatroni(d.SynchronousMode, f.dynamic.SynchronousMode, f.Known.Cluster.Members))
+	a.facts.With(func(f *server.Facts) {
+		refused = cmp.Or(refused, whyNotStepDown(d.StandbyCluster, f.Dynamic.StandbyCluster, f.Known.Cluster), tooShortForPatroni(d.TTL, f.Dynamic.TTL, f.Known.Cluster.Members), tooNewForPatroni(d.SynchronousMode, f.Dynamic.SynchronousMode, f.Known.Cluster.Members))
 	})
 	if refused != "" {
 		return restapi.Refused(http.StatusBadRequest, refused)
@@ -189,7 +193,7 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 	if err != nil {
 		return restapi.Failed(err)
 	}
-	c := cluster.Decode(s, a.facts.inForce().cfg.Scope)
+	c := cluster.Decode(s, a.facts.CurrentSettings().Config.Scope)
 	if leader, _ := c.Find(c.Leader.Name); req.IsSwitchover() && !c.Failover.IsZero() && c.Failover.ScheduledAt.IsZero() && leader.State == election.StateStopping {
 		return restapi.InProgress("switchover")
 	}
@@ -235,14 +239,14 @@ const promotionWait = 3 * time.Second
 
 // awaitSwitchover follows the store's news until the leader changed or the request is gone. It was written at a revision, zero: that is not known.
 func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, begun time.Time, written int64) restapi.Reply {
-	patience := 2 * max(10*time.Second, a.facts.inForce().dynamic.LoopWait)
+	patience := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
 	wctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	var changed time.Time
 	for {
 		var now election.Cluster
 		var seen int64
-		a.facts.with(func(f *facts) { now, seen = f.Known.Cluster, f.Known.Revision })
+		a.facts.With(func(f *server.Facts) { now, seen = f.Known.Cluster, f.Known.Revision })
 		if l := now.Leader; l.Present && l.ModRevision > old.ModRevision && l.Name != old.Name {
 			if changed.IsZero() {
 				changed = time.Now()
@@ -251,7 +255,7 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 				return req.Succeeded(l.Name)
 			}
 		}
-		why := a.why.refusalSince(begun)
+		why := a.Journal.RefusalSince(begun)
 		if why == "" && written != 0 && seen >= written && now.Leader.Present {
 			why = now.Leader.Name + " refused it, and its log says why"
 		}
@@ -260,7 +264,7 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 			r.Text += ": " + why
 			return r
 		}
-		if !sleepCtx(wctx, 20*time.Millisecond) {
+		if !host.Sleep(wctx, 20*time.Millisecond) {
 			return req.StatusUnknown(time.Since(begun))
 		}
 	}
@@ -302,7 +306,7 @@ func (a *Agent) ask(ctx context.Context, c election.Command) (string, error) {
 func (a *Agent) command(c election.Command) (id uint64, answer <-chan string) {
 	c.ID, answer = a.outcomes.expect()
 	c.Asked = a.Now()
-	a.facts.with(func(f *facts) { f.Commands = append(f.Commands, c) })
+	a.facts.With(func(f *server.Facts) { f.AddCommand(c) })
 	a.poke()
 	return c.ID, answer
 }
@@ -350,7 +354,7 @@ func (a *Agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, b
 		if err == nil && got >= lsn {
 			return got, true
 		}
-		if errors.Is(ctx.Err(), context.Canceled) || !sleepCtx(ctx, pollEvery) {
+		if errors.Is(ctx.Err(), context.Canceled) || !host.Sleep(ctx, member.PollEvery) {
 			return got, false
 		}
 	}

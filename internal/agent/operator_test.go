@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -61,7 +62,7 @@ func TestARefusalByAnotherMemberIsNotWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := idle(t, Options{})
 		leader := election.Leader{Present: true, Name: "b", ModRevision: 5}
-		a.facts.with(func(f *facts) { f.Known.Revision, f.Known.Cluster.Leader = 11, leader })
+		a.facts.With(func(f *server.Facts) { f.Known.Revision, f.Known.Cluster.Leader = 11, leader })
 		req := restapi.SwitchoverRequest{Leader: "b", Candidate: "c"}
 		if r := a.awaitSwitchover(t.Context(), leader, req, time.Now(), 10); r.Code != http.StatusServiceUnavailable || !strings.HasPrefix(r.Text, "Switchover failed: b refused") {
 			t.Errorf("refused: %+v", r)
@@ -86,7 +87,7 @@ func TestWhoIsAskedWhetherItMayLeadItselfGoesByItsTags(t *testing.T) {
 		{config.Tags{"failover_priority": 0, "nofailover": false}, true}, // nofailover wins
 	} {
 		a := idle(t, Options{Config: &config.Config{Name: "a", Tags: tc.tags}})
-		a.facts.with(func(f *facts) { f.Answering = true })
+		a.facts.With(func(f *server.Facts) { f.Answering = true })
 		if got := a.wouldLead(t.Context(), election.Member{Name: "a"}, true); got != tc.may {
 			t.Errorf("%v: got %t", tc.tags, got)
 		}

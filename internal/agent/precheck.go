@@ -38,7 +38,7 @@ func (a *Agent) wouldLead(ctx context.Context, m election.Member, byHand bool) b
 	if m.Name != a.name() {
 		return a.peers.Candidate(ctx, m, byHand) == nil
 	}
-	own := election.OwnAnswer(*a.view(), a.facts.lives())
+	own := election.OwnAnswer(*a.view(), a.facts.Alive())
 	own.Primary = false // a request may name the own server while it is a primary without the leader key: the rules decide then
 	return election.JudgeCandidate(m.Name, own, byHand) == nil
 }

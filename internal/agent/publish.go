@@ -2,11 +2,11 @@ package agent
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -22,77 +22,77 @@ type publication struct{ state *restapi.State }
 func (a *Agent) publish() {
 	st := &restapi.State{
 		Version: buildinfo.PatroniVersion, PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation,
-		Fencer: a.fencerState(), Counters: counters(&a.m.Count, &a.server.cancelled),
+		Fencer: a.fencerState(), Counters: counters(&a.m.Count, &a.server.CancelledWaits),
 	}
 	v, spared := a.view(), a.m.Fencer.Spares()
 	st.LeaderRevision, st.LostLeader = v.Own.Revision, election.LostLeader(*v)
 	// By what is known now: since the last decision a standby may have caught up.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
 	st.Soon = election.CouldLeadSoon(*v)
-	own := election.OwnAnswer(*v, a.facts.lives())
+	own := election.OwnAnswer(*v, a.facts.Alive())
 	st.RefusesSwitchover, st.RefusesFailover = own.RefusesSwitchover, own.RefusesFailover
-	a.facts.with(func(f *facts) {
-		st.Name, st.Scope = f.cfg.Name, f.cfg.Scope
+	a.facts.With(func(f *server.Facts) {
+		st.Name, st.Scope = f.Config.Name, f.Config.Scope
 		st.Epoch = f.Known.Cluster.LeaderEpoch.Epoch
-		st.Server = f.serverState()
-		st.Replication = replicationRows(f.obs)
-		st.Tags = f.cfg.Tags.Published()
-		t := dcs.DecodeTags(f.cfg.Tags)
+		st.Server = serverState(f)
+		st.Replication = replicationRows(f.Observation)
+		st.Tags = f.Config.Tags.Published()
+		t := dcs.DecodeTags(f.Config.Tags)
 		st.NoLoadBalance, st.FailoverPriority = t.NoLoadBalance, t.FailoverPriority
 		if t.NoFailover {
 			st.FailoverPriority = 0
 		}
 		if f.Known.Seen {
-			st.ViewUntil = f.Known.FreshAt + f.dynamic.TTL
+			st.ViewUntil = f.Known.FreshAt + f.Dynamic.TTL
 		}
-		st.View = f.viewState()
-		st.Sync = f.syncState(v)
+		st.View = viewState(f)
+		st.Sync = syncState(f, v)
 		st.ScheduledRestart = a.restarts.next.Load().state()
-		st.FailsafeUntil = f.failsafeUntil(v)
-		st.Pause = f.dynamic.Pause && spared // said only once it is so
-		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.obs)
-		st.TTL = f.dynamic.TTL
+		st.FailsafeUntil = failsafeUntil(f, v)
+		st.Pause = f.Dynamic.Pause && spared // said only once it is so
+		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
+		st.TTL = f.Dynamic.TTL
 	})
 	st.DCSLastSeen = a.dcsLastSeen()
-	job, prog := v.Job, a.progress.view()
+	job, prog := v.Job, a.progress.View()
 	if job.Kind != election.JobNone {
 		st.Job = restJob(job, prog, v.Now)
 	}
 	var last election.Plan
-	st.Decisions, last, st.Loop = a.why.view()
+	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
-	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.troubleWords(last), a.takesNoWrites(v), a.upkeeps.state()
+	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.troubleWords(last), a.takesNoWrites(v), a.tasks.State()
 	a.published.Store(&publication{state: st})
 }
 
 // alive shows that the loop lives although it decides nothing at the moment.
 func (a *Agent) alive() {
-	a.why.alive(a.Now())
+	a.Journal.Alive(a.Now())
 	a.publish()
 }
 
 // publishedRole is what others are told of a server that is in this state.
 func (a *Agent) publishedRole(l *election.Local) (role string) {
-	a.facts.with(func(f *facts) { role = f.Policy.PublishedRole(l, f.Leader().Held()) })
+	a.facts.With(func(f *server.Facts) { role = f.Policy.PublishedRole(l, f.Leader().Held()) })
 	return role
 }
 
 func (a *Agent) dcsLastSeen() time.Time {
 	var fresh election.Instant
 	var seen bool
-	a.facts.with(func(f *facts) { fresh, seen = f.Known.FreshAt, f.Known.Seen })
+	a.facts.With(func(f *server.Facts) { fresh, seen = f.Known.FreshAt, f.Known.Seen })
 	if !seen {
 		return time.Time{}
 	}
 	return time.Now().Add(fresh - a.Now())
 }
 
-func restJob(job election.Job, p copied, now election.Instant) *restapi.Job {
-	r := &restapi.Job{Kind: string(job.Kind), Detail: job.Detail, Started: job.Since, Done: p.done, Total: p.total}
-	if took := (now - job.Since).Seconds(); took > 0.2 && p.done > 0 {
-		r.Rate = float64(p.done) / took
-		if p.total > p.done {
-			r.ETA = time.Duration(float64(p.total-p.done) / r.Rate * float64(time.Second))
+func restJob(job election.Job, p server.Copied, now election.Instant) *restapi.Job {
+	r := &restapi.Job{Kind: string(job.Kind), Detail: job.Detail, Started: job.Since, Done: p.Done, Total: p.Total}
+	if took := (now - job.Since).Seconds(); took > 0.2 && p.Done > 0 {
+		r.Rate = float64(p.Done) / took
+		if p.Total > p.Done {
+			r.ETA = time.Duration(float64(p.Total-p.Done) / r.Rate * float64(time.Second))
 		}
 	}
 	return r
@@ -107,12 +107,12 @@ func (a *Agent) fencerState() restapi.FencerState {
 	}
 }
 
-func (f *facts) serverState() restapi.ServerState {
-	o, l := f.obs, f.Local
+func serverState(f *server.Facts) restapi.ServerState {
+	o, l := f.Observation, f.Local
 	leads := f.Leader().Held() && f.Job.Kind != election.JobPromote // else another site may take the writes, because it is a standby
 	s := restapi.ServerState{
-		ObservedAt: l.At, State: f.stateWord(), Role: f.Policy.PublishedRole(&f.Local, leads), Answering: f.Lives(), SystemID: l.SystemID,
-		DataIncarnation: l.DataID, Frozen: f.frozenState(),
+		ObservedAt: l.At, State: stateWord(f), Role: f.Policy.PublishedRole(&f.Local, leads), Answering: f.Lives(), SystemID: l.SystemID,
+		DataIncarnation: l.DataID, Frozen: frozenState(f),
 	}
 	switch {
 	case f.Answering && l.Role == election.RolePrimary && f.Doing == "":
@@ -151,29 +151,29 @@ func replicationState(o postgres.Observation) string {
 	return ""
 }
 
-func (f *facts) viewState() restapi.ViewState {
-	c, d := f.Known.Cluster, f.dynamic
+func viewState(f *server.Facts) restapi.ViewState {
+	c, d := f.Known.Cluster, f.Dynamic
 	v := restapi.ViewState{
 		// Compared with the own position of that look: what the leader has published since is no lag.
-		Leader: c.Leader.Name, LeaderOptime: f.optime, StandbyCluster: d.StandbyCluster != nil,
-		MaximumLag: int64(d.MaximumLagOnFailover), FailsafeMode: d.FailsafeMode, Config: f.rawConfig,
+		Leader: c.Leader.Name, LeaderOptime: f.Optime, StandbyCluster: d.StandbyCluster != nil,
+		MaximumLag: int64(d.MaximumLagOnFailover), FailsafeMode: d.FailsafeMode, Config: f.RawConfig,
 	}
 	if d.SynchronousMode != config.SyncOff {
 		v.SynchronousMode = d.SynchronousMode.String()
 	}
-	in := restapi.InSync(c.Sync, f.cfg.Name)
+	in := restapi.InSync(c.Sync, f.Config.Name)
 	v.SyncStandby = in && d.SynchronousMode == config.SyncOn
 	v.QuorumStandby = in && d.SynchronousMode == config.SyncQuorum
 	for _, m := range c.Members {
 		v.MemberAPIURLs = append(v.MemberAPIURLs, m.APIURL)
 	}
 	for _, m := range c.Failsafe {
-		v.FailsafeMember = v.FailsafeMember || m.Name == f.cfg.Name
+		v.FailsafeMember = v.FailsafeMember || m.Name == f.Config.Name
 	}
-	if kv, ok := f.snapshot.Get(dcs.KeyHistory); ok {
+	if kv, ok := f.Snapshot.Get(dcs.KeyHistory); ok {
 		v.History = kv.Value
 	}
-	if kv, ok := f.snapshot.Get(dcs.KeyFailsafe); ok {
+	if kv, ok := f.Snapshot.Get(dcs.KeyFailsafe); ok {
 		v.Failsafe = kv.Value
 	}
 	return v
@@ -222,10 +222,10 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	var c *config.Config
 	var serverURL string
 	var stream election.Stream
-	a.facts.with(func(f *facts) { c, serverURL, stream = f.cfg, f.serverURL(), f.stream() })
+	a.facts.With(func(f *server.Facts) { c, serverURL, stream = f.Config, f.ServerURL(), f.Stream() })
 	s := st.Server
 	m := dcs.MemberData{Tags: st.Tags, Member: election.Member{
-		ConnURL: serverURL, APIURL: apiURL(c), State: s.State, Role: s.Role, Version: buildinfo.PatroniVersion,
+		ConnURL: serverURL, APIURL: server.APIURL(c), State: s.State, Role: s.Role, Version: buildinfo.PatroniVersion,
 		Pause: st.Pause, PendingRestart: st.PendingRestart,
 		PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation, DataID: v.Local.DataID, Stream: stream,
 	}}
@@ -264,47 +264,24 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	return m
 }
 
-// apiURL is where a member's REST interface is, as members/<name> shows it.
-func apiURL(c *config.Config) string {
-	scheme := "http"
-	if c.RestAPI.TLS() {
-		scheme = "https"
-	}
-	return scheme + "://" + c.RestAPI.ConnectAddress + "/patroni"
-}
-
 // tellConfig says what is to be said of a configuration file that was read: which settings have no effect, or another one than
 // was probably meant. Mistakes are shown until they are mended.
 func (a *Agent) tellConfig(c *config.Config) {
 	for _, w := range c.Warnings {
-		a.log.Warn("configuration", zap.String("warning", w.String()))
+		a.Log.Warn("configuration", zap.String("warning", w.String()))
 	}
 	for _, s := range c.Ignored {
-		a.log.Warn("setting without effect", zap.String("setting", s))
+		a.Log.Warn("setting without effect", zap.String("setting", s))
 	}
 	mistakes := make([]string, len(c.Mistakes))
 	for i, m := range c.Mistakes {
 		mistakes[i] = "configuration file: " + m.Error()
 	}
-	a.setProblems("configuration file", mistakes...)
-}
-
-// unsupportedDynamic names what was asked for in the dynamic configuration and is not done, so that nobody relies on it unawares.
-func unsupportedDynamic(d config.Dynamic) []string {
-	var out []string
-	for _, s := range d.Slots {
-		if s.Plugin != "" && !strings.EqualFold(d.PostgreSQL.Parameters["wal_level"], "logical") {
-			out = append(out, "slots: "+s.Name+": a logical slot needs wal_level: logical")
-		}
-	}
-	if d.RetryTimeout != config.DefaultDynamic().RetryTimeout {
-		out = append(out, "retry_timeout: a request to etcd is given up after two or three seconds whatever it says")
-	}
-	return out
+	a.SetProblems("configuration file", mistakes...)
 }
 
 // frozenState is the freeze as peers and operators see it; nil: not frozen.
-func (f *facts) frozenState() *restapi.Frozen {
+func frozenState(f *server.Facts) *restapi.Frozen {
 	z := f.Freeze
 	if !z.Recorded {
 		return nil
@@ -316,13 +293,13 @@ func (f *facts) frozenState() *restapi.Frozen {
 }
 
 // syncState is what a leader shows of its quorum configuration; zero where it leads no synchronous cluster.
-func (f *facts) syncState(v *election.View) restapi.SyncState {
+func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 	e := f.Known.Cluster.Sync.QuorumConfig
 	if !v.Own.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || e == nil || len(e.Sets) == 0 {
 		return restapi.SyncState{}
 	}
 	set := e.Sets[len(e.Sets)-1]
-	s := restapi.SyncState{Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.obs.Lowered}
+	s := restapi.SyncState{Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.Observation.Lowered}
 	if v.Local.Sync.Known {
 		s.InForce = election.KnownBool(v.Local.Sync.InForce)
 	}
@@ -331,7 +308,7 @@ func (f *facts) syncState(v *election.View) restapi.SyncState {
 
 // failsafeUntil is how long failsafe mode counts as active here: after a promise to the primary, or as the
 // primary after a round in which everybody promised.
-func (f *facts) failsafeUntil(v *election.View) election.Instant {
+func failsafeUntil(f *server.Facts, v *election.View) election.Instant {
 	until := f.Promises.Given
 	if f.Promises.OkAt != 0 && v.Own.Held() && f.Promises.OkAt >= v.Own.Sent {
 		until = max(until, f.Promises.OkAt+v.Own.TTL)
@@ -340,9 +317,9 @@ func (f *facts) failsafeUntil(v *election.View) election.Instant {
 }
 
 // stateWord is the state to publish (row D-28). Callers hold the facts.
-func (f *facts) stateWord() election.MemberState {
+func stateWord(f *server.Facts) election.MemberState {
 	word := f.Policy.StateWord(f.Doing, &f.Local, f.Results)
-	if b := f.cfg.Bootstrap; b != nil && b.Method != initdbMethod && !f.Policy.StandbyCluster {
+	if b := f.Config.Bootstrap; b != nil && b.Method != server.InitdbMethod && !f.Policy.StandbyCluster {
 		return word.ByMethod(&f.Local)
 	}
 	return word

@@ -16,8 +16,13 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/host"
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -37,7 +42,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 		return restapi.InProgress(st.Job.Kind)
 	case st.Server.State == election.StateStarting:
 		return restapi.StillStarting()
-	case a.facts.inForce().dynamic.Pause && a.m.Fencer.IsDown() && a.nobodyElseLeads():
+	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.nobodyElseLeads():
 		return restapi.Refused(http.StatusServiceUnavailable, "the server is down, the cluster is paused, and nobody leads: end the pause first")
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(req.Timeout, 0), restartPatience))
@@ -53,7 +58,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 		if now.Answering && !now.StartTime.Equal(st.Server.StartTime) {
 			return restapi.Restarted()
 		}
-		if !sleepCtx(ctx, 10*pollEvery) {
+		if !host.Sleep(ctx, 10*member.PollEvery) {
 			return restapi.StillStarting()
 		}
 	}
@@ -97,8 +102,8 @@ const scheduleFile = "restart.json"
 
 // restarts does the scheduled one.
 type restarts struct {
-	*troubles
-	pg stateKeeper
+	*agentproblem.Tracker
+	pg server.StateKeeper
 	// state is what is published of the server, publish does so anew.
 	state   func() *restapi.State
 	publish func()
@@ -144,7 +149,7 @@ func (r *restarts) replace(seen, next *schedule) (done bool, err error) {
 	}
 	r.next.Store(next)
 	r.publish()
-	r.changed()
+	r.Changed()
 	return true, nil
 }
 
@@ -205,7 +210,7 @@ const restartMost = 24 * time.Hour
 
 // work does a scheduled restart when its time has come. It is struck off first: a restart that is
 // forgotten is better than one that is done twice.
-func (r *restarts) work(v *election.View) work {
+func (r *restarts) work(v *election.View) task.Work {
 	s := r.next.Load()
 	if s == nil {
 		return nil
@@ -220,12 +225,12 @@ func (r *restarts) work(v *election.View) work {
 			return err
 		}
 		if drop != "" {
-			r.happened("restart.dropped", fmt.Sprintf("the restart scheduled for %s is not done: %s", at, drop))
+			r.ReportEvent("restart.dropped", fmt.Sprintf("the restart scheduled for %s is not done: %s", at, drop))
 			return nil
 		}
-		r.log.Info("scheduled restart begins", zap.String("schedule", at))
+		r.Log.Info("scheduled restart begins", zap.String("schedule", at))
 		if why := r.restart(ctx, s.Request.Timeout); why != "" {
-			r.happened("restart.failed", fmt.Sprintf("the restart scheduled for %s failed: %s", at, why))
+			r.ReportEvent("restart.failed", fmt.Sprintf("the restart scheduled for %s failed: %s", at, why))
 		}
 		return nil
 	}

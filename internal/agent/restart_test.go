@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -72,10 +73,10 @@ func TestAScheduledRestartIsDoneOnce(t *testing.T) {
 		"it is for later":   {wall.Add(time.Hour), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			pg, dir := onDisk(t, map[string]string{"data.pgha/notes": ""})
-			said := untold()
+			pg, dir := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
+			said := agenttest.Tracker()
 			all := &restarts{
-				troubles: said, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "nobody decides here" },
+				Tracker: said, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "nobody decides here" },
 				state: func() *restapi.State {
 					return &restapi.State{Server: restapi.ServerState{Answering: true, StartTime: life}}
 				},
@@ -95,8 +96,8 @@ func TestAScheduledRestartIsDoneOnce(t *testing.T) {
 			if do == nil {
 				return
 			}
-			if err := do(t.Context()); err != nil || all.next.Load() != nil || kept() != nil || said.because() != r.told {
-				t.Errorf("%v; still scheduled: %v, on disk %v; told: %s", err, all.next.Load(), kept(), said.because())
+			if err := do(t.Context()); err != nil || all.next.Load() != nil || kept() != nil || agenttest.FirstRule(said) != r.told {
+				t.Errorf("%v; still scheduled: %v, on disk %v; told: %s", err, all.next.Load(), kept(), agenttest.FirstRule(said))
 			}
 		})
 	}

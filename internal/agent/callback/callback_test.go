@@ -1,0 +1,213 @@
+package callback
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+)
+
+// TestScriptsAreToldTheRoleThatTheServerHas goes through lives of a server: who moves an address relies on each role.
+func TestScriptsAreToldTheRoleThatTheServerHas(t *testing.T) {
+	const p, r = election.RolePrimary, election.RoleStandby
+	type step struct {
+		kind     election.JobKind
+		writable bool
+		before   election.Role
+		want     string
+	}
+	for name, life := range map[string][]step{
+		"a primary starts, restarts and stops": {
+			{election.JobBootstrap, false, election.RoleUnknown, "[]"},
+			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
+			{election.JobRestart, true, p, "[{on_restart primary}]"},
+			{election.JobStop, false, p, "[{on_stop primary}]"},
+		},
+		"a standby is made, restarts and is promoted": {
+			{election.JobClone, false, election.RoleUnknown, "[{on_start replica}]"},
+			{election.JobRestart, false, r, "[{on_restart replica}]"},
+			{election.JobPromote, true, r, "[{on_role_change primary}]"},
+		},
+		"a primary hands over": {
+			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
+			{election.JobHandOver, false, p, "[{on_stop primary} {on_role_change replica}]"},
+			{election.JobStart, false, election.RoleUnknown, "[]"},
+			{election.JobRestart, false, r, "[{on_restart replica}]"},
+		},
+		"a primary crashes and comes back as a standby": {
+			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
+			{election.JobRewind, false, p, "[]"},
+			{election.JobStart, false, p, "[{on_role_change replica}]"},
+			{election.JobStart, false, r, "[{on_start replica}]"},
+		},
+	} {
+		var c Runner
+		for i, s := range life {
+			role := r
+			if s.writable {
+				role = p
+			}
+			if got := fmt.Sprint(c.after(s.kind, s.before.String(), role.String())); got != s.want {
+				t.Errorf("%s, step %d: %s, want %s", name, i+1, got, s.want)
+			}
+		}
+	}
+}
+
+func TestScriptsAreToldOfAServerThatANewAgentFinds(t *testing.T) {
+	running := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
+	own := running
+	own.Own = election.Own{Revision: 1, Lease: 1}
+	standby := running
+	standby.Local.Role = election.RoleStandby
+	busy := standby
+	busy.Job.Kind = election.JobRestart
+	for name, test := range map[string]struct {
+		view election.View
+		want string
+	}{
+		"nothing is known": {election.View{}, "[]"}, "a primary without the key": {running, "[]"}, "the leader": {own, "[{on_start primary}]"},
+		"a standby": {standby, "[{on_start replica}]"}, "a job that will tell": {busy, "[]"},
+	} {
+		var c Runner
+		if got := fmt.Sprint(c.FoundRunning(&test.view)); got != test.want {
+			t.Errorf("%s: %s, want %s", name, got, test.want)
+		}
+		if again := c.FoundRunning(&test.view); again != nil {
+			t.Errorf("%s: told twice: %v", name, again)
+		}
+	}
+}
+
+// An address is taken off the old primary before the next one has it, and both ends of the change are told to the end.
+func TestScriptsHearOfAStopBeforeTheLeaderKeyGoes(t *testing.T) {
+	const p, r = "primary", "replica"
+	c := Runner{told: p}
+	for i, step := range []struct {
+		got  []Event
+		want string
+	}{
+		{c.ShutDown(), "[{on_stop primary}]"},
+		{c.after(election.JobHandOver, p, r), "[{on_role_change replica}]"},
+		{c.after(election.JobStart, r, r), "[]"},
+		{c.after(election.JobPromote, r, p), "[{on_role_change primary}]"},
+		{c.after(election.JobPromote, r, p), "[]"}, // told when it began
+		{c.ShutDown(), "[{on_stop primary}]"},
+		{c.after(election.JobStop, p, r), "[]"},
+		{c.after(election.JobStop, p, r), "[{on_stop primary}]"}, // of another life
+	} {
+		if got := fmt.Sprint(step.got); got != step.want {
+			t.Errorf("step %d: %s, want %s", i+1, got, step.want)
+		}
+	}
+}
+
+// An address that was moved here must go before another member leads, not when this server is up again.
+func TestScriptsAreToldOfWhatChangesWithoutAJob(t *testing.T) {
+	down := election.View{Local: election.Local{Server: election.ServerDown}}
+	standby := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RoleStandby}, Policy: election.Policy{StandbyCluster: true}}
+	copies := standby
+	copies.Own = election.Own{Revision: 1, Lease: 1}
+	leads := down
+	leads.Own = election.Own{Revision: 1, Lease: 1}
+	stopping := down
+	stopping.Stopping = true
+	for name, test := range map[string]struct {
+		told string
+		view election.View
+		act  election.Action
+		want string
+	}{
+		"it crashed and gave the key up":   {"primary", down, nil, "[{on_role_change demoted}]"},
+		"it crashed and gives the key up":  {"primary", leads, election.ReleaseLeader{}, "[{on_role_change demoted}]"},
+		"it may come back":                 {"primary", leads, election.StartPrimary{}, "[]"},
+		"it stops, which they heard":       {"primary", stopping, nil, "[]"},
+		"a standby":                        {"replica", down, nil, "[]"},
+		"it leads a standby cluster now":   {"replica", copies, nil, "[{on_role_change standby_leader}]"},
+		"it leads a standby cluster still": {"standby_leader", copies, nil, "[]"},
+		"another one leads it":             {"standby_leader", standby, nil, "[{on_role_change replica}]"},
+		"nothing was told yet":             {"", copies, nil, "[]"},
+	} {
+		c := Runner{told: test.told}
+		plan := election.Plan{Actions: []election.Action{test.act}}
+		if got := fmt.Sprint(c.WithoutJob(&test.view, &plan)); got != test.want {
+			t.Errorf("%s: %s, want %s", name, got, test.want)
+		}
+		if again := c.WithoutJob(&test.view, &plan); again != nil {
+			t.Errorf("%s: told twice: %v", name, again)
+		}
+	}
+}
+
+// TestCallbacksWithoutRightsAreNamed runs itself once more as the packaged unit runs the agent.
+func TestCallbacksWithoutRightsAreNamed(t *testing.T) {
+	status, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := 0
+	if strings.Contains(string(status), "NoNewPrivs:\t1") {
+		want = 1
+	} else if out, err := exec.Command("setpriv", "--no-new-privs", os.Args[0], "-test.run=^"+t.Name()+"$").CombinedOutput(); err != nil {
+		t.Errorf("without new privileges: %v\n%s", err, out)
+	}
+	core, logs := observer.New(zapcore.InfoLevel)
+	c := &Runner{Tracker: agenttest.Tracker()}
+	c.Log = zap.New(core)
+	var effective config.EffectivePostgres
+	c.CheckPrivileges(effective)
+	if logs.Len() != 0 {
+		t.Errorf("no callback is configured, and said: %v", logs.All())
+	}
+	effective.Callbacks.OnStart = "/usr/local/bin/address"
+	c.CheckPrivileges(effective)
+	c.CheckPrivileges(effective)
+	if got := logs.FilterMessageSnippet("NoNewPrivileges=no").Len(); got != want {
+		t.Errorf("said %d times, want %d", got, want)
+	}
+}
+
+func TestANewCallbackEndsTheOneBefore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		running := map[string]bool{}
+		note := func(action string, runs bool) {
+			mu.Lock()
+			defer mu.Unlock()
+			running[action] = runs
+		}
+		c := &Runner{
+			Runtime: agenttest.Runtime(t), Tracker: agenttest.Tracker(),
+			Commands: func() config.Callbacks { return config.Callbacks{OnStart: "x", OnReload: "x", OnRoleChange: "x"} },
+			Run: func(ctx context.Context, action, _ string, _ ...string) error {
+				note(action, true)
+				defer note(action, false)
+				<-ctx.Done()
+				return ctx.Err()
+			},
+		}
+		for _, step := range []struct{ action, want string }{
+			{"on_start", "map[on_start:true]"},
+			{"on_reload", "map[on_reload:true on_start:true]"},
+			{"on_role_change", "map[on_reload:true on_role_change:true on_start:false]"},
+		} {
+			c.Notify(Event{step.action, "primary"})
+			synctest.Wait()
+			if got := fmt.Sprint(running); got != step.want {
+				t.Errorf("after %s: %s, want %s", step.action, got, step.want)
+			}
+		}
+	})
+}

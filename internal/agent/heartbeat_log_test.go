@@ -1,0 +1,71 @@
+package agent
+
+import (
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+func TestHeartbeatsHaveTheWordsThatAlertsLookFor(t *testing.T) {
+	leader := election.View{Self: election.Self{Name: "a"}, Own: election.Own{Revision: 1, Lease: 1}}
+	leader.Store.Cluster.Leader.Name = "a"
+	leader.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
+	standby := leader
+	standby.Self.Name, standby.Own, standby.Local.Role = "b", election.Own{}, election.RoleStandby
+	paused, copies, remote, busy := leader, leader, standby, standby
+	paused.Policy.Pause = true
+	copies.Policy.StandbyCluster, copies.Local.Role, remote.Policy.StandbyCluster = true, election.RoleStandby, true
+	busy.Job.Kind = election.JobPromote
+	reason := election.Plan{Reason: "asking the others"}
+	alone := standby
+	alone.Store.Cluster.Leader.Name = ""
+	for _, test := range []struct {
+		view election.View
+		act  election.Action
+		away bool
+		want string
+	}{
+		{leader, nil, false, "no action. I am (a), the leader with the lock"},
+		{paused, nil, false, "PAUSE: no action. I am (a), the leader with the lock"},
+		{copies, nil, false, "no action. I am (a), the standby leader with the lock"},
+		{standby, nil, false, "no action. I am (b), a secondary, and following a leader (a)"},
+		{remote, nil, false, "no action. I am (b), a secondary, and following a standby leader (a)"},
+		{standby, election.Promote{}, false, "promoted self to leader by acquiring session lock"},
+		{busy, nil, false, "promote in progress"},
+		{leader, election.Demote{}, false, "demoting self because I do not have the lock and I was a leader"},
+		{leader, election.Demote{}, true, "demoted self because DCS is not accessible and I was a leader"},
+		{standby, nil, true, "DCS is not accessible"},
+		{alone, nil, false, "asking the others"},
+	} {
+		plan := reason
+		plan.Actions = []election.Action{test.act}
+		if got := heartbeatWords(&test.view, &plan, test.away); got != test.want {
+			t.Errorf("%q, want %q", got, test.want)
+		}
+	}
+}
+
+func TestHeartbeatsAreSaidOnceInALoopWait(t *testing.T) {
+	for _, test := range []struct {
+		say, once bool
+		want      int
+	}{{false, false, 0}, {true, false, 3}, {true, true, 1}} {
+		core, logs := observer.New(zapcore.InfoLevel)
+		a := idle(t, Options{Log: zap.New(core)})
+		a.facts.Config.Pgha.HeartbeatLog, a.facts.Config.Log.DeduplicateHeartbeatLogs = test.say, test.once
+		v := election.View{Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, Own: election.Own{Revision: 1, Lease: 1}}
+		v.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
+		for range 9 { // it decides every second
+			a.sayHeartbeat(&v, &election.Plan{})
+			v.Now += time.Second
+		}
+		if got := logs.FilterMessageSnippet("the leader with the lock").Len(); got != test.want || logs.Len() != got {
+			t.Errorf("%+v: said %d times: %v", test, got, logs.All())
+		}
+	}
+}

@@ -1,0 +1,109 @@
+// Package host provides the real clocks, goroutines and locks that a member runs on. The simulator has its own.
+package host
+
+import (
+	"context"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+)
+
+// Runtime is the machine that the member lives on: its clocks, and work beside work, all of which ends with the agent's life.
+type Runtime struct {
+	// clock is that of the lease, CLOCK_BOOTTIME: it counts suspended time, and nobody can set it.
+	clock func() election.Instant
+	life  context.Context //nolint:containedctx // the agent's own life, for work that no plan owns
+	wg    *sync.WaitGroup
+}
+
+var _ member.World = Runtime{}
+
+// New returns a Runtime whose goroutines are cancelled when life ends.
+func New(life context.Context, clock func() election.Instant) Runtime {
+	return Runtime{clock, life, new(sync.WaitGroup)}
+}
+
+// Wait blocks until all goroutines started by Go have returned.
+func (w Runtime) Wait() { w.wg.Wait() }
+
+// Now returns the time on the lease clock.
+func (w Runtime) Now() election.Instant { return w.clock() }
+
+// Wall returns the wall-clock time.
+func (w Runtime) Wall() time.Time { return time.Now() }
+
+// Sleep waits for d. It returns false if ctx ends first.
+func (w Runtime) Sleep(ctx context.Context, d time.Duration) bool { return Sleep(ctx, d) }
+
+// Life returns the context that ends when the agent exits.
+func (w Runtime) Life() context.Context { return w.life }
+
+// EndFencer kills an unresponsive fencer.
+func (w Runtime) EndFencer(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) }
+
+// NewLock returns a mutex.
+func (w Runtime) NewLock() member.Lock { return new(sync.Mutex) }
+
+// NewSignal returns a wake-up signal.
+func (w Runtime) NewSignal() member.Signal { return make(bell, 1) }
+
+// Within returns a context that times out after d.
+func (w Runtime) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, d)
+}
+
+// Insist is like Within, but keeps only ctx's deadline and ignores its cancellation.
+func (w Runtime) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	end := time.Now().Add(d)
+	if at, bounded := ctx.Deadline(); bounded && at.Before(end) {
+		end = at
+	}
+	return context.WithDeadline(context.WithoutCancel(ctx), end)
+}
+
+// Go runs work in a goroutine and returns a function that cancels it.
+func (w Runtime) Go(work func(context.Context)) context.CancelFunc {
+	ctx, cancel := context.WithCancel(w.life)
+	w.wg.Go(func() {
+		defer cancel()
+		work(ctx)
+	})
+	return cancel
+}
+
+// bell holds one signal that nobody has waited for yet.
+type bell chan struct{}
+
+func (b bell) Raise() {
+	select {
+	case b <- struct{}{}:
+	default:
+	}
+}
+
+func (b bell) Wait(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-b:
+		return true
+	case <-t.C:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return false
+	case <-t.C:
+		return true
+	}
+}

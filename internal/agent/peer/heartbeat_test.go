@@ -1,0 +1,118 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+)
+
+var errSilent = errors.New("no answer")
+
+// fakeLeader answers as told.
+type fakeLeader struct {
+	agent, server func(ctx context.Context) error
+}
+
+func (l fakeLeader) LeaderHeartbeat(heard func(int64, election.Instant)) *LeaderHeartbeat {
+	c := &LeaderHeartbeat{now: agenttest.Clock(), Heard: heard}
+	c.askAgent = func(ctx context.Context, _ string, _ int64) (election.Instant, error) {
+		sent := c.now()
+		return sent, l.agent(ctx)
+	}
+	c.askServer = func(ctx context.Context, _ string) error { return l.server(ctx) }
+	return c
+}
+
+func answers(context.Context) error { return nil }
+func refuses(context.Context) error { return errSilent }
+
+func hangs(ctx context.Context) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestAskTakesAnyAnswerAndWaitsForNoMoreThanTheBound(t *testing.T) {
+	const bound = 200 * time.Millisecond
+	unexpected := func(context.Context) error {
+		t.Error("the server is asked although the agent answered")
+		return nil
+	}
+	rows := []struct {
+		name   string
+		leader fakeLeader
+		heard  bool
+	}{
+		{"the agent answers", fakeLeader{answers, unexpected}, true},
+		{"the agent is gone, the server answers", fakeLeader{refuses, answers}, true},
+		{"the agent hangs, the server answers", fakeLeader{hangs, answers}, true},
+		{"both are gone", fakeLeader{refuses, refuses}, false},
+		{"both hang", fakeLeader{hangs, hangs}, false},
+		{"the server is gone, the agent answers late", fakeLeader{func(ctx context.Context) error {
+			host.Sleep(ctx, bound*3/4)
+			return ctx.Err()
+		}, refuses}, true},
+	}
+	for _, r := range rows {
+		t.Run(r.name, func(t *testing.T) {
+			// The bubble's clock moves only when all wait, so that a busy machine makes nothing late.
+			synctest.Test(t, func(t *testing.T) {
+				leader := r.leader.LeaderHeartbeat(func(int64, election.Instant) {})
+				begun, clock := leader.now(), time.Now()
+				sent, heard := leader.ask(t.Context(), "http://a/patroni", "a:5432", 7, false, bound)
+				if heard != r.heard {
+					t.Errorf("heard %t, want %t", heard, r.heard)
+				}
+				if heard && sent < begun {
+					t.Errorf("heard at %s, asked at %s", sent, begun)
+				}
+				if took := time.Since(clock); took > bound {
+					t.Errorf("took %s with a bound of %s", took, bound)
+				}
+			})
+		})
+	}
+}
+
+// A leader whose answers take longer than the pace of the questions is heard all the same; one that is dead is lost.
+func TestADistantLeaderIsHeard(t *testing.T) {
+	const silence = 700 * time.Millisecond
+	for _, r := range []struct {
+		away time.Duration
+		lost bool
+	}{{250 * time.Millisecond, false}, {time.Hour, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			var mu sync.Mutex
+			var state election.LeaderHeartbeat
+			with := func(fn func()) {
+				mu.Lock()
+				defer mu.Unlock()
+				fn()
+			}
+			c := fakeLeader{func(ctx context.Context) error { host.Sleep(ctx, r.away); return ctx.Err() }, hangs}.LeaderHeartbeat(func(_ int64, sent election.Instant) {
+				with(func() { state.Answered(sent) })
+			})
+			state.Ask(7, c.now())
+			lost := false
+			for range 12 {
+				_, ok := c.ask(t.Context(), "http://a/patroni", "a:5432", 7, false, silence/member.PaceOfSilence)
+				with(func() {
+					if !ok {
+						state.Unanswered()
+					}
+					lost = lost || state.Lost(c.now(), silence)
+				})
+			}
+			if lost != r.lost {
+				t.Errorf("%s away: lost %t", r.away, lost)
+			}
+		})
+	}
+}

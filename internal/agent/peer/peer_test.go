@@ -1,0 +1,191 @@
+package peer
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+// asking are the others of main as a member asks them that knows what v says.
+func asking(t *testing.T) (p *Peers, v *election.View) {
+	t.Helper()
+	others, err := client.New(client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	v = &election.View{Self: election.Self{Name: "a"}}
+	return &Peers{
+		Tracker: agenttest.Tracker(), Client: others, Scope: "main",
+		View: func() *election.View { return v }, SilentLeader: func() string { return "" }, ShutDown: func() {},
+	}, v
+}
+
+// slowPatroni is a primary that takes its time to answer.
+type slowPatroni struct {
+	Requester
+	takes time.Duration
+}
+
+func (p *slowPatroni) ProbeAll(ctx context.Context, targets []client.Target, limit time.Duration) (all []client.Probe) {
+	status, _ := client.ParsePeer([]byte(`{"state":"running","role":"master","server_version":150004,"timeline":1,"xlog":{"location":100},"patroni":{"version":"3.0.2","name":"p"}}`))
+	if host.Sleep(ctx, min(limit, p.takes)); p.takes > limit {
+		return []client.Probe{{Target: targets[0], Err: errSilent}}
+	}
+	return []client.Probe{{Target: targets[0], Status: status}}
+}
+
+// A Patroni whose loop hangs loses its keys while its server takes writes. It gets the time that others of its kind
+// give it, before the store has said that its lease is over.
+func TestAPatroniWithoutALeaseIsHeardOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		seen, logs := observer.New(zap.WarnLevel)
+		p, v := asking(t)
+		p.Log = zap.New(seen)
+		v.Store.Vacancy = election.Vacancy{Since: 1, Patroni: "p", LeaseGone: election.Unknown}
+		for _, slow := range []time.Duration{2 * ProbeTimeout, 0} {
+			p.Client = &slowPatroni{takes: slow}
+			heard := election.Probes{Answers: p.Probe(t.Context(), []election.Member{{Name: "p", APIURL: "http://p/patroni"}})}
+			if p, _ := heard.Answer("p"); !p.Answered || p.Role != election.RolePrimary {
+				t.Errorf("after %s: got %+v, want a primary", slow, p)
+			}
+		}
+		if got := logs.FilterMessageSnippet("stop Patroni").Len(); got != 1 {
+			t.Errorf("an operator was told %d times, want once", got)
+		}
+	})
+}
+
+// Simulation seed 2305843010613704469: another member led by such a position, and acknowledged rows were lost.
+func TestAStandbyThatStillReadsItsLogHasNoPosition(t *testing.T) {
+	answer := client.Probe{Status: client.PeerStatus{Answering: true, Role: "replica", Received: 100, Replayed: 100}}
+	if got := probeOf(answer); got.LSN != 100 {
+		t.Errorf("got %s", got.LSN)
+	}
+	answer.Status.Pgha.ReadingLog = true
+	if got := probeOf(answer); got.LSN != 0 || !got.Answered {
+		t.Errorf("got %+v", got)
+	}
+}
+
+// Nothing but that its server is down for certain makes a standby of a Patroni that does not know its positions.
+func TestAPatroniWhoseServerIsDownIsNoPrimary(t *testing.T) {
+	for body, want := range map[string]election.Role{
+		`{"state":"stopped","role":"demoted"}`:                          election.RoleStandby,
+		`{"state":"stopped","role":"replica"}`:                          election.RoleStandby,
+		`{"state":"stopped","role":"master"}`:                           election.RoleUnknown,
+		`{"state":"stopping","role":"demoted"}`:                         election.RoleUnknown,
+		`{"state":"stop failed","role":"demoted"}`:                      election.RoleUnknown,
+		`{"state":"stopped","role":"replica","pgha":{"version":"1.0"}}`: election.RoleUnknown,
+	} {
+		status, _ := client.ParsePeer([]byte(body))
+		if got := probeOf(client.Probe{Status: status}); got.Role != want || got.Answered {
+			t.Errorf("%s: got %+v", body, got)
+		}
+	}
+}
+
+// A member reads its own tags in its configuration, and the others read them as it publishes them: all must
+// come to the same, or two members rank each other differently.
+func TestTagsMeanTheSameToEverybody(t *testing.T) {
+	plain := election.Tags{FailoverPriority: 1, SyncPriority: 1}
+	for _, r := range []struct {
+		tags config.Tags
+		want func(*election.Tags)
+	}{
+		{config.Tags{}, func(*election.Tags) {}},
+		{config.Tags{"nofailover": false, "nosync": false, "clonefrom": int64(0)}, func(*election.Tags) {}},
+		{config.Tags{"nofailover": "false"}, func(e *election.Tags) { e.NoFailover, e.FailoverPriority = true, 0 }},
+		{config.Tags{"nofailover": "t"}, func(e *election.Tags) { e.NoFailover, e.FailoverPriority = true, 0 }},
+		{config.Tags{"nofailover": ""}, func(*election.Tags) {}},
+		{config.Tags{"nofailover": nil, "failover_priority": int64(0)}, func(e *election.Tags) { e.NoFailover, e.FailoverPriority = true, 0 }},
+		{config.Tags{"nofailover": "t", "failover_priority": "5"}, func(e *election.Tags) { e.NoFailover, e.FailoverPriority = true, 0 }},
+		{config.Tags{"failover_priority": "t"}, func(*election.Tags) {}},
+		{config.Tags{"failover_priority": "5"}, func(e *election.Tags) { e.FailoverPriority = 5 }},
+		{config.Tags{"failover_priority": int64(5), "nofailover": false}, func(e *election.Tags) { e.FailoverPriority = 5 }},
+		{config.Tags{"failover_priority": int64(0), "nofailover": false}, func(e *election.Tags) { e.FailoverPriority = 0 }},
+		{config.Tags{"failover_priority": "0"}, func(e *election.Tags) { e.NoFailover, e.FailoverPriority = true, 0 }},
+		{config.Tags{"sync_priority": "5"}, func(e *election.Tags) { e.SyncPriority = 5 }},
+		{config.Tags{"nosync": "false"}, func(e *election.Tags) { e.NoSync, e.SyncPriority = true, 0 }},
+		{config.Tags{"nostream": "t"}, func(*election.Tags) {}},
+		{config.Tags{"nostream": "false"}, func(*election.Tags) {}},
+		{config.Tags{"nostream": "on"}, func(e *election.Tags) { e.NoStream = true }},
+		{config.Tags{"noloadbalance": "false", "clonefrom": "t"}, func(e *election.Tags) { e.NoLoadBalance, e.CloneFrom = true, true }},
+		{config.Tags{"nofailover": true, "failover_priority": int64(5)}, func(e *election.Tags) { e.NoFailover, e.FailoverPriority = true, 0 }},
+		{config.Tags{"nosync": true}, func(e *election.Tags) { e.NoSync, e.SyncPriority = true, 0 }},
+		{config.Tags{"sync_priority": int64(0)}, func(e *election.Tags) { e.NoSync, e.SyncPriority = true, 0 }},
+		{config.Tags{"sync_priority": int64(4)}, func(e *election.Tags) { e.SyncPriority = 4 }},
+		{config.Tags{"nostream": "off"}, func(*election.Tags) {}},
+		{config.Tags{"clonefrom": []any{"x"}, "noloadbalance": map[string]any{"a": int64(1)}}, func(e *election.Tags) { e.NoLoadBalance, e.CloneFrom = true, true }},
+		{config.Tags{"replicatefrom": "b"}, func(e *election.Tags) { e.ReplicateFrom = "b" }},
+		{config.Tags{"replicatefrom": ""}, func(*election.Tags) {}},
+		{config.Tags{"replicatefrom": false}, func(*election.Tags) {}},
+		{config.Tags{"replicatefrom": int64(1)}, func(e *election.Tags) { e.ReplicateFrom = "1" }}, // a member may be called so
+	} {
+		want := plain
+		r.want(&want)
+		published, err := json.Marshal(map[string]any{"conn_url": "postgres://a/postgres", "tags": r.tags.Published()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		own := dcs.DecodeTags(r.tags)
+		status, _ := client.ParsePeer(published)
+		peer := dcs.DecodeTags(status.Tags)
+		stored := dcs.DecodeMember(dcs.KV{Key: dcs.MemberKey("a"), Value: published}).Tags
+		if own != want || peer != want || stored != want {
+			t.Errorf("%v:\nown    %+v\npeer   %+v\nstored %+v\nwant   %+v", r.tags, own, peer, stored, want)
+		}
+	}
+}
+
+func TestAMemberThatSignsOffIsNoSynchronousStandby(t *testing.T) {
+	for _, own := range []config.Tags{nil, {}, {"nosync": false, "sync_priority": 3}, {"nofailover": true}} {
+		got, before := dcs.DecodeTags(own.SignedOff()), dcs.DecodeTags(own)
+		if !got.NoSync || got.NoFailover != before.NoFailover {
+			t.Errorf("%v: signed off as %+v", own, got)
+		}
+		if own["nosync"] == true || own["sync_priority"] == 0 {
+			t.Errorf("the tags themselves were changed: %v", own)
+		}
+	}
+}
+
+// All nodes were cut off from the store until their keys had gone. The first that comes back asks those that it knew.
+func TestWhoseKeysAreGoneIsAskedAllTheSame(t *testing.T) {
+	answering := func(scope, name string) election.Member {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, `{"state":"stopped","role":"demoted","patroni":{"version":"4.1.4","scope":"`+scope+`","name":"`+name+`"},
+				"pgha":{"version":"1","eligible_soon":{"timeline":3,"location":200,"without_store":true}}}`)
+		}))
+		t.Cleanup(srv.Close)
+		return election.Member{Name: name, APIURL: srv.URL + "/patroni"}
+	}
+	p, _ := asking(t)
+	knows := &member.Facts{Self: election.Self{Name: "a"}}
+	stranger := answering("other", "d")
+	knows.Known.LastMembers = []election.Member{answering("main", "b"), stranger, {Name: "a", APIURL: "http://a"}}
+	c := answering("main", "c")
+	knows.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "c", APIURL: c.APIURL}, {Name: "b", APIURL: "http://elsewhere"}}
+	heard := election.Probes{Answers: p.Probe(t.Context(), knows.Everybody())}
+	want := election.Soon{Expected: true, Timeline: 3, LSN: 200, NoStore: true}
+	for name, want := range map[string]election.Soon{"b": want, "c": want, "d": {}, "a": {}} {
+		if p, _ := heard.Answer(name); p.Answered || p.Soon != want {
+			t.Errorf("%s: got %+v, want %+v", name, p, want)
+		}
+	}
+}

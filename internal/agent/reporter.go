@@ -1,0 +1,78 @@
+package agent
+
+import (
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/agent/callback"
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+)
+
+// people are told what a member does: by the log, `pghactl why`, metrics and scripts.
+type people struct {
+	*agentproblem.Tracker
+	scripts  *callback.Runner
+	progress *server.Progress
+	metrics  *metrics
+	outcomes *outcomes
+	publish  func()
+}
+
+var _ member.People = (*people)(nil)
+
+func (p *people) Happened(id, what string)         { p.Tracker.ReportEvent(id, what) }
+func (p *people) Result(what string)               { p.Journal.Result(what) }
+func (p *people) Refused(why string)               { p.Journal.Refused(why) }
+func (p *people) Publish()                         { p.publish() }
+func (p *people) Answer(id uint64, outcome string) { p.outcomes.give(id, outcome) }
+
+func (p *people) JobStarts(job election.Job) {
+	p.progress.Begin()
+	p.Log.Info("job started", zap.String("job", string(job.Kind)), zap.String("detail", job.Detail))
+}
+
+func (p *people) JobEnds(job election.Job, before election.Role, took time.Duration, err error) {
+	p.scripts.AfterJob(job, before, err)
+	p.metrics.job(job.Kind, err, took)
+	if err != nil {
+		p.Log.Warn("job failed", zap.String("job", string(job.Kind)), zap.Duration("took", took),
+			zap.String("class", string(server.Classify(err))), zap.Error(err))
+		return
+	}
+	p.Log.Info("job done", zap.String("job", string(job.Kind)), zap.Duration("took", took))
+}
+
+// outcomes are what operators wait for who asked for something.
+type outcomes struct {
+	mu   sync.Mutex
+	last uint64
+	open map[uint64]chan string // by command
+}
+
+// expect begins a command.
+func (o *outcomes) expect() (command uint64, outcome <-chan string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.open == nil {
+		o.open = make(map[uint64]chan string)
+	}
+	o.last++
+	ch := make(chan string, 1)
+	o.open[o.last] = ch
+	return o.last, ch
+}
+
+// give tells whoever waits for a command how it came out; only the first answer counts.
+func (o *outcomes) give(command uint64, outcome string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if ch, ok := o.open[command]; ok {
+		delete(o.open, command)
+		ch <- outcome // buffered by one
+	}
+}

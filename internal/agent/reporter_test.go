@@ -1,0 +1,58 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/callback"
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+)
+
+// A job that failed changed nothing that scripts should act upon. Its log line says what may be done about it.
+func TestPeopleAreToldHowAJobEnded(t *testing.T) {
+	core, logs := observer.New(zap.InfoLevel)
+	told := agenttest.Tracker()
+	told.Log = zap.New(core)
+	role := ""
+	p := &people{Tracker: told, progress: &server.Progress{Clock: told.Clock}, metrics: newMetrics(nil, "", new(member.Counters)), scripts: &callback.Runner{
+		Runtime: agenttest.Runtime(t), Tracker: told,
+		Commands: func() config.Callbacks { return config.Callbacks{OnRoleChange: "x"} },
+		Run:      func(_ context.Context, _, _ string, args ...string) error { role = args[1]; return nil },
+		Role:     func(l *election.Local) string { return l.Role.String() },
+	}}
+	job := election.Job{Kind: election.JobPromote, Writable: true}
+	p.JobStarts(job)
+	p.JobEnds(job, election.RoleStandby, time.Second, fmt.Errorf("promote: %w", dcs.ErrUnavailable))
+	p.scripts.Wait()
+	if line := logs.FilterMessage("job failed").All(); len(line) != 1 || line[0].ContextMap()["class"] != string(election.ClassStore) || role != "" {
+		t.Errorf("failed: log %v, scripts were told %q", line, role)
+	}
+	p.JobEnds(job, election.RoleStandby, time.Second, nil)
+	p.scripts.Wait()
+	if logs.FilterMessage("job done").Len() != 1 || role != "primary" {
+		t.Errorf("done: log %v, scripts were told %q", logs.All(), role)
+	}
+}
+
+func TestWhoeverAskedHearsTheFirstOutcome(t *testing.T) {
+	var o outcomes
+	first, of := o.expect()
+	second, _ := o.expect()
+	p := &people{outcomes: &o}
+	p.Answer(second, "of another command")
+	p.Answer(first, "refused")
+	p.Answer(first, "") // waits for nobody
+	if got := <-of; got != "refused" || len(o.open) != 0 {
+		t.Errorf("heard %q, and %d are left", got, len(o.open))
+	}
+}

@@ -1,0 +1,91 @@
+package server
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+func TestOthersAreToldWhereTheServerReallyListens(t *testing.T) {
+	for _, tc := range []struct {
+		name, listen, connect string
+		now                   listening
+		want                  string
+	}{
+		{"as configured", "0.0.0.0:5432", "10.0.0.1:5432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
+		{"no server yet", "0.0.0.0:5432", "10.0.0.1:5432", listening{}, "10.0.0.1:5432"},
+		{"another port from the next start on", "0.0.0.0:6432", "10.0.0.1:6432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
+		{"a forwarded port", "0.0.0.0:6432", "db.example.org:15432", on("5432", "*"), "db.example.org:15432"},
+		{"another address from the next start on", "10.0.0.9:5432", "10.0.0.9:5432", on("5432", "10.0.0.1"), "10.0.0.1:5432"},
+		{"another name for the same", "0.0.0.0:5432", "new.example.org:5432", on("5432", "0.0.0.0"), "new.example.org:5432"},
+		{"one of several", "10.0.0.1,127.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"started by hand, so that only the first of several is known", "127.0.0.1,10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1"), "10.0.0.1:5432"},
+		{"the first of several goes", "10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"the second of several changes", "127.0.0.1,10.0.0.2:5432", "10.0.0.2:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"version 6", "[::1]:6432", "[::1]:6432", on("5432", "::1"), "[::1]:5432"},
+	} {
+		if got := connectAddress(config.PostgreSQL{Listen: tc.listen, ConnectAddress: tc.connect}, tc.now); got != tc.want {
+			t.Errorf("%s: %s, want %s", tc.name, got, tc.want)
+		}
+	}
+}
+
+func on(port string, hosts ...string) listening {
+	return listening{postmaster: 1, hosts: hosts, port: port}
+}
+
+func TestAReloadTellsNoAddressAtWhichTheServerDoesNotListenYet(t *testing.T) {
+	f := newFacts()
+	file := &config.Config{PostgreSQL: config.PostgreSQL{Listen: "10.0.0.1:5432", ConnectAddress: "10.0.0.1:5432"}}
+	f.SetConfig(file, config.DefaultDynamic())
+	f.listens = on("5432", "10.0.0.1")
+	for _, step := range []struct{ listen, connect, want string }{
+		{"10.0.0.1:5432", "old.example.org:5432", "old.example.org:5432"},
+		{"0.0.0.0:5432", "10.0.0.2:5432", "old.example.org:5432"},
+		{"10.0.0.2:6432", "new.example.org:16432", "old.example.org:5432"},
+		{"10.0.0.1:5432", "10.0.0.1:5432", "10.0.0.1:5432"},
+	} {
+		file = &config.Config{PostgreSQL: config.PostgreSQL{Listen: step.listen, ConnectAddress: step.connect}}
+		f.Reload(file)
+		if got := f.ServerURL(); got != "postgres://"+step.want+"/" {
+			t.Errorf("%+v: got %s", step, got)
+		}
+	}
+}
+
+// Debian and Ubuntu install a machine with its own name at 127.0.1.1: a cluster by names would never get a replica.
+func TestANameThatLeadsNowhereElseIsToldOf(t *testing.T) {
+	lookup := func(host string) ([]string, error) {
+		at, known := map[string][]string{"pg1": {"127.0.1.1"}, "db.example.org": {"10.0.0.1"}, "localhost": {"127.0.0.1", "::1"}}[host]
+		if !known {
+			return nil, errors.New("no such host")
+		}
+		return at, nil
+	}
+	for listen, want := range map[string]int{
+		"pg1": 2, "localhost,pg1": 2, "pg1,10.0.0.1": 0, "localhost": 0, "127.0.1.1": 0, "*": 0, "0.0.0.0": 0, "db.example.org": 0, "nowhere": 0, "[::1]": 0,
+	} {
+		rest := listen[strings.Index(listen, ",")+1:]
+		got := onlyHere(config.PostgreSQL{Listen: listen + ":5432"}, config.RestAPI{Listen: rest + ":8008"}, lookup)
+		if len(got) != want || want > 0 && !strings.Contains(got[0], "postgresql.listen: pg1 is 127.0.1.1") {
+			t.Errorf("%s: %q", listen, got)
+		}
+	}
+}
+
+// A server starts if it gets one of its addresses, and a clustered one is seldom reached by the other.
+func TestAnAddressThatNobodyListensOnIsToldOf(t *testing.T) {
+	dial := func(address string) error {
+		if address == "10.0.0.2:5432" {
+			return errors.New("connection refused")
+		}
+		return nil
+	}
+	for listen, want := range map[string]int{"127.0.0.1,10.0.0.2": 1, "127.0.0.1,10.0.0.1": 0, "10.0.0.2": 0, "0.0.0.0,::": 0, "localhost,db2": 0} {
+		if got := unheard(config.PostgreSQL{Listen: listen + ":5432"}, dial); len(got) != want || want > 0 && !strings.Contains(got[0], "10.0.0.2") {
+			t.Errorf("%s: %q", listen, got)
+		}
+	}
+}

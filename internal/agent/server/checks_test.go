@@ -1,0 +1,191 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// The log said "configuration applied" of a max_connections that waited for a restart.
+func TestASettingIsAppliedWhenTheServerHasIt(t *testing.T) {
+	o := postgres.Overridden{Standing: []string{`work_mem: the configuration says "64MB", and "4MB" counts`}}
+	waiting := []postgres.PendingSetting{{Name: "max_connections"}}
+	changed := []string{"work_mem", "max_connections", "log_statement", "work"}
+	if got := inForce(changed, o, waiting); !slices.Equal(got, []string{"log_statement", "work"}) {
+		t.Errorf("got %q", got)
+	}
+}
+
+// Logins are tried when they may have come to fail, and seldom besides: each is a line in the log of a server.
+func TestWhenLoginsAreTried(t *testing.T) {
+	c, v := new(checkups), &election.View{Now: time.Hour}
+	v.Store.Cluster.Members = []election.Member{{Name: "b", ConnURL: "postgres://b/"}, {Name: "c", ConnURL: "postgres://c/"}}
+	lead := func(by string) func() {
+		return func() {
+			v.Store.Cluster.Leader = election.Leader{Present: true, Name: by, ModRevision: v.Store.Cluster.Leader.ModRevision + 1}
+		}
+	}
+	for _, step := range []struct {
+		name   string
+		after  time.Duration
+		change func()
+		tried  bool
+	}{
+		{name: "nobody leads"},
+		{name: "b has just come to lead", change: lead("b")},
+		{name: "the change is over", after: accessCalm, tried: true},
+		{name: "a while later", after: accessLook - 1},
+		{name: "an hour later", after: 1, tried: true},
+		{name: "c leads", change: lead("c")},
+		{name: "that is over", after: accessCalm, tried: true},
+		{name: "the configuration changed", change: func() { c.recheck(nil) }},
+		{name: "and has settled", after: accessCalm, tried: true},
+	} {
+		if v.Now += step.after; step.change != nil {
+			step.change()
+		}
+		if tried := c.accessWork(v) != nil; tried != step.tried {
+			t.Errorf("%s: tried: %t", step.name, tried)
+		}
+	}
+}
+
+// patient is a server that says what is wrong with it.
+type patient struct {
+	examined
+	agenttest.Calls
+	seen               postgres.Observation
+	overridden         postgres.Overridden
+	obstacles          postgres.Obstacles
+	archiver, renewed  string
+	full               []string
+	failure, wontStart error
+}
+
+func checkedUp() (*checkups, *patient) {
+	p, set := new(patient), &Settings{Config: new(config.Config)}
+	set.Effective = config.Effective(set.Config, config.DefaultDynamic())
+	return &checkups{
+		Tracker: agenttest.Tracker(), pg: p, settings: func() *Settings { return set }, seen: func() *postgres.Observation { return &p.seen },
+		reload: func(context.Context) error { p.Record("reload"); return nil }, lookAgain: func(context.Context) {},
+	}, p
+}
+
+func (*patient) Options() postgres.Options                      { return postgres.Options{} }
+func (*patient) RunningOut(context.Context) ([]string, error)   { return nil, nil }
+func (*patient) Doubts(context.Context, bool) ([]string, error) { return nil, nil }
+func (p *patient) FullDisks() []string                          { return p.full }
+func (p *patient) Renewed(context.Context) (string, error)      { return p.renewed, nil }
+func (p *patient) CanStart(context.Context) error               { return p.wontStart }
+func (p *patient) Overridden(context.Context) (postgres.Overridden, error) {
+	return p.overridden, p.failure
+}
+
+func (p *patient) ArchiverTrouble(context.Context, string) (string, error) {
+	return p.archiver, p.failure
+}
+
+func (p *patient) Obstacles(_ context.Context, before []postgres.CommitWait) (postgres.Obstacles, error) {
+	p.Record("%d waited", len(before))
+	return p.obstacles, p.failure
+}
+
+// A look that fails says nothing of the problem.
+func TestAProblemStandsUntilALookFindsItMended(t *testing.T) {
+	for name, r := range map[string]struct {
+		look   func(*checkups, context.Context) error
+		breaks func(*patient)
+		fails  bool // the look can fail
+	}{
+		"the archiver": {(*checkups).checkArchiver, func(p *patient) { p.archiver = "wrong" }, true},
+		"all writes":   {(*checkups).findObstacles, func(p *patient) { p.obstacles.Writes = []string{"wrong"} }, true},
+		"some clients": {(*checkups).findObstacles, func(p *patient) { p.obstacles.Else = []string{"wrong"} }, true},
+		"a setting":    {(*checkups).checkSettings, func(p *patient) { p.overridden.Standing = []string{"wrong"} }, true},
+		"a disk":       {(*checkups).findFullDisks, func(p *patient) { p.full = []string{"wrong"} }, false},
+	} {
+		c, p := checkedUp()
+		says := func(when, want string) {
+			t.Helper()
+			if err := r.look(c, t.Context()); !errors.Is(err, p.failure) || agenttest.Problems(c.Tracker) != want {
+				t.Errorf("%s, %s: %v, list says %q", name, when, err, agenttest.Problems(c.Tracker))
+			}
+		}
+		r.breaks(p)
+		says("broken", "wrong")
+		if *p = (patient{failure: errBroken}); r.fails {
+			says("no answer", "wrong")
+		}
+		p.failure = nil
+		says("mended", "")
+	}
+}
+
+// A server with a full disk may answer nobody.
+func TestWhatStopsWritesIsToldAlthoughTheServerDoesNotAnswer(t *testing.T) {
+	c, p := checkedUp()
+	p.obstacles, p.failure = postgres.Obstacles{Writes: []string{"the disk is full"}}, errBroken
+	if err := c.findObstacles(t.Context()); err == nil || !c.Has("writes") {
+		t.Errorf("%v, list says %q", err, agenttest.Problems(c.Tracker))
+	}
+}
+
+func TestCommitsThatWaitAreKnownAtTheNextLook(t *testing.T) {
+	c, p := checkedUp()
+	p.obstacles.Waits = []postgres.CommitWait{{PID: 11}}
+	err := errors.Join(c.findObstacles(t.Context()), c.findObstacles(t.Context()))
+	if did := p.Take(); err != nil || did != "0 waited, 1 waited" {
+		t.Errorf("%v, asked with %q", err, did)
+	}
+}
+
+func TestSettingsAreComparedAfterEachReloadAndNowAndThen(t *testing.T) {
+	c, p := checkedUp()
+	v := &election.View{Now: time.Hour}
+	reload := func() { p.seen.ConfLoadTime = time.Unix(0, int64(v.Now)) }
+	for _, step := range []struct {
+		name     string
+		after    time.Duration
+		change   func()
+		compared bool
+	}{
+		{name: "the server has started", change: reload, compared: true},
+		{name: "a while later", after: settingsLook - 1},
+		{name: "five minutes later", after: 1, compared: true},
+		{name: "somebody reloaded", after: 1, change: reload, compared: true},
+		{name: "the agent wrote the files", change: func() { c.recheck(nil) }, compared: true},
+		{name: "nothing happened"},
+	} {
+		if v.Now += step.after; step.change != nil {
+			step.change()
+		}
+		if compared := c.settingsWork(v) != nil; compared != step.compared {
+			t.Errorf("%s: compared: %t", step.name, compared)
+		}
+	}
+}
+
+func TestARenewedCertificateIsLoadedAndABadOneIsToldOfUntilItIsMended(t *testing.T) {
+	c, p := checkedUp()
+	for _, step := range []struct {
+		name, renewed string
+		wontStart     error
+		did           string
+	}{
+		{"a bad one has come", "server.crt", errBroken, "reload"},
+		{"it is still there", "", errBroken, ""},
+		{"somebody mended its rights", "", nil, ""},
+	} {
+		p.renewed, p.wontStart = step.renewed, step.wontStart
+		err := c.checkSettings(t.Context())
+		if did := p.Take(); err != nil || did != step.did || c.Has("certificate") != (step.wontStart != nil) {
+			t.Errorf("%s: %v, did %q, list says %q", step.name, err, did, agenttest.Problems(c.Tracker))
+		}
+	}
+}

@@ -1,0 +1,164 @@
+package server
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/agent/callback"
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// serverFiles is the configuration of the own server.
+type serverFiles struct {
+	*agentproblem.Tracker
+	sync     *serverSync
+	pg       configFiles
+	settings func() *Settings
+	known    func() *election.View
+	scripts  *callback.Runner
+	reload   func(context.Context) error
+	// feedback says that the primary must hear what is read here, reloaded what scripts are told of a reload.
+	feedback func() bool
+	reloaded func(changed bool) []callback.Event
+	recheck  func(changed []string)
+
+	// lastRestore is the restore_command that this server had as a standby. That of a standby cluster goes with its promotion.
+	lastRestore atomic.Pointer[string]
+	// reserved is since when the server is on its timeline, and when reservedWork was last due. The decisions alone use it.
+	reserved struct {
+		timeline    election.Timeline
+		since, last election.Instant
+	}
+}
+
+// configFiles are the files themselves (internal/postgres).
+type configFiles interface {
+	StateKeeper
+	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
+	HeldBack() []string
+	ReserveTimeline(ctx context.Context, current, next election.Timeline, reload postgres.Reload) error
+	ArchiveReserved(ctx context.Context, restore string) error
+	Freeze(ctx context.Context, rec postgres.FreezeRecord, reload postgres.Reload) (postgres.Frozen, error)
+	FreezeRecord() (*postgres.FreezeRecord, error)
+	RemoveFreezeRecord() error
+}
+
+// Configure renders the configuration for a role, with an upstream or none.
+func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstream) (member.Changed, error) {
+	set := s.settings()
+	eff := set.Effective
+	files := eff.For(fileRole(v, standby))
+	spec := postgres.ConfigSpec{
+		Standby: standby, Parameters: files.Parameters, RecoveryConf: set.recoveryConf(v), CustomConf: eff.CustomConf,
+		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" && election.WithoutArchive(v),
+	}
+	if restore := spec.RecoveryConf["restore_command"]; standby && restore != "" {
+		s.lastRestore.Store(&restore)
+	}
+	const retry = "wal_retrieve_retry_interval"
+	if c := set.Dynamic.StandbyCluster; standby && c != nil && c.Host == "" && up.ConnURL == "" && spec.Parameters[retry] == "" {
+		spec.Parameters[retry] = "2s" // each try runs restore_command, and may copy a whole segment again
+	}
+	if standby && s.feedback() { // row C-186
+		spec.Parameters["hot_standby_feedback"] = "on"
+	}
+	const waitsFor = "synchronized_standby_slots"
+	if list := spec.Parameters[waitsFor]; list != "" {
+		spec.Parameters[waitsFor] = standbySlots(list, v.Self.Name)
+	}
+	if eff.ManageHBA {
+		spec.HBA = files.PgHBA
+	}
+	if eff.ManageIdent {
+		spec.Ident = files.PgIdent
+	}
+	if err := s.sync.spec(v, standby, &spec); err != nil {
+		return member.Changed{}, err
+	}
+	if v.Store.Cluster.Leader.Present {
+		spec.LeaderRevision = v.Store.Cluster.Leader.ModRevision
+	}
+	if up.ConnURL != "" && !v.Self.Tags.NoStream { // else the archive is its only source (row H-098)
+		src, err := postgres.ParseSource(up.Name, up.ConnURL)
+		if err != nil {
+			return member.Changed{}, err
+		}
+		switch {
+		case up.Name == election.RemoteCluster:
+			src.Slot = set.remoteSlot()
+		case eff.UseSlots && v.Policy.UseSlots:
+			src.Slot = election.SlotName(v.Self.Name)
+		}
+		src.CallMe = up.CallMe
+		spec.Upstream = &src
+	}
+	changed, err := s.pg.WriteConfig(spec)
+	if err == nil {
+		s.SetProblems("settings", s.pg.HeldBack()...)
+	}
+	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
+}
+
+// CallMe is the name under which this member streams from another; empty: its plain one.
+func (s *serverFiles) CallMe(upstream string) string {
+	return StreamName(s.settings().Config, &s.known().Store.Cluster, upstream)
+}
+
+func (s *serverFiles) KeepUpstream(up member.Upstream) error {
+	return saveState(s.pg, upstreamFile, up)
+}
+
+func (s *serverFiles) Applied(changed member.Changed) {
+	s.scripts.CheckPrivileges(s.settings().Effective) // callbacks may come from /config
+	s.scripts.Notify(s.reloaded(changed.Files)...)
+	if changed.Files {
+		s.Log.Info("configuration written, the server reads it", zap.Strings("settings", changed.Settings), zap.Bool("restart_needed", changed.RestartNeeded))
+	}
+	s.recheck(changed.Settings)
+}
+
+func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end member.Frozen, recorded bool, err error) {
+	if err := s.KeepUpstream(member.Upstream{}); err != nil {
+		return end, false, err
+	}
+	frozen, err := s.pg.Freeze(ctx, postgres.FreezeRecord{
+		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Fruitless: rec.Fruitless,
+	}, s.reload)
+	if err == nil {
+		return member.Frozen{Timeline: frozen.Timeline, LSN: frozen.LSN, Since: frozen.StartTime}, true, nil
+	}
+	kept, rerr := s.pg.FreezeRecord()
+	recorded = rerr != nil || kept != nil && kept.LeaderRevision == rec.LeaderRevision
+	return end, recorded, err
+}
+
+func (s *serverFiles) Unfreeze() error { return s.pg.RemoveFreezeRecord() }
+
+func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
+	return s.pg.ReserveTimeline(ctx, current, next, s.reload)
+}
+
+// reservedWork keeps recoveries from the archive from ending at a timeline number that was left out. Another cluster may be waiting for
+// that, so it is due all through the first minute of a timeline, and then once a minute.
+func (s *serverFiles) reservedWork(v *election.View) task.Work {
+	r := &s.reserved
+	if r.timeline != v.Local.Timeline {
+		r.timeline, r.since = v.Local.Timeline, v.Now
+	}
+	if v.Now-r.since > time.Minute && v.Now-r.last < time.Minute {
+		return nil
+	}
+	r.last = v.Now
+	restore := s.settings().recoveryConf(v)["restore_command"]
+	if last := s.lastRestore.Load(); restore == "" && last != nil {
+		restore = *last
+	}
+	return func(ctx context.Context) error { return s.pg.ArchiveReserved(ctx, restore) }
+}

@@ -1,0 +1,100 @@
+package server
+
+import (
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// directoryLook finds out what the data directory holds.
+type directoryLook struct {
+	pg    initializer
+	dir   dataDirectory
+	facts *Facts
+}
+
+// dataDirectory is the directory itself (internal/postgres).
+type dataDirectory interface {
+	State() (datadir.State, error)
+	DescribeConflict(clone bool) string
+	Unfinished() (*datadir.Marker, error)
+	Control() (wal.ControlData, error)
+}
+
+// initializer is the part of postgres.Server that completes a bootstrap.
+type initializer interface {
+	Options() postgres.Options
+	HasStandbySignal() bool
+	FinishInit() error
+}
+
+func (w *directoryLook) dataState() (election.DataState, string) {
+	st, err := w.dir.State()
+	detail := ""
+	if err != nil {
+		detail = err.Error()
+	}
+	switch st {
+	case datadir.Missing, datadir.Empty:
+		made := false
+		w.facts.With(func(f *Facts) { made = f.Known.Cluster.Initialize.State == election.BootstrapDone })
+		if why := w.dir.DescribeConflict(made); why != "" && !w.hadData() {
+			return election.DataForeign, why
+		}
+		return election.DataEmpty, detail
+	case datadir.Cluster:
+		return election.DataCluster, detail
+	case datadir.Partial:
+		if w.publishedAlready() {
+			return election.DataCluster, detail
+		}
+		return election.DataPartial, detail
+	case datadir.Foreign:
+		return election.DataForeign, w.dir.DescribeConflict(false)
+	default:
+		return election.DataUnreadable, detail
+	}
+}
+
+// hadData says that this member has had a server on its data directory: what lies beside is known to whoever set that up.
+func (w *directoryLook) hadData() bool {
+	_, err := os.Stat(filepath.Join(w.pg.Options().StateDir, upstreamFile))
+	return err == nil
+}
+
+// begun says what the unfinished directory was to be.
+func (w *directoryLook) begun() (aCopy, newCluster bool) {
+	mark, err := w.dir.Unfinished()
+	if err != nil || mark == nil {
+		return false, false
+	}
+	return mark.Operation == "clone" || mark.Operation == "rewind", mark.Operation == "initdb"
+}
+
+// publishedAlready ends a bootstrap whose cluster is published and whose directory is still declared
+// unfinished: the agent died, or the answer was lost, between the two.
+func (w *directoryLook) publishedAlready() bool {
+	var job election.Job
+	var in election.Initialize
+	w.facts.With(func(f *Facts) { job, in = f.Job, f.Known.Cluster.Initialize })
+	if job.Kind == election.JobBootstrap {
+		return false
+	}
+	mark, err := w.dir.Unfinished()
+	if err != nil || mark == nil || mark.Operation != "initdb" {
+		return false
+	}
+	c, err := w.dir.Control()
+	if err != nil || c.State != wal.ShutDown && !(w.pg.HasStandbySignal() && c.SystemID == mark.SystemID) {
+		return false
+	}
+	if in.State != election.BootstrapDone || in.SystemID != strconv.FormatUint(c.SystemID, 10) {
+		return false
+	}
+	return w.pg.FinishInit() == nil
+}

@@ -1,0 +1,84 @@
+package server
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/fencer"
+)
+
+// oldFencer is one from before an upgrade. It leaves when it is asked to, and another one comes.
+type oldFencer struct {
+	linkedFencer
+	st    atomic.Pointer[fencer.State]
+	runs  bool // the server does
+	asked int
+}
+
+func (f *oldFencer) State() (fencer.State, bool) { return *f.st.Load(), true }
+func (f *oldFencer) IsDown() bool                { return !f.runs }
+
+func (f *oldFencer) Replace(context.Context) error {
+	f.asked++
+	time.AfterFunc(time.Second, func() { f.st.Store(&fencer.State{PID: 99}) })
+	return nil
+}
+
+// Without a fencer nobody would silence a primary: it is replaced at no other time than while the server is down.
+func TestWhenAFencerIsReplaced(t *testing.T) {
+	old := fencer.State{PID: 7, Program: "0:0", Version: "0.9"}
+	for name, c := range map[string]struct {
+		st    fencer.State
+		runs  bool
+		asked int
+	}{
+		"an old one, the server is down": {st: old, asked: 1},
+		"an old one, the server runs":    {st: old, runs: true},
+		"the container's first process":  {st: fencer.State{PID: 1, Program: "0:0", Version: "0.9"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &oldFencer{runs: c.runs}
+			f.st.Store(&c.st)
+			l := &fencerLink{Tracker: agenttest.Tracker(), fencer: f}
+			begun := time.Now()
+			l.RenewFencer(t.Context())
+			if now, _ := f.State(); f.asked != c.asked || (now.PID == 99) != (c.asked > 0) || time.Since(begun) > 2*time.Second {
+				t.Errorf("%s: asked to leave %d times, now %d after %s", name, f.asked, now.PID, time.Since(begun))
+			}
+		})
+	}
+}
+
+func TestAFencerOfAnotherBuildIsNamedWithWhatEndsIt(t *testing.T) {
+	for _, tc := range []struct {
+		st    fencer.State
+		alive bool
+		want  string
+	}{
+		{fencer.State{PID: 5, Program: "0:0", Version: "0.9"}, true, "(0.9), until the next restart of PostgreSQL"},
+		{fencer.State{PID: 1, Program: "0:0", Version: "0.9"}, true, "(0.9), until the restart of the container"},
+		{fencer.State{PID: 5}, true, "(an older version), until the next stop of agent and server"},
+		{fencer.State{}, false, ""},
+	} {
+		if got := OtherBuild(tc.st, tc.alive); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
+			t.Errorf("%+v: got %q, want %q", tc.st, got, tc.want)
+		}
+	}
+}
+
+func TestTheFencerClosesThePortThatTheServerIsStartedWith(t *testing.T) {
+	configured, moved := fencer.ListensAt([]string{"10.0.0.1"}, 5432), fencer.ListensAt([]string{"10.0.0.2", "localhost"}, 6432)
+	args := []string{"-D", "/data", "--listen_addresses=10.0.0.2,localhost", "--max_connections=100", "--port=6432"}
+	l := &fencerLink{opt: fencer.Options{Wire: configured}}
+	if got := l.wireOf(args); !got.Equal(moved) || !l.started.Load().Equal(moved) {
+		t.Errorf("got %v, and for the next fencer %v, want %v", got, l.started.Load(), moved)
+	}
+	if got := new(fencerLink).wireOf(args); !got.IsZero() {
+		t.Errorf("with network_fence off: got %v", got)
+	}
+}

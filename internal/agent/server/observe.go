@@ -1,0 +1,263 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+const (
+	lookTimeout  = 3 * time.Second
+	readyTimeout = 500 * time.Millisecond
+)
+
+// serverLook is how the own server is looked at.
+type serverLook struct {
+	*agentproblem.Tracker
+	pg    *postgres.Server
+	facts *Facts
+
+	directory directoryLook
+	lives     lifeWatch
+
+	naming chan struct{} // holds one token while the copy of the data is being named
+	looked broadcaster   // after each look
+	// CancelledWaits counts commits that were acknowledged without their standbys.
+	CancelledWaits atomic.Uint64
+}
+
+func newServerLook(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *serverLook {
+	w := &serverLook{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
+	w.directory, w.lives = directoryLook{pg, pg.Data, f}, lifeWatch{Tracker: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
+	w.looked.init()
+	return w
+}
+
+// See looks at the directory and asks the server.
+func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) {
+	var optime election.LSN
+	w.facts.With(func(f *Facts) { optime = f.Known.Cluster.Status.Optime })
+	l.Data, l.DataDetail = w.directory.dataState()
+	if l.Data == election.DataPartial {
+		l.OfCluster, l.NewCluster = w.directory.begun()
+	}
+	if l.Postmaster != 0 {
+		w.askServer(ctx, l)
+	}
+	answering := l.Said != nil && !l.Refused
+	if answering && l.Data == election.DataUnreadable {
+		l.Data, l.DataDetail = election.DataCluster, "" // for want of file handles, say: the server has its data
+	}
+	// A script that makes the data may run a server of its own; they are partial until it is done.
+	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Data.Running(); l.UnknownServer {
+		w.lives.unknownServer.Store(true)
+	}
+	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {
+		l.DataID = w.dataID(l.Postmaster)
+		if l.Said == nil {
+			w.readControl(l)
+		}
+	}
+	w.noteAddress(l.Postmaster, answering)
+	return func() {
+		w.facts.complete(l, answering)
+		w.facts.Optime = optime
+		w.looked.wake()
+	}
+}
+
+// complete adds to a look what is known beside, and keeps what people are told of it. Callers hold the lock.
+func (f *Facts) complete(l *member.Seen, answering bool) {
+	now, o := f.Clock(), postgres.Observation{}
+	if l.Said != nil {
+		o = *l.Said
+	}
+	if !answering || o.StartupWait != "RestoreCommand" {
+		f.RestoreSince = 0
+	} else if f.RestoreSince == 0 {
+		f.RestoreSince = now
+	}
+	if f.RestoreSince == 0 || o.ReplayLSN != f.Restored.at {
+		f.Restored = Standstill{o.ReplayLSN, now}
+	}
+	l.RestoringSince = f.RestoreSince
+	l.Members = f.kept.members
+	if len(f.RawConfig) > 0 { // else it is not known what the configuration asks for
+		l.SlotsMade = f.slots.made
+	}
+	f.SeeSlots(l, now)
+	f.Observation = o
+}
+
+// dataID names this copy of the data; without a name it has no vote. To remember it is a write now and then, and the disk
+// may hang: a leader that does not look at its server any more would lead for ever.
+func (w *serverLook) dataID(postmaster int) string {
+	t := time.NewTimer(lookTimeout)
+	defer t.Stop()
+	select {
+	case w.naming <- struct{}{}:
+	case <-t.C:
+		return ""
+	}
+	found := make(chan string, 1)
+	go func() {
+		id, _ := w.pg.Data.CachedID(postmaster)
+		<-w.naming
+		found <- id
+	}()
+	select {
+	case id := <-found:
+		return id
+	case <-t.C:
+		return ""
+	}
+}
+
+// askServer asks a server that has a postmaster.
+func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
+	octx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	o, err := w.pg.Observe(octx)
+	w.SetProblems("postgresql", refusalWords(err)...)
+	if err != nil {
+		w.askWhy(ctx, err, l)
+		return
+	}
+	l.Said = &o
+	l.Strangers, l.Unsure = w.lookSenders(&o)
+	if o.CancelledWaits > 0 {
+		w.CancelledWaits.Add(uint64(o.CancelledWaits))
+		w.Log.Warn("commits were acknowledged without their standbys: a wait was cancelled", zap.Int("commits", o.CancelledWaits))
+	}
+	if o.Role == election.RoleStandby {
+		l.Relaxed = w.pg.Relaxed()
+	}
+	w.lives.noteRestartByItself(o, l.Adopted)
+	if o.Role == election.RoleStandby && o.WalReceiver == nil {
+		if wal, err := w.pg.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
+			o.Timeline = max(o.Timeline, wal) // that of the log which it holds at its position
+		}
+	}
+	// Nothing known is what an error leaves, too: no decision rests on it.
+	l.Sync, _ = w.pg.SyncNow(o)
+	w.examinePause(octx, o, &l.Local)
+}
+
+// askWhy finds out how a server is that gave no answer to the question.
+func (w *serverLook) askWhy(ctx context.Context, err error, l *member.Seen) {
+	if l.Said = w.refused(ctx, err); l.Said != nil {
+		l.Refused = true
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	if l.Ready, _ = w.pg.Ready(ctx); l.Ready == postgres.ShuttingDown && !errors.Is(err, postgres.ErrNotRunning) {
+		l.Ready = postgres.ReadyUnknown
+	}
+}
+
+// readControl reads what pg_control and the signal file say of a server that does not answer.
+func (w *serverLook) readControl(l *member.Seen) {
+	l.Signal = w.pg.HasStandbySignal()
+	c, err := w.pg.Data.Control()
+	if err != nil {
+		l.DataDetail = err.Error()
+		return
+	}
+	l.Control = &c
+}
+
+// examinePause finds out why a standby's replay is paused: for settings, which a restart mends, or by somebody's word, which is
+// left to stand. Where it only waits, no new receiver is started, after a failover for one.
+func (w *serverLook) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
+	if o.Role != election.RoleStandby || o.ReplayPaused != "paused" {
+		if why := replayWaits(o); why != "" {
+			w.SetProblems("replay", "its connection has ended, and this standby begins another when it has replayed what it has. That waits for "+why+
+				". It goes on by itself: no reinit is needed")
+			return
+		}
+		w.SetProblems("replay")
+		return
+	}
+	var err error
+	switch l.Outgrown, err = w.pg.Outgrown(ctx); {
+	case l.Outgrown != "":
+		w.SetProblems("replay", "PostgreSQL has paused the replay, because the primary has a larger "+l.Outgrown+". The agent restarts this standby for that, in a pause "+
+			"you do: pghactl restart")
+	case err == nil:
+		w.SetProblems("replay", "somebody paused the replay by pg_wal_replay_pause(): this standby shows old data, and receives nothing "+
+			"from a new leader. To go on: SELECT pg_wal_replay_resume()")
+	}
+}
+
+func replayWaits(o postgres.Observation) string {
+	switch {
+	case o.WalReceiver != nil && o.WalReceiver.Status != "waiting":
+		return ""
+	case o.StartupWait == "RecoveryApplyDelay":
+		return "recovery_min_apply_delay"
+	case strings.HasPrefix(o.StartupWait, "RecoveryConflict"):
+		return "sessions here that read what it removes (max_standby_streaming_delay)"
+	}
+	return ""
+}
+
+// broadcaster wakes everybody who waits for the next look at the server.
+type broadcaster struct {
+	mu sync.Mutex
+	ch chan struct{}
+}
+
+func (b *broadcaster) init() { b.ch = make(chan struct{}) }
+
+func (b *broadcaster) wait() <-chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.ch
+}
+
+func (b *broadcaster) wake() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	close(b.ch)
+	b.ch = make(chan struct{})
+}
+
+// refused is what the files say of a server that answers, but with an error; nil: it is another error, or they do not say it. Such a server lives: it is
+// configured, serves, and may lead.
+func (w *serverLook) refused(ctx context.Context, err error) *postgres.Observation {
+	if _, refused := postgres.Refusal(err); !refused {
+		return nil
+	}
+	var reached election.LSN
+	w.facts.With(func(f *Facts) { reached = f.Local.LSN })
+	o, err := w.pg.ObserveFiles(ctx, reached)
+	if err != nil {
+		w.Log.Debug("a server refuses the agent, and its files do not say how far it is", zap.Error(err))
+		return nil
+	}
+	return &o
+}
+
+// refusalWords is what list and why say of it.
+func refusalWords(err error) []string {
+	why, refused := postgres.Refusal(err)
+	if !refused {
+		return nil
+	}
+	return []string{"PostgreSQL answers this agent with an error: " + why + ". Until it does not, positions come from the files alone, and slots and " +
+		"synchronous standbys stay as they are: see that postgresql.authentication.superuser can log in at the local address"}
+}
+
+// NextObservation returns a channel that is closed when the next observation of the server is complete.
+func (w *serverLook) NextObservation() <-chan struct{} { return w.looked.wait() }

@@ -1,0 +1,31 @@
+package server
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// After a failover it looks broken for hours, and a fresh copy would lose what such a standby is kept for.
+func TestADelayedStandbyOfANewLeaderIsExplained(t *testing.T) {
+	w := &serverLook{Tracker: agenttest.Tracker()}
+	for _, tc := range []struct{ receiver, startup, says string }{
+		{"waiting", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},
+		{"streaming", "RecoveryApplyDelay", ""},
+		{"waiting", "RecoveryConflictSnapshot", "sessions here"},
+		{"", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},
+		{"waiting", "RecoveryWalStream", ""},
+	} {
+		o := postgres.Observation{Role: election.RoleStandby, StartupWait: tc.startup}
+		if tc.receiver != "" {
+			o.WalReceiver = &postgres.WalReceiver{Status: tc.receiver}
+		}
+		w.examinePause(t.Context(), o, &election.Local{})
+		if said := strings.Join(w.AppendTo(nil), " "); (said == "") != (tc.says == "") || !strings.Contains(said, tc.says) {
+			t.Errorf("%s, %s: %q", tc.receiver, tc.startup, said)
+		}
+	}
+}

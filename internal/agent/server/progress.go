@@ -1,0 +1,50 @@
+package server
+
+import (
+	"sync"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// Progress is how far a copy is that a job makes.
+type Progress struct {
+	Clock func() election.Instant
+	mu    sync.Mutex
+	Copied
+}
+
+// Copied is a snapshot of a Progress.
+type Copied struct {
+	Done, Total int64            // bytes
+	Moved       election.Instant // when there was news of it
+}
+
+// Begin resets p for a new job.
+func (p *Progress) Begin() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.Copied = Copied{}
+}
+
+func (p *Progress) set(done, total int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if done != p.Done {
+		p.Moved = p.Clock()
+	}
+	p.Done, p.Total = done, total
+}
+
+// news says that the job came on, whatever it has copied.
+func (p *Progress) news() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.Moved = p.Clock()
+}
+
+// View returns the current progress.
+func (p *Progress) View() Copied {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.Copied
+}

@@ -1,0 +1,85 @@
+package server
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// A backup from after the point in time that the cluster was taken back to makes copies that never start: pg_basebackup is next.
+func TestACopyThatDoesNotStartMakesWayForABaseBackup(t *testing.T) {
+	s := &Settings{Effective: config.EffectivePostgres{ReplicaMethods: []config.ReplicaMethod{{Name: "pgbackrest"}, {Name: config.BaseBackupMethod}}}}
+	for class, want := range map[election.FailureClass]string{election.ClassPeer: "pgbackrest", election.ClassData: config.BaseBackupMethod} {
+		v := &election.View{Results: election.Results{{Kind: election.JobClone, At: 1, Err: "failed", Class: class, Failures: 1}}}
+		if got := s.replicaMethods(v, "leader"); got[0].Name != want || len(got) != 2 {
+			t.Errorf("after a failure of class %s: got %v, want %s first", class, got, want)
+		}
+	}
+}
+
+// Debian's file of Patroni copies by a script of Patroni's package, which goes with it.
+func TestMethodsThatWentWithTheirProgramAreNamed(t *testing.T) {
+	gone := config.ReplicaMethod{Name: "pg_clonecluster", Method: config.Method{Command: "/nowhere/pg_clonecluster_patroni"}}
+	s := &Settings{Effective: config.EffectivePostgres{ReplicaMethods: []config.ReplicaMethod{gone}}}
+	if got := s.whyNoCopy(); len(got) != 1 || !strings.Contains(got[0], "pg_clonecluster_patroni") || !strings.Contains(got[0], "add basebackup") {
+		t.Errorf("got %q", got)
+	}
+	s.Effective.ReplicaMethods = append(s.Effective.ReplicaMethods, config.ReplicaMethod{Name: config.BaseBackupMethod})
+	if got := s.whyNoCopy(); got != nil {
+		t.Errorf("with basebackup after it: got %q", got)
+	}
+}
+
+// A method with keep_data overwrites the data, and no retired data is left of it.
+func TestAMethodWorksOnOldDataOnlyIfNothingIsLost(t *testing.T) {
+	marked := func(mark string) func(*replaced) error {
+		return func(r *replaced) error {
+			return os.WriteFile(filepath.Join(r.dir, "data.pgha/unfinished.json"), []byte(mark), 0o600)
+		}
+	}
+	for name, row := range map[string]struct {
+		change       func(*replaced)       // of a member whose leader has everything
+		disk         func(*replaced) error // the same, on its disk
+		noKeepData   bool
+		mayOverwrite bool
+		fails        string
+	}{
+		"the leader has everything":      {mayOverwrite: true},
+		"the method does not ask for it": {noKeepData: true},
+		"commits would be lost":          {change: func(r *replaced) { r.lost.LostBytes = 10 }},
+		"also when an operator asked":    {change: func(r *replaced) { r.lost.LostBytes = 10; r.reinit() }},
+		"the data cannot be compared":    {change: func(r *replaced) { r.uncompared = errBroken }},
+		"nobody leads":                   {change: func(r *replaced) { r.view.Store.Cluster.Leader = election.Leader{} }},
+		"the leader goes meanwhile":      {change: func(r *replaced) { r.calledOff = 1 }, fails: "broken"},
+		"the source is another system":   {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "serves system 43"},
+		"there is no data":               {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
+		"half a rewind":                  {disk: marked(`{"operation":"rewind"}`)},
+		"half a rewind that lost none":   {disk: marked(`{"operation":"rewind","spare":true}`), mayOverwrite: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := toBeReplaced(t)
+			r.nothingLost()
+			if row.change != nil {
+				row.change(r)
+			}
+			if row.disk != nil {
+				if err := row.disk(r); err != nil {
+					t.Fatal(err)
+				}
+			}
+			m := config.ReplicaMethod{Name: "pgbackrest", Method: config.Method{KeepData: !row.noKeepData}}
+			may, err := r.mayWorkOnOld(t.Context(), r.view, postgres.Source{Name: "b"}, m)
+			if (err != nil) != (row.fails != "") || err != nil && !strings.Contains(err.Error(), row.fails) {
+				t.Errorf("got %v, want %q", err, row.fails)
+			}
+			if got := may && err == nil; got != row.mayOverwrite {
+				t.Errorf("the method may overwrite the data: %t, want %t", got, row.mayOverwrite)
+			}
+		})
+	}
+}

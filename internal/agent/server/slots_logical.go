@@ -1,0 +1,53 @@
+package server
+
+import (
+	"context"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// GivesFeedback says that the primary must hear what the logical slots of this standby need to be read, or those of one that streams from here: else it
+// removes that (row H-116). Callers hold the facts.
+func (f *Facts) GivesFeedback() bool {
+	return len(f.LogicalSlots(f.Self.Tags)) > 0 || slices.ContainsFunc(f.Known.Cluster.Members, func(m election.Member) bool {
+		return m.Tags.ReplicateFrom == f.Self.Name && len(f.LogicalSlots(m.Tags)) > 0
+	})
+}
+
+// feedback is givesFeedback for who does not hold the facts.
+func (f *Facts) feedback() bool {
+	f.Lock()
+	defer f.Unlock()
+	return f.GivesFeedback()
+}
+
+// copy brings the leader's logical slots to a standby that is about to start. Without them it starts all the same.
+func (k *serverSlots) copy(ctx context.Context, v *election.View) {
+	var want []election.WantedSlot
+	k.facts.With(func(f *Facts) { want = f.TrySlots() })
+	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
+	if len(want) == 0 || !known {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
+	var copied []string
+	if err == nil {
+		copied, err = k.pg.CopySlots(ctx, src, want, k.noteSlotsMade) // first, so that none is taken for a stranger's
+	}
+	if len(copied) > 0 {
+		k.Log.Info("logical replication slots copied", zap.Strings("slots", copied), zap.String("from", leader.Name))
+		k.facts.With(func(f *Facts) { f.slots.fresh = member.SlotNames{Names: copied, At: f.Clock()} })
+	}
+	if err != nil {
+		k.SetProblems("logical slots", "logical replication slots are not copied from "+leader.Name+", and would be missing if this member led: "+err.Error()+". Then: pghactl restart")
+		return
+	}
+	k.SetProblems("logical slots")
+}

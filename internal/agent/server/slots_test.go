@@ -1,0 +1,270 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// Rows D-64 and D-65: a Patroni that follows frees its log only up to what the leader publishes, and so does whoever has a permanent slot.
+func TestALeaderPublishesHowFarItsSlotsAre(t *testing.T) {
+	f := newFacts()
+	f.Self.Name = "a"
+	f.Dynamic.Slots = []config.Slot{{Name: "archive"}, {Name: "cdc", Database: "app", Plugin: "pgoutput"}, {Name: "c"}}
+	slots := []postgres.Slot{
+		{Name: "archive", Physical: true, RestartLSN: 5},
+		{Name: "b_1", Physical: true, RestartLSN: 20},
+		{Name: "c", Physical: true, RestartLSN: 30},
+		{Name: "cdc", RestartLSN: 1, ConfirmedLSN: 7},
+		{Name: "copied", Failover: true, RestartLSN: 1, ConfirmedLSN: 8},
+		{Name: "of_an_operator", Physical: true, RestartLSN: 10},
+		{Name: "subscriber", RestartLSN: 10, ConfirmedLSN: 10},
+	}
+	f.Policy.Slots = slotPolicy(f.Dynamic, nil)
+	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "c"}}
+	f.Known.Gone = []election.Gone{{Member: election.Member{Name: "b-1"}}}
+	positions, names := f.SlotPositions(slots, 40)
+	want := []election.SlotPosition{{Name: "a", LSN: 40}, {Name: "archive", LSN: 5}, {Name: "b_1", LSN: 20}, {Name: "c", LSN: 30}, {Name: "cdc", LSN: 7}, {Name: "copied", LSN: 8}}
+	if !slices.Equal(positions, want) || !slices.Equal(names, []string{"a", "b_1"}) {
+		t.Errorf("got %v, of members %q; want %v", positions, names, want)
+	}
+}
+
+// An agent that starts knows whose the slots of members are that left before, until their time is over.
+func TestTheNextLifeKnowsWhoHasSlots(t *testing.T) {
+	f := newFacts()
+	f.Self.Name, f.Answering = "a", true
+	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b-1"}, {Name: "fed", Tags: election.Tags{ReplicateFrom: "a"}}}
+	now := f.Policy.Slots.KeepFor + 5
+	f.Known.Gone = []election.Gone{{Member: election.Member{Name: "left"}, Since: 6}, {Member: election.Member{Name: "gone"}, Since: 5}, {Member: election.Member{Name: "still-here"}, Since: 5}}
+	f.Local.Slots = []postgres.Slot{{Name: "still_here"}}
+	dir := t.TempDir()
+	b, err := json.Marshal(f.slotUsers(now))
+	if err == nil {
+		err = os.WriteFile(filepath.Join(dir, slotUsersFile), b, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	next := newFacts()
+	next.recallSlotUsers(dir, "a")
+	for slot, want := range map[string]bool{"a": true, "b_1": true, "fed": true, "left": true, "still_here": true, "gone": false} {
+		if m, _ := next.Known.SlotUser(slot); (m != nil) != want || slot == "fed" && m.Tags.ReplicateFrom != "a" || slot == "a" && !m.Tags.NoStream {
+			t.Errorf("%s: %+v", slot, m)
+		}
+	}
+}
+
+func TestSlotsThatCannotBeSetAreToldOf(t *testing.T) {
+	k := &serverSlots{Tracker: agenttest.Tracker()}
+	for _, c := range []struct {
+		err  error
+		says int
+	}{
+		{postgres.ErrNotRunning, 0},
+		{errors.New("slot gone: drop: replication slot is active"), 1},
+		{postgres.ErrNotRunning, 1}, // that says nothing of them
+		{nil, 0},
+	} {
+		k.tellSlots(c.err)
+		if told := k.AppendTo(nil); len(told) != c.says {
+			t.Errorf("after %v: %q", c.err, told)
+		}
+	}
+}
+
+func TestMembersWithOneSlotAreNamed(t *testing.T) {
+	v := election.View{Self: election.Self{Name: "pg-1"}}
+	for _, name := range []string{"pg-1", "pg-2", "pg_1"} {
+		v.Store.Cluster.Members = append(v.Store.Cluster.Members, election.Member{Name: name})
+	}
+	if got := sharedSlots(&v); len(got) != 0 {
+		t.Errorf("a standby says it, too: %q", got)
+	}
+	v.Own.Revision = 7
+	if got := sharedSlots(&v); len(got) != 1 || !strings.Contains(got[0], "pg-1 and pg_1 have one replication slot, pg_1") {
+		t.Errorf("got %q", got)
+	}
+}
+
+// What pgha does not make is not on the next primary, and what it does not drop fills a volume.
+func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
+	f := newFacts()
+	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
+	f.SlotMemory.Missed.Names = []string{"barman", "debezium"}
+	f.Local.LSN = 3 * guestKeeps
+	slots := func(s ...postgres.Slot) []postgres.Slot { return s }
+	for _, c := range []struct {
+		name  string
+		slots []postgres.Slot
+		leads bool
+		now   election.Instant
+		says  []string
+	}{
+		{"missing", nil, true, 1, []string{"missing here: barman, debezium."}},
+		{"one was made anew", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman."}},
+		{"after a day", nil, true, member.MissedFor, nil},
+		{"a standby needs none", nil, false, 1, nil},
+		{"left behind", slots(postgres.Slot{Name: "barman", RestartLSN: 1}), false, 1, []string{"pg_drop_replication_slot('barman')"}},
+		{"in use", slots(postgres.Slot{Name: "barman", RestartLSN: 1, Active: true}), false, 1, nil},
+		{"a member's", slots(postgres.Slot{Name: "b", RestartLSN: 1}), false, 1, nil},
+		{"a member's that does not stream", slots(postgres.Slot{Name: "b", RestartLSN: 1}), true, member.MissedFor, []string{"pg_wal grows for b"}},
+		{"outrun", slots(postgres.Slot{Name: "barman", WALStatus: "lost"}), false, 1, []string{"barman has lost its WAL"}},
+	} {
+		f.Local.Slots = c.slots
+		got := f.guestWords(c.leads, nil, c.now)
+		if len(got) != len(c.says) || len(got) > 0 && !strings.Contains(got[0], c.says[0]) {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.says)
+		}
+	}
+	f.Local.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
+	var status election.Status
+	if f.PublishSlots(&status, 1); !slices.Equal(status.GuestSlots, []string{"barman", "debezium", "sub"}) {
+		t.Errorf("the next leader reads of %q", status.GuestSlots)
+	}
+}
+
+func TestALeaderWaitsForNoSlotOfItsOwn(t *testing.T) {
+	for list, want := range map[string]string{"a,b": "b", `b, "pg_1" ,c`: "b,c", "pg_1": "", "pg_10": "pg_10"} {
+		self := "pg-1"
+		if list == "a,b" {
+			self = "a"
+		}
+		if got := standbySlots(list, self); got != want {
+			t.Errorf("%s on %s: %q, want %q", list, self, got, want)
+		}
+	}
+}
+
+// The primary removes what a logical slot needs to be read, unless each standby on the way tells it not to.
+func TestWhoFeedsALogicalSlotGivesFeedback(t *testing.T) {
+	f := newFacts()
+	f.Dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "logical"})
+	f.Self.Name = "a"
+	gives := func(when string, want bool) {
+		t.Helper()
+		if got := f.GivesFeedback(); got != want {
+			t.Errorf("%s: %t", when, got)
+		}
+	}
+	gives("it may lead", true)
+	f.Self.Tags.NoFailover = true
+	gives("it may not", false)
+	f.Known.Cluster.Members = []election.Member{{Name: "b", Tags: election.Tags{ReplicateFrom: "a"}}}
+	gives("one that may streams from it", true)
+	f.Known.Cluster.Members[0].Tags.NoFailover = true
+	gives("so does one that may not", false)
+	f.Known.Cluster.Members[0].Tags.NoFailover, f.Self.Tags.NoStream = false, true
+	f.Known.Cluster.Members = append(f.Known.Cluster.Members, election.Member{Name: "a", Tags: f.Self.Tags})
+	gives("it reads the archive alone", false)
+	f.Self.Tags, f.Known.Cluster.Members[1].Tags = election.Tags{ReplicateFrom: "b"}, election.Tags{ReplicateFrom: "b"}
+	gives("two that follow each other", true)
+}
+
+func TestALeaderTellsOfSlotsThatHadJustBeenCopied(t *testing.T) {
+	for after, told := range map[election.Instant]bool{slotFresh - 1: true, slotFresh: false} {
+		f := newFacts()
+		f.slots.fresh = member.SlotNames{Names: []string{"cdc"}, At: 1}
+		f.noteFresh(&election.View{Now: 1 + after})
+		if got := f.guestWords(false, nil, 1+after); len(got) != 0 {
+			t.Errorf("a standby says %q", got)
+		}
+		v := election.View{Now: 1 + 2*slotFresh, Own: election.Own{Revision: 7}}
+		f.noteFresh(&v)
+		if got := f.guestWords(true, nil, v.Now); (len(got) == 1 && strings.Contains(got[0], "cdc")) != told || !told && len(got) != 0 {
+			t.Errorf("copied %s before it led: %q", after, got)
+		}
+	}
+}
+
+// A standby restarts for a logical slot, and not again if that did not bring it.
+func TestAStandbyRestartsOnceForALogicalSlot(t *testing.T) {
+	f := newFacts()
+	f.Dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "logical"})
+	cdc := []postgres.Slot{{Name: "cdc"}}
+	lacks := func(when string, slots []postgres.Slot, now, want election.Instant) {
+		t.Helper()
+		seen := member.Seen{Said: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
+		f.SeeSlots(&seen, now)
+		if f.Local.SlotsLackSince = seen.SlotsLackSince; f.Local.SlotsLackSince != want {
+			t.Errorf("%s: since %d, want %d", when, f.Local.SlotsLackSince, want)
+		}
+	}
+	lacks("the leader has none yet", nil, 1, 0)
+	f.Known.Cluster.Status.Slots = []election.SlotPosition{{Name: "cdc", LSN: 5}}
+	lacks("the leader has it", nil, 2, 2)
+	lacks("still", nil, 3, 2)
+	f.TrySlots()
+	lacks("a start did not bring it", nil, 4, 0)
+	lacks("the next one did", cdc, 5, 0)
+	lacks("it is gone again", nil, 6, 6)
+	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "replica"})
+	lacks("no server would start with it", nil, 7, 0)
+}
+
+// slotServer is a server with its state directory.
+type slotServer struct {
+	slotKeeper
+	agenttest.Calls
+	unwritten error
+}
+
+func (s *slotServer) SaveState(_ string, content []byte) error {
+	s.Record("note %s", content)
+	return s.unwritten
+}
+
+func (s *slotServer) SetSlots(context.Context, election.SlotChanges) (postgres.SlotChanges, error) {
+	s.Record("make")
+	return postgres.SlotChanges{}, nil
+}
+
+// Otherwise the next agent would take it for a stranger's, and keep WAL for it for ever.
+func TestAPermanentSlotIsNotedOnDiskBeforeItIsMade(t *testing.T) {
+	pg := new(slotServer)
+	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: &Facts{Facts: new(member.Facts)}}
+	changes := election.SlotChanges{Make: []election.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
+	for _, step := range []struct {
+		unwritten error
+		did       string
+	}{{errBroken, `note ["cdc"]`}, {nil, `note ["cdc"], make`}, {nil, "make"}} {
+		pg.unwritten = step.unwritten
+		err := k.SetSlots(t.Context(), changes)
+		if did := pg.Take(); !errors.Is(err, step.unwritten) || did != step.did || k.Has("slots") != (err != nil) {
+			t.Errorf("%v, did %q, want %q; list says %q", err, did, step.did, agenttest.Problems(k.Tracker))
+		}
+	}
+}
+
+func TestAPermanentSlotOfAPatroniIsNotedToo(t *testing.T) {
+	pg, f := new(slotServer), &Facts{Facts: new(member.Facts), Clock: func() election.Instant { return 1 }}
+	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: f}
+	f.Answering = true
+	v := &election.View{Local: election.Local{Slots: []election.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
+	v.Policy.Slots.Permanent = []election.WantedSlot{{Name: "barman", Permanent: true}}
+	if k.unsaved(v) != nil {
+		t.Error("noted before /config was read")
+	}
+	f.RawConfig = []byte("{}")
+	f.Policy, f.Local = v.Policy, v.Local
+	save := k.unsaved(v)
+	if save == nil {
+		t.Fatal("nothing is to be noted")
+	}
+	if err := save(t.Context()); err != nil || !slices.Equal(f.slots.made, []string{"barman"}) || k.unsaved(v) != nil {
+		t.Errorf("noted %q, %v", f.slots.made, err)
+	}
+}

@@ -1,0 +1,86 @@
+package server
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+func TestACleanShutdownMayTakeAsLongAsPgCtlTimeoutSays(t *testing.T) {
+	set, o, seven := &Settings{}, &postgres.Observation{}, 7*time.Second
+	s := &serverRun{settings: func() *Settings { return set }, seen: func() *postgres.Observation { return o }}
+	if got := s.StopPatience(); got != time.Minute {
+		t.Errorf("by default: got %s, want a minute", got)
+	}
+	c := new(config.Config)
+	c.PostgreSQL.PgCtlTimeout = &seven
+	set.Effective = config.Effective(c, config.DefaultDynamic())
+	if got := s.StopPatience(); got != seven {
+		t.Errorf("got %s, want %s", got, seven)
+	}
+	set.Dynamic.PrimaryStopTimeout = time.Second
+	for mode, want := range map[config.SyncMode]time.Duration{config.SyncOff: seven, config.SyncOn: time.Second} {
+		for role, want := range map[election.Role]time.Duration{election.RolePrimary: want, election.RoleStandby: seven} {
+			set.Dynamic.SynchronousMode, o.Role = mode, role
+			if got := s.StopPatience(); got != want {
+				t.Errorf("%s in mode %s, with primary_stop_timeout: got %s, want %s", role, mode, got, want)
+			}
+		}
+	}
+}
+
+// A script that fails before a promotion has refused it, and another member is to lead.
+func TestAScriptMayRefuseAPromotion(t *testing.T) {
+	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
+	set := &Settings{}
+	s := &serverRun{
+		Tracker: agenttest.Tracker(), pg: pg, settings: func() *Settings { return set }, seen: func() *postgres.Observation { return new(postgres.Observation) },
+		ownLog: &ownLog{},
+	}
+	for script, want := range map[string]election.FailureClass{"": "", "true": "", "false": election.ClassRefused} {
+		set.Effective.PrePromote = script
+		err := s.BeforePromotion(t.Context())
+		if (err != nil) != (want != "") || err != nil && Classify(err) != want {
+			t.Errorf("%q: %v", script, err)
+		}
+	}
+}
+
+// A copy does not help against another cluster's timeline in the archive, and would be made again and again.
+func TestATimelineOfAnotherClusterIsNoFaultOfTheData(t *testing.T) {
+	v := &election.View{}
+	v.Store.Cluster.Leader = election.Leader{Present: true, Name: "a"}
+	v.Store.Cluster.Members = []election.Member{{Name: "a", Timeline: 4}}
+	s := &serverRun{known: func() *election.View { return v }}
+	for text, want := range map[string]bool{
+		"FATAL:  requested timeline 5 is not a child of this server's history": true,
+		"FATAL:  requested timeline 4 is not a child of this server's history": false, // this server's data have parted
+		"FATAL:  could not locate a valid checkpoint record":                   false,
+	} {
+		var c classified
+		if got := errors.As(s.foreignTimeline(errors.New(text)), &c) && c.class == election.ClassEnv; got != want {
+			t.Errorf("%s: %t", text, got)
+		}
+	}
+}
+
+func TestTheSettingsOfEachStartAreRememberedOnce(t *testing.T) {
+	s := &lastStart{Tracker: agenttest.Tracker()}
+	if s.startedWork(nil) != nil {
+		t.Error("due before any start")
+	}
+	s.Started()
+	s.write = func() error { s.Started(); return nil } // the disk is slow, and the server starts again
+	if err := s.startedWork(nil)(t.Context()); err != nil || s.startedWork(nil) == nil {
+		t.Fatalf("the second start is forgotten: %v", err)
+	}
+	s.write = func() error { return errBroken } // by a later try the files may have settings with which no server has started
+	if err := s.startedWork(nil)(t.Context()); !errors.Is(err, errBroken) || s.startedWork(nil) != nil {
+		t.Errorf("%v, due again: %t", err, s.startedWork(nil) != nil)
+	}
+}

@@ -1,0 +1,211 @@
+package server
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// strangerAge is how long a sender must have been seen before it is called a stranger: slots and senders are not read at one moment.
+const strangerAge = 50 * time.Millisecond
+
+// senders tell from one look to the next whose the streams from the own primary are. A name proves nothing.
+type senders struct {
+	owner map[int]string           // by process: the member whose stream it is known to be
+	seen  map[int]election.Instant // the others that have a member's name: since when
+	told  map[string]string        // by member: the receiver that its agent had told of when a stream was last taken for its own
+	// apart are the members that the setting is to name by names of their own; nil: not looked at yet. named are those that it does.
+	apart map[string]string
+	named string
+}
+
+// stranger is a sender that has a member's name.
+type stranger struct {
+	member string
+	postgres.WalSender
+}
+
+// judge marks the senders that have a member's name and are not known to be its own, and returns them once they have been there for a
+// moment. A member's is who uses its slot, or has the name that only it has. One that uses no slot is believed its agent's word, which
+// must be about this very stream: a stranger may come when the member has gone.
+func (s *senders) judge(o *postgres.Observation, members []election.Member, useSlots bool, now election.Instant) (strangers []stranger, unsure bool) {
+	owner, seen := map[int]string{}, map[int]election.Instant{}
+	for i := range o.Replication {
+		w := &o.Replication[i]
+		m, ok := namedMember(members, o.SyncNames, w.Member())
+		if !ok || w.State == "backup" || w.State == "startup" {
+			continue
+		}
+		if s.owner[w.PID] == m.Name || s.proven(o, *w, m, useSlots) {
+			owner[w.PID] = m.Name
+			continue
+		}
+		w.State = postgres.StrangerStandby
+		seen[w.PID] = now
+		if since, known := s.seen[w.PID]; known {
+			seen[w.PID] = since
+		}
+		if now-seen[w.PID] < strangerAge {
+			unsure = true
+			continue
+		}
+		strangers = append(strangers, stranger{m.Name, *w})
+	}
+	s.owner, s.seen = owner, seen
+	return strangers, unsure
+}
+
+// namedMember is the member of a name, which PostgreSQL compares without regard to case. One whose agent is gone is known by the setting.
+func namedMember(members []election.Member, setting, name string) (election.Member, bool) {
+	same := func(n string) bool { return strings.EqualFold(n, name) }
+	if i := slices.IndexFunc(members, func(m election.Member) bool { return same(m.Name) }); i >= 0 {
+		return members[i], true
+	}
+	set, err := postgres.ParseSyncText(setting)
+	if i := slices.IndexFunc(set.Names, same); err == nil && i >= 0 {
+		return election.Member{Name: set.Names[i]}, true
+	}
+	return election.Member{}, false
+}
+
+func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m election.Member, useSlots bool) bool {
+	if o.UsesSlot(w) || m.Stream.OwnName != "" && strings.EqualFold(w.ApplicationName, m.Stream.OwnName) {
+		return true
+	}
+	slotted := useSlots
+	if m.Stream.Receiver != "" {
+		slotted = m.Stream.Slot
+	}
+	alone := len(slices.DeleteFunc(slices.Clone(o.Replication), func(x postgres.WalSender) bool { return !strings.EqualFold(x.Member(), m.Name) })) == 1
+	if slotted || !alone || m.ModRevision == 0 || m.Stream.Receiver != "" && s.told[m.Name] == m.Stream.Receiver {
+		return false
+	}
+	if s.told == nil {
+		s.told = map[string]string{}
+	}
+	s.told[m.Name] = m.Stream.Receiver
+	return true
+}
+
+// strangerWords say of each name that several have who they are.
+func strangerWords(strangers []stranger, apart map[string]string, managed bool) []string {
+	var out []string
+	for _, s := range strangers {
+		from := s.ClientAddr
+		if from == "" {
+			from = "this machine"
+		}
+		text := fmt.Sprintf("a stranger streams from this server as %q, which is the name of a member: process %d, user %s, from %s", s.ApplicationName, s.PID, s.User, from)
+		switch {
+		case managed && apart[s.member] != "":
+			text += "; its confirmations do not count"
+		case managed && s.FlushLSN != 0:
+			text += "; no commit waits for " + s.member + " as long as it does"
+		}
+		out = append(out, text+": give it another application_name")
+	}
+	slices.Sort(out)
+	return out
+}
+
+// lookSenders sees to it that nobody confirms commits in a member's name. It marks the strangers in the observation.
+func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, unsure bool) {
+	if o.Role != election.RolePrimary {
+		w.facts.With(func(f *Facts) { f.senders = senders{} })
+		w.pg.TellApart(map[string]string{})
+		w.SetProblems("senders")
+		return nil, false
+	}
+	var strangers []stranger
+	var apart map[string]string
+	managed := false
+	own := map[string]string{}
+	w.facts.With(func(f *Facts) {
+		strangers, unsure = f.senders.judge(o, f.Known.Cluster.Members, f.Effective.UseSlots, w.Clock())
+		managed, apart = f.Managed(), maps.Clone(f.senders.apart)
+		for _, m := range f.Known.Cluster.Members {
+			own[m.Name] = m.Stream.OwnName
+		}
+	})
+	if apart == nil { // the agent before may have seen strangers
+		apart = w.pg.Apart()
+	}
+	for m := range apart {
+		if own[m] != "" {
+			apart[m] = own[m] // its address may have changed
+		}
+	}
+	for _, s := range strangers {
+		switch {
+		case !managed || s.FlushLSN == 0: // PostgreSQL counts nobody who has never made anything durable
+		case own[s.member] != "":
+			apart[s.member] = own[s.member]
+		case apart[s.member] == "" && !slices.Contains(cannotTell, s.member):
+			cannotTell = append(cannotTell, s.member)
+		}
+	}
+	w.pg.TellApart(apart)
+	named := ""
+	if len(apart) > 0 {
+		named = strings.Join(w.pg.ToldApart(), "\n")
+	}
+	w.facts.With(func(f *Facts) { f.senders.apart, f.senders.named = apart, named })
+	w.SetProblems("senders", strangerWords(strangers, apart, managed)...)
+	slices.Sort(cannotTell)
+	return cannotTell, unsure
+}
+
+// Stream is what this member tells of its own stream, and as a leader of the names that it goes by.
+func (f *Facts) Stream() election.Stream {
+	address := f.Config.PostgreSQL.ConnectAddress
+	s := election.Stream{OwnName: postgres.OwnName(f.Config.Name, address), Slot: f.Effective.UseSlots}
+	if r := f.Observation.WalReceiver; r != nil && f.Answering {
+		s.Receiver = strconv.Itoa(r.PID)
+	}
+	switch told, _ := f.Known.Cluster.Member(f.Config.Name); {
+	case f.Local.Role != election.RolePrimary:
+	case f.Answering && f.Local.Sync.InForce:
+		s.Apart = f.senders.named
+	case f.Managed(): // the setting is in doubt for a moment: who took another name now would confirm nothing
+		s.Apart = told.Stream.Apart
+	}
+	return s
+}
+
+// StreamName is the name under which this member streams from another; empty: its plain one.
+func StreamName(c *config.Config, cluster *election.Cluster, upstream string) string {
+	if upstream == election.RemoteCluster {
+		return c.Scope + "/" + c.Name // which no member there can be called
+	}
+	m, ok := cluster.Member(upstream)
+	if !ok || upstream != cluster.Leader.Name || !slices.Contains(strings.Split(m.Stream.Apart, "\n"), c.Name) {
+		return ""
+	}
+	if _, _, err := net.SplitHostPort(c.PostgreSQL.ConnectAddress); err != nil {
+		return ""
+	}
+	return postgres.OwnName(c.Name, c.PostgreSQL.ConnectAddress)
+}
+
+// guests are those of the walsenders whose receiver is no member. If none are given, those of the server's last answer count: it may be too busy for another.
+func (f *Facts) guests(senders []postgres.WalSender) (pids []int) {
+	f.Lock()
+	defer f.Unlock()
+	if len(senders) == 0 {
+		senders = f.said.Replication
+	}
+	for _, w := range senders {
+		if _, member := namedMember(f.Known.Cluster.Members, f.Observation.SyncNames, w.Member()); !member || f.senders.seen[w.PID] != 0 {
+			pids = append(pids, w.PID)
+		}
+	}
+	return pids
+}

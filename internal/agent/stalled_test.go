@@ -1,0 +1,72 @@
+package agent
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/member"
+)
+
+func TestAnArchiveThatHangsIsToldOf(t *testing.T) {
+	a := idle(t, Options{})
+	for since, says := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
+		a.facts.With(func(f *server.Facts) { f.RestoreSince, f.Restored.Since = a.Now()-time.Hour, a.Now()-since })
+		if got := strings.Join(a.stalled(), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
+			t.Errorf("after %s: %q, want %q", since, got, says)
+		}
+	}
+}
+
+// What may last for hours is not cut off, and not passed over in silence.
+func TestALongJobIsToldOf(t *testing.T) {
+	a := idle(t, Options{})
+	for name, c := range map[string]struct {
+		job   election.Job
+		moved time.Duration // ago; zero: never
+		says  string
+	}{
+		"nothing runs": {},
+		"a short one":  {job: election.Job{Kind: election.JobClone, Since: a.Now() - 30*time.Second}},
+		"one that comes on": {
+			job: election.Job{Kind: election.JobClone, Since: a.Now() - time.Hour}, moved: time.Second,
+		},
+		"one that stands still": {
+			job: election.Job{Kind: election.JobClone, Detail: "b", Since: a.Now() - time.Hour - time.Second}, moved: 5*time.Minute + time.Second,
+			says: "the clone (b) has been running for 60 min, and has shown no progress for 5 min: ",
+		},
+		"a promotion that replays": {job: election.Job{Kind: election.JobPromote, Since: a.Now() - time.Hour}},
+		"a script of the operator's": {
+			job:  election.Job{Kind: election.JobBootstrap, Detail: "roles", Since: a.Now() - 3*time.Minute - time.Second},
+			says: "the bootstrap (roles) has been running for 3 min, and has shown no progress for 3 min: it waits for initdb or bootstrap.post_bootstrap",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a.facts.Job, a.progress.Copied = c.job, server.Copied{}
+			if c.moved != 0 {
+				a.progress.Moved = a.Now() - c.moved
+			}
+			if got := strings.Join(a.stalled(), "\n"); !strings.HasPrefix(got, c.says) || c.says == "" && got != "" {
+				t.Errorf("got %q, want %q", got, c.says)
+			}
+		})
+	}
+}
+
+// A checkpoint whose sync takes its time holds up the agent's look, and nobody else: the health check stays green as well.
+func TestAServerThatMissesALookStillTakesWrites(t *testing.T) {
+	a := idle(t, Options{})
+	a.m.Fencer.Connected(&fencer.Client{}, fencer.State{Postmaster: 7})
+	v := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerSilent, Role: election.RolePrimary}}
+	f := &a.facts
+	f.Local, f.Accepts, f.AnsweredBy = v.Local, true, 7
+	for ago, want := range map[time.Duration]bool{member.StallPatience / 2: false, 2 * member.StallPatience: true} {
+		f.AnsweredAt = a.Now() - ago
+		if got := a.takesNoWrites(&v); got != want {
+			t.Errorf("%s after its last answer: takes no writes: %t, want %t", ago, got, want)
+		}
+	}
+}

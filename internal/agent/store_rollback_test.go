@@ -1,0 +1,45 @@
+package agent
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+)
+
+// After etcd was restored from an older copy the leader has the last word, and people are told about what.
+func TestWhatTheLeaderWritesBack(t *testing.T) {
+	led := func(by string, standbys ...string) election.Cluster {
+		return election.Cluster{Leader: election.Leader{Present: true, Name: by}, Sync: election.SyncState{Leader: by, Standbys: standbys}}
+	}
+	for name, c := range map[string]struct {
+		was, is election.Cluster
+		config  string // in the copy
+		follows bool
+		lost    string // first words of each
+		old     bool
+	}{
+		"nothing":                          {was: led("a", "b"), is: led("a", "b"), config: `{"ttl":30}`},
+		"who leads":                        {was: led("a"), is: led("b"), config: `{"ttl":30}`, lost: "who leads"},
+		"the configuration":                {was: led("a"), is: led("a"), config: `{"ttl":20}`, lost: "the dynamic configuration", old: true},
+		"no configuration in the copy":     {was: led("a"), is: led("a")},
+		"a standby takes up what it finds": {was: led("b"), is: led("b"), config: `{"ttl":20}`, follows: true},
+		"the standbys":                     {was: led("a", "b"), is: led("a", "c"), config: `{"ttl":30}`, lost: "the synchronous standbys"},
+	} {
+		a := idle(t, Options{})
+		f, lost := &a.facts, ""
+		if !c.follows {
+			f.Own = election.Own{Revision: 90, Lease: 9}
+		}
+		c.was.Revision, c.is.Revision = 100, 50
+		a.m.Snapshot(&c.was, []byte(`{"ttl":30}`), nil, func(member.Stored) bool { return false })
+		a.m.Snapshot(&c.is, []byte(c.config), nil, func(is member.Stored) bool {
+			lost = strings.Join(lostWords(f, &is.Before), "; ")
+			return false
+		})
+		if !strings.HasPrefix(lost, c.lost) || (lost == "") != (c.lost == "") || strings.Contains(lost, ";") || f.Known.OldConfig != c.old {
+			t.Errorf("%s: writes back %q, and an old configuration: %t", name, lost, f.Known.OldConfig)
+		}
+	}
+}

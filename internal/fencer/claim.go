@@ -12,16 +12,17 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// Two containers, or two machines, may have one volume by mistake. Neither sees the processes of the other, and PostgreSQL would start on data that
-// another server works on, which ruins it. The run directory does not tell either: it may lie outside the volume. So a fencer has a lock
-// on the data itself for as long as it lives. It is on pg_control, which is replaced with all the data only.
+// Two containers or machines may share a volume by mistake. Neither can see the other's processes, so PostgreSQL would
+// start on a data directory that is in use and corrupt it. The lock in the run directory does not prevent this, because
+// that directory may be outside the volume. The fencer therefore also locks the data directory for its whole lifetime.
+// The lock is on pg_control, which is only ever replaced together with the rest of the data.
 
-// ErrClaimed says that another fencer has the data.
-var ErrClaimed = errors.New("another agent manages this data directory, in another container, on another machine, or by a configuration " +
-	"with another pgha.state_dir: give each member a volume and a data_dir of its own, or stop the other agent. " +
-	"After a change of pgha.state_dir it is this server's own fencer: put the old value back until the server has been stopped")
+// ErrDataDirLocked is returned when another fencer holds the lock on the data directory.
+var ErrClaimed = errors.New("data directory is locked by another agent (in another container, on another machine, or with a different " +
+	"pgha.state_dir): give each member a separate volume and data_dir, or stop the other agent. " +
+	"If you changed pgha.state_dir, the lock belongs to this member's fencer: restore the old value until PostgreSQL is stopped")
 
-// Free says whether a new fencer could serve: nobody else has the run directory or the data.
+// CheckUnlocked returns ErrDataDirLocked if another process holds the lock on the run directory or the data directory.
 func Free(opts Options) error {
 	if opts.runDirTaken() || opts.dataTaken(0) {
 		return fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed)

@@ -16,8 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// Client is an agent's connection to its fencer. All methods may be called concurrently; a renewal
-// never waits behind a start.
+// Client is an agent's connection to its fencer. It is safe for concurrent use, and a renewal is never queued behind a
+// start.
 type Client struct {
 	conn *net.UnixConn
 
@@ -30,26 +30,26 @@ type Client struct {
 	reason  string
 
 	events chan Event
-	gone   chan struct{} // closed when the reader has ended
+	gone   chan struct{} // closed when the reader has exited
 	quit   chan struct{} // closed by Close
 	once   sync.Once
 	wg     sync.WaitGroup
 }
 
-// Connect finds the fencer of the run directory, or starts it, and becomes its one agent. It
-// returns ErrSuperseded if a newer agent is connected. The context bounds the whole of it.
+// Connect connects to the fencer of the run directory, starting it if necessary, and registers as its only agent. It
+// returns ErrSuperseded if a newer agent is connected. ctx bounds the whole operation.
 func Connect(ctx context.Context, opts Options, hello Hello) (*Client, State, error) {
 	if hello.Started == 0 {
 		ticks, err := sys.ProcessStartTime(os.Getpid())
 		if err != nil {
-			return nil, State{}, fmt.Errorf("connect to fencer: own start time: %w", err)
+			return nil, State{}, fmt.Errorf("could not connect to the fencer: %w", err)
 		}
 		hello.Started = ticks
 	}
 	hello.DataDir, hello.Wire = sys.Absolute(opts.DataDir), opts.Wire
 	for began := Now(); ; {
 		c, st, err := connectOnce(ctx, opts, hello)
-		// A fencer that is just being killed still takes connections, and resets them.
+		// A fencer that is being killed still accepts connections and then resets them.
 		if err == nil || !errors.Is(err, ErrClosed) || Now()-began > resetPatience {
 			return c, st, err
 		}
@@ -69,7 +69,7 @@ const (
 func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State, error) {
 	conn, err := dialOrLaunch(ctx, opts)
 	if err != nil {
-		return nil, State{}, fmt.Errorf("connect to fencer: %w", err)
+		return nil, State{}, fmt.Errorf("could not connect to the fencer: %w", err)
 	}
 	c := &Client{
 		conn:    conn,
@@ -81,16 +81,17 @@ func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State
 	c.wg.Go(c.read)
 	resp, err := c.call(ctx, Request{Op: OpHello, Hello: &hello})
 	if err == nil && resp.State == nil {
-		err = errors.New("answer without state")
+		err = errors.New("response contains no state")
 	}
 	if err != nil {
 		_ = c.Close()
-		return nil, State{}, fmt.Errorf("connect to fencer: hello: %w", err)
+		return nil, State{}, fmt.Errorf("could not connect to the fencer: handshake failed: %w", err)
 	}
 	return c, *resp.State, nil
 }
 
-// Alive asks the fencer of a run directory whether it answers, as a bystander: its agent stays connected. None is started.
+// Ping checks that the fencer of a run directory responds. It neither displaces the connected agent nor starts a
+// fencer.
 func Alive(ctx context.Context, dir string) error {
 	conn, err := sys.Dial(ctx, dir)
 	if err != nil {
@@ -111,113 +112,114 @@ func Alive(ctx context.Context, dir string) error {
 	return err
 }
 
-// State asks the fencer what it knows.
+// State returns the fencer's current state.
 func (c *Client) State(ctx context.Context) (State, error) {
 	resp, err := c.call(ctx, Request{Op: OpState})
 	if err != nil {
-		return State{}, fmt.Errorf("fencer state: %w", err)
+		return State{}, fmt.Errorf("could not query the fencer's state: %w", err)
 	}
 	if resp.State == nil {
-		return State{}, errors.New("fencer state: answer without state")
+		return State{}, errors.New("could not query the fencer's state: empty response")
 	}
 	return *resp.State, nil
 }
 
-// Arm gives the fencer the token, before anything is made writable. It is refused with ErrPast if
-// Until has passed, and with ErrArm if a newer token is armed or this one was ended by a strike.
-// An arm of the same number as the present one acts as a renewal.
+// Arm passes the token to the fencer and must be called before the server is made writable. It returns
+// ErrDeadlinePassed if t.Until has passed, and ErrArmMismatch if a newer token is armed or this token has already been
+// fenced. A token with the current arm number acts as a renewal.
 func (c *Client) Arm(ctx context.Context, t Token) error {
 	return c.Do(ctx, Request{Op: OpArm, Token: &t})
 }
 
-// Renew moves T to until (absolute CLOCK_BOOTTIME), never backwards. Its return without error means
-// that the fencer has taken the new T over; only then does the renewal count. ErrArm: another
-// token is armed or none. ErrPast: the old T has passed, and nothing can bring it back.
+// Renew extends T to until (absolute CLOCK_BOOTTIME). It never moves T backward. The renewal is in effect only if Renew
+// returns nil. It returns ErrArmMismatch if a different token or no token is armed, and ErrDeadlinePassed if the old T
+// has passed, which is final.
 func (c *Client) Renew(ctx context.Context, arm uint64, leaderRevision int64, until time.Duration) error {
 	return c.Do(ctx, Request{Op: OpRenew, Arm: arm, LeaderRevision: leaderRevision, Until: until})
 }
 
-// Disarm gives the token back: only when no server runs, or the running one is a standby that was
-// not told to promote. Otherwise ErrWritable. Disarming the last arm again is no error.
+// Disarm releases the token. It returns ErrWritable unless no server is running or the server is a standby whose
+// promotion has not been requested. Disarming the last arm again is not an error.
 func (c *Client) Disarm(ctx context.Context, arm uint64) error {
 	return c.Do(ctx, Request{Op: OpDisarm, Arm: arm})
 }
 
-// Start starts a postmaster and returns its process id as soon as the program runs. See StartSpec
-// for what Primary means. ErrOrphans, ErrRunning, ErrBusy, ErrArm, ErrPast.
+// Start starts a postmaster and returns its PID as soon as the program has been executed. See StartSpec.Primary for the
+// checks it makes. It may return ErrOrphans, ErrRunning, ErrBusy, ErrArmMismatch or ErrDeadlinePassed.
 func (c *Client) Start(ctx context.Context, spec StartSpec) (int, error) {
 	resp, err := c.call(ctx, Request{Op: OpStart, Start: &spec})
 	if err != nil {
-		return 0, fmt.Errorf("fencer start: %w", err)
+		return 0, fmt.Errorf("fencer could not start PostgreSQL: %w", err)
 	}
 	return resp.Pid, nil
 }
 
-// Promote tells the running standby to promote. Arm and deadline are checked last.
+// Promote requests the promotion of the running standby. The arm number and the deadline are checked immediately before
+// the postmaster is signaled.
 func (c *Client) Promote(ctx context.Context, arm uint64) error {
 	return c.Do(ctx, Request{Op: OpPromote, Arm: arm})
 }
 
-// Stop signals the postmaster to shut down and returns. EventExited and EventDown follow.
+// Stop signals the postmaster to shut down and does not wait. EventExited and EventDown follow.
 func (c *Client) Stop(ctx context.Context, mode StopMode) error {
 	return c.Do(ctx, Request{Op: OpStop, Mode: mode})
 }
 
-// Signal sends a signal to the postmaster: SIGHUP to reload, or one of the signals of Stop.
-// Others are refused, since SIGUSR1 can promote.
+// Signal sends SIGHUP or one of the shutdown signals to the postmaster. Other signals are rejected, because SIGUSR1 can
+// trigger a promotion.
 func (c *Client) Signal(ctx context.Context, sig syscall.Signal) error {
 	return c.Do(ctx, Request{Op: OpSignal, Signal: int(sig)})
 }
 
-// Kill runs the down procedure and returns when no process of this server is left. The token
-// stays as it is.
+// Kill kills PostgreSQL and returns when none of its processes is left. It does not change the token.
 func (c *Client) Kill(ctx context.Context) error {
 	return c.Do(ctx, Request{Op: OpKill})
 }
 
-// Promise records durably (over the death of fencer and agent, not over a reboot) that this member
-// does not race for the leader key until the given CLOCK_BOOTTIME, at most an hour ahead. It never
-// becomes shorter. Only its return without error means that the record is written: a promise must not
-// be given on any other outcome, though the fencer may hold to it.
+// Promise records that this member will not compete for the leader key until the given CLOCK_BOOTTIME, which may be at
+// most an hour ahead. The record survives a crash of the fencer or the agent, but not a reboot, and is never shortened.
+// The caller may send the promise to the leader only if Promise returns nil. After an error, the fencer may or may not
+// have recorded it.
 func (c *Client) Promise(ctx context.Context, until time.Duration) error {
 	return c.Do(ctx, Request{Op: OpPromise, Until: until})
 }
 
-// SetPolicy says what becomes of a writable server without a token, and of one whose deadline passes:
-// it is killed, or let be (pause mode). A deadline that passes meanwhile ends the token (EventLapsed), and
-// nothing else. The policy outlives agent and fencer, not a reboot.
+// SetPolicy sets whether the fencer kills a server that is writable without a token or whose deadline passes. Under
+// PolicyObserve (pause mode), an expired deadline only ends the token (EventExpired). The policy survives a restart of
+// the agent or the fencer, but not a reboot.
 func (c *Client) SetPolicy(ctx context.Context, p Policy) error {
 	return c.Do(ctx, Request{Op: OpPolicy, Policy: p})
 }
 
-// Adopt has the fencer look for a server that somebody else has started on the data directory, which State names then.
+// Adopt makes the fencer search for a server that was started on the data directory outside pgha. State reports the
+// server afterward.
 func (c *Client) Adopt(ctx context.Context) error {
 	return c.Do(ctx, Request{Op: OpAdopt})
 }
 
-// Shutdown asks the fencer to exit; refused with ErrRunning while a server runs.
+// Shutdown makes the fencer exit. It returns ErrRunning while a server is running.
 func (c *Client) Shutdown(ctx context.Context) error {
 	return c.Do(ctx, Request{Op: OpShutdown})
 }
 
-// Replace has the fencer make way for one of the program that now lies where its own was started from,
-// with the same rights. It is refused with ErrRunning while a server runs, and for process 1 of a
-// container. Its return without error means that the next one is on its way: Connect with some Patience.
+// Replace makes the fencer start a successor with the same privileges, from the executable that is now at its original
+// path, and exit. It returns ErrRunning while a server is running, and fails if the fencer is PID 1 of a container.
+// After a successful call the successor is starting, so reconnect with a nonzero Options.LaunchDelay.
 func (c *Client) Replace(ctx context.Context) error {
 	return c.Do(ctx, Request{Op: OpShutdown, Successor: true})
 }
 
-// Events carries what happens, in order. The last one is EventClosed, then the channel is closed.
-// Answers wait for a reader that lags by more than eventsAhead.
+// Events returns the channel on which events are delivered in order. The channel is closed after EventClosed. If the
+// receiver falls more than eventBufferSize events behind, responses are delayed as well.
 func (c *Client) Events() <-chan Event { return c.events }
 
-// Close ends the connection. Fencer and PostgreSQL go on running. The events channel is closed.
+// Close closes the connection and the events channel. The fencer and PostgreSQL keep running.
 func (c *Client) Close() error {
 	c.once.Do(func() { close(c.quit) })
 	err := c.conn.Close()
 	c.wg.Wait()
 	if err != nil && !errors.Is(err, net.ErrClosed) {
-		return fmt.Errorf("close fencer connection: %w", err)
+		return fmt.Errorf("could not close the connection to the fencer: %w", err)
 	}
 	return nil
 }
@@ -225,7 +227,7 @@ func (c *Client) Close() error {
 // Do sends a request and returns the error of its response.
 func (c *Client) Do(ctx context.Context, req Request) error {
 	if _, err := c.call(ctx, req); err != nil {
-		return fmt.Errorf("fencer %s: %w", req.Op, err)
+		return fmt.Errorf("fencer %s request failed: %w", req.Op, err)
 	}
 	return nil
 }
@@ -253,7 +255,7 @@ func (c *Client) call(ctx context.Context, req Request) (Response, error) {
 	case resp := <-answer:
 		return resp, errorFrom(resp)
 	case <-c.gone:
-		// The answer may have been the last thing that was read.
+		// The response may have arrived just before the connection closed.
 		select {
 		case resp := <-answer:
 			return resp, errorFrom(resp)
@@ -281,9 +283,9 @@ func (c *Client) write(ctx context.Context, req Request) error {
 	}
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
-	// A frozen fencer stops reading; the write must end with the caller's patience. A line that
-	// was cut short makes the connection useless, so it is closed. A caller whose patience is over before
-	// anything was written has done it no harm. (The deadline passes before the context says so.)
+	// A frozen fencer stops reading, so the write must respect the caller's deadline. A partial line makes the
+	// connection unusable, so a failed write closes it. If the deadline has passed before anything is written, the
+	// connection is still intact. The deadline is checked directly because ctx.Err can lag behind it.
 	deadline, bounded := ctx.Deadline()
 	if ctx.Err() != nil || bounded && time.Until(deadline) <= 0 {
 		return cmp.Or(ctx.Err(), context.DeadlineExceeded)
@@ -295,12 +297,12 @@ func (c *Client) write(ctx context.Context, req Request) error {
 		_ = c.conn.Close()
 		return fmt.Errorf("%w: %w", ErrClosed, err)
 	}
-	// One that is left behind wakes the process when it is over, after every renewal.
+	// A leftover deadline would wake the process needlessly after every renewal.
 	_ = c.conn.SetWriteDeadline(time.Time{})
 	return nil
 }
 
-// eventsAhead is far more than can happen while an agent is busy.
+// eventBufferSize is far more than the number of events that can occur while an agent is busy.
 const eventsAhead = 1024
 
 func (c *Client) read() {
@@ -317,7 +319,7 @@ func (c *Client) read() {
 		}
 		var resp Response
 		if err := json.Unmarshal(line, &resp); err != nil {
-			reason = fmt.Sprintf("decode answer: %v", err)
+			reason = fmt.Sprintf("could not decode response: %v", err)
 			_ = c.conn.Close()
 			break
 		}

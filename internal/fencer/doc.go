@@ -15,9 +15,9 @@
 //     hazard 7). The exit of the postmaster alone does not imply that.
 //   - T is measured on CLOCK_BOOTTIME. If CLOCK_MONOTONIC_RAW has advanced further since the last renewal, it takes
 //     precedence. T never moves backward and cannot be extended after it has passed.
-//   - A request whose arm number is not the current one has no effect (ErrArm).
+//   - A request whose arm number is not the current one has no effect (ErrArmMismatch).
 //   - A writable server without a token is killed within a bounded time (docs/safety.md, hazard 14), unless the policy
-//     is PolicyObserve (pause mode). Under that policy, an expired deadline ends the token (EventLapsed) and kills
+//     is PolicyObserve (pause mode). Under that policy, an expired deadline ends the token (EventExpired) and kills
 //     nothing.
 //   - These guarantees survive a crash of the fencer. The backup fencer shares T through memory and kills the server
 //     if the fencer cannot, and a new fencer restores the token from the state file.

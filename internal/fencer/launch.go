@@ -25,23 +25,26 @@ const (
 	relaunchAfter = 3 * time.Second
 )
 
-// KernelSuffices says why no fencer can work here. It takes hold of processes by pidfd, and would take a server for none without.
+// CheckKernel returns an error if pidfd_open(2) is unavailable. The fencer tracks processes by pidfd and would
+// otherwise mistake a running server for a stopped one.
 func KernelSuffices() error {
 	fd, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
-		return fmt.Errorf("pidfd_open: %w: pgha needs Linux 5.3 or later, and in a container a runtime that allows this call", err)
+		return fmt.Errorf("could not call pidfd_open: %w: pgha needs Linux 5.3 or later and, in a container, a "+
+			"runtime that allows this system call", err)
 	}
 	return unix.Close(fd)
 }
 
-// dialOrLaunch connects to the fencer of the run directory, and starts one if none listens. Two
-// agents may do this at once: the second fencer finds the lock taken and leaves.
+// dialOrLaunch connects to the fencer of the run directory and starts one if none is listening. If two agents do this
+// concurrently, the later fencer fails to take the lock and exits.
 func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	if err := KernelSuffices(); err != nil {
 		return nil, err
 	}
 	if (sys.Owner{UID: opts.UID, GID: opts.GID}).Foreign() && !sys.CanKill() {
-		return nil, errors.New("root without CAP_KILL cannot end PostgreSQL, which is another user's: leave it in CapabilityBoundingSet=, or start the agent as that user")
+		return nil, errors.New("the agent runs as root without CAP_KILL and cannot kill PostgreSQL, which runs as another user: " +
+			"add CAP_KILL to CapabilityBoundingSet=, or run the agent as the PostgreSQL user")
 	}
 	if err := makeRunDir(opts); err != nil {
 		return nil, err
@@ -62,11 +65,10 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	tick := time.NewTicker(dialEvery)
 	defer tick.Stop()
 	for launched := time.Duration(0); ; {
-		// Again after a while: the one that was started may have found the lock taken by one that
-		// was about to leave.
+		// Launch again after a while: the new fencer may have lost the lock to a fencer that was about to exit.
 		if Now() >= patience && (launched == 0 || Now()-launched > relaunchAfter) {
 			if launched == 0 && !opts.runDirTaken() && opts.dataTaken(10*sys.LockRetryInterval) {
-				return nil, fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed) // its log alone would tell
+				return nil, fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed) // the fencer would only log this
 			}
 			if err := launch(ctx, opts); err != nil {
 				return nil, err
@@ -80,7 +82,7 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return nil, fmt.Errorf("started fencer does not answer (see %s): %w",
+			return nil, fmt.Errorf("the fencer was started but does not respond (see %s): %w",
 				filepath.Join(opts.Dir, sys.LogName), err)
 		}
 	}
@@ -96,46 +98,46 @@ func makeRunDir(opts Options) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("make run directory: %w", err)
+		return fmt.Errorf("could not create the run directory: %w", err)
 	}
 	if os.Geteuid() == 0 && opts.UID > 0 {
 		if err := os.Lchown(opts.Dir, opts.UID, opts.GID); err != nil {
-			return fmt.Errorf("make run directory: %w", err)
+			return fmt.Errorf("could not create the run directory: %w", err)
 		}
 	}
 	return nil
 }
 
-// launch starts the fencer so that it is no child of the agent: the first process starts the real
-// one in a session of its own and exits. The agent has nothing to reap later.
+// launch starts a fencer that is not a child of the agent. An intermediate process starts it in a new session and
+// exits, so the agent has nothing to reap later.
 func launch(ctx context.Context, opts Options) error { return Launch(ctx, opts, CommandLine(opts)) }
 
 // Launch starts a detached fencer with the given arguments.
 func Launch(ctx context.Context, opts Options, args []string) error {
 	binary := opts.Binary
 	if binary == "" {
-		binary = sys.SelfExe // the same build, whatever lies in its place by now
+		binary = sys.SelfExe // the same build, even if the file has been replaced
 	}
 	logFile, err := sys.Owner{UID: opts.UID, GID: opts.GID}.OpenLog(filepath.Join(opts.Dir, sys.LogName))
 	if err != nil {
-		return fmt.Errorf("launch fencer: %w", err)
+		return fmt.Errorf("could not launch the fencer: %w", err)
 	}
 	defer func() { _ = logFile.Close() }()
 	args = append(args, "--detach")
 	cmd := exec.CommandContext(ctx, binary, args...)
 	if binary == sys.SelfExe {
-		cmd.Args[0] = os.Args[0] // a name that people know
+		cmd.Args[0] = os.Args[0] // a recognizable name in ps
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("launch fencer: %s (see %s): %w", binary, logFile.Name(), err)
+		return fmt.Errorf("could not launch the fencer from %s (see %s): %w", binary, logFile.Name(), err)
 	}
 	return nil
 }
 
-// CommandLine are the arguments after the program's name.
+// CommandLine returns the fencer's arguments, without the program name.
 func CommandLine(opts Options) []string {
 	args := []string{
 		"fencer", "--dir", sys.Absolute(opts.Dir), "--data-dir", sys.Absolute(opts.DataDir),
@@ -144,10 +146,10 @@ func CommandLine(opts Options) []string {
 	return append(args, opts.ExtraArgs...)
 }
 
-// As runs fn with the file system rights of a user, if this process is root: the names that it is given are that user's
-// to choose.
+// AsUser runs fn with the file system identity of the given user if this process is root. Use it for paths that the
+// user controls.
 func As(uid, gid int, fn func() error) error { return sys.Owner{UID: uid, GID: gid}.Do(fn) }
 
-// DropWireRight drops CAP_NET_ADMIN, which only the fencer needs, from this process and its future children. An agent
+// DropNetAdmin drops CAP_NET_ADMIN, which only the fencer needs, from this process and its future children. An agent
 // calls it once its fencer is running.
 func DropWireRight() error { return sys.DropNetAdmin() }

@@ -10,14 +10,13 @@ import (
 	"time"
 )
 
-// The protocol: one JSON object per line, each way, on a unix stream socket. The agent's first
-// line is a hello. The fencer answers every request with the request's id and sends events
-// (without id) between the answers. An agent that has been upgraded talks to the fencer that it found
-// running, so either side may know more than the other: unknown fields and events are ignored, an unknown
-// operation is answered with ErrUnsupported, and nothing is ever taken away or given another meaning.
+// The protocol is one JSON object per line in each direction, on a Unix stream socket. The agent's first request is a
+// hello. Each response carries the ID of its request, and events, which have no ID, are sent between responses. An
+// upgraded agent connects to the fencer that is already running, so either side may be newer. Unknown fields and events
+// are ignored, an unknown operation fails with ErrUnsupported, and nothing is ever removed or redefined.
 const maxLine = 1 << 20
 
-// Operations. Those with the number of an arm are refused if it is not the present one.
+// Operations. A request that carries an arm number is rejected unless that arm is the current one.
 const (
 	OpHello    = "hello"
 	OpState    = "state"
@@ -49,11 +48,11 @@ type Request struct {
 	Mode           StopMode      `json:"mode,omitempty"`
 	Signal         int           `json:"signal,omitempty"`
 	Policy         Policy        `json:"policy,omitempty"`
-	// Successor, of a shutdown: another fencer is to take this one's place.
+	// Successor makes OpShutdown start a replacement fencer first.
 	Successor bool `json:"successor,omitempty"`
 }
 
-// Response answers a request (ID > 0) or carries an event (ID 0).
+// Response is the result of a request (ID > 0) or an event (ID 0).
 type Response struct {
 	ID    uint64 `json:"id,omitempty"`
 	Code  string `json:"code,omitempty"`
@@ -63,14 +62,14 @@ type Response struct {
 	Event *Event `json:"event,omitempty"`
 }
 
-// ReadLine returns the next line without its end. A line longer than maxLine is an error, after
-// which the connection is of no use.
+// ReadLine returns the next line without its newline. A line longer than maxLine is an error and leaves the connection
+// unusable.
 func ReadLine(r *bufio.Reader) ([]byte, error) {
 	var line []byte
 	for {
 		part, err := r.ReadSlice('\n')
 		if len(line)+len(part) > maxLine {
-			return nil, fmt.Errorf("read line: longer than %d bytes", maxLine)
+			return nil, fmt.Errorf("could not read line: longer than %d bytes", maxLine)
 		}
 		line = append(line, part...)
 		switch {
@@ -85,15 +84,15 @@ func ReadLine(r *bufio.Reader) ([]byte, error) {
 	}
 }
 
-// DecodeRequest parses and checks one request line: what an operation needs is there. One that this
-// fencer does not know has all it needs.
+// DecodeRequest parses one request line and checks that the operation's arguments are present. It accepts unknown
+// operations.
 func DecodeRequest(line []byte) (Request, error) {
 	var req Request
 	if err := json.Unmarshal(line, &req); err != nil {
-		return Request{}, fmt.Errorf("decode request: %w", err)
+		return Request{}, fmt.Errorf("could not decode request: %w", err)
 	}
 	if req.ID == 0 {
-		return Request{}, errors.New("decode request: no id")
+		return Request{}, errors.New("could not decode request: no id")
 	}
 	missing := false
 	switch req.Op {
@@ -105,7 +104,7 @@ func DecodeRequest(line []byte) (Request, error) {
 		missing = req.Start == nil || req.Start.Bin == "" || len(req.Start.Args) == 0
 	}
 	if missing {
-		return Request{}, fmt.Errorf("decode request: %s without its argument", req.Op)
+		return Request{}, fmt.Errorf("could not decode request: missing argument for %s", req.Op)
 	}
 	return req, nil
 }
@@ -114,12 +113,12 @@ func DecodeRequest(line []byte) (Request, error) {
 func EncodeLine(v any) ([]byte, error) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		return nil, fmt.Errorf("encode line: %w", err)
+		return nil, fmt.Errorf("could not encode message: %w", err)
 	}
 	return append(b, '\n'), nil
 }
 
-// errorCodes is the table of the errors that cross the socket as themselves.
+// errorCodes lists the sentinel errors that keep their identity across the socket.
 func errorCodes() []struct {
 	code string
 	err  error
@@ -149,8 +148,7 @@ func codeOf(err error) string {
 	return "other"
 }
 
-// remoteError is an error that came over the socket. It keeps the fencer's words and unwraps to
-// the sentinel.
+// remoteError is an error received from the fencer. It keeps the original text and unwraps to the sentinel.
 type remoteError struct {
 	text     string
 	sentinel error

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-func TestDecodeRequestRefusesWhatAnOperationCannotWorkWith(t *testing.T) {
+func TestDecodeRequest_ValidatesArguments(t *testing.T) {
 	for _, tt := range []struct{ line, want string }{
 		{`{"id":1,"op":"state"}`, ""},
 		{`{"id":1,"op":"state","unknown":[1,{}]}`, ""},
@@ -20,10 +20,10 @@ func TestDecodeRequestRefusesWhatAnOperationCannotWorkWith(t *testing.T) {
 		{``, "decode request"},
 		{`null`, "no id"},
 		{`{"op":"state"}`, "no id"},
-		{`{"id":1,"op":"of a newer agent","its":["arguments"]}`, ""}, // answered, with ErrUnsupported
-		{`{"id":1,"op":"arm"}`, "without its argument"},
-		{`{"id":1,"op":"hello"}`, "without its argument"},
-		{`{"id":1,"op":"start","start":{"bin":"x"}}`, "without its argument"},
+		{`{"id":1,"op":"future_op","its":["arguments"]}`, ""}, // fails later, with ErrUnsupported
+		{`{"id":1,"op":"arm"}`, "missing argument"},
+		{`{"id":1,"op":"hello"}`, "missing argument"},
+		{`{"id":1,"op":"start","start":{"bin":"x"}}`, "missing argument"},
 		{`{"id":-1,"op":"state"}`, "decode request"},
 		{`{"id":1,"op":"renew","epoch":-1}`, "decode request"},
 		{`{"id":1,"op":"renew","until":1e300}`, "decode request"},
@@ -36,14 +36,14 @@ func TestDecodeRequestRefusesWhatAnOperationCannotWorkWith(t *testing.T) {
 	}
 }
 
-func TestEveryErrorOfTheContractCrossesTheSocket(t *testing.T) {
+func TestErrorResponse_PreservesSentinels(t *testing.T) {
 	for _, c := range errorCodes() {
-		sent := ErrorResponse(1, fmt.Errorf("words: %w", c.err))
+		sent := ErrorResponse(1, fmt.Errorf("context: %w", c.err))
 		line, err := EncodeLine(sent)
 		must(t, err)
 		var got Response
 		must(t, json.Unmarshal(line, &got))
-		if err := errorFrom(got); !errors.Is(err, c.err) || err.Error() != "words: "+c.err.Error() {
+		if err := errorFrom(got); !errors.Is(err, c.err) || err.Error() != "context: "+c.err.Error() {
 			t.Errorf("%v became %v", c.err, err)
 		}
 	}
@@ -65,7 +65,7 @@ func FuzzDecodeRequest(f *testing.F) {
 		must(t, err)
 		req2, err := DecodeRequest(bytes.TrimSuffix(again, []byte{'\n'}))
 		if err != nil || req2.ID != req.ID || req2.Op != req.Op {
-			t.Fatalf("%q does not survive: %v", line, err)
+			t.Fatalf("%q does not round-trip: %v", line, err)
 		}
 		switch {
 		case req.Op == OpArm && req.Token == nil, req.Op == OpHello && req.Hello == nil,
@@ -94,13 +94,13 @@ func FuzzReadLine(f *testing.F) {
 			}
 			joined = append(append(joined, line...), '\n')
 			if !bytes.HasPrefix(stream, joined) {
-				t.Fatalf("%q is no prefix of %q", joined, stream)
+				t.Fatalf("%q is not a prefix of %q", joined, stream)
 			}
 		}
 	})
 }
 
-func TestReadLineBoundsTheLength(t *testing.T) {
+func TestReadLine_RejectsLongLine(t *testing.T) {
 	r := bufio.NewReader(bytes.NewReader(bytes.Repeat([]byte{'x'}, maxLine+2)))
 	if _, err := ReadLine(r); err == nil || errors.Is(err, io.EOF) {
 		t.Errorf("got %v", err)

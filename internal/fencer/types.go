@@ -9,193 +9,192 @@ import (
 	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
-// Errors that a caller branches on. Each comes back from the fencer with its own text; use
-// errors.Is.
+// Sentinel errors. The fencer adds details to them, so compare with errors.Is.
 var (
-	// ErrArm: the message bears another arm than the armed one, or one that has ended.
-	// The caller speaks for a leader epoch that is over and must look at State before anything else.
-	ErrArm = errors.New("other arm epoch")
-	// ErrPast: the deadline in the message has passed, or the armed one has. The server is or
-	// will be silenced; nothing brings this arm back.
-	ErrPast = errors.New("deadline has passed")
-	// ErrRunning: a server of this data directory runs already.
+	// ErrArmMismatch means that the request's arm number is not the current one or has ended. The caller is acting for
+	// a past leader epoch and must query State before it continues.
+	ErrArm = errors.New("arm number is not the current one")
+	// ErrDeadlinePassed means that the requested or the armed deadline has passed. The server has been or will be
+	// killed, and the arm cannot be revived.
+	ErrPast = errors.New("lease deadline has passed")
+	// ErrRunning means that a server is already running on the data directory.
 	ErrRunning = errors.New("server is running")
-	// ErrNotRunning: there is no server to act upon.
+	// ErrNotRunning means that no server is running.
 	ErrNotRunning = errors.New("server is not running")
-	// ErrOrphans: processes of the data directory live although no postmaster is known. Kill
-	// removes them; what sits in uninterruptible sleep goes by itself or with the machine.
-	ErrOrphans = errors.New("processes of the data directory are alive")
-	// ErrWritable: refused because the server may be writable.
+	// ErrOrphans means that processes are using the data directory although no postmaster is known. Kill removes them.
+	// A process in uninterruptible sleep remains until it wakes up or the machine reboots.
+	ErrOrphans = errors.New("leftover processes are still using the data directory")
+	// ErrWritable means that the request was rejected because the server may be writable.
 	ErrWritable = errors.New("server may be writable")
-	// ErrBusy: the down procedure is running. Wait for EventDown.
-	ErrBusy = errors.New("down procedure is running")
-	// ErrSuperseded: a newer agent holds the connection.
+	// ErrBusy means that the server is being killed. Wait for EventDown.
+	ErrBusy = errors.New("PostgreSQL is being killed")
+	// ErrSuperseded means that a newer agent is connected.
 	ErrSuperseded = errors.New("superseded by a newer agent")
-	// ErrUnsupported: the fencer is older than the operation. Nothing happened, and the connection stands.
-	ErrUnsupported = errors.New("not known to this fencer, which is older than its agent")
-	// ErrClosed: the connection to the fencer is gone. The fencer may live or not; Connect again.
+	// ErrUnsupported means that the fencer predates the operation. The request had no effect and the connection remains
+	// usable.
+	ErrUnsupported = errors.New("not supported by the running fencer, which is older than the agent")
+	// ErrClosed means that the connection was lost. The fencer may still be running; call Connect again.
 	ErrClosed = errors.New("connection to the fencer closed")
 )
 
-// Token is the right to be writable: until Until, under the lease and leader key named.
+// Token permits the server to be writable until a deadline, under the given lease and leader key.
 type Token struct {
-	// Arm is the number of this arm: how many times this member was armed. Each takes a greater one than
-	// State.LastArm.
+	// Arm is the arm number, which counts how often this member has been armed. A new token must have a number greater
+	// than State.LastArm.
 	Arm uint64 `json:"epoch"`
-	// Lease and LeaderRevision are kept for the agent that comes after a restart; the fencer
-	// does not interpret them.
+	// Lease and LeaderRevision are stored for a restarted agent. The fencer does not interpret them.
 	Lease          int64 `json:"lease"`
 	LeaderRevision int64 `json:"leader_revision"`
-	// Until is T: absolute CLOCK_BOOTTIME.
+	// Until is the deadline T, in absolute CLOCK_BOOTTIME.
 	Until time.Duration `json:"until"`
-	// ServeFrom is when the member may first show itself as the leader, absolute CLOCK_BOOTTIME; zero:
-	// at once. It too is kept for the next agent.
-	ServeFrom time.Duration `json:"shown_from,omitempty"`
-	// Watchdog is held while the token counts.
+	// ServeFrom is the absolute CLOCK_BOOTTIME from which the member may advertise itself as the leader. Zero means
+	// immediately. It is stored for a restarted agent.
+	ServeFrom time.Duration `json:"serve_from,omitempty"`
+	// Watchdog is the device to hold while the token is valid.
 	Watchdog Watchdog `json:"watchdog,omitzero"`
 }
 
-// Options say where the fencer of a member is, and how to start it when it is not there.
+// Options specify where a member's fencer is and how to start it if it is not running.
 type Options struct {
-	// Dir is the member's run directory. It is made with mode 0700 if missing.
+	// Dir is the member's run directory. It is created with mode 0700 if missing.
 	Dir string
 	// DataDir is the PostgreSQL data directory. It need not exist yet.
 	DataDir string
-	// Binary is the program whose first argument "fencer" leads to Main. Empty: the running one.
+	// Binary is the program that runs daemon.Main when its first argument is "fencer". The default is the running
+	// executable.
 	Binary string
-	// UID and GID are those of the PostgreSQL user; 0 means those of the calling process.
+	// UID and GID identify the PostgreSQL user. Zero means the user of the calling process.
 	UID, GID int
-	// Wire is where the server listens, to be closed on the wire soon after T; zero: there is to be
-	// no such fence. A server that runs keeps what it was started with.
+	// NetFence is the server's listen endpoint, which the network fence blocks shortly after T. The zero value disables
+	// the network fence. A running server keeps the endpoint it was started with.
 	Wire netfence.Endpoint
-	// Patience is how long a fencer that does not listen is waited for before one is started: the
-	// second of one that was root starts another that is root too.
+	// LaunchDelay is how long to wait for a fencer to listen before starting one. It gives a backup fencer that runs as
+	// root time to start a replacement that also runs as root.
 	Patience time.Duration
-	// ExtraArgs are added to the fencer's command line.
+	// ExtraArgs are appended to the fencer's command line.
 	ExtraArgs []string
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// ListensAt is Options.Wire for a server with these listen_addresses.
+// ListenEndpoint returns Options.NetFence for a server with the given listen_addresses and port.
 func ListensAt(addresses []string, port int) netfence.Endpoint {
 	return netfence.NewEndpoint(addresses, port)
 }
 
-// Policy says what becomes of a writable server without a token, and of one whose deadline passes.
+// Policy determines what happens to a server that is writable without a token or whose deadline passes.
 type Policy string
 
-// Policies. The zero value counts as PolicyKill.
+// Policies. The zero value means PolicyKill.
 const (
 	PolicyKill    Policy = "kill"
 	PolicyObserve Policy = "observe"
 )
 
-// Hello introduces an agent. The fencer keeps one connection: that of the newest agent.
+// Hello identifies an agent. The fencer keeps only the connection of the newest agent.
 type Hello struct {
-	// Name and Incarnation are for the log only.
+	// Name and Incarnation identify the agent in the log.
 	Name        string `json:"name,omitempty"`
 	Incarnation string `json:"incarnation,omitempty"`
-	// Started orders agents: the start of the agent's process in clock ticks since boot. Connect
-	// fills it in if it is zero. An agent older than the connected one is refused.
+	// Started is the start time of the agent process in clock ticks since boot. Connect sets it if it is zero. An agent
+	// that is older than the connected one is rejected.
 	Started int64 `json:"started"`
-	// Wire as in Options; Connect fills it in.
+	// NetFence is set by Connect from Options.NetFence.
 	Wire netfence.Endpoint `json:"network_fence"`
-	// DataDir makes sure that both mean the same server. Connect fills it in.
+	// DataDir is set by Connect. The fencer checks that it manages the same directory.
 	DataDir string `json:"data_dir"`
 }
 
-// State is what the fencer knows.
+// State is a snapshot of the fencer's state.
 type State struct {
-	// Armed and Token: the current right to write. Token is the last one known if not Armed.
+	// Armed reports whether Token is valid. If it is false, Token is the last known token.
 	Armed bool  `json:"armed"`
 	Token Token `json:"token"`
-	// LastArm is the greatest number ever armed here, also in an earlier boot.
+	// LastArm is the highest arm number ever used by this member, including earlier boots.
 	LastArm uint64 `json:"last_epoch"`
-	// Postmaster is its process id; 0: none.
+	// Postmaster is the postmaster's PID, or 0.
 	Postmaster int `json:"postmaster"`
-	// Adopted: the postmaster was not started by this fencer process (but perhaps by the one
-	// before it).
+	// Adopted is true if this fencer process did not start the postmaster. A previous fencer may have.
 	Adopted bool `json:"adopted"`
-	// Primary: the server was started as a primary. Promoted: it was started as a standby and
-	// has been told to promote since. Both false: it was started as a standby, or nobody knows.
+	// Primary is true if the server was started as a primary. Promoted is true if it was started as a standby and its
+	// promotion has been requested. If both are false, it was started as a standby or its role is unknown.
 	Primary  bool `json:"primary"`
 	Promoted bool `json:"promoted"`
-	// Busy: the down procedure is running, or a start that was asked for is not done. With no
-	// postmaster it says that the server does not count as down yet.
+	// Busy is true while the kill procedure or a start is in progress. The server does not count as down then, even if
+	// Postmaster is 0.
 	Busy bool `json:"busy"`
-	// Starting: a start that was asked for is not done.
+	// Starting is true while a start is in progress.
 	Starting bool `json:"starting,omitempty"`
-	// Lingering are killed processes in uninterruptible sleep: silent, but in the way of a start.
+	// Lingering lists killed processes in uninterruptible sleep. They cannot run again, but they prevent a start.
 	Lingering []int `json:"lingering,omitempty"`
-	// Priority of the deadline thread: "fifo", "nice" or "normal".
+	// Priority is the scheduling priority of the deadline thread: "fifo", "nice" or "normal".
 	Priority string `json:"priority"`
 	// KillMethod is "cgroup" or "scan".
 	KillMethod string `json:"kill_method"`
-	// Wire is the fence on the wire; empty: this fencer is older than that.
+	// NetFence is the state of the network fence.
 	Wire WireState `json:"network_fence,omitempty"`
-	// Watchdog: the device of the token resets the machine if the server is not down soon after T.
+	// Watchdog is true if the token's watchdog device will reset the machine unless the server is down shortly after T.
 	Watchdog bool `json:"watchdog,omitempty"`
-	// FencedAt is the CLOCK_BOOTTIME of the last strike at a deadline; 0: none in this boot.
+	// FencedAt is the CLOCK_BOOTTIME of the last kill at a deadline, or 0 if there was none in this boot.
 	FencedAt time.Duration `json:"fenced_at"`
-	// PromiseUntil is the end of the failsafe promise (CLOCK_BOOTTIME); 0: none.
+	// PromiseUntil is the CLOCK_BOOTTIME at which the failsafe promise ends, or 0.
 	PromiseUntil time.Duration `json:"promise_until"`
-	// StateLost: no state of this boot was found at the start of this fencer. Promises that were
-	// given before are unknown, so the agent must wait them out (docs/safety.md, hole 15).
+	// StateLost is true if this fencer found no state from the current boot when it started. Earlier promises are
+	// unknown then, so the agent must wait until they have expired (docs/safety.md, hazard 15).
 	StateLost bool `json:"state_lost"`
-	// LostAt is the CLOCK_BOOTTIME at which a fencer of this boot last found no state; 0: none did.
-	// Unlike StateLost it outlives the fencer that noticed, so that a second restart does not hide
-	// the loss. PromisedUntil reckons with it.
+	// LostAt is the CLOCK_BOOTTIME at which a fencer last found no state in this boot, or 0. Unlike StateLost it is
+	// persisted, so another restart does not hide the loss. The agent uses it to compute how long unknown promises may
+	// last.
 	LostAt time.Duration `json:"lost_at,omitempty"`
-	// Policy towards a writable server without a token, or whose deadline passes.
+	// Policy applies to a server that is writable without a token or whose deadline passes.
 	Policy Policy `json:"policy"`
-	// Version is the build of the fencer, Program the file that it runs; empty: it is older than that.
+	// Version is the fencer's build version, and Program identifies its executable file.
 	Version string `json:"version,omitempty"`
 	Program string `json:"program,omitempty"`
-	// PID of the fencer, SecondPID of its second (0: none).
+	// PID is the fencer's PID. BackupPID is the PID of the backup fencer, or 0.
 	PID       int `json:"pid"`
 	SecondPID int `json:"backup_pid"`
-	// LastExit of a postmaster, if LastExitPid is not 0.
+	// LastExit is the exit status of the previous postmaster. It is valid if LastExitPid is not 0.
 	LastExitPid int        `json:"last_exit_pid"`
 	LastExit    ExitStatus `json:"last_exit"`
-	// Problems in plain words: what this fencer could not get.
+	// Problems describes the resources and privileges that this fencer could not obtain.
 	Problems []string `json:"problems,omitempty"`
 }
 
-// WireState says how the fence on the wire is.
+// NetFenceState is the state of the network fence.
 type WireState string
 
-// States of the fence on the wire.
+// States of the network fence.
 const (
-	WireOff    WireState = "off"    // not asked for
-	WireReady  WireState = "ready"  // it will be put up with the next token
-	WireUp     WireState = "up"     // it closes the port soon after T
-	WireFailed WireState = "failed" // asked for and not to be had; State.Problems says why
+	WireOff    WireState = "off"    // disabled
+	WireReady  WireState = "ready"  // will be installed with the next token
+	WireUp     WireState = "up"     // blocks the port shortly after T
+	WireFailed WireState = "failed" // enabled but unavailable; see State.Problems
 )
 
-// Works says that a server that is armed now is fenced on the wire too.
+// Available reports whether a server that is armed now is also protected by the network fence.
 func (w WireState) Works() bool { return w == WireReady || w == WireUp }
 
-// StartSpec is a postmaster to start.
+// StartSpec describes a postmaster to start.
 type StartSpec struct {
-	// Bin is the program, Args the whole argument list with argv[0].
+	// Bin is the program. Args is the complete argument list, including argv[0].
 	Bin  string   `json:"bin"`
 	Args []string `json:"args"`
-	// Env of the server; nil: that of the fencer.
+	// Env is the server's environment. If it is nil, the server inherits the fencer's.
 	Env []string `json:"env"`
-	// LogFile gets stdout and stderr, appended. Empty: those of the fencer.
+	// LogFile receives stdout and stderr, appended. If it is empty, the server inherits the fencer's.
 	LogFile string `json:"log_file"`
-	// Primary starts the server writable: standby.signal is removed, and the number of the arm and
-	// the deadline are checked last. Otherwise standby.signal is written durably first.
+	// Primary starts the server writable: standby.signal is removed, and the arm number and the deadline are checked
+	// immediately before the fork. Otherwise standby.signal is first written durably.
 	Primary bool   `json:"primary"`
 	Arm     uint64 `json:"epoch"`
-	// Recover has a primary that was restored from a backup recover first, as its arguments say.
+	// Recover makes a primary that was restored from a backup run archive recovery first, as configured by Args.
 	Recover bool `json:"recover,omitempty"`
-	// Wire is where this server will listen; see Options.
+	// NetFence is the endpoint on which the server will listen. See Options.NetFence.
 	Wire netfence.Endpoint `json:"network_fence"`
 }
 
-// StopMode is one of PostgreSQL's ways to shut down.
+// StopMode is a PostgreSQL shutdown mode.
 type StopMode string
 
 // Stop modes.
@@ -205,7 +204,7 @@ const (
 	Immediate StopMode = "immediate"
 )
 
-// ExitStatus of a process. Known is false for a postmaster that was adopted: only its parent can
+// ExitStatus is the exit status of a process. Known is false for an adopted postmaster, because only the parent can
 // read the status.
 type ExitStatus struct {
 	Known  bool `json:"known"`
@@ -213,39 +212,40 @@ type ExitStatus struct {
 	Signal int  `json:"signal"`
 }
 
-// EventKind names an event.
+// EventKind is the type of an event.
 type EventKind string
 
 // Event kinds.
 const (
-	// EventExited: the postmaster is gone. Its backends may still acknowledge: wait for Down.
+	// EventExited means that the postmaster has exited. Its backends may still acknowledge commits until EventDown.
 	EventExited EventKind = "exited"
-	// EventDown: no process of the server is left.
+	// EventDown means that no server process is left.
 	EventDown EventKind = "down"
-	// EventFenced: the deadline passed while armed, and the first blow has been struck.
+	// EventFenced means that the armed deadline passed and the first kill signals have been sent.
 	EventFenced EventKind = "fenced"
-	// EventLapsed: the deadline passed while armed, and policy spares the server: nothing is armed now.
-	EventLapsed EventKind = "lapsed"
-	// EventKilled: a writable server without a token is being killed.
+	// EventExpired means that the armed deadline passed under PolicyObserve. The server keeps running without a token.
+	EventLapsed EventKind = "expired"
+	// EventKilled means that a writable server without a token is being killed.
 	EventKilled EventKind = "killed"
-	// EventObserved: a writable server without a token was seen, and policy or grace spare it.
+	// EventObserved means that a writable server without a token was detected, but the policy or a grace period
+	// protects it.
 	EventObserved EventKind = "observed"
-	// EventClosed is the last event of a client: its connection has ended.
+	// EventClosed is a client's last event and means that the connection has ended.
 	EventClosed EventKind = "closed"
 )
 
-// Event tells the agent what happened.
+// Event is a notification from the fencer to the agent.
 type Event struct {
 	Kind   EventKind  `json:"kind"`
 	Pid    int        `json:"pid,omitempty"`
 	Status ExitStatus `json:"status"`
-	// At is the CLOCK_BOOTTIME of what the event tells.
+	// At is the CLOCK_BOOTTIME at which the event occurred.
 	At time.Duration `json:"at"`
-	// Arm is that of the token that ended, of EventFenced and EventLapsed.
+	// Arm is the number of the token that ended. It is set for EventFenced and EventExpired.
 	Arm uint64 `json:"epoch,omitempty"`
-	// Reason in plain words.
+	// Reason is a human-readable cause.
 	Reason string `json:"reason,omitempty"`
-	// Lingering: see State.
+	// Lingering is the same as State.Lingering.
 	Lingering []int `json:"lingering,omitempty"`
 }
 
@@ -253,21 +253,21 @@ type Event struct {
 // was suspended and cannot be set.
 func Now() time.Duration { return sys.Now() }
 
-// Outdated says that the fencer runs another program than the calling process.
+// Outdated reports whether the fencer runs a different executable than the calling process.
 func (s State) Outdated() bool { return s.Program != sys.ExecutableID() }
 
-// Replaceable says that Replace can do something about that: the fencer knows how, and is not the first
-// process of a container, with which it ends.
+// Replaceable reports whether Client.Replace can replace the fencer. It cannot replace PID 1, whose exit would end the
+// container.
 func (s State) Replaceable() bool { return s.Program != "" && s.PID != 1 }
 
-// Watchdog is a device that resets the machine unless it is written to in time (rows C-125 to C-128).
+// Watchdog describes a device that resets the machine unless it is written to in time (rows C-125 to C-128).
 type Watchdog struct {
-	// Device is its path; empty: none is to be used.
+	// Device is the path of the device. Empty disables the watchdog.
 	Device string `json:"device"`
-	// Timeout is how long after the last write it resets the machine, in whole seconds.
+	// Timeout is the time from the last write to the reset, in whole seconds.
 	Timeout time.Duration `json:"timeout"`
-	// After is how long after T it does so at the latest, unless the server is down by then.
+	// After is the maximum time from T to the reset, unless the server is down by then.
 	After time.Duration `json:"after"`
-	// Testing: it is a pipe, and whoever reads it is told the timeout in words.
+	// Testing means that Device is a pipe. The timeout is written to it as text.
 	Testing bool `json:"testing,omitempty"`
 }

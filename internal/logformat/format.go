@@ -1,8 +1,8 @@
-// Package logformat writes the lines of a log as Patroni's settings log.format and log.dateformat describe them (rows C-028 and C-029).
-// Those are made for Python's package logging, whose documentation says what the names mean.
+// Package logformat formats log lines according to Patroni's log.format and log.dateformat settings (rows C-028 and
+// C-029). The documentation of Python's logging package defines the attribute names.
 //
-// An entry of pgha has fields that a record of Python has not: the rule, its reason, positions. In text they follow the message, as a
-// JSON object. In JSON they are further keys.
+// Unlike a Python log record, a pgha entry has structured fields, such as a rule, its reason or WAL positions. In text
+// format they follow the message as a JSON object. In JSON format they are additional keys.
 package logformat
 
 import (
@@ -21,45 +21,47 @@ import (
 	yaml "go.yaml.in/yaml/v3"
 )
 
-// Default is Patroni's format.
+// Default is Patroni's default format.
 const Default = "%(asctime)s %(levelname)s: %(message)s"
 
-// Options describe a line. The zero value is Patroni's own.
+// Options describe the format of a line. The zero value is Patroni's default.
 type Options struct {
-	// JSON: a line is an object, with a key for each name in Format.
+	// JSON writes each line as an object with one key per attribute in Format.
 	JSON bool
-	// Format is a text like Default. For JSON it may be a list, as YAML has it in one line: [message, {asctime: "@timestamp"}].
+	// Format is a format string like Default. With JSON it may also be a YAML flow list: [message, {asctime:
+	// "@timestamp"}].
 	Format string
-	// DateFormat is asctime, as for strftime. Empty: 2006-01-02 15:04:05,000. It is the local time.
+	// DateFormat is the strftime format of asctime, in local time. The default looks like 2006-01-02 15:04:05,000.
 	DateFormat string
-	// Static are added to each object.
+	// Static holds fields that are added to every JSON object.
 	Static map[string]string
 }
 
-// Format makes lines. It is safe for concurrent use.
+// Format formats log entries. It is safe for concurrent use.
 type Format struct {
 	json    bool
 	parts   []part
 	static  []zap.Field
 	date    func(time.Time) string
-	encoder zapcore.Encoder // of the fields alone
+	encoder zapcore.Encoder // encodes only the fields
 	began   time.Time
 }
 
-// part is a name in a format, or the text between two.
+// part is an attribute reference or literal text in a format.
 type part struct {
 	name string
-	// text is the name's key in JSON, its verb for package fmt in text, and without a name the text itself.
+	// text is the attribute's key in JSON format and its fmt verb in text format. If name is empty, it is the literal
+	// text.
 	text string
 }
 
-// New reads the options. An error says what is wanted in the place of Format or of DateFormat.
+// New parses the options. The error describes the expected syntax of Format or DateFormat.
 func New(o Options) (*Format, error) {
 	f := &Format{json: o.JSON, began: time.Now(), date: func(t time.Time) string { return t.Format("2006-01-02 15:04:05,000") }}
 	if o.DateFormat != "" {
 		date, err := strftime.New(o.DateFormat, strftime.WithUnixSeconds('s'), strftime.WithMicroseconds('f'))
 		if err != nil {
-			return nil, errors.New("want a format of strftime, such as '%Y-%m-%d %H:%M:%S %z'")
+			return nil, errors.New("expected a strftime format, such as '%Y-%m-%d %H:%M:%S %z'")
 		}
 		f.date = date.FormatString
 	}
@@ -79,12 +81,13 @@ func New(o Options) (*Format, error) {
 	return f, nil
 }
 
-// directive is whatever begins with a percent sign. A good one has a name, flags with width and precision, and a conversion.
+// directive matches every percent sign. A valid directive has a name, optional flags, width and precision, and a
+// conversion.
 var directive = regexp.MustCompile(`%(?:%|\((\w+)\)([-#0 +]*\d{0,3}(?:\.\d{1,3})?)([sradifFeEgGxXo]))?`)
 
 func readText(format string) (parts []part, err error) {
 	if !strings.Contains(format, "%(") {
-		return nil, fmt.Errorf("want a text such as '%s'; a list needs log.type: json", Default)
+		return nil, fmt.Errorf("expected a format string such as '%s'; a list needs log.type: json", Default)
 	}
 	between := directive.Split(format, -1)
 	for i, m := range directive.FindAllStringSubmatch(format, -1) {
@@ -97,11 +100,13 @@ func readText(format string) (parts []part, err error) {
 		case m[0] == "%%":
 			p = part{text: "%"}
 		case name == "":
-			return nil, errors.New("want a name and a conversion after each %, as in %(message)s; %% is the sign itself")
+			return nil, errors.New("expected a name and a conversion after each %, as in %(message)s; write %% for " +
+				"a literal percent sign")
 		case value == nil:
-			return nil, fmt.Errorf("a line has no %s: want asctime, levelname, message, name, process, module, funcName, lineno or the like", name)
+			return nil, fmt.Errorf("unknown attribute %s: use asctime, levelname, message, name, process, module, "+
+				"funcName, lineno or similar", name)
 		case isText && !asText:
-			return nil, fmt.Errorf("%s is no number: want %%(%[1]s)s", name)
+			return nil, fmt.Errorf("%s is not a number: use %%(%[1]s)s", name)
 		}
 		parts = append(parts, part{text: between[i]}, p)
 	}
@@ -115,10 +120,11 @@ func readKeys(format string) (parts []part, err error) {
 		}
 		return parts, nil
 	}
-	if !strings.HasPrefix(strings.TrimSpace(format), "[") && !strings.HasPrefix(strings.TrimSpace(format), "-") { // a variable may do without
+	// an environment variable may omit the brackets
+	if !strings.HasPrefix(strings.TrimSpace(format), "[") && !strings.HasPrefix(strings.TrimSpace(format), "-") {
 		format = "[" + format + "]"
 	}
-	wrong := errors.New("want a list of names, each alone or with its key: [message, levelname: level]")
+	wrong := errors.New("expected a list of attribute names, each with an optional key: [message, levelname: level]")
 	var items []yaml.Node
 	if yaml.Unmarshal([]byte(format), &items) != nil {
 		return nil, wrong
@@ -141,10 +147,10 @@ func readKeys(format string) (parts []part, err error) {
 	return parts, nil
 }
 
-// Line is an entry with its fields, and the end of the line.
+// Line returns the formatted entry with its fields and a trailing newline.
 func (f *Format) Line(e zapcore.Entry, fields []zap.Field) []byte {
 	r := &record{Entry: e, date: f.date(e.Time), since: e.Time.Sub(f.began)}
-	// Which part of pgha speaks is told in any case: one of them is PostgreSQL.
+	// Always show the component name, because PostgreSQL's messages appear in the same log.
 	unnamed := e.LoggerName != "" && !slices.ContainsFunc(f.parts, func(p part) bool { return p.name == "name" })
 	if f.json {
 		if unnamed {
@@ -169,7 +175,8 @@ func (f *Format) Line(e zapcore.Entry, fields []zap.Field) []byte {
 	return append(line, '\n')
 }
 
-// object are the keys of a line. Those of the user mean what the user says, so a field of the same name makes way.
+// object returns the keys of a JSON line. User-defined keys take precedence, so a conflicting field gets the prefix
+// pgha_.
 func (f *Format) object(r *record, fields []zap.Field) []zap.Field {
 	var all []zap.Field
 	for _, p := range f.parts {

@@ -27,13 +27,14 @@ func line(t *testing.T, o Options, e zapcore.Entry, fields ...zap.Field) string 
 	}
 	text, whole := strings.CutSuffix(string(f.Line(e, fields)), "\n")
 	if !whole {
-		t.Errorf("%+v: %q has no end", o, text)
+		t.Errorf("%+v: %q has no trailing newline", o, text)
 	}
 	return text
 }
 
-// What is wanted is what Python 3.11 and python-json-logger 2.0 write of the same record, but for the extension of the file's name.
-func TestLinesAreThoseOfPython(t *testing.T) {
+// The expected lines are the output of Python 3.11 and python-json-logger 2.0 for the same record, except for the file
+// extension.
+func TestLine_MatchesPython(t *testing.T) {
 	for _, c := range []struct {
 		o    Options
 		want string
@@ -59,7 +60,7 @@ func TestLinesAreThoseOfPython(t *testing.T) {
 	}
 }
 
-func TestNoFieldIsLost(t *testing.T) {
+func TestLine_KeepsAllFields(t *testing.T) {
 	fields := []zap.Field{zap.String("name", "a"), zap.Duration("took", time.Second)}
 	for _, c := range []struct {
 		o    Options
@@ -76,14 +77,14 @@ func TestNoFieldIsLost(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoFormatIsRefused(t *testing.T) {
+func TestNew_RejectsInvalidFormat(t *testing.T) {
 	for want, o := range map[string]Options{
-		"has no mesage":        {Format: "%(mesage)s"},
-		"message is no number": {Format: "%(message)d"},
-		"after each %":         {Format: "%(asctime) %(message)s"},
-		"needs log.type: json": {Format: `["message"]`},
-		"want a list":          {JSON: true, Format: "[[message]]"},
-		"strftime":             {DateFormat: "%Y %"},
+		"unknown attribute mesage": {Format: "%(mesage)s"},
+		"message is not a number":  {Format: "%(message)d"},
+		"after each %":             {Format: "%(asctime) %(message)s"},
+		"needs log.type: json":     {Format: `["message"]`},
+		"expected a list":          {JSON: true, Format: "[[message]]"},
+		"strftime":                 {DateFormat: "%Y %"},
 	} {
 		if _, err := New(o); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want %q", o, err, want)
@@ -91,7 +92,7 @@ func TestWhatIsNoFormatIsRefused(t *testing.T) {
 	}
 }
 
-// A format that was let in makes lines without a complaint of package fmt in them, and objects that can be read.
+// Any accepted format must produce lines without fmt error markers, and valid JSON.
 func FuzzFormat(f *testing.F) {
 	f.Add(Default, "%F")
 	f.Add("%(msecs)+08.3e %(lineno)#x %(process)r %(created)i", "")

@@ -11,14 +11,14 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// record is an entry as a format sees it.
+// record exposes an entry through the attributes of a Python LogRecord.
 type record struct {
 	zapcore.Entry
 	date  string
-	since time.Duration // the format was read
+	since time.Duration // since the format was parsed
 }
 
-// attribute is a string, an int or a float64. Nil: Python's LogRecord has none of that name, or it means nothing here.
+// attribute returns a string, an int or a float64. It returns nil if the attribute is unknown or not applicable.
 func (r *record) attribute(name string) any {
 	level, number := r.level()
 	file := r.Caller.File[strings.LastIndexByte(r.Caller.File, '/')+1:]
@@ -49,7 +49,7 @@ func (r *record) attribute(name string) any {
 		return r.Caller.Line
 	case "funcName":
 		return strings.TrimPrefix(path.Ext(r.Caller.Function), ".")
-	case "process", "thread": // a goroutine has no thread of its own
+	case "process", "thread": // goroutines are not bound to threads
 		return os.Getpid()
 	case "processName":
 		return "MainProcess"
@@ -59,7 +59,7 @@ func (r *record) attribute(name string) any {
 	return nil
 }
 
-// level is Python's name and number.
+// level returns Python's name and number for the entry's level.
 func (r *record) level() (string, int) {
 	switch {
 	case r.Level < zapcore.InfoLevel:
@@ -74,7 +74,7 @@ func (r *record) level() (string, int) {
 	return "CRITICAL", 50
 }
 
-// convert gives a value the type that a verb of package fmt takes. Python does that unasked.
+// convert converts value to the type that the fmt verb requires, as Python does implicitly.
 func convert(value any, verb byte) any {
 	var number float64
 	var text string

@@ -18,35 +18,37 @@ import (
 	"github.com/pgha/pgha/internal/logformat"
 )
 
-// Logger is the log of a process. A disk that hangs, or an output that nobody reads, holds up nobody who writes to it (logQueue).
+// Logger is the logger of a process. A hung disk or an unread pipe does not block its callers (see logQueue).
 type Logger struct {
 	*zap.Logger
-	// Blocking is the same log for somebody who has time: it waits for the output, and loses no line.
+	// Blocking writes to the same output without the queue. It waits for the output and never drops a line.
 	Blocking *zap.Logger
 	section  *logSection
 }
 
-// New builds the logger of section log: plain text or JSON, to standard error or to a file that is rotated.
+// New returns a logger that writes text or JSON to standard error or to a rotated file, as c specifies.
 func New(c config.Log) Logger {
 	s := &logSection{level: zap.NewAtomicLevel()}
 	s.set(c)
 	waiting := zap.New(logCore{section: s, out: s}, zap.AddCaller())
 	queue := newLogQueue(s, func() int { return cmp.Or(s.now.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) }, func(lines uint64) {
-		waiting.Error("the log's output stood still, and lines were lost: see who reads it, or raise log.max_queue_size", zap.Uint64("lines", lines))
+		waiting.Error("log lines were dropped because the log output was blocked; check the log disk or reader, or "+
+			"raise log.max_queue_size", zap.Uint64("lines", lines))
 	})
 	return Logger{zap.New(logCore{section: s, out: queue}, zap.AddCaller()), waiting, s}
 }
 
-// NewStderr is for a process beside the agent, or before it: the file is the agent's alone.
+// NewStderr returns a logger that ignores log.dir. It is for processes other than the agent, which is the only writer
+// of the log file.
 func NewStderr(c config.Log) *zap.Logger {
 	c.Dir = ""
 	return New(c).Logger
 }
 
-// Flush writes what is left of a log before its process ends, if that can be done soon.
+// Flush writes queued lines before the process exits. It waits at most syncTimeout.
 func Flush(log *zap.Logger) { _ = log.Sync() }
 
-// logSection is section log as it is in force. It writes to the output that this names.
+// logSection holds the log settings in effect and writes to the output that they specify.
 type logSection struct {
 	level zap.AtomicLevel
 	now   atomic.Pointer[logSettings]
@@ -55,10 +57,11 @@ type logSection struct {
 type logSettings struct {
 	config.Log
 	format *logformat.Format
-	file   *logFile // nil: standard error
+	file   *logFile // nil means standard error
 }
 
-// Reload takes over all of c. If the file cannot be made, the output stays what it was, and the error says why. Calls do not overlap.
+// Reload applies c. If the new file cannot be created, Reload keeps the previous output, applies the other settings and
+// returns the error. It must not be called concurrently.
 func (l Logger) Reload(c config.Log) error {
 	s := l.section
 	old := s.now.Load()
@@ -77,10 +80,10 @@ func sameFile(a, b config.Log) bool {
 }
 
 func (s *logSection) set(c config.Log) {
-	_ = s.level.UnmarshalText([]byte(c.Level)) // which was checked
+	_ = s.level.UnmarshalText([]byte(c.Level)) // already validated
 	old, next := s.now.Load(), &logSettings{Log: c}
 	var err error
-	if next.format, err = logformat.New(c.Line()); err != nil { // a program that needs the store alone has not checked it
+	if next.format, err = logformat.New(c.Line()); err != nil { // commands that only use the store do not validate it
 		next.format, _ = logformat.New(logformat.Options{JSON: c.Line().JSON})
 	}
 	switch {
@@ -91,7 +94,7 @@ func (s *logSection) set(c config.Log) {
 	}
 	s.now.Store(next)
 	if old != nil && old.file != nil && old.file != next.file {
-		go func() { _ = old.file.Close() }() // its disk may hang, and be the reason for the change
+		go func() { _ = old.file.Close() }() // its disk may be hung
 	}
 }
 
@@ -112,7 +115,7 @@ func (s *logSection) Sync() error {
 	return nil
 }
 
-// logCore makes each line by the format of that moment. The cores of zap keep the one that they were made with.
+// logCore formats each entry with the current format. The cores of zap cannot change their encoder after a reload.
 type logCore struct {
 	section *logSection
 	out     zapcore.WriteSyncer
@@ -136,23 +139,23 @@ func (c logCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.
 
 func (c logCore) Write(e zapcore.Entry, fields []zap.Field) error {
 	_, err := c.out.Write(c.section.now.Load().format.Line(e, slices.Concat(c.fields, fields)))
-	if e.Level > zapcore.ErrorLevel { // the process may be about to end
+	if e.Level > zapcore.ErrorLevel { // the process may be about to exit
 		_ = c.Sync()
 	}
 	return err
 }
 
-// logFile goes on in a new file at a Sync if its own was moved away or emptied, as logrotate does before it sends SIGHUP.
+// logFile reopens its file on Sync if the file was renamed or truncated, as logrotate does before it sends SIGHUP.
 type logFile struct {
 	*lumberjack.Logger
 	c config.Log
 }
 
-// logPath is the file that log shippers and logrotate know (row C-032).
+// logPath returns the file name that existing log shippers and logrotate rules expect (row C-032).
 func logPath(c config.Log) string { return filepath.Join(c.Dir, "patroni.log") }
 
-// CreateFile makes the log file, if there is to be one, with its permissions: a log shipper may be another user, and lumberjack would let the
-// owner alone read it. The files that follow are made like this one.
+// CreateFile creates the log file, if one is configured, with the configured permissions. A log shipper may run as
+// another user, and lumberjack would make the file readable only by its owner. Rotated files inherit the permissions.
 func CreateFile(c config.Log) error {
 	if c.Dir == "" {
 		return nil
@@ -160,7 +163,7 @@ func CreateFile(c config.Log) error {
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return err
 	}
-	file, err := os.OpenFile(logPath(c), os.O_WRONLY|os.O_CREATE, 0o666) //nolint:gosec // the umask has a say, and the user
+	file, err := os.OpenFile(logPath(c), os.O_WRONLY|os.O_CREATE, 0o666) //nolint:gosec // restricted by the umask and log.mode
 	if err != nil {
 		return err
 	}

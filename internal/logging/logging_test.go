@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// logrotate moves the file away and sends SIGHUP.
-func TestTheLogGoesOnInANewFile(t *testing.T) {
+// logrotate renames the file and sends SIGHUP.
+func TestSync_ReopensRotatedFile(t *testing.T) {
 	dir := t.TempDir()
 	c := config.Log{Dir: dir, Mode: 0o604}
 	if err := CreateFile(c); err != nil {
@@ -38,10 +38,10 @@ func TestTheLogGoesOnInANewFile(t *testing.T) {
 	}
 }
 
-func TestAReloadChangesAllOfTheLog(t *testing.T) {
+func TestReload_AppliesToDerivedLoggers(t *testing.T) {
 	first, second := t.TempDir(), filepath.Join(t.TempDir(), "new")
 	log := New(config.Log{Dir: first, Level: "info", Format: "%(levelname)s %(message)s"})
-	part := log.Named("etcd").With(zap.Int("n", 1)) // the parts have theirs from the start
+	part := log.Named("etcd").With(zap.Int("n", 1)) // components derive their loggers at startup
 	part.Debug("no")
 	part.Info("one")
 	next := config.Log{Dir: second, Level: "debug", Type: "json", Format: "message: m", StaticFields: map[string]string{"app": "db"}}
@@ -51,7 +51,7 @@ func TestAReloadChangesAllOfTheLog(t *testing.T) {
 	part.Debug("two")
 	next.Dir, next.Format = filepath.Join(second, "patroni.log", "below a file"), "message"
 	if err := log.Reload(next); err == nil {
-		t.Error("a directory that cannot be is not told of")
+		t.Error("no error for an invalid directory")
 	}
 	part.Debug("three")
 	if err := log.Sync(); err != nil {

@@ -12,29 +12,29 @@ import (
 )
 
 const (
-	// linePatience is how long somebody waits for a line to be written. It is far below the shortest silence after which standbys replace a leader.
+	// writeTimeout is how long a caller waits for its line to be written. It is far below the minimum failover timeout.
 	linePatience = 50 * time.Millisecond
-	// syncPatience is how long a reload, or the end of the process, waits for all lines.
+	// syncTimeout is how long a reload or an exiting process waits for the queue to drain.
 	syncPatience = time.Second
 )
 
-// logQueue stands between a log and an output that may block. Whoever logs may be renewing the lease.
+// logQueue protects callers, which may be renewing the lease, from an output that blocks.
 //
-// While the output keeps up, a line has been written when Write returns, so a process that is killed has told all it did. When a line takes
-// too long, nobody waits any more until the queue has run empty.
+// While the output keeps up, Write returns only after the line has been written, so a killed process loses no lines.
+// Once a write times out, callers stop waiting until the queue is empty.
 type logQueue struct {
 	out  zapcore.WriteSyncer
 	most func() int
-	// tellLost is called with the number of lines that did not fit, when all others have been written.
+	// reportLost is called with the number of dropped lines after all queued lines have been written.
 	tellLost func(lines uint64)
 
 	mu      sync.Mutex
-	waiting []logWork // the first one is under way; empty: no goroutine runs
+	waiting []logWork // the first is in progress; if empty, no goroutine is running
 	stalled bool
 	lost    uint64
 }
 
-// logWork is a line to write, or without one a Sync of the output.
+// logWork is a line to write or, if line is nil, a Sync of the output.
 type logWork struct {
 	line []byte
 	done chan error
@@ -44,7 +44,8 @@ func newLogQueue(out zapcore.WriteSyncer, most func() int, tellLost func(lines u
 	return &logQueue{out: out, most: most, tellLost: tellLost}
 }
 
-// Write reports no error: zap would write that to standard error, which may be what blocks. Drain tells of it.
+// Write never returns an error, because zap would print it to standard error, which may be the blocked output. drain
+// reports errors instead.
 func (q *logQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	if q.stalled && len(q.waiting) >= q.most() {
@@ -60,7 +61,7 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Sync returns when all lines are written and the output is synced, or with an error after syncPatience.
+// Sync waits until all lines are written and the output is synced. It returns an error after syncTimeout.
 func (q *logQueue) Sync() error {
 	q.mu.Lock()
 	done := q.add(nil)
@@ -68,7 +69,7 @@ func (q *logQueue) Sync() error {
 	return q.await(done, syncPatience)
 }
 
-// add appends work. Callers hold the lock.
+// add enqueues a line. The caller must hold mu.
 func (q *logQueue) add(line []byte) <-chan error {
 	w := logWork{line, make(chan error, 1)}
 	if q.waiting = append(q.waiting, w); len(q.waiting) == 1 {
@@ -85,11 +86,11 @@ func (q *logQueue) await(done <-chan error, patience time.Duration) error {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		q.stalled = len(q.waiting) > 0
-		return errors.New("the log's output stands still")
+		return errors.New("timed out writing to the log output")
 	}
 }
 
-// drain does the work that waits, from the first, until none is left.
+// drain processes the queue, starting with w, until it is empty.
 func (q *logQueue) drain(w logWork) {
 	for more := true; more; {
 		var err error
@@ -98,8 +99,8 @@ func (q *logQueue) drain(w logWork) {
 		} else {
 			_, err = q.out.Write(w.line)
 		}
-		if err != nil && w.line != nil { // a full disk, say
-			fmt.Fprintf(os.Stderr, "pgha-agent: the log cannot be written: %v: %s", err, w.line)
+		if err != nil && w.line != nil { // for example, a full disk
+			fmt.Fprintf(os.Stderr, "pgha-agent: could not write to the log: %v: %s", err, w.line)
 		}
 		done := w.done
 		w, more = q.next()
@@ -107,14 +108,14 @@ func (q *logQueue) drain(w logWork) {
 	}
 }
 
-// next takes the work that is done out of the queue.
+// next removes the completed item from the queue and returns the following one.
 func (q *logQueue) next() (w logWork, more bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if lost := q.lost; lost > 0 && len(q.waiting) == 1 {
 		q.lost = 0
 		q.mu.Unlock()
-		q.tellLost(lost) // it may block like any line
+		q.tellLost(lost) // may block like any write
 		q.mu.Lock()
 	}
 	if q.waiting = q.waiting[1:]; len(q.waiting) > 0 {

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// pipe is an output that takes lines only once somebody reads it.
+// pipe is an output that blocks until read is closed.
 type pipe struct {
 	read  chan struct{}
 	lines []string
@@ -22,8 +22,8 @@ func (p *pipe) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// A container's output that nobody read once stopped the agent's decisions.
-func TestALogThatNobodyReadsHoldsNobodyUp(t *testing.T) {
+// Regression test: an unread container output used to stall the agent's decision loop.
+func TestQueue_BlockedOutputDoesNotBlockWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &pipe{read: make(chan struct{})}
 		q := newLogQueue(zapcore.AddSync(out), func() int { return 3 }, func(lines uint64) { fmt.Fprintf(out, "%d lost", lines) })
@@ -32,14 +32,14 @@ func TestALogThatNobodyReadsHoldsNobodyUp(t *testing.T) {
 			fmt.Fprint(q, i)
 		}
 		if took := time.Since(begun); took != linePatience {
-			t.Errorf("ten lines took %s, want %s for the first alone", took, linePatience)
+			t.Errorf("ten lines took %s, want %s (only the first one waits)", took, linePatience)
 		}
 		if err := q.Sync(); err == nil {
-			t.Error("a Sync says that everything is written")
+			t.Error("Sync succeeded although the output is blocked")
 		}
 		close(out.read)
 		synctest.Wait()
-		fmt.Fprint(q, "next") // is written when that returns
+		fmt.Fprint(q, "next") // written synchronously again
 		if want := []string{"0", "1", "2", "7 lost", "next"}; !slices.Equal(out.lines, want) {
 			t.Errorf("got %q, want %q", out.lines, want)
 		}

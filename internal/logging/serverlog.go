@@ -14,11 +14,11 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// serverLogLook is how often the server's log is looked at for something new.
+// serverLogInterval is the polling interval for the server's log.
 const serverLogLook = 250 * time.Millisecond
 
-// FollowServerLog passes on what PostgreSQL writes to its standard error, as entries of this log: a container's output is
-// where people look. It begins where the file stands.
+// FollowServerLog forwards PostgreSQL's standard error from f to log, so that it appears in a container's output. It
+// starts at the current offset of f and returns when ctx is canceled.
 func FollowServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
 	p := serverLogParser{log: log.Named("postgresql")}
 	buf := make([]byte, 64<<10)
@@ -32,10 +32,10 @@ func FollowServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
 				break
 			}
 		}
-		p.flush() // the server writes a message with its details at once
+		p.flush() // the server writes a message and its details together
 		at, err := f.Seek(0, io.SeekCurrent)
 		if st, serr := f.Stat(); err == nil && serr == nil && st.Size() < at {
-			_, _ = f.Seek(0, io.SeekStart) // emptied because it was long
+			_, _ = f.Seek(0, io.SeekStart) // the file was truncated
 		}
 		select {
 		case <-ctx.Done():
@@ -45,18 +45,18 @@ func FollowServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
 	}
 }
 
-// serverLine is a line of PostgreSQL's: what log_line_prefix gives, the level, the text. The prefix is the usual one, or
-// something else that stays in front of the text.
+// serverLine matches a PostgreSQL log line: prefix, severity and text. The default log_line_prefix is parsed; any other
+// prefix is kept in front of the text.
 var serverLine = regexp.MustCompile(`^(?:\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d+ \S+ \[(\d+)\] )?(.*?)\b(DEBUG\d?|LOG|INFO|NOTICE|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|QUERY|CONTEXT|LOCATION|BACKTRACE|STATEMENT):  (.*)$`)
 
-// serverLogParser makes entries of lines: a message, and what belongs to it.
+// serverLogParser combines a message and its detail lines into one log entry.
 type serverLogParser struct {
 	log    *zap.Logger
-	rest   []byte // a line that has no end yet
+	rest   []byte // an incomplete last line
 	level  zapcore.Level
 	text   string
 	fields []zap.Field
-	name   string // of the detail that the next lines go on with; empty: the text
+	name   string // the detail that continuation lines extend; empty for the text
 	detail string
 }
 
@@ -95,7 +95,7 @@ func (p *serverLogParser) line(line string) {
 		p.flush()
 		p.level, p.text = level, m[2]+m[4]
 		if m[4] == "the database system is starting up" || m[4] == "the database system is shutting down" {
-			p.level = zapcore.DebugLevel // an answer to the agent, which asks all the time
+			p.level = zapcore.DebugLevel // caused by the agent's frequent polling
 		}
 		if pid, err := strconv.Atoi(m[1]); err == nil {
 			p.fields = []zap.Field{zap.Int("pid", pid)}
@@ -118,7 +118,8 @@ func (p *serverLogParser) flush() {
 	p.text, p.fields = "", nil
 }
 
-// serverLevel reads PostgreSQL's word for how grave a message is; ok is false for one that names a detail of the message before.
+// serverLevel maps a PostgreSQL severity to a log level. ok is false for a label such as DETAIL, which continues the
+// previous message.
 func serverLevel(word string) (level zapcore.Level, ok bool) {
 	switch strings.TrimRight(word, "12345") {
 	case "DEBUG":

@@ -22,13 +22,13 @@ app@shop WARNING:  there is no transaction in progress
 sh: 1: archive: not found
 `
 
-// What is written while no agent runs, as after a crash, is passed on by the next one, and nothing twice.
-func TestServerLogGoesOnWhereTheLastAgentStopped(t *testing.T) {
+// Lines written while no agent runs, as after a crash, are forwarded exactly once by the next agent.
+func TestFollowServerLog_ResumesAfterRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "postgres.log")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	kept, err := os.Open(path) // one position for all that read by it
+	kept, err := os.Open(path) // both readers share this file offset
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,7 @@ func (m *Member) kind(p Process, postmaster int) Kind {
 		return Backend
 	case !p.isOneOf([]string{filepath.Base(m.c.Options.Agent)}):
 		return Helper
-	case len(p.Args) > 2 && p.Args[1] == "fencer" && p.Args[2] == "--second":
+	case len(p.Args) > 2 && p.Args[1] == "fencer" && p.Args[2] == "--backup":
 		return Second
 	case len(p.Args) > 1 && p.Args[1] == "fencer":
 		return Fencer

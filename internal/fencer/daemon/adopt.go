@@ -19,13 +19,13 @@ import (
 	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
-// restore takes over what the fencer before left: the token first of all. A deadline that passed
-// while no fencer ran is armed like any other, and the deadline thread strikes at once.
+// restore loads the state of the previous fencer, most importantly the token. A deadline that passed while no fencer
+// was running is armed like any other, so the deadline thread kills the server immediately.
 func (s *server) restore() {
 	d, found, err := loadDurable(s.opts.Dir, s.boot)
 	if err != nil {
-		// Unreadable is like absent: the agent waits out promises, and a writable server is
-		// killed after the grace for adopted ones.
+		// Treat an unreadable file like a missing one: the agent waits until possible promises have expired, and a
+		// writable server is killed after AdoptGrace.
 		s.problems = append(s.problems, err.Error())
 	}
 	s.d, s.stateLost = d, !found
@@ -35,14 +35,14 @@ func (s *server) restore() {
 	s.sh.letBe.Store(d.Policy == fencer.PolicyObserve)
 	if d.Armed {
 		s.sh.arm(d.Token.Until, d.UntilRaw)
-		s.log.Info("token restored", slog.Uint64("epoch", d.Token.Arm), slog.Duration("left", s.sh.remaining()))
+		s.log.Info("restored the lease deadline from the state file", slog.Uint64("epoch", d.Token.Arm), slog.Duration("remaining", s.sh.remaining()))
 	}
 }
 
-// adopt finds a server that runs already, or what a dead postmaster left.
+// adopt takes over a running server, or kills the processes that a dead postmaster left behind.
 func (s *server) adopt() {
 	if s.placeData() != nil {
-		return // nothing can run in a directory that is not there
+		return // the data directory does not exist
 	}
 	last := s.d.Server
 	if last != nil {
@@ -65,21 +65,21 @@ func (s *server) adopt() {
 	s.take(r, last)
 }
 
-// take makes a postmaster that runs already the server at hand.
+// adoptPostmaster makes an already running postmaster the current server.
 func (s *server) take(r *running, last *durableServer) {
 	s.recall(r, last)
 	if s.sh.state() == stateIdle && !r.promoted {
-		// A promotion request that nobody carried out yet must not be found by chance.
+		// Remove a pending promotion request, which the server could otherwise pick up by accident.
 		warn(s.log, s.own.RemoveDurably(filepath.Join(s.opts.DataDir, promoteFile)))
 	}
-	s.log.Info("postmaster adopted", slog.Int("pid", r.pid), slog.Bool("known", r.known),
+	s.log.Info("adopted a running postmaster", slog.Int("pid", r.pid), slog.Bool("known", r.known),
 		slog.Bool("primary", r.primary), slog.Bool("promoted", r.promoted))
 	s.adoptRunning(r)
 }
 
-// findUnknownServer takes up a server that somebody else has started since this fencer last knew of one, with pg_ctl for example. It must
-// not be taken for down: the leader key would go to another member beside it. One that was killed and hangs on the disk is none: it is silent.
-// Callers hold opMu.
+// findUnknownServer adopts a server that was started outside pgha, for example with pg_ctl. Such a server must not be
+// reported as down, or another member could take the leader key while it runs. A killed postmaster in uninterruptible
+// sleep is ignored because it cannot run again. The caller must hold opMu.
 func (s *server) findUnknownServer() (found bool) {
 	if s.nothingRuns() != nil || s.placeData() != nil {
 		return false
@@ -95,11 +95,12 @@ func (s *server) findUnknownServer() (found bool) {
 	}
 	if start, err := sys.ProcessStartTime(r.pid); err == nil {
 		s.mu.Lock()
-		// The longer grace is for a server that ran before its agent. This one was started beside the agent that is to decide about it.
+		// The longer AdoptGrace is for a server that predates its agent. This one was started while the agent was
+		// running.
 		r.looked = s.agent != nil && start > s.agent.started
 		s.mu.Unlock()
 	}
-	s.log.Warn("somebody else has started this server", slog.Int("pid", r.pid))
+	s.log.Warn("PostgreSQL was started outside pgha; adopting it", slog.Int("pid", r.pid))
 	warn(s.log, s.claim())
 	s.take(r, nil)
 	s.followServer()
@@ -107,9 +108,10 @@ func (s *server) findUnknownServer() (found bool) {
 	return true
 }
 
-// followServer moves the fence on the wire to a server that somebody else has started: the configuration may have changed since the last start.
+// followServer moves the network fence to the endpoint of an externally started server, whose configuration may have
+// changed since the last start.
 func (s *server) followServer() {
-	pidFile, _ := os.ReadFile(filepath.Join(s.opts.DataDir, "postmaster.pid")) // without it nothing is known
+	pidFile, _ := os.ReadFile(filepath.Join(s.opts.DataDir, "postmaster.pid")) // if unreadable, the endpoint stays the same
 	s.mu.Lock()
 	last := s.d.Wire
 	s.mu.Unlock()
@@ -118,8 +120,8 @@ func (s *server) followServer() {
 	}
 }
 
-// movedTo is last, unless postmaster.pid says that the server listens elsewhere. That file names the first address alone: if that one is
-// new, the fence is for the port on every address.
+// endpointFromPidFile returns last unless postmaster.pid shows that the server listens elsewhere. The file lists only
+// the first address, so if that address is new, the result covers the port on all addresses.
 func movedTo(last netfence.Endpoint, pidFile []byte) netfence.Endpoint {
 	lines := append(strings.Split(string(pidFile), "\n"), make([]string, 6)...)
 	port, _ := strconv.Atoi(strings.TrimSpace(lines[3]))
@@ -128,21 +130,21 @@ func movedTo(last netfence.Endpoint, pidFile []byte) netfence.Endpoint {
 	switch {
 	case last.IsZero() || first.IsZero():
 		return last
-	case covered: // another server of the machine may have that port at another address
+	case covered: // another server may use the same port on another address
 		return netfence.Endpoint{Port: first.Port, Addresses: last.Addresses}
 	}
 	return netfence.Endpoint{Port: first.Port}
 }
 
-// adoptUnknownServer is findUnknownServer for an agent that sees a server of which this fencer does not know.
+// adoptUnknownServer runs findUnknownServer at the request of an agent that has observed a server.
 func (s *server) adoptUnknownServer() {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
 	s.findUnknownServer()
 }
 
-// recall completes an adopted server with what the fencer before wrote down. A server that was
-// just being started (no pid yet) is taken to be that one.
+// restoreInstance completes an adopted server from the previous fencer's record. A record without a PID describes a
+// start that was in progress and is assumed to match.
 func (s *server) recall(r *running, last *durableServer) {
 	r.adopted, r.adoptedAt = true, fencer.Now()
 	s.identify(r)
@@ -162,8 +164,8 @@ func (s *server) recall(r *running, last *durableServer) {
 	r.cgroup = group
 }
 
-// findPostmaster looks first for the process that was written down, then for the one that
-// postmaster.pid names (one started by hand or by another manager).
+// findPostmaster looks for the recorded process first, and then for the one in postmaster.pid, which was started
+// manually or by another manager.
 func (s *server) findPostmaster(last *durableServer) *running {
 	if last != nil && last.Pid != 0 {
 		if start, err := sys.ProcessStartTime(last.Pid); err == nil && start == last.Start {
@@ -176,13 +178,13 @@ func (s *server) findPostmaster(last *durableServer) *running {
 	if err != nil {
 		return nil
 	}
-	// What it says of the time is not asked: the clock may have been set since. A process that got the number
-	// anew is told by where it runs, and what.
+	// Ignore the start time in the file, because the clock may have been set since. A reused PID is detected by its
+	// working directory and executable.
 	return s.openPostmaster(pid)
 }
 
-// openPostmaster takes hold of a process and then makes sure that it is the server's, so that the
-// process id cannot change its meaning in between.
+// openPostmaster opens a pidfd and only then verifies that the process belongs to the server, so the PID cannot be
+// reused in between.
 func (s *server) openPostmaster(pid int) *running {
 	pidfd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
@@ -191,7 +193,7 @@ func (s *server) openPostmaster(pid int) *running {
 	ours := false
 	err = s.scanning(func() { ours = s.scan.cwdMatches(pid) && s.scan.runsServerProgram(pid) })
 	if err != nil {
-		s.log.Error("cannot look at the server", slog.String("error", err.Error()))
+		s.log.Error("could not inspect the postmaster process", slog.String("error", err.Error()))
 	}
 	began, err := startTime(pid)
 	if !ours || err != nil || exited(pidfd, 0) {
@@ -201,11 +203,11 @@ func (s *server) openPostmaster(pid int) *running {
 	return &running{pid: pid, pidfd: pidfd, since: began}
 }
 
-// killOrphans silences the backends of a postmaster that died while no fencer ran: they may still
-// acknowledge. A server program with a living parent outside (initdb, pg_rewind, somebody's single
-// user session) is none of them and stays; it only stands in the way of a start. The
-// postmaster may have died this very moment, and still be their parent. If the fencer before died while it started a
-// server, that may be a process of ours still, which is about to become it.
+// killOrphans kills the backends of a postmaster that died while no fencer was running, because they can still
+// acknowledge commits. A server process with a live external parent (initdb, pg_rewind, a single-user session) is not
+// an orphan; it is left running and only blocks a start. The postmaster may have died just now and still be listed as
+// the parent. If starting is true, the previous fencer died during a start, and its child may not have executed the
+// server yet.
 func (s *server) killOrphans(postmaster int, starting bool) {
 	err := s.scanning(func() {
 		found, err := s.scan.scan()
@@ -217,7 +219,7 @@ func (s *server) killOrphans(postmaster int, starting bool) {
 		for _, p := range found {
 			orphan := p.ppid == 1 || p.ppid == self || postmaster != 0 && p.ppid == postmaster
 			if p.byCwd && orphan && (starting || s.scan.runsServerProgram(p.pid)) {
-				s.log.Warn("orphan of a dead postmaster found", slog.Int("pid", p.pid))
+				s.log.Warn("found orphaned backends of a dead postmaster; killing them", slog.Int("pid", p.pid))
 				s.watch.ask(reasonOrphans)
 				return
 			}
@@ -228,43 +230,44 @@ func (s *server) killOrphans(postmaster int, starting bool) {
 	}
 }
 
-// scanning looks at processes, as their user: root may not without CAP_SYS_PTRACE.
+// withScanner runs fn as the PostgreSQL user, because root cannot inspect that user's processes without CAP_SYS_PTRACE.
 func (s *server) scanning(look func()) error {
 	s.scanMu.Lock()
 	defer s.scanMu.Unlock()
 	return s.own.Do(func() error { look(); return nil })
 }
 
-// readPidFile gives the process that postmaster.pid names.
+// readPidFile returns the PID in postmaster.pid.
 func readPidFile(path string) (pid int, err error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
-		return 0, fmt.Errorf("postmaster.pid: %w", err)
+		return 0, fmt.Errorf("could not read postmaster.pid: %w", err)
 	}
 	return parsePidFile(content)
 }
 
-// errNoPid: the file has no process id in it. A server writes it at once when it makes the file.
-var errNoPid = errors.New("postmaster.pid: no process id")
+// errNoPid means that the file contains no PID. A server writes the PID immediately after it creates the file.
+var errNoPid = errors.New("postmaster.pid contains no process ID")
 
 func parsePidFile(content []byte) (pid int, err error) {
 	first, _, _ := bytes.Cut(content, []byte{'\n'})
 	switch pid, err = strconv.Atoi(string(bytes.TrimSpace(first))); {
 	case err != nil || pid == 0:
-		return 0, fmt.Errorf("%w but %.20q", errNoPid, first)
-	case pid < 0: // a minus sign marks it
-		return 0, errors.New("postmaster.pid: a stand-alone backend")
+		return 0, fmt.Errorf("%w: found %.20q", errNoPid, first)
+	case pid < 0: // a negative PID marks single-user mode
+		return 0, errors.New("postmaster.pid belongs to a single-user backend")
 	}
 	return pid, nil
 }
 
-// startTime of a process on the wall clock, exact to a clock tick as long as nobody set the clock.
+// startTime returns the wall-clock start time of a process. It is accurate to a clock tick unless the clock has been
+// set since.
 func startTime(pid int) (time.Time, error) {
 	ticks, err := sys.ProcessStartTime(pid)
 	if err != nil {
 		return time.Time{}, err
 	}
-	const ticksPerSecond = 100 // USER_HZ, the same on every architecture that Go runs on
+	const ticksPerSecond = 100 // USER_HZ, the same on all architectures that Go supports
 	age := fencer.Now() - time.Duration(ticks)*time.Second/ticksPerSecond
 	return time.Now().Add(-age), nil
 }

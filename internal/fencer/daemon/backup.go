@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// Descriptors that the second inherits.
+// File descriptors that the backup fencer inherits.
 const (
 	secondMemory = 3
 	secondKick   = 4
@@ -27,19 +27,19 @@ const (
 
 const (
 	secondRestart = time.Second
-	// secondLag is how late the second strikes if the fencer lives: it may only be frozen. Much
-	// less than the margin, much more than the fencer needs.
+	// backupDelay is how long after T the backup fencer kills the server if the fencer still exists, since the fencer
+	// may be frozen. It is much less than the safety margin and much more than the fencer needs.
 	secondLag = 50 * time.Millisecond
-	// secondHelp is the same for a strike that the fencer began and does not finish.
+	// backupAssistDelay replaces backupDelay once the fencer has begun to kill the server.
 	secondHelp = time.Second
-	// secondPatrol is how often a second without a fencer looks whether there is a new one.
+	// backupPollInterval is how often a backup fencer whose fencer has died checks for a new one.
 	secondPatrol = 100 * time.Millisecond
-	// killedTogether is how far apart the deaths of fencer and agent may be that one hand dealt.
+	// jointKillWindow is the maximum time between the deaths of a fencer and an agent that were killed together.
 	killedTogether = 20 * time.Millisecond
 )
 
-// second runs the second process of a fencer: one that shares T by memory and strikes at T if the
-// fencer does not, so that killing agent and fencer together still ends in silence at T.
+// backupSupervisor runs the backup fencer, a process that shares T through memory and kills the server at T if the
+// fencer does not. The server is therefore fenced even if the agent and the fencer are both killed.
 type second struct {
 	s    *server
 	kick int
@@ -48,7 +48,7 @@ type second struct {
 func newSecond(s *server) *second {
 	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
-		s.problems = append(s.problems, "second: "+err.Error())
+		s.problems = append(s.problems, "could not create an eventfd for the backup fencer: "+err.Error())
 		fd = -1
 	}
 	return &second{s: s, kick: fd}
@@ -60,14 +60,14 @@ func (s *server) kickSecond() {
 	}
 }
 
-// run keeps one alive. At the end of ctx the last one is left to itself: it sees the fencer's end
+// run keeps a backup fencer running. When ctx is canceled, the last one is left running. It detects the fencer's exit
 // and stays for as long as a token is armed.
 func (t *second) run(ctx context.Context) {
 	for {
 		var exited <-chan struct{}
 		c, err := t.start()
 		if err != nil {
-			t.s.log.Error("second process is missing", slog.String("error", err.Error()))
+			t.s.log.Error("could not start the backup fencer; retrying", slog.String("error", err.Error()))
 			exited = nil
 		} else {
 			exited = c.exited
@@ -77,7 +77,7 @@ func (t *second) run(ctx context.Context) {
 			select {
 			case <-exited:
 				t.s.sh.spare[spareSecond].Store(0)
-				t.s.log.Warn("second process ended", slog.Int("pid", c.pid), slog.Any("status", c.status))
+				t.s.log.Warn("backup fencer exited unexpectedly; restarting it", slog.Int("pid", c.pid), slog.Any("status", c.status))
 			case <-ctx.Done():
 				restart.Stop()
 				return
@@ -95,30 +95,30 @@ func (t *second) run(ctx context.Context) {
 func (t *second) start() (*child, error) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
-		return nil, fmt.Errorf("second: %w", err)
+		return nil, fmt.Errorf("could not start the backup fencer: %w", err)
 	}
 	defer func() { _ = null.Close() }()
 	self, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
-		return nil, fmt.Errorf("second: %w", err)
+		return nil, fmt.Errorf("could not start the backup fencer: %w", err)
 	}
 	defer func() { _ = unix.Close(self) }()
 	err2 := os.Stderr.Fd()
-	args := slices.Insert(append([]string{os.Args[0]}, t.s.opts.commandLine()...), 2, "--second")
+	args := slices.Insert(append([]string{os.Args[0]}, t.s.opts.commandLine()...), 2, "--backup")
 	c, err := t.s.reap.start(sys.SelfExe, args, &syscall.ProcAttr{
 		Dir: "/", Env: os.Environ(),
 		Files: []uintptr{null.Fd(), err2, err2, uintptr(t.s.shFD), uintptr(t.kick), uintptr(self)},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
 	})
 	if err != nil {
-		return nil, fmt.Errorf("second: %w", err)
+		return nil, fmt.Errorf("could not start the backup fencer: %w", err)
 	}
 	_ = unix.Close(c.pidfd)
 	t.s.sh.spare[spareSecond].Store(int64(c.pid))
 	return c, nil
 }
 
-// lookout is the second process itself.
+// backupFencer is the state of the backup fencer process.
 type lookout struct {
 	sh    *shared
 	sil   *silencer
@@ -126,17 +126,17 @@ type lookout struct {
 	ready int
 	opts  ServerOptions
 	log   *slog.Logger
-	// relaunched: once, after the fencer's death.
+	// relaunched is set after the first attempt to replace a dead fencer.
 	relaunched bool
 	launching  chan struct{}
 }
 
-// runSecond is the whole life of a second process. It ends when the fencer is gone and there is
-// nothing left to wait for.
+// runBackup is the main function of the backup fencer. It returns when the fencer has exited and no deadline is left to
+// enforce.
 func runSecond(opts ServerOptions) error {
 	prepareRuntime()
 	if err := closeOnExec(secondMemory); err != nil {
-		return fmt.Errorf("second: close-on-exec: %w", err)
+		return fmt.Errorf("backup fencer could not set close-on-exec: %w", err)
 	}
 	sh, err := mapShared(secondMemory)
 	if err != nil {
@@ -148,35 +148,35 @@ func runSecond(opts ServerOptions) error {
 	}
 	timer, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
-		return fmt.Errorf("second: timer: %w", err)
+		return fmt.Errorf("backup fencer could not create a timer: %w", err)
 	}
 	ready, err := unix.Open(filepath.Join(opts.Dir, sys.ReadyName), unix.O_RDWR|unix.O_CLOEXEC|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return fmt.Errorf("second: ready lock: %w", err)
+		return fmt.Errorf("backup fencer could not open the ready lock: %w", err)
 	}
 	problems := harden()
 	runtime.LockOSThread()
 	priority, more := takePriority()
 	if err := (sys.Owner{UID: opts.UID, GID: opts.GID}).Assume(); err != nil {
-		return fmt.Errorf("second: %w", err)
+		return fmt.Errorf("could not start the backup fencer: %w", err)
 	}
-	_, _ = sil.scan.scan() // a rehearsal, see watcher.run
+	_, _ = sil.scan.scan() // warm up; see watcher.run
 	l := &lookout{sh: sh, sil: sil, timer: timer, ready: ready, opts: opts, log: opts.Log}
-	l.log.Info("second is ready", slog.String("priority", priority), slog.Any("problems", append(problems, more...)))
+	l.log.Info("backup fencer is ready", slog.String("priority", priority), slog.Any("problems", append(problems, more...)))
 	fds := make([]unix.PollFd, 3)
 	for l.once(fds) {
 	}
 	return nil
 }
 
-// once looks, acts and waits. It returns false when the process is of no more use.
+// step checks the deadline, acts and waits. It returns false when the process is no longer needed.
 func (l *lookout) once(fds []unix.PollFd) bool {
 	alone := exited(secondFirst, 0)
 	if alone {
 		l.relaunch()
 	}
-	// The order matters: if T has passed and there is no new fencer even then, whoever comes later
-	// finds T in the past and cannot have renewed it.
+	// The order matters. If T had passed before the check for a new fencer fails, any later fencer finds T in the past
+	// and cannot have renewed it.
 	due := l.due(alone)
 	if alone && (l.replaced() || l.sh.state() == stateIdle) {
 		if l.launching != nil {
@@ -210,9 +210,9 @@ func (l *lookout) once(fds []unix.PollFd) bool {
 	return true
 }
 
-// relaunch starts a fencer in the place of one that was killed, if this process is root and there is
-// an agent that needs one: the agent is not root any more, and what it starts could have neither the
-// priority nor the fence on the wire. It does not wait: T may be near.
+// relaunch replaces a killed fencer if this process is root and an agent is running. The agent has dropped root, so a
+// fencer that it starts would have neither the priority nor the network fence. relaunch does not wait, because T may be
+// near.
 func (l *lookout) relaunch() {
 	if l.relaunched || l.sh.leaving.Load() || os.Geteuid() != 0 {
 		return
@@ -230,17 +230,16 @@ func (l *lookout) relaunch() {
 		ctx, cancel := context.WithTimeout(context.Background(), fencer.LaunchTimeout)
 		defer cancel()
 		if err := fencer.Launch(ctx, opts, l.opts.commandLine()); err != nil {
-			l.log.Error("no fencer started in the place of the killed one", slog.String("error", err.Error()))
+			l.log.Error("could not restart the fencer after it was killed", slog.String("error", err.Error()))
 		}
 	}()
 	l.launching = done
 }
 
-// due says that T has passed and the fencer did not finish its work. A strike that the fencer began
-// and could not end is finished here.
+// due reports whether T has passed and the fencer has not finished killing the server.
 func (l *lookout) due(alone bool) bool {
 	if l.sh.state() == stateIdle || l.sh.state() == stateArmed && l.sh.letBe.Load() {
-		return false // the latter is left to the fencer, this one or the next
+		return false // under PolicyObserve, the current or next fencer ends the token
 	}
 	if alone {
 		return l.sh.state() == stateStruck || l.sh.remaining() <= 0
@@ -248,7 +247,7 @@ func (l *lookout) due(alone bool) bool {
 	return l.sh.remaining() <= -l.lag()
 }
 
-// lag is how long after T a living fencer gets.
+// lag returns how long after T a live fencer has to act.
 func (l *lookout) lag() time.Duration {
 	if l.sh.state() == stateStruck {
 		return secondHelp
@@ -263,7 +262,7 @@ func (l *lookout) setTimer(alone bool) {
 		switch {
 		case alone:
 		case left <= -l.lag():
-			left = secondPatrol // the fencer is frozen or at work: look again
+			left = secondPatrol // the fencer is frozen or busy killing; check again later
 		default:
 			left += l.lag()
 		}
@@ -274,7 +273,7 @@ func (l *lookout) setTimer(alone bool) {
 	}
 }
 
-// strike runs the down procedure on whatever server the memory names.
+// fence kills the server described in the shared memory.
 func (l *lookout) strike() {
 	late := -l.sh.remaining()
 	pidfd := -1
@@ -289,7 +288,7 @@ func (l *lookout) strike() {
 	}
 	l.sil.group = noGroup()
 	if path := l.sh.cgroupPath(); path != "" {
-		// What fails leaves the scan.
+		// On failure, the scan still finds the processes.
 		_ = sys.Owner{UID: l.opts.UID, GID: l.opts.GID}.AsRoot(func() error {
 			group, err := openGroupFDs(path)
 			if err == nil {
@@ -303,10 +302,10 @@ func (l *lookout) strike() {
 	if pidfd >= 0 {
 		_ = unix.Close(pidfd)
 	}
-	l.log.Warn("second has silenced the server", slog.Duration("late", late))
+	l.log.Warn("backup fencer killed PostgreSQL: lease deadline passed", slog.Duration("late", late))
 }
 
-// replaced says that a new fencer has taken over token and server. It has a second of its own.
+// replaced reports whether a new fencer has taken over the token and the server. The new fencer starts its own backup.
 func (l *lookout) replaced() bool {
 	err := unix.Flock(l.ready, unix.LOCK_SH|unix.LOCK_NB)
 	if err == nil {

@@ -10,17 +10,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An agent under process 1 writes a byte into a pipe each second in which it decides (BeatEvery). One that hangs or was frozen
-// does not, and is ended and started anew, as systemd does it with WatchdogSec=: PostgreSQL runs on meanwhile, and a leader that is
-// back before its deadline goes on leading.
+// An agent under PID 1 writes a byte to a pipe every HeartbeatInterval while its decision loop runs. If the heartbeats
+// stop, the agent is killed and restarted, as systemd does with WatchdogSec=. PostgreSQL keeps running, and a leader
+// that is back before its deadline remains the leader.
 
-// BeatEvery is how often an agent shows that it lives.
+// HeartbeatInterval is how often an agent under PID 1 sends a heartbeat.
 const BeatEvery = time.Second
 
-// beatsMissed ends an agent. They are counted, not timed: a container that was frozen as a whole has missed none.
+// maxMissedHeartbeats is the number of missed heartbeats after which the agent is killed. They are counted instead of
+// timed, so a container that was frozen as a whole has missed none.
 const beatsMissed = 4
 
-// beats are those of one life of the agent.
+// heartbeats counts the heartbeats of one agent process.
 type beats struct {
 	read  *os.File
 	count atomic.Int64
@@ -29,7 +30,7 @@ type beats struct {
 	missed int
 }
 
-// newBeats also returns the agent's end of the pipe, to be closed here once the agent has it.
+// newHeartbeats also returns the write end of the pipe. The caller closes it after starting the agent.
 func newBeats() (*beats, *os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -51,8 +52,8 @@ func newBeats() (*beats, *os.File, error) {
 
 func (b *beats) close() { _ = b.read.Close() }
 
-// silent says, asked every BeatEvery, whether the agent has stopped showing signs of life. One that never showed any is still
-// waiting for what it needs.
+// missing reports whether the heartbeats have stopped. Call it every HeartbeatInterval. An agent that has not sent any
+// heartbeat is still starting up.
 func (b *beats) silent() bool {
 	now := b.count.Load()
 	if now != b.seen || now == 0 {
@@ -63,9 +64,9 @@ func (b *beats) silent() bool {
 	return b.missed >= beatsMissed
 }
 
-// endHung ends an agent that hangs. If it can, it writes first where.
+// killHung kills an unresponsive agent. SIGABRT comes first so that the agent can print its stacks.
 func (k *keeper) endHung(c *child) {
-	k.s.log.Error("the agent shows no sign of life and is started anew; PostgreSQL runs on", slog.Int("pid", c.pid))
+	k.s.log.Error("agent is unresponsive; restarting it (PostgreSQL keeps running)", slog.Int("pid", c.pid))
 	_ = unix.PidfdSendSignal(c.pidfd, syscall.SIGABRT, nil, 0)
 	select {
 	case <-c.exited:

@@ -21,7 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// bench is one member's directories and the client connected to its fencer.
+// fixture holds one member's directories and the clients connected to its fencer.
 type bench struct {
 	t       *testing.T
 	root    string
@@ -29,8 +29,8 @@ type bench struct {
 	data    string
 	opts    fencer.Options
 	clients []*fencer.Client
-	fencers []int    // process ids
-	under   []string // the command that starts a container's first process
+	fencers []int    // PIDs
+	under   []string // command prefix for a container's PID 1
 }
 
 func newBench(t *testing.T, extra ...string) *bench {
@@ -43,8 +43,8 @@ func newBench(t *testing.T, extra ...string) *bench {
 	return b
 }
 
-// cleanUp ends every process that stands in the bench's directories or has them in its command
-// line or environment, by process id.
+// cleanUp kills, by PID, every process that works in the fixture's directories or has them in its command line or
+// environment.
 func (b *bench) cleanUp() {
 	for _, c := range b.clients {
 		_ = c.Close()
@@ -55,7 +55,7 @@ func (b *bench) cleanUp() {
 			break
 		}
 		if time.Now().After(deadline) {
-			b.t.Errorf("processes that do not end: %v", pids)
+			b.t.Errorf("processes did not exit: %v", pids)
 			break
 		}
 		for _, pid := range pids {
@@ -64,7 +64,7 @@ func (b *bench) cleanUp() {
 	}
 	if content, _ := os.ReadFile(filepath.Join(b.run, sys.LogName)); bytes.Contains(content, []byte("DATA RACE")) ||
 		bytes.Contains(content, []byte("panic:")) {
-		b.t.Error("the fencer's log has a data race or a panic")
+		b.t.Error("the fencer's log reports a data race or a panic")
 	}
 	if b.t.Failed() {
 		for _, name := range []string{sys.LogName, sys.StateName, "server.log"} {
@@ -75,7 +75,7 @@ func (b *bench) cleanUp() {
 	b.removeCgroups()
 }
 
-// removeCgroups removes what this bench's fencers left behind when they were killed.
+// removeCgroups removes the cgroups that the fixture's killed fencers left behind.
 func (b *bench) removeCgroups() {
 	groups, err := findCgroups()
 	if err != nil {
@@ -84,7 +84,7 @@ func (b *bench) removeCgroups() {
 	for _, pid := range b.fencers {
 		names, _ := filepath.Glob(filepath.Join(groups.base, fmt.Sprintf("pgha-%d-*", pid)))
 		for _, name := range names {
-			waitFor(b.t, 10*time.Second, "the cgroup is let go by what was killed in it", func() (bool, string) {
+			waitFor(b.t, 10*time.Second, "cgroup is empty", func() (bool, string) {
 				err := removeCgroup(name)
 				return err == nil, fmt.Sprint(err)
 			})
@@ -148,15 +148,15 @@ func (b *bench) arm(c *fencer.Client, arm uint64, d time.Duration) time.Duration
 		until := fencer.Now() + d
 		err := c.Arm(b.ctx(), fencer.Token{Arm: arm, Lease: 7, LeaderRevision: 11, Until: until})
 		if errors.Is(err, fencer.ErrPast) && fencer.Now() > until {
-			continue // this process stood still for that long, and nothing has been armed
+			continue // this process stalled past the deadline, and nothing was armed
 		}
 		must(b.t, err)
 		return until
 	}
 }
 
-// primary starts the stand-in at leisure, and then has a newer arm (2) bring the deadline that the
-// test is about: on a busy machine a start may take longer than a lease.
+// primary starts the fake postmaster under a long deadline and then sets the deadline under test with arm 2. On a busy
+// machine, a start can take longer than a short lease.
 func (b *bench) primary(c *fencer.Client, children int, lease time.Duration) (pid int, until time.Duration) {
 	b.t.Helper()
 	b.arm(c, 1, time.Minute)
@@ -164,17 +164,17 @@ func (b *bench) primary(c *fencer.Client, children int, lease time.Duration) (pi
 	return pid, b.arm(c, 2, lease)
 }
 
-// startStandin starts the stand-in and waits until its children live.
+// startFake starts the fake postmaster and waits until its children are running.
 func (b *bench) startStandin(c *fencer.Client, children int, primary bool, arm uint64) int {
 	b.t.Helper()
 	_ = os.Remove(filepath.Join(b.data, "ready"))
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{
-		Bin: b.standin(), Args: []string{"postgres", "standin", b.data, strconv.Itoa(children)},
+		Bin: b.standin(), Args: []string{"postgres", "fake-postmaster", b.data, strconv.Itoa(children)},
 		Env:     append(os.Environ(), "PGHA_TEST_ROOT="+b.root),
 		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm,
 	})
 	must(b.t, err)
-	b.wait("stand-in is ready", func() (bool, string) {
+	b.wait("fake postmaster is ready", func() (bool, string) {
 		_, err := os.Stat(filepath.Join(b.data, "ready"))
 		n := len(b.serverProcesses())
 		return err == nil && n == 1+2*children, fmt.Sprintf("ready: %v, processes: %d", err, n)
@@ -182,8 +182,7 @@ func (b *bench) startStandin(c *fencer.Client, children int, primary bool, arm u
 	return pid
 }
 
-// serverProcesses are those of the stand-in or PostgreSQL: what stands in the data directory or was
-// started with the mark of this bench, without the fencer's own.
+// serverProcesses returns the fixture's processes, excluding fencers and agents.
 func (b *bench) serverProcesses() []int {
 	var pids []int
 	for _, pid := range b.processes() {
@@ -196,7 +195,7 @@ func (b *bench) serverProcesses() []int {
 	return pids
 }
 
-// standin is the test binary under the name by which an unknown postmaster is recognised.
+// fakePostgres returns the test binary under a name that the fencer recognizes as a postmaster.
 func (b *bench) standin() string {
 	b.t.Helper()
 	path := filepath.Join(b.root, "postgres")
@@ -214,7 +213,7 @@ func (b *bench) standin() string {
 	return path
 }
 
-// wait polls a condition until it holds, and fails with its last words.
+// wait polls cond until it holds. On timeout it fails with the last status that cond returned.
 func (b *bench) wait(what string, cond func() (bool, string)) {
 	b.t.Helper()
 	waitFor(b.t, 20*time.Second, what, cond)
@@ -228,12 +227,12 @@ func waitFor(t *testing.T, limit time.Duration, what string, cond func() (bool, 
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %s: %s", what, limit, last)
+			t.Fatalf("%s: timed out after %s: %s", what, limit, last)
 		}
 	}
 }
 
-// expect reads events until one of that kind, and returns it.
+// expect reads events until it finds one of the given kind, and returns it.
 func (b *bench) expect(c *fencer.Client, kind fencer.EventKind) fencer.Event {
 	b.t.Helper()
 	var seen []fencer.EventKind
@@ -242,14 +241,14 @@ func (b *bench) expect(c *fencer.Client, kind fencer.EventKind) fencer.Event {
 		select {
 		case e, ok := <-c.Events():
 			if !ok {
-				b.t.Fatalf("no event %q; seen %v, then the end", kind, seen)
+				b.t.Fatalf("no event %q before the connection closed; got %v", kind, seen)
 			}
 			seen = append(seen, e.Kind)
 			if e.Kind == kind {
 				return e
 			}
 		case <-timeout:
-			b.t.Fatalf("no event %q in time; seen %v", kind, seen)
+			b.t.Fatalf("timed out waiting for event %q; got %v", kind, seen)
 		}
 	}
 }
@@ -280,8 +279,8 @@ func signalPid(t *testing.T, pid int, sig syscall.Signal) {
 	if err := syscall.Kill(pid, sig); err != nil {
 		t.Fatalf("signal %s to %d: %v", sig, pid, err)
 	}
-	if sig == syscall.SIGSTOP { // each thread stops when it hears of it
-		waitFor(t, 10*time.Second, "it stands still", func() (bool, string) { return standsStill(pid), "running" })
+	if sig == syscall.SIGSTOP { // threads stop asynchronously
+		waitFor(t, 10*time.Second, "process is stopped", func() (bool, string) { return standsStill(pid), "running" })
 	}
 }
 

@@ -14,22 +14,22 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// cgroups makes a fresh cgroup v2 for each start of the server, so that the kernel can kill all of
-// it in one step, with no race against a fork. A used one is never used again: after one
-// cgroup.kill some kernels kill everything that is started into the same cgroup later.
+// cgroups creates a new cgroup v2 for each server start, so the kernel can kill all processes in one step without
+// racing a fork. A cgroup is never reused: after cgroup.kill, some kernels kill every process that is later started in
+// it.
 type cgroups struct {
-	base  string // where the fencer's own cgroup is; empty: none usable
+	base  string // path of the fencer's cgroup; empty if unusable
 	count int
 }
 
-// serverCgroup is the cgroup of one run of the server.
+// serverCgroup is the cgroup of one server run.
 type serverCgroup struct {
 	path string
-	dir  *os.File // for the start
+	dir  *os.File // passed to clone
 	fds  groupFDs
 }
 
-// groupFDs are open files of a server's cgroup, so that no path has to be resolved in a strike.
+// groupFDs holds open files of a server's cgroup, so that a kill needs no path lookup.
 type groupFDs struct{ kill, events int }
 
 func noGroup() groupFDs { return groupFDs{kill: -1, events: -1} }
@@ -37,12 +37,12 @@ func noGroup() groupFDs { return groupFDs{kill: -1, events: -1} }
 func openGroupFDs(path string) (groupFDs, error) {
 	kill, err := unix.Open(filepath.Join(path, "cgroup.kill"), unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return noGroup(), fmt.Errorf("cgroup: open cgroup.kill: %w", err)
+		return noGroup(), fmt.Errorf("could not open cgroup.kill: %w", err)
 	}
 	events, err := unix.Open(filepath.Join(path, "cgroup.events"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		_ = unix.Close(kill)
-		return noGroup(), fmt.Errorf("cgroup: open cgroup.events: %w", err)
+		return noGroup(), fmt.Errorf("could not open cgroup.events: %w", err)
 	}
 	return groupFDs{kill: kill, events: events}, nil
 }
@@ -55,7 +55,7 @@ func (g groupFDs) close() {
 	}
 }
 
-// populated says that a process other than a zombie is in the cgroup.
+// populated reports whether the cgroup contains a process other than a zombie.
 func (g groupFDs) populated(buf []byte) bool {
 	if g.events < 0 {
 		return false
@@ -64,8 +64,8 @@ func (g groupFDs) populated(buf []byte) bool {
 	return err == nil && n > 0 && bytes.Contains(buf[:n], []byte("populated 1"))
 }
 
-// findCgroups looks for a cgroup v2 in which this process may make children. The error says why
-// there is none; the scan of /proc does the work then.
+// findCgroups finds a cgroup v2 in which this process may create children. If it returns an error, the server is killed
+// by scanning /proc instead.
 func findCgroups() (*cgroups, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -77,7 +77,7 @@ func findCgroups() (*cgroups, error) {
 	}
 	base := ownCgroup(string(mounts), string(own))
 	if base == "" {
-		return &cgroups{}, errors.New("cgroup: no cgroup v2 mounted")
+		return &cgroups{}, errors.New("cgroup: cgroup v2 is not mounted")
 	}
 	g := &cgroups{base: base}
 	probe, err := g.fresh()
@@ -89,8 +89,7 @@ func findCgroups() (*cgroups, error) {
 	return g, removeCgroup(probe.path)
 }
 
-// removeAbandoned removes the empty cgroups of fencers that were killed. One with a process in it
-// cannot be removed.
+// removeAbandoned removes the empty cgroups of killed fencers. The kernel refuses to remove a populated one.
 func (g *cgroups) removeAbandoned() {
 	names, err := filepath.Glob(filepath.Join(g.base, "pgha-*-*-*"))
 	if err != nil {
@@ -104,8 +103,8 @@ func (g *cgroups) removeAbandoned() {
 	}
 }
 
-// ownCgroup combines the mount table with the process's place in the v2 hierarchy. In a cgroup
-// namespace, or where only a part is mounted, the mount's root is a prefix of the place.
+// cgroupDir returns the directory of a process's cgroup v2, given the mount table and the process's /proc/<pid>/cgroup.
+// In a cgroup namespace or with a partial mount, the root of the mount is a prefix of the cgroup path.
 func ownCgroup(mounts, own string) string {
 	place := ""
 	for line := range strings.Lines(own) {
@@ -135,10 +134,10 @@ func ownCgroup(mounts, own string) string {
 
 func (g *cgroups) usable() bool { return g.base != "" }
 
-// fresh makes the cgroup for the next start.
+// next creates the cgroup for the next start.
 func (g *cgroups) fresh() (*serverCgroup, error) {
 	g.count++
-	// Process id and boot time make the name new even after a restart of the fencer.
+	// The PID and the time since boot keep the name unique across fencer restarts.
 	return g.make(strconv.Itoa(os.Getpid()) + "-" + strconv.FormatInt(int64(fencer.Now()), 36) + "-" + strconv.Itoa(g.count))
 }
 
@@ -154,8 +153,8 @@ func (g *cgroups) make(name string) (*serverCgroup, error) {
 	return c, nil
 }
 
-// openCgroup opens what is needed to start into and to kill, also for a cgroup that an earlier
-// fencer made.
+// openCgroup opens the files needed to start a process in a cgroup and to kill it. The cgroup may belong to an earlier
+// fencer.
 func openCgroup(path string) (*serverCgroup, error) {
 	fds, err := openGroupFDs(path)
 	if err != nil {
@@ -174,7 +173,7 @@ func (c *serverCgroup) close() {
 	c.fds.close()
 }
 
-// removeCgroup fails with EBUSY while a process is in it, a stuck one included.
+// removeCgroup fails with EBUSY while the cgroup contains a process, even a stuck one.
 func removeCgroup(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cgroup: %w", err)
@@ -182,7 +181,7 @@ func removeCgroup(path string) error {
 	return nil
 }
 
-// inCgroup says whether a process is in the cgroup of that path.
+// inCgroup reports whether a process is in the cgroup at path.
 func inCgroup(pid int, path string) bool {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {

@@ -11,11 +11,12 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// claim takes the lock on the data that is there now. Where locks are not to be had, it goes without.
+// lockDataDir locks the current data directory. If the file system does not support locks, it logs a warning and
+// continues.
 func (s *server) claim() error {
 	f, err := sys.OpenControlFile(s.own, s.opts.DataDir)
 	if err != nil {
-		return nil //nolint:nilerr // no data that could be ruined, or none that a server can use
+		return nil //nolint:nilerr // there is no usable data directory to protect
 	}
 	if s.claimed != nil && sameFile(s.claimed, f) {
 		return f.Close()
@@ -23,17 +24,17 @@ func (s *server) claim() error {
 	if err := sys.LockFile(f, sys.LockTimeout); errors.Is(err, unix.EWOULDBLOCK) {
 		return errors.Join(fencer.ErrClaimed, f.Close())
 	} else if err != nil {
-		s.log.Warn("nothing keeps another machine from this data directory", "error", err.Error())
+		s.log.Warn("could not lock the data directory; make sure that no other machine or container uses it", "error", err.Error())
 	}
 	if s.claimed != nil {
-		_ = s.claimed.Close() // of data that was replaced
+		_ = s.claimed.Close() // the data directory was replaced
 	}
 	s.claimed = f
 	return nil
 }
 
-// unclaim lets go of data that was removed: NFS keeps the directory of a file that is open. A disk may hang, and whoever kills the server
-// must not wait for that: it is looked at without the lock.
+// unlockRemovedDataDir releases the lock on a removed data directory, because NFS keeps a directory that contains an
+// open file. It checks the disk without holding opMu, so a hung disk cannot delay a kill.
 func (s *server) unclaim() {
 	if f := s.claimedNow(nil); f != nil {
 		if _, err := os.Lstat(filepath.Join(s.opts.DataDir, "global", "pg_control")); errors.Is(err, os.ErrNotExist) {
@@ -42,7 +43,8 @@ func (s *server) unclaim() {
 	}
 }
 
-// claimedNow is the file that the lock is on; nil: there is none, or an operation is under way. If it is still gone, the lock ends.
+// currentDataLock returns the locked file, or nil if there is none or an operation is in progress. If the locked file
+// is removed, it is closed first.
 func (s *server) claimedNow(gone *os.File) *os.File {
 	if !s.opMu.TryLock() {
 		return nil

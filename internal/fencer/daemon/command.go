@@ -15,9 +15,8 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// Main is the command "fencer": args are those after that word. The command line is made by Connect
-// and by the fencer itself; in a container the entry point calls RunInit instead.
-// Version is the build of this program.
+// Main implements the "fencer" subcommand. args are the arguments after the subcommand, as built by fencer.Connect or
+// by another fencer, and version is the build version. A container's entry point calls RunInit instead.
 func Main(ctx context.Context, version string, log slog.Handler, args []string) error {
 	cmd, err := parseCommand(args)
 	if err != nil {
@@ -46,16 +45,16 @@ func parseCommand(args []string) (command, error) {
 	flags.SetOutput(io.Discard)
 	flags.StringVar(&c.opts.Dir, "dir", "", "run directory of the member")
 	flags.StringVar(&c.opts.DataDir, "data-dir", "", "PostgreSQL data directory")
-	flags.IntVar(&c.opts.UID, "uid", 0, "user of PostgreSQL; 0: this process's")
-	flags.IntVar(&c.opts.GID, "gid", 0, "group of PostgreSQL")
+	flags.IntVar(&c.opts.UID, "uid", 0, "UID of the PostgreSQL user (0: current user)")
+	flags.IntVar(&c.opts.GID, "gid", 0, "GID of the PostgreSQL user")
 	flags.DurationVar(&c.opts.UnarmedGrace, "unarmed-grace", 0, "how long a server may be writable without a token")
-	flags.DurationVar(&c.opts.AdoptGrace, "adopt-grace", 0, "the same for one that was found writable")
-	flags.DurationVar(&c.opts.IdleExit, "idle-exit", 0, "exit after so long without agent and server")
+	flags.DurationVar(&c.opts.AdoptGrace, "adopt-grace", 0, "like --unarmed-grace, for a server that was already writable when adopted")
+	flags.DurationVar(&c.opts.IdleExit, "idle-exit", 0, "exit after this long without an agent or a server")
 	flags.BoolVar(&c.opts.ScanOnly, "scan-only", false, "do not use cgroups")
-	flags.BoolVar(&c.opts.NoSecond, "no-second", false, "do not keep a second process")
-	flags.StringVar(&c.opts.OOMScore, "oom-score", "", "oom_score_adj for the server; empty: that of this process")
+	flags.BoolVar(&c.opts.NoSecond, "no-backup", false, "do not run a backup fencer")
+	flags.StringVar(&c.opts.OOMScore, "oom-score", "", "oom_score_adj of the server (default: that of this process)")
 	flags.BoolVar(&c.detach, "detach", false, "start the fencer in the background and exit")
-	flags.BoolVar(&c.second, "second", false, "be the second process (internal)")
+	flags.BoolVar(&c.second, "backup", false, "run as the backup fencer (internal)")
 	if err := flags.Parse(args); err != nil {
 		return command{}, fmt.Errorf("fencer: %w", err)
 	}
@@ -63,12 +62,12 @@ func parseCommand(args []string) (command, error) {
 		return command{}, fmt.Errorf("fencer: unexpected argument %q", flags.Arg(0))
 	}
 	if c.opts.Dir == "" || c.opts.DataDir == "" {
-		return command{}, errors.New("fencer: --dir and --data-dir are needed")
+		return command{}, errors.New("fencer: --dir and --data-dir are required")
 	}
 	return c, nil
 }
 
-// commandLine are the arguments after the program's name.
+// commandLine returns the arguments that reproduce o, without the program name.
 func (o ServerOptions) commandLine() []string {
 	return []string{
 		"fencer", "--dir", o.Dir, "--data-dir", o.DataDir, "--uid", strconv.Itoa(o.UID), "--gid", strconv.Itoa(o.GID),
@@ -78,13 +77,12 @@ func (o ServerOptions) commandLine() []string {
 	}
 }
 
-// detach starts the same command in a session of its own and leaves, so that whoever called has no
-// child to wait for.
+// detach restarts the command in a new session and returns, so the caller has no child to wait for.
 func detach(args []string) error {
 	args = slices.DeleteFunc(slices.Clone(args), func(a string) bool { return a == "--detach" })
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
-		return fmt.Errorf("fencer: detach: %w", err)
+		return fmt.Errorf("could not detach the fencer: %w", err)
 	}
 	out := os.Stderr.Fd()
 	_, err = syscall.ForkExec(sys.SelfExe, append([]string{os.Args[0], "fencer"}, args...), &syscall.ProcAttr{

@@ -24,8 +24,8 @@ const (
 	maxParallel   = 64
 )
 
-// agentConn is one connection. A slow or frozen reader never holds the fencer up: lines wait in a
-// queue, and a queue that is full ends the connection.
+// agentConn is a client connection. A slow or frozen reader never blocks the fencer: output is queued, and the
+// connection is closed if the queue is full.
 type agentConn struct {
 	conn    *net.UnixConn
 	pid     int
@@ -33,8 +33,8 @@ type agentConn struct {
 	name    string
 	out     chan []byte
 	once    sync.Once
-	gone    chan struct{} // closed when no more requests are taken
-	done    chan struct{} // closed when all is sent
+	gone    chan struct{} // closed when no more requests are accepted
+	done    chan struct{} // closed when all output is sent
 }
 
 func (s *server) accept(ctx context.Context) {
@@ -46,8 +46,8 @@ func (s *server) accept(ctx context.Context) {
 			if ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 				return
 			}
-			s.log.Warn("accept failed", slog.String("error", err.Error()))
-			select { // out of descriptors, for example
+			s.log.Warn("fencer could not accept a connection", slog.String("error", err.Error()))
+			select { // for example, out of file descriptors
 			case <-time.After(100 * time.Millisecond):
 			case <-ctx.Done():
 				return
@@ -58,13 +58,13 @@ func (s *server) accept(ctx context.Context) {
 			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 			defer stop()
 			if err := s.converse(conn); err != nil {
-				s.log.Info("agent connection ended", slog.String("cause", err.Error()))
+				s.log.Info("agent disconnected", slog.String("cause", err.Error()))
 			}
 		})
 	}
 }
 
-// converse handles one connection to its end.
+// serveConn serves a connection until it ends.
 func (s *server) converse(conn *net.UnixConn) error {
 	defer func() { _ = conn.Close() }()
 	pid, err := s.checkPeer(conn)
@@ -94,8 +94,8 @@ func (s *server) converse(conn *net.UnixConn) error {
 		if err != nil {
 			return fmt.Errorf("agent %q: %w", a.name, err)
 		}
-		// Each request has its own goroutine: a renewal must not wait until a start has synced
-		// its files. Who needs an order waits for the answer, as Client does.
+		// Each request gets a goroutine, so a renewal never waits for a start that is syncing files. A client that
+		// needs ordering waits for the response, as fencer.Client does.
 		slots <- struct{}{}
 		s.expect(req, 1)
 		wg.Go(func() {
@@ -105,9 +105,9 @@ func (s *server) converse(conn *net.UnixConn) error {
 	}
 }
 
-// expect counts the starts that were read and are not done. It does so in the order of the lines: an
-// agent that gave up waiting for a start and asks for the State next must not hear "down" from a
-// handler that overtook the start.
+// countStart counts start requests that have been read but not completed. Counting in request order matters: an agent
+// that times out on a start and then queries State must not see the server as down because that handler overtook the
+// start.
 func (s *server) expect(req fencer.Request, by int) {
 	if req.Op != fencer.OpStart {
 		return
@@ -117,11 +117,11 @@ func (s *server) expect(req fencer.Request, by int) {
 	s.starting += by
 }
 
-// checkPeer lets in root, the user of this process and the PostgreSQL user.
+// checkPeer accepts only root, the user of this process and the PostgreSQL user.
 func (s *server) checkPeer(conn *net.UnixConn) (int, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
-		return 0, fmt.Errorf("peer credentials: %w", err)
+		return 0, fmt.Errorf("could not read peer credentials: %w", err)
 	}
 	var cred *unix.Ucred
 	var credErr error
@@ -129,29 +129,29 @@ func (s *server) checkPeer(conn *net.UnixConn) (int, error) {
 		cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
 	})
 	if err := errors.Join(err, credErr); err != nil {
-		return 0, fmt.Errorf("peer credentials: %w", err)
+		return 0, fmt.Errorf("could not read peer credentials: %w", err)
 	}
 	if !slices.Contains([]int{0, os.Geteuid(), s.serverUID()}, int(cred.Uid)) {
-		return 0, fmt.Errorf("peer credentials: uid %d may not speak to this fencer", cred.Uid)
+		return 0, fmt.Errorf("uid %d is not allowed to connect to this fencer", cred.Uid)
 	}
 	return int(cred.Pid), nil
 }
 
-// errBystander: whoever connected only asked how the fencer is, and is no agent.
-var errBystander = errors.New("no agent")
+// errPingOnly means that the peer only queried the state and is not an agent.
+var errBystander = errors.New("peer is not an agent")
 
-// welcome waits for the hello and makes this connection the agent's. The newest agent wins: the
-// connection before it is told and closed. An agent process that is older than the connected one
-// (it was frozen, and is back) is turned away.
+// handshake reads the hello and makes a the agent's connection. The newest agent wins, and the previous connection is
+// notified and closed. An agent that is older than the connected one, such as a frozen agent that has resumed, is
+// rejected.
 func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 	_ = a.conn.SetReadDeadline(time.Now().Add(helloPatience))
 	line, err := fencer.ReadLine(reader)
 	if err != nil {
-		return fmt.Errorf("hello: %w", err)
+		return fmt.Errorf("handshake failed: %w", err)
 	}
 	req, err := fencer.DecodeRequest(line)
 	if err != nil {
-		return fmt.Errorf("hello: %w", err)
+		return fmt.Errorf("handshake failed: %w", err)
 	}
 	if req.Op == fencer.OpState {
 		state := s.state()
@@ -159,11 +159,11 @@ func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 		return errBystander
 	}
 	if req.Op != fencer.OpHello {
-		return fmt.Errorf("hello: the first request is %q", req.Op)
+		return fmt.Errorf("handshake failed: unexpected first request %q", req.Op)
 	}
 	_ = a.conn.SetReadDeadline(time.Time{})
 	if req.Hello.DataDir != s.opts.DataDir {
-		err := fmt.Errorf("this fencer serves the data directory %s, not %s", s.opts.DataDir, req.Hello.DataDir)
+		err := fmt.Errorf("this fencer manages data directory %s, not %s", s.opts.DataDir, req.Hello.DataDir)
 		a.reply(fencer.ErrorResponse(req.ID, err))
 		return err
 	}
@@ -171,7 +171,7 @@ func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 	s.mu.Lock()
 	if s.quitting {
 		s.mu.Unlock()
-		return fencer.ErrClosed // without an answer: the agent tries again, and finds the next fencer
+		return fencer.ErrClosed // send no response, so the agent retries and reaches the next fencer
 	}
 	old := s.agent
 	if old != nil && a.started < old.started {
@@ -179,16 +179,16 @@ func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 		a.reply(fencer.ErrorResponse(req.ID, fmt.Errorf("%w: process %d", fencer.ErrSuperseded, old.pid)))
 		return fencer.ErrSuperseded
 	}
-	if old != nil && old.name != a.name { // a member that was renamed has no agent of its old name any more
+	if old != nil && old.name != a.name { // after a rename, the agent with the old name would have disconnected
 		s.mu.Unlock()
-		err := fmt.Errorf("%w (it is that of %s, process %d)", fencer.ErrClaimed, old.name, old.pid)
+		err := fmt.Errorf("%w (held by member %s, process %d)", fencer.ErrClaimed, old.name, old.pid)
 		a.reply(fencer.ErrorResponse(req.ID, err))
 		return err
 	}
 	s.agent = a
 	s.sh.spare[spareAgent].Store(int64(a.pid))
 	if s.srv != nil {
-		s.srv.observed = false // so that this agent is told as well
+		s.srv.observed = false // notify the new agent too
 	}
 	s.mu.Unlock()
 	defer s.wakePatrol()
@@ -233,7 +233,7 @@ func (s *server) closeAgent(reason string) {
 	}
 }
 
-// emit sends an event to the agent, if there is one. Who connects later reads State.
+// emit sends an event to the agent, if one is connected. An agent that connects later reads State instead.
 func (s *server) emit(e fencer.Event) {
 	s.mu.Lock()
 	a := s.agent
@@ -257,13 +257,13 @@ func (a *agentConn) reply(r fencer.Response) {
 	}
 }
 
-// bye is the last line of a connection.
+// sendClosed sends EventClosed and ends the connection.
 func (a *agentConn) bye(reason string) {
 	a.reply(fencer.Response{Event: &fencer.Event{Kind: fencer.EventClosed, At: fencer.Now(), Reason: reason}})
-	a.reply(fencer.Response{}) // marks the end, see write
+	a.reply(fencer.Response{}) // end marker; see write
 }
 
-// write sends the queue. An empty response closes the connection after what was queued before it.
+// write sends queued lines. An empty response closes the connection once the preceding lines are sent.
 func (a *agentConn) write() {
 	end, _ := fencer.EncodeLine(fencer.Response{})
 	for {
@@ -278,7 +278,7 @@ func (a *agentConn) write() {
 				a.close()
 				return
 			}
-			_ = a.conn.SetWriteDeadline(time.Time{}) // it would wake the fencer when it is over
+			_ = a.conn.SetWriteDeadline(time.Time{}) // a leftover deadline would wake the fencer needlessly
 		case <-a.gone:
 			a.flush()
 			return
@@ -286,8 +286,7 @@ func (a *agentConn) write() {
 	}
 }
 
-// flush sends what was queued when the connection ended on the reading side: the refusal of a
-// hello, for instance.
+// flush sends the lines that were queued when reading ended, such as the rejection of a hello.
 func (a *agentConn) flush() {
 	for {
 		select {
@@ -303,7 +302,7 @@ func (a *agentConn) flush() {
 	}
 }
 
-// close ends reading and lets the writer finish.
+// close stops reading and lets the writer finish.
 func (a *agentConn) close() {
 	a.once.Do(func() {
 		close(a.gone)

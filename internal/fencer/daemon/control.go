@@ -14,16 +14,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What the fencer needs to know of global/pg_control: the state, an enum at byte 16 in the machine's
-// byte order, after system identifier (8), control version (4) and catalog version (4). The place
-// and the numbers have been the same since PostgreSQL 9.3.
+// The fencer needs only the state field of global/pg_control. It is an enum in native byte order at offset 16, after
+// the system identifier (8 bytes), the control version (4) and the catalog version (4). The offset and the values have
+// not changed since PostgreSQL 9.3.
 const (
 	controlStateOffset  = 16
 	controlInProduction = 6
 	controlHead         = 512 // the struct is smaller than one disk sector
 )
 
-// control is one reading of the file.
+// control is a snapshot of pg_control.
 type control struct {
 	production bool
 	digest     string
@@ -33,17 +33,17 @@ type control struct {
 func readControl(dataDir string) (control, error) {
 	f, err := os.OpenFile(filepath.Join(dataDir, "global", "pg_control"), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return control{}, fmt.Errorf("read pg_control: %w", err)
+		return control{}, fmt.Errorf("could not read pg_control: %w", err)
 	}
 	defer func() { _ = f.Close() }()
 	head := make([]byte, controlHead)
 	n, err := io.ReadFull(f, head)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return control{}, fmt.Errorf("read pg_control: %w", err)
+		return control{}, fmt.Errorf("could not read pg_control: %w", err)
 	}
 	info, err := f.Stat()
 	if err != nil {
-		return control{}, fmt.Errorf("read pg_control: %w", err)
+		return control{}, fmt.Errorf("could not read pg_control: %w", err)
 	}
 	c, err := parseControl(head[:n])
 	c.modified = info.ModTime()
@@ -52,7 +52,7 @@ func readControl(dataDir string) (control, error) {
 
 func parseControl(head []byte) (control, error) {
 	if len(head) < controlStateOffset+4 {
-		return control{}, fmt.Errorf("read pg_control: only %d bytes", len(head))
+		return control{}, fmt.Errorf("could not read pg_control: only %d bytes", len(head))
 	}
 	sum := sha256.Sum256(head)
 	return control{
@@ -61,10 +61,9 @@ func parseControl(head []byte) (control, error) {
 	}, nil
 }
 
-// writableSince says whether this reading shows that the running server is in production. After a
-// crash the file says "in production" until recovery has begun, and before that PostgreSQL syncs
-// the whole data directory, which can take minutes. So a reading that is still what it was when the
-// server started is the previous server's.
+// writableSince reports whether c shows that the running server is in production. After a crash, pg_control still reads
+// "in production" until recovery begins, and PostgreSQL first syncs the whole data directory, which can take minutes. A
+// file that is unchanged since the start therefore describes the previous server.
 func (c control) writableSince(baseline string, started time.Time) bool {
 	if !c.production {
 		return false
@@ -72,13 +71,12 @@ func (c control) writableSince(baseline string, started time.Time) bool {
 	if baseline != "" {
 		return c.digest != baseline
 	}
-	// A server that no fencer started: compare with the start of the process instead. Its start
-	// is known to a clock tick.
+	// No fencer started this server, so compare with the process start time, which is accurate to a clock tick.
 	return c.modified.After(started.Add(-20 * time.Millisecond))
 }
 
-// controlEvents reports changes in the directory of pg_control by inotify, so that a promotion by
-// hand is seen at once and not at the next second.
+// controlEvents uses inotify to report changes in the directory of pg_control, so a manual promotion is detected
+// immediately instead of at the next poll.
 type controlEvents struct {
 	file    *os.File
 	changed chan struct{}
@@ -88,13 +86,13 @@ type controlEvents struct {
 func watchControl(dataDir string) (*controlEvents, error) {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("watch pg_control: %w", err)
+		return nil, fmt.Errorf("could not watch pg_control: %w", err)
 	}
 	file := os.NewFile(uintptr(fd), "inotify")
 	_, err = unix.InotifyAddWatch(fd, filepath.Join(dataDir, "global"), unix.IN_CLOSE_WRITE|unix.IN_MOVED_TO)
 	if err != nil {
 		_ = file.Close()
-		return nil, fmt.Errorf("watch pg_control: %w", err)
+		return nil, fmt.Errorf("could not watch pg_control: %w", err)
 	}
 	e := &controlEvents{file: file, changed: make(chan struct{}, 1), done: make(chan struct{})}
 	go e.run()

@@ -21,7 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// agentProcess is a client in a process of its own, so that it can be frozen and killed.
+// agentProcess is a client in a separate process, which can be frozen and killed.
 type agentProcess struct {
 	cmd   *exec.Cmd
 	mu    sync.Mutex
@@ -72,7 +72,7 @@ func (a *agentProcess) said() string {
 	return strings.Join(a.lines, "; ")
 }
 
-// readDurable reads what the fencer wrote down.
+// readState reads the fencer's state file.
 func (b *bench) readDurable() durable {
 	b.t.Helper()
 	content, err := os.ReadFile(filepath.Join(b.run, sys.StateName))
@@ -82,17 +82,17 @@ func (b *bench) readDurable() durable {
 	return d
 }
 
-// waitSilent waits until no process of the server is left and returns when that was.
+// waitDown waits until no server process is left and returns the current time.
 func (b *bench) waitSilent() time.Duration {
 	b.t.Helper()
-	b.wait("server is silent", func() (bool, string) {
+	b.wait("server is down", func() (bool, string) {
 		pids := b.serverProcesses()
 		return len(pids) == 0, "alive: " + join(pids)
 	})
 	return fencer.Now()
 }
 
-// startArmed has a stand-in run as a primary that an agent in another process renews.
+// startArmed runs a fake primary whose token is renewed by an agent process.
 func startArmed(b *bench, lease time.Duration) (*agentProcess, fencer.State) {
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
@@ -104,37 +104,37 @@ func startArmed(b *bench, lease time.Duration) (*agentProcess, fencer.State) {
 	return a, st
 }
 
-func TestFrozenAgentIsFencedAtTheDeadline(t *testing.T) {
+func TestDeadline_FrozenAgent(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	a, _ := startArmed(b, 900*time.Millisecond)
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGSTOP)
 	at := b.waitSilent()
-	b.wait("fence is written down", func() (bool, string) {
+	b.wait("fencing is recorded", func() (bool, string) {
 		d := b.readDurable()
 		return d.FencedAt != 0 && !d.Armed, fmt.Sprintf("%+v", d)
 	})
 	d := b.readDurable()
-	t.Logf("struck %s after the deadline, silence seen after %s", d.FencedAt-d.Token.Until, at-d.Token.Until)
+	t.Logf("fenced %s after the deadline, down after %s", d.FencedAt-d.Token.Until, at-d.Token.Until)
 	if late := d.FencedAt - d.Token.Until; late < 0 || late > time.Second {
-		t.Errorf("struck %s after the deadline", late)
+		t.Errorf("fenced %s after the deadline", late)
 	}
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGCONT)
-	b.wait("thawed agent is refused", func() (bool, string) { return a.count("refused") == 1, a.said() })
+	b.wait("resumed agent is refused", func() (bool, string) { return a.count("refused") == 1, a.said() })
 }
 
-func TestKilledAgentIsFencedAtTheDeadline(t *testing.T) {
+func TestDeadline_KilledAgent(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	a, _ := startArmed(b, 900*time.Millisecond)
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGKILL)
 	at := b.waitSilent()
 	if d := b.readDurable(); at < d.Token.Until {
-		t.Errorf("silent %s before the deadline", d.Token.Until-at)
+		t.Errorf("down %s before the deadline", d.Token.Until-at)
 	}
 }
 
-func TestKilledFencerIsReplacedAndTheTokenLivesOn(t *testing.T) {
+func TestRestore_TokenSurvivesKilledFencer(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
@@ -154,11 +154,11 @@ func TestKilledFencerIsReplacedAndTheTokenLivesOn(t *testing.T) {
 			must(t, c.Renew(b.ctx(), 2, 11, fencer.Now()+4*time.Second))
 			must(t, c.Arm(b.ctx(), fencer.Token{Arm: 2, Lease: 7, LeaderRevision: 12, Until: fencer.Now() + 4*time.Second}))
 			wantErr(t, c.Disarm(b.ctx(), 2), fencer.ErrWritable)
-			b.wait("second of the dead fencer is gone", func() (bool, string) {
+			b.wait("backup of the dead fencer has exited", func() (bool, string) {
 				n := 0
 				for _, pid := range b.processes() {
 					cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-					if bytes.Contains(cmd, []byte("--second")) {
+					if bytes.Contains(cmd, []byte("--backup")) {
 						n++
 					}
 				}
@@ -175,12 +175,12 @@ func TestKilledFencerIsReplacedAndTheTokenLivesOn(t *testing.T) {
 			if left := b.serverProcesses(); len(left) > 0 {
 				t.Errorf("alive after Down: %v", left)
 			}
-			t.Logf("struck %s after the deadline", fenced.At-b.readDurable().Token.Until)
+			t.Logf("fenced %s after the deadline", fenced.At-b.readDurable().Token.Until)
 		})
 	}
 }
 
-func TestSecondStrikesWhenAgentAndFencerAreKilled(t *testing.T) {
+func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	a, st := startArmed(b, 1500*time.Millisecond)
@@ -188,25 +188,25 @@ func TestSecondStrikesWhenAgentAndFencerAreKilled(t *testing.T) {
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGKILL)
 	until := b.readDurable().Token.Until
 	at := b.waitSilent()
-	t.Logf("silence seen %s after the deadline", at-until)
+	t.Logf("down %s after the deadline", at-until)
 	// The file may be one renewal behind.
 	if at < until-10*time.Millisecond || at > until+3*time.Second {
-		t.Errorf("silent %s after the deadline", at-until)
+		t.Errorf("down %s after the deadline", at-until)
 	}
-	b.wait("second leaves", func() (bool, string) {
+	b.wait("backup fencer exits", func() (bool, string) {
 		pids := b.processes()
 		return len(pids) == 0, "alive: " + join(pids)
 	})
-	// Whoever comes later learns that the arm is over.
+	// A later fencer treats the arm as ended.
 	c, st := b.connect()
-	b.wait("old deadline is dealt with", func() (bool, string) {
+	b.wait("expired deadline is handled", func() (bool, string) {
 		st = b.state(c)
 		return !st.Armed && st.FencedAt != 0, fmt.Sprintf("%+v", st)
 	})
 	wantErr(t, c.Arm(b.ctx(), fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArm)
 }
 
-func TestSecondStrikesWhenTheFencerIsFrozen(t *testing.T) {
+func TestBackup_FencesWhenFencerIsFrozen(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, st := b.connect()
@@ -214,9 +214,9 @@ func TestSecondStrikesWhenTheFencerIsFrozen(t *testing.T) {
 	_, until := b.primary(c, 3, 500*time.Millisecond)
 	signalPid(t, st.PID, syscall.SIGSTOP)
 	at := b.waitSilent()
-	t.Logf("silence seen %s after the deadline", at-until)
+	t.Logf("down %s after the deadline", at-until)
 	if at < until {
-		t.Errorf("silent %s before the deadline", until-at)
+		t.Errorf("down %s before the deadline", until-at)
 	}
 	signalPid(t, st.PID, syscall.SIGCONT)
 	b.expect(c, fencer.EventFenced)
@@ -226,47 +226,47 @@ func TestSecondStrikesWhenTheFencerIsFrozen(t *testing.T) {
 func (b *bench) waitForSecond(c *fencer.Client) int {
 	b.t.Helper()
 	pid := 0
-	b.wait("second is ready", func() (bool, string) {
+	b.wait("backup fencer is ready", func() (bool, string) {
 		pid = b.state(c).SecondPID
 		content, _ := os.ReadFile(filepath.Join(b.run, sys.LogName))
 		ready := slices.ContainsFunc(strings.Split(string(content), "\n"), func(l string) bool {
-			return strings.Contains(l, "second is ready") && strings.Contains(l, fmt.Sprintf(`"fencer_pid":%d,`, pid))
+			return strings.Contains(l, "backup fencer is ready") && strings.Contains(l, fmt.Sprintf(`"fencer_pid":%d,`, pid))
 		})
 		return pid != 0 && ready, string(content)
 	})
 	return pid
 }
 
-func TestKilledSecondIsReplaced(t *testing.T) {
+func TestBackup_RestartedAfterKill(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, _ := b.connect()
 	pid := b.waitForSecond(c)
 	signalPid(t, pid, syscall.SIGKILL)
-	b.wait("another second", func() (bool, string) {
+	b.wait("new backup fencer", func() (bool, string) {
 		now := b.state(c).SecondPID
 		return now != 0 && now != pid, fmt.Sprint(now)
 	})
 	b.waitForSecond(c)
 }
 
-func TestDeadlineThatPassedWithoutAnyFencerIsMadeGood(t *testing.T) {
+func TestRestore_EnforcesMissedDeadline(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-second")
+	b := newBench(t, "--no-backup")
 	c, st := b.connect()
 	_, until := b.primary(c, 3, 2*time.Second)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	b.wait("deadline", func() (bool, string) { return fencer.Now() > until, "" })
 	if len(b.serverProcesses()) == 0 {
-		t.Fatal("the server is gone too early for this test to mean anything")
+		t.Fatal("invalid test: the server exited too early")
 	}
 	began := fencer.Now()
 	c, _ = b.connect()
 	at := b.waitSilent()
-	t.Logf("silence seen %s after the deadline", at-until)
+	t.Logf("down %s after the deadline", at-until)
 	if at-began > 5*time.Second {
-		t.Errorf("silent only %s after the new fencer was asked for", at-began)
+		t.Errorf("down only %s after the new fencer was requested", at-began)
 	}
 	b.wait("epoch has ended", func() (bool, string) {
 		st := b.state(c)
@@ -274,9 +274,9 @@ func TestDeadlineThatPassedWithoutAnyFencerIsMadeGood(t *testing.T) {
 	})
 }
 
-func TestAdoptedWritableServerWithoutTokenGetsABoundedGrace(t *testing.T) {
+func TestAdopt_WritableServerKilledAfterGrace(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-second", "--adopt-grace", "1500ms")
+	b := newBench(t, "--no-backup", "--adopt-grace", "1500ms")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
 	pid := b.startStandin(c, 2, true, 1)
@@ -285,7 +285,7 @@ func TestAdoptedWritableServerWithoutTokenGetsABoundedGrace(t *testing.T) {
 	must(t, os.Remove(filepath.Join(b.run, sys.StateName)))
 	began := fencer.Now()
 	c, st = b.connect()
-	// Without the file, the stand-in is known only by postmaster.pid and its name.
+	// Without the state file, the server is recognized only by postmaster.pid and its executable's name.
 	if st.Postmaster != pid || !st.Adopted || st.Armed || !st.StateLost {
 		t.Fatalf("unexpected state %+v", st)
 	}
@@ -300,9 +300,9 @@ func TestAdoptedWritableServerWithoutTokenGetsABoundedGrace(t *testing.T) {
 	}
 }
 
-func TestAdoptedWritableServerIsSparedWhenTheAgentArms(t *testing.T) {
+func TestAdopt_WritableServerSurvivesOnceArmed(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-second", "--adopt-grace", "1500ms")
+	b := newBench(t, "--no-backup", "--adopt-grace", "1500ms")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
 	pid := b.startStandin(c, 2, true, 1)
@@ -319,8 +319,8 @@ func TestAdoptedWritableServerIsSparedWhenTheAgentArms(t *testing.T) {
 	wantErr(t, c.Disarm(b.ctx(), 1), fencer.ErrWritable)
 }
 
-func TestOrphansFoundByANewFencerAreKilled(t *testing.T) {
-	b := newBench(t, "--no-second")
+func TestAdopt_KillsOrphans(t *testing.T) {
+	b := newBench(t, "--no-backup")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
 	pid := b.startStandin(c, 3, true, 1)
@@ -332,43 +332,44 @@ func TestOrphansFoundByANewFencerAreKilled(t *testing.T) {
 		pids := cwdProcesses(b.data)
 		return len(pids) == 0, "alive: " + join(pids)
 	})
-	b.wait("fencer is at rest", func() (bool, string) {
+	b.wait("fencer is not busy", func() (bool, string) {
 		st := b.state(c)
 		return !st.Busy && st.Postmaster == 0, fmt.Sprintf("%+v", st)
 	})
 }
 
-// TestDeadlineUnderLoad measures; it asserts only what no machine should miss.
-func TestDeadlineUnderLoad(t *testing.T) {
+// This test is mainly a measurement. It asserts only bounds that every machine should meet.
+func TestDeadline_UnderLoad(t *testing.T) {
 	for range 4 {
 		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "hog")
 		must(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	}
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
-		b := newBench(t, append(mode, "--no-second")...)
+		b := newBench(t, append(mode, "--no-backup")...)
 		c, _ := b.connect()
 		var late, down []time.Duration
 		for arm := range uint64(8) {
 			b.arm(c, 2*arm+1, time.Minute)
 			b.startStandin(c, 10, true, 2*arm+1)
-			until := b.arm(c, 2*arm+2, 200*time.Millisecond) // a newer arm brings its own deadline
+			until := b.arm(c, 2*arm+2, 200*time.Millisecond) // a newer arm may shorten the deadline
 			late = append(late, b.expect(c, fencer.EventFenced).At-until)
 			down = append(down, b.expect(c, fencer.EventDown).At-until)
 		}
 		slices.Sort(late)
 		slices.Sort(down)
-		t.Logf("%v, priority %s, 4 hogs, 21 processes: struck median %s worst %s; silent median %s worst %s after the deadline",
+		t.Logf("%v, priority %s, 4 hogs, 21 processes: fenced median %s worst %s; down median %s worst %s after the "+
+			"deadline",
 			mode, b.state(c).Priority, late[len(late)/2], late[len(late)-1], down[len(down)/2], down[len(down)-1])
-		// Whichever of two clocks is ahead counts, and a time service makes one of them run up to 500 ppm slower.
+		// The faster of the two clocks counts, and a time service can slow the other by up to 500 ppm.
 		if late[0] < -100*time.Microsecond || late[len(late)-1] > 2*time.Second {
 			t.Errorf("lateness %v", late)
 		}
 	}
 }
 
-func TestConnectGivesUpOnAFrozenFencer(t *testing.T) {
-	b := newBench(t, "--no-second")
+func TestConnect_TimesOutOnFrozenFencer(t *testing.T) {
+	b := newBench(t, "--no-backup")
 	c, st := b.connect()
 	must(t, c.Close())
 	signalPid(t, st.PID, syscall.SIGSTOP)
@@ -377,8 +378,8 @@ func TestConnectGivesUpOnAFrozenFencer(t *testing.T) {
 	_, _, err := fencer.Connect(ctx, b.opts, fencer.Hello{})
 	wantErr(t, err, context.DeadlineExceeded)
 	signalPid(t, st.PID, syscall.SIGCONT)
-	// The connection that was given up may be taken for a newer one, until its end is read.
-	b.wait("the fencer answers again", func() (bool, string) {
+	// The abandoned connection may count as a newer agent until the fencer reads its EOF.
+	b.wait("the fencer responds again", func() (bool, string) {
 		c, _, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: "test"})
 		if err == nil {
 			err = c.Close()
@@ -387,11 +388,11 @@ func TestConnectGivesUpOnAFrozenFencer(t *testing.T) {
 	})
 }
 
-func TestNoCgroupIsLeftBehind(t *testing.T) {
-	b := newBench(t, "--no-second")
+func TestCgroups_AreRemoved(t *testing.T) {
+	b := newBench(t, "--no-backup")
 	c, st := b.connect()
 	if st.KillMethod != "cgroup" {
-		t.Fatalf("no cgroup to leave behind: the test means nothing: %+v", st)
+		t.Fatalf("invalid test: cgroups are not in use: %+v", st)
 	}
 	left := func() []string {
 		groups, err := findCgroups()
@@ -409,24 +410,24 @@ func TestNoCgroupIsLeftBehind(t *testing.T) {
 	b.startStandin(c, 1, false, 0)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
-	// On its way out it has no command line any more, and would pass for one of the server's.
+	// An exiting fencer has an empty command line and would be mistaken for a server process.
 	b.wait("the fencer is gone", func() (bool, string) { return !alive(st.PID), "alive" })
 	for _, pid := range b.serverProcesses() {
 		signalPid(t, pid, syscall.SIGKILL)
 	}
 	b.waitSilent()
-	b.connect() // the next fencer, of this member or another, cleans up
+	b.connect() // the next fencer of any member cleans up
 	b.wait("cgroup of a killed fencer is removed", func() (bool, string) { return len(left()) == 0, fmt.Sprint(left()) })
 }
 
-// TestAStartThatTheFencerDidNotOutliveIsEnded: between fork and exec a server is a process that runs another program yet.
-func TestAStartThatTheFencerDidNotOutliveIsEnded(t *testing.T) {
+// Between fork and exec, the server process still runs a different executable.
+func TestAdopt_KillsInterruptedStart(t *testing.T) {
 	for _, underWay := range []bool{true, false} {
-		t.Run(fmt.Sprintf("under way %v", underWay), func(t *testing.T) {
-			b := newBench(t, "--no-second")
+		t.Run(fmt.Sprintf("start in progress %v", underWay), func(t *testing.T) {
+			b := newBench(t, "--no-backup")
 			c, st := b.connect()
 			b.arm(c, 1, time.Minute)
-			must(t, c.Disarm(b.ctx(), 1)) // there is a state file now
+			must(t, c.Disarm(b.ctx(), 1)) // creates the state file
 			signalPid(t, st.PID, syscall.SIGKILL)
 			b.wait("the fencer is dead", func() (bool, string) { return !alive(st.PID), "alive" })
 			d := b.readDurable()
@@ -435,18 +436,18 @@ func TestAStartThatTheFencerDidNotOutliveIsEnded(t *testing.T) {
 			}
 			state, err := json.Marshal(d)
 			must(t, errors.Join(err, os.WriteFile(filepath.Join(b.run, sys.StateName), state, 0o600)))
-			sh := exec.CommandContext(t.Context(), "setsid", "--fork", "sleep", "1000") // its parent is gone at once
+			sh := exec.CommandContext(t.Context(), "setsid", "--fork", "sleep", "1000") // orphaned immediately
 			sh.Dir = b.data
 			must(t, sh.Run())
-			b.wait("it runs", func() (bool, string) { pids := cwdProcesses(b.data); return len(pids) == 1, join(pids) })
+			b.wait("process is running", func() (bool, string) { pids := cwdProcesses(b.data); return len(pids) == 1, join(pids) })
 			pid := cwdProcesses(b.data)[0]
 			c, _ = b.connect()
 			if underWay {
-				b.wait("it is gone", func() (bool, string) { return !alive(pid), "alive" })
+				b.wait("process has exited", func() (bool, string) { return !alive(pid), "alive" })
 			}
-			b.wait("the fencer is at rest", func() (bool, string) { st := b.state(c); return !st.Busy, fmt.Sprintf("%+v", st) })
+			b.wait("fencer is not busy", func() (bool, string) { st := b.state(c); return !st.Busy, fmt.Sprintf("%+v", st) })
 			if alive(pid) == underWay {
-				t.Errorf("process %d lives: %t", pid, alive(pid))
+				t.Errorf("process %d alive: %t", pid, alive(pid))
 			}
 			if !underWay {
 				signalPid(t, pid, syscall.SIGKILL)

@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-func TestConnectStartsAFencerAndSaysWhatItGot(t *testing.T) {
+func TestConnect_LaunchesFencer(t *testing.T) {
 	b := newBench(t)
 	c, st := b.connect()
 	if st.PID == 0 || st.PID == os.Getpid() || st.Postmaster != 0 || st.Armed || !st.StateLost {
@@ -30,14 +30,14 @@ func TestConnectStartsAFencerAndSaysWhatItGot(t *testing.T) {
 	}
 	must(t, c.Shutdown(b.ctx()))
 	b.expect(c, fencer.EventClosed)
-	b.wait("fencer and second are gone", func() (bool, string) {
+	b.wait("fencer and backup fencer have exited", func() (bool, string) {
 		pids := b.processes()
 		return len(pids) == 0, "alive: " + join(pids)
 	})
 }
 
-// A wait that asks the fencer now and then ends in the middle of such a question sooner or later.
-func TestACallWhoseTimeIsOverLeavesTheConnection(t *testing.T) {
+// A caller that polls the fencer eventually times out just as it sends a request.
+func TestClient_ExpiredContextKeepsConnection(t *testing.T) {
 	b := newBench(t)
 	c, _ := b.connect()
 	late, cancel := context.WithDeadline(b.ctx(), time.Now().Add(-time.Second))
@@ -49,7 +49,7 @@ func TestACallWhoseTimeIsOverLeavesTheConnection(t *testing.T) {
 	must(t, err)
 }
 
-func TestDeadlineSilencesEveryProcessOfTheServer(t *testing.T) {
+func TestDeadline_KillsAllServerProcesses(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
@@ -68,9 +68,9 @@ func TestDeadlineSilencesEveryProcessOfTheServer(t *testing.T) {
 			if left := b.serverProcesses(); len(left) > 0 {
 				t.Errorf("alive after Down: %v", left)
 			}
-			t.Logf("%s: struck %s after the deadline, down %s after", st.KillMethod, fenced.At-until, down.At-until)
+			t.Logf("%s: fenced %s after the deadline, down after %s", st.KillMethod, fenced.At-until, down.At-until)
 			if fenced.At < until {
-				t.Errorf("struck %s too early", until-fenced.At)
+				t.Errorf("fenced %s too early", until-fenced.At)
 			}
 			wantErr(t, c.Renew(b.ctx(), 2, 11, fencer.Now()+time.Minute), fencer.ErrPast)
 			wantErr(t, c.Promote(b.ctx(), 2), fencer.ErrPast)
@@ -82,7 +82,7 @@ func TestDeadlineSilencesEveryProcessOfTheServer(t *testing.T) {
 	}
 }
 
-func TestRenewalKeepsTheServerAndNeverMovesBackwards(t *testing.T) {
+func TestRenew_KeepsServerAndNeverShortens(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, _ := b.connect()
@@ -91,13 +91,13 @@ func TestRenewalKeepsTheServerAndNeverMovesBackwards(t *testing.T) {
 	for end := fencer.Now() + 4*time.Second; fencer.Now() < end; sys.Sleep(50 * time.Millisecond) {
 		last = fencer.Now() + 2*time.Second
 		must(t, c.Renew(b.ctx(), 2, 12, last))
-		// Earlier: no effect. It may have passed when the fencer reads it.
+		// An earlier deadline has no effect. It may have passed by the time the fencer reads it.
 		if err := c.Renew(b.ctx(), 2, 12, fencer.Now()+10*time.Millisecond); err != nil {
 			wantErr(t, err, fencer.ErrPast)
 		}
 	}
 	if !alive(pid) {
-		t.Fatal("killed in spite of renewals")
+		t.Fatal("killed despite renewals")
 	}
 	if st := b.state(c); st.Token.LeaderRevision != 12 || st.Token.Arm != 2 || st.Token.Until != last {
 		t.Errorf("unexpected token %+v", st.Token)
@@ -109,7 +109,7 @@ func TestRenewalKeepsTheServerAndNeverMovesBackwards(t *testing.T) {
 	must(t, c.Disarm(b.ctx(), 2))
 }
 
-func TestOtherArmsAreRefused(t *testing.T) {
+func TestArm_RejectsOtherArmNumbers(t *testing.T) {
 	b := newBench(t)
 	c, _ := b.connect()
 	ctx := b.ctx()
@@ -128,13 +128,13 @@ func TestOtherArmsAreRefused(t *testing.T) {
 	if err := c.Renew(ctx, 3, 1, fencer.Now()+24*time.Hour); err == nil {
 		t.Error("a deadline a day away was accepted")
 	}
-	b.arm(c, 4, time.Minute) // a newer one takes over
+	b.arm(c, 4, time.Minute) // a newer arm replaces it
 	wantErr(t, c.Disarm(ctx, 3), fencer.ErrArm)
 	must(t, c.Disarm(ctx, 4))
 	must(t, c.Disarm(ctx, 4))
 }
 
-func TestDisarmIsRefusedWhileTheServerMayBeWritable(t *testing.T) {
+func TestDisarm_RejectedWhileWritable(t *testing.T) {
 	b := newBench(t)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
@@ -153,7 +153,7 @@ func TestDisarmIsRefusedWhileTheServerMayBeWritable(t *testing.T) {
 	must(t, c.Disarm(b.ctx(), 2))
 }
 
-func TestDeathOfThePostmasterIsNotDown(t *testing.T) {
+func TestPostmasterExit_KillsRemainingBackends(t *testing.T) {
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
 			b := newBench(t, mode...)
@@ -170,14 +170,14 @@ func TestDeathOfThePostmasterIsNotDown(t *testing.T) {
 				t.Errorf("alive after Down: %v", left)
 			}
 			if st := b.state(c); !st.Armed {
-				t.Error("the end of the server ended the epoch")
+				t.Error("the server's exit disarmed the token")
 			}
 			b.startStandin(c, 1, true, 1) // restart in place under the same token
 		})
 	}
 }
 
-func TestExitStatusIsReported(t *testing.T) {
+func TestEventExited_ReportsStatus(t *testing.T) {
 	b := newBench(t)
 	c, _ := b.connect()
 	for range 20 {
@@ -189,21 +189,21 @@ func TestExitStatusIsReported(t *testing.T) {
 		b.expect(c, fencer.EventDown)
 	}
 	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: "/nowhere", Args: []string{"x"}}); err == nil {
-		t.Fatal("a program that is not there was started")
+		t.Fatal("starting a missing program succeeded")
 	}
 	if st := b.state(c); st.Postmaster != 0 || st.Busy {
 		t.Fatalf("unexpected state %+v", st)
 	}
 }
 
-func TestStartIsRefusedWhileOrphansLive(t *testing.T) {
+func TestStart_RejectedWhileOrphansExist(t *testing.T) {
 	b := newBench(t)
 	c, _ := b.connect()
-	orphan := startForeign(t, b, "standin-child", "far")
+	orphan := startForeign(t, b, "fake-backend", "far")
 	_, err := c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/true", Args: []string{"true"}})
 	wantErr(t, err, fencer.ErrOrphans)
 	if !alive(orphan) {
-		t.Fatal("a refused start killed something")
+		t.Fatal("a rejected start killed a process")
 	}
 	must(t, c.Kill(b.ctx()))
 	if alive(orphan) {
@@ -214,7 +214,7 @@ func TestStartIsRefusedWhileOrphansLive(t *testing.T) {
 	wantErr(t, err, fencer.ErrRunning)
 }
 
-func TestStandbyStartWritesStandbySignalAndForgetsPromotion(t *testing.T) {
+func TestStart_PreparesSignalFiles(t *testing.T) {
 	b := newBench(t)
 	c, _ := b.connect()
 	must(t, os.WriteFile(filepath.Join(b.data, promoteFile), nil, 0o600))
@@ -223,23 +223,23 @@ func TestStandbyStartWritesStandbySignalAndForgetsPromotion(t *testing.T) {
 		t.Errorf("standby.signal: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(b.data, promoteFile)); err == nil {
-		t.Error("promotion request of an earlier life is still there")
+		t.Error("stale promote file was not removed")
 	}
 	must(t, c.Kill(b.ctx()))
 	b.arm(c, 1, time.Minute)
 	b.startStandin(c, 1, true, 1)
 	if _, err := os.Stat(filepath.Join(b.data, standbySignal)); err == nil {
-		t.Error("standby.signal is there under a primary")
+		t.Error("standby.signal exists on a primary")
 	}
 }
 
-func TestNewestAgentWins(t *testing.T) {
+func TestConnect_NewestAgentWins(t *testing.T) {
 	b := newBench(t)
 	old, _ := b.connect()
 	b.arm(old, 1, time.Minute)
 	fresh, st := b.connect()
 	if !st.Armed || st.Token.Arm != 1 || st.Token.Lease != 7 {
-		t.Errorf("the new agent does not get the token: %+v", st)
+		t.Errorf("the new agent did not get the token: %+v", st)
 	}
 	if e := b.expect(old, fencer.EventClosed); e.Reason != fencer.ErrSuperseded.Error() {
 		t.Errorf("unexpected reason %q", e.Reason)
@@ -251,7 +251,7 @@ func TestNewestAgentWins(t *testing.T) {
 	must(t, fresh.Renew(b.ctx(), 1, 1, fencer.Now()+time.Minute))
 }
 
-func TestServerWritableWithoutTokenIsKilled(t *testing.T) {
+func TestUnarmed_WritableServerIsKilled(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, _ := b.connect()
@@ -275,9 +275,8 @@ func TestServerWritableWithoutTokenIsKilled(t *testing.T) {
 	}
 }
 
-// A deadline that passes during a pause ends the right to write again, and nothing else: neither the fencer nor
-// its second strikes.
-func TestADeadlineThatPassesUnderTheObservingPolicyOnlyEndsTheToken(t *testing.T) {
+// In pause mode, an expired deadline only ends the token. Neither the fencer nor the backup fencer kills the server.
+func TestPause_DeadlineOnlyEndsToken(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, _ := b.connect()
@@ -285,14 +284,14 @@ func TestADeadlineThatPassesUnderTheObservingPolicyOnlyEndsTheToken(t *testing.T
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, until := b.primary(c, 2, 500*time.Millisecond)
 	if lapsed := b.expect(c, fencer.EventLapsed); lapsed.At < until {
-		t.Errorf("over %s before the deadline", until-lapsed.At)
+		t.Errorf("expired %s before the deadline", until-lapsed.At)
 	}
 	b.expect(c, fencer.EventObserved)
 	if st := b.state(c); st.Armed || st.FencedAt != 0 || !alive(pid) {
 		t.Fatalf("%+v", st)
 	}
 	wantErr(t, c.Renew(b.ctx(), 2, 1, fencer.Now()+time.Minute), fencer.ErrArm)
-	// Back in its leader lease: the next deadline strikes again once the pause is over.
+	// After the pause, the deadline of a new token is enforced again.
 	until = fencer.Now() + time.Second
 	must(t, c.Arm(b.ctx(), fencer.Token{Arm: 3, LeaderRevision: 8, Until: until}))
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
@@ -302,8 +301,8 @@ func TestADeadlineThatPassesUnderTheObservingPolicyOnlyEndsTheToken(t *testing.T
 	b.expect(c, fencer.EventDown)
 }
 
-// The second has nobody to ask when the fencer is gone, and the next fencer finds a deadline that has passed.
-func TestTheObservingPolicyOutlivesTheFencer(t *testing.T) {
+// The backup fencer must apply the policy alone, and the next fencer finds an expired deadline.
+func TestPause_SurvivesFencerCrash(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, st := b.connect()
@@ -312,9 +311,9 @@ func TestTheObservingPolicyOutlivesTheFencer(t *testing.T) {
 	pid, until := b.primary(c, 2, 500*time.Millisecond)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
-	b.wait("the deadline is long over", func() (bool, string) { return fencer.Now() > until+4*secondPatrol, "" })
+	b.wait("the deadline has long passed", func() (bool, string) { return fencer.Now() > until+4*secondPatrol, "" })
 	if servers := len(b.serverProcesses()); !alive(pid) || len(b.processes()) == servers {
-		t.Fatal("the second struck, or left the server without an heir")
+		t.Fatal("the backup fencer killed the server, or exited without a successor")
 	}
 	c, _ = b.connect()
 	b.wait("the next fencer ends the token", func() (bool, string) {
@@ -326,15 +325,15 @@ func TestTheObservingPolicyOutlivesTheFencer(t *testing.T) {
 	}
 }
 
-// Whoever has to get a leader lease first has the grace for it from the end of the pause on.
-func TestAfterThePauseTheGraceBegins(t *testing.T) {
+// The agent needs time to acquire the leader lease, so the grace period starts when the pause ends.
+func TestPause_GraceStartsOnResume(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, "--unarmed-grace", "2s")
 	c, _ := b.connect()
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, _ := b.primary(c, 2, 100*time.Millisecond)
 	seen := b.expect(c, fencer.EventObserved).At
-	b.wait("it was seen writable for longer than the grace", func() (bool, string) { return fencer.Now() > seen+2*time.Second, "" })
+	b.wait("the server has been writable for longer than the grace period", func() (bool, string) { return fencer.Now() > seen+2*time.Second, "" })
 	resumed := fencer.Now()
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
 	killed := b.expect(c, fencer.EventKilled)
@@ -344,8 +343,8 @@ func TestAfterThePauseTheGraceBegins(t *testing.T) {
 	}
 }
 
-// The promotion goes on in a server that is slow or frozen, and would end without a deadline.
-func TestAPromotionThatOutlivedItsTokenInAPauseIsEnded(t *testing.T) {
+// A slow or frozen server would complete the promotion later, without a deadline.
+func TestPause_PromotionWithExpiredTokenIsKilled(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, "--unarmed-grace", "200ms")
 	c, _ := b.connect()
@@ -363,35 +362,35 @@ func TestAPromotionThatOutlivedItsTokenInAPauseIsEnded(t *testing.T) {
 	b.expect(c, fencer.EventDown)
 }
 
-func TestStaleControlFileDoesNotKillAStartingStandby(t *testing.T) {
+func TestUnarmed_IgnoresStaleControlFile(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, "--unarmed-grace", "200ms")
 	c, _ := b.connect()
 	must(t, writeControl(b.data, controlInProduction))
-	// Like a standby that syncs its directory for long: it runs, and the file is the crashed primary's.
+	// Imitate a standby during a long initial sync: it is running, but pg_control is still the crashed primary's.
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/sleep", Args: []string{"sleep", "1000"}})
 	must(t, err)
 	sys.Sleep(time.Second)
 	if !alive(pid) {
-		t.Fatal("killed for what an earlier server wrote")
+		t.Fatal("killed because of the previous server's pg_control")
 	}
 	must(t, writeControl(b.data, controlInProduction))
 	b.expect(c, fencer.EventKilled)
 	b.expect(c, fencer.EventDown)
 }
 
-func TestIdleFencerLeaves(t *testing.T) {
+func TestIdle_FencerExits(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, "--idle-exit", "1s")
 	c, _ := b.connect()
 	must(t, c.Close())
-	b.wait("fencer and second are gone", func() (bool, string) {
+	b.wait("fencer and backup fencer have exited", func() (bool, string) {
 		pids := b.processes()
 		return len(pids) == 0, "alive: " + join(pids)
 	})
 }
 
-func TestFencerLeavesAServerThatItIsToLetBe(t *testing.T) {
+func TestIdle_PausedFencerLeavesServerRunning(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, "--idle-exit", "1s")
 	c, _ := b.connect()
@@ -399,15 +398,15 @@ func TestFencerLeavesAServerThatItIsToLetBe(t *testing.T) {
 	pid, _ := b.primary(c, 2, time.Minute)
 	must(t, c.Disarm(b.ctx(), 2))
 	must(t, c.Close())
-	b.wait("fencer and second are gone", func() (bool, string) {
+	b.wait("fencer and backup fencer have exited", func() (bool, string) {
 		pids := b.processes()
 		return len(pids) == len(b.serverProcesses()), "alive: " + join(pids)
 	})
 	if !alive(pid) {
-		t.Fatal("and the server with them")
+		t.Fatal("the server exited too")
 	}
 	if _, st := b.connect(); st.Postmaster != pid || !st.Primary || st.Token.Arm != 2 || st.Policy != fencer.PolicyObserve {
-		t.Errorf("the next fencer knows %+v", st)
+		t.Errorf("state of the next fencer: %+v", st)
 	}
 }
 
@@ -418,11 +417,11 @@ func signalMask(t *testing.T, status []byte, field string) uint64 {
 	return mask
 }
 
-func TestServerInheritsNothingOfTheFencer(t *testing.T) {
+func TestStart_ServerInheritsNothing(t *testing.T) {
 	b := newBench(t)
 	c, st := b.connect()
 	if st.Priority == priorityNormal {
-		t.Fatalf("no priority to inherit: the test means nothing: %+v", st)
+		t.Fatalf("invalid test: the fencer has no elevated priority: %+v", st)
 	}
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/sleep", Args: []string{"sleep", "1000"}})
 	must(t, err)
@@ -434,14 +433,14 @@ func TestServerInheritsNothingOfTheFencer(t *testing.T) {
 		t.Errorf("nice %s, policy %s", nice, policy)
 	}
 	if session := fields[6-2]; session != strconv.Itoa(pid) {
-		t.Errorf("session %s, want its own", session)
+		t.Errorf("session %s, want a new one", session)
 	}
-	// Some ways to run a test ignore a signal for everybody below them; that is not the fencer's.
+	// Some test runners ignore signals for all their descendants. The fencer is not responsible for those.
 	self, err := os.ReadFile("/proc/self/status")
 	must(t, err)
 	ours := signalMask(t, self, "\nSigIgn:")
-	// The program's loader opens files of its own at first.
-	b.wait("the program has started with what it was given", func() (bool, string) {
+	// The dynamic loader briefly opens additional files.
+	b.wait("the server has a clean signal mask and three descriptors", func() (bool, string) {
 		status, err := os.ReadFile(proc + "/status")
 		must(t, err)
 		fds, err := os.ReadDir(proc + "/fd")
@@ -457,7 +456,7 @@ func TestServerInheritsNothingOfTheFencer(t *testing.T) {
 	}
 }
 
-func TestFencerOfAnotherDataDirectoryIsRefused(t *testing.T) {
+func TestConnect_RejectsOtherDataDir(t *testing.T) {
 	b := newBench(t)
 	b.connect()
 	other := b.opts

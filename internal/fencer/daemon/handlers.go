@@ -16,11 +16,10 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// farthest bounds T: a time farther away than this is a mistake of the caller, and one that would
-// disable the fence.
+// maxDeadline limits how far ahead T may be. A later time is a bug in the caller and would disable fencing.
 const farthest = time.Hour
 
-// answer carries out one request. Whatever is refused has changed nothing.
+// handleRequest executes one request. A rejected request has no effect.
 func (s *server) answer(a *agentConn, req fencer.Request) {
 	s.tidy()
 	resp := fencer.Response{ID: req.ID}
@@ -106,14 +105,14 @@ func (s *server) state() fencer.State {
 	return st
 }
 
-// checkUntil refuses deadlines that have passed or are absurdly far.
+// checkUntil rejects a deadline that has passed or exceeds maxDeadline.
 func checkUntil(until time.Duration) error {
 	now := fencer.Now()
 	if until <= now {
-		return fmt.Errorf("%w: by %s", fencer.ErrPast, now-until)
+		return fmt.Errorf("%w (%s ago)", fencer.ErrPast, now-until)
 	}
 	if until > now+farthest {
-		return fmt.Errorf("deadline is %s away, more than %s", until-now, farthest)
+		return fmt.Errorf("deadline is %s away, more than the maximum of %s", until-now, farthest)
 	}
 	return nil
 }
@@ -127,15 +126,16 @@ func (s *server) arm(t fencer.Token) error {
 	s.wakePatrol()
 	s.knowPrimary()
 	s.dog.use(t.Watchdog)
-	s.log.Info("armed", slog.Uint64("epoch", t.Arm), slog.Int64("lease", t.Lease),
+	s.log.Info("armed the lease deadline", slog.Uint64("epoch", t.Arm), slog.Int64("lease", t.Lease),
 		slog.Int64("leader_revision", t.LeaderRevision), slog.Duration("until", t.Until))
-	// The token counts from here on in any case. A file that cannot be written is no reason to
-	// refuse: the next fencer would find a writable server without a token, and kill it.
-	_ = s.save() // a failure shows in State.Problems
+	// The token is in effect from here on. A failed save is no reason to reject it: the next fencer would find a
+	// writable server without a token and kill it.
+	_ = s.save() // a failure is reported in State.Problems
 	return nil
 }
 
-// knowPrimary writes down whether a server that was adopted is a primary, while there is a token: the next agent takes up a leader lease only for one.
+// recordPrimary records that an adopted server is a primary while a token is armed. A restarted agent resumes the
+// leader lease only for a primary.
 func (s *server) knowPrimary() {
 	s.mu.Lock()
 	r := s.srv
@@ -153,7 +153,7 @@ func (s *server) knowPrimary() {
 	}
 }
 
-// setToken makes the token count, first on the wire, so that the wire never closes before T.
+// setToken puts the token into effect. It updates the network fence first, so the port is never blocked before T.
 func (s *server) setToken(t fencer.Token) error {
 	s.wire.mu.Lock()
 	defer s.wire.mu.Unlock()
@@ -170,7 +170,7 @@ func (s *server) setToken(t fencer.Token) error {
 			return err
 		}
 	}
-	defer s.liftUnarmed() // if the token does not come to count after all
+	defer s.liftUnarmed() // in case the token is rejected below
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.mayArm(t); err != nil {
@@ -190,19 +190,19 @@ func (s *server) setToken(t fencer.Token) error {
 	return nil
 }
 
-// mayArm says whether a token can count. Callers hold mu.
+// checkCanArm returns an error if t cannot be armed. The caller must hold mu.
 func (s *server) mayArm(t fencer.Token) error {
 	if err := checkUntil(t.Until); err != nil {
 		return err
 	}
 	if s.sh.state() == stateStruck {
-		return fmt.Errorf("%w: deadline of epoch %d passed", fencer.ErrBusy, s.d.Token.Arm)
+		return fmt.Errorf("%w: the deadline of epoch %d passed", fencer.ErrBusy, s.d.Token.Arm)
 	}
 	if s.d.Armed && t.Arm == s.d.Token.Arm {
 		return s.mayExtend()
 	}
 	if t.Arm == 0 || t.Arm <= s.d.EndedArm || s.d.Armed && t.Arm < s.d.Token.Arm {
-		return fmt.Errorf("%w: %d; armed is %d, ended %d", fencer.ErrArm, t.Arm, s.d.Token.Arm, s.d.EndedArm)
+		return fmt.Errorf("%w: got %d, current %d, last fenced %d", fencer.ErrArm, t.Arm, s.d.Token.Arm, s.d.EndedArm)
 	}
 	if s.srv != nil && s.srv.condemned {
 		return fmt.Errorf("%w: %s", fencer.ErrBusy, reasonUnarmed)
@@ -210,15 +210,15 @@ func (s *server) mayArm(t fencer.Token) error {
 	return nil
 }
 
-// mayExtend says that the armed T has not passed. Callers hold mu.
+// checkCanExtend returns an error if the armed T has passed. The caller must hold mu.
 func (s *server) mayExtend() error {
 	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
-		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, s.d.Token.Arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, s.d.Token.Arm)
 	}
 	return nil
 }
 
-// extend moves the armed T forward. Callers hold mu.
+// extend moves the armed T forward. The caller must hold mu.
 func (s *server) extend(until time.Duration) error {
 	if err := s.mayExtend(); err != nil {
 		return err
@@ -228,27 +228,27 @@ func (s *server) extend(until time.Duration) error {
 	}
 	raw := rawDeadline(until)
 	if !s.sh.renew(until, raw) {
-		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, s.d.Token.Arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, s.d.Token.Arm)
 	}
 	s.d.Token.Until, s.d.UntilRaw = until, raw
 	return nil
 }
 
-// checkArm is the test that every message passes that speaks for a token. Callers hold mu.
+// checkArm validates the arm number of a request. The caller must hold mu.
 func (s *server) checkArm(arm uint64) error {
 	if s.d.Armed && s.d.Token.Arm == arm {
 		return nil
 	}
 	if arm != 0 && arm == s.d.EndedArm {
-		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, arm)
 	}
 	if !s.d.Armed {
-		return fmt.Errorf("%w: %d; nothing is armed", fencer.ErrArm, arm)
+		return fmt.Errorf("%w: got %d, but the fencer is not armed", fencer.ErrArm, arm)
 	}
-	return fmt.Errorf("%w: %d; armed is %d", fencer.ErrArm, arm, s.d.Token.Arm)
+	return fmt.Errorf("%w: got %d, current %d", fencer.ErrArm, arm, s.d.Token.Arm)
 }
 
-// checkToken says that the server may be made writable at this very moment.
+// checkToken returns nil if the server may be made writable right now.
 func (s *server) checkToken(arm uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -256,13 +256,13 @@ func (s *server) checkToken(arm uint64) error {
 		return err
 	}
 	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
-		return fmt.Errorf("%w: that of epoch %d", fencer.ErrPast, arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, arm)
 	}
 	return nil
 }
 
 func (s *server) renew(arm uint64, revision int64, until time.Duration) error {
-	s.wire.mu.Lock() // no other token meanwhile
+	s.wire.mu.Lock() // excludes other token changes
 	defer s.wire.mu.Unlock()
 	s.mu.Lock()
 	err := errors.Join(s.checkArm(arm), checkUntil(until))
@@ -282,7 +282,7 @@ func (s *server) renew(arm uint64, revision int64, until time.Duration) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.extend(until); err != nil {
-		s.wire.shut() // T passed while the kernel was asked
+		s.wire.shut() // T passed during the netlink call
 		return err
 	}
 	s.d.Token.LeaderRevision = revision
@@ -291,7 +291,7 @@ func (s *server) renew(arm uint64, revision int64, until time.Duration) error {
 }
 
 func (s *server) disarm(arm uint64) error {
-	s.opMu.Lock() // no start or promotion meanwhile
+	s.opMu.Lock() // excludes starts and promotions
 	defer s.opMu.Unlock()
 	s.mu.Lock()
 	armed, last := s.d.Armed, s.d.LastArm
@@ -303,13 +303,14 @@ func (s *server) disarm(arm uint64) error {
 	if err != nil {
 		return err
 	}
-	if s.findUnknownServer() { // in a pause, too: its agent means to give up the key of a server that is down
-		return fmt.Errorf("%w: somebody has just started it", fencer.ErrWritable)
+	// also in pause mode: the agent is about to release the key and assumes that the server is down
+	if s.findUnknownServer() {
+		return fmt.Errorf("%w: it was just started outside pgha", fencer.ErrWritable)
 	}
 	s.mu.Lock()
 	paused := s.d.Policy == fencer.PolicyObserve
 	s.mu.Unlock()
-	// A paused cluster is the operator's: the writable server may be left to itself.
+	// In pause mode the operator is responsible for a writable server.
 	if err := s.notWritable(); err != nil && !paused {
 		return err
 	}
@@ -319,12 +320,12 @@ func (s *server) disarm(arm uint64) error {
 	}
 	s.watch.kick()
 	s.wakePatrol()
-	_ = s.save() // a failure shows in State.Problems
-	s.log.Info("disarmed", slog.Uint64("epoch", arm))
+	_ = s.save() // a failure is reported in State.Problems
+	s.log.Info("disarmed the lease deadline", slog.Uint64("epoch", arm))
 	return nil
 }
 
-// dropToken makes no token count, and opens the wire.
+// dropToken disarms the token and removes the network fence.
 func (s *server) dropToken() error {
 	s.wire.mu.Lock()
 	defer s.wire.mu.Unlock()
@@ -344,26 +345,25 @@ func (s *server) promise(until time.Duration) error {
 	s.mu.Lock()
 	if until > fencer.Now()+farthest {
 		s.mu.Unlock()
-		return fmt.Errorf("promise is more than %s long", farthest)
+		return fmt.Errorf("promise exceeds the maximum of %s", farthest)
 	}
 	s.d.PromiseUntil = max(s.d.PromiseUntil, until)
 	s.mu.Unlock()
-	// A promise that could be forgotten must not be given (docs/safety.md, hole 15).
+	// A promise must be persisted before it is acknowledged (docs/safety.md, hazard 15).
 	return s.save()
 }
 
-// setPolicy takes over a policy. One that was asked for before the newest by the same agent, and comes to its
-// turn only now, is not: the agent has given it up.
+// setPolicy applies a policy. It rejects a request that was overtaken by a later one from the same agent.
 func (s *server) setPolicy(a *agentConn, id uint64, p fencer.Policy) error {
 	if p != fencer.PolicyKill && p != fencer.PolicyObserve {
-		return fmt.Errorf("policy %q is unknown", p)
+		return fmt.Errorf("unknown policy %q", p)
 	}
 	if !s.obey(a, id, p) {
 		return fencer.ErrSuperseded
 	}
 	s.wakePatrol()
-	kick(s.dog.kick) // in a pause no device resets the machine
-	return s.save()  // without wire.mu: no renewal waits for the disk
+	kick(s.dog.kick) // the watchdog is disabled in pause mode
+	return s.save()  // without netFence.mu, so renewals do not wait for the disk
 }
 
 func (s *server) obey(a *agentConn, id uint64, p fencer.Policy) bool {
@@ -376,18 +376,18 @@ func (s *server) obey(a *agentConn, id uint64, p fencer.Policy) bool {
 	}
 	s.policyBy, s.policyID = a, id
 	if s.srv != nil && s.d.Policy == fencer.PolicyObserve && p == fencer.PolicyKill {
-		s.srv.writableSince = 0 // the grace begins now
+		s.srv.writableSince = 0 // restart the grace period
 	}
 	s.d.Policy = p
 	s.sh.letBe.Store(p == fencer.PolicyObserve)
 	armed, deadline := s.d.Armed, s.d.Token.Until
 	s.mu.Unlock()
 	switch {
-	case s.sh.state() == stateStruck: // until the server is proven down
+	case s.sh.state() == stateStruck: // keep the fence until the server is down
 	case s.sh.letBe.Load():
-		s.wire.lift() // the kernel would not know of the policy if every process died
+		s.wire.lift() // the kernel would ignore the policy if all processes died
 	case armed:
-		// A deadline that has passed is the watcher's, and what fails shows in State.
+		// The watcher handles an expired deadline, and State reports other failures.
 		_ = s.wire.until(deadline, false)
 	}
 	return true
@@ -397,7 +397,7 @@ func (s *server) signal(sig syscall.Signal) error {
 	switch sig {
 	case syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT:
 	default:
-		return fmt.Errorf("signal %s is not for the agent to send", sig)
+		return fmt.Errorf("the agent may not send signal %s", sig)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -405,7 +405,7 @@ func (s *server) signal(sig syscall.Signal) error {
 		return fencer.ErrNotRunning
 	}
 	if err := unix.PidfdSendSignal(s.srv.pidfd, sig, nil, 0); err != nil {
-		return fmt.Errorf("signal %s: %w", sig, err)
+		return fmt.Errorf("could not send signal %s: %w", sig, err)
 	}
 	return nil
 }
@@ -419,15 +419,15 @@ func (s *server) stop(mode fencer.StopMode) error {
 	case fencer.Immediate:
 		return s.signal(syscall.SIGQUIT)
 	}
-	return fmt.Errorf("stop mode %q is unknown", mode)
+	return fmt.Errorf("unknown stop mode %q", mode)
 }
 
-// saver writes the state file behind renewals, the newest only.
+// saver writes the state file asynchronously after renewals, skipping intermediate states.
 func (s *server) saver(ctx context.Context) {
 	for {
 		select {
 		case <-s.dirty:
-			_ = s.save() // a failure shows in State.Problems
+			_ = s.save() // a failure is reported in State.Problems
 		case <-ctx.Done():
 			_ = s.save()
 			return
@@ -442,7 +442,7 @@ func (s *server) saveSoon() {
 	}
 }
 
-// save writes the state file. A failure is kept as a problem until a save succeeds.
+// save writes the state file. A failure is reported as a problem until a later save succeeds.
 func (s *server) save() error {
 	s.saveMu.Lock()
 	defer s.saveMu.Unlock()

@@ -14,7 +14,7 @@ func join(pids []int) string { return fmt.Sprint(pids) }
 
 func joinStrings(s []string) string { return strings.Join(s, " ") }
 
-// startForeign starts the test binary in the data directory, not through the fencer.
+// startForeign starts the test binary in the data directory, bypassing the fencer.
 func startForeign(t *testing.T, b *bench, args ...string) int {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", args...)
@@ -32,7 +32,7 @@ func startForeign(t *testing.T, b *bench, args ...string) int {
 	return pid
 }
 
-// cwdProcesses are the living processes whose working directory is dir.
+// cwdProcesses returns the live processes whose working directory is dir.
 func cwdProcesses(dir string) []int {
 	var pids []int
 	entries, _ := os.ReadDir("/proc")

@@ -6,15 +6,16 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// idle says that nobody needs this process. Without an agent that goes for a paused cluster's server as well: another manager may have
-// taken it over, whose next server must not meet a fencer. The next agent starts another one.
+// idle reports whether this process is unneeded. Without an agent, that includes a running server in pause mode:
+// another manager may have taken over, and the fencer must not interfere with its servers. The next agent starts a new
+// fencer.
 func (s *server) idle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.agent == nil && (s.srv == nil || s.sh.letBe.Load()) && !s.d.Armed && !s.watch.busy() && !s.dog.endless.Load()
 }
 
-// idleExit is how long that lasts until the process ends.
+// idleExit returns how long the fencer stays idle before it exits.
 func (s *server) idleExit() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -24,13 +25,13 @@ func (s *server) idleExit() time.Duration {
 	return s.opts.IdleExit
 }
 
-// letBeExit is what an agent needs that is only restarted.
+// pausedIdleExit is long enough for an agent restart.
 const letBeExit = 3 * time.Second
 
-// lookBusy is how often a fencer that is needed looks whether it still is.
+// busyCheckInterval is how often a fencer that is in use checks whether it has become idle.
 const lookBusy = 10 * time.Second
 
-// lookAfter is when to look next whether anything is to be tidied up, or nobody needs this process.
+// nextCheck returns the time until the next cleanup and idle check.
 func (s *server) lookAfter() time.Duration {
 	idle := s.idle()
 	s.mu.Lock()
@@ -42,7 +43,7 @@ func (s *server) lookAfter() time.Duration {
 	return min(every, s.opts.IdleExit)
 }
 
-// idleFor is how long nobody has needed this process, counted from the first look that found it so.
+// idleFor returns how long the fencer has been idle, counted from the first check that found it idle.
 func (s *server) idleFor() time.Duration {
 	idle := s.idle()
 	s.mu.Lock()

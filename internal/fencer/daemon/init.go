@@ -16,16 +16,16 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// InitOptions configure the fencer as the first process of a container.
+// InitOptions configure a fencer that runs as PID 1 of a container.
 type InitOptions struct {
 	ServerOptions
-	// Command is the agent: program (a path) and arguments.
+	// Command is the agent's program path and arguments.
 	Command []string
-	// Files are open in every agent that is started, as descriptors 3 and up: what must outlive it. The one after them is where
-	// the agent shows that it lives, see BeatEvery.
+	// Files are passed to every agent as descriptors 3 and up, and stay open across agent restarts. The next descriptor
+	// is the heartbeat pipe; see HeartbeatInterval.
 	Files []*os.File
-	// StopTimeout bounds the fast shutdown of a server that the agent left running when the
-	// container ends; after it the server is killed. 0: 60 s.
+	// StopTimeout bounds the fast shutdown of a server that is still running when the container stops. After it, the
+	// server is killed. The default is 60 s.
 	StopTimeout time.Duration
 }
 
@@ -37,7 +37,7 @@ const (
 	stopPoll           = 20 * time.Millisecond
 )
 
-// agentSignals are those that an operator or a container runtime sends to an agent.
+// agentSignals returns the signals that an operator or a container runtime sends to an agent.
 func agentSignals() []os.Signal {
 	return []os.Signal{
 		syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT,
@@ -45,21 +45,20 @@ func agentSignals() []os.Signal {
 	}
 }
 
-// RunInit is Run for process 1: it also starts the agent as its child, starts it again when it
-// crashes, passes signals on to it, and reaps whatever ends. If process 1 were the agent, its death
-// would take the whole container along (docs/safety.md, hole 7).
+// RunInit is like Run, for PID 1. It also starts the agent as a child, restarts it after a crash, forwards signals to
+// it and reaps orphans. If the agent were PID 1, its crash would end the whole container (docs/safety.md, hazard 7).
 //
-// It ends when the agent exits with status 0, or in any way after SIGTERM, SIGINT or SIGQUIT. A
-// server that is left then is shut down (fast) first. The result is the exit status for the
-// container: the agent's, or 128 plus the number of the signal that ended it.
+// RunInit returns when the agent exits with status 0, or with any status after SIGTERM, SIGINT or SIGQUIT. A server
+// that is still running gets a fast shutdown first. The result is the container's exit status: the agent's status, or
+// 128 plus the number of the signal that killed it.
 func RunInit(ctx context.Context, opts InitOptions) (int, error) {
 	if len(opts.Command) == 0 {
-		return 0, errors.New("fencer as init: no agent command")
+		return 0, errors.New("could not start the fencer as PID 1: no agent command")
 	}
 	opts.StopTimeout = cmp.Or(opts.StopTimeout, defaultStopTimeout)
 	s, err := newServer(opts.ServerOptions)
 	if err != nil {
-		return 0, fmt.Errorf("fencer as init: %w", err)
+		return 0, fmt.Errorf("could not start the fencer as PID 1: %w", err)
 	}
 	s.inits = true
 	signals := make(chan os.Signal, 64)
@@ -77,7 +76,7 @@ func RunInit(ctx context.Context, opts InitOptions) (int, error) {
 	return k.code, errors.Join(err, k.err)
 }
 
-// keeper keeps the agent running.
+// agentSupervisor keeps the agent running.
 type keeper struct {
 	s       *server
 	opts    InitOptions
@@ -87,7 +86,7 @@ type keeper struct {
 	stopping bool
 	code     int
 	err      error
-	beats    *beats // of the agent that runs
+	beats    *beats // of the current agent process
 }
 
 func (k *keeper) run(ctx context.Context) {
@@ -95,11 +94,11 @@ func (k *keeper) run(ctx context.Context) {
 		c, err := k.start()
 		if err != nil {
 			if first {
-				// A command that cannot be run will not run later.
+				// Retrying does not help if the first start fails.
 				k.code, k.err = 127, err
 				return
 			}
-			k.s.log.Error("agent not started", slog.String("error", err.Error()))
+			k.s.log.Error("could not restart the agent; retrying", slog.String("error", err.Error()))
 		} else {
 			began := fencer.Now()
 			k.attend(ctx, c)
@@ -146,7 +145,7 @@ func (k *keeper) start() (*child, error) {
 	return c, nil
 }
 
-// attend waits for the end of the agent, passes signals on, and ends one that hangs.
+// waitAgent waits for the agent to exit, forwards signals to it and kills it if it hangs.
 func (k *keeper) attend(ctx context.Context, c *child) {
 	look := time.NewTicker(BeatEvery)
 	defer look.Stop()
@@ -165,7 +164,7 @@ func (k *keeper) attend(ctx context.Context, c *child) {
 			if c.status.Signal != 0 {
 				k.code = 128 + c.status.Signal
 			}
-			k.s.log.Info("agent ended", slog.Int("pid", c.pid), slog.Int("code", k.code))
+			k.s.log.Info("agent exited", slog.Int("pid", c.pid), slog.Int("code", k.code))
 			return
 		case <-look.C:
 			if k.beats.silent() {
@@ -184,7 +183,7 @@ func (k *keeper) note(sig os.Signal) {
 	}
 }
 
-// pause waits before the next start, longer each time.
+// pause waits before the next start, with exponential backoff.
 func (k *keeper) pause(ctx context.Context) {
 	timer := time.NewTimer(k.backOff)
 	defer timer.Stop()
@@ -201,7 +200,7 @@ func (k *keeper) pause(ctx context.Context) {
 	}
 }
 
-// stopServer ends what the agent left: the end of process 1 would kill it without a checkpoint.
+// stopServer shuts down a server that the agent left running. The exit of PID 1 would kill it without a checkpoint.
 func (k *keeper) stopServer(ctx context.Context) {
 	if err := k.s.stop(fencer.Fast); err != nil && !errors.Is(err, fencer.ErrNotRunning) {
 		warn(k.s.log, err)
@@ -214,7 +213,7 @@ func (k *keeper) stopServer(ctx context.Context) {
 		select {
 		case <-tick.C:
 		case <-limit.C:
-			k.s.log.Error("server did not stop in time and is killed")
+			k.s.log.Error("PostgreSQL did not shut down within the timeout; killing it")
 			warn(k.s.log, k.s.kill(ctx.Done()))
 		case <-ctx.Done():
 			return

@@ -21,7 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// container is the fencer as process 1 of a PID namespace.
+// container is a fencer that runs as PID 1 of a PID namespace.
 type container struct {
 	*bench
 	cmd *exec.Cmd
@@ -60,7 +60,7 @@ func startContainer(t *testing.T, b *bench, agent ...string) *container {
 	}
 	must(t, c.cmd.Start())
 	t.Cleanup(func() {
-		_ = c.cmd.Process.Kill() // and with it all of the namespace
+		_ = c.cmd.Process.Kill() // kills the whole namespace
 		_ = c.cmd.Wait()
 		if t.Failed() {
 			t.Logf("output of the container:\n%s", c.out.String())
@@ -69,7 +69,7 @@ func startContainer(t *testing.T, b *bench, agent ...string) *container {
 	return c
 }
 
-// code waits for the end of the container.
+// code waits for the container to exit and returns its status.
 func (c *container) code() int {
 	c.t.Helper()
 	done := make(chan error, 1)
@@ -82,18 +82,18 @@ func (c *container) code() int {
 		}
 		return c.cmd.ProcessState.ExitCode()
 	case <-time.After(20 * time.Second):
-		c.t.Fatal("the container does not end")
+		c.t.Fatal("the container did not exit")
 		return 0
 	}
 }
 
 func (c *container) lines(word string) int { return strings.Count(c.out.String(), word) }
 
-func TestInitRestartsACrashingAgentReapsAndPassesItsStatusOn(t *testing.T) {
+func TestInit_SupervisesAgent(t *testing.T) {
 	b := newBench(t)
 	script := filepath.Join(b.root, "agent.sh")
 	must(t, pgtest.WriteProgram(script, []byte(`#!/bin/sh
-(sleep 0.05 &) # an orphan that somebody must reap
+(sleep 0.05 &) # an orphan for PID 1 to reap
 n=$(cat "$1" 2>/dev/null || echo 0); n=$((n+1)); echo $n >"$1"
 trap 'echo got hup' HUP
 trap 'exit 7' TERM
@@ -104,7 +104,7 @@ while :; do sleep 0.02; done
 	c := startContainer(t, b, script, filepath.Join(b.root, "count"))
 	c.wait("third run", func() (bool, string) { return c.lines("run 3") == 1, c.out.String() })
 	must(t, c.cmd.Process.Signal(syscall.SIGHUP))
-	c.wait("signal is passed on", func() (bool, string) { return c.lines("got hup") == 1, c.out.String() })
+	c.wait("signal is forwarded", func() (bool, string) { return c.lines("got hup") == 1, c.out.String() })
 	c.wait("no zombie", func() (bool, string) {
 		var zombies []int
 		entries, _ := os.ReadDir("/proc")
@@ -123,7 +123,7 @@ while :; do sleep 0.02; done
 	}
 }
 
-func TestInitEndsAtOnceWhenTheAgentCannotBeRun(t *testing.T) {
+func TestInit_ExitsIfAgentCannotStart(t *testing.T) {
 	b := newBench(t)
 	c := startContainer(t, b, "/nowhere/agent")
 	if got := c.code(); got != 127 {
@@ -131,8 +131,8 @@ func TestInitEndsAtOnceWhenTheAgentCannotBeRun(t *testing.T) {
 	}
 }
 
-// playContained is an agent in a container: it starts a stand-in as primary if there is none, renews,
-// and at SIGTERM leaves without stopping it.
+// runContainerAgent acts as an agent in a container. It starts a fake primary if none is running, sends heartbeats, and
+// exits on SIGTERM without stopping the server.
 func playContained(args []string) error {
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)
@@ -148,7 +148,7 @@ func playContained(args []string) error {
 		if err := c.Arm(ctx, fencer.Token{Arm: arm, Until: fencer.Now() + time.Minute}); err != nil {
 			return err
 		}
-		spec := fencer.StartSpec{Bin: args[2], Args: []string{"postgres", "standin", args[1], "2"}, Primary: true, Arm: arm}
+		spec := fencer.StartSpec{Bin: args[2], Args: []string{"postgres", "fake-postmaster", args[1], "2"}, Primary: true, Arm: arm}
 		if _, err := c.Start(ctx, spec); err != nil {
 			return err
 		}
@@ -168,24 +168,25 @@ func playContained(args []string) error {
 	}
 }
 
-func TestInitKeepsTheServerThroughADeadAgentAndStopsItInTheEnd(t *testing.T) {
+func TestInit_ServerSurvivesKilledAgent(t *testing.T) {
 	testContainedAgent(t, syscall.SIGKILL)
 }
 
-func TestInitReplacesAFrozenAgentAndKeepsTheServer(t *testing.T) {
+func TestInit_ServerSurvivesFrozenAgent(t *testing.T) {
 	testContainedAgent(t, syscall.SIGSTOP)
 }
 
-// Most containers may not give their fencer a priority. Then the server steps back.
-func TestInitGoesBeforeItsServer(t *testing.T) {
+// In most containers the fencer cannot raise its priority, so it lowers the server's.
+func TestInit_RenicesServer(t *testing.T) {
 	b := newBench(t)
 	b.under = []string{"setpriv", "--bounding-set=-sys_nice", "--inh-caps=-sys_nice"}
 	self, err := os.Executable()
 	must(t, err)
 	c := startContainer(t, b, self, "contained", b.run, b.data, b.standin())
-	c.wait("the server steps back", func() (bool, string) {
+	c.wait("the server is reniced", func() (bool, string) {
 		for _, pid := range cwdProcesses(b.data) {
-			if p, err := syscall.Getpriority(syscall.PRIO_PROCESS, pid); err == nil && p == 20-serverNice { // as the kernel has it
+			// the raw system call returns 20 - nice
+			if p, err := syscall.Getpriority(syscall.PRIO_PROCESS, pid); err == nil && p == 20-serverNice {
 				return true, ""
 			}
 		}
@@ -199,8 +200,7 @@ func testContainedAgent(t *testing.T, fault syscall.Signal) {
 	self, err := os.Executable()
 	must(t, err)
 	c := startContainer(t, b, self, "contained", b.run, b.data, b.standin())
-	// A grandchild is seen in the data directory until it has left it, so the server's processes are
-	// those that were there when there was no other.
+	// A grandchild is briefly visible in the data directory, so wait until only the server's processes are there.
 	var server []int
 	c.wait("server runs", func() (bool, string) {
 		server = cwdProcesses(b.data)
@@ -218,7 +218,7 @@ func testContainedAgent(t *testing.T, fault syscall.Signal) {
 	if !killed {
 		t.Fatal("agent not found")
 	}
-	c.wait("second agent", func() (bool, string) { return c.lines("serves") == 2, c.out.String() })
+	c.wait("restarted agent", func() (bool, string) { return c.lines("serves") == 2, c.out.String() })
 	after := cwdProcesses(b.data)
 	for _, pid := range server {
 		if !slices.Contains(after, pid) {
@@ -229,7 +229,7 @@ func testContainedAgent(t *testing.T, fault syscall.Signal) {
 	if got := c.code(); got != 0 {
 		t.Errorf("exit status %d", got)
 	}
-	if out := c.out.String(); !strings.Contains(out, "init ends with 0") {
-		t.Error("the end was not orderly")
+	if out := c.out.String(); !strings.Contains(out, "init exited with 0") {
+		t.Error("the shutdown was not clean")
 	}
 }

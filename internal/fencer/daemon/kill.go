@@ -9,14 +9,14 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// silencer carries out the down procedure (docs/safety.md, hole 7). The fencer and its second each
-// have one; to run it twice does no harm.
+// killer implements the kill procedure (docs/safety.md, hazard 7). The fencer and the backup fencer each have one, and
+// running both is harmless.
 type silencer struct {
 	scan *scanner
 	sh   *shared
-	// group is the server's own cgroup, if it has one.
+	// group is the server's cgroup, if it has one.
 	group groupFDs
-	// lingering are the stuck processes of the last pass.
+	// lingering lists the stuck processes found in the last round.
 	lingering []int
 	one       [1]byte
 	buf       [256]byte
@@ -30,10 +30,10 @@ func newSilencer(sh *shared) (*silencer, error) {
 	return &silencer{scan: scan, sh: sh, group: noGroup(), lingering: make([]int, 0, 64), one: [1]byte{'1'}}, nil
 }
 
-// strike is one blow, in an order in which nothing can slip through: the cgroup at once and by the
-// kernel, where there is one; else stop the postmaster, so that it makes no more children, stop the
-// children, kill whatever is found, and only then the postmaster (its death would scatter them).
-// Postmaster is its pidfd or -1. It returns how many processes are not silent yet.
+// killRound runs one round, in an order that lets no process escape. If there is a cgroup, the kernel kills it in one
+// step. Then the postmaster is stopped so that it cannot fork, its children are stopped, and every process found is
+// killed. The postmaster is killed last, because its death would reparent the children. postmaster is a pidfd or -1.
+// killRound returns the number of processes that can still run.
 func (k *silencer) strike(postmaster, blow int) int {
 	if k.group.kill >= 0 {
 		_, _ = unix.Write(k.group.kill, k.one[:])
@@ -50,13 +50,13 @@ func (k *silencer) strike(postmaster, blow int) int {
 	return alive + k.count(blow)
 }
 
-// killFound kills what a scan finds, except the process last, which the caller kills by descriptor.
-// It returns how many living processes are not among the victims.
+// killFound kills the processes that a scan finds, except last, which the caller kills by pidfd. It returns the number
+// of live processes that are not tracked as victims.
 func (k *silencer) killFound(last int) int {
 	k.scan.bury()
 	found, err := k.scan.scan()
 	if err != nil {
-		// Without /proc nothing is proven; say that something lives, and try again.
+		// Without /proc nothing is proven, so report a live process and retry.
 		return 1
 	}
 	alive := 0
@@ -67,27 +67,27 @@ func (k *silencer) killFound(last int) int {
 		case k.scan.isVictim(p.pid):
 		case k.scan.kill(p):
 			if !k.scan.isVictim(p.pid) {
-				alive++ // gone meanwhile, or one too many to remember: the next scan tells
+				alive++ // already gone, or the victim list is full; the next scan decides
 			}
 		case k.scan.runsServerProgram(p.pid):
 			alive++
 		}
-		// What the kernel forbids to kill and is not the server's program belongs to another
-		// user, who stands in the data directory. It cannot acknowledge anything.
+		// A process that cannot be killed and does not run the server's executable belongs to another user who is
+		// working in the data directory. It cannot acknowledge commits.
 	}
 	return alive
 }
 
-// stuckAfter is the number of blows (a little more than 0.1 s) after which a victim in
-// uninterruptible sleep counts as stuck. Many pass through that state for a moment on their way
-// out, and a Down that waits for them spares the agent a refused start.
+// stuckAfter is the number of rounds (slightly more than 0.1 s) after which a victim in uninterruptible sleep counts as
+// stuck. Many processes pass through that state briefly while they exit, and waiting for them saves the agent a
+// rejected start.
 const stuckAfter = 40
 
-// count returns how many victims are neither dead nor stuck.
+// count returns the number of victims that are neither dead nor stuck.
 func (k *silencer) count(blow int) int {
 	alive := 0
 	if blow < stuckAfter && k.group.populated(k.buf[:]) {
-		alive++ // on its way out, and perhaps no longer to be seen by its directory
+		alive++ // exiting, and possibly no longer visible by its working directory
 	}
 	k.lingering = k.lingering[:0]
 	for _, v := range k.scan.victims {
@@ -104,8 +104,7 @@ func (k *silencer) count(blow int) int {
 	return alive
 }
 
-// untilSilent strikes until two scans in a row find nothing alive. Between is called after each
-// blow.
+// killAll repeats killRound until two consecutive rounds find no live process. It calls afterRound after each round.
 func (k *silencer) untilSilent(postmaster int, between func()) {
 	empty := 0
 	for blow := 0; ; blow++ {
@@ -122,13 +121,13 @@ func (k *silencer) untilSilent(postmaster int, between func()) {
 			k.scan.release()
 			return
 		}
-		// A killed process needs the processor to die. On a machine that has one, this thread would keep it by its priority.
+		// A killed process needs CPU time to exit. On a single CPU, this thread's priority would starve it.
 		sys.Sleep(max(pause(blow), fencer.Now()-began))
 	}
 }
 
-// pause grows from 0.5 ms, since most servers are gone in a few milliseconds, to 50 ms, since a
-// stuck disk may take minutes.
+// roundDelay grows from 0.5 ms, because most servers exit within milliseconds, to 50 ms, because a hung disk can take
+// minutes.
 func pause(blow int) time.Duration {
 	switch {
 	case blow < 20:

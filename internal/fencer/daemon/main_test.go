@@ -10,8 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// TestMain lets the test binary play every process of the tests: the fencer and its second (as
-// Connect starts them), a stand-in for a postmaster and its children, an agent, and a CPU hog.
+// TestMain lets the test binary act as every process in the tests: the fencer, the backup fencer, a fake postmaster and
+// its children, an agent and a CPU hog.
 func TestMain(m *testing.M) {
 	if len(os.Args) < 2 {
 		pgtest.Main(m)
@@ -23,9 +23,9 @@ func TestMain(m *testing.M) {
 		err = Main(context.Background(), "test", slog.NewJSONHandler(os.Stderr, nil), args)
 	case "init":
 		err = playInit(args)
-	case "standin":
+	case "fake-postmaster":
 		err = playPostmaster(args)
-	case "standin-child":
+	case "fake-backend":
 		err = playBackend(args)
 	case "agent":
 		err = playAgent(args)

@@ -17,40 +17,38 @@ import (
 )
 
 const (
-	// wireLag is how long after T the wire closes (F = T + wireLag). A server that is killed at T
-	// needs some milliseconds to be gone, and its clients are to hear its farewell. The lag and
-	// wireSlow come out of the 0.3 s of the margin that are there for waking up and killing, which
-	// the kernel needs no time for; what the margin has for clocks that run apart stays untouched.
+	// netFenceDelay is how long after T the port is blocked (F = T + netFenceDelay). A server that is killed at T takes
+	// a few milliseconds to exit, and its clients should still see their connections close. netFenceDelay and
+	// netFenceMaxLatency use the 0.3 s of the safety margin that are reserved for waking up and killing, which the
+	// kernel does not need. The part of the margin for clock drift is unaffected.
 	wireLag = 150 * time.Millisecond
-	// wireSlow bounds how much later than computed the kernel may have begun to count.
+	// netFenceMaxLatency bounds how much later than computed the kernel may start its timeout.
 	wireSlow = 100 * time.Millisecond
-	// wireTries is for a machine so busy that a renewal takes longer than that.
+	// netFenceAttempts allows for a machine so busy that a renewal exceeds netFenceMaxLatency.
 	wireTries = 4
 )
 
-// wireFence keeps the kernel's fence in step with the token: while a deadline runs, the kernel by
-// itself closes the server's port soon after it, whether or not a process of pgha lives or runs
-// then. The deadline thread knows nothing of it.
+// networkFence keeps the nftables fence in sync with the token. While a deadline is armed, the kernel blocks the
+// server's port shortly after it, even if no pgha process is running then. The deadline thread is independent of it.
 type wireFence struct {
-	mu   sync.Mutex // also held by whoever changes token and fence together
+	mu   sync.Mutex // also held while the token and the fence change together
 	conn *netfence.Conn
-	// end is where the server listens; zero: no fence is asked for.
+	// endpoint is where the server listens. The zero value disables the fence.
 	end    netfence.Endpoint
 	secret netfence.Secret
 
-	// up: there is a fence of ours, or may be. Written with mu held.
+	// installed is true if a fence may exist. It is written with mu held.
 	up      atomic.Bool
 	asked   atomic.Bool
 	problem atomic.Pointer[string]
 	log     *slog.Logger
-	// ahead says that the deadline that counts now has not passed.
+	// beforeDeadline reports whether a token is armed and its deadline has not passed.
 	ahead func() bool
 }
 
-// recall takes over what the fencer before may have left in the kernel. A token that still counts
-// keeps its fence, and one whose time has passed keeps it until the server is proven down. Without
-// any state nobody knows what the server is, so the fence stays until it is down, or armed, or found
-// not to be writable.
+// restore takes over a fence that the previous fencer may have left in the kernel. A valid token keeps its fence, and
+// an expired token keeps it until the server is proven down. Without saved state the server's role is unknown, so the
+// fence stays until the server is down, armed or found not to be writable.
 func (w *wireFence) recall(s *server) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -95,7 +93,7 @@ func (w *wireFence) state() fencer.WireState {
 	}
 }
 
-// trouble is why there is no fence although one is asked for.
+// currentProblem returns the reason why an enabled fence is unavailable, or "".
 func (w *wireFence) trouble() string {
 	if p := w.problem.Load(); p != nil && w.asked.Load() {
 		return *p
@@ -103,21 +101,21 @@ func (w *wireFence) trouble() string {
 	return ""
 }
 
-// failed notes why, and tells the log once.
+// failed records err and logs it once.
 func (w *wireFence) failed(err error) {
 	text := err.Error()
 	if errors.Is(err, unix.EPERM) {
-		text = "the server is not fenced on the wire: it needs CAP_NET_ADMIN (" + text + ")"
+		text = "the network fence needs CAP_NET_ADMIN (" + text + ")"
 	}
 	if last := w.problem.Swap(&text); last == nil || *last != text {
-		w.log.Warn("no fence on the wire", slog.String("error", text))
+		w.log.Warn("network fence is unavailable: nftables will not block PostgreSQL's port if the fencer processes die", slog.String("error", text))
 	}
 }
 
-var errNoNetlink = errors.New("wire fence: no netlink socket")
+var errNoNetlink = errors.New("could not open a netlink socket for the network fence")
 
-// until closes the wire at F of the deadline T, and not before. It returns without error when that
-// is in force, or when there is no fence that could close too early. Callers hold mu.
+// setDeadline makes the kernel block the port at t + netFenceDelay and no earlier. It returns nil if that is in effect,
+// or if no fence exists that could block the port too early. The caller must hold mu.
 func (w *wireFence) until(t time.Duration, renewal bool) error {
 	if w.end.IsZero() {
 		return nil
@@ -128,26 +126,26 @@ func (w *wireFence) until(t time.Duration, renewal bool) error {
 		began := left()
 		if began <= wireLag {
 			w.shut()
-			return fmt.Errorf("%w: by %s", fencer.ErrPast, wireLag-began)
+			return fmt.Errorf("%w (%s ago)", fencer.ErrPast, wireLag-began)
 		}
 		if err := w.put(began, renewal); err != nil {
 			return w.giveUp(err)
 		}
-		// The kernel counts from when it got to it. A process that stood still before would close
-		// the wire too late by as much: count again.
+		// The kernel starts its timeout when it processes the request. If this process stalled before that, the port
+		// would be blocked late by the same amount, so retry.
 		if began-left() < wireSlow {
 			w.problem.Store(nil)
 			return nil
 		}
 		renewal = true
 	}
-	// T stays where it is, and the fence with it.
-	return w.giveUp(fmt.Errorf("wire fence: no renewal within %s", wireSlow))
+	// T is not extended, and neither is the fence.
+	return w.giveUp(fmt.Errorf("could not renew the network fence within %s", wireSlow))
 }
 
-// put writes one deadline to the kernel. A renewal opens nothing that has closed: whoever calls has
-// seen that T has not passed, so a fence that is not open has been taken away by somebody (all rules
-// of a machine are when its packet filter is loaded anew), and is put up again.
+// apply writes one deadline to the kernel. A renewal never reopens a fence that has expired. The caller has checked
+// that T has not passed, so a fence that is not open was removed externally, as happens when the firewall is reloaded.
+// It is installed again.
 func (w *wireFence) put(left time.Duration, renewal bool) error {
 	if w.conn == nil {
 		return errNoNetlink
@@ -158,12 +156,12 @@ func (w *wireFence) put(left time.Duration, renewal bool) error {
 			return err
 		}
 		up, err := w.conn.Up(w.end)
-		// One that is there and closed although the old deadline lies ahead was emptied by somebody, or has
-		// been opened by word for a fencer without rights: it is made anew as well.
+		// A fence that exists but blocks before the old deadline was flushed externally or bypassed by an unprivileged
+		// fencer. It is installed again too.
 		if err != nil || up && !w.ahead() {
 			return errors.Join(netfence.ErrClosed, err)
 		}
-		w.log.Warn("the fence on the wire was not as it was left", slog.String("table", w.end.Table()), slog.Bool("there", up))
+		w.log.Warn("network fence was removed or changed externally, for example by a firewall reload; reinstalling it", slog.String("table", w.end.Table()), slog.Bool("exists", up))
 	}
 	err := w.conn.PutUp(w.end, w.secret, left)
 	if err == nil {
@@ -172,15 +170,15 @@ func (w *wireFence) put(left time.Duration, renewal bool) error {
 	return err
 }
 
-// giveUp does without a fence that cannot be put up. One that is there and can neither be renewed
-// nor removed closes at its own time: then T must not be moved beyond it, and the error says so.
+// disable continues without a fence that cannot be installed. An existing fence that can be neither renewed nor removed
+// blocks the port on its old schedule. T must not be extended then, so disable returns an error.
 func (w *wireFence) giveUp(err error) error {
 	if errors.Is(err, netfence.ErrClosed) {
 		return fmt.Errorf("%w: %w", fencer.ErrPast, err)
 	}
 	w.failed(err)
 	if !w.lift() {
-		return fmt.Errorf("the server will be cut off the wire and that cannot be put off: %w", err)
+		return fmt.Errorf("could not renew or remove the network fence, which will block PostgreSQL's port: %w", err)
 	}
 	return nil
 }
@@ -191,8 +189,8 @@ func (w *wireFence) shut() {
 	}
 }
 
-// lift opens the wire, with the rights of this process or, if it has none, by the word that the
-// fencer before left. False: a fence is there and stays. Callers hold mu.
+// remove deletes the fence or, without the privilege to do so, bypasses it with the previous fencer's secret. It
+// returns false if a fence remains in effect. The caller must hold mu.
 func (w *wireFence) lift() bool {
 	if !w.up.Load() || w.end.IsZero() {
 		return true
@@ -208,7 +206,8 @@ func (w *wireFence) lift() bool {
 	w.failed(err)
 	switch kerr := netfence.Knock(w.end, w.secret); {
 	case kerr == nil:
-		w.log.Warn("the fence on the wire was opened by word, not removed", slog.String("table", w.end.Table()))
+		w.log.Warn("could not delete the nftables table of the network fence; disabled it with its bypass secret "+
+			"instead", slog.String("table", w.end.Table()))
 	case !errors.Is(kerr, netfence.ErrNoFence):
 		w.failed(errors.Join(err, kerr))
 		return false
@@ -217,14 +216,14 @@ func (w *wireFence) lift() bool {
 	return true
 }
 
-// liftUnarmed opens the wire if no token counts. Callers hold wire.mu.
+// removeFenceIfUnarmed removes the network fence if no token is armed. The caller must hold netFence.mu.
 func (s *server) liftUnarmed() {
 	if s.sh.state() == stateIdle {
 		s.wire.lift()
 	}
 }
 
-// settleWire is for a server that is known not to be writable.
+// removeFenceOfStandby removes a leftover fence once the server is known not to be writable.
 func (s *server) settleWire() {
 	if !s.wire.up.Load() {
 		return
@@ -234,8 +233,8 @@ func (s *server) settleWire() {
 	s.liftUnarmed()
 }
 
-// setEndpoint says where the server listens, or will. A server that runs stays where it is, so what
-// an agent says at its hello is for the next one then; starts: this is the next one.
+// setEndpoint sets the endpoint on which the server listens or will listen. A running server keeps its endpoint, so the
+// value in an agent's hello does not apply to it. starts is true if e belongs to a server that is being started.
 func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 	w := &s.wire
 	w.mu.Lock()
@@ -245,14 +244,14 @@ func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 	armed, until, lost := s.d.Armed, s.d.Token.Until, s.stateLost
 	s.mu.Unlock()
 	if !starts && runs && !w.end.IsZero() && !e.IsZero() || s.sh.state() == stateStruck && !w.end.IsZero() {
-		e = w.end // until the server is proven down, if it was struck
+		e = w.end // a fenced server keeps it until it is proven down
 	}
 	if !e.Equal(w.end) {
 		if !w.end.IsZero() {
 			w.lift()
 		}
 		w.end = e
-		w.up.Store(true) // one of an earlier life may be there
+		w.up.Store(true) // an earlier fencer may have left one
 		w.asked.Store(!e.IsZero())
 		s.mu.Lock()
 		s.d.Wire = e
@@ -266,7 +265,7 @@ func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 		w.probe()
 	case armed && s.sh.state() == stateArmed:
 		if err := w.until(until, w.problem.Load() == nil); err != nil {
-			s.log.Warn("wire fence not in force", slog.String("error", err.Error()))
+			s.log.Warn("could not apply the lease deadline to the network fence", slog.String("error", err.Error()))
 		}
 	case !armed && (starts || !runs || !lost):
 		w.lift()
@@ -274,7 +273,7 @@ func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 	}
 }
 
-// probe finds out, while nothing depends on it, whether the fence can be put up.
+// probe checks in advance whether the fence can be installed.
 func (w *wireFence) probe() {
 	err := errNoNetlink
 	if w.conn != nil {

@@ -22,8 +22,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// wired is a bench in a network namespace of its own, with a port that stands for the server's: who
-// listens there does not matter to the kernel.
+// netFixture is a fixture in a new network namespace. A plain listener provides the server's port, because the kernel
+// does not care which process listens.
 type wired struct {
 	*bench
 	conn *netfence.Conn
@@ -35,7 +35,7 @@ func newWired(t *testing.T, extra ...string) *wired {
 	t.Helper()
 	runtime.LockOSThread() // never unlocked: the thread ends with the test's goroutine
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Fatalf("the tests of the wire fence need root and nftables: new network namespace: %v", err)
+		t.Fatalf("the network fence tests need root and nftables: could not create a network namespace: %v", err)
 	}
 	raiseLoopback(t)
 	b := &wired{bench: newBench(t, extra...)}
@@ -62,8 +62,8 @@ func raiseLoopback(t *testing.T) {
 	must(t, unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, ifr))
 }
 
-// open says whether the port answers a new client. The kernel does so at once, but a busy machine may have this process wait for
-// its turn, and the time would be over before the answer is looked at.
+// open reports whether the port accepts a connection. The kernel responds immediately, but the timeout allows for this
+// process being descheduled on a busy machine.
 func (b *wired) open() bool {
 	d := net.Dialer{Timeout: time.Second}
 	c, err := d.Dial("tcp", b.l.Addr().String())
@@ -80,17 +80,17 @@ func (b *wired) up() bool {
 	return up
 }
 
-// starts starts the stand-in as that server.
+// startServer starts the fake postmaster with the fixture's endpoint.
 func (b *wired) starts(c *fencer.Client, primary bool, arm uint64) int {
 	b.t.Helper()
 	_ = os.Remove(filepath.Join(b.data, "ready"))
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{
-		Bin: b.standin(), Args: []string{"postgres", "standin", b.data, "1"},
+		Bin: b.standin(), Args: []string{"postgres", "fake-postmaster", b.data, "1"},
 		Env:     append(os.Environ(), "PGHA_TEST_ROOT="+b.root),
 		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm, Wire: b.e,
 	})
 	must(b.t, err)
-	b.wait("stand-in is ready", func() (bool, string) {
+	b.wait("fake postmaster is ready", func() (bool, string) {
 		_, err := os.Stat(filepath.Join(b.data, "ready"))
 		return err == nil, fmt.Sprint(err)
 	})
@@ -100,11 +100,11 @@ func (b *wired) starts(c *fencer.Client, primary bool, arm uint64) int {
 func (b *wired) want(c *fencer.Client, want fencer.WireState) {
 	b.t.Helper()
 	if st := b.state(c); st.Wire != want {
-		b.t.Fatalf("the wire is %q, want %q; problems %q", st.Wire, want, st.Problems)
+		b.t.Fatalf("network fence is %q, want %q; problems %q", st.Wire, want, st.Problems)
 	}
 }
 
-func TestWireFenceFollowsTheToken(t *testing.T) {
+func TestNetFence_FollowsToken(t *testing.T) {
 	b := newWired(t)
 	c, st := b.connect()
 	if st.Wire != fencer.WireReady || b.up() {
@@ -125,7 +125,7 @@ func TestWireFenceFollowsTheToken(t *testing.T) {
 		t.Fatalf("disarmed: up %v, open %v", b.up(), b.open())
 	}
 	b.arm(c, 2, time.Minute)
-	b.arm(c, 3, 300*time.Millisecond) // brought forward
+	b.arm(c, 3, 300*time.Millisecond) // shortens the deadline
 	b.expect(c, fencer.EventDown)
 	b.want(c, fencer.WireReady)
 	if b.up() || !b.open() {
@@ -134,9 +134,8 @@ func TestWireFenceFollowsTheToken(t *testing.T) {
 	must(t, c.Shutdown(b.ctx()))
 }
 
-// TestWireNeverClosesBeforeTheDeadline renews a short deadline many times: the port must answer at
-// every moment.
-func TestWireNeverClosesBeforeTheDeadline(t *testing.T) {
+// The port must stay open while a short deadline is renewed many times.
+func TestNetFence_NeverBlocksBeforeDeadline(t *testing.T) {
 	b := newWired(t)
 	c, _ := b.connect()
 	const lease = 3 * time.Second
@@ -152,9 +151,9 @@ func TestWireNeverClosesBeforeTheDeadline(t *testing.T) {
 	}
 }
 
-// TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled is the hole that no process can close: agent,
-// fencer and second are killed together, and the server lives on.
-func TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled(t *testing.T) {
+// This is the hazard that no process can cover: the agent, the fencer and the backup fencer are all killed, and the
+// server survives.
+func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 	for _, fenced := range []bool{true, false} {
 		t.Run(fmt.Sprintf("fenced %v", fenced), func(t *testing.T) {
 			b := newWired(t)
@@ -162,7 +161,7 @@ func TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled(t *testing.T) {
 				b.opts.Wire, b.e = netfence.Endpoint{}, netfence.Endpoint{}
 			}
 			c, _ := b.connect()
-			b.wait("second", func() (bool, string) { st := b.state(c); return st.SecondPID != 0, "none" })
+			b.wait("backup fencer", func() (bool, string) { st := b.state(c); return st.SecondPID != 0, "none" })
 			b.arm(c, 1, time.Minute)
 			pid := b.starts(c, true, 1)
 			until := b.arm(c, 2, 2*time.Second)
@@ -175,7 +174,7 @@ func TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled(t *testing.T) {
 			}
 			closed := func() (bool, string) {
 				if !alive(pid) {
-					t.Fatal("the server is dead: nothing is shown")
+					t.Fatal("invalid test: the server has exited")
 				}
 				if fencer.Now() < until && !b.open() && fencer.Now() < until {
 					t.Fatal("closed before the deadline")
@@ -183,33 +182,33 @@ func TestTheWireClosesWhenEveryProcessOfTheFencerIsKilled(t *testing.T) {
 				return !b.open(), "open"
 			}
 			if !fenced {
-				// A look that takes too long on a busy machine says nothing: what no fence has closed is found open later.
-				b.wait("the deadline to be over", func() (bool, string) { return fencer.Now() > until+time.Second, "" })
-				b.wait("the port that no fence closes", func() (bool, string) { shut, _ := closed(); return !shut, "closed" })
+				// A single probe can time out on a busy machine, so retry until the unfenced port is found open.
+				b.wait("the deadline to pass", func() (bool, string) { return fencer.Now() > until+time.Second, "" })
+				b.wait("the unfenced port to be open", func() (bool, string) { shut, _ := closed(); return !shut, "closed" })
 				return
 			}
 			b.wait("the port to be closed", closed)
 			if late := fencer.Now() - until; late > 20*time.Second {
 				t.Errorf("closed %s after the deadline", late)
 			}
-			// The next fencer first silences the server, and only then opens the port again.
+			// The next fencer kills the server before it reopens the port.
 			c, _ = b.connect()
 			b.wait("the server to be down", func() (bool, string) {
 				st := b.state(c)
 				return st.Postmaster == 0 && !st.Busy && !st.Armed, fmt.Sprintf("%+v", st)
 			})
 			if alive(pid) {
-				t.Fatal("the server lives")
+				t.Fatal("the server is still running")
 			}
 			b.wait("the port to be open again", func() (bool, string) { return !b.up() && b.open(), "closed" })
-			b.wait("the fencer to say so", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+			b.wait("the fencer to report the fence as ready", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
 		})
 	}
 }
 
-// TestTheKernelHasNoHandInAPause: the server of a paused cluster is let be, also when nobody is left who
-// could tell the kernel; after the pause the token that still counts has its fence again.
-func TestTheKernelHasNoHandInAPause(t *testing.T) {
+// In pause mode the server must stay reachable even if all fencer processes die. After the pause, a valid token gets
+// its fence back.
+func TestNetFence_DisabledInPause(t *testing.T) {
 	b := newWired(t)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
@@ -223,7 +222,7 @@ func TestTheKernelHasNoHandInAPause(t *testing.T) {
 	if b.up() {
 		t.Fatal("fenced by a renewal during a pause")
 	}
-	c, _ = b.connect() // an agent that was started again
+	c, _ = b.connect() // a restarted agent
 	if b.up() {
 		t.Fatal("fenced by a hello during a pause")
 	}
@@ -235,12 +234,12 @@ func TestTheKernelHasNoHandInAPause(t *testing.T) {
 	b.arm(c, 2, 300*time.Millisecond)
 	b.expect(c, fencer.EventLapsed)
 	if b.up() || !b.open() {
-		t.Fatalf("lapsed: up %v, open %v", b.up(), b.open())
+		t.Fatalf("expired: up %v, open %v", b.up(), b.open())
 	}
 }
 
-// TestALaterFencerRenewsTheFence: the token lives on, and so does the fence.
-func TestALaterFencerRenewsTheFence(t *testing.T) {
+// The token survives the fencer, and so does the fence.
+func TestNetFence_RenewedByNextFencer(t *testing.T) {
 	b := newWired(t)
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
@@ -253,19 +252,19 @@ func TestALaterFencerRenewsTheFence(t *testing.T) {
 	if !b.up() || !b.open() {
 		t.Fatalf("up %v, open %v", b.up(), b.open())
 	}
-	// All rules of the machine are loaded anew.
+	// Imitate a firewall reload.
 	must(t, b.conn.Lift(b.e))
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+3*time.Minute))
 	if !b.up() || !b.open() {
-		t.Fatalf("after somebody removed it: up %v, open %v", b.up(), b.open())
+		t.Fatalf("after external removal: up %v, open %v", b.up(), b.open())
 	}
 }
 
-// TestWireWithoutStateStaysUntilTheServerIsKnown: the files of the fencer are lost, a fence is there.
-func TestWireWithoutStateStaysUntilTheServerIsKnown(t *testing.T) {
+// The state file is lost while a fence is installed.
+func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 	for _, writable := range []bool{true, false} {
 		t.Run(fmt.Sprintf("writable %v", writable), func(t *testing.T) {
-			b := newWired(t, "--no-second", "--adopt-grace", "1s")
+			b := newWired(t, "--no-backup", "--adopt-grace", "1s")
 			c, st := b.connect()
 			if writable {
 				b.arm(c, 1, time.Minute)
@@ -285,14 +284,14 @@ func TestWireWithoutStateStaysUntilTheServerIsKnown(t *testing.T) {
 			if alive(pid) == writable {
 				t.Fatalf("the port was opened with the server alive %v", alive(pid))
 			}
-			b.wait("the fencer to know", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+			b.wait("the fencer to report the fence as ready", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
 		})
 	}
 }
 
-// TestAFencerWithoutRightsTakesOver: its agent has given up the rights of root. It cannot renew the
-// fence of the fencer before, so it takes it out of the way and says so.
-func TestAFencerWithoutRightsTakesOver(t *testing.T) {
+// An agent that has dropped root starts an unprivileged fencer. That fencer cannot renew the existing fence, so it
+// bypasses the fence and reports a problem.
+func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 	b := newWired(t)
 	for dir := b.root; dir != "/" && dir != os.TempDir(); dir = filepath.Dir(dir) {
 		must(t, os.Chmod(dir, 0o755))
@@ -308,9 +307,9 @@ func TestAFencerWithoutRightsTakesOver(t *testing.T) {
 	b.opts.UID, b.opts.GID = nobody, nobody
 	c, st := b.connect()
 	if st.Wire != fencer.WireReady {
-		t.Fatalf("the wire is %q: %q", st.Wire, st.Problems)
+		t.Fatalf("network fence is %q: %q", st.Wire, st.Problems)
 	}
-	b.wait("second", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
 	b.arm(c, 1, time.Minute)
 	b.starts(c, true, 1)
 	for _, p := range []int{st.SecondPID, st.PID} {
@@ -320,18 +319,18 @@ func TestAFencerWithoutRightsTakesOver(t *testing.T) {
 	b.startAs(nobody)
 	c, st = b.connect()
 	if st.Wire != fencer.WireFailed || !strings.Contains(strings.Join(st.Problems, "\n"), "CAP_NET_ADMIN") {
-		t.Fatalf("the wire is %q: %q", st.Wire, st.Problems)
+		t.Fatalf("network fence is %q: %q", st.Wire, st.Problems)
 	}
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
-	// What the fencer before put up would close now.
+	// Expire the previous fencer's fence.
 	if err := b.conn.Renew(b.e, 0); err != nil {
 		t.Fatal(err)
 	}
 	if !b.open() {
-		t.Fatal("the port is closed although the token counts")
+		t.Fatal("the port is blocked although the token is valid")
 	}
-	// An agent that is started as root again replaces that fencer: the fence, long opened by word, is made anew.
-	b.wait("second", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	// An agent that is restarted as root replaces that fencer, and the bypassed fence is reinstalled.
+	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
 	for _, p := range []int{st.SecondPID, st.PID} {
 		signalPid(t, p, syscall.SIGKILL)
 	}
@@ -345,15 +344,15 @@ func TestAFencerWithoutRightsTakesOver(t *testing.T) {
 	must(t, c.Kill(b.ctx()))
 }
 
-// TestAFenceThatSomebodyEmptiedIsMadeAnew: a closed fence with the deadline ahead is not the fencer's doing.
-func TestAFenceThatSomebodyEmptiedIsMadeAnew(t *testing.T) {
+// A fence that blocks before the deadline was changed externally.
+func TestNetFence_ReinstalledAfterFlush(t *testing.T) {
 	b := newWired(t)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
 	b.starts(c, true, 1)
 	must(t, b.conn.Renew(b.e, 0))
 	if b.open() {
-		t.Fatal("an emptied fence is open")
+		t.Fatal("a flushed fence is open")
 	}
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
 	if !b.up() || !b.open() {
@@ -361,7 +360,7 @@ func TestAFenceThatSomebodyEmptiedIsMadeAnew(t *testing.T) {
 	}
 }
 
-// startAs starts a fencer as another user, and waits until it listens.
+// startAs starts a fencer as another user and waits until it listens.
 func (b *wired) startAs(uid int) {
 	b.t.Helper()
 	program := filepath.Join(b.root, "fencer.test")
@@ -387,16 +386,16 @@ func (b *wired) startAs(uid int) {
 	})
 }
 
-// TestTheNextFencerIsRootToo: the agent has given up being root, but the second has not.
-func TestTheNextFencerIsRootToo(t *testing.T) {
+// The agent has dropped root, but the backup fencer has not.
+func TestBackup_RelaunchesFencerAsRoot(t *testing.T) {
 	b := newWired(t)
 	c, st := b.connect()
-	b.wait("second", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
 	b.arm(c, 1, time.Minute)
 	b.starts(c, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
-	b.wait("a fencer that nobody but the second can have started", func() (bool, string) {
+	b.wait("the backup fencer starts a new fencer", func() (bool, string) {
 		conn, err := sys.Dial(b.ctx(), b.run)
 		if err == nil {
 			_ = conn.Close()
@@ -413,13 +412,13 @@ func TestTheNextFencerIsRootToo(t *testing.T) {
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
 }
 
-// The configuration has changed since the last start, and the next one is by hand.
-func TestTheWireFenceFollowsAServerThatSomebodyElseHasStarted(t *testing.T) {
+// The configuration has changed since the last start, and the server is started manually.
+func TestEndpointFromPidFile(t *testing.T) {
 	last := fencer.ListensAt([]string{"10.0.0.1", "localhost"}, 5432)
 	for where, want := range map[string]netfence.Endpoint{
 		"5432\n/tmp\n10.0.0.1":  last,
 		"5432\n/tmp\nlocalhost": last,
-		"5432\n/tmp":            last, // it has not written its address yet
+		"5432\n/tmp":            last, // the address is not written yet
 		"":                      last,
 		"6432\n/tmp\n10.0.0.1":  {Port: 6432, Addresses: last.Addresses},
 		"5432\n/tmp\n10.0.0.2":  {Port: 5432},

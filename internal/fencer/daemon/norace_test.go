@@ -2,5 +2,5 @@
 
 package daemon
 
-// raceDetector says that allocations are not only the program's own.
+// raceDetector reports whether the race detector is enabled, which adds allocations.
 const raceDetector = false

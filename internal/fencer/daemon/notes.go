@@ -8,9 +8,9 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// What the watcher reports, and what becomes of it.
+// This file handles the reports of the deadline thread.
 
-// handle takes one note of the deadline thread.
+// handle processes one report of the deadline thread.
 func (s *server) handle(n note) {
 	switch n.kind {
 	case noteFenced:
@@ -18,9 +18,9 @@ func (s *server) handle(n note) {
 		s.d.FencedAt = n.at
 		arm := s.d.Token.Arm
 		s.mu.Unlock()
-		s.log.Warn("deadline passed, server is being killed",
+		s.log.Warn("fencing: killing PostgreSQL because the leader lease was not renewed before its deadline",
 			slog.Duration("late", n.at-n.until), slog.Duration("until", n.until))
-		s.emit(fencer.Event{Kind: fencer.EventFenced, At: n.at, Arm: arm, Reason: "deadline passed without renewal"})
+		s.emit(fencer.Event{Kind: fencer.EventFenced, At: n.at, Arm: arm, Reason: "leader lease was not renewed before its deadline"})
 	case noteLapsed:
 		s.lapsed(n)
 	case noteExited:
@@ -30,10 +30,10 @@ func (s *server) handle(n note) {
 	}
 }
 
-// lapsed: a deadline passed while the policy is to let the server be.
+// expired handles a deadline that passed under PolicyObserve.
 func (s *server) lapsed(n note) {
 	s.mu.Lock()
-	over := s.d.Armed && s.sh.state() == stateIdle // else it was armed anew meanwhile
+	over := s.d.Armed && s.sh.state() == stateIdle // otherwise a new token was armed in the meantime
 	if over {
 		s.d.Armed = false
 	}
@@ -43,10 +43,10 @@ func (s *server) lapsed(n note) {
 		return
 	}
 	s.settleWire()
-	s.log.Warn("deadline passed, and the server is left as it is, which is the policy", slog.Duration("until", n.until))
-	s.emit(fencer.Event{Kind: fencer.EventLapsed, At: n.at, Arm: arm, Reason: "deadline passed without renewal"})
+	s.log.Warn("leader lease expired; PostgreSQL is not fenced because the cluster is paused", slog.Duration("until", n.until))
+	s.emit(fencer.Event{Kind: fencer.EventLapsed, At: n.at, Arm: arm, Reason: "leader lease was not renewed before its deadline"})
 	s.saveSoon()
-	s.wakePatrol() // after that word: what it sees is the news that follows
+	s.wakePatrol() // after the event, so that the monitor's events follow it
 }
 
 func (s *server) exited(n note) {
@@ -64,7 +64,7 @@ func (s *server) exited(n note) {
 	s.srv.exitTold = true
 	s.lastExitPid, s.lastExit = pid, status
 	s.mu.Unlock()
-	s.emit(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: status, At: n.at}) // before the log, which may block
+	s.emit(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: status, At: n.at}) // before logging, which may block
 	s.log.Info("postmaster exited", slog.Int("pid", pid), slog.Any("status", status))
 }
 
@@ -72,7 +72,7 @@ func (s *server) down(n note) {
 	s.mu.Lock()
 	untold := s.srv != nil && s.srv.pidfd == n.server && !s.srv.exitTold
 	s.mu.Unlock()
-	if untold { // a killed postmaster in uninterruptible sleep: silent, so as good as gone
+	if untold { // a killed postmaster in uninterruptible sleep cannot run again
 		s.exited(n)
 	}
 	lingering := s.lingering()
@@ -97,12 +97,12 @@ func (s *server) down(n note) {
 	s.saveSoon()
 	s.wakePatrol()
 	s.emit(fencer.Event{Kind: fencer.EventDown, Pid: pid, At: n.at, Reason: n.reason.String(), Lingering: lingering})
-	s.log.Info("server is down", slog.Int("pid", pid), slog.String("reason", n.reason.String()),
+	s.log.Info("all PostgreSQL processes have exited", slog.Int("pid", pid), slog.String("reason", n.reason.String()),
 		slog.Any("lingering", lingering))
 	s.removeStaleGroups()
 }
 
-// forget drops the server at hand. Callers hold mu.
+// forget clears the current server. The caller must hold mu.
 func (s *server) forget() {
 	_ = unix.Close(s.srv.pidfd)
 	if s.srv.cgroup != nil {

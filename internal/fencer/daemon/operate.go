@@ -22,8 +22,7 @@ const (
 	recoverySignal = "recovery.signal"
 )
 
-// start starts a postmaster. Writable only with a token, checked as the last thing before the
-// process is made and once more after.
+// start starts a postmaster. A writable start requires a token, which is checked immediately before and after the fork.
 func (s *server) start(spec fencer.StartSpec) (int, error) {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
@@ -48,17 +47,17 @@ func (s *server) start(spec fencer.StartSpec) (int, error) {
 	warn(s.log, errors.Join(resetOOM(r.pid, s.oom), s.giveWay(r.pid)))
 	s.identify(r)
 	s.adoptRunning(r)
-	// The deadline may have passed between the check and now, and its strike may have scanned
-	// /proc just before the process was there.
+	// The deadline may have passed since the check, and the kill may have scanned /proc just before the process
+	// existed.
 	if spec.Primary && s.checkToken(spec.Arm) != nil || s.sh.state() == stateStruck {
 		s.watch.ask(reasonAsked)
 	}
-	_ = s.save() // a failure shows in State.Problems
+	_ = s.save() // a failure is reported in State.Problems
 	s.log.Info("postmaster started", slog.Int("pid", r.pid), slog.Bool("primary", spec.Primary))
 	return r.pid, nil
 }
 
-// mayStart refuses while anything of the data directory lives.
+// checkCanStart returns an error while any process uses the data directory.
 func (s *server) mayStart(spec fencer.StartSpec) error {
 	s.findUnknownServer()
 	if err := s.nothingRuns(); err != nil {
@@ -78,7 +77,7 @@ func (s *server) mayStart(spec fencer.StartSpec) error {
 	return nil
 }
 
-// living are the processes of the data directory, those in uninterruptible sleep included.
+// dataDirProcesses returns the processes that use the data directory, including those in uninterruptible sleep.
 func (s *server) living() []int {
 	var pids []int
 	err := s.scanning(func() {
@@ -96,70 +95,70 @@ func (s *server) living() []int {
 	return pids
 }
 
-// prepareDataDir decides, on disk, what the server will be.
+// prepareDataDir writes or removes the signal files that determine the server's role.
 func (s *server) prepareDataDir(spec fencer.StartSpec) error {
 	signal := filepath.Join(s.opts.DataDir, standbySignal)
 	if spec.Primary {
 		if err := s.own.RemoveDurably(signal); err != nil {
-			return fmt.Errorf("remove %s: %w", standbySignal, err)
+			return fmt.Errorf("could not remove %s: %w", standbySignal, err)
 		}
 	} else if err := s.own.CreateDurably(signal); err != nil {
-		return fmt.Errorf("write %s: %w", standbySignal, err)
+		return fmt.Errorf("could not write %s: %w", standbySignal, err)
 	}
-	// PostgreSQL removes a promotion request of an earlier life as well; here it is certain for every version. A
-	// recovery.signal that nobody asked for, as a restored backup has one, would outlive the promotion and keep the next start from succeeding.
+	// PostgreSQL also removes a stale promotion request, but doing it here covers every version. An unrequested
+	// recovery.signal, as found in a restored backup, would survive the promotion and make the next start fail.
 	gone := []string{promoteFile, recoverySignal}
 	if spec.Primary && spec.Recover {
 		gone = gone[:1]
 		if err := s.own.CreateDurably(filepath.Join(s.opts.DataDir, recoverySignal)); err != nil {
-			return fmt.Errorf("write %s: %w", recoverySignal, err)
+			return fmt.Errorf("could not write %s: %w", recoverySignal, err)
 		}
 	}
 	for _, name := range gone {
 		if err := s.own.RemoveDurably(filepath.Join(s.opts.DataDir, name)); err != nil {
-			return fmt.Errorf("remove %s: %w", name, err)
+			return fmt.Errorf("could not remove %s: %w", name, err)
 		}
 	}
 	return s.removeStalePidFile()
 }
 
-// removeStalePidFile removes postmaster.pid if the process id in it is now somebody else's, or if there is none
-// in it, because the power went while it was written. PostgreSQL would refuse to start then: in a container the
-// same small numbers come back after every restart. No process of the data directory lives (mayStart has
-// looked), and while the number is in use no other postmaster can have replaced the file, so it is the file
-// that was read.
+// removeStalePidFile removes postmaster.pid if its PID now belongs to another process, or if a power failure left the
+// file without a PID. PostgreSQL refuses to start in both cases, and containers reuse the same small PIDs after every
+// restart. checkCanStart has verified that no process uses the data directory, and no other postmaster can replace the
+// file while the PID is in use, so the removed file is the one that was read.
 func (s *server) removeStalePidFile() error {
 	path := filepath.Join(s.opts.DataDir, "postmaster.pid")
 	pid, err := readPidFile(path)
 	if errors.Is(err, errNoPid) && s.oldFile(path) {
-		s.log.Info("removing postmaster.pid without a process id")
+		s.log.Info("removing postmaster.pid because it contains no process ID")
 		if err := s.own.RemoveDurably(path); err != nil {
-			return fmt.Errorf("remove postmaster.pid without a process id: %w", err)
+			return fmt.Errorf("could not remove empty postmaster.pid: %w", err)
 		}
 		return nil
 	}
 	if err != nil {
-		return nil //nolint:nilerr // none, or nothing that can be judged: PostgreSQL will say
+		return nil //nolint:nilerr // missing or unreadable; PostgreSQL reports any problem
 	}
 	if unix.Kill(pid, 0) == unix.ESRCH {
-		return nil // PostgreSQL finds that out itself
+		return nil // PostgreSQL handles this case
 	}
-	s.log.Info("removing postmaster.pid of another process", slog.Int("pid", pid))
+	s.log.Info("removing stale postmaster.pid: its PID belongs to another process", slog.Int("pid", pid))
 	if err := s.own.RemoveDurably(path); err != nil {
-		return fmt.Errorf("remove stale postmaster.pid: %w", err)
+		return fmt.Errorf("could not remove stale postmaster.pid: %w", err)
 	}
 	return nil
 }
 
-// oldFile says that nobody is writing a file at this moment, whatever way the clock was set.
+// oldFile reports whether a file's modification time is too far from now, in either direction, for a write to be in
+// progress.
 func (s *server) oldFile(path string) bool {
 	const written = 2 * time.Second
 	info, err := os.Stat(path)
 	return err == nil && time.Since(info.ModTime()).Abs() > written
 }
 
-// newRunning makes the record of the server to be, and writes it down before the server exists: a
-// fencer that dies in between leaves to the next one what it was about to do.
+// newInstance creates the record of a server and saves it before the fork. If the fencer dies in between, its successor
+// finds the pending start.
 func (s *server) newRunning(spec fencer.StartSpec) (*running, error) {
 	r := &running{pidfd: -1, primary: spec.Primary, known: true}
 	c, err := readControl(s.opts.DataDir)
@@ -171,13 +170,13 @@ func (s *server) newRunning(spec fencer.StartSpec) (*running, error) {
 	}
 	if s.groups.usable() {
 		if r.cgroup, err = s.groups.fresh(); err != nil {
-			s.log.Warn("no cgroup for this start", slog.String("error", err.Error()))
+			s.log.Warn("could not create a cgroup for PostgreSQL; fencing will scan /proc instead", slog.String("error", err.Error()))
 		}
 	}
 	s.mu.Lock()
 	s.d.Server = r.durable()
 	s.mu.Unlock()
-	_ = s.save() // a failure shows in State.Problems
+	_ = s.save() // a failure is reported in State.Problems
 	return r, nil
 }
 
@@ -204,19 +203,19 @@ func (s *server) abandon(r *running) {
 	s.saveSoon()
 }
 
-// fork makes the process: a session, the user and a cgroup of its own, and the data directory as
-// working directory from the first instant, so that a scan finds it.
+// fork starts the process with a new session, the PostgreSQL user and a new cgroup. Its working directory is the data
+// directory from the beginning, so a scan finds it.
 func (s *server) fork(spec fencer.StartSpec, r *running) error {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
-		return fmt.Errorf("start server: %w", err)
+		return fmt.Errorf("could not prepare the server process: %w", err)
 	}
 	defer func() { _ = null.Close() }()
 	out := os.Stderr.Fd()
 	if spec.LogFile != "" {
 		log, err := s.own.OpenLog(spec.LogFile)
 		if err != nil {
-			return fmt.Errorf("start server: %w", err)
+			return fmt.Errorf("could not prepare the server process: %w", err)
 		}
 		defer func() { _ = log.Close() }()
 		out = log.Fd()
@@ -238,7 +237,7 @@ func (s *server) fork(spec fencer.StartSpec, r *running) error {
 		if done, err := s.forkChecked(spec, a, r); done {
 			return err
 		}
-		s.log.Warn("start into a cgroup failed, going without", slog.String("cgroup", r.cgroup.path))
+		s.log.Warn("could not start PostgreSQL in a cgroup; retrying without one", slog.String("cgroup", r.cgroup.path))
 		s.sh.setCgroup("")
 		r.cgroup.close()
 		warn(s.log, removeCgroup(r.cgroup.path))
@@ -248,8 +247,8 @@ func (s *server) fork(spec fencer.StartSpec, r *running) error {
 	return err
 }
 
-// forkChecked looks at the token last. Done is false if the failure may be the cgroup's, so that
-// another attempt without it makes sense.
+// forkChecked checks the token and forks. done is false if the cgroup may have caused the failure, so a retry without
+// it makes sense.
 func (s *server) forkChecked(spec fencer.StartSpec, attr *syscall.ProcAttr, r *running) (done bool, err error) {
 	if spec.Primary {
 		if err := s.checkToken(spec.Arm); err != nil {
@@ -266,7 +265,7 @@ func (s *server) forkChecked(spec fencer.StartSpec, attr *syscall.ProcAttr, r *r
 	return true, nil
 }
 
-// identify adds what can be read of a process that runs.
+// identify records the start time and the executable of a running process.
 func (s *server) identify(r *running) {
 	if start, err := sys.ProcessStartTime(r.pid); err == nil {
 		r.start = start
@@ -277,8 +276,8 @@ func (s *server) identify(r *running) {
 	}
 }
 
-// identifyAgain is for a postgres that is a script, or a small program that runs the real one in its place: it says whether that may still be to
-// come. Otherwise every shell in the data directory would count as the server's.
+// identifyAgain handles a postgres wrapper that execs the real server. Without it, a wrapper script would make every
+// shell in the data directory count as a server process. It reports whether such an exec may still happen.
 func (s *server) identifyAgain(r *running) (young bool) {
 	const settled = 10 * time.Second
 	now := running{pid: r.pid}
@@ -295,7 +294,7 @@ func (s *server) identifyAgain(r *running) (young bool) {
 	return time.Since(r.since).Abs() < settled
 }
 
-// adoptRunning makes a process the server at hand and gives it to the deadline thread.
+// setCurrent makes r the current server and passes it to the deadline thread.
 func (s *server) adoptRunning(r *running) {
 	s.mu.Lock()
 	s.srv = r
@@ -313,10 +312,9 @@ func (s *server) adoptRunning(r *running) {
 	s.wakePatrol()
 }
 
-// promote writes the request that PostgreSQL looks for, and signals. The token is checked before
-// the request is written, because any SIGUSR1 that the postmaster gets from its own children lets
-// it find the request; and again after, because writing may have waited for the disk. If the
-// deadline passed meanwhile the server is being killed, and the request is taken back.
+// promote writes the promote file and signals the postmaster. The token is checked before the write, because any
+// SIGUSR1 from the postmaster's children makes it notice the file. It is checked again afterward, because the write may
+// have waited for the disk. If the deadline passed in between, the server is being killed and the file is removed.
 func (s *server) promote(arm uint64) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
@@ -333,8 +331,8 @@ func (s *server) promote(arm uint64) error {
 	if r == nil {
 		return fencer.ErrNotRunning
 	}
-	// Known to the next fencer before it is true.
-	_ = s.save() // a failure shows in State.Problems
+	// Persist the promotion before it can happen.
+	_ = s.save() // a failure is reported in State.Problems
 	path := filepath.Join(s.opts.DataDir, promoteFile)
 	if err := s.checkToken(arm); err != nil {
 		return err
@@ -347,7 +345,7 @@ func (s *server) promote(arm uint64) error {
 		return f.Close()
 	})
 	if err != nil {
-		return fmt.Errorf("request promotion: %w", err)
+		return fmt.Errorf("could not request promotion: %w", err)
 	}
 	if err := s.checkToken(arm); err != nil {
 		return errors.Join(err, s.own.RemoveDurably(path))
@@ -358,13 +356,14 @@ func (s *server) promote(arm uint64) error {
 		return fencer.ErrNotRunning
 	}
 	if err := unix.PidfdSendSignal(r.pidfd, unix.SIGUSR1, nil, 0); err != nil {
-		return fmt.Errorf("request promotion: %w", err)
+		return fmt.Errorf("could not request promotion: %w", err)
 	}
 	s.log.Info("promotion requested", slog.Uint64("epoch", arm), slog.Int("pid", r.pid))
 	return nil
 }
 
-// notWritable proves that the running server, if any, cannot be written to. Callers hold opMu.
+// notWritable returns nil only if no server is running or the server is provably not writable. The caller must hold
+// opMu.
 func (s *server) notWritable() error {
 	s.mu.Lock()
 	r := s.srv
@@ -376,27 +375,27 @@ func (s *server) notWritable() error {
 		return nil
 	}
 	if r.primary || r.promoted {
-		return fmt.Errorf("%w: postmaster %d was started or promoted to be", fencer.ErrWritable, r.pid)
+		return fmt.Errorf("%w: postmaster %d was started as a primary or promoted", fencer.ErrWritable, r.pid)
 	}
 	c, err := readControl(s.opts.DataDir)
 	if err != nil {
 		return fmt.Errorf("%w: %w", fencer.ErrWritable, err)
 	}
 	if c.writableSince(r.control, r.since) {
-		return fmt.Errorf("%w: pg_control says in production", fencer.ErrWritable)
+		return fmt.Errorf("%w: the state in pg_control is \"in production\"", fencer.ErrWritable)
 	}
 	if !r.known {
-		// Nobody knows how it was started; only recovery that has begun is a proof, and
-		// standby.signal that it does not end by itself.
+		// It is unknown how the server was started. It must already be in recovery, and standby.signal must exist so
+		// that recovery does not end automatically.
 		_, err := os.Stat(filepath.Join(s.opts.DataDir, standbySignal))
 		if err != nil || c.production {
-			return fmt.Errorf("%w: postmaster %d was not started here", fencer.ErrWritable, r.pid)
+			return fmt.Errorf("%w: postmaster %d was not started by pgha", fencer.ErrWritable, r.pid)
 		}
 	}
 	return nil
 }
 
-// kill runs the down procedure and waits for its end, or until the one who asked is gone.
+// kill runs the kill procedure and waits until it completes or the requester disconnects.
 func (s *server) kill(gone <-chan struct{}) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
@@ -430,6 +429,6 @@ func (s *server) kill(gone <-chan struct{}) error {
 
 func warn(log *slog.Logger, err error) {
 	if err != nil {
-		log.Warn("not done", slog.String("error", err.Error()))
+		log.Warn("fencer could not complete a step; continuing", slog.String("error", err.Error()))
 	}
 }

@@ -14,46 +14,46 @@ import (
 	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
-// durable is what a fencer leaves to the next one, in fencer.json. It has to outlive processes, not
-// the machine: times of CLOCK_BOOTTIME mean nothing after a reboot, so the file bears the boot id. It bears
-// the directory that it was written to as well: a copy of a node beside the node itself must not take up the
-// token that the node lives by, nor its server (docs/safety.md, hole 8).
+// savedState is the content of fencer.json, which a fencer leaves for its successor. It must survive a process crash
+// but not a reboot. CLOCK_BOOTTIME values are meaningless after a reboot, so the file records the boot ID. It also
+// records its directory, so that a copy of a node on the same machine does not take over the original's token or server
+// (docs/safety.md, hazard 8).
 //
-// A stale file is on the safe side in what matters: an older T strikes earlier. The promise must not
-// be stale, so it is written before it is acknowledged.
+// A stale deadline is safe, because an older T only kills the server earlier. A stale promise is not, so a promise is
+// written before it is acknowledged.
 type durable struct {
 	Version int    `json:"version"`
 	BootID  string `json:"boot_id"`
-	// Place is the state directory, by device and inode. Empty: written by a version that did not say.
-	Place string `json:"place,omitempty"`
+	// DirID is the device and inode of the state directory, or empty if they could not be read.
+	Place string `json:"dir_id,omitempty"`
 
 	Armed    bool          `json:"armed"`
 	Token    fencer.Token  `json:"token"`
 	UntilRaw time.Duration `json:"until_raw"`
-	// LastArm was the greatest ever armed, EndedArm the greatest that a strike ended.
+	// LastArm is the highest arm number ever used. EndedArm is the highest one that was fenced.
 	LastArm      uint64        `json:"last_epoch"`
 	EndedArm     uint64        `json:"ended_epoch"`
 	FencedAt     time.Duration `json:"fenced_at"`
 	PromiseUntil time.Duration `json:"promise_until"`
-	// LostAt is when a fencer of this boot found no state; see State.
+	// LostAt is the same as fencer.State.LostAt.
 	LostAt time.Duration `json:"lost_at,omitempty"`
 	Policy fencer.Policy `json:"policy"`
 
 	Server *durableServer `json:"server,omitempty"`
 
-	// Wire is what may be closed on the wire, WireSecret opens it for a fencer that may do no more.
+	// NetFence is the endpoint of the network fence. NetFenceSecret lets an unprivileged successor bypass the fence.
 	Wire       netfence.Endpoint `json:"network_fence"`
 	WireSecret netfence.Secret   `json:"network_fence_secret"`
 }
 
-// durableServer describes the postmaster that runs, or is just being started (Pid 0).
+// savedServer describes the postmaster that is running or, if Pid is 0, being started.
 type durableServer struct {
 	Pid      int    `json:"pid"`
 	Start    int64  `json:"start"` // clock ticks since boot
 	Primary  bool   `json:"primary"`
 	Promoted bool   `json:"promoted"`
 	Cgroup   string `json:"cgroup,omitempty"`
-	// Control is the digest of pg_control as of the start; see control.writableSince.
+	// Control is the digest of pg_control at the start. See control.writableSince.
 	Control string `json:"control,omitempty"`
 	ExeDev  uint64 `json:"exe_dev"`
 	ExeIno  uint64 `json:"exe_ino"`
@@ -64,28 +64,28 @@ const durableVersion = 1
 func bootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("boot id: %w", err)
+		return "", fmt.Errorf("could not read the boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }
 
-// loadDurable reads the file. Found is false if there is none of this boot; then only what holds
-// over boots (how often it was armed) is returned.
+// loadState reads the state file. If there is none from this boot, found is false and only the arm numbers are
+// returned.
 func loadDurable(dir, boot string) (d durable, found bool, err error) {
 	content, err := os.ReadFile(filepath.Join(dir, sys.StateName))
 	if errors.Is(err, os.ErrNotExist) {
 		return durable{}, false, nil
 	}
 	if err != nil {
-		return durable{}, false, fmt.Errorf("read fencer state: %w", err)
+		return durable{}, false, fmt.Errorf("could not read fencer state: %w", err)
 	}
 	d, err = decodeDurable(content)
 	if err != nil {
 		return durable{}, false, err
 	}
 	if d.BootID != boot || d.Place != "" && d.Place != placeOf(dir) {
-		// Another boot, or a copy of the directory, on this machine or another: nothing runs and nothing is
-		// promised here, but their number only grows.
+		// The file is from another boot or was copied. Its server and promise do not apply here, but arm numbers must
+		// keep increasing.
 		return durable{LastArm: d.LastArm, EndedArm: d.EndedArm}, false, nil
 	}
 	return d, true, nil
@@ -94,15 +94,15 @@ func loadDurable(dir, boot string) (d durable, found bool, err error) {
 func decodeDurable(content []byte) (durable, error) {
 	var d durable
 	if err := json.Unmarshal(content, &d); err != nil {
-		return durable{}, fmt.Errorf("decode fencer state: %w", err)
+		return durable{}, fmt.Errorf("could not decode fencer state: %w", err)
 	}
 	if d.Version != durableVersion {
-		return durable{}, fmt.Errorf("decode fencer state: version %d is unknown", d.Version)
+		return durable{}, fmt.Errorf("could not decode fencer state: unknown version %d", d.Version)
 	}
 	return d, nil
 }
 
-// placeOf tells a directory from its copies, within one boot. Empty: it cannot be looked at.
+// dirID distinguishes a directory from its copies within one boot. It returns "" on error.
 func placeOf(dir string) string {
 	dev, ino, err := dataDirID(dir)
 	if err != nil {
@@ -115,10 +115,10 @@ func saveDurable(o sys.Owner, dir string, d durable) error {
 	d.Place = placeOf(dir)
 	content, err := json.Marshal(d)
 	if err != nil {
-		return fmt.Errorf("encode fencer state: %w", err)
+		return fmt.Errorf("could not encode fencer state: %w", err)
 	}
 	if err := o.ReplaceFile(filepath.Join(dir, sys.StateName), append(content, '\n')); err != nil {
-		return fmt.Errorf("write fencer state: %w", err)
+		return fmt.Errorf("could not write fencer state: %w", err)
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// pgBench is a bench with a real cluster that belongs to the user postgres.
+// pgFixture is a fixture with a real cluster owned by the user postgres.
 type pgBench struct {
 	*bench
 	cred *syscall.Credential
@@ -49,7 +49,7 @@ func newPGBench(t *testing.T, conf string, extra ...string) *pgBench {
 	return b
 }
 
-// asPostgres runs one of PostgreSQL's programs and returns its output.
+// asPostgres runs a PostgreSQL program and returns its output.
 func (b *pgBench) asPostgres(program string, args ...string) string {
 	b.t.Helper()
 	cmd := exec.CommandContext(b.t.Context(), filepath.Join(pgtest.BinDir(b.t), program), args...)
@@ -72,7 +72,7 @@ func (b *pgBench) start(c *fencer.Client, primary bool, arm uint64) int {
 		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm,
 	})
 	must(b.t, err)
-	b.wait("PostgreSQL answers", func() (bool, string) {
+	b.wait("PostgreSQL responds", func() (bool, string) {
 		conn, err := b.dial()
 		if err != nil {
 			return false, err.Error()
@@ -84,7 +84,7 @@ func (b *pgBench) start(c *fencer.Client, primary bool, arm uint64) int {
 	return pid
 }
 
-// pgConn speaks just enough of the protocol to know at what instant an answer arrived.
+// pgConn is a minimal protocol client that allows exact timing of responses.
 type pgConn struct{ net.Conn }
 
 func (b *pgBench) dial() (pgConn, error) {
@@ -153,8 +153,8 @@ func (b *pgBench) exec(sql string) string {
 	return v
 }
 
-// writers commit as fast as they can until their connection breaks; each returns when it sent the last statement that was
-// acknowledged. When it read the answer would say more of a busy machine than of the server.
+// writers starts n clients that commit continuously until their connection breaks. Each reports when it sent its last
+// acknowledged statement. The time of the response would mostly measure the machine's load.
 func (b *pgBench) writers(n int) <-chan time.Duration {
 	b.t.Helper()
 	last := make(chan time.Duration, n)
@@ -177,7 +177,7 @@ func (b *pgBench) writers(n int) <-chan time.Duration {
 	return last
 }
 
-func TestPostgresAcknowledgesNothingOnceItIsDown(t *testing.T) {
+func TestPostgres_NoCommitAfterDown(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
@@ -198,19 +198,20 @@ func TestPostgresAcknowledgesNothingOnceItIsDown(t *testing.T) {
 			for range 8 {
 				newest = max(newest, <-last)
 			}
-			t.Logf("%s: struck %s, postmaster gone %s, down %s, last acknowledged statement sent %s after the deadline",
+			t.Logf("%s: fenced %s, postmaster exited %s, down %s, last acknowledged statement sent %s after the "+
+				"deadline",
 				b.state(c).KillMethod, fenced.At-until, exited.At-until, down.At-until, newest-until)
 			if newest < until-500*time.Millisecond {
-				t.Error("the writers were not writing: the test means nothing")
+				t.Error("invalid test: the writers were not writing")
 			}
 			if newest > down.At {
-				t.Errorf("a statement was acknowledged that was sent %s after Down", newest-down.At)
+				t.Errorf("a statement sent %s after EventDown was acknowledged", newest-down.At)
 			}
 		})
 	}
 }
 
-func TestPostgresOrphanBackendIsGoneWhenDownIsReported(t *testing.T) {
+func TestPostgres_OrphanBackendIsKilled(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
@@ -244,14 +245,14 @@ func TestPostgresOrphanBackendIsGoneWhenDownIsReported(t *testing.T) {
 			n, err := strconv.Atoi(backend)
 			must(t, err)
 			if alive(n) {
-				t.Error("the busy backend lives after Down")
+				t.Error("the busy backend is alive after EventDown")
 			}
 			t.Log("the busy backend ended with:", <-busy)
 		})
 	}
 }
 
-func TestPostgresPromotedByTheFencer(t *testing.T) {
+func TestPostgres_Promote(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	c, _ := b.connect()
@@ -266,7 +267,7 @@ func TestPostgresPromotedByTheFencer(t *testing.T) {
 	wantErr(t, c.Disarm(b.ctx(), 1), fencer.ErrWritable)
 	must(t, c.Signal(b.ctx(), syscall.SIGHUP))
 	if err := c.Signal(b.ctx(), syscall.SIGUSR1); err == nil {
-		t.Error("the agent may send SIGUSR1")
+		t.Error("the agent was allowed to send SIGUSR1")
 	}
 	must(t, c.Stop(b.ctx(), fencer.Fast))
 	e := b.expect(c, fencer.EventExited)
@@ -280,7 +281,7 @@ func TestPostgresPromotedByTheFencer(t *testing.T) {
 	}
 }
 
-func TestPostgresPromotedByHandIsKilled(t *testing.T) {
+func TestPostgres_ManualPromotionIsKilled(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	c, _ := b.connect()
@@ -298,23 +299,23 @@ func TestPostgresPromotedByHandIsKilled(t *testing.T) {
 	}
 }
 
-// TestPostgresStartedByHandIsTakenUp: pg_ctl restart is a habit of many, in a pause above all. Such a server does not count as down.
-func TestPostgresStartedByHandIsTakenUp(t *testing.T) {
+// Many operators run pg_ctl restart, especially in pause mode. Such a server must not count as down.
+func TestPostgres_StartedManually(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	c, _ := b.connect()
 	restart := func() {
 		t.Helper()
-		b.asPostgres("pg_ctl", "restart", "-D", b.data, "-w", "-m", "fast", "-l", filepath.Join(b.root, "by-hand.log"))
+		b.asPostgres("pg_ctl", "restart", "-D", b.data, "-w", "-m", "fast", "-l", filepath.Join(b.root, "manual.log"))
 		b.expect(c, fencer.EventDown)
 		if st, err := c.State(b.ctx()); err != nil || st.Postmaster != 0 {
-			t.Fatalf("the fencer knows of process %d (%v), and the test means nothing", st.Postmaster, err)
+			t.Fatalf("invalid test: the fencer already tracks process %d (%v)", st.Postmaster, err)
 		}
 	}
 	known := func() {
 		t.Helper()
 		if st, err := c.State(b.ctx()); err != nil || !alive(st.Postmaster) || !st.Adopted {
-			t.Errorf("the server is not known: %+v, %v", st, err)
+			t.Errorf("the server was not adopted: %+v, %v", st, err)
 		}
 	}
 	b.arm(c, 1, time.Minute)
@@ -330,11 +331,11 @@ func TestPostgresStartedByHandIsTakenUp(t *testing.T) {
 	must(t, c.Adopt(b.ctx()))
 	known()
 
-	// Without a token it does not write for long.
+	// Without a token, it is killed soon.
 	must(t, c.Stop(b.ctx(), fencer.Fast))
 	b.expect(c, fencer.EventDown)
 	must(t, c.Disarm(b.ctx(), 1))
-	b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "by-hand.log"))
+	b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "manual.log"))
 	must(t, c.Adopt(b.ctx()))
 	found := fencer.Now()
 	if killed := b.expect(c, fencer.EventKilled); killed.At-found > 5*time.Second {
@@ -343,8 +344,9 @@ func TestPostgresStartedByHandIsTakenUp(t *testing.T) {
 	b.expect(c, fencer.EventDown)
 }
 
-// TestPostgresBehindAScriptIsKnownByItsOwnProgram: the shell's would make each shell in the data directory one of the server's.
-func TestPostgresBehindAScriptIsKnownByItsOwnProgram(t *testing.T) {
+// If the fencer recorded the shell as the executable, every shell in the data directory would count as a server
+// process.
+func TestPostgres_WrapperScript(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	c, _ := b.connect()
@@ -356,13 +358,13 @@ func TestPostgresBehindAScriptIsKnownByItsOwnProgram(t *testing.T) {
 	must(t, err)
 	var want syscall.Stat_t
 	must(t, syscall.Stat(bin, &want))
-	b.wait("the server's own program", func() (bool, string) {
+	b.wait("the real executable is recorded", func() (bool, string) {
 		text, err := os.ReadFile(filepath.Join(b.run, sys.StateName))
 		return strings.Contains(string(text), fmt.Sprintf(`"exe_ino":%d`, want.Ino)), fmt.Sprintf("%s %v", text, err)
 	})
 }
 
-func TestPostgresStandbyOnACrashedPrimarysDirectoryIsSpared(t *testing.T) {
+func TestPostgres_CrashedPrimaryAsStandby(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "", "--unarmed-grace", "50ms")
 	c, _ := b.connect()
@@ -374,7 +376,7 @@ func TestPostgresStandbyOnACrashedPrimarysDirectoryIsSpared(t *testing.T) {
 	ctl, err := readControl(b.data)
 	must(t, err)
 	if !ctl.production {
-		t.Fatal("the crash left another state than in production: the test means nothing")
+		t.Fatal("invalid test: pg_control is not \"in production\" after the crash")
 	}
 	must(t, os.WriteFile(filepath.Join(b.data, promoteFile), nil, 0o600))
 	must(t, os.Chown(filepath.Join(b.data, promoteFile), b.opts.UID, b.opts.GID))
@@ -385,7 +387,7 @@ func TestPostgresStandbyOnACrashedPrimarysDirectoryIsSpared(t *testing.T) {
 	}
 }
 
-func TestPostgresControlStatesAreThoseOfPgControldata(t *testing.T) {
+func TestPostgres_ControlStateMatches(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	c, _ := b.connect()
@@ -410,7 +412,7 @@ func TestPostgresControlStatesAreThoseOfPgControldata(t *testing.T) {
 	b.expect(c, fencer.EventDown)
 }
 
-func TestPostgresStartsOverAPidFileOfAnotherProcess(t *testing.T) {
+func TestPostgres_StalePidFile(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	other := exec.CommandContext(t.Context(), "/bin/sleep", "1000")
@@ -432,8 +434,8 @@ func TestPostgresStartsOverAPidFileOfAnotherProcess(t *testing.T) {
 	}
 }
 
-// The power went between the making of the file and its first line: PostgreSQL itself refuses to start then.
-func TestPostgresStartsOverAPidFileThatWasNeverWritten(t *testing.T) {
+// A power failure left the file empty. PostgreSQL refuses to start in that case.
+func TestPostgres_EmptyPidFile(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	path := filepath.Join(b.data, "postmaster.pid")
@@ -445,7 +447,7 @@ func TestPostgresStartsOverAPidFileThatWasNeverWritten(t *testing.T) {
 	b.start(c, false, 0)
 }
 
-func TestPostgresArchiveCommandIsKilledToo(t *testing.T) {
+func TestPostgres_ArchiveCommandIsKilled(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "archive_mode=on\narchive_command='cd / && exec sleep 1000'", "--scan-only")
 	c, _ := b.connect()
@@ -465,22 +467,22 @@ func TestPostgresArchiveCommandIsKilledToo(t *testing.T) {
 	})
 	must(t, c.Kill(b.ctx()))
 	if alive(command) {
-		t.Error("archive_command lives after Kill")
+		t.Error("archive_command is alive after Kill")
 	}
 }
 
-func TestPostgresAdoptedFromAnotherManager(t *testing.T) {
+func TestPostgres_AdoptedFromOtherManager(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	must(t, os.WriteFile(filepath.Join(b.data, standbySignal), nil, 0o600))
 	must(t, os.Chown(filepath.Join(b.data, standbySignal), b.opts.UID, b.opts.GID))
-	b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "by-hand.log"))
+	b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "manual.log"))
 	c, st := b.connect()
 	if st.Postmaster == 0 || !st.Adopted || st.KillMethod != "scan" {
 		t.Fatalf("unexpected state %+v", st)
 	}
 	b.arm(c, 1, time.Minute)
-	must(t, c.Disarm(b.ctx(), 1)) // in recovery, and standby.signal is there
+	must(t, c.Disarm(b.ctx(), 1)) // in recovery, and standby.signal exists
 	until := b.arm(c, 2, 500*time.Millisecond)
 	b.expect(c, fencer.EventFenced)
 	down := b.expect(c, fencer.EventDown)
@@ -490,7 +492,7 @@ func TestPostgresAdoptedFromAnotherManager(t *testing.T) {
 	}
 }
 
-func TestPostgresFencerWithoutRoot(t *testing.T) {
+func TestPostgres_UnprivilegedFencer(t *testing.T) {
 	t.Parallel()
 	b := newPGBench(t, "")
 	must(t, os.Chmod(b.root, 0o755))
@@ -522,17 +524,17 @@ func TestPostgresFencerWithoutRoot(t *testing.T) {
 	until := b.arm(c, 2, 500*time.Millisecond)
 	fenced := b.expect(c, fencer.EventFenced)
 	down := b.expect(c, fencer.EventDown)
-	t.Logf("struck %s, down %s after the deadline", fenced.At-until, down.At-until)
+	t.Logf("fenced %s, down %s after the deadline", fenced.At-until, down.At-until)
 	if left := b.serverProcesses(); len(left) > 0 {
 		t.Errorf("alive after Down: %v", left)
 	}
 }
 
-// TestRootSeesTheServerWithoutPtrace: a container gives root no CAP_SYS_PTRACE, without which it may not ask where a process of another user works.
-func TestRootSeesTheServerWithoutPtrace(t *testing.T) {
+// In a container root lacks CAP_SYS_PTRACE, which it needs to read the working directory of another user's process.
+func TestScan_WorksWithoutPtrace(t *testing.T) {
 	t.Parallel()
 	cmd := exec.CommandContext(t.Context(), "setpriv", "--bounding-set=-sys_ptrace", "--inh-caps=-sys_ptrace",
-		os.Args[0], "-test.run=^TestPostgres(Adopted|Archive|StartedByHand)", "-test.v")
+		os.Args[0], "-test.run=^TestPostgres_(Adopted|Archive|StartedManually)", "-test.v")
 	out, err := cmd.CombinedOutput()
 	if err != nil || strings.Count(string(out), "--- PASS: TestPostgres") < 3 {
 		t.Errorf("%v\n%s", err, out)

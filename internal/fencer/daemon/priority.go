@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Priorities as State reports them.
+// Values of State.Priority.
 const (
 	priorityFIFO   = "fifo"
 	priorityNice   = "nice"
@@ -18,28 +18,27 @@ const (
 )
 
 const (
-	// fifoLevel is above any ordinary real-time work and below the kernel's own watchdogs.
+	// fifoLevel is above ordinary real-time work and below the kernel's watchdog threads.
 	fifoLevel = 20
 	bestNice  = -20
-	// serverNice lets the fencer go first, and still leaves a server its share beside commands that somebody runs in its container.
+	// serverNice lets the fencer run first and still leaves the server a fair share next to commands that are run in
+	// its container.
 	serverNice   = 5
 	memoryLimit  = 192 << 20
 	spareThreads = 6
 )
 
-// prepareRuntime keeps the Go runtime out of the deadline thread's way. The collector never starts
-// by itself: collecting stops the world by way of threads of normal priority. tidy collects at
-// moments when the deadline is far. There are always more Ps than threads that compute, so the
-// deadline thread never waits for one; the fixed number also ends the runtime's own adjustments,
-// which stop the world too.
+// prepareRuntime keeps the Go runtime from delaying the deadline thread. Automatic garbage collection is disabled,
+// because it stops the world using threads of normal priority. maybeCollect collects when the deadline is far away.
+// There are always more Ps than busy threads, so the deadline thread never waits for one. A fixed GOMAXPROCS also
+// disables the runtime's automatic adjustment, which stops the world too.
 func prepareRuntime() {
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(memoryLimit)
 	runtime.GOMAXPROCS(max(spareThreads, runtime.NumCPU()+2))
 }
 
-// harden asks for what keeps a process alive and running on a machine in trouble. It returns what
-// was refused.
+// harden protects the process from the OOM killer and from paging. It returns the requests that failed.
 func harden() []string {
 	var problems []string
 	note := func(what string, err error) {
@@ -47,32 +46,31 @@ func harden() []string {
 			problems = append(problems, what+": "+err.Error())
 		}
 	}
-	note("oom_score_adj -1000", os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0))
-	// On fault: what is in memory stays there, and what the rehearsal of the strike touched is in
-	// memory. Without it the whole binary and the runtime's reserves would be filled in.
+	note("could not set oom_score_adj to -1000", os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0))
+	// MCL_ONFAULT locks only pages that are touched, which includes those of the warm-up scan. Without it, the whole
+	// binary and the runtime's reserved memory would be paged in.
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_ONFAULT); err != nil {
-		note("lock memory", err)
+		note("could not lock memory", err)
 	}
 	return problems
 }
 
-// takePriority gives the calling thread, which must be locked to its goroutine, the best priority
-// to be had. Children never inherit it.
+// takePriority gives the calling thread the highest available priority. The thread must be locked to its goroutine.
+// Children do not inherit the priority.
 func takePriority() (string, []string) {
 	err := setSched(0, unix.SCHED_FIFO, fifoLevel, 0)
 	if err == nil {
 		return priorityFIFO, nil
 	}
-	problems := []string{fmt.Sprintf("priority %s: %v", priorityFIFO, err)}
+	problems := []string{fmt.Sprintf("could not set scheduling policy %s: %v", priorityFIFO, err)}
 	if err := setSched(0, unix.SCHED_NORMAL, 0, bestNice); err != nil {
-		return priorityNormal, append(problems, fmt.Sprintf("priority nice %d: %v", bestNice, err))
+		return priorityNormal, append(problems, fmt.Sprintf("could not set nice value %d: %v", bestNice, err))
 	}
 	return priorityNice, problems
 }
 
-// favourOtherThreads gives the threads that exist a better nice value, so that none of them is
-// descheduled for long while it holds a lock of the runtime. Best effort: it needs the same right
-// that takePriority reports about.
+// boostOtherThreads lowers the nice value of all existing threads, so that none is descheduled for long while it holds
+// a runtime lock. It ignores errors, because takePriority reports the same missing privilege.
 func favourOtherThreads() {
 	tasks, err := os.ReadDir("/proc/self/task")
 	if err != nil {
@@ -96,27 +94,27 @@ func setSched(tid int, policy, level uint32, nice int32) error {
 	return unix.SchedSetAttr(tid, &attr, 0)
 }
 
-// giveWay makes a server step back behind the fencer where that has no right to go first, as in most containers. Under a limit of CPU,
-// busy backends would otherwise keep a fencer waiting that has them to kill, and go on answering for most of the safety margin.
-// Only in a container: there the server competes with nobody else.
+// reniceServer lowers the server's priority if the fencer cannot raise its own, as in most containers. Under a CPU
+// limit, busy backends could otherwise starve the fencer and keep responding for most of the safety margin. It applies
+// only in a container, where the server competes with nothing else.
 func (s *server) giveWay(pid int) error {
 	if !s.inits || s.watch.priority != priorityNormal {
 		return nil
 	}
 	if err := unix.Setpriority(unix.PRIO_PROCESS, pid, serverNice); err != nil {
-		return fmt.Errorf("nice %d of the server: %w", serverNice, err)
+		return fmt.Errorf("could not set the server's nice value to %d: %w", serverNice, err)
 	}
 	return nil
 }
 
-// resetOOM gives a child the score that this process had before harden: the kernel's killer must
-// find PostgreSQL's backends before the postmaster only if the operator arranged it so.
+// resetOOM gives a child the oom_score_adj that this process had before harden. The fencer's protection must not change
+// which PostgreSQL processes the OOM killer selects.
 func resetOOM(pid int, score []byte) error {
 	if len(score) == 0 {
 		return nil
 	}
 	if err := os.WriteFile("/proc/"+strconv.Itoa(pid)+"/oom_score_adj", score, 0); err != nil {
-		return fmt.Errorf("oom score of the server: %w", err)
+		return fmt.Errorf("could not reset oom_score_adj of the child process: %w", err)
 	}
 	return nil
 }

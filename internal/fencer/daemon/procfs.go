@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// lives says that a process is there and no zombie.
+// isRunning reports whether a process exists and is not a zombie.
 func lives(pid int) bool {
 	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -24,8 +24,7 @@ func lives(pid int) bool {
 	return ok && !st.Dead()
 }
 
-// procfs reads /proc without allocating, since it is used by the thread that strikes. One
-// goroutine at a time.
+// procfs reads /proc without allocating, because the deadline thread uses it. It is not safe for concurrent use.
 type procfs struct {
 	statx unix.Statx_t
 	fd    int
@@ -37,15 +36,15 @@ type procfs struct {
 func openProcfs() (*procfs, error) {
 	fd, err := unix.Open("/proc", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open /proc: %w", err)
+		return nil, fmt.Errorf("could not open /proc: %w", err)
 	}
 	return &procfs{fd: fd}, nil
 }
 
-// each calls fn with every process id.
+// each calls fn with every PID.
 func (p *procfs) each(fn func(pid int)) error {
 	if _, err := unix.Seek(p.fd, 0, unix.SEEK_SET); err != nil {
-		return fmt.Errorf("scan /proc: %w", err)
+		return fmt.Errorf("could not scan /proc: %w", err)
 	}
 	for {
 		n, err := unix.Getdents(p.fd, p.dents[:])
@@ -53,7 +52,7 @@ func (p *procfs) each(fn func(pid int)) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("scan /proc: %w", err)
+			return fmt.Errorf("could not scan /proc: %w", err)
 		}
 		if n <= 0 {
 			return nil
@@ -80,8 +79,8 @@ func (p *procfs) name(pid int, suffix string) *byte {
 	return &b[0]
 }
 
-// stat says what a name below /proc/<pid> is; it follows the magic links cwd and exe. No file server is asked: somebody's shell may stand on a
-// mount whose server is gone.
+// stat returns the device and inode of an entry under /proc/<pid>, following the magic links cwd and exe. It never
+// contacts a file server, because some process may be working on a dead network mount.
 func (p *procfs) stat(pid int, suffix string, st *unix.Stat_t) bool {
 	const flags = unix.AT_STATX_DONT_SYNC | unix.AT_NO_AUTOMOUNT
 	_, _, errno := unix.Syscall6(unix.SYS_STATX, uintptr(p.fd),
@@ -90,7 +89,7 @@ func (p *procfs) stat(pid int, suffix string, st *unix.Stat_t) bool {
 	return errno == 0
 }
 
-// read fills the line buffer with a small file below /proc/<pid>.
+// read reads a small file under /proc/<pid> into the line buffer.
 func (p *procfs) read(pid int, suffix string) []byte {
 	fd, _, errno := unix.Syscall6(unix.SYS_OPENAT, uintptr(p.fd),
 		uintptr(unsafe.Pointer(p.name(pid, suffix))), unix.O_RDONLY|unix.O_CLOEXEC, 0, 0, 0)
@@ -105,16 +104,16 @@ func (p *procfs) read(pid int, suffix string) []byte {
 	return p.line[:n]
 }
 
-// stopChildren silences a stopped postmaster's children within half a millisecond. A scan takes some, and a thread that is not let
-// go first waits after the first one or two until all busy backends have had their turn, while they answer. None is killed here,
-// so that the scan still sees whose child is whose; it also finds whom this misses. The numbers are sure: who does not run
-// collects no dead child.
+// stopChildren sends SIGSTOP to the children of a stopped postmaster within half a millisecond. A scan takes several
+// milliseconds, and a thread without priority is preempted after the first one or two until all busy backends have run
+// and responded to clients. Nothing is killed here, so the scan still sees the process tree and finds any process that
+// this misses. The PIDs cannot be reused, because a stopped parent does not reap its children.
 func (p *procfs) stopChildren(pid int) {
 	name := strconv.AppendInt(p.path[:0], int64(pid), 10)
 	name = append(strconv.AppendInt(append(name, "/task/"...), int64(pid), 10), "/children\x00"...)
 	fd, _, errno := unix.Syscall6(unix.SYS_OPENAT, uintptr(p.fd), uintptr(unsafe.Pointer(&name[0])), unix.O_RDONLY|unix.O_CLOEXEC, 0, 0, 0)
 	if errno != 0 {
-		return // a kernel without this list
+		return // the kernel does not provide this file
 	}
 	defer func() { _ = unix.Close(int(fd)) }()
 	child := 0
@@ -134,7 +133,7 @@ func (p *procfs) stopChildren(pid int) {
 	}
 }
 
-// readlink of a magic link into the line buffer.
+// readlink reads a magic link into the line buffer.
 func (p *procfs) readlink(pid int, suffix string) []byte {
 	n, _, errno := unix.Syscall6(unix.SYS_READLINKAT, uintptr(p.fd),
 		uintptr(unsafe.Pointer(p.name(pid, suffix))), uintptr(unsafe.Pointer(&p.line[0])), uintptr(len(p.line)), 0, 0)
@@ -146,7 +145,7 @@ func (p *procfs) readlink(pid int, suffix string) []byte {
 
 func (p *procfs) statLine(pid int) (sys.ProcStat, bool) { return sys.ParseStat(p.read(pid, "/stat")) }
 
-// statusFields finds the effective uid and whether SIGKILL is pending.
+// statusFields returns the effective UID of a process and whether SIGKILL is pending.
 func (p *procfs) statusFields(pid int) (uid int, killPending bool) {
 	uid = -1
 	status := p.read(pid, "/status")
@@ -158,7 +157,7 @@ func (p *procfs) statusFields(pid int) (uid int, killPending bool) {
 	}
 	for _, key := range [...]string{"\nSigPnd:", "\nShdPnd:"} {
 		if f := statusField(status, key); len(f) >= 3 {
-			// Hexadecimal mask; SIGKILL is bit 8, the lowest bit of the third digit from the end, which is odd then.
+			// The mask is hexadecimal. SIGKILL is bit 8, so it is pending if the third digit from the end is odd.
 			killPending = killPending || strings.IndexByte("13579bdf", f[len(f)-3]) >= 0
 		}
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// killAndReturn kills a fencer, with or without its second, and connects to the next one.
+// killAndReconnect kills a fencer, and optionally its backup, and connects to the next one.
 func (b *bench) killAndReturn(c *fencer.Client, st fencer.State, second bool) (*fencer.Client, fencer.State) {
 	b.t.Helper()
 	if second && st.SecondPID != 0 {
@@ -28,13 +28,13 @@ func (b *bench) killAndReturn(c *fencer.Client, st fencer.State, second bool) (*
 	b.expect(c, fencer.EventClosed)
 	next, fresh := b.connect()
 	if fresh.PID == st.PID {
-		b.t.Fatal("the killed fencer answers")
+		b.t.Fatal("the killed fencer still responds")
 	}
 	return next, fresh
 }
 
-func TestPromiseOutlivesFencerAndNeverShrinks(t *testing.T) {
-	b := newBench(t, "--no-second")
+func TestPromise_SurvivesCrashAndNeverShrinks(t *testing.T) {
+	b := newBench(t, "--no-backup")
 	c, st := b.connect()
 	until := fencer.Now() + time.Minute
 	must(t, c.Promise(b.ctx(), until))
@@ -48,9 +48,9 @@ func TestPromiseOutlivesFencerAndNeverShrinks(t *testing.T) {
 	}
 }
 
-// The fencer, and its second with it, die at the very moment at which the promise was acknowledged.
-// Each time the next fencer must know of it, and a shorter promise must not replace it.
-func TestPromiseIsWrittenBeforeItIsAcknowledged(t *testing.T) {
+// The fencer, and sometimes its backup, is killed right after it acknowledges a promise. The next fencer must have the
+// promise, and a shorter one must not replace it.
+func TestPromise_PersistedBeforeAck(t *testing.T) {
 	b := newBench(t)
 	c, st := b.connect()
 	for i := range 6 {
@@ -58,7 +58,7 @@ func TestPromiseIsWrittenBeforeItIsAcknowledged(t *testing.T) {
 		must(t, c.Promise(b.ctx(), until))
 		c, st = b.killAndReturn(c, st, i%2 == 1)
 		if st.PromiseUntil != until {
-			t.Fatalf("kill %d: promised until %s, the next fencer knows of %s", i, until, st.PromiseUntil)
+			t.Fatalf("kill %d: promised until %s, the next fencer has %s", i, until, st.PromiseUntil)
 		}
 		must(t, c.Promise(b.ctx(), fencer.Now()))
 		if st := b.state(c); st.PromiseUntil != until {
@@ -67,16 +67,16 @@ func TestPromiseIsWrittenBeforeItIsAcknowledged(t *testing.T) {
 	}
 }
 
-// Promises and renewals come at the same time, and the fencer dies among them: whatever was
-// acknowledged last must be known, whichever of the two wrote the file last.
-func TestPromiseSurvivesRenewalsAndADeathInTheMidstOfThem(t *testing.T) {
+// The fencer is killed during concurrent promises and renewals. The last acknowledged promise must survive, regardless
+// of which request wrote the file last.
+func TestPromise_SurvivesConcurrentRenewals(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-second")
+	b := newBench(t, "--no-backup")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
 	for round := range 3 {
 		old, base := c, fencer.Now()+time.Minute
-		var last atomic.Int64 // the greatest that was acknowledged, beyond base
+		var last atomic.Int64 // the latest acknowledged promise, relative to base
 		var ended sync.WaitGroup
 		ended.Go(func() {
 			for i := time.Duration(1); old.Promise(b.ctx(), base+i) == nil; i++ {
@@ -89,7 +89,7 @@ func TestPromiseSurvivesRenewalsAndADeathInTheMidstOfThem(t *testing.T) {
 				renewed.Add(1)
 			}
 		})
-		b.wait("promises and renewals come in", func() (bool, string) {
+		b.wait("promises and renewals are acknowledged", func() (bool, string) {
 			seen := min(last.Load(), renewed.Load())
 			return seen > 20, fmt.Sprint(seen)
 		})
@@ -97,16 +97,16 @@ func TestPromiseSurvivesRenewalsAndADeathInTheMidstOfThem(t *testing.T) {
 		must(t, old.Close())
 		ended.Wait()
 		if given := base + time.Duration(last.Load()); st.PromiseUntil < given {
-			t.Fatalf("round %d: %s was acknowledged, the next fencer knows of %s", round, given, st.PromiseUntil)
+			t.Fatalf("round %d: %s was acknowledged, the next fencer has %s", round, given, st.PromiseUntil)
 		}
 		t.Logf("round %d: killed after %d promises", round, last.Load())
 	}
 }
 
-func TestPromiseThatCannotBeWrittenIsNotGiven(t *testing.T) {
-	b := newBench(t, "--no-second")
+func TestPromise_FailsIfNotPersisted(t *testing.T) {
+	b := newBench(t, "--no-backup")
 	c, _ := b.connect()
-	// A directory in the place of the file that is written first: not even root can do that.
+	// A directory at the path of the temporary file makes the write fail even for root.
 	spare := filepath.Join(b.run, sys.StateName+".tmp")
 	must(t, os.RemoveAll(spare))
 	must(t, os.MkdirAll(filepath.Join(spare, "x"), 0o700))
@@ -121,15 +121,15 @@ func TestPromiseThatCannotBeWrittenIsNotGiven(t *testing.T) {
 	must(t, os.RemoveAll(spare))
 	must(t, c.Promise(b.ctx(), until))
 	if st := b.state(c); len(st.Problems) > 0 && strings.Contains(strings.Join(st.Problems, " "), "write fencer state") {
-		t.Errorf("the problem stays: %v", st.Problems)
+		t.Errorf("the problem was not cleared: %v", st.Problems)
 	}
 	if err := c.Promise(b.ctx(), fencer.Now()+farthest+time.Minute); err == nil {
-		t.Error("a promise beyond the bound was given")
+		t.Error("a promise beyond the maximum was accepted")
 	}
 }
 
-// The next fencer must know what was promised, and that the server is armed, also where the disk is full.
-func TestTheStateIsKeptOnAFullDisk(t *testing.T) {
+// The promise and the token must reach the next fencer even if the disk is full.
+func TestSaveState_FullDisk(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=64k,mode=0700"))
@@ -155,24 +155,24 @@ func TestTheStateIsKeptOnAFullDisk(t *testing.T) {
 	}
 }
 
-// A fencer that finds no state cannot know what was promised. That must not be forgotten when it
-// is killed in turn, and a promise of its own does not hide it.
-func TestLostStateIsRememberedOverRestarts(t *testing.T) {
-	b := newBench(t, "--no-second")
+// A fencer that finds no state cannot determine earlier promises. That fact must survive another crash, and a new
+// promise must not hide it.
+func TestLostAt_SurvivesRestarts(t *testing.T) {
+	b := newBench(t, "--no-backup")
 	began := fencer.Now()
 	c, st := b.connect()
 	lost := st.LostAt
 	if !st.StateLost || lost < began || lost > fencer.Now() {
-		t.Fatalf("a fencer without a state file says %+v", st)
+		t.Fatalf("state of a fencer without a state file: %+v", st)
 	}
 	must(t, c.Promise(b.ctx(), lost+time.Second))
 	for range 2 {
 		c, st = b.killAndReturn(c, st, false)
 		if st.StateLost || st.LostAt != lost {
-			t.Fatalf("lost at %s, the next fencer says %+v", lost, st)
+			t.Fatalf("lost at %s, state of the next fencer: %+v", lost, st)
 		}
 	}
-	// The state of another boot counts as lost, too.
+	// State from another boot also counts as lost.
 	boot, err := bootID()
 	must(t, err)
 	d, found, err := loadDurable(b.run, boot)

@@ -11,29 +11,28 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// reaper collects every child that ends: those that the fencer started, whose status somebody
-// waits for, and orphans that fell to it as subreaper or init. One place calls wait, so nobody's
-// status is taken by somebody else.
+// reaper reaps all children: those that the fencer started and orphans that it inherits as a subreaper or PID 1. It is
+// the only caller of wait, so no exit status is lost.
 type reaper struct {
 	mu       sync.Mutex
 	children map[int]*child
-	// missed: reap was called while start held the lock, which lasts as long as the disk takes
-	// to deliver the program.
+	// missed is set if reap was called while start held the lock, which can last as long as loading the executable from
+	// disk.
 	missed atomic.Bool
 }
 
 // child is a process that the fencer started.
 type child struct {
 	pid    int
-	pidfd  int // owned by whoever started it
+	pidfd  int // owned by the caller of start
 	exited chan struct{}
 	status fencer.ExitStatus // valid when exited is closed
 }
 
 func newReaper() *reaper { return &reaper{children: make(map[int]*child)} }
 
-// start forks and registers in one step; a child that ends at once is not missed. The lock also
-// keeps reap away from the wait by which ForkExec collects a child whose exec failed.
+// start forks and registers the child atomically, so an immediate exit is not missed. The lock also keeps reap from
+// racing with the wait that ForkExec uses to collect a child whose exec failed.
 func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*child, error) {
 	r.mu.Lock()
 	defer func() {
@@ -49,19 +48,18 @@ func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*ch
 	attr.Sys.PidFD = &pidfd
 	pid, err := syscall.ForkExec(argv0, argv, attr)
 	if err != nil {
-		return nil, fmt.Errorf("start %s: %w", argv0, err)
+		return nil, fmt.Errorf("could not execute %s: %w", argv0, err)
 	}
 	if pidfd < 0 {
-		_ = unix.Kill(pid, unix.SIGKILL) // not yet waited for, so still this process
-		return nil, fmt.Errorf("start %s: the kernel gives no pidfd", argv0)
+		_ = unix.Kill(pid, unix.SIGKILL) // not yet reaped, so the PID is still valid
+		return nil, fmt.Errorf("could not start %s: the kernel returned no pidfd", argv0)
 	}
 	c := &child{pid: pid, pidfd: pidfd, exited: make(chan struct{})}
 	r.children[pid] = c
 	return c, nil
 }
 
-// reap collects all that have ended. Call it on SIGCHLD, and before asking for a status that must
-// be there. It never waits.
+// reap collects all exited children without blocking. Call it on SIGCHLD and before reading an exit status.
 func (r *reaper) reap() {
 	r.missed.Store(true)
 	if !r.mu.TryLock() {
@@ -89,7 +87,7 @@ func (r *reaper) reap() {
 	}
 }
 
-// ended returns the status if the child has been collected.
+// exitStatus returns the status if the child has been reaped.
 func (c *child) ended() (fencer.ExitStatus, bool) {
 	select {
 	case <-c.exited:

@@ -13,25 +13,25 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// How a fencer ends, and how one of another build takes its place. That happens only while no server runs,
-// and in an order in which each step may be the last:
+// A fencer is replaced by another build only while no server is running. The steps are ordered so that a crash after
+// any of them is safe:
 //
-//  1. The next fencer is started. It waits for the lock that this one holds. If there is none to be
-//     started, this one stays.
-//  2. This one starts no server any more, and leaves. Token, promise and policy are in the state file.
-//  3. Its second sees that and ends; with a token armed not before the next fencer has taken that over.
-//  4. The next one gets the lock, reads the file, and starts a second of its own.
+//   - The successor is started and waits for the lock that this fencer holds. If it cannot be started, this fencer
+//     stays.
+//   - This fencer stops accepting starts and exits. The token, the promise and the policy are in the state file.
+//   - Its backup fencer exits. If a token is armed, it first waits until the successor has taken over.
+//   - The successor takes the lock, reads the file and starts a new backup fencer.
 //
-// If the next one dies before it serves, the agent finds no fencer and starts one itself, as it does after
-// any death. Until there is one, no server can be started.
+// If the successor dies before it is ready, the agent starts a fencer as after any crash. No server can be started
+// until then.
 
-// shutdown makes this process end after its answer, and start nothing before.
+// shutdown makes the process exit after the response is sent, and rejects starts until then.
 func (s *server) shutdown(successor bool) error {
 	if s.inits {
-		return errors.New("this fencer is the init process: it ends when the agent exits")
+		return errors.New("the fencer is PID 1 and exits only with the agent")
 	}
 	if s.dog.endless.Load() {
-		return errors.New("this fencer keeps a watchdog device from resetting the machine, which would do so at its end")
+		return errors.New("the fencer holds a watchdog device that cannot be disabled; exiting would reset the machine")
 	}
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
@@ -49,7 +49,7 @@ func (s *server) shutdown(successor bool) error {
 	return nil
 }
 
-// nothingRuns says that there is no server, and that this fencer may start one. Callers hold opMu.
+// checkNoServer returns nil if no server is running and this fencer may start one. The caller must hold opMu.
 func (s *server) nothingRuns() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,31 +59,32 @@ func (s *server) nothingRuns() error {
 	case s.watch.busy():
 		return fencer.ErrBusy
 	case s.quitting:
-		return errors.New("this fencer is leaving")
+		return errors.New("the fencer is shutting down")
 	}
 	return nil
 }
 
-// startSuccessor starts the fencer that waits for this one's end. The program is taken from where this one
-// was started: if this process is root, nobody else has a say in what becomes root.
+// startSuccessor starts the fencer that replaces this one. It executes this process's original path, so a client cannot
+// choose what runs as root.
 func (s *server) startSuccessor() error {
 	path, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("next fencer: %w", err)
+		return fmt.Errorf("could not start the replacement fencer: %w", err)
 	}
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
-		return fmt.Errorf("next fencer: %w", err)
+		return fmt.Errorf("could not start the replacement fencer: %w", err)
 	}
 	defer func() { _ = null.Close() }()
 	out := os.Stderr.Fd()
 	c, err := s.reap.start(path, append([]string{os.Args[0]}, s.opts.commandLine()...), &syscall.ProcAttr{
 		Dir: "/", Env: os.Environ(), Files: []uintptr{null.Fd(), out, out},
-		Sys: &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientNetAdmin()}, // this one has let go of the ambient right
+		// this process has cleared its ambient capability
+		Sys: &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientNetAdmin()},
 	})
 	if err != nil {
-		return fmt.Errorf("next fencer: %w", err)
+		return fmt.Errorf("could not start the replacement fencer: %w", err)
 	}
-	s.log.Info("makes way for the next fencer", slog.Int("pid", c.pid), slog.String("program", path))
+	s.log.Info("handing over to the replacement fencer", slog.Int("pid", c.pid), slog.String("program", path))
 	return unix.Close(c.pidfd)
 }

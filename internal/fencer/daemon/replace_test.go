@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// otherFile makes the fencers of a bench start from a program file of their own, as an installed one, and
-// returns how to install another in its place.
+// useSeparateBinary makes the fixture start its fencers from a separate copy of the executable. The returned function
+// replaces that copy, like a package upgrade.
 func (b *bench) otherFile() (install func()) {
 	b.t.Helper()
 	self, err := os.Executable()
@@ -32,46 +32,46 @@ func (b *bench) otherFile() (install func()) {
 	return install
 }
 
-func TestAFencerMakesWayForAnotherBuild(t *testing.T) {
+func TestReplace_StartsNewBuild(t *testing.T) {
 	b := newBench(t)
 	install := b.otherFile()
 	c, old := b.connect()
 	if !old.Outdated() || !old.Replaceable() || old.Version != "test" {
-		t.Fatalf("a fencer of another file: %+v", old)
+		t.Fatalf("fencer running another executable: %+v", old)
 	}
 	until := fencer.Now() + time.Minute
 	must(t, c.Promise(b.ctx(), until))
 	b.arm(c, 1, time.Minute)
 	b.startStandin(c, 2, true, 1)
 	install()
-	wantErr(t, c.Replace(b.ctx()), fencer.ErrRunning) // never beside a server
+	wantErr(t, c.Replace(b.ctx()), fencer.ErrRunning) // never while a server is running
 	must(t, c.Kill(b.ctx()))
 	b.expect(c, fencer.EventDown)
 	must(t, c.Replace(b.ctx()))
-	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.standin(), Args: []string{"postgres", "standin"}}); err == nil {
-		t.Fatal("a fencer that leaves started a server")
+	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.standin(), Args: []string{"postgres", "fake-postmaster"}}); err == nil {
+		t.Fatal("an exiting fencer started a server")
 	}
 	b.expect(c, fencer.EventClosed)
-	b.opts.Patience = 10 * time.Second // whoever comes is not of our starting
+	b.opts.Patience = 10 * time.Second // wait for the successor instead of launching a fencer
 	c, st := b.connect()
 	if st.PID == old.PID || st.Program == old.Program || !st.Armed || st.Token.Arm != 1 || st.PromiseUntil != until {
 		t.Fatalf("the next fencer: %+v", st)
 	}
-	b.wait("both old processes are gone, and both new ones there", func() (bool, string) {
+	b.wait("both old processes have exited and both new ones are running", func() (bool, string) {
 		st := b.state(c)
 		return !alive(old.PID) && !alive(old.SecondPID) && st.SecondPID != 0 && alive(st.SecondPID),
 			fmt.Sprintf("old %d, %d; new %+v", old.PID, old.SecondPID, st)
 	})
-	b.startStandin(c, 2, true, 1) // the leader lease outlives the change
+	b.startStandin(c, 2, true, 1) // the token survives the replacement
 }
 
-func TestAFencerStaysIfThereIsNoOther(t *testing.T) {
+func TestReplace_FailsWithoutSuccessor(t *testing.T) {
 	b := newBench(t)
 	b.otherFile()
 	c, st := b.connect()
 	must(t, os.Remove(b.opts.Binary))
 	if err := c.Replace(b.ctx()); err == nil {
-		t.Fatal("left without a successor")
+		t.Fatal("Replace succeeded without a successor")
 	}
 	b.startStandin(c, 1, false, 0)
 	if now := b.state(c); now.PID != st.PID || now.Postmaster == 0 {
@@ -79,9 +79,9 @@ func TestAFencerStaysIfThereIsNoOther(t *testing.T) {
 	}
 }
 
-// One of the two dies at each moment of the change. The token must survive, and whoever connects must find
-// a fencer that starts a server.
-func TestAFencersDeathWhileItMakesWay(t *testing.T) {
+// The old or the new fencer is killed at various points of the replacement. The token must survive, and the next client
+// must find a fencer that can start a server.
+func TestReplace_SurvivesCrash(t *testing.T) {
 	t.Parallel()
 	hits := map[string]int{}
 	for i := range 10 {
@@ -94,7 +94,7 @@ func TestAFencersDeathWhileItMakesWay(t *testing.T) {
 			install()
 			ctx, answer := b.ctx(), make(chan error, 1)
 			go func() { answer <- c.Replace(ctx) }()
-			if victim == "old" { // by its number, without a look at /proc: it is gone in a few milliseconds
+			if victim == "old" { // kill by PID without scanning /proc, because it exits within milliseconds
 				sys.Sleep(time.Duration(i/2) * 300 * time.Microsecond)
 				if syscall.Kill(old.PID, syscall.SIGKILL) == nil {
 					hits[victim]++
@@ -121,10 +121,10 @@ func TestAFencersDeathWhileItMakesWay(t *testing.T) {
 	}
 }
 
-func TestAnOperationOfANewerAgentIsAnswered(t *testing.T) {
+func TestRequest_UnknownOperation(t *testing.T) {
 	b := newBench(t)
 	c, st := b.connect()
-	wantErr(t, c.Do(b.ctx(), fencer.Request{Op: "of a newer agent"}), fencer.ErrUnsupported)
+	wantErr(t, c.Do(b.ctx(), fencer.Request{Op: "future_op"}), fencer.ErrUnsupported)
 	if again := b.state(c); again.PID != st.PID {
 		t.Errorf("unexpected state %+v", again)
 	}

@@ -10,12 +10,11 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// rightsVariable makes the test below play the fencer that is not root and may close the wire.
+// capabilityEnv makes the test below act as a non-root fencer with CAP_NET_ADMIN.
 const rightsVariable = "PGHA_TEST_RIGHTS"
 
-// The next fencer must have the right that this one has, although this one has made sure that no server
-// inherits it.
-func TestTheNextFencerMayCloseTheWireAsThisOneMay(t *testing.T) {
+// The successor must inherit CAP_NET_ADMIN, although the fencer prevents servers from inheriting it.
+func TestSuccessor_InheritsNetAdmin(t *testing.T) {
 	if os.Getenv(rightsVariable) == "" {
 		self, err := os.Executable()
 		must(t, err)
@@ -36,6 +35,6 @@ func TestTheNextFencerMayCloseTheWireAsThisOneMay(t *testing.T) {
 		return strings.TrimLeft(strings.TrimPrefix(strings.TrimSpace(string(out)), "CapEff:"), "\t 0")
 	}
 	if server, next := effective(nil), effective(sys.AmbientNetAdmin()); server != "" || next != "1000" {
-		t.Errorf("a server has the rights %q, the next fencer %q; want none and 1000", server, next)
+		t.Errorf("capabilities of a server: %q, of the successor: %q; want none and 1000", server, next)
 	}
 }

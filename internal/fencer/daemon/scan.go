@@ -10,25 +10,24 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// process is one that belongs to the server.
+// process is a process of the server.
 type process struct {
 	pid, ppid int
-	// byCwd: found by its working directory, so it will be found again while it lives. A
-	// descendant that went elsewhere is known only through its parent.
+	// byCwd is true if the process was found by its working directory, so later scans find it again. A descendant with
+	// another working directory is found only through its parent.
 	byCwd bool
 }
 
-// scanner finds the processes of one server: those whose working directory is the data directory
-// (every process of PostgreSQL stays there, and so do the commands that it runs), and their
-// descendants. The parent alone would not do: each backend has a session of its own, and once the
-// postmaster is dead its parent is whoever reaps (docs/safety.md, hole 7).
+// scanner finds the processes of one server: those whose working directory is the data directory, and their
+// descendants. All PostgreSQL processes and the commands they run start there. The parent PID is not enough, because
+// each backend has its own session and is reparented when the postmaster dies (docs/safety.md, hazard 7).
 type scanner struct {
 	sh    *shared
 	proc  *procfs
 	found []process
 	all   []process
-	ours  []uint64 // bitmap of process ids
-	// victims are the processes killed in this down procedure.
+	ours  []uint64 // bitmap of PIDs
+	// victims are the processes killed by the current kill procedure.
 	victims []victim
 	visit   func(pid int)
 	stat    unix.Stat_t
@@ -53,7 +52,7 @@ func newScanner(sh *shared) (*scanner, error) {
 	return s, nil
 }
 
-// scan returns the living processes of the server. The slice is valid until the next scan.
+// scan returns the server's live processes. The slice is valid until the next scan.
 func (s *scanner) scan() ([]process, error) {
 	for _, p := range s.found {
 		s.mark(p.pid, false)
@@ -107,15 +106,15 @@ func (s *scanner) cwdMatches(pid int) bool {
 		s.stat.Ino == s.sh.dataIno.Load() && s.stat.Dev == s.sh.dataDev.Load()
 }
 
-// isServer tells the server's processes from an administrator who stands in the data directory:
-// the server's program always counts; something else does not if it has a terminal, another user, or a
-// parent elsewhere, as a script has that restarts the server. A command of the server's has the server for an ancestor, or none any more.
-// Where a fact cannot be read, it counts as the server's.
+// isServer distinguishes the server's processes from those of an administrator working in the data directory. A process
+// that runs the server's executable always counts. Any other process is excluded if it has a terminal, another user or
+// an unrelated parent, like a script that restarts the server. A command run by the server either descends from it or
+// has been orphaned. If a property cannot be read, the process counts as the server's.
 func (s *scanner) isServer(pid int, st sys.ProcStat) bool {
 	if s.runsServerProgram(pid) {
 		return true
 	}
-	if st.TTY || st.PPID != 1 && !s.spared(st.PPID) { // zero: it came into the container from outside
+	if st.TTY || st.PPID != 1 && !s.spared(st.PPID) { // PPID 0: it entered the container from outside
 		return false
 	}
 	want := s.sh.uid.Load()
@@ -126,8 +125,7 @@ func (s *scanner) isServer(pid int, st sys.ProcStat) bool {
 	return uid < 0 || int64(uid) == want
 }
 
-// runsServerProgram compares the executable with that of the known server, or by name if there
-// has been none yet.
+// runsServerProgram compares the executable with that of the known server, and falls back to its name.
 func (s *scanner) runsServerProgram(pid int) bool {
 	if ino := s.sh.exeIno.Load(); ino != 0 {
 		if s.proc.stat(pid, "/exe", &s.stat) && s.stat.Ino == ino && s.stat.Dev == s.sh.exeDev.Load() {
@@ -167,18 +165,16 @@ func (s *scanner) marked(pid int) bool {
 	return pid > 0 && pid < maxPid && s.ours[pid/64]&(1<<(pid%64)) != 0
 }
 
-// kill sends SIGKILL to a process that was found, after making sure that the process id still
-// means the same one, and remembers it until it is gone: a descendant outside the data directory
-// is not found again once its parent is dead, and a process that has let go of its directory is
-// not quite gone yet. It returns false if the kernel forbids it.
+// kill verifies that the PID still refers to the scanned process, sends SIGKILL and tracks the process until it is
+// gone. Tracking is needed because a scan misses a descendant outside the data directory once its parent is dead, and
+// an exiting process that has released its working directory. kill returns false if the kernel denies permission.
 func (s *scanner) kill(p process) bool {
 	fd, err := unix.PidfdOpen(p.pid, 0)
 	if err != nil {
 		if err == unix.ESRCH || err == unix.EINVAL {
 			return true
 		}
-		// No descriptor left: a signal by number is better than none. The number was valid a
-		// moment ago.
+		// No descriptor is available. Signal by PID, which was valid a moment ago.
 		return unix.Kill(p.pid, unix.SIGKILL) != unix.EPERM
 	}
 	if !s.same(p) {
@@ -190,7 +186,7 @@ func (s *scanner) kill(p process) bool {
 		return false
 	}
 	if len(s.victims) == cap(s.victims) {
-		_ = unix.Close(fd) // the next scan finds it, if it stands in the data directory
+		_ = unix.Close(fd) // the next scan finds it if it is in the data directory
 		return true
 	}
 	s.victims = append(s.victims, victim{pid: p.pid, pidfd: fd})
@@ -205,10 +201,10 @@ func (s *scanner) same(p process) bool {
 	return ok && (st.PPID == p.ppid || st.PPID == 1 || s.spared(st.PPID))
 }
 
-// victim is a killed process that may not be dead yet.
+// victim is a killed process that may not have exited yet.
 type victim struct{ pid, pidfd int }
 
-// bury drops the victims that are dead.
+// dropExited stops tracking the victims that have exited.
 func (s *scanner) bury() {
 	kept := s.victims[:0]
 	for _, v := range s.victims {
@@ -230,7 +226,7 @@ func (s *scanner) isVictim(pid int) bool {
 	return false
 }
 
-// release forgets the victims at the end of a down procedure: only stuck ones are left.
+// release clears the victims at the end of a kill procedure, when only stuck ones remain.
 func (s *scanner) release() {
 	for _, v := range s.victims {
 		_ = unix.Close(v.pidfd)
@@ -238,8 +234,8 @@ func (s *scanner) release() {
 	s.victims = s.victims[:0]
 }
 
-// stuck says that a killed process sits in uninterruptible sleep. It will never again execute an
-// instruction in user mode, so it is silent; but it still holds files, so nothing may be started.
+// stuck reports whether a killed process is in uninterruptible sleep. It will never execute user code again, so it
+// counts as down. It still holds files, so no server may be started.
 func (s *scanner) stuck(pid int) bool {
 	st, ok := s.proc.statLine(pid)
 	if !ok || st.State != 'D' {
@@ -249,7 +245,8 @@ func (s *scanner) stuck(pid int) bool {
 	return pending
 }
 
-// placeData notes which directory the data directory is now: another may have come in its place. Processes are told by it.
+// updateDataDirID records the identity of the data directory, which may have been replaced. Scans compare working
+// directories with it.
 func (s *server) placeData() error {
 	dev, ino, err := dataDirID(s.opts.DataDir)
 	if err == nil {
@@ -259,11 +256,11 @@ func (s *server) placeData() error {
 	return err
 }
 
-// dataDirID is the identity of a data directory: two names may lead to it.
+// dataDirID returns the device and inode of a directory, which may be reachable by several paths.
 func dataDirID(path string) (dev, ino uint64, err error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
-		return 0, 0, fmt.Errorf("data directory: %w", &os.PathError{Op: "stat", Path: path, Err: err})
+		return 0, 0, fmt.Errorf("could not access the data directory: %w", &os.PathError{Op: "stat", Path: path, Err: err})
 	}
 	return st.Dev, st.Ino, nil
 }

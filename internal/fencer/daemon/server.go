@@ -28,25 +28,24 @@ import (
 
 // ServerOptions configure a fencer process.
 type ServerOptions struct {
-	// Dir and DataDir as in Options.
+	// Dir and DataDir are the same as in fencer.Options.
 	Dir, DataDir string
-	// UID and GID of the PostgreSQL user; 0: those of this process.
+	// UID and GID identify the PostgreSQL user. Zero means the user of this process.
 	UID, GID int
-	// UnarmedGrace is how long a server may be writable without a token before it is killed;
-	// 0: 1 s.
+	// UnarmedGrace is how long a server may be writable without a token before it is killed. The default is 1 s.
 	UnarmedGrace time.Duration
-	// AdoptGrace is the same for a server that was writable when this fencer found it; 0: 10 s.
+	// AdoptGrace replaces UnarmedGrace for a server that was already writable when it was adopted. The default is 10 s.
 	AdoptGrace time.Duration
-	// IdleExit ends a fencer that has neither agent nor server nor token for so long; 0: 60 s.
+	// IdleExit is how long the fencer keeps running without an agent, a server or a token. The default is 60 s.
 	IdleExit time.Duration
-	// ScanOnly leaves cgroups alone.
+	// ScanOnly disables the use of cgroups.
 	ScanOnly bool
-	// OOMScore is the oom_score_adj that the server gets back; empty: that of this process.
+	// OOMScore is the server's oom_score_adj. The default is the initial value of this process.
 	OOMScore string
-	// NoSecond does without the second process. The death of the fencer is then a hole in the
-	// time fence until the agent has started another.
+	// NoBackup disables the backup fencer. If the fencer then dies, the deadline is not enforced until the agent has
+	// started another.
 	NoSecond bool
-	// Version is the build of this program, for State.
+	// Version is the build version reported in State.
 	Version string
 	// Log may be nil.
 	Log *slog.Logger
@@ -54,22 +53,21 @@ type ServerOptions struct {
 
 const (
 	defaultUnarmedGrace = time.Second
-	// defaultAdoptGrace bounds how long an adopted writable server may run on without a token.
-	// After the death of a fencer the next one restores the token from its file, so this grace
-	// is not what a running primary lives by. It is for a server that nobody ever armed: one
-	// started by hand or by another manager. 10 s is one default ttl: time for an agent to
-	// start, connect and prove ownership or set PolicyObserve, but an end to a writer whose
-	// owner cannot prove anything; such a server must not run on for ever.
+	// defaultAdoptGrace bounds how long an adopted writable server may run without a token. A running primary does not
+	// depend on it, because a new fencer restores the token from the state file. It applies to a server that was never
+	// armed: one started manually or by another manager. 10 s is the default ttl. That is enough for an agent to start,
+	// connect, and either prove ownership or set PolicyObserve, and it still stops a writer whose ownership cannot be
+	// proven.
 	defaultAdoptGrace = 10 * time.Second
 	defaultIdleExit   = 60 * time.Second
 
 	tidyEvery = 1024
 )
 
-// errTaken: another fencer holds the run directory.
-var errTaken = errors.New("another fencer serves this run directory")
+// errRunDirLocked means that another fencer holds the run directory.
+var errTaken = errors.New("run directory is locked by another fencer")
 
-// running is the postmaster at hand.
+// instance describes the current postmaster.
 type running struct {
 	pid     int
 	pidfd   int
@@ -77,41 +75,40 @@ type running struct {
 	since   time.Time
 	child   *child // nil if adopted
 	adopted bool
-	// adoptedAt on CLOCK_BOOTTIME; foundWritable: it was writable at the first look after that.
+	// adoptedAt is a CLOCK_BOOTTIME. foundWritable is true if the server was writable at the first check after it.
 	adoptedAt     time.Duration
 	looked        bool
 	foundWritable bool
 
 	primary, promoted bool
-	known             bool // primary and promoted are facts, not defaults
+	known             bool // primary and promoted are known, not defaults
 	control           string
 	cgroup            *serverCgroup
 	exeDev, exeIno    uint64
 
-	writableSince time.Duration // first seen writable without a token; 0: not
+	writableSince time.Duration // when it was first seen writable without a token, or 0
 	observed      bool          // EventObserved has been sent
-	condemned     bool          // about to be killed for it
+	condemned     bool          // about to be killed for being writable without a token
 	exitTold      bool          // EventExited has been sent
 }
 
 // server is the fencer process.
 //
-// Locks: opMu is held through start, promote, disarm and kill, which may wait for the disk. wire.mu
-// is held while the fence on the wire and the token change together. mu guards the fields below it
-// and is never held across anything that can block. They are taken in this order, and the deadline
-// thread takes none.
+// It has three locks, taken in this order. opMu is held during start, promote, disarm and kill, which may wait for the
+// disk. netFence.mu is held while the network fence and the token change together. mu guards the fields below it and is
+// never held across a blocking call. The deadline thread takes no lock.
 type server struct {
 	opts ServerOptions
 	own  sys.Owner
 	log  *slog.Logger
 	boot string
 	oom  []byte // oom_score_adj before harden
-	// program is that of State.
+	// program is reported as State.Program.
 	program string
 
-	lock     *os.File // held from the start: there is one fencer
-	ready    *os.File // held from when token and server are taken over
-	claimed  *os.File // held while there is data, see claim
+	lock     *os.File // held from startup; ensures a single fencer
+	ready    *os.File // held once the token and the server have been taken over
+	claimed  *os.File // held while the data directory exists; see lockDataDir
 	dir      *os.File
 	listener *net.UnixListener
 
@@ -127,7 +124,7 @@ type server struct {
 	scan    *scanner
 	saveMu  sync.Mutex
 	dirty   chan struct{}
-	wake    chan struct{} // for the patrol of unarmed servers
+	wake    chan struct{} // wakes monitorUnarmed
 	quit    chan struct{}
 	inits   bool
 	handled atomic.Uint64
@@ -137,9 +134,9 @@ type server struct {
 	mu          sync.Mutex
 	d           durable
 	srv         *running
-	starting    int // starts read and not done
+	starting    int // start requests read but not completed
 	policyBy    *agentConn
-	policyID    uint64 // of the request that set the policy
+	policyID    uint64 // ID of the request that set the policy
 	agent       *agentConn
 	idleSince   time.Duration
 	agentLeft   time.Duration
@@ -148,14 +145,14 @@ type server struct {
 	lastExit    fencer.ExitStatus
 	problems    []string
 	saveProblem string
-	downCh      chan struct{} // closed and replaced at the end of each down procedure
+	downCh      chan struct{} // closed and replaced after each kill procedure
 	staleGroups []string
 	quitting    bool
 }
 
-// Run serves as the fencer of a run directory until Shutdown, or until it has been idle for
-// IdleExit, or ctx ends. It leaves a running PostgreSQL alone. It takes the process over: see the
-// package comment. If another fencer serves the directory it returns nil at once.
+// Run runs the fencer of a run directory until it receives a shutdown request, has been idle for IdleExit, or ctx is
+// canceled. It leaves a running server running. It takes over the process, as described in the package documentation.
+// If another fencer holds the directory, Run returns nil.
 func Run(ctx context.Context, opts ServerOptions) error {
 	s, err := newServer(opts)
 	if errors.Is(err, errTaken) {
@@ -185,15 +182,15 @@ func newServer(opts ServerOptions) (*server, error) {
 		dirty: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		quit: make(chan struct{}), downCh: make(chan struct{}),
 	}
-	// What this process inherited by somebody's mistake is not for the server to inherit.
+	// Do not pass accidentally inherited descriptors on to the server.
 	if err := closeOnExec(3); err != nil {
-		s.problems = append(s.problems, fmt.Sprintf("close-on-exec: %v", err))
+		s.problems = append(s.problems, fmt.Sprintf("could not set close-on-exec: %v", err))
 	}
 	if _, err := unix.Setsid(); err != nil && !errors.Is(err, unix.EPERM) {
-		return nil, fmt.Errorf("new session: %w", err) // EPERM: it has one already
+		return nil, fmt.Errorf("could not create a session: %w", err) // EPERM means that it is already a session leader
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		s.problems = append(s.problems, fmt.Sprintf("child subreaper: %v", err))
+		s.problems = append(s.problems, fmt.Sprintf("could not become a child subreaper: %v", err))
 	}
 	var err error
 	if s.lock, err = s.takeLock(sys.LockName); err != nil {
@@ -216,7 +213,7 @@ func newServer(opts ServerOptions) (*server, error) {
 	return s, nil
 }
 
-// closeOnExec keeps the files from first on from every process that this one starts. Linux before 5.11 has no call for all of them.
+// closeOnExec sets close-on-exec on all descriptors from first upward. Linux before 5.11 cannot do that in one call.
 func closeOnExec(first int) error {
 	if unix.CloseRange(uint(first), math.MaxInt32, unix.CLOSE_RANGE_CLOEXEC) == nil {
 		return nil
@@ -230,9 +227,8 @@ func closeOnExec(first int) error {
 	return err
 }
 
-// takeLock opens a lock file of the run directory and locks it. The one who held it may be dying
-// just now, and a second process looks at the ready lock by taking it for an instant, hence the
-// patience.
+// takeLock opens and locks a file in the run directory. It retries briefly, because the previous holder may be exiting
+// and a backup fencer tests the ready lock by taking it for an instant.
 func (s *server) takeLock(name string) (*os.File, error) {
 	var f *os.File
 	err := s.own.Do(func() error {
@@ -241,21 +237,20 @@ func (s *server) takeLock(name string) (*os.File, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("lock: %w", err)
+		return nil, fmt.Errorf("could not lock the run directory: %w", err)
 	}
 	switch err := sys.LockFile(f, sys.LockTimeout); {
 	case errors.Is(err, unix.EWOULDBLOCK):
 		return nil, errors.Join(errTaken, f.Close())
 	case err != nil:
-		return nil, errors.Join(fmt.Errorf("lock: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("could not lock the run directory: %w", err), f.Close())
 	}
 	return f, nil
 }
 
-// prepare builds the parts. The deadline thread begins when it knows token and server: a deadline
-// that has passed must find something to strike. Until then, and even if a disk holds this up, the
-// second of the fencer before keeps watch; the ready lock relieves it. The socket comes last, so
-// nothing is renewed before.
+// prepare initializes the components. The deadline thread starts only after the token and the server are known, so an
+// expired deadline has a server to kill. Until then, even if the disk delays this, the previous fencer's backup
+// enforces the deadline; the ready lock releases it. The socket is opened last, so no renewal can arrive earlier.
 func (s *server) prepare() error {
 	var err error
 	if s.boot, err = bootID(); err != nil {
@@ -328,16 +323,16 @@ func (s *server) listen() error {
 			return err
 		}
 		s.listener.SetUnlinkOnClose(false)
-		// The run directory is 0700, so nobody slips in before this.
+		// The run directory has mode 0700, so no other user can connect before this.
 		return os.Chmod(path, 0o600)
 	})
 	if err != nil {
-		return fmt.Errorf("listen: %w", err)
+		return fmt.Errorf("could not listen on the fencer socket: %w", err)
 	}
 	return nil
 }
 
-// serve runs until quit or the end of ctx.
+// serve runs until quit is closed or ctx is canceled.
 func (s *server) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -353,7 +348,7 @@ func (s *server) serve(ctx context.Context) error {
 	s.log.Info("fencer is ready", slog.Any("state", s.state()))
 	s.loop(ctx)
 	s.sh.leaving.Store(true)
-	s.closeAgent("fencer exits")
+	s.closeAgent("fencer is exiting")
 	cancel()
 	_ = s.listener.Close()
 	wg.Wait()
@@ -368,11 +363,11 @@ func (s *server) serve(ctx context.Context) error {
 	return errors.Join(err, s.dir.Close(), s.ready.Close(), s.lock.Close())
 }
 
-// loop deals with what the deadline thread and the kernel tell. Nothing in it waits for the disk.
+// loop handles reports of the deadline thread and signals. It never waits for the disk.
 func (s *server) loop(ctx context.Context) {
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, syscall.SIGCHLD, syscall.SIGPIPE)
-	if !s.inits { // else they are the agent's
+	if !s.inits { // as PID 1, these are forwarded to the agent
 		signal.Notify(signals, agentSignals()...)
 	}
 	defer signal.Stop(signals)
@@ -390,12 +385,12 @@ func (s *server) loop(ctx context.Context) {
 			case (sig == syscall.SIGTERM || sig == syscall.SIGINT) && !s.inits && s.idle():
 				return
 			default:
-				s.log.Info("signal ignored", slog.String("signal", sig.String()))
+				s.log.Info("fencer ignored a signal", slog.String("signal", sig.String()))
 			}
 		case <-look.C:
 			s.removeStaleGroups()
 			if !s.inits && s.idleFor() > s.idleExit() {
-				s.log.Info("fencer is idle and exits")
+				s.log.Info("fencer is idle; exiting")
 				return
 			}
 			look.Reset(s.lookAfter())
@@ -407,7 +402,7 @@ func (s *server) loop(ctx context.Context) {
 	}
 }
 
-// removeStaleGroups tries again where a killed process in uninterruptible sleep held a cgroup.
+// removeStaleGroups retries the removal of cgroups that were held by a killed process in uninterruptible sleep.
 func (s *server) removeStaleGroups() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -426,19 +421,19 @@ func (r downReason) String() string {
 	case reasonExit:
 		return "the postmaster exited"
 	case reasonDeadline:
-		return "the deadline passed"
+		return "the lease deadline passed"
 	case reasonUnarmed:
-		return "writable without a token"
+		return "writable without the leader lease"
 	case reasonAsked:
-		return "asked for"
+		return "kill requested"
 	case reasonOrphans:
-		return "processes without a postmaster were found"
+		return "orphaned backends were found"
 	default:
 		return "none"
 	}
 }
 
-// tidy collects garbage at a moment when the deadline is far; see prepareRuntime.
+// maybeCollect occasionally runs the garbage collector, when the deadline is far away. See prepareRuntime.
 func (s *server) tidy() {
 	if s.handled.Add(1)%tidyEvery != 0 {
 		return

@@ -13,42 +13,41 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// armState is the state of the deadline. Together with a generation it makes the one word by which
-// renewals and the deadline thread agree: whoever changes it first has decided.
+// armState is the state of the deadline. It shares one atomic word with a generation counter. Renewals and the deadline
+// thread synchronize on that word, and the first change wins.
 type armState uint64
 
 const (
 	stateIdle armState = iota
 	stateArmed
-	// stateStruck: the deadline passed and the server is being killed. Only the end of the down
-	// procedure leads out of it.
+	// stateFenced means that the deadline passed and the server is being killed. The state ends only when the kill
+	// procedure completes.
 	stateStruck
 )
 
-// shared is the memory that the fencer and its second have in common. It lies in a memfd, never in
-// a file: a store into a mapped file can wait for the disk, and a disk that hangs is one of the
-// reasons for which T passes.
+// shared is the memory shared by the fencer and the backup fencer. It is backed by a memfd and never by a file: a store
+// to a mapped file can wait for the disk, and a hung disk is one of the reasons why T passes.
 type shared struct {
 	word     atomic.Uint64 // generation<<2 | armState
 	until    atomic.Int64  // T on CLOCK_BOOTTIME, ns
 	untilRaw atomic.Int64  // the same instant on CLOCK_MONOTONIC_RAW as of the last renewal
 
-	// letBe: a deadline that passes now lets the server be.
+	// observeOnly means that an expired deadline does not kill the server.
 	letBe atomic.Bool
 
-	postmaster atomic.Int64 // pid, 0: none
+	postmaster atomic.Int64 // PID, or 0
 	dataDev    atomic.Uint64
 	dataIno    atomic.Uint64
 	exeDev     atomic.Uint64
 	exeIno     atomic.Uint64
 	uid        atomic.Int64
-	spare      [4]atomic.Int64 // pids never to be killed: fencer, second, agent, agent's parent
+	spare      [4]atomic.Int64 // PIDs that are never killed; see spareFencer
 
-	// leaving: the fencer ends because it is not needed, not because it was killed.
+	// leaving is set when the fencer exits voluntarily.
 	leaving atomic.Bool
 
 	cgroupLen atomic.Int64
-	cgroup    [512]byte // path of the server's cgroup; written while no server runs
+	cgroup    [512]byte // path of the server's cgroup; written only while no server runs
 }
 
 const (
@@ -58,14 +57,14 @@ const (
 	spareChild
 )
 
-// newShared makes the memory and returns the descriptor that the second inherits.
+// newShared creates the shared memory and returns the descriptor that the backup fencer inherits.
 func newShared() (*shared, int, error) {
 	fd, err := unix.MemfdCreate("pgha-fencer", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, -1, fmt.Errorf("shared memory: %w", err)
+		return nil, -1, fmt.Errorf("could not create shared memory: %w", err)
 	}
 	if err := unix.Ftruncate(fd, int64(os.Getpagesize())); err != nil {
-		return nil, -1, fmt.Errorf("shared memory: %w", err)
+		return nil, -1, fmt.Errorf("could not create shared memory: %w", err)
 	}
 	sh, err := mapShared(fd)
 	return sh, fd, err
@@ -74,14 +73,14 @@ func newShared() (*shared, int, error) {
 func mapShared(fd int) (*shared, error) {
 	mem, err := unix.Mmap(fd, 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	if err != nil {
-		return nil, fmt.Errorf("map shared memory: %w", err)
+		return nil, fmt.Errorf("could not map shared memory: %w", err)
 	}
 	return (*shared)(unsafe.Pointer(&mem[0])), nil
 }
 
 func (s *shared) state() armState { return armState(s.word.Load() & 3) }
 
-// arm makes the token count. The times are stored first, so nobody sees an armed word with the
+// arm starts a new generation. The times are stored before the armed state, so a reader never sees that state with the
 // times of another arm.
 func (s *shared) arm(until, untilRaw time.Duration) {
 	gen := s.word.Load() >> 2
@@ -91,9 +90,9 @@ func (s *shared) arm(until, untilRaw time.Duration) {
 	s.word.Store((gen+1)<<2 | uint64(stateArmed))
 }
 
-// renew moves T forward. It returns false if the deadline thread has struck meanwhile: then the
-// renewal did not happen. Readers load until before untilRaw, so the order of the stores lets them
-// see an old pair or a mixture that is no later than the new pair, but never one beyond it.
+// renew moves T forward. It returns false if the deadline thread has fenced the server in the meantime, in which case
+// the renewal is void. Readers load until before untilRaw, so with this store order they see the old pair or a mix that
+// is no later than the new pair.
 func (s *shared) renew(until, untilRaw time.Duration) bool {
 	word := s.word.Load()
 	if armState(word&3) != stateArmed {
@@ -104,31 +103,31 @@ func (s *shared) renew(until, untilRaw time.Duration) bool {
 	return s.word.Load() == word
 }
 
-// disarm ends the generation, from whatever state.
+// disarm ends the current generation, regardless of its state.
 func (s *shared) disarm() {
 	gen := s.word.Load() >> 2
 	s.word.Store((gen+1)<<2 | uint64(stateIdle))
 }
 
-// strike claims the deadline for the generation in word. False: it was renewed into another
-// generation, disarmed, or struck already.
+// fence moves the generation in word to stateFenced. It returns false if a new generation has begun or the token was
+// already disarmed or fenced.
 func (s *shared) strike(word uint64) bool {
 	return s.word.CompareAndSwap(word, word&^3|uint64(stateStruck))
 }
 
-// lapse ends the token of the generation in word without a strike. False: as for strike.
+// expire ends the token of the generation in word without a kill. It returns false in the same cases as fence.
 func (s *shared) lapse(word uint64) bool {
 	return s.word.CompareAndSwap(word, word&^3|uint64(stateIdle))
 }
 
-// remaining is the time to T by whichever clock ran further.
+// remaining returns the time until T on the clock that has advanced further.
 func (s *shared) remaining() time.Duration {
 	boot := time.Duration(s.until.Load()) - fencer.Now()
 	raw := time.Duration(s.untilRaw.Load()) - sys.RawNow()
 	return min(boot, raw)
 }
 
-// rawDeadline is until, as seen now, on the raw clock.
+// rawDeadline converts until to CLOCK_MONOTONIC_RAW at the current offset.
 func rawDeadline(until time.Duration) time.Duration { return sys.RawNow() + until - fencer.Now() }
 
 func (s *shared) setCgroup(path string) {

@@ -19,11 +19,11 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// The stand-in behaves like the worst postmaster: its children have sessions of their own, ignore
-// SIGTERM, and survive it. It keeps postmaster.pid and pg_control like a real one.
+// The fake postmaster models the worst case: its children have their own sessions, ignore SIGTERM and outlive it. It
+// maintains postmaster.pid and pg_control like a real one.
 
-// playPostmaster: data directory, number of children. SIGINT ends it at once and leaves the
-// children behind; SIGTERM is ignored; SIGUSR1 promotes if the request is there.
+// runFakePostmaster takes the data directory and the number of children. SIGINT makes it exit immediately and leave its
+// children behind, SIGTERM is ignored, and SIGUSR1 promotes it if the promote file exists.
 func playPostmaster(args []string) error {
 	dir := args[0]
 	children, err := strconv.Atoi(args[1])
@@ -70,7 +70,7 @@ func playPostmaster(args []string) error {
 	return nil
 }
 
-// playBackend ignores SIGTERM and has one more child, which leaves the data directory.
+// runFakeBackend ignores SIGTERM and starts one child outside the data directory.
 func playBackend(args []string) error {
 	signal.Ignore(syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT)
 	if len(args) == 0 {
@@ -84,7 +84,7 @@ func playBackend(args []string) error {
 }
 
 func spawnBackend(dir string) (int, error) {
-	args := []string{"standin-child"}
+	args := []string{"fake-backend"}
 	if dir != "" {
 		args = append(args, "far")
 	}
@@ -98,7 +98,7 @@ func spawnBackend(dir string) (int, error) {
 	return cmd.Process.Pid, nil
 }
 
-// writeControl replaces the state in pg_control and touches the rest, as PostgreSQL does.
+// writeControl sets the state in pg_control and changes other bytes too, as PostgreSQL does.
 func writeControl(dir string, state uint32) error {
 	head := make([]byte, 8192)
 	binary.NativeEndian.PutUint32(head[controlStateOffset:], state)
@@ -106,8 +106,8 @@ func writeControl(dir string, state uint32) error {
 	return os.WriteFile(filepath.Join(dir, "global", "pg_control"), head, 0o600)
 }
 
-// playAgent: run directory, data directory, arm, duration of one lease. It connects, arms,
-// renews three times per lease, and prints what it does.
+// runFakeAgent takes the run directory, the data directory, the arm number and the lease duration. It connects, arms,
+// renews three times per lease and prints each step.
 func playAgent(args []string) error {
 	ctx := context.Background()
 	lease, err := time.ParseDuration(args[3])
@@ -138,7 +138,7 @@ func playAgent(args []string) error {
 	return nil
 }
 
-// playInit: run directory, data directory, agent command.
+// runTestInit takes the run directory, the data directory and the agent command.
 func playInit(args []string) error {
 	if err := syscall.Mount("proc", "/proc", "proc", 0, ""); err != nil {
 		return fmt.Errorf("mount proc: %w", err)
@@ -148,7 +148,7 @@ func playInit(args []string) error {
 		Command:       args[2:],
 		StopTimeout:   5 * time.Second,
 	})
-	fmt.Println("init ends with", code, err)
+	fmt.Println("init exited with", code, err)
 	os.Exit(code)
 	return nil
 }

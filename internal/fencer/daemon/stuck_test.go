@@ -13,11 +13,11 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// TestKilledProcessThatCannotDieIsSilentButBlocksAStart freezes one backend with the freezer of
-// cgroup v1, whose victims sit in uninterruptible sleep and die only when they are thawed.
-func TestKilledProcessThatCannotDieIsSilentButBlocksAStart(t *testing.T) {
+// The test freezes one backend with the cgroup v1 freezer, which keeps a process in uninterruptible sleep until it is
+// thawed.
+func TestKill_StuckProcessIsDownButBlocksStart(t *testing.T) {
 	freezer := "/sys/fs/cgroup/freezer/pgha-test-" + strconv.Itoa(os.Getpid())
-	must(t, os.Mkdir(freezer, 0o755)) // needs cgroup v1; see the list of what CI provides
+	must(t, os.Mkdir(freezer, 0o755)) // needs cgroup v1
 	t.Cleanup(func() {
 		waitFor(t, 10*time.Second, "freezer is removed", func() (bool, string) {
 			err := os.Remove(freezer)
@@ -34,7 +34,7 @@ func TestKilledProcessThatCannotDieIsSilentButBlocksAStart(t *testing.T) {
 	pid := b.startStandin(c, 2, true, 1)
 	backend := 0
 	for _, p := range cwdProcesses(b.data) {
-		// A backend's own child stands here too, until it has left for another directory.
+		// A backend's child is briefly in the data directory too.
 		if st, ok := statOf(p); ok && st.PPID == pid {
 			backend = p
 		}
@@ -42,7 +42,7 @@ func TestKilledProcessThatCannotDieIsSilentButBlocksAStart(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(freezer, "cgroup.procs"), []byte(strconv.Itoa(backend)), 0))
 	must(t, os.WriteFile(filepath.Join(freezer, "freezer.state"), []byte("FROZEN"), 0))
 	b.wait("backend is frozen", func() (bool, string) {
-		// Its own word, since a page fault looks the same in the process's state.
+		// Read the freezer's state, because a page fault also shows as state D.
 		state, err := os.ReadFile(filepath.Join(freezer, "freezer.state"))
 		return strings.TrimSpace(string(state)) == "FROZEN", fmt.Sprint(string(state), err)
 	})
@@ -58,9 +58,9 @@ func TestKilledProcessThatCannotDieIsSilentButBlocksAStart(t *testing.T) {
 	b.startStandin(c, 1, true, 1)
 }
 
-// A killed process needs the processor to die, and the thread that kills it goes before it: on a machine with one processor the end of a server
-// with fifteen sessions took seconds, more than the margin.
-func TestTheStrikeLeavesTheProcessorToThoseWhoDie(t *testing.T) {
+// A killed process needs CPU time to exit, and the killing thread has priority over it. On a single CPU, killing a
+// server with fifteen sessions used to take seconds, more than the safety margin.
+func TestKillAll_YieldsCPU(t *testing.T) {
 	sh, _, err := newShared()
 	must(t, err)
 	k, err := newSilencer(sh)
@@ -70,7 +70,7 @@ func TestTheStrikeLeavesTheProcessorToThoseWhoDie(t *testing.T) {
 	k.untilSilent(-1, func() {
 		began := fencer.Now()
 		if rest := began - ended; blows > 0 && rest < busy {
-			t.Errorf("a blow of %s, and a rest of %s after it", busy, rest)
+			t.Errorf("a round of %s was followed by a pause of only %s", busy, rest)
 		}
 		for ended = began; ended-began < busy; {
 			ended = fencer.Now()
@@ -78,6 +78,6 @@ func TestTheStrikeLeavesTheProcessorToThoseWhoDie(t *testing.T) {
 		blows++
 	})
 	if blows < 2 {
-		t.Errorf("%d blows", blows)
+		t.Errorf("%d rounds", blows)
 	}
 }

@@ -10,20 +10,19 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// How often the patrol looks when nothing tells it to. An idle fencer should wake as seldom as it can.
+// Polling intervals of monitorUnarmed. An idle fencer should wake up as rarely as possible.
 const (
 	patrolEvery = time.Second
-	// patrolWatched is for a server whose pg_control is watched: the look is a second line behind the
-	// events.
+	// monitorWatchedInterval applies while inotify watches pg_control. Polling is then only a fallback.
 	patrolWatched = 5 * time.Second
-	// patrolAway is for when there is nothing to see: no server, or a token. The end of either state wakes
-	// the patrol.
+	// monitorIdleInterval applies while there is no server or a token is armed. A change of either wakes the monitor.
 	patrolAway = time.Minute
 )
 
-// patrol watches a server that runs without a token: if it becomes writable (a promotion by hand, a
-// recovery target with action promote, a plain start after a promotion that crashed), it is killed
-// after a short grace (docs/safety.md, hole 14). It reads the disk, so it has a goroutine of its own.
+// monitorUnarmed watches a server that runs without a token. If the server becomes writable, it is killed after a short
+// grace period (docs/safety.md, hazard 14). Possible causes are a manual promotion, a recovery target with action
+// promote, and a normal start after a crashed promotion. The monitor reads the disk, so it runs on a separate
+// goroutine.
 func (s *server) patrol(ctx context.Context) {
 	var w controlWatch
 	defer w.end()
@@ -54,15 +53,14 @@ func (s *server) patrol(ctx context.Context) {
 	}
 }
 
-// controlWatch keeps the inotify watch as long as one and the same server runs: the next one may run on
-// another directory of the same name.
+// controlWatch keeps an inotify watch for the lifetime of one server. The next server may use a different directory at
+// the same path.
 type controlWatch struct {
 	of     *running
 	events *controlEvents
 }
 
-// follow makes the watch that of the server at hand. Where there is none to be had, the looks every
-// patrolEvery remain.
+// follow points the watch at the current server. If inotify is unavailable, polling at monitorInterval remains.
 func (w *controlWatch) follow(r *running, dataDir string) {
 	if w.of == r && (r == nil || w.works()) {
 		return
@@ -77,7 +75,7 @@ func (w *controlWatch) follow(r *running, dataDir string) {
 	}
 }
 
-// works says that a change of the file will be reported.
+// active reports whether changes of pg_control will be reported.
 func (w *controlWatch) works() bool {
 	if w.events == nil {
 		return false
@@ -111,17 +109,19 @@ func (s *server) wakePatrol() {
 	}
 }
 
-// patrolOnce looks once and returns when to look again. watched: a change of pg_control will be told.
+// monitorOnce checks the server and returns the time until the next check. watched is true if inotify reports changes
+// of pg_control.
 func (s *server) patrolOnce(watched bool) time.Duration {
 	s.mu.Lock()
 	r := s.srv
 	state, busy := s.sh.state(), s.watch.busy()
 	unarmed := r != nil && state == stateIdle && !busy
-	// What was told to become a primary, by a token that is over, may be one at any moment: after a pause,
-	// in which the deadline passed without a strike.
+	// A server that was started or promoted under an expired token may become writable at any moment. This happens when
+	// the deadline passed in pause mode.
 	bound := r != nil && (r.primary || r.promoted)
 	if r != nil && !unarmed {
-		r.writableSince, r.observed, r.foundWritable = 0, false, false // somebody has led with it: the longer grace is over
+		// it has had a token, so AdoptGrace no longer applies
+		r.writableSince, r.observed, r.foundWritable = 0, false, false
 	}
 	s.mu.Unlock()
 	switch {
@@ -133,7 +133,7 @@ func (s *server) patrolOnce(watched bool) time.Duration {
 	}
 	c, err := readControl(s.opts.DataDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		s.log.Warn("cannot tell whether the server is writable", slog.String("error", err.Error()))
+		s.log.Warn("could not read pg_control to check whether PostgreSQL is writable", slog.String("error", err.Error()))
 	}
 	writable := bound || err == nil && c.writableSince(r.control, r.since)
 	if err == nil && !writable {
@@ -146,10 +146,10 @@ func (s *server) patrolOnce(watched bool) time.Duration {
 	return wait
 }
 
-// judge decides about a server without a token.
+// enforceUnarmed applies the grace period and the policy to a server without a token.
 func (s *server) judge(r *running, writable bool) time.Duration {
 	s.mu.Lock()
-	// Armed or gone while the file was read.
+	// The server was armed or has exited while the file was being read.
 	if s.srv != r || s.sh.state() != stateIdle || s.watch.busy() {
 		s.mu.Unlock()
 		return patrolEvery
@@ -169,10 +169,10 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 	killAt := r.writableSince + s.opts.UnarmedGrace
 	if r.foundWritable {
 		grace := s.opts.AdoptGrace
-		if s.d.LastArm != 0 { // a longer one is for a member that has never led
+		if s.d.LastArm != 0 { // a longer grace period is only for a member that has never been the leader
 			grace = min(grace, defaultAdoptGrace)
 		}
-		if s.agent == nil { // and for no longer than an agent looks for etcd
+		if s.agent == nil { // and only while an agent is still trying to reach etcd
 			grace = min(grace, max(s.agentLeft-r.adoptedAt, 0)+defaultAdoptGrace)
 		}
 		killAt = max(killAt, r.adoptedAt+grace)
@@ -183,7 +183,7 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 	kill := now >= killAt
 	tell := kill || !r.observed
 	r.observed = true
-	r.condemned = kill // an arm that comes now is refused
+	r.condemned = kill // reject any further arm
 	pid := r.pid
 	s.mu.Unlock()
 	if tell {
@@ -197,10 +197,11 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 
 func (s *server) tellUnarmed(pid int, kill bool, left time.Duration) {
 	if kill {
-		s.log.Error("server is writable without a token and is being killed", slog.Int("pid", pid))
+		s.log.Error("fencing: killing PostgreSQL because it accepts writes without the leader lease", slog.Int("pid", pid))
 		s.emit(fencer.Event{Kind: fencer.EventKilled, Pid: pid, At: fencer.Now(), Reason: reasonUnarmed.String()})
 		return
 	}
-	s.log.Warn("server is writable without a token", slog.Int("pid", pid), slog.Duration("killed_in", left))
+	s.log.Warn("PostgreSQL accepts writes without the leader lease; it will be killed unless it gets the lease or "+
+		"the cluster is paused", slog.Int("pid", pid), slog.Duration("killed_in", left))
 	s.emit(fencer.Event{Kind: fencer.EventObserved, Pid: pid, At: fencer.Now(), Reason: reasonUnarmed.String()})
 }

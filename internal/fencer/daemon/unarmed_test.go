@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// An idle fencer wakes seldom, but never at the price of not seeing what it is there for.
-func TestThePatrolLooksAsSeldomAsTheEventsAllow(t *testing.T) {
+// An idle fencer wakes up rarely, but never so rarely that it misses a writable server.
+func TestMonitorOnce_Intervals(t *testing.T) {
 	sh := newTestShared(t)
 	data := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(data, "global"), 0o700))
@@ -25,7 +25,7 @@ func TestThePatrolLooksAsSeldomAsTheEventsAllow(t *testing.T) {
 	look := func(state string, watched bool, want time.Duration) {
 		t.Helper()
 		if got := s.patrolOnce(watched); got != want {
-			t.Errorf("%s, watched %v: next look after %s, want %s", state, watched, got, want)
+			t.Errorf("%s, watched %v: next check after %s, want %s", state, watched, got, want)
 		}
 	}
 	look("a standby", true, patrolWatched)
@@ -39,13 +39,13 @@ func TestThePatrolLooksAsSeldomAsTheEventsAllow(t *testing.T) {
 	head[controlStateOffset] = controlInProduction
 	must(t, os.WriteFile(filepath.Join(data, "global", "pg_control"), head, 0o600))
 	if got := s.patrolOnce(true); got > time.Second {
-		t.Errorf("writable without a token: next look after %s, later than the grace", got)
+		t.Errorf("writable without a token: next check after %s, later than the grace period", got)
 	}
 }
 
-// A watch is for one server: the directory may be another one under the next, and a watch that has
-// ended must not be relied on.
-func TestControlWatchIsMadeAnewForEachServer(t *testing.T) {
+// A watch belongs to one server, because the next server may use a different directory. A closed watch must not count
+// as active.
+func TestControlWatch_RecreatedPerServer(t *testing.T) {
 	data := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(data, "global"), 0o700))
 	var w controlWatch
@@ -62,34 +62,34 @@ func TestControlWatchIsMadeAnewForEachServer(t *testing.T) {
 	first := &running{}
 	w.follow(first, data)
 	told()
-	must(t, os.Rename(data, data+".aside"))
+	must(t, os.Rename(data, data+".old"))
 	must(t, os.MkdirAll(filepath.Join(data, "global"), 0o700))
 	w.follow(&running{}, data)
 	told()
 	_ = w.events.file.Close()
 	<-w.events.done
 	if w.works() {
-		t.Error("a watch that has ended counts as one")
+		t.Error("a closed watch is reported as active")
 	}
 	w.follow(w.of, data)
 	told()
 	if w.follow(nil, data); w.works() || w.changed() != nil {
-		t.Error("a watch without a server")
+		t.Error("a watch exists without a server")
 	}
 }
 
-// The time without need counts from when it was found, not from an earlier one.
-func TestIdleTimeBeginsAnew(t *testing.T) {
+// The idle time restarts whenever the fencer has been in use.
+func TestIdleFor_ResetsAfterUse(t *testing.T) {
 	sh := newTestShared(t)
 	w, err := newWatcher(sh)
 	must(t, err)
 	s := &server{sh: sh, watch: w, dog: &watchdog{}, opts: ServerOptions{IdleExit: time.Minute}, idleSince: fencer.Now() - time.Hour}
 	if s.idleFor() < time.Hour || s.lookAfter() != time.Second {
-		t.Errorf("idle: for %s, looks every %s", s.idleFor(), s.lookAfter())
+		t.Errorf("idle: for %s, checks every %s", s.idleFor(), s.lookAfter())
 	}
 	s.d.Armed = true
 	if s.idleFor() != 0 || s.lookAfter() != lookBusy {
-		t.Errorf("needed: idle for %s, looks every %s", s.idleFor(), s.lookAfter())
+		t.Errorf("in use: idle for %s, checks every %s", s.idleFor(), s.lookAfter())
 	}
 	s.d.Armed = false
 	if got := s.idleFor(); got > time.Minute {

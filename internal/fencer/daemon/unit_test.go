@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-func TestParseStatCountsFieldsFromTheLastParenthesis(t *testing.T) {
+func TestParseStat_ParenthesesInName(t *testing.T) {
 	line := "4711 (a (b) c) D 815 4711 4711 34816 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 1 2"
 	got, ok := sys.ParseStat([]byte(line))
 	if want := (sys.ProcStat{State: 'D', PPID: 815, TTY: true, Start: 987654}); !ok || got != want {
@@ -29,14 +29,14 @@ func TestParseStatCountsFieldsFromTheLastParenthesis(t *testing.T) {
 	}
 }
 
-func TestOwnCgroup(t *testing.T) {
+func TestCgroupDir(t *testing.T) {
 	const v1 = "30 23 0:25 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n"
 	for name, tt := range map[string]struct{ mounts, own, want string }{
 		"unified":           {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/x.service\n", "/sys/fs/cgroup/system.slice/x.service"},
 		"hybrid":            {v1 + "41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n", "9:name=systemd:/\n0::/\n", "/sys/fs/cgroup/unified"},
 		"part of the tree":  {"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/pod/c1/x\n", "/sys/fs/cgroup/x"},
 		"no v2 mount":       {v1, "0::/\n", ""},
-		"no v2 place":       {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:cpu:/\n", ""},
+		"no v2 path":        {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:cpu:/\n", ""},
 		"another container": {"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/other\n", ""},
 	} {
 		if got := ownCgroup(tt.mounts, tt.own); got != tt.want {
@@ -53,7 +53,7 @@ func newTestShared(t *testing.T) *shared {
 	return sh
 }
 
-func TestOnlyOneOfRenewalAndStrikeHappens(t *testing.T) {
+func TestShared_RenewAndFenceAreExclusive(t *testing.T) {
 	sh := newTestShared(t)
 	sh.arm(1, 1)
 	word := sh.word.Load()
@@ -63,7 +63,7 @@ func TestOnlyOneOfRenewalAndStrikeHappens(t *testing.T) {
 	sh.disarm()
 	sh.arm(20, 20)
 	if sh.strike(word) {
-		t.Error("a strike at an earlier generation hit this one")
+		t.Error("fencing an earlier generation affected the current one")
 	}
 	if !sh.renew(30, 30) || sh.until.Load() != 30 {
 		t.Error("renewal was lost")
@@ -74,7 +74,7 @@ func TestOnlyOneOfRenewalAndStrikeHappens(t *testing.T) {
 	}
 }
 
-func TestRemainingTakesTheClockThatRanFurther(t *testing.T) {
+func TestRemaining_UsesFasterClock(t *testing.T) {
 	sh := newTestShared(t)
 	sh.arm(fencer.Now()+time.Hour, sys.RawNow()+time.Minute)
 	if left := sh.remaining(); left > time.Minute {
@@ -86,7 +86,7 @@ func TestRemainingTakesTheClockThatRanFurther(t *testing.T) {
 	}
 }
 
-func TestWakeAtComesNearTheDeadlineInFewSteps(t *testing.T) {
+func TestWakeAt_ConvergesQuickly(t *testing.T) {
 	for _, left := range []time.Duration{-time.Second, 0, time.Millisecond, time.Second, time.Hour} {
 		now, end, steps := time.Duration(0), left, 0
 		for ; now < end; steps++ {
@@ -102,7 +102,7 @@ func TestWakeAtComesNearTheDeadlineInFewSteps(t *testing.T) {
 	}
 }
 
-func TestWritableSinceIgnoresWhatAnEarlierServerWrote(t *testing.T) {
+func TestWritableSince_IgnoresPreviousServer(t *testing.T) {
 	start := time.Now()
 	for name, tt := range map[string]struct {
 		c        control
@@ -121,7 +121,7 @@ func TestWritableSinceIgnoresWhatAnEarlierServerWrote(t *testing.T) {
 	}
 }
 
-func TestStateOfAnotherBootKeepsOnlyTheArms(t *testing.T) {
+func TestLoadState_OtherBootKeepsOnlyArms(t *testing.T) {
 	dir := t.TempDir()
 	d := durable{Version: durableVersion, BootID: "a", Armed: true, LastArm: 5, EndedArm: 4, PromiseUntil: 99}
 	must(t, saveDurable(sys.Owner{}, dir, d))
@@ -139,9 +139,9 @@ func TestStateOfAnotherBootKeepsOnlyTheArms(t *testing.T) {
 	}
 }
 
-// A copy of a node's directories on the same machine is another node: the token, the promise and the server that the
-// file speaks of are not its own.
-func TestStateOfACopiedDirectoryKeepsOnlyTheArms(t *testing.T) {
+// A copy of a node's directories on the same machine is a different node. The token, the promise and the server in the
+// file do not belong to it.
+func TestLoadState_CopiedDirKeepsOnlyArms(t *testing.T) {
 	top := t.TempDir()
 	dir, twin, moved := filepath.Join(top, "a"), filepath.Join(top, "twin"), filepath.Join(top, "moved")
 	must(t, os.Mkdir(dir, 0o700))
@@ -156,14 +156,14 @@ func TestStateOfACopiedDirectoryKeepsOnlyTheArms(t *testing.T) {
 	}
 }
 
-func TestScanSparesAnAdministratorButNotTheServersProgram(t *testing.T) {
+func TestScan_SparesAdministrator(t *testing.T) {
 	b := newBench(t)
 	sh := newTestShared(t)
 	dev, ino, err := dataDirID(b.data)
 	must(t, err)
 	sh.dataDev.Store(dev)
 	sh.dataIno.Store(ino)
-	sh.uid.Store(65534) // nobody: what runs here as root is somebody else's
+	sh.uid.Store(65534) // an unprivileged UID, so root's processes belong to another user
 	scan, err := newScanner(sh)
 	must(t, err)
 	pid := startForeign(t, b, "hog")
@@ -183,7 +183,7 @@ func TestScanSparesAnAdministratorButNotTheServersProgram(t *testing.T) {
 	}
 }
 
-func TestDeadlineLoopDoesNotAllocate(t *testing.T) {
+func TestWatcher_DoesNotAllocate(t *testing.T) {
 	sh := newTestShared(t)
 	w, err := newWatcher(sh)
 	must(t, err)
@@ -194,7 +194,7 @@ func TestDeadlineLoopDoesNotAllocate(t *testing.T) {
 		w.kick()
 		w.once(fds)
 	}); n != 0 && !raceDetector {
-		t.Errorf("the loop allocates %v times a round", n)
+		t.Errorf("the loop allocates %v times per iteration", n)
 	}
 	dev, ino, err := dataDirID(t.TempDir())
 	must(t, err)
@@ -205,7 +205,7 @@ func TestDeadlineLoopDoesNotAllocate(t *testing.T) {
 	}
 }
 
-func TestCommandLineIsUnderstood(t *testing.T) {
+func TestParseCommand_AcceptsCommandLine(t *testing.T) {
 	args := fencer.CommandLine(fencer.Options{Dir: "/r", DataDir: "/d", UID: 1, GID: 2, ExtraArgs: []string{"--scan-only"}})
 	got, err := parseCommand(args[1:])
 	must(t, err)
@@ -219,8 +219,8 @@ func TestCommandLineIsUnderstood(t *testing.T) {
 	}
 }
 
-// TestStateKnowsOfAStartThatItOvertook: what is read first counts, even if its handler comes later.
-func TestStateKnowsOfAStartThatItOvertook(t *testing.T) {
+// A start counts as in progress once it has been read, even if a later request is handled first.
+func TestState_ReportsStartInProgress(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, _ := b.connect()
@@ -255,23 +255,23 @@ func TestStateKnowsOfAStartThatItOvertook(t *testing.T) {
 		must(t, c.Kill(b.ctx()))
 	}
 	if overtook == 0 {
-		t.Fatal("no State was answered while a start was on its way")
+		t.Fatal("no State request overlapped with a start")
 	}
 }
 
-// Under a limit of CPU a scan may last for most of the safety margin, and busy backends would answer until its end.
-func TestTheFirstBlowSilencesBeforeAnybodyIsLookedFor(t *testing.T) {
+// Under a CPU limit, a scan can take most of the safety margin, and busy backends would keep responding until it ends.
+func TestKillRound_StopsChildrenBeforeScan(t *testing.T) {
 	b := newBench(t)
 	pm := exec.CommandContext(t.Context(), "sh", "-c", "setsid sleep 1000 & setsid sleep 1000 & setsid sleep 1000 & wait")
 	pm.Env = append(os.Environ(), "PGHA_TEST_ROOT="+b.root)
 	must(t, pm.Start())
 	t.Cleanup(func() { _ = pm.Process.Kill(); _ = pm.Wait() })
 	var backends []int
-	b.wait("it has its children", func() (bool, string) {
+	b.wait("children are running", func() (bool, string) {
 		backends = slices.DeleteFunc(b.processes(), func(pid int) bool { st, ok := statOf(pid); return !ok || st.PPID != pm.Process.Pid })
 		return len(backends) == 3, join(backends)
 	})
-	sh := newTestShared(t) // it knows no data directory, so that a scan finds nobody
+	sh := newTestShared(t) // no data directory is set, so the scan finds nothing
 	sh.postmaster.Store(int64(pm.Process.Pid))
 	k, err := newSilencer(sh)
 	must(t, err)
@@ -280,12 +280,12 @@ func TestTheFirstBlowSilencesBeforeAnybodyIsLookedFor(t *testing.T) {
 	defer func() { _ = unix.Close(pidfd) }()
 	k.strike(pidfd, 0)
 	for _, pid := range backends {
-		b.wait("a backend stands still", func() (bool, string) { return standsStill(pid), strconv.Itoa(pid) })
+		b.wait("backend is stopped", func() (bool, string) { return standsStill(pid), strconv.Itoa(pid) })
 	}
 }
 
-// FuzzForeignBytes feeds what the fencer reads from files that it does not control.
-func FuzzForeignBytes(f *testing.F) {
+// FuzzParsers covers the parsers of files that the fencer does not control.
+func FuzzParsers(f *testing.F) {
 	f.Add([]byte("12 (a) b) S 1 2 3 0 -1 4 5 6 7 8 9 10 11 12 13 14 15 16 777 18\n"))
 	f.Add([]byte("123\n/data\n1700000000\n5432\n"))
 	f.Add([]byte(`{"version":1,"boot_id":"x","armed":true,"token":{"epoch":1}}`))

@@ -14,10 +14,9 @@ import (
 	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
-// An agent that was upgraded talks to the fencer that it found, a fencer starts the next one by a command
-// line of its own, and that one reads its state. testdata/versions has what each version says in these
-// places. A file that was released is never changed: who changes what is said adds the next one, and
-// everything here must go on understanding all of them.
+// An upgraded agent connects to the running fencer, and a fencer starts its successor, which reads its state file.
+// testdata/versions records the messages, the command line and the state file of each version. A released file is never
+// changed. To change a format, add a new file; the code must keep parsing all of them.
 const versionSpoken = "testdata/versions/1.txt"
 
 func versionRequests() []fencer.Request {
@@ -55,7 +54,7 @@ func versionAnswers() []fencer.Response {
 			Version: "0.1.0", Program: "1:2", PID: 13, SecondPID: 14, LastExitPid: 15, LastExit: exit, Problems: []string{"p"},
 		}},
 		{ID: 6, Pid: 11},
-		{ID: 2, Code: "epoch", Error: "words: other arm epoch"},
+		{ID: 2, Code: "epoch", Error: "context: arm number is not the current one"},
 		{Event: &fencer.Event{Kind: fencer.EventExited, Pid: 11, Status: exit, At: 5}},
 		{Event: &fencer.Event{Kind: fencer.EventDown, Pid: 11, At: 5, Reason: "the postmaster exited", Lingering: []int{12}}},
 		{Event: &fencer.Event{Kind: fencer.EventFenced, At: 5, Arm: 4, Reason: "r"}},
@@ -94,25 +93,26 @@ func versionLines(t *testing.T) string {
 		add("request", r)
 	}
 	for _, r := range versionAnswers() {
-		add("answer", r)
+		add("response", r)
 	}
 	add("state", versionState())
 	add("command", versionOptions().commandLine())
 	return b.String()
 }
 
-func TestWhatOtherVersionsHearIsWhatWasSaid(t *testing.T) {
+func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
 	want, err := os.ReadFile(versionSpoken)
 	if err != nil {
 		t.Error(err)
 	}
 	if got := versionLines(t); got != string(want) {
-		t.Errorf("what is said to other versions changed. Keep %s, add the next file, and see that the last version understands it:\n%s",
+		t.Errorf("a versioned format changed. Keep %s, add a new file, and check that the previous version can "+
+			"parse it:\n%s",
 			versionSpoken, got)
 	}
 }
 
-func TestOtherVersionsAreUnderstood(t *testing.T) {
+func TestVersions_AllFormatsAreParsed(t *testing.T) {
 	files, err := filepath.Glob("testdata/versions/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatal("no files", err)
@@ -132,7 +132,7 @@ func TestOtherVersionsAreUnderstood(t *testing.T) {
 				case "request":
 					want = requests[0]
 					got, err = fencer.DecodeRequest([]byte(text))
-				case "answer":
+				case "response":
 					var r fencer.Response
 					err = json.Unmarshal([]byte(text), &r)
 					got, want = r, answers[0]
@@ -153,7 +153,7 @@ func TestOtherVersionsAreUnderstood(t *testing.T) {
 			switch kind {
 			case "request":
 				requests = requests[1:]
-			case "answer":
+			case "response":
 				answers = answers[1:]
 			}
 		}

@@ -21,7 +21,7 @@ const (
 	noteDown
 )
 
-// downReason says who asked for the down procedure.
+// downReason is the reason for running the kill procedure.
 type downReason uint32
 
 const (
@@ -33,18 +33,18 @@ const (
 	reasonOrphans
 )
 
-// note is what the deadline thread tells the rest of the fencer.
+// report is a message from the deadline thread to the rest of the fencer.
 type note struct {
 	kind   noteKind
 	reason downReason
 	at     time.Duration
-	until  time.Duration // the deadline, of noteFenced and noteLapsed
-	server int           // pidfd that the note is about, -1: none was watched
+	until  time.Duration // the deadline, for reportFenced and reportExpired
+	server int           // pidfd of the affected postmaster, or -1
 }
 
-// watcher is the deadline thread: one goroutine locked to one thread of real-time priority. It
-// waits in the kernel for the deadline, the end of the postmaster, or a kick; it takes no lock that
-// others hold while they work, and reads no disk.
+// watcher is the deadline thread: a goroutine locked to an OS thread with real-time priority. It waits in the kernel
+// for the deadline, the exit of the postmaster or a kick. It takes no lock that other goroutines hold while they work,
+// and it does not read the disk.
 type watcher struct {
 	own     sys.Owner
 	sh      *shared
@@ -53,14 +53,13 @@ type watcher struct {
 	kickFD  int // eventfd
 	notes   chan note
 
-	// server is the pidfd of the postmaster to watch, -1: none. Set by watch, taken back by the
-	// thread itself.
+	// server is the pidfd of the watched postmaster, or -1. watch sets it and the thread clears it.
 	server atomic.Int32
-	// groupKill and groupEvents are the files of its cgroup, or -1.
+	// groupKill and groupEvents are descriptors of the server's cgroup files, or -1.
 	groupKill, groupEvents atomic.Int32
 
-	want   atomic.Uint32 // downReason asked for
-	active atomic.Int32  // down procedures begun and not yet dealt with by the reader of notes
+	want   atomic.Uint32 // the requested downReason
+	active atomic.Int32  // kill procedures whose reportDown has not been handled yet
 	stop   atomic.Bool
 
 	priority string
@@ -69,7 +68,7 @@ type watcher struct {
 	done     chan struct{}
 
 	lingering atomic.Pointer[[]int]
-	// silenced is the word of the shared memory when the server was last proven down.
+	// downWord is the value of shared.word when the server was last proven down.
 	silenced atomic.Uint64
 }
 
@@ -80,11 +79,11 @@ func newWatcher(sh *shared) (*watcher, error) {
 	}
 	timer, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("deadline timer: %w", err)
+		return nil, fmt.Errorf("could not create the deadline timer: %w", err)
 	}
 	kick, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("deadline thread: %w", err)
+		return nil, fmt.Errorf("could not create an eventfd for the deadline thread: %w", err)
 	}
 	w := &watcher{
 		sh: sh, silence: silence, timer: timer, kickFD: kick,
@@ -95,7 +94,7 @@ func newWatcher(sh *shared) (*watcher, error) {
 	return w, nil
 }
 
-// kick makes the thread look at the state again.
+// kick wakes the thread so that it rereads the state.
 func (w *watcher) kick() { kick(w.kickFD) }
 
 func kick(fd int) {
@@ -113,29 +112,29 @@ func (w *watcher) setGroup(g groupFDs) {
 	w.groupEvents.Store(int32(g.events))
 }
 
-// watch hands a postmaster over. The descriptors stay open until its noteDown has been dealt with.
+// watch passes a postmaster to the thread. The descriptors must stay open until its reportDown has been handled.
 func (w *watcher) watch(pidfd int, group groupFDs) {
 	w.setGroup(group)
 	w.server.Store(int32(pidfd))
 	w.kick()
 }
 
-// ask requests the down procedure; noteDown follows.
+// requestKill requests the kill procedure. A reportDown follows.
 func (w *watcher) ask(reason downReason) {
 	w.want.Store(uint32(reason))
 	w.kick()
 }
 
-// busy says that a down procedure is asked for, at work, or not dealt with.
+// busy reports whether a kill procedure is requested, running or not yet handled.
 func (w *watcher) busy() bool { return w.want.Load() != 0 || w.active.Load() != 0 }
 
 func (w *watcher) run() {
-	runtime.LockOSThread() // never unlocked: the priority ends with the thread
+	runtime.LockOSThread() // never unlocked, so the boosted thread exits with the goroutine
 	w.priority, w.problems = takePriority()
 	if err := w.own.Assume(); err != nil {
-		w.problems = append(w.problems, fmt.Sprintf("act as the server's user: %v", err))
+		w.problems = append(w.problems, fmt.Sprintf("could not switch to the PostgreSQL user: %v", err))
 	}
-	// A rehearsal brings code and buffers of the strike into memory.
+	// A warm-up scan pages in the code and the buffers that a kill needs.
 	_, _ = w.silence.scan.scan()
 	close(w.ready)
 	defer close(w.done)
@@ -145,7 +144,7 @@ func (w *watcher) run() {
 	}
 }
 
-// once is the loop's body: act on what is due, then wait.
+// step is one iteration of the loop: it performs any due action and then waits.
 func (w *watcher) once(fds []unix.PollFd) {
 	if w.deadlinePassed() && !w.lapse() {
 		w.down(reasonDeadline)
@@ -158,10 +157,10 @@ func (w *watcher) once(fds []unix.PollFd) {
 	pidfd := w.server.Load()
 	fds[0] = unix.PollFd{Fd: int32(w.kickFD), Events: unix.POLLIN}
 	fds[1] = unix.PollFd{Fd: int32(w.timer), Events: unix.POLLIN}
-	fds[2] = unix.PollFd{Fd: pidfd, Events: unix.POLLIN} // negative: ignored
+	fds[2] = unix.PollFd{Fd: pidfd, Events: unix.POLLIN} // poll ignores a negative descriptor
 	w.setTimer()
 	if _, err := unix.Ppoll(fds, nil, nil); err != nil {
-		return // EINTR: look again
+		return // EINTR
 	}
 	if fds[0].Revents != 0 {
 		drain(w.kickFD)
@@ -174,7 +173,8 @@ func (w *watcher) once(fds []unix.PollFd) {
 	}
 }
 
-// silent says that the deadline passed and the server is down, perhaps a moment before the rest of the fencer has heard of it.
+// fencedAndDown reports whether the deadline passed and the server is down. It may be true before reportDown has been
+// handled.
 func (w *watcher) silent() bool {
 	word := w.sh.word.Load()
 	return armState(word&3) == stateStruck && w.silenced.Load() == word
@@ -184,9 +184,8 @@ func (w *watcher) deadlinePassed() bool {
 	return w.sh.state() == stateArmed && w.sh.remaining() <= 0
 }
 
-// lapse ends a token whose deadline has passed while the policy is to let the server be (pause mode):
-// what is left is a writable server without a token, which is the patrol's. It returns false if the
-// server is to be brought down.
+// expire ends a token whose deadline has passed under PolicyObserve (pause mode). monitorUnarmed is then responsible
+// for the server. expire returns false if the server must be killed instead.
 func (w *watcher) lapse() bool {
 	if !w.sh.letBe.Load() {
 		return false
@@ -199,20 +198,20 @@ func (w *watcher) lapse() bool {
 	return true
 }
 
-// setTimer arms the timer for T, or for shortly before it: the raw clock may run faster than the
-// timer's, by less than a tenth. Each early wake-up leaves a fifth of what is left to look at.
+// setTimer sets the timer to T or shortly before it, because the raw clock may run up to 10% faster than the timer's
+// clock. Each early wake-up leaves a fifth of the remaining time.
 func (w *watcher) setTimer() {
 	var spec unix.ItimerSpec
 	if w.sh.state() == stateArmed {
 		spec.Value = unix.NsecToTimespec(int64(wakeAt(fencer.Now(), w.sh.remaining())))
 	}
 	if err := unix.TimerfdSettime(w.timer, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
-		panic("timerfd_settime: " + err.Error()) // no timer, no deadline; see Now
+		panic("timerfd_settime: " + err.Error()) // the deadline cannot be enforced; see sys.Now
 	}
 }
 
-// directWait is the last stretch, waited for in one piece: a drift of a tenth of it is small
-// against the margin.
+// directWait is the final interval, which is waited for in one step. A 10% drift over it is small compared with the
+// safety margin.
 const directWait = 10 * time.Millisecond
 
 func wakeAt(now, left time.Duration) time.Duration {
@@ -222,13 +221,13 @@ func wakeAt(now, left time.Duration) time.Duration {
 	return now + max(left, 1)
 }
 
-// claim turns an expired token into a strike, once.
+// tryFence moves an expired token to stateFenced. It succeeds at most once per token.
 func (w *watcher) claim() bool {
 	word := w.sh.word.Load()
 	return armState(word&3) == stateArmed && w.sh.remaining() <= 0 && w.sh.strike(word)
 }
 
-// down kills the server and returns when it is silent.
+// down kills the server and returns when none of its processes can run.
 func (w *watcher) down(reason downReason) {
 	until := time.Duration(w.sh.until.Load())
 	if reason == reasonDeadline && !w.claim() {
@@ -241,7 +240,7 @@ func (w *watcher) down(reason downReason) {
 	gone := false
 	told := false
 	w.silence.untilSilent(int(pidfd), func() {
-		// The deadline can pass while another down procedure is at work, and be held up by it.
+		// The deadline can pass while a kill procedure with another reason is running.
 		if reason == reasonDeadline && !told || w.claim() {
 			w.tell(note{kind: noteFenced, at: struck, until: until, server: int(pidfd)})
 			reason, told = reasonDeadline, true
@@ -251,16 +250,15 @@ func (w *watcher) down(reason downReason) {
 			gone = true
 		}
 	})
-	// A process that has let go of files and directory may still need a moment to be gone, and
-	// until then its number in postmaster.pid keeps the next server from starting.
+	// A process that has released its files and working directory may take a moment longer to exit. Until then, its PID
+	// in postmaster.pid blocks the next start.
 	if !gone && exited(int(pidfd), exitPatience) {
 		w.tell(note{kind: noteExited, reason: reason, at: fencer.Now(), server: int(pidfd)})
 	}
 	lingering := append([]int(nil), w.silence.lingering...)
 	w.lingering.Store(&lingering)
-	w.want.Store(uint32(reasonNone)) // whoever asked meanwhile got what was asked for
-	// A start that ran at the same time may have handed over a postmaster that this procedure did
-	// not know: that one stays.
+	w.want.Store(uint32(reasonNone)) // this also satisfies requests made in the meantime
+	// A concurrent start may have passed in a new postmaster, which must remain watched.
 	if pidfd >= 0 && w.server.CompareAndSwap(pidfd, -1) {
 		w.setGroup(noGroup())
 	}
@@ -269,11 +267,11 @@ func (w *watcher) down(reason downReason) {
 	w.tell(note{kind: noteDown, reason: reason, at: fencer.Now(), server: int(pidfd)})
 }
 
-// exitPatience is for a killed process that is not stuck: it needs microseconds, unless the machine
+// exitTimeout is how long to wait for a killed process that is not stuck. It needs only microseconds unless the machine
 // is short of CPU.
 const exitPatience = 100 * time.Millisecond
 
-// exited says that the process of a pidfd is gone or a zombie, or is so within the patience.
+// exited reports whether the process of a pidfd has exited or does so within the timeout.
 func exited(pidfd int, patience time.Duration) bool {
 	if pidfd < 0 {
 		return false
@@ -283,8 +281,8 @@ func exited(pidfd int, patience time.Duration) bool {
 	return err == nil && n == 1
 }
 
-// tell never blocks: the channel has room for far more than can happen between two strikes, and
-// the deadline is not to wait for a reader.
+// send never blocks, because the deadline thread must not wait for a reader. The channel holds far more reports than
+// can occur between two kills.
 func (w *watcher) tell(n note) {
 	select {
 	case w.notes <- n:

@@ -15,36 +15,36 @@ import (
 )
 
 const (
-	// watchdogPatience is how long an arm waits for the device.
+	// watchdogOpenTimeout is how long an arm request waits for the device.
 	watchdogPatience = 500 * time.Millisecond
-	// watchdogRetry is when a device is tried again that could not be had.
+	// watchdogRetry is the retry interval for a device that could not be opened.
 	watchdogRetry = time.Second
-	// watchdogStruck is how often it is looked whether a server that is being killed is down.
+	// watchdogKillPoll is how often the thread checks whether a fenced server is down.
 	watchdogStruck = 20 * time.Millisecond
 	watchdogIdle   = time.Hour
 )
 
-// watchdog holds the device for as long as a token counts. The last write lies so far before T that the machine is reset soon after T
-// if nobody stops the device then, and it is stopped only when the server is proven down. So a machine on which not even the fencer
-// runs any more does not come back to a server that believes itself the primary.
+// watchdog holds the device while a token is armed. The last write is timed so that the machine resets shortly after T
+// unless the device is disabled, which happens only once the server is proven down. A machine on which even the fencer
+// cannot run therefore never resumes with a server that still acts as the primary.
 //
-// A driver may take its time, hence the thread of its own: the deadline thread waits for nobody.
+// A driver may block, so the watchdog has a separate thread and never delays the deadline thread.
 type watchdog struct {
 	s     *server
 	kick  int // eventfd
 	start sync.Once
 	want  atomic.Pointer[watchdogOrder]
-	// held: the device will reset the machine. endless: it cannot be stopped any more.
+	// held is true while the device would reset the machine. noWayOut is true if it cannot be disabled.
 	held, endless atomic.Bool
 	problem       atomic.Pointer[string]
 
-	// The thread's own.
-	fd      int // -1: closed
+	// Owned by the thread.
+	fd      int // -1 if closed
 	set     fencer.Watchdog
-	timeout time.Duration // as the device has it
+	timeout time.Duration // as reported by the device
 }
 
-// watchdogOrder is what the last token says of the device.
+// watchdogRequest holds the device settings of the latest token.
 type watchdogOrder struct {
 	fencer.Watchdog
 	once  sync.Once
@@ -54,12 +54,13 @@ type watchdogOrder struct {
 func newWatchdog(s *server) (*watchdog, error) {
 	kick, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("watchdog thread: %w", err)
+		return nil, fmt.Errorf("could not create an eventfd for the watchdog thread: %w", err)
 	}
 	return &watchdog{s: s, kick: kick, fd: -1}, nil
 }
 
-// order has the device of a token taken, or the one before stopped. Nil: there is none, and was none.
+// request makes the thread open the token's device or disable the previous one. It returns nil if no device is or ever
+// was configured.
 func (w *watchdog) order(device fencer.Watchdog) *watchdogOrder {
 	if device.Device == "" && w.want.Load() == nil {
 		return nil
@@ -71,7 +72,7 @@ func (w *watchdog) order(device fencer.Watchdog) *watchdogOrder {
 	return o
 }
 
-// use is order, and waits for that for a moment.
+// use is like request but waits up to watchdogOpenTimeout for the result.
 func (w *watchdog) use(device fencer.Watchdog) {
 	o := w.order(device)
 	if o == nil {
@@ -86,7 +87,7 @@ func (w *watchdog) use(device fencer.Watchdog) {
 }
 
 func (w *watchdog) run() {
-	runtime.LockOSThread() // never unlocked: the priority ends with the thread
+	runtime.LockOSThread() // never unlocked, so the boosted thread exits with the goroutine
 	_, _ = takePriority()
 	fds := []unix.PollFd{{Fd: int32(w.kick), Events: unix.POLLIN}}
 	for {
@@ -98,13 +99,13 @@ func (w *watchdog) run() {
 	}
 }
 
-// tend does what is due, and returns when to look again.
+// step performs any due action and returns the time until the next one.
 func (w *watchdog) tend(device fencer.Watchdog) time.Duration {
 	sh := w.s.sh
 	state := sh.state()
 	switch {
 	case device.Device == "" || state == stateIdle || w.s.watch.silent():
-		return w.stop() // the next token comes with an order
+		return w.stop() // the next token sends a new request
 	case state == stateArmed && sh.letBe.Load():
 		return min(w.stop(), watchdogRetry)
 	}
@@ -113,11 +114,11 @@ func (w *watchdog) tend(device fencer.Watchdog) time.Duration {
 		return watchdogRetry
 	}
 	left := sh.remaining()
-	// A write at last has the machine reset at T + After. One that comes later than it should is still good for half as long again.
+	// A write at time last resets the machine at T + After. A late write is still made for up to half of After.
 	last := left + device.After - w.timeout
 	if last > -device.After/2 {
 		if err := w.write("1"); err != nil {
-			w.failed(fmt.Errorf("write to %s: %w", device.Device, err))
+			w.failed(fmt.Errorf("could not write to %s: %w", device.Device, err))
 		}
 	}
 	wait := w.timeout / 4
@@ -130,7 +131,7 @@ func (w *watchdog) tend(device fencer.Watchdog) time.Duration {
 	return min(wait, left)
 }
 
-// open takes the device, with the rights of the PostgreSQL user alone: its name is that user's to choose.
+// open opens the device with the permissions of the PostgreSQL user, who controls the path.
 func (w *watchdog) open(device fencer.Watchdog) error {
 	if w.fd >= 0 && w.set == device {
 		return nil
@@ -142,7 +143,7 @@ func (w *watchdog) open(device fencer.Watchdog) error {
 		})
 		if err != nil {
 			w.fd = -1
-			return fmt.Errorf("open %s: %w", device.Device, err)
+			return fmt.Errorf("could not open %s: %w", device.Device, err)
 		}
 	}
 	w.set = device
@@ -166,10 +167,10 @@ func (w *watchdog) setTimeout(device fencer.Watchdog) error {
 	refused := unix.IoctlSetPointerInt(w.fd, unix.WDIOC_SETTIMEOUT, seconds)
 	has, err := unix.IoctlGetUint32(w.fd, unix.WDIOC_GETTIMEOUT)
 	if err != nil {
-		return fmt.Errorf("no watchdog, or one without a timeout: %w", err)
+		return fmt.Errorf("not a watchdog device, or it has no timeout: %w", err)
 	}
 	if has == 0 || int(has) > seconds {
-		return errors.Join(fmt.Errorf("its timeout is %d s and cannot be %d s", has, seconds), refused)
+		return errors.Join(fmt.Errorf("the device's timeout is %d s and could not be set to %d s", has, seconds), refused)
 	}
 	w.timeout = time.Duration(has) * time.Second
 	return nil
@@ -180,15 +181,15 @@ func (w *watchdog) write(text string) error {
 	return err
 }
 
-// stop closes the device so that it lets the machine be. Where the kernel forbids that (nowayout) it is written to for as long as this
-// process lives.
+// stop disables and closes the device. If the kernel forbids that (nowayout), the device is written to until this
+// process exits.
 func (w *watchdog) stop() time.Duration {
 	if w.fd < 0 {
 		return watchdogIdle
 	}
 	if !w.set.Testing && errors.Is(unix.IoctlSetPointerInt(w.fd, unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD), unix.EBUSY) {
 		if !w.endless.Swap(true) {
-			w.failed(fmt.Errorf("%s cannot be stopped (nowayout): the machine is reset when the fencer ends", w.set.Device))
+			w.failed(fmt.Errorf("%s cannot be disabled (nowayout): the machine will reset when the fencer exits", w.set.Device))
 		}
 		_ = w.write("1")
 		return w.timeout / 4
@@ -196,7 +197,7 @@ func (w *watchdog) stop() time.Duration {
 	err := errors.Join(w.write("V"), unix.Close(w.fd))
 	w.fd = -1
 	if w.held.Swap(false) {
-		w.s.log.Info("watchdog device stopped", slog.String("device", w.set.Device), slog.Any("error", err))
+		w.s.log.Info("watchdog device disarmed", slog.String("device", w.set.Device), slog.Any("error", err))
 	}
 	return watchdogIdle
 }
@@ -204,11 +205,11 @@ func (w *watchdog) stop() time.Duration {
 func (w *watchdog) failed(err error) {
 	text := "watchdog: " + err.Error()
 	if last := w.problem.Swap(&text); last == nil || *last != text {
-		w.s.log.Warn("watchdog device", slog.String("error", err.Error()))
+		w.s.log.Warn("watchdog device does not work as configured", slog.String("error", err.Error()))
 	}
 }
 
-// trouble is why there is no watchdog although one is asked for, or what is wrong with it.
+// currentProblem returns the current problem with the configured watchdog, or "".
 func (w *watchdog) trouble() string {
 	if p := w.problem.Load(); p != nil {
 		return *p

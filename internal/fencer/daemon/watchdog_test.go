@@ -15,13 +15,13 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// fakeDevice is a pipe in the place of a watchdog device: it keeps what is written to it, and when.
+// fakeDevice is a pipe that replaces a watchdog device and records the writes.
 type fakeDevice struct {
 	fencer.Watchdog
 	b    *bench
 	mu   sync.Mutex
 	said string
-	last time.Duration // the last write that puts the reset off
+	last time.Duration // time of the last keepalive
 }
 
 func newFakeDevice(b *bench) *fakeDevice {
@@ -59,10 +59,11 @@ func (d *fakeDevice) arm(c *fencer.Client, arm uint64, lease time.Duration) (unt
 	return until
 }
 
-// hears waits until what was written since the last call has these words, and returns when the machine would have been reset.
+// expect waits until the data written since the last call contains text, and returns when the machine would have been
+// reset.
 func (d *fakeDevice) hears(what, words string) (reset time.Duration) {
 	d.b.t.Helper()
-	d.b.wait("the device hears "+what, func() (bool, string) {
+	d.b.wait("the device receives "+what, func() (bool, string) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		reset = d.last + d.Timeout
@@ -75,7 +76,7 @@ func (d *fakeDevice) hears(what, words string) (reset time.Duration) {
 	return reset
 }
 
-func TestTheWatchdogWouldResetTheMachineSoonAfterTheDeadline(t *testing.T) {
+func TestWatchdog_ResetsSoonAfterDeadline(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	d := newFakeDevice(b)
@@ -85,23 +86,23 @@ func TestTheWatchdogWouldResetTheMachineSoonAfterTheDeadline(t *testing.T) {
 		t.Fatalf("armed without the device: %q", st.Problems)
 	}
 	b.startStandin(c, 5, true, 1)
-	d.hears("its timeout and that all is well", "1")
+	d.hears("a keepalive", "1")
 	until := d.arm(c, 2, 3*time.Second)
-	reset := d.hears("that the server is down", "V")
+	reset := d.hears("the magic close after the kill", "V")
 	stopped := fencer.Now()
 	b.expect(c, fencer.EventDown)
 	if reset <= until || reset >= until+d.Timeout {
-		t.Errorf("the machine would have been reset %s after the deadline, want more than nothing and less than %s", reset-until, d.Timeout)
+		t.Errorf("the machine would have been reset %s after the deadline, want more than 0 and less than %s", reset-until, d.Timeout)
 	}
 	if stopped < until {
 		t.Errorf("stopped %s before the deadline", until-stopped)
 	}
 	if st := b.state(c); st.Watchdog {
-		t.Error("the server is down, and the device is said to be held")
+		t.Error("the server is down, but the device is reported as held")
 	}
 }
 
-func TestTheWatchdogFollowsTheToken(t *testing.T) {
+func TestWatchdog_FollowsToken(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	d := newFakeDevice(b)
@@ -110,22 +111,22 @@ func TestTheWatchdogFollowsTheToken(t *testing.T) {
 	b.startStandin(c, 1, true, 1)
 	d.hears("the timeout", "Ctimeout=1\n1")
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
-	d.hears("of the pause", "V")
+	d.hears("the magic close on pause", "V")
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
-	d.hears("of the end of the pause", "Ctimeout=1\n1")
+	d.hears("the timeout on resume", "Ctimeout=1\n1")
 	must(t, syscall.Kill(st.PID, syscall.SIGKILL))
 	c, _ = b.connect()
-	d.hears("the next fencer", "Ctimeout=1\n1")
+	d.hears("the timeout from the next fencer", "Ctimeout=1\n1")
 	must(t, c.Kill(b.ctx()))
 	must(t, c.Disarm(b.ctx(), 1))
-	d.hears("the end of the token", "V")
+	d.hears("the magic close on disarm", "V")
 }
 
-func TestADeviceThatCannotBeHadIsNamed(t *testing.T) {
+func TestWatchdog_ReportsUnusableDevice(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	c, _ := b.connect()
-	for i, test := range []struct{ device, why string }{{b.root + "/none", "no such file"}, {os.DevNull, "no watchdog"}} {
+	for i, test := range []struct{ device, why string }{{b.root + "/none", "no such file"}, {os.DevNull, "not a watchdog"}} {
 		must(t, c.Arm(b.ctx(), fencer.Token{Arm: uint64(i + 1), Until: fencer.Now() + time.Minute, Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second}}))
 		if st := b.state(c); st.Watchdog || !strings.Contains(strings.Join(st.Problems, "\n"), test.why) {
 			t.Errorf("%s: held %t, problems %q, want %q", test.device, st.Watchdog, st.Problems, test.why)

@@ -1,11 +1,10 @@
-// Package netfence closes the TCP port of one server in the kernel's packet filter, at a time that was
-// told in advance and whether or not any process is left to do it.
+// Package netfence implements the network fence. It makes the kernel's packet filter block a server's TCP port at a
+// time set in advance, even if no process is left to do so.
 //
-// The fence is a table of nftables of our own. It lets a packet of the port out while an element of
-// a set lives; the element has a timeout, which the kernel counts. Once it has expired, whatever the
-// server sends is dropped, and the socket that sent it is reset, so that nothing of it is sent again
-// when the fence is lifted.
+// The fence is a dedicated nftables table. It accepts outgoing packets from the port while an element with a timeout
+// exists in a set. After the kernel has expired the element, everything the server sends is dropped and the sending
+// socket is reset, so no data is retransmitted when the fence is removed.
 //
-// The kernel is spoken to by netlink itself: a renewal is one system call to send and one to
-// receive, some tens of microseconds, and no program is started (decision 10).
+// The package uses netlink directly and starts no external program (decision 10). A renewal takes two system calls and
+// some tens of microseconds.
 package netfence

@@ -7,19 +7,19 @@ import (
 	"strings"
 )
 
-// maxTableName is what the kernel allows for a name, its final zero included, with room to spare.
+// maxTableName is safely below the kernel's limit on the length of a table name.
 const maxTableName = 200
 
-// Endpoint is where a server listens. No other server of the same network namespace can listen
-// there, so the table can bear its name.
+// Endpoint is the port and the addresses on which a server listens. It is unique within a network namespace, so the
+// table is named after it.
 type Endpoint struct {
 	Port uint16 `json:"port"`
-	// Addresses narrows the fence to local addresses; none: to all of them.
+	// Addresses restricts the fence to these local addresses. Empty means all addresses.
 	Addresses []netip.Addr `json:"addresses,omitempty"`
 }
 
-// NewEndpoint reads the addresses as PostgreSQL's listen_addresses has them. A name but localhost, or
-// a word for all addresses among them, leaves the fence to the port alone, on every address of the machine. A port that cannot be is no endpoint.
+// NewEndpoint parses addresses in the format of listen_addresses. If they contain a wildcard or a host name other than
+// localhost, the fence covers the port on all addresses. An invalid port yields the zero Endpoint.
 func NewEndpoint(addresses []string, port int) Endpoint {
 	if port < 1 || port > 65535 {
 		return Endpoint{}
@@ -44,15 +44,15 @@ func NewEndpoint(addresses []string, port int) Endpoint {
 	return e
 }
 
-// IsZero says that there is to be no fence.
+// IsZero reports whether e disables the fence.
 func (e Endpoint) IsZero() bool { return e.Port == 0 }
 
-// Equal says that both are the same table with the same rules.
+// Equal reports whether e and o result in the same table and rules.
 func (e Endpoint) Equal(o Endpoint) bool {
 	return e.Port == o.Port && slices.Equal(e.Addresses, o.Addresses)
 }
 
-// Table is the name of the table: pgha_5432, or with addresses pgha_5432_10.0.0.1.
+// Table returns the name of the nftables table, such as pgha_5432 or pgha_5432_10.0.0.1.
 func (e Endpoint) Table() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "pgha_%d", e.Port)

@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrClosed says that the fence has closed since the last renewal, or somebody took it away.
-var ErrClosed = errors.New("the wire is closed")
+// ErrExpired means that the fence has blocked the port since the last renewal or was removed externally.
+var ErrClosed = errors.New("the network fence has blocked the port")
 
-// Secret lets a fencer that may not change rules take the fence away; see Knock.
+// Secret allows a fencer without CAP_NET_ADMIN to disable the fence. See Bypass.
 type Secret [16]byte
 
-// PutUp puts the fence up, or replaces it in one step: the port is open for left.
+// Install creates or atomically replaces the fence. The port stays open for the duration left.
 func (c *Conn) PutUp(e Endpoint, secret Secret, left time.Duration) error {
 	err := c.commit(func(t *batch) {
 		r := rules{batch: t, e: e, table: e.Table()}
@@ -28,17 +28,17 @@ func (c *Conn) PutUp(e Endpoint, secret Secret, left time.Duration) error {
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("wire fence: put up table %s: %w", e.Table(), err)
+		return fmt.Errorf("could not install nftables table %s: %w", e.Table(), err)
 	}
 	return nil
 }
 
-// Renew lets the port be open for left from now on. A port that is closed stays closed, and the
-// answer is ErrClosed: a process that stood still with this call under way opens nothing.
+// Renew keeps the port open for the duration left, counted from now. If the port is already blocked, it stays blocked
+// and Renew returns ErrExpired, so a process that stalled during this call cannot reopen it.
 func (c *Conn) Renew(e Endpoint, left time.Duration) error {
 	err := c.commit(func(t *batch) {
 		r := rules{batch: t, e: e, table: e.Table()}
-		// The kernel does not find an element that has expired, and refuses all of it then.
+		// Deleting an expired element fails, which aborts the whole transaction.
 		r.alive(unix.NFT_MSG_DELSETELEM, 0)
 		if ms := milliseconds(left); ms > 0 {
 			r.alive(unix.NFT_MSG_NEWSETELEM, ms)
@@ -48,12 +48,12 @@ func (c *Conn) Renew(e Endpoint, left time.Duration) error {
 		return ErrClosed
 	}
 	if err != nil {
-		return fmt.Errorf("wire fence: renew in table %s: %w", e.Table(), err)
+		return fmt.Errorf("could not renew the timeout in nftables table %s: %w", e.Table(), err)
 	}
 	return nil
 }
 
-// Shut closes the port now.
+// Block blocks the port immediately.
 func (c *Conn) Shut(e Endpoint) error {
 	if err := c.Renew(e, 0); err != nil && !errors.Is(err, ErrClosed) {
 		return err
@@ -61,17 +61,17 @@ func (c *Conn) Shut(e Endpoint) error {
 	return nil
 }
 
-// Lift takes the fence away. That there is none is no error.
+// Remove deletes the fence. A missing fence is not an error.
 func (c *Conn) Lift(e Endpoint) error {
 	err := c.commit(func(t *batch) { (&rules{batch: t, e: e, table: e.Table()}).remove() })
 	if err != nil {
-		return fmt.Errorf("wire fence: remove table %s: %w", e.Table(), err)
+		return fmt.Errorf("could not remove nftables table %s: %w", e.Table(), err)
 	}
 	return nil
 }
 
-// Probe says whether this process may put up a fence and this kernel has what it takes: it puts one
-// up and takes it away in one step, so that no packet meets it.
+// Probe checks that this process may install a fence and that the kernel supports it. It creates and deletes a fence in
+// one transaction, so no packet is affected.
 func (c *Conn) Probe(e Endpoint) error {
 	err := c.commit(func(t *batch) {
 		r := rules{batch: t, e: e, table: "pgha_probe_" + strconv.Itoa(int(e.Port))}
@@ -79,15 +79,15 @@ func (c *Conn) Probe(e Endpoint) error {
 		r.drop()
 	})
 	if err != nil {
-		return fmt.Errorf("wire fence: nftables: %w", err)
+		return fmt.Errorf("could not create an nftables table: %w", err)
 	}
 	return nil
 }
 
-// Up says whether there is a fence.
+// Exists reports whether the fence is installed.
 func (c *Conn) Up(e Endpoint) (bool, error) {
 	err := c.commit(func(t *batch) {
-		// A table that is there already is refused; one that is not is gone again at once.
+		// Creating an existing table fails. Otherwise the same transaction deletes the new table again.
 		r := rules{batch: t, e: e, table: e.Table()}
 		t.table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE|unix.NLM_F_EXCL)
 		t.text(unix.NFTA_TABLE_NAME, r.table)
@@ -97,30 +97,30 @@ func (c *Conn) Up(e Endpoint) (bool, error) {
 		return true, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("wire fence: look for table %s: %w", e.Table(), err)
+		return false, fmt.Errorf("could not check for nftables table %s: %w", e.Table(), err)
 	}
 	return false, nil
 }
 
-// Knock asks the fence to let everything pass again. It is for a fencer that took over from one with
-// more rights and can neither renew what that one put up nor remove it: a datagram to the machine
-// itself that bears what only the two know. The fence takes it out of the way, which the sender is
-// told; a datagram that was sent was not heard, as there is no fence of that secret.
+// Bypass makes the fence accept all traffic. It is for a fencer that succeeded a more privileged one and can neither
+// renew nor remove the fence. It sends the secret in a datagram to the loopback address. A fence with that secret drops
+// the datagram, which the sender sees as EPERM. If the datagram is sent, there is no such fence and Bypass returns
+// ErrNoFence.
 func Knock(e Endpoint, secret Secret) error {
 	to := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), e.Port)
 	conn, err := net.DialUDP("udp4", nil, net.UDPAddrFromAddrPort(to))
 	if err != nil {
-		return fmt.Errorf("wire fence: knock at port %d: %w", e.Port, err)
+		return fmt.Errorf("could not bypass the network fence on port %d: %w", e.Port, err)
 	}
 	defer func() { _ = conn.Close() }()
 	if _, err = conn.Write(secret[:]); errors.Is(err, unix.EPERM) {
 		return nil
 	}
-	return fmt.Errorf("wire fence: knock at port %d: %w", e.Port, errors.Join(ErrNoFence, err))
+	return fmt.Errorf("could not bypass the network fence on port %d: %w", e.Port, errors.Join(ErrNoFence, err))
 }
 
-// ErrNoFence says that a knock found nothing that it opens.
-var ErrNoFence = errors.New("no fence of ours")
+// ErrNoFence means that Bypass found no fence with the given secret.
+var ErrNoFence = errors.New("no fence with this secret is installed")
 
-// milliseconds rounds down: the kernel's unit.
+// milliseconds rounds d down to the kernel's unit.
 func milliseconds(d time.Duration) uint64 { return uint64(max(d.Milliseconds(), 0)) }

@@ -20,13 +20,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inNamespace runs the test in a network namespace of its own. It needs root, as the fence does: a
-// test that cannot run says so and fails.
+// inNamespace moves the test into a new network namespace. Like the fence, this needs root; without it the test fails
+// instead of being skipped.
 func inNamespace(t *testing.T) {
 	t.Helper()
 	runtime.LockOSThread() // never unlocked: the thread ends with the test's goroutine
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Fatalf("the tests of the wire fence need root and nftables: new network namespace: %v", err)
+		t.Fatalf("the network fence tests need root and nftables: could not create a network namespace: %v", err)
 	}
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	ok(t, err)
@@ -44,7 +44,7 @@ func ok(t *testing.T, err error) {
 	}
 }
 
-// echo is a server that answers every line, and says what became of its answers.
+// echo is a TCP listener that hands its accepted connections to the test.
 type echo struct {
 	l      *net.TCPListener
 	e      Endpoint
@@ -70,7 +70,7 @@ func newEcho(t *testing.T, host string) *echo {
 	return s
 }
 
-// pair is one connection, both ends.
+// pair returns both ends of a new connection.
 func (s *echo) pair(t *testing.T) (client, server *net.TCPConn) {
 	t.Helper()
 	c, err := net.Dial("tcp", s.l.Addr().String())
@@ -80,7 +80,7 @@ func (s *echo) pair(t *testing.T) (client, server *net.TCPConn) {
 	return c.(*net.TCPConn), server
 }
 
-// talks sends a line from the server to the client and says whether it came.
+// delivers sends a line from the server to the client and reports whether it arrived.
 func talks(t *testing.T, client, server *net.TCPConn, line string) bool {
 	t.Helper()
 	if _, err := server.Write([]byte(line)); err != nil {
@@ -92,7 +92,7 @@ func talks(t *testing.T, client, server *net.TCPConn, line string) bool {
 	return err == nil && string(got) == line
 }
 
-// closes waits until the server can be heard no more, on a new connection each time.
+// waitBlocked waits until new connections to the server fail.
 func (s *echo) closes(t *testing.T) {
 	t.Helper()
 	until := time.Now().Add(20 * time.Second)
@@ -119,7 +119,7 @@ func dial(t *testing.T) *Conn {
 
 const long = time.Hour
 
-func TestFenceOpensClosesAndGoes(t *testing.T) {
+func TestFence_InstallBlockRemove(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		t.Run(host, func(t *testing.T) {
 			inNamespace(t)
@@ -135,37 +135,37 @@ func TestFenceOpensClosesAndGoes(t *testing.T) {
 			}
 			ok(t, c.Shut(s.e))
 			if talks(t, client, server, "closed") {
-				t.Fatal("an answer came through a closed fence")
+				t.Fatal("data passed through a blocking fence")
 			}
 			if !talks(t, other, otherServer, "other port") {
-				t.Fatal("the fence closed another port")
+				t.Fatal("the fence blocked another port")
 			}
 			ok(t, c.Lift(s.e))
 			if up, err := c.Up(s.e); up || err != nil {
-				t.Fatalf("after it was lifted: up %v, %v", up, err)
+				t.Fatalf("after Remove: exists %v, %v", up, err)
 			}
-			// The socket was reset: what it tried to send is not sent again.
+			// The socket was reset, so its pending data is not retransmitted.
 			if talks(t, client, server, "after") {
-				t.Fatal("the connection lived on")
+				t.Fatal("the connection survived")
 			}
 			ok(t, client.SetReadDeadline(time.Now().Add(time.Second)))
 			if got, _ := io.ReadAll(client); len(got) > 0 {
-				t.Fatalf("%q arrived after the fence was lifted", got)
+				t.Fatalf("%q arrived after the fence was removed", got)
 			}
 			client, server = s.pair(t)
 			if !talks(t, client, server, "again") {
-				t.Fatal("no traffic after the fence was lifted")
+				t.Fatal("no traffic after the fence was removed")
 			}
 		})
 	}
 }
 
-// TestTheKernelClosesAlone: the process that put the fence up is gone when it closes.
-func TestTheKernelClosesAlone(t *testing.T) {
+// The process that installed the fence has exited by the time the port is blocked.
+func TestFence_ExpiresWithoutProcess(t *testing.T) {
 	inNamespace(t)
 	s := newEcho(t, "127.0.0.1")
 	client, server := s.pair(t)
-	// A machine that stands still between the two lines gets another try, with more time.
+	// If the machine stalls between the two steps, retry with a longer timeout.
 	for left := time.Second; ; left *= 2 {
 		helper := exec.CommandContext(t.Context(), "/proc/self/exe", "put-up", strconv.Itoa(int(s.e.Port)), left.String())
 		if out, err := helper.CombinedOutput(); err != nil {
@@ -182,11 +182,11 @@ func TestTheKernelClosesAlone(t *testing.T) {
 	}
 	s.closes(t)
 	if talks(t, client, server, "late") {
-		t.Fatal("an answer came after the time had passed")
+		t.Fatal("data arrived after the timeout")
 	}
 }
 
-func TestRenewalExtends(t *testing.T) {
+func TestRenew_ExtendsTimeout(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	client, server := s.pair(t)
@@ -195,23 +195,22 @@ func TestRenewalExtends(t *testing.T) {
 	ok(t, c.Renew(s.e, long))
 	for time.Since(first) < 3*time.Second {
 		if !talks(t, client, server, "x") {
-			t.Fatal("the fence closed although it was renewed")
+			t.Fatal("the fence expired although it was renewed")
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	ok(t, c.Renew(s.e, time.Millisecond)) // brought forward
+	ok(t, c.Renew(s.e, time.Millisecond)) // a renewal can also shorten the timeout
 	s.closes(t)
 }
 
-// TestALateRenewalOpensNothing: a process that stood still between deciding and sending must not
-// open the port again.
-func TestALateRenewalOpensNothing(t *testing.T) {
+// A process that stalled just before it sent a renewal must not reopen the port.
+func TestRenew_DoesNotReopenExpiredFence(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	ok(t, c.PutUp(s.e, Secret{}, time.Millisecond))
 	s.closes(t)
 	if err := c.Renew(s.e, long); !errors.Is(err, ErrClosed) {
-		t.Fatalf("renewal of a closed port: %v", err)
+		t.Fatalf("renewal of a blocked port: %v", err)
 	}
 	s.closes(t)
 	if err := c.Renew(Endpoint{Port: 1}, long); !errors.Is(err, ErrClosed) {
@@ -224,7 +223,7 @@ func TestALateRenewalOpensNothing(t *testing.T) {
 	}
 }
 
-func TestAddressesNarrowTheFence(t *testing.T) {
+func TestFence_RestrictedToAddresses(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.2:%d", s.e.Port))
@@ -241,32 +240,32 @@ func TestAddressesNarrowTheFence(t *testing.T) {
 	ok(t, c.PutUp(narrow, Secret{}, 0))
 	s.closes(t)
 	if !talks(t, nc, ns, "neighbour") {
-		t.Fatal("the same port of another address was closed")
+		t.Fatal("the same port on another address was blocked")
 	}
 }
 
-// TestKnockLiftsForAProcessWithoutRights: only who knows the secret is heard.
-func TestKnockLiftsForAProcessWithoutRights(t *testing.T) {
+// Only the correct secret disables the fence.
+func TestBypass_WorksWithoutPrivileges(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	secret := Secret{7, 8, 9}
 	ok(t, c.PutUp(s.e, secret, 0))
 	s.closes(t)
 	if err := Knock(s.e, Secret{7, 8}); !errors.Is(err, ErrNoFence) {
-		t.Fatalf("knock with a wrong secret: %v", err)
+		t.Fatalf("bypass with a wrong secret: %v", err)
 	}
 	s.closes(t)
 	if out, err := asNobody(t, "probe", s.e, secret); err == nil {
-		t.Fatalf("a process without rights may put up a fence: %s", out)
+		t.Fatalf("an unprivileged process can install a fence: %s", out)
 	}
 	if out, err := asNobody(t, "knock", s.e, secret); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	client, server := s.pair(t)
 	if !talks(t, client, server, "lifted") {
-		t.Fatal("the knock was not heard")
+		t.Fatal("the bypass had no effect")
 	}
-	ok(t, c.PutUp(s.e, secret, 0)) // and it does not outlive a new fence
+	ok(t, c.PutUp(s.e, secret, 0)) // a new fence cancels the bypass
 	s.closes(t)
 }
 
@@ -283,18 +282,18 @@ func asNobody(t *testing.T, what string, e Endpoint, secret Secret) (string, err
 	return string(out), err
 }
 
-func TestProbeLeavesNothing(t *testing.T) {
+func TestProbe_LeavesNoTable(t *testing.T) {
 	inNamespace(t)
 	c := dial(t)
 	e := Endpoint{Port: 5432, Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}}
 	ok(t, c.Probe(e))
 	if up, err := c.Up(e); up || err != nil {
-		t.Fatalf("up %v, %v", up, err)
+		t.Fatalf("exists %v, %v", up, err)
 	}
-	ok(t, c.Lift(e)) // of nothing
+	ok(t, c.Lift(e)) // a missing fence is not an error
 }
 
-func TestEndpoints(t *testing.T) {
+func TestNewEndpoint_TableName(t *testing.T) {
 	for _, row := range []struct {
 		addresses []string
 		want      string
@@ -312,7 +311,7 @@ func TestEndpoints(t *testing.T) {
 		}
 	}
 	if e := NewEndpoint(nil, 0); !e.IsZero() {
-		t.Errorf("port 0 made %+v", e)
+		t.Errorf("port 0: got %+v", e)
 	}
 }
 
@@ -337,7 +336,7 @@ func BenchmarkRenew(b *testing.B) {
 	}
 }
 
-// TestMain lets the test binary be the processes without rights, and those that end.
+// TestMain lets the test binary act as the unprivileged and short-lived helper processes.
 func TestMain(m *testing.M) {
 	if len(os.Args) != 4 || strings.HasPrefix(os.Args[1], "-") {
 		os.Exit(m.Run())

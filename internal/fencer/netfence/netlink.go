@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// answerPatience bounds the wait for an answer that the kernel gives before sendmsg returns.
+// replyTimeout bounds the wait for a reply, which the kernel normally queues before sendmsg returns.
 const answerPatience = time.Second
 
-// Conn speaks to the packet filter of the network namespace that it was made in.
+// Conn is a netlink connection to the packet filter of the network namespace in which it was opened.
 type Conn struct {
 	mu  sync.Mutex
 	fd  int
@@ -24,11 +24,11 @@ type Conn struct {
 	in  [16 << 10]byte
 }
 
-// Dial opens the socket. Whether this process may do anything by it shows at the first use.
+// Dial opens the socket. Missing privileges are reported on first use.
 func Dial() (*Conn, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_NETFILTER)
 	if err != nil {
-		return nil, fmt.Errorf("netlink: %w", err)
+		return nil, fmt.Errorf("could not open a netlink socket: %w", err)
 	}
 	limit := unix.NsecToTimeval(int64(answerPatience))
 	err = errors.Join(
@@ -36,19 +36,19 @@ func Dial() (*Conn, error) {
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit))
 	if err != nil {
 		_ = unix.Close(fd)
-		return nil, fmt.Errorf("netlink: %w", err)
+		return nil, fmt.Errorf("could not open a netlink socket: %w", err)
 	}
 	return &Conn{fd: fd}, nil
 }
 
-// Close closes the socket. The rules stay.
+// Close closes the socket and leaves the rules in place.
 func (c *Conn) Close() error { return os.NewSyscallError("close", unix.Close(c.fd)) }
 
-// batch is one transaction being written: all of it comes true, or nothing.
+// batch builds one atomic transaction.
 type batch struct {
 	b   []byte
 	seq uint32
-	// last is where the latest message begins.
+	// last is the offset of the current message.
 	last int
 }
 
@@ -56,7 +56,7 @@ func (t *batch) message(kind, flags uint16, family byte, resource uint16) {
 	t.end()
 	t.last = len(t.b)
 	t.seq++
-	t.b = binary.NativeEndian.AppendUint32(t.b, 0) // length, see end
+	t.b = binary.NativeEndian.AppendUint32(t.b, 0) // length, set by end
 	t.b = binary.NativeEndian.AppendUint16(t.b, kind)
 	t.b = binary.NativeEndian.AppendUint16(t.b, flags|unix.NLM_F_REQUEST)
 	t.b = binary.NativeEndian.AppendUint32(t.b, t.seq)
@@ -65,14 +65,14 @@ func (t *batch) message(kind, flags uint16, family byte, resource uint16) {
 	t.b = binary.BigEndian.AppendUint16(t.b, resource)
 }
 
-// end completes the latest message.
+// end sets the length of the current message.
 func (t *batch) end() {
 	if len(t.b) > t.last {
 		binary.NativeEndian.PutUint32(t.b[t.last:], uint32(len(t.b)-t.last))
 	}
 }
 
-// table begins a message about our kind of table.
+// table starts an nftables message for the inet family.
 func (t *batch) table(kind, flags uint16) {
 	t.message(unix.NFNL_SUBSYS_NFTABLES<<8|kind, flags, unix.NFPROTO_INET, 0)
 }
@@ -96,7 +96,7 @@ func (t *batch) u64(kind uint16, value uint64) {
 	t.bytes(kind, binary.BigEndian.AppendUint64(nil, value))
 }
 
-// nest writes attributes within an attribute.
+// nest writes a nested attribute.
 func (t *batch) nest(kind uint16, inner func()) {
 	at := len(t.b)
 	t.bytes(kind|unix.NLA_F_NESTED, nil)
@@ -104,8 +104,8 @@ func (t *batch) nest(kind uint16, inner func()) {
 	binary.NativeEndian.PutUint16(t.b[at:], uint16(len(t.b)-at))
 }
 
-// commit sends what fill writes as one transaction, and returns when the kernel has carried it out
-// or refused it. It locks the thread: the right to do this belongs to threads.
+// commit sends the messages that fill writes as one transaction and waits for the result. It locks the OS thread
+// because capabilities are per thread.
 func (c *Conn) commit(fill func(*batch)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,8 +128,8 @@ func (c *Conn) commit(fill func(*batch)) error {
 	return err
 }
 
-// exchange sends the buffer and reads the answers to it: one for each message that failed, or one
-// for the message that asked for an acknowledgement.
+// exchange sends the buffer and reads the replies: one for each failed message, or one for the message that requested
+// an acknowledgment.
 func (c *Conn) exchange(first, acked uint32) error {
 	if err := unix.Sendto(c.fd, c.buf, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
 		return os.NewSyscallError("sendmsg", err)
@@ -154,7 +154,7 @@ func (c *Conn) exchange(first, acked uint32) error {
 	}
 }
 
-// drain throws away what a failed transaction has left to read.
+// drain discards the remaining replies of a failed transaction.
 func (c *Conn) drain() {
 	for {
 		if _, _, err := unix.Recvfrom(c.fd, c.in[:], unix.MSG_DONTWAIT); err != nil {
@@ -163,7 +163,7 @@ func (c *Conn) drain() {
 	}
 }
 
-// answer reads a message of type NLMSG_ERROR, which is the acknowledgement too.
+// parseAck parses an NLMSG_ERROR message, which also serves as the acknowledgment.
 func answer(b []byte) (seq uint32, errno unix.Errno, ok bool) {
 	if len(b) < unix.SizeofNlMsghdr+4 || binary.NativeEndian.Uint16(b[4:]) != unix.NLMSG_ERROR {
 		return 0, 0, false
@@ -172,8 +172,8 @@ func answer(b []byte) (seq uint32, errno unix.Errno, ok bool) {
 	return binary.NativeEndian.Uint32(b[8:]), unix.Errno(-code), true
 }
 
-// raise takes up a right that the program file gave to this process and that is not in effect yet.
-// A container's image can give it that way to a process that is not root.
+// raiseNetAdmin makes CAP_NET_ADMIN effective if it is only permitted. A container image can grant it to a non-root
+// process in this way, as a file capability.
 func raise() bool {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData

@@ -16,13 +16,13 @@ const (
 )
 
 const (
-	// early is before connection tracking and whatever else filters on this machine.
+	// hookPriority runs the chain before connection tracking and other filters.
 	early = -350
-	// serviceType is how nft(8) shows a port.
+	// serviceType makes nft(8) display the key as a port.
 	serviceType = 13
 )
 
-// Places in the headers of a packet.
+// Offsets and sizes in packet headers.
 const (
 	sourcePort    = 0
 	targetPort    = 2
@@ -60,13 +60,13 @@ type rules struct {
 
 func (r *rules) port() []byte { return binary.BigEndian.AppendUint16(nil, r.e.Port) }
 
-// drop removes a table that is there.
+// drop deletes the table, which must exist.
 func (r *rules) drop() {
 	r.batch.table(unix.NFT_MSG_DELTABLE, 0)
 	r.text(unix.NFTA_TABLE_NAME, r.table)
 }
 
-// remove removes the table whether it is there or not.
+// remove deletes the table if it exists.
 func (r *rules) remove() {
 	r.newTable()
 	r.drop()
@@ -168,7 +168,7 @@ func (r *rules) expression(name string, data func()) {
 	})
 }
 
-// jump sends what the server sends from one of its addresses, or from any, to its own chain.
+// jump sends the server's packets to the server chain. If from is valid, only packets with that source address match.
 func (r *rules) jump(from netip.Addr) {
 	r.protocol(unix.IPPROTO_TCP)
 	r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, sourcePort, 2)
@@ -247,7 +247,7 @@ func (r *rules) reject() {
 	})
 }
 
-// Verdicts as the kernel numbers them.
+// Verdict codes of the kernel.
 const (
 	verdictDrop   = 0
 	verdictAccept = 1

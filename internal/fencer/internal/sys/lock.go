@@ -19,14 +19,15 @@ const (
 // OpenControlFile opens pg_control, on which the lock of a data directory is taken.
 func OpenControlFile(o Owner, dataDir string) (f *os.File, err error) {
 	err = o.Do(func() error {
-		// For writing: NFS gives no lock otherwise.
+		// NFS grants an exclusive lock only on a file that is open for writing.
 		f, err = os.OpenFile(filepath.Join(dataDir, "global", "pg_control"), os.O_RDWR|unix.O_NOFOLLOW, 0)
 		return err
 	})
 	return f, err
 }
 
-// LockFile waits for a moment: whoever had the lock may be dying just now.
+// LockFile takes an exclusive lock on f. It retries until the timeout, because the previous holder may be exiting, and
+// then returns EWOULDBLOCK.
 func LockFile(f *os.File, patience time.Duration) error {
 	for until := Now() + patience; ; Sleep(LockRetryInterval) {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)

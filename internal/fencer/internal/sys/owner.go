@@ -15,11 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Owner is the PostgreSQL user. A fencer that runs as root does every file operation in directories
-// of that user with that user's rights: the names in them are not root's to trust.
+// Owner is the PostgreSQL user. A fencer that runs as root accesses that user's directories only with that user's
+// permissions, because root must not trust the paths in them.
 type Owner struct{ UID, GID int }
 
-// Foreign says that the process is root and acts for somebody else.
+// Foreign reports whether the process is root and acts for another user.
 func (o Owner) Foreign() bool { return os.Geteuid() == 0 && o.UID > 0 }
 
 // Do calls fn with the file system identity of the owner.
@@ -29,8 +29,8 @@ func (o Owner) Do(fn func() error) error {
 	}
 	runtime.LockOSThread()
 	if err := o.Assume(); err != nil {
-		// The thread's identity is in doubt: it stays locked and ends with its goroutine.
-		return fmt.Errorf("act as uid %d: %w", o.UID, err)
+		// The thread's identity is now undefined. Leave it locked so that it exits with its goroutine.
+		return fmt.Errorf("could not switch to uid %d: %w", o.UID, err)
 	}
 	defer func() {
 		if errors.Join(unix.Setfsuid(0), unix.Setfsgid(0)) == nil {
@@ -40,7 +40,8 @@ func (o Owner) Do(fn func() error) error {
 	return fn()
 }
 
-// Assume gives this thread the identity of do for good: it may look at the server's processes then without CAP_SYS_PTRACE, which containers do not have.
+// Assume permanently gives the calling thread the owner's file system identity. The thread can then inspect the
+// server's processes without CAP_SYS_PTRACE, which containers lack.
 func (o Owner) Assume() error {
 	if !o.Foreign() {
 		return nil
@@ -48,7 +49,7 @@ func (o Owner) Assume() error {
 	return errors.Join(unix.Setfsgid(o.GID), unix.Setfsuid(o.UID))
 }
 
-// AsRoot runs fn as root once more, on a thread that stays with the owner's identity.
+// AsRoot temporarily runs fn as root on a thread that has called Assume.
 func (o Owner) AsRoot(fn func() error) error {
 	if !o.Foreign() {
 		return fn()
@@ -57,7 +58,7 @@ func (o Owner) AsRoot(fn func() error) error {
 	return errors.Join(err, o.Assume())
 }
 
-// Credential for child processes; nil if the process is that user already.
+// Credential returns the credential for child processes, or nil if this process already runs as the owner.
 func (o Owner) Credential() *syscall.Credential {
 	if !o.Foreign() {
 		return nil
@@ -65,8 +66,8 @@ func (o Owner) Credential() *syscall.Credential {
 	return &syscall.Credential{Uid: uint32(o.UID), Gid: uint32(o.GID), Groups: o.groups()}
 }
 
-// groups are the supplementary ones (the one that may read the TLS key, for instance). A user
-// without an entry has none.
+// groups returns the owner's supplementary groups, such as the group that may read the TLS key. A user without a passwd
+// entry has none.
 func (o Owner) groups() []uint32 {
 	u, err := user.LookupId(strconv.Itoa(o.UID))
 	if err != nil {
@@ -94,13 +95,13 @@ func (o Owner) OpenLog(path string) (*os.File, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open log: %w", err)
+		return nil, fmt.Errorf("could not open log file: %w", err)
 	}
 	return f, nil
 }
 
-// CreateDurably makes an empty file and returns when file and directory are on disk. A file that
-// is there already is made durable as well: who wrote it may not have.
+// CreateDurably creates an empty file and syncs it and its directory. An existing file is synced too, because its
+// creator may not have done so.
 func (o Owner) CreateDurably(path string) error {
 	return o.Do(func() error {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
@@ -108,13 +109,13 @@ func (o Owner) CreateDurably(path string) error {
 			return err
 		}
 		if err := errors.Join(f.Sync(), f.Close()); err != nil {
-			return fmt.Errorf("sync %s: %w", path, err)
+			return fmt.Errorf("could not sync %s: %w", path, err)
 		}
 		return syncDir(filepath.Dir(path))
 	})
 }
 
-// RemoveDurably removes a file and syncs its directory if there was one.
+// RemoveDurably removes a file and syncs its directory. A missing file is not an error.
 func (o Owner) RemoveDurably(path string) error {
 	return o.Do(func() error {
 		err := os.Remove(path)
@@ -128,18 +129,17 @@ func (o Owner) RemoveDurably(path string) error {
 	})
 }
 
-// ReplaceFile writes a file whole or not at all, as seen by other processes. It does not sync: the
-// content has to outlive a process, not the machine. The file before it is kept for the next time, so that a disk
-// that is full by then stands in the way of none.
+// ReplaceFile replaces a file atomically. It does not sync, because the content must survive a process crash but not a
+// reboot. The previous file is kept and reused for the next write, which therefore succeeds on a full disk.
 func (o Owner) ReplaceFile(path string, content []byte) error {
-	const space = 8 << 10 // always as long, so that no more is ever needed
+	const space = 8 << 10 // fixed size, so that later writes allocate nothing
 	if pad := space - len(content); pad > 0 {
 		content = append(slices.Clip(content), bytes.Repeat([]byte{'\n'}, pad)...)
 	}
 	return o.Do(func() error {
 		spare := path + ".tmp"
 		err := overwrite(spare, content)
-		if errors.Is(err, os.ErrPermission) && os.Remove(spare) == nil { // of the owner before
+		if errors.Is(err, os.ErrPermission) && os.Remove(spare) == nil { // left by a previous owner
 			err = overwrite(spare, content)
 		}
 		if err != nil {
@@ -153,7 +153,7 @@ func (o Owner) ReplaceFile(path string, content []byte) error {
 			return err
 		}
 		if errors.Is(err, unix.ENOENT) {
-			_ = overwrite(spare, content) // for the next time
+			_ = overwrite(spare, content) // reserve space for the next write
 		}
 		return nil
 	})
@@ -177,7 +177,7 @@ func syncDir(dir string) error {
 		return err
 	}
 	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("sync %s: %w", dir, err)
+		return fmt.Errorf("could not sync %s: %w", dir, err)
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProcStat are the fields of /proc/<pid>/stat that matter here.
+// ProcStat holds the fields of /proc/<pid>/stat that the fencer uses.
 type ProcStat struct {
 	State byte
 	PPID  int
@@ -17,8 +17,8 @@ type ProcStat struct {
 	Start int64 // clock ticks since boot
 }
 
-// ParseStat reads a stat line. The program's name stands in parentheses and may itself contain
-// parentheses and blanks, so fields are counted from the last one.
+// ParseStat parses a stat line. The command name is in parentheses and may itself contain parentheses and spaces, so
+// fields are counted from the last closing parenthesis.
 func ParseStat(line []byte) (ProcStat, bool) {
 	i := bytes.LastIndexByte(line, ')')
 	if i < 0 || i+2 >= len(line) {
@@ -54,7 +54,7 @@ func ParseStat(line []byte) (ProcStat, bool) {
 	return ProcStat{}, false
 }
 
-// Atoi without allocation; anything but digits ends the number.
+// Atoi parses a decimal number without allocating. It stops at the first non-digit.
 func Atoi(b []byte) int64 {
 	var n int64
 	neg := false
@@ -74,26 +74,25 @@ func Atoi(b []byte) int64 {
 	return n
 }
 
-// Dead says that the state letter is one that never runs again: zombies have no memory, no
-// descriptors and no working directory.
+// Dead reports whether the process is a zombie or dead. Such a process has no memory, descriptors or working directory.
 func (st ProcStat) Dead() bool { return st.State == 'Z' || st.State == 'X' || st.State == 'x' }
 
-// ProcessStartTime is the start time of a process in clock ticks since boot. Together with the process
-// id it names a process for good.
+// ProcessStartTime returns the start time of a process in clock ticks since boot. Together with the PID, it identifies
+// the process uniquely.
 func ProcessStartTime(pid int) (int64, error) {
 	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
-		return 0, fmt.Errorf("process start: %w", err)
+		return 0, fmt.Errorf("could not read process start time: %w", err)
 	}
 	st, ok := ParseStat(line)
 	if !ok {
-		return 0, fmt.Errorf("process start: cannot parse stat of %d", pid)
+		return 0, fmt.Errorf("could not parse /proc/%d/stat", pid)
 	}
 	return st.Start, nil
 }
 
-// ExecutableID tells the program file of this process from every other, a newer one of the same name too.
-// It is compared while both run, so that its number is not given to another file.
+// ExecutableID returns the device and inode of this process's executable, which distinguish it from a newer file at the
+// same path. IDs are compared only while both processes run, so the inode cannot have been reused.
 func ExecutableID() string {
 	var st unix.Stat_t
 	if err := unix.Stat(SelfExe, &st); err != nil {

@@ -18,12 +18,12 @@ const (
 	LogName    = "fencer.log"
 )
 
-// Dial goes through a descriptor of the directory, because the path of a socket may have no more
-// than 107 bytes.
+// Dial connects to the fencer's socket in dir. It goes through a descriptor of the directory, because a socket path is
+// limited to 107 bytes.
 func Dial(ctx context.Context, dir string) (*net.UnixConn, error) {
 	d, err := os.Open(dir)
 	if err != nil {
-		return nil, fmt.Errorf("open run directory: %w", err)
+		return nil, fmt.Errorf("could not open the run directory: %w", err)
 	}
 	defer func() { _ = d.Close() }()
 	var dialer net.Dialer
@@ -39,7 +39,7 @@ func SocketPath(dir *os.File) string {
 	return "/proc/self/fd/" + strconv.Itoa(int(dir.Fd())) + "/" + SocketName
 }
 
-// Absolute returns the absolute form of path, or path itself if there is none.
+// Absolute returns the absolute form of path, or path itself on error.
 func Absolute(path string) string {
 	abs, err := filepath.Abs(path)
 	if err != nil {

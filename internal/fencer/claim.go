@@ -24,27 +24,27 @@ var ErrClaimed = errors.New("data directory is locked by another agent (in anoth
 
 // CheckUnlocked returns ErrDataDirLocked if another process holds the lock on the run directory or the data directory.
 func Free(opts Options) error {
-	if opts.runDirTaken() || opts.dataTaken(0) {
+	if opts.runDirLocked() || opts.dataDirLocked(0) {
 		return fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed)
 	}
 	return nil
 }
 
-func (o Options) runDirTaken() bool {
+func (o Options) runDirLocked() bool {
 	var f *os.File
 	err := sys.Owner{UID: o.UID, GID: o.GID}.Do(func() (err error) {
 		f, err = os.OpenFile(filepath.Join(o.Dir, sys.LockName), os.O_RDWR|unix.O_NOFOLLOW, 0)
 		return err
 	})
-	return err == nil && taken(f, 0)
+	return err == nil && isLocked(f, 0)
 }
 
-func (o Options) dataTaken(patience time.Duration) bool {
+func (o Options) dataDirLocked(timeout time.Duration) bool {
 	f, err := sys.OpenControlFile(sys.Owner{UID: o.UID, GID: o.GID}, o.DataDir)
-	return err == nil && taken(f, patience)
+	return err == nil && isLocked(f, timeout)
 }
 
-func taken(f *os.File, patience time.Duration) bool {
-	err := sys.LockFile(f, patience)
+func isLocked(f *os.File, timeout time.Duration) bool {
+	err := sys.LockFile(f, timeout)
 	return errors.Is(errors.Join(err, f.Close()), unix.EWOULDBLOCK)
 }

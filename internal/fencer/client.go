@@ -47,10 +47,10 @@ func Connect(ctx context.Context, opts Options, hello Hello) (*Client, State, er
 		hello.Started = ticks
 	}
 	hello.DataDir, hello.Wire = sys.Absolute(opts.DataDir), opts.Wire
-	for began := Now(); ; {
+	for start := Now(); ; {
 		c, st, err := connectOnce(ctx, opts, hello)
 		// A fencer that is being killed still accepts connections and then resets them.
-		if err == nil || !errors.Is(err, ErrClosed) || Now()-began > resetPatience {
+		if err == nil || !errors.Is(err, ErrClosed) || Now()-start > resetTimeout {
 			return c, st, err
 		}
 		select {
@@ -62,8 +62,8 @@ func Connect(ctx context.Context, opts Options, hello Hello) (*Client, State, er
 }
 
 const (
-	resetPatience = 2 * time.Second
-	resetRetry    = 10 * time.Millisecond
+	resetTimeout = 2 * time.Second
+	resetRetry   = 10 * time.Millisecond
 )
 
 func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State, error) {
@@ -74,7 +74,7 @@ func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State
 	c := &Client{
 		conn:    conn,
 		waiting: make(map[uint64]chan Response),
-		events:  make(chan Event, eventsAhead),
+		events:  make(chan Event, eventBufferSize),
 		gone:    make(chan struct{}),
 		quit:    make(chan struct{}),
 	}
@@ -233,7 +233,7 @@ func (c *Client) Do(ctx context.Context, req Request) error {
 }
 
 func (c *Client) call(ctx context.Context, req Request) (Response, error) {
-	answer := make(chan Response, 1)
+	reply := make(chan Response, 1)
 	c.mu.Lock()
 	if c.closed {
 		c.mu.Unlock()
@@ -241,7 +241,7 @@ func (c *Client) call(ctx context.Context, req Request) (Response, error) {
 	}
 	c.nextID++
 	req.ID = c.nextID
-	c.waiting[req.ID] = answer
+	c.waiting[req.ID] = reply
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
@@ -252,12 +252,12 @@ func (c *Client) call(ctx context.Context, req Request) (Response, error) {
 		return Response{}, err
 	}
 	select {
-	case resp := <-answer:
+	case resp := <-reply:
 		return resp, errorFrom(resp)
 	case <-c.gone:
 		// The response may have arrived just before the connection closed.
 		select {
-		case resp := <-answer:
+		case resp := <-reply:
 			return resp, errorFrom(resp)
 		default:
 			return Response{}, c.closedError()
@@ -303,7 +303,7 @@ func (c *Client) write(ctx context.Context, req Request) error {
 }
 
 // eventBufferSize is far more than the number of events that can occur while an agent is busy.
-const eventsAhead = 1024
+const eventBufferSize = 1024
 
 func (c *Client) read() {
 	defer close(c.events)
@@ -325,11 +325,11 @@ func (c *Client) read() {
 		}
 		switch {
 		case resp.ID != 0:
-			c.answer(resp)
+			c.deliverResponse(resp)
 		case resp.Event != nil && resp.Event.Kind == EventClosed:
 			reason = resp.Event.Reason
 		case resp.Event != nil:
-			c.tell(*resp.Event)
+			c.deliverEvent(*resp.Event)
 		}
 	}
 	c.mu.Lock()
@@ -337,17 +337,17 @@ func (c *Client) read() {
 	c.reason = reason
 	c.mu.Unlock()
 	close(c.gone)
-	c.tell(Event{Kind: EventClosed, At: Now(), Reason: reason})
+	c.deliverEvent(Event{Kind: EventClosed, At: Now(), Reason: reason})
 }
 
-func (c *Client) tell(e Event) {
+func (c *Client) deliverEvent(e Event) {
 	select {
 	case c.events <- e:
 	case <-c.quit:
 	}
 }
 
-func (c *Client) answer(resp Response) {
+func (c *Client) deliverResponse(resp Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if ch, ok := c.waiting[resp.ID]; ok {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	dialEvery = 5 * time.Millisecond
+	dialInterval = 5 * time.Millisecond
 	// LaunchTimeout bounds the start of a fencer.
 	LaunchTimeout = 15 * time.Second
 	relaunchAfter = 3 * time.Second
@@ -61,13 +61,13 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, LaunchTimeout)
 	defer cancel()
-	patience := Now() + opts.Patience
-	tick := time.NewTicker(dialEvery)
+	timeout := Now() + opts.Patience
+	tick := time.NewTicker(dialInterval)
 	defer tick.Stop()
 	for launched := time.Duration(0); ; {
 		// Launch again after a while: the new fencer may have lost the lock to a fencer that was about to exit.
-		if Now() >= patience && (launched == 0 || Now()-launched > relaunchAfter) {
-			if launched == 0 && !opts.runDirTaken() && opts.dataTaken(10*sys.LockRetryInterval) {
+		if Now() >= timeout && (launched == 0 || Now()-launched > relaunchAfter) {
+			if launched == 0 && !opts.runDirLocked() && opts.dataDirLocked(10*sys.LockRetryInterval) {
 				return nil, fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed) // the fencer would only log this
 			}
 			if err := launch(ctx, opts); err != nil {

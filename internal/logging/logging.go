@@ -31,7 +31,7 @@ func New(c config.Log) Logger {
 	s := &logSection{level: zap.NewAtomicLevel()}
 	s.set(c)
 	waiting := zap.New(logCore{section: s, out: s}, zap.AddCaller())
-	queue := newLogQueue(s, func() int { return cmp.Or(s.now.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) }, func(lines uint64) {
+	queue := newLogQueue(s, func() int { return cmp.Or(s.current.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) }, func(lines uint64) {
 		waiting.Error("log lines were dropped because the log output was blocked; check the log disk or reader, or "+
 			"raise log.max_queue_size", zap.Uint64("lines", lines))
 	})
@@ -50,8 +50,8 @@ func Flush(log *zap.Logger) { _ = log.Sync() }
 
 // logSection holds the log settings in effect and writes to the output that they specify.
 type logSection struct {
-	level zap.AtomicLevel
-	now   atomic.Pointer[logSettings]
+	level   zap.AtomicLevel
+	current atomic.Pointer[logSettings]
 }
 
 type logSettings struct {
@@ -64,7 +64,7 @@ type logSettings struct {
 // returns the error. It must not be called concurrently.
 func (l Logger) Reload(c config.Log) error {
 	s := l.section
-	old := s.now.Load()
+	old := s.current.Load()
 	var err error
 	if !sameFile(old.Log, c) {
 		if err = CreateFile(c); err != nil {
@@ -81,7 +81,7 @@ func sameFile(a, b config.Log) bool {
 
 func (s *logSection) set(c config.Log) {
 	_ = s.level.UnmarshalText([]byte(c.Level)) // already validated
-	old, next := s.now.Load(), &logSettings{Log: c}
+	old, next := s.current.Load(), &logSettings{Log: c}
 	var err error
 	if next.format, err = logformat.New(c.Line()); err != nil { // commands that only use the store do not validate it
 		next.format, _ = logformat.New(logformat.Options{JSON: c.Line().JSON})
@@ -92,24 +92,24 @@ func (s *logSection) set(c config.Log) {
 	case c.Dir != "":
 		next.file = &logFile{&lumberjack.Logger{Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)), MaxBackups: c.FileNum}, c}
 	}
-	s.now.Store(next)
+	s.current.Store(next)
 	if old != nil && old.file != nil && old.file != next.file {
 		go func() { _ = old.file.Close() }() // its disk may be hung
 	}
 }
 
 // ToStderr reports whether the log is written to standard error.
-func (l Logger) ToStderr() bool { return l.section.now.Load().file == nil }
+func (l Logger) ToStderr() bool { return l.section.current.Load().file == nil }
 
 func (s *logSection) Write(line []byte) (int, error) {
-	if file := s.now.Load().file; file != nil {
+	if file := s.current.Load().file; file != nil {
 		return file.Write(line)
 	}
 	return os.Stderr.Write(line)
 }
 
 func (s *logSection) Sync() error {
-	if file := s.now.Load().file; file != nil {
+	if file := s.current.Load().file; file != nil {
 		return file.Sync()
 	}
 	return nil
@@ -138,7 +138,7 @@ func (c logCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.
 }
 
 func (c logCore) Write(e zapcore.Entry, fields []zap.Field) error {
-	_, err := c.out.Write(c.section.now.Load().format.Line(e, slices.Concat(c.fields, fields)))
+	_, err := c.out.Write(c.section.current.Load().format.Line(e, slices.Concat(c.fields, fields)))
 	if e.Level > zapcore.ErrorLevel { // the process may be about to exit
 		_ = c.Sync()
 	}

@@ -13,9 +13,9 @@ import (
 
 const (
 	// writeTimeout is how long a caller waits for its line to be written. It is far below the minimum failover timeout.
-	linePatience = 50 * time.Millisecond
+	writeTimeout = 50 * time.Millisecond
 	// syncTimeout is how long a reload or an exiting process waits for the queue to drain.
-	syncPatience = time.Second
+	syncTimeout = time.Second
 )
 
 // logQueue protects callers, which may be renewing the lease, from an output that blocks.
@@ -23,13 +23,13 @@ const (
 // While the output keeps up, Write returns only after the line has been written, so a killed process loses no lines.
 // Once a write times out, callers stop waiting until the queue is empty.
 type logQueue struct {
-	out  zapcore.WriteSyncer
-	most func() int
+	out    zapcore.WriteSyncer
+	maxLen func() int
 	// reportLost is called with the number of dropped lines after all queued lines have been written.
-	tellLost func(lines uint64)
+	reportLost func(lines uint64)
 
 	mu      sync.Mutex
-	waiting []logWork // the first is in progress; if empty, no goroutine is running
+	pending []logWork // the first is in progress; if empty, no goroutine is running
 	stalled bool
 	lost    uint64
 }
@@ -40,15 +40,15 @@ type logWork struct {
 	done chan error
 }
 
-func newLogQueue(out zapcore.WriteSyncer, most func() int, tellLost func(lines uint64)) *logQueue {
-	return &logQueue{out: out, most: most, tellLost: tellLost}
+func newLogQueue(out zapcore.WriteSyncer, maxLen func() int, reportLost func(lines uint64)) *logQueue {
+	return &logQueue{out: out, maxLen: maxLen, reportLost: reportLost}
 }
 
 // Write never returns an error, because zap would print it to standard error, which may be the blocked output. drain
 // reports errors instead.
 func (q *logQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
-	if q.stalled && len(q.waiting) >= q.most() {
+	if q.stalled && len(q.pending) >= q.maxLen() {
 		q.lost++
 		q.mu.Unlock()
 		return len(line), nil
@@ -56,7 +56,7 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	done, stalled := q.add(bytes.Clone(line)), q.stalled
 	q.mu.Unlock()
 	if !stalled {
-		_ = q.await(done, linePatience)
+		_ = q.await(done, writeTimeout)
 	}
 	return len(line), nil
 }
@@ -66,26 +66,26 @@ func (q *logQueue) Sync() error {
 	q.mu.Lock()
 	done := q.add(nil)
 	q.mu.Unlock()
-	return q.await(done, syncPatience)
+	return q.await(done, syncTimeout)
 }
 
 // add enqueues a line. The caller must hold mu.
 func (q *logQueue) add(line []byte) <-chan error {
 	w := logWork{line, make(chan error, 1)}
-	if q.waiting = append(q.waiting, w); len(q.waiting) == 1 {
+	if q.pending = append(q.pending, w); len(q.pending) == 1 {
 		go q.drain(w)
 	}
 	return w.done
 }
 
-func (q *logQueue) await(done <-chan error, patience time.Duration) error {
+func (q *logQueue) await(done <-chan error, timeout time.Duration) error {
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		q.stalled = len(q.waiting) > 0
+		q.stalled = len(q.pending) > 0
 		return errors.New("timed out writing to the log output")
 	}
 }
@@ -112,15 +112,15 @@ func (q *logQueue) drain(w logWork) {
 func (q *logQueue) next() (w logWork, more bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if lost := q.lost; lost > 0 && len(q.waiting) == 1 {
+	if lost := q.lost; lost > 0 && len(q.pending) == 1 {
 		q.lost = 0
 		q.mu.Unlock()
-		q.tellLost(lost) // may block like any write
+		q.reportLost(lost) // may block like any write
 		q.mu.Lock()
 	}
-	if q.waiting = q.waiting[1:]; len(q.waiting) > 0 {
-		return q.waiting[0], true
+	if q.pending = q.pending[1:]; len(q.pending) > 0 {
+		return q.pending[0], true
 	}
-	q.waiting, q.stalled = nil, false
+	q.pending, q.stalled = nil, false
 	return w, false
 }

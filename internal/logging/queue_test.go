@@ -27,12 +27,12 @@ func TestQueue_BlockedOutputDoesNotBlockWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &pipe{read: make(chan struct{})}
 		q := newLogQueue(zapcore.AddSync(out), func() int { return 3 }, func(lines uint64) { fmt.Fprintf(out, "%d lost", lines) })
-		begun := time.Now()
+		start := time.Now()
 		for i := range 10 {
 			fmt.Fprint(q, i)
 		}
-		if took := time.Since(begun); took != linePatience {
-			t.Errorf("ten lines took %s, want %s (only the first one waits)", took, linePatience)
+		if took := time.Since(start); took != writeTimeout {
+			t.Errorf("ten lines took %s, want %s (only the first one waits)", took, writeTimeout)
 		}
 		if err := q.Sync(); err == nil {
 			t.Error("Sync succeeded although the output is blocked")

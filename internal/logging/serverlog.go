@@ -15,14 +15,14 @@ import (
 )
 
 // serverLogInterval is the polling interval for the server's log.
-const serverLogLook = 250 * time.Millisecond
+const serverLogInterval = 250 * time.Millisecond
 
 // FollowServerLog forwards PostgreSQL's standard error from f to log, so that it appears in a container's output. It
 // starts at the current offset of f and returns when ctx is canceled.
 func FollowServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
 	p := serverLogParser{log: log.Named("postgresql")}
 	buf := make([]byte, 64<<10)
-	tick := time.NewTicker(serverLogLook)
+	tick := time.NewTicker(serverLogInterval)
 	defer tick.Stop()
 	for {
 		for {
@@ -120,8 +120,8 @@ func (p *serverLogParser) flush() {
 
 // serverLevel maps a PostgreSQL severity to a log level. ok is false for a label such as DETAIL, which continues the
 // previous message.
-func serverLevel(word string) (level zapcore.Level, ok bool) {
-	switch strings.TrimRight(word, "12345") {
+func serverLevel(severity string) (level zapcore.Level, ok bool) {
+	switch strings.TrimRight(severity, "12345") {
 	case "DEBUG":
 		return zapcore.DebugLevel, true
 	case "LOG", "INFO", "NOTICE":

@@ -22,7 +22,7 @@ import (
 // restore loads the state of the previous fencer, most importantly the token. A deadline that passed while no fencer
 // was running is armed like any other, so the deadline thread kills the server immediately.
 func (s *server) restore() {
-	d, found, err := loadDurable(s.opts.Dir, s.boot)
+	d, found, err := loadState(s.opts.Dir, s.boot)
 	if err != nil {
 		// Treat an unreadable file like a missing one: the agent waits until possible promises have expired, and a
 		// writable server is killed after AdoptGrace.
@@ -32,7 +32,7 @@ func (s *server) restore() {
 	if !found {
 		s.d.LostAt = fencer.Now()
 	}
-	s.sh.letBe.Store(d.Policy == fencer.PolicyObserve)
+	s.sh.observeOnly.Store(d.Policy == fencer.PolicyObserve)
 	if d.Armed {
 		s.sh.arm(d.Token.Until, d.UntilRaw)
 		s.log.Info("restored the lease deadline from the state file", slog.Uint64("epoch", d.Token.Arm), slog.Duration("remaining", s.sh.remaining()))
@@ -41,7 +41,7 @@ func (s *server) restore() {
 
 // adopt takes over a running server, or kills the processes that a dead postmaster left behind.
 func (s *server) adopt() {
-	if s.placeData() != nil {
+	if s.updateDataDirID() != nil {
 		return // the data directory does not exist
 	}
 	last := s.d.Server
@@ -62,26 +62,26 @@ func (s *server) adopt() {
 		s.killOrphans(dead, last != nil && last.Pid == 0)
 		return
 	}
-	s.take(r, last)
+	s.adoptPostmaster(r, last)
 }
 
 // adoptPostmaster makes an already running postmaster the current server.
-func (s *server) take(r *running, last *durableServer) {
-	s.recall(r, last)
+func (s *server) adoptPostmaster(r *instance, last *savedServer) {
+	s.restoreInstance(r, last)
 	if s.sh.state() == stateIdle && !r.promoted {
 		// Remove a pending promotion request, which the server could otherwise pick up by accident.
-		warn(s.log, s.own.RemoveDurably(filepath.Join(s.opts.DataDir, promoteFile)))
+		warn(s.log, s.owner.RemoveDurably(filepath.Join(s.opts.DataDir, promoteFile)))
 	}
 	s.log.Info("adopted a running postmaster", slog.Int("pid", r.pid), slog.Bool("known", r.known),
 		slog.Bool("primary", r.primary), slog.Bool("promoted", r.promoted))
-	s.adoptRunning(r)
+	s.setCurrent(r)
 }
 
 // findUnknownServer adopts a server that was started outside pgha, for example with pg_ctl. Such a server must not be
 // reported as down, or another member could take the leader key while it runs. A killed postmaster in uninterruptible
 // sleep is ignored because it cannot run again. The caller must hold opMu.
 func (s *server) findUnknownServer() (found bool) {
-	if s.nothingRuns() != nil || s.placeData() != nil {
+	if s.checkNoServer() != nil || s.updateDataDirID() != nil {
 		return false
 	}
 	r := s.findPostmaster(nil)
@@ -89,7 +89,7 @@ func (s *server) findUnknownServer() (found bool) {
 		return false
 	}
 	stuck := false
-	if _ = s.scanning(func() { stuck = s.scan.stuck(r.pid) }); stuck {
+	if _ = s.withScanner(func() { stuck = s.scan.stuck(r.pid) }); stuck {
 		_ = unix.Close(r.pidfd)
 		return false
 	}
@@ -97,12 +97,12 @@ func (s *server) findUnknownServer() (found bool) {
 		s.mu.Lock()
 		// The longer AdoptGrace is for a server that predates its agent. This one was started while the agent was
 		// running.
-		r.looked = s.agent != nil && start > s.agent.started
+		r.checked = s.agent != nil && start > s.agent.started
 		s.mu.Unlock()
 	}
 	s.log.Warn("PostgreSQL was started outside pgha; adopting it", slog.Int("pid", r.pid))
-	warn(s.log, s.claim())
-	s.take(r, nil)
+	warn(s.log, s.lockDataDir())
+	s.adoptPostmaster(r, nil)
 	s.followServer()
 	s.saveSoon()
 	return true
@@ -115,14 +115,14 @@ func (s *server) followServer() {
 	s.mu.Lock()
 	last := s.d.Wire
 	s.mu.Unlock()
-	if now := movedTo(last, pidFile); !now.Equal(last) {
+	if now := endpointFromPidFile(last, pidFile); !now.Equal(last) {
 		s.setEndpoint(now, true)
 	}
 }
 
 // endpointFromPidFile returns last unless postmaster.pid shows that the server listens elsewhere. The file lists only
 // the first address, so if that address is new, the result covers the port on all addresses.
-func movedTo(last netfence.Endpoint, pidFile []byte) netfence.Endpoint {
+func endpointFromPidFile(last netfence.Endpoint, pidFile []byte) netfence.Endpoint {
 	lines := append(strings.Split(string(pidFile), "\n"), make([]string, 6)...)
 	port, _ := strconv.Atoi(strings.TrimSpace(lines[3]))
 	first := netfence.NewEndpoint(lines[5:6], port)
@@ -145,7 +145,7 @@ func (s *server) adoptUnknownServer() {
 
 // restoreInstance completes an adopted server from the previous fencer's record. A record without a PID describes a
 // start that was in progress and is assumed to match.
-func (s *server) recall(r *running, last *durableServer) {
+func (s *server) restoreInstance(r *instance, last *savedServer) {
 	r.adopted, r.adoptedAt = true, fencer.Now()
 	s.identify(r)
 	if last == nil || last.Pid != 0 && (last.Pid != r.pid || last.Start != r.start) {
@@ -166,7 +166,7 @@ func (s *server) recall(r *running, last *durableServer) {
 
 // findPostmaster looks for the recorded process first, and then for the one in postmaster.pid, which was started
 // manually or by another manager.
-func (s *server) findPostmaster(last *durableServer) *running {
+func (s *server) findPostmaster(last *savedServer) *instance {
 	if last != nil && last.Pid != 0 {
 		if start, err := sys.ProcessStartTime(last.Pid); err == nil && start == last.Start {
 			if r := s.openPostmaster(last.Pid); r != nil {
@@ -185,13 +185,13 @@ func (s *server) findPostmaster(last *durableServer) *running {
 
 // openPostmaster opens a pidfd and only then verifies that the process belongs to the server, so the PID cannot be
 // reused in between.
-func (s *server) openPostmaster(pid int) *running {
+func (s *server) openPostmaster(pid int) *instance {
 	pidfd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return nil
 	}
 	ours := false
-	err = s.scanning(func() { ours = s.scan.cwdMatches(pid) && s.scan.runsServerProgram(pid) })
+	err = s.withScanner(func() { ours = s.scan.cwdMatches(pid) && s.scan.runsServerProgram(pid) })
 	if err != nil {
 		s.log.Error("could not inspect the postmaster process", slog.String("error", err.Error()))
 	}
@@ -200,7 +200,7 @@ func (s *server) openPostmaster(pid int) *running {
 		_ = unix.Close(pidfd)
 		return nil
 	}
-	return &running{pid: pid, pidfd: pidfd, since: began}
+	return &instance{pid: pid, pidfd: pidfd, since: began}
 }
 
 // killOrphans kills the backends of a postmaster that died while no fencer was running, because they can still
@@ -209,7 +209,7 @@ func (s *server) openPostmaster(pid int) *running {
 // the parent. If starting is true, the previous fencer died during a start, and its child may not have executed the
 // server yet.
 func (s *server) killOrphans(postmaster int, starting bool) {
-	err := s.scanning(func() {
+	err := s.withScanner(func() {
 		found, err := s.scan.scan()
 		if err != nil {
 			s.problems = append(s.problems, err.Error())
@@ -220,7 +220,7 @@ func (s *server) killOrphans(postmaster int, starting bool) {
 			orphan := p.ppid == 1 || p.ppid == self || postmaster != 0 && p.ppid == postmaster
 			if p.byCwd && orphan && (starting || s.scan.runsServerProgram(p.pid)) {
 				s.log.Warn("found orphaned backends of a dead postmaster; killing them", slog.Int("pid", p.pid))
-				s.watch.ask(reasonOrphans)
+				s.watch.requestKill(reasonOrphans)
 				return
 			}
 		}
@@ -231,10 +231,10 @@ func (s *server) killOrphans(postmaster int, starting bool) {
 }
 
 // withScanner runs fn as the PostgreSQL user, because root cannot inspect that user's processes without CAP_SYS_PTRACE.
-func (s *server) scanning(look func()) error {
+func (s *server) withScanner(fn func()) error {
 	s.scanMu.Lock()
 	defer s.scanMu.Unlock()
-	return s.own.Do(func() error { look(); return nil })
+	return s.owner.Do(func() error { fn(); return nil })
 }
 
 // readPidFile returns the PID in postmaster.pid.

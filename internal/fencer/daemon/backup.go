@@ -20,49 +20,49 @@ import (
 
 // File descriptors that the backup fencer inherits.
 const (
-	secondMemory = 3
-	secondKick   = 4
-	secondFirst  = 5 // pidfd of the fencer
+	backupMemoryFD = 3
+	backupKickFD   = 4
+	backupFencerFD = 5 // pidfd of the fencer
 )
 
 const (
-	secondRestart = time.Second
+	backupRestartDelay = time.Second
 	// backupDelay is how long after T the backup fencer kills the server if the fencer still exists, since the fencer
 	// may be frozen. It is much less than the safety margin and much more than the fencer needs.
-	secondLag = 50 * time.Millisecond
+	backupDelay = 50 * time.Millisecond
 	// backupAssistDelay replaces backupDelay once the fencer has begun to kill the server.
-	secondHelp = time.Second
+	backupAssistDelay = time.Second
 	// backupPollInterval is how often a backup fencer whose fencer has died checks for a new one.
-	secondPatrol = 100 * time.Millisecond
+	backupPollInterval = 100 * time.Millisecond
 	// jointKillWindow is the maximum time between the deaths of a fencer and an agent that were killed together.
-	killedTogether = 20 * time.Millisecond
+	jointKillWindow = 20 * time.Millisecond
 )
 
 // backupSupervisor runs the backup fencer, a process that shares T through memory and kills the server at T if the
 // fencer does not. The server is therefore fenced even if the agent and the fencer are both killed.
-type second struct {
+type backupSupervisor struct {
 	s    *server
 	kick int
 }
 
-func newSecond(s *server) *second {
+func newBackupSupervisor(s *server) *backupSupervisor {
 	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
 		s.problems = append(s.problems, "could not create an eventfd for the backup fencer: "+err.Error())
 		fd = -1
 	}
-	return &second{s: s, kick: fd}
+	return &backupSupervisor{s: s, kick: fd}
 }
 
-func (s *server) kickSecond() {
-	if s.second != nil && s.second.kick >= 0 {
-		kick(s.second.kick)
+func (s *server) kickBackup() {
+	if s.backup != nil && s.backup.kick >= 0 {
+		kick(s.backup.kick)
 	}
 }
 
 // run keeps a backup fencer running. When ctx is canceled, the last one is left running. It detects the fencer's exit
 // and stays for as long as a token is armed.
-func (t *second) run(ctx context.Context) {
+func (t *backupSupervisor) run(ctx context.Context) {
 	for {
 		var exited <-chan struct{}
 		c, err := t.start()
@@ -72,11 +72,11 @@ func (t *second) run(ctx context.Context) {
 		} else {
 			exited = c.exited
 		}
-		restart := time.NewTimer(secondRestart)
+		restart := time.NewTimer(backupRestartDelay)
 		if exited != nil {
 			select {
 			case <-exited:
-				t.s.sh.spare[spareSecond].Store(0)
+				t.s.sh.spare[spareBackup].Store(0)
 				t.s.log.Warn("backup fencer exited unexpectedly; restarting it", slog.Int("pid", c.pid), slog.Any("status", c.status))
 			case <-ctx.Done():
 				restart.Stop()
@@ -92,7 +92,7 @@ func (t *second) run(ctx context.Context) {
 	}
 }
 
-func (t *second) start() (*child, error) {
+func (t *backupSupervisor) start() (*child, error) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		return nil, fmt.Errorf("could not start the backup fencer: %w", err)
@@ -114,14 +114,14 @@ func (t *second) start() (*child, error) {
 		return nil, fmt.Errorf("could not start the backup fencer: %w", err)
 	}
 	_ = unix.Close(c.pidfd)
-	t.s.sh.spare[spareSecond].Store(int64(c.pid))
+	t.s.sh.spare[spareBackup].Store(int64(c.pid))
 	return c, nil
 }
 
 // backupFencer is the state of the backup fencer process.
-type lookout struct {
+type backupFencer struct {
 	sh    *shared
-	sil   *silencer
+	kill  *killer
 	timer int
 	ready int
 	opts  ServerOptions
@@ -133,16 +133,16 @@ type lookout struct {
 
 // runBackup is the main function of the backup fencer. It returns when the fencer has exited and no deadline is left to
 // enforce.
-func runSecond(opts ServerOptions) error {
+func runBackup(opts ServerOptions) error {
 	prepareRuntime()
-	if err := closeOnExec(secondMemory); err != nil {
+	if err := closeOnExec(backupMemoryFD); err != nil {
 		return fmt.Errorf("backup fencer could not set close-on-exec: %w", err)
 	}
-	sh, err := mapShared(secondMemory)
+	sh, err := mapShared(backupMemoryFD)
 	if err != nil {
 		return err
 	}
-	sil, err := newSilencer(sh)
+	kill, err := newKiller(sh)
 	if err != nil {
 		return err
 	}
@@ -160,52 +160,52 @@ func runSecond(opts ServerOptions) error {
 	if err := (sys.Owner{UID: opts.UID, GID: opts.GID}).Assume(); err != nil {
 		return fmt.Errorf("could not start the backup fencer: %w", err)
 	}
-	_, _ = sil.scan.scan() // warm up; see watcher.run
-	l := &lookout{sh: sh, sil: sil, timer: timer, ready: ready, opts: opts, log: opts.Log}
+	_, _ = kill.scan.scan() // warm up; see watcher.run
+	l := &backupFencer{sh: sh, kill: kill, timer: timer, ready: ready, opts: opts, log: opts.Log}
 	l.log.Info("backup fencer is ready", slog.String("priority", priority), slog.Any("problems", append(problems, more...)))
 	fds := make([]unix.PollFd, 3)
-	for l.once(fds) {
+	for l.step(fds) {
 	}
 	return nil
 }
 
 // step checks the deadline, acts and waits. It returns false when the process is no longer needed.
-func (l *lookout) once(fds []unix.PollFd) bool {
-	alone := exited(secondFirst, 0)
-	if alone {
+func (l *backupFencer) step(fds []unix.PollFd) bool {
+	orphaned := exited(backupFencerFD, 0)
+	if orphaned {
 		l.relaunch()
 	}
 	// The order matters. If T had passed before the check for a new fencer fails, any later fencer finds T in the past
 	// and cannot have renewed it.
-	due := l.due(alone)
-	if alone && (l.replaced() || l.sh.state() == stateIdle) {
+	due := l.due(orphaned)
+	if orphaned && (l.replaced() || l.sh.state() == stateIdle) {
 		if l.launching != nil {
 			<-l.launching
 		}
 		return false
 	}
 	if due {
-		l.strike()
-		if alone {
+		l.fence()
+		if orphaned {
 			if l.launching != nil {
 				<-l.launching
 			}
 			return false
 		}
 	}
-	fds[0] = unix.PollFd{Fd: secondKick, Events: unix.POLLIN}
+	fds[0] = unix.PollFd{Fd: backupKickFD, Events: unix.POLLIN}
 	fds[1] = unix.PollFd{Fd: int32(l.timer), Events: unix.POLLIN}
-	fds[2] = unix.PollFd{Fd: secondFirst, Events: unix.POLLIN}
+	fds[2] = unix.PollFd{Fd: backupFencerFD, Events: unix.POLLIN}
 	wait := &unix.Timespec{Sec: 3600}
-	if alone {
+	if orphaned {
 		fds[2].Fd = -1
-		*wait = unix.NsecToTimespec(int64(secondPatrol))
+		*wait = unix.NsecToTimespec(int64(backupPollInterval))
 	}
-	l.setTimer(alone)
+	l.setTimer(orphaned)
 	if _, err := unix.Ppoll(fds, wait, nil); err != nil {
 		return true
 	}
-	drain(secondKick)
+	drain(backupKickFD)
 	drain(l.timer)
 	return true
 }
@@ -213,7 +213,7 @@ func (l *lookout) once(fds []unix.PollFd) bool {
 // relaunch replaces a killed fencer if this process is root and an agent is running. The agent has dropped root, so a
 // fencer that it starts would have neither the priority nor the network fence. relaunch does not wait, because T may be
 // near.
-func (l *lookout) relaunch() {
+func (l *backupFencer) relaunch() {
 	if l.relaunched || l.sh.leaving.Load() || os.Geteuid() != 0 {
 		return
 	}
@@ -223,8 +223,8 @@ func (l *lookout) relaunch() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		sys.Sleep(killedTogether)
-		if !lives(agent) {
+		sys.Sleep(jointKillWindow)
+		if !isRunning(agent) {
 			return
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), fencer.LaunchTimeout)
@@ -237,32 +237,32 @@ func (l *lookout) relaunch() {
 }
 
 // due reports whether T has passed and the fencer has not finished killing the server.
-func (l *lookout) due(alone bool) bool {
-	if l.sh.state() == stateIdle || l.sh.state() == stateArmed && l.sh.letBe.Load() {
+func (l *backupFencer) due(orphaned bool) bool {
+	if l.sh.state() == stateIdle || l.sh.state() == stateArmed && l.sh.observeOnly.Load() {
 		return false // under PolicyObserve, the current or next fencer ends the token
 	}
-	if alone {
-		return l.sh.state() == stateStruck || l.sh.remaining() <= 0
+	if orphaned {
+		return l.sh.state() == stateFenced || l.sh.remaining() <= 0
 	}
 	return l.sh.remaining() <= -l.lag()
 }
 
 // lag returns how long after T a live fencer has to act.
-func (l *lookout) lag() time.Duration {
-	if l.sh.state() == stateStruck {
-		return secondHelp
+func (l *backupFencer) lag() time.Duration {
+	if l.sh.state() == stateFenced {
+		return backupAssistDelay
 	}
-	return secondLag
+	return backupDelay
 }
 
-func (l *lookout) setTimer(alone bool) {
+func (l *backupFencer) setTimer(orphaned bool) {
 	var spec unix.ItimerSpec
 	if l.sh.state() != stateIdle {
 		left := l.sh.remaining()
 		switch {
-		case alone:
+		case orphaned:
 		case left <= -l.lag():
-			left = secondPatrol // the fencer is frozen or busy killing; check again later
+			left = backupPollInterval // the fencer is frozen or busy killing; check again later
 		default:
 			left += l.lag()
 		}
@@ -274,31 +274,31 @@ func (l *lookout) setTimer(alone bool) {
 }
 
 // fence kills the server described in the shared memory.
-func (l *lookout) strike() {
+func (l *backupFencer) fence() {
 	late := -l.sh.remaining()
 	pidfd := -1
 	if pid := int(l.sh.postmaster.Load()); pid > 0 {
 		if fd, err := unix.PidfdOpen(pid, 0); err == nil {
 			pidfd = fd
-			if !l.sil.scan.cwdMatches(pid) {
+			if !l.kill.scan.cwdMatches(pid) {
 				_ = unix.Close(fd)
 				pidfd = -1
 			}
 		}
 	}
-	l.sil.group = noGroup()
+	l.kill.group = noGroup()
 	if path := l.sh.cgroupPath(); path != "" {
 		// On failure, the scan still finds the processes.
 		_ = sys.Owner{UID: l.opts.UID, GID: l.opts.GID}.AsRoot(func() error {
 			group, err := openGroupFDs(path)
 			if err == nil {
-				l.sil.group = group
+				l.kill.group = group
 			}
 			return err
 		})
 	}
-	l.sil.untilSilent(pidfd, nil)
-	l.sil.group.close()
+	l.kill.killAll(pidfd, nil)
+	l.kill.group.close()
 	if pidfd >= 0 {
 		_ = unix.Close(pidfd)
 	}
@@ -306,7 +306,7 @@ func (l *lookout) strike() {
 }
 
 // replaced reports whether a new fencer has taken over the token and the server. The new fencer starts its own backup.
-func (l *lookout) replaced() bool {
+func (l *backupFencer) replaced() bool {
 	err := unix.Flock(l.ready, unix.LOCK_SH|unix.LOCK_NB)
 	if err == nil {
 		_ = unix.Flock(l.ready, unix.LOCK_UN)

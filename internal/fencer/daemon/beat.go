@@ -19,10 +19,10 @@ const BeatEvery = time.Second
 
 // maxMissedHeartbeats is the number of missed heartbeats after which the agent is killed. They are counted instead of
 // timed, so a container that was frozen as a whole has missed none.
-const beatsMissed = 4
+const maxMissedHeartbeats = 4
 
 // heartbeats counts the heartbeats of one agent process.
-type beats struct {
+type heartbeats struct {
 	read  *os.File
 	count atomic.Int64
 
@@ -31,12 +31,12 @@ type beats struct {
 }
 
 // newHeartbeats also returns the write end of the pipe. The caller closes it after starting the agent.
-func newBeats() (*beats, *os.File, error) {
+func newHeartbeats() (*heartbeats, *os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
-	b := &beats{read: r}
+	b := &heartbeats{read: r}
 	go func() {
 		buf := make([]byte, 64)
 		for {
@@ -50,22 +50,22 @@ func newBeats() (*beats, *os.File, error) {
 	return b, w, nil
 }
 
-func (b *beats) close() { _ = b.read.Close() }
+func (b *heartbeats) close() { _ = b.read.Close() }
 
 // missing reports whether the heartbeats have stopped. Call it every HeartbeatInterval. An agent that has not sent any
 // heartbeat is still starting up.
-func (b *beats) silent() bool {
+func (b *heartbeats) missing() bool {
 	now := b.count.Load()
 	if now != b.seen || now == 0 {
 		b.seen, b.missed = now, 0
 		return false
 	}
 	b.missed++
-	return b.missed >= beatsMissed
+	return b.missed >= maxMissedHeartbeats
 }
 
 // killHung kills an unresponsive agent. SIGABRT comes first so that the agent can print its stacks.
-func (k *keeper) endHung(c *child) {
+func (k *agentSupervisor) killHung(c *child) {
 	k.s.log.Error("agent is unresponsive; restarting it (PostgreSQL keeps running)", slog.Int("pid", c.pid))
 	_ = unix.PidfdSendSignal(c.pidfd, syscall.SIGABRT, nil, 0)
 	select {

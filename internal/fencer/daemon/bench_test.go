@@ -22,7 +22,7 @@ import (
 )
 
 // fixture holds one member's directories and the clients connected to its fencer.
-type bench struct {
+type fixture struct {
 	t       *testing.T
 	root    string
 	run     string
@@ -33,10 +33,10 @@ type bench struct {
 	under   []string // command prefix for a container's PID 1
 }
 
-func newBench(t *testing.T, extra ...string) *bench {
+func newFixture(t *testing.T, extra ...string) *fixture {
 	t.Helper()
 	root := t.TempDir()
-	b := &bench{t: t, root: root, run: filepath.Join(root, "run"), data: filepath.Join(root, "data")}
+	b := &fixture{t: t, root: root, run: filepath.Join(root, "run"), data: filepath.Join(root, "data")}
 	must(t, os.MkdirAll(filepath.Join(b.data, "global"), 0o700))
 	b.opts = fencer.Options{Dir: b.run, DataDir: b.data, ExtraArgs: extra}
 	t.Cleanup(b.cleanUp)
@@ -45,7 +45,7 @@ func newBench(t *testing.T, extra ...string) *bench {
 
 // cleanUp kills, by PID, every process that works in the fixture's directories or has them in its command line or
 // environment.
-func (b *bench) cleanUp() {
+func (b *fixture) cleanUp() {
 	for _, c := range b.clients {
 		_ = c.Close()
 	}
@@ -76,7 +76,7 @@ func (b *bench) cleanUp() {
 }
 
 // removeCgroups removes the cgroups that the fixture's killed fencers left behind.
-func (b *bench) removeCgroups() {
+func (b *fixture) removeCgroups() {
 	groups, err := findCgroups()
 	if err != nil {
 		return
@@ -92,7 +92,7 @@ func (b *bench) removeCgroups() {
 	}
 }
 
-func (b *bench) processes() []int {
+func (b *fixture) processes() []int {
 	var pids []int
 	entries, err := os.ReadDir("/proc")
 	must(b.t, err)
@@ -127,13 +127,13 @@ func alive(pid int) bool {
 	return ok && !st.Dead()
 }
 
-func (b *bench) ctx() context.Context {
+func (b *fixture) ctx() context.Context {
 	ctx, cancel := context.WithTimeout(b.t.Context(), 30*time.Second)
 	b.t.Cleanup(cancel)
 	return ctx
 }
 
-func (b *bench) connect() (*fencer.Client, fencer.State) {
+func (b *fixture) connect() (*fencer.Client, fencer.State) {
 	b.t.Helper()
 	c, st, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: "test"})
 	must(b.t, err)
@@ -142,7 +142,7 @@ func (b *bench) connect() (*fencer.Client, fencer.State) {
 	return c, st
 }
 
-func (b *bench) arm(c *fencer.Client, arm uint64, d time.Duration) time.Duration {
+func (b *fixture) arm(c *fencer.Client, arm uint64, d time.Duration) time.Duration {
 	b.t.Helper()
 	for {
 		until := fencer.Now() + d
@@ -157,19 +157,19 @@ func (b *bench) arm(c *fencer.Client, arm uint64, d time.Duration) time.Duration
 
 // primary starts the fake postmaster under a long deadline and then sets the deadline under test with arm 2. On a busy
 // machine, a start can take longer than a short lease.
-func (b *bench) primary(c *fencer.Client, children int, lease time.Duration) (pid int, until time.Duration) {
+func (b *fixture) primary(c *fencer.Client, children int, lease time.Duration) (pid int, until time.Duration) {
 	b.t.Helper()
 	b.arm(c, 1, time.Minute)
-	pid = b.startStandin(c, children, true, 1)
+	pid = b.startFake(c, children, true, 1)
 	return pid, b.arm(c, 2, lease)
 }
 
 // startFake starts the fake postmaster and waits until its children are running.
-func (b *bench) startStandin(c *fencer.Client, children int, primary bool, arm uint64) int {
+func (b *fixture) startFake(c *fencer.Client, children int, primary bool, arm uint64) int {
 	b.t.Helper()
 	_ = os.Remove(filepath.Join(b.data, "ready"))
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{
-		Bin: b.standin(), Args: []string{"postgres", "fake-postmaster", b.data, strconv.Itoa(children)},
+		Bin: b.fakePostgres(), Args: []string{"postgres", "fake-postmaster", b.data, strconv.Itoa(children)},
 		Env:     append(os.Environ(), "PGHA_TEST_ROOT="+b.root),
 		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm,
 	})
@@ -183,12 +183,12 @@ func (b *bench) startStandin(c *fencer.Client, children int, primary bool, arm u
 }
 
 // serverProcesses returns the fixture's processes, excluding fencers and agents.
-func (b *bench) serverProcesses() []int {
+func (b *fixture) serverProcesses() []int {
 	var pids []int
 	for _, pid := range b.processes() {
 		cmd, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
-		words := strings.Split(string(cmd), "\x00")
-		if !slices.Contains(words, "fencer") && !slices.Contains(words, "agent") && !slices.Contains(words, "init") {
+		args := strings.Split(string(cmd), "\x00")
+		if !slices.Contains(args, "fencer") && !slices.Contains(args, "agent") && !slices.Contains(args, "init") {
 			pids = append(pids, pid)
 		}
 	}
@@ -196,7 +196,7 @@ func (b *bench) serverProcesses() []int {
 }
 
 // fakePostgres returns the test binary under a name that the fencer recognizes as a postmaster.
-func (b *bench) standin() string {
+func (b *fixture) fakePostgres() string {
 	b.t.Helper()
 	path := filepath.Join(b.root, "postgres")
 	if _, err := os.Stat(path); err == nil {
@@ -214,12 +214,12 @@ func (b *bench) standin() string {
 }
 
 // wait polls cond until it holds. On timeout it fails with the last status that cond returned.
-func (b *bench) wait(what string, cond func() (bool, string)) {
+func (b *fixture) wait(desc string, cond func() (bool, string)) {
 	b.t.Helper()
-	waitFor(b.t, 20*time.Second, what, cond)
+	waitFor(b.t, 20*time.Second, desc, cond)
 }
 
-func waitFor(t *testing.T, limit time.Duration, what string, cond func() (bool, string)) {
+func waitFor(t *testing.T, limit time.Duration, desc string, cond func() (bool, string)) {
 	t.Helper()
 	for deadline := time.Now().Add(limit); ; sys.Sleep(2 * time.Millisecond) {
 		ok, last := cond()
@@ -227,13 +227,13 @@ func waitFor(t *testing.T, limit time.Duration, what string, cond func() (bool, 
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: timed out after %s: %s", what, limit, last)
+			t.Fatalf("%s: timed out after %s: %s", desc, limit, last)
 		}
 	}
 }
 
 // expect reads events until it finds one of the given kind, and returns it.
-func (b *bench) expect(c *fencer.Client, kind fencer.EventKind) fencer.Event {
+func (b *fixture) expect(c *fencer.Client, kind fencer.EventKind) fencer.Event {
 	b.t.Helper()
 	var seen []fencer.EventKind
 	timeout := time.After(20 * time.Second)
@@ -253,7 +253,7 @@ func (b *bench) expect(c *fencer.Client, kind fencer.EventKind) fencer.Event {
 	}
 }
 
-func (b *bench) state(c *fencer.Client) fencer.State {
+func (b *fixture) state(c *fencer.Client) fencer.State {
 	b.t.Helper()
 	st, err := c.State(b.ctx())
 	must(b.t, err)
@@ -280,11 +280,11 @@ func signalPid(t *testing.T, pid int, sig syscall.Signal) {
 		t.Fatalf("signal %s to %d: %v", sig, pid, err)
 	}
 	if sig == syscall.SIGSTOP { // threads stop asynchronously
-		waitFor(t, 10*time.Second, "process is stopped", func() (bool, string) { return standsStill(pid), "running" })
+		waitFor(t, 10*time.Second, "process is stopped", func() (bool, string) { return isStopped(pid), "running" })
 	}
 }
 
-func standsStill(pid int) bool {
+func isStopped(pid int) bool {
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	for _, name := range threads {
 		line, err := os.ReadFile(name)

@@ -71,16 +71,16 @@ func findCgroups() (*cgroups, error) {
 	if err != nil {
 		return &cgroups{}, fmt.Errorf("cgroup: %w", err)
 	}
-	own, err := os.ReadFile("/proc/self/cgroup")
+	membership, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return &cgroups{}, fmt.Errorf("cgroup: %w", err)
 	}
-	base := ownCgroup(string(mounts), string(own))
+	base := cgroupDir(string(mounts), string(membership))
 	if base == "" {
 		return &cgroups{}, errors.New("cgroup: cgroup v2 is not mounted")
 	}
 	g := &cgroups{base: base}
-	probe, err := g.fresh()
+	probe, err := g.next()
 	if err != nil {
 		return &cgroups{}, err
 	}
@@ -105,14 +105,14 @@ func (g *cgroups) removeAbandoned() {
 
 // cgroupDir returns the directory of a process's cgroup v2, given the mount table and the process's /proc/<pid>/cgroup.
 // In a cgroup namespace or with a partial mount, the root of the mount is a prefix of the cgroup path.
-func ownCgroup(mounts, own string) string {
-	place := ""
-	for line := range strings.Lines(own) {
+func cgroupDir(mounts, membership string) string {
+	cgroupPath := ""
+	for line := range strings.Lines(membership) {
 		if rest, ok := strings.CutPrefix(strings.TrimSpace(line), "0::"); ok {
-			place = rest
+			cgroupPath = rest
 		}
 	}
-	if place == "" {
+	if cgroupPath == "" {
 		return ""
 	}
 	for line := range strings.Lines(mounts) {
@@ -123,9 +123,9 @@ func ownCgroup(mounts, own string) string {
 		}
 		root, point := fields[3], fields[4]
 		if root == "/" {
-			return filepath.Join(point, place)
+			return filepath.Join(point, cgroupPath)
 		}
-		if rel, ok := strings.CutPrefix(place, root); ok {
+		if rel, ok := strings.CutPrefix(cgroupPath, root); ok {
 			return filepath.Join(point, rel)
 		}
 	}
@@ -135,7 +135,7 @@ func ownCgroup(mounts, own string) string {
 func (g *cgroups) usable() bool { return g.base != "" }
 
 // next creates the cgroup for the next start.
-func (g *cgroups) fresh() (*serverCgroup, error) {
+func (g *cgroups) next() (*serverCgroup, error) {
 	g.count++
 	// The PID and the time since boot keep the name unique across fencer restarts.
 	return g.make(strconv.Itoa(os.Getpid()) + "-" + strconv.FormatInt(int64(fencer.Now()), 36) + "-" + strconv.Itoa(g.count))
@@ -187,9 +187,9 @@ func inCgroup(pid int, path string) bool {
 	if err != nil {
 		return false
 	}
-	own, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
+	membership, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
 	if err != nil {
 		return false
 	}
-	return path != "" && ownCgroup(string(mounts), string(own)) == path
+	return path != "" && cgroupDir(string(mounts), string(membership)) == path
 }

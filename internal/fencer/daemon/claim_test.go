@@ -16,7 +16,7 @@ import (
 
 // Two containers may share a volume without seeing each other's processes or run directory.
 func TestDataDirLock_ExcludesOtherFencers(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	_, st := b.connect()
 	must(t, os.WriteFile(filepath.Join(b.data, "global", "pg_control"), make([]byte, controlHead), 0o600))
 	other := b.opts
@@ -32,17 +32,17 @@ func TestDataDirLock_ExcludesOtherFencers(t *testing.T) {
 }
 
 func TestStart_FailsOnLockedDataDir(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	must(t, os.WriteFile(filepath.Join(b.data, "global", "pg_control"), make([]byte, controlHead), 0o600))
 	f, err := sys.OpenControlFile(sys.Owner{}, b.data)
 	must(t, err)
 	must(t, sys.LockFile(f, 0))
-	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.standin(), Args: []string{"postgres", "fake-postmaster", b.data, "1"}}); err == nil || !strings.Contains(err.Error(), fencer.ErrClaimed.Error()) {
+	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(), Args: []string{"postgres", "fake-postmaster", b.data, "1"}}); err == nil || !strings.Contains(err.Error(), fencer.ErrClaimed.Error()) {
 		t.Errorf("got %v", err)
 	}
 	must(t, f.Close())
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	if err := fencer.Free(fencer.Options{Dir: b.root, DataDir: b.data}); !errors.Is(err, fencer.ErrClaimed) {
 		t.Errorf("data directory of a running server: %v", err)
 	}
@@ -50,7 +50,7 @@ func TestStart_FailsOnLockedDataDir(t *testing.T) {
 
 // Two configurations share a data_dir. If the newest agent won, each restart would take the server from the other.
 func TestConnect_RejectsOtherMemberName(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
 	_, _, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: "other"})
 	if err == nil || !strings.Contains(err.Error(), fencer.ErrClaimed.Error()+" (held by member test, process") {

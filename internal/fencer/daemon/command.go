@@ -27,8 +27,8 @@ func Main(ctx context.Context, version string, log slog.Handler, args []string) 
 	switch {
 	case cmd.detach:
 		return detach(args)
-	case cmd.second:
-		return runSecond(cmd.opts)
+	case cmd.backup:
+		return runBackup(cmd.opts)
 	default:
 		return Run(ctx, cmd.opts)
 	}
@@ -36,7 +36,7 @@ func Main(ctx context.Context, version string, log slog.Handler, args []string) 
 
 type command struct {
 	opts           ServerOptions
-	detach, second bool
+	detach, backup bool
 }
 
 func parseCommand(args []string) (command, error) {
@@ -51,10 +51,10 @@ func parseCommand(args []string) (command, error) {
 	flags.DurationVar(&c.opts.AdoptGrace, "adopt-grace", 0, "like --unarmed-grace, for a server that was already writable when adopted")
 	flags.DurationVar(&c.opts.IdleExit, "idle-exit", 0, "exit after this long without an agent or a server")
 	flags.BoolVar(&c.opts.ScanOnly, "scan-only", false, "do not use cgroups")
-	flags.BoolVar(&c.opts.NoSecond, "no-backup", false, "do not run a backup fencer")
+	flags.BoolVar(&c.opts.NoBackup, "no-backup", false, "do not run a backup fencer")
 	flags.StringVar(&c.opts.OOMScore, "oom-score", "", "oom_score_adj of the server (default: that of this process)")
 	flags.BoolVar(&c.detach, "detach", false, "start the fencer in the background and exit")
-	flags.BoolVar(&c.second, "backup", false, "run as the backup fencer (internal)")
+	flags.BoolVar(&c.backup, "backup", false, "run as the backup fencer (internal)")
 	if err := flags.Parse(args); err != nil {
 		return command{}, fmt.Errorf("fencer: %w", err)
 	}

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	helloPatience = 10 * time.Second
-	writePatience = 5 * time.Second
-	outQueue      = 256
-	maxParallel   = 64
+	helloTimeout = 10 * time.Second
+	writeTimeout = 5 * time.Second
+	outQueue     = 256
+	maxParallel  = 64
 )
 
 // agentConn is a client connection. A slow or frozen reader never blocks the fencer: output is queued, and the
@@ -57,7 +57,7 @@ func (s *server) accept(ctx context.Context) {
 		wg.Go(func() {
 			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 			defer stop()
-			if err := s.converse(conn); err != nil {
+			if err := s.serveConn(conn); err != nil {
 				s.log.Info("agent disconnected", slog.String("cause", err.Error()))
 			}
 		})
@@ -65,7 +65,7 @@ func (s *server) accept(ctx context.Context) {
 }
 
 // serveConn serves a connection until it ends.
-func (s *server) converse(conn *net.UnixConn) error {
+func (s *server) serveConn(conn *net.UnixConn) error {
 	defer func() { _ = conn.Close() }()
 	pid, err := s.checkPeer(conn)
 	if err != nil {
@@ -78,7 +78,7 @@ func (s *server) converse(conn *net.UnixConn) error {
 	defer wg.Wait()
 	defer a.close()
 	reader := bufio.NewReader(conn)
-	if err := s.welcome(a, reader); errors.Is(err, errBystander) {
+	if err := s.handshake(a, reader); errors.Is(err, errPingOnly) {
 		return nil
 	} else if err != nil {
 		return err
@@ -97,10 +97,10 @@ func (s *server) converse(conn *net.UnixConn) error {
 		// Each request gets a goroutine, so a renewal never waits for a start that is syncing files. A client that
 		// needs ordering waits for the response, as fencer.Client does.
 		slots <- struct{}{}
-		s.expect(req, 1)
+		s.countStart(req, 1)
 		wg.Go(func() {
 			defer func() { <-slots }()
-			s.answer(a, req)
+			s.handleRequest(a, req)
 		})
 	}
 }
@@ -108,7 +108,7 @@ func (s *server) converse(conn *net.UnixConn) error {
 // countStart counts start requests that have been read but not completed. Counting in request order matters: an agent
 // that times out on a start and then queries State must not see the server as down because that handler overtook the
 // start.
-func (s *server) expect(req fencer.Request, by int) {
+func (s *server) countStart(req fencer.Request, by int) {
 	if req.Op != fencer.OpStart {
 		return
 	}
@@ -138,13 +138,13 @@ func (s *server) checkPeer(conn *net.UnixConn) (int, error) {
 }
 
 // errPingOnly means that the peer only queried the state and is not an agent.
-var errBystander = errors.New("peer is not an agent")
+var errPingOnly = errors.New("peer is not an agent")
 
 // handshake reads the hello and makes a the agent's connection. The newest agent wins, and the previous connection is
 // notified and closed. An agent that is older than the connected one, such as a frozen agent that has resumed, is
 // rejected.
-func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
-	_ = a.conn.SetReadDeadline(time.Now().Add(helloPatience))
+func (s *server) handshake(a *agentConn, reader *bufio.Reader) error {
+	_ = a.conn.SetReadDeadline(time.Now().Add(helloTimeout))
 	line, err := fencer.ReadLine(reader)
 	if err != nil {
 		return fmt.Errorf("handshake failed: %w", err)
@@ -156,7 +156,7 @@ func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 	if req.Op == fencer.OpState {
 		state := s.state()
 		a.reply(fencer.Response{ID: req.ID, State: &state})
-		return errBystander
+		return errPingOnly
 	}
 	if req.Op != fencer.OpHello {
 		return fmt.Errorf("handshake failed: unexpected first request %q", req.Op)
@@ -191,9 +191,9 @@ func (s *server) welcome(a *agentConn, reader *bufio.Reader) error {
 		s.srv.observed = false // notify the new agent too
 	}
 	s.mu.Unlock()
-	defer s.wakePatrol()
+	defer s.wakeMonitor()
 	if old != nil {
-		old.bye(fencer.ErrSuperseded.Error())
+		old.sendClosed(fencer.ErrSuperseded.Error())
 	}
 	s.setEndpoint(req.Hello.Wire, false)
 	s.log.Info("agent connected", slog.String("name", a.name), slog.Int("pid", a.pid),
@@ -226,10 +226,10 @@ func (s *server) closeAgent(reason string) {
 	if a == nil {
 		return
 	}
-	a.bye(reason)
+	a.sendClosed(reason)
 	select {
 	case <-a.done:
-	case <-time.After(writePatience):
+	case <-time.After(writeTimeout):
 	}
 }
 
@@ -258,7 +258,7 @@ func (a *agentConn) reply(r fencer.Response) {
 }
 
 // sendClosed sends EventClosed and ends the connection.
-func (a *agentConn) bye(reason string) {
+func (a *agentConn) sendClosed(reason string) {
 	a.reply(fencer.Response{Event: &fencer.Event{Kind: fencer.EventClosed, At: fencer.Now(), Reason: reason}})
 	a.reply(fencer.Response{}) // end marker; see write
 }
@@ -273,7 +273,7 @@ func (a *agentConn) write() {
 				a.close()
 				return
 			}
-			_ = a.conn.SetWriteDeadline(time.Now().Add(writePatience))
+			_ = a.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 			if _, err := a.conn.Write(line); err != nil {
 				a.close()
 				return

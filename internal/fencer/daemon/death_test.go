@@ -29,7 +29,7 @@ type agentProcess struct {
 	done  chan struct{}
 }
 
-func (b *bench) startAgent(arm string, lease time.Duration) *agentProcess {
+func (b *fixture) startAgent(arm string, lease time.Duration) *agentProcess {
 	b.t.Helper()
 	a := &agentProcess{done: make(chan struct{})}
 	a.cmd = exec.CommandContext(b.t.Context(), "/proc/self/exe", "agent", b.run, b.data, arm, lease.String())
@@ -50,40 +50,40 @@ func (b *bench) startAgent(arm string, lease time.Duration) *agentProcess {
 		<-a.done
 		_ = a.cmd.Wait()
 	})
-	b.wait("agent process has armed", func() (bool, string) { return a.count("armed") == 1, a.said() })
+	b.wait("agent process has armed", func() (bool, string) { return a.count("armed") == 1, a.output() })
 	return a
 }
 
-func (a *agentProcess) count(word string) int {
+func (a *agentProcess) count(prefix string) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	n := 0
 	for _, l := range a.lines {
-		if strings.HasPrefix(l, word) {
+		if strings.HasPrefix(l, prefix) {
 			n++
 		}
 	}
 	return n
 }
 
-func (a *agentProcess) said() string {
+func (a *agentProcess) output() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return strings.Join(a.lines, "; ")
 }
 
 // readState reads the fencer's state file.
-func (b *bench) readDurable() durable {
+func (b *fixture) readState() savedState {
 	b.t.Helper()
 	content, err := os.ReadFile(filepath.Join(b.run, sys.StateName))
 	must(b.t, err)
-	d, err := decodeDurable(content)
+	d, err := decodeState(content)
 	must(b.t, err)
 	return d
 }
 
 // waitDown waits until no server process is left and returns the current time.
-func (b *bench) waitSilent() time.Duration {
+func (b *fixture) waitDown() time.Duration {
 	b.t.Helper()
 	b.wait("server is down", func() (bool, string) {
 		pids := b.serverProcesses()
@@ -93,10 +93,10 @@ func (b *bench) waitSilent() time.Duration {
 }
 
 // startArmed runs a fake primary whose token is renewed by an agent process.
-func startArmed(b *bench, lease time.Duration) (*agentProcess, fencer.State) {
+func startArmed(b *fixture, lease time.Duration) (*agentProcess, fencer.State) {
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
-	b.startStandin(c, 3, true, 1)
+	b.startFake(c, 3, true, 1)
 	must(b.t, c.Close())
 	b.clients = nil
 	a := b.startAgent("2", lease)
@@ -106,30 +106,30 @@ func startArmed(b *bench, lease time.Duration) (*agentProcess, fencer.State) {
 
 func TestDeadline_FrozenAgent(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	a, _ := startArmed(b, 900*time.Millisecond)
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGSTOP)
-	at := b.waitSilent()
+	at := b.waitDown()
 	b.wait("fencing is recorded", func() (bool, string) {
-		d := b.readDurable()
+		d := b.readState()
 		return d.FencedAt != 0 && !d.Armed, fmt.Sprintf("%+v", d)
 	})
-	d := b.readDurable()
+	d := b.readState()
 	t.Logf("fenced %s after the deadline, down after %s", d.FencedAt-d.Token.Until, at-d.Token.Until)
 	if late := d.FencedAt - d.Token.Until; late < 0 || late > time.Second {
 		t.Errorf("fenced %s after the deadline", late)
 	}
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGCONT)
-	b.wait("resumed agent is refused", func() (bool, string) { return a.count("refused") == 1, a.said() })
+	b.wait("resumed agent is refused", func() (bool, string) { return a.count("refused") == 1, a.output() })
 }
 
 func TestDeadline_KilledAgent(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	a, _ := startArmed(b, 900*time.Millisecond)
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGKILL)
-	at := b.waitSilent()
-	if d := b.readDurable(); at < d.Token.Until {
+	at := b.waitDown()
+	if d := b.readState(); at < d.Token.Until {
 		t.Errorf("down %s before the deadline", d.Token.Until-at)
 	}
 }
@@ -138,7 +138,7 @@ func TestRestore_TokenSurvivesKilledFencer(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
-			b := newBench(t, mode...)
+			b := newFixture(t, mode...)
 			c, st := b.connect()
 			pid, _ := b.primary(c, 3, 4*time.Second)
 			method := b.state(c).KillMethod
@@ -175,19 +175,19 @@ func TestRestore_TokenSurvivesKilledFencer(t *testing.T) {
 			if left := b.serverProcesses(); len(left) > 0 {
 				t.Errorf("alive after Down: %v", left)
 			}
-			t.Logf("fenced %s after the deadline", fenced.At-b.readDurable().Token.Until)
+			t.Logf("fenced %s after the deadline", fenced.At-b.readState().Token.Until)
 		})
 	}
 }
 
 func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	a, st := startArmed(b, 1500*time.Millisecond)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGKILL)
-	until := b.readDurable().Token.Until
-	at := b.waitSilent()
+	until := b.readState().Token.Until
+	at := b.waitDown()
 	t.Logf("down %s after the deadline", at-until)
 	// The file may be one renewal behind.
 	if at < until-10*time.Millisecond || at > until+3*time.Second {
@@ -208,12 +208,12 @@ func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 
 func TestBackup_FencesWhenFencerIsFrozen(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
-	b.waitForSecond(c)
+	b.waitForBackup(c)
 	_, until := b.primary(c, 3, 500*time.Millisecond)
 	signalPid(t, st.PID, syscall.SIGSTOP)
-	at := b.waitSilent()
+	at := b.waitDown()
 	t.Logf("down %s after the deadline", at-until)
 	if at < until {
 		t.Errorf("down %s before the deadline", until-at)
@@ -223,7 +223,7 @@ func TestBackup_FencesWhenFencerIsFrozen(t *testing.T) {
 	b.expect(c, fencer.EventDown)
 }
 
-func (b *bench) waitForSecond(c *fencer.Client) int {
+func (b *fixture) waitForBackup(c *fencer.Client) int {
 	b.t.Helper()
 	pid := 0
 	b.wait("backup fencer is ready", func() (bool, string) {
@@ -239,20 +239,20 @@ func (b *bench) waitForSecond(c *fencer.Client) int {
 
 func TestBackup_RestartedAfterKill(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
-	pid := b.waitForSecond(c)
+	pid := b.waitForBackup(c)
 	signalPid(t, pid, syscall.SIGKILL)
 	b.wait("new backup fencer", func() (bool, string) {
 		now := b.state(c).SecondPID
 		return now != 0 && now != pid, fmt.Sprint(now)
 	})
-	b.waitForSecond(c)
+	b.waitForBackup(c)
 }
 
 func TestRestore_EnforcesMissedDeadline(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, st := b.connect()
 	_, until := b.primary(c, 3, 2*time.Second)
 	signalPid(t, st.PID, syscall.SIGKILL)
@@ -263,7 +263,7 @@ func TestRestore_EnforcesMissedDeadline(t *testing.T) {
 	}
 	began := fencer.Now()
 	c, _ = b.connect()
-	at := b.waitSilent()
+	at := b.waitDown()
 	t.Logf("down %s after the deadline", at-until)
 	if at-began > 5*time.Second {
 		t.Errorf("down only %s after the new fencer was requested", at-began)
@@ -276,10 +276,10 @@ func TestRestore_EnforcesMissedDeadline(t *testing.T) {
 
 func TestAdopt_WritableServerKilledAfterGrace(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-backup", "--adopt-grace", "1500ms")
+	b := newFixture(t, "--no-backup", "--adopt-grace", "1500ms")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
-	pid := b.startStandin(c, 2, true, 1)
+	pid := b.startFake(c, 2, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	must(t, os.Remove(filepath.Join(b.run, sys.StateName)))
@@ -302,10 +302,10 @@ func TestAdopt_WritableServerKilledAfterGrace(t *testing.T) {
 
 func TestAdopt_WritableServerSurvivesOnceArmed(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-backup", "--adopt-grace", "1500ms")
+	b := newFixture(t, "--no-backup", "--adopt-grace", "1500ms")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
-	pid := b.startStandin(c, 2, true, 1)
+	pid := b.startFake(c, 2, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	must(t, os.Remove(filepath.Join(b.run, sys.StateName)))
@@ -320,10 +320,10 @@ func TestAdopt_WritableServerSurvivesOnceArmed(t *testing.T) {
 }
 
 func TestAdopt_KillsOrphans(t *testing.T) {
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
-	pid := b.startStandin(c, 3, true, 1)
+	pid := b.startFake(c, 3, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	signalPid(t, pid, syscall.SIGKILL)
@@ -346,12 +346,12 @@ func TestDeadline_UnderLoad(t *testing.T) {
 		t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	}
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
-		b := newBench(t, append(mode, "--no-backup")...)
+		b := newFixture(t, append(mode, "--no-backup")...)
 		c, _ := b.connect()
 		var late, down []time.Duration
 		for arm := range uint64(8) {
 			b.arm(c, 2*arm+1, time.Minute)
-			b.startStandin(c, 10, true, 2*arm+1)
+			b.startFake(c, 10, true, 2*arm+1)
 			until := b.arm(c, 2*arm+2, 200*time.Millisecond) // a newer arm may shorten the deadline
 			late = append(late, b.expect(c, fencer.EventFenced).At-until)
 			down = append(down, b.expect(c, fencer.EventDown).At-until)
@@ -369,7 +369,7 @@ func TestDeadline_UnderLoad(t *testing.T) {
 }
 
 func TestConnect_TimesOutOnFrozenFencer(t *testing.T) {
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, st := b.connect()
 	must(t, c.Close())
 	signalPid(t, st.PID, syscall.SIGSTOP)
@@ -389,7 +389,7 @@ func TestConnect_TimesOutOnFrozenFencer(t *testing.T) {
 }
 
 func TestCgroups_AreRemoved(t *testing.T) {
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, st := b.connect()
 	if st.KillMethod != "cgroup" {
 		t.Fatalf("invalid test: cgroups are not in use: %+v", st)
@@ -401,13 +401,13 @@ func TestCgroups_AreRemoved(t *testing.T) {
 		must(t, err)
 		return names
 	}
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	if got := left(); len(got) != 1 {
 		t.Errorf("cgroups of a running server: %v", got)
 	}
 	must(t, c.Kill(b.ctx()))
 	b.wait("cgroup is removed", func() (bool, string) { return len(left()) == 0, fmt.Sprint(left()) })
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	// An exiting fencer has an empty command line and would be mistaken for a server process.
@@ -415,24 +415,24 @@ func TestCgroups_AreRemoved(t *testing.T) {
 	for _, pid := range b.serverProcesses() {
 		signalPid(t, pid, syscall.SIGKILL)
 	}
-	b.waitSilent()
+	b.waitDown()
 	b.connect() // the next fencer of any member cleans up
 	b.wait("cgroup of a killed fencer is removed", func() (bool, string) { return len(left()) == 0, fmt.Sprint(left()) })
 }
 
 // Between fork and exec, the server process still runs a different executable.
 func TestAdopt_KillsInterruptedStart(t *testing.T) {
-	for _, underWay := range []bool{true, false} {
-		t.Run(fmt.Sprintf("start in progress %v", underWay), func(t *testing.T) {
-			b := newBench(t, "--no-backup")
+	for _, inProgress := range []bool{true, false} {
+		t.Run(fmt.Sprintf("start in progress %v", inProgress), func(t *testing.T) {
+			b := newFixture(t, "--no-backup")
 			c, st := b.connect()
 			b.arm(c, 1, time.Minute)
 			must(t, c.Disarm(b.ctx(), 1)) // creates the state file
 			signalPid(t, st.PID, syscall.SIGKILL)
 			b.wait("the fencer is dead", func() (bool, string) { return !alive(st.PID), "alive" })
-			d := b.readDurable()
-			if d.Server = nil; underWay {
-				d.Server = &durableServer{Primary: true}
+			d := b.readState()
+			if d.Server = nil; inProgress {
+				d.Server = &savedServer{Primary: true}
 			}
 			state, err := json.Marshal(d)
 			must(t, errors.Join(err, os.WriteFile(filepath.Join(b.run, sys.StateName), state, 0o600)))
@@ -442,14 +442,14 @@ func TestAdopt_KillsInterruptedStart(t *testing.T) {
 			b.wait("process is running", func() (bool, string) { pids := cwdProcesses(b.data); return len(pids) == 1, join(pids) })
 			pid := cwdProcesses(b.data)[0]
 			c, _ = b.connect()
-			if underWay {
+			if inProgress {
 				b.wait("process has exited", func() (bool, string) { return !alive(pid), "alive" })
 			}
 			b.wait("fencer is not busy", func() (bool, string) { st := b.state(c); return !st.Busy, fmt.Sprintf("%+v", st) })
-			if alive(pid) == underWay {
+			if alive(pid) == inProgress {
 				t.Errorf("process %d alive: %t", pid, alive(pid))
 			}
-			if !underWay {
+			if !inProgress {
 				signalPid(t, pid, syscall.SIGKILL)
 			}
 		})

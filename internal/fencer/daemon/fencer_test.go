@@ -17,7 +17,7 @@ import (
 )
 
 func TestConnect_LaunchesFencer(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
 	if st.PID == 0 || st.PID == os.Getpid() || st.Postmaster != 0 || st.Armed || !st.StateLost {
 		t.Fatalf("unexpected state %+v", st)
@@ -38,7 +38,7 @@ func TestConnect_LaunchesFencer(t *testing.T) {
 
 // A caller that polls the fencer eventually times out just as it sends a request.
 func TestClient_ExpiredContextKeepsConnection(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	late, cancel := context.WithDeadline(b.ctx(), time.Now().Add(-time.Second))
 	defer cancel()
@@ -53,10 +53,10 @@ func TestDeadline_KillsAllServerProcesses(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
-			b := newBench(t, mode...)
+			b := newFixture(t, mode...)
 			c, _ := b.connect()
 			b.arm(c, 1, time.Minute)
-			pid := b.startStandin(c, 20, true, 1)
+			pid := b.startFake(c, 20, true, 1)
 			st := b.state(c)
 			until := b.arm(c, 2, 300*time.Millisecond)
 			if st.Postmaster != pid || !st.Primary || !st.Armed {
@@ -84,7 +84,7 @@ func TestDeadline_KillsAllServerProcesses(t *testing.T) {
 
 func TestRenew_KeepsServerAndNeverShortens(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	pid, _ := b.primary(c, 1, 2*time.Second)
 	last := fencer.Now()
@@ -110,7 +110,7 @@ func TestRenew_KeepsServerAndNeverShortens(t *testing.T) {
 }
 
 func TestArm_RejectsOtherArmNumbers(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	ctx := b.ctx()
 	wantErr(t, c.Renew(ctx, 3, 1, fencer.Now()+time.Minute), fencer.ErrArm)
@@ -135,10 +135,10 @@ func TestArm_RejectsOtherArmNumbers(t *testing.T) {
 }
 
 func TestDisarm_RejectedWhileWritable(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	must(t, c.Disarm(b.ctx(), 1)) // a standby
 	b.arm(c, 2, time.Minute)
 	must(t, c.Promote(b.ctx(), 2))
@@ -156,10 +156,10 @@ func TestDisarm_RejectedWhileWritable(t *testing.T) {
 func TestPostmasterExit_KillsRemainingBackends(t *testing.T) {
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
-			b := newBench(t, mode...)
+			b := newFixture(t, mode...)
 			c, _ := b.connect()
 			b.arm(c, 1, time.Minute)
-			pid := b.startStandin(c, 5, true, 1)
+			pid := b.startFake(c, 5, true, 1)
 			signalPid(t, pid, syscall.SIGKILL)
 			e := b.expect(c, fencer.EventExited)
 			if e.Pid != pid || !e.Status.Known || e.Status.Signal != int(syscall.SIGKILL) {
@@ -172,13 +172,13 @@ func TestPostmasterExit_KillsRemainingBackends(t *testing.T) {
 			if st := b.state(c); !st.Armed {
 				t.Error("the server's exit disarmed the token")
 			}
-			b.startStandin(c, 1, true, 1) // restart in place under the same token
+			b.startFake(c, 1, true, 1) // restart in place under the same token
 		})
 	}
 }
 
 func TestEventExited_ReportsStatus(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	for range 20 {
 		_, err := c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/sh", Args: []string{"sh", "-c", "exit 3"}})
@@ -197,7 +197,7 @@ func TestEventExited_ReportsStatus(t *testing.T) {
 }
 
 func TestStart_RejectedWhileOrphansExist(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	orphan := startForeign(t, b, "fake-backend", "far")
 	_, err := c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/true", Args: []string{"true"}})
@@ -209,16 +209,16 @@ func TestStart_RejectedWhileOrphansExist(t *testing.T) {
 	if alive(orphan) {
 		t.Fatal("alive after Kill")
 	}
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	_, err = c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/true", Args: []string{"true"}})
 	wantErr(t, err, fencer.ErrRunning)
 }
 
 func TestStart_PreparesSignalFiles(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	must(t, os.WriteFile(filepath.Join(b.data, promoteFile), nil, 0o600))
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	if _, err := os.Stat(filepath.Join(b.data, standbySignal)); err != nil {
 		t.Errorf("standby.signal: %v", err)
 	}
@@ -227,14 +227,14 @@ func TestStart_PreparesSignalFiles(t *testing.T) {
 	}
 	must(t, c.Kill(b.ctx()))
 	b.arm(c, 1, time.Minute)
-	b.startStandin(c, 1, true, 1)
+	b.startFake(c, 1, true, 1)
 	if _, err := os.Stat(filepath.Join(b.data, standbySignal)); err == nil {
 		t.Error("standby.signal exists on a primary")
 	}
 }
 
 func TestConnect_NewestAgentWins(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	old, _ := b.connect()
 	b.arm(old, 1, time.Minute)
 	fresh, st := b.connect()
@@ -253,17 +253,17 @@ func TestConnect_NewestAgentWins(t *testing.T) {
 
 func TestUnarmed_WritableServerIsKilled(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
-	pid := b.startStandin(c, 2, false, 0)
-	promoteByHand := func() time.Duration {
+	pid := b.startFake(c, 2, false, 0)
+	promoteManually := func() time.Duration {
 		must(t, os.WriteFile(filepath.Join(b.data, promoteFile), nil, 0o600))
 		pid := b.state(c).Postmaster
 		at := fencer.Now()
 		signalPid(t, pid, syscall.SIGUSR1)
 		return at
 	}
-	at := promoteByHand()
+	at := promoteManually()
 	b.expect(c, fencer.EventObserved)
 	killed := b.expect(c, fencer.EventKilled)
 	b.expect(c, fencer.EventDown)
@@ -278,13 +278,13 @@ func TestUnarmed_WritableServerIsKilled(t *testing.T) {
 // In pause mode, an expired deadline only ends the token. Neither the fencer nor the backup fencer kills the server.
 func TestPause_DeadlineOnlyEndsToken(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
-	b.waitForSecond(c)
+	b.waitForBackup(c)
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, until := b.primary(c, 2, 500*time.Millisecond)
-	if lapsed := b.expect(c, fencer.EventLapsed); lapsed.At < until {
-		t.Errorf("expired %s before the deadline", until-lapsed.At)
+	if expired := b.expect(c, fencer.EventLapsed); expired.At < until {
+		t.Errorf("expired %s before the deadline", until-expired.At)
 	}
 	b.expect(c, fencer.EventObserved)
 	if st := b.state(c); st.Armed || st.FencedAt != 0 || !alive(pid) {
@@ -304,14 +304,14 @@ func TestPause_DeadlineOnlyEndsToken(t *testing.T) {
 // The backup fencer must apply the policy alone, and the next fencer finds an expired deadline.
 func TestPause_SurvivesFencerCrash(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
-	b.waitForSecond(c)
+	b.waitForBackup(c)
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, until := b.primary(c, 2, 500*time.Millisecond)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
-	b.wait("the deadline has long passed", func() (bool, string) { return fencer.Now() > until+4*secondPatrol, "" })
+	b.wait("the deadline has long passed", func() (bool, string) { return fencer.Now() > until+4*backupPollInterval, "" })
 	if servers := len(b.serverProcesses()); !alive(pid) || len(b.processes()) == servers {
 		t.Fatal("the backup fencer killed the server, or exited without a successor")
 	}
@@ -328,7 +328,7 @@ func TestPause_SurvivesFencerCrash(t *testing.T) {
 // The agent needs time to acquire the leader lease, so the grace period starts when the pause ends.
 func TestPause_GraceStartsOnResume(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--unarmed-grace", "2s")
+	b := newFixture(t, "--unarmed-grace", "2s")
 	c, _ := b.connect()
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, _ := b.primary(c, 2, 100*time.Millisecond)
@@ -346,11 +346,11 @@ func TestPause_GraceStartsOnResume(t *testing.T) {
 // A slow or frozen server would complete the promotion later, without a deadline.
 func TestPause_PromotionWithExpiredTokenIsKilled(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--unarmed-grace", "200ms")
+	b := newFixture(t, "--unarmed-grace", "200ms")
 	c, _ := b.connect()
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	b.arm(c, 1, time.Minute)
-	pid := b.startStandin(c, 0, false, 0)
+	pid := b.startFake(c, 0, false, 0)
 	must(t, c.Promote(b.ctx(), 1))
 	b.arm(c, 2, 300*time.Millisecond)
 	b.expect(c, fencer.EventLapsed)
@@ -364,7 +364,7 @@ func TestPause_PromotionWithExpiredTokenIsKilled(t *testing.T) {
 
 func TestUnarmed_IgnoresStaleControlFile(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--unarmed-grace", "200ms")
+	b := newFixture(t, "--unarmed-grace", "200ms")
 	c, _ := b.connect()
 	must(t, writeControl(b.data, controlInProduction))
 	// Imitate a standby during a long initial sync: it is running, but pg_control is still the crashed primary's.
@@ -381,7 +381,7 @@ func TestUnarmed_IgnoresStaleControlFile(t *testing.T) {
 
 func TestIdle_FencerExits(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--idle-exit", "1s")
+	b := newFixture(t, "--idle-exit", "1s")
 	c, _ := b.connect()
 	must(t, c.Close())
 	b.wait("fencer and backup fencer have exited", func() (bool, string) {
@@ -392,7 +392,7 @@ func TestIdle_FencerExits(t *testing.T) {
 
 func TestIdle_PausedFencerLeavesServerRunning(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--idle-exit", "1s")
+	b := newFixture(t, "--idle-exit", "1s")
 	c, _ := b.connect()
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, _ := b.primary(c, 2, time.Minute)
@@ -418,7 +418,7 @@ func signalMask(t *testing.T, status []byte, field string) uint64 {
 }
 
 func TestStart_ServerInheritsNothing(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
 	if st.Priority == priorityNormal {
 		t.Fatalf("invalid test: the fencer has no elevated priority: %+v", st)
@@ -457,7 +457,7 @@ func TestStart_ServerInheritsNothing(t *testing.T) {
 }
 
 func TestConnect_RejectsOtherDataDir(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.connect()
 	other := b.opts
 	other.DataDir = b.root

@@ -17,11 +17,11 @@ import (
 )
 
 // maxDeadline limits how far ahead T may be. A later time is a bug in the caller and would disable fencing.
-const farthest = time.Hour
+const maxDeadline = time.Hour
 
 // handleRequest executes one request. A rejected request has no effect.
-func (s *server) answer(a *agentConn, req fencer.Request) {
-	s.tidy()
+func (s *server) handleRequest(a *agentConn, req fencer.Request) {
+	s.maybeCollect()
 	resp := fencer.Response{ID: req.ID}
 	var err error
 	if !s.current(a) {
@@ -57,7 +57,7 @@ func (s *server) answer(a *agentConn, req fencer.Request) {
 			err = fmt.Errorf("operation %q: %w", req.Op, fencer.ErrUnsupported)
 		}
 	}
-	s.expect(req, -1)
+	s.countStart(req, -1)
 	if err != nil {
 		a.reply(fencer.ErrorResponse(req.ID, err))
 		return
@@ -81,7 +81,7 @@ func (s *server) state() fencer.State {
 		Priority: s.watch.priority, KillMethod: "scan",
 		FencedAt: s.d.FencedAt, PromiseUntil: s.d.PromiseUntil, StateLost: s.stateLost, LostAt: s.d.LostAt,
 		Policy: s.d.Policy, PID: os.Getpid(), Version: s.opts.Version, Program: s.program,
-		Wire: s.wire.state(), Watchdog: s.dog.held.Load(), SecondPID: int(s.sh.spare[spareSecond].Load()), LastExitPid: s.lastExitPid, LastExit: s.lastExit,
+		Wire: s.netFence.state(), Watchdog: s.watchdog.held.Load(), SecondPID: int(s.sh.spare[spareBackup].Load()), LastExitPid: s.lastExitPid, LastExit: s.lastExit,
 		Problems: slices.Clone(s.problems),
 	}
 	if st.Policy == "" {
@@ -90,7 +90,7 @@ func (s *server) state() fencer.State {
 	if s.groups.usable() {
 		st.KillMethod = "cgroup"
 	}
-	for _, p := range []string{s.saveProblem, s.wire.trouble(), s.dog.trouble()} {
+	for _, p := range []string{s.saveProblem, s.netFence.currentProblem(), s.watchdog.currentProblem()} {
 		if p != "" {
 			st.Problems = append(st.Problems, p)
 		}
@@ -111,8 +111,8 @@ func checkUntil(until time.Duration) error {
 	if until <= now {
 		return fmt.Errorf("%w (%s ago)", fencer.ErrPast, now-until)
 	}
-	if until > now+farthest {
-		return fmt.Errorf("deadline is %s away, more than the maximum of %s", until-now, farthest)
+	if until > now+maxDeadline {
+		return fmt.Errorf("deadline is %s away, more than the maximum of %s", until-now, maxDeadline)
 	}
 	return nil
 }
@@ -122,10 +122,10 @@ func (s *server) arm(t fencer.Token) error {
 		return err
 	}
 	s.watch.kick()
-	s.kickSecond()
-	s.wakePatrol()
-	s.knowPrimary()
-	s.dog.use(t.Watchdog)
+	s.kickBackup()
+	s.wakeMonitor()
+	s.recordPrimary()
+	s.watchdog.use(t.Watchdog)
 	s.log.Info("armed the lease deadline", slog.Uint64("epoch", t.Arm), slog.Int64("lease", t.Lease),
 		slog.Int64("leader_revision", t.LeaderRevision), slog.Duration("until", t.Until))
 	// The token is in effect from here on. A failed save is no reason to reject it: the next fencer would find a
@@ -136,12 +136,12 @@ func (s *server) arm(t fencer.Token) error {
 
 // recordPrimary records that an adopted server is a primary while a token is armed. A restarted agent resumes the
 // leader lease only for a primary.
-func (s *server) knowPrimary() {
+func (s *server) recordPrimary() {
 	s.mu.Lock()
 	r := s.srv
-	asked := r != nil && r.adopted && !r.primary && !r.promoted
+	unknown := r != nil && r.adopted && !r.primary && !r.promoted
 	s.mu.Unlock()
-	if !asked {
+	if !unknown {
 		return
 	}
 	c, err := readControl(s.opts.DataDir)
@@ -149,31 +149,31 @@ func (s *server) knowPrimary() {
 	defer s.mu.Unlock()
 	if err == nil && s.srv == r && c.writableSince(r.control, r.since) {
 		r.primary = true
-		s.d.Server = r.durable()
+		s.d.Server = r.saved()
 	}
 }
 
 // setToken puts the token into effect. It updates the network fence first, so the port is never blocked before T.
 func (s *server) setToken(t fencer.Token) error {
-	s.wire.mu.Lock()
-	defer s.wire.mu.Unlock()
+	s.netFence.mu.Lock()
+	defer s.netFence.mu.Unlock()
 	s.mu.Lock()
-	err := s.mayArm(t)
+	err := s.checkCanArm(t)
 	renewal := s.d.Armed && t.Arm == s.d.Token.Arm
 	later := t.Until > s.d.Token.Until
 	s.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if (!renewal || later) && !s.sh.letBe.Load() {
-		if err := s.wire.until(t.Until, renewal); err != nil {
+	if (!renewal || later) && !s.sh.observeOnly.Load() {
+		if err := s.netFence.setDeadline(t.Until, renewal); err != nil {
 			return err
 		}
 	}
-	defer s.liftUnarmed() // in case the token is rejected below
+	defer s.removeFenceIfUnarmed() // in case the token is rejected below
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.mayArm(t); err != nil {
+	if err := s.checkCanArm(t); err != nil {
 		return err
 	}
 	if renewal {
@@ -191,27 +191,27 @@ func (s *server) setToken(t fencer.Token) error {
 }
 
 // checkCanArm returns an error if t cannot be armed. The caller must hold mu.
-func (s *server) mayArm(t fencer.Token) error {
+func (s *server) checkCanArm(t fencer.Token) error {
 	if err := checkUntil(t.Until); err != nil {
 		return err
 	}
-	if s.sh.state() == stateStruck {
+	if s.sh.state() == stateFenced {
 		return fmt.Errorf("%w: the deadline of epoch %d passed", fencer.ErrBusy, s.d.Token.Arm)
 	}
 	if s.d.Armed && t.Arm == s.d.Token.Arm {
-		return s.mayExtend()
+		return s.checkCanExtend()
 	}
 	if t.Arm == 0 || t.Arm <= s.d.EndedArm || s.d.Armed && t.Arm < s.d.Token.Arm {
 		return fmt.Errorf("%w: got %d, current %d, last fenced %d", fencer.ErrArm, t.Arm, s.d.Token.Arm, s.d.EndedArm)
 	}
-	if s.srv != nil && s.srv.condemned {
+	if s.srv != nil && s.srv.killPending {
 		return fmt.Errorf("%w: %s", fencer.ErrBusy, reasonUnarmed)
 	}
 	return nil
 }
 
 // checkCanExtend returns an error if the armed T has passed. The caller must hold mu.
-func (s *server) mayExtend() error {
+func (s *server) checkCanExtend() error {
 	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
 		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, s.d.Token.Arm)
 	}
@@ -220,7 +220,7 @@ func (s *server) mayExtend() error {
 
 // extend moves the armed T forward. The caller must hold mu.
 func (s *server) extend(until time.Duration) error {
-	if err := s.mayExtend(); err != nil {
+	if err := s.checkCanExtend(); err != nil {
 		return err
 	}
 	if until <= s.d.Token.Until {
@@ -262,27 +262,27 @@ func (s *server) checkToken(arm uint64) error {
 }
 
 func (s *server) renew(arm uint64, revision int64, until time.Duration) error {
-	s.wire.mu.Lock() // excludes other token changes
-	defer s.wire.mu.Unlock()
+	s.netFence.mu.Lock() // excludes other token changes
+	defer s.netFence.mu.Unlock()
 	s.mu.Lock()
 	err := errors.Join(s.checkArm(arm), checkUntil(until))
 	if err == nil {
-		err = s.mayExtend()
+		err = s.checkCanExtend()
 	}
 	later := until > s.d.Token.Until
 	s.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if later && !s.sh.letBe.Load() {
-		if err := s.wire.until(until, true); err != nil {
+	if later && !s.sh.observeOnly.Load() {
+		if err := s.netFence.setDeadline(until, true); err != nil {
 			return err
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.extend(until); err != nil {
-		s.wire.shut() // T passed during the netlink call
+		s.netFence.block() // T passed during the netlink call
 		return err
 	}
 	s.d.Token.LeaderRevision = revision
@@ -314,12 +314,12 @@ func (s *server) disarm(arm uint64) error {
 	if err := s.notWritable(); err != nil && !paused {
 		return err
 	}
-	s.knowPrimary()
+	s.recordPrimary()
 	if err := s.dropToken(); err != nil {
 		return err
 	}
 	s.watch.kick()
-	s.wakePatrol()
+	s.wakeMonitor()
 	_ = s.save() // a failure is reported in State.Problems
 	s.log.Info("disarmed the lease deadline", slog.Uint64("epoch", arm))
 	return nil
@@ -327,8 +327,8 @@ func (s *server) disarm(arm uint64) error {
 
 // dropToken disarms the token and removes the network fence.
 func (s *server) dropToken() error {
-	s.wire.mu.Lock()
-	defer s.wire.mu.Unlock()
+	s.netFence.mu.Lock()
+	defer s.netFence.mu.Unlock()
 	s.mu.Lock()
 	if s.sh.state() != stateArmed {
 		s.mu.Unlock()
@@ -337,15 +337,15 @@ func (s *server) dropToken() error {
 	s.sh.disarm()
 	s.d.Armed = false
 	s.mu.Unlock()
-	s.liftUnarmed()
+	s.removeFenceIfUnarmed()
 	return nil
 }
 
 func (s *server) promise(until time.Duration) error {
 	s.mu.Lock()
-	if until > fencer.Now()+farthest {
+	if until > fencer.Now()+maxDeadline {
 		s.mu.Unlock()
-		return fmt.Errorf("promise exceeds the maximum of %s", farthest)
+		return fmt.Errorf("promise exceeds the maximum of %s", maxDeadline)
 	}
 	s.d.PromiseUntil = max(s.d.PromiseUntil, until)
 	s.mu.Unlock()
@@ -358,17 +358,17 @@ func (s *server) setPolicy(a *agentConn, id uint64, p fencer.Policy) error {
 	if p != fencer.PolicyKill && p != fencer.PolicyObserve {
 		return fmt.Errorf("unknown policy %q", p)
 	}
-	if !s.obey(a, id, p) {
+	if !s.applyPolicy(a, id, p) {
 		return fencer.ErrSuperseded
 	}
-	s.wakePatrol()
-	kick(s.dog.kick) // the watchdog is disabled in pause mode
-	return s.save()  // without netFence.mu, so renewals do not wait for the disk
+	s.wakeMonitor()
+	kick(s.watchdog.kick) // the watchdog is disabled in pause mode
+	return s.save()       // without netFence.mu, so renewals do not wait for the disk
 }
 
-func (s *server) obey(a *agentConn, id uint64, p fencer.Policy) bool {
-	s.wire.mu.Lock()
-	defer s.wire.mu.Unlock()
+func (s *server) applyPolicy(a *agentConn, id uint64, p fencer.Policy) bool {
+	s.netFence.mu.Lock()
+	defer s.netFence.mu.Unlock()
 	s.mu.Lock()
 	if s.policyBy == a && id < s.policyID {
 		s.mu.Unlock()
@@ -379,16 +379,16 @@ func (s *server) obey(a *agentConn, id uint64, p fencer.Policy) bool {
 		s.srv.writableSince = 0 // restart the grace period
 	}
 	s.d.Policy = p
-	s.sh.letBe.Store(p == fencer.PolicyObserve)
+	s.sh.observeOnly.Store(p == fencer.PolicyObserve)
 	armed, deadline := s.d.Armed, s.d.Token.Until
 	s.mu.Unlock()
 	switch {
-	case s.sh.state() == stateStruck: // keep the fence until the server is down
-	case s.sh.letBe.Load():
-		s.wire.lift() // the kernel would ignore the policy if all processes died
+	case s.sh.state() == stateFenced: // keep the fence until the server is down
+	case s.sh.observeOnly.Load():
+		s.netFence.remove() // the kernel would ignore the policy if all processes died
 	case armed:
 		// The watcher handles an expired deadline, and State reports other failures.
-		_ = s.wire.until(deadline, false)
+		_ = s.netFence.setDeadline(deadline, false)
 	}
 	return true
 }
@@ -453,8 +453,8 @@ func (s *server) save() error {
 		d.Server = &c
 	}
 	s.mu.Unlock()
-	d.Version, d.BootID = durableVersion, s.boot
-	err := saveDurable(s.own, s.opts.Dir, d)
+	d.Version, d.BootID = stateVersion, s.boot
+	err := saveState(s.owner, s.opts.Dir, d)
 	s.mu.Lock()
 	s.saveProblem = ""
 	if err != nil {

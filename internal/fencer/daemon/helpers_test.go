@@ -15,7 +15,7 @@ func join(pids []int) string { return fmt.Sprint(pids) }
 func joinStrings(s []string) string { return strings.Join(s, " ") }
 
 // startForeign starts the test binary in the data directory, bypassing the fencer.
-func startForeign(t *testing.T, b *bench, args ...string) int {
+func startForeign(t *testing.T, b *fixture, args ...string) int {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", args...)
 	cmd.Args[0] = "postgres"

@@ -12,7 +12,7 @@ import (
 func (s *server) idle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.agent == nil && (s.srv == nil || s.sh.letBe.Load()) && !s.d.Armed && !s.watch.busy() && !s.dog.endless.Load()
+	return s.agent == nil && (s.srv == nil || s.sh.observeOnly.Load()) && !s.d.Armed && !s.watch.busy() && !s.watchdog.noWayOut.Load()
 }
 
 // idleExit returns how long the fencer stays idle before it exits.
@@ -20,27 +20,27 @@ func (s *server) idleExit() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.srv != nil {
-		return min(s.opts.IdleExit, letBeExit)
+		return min(s.opts.IdleExit, pausedIdleExit)
 	}
 	return s.opts.IdleExit
 }
 
 // pausedIdleExit is long enough for an agent restart.
-const letBeExit = 3 * time.Second
+const pausedIdleExit = 3 * time.Second
 
 // busyCheckInterval is how often a fencer that is in use checks whether it has become idle.
-const lookBusy = 10 * time.Second
+const busyCheckInterval = 10 * time.Second
 
 // nextCheck returns the time until the next cleanup and idle check.
-func (s *server) lookAfter() time.Duration {
+func (s *server) nextCheck() time.Duration {
 	idle := s.idle()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	every := lookBusy
+	interval := busyCheckInterval
 	if idle || len(s.staleGroups) > 0 {
-		every = time.Second
+		interval = time.Second
 	}
-	return min(every, s.opts.IdleExit)
+	return min(interval, s.opts.IdleExit)
 }
 
 // idleFor returns how long the fencer has been idle, counted from the first check that found it idle.

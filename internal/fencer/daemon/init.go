@@ -60,11 +60,11 @@ func RunInit(ctx context.Context, opts InitOptions) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("could not start the fencer as PID 1: %w", err)
 	}
-	s.inits = true
+	s.isInit = true
 	signals := make(chan os.Signal, 64)
 	signal.Notify(signals, agentSignals()...)
 	defer signal.Stop(signals)
-	k := &keeper{s: s, opts: opts, signals: signals, backOff: firstBackOff}
+	k := &agentSupervisor{s: s, opts: opts, signals: signals, backOff: firstBackOff}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -77,19 +77,19 @@ func RunInit(ctx context.Context, opts InitOptions) (int, error) {
 }
 
 // agentSupervisor keeps the agent running.
-type keeper struct {
+type agentSupervisor struct {
 	s       *server
 	opts    InitOptions
 	signals chan os.Signal
 
-	backOff  time.Duration
-	stopping bool
-	code     int
-	err      error
-	beats    *beats // of the current agent process
+	backOff    time.Duration
+	stopping   bool
+	code       int
+	err        error
+	heartbeats *heartbeats // of the current agent process
 }
 
-func (k *keeper) run(ctx context.Context) {
+func (k *agentSupervisor) run(ctx context.Context) {
 	for first := true; ; first = false {
 		c, err := k.start()
 		if err != nil {
@@ -101,7 +101,7 @@ func (k *keeper) run(ctx context.Context) {
 			k.s.log.Error("could not restart the agent; retrying", slog.String("error", err.Error()))
 		} else {
 			began := fencer.Now()
-			k.attend(ctx, c)
+			k.waitAgent(ctx, c)
 			if fencer.Now()-began > healthyRun {
 				k.backOff = firstBackOff
 			}
@@ -120,14 +120,14 @@ func (k *keeper) run(ctx context.Context) {
 	k.stopServer(ctx)
 }
 
-func (k *keeper) start() (*child, error) {
+func (k *agentSupervisor) start() (*child, error) {
 	attr := &syscall.ProcAttr{
 		Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setsid: true},
 	}
 	for _, f := range k.opts.Files {
 		attr.Files = append(attr.Files, f.Fd())
 	}
-	beats, pipe, err := newBeats()
+	heartbeats, pipe, err := newHeartbeats()
 	if err != nil {
 		return nil, err
 	}
@@ -135,10 +135,10 @@ func (k *keeper) start() (*child, error) {
 	attr.Files = append(attr.Files, pipe.Fd())
 	c, err := k.s.reap.start(k.opts.Command[0], k.opts.Command, attr)
 	if err != nil {
-		beats.close()
+		heartbeats.close()
 		return nil, err
 	}
-	k.beats = beats
+	k.heartbeats = heartbeats
 	warn(k.s.log, resetOOM(c.pid, k.s.oom))
 	k.s.sh.spare[spareChild].Store(int64(c.pid))
 	k.s.log.Info("agent started", slog.Int("pid", c.pid))
@@ -146,18 +146,18 @@ func (k *keeper) start() (*child, error) {
 }
 
 // waitAgent waits for the agent to exit, forwards signals to it and kills it if it hangs.
-func (k *keeper) attend(ctx context.Context, c *child) {
-	look := time.NewTicker(BeatEvery)
-	defer look.Stop()
+func (k *agentSupervisor) waitAgent(ctx context.Context, c *child) {
+	ticker := time.NewTicker(BeatEvery)
+	defer ticker.Stop()
 	defer func() {
-		k.beats.close()
+		k.heartbeats.close()
 		k.s.sh.spare[spareChild].Store(0)
 		_ = unix.Close(c.pidfd)
 	}()
 	for {
 		select {
 		case sig := <-k.signals:
-			k.note(sig)
+			k.recordSignal(sig)
 			_ = unix.PidfdSendSignal(c.pidfd, sig.(syscall.Signal), nil, 0)
 		case <-c.exited:
 			k.code = c.status.Code
@@ -166,9 +166,9 @@ func (k *keeper) attend(ctx context.Context, c *child) {
 			}
 			k.s.log.Info("agent exited", slog.Int("pid", c.pid), slog.Int("code", k.code))
 			return
-		case <-look.C:
-			if k.beats.silent() {
-				k.endHung(c)
+		case <-ticker.C:
+			if k.heartbeats.missing() {
+				k.killHung(c)
 			}
 		case <-ctx.Done():
 			return
@@ -176,7 +176,7 @@ func (k *keeper) attend(ctx context.Context, c *child) {
 	}
 }
 
-func (k *keeper) note(sig os.Signal) {
+func (k *agentSupervisor) recordSignal(sig os.Signal) {
 	switch sig {
 	case syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT:
 		k.stopping = true
@@ -184,7 +184,7 @@ func (k *keeper) note(sig os.Signal) {
 }
 
 // pause waits before the next start, with exponential backoff.
-func (k *keeper) pause(ctx context.Context) {
+func (k *agentSupervisor) pause(ctx context.Context) {
 	timer := time.NewTimer(k.backOff)
 	defer timer.Stop()
 	k.backOff = min(2*k.backOff, lastBackOff)
@@ -193,7 +193,7 @@ func (k *keeper) pause(ctx context.Context) {
 		case <-timer.C:
 			return
 		case sig := <-k.signals:
-			k.note(sig)
+			k.recordSignal(sig)
 		case <-ctx.Done():
 			return
 		}
@@ -201,7 +201,7 @@ func (k *keeper) pause(ctx context.Context) {
 }
 
 // stopServer shuts down a server that the agent left running. The exit of PID 1 would kill it without a checkpoint.
-func (k *keeper) stopServer(ctx context.Context) {
+func (k *agentSupervisor) stopServer(ctx context.Context) {
 	if err := k.s.stop(fencer.Fast); err != nil && !errors.Is(err, fencer.ErrNotRunning) {
 		warn(k.s.log, err)
 	}

@@ -23,7 +23,7 @@ import (
 
 // container is a fencer that runs as PID 1 of a PID namespace.
 type container struct {
-	*bench
+	*fixture
 	cmd *exec.Cmd
 	out lockedBuffer
 }
@@ -45,10 +45,10 @@ func (l *lockedBuffer) String() string {
 	return l.buf.String()
 }
 
-func startContainer(t *testing.T, b *bench, agent ...string) *container {
+func startContainer(t *testing.T, b *fixture, agent ...string) *container {
 	t.Helper()
 	must(t, os.MkdirAll(b.run, 0o700))
-	c := &container{bench: b}
+	c := &container{fixture: b}
 	self, err := os.Executable()
 	must(t, err)
 	args := slices.Concat(b.under, []string{self, "init", b.run, b.data}, agent)
@@ -87,10 +87,10 @@ func (c *container) code() int {
 	}
 }
 
-func (c *container) lines(word string) int { return strings.Count(c.out.String(), word) }
+func (c *container) lines(text string) int { return strings.Count(c.out.String(), text) }
 
 func TestInit_SupervisesAgent(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	script := filepath.Join(b.root, "agent.sh")
 	must(t, pgtest.WriteProgram(script, []byte(`#!/bin/sh
 (sleep 0.05 &) # an orphan for PID 1 to reap
@@ -124,7 +124,7 @@ while :; do sleep 0.02; done
 }
 
 func TestInit_ExitsIfAgentCannotStart(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c := startContainer(t, b, "/nowhere/agent")
 	if got := c.code(); got != 127 {
 		t.Errorf("exit status %d, want 127", got)
@@ -133,7 +133,7 @@ func TestInit_ExitsIfAgentCannotStart(t *testing.T) {
 
 // runContainerAgent acts as an agent in a container. It starts a fake primary if none is running, sends heartbeats, and
 // exits on SIGTERM without stopping the server.
-func playContained(args []string) error {
+func runContainerAgent(args []string) error {
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)
 	ctx := context.Background()
@@ -178,11 +178,11 @@ func TestInit_ServerSurvivesFrozenAgent(t *testing.T) {
 
 // In most containers the fencer cannot raise its priority, so it lowers the server's.
 func TestInit_RenicesServer(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.under = []string{"setpriv", "--bounding-set=-sys_nice", "--inh-caps=-sys_nice"}
 	self, err := os.Executable()
 	must(t, err)
-	c := startContainer(t, b, self, "contained", b.run, b.data, b.standin())
+	c := startContainer(t, b, self, "contained", b.run, b.data, b.fakePostgres())
 	c.wait("the server is reniced", func() (bool, string) {
 		for _, pid := range cwdProcesses(b.data) {
 			// the raw system call returns 20 - nice
@@ -196,10 +196,10 @@ func TestInit_RenicesServer(t *testing.T) {
 
 func testContainedAgent(t *testing.T, fault syscall.Signal) {
 	t.Helper()
-	b := newBench(t)
+	b := newFixture(t)
 	self, err := os.Executable()
 	must(t, err)
-	c := startContainer(t, b, self, "contained", b.run, b.data, b.standin())
+	c := startContainer(t, b, self, "contained", b.run, b.data, b.fakePostgres())
 	// A grandchild is briefly visible in the data directory, so wait until only the server's processes are there.
 	var server []int
 	c.wait("server runs", func() (bool, string) {
@@ -210,7 +210,7 @@ func testContainedAgent(t *testing.T, fault syscall.Signal) {
 	killed := false
 	for _, pid := range b.processes() {
 		cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if words := strings.Split(string(cmd), "\x00"); len(words) > 1 && words[1] == "contained" {
+		if args := strings.Split(string(cmd), "\x00"); len(args) > 1 && args[1] == "contained" {
 			signalPid(t, pid, fault)
 			killed = true
 		}

@@ -11,7 +11,7 @@ import (
 
 // killer implements the kill procedure (docs/safety.md, hazard 7). The fencer and the backup fencer each have one, and
 // running both is harmless.
-type silencer struct {
+type killer struct {
 	scan *scanner
 	sh   *shared
 	// group is the server's cgroup, if it has one.
@@ -22,24 +22,24 @@ type silencer struct {
 	buf       [256]byte
 }
 
-func newSilencer(sh *shared) (*silencer, error) {
+func newKiller(sh *shared) (*killer, error) {
 	scan, err := newScanner(sh)
 	if err != nil {
 		return nil, err
 	}
-	return &silencer{scan: scan, sh: sh, group: noGroup(), lingering: make([]int, 0, 64), one: [1]byte{'1'}}, nil
+	return &killer{scan: scan, sh: sh, group: noGroup(), lingering: make([]int, 0, 64), one: [1]byte{'1'}}, nil
 }
 
 // killRound runs one round, in an order that lets no process escape. If there is a cgroup, the kernel kills it in one
 // step. Then the postmaster is stopped so that it cannot fork, its children are stopped, and every process found is
 // killed. The postmaster is killed last, because its death would reparent the children. postmaster is a pidfd or -1.
 // killRound returns the number of processes that can still run.
-func (k *silencer) strike(postmaster, blow int) int {
+func (k *killer) killRound(postmaster, round int) int {
 	if k.group.kill >= 0 {
 		_, _ = unix.Write(k.group.kill, k.one[:])
 	}
 	last := 0
-	if blow == 0 && postmaster >= 0 && unix.PidfdSendSignal(postmaster, unix.SIGSTOP, nil, 0) == nil {
+	if round == 0 && postmaster >= 0 && unix.PidfdSendSignal(postmaster, unix.SIGSTOP, nil, 0) == nil {
 		last = int(k.sh.postmaster.Load())
 		k.scan.proc.stopChildren(last)
 	}
@@ -47,13 +47,13 @@ func (k *silencer) strike(postmaster, blow int) int {
 	if postmaster >= 0 {
 		_ = unix.PidfdSendSignal(postmaster, unix.SIGKILL, nil, 0)
 	}
-	return alive + k.count(blow)
+	return alive + k.count(round)
 }
 
 // killFound kills the processes that a scan finds, except last, which the caller kills by pidfd. It returns the number
 // of live processes that are not tracked as victims.
-func (k *silencer) killFound(last int) int {
-	k.scan.bury()
+func (k *killer) killFound(last int) int {
+	k.scan.dropExited()
 	found, err := k.scan.scan()
 	if err != nil {
 		// Without /proc nothing is proven, so report a live process and retry.
@@ -84,16 +84,16 @@ func (k *silencer) killFound(last int) int {
 const stuckAfter = 40
 
 // count returns the number of victims that are neither dead nor stuck.
-func (k *silencer) count(blow int) int {
+func (k *killer) count(round int) int {
 	alive := 0
-	if blow < stuckAfter && k.group.populated(k.buf[:]) {
+	if round < stuckAfter && k.group.populated(k.buf[:]) {
 		alive++ // exiting, and possibly no longer visible by its working directory
 	}
 	k.lingering = k.lingering[:0]
 	for _, v := range k.scan.victims {
 		switch {
 		case exited(v.pidfd, 0):
-		case blow >= stuckAfter && k.scan.stuck(v.pid):
+		case round >= stuckAfter && k.scan.stuck(v.pid):
 			if len(k.lingering) < cap(k.lingering) {
 				k.lingering = append(k.lingering, v.pid)
 			}
@@ -105,34 +105,34 @@ func (k *silencer) count(blow int) int {
 }
 
 // killAll repeats killRound until two consecutive rounds find no live process. It calls afterRound after each round.
-func (k *silencer) untilSilent(postmaster int, between func()) {
+func (k *killer) killAll(postmaster int, afterRound func()) {
 	empty := 0
-	for blow := 0; ; blow++ {
+	for round := 0; ; round++ {
 		began := fencer.Now()
-		if k.strike(postmaster, blow) == 0 {
+		if k.killRound(postmaster, round) == 0 {
 			empty++
 		} else {
 			empty = 0
 		}
-		if between != nil {
-			between()
+		if afterRound != nil {
+			afterRound()
 		}
 		if empty == 2 {
 			k.scan.release()
 			return
 		}
 		// A killed process needs CPU time to exit. On a single CPU, this thread's priority would starve it.
-		sys.Sleep(max(pause(blow), fencer.Now()-began))
+		sys.Sleep(max(roundDelay(round), fencer.Now()-began))
 	}
 }
 
 // roundDelay grows from 0.5 ms, because most servers exit within milliseconds, to 50 ms, because a hung disk can take
 // minutes.
-func pause(blow int) time.Duration {
+func roundDelay(round int) time.Duration {
 	switch {
-	case blow < 20:
+	case round < 20:
 		return 500 * time.Microsecond
-	case blow < 60:
+	case round < 60:
 		return 5 * time.Millisecond
 	default:
 		return 50 * time.Millisecond

@@ -22,17 +22,17 @@ func TestMain(m *testing.M) {
 	case "fencer":
 		err = Main(context.Background(), "test", slog.NewJSONHandler(os.Stderr, nil), args)
 	case "init":
-		err = playInit(args)
+		err = runTestInit(args)
 	case "fake-postmaster":
-		err = playPostmaster(args)
+		err = runFakePostmaster(args)
 	case "fake-backend":
-		err = playBackend(args)
+		err = runFakeBackend(args)
 	case "agent":
-		err = playAgent(args)
+		err = runFakeAgent(args)
 	case "contained":
-		err = playContained(args)
+		err = runContainerAgent(args)
 	case "hog":
-		playHog()
+		runHog()
 	default:
 		pgtest.Main(m)
 		return
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-func playHog() {
+func runHog() {
 	for i := 0; ; i++ {
 		_ = i
 	}

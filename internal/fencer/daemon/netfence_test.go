@@ -24,21 +24,21 @@ import (
 
 // netFixture is a fixture in a new network namespace. A plain listener provides the server's port, because the kernel
 // does not care which process listens.
-type wired struct {
-	*bench
+type netFixture struct {
+	*fixture
 	conn *netfence.Conn
 	l    net.Listener
 	e    netfence.Endpoint
 }
 
-func newWired(t *testing.T, extra ...string) *wired {
+func newNetFixture(t *testing.T, extra ...string) *netFixture {
 	t.Helper()
 	runtime.LockOSThread() // never unlocked: the thread ends with the test's goroutine
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatalf("the network fence tests need root and nftables: could not create a network namespace: %v", err)
 	}
 	raiseLoopback(t)
-	b := &wired{bench: newBench(t, extra...)}
+	b := &netFixture{fixture: newFixture(t, extra...)}
 	var err error
 	b.l, err = net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -64,7 +64,7 @@ func raiseLoopback(t *testing.T) {
 
 // open reports whether the port accepts a connection. The kernel responds immediately, but the timeout allows for this
 // process being descheduled on a busy machine.
-func (b *wired) open() bool {
+func (b *netFixture) open() bool {
 	d := net.Dialer{Timeout: time.Second}
 	c, err := d.Dial("tcp", b.l.Addr().String())
 	if err == nil {
@@ -73,7 +73,7 @@ func (b *wired) open() bool {
 	return err == nil
 }
 
-func (b *wired) up() bool {
+func (b *netFixture) up() bool {
 	b.t.Helper()
 	up, err := b.conn.Up(b.e)
 	must(b.t, err)
@@ -81,11 +81,11 @@ func (b *wired) up() bool {
 }
 
 // startServer starts the fake postmaster with the fixture's endpoint.
-func (b *wired) starts(c *fencer.Client, primary bool, arm uint64) int {
+func (b *netFixture) startServer(c *fencer.Client, primary bool, arm uint64) int {
 	b.t.Helper()
 	_ = os.Remove(filepath.Join(b.data, "ready"))
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{
-		Bin: b.standin(), Args: []string{"postgres", "fake-postmaster", b.data, "1"},
+		Bin: b.fakePostgres(), Args: []string{"postgres", "fake-postmaster", b.data, "1"},
 		Env:     append(os.Environ(), "PGHA_TEST_ROOT="+b.root),
 		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm, Wire: b.e,
 	})
@@ -97,7 +97,7 @@ func (b *wired) starts(c *fencer.Client, primary bool, arm uint64) int {
 	return pid
 }
 
-func (b *wired) want(c *fencer.Client, want fencer.WireState) {
+func (b *netFixture) want(c *fencer.Client, want fencer.WireState) {
 	b.t.Helper()
 	if st := b.state(c); st.Wire != want {
 		b.t.Fatalf("network fence is %q, want %q; problems %q", st.Wire, want, st.Problems)
@@ -105,12 +105,12 @@ func (b *wired) want(c *fencer.Client, want fencer.WireState) {
 }
 
 func TestNetFence_FollowsToken(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	c, st := b.connect()
 	if st.Wire != fencer.WireReady || b.up() {
 		t.Fatalf("before a token: %q, up %v, problems %q", st.Wire, b.up(), st.Problems)
 	}
-	b.starts(c, false, 0)
+	b.startServer(c, false, 0)
 	if b.up() || !b.open() {
 		t.Fatal("a standby is fenced")
 	}
@@ -136,11 +136,11 @@ func TestNetFence_FollowsToken(t *testing.T) {
 
 // The port must stay open while a short deadline is renewed many times.
 func TestNetFence_NeverBlocksBeforeDeadline(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	c, _ := b.connect()
 	const lease = 3 * time.Second
 	b.arm(c, 1, time.Minute)
-	b.starts(c, true, 1)
+	b.startServer(c, true, 1)
 	until := b.arm(c, 2, lease)
 	for end := fencer.Now() + 3*lease; fencer.Now() < end; sys.Sleep(20 * time.Millisecond) {
 		if open := b.open(); !open && fencer.Now() < until {
@@ -156,14 +156,14 @@ func TestNetFence_NeverBlocksBeforeDeadline(t *testing.T) {
 func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 	for _, fenced := range []bool{true, false} {
 		t.Run(fmt.Sprintf("fenced %v", fenced), func(t *testing.T) {
-			b := newWired(t)
+			b := newNetFixture(t)
 			if !fenced {
 				b.opts.Wire, b.e = netfence.Endpoint{}, netfence.Endpoint{}
 			}
 			c, _ := b.connect()
 			b.wait("backup fencer", func() (bool, string) { st := b.state(c); return st.SecondPID != 0, "none" })
 			b.arm(c, 1, time.Minute)
-			pid := b.starts(c, true, 1)
+			pid := b.startServer(c, true, 1)
 			until := b.arm(c, 2, 2*time.Second)
 			st := b.state(c)
 			for _, p := range []int{st.PID, st.SecondPID} {
@@ -209,10 +209,10 @@ func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 // In pause mode the server must stay reachable even if all fencer processes die. After the pause, a valid token gets
 // its fence back.
 func TestNetFence_DisabledInPause(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
-	b.starts(c, true, 1)
+	b.startServer(c, true, 1)
 	b.want(c, fencer.WireUp)
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	if b.up() {
@@ -240,10 +240,10 @@ func TestNetFence_DisabledInPause(t *testing.T) {
 
 // The token survives the fencer, and so does the fence.
 func TestNetFence_RenewedByNextFencer(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
-	b.starts(c, true, 1)
+	b.startServer(c, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	c, _ = b.connect()
@@ -264,12 +264,12 @@ func TestNetFence_RenewedByNextFencer(t *testing.T) {
 func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 	for _, writable := range []bool{true, false} {
 		t.Run(fmt.Sprintf("writable %v", writable), func(t *testing.T) {
-			b := newWired(t, "--no-backup", "--adopt-grace", "1s")
+			b := newNetFixture(t, "--no-backup", "--adopt-grace", "1s")
 			c, st := b.connect()
 			if writable {
 				b.arm(c, 1, time.Minute)
 			}
-			pid := b.starts(c, writable, 1)
+			pid := b.startServer(c, writable, 1)
 			signalPid(t, st.PID, syscall.SIGKILL)
 			b.expect(c, fencer.EventClosed)
 			must(t, os.Remove(filepath.Join(b.run, sys.StateName)))
@@ -292,31 +292,31 @@ func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 // An agent that has dropped root starts an unprivileged fencer. That fencer cannot renew the existing fence, so it
 // bypasses the fence and reports a problem.
 func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	for dir := b.root; dir != "/" && dir != os.TempDir(); dir = filepath.Dir(dir) {
 		must(t, os.Chmod(dir, 0o755))
 	}
 	must(t, os.Mkdir(b.run, 0o700))
-	const nobody = 65534
+	const unprivilegedUID = 65534
 	must(t, filepath.Walk(b.root, func(path string, _ os.FileInfo, err error) error {
 		if err != nil {
 			return err
 		}
-		return os.Chown(path, nobody, nobody)
+		return os.Chown(path, unprivilegedUID, unprivilegedUID)
 	}))
-	b.opts.UID, b.opts.GID = nobody, nobody
+	b.opts.UID, b.opts.GID = unprivilegedUID, unprivilegedUID
 	c, st := b.connect()
 	if st.Wire != fencer.WireReady {
 		t.Fatalf("network fence is %q: %q", st.Wire, st.Problems)
 	}
 	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
 	b.arm(c, 1, time.Minute)
-	b.starts(c, true, 1)
+	b.startServer(c, true, 1)
 	for _, p := range []int{st.SecondPID, st.PID} {
 		signalPid(t, p, syscall.SIGKILL)
 	}
 	b.expect(c, fencer.EventClosed)
-	b.startAs(nobody)
+	b.startAs(unprivilegedUID)
 	c, st = b.connect()
 	if st.Wire != fencer.WireFailed || !strings.Contains(strings.Join(st.Problems, "\n"), "CAP_NET_ADMIN") {
 		t.Fatalf("network fence is %q: %q", st.Wire, st.Problems)
@@ -346,10 +346,10 @@ func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 
 // A fence that blocks before the deadline was changed externally.
 func TestNetFence_ReinstalledAfterFlush(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
-	b.starts(c, true, 1)
+	b.startServer(c, true, 1)
 	must(t, b.conn.Renew(b.e, 0))
 	if b.open() {
 		t.Fatal("a flushed fence is open")
@@ -361,7 +361,7 @@ func TestNetFence_ReinstalledAfterFlush(t *testing.T) {
 }
 
 // startAs starts a fencer as another user and waits until it listens.
-func (b *wired) startAs(uid int) {
+func (b *netFixture) startAs(uid int) {
 	b.t.Helper()
 	program := filepath.Join(b.root, "fencer.test")
 	content, err := os.ReadFile("/proc/self/exe")
@@ -388,11 +388,11 @@ func (b *wired) startAs(uid int) {
 
 // The agent has dropped root, but the backup fencer has not.
 func TestBackup_RelaunchesFencerAsRoot(t *testing.T) {
-	b := newWired(t)
+	b := newNetFixture(t)
 	c, st := b.connect()
 	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
 	b.arm(c, 1, time.Minute)
-	b.starts(c, true, 1)
+	b.startServer(c, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	b.wait("the backup fencer starts a new fencer", func() (bool, string) {
@@ -424,11 +424,11 @@ func TestEndpointFromPidFile(t *testing.T) {
 		"5432\n/tmp\n10.0.0.2":  {Port: 5432},
 		"5432\n/tmp\n*":         {Port: 5432},
 	} {
-		if got := movedTo(last, []byte("7\n/data\n1700000000\n"+where+"\n")); !got.Equal(want) {
+		if got := endpointFromPidFile(last, []byte("7\n/data\n1700000000\n"+where+"\n")); !got.Equal(want) {
 			t.Errorf("%q: got %v, want %v", where, got, want)
 		}
 	}
-	if got := movedTo(netfence.Endpoint{}, []byte("7\n/data\n1\n6432\n")); !got.IsZero() {
+	if got := endpointFromPidFile(netfence.Endpoint{}, []byte("7\n/data\n1\n6432\n")); !got.IsZero() {
 		t.Errorf("with network_fence off: got %v", got)
 	}
 }

@@ -11,9 +11,9 @@ import (
 // This file handles the reports of the deadline thread.
 
 // handle processes one report of the deadline thread.
-func (s *server) handle(n note) {
+func (s *server) handle(n report) {
 	switch n.kind {
-	case noteFenced:
+	case reportFenced:
 		s.mu.Lock()
 		s.d.FencedAt = n.at
 		arm := s.d.Token.Arm
@@ -21,17 +21,17 @@ func (s *server) handle(n note) {
 		s.log.Warn("fencing: killing PostgreSQL because the leader lease was not renewed before its deadline",
 			slog.Duration("late", n.at-n.until), slog.Duration("until", n.until))
 		s.emit(fencer.Event{Kind: fencer.EventFenced, At: n.at, Arm: arm, Reason: "leader lease was not renewed before its deadline"})
-	case noteLapsed:
-		s.lapsed(n)
-	case noteExited:
+	case reportExpired:
+		s.expired(n)
+	case reportExited:
 		s.exited(n)
-	case noteDown:
+	case reportDown:
 		s.down(n)
 	}
 }
 
 // expired handles a deadline that passed under PolicyObserve.
-func (s *server) lapsed(n note) {
+func (s *server) expired(n report) {
 	s.mu.Lock()
 	over := s.d.Armed && s.sh.state() == stateIdle // otherwise a new token was armed in the meantime
 	if over {
@@ -42,14 +42,14 @@ func (s *server) lapsed(n note) {
 	if !over {
 		return
 	}
-	s.settleWire()
+	s.removeFenceOfStandby()
 	s.log.Warn("leader lease expired; PostgreSQL is not fenced because the cluster is paused", slog.Duration("until", n.until))
 	s.emit(fencer.Event{Kind: fencer.EventLapsed, At: n.at, Arm: arm, Reason: "leader lease was not renewed before its deadline"})
 	s.saveSoon()
-	s.wakePatrol() // after the event, so that the monitor's events follow it
+	s.wakeMonitor() // after the event, so that the monitor's events follow it
 }
 
-func (s *server) exited(n note) {
+func (s *server) exited(n report) {
 	s.reap.reap()
 	s.mu.Lock()
 	if s.srv == nil || s.srv.pidfd != n.server {
@@ -58,25 +58,25 @@ func (s *server) exited(n note) {
 	}
 	status := fencer.ExitStatus{}
 	if s.srv.child != nil {
-		status, _ = s.srv.child.ended()
+		status, _ = s.srv.child.exitStatus()
 	}
 	pid := s.srv.pid
-	s.srv.exitTold = true
+	s.srv.exitReported = true
 	s.lastExitPid, s.lastExit = pid, status
 	s.mu.Unlock()
 	s.emit(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: status, At: n.at}) // before logging, which may block
 	s.log.Info("postmaster exited", slog.Int("pid", pid), slog.Any("status", status))
 }
 
-func (s *server) down(n note) {
+func (s *server) down(n report) {
 	s.mu.Lock()
-	untold := s.srv != nil && s.srv.pidfd == n.server && !s.srv.exitTold
+	unreported := s.srv != nil && s.srv.pidfd == n.server && !s.srv.exitReported
 	s.mu.Unlock()
-	if untold { // a killed postmaster in uninterruptible sleep cannot run again
+	if unreported { // a killed postmaster in uninterruptible sleep cannot run again
 		s.exited(n)
 	}
 	lingering := s.lingering()
-	s.wire.mu.Lock()
+	s.netFence.mu.Lock()
 	s.mu.Lock()
 	pid := 0
 	if s.srv != nil && s.srv.pidfd == n.server {
@@ -92,10 +92,10 @@ func (s *server) down(n note) {
 	close(s.downCh)
 	s.downCh = make(chan struct{})
 	s.mu.Unlock()
-	s.liftUnarmed()
-	s.wire.mu.Unlock()
+	s.removeFenceIfUnarmed()
+	s.netFence.mu.Unlock()
 	s.saveSoon()
-	s.wakePatrol()
+	s.wakeMonitor()
 	s.emit(fencer.Event{Kind: fencer.EventDown, Pid: pid, At: n.at, Reason: n.reason.String(), Lingering: lingering})
 	s.log.Info("all PostgreSQL processes have exited", slog.Int("pid", pid), slog.String("reason", n.reason.String()),
 		slog.Any("lingering", lingering))

@@ -26,17 +26,17 @@ const (
 func (s *server) start(spec fencer.StartSpec) (int, error) {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
-	if err := s.mayStart(spec); err != nil {
+	if err := s.checkCanStart(spec); err != nil {
 		return 0, err
 	}
-	if err := s.claim(); err != nil {
+	if err := s.lockDataDir(); err != nil {
 		return 0, err
 	}
 	if err := s.prepareDataDir(spec); err != nil {
 		return 0, err
 	}
 	s.setEndpoint(spec.Wire, true)
-	r, err := s.newRunning(spec)
+	r, err := s.newInstance(spec)
 	if err != nil {
 		return 0, err
 	}
@@ -44,13 +44,13 @@ func (s *server) start(spec fencer.StartSpec) (int, error) {
 		s.abandon(r)
 		return 0, err
 	}
-	warn(s.log, errors.Join(resetOOM(r.pid, s.oom), s.giveWay(r.pid)))
+	warn(s.log, errors.Join(resetOOM(r.pid, s.oom), s.reniceServer(r.pid)))
 	s.identify(r)
-	s.adoptRunning(r)
+	s.setCurrent(r)
 	// The deadline may have passed since the check, and the kill may have scanned /proc just before the process
 	// existed.
-	if spec.Primary && s.checkToken(spec.Arm) != nil || s.sh.state() == stateStruck {
-		s.watch.ask(reasonAsked)
+	if spec.Primary && s.checkToken(spec.Arm) != nil || s.sh.state() == stateFenced {
+		s.watch.requestKill(reasonRequested)
 	}
 	_ = s.save() // a failure is reported in State.Problems
 	s.log.Info("postmaster started", slog.Int("pid", r.pid), slog.Bool("primary", spec.Primary))
@@ -58,9 +58,9 @@ func (s *server) start(spec fencer.StartSpec) (int, error) {
 }
 
 // checkCanStart returns an error while any process uses the data directory.
-func (s *server) mayStart(spec fencer.StartSpec) error {
+func (s *server) checkCanStart(spec fencer.StartSpec) error {
 	s.findUnknownServer()
-	if err := s.nothingRuns(); err != nil {
+	if err := s.checkNoServer(); err != nil {
 		return err
 	}
 	if spec.Primary {
@@ -68,19 +68,19 @@ func (s *server) mayStart(spec fencer.StartSpec) error {
 			return err
 		}
 	}
-	if err := s.placeData(); err != nil {
+	if err := s.updateDataDirID(); err != nil {
 		return err
 	}
-	if pids := s.living(); len(pids) > 0 {
+	if pids := s.dataDirProcesses(); len(pids) > 0 {
 		return fmt.Errorf("%w: %v", fencer.ErrOrphans, pids)
 	}
 	return nil
 }
 
 // dataDirProcesses returns the processes that use the data directory, including those in uninterruptible sleep.
-func (s *server) living() []int {
+func (s *server) dataDirProcesses() []int {
 	var pids []int
-	err := s.scanning(func() {
+	err := s.withScanner(func() {
 		found, err := s.scan.scan()
 		if err != nil {
 			pids = []int{-1}
@@ -99,10 +99,10 @@ func (s *server) living() []int {
 func (s *server) prepareDataDir(spec fencer.StartSpec) error {
 	signal := filepath.Join(s.opts.DataDir, standbySignal)
 	if spec.Primary {
-		if err := s.own.RemoveDurably(signal); err != nil {
+		if err := s.owner.RemoveDurably(signal); err != nil {
 			return fmt.Errorf("could not remove %s: %w", standbySignal, err)
 		}
-	} else if err := s.own.CreateDurably(signal); err != nil {
+	} else if err := s.owner.CreateDurably(signal); err != nil {
 		return fmt.Errorf("could not write %s: %w", standbySignal, err)
 	}
 	// PostgreSQL also removes a stale promotion request, but doing it here covers every version. An unrequested
@@ -110,12 +110,12 @@ func (s *server) prepareDataDir(spec fencer.StartSpec) error {
 	gone := []string{promoteFile, recoverySignal}
 	if spec.Primary && spec.Recover {
 		gone = gone[:1]
-		if err := s.own.CreateDurably(filepath.Join(s.opts.DataDir, recoverySignal)); err != nil {
+		if err := s.owner.CreateDurably(filepath.Join(s.opts.DataDir, recoverySignal)); err != nil {
 			return fmt.Errorf("could not write %s: %w", recoverySignal, err)
 		}
 	}
 	for _, name := range gone {
-		if err := s.own.RemoveDurably(filepath.Join(s.opts.DataDir, name)); err != nil {
+		if err := s.owner.RemoveDurably(filepath.Join(s.opts.DataDir, name)); err != nil {
 			return fmt.Errorf("could not remove %s: %w", name, err)
 		}
 	}
@@ -131,7 +131,7 @@ func (s *server) removeStalePidFile() error {
 	pid, err := readPidFile(path)
 	if errors.Is(err, errNoPid) && s.oldFile(path) {
 		s.log.Info("removing postmaster.pid because it contains no process ID")
-		if err := s.own.RemoveDurably(path); err != nil {
+		if err := s.owner.RemoveDurably(path); err != nil {
 			return fmt.Errorf("could not remove empty postmaster.pid: %w", err)
 		}
 		return nil
@@ -143,7 +143,7 @@ func (s *server) removeStalePidFile() error {
 		return nil // PostgreSQL handles this case
 	}
 	s.log.Info("removing stale postmaster.pid: its PID belongs to another process", slog.Int("pid", pid))
-	if err := s.own.RemoveDurably(path); err != nil {
+	if err := s.owner.RemoveDurably(path); err != nil {
 		return fmt.Errorf("could not remove stale postmaster.pid: %w", err)
 	}
 	return nil
@@ -159,8 +159,8 @@ func (s *server) oldFile(path string) bool {
 
 // newInstance creates the record of a server and saves it before the fork. If the fencer dies in between, its successor
 // finds the pending start.
-func (s *server) newRunning(spec fencer.StartSpec) (*running, error) {
-	r := &running{pidfd: -1, primary: spec.Primary, known: true}
+func (s *server) newInstance(spec fencer.StartSpec) (*instance, error) {
+	r := &instance{pidfd: -1, primary: spec.Primary, known: true}
 	c, err := readControl(s.opts.DataDir)
 	switch {
 	case err == nil:
@@ -169,19 +169,19 @@ func (s *server) newRunning(spec fencer.StartSpec) (*running, error) {
 		return nil, err
 	}
 	if s.groups.usable() {
-		if r.cgroup, err = s.groups.fresh(); err != nil {
+		if r.cgroup, err = s.groups.next(); err != nil {
 			s.log.Warn("could not create a cgroup for PostgreSQL; fencing will scan /proc instead", slog.String("error", err.Error()))
 		}
 	}
 	s.mu.Lock()
-	s.d.Server = r.durable()
+	s.d.Server = r.saved()
 	s.mu.Unlock()
 	_ = s.save() // a failure is reported in State.Problems
 	return r, nil
 }
 
-func (r *running) durable() *durableServer {
-	d := &durableServer{
+func (r *instance) saved() *savedServer {
+	d := &savedServer{
 		Pid: r.pid, Start: r.start, Primary: r.primary, Promoted: r.promoted,
 		Control: r.control, ExeDev: r.exeDev, ExeIno: r.exeIno,
 	}
@@ -191,7 +191,7 @@ func (r *running) durable() *durableServer {
 	return d
 }
 
-func (s *server) abandon(r *running) {
+func (s *server) abandon(r *instance) {
 	s.mu.Lock()
 	s.d.Server = nil
 	s.sh.setCgroup("")
@@ -205,7 +205,7 @@ func (s *server) abandon(r *running) {
 
 // fork starts the process with a new session, the PostgreSQL user and a new cgroup. Its working directory is the data
 // directory from the beginning, so a scan finds it.
-func (s *server) fork(spec fencer.StartSpec, r *running) error {
+func (s *server) fork(spec fencer.StartSpec, r *instance) error {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("could not prepare the server process: %w", err)
@@ -213,7 +213,7 @@ func (s *server) fork(spec fencer.StartSpec, r *running) error {
 	defer func() { _ = null.Close() }()
 	out := os.Stderr.Fd()
 	if spec.LogFile != "" {
-		log, err := s.own.OpenLog(spec.LogFile)
+		log, err := s.owner.OpenLog(spec.LogFile)
 		if err != nil {
 			return fmt.Errorf("could not prepare the server process: %w", err)
 		}
@@ -227,7 +227,7 @@ func (s *server) fork(spec fencer.StartSpec, r *running) error {
 	attr := func() *syscall.ProcAttr {
 		return &syscall.ProcAttr{
 			Dir: s.opts.DataDir, Env: env, Files: []uintptr{null.Fd(), out, out},
-			Sys: &syscall.SysProcAttr{Setsid: true, Credential: s.own.Credential()},
+			Sys: &syscall.SysProcAttr{Setsid: true, Credential: s.owner.Credential()},
 		}
 	}
 	if r.cgroup != nil {
@@ -249,7 +249,7 @@ func (s *server) fork(spec fencer.StartSpec, r *running) error {
 
 // forkChecked checks the token and forks. done is false if the cgroup may have caused the failure, so a retry without
 // it makes sense.
-func (s *server) forkChecked(spec fencer.StartSpec, attr *syscall.ProcAttr, r *running) (done bool, err error) {
+func (s *server) forkChecked(spec fencer.StartSpec, attr *syscall.ProcAttr, r *instance) (done bool, err error) {
 	if spec.Primary {
 		if err := s.checkToken(spec.Arm); err != nil {
 			return true, err
@@ -266,27 +266,27 @@ func (s *server) forkChecked(spec fencer.StartSpec, attr *syscall.ProcAttr, r *r
 }
 
 // identify records the start time and the executable of a running process.
-func (s *server) identify(r *running) {
+func (s *server) identify(r *instance) {
 	if start, err := sys.ProcessStartTime(r.pid); err == nil {
 		r.start = start
 	}
 	var st unix.Stat_t
-	if s.own.Do(func() error { return unix.Stat("/proc/"+strconv.Itoa(r.pid)+"/exe", &st) }) == nil {
+	if s.owner.Do(func() error { return unix.Stat("/proc/"+strconv.Itoa(r.pid)+"/exe", &st) }) == nil {
 		r.exeDev, r.exeIno = st.Dev, st.Ino
 	}
 }
 
 // identifyAgain handles a postgres wrapper that execs the real server. Without it, a wrapper script would make every
 // shell in the data directory count as a server process. It reports whether such an exec may still happen.
-func (s *server) identifyAgain(r *running) (young bool) {
+func (s *server) identifyAgain(r *instance) (young bool) {
 	const settled = 10 * time.Second
-	now := running{pid: r.pid}
+	now := instance{pid: r.pid}
 	s.identify(&now)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.srv == r && now.start == r.start && now.exeIno != 0 && (now.exeDev != r.exeDev || now.exeIno != r.exeIno) {
 		r.exeDev, r.exeIno = now.exeDev, now.exeIno
-		s.d.Server = r.durable()
+		s.d.Server = r.saved()
 		s.sh.exeDev.Store(r.exeDev)
 		s.sh.exeIno.Store(r.exeIno)
 		s.saveSoon()
@@ -295,10 +295,10 @@ func (s *server) identifyAgain(r *running) (young bool) {
 }
 
 // setCurrent makes r the current server and passes it to the deadline thread.
-func (s *server) adoptRunning(r *running) {
+func (s *server) setCurrent(r *instance) {
 	s.mu.Lock()
 	s.srv = r
-	s.d.Server = r.durable()
+	s.d.Server = r.saved()
 	s.sh.exeDev.Store(r.exeDev)
 	s.sh.exeIno.Store(r.exeIno)
 	s.sh.postmaster.Store(int64(r.pid))
@@ -309,7 +309,7 @@ func (s *server) adoptRunning(r *running) {
 	}
 	s.mu.Unlock()
 	s.watch.watch(r.pidfd, group)
-	s.wakePatrol()
+	s.wakeMonitor()
 }
 
 // promote writes the promote file and signals the postmaster. The token is checked before the write, because any
@@ -325,7 +325,7 @@ func (s *server) promote(arm uint64) error {
 	r := s.srv
 	if r != nil {
 		r.promoted = true
-		s.d.Server = r.durable()
+		s.d.Server = r.saved()
 	}
 	s.mu.Unlock()
 	if r == nil {
@@ -337,7 +337,7 @@ func (s *server) promote(arm uint64) error {
 	if err := s.checkToken(arm); err != nil {
 		return err
 	}
-	err := s.own.Do(func() error {
+	err := s.owner.Do(func() error {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 		if err != nil {
 			return err
@@ -348,7 +348,7 @@ func (s *server) promote(arm uint64) error {
 		return fmt.Errorf("could not request promotion: %w", err)
 	}
 	if err := s.checkToken(arm); err != nil {
-		return errors.Join(err, s.own.RemoveDurably(path))
+		return errors.Join(err, s.owner.RemoveDurably(path))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -403,14 +403,14 @@ func (s *server) kill(gone <-chan struct{}) error {
 	none := s.srv == nil
 	s.mu.Unlock()
 	if none {
-		switch err := s.placeData(); {
+		switch err := s.updateDataDirID(); {
 		case errors.Is(err, unix.ENOENT):
 			return nil
 		case err != nil:
 			return err
 		}
 	}
-	s.watch.ask(reasonAsked)
+	s.watch.requestKill(reasonRequested)
 	for {
 		s.mu.Lock()
 		end := s.downCh

@@ -21,11 +21,11 @@ import (
 //
 // A stale deadline is safe, because an older T only kills the server earlier. A stale promise is not, so a promise is
 // written before it is acknowledged.
-type durable struct {
+type savedState struct {
 	Version int    `json:"version"`
 	BootID  string `json:"boot_id"`
 	// DirID is the device and inode of the state directory, or empty if they could not be read.
-	Place string `json:"dir_id,omitempty"`
+	DirID string `json:"dir_id,omitempty"`
 
 	Armed    bool          `json:"armed"`
 	Token    fencer.Token  `json:"token"`
@@ -39,15 +39,15 @@ type durable struct {
 	LostAt time.Duration `json:"lost_at,omitempty"`
 	Policy fencer.Policy `json:"policy"`
 
-	Server *durableServer `json:"server,omitempty"`
+	Server *savedServer `json:"server,omitempty"`
 
 	// NetFence is the endpoint of the network fence. NetFenceSecret lets an unprivileged successor bypass the fence.
-	Wire       netfence.Endpoint `json:"network_fence"`
-	WireSecret netfence.Secret   `json:"network_fence_secret"`
+	Wire           netfence.Endpoint `json:"network_fence"`
+	NetFenceSecret netfence.Secret   `json:"network_fence_secret"`
 }
 
 // savedServer describes the postmaster that is running or, if Pid is 0, being started.
-type durableServer struct {
+type savedServer struct {
 	Pid      int    `json:"pid"`
 	Start    int64  `json:"start"` // clock ticks since boot
 	Primary  bool   `json:"primary"`
@@ -59,7 +59,7 @@ type durableServer struct {
 	ExeIno  uint64 `json:"exe_ino"`
 }
 
-const durableVersion = 1
+const stateVersion = 1
 
 func bootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
@@ -71,39 +71,39 @@ func bootID() (string, error) {
 
 // loadState reads the state file. If there is none from this boot, found is false and only the arm numbers are
 // returned.
-func loadDurable(dir, boot string) (d durable, found bool, err error) {
+func loadState(dir, boot string) (d savedState, found bool, err error) {
 	content, err := os.ReadFile(filepath.Join(dir, sys.StateName))
 	if errors.Is(err, os.ErrNotExist) {
-		return durable{}, false, nil
+		return savedState{}, false, nil
 	}
 	if err != nil {
-		return durable{}, false, fmt.Errorf("could not read fencer state: %w", err)
+		return savedState{}, false, fmt.Errorf("could not read fencer state: %w", err)
 	}
-	d, err = decodeDurable(content)
+	d, err = decodeState(content)
 	if err != nil {
-		return durable{}, false, err
+		return savedState{}, false, err
 	}
-	if d.BootID != boot || d.Place != "" && d.Place != placeOf(dir) {
+	if d.BootID != boot || d.DirID != "" && d.DirID != dirID(dir) {
 		// The file is from another boot or was copied. Its server and promise do not apply here, but arm numbers must
 		// keep increasing.
-		return durable{LastArm: d.LastArm, EndedArm: d.EndedArm}, false, nil
+		return savedState{LastArm: d.LastArm, EndedArm: d.EndedArm}, false, nil
 	}
 	return d, true, nil
 }
 
-func decodeDurable(content []byte) (durable, error) {
-	var d durable
+func decodeState(content []byte) (savedState, error) {
+	var d savedState
 	if err := json.Unmarshal(content, &d); err != nil {
-		return durable{}, fmt.Errorf("could not decode fencer state: %w", err)
+		return savedState{}, fmt.Errorf("could not decode fencer state: %w", err)
 	}
-	if d.Version != durableVersion {
-		return durable{}, fmt.Errorf("could not decode fencer state: unknown version %d", d.Version)
+	if d.Version != stateVersion {
+		return savedState{}, fmt.Errorf("could not decode fencer state: unknown version %d", d.Version)
 	}
 	return d, nil
 }
 
 // dirID distinguishes a directory from its copies within one boot. It returns "" on error.
-func placeOf(dir string) string {
+func dirID(dir string) string {
 	dev, ino, err := dataDirID(dir)
 	if err != nil {
 		return ""
@@ -111,8 +111,8 @@ func placeOf(dir string) string {
 	return fmt.Sprintf("%d:%d", dev, ino)
 }
 
-func saveDurable(o sys.Owner, dir string, d durable) error {
-	d.Place = placeOf(dir)
+func saveState(o sys.Owner, dir string, d savedState) error {
+	d.DirID = dirID(dir)
 	content, err := json.Marshal(d)
 	if err != nil {
 		return fmt.Errorf("could not encode fencer state: %w", err)

@@ -22,12 +22,12 @@ import (
 )
 
 // pgFixture is a fixture with a real cluster owned by the user postgres.
-type pgBench struct {
-	*bench
+type pgFixture struct {
+	*fixture
 	cred *syscall.Credential
 }
 
-func newPGBench(t *testing.T, conf string, extra ...string) *pgBench {
+func newPGFixture(t *testing.T, conf string, extra ...string) *pgFixture {
 	t.Helper()
 	u, err := user.Lookup("postgres")
 	must(t, err)
@@ -35,7 +35,7 @@ func newPGBench(t *testing.T, conf string, extra ...string) *pgBench {
 	must(t, err)
 	gid, err := strconv.Atoi(u.Gid)
 	must(t, err)
-	b := &pgBench{bench: newBench(t, extra...), cred: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
+	b := &pgFixture{fixture: newFixture(t, extra...), cred: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
 	b.opts.UID, b.opts.GID = uid, gid
 	must(t, os.Chmod(filepath.Dir(b.root), 0o755))
 	must(t, os.RemoveAll(b.data))
@@ -50,7 +50,7 @@ func newPGBench(t *testing.T, conf string, extra ...string) *pgBench {
 }
 
 // asPostgres runs a PostgreSQL program and returns its output.
-func (b *pgBench) asPostgres(program string, args ...string) string {
+func (b *pgFixture) asPostgres(program string, args ...string) string {
 	b.t.Helper()
 	cmd := exec.CommandContext(b.t.Context(), filepath.Join(pgtest.BinDir(b.t), program), args...)
 	cmd.Dir = "/"
@@ -63,7 +63,7 @@ func (b *pgBench) asPostgres(program string, args ...string) string {
 	return string(out)
 }
 
-func (b *pgBench) start(c *fencer.Client, primary bool, arm uint64) int {
+func (b *pgFixture) start(c *fencer.Client, primary bool, arm uint64) int {
 	b.t.Helper()
 	bin := filepath.Join(pgtest.Installed(b.t), "postgres")
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{
@@ -87,7 +87,7 @@ func (b *pgBench) start(c *fencer.Client, primary bool, arm uint64) int {
 // pgConn is a minimal protocol client that allows exact timing of responses.
 type pgConn struct{ net.Conn }
 
-func (b *pgBench) dial() (pgConn, error) {
+func (b *pgFixture) dial() (pgConn, error) {
 	conn, err := net.Dial("unix", filepath.Join(b.root, ".s.PGSQL.5432"))
 	if err != nil {
 		return pgConn{}, err
@@ -143,7 +143,7 @@ func (c pgConn) untilReady() (value string, err error) {
 	}
 }
 
-func (b *pgBench) exec(sql string) string {
+func (b *pgFixture) exec(sql string) string {
 	b.t.Helper()
 	conn, err := b.dial()
 	must(b.t, err)
@@ -155,7 +155,7 @@ func (b *pgBench) exec(sql string) string {
 
 // writers starts n clients that commit continuously until their connection breaks. Each reports when it sent its last
 // acknowledged statement. The time of the response would mostly measure the machine's load.
-func (b *pgBench) writers(n int) <-chan time.Duration {
+func (b *pgFixture) writers(n int) <-chan time.Duration {
 	b.t.Helper()
 	last := make(chan time.Duration, n)
 	for range n {
@@ -181,7 +181,7 @@ func TestPostgres_NoCommitAfterDown(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
-			b := newPGBench(t, "", mode...)
+			b := newPGFixture(t, "", mode...)
 			c, _ := b.connect()
 			b.arm(c, 1, time.Minute)
 			b.start(c, true, 1)
@@ -215,7 +215,7 @@ func TestPostgres_OrphanBackendIsKilled(t *testing.T) {
 	t.Parallel()
 	for _, mode := range [][]string{nil, {"--scan-only"}} {
 		t.Run("extra "+joinStrings(mode), func(t *testing.T) {
-			b := newPGBench(t, "", mode...)
+			b := newPGFixture(t, "", mode...)
 			c, _ := b.connect()
 			b.arm(c, 1, time.Minute)
 			pid := b.start(c, true, 1)
@@ -254,7 +254,7 @@ func TestPostgres_OrphanBackendIsKilled(t *testing.T) {
 
 func TestPostgres_Promote(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	c, _ := b.connect()
 	pid := b.start(c, false, 0)
 	wantErr(t, c.Promote(b.ctx(), 1), fencer.ErrArm)
@@ -283,7 +283,7 @@ func TestPostgres_Promote(t *testing.T) {
 
 func TestPostgres_ManualPromotionIsKilled(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	c, _ := b.connect()
 	b.start(c, false, 0)
 	must(t, os.WriteFile(filepath.Join(b.root, "unused"), nil, 0o600))
@@ -302,7 +302,7 @@ func TestPostgres_ManualPromotionIsKilled(t *testing.T) {
 // Many operators run pg_ctl restart, especially in pause mode. Such a server must not count as down.
 func TestPostgres_StartedManually(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	c, _ := b.connect()
 	restart := func() {
 		t.Helper()
@@ -348,7 +348,7 @@ func TestPostgres_StartedManually(t *testing.T) {
 // process.
 func TestPostgres_WrapperScript(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	c, _ := b.connect()
 	bin := filepath.Join(pgtest.Installed(t), "postgres")
 	_, err := c.Start(b.ctx(), fencer.StartSpec{
@@ -366,7 +366,7 @@ func TestPostgres_WrapperScript(t *testing.T) {
 
 func TestPostgres_CrashedPrimaryAsStandby(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "", "--unarmed-grace", "50ms")
+	b := newPGFixture(t, "", "--unarmed-grace", "50ms")
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
 	b.start(c, true, 1)
@@ -389,7 +389,7 @@ func TestPostgres_CrashedPrimaryAsStandby(t *testing.T) {
 
 func TestPostgres_ControlStateMatches(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	c, _ := b.connect()
 	check := func(want string, production bool) {
 		t.Helper()
@@ -414,7 +414,7 @@ func TestPostgres_ControlStateMatches(t *testing.T) {
 
 func TestPostgres_StalePidFile(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	other := exec.CommandContext(t.Context(), "/bin/sleep", "1000")
 	other.Dir = "/"
 	other.SysProcAttr = &syscall.SysProcAttr{Credential: b.cred}
@@ -437,7 +437,7 @@ func TestPostgres_StalePidFile(t *testing.T) {
 // A power failure left the file empty. PostgreSQL refuses to start in that case.
 func TestPostgres_EmptyPidFile(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	path := filepath.Join(b.data, "postmaster.pid")
 	must(t, os.WriteFile(path, nil, 0o600))
 	must(t, os.Chown(path, b.opts.UID, b.opts.GID))
@@ -449,7 +449,7 @@ func TestPostgres_EmptyPidFile(t *testing.T) {
 
 func TestPostgres_ArchiveCommandIsKilled(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "archive_mode=on\narchive_command='cd / && exec sleep 1000'", "--scan-only")
+	b := newPGFixture(t, "archive_mode=on\narchive_command='cd / && exec sleep 1000'", "--scan-only")
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
 	b.start(c, true, 1)
@@ -473,7 +473,7 @@ func TestPostgres_ArchiveCommandIsKilled(t *testing.T) {
 
 func TestPostgres_AdoptedFromOtherManager(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	must(t, os.WriteFile(filepath.Join(b.data, standbySignal), nil, 0o600))
 	must(t, os.Chown(filepath.Join(b.data, standbySignal), b.opts.UID, b.opts.GID))
 	b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "manual.log"))
@@ -494,7 +494,7 @@ func TestPostgres_AdoptedFromOtherManager(t *testing.T) {
 
 func TestPostgres_UnprivilegedFencer(t *testing.T) {
 	t.Parallel()
-	b := newPGBench(t, "")
+	b := newPGFixture(t, "")
 	must(t, os.Chmod(b.root, 0o755))
 	must(t, os.Mkdir(b.run, 0o700))
 	must(t, os.Chown(b.run, b.opts.UID, b.opts.GID))

@@ -41,16 +41,16 @@ func prepareRuntime() {
 // harden protects the process from the OOM killer and from paging. It returns the requests that failed.
 func harden() []string {
 	var problems []string
-	note := func(what string, err error) {
+	record := func(desc string, err error) {
 		if err != nil {
-			problems = append(problems, what+": "+err.Error())
+			problems = append(problems, desc+": "+err.Error())
 		}
 	}
-	note("could not set oom_score_adj to -1000", os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0))
+	record("could not set oom_score_adj to -1000", os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0))
 	// MCL_ONFAULT locks only pages that are touched, which includes those of the warm-up scan. Without it, the whole
 	// binary and the runtime's reserved memory would be paged in.
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_ONFAULT); err != nil {
-		note("could not lock memory", err)
+		record("could not lock memory", err)
 	}
 	return problems
 }
@@ -71,7 +71,7 @@ func takePriority() (string, []string) {
 
 // boostOtherThreads lowers the nice value of all existing threads, so that none is descheduled for long while it holds
 // a runtime lock. It ignores errors, because takePriority reports the same missing privilege.
-func favourOtherThreads() {
+func boostOtherThreads() {
 	tasks, err := os.ReadDir("/proc/self/task")
 	if err != nil {
 		return
@@ -97,8 +97,8 @@ func setSched(tid int, policy, level uint32, nice int32) error {
 // reniceServer lowers the server's priority if the fencer cannot raise its own, as in most containers. Under a CPU
 // limit, busy backends could otherwise starve the fencer and keep responding for most of the safety margin. It applies
 // only in a container, where the server competes with nothing else.
-func (s *server) giveWay(pid int) error {
-	if !s.inits || s.watch.priority != priorityNormal {
+func (s *server) reniceServer(pid int) error {
+	if !s.isInit || s.watch.priority != priorityNormal {
 		return nil
 	}
 	if err := unix.Setpriority(unix.PRIO_PROCESS, pid, serverNice); err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // isRunning reports whether a process exists and is not a zombie.
-func lives(pid int) bool {
+func isRunning(pid int) bool {
 	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return false

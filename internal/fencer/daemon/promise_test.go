@@ -19,9 +19,9 @@ import (
 )
 
 // killAndReconnect kills a fencer, and optionally its backup, and connects to the next one.
-func (b *bench) killAndReturn(c *fencer.Client, st fencer.State, second bool) (*fencer.Client, fencer.State) {
+func (b *fixture) killAndReconnect(c *fencer.Client, st fencer.State, backup bool) (*fencer.Client, fencer.State) {
 	b.t.Helper()
-	if second && st.SecondPID != 0 {
+	if backup && st.SecondPID != 0 {
 		signalPid(b.t, st.SecondPID, syscall.SIGKILL)
 	}
 	signalPid(b.t, st.PID, syscall.SIGKILL)
@@ -34,7 +34,7 @@ func (b *bench) killAndReturn(c *fencer.Client, st fencer.State, second bool) (*
 }
 
 func TestPromise_SurvivesCrashAndNeverShrinks(t *testing.T) {
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, st := b.connect()
 	until := fencer.Now() + time.Minute
 	must(t, c.Promise(b.ctx(), until))
@@ -51,12 +51,12 @@ func TestPromise_SurvivesCrashAndNeverShrinks(t *testing.T) {
 // The fencer, and sometimes its backup, is killed right after it acknowledges a promise. The next fencer must have the
 // promise, and a shorter one must not replace it.
 func TestPromise_PersistedBeforeAck(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
 	for i := range 6 {
 		until := fencer.Now() + time.Minute + time.Duration(i)*time.Second
 		must(t, c.Promise(b.ctx(), until))
-		c, st = b.killAndReturn(c, st, i%2 == 1)
+		c, st = b.killAndReconnect(c, st, i%2 == 1)
 		if st.PromiseUntil != until {
 			t.Fatalf("kill %d: promised until %s, the next fencer has %s", i, until, st.PromiseUntil)
 		}
@@ -71,7 +71,7 @@ func TestPromise_PersistedBeforeAck(t *testing.T) {
 // of which request wrote the file last.
 func TestPromise_SurvivesConcurrentRenewals(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, st := b.connect()
 	b.arm(c, 1, time.Minute)
 	for round := range 3 {
@@ -93,7 +93,7 @@ func TestPromise_SurvivesConcurrentRenewals(t *testing.T) {
 			seen := min(last.Load(), renewed.Load())
 			return seen > 20, fmt.Sprint(seen)
 		})
-		c, st = b.killAndReturn(c, st, false)
+		c, st = b.killAndReconnect(c, st, false)
 		must(t, old.Close())
 		ended.Wait()
 		if given := base + time.Duration(last.Load()); st.PromiseUntil < given {
@@ -104,7 +104,7 @@ func TestPromise_SurvivesConcurrentRenewals(t *testing.T) {
 }
 
 func TestPromise_FailsIfNotPersisted(t *testing.T) {
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	c, _ := b.connect()
 	// A directory at the path of the temporary file makes the write fail even for root.
 	spare := filepath.Join(b.run, sys.StateName+".tmp")
@@ -123,7 +123,7 @@ func TestPromise_FailsIfNotPersisted(t *testing.T) {
 	if st := b.state(c); len(st.Problems) > 0 && strings.Contains(strings.Join(st.Problems, " "), "write fencer state") {
 		t.Errorf("the problem was not cleared: %v", st.Problems)
 	}
-	if err := c.Promise(b.ctx(), fencer.Now()+farthest+time.Minute); err == nil {
+	if err := c.Promise(b.ctx(), fencer.Now()+maxDeadline+time.Minute); err == nil {
 		t.Error("a promise beyond the maximum was accepted")
 	}
 }
@@ -135,7 +135,7 @@ func TestSaveState_FullDisk(t *testing.T) {
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=64k,mode=0700"))
 	t.Cleanup(func() { must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
 	path, o := filepath.Join(dir, sys.StateName), sys.Owner{}
-	must(t, saveDurable(o, dir, durable{LastArm: 1}))
+	must(t, saveState(o, dir, savedState{LastArm: 1}))
 	filler, err := os.Create(filepath.Join(dir, "filler"))
 	must(t, err)
 	for err == nil {
@@ -146,10 +146,10 @@ func TestSaveState_FullDisk(t *testing.T) {
 		t.Fatalf("the disk is not full: %v", err)
 	}
 	for arm := uint64(2); arm < 5; arm++ {
-		must(t, saveDurable(o, dir, durable{Version: durableVersion, LastArm: arm}))
+		must(t, saveState(o, dir, savedState{Version: stateVersion, LastArm: arm}))
 		content, err := os.ReadFile(path)
 		must(t, err)
-		if d, err := decodeDurable(content); err != nil || d.LastArm != arm {
+		if d, err := decodeState(content); err != nil || d.LastArm != arm {
 			t.Fatalf("epoch %d: %+v, %v", arm, d, err)
 		}
 	}
@@ -158,7 +158,7 @@ func TestSaveState_FullDisk(t *testing.T) {
 // A fencer that finds no state cannot determine earlier promises. That fact must survive another crash, and a new
 // promise must not hide it.
 func TestLostAt_SurvivesRestarts(t *testing.T) {
-	b := newBench(t, "--no-backup")
+	b := newFixture(t, "--no-backup")
 	began := fencer.Now()
 	c, st := b.connect()
 	lost := st.LostAt
@@ -167,7 +167,7 @@ func TestLostAt_SurvivesRestarts(t *testing.T) {
 	}
 	must(t, c.Promise(b.ctx(), lost+time.Second))
 	for range 2 {
-		c, st = b.killAndReturn(c, st, false)
+		c, st = b.killAndReconnect(c, st, false)
 		if st.StateLost || st.LostAt != lost {
 			t.Fatalf("lost at %s, state of the next fencer: %+v", lost, st)
 		}
@@ -175,7 +175,7 @@ func TestLostAt_SurvivesRestarts(t *testing.T) {
 	// State from another boot also counts as lost.
 	boot, err := bootID()
 	must(t, err)
-	d, found, err := loadDurable(b.run, boot)
+	d, found, err := loadState(b.run, boot)
 	if err != nil || !found {
 		t.Fatal(found, err)
 	}
@@ -183,7 +183,7 @@ func TestLostAt_SurvivesRestarts(t *testing.T) {
 	b.expect(c, fencer.EventClosed)
 	b.wait("the fencer is gone", func() (bool, string) { return !alive(st.PID), "alive" })
 	d.BootID, d.PromiseUntil = "another", fencer.Now()+time.Hour
-	must(t, saveDurable(sys.Owner{}, b.run, d))
+	must(t, saveState(sys.Owner{}, b.run, d))
 	_, st = b.connect()
 	if !st.StateLost || st.LostAt <= lost || st.PromiseUntil != 0 {
 		t.Errorf("with a file of another boot: %+v", st)

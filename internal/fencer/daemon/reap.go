@@ -88,7 +88,7 @@ func (r *reaper) reap() {
 }
 
 // exitStatus returns the status if the child has been reaped.
-func (c *child) ended() (fencer.ExitStatus, bool) {
+func (c *child) exitStatus() (fencer.ExitStatus, bool) {
 	select {
 	case <-c.exited:
 		return c.status, true

@@ -27,15 +27,15 @@ import (
 
 // shutdown makes the process exit after the response is sent, and rejects starts until then.
 func (s *server) shutdown(successor bool) error {
-	if s.inits {
+	if s.isInit {
 		return errors.New("the fencer is PID 1 and exits only with the agent")
 	}
-	if s.dog.endless.Load() {
+	if s.watchdog.noWayOut.Load() {
 		return errors.New("the fencer holds a watchdog device that cannot be disabled; exiting would reset the machine")
 	}
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
-	if err := s.nothingRuns(); err != nil {
+	if err := s.checkNoServer(); err != nil {
 		return err
 	}
 	if successor {
@@ -50,7 +50,7 @@ func (s *server) shutdown(successor bool) error {
 }
 
 // checkNoServer returns nil if no server is running and this fencer may start one. The caller must hold opMu.
-func (s *server) nothingRuns() error {
+func (s *server) checkNoServer() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {

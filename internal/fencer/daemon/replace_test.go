@@ -15,7 +15,7 @@ import (
 
 // useSeparateBinary makes the fixture start its fencers from a separate copy of the executable. The returned function
 // replaces that copy, like a package upgrade.
-func (b *bench) otherFile() (install func()) {
+func (b *fixture) useSeparateBinary() (install func()) {
 	b.t.Helper()
 	self, err := os.Executable()
 	must(b.t, err)
@@ -33,8 +33,8 @@ func (b *bench) otherFile() (install func()) {
 }
 
 func TestReplace_StartsNewBuild(t *testing.T) {
-	b := newBench(t)
-	install := b.otherFile()
+	b := newFixture(t)
+	install := b.useSeparateBinary()
 	c, old := b.connect()
 	if !old.Outdated() || !old.Replaceable() || old.Version != "test" {
 		t.Fatalf("fencer running another executable: %+v", old)
@@ -42,13 +42,13 @@ func TestReplace_StartsNewBuild(t *testing.T) {
 	until := fencer.Now() + time.Minute
 	must(t, c.Promise(b.ctx(), until))
 	b.arm(c, 1, time.Minute)
-	b.startStandin(c, 2, true, 1)
+	b.startFake(c, 2, true, 1)
 	install()
 	wantErr(t, c.Replace(b.ctx()), fencer.ErrRunning) // never while a server is running
 	must(t, c.Kill(b.ctx()))
 	b.expect(c, fencer.EventDown)
 	must(t, c.Replace(b.ctx()))
-	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.standin(), Args: []string{"postgres", "fake-postmaster"}}); err == nil {
+	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(), Args: []string{"postgres", "fake-postmaster"}}); err == nil {
 		t.Fatal("an exiting fencer started a server")
 	}
 	b.expect(c, fencer.EventClosed)
@@ -62,18 +62,18 @@ func TestReplace_StartsNewBuild(t *testing.T) {
 		return !alive(old.PID) && !alive(old.SecondPID) && st.SecondPID != 0 && alive(st.SecondPID),
 			fmt.Sprintf("old %d, %d; new %+v", old.PID, old.SecondPID, st)
 	})
-	b.startStandin(c, 2, true, 1) // the token survives the replacement
+	b.startFake(c, 2, true, 1) // the token survives the replacement
 }
 
 func TestReplace_FailsWithoutSuccessor(t *testing.T) {
-	b := newBench(t)
-	b.otherFile()
+	b := newFixture(t)
+	b.useSeparateBinary()
 	c, st := b.connect()
 	must(t, os.Remove(b.opts.Binary))
 	if err := c.Replace(b.ctx()); err == nil {
 		t.Fatal("Replace succeeded without a successor")
 	}
-	b.startStandin(c, 1, false, 0)
+	b.startFake(c, 1, false, 0)
 	if now := b.state(c); now.PID != st.PID || now.Postmaster == 0 {
 		t.Errorf("unexpected state %+v", now)
 	}
@@ -87,20 +87,20 @@ func TestReplace_SurvivesCrash(t *testing.T) {
 	for i := range 10 {
 		victim := []string{"old", "next"}[i%2]
 		t.Run(fmt.Sprint(victim, i/2), func(t *testing.T) {
-			b := newBench(t)
-			install := b.otherFile()
+			b := newFixture(t)
+			install := b.useSeparateBinary()
 			c, old := b.connect()
 			b.arm(c, 1, time.Minute)
 			install()
-			ctx, answer := b.ctx(), make(chan error, 1)
-			go func() { answer <- c.Replace(ctx) }()
+			ctx, result := b.ctx(), make(chan error, 1)
+			go func() { result <- c.Replace(ctx) }()
 			if victim == "old" { // kill by PID without scanning /proc, because it exits within milliseconds
 				sys.Sleep(time.Duration(i/2) * 300 * time.Microsecond)
 				if syscall.Kill(old.PID, syscall.SIGKILL) == nil {
 					hits[victim]++
 				}
 			} else {
-				must(t, <-answer)
+				must(t, <-result)
 				sys.Sleep(time.Duration(i/2) * 15 * time.Millisecond)
 				for _, pid := range b.processes() {
 					if pid != old.PID && pid != old.SecondPID && syscall.Kill(pid, syscall.SIGKILL) == nil {
@@ -113,7 +113,7 @@ func TestReplace_SurvivesCrash(t *testing.T) {
 			if !st.Armed || st.Token.Arm != 1 {
 				t.Fatalf("the token is lost: %+v", st)
 			}
-			b.startStandin(c, 1, true, 1)
+			b.startFake(c, 1, true, 1)
 		})
 	}
 	if hits["old"] == 0 || hits["next"] == 0 {
@@ -122,7 +122,7 @@ func TestReplace_SurvivesCrash(t *testing.T) {
 }
 
 func TestRequest_UnknownOperation(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	c, st := b.connect()
 	wantErr(t, c.Do(b.ctx(), fencer.Request{Op: "future_op"}), fencer.ErrUnsupported)
 	if again := b.state(c); again.PID != st.PID {

@@ -11,16 +11,16 @@ import (
 )
 
 // capabilityEnv makes the test below act as a non-root fencer with CAP_NET_ADMIN.
-const rightsVariable = "PGHA_TEST_RIGHTS"
+const capabilityEnv = "PGHA_TEST_RIGHTS"
 
 // The successor must inherit CAP_NET_ADMIN, although the fencer prevents servers from inheriting it.
 func TestSuccessor_InheritsNetAdmin(t *testing.T) {
-	if os.Getenv(rightsVariable) == "" {
+	if os.Getenv(capabilityEnv) == "" {
 		self, err := os.Executable()
 		must(t, err)
 		c := exec.Command("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+net_admin", "--ambient-caps=+net_admin",
 			self, "-test.run=^"+t.Name()+"$", "-test.v")
-		c.Env, c.Dir = append(os.Environ(), rightsVariable+"=1"), "/"
+		c.Env, c.Dir = append(os.Environ(), capabilityEnv+"=1"), "/"
 		if out, err := c.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS") {
 			t.Fatalf("%v: %s", err, out)
 		}

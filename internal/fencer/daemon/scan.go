@@ -48,7 +48,7 @@ func newScanner(sh *shared) (*scanner, error) {
 		ours:    make([]uint64, maxPid/64),
 		victims: make([]victim, 0, 4096),
 	}
-	s.visit = s.look
+	s.visit = s.visitProcess
 	return s, nil
 }
 
@@ -68,7 +68,7 @@ func (s *scanner) scan() ([]process, error) {
 	return s.found, nil
 }
 
-func (s *scanner) look(pid int) {
+func (s *scanner) visitProcess(pid int) {
 	if s.spared(pid) {
 		return
 	}
@@ -205,7 +205,7 @@ func (s *scanner) same(p process) bool {
 type victim struct{ pid, pidfd int }
 
 // dropExited stops tracking the victims that have exited.
-func (s *scanner) bury() {
+func (s *scanner) dropExited() {
 	kept := s.victims[:0]
 	for _, v := range s.victims {
 		if exited(v.pidfd, 0) {
@@ -247,7 +247,7 @@ func (s *scanner) stuck(pid int) bool {
 
 // updateDataDirID records the identity of the data directory, which may have been replaced. Scans compare working
 // directories with it.
-func (s *server) placeData() error {
+func (s *server) updateDataDirID() error {
 	dev, ino, err := dataDirID(s.opts.DataDir)
 	if err == nil {
 		s.sh.dataDev.Store(dev)

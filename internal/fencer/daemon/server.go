@@ -44,7 +44,7 @@ type ServerOptions struct {
 	OOMScore string
 	// NoBackup disables the backup fencer. If the fencer then dies, the deadline is not enforced until the agent has
 	// started another.
-	NoSecond bool
+	NoBackup bool
 	// Version is the build version reported in State.
 	Version string
 	// Log may be nil.
@@ -61,14 +61,14 @@ const (
 	defaultAdoptGrace = 10 * time.Second
 	defaultIdleExit   = 60 * time.Second
 
-	tidyEvery = 1024
+	collectInterval = 1024
 )
 
 // errRunDirLocked means that another fencer holds the run directory.
-var errTaken = errors.New("run directory is locked by another fencer")
+var errRunDirLocked = errors.New("run directory is locked by another fencer")
 
 // instance describes the current postmaster.
-type running struct {
+type instance struct {
 	pid     int
 	pidfd   int
 	start   int64 // clock ticks since boot
@@ -77,7 +77,7 @@ type running struct {
 	adopted bool
 	// adoptedAt is a CLOCK_BOOTTIME. foundWritable is true if the server was writable at the first check after it.
 	adoptedAt     time.Duration
-	looked        bool
+	checked       bool
 	foundWritable bool
 
 	primary, promoted bool
@@ -88,8 +88,8 @@ type running struct {
 
 	writableSince time.Duration // when it was first seen writable without a token, or 0
 	observed      bool          // EventObserved has been sent
-	condemned     bool          // about to be killed for being writable without a token
-	exitTold      bool          // EventExited has been sent
+	killPending   bool          // about to be killed for being writable without a token
+	exitReported  bool          // EventExited has been sent
 }
 
 // server is the fencer process.
@@ -98,42 +98,42 @@ type running struct {
 // disk. netFence.mu is held while the network fence and the token change together. mu guards the fields below it and is
 // never held across a blocking call. The deadline thread takes no lock.
 type server struct {
-	opts ServerOptions
-	own  sys.Owner
-	log  *slog.Logger
-	boot string
-	oom  []byte // oom_score_adj before harden
+	opts  ServerOptions
+	owner sys.Owner
+	log   *slog.Logger
+	boot  string
+	oom   []byte // oom_score_adj before harden
 	// program is reported as State.Program.
 	program string
 
 	lock     *os.File // held from startup; ensures a single fencer
 	ready    *os.File // held once the token and the server have been taken over
-	claimed  *os.File // held while the data directory exists; see lockDataDir
+	dataLock *os.File // held while the data directory exists; see lockDataDir
 	dir      *os.File
 	listener *net.UnixListener
 
-	sh      *shared
-	shFD    int
-	watch   *watcher
-	wire    wireFence
-	dog     *watchdog
-	reap    *reaper
-	groups  *cgroups
-	second  *second
-	scanMu  sync.Mutex
-	scan    *scanner
-	saveMu  sync.Mutex
-	dirty   chan struct{}
-	wake    chan struct{} // wakes monitorUnarmed
-	quit    chan struct{}
-	inits   bool
-	handled atomic.Uint64
+	sh       *shared
+	shFD     int
+	watch    *watcher
+	netFence networkFence
+	watchdog *watchdog
+	reap     *reaper
+	groups   *cgroups
+	backup   *backupSupervisor
+	scanMu   sync.Mutex
+	scan     *scanner
+	saveMu   sync.Mutex
+	dirty    chan struct{}
+	wake     chan struct{} // wakes monitorUnarmed
+	quit     chan struct{}
+	isInit   bool
+	handled  atomic.Uint64
 
 	opMu sync.Mutex
 
 	mu          sync.Mutex
-	d           durable
-	srv         *running
+	d           savedState
+	srv         *instance
 	starting    int // start requests read but not completed
 	policyBy    *agentConn
 	policyID    uint64 // ID of the request that set the policy
@@ -155,7 +155,7 @@ type server struct {
 // If another fencer holds the directory, Run returns nil.
 func Run(ctx context.Context, opts ServerOptions) error {
 	s, err := newServer(opts)
-	if errors.Is(err, errTaken) {
+	if errors.Is(err, errRunDirLocked) {
 		return nil
 	}
 	if err != nil {
@@ -177,7 +177,7 @@ func newServer(opts ServerOptions) (*server, error) {
 		opts.Log = slog.New(slog.NewTextHandler(io.Discard, nil))
 	}
 	s := &server{
-		opts: opts, own: sys.Owner{UID: opts.UID, GID: opts.GID}, log: opts.Log,
+		opts: opts, owner: sys.Owner{UID: opts.UID, GID: opts.GID}, log: opts.Log,
 		reap: newReaper(), groups: &cgroups{}, idleSince: fencer.Now(),
 		dirty: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		quit: make(chan struct{}), downCh: make(chan struct{}),
@@ -206,7 +206,7 @@ func newServer(opts ServerOptions) (*server, error) {
 	s.oom = []byte(s.opts.OOMScore)
 	s.program = sys.ExecutableID()
 	s.problems = append(s.problems, harden()...)
-	favourOtherThreads()
+	boostOtherThreads()
 	if err := s.prepare(); err != nil {
 		return nil, err
 	}
@@ -231,7 +231,7 @@ func closeOnExec(first int) error {
 // and a backup fencer tests the ready lock by taking it for an instant.
 func (s *server) takeLock(name string) (*os.File, error) {
 	var f *os.File
-	err := s.own.Do(func() error {
+	err := s.owner.Do(func() error {
 		var err error
 		f, err = os.OpenFile(filepath.Join(s.opts.Dir, name), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 		return err
@@ -241,7 +241,7 @@ func (s *server) takeLock(name string) (*os.File, error) {
 	}
 	switch err := sys.LockFile(f, sys.LockTimeout); {
 	case errors.Is(err, unix.EWOULDBLOCK):
-		return nil, errors.Join(errTaken, f.Close())
+		return nil, errors.Join(errRunDirLocked, f.Close())
 	case err != nil:
 		return nil, errors.Join(fmt.Errorf("could not lock the run directory: %w", err), f.Close())
 	}
@@ -267,21 +267,21 @@ func (s *server) prepare() error {
 	if s.watch, err = newWatcher(s.sh); err != nil {
 		return err
 	}
-	s.watch.own = s.own
-	if s.dog, err = newWatchdog(s); err != nil {
+	s.watch.owner = s.owner
+	if s.watchdog, err = newWatchdog(s); err != nil {
 		return err
 	}
-	if err := s.claim(); err != nil {
+	if err := s.lockDataDir(); err != nil {
 		return err
 	}
 	s.findGroups()
 	s.restore()
 	s.adopt()
-	s.wire.recall(s)
+	s.netFence.restore(s)
 	go s.watch.run()
 	<-s.watch.ready
 	if s.d.Armed {
-		s.dog.order(s.d.Token.Watchdog)
+		s.watchdog.request(s.d.Token.Watchdog)
 	}
 	s.problems = append(s.problems, s.watch.problems...)
 	if s.ready, err = s.takeLock(sys.ReadyName); err != nil {
@@ -291,8 +291,8 @@ func (s *server) prepare() error {
 }
 
 func (s *server) serverUID() int {
-	if s.own.Foreign() {
-		return s.own.UID
+	if s.owner.Foreign() {
+		return s.owner.UID
 	}
 	return os.Geteuid()
 }
@@ -309,7 +309,7 @@ func (s *server) findGroups() {
 }
 
 func (s *server) listen() error {
-	err := s.own.Do(func() error {
+	err := s.owner.Do(func() error {
 		var err error
 		if s.dir, err = os.Open(s.opts.Dir); err != nil {
 			return err
@@ -337,10 +337,10 @@ func (s *server) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wg sync.WaitGroup
-	parts := []func(context.Context){s.accept, s.saver, s.patrol}
-	if !s.opts.NoSecond {
-		s.second = newSecond(s)
-		parts = append(parts, s.second.run)
+	parts := []func(context.Context){s.accept, s.saver, s.monitorUnarmed}
+	if !s.opts.NoBackup {
+		s.backup = newBackupSupervisor(s)
+		parts = append(parts, s.backup.run)
 	}
 	for _, part := range parts {
 		wg.Go(func() { part(ctx) })
@@ -352,13 +352,13 @@ func (s *server) serve(ctx context.Context) error {
 	cancel()
 	_ = s.listener.Close()
 	wg.Wait()
-	s.dog.use(fencer.Watchdog{})
+	s.watchdog.use(fencer.Watchdog{})
 	s.watch.halt()
 	s.removeStaleGroups()
-	s.wire.close()
-	err := s.own.Do(func() error { return os.Remove(sys.SocketPath(s.dir)) })
-	if s.claimed != nil {
-		err = errors.Join(err, s.claimed.Close())
+	s.netFence.close()
+	err := s.owner.Do(func() error { return os.Remove(sys.SocketPath(s.dir)) })
+	if s.dataLock != nil {
+		err = errors.Join(err, s.dataLock.Close())
 	}
 	return errors.Join(err, s.dir.Close(), s.ready.Close(), s.lock.Close())
 }
@@ -367,33 +367,33 @@ func (s *server) serve(ctx context.Context) error {
 func (s *server) loop(ctx context.Context) {
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, syscall.SIGCHLD, syscall.SIGPIPE)
-	if !s.inits { // as PID 1, these are forwarded to the agent
+	if !s.isInit { // as PID 1, these are forwarded to the agent
 		signal.Notify(signals, agentSignals()...)
 	}
 	defer signal.Stop(signals)
 	s.reap.reap()
-	look := time.NewTimer(s.lookAfter())
-	defer look.Stop()
+	check := time.NewTimer(s.nextCheck())
+	defer check.Stop()
 	for {
 		select {
-		case n := <-s.watch.notes:
+		case n := <-s.watch.reports:
 			s.handle(n)
 		case sig := <-signals:
 			switch {
 			case sig == syscall.SIGCHLD:
 				s.reap.reap()
-			case (sig == syscall.SIGTERM || sig == syscall.SIGINT) && !s.inits && s.idle():
+			case (sig == syscall.SIGTERM || sig == syscall.SIGINT) && !s.isInit && s.idle():
 				return
 			default:
 				s.log.Info("fencer ignored a signal", slog.String("signal", sig.String()))
 			}
-		case <-look.C:
+		case <-check.C:
 			s.removeStaleGroups()
-			if !s.inits && s.idleFor() > s.idleExit() {
+			if !s.isInit && s.idleFor() > s.idleExit() {
 				s.log.Info("fencer is idle; exiting")
 				return
 			}
-			look.Reset(s.lookAfter())
+			check.Reset(s.nextCheck())
 		case <-s.quit:
 			return
 		case <-ctx.Done():
@@ -424,7 +424,7 @@ func (r downReason) String() string {
 		return "the lease deadline passed"
 	case reasonUnarmed:
 		return "writable without the leader lease"
-	case reasonAsked:
+	case reasonRequested:
 		return "kill requested"
 	case reasonOrphans:
 		return "orphaned backends were found"
@@ -434,8 +434,8 @@ func (r downReason) String() string {
 }
 
 // maybeCollect occasionally runs the garbage collector, when the deadline is far away. See prepareRuntime.
-func (s *server) tidy() {
-	if s.handled.Add(1)%tidyEvery != 0 {
+func (s *server) maybeCollect() {
+	if s.handled.Add(1)%collectInterval != 0 {
 		return
 	}
 	if s.sh.state() == stateIdle || s.sh.state() == stateArmed && s.sh.remaining() > time.Second {

@@ -22,7 +22,7 @@ const (
 	stateArmed
 	// stateFenced means that the deadline passed and the server is being killed. The state ends only when the kill
 	// procedure completes.
-	stateStruck
+	stateFenced
 )
 
 // shared is the memory shared by the fencer and the backup fencer. It is backed by a memfd and never by a file: a store
@@ -33,7 +33,7 @@ type shared struct {
 	untilRaw atomic.Int64  // the same instant on CLOCK_MONOTONIC_RAW as of the last renewal
 
 	// observeOnly means that an expired deadline does not kill the server.
-	letBe atomic.Bool
+	observeOnly atomic.Bool
 
 	postmaster atomic.Int64 // PID, or 0
 	dataDev    atomic.Uint64
@@ -52,7 +52,7 @@ type shared struct {
 
 const (
 	spareFencer = iota
-	spareSecond
+	spareBackup
 	spareAgent
 	spareChild
 )
@@ -111,12 +111,12 @@ func (s *shared) disarm() {
 
 // fence moves the generation in word to stateFenced. It returns false if a new generation has begun or the token was
 // already disarmed or fenced.
-func (s *shared) strike(word uint64) bool {
-	return s.word.CompareAndSwap(word, word&^3|uint64(stateStruck))
+func (s *shared) fence(word uint64) bool {
+	return s.word.CompareAndSwap(word, word&^3|uint64(stateFenced))
 }
 
 // expire ends the token of the generation in word without a kill. It returns false in the same cases as fence.
-func (s *shared) lapse(word uint64) bool {
+func (s *shared) expire(word uint64) bool {
 	return s.word.CompareAndSwap(word, word&^3|uint64(stateIdle))
 }
 

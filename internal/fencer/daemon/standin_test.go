@@ -24,7 +24,7 @@ import (
 
 // runFakePostmaster takes the data directory and the number of children. SIGINT makes it exit immediately and leave its
 // children behind, SIGTERM is ignored, and SIGUSR1 promotes it if the promote file exists.
-func playPostmaster(args []string) error {
+func runFakePostmaster(args []string) error {
 	dir := args[0]
 	children, err := strconv.Atoi(args[1])
 	if err != nil {
@@ -71,7 +71,7 @@ func playPostmaster(args []string) error {
 }
 
 // runFakeBackend ignores SIGTERM and starts one child outside the data directory.
-func playBackend(args []string) error {
+func runFakeBackend(args []string) error {
 	signal.Ignore(syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT)
 	if len(args) == 0 {
 		if _, err := spawnBackend("/"); err != nil {
@@ -108,7 +108,7 @@ func writeControl(dir string, state uint32) error {
 
 // runFakeAgent takes the run directory, the data directory, the arm number and the lease duration. It connects, arms,
 // renews three times per lease and prints each step.
-func playAgent(args []string) error {
+func runFakeAgent(args []string) error {
 	ctx := context.Background()
 	lease, err := time.ParseDuration(args[3])
 	if err != nil {
@@ -139,7 +139,7 @@ func playAgent(args []string) error {
 }
 
 // runTestInit takes the run directory, the data directory and the agent command.
-func playInit(args []string) error {
+func runTestInit(args []string) error {
 	if err := syscall.Mount("proc", "/proc", "proc", 0, ""); err != nil {
 		return fmt.Errorf("mount proc: %w", err)
 	}

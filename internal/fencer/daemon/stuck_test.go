@@ -24,14 +24,14 @@ func TestKill_StuckProcessIsDownButBlocksStart(t *testing.T) {
 			return err == nil || os.IsNotExist(err), fmt.Sprint(err)
 		})
 	})
-	b := newBench(t)
+	b := newFixture(t)
 	thaw := func() {
 		_ = os.WriteFile(filepath.Join(freezer, "freezer.state"), []byte("THAWED"), 0)
 	}
 	t.Cleanup(thaw)
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
-	pid := b.startStandin(c, 2, true, 1)
+	pid := b.startFake(c, 2, true, 1)
 	backend := 0
 	for _, p := range cwdProcesses(b.data) {
 		// A backend's child is briefly in the data directory too.
@@ -55,7 +55,7 @@ func TestKill_StuckProcessIsDownButBlocksStart(t *testing.T) {
 	wantErr(t, err, fencer.ErrOrphans)
 	thaw()
 	b.wait("backend dies when it is thawed", func() (bool, string) { return !alive(backend), "alive" })
-	b.startStandin(c, 1, true, 1)
+	b.startFake(c, 1, true, 1)
 }
 
 // A killed process needs CPU time to exit, and the killing thread has priority over it. On a single CPU, killing a
@@ -63,21 +63,21 @@ func TestKill_StuckProcessIsDownButBlocksStart(t *testing.T) {
 func TestKillAll_YieldsCPU(t *testing.T) {
 	sh, _, err := newShared()
 	must(t, err)
-	k, err := newSilencer(sh)
+	k, err := newKiller(sh)
 	must(t, err)
 	const busy = 20 * time.Millisecond
-	blows, ended := 0, time.Duration(0)
-	k.untilSilent(-1, func() {
+	rounds, ended := 0, time.Duration(0)
+	k.killAll(-1, func() {
 		began := fencer.Now()
-		if rest := began - ended; blows > 0 && rest < busy {
+		if rest := began - ended; rounds > 0 && rest < busy {
 			t.Errorf("a round of %s was followed by a pause of only %s", busy, rest)
 		}
 		for ended = began; ended-began < busy; {
 			ended = fencer.Now()
 		}
-		blows++
+		rounds++
 	})
-	if blows < 2 {
-		t.Errorf("%d rounds", blows)
+	if rounds < 2 {
+		t.Errorf("%d rounds", rounds)
 	}
 }

@@ -12,18 +12,18 @@ import (
 
 // Polling intervals of monitorUnarmed. An idle fencer should wake up as rarely as possible.
 const (
-	patrolEvery = time.Second
+	monitorInterval = time.Second
 	// monitorWatchedInterval applies while inotify watches pg_control. Polling is then only a fallback.
-	patrolWatched = 5 * time.Second
+	monitorWatchedInterval = 5 * time.Second
 	// monitorIdleInterval applies while there is no server or a token is armed. A change of either wakes the monitor.
-	patrolAway = time.Minute
+	monitorIdleInterval = time.Minute
 )
 
 // monitorUnarmed watches a server that runs without a token. If the server becomes writable, it is killed after a short
 // grace period (docs/safety.md, hazard 14). Possible causes are a manual promotion, a recovery target with action
 // promote, and a normal start after a crashed promotion. The monitor reads the disk, so it runs on a separate
 // goroutine.
-func (s *server) patrol(ctx context.Context) {
+func (s *server) monitorUnarmed(ctx context.Context) {
 	var w controlWatch
 	defer w.end()
 	for {
@@ -31,11 +31,11 @@ func (s *server) patrol(ctx context.Context) {
 		r := s.srv
 		s.mu.Unlock()
 		w.follow(r, s.opts.DataDir)
-		wait := patrolAway
+		wait := monitorIdleInterval
 		if r != nil {
-			wait = s.patrolOnce(w.works())
+			wait = s.monitorOnce(w.active())
 			if s.identifyAgain(r) {
-				wait = min(wait, patrolEvery)
+				wait = min(wait, monitorInterval)
 			}
 		}
 		timer := time.NewTimer(wait)
@@ -48,21 +48,21 @@ func (s *server) patrol(ctx context.Context) {
 			return
 		}
 		timer.Stop()
-		s.tidy()
-		s.unclaim()
+		s.maybeCollect()
+		s.unlockRemovedDataDir()
 	}
 }
 
 // controlWatch keeps an inotify watch for the lifetime of one server. The next server may use a different directory at
 // the same path.
 type controlWatch struct {
-	of     *running
+	of     *instance
 	events *controlEvents
 }
 
 // follow points the watch at the current server. If inotify is unavailable, polling at monitorInterval remains.
-func (w *controlWatch) follow(r *running, dataDir string) {
-	if w.of == r && (r == nil || w.works()) {
+func (w *controlWatch) follow(r *instance, dataDir string) {
+	if w.of == r && (r == nil || w.active()) {
 		return
 	}
 	w.end()
@@ -76,7 +76,7 @@ func (w *controlWatch) follow(r *running, dataDir string) {
 }
 
 // active reports whether changes of pg_control will be reported.
-func (w *controlWatch) works() bool {
+func (w *controlWatch) active() bool {
 	if w.events == nil {
 		return false
 	}
@@ -102,7 +102,7 @@ func (w *controlWatch) end() {
 	}
 }
 
-func (s *server) wakePatrol() {
+func (s *server) wakeMonitor() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
@@ -111,7 +111,7 @@ func (s *server) wakePatrol() {
 
 // monitorOnce checks the server and returns the time until the next check. watched is true if inotify reports changes
 // of pg_control.
-func (s *server) patrolOnce(watched bool) time.Duration {
+func (s *server) monitorOnce(watched bool) time.Duration {
 	s.mu.Lock()
 	r := s.srv
 	state, busy := s.sh.state(), s.watch.busy()
@@ -127,9 +127,9 @@ func (s *server) patrolOnce(watched bool) time.Duration {
 	switch {
 	case unarmed:
 	case state == stateArmed && !busy:
-		return patrolAway
+		return monitorIdleInterval
 	default:
-		return patrolEvery // the server is being killed
+		return monitorInterval // the server is being killed
 	}
 	c, err := readControl(s.opts.DataDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -137,31 +137,31 @@ func (s *server) patrolOnce(watched bool) time.Duration {
 	}
 	writable := bound || err == nil && c.writableSince(r.control, r.since)
 	if err == nil && !writable {
-		s.settleWire()
+		s.removeFenceOfStandby()
 	}
-	wait := s.judge(r, writable)
+	wait := s.enforceUnarmed(r, writable)
 	if watched && err == nil && !writable {
-		wait = patrolWatched
+		wait = monitorWatchedInterval
 	}
 	return wait
 }
 
 // enforceUnarmed applies the grace period and the policy to a server without a token.
-func (s *server) judge(r *running, writable bool) time.Duration {
+func (s *server) enforceUnarmed(r *instance, writable bool) time.Duration {
 	s.mu.Lock()
 	// The server was armed or has exited while the file was being read.
 	if s.srv != r || s.sh.state() != stateIdle || s.watch.busy() {
 		s.mu.Unlock()
-		return patrolEvery
+		return monitorInterval
 	}
 	now := fencer.Now()
-	if !r.looked {
-		r.looked, r.foundWritable = true, r.adopted && writable
+	if !r.checked {
+		r.checked, r.foundWritable = true, r.adopted && writable
 	}
 	if !writable {
 		r.writableSince, r.observed = 0, false
 		s.mu.Unlock()
-		return patrolEvery
+		return monitorInterval
 	}
 	if r.writableSince == 0 {
 		r.writableSince = now
@@ -181,21 +181,21 @@ func (s *server) judge(r *running, writable bool) time.Duration {
 		killAt = now + 24*time.Hour
 	}
 	kill := now >= killAt
-	tell := kill || !r.observed
+	notify := kill || !r.observed
 	r.observed = true
-	r.condemned = kill // reject any further arm
+	r.killPending = kill // reject any further arm
 	pid := r.pid
 	s.mu.Unlock()
-	if tell {
-		s.tellUnarmed(pid, kill, killAt-now)
+	if notify {
+		s.reportUnarmed(pid, kill, killAt-now)
 	}
 	if kill {
-		s.watch.ask(reasonUnarmed)
+		s.watch.requestKill(reasonUnarmed)
 	}
-	return min(patrolEvery, max(killAt-now, time.Millisecond))
+	return min(monitorInterval, max(killAt-now, time.Millisecond))
 }
 
-func (s *server) tellUnarmed(pid int, kill bool, left time.Duration) {
+func (s *server) reportUnarmed(pid int, kill bool, left time.Duration) {
 	if kill {
 		s.log.Error("fencing: killing PostgreSQL because it accepts writes without the leader lease", slog.Int("pid", pid))
 		s.emit(fencer.Event{Kind: fencer.EventKilled, Pid: pid, At: fencer.Now(), Reason: reasonUnarmed.String()})

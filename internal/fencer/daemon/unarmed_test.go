@@ -20,25 +20,25 @@ func TestMonitorOnce_Intervals(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(data, "global", "pg_control"), head, 0o600))
 	w, err := newWatcher(sh)
 	must(t, err)
-	s := &server{sh: sh, watch: w, srv: &running{since: time.Now()}, opts: ServerOptions{DataDir: data, UnarmedGrace: time.Second}}
+	s := &server{sh: sh, watch: w, srv: &instance{since: time.Now()}, opts: ServerOptions{DataDir: data, UnarmedGrace: time.Second}}
 	s.log = slog.New(slog.DiscardHandler)
-	look := func(state string, watched bool, want time.Duration) {
+	check := func(state string, watched bool, want time.Duration) {
 		t.Helper()
-		if got := s.patrolOnce(watched); got != want {
+		if got := s.monitorOnce(watched); got != want {
 			t.Errorf("%s, watched %v: next check after %s, want %s", state, watched, got, want)
 		}
 	}
-	look("a standby", true, patrolWatched)
-	look("a standby", false, patrolEvery)
+	check("a standby", true, monitorWatchedInterval)
+	check("a standby", false, monitorInterval)
 	sh.arm(fencer.Now()+time.Hour, sys.RawNow()+time.Hour)
-	look("armed", true, patrolAway)
+	check("armed", true, monitorIdleInterval)
 	w.active.Store(1)
-	look("armed and being killed", true, patrolEvery)
+	check("armed and being killed", true, monitorInterval)
 	w.active.Store(0)
 	sh.disarm()
 	head[controlStateOffset] = controlInProduction
 	must(t, os.WriteFile(filepath.Join(data, "global", "pg_control"), head, 0o600))
-	if got := s.patrolOnce(true); got > time.Second {
+	if got := s.monitorOnce(true); got > time.Second {
 		t.Errorf("writable without a token: next check after %s, later than the grace period", got)
 	}
 }
@@ -50,7 +50,7 @@ func TestControlWatch_RecreatedPerServer(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(data, "global"), 0o700))
 	var w controlWatch
 	t.Cleanup(w.end)
-	told := func() {
+	reported := func() {
 		t.Helper()
 		must(t, os.WriteFile(filepath.Join(data, "global", "pg_control"), nil, 0o600))
 		select {
@@ -59,21 +59,21 @@ func TestControlWatch_RecreatedPerServer(t *testing.T) {
 			t.Fatal("a change of pg_control was not reported")
 		}
 	}
-	first := &running{}
+	first := &instance{}
 	w.follow(first, data)
-	told()
+	reported()
 	must(t, os.Rename(data, data+".old"))
 	must(t, os.MkdirAll(filepath.Join(data, "global"), 0o700))
-	w.follow(&running{}, data)
-	told()
+	w.follow(&instance{}, data)
+	reported()
 	_ = w.events.file.Close()
 	<-w.events.done
-	if w.works() {
+	if w.active() {
 		t.Error("a closed watch is reported as active")
 	}
 	w.follow(w.of, data)
-	told()
-	if w.follow(nil, data); w.works() || w.changed() != nil {
+	reported()
+	if w.follow(nil, data); w.active() || w.changed() != nil {
 		t.Error("a watch exists without a server")
 	}
 }
@@ -83,13 +83,13 @@ func TestIdleFor_ResetsAfterUse(t *testing.T) {
 	sh := newTestShared(t)
 	w, err := newWatcher(sh)
 	must(t, err)
-	s := &server{sh: sh, watch: w, dog: &watchdog{}, opts: ServerOptions{IdleExit: time.Minute}, idleSince: fencer.Now() - time.Hour}
-	if s.idleFor() < time.Hour || s.lookAfter() != time.Second {
-		t.Errorf("idle: for %s, checks every %s", s.idleFor(), s.lookAfter())
+	s := &server{sh: sh, watch: w, watchdog: &watchdog{}, opts: ServerOptions{IdleExit: time.Minute}, idleSince: fencer.Now() - time.Hour}
+	if s.idleFor() < time.Hour || s.nextCheck() != time.Second {
+		t.Errorf("idle: for %s, checks every %s", s.idleFor(), s.nextCheck())
 	}
 	s.d.Armed = true
-	if s.idleFor() != 0 || s.lookAfter() != lookBusy {
-		t.Errorf("in use: idle for %s, checks every %s", s.idleFor(), s.lookAfter())
+	if s.idleFor() != 0 || s.nextCheck() != busyCheckInterval {
+		t.Errorf("in use: idle for %s, checks every %s", s.idleFor(), s.nextCheck())
 	}
 	s.d.Armed = false
 	if got := s.idleFor(); got > time.Minute {

@@ -31,7 +31,7 @@ func TestParseStat_ParenthesesInName(t *testing.T) {
 
 func TestCgroupDir(t *testing.T) {
 	const v1 = "30 23 0:25 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n"
-	for name, tt := range map[string]struct{ mounts, own, want string }{
+	for name, tt := range map[string]struct{ mounts, membership, want string }{
 		"unified":           {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/x.service\n", "/sys/fs/cgroup/system.slice/x.service"},
 		"hybrid":            {v1 + "41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n", "9:name=systemd:/\n0::/\n", "/sys/fs/cgroup/unified"},
 		"part of the tree":  {"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/pod/c1/x\n", "/sys/fs/cgroup/x"},
@@ -39,7 +39,7 @@ func TestCgroupDir(t *testing.T) {
 		"no v2 path":        {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:cpu:/\n", ""},
 		"another container": {"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/other\n", ""},
 	} {
-		if got := ownCgroup(tt.mounts, tt.own); got != tt.want {
+		if got := cgroupDir(tt.mounts, tt.membership); got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
 	}
@@ -57,12 +57,12 @@ func TestShared_RenewAndFenceAreExclusive(t *testing.T) {
 	sh := newTestShared(t)
 	sh.arm(1, 1)
 	word := sh.word.Load()
-	if !sh.strike(word) || sh.strike(word) || sh.renew(10, 10) || sh.state() != stateStruck {
+	if !sh.fence(word) || sh.fence(word) || sh.renew(10, 10) || sh.state() != stateFenced {
 		t.Fatalf("state %d", sh.state())
 	}
 	sh.disarm()
 	sh.arm(20, 20)
-	if sh.strike(word) {
+	if sh.fence(word) {
 		t.Error("fencing an earlier generation affected the current one")
 	}
 	if !sh.renew(30, 30) || sh.until.Load() != 30 {
@@ -123,18 +123,18 @@ func TestWritableSince_IgnoresPreviousServer(t *testing.T) {
 
 func TestLoadState_OtherBootKeepsOnlyArms(t *testing.T) {
 	dir := t.TempDir()
-	d := durable{Version: durableVersion, BootID: "a", Armed: true, LastArm: 5, EndedArm: 4, PromiseUntil: 99}
-	must(t, saveDurable(sys.Owner{}, dir, d))
-	got, found, err := loadDurable(dir, "a")
+	d := savedState{Version: stateVersion, BootID: "a", Armed: true, LastArm: 5, EndedArm: 4, PromiseUntil: 99}
+	must(t, saveState(sys.Owner{}, dir, d))
+	got, found, err := loadState(dir, "a")
 	if err != nil || !found || !got.Armed || got.PromiseUntil != 99 {
 		t.Errorf("same boot: %+v %v %v", got, found, err)
 	}
-	got, found, err = loadDurable(dir, "b")
+	got, found, err = loadState(dir, "b")
 	if err != nil || found || got.Armed || got.PromiseUntil != 0 || got.LastArm != 5 || got.EndedArm != 4 {
 		t.Errorf("other boot: %+v %v %v", got, found, err)
 	}
 	must(t, os.WriteFile(filepath.Join(dir, sys.StateName), []byte("{"), 0o600))
-	if _, found, err := loadDurable(dir, "a"); err == nil || found {
+	if _, found, err := loadState(dir, "a"); err == nil || found {
 		t.Errorf("torn file: %v %v", found, err)
 	}
 }
@@ -145,19 +145,19 @@ func TestLoadState_CopiedDirKeepsOnlyArms(t *testing.T) {
 	top := t.TempDir()
 	dir, twin, moved := filepath.Join(top, "a"), filepath.Join(top, "twin"), filepath.Join(top, "moved")
 	must(t, os.Mkdir(dir, 0o700))
-	must(t, saveDurable(sys.Owner{}, dir, durable{Version: durableVersion, BootID: "a", Armed: true, LastArm: 5, Server: &durableServer{Pid: 7}}))
+	must(t, saveState(sys.Owner{}, dir, savedState{Version: stateVersion, BootID: "a", Armed: true, LastArm: 5, Server: &savedServer{Pid: 7}}))
 	must(t, os.CopyFS(twin, os.DirFS(dir)))
-	if got, found, err := loadDurable(twin, "a"); err != nil || found || got.Armed || got.Server != nil || got.LastArm != 5 {
+	if got, found, err := loadState(twin, "a"); err != nil || found || got.Armed || got.Server != nil || got.LastArm != 5 {
 		t.Errorf("copy: %+v %v %v", got, found, err)
 	}
 	must(t, os.Rename(dir, moved))
-	if got, found, err := loadDurable(moved, "a"); err != nil || !found || !got.Armed {
+	if got, found, err := loadState(moved, "a"); err != nil || !found || !got.Armed {
 		t.Errorf("moved: %+v %v %v", got, found, err)
 	}
 }
 
 func TestScan_SparesAdministrator(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	sh := newTestShared(t)
 	dev, ino, err := dataDirID(b.data)
 	must(t, err)
@@ -192,7 +192,7 @@ func TestWatcher_DoesNotAllocate(t *testing.T) {
 	fds := make([]unix.PollFd, 3)
 	if n := testing.AllocsPerRun(50, func() {
 		w.kick()
-		w.once(fds)
+		w.step(fds)
 	}); n != 0 && !raceDetector {
 		t.Errorf("the loop allocates %v times per iteration", n)
 	}
@@ -200,7 +200,7 @@ func TestWatcher_DoesNotAllocate(t *testing.T) {
 	must(t, err)
 	sh.dataDev.Store(dev)
 	sh.dataIno.Store(ino)
-	if n := testing.AllocsPerRun(5, func() { _, _ = w.silence.scan.scan() }); n != 0 && !raceDetector {
+	if n := testing.AllocsPerRun(5, func() { _, _ = w.kill.scan.scan() }); n != 0 && !raceDetector {
 		t.Errorf("a scan allocates %v times", n)
 	}
 }
@@ -222,16 +222,16 @@ func TestParseCommand_AcceptsCommandLine(t *testing.T) {
 // A start counts as in progress once it has been read, even if a later request is handled first.
 func TestState_ReportsStartInProgress(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	overtook := 0
 	for range 50 {
 		var pid int
 		var startErr error
-		answered := make(chan struct{})
+		done := make(chan struct{})
 		started := make(chan struct{})
 		go func() {
-			defer close(answered)
+			defer close(done)
 			close(started)
 			pid, startErr = c.Start(b.ctx(), fencer.StartSpec{Bin: "/bin/sh", Args: []string{"sh", "-c", "exec sleep 60"}})
 		}()
@@ -239,7 +239,7 @@ func TestState_ReportsStartInProgress(t *testing.T) {
 		for {
 			st := b.state(c)
 			select {
-			case <-answered:
+			case <-done:
 			default:
 				if st.Busy && st.Postmaster == 0 {
 					overtook++
@@ -261,7 +261,7 @@ func TestState_ReportsStartInProgress(t *testing.T) {
 
 // Under a CPU limit, a scan can take most of the safety margin, and busy backends would keep responding until it ends.
 func TestKillRound_StopsChildrenBeforeScan(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	pm := exec.CommandContext(t.Context(), "sh", "-c", "setsid sleep 1000 & setsid sleep 1000 & setsid sleep 1000 & wait")
 	pm.Env = append(os.Environ(), "PGHA_TEST_ROOT="+b.root)
 	must(t, pm.Start())
@@ -273,14 +273,14 @@ func TestKillRound_StopsChildrenBeforeScan(t *testing.T) {
 	})
 	sh := newTestShared(t) // no data directory is set, so the scan finds nothing
 	sh.postmaster.Store(int64(pm.Process.Pid))
-	k, err := newSilencer(sh)
+	k, err := newKiller(sh)
 	must(t, err)
 	pidfd, err := unix.PidfdOpen(pm.Process.Pid, 0)
 	must(t, err)
 	defer func() { _ = unix.Close(pidfd) }()
-	k.strike(pidfd, 0)
+	k.killRound(pidfd, 0)
 	for _, pid := range backends {
-		b.wait("backend is stopped", func() (bool, string) { return standsStill(pid), strconv.Itoa(pid) })
+		b.wait("backend is stopped", func() (bool, string) { return isStopped(pid), strconv.Itoa(pid) })
 	}
 }
 
@@ -294,9 +294,9 @@ func FuzzParsers(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, content []byte) {
 		_, _ = sys.ParseStat(content)
 		_, _ = parsePidFile(content)
-		_, _ = decodeDurable(content)
+		_, _ = decodeState(content)
 		_, _ = parseControl(content)
-		_ = ownCgroup(string(content), string(content))
+		_ = cgroupDir(string(content), string(content))
 		_ = statusField(content, "\nUid:")
 		_ = isPostgresName(content)
 	})

@@ -17,7 +17,7 @@ import (
 // An upgraded agent connects to the running fencer, and a fencer starts its successor, which reads its state file.
 // testdata/versions records the messages, the command line and the state file of each version. A released file is never
 // changed. To change a format, add a new file; the code must keep parsing all of them.
-const versionSpoken = "testdata/versions/1.txt"
+const currentVersionFile = "testdata/versions/1.txt"
 
 func versionRequests() []fencer.Request {
 	endpoint := netfence.NewEndpoint([]string{"10.0.0.1"}, 5432)
@@ -44,7 +44,7 @@ func versionRequests() []fencer.Request {
 	return requests
 }
 
-func versionAnswers() []fencer.Response {
+func versionResponses() []fencer.Response {
 	exit := fencer.ExitStatus{Known: true, Code: 1, Signal: 9}
 	return []fencer.Response{
 		{ID: 1, State: &fencer.State{
@@ -65,11 +65,11 @@ func versionAnswers() []fencer.Response {
 	}
 }
 
-func versionState() durable {
-	return durable{
-		Version: durableVersion, BootID: "boot", Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
+func versionState() savedState {
+	return savedState{
+		Version: stateVersion, BootID: "boot", Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
 		UntilRaw: 99 * time.Second, LastArm: 4, EndedArm: 3, FencedAt: 1, PromiseUntil: 2, LostAt: 3, Policy: fencer.PolicyObserve,
-		Server: &durableServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1, ExeIno: 2},
+		Server: &savedServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1, ExeIno: 2},
 		Wire:   netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
 	}
 }
@@ -92,7 +92,7 @@ func versionLines(t *testing.T) string {
 	for _, r := range versionRequests() {
 		add("request", r)
 	}
-	for _, r := range versionAnswers() {
+	for _, r := range versionResponses() {
 		add("response", r)
 	}
 	add("state", versionState())
@@ -101,14 +101,14 @@ func versionLines(t *testing.T) string {
 }
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
-	want, err := os.ReadFile(versionSpoken)
+	want, err := os.ReadFile(currentVersionFile)
 	if err != nil {
 		t.Error(err)
 	}
 	if got := versionLines(t); got != string(want) {
 		t.Errorf("a versioned format changed. Keep %s, add a new file, and check that the previous version can "+
 			"parse it:\n%s",
-			versionSpoken, got)
+			currentVersionFile, got)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestVersions_AllFormatsAreParsed(t *testing.T) {
 	for _, name := range files {
 		file, err := os.Open(name)
 		must(t, err)
-		requests, answers := versionRequests(), versionAnswers()
+		requests, responses := versionRequests(), versionResponses()
 		lines := bufio.NewScanner(file)
 		for lines.Scan() {
 			kind, text, _ := strings.Cut(lines.Text(), " ")
@@ -135,10 +135,10 @@ func TestVersions_AllFormatsAreParsed(t *testing.T) {
 				case "response":
 					var r fencer.Response
 					err = json.Unmarshal([]byte(text), &r)
-					got, want = r, answers[0]
+					got, want = r, responses[0]
 				case "state":
 					want = versionState()
-					got, err = decodeDurable([]byte(text))
+					got, err = decodeState([]byte(text))
 				case "command":
 					var args []string
 					must(t, json.Unmarshal([]byte(text), &args))
@@ -154,13 +154,13 @@ func TestVersions_AllFormatsAreParsed(t *testing.T) {
 			case "request":
 				requests = requests[1:]
 			case "response":
-				answers = answers[1:]
+				responses = responses[1:]
 			}
 		}
 		must(t, lines.Err())
 		must(t, file.Close())
-		if len(requests)+len(answers) > 0 {
-			t.Errorf("%s ends early: %d requests and %d answers are missing", name, len(requests), len(answers))
+		if len(requests)+len(responses) > 0 {
+			t.Errorf("%s ends early: %d requests and %d answers are missing", name, len(requests), len(responses))
 		}
 	}
 }

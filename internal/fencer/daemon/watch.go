@@ -12,13 +12,13 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-type noteKind uint8
+type reportKind uint8
 
 const (
-	noteExited noteKind = iota
-	noteFenced
-	noteLapsed
-	noteDown
+	reportExited reportKind = iota
+	reportFenced
+	reportExpired
+	reportDown
 )
 
 // downReason is the reason for running the kill procedure.
@@ -29,13 +29,13 @@ const (
 	reasonExit
 	reasonDeadline
 	reasonUnarmed
-	reasonAsked
+	reasonRequested
 	reasonOrphans
 )
 
 // report is a message from the deadline thread to the rest of the fencer.
-type note struct {
-	kind   noteKind
+type report struct {
+	kind   reportKind
 	reason downReason
 	at     time.Duration
 	until  time.Duration // the deadline, for reportFenced and reportExpired
@@ -46,12 +46,12 @@ type note struct {
 // for the deadline, the exit of the postmaster or a kick. It takes no lock that other goroutines hold while they work,
 // and it does not read the disk.
 type watcher struct {
-	own     sys.Owner
+	owner   sys.Owner
 	sh      *shared
-	silence *silencer
+	kill    *killer
 	timer   int // timerfd on CLOCK_BOOTTIME
 	kickFD  int // eventfd
-	notes   chan note
+	reports chan report
 
 	// server is the pidfd of the watched postmaster, or -1. watch sets it and the thread clears it.
 	server atomic.Int32
@@ -69,11 +69,11 @@ type watcher struct {
 
 	lingering atomic.Pointer[[]int]
 	// downWord is the value of shared.word when the server was last proven down.
-	silenced atomic.Uint64
+	downWord atomic.Uint64
 }
 
 func newWatcher(sh *shared) (*watcher, error) {
-	silence, err := newSilencer(sh)
+	kill, err := newKiller(sh)
 	if err != nil {
 		return nil, err
 	}
@@ -86,8 +86,8 @@ func newWatcher(sh *shared) (*watcher, error) {
 		return nil, fmt.Errorf("could not create an eventfd for the deadline thread: %w", err)
 	}
 	w := &watcher{
-		sh: sh, silence: silence, timer: timer, kickFD: kick,
-		notes: make(chan note, 64), ready: make(chan struct{}), done: make(chan struct{}),
+		sh: sh, kill: kill, timer: timer, kickFD: kick,
+		reports: make(chan report, 64), ready: make(chan struct{}), done: make(chan struct{}),
 	}
 	w.server.Store(-1)
 	w.setGroup(noGroup())
@@ -120,7 +120,7 @@ func (w *watcher) watch(pidfd int, group groupFDs) {
 }
 
 // requestKill requests the kill procedure. A reportDown follows.
-func (w *watcher) ask(reason downReason) {
+func (w *watcher) requestKill(reason downReason) {
 	w.want.Store(uint32(reason))
 	w.kick()
 }
@@ -131,22 +131,22 @@ func (w *watcher) busy() bool { return w.want.Load() != 0 || w.active.Load() != 
 func (w *watcher) run() {
 	runtime.LockOSThread() // never unlocked, so the boosted thread exits with the goroutine
 	w.priority, w.problems = takePriority()
-	if err := w.own.Assume(); err != nil {
+	if err := w.owner.Assume(); err != nil {
 		w.problems = append(w.problems, fmt.Sprintf("could not switch to the PostgreSQL user: %v", err))
 	}
 	// A warm-up scan pages in the code and the buffers that a kill needs.
-	_, _ = w.silence.scan.scan()
+	_, _ = w.kill.scan.scan()
 	close(w.ready)
 	defer close(w.done)
 	fds := make([]unix.PollFd, 3)
 	for !w.stop.Load() {
-		w.once(fds)
+		w.step(fds)
 	}
 }
 
 // step is one iteration of the loop: it performs any due action and then waits.
-func (w *watcher) once(fds []unix.PollFd) {
-	if w.deadlinePassed() && !w.lapse() {
+func (w *watcher) step(fds []unix.PollFd) {
+	if w.deadlinePassed() && !w.expire() {
 		w.down(reasonDeadline)
 		return
 	}
@@ -175,9 +175,9 @@ func (w *watcher) once(fds []unix.PollFd) {
 
 // fencedAndDown reports whether the deadline passed and the server is down. It may be true before reportDown has been
 // handled.
-func (w *watcher) silent() bool {
+func (w *watcher) fencedAndDown() bool {
 	word := w.sh.word.Load()
-	return armState(word&3) == stateStruck && w.silenced.Load() == word
+	return armState(word&3) == stateFenced && w.downWord.Load() == word
 }
 
 func (w *watcher) deadlinePassed() bool {
@@ -186,14 +186,14 @@ func (w *watcher) deadlinePassed() bool {
 
 // expire ends a token whose deadline has passed under PolicyObserve (pause mode). monitorUnarmed is then responsible
 // for the server. expire returns false if the server must be killed instead.
-func (w *watcher) lapse() bool {
-	if !w.sh.letBe.Load() {
+func (w *watcher) expire() bool {
+	if !w.sh.observeOnly.Load() {
 		return false
 	}
 	until := time.Duration(w.sh.until.Load())
 	word := w.sh.word.Load()
-	if armState(word&3) == stateArmed && w.sh.remaining() <= 0 && w.sh.lapse(word) {
-		w.tell(note{kind: noteLapsed, at: fencer.Now(), until: until, server: -1})
+	if armState(word&3) == stateArmed && w.sh.remaining() <= 0 && w.sh.expire(word) {
+		w.send(report{kind: reportExpired, at: fencer.Now(), until: until, server: -1})
 	}
 	return true
 }
@@ -222,70 +222,70 @@ func wakeAt(now, left time.Duration) time.Duration {
 }
 
 // tryFence moves an expired token to stateFenced. It succeeds at most once per token.
-func (w *watcher) claim() bool {
+func (w *watcher) tryFence() bool {
 	word := w.sh.word.Load()
-	return armState(word&3) == stateArmed && w.sh.remaining() <= 0 && w.sh.strike(word)
+	return armState(word&3) == stateArmed && w.sh.remaining() <= 0 && w.sh.fence(word)
 }
 
 // down kills the server and returns when none of its processes can run.
 func (w *watcher) down(reason downReason) {
 	until := time.Duration(w.sh.until.Load())
-	if reason == reasonDeadline && !w.claim() {
+	if reason == reasonDeadline && !w.tryFence() {
 		return
 	}
 	w.active.Add(1)
 	pidfd := w.server.Load()
-	w.silence.group = groupFDs{kill: int(w.groupKill.Load()), events: int(w.groupEvents.Load())}
-	struck := fencer.Now()
+	w.kill.group = groupFDs{kill: int(w.groupKill.Load()), events: int(w.groupEvents.Load())}
+	fencedAt := fencer.Now()
 	gone := false
-	told := false
-	w.silence.untilSilent(int(pidfd), func() {
+	reported := false
+	w.kill.killAll(int(pidfd), func() {
 		// The deadline can pass while a kill procedure with another reason is running.
-		if reason == reasonDeadline && !told || w.claim() {
-			w.tell(note{kind: noteFenced, at: struck, until: until, server: int(pidfd)})
-			reason, told = reasonDeadline, true
+		if reason == reasonDeadline && !reported || w.tryFence() {
+			w.send(report{kind: reportFenced, at: fencedAt, until: until, server: int(pidfd)})
+			reason, reported = reasonDeadline, true
 		}
 		if !gone && exited(int(pidfd), 0) {
-			w.tell(note{kind: noteExited, reason: reason, at: fencer.Now(), server: int(pidfd)})
+			w.send(report{kind: reportExited, reason: reason, at: fencer.Now(), server: int(pidfd)})
 			gone = true
 		}
 	})
 	// A process that has released its files and working directory may take a moment longer to exit. Until then, its PID
 	// in postmaster.pid blocks the next start.
-	if !gone && exited(int(pidfd), exitPatience) {
-		w.tell(note{kind: noteExited, reason: reason, at: fencer.Now(), server: int(pidfd)})
+	if !gone && exited(int(pidfd), exitTimeout) {
+		w.send(report{kind: reportExited, reason: reason, at: fencer.Now(), server: int(pidfd)})
 	}
-	lingering := append([]int(nil), w.silence.lingering...)
+	lingering := append([]int(nil), w.kill.lingering...)
 	w.lingering.Store(&lingering)
 	w.want.Store(uint32(reasonNone)) // this also satisfies requests made in the meantime
 	// A concurrent start may have passed in a new postmaster, which must remain watched.
 	if pidfd >= 0 && w.server.CompareAndSwap(pidfd, -1) {
 		w.setGroup(noGroup())
 	}
-	w.silence.group = noGroup()
-	w.silenced.Store(w.sh.word.Load())
-	w.tell(note{kind: noteDown, reason: reason, at: fencer.Now(), server: int(pidfd)})
+	w.kill.group = noGroup()
+	w.downWord.Store(w.sh.word.Load())
+	w.send(report{kind: reportDown, reason: reason, at: fencer.Now(), server: int(pidfd)})
 }
 
 // exitTimeout is how long to wait for a killed process that is not stuck. It needs only microseconds unless the machine
 // is short of CPU.
-const exitPatience = 100 * time.Millisecond
+const exitTimeout = 100 * time.Millisecond
 
 // exited reports whether the process of a pidfd has exited or does so within the timeout.
-func exited(pidfd int, patience time.Duration) bool {
+func exited(pidfd int, timeout time.Duration) bool {
 	if pidfd < 0 {
 		return false
 	}
 	fds := [1]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}
-	n, err := unix.Poll(fds[:], int(patience.Milliseconds()))
+	n, err := unix.Poll(fds[:], int(timeout.Milliseconds()))
 	return err == nil && n == 1
 }
 
 // send never blocks, because the deadline thread must not wait for a reader. The channel holds far more reports than
 // can occur between two kills.
-func (w *watcher) tell(n note) {
+func (w *watcher) send(n report) {
 	select {
-	case w.notes <- n:
+	case w.reports <- n:
 	default:
 	}
 }

@@ -16,12 +16,12 @@ import (
 
 const (
 	// watchdogOpenTimeout is how long an arm request waits for the device.
-	watchdogPatience = 500 * time.Millisecond
+	watchdogOpenTimeout = 500 * time.Millisecond
 	// watchdogRetry is the retry interval for a device that could not be opened.
 	watchdogRetry = time.Second
 	// watchdogKillPoll is how often the thread checks whether a fenced server is down.
-	watchdogStruck = 20 * time.Millisecond
-	watchdogIdle   = time.Hour
+	watchdogKillPoll = 20 * time.Millisecond
+	watchdogIdle     = time.Hour
 )
 
 // watchdog holds the device while a token is armed. The last write is timed so that the machine resets shortly after T
@@ -33,10 +33,10 @@ type watchdog struct {
 	s     *server
 	kick  int // eventfd
 	start sync.Once
-	want  atomic.Pointer[watchdogOrder]
+	want  atomic.Pointer[watchdogRequest]
 	// held is true while the device would reset the machine. noWayOut is true if it cannot be disabled.
-	held, endless atomic.Bool
-	problem       atomic.Pointer[string]
+	held, noWayOut atomic.Bool
+	problem        atomic.Pointer[string]
 
 	// Owned by the thread.
 	fd      int // -1 if closed
@@ -45,7 +45,7 @@ type watchdog struct {
 }
 
 // watchdogRequest holds the device settings of the latest token.
-type watchdogOrder struct {
+type watchdogRequest struct {
 	fencer.Watchdog
 	once  sync.Once
 	tried chan struct{}
@@ -61,11 +61,11 @@ func newWatchdog(s *server) (*watchdog, error) {
 
 // request makes the thread open the token's device or disable the previous one. It returns nil if no device is or ever
 // was configured.
-func (w *watchdog) order(device fencer.Watchdog) *watchdogOrder {
+func (w *watchdog) request(device fencer.Watchdog) *watchdogRequest {
 	if device.Device == "" && w.want.Load() == nil {
 		return nil
 	}
-	o := &watchdogOrder{Watchdog: device, tried: make(chan struct{})}
+	o := &watchdogRequest{Watchdog: device, tried: make(chan struct{})}
 	w.want.Store(o)
 	w.start.Do(func() { go w.run() })
 	kick(w.kick)
@@ -74,15 +74,15 @@ func (w *watchdog) order(device fencer.Watchdog) *watchdogOrder {
 
 // use is like request but waits up to watchdogOpenTimeout for the result.
 func (w *watchdog) use(device fencer.Watchdog) {
-	o := w.order(device)
+	o := w.request(device)
 	if o == nil {
 		return
 	}
-	patience := time.NewTimer(watchdogPatience)
-	defer patience.Stop()
+	timeout := time.NewTimer(watchdogOpenTimeout)
+	defer timeout.Stop()
 	select {
 	case <-o.tried:
-	case <-patience.C:
+	case <-timeout.C:
 	}
 }
 
@@ -92,7 +92,7 @@ func (w *watchdog) run() {
 	fds := []unix.PollFd{{Fd: int32(w.kick), Events: unix.POLLIN}}
 	for {
 		o := w.want.Load()
-		wait := unix.NsecToTimespec(int64(w.tend(o.Watchdog)))
+		wait := unix.NsecToTimespec(int64(w.step(o.Watchdog)))
 		o.once.Do(func() { close(o.tried) })
 		_, _ = unix.Ppoll(fds, &wait, nil)
 		drain(w.kick)
@@ -100,13 +100,13 @@ func (w *watchdog) run() {
 }
 
 // step performs any due action and returns the time until the next one.
-func (w *watchdog) tend(device fencer.Watchdog) time.Duration {
+func (w *watchdog) step(device fencer.Watchdog) time.Duration {
 	sh := w.s.sh
 	state := sh.state()
 	switch {
-	case device.Device == "" || state == stateIdle || w.s.watch.silent():
+	case device.Device == "" || state == stateIdle || w.s.watch.fencedAndDown():
 		return w.stop() // the next token sends a new request
-	case state == stateArmed && sh.letBe.Load():
+	case state == stateArmed && sh.observeOnly.Load():
 		return min(w.stop(), watchdogRetry)
 	}
 	if err := w.open(device); err != nil {
@@ -126,7 +126,7 @@ func (w *watchdog) tend(device fencer.Watchdog) time.Duration {
 		wait = min(wait, last)
 	}
 	if left <= 0 {
-		return watchdogStruck
+		return watchdogKillPoll
 	}
 	return min(wait, left)
 }
@@ -137,7 +137,7 @@ func (w *watchdog) open(device fencer.Watchdog) error {
 		return nil
 	}
 	if w.fd < 0 {
-		err := w.s.own.Do(func() (err error) {
+		err := w.s.owner.Do(func() (err error) {
 			w.fd, err = unix.Open(device.Device, unix.O_WRONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 			return err
 		})
@@ -188,7 +188,7 @@ func (w *watchdog) stop() time.Duration {
 		return watchdogIdle
 	}
 	if !w.set.Testing && errors.Is(unix.IoctlSetPointerInt(w.fd, unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD), unix.EBUSY) {
-		if !w.endless.Swap(true) {
+		if !w.noWayOut.Swap(true) {
 			w.failed(fmt.Errorf("%s cannot be disabled (nowayout): the machine will reset when the fencer exits", w.set.Device))
 		}
 		_ = w.write("1")
@@ -210,7 +210,7 @@ func (w *watchdog) failed(err error) {
 }
 
 // currentProblem returns the current problem with the configured watchdog, or "".
-func (w *watchdog) trouble() string {
+func (w *watchdog) currentProblem() string {
 	if p := w.problem.Load(); p != nil {
 		return *p
 	}

@@ -18,13 +18,13 @@ import (
 // fakeDevice is a pipe that replaces a watchdog device and records the writes.
 type fakeDevice struct {
 	fencer.Watchdog
-	b    *bench
-	mu   sync.Mutex
-	said string
-	last time.Duration // time of the last keepalive
+	b      *fixture
+	mu     sync.Mutex
+	output string
+	last   time.Duration // time of the last keepalive
 }
 
-func newFakeDevice(b *bench) *fakeDevice {
+func newFakeDevice(b *fixture) *fakeDevice {
 	b.t.Helper()
 	path := filepath.Join(b.root, "watchdog")
 	must(b.t, unix.Mkfifo(path, 0o600))
@@ -41,7 +41,7 @@ func newFakeDevice(b *bench) *fakeDevice {
 				return
 			}
 			d.mu.Lock()
-			d.said += string(buf[:n])
+			d.output += string(buf[:n])
 			if buf[n-1] != 'V' {
 				d.last = fencer.Now()
 			}
@@ -61,34 +61,34 @@ func (d *fakeDevice) arm(c *fencer.Client, arm uint64, lease time.Duration) (unt
 
 // expect waits until the data written since the last call contains text, and returns when the machine would have been
 // reset.
-func (d *fakeDevice) hears(what, words string) (reset time.Duration) {
+func (d *fakeDevice) expect(desc, text string) (reset time.Duration) {
 	d.b.t.Helper()
-	d.b.wait("the device receives "+what, func() (bool, string) {
+	d.b.wait("the device receives "+desc, func() (bool, string) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		reset = d.last + d.Timeout
-		if said := d.said; strings.Contains(said, words) {
-			d.said = ""
+		if output := d.output; strings.Contains(output, text) {
+			d.output = ""
 			return true, ""
 		}
-		return false, fmt.Sprintf("%q", d.said)
+		return false, fmt.Sprintf("%q", d.output)
 	})
 	return reset
 }
 
 func TestWatchdog_ResetsSoonAfterDeadline(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	d := newFakeDevice(b)
 	c, _ := b.connect()
 	d.arm(c, 1, time.Minute)
 	if st := b.state(c); !st.Watchdog {
 		t.Fatalf("armed without the device: %q", st.Problems)
 	}
-	b.startStandin(c, 5, true, 1)
-	d.hears("a keepalive", "1")
+	b.startFake(c, 5, true, 1)
+	d.expect("a keepalive", "1")
 	until := d.arm(c, 2, 3*time.Second)
-	reset := d.hears("the magic close after the kill", "V")
+	reset := d.expect("the magic close after the kill", "V")
 	stopped := fencer.Now()
 	b.expect(c, fencer.EventDown)
 	if reset <= until || reset >= until+d.Timeout {
@@ -104,27 +104,27 @@ func TestWatchdog_ResetsSoonAfterDeadline(t *testing.T) {
 
 func TestWatchdog_FollowsToken(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	d := newFakeDevice(b)
 	c, st := b.connect()
 	d.arm(c, 1, time.Minute)
-	b.startStandin(c, 1, true, 1)
-	d.hears("the timeout", "Ctimeout=1\n1")
+	b.startFake(c, 1, true, 1)
+	d.expect("the timeout", "Ctimeout=1\n1")
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
-	d.hears("the magic close on pause", "V")
+	d.expect("the magic close on pause", "V")
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
-	d.hears("the timeout on resume", "Ctimeout=1\n1")
+	d.expect("the timeout on resume", "Ctimeout=1\n1")
 	must(t, syscall.Kill(st.PID, syscall.SIGKILL))
 	c, _ = b.connect()
-	d.hears("the timeout from the next fencer", "Ctimeout=1\n1")
+	d.expect("the timeout from the next fencer", "Ctimeout=1\n1")
 	must(t, c.Kill(b.ctx()))
 	must(t, c.Disarm(b.ctx(), 1))
-	d.hears("the magic close on disarm", "V")
+	d.expect("the magic close on disarm", "V")
 }
 
 func TestWatchdog_ReportsUnusableDevice(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c, _ := b.connect()
 	for i, test := range []struct{ device, why string }{{b.root + "/none", "no such file"}, {os.DevNull, "not a watchdog"}} {
 		must(t, c.Arm(b.ctx(), fencer.Token{Arm: uint64(i + 1), Until: fencer.Now() + time.Minute, Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second}}))

@@ -81,7 +81,7 @@ func (s *echo) pair(t *testing.T) (client, server *net.TCPConn) {
 }
 
 // delivers sends a line from the server to the client and reports whether it arrived.
-func talks(t *testing.T, client, server *net.TCPConn, line string) bool {
+func delivers(t *testing.T, client, server *net.TCPConn, line string) bool {
 	t.Helper()
 	if _, err := server.Write([]byte(line)); err != nil {
 		return false
@@ -93,7 +93,7 @@ func talks(t *testing.T, client, server *net.TCPConn, line string) bool {
 }
 
 // waitBlocked waits until new connections to the server fail.
-func (s *echo) closes(t *testing.T) {
+func (s *echo) waitBlocked(t *testing.T) {
 	t.Helper()
 	until := time.Now().Add(20 * time.Second)
 	for time.Now().Before(until) {
@@ -126,18 +126,18 @@ func TestFence_InstallBlockRemove(t *testing.T) {
 			s, c := newEcho(t, host), dial(t)
 			client, server := s.pair(t)
 			other, otherServer := newEcho(t, host).pair(t)
-			if !talks(t, client, server, "before") {
+			if !delivers(t, client, server, "before") {
 				t.Fatal("no traffic without a fence")
 			}
 			ok(t, c.PutUp(s.e, Secret{1}, long))
-			if !talks(t, client, server, "open") {
+			if !delivers(t, client, server, "open") {
 				t.Fatal("no traffic while the fence is open")
 			}
 			ok(t, c.Shut(s.e))
-			if talks(t, client, server, "closed") {
+			if delivers(t, client, server, "closed") {
 				t.Fatal("data passed through a blocking fence")
 			}
-			if !talks(t, other, otherServer, "other port") {
+			if !delivers(t, other, otherServer, "other port") {
 				t.Fatal("the fence blocked another port")
 			}
 			ok(t, c.Lift(s.e))
@@ -145,7 +145,7 @@ func TestFence_InstallBlockRemove(t *testing.T) {
 				t.Fatalf("after Remove: exists %v, %v", up, err)
 			}
 			// The socket was reset, so its pending data is not retransmitted.
-			if talks(t, client, server, "after") {
+			if delivers(t, client, server, "after") {
 				t.Fatal("the connection survived")
 			}
 			ok(t, client.SetReadDeadline(time.Now().Add(time.Second)))
@@ -153,7 +153,7 @@ func TestFence_InstallBlockRemove(t *testing.T) {
 				t.Fatalf("%q arrived after the fence was removed", got)
 			}
 			client, server = s.pair(t)
-			if !talks(t, client, server, "again") {
+			if !delivers(t, client, server, "again") {
 				t.Fatal("no traffic after the fence was removed")
 			}
 		})
@@ -171,7 +171,7 @@ func TestFence_ExpiresWithoutProcess(t *testing.T) {
 		if out, err := helper.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		if talks(t, client, server, "open") {
+		if delivers(t, client, server, "open") {
 			break
 		}
 		if left > 10*time.Second {
@@ -180,8 +180,8 @@ func TestFence_ExpiresWithoutProcess(t *testing.T) {
 		ok(t, dial(t).Lift(s.e))
 		client, server = s.pair(t)
 	}
-	s.closes(t)
-	if talks(t, client, server, "late") {
+	s.waitBlocked(t)
+	if delivers(t, client, server, "late") {
 		t.Fatal("data arrived after the timeout")
 	}
 }
@@ -194,13 +194,13 @@ func TestRenew_ExtendsTimeout(t *testing.T) {
 	first := time.Now()
 	ok(t, c.Renew(s.e, long))
 	for time.Since(first) < 3*time.Second {
-		if !talks(t, client, server, "x") {
+		if !delivers(t, client, server, "x") {
 			t.Fatal("the fence expired although it was renewed")
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 	ok(t, c.Renew(s.e, time.Millisecond)) // a renewal can also shorten the timeout
-	s.closes(t)
+	s.waitBlocked(t)
 }
 
 // A process that stalled just before it sent a renewal must not reopen the port.
@@ -208,17 +208,17 @@ func TestRenew_DoesNotReopenExpiredFence(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	ok(t, c.PutUp(s.e, Secret{}, time.Millisecond))
-	s.closes(t)
+	s.waitBlocked(t)
 	if err := c.Renew(s.e, long); !errors.Is(err, ErrClosed) {
 		t.Fatalf("renewal of a blocked port: %v", err)
 	}
-	s.closes(t)
+	s.waitBlocked(t)
 	if err := c.Renew(Endpoint{Port: 1}, long); !errors.Is(err, ErrClosed) {
 		t.Fatalf("renewal without a fence: %v", err)
 	}
 	ok(t, c.PutUp(s.e, Secret{}, long))
 	client, server := s.pair(t)
-	if !talks(t, client, server, "new leader epoch") {
+	if !delivers(t, client, server, "new leader epoch") {
 		t.Fatal("a new fence does not open")
 	}
 }
@@ -229,17 +229,17 @@ func TestFence_RestrictedToAddresses(t *testing.T) {
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.2:%d", s.e.Port))
 	ok(t, err)
 	defer func() { _ = l.Close() }()
-	neighbour := &echo{l: l.(*net.TCPListener), e: s.e, served: make(chan *net.TCPConn, 1)}
+	neighbor := &echo{l: l.(*net.TCPListener), e: s.e, served: make(chan *net.TCPConn, 1)}
 	go func() {
-		if conn, err := neighbour.l.AcceptTCP(); err == nil {
-			neighbour.served <- conn
+		if conn, err := neighbor.l.AcceptTCP(); err == nil {
+			neighbor.served <- conn
 		}
 	}()
 	narrow := NewEndpoint([]string{"127.0.0.1"}, int(s.e.Port))
-	nc, ns := neighbour.pair(t)
+	nc, ns := neighbor.pair(t)
 	ok(t, c.PutUp(narrow, Secret{}, 0))
-	s.closes(t)
-	if !talks(t, nc, ns, "neighbour") {
+	s.waitBlocked(t)
+	if !delivers(t, nc, ns, "neighbour") {
 		t.Fatal("the same port on another address was blocked")
 	}
 }
@@ -250,11 +250,11 @@ func TestBypass_WorksWithoutPrivileges(t *testing.T) {
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	secret := Secret{7, 8, 9}
 	ok(t, c.PutUp(s.e, secret, 0))
-	s.closes(t)
+	s.waitBlocked(t)
 	if err := Knock(s.e, Secret{7, 8}); !errors.Is(err, ErrNoFence) {
 		t.Fatalf("bypass with a wrong secret: %v", err)
 	}
-	s.closes(t)
+	s.waitBlocked(t)
 	if out, err := asNobody(t, "probe", s.e, secret); err == nil {
 		t.Fatalf("an unprivileged process can install a fence: %s", out)
 	}
@@ -262,19 +262,19 @@ func TestBypass_WorksWithoutPrivileges(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	client, server := s.pair(t)
-	if !talks(t, client, server, "lifted") {
+	if !delivers(t, client, server, "lifted") {
 		t.Fatal("the bypass had no effect")
 	}
 	ok(t, c.PutUp(s.e, secret, 0)) // a new fence cancels the bypass
-	s.closes(t)
+	s.waitBlocked(t)
 }
 
-func asNobody(t *testing.T, what string, e Endpoint, secret Secret) (string, error) {
+func asNobody(t *testing.T, mode string, e Endpoint, secret Secret) (string, error) {
 	t.Helper()
 	exe, err := os.Open("/proc/self/exe")
 	ok(t, err)
 	defer func() { _ = exe.Close() }()
-	cmd := exec.CommandContext(t.Context(), "/proc/self/fd/3", what, strconv.Itoa(int(e.Port)), hex.EncodeToString(secret[:]))
+	cmd := exec.CommandContext(t.Context(), "/proc/self/fd/3", mode, strconv.Itoa(int(e.Port)), hex.EncodeToString(secret[:]))
 	cmd.ExtraFiles = []*os.File{exe}
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
@@ -341,7 +341,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) != 4 || strings.HasPrefix(os.Args[1], "-") {
 		os.Exit(m.Run())
 	}
-	if err := play(os.Args[1], os.Args[2], os.Args[3]); err != nil {
+	if err := runHelper(os.Args[1], os.Args[2], os.Args[3]); err != nil {
 		w := bufio.NewWriter(os.Stderr)
 		fmt.Fprintln(w, err)
 		_ = w.Flush()
@@ -349,13 +349,13 @@ func TestMain(m *testing.M) {
 	}
 }
 
-func play(what, port, arg string) error {
+func runHelper(mode, port, arg string) error {
 	n, err := strconv.Atoi(port)
 	if err != nil {
 		return err
 	}
 	e := Endpoint{Port: uint16(n)}
-	if what == "knock" {
+	if mode == "knock" {
 		var s Secret
 		if _, err := hex.Decode(s[:], []byte(arg)); err != nil {
 			return err
@@ -366,7 +366,7 @@ func play(what, port, arg string) error {
 	if err != nil {
 		return err
 	}
-	if what == "probe" {
+	if mode == "probe" {
 		return c.Probe(e)
 	}
 	left, err := time.ParseDuration(arg)

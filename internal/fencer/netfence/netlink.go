@@ -13,7 +13,7 @@ import (
 )
 
 // replyTimeout bounds the wait for a reply, which the kernel normally queues before sendmsg returns.
-const answerPatience = time.Second
+const replyTimeout = time.Second
 
 // Conn is a netlink connection to the packet filter of the network namespace in which it was opened.
 type Conn struct {
@@ -30,7 +30,7 @@ func Dial() (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("could not open a netlink socket: %w", err)
 	}
-	limit := unix.NsecToTimeval(int64(answerPatience))
+	limit := unix.NsecToTimeval(int64(replyTimeout))
 	err = errors.Join(
 		unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit))
@@ -122,7 +122,7 @@ func (c *Conn) commit(fill func(*batch)) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	err := c.exchange(first, acked)
-	if errors.Is(err, unix.EPERM) && raise() {
+	if errors.Is(err, unix.EPERM) && raiseNetAdmin() {
 		err = c.exchange(first, acked)
 	}
 	return err
@@ -142,7 +142,7 @@ func (c *Conn) exchange(first, acked uint32) error {
 		if err != nil {
 			return os.NewSyscallError("recvmsg", err)
 		}
-		if seq, errno, ok := answer(c.in[:n]); ok && seq >= first && seq <= acked {
+		if seq, errno, ok := parseAck(c.in[:n]); ok && seq >= first && seq <= acked {
 			if errno != 0 {
 				c.drain()
 				return errno
@@ -164,7 +164,7 @@ func (c *Conn) drain() {
 }
 
 // parseAck parses an NLMSG_ERROR message, which also serves as the acknowledgment.
-func answer(b []byte) (seq uint32, errno unix.Errno, ok bool) {
+func parseAck(b []byte) (seq uint32, errno unix.Errno, ok bool) {
 	if len(b) < unix.SizeofNlMsghdr+4 || binary.NativeEndian.Uint16(b[4:]) != unix.NLMSG_ERROR {
 		return 0, 0, false
 	}
@@ -174,7 +174,7 @@ func answer(b []byte) (seq uint32, errno unix.Errno, ok bool) {
 
 // raiseNetAdmin makes CAP_NET_ADMIN effective if it is only permitted. A container image can grant it to a non-root
 // process in this way, as a file capability.
-func raise() bool {
+func raiseNetAdmin() bool {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData
 	if unix.Capget(&header, &data[0]) != nil {

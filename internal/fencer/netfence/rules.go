@@ -17,7 +17,7 @@ const (
 
 const (
 	// hookPriority runs the chain before connection tracking and other filters.
-	early = -350
+	hookPriority = -350
 	// serviceType makes nft(8) display the key as a port.
 	serviceType = 13
 )
@@ -146,7 +146,7 @@ func (r *rules) chains() {
 	r.text(unix.NFTA_CHAIN_TABLE, r.table)
 	r.text(unix.NFTA_CHAIN_NAME, chainOutput)
 	r.nest(unix.NFTA_CHAIN_HOOK, func() {
-		before := int32(early)
+		before := int32(hookPriority)
 		r.u32(unix.NFTA_HOOK_HOOKNUM, unix.NF_INET_LOCAL_OUT)
 		r.u32(unix.NFTA_HOOK_PRIORITY, uint32(before))
 	})

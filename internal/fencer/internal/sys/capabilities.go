@@ -36,7 +36,7 @@ func DropNetAdmin() error {
 	sets[0].Inheritable &^= netAdmin // this also clears the ambient bit
 	_, _, errno := syscall.AllThreadsSyscall(unix.SYS_CAPSET,
 		uintptr(unsafe.Pointer(&header)), uintptr(unsafe.Pointer(&sets[0])), 0)
-	return dropped(errno)
+	return dropError(errno)
 }
 
 // AmbientNetAdmin returns the ambient capabilities that a child needs to manage the network fence as this process does.
@@ -59,10 +59,10 @@ func ClearAmbientNetAdmin() error {
 	}
 	_, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER,
 		unix.CAP_NET_ADMIN, 0, 0, 0)
-	return dropped(errno)
+	return dropError(errno)
 }
 
-func dropped(errno syscall.Errno) error {
+func dropError(errno syscall.Errno) error {
 	switch {
 	case errno == 0:
 		return nil

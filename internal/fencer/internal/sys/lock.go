@@ -28,8 +28,8 @@ func OpenControlFile(o Owner, dataDir string) (f *os.File, err error) {
 
 // LockFile takes an exclusive lock on f. It retries until the timeout, because the previous holder may be exiting, and
 // then returns EWOULDBLOCK.
-func LockFile(f *os.File, patience time.Duration) error {
-	for until := Now() + patience; ; Sleep(LockRetryInterval) {
+func LockFile(f *os.File, timeout time.Duration) error {
+	for until := Now() + timeout; ; Sleep(LockRetryInterval) {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if again := errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, unix.EINTR); !again || Now() > until {
 			return err

@@ -29,24 +29,24 @@ func ParseStat(line []byte) (ProcStat, bool) {
 	rest := line[i+2:]
 	for len(rest) > 0 {
 		end := bytes.IndexByte(rest, ' ')
-		word := rest
+		token := rest
 		if end >= 0 {
-			word, rest = rest[:end], rest[end+1:]
+			token, rest = rest[:end], rest[end+1:]
 		} else {
 			rest = nil
 		}
 		switch field {
 		case 3:
-			if len(word) != 1 {
+			if len(token) != 1 {
 				return ProcStat{}, false
 			}
-			st.State = word[0]
+			st.State = token[0]
 		case 4:
-			st.PPID = int(Atoi(word))
+			st.PPID = int(Atoi(token))
 		case 7:
-			st.TTY = Atoi(word) != 0
+			st.TTY = Atoi(token) != 0
 		case 22:
-			st.Start = Atoi(word)
+			st.Start = Atoi(token)
 			return st, true
 		}
 		field++

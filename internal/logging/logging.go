@@ -31,10 +31,11 @@ func New(c config.Log) Logger {
 	s := &logSection{level: zap.NewAtomicLevel()}
 	s.set(c)
 	waiting := zap.New(logCore{section: s, out: s}, zap.AddCaller())
-	queue := newLogQueue(s, func() int { return cmp.Or(s.current.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) }, func(lines uint64) {
-		waiting.Error("log lines were dropped because the log output was blocked; check the log disk or reader, or "+
-			"raise log.max_queue_size", zap.Uint64("lines", lines))
-	})
+	queue := newLogQueue(s, func() int { return cmp.Or(s.current.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) },
+		func(lines uint64) {
+			waiting.Error("log lines were dropped because the log output was blocked; check the log disk or reader, or "+
+				"raise log.max_queue_size", zap.Uint64("lines", lines))
+		})
 	return Logger{zap.New(logCore{section: s, out: queue}, zap.AddCaller()), waiting, s}
 }
 
@@ -90,7 +91,8 @@ func (s *logSection) set(c config.Log) {
 	case old != nil && sameFile(old.Log, c):
 		next.file = old.file
 	case c.Dir != "":
-		next.file = &logFile{&lumberjack.Logger{Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)), MaxBackups: c.FileNum}, c}
+		next.file = &logFile{&lumberjack.Logger{Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)),
+			MaxBackups: c.FileNum}, c}
 	}
 	s.current.Store(next)
 	if old != nil && old.file != nil && old.file != next.file {

@@ -28,7 +28,8 @@ func TestSync_ReopensRotatedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	log.Info("after")
-	if text, err := os.ReadFile(path); err != nil || !strings.Contains(string(text), "after") || strings.Contains(string(text), "before") {
+	if text, err := os.ReadFile(path); err != nil || !strings.Contains(string(text), "after") ||
+		strings.Contains(string(text), "before") {
 		t.Errorf("got %q, %v", text, err)
 	}
 	for _, name := range []string{path, path + ".1"} {
@@ -44,7 +45,8 @@ func TestReload_AppliesToDerivedLoggers(t *testing.T) {
 	part := log.Named("etcd").With(zap.Int("n", 1)) // components derive their loggers at startup
 	part.Debug("no")
 	part.Info("one")
-	next := config.Log{Dir: second, Level: "debug", Type: "json", Format: "message: m", StaticFields: map[string]string{"app": "db"}}
+	next := config.Log{Dir: second, Level: "debug", Type: "json", Format: "message: m",
+		StaticFields: map[string]string{"app": "db"}}
 	if err := log.Reload(next); err != nil {
 		t.Fatal(err)
 	}

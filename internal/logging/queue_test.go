@@ -26,7 +26,8 @@ func (p *pipe) Write(line []byte) (int, error) {
 func TestQueue_BlockedOutputDoesNotBlockWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &pipe{read: make(chan struct{})}
-		q := newLogQueue(zapcore.AddSync(out), func() int { return 3 }, func(lines uint64) { fmt.Fprintf(out, "%d lost", lines) })
+		q := newLogQueue(zapcore.AddSync(out), func() int { return 3 },
+			func(lines uint64) { fmt.Fprintf(out, "%d lost", lines) })
 		start := time.Now()
 		for i := range 10 {
 			fmt.Fprint(q, i)

@@ -14,7 +14,7 @@ type Kind uint8
 const (
 	Agent       Kind = 1 << iota
 	Fencer           // `pgha-agent fencer`, the first of the two
-	Second           // its second process, which strikes if the first cannot
+	Second           // the backup fencer, which kills PostgreSQL if the fencer cannot
 	Postmaster       // the one named in postmaster.pid
 	Backend          // every other process of the server: its children, and orphans of a dead postmaster
 	EtcdProcess      // `pgha-agent etcd`

@@ -48,7 +48,7 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 			s.ok(spare.Start())
 		}
 		shares()
-		s.tells("another agent manages this data directory", "list")
+		s.tells("data directory is locked by another agent", "list")
 		spare.Name = leader.Name // as a container that has the volume of another one
 		shares()
 		s.tells("another agent is called "+leader.Name+", too", "list")

@@ -35,7 +35,8 @@ func (s *server) restore() {
 	s.sh.observeOnly.Store(d.Policy == fencer.PolicyObserve)
 	if d.Armed {
 		s.sh.arm(d.Token.Until, d.UntilRaw)
-		s.log.Info("restored the lease deadline from the state file", slog.Uint64("epoch", d.Token.Arm), slog.Duration("remaining", s.sh.remaining()))
+		s.log.Info("restored the lease deadline from the state file", slog.Uint64("epoch", d.Token.Arm),
+			slog.Duration("remaining", s.sh.remaining()))
 	}
 }
 
@@ -126,7 +127,8 @@ func endpointFromPidFile(last netfence.Endpoint, pidFile []byte) netfence.Endpoi
 	lines := append(strings.Split(string(pidFile), "\n"), make([]string, 6)...)
 	port, _ := strconv.Atoi(strings.TrimSpace(lines[3]))
 	first := netfence.NewEndpoint(lines[5:6], port)
-	covered := len(last.Addresses) == 0 || lines[5] == "" || len(first.Addresses) > 0 && slices.Contains(last.Addresses, first.Addresses[0])
+	covered := len(last.Addresses) == 0 || lines[5] == "" || len(first.Addresses) > 0 &&
+		slices.Contains(last.Addresses, first.Addresses[0])
 	switch {
 	case last.IsZero() || first.IsZero():
 		return last

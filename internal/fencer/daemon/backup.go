@@ -77,7 +77,8 @@ func (t *backupSupervisor) run(ctx context.Context) {
 			select {
 			case <-exited:
 				t.s.sh.spare[spareBackup].Store(0)
-				t.s.log.Warn("backup fencer exited unexpectedly; restarting it", slog.Int("pid", c.pid), slog.Any("status", c.status))
+				t.s.log.Warn("backup fencer exited unexpectedly; restarting it", slog.Int("pid", c.pid),
+					slog.Any("status", c.status))
 			case <-ctx.Done():
 				restart.Stop()
 				return

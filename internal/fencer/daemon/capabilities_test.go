@@ -18,7 +18,8 @@ func TestSuccessor_InheritsNetAdmin(t *testing.T) {
 	if os.Getenv(capabilityEnv) == "" {
 		self, err := os.Executable()
 		must(t, err)
-		c := exec.Command("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+net_admin", "--ambient-caps=+net_admin",
+		c := exec.Command("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+net_admin",
+			"--ambient-caps=+net_admin",
 			self, "-test.run=^"+t.Name()+"$", "-test.v")
 		c.Env, c.Dir = append(os.Environ(), capabilityEnv+"=1"), "/"
 		if out, err := c.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS") {

@@ -48,7 +48,8 @@ func parseCommand(args []string) (command, error) {
 	flags.IntVar(&c.opts.UID, "uid", 0, "UID of the PostgreSQL user (0: current user)")
 	flags.IntVar(&c.opts.GID, "gid", 0, "GID of the PostgreSQL user")
 	flags.DurationVar(&c.opts.UnarmedGrace, "unarmed-grace", 0, "how long a server may be writable without a token")
-	flags.DurationVar(&c.opts.AdoptGrace, "adopt-grace", 0, "like --unarmed-grace, for a server that was already writable when adopted")
+	flags.DurationVar(&c.opts.AdoptGrace, "adopt-grace", 0,
+		"like --unarmed-grace, for a server that was already writable when adopted")
 	flags.DurationVar(&c.opts.IdleExit, "idle-exit", 0, "exit after this long without an agent or a server")
 	flags.BoolVar(&c.opts.ScanOnly, "scan-only", false, "do not use cgroups")
 	flags.BoolVar(&c.opts.NoBackup, "no-backup", false, "do not run a backup fencer")

@@ -165,7 +165,7 @@ func TestRestore_TokenSurvivesKilledFencer(t *testing.T) {
 				return n == 1, fmt.Sprint(n)
 			})
 			if !alive(pid) {
-				t.Fatal("server is gone")
+				t.Fatal("the server has exited")
 			}
 			fenced := b.expect(c, fencer.EventFenced)
 			if e := b.expect(c, fencer.EventExited); e.Status.Known || e.Pid != pid {
@@ -328,7 +328,7 @@ func TestAdopt_KillsOrphans(t *testing.T) {
 	b.expect(c, fencer.EventClosed)
 	signalPid(t, pid, syscall.SIGKILL)
 	c, _ = b.connect()
-	b.wait("orphans in the data directory are gone", func() (bool, string) {
+	b.wait("orphans in the data directory have exited", func() (bool, string) {
 		pids := cwdProcesses(b.data)
 		return len(pids) == 0, "alive: " + join(pids)
 	})
@@ -411,7 +411,7 @@ func TestCgroups_AreRemoved(t *testing.T) {
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	// An exiting fencer has an empty command line and would be mistaken for a server process.
-	b.wait("the fencer is gone", func() (bool, string) { return !alive(st.PID), "alive" })
+	b.wait("the fencer has exited", func() (bool, string) { return !alive(st.PID), "alive" })
 	for _, pid := range b.serverProcesses() {
 		signalPid(t, pid, syscall.SIGKILL)
 	}
@@ -439,7 +439,11 @@ func TestAdopt_KillsInterruptedStart(t *testing.T) {
 			sh := exec.CommandContext(t.Context(), "setsid", "--fork", "sleep", "1000") // orphaned immediately
 			sh.Dir = b.data
 			must(t, sh.Run())
-			b.wait("process is running", func() (bool, string) { pids := cwdProcesses(b.data); return len(pids) == 1, join(pids) })
+			b.wait("process is running", func() (bool, string) {
+				pids := cwdProcesses(b.data)
+				return len(pids) == 1,
+					join(pids)
+			})
 			pid := cwdProcesses(b.data)[0]
 			c, _ = b.connect()
 			if inProgress {

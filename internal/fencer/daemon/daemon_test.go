@@ -333,7 +333,8 @@ func TestPause_GraceStartsOnResume(t *testing.T) {
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, _ := b.primary(c, 2, 100*time.Millisecond)
 	seen := b.expect(c, fencer.EventObserved).At
-	b.wait("the server has been writable for longer than the grace period", func() (bool, string) { return fencer.Now() > seen+2*time.Second, "" })
+	b.wait("the server has been writable for longer than the grace period",
+		func() (bool, string) { return fencer.Now() > seen+2*time.Second, "" })
 	resumed := fencer.Now()
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
 	killed := b.expect(c, fencer.EventKilled)

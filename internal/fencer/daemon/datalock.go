@@ -24,7 +24,8 @@ func (s *server) lockDataDir() error {
 	if err := sys.LockFile(f, sys.LockTimeout); errors.Is(err, unix.EWOULDBLOCK) {
 		return errors.Join(fencer.ErrClaimed, f.Close())
 	} else if err != nil {
-		s.log.Warn("could not lock the data directory; make sure that no other machine or container uses it", "error", err.Error())
+		s.log.Warn("could not lock the data directory; make sure that no other machine or container uses it", "error",
+			err.Error())
 	}
 	if s.dataLock != nil {
 		_ = s.dataLock.Close() // the data directory was replaced

@@ -25,7 +25,8 @@ func TestDataDirLock_ExcludesOtherFencers(t *testing.T) {
 		t.Errorf("data directory created after the fencer started, before any server start: %v", err)
 	}
 	must(t, unix.Kill(st.PID, unix.SIGKILL))
-	b.wait("the new fencer locks the data directory", func() (bool, string) { return errors.Is(fencer.Free(other), fencer.ErrClaimed), "" })
+	b.wait("the new fencer locks the data directory",
+		func() (bool, string) { return errors.Is(fencer.Free(other), fencer.ErrClaimed), "" })
 	if _, _, err := fencer.Connect(b.ctx(), other, fencer.Hello{}); !errors.Is(err, fencer.ErrClaimed) {
 		t.Errorf("another fencer on the same data directory: %v", err)
 	}
@@ -38,7 +39,9 @@ func TestStart_FailsOnLockedDataDir(t *testing.T) {
 	f, err := sys.OpenControlFile(sys.Owner{}, b.data)
 	must(t, err)
 	must(t, sys.LockFile(f, 0))
-	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(), Args: []string{"postgres", "fake-postmaster", b.data, "1"}}); err == nil || !strings.Contains(err.Error(), fencer.ErrClaimed.Error()) {
+	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(),
+		Args: []string{"postgres", "fake-postmaster", b.data, "1"}}); err == nil ||
+		!strings.Contains(err.Error(), fencer.ErrClaimed.Error()) {
 		t.Errorf("got %v", err)
 	}
 	must(t, f.Close())

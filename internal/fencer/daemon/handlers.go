@@ -81,7 +81,8 @@ func (s *server) state() fencer.State {
 		Priority: s.watch.priority, KillMethod: "scan",
 		FencedAt: s.d.FencedAt, PromiseUntil: s.d.PromiseUntil, StateLost: s.stateLost, LostAt: s.d.LostAt,
 		Policy: s.d.Policy, PID: os.Getpid(), Version: s.opts.Version, Program: s.program,
-		Wire: s.netFence.state(), Watchdog: s.watchdog.held.Load(), SecondPID: int(s.sh.spare[spareBackup].Load()), LastExitPid: s.lastExitPid, LastExit: s.lastExit,
+		Wire: s.netFence.state(), Watchdog: s.watchdog.held.Load(), SecondPID: int(s.sh.spare[spareBackup].Load()),
+		LastExitPid: s.lastExitPid, LastExit: s.lastExit,
 		Problems: slices.Clone(s.problems),
 	}
 	if st.Policy == "" {

@@ -12,7 +12,8 @@ import (
 func (s *server) idle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.agent == nil && (s.srv == nil || s.sh.observeOnly.Load()) && !s.d.Armed && !s.watch.busy() && !s.watchdog.noWayOut.Load()
+	return s.agent == nil && (s.srv == nil || s.sh.observeOnly.Load()) && !s.d.Armed && !s.watch.busy() &&
+		!s.watchdog.noWayOut.Load()
 }
 
 // idleExit returns how long the fencer stays idle before it exits.

@@ -170,7 +170,8 @@ func (s *server) newInstance(spec fencer.StartSpec) (*instance, error) {
 	}
 	if s.groups.usable() {
 		if r.cgroup, err = s.groups.next(); err != nil {
-			s.log.Warn("could not create a cgroup for PostgreSQL; fencing will scan /proc instead", slog.String("error", err.Error()))
+			s.log.Warn("could not create a cgroup for PostgreSQL; fencing will scan /proc instead",
+				slog.String("error", err.Error()))
 		}
 	}
 	s.mu.Lock()

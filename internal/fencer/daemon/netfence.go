@@ -108,7 +108,8 @@ func (w *networkFence) failed(err error) {
 		text = "the network fence needs CAP_NET_ADMIN (" + text + ")"
 	}
 	if last := w.problem.Swap(&text); last == nil || *last != text {
-		w.log.Warn("network fence is unavailable: nftables will not block PostgreSQL's port if the fencer processes die", slog.String("error", text))
+		w.log.Warn("network fence is unavailable: nftables will not block PostgreSQL's port if the fencer processes die",
+			slog.String("error", text))
 	}
 }
 
@@ -161,7 +162,8 @@ func (w *networkFence) apply(left time.Duration, renewal bool) error {
 		if err != nil || up && !w.beforeDeadline() {
 			return errors.Join(netfence.ErrClosed, err)
 		}
-		w.log.Warn("network fence was removed or changed externally, for example by a firewall reload; reinstalling it", slog.String("table", w.endpoint.Table()), slog.Bool("exists", up))
+		w.log.Warn("network fence was removed or changed externally, for example by a firewall reload; reinstalling it",
+			slog.String("table", w.endpoint.Table()), slog.Bool("exists", up))
 	}
 	err := w.conn.PutUp(w.endpoint, w.secret, left)
 	if err == nil {

@@ -201,7 +201,8 @@ func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 				t.Fatal("the server is still running")
 			}
 			b.wait("the port to be open again", func() (bool, string) { return !b.up() && b.open(), "closed" })
-			b.wait("the fencer to report the fence as ready", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+			b.wait("the fencer to report the fence as ready",
+				func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
 		})
 	}
 }
@@ -284,7 +285,8 @@ func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 			if alive(pid) == writable {
 				t.Fatalf("the port was opened with the server alive %v", alive(pid))
 			}
-			b.wait("the fencer to report the fence as ready", func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+			b.wait("the fencer to report the fence as ready",
+				func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
 		})
 	}
 }

@@ -352,7 +352,8 @@ func TestPostgres_WrapperScript(t *testing.T) {
 	c, _ := b.connect()
 	bin := filepath.Join(pgtest.Installed(t), "postgres")
 	_, err := c.Start(b.ctx(), fencer.StartSpec{
-		Bin: "/bin/sh", Args: []string{"sh", "-c", `sleep 0.2; exec "$0" -D "$1"`, bin, b.data}, Env: []string{"LC_ALL=C", "PGHA_TEST_ROOT=" + b.root},
+		Bin: "/bin/sh", Args: []string{"sh", "-c", `sleep 0.2; exec "$0" -D "$1"`, bin, b.data},
+		Env:     []string{"LC_ALL=C", "PGHA_TEST_ROOT=" + b.root},
 		LogFile: filepath.Join(b.run, "server.log"),
 	})
 	must(t, err)

@@ -111,7 +111,8 @@ func (p *procfs) read(pid int, suffix string) []byte {
 func (p *procfs) stopChildren(pid int) {
 	name := strconv.AppendInt(p.path[:0], int64(pid), 10)
 	name = append(strconv.AppendInt(append(name, "/task/"...), int64(pid), 10), "/children\x00"...)
-	fd, _, errno := unix.Syscall6(unix.SYS_OPENAT, uintptr(p.fd), uintptr(unsafe.Pointer(&name[0])), unix.O_RDONLY|unix.O_CLOEXEC, 0, 0, 0)
+	fd, _, errno := unix.Syscall6(unix.SYS_OPENAT, uintptr(p.fd), uintptr(unsafe.Pointer(&name[0])),
+		unix.O_RDONLY|unix.O_CLOEXEC, 0, 0, 0)
 	if errno != 0 {
 		return // the kernel does not provide this file
 	}

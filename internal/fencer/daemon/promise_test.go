@@ -181,7 +181,7 @@ func TestLostAt_SurvivesRestarts(t *testing.T) {
 	}
 	must(t, c.Shutdown(b.ctx()))
 	b.expect(c, fencer.EventClosed)
-	b.wait("the fencer is gone", func() (bool, string) { return !alive(st.PID), "alive" })
+	b.wait("the fencer has exited", func() (bool, string) { return !alive(st.PID), "alive" })
 	d.BootID, d.PromiseUntil = "another", fencer.Now()+time.Hour
 	must(t, saveState(sys.Owner{}, b.run, d))
 	_, st = b.connect()

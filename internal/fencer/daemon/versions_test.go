@@ -28,7 +28,8 @@ func versionRequests() []fencer.Request {
 		{Op: fencer.OpArm, Token: &fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: until}},
 		{Op: fencer.OpRenew, Arm: 4, LeaderRevision: 7, Until: until},
 		{Op: fencer.OpDisarm, Arm: 4},
-		{Op: fencer.OpStart, Start: &fencer.StartSpec{Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"}, LogFile: "/log", Primary: true, Arm: 4, Wire: endpoint}},
+		{Op: fencer.OpStart, Start: &fencer.StartSpec{Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"},
+			LogFile: "/log", Primary: true, Arm: 4, Wire: endpoint}},
 		{Op: fencer.OpPromote, Arm: 4},
 		{Op: fencer.OpStop, Mode: fencer.Fast},
 		{Op: fencer.OpSignal, Signal: 1},
@@ -48,10 +49,13 @@ func versionResponses() []fencer.Response {
 	exit := fencer.ExitStatus{Known: true, Code: 1, Signal: 9}
 	return []fencer.Response{
 		{ID: 1, State: &fencer.State{
-			Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second}, LastArm: 4, Postmaster: 11,
-			Adopted: true, Primary: true, Promoted: true, Busy: true, Starting: true, Lingering: []int{12}, Priority: "fifo",
-			KillMethod: "cgroup", Wire: fencer.WireUp, FencedAt: 1, PromiseUntil: 2, StateLost: true, LostAt: 3, Policy: fencer.PolicyObserve,
-			Version: "0.1.0", Program: "1:2", PID: 13, SecondPID: 14, LastExitPid: 15, LastExit: exit, Problems: []string{"p"},
+			Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second}, LastArm: 4,
+			Postmaster: 11,
+			Adopted:    true, Primary: true, Promoted: true, Busy: true, Starting: true, Lingering: []int{12}, Priority: "fifo",
+			KillMethod: "cgroup", Wire: fencer.WireUp, FencedAt: 1, PromiseUntil: 2, StateLost: true, LostAt: 3,
+			Policy:  fencer.PolicyObserve,
+			Version: "0.1.0", Program: "1:2", PID: 13, SecondPID: 14, LastExitPid: 15, LastExit: exit,
+			Problems: []string{"p"},
 		}},
 		{ID: 6, Pid: 11},
 		{ID: 2, Code: "epoch", Error: "context: arm number is not the current one"},
@@ -67,10 +71,13 @@ func versionResponses() []fencer.Response {
 
 func versionState() savedState {
 	return savedState{
-		Version: stateVersion, BootID: "boot", Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
-		UntilRaw: 99 * time.Second, LastArm: 4, EndedArm: 3, FencedAt: 1, PromiseUntil: 2, LostAt: 3, Policy: fencer.PolicyObserve,
-		Server: &savedServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1, ExeIno: 2},
-		Wire:   netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
+		Version: stateVersion, BootID: "boot", Armed: true,
+		Token:    fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
+		UntilRaw: 99 * time.Second, LastArm: 4, EndedArm: 3, FencedAt: 1, PromiseUntil: 2, LostAt: 3,
+		Policy: fencer.PolicyObserve,
+		Server: &savedServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1,
+			ExeIno: 2},
+		Wire: netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
 	}
 }
 

@@ -189,7 +189,8 @@ func (w *watchdog) stop() time.Duration {
 	}
 	if !w.set.Testing && errors.Is(unix.IoctlSetPointerInt(w.fd, unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD), unix.EBUSY) {
 		if !w.noWayOut.Swap(true) {
-			w.failed(fmt.Errorf("%s cannot be disabled (nowayout): the machine will reset when the fencer exits", w.set.Device))
+			w.failed(fmt.Errorf("%s cannot be disabled (nowayout): the machine will reset when the fencer exits",
+				w.set.Device))
 		}
 		_ = w.write("1")
 		return w.timeout / 4

@@ -30,7 +30,8 @@ func newFakeDevice(b *fixture) *fakeDevice {
 	must(b.t, unix.Mkfifo(path, 0o600))
 	pipe, err := os.OpenFile(path, os.O_RDWR, 0)
 	must(b.t, err)
-	d := &fakeDevice{b: b, Watchdog: fencer.Watchdog{Device: path, Timeout: time.Second, After: 400 * time.Millisecond, Testing: true}}
+	d := &fakeDevice{b: b, Watchdog: fencer.Watchdog{Device: path, Timeout: time.Second, After: 400 * time.Millisecond,
+		Testing: true}}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -92,7 +93,8 @@ func TestWatchdog_ResetsSoonAfterDeadline(t *testing.T) {
 	stopped := fencer.Now()
 	b.expect(c, fencer.EventDown)
 	if reset <= until || reset >= until+d.Timeout {
-		t.Errorf("the machine would have been reset %s after the deadline, want more than 0 and less than %s", reset-until, d.Timeout)
+		t.Errorf("the machine would have been reset %s after the deadline, want more than 0 and less than %s", reset-until,
+			d.Timeout)
 	}
 	if stopped < until {
 		t.Errorf("stopped %s before the deadline", until-stopped)
@@ -127,7 +129,8 @@ func TestWatchdog_ReportsUnusableDevice(t *testing.T) {
 	b := newFixture(t)
 	c, _ := b.connect()
 	for i, test := range []struct{ device, why string }{{b.root + "/none", "no such file"}, {os.DevNull, "not a watchdog"}} {
-		must(t, c.Arm(b.ctx(), fencer.Token{Arm: uint64(i + 1), Until: fencer.Now() + time.Minute, Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second}}))
+		must(t, c.Arm(b.ctx(), fencer.Token{Arm: uint64(i + 1), Until: fencer.Now() + time.Minute,
+			Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second}}))
 		if st := b.state(c); st.Watchdog || !strings.Contains(strings.Join(st.Problems, "\n"), test.why) {
 			t.Errorf("%s: held %t, problems %q, want %q", test.device, st.Watchdog, st.Problems, test.why)
 		}

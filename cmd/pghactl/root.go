@@ -61,7 +61,7 @@ Exit status: 0 done, 1 failed or refused, 2 wrong usage.`,
 		return withHint(&usageError{err: err}, "see: %s --help", cmd.CommandPath())
 	})
 	commands := []*cobra.Command{
-		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a),
+		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a), newOperationsCmd(a),
 		newSwitchoverCmd(a), newFailoverCmd(a), newFlushCmd(a),
 		newPauseCmd(a), newResumeCmd(a), newPromoteClusterCmd(a), newDemoteClusterCmd(a),
 		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a),

@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/problem"
 )
 
@@ -46,7 +45,7 @@ type Host struct {
 }
 
 // NewHost returns a Host without features that records operations in store.
-func NewHost(env Env, store dcs.Store) *Host {
+func NewHost(env Env, store Store) *Host {
 	return &Host{
 		env: env, records: NewRecords(store), kinds: map[string]Operation{},
 		wake: make(chan struct{}, 1), running: map[uint64]bool{},

@@ -100,11 +100,17 @@ func (r Record) put(txn *dcs.Txn) error {
 	return nil
 }
 
+// Store is the part of dcs.Store that holds the records of operations.
+type Store interface {
+	Load(ctx context.Context) (dcs.Snapshot, error)
+	Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error)
+}
+
 // Records reads and cancels the operations of a cluster. It needs only the consensus store, not an agent.
-type Records struct{ store dcs.Store }
+type Records struct{ store Store }
 
 // NewRecords returns the operations that are recorded in store.
-func NewRecords(store dcs.Store) Records { return Records{store} }
+func NewRecords(store Store) Records { return Records{store} }
 
 // List returns all retained operations, oldest first. A record that cannot be decoded is returned as failed.
 func (s Records) List(ctx context.Context) ([]Record, error) {

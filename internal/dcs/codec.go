@@ -11,22 +11,21 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// maxTTLMillis bounds a time to live that is read: nobody grants more than a day.
+// maxTTLMillis caps a decoded TTL at one day.
 const maxTTLMillis = 24 * 60 * 60 * 1000
 
-// minSystemID is the least length of a system identifier that counts as one (row D-45).
+// minSystemID is the minimum length of a valid system identifier (row D-45).
 const minSystemID = 10
 
-// Decode turns a snapshot into the values that decisions are made of. It never fails: a value that
-// cannot be understood reads as an empty one (row D-75), and unknown keys are ignored (row D-01).
+// Decode converts a snapshot to the input of the rules. It never fails: an invalid value decodes as an empty one (row
+// D-75), and unknown keys are ignored (row D-01).
 //
-// Three readings are on the safe side of that rule. A failover request whose scheduled_at cannot be
-// understood is no request, so that it does not run at once. A history key that is not a list leaves
-// HistorySeen false, because it says nothing about the timeline. An initialize key that is neither
-// empty nor a system identifier leaves the bootstrap state unknown.
+// Three cases are stricter, for safety. A failover request with an invalid scheduled_at is dropped, so that it does not
+// run immediately. A history key that is not a list leaves HistorySeen false. An initialize key that is neither empty
+// nor a system identifier leaves the bootstrap state unknown.
 func Decode(s Snapshot) election.Cluster {
 	c := election.Cluster{Revision: s.Revision, ClusterID: s.ClusterID}
-	var optime election.LSN // of old members, who have no status key (row D-69)
+	var optime election.LSN // written by old Patroni versions, which have no status key (row D-69)
 	for _, kv := range s.KVs {
 		switch kv.Key {
 		case KeyLeader:
@@ -67,7 +66,7 @@ func Decode(s Snapshot) election.Cluster {
 	return c
 }
 
-// decodeNamed adds a member, an offer or a vote. A name with a slash in it is not one of ours.
+// decodeNamed adds a member, an offer or a vote. Names that contain a slash are ignored.
 func decodeNamed(c *election.Cluster, kv KV) {
 	name := strings.LastIndexByte(kv.Key, '/') + 1
 	if name == len(kv.Key) {
@@ -89,8 +88,8 @@ func sortCluster(c *election.Cluster) {
 	slices.SortFunc(c.Votes, func(a, b election.Vote) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// spellSync gives the names in the sync key the spelling of the members they mean. Names match
-// without regard to case (row D-58), so that everybody else can compare them plainly.
+// spellSync replaces the names in the sync key by the members' own spelling. Names match case-insensitively (row D-58);
+// after this step other code can compare them directly.
 func spellSync(c *election.Cluster) {
 	c.Sync.Leader = spelling(c.Members, c.Sync.Leader)
 	for i, name := range c.Sync.Standbys {
@@ -100,7 +99,7 @@ func spellSync(c *election.Cluster) {
 	c.Sync.Standbys = slices.Compact(c.Sync.Standbys)
 }
 
-// spelling finds the one member that a name means; an exact match wins, two candidates are none.
+// spelling returns the member name that matches name. An exact match wins, and an ambiguous name is returned unchanged.
 func spelling(members []election.Member, name string) string {
 	found := ""
 	for _, m := range members {
@@ -120,12 +119,12 @@ func spelling(members []election.Member, name string) string {
 	return found
 }
 
-// DecodeLeader reads the leader key (row D-17).
+// DecodeLeader decodes the leader key (row D-17).
 func DecodeLeader(kv KV) election.Leader {
 	return election.Leader{Present: true, Name: string(kv.Value), ModRevision: kv.ModRevision, Lease: kv.Lease}
 }
 
-// ProvenLeader is the leader key as a proof shows it.
+// ProvenLeader decodes the leader key in a proof.
 func ProvenLeader(p Proof) election.Leader {
 	if !p.Present {
 		return election.Leader{}
@@ -133,7 +132,7 @@ func ProvenLeader(p Proof) election.Leader {
 	return DecodeLeader(p.Leader)
 }
 
-// VanishedLeaders are the leader keys among the keys whose deletion was seen.
+// VanishedLeaders returns the leader keys among the deleted keys.
 func VanishedLeaders(vanished []KV) (out []election.Leader) {
 	for _, kv := range vanished {
 		if kv.Key == KeyLeader {
@@ -143,7 +142,7 @@ func VanishedLeaders(vanished []KV) (out []election.Leader) {
 	return out
 }
 
-// decodeInitialize reads the initialize key together with pgha's notes about who bootstraps.
+// decodeInitialize decodes the initialize key together with pgha's bootstrap keys.
 func decodeInitialize(s Snapshot) election.Initialize {
 	kv, ok := s.Get(KeyInitialize)
 	if !ok {
@@ -160,7 +159,7 @@ func decodeInitialize(s Snapshot) election.Initialize {
 	if run, ok := s.Get(KeyBootstrap); ok {
 		init.Runner = bootstrapName(run.Value)
 	}
-	// Only the transaction that wrote this very initialize key counts: the mod revisions agree.
+	// The claim counts only if the same transaction wrote it and this initialize key.
 	claim, ok := s.Get(KeyClaim)
 	init.RunnerEver = ok && claim.ModRevision == kv.ModRevision
 	return init
@@ -171,12 +170,12 @@ func bootstrapName(value []byte) string {
 	return asString(m["name"])
 }
 
-// ValidSystemID says whether a text can be PostgreSQL's system identifier (row D-45).
+// ValidSystemID reports whether s can be a PostgreSQL system identifier (row D-45).
 func ValidSystemID(s string) bool {
 	return len(s) >= minSystemID && strings.Trim(s, "0123456789") == ""
 }
 
-// DecodeFailover reads the failover key (rows D-52 to D-55).
+// DecodeFailover decodes the failover key (rows D-52 to D-55).
 func DecodeFailover(kv KV) election.FailoverRequest {
 	f := election.FailoverRequest{ModRevision: kv.ModRevision}
 	v, ok := parseJSON(kv.Value)
@@ -199,7 +198,7 @@ func DecodeFailover(kv KV) election.FailoverRequest {
 	return f
 }
 
-// parseTime reads ISO 8601 with a time zone, in the spellings that people and programs use.
+// parseTime parses the common forms of ISO 8601 with a time zone.
 func parseTime(s string) (time.Time, bool) {
 	for _, date := range []string{"2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02T15:04", "2006-01-02 15:04"} {
 		for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " MST"} {
@@ -208,7 +207,7 @@ func parseTime(s string) (time.Time, bool) {
 				continue
 			}
 			if zone == " MST" && t.Location() != time.UTC {
-				// A zone's letters other than UTC have no certain offset.
+				// Zone abbreviations other than UTC are ambiguous.
 				return time.Time{}, false
 			}
 			return t, true
@@ -217,8 +216,8 @@ func parseTime(s string) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// DecodeSync reads the sync key (rows D-56 and D-57). Without a leader nothing in it counts. The
-// quorum configuration is there only if pgha wrote the key last and every part of it can be understood.
+// DecodeSync decodes the sync key (rows D-56 and D-57). A key without a leader is empty. The quorum configuration is
+// set only if pgha wrote the key last and all of it is valid.
 func DecodeSync(kv KV) election.SyncState {
 	s := election.SyncState{ModRevision: kv.ModRevision}
 	m, _ := parseObject(kv.Value)
@@ -240,7 +239,7 @@ func DecodeSync(kv KV) election.SyncState {
 	return s
 }
 
-// DecodeStatus reads the status key (rows D-62 to D-65, D-68).
+// DecodeStatus decodes the status key (rows D-62 to D-65, D-68).
 func DecodeStatus(kv KV) election.Status {
 	s := election.Status{ModRevision: kv.ModRevision}
 	v, _ := parseJSON(kv.Value)
@@ -257,11 +256,11 @@ func DecodeStatus(kv KV) election.Status {
 	}
 	slices.SortFunc(s.Slots, func(a, b election.SlotPosition) int { return strings.Compare(a.Name, b.Name) })
 	s.RetainSlots = asNames(m["retain_slots"])
-	s.GuestSlots = asNames(asObject(m["pgha"])["guest_slots"])
+	s.GuestSlots = asNames(asObject(m["pgha"])["unmanaged_slots"])
 	return s
 }
 
-// asNames is a sorted list of texts.
+// asNames returns a JSON list of strings, sorted and without duplicates.
 func asNames(v any) (names []string) {
 	for _, v := range asList(v) {
 		if name := asString(v); name != "" {
@@ -272,8 +271,8 @@ func asNames(v any) (names []string) {
 	return slices.Compact(names)
 }
 
-// DecodeHistory reads the history key (row D-70). The second result is false if it is not a list.
-// Rows without a timeline are left out.
+// DecodeHistory decodes the history key (row D-70). The second result is false if it is not a list. Rows without a
+// timeline are omitted.
 func DecodeHistory(value []byte) ([]election.TimelineRecord, bool) {
 	v, _ := parseJSON(value)
 	rows, ok := v.([]any)
@@ -300,7 +299,7 @@ func DecodeHistory(value []byte) ([]election.TimelineRecord, bool) {
 	return out, true
 }
 
-// DecodeFailsafe reads the failsafe key, sorted by name (row D-72).
+// DecodeFailsafe decodes the failsafe key and sorts it by name (row D-72).
 func DecodeFailsafe(value []byte) []election.FailsafeMember {
 	m, _ := parseObject(value)
 	var out []election.FailsafeMember
@@ -317,7 +316,7 @@ func asTTL(v any) time.Duration {
 	return time.Duration(min(asRevision(v), maxTTLMillis)) * time.Millisecond
 }
 
-// DecodeLeaderEpoch reads the pgha/epoch key.
+// DecodeLeaderEpoch decodes the pgha/epoch key.
 func DecodeLeaderEpoch(kv KV) election.LeaderEpoch {
 	m, _ := parseObject(kv.Value)
 	epoch, _ := asUint(m["epoch"])
@@ -334,7 +333,7 @@ func DecodeLeaderEpoch(kv KV) election.LeaderEpoch {
 	}
 }
 
-// DecodeRelease reads the pgha/release key.
+// DecodeRelease decodes the pgha/release key.
 func DecodeRelease(kv KV) election.Release {
 	m, _ := parseObject(kv.Value)
 	return election.Release{
@@ -347,7 +346,7 @@ func DecodeRelease(kv KV) election.Release {
 	}
 }
 
-// DecodeOffer reads one pgha/offer/<name> key. The lease is the one that the key really hangs on.
+// DecodeOffer decodes a pgha/offer/<name> key. The lease is the one that the key is attached to.
 func DecodeOffer(kv KV) election.Offer {
 	m, _ := parseObject(kv.Value)
 	return election.Offer{
@@ -360,16 +359,16 @@ func DecodeOffer(kv KV) election.Offer {
 	}
 }
 
-// Garbled is a key that holds what no agent wrote and none can read.
+// InvalidKey is a key whose value no agent could have written or can read.
 type Garbled struct {
 	Key string
-	Why string // with the value, shortened
+	Why string // includes the truncated value
 }
 
 func (g Garbled) String() string { return g.Key + ": " + g.Why }
 
-// FindGarbled looks for such keys. Decode reads their values as empty ones, which is safe and silent;
-// this is for people.
+// FindInvalidKeys returns the invalid keys of a snapshot, so that they can be reported. Decode silently treats their
+// values as empty, which is safe.
 func FindGarbled(s Snapshot) []Garbled {
 	var out []Garbled
 	for _, kv := range s.KVs {
@@ -377,7 +376,7 @@ func FindGarbled(s Snapshot) []Garbled {
 		switch {
 		case kv.Key == KeyLeader:
 			if kv.Lease == 0 {
-				want = "under any member's lease"
+				want = "attached to a member's lease"
 			}
 		case kv.Key == KeyInitialize:
 			if len(kv.Value) > 0 && !ValidSystemID(string(kv.Value)) {
@@ -388,7 +387,7 @@ func FindGarbled(s Snapshot) []Garbled {
 				want = "a list"
 			}
 		case kv.Key == KeyFailover, kv.Key == KeyStatus:
-			// Older forms are no objects: "leader:candidate", and a plain number.
+			// The legacy forms are not objects: "leader:candidate" and a plain number.
 			if _, ok := parseJSON(kv.Value); !ok && !bytes.Contains(kv.Value, []byte(":")) && len(kv.Value) > 0 {
 				want = "JSON"
 			}
@@ -404,7 +403,7 @@ func FindGarbled(s Snapshot) []Garbled {
 	return out
 }
 
-// isObjectKey says that a key of ours holds a JSON object; a member's may be a URL (row D-43).
+// isObjectKey reports whether a key holds a JSON object. A member key may also hold a URL (row D-43).
 func isObjectKey(key string) bool {
 	return key == KeyConfig || key == KeySync || key == KeyFailsafe || key == KeyEpoch || key == KeyRelease ||
 		strings.HasPrefix(key, PrefixMembers)

@@ -13,7 +13,7 @@ func kv(key, value string) KV {
 	return KV{Key: key, Value: []byte(value), CreateRevision: 3, ModRevision: 7, Lease: 9}
 }
 
-func TestDecodeReadsAWholeCluster(t *testing.T) {
+func TestDecode_WholeCluster(t *testing.T) {
 	s := Snapshot{Revision: 40, ClusterID: 5, KVs: []KV{
 		kv("config", `{"ttl":30}`),
 		kv("failover", `{"leader":"a","member":"b"}`),
@@ -75,7 +75,7 @@ func TestDecodeReadsAWholeCluster(t *testing.T) {
 	}
 }
 
-func TestDecodeOfWrongTypesIsEmpty(t *testing.T) {
+func TestDecode_WrongTypesAreEmpty(t *testing.T) {
 	for _, bad := range []string{``, `null`, `5`, `"x"`, `[]`, `[[]]`, `{`, `{"leader":5}`, `{} {}`, `{"leader":{}}`, "\xff\xfe", `{"optime":-1}`, `{"optime":1e400}`} {
 		var s Snapshot
 		for _, key := range []string{"config", "failsafe", "history", "pgha/epoch", "pgha/release", "pgha/offer/b", "sync", "status", "members/a"} {
@@ -229,7 +229,7 @@ func TestDecodeTags(t *testing.T) {
 	}
 }
 
-func TestSyncNamesTakeTheMembersSpelling(t *testing.T) {
+func TestDecode_SyncNamesUseMemberSpelling(t *testing.T) {
 	c := Decode(Snapshot{KVs: []KV{
 		kv("members/Node1", `{}`), kv("members/node2", `{}`), kv("members/x", `{}`), kv("members/X", `{}`),
 		kv("sync", `{"leader":"node1","quorum":null,"sync_standby":"NODE2,gone,X,Node2"}`),
@@ -242,7 +242,7 @@ func TestSyncNamesTakeTheMembersSpelling(t *testing.T) {
 	}
 }
 
-func TestHistoryThatIsNoListSaysNothingOfTheTimeline(t *testing.T) {
+func TestDecode_InvalidHistoryIsNotSeen(t *testing.T) {
 	for value, seen := range map[string]bool{`[]`: true, ``: false, `{}`: false, `[[5,6]]`: true} {
 		if c := Decode(Snapshot{KVs: []KV{kv("history", value)}}); c.HistorySeen != seen || c.HistoryRev != 7 {
 			t.Errorf("%q: got %v at %d, want %v", value, c.HistorySeen, c.HistoryRev, seen)

@@ -9,10 +9,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// isoTime is how time stamps are written: ISO 8601 with microseconds and a numeric zone.
+// isoTime is the layout of timestamps: ISO 8601 with microseconds and a numeric zone.
 const isoTime = "2006-01-02T15:04:05.999999-07:00"
 
-// EncodeFailover writes the failover key (row D-52). No request is {}.
+// EncodeFailover encodes the failover key (row D-52). An empty request is {}.
 func EncodeFailover(f election.FailoverRequest) []byte {
 	var o object
 	if f.IsZero() {
@@ -26,8 +26,8 @@ func EncodeFailover(f election.FailoverRequest) []byte {
 	return o.bytes()
 }
 
-// EncodeSync writes the sync key (row D-56): three fields always, null where there is nothing, and
-// pgha's own part behind them, which a Patroni neither reads nor keeps.
+// EncodeSync encodes the sync key (row D-56). Patroni's three fields are always present, as null if empty. pgha's field
+// follows them; Patroni neither reads nor preserves it.
 func EncodeSync(s election.SyncState) []byte {
 	var o object
 	if s.Leader == "" {
@@ -51,7 +51,7 @@ func EncodeSync(s election.SyncState) []byte {
 	return o.bytes()
 }
 
-// EncodeStatus writes the status key (rows D-62 to D-66). Empty parts are left out.
+// EncodeStatus encodes the status key (rows D-62 to D-66). Empty fields are omitted.
 func EncodeStatus(s election.Status) []byte {
 	var o object
 	o.put("optime", uint64(s.Optime))
@@ -71,13 +71,13 @@ func EncodeStatus(s election.Status) []byte {
 	}
 	if len(s.GuestSlots) > 0 {
 		var own object
-		own.put("guest_slots", s.GuestSlots)
+		own.put("unmanaged_slots", s.GuestSlots)
 		o.put("pgha", rawJSON(own.bytes()))
 	}
 	return o.bytes()
 }
 
-// EncodeHistory writes the history key (row D-70). Rows keep as many items as they are known to have.
+// EncodeHistory encodes the history key (row D-70). Unknown trailing columns are omitted.
 func EncodeHistory(rows []election.TimelineRecord) []byte {
 	var b bytes.Buffer
 	b.WriteByte('[')
@@ -98,7 +98,7 @@ func EncodeHistory(rows []election.TimelineRecord) []byte {
 	return b.Bytes()
 }
 
-// EncodeFailsafe writes the failsafe key (row D-72).
+// EncodeFailsafe encodes the failsafe key (row D-72).
 func EncodeFailsafe(members []election.FailsafeMember) []byte {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b election.FailsafeMember) int { return strings.Compare(a.Name, b.Name) })
@@ -112,7 +112,7 @@ func EncodeFailsafe(members []election.FailsafeMember) []byte {
 	return o.bytes()
 }
 
-// EncodeLeaderEpoch writes the pgha/epoch key.
+// EncodeLeaderEpoch encodes the pgha/epoch key.
 func EncodeLeaderEpoch(r election.LeaderEpoch) []byte {
 	var o object
 	o.put("epoch", r.Epoch)
@@ -126,7 +126,7 @@ func EncodeLeaderEpoch(r election.LeaderEpoch) []byte {
 	return o.bytes()
 }
 
-// EncodeRelease writes the pgha/release key.
+// EncodeRelease encodes the pgha/release key.
 func EncodeRelease(r election.Release) []byte {
 	var o object
 	o.put("leader_revision", r.LeaderRevision)
@@ -137,7 +137,7 @@ func EncodeRelease(r election.Release) []byte {
 	return o.bytes()
 }
 
-// EncodeOffer writes a pgha/offer/<name> key. The lease is not in the value: the key hangs on it.
+// EncodeOffer encodes a pgha/offer/<name> key. The value omits the lease, because the key is attached to it.
 func EncodeOffer(of election.Offer) []byte {
 	var o object
 	o.put("incarnation", of.Incarnation)
@@ -146,7 +146,7 @@ func EncodeOffer(of election.Offer) []byte {
 	return o.bytes()
 }
 
-// EncodeBootstrap writes the pgha/bootstrap and pgha/claim keys: who bootstraps.
+// EncodeBootstrap encodes the pgha/bootstrap and pgha/claim keys, which name the bootstrapping member.
 func EncodeBootstrap(name, incarnation string) []byte {
 	var o object
 	o.put("name", name)

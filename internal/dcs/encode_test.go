@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestEncodersGiveTheIncumbentsBytes(t *testing.T) {
+func TestEncode_MatchesPatroni(t *testing.T) {
 	full := MemberData{
 		Member: election.Member{
 			ConnURL: "postgres://10.0.0.1:5432/postgres", APIURL: "http://10.0.0.1:8008/patroni", State: election.StateRunning, Role: "primary",
@@ -37,30 +37,30 @@ func TestEncodersGiveTheIncumbentsBytes(t *testing.T) {
 			ConnURL: "c", APIURL: "a", State: election.StateRunning, Role: "replica", Version: "4.0.5",
 			XlogLocation: 20, ReplayLSN: 19, ReceiveLSN: 20, ReplicationState: "streaming", Timeline: 1,
 		}}), `{"conn_url":"c","api_url":"a","state":"running","role":"replica","version":"4.0.5","xlog_location":20,"replay_lsn":19,"receive_lsn":20,"replication_state":"streaming","timeline":1}`},
-		"pending restart's reason needs one": {EncodeMember(MemberData{PendingRestartReason: map[string]ParameterChange{"a": {}}, Member: election.Member{CheckpointAfterPromote: election.Yes}}), `{"conn_url":"","api_url":"","state":"","role":"","version":""}`},
-		"no failover":                        {EncodeFailover(election.FailoverRequest{ScheduledAt: time.Now()}), `{}`},
+		"reason without pending restart": {EncodeMember(MemberData{PendingRestartReason: map[string]ParameterChange{"a": {}}, Member: election.Member{CheckpointAfterPromote: election.Yes}}), `{"conn_url":"","api_url":"","state":"","role":"","version":""}`},
+		"no failover":                    {EncodeFailover(election.FailoverRequest{ScheduledAt: time.Now()}), `{}`},
 		"failover": {
 			EncodeFailover(election.FailoverRequest{Leader: "a", Candidate: "b", ScheduledAt: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}),
 			`{"leader":"a","member":"b","scheduled_at":"2026-01-02T03:04:05+00:00"}`,
 		},
-		"no sync":        {EncodeSync(election.SyncState{Quorum: 5, Standbys: []string{"x"}}), `{"leader":null,"quorum":null,"sync_standby":null}`},
-		"sync":           {EncodeSync(election.SyncState{Leader: "a", Standbys: []string{"c", "b", "c"}}), `{"leader":"a","quorum":0,"sync_standby":"b,c"}`},
-		"sync of nobody": {EncodeSync(election.SyncState{Leader: "a"}), `{"leader":"a","quorum":0,"sync_standby":null}`},
+		"no sync":               {EncodeSync(election.SyncState{Quorum: 5, Standbys: []string{"x"}}), `{"leader":null,"quorum":null,"sync_standby":null}`},
+		"sync":                  {EncodeSync(election.SyncState{Leader: "a", Standbys: []string{"c", "b", "c"}}), `{"leader":"a","quorum":0,"sync_standby":"b,c"}`},
+		"sync without standbys": {EncodeSync(election.SyncState{Leader: "a"}), `{"leader":"a","quorum":0,"sync_standby":null}`},
 		"sync with votes": {
 			EncodeSync(election.SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}, QuorumConfig: &election.QuorumConfig{
 				Epoch: 3, LeaderData: "da", Sets: []election.VoterSet{{Voters: []election.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}, Wait: 1, Quorum: 2}},
 			}}),
 			`{"leader":"a","quorum":1,"sync_standby":"b,c","pgha":{"epoch":3,"leader_data":"da","sets":[{"voters":[{"name":"b","data":"db"},{"name":"c","data":"dc"}],"wait":1,"quorum":2}]}}`,
 		},
-		"sync, nobody may vote": {
+		"sync without voters": {
 			EncodeSync(election.SyncState{Leader: "a", QuorumConfig: &election.QuorumConfig{Epoch: 3, LeaderData: "da"}}),
 			`{"leader":"a","quorum":0,"sync_standby":null,"pgha":{"epoch":3,"leader_data":"da","sets":[]}}`,
 		},
-		"vote":             {EncodeVote(election.Vote{Name: "b", Data: "db", Epoch: 3, LeaderRevision: 9, Timeline: 2, LSN: 77}), `{"data":"db","epoch":3,"leader_revision":9,"timeline":2,"lsn":77}`},
-		"vote, withdrawn":  {EncodeVote(election.Vote{Name: "b", Data: "db"}), `{}`},
-		"status":           {EncodeStatus(election.Status{Optime: 1 << 60, Slots: []election.SlotPosition{{Name: "b", LSN: 2}, {Name: "a", LSN: 1}}, RetainSlots: []string{"z", "y"}}), `{"optime":1152921504606846976,"slots":{"a":1,"b":2},"retain_slots":["y","z"]}`},
-		"status, guests":   {EncodeStatus(election.Status{Optime: 5, GuestSlots: []string{"x"}}), `{"optime":5,"pgha":{"guest_slots":["x"]}}`},
-		"status, position": {EncodeStatus(election.Status{Optime: 5}), `{"optime":5}`},
+		"vote":                    {EncodeVote(election.Vote{Name: "b", Data: "db", Epoch: 3, LeaderRevision: 9, Timeline: 2, LSN: 77}), `{"data":"db","epoch":3,"leader_revision":9,"timeline":2,"lsn":77}`},
+		"vote, withdrawn":         {EncodeVote(election.Vote{Name: "b", Data: "db"}), `{}`},
+		"status":                  {EncodeStatus(election.Status{Optime: 1 << 60, Slots: []election.SlotPosition{{Name: "b", LSN: 2}, {Name: "a", LSN: 1}}, RetainSlots: []string{"z", "y"}}), `{"optime":1152921504606846976,"slots":{"a":1,"b":2},"retain_slots":["y","z"]}`},
+		"status, unmanaged slots": {EncodeStatus(election.Status{Optime: 5, GuestSlots: []string{"x"}}), `{"optime":5,"pgha":{"unmanaged_slots":["x"]}}`},
+		"status, position":        {EncodeStatus(election.Status{Optime: 5}), `{"optime":5}`},
 		"history": {
 			EncodeHistory([]election.TimelineRecord{{Timeline: 1, Switch: 2, Reason: "r", Timestamp: "t", NewLeader: "a"}, {Timeline: 2, Switch: 3, Reason: "r"}}),
 			`[[1,2,"r","t","a"],[2,3,"r"]]`,
@@ -88,7 +88,7 @@ func lsn(t *rapid.T, label string) election.LSN {
 	return election.LSN(rapid.Uint64().Draw(t, label))
 }
 
-// anyQuorumConfig draws sets of these voters, each in its own copy.
+// anyQuorumConfig generates sets of the given voters with random data directory IDs.
 func anyQuorumConfig(t *rapid.T, voters []string) *election.QuorumConfig {
 	e := &election.QuorumConfig{Epoch: rapid.Uint64Min(1).Draw(t, "quorum configuration epoch"), LeaderData: names(t, "leader data")}
 	sorted := slices.Clone(voters)
@@ -103,7 +103,7 @@ func anyQuorumConfig(t *rapid.T, voters []string) *election.QuorumConfig {
 	return e
 }
 
-func TestWhatIsEncodedDecodesToTheSame(t *testing.T) {
+func TestEncode_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		same := func(what string, want, got any) {
 			if diff := cmp.Diff(want, got); diff != "" {
@@ -119,7 +119,7 @@ func TestWhatIsEncodedDecodesToTheSame(t *testing.T) {
 			LeaderRevision: rapid.Int64Min(0).Draw(t, "rev"), Name: names(t, "name"), Checkpoint: lsn(t, "cp"),
 			Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Reason: rapid.String().Draw(t, "reason"), ModRevision: 7,
 		}
-		release.Reason = string([]rune(release.Reason)) // what is not text does not survive JSON
+		release.Reason = string([]rune(release.Reason)) // invalid UTF-8 does not survive JSON
 		same("release", release, DecodeRelease(kv("x", string(EncodeRelease(release)))))
 		offer := election.Offer{Name: names(t, "name"), Lease: 9, Incarnation: names(t, "inc"), For: rapid.Int64Min(0).Draw(t, "for"), ModRevision: 7}
 		same("offer", offer, DecodeOffer(kv(OfferKey(offer.Name), string(EncodeOffer(offer)))))
@@ -142,7 +142,7 @@ func TestWhatIsEncodedDecodesToTheSame(t *testing.T) {
 		}
 		same("vote", vote, DecodeVote(kv(VoteKey("b"), string(EncodeVote(vote)))))
 		if len(sync.Standbys) != len(set) {
-			t.Fatalf("sync lost somebody: %v, %v", set, sync.Standbys)
+			t.Fatalf("sync lost a standby: %v, %v", set, sync.Standbys)
 		}
 		var status election.Status
 		status.Optime, status.ModRevision = lsn(t, "optime"), 7
@@ -167,7 +167,7 @@ func TestWhatIsEncodedDecodesToTheSame(t *testing.T) {
 	})
 }
 
-func TestMemberDataDecodesToTheSame(t *testing.T) {
+func TestEncodeMember_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := MemberData{
 			Member: election.Member{
@@ -175,7 +175,7 @@ func TestMemberDataDecodesToTheSame(t *testing.T) {
 				Version: "4.0.5", CheckpointAfterPromote: rapid.SampledFrom([]election.Tristate{election.Unknown, election.No}).Draw(t, "cap"), PendingRestart: true,
 				XlogLocation: lsn(t, "x"), ReplayLSN: lsn(t, "r"), ReceiveLSN: lsn(t, "c"), ReplicationState: "streaming", Tags: DecodeTags(nil),
 				Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Pause: rapid.Bool().Draw(t, "pause"), PghaVersion: "1", Incarnation: names(t, "inc"), DataID: names(t, "data"),
-				Lease: 9, ModRevision: 7, // of kv
+				Lease: 9, ModRevision: 7, // as set by kv
 			},
 			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]ParameterChange{names(t, "param"): {names(t, "old"), names(t, "new")}},
 			Tags: map[string]any{names(t, "tag"): names(t, "value")}, PghaExtra: map[string]any{"feature": "on"},
@@ -186,16 +186,16 @@ func TestMemberDataDecodesToTheSame(t *testing.T) {
 			t.Fatal(diff)
 		}
 		if !bytes.Equal(value, EncodeMember(d)) {
-			t.Fatal("a value differs from itself")
+			t.Fatal("encoding is not deterministic")
 		}
 		d.XlogLocation++
 		if bytes.Equal(value, EncodeMember(d)) {
-			t.Fatal("another position passes for the same")
+			t.Fatal("a different position has the same encoding")
 		}
 	})
 }
 
-func TestWhatIsWrittenDirectlyIsWhatTheLibraryWrites(t *testing.T) {
+func TestAppendJSON_MatchesEncodeJSON(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := rapid.OneOf(
 			rapid.String().AsAny(), rapid.StringMatching(`[ -~]*`).AsAny(), rapid.Int().AsAny(), rapid.Int64().AsAny(),

@@ -6,7 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// seeds are values as Patroni, people and broken programs write them.
+// seeds adds values as Patroni, operators and faulty programs write them.
 func seeds(f *testing.F) {
 	f.Helper()
 	for _, s := range []string{
@@ -21,8 +21,8 @@ func seeds(f *testing.F) {
 	}
 }
 
-// FuzzDecode puts one foreign value under every key: decoding must not panic, must be repeatable, and
-// what it understood must survive being written again.
+// FuzzDecode stores one arbitrary value under every key. Decoding must not panic, must be deterministic, and must
+// round-trip.
 func FuzzDecode(f *testing.F) {
 	seeds(f)
 	f.Fuzz(func(t *testing.T, value []byte) {
@@ -56,7 +56,7 @@ func FuzzDecode(f *testing.F) {
 			}
 			for _, s := range e.Sets {
 				if s.Quorum < 1 || s.Quorum > len(s.Voters) {
-					t.Errorf("a quorum that nobody, or nobody but all and more, can reach: %+v", s)
+					t.Errorf("invalid quorum size: %+v", s)
 				}
 			}
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Every key that holds garbage is named, and no value that an agent, old or new, writes.
-func TestFindGarbled(t *testing.T) {
+// Every invalid key is reported, and no value that an agent of any version writes.
+func TestFindInvalidKeys(t *testing.T) {
 	keys := []string{
 		KeyConfig, KeyFailover, KeyFailsafe, KeyHistory, KeyInitialize, KeyLeader, MemberKey("ghost"),
 		KeyEpoch, KeyRelease, KeyStatus, KeySync,
@@ -22,7 +22,7 @@ func TestFindGarbled(t *testing.T) {
 		named = append(named, g.Key)
 	}
 	if !slices.Equal(named, keys) {
-		t.Errorf("named %q, want %q", named, keys)
+		t.Errorf("reported %q, want %q", named, keys)
 	}
 	for key, values := range map[string][]string{
 		KeyConfig: {`{"ttl":30}`}, KeyFailover: {`{}`, `{"leader":"a"}`, "a:b", ""}, KeyFailsafe: {`{}`, `{"a":"http://a"}`},
@@ -32,11 +32,11 @@ func TestFindGarbled(t *testing.T) {
 	} {
 		for _, value := range values {
 			if got := FindGarbled(Snapshot{KVs: []KV{{Key: key, Value: []byte(value)}}}); len(got) > 0 {
-				t.Errorf("accused without reason: %s", got)
+				t.Errorf("valid value reported: %s", got)
 			}
 		}
 	}
-	for lease, want := range map[election.LeaseID]int{5: 0, 0: 1} { // written by hand it never expires, whatever it says
+	for lease, want := range map[election.LeaseID]int{5: 0, 0: 1} { // a key without a lease never expires
 		if got := FindGarbled(Snapshot{KVs: []KV{{Key: KeyLeader, Value: []byte("a"), Lease: lease}}}); len(got) != want {
 			t.Errorf("lease %d: got %v", lease, got)
 		}

@@ -15,8 +15,8 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// parseJSON reads exactly one JSON value, numbers kept as text. The second result is false for
-// anything else: every value in the store may have been written by hand (row D-75).
+// parseJSON parses exactly one JSON value and keeps numbers as text. It returns false for other input, since any value
+// in the store may have been edited manually (row D-75).
 func parseJSON(value []byte) (any, bool) {
 	dec := json.NewDecoder(bytes.NewReader(value))
 	dec.UseNumber()
@@ -30,7 +30,7 @@ func parseJSON(value []byte) (any, bool) {
 	return v, true
 }
 
-// parseObject reads a JSON object, or gives an empty one.
+// parseObject parses a JSON object. It returns nil and false for other input.
 func parseObject(value []byte) (map[string]any, bool) {
 	v, ok := parseJSON(value)
 	if !ok {
@@ -40,13 +40,13 @@ func parseObject(value []byte) (map[string]any, bool) {
 	return m, ok
 }
 
-// asString gives a JSON string, or nothing.
+// asString returns a JSON string, or "" for other types.
 func asString(v any) string {
 	s, _ := v.(string)
 	return s
 }
 
-// asObject gives a JSON object, also one that is wrapped in a JSON string (row D-68).
+// asObject returns a JSON object, which may be encoded inside a JSON string (row D-68).
 func asObject(v any) map[string]any {
 	switch x := v.(type) {
 	case map[string]any:
@@ -59,7 +59,7 @@ func asObject(v any) map[string]any {
 	}
 }
 
-// asList gives a JSON array, also one that is wrapped in a JSON string (row D-68).
+// asList returns a JSON array, which may be encoded inside a JSON string (row D-68).
 func asList(v any) []any {
 	switch x := v.(type) {
 	case []any:
@@ -73,7 +73,7 @@ func asList(v any) []any {
 	}
 }
 
-// asUint gives a JSON number that is a whole one and not negative.
+// asUint returns a JSON number if it is a non-negative integer.
 func asUint(v any) (uint64, bool) {
 	n, ok := v.(json.Number)
 	if !ok {
@@ -102,7 +102,7 @@ func asTimeline(v any) election.Timeline {
 	return election.Timeline(u)
 }
 
-// asRevision gives a revision of the store.
+// asRevision returns a JSON number as a store revision, or zero.
 func asRevision(v any) int64 {
 	u, ok := asUint(v)
 	if !ok || u > math.MaxInt64 {
@@ -111,13 +111,13 @@ func asRevision(v any) int64 {
 	return int64(u)
 }
 
-// boolWord reads on, off, true, false, yes, no, 1, 0 in any case, the way nostream is read (row C-137).
+// boolWord parses on, off, true, false, yes, no, 1 and 0 case-insensitively, as Patroni does for nostream (row C-137).
 func boolWord(v any) bool {
 	on, err := pgoptions.ParseBool(fmt.Sprint(v))
 	return err == nil && on
 }
 
-// wholeNumber reads a number that may also be written as text, such as a tag from a YAML file.
+// wholeNumber parses an integer that may also be a string, such as a tag from a YAML file.
 func wholeNumber(v any) (int, bool) {
 	switch x := v.(type) {
 	case int:
@@ -140,8 +140,8 @@ func wholeNumber(v any) (int, bool) {
 	return 0, false
 }
 
-// object writes a JSON object whose members keep the order of the calls, in the incumbent's
-// bytes: no blanks, and everything beyond ASCII escaped (row D-25).
+// object builds a JSON object with its fields in call order and in Patroni's encoding: no spaces, and all non-ASCII
+// characters escaped (row D-25).
 type object struct {
 	buf []byte
 }
@@ -156,10 +156,10 @@ func (o *object) put(key string, value any) {
 	o.buf = appendJSON(o.buf, value)
 }
 
-// objectSpace is enough for most objects.
+// objectSpace is an initial capacity that fits most objects.
 const objectSpace = 96
 
-// putSome leaves out what is zero.
+// putSome is like put but omits zero values.
 func (o *object) putSome(key string, value any) {
 	if !reflect.ValueOf(value).IsZero() {
 		o.put(key, value)
@@ -173,8 +173,7 @@ func (o *object) bytes() []byte {
 	return append(o.buf, '}')
 }
 
-// appendJSON adds a value as encodeJSON writes it. What the members and the leader publish over and over is
-// written here directly.
+// appendJSON appends the same bytes as encodeJSON, with a fast path for the types that members publish frequently.
 func appendJSON(b []byte, v any) []byte {
 	switch v := v.(type) {
 	case string:
@@ -206,7 +205,7 @@ func appendJSON(b []byte, v any) []byte {
 	return append(b, encodeJSON(v)...)
 }
 
-// plainASCII says that a string stands in JSON as it is.
+// plainASCII reports whether s needs no escaping in JSON.
 func plainASCII(s string) bool {
 	for i := range len(s) {
 		if c := s[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
@@ -216,8 +215,8 @@ func plainASCII(s string) bool {
 	return true
 }
 
-// encodeJSON never fails for the values that this package gives it; a value that JSON cannot hold
-// (a NaN in a free tag) becomes null rather than a broken member key.
+// encodeJSON encodes v. A value that JSON cannot represent, such as NaN in a custom tag, becomes null so that the
+// member key stays valid.
 func encodeJSON(v any) []byte {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -228,8 +227,8 @@ func encodeJSON(v any) []byte {
 	return escapeNonASCII(bytes.TrimRight(b.Bytes(), "\n"))
 }
 
-// escapeNonASCII writes every rune beyond ASCII as \uXXXX. Inside valid JSON such runes stand only
-// in strings, where the two forms mean the same.
+// escapeNonASCII replaces every non-ASCII rune by \uXXXX. In valid JSON such runes occur only in strings, where both
+// forms are equivalent.
 func escapeNonASCII(in []byte) []byte {
 	if !bytes.ContainsFunc(in, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return in

@@ -14,57 +14,57 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// rawJSON is JSON that this package made, and that is written as it is.
+// rawJSON is JSON encoded by this package, which is written unchanged.
 type rawJSON []byte
 
-// MemberData is what an agent publishes about itself in members/<name> (rows D-25 to D-42), with
-// everything that election.Member leaves out because no decision needs it. The name, the lease and
-// the revision are the key's: EncodeMember does not write them.
+// MemberData is the value that an agent publishes in members/<name> (rows D-25 to D-42). It adds the fields that no
+// rule needs to election.Member. EncodeMember does not write the name, lease and revision, which belong to the key.
 type MemberData struct {
 	election.Member
-	// Tags are written in place of what they mean: any key, any value, filtered (row C-129).
+	// Tags are the raw tags after filtering, with any keys and values (row C-129). They are written instead of
+	// Member.Tags.
 	Tags     map[string]any
 	ProxyURL string // only with postgresql.proxy_address
-	// PendingRestartReason says why, by parameter. Written only with PendingRestart.
+	// PendingRestartReason lists the changed parameters. It is written only with PendingRestart.
 	PendingRestartReason map[string]ParameterChange
 	ScheduledRestart     *ScheduledRestart
-	// PghaExtra holds further members of the "pgha" object, for features that come and go.
+	// PghaExtra holds additional fields of the "pgha" object, for use by features.
 	PghaExtra map[string]any
 }
 
-// IgnoresQuorum says that a member is run by a Patroni that knows no quorum commit, one before 4.0 or of unknown age: it
-// reads `synchronous_mode: quorum` as off, and leads without regard to what was acknowledged.
+// IgnoresQuorum reports whether a member runs Patroni older than 4.0 or of unknown version. Such a member treats
+// `synchronous_mode: quorum` as off, and may become the leader without all acknowledged commits.
 func IgnoresQuorum(m election.Member) bool {
 	major, _, _ := strings.Cut(m.Version, ".")
 	n, err := strconv.Atoi(major)
 	return !m.IsPgha() && (err != nil || n < 4)
 }
 
-// ExtraCannotStart is the field of PghaExtra in which an agent says what keeps it from starting. Such a member
-// has no addresses.
+// ExtraCannotStart is the field of PghaExtra in which an agent reports why it cannot start. Such a member publishes no
+// addresses.
 const ExtraCannotStart = "cannot_start"
 
-// ExtraDeclared is the field in which a member says which settings its file declares (pgha.declared).
+// ExtraDeclared is the field of PghaExtra that identifies the settings declared in the member's file (pgha.declared).
 const ExtraDeclared = "declared"
 
-// ParameterChange is one parameter that waits for a restart, in human units (row D-35).
+// ParameterChange is a parameter change that requires a restart, in human-readable units (row D-35).
 type ParameterChange struct {
 	OldValue string `json:"old_value"`
 	NewValue string `json:"new_value"`
 }
 
-// ScheduledRestart is a restart that an operator asked for (row D-41).
+// ScheduledRestart is a restart that an operator has scheduled (row D-41).
 type ScheduledRestart struct {
 	Schedule            string // ISO 8601
 	PostmasterStartTime string
 	Role                string
 	PostgresVersion     string
-	Timeout             string // a number of seconds, or text with a unit, as asked
+	Timeout             string // seconds, or text with a unit, as requested
 	RestartPending      bool
 }
 
-// EncodeMember writes the value of members/<name>: compact, fields in the incumbent's order, and
-// only those that are present (rows D-25 to D-42).
+// EncodeMember encodes the value of members/<name> compactly, in Patroni's field order and without empty fields (rows
+// D-25 to D-42).
 func EncodeMember(m MemberData) []byte {
 	var o object
 	o.put("conn_url", m.ConnURL)
@@ -118,7 +118,7 @@ func encodePgha(m MemberData) []byte {
 	return o.bytes()
 }
 
-// ownPghaField tells the fields of the "pgha" object that MemberData has by name.
+// ownPghaField reports whether a field of the "pgha" object has its own field in MemberData.
 func ownPghaField(key string) bool {
 	switch key {
 	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "apart":
@@ -144,7 +144,7 @@ func encodeScheduledRestart(r ScheduledRestart) []byte {
 	return o.bytes()
 }
 
-// DecodeMember reads one members/<name> key, with the legacy forms of rows D-43 and D-44.
+// DecodeMember decodes a members/<name> key, including the legacy forms of rows D-43 and D-44.
 func DecodeMember(kv KV) election.Member {
 	m := election.Member{
 		Name:        strings.TrimPrefix(kv.Key, PrefixMembers),
@@ -192,7 +192,7 @@ func DecodeMember(kv KV) election.Member {
 	return m
 }
 
-// DecodeMemberData reads back everything that EncodeMember writes, for the tools that show it.
+// DecodeMemberData decodes all fields that EncodeMember writes, for display.
 func DecodeMemberData(kv KV) MemberData {
 	v, _ := parseObject(kv.Value)
 	d := MemberData{Member: DecodeMember(kv), Tags: asObject(v["tags"]), ProxyURL: asString(v["proxy_url"])}
@@ -225,8 +225,8 @@ func DecodeMemberData(kv KV) MemberData {
 	return d
 }
 
-// checkpointAfterPromote applies row D-32: false means not yet, and silence from a primary that
-// knows the handshake means that pg_rewind from it is safe.
+// checkpointAfterPromote applies row D-32. False means that the checkpoint is pending. If the field is absent on a
+// primary whose version supports it, pg_rewind from that primary is safe.
 func checkpointAfterPromote(m election.Member, v map[string]any) election.Tristate {
 	if b, ok := v["checkpoint_after_promote"].(bool); ok {
 		return election.KnownBool(b)
@@ -237,8 +237,8 @@ func checkpointAfterPromote(m election.Member, v map[string]any) election.Trista
 	return election.Unknown
 }
 
-// VersionNewer says whether a dot-separated version is greater than another. A version that does
-// not parse is not newer than anything.
+// VersionNewer reports whether a dot-separated version is greater than another. It returns false for an invalid
+// version.
 func VersionNewer(version string, than ...int) bool {
 	if version == "" {
 		return false
@@ -263,7 +263,7 @@ func VersionNewer(version string, than ...int) bool {
 	return false
 }
 
-// legacyMember reads a URL whose application_name parameter is the API's URL (row D-43).
+// legacyMember decodes a connection URL whose application_name parameter is the API URL (row D-43).
 func legacyMember(value string) (connURL, apiURL string) {
 	u, err := url.Parse(value)
 	if err != nil {
@@ -283,8 +283,7 @@ func connURLFromKwargs(kwargs map[string]any) string {
 	return "postgres://" + net.JoinHostPort(strings.Trim(host, "[]"), cmp.Or(scalarText(kwargs["port"]), "5432")) + "/postgres"
 }
 
-// DecodeTags gives the meaning of tags as the incumbent does (rows C-129 to C-137). They come from a file of YAML, or from JSON that a
-// member published.
+// DecodeTags interprets tags as Patroni does (rows C-129 to C-137). raw comes from a YAML file or from a member key.
 func DecodeTags(raw map[string]any) election.Tags {
 	t := election.Tags{
 		NoLoadBalance: pgoptions.Truthy(raw["noloadbalance"]),
@@ -297,8 +296,8 @@ func DecodeTags(raw map[string]any) election.Tags {
 	return t
 }
 
-// flagAndPriority reads a pair of tags of which the flag wins: a priority of zero or less acts as
-// the flag only where the flag is absent (rows C-130 to C-133).
+// flagAndPriority interprets a flag and its priority tag. The flag takes precedence; a priority of zero or less implies
+// the flag only if the flag is absent (rows C-130 to C-133).
 func flagAndPriority(raw map[string]any, flag, priority string) (refuses bool, value int) {
 	value = 1
 	if n, ok := wholeNumber(raw[priority]); ok {
@@ -316,7 +315,7 @@ func flagAndPriority(raw map[string]any, flag, priority string) (refuses bool, v
 	return refuses, value
 }
 
-// scalarText gives a string or a number as text.
+// scalarText returns a string or a number as text.
 func scalarText(v any) string {
 	switch x := v.(type) {
 	case string:

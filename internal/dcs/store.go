@@ -1,10 +1,9 @@
-// Package dcs is the contract with the consensus store: the keys of a cluster, their values, and
-// the few operations that pgha needs. Keys and values are Patroni's (rows D of
-// docs/patroni.md), so that a Patroni member and its tools read and write the same cluster.
+// Package dcs defines the contract with the consensus store: the keys of a cluster, their values, and the operations
+// that pgha needs. Keys and values are Patroni's (rows D of docs/reference/patroni-compatibility.md), so that Patroni
+// members and tools can share a cluster with pgha.
 //
-// The package gives no guarantee about who may write to PostgreSQL. It gives facts (who holds
-// which key at which revision, whether a lease lives) and compare-and-swap transactions; the rules
-// that make a leader out of them are in internal/election.
+// The package does not determine which server may write. It provides facts, such as key revisions and lease states, and
+// compare-and-swap transactions. The rules that elect a leader from them are in internal/election.
 package dcs
 
 import (
@@ -16,21 +15,21 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Sentinel errors. Adapters translate what their client returns into these at the border.
-// No caller may decide about a running PostgreSQL by the kind of error: only by the time left.
+// Sentinel errors, to which implementations map the errors of their client. Decisions about a running server must
+// depend on the remaining lease time, never on the kind of error.
 var (
-	// ErrUnavailable: the request was certainly not carried out, or was a read. Try again.
+	// ErrUnavailable means that a read failed or a write certainly had no effect. The request can be retried.
 	ErrUnavailable = errors.New("consensus store unavailable")
-	// ErrUnknownOutcome: a write was sent and its fate is not known. The caller must read
-	// (linearizably) before it acts on either outcome.
+	// ErrUnknownOutcome means that a write was sent and may take effect. The caller must not assume either outcome
+	// without a linearizable read.
 	ErrUnknownOutcome = errors.New("outcome of the write is unknown")
-	// ErrLeaseNotFound: the lease named in a request does not exist (any more).
+	// ErrLeaseNotFound means that the lease in a request does not exist.
 	ErrLeaseNotFound = errors.New("lease not found")
-	// ErrAuth: the store refused the credentials.
-	ErrAuth = errors.New("consensus store refused the credentials")
+	// ErrAuth means that the store rejected the credentials.
+	ErrAuth = errors.New("authentication with the consensus store failed")
 )
 
-// KV is one key as stored. Key is relative to the cluster's base path: "leader", "members/a".
+// KV is a stored key. Key is relative to the cluster's base path, for example "leader" or "members/a".
 type KV struct {
 	Key            string
 	Value          []byte
@@ -39,19 +38,19 @@ type KV struct {
 	Lease          election.LeaseID
 }
 
-// Snapshot is everything under the cluster's base path at one revision.
+// Snapshot holds all keys under the cluster's base path at one revision.
 type Snapshot struct {
-	// Revision of the store when the snapshot was true.
+	// Revision is the store's revision at the time of the snapshot.
 	Revision int64
-	// ClusterID and RaftTerm of the answer; a change of ClusterID, or a revision that went
-	// backwards, means that the store was restored or replaced (docs/safety.md, hole 5).
+	// ClusterID and RaftTerm come from the response header. A new ClusterID or a lower revision means that the store
+	// was restored or replaced (hazard 5 in docs/concepts/safety.md).
 	ClusterID uint64
 	RaftTerm  uint64
-	// KVs sorted by key.
+	// KVs is sorted by key.
 	KVs []KV
 }
 
-// Get finds one key. The second result is false if it is absent.
+// Get returns a key and whether it exists.
 func (s Snapshot) Get(key string) (KV, bool) {
 	for _, kv := range s.KVs {
 		if kv.Key == key {
@@ -64,27 +63,26 @@ func (s Snapshot) Get(key string) (KV, bool) {
 // Update is one delivery of a watch.
 type Update struct {
 	Snapshot Snapshot
-	// Err is set when the watch is broken at this moment; Snapshot is then the last good one
-	// (possibly empty). The watch repairs itself: a later Update without Err follows.
+	// Err is set while the watch is broken. Snapshot is then the last valid one, possibly empty. The watch reconnects
+	// automatically, and an Update without Err follows.
 	Err error
-	// Vanished lists keys whose deletion was seen in this update, with the lease and the mod
-	// revision of the deleted value. Both are zero when the deletion itself was not seen (history
-	// was compacted, or the store replaced, while the watch was broken): the key may then have
-	// been rewritten on another lease before it went, so nothing may be concluded from the last
-	// value that was seen. A key can be in Vanished and, made again, in Snapshot.
+	// Vanished lists the keys deleted since the previous update, with the lease and mod revision of the deleted value.
+	// Both are zero if the watch missed the deletion, because the history was compacted or the store replaced. The key
+	// may then have moved to another lease before it was deleted, so its last observed value proves nothing. A key that
+	// was recreated appears in both Vanished and Snapshot.
 	Vanished []KV
 }
 
-// CmpKind says what a Cmp compares.
+// CmpKind selects the attribute that a Cmp compares.
 type CmpKind uint8
 
 // Comparisons.
 const (
-	// CmpModRevision: the key's mod revision equals Revision. Zero means: the key is absent.
+	// CmpModRevision holds if the key's mod revision equals Revision. Zero means that the key is absent.
 	CmpModRevision CmpKind = iota
-	// CmpValue: the key exists and its value equals Value.
+	// CmpValue holds if the key exists and its value equals Value.
 	CmpValue
-	// CmpLease: the key exists and hangs on Lease.
+	// CmpLease holds if the key exists and is attached to Lease.
 	CmpLease
 )
 
@@ -97,7 +95,7 @@ type Cmp struct {
 	Lease    election.LeaseID
 }
 
-// Holds says whether the condition holds for a key as it is, or is not there.
+// Holds evaluates the condition for a key and whether it exists.
 func (c Cmp) Holds(kv KV, there bool) bool {
 	switch c.Kind {
 	case CmpValue:
@@ -105,7 +103,7 @@ func (c Cmp) Holds(kv KV, there bool) bool {
 	case CmpLease:
 		return there && kv.Lease == c.Lease
 	default:
-		return kv.ModRevision == c.Revision // of an absent key it is zero
+		return kv.ModRevision == c.Revision // zero for an absent key
 	}
 }
 
@@ -117,22 +115,23 @@ type Op struct {
 	Delete bool
 }
 
-// Txn is carried out whole or not at all: if all of If hold, all of Then is done.
+// Txn is an atomic transaction: if all conditions in If hold, all operations in Then are applied.
 type Txn struct {
 	If   []Cmp
 	Then []Op
 }
 
-// TxnResult is the store's definite answer to a Txn.
+// TxnResult is the store's definite response to a Txn.
 type TxnResult struct {
-	// Done is false if a condition did not hold; nothing was written then.
+	// Done is false if a condition did not hold, in which case nothing was written.
 	Done bool
-	// Revision of the store after the transaction. When Done, every put key has this mod revision.
+	// Revision is the store's revision after the transaction. If Done is set, it is the mod revision of every written
+	// key.
 	Revision int64
 	RaftTerm uint64
 }
 
-// MayBeDone says that a transaction with this outcome was carried out, or may still be.
+// MayBeDone reports whether a transaction with this result and error was applied or may still be.
 func (r TxnResult) MayBeDone(err error) bool {
 	if err != nil {
 		return !errors.Is(err, ErrUnavailable)
@@ -143,16 +142,16 @@ func (r TxnResult) MayBeDone(err error) bool {
 // Grant is a new lease.
 type Grant struct {
 	ID  election.LeaseID
-	TTL time.Duration // as granted, which may differ from what was asked
+	TTL time.Duration // as granted, which may differ from the request
 }
 
-// KeepAlive is the answer to one keep-alive request.
+// KeepAlive is the response to one keep-alive request.
 type KeepAlive struct {
 	TTL      time.Duration
 	RaftTerm uint64
 }
 
-// Proof is the answer of a linearizable read of the leader key (docs/safety.md, hole 4).
+// Proof is the result of a linearizable read of the leader key (hazard 4 in docs/concepts/safety.md).
 type Proof struct {
 	Leader   KV
 	Present  bool
@@ -160,43 +159,42 @@ type Proof struct {
 	Revision int64
 }
 
-// Store is a consensus store seen from one cluster's base path. Whatever is to be one must have five things, on which the rules rest;
-// the suite in dcstest tries each of them:
+// Store is a consensus store, scoped to one cluster's base path. The rules depend on five properties, which the suite
+// in dcstest checks:
 //
-//   - One order of revisions for all keys: a later write has a higher one, whatever its key. The rules compare the leader key's with
-//     those of votes, offers, requests and the configuration.
-//   - Transactions that compare and write several keys, and give all that they write one revision.
-//   - Leases that end by themselves, after their time to live and not before, and take their keys along.
-//   - Reads that see every write answered before them, and a word on which leader of the store answered (RaftTerm).
-//   - A watch that tells of each deletion the lease on which the key last hung, or says that it cannot.
+//   - One revision order across all keys: a later write has a higher revision. The rules compare the revision of the
+//     leader key with those of votes, offers, requests and the configuration.
+//   - Transactions that compare and write several keys, and give all written keys the same revision.
+//   - Leases that expire automatically, never before their TTL, and delete their keys.
+//   - Linearizable reads, whose responses identify the store's current leader (RaftTerm).
+//   - A watch that reports the last lease of each deleted key, or that this lease is unknown.
 //
-// A store without transactions over several keys, or without leases, can keep all of a cluster in one object that is compared and
-// replaced as a whole; the expiry of the leader's lease then has to be worked out by those who watch, each by its own clock.
+// A store without multi-key transactions or leases can keep a whole cluster in one object that is replaced by
+// compare-and-swap. Each observer must then detect the expiry of the leader's lease with its own clock.
 //
-// Every method returns before its context's deadline; a caller without a deadline in its context is a bug, and implementations
-// add a bound of their own. All methods are safe for concurrent use. None retries a write whose outcome is unknown.
+// Every method returns by the deadline of its context. Callers must set one, and implementations add their own limit.
+// All methods are safe for concurrent use. None retries a write whose outcome is unknown.
 type Store interface {
 	// Load reads everything under the base path in one linearizable read.
 	Load(ctx context.Context) (Snapshot, error)
-	// Watch delivers the present state at once and then every change, each as a whole Snapshot
-	// (slow readers may be given only the newest; Vanished keys are never merged away).
-	// A broken watch is re-listed without end. The channel closes when ctx ends.
+	// Watch delivers the current state immediately and then every change, each as a complete Snapshot. A slow reader
+	// may receive only the newest snapshot, but Vanished keys are never dropped. A broken watch is re-established
+	// indefinitely. The channel is closed when ctx ends.
 	Watch(ctx context.Context) <-chan Update
-	// Grant makes a lease.
+	// Grant creates a lease.
 	Grant(ctx context.Context, ttl time.Duration) (Grant, error)
-	// KeepAlive extends a lease once: one request, one answer, no stream, so that an answer can
-	// never be matched to a later request. ErrLeaseNotFound if the lease is gone.
+	// KeepAlive renews a lease once. It uses one request and one response instead of a stream, so that a response
+	// cannot be matched to a later request. It returns ErrLeaseNotFound if the lease has ended.
 	KeepAlive(ctx context.Context, id election.LeaseID) (KeepAlive, error)
-	// LeaseGone says whether the store knows that the lease does not exist any more.
-	// An error means: not known.
+	// LeaseGone reports whether the store confirms that the lease has ended. After an error its state is unknown.
 	LeaseGone(ctx context.Context, id election.LeaseID) (bool, error)
-	// Revoke ends a lease and deletes its keys. Never call it for a lease that held the leader
-	// key before PostgreSQL is proven down.
+	// Revoke ends a lease and deletes its keys. A lease that held the leader key must not be revoked before PostgreSQL
+	// is proven down.
 	Revoke(ctx context.Context, id election.LeaseID) error
 	// Prove reads the leader key linearizably.
 	Prove(ctx context.Context) (Proof, error)
-	// Apply carries out a transaction. ErrUnavailable: certainly not done.
-	// ErrUnknownOutcome: it may have been done, now or later.
+	// Apply applies a transaction. After ErrUnavailable it certainly had no effect. After ErrUnknownOutcome it may have
+	// been applied or may still be.
 	Apply(ctx context.Context, txn Txn) (TxnResult, error)
 	// Close ends all watches and connections.
 	Close() error

@@ -7,11 +7,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// The builders in this file and in txn_bootstrap.go are pure: they say which conditions guard which
-// writes, and nothing else. Every write of a leader compares the mod revision of the leader key,
-// the only thing that proves that the key is still the one this agent wrote (docs/safety.md, holes 4
-// and 8). Revisions never repeat within a store, so a transaction that compares a revision and
-// writes that same key can never be carried out twice.
+// The builders in this file and in txn_bootstrap.go are pure functions that define the conditions and writes of each
+// transaction. Every write of a leader compares the mod revision of the leader key, which is the only proof that the
+// key is still the one that this agent wrote (hazards 4 and 8 in docs/concepts/safety.md). Revisions never repeat
+// within a store, so a transaction that compares a key's revision and writes that key is applied at most once.
 
 func absent(key string) Cmp { return Cmp{Key: key, Kind: CmpModRevision} }
 
@@ -25,10 +24,10 @@ func putUnder(key string, value []byte, lease election.LeaseID) Op {
 	return Op{Key: key, Value: value, Lease: lease}
 }
 
-// AcquireLeader takes the absent leader key under a lease and opens a leader epoch (row D-18). It compares
-// the leader epoch, the sync key and the failsafe set that the decision was made from: a candidate that is
-// not in a set it has not seen must not win (docs/safety.md, holes 3 and 15). sync says whose
-// votes the next takeover needs. Nil leaves the sync key as it is.
+// AcquireLeader creates the leader key under a lease and starts a leader epoch (row D-18). It compares the leader
+// epoch, the sync key and the failsafe set that the decision was based on, so a candidate cannot win if it was removed
+// from a set that it has not observed yet (hazards 3 and 15 in docs/concepts/safety.md). sync defines the votes that
+// the next quorum failover needs; nil leaves the sync key unchanged.
 func AcquireLeader(
 	self string, lease election.LeaseID, seen election.Cluster, leaderEpoch election.LeaderEpoch, sync *election.SyncState,
 ) Txn {
@@ -48,20 +47,21 @@ func AcquireLeader(
 		t.Then = append(t.Then, put(KeySync, EncodeSync(*sync)))
 	}
 	if len(seen.Failsafe) > 0 && !slices.ContainsFunc(seen.Failsafe, func(m election.FailsafeMember) bool { return m.Name == self }) {
-		// Nobody leads by the promises of this list any more. It would bar this member, and who else is new, from leading again.
+		// No leader relies on this failsafe set any longer, and it would prevent this member and other new ones from
+		// being elected again.
 		t.Then = append(t.Then, del(KeyFailsafe))
 	}
 	if f := seen.Failover; f.Candidate == self {
-		// By an operator's word, which may have been taken back or given to another meanwhile: whom
-		// it names may lack commits, so nobody else's will do.
+		// The operator may have cancelled or changed the request. The named candidate may lack commits, so it may win
+		// only under the request that it observed.
 		t.If = append(t.If, at(KeyFailover, f.ModRevision))
 	}
 	return t
 }
 
-// RehangLeader moves the holder's own leader key to another of its leases, for instance after a
-// change of ttl. The old lease must be kept alive until the answer is known. The leader epoch names the new
-// lease from then on: who looks only after the key is gone asks about that one.
+// ReattachLeader moves the leader key to another lease of the same holder, for example after a change of ttl. The old
+// lease must be renewed until the outcome is known. The leader epoch names the new lease, for members that first read
+// the store after the key has been deleted.
 func RehangLeader(self string, lease election.LeaseID, leaderRevision int64, leaderEpoch election.LeaderEpoch) Txn {
 	leaderEpoch.Lease = lease
 	return Txn{
@@ -70,10 +70,9 @@ func RehangLeader(self string, lease election.LeaseID, leaderRevision int64, lea
 	}
 }
 
-// ReleaseLeader gives up the leader key after the server is proven down, with the record that lets
-// a successor take over without waiting (docs/safety.md, hole 5), and with the final position for
-// Patroni members (row D-67). The status may be nil. This is also the release towards a Patroni
-// candidate: it sees what D-21 and D-67 say.
+// ReleaseLeader deletes the leader key after the server is proven down. It writes the release record that lets a
+// successor take over without waiting (hazard 5 in docs/concepts/safety.md) and, unless status is nil, the final WAL
+// position for Patroni members. A switchover to a Patroni candidate uses it too (rows D-21 and D-67).
 func ReleaseLeader(leaderRevision int64, release election.Release, status *election.Status) Txn {
 	release.LeaderRevision = leaderRevision
 	t := Txn{
@@ -86,18 +85,18 @@ func ReleaseLeader(leaderRevision int64, release election.Release, status *elect
 	return t
 }
 
-// DropStrayLeader deletes a leader key that hangs on no lease. No agent writes one: nobody holds it, it never
-// expires, and as long as it stands nobody leads. What follows from its absence is as after any deletion.
+// DropStrayLeader deletes a leader key that has no lease. No agent writes such a key; it never expires and prevents any
+// election. Its deletion is handled like any other.
 func DropStrayLeader(revision int64) Txn {
 	return Txn{If: []Cmp{at(KeyLeader, revision), {Key: KeyLeader, Kind: CmpLease}}, Then: []Op{del(KeyLeader)}}
 }
 
-// RewriteLeader writes the own leader key anew under the same lease, so that it has another revision: a
-// request that compares the old one can never be carried out after that. Where the leader epoch bears the same
-// revision it is written too, because votes are cast against the one revision that both bear.
+// RewriteLeader rewrites the holder's leader key under the same lease, which changes its revision. A request that
+// compares the old revision can then never succeed. If the leader epoch has the same revision it is rewritten too,
+// because votes refer to the revision that both keys share.
 //
-// A key under another name was written by this agent before it was renamed. Whatever bears that name is
-// renamed in the same step, so that nobody sees a leader who is no member, or a member who is gone.
+// If the key has another name, this agent wrote it before it was renamed. All references to the old name are updated in
+// the same transaction, so that no observer sees a leader that is not a member, or a member that no longer exists.
 func RewriteLeader(c election.Cluster, own election.Own, name string) Txn {
 	t := Txn{
 		If:   []Cmp{at(KeyLeader, own.Revision), at(KeyEpoch, c.LeaderEpoch.ModRevision)},
@@ -126,8 +125,9 @@ func RewriteLeader(c election.Cluster, own election.Own, name string) Txn {
 	return t
 }
 
-// PutBack writes a running primary's leader key into a store that went back in time, over the older one that was seen, if any,
-// with its leader epoch and the sync key as it was. A request for a switchover that stands there was made before, and is done.
+// RestoreLeader writes a running primary's leader key, leader epoch and sync key to a store that was rolled back,
+// replacing the observed older key if there is one. It also clears a stored switchover request, which predates the
+// rollback and has been executed.
 func PutBack(self string, lease election.LeaseID, seen election.Cluster, p election.PutBack) Txn {
 	t := Txn{
 		If: []Cmp{at(KeyLeader, seen.Leader.ModRevision), at(KeyEpoch, seen.LeaderEpoch.ModRevision), at(KeySync, seen.Sync.ModRevision)},
@@ -146,8 +146,8 @@ func PutBack(self string, lease election.LeaseID, seen election.Cluster, p elect
 	return t
 }
 
-// PutOffer publishes "hand the leader key to this lease", under that very lease and bound to the
-// leader revision it is meant for. Only Name, Lease, Incarnation and For of the offer are used.
+// PutOffer publishes an offer to receive the leader key. The offer is attached to the offered lease and conditional on
+// the leader revision that it is meant for. Only the fields Name, Lease, Incarnation, For and TTL are used.
 func PutOffer(offer election.Offer) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyLeader, offer.For)},
@@ -155,35 +155,34 @@ func PutOffer(offer election.Offer) Txn {
 	}
 }
 
-// WithdrawOffer deletes an offer that is still the one this agent made. Only when this is known to
-// be done can the lease be given up: until then a hand-over to it may be on its way.
+// WithdrawOffer deletes an offer if it is still the one that this agent made. The lease may be abandoned only after
+// this is confirmed, because a handover to it may be in flight.
 func WithdrawOffer(name string, offerRevision int64) Txn {
 	return Txn{If: []Cmp{at(OfferKey(name), offerRevision)}, Then: []Op{del(OfferKey(name))}}
 }
 
-// HandOverSpec is everything that a hand-over compares and writes.
+// HandOverSpec holds the values that a handover compares and writes.
 type HandOverSpec struct {
-	// LeaderRevision is the revision of the holder's own leader key.
+	// LeaderRevision is the revision of the holder's leader key.
 	LeaderRevision int64
-	// Offer as seen: the key is handed to its lease.
+	// Offer is the observed offer, whose lease receives the key.
 	Offer election.Offer
-	// Seen gives the revisions of the leader epoch, the failover request and the sync key.
+	// Seen provides the revisions of the leader epoch, the failover request and the sync key.
 	Seen        election.Cluster
 	LeaderEpoch election.LeaderEpoch
 	Release     election.Release
-	// Status carries the final position. Nil leaves the key as it is.
+	// Status carries the final WAL position. Nil leaves the key unchanged.
 	Status *election.Status
-	// Sync is the new sync key (docs/safety.md, hole 16: the old holder stays listed, it has every
-	// acknowledgement). Nil leaves the key as it is. Its revision is compared in either case.
+	// Sync is the new sync key. The old holder stays listed because it has every acknowledged commit (hazard 16 in
+	// docs/concepts/safety.md). Nil leaves the key unchanged; its revision is compared in either case.
 	Sync *election.SyncState
-	// ClearFailover empties the failover request that led here.
+	// ClearFailover clears the request that caused the handover.
 	ClearFailover bool
 }
 
-// HandOver gives the leader key to the candidate's lease in one step, so that there is no race and
-// no wait (docs/safety.md, hole 16). It compares the own leader key, the offer with the lease it
-// hangs on, the leader epoch, the sync key and the failover request, which a second operator may have
-// changed.
+// HandOver moves the leader key to the candidate's lease in one transaction, without a race or a wait (hazard 16 in
+// docs/concepts/safety.md). It compares the leader key, the offer and its lease, the leader epoch, the sync key, and
+// the failover request, which another operator may have changed.
 func HandOver(h HandOverSpec) Txn {
 	offer := OfferKey(h.Offer.Name)
 	h.Release.LeaderRevision = h.LeaderRevision
@@ -215,23 +214,23 @@ func HandOver(h HandOverSpec) Txn {
 	return t
 }
 
-// PutMember publishes a member's own data under its lease (row D-25).
+// PutMember publishes a member key under the member's lease (row D-25).
 func PutMember(name string, lease election.LeaseID, value []byte) Txn {
 	return Txn{Then: []Op{putUnder(MemberKey(name), value, lease)}}
 }
 
-// ReplaceMember is PutMember for whoever must not overwrite another's key: it compares the revision of the one
-// that it wrote last, zero for none.
+// ReplaceMember is like PutMember but never overwrites another agent's key. revision is that of the caller's last
+// write, or zero.
 func ReplaceMember(name string, lease election.LeaseID, revision int64, value []byte) Txn {
 	return Txn{If: []Cmp{at(MemberKey(name), revision)}, Then: []Op{putUnder(MemberKey(name), value, lease)}}
 }
 
-// WriteStatus publishes the leader's position.
+// WriteStatus publishes the leader's WAL position.
 func WriteStatus(leaderRevision int64, status election.Status) Txn {
 	return Txn{If: []Cmp{at(KeyLeader, leaderRevision)}, Then: []Op{put(KeyStatus, EncodeStatus(status))}}
 }
 
-// WithOptime gives the status with another position; the slots are carried over (row D-66).
+// WithOptime returns the status with a new WAL position and the same slots (row D-66).
 func WithOptime(previous election.Status, optime election.LSN) election.Status {
 	previous.Optime = optime
 	return previous
@@ -245,8 +244,8 @@ func WriteHistory(leaderRevision int64, rows []election.TimelineRecord) Txn {
 	}
 }
 
-// WriteFailsafe publishes the members that a failsafe round must ask (row D-72). It compares the
-// set as last seen, so that two generations of an agent do not overwrite one another.
+// WriteFailsafe publishes the failsafe set (row D-72). It compares the observed revision of the set, so that two
+// processes of one agent do not overwrite each other.
 func WriteFailsafe(leaderRevision, failsafeRevision int64, members []election.FailsafeMember) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyLeader, leaderRevision), at(KeyFailsafe, failsafeRevision)},
@@ -254,8 +253,8 @@ func WriteFailsafe(leaderRevision, failsafeRevision int64, members []election.Fa
 	}
 }
 
-// WriteSync changes the synchronous quorum configuration: only the holder may, and only the version it saw
-// (rows D-60 and D-61).
+// WriteSync changes the sync key. It succeeds only for the leader and only on the observed revision (rows D-60 and
+// D-61).
 func WriteSync(leaderRevision, syncRevision int64, state election.SyncState) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyLeader, leaderRevision), at(KeySync, syncRevision)},
@@ -263,7 +262,7 @@ func WriteSync(leaderRevision, syncRevision int64, state election.SyncState) Txn
 	}
 }
 
-// DeleteSync removes the sync key when synchronous mode is switched off (row D-59).
+// DeleteSync removes the sync key when synchronous mode is turned off (row D-59).
 func DeleteSync(leaderRevision, syncRevision int64) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyLeader, leaderRevision), at(KeySync, syncRevision)},
@@ -271,13 +270,13 @@ func DeleteSync(leaderRevision, syncRevision int64) Txn {
 	}
 }
 
-// WriteFailover records an operator's request, whatever stood there before (row D-54).
+// WriteFailover records an operator's request unconditionally (row D-54).
 func WriteFailover(request election.FailoverRequest) Txn {
 	return Txn{Then: []Op{put(KeyFailover, EncodeFailover(request))}}
 }
 
-// ReplaceFailover writes a request over the one that was seen: to name a candidate, or to turn a
-// switchover into a failover while paused (row D-54). Zero means that none was seen.
+// ReplaceFailover replaces the observed request, in order to name a candidate or to turn a switchover into a failover
+// while paused (row D-54). Zero means that no request was observed.
 func ReplaceFailover(seenRevision int64, request election.FailoverRequest) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyFailover, seenRevision)},
@@ -285,31 +284,29 @@ func ReplaceFailover(seenRevision int64, request election.FailoverRequest) Txn {
 	}
 }
 
-// ClearFailover empties the request that was seen, and no later one (row D-54).
+// ClearFailover clears the observed request, but not a later one (row D-54).
 func ClearFailover(seenRevision int64) Txn {
 	return ReplaceFailover(seenRevision, election.FailoverRequest{})
 }
 
-// ReplaceConfig writes the dynamic configuration over the version that was read (row D-51). Zero
-// means that there was none.
+// ReplaceConfig replaces the observed revision of the dynamic configuration (row D-51). Zero means that there was none.
 func ReplaceConfig(seenRevision int64, value []byte) Txn {
 	return Txn{If: []Cmp{at(KeyConfig, seenRevision)}, Then: []Op{put(KeyConfig, value)}}
 }
 
-// PutConfig writes the dynamic configuration whatever stood there before (row D-51).
+// PutConfig writes the dynamic configuration unconditionally (row D-51).
 func PutConfig(value []byte) Txn {
 	return Txn{Then: []Op{put(KeyConfig, value)}}
 }
 
-// RestoreConfig writes the remembered configuration back to a store that lost it (row D-51). over is the revision of
-// the key as it was seen, zero if it is absent: a late copy must not undo what an operator has changed since.
+// RestoreConfig writes the remembered configuration to a store that has lost it (row D-51). over is the observed
+// revision of the key, or zero if it is absent, so that a delayed request cannot undo an operator's later change.
 func RestoreConfig(leaderRevision, over int64, value []byte) Txn {
 	return Txn{If: []Cmp{at(KeyLeader, leaderRevision), at(KeyConfig, over)}, Then: []Op{put(KeyConfig, value)}}
 }
 
-// Once says that a transaction can be carried out at most once however often it is sent, because it
-// writes a key whose present revision it demands. A transaction that demands only absence can come
-// true again after a later deletion, and one that writes unguarded keys repeats.
+// Once reports whether a transaction is applied at most once however often it is sent, because it writes a key whose
+// revision it compares. A condition on absence can hold again after a deletion, and an unconditional write repeats.
 func Once(t Txn) bool {
 	for _, c := range t.If {
 		if c.Kind != CmpModRevision || c.Revision == 0 {
@@ -324,8 +321,9 @@ func Once(t Txn) bool {
 	return false
 }
 
-// HandOverTo is the transaction by which a planned change of the leader ends. The server was shut down with a checkpoint that begins at
-// one position and ends at another, on a timeline. A candidate without an offer, a Patroni, is left to take a key that was released.
+// HandOverTo returns the transaction that completes a planned leader change. checkpoint and end are the start and end
+// of the shutdown checkpoint on timeline tl. For a candidate without an offer, which runs Patroni, the key is released
+// instead.
 func HandOverTo(v *election.View, act election.HandOver, checkpoint, end election.LSN, tl election.Timeline) (Txn, error) {
 	c := &v.Store.Cluster
 	status := WithOptime(c.Status, checkpoint)
@@ -335,7 +333,7 @@ func HandOverTo(v *election.View, act election.HandOver, checkpoint, end electio
 	}
 	offer, ok := c.Offer(act.Candidate)
 	if !ok || offer.ModRevision != act.OfferRevision {
-		return Txn{}, errors.New("the offer is not the one decided on")
+		return Txn{}, errors.New("the candidate's offer has changed since the decision")
 	}
 	return HandOver(HandOverSpec{
 		LeaderRevision: v.Own.Revision, Offer: offer, Seen: *c, Release: rec, Status: &status, ClearFailover: true, Sync: act.Sync,
@@ -347,8 +345,8 @@ func HandOverTo(v *election.View, act election.HandOver, checkpoint, end electio
 	}), nil
 }
 
-// ForAction is the transaction of an action that is a plain write and follows from what was decided on alone; ok is false for every
-// other action.
+// ForAction returns the transaction for an action that is a single write derived only from v. ok is false for all other
+// actions.
 func ForAction(v *election.View, act election.Action) (txn Txn, ok bool) {
 	c := &v.Store.Cluster
 	switch act := act.(type) {

@@ -10,8 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Whom a planned change gives the leader key to, and which timeline it reserves, follows from what was decided on.
-func TestAHandOverGoesToTheOfferThatWasDecidedOn(t *testing.T) {
+// The recipient of the leader key and the reserved timeline follow from the decision.
+func TestHandOverTo_UsesDecidedOffer(t *testing.T) {
 	v := election.View{Self: election.Self{Name: "a"}, Own: election.Own{Revision: 7}, Policy: election.Policy{TTL: 10 * time.Second}}
 	v.Store.Cluster.LeaderEpoch = election.LeaderEpoch{Epoch: 3, NextTimeline: 4, TTL: 20 * time.Second}
 	v.Store.Cluster.Offers = []election.Offer{{Name: "b", Lease: 70, ModRevision: 9, TTL: 15 * time.Second}}
@@ -31,15 +31,15 @@ func TestAHandOverGoesToTheOfferThatWasDecidedOn(t *testing.T) {
 	}
 	act.OfferRevision = 8
 	if _, err := dcs.HandOverTo(&v, act, 90, 100, 5); err == nil {
-		t.Error("the key goes to an offer that was made since")
+		t.Error("the key goes to a newer offer")
 	}
 	act.OfferRevision = 0
 	if got, err := dcs.HandOverTo(&v, act, 90, 100, 5); err != nil || cmp.Diff(dcs.ReleaseLeader(7, record, &status), got) != "" {
-		t.Errorf("a Patroni makes no offer, and the key is not released for it: %v, %v", got, err)
+		t.Errorf("the key is not released for a Patroni candidate without an offer: %v, %v", got, err)
 	}
 }
 
-func TestOnlyALeaderWritesInitializeUnderItsKey(t *testing.T) {
+func TestForAction_WriteInitialize(t *testing.T) {
 	v := election.View{Local: election.Local{SystemID: "42"}}
 	for own, want := range map[int64]dcs.Txn{0: dcs.AdoptInitialize(election.Initialize{}, "42"), 7: dcs.WriteInitialize(7, election.Initialize{}, "42")} {
 		v.Own.Revision = own
@@ -48,6 +48,6 @@ func TestOnlyALeaderWritesInitializeUnderItsKey(t *testing.T) {
 		}
 	}
 	if _, ok := dcs.ForAction(&v, election.ReleaseLeader{}); ok {
-		t.Error("what needs more than a write counts as one")
+		t.Error("an action that needs more than a write has a transaction")
 	}
 }

@@ -4,11 +4,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// BootstrapClaim wins the race to make a new cluster (row D-46), and leaves two notes: who is at it,
-// under that member's lease, and who began it, without one. So a bootstrapper that dies does not
-// block the cluster for ever.
+// BootstrapClaim claims the bootstrap of a new cluster (row D-46). It records the member twice, with and without its
+// lease, so that a member that dies during bootstrap does not block the cluster permanently.
 //
-// The mod revision of the transaction is the claim: BootstrapFinish and BootstrapCancel demand it.
+// The revision of the transaction identifies the claim, and BootstrapFinish and BootstrapCancel require it.
 func BootstrapClaim(self, incarnation string, lease election.LeaseID) Txn {
 	return Txn{
 		If:   []Cmp{absent(KeyInitialize), absent(KeyLeader)},
@@ -16,9 +15,9 @@ func BootstrapClaim(self, incarnation string, lease election.LeaseID) Txn {
 	}
 }
 
-// BootstrapReclaim takes over from a pgha member that began and died: the initialize key is the one
-// that was seen, the claim was written together with it, and the runner's lease is gone. It never
-// takes over from a Patroni, which leaves no such notes.
+// BootstrapReclaim takes over the bootstrap from a pgha member that died. It requires that the initialize key is
+// unchanged, that the claim was written with it, and that the member's lease has ended. It never takes over from
+// Patroni, which writes no claim.
 func BootstrapReclaim(self, incarnation string, lease election.LeaseID, seen election.Initialize) Txn {
 	return Txn{
 		If: []Cmp{
@@ -40,27 +39,25 @@ func claimOps(self, incarnation string, lease election.LeaseID) []Op {
 	}
 }
 
-// FinishSpec is what the end of a bootstrap writes.
+// FinishSpec holds the values that the end of a bootstrap writes.
 type FinishSpec struct {
 	Self  string
 	Lease election.LeaseID
 	// Claim is the revision of the BootstrapClaim or BootstrapReclaim transaction.
 	Claim    int64
 	SystemID string
-	// Config is the dynamic configuration as the user wrote it. It is put only if the seen cluster
-	// has none that can be read.
+	// Config is the dynamic configuration as the user wrote it. It is written only if the store has no valid one.
 	Config []byte
-	// ConfigRevision is the mod revision of the config key as stored, zero if it is absent. It
-	// differs from Seen.ConfigRev only where the stored configuration cannot be read (row D-50).
+	// ConfigRevision is the mod revision of the config key, or zero if it is absent. It differs from Seen.ConfigRev
+	// only if the stored configuration is invalid (row D-50).
 	ConfigRevision int64
-	// Seen gives the revisions of the readable configuration and of the leader epoch.
+	// Seen provides the revisions of the valid configuration and of the leader epoch.
 	Seen        election.Cluster
 	LeaderEpoch election.LeaderEpoch
 }
 
-// BootstrapFinish publishes the new cluster and takes its leader key in one step (rows D-20 and
-// D-47; unlike there, nothing is overwritten). It fails if somebody reclaimed the bootstrap, or if a
-// leader key exists.
+// BootstrapFinish publishes the new cluster and acquires its leader key in one transaction (rows D-20 and D-47; unlike
+// Patroni, it overwrites nothing). It fails if another member has reclaimed the bootstrap or a leader key exists.
 func BootstrapFinish(f FinishSpec) Txn {
 	t := Txn{
 		If: []Cmp{
@@ -84,8 +81,8 @@ func BootstrapFinish(f FinishSpec) Txn {
 	return t
 }
 
-// BootstrapCancel makes way for another try after a failed bootstrap (row D-48), unless somebody
-// reclaimed it already.
+// BootstrapCancel allows a new attempt after a failed bootstrap (row D-48), unless another member has already reclaimed
+// it.
 func BootstrapCancel(claim int64) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyInitialize, claim)},
@@ -93,7 +90,7 @@ func BootstrapCancel(claim int64) Txn {
 	}
 }
 
-// WriteInitialize repairs a missing or invalid initialize key by the holder (row D-49).
+// WriteInitialize lets the leader repair a missing or invalid initialize key (row D-49).
 func WriteInitialize(leaderRevision int64, seen election.Initialize, systemID string) Txn {
 	return Txn{
 		If:   []Cmp{at(KeyLeader, leaderRevision), at(KeyInitialize, seen.ModRevision)},
@@ -101,8 +98,8 @@ func WriteInitialize(leaderRevision int64, seen election.Initialize, systemID st
 	}
 }
 
-// AdoptStandby is AdoptInitialize for what becomes a standby cluster. Its configuration comes in the same step, where there is none: nobody
-// takes it for a cluster of its own, and leads it as a primary.
+// AdoptStandby is like AdoptInitialize for a standby cluster. It writes the configuration in the same transaction if
+// there is none, so that no member mistakes the cluster for an independent one and promotes its server.
 func AdoptStandby(seen election.Initialize, systemID string, config []byte, configRevision int64) Txn {
 	t := AdoptInitialize(seen, systemID)
 	t.If = append(t.If, at(KeyConfig, configRevision))
@@ -112,8 +109,8 @@ func AdoptStandby(seen election.Initialize, systemID string, config []byte, conf
 	return t
 }
 
-// AdoptInitialize publishes the identifier of an existing data directory in a cluster that has no
-// valid one and no leader (row D-49).
+// AdoptInitialize publishes the system identifier of an existing data directory in a cluster that has no valid
+// identifier and no leader (row D-49).
 func AdoptInitialize(seen election.Initialize, systemID string) Txn {
 	return Txn{
 		If:   []Cmp{absent(KeyLeader), at(KeyInitialize, seen.ModRevision)},

@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// world is one store in memory and two members' leases.
+// fixture is an in-memory store with the leases of two members.
 type world struct {
 	t      *testing.T
 	ctx    context.Context
@@ -87,47 +87,47 @@ func (w *world) lead(name string, lease election.LeaseID) int64 {
 	return w.done(dcs.AcquireLeader(name, lease, w.seen(), election.LeaderEpoch{Epoch: w.seen().LeaderEpoch.Epoch + 1, Holder: name}, nil))
 }
 
-func TestAcquireLeaderComparesWhatTheDecisionWasMadeFrom(t *testing.T) {
+func TestAcquireLeader_ComparesObservedState(t *testing.T) {
 	w := newWorld(t)
 	before := w.seen()
 	leaderEpoch := election.LeaderEpoch{Epoch: 1, Holder: "a", NextTimeline: 2}
 	rev := w.lead("a", w.a)
-	w.refused("somebody leads", dcs.AcquireLeader("b", w.b, w.seen(), leaderEpoch, nil))
+	w.refused("a leader exists", dcs.AcquireLeader("b", w.b, w.seen(), leaderEpoch, nil))
 	w.done(dcs.ReleaseLeader(rev, election.Release{Name: "a"}, nil))
-	w.refused("a leader epoch passed meanwhile", dcs.AcquireLeader("b", w.b, before, leaderEpoch, nil))
+	w.refused("a newer leader epoch exists", dcs.AcquireLeader("b", w.b, before, leaderEpoch, nil))
 	stale := w.seen()
 	rev = w.lead("a", w.a)
 	w.done(dcs.WriteFailsafe(rev, 0, []election.FailsafeMember{{Name: "a", APIURL: "u"}}))
 	w.done(dcs.ReleaseLeader(rev, election.Release{Name: "a"}, nil))
 	stale.LeaderEpoch = w.seen().LeaderEpoch
-	w.refused("a failsafe set was published meanwhile", dcs.AcquireLeader("b", w.b, stale, leaderEpoch, nil))
+	w.refused("a newer failsafe set exists", dcs.AcquireLeader("b", w.b, stale, leaderEpoch, nil))
 	w.lead("b", w.b)
 	if c := w.seen(); c.Leader.Name != "b" || c.Leader.Lease != w.b || c.Release.Name != "a" || len(c.Failsafe) != 0 {
-		t.Errorf("got %+v, want b on its lease, without the list that would bar it, and nothing else cleared", c)
+		t.Errorf("got %+v, want b on its lease, the failsafe set deleted, and nothing else cleared", c)
 	}
 }
 
-func TestOnlyTheHoldersRevisionMayWrite(t *testing.T) {
+func TestLeaderTxns_RequireLeaderRevision(t *testing.T) {
 	w := newWorld(t)
 	old := w.lead("a", w.a)
-	// The key is written again by somebody of the same name: name and lease prove nothing.
+	// The key is rewritten with the same name and lease, which therefore prove nothing.
 	rev := w.done(dcs.RehangLeader("a", w.a, old, w.seen().LeaderEpoch))
 	status := election.Status{Optime: 5}
 	for why, txn := range map[string]dcs.Txn{
-		"take over":  dcs.TakeOver("b", w.b, w.seen(), election.TakeOver{Over: old}),
-		"vote":       dcs.CastVote(election.Cluster{Leader: election.Leader{ModRevision: old}, LeaderEpoch: w.seen().LeaderEpoch}, election.Vote{Name: "b"}),
-		"withdraw":   dcs.WithdrawVote("b", 0, old),
-		"rehang":     dcs.RehangLeader("a", w.b, old, w.seen().LeaderEpoch),
-		"release":    dcs.ReleaseLeader(old, election.Release{Name: "a"}, &status),
-		"hand over":  dcs.HandOver(dcs.HandOverSpec{LeaderRevision: old, Seen: w.seen()}),
-		"status":     dcs.WriteStatus(old, status),
-		"history":    dcs.WriteHistory(old, nil),
-		"failsafe":   dcs.WriteFailsafe(old, 0, nil),
-		"sync":       dcs.WriteSync(old, 0, election.SyncState{Leader: "a"}),
-		"no sync":    dcs.DeleteSync(old, 0),
-		"config":     dcs.RestoreConfig(old, 0, []byte("{}")),
-		"initialize": dcs.WriteInitialize(old, election.Initialize{}, "1234567890"),
-		"offer":      dcs.PutOffer(election.Offer{Name: "b", Lease: w.b, For: old}),
+		"quorum failover": dcs.TakeOver("b", w.b, w.seen(), election.TakeOver{Over: old}),
+		"vote":            dcs.CastVote(election.Cluster{Leader: election.Leader{ModRevision: old}, LeaderEpoch: w.seen().LeaderEpoch}, election.Vote{Name: "b"}),
+		"withdraw":        dcs.WithdrawVote("b", 0, old),
+		"rehang":          dcs.RehangLeader("a", w.b, old, w.seen().LeaderEpoch),
+		"release":         dcs.ReleaseLeader(old, election.Release{Name: "a"}, &status),
+		"hand over":       dcs.HandOver(dcs.HandOverSpec{LeaderRevision: old, Seen: w.seen()}),
+		"status":          dcs.WriteStatus(old, status),
+		"history":         dcs.WriteHistory(old, nil),
+		"failsafe":        dcs.WriteFailsafe(old, 0, nil),
+		"sync":            dcs.WriteSync(old, 0, election.SyncState{Leader: "a"}),
+		"no sync":         dcs.DeleteSync(old, 0),
+		"config":          dcs.RestoreConfig(old, 0, []byte("{}")),
+		"initialize":      dcs.WriteInitialize(old, election.Initialize{}, "1234567890"),
+		"offer":           dcs.PutOffer(election.Offer{Name: "b", Lease: w.b, For: old}),
 	} {
 		w.refused(why, txn)
 	}
@@ -142,7 +142,7 @@ func TestOnlyTheHoldersRevisionMayWrite(t *testing.T) {
 	}
 }
 
-func TestHandOverIsRefusedWhenAnythingMoved(t *testing.T) {
+func TestHandOver_RefusedAfterAnyChange(t *testing.T) {
 	setup := func(t *testing.T) (*world, dcs.HandOverSpec) {
 		w := newWorld(t)
 		rev := w.lead("a", w.a)
@@ -157,12 +157,12 @@ func TestHandOverIsRefusedWhenAnythingMoved(t *testing.T) {
 		}
 	}
 	for why, disturb := range map[string]func(*world, dcs.HandOverSpec){
-		"the offer hangs on another lease": func(w *world, h dcs.HandOverSpec) {
+		"the offer is attached to another lease": func(w *world, h dcs.HandOverSpec) {
 			w.done(dcs.PutOffer(election.Offer{Name: "b", Lease: w.grant(), Incarnation: "i", For: h.LeaderRevision}))
 		},
-		"the offer was withdrawn":       func(w *world, h dcs.HandOverSpec) { w.done(dcs.WithdrawOffer("b", h.Offer.ModRevision)) },
-		"the candidate's lease ran out": func(w *world, _ dcs.HandOverSpec) { _ = w.s.Revoke(w.ctx, w.b) },
-		"another operator asked for another": func(w *world, _ dcs.HandOverSpec) {
+		"the offer was withdrawn":     func(w *world, h dcs.HandOverSpec) { w.done(dcs.WithdrawOffer("b", h.Offer.ModRevision)) },
+		"the candidate's lease ended": func(w *world, _ dcs.HandOverSpec) { _ = w.s.Revoke(w.ctx, w.b) },
+		"another operator changed the request": func(w *world, _ dcs.HandOverSpec) {
 			w.done(dcs.WriteFailover(election.FailoverRequest{Candidate: "c"}))
 		},
 		"the quorum configuration changed": func(w *world, h dcs.HandOverSpec) {
@@ -184,15 +184,15 @@ func TestHandOverIsRefusedWhenAnythingMoved(t *testing.T) {
 	}
 }
 
-func TestABootstrapperThatDiesDoesNotBlockTheCluster(t *testing.T) {
+func TestBootstrap_DeadMemberDoesNotBlockCluster(t *testing.T) {
 	w := newWorld(t)
 	claim := w.done(dcs.BootstrapClaim("a", "ia", w.a))
-	w.refused("somebody bootstraps", dcs.BootstrapClaim("b", "ib", w.b))
+	w.refused("a bootstrap is running", dcs.BootstrapClaim("b", "ib", w.b))
 	seen := w.seen().Initialize
 	if seen.Runner != "a" || !seen.RunnerEver || seen.ModRevision != claim {
-		t.Fatalf("got %+v, want a at it", seen)
+		t.Fatalf("got %+v, want a bootstrapping", seen)
 	}
-	w.refused("the runner lives", dcs.BootstrapReclaim("b", "ib", w.b, seen))
+	w.refused("the bootstrapping member is alive", dcs.BootstrapReclaim("b", "ib", w.b, seen))
 	if err := w.s.Revoke(w.ctx, w.a); err != nil { // a dies
 		t.Fatal(err)
 	}
@@ -201,7 +201,7 @@ func TestABootstrapperThatDiesDoesNotBlockTheCluster(t *testing.T) {
 	}
 	again := w.done(dcs.BootstrapReclaim("b", "ib", w.b, seen))
 	w.refused("a second reclaim", dcs.BootstrapReclaim("c", "ic", w.b, seen))
-	// The dead one comes back and believes that it is still at it.
+	// The member returns and assumes that its claim is still valid.
 	late := w.grant()
 	w.refused("finish of a lost claim", dcs.BootstrapFinish(dcs.FinishSpec{Self: "a", Lease: late, Claim: claim, SystemID: "1111111111", Seen: w.seen()}))
 	w.refused("cancel of a lost claim", dcs.BootstrapCancel(claim))
@@ -215,23 +215,23 @@ func TestABootstrapperThatDiesDoesNotBlockTheCluster(t *testing.T) {
 	}
 }
 
-func TestAPatronisBootstrapIsNeverReclaimed(t *testing.T) {
+func TestBootstrapReclaim_NeverFromPatroni(t *testing.T) {
 	w := newWorld(t)
 	w.done(dcs.BootstrapClaim("a", "ia", w.a))
 	if err := w.s.Revoke(w.ctx, w.a); err != nil {
 		t.Fatal(err)
 	}
-	// A Patroni deletes the key and races for it again; pgha's notes are left behind.
+	// Patroni deletes the key and acquires it again, leaving pgha's claim behind.
 	w.done(dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyInitialize, Delete: true}}})
 	w.done(dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize}}, Then: []dcs.Op{{Key: dcs.KeyInitialize}}})
 	seen := w.seen().Initialize
 	if seen.State != election.BootstrapRunning || seen.RunnerEver {
-		t.Errorf("got %+v, want a bootstrap by nobody that pgha knows", seen)
+		t.Errorf("got %+v, want a bootstrap without a pgha claim", seen)
 	}
 	w.refused("reclaim", dcs.BootstrapReclaim("b", "ib", w.b, seen))
 }
 
-func TestBootstrapKeepsAConfigurationThatExists(t *testing.T) {
+func TestBootstrapFinish_KeepsExistingConfiguration(t *testing.T) {
 	for value, want := range map[string]string{`{"ttl":20}`: `{"ttl":20}`, `rubbish`: `{"ttl":10}`} {
 		w := newWorld(t)
 		w.done(dcs.PutConfig([]byte(value)))
@@ -248,7 +248,7 @@ func TestBootstrapKeepsAConfigurationThatExists(t *testing.T) {
 	}
 }
 
-func TestFailoverAndConfigAreReplacedOnlyAsSeen(t *testing.T) {
+func TestReplace_RequiresObservedRevision(t *testing.T) {
 	w := newWorld(t)
 	w.done(dcs.ReplaceFailover(0, election.FailoverRequest{Candidate: "b"}))
 	first := w.seen().Failover.ModRevision
@@ -259,26 +259,26 @@ func TestFailoverAndConfigAreReplacedOnlyAsSeen(t *testing.T) {
 		t.Errorf("got %s, want {}", w.value("failover"))
 	}
 	w.done(dcs.ReplaceConfig(0, []byte("{}")))
-	w.refused("config made meanwhile", dcs.ReplaceConfig(0, []byte("{}")))
+	w.refused("config created concurrently", dcs.ReplaceConfig(0, []byte("{}")))
 	w.done(dcs.ReplaceConfig(w.seen().ConfigRev, []byte(`{"ttl":5}`)))
 	w.refused("adopt under a leader", func() dcs.Txn { w.lead("a", w.a); return dcs.AdoptInitialize(w.seen().Initialize, "1234567890") }())
 }
 
-func TestAStandbyClusterIsAdoptedWithItsConfiguration(t *testing.T) {
+func TestAdoptStandby_WritesConfiguration(t *testing.T) {
 	w := newWorld(t)
 	w.done(dcs.AdoptStandby(election.Initialize{}, "1234567890", []byte(`{"standby_cluster":{"host":"x"}}`), 0))
 	c := w.seen()
 	if c.Initialize.SystemID != "1234567890" || c.ConfigRev == 0 {
 		t.Errorf("%+v, configuration of revision %d", c.Initialize, c.ConfigRev)
 	}
-	w.refused("the configuration changed meanwhile", dcs.AdoptStandby(c.Initialize, "1234567890", nil, 0))
+	w.refused("the configuration has changed", dcs.AdoptStandby(c.Initialize, "1234567890", nil, 0))
 	w.done(dcs.AdoptStandby(c.Initialize, "1234567890", nil, c.ConfigRev))
 	if now := w.seen().ConfigRev; now != c.ConfigRev {
 		t.Errorf("the configuration was written again: revision %d, was %d", now, c.ConfigRev)
 	}
 }
 
-func TestOnceKnowsWhatMayBeSentAgain(t *testing.T) {
+func TestOnce(t *testing.T) {
 	seen := election.Cluster{LeaderEpoch: election.LeaderEpoch{ModRevision: 4}}
 	for _, tc := range []struct {
 		name string
@@ -294,7 +294,7 @@ func TestOnceKnowsWhatMayBeSentAgain(t *testing.T) {
 		{"unconditional", dcs.PutConfig(nil), false},
 		{"finish", dcs.BootstrapFinish(dcs.FinishSpec{Claim: 5}), true},
 		{"claim", dcs.BootstrapClaim("a", "i", 1), false},
-		{"take over", dcs.TakeOver("b", 1, seen, election.TakeOver{Over: 5}), true},
+		{"quorum failover", dcs.TakeOver("b", 1, seen, election.TakeOver{Over: 5}), true},
 		{"a vote over one that was withdrawn", dcs.CastVote(election.Cluster{Votes: []election.Vote{{Name: "b", ModRevision: 3}}}, election.Vote{Name: "b"}), true},
 		{"withdrawal", dcs.WithdrawVote("b", 3, 5), true},
 	} {
@@ -304,7 +304,7 @@ func TestOnceKnowsWhatMayBeSentAgain(t *testing.T) {
 	}
 }
 
-func TestAKeyThatIsWrittenAnewTakesItsLeaderEpochAlong(t *testing.T) {
+func TestRewriteLeader_RewritesLeaderEpoch(t *testing.T) {
 	own := election.Own{Revision: 7, Lease: 3}
 	for _, tc := range []struct {
 		leaderEpoch int64
@@ -321,8 +321,8 @@ func TestAKeyThatIsWrittenAnewTakesItsLeaderEpochAlong(t *testing.T) {
 	}
 }
 
-// An agent that was renamed takes all that bore its old name along in one step.
-func TestALeaderThatWasRenamedLeavesNoGhost(t *testing.T) {
+// A renamed agent updates all references to its old name in one transaction.
+func TestRewriteLeader_RenamedLeader(t *testing.T) {
 	w := newWorld(t)
 	w.done(dcs.AcquireLeader("old", w.a, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "old", Lease: w.a},
 		&election.SyncState{Leader: "old", Standbys: []string{"b"}}))

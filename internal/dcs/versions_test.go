@@ -13,12 +13,12 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Members of two versions read and write the same keys while a cluster is upgraded. testdata/versions has
-// what each version of the values looks like in the store. A file that was released is never changed: who
-// changes what is written adds the next one, and everything here must go on reading all of them.
+// During an upgrade, members of two versions read and write the same keys. testdata/versions holds the stored values of
+// each version. A released file is never changed: a change of the format adds the next file, and the code must still
+// read all of them.
 const versionWritten = "testdata/versions/1.txt"
 
-// versionCluster is what those files say, and versionValues how this code says it.
+// versionCluster returns the content of those files, and versionValues encodes it with the current code.
 func versionCluster() election.Cluster {
 	member := func(name, role string) election.Member {
 		return election.Member{
@@ -79,7 +79,7 @@ func versionValues(c election.Cluster) []KV {
 	}
 }
 
-func TestWhatOtherVersionsReadIsWhatWasWrittenForThem(t *testing.T) {
+func TestVersions_EncodingIsUnchanged(t *testing.T) {
 	var got bytes.Buffer
 	for _, kv := range versionValues(versionCluster()) {
 		got.WriteString(kv.Key + " " + string(kv.Value) + "\n")
@@ -89,11 +89,12 @@ func TestWhatOtherVersionsReadIsWhatWasWrittenForThem(t *testing.T) {
 		t.Error(err)
 	}
 	if diff := cmp.Diff(string(want), got.String()); diff != "" {
-		t.Errorf("the values in the store changed. Keep %s, add the next file, and see that the last version understands it:\n%s", versionWritten, diff)
+		t.Errorf("the stored values have changed. Keep %s, add the next file, and check that the previous version "+
+			"can read it:\n%s", versionWritten, diff)
 	}
 }
 
-func TestValuesOfOtherVersionsAreRead(t *testing.T) {
+func TestVersions_AllVersionsDecode(t *testing.T) {
 	files, err := filepath.Glob("testdata/versions/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatal("no files", err)

@@ -7,14 +7,14 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// maxSets and maxVoters bound a quorum configuration that is read: more than that nobody wrote on purpose.
+// maxSets and maxVoters limit a decoded quorum configuration. Larger ones are treated as invalid.
 const (
 	maxSets   = 64
 	maxVoters = 128
 )
 
-// decodeQuorumConfig reads pgha's part of the sync key. Anything in it that cannot be understood makes
-// the whole part unreadable, which is the safe side: without it no takeover rests on votes.
+// decodeQuorumConfig decodes pgha's part of the sync key. Any invalid field invalidates all of it, which is safe:
+// without it no quorum failover takes place.
 func decodeQuorumConfig(v any) *election.QuorumConfig {
 	m, ok := v.(map[string]any)
 	if !ok {
@@ -36,7 +36,7 @@ func decodeQuorumConfig(v any) *election.QuorumConfig {
 	return &e
 }
 
-// decodeVoterSet reads one set. A quorum of nobody, or of more than there are, is none.
+// decodeVoterSet decodes one set. The quorum must be between 1 and the number of voters.
 func decodeVoterSet(v any) (election.VoterSet, bool) {
 	m, _ := v.(map[string]any)
 	voters, _ := m["voters"].([]any)
@@ -58,7 +58,7 @@ func decodeVoterSet(v any) (election.VoterSet, bool) {
 	slices.SortFunc(set.Voters, func(a, b election.Voter) int { return strings.Compare(a.Name, b.Name) })
 	for i := 1; i < len(set.Voters); i++ {
 		if set.Voters[i].Name == set.Voters[i-1].Name {
-			return election.VoterSet{}, false // one member, counted twice
+			return election.VoterSet{}, false // a duplicate would be counted twice
 		}
 	}
 	return set, true
@@ -87,8 +87,7 @@ func encodeQuorumConfig(e election.QuorumConfig) []byte {
 	return o.bytes()
 }
 
-// DecodeVote reads one pgha/vote/<name> key. A vote that was withdrawn, or cannot be understood, has
-// no LeaderRevision.
+// DecodeVote decodes a pgha/vote/<name> key. A withdrawn or invalid vote has no LeaderRevision.
 func DecodeVote(kv KV) election.Vote {
 	m, _ := parseObject(kv.Value)
 	epoch, _ := asUint(m["epoch"])
@@ -107,7 +106,7 @@ func DecodeVote(kv KV) election.Vote {
 	return vote
 }
 
-// EncodeVote writes a pgha/vote/<name> key. A vote that does not stand is {}.
+// EncodeVote encodes a pgha/vote/<name> key. A withdrawn vote is {}.
 func EncodeVote(v election.Vote) []byte {
 	var o object
 	if v.LeaderRevision == 0 {
@@ -121,9 +120,8 @@ func EncodeVote(v election.Vote) []byte {
 	return o.bytes()
 }
 
-// CastVote publishes where the frozen log ends, against the leader epoch and the quorum configuration that were seen,
-// and over the own vote that was seen. The leader key must be the one that was seen, or absent as
-// seen.
+// CastVote publishes the end of the frozen WAL. It requires that the leader key, the leader epoch, the quorum
+// configuration and the member's own vote key are unchanged since seen.
 func CastVote(seen election.Cluster, vote election.Vote) Txn {
 	own, _ := seen.Vote(vote.Name)
 	return Txn{
@@ -137,10 +135,10 @@ func CastVote(seen election.Cluster, vote election.Vote) Txn {
 	}
 }
 
-// WithdrawVote empties the own vote key of the revision that was seen, zero if it was absent. A vote
-// that is still on its way compares that same revision, so it cannot arrive any more once this is
-// known to be done (docs/safety.md, hole 1). With a leader revision it also demands that the leader
-// voted against still holds the key; with zero, after another came to lead, it does not.
+// WithdrawVote empties a member's vote key at the observed revision, which is zero if the key was absent. A vote in
+// flight compares the same revision, so it cannot be applied once this transaction is confirmed (hazard 1 in
+// docs/concepts/safety.md). A nonzero leaderRevision also requires that the leader that was voted against still holds
+// the key.
 func WithdrawVote(name string, voteRevision, leaderRevision int64) Txn {
 	t := Txn{
 		If:   []Cmp{at(VoteKey(name), voteRevision)},
@@ -152,10 +150,10 @@ func WithdrawVote(name string, voteRevision, leaderRevision int64) Txn {
 	return t
 }
 
-// TakeOver replaces the leader key, or creates it, by the frozen votes that are counted. It compares
-// everything that the count rests on: the leader key, or its absence, the leader epoch, the quorum configuration, the
-// failsafe set and each vote by its revision (docs/safety.md, hole 1). It opens the next leader epoch and
-// publishes the quorum configuration that inherits the old one; nothing is deleted.
+// QuorumFailover replaces or creates the leader key based on the counted votes. It compares everything that the count
+// depends on: the leader key or its absence, the leader epoch, the quorum configuration, the failsafe set, and the
+// revision of each vote (hazard 1 in docs/concepts/safety.md). It starts the next leader epoch and publishes a quorum
+// configuration that inherits the old one. It deletes nothing.
 func TakeOver(self string, lease election.LeaseID, seen election.Cluster, t election.TakeOver) Txn {
 	txn := Txn{
 		If: []Cmp{

@@ -9,8 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// voting is a world in which a leads b and c synchronously, both have voted against it, and b is about to
-// take over.
+// voting returns a fixture in which a leads b and c synchronously, both have voted against it, and b is about to take
+// over.
 func voting(t *testing.T) (*world, election.TakeOver) {
 	t.Helper()
 	w := newWorld(t)
@@ -39,29 +39,29 @@ func vote(w *world, name string) election.Vote {
 	return election.Vote{Name: name, Data: "data-" + name, Epoch: c.LeaderEpoch.Epoch, LeaderRevision: c.LeaderEpoch.ModRevision, Timeline: 1, LSN: 100}
 }
 
-func TestTakeOverIsRefusedWhenAnythingItCountsOnMoved(t *testing.T) {
+func TestQuorumFailover_RefusedAfterAnyChange(t *testing.T) {
 	for why, disturb := range map[string]func(*world, election.TakeOver){
-		"a counted vote was withdrawn (hole 1)": func(w *world, to election.TakeOver) {
+		"a counted vote was withdrawn (hazard 1)": func(w *world, to election.TakeOver) {
 			w.done(dcs.WithdrawVote("c", to.Votes[1].ModRevision, to.Over))
 		},
 		"a counted vote was withdrawn and cast again": func(w *world, to election.TakeOver) {
 			w.done(dcs.WithdrawVote("c", to.Votes[1].ModRevision, to.Over))
 			w.done(dcs.CastVote(w.seen(), vote(w, "c")))
 		},
-		"the own vote was cast again": func(w *world, _ election.TakeOver) { w.done(dcs.CastVote(w.seen(), vote(w, "b"))) },
+		"the candidate's vote was cast again": func(w *world, _ election.TakeOver) { w.done(dcs.CastVote(w.seen(), vote(w, "b"))) },
 		"the leader changed the quorum configuration": func(w *world, to election.TakeOver) {
 			w.done(dcs.WriteSync(to.Over, w.seen().Sync.ModRevision, election.SyncState{Leader: "a"}))
 		},
-		"the leader rehung its key": func(w *world, to election.TakeOver) {
+		"the leader reattached its key": func(w *world, to election.TakeOver) {
 			w.done(dcs.RehangLeader("a", w.a, to.Over, w.seen().LeaderEpoch))
 		},
-		"the leader gave its key up": func(w *world, to election.TakeOver) {
+		"the leader released its key": func(w *world, to election.TakeOver) {
 			w.done(dcs.ReleaseLeader(to.Over, election.Release{Name: "a"}, nil))
 		},
 		"a failsafe set was published": func(w *world, to election.TakeOver) {
 			w.done(dcs.WriteFailsafe(to.Over, 0, []election.FailsafeMember{{Name: "a", APIURL: "u"}}))
 		},
-		"another was faster": func(w *world, to election.TakeOver) { w.done(dcs.TakeOver("c", w.grant(), w.seen(), to)) },
+		"another candidate was faster": func(w *world, to election.TakeOver) { w.done(dcs.TakeOver("c", w.grant(), w.seen(), to)) },
 	} {
 		w, to := voting(t)
 		seen := w.seen()
@@ -72,42 +72,42 @@ func TestTakeOverIsRefusedWhenAnythingItCountsOnMoved(t *testing.T) {
 	w.done(dcs.TakeOver("b", w.b, w.seen(), to))
 	c := w.seen()
 	if c.Leader.Name != "b" || c.Leader.Lease != w.b || c.LeaderEpoch.Epoch != 2 || c.LeaderEpoch.ModRevision != c.Leader.ModRevision || c.Sync.Leader != "b" || len(c.Votes) != 2 {
-		t.Errorf("got %+v, want b with a leader epoch and a sync key of its own, and the votes where they were", c)
+		t.Errorf("got %+v, want b with its own leader epoch and sync key, and unchanged votes", c)
 	}
 }
 
-func TestTakeOverOfAnAbsentKey(t *testing.T) {
+func TestQuorumFailover_AbsentKey(t *testing.T) {
 	w, to := voting(t)
 	seen := w.seen()
 	w.done(dcs.ReleaseLeader(to.Over, election.Release{Name: "a"}, nil))
 	to.Over = 0
 	w.done(dcs.TakeOver("b", w.b, seen, to))
-	w.refused("the key is there", dcs.TakeOver("c", w.grant(), seen, to))
+	w.refused("the key exists", dcs.TakeOver("c", w.grant(), seen, to))
 }
 
-func TestALateVoteCannotArriveAfterItsWithdrawal(t *testing.T) {
+func TestWithdrawVote_BlocksLateVote(t *testing.T) {
 	w := newWorld(t)
 	rev := w.lead("a", w.a)
-	late := dcs.CastVote(w.seen(), vote(w, "b")) // sent, and no answer came
+	late := dcs.CastVote(w.seen(), vote(w, "b")) // sent without a response
 	w.done(dcs.WithdrawVote("b", 0, rev))
 	w.refused("a vote cast before it was withdrawn", late)
 	if got, _ := w.vote("b"); got.Standing() || got.ModRevision == 0 {
-		t.Errorf("got %+v, want the trace of a withdrawn vote", got)
+		t.Errorf("got %+v, want an empty vote key", got)
 	}
 	w.done(dcs.CastVote(w.seen(), vote(w, "b")))
 	w.refused("the same, after another vote", late)
 	w.refused("a withdrawal of another vote", dcs.WithdrawVote("b", 0, rev))
 	stands, _ := w.vote("b")
 	w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch))
-	w.refused("a withdrawal towards a leader that was followed by another", dcs.WithdrawVote("b", stands.ModRevision, rev))
+	w.refused("a withdrawal for a leader that was replaced", dcs.WithdrawVote("b", stands.ModRevision, rev))
 	w.done(dcs.WithdrawVote("b", stands.ModRevision, 0))
 }
 
-func TestAVoteIsCastOnlyAgainstWhatWasSeen(t *testing.T) {
+func TestCastVote_RequiresObservedState(t *testing.T) {
 	for why, disturb := range map[string]func(*world, int64){
 		"the leader changed the quorum configuration": func(w *world, rev int64) { w.done(dcs.WriteSync(rev, 0, election.SyncState{Leader: "a"})) },
-		"the leader rehung its key":                   func(w *world, rev int64) { w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch)) },
-		"the key went":                                func(w *world, rev int64) { w.done(dcs.ReleaseLeader(rev, election.Release{}, nil)) },
+		"the leader reattached its key":               func(w *world, rev int64) { w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch)) },
+		"the key was deleted":                         func(w *world, rev int64) { w.done(dcs.ReleaseLeader(rev, election.Release{}, nil)) },
 	} {
 		w := newWorld(t)
 		rev := w.lead("a", w.a)
@@ -117,7 +117,7 @@ func TestAVoteIsCastOnlyAgainstWhatWasSeen(t *testing.T) {
 	}
 }
 
-func TestAcquireLeaderComparesAndMayWriteTheSyncKey(t *testing.T) {
+func TestAcquireLeader_ComparesAndWritesSyncKey(t *testing.T) {
 	w := newWorld(t)
 	rev := w.lead("a", w.a)
 	w.done(dcs.ReleaseLeader(rev, election.Release{Name: "a"}, nil))
@@ -127,16 +127,16 @@ func TestAcquireLeaderComparesAndMayWriteTheSyncKey(t *testing.T) {
 	w.done(dcs.ReleaseLeader(rev, election.Release{Name: "a"}, nil))
 	before.LeaderEpoch = w.seen().LeaderEpoch
 	leaderEpoch := election.LeaderEpoch{Epoch: before.LeaderEpoch.Epoch + 1, Holder: "b"}
-	w.refused("the quorum configuration was published meanwhile", dcs.AcquireLeader("b", w.b, before, leaderEpoch, nil))
+	w.refused("a newer quorum configuration exists", dcs.AcquireLeader("b", w.b, before, leaderEpoch, nil))
 	w.done(dcs.AcquireLeader("b", w.b, w.seen(), leaderEpoch, &election.SyncState{Leader: "b"}))
 	if got := w.value("sync"); got != `{"leader":"b","quorum":0,"sync_standby":null}` {
 		t.Errorf("got %s", got)
 	}
 }
 
-// TestAcquireByHandNeedsTheRequestThatWasSeen: whom an operator names may lead although it lacks commits, and
-// the operator may have thought better of it.
-func TestAcquireByHandNeedsTheRequestThatWasSeen(t *testing.T) {
+// A candidate that an operator names may become the leader although it lacks commits, and the operator may have changed
+// the request.
+func TestAcquireLeader_ManualFailoverRequiresObservedRequest(t *testing.T) {
 	for _, asked := range []election.FailoverRequest{{Candidate: "b"}, {Leader: "a", Candidate: "b"}} {
 		w := newWorld(t)
 		w.done(dcs.WriteFailover(asked))
@@ -148,8 +148,8 @@ func TestAcquireByHandNeedsTheRequestThatWasSeen(t *testing.T) {
 	}
 }
 
-// TestAQuorumConfigThatIsNotUnderstoodIsNone: what cannot be read must never be believed in part.
-func TestAQuorumConfigThatIsNotUnderstoodIsNone(t *testing.T) {
+// A partly invalid quorum configuration must be ignored entirely.
+func TestDecodeSync_InvalidQuorumConfig(t *testing.T) {
 	good := `{"epoch":1,"leader_data":"d","sets":[{"voters":[{"name":"b","data":"x"},{"name":"c","data":"y"}],"wait":1,"quorum":2}]}`
 	decode := func(part string) *election.QuorumConfig {
 		value := `{"leader":"a","quorum":1,"sync_standby":"b,c","pgha":` + part + `}`
@@ -175,8 +175,8 @@ func TestAQuorumConfigThatIsNotUnderstoodIsNone(t *testing.T) {
 			t.Errorf("%s was read as %+v", bad, e)
 		}
 	}
-	// A Patroni keeps the fields it knows, and drops the rest.
+	// Patroni keeps its own fields and drops the rest.
 	if e := dcs.Decode(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeySync, Value: []byte(`{"leader":"a","quorum":1,"sync_standby":"b,c"}`)}}}).Sync.QuorumConfig; e != nil {
-		t.Errorf("a quorum configuration out of nothing: %+v", e)
+		t.Errorf("unexpected quorum configuration: %+v", e)
 	}
 }

@@ -1,4 +1,4 @@
-// Package dcstest is the conformance suite of dcs.Store: what pgha relies on, whatever the store.
+// Package dcstest is the conformance suite for implementations of dcs.Store.
 package dcstest
 
 import (
@@ -13,52 +13,51 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Harness is a store under test and the hands that move the world around it.
+// Harness provides a store under test and the functions that inject time and faults.
 type Harness struct {
-	// Open gives a further handle on the one store, for one agent.
+	// Open returns another handle on the same store.
 	Open func(t *testing.T) dcs.Store
-	// Pass lets time go by for leases: a clock is moved, or really waited for.
+	// Pass advances lease time, by moving a fake clock or by waiting.
 	Pass func(t *testing.T, d time.Duration)
 	// TTL is the shortest lease worth testing with.
 	TTL time.Duration
-	// Compact makes the store forget its history.
+	// Compact makes the store discard its history.
 	Compact func(t *testing.T)
-	// Interrupt breaks the handle's connections until the returned function mends them. Other
-	// handles are not affected.
+	// Interrupt breaks the handle's connections until restore is called. Other handles are not affected.
 	Interrupt func(t *testing.T, s dcs.Store) (mend func())
-	// LoseAnswer makes the answer to the handle's next write get lost. done says whether the write
-	// itself is carried out. The returned function ends that.
+	// LoseResponse drops the response to the handle's next write until restore is called. done selects whether the
+	// write is applied.
 	LoseAnswer func(t *testing.T, s dcs.Store, done bool) (mend func())
-	// Restart stops and starts the store, keeping its content. Nil if that means nothing.
+	// Restart stops and starts the store, keeping its content. It is nil if that does not apply.
 	Restart func(t *testing.T)
 }
 
 const patience = 15 * time.Second
 
-// Run runs the whole suite. make gives a fresh, empty store.
+// Run runs the whole suite. newHarness must return a new, empty store.
 func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
 	t.Helper()
 	tests := []struct {
 		name string
 		run  func(t *testing.T, h Harness)
 	}{
-		{"an empty store loads as nothing and proves nobody", testEmpty},
+		{"an empty store has no keys and no leader", testEmpty},
 		{"a put is read back with its lease and revision", testPut},
-		{"all keys have one order of revisions", testOneOrder},
-		{"of many who acquire an absent leader key one wins", testAcquireRace},
+		{"all keys share one revision order", testOneOrder},
+		{"exactly one concurrent acquisition wins", testAcquireRace},
 		{"a transaction whose conditions fail writes nothing", testConditions},
-		{"a handed over key hangs on the candidate's lease", testHandOver},
-		{"an expired lease deletes its keys and is gone", testExpiry},
+		{"a handover attaches the key to the candidate's lease", testHandOver},
+		{"an expired lease deletes its keys", testExpiry},
 		{"a lease that is kept alive keeps its keys", testKeepAlive},
-		{"a put under a lease that is gone is refused", testDeadLease},
+		{"a put under an ended lease is refused", testDeadLease},
 		{"revoking a lease deletes its keys", testRevoke},
-		{"a watch delivers the present and then each change", testWatch},
-		{"a watch tells the lease of a deleted key", testVanished},
-		{"a watch never merges deletions away for a slow reader", testSlowReader},
-		{"a watch catches up after an interruption, with the last lease of what went", testInterrupted},
-		{"a watch that lost history does not guess the lease of what went", testCompacted},
+		{"a watch delivers the current state and then each change", testWatch},
+		{"a watch reports the lease of a deleted key", testVanished},
+		{"a watch keeps all deletions for a slow reader", testSlowReader},
+		{"a watch catches up after an interruption, with the last lease of deleted keys", testInterrupted},
+		{"a watch reports no lease for keys deleted in compacted history", testCompacted},
 		{"a watch survives a restart of the store", testRestart},
-		{"the outcome of a write whose answer is lost is unknown", testUnknownOutcome},
+		{"a write with a lost response has an unknown outcome", testUnknownOutcome},
 		{"an unreachable store is unavailable within the deadline", testUnavailable},
 		{"closing a store ends its watches", testClose},
 	}
@@ -164,11 +163,12 @@ func testPut(t *testing.T, h Harness) {
 	again := must(t, s, set(dcs.KeyLeader, "a", id))
 	kv, _ = load(t, s).Get(dcs.KeyLeader)
 	if kv.ModRevision != again || kv.CreateRevision != rev {
-		t.Errorf("got %+v, want it made at %d and changed at %d", kv, rev, again)
+		t.Errorf("got %+v, want it created at %d and modified at %d", kv, rev, again)
 	}
 }
 
-// The rules compare revisions of different keys: what was asked for before somebody came to lead is no order to this leader.
+// The rules compare revisions of different keys: for example, a request that predates the leader key does not apply to
+// that leader.
 func testOneOrder(t *testing.T, h Harness) {
 	one, other := open(t, h), open(t, h)
 	last := load(t, one).Revision
@@ -182,7 +182,7 @@ func testOneOrder(t *testing.T, h Harness) {
 		written, _ := snap.Get(key)
 		beside, _ := snap.Get(dcs.KeyStatus)
 		if now <= last || written.ModRevision != now || beside.ModRevision != now || snap.Revision < now {
-			t.Errorf("after %d a write to %s got %d; the store has it at %d, the key beside it at %d, and is at %d", last, key, now, written.ModRevision, beside.ModRevision, snap.Revision)
+			t.Errorf("after %d a write to %s got %d; the store has it at %d, the other key at %d, and is at %d", last, key, now, written.ModRevision, beside.ModRevision, snap.Revision)
 		}
 		last = now
 	}
@@ -209,14 +209,14 @@ func testAcquireRace(t *testing.T, h Harness) {
 	winner := -1
 	for i, r := range results {
 		if r.Done && winner >= 0 {
-			t.Fatalf("two won: %+v", results)
+			t.Fatalf("two winners: %+v", results)
 		}
 		if r.Done {
 			winner = i
 		}
 	}
 	if winner < 0 {
-		t.Fatalf("nobody won: %+v", results)
+		t.Fatalf("no winner: %+v", results)
 	}
 	c := dcs.Decode(load(t, open(t, h)))
 	name := fmt.Sprintf("member%d", winner)
@@ -273,7 +273,7 @@ func testHandOver(t *testing.T, h Harness) {
 		LeaderRevision: rev, Offer: offer, Seen: seen, ClearFailover: true,
 		LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "b"}, Release: election.Release{Name: "a", Checkpoint: 77}, Status: &election.Status{Optime: 77},
 	}
-	// The candidate renewed its offer meanwhile: the transaction must not be done.
+	// The candidate has replaced its offer, so the transaction must fail.
 	must(t, b, dcs.PutOffer(election.Offer{Name: "b", Lease: lb, Incarnation: "i2", For: rev}))
 	if res := apply(t, a, dcs.HandOver(spec)); res.Done {
 		t.Fatal("handed over to an offer that had changed")
@@ -295,10 +295,10 @@ func testExpiry(t *testing.T, h Harness) {
 	must(t, s, set(dcs.KeyLeader, "a", id))
 	must(t, s, set(dcs.MemberKey("a"), "{}", other))
 	if gone, err := s.LeaseGone(ctxOf(t), id); gone || err != nil {
-		t.Fatalf("lease gone at once: %v, %v", gone, err)
+		t.Fatalf("lease ended immediately: %v, %v", gone, err)
 	}
 	h.Pass(t, h.TTL)
-	eventually(t, "the lease is gone", func() (bool, string) {
+	eventually(t, "the lease has expired", func() (bool, string) {
 		gone, err := s.LeaseGone(ctxOf(t), id)
 		return gone && err == nil, fmt.Sprint(gone, err)
 	})
@@ -307,13 +307,13 @@ func testExpiry(t *testing.T, h Harness) {
 		t.Error("the leader key outlived its lease")
 	}
 	if _, ok := snap.Get(dcs.MemberKey("a")); !ok {
-		t.Error("a key on another lease went as well")
+		t.Error("a key on another lease was deleted too")
 	}
 	if _, err := s.KeepAlive(ctxOf(t), id); !errors.Is(err, dcs.ErrLeaseNotFound) {
-		t.Errorf("keep-alive of a gone lease: got %v, want ErrLeaseNotFound", err)
+		t.Errorf("keep-alive of an expired lease: got %v, want ErrLeaseNotFound", err)
 	}
 	if gone, err := s.LeaseGone(ctxOf(t), other); gone || err != nil {
-		t.Errorf("the living lease: got %v, %v", gone, err)
+		t.Errorf("the live lease: got %v, %v", gone, err)
 	}
 }
 
@@ -365,14 +365,14 @@ func testUnknownOutcome(t *testing.T, h Harness) {
 	for _, done := range []bool{true, false} {
 		s, other := open(t, h), open(t, h)
 		key := fmt.Sprintf("pgha/test-%v", done)
-		load(t, s) // so that the connection stands
+		load(t, s) // establish the connection
 		mend := h.LoseAnswer(t, s, done)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		_, err := s.Apply(ctx, set(key, "x", 0))
 		cancel()
 		mend()
 		if !errors.Is(err, dcs.ErrUnknownOutcome) || errors.Is(err, dcs.ErrUnavailable) {
-			t.Errorf("done %v: got %v, want ErrUnknownOutcome alone", done, err)
+			t.Errorf("done %v: got %v, want only ErrUnknownOutcome", done, err)
 		}
 		if _, there := load(t, other).Get(key); there != done {
 			t.Errorf("got key %v, want %v", there, done)
@@ -395,7 +395,7 @@ func testUnavailable(t *testing.T, h Harness) {
 		t.Errorf("keep-alive: got %v, want ErrUnavailable", err)
 	}
 	if _, err := s.LeaseGone(ctx, 1); !errors.Is(err, dcs.ErrUnavailable) {
-		t.Errorf("lease gone: got %v, want ErrUnavailable", err)
+		t.Errorf("LeaseGone: got %v, want ErrUnavailable", err)
 	}
 	if took := time.Since(start); took > 2500*time.Millisecond {
 		t.Errorf("took %v, with a deadline of 1 s", took)
@@ -414,7 +414,7 @@ func eventually(t *testing.T, what string, cond func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not so after %v: %s; last state: %s", patience, what, state)
+			t.Fatalf("timed out after %v waiting until %s; last state: %s", patience, what, state)
 		}
 		<-tick.C
 	}

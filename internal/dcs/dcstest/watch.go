@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// follower reads a watch until what it waits for has come.
+// follower reads a watch until a condition holds.
 type follower struct {
 	updates  <-chan dcs.Update
 	last     dcs.Update
@@ -42,7 +42,7 @@ func (f *follower) until(t *testing.T, what string, cond func() bool) {
 				return
 			}
 		case <-timeout.C:
-			t.Fatalf("never came: %s; last: %+v; vanished: %+v", what, f.last, f.vanished)
+			t.Fatalf("timed out waiting for %s; last: %+v; vanished: %+v", what, f.last, f.vanished)
 		}
 	}
 }
@@ -55,7 +55,7 @@ func (f *follower) value(key string) string {
 	return string(kv.Value)
 }
 
-// gone gives the newest deletion of a key that was seen.
+// deletion returns the last observed deletion of a key.
 func (f *follower) gone(key string) (dcs.KV, bool) {
 	for _, kv := range slices.Backward(f.vanished) {
 		if kv.Key == key {
@@ -70,7 +70,7 @@ func testWatch(t *testing.T, h Harness) {
 	must(t, other, set("config", "{}", 0))
 	f := follow(t, s)
 	if f.value("config") != "{}" {
-		t.Fatalf("first update: got %+v, want the present state", f.last)
+		t.Fatalf("first update: got %+v, want the current state", f.last)
 	}
 	for i := range 5 {
 		rev := must(t, other, set("status", fmt.Sprint(i), 0))
@@ -79,7 +79,7 @@ func testWatch(t *testing.T, h Harness) {
 			t.Errorf("got %+v, want a whole snapshot at %d", f.last.Snapshot, rev)
 		}
 	}
-	// Two keys of one transaction are never seen apart.
+	// The writes of one transaction are always delivered together.
 	must(t, other, dcs.Txn{Then: []dcs.Op{{Key: "history", Value: []byte("1")}, {Key: "sync", Value: []byte("1")}}})
 	f.until(t, "the transaction", func() bool {
 		if (f.value("history") == "1") != (f.value("sync") == "1") {
@@ -133,8 +133,8 @@ func testInterrupted(t *testing.T, h Harness) {
 	must(t, other, set(dcs.KeyLeader, "a", old))
 	f := follow(t, s)
 	mend := h.Interrupt(t, s)
-	f.until(t, "word of the interruption", func() bool { return f.last.Err != nil })
-	// The key moves to another lease before it goes: the old lease says nothing about its end.
+	f.until(t, "the report of the interruption", func() bool { return f.last.Err != nil })
+	// The key moves to another lease before it is deleted, so the old lease is irrelevant.
 	moved := must(t, other, set(dcs.KeyLeader, "a", fresh))
 	must(t, other, remove(dcs.KeyLeader))
 	must(t, other, set("config", "after", 0))
@@ -147,7 +147,7 @@ func testInterrupted(t *testing.T, h Harness) {
 		t.Errorf("got %+v, want lease %d at %d", kv, fresh, moved)
 	}
 	must(t, other, set("config", "later", 0))
-	f.until(t, "a change after the mend", func() bool { return f.value("config") == "later" })
+	f.until(t, "a change after the recovery", func() bool { return f.value("config") == "later" })
 }
 
 func testCompacted(t *testing.T, h Harness) {
@@ -156,7 +156,7 @@ func testCompacted(t *testing.T, h Harness) {
 	must(t, other, set(dcs.KeyLeader, "a", old))
 	f := follow(t, s)
 	mend := h.Interrupt(t, s)
-	f.until(t, "word of the interruption", func() bool { return f.last.Err != nil })
+	f.until(t, "the report of the interruption", func() bool { return f.last.Err != nil })
 	must(t, other, set(dcs.KeyLeader, "a", fresh))
 	must(t, other, remove(dcs.KeyLeader))
 	must(t, other, set("config", "after", 0))
@@ -170,7 +170,7 @@ func testCompacted(t *testing.T, h Harness) {
 		t.Errorf("got %+v, want nothing but the key: the deletion was not seen", kv)
 	}
 	must(t, other, set("config", "later", 0))
-	f.until(t, "a change after the mend", func() bool { return f.value("config") == "later" })
+	f.until(t, "a change after the recovery", func() bool { return f.value("config") == "later" })
 }
 
 func testRestart(t *testing.T, h Harness) {

@@ -11,33 +11,33 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// EndpointStatus is what one endpoint says about itself.
+// EndpointStatus is the status that one endpoint reports.
 type EndpointStatus struct {
 	Endpoint string
 	Version  string
-	Member   uint64 // the id of the server
-	Leader   uint64 // the id of the leader it knows, zero for none
+	Member   uint64 // ID of the etcd server
+	Leader   uint64 // ID of its current leader, or zero
 	Problems []string
 	Err      error
 
 	from *endpoint
 }
 
-// Member is one member of the store itself.
+// Member is a member of the etcd cluster.
 type Member struct {
 	ID   uint64
-	Name string // empty: added, and never started
+	Name string // empty if it was added but never started
 }
 
-// Admin looks after the store's own members. No decision about PostgreSQL needs it.
+// Admin manages the members of the etcd cluster. No decision about PostgreSQL depends on it.
 type Admin struct{ s *Store }
 
-// Admin gives the operations on the store's own members.
+// Admin returns the operations on the etcd cluster's members.
 func (s *Store) Admin() *Admin { return &Admin{s} }
 
-// MemberList gives the store's members.
+// MemberList returns the members of the etcd cluster.
 func (a *Admin) MemberList(ctx context.Context) ([]Member, error) {
-	resp, err := hedge(ctx, a.s, "list members", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
+	resp, err := hedge(ctx, a.s, "could not list etcd members", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
 		return e.cluster.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	})
 	if err != nil {
@@ -50,8 +50,8 @@ func (a *Admin) MemberList(ctx context.Context) ([]Member, error) {
 	return out, nil
 }
 
-// MoveLeader makes another member the store's leader. It asks the present leader, the only one that
-// can do it, and is done at once if the target leads already.
+// MoveLeader transfers etcd's leadership to target. The request goes to the current leader, the only member that
+// accepts it. It succeeds immediately if target is already the leader.
 func (a *Admin) MoveLeader(ctx context.Context, target uint64) error {
 	ctx, cancel := a.s.bound(ctx)
 	defer cancel()
@@ -67,19 +67,19 @@ func (a *Admin) MoveLeader(ctx context.Context, target uint64) error {
 		})
 		if err != nil {
 			_, err = judge(err)
-			return fmt.Errorf("move leadership: %w", err)
+			return fmt.Errorf("could not transfer etcd leadership: %w", err)
 		}
 		return nil
 	}
-	return fmt.Errorf("move leadership: %w: no endpoint is the store's leader", dcs.ErrUnavailable)
+	return fmt.Errorf("could not transfer etcd leadership: %w: no endpoint is the etcd leader", dcs.ErrUnavailable)
 }
 
-// KnownStaleLessor says whether a version of etcd has one of the known faults by which a server that
-// lost its leadership goes on answering for leases, or ends live ones (etcd issue 15247), and says
-// which and what helps. An unknown version is not accused.
+// KnownStaleLessor reports whether an etcd version has a known bug by which a deposed leader keeps serving lease
+// requests or revokes live leases (etcd issue 15247). The text describes the bug and the remedy. An unknown version is
+// assumed to be unaffected.
 //
-// By etcd's change logs: wrongly revoked leases are fixed in 3.4.31, 3.5.13 and 3.6.0, success for
-// the renewal of a lease that is gone already in 3.4.38, 3.5.23 and 3.6.5.
+// According to etcd's changelogs, wrongly revoked leases are fixed in 3.4.31, 3.5.13 and 3.6.0, and successful renewals
+// of an ended lease in 3.4.38, 3.5.23 and 3.6.5.
 func KnownStaleLessor(version string) (bool, string) {
 	v, err := semver.NewVersion(version)
 	if err != nil {
@@ -90,20 +90,20 @@ func KnownStaleLessor(version string) (bool, string) {
 	}
 	switch {
 	case v.Major < 3 || (v.Major == 3 && v.Minor < 4):
-		return true, fmt.Sprintf("etcd %s: a deposed leader may answer keep-alives and revoke live leases (etcd issue 15247), "+
-			"and there is no fix for this series; use 3.5.23, 3.6.5 or later", version)
+		return true, fmt.Sprintf("etcd %s has a bug by which a deposed etcd leader can serve keep-alives and revoke "+
+			"live leases (etcd issue 15247), and this series has no fix; upgrade to 3.5.23, 3.6.5 or later", version)
 	case older(4, 31), older(5, 13):
-		return true, fmt.Sprintf("etcd %s: a deposed leader may answer keep-alives and revoke live leases (etcd issue 15247); "+
-			"fixed in 3.4.31 and 3.5.13, use 3.5.23, 3.6.5 or later", version)
+		return true, fmt.Sprintf("etcd %s has a bug by which a deposed etcd leader can serve keep-alives and revoke "+
+			"live leases (etcd issue 15247); fixed in 3.4.31 and 3.5.13, upgrade to 3.5.23, 3.6.5 or later", version)
 	case older(4, 38), older(5, 23), older(6, 5):
-		return true, fmt.Sprintf("etcd %s: the renewal of a lease that is just being revoked may be answered with success (etcd issue 20547); "+
-			"fixed in 3.4.38, 3.5.23 and 3.6.5", version)
+		return true, fmt.Sprintf("etcd %s has a bug by which the renewal of a lease that is being revoked can "+
+			"succeed (etcd issue 20547); fixed in 3.4.38, 3.5.23 and 3.6.5", version)
 	default:
 		return false, ""
 	}
 }
 
-// Status asks every endpoint for its state, in parallel. The order is that of preference.
+// Status queries all endpoints in parallel. The results are in order of preference.
 func (a *Admin) Status(ctx context.Context) []EndpointStatus {
 	ctx, cancel := a.s.bound(ctx)
 	defer cancel()

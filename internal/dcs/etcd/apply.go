@@ -29,12 +29,12 @@ func (s *Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
 		err = unknownOutcome(err)
 	}
 	if err != nil {
-		return dcs.TxnResult{}, fmt.Errorf("apply: %w", err)
+		return dcs.TxnResult{}, fmt.Errorf("etcd transaction failed: %w", err)
 	}
 	return res, nil
 }
 
-// request translates a transaction.
+// request converts a transaction to etcd's form.
 func (s *Store) request(txn dcs.Txn) *pb.TxnRequest {
 	req := &pb.TxnRequest{}
 	for _, c := range txn.If {
@@ -55,8 +55,8 @@ func (s *Store) request(txn dcs.Txn) *pb.TxnRequest {
 	return req
 }
 
-// compare translates one condition. A comparison of value or lease with an absent key would compare
-// with an empty one, so existence is demanded as well.
+// compare converts one condition. etcd treats the value and lease of an absent key as empty, so those comparisons also
+// require that the key exists.
 func (s *Store) compare(c dcs.Cmp) []*pb.Compare {
 	key := []byte(s.prefix + c.Key)
 	exists := &pb.Compare{
@@ -82,24 +82,23 @@ func (s *Store) compare(c dcs.Cmp) []*pb.Compare {
 	}
 }
 
-// writer follows the copies of one write.
+// writer tracks the attempts of one write.
 type writer[T any] struct {
 	s       *Store
 	once    bool
 	done    func(T) bool
 	answers chan answer[T]
 	asked   []*endpoint
-	silent  []*endpoint // asked, and without an answer yet
-	open    int         // copies without an answer
-	unknown int         // copies that were sent and whose fate will never be told
-	// negative is a definite answer that says "no effect". It stands only if no other copy can have
-	// had one.
+	silent  []*endpoint // endpoints that have not responded yet
+	open    int         // attempts without a response
+	unknown int         // attempts that were sent and whose outcome will stay unknown
+	// negative is a definite response of "no effect". It is returned only if no other attempt can have had an effect.
 	negative *answer[T]
 	last     error
 }
 
-// write sends a change to an endpoint, and to others only as the package comment allows. done says
-// whether an answer means that the change took effect. repeatable: at most one copy can.
+// write sends a change to one endpoint, and to others only as the package comment allows. done reports whether a
+// response means that the change took effect. repeatable means that at most one attempt can take effect.
 func write[T any](ctx context.Context, s *Store, repeatable bool, call func(context.Context, *endpoint) (T, error), done func(T) bool) (T, error) {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
@@ -132,14 +131,14 @@ func write[T any](ctx context.Context, s *Store, repeatable bool, call func(cont
 			}
 			next = w.mayGoOn()
 			if w.negative != nil {
-				// An earlier copy may be the reason. Its answer has a moment left to say so.
+				// An earlier attempt may be the cause. Allow a moment for its response.
 				timer.Reset(delay)
 			}
 		case <-timer.C:
 			s.doubt(order[len(w.asked)-1])
 			if w.negative != nil {
 				cancel()
-				return zero, w.cutShort(errors.New("one endpoint refused, and another does not answer"))
+				return zero, w.cutShort(errors.New("one endpoint rejected the request and another did not respond"))
 			}
 			next = w.once
 		case <-ctx.Done():
@@ -153,7 +152,7 @@ func write[T any](ctx context.Context, s *Store, repeatable bool, call func(cont
 	return w.verdict(ctx)
 }
 
-// take counts an answer. True: it settles the matter, the change took effect.
+// take processes a response. It returns true if the change took effect.
 func (w *writer[T]) take(a answer[T]) bool {
 	w.open--
 	w.silent = slices.DeleteFunc(w.silent, func(e *endpoint) bool { return e == a.from })
@@ -175,7 +174,7 @@ func (w *writer[T]) take(a answer[T]) bool {
 	return false
 }
 
-// mayGoOn says whether another endpoint may be asked after a copy came to nothing.
+// mayTryNext reports whether another endpoint may be tried after a failed attempt.
 func (w *writer[T]) mayGoOn() bool {
 	if w.negative != nil {
 		return false
@@ -183,7 +182,7 @@ func (w *writer[T]) mayGoOn() bool {
 	return w.once || (w.unknown == 0 && w.open == 0)
 }
 
-// verdict is what the caller learns when no copy is open and none took effect for certain.
+// verdict returns the result when no attempt is pending and none is known to have taken effect.
 func (w *writer[T]) verdict(ctx context.Context) (T, error) {
 	var zero T
 	switch {
@@ -197,14 +196,13 @@ func (w *writer[T]) verdict(ctx context.Context) (T, error) {
 	}
 }
 
-// unknownOutcome tells the cause in words only: wrapped, a lost connection would be taken for dcs.ErrUnavailable,
-// which says that nothing was done.
+// unknownOutcome includes the cause only as text. If it were wrapped, a lost connection would match dcs.ErrUnavailable,
+// which promises that the write had no effect.
 func unknownOutcome(cause error) error {
 	return fmt.Errorf("%w: %s", dcs.ErrUnknownOutcome, cause.Error())
 }
 
-// cutShort is what the caller learns when copies are still open and are waited for no longer. They
-// are cancelled, and may have been carried out all the same.
+// cutShort returns the result when pending attempts are abandoned. They are cancelled, but may have been applied.
 func (w *writer[T]) cutShort(cause error) error {
 	for _, e := range w.silent {
 		w.s.demote(e)
@@ -212,8 +210,8 @@ func (w *writer[T]) cutShort(cause error) error {
 	for range w.open {
 		a := <-w.answers // the context has ended, so every call returns
 		if w.take(a) {
-			// The answer came at the last moment. It is told as unknown, which it was a moment ago;
-			// the caller reads before it acts.
+			// The response arrived at the last moment. Reporting an unknown outcome is safe, because the caller reads
+			// before it acts.
 			return unknownOutcome(cause)
 		}
 	}
@@ -226,12 +224,13 @@ func (w *writer[T]) cutShort(cause error) error {
 	return fmt.Errorf("%w: %w", dcs.ErrUnavailable, cause)
 }
 
-// errFull: the store has no space left. It says so instead of carrying a write out, but also of the one write by
-// which its quota was passed, which it did carry out.
-var errFull = errors.New("the store is full: mend etcd's quota, compact and defragment it, and disarm its alarm")
+// errFull means that etcd has exceeded its quota. etcd returns this instead of applying a write, but also for the write
+// that exceeded the quota, which it did apply.
+var errFull = errors.New("etcd's database is full: raise its quota or compact and defragment it, then run etcdctl " +
+	"alarm disarm")
 
-// refusedByFull says whether a transaction that was answered with errFull is known not to be done: no copy of it is on
-// its way any more, and what it would have changed is as it demands.
+// refusedByFull reports whether a transaction that returned errFull certainly had no effect: no attempt is in flight,
+// and a key that it would have changed still has the required revision.
 func (s *Store) refusedByFull(ctx context.Context, txn dcs.Txn, conditions []*pb.Compare) bool {
 	tells := slices.ContainsFunc(txn.Then, func(op dcs.Op) bool {
 		return slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool { return c.Key == op.Key && c.Kind == dcs.CmpModRevision })
@@ -239,7 +238,7 @@ func (s *Store) refusedByFull(ctx context.Context, txn dcs.Txn, conditions []*pb
 	if !tells {
 		return false
 	}
-	// Without a read in it, etcd would take the question for one that a stale answer will do for.
+	// Without a read operation, etcd would serve this transaction from possibly stale local state.
 	read := []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{
 		RequestRange: &pb.RangeRequest{Key: []byte(s.prefix + dcs.KeyLeader), KeysOnly: true},
 	}}}

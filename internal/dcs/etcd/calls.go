@@ -39,7 +39,7 @@ func (s *Store) load(ctx context.Context, e *endpoint) (dcs.Snapshot, error) {
 	return snap, nil
 }
 
-// keyValue makes a stored pair relative to the base path.
+// keyValue converts a stored key to one relative to the base path.
 func (s *Store) keyValue(kv *mvccpb.KeyValue) dcs.KV {
 	return dcs.KV{
 		Key:            strings.TrimPrefix(string(kv.Key), s.prefix),
@@ -50,12 +50,12 @@ func (s *Store) keyValue(kv *mvccpb.KeyValue) dcs.KV {
 	}
 }
 
-// prefixEnd is the first key after all those with a prefix.
+// prefixEnd returns the first key after all keys with the prefix.
 func prefixEnd(prefix string) []byte { return []byte(clientv3.GetPrefixRangeEnd(prefix)) }
 
 // Prove implements dcs.Store.
 func (s *Store) Prove(ctx context.Context) (dcs.Proof, error) {
-	return hedge(ctx, s, "prove ownership", func(ctx context.Context, e *endpoint) (dcs.Proof, error) {
+	return hedge(ctx, s, "read leader key", func(ctx context.Context, e *endpoint) (dcs.Proof, error) {
 		resp, err := e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(s.prefix + dcs.KeyLeader)})
 		if err != nil {
 			return dcs.Proof{}, err
@@ -71,7 +71,7 @@ func (s *Store) Prove(ctx context.Context) (dcs.Proof, error) {
 	})
 }
 
-// Grant implements dcs.Store. A grant whose answer was lost leaves a lease that nobody keeps alive.
+// Grant implements dcs.Store. If the response is lost, the lease is never renewed and expires.
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error) {
 	seconds := int64((ttl + time.Second - 1) / time.Second)
 	return hedge(ctx, s, "grant lease", func(ctx context.Context, e *endpoint) (dcs.Grant, error) {
@@ -96,8 +96,8 @@ func (s *Store) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAli
 	})
 }
 
-// keepAliveOnce opens a stream for one question and one answer. A stream that stays open has no
-// request ids, so a late answer would pass for that of a later question (docs/safety.md, hole 6).
+// keepAliveOnce opens a stream for one request and one response. A long-lived stream has no request IDs, so a late
+// response could be matched to a later request (hazard 6 in docs/concepts/safety.md).
 func (s *Store) keepAliveOnce(ctx context.Context, e *endpoint, id election.LeaseID) (dcs.KeepAlive, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -116,7 +116,7 @@ func (s *Store) keepAliveOnce(ctx context.Context, e *endpoint, id election.Leas
 		return dcs.KeepAlive{}, err
 	}
 	if resp.ID != int64(id) {
-		return dcs.KeepAlive{}, fmt.Errorf("%w: answer for lease %x", dcs.ErrUnavailable, resp.ID)
+		return dcs.KeepAlive{}, fmt.Errorf("%w: received a response for another lease, %x", dcs.ErrUnavailable, resp.ID)
 	}
 	if resp.TTL <= 0 {
 		return dcs.KeepAlive{}, dcs.ErrLeaseNotFound
@@ -126,13 +126,13 @@ func (s *Store) keepAliveOnce(ctx context.Context, e *endpoint, id election.Leas
 
 // LeaseGone implements dcs.Store.
 func (s *Store) LeaseGone(ctx context.Context, id election.LeaseID) (bool, error) {
-	return hedge(ctx, s, "look for lease", func(ctx context.Context, e *endpoint) (bool, error) {
+	return hedge(ctx, s, "check lease", func(ctx context.Context, e *endpoint) (bool, error) {
 		return s.leaseGone(ctx, e, id)
 	})
 }
 
-// leaseGone first makes sure that the endpoint has applied everything that was committed when the
-// question was asked, and then looks into that same endpoint's own list.
+// leaseGone first makes sure that the endpoint has applied everything committed before the request, and then lists the
+// leases of that same endpoint.
 func (s *Store) leaseGone(ctx context.Context, e *endpoint, id election.LeaseID) (bool, error) {
 	read, err := e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(s.prefix + dcs.KeyLeader), KeysOnly: true})
 	if err != nil {
@@ -149,41 +149,41 @@ func (s *Store) leaseGone(ctx context.Context, e *endpoint, id election.LeaseID)
 		return false, err
 	}
 	if resp.Header.GetMemberId() != read.Header.MemberId || resp.Header.GetClusterId() != read.Header.ClusterId {
-		return false, fmt.Errorf("%w: two servers answer at one endpoint", dcs.ErrUnavailable)
+		return false, fmt.Errorf("%w: two different etcd members respond at one endpoint", dcs.ErrUnavailable)
 	}
 	return !slices.ContainsFunc(resp.Leases, func(l *pb.LeaseStatus) bool { return l.ID == int64(id) }), nil
 }
 
-// leaseGoneOnLeader is for users who may not list leases, because others' keys hang on some. Time to
-// live needs no such right, but only the leader answers it from what it has itself applied.
+// leaseGoneOnLeader is the fallback for users who may not list leases because other users' keys are attached to some.
+// LeaseTimeToLive needs no such permission, but only the leader serves it from its own applied state.
 func (s *Store) leaseGoneOnLeader(ctx context.Context, e *endpoint, id election.LeaseID, member uint64) (bool, error) {
 	st, err := e.maint.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return false, err
 	}
 	if st.Leader != member || st.Header.GetMemberId() != member {
-		return false, fmt.Errorf("%w: only the store's leader can tell, and this endpoint is not it", dcs.ErrUnavailable)
+		return false, fmt.Errorf("%w: checking a lease requires the etcd leader, and this endpoint is a follower", dcs.ErrUnavailable)
 	}
 	ttl, err := e.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
 	if err != nil {
 		return false, err
 	}
 	if ttl.Header.GetMemberId() != member {
-		return false, fmt.Errorf("%w: two servers answer at one endpoint", dcs.ErrUnavailable)
+		return false, fmt.Errorf("%w: two different etcd members respond at one endpoint", dcs.ErrUnavailable)
 	}
 	return ttl.TTL < 0, nil
 }
 
 // Revoke implements dcs.Store.
 func (s *Store) Revoke(ctx context.Context, id election.LeaseID) error {
-	// A lease that is gone cannot be revoked again, and ids are never given twice: repeating is
-	// harmless, but "not found" may then be the work of an earlier copy.
+	// Lease IDs are never reused, so repeating a revocation is harmless. However, "not found" may then be the effect of
+	// an earlier attempt.
 	_, err := write(ctx, s, true, func(ctx context.Context, e *endpoint) (bool, error) {
 		_, err := e.lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: int64(id)})
 		return err == nil, err
 	}, func(done bool) bool { return done })
 	if err != nil {
-		return fmt.Errorf("revoke lease: %w", err)
+		return fmt.Errorf("could not revoke the lease: %w", err)
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// harness runs the suite through one proxy for each handle, so that each can be disturbed alone.
+// harness runs the suite with one proxy per handle, so that faults can be injected per handle.
 type harness struct {
 	server  string
 	base    string
@@ -65,7 +65,7 @@ func conformance(server string, count *atomic.Int32, compact, restart func(*test
 	}
 }
 
-func TestConformanceOnEtcd34(t *testing.T) {
+func TestConformance_Etcd34(t *testing.T) {
 	nd := startCluster(t, 1)[0]
 	var count atomic.Int32
 	dcstest.Run(t, conformance(nd.client, &count, nd.compact, func(t *testing.T) {

@@ -17,14 +17,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// service is one kind of service record.
+// service is one kind of SRV record.
 type service struct {
 	name   string
 	secure bool
-	peers  bool // names the servers' peer ports, which know the client URLs
+	peers  bool // the records name peer ports, which serve the client URLs
 }
 
-// services are tried in this order, and the first that exists is used (row C-054).
+// services returns the SRV services in lookup order. The first that exists is used (row C-054).
 func services() []service {
 	return []service{
 		{"etcd-client-ssl", true, false},
@@ -36,8 +36,8 @@ func services() []service {
 	}
 }
 
-// discoverSoon looks endpoints up again in the background when that was long ago. It needs no timer:
-// calls come every few seconds.
+// discoverSoon refreshes the endpoints in the background if the last lookup is old. It needs no timer, because requests
+// are made every few seconds.
 func (s *Store) discoverSoon() {
 	if !s.opts.Discover && s.opts.SRV == "" {
 		return
@@ -64,12 +64,12 @@ func (s *Store) discoverSoon() {
 		}
 		s.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
-			s.log.Info("endpoints were not looked up", zap.Error(err))
+			s.log.Info("could not discover etcd endpoints", zap.Error(err))
 		}
 	})
 }
 
-// discover adds the endpoints that service records name.
+// discover adds the endpoints from SRV records.
 func (s *Store) discover(ctx context.Context) error {
 	if s.opts.SRV == "" {
 		return nil
@@ -106,10 +106,10 @@ func (s *Store) discover(ctx context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("service records of %q: %w", s.opts.SRV, errors.Join(errs...))
+	return fmt.Errorf("could not look up the SRV records of %q: %w", s.opts.SRV, errors.Join(errs...))
 }
 
-// askPeer asks a server's peer port for the client URLs of all members.
+// queryPeer requests the client URLs of all members from a peer port.
 func (s *Store) askPeer(ctx context.Context, peer target) ([]target, error) {
 	cfg, err := s.opts.TLS.clientTLS()
 	if err != nil {
@@ -127,7 +127,7 @@ func (s *Store) askPeer(ctx context.Context, peer target) ([]target, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = resp.Body.Close() }() // nothing was written
+	defer func() { _ = resp.Body.Close() }() // read-only
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
 		return nil, err
@@ -136,7 +136,7 @@ func (s *Store) askPeer(ctx context.Context, peer target) ([]target, error) {
 		ClientURLs []string `json:"clientURLs"`
 	}
 	if err := json.Unmarshal(body, &members); err != nil {
-		return nil, fmt.Errorf("members of %s: %w", peer.address, err)
+		return nil, fmt.Errorf("could not parse the member list of %s: %w", peer.address, err)
 	}
 	var out []target
 	for _, m := range members {
@@ -149,10 +149,10 @@ func (s *Store) askPeer(ctx context.Context, peer target) ([]target, error) {
 	return out, nil
 }
 
-// discoverMembers adds the client URLs of the store's members, and drops those found earlier that
-// are no longer named. Configured endpoints always stay.
+// discoverMembers adds the client URLs of the etcd members and drops discovered endpoints that are no longer listed.
+// Configured endpoints are always kept.
 func (s *Store) discoverMembers(ctx context.Context) error {
-	resp, err := hedge(ctx, s, "members of the store", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
+	resp, err := hedge(ctx, s, "could not list etcd members", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
 		return e.cluster.MemberList(ctx, &pb.MemberListRequest{})
 	})
 	if err != nil {
@@ -165,7 +165,7 @@ func (s *Store) discoverMembers(ctx context.Context) error {
 		}
 		for _, u := range m.ClientURLs {
 			t, err := parseEndpoint(u, s.opts.Protocol, s.opts.DefaultPort)
-			// A server that advertises its loopback address can be reached only from beside it.
+			// An advertised loopback address is reachable only from the same host.
 			if err == nil && (!loopback(t.address) || s.anyLoopback()) {
 				named = append(named, t)
 			}
@@ -191,7 +191,7 @@ func (s *Store) discoverMembers(ctx context.Context) error {
 	return nil
 }
 
-// anyLoopback says whether the store is reached over the loopback address at all.
+// anyLoopback reports whether any configured endpoint is a loopback address.
 func (s *Store) anyLoopback() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

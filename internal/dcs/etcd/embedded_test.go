@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
 )
 
-func TestConformanceOnTheEmbeddedServer(t *testing.T) {
+func TestConformance_EmbeddedServer(t *testing.T) {
 	nd := &node{name: "e", client: freeAddress(t), peer: freeAddress(t), dir: filepath.Join(t.TempDir(), "e")}
 	stop := startEmbedded(t, nd)
 	t.Cleanup(func() { stop() })
@@ -26,7 +26,7 @@ func TestConformanceOnTheEmbeddedServer(t *testing.T) {
 	dcstest.Run(t, conformance(nd.client, &count, nd.compact, restart))
 }
 
-// startEmbedded gives the function that stops it, which may be called twice.
+// startEmbedded returns a function that stops the server and may be called twice.
 func startEmbedded(t *testing.T, nd *node) func() {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -37,7 +37,7 @@ func startEmbedded(t *testing.T, nd *node) func() {
 			Name: nd.name, DataDir: nd.dir, ListenClient: nd.client, ListenPeer: nd.peer,
 			HeartbeatInterval: 30 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond,
 			Ready: func(m *etcdserver.Member) {
-				if m != nil { // else it has ended
+				if m != nil { // nil reports the stop
 					close(ready)
 				}
 			},

@@ -22,10 +22,10 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// endpoint is one server with its one connection, which exists only while it is used.
+// endpoint is one etcd server and its connection, which exists only while it is in use.
 type endpoint struct {
 	target     target
-	discovered bool // by asking the store, not by configuration
+	discovered bool // found by discovery, not configured
 	client     *clientv3.Client
 	kv         pb.KVClient
 	lease      pb.LeaseClient
@@ -33,29 +33,29 @@ type endpoint struct {
 	cluster    pb.ClusterClient
 	maint      pb.MaintenanceClient
 
-	user       user // who was let in last, or else the first one
-	before     user // the other one before that, as long as it is let in
+	user       user // the last authenticated user, or else the first one
+	before     user // the previous user, as long as it can authenticate
 	auth       pb.AuthClient
-	login      chan struct{} // holds one value while nobody reads or changes the token
+	login      chan struct{} // semaphore that guards the token
 	token      string
 	authOff    bool // requests are sent without a token
 	configured Login
-	refused    error     // the answer to the last log-in, unless it succeeded
-	refusedAt  time.Time // when that came
+	refused    error     // error of the last authentication, or nil
+	refusedAt  time.Time // time of that error
 }
 
 type user struct{ name, password string }
 
-// Buffers and windows are small: an agent's values are a few hundred bytes, and it must idle in a
-// few megabytes.
+// Buffers and windows are small, because an agent's values are a few hundred bytes and it should idle in a few
+// megabytes.
 const (
 	bufferSize   = 4 << 10
 	windowSize   = 64 << 10
 	maxAnswer    = 32 << 20
 	connIdle     = 2 * time.Minute
 	redialAtMost = time.Second
-	// loginPause is how long a refused log-in is not repeated. etcd spends a tenth of a second on checking a password: a
-	// cluster whose agents all ask again at once keeps it from answering anybody.
+	// loginPause is the backoff after a rejected login. etcd needs about 100 ms to check a password, so immediate
+	// retries by all agents would overload it.
 	loginPause = time.Second
 )
 
@@ -66,9 +66,9 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	}
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds), Logger: zap.NewNop(),
-		// Behind a balancer a server that hangs is left by a new connection alone.
+		// Behind a load balancer, only a new connection gets away from a hung server.
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
-		MaxUnaryRetries: 1, // of its own: they would hide a refused token, and send a write again
+		MaxUnaryRetries: 1, // the client's retries would hide a rejected token and resend writes
 	})
 	if err != nil {
 		return nil, fmt.Errorf("endpoint %s: %w", t.address, err)
@@ -102,11 +102,11 @@ func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.Dial
 	}
 }
 
-// sentKey finds the flag that tells whether a request was put on the wire.
+// sentKey is the context key of the flag that records whether a request was sent.
 type sentKey struct{}
 
-// withSent gives a context whose request sets the flag once its header goes to the transport.
-// Before that the server cannot know of it.
+// withSent returns a context and a flag that is set when the request's header is passed to the transport. Until then
+// the server cannot have received the request.
 func withSent(ctx context.Context) (context.Context, *atomic.Bool) {
 	sent := new(atomic.Bool)
 	return context.WithValue(ctx, sentKey{}, sent), sent
@@ -131,10 +131,10 @@ func markSent(ctx context.Context) {
 	}
 }
 
-// do sends one request, with a token where users are configured, and once more with a fresh token
-// if the first was refused. A request that was refused for its token was not carried out.
+// do sends one request, with a token if authentication is configured. If the token is rejected, it retries once with a
+// new one. A request whose token was rejected was not applied.
 func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *endpoint) (T, error)) (T, error) {
-	// Without this a server that lost its leader would sit on the request instead of saying so.
+	// Without this, a server that has lost its leader would hold the request instead of failing it.
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 	with := func(token string) (T, error) {
 		if token == "" {
@@ -153,7 +153,7 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 			return v, err
 		}
 		if attempt > 0 {
-			if token, ok := e.goBack(ctx, token); ok { // a new user may not have been given its role yet
+			if token, ok := e.goBack(ctx, token); ok { // a new user may not have been granted its role yet
 				return with(token)
 			}
 			return v, err
@@ -162,7 +162,7 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 	}
 }
 
-// goBack logs in as the user before, if that still can be done.
+// loginAsPrevious logs in as the previous user, if that is still possible.
 func (e *endpoint) goBack(ctx context.Context, refused string) (token string, ok bool) {
 	select {
 	case <-e.login:
@@ -171,14 +171,14 @@ func (e *endpoint) goBack(ctx context.Context, refused string) (token string, ok
 	}
 	defer func() { e.login <- struct{}{} }()
 	if e.token != refused && e.token != "" {
-		return e.token, true // another request was first
+		return e.token, true // a concurrent request has replaced the token
 	}
 	if e.before.name == "" {
 		return "", false
 	}
 	err := e.logIn(ctx, e.before)
 	if err == nil || errors.Is(err, dcs.ErrAuth) {
-		e.before = user{} // the next log-in tries the new one first again
+		e.before = user{} // the next login tries the new user first again
 	}
 	return e.token, err == nil
 }
@@ -218,13 +218,13 @@ func (e *endpoint) currentToken(ctx context.Context) (string, error) {
 	return e.token, err
 }
 
-// logIn gets a token, or finds that none is needed. A refusal is an ErrAuth.
+// logIn obtains a token or detects that none is needed. A rejection is an ErrAuth.
 func (e *endpoint) logIn(ctx context.Context, u user) error {
 	if u.name == "" {
 		e.authOff = true
 		return nil
 	}
-	// The flag of a write is not for the log-in.
+	// The login must not set the sent flag of a write.
 	resp, err := e.auth.Authenticate(context.WithValue(ctx, sentKey{}, nil), &pb.AuthenticateRequest{Name: u.name, Password: u.password})
 	if authOff(err) {
 		e.authOff = true
@@ -235,18 +235,18 @@ func (e *endpoint) logIn(ctx context.Context, u user) error {
 		if v == verdictFinal {
 			translated = asAuth(translated)
 		}
-		return fmt.Errorf("log in as %q: %w", u.name, translated)
+		return fmt.Errorf("could not log in to etcd as %q: %w", u.name, translated)
 	}
 	e.user, e.token = u, resp.Token
 	return nil
 }
 
-// asAuth makes a definite refusal of the log-in an ErrAuth, whatever its text.
+// asAuth wraps a definite rejection of a login in ErrAuth, regardless of its text.
 func asAuth(err error) error {
 	return fmt.Errorf("%w: %w", dcs.ErrAuth, err)
 }
 
-// dropToken forgets a token that was refused, unless another call has replaced it meanwhile.
+// dropToken discards a rejected token, unless a concurrent call has already replaced it.
 func (e *endpoint) dropToken(ctx context.Context, token string) {
 	select {
 	case <-e.login:

@@ -13,26 +13,26 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// verdict is what an error says about the request.
+// verdict classifies the outcome of a failed request.
 type verdict uint8
 
 const (
-	// verdictFailed: no useful answer. Another endpoint may do better. For a write that was put on
-	// the wire the outcome is unknown.
+	// verdictFailed means no useful response; another endpoint may succeed. The outcome of a write that was sent is
+	// unknown.
 	verdictFailed verdict = iota
-	// verdictRefused: certainly not carried out, and another endpoint may do better.
+	// verdictRefused means that the request certainly had no effect; another endpoint may succeed.
 	verdictRefused
-	// verdictFinal: certainly not carried out, and every endpoint would say the same.
+	// verdictFinal means that the request certainly had no effect, and every endpoint would return the same.
 	verdictFinal
 )
 
-// errStale marks an answer from a server that was left behind (row D-11).
-var errStale = errors.New("the answer bears an older raft term than one already seen")
+// errStale marks a response from a stale server (row D-11).
+var errStale = errors.New("the etcd member is stale: its raft term is older than one already seen")
 
-// errForeign marks an answer from a member of another etcd, while the known one lives.
+// errForeign marks a response from another etcd cluster while the known one is still responding.
 var errForeign = errors.New("the endpoint belongs to another etcd cluster")
 
-// judge translates an error at the border. The second result is what callers see.
+// classify classifies an error of the etcd client, and converts it to the error that callers receive.
 func judge(err error) (verdict, error) {
 	if err == nil {
 		return verdictFinal, nil
@@ -53,23 +53,23 @@ func judge(err error) (verdict, error) {
 		return verdictFinal, fmt.Errorf("%w: %s", dcs.ErrAuth, st.Message())
 	case is(st, rpctypes.ErrGRPCNoLeader), is(st, rpctypes.ErrGRPCRequestTooManyRequests),
 		is(st, rpctypes.ErrGRPCNotSupportedForLearner), is(st, rpctypes.ErrGRPCNotCapable), st.Code() == codes.Unimplemented:
-		// These are said before the request is proposed.
+		// etcd returns these before it proposes the request.
 		return verdictRefused, unavailable
 	case is(st, rpctypes.ErrGRPCNoSpace):
 		return verdictRefused, fmt.Errorf("%w: %w", dcs.ErrUnavailable, errFull)
 	case st.Code() == codes.InvalidArgument:
-		return verdictFinal, fmt.Errorf("the store refuses the request: %s", st.Message())
+		return verdictFinal, fmt.Errorf("etcd rejected the request: %s", st.Message())
 	default:
 		return verdictFailed, unavailable
 	}
 }
 
-// is compares by text, because versions of etcd differ in the codes they give.
+// is compares error texts, because the status codes differ between etcd versions.
 func is(st *status.Status, want error) bool {
 	return st.Message() == rpctypes.ErrorDesc(want)
 }
 
-// tokenRejected says that a fresh token may help (row D-16).
+// tokenRejected reports whether a new token may fix the error (row D-16).
 func tokenRejected(err error) bool {
 	st, ok := status.FromError(err)
 	if !ok {
@@ -79,13 +79,13 @@ func tokenRejected(err error) bool {
 		is(st, rpctypes.ErrGRPCUserEmpty) || is(st, rpctypes.ErrGRPCPermissionDenied)
 }
 
-// authOff says that the store has no users, so no token is needed.
+// authOff reports whether the error means that authentication is disabled in etcd.
 func authOff(err error) bool {
 	st, ok := status.FromError(err)
 	return ok && (is(st, rpctypes.ErrGRPCAuthNotEnabled) || strings.Contains(st.Message(), "authentication is not enabled"))
 }
 
-// unavailable is the error of a request that nobody answered in time.
+// unavailable returns the error for a request that no endpoint served in time.
 func unavailable(ctx context.Context, last error) error {
 	if last != nil {
 		return last

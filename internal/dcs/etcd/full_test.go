@@ -10,9 +10,9 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// etcd carries out the writes by which its quota is passed, and answers that it has no space: whoever is told that
-// nothing was done must be able to rely on it.
-func TestAFullStoreDoesNotDenyWhatItDid(t *testing.T) {
+// etcd applies the writes that exceed its quota but returns "no space". ErrUnavailable must still mean that the write
+// had no effect.
+func TestApply_FullStoreReportsTrueOutcome(t *testing.T) {
 	t.Parallel()
 	const writers, size = 16, 64 << 10
 	var denied, unknown int
@@ -50,17 +50,17 @@ func TestAFullStoreDoesNotDenyWhatItDid(t *testing.T) {
 			case errors.Is(err, dcs.ErrUnavailable):
 				denied++
 				if there {
-					t.Errorf("%s is there, and its writer was told: %v", key, err)
+					t.Errorf("%s exists, but its write returned: %v", key, err)
 				}
 			case errors.Is(err, dcs.ErrUnknownOutcome):
 				unknown++
 				if !there {
-					t.Errorf("%s is not there, which could have been known: %v", key, err)
+					t.Errorf("%s does not exist, which could have been determined: %v", key, err)
 				}
 			default:
 				t.Errorf("%s: %v", key, err)
 			}
 		}
 	}
-	t.Logf("%d writes were not carried out, %d were", denied, unknown)
+	t.Logf("%d writes were not applied, %d were", denied, unknown)
 }

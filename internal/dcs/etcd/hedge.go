@@ -7,23 +7,23 @@ import (
 	"time"
 )
 
-// How often, and after which pause, all endpoints are asked again when each of them failed at once.
+// The number of passes over all endpoints when each fails immediately, and the pause between them.
 const (
 	rounds     = 3
 	roundPause = 100 * time.Millisecond
 )
 
-// answer is what one endpoint said.
+// response is the result from one endpoint.
 type answer[T any] struct {
 	from  *endpoint
 	value T
 	err   error
-	sent  bool // of a write: it was put on the wire
+	sent  bool // for a write, whether it was sent
 }
 
-// hedge asks the endpoints one after the other, the next one as soon as the last failed or was slow,
-// and gives the first good or final answer. It is for requests that do no harm when several
-// endpoints carry them out. what is for errors.
+// hedge tries the endpoints in order, starting the next as soon as the previous has failed or is slow, and returns the
+// first successful or final response. The request must be harmless if several endpoints execute it. op is the prefix
+// for errors.
 func hedge[T any](ctx context.Context, s *Store, what string, call func(context.Context, *endpoint) (T, error)) (T, error) {
 	v, err := hedgeRounds(ctx, s, call)
 	if err != nil {
@@ -60,11 +60,11 @@ func hedgeRounds[T any](ctx context.Context, s *Store, call func(context.Context
 	return zero, unavailable(ctx, last)
 }
 
-// hedgeRound asks each endpoint once. The last result is false if none of them decided.
+// hedgeRound tries each endpoint once. The last result is false if none gave a final response.
 //
-// The first is asked in the caller's own goroutine, and as long as it answers in time, which is nearly
-// always, no other runs: an agent does this every few seconds for as long as it lives, and a new goroutine
-// has to grow its stack each time.
+// The first request runs in the caller's goroutine, and no other goroutine starts if it responds in time, as it nearly
+// always does. An agent makes such a request every few seconds, and a new goroutine would have to grow its stack each
+// time.
 func hedgeRound[T any](ctx context.Context, s *Store, order []*endpoint, call func(context.Context, *endpoint) (T, error)) (T, error, bool) { //nolint:revive // the flag belongs last
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -72,7 +72,7 @@ func hedgeRound[T any](ctx context.Context, s *Store, order []*endpoint, call fu
 	ended := make(chan struct{})
 	late := time.AfterFunc(r.delay, func() {
 		defer close(ended)
-		defer cancel() // the first need not answer any more
+		defer cancel() // the first request is no longer needed
 		s.doubt(order[0])
 		r.follow(ctx, true)
 	})
@@ -81,7 +81,7 @@ func hedgeRound[T any](ctx context.Context, s *Store, order []*endpoint, call fu
 	if verdict, err := judge(err); inTime && verdict == verdictFinal {
 		return v, err, true
 	}
-	if err == nil || ctx.Err() == nil { // else it is not the endpoint that has spoken
+	if err == nil || ctx.Err() == nil { // otherwise the error comes from the cancellation
 		r.answers <- answer[T]{from: order[0], value: v, err: err}
 	}
 	if inTime {
@@ -92,7 +92,7 @@ func hedgeRound[T any](ctx context.Context, s *Store, order []*endpoint, call fu
 	return r.value, r.err, r.decided
 }
 
-// round is what becomes of a request after its first endpoint was slow or failed.
+// round is the state of a request whose first endpoint was slow or failed.
 type round[T any] struct {
 	s       *Store
 	order   []*endpoint
@@ -105,7 +105,7 @@ type round[T any] struct {
 	decided bool
 }
 
-// follow waits for the answer of the first endpoint and asks the others in turn; next: at once.
+// follow waits for the first endpoint and tries the others in turn. If next is true it starts the second immediately.
 func (r *round[T]) follow(ctx context.Context, next bool) {
 	timer := time.NewTimer(r.delay)
 	defer timer.Stop()
@@ -137,7 +137,7 @@ func (r *round[T]) follow(ctx context.Context, next bool) {
 			r.s.doubt(r.order[asked-1])
 		case <-ctx.Done():
 			if open == asked {
-				// Nobody answered: somebody else is to be asked first the next time.
+				// No endpoint responded, so start with another one next time.
 				r.s.demote(r.order[0])
 			}
 			return
@@ -145,13 +145,13 @@ func (r *round[T]) follow(ctx context.Context, next bool) {
 	}
 }
 
-// before gives those that were asked before the one that answered.
+// before returns the endpoints that were tried before e.
 func before(asked []*endpoint, e *endpoint) []*endpoint {
 	return asked[:max(0, slices.Index(asked, e))]
 }
 
-// hedgeDelay is how long one endpoint has before the next is asked: less where time is short, so that
-// a call with little time left still reaches them all.
+// hedgeDelay returns how long to wait for one endpoint before trying the next. It is shorter near the deadline, so that
+// all endpoints are still tried.
 func (s *Store) hedgeDelay(ctx context.Context) time.Duration {
 	deadline, ok := ctx.Deadline()
 	if !ok {

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// three is a cluster of three with a proxy before each, and a store that prefers the first.
+// three is a three-member cluster with a proxy in front of each member. Its stores prefer the first.
 type three struct {
 	nodes   []*node
 	proxies []*proxy
@@ -57,8 +57,8 @@ func (th *three) mend() {
 	}
 }
 
-// within: f has three seconds, which is what it takes where it hangs on one endpoint; limit is far
-// from that and from a machine's hiccup.
+// within checks that f returns within limit. f has three seconds, which it would use up if it hung on one endpoint;
+// limit is well below that and well above scheduling noise.
 func within(t *testing.T, what string, limit time.Duration, f func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -72,7 +72,7 @@ func within(t *testing.T, what string, limit time.Duration, f func(context.Conte
 	}
 }
 
-func TestAHalfOpenEndpointIsNotNoticed(t *testing.T) {
+func TestHedge_HalfOpenEndpoint(t *testing.T) {
 	th := startThree(t)
 	var id election.LeaseID
 	var rev int64
@@ -83,7 +83,7 @@ func TestAHalfOpenEndpointIsNotNoticed(t *testing.T) {
 		{"keep-alive", func(ctx context.Context, s *etcd.Store) error { _, err := s.KeepAlive(ctx, id); return err }},
 		{"prove", func(ctx context.Context, s *etcd.Store) error { _, err := s.Prove(ctx); return err }},
 		{"load", func(ctx context.Context, s *etcd.Store) error { _, err := s.Load(ctx); return err }},
-		{"lease gone", func(ctx context.Context, s *etcd.Store) error { _, err := s.LeaseGone(ctx, id); return err }},
+		{"check lease", func(ctx context.Context, s *etcd.Store) error { _, err := s.LeaseGone(ctx, id); return err }},
 		{"grant", func(ctx context.Context, s *etcd.Store) error { _, err := s.Grant(ctx, 10*time.Second); return err }},
 		{"conditional write", func(ctx context.Context, s *etcd.Store) error {
 			res, err := s.Apply(ctx, dcs.Txn{
@@ -113,15 +113,15 @@ func TestAHalfOpenEndpointIsNotNoticed(t *testing.T) {
 					t.Fatal(err)
 				}
 				rev = res.Revision
-				th.proxies[0].set(m) // the one that is preferred, with its connection open
+				th.proxies[0].set(m) // the preferred endpoint, with its connection open
 				defer th.mend()
 				if m == deaf && c.name == "conditional write" {
-					// The first copy is carried out and its answer lost; the second finds its
-					// condition gone. Nobody can tell the caller more than that.
+					// The first attempt is applied and its response lost, so the condition of the second fails. The
+					// outcome is unknown.
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 					defer cancel()
 					if err := c.run(ctx, s); !errors.Is(err, dcs.ErrUnknownOutcome) || errors.Is(err, dcs.ErrUnavailable) {
-						t.Errorf("got %v, want ErrUnknownOutcome alone", err)
+						t.Errorf("got %v, want only ErrUnknownOutcome", err)
 					}
 				} else {
 					within(t, "first call", 1500*time.Millisecond, func(ctx context.Context) error { return c.run(ctx, s) })
@@ -137,7 +137,7 @@ func TestAHalfOpenEndpointIsNotNoticed(t *testing.T) {
 	}
 }
 
-func TestAWatchLeavesASilentEndpoint(t *testing.T) {
+func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 	th := startThree(t)
 	for _, m := range []mode{hanging, refusing} {
 		other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
@@ -167,8 +167,8 @@ func TestAWatchLeavesASilentEndpoint(t *testing.T) {
 	}
 }
 
-// Between two probes it is the other requests that show that the watch's server is gone.
-func TestAWatchLeavesAnEndpointThatIsSilentToOthers(t *testing.T) {
+// Between probes, other requests reveal that the watch's server is unresponsive.
+func TestWatch_LeavesEndpointThatFailsOtherRequests(t *testing.T) {
 	th := startThree(t)
 	other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
 	s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchSilence = time.Hour, 200*time.Millisecond })
@@ -179,7 +179,7 @@ func TestAWatchLeavesAnEndpointThatIsSilentToOthers(t *testing.T) {
 	if _, err := other.Apply(ctx, dcs.PutConfig([]byte("before"))); err != nil {
 		t.Fatal(err)
 	}
-	<-updates // the stream stands
+	<-updates // the stream is established
 	th.proxies[0].set(hanging)
 	if _, err := other.Apply(ctx, dcs.PutConfig([]byte("after"))); err != nil {
 		t.Fatal(err)
@@ -195,7 +195,7 @@ func TestAWatchLeavesAnEndpointThatIsSilentToOthers(t *testing.T) {
 	t.Fatal("the watch ended without the change")
 }
 
-func TestAFrozenServerIsLeftBehind(t *testing.T) {
+func TestHedge_FrozenServer(t *testing.T) {
 	th := startThree(t)
 	s := th.store(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -206,7 +206,7 @@ func TestAFrozenServerIsLeftBehind(t *testing.T) {
 	}
 	for _, nd := range th.nodes {
 		nd.signal(t, syscall.SIGSTOP)
-		// Where it was etcd's leader, an election has to pass first.
+		// If it was the etcd leader, an election must complete first.
 		eventually(t, "keep-alive and proof with "+nd.name+" frozen", func() (bool, string) {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
@@ -228,7 +228,7 @@ func TestAFrozenServerIsLeftBehind(t *testing.T) {
 	}
 }
 
-func TestAMinorityServesNobody(t *testing.T) {
+func TestStore_UnavailableWithoutMajority(t *testing.T) {
 	th := startThree(t)
 	s := th.store(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -244,7 +244,7 @@ func TestAMinorityServesNobody(t *testing.T) {
 		t.Errorf("prove: got %v, want ErrUnavailable", err)
 	}
 	if gone, err := s.LeaseGone(short, 12345); err == nil {
-		t.Errorf("lease gone: got %v without a majority", gone)
+		t.Errorf("LeaseGone: got %v without a majority", gone)
 	}
 	short2, cancel2 := context.WithTimeout(ctx, time.Second)
 	defer cancel2()
@@ -254,7 +254,7 @@ func TestAMinorityServesNobody(t *testing.T) {
 	}
 }
 
-func TestAWriteFailsOverWhenItWasCertainlyNotSent(t *testing.T) {
+func TestApply_RetriesUnsentWrite(t *testing.T) {
 	th := startThree(t)
 	for _, p := range th.proxies[:2] {
 		p.set(refusing)
@@ -266,7 +266,7 @@ func TestAWriteFailsOverWhenItWasCertainlyNotSent(t *testing.T) {
 	})
 }
 
-func TestLeadershipOfTheStoreCanBeMoved(t *testing.T) {
+func TestMoveLeader(t *testing.T) {
 	th := startThree(t)
 	s := th.store(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -292,7 +292,7 @@ func TestLeadershipOfTheStoreCanBeMoved(t *testing.T) {
 	}
 }
 
-func TestEndpointsAreDiscovered(t *testing.T) {
+func TestDiscover_Members(t *testing.T) {
 	th := startThree(t)
 	s := th.store(t, func(o *etcd.Options) { o.Endpoints, o.Discover = []string{th.nodes[0].client}, true })
 	eventually(t, "all three are known", func() (bool, string) {
@@ -303,7 +303,7 @@ func TestEndpointsAreDiscovered(t *testing.T) {
 		return n == 3, fmt.Sprint(n, err)
 	})
 	th.nodes[0].stop(t)
-	eventually(t, "the others answer", func() (bool, string) {
+	eventually(t, "the other members respond", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := s.Load(ctx)

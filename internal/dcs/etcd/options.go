@@ -12,8 +12,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Options say where the store is and how to reach it. The zero value of every duration means its
-// default.
+// Options configures the connection to etcd. A zero duration selects the default.
 type Options struct {
 	// Endpoints are "host", "host:port", "[v6]:port", or URLs with http or https. The first ones
 	// are preferred.
@@ -22,32 +21,31 @@ type Options struct {
 	Protocol string
 	// DefaultPort is for endpoints without one. Default 2379.
 	DefaultPort int
-	// SRV is a domain whose service records name the endpoints, SRVSuffix an addition to the
-	// service's name (rows C-054 and C-055).
+	// SRV is a domain whose SRV records name the endpoints. SRVSuffix is appended to the service name (rows C-054 and
+	// C-055).
 	SRV, SRVSuffix string
-	// LookupSRV finds service records. Default: the system's resolver.
+	// LookupSRV resolves SRV records. The default is the system resolver.
 	LookupSRV func(ctx context.Context, service, proto, name string) ([]*net.SRV, error)
-	// Discover adds the client URLs of the store's own members to the endpoints, looked up now and
-	// then (row D-15).
+	// Discover periodically adds the client URLs of the etcd members to the endpoints (row D-15).
 	Discover bool
 
 	Username, Password string
-	// Login, if set, is asked whenever etcd has refused a request for its token, or for the lack of one.
+	// Login, if set, is called whenever etcd rejects a request because of a missing or invalid token.
 	Login Login
 	TLS   TLS
 
 	// BasePath is "/" + namespace + "/" + scope (row D-01).
 	BasePath string
-	// ClusterID is that of the etcd that was last used; zero: not known. Endpoints that belong to another one are believed
-	// only after it was silent for ten seconds.
+	// ClusterID is the ID of the etcd cluster that was last used, or zero. Endpoints of another cluster are accepted
+	// only after that one has not responded for ten seconds.
 	ClusterID uint64
-	// RequestTimeout bounds every call, whatever its context says. Default 3 s.
+	// RequestTimeout bounds every call, in addition to its context. Default 3 s.
 	RequestTimeout time.Duration
-	// HedgeDelay is how long an endpoint may take before another one is asked too. Default 100 ms.
+	// HedgeDelay is how long an endpoint may take before another is tried too. Default 100 ms.
 	HedgeDelay time.Duration
-	// WatchProbe is how long a watch may be silent before its endpoint is asked whether it still
-	// lives, WatchSilence how long that answer may take. Defaults 10 s and 1 s. It is asked at once
-	// when another request to that endpoint is slow, and an agent's lease makes requests all the time.
+	// WatchProbe is how long a watch may be idle before its endpoint is probed, and WatchTimeout how long the response
+	// may take. The defaults are 10 s and 1 s. The endpoint is also probed as soon as another request to it is slow,
+	// such as a lease renewal.
 	WatchProbe, WatchSilence time.Duration
 	// Dial opens connections. Default: TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
@@ -55,23 +53,22 @@ type Options struct {
 	Logger *zap.Logger
 }
 
-// Login gives the user as it is configured now; ok is false if that is not known. It must not block. Where etcd refuses that user, the one before is tried:
-// somebody who changes the password of a store in use writes it into the configuration files first.
+// Login returns the currently configured credentials, or false if they are unknown. It must not block. If etcd rejects
+// them, the previous ones are tried, because an operator who changes a password updates the configuration files first.
 type Login func() (user, password string, ok bool)
 
-// TLS says how connections are secured. The files are read anew at each handshake, so renewed
-// certificates need no restart.
+// TLS configures secure connections. The files are read at each handshake, so renewed certificates need no restart.
 type TLS struct {
-	// CAFile verifies the servers. Empty: the system's authorities.
+	// CAFile verifies the servers. If it is empty, the system's CAs are used.
 	CAFile string
 	// CertFile and KeyFile identify this client.
 	CertFile, KeyFile string
 }
 
-// How often the list of endpoints is looked up again.
+// Intervals between endpoint discoveries.
 const (
 	discoverEvery = 100 * time.Second
-	discoverAgain = 10 * time.Second // after a look-up that failed
+	discoverAgain = 10 * time.Second // after a failed lookup
 )
 
 func (o *Options) setDefaults() {
@@ -103,7 +100,7 @@ func (t target) String() string {
 	return "http://" + t.address
 }
 
-// parseEndpoint reads one endpoint in any of the accepted spellings.
+// parseEndpoint parses an endpoint in any of the accepted forms.
 func parseEndpoint(s, protocol string, port int) (target, error) {
 	s = strings.TrimSpace(s)
 	secure := protocol == "https"

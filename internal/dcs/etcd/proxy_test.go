@@ -7,18 +7,18 @@ import (
 	"testing"
 )
 
-// mode is what a proxy does with bytes.
+// mode selects how a proxy treats traffic.
 type mode uint8
 
 const (
 	passing    mode = iota
 	refusing        // connections are closed, new ones too
-	hanging         // connections are accepted, nothing is passed on: half open
-	deaf            // requests get through, answers do not
-	swallowing      // requests do not get through
+	hanging         // connections are accepted, but nothing is forwarded
+	deaf            // requests are forwarded, responses dropped
+	swallowing      // requests are dropped
 )
 
-// proxy stands between a client and a server.
+// proxy forwards traffic between a client and a server.
 type proxy struct {
 	listener net.Listener
 	target   string
@@ -45,7 +45,7 @@ func newProxy(t *testing.T, target string) *proxy {
 
 func (p *proxy) addr() string { return p.listener.Addr().String() }
 
-// set changes the mode. Bytes that were held back are lost with their connections when it ends.
+// set changes the mode. Ending a fault closes the connections whose bytes were dropped.
 func (p *proxy) set(m mode) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -103,7 +103,7 @@ func (p *proxy) serve(client net.Conn) {
 	p.pump(client, server, hanging, deaf)
 }
 
-// pump copies until either side is closed. In the given modes it reads on and passes nothing.
+// pump copies until either side is closed. In the given modes it reads and discards.
 func (p *proxy) pump(to io.Writer, from io.Reader, held ...mode) {
 	buf := make([]byte, 32<<10)
 	for {

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// A name server that is gone leaves time to ask the next one: Go's resolver gives each the same deadline, which is later than that of the connection.
-func TestASilentNameServerIsGivenUpSoon(t *testing.T) {
+// A dead name server must leave time for the next one. Go's resolver gives each the same deadline, which is later than
+// the connection's.
+func TestResolver_UnresponsiveNameServerTimesOut(t *testing.T) {
 	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -21,7 +22,7 @@ func TestASilentNameServerIsGivenUpSoon(t *testing.T) {
 	}
 	defer conn.Close()
 	if _, ok := conn.(net.PacketConn); !ok {
-		t.Error("the resolver would speak TCP on it")
+		t.Error("the resolver would use TCP framing on it")
 	}
 	late := time.Now().Add(time.Hour)
 	if err := conn.SetDeadline(late); err != nil {

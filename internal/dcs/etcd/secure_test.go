@@ -28,7 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 )
 
-// authority makes certificates for tests.
+// authority issues certificates for tests.
 type authority struct {
 	dir  string
 	cert *x509.Certificate
@@ -84,7 +84,7 @@ func (a *authority) issue(t *testing.T, name string, parent *authority) (*x509.C
 
 func (a *authority) file(name string) string { return filepath.Join(a.dir, name) }
 
-func TestTLSWithClientCertificates(t *testing.T) {
+func TestTLS_ClientCertificates(t *testing.T) {
 	ca := newAuthority(t)
 	ca.issue(t, "server", ca)
 	ca.issue(t, "client", ca)
@@ -127,7 +127,7 @@ func TestTLSWithClientCertificates(t *testing.T) {
 	}
 }
 
-func TestUsersAndPasswords(t *testing.T) {
+func TestAuth_UsersAndPasswords(t *testing.T) {
 	nd := startCluster(t, 1)[0]
 	enableUsers(t, nd)
 	open := func(user, password string) *etcd.Store {
@@ -166,10 +166,10 @@ func TestUsersAndPasswords(t *testing.T) {
 	if u := <-updates; len(u.Snapshot.KVs) != 1 {
 		t.Errorf("watch: got %+v", u)
 	}
-	// Somebody else's key hangs on a lease, so this user may not list leases: the other way must do.
+	// Another user's key is attached to a lease, so this user may not list leases and needs the fallback.
 	rootLease(t, nd)
 	if gone, err := s.LeaseGone(ctx, g.ID); gone || err != nil {
-		t.Errorf("living lease: got %v, %v", gone, err)
+		t.Errorf("live lease: got %v, %v", gone, err)
 	}
 	if err := s.Revoke(ctx, g.ID); err != nil {
 		t.Fatal(err)
@@ -177,7 +177,7 @@ func TestUsersAndPasswords(t *testing.T) {
 	if gone, err := s.LeaseGone(ctx, g.ID); !gone || err != nil {
 		t.Errorf("revoked lease: got %v, %v", gone, err)
 	}
-	// A restart makes every token worthless.
+	// A restart invalidates all tokens.
 	nd.stop(t)
 	nd.start(t)
 	eventually(t, "the user is logged in again", func() (bool, string) {
@@ -188,8 +188,8 @@ func TestUsersAndPasswords(t *testing.T) {
 	})
 }
 
-// Users are changed while the store is in use: first in the configuration, then in etcd. No request fails.
-func TestChangedUsersAreTakenUp(t *testing.T) {
+// Credentials change while the store is in use, first in the configuration and then in etcd. No request fails.
+func TestAuth_ChangedCredentials(t *testing.T) {
 	nd := startCluster(t, 1)[0]
 	var configured atomic.Pointer[[2]string]
 	var asked atomic.Int64
@@ -223,7 +223,7 @@ func TestChangedUsersAreTakenUp(t *testing.T) {
 		name, user, password string
 		inEtcd               func()
 	}{
-		{"etcd gets users", "pgha", "secret", func() { enableUsers(t, nd) }},
+		{"authentication is enabled", "pgha", "secret", func() { enableUsers(t, nd) }},
 		{"the token ends before etcd has the new password", "pgha", "changed", password("secret")},
 		{"etcd has it", "pgha", "changed", password("changed")},
 		{"the token ends before a new user has its role", "next", "next", func() {
@@ -244,12 +244,12 @@ func TestChangedUsersAreTakenUp(t *testing.T) {
 			t.Fatalf("%s: %v", step.name, err)
 		}
 		if asked.Load() == before {
-			t.Errorf("%s: etcd refused nothing: the case that this is about did not happen", step.name)
+			t.Errorf("%s: etcd rejected no request, so the case under test did not occur", step.name)
 		}
 	}
 }
 
-// enableUsers makes root, and pgha with rights on one prefix.
+// enableUsers creates root, and pgha with permissions on one prefix.
 func enableUsers(t *testing.T, nd *node) {
 	t.Helper()
 	ctx, auth := t.Context(), pb.NewAuthClient(nd.conn(t))
@@ -287,7 +287,7 @@ func enableUsers(t *testing.T, nd *node) {
 	}
 }
 
-// rootLease hangs a key that pgha may not read on a lease.
+// rootLease attaches a key that pgha may not read to a lease.
 func rootLease(t *testing.T, nd *node) {
 	t.Helper()
 	s, err := etcd.New(etcd.Options{Endpoints: []string{nd.client}, Username: "root", Password: "root", BasePath: "/other"})

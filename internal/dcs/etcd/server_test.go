@@ -34,7 +34,7 @@ type node struct {
 	exited                  chan struct{}
 }
 
-// startCluster starts n members and waits until each answers a linearizable read.
+// startCluster starts n members and waits until each serves a linearizable read.
 func startCluster(t *testing.T, n int, extra ...string) []*node {
 	t.Helper()
 	dir := t.TempDir()
@@ -100,8 +100,8 @@ func (nd *node) signal(t *testing.T, s syscall.Signal) {
 	if s != syscall.SIGSTOP {
 		return
 	}
-	// The call returns before every thread stands still, and a thread that runs may still answer.
-	eventually(t, nd.name+" stands still", func() (bool, string) {
+	// Signal returns before all threads have stopped, and a running thread may still respond.
+	eventually(t, nd.name+" is stopped", func() (bool, string) {
 		stats, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", nd.cmd.Process.Pid))
 		if err != nil || len(stats) == 0 {
 			t.Fatal("no threads", err)
@@ -116,7 +116,7 @@ func (nd *node) signal(t *testing.T, s syscall.Signal) {
 	})
 }
 
-// conn is a plain connection of the test's own.
+// conn returns a direct connection for the test.
 func (nd *node) conn(t *testing.T) *grpc.ClientConn {
 	t.Helper()
 	c, err := grpc.NewClient("passthrough:///"+nd.client, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -130,7 +130,7 @@ func (nd *node) conn(t *testing.T) *grpc.ClientConn {
 func (nd *node) ready(t *testing.T) {
 	t.Helper()
 	kv := pb.NewKVClient(nd.conn(t))
-	eventually(t, "etcd answers", func() (bool, string) {
+	eventually(t, "etcd responds", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("x")})
@@ -142,7 +142,7 @@ func (nd *node) ready(t *testing.T) {
 	})
 }
 
-// compact makes the server forget all history.
+// compact makes the server discard all history.
 func (nd *node) compact(t *testing.T) {
 	t.Helper()
 	kv := pb.NewKVClient(nd.conn(t))
@@ -155,7 +155,7 @@ func (nd *node) compact(t *testing.T) {
 	}
 }
 
-// pass really waits: leases live by the server's clock.
+// pass waits in real time, because leases expire by the server's clock.
 func pass(t *testing.T, d time.Duration) {
 	t.Helper()
 	timer := time.NewTimer(d)
@@ -178,7 +178,7 @@ func eventually(t *testing.T, what string, cond func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not so in time: %s; last state: %s", what, state)
+			t.Fatalf("timed out waiting until %s; last state: %s", what, state)
 		}
 		<-tick.C
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// Store is a consensus store on etcd, seen from one cluster's base path.
+// Store implements dcs.Store on etcd for one cluster's base path.
 type Store struct {
 	opts   Options
 	prefix string
@@ -23,30 +23,30 @@ type Store struct {
 
 	closed chan struct{}
 	once   sync.Once
-	wg     sync.WaitGroup // watches and look-ups
+	wg     sync.WaitGroup // watches and discoveries
 
 	mu         sync.Mutex
-	order      []*endpoint // the one to ask first is first
+	order      []*endpoint // in order of preference
 	retired    []*endpoint // no longer listed; closed with the store
 	clusterID  uint64
 	term       uint64
-	termHeard  time.Time // when an answer last bore it
-	discovered time.Time // when endpoints were last looked up
+	termHeard  time.Time // when a response last carried that term
+	discovered time.Time // time of the last discovery
 	looking    bool
-	following  map[*watcher]*endpoint // where each watch has its stream
+	following  map[*watcher]*endpoint // the endpoint of each watch's stream
 }
 
 var _ dcs.Store = (*Store)(nil)
 
-// New makes a store. It does not wait for any connection: an agent must start, and say what is
-// wrong, while the store is away.
+// New returns a store without waiting for a connection, so that an agent can start and report the problem while etcd is
+// unreachable.
 func New(o Options) (*Store, error) {
 	o.setDefaults()
 	if o.BasePath == "" {
 		return nil, errors.New("etcd: the base path is empty")
 	}
 	if len(o.Endpoints) == 0 && o.SRV == "" {
-		return nil, errors.New("etcd: no endpoint and no service record is configured")
+		return nil, errors.New("etcd: neither endpoints nor an SRV domain are configured")
 	}
 	if _, err := o.TLS.clientTLS(); err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
@@ -86,7 +86,7 @@ func (s *Store) addEndpoint(t target, discovered bool) error {
 
 // Close implements dcs.Store. It waits until every watch has ended.
 func (s *Store) Close() error {
-	// Under the lock, so that nothing is added to the group once it is waited for.
+	// Hold the lock, so that no goroutine is added to the group after Wait begins.
 	s.mu.Lock()
 	s.once.Do(func() { close(s.closed) })
 	s.mu.Unlock()
@@ -101,7 +101,7 @@ func (s *Store) Close() error {
 	return errors.Join(errs...)
 }
 
-// endpoints gives the present order, looking it up first where it comes from service records.
+// endpoints returns the endpoints in order of preference, resolving SRV records first if there are none.
 func (s *Store) endpoints(ctx context.Context) ([]*endpoint, error) {
 	s.mu.Lock()
 	order := slices.Clone(s.order)
@@ -124,7 +124,7 @@ func (s *Store) endpoints(ctx context.Context) ([]*endpoint, error) {
 	return slices.Clone(s.order), nil
 }
 
-// prefer moves the endpoint that answered in front of those that were asked before it.
+// prefer moves the endpoint that responded ahead of those that were tried before it.
 func (s *Store) prefer(winner *endpoint, slower []*endpoint) {
 	if len(slower) == 0 {
 		return
@@ -144,7 +144,7 @@ func (s *Store) demote(e *endpoint) {
 	s.toEndLocked(e)
 }
 
-// doubt has the watches on an endpoint probe it now: it is slow to answer something else.
+// suspect makes the watches on an endpoint probe it now, because it is slow to serve another request.
 func (s *Store) doubt(e *endpoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -158,13 +158,13 @@ func (s *Store) doubtLocked(e *endpoint) {
 		}
 		select {
 		case w.doubts <- struct{}{}:
-		default: // it is about to
+		default: // a wake-up is already pending
 		}
 	}
 }
 
-// probeAfter is how long a watch on an endpoint may be silent. Where requests go elsewhere, none of them
-// would be slow if it died.
+// probeAfter returns how long a watch on an endpoint may be idle. It is shorter if requests go to another endpoint,
+// because they would not reveal a failure of this one.
 func (s *Store) probeAfter(e *endpoint) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -174,7 +174,7 @@ func (s *Store) probeAfter(e *endpoint) time.Duration {
 	return min(s.opts.WatchProbe, probeUnasked)
 }
 
-// follows notes where a watch has its stream; nil: nowhere.
+// follows records the endpoint of a watch's stream, or nil for none.
 func (s *Store) follows(w *watcher, e *endpoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,17 +195,17 @@ func (s *Store) toEndLocked(e *endpoint) {
 	}
 }
 
-// staleTerm is for how long the newest raft term counts that was heard. When all answers bear older ones for longer,
-// etcd was restored from a backup or built anew: the id of a cluster is made of its addresses and its token, and stays.
+// staleTerm is how long the highest raft term seen stays valid. If all responses have a lower term for longer, etcd was
+// restored or rebuilt. Its cluster ID would not show that, because the ID is derived from the addresses and the token.
 const staleTerm = 10 * time.Second
 
-// checkTerm refuses an answer from a server that was left behind (row D-11), or that belongs to another etcd while the
-// own one lives: a lost member, restored on its own under its old address, knows of no lease and no leader. Once nothing
-// was heard of the known cluster for a while, another one starts afresh; deciding about that is the agent's affair, which
-// gets the id with every snapshot.
+// checkTerm rejects a response from a stale server (row D-11), or from another etcd cluster while the known one is
+// responding. For example, a lost member that was restored standalone at its old address has none of the leases or
+// keys. When the known cluster has not responded for a while, another one is accepted. The agent receives the cluster
+// ID with every snapshot and decides how to react.
 func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 	if h == nil {
-		return fmt.Errorf("%w: an answer without a header", dcs.ErrUnavailable)
+		return fmt.Errorf("%w: response without a header", dcs.ErrUnavailable)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -228,7 +228,7 @@ func (s *Store) foreignLocked(h *pb.ResponseHeader, now time.Time) bool {
 	return h.ClusterId != s.clusterID && s.clusterID != 0 && now.Sub(s.termHeard) < staleTerm
 }
 
-// checkWrite refuses the answer to a write that went to another etcd, where it means nothing.
+// checkWrite rejects the response to a write that reached another etcd cluster.
 func (s *Store) checkWrite(e *endpoint, h *pb.ResponseHeader) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -239,7 +239,7 @@ func (s *Store) checkWrite(e *endpoint, h *pb.ResponseHeader) error {
 	return errForeign
 }
 
-// bound gives the context of one operation.
+// bound returns the context for one operation.
 func (s *Store) bound(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, s.opts.RequestTimeout)
 }
@@ -253,7 +253,7 @@ func (s *Store) isClosed() bool {
 	}
 }
 
-// spawn runs something that Close stops and waits for. False: the store is closed already.
+// spawn runs a goroutine that Close cancels and waits for. It returns false if the store is closed.
 func (s *Store) spawn(ctx context.Context, run func(context.Context)) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

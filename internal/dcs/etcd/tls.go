@@ -14,17 +14,17 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// clientTLS makes a configuration from files as they are now.
+// clientTLS builds a configuration from the current content of the files.
 func (t TLS) clientTLS() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
 	if t.CAFile != "" {
 		pem, err := os.ReadFile(t.CAFile)
 		if err != nil {
-			return nil, fmt.Errorf("certificate authority: %w", err)
+			return nil, fmt.Errorf("could not read the certificate authority: %w", err)
 		}
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("certificate authority: %s holds no certificate", t.CAFile)
+			return nil, fmt.Errorf("certificate authority file %s contains no certificate", t.CAFile)
 		}
 	}
 	if t.CertFile != "" {
@@ -34,7 +34,7 @@ func (t TLS) clientTLS() (*tls.Config, error) {
 		}
 		cert, err := tls.LoadX509KeyPair(t.CertFile, key)
 		if err != nil {
-			return nil, fmt.Errorf("client certificate: %w", err)
+			return nil, fmt.Errorf("could not load the client certificate: %w", err)
 		}
 		cfg.Certificates = []tls.Certificate{cert}
 	}
@@ -59,14 +59,14 @@ func (f *freshTLS) ClientHandshake(ctx context.Context, authority string, raw ne
 	}
 	conn, info, err := credentials.NewTLS(cfg).ClientHandshake(ctx, authority, raw)
 	if unknown := (x509.UnknownAuthorityError{}); errors.As(err, &unknown) && f.files.CAFile == "" {
-		// An old Patroni did not look at the certificate, so that nobody has missed the setting.
-		err = fmt.Errorf("%w: name it in etcd3.cacert", err)
+		// Old Patroni versions did not verify the certificate, so migrated configurations may lack the setting.
+		err = fmt.Errorf("%w: set etcd3.cacert to the CA certificate", err)
 	}
 	return conn, info, err
 }
 
 func (f *freshTLS) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, fmt.Errorf("tls: these credentials are a client's")
+	return nil, nil, fmt.Errorf("tls: client credentials cannot be used for a server handshake")
 }
 
 func (f *freshTLS) Info() credentials.ProtocolInfo { return f.base.Info() }
@@ -77,8 +77,8 @@ func (f *freshTLS) Clone() credentials.TransportCredentials {
 
 func (f *freshTLS) OverrideServerName(string) error { return nil }
 
-// dialTCP opens a connection that the kernel gives up when its peer's host is silent: keep-alives
-// for an idle one, a bound on unacknowledged data for a busy one.
+// dialTCP opens a connection that the kernel closes when the peer's host stops responding, using keep-alives while it
+// is idle and a user timeout while it has unacknowledged data.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	d := net.Dialer{
 		Timeout: 2 * time.Second, Resolver: &net.Resolver{PreferGo: true, Dial: askBriefly},
@@ -96,8 +96,8 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	return conn, nil
 }
 
-// nameServerTime is how long one name server may take. The resolver's own 5 s, where /etc/resolv.conf does not say otherwise, would leave no time to ask the
-// second one when the first is gone.
+// nameServerTimeout limits a query to one name server. The resolver's default of 5 s would leave no time for the second
+// server when the first is down.
 const nameServerTime = 700 * time.Millisecond
 
 func askBriefly(ctx context.Context, network, address string) (net.Conn, error) {
@@ -108,7 +108,7 @@ func askBriefly(ctx context.Context, network, address string) (net.Conn, error) 
 	return conn, err
 }
 
-// briefly is a connection to a name server.
+// resolverConn is a connection to a name server with a shortened deadline.
 type briefly struct{ *net.UDPConn }
 
 func (b briefly) SetDeadline(t time.Time) error {
@@ -118,7 +118,7 @@ func (b briefly) SetDeadline(t time.Time) error {
 	return b.UDPConn.SetDeadline(t)
 }
 
-// setUserTimeout is an improvement where the kernel offers it; without it the connection works too.
+// setUserTimeout sets TCP_USER_TIMEOUT. Errors are ignored, because the connection also works without it.
 func setUserTimeout(conn *net.TCPConn, d time.Duration) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

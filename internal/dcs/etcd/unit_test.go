@@ -17,7 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-func TestEndpointsInEverySpelling(t *testing.T) {
+func TestParseEndpoint(t *testing.T) {
 	for in, want := range map[string]string{
 		"a":                   "http://a:2379",
 		"a:1":                 "http://a:1",
@@ -63,7 +63,7 @@ func FuzzParseEndpoint(f *testing.F) {
 	})
 }
 
-func TestFaultyVersionsAreNamed(t *testing.T) {
+func TestKnownStaleLessor(t *testing.T) {
 	for version, want := range map[string]bool{
 		"3.4.23": true, "3.4.30": true, "3.4.31": true, "3.4.37": true, "3.4.38": false, "3.4.45": false,
 		"3.5.0": true, "3.5.12": true, "3.5.13": true, "3.5.22": true, "3.5.23": false,
@@ -75,7 +75,7 @@ func TestFaultyVersionsAreNamed(t *testing.T) {
 			t.Errorf("%s: got %v, %q, want %v", version, got, why, want)
 		}
 	}
-	// The two faults are told apart: only the first lets a deposed leader revoke live leases.
+	// The two bugs are distinguished: only the first lets a deposed leader revoke live leases.
 	if _, why := KnownStaleLessor("3.4.23"); !strings.Contains(why, "15247") {
 		t.Errorf("3.4.23: got %q", why)
 	}
@@ -84,9 +84,8 @@ func TestFaultyVersionsAreNamed(t *testing.T) {
 	}
 }
 
-// TestEveryCodeIsTranslated: an error that nobody thought of must read as "no answer", never as a
-// definite refusal.
-func TestEveryCodeIsTranslated(t *testing.T) {
+// An unexpected error must count as a failed request, never as a definite rejection.
+func TestClassify_EveryCode(t *testing.T) {
 	for code := codes.Code(1); code <= codes.Unauthenticated; code++ {
 		v, err := judge(status.Error(code, "something new"))
 		switch code {
@@ -147,7 +146,7 @@ func newTestStore(t *testing.T, n int) *Store {
 	return s
 }
 
-func TestAnAnswerOfAnOlderTermIsRefused(t *testing.T) {
+func TestCheckTerm_RejectsOlderTerm(t *testing.T) {
 	s := newTestStore(t, 1)
 	for _, tc := range []struct {
 		cluster, term uint64
@@ -158,7 +157,7 @@ func TestAnAnswerOfAnOlderTermIsRefused(t *testing.T) {
 			t.Errorf("%+v: got %v", tc, err)
 		}
 	}
-	// A store that was restored from a backup begins its terms anew, under the same id or another.
+	// A store that was restored from a backup restarts its terms, with the same or another cluster ID.
 	for _, term := range []uint64{1, 2} {
 		s.termHeard = s.termHeard.Add(-staleTerm)
 		if err := s.checkTerm(&pb.ResponseHeader{ClusterId: term, RaftTerm: 1}); err != nil {
@@ -167,15 +166,15 @@ func TestAnAnswerOfAnOlderTermIsRefused(t *testing.T) {
 	}
 }
 
-// fate is what one copy of a write meets.
+// outcome is the result of one attempt of a write.
 type fate struct {
-	done   bool  // the answer says that it took effect
-	err    error // instead of an answer
+	done   bool  // the response reports success
+	err    error // returned instead of a response
 	unsent bool  // the error came before anything was sent
-	hang   bool  // no answer until the context ends
+	hang   bool  // no response until the context ends
 }
 
-func TestCopiesOfAWrite(t *testing.T) {
+func TestWrite_Attempts(t *testing.T) {
 	lost := status.Error(codes.Unavailable, "connection broke")
 	yes, no := fate{done: true}, fate{}
 	broken, unsent := fate{err: lost}, fate{err: lost, unsent: true}
@@ -189,21 +188,21 @@ func TestCopiesOfAWrite(t *testing.T) {
 		done   bool
 		want   error
 	}{
-		{"the first answers", false, []fate{yes, no}, 1, true, nil},
+		{"the first responds", false, []fate{yes, no}, 1, true, nil},
 		{"a condition fails", true, []fate{no, yes}, 1, false, nil},
-		{"not sent, the next answers", false, []fate{unsent, yes}, 2, true, nil},
-		{"refused before proposing, the next answers", false, []fate{noLeader, yes}, 2, true, nil},
+		{"not sent, the next responds", false, []fate{unsent, yes}, 2, true, nil},
+		{"rejected before proposing, the next responds", false, []fate{noLeader, yes}, 2, true, nil},
 		{"sent and lost: never twice", false, []fate{broken, yes}, 1, false, dcs.ErrUnknownOutcome},
 		{"hangs: never twice", false, []fate{hang, yes}, 1, false, dcs.ErrUnknownOutcome},
-		{"sent and lost, once: the second tells", true, []fate{broken, yes}, 2, true, nil},
-		{"hangs, once: the second tells", true, []fate{hang, yes}, 2, true, nil},
+		{"sent and lost, once: the second succeeds", true, []fate{broken, yes}, 2, true, nil},
+		{"hangs, once: the second succeeds", true, []fate{hang, yes}, 2, true, nil},
 		{"sent and lost, once: the second finds it changed", true, []fate{broken, no}, 2, false, dcs.ErrUnknownOutcome},
 		{"hangs, once: the second finds it changed", true, []fate{hang, no}, 2, false, dcs.ErrUnknownOutcome},
 		{"sent and lost, once: the second finds no lease", true, []fate{broken, noLease}, 2, false, dcs.ErrUnknownOutcome},
 		{"unsent, then no lease", true, []fate{unsent, noLease}, 2, false, dcs.ErrLeaseNotFound},
 		{"no lease", false, []fate{noLease, yes}, 1, false, dcs.ErrLeaseNotFound},
-		{"nobody was reached", false, []fate{unsent, unsent}, 2, false, dcs.ErrUnavailable},
-		{"nobody has a leader", true, []fate{noLeader, noLeader}, 2, false, dcs.ErrUnavailable},
+		{"no endpoint was reached", false, []fate{unsent, unsent}, 2, false, dcs.ErrUnavailable},
+		{"no endpoint has a leader", true, []fate{noLeader, noLeader}, 2, false, dcs.ErrUnavailable},
 		{"unsent, then lost", false, []fate{unsent, broken}, 2, false, dcs.ErrUnknownOutcome},
 		{"all hang", true, []fate{hang, hang}, 2, false, dcs.ErrUnknownOutcome},
 	} {
@@ -231,10 +230,10 @@ func TestCopiesOfAWrite(t *testing.T) {
 				t.Errorf("got %v, %v, want %v, %v", done, err, tc.done, tc.want)
 			}
 			if errors.Is(err, dcs.ErrUnknownOutcome) && errors.Is(err, dcs.ErrUnavailable) {
-				t.Errorf("%v says as well that nothing was done", err)
+				t.Errorf("%v also matches ErrUnavailable", err)
 			}
 			if got := len(copies); got != tc.copies {
-				t.Errorf("got %d copies, want %d", got, tc.copies)
+				t.Errorf("got %d attempts, want %d", got, tc.copies)
 			}
 			if took := time.Since(begin); took > 5*time.Second {
 				t.Errorf("took %v", took)
@@ -243,7 +242,7 @@ func TestCopiesOfAWrite(t *testing.T) {
 	}
 }
 
-func TestServiceRecordsNameTheEndpoints(t *testing.T) {
+func TestDiscover_SRVRecords(t *testing.T) {
 	var asked []string
 	records := map[string][]*net.SRV{"etcd-client-x": {{Target: "h1.example.", Port: 5}, {Target: "h2.example.", Port: 6}}}
 	s, err := New(Options{
@@ -265,11 +264,11 @@ func TestServiceRecordsNameTheEndpoints(t *testing.T) {
 		t.Errorf("got %v, %v", order, err)
 	}
 	if want := []string{"_etcd-client-ssl-x._tcp.example", "_etcd-client-x._tcp.example"}; fmt.Sprint(asked) != fmt.Sprint(want) {
-		t.Errorf("asked %v, want %v", asked, want)
+		t.Errorf("queried %v, want %v", asked, want)
 	}
 }
 
-func TestNoServiceRecordIsNotFatal(t *testing.T) {
+func TestDiscover_MissingSRVRecordIsNotFatal(t *testing.T) {
 	s, err := New(Options{
 		BasePath: "/service/demo", SRV: "example", RequestTimeout: time.Second,
 		LookupSRV: func(context.Context, string, string, string) ([]*net.SRV, error) {

@@ -16,24 +16,23 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// Pauses between attempts to mend a watch.
+// Backoff between attempts to re-establish a watch.
 const (
 	mendAtLeast = 50 * time.Millisecond
 	mendAtMost  = time.Second
 )
 
-// probeUnasked is how long a watch may be silent on an endpoint that is asked nothing else.
+// idleEndpointProbe is how long a watch may be idle on an endpoint that receives no other requests.
 const probeUnasked = 3 * time.Second
 
-// errWatchSilent ends a stream whose server does not answer.
-var errWatchSilent = errors.New("the watch's server does not answer")
+// errWatchTimeout ends a stream whose server does not respond.
+var errWatchSilent = errors.New("the etcd member that serves the watch is not responding")
 
 // Watch implements dcs.Store.
 //
-// When a stream breaks, or its server falls silent, the watch lists everything again and delivers it
-// at once. It then goes on from the last event it saw, not from the list, so that deletions are seen
-// with the lease they hung on: a key that was put on another lease before it went must not look as
-// if its old lease had ended.
+// When a stream breaks or its server stops responding, the watch lists all keys and delivers them immediately. It then
+// resumes from the last event, not from the list, so that each deletion is reported with its last lease. A key that
+// moved to another lease before its deletion must not look as if the old lease had ended.
 func (s *Store) Watch(ctx context.Context) <-chan dcs.Update {
 	out := make(chan dcs.Update)
 	if !s.spawn(ctx, func(ctx context.Context) {
@@ -50,20 +49,20 @@ func (s *Store) Watch(ctx context.Context) <-chan dcs.Update {
 type watcher struct {
 	s      *Store
 	out    chan<- dcs.Update
-	doubts chan struct{} // the stream's endpoint is slow to answer something else
+	doubts chan struct{} // signals that the stream's endpoint is slow to serve another request
 
-	// state is what the events say, contiguous up to revision. It is nil before the first list.
+	// state is the result of all events up to revision. It is nil before the first list.
 	state     map[string]dcs.KV
 	revision  int64
 	clusterID uint64
 	term      uint64
 	// ahead is a list that is newer than state while missed events are replayed.
 	ahead *dcs.Snapshot
-	// lost says that events after revision cannot be had any more.
+	// lost is set when the events after revision are no longer available.
 	lost bool
 
-	pending  *dcs.Update // not yet taken by the reader
-	reported bool        // the reader was told of the present break
+	pending  *dcs.Update // not yet received by the reader
+	reported bool        // the reader has received the current error
 }
 
 func (w *watcher) run(ctx context.Context) {
@@ -76,7 +75,7 @@ func (w *watcher) run(ctx context.Context) {
 			err = w.follow(ctx, e)
 			if ctx.Err() == nil {
 				w.s.demote(e)
-				w.s.log.Info("watch broken, listing again", zap.String("endpoint", e.target.address), zap.Error(err))
+				w.s.log.Info("etcd watch was interrupted; reloading all keys", zap.String("endpoint", e.target.address), zap.Error(err))
 			}
 			continue
 		}
@@ -85,7 +84,7 @@ func (w *watcher) run(ctx context.Context) {
 		}
 		if !w.reported {
 			w.reported = true
-			w.s.log.Warn("cannot watch etcd; trying again", zap.Error(err))
+			w.s.log.Warn("could not watch etcd; retrying", zap.Error(err))
 			w.deliver(dcs.Update{Snapshot: w.snapshot(), Err: fmt.Errorf("watch: %w", err)})
 		}
 		w.wait(ctx, pause)
@@ -93,7 +92,7 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
-// wait lets time pass, and hands out what is pending meanwhile.
+// wait sleeps for d while still delivering a pending update.
 func (w *watcher) wait(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -110,14 +109,14 @@ func (w *watcher) wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// endpoint is where the stream goes: where the list, or anything since, was answered.
+// endpoint returns the endpoint for the stream: the one that served the list or a later request.
 func (w *watcher) endpoint() *endpoint {
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
 	return w.s.order[0]
 }
 
-// list reads everything and decides whether events can go on from where they were.
+// list reads all keys and determines whether the events can be resumed.
 func (w *watcher) list(ctx context.Context) error {
 	snap, err := w.load(ctx)
 	if err != nil {
@@ -129,7 +128,7 @@ func (w *watcher) list(ctx context.Context) error {
 		w.adopt(snap)
 		w.deliver(dcs.Update{Snapshot: snap})
 	case snap.ClusterID != w.clusterID || snap.Revision < w.revision:
-		w.s.log.Warn("the store was replaced or restored",
+		w.s.log.Warn("etcd was replaced or restored from a backup",
 			zap.Uint64("cluster_id", snap.ClusterID), zap.Int64("revision", snap.Revision), zap.Int64("seen_revision", w.revision))
 		w.relist(snap, true)
 	case w.lost:
@@ -141,7 +140,7 @@ func (w *watcher) list(ctx context.Context) error {
 	return nil
 }
 
-// load reads everything, and hands out what is pending meanwhile.
+// load reads all keys while still delivering a pending update.
 func (w *watcher) load(ctx context.Context) (dcs.Snapshot, error) {
 	type result struct {
 		snap dcs.Snapshot
@@ -172,8 +171,7 @@ func (w *watcher) adopt(snap dcs.Snapshot) {
 	w.ahead, w.lost = nil, false
 }
 
-// relist starts afresh where events are lost. Of the keys that are gone, or are others, nothing is
-// known but that.
+// relist starts again after events were lost. Keys that were deleted or recreated are reported by name only.
 func (w *watcher) relist(snap dcs.Snapshot, replaced bool) {
 	var vanished []dcs.KV
 	for _, key := range slices.Sorted(maps.Keys(w.state)) {
@@ -186,7 +184,7 @@ func (w *watcher) relist(snap dcs.Snapshot, replaced bool) {
 	w.deliver(dcs.Update{Snapshot: snap, Vanished: vanished})
 }
 
-// snapshot is the newest state that is known.
+// snapshot returns the newest known state.
 func (w *watcher) snapshot() dcs.Snapshot {
 	if w.ahead != nil && w.revision < w.ahead.Revision {
 		return *w.ahead
@@ -199,7 +197,7 @@ func (w *watcher) snapshot() dcs.Snapshot {
 	return snap
 }
 
-// deliver replaces what the reader has not yet taken; deletions are never merged away.
+// deliver replaces an update that the reader has not received yet, keeping its deletions.
 func (w *watcher) deliver(u dcs.Update) {
 	if w.pending != nil {
 		u.Vanished = append(w.pending.Vanished, u.Vanished...)
@@ -207,7 +205,7 @@ func (w *watcher) deliver(u dcs.Update) {
 	w.pending = &u
 }
 
-// offer gives the channel and the value of a send that may happen now.
+// offer returns the channel and value for the pending send, or a nil channel.
 func (w *watcher) offer() (chan<- dcs.Update, dcs.Update) {
 	if w.pending == nil {
 		return nil, dcs.Update{}
@@ -234,7 +232,7 @@ func (w *watcher) follow(ctx context.Context, e *endpoint) error {
 	w.s.follows(w, e)
 	defer w.s.follows(w, nil)
 
-	timer := time.NewTimer(w.s.opts.WatchSilence) // for the stream's first sign of life
+	timer := time.NewTimer(w.s.opts.WatchSilence) // for the stream's first message
 	defer timer.Stop()
 	probing := true
 	probe := func() {
@@ -273,7 +271,7 @@ func (w *watcher) follow(ctx context.Context, e *endpoint) error {
 	}
 }
 
-// stream opens the watch and passes its messages on. It sends a probe whenever it is told to.
+// stream opens the watch and forwards its messages. It sends a progress request for each value on probes.
 func (w *watcher) stream(ctx context.Context, e *endpoint, start int64, messages chan<- *pb.WatchResponse, probes <-chan struct{}) error {
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := e.watch.Watch(ctx)
@@ -320,7 +318,7 @@ func (w *watcher) stream(ctx context.Context, e *endpoint, start int64, messages
 func (w *watcher) take(m *pb.WatchResponse) error {
 	if m.Header != nil {
 		if m.Header.ClusterId != w.clusterID {
-			return fmt.Errorf("%w: the watch reached another store", dcs.ErrUnavailable)
+			return fmt.Errorf("%w: the watch reached another etcd cluster", dcs.ErrUnavailable)
 		}
 		w.term = max(w.term, m.Header.RaftTerm)
 	}
@@ -334,7 +332,7 @@ func (w *watcher) take(m *pb.WatchResponse) error {
 	if len(m.Events) == 0 {
 		return nil
 	}
-	seen := w.revision // all events of one revision come in one message
+	seen := w.revision // all events of one revision arrive in one message
 	var vanished []dcs.KV
 	for _, ev := range m.Events {
 		if ev.Kv.ModRevision > seen {
@@ -345,7 +343,7 @@ func (w *watcher) take(m *pb.WatchResponse) error {
 	return nil
 }
 
-// apply puts one event into the state.
+// apply applies one event to the state.
 func (w *watcher) apply(ev *mvccpb.Event, vanished []dcs.KV) []dcs.KV {
 	kv := w.s.keyValue(ev.Kv)
 	w.revision = max(w.revision, kv.ModRevision)

@@ -1,10 +1,9 @@
-// Package etcdserver runs one member of an etcd cluster inside pgha's own binary, for those who do
-// not want to look after a separate etcd. It is meant to be a process of its own, so that restarting
-// an agent is no failure of the store.
+// Package etcdserver runs one member of an etcd cluster inside pgha's binary, for users who do not want to operate a
+// separate etcd. It is meant to run as its own process, so that restarting an agent does not affect the store.
 //
-// A member whose data directory is lost must never come back under its old identity: it has
-// forgotten what it voted for and acknowledged. Run refuses that wherever it can find out, from the
-// other members or from a note beside the data directory, and says what to do.
+// A member that has lost its data directory must never return under its old ID, because it has forgotten its votes and
+// acknowledgements. Run refuses such a start whenever it can detect it, from the other members or from a marker file
+// next to the data directory, and reports the remedy.
 package etcdserver
 
 import (
@@ -32,40 +31,41 @@ type Config struct {
 	DataDir string
 
 	ListenClient, ListenPeer string
-	// AdvertiseClient and AdvertisePeer are what others use. Default: as listened.
+	// AdvertiseClient and AdvertisePeer are the addresses that other members use. They default to the listen addresses.
 	AdvertiseClient, AdvertisePeer string
 
 	// InitialCluster maps each member's name to its peer address.
 	InitialCluster map[string]string
-	// InitialClusterState is "new" or "existing". It does not matter once there is data.
+	// InitialClusterState is "new" or "existing". It is ignored once the member has data.
 	InitialClusterState string
 	InitialClusterToken string
-	// Join gives client addresses of the members, as they are configured now. Without data this one joins them by itself, see
-	// empty.go. A list that names this member names all, see gone.go. May be nil.
+	// Join returns the currently configured client addresses of the members. A member without data joins them
+	// automatically (empty.go). If the list includes this member, it is taken as complete, and unlisted members are
+	// removed (remove.go). Join may be nil.
 	Join func() []string
 
-	// HeartbeatInterval and ElectionTimeout. Defaults 100 ms and 500 ms: the store must have a new
-	// leader well before a PostgreSQL lease runs out.
+	// HeartbeatInterval and ElectionTimeout default to 100 ms and 500 ms, because etcd must elect a new leader well
+	// before the leader lease expires.
 	HeartbeatInterval, ElectionTimeout time.Duration
 
 	ClientTLS, PeerTLS TLS
 
-	// QuotaBytes bounds the database. Default 512 MiB; a cluster's keys need less than one.
+	// QuotaBytes limits the database size. The default is 512 MiB; a cluster's keys need less than 1 MiB.
 	QuotaBytes int64
 	// CompactAfter is how long history is kept for watches that lag. Default 1 hour.
 	CompactAfter time.Duration
 
-	// Ready is called when the member serves clients, and with nil when it does no more. May be nil.
+	// Ready is called when the member starts serving clients, and with nil when it stops. It may be nil.
 	Ready func(*Member)
-	// Tell is called with what the member does or waits for, when that changes. May be nil.
+	// Status is called with a description of the member's state whenever that changes. It may be nil.
 	Tell func(string)
 
-	// noFsync and hasty are for tests: nothing is written through; members change without the five seconds that etcd wants all to
-	// have been connected before, and one that is gone is given up at once.
+	// noFsync and fast are for tests. fast skips the five seconds for which etcd requires all members to be connected
+	// before a membership change, and removes unlisted members immediately.
 	noFsync, hasty bool
 }
 
-// TLS secures one of the two listeners. With a CAFile the other side must show a certificate too.
+// TLS secures one of the two listeners. With a CAFile the other side must present a certificate too.
 type TLS struct {
 	CertFile, KeyFile, CAFile string
 }
@@ -94,7 +94,7 @@ func (c *Config) setDefaults() {
 	}
 }
 
-// validate joins everything that is wrong.
+// validate returns all configuration errors, joined.
 func (c *Config) validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -114,7 +114,7 @@ func (c *Config) validate() error {
 	if own, ok := c.InitialCluster[c.Name]; !ok {
 		bad("initial_cluster does not name this member, %q", c.Name)
 	} else if own != c.AdvertisePeer {
-		bad("initial_cluster says %s for this member, advertise_peer says %s", own, c.AdvertisePeer)
+		bad("initial_cluster has %s for this member, but advertise_peer is %s", own, c.AdvertisePeer)
 	}
 	if s := c.InitialClusterState; s != embed.ClusterStateFlagNew && s != embed.ClusterStateFlagExisting {
 		bad("initial_cluster_state is %q, want new or existing", s)
@@ -132,20 +132,20 @@ func (c *Config) tell(what string) {
 	}
 }
 
-// hasData says whether the member has run here before.
+// hasData reports whether the member has run in this data directory before.
 func (c *Config) hasData() (bool, error) {
 	entries, err := os.ReadDir(filepath.Join(c.DataDir, "member", "wal"))
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("data directory: %w", err)
+		return false, fmt.Errorf("could not access the data directory: %w", err)
 	}
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasSuffix(e.Name(), ".wal") }), nil
 }
 
-// embedded translates the settings. existing: there is data, so the configured state is history.
-// The logger is the one that etcd itself gets.
+// embedded converts the settings to etcd's. If existing is true, the member has data and the initial cluster state is
+// ignored. log is passed to etcd.
 func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	e := embed.NewConfig()
 	e.Name, e.Dir = c.Name, c.DataDir
@@ -167,13 +167,13 @@ func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	e.QuotaBackendBytes = c.QuotaBytes
 	e.AutoCompactionMode = embed.CompactorModePeriodic
 	e.AutoCompactionRetention = c.CompactAfter.String()
-	// A small database needs little history: this keeps memory and disk low.
+	// A small database needs little history, which keeps memory and disk usage low.
 	e.MaxLearners = maxLearners
 	e.SnapshotCount, e.SnapshotCatchUpEntries = 2000, 500
 	e.MaxSnapFiles, e.MaxWalFiles = 2, 2
-	// Agents may look after their connections more often than the default allows.
+	// Agents send keep-alives more often than the default allows.
 	e.GRPCKeepAliveMinTime = time.Second
-	// Without this every request would be warned of as slow.
+	// Without this, etcd would log every request as slow.
 	e.WarningUnaryRequestDuration = embed.DefaultWarningUnaryRequestDuration
 	e.UnsafeNoFsync = c.noFsync
 	e.Logger = "zap"
@@ -190,7 +190,8 @@ func (c *Config) initialCluster() string {
 	return strings.Join(parts, ",")
 }
 
-// quiet is the logger that etcd gets: warnings and worse only, and without the errors by which it reports that its listeners are closed once it is being stopped.
+// quiet returns the logger for etcd. It keeps only warnings and errors, and drops the errors about closed listeners
+// during a shutdown.
 func quiet(stopping context.Context, log *zap.Logger) *zap.Logger {
 	log = log.Named("etcd")
 	if log.Core().Enabled(zap.InfoLevel) {

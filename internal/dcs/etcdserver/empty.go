@@ -21,18 +21,19 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A member without data joins the cluster that the others of the list Join run. There must never be a second cluster beside it,
-// and who is silent may have the data of one. So only the first of the list makes a cluster, and only when every other member
-// says that it has no data either: until they start, members without data answer on their client port, with just that.
+// A member without data joins the cluster of the other members in the Join list. A second cluster must never be
+// created, and an unreachable member may hold the data of an existing one. Therefore only the first member of the list
+// creates a cluster, and only when all others report that they have no data either. Until they start, members without
+// data report exactly that on their client port.
 
-// What a member without data adds to each answer: its address, since a name may lead to another member for a while, and who
-// makes the cluster by its list.
+// Trailers that a member without data adds to each response: its address, because a DNS name may point to another
+// member for a while, and the first member of its list.
 const (
 	emptyKey   = "pgha-empty"
 	founderKey = "pgha-founder"
 )
 
-// state is what another member is found to be.
+// state is the observed state of another member.
 type state uint8
 
 const (
@@ -44,15 +45,15 @@ const (
 )
 
 func (s state) String() string {
-	return [...]string{"does not answer", "has no data either", "has just joined and cannot add members yet", "has data and finds no majority", "runs"}[s]
+	return [...]string{"does not respond", "has no data either", "has just joined and cannot add members yet", "has data but no quorum", "runs"}[s]
 }
 
-// other is what another member answered.
+// peerStatus is the response of another member.
 type other struct {
 	address string
 	state   state
-	founder string // empty: who makes the cluster by its list
-	// The cluster that it belongs to, and that one's members: runs.
+	founder string // for an empty member, the first member of its list
+	// For a running member, its cluster ID and member list.
 	cluster uint64
 	members []*pb.Member
 	err     error
@@ -60,7 +61,7 @@ type other struct {
 
 func (o other) String() string { return o.address + " " + o.state.String() }
 
-// others are the members to ask: all of the list but this one.
+// others returns the Join list without this member.
 func (c *Config) others() []string {
 	return slices.DeleteFunc(c.list(), func(a string) bool { return a == c.AdvertiseClient })
 }
@@ -72,12 +73,13 @@ func (c *Config) list() []string {
 	return slices.Clone(c.Join())
 }
 
-// startEmpty prepares a start without data. With a list of others it waits for as long as it takes.
+// startEmpty prepares a start without data. With a Join list it waits indefinitely.
 func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	if len(c.others()) == 0 {
 		err := c.mayStartEmpty(ctx)
 		if err == nil && len(c.InitialCluster) == 1 && c.InitialClusterState == embed.ClusterStateFlagExisting {
-			return errors.New("initial_cluster_state is existing, and initial_cluster names nobody to join: name the others, or say new to make a new cluster")
+			return errors.New("initial_cluster_state is existing, but initial_cluster lists no other member to " +
+				"join: add the other members, or set it to new to create a new cluster")
 		}
 		if err == nil && len(c.InitialCluster) == 1 {
 			c.makeCluster()
@@ -86,7 +88,7 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	}
 	door, err := c.openDoor()
 	if err != nil {
-		return fmt.Errorf("client port: %w", err)
+		return fmt.Errorf("could not listen on the client port: %w", err)
 	}
 	defer door.Stop()
 	for told := ""; ; {
@@ -99,8 +101,8 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 		}
 		if why != told {
 			told = why
-			log.Info("this etcd member has no data and waits: "+why, zap.Error(err))
-			c.tell("has no data and waits: " + why)
+			log.Info("this etcd member has no data and is waiting: "+why, zap.Error(err))
+			c.tell("has no data and is waiting: " + why)
 		}
 		select {
 		case <-ctx.Done():
@@ -110,17 +112,17 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	}
 }
 
-// tryStart joins or founds, or says what is missing for that.
+// tryStart joins or creates a cluster. If neither is possible yet, it returns the reason.
 func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	found := c.ask(ctx)
 	if running := slices.DeleteFunc(slices.Clone(found), func(o other) bool { return o.state != runs }); len(running) > 0 {
 		for _, o := range running[1:] {
 			if o.cluster != running[0].cluster {
-				return fmt.Sprintf("%s and %s run two different clusters, and only one of them can be meant", running[0].address, o.address), nil
+				return fmt.Sprintf("%s and %s belong to two different etcd clusters; stop one of them or correct pgha.etcd.join", running[0].address, o.address), nil
 			}
 		}
 		if err := c.join(ctx, running[0]); err != nil {
-			return "cannot join by " + running[0].address + " yet: " + err.Error(), err
+			return "cannot join through " + running[0].address + " yet: " + err.Error(), err
 		}
 		return "", nil
 	}
@@ -134,37 +136,38 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 			missing = append(missing, o.String())
 			errs = append(errs, o.err)
 		} else if o.founder != c.AdvertiseClient {
-			missing = append(missing, fmt.Sprintf("by the list of %s it is %s that makes the cluster", o.address, o.founder))
+			missing = append(missing, fmt.Sprintf("the join list of %s names %s as the member that creates the cluster", o.address, o.founder))
 		}
 	}
 	switch list := c.list(); {
 	case (len(list) == 0 || list[0] != c.AdvertiseClient) && !founder:
-		return "none of " + strings.Join(c.others(), ", ") + " has data, and none makes a new cluster: one must be the first of its own list pgha.etcd.join, or have none", nil
+		return "none of " + strings.Join(c.others(), ", ") + " has data, and none will create a new cluster: one " +
+			"member must be first in its own pgha.etcd.join list, or have no list", nil
 	case len(list) == 0 || list[0] != c.AdvertiseClient:
-		return "no member runs: " + strings.Join(all, ", "), errors.Join(errs...)
+		return "no member is running: " + strings.Join(all, ", "), errors.Join(errs...)
 	case len(missing) > 0:
-		return "it makes a new cluster only if all others have no data either: " + strings.Join(missing, ", "), errors.Join(errs...)
+		return "it creates a new cluster only if all others have no data either: " + strings.Join(missing, ", "), errors.Join(errs...)
 	}
 	c.makeCluster()
 	return "", nil
 }
 
-// makeCluster has this member make a cluster of its own. Its id is one that no cluster had before: members of a cluster that was
-// lost would take this one for it, and its log for theirs.
+// createCluster makes this member create a new cluster with a unique ID. Otherwise members of a lost cluster would
+// mistake the new one for theirs and accept its raft log.
 func (c *Config) makeCluster() {
 	c.InitialClusterState = embed.ClusterStateFlagNew
 	c.InitialCluster = map[string]string{c.Name: c.AdvertisePeer}
 	c.InitialClusterToken += "-" + rand.Text()
 }
 
-// ask asks all others at the same time.
+// queryOthers queries all other members concurrently.
 func (c *Config) ask(ctx context.Context) []other {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	return atOnce(c.others(), func(address string) other { return c.askOther(ctx, address) })
 }
 
-// atOnce asks the same of all at the same time, and waits for the last.
+// concurrently calls fn for all elements concurrently and returns the results in order.
 func atOnce[A, B any](all []A, ask func(A) B) []B {
 	answers := make([]B, len(all))
 	var asking sync.WaitGroup
@@ -182,14 +185,14 @@ func (c *Config) askOther(ctx context.Context, address string) other {
 		o.err = err
 		return o
 	}
-	defer func() { _ = conn.Close() }() // a connection for two questions
+	defer func() { _ = conn.Close() }() // a short-lived connection
 	var trailer metadata.MD
 	st, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}, grpc.Trailer(&trailer))
 	switch who := trailer.Get(emptyKey); {
 	case len(who) == 1 && who[0] == address:
 		o.state, o.founder = empty, strings.Join(trailer.Get(founderKey), "")
 	case len(who) == 1:
-		o.err = fmt.Errorf("%s leads to a member that calls itself %s", address, who[0])
+		o.err = fmt.Errorf("%s resolves to a member that advertises %s", address, who[0])
 	case err != nil:
 		o.err = err
 	case st.IsLearner:
@@ -207,7 +210,8 @@ func (c *Config) askOther(ctx context.Context, address string) other {
 	return o
 }
 
-// openDoor answers on the client port that this member has no data, whatever is asked. To an agent it is a server that is away.
+// serveEmpty responds to every request on the client port that this member has no data. To an agent it looks like an
+// unavailable server.
 func (c *Config) openDoor() (*grpc.Server, error) {
 	l, err := net.Listen("tcp", c.ListenClient) //nolint:noctx // it is closed with its server
 	if err != nil {
@@ -216,7 +220,7 @@ func (c *Config) openDoor() (*grpc.Server, error) {
 	list := c.list()
 	options := []grpc.ServerOption{grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		stream.SetTrailer(metadata.Pairs(emptyKey, c.AdvertiseClient, founderKey, list[0]))
-		return status.Error(codes.Unavailable, "etcd member "+c.Name+" has no data yet, and waits until it can join")
+		return status.Error(codes.Unavailable, "etcd member "+c.Name+" has no data yet and is waiting to join the cluster")
 	})}
 	if c.ClientTLS.CertFile != "" {
 		tls, err := c.ClientTLS.info().ServerConfig()

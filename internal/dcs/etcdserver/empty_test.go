@@ -15,7 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// selfCare gives settings of members that have nothing but one list of all, which can change.
+// joinConfigs returns settings for members that share one changeable Join list.
 func selfCare(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	t.Helper()
 	cfgs := configs(t, names...)
@@ -32,7 +32,7 @@ func selfCare(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	return cfgs, name
 }
 
-// voters waits until the members are those that vote, all of them and nobody else.
+// voters waits until exactly the given members are voters.
 func voters(t *testing.T, rs ...*running) {
 	t.Helper()
 	want := make([]string, len(rs))
@@ -40,7 +40,7 @@ func voters(t *testing.T, rs ...*running) {
 		want[i] = r.cfg.Name
 	}
 	for _, r := range rs {
-		eventually(t, "the votes as "+r.cfg.Name+" knows them", func() (bool, string) {
+		eventually(t, "the voters according to "+r.cfg.Name+" match", func() (bool, string) {
 			var got []string
 			for _, m := range r.member.etcd.Server.Cluster().Members() {
 				if !m.IsLearner {
@@ -60,11 +60,11 @@ func loseVolume(t *testing.T, c Config) {
 	}
 }
 
-func TestEmptyMembersMakeOneCluster(t *testing.T) {
+func TestJoin_EmptyMembersCreateOneCluster(t *testing.T) {
 	t.Parallel()
 	cfgs, _ := selfCare(t, "a", "b", "c")
 	b, c := start(t, cfgs[1]), start(t, cfgs[2])
-	b.says(t, cfgs[0].ListenClient+" does not answer")
+	b.says(t, cfgs[0].ListenClient+" does not respond")
 	a := start(t, cfgs[0])
 	for _, r := range []*running{a, b, c} {
 		r.wait(t)
@@ -72,7 +72,7 @@ func TestEmptyMembersMakeOneCluster(t *testing.T) {
 	voters(t, a, b, c)
 	put(t, cfgs[0].ListenClient, "k", "v")
 
-	// One that lost its volume takes its place again, under another id.
+	// A member that has lost its volume joins again under a new ID.
 	old := idOf(b.member)
 	if err := b.stop(t); err != nil {
 		t.Fatal(err)
@@ -84,7 +84,7 @@ func TestEmptyMembersMakeOneCluster(t *testing.T) {
 	}
 	voters(t, a, b, c)
 
-	// The first lost its volume, and nobody is there: whoever is silent may have the data.
+	// The first member has lost its volume while the others are down, and they may have the data.
 	for _, r := range []*running{c, b, a} {
 		if err := r.stop(t); err != nil {
 			t.Fatal(err)
@@ -92,7 +92,7 @@ func TestEmptyMembersMakeOneCluster(t *testing.T) {
 	}
 	loseVolume(t, cfgs[0])
 	a = start(t, cfgs[0])
-	a.says(t, "only if all others have no data either: "+cfgs[1].ListenClient+" does not answer, "+cfgs[2].ListenClient+" does not answer")
+	a.says(t, "only if all others have no data either: "+cfgs[1].ListenClient+" does not respond, "+cfgs[2].ListenClient+" does not respond")
 	b = start(t, cfgs[1])
 	c = start(t, cfgs[2])
 	for _, r := range []*running{a, b, c} {
@@ -100,10 +100,10 @@ func TestEmptyMembersMakeOneCluster(t *testing.T) {
 	}
 	voters(t, a, b, c)
 	if got := get(t, cfgs[0].ListenClient, "k"); got != "v" {
-		t.Errorf("got %q, want v: a second store was made", got)
+		t.Errorf("got %q, want v: a second cluster was created", got)
 	}
 
-	// Somebody has the first make a second cluster all the same. Old data is not moved for that.
+	// An operator makes the first member create a second cluster anyway. The others keep their old data.
 	for _, r := range []*running{c, b, a} {
 		if err := r.stop(t); err != nil {
 			t.Fatal(err)
@@ -112,13 +112,13 @@ func TestEmptyMembersMakeOneCluster(t *testing.T) {
 	loseVolume(t, cfgs[0])
 	cfgs[0].Join = nil
 	start(t, cfgs[0]).wait(t)
-	start(t, cfgs[1]).says(t, "has data of another cluster than the one that "+cfgs[0].ListenClient+" runs")
+	start(t, cfgs[1]).says(t, "has data of another cluster than the one that "+cfgs[0].ListenClient+" belongs to")
 }
 
-// writer writes one key after the other and keeps account.
+// writer writes keys in sequence and counts the acknowledgements.
 type writer struct {
 	acknowledged int
-	longest      time.Duration // between two answers
+	longest      time.Duration // between two responses
 }
 
 func (w *writer) run(ctx context.Context, conns []pb.KVClient) {
@@ -137,7 +137,7 @@ func (w *writer) run(ctx context.Context, conns []pb.KVClient) {
 	}
 }
 
-func TestAClusterGrowsAndShrinksUnderAWriter(t *testing.T) {
+func TestJoin_ScaleUpAndDownUnderWrites(t *testing.T) {
 	t.Parallel()
 	cfgs, name := selfCare(t, "a", "b", "c", "d", "e")
 	name(cfgs[:3]...)
@@ -163,7 +163,7 @@ func TestAClusterGrowsAndShrinksUnderAWriter(t *testing.T) {
 	}
 	voters(t, rs[:3]...)
 
-	// One of those that were taken out comes back with its old data, since it is wanted again.
+	// A removed member is listed again and returns with its old data.
 	name(cfgs[:4]...)
 	if err := rs[3].result(t); err != nil {
 		t.Fatal(err)
@@ -173,7 +173,7 @@ func TestAClusterGrowsAndShrinksUnderAWriter(t *testing.T) {
 	if idOf(d.wait(t)) == old {
 		t.Error("it came back under its old id")
 	}
-	if _, err := os.Stat(cfgs[3].DataDir + ".taken-out"); err != nil {
+	if _, err := os.Stat(cfgs[3].DataDir + ".removed"); err != nil {
 		t.Errorf("its old data is not kept: %v", err)
 	}
 	cancel()

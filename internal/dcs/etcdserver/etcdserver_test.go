@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// ownGoroutines waits until none is left, and says which are.
+// ownGoroutines waits until this package has no goroutines left, and otherwise prints them.
 func ownGoroutines() int {
 	for left := 100; ; left-- {
 		buf := make([]byte, 4<<20)
@@ -57,7 +57,7 @@ func freeAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", pgtest.FreePort(t))
 }
 
-// running is a member and the hands to stop it.
+// running is a started member.
 type running struct {
 	cfg    Config
 	cancel context.CancelFunc
@@ -67,10 +67,10 @@ type running struct {
 	told   atomic.Pointer[string]
 }
 
-// says waits until the member tells that it does or waits for something.
+// awaitStatus waits until the member's status contains part.
 func (r *running) says(t *testing.T, part string) {
 	t.Helper()
-	eventually(t, r.cfg.Name+" says: "+part, func() (bool, string) {
+	eventually(t, r.cfg.Name+" reports: "+part, func() (bool, string) {
 		last := r.told.Load()
 		if last == nil {
 			return false, "nothing"
@@ -177,7 +177,7 @@ func eventually(t *testing.T, what string, cond func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not so in time: %s; last state: %s", what, state)
+			t.Fatalf("timed out waiting until %s; last state: %s", what, state)
 		}
 		<-tick.C
 	}
@@ -217,7 +217,7 @@ func leader(rs []*running) *running {
 	return nil
 }
 
-func TestMembersFormAClusterAndKeepDataAcrossRestarts(t *testing.T) {
+func TestRun_KeepsDataAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b", "c")
 	rs := startAll(t, cfgs)
@@ -228,7 +228,7 @@ func TestMembersFormAClusterAndKeepDataAcrossRestarts(t *testing.T) {
 	if err := rs[1].stop(t); err != nil {
 		t.Fatalf("stop: %v", err)
 	}
-	// The configured state says "new"; the data says otherwise, and wins.
+	// The configured state is "new", but existing data takes precedence.
 	again := start(t, cfgs[1])
 	again.wait(t)
 	if got := get(t, cfgs[1].ListenClient, "k"); got != "v" {
@@ -236,11 +236,11 @@ func TestMembersFormAClusterAndKeepDataAcrossRestarts(t *testing.T) {
 	}
 }
 
-func TestStoppingTheLeaderMovesLeadershipFirst(t *testing.T) {
+func TestRun_StopTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b", "c")
 	for i := range cfgs {
-		cfgs[i].ElectionTimeout = 2 * time.Second // nobody is elected because a busy machine held a heartbeat up
+		cfgs[i].ElectionTimeout = 2 * time.Second // avoid an election caused by a late heartbeat on a busy machine
 	}
 	rs := startAll(t, cfgs)
 	var old *running
@@ -267,7 +267,7 @@ func TestStoppingTheLeaderMovesLeadershipFirst(t *testing.T) {
 	put(t, now.cfg.ListenClient, "k", "v")
 }
 
-func TestStopWithAnOpenWatchIsPrompt(t *testing.T) {
+func TestRun_StopWithOpenWatch(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a")
 	r := startAll(t, cfgs)[0]
@@ -291,7 +291,7 @@ func TestStopWithAnOpenWatchIsPrompt(t *testing.T) {
 	}
 }
 
-func TestLostDataIsRefusedAndComesBackAsALearner(t *testing.T) {
+func TestRun_LostDataRejoinsAsLearner(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b", "c")
 	rs := startAll(t, cfgs)
@@ -305,8 +305,8 @@ func TestLostDataIsRefusedAndComesBackAsALearner(t *testing.T) {
 		}
 	}
 	lose()
-	// One whom nobody answers within a second knows no more than its own note. One that asks somebody who has not heard of a change
-	// yet goes by the old list. Both are refused, and tried again.
+	// Without a response within a second, the member has only its marker file, and a peer may still serve the old
+	// member list. Both cases are refused and retried.
 	refused := func(cfg Config, want error, words string) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("%v: %s", want, words), func() (bool, string) {
@@ -333,10 +333,10 @@ func TestLostDataIsRefusedAndComesBackAsALearner(t *testing.T) {
 		_, err := cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{"http://" + cfgs[2].ListenPeer}, IsLearner: true})
 		return err == nil, fmt.Sprint(err)
 	})
-	eventually(t, "the others know the learner", func() (bool, string) {
+	eventually(t, "the others list the learner", func() (bool, string) {
 		for _, r := range rs[:2] {
 			if n := len(r.member.etcd.Server.Cluster().Members()); n != 3 {
-				return false, fmt.Sprintf("%s knows %d members", r.cfg.Name, n)
+				return false, fmt.Sprintf("%s lists %d members", r.cfg.Name, n)
 			}
 		}
 		return true, ""
@@ -353,7 +353,7 @@ func TestLostDataIsRefusedAndComesBackAsALearner(t *testing.T) {
 	}
 }
 
-func TestLostDataIsRefusedEvenWhenNobodyAnswers(t *testing.T) {
+func TestRun_LostDataRefusedWithoutPeers(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b")
 	rs := startAll(t, cfgs)
@@ -366,11 +366,11 @@ func TestLostDataIsRefusedEvenWhenNobodyAnswers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := start(t, cfgs[0]).result(t); !errors.Is(err, ErrDataLost) {
-		t.Errorf("got %v, want ErrDataLost: the note beside the data directory tells", err)
+		t.Errorf("got %v, want ErrDataLost from the marker file", err)
 	}
 }
 
-func TestBadConfigurationNamesEverythingWrong(t *testing.T) {
+func TestRun_ReportsAllConfigurationErrors(t *testing.T) {
 	t.Parallel()
 	err := Run(t.Context(), Config{
 		Name: "a", ListenClient: "nonsense", ListenPeer: "127.0.0.1:1", InitialCluster: map[string]string{"b": "127.0.0.1:2"},

@@ -15,19 +15,20 @@ import (
 	"go.uber.org/zap"
 )
 
-// A cluster that shrinks: the list of members, where it names this one, names all that are to be there. Others that are gone
-// still count as voters, so that two of five that left take away all that could be spared. They are taken out one at a time,
-// so too one that waits with its stop, as long as those who answer are a majority of the rest.
+// Scaling down. If the Join list includes this member, it lists all intended members. Unlisted members that have
+// stopped still count as voters, so two stopped members out of five use up all fault tolerance. They are removed one at
+// a time, as is a member that is waiting to stop, provided that the responding members form a majority of the rest.
 
 const (
 	lookEvery = 3 * time.Second
-	// goneAfter is how long a member that the list does not name must be silent; neverCame the same for one that
-	// added itself and was never seen.
+	// removeAfter is how long an unlisted member must be unresponsive before it is removed. removeUnstartedAfter
+	// applies to a member that added itself but never started.
 	goneAfter = 5 * time.Second
 	neverCame = time.Minute
 )
 
-// takeOutGone runs as long as the member. The store's leader does it, or anybody in the place of a leader that is to go itself.
+// removeUnlisted runs for the member's lifetime. The etcd leader removes members, or any member does if the leader
+// itself is unlisted.
 func (m *Member) takeOutGone(ctx context.Context) {
 	if len(m.cfg.list()) == 0 {
 		return
@@ -69,13 +70,13 @@ func (m *Member) takeOutGone(ctx context.Context) {
 			}
 			if time.Since(silentSince[other.ID]) >= m.patience(other) && m.majorityWithout(other, up) {
 				m.takeOut(ctx, other)
-				break // the next one when this one is known to be out
+				break // remove the next one after this removal is confirmed
 			}
 		}
 	}
 }
 
-// answering says which members answer now.
+// responding returns which members respond now.
 func (m *Member) answering(ctx context.Context) map[types.ID]bool {
 	members := m.etcd.Server.Cluster().Members()
 	up := map[types.ID]bool{}
@@ -85,7 +86,7 @@ func (m *Member) answering(ctx context.Context) map[types.ID]bool {
 	return up
 }
 
-// majorityWithout says whether those who answer are a majority once a member is out.
+// majorityWithout reports whether the responding members form a majority after one is removed.
 func (m *Member) majorityWithout(gone *membership.Member, up map[types.ID]bool) bool {
 	rest, answer := 0, 0
 	for _, v := range m.etcd.Server.Cluster().Members() {
@@ -104,7 +105,8 @@ func (m *Member) takeOut(ctx context.Context, other *membership.Member) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	_, err := m.etcd.Server.RemoveMember(ctx, uint64(other.ID))
-	m.log.Warn("taking out an etcd member that pgha.etcd.join names no more and that does not answer, or waits for this with its stop",
+	m.log.Warn("removing an etcd member that is no longer listed in pgha.etcd.join and is unresponsive or waiting "+
+		"to stop",
 		zap.String("member", other.Name), zap.Strings("addresses", other.PeerURLs), zap.Error(err))
 }
 
@@ -118,7 +120,7 @@ func (m *Member) patience(other *membership.Member) time.Duration {
 	return goneAfter
 }
 
-// named says whether the list has a member. One that never started has told no client address.
+// named reports whether the list contains a member. A member that never started has published no client address.
 func named(list []string, m *membership.Member) bool {
 	return slices.ContainsFunc(m.ClientURLs, func(text string) bool {
 		u, err := url.Parse(text)
@@ -126,7 +128,7 @@ func named(list []string, m *membership.Member) bool {
 	})
 }
 
-// answers says whether anything of a member does, on its client port or on the one for the others.
+// responds reports whether a member responds on its client port or its peer port.
 func (c *Config) answers(ctx context.Context, m *membership.Member) bool {
 	if st := c.status(ctx, m.ClientURLs); st != nil && st.Header.MemberId == uint64(m.ID) {
 		return true
@@ -137,8 +139,8 @@ func (c *Config) answers(ctx context.Context, m *membership.Member) bool {
 	return err != nil || slices.ContainsFunc(m.PeerURLs, func(base string) bool { return len(askPeer(ctx, rt, base)) > 0 })
 }
 
-// takenOutBy says whether a majority of this member's own cluster knows it no more. Unlike silence that is certain: no id is
-// ever given twice.
+// removedAccordingTo reports whether a majority of this member's cluster no longer lists it. Unlike a timeout this is
+// certain, because IDs are never reused.
 func (m *Member) takenOutBy(found []other) bool {
 	s := m.etcd.Server
 	return slices.ContainsFunc(found, func(o other) bool {
@@ -147,15 +149,15 @@ func (m *Member) takenOutBy(found []other) bool {
 	})
 }
 
-// retire keeps the data of a member that was taken out, in the place of what was kept before, so that it joins anew.
+// preserveData moves away the data of a removed member, replacing earlier preserved data, so that it can join again.
 func (c *Config) retire(log *zap.Logger) error {
-	kept := filepath.Clean(c.DataDir) + ".taken-out"
+	kept := filepath.Clean(c.DataDir) + ".removed"
 	if err := os.RemoveAll(kept); err != nil {
-		return fmt.Errorf("data of a member that was taken out: %w", err)
+		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)
 	}
 	if err := os.Rename(c.DataDir, kept); err != nil {
-		return fmt.Errorf("data of a member that was taken out: %w", err)
+		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)
 	}
-	log.Warn("this etcd member was taken out of its cluster: its data is moved aside, and it joins anew", zap.String("kept", kept))
+	log.Warn("this etcd member was removed from its cluster; preserved its old data and joining again as a new member", zap.String("kept", kept))
 	return nil
 }

@@ -19,15 +19,15 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 )
 
-// ErrDataLost says: this member ran before, and its data is gone. It must be removed from the cluster and
-// added again as a learner, which gives it a new identity.
+// ErrDataLost means that this member has run before and its data is missing. It must be removed from the cluster and
+// added again as a learner, which gives it a new ID.
 var ErrDataLost = errors.New("the member's data is lost")
 
-// ErrNotMember says: the cluster that answers does not list this member, so there is nothing to join.
+// ErrNotMember means that the responding cluster does not list this member.
 var ErrNotMember = errors.New("the cluster does not list this member")
 
-// Bounds of a question to the other members: before a start without data, where one that starts at
-// the same time listens and does not answer yet, and before a stop.
+// Timeouts for queries to other members: before a start without data, when a member that is also starting may listen
+// without responding, and before a stop.
 const (
 	askTimeout   = time.Second
 	aliveTimeout = 2 * time.Second
@@ -40,8 +40,8 @@ type peerMember struct {
 	ClientURLs []string `json:"clientURLs"`
 }
 
-// notePath is the note that this member has joined. It lies beside the data directory, so that it
-// outlives the loss of that directory (though not of the whole disk).
+// markerPath returns the file that records that this member has joined. It is next to the data directory, so that it
+// survives the loss of that directory, though not of the whole disk.
 func (c *Config) notePath() string { return filepath.Clean(c.DataDir) + ".joined" }
 
 // mayStartEmpty refuses a start without data under an identity that was used before.
@@ -50,15 +50,15 @@ func (c *Config) mayStartEmpty(ctx context.Context) error {
 	own := c.PeerTLS.scheme() + "://" + c.AdvertisePeer
 	i := slices.IndexFunc(members, func(m peerMember) bool { return slices.Contains(m.PeerURLs, own) })
 	switch {
-	case i >= 0 && len(members[i].ClientURLs) > 0: // only the member itself ever published those
+	case i >= 0 && len(members[i].ClientURLs) > 0: // only the member itself publishes client URLs
 		return c.lost(fmt.Sprintf("%x", members[i].ID))
 	case i >= 0 && members[i].ID != c.founderID(own):
-		// Added to a cluster that runs, whatever the configuration still says: one that founded itself here would
-		// never be let in.
+		// The member was added to a running cluster, regardless of the configuration. If it bootstrapped here, it would
+		// never be accepted.
 		c.InitialClusterState = embed.ClusterStateFlagExisting
 		return nil
 	case i >= 0:
-		return nil // one of the founders, and never started
+		return nil // an initial member that has never started
 	case asked:
 		return fmt.Errorf("%w: %s is not among its peer addresses; add it as a learner first", ErrNotMember, own)
 	}
@@ -68,7 +68,7 @@ func (c *Config) mayStartEmpty(ctx context.Context) error {
 	return nil
 }
 
-// founderID is the id that this member has where it founds the cluster together with the others.
+// founderID returns the ID that this member has as an initial member of the configured cluster.
 func (c *Config) founderID(own string) uint64 {
 	urls, err := types.NewURLs([]string{own})
 	if err != nil {
@@ -78,13 +78,14 @@ func (c *Config) founderID(own string) uint64 {
 }
 
 func (c *Config) lost(id string) error {
-	return fmt.Errorf("%w: %s holds no data, but member %q has run before. It has forgotten its votes and must not come back under the same id: "+
-		"remove it (etcdctl --endpoints=<a living member> member remove %s), add it as a learner (etcdctl member add %s --learner --peer-urls=%s://%s), "+
-		"set initial_cluster_state to existing, and start it again. It becomes a voter by itself",
+	return fmt.Errorf("%w: %s is empty, but etcd member %q has run before and must not return under the same ID. "+
+		"Remove it (etcdctl --endpoints=<a running member> member remove %s), add it as a learner (etcdctl member "+
+		"add %s --learner --peer-urls=%s://%s), set initial_cluster_state to existing, and start it again. It then "+
+		"becomes a voter automatically",
 		ErrDataLost, c.DataDir, c.Name, id, c.Name, c.PeerTLS.scheme(), c.AdvertisePeer)
 }
 
-// askPeers gives the member list of the first other member that answers. False: nobody did.
+// queryPeers returns the member list of the first other member that responds, or false if none does.
 func (c *Config) askPeers(ctx context.Context) ([]peerMember, bool) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -120,7 +121,7 @@ func (c *Config) peerTransport() (*http.Transport, error) {
 	return &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}, nil
 }
 
-// askPeer gives nothing if the member does not answer.
+// queryPeer returns nil if the member does not respond.
 func askPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMember {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/members", nil)
 	if err != nil {
@@ -130,7 +131,7 @@ func askPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMembe
 	if err != nil {
 		return nil
 	}
-	defer func() { _ = resp.Body.Close() }() // nothing was written
+	defer func() { _ = resp.Body.Close() }() // read-only
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil || resp.StatusCode != http.StatusOK {
 		return nil
@@ -142,7 +143,7 @@ func askPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMembe
 	return members
 }
 
-// writeNote records durably that this member has joined.
+// writeMarker records durably that this member has joined.
 func (c *Config) writeNote(clusterID, memberID string) error {
 	text := fmt.Sprintf("cluster %s member %s name %s\n", clusterID, memberID, c.Name)
 	if old, err := os.ReadFile(c.notePath()); err == nil && string(old) == text {
@@ -150,7 +151,7 @@ func (c *Config) writeNote(clusterID, memberID string) error {
 	}
 	f, err := os.OpenFile(c.notePath(), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("note of membership: %w", err)
+		return fmt.Errorf("could not write the membership marker: %w", err)
 	}
 	_, err = f.WriteString(text)
 	err = errors.Join(err, f.Sync(), f.Close())
@@ -158,12 +159,12 @@ func (c *Config) writeNote(clusterID, memberID string) error {
 		err = errors.Join(err, dir.Sync(), dir.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("note of membership: %w", err)
+		return fmt.Errorf("could not write the membership marker: %w", err)
 	}
 	return nil
 }
 
-// hostsOf is for messages.
+// hostsOf formats names for a message.
 func hostsOf(names []string) string {
 	if len(names) == 0 {
 		return "none"

@@ -15,21 +15,21 @@ import (
 	"go.uber.org/zap"
 )
 
-// How a cluster of one grows: a new member adds itself, as a learner, which copies everything and has no vote. Two voters
-// would be worse than one, since the loss of either ends the store; so learners become voters two at a time.
+// Scaling up. A new member adds itself as a learner, which replicates all data but does not vote. Two voters would be
+// worse than one, because the loss of either stops the cluster, so learners are promoted in pairs.
 
-// maxLearners is how many may wait for a vote. etcd's own limit of one would let no second one come.
+// maxLearners is the maximum number of learners. etcd's default of one would not allow a pair.
 const maxLearners = 8
 
 const (
-	// changeTimeout bounds a change of the members. Of two at the same time etcd drops one without an answer.
+	// changeTimeout bounds a membership change. etcd drops one of two concurrent changes without a response.
 	changeTimeout = 2 * time.Second
 	stepPause     = 500 * time.Millisecond
-	// tellAgain is how soon a member tries again to tell where it is reached.
+	// updateRetryInterval is the interval between attempts to publish a new peer address.
 	tellAgain = 5 * time.Second
 )
 
-// join adds this member to the cluster that another one runs in, and takes over who its members are.
+// join adds this member to the cluster of a running member and adopts its member list.
 func (c *Config) join(ctx context.Context, by other) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
@@ -43,15 +43,16 @@ func (c *Config) join(ctx context.Context, by other) error {
 	members := by.members
 	i := slices.IndexFunc(members, func(m *pb.Member) bool { return slices.Contains(m.PeerURLs, own) })
 	if i >= 0 && len(members[i].ClientURLs) > 0 {
-		// It ran here before and lost its data, and with it its votes: it must not come back under the same id.
+		// This member has run before and lost its data and votes, so it must not return under the same ID.
 		if st := c.status(ctx, members[i].ClientURLs); st != nil && st.Header.MemberId == members[i].ID {
-			return fmt.Errorf("member %q runs already, and has the same address %s", members[i].Name, own)
+			return fmt.Errorf("member %q is already running with the same address %s", members[i].Name, own)
 		}
-		if members[i].Name != c.Name { // it may be back tomorrow, at another address
-			return fmt.Errorf("%s is the address of member %q, which does not run: start that one, or remove it (etcdctl member remove %x)", own, members[i].Name, members[i].ID)
+		if members[i].Name != c.Name { // that member may return later at another address
+			return fmt.Errorf("%s is the address of member %q, which is not running: start that member, or remove "+
+				"it (etcdctl member remove %x)", own, members[i].Name, members[i].ID)
 		}
 		if _, err := cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: members[i].ID}); err != nil {
-			return fmt.Errorf("remove member %x, whose data is lost: %w", members[i].ID, err)
+			return fmt.Errorf("could not remove member %x, whose data is lost: %w", members[i].ID, err)
 		}
 		members = slices.Delete(members, i, i+1)
 		i = -1
@@ -62,7 +63,7 @@ func (c *Config) join(ctx context.Context, by other) error {
 	if i < 0 {
 		added, err := cluster.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{own}, IsLearner: true})
 		if err != nil {
-			return fmt.Errorf("add this member: %w", err)
+			return fmt.Errorf("could not add this member: %w", err)
 		}
 		members = added.Members
 	}
@@ -72,7 +73,7 @@ func (c *Config) join(ctx context.Context, by other) error {
 		name := m.Name
 		if slices.Contains(m.PeerURLs, own) {
 			name = c.Name
-		} else if name == "" || name == c.Name { // not started yet, or of the same name: the address is what counts
+		} else if name == "" || name == c.Name { // not started yet, or a duplicate name; only the address matters
 			name = fmt.Sprintf("%x", m.ID)
 		}
 		for _, u := range m.PeerURLs {
@@ -82,9 +83,9 @@ func (c *Config) join(ctx context.Context, by other) error {
 	return nil
 }
 
-// apart checks that every member's name leads to an address of its own. etcd finds out which member this one is by comparing
-// these addresses: a name that nobody knows stops it for half a minute, and two that lead to one address, as names
-// do that changed a moment ago, give it the identity of another member.
+// checkDistinctAddresses checks that each member's name resolves to its own address. etcd identifies the local member
+// by comparing these addresses. An unresolvable name blocks it for half a minute, and two names with one address, as
+// after a recent DNS change, give it another member's identity.
 func apart(ctx context.Context, members []*pb.Member, own string) error {
 	seen := map[string]string{}
 	names := []string{own}
@@ -106,15 +107,15 @@ func apart(ctx context.Context, members []*pb.Member, own string) error {
 		}
 		address := net.JoinHostPort(found[0].String(), port)
 		if seen[address] != "" {
-			return fmt.Errorf("%s and %s lead to the same address, %s", seen[address], name, address)
+			return fmt.Errorf("%s and %s resolve to the same address, %s", seen[address], name, address)
 		}
 		seen[address] = name
 	}
 	return nil
 }
 
-// voteHelps says whether one more voter makes the store outlive more than it does now: if that gives an odd number, at once
-// or with another learner that is there.
+// voteHelps reports whether promoting this learner increases fault tolerance, because it results in an odd number of
+// voters, either directly or together with another running learner.
 func (m *Member) voteHelps(ctx context.Context) bool {
 	own, voters := m.etcd.Server.MemberID(), 0
 	var learners []*membership.Member
@@ -129,7 +130,7 @@ func (m *Member) voteHelps(ctx context.Context) bool {
 	return voters%2 == 0 || slices.ContainsFunc(learners, func(l *membership.Member) bool { return m.cfg.alive(ctx, l.ClientURLs) })
 }
 
-// tellAddress tells the others where this member is reached, if that has changed: they know it from the time when it joined.
+// updatePeerAddress publishes this member's peer address if it has changed since the member joined.
 func (m *Member) tellAddress(ctx context.Context) {
 	s := m.etcd.Server
 	own := m.cfg.PeerTLS.scheme() + "://" + m.cfg.AdvertisePeer
@@ -143,11 +144,11 @@ func (m *Member) tellAddress(ctx context.Context) {
 		_, err := s.UpdateMember(uctx, now)
 		cancel()
 		if err == nil {
-			m.log.Info("this member has a new address", zap.Strings("before", known.PeerURLs), zap.String("now", own))
+			m.log.Info("updated the peer address of this etcd member", zap.Strings("before", known.PeerURLs), zap.String("now", own))
 			return
 		}
 		if !told {
-			m.log.Warn("the other members know an old address of this one", zap.Strings("known", known.PeerURLs), zap.Error(err))
+			m.log.Warn("could not update the peer address of this etcd member; retrying", zap.Strings("known", known.PeerURLs), zap.Error(err))
 		}
 		select {
 		case <-ctx.Done():

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// joining gives settings of members that know nothing but a client address of the first.
+// joining returns settings for members that have only the client address of the first.
 func joining(t *testing.T, names ...string) []Config {
 	t.Helper()
 	cfgs := configs(t, names...)
@@ -19,7 +19,7 @@ func joining(t *testing.T, names ...string) []Config {
 	return cfgs
 }
 
-// list is a setting that names members.
+// list returns a Join function for the given members.
 func list(members ...Config) func() []string {
 	addresses := make([]string, len(members))
 	for i, m := range members {
@@ -30,30 +30,31 @@ func list(members ...Config) func() []string {
 
 func (r *running) learns() bool { return r.member.etcd.Server.IsLearner() }
 
-func TestAClusterOfOneGrows(t *testing.T) {
+func TestJoin_SingleMemberGrows(t *testing.T) {
 	t.Parallel()
 	cfgs := joining(t, "a", "b", "c")
 	a := start(t, cfgs[0])
 	a.wait(t)
 	put(t, cfgs[0].ListenClient, "k", "v")
 
-	// Two voters would need both: the second waits for the third.
+	// With two voters both would be required, so the second waits for the third.
 	b := start(t, cfgs[1])
 	b.wait(t)
 	if b.member.voteHelps(t.Context()) || !b.learns() {
-		t.Error("the second member has a vote: the loss of either would end the store")
+		t.Error("the second member is a voter, so the loss of either would stop the cluster")
 	}
 	c := start(t, cfgs[2])
 	c.wait(t)
 	eventually(t, "three voters", func() (bool, string) {
-		return !b.learns() && !c.learns(), fmt.Sprintf("b learns: %t, c learns: %t", b.learns(), c.learns())
+		return !b.learns() && !c.learns(), fmt.Sprintf("b is a learner: %t, c is a learner: %t", b.learns(), c.learns())
 	})
 	if err := a.stop(t); err != nil {
 		t.Fatal(err)
 	}
 	put(t, cfgs[2].ListenClient, "k", "w")
 
-	// The first has lost its data. Started as it was, it would found a cluster of its own; told of the others it joins them.
+	// The first member has lost its data. Without a Join list it would create a new cluster; with one it joins the
+	// others.
 	if err := os.RemoveAll(cfgs[0].DataDir); err != nil {
 		t.Fatal(err)
 	}
@@ -66,17 +67,17 @@ func TestAClusterOfOneGrows(t *testing.T) {
 	}
 }
 
-func TestJoiningWaitsForItsCluster(t *testing.T) {
+func TestJoin_WaitsForCluster(t *testing.T) {
 	t.Parallel()
 	cfgs := joining(t, "a", "b")
 	b := start(t, cfgs[1])
-	b.says(t, cfgs[0].ListenClient+" does not answer")
+	b.says(t, cfgs[0].ListenClient+" does not respond")
 	start(t, cfgs[0]).wait(t)
 	b.wait(t)
 }
 
-// Addresses are given anew: whose was it before is away, and its data with it.
-func TestNobodyTakesAnothersPlaceWithItsAddress(t *testing.T) {
+// An address is reused while its previous owner, which still has data, is down.
+func TestJoin_RefusesAddressOfAnotherMember(t *testing.T) {
 	t.Parallel()
 	cfgs := joining(t, "a", "b", "d")
 	start(t, cfgs[0]).wait(t)
@@ -87,14 +88,14 @@ func TestNobodyTakesAnothersPlaceWithItsAddress(t *testing.T) {
 	}
 	cfgs[2].ListenPeer = cfgs[1].ListenPeer
 	d := start(t, cfgs[2])
-	d.says(t, "cannot join by "+cfgs[0].ListenClient)
+	d.says(t, "cannot join through "+cfgs[0].ListenClient)
 	if err := d.stop(t); err != nil {
 		t.Fatal(err)
 	}
 	start(t, cfgs[1]).wait(t)
 }
 
-func TestAMemberKeepsItsPlaceAtANewAddress(t *testing.T) {
+func TestRun_PublishesNewPeerAddress(t *testing.T) {
 	t.Parallel()
 	cfgs := joining(t, "a", "b")
 	a := start(t, cfgs[0])

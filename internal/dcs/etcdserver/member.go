@@ -27,26 +27,26 @@ type Member struct {
 	log  *zap.Logger
 	// endStreams ends all open watches and keep-alives.
 	endStreams context.CancelFunc
-	// stopAsked is when the member was asked to stop.
+	// stopRequested is the time of the stop request.
 	stopAsked atomic.Pointer[time.Time]
 }
 
-// errTakenOut says: the cluster has taken this member out, and never lets it in again under its old id.
-var errTakenOut = errors.New("this member was taken out of its cluster")
+// errRemoved means that the cluster has removed this member and will never accept its old ID again.
+var errTakenOut = errors.New("this member was removed from its cluster")
 
-// errAgain says: the member could not start without data, and nothing but another try can help.
+// errAgain means that a start without data failed and should be retried.
 var errAgain = errors.New("not joined yet")
 
-// errStopped says: etcd's own server ended.
-var errStopped = errors.New("the server stopped by itself; it may have been removed from the cluster")
+// errStopped means that the etcd server stopped on its own.
+var errStopped = errors.New("the etcd server stopped unexpectedly; it may have been removed from the cluster")
 
-// Run runs a member until ctx ends, and then stops it in good order: leadership goes to another
-// member first. It gives an error if the member cannot start or ends by itself; one with a list of others
-// waits for them, and joins anew when it was taken out.
+// Run runs a member until ctx ends and then stops it gracefully, transferring leadership first. It returns an error if
+// the member cannot start or stops on its own. A member with a Join list waits for the others, and joins again if it
+// was removed.
 func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	cfg.setDefaults()
 	if err := cfg.validate(); err != nil {
-		return fmt.Errorf("embedded etcd: configuration: %w", err)
+		return fmt.Errorf("embedded etcd: invalid configuration: %w", err)
 	}
 	for told := ""; ; {
 		err := cfg.run(ctx, log)
@@ -61,7 +61,7 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 		case errors.Is(err, errAgain):
 			if err.Error() != told {
 				told = err.Error()
-				log.Info("this etcd member tries again", zap.Error(err))
+				log.Info("etcd member could not start; retrying", zap.Error(err))
 				cfg.tell(told)
 			}
 		default:
@@ -78,7 +78,7 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	}
 }
 
-// run is the member's life under one id. How it finds its place is told to a copy of the settings.
+// run runs the member under one ID. It modifies a copy of the settings while joining.
 func (c Config) run(ctx context.Context, log *zap.Logger) error {
 	existing, err := c.hasData()
 	if err != nil {
@@ -90,7 +90,7 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 		}
 	}
 	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
-		return fmt.Errorf("data directory: %w", err)
+		return fmt.Errorf("could not access the data directory: %w", err)
 	}
 	streams, endStreams := context.WithCancel(context.Background())
 	defer endStreams()
@@ -99,8 +99,8 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endingWith(streams)), grpc.ChainUnaryInterceptor(survivingEnd(&server))}
 	e, err := embed.StartEtcd(settings)
 	if err != nil {
-		err = fmt.Errorf("start: %w", err)
-		if !existing && len(c.others()) > 0 { // another one that joins at the same time changes the list of members
+		err = fmt.Errorf("could not start: %w", err)
+		if !existing && len(c.others()) > 0 { // a concurrent join may have changed the member list
 			err = fmt.Errorf("%w: %w", errAgain, err)
 		}
 		return err
@@ -111,9 +111,8 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 	return m.serve(ctx)
 }
 
-// close ends the member. Open watches are ended first: a graceful stop would wait seconds for them.
-// A server that never became ready must be ended before its listeners, which otherwise wait for it
-// without end.
+// close stops the member. It ends open watches first, because a graceful stop would wait seconds for them. A server
+// that never became ready must be stopped before its listeners, which would otherwise wait for it indefinitely.
 func (m *Member) close() {
 	m.endStreams()
 	select {
@@ -134,8 +133,8 @@ func endingWith(end context.Context) grpc.StreamServerInterceptor {
 	}
 }
 
-// survivingEnd answers requests that meet the end of a member that was taken out: its server closes its database while clients
-// are still served, and a read then panics.
+// recoverOnStop fails requests that race with the stop of a removed member. Its server closes the database while
+// clients are still served, and a read then panics.
 func survivingEnd(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (answer any, err error) {
 		defer func() {
@@ -146,7 +145,7 @@ func survivingEnd(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerIntercepto
 			if e := server.Load(); e != nil {
 				select {
 				case <-e.Server.StoppingNotify():
-					answer, err = nil, status.Error(codes.Unavailable, "this member ends")
+					answer, err = nil, status.Error(codes.Unavailable, "this etcd member is stopping")
 					return
 				default:
 				}
@@ -219,9 +218,9 @@ func (m *Member) untilReady(ctx context.Context) error {
 			if m.takenOutBy(found) {
 				return errTakenOut
 			}
-			why := "waits until a majority of the members runs"
+			why := "is waiting for a majority of the members to start"
 			if i := slices.IndexFunc(found, func(o other) bool { return o.state == runs && o.cluster != uint64(m.etcd.Server.Cluster().ID()) }); i >= 0 {
-				why = fmt.Sprintf("has data of another cluster than the one that %s runs: to join that one, move %s away", found[i].address, m.cfg.DataDir)
+				why = fmt.Sprintf("has data of another cluster than the one that %s belongs to: to join that cluster, move %s away", found[i].address, m.cfg.DataDir)
 			}
 			if why != told {
 				told = why
@@ -232,7 +231,7 @@ func (m *Member) untilReady(ctx context.Context) error {
 	}
 }
 
-// ended tells a member that was taken out from one that failed. One that was to stop has come to its end.
+// ended distinguishes a removed member from a failed one. Removal is not an error for a member that was stopping.
 func (m *Member) ended(ctx context.Context, err error) error {
 	switch {
 	case !m.takenOutBy(m.cfg.ask(ctx)):
@@ -243,14 +242,14 @@ func (m *Member) ended(ctx context.Context, err error) error {
 	return errTakenOut
 }
 
-// moveLeadership gives leadership away while clients are still served, so that they see no gap.
+// moveLeadership transfers leadership while clients are still served, so that they see no interruption.
 func (m *Member) moveLeadership() {
 	if err := m.etcd.Server.TryTransferLeadershipOnShutdown(); err != nil {
-		m.log.Warn("leadership was not moved before stopping", zap.Error(err))
+		m.log.Warn("could not transfer etcd leadership before stopping", zap.Error(err))
 	}
 }
 
-// becomeVoter promotes a learner once it has caught up, which the cluster itself knows, and as soon as its vote helps.
+// becomeVoter promotes this learner once it has caught up, which etcd checks, and its vote is useful.
 func (m *Member) becomeVoter(ctx context.Context) {
 	tick := time.NewTicker(stepPause)
 	defer tick.Stop()
@@ -260,7 +259,7 @@ func (m *Member) becomeVoter(ctx context.Context) {
 			_, err := m.etcd.Server.PromoteMember(pctx, uint64(m.etcd.Server.MemberID()))
 			cancel()
 			if err == nil {
-				m.log.Info("this learner became a voter")
+				m.log.Info("this etcd learner was promoted to a voter")
 				return
 			}
 		}
@@ -272,13 +271,13 @@ func (m *Member) becomeVoter(ctx context.Context) {
 	}
 }
 
-// alive asks one member whether it runs and knows a leader.
+// alive reports whether a member is running and has a leader.
 func (c *Config) alive(ctx context.Context, urls []string) bool {
 	st := c.status(ctx, urls)
 	return st != nil && st.Leader != 0 && len(st.Errors) == 0
 }
 
-// status is what one member says of itself; nil: it does not answer.
+// status returns a member's status, or nil if it does not respond.
 func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
@@ -292,7 +291,7 @@ func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
 			continue
 		}
 		st, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
-		_ = conn.Close() // a connection for one question
+		_ = conn.Close() // a short-lived connection
 		if err == nil {
 			return st
 		}

@@ -13,36 +13,38 @@ import (
 	"google.golang.org/grpc"
 )
 
-// ErrMajority says: without this member the others could not go on.
+// ErrMajority means that the other members could not continue without this one.
 var ErrMajority = errors.New("the remaining members would lose the majority")
 
-// Members that are asked to stop at the same time each find the others running. So each first notes in the store that it is to
-// stop, and who did so earlier counts as gone.
+// Members that are stopped at the same time would each see the others running. Each therefore first announces its stop
+// in the store, and counts members with an earlier announcement as stopped.
 const (
 	stopPrefix = "pgha-etcd/stopping/"
 	stopEnd    = "pgha-etcd/stopping0"
-	// stopNote is how many seconds the note stays when its member has ended.
+	// stopAnnouncementTTL is how many seconds an announcement remains after its member has stopped.
 	stopNote = 30
-	// allStop is how long a member waits when all others are to stop, too. Where all are restarted the first is back by then, and
-	// they go one after the other.
+	// allStop is how long a member waits if all others are stopping too. During a rolling restart the first member is
+	// back by then, so they stop one at a time.
 	allStop = 10 * time.Second
 )
 
 func stopKey(id types.ID) string { return stopPrefix + id.String() }
 
-// notes opens the store by this member's own client port, since etcd's server must not be called once it ends by itself.
+// withLocalClient connects to this member's client port, because the etcd server must not be called directly once it
+// has stopped on its own.
 func (m *Member) notes(ctx context.Context, use func(context.Context, *grpc.ClientConn)) {
 	conn, err := m.cfg.dialLocal()
 	if err != nil {
 		return
 	}
-	defer func() { _ = conn.Close() }() // a connection for one question
+	defer func() { _ = conn.Close() }() // a short-lived connection
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	use(ctx, conn)
 }
 
-// noteStop writes the note, or renews it. A store that takes no writes, or none without a password, goes without.
+// announceStop writes or renews the announcement. It has no effect if the store rejects writes or requires
+// authentication.
 func (m *Member) noteStop(ctx context.Context) {
 	now := time.Now()
 	m.stopAsked.CompareAndSwap(nil, &now)
@@ -53,7 +55,7 @@ func (m *Member) noteStop(ctx context.Context) {
 	})
 }
 
-// stopping gives the notes in their order, as this member knows them: all that are older than its own.
+// stopping returns the announcements in creation order. The local read includes all that are older than this member's.
 func (m *Member) stopping(ctx context.Context) (keys []string) {
 	m.notes(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 		r, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{
@@ -70,7 +72,8 @@ func (m *Member) stopping(ctx context.Context) (keys []string) {
 	return keys
 }
 
-// withdrawStop removes the note of this member's last life, which would end by itself some seconds later.
+// withdrawStop deletes the announcement of this member's previous process, which would otherwise expire some seconds
+// later.
 func (m *Member) withdrawStop(ctx context.Context) {
 	own := stopKey(m.etcd.Server.MemberID())
 	if slices.Contains(m.stopping(ctx), own) {
@@ -80,18 +83,18 @@ func (m *Member) withdrawStop(ctx context.Context) {
 	}
 }
 
-// CanStop is asked when this member is to stop, again and again until it may. It says, as an error with the reason, why that
-// would take the majority from the others now: it asks each other voter whether it runs and has a leader.
+// CanStop is called repeatedly once this member should stop. It returns ErrMajority if stopping now would leave the
+// others without a majority, which it checks by querying each voter.
 func (m *Member) CanStop(ctx context.Context) error {
 	cluster, own := m.etcd.Server.Cluster(), m.etcd.Server.MemberID()
 	if self := cluster.Member(own); self == nil {
-		return errTakenOut // it ends by itself, a second after the others can know of it
+		return errTakenOut // it stops on its own about a second after the removal
 	} else if self.IsLearner {
-		return nil // it counts for nothing
+		return nil // a learner does not vote
 	}
 	others := slices.DeleteFunc(cluster.Members(), func(v *membership.Member) bool { return v.IsLearner || v.ID == own })
 	if len(others) == 0 {
-		return nil // a cluster of one is stopped by stopping it
+		return nil // a single member has no majority to protect
 	}
 	need := (len(others)+1)/2 + 1
 	m.noteStop(ctx)
@@ -114,7 +117,7 @@ func (m *Member) CanStop(ctx context.Context) error {
 	if len(up) >= need || all && time.Since(*m.stopAsked.Load()) > allStop {
 		return nil
 	}
-	m.moveLeadership() // the leader cannot be taken out without risk: what it commits last, the others may never hear of
-	return fmt.Errorf("%w: %d of %d are needed; without this member there would be: %s; stopping as well: %s; not answering: %s",
+	m.moveLeadership() // removing the leader is risky: the others may never receive its last commit
+	return fmt.Errorf("%w: %d of %d are needed; remaining: %s; also stopping: %s; not responding: %s",
 		ErrMajority, need, len(others)+1, hostsOf(up), hostsOf(leaving), hostsOf(down))
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// stopWhenAllowed does what the process does when it is told to stop.
+// stopWhenAllowed behaves like the process on a stop signal.
 func (r *running) stopWhenAllowed(t *testing.T) {
 	go func() {
 		for r.member.CanStop(t.Context()) != nil {
@@ -24,33 +24,33 @@ func (r *running) stopWhenAllowed(t *testing.T) {
 	}()
 }
 
-func TestCanStopRefusesWhenTheOthersWouldLoseTheMajority(t *testing.T) {
+func TestCanStop_RefusesToLoseMajority(t *testing.T) {
 	t.Parallel()
 	rs := startAll(t, configs(t, "a", "b", "c"))
-	eventually(t, "every member knows the leader", func() (bool, string) {
+	eventually(t, "every member has a leader", func() (bool, string) {
 		err := rs[0].member.CanStop(t.Context())
 		return err == nil, fmt.Sprint(err)
 	})
 	if err := rs[2].stop(t); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "it says who is left", func() (bool, string) {
+	eventually(t, "the error lists the remaining members", func() (bool, string) {
 		err := rs[0].member.CanStop(t.Context())
 		if !errors.Is(err, ErrMajority) {
 			t.Fatalf("with one of three down: got %v, want ErrMajority", err)
 		}
-		for _, want := range []string{"2 of 3", "would be: b", "not answering: c"} {
+		for _, want := range []string{"2 of 3", "remaining: b", "not responding: c"} {
 			if !strings.Contains(err.Error(), want) {
-				return false, fmt.Sprintf("%q does not say %q", err, want)
+				return false, fmt.Sprintf("%q does not contain %q", err, want)
 			}
 		}
 		return true, ""
 	})
 }
 
-// From three members to one: the two that leave are told so at the same time. One of them waits until the other
-// is out of the cluster, and is then taken out itself.
-func TestTwoOfThreeLeaveAtTheSameTime(t *testing.T) {
+// Scaling from three members to one stops two at the same time. One of them waits until the other has been removed, and
+// is then removed itself.
+func TestCanStop_TwoOfThreeStopTogether(t *testing.T) {
 	t.Parallel()
 	cfgs, name := selfCare(t, "a", "b", "c")
 	rs := startAll(t, cfgs)
@@ -59,10 +59,10 @@ func TestTwoOfThreeLeaveAtTheSameTime(t *testing.T) {
 	for _, r := range rs[1:] {
 		r.stopWhenAllowed(t)
 	}
-	eventually(t, "one is gone", func() (bool, string) {
+	eventually(t, "one has stopped", func() (bool, string) {
 		return len(rs[1].done)+len(rs[2].done) > 0, "both run"
 	})
-	put(t, cfgs[0].ListenClient, "k", "w") // the list that names one comes later
+	put(t, cfgs[0].ListenClient, "k", "w") // the shorter list arrives later
 	name(cfgs[0])
 	for _, r := range rs[1:] {
 		if err := r.result(t); err != nil {

@@ -1,8 +1,8 @@
-// Package memory is a consensus store in memory, for tests. It keeps the semantics that the rest of pgha relies on (one revision
-// per transaction, leases that delete their keys, watches that may lag), and it can be told to misbehave the way a real store does:
-// unreachable, or with a write whose outcome nobody knows.
+// Package memory is an in-memory consensus store for tests. It has the semantics that pgha relies on: one revision per
+// transaction, leases that delete their keys, and watches that may lag. It can also inject the faults of a real store:
+// unavailability and writes with an unknown outcome.
 //
-// Time is whatever the clock given to NewServer says. Leases are expired by that clock at every call and by Expire.
+// Time comes from the clock passed to NewServer. Leases are expired on every call and by Expire.
 package memory
 
 import (
@@ -19,7 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// The store never changes its leader, nor its identity.
+// The store never changes its leader or identity.
 const clusterID, term = 1, 1
 
 type lease struct{ ttl, expires time.Duration }
@@ -31,13 +31,13 @@ type Server struct {
 	mu        sync.Mutex
 	revision  int64
 	lastLease election.LeaseID
-	keys      map[string]dcs.KV // by their absolute keys: base path and all
+	keys      map[string]dcs.KV // keyed by the absolute key, including the base path
 	leases    map[election.LeaseID]*lease
 	down      bool
 	watches   map[*watch]bool
 }
 
-// NewServer makes an empty store whose leases live by the given clock.
+// NewServer returns an empty store whose leases expire by the given clock.
 func NewServer(now func() time.Duration) *Server {
 	return &Server{
 		now: now, revision: 1, lastLease: 1000,
@@ -45,14 +45,13 @@ func NewServer(now func() time.Duration) *Server {
 	}
 }
 
-// Store gives a handle for one agent on one cluster, such as "/service/demo". Each handle has
-// faults of its own.
+// Store returns a handle for one agent on one cluster, such as "/service/demo". Each handle has its own faults.
 func (s *Server) Store(basePath string) *Store {
 	return &Store{server: s, prefix: strings.TrimRight(basePath, "/") + "/", closed: make(chan struct{})}
 }
 
-// SetDown makes the whole store unreachable, or reachable again. Leases go on running out, but keys
-// are deleted only when it is back, as in a store that lost its majority.
+// SetDown makes the whole store unreachable or reachable. Lease time keeps running, but keys are deleted only after it
+// recovers, as in a store that has lost its majority.
 func (s *Server) SetDown(down bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -61,7 +60,7 @@ func (s *Server) SetDown(down bool) {
 	s.wake()
 }
 
-// Compact forgets all history: of what a watch has missed, it learns no more than that it is gone.
+// Compact discards the history. A disconnected watch then learns only the names of deleted keys.
 func (s *Server) Compact() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -74,7 +73,7 @@ func (s *Server) Compact() {
 	}
 }
 
-// Expire ends the leases whose time is over and deletes their keys. Every operation does it, too.
+// Expire ends the expired leases and deletes their keys. Every operation does this too.
 func (s *Server) Expire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,7 +89,7 @@ func (s *Server) expire() {
 	}
 }
 
-// revoke ends a lease. All its keys go in one revision.
+// revoke ends a lease and deletes all its keys in one revision.
 func (s *Server) revoke(id election.LeaseID) {
 	delete(s.leases, id)
 	its := slices.DeleteFunc(slices.Sorted(maps.Keys(s.keys)), func(key string) bool { return s.keys[key].Lease != id })
@@ -103,7 +102,7 @@ func (s *Server) revoke(id election.LeaseID) {
 	s.wake()
 }
 
-// set writes or deletes one key at the present revision.
+// set writes or deletes one key at the current revision.
 func (s *Server) set(key string, value []byte, id election.LeaseID, gone bool) {
 	old, there := s.keys[key]
 	if gone {
@@ -129,12 +128,12 @@ func (s *Server) wake() {
 	for w := range s.watches {
 		select {
 		case w.look <- struct{}{}:
-		default: // it is about to
+		default: // a wake-up is already pending
 		}
 	}
 }
 
-// apply carries out a transaction.
+// apply applies a transaction.
 func (s *Server) apply(prefix string, t dcs.Txn) (dcs.TxnResult, error) {
 	for _, c := range t.If {
 		if kv, there := s.keys[prefix+c.Key]; !c.Holds(kv, there) {
@@ -159,7 +158,7 @@ func (s *Server) apply(prefix string, t dcs.Txn) (dcs.TxnResult, error) {
 	return dcs.TxnResult{Done: true, Revision: s.revision, RaftTerm: term}, nil
 }
 
-// snapshot gives everything under a prefix.
+// snapshot returns all keys under a prefix.
 func (s *Server) snapshot(prefix string) dcs.Snapshot {
 	snap := dcs.Snapshot{Revision: s.revision, ClusterID: clusterID, RaftTerm: term}
 	for _, key := range slices.Sorted(maps.Keys(s.keys)) {
@@ -172,24 +171,24 @@ func (s *Server) snapshot(prefix string) dcs.Snapshot {
 	return snap
 }
 
-// Unknown says what really happens to a write whose outcome the caller is not told.
+// Unknown selects the actual outcome of a write that returns ErrUnknownOutcome.
 type Unknown uint8
 
-// The fates of a write.
+// Outcomes of a write.
 const (
-	// Known: the caller gets the true answer.
+	// Known returns the true result to the caller.
 	Known Unknown = iota
-	// UnknownDone: the write is carried out, the answer is lost.
+	// UnknownDone applies the write and loses the response.
 	UnknownDone
-	// UnknownNotDone: the request is lost.
+	// UnknownNotDone loses the request.
 	UnknownNotDone
 )
 
-// Faults are what one handle suffers.
+// Faults are the faults injected into one handle.
 type Faults struct {
-	// Partition: nothing gets through in either direction.
+	// Partition blocks all requests and responses.
 	Partition bool
-	// Writes is the fate of the next writes (Apply, Grant, Revoke), until it is set again.
+	// Writes is the outcome of all following writes (Apply, Grant, Revoke).
 	Writes Unknown
 }
 
@@ -214,7 +213,7 @@ func (h *Store) SetFaults(f Faults) {
 
 func (h *Store) cutOff() bool { return h.faults.Partition || h.server.down }
 
-// read runs a question under the server's lock if it would get through.
+// read runs a query under the server's lock if the store is reachable.
 func (h *Store) read(ctx context.Context, what string, ask func(*Server) error) error {
 	err := ctx.Err()
 	select {
@@ -238,14 +237,14 @@ func (h *Store) read(ctx context.Context, what string, ask func(*Server) error) 
 	return nil
 }
 
-// write is read for a change, and decides what the caller learns of it.
+// write is like read for a change, and injects the configured outcome.
 func (h *Store) write(ctx context.Context, what string, change func(*Server) error) error {
 	return h.read(ctx, what, func(s *Server) error {
 		switch h.faults.Writes {
 		case UnknownNotDone:
 			return dcs.ErrUnknownOutcome
 		case UnknownDone:
-			_ = change(s) // the caller is not to learn how it went
+			_ = change(s) // the result is deliberately lost
 			return dcs.ErrUnknownOutcome
 		default:
 			return change(s)
@@ -286,7 +285,7 @@ func (h *Store) KeepAlive(ctx context.Context, id election.LeaseID) (k dcs.KeepA
 
 // LeaseGone implements dcs.Store.
 func (h *Store) LeaseGone(ctx context.Context, id election.LeaseID) (gone bool, err error) {
-	err = h.read(ctx, "look for lease", func(s *Server) error { gone = s.leases[id] == nil; return nil })
+	err = h.read(ctx, "check lease", func(s *Server) error { gone = s.leases[id] == nil; return nil })
 	return gone, err
 }
 
@@ -303,7 +302,7 @@ func (h *Store) Revoke(ctx context.Context, id election.LeaseID) error {
 
 // Prove implements dcs.Store.
 func (h *Store) Prove(ctx context.Context) (p dcs.Proof, err error) {
-	err = h.read(ctx, "prove ownership", func(s *Server) error {
+	err = h.read(ctx, "read leader key", func(s *Server) error {
 		p = dcs.Proof{RaftTerm: term, Revision: s.revision}
 		p.Leader, p.Present = s.snapshot(h.prefix).Get(dcs.KeyLeader)
 		return nil
@@ -317,19 +316,19 @@ func (h *Store) Apply(ctx context.Context, t dcs.Txn) (res dcs.TxnResult, err er
 	return res, err
 }
 
-// Close implements dcs.Store. The Server and its leases live on, as they do when an agent dies.
+// Close implements dcs.Store. The Server and its leases remain, as when an agent dies.
 func (h *Store) Close() error {
 	h.once.Do(func() { close(h.closed) })
 	return nil
 }
 
-// watch is one watch of a handle. All but look is guarded by the server's lock.
+// watch is one watch of a handle. The server's lock guards all fields except wake.
 type watch struct {
 	h        *Store
 	look     chan struct{}
 	news     bool     // something under the prefix has changed
-	vanished []dcs.KV // what went since the last delivery
-	broken   bool     // and the reader was told
+	vanished []dcs.KV // keys deleted since the last delivery
+	broken   bool     // the reader has received the error
 	last     dcs.Snapshot
 }
 
@@ -370,7 +369,7 @@ func (w *watch) run(ctx context.Context, out chan<- dcs.Update) {
 	}
 }
 
-// next is what there is to deliver now.
+// next returns the pending update, if any.
 func (w *watch) next() (u dcs.Update, ok bool) {
 	s := w.h.server
 	s.mu.Lock()

@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// clock is moved by hand.
+// clock is advanced manually.
 type clock struct {
 	mu  sync.Mutex
 	now time.Duration
@@ -63,7 +63,7 @@ func TestConformance(t *testing.T) {
 	})
 }
 
-func TestLeasesRunOutWhileTheStoreIsDown(t *testing.T) {
+func TestSetDown_LeasesKeepExpiring(t *testing.T) {
 	c := &clock{}
 	server := memory.NewServer(c.read)
 	s := server.Store("/service/demo")
@@ -78,6 +78,6 @@ func TestLeasesRunOutWhileTheStoreIsDown(t *testing.T) {
 	}
 	server.SetDown(false)
 	if gone, err := s.LeaseGone(t.Context(), g.ID); !gone || err != nil {
-		t.Errorf("got %v, %v, want it gone", gone, err)
+		t.Errorf("got %v, %v, want it expired", gone, err)
 	}
 }

@@ -96,12 +96,12 @@ type Cmp struct {
 }
 
 // Holds evaluates the condition for a key and whether it exists.
-func (c Cmp) Holds(kv KV, there bool) bool {
+func (c Cmp) Holds(kv KV, exists bool) bool {
 	switch c.Kind {
 	case CmpValue:
-		return there && bytes.Equal(kv.Value, c.Value)
+		return exists && bytes.Equal(kv.Value, c.Value)
 	case CmpLease:
-		return there && kv.Lease == c.Lease
+		return exists && kv.Lease == c.Lease
 	default:
 		return kv.ModRevision == c.Revision // zero for an absent key
 	}

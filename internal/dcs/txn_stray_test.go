@@ -8,7 +8,7 @@ import (
 
 // Only a leader key without a lease is deleted, and only at the observed revision.
 func TestDropStrayLeader(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	held := w.done(dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte("a"), Lease: w.a}}})
 	w.refused("the key has a lease", dcs.DropStrayLeader(held))
 	first := w.done(dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte("b")}}})
@@ -22,7 +22,7 @@ func TestDropStrayLeader(t *testing.T) {
 
 // An agent that cannot start overwrites only its own member key.
 func TestReplaceMember(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	first := w.done(dcs.ReplaceMember("a", w.a, 0, []byte(`{"n":1}`)))
 	w.refused("another agent wrote the key", dcs.ReplaceMember("a", w.b, 0, []byte(`{"n":2}`)))
 	w.done(dcs.ReplaceMember("a", w.a, first, []byte(`{"n":3}`)))

@@ -11,7 +11,7 @@ import (
 )
 
 // fixture is an in-memory store with the leases of two members.
-type world struct {
+type fixture struct {
 	t      *testing.T
 	ctx    context.Context
 	s      *memory.Store
@@ -20,16 +20,16 @@ type world struct {
 	now    *time.Duration
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	now := new(time.Duration)
 	server := memory.NewServer(func() time.Duration { return *now })
-	w := &world{t: t, ctx: t.Context(), s: server.Store("/service/demo"), server: server, now: now}
+	w := &fixture{t: t, ctx: t.Context(), s: server.Store("/service/demo"), server: server, now: now}
 	w.a, w.b = w.grant(), w.grant()
 	return w
 }
 
-func (w *world) grant() election.LeaseID {
+func (w *fixture) grant() election.LeaseID {
 	w.t.Helper()
 	g, err := w.s.Grant(w.ctx, 10*time.Second)
 	if err != nil {
@@ -38,12 +38,12 @@ func (w *world) grant() election.LeaseID {
 	return g.ID
 }
 
-func (w *world) vote(name string) (election.Vote, bool) {
+func (w *fixture) vote(name string) (election.Vote, bool) {
 	c := w.seen()
 	return c.Vote(name)
 }
 
-func (w *world) seen() election.Cluster {
+func (w *fixture) seen() election.Cluster {
 	w.t.Helper()
 	snap, err := w.s.Load(w.ctx)
 	if err != nil {
@@ -52,7 +52,7 @@ func (w *world) seen() election.Cluster {
 	return dcs.Decode(snap)
 }
 
-func (w *world) value(key string) string {
+func (w *fixture) value(key string) string {
 	w.t.Helper()
 	snap, err := w.s.Load(w.ctx)
 	if err != nil {
@@ -65,7 +65,7 @@ func (w *world) value(key string) string {
 	return string(kv.Value)
 }
 
-func (w *world) done(txn dcs.Txn) int64 {
+func (w *fixture) done(txn dcs.Txn) int64 {
 	w.t.Helper()
 	res, err := w.s.Apply(w.ctx, txn)
 	if err != nil || !res.Done {
@@ -74,7 +74,7 @@ func (w *world) done(txn dcs.Txn) int64 {
 	return res.Revision
 }
 
-func (w *world) refused(why string, txn dcs.Txn) {
+func (w *fixture) refused(why string, txn dcs.Txn) {
 	w.t.Helper()
 	res, err := w.s.Apply(w.ctx, txn)
 	if err != nil || res.Done {
@@ -82,13 +82,13 @@ func (w *world) refused(why string, txn dcs.Txn) {
 	}
 }
 
-func (w *world) lead(name string, lease election.LeaseID) int64 {
+func (w *fixture) lead(name string, lease election.LeaseID) int64 {
 	w.t.Helper()
 	return w.done(dcs.AcquireLeader(name, lease, w.seen(), election.LeaderEpoch{Epoch: w.seen().LeaderEpoch.Epoch + 1, Holder: name}, nil))
 }
 
 func TestAcquireLeader_ComparesObservedState(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	before := w.seen()
 	leaderEpoch := election.LeaderEpoch{Epoch: 1, Holder: "a", NextTimeline: 2}
 	rev := w.lead("a", w.a)
@@ -108,7 +108,7 @@ func TestAcquireLeader_ComparesObservedState(t *testing.T) {
 }
 
 func TestLeaderTxns_RequireLeaderRevision(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	old := w.lead("a", w.a)
 	// The key is rewritten with the same name and lease, which therefore prove nothing.
 	rev := w.done(dcs.RehangLeader("a", w.a, old, w.seen().LeaderEpoch))
@@ -143,8 +143,8 @@ func TestLeaderTxns_RequireLeaderRevision(t *testing.T) {
 }
 
 func TestHandOver_RefusedAfterAnyChange(t *testing.T) {
-	setup := func(t *testing.T) (*world, dcs.HandOverSpec) {
-		w := newWorld(t)
+	setup := func(t *testing.T) (*fixture, dcs.HandOverSpec) {
+		w := newFixture(t)
 		rev := w.lead("a", w.a)
 		w.done(dcs.WriteSync(rev, 0, election.SyncState{Leader: "a", Standbys: []string{"b"}}))
 		w.done(dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
@@ -156,19 +156,19 @@ func TestHandOver_RefusedAfterAnyChange(t *testing.T) {
 			Release: election.Release{Name: "a"}, Sync: &election.SyncState{Leader: "b", Standbys: []string{"a"}}, ClearFailover: true,
 		}
 	}
-	for why, disturb := range map[string]func(*world, dcs.HandOverSpec){
-		"the offer is attached to another lease": func(w *world, h dcs.HandOverSpec) {
+	for why, disturb := range map[string]func(*fixture, dcs.HandOverSpec){
+		"the offer is attached to another lease": func(w *fixture, h dcs.HandOverSpec) {
 			w.done(dcs.PutOffer(election.Offer{Name: "b", Lease: w.grant(), Incarnation: "i", For: h.LeaderRevision}))
 		},
-		"the offer was withdrawn":     func(w *world, h dcs.HandOverSpec) { w.done(dcs.WithdrawOffer("b", h.Offer.ModRevision)) },
-		"the candidate's lease ended": func(w *world, _ dcs.HandOverSpec) { _ = w.s.Revoke(w.ctx, w.b) },
-		"another operator changed the request": func(w *world, _ dcs.HandOverSpec) {
+		"the offer was withdrawn":     func(w *fixture, h dcs.HandOverSpec) { w.done(dcs.WithdrawOffer("b", h.Offer.ModRevision)) },
+		"the candidate's lease ended": func(w *fixture, _ dcs.HandOverSpec) { _ = w.s.Revoke(w.ctx, w.b) },
+		"another operator changed the request": func(w *fixture, _ dcs.HandOverSpec) {
 			w.done(dcs.WriteFailover(election.FailoverRequest{Candidate: "c"}))
 		},
-		"the quorum configuration changed": func(w *world, h dcs.HandOverSpec) {
+		"the quorum configuration changed": func(w *fixture, h dcs.HandOverSpec) {
 			w.done(dcs.WriteSync(h.LeaderRevision, h.Seen.Sync.ModRevision, election.SyncState{Leader: "a"}))
 		},
-		"the leader key moved": func(w *world, h dcs.HandOverSpec) {
+		"the leader key moved": func(w *fixture, h dcs.HandOverSpec) {
 			w.done(dcs.RehangLeader("a", w.a, h.LeaderRevision, w.seen().LeaderEpoch))
 		},
 	} {
@@ -185,7 +185,7 @@ func TestHandOver_RefusedAfterAnyChange(t *testing.T) {
 }
 
 func TestBootstrap_DeadMemberDoesNotBlockCluster(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	claim := w.done(dcs.BootstrapClaim("a", "ia", w.a))
 	w.refused("a bootstrap is running", dcs.BootstrapClaim("b", "ib", w.b))
 	seen := w.seen().Initialize
@@ -216,7 +216,7 @@ func TestBootstrap_DeadMemberDoesNotBlockCluster(t *testing.T) {
 }
 
 func TestBootstrapReclaim_NeverFromPatroni(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.done(dcs.BootstrapClaim("a", "ia", w.a))
 	if err := w.s.Revoke(w.ctx, w.a); err != nil {
 		t.Fatal(err)
@@ -233,7 +233,7 @@ func TestBootstrapReclaim_NeverFromPatroni(t *testing.T) {
 
 func TestBootstrapFinish_KeepsExistingConfiguration(t *testing.T) {
 	for value, want := range map[string]string{`{"ttl":20}`: `{"ttl":20}`, `rubbish`: `{"ttl":10}`} {
-		w := newWorld(t)
+		w := newFixture(t)
 		w.done(dcs.PutConfig([]byte(value)))
 		claim := w.done(dcs.BootstrapClaim("a", "ia", w.a))
 		snap, _ := w.s.Load(w.ctx)
@@ -249,7 +249,7 @@ func TestBootstrapFinish_KeepsExistingConfiguration(t *testing.T) {
 }
 
 func TestReplace_RequiresObservedRevision(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.done(dcs.ReplaceFailover(0, election.FailoverRequest{Candidate: "b"}))
 	first := w.seen().Failover.ModRevision
 	w.done(dcs.WriteFailover(election.FailoverRequest{Candidate: "c"}))
@@ -265,7 +265,7 @@ func TestReplace_RequiresObservedRevision(t *testing.T) {
 }
 
 func TestAdoptStandby_WritesConfiguration(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.done(dcs.AdoptStandby(election.Initialize{}, "1234567890", []byte(`{"standby_cluster":{"host":"x"}}`), 0))
 	c := w.seen()
 	if c.Initialize.SystemID != "1234567890" || c.ConfigRev == 0 {
@@ -323,7 +323,7 @@ func TestRewriteLeader_RewritesLeaderEpoch(t *testing.T) {
 
 // A renamed agent updates all references to its old name in one transaction.
 func TestRewriteLeader_RenamedLeader(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.done(dcs.AcquireLeader("old", w.a, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "old", Lease: w.a},
 		&election.SyncState{Leader: "old", Standbys: []string{"b"}}))
 	w.done(dcs.PutMember("old", w.a, []byte(`{}`)))
@@ -334,7 +334,7 @@ func TestRewriteLeader_RenamedLeader(t *testing.T) {
 	if c.Leader.Name != "new" || c.Leader.Lease != w.a || c.LeaderEpoch.Holder != "new" || c.LeaderEpoch.ModRevision != c.Leader.ModRevision || c.Sync.Leader != "new" {
 		t.Errorf("leader %+v, leader epoch %+v, sync %+v", c.Leader, c.LeaderEpoch, c.Sync)
 	}
-	if _, ghost := c.Member("old"); ghost || len(c.Members) != 1 {
+	if _, stale := c.Member("old"); stale || len(c.Members) != 1 {
 		t.Errorf("members %+v", c.Members)
 	}
 }

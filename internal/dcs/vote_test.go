@@ -11,9 +11,9 @@ import (
 
 // voting returns a fixture in which a leads b and c synchronously, both have voted against it, and b is about to take
 // over.
-func voting(t *testing.T) (*world, election.TakeOver) {
+func voting(t *testing.T) (*fixture, election.TakeOver) {
 	t.Helper()
-	w := newWorld(t)
+	w := newFixture(t)
 	rev := w.lead("a", w.a)
 	w.done(dcs.WriteSync(rev, 0, election.SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}, QuorumConfig: quorumConfig("a", 2, "b", "c")}))
 	for _, name := range []string{"b", "c"} {
@@ -34,34 +34,34 @@ func quorumConfig(leader string, quorum int, voters ...string) *election.QuorumC
 	return &election.QuorumConfig{Epoch: 1, LeaderData: "data-" + leader, Sets: []election.VoterSet{set}}
 }
 
-func vote(w *world, name string) election.Vote {
+func vote(w *fixture, name string) election.Vote {
 	c := w.seen()
 	return election.Vote{Name: name, Data: "data-" + name, Epoch: c.LeaderEpoch.Epoch, LeaderRevision: c.LeaderEpoch.ModRevision, Timeline: 1, LSN: 100}
 }
 
 func TestQuorumFailover_RefusedAfterAnyChange(t *testing.T) {
-	for why, disturb := range map[string]func(*world, election.TakeOver){
-		"a counted vote was withdrawn (hazard 1)": func(w *world, to election.TakeOver) {
+	for why, disturb := range map[string]func(*fixture, election.TakeOver){
+		"a counted vote was withdrawn (hazard 1)": func(w *fixture, to election.TakeOver) {
 			w.done(dcs.WithdrawVote("c", to.Votes[1].ModRevision, to.Over))
 		},
-		"a counted vote was withdrawn and cast again": func(w *world, to election.TakeOver) {
+		"a counted vote was withdrawn and cast again": func(w *fixture, to election.TakeOver) {
 			w.done(dcs.WithdrawVote("c", to.Votes[1].ModRevision, to.Over))
 			w.done(dcs.CastVote(w.seen(), vote(w, "c")))
 		},
-		"the candidate's vote was cast again": func(w *world, _ election.TakeOver) { w.done(dcs.CastVote(w.seen(), vote(w, "b"))) },
-		"the leader changed the quorum configuration": func(w *world, to election.TakeOver) {
+		"the candidate's vote was cast again": func(w *fixture, _ election.TakeOver) { w.done(dcs.CastVote(w.seen(), vote(w, "b"))) },
+		"the leader changed the quorum configuration": func(w *fixture, to election.TakeOver) {
 			w.done(dcs.WriteSync(to.Over, w.seen().Sync.ModRevision, election.SyncState{Leader: "a"}))
 		},
-		"the leader reattached its key": func(w *world, to election.TakeOver) {
+		"the leader reattached its key": func(w *fixture, to election.TakeOver) {
 			w.done(dcs.RehangLeader("a", w.a, to.Over, w.seen().LeaderEpoch))
 		},
-		"the leader released its key": func(w *world, to election.TakeOver) {
+		"the leader released its key": func(w *fixture, to election.TakeOver) {
 			w.done(dcs.ReleaseLeader(to.Over, election.Release{Name: "a"}, nil))
 		},
-		"a failsafe set was published": func(w *world, to election.TakeOver) {
+		"a failsafe set was published": func(w *fixture, to election.TakeOver) {
 			w.done(dcs.WriteFailsafe(to.Over, 0, []election.FailsafeMember{{Name: "a", APIURL: "u"}}))
 		},
-		"another candidate was faster": func(w *world, to election.TakeOver) { w.done(dcs.TakeOver("c", w.grant(), w.seen(), to)) },
+		"another candidate was faster": func(w *fixture, to election.TakeOver) { w.done(dcs.TakeOver("c", w.grant(), w.seen(), to)) },
 	} {
 		w, to := voting(t)
 		seen := w.seen()
@@ -86,7 +86,7 @@ func TestQuorumFailover_AbsentKey(t *testing.T) {
 }
 
 func TestWithdrawVote_BlocksLateVote(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	rev := w.lead("a", w.a)
 	late := dcs.CastVote(w.seen(), vote(w, "b")) // sent without a response
 	w.done(dcs.WithdrawVote("b", 0, rev))
@@ -97,19 +97,19 @@ func TestWithdrawVote_BlocksLateVote(t *testing.T) {
 	w.done(dcs.CastVote(w.seen(), vote(w, "b")))
 	w.refused("the same, after another vote", late)
 	w.refused("a withdrawal of another vote", dcs.WithdrawVote("b", 0, rev))
-	stands, _ := w.vote("b")
+	current, _ := w.vote("b")
 	w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch))
-	w.refused("a withdrawal for a leader that was replaced", dcs.WithdrawVote("b", stands.ModRevision, rev))
-	w.done(dcs.WithdrawVote("b", stands.ModRevision, 0))
+	w.refused("a withdrawal for a leader that was replaced", dcs.WithdrawVote("b", current.ModRevision, rev))
+	w.done(dcs.WithdrawVote("b", current.ModRevision, 0))
 }
 
 func TestCastVote_RequiresObservedState(t *testing.T) {
-	for why, disturb := range map[string]func(*world, int64){
-		"the leader changed the quorum configuration": func(w *world, rev int64) { w.done(dcs.WriteSync(rev, 0, election.SyncState{Leader: "a"})) },
-		"the leader reattached its key":               func(w *world, rev int64) { w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch)) },
-		"the key was deleted":                         func(w *world, rev int64) { w.done(dcs.ReleaseLeader(rev, election.Release{}, nil)) },
+	for why, disturb := range map[string]func(*fixture, int64){
+		"the leader changed the quorum configuration": func(w *fixture, rev int64) { w.done(dcs.WriteSync(rev, 0, election.SyncState{Leader: "a"})) },
+		"the leader reattached its key":               func(w *fixture, rev int64) { w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch)) },
+		"the key was deleted":                         func(w *fixture, rev int64) { w.done(dcs.ReleaseLeader(rev, election.Release{}, nil)) },
 	} {
-		w := newWorld(t)
+		w := newFixture(t)
 		rev := w.lead("a", w.a)
 		txn := dcs.CastVote(w.seen(), vote(w, "b"))
 		disturb(w, rev)
@@ -118,7 +118,7 @@ func TestCastVote_RequiresObservedState(t *testing.T) {
 }
 
 func TestAcquireLeader_ComparesAndWritesSyncKey(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	rev := w.lead("a", w.a)
 	w.done(dcs.ReleaseLeader(rev, election.Release{Name: "a"}, nil))
 	before := w.seen()
@@ -137,9 +137,9 @@ func TestAcquireLeader_ComparesAndWritesSyncKey(t *testing.T) {
 // A candidate that an operator names may become the leader although it lacks commits, and the operator may have changed
 // the request.
 func TestAcquireLeader_ManualFailoverRequiresObservedRequest(t *testing.T) {
-	for _, asked := range []election.FailoverRequest{{Candidate: "b"}, {Leader: "a", Candidate: "b"}} {
-		w := newWorld(t)
-		w.done(dcs.WriteFailover(asked))
+	for _, request := range []election.FailoverRequest{{Candidate: "b"}, {Leader: "a", Candidate: "b"}} {
+		w := newFixture(t)
+		w.done(dcs.WriteFailover(request))
 		before := w.seen()
 		w.done(dcs.WriteFailover(election.FailoverRequest{Leader: "a"}))
 		leaderEpoch := election.LeaderEpoch{Epoch: before.LeaderEpoch.Epoch + 1, Holder: "b"}

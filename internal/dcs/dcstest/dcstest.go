@@ -24,15 +24,15 @@ type Harness struct {
 	// Compact makes the store discard its history.
 	Compact func(t *testing.T)
 	// Interrupt breaks the handle's connections until restore is called. Other handles are not affected.
-	Interrupt func(t *testing.T, s dcs.Store) (mend func())
+	Interrupt func(t *testing.T, s dcs.Store) (restore func())
 	// LoseResponse drops the response to the handle's next write until restore is called. done selects whether the
 	// write is applied.
-	LoseAnswer func(t *testing.T, s dcs.Store, done bool) (mend func())
+	LoseAnswer func(t *testing.T, s dcs.Store, done bool) (restore func())
 	// Restart stops and starts the store, keeping its content. It is nil if that does not apply.
 	Restart func(t *testing.T)
 }
 
-const patience = 15 * time.Second
+const waitTimeout = 15 * time.Second
 
 // Run runs the whole suite. newHarness must return a new, empty store.
 func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
@@ -68,7 +68,7 @@ func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
 
 func ctxOf(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -180,9 +180,9 @@ func testOneOrder(t *testing.T, h Harness) {
 		now := must(t, s, dcs.Txn{Then: []dcs.Op{{Key: key, Value: []byte("x")}, {Key: dcs.KeyStatus, Value: []byte("{}")}}})
 		snap := load(t, one)
 		written, _ := snap.Get(key)
-		beside, _ := snap.Get(dcs.KeyStatus)
-		if now <= last || written.ModRevision != now || beside.ModRevision != now || snap.Revision < now {
-			t.Errorf("after %d a write to %s got %d; the store has it at %d, the other key at %d, and is at %d", last, key, now, written.ModRevision, beside.ModRevision, snap.Revision)
+		sibling, _ := snap.Get(dcs.KeyStatus)
+		if now <= last || written.ModRevision != now || sibling.ModRevision != now || snap.Revision < now {
+			t.Errorf("after %d a write to %s got %d; the store has it at %d, the other key at %d, and is at %d", last, key, now, written.ModRevision, sibling.ModRevision, snap.Revision)
 		}
 		last = now
 	}
@@ -256,8 +256,8 @@ func testConditions(t *testing.T, h Harness) {
 		},
 		Then: []dcs.Op{{Key: "sync", Delete: true}, {Key: "history", Value: []byte("[]")}},
 	})
-	if _, there := load(t, s).Get("sync"); !ok.Done || there {
-		t.Errorf("got done %v and key %v, want the deletion", ok.Done, there)
+	if _, exists := load(t, s).Get("sync"); !ok.Done || exists {
+		t.Errorf("got done %v and key %v, want the deletion", ok.Done, exists)
 	}
 }
 
@@ -366,16 +366,16 @@ func testUnknownOutcome(t *testing.T, h Harness) {
 		s, other := open(t, h), open(t, h)
 		key := fmt.Sprintf("pgha/test-%v", done)
 		load(t, s) // establish the connection
-		mend := h.LoseAnswer(t, s, done)
+		restore := h.LoseAnswer(t, s, done)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		_, err := s.Apply(ctx, set(key, "x", 0))
 		cancel()
-		mend()
+		restore()
 		if !errors.Is(err, dcs.ErrUnknownOutcome) || errors.Is(err, dcs.ErrUnavailable) {
 			t.Errorf("done %v: got %v, want only ErrUnknownOutcome", done, err)
 		}
-		if _, there := load(t, other).Get(key); there != done {
-			t.Errorf("got key %v, want %v", there, done)
+		if _, exists := load(t, other).Get(key); exists != done {
+			t.Errorf("got key %v, want %v", exists, done)
 		}
 	}
 }
@@ -383,8 +383,8 @@ func testUnknownOutcome(t *testing.T, h Harness) {
 func testUnavailable(t *testing.T, h Harness) {
 	s := open(t, h)
 	load(t, s)
-	mend := h.Interrupt(t, s)
-	defer mend()
+	restore := h.Interrupt(t, s)
+	defer restore()
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
@@ -405,7 +405,7 @@ func testUnavailable(t *testing.T, h Harness) {
 // eventually waits for a condition, and prints its last state if it never holds.
 func eventually(t *testing.T, what string, cond func() (bool, string)) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -414,7 +414,7 @@ func eventually(t *testing.T, what string, cond func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("timed out after %v waiting until %s; last state: %s", patience, what, state)
+			t.Fatalf("timed out after %v waiting until %s; last state: %s", waitTimeout, what, state)
 		}
 		<-tick.C
 	}

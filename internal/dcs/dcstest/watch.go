@@ -28,7 +28,7 @@ func follow(t *testing.T, s dcs.Store) *follower {
 
 func (f *follower) until(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	timeout := time.NewTimer(patience)
+	timeout := time.NewTimer(waitTimeout)
 	defer timeout.Stop()
 	for {
 		select {
@@ -56,7 +56,7 @@ func (f *follower) value(key string) string {
 }
 
 // deletion returns the last observed deletion of a key.
-func (f *follower) gone(key string) (dcs.KV, bool) {
+func (f *follower) deletion(key string) (dcs.KV, bool) {
 	for _, kv := range slices.Backward(f.vanished) {
 		if kv.Key == key {
 			return kv, true
@@ -95,16 +95,16 @@ func testVanished(t *testing.T, h Harness) {
 	id := grant(t, other, 60*time.Second)
 	first := must(t, other, set(dcs.KeyLeader, "a", id))
 	must(t, other, remove(dcs.KeyLeader))
-	f.until(t, "the deletion", func() bool { _, ok := f.gone(dcs.KeyLeader); return ok })
-	if kv, _ := f.gone(dcs.KeyLeader); kv.Lease != id || kv.ModRevision != first || string(kv.Value) != "a" {
+	f.until(t, "the deletion", func() bool { _, ok := f.deletion(dcs.KeyLeader); return ok })
+	if kv, _ := f.deletion(dcs.KeyLeader); kv.Lease != id || kv.ModRevision != first || string(kv.Value) != "a" {
 		t.Errorf("got %+v, want the value deleted: a at %d on lease %d", kv, first, id)
 	}
 	short := grant(t, other, h.TTL)
 	second := must(t, other, set(dcs.KeyLeader, "b", short))
 	f.vanished = nil
 	h.Pass(t, h.TTL)
-	f.until(t, "the expiry", func() bool { _, ok := f.gone(dcs.KeyLeader); return ok })
-	if kv, _ := f.gone(dcs.KeyLeader); kv.Lease != short || kv.ModRevision != second {
+	f.until(t, "the expiry", func() bool { _, ok := f.deletion(dcs.KeyLeader); return ok })
+	if kv, _ := f.deletion(dcs.KeyLeader); kv.Lease != short || kv.ModRevision != second {
 		t.Errorf("got %+v, want b at %d on lease %d", kv, second, short)
 	}
 	if f.value(dcs.KeyLeader) != "(absent)" {
@@ -132,18 +132,18 @@ func testInterrupted(t *testing.T, h Harness) {
 	old, fresh := grant(t, other, 60*time.Second), grant(t, other, 60*time.Second)
 	must(t, other, set(dcs.KeyLeader, "a", old))
 	f := follow(t, s)
-	mend := h.Interrupt(t, s)
+	restore := h.Interrupt(t, s)
 	f.until(t, "the report of the interruption", func() bool { return f.last.Err != nil })
 	// The key moves to another lease before it is deleted, so the old lease is irrelevant.
 	moved := must(t, other, set(dcs.KeyLeader, "a", fresh))
 	must(t, other, remove(dcs.KeyLeader))
 	must(t, other, set("config", "after", 0))
-	mend()
+	restore()
 	f.until(t, "the state after it, and the deletion", func() bool {
-		_, ok := f.gone(dcs.KeyLeader)
+		_, ok := f.deletion(dcs.KeyLeader)
 		return ok && f.last.Err == nil && f.value("config") == "after"
 	})
-	if kv, _ := f.gone(dcs.KeyLeader); kv.Lease != fresh || kv.ModRevision != moved {
+	if kv, _ := f.deletion(dcs.KeyLeader); kv.Lease != fresh || kv.ModRevision != moved {
 		t.Errorf("got %+v, want lease %d at %d", kv, fresh, moved)
 	}
 	must(t, other, set("config", "later", 0))
@@ -155,18 +155,18 @@ func testCompacted(t *testing.T, h Harness) {
 	old, fresh := grant(t, other, 60*time.Second), grant(t, other, 60*time.Second)
 	must(t, other, set(dcs.KeyLeader, "a", old))
 	f := follow(t, s)
-	mend := h.Interrupt(t, s)
+	restore := h.Interrupt(t, s)
 	f.until(t, "the report of the interruption", func() bool { return f.last.Err != nil })
 	must(t, other, set(dcs.KeyLeader, "a", fresh))
 	must(t, other, remove(dcs.KeyLeader))
 	must(t, other, set("config", "after", 0))
 	h.Compact(t)
-	mend()
+	restore()
 	f.until(t, "the state after it, and the loss", func() bool {
-		_, ok := f.gone(dcs.KeyLeader)
+		_, ok := f.deletion(dcs.KeyLeader)
 		return ok && f.last.Err == nil && f.value("config") == "after"
 	})
-	if kv, _ := f.gone(dcs.KeyLeader); kv.Lease != 0 || kv.ModRevision != 0 {
+	if kv, _ := f.deletion(dcs.KeyLeader); kv.Lease != 0 || kv.ModRevision != 0 {
 		t.Errorf("got %+v, want nothing but the key: the deletion was not seen", kv)
 	}
 	must(t, other, set("config", "later", 0))
@@ -197,7 +197,7 @@ func testClose(t *testing.T, h Harness) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	timeout := time.NewTimer(patience)
+	timeout := time.NewTimer(waitTimeout)
 	defer timeout.Stop()
 	for {
 		select {

@@ -66,7 +66,7 @@ func (a *Admin) MoveLeader(ctx context.Context, target uint64) error {
 			return e.maint.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: target})
 		})
 		if err != nil {
-			_, err = judge(err)
+			_, err = classify(err)
 			return fmt.Errorf("could not transfer etcd leadership: %w", err)
 		}
 		return nil
@@ -120,7 +120,7 @@ func (a *Admin) Status(ctx context.Context) []EndpointStatus {
 				return e.maint.Status(ctx, &pb.StatusRequest{})
 			})
 			if err != nil {
-				_, out[i].Err = judge(err)
+				_, out[i].Err = classify(err)
 				return
 			}
 			out[i].Version, out[i].Member, out[i].Leader, out[i].Problems = resp.Version, resp.Header.GetMemberId(), resp.Leader, resp.Errors

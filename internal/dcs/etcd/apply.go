@@ -84,16 +84,16 @@ func (s *Store) compare(c dcs.Cmp) []*pb.Compare {
 
 // writer tracks the attempts of one write.
 type writer[T any] struct {
-	s       *Store
-	once    bool
-	done    func(T) bool
-	answers chan answer[T]
-	asked   []*endpoint
-	silent  []*endpoint // endpoints that have not responded yet
-	open    int         // attempts without a response
-	unknown int         // attempts that were sent and whose outcome will stay unknown
+	s            *Store
+	once         bool
+	done         func(T) bool
+	responses    chan response[T]
+	tried        []*endpoint
+	unresponsive []*endpoint // endpoints that have not responded yet
+	open         int         // attempts without a response
+	unknown      int         // attempts that were sent and whose outcome will stay unknown
 	// negative is a definite response of "no effect". It is returned only if no other attempt can have had an effect.
-	negative *answer[T]
+	negative *response[T]
 	last     error
 }
 
@@ -107,15 +107,15 @@ func write[T any](ctx context.Context, s *Store, repeatable bool, call func(cont
 	if err != nil {
 		return zero, err
 	}
-	w := &writer[T]{s: s, once: repeatable, done: done, answers: make(chan answer[T], len(order))}
+	w := &writer[T]{s: s, once: repeatable, done: done, responses: make(chan response[T], len(order))}
 	launch := func() {
-		e := order[len(w.asked)]
-		w.asked, w.silent = append(w.asked, e), append(w.silent, e)
+		e := order[len(w.tried)]
+		w.tried, w.unresponsive = append(w.tried, e), append(w.unresponsive, e)
 		w.open++
 		go func() {
 			callCtx, sent := withSent(ctx)
 			v, err := do(callCtx, e, call)
-			w.answers <- answer[T]{e, v, err, sent.Load()}
+			w.responses <- response[T]{e, v, err, sent.Load()}
 		}()
 	}
 	delay := s.hedgeDelay(ctx)
@@ -125,17 +125,17 @@ func write[T any](ctx context.Context, s *Store, repeatable bool, call func(cont
 	for w.open > 0 {
 		var next bool
 		select {
-		case a := <-w.answers:
+		case a := <-w.responses:
 			if w.take(a) {
 				return a.value, nil
 			}
-			next = w.mayGoOn()
+			next = w.mayTryNext()
 			if w.negative != nil {
 				// An earlier attempt may be the cause. Allow a moment for its response.
 				timer.Reset(delay)
 			}
 		case <-timer.C:
-			s.doubt(order[len(w.asked)-1])
+			s.suspect(order[len(w.tried)-1])
 			if w.negative != nil {
 				cancel()
 				return zero, w.cutShort(errors.New("one endpoint rejected the request and another did not respond"))
@@ -144,7 +144,7 @@ func write[T any](ctx context.Context, s *Store, repeatable bool, call func(cont
 		case <-ctx.Done():
 			return zero, w.cutShort(context.Cause(ctx))
 		}
-		if next && len(w.asked) < len(order) {
+		if next && len(w.tried) < len(order) {
 			launch()
 			timer.Reset(delay)
 		}
@@ -153,14 +153,14 @@ func write[T any](ctx context.Context, s *Store, repeatable bool, call func(cont
 }
 
 // take processes a response. It returns true if the change took effect.
-func (w *writer[T]) take(a answer[T]) bool {
+func (w *writer[T]) take(a response[T]) bool {
 	w.open--
-	w.silent = slices.DeleteFunc(w.silent, func(e *endpoint) bool { return e == a.from })
+	w.unresponsive = slices.DeleteFunc(w.unresponsive, func(e *endpoint) bool { return e == a.from })
 	if a.err == nil && w.done(a.value) {
-		w.s.prefer(a.from, before(w.asked, a.from))
+		w.s.prefer(a.from, before(w.tried, a.from))
 		return true
 	}
-	v, err := judge(a.err)
+	v, err := classify(a.err)
 	switch {
 	case a.err == nil, v == verdictFinal:
 		a.err = err
@@ -175,7 +175,7 @@ func (w *writer[T]) take(a answer[T]) bool {
 }
 
 // mayTryNext reports whether another endpoint may be tried after a failed attempt.
-func (w *writer[T]) mayGoOn() bool {
+func (w *writer[T]) mayTryNext() bool {
 	if w.negative != nil {
 		return false
 	}
@@ -189,7 +189,7 @@ func (w *writer[T]) verdict(ctx context.Context) (T, error) {
 	case w.unknown > 0:
 		return zero, unknownOutcome(unavailable(ctx, w.last))
 	case w.negative != nil:
-		w.s.prefer(w.negative.from, before(w.asked, w.negative.from))
+		w.s.prefer(w.negative.from, before(w.tried, w.negative.from))
 		return w.negative.value, w.negative.err
 	default:
 		return zero, unavailable(ctx, w.last)
@@ -204,11 +204,11 @@ func unknownOutcome(cause error) error {
 
 // cutShort returns the result when pending attempts are abandoned. They are cancelled, but may have been applied.
 func (w *writer[T]) cutShort(cause error) error {
-	for _, e := range w.silent {
+	for _, e := range w.unresponsive {
 		w.s.demote(e)
 	}
 	for range w.open {
-		a := <-w.answers // the context has ended, so every call returns
+		a := <-w.responses // the context has ended, so every call returns
 		if w.take(a) {
 			// The response arrived at the last moment. Reporting an unknown outcome is safe, because the caller reads
 			// before it acts.
@@ -232,10 +232,10 @@ var errFull = errors.New("etcd's database is full: raise its quota or compact an
 // refusedByFull reports whether a transaction that returned errFull certainly had no effect: no attempt is in flight,
 // and a key that it would have changed still has the required revision.
 func (s *Store) refusedByFull(ctx context.Context, txn dcs.Txn, conditions []*pb.Compare) bool {
-	tells := slices.ContainsFunc(txn.Then, func(op dcs.Op) bool {
+	conclusive := slices.ContainsFunc(txn.Then, func(op dcs.Op) bool {
 		return slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool { return c.Key == op.Key && c.Kind == dcs.CmpModRevision })
 	})
-	if !tells {
+	if !conclusive {
 		return false
 	}
 	// Without a read operation, etcd would serve this transaction from possibly stale local state.

@@ -30,7 +30,7 @@ func (h *harness) open(t *testing.T) dcs.Store {
 	p := newProxy(t, h.server)
 	s, err := etcd.New(etcd.Options{
 		Endpoints: []string{p.addr()}, BasePath: h.base, RequestTimeout: 3 * time.Second, Logger: zaptest.NewLogger(t),
-		WatchProbe: 300 * time.Millisecond, WatchSilence: 300 * time.Millisecond,
+		WatchProbe: 300 * time.Millisecond, WatchTimeout: 300 * time.Millisecond,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -57,9 +57,9 @@ func conformance(server string, count *atomic.Int32, compact, restart func(*test
 			Interrupt: func(_ *testing.T, s dcs.Store) func() { return h.disturb(s, refusing) },
 			LoseAnswer: func(_ *testing.T, s dcs.Store, done bool) func() {
 				if done {
-					return h.disturb(s, deaf)
+					return h.disturb(s, droppingResponses)
 				}
-				return h.disturb(s, swallowing)
+				return h.disturb(s, droppingRequests)
 			},
 		}
 	}

@@ -43,9 +43,9 @@ func (s *Store) discoverSoon() {
 		return
 	}
 	s.mu.Lock()
-	due := !s.looking && time.Since(s.discovered) > discoverEvery
+	due := !s.discovering && time.Since(s.discovered) > discoverInterval
 	if due {
-		s.looking, s.discovered = true, time.Now()
+		s.discovering, s.discovered = true, time.Now()
 	}
 	s.mu.Unlock()
 	if !due {
@@ -59,8 +59,8 @@ func (s *Store) discoverSoon() {
 			err = errors.Join(err, s.discoverMembers(ctx))
 		}
 		s.mu.Lock()
-		if s.looking = false; err != nil {
-			s.discovered = time.Now().Add(discoverAgain - discoverEvery)
+		if s.discovering = false; err != nil {
+			s.discovered = time.Now().Add(discoverRetryInterval - discoverInterval)
 		}
 		s.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
@@ -90,7 +90,7 @@ func (s *Store) discover(ctx context.Context) error {
 			t := target{net.JoinHostPort(strings.TrimSuffix(r.Target, "."), strconv.Itoa(int(r.Port))), svc.secure}
 			targets := []target{t}
 			if svc.peers {
-				if targets, err = s.askPeer(ctx, t); err != nil {
+				if targets, err = s.queryPeer(ctx, t); err != nil {
 					errs = append(errs, err)
 					continue
 				}
@@ -110,7 +110,7 @@ func (s *Store) discover(ctx context.Context) error {
 }
 
 // queryPeer requests the client URLs of all members from a peer port.
-func (s *Store) askPeer(ctx context.Context, peer target) ([]target, error) {
+func (s *Store) queryPeer(ctx context.Context, peer target) ([]target, error) {
 	cfg, err := s.opts.TLS.clientTLS()
 	if err != nil {
 		return nil, err
@@ -184,7 +184,7 @@ func (s *Store) discoverMembers(ctx context.Context) error {
 	s.order = slices.DeleteFunc(s.order, func(e *endpoint) bool {
 		drop := e.discovered && !slices.Contains(named, e.target)
 		if drop {
-			s.retired = append(s.retired, e)
+			s.unlisted = append(s.unlisted, e)
 		}
 		return drop
 	})

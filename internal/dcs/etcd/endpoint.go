@@ -49,11 +49,11 @@ type user struct{ name, password string }
 // Buffers and windows are small, because an agent's values are a few hundred bytes and it should idle in a few
 // megabytes.
 const (
-	bufferSize   = 4 << 10
-	windowSize   = 64 << 10
-	maxAnswer    = 32 << 20
-	connIdle     = 2 * time.Minute
-	redialAtMost = time.Second
+	bufferSize       = 4 << 10
+	windowSize       = 64 << 10
+	maxResponse      = 32 << 20
+	connIdle         = 2 * time.Minute
+	maxRedialBackoff = time.Second
 	// loginPause is the backoff after a rejected login. etcd needs about 100 ms to check a password, so immediate
 	// retries by all agents would overload it.
 	loginPause = time.Second
@@ -91,11 +91,11 @@ func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.Dial
 		grpc.WithNoProxy(),
 		grpc.WithReadBufferSize(bufferSize), grpc.WithWriteBufferSize(bufferSize),
 		grpc.WithStaticStreamWindowSize(windowSize), grpc.WithStaticConnWindowSize(windowSize),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswer)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponse)),
 		grpc.WithDisableRetry(), grpc.WithDisableServiceConfig(), grpc.WithDisableHealthCheck(),
 		grpc.WithIdleTimeout(connIdle),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: redialAtMost},
+			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: maxRedialBackoff},
 			MinConnectTimeout: 2 * time.Second,
 		}),
 		grpc.WithStatsHandler(sentHandler{}),
@@ -153,7 +153,7 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 			return v, err
 		}
 		if attempt > 0 {
-			if token, ok := e.goBack(ctx, token); ok { // a new user may not have been granted its role yet
+			if token, ok := e.loginAsPrevious(ctx, token); ok { // a new user may not have been granted its role yet
 				return with(token)
 			}
 			return v, err
@@ -163,7 +163,7 @@ func do[T any](ctx context.Context, e *endpoint, call func(context.Context, *end
 }
 
 // loginAsPrevious logs in as the previous user, if that is still possible.
-func (e *endpoint) goBack(ctx context.Context, refused string) (token string, ok bool) {
+func (e *endpoint) loginAsPrevious(ctx context.Context, refused string) (token string, ok bool) {
 	select {
 	case <-e.login:
 	case <-ctx.Done():
@@ -231,7 +231,7 @@ func (e *endpoint) logIn(ctx context.Context, u user) error {
 		return nil
 	}
 	if err != nil {
-		v, translated := judge(err)
+		v, translated := classify(err)
 		if v == verdictFinal {
 			translated = asAuth(translated)
 		}

@@ -33,7 +33,7 @@ var errStale = errors.New("the etcd member is stale: its raft term is older than
 var errForeign = errors.New("the endpoint belongs to another etcd cluster")
 
 // classify classifies an error of the etcd client, and converts it to the error that callers receive.
-func judge(err error) (verdict, error) {
+func classify(err error) (verdict, error) {
 	if err == nil {
 		return verdictFinal, nil
 	}

@@ -45,16 +45,16 @@ func TestApply_FullStoreReportsTrueOutcome(t *testing.T) {
 			t.Fatal(err)
 		}
 		for key, err := range errs {
-			_, there := seen.Get(key)
+			_, exists := seen.Get(key)
 			switch {
 			case errors.Is(err, dcs.ErrUnavailable):
 				denied++
-				if there {
+				if exists {
 					t.Errorf("%s exists, but its write returned: %v", key, err)
 				}
 			case errors.Is(err, dcs.ErrUnknownOutcome):
 				unknown++
-				if !there {
+				if !exists {
 					t.Errorf("%s does not exist, which could have been determined: %v", key, err)
 				}
 			default:

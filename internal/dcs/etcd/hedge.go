@@ -14,7 +14,7 @@ const (
 )
 
 // response is the result from one endpoint.
-type answer[T any] struct {
+type response[T any] struct {
 	from  *endpoint
 	value T
 	err   error
@@ -24,10 +24,10 @@ type answer[T any] struct {
 // hedge tries the endpoints in order, starting the next as soon as the previous has failed or is slow, and returns the
 // first successful or final response. The request must be harmless if several endpoints execute it. op is the prefix
 // for errors.
-func hedge[T any](ctx context.Context, s *Store, what string, call func(context.Context, *endpoint) (T, error)) (T, error) {
+func hedge[T any](ctx context.Context, s *Store, op string, call func(context.Context, *endpoint) (T, error)) (T, error) {
 	v, err := hedgeRounds(ctx, s, call)
 	if err != nil {
-		return v, fmt.Errorf("%s: %w", what, err)
+		return v, fmt.Errorf("%s: %w", op, err)
 	}
 	return v, nil
 }
@@ -68,21 +68,21 @@ func hedgeRounds[T any](ctx context.Context, s *Store, call func(context.Context
 func hedgeRound[T any](ctx context.Context, s *Store, order []*endpoint, call func(context.Context, *endpoint) (T, error)) (T, error, bool) { //nolint:revive // the flag belongs last
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &round[T]{s: s, order: order, call: call, delay: s.hedgeDelay(ctx), answers: make(chan answer[T], len(order))}
+	r := &round[T]{s: s, order: order, call: call, delay: s.hedgeDelay(ctx), responses: make(chan response[T], len(order))}
 	ended := make(chan struct{})
 	late := time.AfterFunc(r.delay, func() {
 		defer close(ended)
 		defer cancel() // the first request is no longer needed
-		s.doubt(order[0])
+		s.suspect(order[0])
 		r.follow(ctx, true)
 	})
 	v, err := do(ctx, order[0], call)
 	inTime := late.Stop()
-	if verdict, err := judge(err); inTime && verdict == verdictFinal {
+	if verdict, err := classify(err); inTime && verdict == verdictFinal {
 		return v, err, true
 	}
 	if err == nil || ctx.Err() == nil { // otherwise the error comes from the cancellation
-		r.answers <- answer[T]{from: order[0], value: v, err: err}
+		r.responses <- response[T]{from: order[0], value: v, err: err}
 	}
 	if inTime {
 		r.follow(ctx, false)
@@ -94,11 +94,11 @@ func hedgeRound[T any](ctx context.Context, s *Store, order []*endpoint, call fu
 
 // round is the state of a request whose first endpoint was slow or failed.
 type round[T any] struct {
-	s       *Store
-	order   []*endpoint
-	call    func(context.Context, *endpoint) (T, error)
-	delay   time.Duration
-	answers chan answer[T]
+	s         *Store
+	order     []*endpoint
+	call      func(context.Context, *endpoint) (T, error)
+	delay     time.Duration
+	responses chan response[T]
 
 	value   T
 	err     error
@@ -109,14 +109,14 @@ type round[T any] struct {
 func (r *round[T]) follow(ctx context.Context, next bool) {
 	timer := time.NewTimer(r.delay)
 	defer timer.Stop()
-	for asked, open := 1, 1; ; next = true {
-		if next && asked < len(r.order) {
-			e := r.order[asked]
+	for tried, open := 1, 1; ; next = true {
+		if next && tried < len(r.order) {
+			e := r.order[tried]
 			go func() {
 				v, err := do(ctx, e, r.call)
-				r.answers <- answer[T]{from: e, value: v, err: err}
+				r.responses <- response[T]{from: e, value: v, err: err}
 			}()
-			asked++
+			tried++
 			open++
 			timer.Reset(r.delay)
 		}
@@ -124,19 +124,19 @@ func (r *round[T]) follow(ctx context.Context, next bool) {
 			return
 		}
 		select {
-		case a := <-r.answers:
+		case a := <-r.responses:
 			open--
-			v, err := judge(a.err)
+			v, err := classify(a.err)
 			if v == verdictFinal {
-				r.s.prefer(a.from, before(r.order[:asked], a.from))
+				r.s.prefer(a.from, before(r.order[:tried], a.from))
 				r.value, r.err, r.decided = a.value, err, true
 				return
 			}
 			r.err = err
 		case <-timer.C:
-			r.s.doubt(r.order[asked-1])
+			r.s.suspect(r.order[tried-1])
 		case <-ctx.Done():
-			if open == asked {
+			if open == tried {
 				// No endpoint responded, so start with another one next time.
 				r.s.demote(r.order[0])
 			}
@@ -146,8 +146,8 @@ func (r *round[T]) follow(ctx context.Context, next bool) {
 }
 
 // before returns the endpoints that were tried before e.
-func before(asked []*endpoint, e *endpoint) []*endpoint {
-	return asked[:max(0, slices.Index(asked, e))]
+func before(tried []*endpoint, e *endpoint) []*endpoint {
+	return tried[:max(0, slices.Index(tried, e))]
 }
 
 // hedgeDelay returns how long to wait for one endpoint before trying the next. It is shorter near the deadline, so that

@@ -51,7 +51,7 @@ func (th *three) store(t *testing.T, change func(*etcd.Options)) *etcd.Store {
 	return s
 }
 
-func (th *three) mend() {
+func (th *three) restore() {
 	for _, p := range th.proxies {
 		p.set(passing)
 	}
@@ -59,16 +59,16 @@ func (th *three) mend() {
 
 // within checks that f returns within limit. f has three seconds, which it would use up if it hung on one endpoint;
 // limit is well below that and well above scheduling noise.
-func within(t *testing.T, what string, limit time.Duration, f func(context.Context) error) {
+func within(t *testing.T, op string, limit time.Duration, f func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
 	begin := time.Now()
 	if err := f(ctx); err != nil {
-		t.Errorf("%s: %v", what, err)
+		t.Errorf("%s: %v", op, err)
 	}
 	if took := time.Since(begin); took > limit {
-		t.Errorf("%s took %v, want at most %v", what, took, limit)
+		t.Errorf("%s took %v, want at most %v", op, took, limit)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 			return err
 		}},
 	}
-	for _, m := range []mode{hanging, deaf} {
+	for _, m := range []mode{hanging, droppingResponses} {
 		for _, c := range calls {
 			t.Run(fmt.Sprintf("mode %d %s", m, c.name), func(t *testing.T) {
 				s := th.store(t, nil)
@@ -114,8 +114,8 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 				}
 				rev = res.Revision
 				th.proxies[0].set(m) // the preferred endpoint, with its connection open
-				defer th.mend()
-				if m == deaf && c.name == "conditional write" {
+				defer th.restore()
+				if m == droppingResponses && c.name == "conditional write" {
 					// The first attempt is applied and its response lost, so the condition of the second fails. The
 					// outcome is unknown.
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -141,7 +141,7 @@ func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 	th := startThree(t)
 	for _, m := range []mode{hanging, refusing} {
 		other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
-		s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchSilence = 500*time.Millisecond, 500*time.Millisecond })
+		s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = 500*time.Millisecond, 500*time.Millisecond })
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		updates := s.Watch(ctx)
 		<-updates
@@ -163,7 +163,7 @@ func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 			t.Errorf("mode %d: the change came after %v", m, took)
 		}
 		cancel()
-		th.mend()
+		th.restore()
 	}
 }
 
@@ -171,7 +171,7 @@ func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 func TestWatch_LeavesEndpointThatFailsOtherRequests(t *testing.T) {
 	th := startThree(t)
 	other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
-	s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchSilence = time.Hour, 200*time.Millisecond })
+	s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = time.Hour, 200*time.Millisecond })
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	updates := s.Watch(ctx)

@@ -46,7 +46,7 @@ type Options struct {
 	// WatchProbe is how long a watch may be idle before its endpoint is probed, and WatchTimeout how long the response
 	// may take. The defaults are 10 s and 1 s. The endpoint is also probed as soon as another request to it is slow,
 	// such as a lease renewal.
-	WatchProbe, WatchSilence time.Duration
+	WatchProbe, WatchTimeout time.Duration
 	// Dial opens connections. Default: TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Logger may be nil.
@@ -67,14 +67,14 @@ type TLS struct {
 
 // Intervals between endpoint discoveries.
 const (
-	discoverEvery = 100 * time.Second
-	discoverAgain = 10 * time.Second // after a failed lookup
+	discoverInterval      = 100 * time.Second
+	discoverRetryInterval = 10 * time.Second // after a failed lookup
 )
 
 func (o *Options) setDefaults() {
 	o.Protocol, o.DefaultPort = cmp.Or(o.Protocol, "http"), cmp.Or(o.DefaultPort, 2379)
 	o.RequestTimeout, o.HedgeDelay = cmp.Or(o.RequestTimeout, 3*time.Second), cmp.Or(o.HedgeDelay, 100*time.Millisecond)
-	o.WatchProbe, o.WatchSilence = cmp.Or(o.WatchProbe, 10*time.Second), cmp.Or(o.WatchSilence, time.Second)
+	o.WatchProbe, o.WatchTimeout = cmp.Or(o.WatchProbe, 10*time.Second), cmp.Or(o.WatchTimeout, time.Second)
 	o.Logger = cmp.Or(o.Logger, zap.NewNop())
 	if o.LookupSRV == nil {
 		o.LookupSRV = func(ctx context.Context, service, proto, name string) ([]*net.SRV, error) {

@@ -11,11 +11,11 @@ import (
 type mode uint8
 
 const (
-	passing    mode = iota
-	refusing        // connections are closed, new ones too
-	hanging         // connections are accepted, but nothing is forwarded
-	deaf            // requests are forwarded, responses dropped
-	swallowing      // requests are dropped
+	passing           mode = iota
+	refusing               // connections are closed, new ones too
+	hanging                // connections are accepted, but nothing is forwarded
+	droppingResponses      // requests are forwarded, responses dropped
+	droppingRequests       // requests are dropped
 )
 
 // proxy forwards traffic between a client and a server.
@@ -97,10 +97,10 @@ func (p *proxy) serve(client net.Conn) {
 	p.mu.Unlock()
 	defer p.forget(server)
 	p.wg.Go(func() {
-		p.pump(server, client, hanging, swallowing)
+		p.pump(server, client, hanging, droppingRequests)
 		_ = server.Close()
 	})
-	p.pump(client, server, hanging, deaf)
+	p.pump(client, server, hanging, droppingResponses)
 }
 
 // pump copies until either side is closed. In the given modes it reads and discards.

@@ -11,12 +11,12 @@ import (
 // A dead name server must leave time for the next one. Go's resolver gives each the same deadline, which is later than
 // the connection's.
 func TestResolver_UnresponsiveNameServerTimesOut(t *testing.T) {
-	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
+	unresponsive, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
-	conn, err := askBriefly(t.Context(), "udp", silent.LocalAddr().String())
+	defer unresponsive.Close()
+	conn, err := dialNameServer(t.Context(), "udp", unresponsive.LocalAddr().String())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -115,8 +115,8 @@ func TestTLS_ClientCertificates(t *testing.T) {
 	if err := load(etcd.TLS{CAFile: good.CAFile}); !errors.Is(err, dcs.ErrUnavailable) {
 		t.Errorf("without a certificate: got %v", err)
 	}
-	stranger := newAuthority(t)
-	if err := load(etcd.TLS{CAFile: stranger.file("ca.pem"), CertFile: good.CertFile, KeyFile: good.KeyFile}); !errors.Is(err, dcs.ErrUnavailable) {
+	otherCA := newAuthority(t)
+	if err := load(etcd.TLS{CAFile: otherCA.file("ca.pem"), CertFile: good.CertFile, KeyFile: good.KeyFile}); !errors.Is(err, dcs.ErrUnavailable) {
 		t.Errorf("with another authority: got %v", err)
 	}
 	if err := load(etcd.TLS{CertFile: good.CertFile, KeyFile: good.KeyFile}); !errors.Is(err, dcs.ErrUnavailable) || !strings.Contains(err.Error(), "etcd3.cacert") {
@@ -192,9 +192,9 @@ func TestAuth_UsersAndPasswords(t *testing.T) {
 func TestAuth_ChangedCredentials(t *testing.T) {
 	nd := startCluster(t, 1)[0]
 	var configured atomic.Pointer[[2]string]
-	var asked atomic.Int64
+	var tried atomic.Int64
 	s, err := etcd.New(etcd.Options{Endpoints: []string{nd.client}, BasePath: "/service/demo", Login: func() (string, string, bool) {
-		asked.Add(1)
+		tried.Add(1)
 		return configured.Load()[0], configured.Load()[1], true
 	}})
 	if err != nil {
@@ -238,12 +238,12 @@ func TestAuth_ChangedCredentials(t *testing.T) {
 		}},
 	} {
 		configured.Store(&[2]string{step.user, step.password})
-		before := asked.Load()
+		before := tried.Load()
 		step.inEtcd()
 		if _, err := s.Load(t.Context()); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}
-		if asked.Load() == before {
+		if tried.Load() == before {
 			t.Errorf("%s: etcd rejected no request, so the case under test did not occur", step.name)
 		}
 	}

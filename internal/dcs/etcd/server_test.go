@@ -167,7 +167,7 @@ func pass(t *testing.T, d time.Duration) {
 	}
 }
 
-func eventually(t *testing.T, what string, cond func() (bool, string)) {
+func eventually(t *testing.T, op string, cond func() (bool, string)) {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -178,7 +178,7 @@ func eventually(t *testing.T, what string, cond func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s; last state: %s", what, state)
+			t.Fatalf("timed out waiting until %s; last state: %s", op, state)
 		}
 		<-tick.C
 	}

@@ -25,15 +25,15 @@ type Store struct {
 	once   sync.Once
 	wg     sync.WaitGroup // watches and discoveries
 
-	mu         sync.Mutex
-	order      []*endpoint // in order of preference
-	retired    []*endpoint // no longer listed; closed with the store
-	clusterID  uint64
-	term       uint64
-	termHeard  time.Time // when a response last carried that term
-	discovered time.Time // time of the last discovery
-	looking    bool
-	following  map[*watcher]*endpoint // the endpoint of each watch's stream
+	mu          sync.Mutex
+	order       []*endpoint // in order of preference
+	unlisted    []*endpoint // no longer listed; closed with the store
+	clusterID   uint64
+	term        uint64
+	termSeen    time.Time // when a response last carried that term
+	discovered  time.Time // time of the last discovery
+	discovering bool
+	following   map[*watcher]*endpoint // the endpoint of each watch's stream
 }
 
 var _ dcs.Store = (*Store)(nil)
@@ -53,7 +53,7 @@ func New(o Options) (*Store, error) {
 	}
 	s := &Store{
 		opts: o, prefix: strings.TrimRight(o.BasePath, "/") + "/", log: o.Logger.Named("etcd"), closed: make(chan struct{}),
-		clusterID: o.ClusterID, termHeard: time.Now(),
+		clusterID: o.ClusterID, termSeen: time.Now(),
 	}
 	for _, text := range o.Endpoints {
 		t, err := parseEndpoint(text, o.Protocol, o.DefaultPort)
@@ -94,10 +94,10 @@ func (s *Store) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
-	for _, e := range append(s.order, s.retired...) {
+	for _, e := range append(s.order, s.unlisted...) {
 		errs = append(errs, e.client.Close())
 	}
-	s.order, s.retired = nil, nil
+	s.order, s.unlisted = nil, nil
 	return errors.Join(errs...)
 }
 
@@ -145,19 +145,19 @@ func (s *Store) demote(e *endpoint) {
 }
 
 // suspect makes the watches on an endpoint probe it now, because it is slow to serve another request.
-func (s *Store) doubt(e *endpoint) {
+func (s *Store) suspect(e *endpoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.doubtLocked(e)
+	s.suspectLocked(e)
 }
 
-func (s *Store) doubtLocked(e *endpoint) {
+func (s *Store) suspectLocked(e *endpoint) {
 	for w, on := range s.following {
 		if on != e {
 			continue
 		}
 		select {
-		case w.doubts <- struct{}{}:
+		case w.suspicions <- struct{}{}:
 		default: // a wake-up is already pending
 		}
 	}
@@ -171,7 +171,7 @@ func (s *Store) probeAfter(e *endpoint) time.Duration {
 	if len(s.order) > 0 && s.order[0] == e {
 		return s.opts.WatchProbe
 	}
-	return min(s.opts.WatchProbe, probeUnasked)
+	return min(s.opts.WatchProbe, idleEndpointProbe)
 }
 
 // follows records the endpoint of a watch's stream, or nil for none.
@@ -189,7 +189,7 @@ func (s *Store) follows(w *watcher, e *endpoint) {
 }
 
 func (s *Store) toEndLocked(e *endpoint) {
-	s.doubtLocked(e)
+	s.suspectLocked(e)
 	if i := slices.Index(s.order, e); i >= 0 {
 		s.order = append(slices.Delete(s.order, i, i+1), e)
 	}
@@ -214,18 +214,18 @@ func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 		return errForeign
 	}
 	if h.ClusterId != s.clusterID {
-		s.clusterID, s.term, s.termHeard = h.ClusterId, h.RaftTerm, now
+		s.clusterID, s.term, s.termSeen = h.ClusterId, h.RaftTerm, now
 		return nil
 	}
-	if h.RaftTerm < s.term && now.Sub(s.termHeard) < staleTerm {
+	if h.RaftTerm < s.term && now.Sub(s.termSeen) < staleTerm {
 		return errStale
 	}
-	s.term, s.termHeard = h.RaftTerm, now
+	s.term, s.termSeen = h.RaftTerm, now
 	return nil
 }
 
 func (s *Store) foreignLocked(h *pb.ResponseHeader, now time.Time) bool {
-	return h.ClusterId != s.clusterID && s.clusterID != 0 && now.Sub(s.termHeard) < staleTerm
+	return h.ClusterId != s.clusterID && s.clusterID != 0 && now.Sub(s.termSeen) < staleTerm
 }
 
 // checkWrite rejects the response to a write that reached another etcd cluster.

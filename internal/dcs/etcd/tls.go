@@ -81,7 +81,7 @@ func (f *freshTLS) OverrideServerName(string) error { return nil }
 // is idle and a user timeout while it has unacknowledged data.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	d := net.Dialer{
-		Timeout: 2 * time.Second, Resolver: &net.Resolver{PreferGo: true, Dial: askBriefly},
+		Timeout: 2 * time.Second, Resolver: &net.Resolver{PreferGo: true, Dial: dialNameServer},
 		KeepAliveConfig: net.KeepAliveConfig{
 			Enable: true, Idle: 10 * time.Second, Interval: 2 * time.Second, Count: 3,
 		},
@@ -98,21 +98,21 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 
 // nameServerTimeout limits a query to one name server. The resolver's default of 5 s would leave no time for the second
 // server when the first is down.
-const nameServerTime = 700 * time.Millisecond
+const nameServerTimeout = 700 * time.Millisecond
 
-func askBriefly(ctx context.Context, network, address string) (net.Conn, error) {
+func dialNameServer(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
 	if udp, ok := conn.(*net.UDPConn); ok {
-		return briefly{udp}, err
+		return resolverConn{udp}, err
 	}
 	return conn, err
 }
 
 // resolverConn is a connection to a name server with a shortened deadline.
-type briefly struct{ *net.UDPConn }
+type resolverConn struct{ *net.UDPConn }
 
-func (b briefly) SetDeadline(t time.Time) error {
-	if soon := time.Now().Add(nameServerTime); soon.Before(t) {
+func (b resolverConn) SetDeadline(t time.Time) error {
+	if soon := time.Now().Add(nameServerTimeout); soon.Before(t) {
 		t = soon
 	}
 	return b.UDPConn.SetDeadline(t)

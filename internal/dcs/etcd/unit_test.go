@@ -87,7 +87,7 @@ func TestKnownStaleLessor(t *testing.T) {
 // An unexpected error must count as a failed request, never as a definite rejection.
 func TestClassify_EveryCode(t *testing.T) {
 	for code := codes.Code(1); code <= codes.Unauthenticated; code++ {
-		v, err := judge(status.Error(code, "something new"))
+		v, err := classify(status.Error(code, "something new"))
 		switch code {
 		case codes.Unauthenticated:
 			if v != verdictFinal || !errors.Is(err, dcs.ErrAuth) {
@@ -126,7 +126,7 @@ func TestClassify_EveryCode(t *testing.T) {
 		{errStale, verdictFailed, dcs.ErrUnavailable},
 		{context.DeadlineExceeded, verdictFailed, dcs.ErrUnavailable},
 	} {
-		if v, err := judge(tc.in); v != tc.v || !errors.Is(err, tc.want) {
+		if v, err := classify(tc.in); v != tc.v || !errors.Is(err, tc.want) {
 			t.Errorf("%v: got %v, %v, want %v, %v", tc.in, v, err, tc.v, tc.want)
 		}
 	}
@@ -159,7 +159,7 @@ func TestCheckTerm_RejectsOlderTerm(t *testing.T) {
 	}
 	// A store that was restored from a backup restarts its terms, with the same or another cluster ID.
 	for _, term := range []uint64{1, 2} {
-		s.termHeard = s.termHeard.Add(-staleTerm)
+		s.termSeen = s.termSeen.Add(-staleTerm)
 		if err := s.checkTerm(&pb.ResponseHeader{ClusterId: term, RaftTerm: 1}); err != nil {
 			t.Errorf("after a restore, term %d: %v", term, err)
 		}
@@ -167,7 +167,7 @@ func TestCheckTerm_RejectsOlderTerm(t *testing.T) {
 }
 
 // outcome is the result of one attempt of a write.
-type fate struct {
+type outcome struct {
 	done   bool  // the response reports success
 	err    error // returned instead of a response
 	unsent bool  // the error came before anything was sent
@@ -176,47 +176,47 @@ type fate struct {
 
 func TestWrite_Attempts(t *testing.T) {
 	lost := status.Error(codes.Unavailable, "connection broke")
-	yes, no := fate{done: true}, fate{}
-	broken, unsent := fate{err: lost}, fate{err: lost, unsent: true}
-	noLeader, noLease := fate{err: rpctypes.ErrGRPCNoLeader}, fate{err: rpctypes.ErrGRPCLeaseNotFound}
-	hang := fate{hang: true}
+	yes, no := outcome{done: true}, outcome{}
+	broken, unsent := outcome{err: lost}, outcome{err: lost, unsent: true}
+	noLeader, noLease := outcome{err: rpctypes.ErrGRPCNoLeader}, outcome{err: rpctypes.ErrGRPCLeaseNotFound}
+	hang := outcome{hang: true}
 	for _, tc := range []struct {
-		name   string
-		once   bool
-		fates  []fate
-		copies int
-		done   bool
-		want   error
+		name     string
+		once     bool
+		outcomes []outcome
+		attempts int
+		done     bool
+		want     error
 	}{
-		{"the first responds", false, []fate{yes, no}, 1, true, nil},
-		{"a condition fails", true, []fate{no, yes}, 1, false, nil},
-		{"not sent, the next responds", false, []fate{unsent, yes}, 2, true, nil},
-		{"rejected before proposing, the next responds", false, []fate{noLeader, yes}, 2, true, nil},
-		{"sent and lost: never twice", false, []fate{broken, yes}, 1, false, dcs.ErrUnknownOutcome},
-		{"hangs: never twice", false, []fate{hang, yes}, 1, false, dcs.ErrUnknownOutcome},
-		{"sent and lost, once: the second succeeds", true, []fate{broken, yes}, 2, true, nil},
-		{"hangs, once: the second succeeds", true, []fate{hang, yes}, 2, true, nil},
-		{"sent and lost, once: the second finds it changed", true, []fate{broken, no}, 2, false, dcs.ErrUnknownOutcome},
-		{"hangs, once: the second finds it changed", true, []fate{hang, no}, 2, false, dcs.ErrUnknownOutcome},
-		{"sent and lost, once: the second finds no lease", true, []fate{broken, noLease}, 2, false, dcs.ErrUnknownOutcome},
-		{"unsent, then no lease", true, []fate{unsent, noLease}, 2, false, dcs.ErrLeaseNotFound},
-		{"no lease", false, []fate{noLease, yes}, 1, false, dcs.ErrLeaseNotFound},
-		{"no endpoint was reached", false, []fate{unsent, unsent}, 2, false, dcs.ErrUnavailable},
-		{"no endpoint has a leader", true, []fate{noLeader, noLeader}, 2, false, dcs.ErrUnavailable},
-		{"unsent, then lost", false, []fate{unsent, broken}, 2, false, dcs.ErrUnknownOutcome},
-		{"all hang", true, []fate{hang, hang}, 2, false, dcs.ErrUnknownOutcome},
+		{"the first responds", false, []outcome{yes, no}, 1, true, nil},
+		{"a condition fails", true, []outcome{no, yes}, 1, false, nil},
+		{"not sent, the next responds", false, []outcome{unsent, yes}, 2, true, nil},
+		{"rejected before proposing, the next responds", false, []outcome{noLeader, yes}, 2, true, nil},
+		{"sent and lost: never twice", false, []outcome{broken, yes}, 1, false, dcs.ErrUnknownOutcome},
+		{"hangs: never twice", false, []outcome{hang, yes}, 1, false, dcs.ErrUnknownOutcome},
+		{"sent and lost, once: the second succeeds", true, []outcome{broken, yes}, 2, true, nil},
+		{"hangs, once: the second succeeds", true, []outcome{hang, yes}, 2, true, nil},
+		{"sent and lost, once: the second finds it changed", true, []outcome{broken, no}, 2, false, dcs.ErrUnknownOutcome},
+		{"hangs, once: the second finds it changed", true, []outcome{hang, no}, 2, false, dcs.ErrUnknownOutcome},
+		{"sent and lost, once: the second finds no lease", true, []outcome{broken, noLease}, 2, false, dcs.ErrUnknownOutcome},
+		{"unsent, then no lease", true, []outcome{unsent, noLease}, 2, false, dcs.ErrLeaseNotFound},
+		{"no lease", false, []outcome{noLease, yes}, 1, false, dcs.ErrLeaseNotFound},
+		{"no endpoint was reached", false, []outcome{unsent, unsent}, 2, false, dcs.ErrUnavailable},
+		{"no endpoint has a leader", true, []outcome{noLeader, noLeader}, 2, false, dcs.ErrUnavailable},
+		{"unsent, then lost", false, []outcome{unsent, broken}, 2, false, dcs.ErrUnknownOutcome},
+		{"all hang", true, []outcome{hang, hang}, 2, false, dcs.ErrUnknownOutcome},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := newTestStore(t, len(tc.fates))
-			copies := make(chan struct{}, len(tc.fates))
+			s := newTestStore(t, len(tc.outcomes))
+			attempts := make(chan struct{}, len(tc.outcomes))
 			begin := time.Now()
 			done, err := write(t.Context(), s, tc.once, func(ctx context.Context, e *endpoint) (bool, error) {
-				copies <- struct{}{}
+				attempts <- struct{}{}
 				var i int
 				if _, err := fmt.Sscanf(e.target.address, "e%d:1", &i); err != nil {
 					t.Error(err)
 				}
-				f := tc.fates[i]
+				f := tc.outcomes[i]
 				if !f.unsent {
 					markSent(ctx)
 				}
@@ -232,8 +232,8 @@ func TestWrite_Attempts(t *testing.T) {
 			if errors.Is(err, dcs.ErrUnknownOutcome) && errors.Is(err, dcs.ErrUnavailable) {
 				t.Errorf("%v also matches ErrUnavailable", err)
 			}
-			if got := len(copies); got != tc.copies {
-				t.Errorf("got %d attempts, want %d", got, tc.copies)
+			if got := len(attempts); got != tc.attempts {
+				t.Errorf("got %d attempts, want %d", got, tc.attempts)
 			}
 			if took := time.Since(begin); took > 5*time.Second {
 				t.Errorf("took %v", took)
@@ -243,12 +243,12 @@ func TestWrite_Attempts(t *testing.T) {
 }
 
 func TestDiscover_SRVRecords(t *testing.T) {
-	var asked []string
+	var tried []string
 	records := map[string][]*net.SRV{"etcd-client-x": {{Target: "h1.example.", Port: 5}, {Target: "h2.example.", Port: 6}}}
 	s, err := New(Options{
 		BasePath: "/service/demo", SRV: "example", SRVSuffix: "x",
 		LookupSRV: func(_ context.Context, service, proto, name string) ([]*net.SRV, error) {
-			asked = append(asked, fmt.Sprintf("_%s._%s.%s", service, proto, name))
+			tried = append(tried, fmt.Sprintf("_%s._%s.%s", service, proto, name))
 			if r := records[service]; r != nil {
 				return r, nil
 			}
@@ -263,8 +263,8 @@ func TestDiscover_SRVRecords(t *testing.T) {
 	if err != nil || len(order) != 2 || order[0].target.String() != "http://h1.example:5" || order[1].target.String() != "http://h2.example:6" {
 		t.Errorf("got %v, %v", order, err)
 	}
-	if want := []string{"_etcd-client-ssl-x._tcp.example", "_etcd-client-x._tcp.example"}; fmt.Sprint(asked) != fmt.Sprint(want) {
-		t.Errorf("queried %v, want %v", asked, want)
+	if want := []string{"_etcd-client-ssl-x._tcp.example", "_etcd-client-x._tcp.example"}; fmt.Sprint(tried) != fmt.Sprint(want) {
+		t.Errorf("queried %v, want %v", tried, want)
 	}
 }
 

@@ -18,15 +18,15 @@ import (
 
 // Backoff between attempts to re-establish a watch.
 const (
-	mendAtLeast = 50 * time.Millisecond
-	mendAtMost  = time.Second
+	minWatchBackoff = 50 * time.Millisecond
+	maxWatchBackoff = time.Second
 )
 
 // idleEndpointProbe is how long a watch may be idle on an endpoint that receives no other requests.
-const probeUnasked = 3 * time.Second
+const idleEndpointProbe = 3 * time.Second
 
 // errWatchTimeout ends a stream whose server does not respond.
-var errWatchSilent = errors.New("the etcd member that serves the watch is not responding")
+var errWatchTimeout = errors.New("the etcd member that serves the watch is not responding")
 
 // Watch implements dcs.Store.
 //
@@ -37,7 +37,7 @@ func (s *Store) Watch(ctx context.Context) <-chan dcs.Update {
 	out := make(chan dcs.Update)
 	if !s.spawn(ctx, func(ctx context.Context) {
 		defer close(out)
-		w := &watcher{s: s, out: out, doubts: make(chan struct{}, 1)}
+		w := &watcher{s: s, out: out, suspicions: make(chan struct{}, 1)}
 		w.run(ctx)
 	}) {
 		close(out)
@@ -47,9 +47,9 @@ func (s *Store) Watch(ctx context.Context) <-chan dcs.Update {
 
 // watcher is one watch. One goroutine owns it.
 type watcher struct {
-	s      *Store
-	out    chan<- dcs.Update
-	doubts chan struct{} // signals that the stream's endpoint is slow to serve another request
+	s          *Store
+	out        chan<- dcs.Update
+	suspicions chan struct{} // signals that the stream's endpoint is slow to serve another request
 
 	// state is the result of all events up to revision. It is nil before the first list.
 	state     map[string]dcs.KV
@@ -66,11 +66,11 @@ type watcher struct {
 }
 
 func (w *watcher) run(ctx context.Context) {
-	pause := mendAtLeast
+	pause := minWatchBackoff
 	for ctx.Err() == nil {
 		err := w.list(ctx)
 		if err == nil {
-			pause = mendAtLeast
+			pause = minWatchBackoff
 			e := w.endpoint()
 			err = w.follow(ctx, e)
 			if ctx.Err() == nil {
@@ -88,7 +88,7 @@ func (w *watcher) run(ctx context.Context) {
 			w.deliver(dcs.Update{Snapshot: w.snapshot(), Err: fmt.Errorf("watch: %w", err)})
 		}
 		w.wait(ctx, pause)
-		pause = min(pause*2, mendAtMost)
+		pause = min(pause*2, maxWatchBackoff)
 	}
 }
 
@@ -232,7 +232,7 @@ func (w *watcher) follow(ctx context.Context, e *endpoint) error {
 	w.s.follows(w, e)
 	defer w.s.follows(w, nil)
 
-	timer := time.NewTimer(w.s.opts.WatchSilence) // for the stream's first message
+	timer := time.NewTimer(w.s.opts.WatchTimeout) // for the stream's first message
 	defer timer.Stop()
 	probing := true
 	probe := func() {
@@ -241,7 +241,7 @@ func (w *watcher) follow(ctx context.Context, e *endpoint) error {
 		case probes <- struct{}{}:
 		default: // an earlier one could not be sent yet
 		}
-		timer.Reset(w.s.opts.WatchSilence)
+		timer.Reset(w.s.opts.WatchTimeout)
 	}
 	for {
 		out, u := w.offer()
@@ -258,10 +258,10 @@ func (w *watcher) follow(ctx context.Context, e *endpoint) error {
 			timer.Reset(w.s.probeAfter(e))
 		case <-timer.C:
 			if probing {
-				return errWatchSilent
+				return errWatchTimeout
 			}
 			probe()
-		case <-w.doubts:
+		case <-w.suspicions:
 			if !probing {
 				probe()
 			}

@@ -62,7 +62,7 @@ type Config struct {
 
 	// noFsync and fast are for tests. fast skips the five seconds for which etcd requires all members to be connected
 	// before a membership change, and removes unlisted members immediately.
-	noFsync, hasty bool
+	noFsync, fast bool
 }
 
 // TLS secures one of the two listeners. With a CAFile the other side must present a certificate too.
@@ -126,7 +126,7 @@ func (c *Config) validate() error {
 	return errors.Join(errs...)
 }
 
-func (c *Config) tell(what string) {
+func (c *Config) report(what string) {
 	if c.Tell != nil {
 		c.Tell(what)
 	}
@@ -163,7 +163,7 @@ func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	e.ClientTLSInfo, e.PeerTLSInfo = c.ClientTLS.info(), c.PeerTLS.info()
 	e.TickMs = uint(c.HeartbeatInterval.Milliseconds())
 	e.ElectionMs = uint(c.ElectionTimeout.Milliseconds())
-	e.PreVote, e.StrictReconfigCheck = true, !c.hasty
+	e.PreVote, e.StrictReconfigCheck = true, !c.fast
 	e.QuotaBackendBytes = c.QuotaBytes
 	e.AutoCompactionMode = embed.CompactorModePeriodic
 	e.AutoCompactionRetention = c.CompactAfter.String()

@@ -37,10 +37,10 @@ const (
 type state uint8
 
 const (
-	silent  state = iota
-	empty         // it has no data and waits
-	learner       // it has just joined
-	idle          // it has data, and no leader
+	unresponsive state = iota
+	empty              // it has no data and waits
+	learner            // it has just joined
+	idle               // it has data, and no leader
 	runs
 )
 
@@ -49,7 +49,7 @@ func (s state) String() string {
 }
 
 // peerStatus is the response of another member.
-type other struct {
+type peerStatus struct {
 	address string
 	state   state
 	founder string // for an empty member, the first member of its list
@@ -59,7 +59,7 @@ type other struct {
 	err     error
 }
 
-func (o other) String() string { return o.address + " " + o.state.String() }
+func (o peerStatus) String() string { return o.address + " " + o.state.String() }
 
 // others returns the Join list without this member.
 func (c *Config) others() []string {
@@ -82,16 +82,16 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 				"join: add the other members, or set it to new to create a new cluster")
 		}
 		if err == nil && len(c.InitialCluster) == 1 {
-			c.makeCluster()
+			c.createCluster()
 		}
 		return err
 	}
-	door, err := c.openDoor()
+	placeholder, err := c.serveEmpty()
 	if err != nil {
 		return fmt.Errorf("could not listen on the client port: %w", err)
 	}
-	defer door.Stop()
-	for told := ""; ; {
+	defer placeholder.Stop()
+	for reported := ""; ; {
 		why, err := c.tryStart(ctx)
 		if why == "" {
 			return nil
@@ -99,10 +99,10 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if why != told {
-			told = why
+		if why != reported {
+			reported = why
 			log.Info("this etcd member has no data and is waiting: "+why, zap.Error(err))
-			c.tell("has no data and is waiting: " + why)
+			c.report("has no data and is waiting: " + why)
 		}
 		select {
 		case <-ctx.Done():
@@ -114,8 +114,8 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 
 // tryStart joins or creates a cluster. If neither is possible yet, it returns the reason.
 func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
-	found := c.ask(ctx)
-	if running := slices.DeleteFunc(slices.Clone(found), func(o other) bool { return o.state != runs }); len(running) > 0 {
+	found := c.queryOthers(ctx)
+	if running := slices.DeleteFunc(slices.Clone(found), func(o peerStatus) bool { return o.state != runs }); len(running) > 0 {
 		for _, o := range running[1:] {
 			if o.cluster != running[0].cluster {
 				return fmt.Sprintf("%s and %s belong to two different etcd clusters; stop one of them or correct pgha.etcd.join", running[0].address, o.address), nil
@@ -148,38 +148,38 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	case len(missing) > 0:
 		return "it creates a new cluster only if all others have no data either: " + strings.Join(missing, ", "), errors.Join(errs...)
 	}
-	c.makeCluster()
+	c.createCluster()
 	return "", nil
 }
 
 // createCluster makes this member create a new cluster with a unique ID. Otherwise members of a lost cluster would
 // mistake the new one for theirs and accept its raft log.
-func (c *Config) makeCluster() {
+func (c *Config) createCluster() {
 	c.InitialClusterState = embed.ClusterStateFlagNew
 	c.InitialCluster = map[string]string{c.Name: c.AdvertisePeer}
 	c.InitialClusterToken += "-" + rand.Text()
 }
 
 // queryOthers queries all other members concurrently.
-func (c *Config) ask(ctx context.Context) []other {
+func (c *Config) queryOthers(ctx context.Context) []peerStatus {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
-	return atOnce(c.others(), func(address string) other { return c.askOther(ctx, address) })
+	return concurrently(c.others(), func(address string) peerStatus { return c.queryMember(ctx, address) })
 }
 
 // concurrently calls fn for all elements concurrently and returns the results in order.
-func atOnce[A, B any](all []A, ask func(A) B) []B {
-	answers := make([]B, len(all))
-	var asking sync.WaitGroup
+func concurrently[A, B any](all []A, fn func(A) B) []B {
+	results := make([]B, len(all))
+	var wg sync.WaitGroup
 	for i, one := range all {
-		asking.Go(func() { answers[i] = ask(one) })
+		wg.Go(func() { results[i] = fn(one) })
 	}
-	asking.Wait()
-	return answers
+	wg.Wait()
+	return results
 }
 
-func (c *Config) askOther(ctx context.Context, address string) other {
-	o := other{address: address}
+func (c *Config) queryMember(ctx context.Context, address string) peerStatus {
+	o := peerStatus{address: address}
 	conn, err := c.dial(c.ClientTLS.scheme(), address)
 	if err != nil {
 		o.err = err
@@ -212,7 +212,7 @@ func (c *Config) askOther(ctx context.Context, address string) other {
 
 // serveEmpty responds to every request on the client port that this member has no data. To an agent it looks like an
 // unavailable server.
-func (c *Config) openDoor() (*grpc.Server, error) {
+func (c *Config) serveEmpty() (*grpc.Server, error) {
 	l, err := net.Listen("tcp", c.ListenClient) //nolint:noctx // it is closed with its server
 	if err != nil {
 		return nil, err

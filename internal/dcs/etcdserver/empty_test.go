@@ -16,7 +16,7 @@ import (
 )
 
 // joinConfigs returns settings for members that share one changeable Join list.
-func selfCare(t *testing.T, names ...string) ([]Config, func(...Config)) {
+func joinConfigs(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	t.Helper()
 	cfgs := configs(t, names...)
 	var named atomic.Pointer[[]string]
@@ -26,7 +26,7 @@ func selfCare(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	}
 	name(cfgs...)
 	for i := range cfgs {
-		cfgs[i].InitialCluster, cfgs[i].hasty = nil, true
+		cfgs[i].InitialCluster, cfgs[i].fast = nil, true
 		cfgs[i].Join = func() []string { return *named.Load() }
 	}
 	return cfgs, name
@@ -55,16 +55,16 @@ func voters(t *testing.T, rs ...*running) {
 
 func loseVolume(t *testing.T, c Config) {
 	t.Helper()
-	if err := errors.Join(os.RemoveAll(c.DataDir), os.Remove(c.notePath())); err != nil {
+	if err := errors.Join(os.RemoveAll(c.DataDir), os.Remove(c.markerPath())); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func TestJoin_EmptyMembersCreateOneCluster(t *testing.T) {
 	t.Parallel()
-	cfgs, _ := selfCare(t, "a", "b", "c")
+	cfgs, _ := joinConfigs(t, "a", "b", "c")
 	b, c := start(t, cfgs[1]), start(t, cfgs[2])
-	b.says(t, cfgs[0].ListenClient+" does not respond")
+	b.awaitStatus(t, cfgs[0].ListenClient+" does not respond")
 	a := start(t, cfgs[0])
 	for _, r := range []*running{a, b, c} {
 		r.wait(t)
@@ -92,7 +92,7 @@ func TestJoin_EmptyMembersCreateOneCluster(t *testing.T) {
 	}
 	loseVolume(t, cfgs[0])
 	a = start(t, cfgs[0])
-	a.says(t, "only if all others have no data either: "+cfgs[1].ListenClient+" does not respond, "+cfgs[2].ListenClient+" does not respond")
+	a.awaitStatus(t, "only if all others have no data either: "+cfgs[1].ListenClient+" does not respond, "+cfgs[2].ListenClient+" does not respond")
 	b = start(t, cfgs[1])
 	c = start(t, cfgs[2])
 	for _, r := range []*running{a, b, c} {
@@ -112,7 +112,7 @@ func TestJoin_EmptyMembersCreateOneCluster(t *testing.T) {
 	loseVolume(t, cfgs[0])
 	cfgs[0].Join = nil
 	start(t, cfgs[0]).wait(t)
-	start(t, cfgs[1]).says(t, "has data of another cluster than the one that "+cfgs[0].ListenClient+" belongs to")
+	start(t, cfgs[1]).awaitStatus(t, "has data of another cluster than the one that "+cfgs[0].ListenClient+" belongs to")
 }
 
 // writer writes keys in sequence and counts the acknowledgements.
@@ -139,7 +139,7 @@ func (w *writer) run(ctx context.Context, conns []pb.KVClient) {
 
 func TestJoin_ScaleUpAndDownUnderWrites(t *testing.T) {
 	t.Parallel()
-	cfgs, name := selfCare(t, "a", "b", "c", "d", "e")
+	cfgs, name := joinConfigs(t, "a", "b", "c", "d", "e")
 	name(cfgs[:3]...)
 	rs := startAll(t, cfgs[:3])
 	voters(t, rs...)

@@ -59,19 +59,19 @@ func freeAddress(t *testing.T) string {
 
 // running is a started member.
 type running struct {
-	cfg    Config
-	cancel context.CancelFunc
-	done   chan error
-	ready  chan *Member
-	member *Member
-	told   atomic.Pointer[string]
+	cfg      Config
+	cancel   context.CancelFunc
+	done     chan error
+	ready    chan *Member
+	member   *Member
+	reported atomic.Pointer[string]
 }
 
 // awaitStatus waits until the member's status contains part.
-func (r *running) says(t *testing.T, part string) {
+func (r *running) awaitStatus(t *testing.T, part string) {
 	t.Helper()
 	eventually(t, r.cfg.Name+" reports: "+part, func() (bool, string) {
-		last := r.told.Load()
+		last := r.reported.Load()
 		if last == nil {
 			return false, "nothing"
 		}
@@ -88,7 +88,7 @@ func start(t *testing.T, cfg Config) *running {
 			r.ready <- m
 		}
 	}
-	cfg.Tell = func(what string) { r.told.Store(&what) }
+	cfg.Tell = func(what string) { r.reported.Store(&what) }
 	go func() { r.done <- Run(ctx, cfg, zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel))) }()
 	t.Cleanup(func() { _ = r.stop(t) })
 	return r

@@ -29,7 +29,7 @@ var ErrNotMember = errors.New("the cluster does not list this member")
 // Timeouts for queries to other members: before a start without data, when a member that is also starting may listen
 // without responding, and before a stop.
 const (
-	askTimeout   = time.Second
+	queryTimeout = time.Second
 	aliveTimeout = 2 * time.Second
 )
 
@@ -42,11 +42,11 @@ type peerMember struct {
 
 // markerPath returns the file that records that this member has joined. It is next to the data directory, so that it
 // survives the loss of that directory, though not of the whole disk.
-func (c *Config) notePath() string { return filepath.Clean(c.DataDir) + ".joined" }
+func (c *Config) markerPath() string { return filepath.Clean(c.DataDir) + ".joined" }
 
 // mayStartEmpty refuses a start without data under an identity that was used before.
 func (c *Config) mayStartEmpty(ctx context.Context) error {
-	members, asked := c.askPeers(ctx)
+	members, queried := c.queryPeers(ctx)
 	own := c.PeerTLS.scheme() + "://" + c.AdvertisePeer
 	i := slices.IndexFunc(members, func(m peerMember) bool { return slices.Contains(m.PeerURLs, own) })
 	switch {
@@ -59,10 +59,10 @@ func (c *Config) mayStartEmpty(ctx context.Context) error {
 		return nil
 	case i >= 0:
 		return nil // an initial member that has never started
-	case asked:
+	case queried:
 		return fmt.Errorf("%w: %s is not among its peer addresses; add it as a learner first", ErrNotMember, own)
 	}
-	if _, err := os.Stat(c.notePath()); err == nil {
+	if _, err := os.Stat(c.markerPath()); err == nil {
 		return c.lost("its id")
 	}
 	return nil
@@ -86,23 +86,23 @@ func (c *Config) lost(id string) error {
 }
 
 // queryPeers returns the member list of the first other member that responds, or false if none does.
-func (c *Config) askPeers(ctx context.Context) ([]peerMember, bool) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+func (c *Config) queryPeers(ctx context.Context) ([]peerMember, bool) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	rt, err := c.peerTransport()
 	if err != nil {
 		return nil, false // starting will fail on the same files, with a better message
 	}
 	lists := make(chan []peerMember, len(c.InitialCluster))
-	asked := 0
+	queried := 0
 	for name, addr := range c.InitialCluster {
 		if name == c.Name {
 			continue
 		}
-		asked++
-		go func() { lists <- askPeer(ctx, rt, c.PeerTLS.scheme()+"://"+addr) }()
+		queried++
+		go func() { lists <- queryPeer(ctx, rt, c.PeerTLS.scheme()+"://"+addr) }()
 	}
-	for range asked {
+	for range queried {
 		if members := <-lists; len(members) > 0 {
 			return members, true
 		}
@@ -122,7 +122,7 @@ func (c *Config) peerTransport() (*http.Transport, error) {
 }
 
 // queryPeer returns nil if the member does not respond.
-func askPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMember {
+func queryPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMember {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/members", nil)
 	if err != nil {
 		return nil
@@ -144,18 +144,18 @@ func askPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMembe
 }
 
 // writeMarker records durably that this member has joined.
-func (c *Config) writeNote(clusterID, memberID string) error {
+func (c *Config) writeMarker(clusterID, memberID string) error {
 	text := fmt.Sprintf("cluster %s member %s name %s\n", clusterID, memberID, c.Name)
-	if old, err := os.ReadFile(c.notePath()); err == nil && string(old) == text {
+	if old, err := os.ReadFile(c.markerPath()); err == nil && string(old) == text {
 		return nil
 	}
-	f, err := os.OpenFile(c.notePath(), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(c.markerPath(), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("could not write the membership marker: %w", err)
 	}
 	_, err = f.WriteString(text)
 	err = errors.Join(err, f.Sync(), f.Close())
-	if dir, derr := os.Open(filepath.Dir(c.notePath())); derr == nil {
+	if dir, derr := os.Open(filepath.Dir(c.markerPath())); derr == nil {
 		err = errors.Join(err, dir.Sync(), dir.Close())
 	}
 	if err != nil {

@@ -26,11 +26,11 @@ const (
 	changeTimeout = 2 * time.Second
 	stepPause     = 500 * time.Millisecond
 	// updateRetryInterval is the interval between attempts to publish a new peer address.
-	tellAgain = 5 * time.Second
+	updateRetryInterval = 5 * time.Second
 )
 
 // join adds this member to the cluster of a running member and adopts its member list.
-func (c *Config) join(ctx context.Context, by other) error {
+func (c *Config) join(ctx context.Context, by peerStatus) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	conn, err := c.dial(c.ClientTLS.scheme(), by.address)
@@ -57,7 +57,7 @@ func (c *Config) join(ctx context.Context, by other) error {
 		members = slices.Delete(members, i, i+1)
 		i = -1
 	}
-	if err := apart(ctx, members, c.AdvertisePeer); err != nil {
+	if err := checkDistinctAddresses(ctx, members, c.AdvertisePeer); err != nil {
 		return err
 	}
 	if i < 0 {
@@ -86,7 +86,7 @@ func (c *Config) join(ctx context.Context, by other) error {
 // checkDistinctAddresses checks that each member's name resolves to its own address. etcd identifies the local member
 // by comparing these addresses. An unresolvable name blocks it for half a minute, and two names with one address, as
 // after a recent DNS change, give it another member's identity.
-func apart(ctx context.Context, members []*pb.Member, own string) error {
+func checkDistinctAddresses(ctx context.Context, members []*pb.Member, own string) error {
 	seen := map[string]string{}
 	names := []string{own}
 	for _, m := range members {
@@ -131,7 +131,7 @@ func (m *Member) voteHelps(ctx context.Context) bool {
 }
 
 // updatePeerAddress publishes this member's peer address if it has changed since the member joined.
-func (m *Member) tellAddress(ctx context.Context) {
+func (m *Member) updatePeerAddress(ctx context.Context) {
 	s := m.etcd.Server
 	own := m.cfg.PeerTLS.scheme() + "://" + m.cfg.AdvertisePeer
 	known := s.Cluster().Member(s.MemberID())
@@ -139,7 +139,7 @@ func (m *Member) tellAddress(ctx context.Context) {
 		return
 	}
 	now := membership.Member{ID: s.MemberID(), RaftAttributes: membership.RaftAttributes{PeerURLs: []string{own}, IsLearner: known.IsLearner}}
-	for told := false; ; told = true {
+	for reported := false; ; reported = true {
 		uctx, cancel := context.WithTimeout(ctx, changeTimeout)
 		_, err := s.UpdateMember(uctx, now)
 		cancel()
@@ -147,13 +147,13 @@ func (m *Member) tellAddress(ctx context.Context) {
 			m.log.Info("updated the peer address of this etcd member", zap.Strings("before", known.PeerURLs), zap.String("now", own))
 			return
 		}
-		if !told {
+		if !reported {
 			m.log.Warn("could not update the peer address of this etcd member; retrying", zap.Strings("known", known.PeerURLs), zap.Error(err))
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(tellAgain):
+		case <-time.After(updateRetryInterval):
 		}
 	}
 }

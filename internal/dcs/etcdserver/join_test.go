@@ -11,7 +11,7 @@ func joining(t *testing.T, names ...string) []Config {
 	t.Helper()
 	cfgs := configs(t, names...)
 	for i := range cfgs {
-		cfgs[i].InitialCluster, cfgs[i].hasty = nil, true
+		cfgs[i].InitialCluster, cfgs[i].fast = nil, true
 		if i > 0 {
 			cfgs[i].Join = list(cfgs[0])
 		}
@@ -28,7 +28,7 @@ func list(members ...Config) func() []string {
 	return func() []string { return addresses }
 }
 
-func (r *running) learns() bool { return r.member.etcd.Server.IsLearner() }
+func (r *running) isLearner() bool { return r.member.etcd.Server.IsLearner() }
 
 func TestJoin_SingleMemberGrows(t *testing.T) {
 	t.Parallel()
@@ -40,13 +40,13 @@ func TestJoin_SingleMemberGrows(t *testing.T) {
 	// With two voters both would be required, so the second waits for the third.
 	b := start(t, cfgs[1])
 	b.wait(t)
-	if b.member.voteHelps(t.Context()) || !b.learns() {
+	if b.member.voteHelps(t.Context()) || !b.isLearner() {
 		t.Error("the second member is a voter, so the loss of either would stop the cluster")
 	}
 	c := start(t, cfgs[2])
 	c.wait(t)
 	eventually(t, "three voters", func() (bool, string) {
-		return !b.learns() && !c.learns(), fmt.Sprintf("b is a learner: %t, c is a learner: %t", b.learns(), c.learns())
+		return !b.isLearner() && !c.isLearner(), fmt.Sprintf("b is a learner: %t, c is a learner: %t", b.isLearner(), c.isLearner())
 	})
 	if err := a.stop(t); err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func TestJoin_SingleMemberGrows(t *testing.T) {
 	cfgs[0].Join = list(cfgs...)
 	a = start(t, cfgs[0])
 	a.wait(t)
-	eventually(t, "a voter again", func() (bool, string) { return !a.learns(), "still a learner" })
+	eventually(t, "a voter again", func() (bool, string) { return !a.isLearner(), "still a learner" })
 	if got := get(t, cfgs[0].ListenClient, "k"); got != "w" {
 		t.Errorf("got %q, want w", got)
 	}
@@ -71,7 +71,7 @@ func TestJoin_WaitsForCluster(t *testing.T) {
 	t.Parallel()
 	cfgs := joining(t, "a", "b")
 	b := start(t, cfgs[1])
-	b.says(t, cfgs[0].ListenClient+" does not respond")
+	b.awaitStatus(t, cfgs[0].ListenClient+" does not respond")
 	start(t, cfgs[0]).wait(t)
 	b.wait(t)
 }
@@ -88,7 +88,7 @@ func TestJoin_RefusesAddressOfAnotherMember(t *testing.T) {
 	}
 	cfgs[2].ListenPeer = cfgs[1].ListenPeer
 	d := start(t, cfgs[2])
-	d.says(t, "cannot join through "+cfgs[0].ListenClient)
+	d.awaitStatus(t, "cannot join through "+cfgs[0].ListenClient)
 	if err := d.stop(t); err != nil {
 		t.Fatal(err)
 	}

@@ -28,11 +28,11 @@ type Member struct {
 	// endStreams ends all open watches and keep-alives.
 	endStreams context.CancelFunc
 	// stopRequested is the time of the stop request.
-	stopAsked atomic.Pointer[time.Time]
+	stopRequested atomic.Pointer[time.Time]
 }
 
 // errRemoved means that the cluster has removed this member and will never accept its old ID again.
-var errTakenOut = errors.New("this member was removed from its cluster")
+var errRemoved = errors.New("this member was removed from its cluster")
 
 // errAgain means that a start without data failed and should be retried.
 var errAgain = errors.New("not joined yet")
@@ -48,21 +48,21 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	if err := cfg.validate(); err != nil {
 		return fmt.Errorf("embedded etcd: invalid configuration: %w", err)
 	}
-	for told := ""; ; {
+	for reported := ""; ; {
 		err := cfg.run(ctx, log)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // it was to end
 		}
 		switch {
-		case errors.Is(err, errTakenOut):
-			if err := cfg.retire(log); err != nil {
+		case errors.Is(err, errRemoved):
+			if err := cfg.preserveData(log); err != nil {
 				return fmt.Errorf("embedded etcd: %w", err)
 			}
 		case errors.Is(err, errAgain):
-			if err.Error() != told {
-				told = err.Error()
+			if err.Error() != reported {
+				reported = err.Error()
 				log.Info("etcd member could not start; retrying", zap.Error(err))
-				cfg.tell(told)
+				cfg.report(reported)
 			}
 		default:
 			if err != nil {
@@ -96,7 +96,7 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 	defer endStreams()
 	settings := c.embedded(existing, quiet(streams, log))
 	var server atomic.Pointer[embed.Etcd]
-	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endingWith(streams)), grpc.ChainUnaryInterceptor(survivingEnd(&server))}
+	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endingWith(streams)), grpc.ChainUnaryInterceptor(recoverOnStop(&server))}
 	e, err := embed.StartEtcd(settings)
 	if err != nil {
 		err = fmt.Errorf("could not start: %w", err)
@@ -135,8 +135,8 @@ func endingWith(end context.Context) grpc.StreamServerInterceptor {
 
 // recoverOnStop fails requests that race with the stop of a removed member. Its server closes the database while
 // clients are still served, and a read then panics.
-func survivingEnd(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerInterceptor {
-	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (answer any, err error) {
+func recoverOnStop(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerInterceptor {
+	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (responding any, err error) {
 		defer func() {
 			what := recover()
 			if what == nil {
@@ -145,7 +145,7 @@ func survivingEnd(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerIntercepto
 			if e := server.Load(); e != nil {
 				select {
 				case <-e.Server.StoppingNotify():
-					answer, err = nil, status.Error(codes.Unavailable, "this etcd member is stopping")
+					responding, err = nil, status.Error(codes.Unavailable, "this etcd member is stopping")
 					return
 				default:
 				}
@@ -169,25 +169,25 @@ func (m *Member) serve(ctx context.Context) error {
 		return err
 	}
 	s := m.etcd.Server
-	if err := m.cfg.writeNote(s.Cluster().ID().String(), s.MemberID().String()); err != nil {
+	if err := m.cfg.writeMarker(s.Cluster().ID().String(), s.MemberID().String()); err != nil {
 		return err
 	}
 	m.log.Info("etcd member is ready", zap.String("member_id", s.MemberID().String()), zap.Bool("learner", s.IsLearner()))
-	m.cfg.tell("serves")
+	m.cfg.report("serves")
 	if m.cfg.Ready != nil {
 		m.cfg.Ready(m)
 		defer m.cfg.Ready(nil)
 	}
-	care := make(chan struct{})
-	careCtx, cancel := context.WithCancel(ctx)
+	maintenance := make(chan struct{})
+	maintenanceCtx, cancel := context.WithCancel(ctx)
 	go func() {
-		defer close(care)
-		m.withdrawStop(careCtx)
-		m.tellAddress(careCtx)
-		m.becomeVoter(careCtx)
-		m.takeOutGone(careCtx)
+		defer close(maintenance)
+		m.withdrawStop(maintenanceCtx)
+		m.updatePeerAddress(maintenanceCtx)
+		m.becomeVoter(maintenanceCtx)
+		m.removeUnlisted(maintenanceCtx)
 	}()
-	defer func() { cancel(); <-care }()
+	defer func() { cancel(); <-maintenance }()
 	select {
 	case <-ctx.Done():
 		m.moveLeadership()
@@ -201,9 +201,9 @@ func (m *Member) serve(ctx context.Context) error {
 
 // untilReady waits until the member serves clients.
 func (m *Member) untilReady(ctx context.Context) error {
-	look := time.NewTicker(stepPause)
-	defer look.Stop()
-	for told := ""; ; {
+	tick := time.NewTicker(stepPause)
+	defer tick.Stop()
+	for reported := ""; ; {
 		select {
 		case <-m.etcd.Server.ReadyNotify():
 			return nil
@@ -213,19 +213,19 @@ func (m *Member) untilReady(ctx context.Context) error {
 			return m.ended(ctx, err)
 		case <-m.etcd.Server.StopNotify():
 			return m.ended(ctx, errStopped)
-		case <-look.C:
-			found := m.cfg.ask(ctx)
-			if m.takenOutBy(found) {
-				return errTakenOut
+		case <-tick.C:
+			found := m.cfg.queryOthers(ctx)
+			if m.removedAccordingTo(found) {
+				return errRemoved
 			}
 			why := "is waiting for a majority of the members to start"
-			if i := slices.IndexFunc(found, func(o other) bool { return o.state == runs && o.cluster != uint64(m.etcd.Server.Cluster().ID()) }); i >= 0 {
+			if i := slices.IndexFunc(found, func(o peerStatus) bool { return o.state == runs && o.cluster != uint64(m.etcd.Server.Cluster().ID()) }); i >= 0 {
 				why = fmt.Sprintf("has data of another cluster than the one that %s belongs to: to join that cluster, move %s away", found[i].address, m.cfg.DataDir)
 			}
-			if why != told {
-				told = why
+			if why != reported {
+				reported = why
 				m.log.Info("this etcd member " + why)
-				m.cfg.tell(why)
+				m.cfg.report(why)
 			}
 		}
 	}
@@ -234,12 +234,12 @@ func (m *Member) untilReady(ctx context.Context) error {
 // ended distinguishes a removed member from a failed one. Removal is not an error for a member that was stopping.
 func (m *Member) ended(ctx context.Context, err error) error {
 	switch {
-	case !m.takenOutBy(m.cfg.ask(ctx)):
+	case !m.removedAccordingTo(m.cfg.queryOthers(ctx)):
 		return err
-	case m.stopAsked.Load() != nil:
+	case m.stopRequested.Load() != nil:
 		return nil
 	}
-	return errTakenOut
+	return errRemoved
 }
 
 // moveLeadership transfers leadership while clients are still served, so that they see no interruption.

@@ -41,7 +41,7 @@ func TestCanStop_AllMembersStopWithoutAdvertisedAddresses(t *testing.T) {
 	members := startAll(t, cfgs)
 	longAgo := time.Now().Add(-time.Hour)
 	for _, r := range members {
-		r.member.stopAsked.Store(&longAgo)
+		r.member.stopRequested.Store(&longAgo)
 	}
 	eventually(t, "all members may stop", func() (bool, string) {
 		var last error

@@ -22,7 +22,7 @@ const (
 	stopPrefix = "pgha-etcd/stopping/"
 	stopEnd    = "pgha-etcd/stopping0"
 	// stopAnnouncementTTL is how many seconds an announcement remains after its member has stopped.
-	stopNote = 30
+	stopAnnouncementTTL = 30
 	// allStop is how long a member waits if all others are stopping too. During a rolling restart the first member is
 	// back by then, so they stop one at a time.
 	allStop = 10 * time.Second
@@ -32,24 +32,24 @@ func stopKey(id types.ID) string { return stopPrefix + id.String() }
 
 // withLocalClient connects to this member's client port, because the etcd server must not be called directly once it
 // has stopped on its own.
-func (m *Member) notes(ctx context.Context, use func(context.Context, *grpc.ClientConn)) {
+func (m *Member) withLocalClient(ctx context.Context, use func(context.Context, *grpc.ClientConn)) {
 	conn, err := m.cfg.dialLocal()
 	if err != nil {
 		return
 	}
 	defer func() { _ = conn.Close() }() // a short-lived connection
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	use(ctx, conn)
 }
 
 // announceStop writes or renews the announcement. It has no effect if the store rejects writes or requires
 // authentication.
-func (m *Member) noteStop(ctx context.Context) {
+func (m *Member) announceStop(ctx context.Context) {
 	now := time.Now()
-	m.stopAsked.CompareAndSwap(nil, &now)
-	m.notes(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
-		if lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: stopNote}); err == nil {
+	m.stopRequested.CompareAndSwap(nil, &now)
+	m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
+		if lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: stopAnnouncementTTL}); err == nil {
 			_, _ = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(stopKey(m.etcd.Server.MemberID())), Lease: lease.ID})
 		}
 	})
@@ -57,7 +57,7 @@ func (m *Member) noteStop(ctx context.Context) {
 
 // stopping returns the announcements in creation order. The local read includes all that are older than this member's.
 func (m *Member) stopping(ctx context.Context) (keys []string) {
-	m.notes(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
+	m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 		r, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{
 			Key: []byte(stopPrefix), RangeEnd: []byte(stopEnd), KeysOnly: true, Serializable: true,
 			SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_ASCEND,
@@ -77,7 +77,7 @@ func (m *Member) stopping(ctx context.Context) (keys []string) {
 func (m *Member) withdrawStop(ctx context.Context) {
 	own := stopKey(m.etcd.Server.MemberID())
 	if slices.Contains(m.stopping(ctx), own) {
-		m.notes(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
+		m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 			_, _ = pb.NewKVClient(conn).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte(own)})
 		})
 	}
@@ -88,7 +88,7 @@ func (m *Member) withdrawStop(ctx context.Context) {
 func (m *Member) CanStop(ctx context.Context) error {
 	cluster, own := m.etcd.Server.Cluster(), m.etcd.Server.MemberID()
 	if self := cluster.Member(own); self == nil {
-		return errTakenOut // it stops on its own about a second after the removal
+		return errRemoved // it stops on its own about a second after the removal
 	} else if self.IsLearner {
 		return nil // a learner does not vote
 	}
@@ -97,14 +97,14 @@ func (m *Member) CanStop(ctx context.Context) error {
 		return nil // a single member has no majority to protect
 	}
 	need := (len(others)+1)/2 + 1
-	m.noteStop(ctx)
-	notes := m.stopping(ctx)
-	earlier := notes[:max(0, slices.Index(notes, stopKey(own)))]
-	alive := atOnce(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
+	m.announceStop(ctx)
+	announcements := m.stopping(ctx)
+	earlier := announcements[:max(0, slices.Index(announcements, stopKey(own)))]
+	alive := concurrently(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
 	var up, leaving, down []string
 	all := true
 	for i, v := range others {
-		all = all && slices.Contains(notes, stopKey(v.ID))
+		all = all && slices.Contains(announcements, stopKey(v.ID))
 		switch {
 		case slices.Contains(earlier, stopKey(v.ID)):
 			leaving = append(leaving, v.Name)
@@ -114,7 +114,7 @@ func (m *Member) CanStop(ctx context.Context) error {
 			down = append(down, v.Name)
 		}
 	}
-	if len(up) >= need || all && time.Since(*m.stopAsked.Load()) > allStop {
+	if len(up) >= need || all && time.Since(*m.stopRequested.Load()) > allStop {
 		return nil
 	}
 	m.moveLeadership() // removing the leader is risky: the others may never receive its last commit

@@ -52,7 +52,7 @@ func TestCanStop_RefusesToLoseMajority(t *testing.T) {
 // is then removed itself.
 func TestCanStop_TwoOfThreeStopTogether(t *testing.T) {
 	t.Parallel()
-	cfgs, name := selfCare(t, "a", "b", "c")
+	cfgs, name := joinConfigs(t, "a", "b", "c")
 	rs := startAll(t, cfgs)
 	voters(t, rs...)
 	put(t, cfgs[0].ListenClient, "k", "v")

@@ -92,32 +92,32 @@ func (s *Server) expire() {
 // revoke ends a lease and deletes all its keys in one revision.
 func (s *Server) revoke(id election.LeaseID) {
 	delete(s.leases, id)
-	its := slices.DeleteFunc(slices.Sorted(maps.Keys(s.keys)), func(key string) bool { return s.keys[key].Lease != id })
-	if len(its) > 0 {
+	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(s.keys)), func(key string) bool { return s.keys[key].Lease != id })
+	if len(keys) > 0 {
 		s.revision++
 	}
-	for _, key := range its {
+	for _, key := range keys {
 		s.set(key, nil, 0, true)
 	}
 	s.wake()
 }
 
 // set writes or deletes one key at the current revision.
-func (s *Server) set(key string, value []byte, id election.LeaseID, gone bool) {
-	old, there := s.keys[key]
-	if gone {
+func (s *Server) set(key string, value []byte, id election.LeaseID, deleted bool) {
+	old, exists := s.keys[key]
+	if deleted {
 		delete(s.keys, key)
 	} else {
 		next := dcs.KV{Value: append([]byte{}, value...), CreateRevision: s.revision, ModRevision: s.revision, Lease: id}
-		if there {
+		if exists {
 			next.CreateRevision = old.CreateRevision
 		}
 		s.keys[key] = next
 	}
 	for w := range s.watches {
 		if name, ok := strings.CutPrefix(key, w.h.prefix); ok {
-			w.news = true
-			if old.Key = name; gone && there {
+			w.changed = true
+			if old.Key = name; deleted && exists {
 				w.vanished = append(w.vanished, old)
 			}
 		}
@@ -127,7 +127,7 @@ func (s *Server) set(key string, value []byte, id election.LeaseID, gone bool) {
 func (s *Server) wake() {
 	for w := range s.watches {
 		select {
-		case w.look <- struct{}{}:
+		case w.wakeup <- struct{}{}:
 		default: // a wake-up is already pending
 		}
 	}
@@ -136,7 +136,7 @@ func (s *Server) wake() {
 // apply applies a transaction.
 func (s *Server) apply(prefix string, t dcs.Txn) (dcs.TxnResult, error) {
 	for _, c := range t.If {
-		if kv, there := s.keys[prefix+c.Key]; !c.Holds(kv, there) {
+		if kv, exists := s.keys[prefix+c.Key]; !c.Holds(kv, exists) {
 			return dcs.TxnResult{Revision: s.revision, RaftTerm: term}, nil
 		}
 	}
@@ -145,8 +145,8 @@ func (s *Server) apply(prefix string, t dcs.Txn) (dcs.TxnResult, error) {
 		if op.Lease != 0 && s.leases[op.Lease] == nil {
 			return dcs.TxnResult{}, dcs.ErrLeaseNotFound
 		}
-		_, there := s.keys[prefix+op.Key]
-		effects = effects || there || !op.Delete
+		_, exists := s.keys[prefix+op.Key]
+		effects = effects || exists || !op.Delete
 	}
 	if effects {
 		s.revision++
@@ -214,7 +214,7 @@ func (h *Store) SetFaults(f Faults) {
 func (h *Store) cutOff() bool { return h.faults.Partition || h.server.down }
 
 // read runs a query under the server's lock if the store is reachable.
-func (h *Store) read(ctx context.Context, what string, ask func(*Server) error) error {
+func (h *Store) read(ctx context.Context, op string, query func(*Server) error) error {
 	err := ctx.Err()
 	select {
 	case <-h.closed:
@@ -222,24 +222,24 @@ func (h *Store) read(ctx context.Context, what string, ask func(*Server) error) 
 	default:
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w: %w", what, dcs.ErrUnavailable, err)
+		return fmt.Errorf("%s: %w: %w", op, dcs.ErrUnavailable, err)
 	}
 	h.server.mu.Lock()
 	defer h.server.mu.Unlock()
 	err = dcs.ErrUnavailable
 	if !h.cutOff() {
 		h.server.expire()
-		err = ask(h.server)
+		err = query(h.server)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s: %w", op, err)
 	}
 	return nil
 }
 
 // write is like read for a change, and injects the configured outcome.
-func (h *Store) write(ctx context.Context, what string, change func(*Server) error) error {
-	return h.read(ctx, what, func(s *Server) error {
+func (h *Store) write(ctx context.Context, op string, change func(*Server) error) error {
+	return h.read(ctx, op, func(s *Server) error {
 		switch h.faults.Writes {
 		case UnknownNotDone:
 			return dcs.ErrUnknownOutcome
@@ -284,9 +284,9 @@ func (h *Store) KeepAlive(ctx context.Context, id election.LeaseID) (k dcs.KeepA
 }
 
 // LeaseGone implements dcs.Store.
-func (h *Store) LeaseGone(ctx context.Context, id election.LeaseID) (gone bool, err error) {
-	err = h.read(ctx, "check lease", func(s *Server) error { gone = s.leases[id] == nil; return nil })
-	return gone, err
+func (h *Store) LeaseGone(ctx context.Context, id election.LeaseID) (deleted bool, err error) {
+	err = h.read(ctx, "check lease", func(s *Server) error { deleted = s.leases[id] == nil; return nil })
+	return deleted, err
 }
 
 // Revoke implements dcs.Store.
@@ -325,8 +325,8 @@ func (h *Store) Close() error {
 // watch is one watch of a handle. The server's lock guards all fields except wake.
 type watch struct {
 	h        *Store
-	look     chan struct{}
-	news     bool     // something under the prefix has changed
+	wakeup   chan struct{}
+	changed  bool     // something under the prefix has changed
 	vanished []dcs.KV // keys deleted since the last delivery
 	broken   bool     // the reader has received the error
 	last     dcs.Snapshot
@@ -335,7 +335,7 @@ type watch struct {
 // Watch implements dcs.Store.
 func (h *Store) Watch(ctx context.Context) <-chan dcs.Update {
 	out := make(chan dcs.Update)
-	w := &watch{h: h, look: make(chan struct{}, 1), news: true}
+	w := &watch{h: h, wakeup: make(chan struct{}, 1), changed: true}
 	h.server.mu.Lock()
 	h.server.watches[w] = true
 	h.server.mu.Unlock()
@@ -364,7 +364,7 @@ func (w *watch) run(ctx context.Context, out chan<- dcs.Update) {
 			return
 		case send <- pending:
 			pending, send = dcs.Update{}, nil
-		case <-w.look:
+		case <-w.wakeup:
 		}
 	}
 }
@@ -379,10 +379,10 @@ func (w *watch) next() (u dcs.Update, ok bool) {
 		ok, w.broken = !w.broken, true
 		return dcs.Update{Snapshot: w.last, Err: dcs.ErrUnavailable}, ok
 	}
-	if !w.news && !w.broken {
+	if !w.changed && !w.broken {
 		return u, false
 	}
 	u = dcs.Update{Snapshot: s.snapshot(w.h.prefix), Vanished: w.vanished}
-	w.news, w.broken, w.vanished, w.last = false, false, nil, u.Snapshot
+	w.changed, w.broken, w.vanished, w.last = false, false, nil, u.Snapshot
 	return u, true
 }

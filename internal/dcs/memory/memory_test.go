@@ -77,7 +77,7 @@ func TestSetDown_LeasesKeepExpiring(t *testing.T) {
 		t.Errorf("got %v from a store that is down", err)
 	}
 	server.SetDown(false)
-	if gone, err := s.LeaseGone(t.Context(), g.ID); !gone || err != nil {
-		t.Errorf("got %v, %v, want it expired", gone, err)
+	if deleted, err := s.LeaseGone(t.Context(), g.ID); !deleted || err != nil {
+		t.Errorf("got %v, %v, want it expired", deleted, err)
 	}
 }

@@ -20,23 +20,23 @@ import (
 // a time, as is a member that is waiting to stop, provided that the responding members form a majority of the rest.
 
 const (
-	lookEvery = 3 * time.Second
+	removalInterval = 3 * time.Second
 	// removeAfter is how long an unlisted member must be unresponsive before it is removed. removeUnstartedAfter
 	// applies to a member that added itself but never started.
-	goneAfter = 5 * time.Second
-	neverCame = time.Minute
+	removeAfter          = 5 * time.Second
+	removeUnstartedAfter = time.Minute
 )
 
 // removeUnlisted runs for the member's lifetime. The etcd leader removes members, or any member does if the leader
 // itself is unlisted.
-func (m *Member) takeOutGone(ctx context.Context) {
+func (m *Member) removeUnlisted(ctx context.Context) {
 	if len(m.cfg.list()) == 0 {
 		return
 	}
 	s := m.etcd.Server
-	silentSince := map[types.ID]time.Time{}
-	pause := lookEvery
-	if m.cfg.hasty {
+	downSince := map[types.ID]time.Time{}
+	pause := removalInterval
+	if m.cfg.fast {
 		pause = stepPause
 	}
 	tick := time.NewTicker(pause)
@@ -48,28 +48,28 @@ func (m *Member) takeOutGone(ctx context.Context) {
 		case <-tick.C:
 		}
 		list := m.cfg.list()
-		var toGo []*membership.Member
+		var unlisted []*membership.Member
 		leader := s.Cluster().Member(s.Leader())
 		if slices.Contains(list, m.cfg.AdvertiseClient) && leader != nil && (leader.ID == s.MemberID() || !named(list, leader)) {
-			toGo = slices.DeleteFunc(s.Cluster().Members(), func(o *membership.Member) bool {
+			unlisted = slices.DeleteFunc(s.Cluster().Members(), func(o *membership.Member) bool {
 				return o.ID == s.MemberID() || o.ID == leader.ID || named(list, o)
 			})
 		}
-		if len(toGo) == 0 {
-			clear(silentSince)
+		if len(unlisted) == 0 {
+			clear(downSince)
 			continue
 		}
-		stopping, up := m.stopping(ctx), m.answering(ctx)
-		for _, other := range toGo {
+		stopping, up := m.stopping(ctx), m.responding(ctx)
+		for _, other := range unlisted {
 			if up[other.ID] && !slices.Contains(stopping, stopKey(other.ID)) {
-				delete(silentSince, other.ID)
+				delete(downSince, other.ID)
 				continue
 			}
-			if silentSince[other.ID].IsZero() {
-				silentSince[other.ID] = time.Now()
+			if downSince[other.ID].IsZero() {
+				downSince[other.ID] = time.Now()
 			}
-			if time.Since(silentSince[other.ID]) >= m.patience(other) && m.majorityWithout(other, up) {
-				m.takeOut(ctx, other)
+			if time.Since(downSince[other.ID]) >= m.removalDelay(other) && m.majorityWithout(other, up) {
+				m.removeMember(ctx, other)
 				break // remove the next one after this removal is confirmed
 			}
 		}
@@ -77,31 +77,31 @@ func (m *Member) takeOutGone(ctx context.Context) {
 }
 
 // responding returns which members respond now.
-func (m *Member) answering(ctx context.Context) map[types.ID]bool {
+func (m *Member) responding(ctx context.Context) map[types.ID]bool {
 	members := m.etcd.Server.Cluster().Members()
 	up := map[types.ID]bool{}
-	for i, answers := range atOnce(members, func(other *membership.Member) bool { return m.cfg.answers(ctx, other) }) {
-		up[members[i].ID] = answers
+	for i, results := range concurrently(members, func(other *membership.Member) bool { return m.cfg.responds(ctx, other) }) {
+		up[members[i].ID] = results
 	}
 	return up
 }
 
 // majorityWithout reports whether the responding members form a majority after one is removed.
-func (m *Member) majorityWithout(gone *membership.Member, up map[types.ID]bool) bool {
-	rest, answer := 0, 0
+func (m *Member) majorityWithout(removed *membership.Member, up map[types.ID]bool) bool {
+	rest, responding := 0, 0
 	for _, v := range m.etcd.Server.Cluster().Members() {
-		if v.IsLearner || v.ID == gone.ID {
+		if v.IsLearner || v.ID == removed.ID {
 			continue
 		}
 		rest++
 		if up[v.ID] {
-			answer++
+			responding++
 		}
 	}
-	return answer > rest/2
+	return responding > rest/2
 }
 
-func (m *Member) takeOut(ctx context.Context, other *membership.Member) {
+func (m *Member) removeMember(ctx context.Context, other *membership.Member) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	_, err := m.etcd.Server.RemoveMember(ctx, uint64(other.ID))
@@ -110,14 +110,14 @@ func (m *Member) takeOut(ctx context.Context, other *membership.Member) {
 		zap.String("member", other.Name), zap.Strings("addresses", other.PeerURLs), zap.Error(err))
 }
 
-func (m *Member) patience(other *membership.Member) time.Duration {
+func (m *Member) removalDelay(other *membership.Member) time.Duration {
 	switch {
 	case len(other.ClientURLs) == 0:
-		return neverCame
-	case m.cfg.hasty:
+		return removeUnstartedAfter
+	case m.cfg.fast:
 		return 0
 	}
-	return goneAfter
+	return removeAfter
 }
 
 // named reports whether the list contains a member. A member that never started has published no client address.
@@ -129,28 +129,28 @@ func named(list []string, m *membership.Member) bool {
 }
 
 // responds reports whether a member responds on its client port or its peer port.
-func (c *Config) answers(ctx context.Context, m *membership.Member) bool {
+func (c *Config) responds(ctx context.Context, m *membership.Member) bool {
 	if st := c.status(ctx, m.ClientURLs); st != nil && st.Header.MemberId == uint64(m.ID) {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	rt, err := c.peerTransport()
-	return err != nil || slices.ContainsFunc(m.PeerURLs, func(base string) bool { return len(askPeer(ctx, rt, base)) > 0 })
+	return err != nil || slices.ContainsFunc(m.PeerURLs, func(base string) bool { return len(queryPeer(ctx, rt, base)) > 0 })
 }
 
 // removedAccordingTo reports whether a majority of this member's cluster no longer lists it. Unlike a timeout this is
 // certain, because IDs are never reused.
-func (m *Member) takenOutBy(found []other) bool {
+func (m *Member) removedAccordingTo(found []peerStatus) bool {
 	s := m.etcd.Server
-	return slices.ContainsFunc(found, func(o other) bool {
+	return slices.ContainsFunc(found, func(o peerStatus) bool {
 		return o.state == runs && o.cluster == uint64(s.Cluster().ID()) &&
 			!slices.ContainsFunc(o.members, func(known *pb.Member) bool { return known.ID == uint64(s.MemberID()) })
 	})
 }
 
 // preserveData moves away the data of a removed member, replacing earlier preserved data, so that it can join again.
-func (c *Config) retire(log *zap.Logger) error {
+func (c *Config) preserveData(log *zap.Logger) error {
 	kept := filepath.Clean(c.DataDir) + ".removed"
 	if err := os.RemoveAll(kept); err != nil {
 		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)

@@ -264,6 +264,8 @@ type Tended struct {
 func (m *Member) Tended() []Tended {
 	s := &m.steps
 	return []Tended{
+		{&s.admit.Step, "while PostgreSQL is a primary"},
+		{&s.preload.Step, "while PostgreSQL is a standby and no job is running"},
 		{&s.publish, "always"},
 		{&s.policy, "always"},
 		{&s.reload, "while a configuration reload is pending"},

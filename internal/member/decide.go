@@ -30,10 +30,12 @@ func (m *Member) Decide(ctx context.Context) error {
 		v := m.now()
 		p := election.DecideOn(v)
 		m.hooks.Decided(v, &p)
+		m.admitStandbys(v)
 		m.Execute(v, &p)
 		m.reporter.Publish()
 		m.publish(v)
 		m.RunTasks(v)
+		m.preloadSync(v)
 		soon, err := m.hooks.Begun(ctx, v, &p)
 		if err != nil {
 			return err

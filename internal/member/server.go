@@ -13,6 +13,7 @@ type Server interface {
 	ServerFiles
 	ServerRun
 	ServerData
+	ServerSync
 	SetSlots(ctx context.Context, c election.SlotChanges) error
 	// Status returns the status that a leader publishes with its WAL position. History returns the timeline history.
 	Status(v *election.View, optime election.LSN) election.Status

@@ -74,10 +74,14 @@ type steps struct {
 	status, history, config, initialize            Step
 	offer, withdrawOffer, nameCandidate, failover  Step
 	publish, searchWAL                             Step
+	admit, preload                                 syncTask
 }
 
 func newSteps() steps {
 	return steps{
+		admit:   syncTask{Step: Step{Name: "admit synchronous standbys"}},
+		preload: syncTask{Step: Step{Name: "preload synchronous_standby_names"}},
+
 		forget: Step{Name: "drop the leader lease"}, probe: Step{Name: "probe other members"}, checkLease: Step{Name: "check the former leader's lease"},
 		win: Step{Name: "acquire the leader key"}, release: Step{Name: "release the leader key"}, strayKey: Step{Name: "delete a leader key without a lease"}, freeze: Step{Name: "freeze"}, vote: Step{Name: "vote"}, endFreeze: Step{Name: "re-enable restore_command"},
 		setSync: Step{Name: "set synchronous standbys"}, writeSync: Step{Name: "write the sync key"},

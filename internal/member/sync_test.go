@@ -111,13 +111,14 @@ func TestWriteSync_RememberedWhileInFlight(t *testing.T) {
 }
 
 // Concurrent changes of synchronous_standby_names would leave a value that no plan chose.
-func TestOnceInSync_OneChangeAtATime(t *testing.T) {
+func TestSyncTask_OneChangeAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := withServer(t)
 		var did []string
 		change := func(name string) (s *Step) {
-			s = &Step{Name: name}
-			m.OnceInSync(s, time.Minute, func(ctx context.Context) error {
+			task := &syncTask{Step: Step{Name: name}}
+			s = &task.Step
+			m.startSyncTask(task, func(ctx context.Context) error {
 				m.rt.Sleep(ctx, time.Second)
 				m.With(func() { did = append(did, name) })
 				return errBroken

@@ -112,11 +112,6 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 	})
 }
 
-// OnceInSync is like Once for another step that changes synchronous_standby_names. Only one change runs at a time.
-func (m *Member) OnceInSync(s *Step, timeout time.Duration, change func(context.Context) error) {
-	m.onceHolding(&m.steps.setSync, s, timeout, change)
-}
-
 // loadSync makes a standby load the setting before its promotion. Until the checkpointer has loaded it, the server
 // would acknowledge commits that no standby has.
 func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 // Times of the shell, as the real one has them.
@@ -32,6 +33,8 @@ type agent struct {
 	set         settings
 	era         int // of the store that was seen last
 	proof       syncProof
+	observed    postgres.Observation // the latest response of the server
+	preloaded   postgres.Life        // the run of the server that has loaded a non-empty setting
 	soon        member.SoonSaid
 	command     uint64
 	isSettled   bool

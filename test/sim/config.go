@@ -56,7 +56,8 @@ type Config struct {
 	Habits                bool // see the mark of that name
 	// Brisk: checkpoints, archives and catching up take no time, so nobody waits for them, and a former primary lends its log. The
 	// seeds of rare bugs are from such worlds.
-	Brisk bool
+	Brisk     bool
+	SyncTasks bool // see the mark of that name
 
 	Bug Bug
 }
@@ -73,6 +74,7 @@ func Calm(members int) Config {
 		MaximumLag: 1 << 20, StartTimeout: 300 * time.Second, UseRewind: true,
 		CommitEvery: 100 * time.Millisecond, ReplicationLag: 5 * time.Millisecond, WalTimeout: 5 * time.Second,
 		RecoveryMax: 2 * time.Second, PromoteMax: 300 * time.Millisecond, CopyTime: 5 * time.Second,
+		SyncTasks: true,
 	}
 }
 
@@ -97,6 +99,9 @@ const (
 	Slots   = 1 << 58 // members keep log for one another
 	Sites   = 1 << 57 // it becomes a standby cluster
 	Habits  = 1 << 56 // it has permanent slots with a reader, backups, and a Patroni now and then
+	// SyncTasks lets the tasks in member/synctasks.go find work. All fresh seeds have this mark. The recorded seeds of
+	// past failures and of deliberate bugs lack it, because additional steps would change the schedule that they replay.
+	SyncTasks = 1 << 55
 )
 
 // roughen has more kinds of faults happen, and happen more often.
@@ -125,6 +130,7 @@ func (c *Config) lengthen(e *engine) {
 
 // mark does what the marks in the seed say.
 func (c *Config) mark(e *engine, seed uint64) {
+	c.SyncTasks = seed&SyncTasks != 0
 	if seed&Rough != 0 {
 		c.roughen(e)
 	}

@@ -21,7 +21,8 @@
 //   - it describes a member to the others, from a simulated server in place of an observed one (member.go, peers.go, look.go);
 //   - it orders the steps of a copy, a rewind and the wait for a promotion (data.go, own.go).
 //
-// Not simulated: upkeep, the short way of loading the synchronous setting before a promotion, and a Patroni that decides anything.
+// Not simulated: the agent's background tasks (none of which changes synchronous_standby_names), the shortcut for loading
+// that setting before a promotion, and a Patroni that makes decisions.
 //
 // Marks in a seed (config.go) say what is special in its world.
 //

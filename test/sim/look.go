@@ -34,8 +34,14 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		n.members = election.HoldersOfData(*c, n.name)
 	}
 	found.Members = n.members
-	if w.cfg.Habits {
-		complete = func() { s.SeeSlots(found, s.now()) }
+	complete = func() {
+		s.observed = postgres.Observation{}
+		if found.Said != nil {
+			s.observed = *found.Said
+		}
+		if w.cfg.Habits {
+			s.SeeSlots(found, s.now())
+		}
 	}
 	if found.Postmaster == 0 {
 		return complete
@@ -89,7 +95,8 @@ func (s *server) started() time.Time { return time.Unix(int64(s.pid), 0) }
 func (s *server) says() *postgres.Observation {
 	d := s.disk()
 	o := &postgres.Observation{
-		Role: election.RolePrimary, Timeline: d.tl, SystemID: d.ctl.SystemID, StartTime: s.started(), CheckpointTimeline: d.ctl.Timeline, RedoLSN: d.ctl.Checkpoint,
+		Role: election.RolePrimary, Timeline: d.tl, SystemID: d.ctl.SystemID, StartTime: s.started(),
+		CheckpointerPID: s.pid, CheckpointTimeline: d.ctl.Timeline, RedoLSN: d.ctl.Checkpoint,
 		Slots: s.n.slots, Replication: s.replication(),
 	}
 	if s.state == srvPrimary {

@@ -9,6 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	real "github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 // The own server as a member's code meets it: its files and its processes.
@@ -63,6 +64,12 @@ func (s shell) Configure(v *election.View, standby bool, up member.Upstream) (me
 	}
 	changed := member.Changed{Files: n.upstream != up.Name || mode != n.written, RestartNeeded: config%2 == 0 && config != n.config}
 	n.upstream, n.written, n.config = up.Name, mode, config
+	if s.w.cfg.SyncTasks && standby && !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
+		// The setting is the user's again, so the rewritten files no longer have what was preloaded.
+		changed.Files = changed.Files || n.sync.setting.Wait > 0
+		n.writeSync(election.SyncSetting{})
+		s.preloaded = postgres.Life{}
+	}
 	if !standby {
 		n.keepsLog = false
 		if want := election.MustStartWith(v, n.sync.setting); want.Wait > 0 {
@@ -240,7 +247,4 @@ func (s shell) CouldFollow(context.Context, *election.View, election.Member) err
 func (s shell) CanClone(context.Context, *election.View, election.Clone) error     { return nil }
 func (s shell) ArchiveLeft(context.Context, *election.View) func()                 { return func() {} }
 func (s shell) CanInit(context.Context) error                                      { return nil }
-func (s shell) LoadSync(context.Context, election.SyncSetting, []string) (bool, error) {
-	return false, nil
-}
-func (s shell) Populate(context.Context) error { return nil }
+func (s shell) Populate(context.Context) error                                     { return nil }

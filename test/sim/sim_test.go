@@ -126,7 +126,7 @@ func TestReplay(t *testing.T) {
 // of the simulated time of one whole cluster, its making, faults and healing included; CPU time is user
 // and system time of this process, the collector's included.
 func TestFreshSeedsKeepTheInvariants(t *testing.T) {
-	first := firstSeed(t)
+	first := firstSeed(t) | SyncTasks
 	// A world is small: the collector's work is in how often it begins. Much more than this, and the memory
 	// in use leaves the caches.
 	defer debug.SetGCPercent(debug.SetGCPercent(400))

@@ -17,6 +17,8 @@ const waitersMost = 6
 type syncFiles struct {
 	setting election.SyncSetting
 	gen     int // counts the versions
+	// excluded are the standbys whose confirmations do not count yet (docs/safety.md, hazard 21).
+	excluded []string
 }
 
 // writeSync changes the file. The server goes by it after a reload only.
@@ -76,6 +78,9 @@ func (s *server) release(st *stream) {
 	}
 	var at []election.LSN
 	for _, name := range set.Names {
+		if slices.Contains(st.sync.excluded, name) {
+			continue
+		}
 		best := election.LSN(0)
 		found := false
 		for _, o := range s.senders {

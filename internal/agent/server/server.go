@@ -75,7 +75,7 @@ func New(o Options) *Server {
 	f, pg := o.Facts, o.Postgres
 	log := &ownLog{pg: pg}
 	checks := &checkups{Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, seen: f.seen}
-	sync := &serverSync{Tracker: o.Tracker, pg: pg, seen: f.seen, answers: f.answers, known: o.View}
+	sync := &serverSync{Tracker: o.Tracker, pg: pg, seen: f.seen, answers: f.answers}
 	link := &fencerLink{
 		Tracker: o.Tracker, opt: o.Fencer, hello: o.Hello,
 		FencerReached: make(chan struct{}),
@@ -108,7 +108,7 @@ func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.serverFiles.reload, s.serverSync.reload, s.ownLog.reload = m.Fencer.Reload, m.Fencer.Reload, m.Fencer.Reload
 	s.ownLog.write = m.ChangeFiles
 	s.checkups.reload, s.checkups.lookAgain = m.Fencer.Reload, m.LookAgain
-	s.serverSync.lookAgain, s.steps, s.metrics = m.LookAgain, m, seen
+	s.steps, s.metrics = m, seen
 	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
 }

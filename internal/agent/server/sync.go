@@ -2,9 +2,7 @@ package server
 
 import (
 	"context"
-	"errors"
 	"sync"
-	"time"
 
 	"go.uber.org/zap"
 
@@ -23,9 +21,6 @@ type serverSync struct {
 	// seen is the server at the last look, answers says that it gave an answer then.
 	seen    func() *postgres.Observation
 	answers func() bool
-	known   func() *election.View
-	// lookAgain looks at it.
-	lookAgain func(context.Context)
 
 	mu sync.Mutex
 	// prepared is the life of the standby that is known to have loaded a setting that is not empty.
@@ -42,15 +37,15 @@ type syncSetter interface {
 	AdmitProven(ctx context.Context, o postgres.Observation, reload postgres.Reload) (admitted []string, err error)
 }
 
-// prepare notes that a life of the server has loaded a setting that is not empty.
-func (s *serverSync) prepare(life postgres.Life) {
+// SetPreloaded records that a run of the server has loaded a non-empty setting.
+func (s *serverSync) SetPreloaded(life postgres.Life) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.prepared = life
 }
 
-// preparedIn says that it is known of a life of the server.
-func (s *serverSync) preparedIn(life postgres.Life) bool {
+// Preloaded reports whether that was recorded for this run of the server.
+func (s *serverSync) Preloaded(life postgres.Life) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.prepared == life
@@ -59,7 +54,7 @@ func (s *serverSync) preparedIn(life postgres.Life) bool {
 // commitsWait says that of the present one: from one such setting to another there is no moment in which commits wait for nobody.
 func (s *serverSync) commitsWait() bool {
 	life := s.seen().Life()
-	return life.Checkpointer != 0 && s.answers() && s.preparedIn(life)
+	return life.Checkpointer != 0 && s.answers() && s.Preloaded(life)
 }
 
 func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
@@ -73,7 +68,7 @@ func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting,
 		return false, nil
 	}
 	life, err := s.pg.LoadSync(ctx, setting, s.reload)
-	if done = err == nil && s.preparedIn(life); !done {
+	if done = err == nil && s.Preloaded(life); !done {
 		s.Log.Info("checks the synchronous standbys in a new session", zap.Error(err))
 	}
 	return done, nil
@@ -84,8 +79,8 @@ func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting,
 func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigSpec) error {
 	published := v.Store.Cluster.Sync
 	if !member.Managed(v.Policy.Sync.Mode, published) || v.Store.Cluster.Initialize.State != election.BootstrapDone {
-		// What a standby had loaded for a promotion (voterWork) may go with the files.
-		s.prepare(postgres.Life{})
+		// What a standby had loaded for a promotion (Preload) may go with the files.
+		s.SetPreloaded(postgres.Life{})
 		return nil // in a directory that was just made there is nothing to keep
 	}
 	spec.KeepSync = true
@@ -116,52 +111,26 @@ func (s *serverSync) ReportBlockedCommits(v *election.View) {
 		"or let clients write without one: pghactl edit-config -s synchronous_mode_strict=false")
 }
 
-// syncUpkeepTime bounds a change of the setting that nobody waits for.
-const syncUpkeepTime = 5 * time.Second
+// LastObservation implements member.ServerSync, as do the methods below.
+func (s *serverSync) LastObservation() *postgres.Observation { return s.seen() }
 
-// unprovenWork has standbys confirm commits that did not count yet, once they follow this primary's own timeline.
-func (s *serverSync) unprovenWork(v *election.View) task.Work {
-	if !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
-		return nil
-	}
-	o := *s.seen()
-	if !s.pg.HasProven(o) {
-		return nil
-	}
-	return func(ctx context.Context) error {
-		names, err := s.pg.AdmitProven(ctx, o, s.reload)
-		if len(names) > 0 {
-			s.Log.Info("standbys follow this timeline, and may confirm commits", zap.Strings("names", names))
-		}
-		s.lookAgain(ctx) // what was seen before would ask for the same again
+func (s *serverSync) CanAdmit(o postgres.Observation) bool { return s.pg.HasProven(o) }
+
+func (s *serverSync) Admit(ctx context.Context, o postgres.Observation) (names []string, err error) {
+	err = task.Recovering(s.Tracker, "admit synchronous standbys", func(ctx context.Context) (err error) {
+		names, err = s.pg.AdmitProven(ctx, o, s.reload)
 		return err
-	}
+	})(ctx)
+	return names, err
 }
 
-// voterWork keeps a setting that is not empty in a standby of a synchronous cluster, where it has no
-// effect. Its promotion then need not wait for a checkpointer that is busy, which is what tells commits to
-// wait.
-func (s *serverSync) voterWork(v *election.View) task.Work {
-	life := s.seen().Life()
-	if !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) || life.Checkpointer == 0 || s.preparedIn(life) {
-		return nil
-	}
-	setting := v.Local.Sync.Setting
-	if setting.Wait == 0 {
-		setting = election.SyncSetting{Any: true, Wait: 1, Names: []string{election.StrictPlaceholder}}
-	}
-	return func(ctx context.Context) error {
-		if s.known().Job.Kind != election.JobNone {
-			return nil // a promotion that has begun since loads its own
-		}
+// Preload differs from SetSync in that an earlier preload never counts as proof.
+func (s *serverSync) Preload(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+	proof := member.SyncProof{Why: "the task panicked"}
+	err := task.Recovering(s.Tracker, "preload synchronous_standby_names", func(ctx context.Context) error {
 		res, err := s.pg.SetSync(ctx, setting, s.reload)
-		if err != nil {
-			return err
-		}
-		if !res.Loaded && !res.InForce {
-			return errors.New(res.Why)
-		}
-		s.prepare(life)
-		return nil
-	}
+		proof = member.SyncProof{InForce: res.InForce, Loaded: res.Loaded, Why: res.Why}
+		return err
+	})(ctx)
+	return proof, err
 }

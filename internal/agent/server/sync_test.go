@@ -10,32 +10,22 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A standby that may be promoted has loaded a setting by which commits wait, once in each life of its server.
-func TestAVoterIsPreparedOnceInALife(t *testing.T) {
-	o, answers := &postgres.Observation{CheckpointerPID: 7}, true
-	s := &serverSync{Tracker: agenttest.Tracker(), seen: func() *postgres.Observation { return o }, answers: func() bool { return answers }}
-	v := &election.View{}
-	due := func(when string, want bool) {
+func TestCommitsWait_OnlyInPreloadedRunThatResponds(t *testing.T) {
+	o, responds := &postgres.Observation{CheckpointerPID: 7}, true
+	s := &serverSync{seen: func() *postgres.Observation { return o }, answers: func() bool { return responds }}
+	check := func(when string, want bool) {
 		t.Helper()
-		if got := s.voterWork(v) != nil; got != want {
-			t.Errorf("%s: due %t", when, got)
+		if got := s.commitsWait(); got != want {
+			t.Errorf("%s: got %t", when, got)
 		}
 	}
-	due("in an asynchronous cluster", false)
-	v.Policy.Sync.Mode = election.SyncOn
-	due("in a synchronous one", true)
-	s.prepare(o.Life())
-	due("it has loaded one", false)
-	if !s.commitsWait() {
-		t.Error("a promotion would load it anew")
-	}
-	if answers = false; s.commitsWait() {
-		t.Error("a server that does not answer is believed to have it")
-	}
-	o.CheckpointerPID = 8
-	due("the server restarted", true)
-	o.CheckpointerPID = 0
-	due("nobody there could load it", false)
+	check("before the preload", false)
+	s.SetPreloaded(o.Life())
+	check("after the preload", true)
+	responds = false
+	check("while the server does not respond", false)
+	responds, o.CheckpointerPID = true, 8
+	check("after a restart", false)
 }
 
 // syncServer is a server of a synchronous cluster, and the part of the agent that sets for whom its commits wait.
@@ -43,7 +33,6 @@ type syncServer struct {
 	syncSetter
 	agenttest.Calls
 	part *serverSync
-	view election.View
 	seen postgres.Observation
 	// loadedBy, result, proven and failure are what the server answers.
 	loadedBy postgres.Life
@@ -54,10 +43,9 @@ type syncServer struct {
 
 func synchronous() *syncServer {
 	s := &syncServer{seen: postgres.Observation{CheckpointerPID: 7}}
-	s.view.Policy.Sync.Mode, s.loadedBy = election.SyncOn, s.seen.Life()
+	s.loadedBy = s.seen.Life()
 	s.part = &serverSync{
 		Tracker: agenttest.Tracker(), pg: s, seen: func() *postgres.Observation { return &s.seen }, answers: func() bool { return true },
-		known: func() *election.View { return &s.view }, lookAgain: func(context.Context) { s.Record("look") },
 	}
 	return s
 }
@@ -89,13 +77,13 @@ func TestAPromotionSkipsTheProofOnlyInAServerThatWasPrepared(t *testing.T) {
 		did    string
 	}{
 		"it was prepared":           {func(*syncServer, *election.SyncSetting) {}, true, loads},
-		"it was not":                {func(s *syncServer, _ *election.SyncSetting) { s.part.prepare(postgres.Life{}) }, false, "doubt [c]"},
+		"it was not":                {func(s *syncServer, _ *election.SyncSetting) { s.part.SetPreloaded(postgres.Life{}) }, false, "doubt [c]"},
 		"commits are not to wait":   {func(_ *syncServer, set *election.SyncSetting) { set.Wait = 0 }, false, "doubt [c]"},
 		"it restarted a moment ago": {func(s *syncServer, _ *election.SyncSetting) { s.loadedBy.Checkpointer++ }, false, loads},
 		"the setting did not load":  {func(s *syncServer, _ *election.SyncSetting) { s.failure = errBroken }, false, loads},
 	} {
 		s, setting := synchronous(), election.SyncSetting{Wait: 1, Names: []string{"b"}}
-		s.part.prepare(s.seen.Life())
+		s.part.SetPreloaded(s.seen.Life())
 		r.change(s, &setting)
 		done, err := s.part.LoadSync(t.Context(), setting, []string{"c"})
 		if did := s.Take(); err != nil || done != r.done || did != r.did {
@@ -104,51 +92,40 @@ func TestAPromotionSkipsTheProofOnlyInAServerThatWasPrepared(t *testing.T) {
 	}
 }
 
-func TestAVoterCountsAsPreparedOnlyWhenItsServerHasLoadedTheSetting(t *testing.T) {
-	sets := "set 1 of [" + election.StrictPlaceholder + "]"
-	for name, r := range map[string]struct {
-		meanwhile       func(*syncServer)
-		did             string
-		prepared, fails bool
-	}{
-		"it loads it":              {meanwhile: func(*syncServer) {}, did: sets, prepared: true},
-		"its checkpointer is busy": {meanwhile: func(s *syncServer) { s.result.Loaded = false }, did: sets, fails: true},
-		"the change fails":         {meanwhile: func(s *syncServer) { s.failure = errBroken }, did: sets, fails: true},
-		"it restarts meanwhile":    {meanwhile: func(s *syncServer) { s.seen.CheckpointerPID++ }, did: sets},
-		"a promotion has begun":    {meanwhile: func(s *syncServer) { s.view.Job.Kind = election.JobPromote }},
-	} {
-		s := synchronous()
-		s.result = postgres.SyncResult{Standby: true, Loaded: true}
-		do := s.part.voterWork(&s.view)
-		r.meanwhile(s)
-		err := do(t.Context())
-		if did := s.Take(); (err != nil) != r.fails || did != r.did || s.part.commitsWait() != r.prepared {
-			t.Errorf("%s: %v, did %q, prepared: %t", name, err, did, s.part.commitsWait())
+func TestPreload_ReportsOnlyWhatTheServerLoaded(t *testing.T) {
+	s, setting := synchronous(), election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
+	s.part.SetPreloaded(s.seen.Life())
+	for _, loaded := range []bool{true, false} {
+		for _, s.failure = range []error{nil, errBroken} {
+			s.result = postgres.SyncResult{Standby: true, Loaded: loaded}
+			proof, err := s.part.Preload(t.Context(), setting)
+			if calls := s.Take(); proof.Loaded != loaded || !errors.Is(err, s.failure) || calls != "set 2 of [b c]" {
+				t.Errorf("got %+v, error %v, calls %q", proof, err, calls)
+			}
 		}
 	}
 }
 
-func TestAVoterKeepsTheSettingThatItHas(t *testing.T) {
+func TestAdmit_ReturnsNamesAndError(t *testing.T) {
 	s := synchronous()
-	s.result.Loaded, s.view.Local.Sync.Setting = true, election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
-	err := s.part.voterWork(&s.view)(t.Context())
-	if did := s.Take(); err != nil || did != "set 2 of [b c]" {
-		t.Errorf("%v, did %q", err, did)
+	for _, s.proven = range []bool{false, true} {
+		if got := s.part.CanAdmit(s.seen); got != s.proven {
+			t.Errorf("CanAdmit returned %t", got)
+		}
+	}
+	for _, s.failure = range []error{nil, errBroken} {
+		if names, err := s.part.Admit(t.Context(), s.seen); len(names) != 1 || !errors.Is(err, s.failure) {
+			t.Errorf("got %q and error %v", names, err)
+		}
 	}
 }
 
-func TestStandbysConfirmCommitsOnceTheyFollowThisTimeline(t *testing.T) {
+func TestSyncTasks_RecoverFromPanic(t *testing.T) {
 	s := synchronous()
-	if s.part.unprovenWork(&s.view) != nil {
-		t.Error("one is let in before it has proven that")
-	}
-	if s.proven = true; s.part.unprovenWork(&election.View{}) != nil {
-		t.Error("the user's own setting is changed")
-	}
-	for _, s.failure = range []error{nil, errBroken} { // the files may have changed in either case
-		err := s.part.unprovenWork(&s.view)(t.Context())
-		if did := s.Take(); !errors.Is(err, s.failure) || did != "admit, look" {
-			t.Errorf("%v, did %q", err, did)
-		}
+	s.part.pg = nil
+	_, _ = s.part.Admit(t.Context(), s.seen)
+	proof, _ := s.part.Preload(t.Context(), election.SyncSetting{})
+	if problems := s.part.AppendTo(nil); proof.Loaded || proof.InForce || len(problems) != 2 {
+		t.Errorf("got %+v and problems %v", proof, problems)
 	}
 }

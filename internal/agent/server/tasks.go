@@ -18,14 +18,8 @@ func (s *Server) Tasks() []*task.Task {
 	standby := task.Scope{Name: "while the server is a standby and no job runs", Active: func(v *election.View) bool {
 		return v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby && v.Job.Kind == election.JobNone
 	}}
-	primary := task.Scope{Name: "while the server is a primary", Active: func(v *election.View) bool {
-		return v.Local.Server == election.ServerRunning && v.Local.Role == election.RolePrimary
-	}}
 	stopping := task.Scope{Name: "while a shutdown waits for receivers", Active: func(*election.View) bool { return s.left.Load() != nil }}
 	return []*task.Task{
-		// Before a change of the set, which would wait for those that are ready.
-		{Step: task.Named("let standbys of this timeline confirm commits"), While: primary, Timeout: syncUpkeepTime, Due: s.unprovenWork, First: true, Sync: true},
-		{Step: task.Named("have commits wait from a promotion on"), While: standby, Timeout: syncUpkeepTime, Due: s.voterWork, Sync: true},
 		{Step: task.Named("remember for the next start"), While: always, Timeout: fencerCall, Due: s.unsavedState},
 		{Step: task.Named("remember who has slots"), While: always, Timeout: fencerCall, Due: s.serverSlots.unsaved},
 		{Step: task.Named("remember the settings of a start"), While: always, Timeout: fencerCall, Due: s.startedWork, First: true},

@@ -28,8 +28,6 @@ type Task struct {
 	Due               func(*election.View) Work
 	// First: it is begun before what was decided is carried out.
 	First bool
-	// Sync: it changes synchronous_standby_names, which nothing else does meanwhile.
-	Sync bool
 
 	span  context.Context //nolint:containedctx // from the moment at which its scope began until that ends
 	leave context.CancelFunc
@@ -46,7 +44,6 @@ type Runner struct {
 // Stepper does short work beside the decisions (internal/member).
 type Stepper interface {
 	Once(s *member.Step, most time.Duration, do func(context.Context) error)
-	OnceInSync(s *member.Step, most time.Duration, do func(context.Context) error)
 	MayBegin(s *member.Step) bool
 	Last(s *member.Step) (begun election.Instant, failure string)
 	// Tended is what the member keeps in order itself.
@@ -76,12 +73,8 @@ func (k *Runner) Begin(v *election.View, first bool) {
 		if begun, _ := k.Steps.Last(&u.Step); begun != 0 && k.Now()-begun < u.Interval || !k.Steps.MayBegin(&u.Step) {
 			continue
 		}
-		once := k.Steps.Once
-		if u.Sync {
-			once = k.Steps.OnceInSync
-		}
 		if do := u.Due(v); do != nil {
-			once(&u.Step, u.Timeout, k.within(u.span, u.Name, do))
+			k.Steps.Once(&u.Step, u.Timeout, k.within(u.span, u.Name, do))
 		}
 	}
 }

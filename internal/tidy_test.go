@@ -195,10 +195,10 @@ func TestProgramsAreWrittenByWriteProgram(t *testing.T) {
 }
 
 func TestEveryRuleIsInTheRulesDocument(t *testing.T) {
-	text := string(read(t, "docs/rules.md"))
+	text := string(read(t, "docs/reference/rules.md"))
 	for _, r := range election.Rules() {
 		if !strings.Contains(text, "| `"+string(r.ID)+"` |") {
-			t.Errorf("docs/rules.md does not mention %s: run `make gen`", r.ID)
+			t.Errorf("docs/reference/rules.md does not mention %s: run `make gen`", r.ID)
 		}
 	}
 }

@@ -5,7 +5,7 @@ set -euo pipefail
 
 generators=$(grep -rlE '^//go:generate ' --include='*.go' . | sort)
 if [ -z "$generators" ]; then
-    echo 'no //go:generate line found: docs/rules.md must come from one' >&2
+    echo 'no //go:generate line found: docs/reference/rules.md must come from one' >&2
     exit 1
 fi
 

@@ -2,7 +2,7 @@ package election
 
 import "testing"
 
-// BenchmarkDecide is one decision for each of a few common Views.
+// BenchmarkDecide measures one decision for several common Views.
 func BenchmarkDecide(b *testing.B) {
 	for _, bc := range []struct {
 		name string

@@ -40,7 +40,7 @@ func mayBootstrap(v *View) bool {
 
 func claimBootstrap(v *View, reason string, claim ClaimBootstrap) Plan {
 	if v.retryIn(JobBootstrap) > 0 {
-		return waitFor(v, JobBootstrap, "the bootstrap")
+		return waitFor(v, JobBootstrap, "bootstrap")
 	}
 	return do(reason, claim)
 }
@@ -48,16 +48,19 @@ func claimBootstrap(v *View, reason string, claim ClaimBootstrap) Plan {
 func waitForClaim(v *View) Plan {
 	switch {
 	case !hasOrigin(v):
-		return problem("a standby cluster is a copy of the remote one, and the configuration names neither its address nor a way to restore its backup",
-			"in bootstrap.dcs standby_cluster.host, or a method in standby_cluster.create_replica_methods that has no_leader")
+		return problem("cannot bootstrap a standby cluster: neither the address of the remote cluster nor a method "+
+			"to restore its backup is configured",
+			"setting standby_cluster.host in bootstrap.dcs, or adding a no_leader method to "+
+				"standby_cluster.create_replica_methods")
 	case v.Local.OfCluster && !v.Policy.StandbyCluster:
-		return problem("etcd knows of no cluster, and there was one: a copy of it was begun here", "the start of a member that has the data")
+		return problem("the cluster is missing from etcd, but an unfinished clone in the data directory shows that "+
+			"it exists; not bootstrapping a new one", "starting a member that has the data")
 	case v.Fencer.Lacks != "":
-		return problem("this member does not make the cluster: "+v.Fencer.Lacks, "another member that may")
+		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Lacks, "another member that can bootstrap it")
 	case v.Local.Data == DataForeign:
-		return problem("this member does not make the cluster: "+v.Local.DataDetail, "an empty directory, or another data_dir")
+		return problem("this member cannot bootstrap the cluster: "+v.Local.DataDetail, "emptying the data directory, or setting a different data_dir")
 	}
-	p := waits("waiting for another member to make the cluster", "a member with a bootstrap section and an empty data directory")
+	p := waits("waiting for another member to bootstrap the cluster", "a member with a bootstrap section and an empty data directory")
 	p.Trouble = v.Local.Data != DataEmpty
 	return p
 }
@@ -65,12 +68,13 @@ func waitForClaim(v *View) Plan {
 func waitForBootstrap(v *View) Plan {
 	switch runner := v.Store.Cluster.Initialize.Runner; runner {
 	case v.Self.Name:
-		return problem("this member was to make the cluster, and a server or other data stand in the way here",
-			"the end of its lease, or an operator who removes the initialize key")
+		return problem("this member holds the bootstrap claim but cannot bootstrap: PostgreSQL is running or the "+
+			"data directory is not empty",
+			"expiry of its lease, or deleting the initialize key in etcd")
 	case "":
-		return problem("somebody began to make the cluster, and nothing says who", "its end, or an operator who removes the initialize key")
+		return problem("a bootstrap was started by an unknown member and has not finished", "completion of the bootstrap, or deleting the initialize key in etcd")
 	default:
-		return waits("waiting for "+runner+" to make the cluster", "a leader").wake(time.Second)
+		return waits("waiting for "+runner+" to bootstrap the cluster", "completion of the bootstrap").wake(time.Second)
 	}
 }
 

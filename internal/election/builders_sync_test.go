@@ -12,7 +12,7 @@ const (
 
 func dataOf(name string) string { return "data-" + name }
 
-// setOf is a set of the copies that the members have in these tests.
+// setOf returns a voter set that uses the members' test data IDs.
 func setOf(wait int, names ...string) VoterSet {
 	s := VoterSet{Wait: wait, Quorum: len(names) - wait + 1}
 	for _, n := range names {
@@ -21,19 +21,19 @@ func setOf(wait int, names ...string) VoterSet {
 	return s
 }
 
-// inheriting is a set that waits for nothing any more.
+// inheriting returns an inherited set, which commits no longer wait for.
 func inheriting(quorum int, names ...string) VoterSet {
 	s := setOf(0, names...)
 	s.Quorum = quorum
 	return s
 }
 
-// anyOf is the setting of a set in quorum mode.
+// anyOf returns the quorum-mode setting for a set.
 func anyOf(wait int, names ...string) SyncSetting {
 	return SyncSetting{Any: true, Wait: wait, Names: names}
 }
 
-// syncOf is the sync key that a publishes for these sets, in leader epoch 1.
+// syncOf returns the sync key that member a publishes for these sets in leader epoch 1.
 func syncOf(sets ...VoterSet) SyncState {
 	s := SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("a"), Sets: sets}}
 	if len(sets) == 1 {
@@ -42,7 +42,7 @@ func syncOf(sets ...VoterSet) SyncState {
 	return s
 }
 
-// publish puts a sync key into the store.
+// publish writes a sync key to the store.
 func publish(v *View, s SyncState) {
 	s.ModRevision = syncRev
 	v.Store.Cluster.Sync = s
@@ -59,7 +59,7 @@ func synchronous(v View) View {
 	return v
 }
 
-// syncLeader is a, which leads b and c in quorum mode and lacks nothing.
+// syncLeader returns the View of member a, the healthy leader of b and c in quorum mode.
 func syncLeader() View {
 	v := synchronous(healthyLeader())
 	v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "b", "c"), InForce: true, Barrier: 90}
@@ -67,21 +67,21 @@ func syncLeader() View {
 	return v
 }
 
-// syncVoter is b, which streams from a in quorum mode.
+// syncVoter returns the View of member b, which streams from a in quorum mode.
 func syncVoter() View {
 	v := synchronous(healthyStandby())
 	v.LeaderHeartbeat = LeaderHeartbeat{Revision: leaderRev, HeardAt: testNow - 100*time.Millisecond}
 	return v
 }
 
-// lostVoter is b after a has been silent for long enough.
+// lostVoter returns the View of member b after a has exceeded the failover timeout.
 func lostVoter() View {
 	v := syncVoter()
 	v.LeaderHeartbeat = LeaderHeartbeat{Revision: leaderRev, HeardAt: testNow - time.Second, Silent: lostAfter}
 	return v
 }
 
-// heard lets the others answer whether they have lost the leader.
+// probeLost adds probe responses in which the named members report that they have lost the leader.
 func heard(v *View, lost ...string) {
 	v.Probes = Probes{StartedAt: testNow - 150*time.Millisecond, DoneAt: testNow - 50*time.Millisecond}
 	for _, m := range v.Store.Cluster.Members {
@@ -96,7 +96,7 @@ func heard(v *View, lost ...string) {
 	}
 }
 
-// frozenVoter is b, frozen against a a moment ago.
+// frozenVoter returns the View of member b just after it froze against a.
 func frozenVoter() View {
 	v := lostVoter()
 	v.Local.Streaming, v.Local.Upstream, v.Local.UpstreamConnURL = false, "", ""
@@ -114,12 +114,12 @@ func voteOf(name string, lsn LSN) Vote {
 	}
 }
 
-// cast puts votes into the store.
+// cast writes votes to the store.
 func cast(v *View, votes ...Vote) {
 	v.Store.Cluster.Votes = slices.Concat(v.Store.Cluster.Votes, votes)
 }
 
-// winner is b, frozen, with its own vote and that of c.
+// winner returns the View of member b, frozen, with its own vote and the vote of c.
 func winner() View {
 	v := frozenVoter()
 	v.Local.Freeze.VoteSent = true
@@ -127,7 +127,7 @@ func winner() View {
 	return v
 }
 
-// gone takes the leader key away, in a way that its holder is proven to be none any more.
+// expireLeader deletes the leader key and proves the vacancy.
 func gone(v *View) {
 	v.Store.Cluster.Leader = Leader{}
 	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseGone: Yes}

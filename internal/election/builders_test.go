@@ -2,15 +2,15 @@ package election
 
 import "time"
 
-// The cluster of the tests: a leads, b and c follow, everybody is at LSN 100 on timeline 1.
+// In the test cluster a is the leader, b and c are standbys, and all are at LSN 100 on timeline 1.
 const (
 	testNow    = 1000 * time.Second
 	testTTL    = 10 * time.Second
 	testMargin = 1550 * time.Millisecond
 	testSystem = "7000000000000000001"
 
-	leaderRev = 50 // the revision of the leader key as a wrote it
-	statusRev = 60 // that of the status key
+	leaderRev = 50 // revision of the leader key written by a
+	statusRev = 60 // revision of the status key
 	storeRev  = 100
 )
 
@@ -58,7 +58,7 @@ func testView(self string) View {
 	}
 }
 
-// healthyLeader is a, which leads and lacks nothing.
+// healthyLeader returns the View of member a, the healthy leader.
 func healthyLeader() View {
 	v := testView("a")
 	v.Own = Own{Revision: leaderRev, Lease: leaseOf("a"), Sent: testNow - time.Second, TTL: testTTL}
@@ -70,7 +70,7 @@ func healthyLeader() View {
 	return v
 }
 
-// healthyStandby is b, which streams from a.
+// healthyStandby returns the View of member b, which streams from a.
 func healthyStandby() View {
 	v := testView("b")
 	v.Local.Role = RoleStandby
@@ -80,19 +80,19 @@ func healthyStandby() View {
 	return v
 }
 
-// downStandby is b with its server proven down.
+// downStandby returns the View of member b with its server proven down.
 func downStandby() View {
 	v := healthyStandby()
 	v.Local.Server, v.Local.Streaming, v.Local.Role = ServerDown, false, RoleUnknown
 	return v
 }
 
-// vacant is b after a is gone and its lease is known to be over; c answered and is as far.
+// vacant returns the View of member b after the lease of a has expired. Member c has responded with the same LSN.
 func vacant() View {
 	v := healthyStandby()
 	v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-2*time.Second
 	v.Store.Cluster.Leader = Leader{}
-	v.Store.Cluster.Members = v.Store.Cluster.Members[1:] // the key of a hung on its lease
+	v.Store.Cluster.Members = v.Store.Cluster.Members[1:] // the member key of a expired with its lease
 	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseGone: Yes}
 	v.Probes = Probes{
 		StartedAt: testNow - 300*time.Millisecond, DoneAt: testNow - 100*time.Millisecond,
@@ -104,7 +104,7 @@ func vacant() View {
 	return v
 }
 
-// emptyStore is b in front of a store that has never held a cluster.
+// emptyStore returns the View of member b with a store that has never had a cluster.
 func emptyStore() View {
 	v := testView("b")
 	v.Store.Cluster = Cluster{Revision: 7, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}, Members: []Member{testMember("b", "uninitialized")}}
@@ -113,7 +113,7 @@ func emptyStore() View {
 	return v
 }
 
-// asked puts a due request for a switchover from a to b before the leader.
+// requestSwitchover returns the leader's View with a due switchover request for candidate.
 func asked(candidate string) View {
 	v := healthyLeader()
 	v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: candidate, ModRevision: 90}
@@ -121,7 +121,7 @@ func asked(candidate string) View {
 	return v
 }
 
-// setProbe changes what a member answered.
+// setProbe modifies a member's probe response.
 func setProbe(v *View, name string, f func(*Probe)) {
 	for i := range v.Probes.Answers {
 		if v.Probes.Answers[i].Name == name {
@@ -134,7 +134,7 @@ func setProbe(v *View, name string, f func(*Probe)) {
 	v.Probes.Answers = append(v.Probes.Answers, p)
 }
 
-// setMember changes what a member published.
+// setMember modifies a member's published state.
 func setMember(v *View, name string, f func(*Member)) {
 	for i := range v.Store.Cluster.Members {
 		if v.Store.Cluster.Members[i].Name == name {
@@ -147,7 +147,7 @@ func failed(kind JobKind, class FailureClass, times int, before time.Duration) J
 	return JobResult{Kind: kind, At: testNow - before, Err: "it broke", Class: class, Failures: times}
 }
 
-// toBePromoted has a leader's server be the standby that it was when it won the key.
+// toBePromoted turns the leader's server into the standby that it was when it won the key.
 func toBePromoted(v *View) {
 	v.Local.Role, v.Local.Signal = RoleStandby, true
 	v.Store.Cluster.LeaderEpoch.NextTimeline = v.Local.Timeline + 1

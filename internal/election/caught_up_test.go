@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestOnlyWhoIsKnownToBeLevelMayConfirmAtOnce(t *testing.T) {
+func TestMayBeAhead_ExcludesCaughtUpMembers(t *testing.T) {
 	level := Level{Epoch: 4, Names: []string{"b"}}
 	for _, tc := range []struct {
 		name  string
@@ -13,11 +13,11 @@ func TestOnlyWhoIsKnownToBeLevelMayConfirmAtOnce(t *testing.T) {
 		with  func(*View)
 		want  []string
 	}{
-		{"its voters", level, func(*View) {}, []string{"c"}},
-		{"after a clean stop of which it has everything", Level{Epoch: 4, All: true}, func(*View) {}, nil},
-		{"of an earlier leader epoch", Level{Epoch: 3, All: true, Names: []string{"b"}}, func(*View) {}, []string{"b", "c"}},
-		{"of another one's leader epoch", level, func(v *View) { v.Store.Cluster.LeaderEpoch.Holder = "c" }, []string{"b", "c"}},
-		{"handed over by the last leader", Level{}, func(v *View) {
+		{"counted voters", level, func(*View) {}, []string{"c"}},
+		{"clean shutdown with all WAL received", Level{Epoch: 4, All: true}, func(*View) {}, nil},
+		{"earlier leader epoch", Level{Epoch: 3, All: true, Names: []string{"b"}}, func(*View) {}, []string{"b", "c"}},
+		{"epoch of another member", level, func(v *View) { v.Store.Cluster.LeaderEpoch.Holder = "c" }, []string{"b", "c"}},
+		{"handover from the previous leader", Level{}, func(v *View) {
 			v.Store.Cluster.Release = Release{ModRevision: v.Own.Revision, Checkpoint: 100}
 		}, nil},
 		{"released by a leader that crashed", Level{}, func(v *View) {
@@ -33,18 +33,18 @@ func TestOnlyWhoIsKnownToBeLevelMayConfirmAtOnce(t *testing.T) {
 	}
 }
 
-func TestWhatALeaderEpochBeginsWith(t *testing.T) {
+func TestCaughtUp_AtStartOfEpoch(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		with func(*View, *Release)
 		want bool
 	}{
-		{"everything of a clean stop", func(*View, *Release) {}, true},
-		{"not all of it", func(v *View, rel *Release) { rel.Checkpoint = v.Local.LSN + 1 }, false},
-		{"another history", func(_ *View, rel *Release) { rel.Timeline++ }, false},
+		{"all WAL of a clean shutdown", func(*View, *Release) {}, true},
+		{"WAL missing", func(v *View, rel *Release) { rel.Checkpoint = v.Local.LSN + 1 }, false},
+		{"different timeline", func(_ *View, rel *Release) { rel.Timeline++ }, false},
 		{"a crash", func(_ *View, rel *Release) { rel.Checkpoint = 0 }, false},
 		{"the release of an earlier leader", func(_ *View, rel *Release) { rel.LeaderRevision-- }, false},
-		{"no release at all", func(_ *View, rel *Release) { *rel = Release{} }, false},
+		{"no release record", func(_ *View, rel *Release) { *rel = Release{} }, false},
 	} {
 		v := healthyStandby()
 		v.Store.Vacancy.Revision = 50
@@ -57,11 +57,11 @@ func TestWhatALeaderEpochBeginsWith(t *testing.T) {
 	}
 	took := LevelOfTakeover(TakeOver{LeaderEpoch: LeaderEpoch{Epoch: 8}, Votes: []Vote{{Name: "b"}, {Name: "c"}}})
 	if took.Epoch != 8 || took.All || !slices.Equal(took.Names, []string{"b", "c"}) {
-		t.Errorf("by votes: %+v", took)
+		t.Errorf("quorum failover: %+v", took)
 	}
 }
 
-func TestWhoIsAheadOfALeaderWaitsForItsPromotion(t *testing.T) {
+func TestTooEarlyToFollow_AheadOfUnpromotedLeader(t *testing.T) {
 	for _, tc := range []struct {
 		name       string
 		upstream   string
@@ -70,9 +70,9 @@ func TestWhoIsAheadOfALeaderWaitsForItsPromotion(t *testing.T) {
 		with       func(*View)
 		want       bool
 	}{
-		{"ahead of one that is not promoted", "a", Yes, 101, func(*View) {}, true},
-		{"level with it", "a", Yes, 100, func(*View) {}, false},
-		{"ahead of one that is", "a", No, 101, func(*View) {}, false},
+		{"ahead of an unpromoted leader", "a", Yes, 101, func(*View) {}, true},
+		{"same position as the leader", "a", Yes, 100, func(*View) {}, false},
+		{"ahead of a promoted leader", "a", No, 101, func(*View) {}, false},
 		{"ahead of a standby in a cascade", "c", Yes, 101, func(*View) {}, false},
 		{"in a standby cluster, whose leader is never promoted", "a", Yes, 101, func(v *View) { v.Policy.StandbyCluster = true }, false},
 	} {

@@ -5,13 +5,13 @@ import (
 	"testing"
 )
 
-// faults says what is wrong with the plan that a View gets, in words of its own: neither the rules
-// nor the guard are asked for an opinion, but the guard's is compared.
+// faults lists the problems with the plan for a View. It is independent of the rules and of the guard, but also reports
+// any guard violation.
 func faults(v View, p Plan) []string {
 	var bad []string
 	fail := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
 	if p.Rule == ruleRefused || p.Rule == ruleNone {
-		fail("a defect: %s", p)
+		fail("bug rule applied: %s", p)
 	}
 	if why := Violation(v, p); why != "" {
 		fail("the guard would refuse: %s", why)
@@ -23,7 +23,7 @@ func faults(v View, p Plan) []string {
 		fail("no reason")
 	}
 	if v.Stopping && !progresses(p) {
-		fail("stopping, and nothing moves")
+		fail("no progress while stopping")
 	}
 	for _, a := range p.Actions {
 		if why := fault(v, a); why != "" {
@@ -33,14 +33,14 @@ func faults(v View, p Plan) []string {
 	return bad
 }
 
-// progresses says that a stop goes on: something is done, a job is waited for, it is over, or the
-// server has not been looked at yet.
+// progresses reports whether a shutdown advances: the plan has an action, waits for a job, is complete, or waits for
+// the first observation of the server.
 func progresses(p Plan) bool {
 	return len(p.Actions) > 0 || p.Rule == "stop.done" || p.Rule == "job.running" || p.Rule == "local.unobserved" ||
 		p.Rule == "stop.announce" && p.Wake > 0
 }
 
-// safeLeaderLease: the key is ours by revision, and two sound margins of time are left.
+// safeLeaderLease reports whether the member holds the key by revision with more than two safe margins left.
 func safeLeaderLease(v View) bool {
 	o, c := v.Own, v.Store.Cluster
 	left := max(o.Sent, o.Promised) + o.TTL - v.Now
@@ -48,7 +48,7 @@ func safeLeaderLease(v View) bool {
 	return o.Revision != 0 && !newer && left > 2*MarginFloor(o.TTL) && left > 2*v.Policy.Margin
 }
 
-// armedForTheLastLeaderEpoch: whoever wrote last wrote here.
+// armedForTheLastLeaderEpoch reports whether the local server was the last one allowed to write.
 func armedForTheLastLeaderEpoch(v View) bool {
 	r := v.Store.Cluster.LeaderEpoch
 	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name && v.Local.Role == RolePrimary && !v.Store.Vacancy.Replaced
@@ -69,17 +69,17 @@ func fault(v View, a Action) string {
 	copied, isCopy := a.(Clone)
 	switch {
 	case isCopy && copied.Source == "" && !c.Leader.Present && v.Own.Revision == 0 && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial):
-		return "" // a backup, where there is nothing
+		return "" // restoring a backup into an empty directory
 	case makesWritable(v, a) && !safeLeaderLease(v):
 		return "writable without a leader lease"
 	case makesWritable(v, a) && !v.Fencer.Alive:
 		return "writable without a fencer"
 	case isDestructive(a) && v.Policy.StandbyCluster && v.standby() && (a == Action(Rewind{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}) || a == Action(Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})):
-		return "" // it follows those who have the writes
+		return "" // the standby leader rejoins the remote cluster, which has the writes
 	case isDestructive(a) && v.Own.Revision != 0:
-		return "the holder's data is destroyed"
+		return "the key holder's data is destroyed"
 	case isDestructive(a) && (!c.Leader.Present || c.Leader.Name == v.Self.Name):
-		return "data is destroyed while nobody else leads"
+		return "data is destroyed while no other member is the leader"
 	case isDestructive(a) && (v.Local.Data == DataUnknown || v.Local.Server == ServerUnknown || v.Local.Data == DataForeign || v.Local.Data == DataUnreadable):
 		return "unknown data is destroyed"
 	case isDestructive(a) && v.Local.Server != ServerDown && v.Local.Role == RoleUnknown && !v.Local.Signal:
@@ -97,12 +97,12 @@ func fault(v View, a Action) string {
 		}
 	case AcquireLeader:
 		if v.Lease == 0 || c.Leader.Present {
-			return "the key is taken without a lease or while it is there"
+			return "the key is acquired without a lease or while it exists"
 		}
 		if v.Store.Vacancy.LeaseGone != Yes && c.Release == (Release{}) && v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
 			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) && !armedForTheLastLeaderEpoch(v) &&
 			(v.Local.Role != RolePrimary || lastPromoted(&v) != v.Self.Name) {
-			return "the key is taken from a holder that may still write"
+			return "the key is acquired while its last holder may still write"
 		}
 	case Demote:
 		if v.Policy.Pause && v.Local.SystemID == testSystem && v.Local.Data == DataCluster {
@@ -120,13 +120,13 @@ func fault(v View, a Action) string {
 	return ""
 }
 
-// syncFault is fault for what touches votes and acknowledged commits.
+// syncFault is like fault for actions that affect votes and acknowledged commits.
 func syncFault(v View, a Action) string {
 	c, f := v.Store.Cluster, v.Local.Freeze
 	towards := func(upstream string) string {
 		vote, _ := c.Vote(v.Self.Name)
 		if upstream != "" && c.Leader.Present && (f.Recorded && f.LeaderRevision == c.Leader.ModRevision || vote.LeaderRevision == c.Leader.ModRevision) {
-			return "it follows whom it is frozen against"
+			return "the member follows the leader that it is frozen against"
 		}
 		return ""
 	}
@@ -145,24 +145,24 @@ func syncFault(v View, a Action) string {
 		}
 	case TakeOver:
 		if !f.Proven || v.Own.Held() || len(a.Votes) == 0 || len(a.Sync.QuorumConfig.Sets) <= len(c.Sync.QuorumConfig.Sets) || v.Policy.Pause || v.Policy.Sync.TimeOnly {
-			return "a takeover that rests on nothing"
+			return "a quorum failover without its preconditions"
 		}
 	case CastVote:
 		if !f.Recorded || !f.Proven || v.Own.Held() {
-			return "a vote of one that may still acknowledge"
+			return "a vote from a server that may still acknowledge commits"
 		}
 	case Thaw:
 		if vote, _ := c.Vote(v.Self.Name); vote.Standing() || f.VoteSent {
-			return "it thaws with a vote"
+			return "the member thaws with an outstanding vote"
 		}
 	case SetSync:
 		open := len(c.Sync.Standbys) > 0 || c.Sync.QuorumConfig != nil && len(c.Sync.QuorumConfig.Sets) > 0
 		if a.Setting.Wait == 0 && c.Sync.Leader != "" && open {
-			return "commits wait for nobody while others may take over"
+			return "commits wait for no standby while a failover is allowed"
 		}
 	case FreezeServer:
 		if v.Own.Held() || v.Local.Role != RoleStandby {
-			return "a freeze of one that does not follow"
+			return "a freeze of a server that is not a standby"
 		}
 	}
 	return ""
@@ -177,7 +177,7 @@ func mustBeSound(t testing.TB, v View) (Plan, bool) {
 	return p, len(bad) == 0
 }
 
-func TestTheRowsAreSound(t *testing.T) {
+func TestDecide_RowsAreSound(t *testing.T) {
 	for _, r := range allRows() {
 		if _, ok := mustBeSound(t, r.build()); !ok {
 			t.Logf("row %s/%s", r.rule, r.name)
@@ -185,7 +185,7 @@ func TestTheRowsAreSound(t *testing.T) {
 	}
 }
 
-// isDestructive says that the action moves aside, overwrites or removes data.
+// isDestructive reports whether the action moves, overwrites or removes data.
 func isDestructive(a Action) bool {
 	switch a.(type) {
 	case Rewind, Clone:

@@ -65,9 +65,9 @@ func ago(d time.Duration) string { return d.Round(10 * time.Millisecond).String(
 
 // refuseSystem returns the plan for a data directory that belongs to another cluster.
 func refuseSystem(v *View) Plan {
-	p := problem("the data directory has the system identifier "+v.Local.SystemID+", and the cluster has "+v.Store.Cluster.Initialize.SystemID,
-		"another data_dir or scope in the configuration. If this is the cluster's new data, after pg_upgrade for one: "+
-			"pghactl remove, as docs/operations.md says. Only if it is an old copy: an emptied directory")
+	p := problem("the data directory belongs to a different cluster: its system identifier is "+v.Local.SystemID+", but the cluster's is "+v.Store.Cluster.Initialize.SystemID,
+		"setting a different data_dir or scope. If this is the cluster's new data, for example after pg_upgrade, "+
+			"run pghactl remove. Empty the data directory only if its data is obsolete")
 	switch {
 	case v.Policy.Pause:
 	case v.Own.Held() && v.down():

@@ -9,21 +9,21 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-// row is one expectation: a View, made by mutating one that is in order, and the plan it must get.
+// row is one test case: a healthy View, a modification of it, and the expected plan.
 type row struct {
 	name string
 	view View
 	with func(*View)
 	rule RuleID
-	// want are the actions, in order.
+	// want lists the expected actions in order.
 	want []Action
-	// also are the reconcile rules that must apply, and no others.
+	// also lists exactly the reconcile rules that must apply.
 	also []RuleID
-	// says is a part of the reason, or of what would change it.
+	// contains is an expected substring of Plan.Reason or Plan.Change.
 	says string
-	// wake, if not zero, is the wanted Plan.Wake.
+	// wake is the expected Plan.Wake, if not zero.
 	wake time.Duration
-	// trouble says that a person should hear about it.
+	// problem is the expected Plan.Problem.
 	trouble bool
 }
 
@@ -47,7 +47,7 @@ func allRows() []row {
 	return all
 }
 
-// reconcileHits are the reconcile rules that apply to a steady plan.
+// reconcileHits returns the reconcile rules that apply to a steady plan.
 func reconcileHits(v View, p Plan) []RuleID {
 	var ids []RuleID
 	for _, r := range roleRules {
@@ -78,33 +78,33 @@ func TestDecide(t *testing.T) {
 				t.Errorf("reconcile rules (-want +got):\n%s", diff)
 			}
 			if text := got.Reason + "; waits for " + got.Change; !strings.Contains(text, r.says) {
-				t.Errorf("got reason %q, want it to say %q", text, r.says)
+				t.Errorf("got reason %q, want it to contain %q", text, r.says)
 			}
 			if r.wake != 0 && got.Wake != r.wake {
 				t.Errorf("got wake %s, want %s", got.Wake, r.wake)
 			}
 			if got.Trouble != r.trouble {
-				t.Errorf("got trouble %t, want %t (%s)", got.Trouble, r.trouble, got)
+				t.Errorf("got problem %t, want %t (%s)", got.Trouble, r.trouble, got)
 			}
 			if got.Reason == "" {
-				t.Error("the plan gives no reason")
+				t.Error("the plan has no reason")
 			}
 		})
 	}
 }
 
-func TestNoTwoRowsHaveTheSameName(t *testing.T) {
+func TestRows_NamesAreUnique(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, r := range allRows() {
 		key := string(r.rule) + "/" + r.name
 		if seen[key] {
-			t.Errorf("row %q is there twice", key)
+			t.Errorf("duplicate row %q", key)
 		}
 		seen[key] = true
 	}
 }
 
-func TestEveryRuleIsHitByARow(t *testing.T) {
+func TestRows_CoverEveryRule(t *testing.T) {
 	hit := make(map[RuleID]bool)
 	for _, r := range allRows() {
 		v := r.build()
@@ -125,12 +125,12 @@ func TestEveryRuleIsHitByARow(t *testing.T) {
 	}
 	for _, r := range Rules() {
 		if r.Stage != StageGuard && !hit[r.ID] {
-			t.Errorf("rule %s is hit by no row of the tables: add one", r.ID)
+			t.Errorf("no row covers rule %s; add one", r.ID)
 		}
 	}
 }
 
-func TestHealthyViewsAreSteadyAndAskForNothing(t *testing.T) {
+func TestDecide_HealthyViewsNeedNoAction(t *testing.T) {
 	for name, tc := range map[string]struct {
 		view View
 		rule RuleID
@@ -138,7 +138,7 @@ func TestHealthyViewsAreSteadyAndAskForNothing(t *testing.T) {
 		"a leader": {healthyLeader(), "leader.steady"}, "a standby": {healthyStandby(), "member.steady"},
 	} {
 		if p := Decide(tc.view); p.Rule != tc.rule || len(p.Actions) != 0 || p.Trouble || p.Change != "" {
-			t.Errorf("%s that lacks nothing got %s", name, p)
+			t.Errorf("%s is healthy but got %s", name, p)
 		}
 	}
 }

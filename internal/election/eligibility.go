@@ -17,19 +17,19 @@ func cannotLead(v *View) string {
 	case v.Self.Tags.NoFailover:
 		return "it is tagged nofailover"
 	case !v.Fencer.Alive:
-		return "its fencer does not answer"
+		return "its fencer is not responding"
 	case v.Fencer.Lacks != "":
 		return v.Fencer.Lacks
 	case v.Lease == 0:
-		return "it has no lease"
+		return "it has no etcd lease"
 	case v.Store.ConfigUnread:
-		return "it cannot read the cluster's configuration, which may ask for a standby cluster"
+		return "it cannot read the cluster configuration, which may define a standby cluster"
 	case v.Store.Cluster.Initialize.State == BootstrapDone && v.Local.SystemID == "":
-		return "its system identifier is not known"
+		return "its system identifier is unknown"
 	case recentFailure(v, JobPromote) || recentFailure(v, JobStart):
-		return "its own start or promotion failed a moment ago"
+		return "its last start or promotion failed recently"
 	case v.Local.LSN == 0 || v.Local.Timeline == 0:
-		return "its own position is not known"
+		return "its WAL position is unknown"
 	}
 	return ""
 }
@@ -46,31 +46,34 @@ func ineligible(v *View) string {
 	switch {
 	case v.promised() && !c.Leader.Present && !EndedWhole(v):
 		// A promise covers only a vacant key. A handover by the holder is still allowed.
-		return "it promised a primary that cannot reach etcd not to take the leader key for another " + ago(v.Fencer.PromiseUntil-v.Now)
+		return "its failsafe promise to a primary that cannot reach etcd keeps it from acquiring the leader key for " +
+			"another " + ago(v.Fencer.PromiseUntil-v.Now)
 	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
 	case c.Sync.Active() && !manualFailover(v) && !localDataLedLast(v) && c.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead:
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.
-		return fmt.Sprintf("its timeline %d is no part of the leader's history", v.Local.Timeline)
+		return fmt.Sprintf("its timeline %d is not in the leader's history", v.Local.Timeline)
 	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(EndedWhole(v) && manualFailover(v)) && !(onlyPghaMembers(v) && (c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v))):
 		if EndedWhole(v) {
-			return fmt.Sprintf("this member was away when the last leader shut down (it is not in the failsafe list (%s)), and may lack data of that one: "+
-				"start that one, or name this member with pghactl failover --candidate", failsafeNames(c.Failsafe))
+			return fmt.Sprintf("this member is not in the failsafe list (%s), so it was absent when the last leader "+
+				"shut down and may lack its data; start that leader, or promote this member with pghactl failover "+
+				"--candidate", failsafeNames(c.Failsafe))
 		}
 		// The last leader requested promises only from the members of its own list.
-		return fmt.Sprintf("this member is not in the failsafe list (%s), and nothing proves that the last leader is down. "+
-			"If it has a new name and a new address, start it once with the former name. If the machine of whoever led last is off for certain: etcdctl del the cluster's key failsafe",
+		return fmt.Sprintf("this member is not in the failsafe list (%s), and the last leader is not proven to be "+
+			"down. If both its name and address changed, start it once under its former name. If the last leader's "+
+			"machine is definitely off, delete the cluster's failsafe key with etcdctl del",
 			failsafeNames(c.Failsafe))
 	case neverHadLeader(c) && !manualFailover(v) && onLaterTimeline(v) != "":
 		// The store was lost or the cluster is being adopted, so only the data shows which member led last.
-		return fmt.Sprintf("%s has data of a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
+		return fmt.Sprintf("%s has data on a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
 	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) && Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
-		return fmt.Sprintf("it is %d bytes behind the last known position of the leader, more than maximum_lag_on_failover (%d)",
+		return fmt.Sprintf("it is %d bytes behind the leader's last known position, which exceeds maximum_lag_on_failover (%d)",
 			Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag)
 	}
 	return ""
@@ -93,7 +96,7 @@ func leftBehind(v *View) string {
 		// leader's, so maximum_lag_on_failover decides whether too much is missing.
 		return ""
 	}
-	return fmt.Sprintf("its timeline %d is behind the cluster's %d", v.Local.Timeline, clusterTimeline(c))
+	return fmt.Sprintf("its timeline %d is behind the cluster's timeline %d", v.Local.Timeline, clusterTimeline(c))
 }
 
 // named reports whether a switchover or failover request is due and names this member as the candidate.
@@ -136,9 +139,9 @@ func inSyncSet(s SyncState, name string) bool {
 
 func notInSet(s SyncState) string {
 	if len(s.Standbys) == 0 && (s.QuorumConfig == nil || len(s.QuorumConfig.Sets) == 0) {
-		return "the cluster is synchronous, and only " + s.Leader + " may lead it: nobody else is known to hold every commit"
+		return "the cluster is synchronous, and only " + s.Leader + " may lead it: no other member is known to have every commit"
 	}
-	return "the cluster is synchronous and this member is not in its set"
+	return "the cluster is synchronous and this member is not a synchronous standby"
 }
 
 // mustPromise reports whether a leader that cannot reach the store requests a promise from this member, either by name
@@ -199,14 +202,14 @@ func vacancyUnproven(v *View) string {
 	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
 	switch {
 	case vacancy.Since == 0:
-		return "the agent has not seen yet that the leader key is gone"
+		return "the agent has not yet observed the deletion of the leader key"
 	case v.Store.Back.At != 0 && v.Now-v.Store.Back.At < v.vacancyWait() && (v.outdated() || !ownServerLed(v)):
 		// Neither the old key nor its lease describes the last leader, whose leader lease may last as long as the TTL
 		// of the newest epoch; the key may also have moved to another lease. After that wait the old key is treated
 		// like any other, because a member that found it on its own lease may have continued to lead with it.
-		return "etcd went back in time, so only waiting makes sure that the last leader is silent"
+		return "etcd was restored from an older backup; waiting until the last leader's lease must have expired"
 	case vacancy.Replaced && v.Now-vacancy.Since < v.vacancyWait():
-		return "etcd was replaced, so only waiting makes sure that the last leader is silent"
+		return "the etcd cluster was replaced; waiting until the last leader's lease must have expired"
 	case released(c, vacancy), ownServerLed(v), patroniLed(v):
 		return ""
 	case vacancy.Lease != 0 && vacancy.LeaseGone == Yes, patronisFollow(v):
@@ -217,7 +220,7 @@ func vacancyUnproven(v *View) string {
 	case v.Now-vacancy.Since >= v.vacancyWait():
 		return ""
 	}
-	return "the last leader's lease may still be running"
+	return "the last leader's lease may not have expired yet"
 }
 
 // patronisFollow reports whether a Patroni member held the deleted key, which it deletes after shutting down its
@@ -330,14 +333,14 @@ func betterCandidate(v *View) string {
 			continue
 		}
 		if p.Role == RolePrimary {
-			return p.Name + " answers as a running primary"
+			return p.Name + " is running as a primary"
 		}
 		if named(v) || p.NoFailover || p.WatchdogFailed || p.LSN == 0 || cannotBeAhead(v, p) {
 			continue
 		}
 		switch {
 		case p.Timeline != 0 && v.Local.Timeline != 0 && p.Timeline > v.Local.Timeline:
-			return fmt.Sprintf("%s is on timeline %d, this member on %d", p.Name, p.Timeline, v.Local.Timeline)
+			return fmt.Sprintf("%s is on timeline %d and this member is on timeline %d", p.Name, p.Timeline, v.Local.Timeline)
 		case p.Timeline != 0 && p.Timeline < v.Local.Timeline, c.Sync.Active() && p.Name == c.Sync.Leader:
 			// WAL that the leader of a synchronous cluster has beyond its voters was never acknowledged (row H-043).
 			continue
@@ -346,7 +349,7 @@ func betterCandidate(v *View) string {
 		case p.LSN == v.Local.LSN && p.Priority > v.Self.Tags.FailoverPriority && p.Name != c.LeaderEpoch.Holder && p.Name != v.Store.Vacancy.Patroni:
 			// The former leader's priority is ignored, because it has just failed or was requested to step down (row
 			// H-037).
-			return fmt.Sprintf("%s has as much WAL, and the higher failover_priority", p.Name)
+			return fmt.Sprintf("%s has the same WAL position and a higher failover_priority", p.Name)
 		}
 	}
 	return ""

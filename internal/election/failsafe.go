@@ -95,11 +95,11 @@ func (v *View) promiseTargets() []FailsafeMember {
 // or "" if it does. The check uses the set as it is, or may be, at the end of the round.
 func RoundMisses(v View, requested []FailsafeMember) string {
 	if !v.failsafeExcludes() {
-		return "the failsafe list was given up while the members were asked"
+		return "the failsafe list was removed while promises were being requested"
 	}
 	for _, m := range v.promiseTargets() {
 		if !slices.Contains(requested, m) {
-			return m.Name + " became part of the failsafe list while the members were asked"
+			return m.Name + " was added to the failsafe list while promises were being requested"
 		}
 	}
 	return ""
@@ -130,17 +130,17 @@ func MayPromise(v View, requester string) string {
 	vote, _ := c.Vote(v.Self.Name)
 	switch {
 	case requester == v.Self.Name:
-		return "it asks itself"
+		return "the request came from a member with the same name"
 	case v.Own.Held():
-		return "it holds the leader key itself"
+		return "it holds the leader key"
 	case v.Racing:
-		return "it has tried to take the leader key, and does not know the outcome yet"
+		return "its attempt to acquire the leader key has an unknown outcome"
 	case !v.Fencer.Alive:
-		return "its fencer does not answer, which would keep the promise"
+		return "its fencer, which must persist the promise, is not responding"
 	case v.writable():
-		return "its own server is a primary"
+		return "its server is a primary"
 	case v.Local.Freeze.Recorded || v.Local.Freeze.VoteSent || vote.Standing() && v.bound():
-		return "it is frozen against the leader, or has voted for its end"
+		return "it has frozen WAL reception or voted for a failover"
 	case v.Fresh() && c.Leader.Present && c.Leader.Name != requester:
 		return fmt.Sprintf("%s holds the leader key", c.Leader.Name)
 	}
@@ -174,10 +174,11 @@ func (v *View) promised() bool { return v.Fencer.PromiseUntil > v.Now }
 // requestPromises requests a promise from every member that could acquire the leader key.
 func requestPromises(v *View) Plan {
 	targets := v.promiseTargets()
-	p := problem(fmt.Sprintf("etcd has not answered for %s, %d members are asked not to take the leader key", ago(v.Now-v.Own.Sent), len(targets)),
-		"an answer from a majority of etcd", AskPromises{Members: targets}).wake(freezeWake)
+	p := problem(fmt.Sprintf("etcd has not responded for %s; failsafe mode is requesting promises from %d members "+
+		"not to acquire the leader key", ago(v.Now-v.Own.Sent), len(targets)),
+		"a response from a majority of etcd members", AskPromises{Members: targets}).wake(freezeWake)
 	if v.Failsafe.Refused != "" {
-		p.Reason += "; the last time refused by " + v.Failsafe.Refused
+		p.Reason += "; the last attempt failed: " + v.Failsafe.Refused
 	}
 	return p
 }

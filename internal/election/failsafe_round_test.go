@@ -16,11 +16,11 @@ func TestPromisedUntil(t *testing.T) {
 		{"nothing", set, 0, 0, 0},
 		{"a promise", set, 50, 0, 50},
 		{"the record is lost", set, 0, 100, 110},
-		{"it is lost, and a promise was given since", set, 105, 100, 110},
-		{"it is lost, and a longer promise was given since", set, 150, 100, 150},
-		{"a Patroni that asked was promised more", patroni, 0, 100, 100 + PatroniTTL},
-		{"without a failsafe set nobody asked", Cluster{}, 0, 100, 0},
-		{"somebody leads, so nobody races", led, 50, 100, 50},
+		{"record lost, promise given since", set, 105, 100, 110},
+		{"record lost, longer promise given since", set, 150, 100, 150},
+		{"a Patroni member may have received a longer promise", patroni, 0, 100, 100 + PatroniTTL},
+		{"no failsafe set, so no promise was requested", Cluster{}, 0, 100, 0},
+		{"a leader exists, so there is no race", led, 50, 100, 50},
 	} {
 		if got := PromisedUntil(&r.c, 10, r.given, r.lost); got != r.want {
 			t.Errorf("%s: until %d, want %d", r.name, got, r.want)
@@ -28,8 +28,8 @@ func TestPromisedUntil(t *testing.T) {
 	}
 }
 
-// A set that may be in the store is asked, whatever became of the write.
-func TestAFailsafeSetThatWasSentIsAskedUntilAnotherIsSeen(t *testing.T) {
+// Members of a set that may be in the store are contacted regardless of the outcome of the write.
+func TestFailsafeRounds_UnsettledSetIsContacted(t *testing.T) {
 	var f FailsafeRounds
 	c := Cluster{Revision: 20, FailsafeRev: 5, Failsafe: []FailsafeMember{{Name: "a"}}}
 	v := View{Own: Own{Revision: 10, Sent: time.Second}, Store: Store{Cluster: c}}
@@ -37,40 +37,40 @@ func TestAFailsafeSetThatWasSentIsAskedUntilAnotherIsSeen(t *testing.T) {
 		t.Fatal("the first write is refused")
 	}
 	if first, ok := f.Write(&v, nil); first || !ok {
-		t.Fatal("one more write counts as the first, or is refused")
+		t.Fatal("a second write counts as the first, or is refused")
 	}
 	if r := f.Seen(v.Own, &c); len(r.Unsettled) != 2 || !r.Opening || len(r.Members) != 1 {
-		t.Errorf("while two writes may arrive: %+v", r)
+		t.Errorf("with two writes in flight: %+v", r)
 	}
 	c.FailsafeRev = 6
 	if r := f.Seen(v.Own, &c); len(r.Unsettled) != 0 || r.Opening {
-		t.Errorf("the set has moved on, so none of them can: %+v", r)
+		t.Errorf("writes are still unsettled after the set changed: %+v", r)
 	}
 	if r := f.Seen(Own{}, &c); len(r.Members) != 0 {
-		t.Errorf("one that does not lead knows a set: %+v", r)
+		t.Errorf("a member without the leader lease has a set: %+v", r)
 	}
 }
 
-func TestAFailsafeSetIsNotWrittenBesideARound(t *testing.T) {
+func TestFailsafeRounds_NoWriteDuringRound(t *testing.T) {
 	var f FailsafeRounds
 	v := View{Own: Own{Revision: 10, Sent: 50}}
 	f.Begin()
 	if _, ok := f.Write(&v, nil); ok {
-		t.Error("a set is written while promises are asked for")
+		t.Error("a set is written while promises are being requested")
 	}
 	f.Unconfirmed(60)
-	f.End("the fencer is silent", 70)
+	f.End("the fencer is not responding", 70)
 	if _, ok := f.Write(&v, nil); ok {
-		t.Error("a set is written that was decided on before the round ended")
+		t.Error("a set decided before the end of the round is written")
 	}
 	if r := f.Seen(v.Own, &Cluster{}); !r.Unanswered || r.DoneAt != 70 || r.Refused == "" {
 		t.Errorf("after the round: %+v", r)
 	}
 	if v.Own.Sent = 65; f.Seen(v.Own, &Cluster{}).Unanswered {
-		t.Error("a later proof of ownership makes up for it")
+		t.Error("the round is still unconfirmed after a later proof of ownership")
 	}
 	v.Failsafe.DoneAt = 70
 	if _, ok := f.Write(&v, nil); !ok {
-		t.Error("a set that was decided on after the round is not written")
+		t.Error("a set decided after the round is not written")
 	}
 }

@@ -6,26 +6,26 @@ import (
 	"time"
 )
 
-func TestWhoMayPromise(t *testing.T) {
+func TestMayPromise(t *testing.T) {
 	for _, tc := range []struct {
 		name, asker string
 		with        func(*View)
 		want        string
 	}{
 		{"a standby promises its leader", "a", func(*View) {}, ""},
-		{"without an answer of the store it promises the leader it knows", "a", func(v *View) { v.Store.FreshAt = testNow - time.Hour }, ""},
-		{"without an answer of the store it promises another, too", "c", func(v *View) { v.Store.FreshAt = testNow - time.Hour }, ""},
-		{"while nobody leads it promises", "a", gone, ""},
-		{"another leads", "c", func(*View) {}, "a holds the leader key"},
-		{"itself", "b", func(*View) {}, "itself"},
-		{"it leads", "a", func(v *View) { v.Own = Own{Revision: 95} }, "holds the leader key"},
-		{"it races (hole 15)", "a", func(v *View) { v.Racing = true }, "outcome"},
-		{"its fencer is silent", "a", func(v *View) { v.Fencer.Alive = false }, "fencer"},
+		{"store unreachable, request from the known leader", "a", func(v *View) { v.Store.FreshAt = testNow - time.Hour }, ""},
+		{"store unreachable, request from another member", "c", func(v *View) { v.Store.FreshAt = testNow - time.Hour }, ""},
+		{"no leader", "a", gone, ""},
+		{"another member is the leader", "c", func(*View) {}, "a holds the leader key"},
+		{"itself", "b", func(*View) {}, "same name"},
+		{"it is the leader", "a", func(v *View) { v.Own = Own{Revision: 95} }, "holds the leader key"},
+		{"it has a race in progress (hazard 15)", "a", func(v *View) { v.Racing = true }, "outcome"},
+		{"its fencer is unresponsive", "a", func(v *View) { v.Fencer.Alive = false }, "fencer"},
 		{"its server is a primary", "a", func(v *View) { v.Local.Role = RolePrimary }, "primary"},
 		{"it is frozen", "a", func(v *View) { v.Local.Freeze.Recorded = true }, "frozen"},
 		{"it has sent a vote", "a", func(v *View) { v.Local.Freeze.VoteSent = true }, "voted"},
 		{"it has voted", "a", func(v *View) { cast(v, voteOf("b", 100)) }, "voted"},
-		{"it has voted in a leader epoch that is over", "a", func(v *View) { old := voteOf("b", 100); old.LeaderRevision = 20; cast(v, old) }, ""},
+		{"it voted in an earlier leader epoch", "a", func(v *View) { old := voteOf("b", 100); old.LeaderRevision = 20; cast(v, old) }, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := syncVoter()
@@ -38,46 +38,46 @@ func TestWhoMayPromise(t *testing.T) {
 	}
 }
 
-func TestAPromiseIsAsLongAsTheLongestTimeToLive(t *testing.T) {
+func TestPromiseLength_CoversLongestTTL(t *testing.T) {
 	v := syncVoter()
 	if got := PromiseLength(v, 1); got != testTTL {
-		t.Errorf("got %s, want the own %s", got, testTTL)
+		t.Errorf("got %s, want the local TTL %s", got, testTTL)
 	}
 	if got := PromiseLength(v, time.Minute); got != time.Minute {
-		t.Errorf("got %s, want what was asked for", got)
+		t.Errorf("got %s, want the requested TTL", got)
 	}
 	v.Store.Cluster.LeaderEpoch.TTL = 15 * time.Second
 	if got := PromiseLength(v, 1); got != 15*time.Second {
-		t.Errorf("got %s, want that of the leader epoch", got)
+		t.Errorf("got %s, want the TTL of the leader epoch", got)
 	}
 	if got := PromiseLength(v, 0); got != PatroniTTL {
-		t.Errorf("got %s for a Patroni, which does not say how long", got)
+		t.Errorf("got %s for a Patroni leader, which specifies no duration", got)
 	}
 	setMember(&v, "c", func(m *Member) { m.PghaVersion = "" })
 	if got := PromiseLength(v, 1); got != PatroniTTL {
-		t.Errorf("got %s, want what a Patroni is configured with at least", got)
+		t.Errorf("got %s, want Patroni's minimum TTL", got)
 	}
 }
 
-func TestLostLeaderIsToldOnlyWhenItIsLost(t *testing.T) {
+func TestLostLeader_ReportedOnlyWhenLost(t *testing.T) {
 	if got := LostLeader(syncVoter()); got != 0 {
-		t.Errorf("got %d from one that hears its leader", got)
+		t.Errorf("got %d from a member that reaches its leader", got)
 	}
 	if got := LostLeader(lostVoter()); got != leaderRev {
-		t.Errorf("got %d from one that does not, want %d", got, leaderRev)
+		t.Errorf("got %d from a member that has lost its leader, want %d", got, leaderRev)
 	}
 	v := syncVoter()
 	gone(&v)
 	if got := LostLeader(v); got != leaderRev {
-		t.Errorf("got %d for a key that is gone for good, want %d", got, leaderRev)
+		t.Errorf("got %d for a proven vacancy, want %d", got, leaderRev)
 	}
 	v.Store.Cluster.LeaderEpoch = LeaderEpoch{}
 	if got := LostLeader(v); got != 0 {
-		t.Errorf("got %d where nobody of pgha ever led", got)
+		t.Errorf("got %d although no pgha member ever led", got)
 	}
 }
 
-func TestARoundCountsOnlyByTheSetThatIsThereAtItsEnd(t *testing.T) {
+func TestRoundInvalid_UsesSetAtEndOfRound(t *testing.T) {
 	set := failsafeSet()
 	asked := set[1:]
 	for _, tc := range []struct {
@@ -87,16 +87,16 @@ func TestARoundCountsOnlyByTheSetThatIsThereAtItsEnd(t *testing.T) {
 	}{
 		{"the same set", func(*View) {}, ""},
 		{"a member left", func(v *View) { v.Store.Cluster.Failsafe = set[:2] }, ""},
-		{"nobody else is left", func(v *View) { v.Store.Cluster.Failsafe = set[:1] }, ""},
-		{"a member joined: it promised nothing", func(v *View) {
+		{"no other member is left", func(v *View) { v.Store.Cluster.Failsafe = set[:1] }, ""},
+		{"a member joined without promising", func(v *View) {
 			v.Store.Cluster.Failsafe = append(failsafeSet(), FailsafeMember{"d", "http://d"})
-		}, "d became"},
-		{"a member moved: another answered", func(v *View) {
+		}, "d was added"},
+		{"a member changed its address", func(v *View) {
 			v.Store.Cluster.Failsafe = []FailsafeMember{set[0], {"b", "http://elsewhere"}, set[2]}
-		}, "b became"},
-		{"a member may be about to join", func(v *View) { v.Failsafe.Unsettled = []FailsafeMember{{"d", "http://d"}} }, "d became"},
-		{"the set was emptied, which bars nobody", func(v *View) { v.Store.Cluster.Failsafe = nil }, "given up"},
-		{"the set may be about to be emptied", func(v *View) { v.Failsafe.Opening = true }, "given up"},
+		}, "b was added"},
+		{"a member may be about to join", func(v *View) { v.Failsafe.Unsettled = []FailsafeMember{{"d", "http://d"}} }, "d was added"},
+		{"the set was emptied", func(v *View) { v.Store.Cluster.Failsafe = nil }, "was removed"},
+		{"the set may be about to be emptied", func(v *View) { v.Failsafe.Opening = true }, "was removed"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := cutOff()

@@ -2,8 +2,8 @@ package election
 
 import "testing"
 
-// What a primary had written last may be nobody else's. Whoever takes it before it was compared is led astray with it.
-func TestAFormerPrimaryKeepsItsLogUntilItWasCompared(t *testing.T) {
+// The end of a former primary's WAL may have diverged. A standby that receives it before the comparison diverges too.
+func TestWithholdsWAL_UntilHistoryIsCompared(t *testing.T) {
 	led := Cluster{Leader: Leader{Present: true, Name: "b", ModRevision: 9}}
 	for _, tc := range []struct {
 		name   string
@@ -11,22 +11,22 @@ func TestAFormerPrimaryKeepsItsLogUntilItWasCompared(t *testing.T) {
 		before bool
 		want   bool
 	}{
-		{name: "nobody leads", want: true},
-		{name: "a standby when it ran last", change: func(v *View) { v.Local.Signal = true }},
-		{name: "it has started so before", change: func(v *View) { v.Local.Signal = true }, before: true, want: true},
-		{name: "another leads, and the comparison failed", change: func(v *View) { v.Store.Cluster = led }, want: true},
+		{name: "no leader", want: true},
+		{name: "last ran as a standby", change: func(v *View) { v.Local.Signal = true }},
+		{name: "previously started with WAL withheld", change: func(v *View) { v.Local.Signal = true }, before: true, want: true},
+		{name: "another member leads and the comparison failed", change: func(v *View) { v.Store.Cluster = led }, want: true},
 		{name: "compared with an earlier leader", change: func(v *View) {
 			v.Store.Cluster, v.Local.Divergence, v.Local.DivergenceFor = led, DivergenceNone, 8
 		}, want: true},
-		{name: "compared, and nothing is missing", change: func(v *View) {
+		{name: "compared without divergence", change: func(v *View) {
 			v.Store.Cluster, v.Local.Divergence, v.Local.DivergenceFor = led, DivergenceNone, 9
 		}, before: true},
-		{name: "it was rewound, or copied anew", change: func(v *View) {
+		{name: "rewound or cloned again", change: func(v *View) {
 			v.Store.Cluster, v.Local.Divergence, v.Local.DivergenceFor = led, DivergenceRewind, 9
 		}},
-		{name: "a first copy", change: func(v *View) { v.Local.Data = DataEmpty }},
-		{name: "it leads, and will be promoted", change: func(v *View) { v.Own = Own{Revision: 9} }, before: true},
-		{name: "it follows an archive, never a leader", change: func(v *View) { v.Self.Tags.NoStream = true }},
+		{name: "first clone", change: func(v *View) { v.Local.Data = DataEmpty }},
+		{name: "leader awaiting promotion", change: func(v *View) { v.Own = Own{Revision: 9} }, before: true},
+		{name: "restores from the archive only", change: func(v *View) { v.Self.Tags.NoStream = true }},
 	} {
 		v := View{Local: Local{Data: DataCluster}}
 		if tc.change != nil {

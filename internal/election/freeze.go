@@ -94,13 +94,13 @@ func thawReason(v *View) string {
 	case v.Policy.Pause:
 		return "the cluster is paused"
 	case !v.mayVote():
-		return "this member has no vote against the leader (any more)"
+		return "this member is not a voter"
 	case !f.Recorded:
-		return "a vote of this member stands although its server is not frozen"
+		return "this member has an active vote although its server is not frozen"
 	case !v.lost():
-		return "the leader answers again"
+		return "the leader is responding again"
 	case v.Now-f.Since > freezeLimit:
-		return "too few members have voted within " + ago(freezeLimit)
+		return "too few members voted within " + ago(freezeLimit)
 	}
 	return ""
 }
@@ -274,19 +274,20 @@ func enoughVotes(v *View) bool {
 func waitVotesReason(v *View) string {
 	n := len(v.countVotes())
 	if why := cannotLead(v); why != "" && enoughVotes(v) {
-		return fmt.Sprintf("the votes of %d frozen members suffice, but this member must not lead: %s", n, why)
+		return fmt.Sprintf("%d votes reach the failover quorum, but this member cannot lead: %s", n, why)
 	}
 	if v.Store.Cluster.LeaderEpoch.branchOf(v.Local.Freeze.Timeline) < branchParent {
-		return fmt.Sprintf("frozen against the leader; its own timeline %d is not the one that the leader came from", v.Local.Freeze.Timeline)
+		return fmt.Sprintf("WAL reception is frozen for a failover, but this member cannot win: its timeline %d is "+
+			"not the leader's parent timeline", v.Local.Freeze.Timeline)
 	}
 	if enoughVotes(v) {
-		return fmt.Sprintf("the votes of %d frozen members suffice only for one that holds more WAL", n)
+		return fmt.Sprintf("%d votes reach the failover quorum, but only for a member with more WAL", n)
 	}
-	return fmt.Sprintf("frozen against the leader; %d votes do not reach the quorum", n)
+	return fmt.Sprintf("WAL reception is frozen for a failover; %d votes do not reach the quorum", n)
 }
 
 func probeLostLeader(v *View) Plan {
-	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" does not answer", "an answer of the leader, or as many members that have lost it as a takeover needs").wake(freezeWake)
+	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is not responding", "a response from the leader, or a quorum of members that cannot reach it either").wake(freezeWake)
 	if !lostProbeFresh(v) && !probing(v) {
 		p.Actions = []Action{ProbePeers{}}
 	}

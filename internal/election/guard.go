@@ -12,7 +12,7 @@ import (
 // the fencer's deadline still applies.
 func guarded(v *View, p Plan) Plan {
 	if why := violation(v, p); why != "" {
-		return Plan{Rule: ruleRefused, Trouble: true, Reason: fmt.Sprintf("plan of rule %s refused: %s", p.Rule, why)}
+		return Plan{Rule: ruleRefused, Trouble: true, Reason: fmt.Sprintf("safety check rejected the plan of rule %s (please report this bug): %s", p.Rule, why)}
 	}
 	return p
 }
@@ -32,10 +32,10 @@ func violation(v *View, p Plan) string {
 		}
 	}
 	if jobs > 1 {
-		return "more than one job at a time"
+		return "refusing to start more than one job"
 	}
 	if jobs == 1 && v.Job.Kind != JobNone {
-		return "a job while another runs"
+		return "refusing to start a job while another is running"
 	}
 	return ""
 }
@@ -57,7 +57,7 @@ func actionViolation(v *View, a Action) string {
 			return w
 		}
 		if a.Candidate == "" || a.Candidate == v.Self.Name {
-			return "hand-over to nobody or to itself"
+			return "refusing to hand over: the candidate is empty or is this member"
 		}
 	case StepDown, LeadOn:
 		return stepDownViolation(v, a)
@@ -71,17 +71,17 @@ func actionViolation(v *View, a Action) string {
 		return restoreKeyViolation(v, a)
 	case AdoptHandOver:
 		if l := v.Store.Cluster.Leader; !l.Present || v.Lease == 0 || l.Lease != v.Lease || l.ModRevision != a.Revision {
-			return "a leader key is adopted that does not hang on the own lease"
+			return "refusing to adopt the leader key: it is not attached to this agent's lease"
 		}
 	case DeleteStrayKey:
 		if l := v.Store.Cluster.Leader; l.Lease != 0 || l.ModRevision != a.Revision {
-			return "a leader key is deleted that somebody may hold"
+			return "refusing to delete the leader key: a member may hold it"
 		}
 	case WriteInitialize:
 		return adoptionViolation(v)
 	case WriteFailsafe:
 		if v.Own.Promised > v.Own.Sent || v.Failsafe.Asking || v.Failsafe.Unanswered {
-			return "the failsafe set changes while the leader lease rests on the promises of its members"
+			return "refusing to change the failsafe set: the leader lease relies on the promises of its members"
 		}
 	case Clone:
 		return cloneViolation(v, a)
@@ -89,7 +89,7 @@ func actionViolation(v *View, a Action) string {
 		return rewindViolation(v, a)
 	case Bootstrap:
 		if v.Policy.StandbyCluster != (a.From.Name != "") {
-			return "a cluster of its own is made in place of a standby cluster, or the other way round"
+			return "refusing to bootstrap: the source does not match the standby_cluster configuration"
 		}
 		return bootstrapViolation(v)
 	case ClaimBootstrap:
@@ -108,18 +108,18 @@ func releaseViolation(v *View, a Action) string {
 	case v.Local.Server == ServerDown || onlyReads(v) || forgets && v.Policy.Pause:
 		return ""
 	case forgets:
-		return "the leader lease is forgotten while the server is not proven down"
+		return "refusing to drop the leader lease: the server is not proven down"
 	}
-	return "the leader key is released while the server is not proven down"
+	return "refusing to release the leader key: the server is not proven down"
 }
 
 // bootstrapViolation checks that neither the cluster nor local data exists.
 func bootstrapViolation(v *View) string {
 	switch {
 	case v.Store.Cluster.Initialize.State == BootstrapDone || v.Store.Cluster.Leader.Present:
-		return "bootstrap of a cluster that exists"
+		return "refusing to bootstrap: the cluster already exists"
 	case !fillable(v):
-		return "bootstrap into a directory that is not empty"
+		return "refusing to bootstrap: the data directory is not empty"
 	}
 	return ""
 }
@@ -134,12 +134,12 @@ func onlyReads(v *View) bool {
 // adoptionViolation checks the creation of a cluster from existing data.
 func adoptionViolation(v *View) string {
 	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.Own.Revision == 0 && (r.At == 0 || r.Parted || r.Behind != 0 || v.Now-r.At > time.Minute) {
-		return "a standby cluster is made from data that nobody has compared with the remote cluster"
+		return "refusing to form a standby cluster: the data has not been compared with the remote cluster"
 	}
 	if v.Policy.StandbyCluster && v.Own.Revision == 0 && slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
 		return m.Name != v.Self.Name && slices.Contains([]string{"primary", "promoted", "demoted"}, m.Role)
 	}) {
-		return "a standby cluster is made although another member's data was a primary's"
+		return "refusing to form a standby cluster: another member has a former primary's data"
 	}
 	return ""
 }
@@ -148,7 +148,7 @@ func adoptionViolation(v *View) string {
 // cluster.
 func madeWritableViolation(v *View) string {
 	if v.Policy.StandbyCluster {
-		return "a writable server in a standby cluster"
+		return "refusing to make the server writable: this is a standby cluster"
 	}
 	return writableViolation(v)
 }
@@ -162,7 +162,7 @@ func syncViolation(v *View, a Action) string {
 		return settingViolation(v, a.Setting)
 	case DeleteSync:
 		if v.Own.Revision == 0 || v.Policy.Sync.Mode != SyncOff {
-			return "the sync key is removed while the synchronous mode is on, or by one that does not lead"
+			return "refusing to delete the sync key: synchronous mode is on, or this member is not the leader"
 		}
 	case TakeOver:
 		return takeOverViolation(v, a)
@@ -178,7 +178,7 @@ func syncViolation(v *View, a Action) string {
 		return handOverSyncViolation(v, a)
 	case FreezeServer:
 		if v.Own.Revision != 0 || v.Local.Role == RolePrimary {
-			return "a leader, or a primary, is frozen"
+			return "refusing to freeze a leader or a primary"
 		}
 	case CastVote:
 		return voteViolation(v, a.Vote)
@@ -206,17 +206,17 @@ func syncViolation(v *View, a Action) string {
 func writableViolation(v *View) string {
 	switch {
 	case v.Own.Revision == 0:
-		return "a writable server without a leader lease"
+		return "refusing to make the server writable: this member has no leader lease"
 	case v.Store.Cluster.Leader.Present && v.Store.Cluster.Revision > v.Own.Revision &&
 		v.Store.Cluster.Leader.ModRevision != v.Own.Revision:
-		return "a writable server while the leader key is another's"
+		return "refusing to make the server writable: another member holds the leader key"
 	case max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-v.Now <= 2*guardMargin(v):
-		return "a writable server within the safety margin of the lease"
+		return "refusing to make the server writable: the lease is within its safety margin"
 	case !v.Fencer.Alive:
-		return "a writable server without a fencer"
+		return "refusing to make the server writable: the fencer is not responding"
 	case v.Local.SystemID != "" && v.Store.Cluster.Initialize.State == BootstrapDone &&
 		v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
-		return "a writable server of another system identifier"
+		return "refusing to make the server writable: it has a different system identifier"
 	}
 	return ""
 }
@@ -229,11 +229,11 @@ func stopViolation(v *View, a StopServer) string {
 	case v.Own.Revision == 0 || v.Stopping || v.Local.Server != ServerSilent || v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
 		return ""
 	case f.Candidate == "" || f.Candidate == v.Self.Name:
-		return "a leader's server that does not answer is stopped on a guess"
+		return "refusing to stop the leader's unresponsive server: no other candidate was requested"
 	case v.Store.Cluster.Sync.Leader != "" && f.Leader == "":
-		return "the leader of a synchronous cluster makes way for one that need not hold every commit"
+		return "refusing to stop the synchronous leader: the candidate may lack acknowledged commits"
 	case !a.ReleaseAfter:
-		return "a leader's server is stopped for another's sake, and the key kept"
+		return "refusing to stop the leader's server for a failover without releasing the key"
 	}
 	return ""
 }
@@ -247,17 +247,17 @@ func acquireViolation(v *View) string {
 	vacancy := v.Store.Vacancy
 	switch {
 	case v.Store.Cluster.Leader.Present:
-		return "the leader key is taken while it is there"
+		return "refusing to acquire the leader key: it still exists"
 	case v.Own.Revision != 0 && v.Store.Cluster.LeaderEpoch.ModRevision > v.Own.Revision && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name:
-		return "a key that was another's is put back as the own"
+		return "refusing to recreate the leader key: another member has held it since"
 	case v.Own.Held() && v.Now < max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-2*guardMargin(v):
 		return "" // this member's key was deleted while its lease is valid
 	case v.Store.Back.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) && v.Now-v.Store.Back.At < max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL)+v.Policy.Margin:
-		return "the leader key is taken on the word of a store that went back in time"
+		return "refusing to acquire the leader key: etcd was rolled back and its lease information is unreliable"
 	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
 	case vacancy.Replaced:
-		return "the leader key is taken on the word of another store than the one that held it"
+		return "refusing to acquire the leader key: etcd was replaced and its lease information is unreliable"
 	case v.Store.Cluster.Release.LeaderRevision != 0 && v.Store.Cluster.Release.LeaderRevision >= vacancy.Revision &&
 		v.Store.Cluster.Release.ModRevision > v.Store.Cluster.LeaderEpoch.ModRevision:
 		return ""
@@ -273,7 +273,7 @@ func acquireViolation(v *View) string {
 	case v.Store.Cluster.LeaderEpoch.Epoch == 0 && v.Store.Cluster.Status.ModRevision == 0 && vacancy.Revision == 0:
 		return ""
 	}
-	return "the leader key is taken while its last lease may still be running"
+	return "refusing to acquire the leader key: the last lease may not have expired"
 }
 
 // lastPromoted returns the member that created this server's timeline, or "" if a newer timeline or leader is known.
@@ -325,21 +325,21 @@ func destroyViolation(v *View, source string) string {
 	leader, ok := c.Member(c.Leader.Name)
 	switch {
 	case v.Own.Held():
-		return "data of the leader key's holder is overwritten"
+		return "refusing to overwrite data: this member holds the leader key"
 	case !c.Leader.Present || c.Leader.Name == v.Self.Name || !ok:
-		return "data is overwritten while no other member is known to lead"
+		return "refusing to overwrite data: no other member is known to be the leader"
 	case leader.State != StateRunning:
-		return "data is overwritten while the leader does not serve"
+		return "refusing to overwrite data: the leader is not running"
 	case source == "" || source == v.Self.Name:
-		return "data is overwritten from no other member"
+		return "refusing to overwrite data: the source is not another member"
 	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceWrongOwner && v.Local.DivergenceFor == c.Leader.ModRevision:
-		return "data is overwritten from another system"
+		return "refusing to overwrite data: the source has a different system identifier"
 	case v.Local.Role == RolePrimary && v.Local.Server == ServerRunning:
-		return "data of a running primary is overwritten"
+		return "refusing to overwrite data: the server is a running primary"
 	case v.Local.Role == RoleUnknown && v.Local.Server != ServerDown && !v.Local.Signal:
-		return "data of a server of unknown role is overwritten"
+		return "refusing to overwrite data: the server's role is unknown"
 	case v.Local.Data == DataUnknown || v.Local.Data == DataForeign || v.Local.Data == DataUnreadable:
-		return "data is overwritten in a directory that is not known"
+		return "refusing to overwrite data: the content of the data directory is unknown"
 	}
 	return ""
 }
@@ -352,7 +352,7 @@ func rewindViolation(v *View, a Rewind) string {
 		return w
 	}
 	if v.Local.Data != DataCluster || v.Local.Divergence != DivergenceRewind {
-		return "rewind of a directory that is not known to need it"
+		return "refusing to rewind: the data is not known to have diverged"
 	}
 	return ""
 }
@@ -360,10 +360,10 @@ func rewindViolation(v *View, a Rewind) string {
 func cloneViolation(v *View, a Clone) string {
 	if a.Source == "" {
 		if v.Own.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown || v.Local.Data != DataEmpty && v.Local.Data != DataPartial {
-			return "a backup is restored beside a leader, or where there is data"
+			return "refusing to restore a backup: there is a leader, or the data directory is in use"
 		}
 		if v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
-			return "a backup is restored over the cluster that this member has made"
+			return "refusing to restore a backup over the cluster that this member bootstrapped"
 		}
 		return ""
 	}
@@ -376,22 +376,22 @@ func cloneViolation(v *View, a Clone) string {
 	c := &v.Store.Cluster
 	leader, _ := c.Member(c.Leader.Name)
 	if src, ok := c.Member(a.Source); a.Source != leader.Name && (!ok || src.State != StateRunning || src.Role == "primary" || src.Timeline != leader.Timeline) {
-		return "a copy of one that does not follow the leader"
+		return "refusing to clone: the source does not follow the leader"
 	}
 	if v.Local.Data == DataEmpty || v.Local.Data == DataPartial {
 		return ""
 	}
 	if a.Partial {
-		return "a whole directory is treated as an unfinished copy"
+		return "refusing to treat a complete data directory as an unfinished clone"
 	}
 	in := v.Store.Cluster.Initialize
 	if v.Local.SystemID != "" && in.State == BootstrapDone && v.Local.SystemID != in.SystemID {
-		return "a directory of another system is overwritten"
+		return "refusing to overwrite data: the data directory has a different system identifier"
 	}
 	_, requested := v.command(CommandReinit)
 	if requested || v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind ||
 		v.Result(JobStart).Class == ClassData {
 		return ""
 	}
-	return "a directory is cloned over that nothing is known against"
+	return "refusing to overwrite data: it is not known to be unusable"
 }

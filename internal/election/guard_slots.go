@@ -8,23 +8,23 @@ func slotsViolation(v *View, a SetSlots) string {
 	for _, name := range a.Drop {
 		i := slices.IndexFunc(v.Local.Slots, func(s Slot) bool { return s.Name == name })
 		if i < 0 {
-			return "a replication slot is dropped that nobody has seen"
+			return "refusing to drop a replication slot that has not been observed"
 		}
 		s := v.Local.Slots[i]
 		m, departedAt := v.Store.SlotUser(name)
 		recreated := slices.ContainsFunc(a.Make, func(w WantedSlot) bool { return w.Name == name })
 		switch {
 		case v.Policy.Pause:
-			return "a replication slot is dropped in a pause"
+			return "refusing to drop a replication slot while the cluster is paused"
 		case s.Failover && !s.Synced && !s.Active && !s.Temporary && !v.Own.Held() && v.Store.Cluster.Status.position(name) != 0:
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
 		case s.Active || s.Temporary || s.Failover || s.Synced:
-			return "a replication slot is dropped that is in use, or PostgreSQL's own affair"
+			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"
 		case m == nil && !recreated && !slices.Contains(v.Local.SlotsMade, name):
-			return "a stranger's replication slot is dropped"
+			return "refusing to drop an unmanaged replication slot"
 		case m == nil || departedAt != 0 || m.Name == v.Self.Name || m.Tags.NoStream || recreated:
 		case m.Tags.ReplicateFrom == v.Self.Name || m.Tags.ReplicateFrom == "" && v.Own.Held():
-			return "a member that streams from here loses its replication slot"
+			return "refusing to drop the replication slot of a member that streams from this server"
 		}
 	}
 	return ""

@@ -11,11 +11,12 @@ func stepDownViolation(v *View, a Action) string {
 	switch a := a.(type) {
 	case StepDown:
 		if !v.Policy.StandbyCluster || a.To != v.Policy.Remote || v.Own.Revision == 0 {
-			return "a primary steps down for nobody, or without the leader key"
+			return "refusing to step down: the target is not the configured remote cluster, or this member is not " +
+				"the leader"
 		}
 	case LeadOn:
 		if l.Server == ServerDown && l.Signal || l.Server != ServerDown && l.Role != RolePrimary {
-			return "a standby ends the standby cluster"
+			return "refusing to remove standby_cluster: the server is not a primary"
 		}
 	default:
 	}
@@ -31,7 +32,7 @@ func formerPrimaryViolation(v *View, a Action) string {
 	case StartStandby, Rewind, Clone:
 		confirmed := l.Remote.At != 0 && !l.Remote.Parted
 		if v.Policy.StandbyCluster && v.Own.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown && !l.Signal && !requested && !confirmed && !v.lossAccepted() {
-			return "data of a former primary are given up that the remote cluster may lack"
+			return "refusing to discard a former primary's data: the remote cluster may lack some of it"
 		}
 	default:
 	}
@@ -44,13 +45,13 @@ func remoteViolation(v *View, connURL string, found ...Divergence) string {
 	l, others := &v.Local, slices.DeleteFunc(slices.Clone(v.Store.Cluster.Members), func(m Member) bool { return m.Name == v.Self.Name })
 	switch {
 	case !v.Policy.StandbyCluster || connURL == "" || connURL != v.Policy.Remote.ConnURL:
-		return "data of the leader key's holder is overwritten"
+		return "refusing to overwrite data: this member holds the leader key"
 	case l.Data != DataCluster || !slices.Contains(found, l.Divergence) || l.DivergenceFor != v.Own.Revision:
-		return "a directory is given up that is not known to need it"
+		return "refusing to overwrite data: it is not known to have diverged from the remote cluster"
 	case len(others) > 0 && !slices.ContainsFunc(others, func(m Member) bool { return m.State == StateRunning }):
-		return "data is given up while no other member has any that serves"
+		return "refusing to overwrite data: no other member is running with data"
 	case l.Server != ServerRunning || l.Role != RoleStandby || v.Fencer.Promoted:
-		return "data of a server is overwritten that is no running standby"
+		return "refusing to overwrite data: the server is not a running standby"
 	}
 	return ""
 }

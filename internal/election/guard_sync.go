@@ -108,15 +108,15 @@ func writeSyncViolation(v *View, s SyncState) string {
 	next, have := openSets(s), v.Store.Cluster.Sync
 	switch {
 	case v.Own.Revision == 0:
-		return "the sync key is written by one that does not lead"
+		return "refusing to write the sync key: this member is not the leader"
 	case s.Leader != v.Self.Name:
-		return "the sync key names another leader than its writer"
+		return "refusing to write the sync key: it names another member as the leader"
 	case s.QuorumConfig != nil && s.QuorumConfig.LeaderData != v.Local.DataID:
-		return "the sync key names another copy of the data than the leader's"
+		return "refusing to write the sync key: its data ID is not the leader's"
 	case v.Store.SyncWrite.Sent && sameKey(s, have):
 		return "" // rewrites the current value, regardless of its author
 	case len(s.Standbys) > 0 && (len(next) != 1 || !slices.Equal(s.Standbys, next[0].Names()) || s.Quorum != next[0].Quorum-1):
-		return "the sync key tells Patroni members of a set that is not the only one"
+		return "refusing to write the sync key: Patroni's fields must describe the only published set"
 	case len(next) == 0:
 		return ""
 	}
@@ -127,14 +127,14 @@ func writeSyncViolation(v *View, s SyncState) string {
 		return "" // only adds requirements
 	}
 	if !now.Known || now.Foreign || !now.InForce || now.Barrier == 0 {
-		return "a set is published alone whose setting is not proven to be in force"
+		return "refusing to publish a single set: its setting is not proven to be in effect"
 	}
 	for _, set := range next {
 		if !quorumCanMiss(now.Setting, set) && !missesBarrier(v, set) {
 			return ""
 		}
 	}
-	return "a set is published whose quorums may miss an acknowledged commit"
+	return "refusing to publish a set whose quorums may miss an acknowledged commit"
 }
 
 // missesBarrier reports whether some quorum of set may lack commits acknowledged before the setting took effect.
@@ -161,14 +161,14 @@ func settingViolation(v *View, s SyncSetting) string {
 	case v.Own.Revision == 0 && v.Local.Role == RoleStandby && s.Wait > 0:
 		// The setting has no effect on a standby. It is checked again at promotion.
 	case have.Active() && have.Leader != v.Self.Name:
-		return "the setting is changed under the quorum configuration of another leader"
+		return "refusing to change synchronous_standby_names: the quorum configuration belongs to another leader"
 	case have.Active() && !covered(s, have):
-		return "a setting by which a commit may be acknowledged that the published quorums miss"
+		return "refusing to change synchronous_standby_names: the published quorums could miss an acknowledged commit"
 	case v.Store.SyncWrite.Sent && v.Store.SyncWrite.Over == have.ModRevision && have.ModRevision != 0 &&
 		!s.Equal(v.Local.Sync.Setting):
-		return "the setting is changed while the sync key may change under it"
+		return "refusing to change synchronous_standby_names: a write of the sync key is still pending"
 	case slices.Contains(s.Names, "*"), slices.Contains(s.Names, v.Self.Name):
-		return "a setting that anybody, or the leader itself, could satisfy"
+		return "refusing to change synchronous_standby_names: any standby, or the leader itself, could satisfy it"
 	}
 	return ""
 }
@@ -178,19 +178,19 @@ func takeOverViolation(v *View, t TakeOver) string {
 	old := c.Sync.QuorumConfig
 	switch {
 	case v.Own.Revision != 0:
-		return "a takeover by the holder of a leader lease"
+		return "refusing quorum failover: this member already has a leader lease"
 	case v.Lease == 0:
-		return "a takeover without a lease"
+		return "refusing quorum failover: this member has no lease"
 	case t.Over != c.Leader.ModRevision:
-		return "a takeover over another leader key than the one that is there"
+		return "refusing quorum failover: it does not replace the current leader key"
 	case old == nil || len(old.Sets) == 0 || c.Sync.Leader != c.LeaderEpoch.Holder:
-		return "a takeover by votes where no quorum configuration is published for this leader epoch"
+		return "refusing quorum failover: no quorum configuration is published for this leader epoch"
 	case v.Store.Vacancy.Replaced && !c.Leader.Present:
-		return "a takeover by the votes of another store"
+		return "refusing quorum failover: the votes are from a replaced store"
 	case c.Leader.Present && c.Leader.ModRevision != c.LeaderEpoch.ModRevision:
-		return "a takeover by votes against a leader epoch that another's followed"
+		return "refusing quorum failover: another leader has succeeded this leader epoch"
 	case !v.Local.Freeze.Recorded || !v.Local.Freeze.Proven || v.Local.Freeze.LeaderRevision != c.LeaderEpoch.ModRevision:
-		return "a takeover by a member that is not frozen itself"
+		return "refusing quorum failover: this member is not frozen"
 	}
 	if why := votesViolation(v, t.Votes); why != "" {
 		return why
@@ -208,9 +208,9 @@ func votesViolation(v *View, votes []Vote) string {
 	}
 	switch {
 	case !own:
-		return "a takeover without the own vote"
+		return "refusing quorum failover: this member's vote is missing"
 	case v.Local.Freeze.Timeline < v.Store.Cluster.LeaderEpoch.ParentTimeline:
-		return "a takeover by one whose log ends before the timeline that the leader came from"
+		return "refusing quorum failover: the local WAL ends before the leader's parent timeline"
 	}
 	for _, set := range v.Store.Cluster.Sync.QuorumConfig.Sets {
 		missing := set.Quorum
@@ -220,7 +220,7 @@ func votesViolation(v *View, votes []Vote) string {
 			}
 		}
 		if missing > 0 {
-			return "a takeover without the quorum of every published set"
+			return "refusing quorum failover: the votes do not reach the quorum of every published set"
 		}
 	}
 	return ""
@@ -232,13 +232,13 @@ func countedViolation(v *View, vote Vote) string {
 	stored, ok := c.Vote(vote.Name)
 	switch {
 	case !ok || stored != vote || vote.ModRevision == 0:
-		return "a takeover by a vote that is not in the store"
+		return "refusing quorum failover: a counted vote is not in the store"
 	case vote.Epoch != c.LeaderEpoch.Epoch || vote.LeaderRevision != c.LeaderEpoch.ModRevision || vote.LeaderRevision == 0:
-		return "a takeover by a vote against another leader epoch"
+		return "refusing quorum failover: a counted vote is against another leader epoch"
 	case vote.Timeline > v.Local.Freeze.Timeline || vote.Timeline == v.Local.Freeze.Timeline && vote.LSN > v.Local.Freeze.LSN:
-		return "a takeover by one that holds less than a vote it counts"
+		return "refusing quorum failover: a counted vote has more WAL than this member"
 	case vote.Timeline > c.LeaderEpoch.ParentTimeline && vote.Timeline < c.LeaderEpoch.NextTimeline:
-		return "a takeover by a vote from a branch that the leader's history left aside"
+		return "refusing quorum failover: a counted vote is from an abandoned timeline"
 	}
 	return ""
 }
@@ -250,17 +250,17 @@ func quorumConfigViolation(v *View, s SyncState, epoch uint64, votes []Vote) str
 	next := openSets(s)
 	switch {
 	case s.Leader != v.Self.Name:
-		return "a leader epoch begins with a sync key that names another leader"
+		return "refusing to start a leader epoch: the sync key names another leader"
 	case len(s.Standbys) > 0 || s.Quorum != 0:
-		return "a leader epoch begins with a sync key that tells Patroni members whom to follow"
+		return "refusing to start a leader epoch: the sync key lists standbys in Patroni's fields"
 	case s.QuorumConfig != nil && (s.QuorumConfig.Epoch != epoch || s.QuorumConfig.LeaderData != v.Local.DataID):
-		return "a leader epoch begins with the quorum configuration of another"
+		return "refusing to start a leader epoch: the quorum configuration belongs to another epoch or data ID"
 	case len(next) == 0:
 		return ""
 	case slices.ContainsFunc(openSets(v.Store.Cluster.Sync), func(old VoterSet) bool { return !inheritedBy(next, old, v, votes) }):
-		return "a leader epoch begins with a quorum configuration that forgets the old quorums"
+		return "refusing to start a leader epoch: the quorum configuration drops the old quorums"
 	case votes != nil && len(next) <= len(openSets(v.Store.Cluster.Sync)):
-		return "a leader epoch begins without a set of its own"
+		return "refusing to start a leader epoch: it has no voter set of its own"
 	}
 	return ""
 }
@@ -286,7 +286,7 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	s, rel := c.Sync, c.Release
 	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision && v.Store.Back.At == 0 // the leader that received the promise released its key
 	if v.Fencer.PromiseUntil > v.Now && v.Own.Revision == 0 && !down {
-		return "a promise not to race is broken"
+		return "refusing to acquire the leader key: a failsafe promise is still in effect"
 	}
 	if s.Leader == "" || v.Own.Revision != 0 {
 		return ""
@@ -298,11 +298,11 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	case rel.Checkpoint != 0 && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline && rel.LeaderRevision != 0:
 	case v.Policy.Pause && v.Local.Role == RolePrimary:
 	case s.QuorumConfig != nil && !v.Policy.Sync.TimeOnly && !v.Store.Vacancy.Replaced:
-		return "the key of a synchronous cluster is taken by time alone"
+		return "refusing to acquire the leader key: lease expiry is not sufficient in a synchronous cluster"
 	}
 	if a.Sync == nil {
 		if !ledLast {
-			return "the key of a synchronous cluster is taken under the quorum configuration of another"
+			return "refusing to acquire the leader key: the quorum configuration belongs to another leader"
 		}
 		return ""
 	}
@@ -316,12 +316,12 @@ func boundViolation(v *View) string {
 		return ""
 	}
 	if f.Recorded && f.LeaderRevision == c.Leader.ModRevision {
-		return "a frozen member follows the leader it is frozen against"
+		return "refusing to follow the leader: this member is frozen against it"
 	}
 	vote, _ := c.Vote(v.Self.Name)
 	if vote.LeaderRevision != 0 && (vote.LeaderRevision == c.Leader.ModRevision || vote.LeaderRevision == c.LeaderEpoch.ModRevision) ||
 		f.Recorded && f.VoteSent && f.LeaderRevision >= c.LeaderEpoch.ModRevision {
-		return "a member follows a leader while its vote stands, or may still arrive, in a leader epoch that is not over"
+		return "refusing to follow the leader: this member's vote against the current epoch is active or in flight"
 	}
 	return ""
 }
@@ -330,15 +330,15 @@ func voteViolation(v *View, vote Vote) string {
 	f, r := v.Local.Freeze, v.Store.Cluster.LeaderEpoch
 	switch {
 	case !f.Recorded || !f.Proven:
-		return "a vote by a server that is not proven frozen"
+		return "refusing to vote: the server is not proven frozen"
 	case f.LeaderRevision != r.ModRevision || vote.LeaderRevision != r.ModRevision || vote.Epoch != r.Epoch || f.Epoch != r.Epoch:
-		return "a vote against another leader epoch than the freeze"
+		return "refusing to vote: the vote or the freeze is for another leader epoch"
 	case vote.Timeline != f.Timeline || vote.LSN != f.LSN || vote.LSN == 0:
-		return "a vote that does not say where the frozen log ends"
+		return "refusing to vote: the position is not the end of the frozen WAL"
 	case vote.Name != v.Self.Name || vote.Data != v.Local.DataID || vote.Data == "":
-		return "a vote for another copy of the data"
+		return "refusing to vote: the name or data ID is not this member's"
 	case v.Local.Server != ServerRunning || v.Local.Role != RoleStandby:
-		return "a vote by a server that is no running standby"
+		return "refusing to vote: the server is not a running standby"
 	}
 	return ""
 }
@@ -346,10 +346,10 @@ func voteViolation(v *View, vote Vote) string {
 func thawViolation(v *View) string {
 	vote, _ := v.Store.Cluster.Vote(v.Self.Name)
 	if v.Local.Freeze.VoteSent || vote.LeaderRevision != 0 && vote.LeaderRevision >= v.Store.Cluster.LeaderEpoch.ModRevision {
-		return "a member thaws while its vote stands or may still arrive"
+		return "refusing to thaw: this member's vote is active or in flight"
 	}
 	if l := v.Store.Cluster.Leader; !l.Present {
-		return "a member thaws while nobody leads"
+		return "refusing to thaw: there is no leader"
 	}
 	return ""
 }
@@ -363,7 +363,7 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 	}
 	free := v.Own.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
 	if w.LeaderRevision == 0 && !free && against >= c.LeaderEpoch.ModRevision && (!c.Leader.Present || c.Leader.ModRevision == against) {
-		return "a vote is withdrawn without asking whether its leader still leads"
+		return "refusing to withdraw the vote without checking that its leader still leads"
 	}
 	return ""
 }
@@ -371,13 +371,14 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 func promoteViolation(v *View, s SyncSetting) string {
 	have, leaderEpoch := v.Store.Cluster.Sync, v.Store.Cluster.LeaderEpoch
 	if v.Local.Server == ServerRunning && leaderEpoch.Holder == v.Self.Name && leaderEpoch.ModRevision == v.Own.Revision && leaderEpoch.NextTimeline <= v.Local.Timeline && v.Local.Timeline > 0 {
-		return "a promotion to a timeline that nobody reserved"
+		return "refusing to promote: the new timeline is not reserved"
 	}
 	if v.Store.Cluster.Revision < v.Own.Revision && (v.Policy.Sync.Mode != SyncOff || have.Active()) && v.Local.Server == ServerRunning && v.Local.Role == RoleStandby {
-		return "a promotion before the quorum configuration that came with the leader lease is known"
+		return "refusing to promote: the quorum configuration of this leader lease has not been read yet"
 	}
 	if have.Leader == v.Self.Name && !covered(s, have) {
-		return "a promotion with a setting by which a commit may be acknowledged that the published quorums miss"
+		return "refusing to promote: with this synchronous_standby_names the published quorums could miss an " +
+			"acknowledged commit"
 	}
 	return ""
 }
@@ -388,16 +389,16 @@ func handOverSyncViolation(v *View, h HandOver) string {
 	}
 	switch {
 	case h.Sync == nil:
-		return "the key of a synchronous cluster is handed over under the quorum configuration of another"
+		return "refusing to hand over: the quorum configuration would remain the old leader's"
 	case h.Sync.Leader != h.Candidate || len(h.Sync.Standbys) > 0 || h.Sync.Quorum != 0:
-		return "a hand-over with a sync key that is not the candidate's own"
+		return "refusing to hand over: the sync key is not the candidate's"
 	}
 	sets := openSets(*h.Sync)
 	whole := func(s VoterSet) bool { // every voter of s has all commits
 		return !slices.ContainsFunc(s.Voters, func(o Voter) bool { return o.Name != v.Self.Name && o.Name != h.Candidate })
 	}
 	if len(sets) > 0 && !slices.ContainsFunc(sets, whole) {
-		return "a hand-over with a quorum configuration whose quorums may miss an acknowledged commit"
+		return "refusing to hand over: the new quorums may miss an acknowledged commit"
 	}
 	return ""
 }

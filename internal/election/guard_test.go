@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// TestGuardRefuses doctors a plan or a View for each sacred rule. The first part of each case is
-// the control: the same plan on the View as it was passes.
-func TestGuardRefuses(t *testing.T) {
+// TestGuard_RejectsViolations mutates a plan or a View for each invariant. As a control, each case first checks that
+// the plan passes on the unmodified View.
+func TestGuard_RejectsViolations(t *testing.T) {
 	promotable := func() View {
 		v := healthyLeader()
 		toBePromoted(&v)
@@ -50,123 +50,123 @@ func TestGuardRefuses(t *testing.T) {
 		doctor func(*View)
 		want   string
 	}{
-		{"promotion without a leader lease", promotable, Promote{}, func(v *View) { v.Own = Own{} }, "without a leader lease"},
-		{"promotion while another holds the key", promotable, Promote{}, stranger, "another's"},
+		{"promotion without a leader lease", promotable, Promote{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
+		{"promotion while another holds the key", promotable, Promote{}, stranger, "another member holds"},
 		{"promotion within the margin", promotable, Promote{}, func(v *View) { v.Now = v.Own.DemoteAt(testMargin) }, "safety margin"},
-		{"promotion under a margin that is no margin", promotable, Promote{}, func(v *View) {
+		{"promotion with a zero margin", promotable, Promote{}, func(v *View) {
 			v.Policy.Margin = 0
 			v.Now = v.Own.Sent + v.Own.TTL - time.Second
 		}, "safety margin"},
 		{"promotion without a fencer", promotable, Promote{}, func(v *View) { v.Fencer.Alive = false }, "fencer"},
-		{"promotion to a timeline that nobody reserved", promotable, Promote{}, func(v *View) { v.Local.Timeline = 2 }, "nobody reserved"},
+		{"promotion to an unreserved timeline", promotable, Promote{}, func(v *View) { v.Local.Timeline = 2 }, "not reserved"},
 		{"promotion in a standby cluster", promotable, Promote{}, standbyCluster, "standby cluster"},
-		{"a standby cluster of what a primary left", emptyStore, WriteInitialize{}, standbyCluster, "nobody has compared"},
+		{"standby cluster from a former primary's data", emptyStore, WriteInitialize{}, standbyCluster, "not been compared"},
 		{"start of a primary in a standby cluster", downLeader, StartPrimary{}, standbyCluster, "standby cluster"},
 		{"restart of a primary in a standby cluster", healthyLeader, RestartServer{}, standbyCluster, "standby cluster"},
-		{"stepping down in a cluster that is to follow nobody", func() View { v := healthyLeader(); standbyCluster(&v); return v }, StepDown{To: remoteSource}, func(v *View) {
+		{"step-down without a remote cluster", func() View { v := healthyLeader(); standbyCluster(&v); return v }, StepDown{To: remoteSource}, func(v *View) {
 			v.Policy.StandbyCluster = false
-		}, "for nobody"},
+		}, "not the configured remote cluster"},
 		{"start of a former primary's data as a standby", steppedAside, StartStandby{}, func(v *View) { v.Local.Remote.Parted = true }, "former primary"},
-		{"the end of a standby cluster by a standby", steppingDown, LeadOn{}, func(v *View) { v.Local.Signal = true }, "ends the standby cluster"},
+		{"removal of standby_cluster by a standby", steppingDown, LeadOn{}, func(v *View) { v.Local.Signal = true }, "remove standby_cluster"},
 		{
-			"rewind of a standby leader that needs none", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
+			"rewind of a standby leader that has not diverged", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
-			func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to need it",
+			func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to have diverged",
 		},
 		{
-			"copy of the remote cluster over the only data that serves", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceClone); return v },
+			"clone of the remote cluster over the only usable data", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceClone); return v },
 			Clone{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
 			othersCreate, "no other member",
 		},
 		{
 			"rewind of a primary to the remote cluster", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
-			func(v *View) { v.Local.Role = RolePrimary }, "no running standby",
+			func(v *View) { v.Local.Role = RolePrimary }, "not a running standby",
 		},
 		{
-			"rewind of a leader in a cluster of its own", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
+			"rewind of the leader of an independent cluster", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
-			func(v *View) { v.Policy.StandbyCluster = false }, "holder",
+			func(v *View) { v.Policy.StandbyCluster = false }, "this member holds the leader key",
 		},
-		{"an empty cluster in place of a standby cluster", emptyStore, Bootstrap{}, standbyCluster, "of its own"},
-		{"forgetting the leader lease of a standby that is being promoted", standbyLeader, ForgetLeader{}, func(v *View) { v.Fencer.Promoted = true }, "not proven down"},
-		{"promotion of another system", promotable, Promote{}, func(v *View) { v.Local.SystemID = "7999" }, "system identifier"},
-		{"start of a primary without a leader lease", downLeader, StartPrimary{}, func(v *View) { v.Own = Own{} }, "without a leader lease"},
+		{"an empty cluster instead of a standby cluster", emptyStore, Bootstrap{}, standbyCluster, "does not match"},
+		{"dropping the leader lease of a standby that is being promoted", standbyLeader, ForgetLeader{}, func(v *View) { v.Fencer.Promoted = true }, "not proven down"},
+		{"promotion with a different system identifier", promotable, Promote{}, func(v *View) { v.Local.SystemID = "7999" }, "system identifier"},
+		{"start of a primary without a leader lease", downLeader, StartPrimary{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
 		{"start of a primary within the margin", downLeader, StartPrimary{}, func(v *View) { v.Own.Sent = 0 }, "safety margin"},
-		{"restart of a primary without a leader lease", healthyLeader, RestartServer{}, func(v *View) { v.Own = Own{} }, "without a leader lease"},
-		{"hand-over without a leader lease", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.Own = Own{} }, "without a leader lease"},
-		{"hand-over to itself", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.Self.Name = "b" }, "to itself"},
-		{"another failsafe set under a leader lease that rests on promises", healthyLeader, WriteFailsafe{}, func(v *View) { v.Own.Promised = v.Own.Sent + 1 }, "promises"},
-		{"another failsafe set while the fencer may take over a deadline that rests on promises", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.Unanswered = true }, "promises"},
-		{"another failsafe set while promises are asked for", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.Asking = true }, "promises"},
-		{"a stop of a leader's server that does not answer, on a guess", func() View { return hung("") }, StopServer{Fast: true, ReleaseAfter: true}, func(v *View) {
+		{"restart of a primary without a leader lease", healthyLeader, RestartServer{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
+		{"handover without a leader lease", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.Own = Own{} }, "no leader lease"},
+		{"handover to itself", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.Self.Name = "b" }, "is this member"},
+		{"failsafe set change while the leader lease relies on promises", healthyLeader, WriteFailsafe{}, func(v *View) { v.Own.Promised = v.Own.Sent + 1 }, "promises"},
+		{"failsafe set change while the fencer may apply a promised deadline", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.Unanswered = true }, "promises"},
+		{"failsafe set change while promises are being requested", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.Asking = true }, "promises"},
+		{"stop of an unresponsive leader without a request", func() View { return hung("") }, StopServer{Fast: true, ReleaseAfter: true}, func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{}
-		}, "on a guess"},
-		{"a stop of a synchronous leader's server for one that the voters do not judge", func() View { return hungSync("a") }, StopServer{Fast: true, ReleaseAfter: true}, func(v *View) {
+		}, "no other candidate"},
+		{"stop of a synchronous leader for a candidate that the voters do not verify", func() View { return hungSync("a") }, StopServer{Fast: true, ReleaseAfter: true}, func(v *View) {
 			v.Store.Cluster.Failover.Leader = ""
-		}, "need not hold every commit"},
+		}, "may lack acknowledged commits"},
 		{"release of the key under a running server", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
-		{"release of the key under a dying server (hole 7)", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerDying }, "not proven down"},
+		{"release of the key under a dying server (hazard 7)", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerDying }, "not proven down"},
 		{"release of the key under an unknown server", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerUnknown }, "not proven down"},
-		{"forgetting a leader lease under a running server", downLeader, ForgetLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
-		{"taking a key that is there", vacant, AcquireLeader{}, stranger, "while it is there"},
-		{"taking a deleted key whose lease lives (hole 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseGone = No }, "still be running"},
-		{"taking a key whose lease is not known", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Lease = 0 }, "still be running"},
-		{"taking a key on a stale release record", vacant, AcquireLeader{}, func(v *View) {
+		{"dropping the leader lease under a running server", downLeader, ForgetLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
+		{"acquiring an existing key", vacant, AcquireLeader{}, stranger, "still exists"},
+		{"acquiring a deleted key with a live lease (hazard 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseGone = No }, "may not have expired"},
+		{"acquiring a key whose lease is unknown", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Lease = 0 }, "may not have expired"},
+		{"acquiring a key with a stale release record", vacant, AcquireLeader{}, func(v *View) {
 			v.Store.Vacancy.LeaseGone = No
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev - 20, ModRevision: leaderRev - 10}
-		}, "still be running"},
-		{"taking a key on the word of another store", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "another store"},
-		{"taking a key by which the own fencer was armed, on the word of another store", pausedAway, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "another store"},
-		{"taking the key of a later leader epoch than the fencer was armed for", pausedAway, AcquireLeader{}, func(v *View) { v.Fencer.Revision-- }, "still be running"},
-		{"taking a key for a standby because the own fencer was armed", pausedAway, AcquireLeader{}, func(v *View) { v.Local.Role = RoleStandby }, "still be running"},
-		{"adopting a key of the own name that hangs on another lease (hole 8)", gifted, AdoptHandOver{Revision: 95}, func(v *View) {
+		}, "may not have expired"},
+		{"acquiring a key in a replaced store", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "etcd was replaced"},
+		{"acquiring a key that the fencer was armed for, in a replaced store", pausedAway, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "etcd was replaced"},
+		{"acquiring the key of a later leader epoch than the fencer was armed for", pausedAway, AcquireLeader{}, func(v *View) { v.Fencer.Revision-- }, "may not have expired"},
+		{"acquiring a key for a standby because the fencer was armed", pausedAway, AcquireLeader{}, func(v *View) { v.Local.Role = RoleStandby }, "may not have expired"},
+		{"adopting a key with this member's name on another lease (hazard 8)", gifted, AdoptHandOver{Revision: 95}, func(v *View) {
 			v.Store.Cluster.Leader.Lease = 99
-		}, "own lease"},
-		{"adopting a key without a lease", gifted, AdoptHandOver{Revision: 95}, func(v *View) { v.Lease, v.Store.Cluster.Leader.Lease = 0, 0 }, "own lease"},
-		{"adopting a key that was written again since", gifted, AdoptHandOver{Revision: 95}, func(v *View) {
+		}, "this agent's lease"},
+		{"adopting a key without a lease", gifted, AdoptHandOver{Revision: 95}, func(v *View) { v.Lease, v.Store.Cluster.Leader.Lease = 0, 0 }, "this agent's lease"},
+		{"adopting a key that has since been rewritten", gifted, AdoptHandOver{Revision: 95}, func(v *View) {
 			v.Store.Cluster.Leader.ModRevision = 96
-		}, "own lease"},
-		{"rewind by the holder of the key", diverged, rewind, func(v *View) { v.Own = Own{Revision: 1} }, "holder"},
-		{"rewind while nobody leads", diverged, rewind, func(v *View) { v.Store.Cluster.Leader = Leader{} }, "no other member"},
-		{"rewind while the key bears the own name", diverged, rewind, func(v *View) { v.Store.Cluster.Leader.Name = "b" }, "no other member"},
-		{"rewind under a leader that is no member", diverged, rewind, func(v *View) { v.Store.Cluster.Leader.Name = "x" }, "no other member"},
-		{"rewind under a leader that does not serve", diverged, rewind, func(v *View) {
+		}, "this agent's lease"},
+		{"rewind by the holder of the key", diverged, rewind, func(v *View) { v.Own = Own{Revision: 1} }, "this member holds the leader key"},
+		{"rewind without a leader", diverged, rewind, func(v *View) { v.Store.Cluster.Leader = Leader{} }, "no other member"},
+		{"rewind while the key contains this member's name", diverged, rewind, func(v *View) { v.Store.Cluster.Leader.Name = "b" }, "no other member"},
+		{"rewind under a leader that is not a member", diverged, rewind, func(v *View) { v.Store.Cluster.Leader.Name = "x" }, "no other member"},
+		{"rewind under a leader that is not running", diverged, rewind, func(v *View) {
 			setMember(v, "a", func(m *Member) { m.State = StateStarting })
-		}, "does not serve"},
-		{"rewind against itself", diverged, Rewind{Source: "a"}, func(v *View) { v.Self.Name = "a"; v.Store.Cluster.Leader.Name = "c" }, "from no other member"},
+		}, "leader is not running"},
+		{"rewind against itself", diverged, Rewind{Source: "a"}, func(v *View) { v.Self.Name = "a"; v.Store.Cluster.Leader.Name = "c" }, "source is not another member"},
 		{"rewind of a running primary", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, RolePrimary }, "running primary"},
-		{"rewind of a server of unknown role", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Signal = ServerSilent, false }, "unknown role"},
-		{"rewind of an unknown directory", diverged, rewind, func(v *View) { v.Local.Data = DataUnknown }, "not known"},
-		{"rewind of a directory that needs none", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to need it"},
-		{"rewind on no comparison", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceUnknown }, "not known to need it"},
-		{"copy over a directory that nothing is known against", diverged, clone, func(v *View) { v.Local.Divergence = DivergenceUnknown }, "nothing is known against"},
-		{"copy over a directory whose start failed for the sake of a port", diverged, clone, func(v *View) {
+		{"rewind of a server of unknown role", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Signal = ServerSilent, false }, "role is unknown"},
+		{"rewind of an unknown directory", diverged, rewind, func(v *View) { v.Local.Data = DataUnknown }, "is unknown"},
+		{"rewind of a directory that has not diverged", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to have diverged"},
+		{"rewind without a comparison", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceUnknown }, "not known to have diverged"},
+		{"clone over a directory that is not known to be unusable", diverged, clone, func(v *View) { v.Local.Divergence = DivergenceUnknown }, "not known to be unusable"},
+		{"clone over a directory whose start failed because of a port", diverged, clone, func(v *View) {
 			v.Local.Divergence = DivergenceUnknown
 			v.Results = []JobResult{failed(JobStart, ClassEnv, 9, 0)}
-		}, "nothing is known against"},
-		{"copy over a whole directory as if it were unfinished", emptied, Clone{Source: "a", Partial: true}, func(v *View) { v.Local.Data = DataCluster }, "unfinished copy"},
-		{"copy over a directory of another system", diverged, clone, func(v *View) { v.Local.SystemID = "7999" }, "another system"},
-		{"copy from another system", diverged, clone, func(v *View) { v.Local.Divergence = DivergenceWrongOwner }, "another system"},
-		{"drop of the slot of a member that streams from here", slotted, drop, func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.NoStream = false }) }, "loses its"},
-		{"drop of a stranger's slot", slotted, drop, func(v *View) { v.Local.SlotsMade = nil }, "stranger"},
+		}, "not known to be unusable"},
+		{"clone that treats a complete directory as unfinished", emptied, Clone{Source: "a", Partial: true}, func(v *View) { v.Local.Data = DataCluster }, "unfinished clone"},
+		{"clone over a directory of another system", diverged, clone, func(v *View) { v.Local.SystemID = "7999" }, "different system identifier"},
+		{"clone from another system", diverged, clone, func(v *View) { v.Local.Divergence = DivergenceWrongOwner }, "different system identifier"},
+		{"drop of the slot of a downstream member", slotted, drop, func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.NoStream = false }) }, "streams from this server"},
+		{"drop of an unmanaged slot", slotted, drop, func(v *View) { v.Local.SlotsMade = nil }, "unmanaged"},
 		{"drop of a slot that is in use", slotted, drop, func(v *View) { v.Local.Slots[1].Active = true }, "in use"},
-		{"drop of a slot that nobody has seen", slotted, drop, func(v *View) { v.Local.Slots = v.Local.Slots[:2] }, "nobody has seen"},
-		{"drop of a slot in a pause", slotted, drop, func(v *View) { v.Policy.Pause = true }, "pause"},
+		{"drop of an unobserved slot", slotted, drop, func(v *View) { v.Local.Slots = v.Local.Slots[:2] }, "not been observed"},
+		{"drop of a slot while paused", slotted, drop, func(v *View) { v.Policy.Pause = true }, "pause"},
 		{"deletion of a leader key on a lease", stray, DeleteStrayKey{Revision: leaderRev}, func(v *View) { v.Store.Cluster.Leader.Lease = leaseOf("a") }, "may hold"},
-		{"copy over foreign files", emptied, clone, func(v *View) { v.Local.Data = DataForeign }, "not known"},
-		{"copy over what cannot be read", emptied, clone, func(v *View) { v.Local.Data = DataUnreadable }, "not known"},
-		{"copy by the holder of the key", emptied, clone, func(v *View) { v.Own = Own{Revision: 1} }, "holder"},
-		{"copy from a replica on another timeline than the leader", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.Timeline = 2 }) }, "does not follow"},
-		{"copy from a replica that does not run", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateStopped }) }, "does not follow"},
-		{"copy from a stranger", emptied, cloneOf("c"), func(v *View) { v.Store.Cluster.Members = v.Store.Cluster.Members[:2] }, "does not follow"},
-		{"a backup over data", unled, Clone{}, func(v *View) { v.Local.Data = DataCluster }, "where there is data"},
-		{"a backup beside a leader", unled, Clone{}, stranger, "beside a leader"},
+		{"clone over foreign files", emptied, clone, func(v *View) { v.Local.Data = DataForeign }, "is unknown"},
+		{"clone over an unreadable directory", emptied, clone, func(v *View) { v.Local.Data = DataUnreadable }, "is unknown"},
+		{"clone by the holder of the key", emptied, clone, func(v *View) { v.Own = Own{Revision: 1} }, "this member holds the leader key"},
+		{"clone from a replica on another timeline than the leader", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.Timeline = 2 }) }, "does not follow"},
+		{"clone from a stopped replica", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateStopped }) }, "does not follow"},
+		{"clone from a non-member", emptied, cloneOf("c"), func(v *View) { v.Store.Cluster.Members = v.Store.Cluster.Members[:2] }, "does not follow"},
+		{"backup restore over existing data", unled, Clone{}, func(v *View) { v.Local.Data = DataCluster }, "directory is in use"},
+		{"backup restore while there is a leader", unled, Clone{}, stranger, "there is a leader"},
 		{"bootstrap of a cluster that exists", emptyStore, Bootstrap{}, func(v *View) { v.Store.Cluster.Initialize.State = BootstrapDone }, "exists"},
 		{"bootstrap under a leader", emptyStore, ClaimBootstrap{}, stranger, "exists"},
-		{"bootstrap into data", emptyStore, ClaimBootstrap{}, func(v *View) { v.Local.Data = DataCluster }, "not empty"},
-		{"bootstrap into the unknown", emptyStore, Bootstrap{}, func(v *View) { v.Local.Data = DataUnknown }, "not empty"},
-		{"a job while another runs", downLeader, StartPrimary{}, func(v *View) { v.Job = Job{Kind: JobStop} }, "while another runs"},
+		{"bootstrap over existing data", emptyStore, ClaimBootstrap{}, func(v *View) { v.Local.Data = DataCluster }, "not empty"},
+		{"bootstrap into an unknown directory", emptyStore, Bootstrap{}, func(v *View) { v.Local.Data = DataUnknown }, "not empty"},
+		{"a job while another runs", downLeader, StartPrimary{}, func(v *View) { v.Job = Job{Kind: JobStop} }, "another is running"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v, p := tc.view(), Plan{Rule: "some.rule", Actions: []Action{tc.action}}
@@ -178,7 +178,7 @@ func TestGuardRefuses(t *testing.T) {
 			tc.doctor(&v)
 			why := Violation(v, p)
 			if !strings.Contains(why, tc.want) {
-				t.Fatalf("got %q, want a refusal that says %q", why, tc.want)
+				t.Fatalf("got %q, want a refusal that contains %q", why, tc.want)
 			}
 			got := guarded(&v, p)
 			if got.Rule != ruleRefused || len(got.Actions) != 0 || !got.Trouble || !strings.Contains(got.Reason, "some.rule") || !strings.Contains(got.Reason, why) {
@@ -188,22 +188,22 @@ func TestGuardRefuses(t *testing.T) {
 	}
 }
 
-func TestGuardRefusesTwoJobsAtOnce(t *testing.T) {
+func TestGuard_RejectsTwoJobs(t *testing.T) {
 	v := healthyLeader()
 	v.Local.Server = ServerDown
-	if why := Violation(v, Plan{Actions: []Action{StartPrimary{}, StartPrimary{}}}); why != "more than one job at a time" {
+	if why := Violation(v, Plan{Actions: []Action{StartPrimary{}, StartPrimary{}}}); why != "refusing to start more than one job" {
 		t.Errorf("got %q", why)
 	}
 }
 
-func TestGuardSeesEveryActionOfAPlan(t *testing.T) {
+func TestGuard_ChecksEveryAction(t *testing.T) {
 	v := healthyStandby()
 	if why := Violation(v, Plan{Actions: []Action{ApplyConfig{}, ProbePeers{}, Promote{}}}); why == "" {
-		t.Error("a promotion behind two harmless actions was not seen")
+		t.Error("a promotion after two harmless actions was not detected")
 	}
 }
 
-func TestGuardLetsAHolderPutItsKeyBack(t *testing.T) {
+func TestGuard_AllowsHolderToRecreateKey(t *testing.T) {
 	v := healthyLeader()
 	v.Store.Cluster.Leader = Leader{}
 	p := Plan{Actions: []Action{AcquireLeader{}}}
@@ -216,7 +216,7 @@ func TestGuardLetsAHolderPutItsKeyBack(t *testing.T) {
 	}
 }
 
-func TestGuardLetsAPausedLeaderLeaseBeForgotten(t *testing.T) {
+func TestGuard_AllowsDroppingLeaseWhilePaused(t *testing.T) {
 	v := healthyLeader()
 	v.Policy.Pause = true
 	if why := Violation(v, Plan{Actions: []Action{ForgetLeader{}}}); why != "" {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Who is asked decides who may find a leader silent.
-func TestWhomAMemberAsks(t *testing.T) {
+// The heartbeat target determines which members can declare the leader lost.
+func TestHeartbeatTarget(t *testing.T) {
 	led := func(quorum int, change func(*Store)) Store {
 		s := Store{Seen: true, Cluster: Cluster{
 			Leader: Leader{Present: true, Name: "a", ModRevision: 7}, LeaderEpoch: LeaderEpoch{ModRevision: 7},
@@ -24,16 +24,16 @@ func TestWhomAMemberAsks(t *testing.T) {
 		store      Store
 		last, want int64
 	}{
-		{name: "a voter asks the leader", self: "b", store: led(2, nil), want: 7},
-		{name: "the leader asks nobody", self: "a", store: led(1, nil)},
-		{name: "one that is no voter is not needed", self: "x", store: led(2, nil)},
-		{name: "one that is no voter confirms a lone voter's word", self: "x", store: led(1, nil), want: 7},
-		{name: "no takeover by votes, no question", self: "b", byTime: true, store: led(2, nil)},
-		{name: "nothing in asynchronous mode", self: "b", store: led(2, func(s *Store) { s.Cluster.Sync = SyncState{} })},
-		{name: "nothing before the store was read", self: "b", store: led(2, func(s *Store) { s.Seen = false })},
-		{name: "the last leader is asked on after its key went", self: "b", store: led(2, gone), last: 7, want: 7},
-		{name: "one from before that is not", self: "b", store: led(2, gone), last: 5},
-		{name: "a key that went before this agent looked leaves nobody to ask", self: "b", store: led(2, gone)},
+		{name: "a voter monitors the leader", self: "b", store: led(2, nil), want: 7},
+		{name: "the leader monitors no member", self: "a", store: led(1, nil)},
+		{name: "a non-voter is not needed", self: "x", store: led(2, nil)},
+		{name: "a non-voter confirms a single voter", self: "x", store: led(1, nil), want: 7},
+		{name: "quorum failover disabled", self: "b", byTime: true, store: led(2, nil)},
+		{name: "asynchronous mode", self: "b", store: led(2, func(s *Store) { s.Cluster.Sync = SyncState{} })},
+		{name: "store not read yet", self: "b", store: led(2, func(s *Store) { s.Seen = false })},
+		{name: "the last leader is still monitored after its key is deleted", self: "b", store: led(2, gone), last: 7, want: 7},
+		{name: "an earlier leader is not monitored", self: "b", store: led(2, gone), last: 5},
+		{name: "key deleted before the agent started", self: "b", store: led(2, gone)},
 	} {
 		if got := WhomToAsk(r.self, !r.byTime, &r.store, r.last); got != r.want {
 			t.Errorf("%s: got %d, want %d", r.name, got, r.want)
@@ -41,34 +41,34 @@ func TestWhomAMemberAsks(t *testing.T) {
 	}
 }
 
-// A leader is lost only after both the silence and several questions, and found again by one answer.
-func TestALeaderIsLostAfterSeveralQuestions(t *testing.T) {
+// A leader is lost only after both the failover timeout and several missed heartbeats. One response resets that.
+func TestLeaderHeartbeat_LostAfterSeveralMisses(t *testing.T) {
 	var c LeaderHeartbeat
 	c.Unanswered()
 	if c.Lost(time.Hour, time.Second) {
-		t.Error("nobody is asked, and somebody is lost")
+		t.Error("a leader is lost although none is monitored")
 	}
 	c.Ask(7, 10*time.Second)
 	c.Unanswered()
 	c.Unanswered()
 	if c.Lost(time.Minute, time.Second) {
-		t.Error("lost after two questions")
+		t.Error("lost after two missed heartbeats")
 	}
 	c.Unanswered()
 	if c.Lost(10*time.Second+900*time.Millisecond, time.Second) || !c.Lost(11*time.Second, time.Second) {
 		t.Errorf("lost too early, or not at all: %+v", c)
 	}
 	if c.Ask(7, time.Minute); c.Silent != 3 {
-		t.Error("to ask the same leader on begins anew")
+		t.Error("tracking the same leader again resets the count")
 	}
 	if c.Answered(9 * time.Second); c.Silent != 3 {
-		t.Error("an answer to a question from before counts")
+		t.Error("a response to an outdated heartbeat counts")
 	}
 	if c.Answered(11 * time.Second); c.Lost(time.Hour, time.Second) {
-		t.Error("it has answered")
+		t.Error("still lost after a response")
 	}
 	c.Unanswered()
 	if c.Ask(9, time.Minute); c != (LeaderHeartbeat{Revision: 9, HeardAt: time.Minute}) {
-		t.Errorf("another leader begins as %+v", c)
+		t.Errorf("state for a new leader: %+v", c)
 	}
 }

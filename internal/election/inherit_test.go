@@ -2,7 +2,7 @@ package election
 
 import "testing"
 
-// quorumConfigOf is a quorum configuration of one set.
+// quorumConfigOf returns a quorum configuration with one set.
 func quorumConfigOf(quorum int, names ...string) *QuorumConfig {
 	set := VoterSet{Wait: len(names) + 1 - quorum, Quorum: quorum}
 	for _, n := range names {
@@ -11,7 +11,7 @@ func quorumConfigOf(quorum int, names ...string) *QuorumConfig {
 	return &QuorumConfig{Epoch: 1, LeaderData: "data-a", Sets: []VoterSet{set}}
 }
 
-// What a primary starts with that has lost its own setting must not let a published quorum miss a commit.
+// A primary that has lost its setting must start with one under which no published quorum can miss a commit.
 func TestPublishedSetting(t *testing.T) {
 	inherited := quorumConfigOf(2, "b", "c")
 	inherited.Sets[0].Wait = 0
@@ -27,18 +27,18 @@ func TestPublishedSetting(t *testing.T) {
 			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{
-			name: "a set that only inherits", sync: SyncState{Leader: "a", QuorumConfig: inherited}, mode: SyncQuorum,
+			name: "an inherited set", sync: SyncState{Leader: "a", QuorumConfig: inherited}, mode: SyncQuorum,
 			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{
-			name: "all of the chosen", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(1, "b", "c")}, mode: SyncOn,
+			name: "all selected standbys", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(1, "b", "c")}, mode: SyncOn,
 			want: SyncSetting{Wait: 2, Names: []string{"b", "c"}},
 		},
 		{
-			name: "a Patroni's list", sync: SyncState{Leader: "a", Standbys: []string{"b", "c"}, Quorum: 1}, mode: SyncQuorum,
+			name: "a list written by Patroni", sync: SyncState{Leader: "a", Standbys: []string{"b", "c"}, Quorum: 1}, mode: SyncQuorum,
 			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
-		{name: "nobody but the leader may lead", sync: SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Epoch: 1}}, mode: SyncQuorum},
+		{name: "only the leader may lead", sync: SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Epoch: 1}}, mode: SyncQuorum},
 	}
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestPublishedSetting(t *testing.T) {
 			}
 			for _, s := range r.sync.QuorumConfig.Sets {
 				if got.Wait+s.Quorum <= len(s.Voters) {
-					t.Errorf("%d acknowledgements and %d votes of %d need not meet", got.Wait, s.Quorum, len(s.Voters))
+					t.Errorf("%d acknowledgments and %d votes of %d need not intersect", got.Wait, s.Quorum, len(s.Voters))
 				}
 			}
 		})

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestFailuresAreCountedByKind(t *testing.T) {
+func TestResults_CountsFailuresByKind(t *testing.T) {
 	var rs Results
 	for i, r := range []struct {
 		add  JobResult
@@ -14,14 +14,14 @@ func TestFailuresAreCountedByKind(t *testing.T) {
 		{JobResult{Kind: JobStart, Err: "no port"}, 1},
 		{JobResult{Kind: JobClone, Err: "no space"}, 1},
 		{JobResult{Kind: JobStart, Err: "no port"}, 2},
-		{JobResult{Kind: JobStart, Err: "called off", Class: ClassCanceled}, 2},
+		{JobResult{Kind: JobStart, Err: "canceled", Class: ClassCanceled}, 2},
 		{JobResult{Kind: JobStart}, 0},
 		{JobResult{Kind: JobStart, Err: "no port"}, 1},
 	} {
 		before := slices.Clone(rs)
 		next := rs.With(r.add)
 		if !slices.Equal(before, rs) {
-			t.Fatalf("result %d changes what decisions refer to", i)
+			t.Fatalf("result %d modifies the previous slice", i)
 		}
 		rs = next
 		v := View{Results: rs}
@@ -34,7 +34,7 @@ func TestFailuresAreCountedByKind(t *testing.T) {
 	}
 }
 
-func TestAMemberPublishesWhatItsServerDoes(t *testing.T) {
+func TestPublishedState_ReflectsServer(t *testing.T) {
 	failed := Results{{Kind: JobClone, Err: "no space"}}
 	for _, r := range []struct {
 		doing   MemberState
@@ -56,7 +56,7 @@ func TestAMemberPublishesWhatItsServerDoes(t *testing.T) {
 		{local: Local{Server: ServerDown, Data: DataCluster, Since: 5, CleanShutdown: No}, results: Results{{Kind: JobRestart, Err: "a bad setting", At: 4}}, state: StateCrashed, role: "demoted"},
 		{local: Local{Server: ServerSilent, Role: RoleStandby, Since: 5}, results: Results{{Kind: JobStop, Err: "process 7 is left", At: 6}}, state: StateStopFailed, role: "replica"},
 		{local: Local{Server: ServerDying, Data: DataCluster, Signal: true, Since: 5}, results: Results{{Kind: JobDemote, Err: "process 7 is left", At: 6}}, state: StateStopFailed, role: "replica"},
-		{local: Local{Server: ServerDying, Data: DataCluster, Signal: true, Since: 5}, results: Results{{Kind: JobStop, Err: "called off", Class: ClassCanceled, At: 6}}, state: StateStopping, role: "replica"},
+		{local: Local{Server: ServerDying, Data: DataCluster, Signal: true, Since: 5}, results: Results{{Kind: JobStop, Err: "canceled", Class: ClassCanceled, At: 6}}, state: StateStopping, role: "replica"},
 		{local: Local{Server: ServerRunning, Role: RoleStandby, Since: 5}, results: Results{{Kind: JobRestart, Err: "a bad setting", At: 6}}, state: StateRunning, role: "replica"},
 		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: Yes}, state: StateStopped, role: "demoted"},
 		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: No}, state: StateCrashed, role: "demoted"},

@@ -24,7 +24,7 @@ func promote(v *View) Plan {
 	if r := v.Result(JobPromote); r.Err != "" && r.For == v.Own.Revision && (r.Failures >= startAttempts || r.Class == ClassRefused) {
 		return problem("promotion failed: "+r.Err, "", stopAndRelease())
 	}
-	return do("this member holds the leader key", Promote{Sync: v.syncForPromotion()})
+	return do("this member holds the leader key; promoting PostgreSQL", Promote{Sync: v.syncForPromotion()})
 }
 
 // WithoutArchive reports whether the server must start without restore_command before promotion is retried. During
@@ -125,7 +125,7 @@ func unreadyState(v *View) string {
 	if v.Local.Server == ServerStarting {
 		return "is still starting"
 	}
-	return "has not answered for " + ago(v.Now-v.Local.Since)
+	return "has not responded for " + ago(v.Now-v.Local.Since)
 }
 
 // failoverRefusal returns the reason why a leader whose server is not ready refuses the request. It returns "" if it
@@ -137,14 +137,15 @@ func failoverRefusal(v *View) string {
 	}
 	switch sync := v.Store.Cluster.Sync.Active(); {
 	case f.Candidate == "":
-		return fmt.Sprintf("the server of %s %s, so that it cannot choose the best standby: name a candidate", v.Self.Name, unreadyState(v))
+		return fmt.Sprintf("PostgreSQL on %s %s, so the best standby cannot be determined; specify a candidate", v.Self.Name, unreadyState(v))
 	case !sync && f.IsSwitchover():
-		return fmt.Sprintf("the server of %s %s, so that nothing can be handed over in good order: a failover does without", v.Self.Name, unreadyState(v))
+		return fmt.Sprintf("PostgreSQL on %s %s, so a switchover without data loss is impossible; use a failover instead", v.Self.Name, unreadyState(v))
 	case sync && v.Policy.Pause:
-		return "the cluster is synchronous and paused, so that nobody votes on who holds every commit: resume it first"
+		return "the cluster is synchronous and paused, so the standbys cannot elect a member that has every commit; " +
+			"run pghactl resume first"
 	case sync && !votersRun(v):
-		return fmt.Sprintf("the cluster is synchronous, and too few of its voters run to be sure that no commit is lost: "+
-			"start them or restart %s; to lose commits, stop the agent of %s and ask again", v.Self.Name, v.Self.Name)
+		return fmt.Sprintf("the cluster is synchronous, and too few of its voters are running to rule out lost "+
+			"commits; start them or restart %s, or, to accept data loss, stop the agent on %s and retry", v.Self.Name, v.Self.Name)
 	}
 	if why := memberRefusal(v, f.Candidate); why != "" {
 		return why
@@ -157,7 +158,7 @@ func failoverRefusal(v *View) string {
 
 // probeCandidate probes the members repeatedly until the candidate's status is known.
 func probeCandidate(v *View) Plan {
-	p := problem("asking "+v.Store.Cluster.Failover.Candidate+" whether it may lead", "its answer").wake(raceRetry)
+	p := problem("PostgreSQL on the leader is not ready; checking whether "+v.Store.Cluster.Failover.Candidate+" can take over", "a response from the candidate").wake(raceRetry)
 	if !probing(v) && (!candidateProbed(v) || v.Now-v.Probes.DoneAt > raceRetry/2) {
 		p.Actions = []Action{ProbePeers{}}
 	}
@@ -175,11 +176,11 @@ func candidateUnfit(v *View) string {
 	name := v.Store.Cluster.Failover.Candidate
 	switch a, ok := v.Probes.Answer(name); {
 	case !ok || !a.Answered:
-		return name + " does not answer"
+		return name + " is not responding"
 	case a.Role == RolePrimary || a.LSN == 0:
-		return name + " is no running standby"
+		return name + " is not a running standby"
 	case a.NoFailover || a.WatchdogFailed:
-		return name + " says that it cannot lead"
+		return name + " reports that it cannot lead"
 	}
 	return ""
 }

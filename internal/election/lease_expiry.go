@@ -65,7 +65,8 @@ func votesNeeded(v *View) string {
 		v.Policy.Sync.TimeOnly || v.Store.Vacancy.Replaced {
 		return ""
 	}
-	return "the cluster is synchronous: the next leader needs the votes of frozen standbys, or is the member that led last, with its data as it was"
+	return "the cluster is synchronous: the next leader needs a quorum of votes from the synchronous standbys, or " +
+		"must be the last leader with its data intact"
 }
 
 // tooFewResponses returns the reason why the probe responses do not prove that this member has every acknowledged
@@ -74,13 +75,15 @@ func tooFewResponses(v *View) string {
 	s := v.Store.Cluster.Sync
 	if s.QuorumConfig == nil {
 		if n := countNotAhead(v, append([]string{s.Leader}, s.Standbys...)); n < s.Quorum+1 {
-			return fmt.Sprintf("the cluster is synchronous: %d of %d needed members are known to have no more WAL than this one", n, s.Quorum+1)
+			return fmt.Sprintf("the cluster is synchronous: only %d of the %d required members are known to have no "+
+				"more WAL than this one", n, s.Quorum+1)
 		}
 		return ""
 	}
 	for _, set := range s.QuorumConfig.Sets {
 		if n := countNotAhead(v, set.Names()); n < set.Quorum {
-			return fmt.Sprintf("the cluster is synchronous: %d of %d needed members are known to have no more WAL than this one", n, set.Quorum)
+			return fmt.Sprintf("the cluster is synchronous: only %d of the %d required members are known to have no "+
+				"more WAL than this one", n, set.Quorum)
 		}
 	}
 	if len(s.QuorumConfig.Sets) == 0 {

@@ -18,7 +18,7 @@ func TestMarginFloor(t *testing.T) {
 	}
 }
 
-func TestLinesOfTheLease(t *testing.T) {
+func TestLeaderLease_Deadlines(t *testing.T) {
 	const s = 100 * time.Second
 	for _, tc := range []struct {
 		name                           string
@@ -49,7 +49,7 @@ func TestLinesOfTheLease(t *testing.T) {
 	}
 }
 
-func TestTheLinesKeepTheirOrderAndLeaveTimeForARenewal(t *testing.T) {
+func TestLeaderLease_DeadlinesAreOrdered(t *testing.T) {
 	for ttl := 3 * time.Second; ttl <= 300*time.Second; ttl += 500 * time.Millisecond {
 		for _, margin := range []time.Duration{0, MarginFloor(ttl)} {
 			o := Own{Revision: 1, Sent: 7 * time.Second, TTL: ttl}
@@ -61,7 +61,7 @@ func TestTheLinesKeepTheirOrderAndLeaveTimeForARenewal(t *testing.T) {
 				t.Errorf("ttl %s, margin %s: the first renewal comes after the demotion", ttl, margin)
 			}
 			if fence-demote < MarginFloor(ttl) || expire-fence < MarginFloor(ttl) {
-				t.Errorf("ttl %s, margin %s: less than the floor between two lines", ttl, margin)
+				t.Errorf("ttl %s, margin %s: less than the floor between two deadlines", ttl, margin)
 			}
 			if VacancyWait(ttl, margin) < expire-o.Sent+MarginFloor(ttl) {
 				t.Errorf("ttl %s, margin %s: a candidate waits less than the holder may write", ttl, margin)
@@ -70,7 +70,7 @@ func TestTheLinesKeepTheirOrderAndLeaveTimeForARenewal(t *testing.T) {
 	}
 }
 
-func TestALeaderLeaseIsGoodUntilItsMargin(t *testing.T) {
+func TestLeads_UntilMargin(t *testing.T) {
 	another := Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 	for _, tc := range []struct {
 		name string
@@ -81,15 +81,15 @@ func TestALeaderLeaseIsGoodUntilItsMargin(t *testing.T) {
 		{"no leader lease", func(v *View) { v.Own = Own{} }, false},
 		{"one nanosecond before the margin", func(v *View) { v.Now = v.Own.DemoteAt(testMargin) - 1 }, true},
 		{"at the margin", func(v *View) { v.Now = v.Own.DemoteAt(testMargin) }, false},
-		{"a newer key of another", func(v *View) { v.Store.Cluster.Leader = another }, false},
-		{"a snapshot of before the own write, with the key of another", func(v *View) {
+		{"a newer key of another member", func(v *View) { v.Store.Cluster.Leader = another }, false},
+		{"a snapshot from before the local write, with another member's key", func(v *View) {
 			v.Store.Cluster.Leader, v.Store.Cluster.Revision = another, leaderRev-1
 		}, true},
-		{"a snapshot of exactly the own write", func(v *View) { v.Store.Cluster.Revision = leaderRev }, true},
+		{"a snapshot at exactly the local write", func(v *View) { v.Store.Cluster.Revision = leaderRev }, true},
 		{"the key was deleted", func(v *View) { v.Store.Cluster.Leader = Leader{} }, true},
-		{"the own name under another lease", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 }, false},
-		{"the own name under the own lease, written again", func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, true},
-		{"another's name under the own lease", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Name = 95, "c" }, false},
+		{"this member's name on another lease", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 }, false},
+		{"this member's name on its lease, rewritten", func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, true},
+		{"another name on this member's lease", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Name = 95, "c" }, false},
 	} {
 		v := healthyLeader()
 		tc.with(&v)
@@ -99,7 +99,7 @@ func TestALeaderLeaseIsGoodUntilItsMargin(t *testing.T) {
 	}
 }
 
-func TestRetryWaitDoublesUpToAMinute(t *testing.T) {
+func TestRetryWait_DoublesUpToOneMinute(t *testing.T) {
 	for n, want := range []time.Duration{0, 1, 2, 4, 8, 16, 32, 60, 60, 60} {
 		if got := retryWait(n); got != want*time.Second {
 			t.Errorf("retryWait(%d): got %s, want %s", n, got, want*time.Second)
@@ -109,11 +109,11 @@ func TestRetryWaitDoublesUpToAMinute(t *testing.T) {
 		t.Errorf("retryWait(-1): got %s", got)
 	}
 	if got := retryWait(1 << 40); got != maxRetryWait {
-		t.Errorf("retryWait of very many: got %s", got)
+		t.Errorf("retryWait of a very large count: got %s", got)
 	}
 }
 
-func TestLSN(t *testing.T) {
+func TestParseLSN(t *testing.T) {
 	for _, tc := range []struct {
 		text string
 		want LSN
@@ -125,12 +125,12 @@ func TestLSN(t *testing.T) {
 	}
 	for _, bad := range []string{"", "1", "/", "x/1", "1/x", "100000000/0", "0/100000000", "-1/0", "1/2/3"} {
 		if got, err := ParseLSN(bad); err == nil {
-			t.Errorf("%q was read as %s", bad, got)
+			t.Errorf("%q was parsed as %s", bad, got)
 		}
 	}
 }
 
-func TestHistoriesAreTheSameOnlyEntryByEntry(t *testing.T) {
+func TestHistory_SameBranch(t *testing.T) {
 	h := History{{Timeline: 1, Switch: 100}, {Timeline: 2, Switch: 200}}
 	for _, tc := range []struct {
 		name  string
@@ -138,7 +138,7 @@ func TestHistoriesAreTheSameOnlyEntryByEntry(t *testing.T) {
 		want  bool
 	}{
 		{"equal", History{{Timeline: 1, Switch: 100}, {Timeline: 2, Switch: 200}}, true},
-		{"left at another position (hole 10)", History{{Timeline: 1, Switch: 98}, {Timeline: 2, Switch: 200}}, false},
+		{"different switch point (hazard 10)", History{{Timeline: 1, Switch: 98}, {Timeline: 2, Switch: 200}}, false},
 		{"shorter", h[:1], false},
 		{"none", nil, false},
 	} {
@@ -148,8 +148,8 @@ func TestHistoriesAreTheSameOnlyEntryByEntry(t *testing.T) {
 	}
 }
 
-// Seed 9902002342: the deadline lay beyond the lease, on the strength of promises that ended before.
-func TestALongerLeaseDoesNotLengthenPromises(t *testing.T) {
+// Regression test for seed 9902002342, in which promises that had already ended moved the deadline past the lease.
+func TestReattached_DoesNotExtendPromises(t *testing.T) {
 	own := Own{Revision: 1, Lease: 2, Sent: 100 * time.Second, TTL: 5 * time.Second, Promised: 103 * time.Second}
 	longer, shorter := own.Rehung(3, 4, 10*time.Second, 101*time.Second), own.Rehung(3, 4, 3*time.Second, 101*time.Second)
 	if end := longer.Promised + longer.TTL; end != own.Promised+own.TTL || longer.Sent != 101*time.Second || longer.Revision != 3 || longer.Lease != 4 {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestALookFollowsTheOneBefore(t *testing.T) {
+func TestLocalAfter_CarriesOverState(t *testing.T) {
 	const at = 10 * time.Second
 	running := Local{At: 5, Since: 3, Server: ServerRunning, Role: RoleStandby}
 	streamed := running
@@ -19,27 +19,27 @@ func TestALookFollowsTheOneBefore(t *testing.T) {
 		want         Local
 	}{
 		{
-			name: "a state that lasts keeps its beginning", before: running, next: Local{Server: ServerRunning},
+			name: "an unchanged state keeps its start time", before: running, next: Local{Server: ServerRunning},
 			want: Local{At: at, Since: 3, Server: ServerRunning},
 		},
 		{
-			name: "another state begins now", before: running, next: Local{Server: ServerDying},
+			name: "a new state starts now", before: running, next: Local{Server: ServerDying},
 			want: Local{At: at, Since: at, Server: ServerDying},
 		},
 		{
-			name: "the end of a stream is remembered", before: streamed, next: Local{Server: ServerRunning},
+			name: "the end of streaming is recorded", before: streamed, next: Local{Server: ServerRunning},
 			want: Local{At: at, Since: 3, Server: ServerRunning, StreamingLostAt: at},
 		},
 		{
-			name: "one that was pointed at another source has the time that a new stream takes", before: running, next: Local{Server: ServerRunning},
+			name: "a new upstream restarts the streaming grace period", before: running, next: Local{Server: ServerRunning},
 			followedAt: 8, want: Local{At: at, Since: 3, Server: ServerRunning, StreamingLostAt: 8},
 		},
 		{
-			name: "what a comparison found stays", before: compared, next: Local{Server: ServerRunning},
+			name: "a comparison result is kept", before: compared, next: Local{Server: ServerRunning},
 			want: Local{At: at, Since: 3, Server: ServerRunning, Divergence: DivergenceRewind, DivergenceFor: 7, LostBytes: 99},
 		},
 		{
-			name: "but a stream is the better answer", before: compared, next: Local{Server: ServerRunning, Streaming: true},
+			name: "streaming supersedes the comparison", before: compared, next: Local{Server: ServerRunning, Streaming: true},
 			want: Local{At: at, Since: 3, Server: ServerRunning, Streaming: true, DivergenceFor: 7, LostBytes: 99},
 		},
 	} {
@@ -51,7 +51,7 @@ func TestALookFollowsTheOneBefore(t *testing.T) {
 	}
 }
 
-func TestAPromotionWhileNobodyLedIsRemembered(t *testing.T) {
+func TestLocalAfter_RecordsPromotionWithoutLeader(t *testing.T) {
 	standby, primary := Local{Server: ServerRunning, Role: RoleStandby}, Local{Server: ServerRunning, Role: RolePrimary}
 	l := standby
 	for i, step := range []struct {
@@ -66,7 +66,7 @@ func TestAPromotionWhileNobodyLedIsRemembered(t *testing.T) {
 	}
 }
 
-func TestNewsIsWhatADecisionGoesBy(t *testing.T) {
+func TestLocalDiffers(t *testing.T) {
 	look := func(change func(*Local)) Local {
 		l := Local{
 			Server: ServerRunning, Role: RolePrimary, LSN: 100, Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
@@ -86,32 +86,32 @@ func TestNewsIsWhatADecisionGoesBy(t *testing.T) {
 		{"the first position", func(l *Local) { l.LSN = 0 }, true},
 		{"a standby's position", func(l *Local) { l.Walsenders[0].LSN = 60 }, false},
 		{"a standby beyond the barrier", func(l *Local) { l.Walsenders[0].LSN = 80 }, true},
-		{"a standby that streams no more", func(l *Local) { l.Walsenders[0].State = "catchup" }, true},
-		{"a setting that is not in force", func(l *Local) { l.Sync.InForce = false }, true},
+		{"a standby that stopped streaming", func(l *Local) { l.Walsenders[0].State = "catchup" }, true},
+		{"a setting that is not applied", func(l *Local) { l.Sync.InForce = false }, true},
 		{"a freeze", func(l *Local) { l.Freeze.Recorded = true }, true},
 		{"a role", func(l *Local) { l.Role = RoleStandby }, true},
 	} {
 		before, next := look(nil), look(r.change)
 		if got := next.Differs(&before); got != r.want {
-			t.Errorf("%s: news %t, want %t", r.name, got, r.want)
+			t.Errorf("%s: differs %t, want %t", r.name, got, r.want)
 		}
 	}
 }
 
-func TestALookIsRepeatedSoonWhileSomethingIsAboutToChange(t *testing.T) {
+func TestLocalSettling(t *testing.T) {
 	for _, r := range []struct {
 		name             string
 		local            Local
 		led, fromArchive bool
 		want             bool
 	}{
-		{name: "a leader at rest", local: Local{Server: ServerRunning, Role: RolePrimary}, led: true},
-		{name: "nobody leads", local: Local{Server: ServerRunning, Role: RolePrimary}, want: true},
+		{name: "a steady leader", local: Local{Server: ServerRunning, Role: RolePrimary}, led: true},
+		{name: "no leader", local: Local{Server: ServerRunning, Role: RolePrimary}, want: true},
 		{name: "a standby that streams", local: Local{Server: ServerRunning, Role: RoleStandby, Streaming: true}, led: true},
-		{name: "a standby that does not yet", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, want: true},
-		{name: "one that never will", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, fromArchive: true},
-		{name: "a server that does not answer", local: Local{Server: ServerSilent}, led: true, want: true},
-		{name: "one that is down", local: Local{Server: ServerDown}, led: true},
+		{name: "a standby that is not streaming yet", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, want: true},
+		{name: "a standby that never streams", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, fromArchive: true},
+		{name: "an unresponsive server", local: Local{Server: ServerSilent}, led: true, want: true},
+		{name: "a stopped server", local: Local{Server: ServerDown}, led: true},
 	} {
 		if got := r.local.Settling(r.led, r.fromArchive); got != r.want {
 			t.Errorf("%s: %t, want %t", r.name, got, r.want)
@@ -122,9 +122,9 @@ func TestALookIsRepeatedSoonWhileSomethingIsAboutToChange(t *testing.T) {
 		Sync:       LocalSync{Known: true, InForce: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
 	}
 	if !l.SyncSettling() {
-		t.Error("a standby is on its way to the barrier, and nobody looks")
+		t.Error("not settling although a standby is approaching the barrier")
 	}
 	if l.Walsenders = nil; l.SyncSettling() {
-		t.Error("there is no standby, and nothing to look for")
+		t.Error("settling although there is no standby")
 	}
 }

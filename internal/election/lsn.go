@@ -21,15 +21,15 @@ func Behind(leader, own LSN) uint64 { return uint64(leader - min(leader, own)) }
 func ParseLSN(s string) (LSN, error) {
 	hi, lo, ok := strings.Cut(s, "/")
 	if !ok {
-		return 0, fmt.Errorf("lsn %q: want two hexadecimal numbers with a slash between them", s)
+		return 0, fmt.Errorf("invalid LSN %q: expected two hexadecimal numbers separated by a slash", s)
 	}
 	h, err := strconv.ParseUint(hi, 16, 32)
 	if err != nil {
-		return 0, fmt.Errorf("lsn %q: %w", s, err)
+		return 0, fmt.Errorf("invalid LSN %q: %w", s, err)
 	}
 	l, err := strconv.ParseUint(lo, 16, 32)
 	if err != nil {
-		return 0, fmt.Errorf("lsn %q: %w", s, err)
+		return 0, fmt.Errorf("invalid LSN %q: %w", s, err)
 	}
 	return LSN(h<<32 | l), nil
 }

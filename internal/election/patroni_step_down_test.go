@@ -5,20 +5,20 @@ import (
 	"time"
 )
 
-// TestAPatroniThatMadeWayIsBelieved before its server runs again: a switchover need not wait for that.
-func TestAPatroniThatMadeWayIsBelieved(t *testing.T) {
+// A switchover from a Patroni leader need not wait for its server to restart.
+func TestVacancyProven_PatroniSteppedDown(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		role   Role
 		asked  string // the leader that a switchover names
-		ahead  LSN    // of what this member has
+		ahead  LSN    // relative to this member's position
 		proven bool
 	}{
-		{"its server is down, and this member has everything", RoleStandby, "c", 0, true},
+		{"its server is down and this member has all WAL", RoleStandby, "c", 0, true},
 		{"it wrote more than this member has", RoleStandby, "c", 1, false},
-		{"nobody asked it to make way", RoleStandby, "", 0, false},
-		{"another was asked to", RoleStandby, "a", 0, false},
-		{"it does not answer", RoleUnknown, "c", 0, false},
+		{"no switchover was requested", RoleStandby, "", 0, false},
+		{"the switchover names another leader", RoleStandby, "a", 0, false},
+		{"no response", RoleUnknown, "c", 0, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := vacant()
@@ -32,7 +32,7 @@ func TestAPatroniThatMadeWayIsBelieved(t *testing.T) {
 				t.Errorf("proven %t: %q", got, vacancyUnproven(&v))
 			}
 			if refused := acquireViolation(&v); (refused == "") != tc.proven {
-				t.Errorf("the guard says %q", refused)
+				t.Errorf("guard violation: %q", refused)
 			}
 		})
 	}

@@ -35,7 +35,7 @@ func (a CandidateAnswer) Refusal(manual bool) string {
 	case a.NoFailover:
 		return "it is tagged nofailover"
 	case a.WatchdogFailed:
-		return "its watchdog does not work: repair the device, or set watchdog.mode to automatic"
+		return "its watchdog is not working; repair the device, or set watchdog.mode to automatic"
 	case manual:
 		return a.RefusesFailover
 	}
@@ -46,7 +46,7 @@ func (a CandidateAnswer) Refusal(manual bool) string {
 // lead.
 func JudgeCandidate(name string, a CandidateAnswer, manual bool) error {
 	if !a.Running || a.Primary {
-		return fmt.Errorf("candidate %s is no running standby", name)
+		return fmt.Errorf("candidate %s is not a running standby", name)
 	}
 	if why := a.Refusal(manual); why != "" {
 		return fmt.Errorf("candidate %s cannot lead: %s", name, why)
@@ -68,11 +68,11 @@ func MissingPromise(self string, set []FailsafeMember, responses map[string]Prom
 		switch got, ok := responses[m.Name]; {
 		case m.Name == self:
 		case !ok:
-			return m.Name + " does not answer"
+			return m.Name + " is not responding"
 		case got.Err != nil:
-			return m.Name + " does not answer: " + got.Err.Error()
+			return m.Name + " is not responding: " + got.Err.Error()
 		case !got.Promised:
-			return m.Name + " refuses: " + got.Words
+			return m.Name + " refused: " + got.Words
 		}
 	}
 	return ""

@@ -52,7 +52,7 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return "", 0
 	}
 	if name := preferred(v); name != "" && v.Now-vacancy.Since < yieldTimeout {
-		return name + " has the higher failover_priority, and has not said yet that it could lead", yieldTimeout - (v.Now - vacancy.Since)
+		return name + " has a higher failover_priority and has not yet reported whether it can lead", yieldTimeout - (v.Now - vacancy.Since)
 	}
 	if released(c, *vacancy) && !lacksReleased(v) {
 		return "", 0
@@ -60,7 +60,7 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
 	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Answered && !p.Soon.Expected && begin+v.Policy.TTL > v.Now {
 		// This agent has just started. The other agents may be starting too, and the last leader may be the slowest.
-		why, left = fmt.Sprintf("%s shut down as the leader with more WAL, and does not answer yet", c.Release.Name), begin+v.Policy.TTL-v.Now
+		why, left = fmt.Sprintf("%s shut down as the leader with more WAL and is not responding yet", c.Release.Name), begin+v.Policy.TTL-v.Now
 	}
 	for _, p := range v.Probes.Answers {
 		s := p.Soon
@@ -72,11 +72,11 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		switch {
 		case !s.Expected || rest <= left || p.Name == v.Self.Name || p.Name == c.Failover.Leader && v.untilScheduled() <= 0:
 		case s.LSN == 0:
-			why, left = p.Name+" is starting, and how much WAL it has is not known yet", rest
+			why, left = p.Name+" is starting, and its WAL position is not known yet", rest
 		case s.Timeline > v.Local.Timeline:
-			why, left = fmt.Sprintf("%s has WAL of timeline %d, this member of %d, and could lead soon", p.Name, s.Timeline, v.Local.Timeline), rest
+			why, left = fmt.Sprintf("%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon", p.Name, s.Timeline, v.Local.Timeline), rest
 		case s.Timeline == v.Local.Timeline && s.LSN > v.Local.LSN:
-			why, left = fmt.Sprintf("%s has %d bytes more WAL and could lead soon", p.Name, uint64(s.LSN-v.Local.LSN)), rest
+			why, left = fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name, uint64(s.LSN-v.Local.LSN)), rest
 		}
 	}
 	return why, left

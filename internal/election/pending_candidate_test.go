@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// soonRows are the races against a member that could lead soon. The first is a cluster of which every process stood still for
-// longer than the time to live: the fencer of who led has just ended its server, whose log goes on beyond the others'.
+// pendingRows covers races against a member that could lead soon. In the basic case all processes were suspended for
+// longer than the TTL, and the fencer has just killed the last leader's server, which has more WAL than the others.
 func soonRows() []row {
 	with := func(s Soon, more func(*View)) func(*View) {
 		return func(v *View) {
@@ -40,43 +40,43 @@ func soonRows() []row {
 	}
 	late := Probe{Answered: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
 	return []row{
-		waits("one with a higher priority has not answered yet", "c has the higher failover_priority", Soon{}, preferred(Probe{}, yieldTimeout/2)),
-		waits("one with a higher priority has not seen yet that it has all of the log", "c has the higher failover_priority", Soon{}, preferred(late, yieldTimeout/2)),
-		leads("one with a higher priority is silent for a second", Soon{}, preferred(Probe{}, yieldTimeout)),
-		waits("who led last has more log and is on its way up", "a has 70 bytes more", ahead, nil),
-		waits("who led last does not know yet where its log ends", "not known yet", Soon{Expected: true, Timeline: 1}, nil),
-		waits("a member on a later timeline is on its way up", "timeline 2", Soon{Expected: true, Timeline: 2, LSN: 90}, nil),
-		waits("a member with more log does not reach the store yet", "a has 70 bytes more", cut, since(noStoreTimeout-time.Second)),
-		leads("a member with more log is waited for as long as the ttl", ahead, since(testTTL)),
-		leads("and for five seconds without the store", cut, since(noStoreTimeout)),
-		leads("a member on its way up has no more than this one", Soon{Expected: true, Timeline: 1, LSN: 100}, nil),
-		leads("a member on its way up is on an older timeline", Soon{Expected: true, LSN: 170}, nil),
-		leads("one that cannot lead soon is not waited for", Soon{}, nil),
-		leads("one that gave the key up by itself is not waited for", ahead, func(v *View) {
+		waits("a member with a higher priority has not responded yet", "c has a higher failover_priority", Soon{}, preferred(Probe{}, yieldTimeout/2)),
+		waits("a member with a higher priority has not yet established that it has all WAL", "c has a higher failover_priority", Soon{}, preferred(late, yieldTimeout/2)),
+		leads("a member with a higher priority is unresponsive for a second", Soon{}, preferred(Probe{}, yieldTimeout)),
+		waits("the last leader has more WAL and is starting", "a has 70 more bytes", ahead, nil),
+		waits("the last leader's WAL position is not known yet", "not known yet", Soon{Expected: true, Timeline: 1}, nil),
+		waits("a member on a later timeline is starting", "timeline 2", Soon{Expected: true, Timeline: 2, LSN: 90}, nil),
+		waits("a member with more WAL cannot reach the store yet", "a has 70 more bytes", cut, since(noStoreTimeout-time.Second)),
+		leads("the wait for a member with more WAL ends after the ttl", ahead, since(testTTL)),
+		leads("the wait for a member without the store ends after five seconds", cut, since(noStoreTimeout)),
+		leads("a starting member has no more WAL than this one", Soon{Expected: true, Timeline: 1, LSN: 100}, nil),
+		leads("a starting member is on an older timeline", Soon{Expected: true, LSN: 170}, nil),
+		leads("no wait for a member that cannot lead soon", Soon{}, nil),
+		leads("no wait for a leader that released the key", ahead, func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: leaderRev + 5}
 		}),
-		waits("one that was shut down with more log is back, as after the maintenance of a whole cluster", "a has 70 bytes more", ahead, shutDown(170)),
-		waits("one that was shut down with more log is not back yet", "does not answer yet", Soon{}, shutDown(170)),
-		leads("one that was shut down with more log is waited for as long as the ttl", Soon{}, func(v *View) { shutDown(170)(v); since(testTTL)(v) }),
-		leads("one that was shut down while this member stood by had given it everything, or was given up", Soon{}, func(v *View) {
+		waits("a leader that shut down with more WAL is back after cluster-wide maintenance", "a has 70 more bytes", ahead, shutDown(170)),
+		waits("a leader that shut down with more WAL is not back yet", "not responding yet", Soon{}, shutDown(170)),
+		leads("the wait for a leader that shut down with more WAL ends after the ttl", Soon{}, func(v *View) { shutDown(170)(v); since(testTTL)(v) }),
+		leads("no wait for a leader whose shutdown this member observed", Soon{}, func(v *View) {
 			shutDown(170)(v)
 			v.Store.Vacancy.Revision = leaderRev
 		}),
-		leads("one that was shut down with no more than this member has", Soon{}, shutDown(100)),
-		waits("a store that was silent for long does not count as waiting", "a has 70 bytes more", ahead, func(v *View) {
+		leads("no wait for a leader that shut down with no more WAL", Soon{}, shutDown(100)),
+		waits("a long store outage does not count toward the wait", "a has 70 more bytes", ahead, func(v *View) {
 			since(10 * testTTL)(v)
 			v.Local.Since = testNow - time.Second
 		}),
-		leads("an operator who names this member does not wait", ahead, func(v *View) {
+		leads("a manual failover to this member does not wait", ahead, func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90}
 		}),
-		leads("one that was asked to go is not waited for", ahead, func(v *View) {
+		leads("no wait for a leader that was requested to step down", ahead, func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{Leader: "a", ModRevision: 90}
 		}),
 	}
 }
 
-func TestWhoCouldLeadSoonSaysWhereItsLogEnds(t *testing.T) {
+func TestPendingCandidacy_ReportsEndOfWAL(t *testing.T) {
 	down := func(v *View) { v.Local.Server, v.Local.LogEnd = ServerDown, 170 }
 	want := Soon{Expected: true, Timeline: 1, LSN: 170}
 	for _, tc := range []struct {
@@ -84,17 +84,17 @@ func TestWhoCouldLeadSoonSaysWhereItsLogEnds(t *testing.T) {
 		with func(*View)
 		want Soon
 	}{
-		{"a server that was ended", down, want},
-		{"a server on its way up", func(v *View) { down(v); v.Local.Server = ServerStarting }, want},
-		{"a standby that reads its log", func(v *View) { v.Local.LSN, v.Local.LogEnd = 0, 170 }, want},
+		{"a stopped server", down, want},
+		{"a starting server", func(v *View) { down(v); v.Local.Server = ServerStarting }, want},
+		{"a standby that is replaying WAL", func(v *View) { v.Local.LSN, v.Local.LogEnd = 0, 170 }, want},
 		{"without the store", func(v *View) { down(v); v.Store.FreshAt = testNow - testTTL }, Soon{true, 1, 170, true}},
 		{"a standby without a lease", func(v *View) { v.Lease = 0 }, Soon{true, 1, 100, true}},
 		{"a standby that could lead now", func(*View) {}, Soon{}},
-		{"a server that does not answer", func(v *View) { down(v); v.Local.Server = ServerSilent }, Soon{}},
-		{"a server that does not start", func(v *View) { down(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 1, time.Second)} }, Soon{}},
+		{"an unresponsive server", func(v *View) { down(v); v.Local.Server = ServerSilent }, Soon{}},
+		{"a server that fails to start", func(v *View) { down(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 1, time.Second)} }, Soon{}},
 		{"tagged nofailover", func(v *View) { down(v); v.Self.Tags.NoFailover = true }, Soon{}},
 		{"a paused cluster", func(v *View) { down(v); v.Policy.Pause = true }, Soon{}},
-		{"an agent that stops", func(v *View) { down(v); v.Stopping = true }, Soon{}},
+		{"a stopping agent", func(v *View) { down(v); v.Stopping = true }, Soon{}},
 		{"a directory without a cluster", func(v *View) { down(v); v.Local.Data = DataPartial }, Soon{}},
 	} {
 		v := vacant()

@@ -259,11 +259,11 @@ func (ClaimBootstrap) name() string   { return "claim bootstrap" }
 func (Bootstrap) name() string        { return "bootstrap" }
 func (WriteInitialize) name() string  { return "write initialize" }
 func (ProbePeers) name() string       { return "probe peers" }
-func (AskLease) name() string         { return "ask lease" }
+func (AskLease) name() string         { return "check lease" }
 func (AcquireLeader) name() string    { return "acquire leader" }
-func (PutBack) name() string          { return "put back the leader key" }
-func (AdoptHandOver) name() string    { return "adopt hand-over" }
-func (TakeOver) name() string         { return "take over by votes" }
+func (PutBack) name() string          { return "restore leader key" }
+func (AdoptHandOver) name() string    { return "adopt handover" }
+func (TakeOver) name() string         { return "quorum failover" }
 func (a SetSync) name() string        { return "set synchronous standbys " + a.Setting.String() }
 func (WriteSync) name() string        { return "write sync" }
 func (DeleteSync) name() string       { return "delete sync" }
@@ -271,10 +271,10 @@ func (FreezeServer) name() string     { return "freeze" }
 func (CastVote) name() string         { return "cast vote" }
 func (WithdrawVote) name() string     { return "withdraw vote" }
 func (Thaw) name() string             { return "thaw" }
-func (AskPromises) name() string      { return "ask for promises" }
+func (AskPromises) name() string      { return "request promises" }
 func (Promote) name() string          { return "promote" }
 func (StartPrimary) name() string     { return "start primary" }
-func (a StartStandby) name() string   { return "start standby of " + orNone(a.Upstream) }
+func (a StartStandby) name() string   { return "start standby following " + orNone(a.Upstream) }
 func (a Follow) name() string         { return "follow " + orNone(a.Upstream) }
 func (Demote) name() string           { return "demote" }
 func (StopServer) name() string       { return "stop server" }
@@ -282,11 +282,11 @@ func (ReleaseLeader) name() string    { return "release leader" }
 func (ForgetLeader) name() string     { return "forget leader" }
 func (a HandOver) name() string       { return "hand over to " + a.Candidate }
 func (a StepDown) name() string       { return "step down for " + orNone(a.To.Name) }
-func (LeadOn) name() string           { return "take standby_cluster out of the configuration" }
+func (LeadOn) name() string           { return "remove standby_cluster from the configuration" }
 func (OfferLease) name() string       { return "offer lease" }
 func (WithdrawOffer) name() string    { return "withdraw offer" }
-func (DeleteStrayKey) name() string   { return "delete the leader key without a lease" }
-func (a NameCandidate) name() string  { return "name candidate " + a.Candidate }
+func (DeleteStrayKey) name() string   { return "delete leader key without lease" }
+func (a NameCandidate) name() string  { return "set candidate " + a.Candidate }
 func (ClearFailover) name() string    { return "clear failover request" }
 func (a CompareHistory) name() string { return "compare history with " + a.Leader }
 func (a Rewind) name() string         { return "rewind to " + a.Source }
@@ -296,7 +296,7 @@ func (RefuseCommand) name() string    { return "refuse command" }
 func (CancelJob) name() string        { return "cancel job" }
 func (ApplyConfig) name() string      { return "apply configuration" }
 func (a SetSlots) name() string       { return "slots: " + a.SlotChanges.String() }
-func (AddLogicalSlots) name() string  { return "make logical slots" }
+func (AddLogicalSlots) name() string  { return "create logical slots" }
 func (WriteStatus) name() string      { return "write status" }
 func (WriteHistory) name() string     { return "write history" }
 func (WriteFailsafe) name() string    { return "write failsafe" }
@@ -346,7 +346,7 @@ func NextDecision(v *View, p *Plan, limit time.Duration) time.Duration {
 
 func orNone(s string) string {
 	if s == "" {
-		return "nobody"
+		return "no upstream"
 	}
 	return s
 }

@@ -42,15 +42,17 @@ func preservedRules() []preservedRule {
 	return []preservedRule{
 		{
 			id: "preserved.disk_full", tight: true, keep: 1, reason: "the volume is nearly full",
-			doc: "The volume is nearly full. Only the newest piece that may hold lost transactions stays.",
+			doc: "The volume is nearly full. Only the newest item that may contain lost transactions is kept.",
 		},
 		{
-			id: "preserved.limit", keep: 2, all: 2, reason: "two others are kept",
-			doc: "Two pieces stay. Those that may hold lost transactions come first, and the newer before the older.",
+			id: "preserved.limit", keep: 2, all: 2, reason: "two other items are preserved",
+			doc: "Two items are kept. Items that may contain lost transactions take precedence, then newer items " +
+				"over older ones.",
 		},
 		{
-			id: "preserved.torn", torn: true, reason: "this torn WAL was moved aside more than a week ago",
-			doc: "Torn WAL stays for a week. It was moved aside because the files of an older timeline hold more. It does not count as a piece.",
+			id: "preserved.torn", torn: true, reason: "this torn WAL was preserved more than a week ago",
+			doc: "Torn WAL is kept for a week. It was moved out of `pg_wal` because the files of an older timeline " +
+				"contain more WAL. It does not count toward the limit.",
 		},
 	}
 }
@@ -98,11 +100,11 @@ func SurplusViolation(data []Retired, removal []string) string {
 	for _, d := range data {
 		removed := slices.Contains(removal, d.Path)
 		if removed && d.Torn && d.Age <= tornRetention {
-			return d.Path + " has not been kept for a week yet"
+			return d.Path + " has been preserved for less than a week"
 		}
 		unique := !d.Spare && !d.Torn
 		if removed && unique && !newer {
-			return d.Path + " is the newest that may hold lost transactions"
+			return d.Path + " is the newest item that may contain lost transactions"
 		}
 		newer = newer || !removed && unique
 	}

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// pieces are one letter each, newest first. A capital may hold lost transactions. A digit is torn WAL of so many days.
+// pieces builds preserved items from one character each, newest first. A capital letter may contain lost transactions.
+// A digit is torn WAL of that age in days.
 func pieces(letters string) (all []Retired) {
 	for _, c := range letters {
 		piece := Retired{Path: string(c), Spare: c >= 'a', Age: 100 * 24 * time.Hour}
@@ -49,32 +50,32 @@ func tornRows() []retiredRow {
 	}
 }
 
-func TestTornWALIsKeptForAWeek(t *testing.T) {
+func TestTornSurplusOf_KeepsOneWeek(t *testing.T) {
 	for _, tc := range tornRows() {
 		gone := TornSurplusOf(pieces(tc.data))
 		if got := strings.Join(gone.Paths, ""); got != tc.goes || gone.Rule != "preserved.torn" || gone.Reason == "" {
 			t.Errorf("%q: %+v, want %q", tc.data, gone, tc.goes)
 		}
 		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {
-			t.Errorf("%q: the second opinion refuses: %s", tc.data, why)
+			t.Errorf("%q: the guard refuses: %s", tc.data, why)
 		}
 	}
 }
 
-func TestWhatIsKeptOfRetiredData(t *testing.T) {
+func TestSurplusOf(t *testing.T) {
 	for _, tc := range retiredRows() {
 		gone := SurplusOf(pieces(tc.data), tc.tight)
 		if got := strings.Join(gone.Paths, ""); got != tc.goes || (gone.Rule == "preserved.disk_full") != tc.tight || gone.Reason == "" {
 			t.Errorf("%q, tight %t: %+v, want %q", tc.data, tc.tight, gone, tc.goes)
 		}
 		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {
-			t.Errorf("%q, tight %t: the second opinion refuses: %s", tc.data, tc.tight, why)
+			t.Errorf("%q, tight %t: the guard refuses: %s", tc.data, tc.tight, why)
 		}
 	}
 }
 
-// Whatever a rule says: the newest that may hold lost transactions stays.
-func TestTheSecondOpinionOnRetiredData(t *testing.T) {
+// Regardless of the rules, the newest item that may contain lost transactions is kept.
+func TestSurplusViolation(t *testing.T) {
 	for _, tc := range []struct {
 		data, goes string
 		refused    bool
@@ -85,15 +86,15 @@ func TestTheSecondOpinionOnRetiredData(t *testing.T) {
 		{"ab", "ba", false},
 		{"78", "8", false},
 		{"78", "7", true},
-		{"1B", "B", true}, // torn WAL does not stand in for it
+		{"1B", "B", true}, // torn WAL is no substitute for it
 	} {
 		if why := SurplusViolation(pieces(tc.data), strings.Split(tc.goes, "")); (why != "") != tc.refused {
-			t.Errorf("%q of %q goes: %q", tc.goes, tc.data, why)
+			t.Errorf("removing %q of %q: %q", tc.goes, tc.data, why)
 		}
 	}
 	for _, r := range []Space{{HalfRewound: true}, {Unique: Yes}} {
 		if r.Unfinished = true; RemovalViolation(r) == "" {
-			t.Errorf("a cluster's data is removed as an unfinished copy: %+v", r)
+			t.Errorf("cluster data is removed as an unfinished clone: %+v", r)
 		}
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestMain raises the number of random Views, which cost little, and keeps failures out of the
-// source tree: a failing property prints the seed that replays it (-rapid.seed).
+// TestMain raises the number of random Views, which are cheap, and keeps failure files out of the source tree. A
+// failing property prints the seed that replays it (-rapid.seed).
 func TestMain(m *testing.M) {
 	flag.Parse()
 	given := make(map[string]bool)
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestAnyViewGetsASoundPlan(t *testing.T) {
+func TestDecide_AnyViewGetsSoundPlan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		p := Decide(v)
@@ -37,12 +37,12 @@ func TestAnyViewGetsASoundPlan(t *testing.T) {
 			t.Fatalf("%v\nplan: %s", bad, p)
 		}
 		if diff := cmp.Diff(p, Decide(v)); diff != "" {
-			t.Fatalf("the same View got another plan the second time:\n%s", diff)
+			t.Fatalf("the same View got a different plan the second time:\n%s", diff)
 		}
 	})
 }
 
-func TestTheViewIsNotChangedByTheDecision(t *testing.T) {
+func TestDecide_DoesNotModifyView(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		before := fmt.Sprintf("%#v", v)
@@ -53,7 +53,7 @@ func TestTheViewIsNotChangedByTheDecision(t *testing.T) {
 	})
 }
 
-func TestTheOrderOfMembersAndAnswersDoesNotMatter(t *testing.T) {
+func TestDecide_IndependentOfSliceOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		w := v
@@ -66,14 +66,14 @@ func TestTheOrderOfMembersAndAnswersDoesNotMatter(t *testing.T) {
 		w.Local.Streamed = rapid.Permutation(v.Local.Streamed).Draw(t, "streamed")
 		w.Results = rapid.Permutation(v.Results).Draw(t, "results")
 		a, b := Decide(v), Decide(w)
-		b.Reason = a.Reason // of several members that are better, the first is named
+		b.Reason = a.Reason // the reason names the first of several better members
 		if diff := cmp.Diff(a, b); diff != "" {
-			t.Fatalf("another order, another plan (-one +other):\n%s", diff)
+			t.Fatalf("a different order changed the plan (-one +other):\n%s", diff)
 		}
 	})
 }
 
-// drastic says that an action is one that not knowing must never lead to.
+// drastic reports whether an action must never result from missing information.
 func drastic(v View, a Action) bool {
 	switch a.(type) {
 	case Demote, ReleaseLeader, StopServer, Rewind, Clone, AcquireLeader, Bootstrap, ClaimBootstrap, TakeOver, FreezeServer, CastVote, SetSync:
@@ -82,25 +82,25 @@ func drastic(v View, a Action) bool {
 	return makesWritable(v, a)
 }
 
-func TestNotKnowingLeadsToNothingDrastic(t *testing.T) {
+func TestDecide_UnknownFactsCauseNoDrasticAction(t *testing.T) {
 	for name, forget := range map[string]func(*View){
-		"an unread store":                     func(v *View) { v.Store = Store{} },
-		"a local server never looked at":      func(v *View) { v.Local = Local{} },
-		"a directory never looked at":         func(v *View) { v.Local.Data, v.Local.SystemID = DataUnknown, "" },
-		"a server whose state is not known":   func(v *View) { v.Local.Server = ServerUnknown },
-		"a store and a server never observed": func(v *View) { v.Store, v.Local, v.Fencer, v.Probes = Store{}, Local{}, Fencer{}, Probes{} },
+		"an unread store":                func(v *View) { v.Store = Store{} },
+		"an unobserved local server":     func(v *View) { v.Local = Local{} },
+		"an unobserved directory":        func(v *View) { v.Local.Data, v.Local.SystemID = DataUnknown, "" },
+		"a server in an unknown state":   func(v *View) { v.Local.Server = ServerUnknown },
+		"an unobserved store and server": func(v *View) { v.Store, v.Local, v.Fencer, v.Probes = Store{}, Local{}, Fencer{}, Probes{} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
 				v := anyView(t)
-				v.Stopping = false // an operator's word, not a guess
+				v.Stopping = false // a stop is an explicit request
 				if v.Own.Held() && !v.leads() {
-					v.Own = Own{} // a leader lease that is over is knowledge
+					v.Own = Own{} // an expired leader lease is a known fact
 				}
 				forget(&v)
 				p := Decide(v)
 				for _, a := range p.Actions {
-					// A holder whose key was deleted knows that it is its own.
+					// A holder may recreate its own deleted key.
 					if _, ok := a.(AcquireLeader); ok && v.Own.Held() {
 						continue
 					}
@@ -113,12 +113,13 @@ func TestNotKnowingLeadsToNothingDrastic(t *testing.T) {
 	}
 }
 
-func TestAnUnknownRoleIsNeitherPromotedNorSilencedNorOverwritten(t *testing.T) {
+func TestDecide_UnknownRoleCausesNoDrasticAction(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		v.Local.Role, v.Local.Signal = RoleUnknown, false
 		v.Local.Server = chance(t, "up", ServerRunning, ServerSilent, ServerStarting)
-		v.Stopping, v.Store.Cluster.Failover = false, FailoverRequest{} // an operator may ask a leader whose server hangs to stop it
+		// an operator may request that an unresponsive leader is stopped
+		v.Stopping, v.Store.Cluster.Failover = false, FailoverRequest{}
 		if v.Own.Held() && (!v.leads() || v.Local.Data != DataCluster || v.Policy.PrimaryStartTimeout != 0) {
 			v.Own = Own{}
 		}
@@ -131,7 +132,7 @@ func TestAnUnknownRoleIsNeitherPromotedNorSilencedNorOverwritten(t *testing.T) {
 	})
 }
 
-func TestASilentFencerMakesNobodyALeader(t *testing.T) {
+func TestDecide_NoLeaderWithoutFencer(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		v.Fencer = Fencer{}
@@ -146,7 +147,7 @@ func TestASilentFencerMakesNobodyALeader(t *testing.T) {
 	})
 }
 
-func TestAPausedServerIsNeitherStartedNorStoppedNorPromoted(t *testing.T) {
+func TestDecide_PausedServerIsLeftUnchanged(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		v.Policy.Pause, v.Stopping, v.Commands = true, false, nil
@@ -163,9 +164,9 @@ func TestAPausedServerIsNeitherStartedNorStoppedNorPromoted(t *testing.T) {
 	})
 }
 
-// TestTheMostAdvancedEligibleMemberWins lets members of one cluster see each other after the leader
-// is gone, and asks each of them.
-func TestTheMostAdvancedEligibleMemberWins(t *testing.T) {
+// TestRace_MostAdvancedEligibleMemberWins evaluates the decision of every member of one cluster after the leader has
+// failed and all members have probed each other.
+func TestRace_MostAdvancedEligibleMemberWins(t *testing.T) {
 	type rank struct {
 		timeline Timeline
 		lsn      LSN
@@ -213,12 +214,12 @@ func TestTheMostAdvancedEligibleMemberWins(t *testing.T) {
 	})
 }
 
-func TestOnlyOneOfTwoViewsOfTheSameKeyHasALeaderLease(t *testing.T) {
+func TestLeads_AtMostOneMemberPerSnapshot(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		// Whatever two members believe to hold, a snapshot newer than both leaves one leader lease at most.
+		// Regardless of the leases that two members hold, a snapshot newer than both leaves at most one leader.
 		c := anyCluster(t)
 		c.Revision = storeRev
-		if c.Leader.ModRevision == 95 { // written by c, then
+		if c.Leader.ModRevision == 95 { // written by c
 			c.Leader.Name, c.Leader.Lease = "c", leaseOf("c")
 		}
 		v, w := anyView(t), anyView(t)
@@ -231,7 +232,7 @@ func TestOnlyOneOfTwoViewsOfTheSameKeyHasALeaderLease(t *testing.T) {
 	})
 }
 
-func TestWakeIsNeverBeyondReach(t *testing.T) {
+func TestDecide_WakeIsNotNegative(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		v.Wall = time.Time{}

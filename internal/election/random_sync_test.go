@@ -25,8 +25,8 @@ func anySyncState(t *rapid.T) SyncState {
 		return s
 	}
 	e := &QuorumConfig{Epoch: chance(t, "published in", uint64(1), 1, 4), LeaderData: chance(t, "leader data", dataOf(s.Leader), dataOf(s.Leader), "fresh")}
-	// Whoever publishes sets has one of its own last, by which commits wait, and they never wait for the leader itself
-	// (inheritedSync, handOverSync, wantedSet): a set that names it can only be inherited.
+	// The last published set is always the leader's own, which commits wait for. Commits never wait for the leader
+	// itself (inheritedSync, handOverSync, wantedSet), so a set that contains it must be inherited.
 	names := func(set VoterSet) bool { _, in := set.Voter(s.Leader); return in }
 	if n := rapid.IntRange(0, 3).Draw(t, "sets"); n > 0 {
 		for range n - 1 {
@@ -59,7 +59,7 @@ func anyVote(t *rapid.T, name string) Vote {
 	return v
 }
 
-// anySynchronous draws everything that the synchronous modes and failsafe add to a View.
+// anySynchronous draws the parts of a View that concern the synchronous modes and failsafe mode.
 func anySynchronous(t *rapid.T, v *View) {
 	c := &v.Store.Cluster
 	c.Sync = anySyncState(t)
@@ -88,7 +88,7 @@ func anySynchronous(t *rapid.T, v *View) {
 	v.Local.DataID = chance(t, "own data", dataOf("b"), dataOf("b"), dataOf("b"), "fresh", "")
 	v.Local.Sync = LocalSync{
 		Known: chance(t, "sync known", true, true, false), Setting: anySetting(t), Foreign: chance(t, "foreign", false, false, true),
-		InForce: chance(t, "in force", true, false), Barrier: chance(t, "barrier", LSN(0), 90, 101),
+		InForce: chance(t, "applied", true, false), Barrier: chance(t, "barrier", LSN(0), 90, 101),
 	}
 	v.Local.Streamed = []Streamed{{Name: "a", At: anyInstant(t, "a streamed")}, {Name: "c", At: anyInstant(t, "c streamed")}}
 	if chance(t, "frozen", true, false) {
@@ -96,7 +96,7 @@ func anySynchronous(t *rapid.T, v *View) {
 			Recorded: chance(t, "recorded", true, true, false), Epoch: chance(t, "frozen in", uint64(1), 1, 4),
 			LeaderRevision: chance(t, "frozen against", int64(leaderRev), leaderRev, 20, 95), Proven: chance(t, "proven", true, false),
 			Timeline: chance(t, "frozen timeline", Timeline(1), 1, 2, 0), LSN: chance(t, "frozen lsn", LSN(100), 100, 0), Since: anyInstant(t, "frozen since"),
-			VoteSent: chance(t, "vote sent", true, false), Fruitless: chance(t, "fruitless", 0, 1, 9), LastThaw: anyInstant(t, "thawed"),
+			VoteSent: chance(t, "vote sent", true, false), Fruitless: chance(t, "abandoned", 0, 1, 9), LastThaw: anyInstant(t, "thawed"),
 		}
 	}
 	v.LeaderHeartbeat = LeaderHeartbeat{Revision: chance(t, "asked", int64(leaderRev), leaderRev, 95), HeardAt: anyInstant(t, "heard"), Silent: chance(t, "silent", 0, 3, 9)}

@@ -6,8 +6,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// chance draws from a few values. Most facts below come from small sets whose members meet each
-// other: equal revisions, equal leases, names that are members and names that are not.
+// chance draws one of a few values. Most facts come from small sets so that they collide often: equal revisions, equal
+// leases, and names that are or are not members.
 func chance[T any](t *rapid.T, label string, values ...T) T {
 	return rapid.SampledFrom(values).Draw(t, label)
 }
@@ -40,7 +40,7 @@ func anyCluster(t *rapid.T) Cluster {
 			RunnerEver: chance(t, "runner ever", true, false), ModRevision: 5,
 		},
 		Status:      Status{Optime: chance(t, "optime", LSN(0), 100, 200), ModRevision: rev("status"), Slots: chance(t, "published slots", nil, []SlotPosition{{"backup", 70}, {"cdc", 60}})},
-		LeaderEpoch: LeaderEpoch{Epoch: chance(t, "epoch", uint64(0), 1, 4), Holder: chance(t, "holder", "", "a", "b", "c"), StatusRevision: chance(t, "status revision", int64(0), 1), NextTimeline: chance(t, "next", Timeline(0), 2, 9), ModRevision: rev("reign")},
+		LeaderEpoch: LeaderEpoch{Epoch: chance(t, "epoch", uint64(0), 1, 4), Holder: chance(t, "holder", "", "a", "b", "c"), StatusRevision: chance(t, "status revision", int64(0), 1), NextTimeline: chance(t, "next", Timeline(0), 2, 9), ModRevision: rev("epoch revision")},
 		Release:     Release{LeaderRevision: rev("released"), ModRevision: rev("release")},
 		Failover:    FailoverRequest{Leader: chance(t, "of", "", "", "a", "b"), Candidate: chance(t, "to", "", "", "a", "b", "c", "x"), ModRevision: rev("failover")},
 
@@ -56,13 +56,13 @@ func anyCluster(t *rapid.T) Cluster {
 		c.Failover.ScheduledAt = testWall.Add(at)
 	}
 	for _, name := range []string{"a", "b", "c", "d"} {
-		if chance(t, "is there", true, true, true, false) {
+		if chance(t, "present", true, true, true, false) {
 			c.Members = append(c.Members, anyMember(t, name))
 		}
 		if chance(t, "offers", false, false, true) {
 			o := Offer{Name: name, Lease: chance(t, "offer", leaseOf(name), 99), For: rev("for"), ModRevision: 92}
 			if m, there := c.Member(name); there && !m.IsPgha() {
-				o.Lease = 98 // a Patroni offers nothing: that was the pgha before it, whose lease its member key cannot hang on
+				o.Lease = 98 // Patroni makes no offers; this one is from an earlier pgha agent with a different lease
 			}
 			c.Offers = append(c.Offers, o)
 		}
@@ -154,7 +154,7 @@ func anyProbes(t *rapid.T) Probes {
 	return p
 }
 
-// anyView draws a View of b, true or not.
+// anyView draws an arbitrary, possibly inconsistent View of member b.
 func anyView(t *rapid.T) View {
 	v := testView("b")
 	v.Self.Tags, v.Self.MayBootstrap = anyTags(t), chance(t, "may bootstrap", true, false)
@@ -174,7 +174,7 @@ func anyView(t *rapid.T) View {
 	if !v.Store.Cluster.Leader.Present {
 		v.Store.Vacancy = Vacancy{
 			Since: anyInstant(t, "vacant since"), Revision: chance(t, "vacated", int64(0), leaderRev, 95), Lease: chance(t, "vacated lease", 0, leaseOf("a")),
-			LeaseGone: chance(t, "lease gone", Unknown, No, Yes), Replaced: chance(t, "replaced", false, false, false, true),
+			LeaseGone: chance(t, "lease expired", Unknown, No, Yes), Replaced: chance(t, "replaced", false, false, false, true),
 		}
 	}
 	if chance(t, "leader lease", true, false) {

@@ -57,8 +57,8 @@ func (v *View) retryIn(kind JobKind) time.Duration {
 func waitFor(v *View, kind JobKind, operation string) Plan {
 	r := v.Result(kind)
 	return Plan{
-		Reason: fmt.Sprintf("%s failed %d times, the last time: %s", operation, r.Failures, r.Err), Trouble: true,
-		Change: "the next try in " + ago(v.retryIn(kind)), Wake: max(v.retryIn(kind), 50*time.Millisecond),
+		Reason: fmt.Sprintf("%s failed %d times; last error: %s", operation, r.Failures, r.Err), Trouble: true,
+		Change: "the next attempt in " + ago(v.retryIn(kind)), Wake: max(v.retryIn(kind), 50*time.Millisecond),
 	}
 }
 
@@ -93,20 +93,20 @@ func clone(v *View) Plan {
 	leader := v.Store.Cluster.Leader.Name
 	switch {
 	case v.Self.Pods != "" && strings.TrimRight(leader, "0123456789") != v.Self.Pods:
-		return problem("the leader "+leader+" is a pod of another StatefulSet than this member: two clusters have one scope", "another scope for the new one")
+		return problem("the leader "+leader+" is a pod of a different StatefulSet: two clusters use the same scope", "setting a different scope for the new cluster")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:
-		return Plan{Reason: "waiting for the bootstrap to finish", Change: "a leader that serves"}
+		return Plan{Reason: "waiting for the bootstrap to finish", Change: "a running leader"}
 	case !ok:
-		return Plan{Reason: "nothing to clone from yet", Change: "a leader with a connection address"}
+		return Plan{Reason: "no member is available to clone from yet", Change: "a leader with a connection address"}
 	case !v.leaderServes():
 		// A clone from another standby waits too, because it would have no leader to follow.
-		return Plan{Reason: "the leader " + v.Store.Cluster.Leader.Name + " does not serve yet", Change: "its promotion"}
+		return Plan{Reason: "the leader " + v.Store.Cluster.Leader.Name + " is not ready yet", Change: "promotion of the leader"}
 	case v.retryIn(JobClone) > 0:
-		return waitFor(v, JobClone, "the clone")
+		return waitFor(v, JobClone, "clone")
 	}
 	reason := "the data directory is empty"
 	if v.Local.Data == DataPartial {
-		reason = "the data directory holds an unfinished copy"
+		reason = "the data directory contains an unfinished clone"
 	}
 	c := cloneFrom(v, src)
 	c.Partial = v.Local.Data == DataPartial
@@ -116,13 +116,14 @@ func clone(v *View) Plan {
 // waitForData returns the plan for a member without data while there is no leader. Only an operator can determine
 // whether the data of the absent members is lost.
 func waitForData(v *View) Plan {
-	reason, change := "nobody leads, and there is no usable data here", "a leader to clone from"
+	reason, change := "the cluster has no leader, and this member has no usable data", "a leader to clone from"
 	if v.Local.DataDetail != "" {
 		reason += ": " + v.Local.DataDetail
 	}
 	if HolderOfData(v.Store.Cluster, v.Self.Name) == "" {
-		reason += "; no other member that runs has any"
-		change = "a member that has the data. If it is lost for good: pghactl remove CLUSTER, and a new, empty cluster is made"
+		reason += "; no other running member has data either"
+		change = "starting a member that has the data. If the data is permanently lost, run pghactl remove CLUSTER " +
+			"to bootstrap a new, empty cluster"
 	}
 	return problem(reason, change)
 }
@@ -136,9 +137,9 @@ func reinit(v *View) Plan {
 	why := ""
 	switch {
 	case !ok || !v.leaderServes():
-		why = "the leader does not serve"
+		why = "the leader is not ready"
 	case v.diverged() == DivergenceWrongOwner:
-		why = "the leader serves another system"
+		why = "the leader has a different system identifier"
 	}
 	if why != "" {
 		c, _ := v.command(CommandReinit)
@@ -147,7 +148,7 @@ func reinit(v *View) Plan {
 			Actions: []Action{RefuseCommand{Command: c.ID, Why: why}},
 		}
 	}
-	return do("an operator asked for a fresh copy", cloneFrom(v, src))
+	return do("an operator requested reinitialization", cloneFrom(v, src))
 }
 
 // handedOver reports whether this server was shut down for a handover to the current leader and has not run since, so
@@ -175,33 +176,33 @@ func mustRejoin(v *View) bool {
 func rejoin(v *View) Plan {
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
-		p := problem("the leader serves another system: "+v.Local.DivergenceDetail, "the right leader, or the right data_dir")
+		p := problem("the leader has a different system identifier: "+v.Local.DivergenceDetail, "the correct leader, or the correct data_dir")
 		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareInterval { // the address may have briefly belonged to another server
 			p.Actions = []Action{CompareHistory{Leader: v.Store.Cluster.Leader.Name}}
 		}
 		p.Wake = compareInterval
 		return p
 	case !v.leaderServes():
-		return Plan{Reason: "the history here has diverged from the leader's, and the leader does not serve yet", Change: "its promotion"}
+		return Plan{Reason: "the local timeline has diverged from the leader's, and the leader is not ready yet", Change: "promotion of the leader"}
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		m, _ := v.leaderMember()
 		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == No && left > 0 {
 			return Plan{
-				Reason: "the history here has diverged from the leader's, and " + m.Name + " has not finished its first checkpoint as leader, which pg_rewind needs",
-				Change: "that checkpoint, or the end of " + checkpointTimeout.String(), Trouble: true, Wake: left,
+				Reason: "the local timeline has diverged from the leader's, and " + m.Name + " has not finished its first checkpoint after promotion, which pg_rewind needs",
+				Change: "completion of that checkpoint, or a timeout of " + checkpointTimeout.String(), Trouble: true, Wake: left,
 			}
 		}
 		if v.retryIn(JobRewind) > 0 {
 			return waitFor(v, JobRewind, "pg_rewind")
 		}
 		return Plan{
-			Reason: "the history here has diverged from the leader's: " + v.Local.DivergenceDetail, Trouble: true,
+			Reason: "the local timeline has diverged from the leader's: " + v.Local.DivergenceDetail, Trouble: true,
 			Actions: []Action{Rewind{Source: m.Name, ConnURL: m.ConnURL}},
 		}
 	}
-	why := "the history here has diverged from the leader's: " + v.Local.DivergenceDetail
+	why := "the local timeline has diverged from the leader's: " + v.Local.DivergenceDetail
 	if r := v.Result(JobRewind); r.Err != "" {
-		why += fmt.Sprintf("; pg_rewind failed %d times, the last time: %s", r.Failures, r.Err)
+		why += fmt.Sprintf("; pg_rewind failed %d times; last error: %s", r.Failures, r.Err)
 	}
 	return cloneOver(v, why)
 }
@@ -218,9 +219,9 @@ func cloneOver(v *View, why string) Plan {
 	src, ok := v.cloneSource()
 	switch {
 	case !ok || !v.leaderServes():
-		return problem(why, "a leader that serves")
+		return problem(why, "a running leader")
 	case v.retryIn(JobClone) > 0:
-		return waitFor(v, JobClone, "the clone")
+		return waitFor(v, JobClone, "clone")
 	}
 	return problem(why, "", cloneFrom(v, src))
 }
@@ -229,13 +230,13 @@ func compareBeforeStart(v *View) Plan {
 	switch {
 	case !v.leaderServes() && v.Local.Signal:
 		// It was already a standby, so starting it cannot lose data.
-		return waits("the leader does not serve yet", "its promotion", startForReads(v)...)
+		return waits("the leader is not ready yet", "promotion of the leader", startForReads(v)...)
 	case !v.leaderServes():
-		return waits("the leader does not serve yet", "its promotion")
+		return waits("the leader is not ready yet", "promotion of the leader")
 	case v.retryIn(JobCompare) > 0:
-		return waitFor(v, JobCompare, "the comparison with the leader")
+		return waitFor(v, JobCompare, "timeline comparison with the leader")
 	}
-	return do("the server is down", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
+	return do("PostgreSQL is not running", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
 }
 
 // mustCompare reports whether a standby has not streamed for a while and its history may be the cause.
@@ -256,7 +257,7 @@ func startForReads(v *View) []Action {
 // startStandby starts the server as a standby, with backoff after failures.
 func startStandby(v *View, reason string, start StartStandby) Plan {
 	if v.retryIn(JobStart) > 0 {
-		return waitFor(v, JobStart, "the start")
+		return waitFor(v, JobStart, "starting PostgreSQL")
 	}
 	return do(reason, start)
 }
@@ -268,25 +269,25 @@ func mustRestartUnready(v *View) bool {
 }
 
 func stopUnready(v *View) Plan {
-	return do("the server is not ready, and "+unreadyRestartReason(v), StopServer{Fast: true})
+	return do("PostgreSQL is not accepting connections, and "+unreadyRestartReason(v), StopServer{Fast: true})
 }
 
 func unreadyRestartReason(v *View) string {
 	l := &v.Local
 	if l.PendingRestart {
-		return "a changed setting needs a restart"
+		return "a changed parameter requires a restart"
 	}
 	src, ok := v.source()
 	from := v.Store.Cluster.member(l.Upstream)
 	gone := from == nil || from.State != StateRunning || from.ConnURL != l.UpstreamConnURL
 	if ok && gone && (src.Name != l.Upstream || src.ConnURL != l.UpstreamConnURL) && v.leaderServes() && !v.Self.Tags.NoStream && v.Now-l.Since > startGrace {
-		return "may lack WAL that nobody sends it: it was started before " + v.Store.Cluster.Leader.Name + " led, or had its address"
+		return "its upstream is unavailable: it was started before " + v.Store.Cluster.Leader.Name + " became the leader or changed its address"
 	}
 	return ""
 }
 
 func notStreaming(v *View) Plan {
-	p := waits("the standby does not stream from "+orNone(v.Local.Upstream), "the stream").wake(time.Second)
+	p := waits("the standby is not streaming from "+orNone(v.Local.Upstream), "an established replication connection").wake(time.Second)
 	if r := v.Result(JobCompare); r.Err != "" {
 		p.Reason += ": " + r.Err
 	}
@@ -304,7 +305,7 @@ func restartStandby(v *View) Plan {
 	if v.restartRequested() {
 		return restartForOperator(v)
 	}
-	return do("the replay is paused until a restart, as the primary has a larger "+v.Local.Outgrown, RestartServer{})
+	return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.Outgrown, RestartServer{})
 }
 
 // waitForPrimary returns the plan for a member that has data but may not initialize the cluster from it, although the
@@ -314,8 +315,8 @@ func waitForPrimary(v *View) Plan {
 	case v.Policy.StandbyCluster && v.Local.SystemID != "":
 		return joinRefusal(v)
 	case !v.Local.Signal:
-		return problem("etcd knows of no cluster, and the system identifier here cannot be read", "a readable pg_control")
+		return problem("the cluster is not initialized in etcd, and the local system identifier cannot be read", "a readable pg_control")
 	}
-	return problem("etcd knows of no cluster, and this server is a standby",
-		"the start of the primary's agent; if that is gone for good: pghactl failover --candidate "+v.Self.Name)
+	return problem("the cluster is not initialized in etcd, and this server is a standby",
+		"starting the agent on the primary; if the primary is permanently lost, run pghactl failover --candidate "+v.Self.Name)
 }

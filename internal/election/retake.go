@@ -7,7 +7,7 @@ import "cmp"
 // retakeRefusal returns the reason why a running primary may not acquire the vacant key, or "" if it may.
 func retakeRefusal(v *View) string {
 	if v.Policy.StandbyCluster {
-		return "the configuration asks for a standby cluster, in which there is no primary"
+		return "standby_cluster is configured, and a standby cluster has no primary"
 	}
 	if why := cmp.Or(ineligible(v), leftBehind(v)); why != "" {
 		return why // an operator may name a member on an old timeline, which then leads on a new timeline
@@ -17,7 +17,7 @@ func retakeRefusal(v *View) string {
 	promoted := v.Policy.Pause && v.Local.PromotedWithoutLeader && !v.Store.Cluster.Sync.Active() && released(&v.Store.Cluster, v.Store.Vacancy)
 	if last := v.Store.Cluster.LeaderEpoch.Holder; last != "" && last != v.Self.Name && !manualFailover(v) && !patroniLed(v) && !promoted {
 		// Its promotion may be missing from the published history.
-		return last + " led last, and may have commits that are missing here"
+		return last + " was the last leader and may have commits that this member lacks"
 	}
 	return expiryRefusal(v)
 }
@@ -34,17 +34,18 @@ func retakesSoon(v *View) bool {
 // leavePrimaryWithoutKey returns the plan for a primary without the leader key during a pause, when no server is
 // stopped.
 func leavePrimaryWithoutKey(v *View) Plan {
-	reason, change := "paused: this server is a primary without the leader key", "the end of the lease before"
+	reason, change := "cluster is paused: this server is a primary without the leader key", "expiry of the previous leader's lease"
 	if why := retakeRefusal(v); why != "" || !v.noLeader() {
-		reason += ". The end of the pause stops it, and what was written to it is lost"
-		change = "nothing: copy what you need of it (pg_dump) before the pause ends"
+		reason += ". It will be stopped when the cluster resumes, and its writes will be lost"
+		change = "nothing; save any data that you need (pg_dump) before resuming the cluster"
 		if v.noLeader() {
-			reason += ". It must not take the key: " + why
+			reason += ". It cannot acquire the key: " + why
 		}
 		hypothetical := *v
 		hypothetical.Store.Cluster.Failover = FailoverRequest{Candidate: v.Self.Name}
 		if v.noLeader() && retakeRefusal(&hypothetical) == "" {
-			change = "a failover by hand to this member before the pause ends: it leads then, with all that it has"
+			change = "a manual failover to this member before the cluster resumes, which makes it the leader and " +
+				"keeps its writes"
 		}
 	}
 	p := problem(reason, change)
@@ -80,9 +81,10 @@ func patroniLed(v *View) bool {
 }
 
 func takeOverPatroni(v *View) Plan {
-	const reason = "this server is the primary that a Patroni of this name has left behind"
+	const reason = "taking over the leader key from the stopped Patroni of the same name, which left this server " +
+		"running as the primary"
 	if v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0 {
-		return waits(reason, "a lease, and the own position").wake(shortRetry)
+		return waits(reason, "obtaining an etcd lease and the local WAL position").wake(shortRetry)
 	}
 	return do(reason, PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Cluster.Sync}).wake(shortRetry)
 }

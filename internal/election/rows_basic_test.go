@@ -9,33 +9,33 @@ func blockRows() []row {
 	other := func(v *View) { v.Local.SystemID = "7999" }
 	return []row{
 		{
-			name: "nothing is done before the store was read", view: healthyStandby(), rule: "store.unread", trouble: true,
+			name: "no action before the store is read", view: healthyStandby(), rule: "store.unread", trouble: true,
 			with: func(v *View) { v.Store = Store{} },
 		},
 		{
-			name: "nothing is done before the local server was looked at", view: healthyStandby(), rule: "local.unobserved",
+			name: "no action before the local server is observed", view: healthyStandby(), rule: "local.unobserved",
 			with: func(v *View) { v.Local = Local{} }, wake: time.Second,
 		},
 		{
-			name: "an unknown server of a known directory is waited for", view: downStandby(), rule: "local.unobserved",
+			name: "waits for an unknown server with a known directory", view: downStandby(), rule: "local.unobserved",
 			with: func(v *View) { v.Local.Server = ServerUnknown },
 		},
 		{
-			name: "a standby of another system is left alone", view: healthyStandby(), rule: "system.mismatch", with: other, trouble: true,
+			name: "a standby of another system is left untouched", view: healthyStandby(), rule: "system.mismatch", with: other, trouble: true,
 			says: "7999",
 		},
 		{
-			name: "a primary of another system is silenced", view: healthyStandby(), rule: "system.mismatch", trouble: true,
+			name: "a primary of another system is demoted", view: healthyStandby(), rule: "system.mismatch", trouble: true,
 			with: func(v *View) { other(v); v.Local.Role = RolePrimary },
 			want: []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "the key of a leader of another system that is down is released", view: healthyLeader(), rule: "system.mismatch", trouble: true,
+			name: "a stopped leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", trouble: true,
 			with: func(v *View) { other(v); v.Local.Server = ServerDown },
 			want: []Action{ReleaseLeader{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "the key of a leader of another system that is a standby is given up", view: healthyLeader(), rule: "system.mismatch", trouble: true,
+			name: "a standby leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", trouble: true,
 			with: func(v *View) {
 				other(v)
 				v.Local.Role, v.Local.Signal = RoleStandby, true
@@ -43,7 +43,7 @@ func blockRows() []row {
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a paused primary of another system is left as it is", view: healthyLeader(), rule: "system.mismatch", trouble: true,
+			name: "a paused primary of another system is left untouched", view: healthyLeader(), rule: "system.mismatch", trouble: true,
 			with: func(v *View) { other(v); v.Policy.Pause = true },
 		},
 	}
@@ -53,39 +53,39 @@ func jobRows() []row {
 	clone := func(v *View) { v.Job = Job{Kind: JobClone, Detail: "a", For: leaderRev} }
 	return []row{
 		{
-			name: "a start of a primary is called off when the margin is reached", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
+			name: "a primary's start is canceled at the margin", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobStart, Writable: true}
 				v.Own.Sent = testNow - testTTL + 2*testMargin
 			},
-			want: []Action{CancelJob{Why: "leader key not safely held"}},
+			want: []Action{CancelJob{Why: "leader lease lost"}},
 		},
 		{
-			name: "a promotion is called off when the key is another's", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
+			name: "a promotion is canceled when another member has the key", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobPromote, Writable: true}
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 			},
-			want: []Action{CancelJob{Why: "leader key not safely held"}},
+			want: []Action{CancelJob{Why: "leader lease lost"}},
 		},
 		{
-			name: "a job that is being called off is not called off again", view: healthyLeader(), rule: "job.running",
+			name: "a job is not canceled twice", view: healthyLeader(), rule: "job.running",
 			with: func(v *View) { v.Job = Job{Kind: JobStart, Writable: true, Cancelling: true}; v.Own.Sent = 0 },
 		},
 		{
-			name: "a promotion under a good leader lease goes on", view: healthyLeader(), rule: "job.running",
+			name: "a promotion continues under a valid leader lease", view: healthyLeader(), rule: "job.running",
 			with: func(v *View) { v.Job = Job{Kind: JobPromote, Writable: true} }, says: "the promote job is running",
 		},
 		{
-			name: "a clone is called off when the agent stops", view: downStandby(), rule: "job.stop_requested",
-			with: func(v *View) { clone(v); v.Stopping = true }, want: []Action{CancelJob{Why: "agent stops"}},
+			name: "a clone is canceled when the agent stops", view: downStandby(), rule: "job.stop_requested",
+			with: func(v *View) { clone(v); v.Stopping = true }, want: []Action{CancelJob{Why: "agent is shutting down"}},
 		},
 		{
-			name: "a demotion is not called off when the agent stops", view: downStandby(), rule: "job.running",
+			name: "a demotion is not canceled when the agent stops", view: downStandby(), rule: "job.running",
 			with: func(v *View) { v.Job = Job{Kind: JobDemote}; v.Stopping = true },
 		},
 		{
-			name: "a clone is called off when its source lost the key", view: downStandby(), rule: "job.source_changed",
+			name: "a clone is canceled when its source loses the key", view: downStandby(), rule: "job.source_changed",
 			with: func(v *View) {
 				clone(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -93,24 +93,24 @@ func jobRows() []row {
 			want: []Action{CancelJob{Why: "source lost the leader key"}},
 		},
 		{
-			name: "a clone goes on when the same leader rewrote its key", view: downStandby(), rule: "job.running",
+			name: "a clone continues when the same leader rewrites its key", view: downStandby(), rule: "job.running",
 			with: func(v *View) { clone(v); v.Store.Cluster.Leader.ModRevision = 95 }, says: "(a)",
 		},
 		{
-			name: "a clone goes on while nobody leads", view: downStandby(), rule: "job.running",
+			name: "a clone continues without a leader", view: downStandby(), rule: "job.running",
 			with: func(v *View) { clone(v); v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "a comparison is called off when its leader leads no more", view: downStandby(), rule: "job.compare_obsolete",
+			name: "a comparison is canceled when the leader changes", view: downStandby(), rule: "job.compare_obsolete",
 			with: func(v *View) {
 				v.Job = Job{Kind: JobCompare, Detail: "a", For: v.Store.Cluster.Leader.ModRevision}
 				v.Store.Cluster.Revision++
 				v.Store.Cluster.Leader = Leader{}
 			},
-			want: []Action{CancelJob{Why: "its leader leads no more"}},
+			want: []Action{CancelJob{Why: "leader changed"}},
 		},
 		{
-			name: "a comparison with the present leader goes on", view: downStandby(), rule: "job.running",
+			name: "a comparison with the current leader continues", view: downStandby(), rule: "job.running",
 			with: func(v *View) { v.Job = Job{Kind: JobCompare, Detail: "a", For: v.Store.Cluster.Leader.ModRevision} },
 		},
 	}
@@ -121,15 +121,15 @@ func stopRows() []row {
 	down := func(v *View) { stop(v); v.Local.Server = ServerDown }
 	return []row{
 		{
-			name: "a leader's server is shut down, and the key given up once a standby has everything", view: healthyLeader(), rule: "stop.server", with: stop,
+			name: "a leader shuts down and releases the key once a standby has all WAL", view: healthyLeader(), rule: "stop.server", with: stop,
 			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "b"}},
 		},
 		{
-			name: "without a standby that is fit the key is kept until the server is down", view: healthyLeader(), rule: "stop.server",
+			name: "without an eligible standby the key is kept until the server is down", view: healthyLeader(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Local.Walsenders = nil }, want: []Action{StopServer{Fast: true, ReleaseAfter: true}},
 		},
 		{
-			name: "a leader that stops waits for no standby outside the synchronous set", view: healthyLeader(), rule: "stop.server",
+			name: "a stopping leader ignores standbys outside the synchronous set", view: healthyLeader(), rule: "stop.server",
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "c"))) }, want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
 		},
 		{
@@ -137,18 +137,18 @@ func stopRows() []row {
 			want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a synchronous standby signs off first", view: syncVoter(), rule: "stop.announce", with: stop,
+			name: "a synchronous standby announces its shutdown first", view: syncVoter(), rule: "stop.announce", with: stop,
 		},
 		{
-			name: "a synchronous standby that the primary has let go", view: syncVoter(), rule: "stop.server",
+			name: "a synchronous standby that the primary has removed", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "c"))) }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a change of the set has begun, and the old one still names the member", view: syncVoter(), rule: "stop.announce",
+			name: "the old set of a pending change still lists the member", view: syncVoter(), rule: "stop.announce",
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "c"))) },
 		},
 		{
-			name: "the only voter of a strict set cannot be let go", view: syncVoter(), rule: "stop.server",
+			name: "the only voter of a strict set cannot be removed", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Policy.Sync.Strict = true; publish(v, syncOf(setOf(1, "b"))) }, want: []Action{StopServer{Fast: true}},
 		},
 		{
@@ -156,30 +156,30 @@ func stopRows() []row {
 			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "b"))) },
 		},
 		{
-			name: "the primary does not let go in time", view: syncVoter(), rule: "stop.server",
+			name: "the primary does not remove the standby in time", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.StopAsked -= 2 * v.Policy.LoopWait }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "without a primary nobody can let go", view: syncVoter(), rule: "stop.server",
+			name: "no wait for removal without a primary", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Store.Cluster.Leader = Leader{} }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a frozen voter has no primary to sign off with", view: frozenVoter(), rule: "stop.server", with: stop, want: []Action{StopServer{Fast: true}},
+			name: "a frozen voter does not wait for removal", view: frozenVoter(), rule: "stop.server", with: stop, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a standby that Patroni's fields name", view: syncVoter(), rule: "stop.announce",
+			name: "a standby listed in Patroni's fields", view: syncVoter(), rule: "stop.announce",
 			with: func(v *View) { stop(v); publish(v, SyncState{Leader: "a", Standbys: []string{"B"}}) },
 		},
 		{
-			name: "a member that never is a voter", view: syncVoter(), rule: "stop.server",
+			name: "a member tagged nosync", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Self.Tags.NoSync = true }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "an unread store does not hold up the shutdown", view: healthyStandby(), rule: "stop.server",
+			name: "an unread store does not delay the shutdown", view: healthyStandby(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Store = Store{} }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a directory of another system does not hold up the shutdown", view: healthyStandby(), rule: "stop.server",
+			name: "a directory of another system does not delay the shutdown", view: healthyStandby(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Local.SystemID = "7999" }, want: []Action{StopServer{Fast: true}},
 		},
 		{
@@ -192,20 +192,20 @@ func stopRows() []row {
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
-			name: "a lease that is over needs no release, so a silent store cannot hold up the end", view: healthyLeader(), rule: "stop.leave_lease",
+			name: "an expired lease needs no release, so an unresponsive store causes no delay", view: healthyLeader(), rule: "stop.leave_lease",
 			with: func(v *View) { down(v); v.Own.Sent = testNow - testTTL }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "a store that takes no release does not hold up the end", view: healthyLeader(), rule: "stop.leave_lease",
+			name: "a store that does not accept the release does not delay the exit", view: healthyLeader(), rule: "stop.leave_lease",
 			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow-time.Minute, testNow-ReleasePatience }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "a key whose server went long before the stop is still released", view: healthyLeader(), rule: "stop.release",
+			name: "the key is released even if the server stopped long before", view: healthyLeader(), rule: "stop.release",
 			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow, testNow-time.Minute },
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
-			name: "a key that is another's is not released", view: healthyLeader(), rule: "stop.leave_lease",
+			name: "another member's key is not released", view: healthyLeader(), rule: "stop.leave_lease",
 			with: func(v *View) {
 				down(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -228,27 +228,27 @@ func leaderLeaseRows() []row {
 	const why = "lease margin reached"
 	return []row{
 		{
-			name: "paused and out of time, the leader lease is forgotten and the server runs on (row H-181)", view: healthyLeader(),
+			name: "paused at the margin: the lease is dropped and the server keeps running (row H-181)", view: healthyLeader(),
 			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "paused, out of time and the key expired: the server still runs on (row H-174)", view: healthyLeader(),
+			name: "paused with the key expired: the server keeps running (row H-174)", view: healthyLeader(),
 			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "paused and the key taken, the server runs on (row H-057)", view: healthyLeader(),
+			name: "paused with the key taken: the server keeps running (row H-057)", view: healthyLeader(),
 			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; taken(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "out of time with the server down", view: healthyLeader(), rule: "lease.lost_server_down",
+			name: "margin reached with the server down", view: healthyLeader(), rule: "lease.lost_server_down",
 			with: func(v *View) { v.Local.Server = ServerDown; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", trouble: true, with: taken, says: "taken over by c",
+			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", trouble: true, with: taken, says: "acquired by c",
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "taken by somebody of the own name under another lease (hole 8)", view: healthyLeader(), rule: "lease.taken", trouble: true,
+			name: "taken under the same name with another lease (hazard 8)", view: healthyLeader(), rule: "lease.taken", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 },
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
@@ -269,7 +269,7 @@ func leaderLeaseRows() []row {
 			with: func(v *View) { late(v); v.Own.Sent++ },
 		},
 		{
-			name: "the floor of the granted time to live counts when the configured margin is below it", view: healthyLeader(),
+			name: "the floor for the granted TTL overrides a lower configured margin", view: healthyLeader(),
 			rule: "lease.expiring", trouble: true, want: []Action{Demote{Why: why}},
 			with: func(v *View) {
 				v.Own.TTL = 30 * time.Second
@@ -277,17 +277,17 @@ func leaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "a running server of unknown role is silenced as well", view: healthyLeader(), rule: "lease.expiring", trouble: true,
+			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerSilent, RoleUnknown }, want: []Action{Demote{Why: why}},
 		},
 		{
-			name: "the holder puts its deleted key back", view: healthyLeader(), rule: "lease.key_deleted", trouble: true, with: vanished,
+			name: "the holder recreates its deleted key", view: healthyLeader(), rule: "lease.key_deleted", trouble: true, with: vanished,
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
 				Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev,
 			}}},
 		},
 		{
-			name: "a key put back while the server starts keeps the timelines of its leader epoch", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
+			name: "a key recreated while the server starts keeps the timelines of its epoch", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Local.Server, v.Local.Timeline = ServerStarting, 0
@@ -298,7 +298,7 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "a key that went after another had led since is not put back", view: healthyLeader(), rule: "lease.taken", trouble: true,
+			name: "a key is not recreated after another member has led", view: healthyLeader(), rule: "lease.taken", trouble: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ModRevision = "c", v.Own.Revision+1
@@ -306,7 +306,7 @@ func leaderLeaseRows() []row {
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "a key put back before the promotion keeps the timeline that it reserved", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
+			name: "a key recreated before the promotion keeps its reserved timeline", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) {
 				vanished(v)
 				r := &v.Store.Cluster.LeaderEpoch
@@ -317,22 +317,22 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "without a lease there is nothing to hang it on", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
+			name: "the key cannot be recreated without a lease", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) { vanished(v); v.Lease = 0 }, wake: shortRetry,
 		},
 		{
-			name: "the key hangs on the own lease: it was handed over", view: healthyStandby(), rule: "lease.adopt",
+			name: "a key on this member's lease was handed over", view: healthyStandby(), rule: "lease.adopt",
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: leaseOf("b")}
 			},
 			want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "the own write that put the key back is seen before its answer: no reason to fall silent", view: healthyLeader(), rule: "lease.adopt",
+			name: "observing the recreated key before the response does not demote", view: healthyLeader(), rule: "lease.adopt",
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "a key on the own lease does not stretch time", view: healthyLeader(), rule: "lease.expiring", trouble: true,
+			name: "a key on this member's lease does not extend the deadline", view: healthyLeader(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; late(v) }, want: []Action{Demote{Why: why}},
 		},
 	}
@@ -359,41 +359,41 @@ func pauseRows() []row {
 	taken := PutBack{LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}
 	return []row{
 		{
-			name: "a running primary that a Patroni of this name left behind leads on", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
+			name: "a primary left running by a Patroni of the same name stays the leader", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
 			with: pause(ofPatroni), want: []Action{taken},
 		},
 		{
-			name: "so it does when the pause ended before this agent saw it", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
+			name: "a primary left by Patroni stays the leader if the pause has already ended", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
 			with: ofPatroni, want: []Action{taken},
 		},
 		{
-			name: "and while the agent has no lease yet", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
+			name: "a primary left by Patroni waits for a lease", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
 			with: func(v *View) { ofPatroni(v); v.Lease = 0 },
 		},
 		{
-			name: "a Patroni of this name at another address may live", view: testView("a"), rule: "member.demote", trouble: true,
+			name: "a Patroni of the same name at another address may be alive", view: testView("a"), rule: "member.demote", trouble: true,
 			with: func(v *View) { ofPatroni(v); v.Self.APIURL = "http://copy/patroni" }, want: []Action{Demote{Why: "another member leads"}},
 		},
 		{
-			name: "a primary of another system is none that a Patroni led with", view: testView("a"), rule: "system.mismatch", trouble: true,
+			name: "a primary of another system was not led by that Patroni", view: testView("a"), rule: "system.mismatch", trouble: true,
 			with: func(v *View) { ofPatroni(v); v.Local.SystemID = "2" }, want: []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "not by a key that pgha wrote", view: testView("a"), rule: "pause.primary_without_key", trouble: true,
+			name: "a key written by pgha is not taken over", view: testView("a"), rule: "pause.primary_without_key", trouble: true,
 			with: pause(func(v *View) { primary(v); v.Store.Cluster.Leader.Lease = 99 }),
 		},
 		{
-			name: "a running primary takes a free key", view: vacant(), rule: "pause.take_free_key",
+			name: "a running primary acquires a vacant key", view: vacant(), rule: "pause.take_free_key",
 			with: pause(func(v *View) { primary(v); v.Store.Cluster.LeaderEpoch.Holder = "b" }),
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			// Seed 2305843013213714225: the history of the other's timeline had never been published.
-			name: "a primary after which another led takes no free key", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			// Seed 2305843013213714225: the history of the other member's timeline was never published.
+			name: "a primary does not acquire the key after another member has led", view: vacant(), rule: "pause.primary_without_key", trouble: true,
 			with: pause(primary),
 		},
 		{
-			name: "a server that somebody promoted while nobody led takes the free key", view: vacant(), rule: "pause.take_free_key",
+			name: "a server promoted manually without a leader acquires the key", view: vacant(), rule: "pause.take_free_key",
 			with: pause(func(v *View) {
 				primary(v)
 				v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2
@@ -402,28 +402,28 @@ func pauseRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 3 + ForeignTimelines, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "not if the last leader may write on", view: vacant(), rule: "pause.primary_without_key", trouble: true, says: "is lost",
+			name: "a manually promoted server does not acquire the key if the last leader may write", view: vacant(), rule: "pause.primary_without_key", trouble: true, says: "will be lost",
 			with: pause(func(v *View) { primary(v); v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2 }),
 		},
 		{
-			name: "a free key is not taken before its vacancy is proven", view: vacant(), rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, trouble: true,
+			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(), rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, trouble: true,
 			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseGone = No }),
 		},
 		{
-			name: "a free key is not taken for a system that nobody knows", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			name: "a vacant key is not acquired for an unknown system", view: vacant(), rule: "pause.primary_without_key", trouble: true,
 			with: pause(func(v *View) { primary(v); v.Store.Cluster.Initialize = Initialize{} }),
 		},
 		{
-			// Seed 2305843009213696163: at the end of the pause the others were rewound to it.
-			name: "a free key is not taken by a primary that was left behind", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			// Seed 2305843009213696163: the other members were rewound to it when the pause ended.
+			name: "a primary on an old timeline does not acquire the key", view: vacant(), rule: "pause.primary_without_key", trouble: true,
 			with: pause(func(v *View) {
 				primary(v)
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
 			}),
 		},
 		{
-			// Seed 2305843009643731534: what the other had acknowledged would have been overwritten.
-			name: "nor is it if an operator names it: it has to be a standby first", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			// Seed 2305843009643731534: the other leader's acknowledged commits would have been overwritten.
+			name: "a primary on an old timeline must become a standby even if it is the candidate", view: vacant(), rule: "pause.primary_without_key", trouble: true,
 			with: pause(func(v *View) {
 				primary(v)
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
@@ -435,28 +435,28 @@ func pauseRows() []row {
 			with: pause(func(v *View) { v.Local.Server = ServerDown }), want: []Action{ReleaseLeader{Why: "server down while paused"}},
 		},
 		{
-			name: "a primary without the key runs on", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true, with: pause(primary),
+			name: "a primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true, with: pause(primary),
 		},
 		{
-			name: "a primary without the key that does not answer runs on", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true,
+			name: "an unresponsive primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true,
 			with: pause(func(v *View) { primary(v); v.Local.Server = ServerSilent }),
 		},
 		{
-			name: "a primary that is starting without the key goes on", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true,
+			name: "a starting primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true,
 			with: pause(func(v *View) { primary(v); v.Local.Server = ServerStarting }),
 		},
-		{name: "nobody is elected", view: vacant(), rule: "pause.no_leader", trouble: true, with: pause(nil)},
+		{name: "no member is elected", view: vacant(), rule: "pause.no_leader", trouble: true, with: pause(nil)},
 		{
-			name: "the candidate of a failover by hand is elected", view: vacant(), rule: "race.acquire",
+			name: "the candidate of a manual failover is elected", view: vacant(), rule: "race.acquire",
 			with: pause(func(v *View) { v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90} }),
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "a leader's server that is starting is left alone", view: healthyLeader(), rule: "pause.leader_not_running",
+			name: "a leader's starting server is left untouched", view: healthyLeader(), rule: "pause.leader_not_running",
 			with: pause(func(v *View) { v.Local.Server = ServerStarting }),
 		},
 		{
-			name: "a key that this very server led by is free at once", view: pausedAway(), rule: "pause.take_free_key", with: pause(nil), want: back(),
+			name: "the last leader's server acquires its key immediately", view: pausedAway(), rule: "pause.take_free_key", with: pause(nil), want: back(),
 		},
 		{name: "a paused leader leads", view: healthyLeader(), rule: "leader.steady", with: pause(nil)},
 		{name: "a paused standby follows", view: healthyStandby(), rule: "member.steady", with: pause(nil)},

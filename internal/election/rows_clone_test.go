@@ -2,7 +2,7 @@ package election
 
 import "time"
 
-// cloneRows say whom a member copies from: c, which is tagged clonefrom, or a, which leads.
+// cloneRows covers the choice of clone source: c, which is tagged clonefrom, or the leader a.
 func cloneRows() []row {
 	tagged := func(f func(*View)) func(*View) {
 		return func(v *View) {
@@ -23,11 +23,11 @@ func cloneRows() []row {
 		return func(v *View) { v.Results = []JobResult{{Kind: JobClone, At: testNow - time.Hour, For: rev}} }
 	}
 	rows := []row{
-		{name: "from a replica tagged clonefrom, and the leader is followed (row H-100)", with: tagged(nil), want: fromC},
-		{name: "not from a tagged replica that does not run", with: member(func(m *Member) { m.State = StateStopped }), want: fromA},
+		{name: "from a replica tagged clonefrom, following the leader (row H-100)", with: tagged(nil), want: fromC},
+		{name: "not from a stopped tagged replica", with: member(func(m *Member) { m.State = StateStopped }), want: fromA},
 		{name: "not from a tagged replica that does not stream", with: member(func(m *Member) { m.ReplicationState = "in archive recovery" }), want: fromA},
 		{name: "not from a tagged replica on another timeline", with: member(func(m *Member) { m.Timeline = 2 }), want: fromA},
-		{name: "not from a tagged replica whose timeline is not known", with: member(func(m *Member) { m.Timeline = 0 }), want: fromA},
+		{name: "not from a tagged replica with an unknown timeline", with: member(func(m *Member) { m.Timeline = 0 }), want: fromA},
 		{name: "not from a tagged replica without an address", with: member(func(m *Member) { m.ConnURL = "" }), want: fromA},
 		{
 			name: "not from itself", want: fromA,
@@ -46,11 +46,11 @@ func cloneRows() []row {
 			}),
 		},
 		{
-			name: "from the leader after a copy that failed", want: fromA,
+			name: "from the leader after a failed clone", want: fromA,
 			with: tagged(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 1, time.Minute)} }),
 		},
-		{name: "from the leader after a copy that was of no use", with: tagged(done(leaderRev)), want: fromA},
-		{name: "from a tagged replica after a copy under another leader", with: tagged(done(leaderRev - 1)), want: fromC},
+		{name: "from the leader after an unusable clone", with: tagged(done(leaderRev)), want: fromA},
+		{name: "from a tagged replica after a clone under another leader", with: tagged(done(leaderRev - 1)), want: fromC},
 	}
 	for i := range rows {
 		rows[i].view, rows[i].rule = downStandby(), "member.clone"
@@ -64,18 +64,18 @@ func cloneRows() []row {
 	return append(
 		rows,
 		row{
-			name: "not from a pod of another StatefulSet", view: downStandby(), rule: "member.clone", trouble: true, with: pods("other-0"), says: "one scope",
+			name: "not from a pod of another StatefulSet", view: downStandby(), rule: "member.clone", trouble: true, with: pods("other-0"), says: "same scope",
 		},
 		row{
-			name: "an operator's fresh copy is from a tagged replica each time", view: downStandby(), rule: "member.reinit_command", want: fromC,
+			name: "reinit always uses a tagged replica", view: downStandby(), rule: "member.reinit_command", want: fromC,
 			with: whole(func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 4}}; done(leaderRev)(v) }),
 		},
 		row{
-			name: "an operator's fresh copy of the leader", view: downStandby(), rule: "member.reinit_command", want: fromA,
+			name: "reinit from the leader", view: downStandby(), rule: "member.reinit_command", want: fromA,
 			with: whole(func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 4, FromLeader: true}} }),
 		},
 		row{
-			name: "what cannot be rewound is copied from a tagged replica", view: downStandby(), rule: "member.down_diverged", trouble: true, want: fromC,
+			name: "data that cannot be rewound is cloned from a tagged replica", view: downStandby(), rule: "member.down_diverged", trouble: true, want: fromC,
 			with: whole(func(v *View) { v.Local.Divergence, v.Local.DivergenceFor = DivergenceClone, leaderRev }),
 		},
 	)

@@ -2,7 +2,7 @@ package election
 
 import "time"
 
-// failsafeSet are a, b and c as a publishes them.
+// failsafeSet returns a, b and c as published by a.
 func failsafeSet() []FailsafeMember {
 	var out []FailsafeMember
 	for _, n := range []string{"a", "b", "c"} {
@@ -11,7 +11,7 @@ func failsafeSet() []FailsafeMember {
 	return out
 }
 
-// cutOff is a, which has published the failsafe set and cannot reach the store any more.
+// cutOff returns the View of member a, which has published the failsafe set and can no longer reach the store.
 func cutOff() View {
 	v := healthyLeader()
 	v.Policy.FailsafeMode = true
@@ -26,26 +26,26 @@ func failsafeRows() []row {
 		return row{name: name, view: cutOff(), rule: "leader.steady", with: with}
 	}
 	return []row{
-		{name: "the store is silent: the others are asked", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask},
+		{name: "promises are requested when the store is unresponsive", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask},
 		{
-			name: "in the middle of a job", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask,
+			name: "during a job", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask,
 			with: func(v *View) { v.Job = Job{Kind: JobRestart, Writable: true} },
 		},
 		{
-			name: "a set of unknown outcome is asked as well", view: cutOff(), rule: "leader.failsafe", trouble: true,
+			name: "a set of unknown outcome is contacted too", view: cutOff(), rule: "leader.failsafe", trouble: true,
 			with: func(v *View) { v.Failsafe.Unsettled = []FailsafeMember{{"a", "x"}, {"d", "http://d"}} },
 			want: []Action{AskPromises{Members: append(failsafeSet()[1:], FailsafeMember{"d", "http://d"})}},
 		},
 		{
-			name: "a refusal is asked about again", view: cutOff(), rule: "leader.failsafe", trouble: true, says: "refused by c", want: ask,
+			name: "a refused round is retried", view: cutOff(), rule: "leader.failsafe", trouble: true, says: "last attempt failed: c", want: ask,
 			with: func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-time.Second, "c: it is frozen" },
 		},
 		{
-			name: "alone in the set nobody has to promise", view: cutOff(), rule: "leader.failsafe", trouble: true,
+			name: "the only member of the set needs no promise", view: cutOff(), rule: "leader.failsafe", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Failsafe = failsafeSet()[:1] }, want: []Action{AskPromises{}},
 		},
 		{
-			name: "the promises wear off", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask,
+			name: "the promises are about to expire", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask,
 			with: func(v *View) {
 				v.Own.Sent, v.Own.Promised = testNow-testTTL, testNow-4*time.Second
 				v.Failsafe.DoneAt = v.Own.Promised
@@ -55,34 +55,34 @@ func failsafeRows() []row {
 			v.Own.Sent, v.Own.Promised = testNow-testTTL, testNow-time.Second
 			v.Failsafe.DoneAt = v.Own.Promised
 		}),
-		no("a round is under way", func(v *View) { v.Failsafe.Asking = true }),
-		no("a round failed a moment ago", func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-500*time.Millisecond, "c" }),
-		no("a renewal is only a little late", func(v *View) { v.Own.Sent = testNow - 4*time.Second }),
-		no("a write that gives the set up is on its way", func(v *View) { v.Failsafe.Opening = true }),
-		no("failsafe mode is off, and the leader lease rests on promises: the set stays", func(v *View) {
+		no("a round is in progress", func(v *View) { v.Failsafe.Asking = true }),
+		no("a round failed recently", func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-500*time.Millisecond, "c" }),
+		no("a renewal is only slightly late", func(v *View) { v.Own.Sent = testNow - 4*time.Second }),
+		no("a write that removes the set is in flight", func(v *View) { v.Failsafe.Opening = true }),
+		no("the set is kept with failsafe mode off while the lease relies on promises", func(v *View) {
 			v.Policy.FailsafeMode = false
 			v.Own.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
 		}),
-		no("a member came while a round runs: the set stays", func(v *View) {
+		no("the set is kept when a member joins during a round", func(v *View) {
 			v.Store.Cluster.Failsafe = failsafeSet()[:2]
 			v.Own.Sent, v.Failsafe.Asking = testNow-time.Second, true
 		}),
-		no("a member came, and the leader lease rests on promises: the set stays", func(v *View) {
+		no("the set is kept when a member joins while the lease relies on promises", func(v *View) {
 			v.Store.Cluster.Failsafe = failsafeSet()[:2]
 			v.Own.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
 		}),
 		{
-			name: "failsafe mode is off, so the set goes", view: cutOff(), rule: "leader.steady", with: func(v *View) { v.Policy.FailsafeMode = false },
+			name: "the set is removed when failsafe mode is off", view: cutOff(), rule: "leader.steady", with: func(v *View) { v.Policy.FailsafeMode = false },
 			want: []Action{WriteFailsafe{}}, also: []RuleID{"reconcile.failsafe"},
 		},
 		{
-			name: "a set that was never written is none", view: cutOff(), rule: "leader.steady",
+			name: "a set that was never written does not count", view: cutOff(), rule: "leader.steady",
 			with: func(v *View) { v.Store.Cluster.Failsafe, v.Store.Cluster.FailsafeRev = nil, 0 },
 			want: []Action{WriteFailsafe{Members: failsafeSet()}}, also: []RuleID{"reconcile.failsafe"},
 		},
-		no("a set seen before this leader epoch is none", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Revision = leaderRev-9, leaderRev-1 }),
+		no("a set observed before this leader epoch does not count", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Revision = leaderRev-9, leaderRev-1 }),
 		{
-			name: "a member came", view: healthyLeader(), rule: "leader.steady", also: []RuleID{"reconcile.failsafe"},
+			name: "a member joined", view: healthyLeader(), rule: "leader.steady", also: []RuleID{"reconcile.failsafe"},
 			with: func(v *View) {
 				v.Policy.FailsafeMode = true
 				v.Store.Cluster.Failsafe, v.Store.Cluster.FailsafeRev = failsafeSet()[:2], 60
@@ -90,7 +90,7 @@ func failsafeRows() []row {
 			want: []Action{WriteFailsafe{Members: failsafeSet()}},
 		},
 		{
-			name: "the own member key is on its way back", view: healthyLeader(), rule: "leader.steady",
+			name: "the leader's member key is temporarily missing", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) {
 				v.Policy.FailsafeMode = true
 				v.Store.Cluster.Members = v.Store.Cluster.Members[1:]
@@ -98,11 +98,11 @@ func failsafeRows() []row {
 			},
 		},
 		{
-			name: "the margin ends what promises do not", view: cutOff(), rule: "lease.expiring", trouble: true,
+			name: "the lease ends at the margin without promises", view: cutOff(), rule: "lease.expiring", trouble: true,
 			with: func(v *View) { v.Own.Sent = testNow - 7*time.Second }, want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{
-			name: "the store is back without the key, and the promises hold", view: cutOff(), rule: "lease.key_deleted", trouble: true,
+			name: "the store returns without the key while the promises hold", view: cutOff(), rule: "lease.key_deleted", trouble: true,
 			with: func(v *View) {
 				v.Own.Sent, v.Own.Promised = testNow-2*testTTL, testNow-time.Second
 				v.Store.Cluster.Leader = Leader{}
@@ -110,27 +110,27 @@ func failsafeRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "not in the failsafe list, whatever the configuration says", view: vacant(), rule: "race.not_eligible", trouble: true, says: "failsafe",
+			name: "not in the failsafe list, regardless of the configuration", view: vacant(), rule: "race.not_eligible", trouble: true, says: "failsafe",
 			with: func(v *View) { v.Store.Cluster.Failsafe = []FailsafeMember{{Name: "a"}, {Name: "c"}} },
 		},
-		outsider("a new member takes no key that its last leader may still hold by promises", "race.not_eligible", func(*View) {}),
-		outsider("nor does the copy of a machine: a token counts where it was written", "race.not_eligible", func(v *View) { v.Fencer.Revision = 0 }),
-		outsider("nor one that was armed for an earlier leader epoch", "race.not_eligible", func(v *View) { v.Fencer.Revision = leaderRev - 1 }),
-		outsider("the last leader under a new name and address takes it", "race.acquire", ledHere),
-		outsider("also where its agent died before the fencer heard that the key was put back", "race.acquire", func(v *View) { ledHere(v); v.Fencer.Revision-- }),
-		outsider("but not beside a Patroni, which may have led since", "race.not_eligible", func(v *View) {
+		outsider("a new member does not acquire a key that may be held by promises", "race.not_eligible", func(*View) {}),
+		outsider("a cloned machine does not inherit the token", "race.not_eligible", func(v *View) { v.Fencer.Revision = 0 }),
+		outsider("a fencer armed for an earlier leader epoch does not qualify", "race.not_eligible", func(v *View) { v.Fencer.Revision = leaderRev - 1 }),
+		outsider("the last leader acquires the key under a new name and address", "race.acquire", ledHere),
+		outsider("the last leader qualifies if its agent died before updating the fencer", "race.acquire", func(v *View) { ledHere(v); v.Fencer.Revision-- }),
+		outsider("the last leader does not qualify if a Patroni member may have led since", "race.not_eligible", func(v *View) {
 			ledHere(v)
 			v.Store.Cluster.Members[1].PghaVersion = ""
 		}),
-		outsider("nor in another store, where a revision came again", "race.not_eligible", func(v *View) { ledHere(v); v.Fencer.Lease++ }),
-		outsider("the last leader shut down, and this member has all that it left", "race.acquire", shutDownAt(100)),
-		outsider("the last leader shut down, and this member lacks its end", "race.not_eligible", shutDownAt(101)),
-		outsider("unless an operator names it", "race.acquire", func(v *View) {
+		outsider("the last leader does not qualify if another store reused the revision", "race.not_eligible", func(v *View) { ledHere(v); v.Fencer.Lease++ }),
+		outsider("the last leader shut down, and this member has all of its WAL", "race.acquire", shutDownAt(100)),
+		outsider("the last leader shut down, and this member lacks some of its WAL", "race.not_eligible", shutDownAt(101)),
+		outsider("a member that lacks WAL qualifies for a manual failover", "race.acquire", func(v *View) {
 			shutDownAt(101)(v)
 			v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90}
 		}),
-		outsider("the last leader was killed, which is no proof of its data", "race.not_eligible", shutDownAt(0)),
-		outsider("somebody led after the one that shut down", "race.not_eligible", func(v *View) {
+		outsider("the last leader was killed, so its final position is unknown", "race.not_eligible", shutDownAt(0)),
+		outsider("another member led after the one that shut down", "race.not_eligible", func(v *View) {
 			shutDownAt(100)(v)
 			v.Store.Cluster.LeaderEpoch.ModRevision = v.Store.Cluster.Release.ModRevision + 1
 		}),
@@ -143,7 +143,7 @@ func failsafeRows() []row {
 	}
 }
 
-// outsider is b in front of a failsafe list of others, whose leader is gone.
+// outsider returns a row in which b is not in the failsafe list and the leader has failed.
 func outsider(name string, rule RuleID, with func(*View)) row {
 	r := row{name: name, view: vacant(), rule: rule, with: func(v *View) {
 		v.Store.Cluster.Failsafe = []FailsafeMember{{Name: "former", APIURL: "http://former:8008/patroni"}}
@@ -157,7 +157,7 @@ func outsider(name string, rule RuleID, with func(*View)) row {
 	return r
 }
 
-// ledHere: the fencer of this very directory was armed for the last leader epoch.
+// ledHere arms the local fencer for the last leader epoch.
 func ledHere(v *View) {
 	v.Fencer.Revision, v.Fencer.Lease = v.Store.Cluster.LeaderEpoch.ModRevision, v.Store.Cluster.LeaderEpoch.Lease
 }
@@ -168,7 +168,7 @@ func shutDownAt(end LSN) func(*View) {
 	}
 }
 
-// syncLeaderLeaseRows are those of who comes to lead a synchronous cluster, and how, other than by votes.
+// syncLeaderLeaseRows covers the ways to become the leader of a synchronous cluster other than by votes.
 func syncLeaderLeaseRows() []row {
 	voter := func(f func(*View)) func(*View) {
 		return func(v *View) {
@@ -188,7 +188,7 @@ func syncLeaderLeaseRows() []row {
 		return func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", Checkpoint: at, Timeline: 1, ModRevision: 96}
 			if at > v.Local.LSN {
-				v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow} // no vote for a while
+				v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow} // backing off from voting
 			}
 		}
 	}
@@ -201,15 +201,15 @@ func syncLeaderLeaseRows() []row {
 		publish(v, wonSync())
 	}
 	return []row{
-		{name: "a voter takes no key by time", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(func(v *View) {
+		{name: "a voter does not acquire the key on lease expiry", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(func(v *View) {
 			v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow}
 		}), wake: raceRetry},
-		{name: "a voter takes no key by time, and asks again", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(func(v *View) {
+		{name: "a voter does not acquire the key on lease expiry and probes again", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(func(v *View) {
 			v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow}
 			v.Probes.DoneAt = testNow - 300*time.Millisecond
 		}), want: []Action{ProbePeers{}}},
 		{
-			name: "the copy that led last takes the key, and leaves the quorum configuration", view: syncVoter(), rule: "race.acquire", want: crown(),
+			name: "the last leader's data acquires the key and keeps the quorum configuration", view: syncVoter(), rule: "race.acquire", want: crown(),
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -217,7 +217,7 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "the copy that led last, put back to a snapshot of an earlier day, takes no key", view: syncVoter(), rule: "race.wait_votes", trouble: true,
+			name: "the last leader's data restored from a snapshot does not acquire the key", view: syncVoter(), rule: "race.wait_votes", trouble: true,
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -225,7 +225,7 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "the copy that was to lead streamed on from a branch that was left aside (sim seed 4000231237)", view: syncVoter(), rule: "race.acquire",
+			name: "the winner's data kept streaming from an abandoned timeline (sim seed 4000231237)", view: syncVoter(), rule: "race.acquire",
 			with: voter(func(v *View) {
 				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ParentTimeline, v.Store.Cluster.LeaderEpoch.NextTimeline = "b", 1, 4
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b")}})
@@ -236,42 +236,42 @@ func syncLeaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "the member that led last has another copy", view: syncVoter(), rule: "race.wait_votes", trouble: true,
+			name: "the last leader has a different data ID", view: syncVoter(), rule: "race.wait_votes", trouble: true,
 			with: voter(func(v *View) {
 				v.Store.Cluster.LeaderEpoch.Holder = "b"
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: "old", Sets: []VoterSet{setOf(1, "a", "c")}}})
 			}),
 		},
 		{
-			name: "one that has all of a leader that shut down cleanly", view: syncVoter(), rule: "race.acquire", with: voter(released(100)),
+			name: "a member with all WAL of a cleanly stopped leader", view: syncVoter(), rule: "race.acquire", with: voter(released(100)),
 			want: by(wonSync()),
 		},
-		{name: "one that lacks the end of it", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(released(101))},
+		{name: "a member that lacks the final WAL", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(released(101))},
 		{
-			name: "one that has the end of it on another timeline", view: syncVoter(), rule: "race.wait_votes", trouble: true,
+			name: "the final WAL is on another timeline", view: syncVoter(), rule: "race.wait_votes", trouble: true,
 			with: voter(func(v *View) { released(101)(v); v.Store.Cluster.Release.Timeline = 2 }),
 		},
-		{name: "takeovers by time, enough answer", view: syncVoter(), rule: "race.acquire", with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true }), want: by(wonSync())},
+		{name: "failover by time with enough responses", view: syncVoter(), rule: "race.acquire", with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true }), want: by(wonSync())},
 		{
-			name: "takeovers by time, too few answer", view: syncVoter(), rule: "race.wait_votes", trouble: true, says: "1 of 2",
+			name: "failover by time with too few responses", view: syncVoter(), rule: "race.wait_votes", trouble: true, says: "1 of the 2",
 			with: voter(func(v *View) {
 				v.Policy.Sync.TimeOnly = true
 				setProbe(v, "c", func(p *Probe) { *p = Probe{Name: "c"} })
 			}),
 		},
 		{
-			name: "takeovers by time, while the set is made", view: syncVoter(), rule: "race.not_eligible", trouble: true,
+			name: "failover by time while the set is being established", view: syncVoter(), rule: "race.not_eligible", trouble: true,
 			with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true; publish(v, syncOf()) }),
 		},
-		{name: "a set that a Patroni wrote, enough answer", view: syncVoter(), rule: "race.acquire", with: voter(patroni), want: by(nobody)},
+		{name: "a set written by Patroni with enough responses", view: syncVoter(), rule: "race.acquire", with: voter(patroni), want: by(nobody)},
 		{
-			name: "a failover by hand", view: syncVoter(), rule: "race.acquire", want: by(nobody),
+			name: "a manual failover", view: syncVoter(), rule: "race.acquire", want: by(nobody),
 			with: voter(func(v *View) {
 				v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90}
 			}),
 		},
 		{
-			name: "a running primary that did not lead last is no leader", view: syncVoter(), rule: "vacant.demote", trouble: true,
+			name: "a running primary that was not the last leader is demoted", view: syncVoter(), rule: "vacant.demote", trouble: true,
 			with: voter(func(v *View) { v.Local.Role = RolePrimary }), want: []Action{Demote{Why: "primary without the leader key"}},
 		},
 		{
@@ -279,19 +279,19 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{Promote{Sync: anyOf(1, "c")}},
 		},
 		{
-			name: "the winner waits until it sees what it published", view: syncVoter(), rule: "leader.wait_snapshot", wake: shortRetry,
+			name: "the winner waits until it reads its own sync key", view: syncVoter(), rule: "leader.wait_snapshot", wake: shortRetry,
 			with: func(v *View) { took(v); v.Store.Cluster.Revision = 94 },
 		},
 		{
-			name: "in mode on it waits in order", view: syncVoter(), rule: "leader.promote", with: func(v *View) { took(v); v.Policy.Sync.Mode = SyncOn },
+			name: "mode on uses a priority-based setting", view: syncVoter(), rule: "leader.promote", with: func(v *View) { took(v); v.Policy.Sync.Mode = SyncOn },
 			want: []Action{Promote{Sync: SyncSetting{Wait: 1, Names: []string{"c"}}}},
 		},
 		{
-			name: "without a set it waits for those that run", view: syncVoter(), rule: "leader.promote", want: []Action{Promote{Sync: anyOf(1, "a", "c")}},
+			name: "without a set commits wait for the running members", view: syncVoter(), rule: "leader.promote", want: []Action{Promote{Sync: anyOf(1, "a", "c")}},
 			with: func(v *View) { took(v); publish(v, nobody) },
 		},
 		{
-			name: "without anybody in strict mode it waits for nobody that there is", view: syncVoter(), rule: "leader.promote",
+			name: "strict mode without standbys uses the placeholder", view: syncVoter(), rule: "leader.promote",
 			with: func(v *View) {
 				took(v)
 				publish(v, nobody)
@@ -300,15 +300,15 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{Promote{Sync: anyOf(1, StrictPlaceholder)}},
 		},
 		{
-			name: "without anybody, and not strict", view: syncVoter(), rule: "leader.promote", want: []Action{Promote{}},
+			name: "no standbys and not strict", view: syncVoter(), rule: "leader.promote", want: []Action{Promote{}},
 			with: func(v *View) { took(v); publish(v, nobody); v.Store.Cluster.Members = v.Store.Cluster.Members[1:2] },
 		},
 		{
-			name: "the server of a synchronous leader is down, and the voters run", view: syncLeader(), rule: "leader.crash_release", trouble: true,
+			name: "a synchronous leader's server is down and the voters are running", view: syncLeader(), rule: "leader.crash_release", trouble: true,
 			with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{ReleaseLeader{Why: "server down"}},
 		},
 		{
-			name: "too few voters run", view: syncLeader(), rule: "leader.restart_in_place",
+			name: "too few voters are running", view: syncLeader(), rule: "leader.restart_in_place",
 			with: func(v *View) {
 				v.Local.Server = ServerDown
 				setMember(v, "c", func(m *Member) { m.State = StateStarting })
@@ -324,7 +324,7 @@ func syncLeaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "the files of a stopped leader hold a weaker setting than what is published", view: syncLeader(), rule: "leader.start_as_standby", trouble: true,
+			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(), rule: "leader.start_as_standby", trouble: true,
 			with: func(v *View) {
 				v.Local.Server = ServerDown
 				v.Store.Cluster.LeaderEpoch.NextTimeline = 2 // pg_control does not show the promotion yet
@@ -334,11 +334,11 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{StartStandby{}},
 		},
 		{
-			name: "a voter holds the setting that it would need", view: syncVoter(), rule: "member.steady", also: []RuleID{"sync.prepare"},
+			name: "a voter prepares the setting that it would need", view: syncVoter(), rule: "member.steady", also: []RuleID{"sync.prepare"},
 			with: func(v *View) { v.Local.Sync = LocalSync{Known: true} }, want: []Action{SetSync{Setting: anyOf(1, "c")}},
 		},
 		{
-			name: "a voter that holds it", view: syncVoter(), rule: "member.steady",
+			name: "a voter that has the setting", view: syncVoter(), rule: "member.steady",
 			with: func(v *View) { v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "c")} },
 		},
 	}
@@ -354,7 +354,7 @@ func syncSwitchoverRows() []row {
 	inherit := inheriting(1, "a", "b")
 	return []row{
 		{
-			name: "a voter is handed the key with a quorum configuration of its own", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "a voter receives the key with its own quorum configuration", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a", "c")}},
 			}}},
@@ -367,24 +367,24 @@ func syncSwitchoverRows() []row {
 			}}},
 		},
 		{
-			name: "to a copy without a name", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "to a member without a data ID", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
 			with: func(v *View) { setMember(v, "b", func(m *Member) { m.DataID = "" }) },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{Leader: "b"}}},
 		},
 		{
-			name: "a standby outside the set is refused", view: asked(syncLeader(), "c"), rule: "switchover.refused", trouble: true, says: "not in its set",
+			name: "a standby outside the set is refused", view: asked(syncLeader(), "c"), rule: "switchover.refused", trouble: true, says: "not a synchronous standby",
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b"))) },
-			want: []Action{ClearFailover{Revision: 90, Why: "the cluster is synchronous, and c is not in its set"}},
+			want: []Action{ClearFailover{Revision: 90, Why: "the cluster is synchronous, and c is not a synchronous standby"}},
 		},
 		{
-			name: "a failover by hand goes to one outside the set", view: asked(syncLeader(), "c"), rule: "switchover.hand_over",
+			name: "a manual failover may target a member outside the set", view: asked(syncLeader(), "c"), rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b"))); v.Store.Cluster.Failover.Leader = "" },
 			want: []Action{HandOver{Candidate: "c", OfferRevision: 92, Sync: &SyncState{
 				Leader: "c", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("c"), Sets: []VoterSet{inheriting(1, "a", "c"), setOf(1, "a", "b")}},
 			}}},
 		},
 		{
-			name: "while nobody is named a hand-over is no less safe", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "a handover is safe while the set is empty", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, syncOf()) },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a")}},

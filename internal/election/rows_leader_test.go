@@ -8,28 +8,28 @@ import (
 func ownerRows() []row {
 	return []row{
 		{
-			name: "a leader lease without a look at the server means nothing yet", view: healthyLeader(), rule: "leader.unobserved",
+			name: "a leader waits for the first observation of its server", view: healthyLeader(), rule: "leader.unobserved",
 			with: func(v *View) { v.Local = Local{} }, wake: time.Second,
 		},
 		{
-			name: "the directory is gone under the running server", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
-			with: func(v *View) { v.Local.Data = DataEmpty }, want: []Action{Demote{Why: "data directory gone"}},
+			name: "the directory is missing under the running server", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
+			with: func(v *View) { v.Local.Data = DataEmpty }, want: []Action{Demote{Why: "data directory missing"}},
 		},
 		{
-			name: "the directory is gone and the server down", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
+			name: "the directory is missing and the server is down", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
 			with: func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown },
-			want: []Action{ReleaseLeader{Why: "data directory gone"}},
+			want: []Action{ReleaseLeader{Why: "data directory missing"}},
 		},
 		{
-			name: "the fencer does not answer", view: healthyLeader(), rule: "leader.fencer_lost", trouble: true,
+			name: "the fencer is unresponsive", view: healthyLeader(), rule: "leader.fencer_lost", trouble: true,
 			with: func(v *View) { v.Fencer = Fencer{} },
 		},
 		{
-			name: "the postmaster is gone and its processes may be left", view: healthyLeader(), rule: "leader.wait_backends",
+			name: "the postmaster has exited and other processes may remain", view: healthyLeader(), rule: "leader.wait_backends",
 			with: func(v *View) { v.Local.Server = ServerDying },
 		},
 		{
-			name: "the postmaster does not answer", view: healthyLeader(), rule: "leader.unresponsive", trouble: true,
+			name: "the postmaster is unresponsive", view: healthyLeader(), rule: "leader.unresponsive", trouble: true,
 			with: func(v *View) { v.Local.Server = ServerSilent },
 		},
 		{
@@ -41,7 +41,7 @@ func ownerRows() []row {
 			with: toBePromoted, want: []Action{Promote{}},
 		},
 		{
-			name: "a server that was promoted in this very leader epoch is not promoted again (hole 10)", view: healthyLeader(), rule: "leader.reserve", trouble: true,
+			name: "a server is not promoted twice in one leader epoch (hazard 10)", view: healthyLeader(), rule: "leader.reserve", trouble: true,
 			with: func(v *View) { toBePromoted(v); v.Local.Timeline = v.Store.Cluster.LeaderEpoch.NextTimeline },
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
@@ -56,7 +56,7 @@ func ownerRows() []row {
 			want: []Action{Promote{}},
 		},
 		{
-			name: "a promotion that failed too often gives the key up", view: healthyLeader(), rule: "leader.promote", trouble: true,
+			name: "repeated promotion failures release the key", view: healthyLeader(), rule: "leader.promote", trouble: true,
 			with: func(v *View) {
 				toBePromoted(v)
 				r := failed(JobPromote, ClassOther, startAttempts, time.Second)
@@ -66,7 +66,7 @@ func ownerRows() []row {
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a promotion that pre_promote refused gives the key up at once", view: healthyLeader(), rule: "leader.promote", trouble: true,
+			name: "a refusal by pre_promote releases the key immediately", view: healthyLeader(), rule: "leader.promote", trouble: true,
 			with: func(v *View) {
 				toBePromoted(v)
 				r := failed(JobPromote, ClassRefused, 1, time.Second)
@@ -75,9 +75,9 @@ func ownerRows() []row {
 			},
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
-		{name: "a leader that lacks nothing", view: healthyLeader(), rule: "leader.steady"},
+		{name: "a healthy leader", view: healthyLeader(), rule: "leader.steady"},
 		{
-			name: "a leader whose lease was proven a moment ago in an unread part of the store", view: healthyLeader(), rule: "leader.steady",
+			name: "a leader with a recent proof and a stale snapshot", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { v.Store.FreshAt = 0 },
 		},
 	}
@@ -96,11 +96,11 @@ func startRows() []row {
 	return []row{
 		{name: "a crashed primary is started in place", view: healthyLeader(), rule: "leader.restart_in_place", with: down(nil), want: []Action{StartPrimary{}}},
 		{
-			name: "H-072 a crashed primary with a primary_start_timeout of 0 lets others lead", view: healthyLeader(), rule: "leader.crash_release_at_once",
+			name: "H-072 a crashed primary with primary_start_timeout 0 releases the key", view: healthyLeader(), rule: "leader.crash_release_at_once",
 			with: down(func(v *View) { v.Policy.PrimaryStartTimeout = 0 }), want: []Action{ReleaseLeader{Why: "server down"}}, trouble: true,
 		},
 		{
-			name: "H-072 the same where nobody else could lead", view: healthyLeader(), rule: "leader.restart_in_place",
+			name: "H-072 primary_start_timeout 0 without another eligible member", view: healthyLeader(), rule: "leader.restart_in_place",
 			with: down(func(v *View) {
 				v.Policy.PrimaryStartTimeout = 0
 				setMember(v, "b", func(m *Member) { m.State = StateStarting })
@@ -109,7 +109,7 @@ func startRows() []row {
 			want: []Action{StartPrimary{}},
 		},
 		{
-			name: "a start that was called off thrice is tried again", view: healthyLeader(), rule: "leader.restart_in_place",
+			name: "a start that was canceled three times is retried", view: healthyLeader(), rule: "leader.restart_in_place",
 			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassCanceled, 3, time.Second)} }), want: []Action{StartPrimary{}},
 		},
 		{
@@ -117,21 +117,21 @@ func startRows() []row {
 			with: down(toBePromoted), want: []Action{StartStandby{}},
 		},
 		{
-			name: "nor is it started for that", view: healthyLeader(), rule: "leader.reserve", trouble: true,
+			name: "a stopped server is not started for a second promotion", view: healthyLeader(), rule: "leader.reserve", trouble: true,
 			with: down(func(v *View) { toBePromoted(v); v.Local.Timeline = v.Store.Cluster.LeaderEpoch.NextTimeline }),
-			want: []Action{ReleaseLeader{Why: "timeline 2, which was reserved for this leader, is used already"}},
+			want: []Action{ReleaseLeader{Why: "timeline 2, reserved for this leader, is already in use; a new election must reserve another"}},
 		},
 		{
-			name: "a server that does not come up gives the key up", view: healthyLeader(), rule: "leader.start_failed", trouble: true,
+			name: "a server that fails to start releases the key", view: healthyLeader(), rule: "leader.start_failed", trouble: true,
 			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 3, time.Second)} }),
-			want: []Action{ReleaseLeader{Why: "server does not start"}},
+			want: []Action{ReleaseLeader{Why: "server failed to start"}},
 		},
 		{
-			name: "a recovery that takes too long is ended when another could lead", view: healthyLeader(), rule: "leader.start_timeout", trouble: true,
+			name: "a slow recovery is stopped if another member is eligible", view: healthyLeader(), rule: "leader.start_timeout", trouble: true,
 			with: starting, want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a recovery that takes long goes on when nobody else could lead", view: healthyLeader(), rule: "leader.starting",
+			name: "a slow recovery continues if no other member is eligible", view: healthyLeader(), rule: "leader.starting",
 			with: func(v *View) {
 				starting(v)
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
@@ -139,7 +139,7 @@ func startRows() []row {
 			},
 		},
 		{
-			name: "a recovery within primary_start_timeout goes on", view: healthyLeader(), rule: "leader.starting",
+			name: "a recovery within primary_start_timeout continues", view: healthyLeader(), rule: "leader.starting",
 			with: func(v *View) { v.Local.Server, v.Local.Since = ServerStarting, testNow-299*time.Second },
 		},
 	}
@@ -157,11 +157,11 @@ func switchoverRows() []row {
 	}
 	rows := []row{
 		{
-			name: "the local server is looked at once more first", view: asked("b"), rule: "switchover.observe",
+			name: "the local server is observed again first", view: asked("b"), rule: "switchover.observe",
 			with: func(v *View) { v.Store.FailoverAt = testNow; v.Local.At = testNow - time.Millisecond }, wake: 50 * time.Millisecond,
 		},
 		{
-			name: "a candidate that cannot have connected yet is waited for", view: asked("b"), rule: "switchover.observe", wake: 50 * time.Millisecond,
+			name: "waits for a candidate that has not had time to connect", view: asked("b"), rule: "switchover.observe", wake: 50 * time.Millisecond,
 			with: func(v *View) { v.Local.Since, v.Local.Walsenders = testNow-time.Second, nil },
 		},
 		{
@@ -186,11 +186,11 @@ func switchoverRows() []row {
 			with: func(v *View) { offer(v, "b") }, want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
 		},
 		{
-			name: "a Patroni cannot offer and is handed the key by a release", view: asked("b"), rule: "switchover.hand_over",
+			name: "a Patroni candidate receives the key by a release", view: asked("b"), rule: "switchover.hand_over",
 			with: func(v *View) { setMember(v, "b", func(m *Member) { m.PghaVersion = "" }) }, want: []Action{HandOver{Candidate: "b"}},
 		},
 		{
-			name: "nor can a Patroni take the key by the offer of the pgha that was in its place", view: asked("b"), rule: "switchover.hand_over",
+			name: "a Patroni candidate does not use the offer of an earlier pgha agent", view: asked("b"), rule: "switchover.hand_over",
 			with: func(v *View) {
 				offer(v, "b")
 				setMember(v, "b", func(m *Member) { m.PghaVersion, m.Lease = "", 98 })
@@ -202,15 +202,15 @@ func switchoverRows() []row {
 		},
 		{name: "the candidate has not offered yet", view: asked("b"), rule: "switchover.wait_offer"},
 		{
-			name: "an offer for an older key does not count (hole 16)", view: asked("b"), rule: "switchover.wait_offer",
+			name: "an offer for an older key does not count (hazard 16)", view: asked("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { offer(v, "b"); v.Store.Cluster.Offers[0].For = leaderRev - 1 },
 		},
 		{
-			name: "an offer of a lease that the member key does not hang on does not count (hole 16)", view: asked("b"), rule: "switchover.wait_offer",
+			name: "an offer for a lease other than the member key's does not count (hazard 16)", view: asked("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { offer(v, "b"); v.Store.Cluster.Offers[0].Lease = 99 },
 		},
 		{
-			name: "a scheduled switchover gives its candidate time from the moment it is due", view: asked("b"), rule: "switchover.wait_offer",
+			name: "the offer timeout of a scheduled switchover starts when it is due", view: asked("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { at(-switchoverTimeout / 2)(v); v.Store.FailoverAt = testNow - time.Hour },
 		},
 	}
@@ -218,24 +218,24 @@ func switchoverRows() []row {
 		name, candidate, why string
 		with                 func(*View)
 	}{
-		{"the leader is another", "b", "the leader is a, not c", func(v *View) { v.Store.Cluster.Failover.Leader = "c" }},
-		{"the candidate leads already", "a", "a is already the leader", nil},
-		{"nothing is scheduled while paused", "b", "nothing scheduled is done while the cluster is paused", func(v *View) { at(time.Hour)(v); v.Policy.Pause = true }},
-		{"a paused cluster needs a named candidate", "", "a paused cluster switches over only to a named candidate", func(v *View) { v.Policy.Pause = true }},
-		{"the time is over", "b", "it was scheduled for 2026-01-02T03:03:05Z, which is over", at(-time.Minute)},
-		{"nobody streams", "", "no standby streams from the leader closely enough", func(v *View) { v.Local.Walsenders = nil }},
-		{"there is no such member", "x", "there is no member x", nil},
+		{"the request names another leader", "b", "the leader is a, not c", func(v *View) { v.Store.Cluster.Failover.Leader = "c" }},
+		{"the candidate is already the leader", "a", "a is already the leader", nil},
+		{"no scheduled switchover while paused", "b", "scheduled switchovers are not performed while the cluster is paused", func(v *View) { at(time.Hour)(v); v.Policy.Pause = true }},
+		{"a paused cluster needs a named candidate", "", "a candidate must be specified while the cluster is paused", func(v *View) { v.Policy.Pause = true }},
+		{"the scheduled time has passed", "b", "it was scheduled for 2026-01-02T03:03:05Z, which is too far in the past", at(-time.Minute)},
+		{"no standby is streaming", "", "no eligible standby is streaming from the leader within maximum_lag_on_failover", func(v *View) { v.Local.Walsenders = nil }},
+		{"there is no such member", "x", "member x does not exist", nil},
 		{"the candidate is tagged nofailover", "b", "b is tagged nofailover", func(v *View) { setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true }) }},
 		{"the candidate has no address", "b", "b has no API address", func(v *View) { setMember(v, "b", func(m *Member) { m.APIURL = "" }) }},
-		{"the candidate does not run", "b", "b is not running (stopped)", func(v *View) { setMember(v, "b", func(m *Member) { m.State = StateStopped }) }},
-		{"the candidate only catches up", "b", "b does not stream from the leader", func(v *View) { v.Local.Walsenders[0].State = "catchup" }},
-		{"the candidate is too far behind", "b", "b is 60 bytes behind, more than maximum_lag_on_failover (50)", func(v *View) { v.Policy.MaximumLag = 50; v.Local.Walsenders[0].LSN = 40 }},
-		{"the hand-over failed for this request", "b", "the hand-over failed: it broke", func(v *View) {
+		{"the candidate is not running", "b", "b is not running (stopped)", func(v *View) { setMember(v, "b", func(m *Member) { m.State = StateStopped }) }},
+		{"the candidate is still catching up", "b", "b is not streaming from the leader", func(v *View) { v.Local.Walsenders[0].State = "catchup" }},
+		{"the candidate is too far behind", "b", "b is 60 bytes behind, which exceeds maximum_lag_on_failover (50)", func(v *View) { v.Policy.MaximumLag = 50; v.Local.Walsenders[0].LSN = 40 }},
+		{"the handover failed for this request", "b", "the handover failed: it broke", func(v *View) {
 			r := failed(JobHandOver, ClassPeer, 1, time.Second)
 			r.For = 90
 			v.Results = []JobResult{r}
 		}},
-		{"the candidate never offered its lease", "b", "b has not offered to take over within 10s", func(v *View) { v.Store.FailoverAt = testNow - 11*time.Second }},
+		{"the candidate never offered its lease", "b", "b did not offer to take over within 10s", func(v *View) { v.Store.FailoverAt = testNow - 11*time.Second }},
 	} {
 		rows = append(rows, row{
 			name: r.name, view: asked(r.candidate), with: r.with, rule: "switchover.refused", want: refused(r.why), says: r.why, trouble: true,
@@ -256,15 +256,15 @@ func reconcileRows() []row {
 		},
 		leads("reconcile.initialize", "a lost initialize key is repaired", func(v *View) { v.Store.Cluster.Initialize = Initialize{State: BootstrapNever} }, WriteInitialize{}),
 		leads("reconcile.restore_config", "a lost configuration is written back", func(v *View) { v.Store.Cluster.ConfigRev = 0 }, RestoreConfig{}),
-		leads("reconcile.slots", "a missing slot is made", func(v *View) { v.Local.Slots = v.Local.Slots[:1] }, makeSlots("c")),
-		leads("reconcile.slots", "a member that streams from another needs no slot here", func(v *View) {
+		leads("reconcile.slots", "a missing slot is created", func(v *View) { v.Local.Slots = v.Local.Slots[:1] }, makeSlots("c")),
+		leads("reconcile.slots", "a cascaded member needs no slot on the leader", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.Tags.ReplicateFrom = "b" })
 		}, SetSlots{SlotChanges{Drop: []string{"c"}}}),
-		leads("reconcile.slots", "a member that streams from nobody needs no slot", func(v *View) {
+		leads("reconcile.slots", "a member tagged nostream needs no slot", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.Tags.NoStream = true })
 		}, SetSlots{SlotChanges{Drop: []string{"c"}}}),
 		{
-			name: "a member whose source is gone gets its slot here (row H-096)", view: healthyLeader(), rule: "leader.steady",
+			name: "a member whose upstream is absent gets a slot on the leader (row H-096)", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.ReplicateFrom = "x" }) },
 		},
 		{
@@ -272,21 +272,21 @@ func reconcileRows() []row {
 			with: func(v *View) { slices.Reverse(v.Store.Cluster.Members) },
 		},
 		{
-			name: "slots that could not be read are left alone", view: healthyLeader(), rule: "leader.steady",
+			name: "slots that could not be read are left untouched", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { v.Local.Slots, v.Local.SlotsKnown = nil, false },
 		},
-		leads("reconcile.logical_slots", "a logical slot that the configuration asks for is made", func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{cdc}}),
+		leads("reconcile.logical_slots", "a configured logical slot is created", func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{cdc}}),
 		{
-			name: "one that the last leader had is not: its user would miss something", view: healthyLeader(), rule: "leader.steady",
+			name: "a logical slot that the last leader had is not recreated", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { v.Policy.Slots.Permanent, v.Local.SlotsMissed = []WantedSlot{cdc}, []string{"cdc"} },
 		},
 		{
-			name: "a standby keeps log for the others", view: healthyStandby(), rule: "member.steady", also: []RuleID{"reconcile.slots"},
+			name: "a standby retains WAL for the other members", view: healthyStandby(), rule: "member.steady", also: []RuleID{"reconcile.slots"},
 			with: func(v *View) { v.Local.SlotsKnown, v.Policy.Slots.KeepFor = true, time.Minute },
 			want: []Action{SetSlots{SlotChanges{Make: []WantedSlot{{Name: "a", Reached: 100}, {Name: "c", Reached: 100}}}}},
 		},
 		{
-			name: "slots are moved on at the heartbeat", view: healthyStandby(), rule: "member.steady",
+			name: "slots are advanced once per loop_wait", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) {
 				v.Local.SlotsKnown, v.Policy.Slots.KeepFor, v.Local.Slots = true, time.Minute, []Slot{physical("a"), physical("c")}
 				v.Local.SlotsMovedAt = testNow - time.Second
@@ -294,7 +294,7 @@ func reconcileRows() []row {
 		},
 		leads("reconcile.status", "a position that moved is published", func(v *View) { v.Local.LSN = 200 }, WriteStatus{Optime: 200}),
 		{
-			name: "a position is published once per heartbeat at most", view: healthyLeader(), rule: "leader.steady",
+			name: "a position is published at most once per loop_wait", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { v.Local.LSN = 200; v.Store.StatusAt = testNow - 2*time.Second },
 		},
 		leads("reconcile.history", "the history of a new timeline is published", func(v *View) { v.Local.Timeline = 2 }, WriteHistory{}),
@@ -302,17 +302,17 @@ func reconcileRows() []row {
 			v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
 		}, WriteHistory{}),
 		{
-			name: "a history that ends where the timeline began is left alone", view: healthyLeader(), rule: "leader.steady",
+			name: "an up-to-date history is left unchanged", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) {
 				v.Local.Timeline = 3
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}, {Timeline: 2}}, true
 			},
 		},
 		leads("reconcile.checkpoint", "a checkpoint follows a promotion", func(v *View) { v.Local.PromotedCheckpoint = No }, CheckpointNow{}),
-		leads("reconcile.failover_done", "the request that made this member the leader is cleared, and not called refused", func(v *View) {
+		leads("reconcile.failover_done", "a fulfilled request is cleared rather than refused", func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{Leader: "c", Candidate: "a", ModRevision: leaderRev - 1}
 		}, ClearFailover{Revision: leaderRev - 1, Why: "done"}),
-		leads("reconcile.failover_done", "the request to a Patroni that made this member the leader, though it named nobody, is cleared", func(v *View) {
+		leads("reconcile.failover_done", "a fulfilled request to a Patroni leader without a candidate is cleared", func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{Leader: "c", ModRevision: leaderRev - 1}
 		}, ClearFailover{Revision: leaderRev - 1, Why: "done"}),
 	}

@@ -19,22 +19,22 @@ func memberDataRows() []row {
 		}
 	}
 	return []row{
-		{name: "a primary while another leads", view: healthyStandby(), rule: "member.demote", trouble: true, with: primary, want: demote},
+		{name: "a primary while another member leads", view: healthyStandby(), rule: "member.demote", trouble: true, with: primary, want: demote},
 		{
-			name: "a primary that does not answer while another leads", view: healthyStandby(), rule: "member.demote", trouble: true, want: demote,
+			name: "an unresponsive primary while another member leads", view: healthyStandby(), rule: "member.demote", trouble: true, want: demote,
 			with: func(v *View) { primary(v); v.Local.Server = ServerSilent },
 		},
 		{
-			name: "a server that starts as a primary while another leads", view: healthyStandby(), rule: "member.demote", trouble: true, want: demote,
+			name: "a starting primary while another member leads", view: healthyStandby(), rule: "member.demote", trouble: true, want: demote,
 			with: func(v *View) { primary(v); v.Local.Server = ServerStarting },
 		},
 		{
-			name: "the key bears the own name and is not ours: only reads are served", view: downStandby(), rule: "member.unowned_leader_key", trouble: true,
+			name: "an unowned key with this member's name allows only reads", view: downStandby(), rule: "member.unowned_leader_key", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99} },
 			want: []Action{StartStandby{}},
 		},
 		{
-			name: "the key bears the own name and the own server is a primary (hole 8)", view: healthyStandby(), rule: "member.demote", trouble: true,
+			name: "an unowned key with this member's name demotes a primary (hazard 8)", view: healthyStandby(), rule: "member.demote", trouble: true,
 			with: func(v *View) {
 				primary(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99}
@@ -42,16 +42,16 @@ func memberDataRows() []row {
 			want: demote,
 		},
 		{
-			name: "a directory that cannot be read is left alone", view: downStandby(), rule: "member.data_unreadable", trouble: true,
+			name: "an unreadable directory is left untouched", view: downStandby(), rule: "member.data_unreadable", trouble: true,
 			with: func(v *View) { v.Local.Data, v.Local.DataDetail = DataUnreadable, "permission denied" }, says: "permission denied",
 		},
 		{
-			name: "a directory with foreign files is left alone", view: downStandby(), rule: "member.data_foreign", trouble: true,
+			name: "a directory with foreign files is left untouched", view: downStandby(), rule: "member.data_foreign", trouble: true,
 			with: func(v *View) { v.Local.Data = DataForeign },
 		},
 		{name: "an empty directory is filled", view: downStandby(), rule: "member.clone", with: empty(nil), want: []Action{cloneOf("a")}},
 		{
-			name: "an unfinished copy is begun anew", view: downStandby(), rule: "member.clone",
+			name: "an unfinished clone is restarted", view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) { v.Local.Data = DataPartial }),
 			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Partial: true}}, says: "unfinished",
 		},
@@ -60,7 +60,7 @@ func memberDataRows() []row {
 			with: empty(func(v *View) { v.Self.Tags.ReplicateFrom = "c" }), want: []Action{cloneOf("c")},
 		},
 		{
-			name: "an empty directory is filled from the leader when the member named by replicatefrom is away", view: downStandby(), rule: "member.clone",
+			name: "an empty directory is cloned from the leader if the replicatefrom member is down", view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) {
 				v.Self.Tags.ReplicateFrom = "c"
 				setMember(v, "c", func(m *Member) { m.State = StateStopped })
@@ -68,27 +68,27 @@ func memberDataRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "no copy before the leader serves, not even from another standby", view: downStandby(), rule: "member.clone",
+			name: "no clone from any member before the leader is ready", view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) {
 				v.Self.Tags.ReplicateFrom = "c"
 				setMember(v, "a", func(m *Member) { m.State = StateStarting })
 			}),
-			says: "does not serve yet",
+			says: "is not ready yet",
 		},
 		{
-			name: "no copy before the bootstrap is over", view: downStandby(), rule: "member.clone",
+			name: "no clone before the bootstrap has finished", view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) { v.Store.Cluster.Initialize.State = BootstrapRunning }), says: "bootstrap",
 		},
 		{
-			name: "no copy from a leader without an address", view: downStandby(), rule: "member.clone",
-			with: empty(func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) }), says: "nothing to clone from",
+			name: "no clone from a leader without an address", view: downStandby(), rule: "member.clone",
+			with: empty(func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) }), says: "no member is available to clone from",
 		},
 		{
-			name: "a copy that failed is tried again later", view: downStandby(), rule: "member.clone", trouble: true,
+			name: "a failed clone is retried later", view: downStandby(), rule: "member.clone", trouble: true,
 			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, time.Second)} }), wake: 3 * time.Second,
 		},
 		{
-			name: "a copy that failed long ago is tried again", view: downStandby(), rule: "member.clone",
+			name: "a failed clone is retried after the backoff", view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, 4*time.Second)} }), want: []Action{cloneOf("a")},
 		},
 		{
@@ -114,11 +114,11 @@ func memberDownRows() []row {
 	start := []Action{StartStandby{Upstream: "a", ConnURL: urlOf("a")}}
 	rows := []row{
 		{name: "paused, a server that is down stays down", view: downStandby(), rule: "member.pause_down", with: func(v *View) { v.Policy.Pause = true }},
-		{name: "paused, a server that is down is started by hand (row H-176)", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}}, with: func(v *View) {
+		{name: "paused, a stopped server is started on request (row H-176)", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}}, with: func(v *View) {
 			v.Policy.Pause, v.Commands = true, []Command{{Kind: CommandRestart, ID: 1}}
 		}},
 		{
-			name: "paused, a leader that handed over comes back as a standby", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
+			name: "paused, a leader that handed over restarts as a standby", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
 			with: func(v *View) {
 				v.Policy.Pause = true
 				v.Local.Signal, v.Local.CleanShutdown = false, Yes
@@ -126,43 +126,43 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "paused, a standby that somebody stopped after that stays down", view: downStandby(), rule: "member.pause_down",
+			name: "paused, a standby stopped after a handover stays down", view: downStandby(), rule: "member.pause_down",
 			with: func(v *View) {
 				v.Policy.Pause, v.Local.CleanShutdown = true, Yes
 				v.Store.Cluster.Release = Release{LeaderRevision: 40, Name: "b", Checkpoint: 100, Timeline: 1, ModRevision: leaderRev}
 			},
 		},
-		{name: "a fresh copy by an operator's word", view: downStandby(), rule: "member.reinit_command", with: reinit, want: []Action{cloneOf("a")}},
+		{name: "reinit on request", view: downStandby(), rule: "member.reinit_command", with: reinit, want: []Action{cloneOf("a")}},
 		{
-			name: "a fresh copy of a running standby by an operator's word", view: healthyStandby(), rule: "member.reinit_command", with: reinit,
+			name: "reinit of a running standby", view: healthyStandby(), rule: "member.reinit_command", with: reinit,
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a fresh copy of a standby that never came up", view: healthyStandby(), rule: "member.reinit_command", want: []Action{cloneOf("a")},
+			name: "reinit of a standby that never started", view: healthyStandby(), rule: "member.reinit_command", want: []Action{cloneOf("a")},
 			with: func(v *View) { reinit(v); v.Local.Server, v.Local.Role = ServerStarting, RoleUnknown },
 		},
 		{
-			name: "a fresh copy waits until it is known that the running server is no primary", view: healthyStandby(), rule: "member.wait_server",
+			name: "reinit waits until the running server is known not to be a primary", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { reinit(v); v.Local.Role, v.Local.Signal = RoleUnknown, false },
 		},
 		{
-			name: "a fresh copy is made while paused (row H-105)", view: downStandby(), rule: "member.reinit_command",
+			name: "reinit while paused (row H-105)", view: downStandby(), rule: "member.reinit_command",
 			with: func(v *View) { reinit(v); v.Policy.Pause = true }, want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a fresh copy from the leader, although replicatefrom names another", view: downStandby(), rule: "member.reinit_command",
+			name: "reinit from the leader despite replicatefrom", view: downStandby(), rule: "member.reinit_command",
 			with: func(v *View) { reinit(v); v.Self.Tags.ReplicateFrom = "c"; v.Commands[0].FromLeader = true },
 			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Upstream: "c", UpstreamConnURL: urlOf("c")}},
 		},
 		{
-			name: "a fresh copy is refused while the leader does not serve", view: downStandby(), rule: "member.reinit_command", trouble: true,
+			name: "reinit is refused while the leader is not ready", view: downStandby(), rule: "member.reinit_command", trouble: true,
 			with: func(v *View) { reinit(v); setMember(v, "a", func(m *Member) { m.Role = "replica" }) },
-			want: []Action{RefuseCommand{Command: 4, Why: "the leader does not serve"}},
+			want: []Action{RefuseCommand{Command: 4, Why: "the leader is not ready"}},
 		},
 		{
-			name: "a fresh copy of another system is refused", view: downStandby(), rule: "member.reinit_command", trouble: true,
+			name: "reinit from another system is refused", view: downStandby(), rule: "member.reinit_command", trouble: true,
 			with: func(v *View) { reinit(v); diverged(DivergenceWrongOwner)(v) },
-			want: []Action{RefuseCommand{Command: 4, Why: "the leader serves another system"}},
+			want: []Action{RefuseCommand{Command: 4, Why: "the leader has a different system identifier"}},
 		},
 		{
 			name: "a directory that PostgreSQL cannot start from is replaced", view: downStandby(), rule: "member.start_bad_data", trouble: true,
@@ -177,7 +177,7 @@ func memberDownRows() []row {
 			with: uncompared(startAttempts), want: []Action{cloneOf("a")},
 		},
 		{
-			name: "what does not start since the leader went another way is rewound", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "diverged data that fails to start is rewound", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) { badData(v); diverged(DivergenceRewind)(v) }, want: rewind,
 		},
 		{
@@ -186,10 +186,10 @@ func memberDownRows() []row {
 				badData(v)
 				diverged(DivergenceWrongOwner)(v)
 				v.Results = append([]JobResult{{Kind: JobCompare, At: testNow - time.Second}}, v.Results...)
-			}, says: "another system", wake: compareInterval,
+			}, says: "different system identifier", wake: compareInterval,
 		},
 		{
-			name: "whether it is another system's is looked at again", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
 		},
 		{
@@ -197,23 +197,23 @@ func memberDownRows() []row {
 			with: func(v *View) { known(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 9, time.Second)} }, wake: 59 * time.Second,
 		},
 		{
-			name: "a directory is not replaced by a leader that does not serve", view: downStandby(), rule: "member.start_bad_data", trouble: true,
+			name: "a directory is not replaced while the leader is not ready", view: downStandby(), rule: "member.start_bad_data", trouble: true,
 			with: func(v *View) { badData(v); setMember(v, "a", func(m *Member) { m.State = StateStarting }) },
 		},
-		{name: "a server that went its own way is rewound", view: downStandby(), rule: "member.down_diverged", trouble: true, with: diverged(DivergenceRewind), want: rewind},
+		{name: "a diverged server is rewound", view: downStandby(), rule: "member.down_diverged", trouble: true, with: diverged(DivergenceRewind), want: rewind},
 		{
 			name: "a comparison with an older leader key does not count", view: downStandby(), rule: "member.compare",
 			with: func(v *View) { diverged(DivergenceRewind)(v); v.Local.DivergenceFor-- }, want: []Action{CompareHistory{Leader: "a"}},
 		},
 		{
-			name: "no rewind before the leader serves", view: downStandby(), rule: "member.down_diverged",
+			name: "no rewind before the leader is ready", view: downStandby(), rule: "member.down_diverged",
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				setMember(v, "a", func(m *Member) { m.Role = "replica" })
 			},
 		},
 		{
-			name: "a store that does not answer says nothing against a rewind", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "store failures do not count against a rewind", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassStore, 9, 4*time.Second)}
@@ -221,7 +221,7 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "after a store that did not answer the pause is short", view: downStandby(), rule: "member.down_diverged", trouble: true, wake: 3 * time.Second,
+			name: "the backoff after store failures is short", view: downStandby(), rule: "member.down_diverged", trouble: true, wake: 3 * time.Second,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassStore, 9, time.Second)}
@@ -235,7 +235,7 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "a rewind that failed twice gives way to a copy", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "two failed rewinds fall back to a clone", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassData, 2, time.Second)}
@@ -251,7 +251,7 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "a rewind does not wait for that checkpoint for ever", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "the wait for the leader's checkpoint is bounded", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - checkpointTimeout
@@ -260,7 +260,7 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "a rewind that is refused for want of a right gives way to a copy", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "a rewind that lacks a privilege falls back to a clone", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassRefused, 2, time.Second)}
@@ -268,7 +268,7 @@ func memberDownRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a source that cannot be reached is waited for: a copy would need it, too", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "an unreachable source is retried because a clone would need it too", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassPeer, 9, time.Minute)}
@@ -276,31 +276,31 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "without pg_rewind a copy is made", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "without pg_rewind the data is cloned", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: func(v *View) { diverged(DivergenceRewind)(v); v.Policy.UseRewind = false }, want: []Action{cloneOf("a")},
 		},
 		{
-			name: "what cannot be rewound is copied", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "data that cannot be rewound is cloned", view: downStandby(), rule: "member.down_diverged", trouble: true,
 			with: diverged(DivergenceClone), want: []Action{cloneOf("a")},
 		},
 		{name: "a server that is down is compared with the leader first", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}}},
 		{
-			name: "a standby starts while the leader is on its way", view: downStandby(), rule: "member.compare",
+			name: "a standby starts while the leader is being promoted", view: downStandby(), rule: "member.compare",
 			with: func(v *View) { setMember(v, "a", func(m *Member) { m.Role = "replica" }) }, want: []Action{StartStandby{}},
 		},
 		{
-			name: "a former primary waits while the leader is on its way", view: downStandby(), rule: "member.compare",
+			name: "a former primary waits while the leader is being promoted", view: downStandby(), rule: "member.compare",
 			with: func(v *View) {
 				v.Local.Signal = false
 				setMember(v, "a", func(m *Member) { m.Role = "replica" })
 			},
 		},
 		{
-			name: "a comparison that failed is made again later", view: downStandby(), rule: "member.compare", trouble: true,
+			name: "a failed comparison is retried later", view: downStandby(), rule: "member.compare", trouble: true,
 			with: func(v *View) { v.Results = []JobResult{failed(JobCompare, ClassPeer, 1, 0)} }, wake: time.Second,
 		},
 		{
-			name: "a comparison that cannot be made does not keep the server down for ever", view: downStandby(), rule: "member.start",
+			name: "failing comparisons do not keep the server down indefinitely", view: downStandby(), rule: "member.start",
 			with: func(v *View) { v.Results = []JobResult{failed(JobCompare, ClassPeer, 3, 0)} }, want: start,
 		},
 		{name: "a server that can stream is started", view: downStandby(), rule: "member.start", with: known, want: start},
@@ -328,25 +328,25 @@ func memberRunningRows() []row {
 	offers := []Action{OfferLease{For: leaderRev}}
 	return []row{
 		{
-			name: "on its way up", view: healthyStandby(), rule: "member.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second,
+			name: "starting", view: healthyStandby(), rule: "member.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second,
 		},
 		{
-			name: "a leader key that somebody wrote by hand is deleted", view: healthyStandby(), rule: "store.key_without_lease", trouble: true,
+			name: "a manually written leader key is deleted", view: healthyStandby(), rule: "store.key_without_lease", trouble: true,
 			with: func(v *View) { v.Store.Cluster.Leader.Lease = 0 }, want: []Action{DeleteStrayKey{Name: "a", Revision: leaderRev}},
 		},
 		{
-			name: "in a pause it stays", view: healthyStandby(), rule: "member.steady",
+			name: "a manually written leader key is kept while paused", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Store.Cluster.Leader.Lease, v.Policy.Pause = 0, true },
 		},
 		{
-			name: "a leader without an address leaves a standby without a source", view: healthyStandby(), rule: "member.unfollow", want: []Action{Follow{}},
+			name: "a leader without an address leaves a standby without an upstream", view: healthyStandby(), rule: "member.unfollow", want: []Action{Follow{}},
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
 			},
 		},
 		{
-			name: "a former leader that is not compared yet is no source of a cascade", view: healthyStandby(), rule: "member.follow", want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
+			name: "an uncompared former leader is not used as a cascading upstream", view: healthyStandby(), rule: "member.follow", want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Self.Tags.ReplicateFrom, v.Store.PreviousLeader = "a", "a"
@@ -354,7 +354,7 @@ func memberRunningRows() []row {
 			},
 		},
 		{
-			name: "a former leader that follows the new one is", view: healthyStandby(), rule: "member.steady",
+			name: "a former leader that follows the new one is a valid upstream", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Self.Tags.ReplicateFrom, v.Store.PreviousLeader = "a", "a"
@@ -362,53 +362,53 @@ func memberRunningRows() []row {
 			},
 		},
 		{
-			name: "a new configuration reaches a server that does not come up, which may be for the old one", view: healthyStandby(), rule: "member.wait_server",
+			name: "a new configuration is applied to a server that fails to finish starting", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.ConfigRev = ServerStarting, RoleUnknown, 7 },
 			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
-			name: "a new configuration reaches a server that hangs", view: healthyStandby(), rule: "member.wait_server",
+			name: "a new configuration is applied to an unresponsive server", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerSilent, 7 }, want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
-			name: "a server on its way down reads no files", view: healthyStandby(), rule: "member.wait_server",
+			name: "a dying server is not reloaded", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerDying, 7 },
 		},
 		{
-			name: "a changed setting that takes a restart gets one where nobody is served", view: healthyStandby(), rule: "member.restart_unready",
+			name: "a pending restart is performed if the server accepts no connections", view: healthyStandby(), rule: "member.restart_unready",
 			with: func(v *View) {
 				v.Local.Server, v.Local.Role, v.Local.PendingRestart = ServerStarting, RoleUnknown, true
 			}, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a start that may wait for log from nobody begins anew once somebody leads", view: healthyStandby(), rule: "member.restart_unready",
+			name: "a start without an upstream is restarted once there is a leader", view: healthyStandby(), rule: "member.restart_unready",
 			with: func(v *View) {
 				v.Local.Server, v.Local.Since, v.Local.Upstream, v.Local.UpstreamConnURL = ServerStarting, testNow-startGrace-1, "", ""
 			},
-			want: []Action{StopServer{Fast: true}}, says: "started before a led",
+			want: []Action{StopServer{Fast: true}}, says: "started before a became the leader",
 		},
 		{
-			name: "mostly it only reads its own log", view: healthyStandby(), rule: "member.wait_server",
+			name: "a start within the grace period continues", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) {
 				v.Local.Server, v.Local.Since, v.Local.Upstream, v.Local.UpstreamConnURL = ServerStarting, testNow-startGrace, "", ""
 			},
 		},
 		{
-			name: "or gets it from another member", view: healthyStandby(), rule: "member.wait_server",
+			name: "a start with a running upstream continues", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) {
 				v.Local.Server, v.Local.Since, v.Local.Upstream, v.Local.UpstreamConnURL = ServerStarting, testNow-time.Hour, "c", urlOf("c")
 			},
 		},
 		{
-			name: "a standby that serves waits for its operator", view: healthyStandby(), rule: "member.steady",
+			name: "a running standby leaves a pending restart to the operator", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Local.PendingRestart = true },
 		},
 		{
-			name: "nothing is restarted in a pause", view: healthyStandby(), rule: "member.wait_server",
+			name: "no restart while paused", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { v.Local.Server, v.Local.PendingRestart, v.Policy.Pause = ServerStarting, true, true },
 		},
 		{
-			name: "an unknown role: for which role would its files be written?", view: healthyStandby(), rule: "member.wait_server",
+			name: "no configuration is written for an unknown role", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { v.Local.Role, v.Local.Signal, v.Local.ConfigRev = RoleUnknown, false, 7 },
 		},
 		{
@@ -416,7 +416,7 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow}} },
 		},
 		{
-			name: "an operator's restart of a synchronous standby that is let go too late", view: syncVoter(), rule: "member.restart_command",
+			name: "a synchronous standby restarts when its removal times out", view: syncVoter(), rule: "member.restart_command",
 			with: func(v *View) {
 				v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow - 2*v.Policy.LoopWait}}
 			},
@@ -427,30 +427,30 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
 		},
 		{
-			name: "a logical slot comes with a restart", view: healthyStandby(), rule: "member.copy_slots",
+			name: "a logical slot is copied by a restart", view: healthyStandby(), rule: "member.copy_slots",
 			with: func(v *View) { v.Local.SlotsLackSince = v.Now - 2*slotTurn }, want: []Action{RestartServer{}},
 		},
 		{
-			name: "which waits for the end of a pause", view: healthyStandby(), rule: "member.steady",
+			name: "a slot restart waits for the end of a pause", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Local.SlotsLackSince, v.Policy.Pause = v.Now-2*slotTurn, true },
 		},
 		{
-			name: "and for the standby before this one", view: healthyStandby(), rule: "member.steady",
+			name: "a slot restart waits for the previous standby", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Self.Name, v.Local.SlotsLackSince = "c", v.Now },
 		},
 		{
-			name: "but for none that never gets such a slot", view: healthyStandby(), rule: "member.copy_slots", want: []Action{RestartServer{}},
+			name: "a slot restart does not wait for a standby that gets no slots", view: healthyStandby(), rule: "member.copy_slots", want: []Action{RestartServer{}},
 			with: func(v *View) {
 				v.Self.Name, v.Local.SlotsLackSince = "c", v.Now
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
 			},
 		},
 		{
-			name: "the replay waits for larger settings", view: healthyStandby(), rule: "member.restart_for_settings",
+			name: "replay is paused for insufficient settings", view: healthyStandby(), rule: "member.restart_for_settings",
 			with: func(v *View) { v.Local.Outgrown = "max_connections" }, want: []Action{RestartServer{}},
 		},
 		{
-			name: "the replay waits for larger settings while the cluster is paused", view: healthyStandby(), rule: "member.steady",
+			name: "replay is paused for insufficient settings while the cluster is paused", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Local.Outgrown, v.Policy.Pause = "max_connections", true },
 		},
 		{
@@ -458,7 +458,7 @@ func memberRunningRows() []row {
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "a leader that moved is followed", view: healthyStandby(), rule: "member.follow", with: func(v *View) { v.Local.UpstreamConnURL = "postgres://old" },
+			name: "a leader with a new address is followed", view: healthyStandby(), rule: "member.follow", with: func(v *View) { v.Local.UpstreamConnURL = "postgres://old" },
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
@@ -474,16 +474,16 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Self.Tags.ReplicateFrom = "c" }, want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
 		},
 		{
-			name: "a source stays when the leader has no address (row H-090)", view: healthyStandby(), rule: "member.steady",
+			name: "the upstream is kept if the leader has no address (row H-090)", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) },
 		},
 		{
-			name: "a running standby that went its own way is rewound", view: healthyStandby(), rule: "member.diverged", trouble: true,
+			name: "a diverged running standby is rewound", view: healthyStandby(), rule: "member.diverged", trouble: true,
 			with: quiet(func(v *View) { v.Local.Divergence, v.Local.DivergenceFor = DivergenceRewind, leaderRev }),
 			want: []Action{Rewind{Source: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "a paused standby that went its own way is left alone", view: healthyStandby(), rule: "member.not_streaming",
+			name: "a paused diverged standby is left untouched", view: healthyStandby(), rule: "member.not_streaming",
 			with: quiet(func(v *View) {
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceRewind, leaderRev
 				v.Policy.Pause = true
@@ -496,12 +496,12 @@ func memberRunningRows() []row {
 			}),
 		},
 		{
-			name: "without a stream for a while the histories are compared", view: healthyStandby(), rule: "member.compare_running", trouble: true,
+			name: "histories are compared after a while without streaming", view: healthyStandby(), rule: "member.compare_running", trouble: true,
 			with: quiet(func(v *View) { v.Local.StreamingLostAt = testNow - 3*time.Second }), want: []Action{CompareHistory{Leader: "a"}},
 		},
-		{name: "a short gap in the stream is waited out", view: healthyStandby(), rule: "member.not_streaming", with: quiet(nil), wake: time.Second},
+		{name: "a short interruption of streaming is tolerated", view: healthyStandby(), rule: "member.not_streaming", with: quiet(nil), wake: time.Second},
 		{
-			name: "a long gap that is no matter of history is told", view: healthyStandby(), rule: "member.not_streaming", trouble: true,
+			name: "a long interruption without divergence is reported", view: healthyStandby(), rule: "member.not_streaming", trouble: true,
 			with: quiet(func(v *View) {
 				v.Local.StreamingLostAt = testNow - time.Minute
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, leaderRev
@@ -509,7 +509,7 @@ func memberRunningRows() []row {
 			}),
 		},
 		{
-			name: "one that lasts is compared again: the leader may have removed the log that is needed next", view: healthyStandby(), rule: "member.compare_running", trouble: true,
+			name: "a lasting interruption is compared again in case the leader removed WAL", view: healthyStandby(), rule: "member.compare_running", trouble: true,
 			with: quiet(func(v *View) {
 				v.Local.StreamingLostAt = testNow - time.Minute
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, leaderRev
@@ -519,46 +519,46 @@ func memberRunningRows() []row {
 		},
 		{name: "a switchover names this member", view: healthyStandby(), rule: "member.offer", with: named(nil), want: offers},
 		{
-			name: "an offer for an older leader key is made again", view: healthyStandby(), rule: "member.offer", want: offers,
+			name: "an offer for an older leader key is renewed", view: healthyStandby(), rule: "member.offer", want: offers,
 			with: named(func(v *View) {
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev - 1, ModRevision: 92}}
 			}),
 		},
 		{
-			name: "an offer of a lease that is gone is made again", view: healthyStandby(), rule: "member.offer", want: offers,
+			name: "an offer of an expired lease is renewed", view: healthyStandby(), rule: "member.offer", want: offers,
 			with: named(func(v *View) {
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: 99, For: leaderRev, ModRevision: 92}}
 			}),
 		},
 		{
-			name: "an offer that stands is not repeated", view: healthyStandby(), rule: "member.steady",
+			name: "a valid offer is not repeated", view: healthyStandby(), rule: "member.steady",
 			with: named(func(v *View) {
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev, ModRevision: 92}}
 			}),
 		},
 		{
-			name: "no offer before the time has come", view: healthyStandby(), rule: "member.steady",
+			name: "no offer before the scheduled time", view: healthyStandby(), rule: "member.steady",
 			with: named(func(v *View) { v.Store.Cluster.Failover.ScheduledAt = testWall.Add(time.Minute) }),
 		},
 		{
-			name: "no offer by a member whose fencer is silent", view: healthyStandby(), rule: "member.steady",
+			name: "no offer by a member whose fencer is unresponsive", view: healthyStandby(), rule: "member.steady",
 			with: named(func(v *View) { v.Fencer = Fencer{} }),
 		},
 		{
-			name: "an offer left over is withdrawn", view: healthyStandby(), rule: "member.withdraw_offer",
+			name: "an obsolete offer is withdrawn", view: healthyStandby(), rule: "member.withdraw_offer",
 			with: func(v *View) {
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev, ModRevision: 92}}
 			},
 			want: []Action{WithdrawOffer{Revision: 92}},
 		},
 		{
-			name: "a member that streams from nobody by its tag is steady", view: healthyStandby(), rule: "member.steady",
+			name: "a member tagged nostream is steady", view: healthyStandby(), rule: "member.steady",
 			with: quiet(func(v *View) { v.Self.Tags.NoStream = true }),
 		},
 	}
 }
 
-func TestAMemberWhoseServerIsAboutToStopSignsOff(t *testing.T) {
+func TestLeaving_StandbyAboutToStop(t *testing.T) {
 	restart := []Command{{Kind: CommandRestart, ID: 3}}
 	for _, tc := range []struct {
 		name string

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestRuleIDsAreUniqueAndWellFormed(t *testing.T) {
+func TestRules_IDsAreUniqueAndWellFormed(t *testing.T) {
 	form := regexp.MustCompile(`^[a-z]+\.[a-z]+(_[a-z]+)*$`)
 	seen := make(map[RuleID]bool)
 	for _, r := range Rules() {
@@ -15,13 +15,13 @@ func TestRuleIDsAreUniqueAndWellFormed(t *testing.T) {
 			t.Errorf("rule %q: want an ID of the form area.behaviour_in_words", r.ID)
 		}
 		if seen[r.ID] {
-			t.Errorf("rule %s is there twice", r.ID)
+			t.Errorf("duplicate rule %s", r.ID)
 		}
 		seen[r.ID] = true
 	}
 }
 
-func TestEveryRuleHasASentenceThatExplainsIt(t *testing.T) {
+func TestRules_HaveDocumentation(t *testing.T) {
 	for _, r := range Rules() {
 		if len(r.Doc) < 20 || !strings.HasSuffix(r.Doc, ".") || strings.ToUpper(r.Doc[:1]) != r.Doc[:1] || strings.Contains(r.Doc, "\n") {
 			t.Errorf("rule %s: want a sentence, got %q", r.ID, r.Doc)
@@ -29,10 +29,10 @@ func TestEveryRuleHasASentenceThatExplainsIt(t *testing.T) {
 	}
 }
 
-func TestEveryRuleHasItsParts(t *testing.T) {
+func TestRules_AreComplete(t *testing.T) {
 	for _, r := range roleRules {
 		if r.when == nil || r.then == nil {
-			t.Errorf("rule %s lacks a part", r.id)
+			t.Errorf("rule %s has no condition or no plan", r.id)
 		}
 	}
 	for _, r := range reconcileRules {
@@ -42,17 +42,17 @@ func TestEveryRuleHasItsParts(t *testing.T) {
 	}
 }
 
-func TestRulesDocumentIsWhatTheCodeGenerates(t *testing.T) {
-	got, err := os.ReadFile("../../docs/rules.md")
+func TestRulesMarkdown_MatchesCommittedPage(t *testing.T) {
+	got, err := os.ReadFile("../../docs/reference/rules.md")
 	if err != nil {
 		t.Fatalf("%v: run `make gen`", err)
 	}
 	if string(got) != RulesMarkdown() {
-		t.Error("docs/rules.md differs from what the rules say: run `make gen` and look at the difference")
+		t.Error("docs/reference/rules.md is out of date; run `make gen` and review the diff")
 	}
 }
 
-func TestActionNamesAreDistinctAndPlain(t *testing.T) {
+func TestActionName_IsUniqueAndValidLabel(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, a := range everyAction() {
 		n := ActionName(a)
@@ -61,10 +61,10 @@ func TestActionNamesAreDistinctAndPlain(t *testing.T) {
 		}
 		seen[n] = true
 		if a.name() == "" {
-			t.Errorf("action %T does not say what it does", a)
+			t.Errorf("action %T has no description", a)
 		}
 		if isDestructive(a) && !IsJob(a) {
-			t.Errorf("action %T destroys and is no job", a)
+			t.Errorf("action %T is destructive but not a job", a)
 		}
 	}
 }

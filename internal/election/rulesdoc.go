@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-//go:generate go run ./genrules -o ../../docs/rules.md
+//go:generate go run ./genrules -o ../../docs/reference/rules.md
 
 // Stage is the point of a decision at which a rule is evaluated.
 type Stage string
@@ -50,11 +50,11 @@ func Rules() []RuleDoc {
 	}
 	return append(all, RuleDoc{
 		ID: ruleRefused, Stage: StageGuard,
-		Doc: "The agent drops a plan, and everything stays as it is. Every plan is checked a second time, in other words, and this one would have endangered data. " +
-			"This is a defect of pgha: please report it with the reason shown.",
+		Doc: "The guard, an independent check of every plan, rejected a plan that would have endangered data. The " +
+			"agent changes nothing. This is a bug in pgha; please report it with the reason shown.",
 	}, RuleDoc{
 		ID: ruleNone, Stage: StageGuard,
-		Doc: "The agent does nothing, because no role rule applied. This is a defect of pgha: please report it.",
+		Doc: "No role rule applied, so the agent takes no action. This is a bug in pgha; please report it.",
 	})
 }
 
@@ -67,11 +67,14 @@ func RulesMarkdown() string {
 		stage       Stage
 		title, text string
 	}{
-		{StageRole, "Role rules", "The first that applies makes the plan, and the others are not asked."},
-		{StageReconcile, "Reconcile rules", "They are asked when the role rule is marked *steady*. Each that applies adds its action."},
-		{StageSpace, "Space for a copy", "Asked by the clone job, with sizes in hand, right before the old data makes way. The first that applies decides."},
-		{StagePreserved, "Retired data", "Retired data is what a copy replaced, or what was kept of what a rewind gave up. It is looked through every minute. What is surplus is removed."},
-		{StageGuard, "Defects", "Neither of these should ever be seen."},
+		{StageRole, "Role rules", "The first rule that applies produces the plan. Later rules are not evaluated."},
+		{StageReconcile, "Reconcile rules", "These rules are evaluated when the role rule is marked *steady*. Each " +
+			"rule that applies adds its action."},
+		{StageSpace, "Disk space for a clone", "The clone job evaluates these rules, with measured sizes, just before it " +
+			"replaces the old data. The first rule that applies decides."},
+		{StagePreserved, "Preserved data", "Preserved data is a data directory that a clone replaced, or diverged WAL " +
+			"saved before a rewind. The agent checks it every minute and removes the surplus."},
+		{StageGuard, "Bugs", "These rules should never appear."},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| # | rule | meaning |\n|---|---|---|\n", s.title, s.text)
 		n := 0
@@ -90,11 +93,10 @@ func RulesMarkdown() string {
 	return b.String()
 }
 
-const rulesPreface = `# Rules
-
-Every decision of an agent carries the ID of the rule that made it: in the log (` + "`rule`" + `), in the
-metric ` + "`pgha_decisions_total`" + `, in the REST API and in ` + "`pghactl why`" + `. The rules are asked from top to
-bottom. *Hole 5* is a row of [safety.md](safety.md), *row D-49* one of [patroni.md](patroni.md), and
-[ARCHITECTURE.md](ARCHITECTURE.md#words) explains words such as fencer, vote and freeze.
-This file is generated from the code (` + "`make gen`" + `); do not edit it.
-`
+const rulesPreface = "# Rules\n\n" +
+	"Every decision of an agent carries the ID of the rule that produced it. The ID appears in the log (`rule`), in the\n" +
+	"metric `pgha_decisions_total`, in the REST API and in `pghactl why`. Rules are evaluated from top to bottom.\n\n" +
+	"References such as *hazard 5* point to [Safety](../concepts/safety.md), and references such as *row D-49* to\n" +
+	"[Patroni compatibility](patroni-compatibility.md). The [glossary](../concepts/glossary.md) defines terms such as\n" +
+	"fencer, vote and freeze.\n\n" +
+	"This page is generated from the code by `make gen`. Do not edit it.\n"

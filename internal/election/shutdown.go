@@ -57,8 +57,8 @@ func (s SyncState) canRemove(name string, strict bool) bool {
 // waitForSyncRemoval returns the plan while awaitsSyncRemoval holds.
 func (v *View) waitForSyncRemoval(prefix string, requestedAt Instant) Plan {
 	return Plan{
-		Reason: prefix + ": the primary takes this member out of the synchronous set first",
-		Change: "a set without this member, or the end of " + v.syncRemovalTimeout().String(),
+		Reason: prefix + "; waiting for the primary to remove this member from the synchronous set",
+		Change: "removal from the synchronous set, or a timeout of " + v.syncRemovalTimeout().String(),
 		Wake:   max(requestedAt+v.syncRemovalTimeout()-v.Now, time.Millisecond),
 	}
 }
@@ -68,5 +68,5 @@ func withdrawVoteToStop(v *View) Plan {
 	if l := v.Store.Cluster.Leader; l.Present && l.ModRevision == v.against() {
 		w.LeaderRevision = l.ModRevision
 	}
-	return do("the agent stops and withdraws its vote", w).wake(freezeWake)
+	return do("the agent is shutting down; withdrawing its failover vote", w).wake(freezeWake)
 }

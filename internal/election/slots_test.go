@@ -33,7 +33,8 @@ func makeSlots(names ...string) SetSlots {
 	return SetSlots{c}
 }
 
-// slotWorld is a, which leads or follows b, with a member of each kind, a permanent slot of each kind, and one that was permanent.
+// slotView returns the View of member a, as the leader or as a standby of b, with each kind of member, each kind of
+// permanent slot and one formerly permanent slot.
 func slotWorld(leads bool) View {
 	v := healthyLeader()
 	if !leads {
@@ -56,8 +57,8 @@ func slotWorld(leads bool) View {
 	return v
 }
 
-// What decides which slots there are, and above all which are dropped: log that somebody needs goes with them.
-func TestWhatIsDoneAboutSlots(t *testing.T) {
+// Dropping a slot releases WAL that its consumer may need, so removals are tested most thoroughly.
+func TestSlotChanges(t *testing.T) {
 	active, lost := func(s *Slot) { s.Active = true }, func(s *Slot) { s.WALStatus = "lost" }
 	xmin, unreserved := func(s *Slot) { s.Xmin = true }, func(s *Slot) { s.RestartLSN = 0 }
 	at := func(lsn LSN) func(*Slot) { return func(s *Slot) { s.RestartLSN, s.ConfirmedLSN = lsn, lsn } }
@@ -71,47 +72,47 @@ func TestWhatIsDoneAboutSlots(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		leads bool
-		slots []Slot // beside those that are as they should be
+		slots []Slot // in addition to the slots that need no change
 		with  func(*View)
-		want  string // what is done; missing ones are made
+		want  string // expected changes; missing slots are created
 	}{
-		{"a leader has none yet", leader, []Slot{}, nil, "make " + all},
-		{"so has a standby", standby, []Slot{}, nil, "make " + all},
-		{"a standby that may not lead", standby, []Slot{}, func(v *View) { v.Self.Tags.NoFailover = true }, "make fed"},
-		{"a leader that keeps no log for those that are away", leader, []Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "make b backup fed new_1"},
-		{"a standby that keeps none", standby, []Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "make backup fed"},
-		{"a standby that does not know how far the reader is", standby, []Slot{}, func(v *View) { v.Store.Cluster.Status = Status{} }, "make b cascaded fed left new_1"},
-		{"who streams from another member is followed", leader, []Slot{physical("cascaded")}, nil, "move cascaded to 0/64"},
-		{"the leader knows better than a member's key", standby, []Slot{physical("new_1")}, func(v *View) {
+		{"a leader without slots", leader, []Slot{}, nil, "create " + all},
+		{"a standby without slots", standby, []Slot{}, nil, "create " + all},
+		{"a standby that may not lead", standby, []Slot{}, func(v *View) { v.Self.Tags.NoFailover = true }, "create fed"},
+		{"a leader that retains no WAL for absent members", leader, []Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "create b backup fed new_1"},
+		{"a standby that retains no WAL for absent members", standby, []Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "create backup fed"},
+		{"a standby without the consumer's position", standby, []Slot{}, func(v *View) { v.Store.Cluster.Status = Status{} }, "create b cascaded fed left new_1"},
+		{"the slot of a cascaded member is advanced", leader, []Slot{physical("cascaded")}, nil, "advance cascaded to 0/64"},
+		{"the leader's position overrides the member key", standby, []Slot{physical("new_1")}, func(v *View) {
 			setMember(v, "new-1", func(m *Member) { m.XlogLocation = 70 })
 			v.Store.Cluster.Status.Slots = append(v.Store.Cluster.Status.Slots, SlotPosition{"new_1", 90})
-		}, "move new_1 to 0/5A"},
-		{"whoever reads elsewhere is", standby, []Slot{physical("left"), physical("new_1"), physical("backup"), logical("cdc", at(20))}, nil, "move backup to 0/46 cdc to 0/3C left to 0/64 new_1 to 0/64"},
-		{"the leader needs the log from the last checkpoint if it is rewound", standby, []Slot{physical("b")}, nil, "move b to 0/3C"},
-		{"what has had its time goes", leader, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
-		{"on a standby, too", standby, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
-		{"what is in use stays", leader, []Slot{physical("gone", active), physical("once", active)}, nil, ""},
-		{"temporary, or failed over by PostgreSQL", leader, []Slot{physical("gone", func(s *Slot) { s.Temporary = true }), logical("once", failover)}, nil, ""},
-		{"PostgreSQL copies the new leader's", standby, []Slot{logical("once", failover), logical("subscriber", failover)}, copied, "drop subscriber"},
-		{"it does not", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Policy.Slots.Synced = false }, ""},
-		{"it has", standby, []Slot{logical("subscriber", failover, func(s *Slot) { s.Synced = true })}, copied, ""},
-		{"it was this server that had it, when it handed over", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Store.Cluster.LeaderEpoch.ModRevision = statusRev }, ""},
-		{"this is the leader", leader, []Slot{logical("subscriber", failover)}, copied, ""},
-		{"in pause nothing is dropped", leader, []Slot{physical("gone"), physical("b", lost)}, func(v *View) { v.Policy.Pause = true }, ""},
+		}, "advance new_1 to 0/5A"},
+		{"slots of consumers on other servers are advanced", standby, []Slot{physical("left"), physical("new_1"), physical("backup"), logical("cdc", at(20))}, nil, "advance backup to 0/46 cdc to 0/3C left to 0/64 new_1 to 0/64"},
+		{"the leader's slot stays at the last checkpoint for a rewind", standby, []Slot{physical("b")}, nil, "advance b to 0/3C"},
+		{"obsolete slots are dropped", leader, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
+		{"obsolete slots are dropped on a standby", standby, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
+		{"slots in use are kept", leader, []Slot{physical("gone", active), physical("once", active)}, nil, ""},
+		{"temporary and failover slots are kept", leader, []Slot{physical("gone", func(s *Slot) { s.Temporary = true }), logical("once", failover)}, nil, ""},
+		{"a failover slot that PostgreSQL will synchronize is dropped", standby, []Slot{logical("once", failover), logical("subscriber", failover)}, copied, "drop subscriber"},
+		{"a failover slot is kept without synchronization", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Policy.Slots.Synced = false }, ""},
+		{"already up to date", standby, []Slot{logical("subscriber", failover, func(s *Slot) { s.Synced = true })}, copied, ""},
+		{"a failover slot is kept until the new leader publishes it", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Store.Cluster.LeaderEpoch.ModRevision = statusRev }, ""},
+		{"a failover slot is kept on the leader", leader, []Slot{logical("subscriber", failover)}, copied, ""},
+		{"no slot is dropped while paused", leader, []Slot{physical("gone"), physical("b", lost)}, func(v *View) { v.Policy.Pause = true }, ""},
 		{"ignored", leader, []Slot{physical("gone"), physical("once")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "once", Type: "physical"}} }, "drop gone"},
 		{"ignored, with the name of a member", leader, []Slot{logical("b")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "b", Type: "logical"}} }, ""},
-		{"strangers stay", standby, []Slot{physical("stranger"), logical("subscriber")}, nil, ""},
-		{"broken ones are made anew", leader, []Slot{physical("b", lost), physical("backup", unreserved), logical("new_1")}, nil, "drop b backup new_1 make b backup new_1"},
-		{"broken, and there before the configuration asked for it", leader, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsMade = nil }, "drop backup make backup"},
-		{"the same where nobody knows how far the reader is", standby, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsMade, v.Store.Cluster.Status = nil, Status{} }, ""},
-		{"reserves nothing yet, but in use", leader, []Slot{physical("b", unreserved, active)}, nil, ""},
-		{"a logical one never: its reader would not notice", leader, []Slot{logical("cdc", lost)}, nil, ""},
-		{"of another kind, made here", leader, []Slot{logical("backup")}, nil, "drop backup make backup"},
-		{"of another kind, a stranger's", leader, []Slot{physical("cdc")}, nil, ""},
-		{"a slot of the former leader would hold back vacuum", standby, []Slot{physical("new_1", xmin)}, nil, "drop new_1 make new_1"},
-		{"but keeps log that a new one would not", standby, []Slot{physical("backup", xmin)}, func(v *View) { v.Local.Redo = 80 }, "move backup to 0/46"},
-		{"read from a standby by one that is further behind", standby, []Slot{physical("backup", xmin, at(75))}, nil, ""},
-		{"a reader here may", leader, []Slot{physical("backup", xmin)}, nil, ""},
+		{"unmanaged slots are kept", standby, []Slot{physical("stranger"), logical("subscriber")}, nil, ""},
+		{"broken slots are recreated", leader, []Slot{physical("b", lost), physical("backup", unreserved), logical("new_1")}, nil, "drop b backup new_1 create b backup new_1"},
+		{"a broken slot that predates the configuration", leader, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsMade = nil }, "drop backup create backup"},
+		{"a broken slot whose consumer's position is unknown", standby, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsMade, v.Store.Cluster.Status = nil, Status{} }, ""},
+		{"an active slot that reserves no WAL yet", leader, []Slot{physical("b", unreserved, active)}, nil, ""},
+		{"a broken logical slot is never recreated", leader, []Slot{logical("cdc", lost)}, nil, ""},
+		{"a managed slot of the wrong kind", leader, []Slot{logical("backup")}, nil, "drop backup create backup"},
+		{"an unmanaged slot of the wrong kind", leader, []Slot{physical("cdc")}, nil, ""},
+		{"a slot of the former leader would hold back vacuum", standby, []Slot{physical("new_1", xmin)}, nil, "drop new_1 create new_1"},
+		{"a slot with xmin is kept if it retains WAL that a new one would not", standby, []Slot{physical("backup", xmin)}, func(v *View) { v.Local.Redo = 80 }, "advance backup to 0/46"},
+		{"a slot with xmin is kept if its consumer is further behind", standby, []Slot{physical("backup", xmin, at(75))}, nil, ""},
+		{"a local consumer may hold back vacuum", leader, []Slot{physical("backup", xmin)}, nil, ""},
 	} {
 		v := slotWorld(c.leads)
 		if c.with != nil {
@@ -135,9 +136,10 @@ func TestWhatIsDoneAboutSlots(t *testing.T) {
 	}
 }
 
-// A member that comes and goes is not taken for a stranger, whatever its name.
-func TestWhoIsGoneIsRemembered(t *testing.T) {
-	s := Store{Gone: []Gone{{Member{Name: "pg_1"}, 1}, {Member{Name: "pg_2"}, 1}}} // as the life before knew them
+// The slot of a member that leaves and returns is never treated as unmanaged, regardless of its name.
+func TestSlotUser_TracksDepartedMembers(t *testing.T) {
+	// as recorded by the previous agent process
+	s := Store{Gone: []Gone{{Member{Name: "pg_1"}, 1}, {Member{Name: "pg_2"}, 1}}}
 	look := func(now Instant, names ...string) {
 		c := Cluster{}
 		for _, name := range names {
@@ -149,7 +151,7 @@ func TestWhoIsGoneIsRemembered(t *testing.T) {
 		t.Helper()
 		m, since := s.SlotUser(slot)
 		if m == nil && want != "" || m != nil && m.Name != want || since != gone {
-			t.Errorf("slot %s is of %v, gone at %d; want %q and %d", slot, m, since, want, gone)
+			t.Errorf("slot %s belongs to %v, departed at %d; want %q and %d", slot, m, since, want, gone)
 		}
 	}
 	look(5, "pg-1", "pg-3")
@@ -163,8 +165,8 @@ func TestWhoIsGoneIsRemembered(t *testing.T) {
 	user("stranger", "", 0)
 }
 
-// A member that is new has log for those that left before it came, as the others have: it may be the next leader.
-func TestANewMemberLearnsWhoseSlotsAreKept(t *testing.T) {
+// A new member may be the next leader, so it also retains WAL for members that left before it joined.
+func TestSlotUser_LearnsRetainedSlots(t *testing.T) {
 	var s Store
 	look := func(now Instant, retained ...string) {
 		s.Take(&Cluster{Members: []Member{{Name: "pg-1"}, {Name: "new"}}, Status: Status{RetainSlots: retained}}, nil, now)
@@ -172,25 +174,25 @@ func TestANewMemberLearnsWhoseSlotsAreKept(t *testing.T) {
 	since := func(want Instant) {
 		t.Helper()
 		if m, gone := s.SlotUser("pg_2"); (m != nil) != (want != 0) || gone != want {
-			t.Errorf("pg_2 is of %v, gone at %d; want %d", m, gone, want)
+			t.Errorf("pg_2 belongs to %v, departed at %d; want %d", m, gone, want)
 		}
 	}
 	look(5, "pg_1", "pg_2")
 	since(5)
 	if len(s.Gone) != 1 {
-		t.Errorf("gone are %v", s.Gone)
+		t.Errorf("departed members: %v", s.Gone)
 	}
 	look(6, "pg_1", "pg_2")
 	since(5)
-	s.Gone = nil // its time is over, and the leader has not said so yet
+	s.Gone = nil // its retention has ended, but the leader still publishes it
 	look(7, "pg_1", "pg_2")
 	since(0)
 	look(8, "pg_1")
-	look(9, "pg_1", "pg_2") // of another leader, which keeps it from now on
+	look(9, "pg_1", "pg_2") // published by another leader, which retains it from now on
 	since(9)
 }
 
-func TestSlotPatterns(t *testing.T) {
+func TestSlotPattern_Matches(t *testing.T) {
 	for _, c := range []struct {
 		p    SlotPattern
 		s    Slot
@@ -209,7 +211,7 @@ func TestSlotPatterns(t *testing.T) {
 	}
 }
 
-func TestSlotNameFollowsTheMemberName(t *testing.T) {
+func TestSlotName(t *testing.T) {
 	for in, want := range map[string]string{
 		"Node-1.example":        "node_1_example",
 		"a b":                   "au0032b",
@@ -224,19 +226,19 @@ func TestSlotNameFollowsTheMemberName(t *testing.T) {
 	}
 }
 
-func TestSlotsOfAPatroniCountAsMadeForTheConfiguration(t *testing.T) {
+func TestSlotsToAdopt(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		slot  Slot
 		found bool
 	}{
-		{"a physical one", physical("backup"), true},
-		{"a logical one that is read by", logical("cdc", func(s *Slot) { s.Active = true }), true},
-		{"one that is not asked for", physical("other"), false},
-		{"a member's", physical("b"), false},
-		{"one of another kind", physical("cdc"), false},
-		{"a temporary one", physical("backup", func(s *Slot) { s.Temporary = true }), false},
-		{"one that PostgreSQL fails over", logical("cdc", func(s *Slot) { s.Failover = true }), false},
+		{"a physical slot", physical("backup"), true},
+		{"an active logical slot", logical("cdc", func(s *Slot) { s.Active = true }), true},
+		{"a slot that is not configured", physical("other"), false},
+		{"a member's slot", physical("b"), false},
+		{"a slot of the wrong kind", physical("cdc"), false},
+		{"a temporary slot", physical("backup", func(s *Slot) { s.Temporary = true }), false},
+		{"a failover slot", logical("cdc", func(s *Slot) { s.Failover = true }), false},
 	} {
 		v := slotWorld(true)
 		v.Local.Slots, v.Local.SlotsMade = []Slot{c.slot}, nil

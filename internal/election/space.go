@@ -68,65 +68,72 @@ type spaceRule struct {
 func spaceRules() []spaceRule {
 	return []spaceRule{
 		{
-			id:   "space.unfinished",
-			doc:  "What is in the data directory is removed: pgha began to make a copy or a new cluster there, or to remove one, and did not finish.",
+			id: "space.unfinished",
+			doc: "The content of the data directory is removed. It was left by an interrupted clone, bootstrap or " +
+				"removal by pgha.",
 			when: func(r *Space) bool { return r.Unfinished },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "it was left half done, and holds nothing of worth", Fate: DataRemoved}
+				return SpacePlan{Reason: "the data directory contains only the remains of an interrupted operation", Fate: DataRemoved}
 			},
 		},
 		{
 			id:   "space.preserve",
-			doc:  "The old data is moved aside: the fresh copy fits beside it.",
+			doc:  "The old data is preserved, because the clone fits next to it.",
 			when: func(r *Space) bool { return r.Stuck == "" && r.fits(freeNothing) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "there is space for the copy beside the old data", Fate: DataPreserved}
+				return SpacePlan{Reason: "there is enough disk space for both the clone and the old data", Fate: DataPreserved}
 			},
 		},
 		{
 			id:   "space.prune",
-			doc:  "The old data is moved aside, and what is surplus of earlier retired data is removed: then the fresh copy fits.",
+			doc:  "The old data is preserved, and surplus preserved data is removed so that the clone fits.",
 			when: func(r *Space) bool { return r.Stuck == "" && r.fits(freeSurplus) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "earlier retired data makes space for the copy", Fate: DataPreserved, DropOld: true}
+				return SpacePlan{Reason: "removing older preserved data frees enough disk space for the clone", Fate: DataPreserved, DropOld: true}
 			},
 		},
 		{
 			id:   "space.too_small",
-			doc:  "Nothing is touched: the fresh copy would not even fit in the place of the old data.",
+			doc:  "Nothing is changed, because the clone would not fit even if the old data were removed.",
 			when: func(r *Space) bool { return !r.fits(freeInPlace) },
 			then: func(r *Space) SpacePlan {
-				return SpacePlan{Reason: "a fresh copy does not fit, not even in the place of the old data: " + r.shortfall(freeInPlace) + ": enlarge the volume or free space on it"}
+				return SpacePlan{Reason: "not enough disk space for a clone, even without the old data: " + r.shortfall(freeInPlace) + "; enlarge the volume or free space on it"}
 			},
 		},
 		{
-			id:   "space.nothing_lost",
-			doc:  "The old data is removed: there is space for only one of the two, and the leader has every transaction that is in it.",
+			id: "space.nothing_lost",
+			doc: "The old data is removed. There is not enough disk space for both it and the clone, and the " +
+				"leader has all of its transactions.",
 			when: func(r *Space) bool { return r.Unique == No },
-			then: func(r *Space) SpacePlan { return r.remove("the leader has everything that is in it") },
+			then: func(r *Space) SpacePlan { return r.remove("the leader has all of its transactions") },
 		},
 		{
-			id:   "space.operator",
-			doc:  "The old data is removed: there is space for only one of the two, and an operator asked for the fresh copy.",
+			id: "space.operator",
+			doc: "The old data is removed. There is not enough disk space for both it and the clone, and an " +
+				"operator requested the clone.",
 			when: func(r *Space) bool { return r.Operator },
-			then: func(r *Space) SpacePlan { return r.remove("an operator asked for a fresh copy") },
+			then: func(r *Space) SpacePlan { return r.remove("an operator requested reinitialization") },
 		},
 		{
-			id:   "space.setting",
-			doc:  "The old data is removed: there is space for only one of the two, and a setting allows that for data that has diverged (`remove_data_directory_on_…`).",
+			id: "space.setting",
+			doc: "The old data is removed. There is not enough disk space for both it and the clone, and a setting " +
+				"allows removing diverged data (`remove_data_directory_on_…`).",
 			when: func(r *Space) bool { return r.Setting != "" },
 			then: func(r *Space) SpacePlan { return r.remove(r.Setting + " is on") },
 		},
 		{
-			id:   "space.would_lose",
-			doc:  "Nothing is touched: there is space for only one of the two, and the old data may hold transactions that no other member has.",
+			id: "space.would_lose",
+			doc: "Nothing is changed. There is not enough disk space for both the old data and the clone, and the " +
+				"old data may contain transactions that no other member has.",
 			when: func(*Space) bool { return true },
 			then: func(r *Space) SpacePlan {
-				has := "may hold"
+				has := "may contain"
 				if r.Unique == Yes {
-					has = "holds"
+					has = "contains"
 				}
-				return SpacePlan{Reason: fmt.Sprintf("%s %s transactions that the leader does not have, and there is no room for a fresh copy beside it: %s: make room, or give this data up with `pghactl reinit %s`",
+				return SpacePlan{Reason: fmt.Sprintf("%s %s transactions that the leader does not have, and it "+
+					"cannot be preserved during a clone: %s; free disk space, or discard this data with `pghactl "+
+					"reinit %s`",
 					r.DataDir, has, r.preserveRefusal(), r.Member)}
 			},
 		},
@@ -149,16 +156,17 @@ func MakeSpace(r Space) SpacePlan {
 func RemovalViolation(r Space) string {
 	if r.Unfinished {
 		if r.HalfRewound || r.Unique == Yes {
-			return "what is removed as an unfinished copy was a cluster's data before"
+			return "refusing to remove the data directory as an unfinished clone: it contained cluster data"
 		}
 		return ""
 	}
 	if r.Unique != No && !r.Operator && r.Setting == "" {
-		return "the old data may be the only copy of something, and nobody gave it up"
+		return "refusing to remove the old data: it may contain unique transactions, and no operator or setting " +
+			"allowed that"
 	}
 	for _, v := range r.Volumes {
 		if v.Need > v.Free+v.Own+v.Old {
-			return "the copy that the old data is removed for does not fit on " + v.Path
+			return "refusing to remove the old data: the clone would still not fit on " + v.Path
 		}
 	}
 	return ""
@@ -190,7 +198,7 @@ func (r *Space) fits(more func(Volume) int64) bool {
 
 func (r *Space) remove(why string) SpacePlan {
 	return SpacePlan{
-		Reason: "no room for a fresh copy beside the old data (" + r.preserveRefusal() + "), and " + why,
+		Reason: "the old data cannot be preserved during a clone (" + r.preserveRefusal() + "), and " + why,
 		Fate:   DataRemoved, DropOld: !r.fits(freeCurrent),
 	}
 }
@@ -207,7 +215,7 @@ func (r *Space) preserveRefusal() string {
 func (r *Space) shortfall(more func(Volume) int64) string {
 	for _, v := range r.Volumes {
 		if free := v.Free + more(v); v.Need > free {
-			return fmt.Sprintf("it needs %s on %s, which has %s for it", megabytes(v.Need), v.Path, megabytes(free))
+			return fmt.Sprintf("the clone needs %s on %s, which has %s available", megabytes(v.Need), v.Path, megabytes(free))
 		}
 	}
 	return ""

@@ -14,7 +14,7 @@ type spaceRow struct {
 	says  string
 }
 
-// volume is one of 100 GB, of which the data takes own and the copy need.
+// volume returns a single volume with the given sizes in GB.
 func volume(free, need, own, old, superseded int64) []Volume {
 	const gb = 1 << 30
 	return []Volume{{Path: "/pg", Free: free * gb, Need: need * gb, Own: own * gb, Old: old * gb, Superseded: superseded * gb}}
@@ -25,17 +25,17 @@ func spaceRows() []spaceRow {
 	half := volume(40, 63, 60, 0, 0)
 	mount := "it is a mount point"
 	return []spaceRow{
-		{name: "a copy that was left half done", space: Space{Volumes: volume(1, 63, 60, 0, 0), Unfinished: true}, rule: "space.unfinished", fate: DataRemoved},
+		{name: "an unfinished clone", space: Space{Volumes: volume(1, 63, 60, 0, 0), Unfinished: true}, rule: "space.unfinished", fate: DataRemoved},
 		{name: "a volume less than half full", space: Space{Volumes: volume(70, 32, 30, 0, 0)}, rule: "space.preserve", fate: DataPreserved},
-		{name: "sizes that nobody knows", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "space.preserve", fate: DataPreserved},
-		{name: "an earlier copy in the way", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataPreserved, drop: true},
+		{name: "unknown sizes", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "space.preserve", fate: DataPreserved},
+		{name: "surplus preserved data uses the space", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataPreserved, drop: true},
 		{
-			name: "a copy that this data supersedes", space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
+			name: "preserved data that this data supersedes", space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
 			rule: "space.prune", fate: DataPreserved, drop: true,
 		},
 		{
-			name: "a source that has outgrown the volume", space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
-			rule: "space.too_small", says: "needs 110.0 GB on /pg, which has 100.0 GB for it",
+			name: "a source that is larger than the volume", space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
+			rule: "space.too_small", says: "needs 110.0 GB on /pg, which has 100.0 GB available",
 		},
 		{
 			name: "an empty directory on a volume that is too small", space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: No},
@@ -43,18 +43,20 @@ func spaceRows() []spaceRow {
 		},
 		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: No}, rule: "space.nothing_lost", fate: DataRemoved},
 		{
-			name: "nothing lost, and only without the earlier copy", space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, Stuck: mount},
+			name: "nothing lost, and preserved data must be pruned", space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, Stuck: mount},
 			rule: "space.nothing_lost", fate: DataRemoved, drop: true,
 		},
 		{
 			name: "a mount point with enough space", space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
 			rule: "space.nothing_lost", fate: DataRemoved, says: mount,
 		},
-		{name: "more than half full, an operator's word", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
+		{name: "more than half full, requested by an operator", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
 		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "space.setting", fate: DataRemoved, says: setting},
 		{
-			name: "more than half full, and something is here alone", space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
-			rule: "space.would_lose", says: "/pg/data holds transactions that the leader does not have, and there is no room for a fresh copy beside it: it needs 63.0 GB on /pg, which has 40.0 GB for it: make room, or give this data up with `pghactl reinit c`",
+			name: "more than half full, with unique transactions", space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
+			rule: "space.would_lose", says: "/pg/data contains transactions that the leader does not have, and it " +
+				"cannot be preserved during a clone: the clone needs 63.0 GB on /pg, which has 40.0 GB available; " +
+				"free disk space, or discard this data with `pghactl reinit c`",
 		},
 		{
 			name: "a mount point, and nothing is proven", space: Space{Volumes: volume(70, 32, 30, 0, 0), Stuck: mount},
@@ -67,23 +69,22 @@ func spaceRows() []spaceRow {
 	}
 }
 
-func TestSpaceForACopy(t *testing.T) {
+func TestPlanSpace(t *testing.T) {
 	for _, r := range spaceRows() {
 		t.Run(r.name, func(t *testing.T) {
 			got := MakeSpace(r.space)
 			if got.Rule != r.rule || got.Fate != r.fate || got.DropOld != r.drop || !strings.Contains(got.Reason, r.says) || got.Reason == "" {
-				t.Errorf("got %+v\nwant %s, fate %d, drop %t, %q", got, r.rule, r.fate, r.drop, r.says)
+				t.Errorf("got %+v\nwant %s, disposition %d, prune %t, %q", got, r.rule, r.fate, r.drop, r.says)
 			}
 			if why := RemovalViolation(r.space); got.Fate == DataRemoved && why != "" {
-				t.Errorf("the second opinion refuses: %s", why)
+				t.Errorf("the guard refuses: %s", why)
 			}
 		})
 	}
 }
 
-// Over all small worlds: data that may be unique goes only with consent, and none goes for a copy that then
-// does not fit.
-func TestNoDataIsRemovedOnAGuess(t *testing.T) {
+// For all small inputs, data that may be unique is removed only with consent, and never for a clone that would not fit.
+func TestPlanSpace_NeverRemovesWithoutConsent(t *testing.T) {
 	removed := 0
 	for n := range 3 * 2 * 2 * 2 * 5 * 5 * 5 * 3 {
 		pick := func(of int) int { i := n % of; n /= of; return i }
@@ -106,7 +107,7 @@ func TestNoDataIsRemovedOnAGuess(t *testing.T) {
 			}
 		}
 		if (RemovalViolation(r) == "") != (allowed && fits) {
-			t.Fatalf("%+v: the second opinion says %q", r, RemovalViolation(r))
+			t.Fatalf("%+v: RemovalViolation returned %q", r, RemovalViolation(r))
 		}
 	}
 	if removed == 0 {
@@ -114,7 +115,7 @@ func TestNoDataIsRemovedOnAGuess(t *testing.T) {
 	}
 }
 
-func TestWhoGaveTheDataUp(t *testing.T) {
+func TestSpaceConsent(t *testing.T) {
 	diverged := func(v *View) {
 		v.Local.Divergence, v.Local.DivergenceFor = DivergenceRewind, v.Store.Cluster.Leader.ModRevision
 	}

@@ -37,7 +37,7 @@ func memberNamedAsRemote(v *View) string {
 // stepDownRefusal returns the reason why the primary cannot step down, or "" if it can or has not tried yet.
 func stepDownRefusal(v *View) string {
 	if name := memberNamedAsRemote(v); name != "" && v.Policy.Remote.ConnURL != "" {
-		return "standby_cluster names " + name + ", which is a member of this very cluster"
+		return "standby_cluster points to " + name + ", which is a member of this cluster"
 	}
 	if r := v.Result(JobHandOver); r.For == v.Store.Cluster.ConfigRev {
 		return r.Err
@@ -90,16 +90,16 @@ func (v *View) onlyMember() bool {
 // rejoinRemote returns the leader of a standby cluster to the remote history, by pg_rewind or a clone. Either leaves no
 // usable data if interrupted, so another member must have data. The other members then follow as they would any leader.
 func rejoinRemote(v *View) Plan {
-	r, reason := v.Policy.Remote, "the history here has diverged from the remote cluster's: "+v.Local.DivergenceDetail
+	r, reason := v.Policy.Remote, "the local timeline has diverged from the remote cluster's: "+v.Local.DivergenceDetail
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
-		p := problem(reason, "another remote cluster, or a new standby cluster in empty directories")
+		p := problem(reason, "a different remote cluster, or a new standby cluster with empty data directories")
 		if v.Now-v.Local.DivergedAt > compareInterval { // the address may have briefly belonged to another server
 			p.Actions = []Action{Follow{Upstream: r.Name, ConnURL: r.ConnURL}}
 		}
 		return p.wake(compareInterval)
 	case !v.onlyMember() && !v.anotherCouldLead(false):
-		return waits(reason, "another member with data that runs").wake(time.Second)
+		return waits(reason, "another running member that has data").wake(time.Second)
 	case v.Store.Cluster.Sync.ModRevision != 0 && v.Policy.Sync.Mode == SyncOff:
 		// The remote cluster has continued independently. The sync key would bar every member whose data ID has changed
 		// from leading.
@@ -110,7 +110,7 @@ func rejoinRemote(v *View) Plan {
 		}
 		return problem(reason, "", Rewind{Source: r.Name, ConnURL: r.ConnURL})
 	case v.retryIn(JobClone) > 0:
-		return waitFor(v, JobClone, "the copy of the remote cluster")
+		return waitFor(v, JobClone, "cloning the remote cluster")
 	}
 	return problem(reason, "", Clone{Source: r.Name, ConnURL: r.ConnURL})
 }

@@ -67,20 +67,21 @@ func (v *View) lossAccepted() bool {
 
 // keepForRemote leaves a former primary's data untouched and compares it with the remote cluster.
 func keepForRemote(v *View) Plan {
-	why, r := "the data here were a primary's, and ", v.Result(JobCompare)
+	why, r := "this member has a former primary's data, and ", v.Result(JobCompare)
 	switch {
 	case v.Policy.Remote.ConnURL == "":
-		why += "standby_cluster names no host, which alone can say whether it has all of them"
+		why += "standby_cluster has no host to check whether the remote cluster has all of its WAL"
 	case remoteCheckFresh(v):
-		why += "the remote cluster went on without some of them: " + v.Local.Remote.Detail
+		why += "the remote cluster has diverged and lacks some of its WAL: " + v.Local.Remote.Detail
 	case v.retryIn(JobCompare) == 0:
-		return do(why+"the remote cluster may lack some of them", CompareHistory{Leader: RemoteCluster})
+		return do(why+"the remote cluster may lack some of its WAL", CompareHistory{Leader: RemoteCluster})
 	default:
-		why += "it is not known whether the remote cluster has all of them: " + r.Err
+		why += "the check whether the remote cluster has all of its WAL failed: " + r.Err
 	}
-	p := problem(why, "to give up what only they have: pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, copy the directory before that, or before pghactl promote-cluster")
+	p := problem(why, "to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, back up the data directory before running that or pghactl promote-cluster")
 	if v.noLeader() {
-		p = problem(why, "to take writes here: pghactl promote-cluster; to give up what only they have: an empty data directory, which gets a copy")
+		p = problem(why, "to accept writes here, run pghactl promote-cluster; to discard the data that only this "+
+			"member has, empty the data directory so that it is cloned")
 	}
 	if c, requested := v.command(CommandRestart); requested {
 		p.Actions = append(p.Actions, RefuseCommand{Command: c.ID, Why: why})
@@ -90,21 +91,22 @@ func keepForRemote(v *View) Plan {
 
 // joinRefusal returns the plan that explains why the local data cannot form a standby cluster, and how to resolve that.
 func joinRefusal(v *View) Plan {
-	const instead = "an empty data directory, which gets a copy of the remote cluster; or a configuration without standby_cluster, for a cluster of its own"
-	why := "the data directory here was a primary's"
+	const instead = "emptying the data directory so that the remote cluster is cloned, or removing standby_cluster " +
+		"to form an independent cluster"
+	why := "the data directory is a former primary's"
 	if v.Local.Signal {
-		why = "the data directory here was a standby's"
+		why = "the data directory is a former standby's"
 	}
 	switch r := v.Result(JobCompare); {
 	case v.Policy.Remote.ConnURL == "":
-		why += ", and only a remote cluster with a host can say whether it has all of it"
+		why += ", but without standby_cluster.host it cannot be compared with the remote cluster"
 	case mayHaveMore(v) != "":
-		return problem("etcd knows of no cluster, the configuration asks for a standby cluster, and "+mayHaveMore(v)+" may have data that the remote cluster lacks",
-			"a standby cluster made by "+mayHaveMore(v)+"; or, to give up what only that one has: pghactl failover --candidate "+v.Self.Name).wake(time.Second)
+		return problem("cannot initialize the standby cluster in etcd: "+mayHaveMore(v)+" may have data that the remote cluster lacks",
+			"initializing the standby cluster from "+mayHaveMore(v)+"; or, to discard the data that only that member has, run pghactl failover --candidate "+v.Self.Name).wake(time.Second)
 	case remoteCheckFresh(v):
-		why += ", and the remote cluster does not have all of it: " + v.Local.Remote.Detail
+		why += ", and the remote cluster lacks some of its WAL: " + v.Local.Remote.Detail
 	case r.Err != "":
-		why += ", and it is not known whether the remote cluster has all of it: " + r.Err
+		why += ", and the check whether the remote cluster has all of its WAL failed: " + r.Err
 	}
-	return problem("etcd knows of no cluster, the configuration asks for a standby cluster, and "+why, instead).wake(time.Second)
+	return problem("cannot initialize the standby cluster in etcd: "+why, instead).wake(time.Second)
 }

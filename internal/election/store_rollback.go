@@ -63,18 +63,18 @@ func mayRestoreKey(v *View) bool {
 
 func restoreLeaderKey(v *View) Plan {
 	if v.Lease == 0 {
-		return problem("etcd went back in time, and knows neither this leader nor its lease", "a new lease").wake(shortRetry)
+		return problem("etcd was restored from an older backup and has lost this leader's key and lease", "a new lease").wake(shortRetry)
 	}
-	return problem("etcd went back in time, and does not know this leader", "", PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(shortRetry)
+	return problem("etcd was restored from an older backup and has lost this leader's key; restoring it", "", PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(shortRetry)
 }
 
 func waitAfterRollback(v *View) Plan {
-	before := "there was no cluster"
+	before := "the cluster did not exist"
 	if l := v.Store.Cluster.Leader; l.Present {
-		before = l.Name + " led"
+		before = l.Name + " was the leader"
 	}
 	last := v.Store.Back.LeaderEpoch.Holder
-	return problem("etcd went back in time, to when "+before+": "+last+" leads since", "the leader key of "+last+", or the end of the old one")
+	return problem("etcd was restored from an older backup, taken when "+before+": "+last+" has become the leader since", "restoration of the leader key by "+last+", or expiry of the old key")
 }
 
 // restoreKeyViolation checks that a leader key is replaced only by the primary of a later epoch, while no other member
@@ -87,13 +87,13 @@ func restoreKeyViolation(v *View, a PutBack) string {
 	}
 	switch {
 	case b.LeaderEpoch.Holder != v.Self.Name || v.Fencer.Revision != b.LeaderEpoch.ModRevision || v.Local.Role != RolePrimary:
-		return "a leader key is put back by one that did not lead last"
+		return "refusing to restore the leader key: this member was not the last leader"
 	case c.Leader.ModRevision > b.Revision || c.LeaderEpoch.ModRevision > b.Revision:
-		return "a leader key is replaced that was written since the store went back"
+		return "refusing to restore the leader key: it has been written since the rollback"
 	case !v.Policy.Pause && (!v.Fencer.Armed || v.Now >= v.Fencer.Until):
-		return "a leader key is put back whose time is over"
+		return "refusing to restore the leader key: the leader lease has expired"
 	case a.LeaderEpoch.Epoch <= b.LeaderEpoch.Epoch:
-		return "a leader epoch is begun with the number of an earlier one"
+		return "refusing to restore the leader key: the epoch number was already used"
 	}
 	return ""
 }

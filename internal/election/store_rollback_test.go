@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// restored puts a member of a cluster that b leads, in its second leader epoch, before a store that was restored from a copy of the
-// time when a led.
+// restored modifies the View of a cluster led by b in the second leader epoch, so that the store is restored from a
+// backup taken while a was the leader.
 func restored(v View) View {
 	for i, role := range []string{"replica", "primary", "replica"} {
 		v.Store.Cluster.Members[i].Role = role
@@ -19,7 +19,7 @@ func restored(v View) View {
 	return v
 }
 
-// deposed is b, the primary.
+// deposed returns the View of the primary b.
 func deposed() View {
 	v := healthyLeader()
 	v.Self.Name, v.Lease = "b", leaseOf("b")
@@ -28,7 +28,7 @@ func deposed() View {
 	return restored(v)
 }
 
-// formerLeader is a, which follows b, and on whose lease the old key hangs.
+// formerLeader returns the View of member a, which follows b and whose lease the old key is attached to.
 func formerLeader() View {
 	v := healthyStandby()
 	v.Self.Name, v.Lease = "a", leaseOf("a")
@@ -42,13 +42,13 @@ func wentBackRows() []row {
 		return []Action{PutBack{Sync: s, LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
 	}
 	return []row{
-		{name: "the primary puts its key back", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}), wake: shortRetry},
+		{name: "the primary restores its key", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}), wake: shortRetry},
 		{
-			name: "with what commits wait for", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(sync),
+			name: "the sync key is restored too", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(sync),
 			with: func(v *View) { v.Store.Back.Sync = sync },
 		},
 		{
-			name: "in a pause, too, where its leader lease has run out meanwhile", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
+			name: "while paused, even after the leader lease has expired", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
 			with: func(v *View) { v.Policy.Pause, v.Own = true, Own{} },
 		},
 		{
@@ -56,64 +56,64 @@ func wentBackRows() []row {
 			with: func(v *View) { v.Own = Own{} },
 		},
 		{
-			name: "where the old key is gone already", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
+			name: "after the old key has expired", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "not before it has a lease there", view: deposed(), rule: "store.restore_leader_key", trouble: true, wake: shortRetry,
+			name: "not before the agent has a lease", view: deposed(), rule: "store.restore_leader_key", trouble: true, wake: shortRetry,
 			with: func(v *View) { v.Lease = 0 },
 		},
 		{
-			name: "nor when its time is over", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not after the leader lease has expired", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Own.Sent = testNow - testTTL },
 		},
 		{
-			// Seed 1152930652406195828: the fencer had been frozen, and its deadline had passed.
-			name: "nor when the fencer has not heard of more time", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			// Seed 1152930652406195828: the fencer was suspended and its deadline had passed.
+			name: "not after the fencer's deadline has passed", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Fencer.Until = testNow },
 		},
 		{
-			name: "nor over a key that was won since", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not over a key that was won since", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) {
 				v.Store.Cluster.Revision = 150
 				v.Store.Cluster.LeaderEpoch.ModRevision, v.Store.Cluster.Leader.ModRevision = 145, 145
 			},
 		},
-		{name: "the old key gives no leader lease to one that follows another", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true, says: "when a led: b leads since"},
+		{name: "the old key gives a standby no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true, says: "when a was the leader: b has become the leader since"},
 		{
-			name: "nor in a pause", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "the old key gives no leader lease while paused", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) { v.Policy.Pause = true },
 		},
 		{
-			name: "nor to one whose server is down, and was a primary then", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "the old key gives a stopped former primary no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerDown, RoleUnknown, false },
 		},
 		{
-			name: "a standby stays with the primary", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "a standby keeps following the primary", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) { v.Self.Name, v.Lease = "c", leaseOf("c") },
 		},
 		{
-			name: "nor does anybody make a new cluster where the store is empty now", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "no bootstrap if the store is now empty", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
 			with: func(v *View) {
 				v.Store.Cluster, v.Local = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}, emptyStore().Local
 			},
 		},
 		{
-			name: "the primary takes an empty store up", view: deposed(), rule: "store.restore_leader_key", trouble: true,
+			name: "the primary restores its key to an empty store", view: deposed(), rule: "store.restore_leader_key", trouble: true,
 			with: func(v *View) {
 				v.Store.Cluster = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}
 			},
 			want: []Action{PutBack{LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b")}}},
 		},
 		{
-			name: "but not for ever", view: formerLeader(), rule: "member.follow",
+			name: "the wait after a rollback is bounded", view: formerLeader(), rule: "member.follow",
 			with: func(v *View) {
 				v.Self.Name, v.Lease, v.Store.Back.At = "c", leaseOf("c"), testNow-staleKeyTTLs*testTTL
 			},
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "an old key that its holder renewed was deleted: its lease is waited for", view: formerLeader(), rule: "race.wait_lease", wake: leaseCheckInterval,
+			name: "waits for the lease of a deleted old key that its holder renewed", view: formerLeader(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				w := vacant()
 				v.Store.Back.At = testNow - 2*testTTL
@@ -125,13 +125,13 @@ func wentBackRows() []row {
 			want: []Action{AskLease{Lease: leaseOf("a")}},
 		},
 		{
-			name: "the key hung on another lease when the store went back (sim seed 1152921505506851546)", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
+			name: "the key was on another lease at the rollback (sim seed 1152921505506851546)", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				v.Store.Back = Back{At: testNow - time.Second, Revision: storeRev - 1, LeaderEpoch: v.Store.Cluster.LeaderEpoch}
 			},
 		},
 		{
-			name: "the next leader epoch counts on from the newest", view: formerLeader(), rule: "race.acquire", wake: raceRetry,
+			name: "the next leader epoch continues from the newest", view: formerLeader(), rule: "race.acquire", wake: raceRetry,
 			with: func(v *View) {
 				w := vacant()
 				v.Store.Back.At = testNow - VacancyWait(assumedLostTTL, v.Policy.Margin)
@@ -144,13 +144,13 @@ func wentBackRows() []row {
 	}
 }
 
-func TestGuardRefusesToPutBackAnothersKey(t *testing.T) {
+func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
 	for name, spoil := range map[string]func(*View, *PutBack){
-		"another led last":             func(v *View, _ *PutBack) { v.Store.Back.LeaderEpoch.Holder = "c" },
-		"another server did":           func(v *View, _ *PutBack) { v.Fencer.Revision = 139 },
+		"another member led last":      func(v *View, _ *PutBack) { v.Store.Back.LeaderEpoch.Holder = "c" },
+		"another server led last":      func(v *View, _ *PutBack) { v.Fencer.Revision = 139 },
 		"it is a standby":              func(v *View, _ *PutBack) { v.Local.Role = RoleStandby },
 		"the key is newer":             func(v *View, _ *PutBack) { v.Store.Cluster.Leader.ModRevision = storeRev },
-		"its time is over":             func(v *View, _ *PutBack) { v.Fencer.Until = testNow },
+		"its deadline has passed":      func(v *View, _ *PutBack) { v.Fencer.Until = testNow },
 		"the leader epoch is no newer": func(_ *View, a *PutBack) { a.LeaderEpoch.Epoch = 2 },
 	} {
 		v := deposed()
@@ -167,20 +167,20 @@ func TestGuardRefusesToPutBackAnothersKey(t *testing.T) {
 	}
 }
 
-func TestWentBack(t *testing.T) {
+func TestRolledBack(t *testing.T) {
 	before := LeaderEpoch{ModRevision: 40}
 	for name, c := range map[string]struct {
 		now      LeaderEpoch
 		revision int64
 		want     bool
 	}{
-		"the same":                                    {before, 50, false},
-		"a later leader epoch":                        {LeaderEpoch{ModRevision: 60}, 60, false},
-		"an older copy":                               {LeaderEpoch{ModRevision: 30}, 35, true},
-		"an older copy that has caught up":            {LeaderEpoch{ModRevision: 30}, 90, true},
-		"a copy from before there was a leader epoch": {LeaderEpoch{}, 10, true},
-		"a new, empty store":                          {LeaderEpoch{}, 1, true},
-		"somebody deleted the keys":                   {LeaderEpoch{}, 55, false},
+		"the same":             {before, 50, false},
+		"a later leader epoch": {LeaderEpoch{ModRevision: 60}, 60, false},
+		"an older backup":      {LeaderEpoch{ModRevision: 30}, 35, true},
+		"an older backup whose revision has caught up": {LeaderEpoch{ModRevision: 30}, 90, true},
+		"a backup from before the first leader epoch":  {LeaderEpoch{}, 10, true},
+		"a new, empty store":                           {LeaderEpoch{}, 1, true},
+		"the keys were deleted":                        {LeaderEpoch{}, 55, false},
 	} {
 		if got := rolledBack(before, 50, c.now, c.revision); got != c.want {
 			t.Errorf("%s: got %t", name, got)
@@ -188,39 +188,39 @@ func TestWentBack(t *testing.T) {
 	}
 }
 
-// What the store has forgotten others may still know: which timelines there were, and for how long the last leader lease was good.
-func TestWhatAnOlderStoreHasForgottenCounts(t *testing.T) {
+// Members retain facts that a rolled-back store has lost: the timelines in use and the TTL of the last leader lease.
+func TestRollback_UsesFactsFromMembers(t *testing.T) {
 	v := formerLeader()
 	v.Store.Back.LeaderEpoch.TTL = 5 * testTTL
 	if got := v.vacancyWait(); got < 5*testTTL {
-		t.Errorf("the last leader is waited for for %s, and its lease was for %s", got, 5*testTTL)
+		t.Errorf("the wait for the last leader is %s, but its TTL was %s", got, 5*testTTL)
 	}
 	v.Store.Cluster.LeaderEpoch.TTL = 9 * testTTL
 	if got := v.vacancyWait(); got < 9*testTTL {
-		t.Errorf("the holder of the old key is waited for for %s, and its lease was for %s", got, 9*testTTL)
+		t.Errorf("the wait for the holder of the old key is %s, but its TTL was %s", got, 9*testTTL)
 	}
 	v.Store.Cluster.Members[1].Timeline = 7
 	if got := nextLeaderEpoch(&v).NextTimeline; got != 8 {
 		t.Errorf("timeline %d is reserved, and another member is on 7", got)
 	}
 	if _, keep := LeaderEpochToKeep(&v); keep {
-		t.Error("the next life of the agent is to believe the older leader epoch")
+		t.Error("the outdated leader epoch would be persisted")
 	}
 	v.Now = v.Store.Back.At + (staleKeyTTLs+1)*testTTL
 	if _, keep := LeaderEpochToKeep(&v); !keep {
-		t.Error("a leader epoch that nobody put right is never believed")
+		t.Error("a leader epoch that was never corrected is never persisted")
 	}
 }
 
-// In a pause a server that went down for a switchover comes back, unless its history parted from the leader's meanwhile.
-func TestADivergedServerStaysDownInAPause(t *testing.T) {
+// While paused, a server that stopped for a switchover restarts unless its history has diverged from the leader's.
+func TestHandedOver_DivergedServerStaysDown(t *testing.T) {
 	v := downStandby()
 	v.Local.Signal, v.Local.CleanShutdown, v.Local.Timeline = false, Yes, 1
 	v.Store.Cluster.Release = Release{Name: v.Self.Name, Checkpoint: 90, Timeline: 1, ModRevision: leaderRev}
 	v.Local.DivergenceFor = v.Store.Cluster.Leader.ModRevision
 	for d, comesBack := range map[Divergence]bool{DivergenceNone: true, DivergenceRewind: false, DivergenceClone: false} {
 		if v.Local.Divergence = d; handedOver(&v) != comesBack {
-			t.Errorf("divergence %d: comes back: %t", d, !comesBack)
+			t.Errorf("divergence %d: restarts: %t", d, !comesBack)
 		}
 	}
 }

@@ -102,11 +102,11 @@ func invalidRequest(v *View) string {
 	case f.Candidate == v.Self.Name:
 		return fmt.Sprintf("%s is already the leader", v.Self.Name)
 	case v.Policy.StandbyCluster && v.Local.Role == RolePrimary:
-		return "the configuration asks for a standby cluster, in which nobody would be promoted: take standby_cluster out of it first"
+		return "standby_cluster is configured, so no member would be promoted; remove standby_cluster first"
 	case !f.ScheduledAt.IsZero() && v.Policy.Pause:
-		return "nothing scheduled is done while the cluster is paused"
+		return "scheduled switchovers are not performed while the cluster is paused"
 	case !f.ScheduledAt.IsZero() && -v.untilScheduled() > switchoverStale(v):
-		return "it was scheduled for " + f.ScheduledAt.UTC().Format(time.RFC3339) + ", which is over"
+		return "it was scheduled for " + f.ScheduledAt.UTC().Format(time.RFC3339) + ", which is too far in the past"
 	}
 	return ""
 }
@@ -121,9 +121,9 @@ func switchoverRefusal(v *View) string {
 	case v.untilScheduled() > 0:
 		return ""
 	case f.Candidate == "" && v.Policy.Pause:
-		return "a paused cluster switches over only to a named candidate"
+		return "a candidate must be specified while the cluster is paused"
 	case f.Candidate == "" && bestStandby(v) == "":
-		return "no standby streams from the leader closely enough"
+		return "no eligible standby is streaming from the leader within maximum_lag_on_failover"
 	case f.Candidate == "":
 		return ""
 	}
@@ -132,7 +132,7 @@ func switchoverRefusal(v *View) string {
 	}
 	_, offered := usableOffer(v, f.Candidate)
 	if m, _ := v.Store.Cluster.Member(f.Candidate); m.IsPgha() && !offered && v.pendingFor() > switchoverTimeout {
-		return fmt.Sprintf("%s has not offered to take over within %s", f.Candidate, switchoverTimeout)
+		return fmt.Sprintf("%s did not offer to take over within %s", f.Candidate, switchoverTimeout)
 	}
 	return ""
 }
@@ -153,7 +153,7 @@ func (v *View) pendingFor() time.Duration {
 func memberRefusal(v *View, name string) string {
 	m, ok := v.Store.Cluster.Member(name)
 	if !ok {
-		return fmt.Sprintf("there is no member %s", name)
+		return fmt.Sprintf("member %s does not exist", name)
 	}
 	if m.Tags.NoFailover {
 		return fmt.Sprintf("%s is tagged nofailover", name)
@@ -173,18 +173,18 @@ func candidateRefusal(v *View, name string) string {
 		return why
 	}
 	if s := v.Store.Cluster.Sync; v.Store.Cluster.Failover.IsSwitchover() && listsStandbys(s) && !inSyncSet(s, name) {
-		return fmt.Sprintf("the cluster is synchronous, and %s is not in its set", name)
+		return fmt.Sprintf("the cluster is synchronous, and %s is not a synchronous standby", name)
 	}
 	w, ok := walsender(v, name)
 	if !ok {
-		return fmt.Sprintf("%s does not stream from the leader", name)
+		return fmt.Sprintf("%s is not streaming from the leader", name)
 	}
 	if w.LSN < v.Local.LSN && uint64(v.Local.LSN-w.LSN) > v.Policy.MaximumLag {
-		return fmt.Sprintf("%s is %d bytes behind, more than maximum_lag_on_failover (%d)", name,
+		return fmt.Sprintf("%s is %d bytes behind, which exceeds maximum_lag_on_failover (%d)", name,
 			uint64(v.Local.LSN-w.LSN), v.Policy.MaximumLag)
 	}
 	if r := v.Result(JobHandOver); r.Err != "" && r.For == v.Store.Cluster.Failover.ModRevision {
-		return "the hand-over failed: " + r.Err
+		return "the handover failed: " + r.Err
 	}
 	return ""
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// ballot is one choice of members whose votes are counted.
+// ballot returns the votes of the members selected by mask, and the winner among them.
 func (w *syncWorld) ballot(mask int) (votes []Vote, best *worldNode) {
 	e := w.store.QuorumConfig
 	for i, n := range w.nodes {
@@ -15,7 +15,7 @@ func (w *syncWorld) ballot(mask int) (votes []Vote, best *worldNode) {
 			continue
 		}
 		if e != nil && w.bug != bugOtherCopy && !e.has(n.name, n.data) {
-			continue // no voter, whatever it writes
+			continue // not a voter
 		}
 		vote := Vote{Name: n.name, Data: n.data, Epoch: w.epoch, LeaderRevision: leaderRev, Timeline: n.timeline(), LSN: n.end()}
 		if w.bug == bugOtherCopy && e != nil {
@@ -35,18 +35,18 @@ func (w *syncWorld) ballot(mask int) (votes []Vote, best *worldNode) {
 		votes = append(votes, vote)
 	}
 	if best != nil && w.bug != bugDeadBranch && best.timeline() < w.parent {
-		best = nil // counted, but no winner
+		best = nil // counted, but cannot win
 	}
 	return votes, best
 }
 
-// suffices says that a takeover by these votes is allowed, by the key as it is in the store.
+// suffices reports whether the sync key in the store allows a failover with these votes.
 func (w *syncWorld) suffices(votes []Vote) bool {
 	s := w.store
 	if s.Leader != w.leader.name {
 		return false
 	}
-	if s.QuorumConfig == nil { // by time, as a Patroni counts
+	if s.QuorumConfig == nil { // failover by time, with Patroni's counting
 		n := 0
 		for _, vote := range votes {
 			if slices.Contains(s.Standbys, vote.Name) {
@@ -69,8 +69,8 @@ func (w *syncWorld) suffices(votes []Vote) bool {
 	return e.Satisfied(votes)
 }
 
-// check tries every takeover that would be allowed at this moment: whoever holds most of the counted
-// votes must hold every commit that was ever acknowledged.
+// check tries every failover that is currently allowed. The winner of the counted votes must have every acknowledged
+// commit.
 func (w *syncWorld) check() string {
 	if !w.leader.contains(w.acked) {
 		return "the leader itself lacks an acknowledged commit"
@@ -81,13 +81,13 @@ func (w *syncWorld) check() string {
 			continue
 		}
 		if !best.contains(w.acked) {
-			return fmt.Sprintf("%s could take over by %v and lacks an acknowledged commit", best.name, votes)
+			return fmt.Sprintf("%s could win with %v but lacks an acknowledged commit", best.name, votes)
 		}
 	}
 	return ""
 }
 
-// takeOver ends the leader epoch by the votes of a random choice that suffices, if there is one.
+// failOver ends the leader epoch with a random sufficient set of votes, if there is one.
 func (w *syncWorld) takeOver() string {
 	first := w.r.IntN(1 << len(w.nodes))
 	for i := range 1 << len(w.nodes) {
@@ -109,7 +109,7 @@ func (w *syncWorld) node(name string) *worldNode {
 
 func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
 	w.seen = w.store
-	w.late = nil // they compare the leader key as well
+	w.late = nil // these writes also compare the leader key
 	v := w.view(n)
 	v.Own, v.Local.Role = Own{}, RoleStandby
 	sync := *acquired(&v, votes)
@@ -127,7 +127,7 @@ func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
 	for _, o := range w.nodes {
 		o.streams = o != n && w.r.IntN(2) == 0
 	}
-	n.log = append(slices.Clone(n.log), -int(w.epoch)) // the end of recovery is in the log as well
+	n.log = append(slices.Clone(n.log), -int(w.epoch)) // the end-of-recovery record
 	w.now += time.Second
 	v = w.view(n)
 	setting := SyncForPromotion(v)
@@ -149,7 +149,7 @@ func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
 	return ""
 }
 
-// acquired is the sync key with which the rules let a member take over.
+// acquired returns the sync key with which the rules let a member take over.
 func acquired(v *View, votes []Vote) *SyncState {
 	if v.Store.Cluster.Sync.QuorumConfig == nil {
 		return leaderOnlySync(v)
@@ -157,7 +157,7 @@ func acquired(v *View, votes []Vote) *SyncState {
 	return inheritedSync(v, votes)
 }
 
-// run lets a world go on for a while.
+// runSyncModel runs a model for the given number of steps.
 func runSyncWorld(seed uint64, bug worldBug, patroni bool, steps int) (*syncWorld, string) {
 	w := newSyncWorld(seed, bug)
 	if patroni {
@@ -171,7 +171,7 @@ func runSyncWorld(seed uint64, bug worldBug, patroni bool, steps int) (*syncWorl
 	return w, ""
 }
 
-func TestNoAcknowledgedCommitIsLostByAChangeOfTheSet(t *testing.T) {
+func TestSyncModel_LosesNoAcknowledgedCommit(t *testing.T) {
 	for _, patroni := range []bool{false, true} {
 		acks, takeovers, confirmed := 0, 0, 0
 		for seed := range uint64(250) {
@@ -182,15 +182,15 @@ func TestNoAcknowledgedCommitIsLostByAChangeOfTheSet(t *testing.T) {
 			acks, takeovers, confirmed = acks+w.acks, takeovers+w.takeovers, confirmed+w.confirmed
 		}
 		if acks == 0 || takeovers == 0 || confirmed == 0 {
-			t.Errorf("nothing happened: %d commits acknowledged, %d takeovers, %d sets confirmed", acks, takeovers, confirmed)
+			t.Errorf("no coverage: %d commits acknowledged, %d failovers, %d sets confirmed", acks, takeovers, confirmed)
 		}
-		t.Logf("patroni %t: %d commits acknowledged, %d takeovers, %d sets confirmed", patroni, acks, takeovers, confirmed)
+		t.Logf("patroni %t: %d commits acknowledged, %d failovers, %d sets confirmed", patroni, acks, takeovers, confirmed)
 	}
 }
 
-// TestDeliberateBugsLoseACommit shows that the world above can fail: each mistake costs an acknowledged
-// commit in some run, and those that lie in a plan are refused by the guard.
-func TestDeliberateBugsLoseACommit(t *testing.T) {
+// TestSyncModel_InjectedBugsLoseCommits shows that the model can fail: each bug loses an acknowledged commit in some
+// run, and the guard rejects the bugs that are visible in a plan.
+func TestSyncModel_InjectedBugsLoseCommits(t *testing.T) {
 	for bug, guarded := range map[worldBug]bool{
 		bugNoBarrier: false, bugEmptyPromote: true, bugSetFirst: true, bugOneStep: true, bugNotInForce: false, bugNotBest: false,
 		bugFromConfig: false, bugLastSetOnly: false, bugNoInherit: false, bugOtherCopy: false, bugRecompute: true, bugUnsettled: false, bugDeadBranch: false,
@@ -208,7 +208,7 @@ func TestDeliberateBugsLoseACommit(t *testing.T) {
 				t.Logf("seed %d: %s", seed, why)
 				return
 			}
-			t.Error("no run lost anything")
+			t.Error("no run lost a commit")
 		})
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// syncWorld is a cluster in which standbys come and go, agents restart between any two steps of a change,
-// configuration changes, writes arrive late, and leaders are replaced. Commits are numbers, and a log is
-// a list of them. It knows what was acknowledged, which is what no rule can see.
+// syncModel is a cluster in which standbys connect and disconnect, agents restart between any two steps of a change,
+// the configuration changes, writes are delayed and leaders are replaced. A commit is a number, and the WAL is a list
+// of commits. The model tracks which commits were acknowledged, which the rules cannot observe.
 type syncWorld struct {
 	r      *rand.Rand
 	bug    worldBug
@@ -19,17 +19,17 @@ type syncWorld struct {
 	nodes  []*worldNode
 	leader *worldNode
 	epoch  uint64
-	parent Timeline // that the leader came from
+	parent Timeline // the leader's parent timeline
 
-	store, seen SyncState // the sync key, and as the leader's snapshot shows it
+	store, seen SyncState // the sync key in the store and in the leader's snapshot
 	revision    int64
 	unsettled   SyncWrite
-	late        []SyncState // writes on their way, over the revision that each bears
+	late        []SyncState // writes in flight; ModRevision is the revision that each compares
 
 	setting  SyncSetting
-	possible []SyncSetting // settings that some process may still go by
+	possible []SyncSetting // settings that some process may still use
 	inForce  bool
-	again    bool // another proof is asked for
+	again    bool // another proof was requested
 	barrier  LSN
 	copies   []Voter
 
@@ -44,7 +44,7 @@ type worldNode struct {
 	name, data string
 	log        []int
 	streams    bool
-	gone       bool // its agent, and with it its member key
+	gone       bool // its agent is down and its member key has expired
 	noSync     bool
 	noFailover bool
 	patroni    bool
@@ -52,22 +52,22 @@ type worldNode struct {
 	copies     int
 }
 
-// worldBug is a deliberate mistake.
+// modelBug is a deliberately injected bug.
 type worldBug string
 
 const (
 	bugNone         worldBug = ""
-	bugNoBarrier    worldBug = "B3: the new set is published before it holds what the old one acknowledged"
+	bugNoBarrier    worldBug = "B3: the new set is published before it has the old set's commits"
 	bugEmptyPromote worldBug = "B4: no commit waits after a promotion"
-	bugSetFirst     worldBug = "B13: commits wait no more before that is published"
+	bugSetFirst     worldBug = "B13: commits stop waiting before that is published"
 	bugOneStep      worldBug = "B14: a set is replaced in one step"
-	bugNotInForce   worldBug = "hole 13: a setting counts as in force when it is written"
-	bugNotBest      worldBug = "B18: the winner holds less than a vote it counts"
-	bugFromConfig   worldBug = "B20: the quorum is made from the configuration"
-	bugLastSetOnly  worldBug = "B3: only the quorum of the newest set is asked for"
-	bugNoInherit    worldBug = "B3: a new leader epoch forgets the sets of the one before"
-	bugOtherCopy    worldBug = "B11: the vote of another copy of the data counts"
-	bugDeadBranch   worldBug = "hole 17: the highest timeline wins, whatever branch it is"
+	bugNotInForce   worldBug = "hazard 13: a setting counts as applied once it is written"
+	bugNotBest      worldBug = "B18: the winner has less WAL than a counted vote"
+	bugFromConfig   worldBug = "B20: the quorum is derived from the configuration"
+	bugLastSetOnly  worldBug = "B3: only the quorum of the newest set is required"
+	bugNoInherit    worldBug = "B3: a new leader epoch drops the previous sets"
+	bugOtherCopy    worldBug = "B11: a vote with another data ID counts"
+	bugDeadBranch   worldBug = "hazard 17: the highest timeline wins regardless of its branch"
 	bugUnsettled    worldBug = "B21: a write of unknown outcome counts as not done"
 	bugRecompute    worldBug = "a new leader epoch waits for fewer than it published"
 )
@@ -89,15 +89,15 @@ func (w *syncWorld) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf(format, args...))
 }
 
-// prefix says that a log continues another.
+// prefix reports whether short is a prefix of long.
 func prefix(short, long []int) bool {
 	return len(short) <= len(long) && slices.Equal(short, long[:len(short)])
 }
 
-// end is where a log ends. Zero means "not known" to the rules.
+// end returns the end of the node's WAL. It is never zero, which the rules treat as unknown.
 func (n *worldNode) end() LSN { return LSN(len(n.log) + 1) }
 
-// timeline is that of the last promotion in the log.
+// timeline returns the timeline of the last promotion in the node's WAL.
 func (n *worldNode) timeline() Timeline {
 	for _, c := range slices.Backward(n.log) {
 		if c < 0 {
@@ -116,7 +116,7 @@ func (n *worldNode) contains(acked map[int]bool) bool {
 	return true
 }
 
-// view is what the leader's agent sees.
+// view returns the View of the leader's agent.
 func (w *syncWorld) view(n *worldNode) View {
 	v := healthyLeader()
 	v.Now, v.Self.Name, v.Policy.Sync = w.now, n.name, w.policy
@@ -141,7 +141,7 @@ func (w *syncWorld) view(n *worldNode) View {
 		if !o.gone || o == n {
 			c.Members = append(c.Members, m)
 		}
-		if o != n && o.streams && prefix(o.log, n.log) { // nobody streams who went another way
+		if o != n && o.streams && prefix(o.log, n.log) { // a diverged node cannot stream
 			v.Local.Walsenders = append(v.Local.Walsenders, Walsender{Name: o.name, State: "streaming", LSN: o.end()})
 		}
 		if o != n {
@@ -151,7 +151,7 @@ func (w *syncWorld) view(n *worldNode) View {
 	return v
 }
 
-// step does one thing at random. It says what is wrong then; empty: nothing.
+// step performs one random event and returns the resulting violation, or "".
 func (w *syncWorld) step() string {
 	switch w.r.IntN(20) {
 	case 0, 1, 2:
@@ -189,13 +189,13 @@ func (w *syncWorld) step() string {
 	return w.check()
 }
 
-// replicate lets a standby receive a part of the leader's log, if its own leads there.
+// replicate lets a standby receive part of the leader's WAL.
 func (w *syncWorld) replicate(n *worldNode) {
 	if n == w.leader || !n.streams {
 		return
 	}
 	if !prefix(n.log, w.leader.log) {
-		// It went its own way: rewound, which makes another copy of it.
+		// A diverged node is rewound, which changes its data ID.
 		common := 0
 		for common < min(len(n.log), len(w.leader.log)) && n.log[common] == w.leader.log[common] {
 			common++
@@ -210,7 +210,7 @@ func (w *syncWorld) replicate(n *worldNode) {
 	}
 }
 
-// acknowledge lets commits return that some process may release by some setting that may be in force.
+// acknowledge completes the commits that satisfy one of the settings that may be in effect.
 func (w *syncWorld) acknowledge() {
 	s := w.possible[w.r.IntN(len(w.possible))]
 	for i, c := range w.leader.log {
@@ -228,12 +228,12 @@ func (w *syncWorld) acknowledge() {
 	}
 }
 
-// decide lets the leader's agent take a step.
+// decide runs one decision of the leader's agent.
 func (w *syncWorld) decide() string {
 	v := w.view(w.leader)
 	p := Decide(v)
 	if p.Rule != "leader.steady" {
-		return "the leader does " + p.String()
+		return "unexpected plan on the leader: " + p.String()
 	}
 	for _, a := range p.Actions {
 		a = w.mistake(v, a)
@@ -260,7 +260,7 @@ func (w *syncWorld) decide() string {
 	return ""
 }
 
-// write carries out a write of the sync key, if the key is what the write was made from.
+// write applies a write of the sync key if the key still has the compared revision.
 func (w *syncWorld) write(s SyncState) {
 	if s.ModRevision != w.store.ModRevision {
 		return
@@ -274,7 +274,7 @@ func (w *syncWorld) write(s SyncState) {
 	w.note("%s publishes %s", s.Leader, describe(s))
 }
 
-// arrive lets one of the writes on their way arrive.
+// arrive delivers one of the writes in flight.
 func (w *syncWorld) arrive() {
 	if len(w.late) > 0 && w.r.IntN(2) == 0 {
 		i := w.r.IntN(len(w.late))
@@ -295,7 +295,7 @@ func (w *syncWorld) set(s SyncSetting) {
 	}
 }
 
-// mistake puts the deliberate bug of this world in place of what the rules say.
+// mistake replaces the action from the rules with the model's injected bug.
 func (w *syncWorld) mistake(v View, a Action) Action {
 	write, ok := a.(WriteSync)
 	if !ok {
@@ -311,7 +311,7 @@ func (w *syncWorld) mistake(v View, a Action) Action {
 	return a
 }
 
-// prove ends a change of the setting: every process goes by it.
+// prove completes a change of the setting, so that every process uses it.
 func (w *syncWorld) prove() {
 	w.possible = []SyncSetting{w.setting}
 	if !w.inForce || w.again {
@@ -325,7 +325,7 @@ func (w *syncWorld) prove() {
 	}
 }
 
-// disturb changes something about the surroundings.
+// disturb makes a random change to the environment.
 func (w *syncWorld) disturb() {
 	n := w.nodes[w.r.IntN(len(w.nodes))]
 	switch w.r.IntN(9) {
@@ -341,13 +341,13 @@ func (w *syncWorld) disturb() {
 		if n != w.leader && w.r.IntN(2) == 0 {
 			n.copies++
 			n.data, n.log = fmt.Sprintf("%s%d", n.name, n.copies), slices.Clone(w.leader.log)
-			// From a backup it may lack much, which a set with a Patroni in it cannot tell: it has no
-			// names for copies.
+			// A restore from a backup may lack many commits. A set with a Patroni member cannot detect that, because it
+			// has no data IDs.
 			patroni := slices.ContainsFunc(w.nodes, func(o *worldNode) bool { return o.patroni })
 			if len(n.log) > 0 && !patroni && w.r.IntN(2) == 0 {
 				n.log = n.log[:w.r.IntN(len(n.log))]
 			}
-			w.note("%s is made anew with %d of %d", n.name, len(n.log), len(w.leader.log))
+			w.note("%s is recloned with %d of %d", n.name, len(n.log), len(w.leader.log))
 		}
 	case 7:
 		w.inForce, w.barrier = false, 0

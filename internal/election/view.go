@@ -190,5 +190,5 @@ func (v *View) restartRequested() bool {
 
 func restartForOperator(v *View) Plan {
 	c, _ := v.command(CommandRestart)
-	return do("an operator asked for a restart", RestartServer{Command: c.ID})
+	return do("an operator requested a restart", RestartServer{Command: c.ID})
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// voterStates are what a voter may have done so far, by its record and by the store.
+// voterStates lists the possible states of a voter's freeze record and vote key.
 var voterStates = []func(*View){
 	func(*View) {},
 	func(v *View) {
@@ -26,7 +26,7 @@ var voterStates = []func(*View){
 	func(v *View) { cast(v, Vote{Name: "b", ModRevision: 80}) },
 }
 
-// quorum configurations are what may stand in the sync key.
+// quorumConfigs lists the possible values of the sync key.
 var quorumConfigs = []SyncState{
 	{},
 	syncOf(setOf(1, "b", "c")),
@@ -37,8 +37,8 @@ var quorumConfigs = []SyncState{
 	{Leader: "b", Standbys: []string{"a", "c"}, Quorum: 1},
 }
 
-// TestExhaustiveWalkOfAVoter tries every state of the vote with every state of key, leader lease and server.
-func TestExhaustiveWalkOfAVoter(t *testing.T) {
+// TestDecide_ExhaustiveVoter combines every voter state with every state of the key, the leader lease and the server.
+func TestDecide_ExhaustiveVoter(t *testing.T) {
 	views, hit := 0, make(map[RuleID]bool)
 	walk([]DataState{DataCluster}, []bool{true, false}, func(l Local) {
 		for key := range keyStates {
@@ -49,7 +49,7 @@ func TestExhaustiveWalkOfAVoter(t *testing.T) {
 						l.DataID, l.Sync = dataOf("b"), LocalSync{Known: true, Setting: anyOf(1, "a", "c"), InForce: i%2 == 0, Barrier: 90}
 						v.Local = l
 						walkKey(&v, key)
-						if key == keyOther { // the one that the votes are against; keyOtherStarting is a Patroni's
+						if key == keyOther { // the leader that the votes are against; keyOtherStarting is a Patroni leader
 							v.Store.Cluster.Leader.ModRevision = leaderRev
 						}
 						walkLeaderLease(&v, own)
@@ -84,7 +84,7 @@ func TestExhaustiveWalkOfAVoter(t *testing.T) {
 		"race.wait_votes", "leader.promote", "leader.crash_release",
 	} {
 		if !hit[id] {
-			t.Errorf("the walk never met %s", id)
+			t.Errorf("the walk never reached %s", id)
 		}
 	}
 	t.Logf("%d views, %d rules", views, len(hit))

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// The walk tries every combination of the small facts below. It finds what no row and no random
-// View happens to meet: a rule order with a gap, a plan that the guard refuses.
+// The exhaustive tests try every combination of the facts below. They find cases that the tables and random Views miss,
+// such as a gap in the rule order or a plan that the guard rejects.
 
 type keyState uint8
 
@@ -73,8 +73,7 @@ func walkLeaderLease(v *View, s leaderLeaseState) {
 	}
 }
 
-// walk calls f with every combination of the facts about the local server, given the states of the
-// directory and of the signal file.
+// walk calls f with every combination of local server states for the given directory and signal file states.
 func walk(datas []DataState, signals []bool, f func(Local)) {
 	for _, data := range datas {
 		for server := ServerUnknown; server <= ServerSilent; server++ {
@@ -89,7 +88,7 @@ func walk(datas []DataState, signals []bool, f func(Local)) {
 	}
 }
 
-func TestExhaustiveWalk(t *testing.T) {
+func TestDecide_Exhaustive(t *testing.T) {
 	bools := []bool{false, true}
 	views, hit := 0, make(map[RuleID]bool)
 	try := func(jobs ...Job) func(Local) {
@@ -120,7 +119,7 @@ func TestExhaustiveWalk(t *testing.T) {
 		}
 	}
 	walk([]DataState{DataUnknown, DataEmpty, DataCluster, DataPartial, DataForeign, DataUnreadable}, bools, try(Job{}))
-	// While a job runs the directory's content is the job's business: known or not is all there is.
+	// While a job runs, it only matters whether the content of the directory is known.
 	walk([]DataState{DataUnknown, DataCluster}, []bool{true}, try(
 		Job{Kind: JobClone, Detail: "c", For: leaderRev}, Job{Kind: JobStart, Writable: true}, Job{Kind: JobDemote},
 		Job{Kind: JobPromote, Writable: true, Cancelling: true},
@@ -128,9 +127,9 @@ func TestExhaustiveWalk(t *testing.T) {
 	t.Logf("%d views, %d rules", views, len(hit))
 }
 
-// TestExhaustiveWalkOfTheOwnDirectory tries what the leader key and the own history say of a
-// directory, with what has failed before and what an operator asks.
-func TestExhaustiveWalkOfTheOwnDirectory(t *testing.T) {
+// TestDecide_ExhaustiveDataDirectory combines the states of the leader key and the local history with earlier failures
+// and operator commands.
+func TestDecide_ExhaustiveDataDirectory(t *testing.T) {
 	reinit, restart := []Command{{Kind: CommandReinit, ID: 1}}, []Command{{Kind: CommandRestart, ID: 3}}
 	type past struct {
 		from     string

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Whoever sets a member's clock moves what is scheduled, and no other decision.
-func TestOnlyWhatIsScheduledDependsOnTheTimeOfDay(t *testing.T) {
+// Changing a member's wall clock affects scheduled switchovers and no other decision.
+func TestDecide_WallClockAffectsOnlySchedules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		v.Store.Cluster.Failover.ScheduledAt = time.Time{}
@@ -26,6 +26,6 @@ func TestOnlyWhatIsScheduledDependsOnTheTimeOfDay(t *testing.T) {
 	}
 	v.Wall = v.Wall.Add(time.Hour)
 	if after := Decide(v); after.Rule == "switchover.scheduled" {
-		t.Fatalf("the time has come, and still: %s", after)
+		t.Fatalf("still scheduled after the due time: %s", after)
 	}
 }

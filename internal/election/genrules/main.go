@@ -13,7 +13,7 @@ import (
 
 func main() {
 	log.SetFlags(0)
-	out := flag.String("o", "", "file to write; standard output if empty")
+	out := flag.String("o", "", "output file (default: standard output)")
 	flag.Parse()
 	if err := write(*out); err != nil {
 		log.Fatalln("genrules: error:", err)

@@ -54,7 +54,7 @@ func (k Keeper) Ready(f election.Fencer) (bool, error) {
 	case !k.Own.Held():
 		return false, errors.New("no leader lease")
 	case k.MayGo(k.Own.Revision):
-		return false, errors.New("it is not known yet whether the leader key was given away")
+		return false, errors.New("a request to release the leader key has an unknown outcome")
 	default:
 		return k.FencerHolds(f), nil
 	}
@@ -75,7 +75,7 @@ func (k Keeper) MayExchange(f election.Fencer) bool { return !k.Leader().Held() 
 // new lease if the agent died.
 func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error) {
 	if !k.FencerHolds(f) {
-		return false, errors.New("the fencer is not known to hold this leader lease")
+		return false, errors.New("the fencer is not known to be armed for this leader lease")
 	}
 	return f.Until > until, nil
 }

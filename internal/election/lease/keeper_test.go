@@ -14,15 +14,15 @@ const (
 	began  = 100 * time.Second
 )
 
-// at is what a round that begins then depends on.
+// at returns the Env of a round that starts at now.
 func at(now election.Instant) lease.Env { return lease.Env{Now: now, TTL: ttl, Margin: margin} }
 
-// withLease has a lease that was granted when the test began.
+// withLease returns a Keeper whose lease was granted at the start of the test.
 func withLease() lease.Keeper {
 	return lease.Keeper{Lease: lease.Lease{ID: 7, TTL: ttl, Asked: ttl, Sent: began}}
 }
 
-// leading has won the leader key of revision 50, and its fencer is armed under number 3.
+// leading returns a Keeper that has won the leader key at revision 50, with its fencer armed under number 3.
 func leading() lease.Keeper {
 	k := withLease()
 	k.Won(election.Own{Revision: 50, Lease: 7, Sent: began, TTL: ttl}, false)
@@ -34,26 +34,26 @@ func armed() election.Fencer {
 	return election.Fencer{Alive: true, Armed: true, Arm: 3, Revision: 50, Lease: 7, Until: began + ttl - margin}
 }
 
-func TestWhatARoundAsksFor(t *testing.T) {
+func TestNext_SelectsRequest(t *testing.T) {
 	t.Parallel()
 	claimed := withLease()
 	claimed.Won(election.Own{Revision: 9, Lease: 7, Sent: began, TTL: ttl}, true)
-	late := began + ttl // past every line of what was proven when the test began
+	late := began + ttl // past every deadline of the initial proof
 	for _, c := range []struct {
 		name string
 		k    lease.Keeper
 		e    lease.Env
 		want lease.Request
 	}{
-		{"no lease", lease.Keeper{}, at(began), lease.Grant},
+		{"no etcd lease", lease.Keeper{}, at(began), lease.Grant},
 		{"a lease", withLease(), at(began), lease.KeepAlive},
 		{"a lease, late", withLease(), at(late), lease.KeepAlive},
 		{"a claim", claimed, at(began), lease.ProveClaim},
-		{"a claim that nobody came to use", claimed, at(late), lease.DropClaim},
+		{"an unused claim", claimed, at(late), lease.DropClaim},
 		{"a claim whose job has lost the store", claimed, func() lease.Env { e := at(late); e.Bootstrapping = true; return e }(), lease.Wait},
 		{"the leader key", leading(), at(began), lease.Prove},
 		{"a leader key that was not proven in time", leading(), at(late), lease.Wait},
-		{"the same in a pause", leading(), func() lease.Env { e := at(late); e.Paused = true; return e }(), lease.Prove},
+		{"the same while paused", leading(), func() lease.Env { e := at(late); e.Paused = true; return e }(), lease.Prove},
 	} {
 		if got := c.k.Next(c.e); got.Do != c.want {
 			t.Errorf("%s: got request %d, want %d", c.name, got.Do, c.want)
@@ -61,16 +61,16 @@ func TestWhatARoundAsksFor(t *testing.T) {
 	}
 }
 
-// An agent never keeps a lease alive for long whose leader key it does not hold, paused or not: nobody would lead, and
-// nobody could.
-func TestALeaseWithAStrayLeaderKeyIsGivenUp(t *testing.T) {
+// An agent never keeps renewing a lease that carries a leader key that it does not hold, even while paused. No leader
+// could be elected.
+func TestNext_AbandonsLeaseWithForeignKey(t *testing.T) {
 	t.Parallel()
 	for _, paused := range []bool{false, true} {
 		k := withLease()
 		e := at(began)
 		e.Bears, e.Paused = true, paused
 		if got := k.Next(e).Do; got != lease.KeepAlive {
-			t.Errorf("paused %t: request %d before the key could be taken up", paused, got)
+			t.Errorf("paused %t: request %d before the key could be adopted", paused, got)
 		}
 		e.Now += ttl / 2
 		e.Winning = true
@@ -82,13 +82,13 @@ func TestALeaseWithAStrayLeaderKeyIsGivenUp(t *testing.T) {
 			t.Errorf("paused %t: request %d, lease %d", paused, got, k.Lease.ID)
 		}
 		if got := k.Next(e).Do; got != lease.Grant {
-			t.Errorf("paused %t: request %d after the lease was given up", paused, got)
+			t.Errorf("paused %t: request %d after the lease was abandoned", paused, got)
 		}
 	}
 }
 
-// A key that was taken up in between begins anew.
-func TestAKeyTakenUpInTimeIsNoStray(t *testing.T) {
+// Adopting a key resets the timer for foreign keys.
+func TestNext_AdoptedKeyResetsForeignTimer(t *testing.T) {
 	t.Parallel()
 	k := withLease()
 	e := at(began)
@@ -99,13 +99,12 @@ func TestAKeyTakenUpInTimeIsNoStray(t *testing.T) {
 	k.Drop(false)
 	e.Now += ttl / 2
 	if got := k.Next(e).Do; got != lease.KeepAlive {
-		t.Errorf("request %d at the first sight of another key", got)
+		t.Errorf("request %d on the first observation of another key", got)
 	}
 }
 
-// However slow the store is, a round ends while there is time to ask again, and rounds come at the pace of the lease that
-// counts.
-func TestARoundLeavesTimeForAnother(t *testing.T) {
+// However slow the store is, a round ends in time for a retry. The interval follows the granted TTL.
+func TestNext_LeavesTimeForRetry(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	end := k.Own.DemoteAt(margin)
@@ -119,13 +118,13 @@ func TestARoundLeavesTimeForAnother(t *testing.T) {
 		}
 	}
 	e := at(began)
-	e.TTL = 10 * ttl // asked for by now, and not granted yet
+	e.TTL = 10 * ttl // configured but not granted yet
 	if r := k.Next(e); r.Every > ttl/3 {
 		t.Errorf("a lease of %s is proven every %s", ttl, r.Every)
 	}
 }
 
-func TestAProofCountsOnceTheFencerHasTheDeadline(t *testing.T) {
+func TestProven_TakesEffectAfterFencerAcknowledges(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	r := k.Next(at(began + time.Second))
@@ -135,18 +134,18 @@ func TestAProofCountsOnceTheFencerHasTheDeadline(t *testing.T) {
 		t.Fatalf("proven %t: next %+v, now %+v", ok, own, k)
 	}
 	if got := k.Extend(own, armed(), false); got != lease.Renew {
-		t.Fatalf("order %d", got)
+		t.Fatalf("fencer action %d", got)
 	}
 	if k.Prolong(own); k.Own.Sent != ans.Sent {
 		t.Errorf("counts from %s, want %s", k.Own.Sent, ans.Sent)
 	}
 	k.Lease.ID = 8
 	if _, ok := k.Proven(r, ans); ok {
-		t.Error("the answer for another lease counts")
+		t.Error("a response for another lease counts")
 	}
 }
 
-func TestAnOldAnswerMovesNothingBack(t *testing.T) {
+func TestProlong_IgnoresOlderProof(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	old := k.Own
@@ -159,13 +158,13 @@ func TestAnOldAnswerMovesNothingBack(t *testing.T) {
 	}
 }
 
-func TestWhatTheFencerIsTold(t *testing.T) {
+func TestExtend_SelectsFencerAction(t *testing.T) {
 	t.Parallel()
 	none, lapsed := election.Fencer{}, armed()
 	lapsed.Armed = false
 	unarmed, moved := leading(), leading()
 	unarmed.Armed = 0
-	moved.Own.TTL = ttl / 2 // the key is about to hang on a shorter lease
+	moved.Own.TTL = ttl / 2 // the key is about to move to a shorter lease
 	for _, c := range []struct {
 		name   string
 		k      lease.Keeper
@@ -174,21 +173,22 @@ func TestWhatTheFencerIsTold(t *testing.T) {
 		want   lease.Order
 	}{
 		{"armed", leading(), armed(), false, lease.Renew},
-		{"its deadline passed", leading(), lapsed, false, lease.Renew}, // it refuses
-		{"its deadline passed in a pause", leading(), lapsed, true, lease.ArmAgain},
+		{"its deadline passed", leading(), lapsed, false, lease.Renew}, // the fencer refuses
+		{"its deadline passed while paused", leading(), lapsed, true, lease.ArmAgain},
 		{"not armed yet", unarmed, lapsed, false, lease.Nothing},
-		{"not armed, and gone", unarmed, none, false, lease.Refused},
-		{"a proof of before the lease became shorter", moved, armed(), false, lease.Refused},
-		{"the same in a pause", moved, lapsed, true, lease.Refused},
+		{"not armed and not running", unarmed, none, false, lease.Refused},
+		{"a proof from before the lease was shortened", moved, armed(), false, lease.Refused},
+		{"the same while paused", moved, lapsed, true, lease.Refused},
 	} {
 		if got := c.k.Extend(leading().Own, c.f, c.paused); got != c.want {
-			t.Errorf("%s: got order %d, want %d", c.name, got, c.want)
+			t.Errorf("%s: got fencer action %d, want %d", c.name, got, c.want)
 		}
 	}
 }
 
-// An answer that came too late must not cost a leader its lease: the fencer holds it, under a number that nobody remembers.
-func TestANumberThatWasTakenUnheardIsFound(t *testing.T) {
+// A late response must not cost the leader its lease: the fencer is armed, under a number that the agent did not
+// record.
+func TestFindArmed_RecoversUnacknowledgedArm(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	late := armed()
@@ -198,12 +198,12 @@ func TestANumberThatWasTakenUnheardIsFound(t *testing.T) {
 	}
 	late.Arm, late.Revision = 5, 49
 	if k.FindArmed(late); k.Armed != 4 {
-		t.Error("what it holds for another key counts")
+		t.Error("an arm for another key counts")
 	}
 }
 
-// Whatever may still give the key away, nothing writable starts under it until that is known.
-func TestNothingIsArmedForAKeyThatMayGo(t *testing.T) {
+// No writable server starts under a key while a release may be in flight.
+func TestReady_RefusesWhileReleasePending(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	if ready, err := k.Ready(armed()); !ready || err != nil {
@@ -216,21 +216,21 @@ func TestNothingIsArmedForAKeyThatMayGo(t *testing.T) {
 	}
 	k.Release(50)
 	if _, err := k.Ready(armed()); err == nil {
-		t.Error("a start under a key that may be given away at any moment")
+		t.Error("a start is allowed while a release is pending")
 	}
 	if k.Settled(50, 61); k.Own.Revision != 61 || k.Released != 50 {
-		t.Errorf("after it was written anew: %+v", k)
+		t.Errorf("after the rewrite: %+v", k)
 	}
 	if ready, err := k.Ready(armed()); !ready || err != nil {
-		t.Errorf("after it was written anew: ready %t, %v", ready, err)
+		t.Errorf("after the rewrite: ready %t, %v", ready, err)
 	}
 	k.Drop(false)
 	if _, err := k.Ready(armed()); err == nil {
-		t.Error("a start without a leader key")
+		t.Error("a start is allowed without a leader key")
 	}
 }
 
-func TestWhatBecameOfAKeyThatWasToBeGivenAway(t *testing.T) {
+func TestResolveRelease(t *testing.T) {
 	t.Parallel()
 	own := election.Own{Revision: 50, Lease: 7}
 	key := func(name string, id election.LeaseID, revision int64) election.Leader {
@@ -246,10 +246,10 @@ func TestWhatBecameOfAKeyThatWasToBeGivenAway(t *testing.T) {
 	}{
 		{"gone", election.Leader{}, nil, 0, true},
 		{"another's", key("b", 8, 60), nil, 0, true},
-		{"as it was: the request may still arrive", key("a", 7, 50), nil, 50, false},
-		{"written anew by an earlier try", key("a", 7, 60), nil, 60, true},
-		{"under the name of before", key("old", 7, 50), nil, 50, false},
-		{"under the name of before, and another member has the new one", key("old", 7, 50), other, 0, true},
+		{"unchanged, so the request may still arrive", key("a", 7, 50), nil, 50, false},
+		{"rewritten by an earlier attempt", key("a", 7, 60), nil, 60, true},
+		{"under the former name", key("old", 7, 50), nil, 50, false},
+		{"under the former name, while another member has the new one", key("old", 7, 50), other, 0, true},
 	} {
 		revision, known := lease.Fate(own, &election.Cluster{Leader: c.leader, Members: c.members}, "a")
 		if revision != c.revision || known != c.known {
@@ -258,15 +258,15 @@ func TestWhatBecameOfAKeyThatWasToBeGivenAway(t *testing.T) {
 	}
 }
 
-// The shorter of two leases counts until the key is known to hang on the new one.
-func TestAChangeOfTheTimeToLive(t *testing.T) {
+// The shorter of two leases applies until the key is known to be attached to the new one.
+func TestExchange_ChangesTTL(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	if k.WantsTTL(ttl) || !k.WantsTTL(ttl/2) {
-		t.Fatal("another ttl is wanted, or is not")
+		t.Fatal("wrong result from NeedsNewTTL")
 	}
 	if gone := (election.Fencer{}); k.MayExchange(gone) || !k.MayExchange(armed()) {
-		t.Error("the lease is exchanged while the fencer may hear of its deadline later, or never")
+		t.Error("MayExchange does not depend on whether the fencer is known to be armed")
 	}
 	next := lease.Lease{ID: 8, TTL: ttl / 2, Asked: ttl / 2, Sent: began + time.Second}
 	before := k.Exchange(next)
@@ -277,14 +277,14 @@ func TestAChangeOfTheTimeToLive(t *testing.T) {
 		t.Errorf("the deadline of the longer lease stays: %t, %v", due, err)
 	}
 	if _, err := k.Shorten(election.Fencer{Alive: true}, 0); err == nil {
-		t.Error("the key moves under a fencer of which nothing is known")
+		t.Error("the key moves although the fencer's state is unknown")
 	}
 	if k.Moved(50, 60, next); k.Own.Revision != 60 || k.Own.Lease != 8 || k.Own.Sent != next.Sent {
 		t.Errorf("after the key has moved: %+v", k.Own)
 	}
 }
 
-func TestWhatAnAgentFindsAtItsStart(t *testing.T) {
+func TestResume(t *testing.T) {
 	t.Parallel()
 	lapsed, empty := armed(), election.Fencer{Alive: true}
 	lapsed.Armed = false
@@ -295,32 +295,32 @@ func TestWhatAnAgentFindsAtItsStart(t *testing.T) {
 		want election.Instant
 	}{
 		{"an armed fencer", armed(), false, armed().Until},
-		{"one whose deadline has passed", lapsed, false, 0},
-		{"a primary that was left running in a pause", lapsed, true, began + ttl},
+		{"a fencer whose deadline has passed", lapsed, false, 0},
+		{"a primary left running during a pause", lapsed, true, began + ttl},
 		{"nothing", empty, false, 0},
-		{"a primary in a pause, without a key", empty, true, 0},
+		{"a primary during a pause, without a key", empty, true, 0},
 	} {
 		var k lease.Keeper
 		if got := k.Resume(c.f, c.left, at(began)); got != c.want {
-			t.Errorf("%s: ask the store until %s, want %s", c.name, got, c.want)
+			t.Errorf("%s: query the store until %s, want %s", c.name, got, c.want)
 		}
 	}
 	var k lease.Keeper
 	k.Resume(armed(), false, at(began))
 	k.Resumed(armed(), lease.Answer{Sent: began, TTL: ttl, Term: 4, Holds: true})
 	if ready, err := k.Ready(armed()); !ready || err != nil || k.Lease.ID != 7 {
-		t.Errorf("taken up: %+v, ready %t, %v", k, ready, err)
+		t.Errorf("resumed: %+v, ready %t, %v", k, ready, err)
 	}
 	if k.Lose(k.Own); k.Own.Held() || k.Lease.ID != 0 || k.Armed != 3 {
-		t.Errorf("after the key went: %+v", k)
+		t.Errorf("after the key was lost: %+v", k)
 	}
 }
 
-func TestWhatIsLeftWhenALeaderKeyIsForgotten(t *testing.T) {
+func TestDrop(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	if disarm := k.Drop(true); disarm != 0 || k.Armed != 3 || k.Own.Held() {
-		t.Errorf("in a pause: disarm %d, %+v", disarm, k)
+		t.Errorf("while paused: disarm %d, %+v", disarm, k)
 	}
 	k = leading()
 	if disarm := k.Drop(false); disarm != 3 || k.Armed != 0 || k.Own.Held() || k.Lease.ID != 7 {
@@ -328,7 +328,7 @@ func TestWhatIsLeftWhenALeaderKeyIsForgotten(t *testing.T) {
 	}
 }
 
-func TestAPausedFencerIsHeldOffOnlyWithoutAProof(t *testing.T) {
+func TestHoldOff_OnlyWhilePausedWithoutProof(t *testing.T) {
 	t.Parallel()
 	k, e := leading(), at(began+ttl)
 	if until := k.HoldOff(armed(), e); until != 0 {
@@ -340,11 +340,11 @@ func TestAPausedFencerIsHeldOffOnlyWithoutAProof(t *testing.T) {
 	}
 	e.Now = began
 	if until := k.HoldOff(armed(), e); until != 0 {
-		t.Errorf("with a proof of a moment ago held off until %s", until)
+		t.Errorf("with a recent proof held off until %s", until)
 	}
 }
 
-func TestPromisesCountOnlyForTheLeaderThatAsked(t *testing.T) {
+func TestPromised_OnlyForRequestingLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	asked := began + 8*time.Second
@@ -355,12 +355,12 @@ func TestPromisesCountOnlyForTheLeaderThatAsked(t *testing.T) {
 		t.Error("promises to another leader key count")
 	}
 	if _, err := k.Promised(50, asked, at(began+ttl)); err == nil {
-		t.Error("promises bring back a leader lease that has run into its margin")
+		t.Error("promises extend a leader lease that has entered its margin")
 	}
 }
 
-// A leader lease just won counts from a keep-alive, which a former leader of the store may have answered.
-func TestALeaderLeaseIsSureInOneRaftTerm(t *testing.T) {
+// A new leader lease counts from a keep-alive, which a deposed etcd leader may have served.
+func TestLeaderLease_SureWithinOneRaftTerm(t *testing.T) {
 	t.Parallel()
 	k := withLease()
 	if _, sure := k.Lease.LeaderLease(50, 9); !sure {
@@ -368,7 +368,7 @@ func TestALeaderLeaseIsSureInOneRaftTerm(t *testing.T) {
 	}
 	k.KeptAlive(7, lease.Answer{Sent: began + 1, TTL: ttl, Term: 4})
 	if !k.Fresh(began+ttl/20) || k.Fresh(began+ttl/5) {
-		t.Error("a lease is fresh for a moment")
+		t.Error("Fresh must be true only shortly after a keep-alive")
 	}
 	if own, sure := k.Lease.LeaderLease(50, 4); !sure || own.Sent != began+1 || own.Lease != 7 {
 		t.Errorf("got %+v, sure %t", own, sure)
@@ -378,53 +378,53 @@ func TestALeaderLeaseIsSureInOneRaftTerm(t *testing.T) {
 	}
 }
 
-func TestUntilWhenAMemberIsShownAsThePrimary(t *testing.T) {
+func TestServeUntil(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	green := lease.Serving{Now: began, Margin: margin, Serves: true, Fencer: armed()}
 	if until := k.ServeUntil(green); until <= began || until > k.Own.DemoteAt(margin) || until > armed().Until-margin {
-		t.Errorf("shown until %s", until)
+		t.Errorf("serves until %s", until)
 	}
 	for name, change := range map[string]func(*lease.Serving, *lease.Keeper){
-		"its server is stopped, or does not serve":    func(s *lease.Serving, _ *lease.Keeper) { s.Serves = false },
-		"the store has shown another leader":          func(s *lease.Serving, _ *lease.Keeper) { s.Refuted = true },
-		"the fencer is gone":                          func(s *lease.Serving, _ *lease.Keeper) { s.Fencer.Alive = false },
-		"the fencer holds no deadline":                func(s *lease.Serving, _ *lease.Keeper) { s.Fencer.Armed = false },
-		"the leader before may still be shown as one": func(s *lease.Serving, _ *lease.Keeper) { s.From = began + 1 },
-		"the leader key was given away":               func(_ *lease.Serving, k *lease.Keeper) { k.Drop(false) },
-		"there is only a claim":                       func(_ *lease.Serving, k *lease.Keeper) { k.Claim = true },
-		"its voters may have replaced it":             func(s *lease.Serving, _ *lease.Keeper) { s.Voters, s.Now = true, began+1 },
+		"its server is stopped or not accepting clients":      func(s *lease.Serving, _ *lease.Keeper) { s.Serves = false },
+		"the store has shown another leader":                  func(s *lease.Serving, _ *lease.Keeper) { s.Refuted = true },
+		"the fencer is not running":                           func(s *lease.Serving, _ *lease.Keeper) { s.Fencer.Alive = false },
+		"the fencer holds no deadline":                        func(s *lease.Serving, _ *lease.Keeper) { s.Fencer.Armed = false },
+		"the previous leader may still pass its health check": func(s *lease.Serving, _ *lease.Keeper) { s.From = began + 1 },
+		"the leader key was released":                         func(_ *lease.Serving, k *lease.Keeper) { k.Drop(false) },
+		"there is only a claim":                               func(_ *lease.Serving, k *lease.Keeper) { k.Claim = true },
+		"its voters may have replaced it":                     func(s *lease.Serving, _ *lease.Keeper) { s.Voters, s.Now = true, began+1 },
 	} {
 		s, k := green, k
 		if change(&s, &k); k.ServeUntil(s) > s.Now {
-			t.Errorf("%s: shown until %s", name, k.ServeUntil(s))
+			t.Errorf("%s: serves until %s", name, k.ServeUntil(s))
 		}
 	}
-	heartbeatAt := green
-	heartbeatAt.Voters, heartbeatAt.Heard, heartbeatAt.Silence = true, began, time.Second
-	if until := k.ServeUntil(heartbeatAt); until <= began || until >= began+time.Second {
-		t.Errorf("with voters that have just heard it: shown until %s", until)
+	withVoters := green
+	withVoters.Voters, withVoters.Heard, withVoters.Silence = true, began, time.Second
+	if until := k.ServeUntil(withVoters); until <= began || until >= began+time.Second {
+		t.Errorf("with a recent heartbeat: serves until %s", until)
 	}
 }
 
-func TestAKeyOnTheOwnLeaseIsNoSuccessor(t *testing.T) {
+func TestSuperseded_IgnoresKeyOnOwnLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	c := election.Cluster{Revision: 60, Leader: election.Leader{Present: true, ModRevision: 60, Lease: 7}}
 	if k.Succeeded(&c) {
-		t.Error("the own key, written anew, is another's")
+		t.Error("this member's rewritten key counts as a successor")
 	}
 	if c.Leader.Lease = 8; !k.Succeeded(&c) {
-		t.Error("another's key is not seen")
+		t.Error("another member's key is not detected")
 	}
 	if c.Revision = 49; k.Succeeded(&c) {
 		t.Error("an older snapshot shows a successor")
 	}
 	c = election.Cluster{Revision: 60, LeaderEpoch: election.LeaderEpoch{ModRevision: 55, Lease: 8}}
 	if !k.Succeeded(&c) {
-		t.Error("another's leader epoch is not seen where its key was deleted")
+		t.Error("another member's epoch is not detected after its key was deleted")
 	}
 	if c.LeaderEpoch.Lease = 7; k.Succeeded(&c) {
-		t.Error("the own leader epoch is another's")
+		t.Error("this member's epoch counts as a successor")
 	}
 }

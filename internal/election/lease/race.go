@@ -16,9 +16,9 @@ type Race struct {
 func (r *Race) Begin(over int64, votes, promised bool) (why string) {
 	switch {
 	case !votes && promised:
-		return "this member promised the primary not to race"
+		return "this member gave the primary a failsafe promise not to acquire the leader key"
 	case r.running:
-		return "another race is under way"
+		return "another attempt to acquire the leader key is in progress"
 	}
 	r.running = true
 	r.unknown = r.unknown && r.over == over // a transaction that compared an older epoch cannot succeed

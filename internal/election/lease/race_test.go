@@ -6,23 +6,23 @@ import (
 	"github.com/pgha/pgha/internal/election/lease"
 )
 
-func TestRaceAndPromiseExcludeEachOther(t *testing.T) {
+func TestRace_ExcludesPromise(t *testing.T) {
 	var r lease.Race
 	if why := r.Begin(5, false, true); why == "" {
-		t.Error("a race by time is begun in spite of a promise")
+		t.Error("a race on lease expiry starts despite a promise")
 	}
 	if why := r.Begin(5, true, true); why != "" {
-		t.Errorf("a takeover by votes is barred by a promise: %s", why)
+		t.Errorf("a promise blocks a quorum failover: %s", why)
 	}
 	if !r.Open() {
 		t.Error("a race in flight is not open")
 	}
 	if why := r.Begin(5, false, false); why == "" {
-		t.Error("a second race is begun beside the first")
+		t.Error("a second race starts while the first is running")
 	}
 	r.End(false)
 	if r.Open() {
-		t.Error("a race that certainly came to nothing is still open")
+		t.Error("a race that definitely failed is still open")
 	}
 	if why := r.Begin(5, false, false); why != "" {
 		t.Fatal(why)
@@ -37,7 +37,7 @@ func TestRaceAndPromiseExcludeEachOther(t *testing.T) {
 	}
 	r.End(false)
 	if !r.Open() {
-		t.Error("the second try came to nothing, but the first may still be carried out")
+		t.Error("the race is closed although the first attempt may still succeed")
 	}
 	r.Moved(6)
 	if r.Open() {

@@ -141,9 +141,9 @@ func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election
 	own := k.Leader()
 	switch {
 	case !own.Held() || own.Revision != revision:
-		return own, errors.New("the leader lease changed meanwhile")
+		return own, errors.New("the leader lease changed during the failsafe round")
 	case e.Now >= own.DemoteAt(e.Margin):
-		return own, errors.New("the leader lease has run into its margin")
+		return own, errors.New("the leader lease has entered its safety margin")
 	}
 	own.Promised = max(own.Promised, sent)
 	return own, nil

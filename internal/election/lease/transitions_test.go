@@ -6,8 +6,8 @@ import (
 	"github.com/pgha/pgha/internal/election/lease"
 )
 
-// The word about a lease may come after the next one was granted.
-func TestOnlyTheLeaseThatIsGoneIsReplaced(t *testing.T) {
+// The expiry of a lease may be reported after the next one was granted.
+func TestExpired_IgnoresEarlierLease(t *testing.T) {
 	t.Parallel()
 	k := withLease()
 	if k.Gone(6); k != withLease() || k.TTLOf(6) != 0 || k.TTLOf(7) != ttl {
@@ -15,15 +15,15 @@ func TestOnlyTheLeaseThatIsGoneIsReplaced(t *testing.T) {
 	}
 	k.Gone(7)
 	if _, counts := k.Proven(lease.Round{Lease: 7}, lease.Answer{Sent: began, TTL: ttl, Holds: true}); counts {
-		t.Error("a late answer counts for a lease that is gone")
+		t.Error("a late response counts for an expired lease")
 	}
 	if got := k.Next(at(began)).Do; got != lease.Grant {
 		t.Errorf("request %d without a lease", got)
 	}
 }
 
-// The server may still be writable. Only Drop ends a leader lease, and says what to disarm.
-func TestALeaderLeaseIsRememberedAfterItsLeaseIsGone(t *testing.T) {
+// The server may still be writable. Only Drop ends a leader lease and returns the arm number to disarm.
+func TestExpired_KeepsLeaderLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	if k.Gone(7); k.Leader() != leading().Own || k.Drop(false) != 3 {
@@ -31,8 +31,8 @@ func TestALeaderLeaseIsRememberedAfterItsLeaseIsGone(t *testing.T) {
 	}
 }
 
-// The fencer may have been armed again before its answer came.
-func TestOnlyTheArmThatWasDisarmedIsForgotten(t *testing.T) {
+// The fencer may have been armed again before its response arrived.
+func TestDisarmed_IgnoresEarlierArm(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	if k.Disarmed(2); k != leading() {
@@ -40,20 +40,20 @@ func TestOnlyTheArmThatWasDisarmedIsForgotten(t *testing.T) {
 	}
 	k.Disarmed(3)
 	if ready, err := k.Ready(armed()); ready || err != nil {
-		t.Errorf("the fencer is not to be armed again: ready: %t, %v", ready, err)
+		t.Errorf("the fencer should need arming again: ready: %t, %v", ready, err)
 	}
 	if arm := k.Drop(false); arm != 0 {
 		t.Errorf("arm %d is disarmed twice", arm)
 	}
 }
 
-// Released stays: an earlier request for the same key may still be on its way.
-func TestAReleaseThatWasNotSentLeavesTheKeyInUse(t *testing.T) {
+// Released is retained because an earlier request for the same key may still be in flight.
+func TestNotSent_KeepsKeyInUse(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	k.Release(50)
 	if _, err := k.Ready(armed()); err == nil {
-		t.Error("a server may start while the key may go")
+		t.Error("a server may start while a release is pending")
 	}
 	k.NotSent()
 	if ready, err := k.Ready(armed()); !ready || err != nil || k.Own != leading().Own || k.Released != 50 {

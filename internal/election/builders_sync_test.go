@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	syncRev     = 55
-	testSilence = 700 * time.Millisecond
+	syncRev             = 55
+	testFailoverTimeout = 700 * time.Millisecond
 )
 
 func dataOf(name string) string { return "data-" + name }
@@ -49,7 +49,7 @@ func publish(v *View, s SyncState) {
 }
 
 func synchronous(v View) View {
-	v.Policy.Sync = SyncPolicy{Mode: SyncQuorum, Nodes: 1, Silence: testSilence}
+	v.Policy.Sync = SyncPolicy{Mode: SyncQuorum, Nodes: 1, Silence: testFailoverTimeout}
 	v.Local.DataID = dataOf(v.Self.Name)
 	v.Store.Cluster.Members = slices.Clone(v.Store.Cluster.Members)
 	for i := range v.Store.Cluster.Members {
@@ -82,7 +82,7 @@ func lostVoter() View {
 }
 
 // probeLost adds probe responses in which the named members report that they have lost the leader.
-func heard(v *View, lost ...string) {
+func probeLost(v *View, lost ...string) {
 	v.Probes = Probes{StartedAt: testNow - 150*time.Millisecond, DoneAt: testNow - 50*time.Millisecond}
 	for _, m := range v.Store.Cluster.Members {
 		if m.Name == v.Self.Name || m.Name == "a" {
@@ -128,7 +128,7 @@ func winner() View {
 }
 
 // expireLeader deletes the leader key and proves the vacancy.
-func gone(v *View) {
+func expireLeader(v *View) {
 	v.Store.Cluster.Leader = Leader{}
 	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseGone: Yes}
 }

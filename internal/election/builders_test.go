@@ -114,7 +114,7 @@ func emptyStore() View {
 }
 
 // requestSwitchover returns the leader's View with a due switchover request for candidate.
-func asked(candidate string) View {
+func requestSwitchover(candidate string) View {
 	v := healthyLeader()
 	v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: candidate, ModRevision: 90}
 	v.Store.FailoverAt = testNow - time.Second

@@ -20,11 +20,11 @@ type row struct {
 	// also lists exactly the reconcile rules that must apply.
 	also []RuleID
 	// contains is an expected substring of Plan.Reason or Plan.Change.
-	says string
+	contains string
 	// wake is the expected Plan.Wake, if not zero.
 	wake time.Duration
 	// problem is the expected Plan.Problem.
-	trouble bool
+	problem bool
 }
 
 func (r row) build() View {
@@ -40,7 +40,7 @@ func allRows() []row {
 	for _, part := range [][]row{
 		blockRows(), jobRows(), stopRows(), leaderLeaseRows(), pauseRows(), ownerRows(), startRows(), switchoverRows(),
 		memberDataRows(), memberDownRows(), memberRunningRows(), bootstrapRows(), vacantRows(), raceRows(), reconcileRows(),
-		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), soonRows(), wentBackRows(), remoteRows(),
+		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 	} {
 		all = append(all, part...)
 	}
@@ -77,14 +77,14 @@ func TestDecide(t *testing.T) {
 			if diff := cmp.Diff(r.also, reconcileHits(v, got), cmpopts.EquateEmpty()); diff != "" {
 				t.Errorf("reconcile rules (-want +got):\n%s", diff)
 			}
-			if text := got.Reason + "; waits for " + got.Change; !strings.Contains(text, r.says) {
-				t.Errorf("got reason %q, want it to contain %q", text, r.says)
+			if text := got.Reason + "; waits for " + got.Change; !strings.Contains(text, r.contains) {
+				t.Errorf("got reason %q, want it to contain %q", text, r.contains)
 			}
 			if r.wake != 0 && got.Wake != r.wake {
 				t.Errorf("got wake %s, want %s", got.Wake, r.wake)
 			}
-			if got.Trouble != r.trouble {
-				t.Errorf("got problem %t, want %t (%s)", got.Trouble, r.trouble, got)
+			if got.Trouble != r.problem {
+				t.Errorf("got problem %t, want %t (%s)", got.Trouble, r.problem, got)
 			}
 			if got.Reason == "" {
 				t.Error("the plan has no reason")
@@ -117,7 +117,7 @@ func TestRows_CoverEveryRule(t *testing.T) {
 	for _, r := range spaceRows() {
 		hit[MakeSpace(r.space).Rule] = true
 	}
-	for _, r := range retiredRows() {
+	for _, r := range preservedRows() {
 		hit[SurplusOf(pieces(r.data), r.tight).Rule] = true
 	}
 	for _, r := range tornRows() {

@@ -8,14 +8,14 @@ import (
 
 func TestMayPromise(t *testing.T) {
 	for _, tc := range []struct {
-		name, asker string
-		with        func(*View)
-		want        string
+		name, requester string
+		with            func(*View)
+		want            string
 	}{
 		{"a standby promises its leader", "a", func(*View) {}, ""},
 		{"store unreachable, request from the known leader", "a", func(v *View) { v.Store.FreshAt = testNow - time.Hour }, ""},
 		{"store unreachable, request from another member", "c", func(v *View) { v.Store.FreshAt = testNow - time.Hour }, ""},
-		{"no leader", "a", gone, ""},
+		{"no leader", "a", expireLeader, ""},
 		{"another member is the leader", "c", func(*View) {}, "a holds the leader key"},
 		{"itself", "b", func(*View) {}, "same name"},
 		{"it is the leader", "a", func(v *View) { v.Own = Own{Revision: 95} }, "holds the leader key"},
@@ -30,7 +30,7 @@ func TestMayPromise(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			v := syncVoter()
 			tc.with(&v)
-			got := MayPromise(v, tc.asker)
+			got := MayPromise(v, tc.requester)
 			if (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}
@@ -67,7 +67,7 @@ func TestLostLeader_ReportedOnlyWhenLost(t *testing.T) {
 		t.Errorf("got %d from a member that has lost its leader, want %d", got, leaderRev)
 	}
 	v := syncVoter()
-	gone(&v)
+	expireLeader(&v)
 	if got := LostLeader(v); got != leaderRev {
 		t.Errorf("got %d for a proven vacancy, want %d", got, leaderRev)
 	}
@@ -79,7 +79,7 @@ func TestLostLeader_ReportedOnlyWhenLost(t *testing.T) {
 
 func TestRoundInvalid_UsesSetAtEndOfRound(t *testing.T) {
 	set := failsafeSet()
-	asked := set[1:]
+	contacted := set[1:]
 	for _, tc := range []struct {
 		name string
 		with func(*View)
@@ -101,7 +101,7 @@ func TestRoundInvalid_UsesSetAtEndOfRound(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			v := cutOff()
 			tc.with(&v)
-			got := RoundMisses(v, asked)
+			got := RoundMisses(v, contacted)
 			if (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}

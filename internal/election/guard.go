@@ -165,7 +165,7 @@ func syncViolation(v *View, a Action) string {
 			return "refusing to delete the sync key: synchronous mode is on, or this member is not the leader"
 		}
 	case TakeOver:
-		return takeOverViolation(v, a)
+		return quorumFailoverViolation(v, a)
 	case AcquireLeader:
 		return acquireSyncViolation(v, a)
 	case Promote:

@@ -173,7 +173,7 @@ func settingViolation(v *View, s SyncSetting) string {
 	return ""
 }
 
-func takeOverViolation(v *View, t TakeOver) string {
+func quorumFailoverViolation(v *View, t TakeOver) string {
 	c := &v.Store.Cluster
 	old := c.Sync.QuorumConfig
 	switch {

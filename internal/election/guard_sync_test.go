@@ -11,7 +11,7 @@ import (
 // mode. The unmodified View is the control.
 func TestGuard_RejectsLossOfCommits(t *testing.T) {
 	one := func(sets ...VoterSet) Action { return WriteSync{State: syncOf(sets...)} }
-	over := victory(leaderRev, voteOf("b", 100), voteOf("c", 90))[0]
+	over := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))[0]
 	same := func(*View) {}
 	promotable := func() View {
 		v := syncLeader()
@@ -30,7 +30,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		name   string
 		view   func() View
 		good   Action
-		doctor func(*View)
+		mutate func(*View)
 		bad    Action
 		want   string
 	}{
@@ -60,7 +60,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a promotion without a setting (B4)", promotable, Promote{Sync: anyOf(1, "b", "c")}, same, Promote{}, "miss"},
 		{"a start without a setting", func() View { v := syncLeader(); v.Local.Server = ServerDown; return v }, StartPrimary{}, func(v *View) { v.Local.Sync.Setting = SyncSetting{} }, nil, "miss"},
 		{"failover with one vote too few", winner, over, func(v *View) { publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "b", "d"))) }, nil, "every published set"},
-		{"failover without the local vote", winner, over, same, victory(leaderRev, voteOf("c", 90))[0], "this member's vote"},
+		{"failover without the local vote", winner, over, same, wonFailover(leaderRev, voteOf("c", 90))[0], "this member's vote"},
 		{"failover by a member with less WAL (B18)", winner, over, func(v *View) { v.Local.Freeze.LSN = 80 }, nil, "more WAL than this member"},
 		{"failover with a withdrawn vote (B1)", winner, over, func(v *View) { v.Store.Cluster.Votes[1] = Vote{Name: "c", ModRevision: 72} }, nil, "not in the store"},
 		{"failover with a vote that was cast again", winner, over, func(v *View) { v.Store.Cluster.Votes[1].ModRevision++ }, nil, "not in the store"},
@@ -68,7 +68,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 			publish(v, syncOf(VoterSet{Voters: []Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2}))
 		}, nil, "every published set"},
 		{"failover in another leader epoch", winner, over, func(v *View) { v.Store.Cluster.LeaderEpoch.Epoch = 2 }, nil, "another leader epoch"},
-		{"failover against another leader key", winner, over, gone, nil, "current leader key"},
+		{"failover against another leader key", winner, over, expireLeader, nil, "current leader key"},
 		{"failover against a Patroni leader", winner, over, func(v *View) { v.Store.Cluster.LeaderEpoch.ModRevision = 20 }, nil, "has succeeded"},
 		{"failover after Patroni wrote the sync key (hazard 18)", winner, over, func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }, nil, "no quorum configuration"},
 		{"failover by a member that is not proven frozen", winner, over, func(v *View) { v.Local.Freeze.Proven = false }, nil, "is not frozen"},
@@ -83,7 +83,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 			return o
 		}(), "drops the old quorums"},
 		{"failover whose inherited quorum can miss the winner's WAL", winner, over, same, func() Action {
-			o := victory(leaderRev, voteOf("b", 100), voteOf("c", 90))[0].(TakeOver)
+			o := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))[0].(TakeOver)
 			o.Sync.QuorumConfig.Sets[0].Quorum = 1
 			return o
 		}(), "drops the old quorums"},
@@ -99,7 +99,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a vote by a server that is down", frozenVoter, CastVote{Vote: voteOf("b", 100)}, func(v *View) { v.Local.Server = ServerDown }, nil, "not a running standby"},
 		{"a thaw with an active vote", withdrawn, Thaw{}, func(v *View) { cast(v); v.Store.Cluster.Votes = []Vote{voteOf("b", 100)} }, nil, "vote is active"},
 		{"a thaw with a vote in flight (B21)", withdrawn, Thaw{}, func(v *View) { v.Local.Freeze.VoteSent = true }, nil, "in flight"},
-		{"a thaw without a leader", withdrawn, Thaw{}, gone, nil, "no leader"},
+		{"a thaw without a leader", withdrawn, Thaw{}, expireLeader, nil, "no leader"},
 		{"an unconditional withdrawal", winner, WithdrawVote{Revision: 71, LeaderRevision: leaderRev}, same, WithdrawVote{Revision: 71}, "without checking"},
 		{"a frozen member that follows (B2)", replaced, follow, func(v *View) { v.Local.Freeze.LeaderRevision = 95 }, nil, "frozen against"},
 		{"a frozen member that starts to follow (B2)", replaced, start, func(v *View) { v.Local.Freeze.LeaderRevision = 95 }, nil, "frozen against"},
@@ -118,7 +118,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 			if why := Violation(v, Plan{Actions: []Action{tc.good}}); why != "" {
 				t.Fatalf("the control is refused: %s", why)
 			}
-			tc.doctor(&v)
+			tc.mutate(&v)
 			bad := tc.bad
 			if bad == nil {
 				bad = tc.good

@@ -26,13 +26,13 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		v.Local = Local{Data: DataEmpty, Server: ServerDown}
 		return v
 	}
-	unled := func() View { v := emptied(); v.Store.Cluster.Leader = Leader{}; return v }
-	gifted := func() View {
+	leaderless := func() View { v := emptied(); v.Store.Cluster.Leader = Leader{}; return v }
+	handedOverKey := func() View {
 		v := healthyStandby()
 		v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: leaseOf("b")}
 		return v
 	}
-	stranger := func(v *View) {
+	otherLeader := func(v *View) {
 		v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 	}
 	slotted := func() View {
@@ -47,11 +47,11 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		name   string
 		view   func() View
 		action Action
-		doctor func(*View)
+		mutate func(*View)
 		want   string
 	}{
 		{"promotion without a leader lease", promotable, Promote{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
-		{"promotion while another holds the key", promotable, Promote{}, stranger, "another member holds"},
+		{"promotion while another holds the key", promotable, Promote{}, otherLeader, "another member holds"},
 		{"promotion within the margin", promotable, Promote{}, func(v *View) { v.Now = v.Own.DemoteAt(testMargin) }, "safety margin"},
 		{"promotion with a zero margin", promotable, Promote{}, func(v *View) {
 			v.Policy.Margin = 0
@@ -66,25 +66,25 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"step-down without a remote cluster", func() View { v := healthyLeader(); standbyCluster(&v); return v }, StepDown{To: remoteSource}, func(v *View) {
 			v.Policy.StandbyCluster = false
 		}, "not the configured remote cluster"},
-		{"start of a former primary's data as a standby", steppedAside, StartStandby{}, func(v *View) { v.Local.Remote.Parted = true }, "former primary"},
+		{"start of a former primary's data as a standby", returningCompared, StartStandby{}, func(v *View) { v.Local.Remote.Parted = true }, "former primary"},
 		{"removal of standby_cluster by a standby", steppingDown, LeadOn{}, func(v *View) { v.Local.Signal = true }, "remove standby_cluster"},
 		{
-			"rewind of a standby leader that has not diverged", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
+			"rewind of a standby leader that has not diverged", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
 			func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to have diverged",
 		},
 		{
-			"clone of the remote cluster over the only usable data", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceClone); return v },
+			"clone of the remote cluster over the only usable data", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceClone); return v },
 			Clone{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
 			othersCreate, "no other member",
 		},
 		{
-			"rewind of a primary to the remote cluster", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
+			"rewind of a primary to the remote cluster", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
 			func(v *View) { v.Local.Role = RolePrimary }, "not a running standby",
 		},
 		{
-			"rewind of the leader of an independent cluster", func() View { v := standbyLeader(); partedFromRemote(&v, DivergenceRewind); return v },
+			"rewind of the leader of an independent cluster", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
 			func(v *View) { v.Policy.StandbyCluster = false }, "this member holds the leader key",
 		},
@@ -109,7 +109,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"release of the key under a dying server (hazard 7)", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerDying }, "not proven down"},
 		{"release of the key under an unknown server", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerUnknown }, "not proven down"},
 		{"dropping the leader lease under a running server", downLeader, ForgetLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
-		{"acquiring an existing key", vacant, AcquireLeader{}, stranger, "still exists"},
+		{"acquiring an existing key", vacant, AcquireLeader{}, otherLeader, "still exists"},
 		{"acquiring a deleted key with a live lease (hazard 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseGone = No }, "may not have expired"},
 		{"acquiring a key whose lease is unknown", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Lease = 0 }, "may not have expired"},
 		{"acquiring a key with a stale release record", vacant, AcquireLeader{}, func(v *View) {
@@ -120,11 +120,11 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"acquiring a key that the fencer was armed for, in a replaced store", pausedAway, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "etcd was replaced"},
 		{"acquiring the key of a later leader epoch than the fencer was armed for", pausedAway, AcquireLeader{}, func(v *View) { v.Fencer.Revision-- }, "may not have expired"},
 		{"acquiring a key for a standby because the fencer was armed", pausedAway, AcquireLeader{}, func(v *View) { v.Local.Role = RoleStandby }, "may not have expired"},
-		{"adopting a key with this member's name on another lease (hazard 8)", gifted, AdoptHandOver{Revision: 95}, func(v *View) {
+		{"adopting a key with this member's name on another lease (hazard 8)", handedOverKey, AdoptHandOver{Revision: 95}, func(v *View) {
 			v.Store.Cluster.Leader.Lease = 99
 		}, "this agent's lease"},
-		{"adopting a key without a lease", gifted, AdoptHandOver{Revision: 95}, func(v *View) { v.Lease, v.Store.Cluster.Leader.Lease = 0, 0 }, "this agent's lease"},
-		{"adopting a key that has since been rewritten", gifted, AdoptHandOver{Revision: 95}, func(v *View) {
+		{"adopting a key without a lease", handedOverKey, AdoptHandOver{Revision: 95}, func(v *View) { v.Lease, v.Store.Cluster.Leader.Lease = 0, 0 }, "this agent's lease"},
+		{"adopting a key that has since been rewritten", handedOverKey, AdoptHandOver{Revision: 95}, func(v *View) {
 			v.Store.Cluster.Leader.ModRevision = 96
 		}, "this agent's lease"},
 		{"rewind by the holder of the key", diverged, rewind, func(v *View) { v.Own = Own{Revision: 1} }, "this member holds the leader key"},
@@ -160,10 +160,10 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"clone from a replica on another timeline than the leader", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.Timeline = 2 }) }, "does not follow"},
 		{"clone from a stopped replica", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateStopped }) }, "does not follow"},
 		{"clone from a non-member", emptied, cloneOf("c"), func(v *View) { v.Store.Cluster.Members = v.Store.Cluster.Members[:2] }, "does not follow"},
-		{"backup restore over existing data", unled, Clone{}, func(v *View) { v.Local.Data = DataCluster }, "directory is in use"},
-		{"backup restore while there is a leader", unled, Clone{}, stranger, "there is a leader"},
+		{"backup restore over existing data", leaderless, Clone{}, func(v *View) { v.Local.Data = DataCluster }, "directory is in use"},
+		{"backup restore while there is a leader", leaderless, Clone{}, otherLeader, "there is a leader"},
 		{"bootstrap of a cluster that exists", emptyStore, Bootstrap{}, func(v *View) { v.Store.Cluster.Initialize.State = BootstrapDone }, "exists"},
-		{"bootstrap under a leader", emptyStore, ClaimBootstrap{}, stranger, "exists"},
+		{"bootstrap under a leader", emptyStore, ClaimBootstrap{}, otherLeader, "exists"},
 		{"bootstrap over existing data", emptyStore, ClaimBootstrap{}, func(v *View) { v.Local.Data = DataCluster }, "not empty"},
 		{"bootstrap into an unknown directory", emptyStore, Bootstrap{}, func(v *View) { v.Local.Data = DataUnknown }, "not empty"},
 		{"a job while another runs", downLeader, StartPrimary{}, func(v *View) { v.Job = Job{Kind: JobStop} }, "another is running"},
@@ -175,7 +175,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 					t.Fatalf("the control is refused: %s", why)
 				}
 			}
-			tc.doctor(&v)
+			tc.mutate(&v)
 			why := Violation(v, p)
 			if !strings.Contains(why, tc.want) {
 				t.Fatalf("got %q, want a refusal that contains %q", why, tc.want)

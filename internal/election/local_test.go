@@ -67,7 +67,7 @@ func TestLocalAfter_RecordsPromotionWithoutLeader(t *testing.T) {
 }
 
 func TestLocalDiffers(t *testing.T) {
-	look := func(change func(*Local)) Local {
+	observe := func(change func(*Local)) Local {
 		l := Local{
 			Server: ServerRunning, Role: RolePrimary, LSN: 100, Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
 			Sync: LocalSync{Known: true, InForce: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
@@ -91,7 +91,7 @@ func TestLocalDiffers(t *testing.T) {
 		{"a freeze", func(l *Local) { l.Freeze.Recorded = true }, true},
 		{"a role", func(l *Local) { l.Role = RoleStandby }, true},
 	} {
-		before, next := look(nil), look(r.change)
+		before, next := observe(nil), observe(r.change)
 		if got := next.Differs(&before); got != r.want {
 			t.Errorf("%s: differs %t, want %t", r.name, got, r.want)
 		}

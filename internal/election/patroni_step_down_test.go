@@ -10,7 +10,7 @@ func TestVacancyProven_PatroniSteppedDown(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		role   Role
-		asked  string // the leader that a switchover names
+		leader string // the leader that a switchover names
 		ahead  LSN    // relative to this member's position
 		proven bool
 	}{
@@ -24,7 +24,7 @@ func TestVacancyProven_PatroniSteppedDown(t *testing.T) {
 			v := vacant()
 			setMember(&v, "c", func(m *Member) { m.PghaVersion = "" })
 			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: v.Store.Cluster.LeaderEpoch.ModRevision + 1, Lease: 11, LeaseGone: No, Patroni: "c"}
-			v.Store.Cluster.Failover = FailoverRequest{Leader: tc.asked}
+			v.Store.Cluster.Failover = FailoverRequest{Leader: tc.leader}
 			v.Store.Cluster.Status.Optime = v.Local.LSN + tc.ahead
 			v.Probes.StartedAt = max(v.Probes.StartedAt, v.Store.Vacancy.Since)
 			setProbe(&v, "c", func(p *Probe) { *p = Probe{Name: "c", Role: tc.role} })

@@ -21,7 +21,7 @@ func TestCheckCandidate(t *testing.T) {
 	for _, r := range []struct {
 		name               string
 		answer             CandidateAnswer
-		switchover, byHand string
+		switchover, manual string
 	}{
 		{"empty status", CandidateAnswer{}, noStandby, noStandby},
 		{"a standby", own(func(*View) {}), "", ""},
@@ -37,13 +37,13 @@ func TestCheckCandidate(t *testing.T) {
 		{"a Patroni member tagged nofailover", CandidateAnswer{Running: true, NoFailover: true}, tagged, tagged},
 		{"a Patroni member whose watchdog failed", CandidateAnswer{Running: true, WatchdogFailed: true}, watchdog, watchdog},
 	} {
-		for byHand, want := range map[bool]string{false: r.switchover, true: r.byHand} {
+		for manual, want := range map[bool]string{false: r.switchover, true: r.manual} {
 			got := ""
-			if err := JudgeCandidate("b", r.answer, byHand); err != nil {
+			if err := JudgeCandidate("b", r.answer, manual); err != nil {
 				got = err.Error()
 			}
 			if got != want {
-				t.Errorf("%s, manual %t: got %q, want %q", r.name, byHand, got, want)
+				t.Errorf("%s, manual %t: got %q, want %q", r.name, manual, got, want)
 			}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 // pendingRows covers races against a member that could lead soon. In the basic case all processes were suspended for
 // longer than the TTL, and the fencer has just killed the last leader's server, which has more WAL than the others.
-func soonRows() []row {
+func pendingRows() []row {
 	with := func(s Soon, more func(*View)) func(*View) {
 		return func(v *View) {
 			setProbe(v, "a", func(p *Probe) { *p = Probe{Name: "a", Soon: s} })
@@ -16,11 +16,11 @@ func soonRows() []row {
 			}
 		}
 	}
-	waits := func(name, says string, s Soon, more func(*View)) row {
-		return row{name: name, view: vacant(), rule: "race.wait_better", says: says, with: with(s, more), wake: raceRetry}
+	waits := func(name, contains string, s Soon, more func(*View)) row {
+		return row{name: name, view: vacant(), rule: "race.wait_better", contains: contains, with: with(s, more), wake: raceRetry}
 	}
 	leads := func(name string, s Soon, more func(*View)) row {
-		return row{name: name, view: vacant(), rule: "race.acquire", want: crown(), with: with(s, more)}
+		return row{name: name, view: vacant(), rule: "race.acquire", want: acquiredByB(), with: with(s, more)}
 	}
 	ahead := Soon{Expected: true, Timeline: 1, LSN: 170}
 	cut := Soon{Expected: true, Timeline: 1, LSN: 170, NoStore: true}

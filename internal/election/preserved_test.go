@@ -19,14 +19,14 @@ func pieces(letters string) (all []Retired) {
 	return all
 }
 
-type retiredRow struct {
-	data  string
-	tight bool
-	goes  string
+type preservedRow struct {
+	data    string
+	tight   bool
+	removed string
 }
 
-func retiredRows() []retiredRow {
-	return []retiredRow{
+func preservedRows() []preservedRow {
+	return []preservedRow{
 		{"", true, ""},
 		{"AB", false, ""},
 		{"ABC", false, "C"},
@@ -41,34 +41,34 @@ func retiredRows() []retiredRow {
 	}
 }
 
-func tornRows() []retiredRow {
-	return []retiredRow{
+func tornRows() []preservedRow {
+	return []preservedRow{
 		{data: "aBCD"},
 		{data: "067"},
-		{data: "8", goes: "8"},
-		{data: "aB1789", goes: "89"},
+		{data: "8", removed: "8"},
+		{data: "aB1789", removed: "89"},
 	}
 }
 
 func TestTornSurplusOf_KeepsOneWeek(t *testing.T) {
 	for _, tc := range tornRows() {
-		gone := TornSurplusOf(pieces(tc.data))
-		if got := strings.Join(gone.Paths, ""); got != tc.goes || gone.Rule != "preserved.torn" || gone.Reason == "" {
-			t.Errorf("%q: %+v, want %q", tc.data, gone, tc.goes)
+		removal := TornSurplusOf(pieces(tc.data))
+		if got := strings.Join(removal.Paths, ""); got != tc.removed || removal.Rule != "preserved.torn" || removal.Reason == "" {
+			t.Errorf("%q: %+v, want %q", tc.data, removal, tc.removed)
 		}
-		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {
+		if why := SurplusViolation(pieces(tc.data), removal.Paths); why != "" {
 			t.Errorf("%q: the guard refuses: %s", tc.data, why)
 		}
 	}
 }
 
 func TestSurplusOf(t *testing.T) {
-	for _, tc := range retiredRows() {
-		gone := SurplusOf(pieces(tc.data), tc.tight)
-		if got := strings.Join(gone.Paths, ""); got != tc.goes || (gone.Rule == "preserved.disk_full") != tc.tight || gone.Reason == "" {
-			t.Errorf("%q, tight %t: %+v, want %q", tc.data, tc.tight, gone, tc.goes)
+	for _, tc := range preservedRows() {
+		removal := SurplusOf(pieces(tc.data), tc.tight)
+		if got := strings.Join(removal.Paths, ""); got != tc.removed || (removal.Rule == "preserved.disk_full") != tc.tight || removal.Reason == "" {
+			t.Errorf("%q, tight %t: %+v, want %q", tc.data, tc.tight, removal, tc.removed)
 		}
-		if why := SurplusViolation(pieces(tc.data), gone.Paths); why != "" {
+		if why := SurplusViolation(pieces(tc.data), removal.Paths); why != "" {
 			t.Errorf("%q, tight %t: the guard refuses: %s", tc.data, tc.tight, why)
 		}
 	}
@@ -77,8 +77,8 @@ func TestSurplusOf(t *testing.T) {
 // Regardless of the rules, the newest item that may contain lost transactions is kept.
 func TestSurplusViolation(t *testing.T) {
 	for _, tc := range []struct {
-		data, goes string
-		refused    bool
+		data, removed string
+		refused       bool
 	}{
 		{"aBCd", "aCd", false},
 		{"aBCd", "B", true},
@@ -88,8 +88,8 @@ func TestSurplusViolation(t *testing.T) {
 		{"78", "7", true},
 		{"1B", "B", true}, // torn WAL is no substitute for it
 	} {
-		if why := SurplusViolation(pieces(tc.data), strings.Split(tc.goes, "")); (why != "") != tc.refused {
-			t.Errorf("removing %q of %q: %q", tc.goes, tc.data, why)
+		if why := SurplusViolation(pieces(tc.data), strings.Split(tc.removed, "")); (why != "") != tc.refused {
+			t.Errorf("removing %q of %q: %q", tc.removed, tc.data, why)
 		}
 	}
 	for _, r := range []Space{{HalfRewound: true}, {Unique: Yes}} {

@@ -9,18 +9,18 @@ import (
 
 func raceRows() []row {
 	barred := func(name, why string, with func(*View)) row {
-		return row{name: name, view: vacant(), rule: "race.not_eligible", trouble: true, with: with, says: why, wake: time.Second}
+		return row{name: name, view: vacant(), rule: "race.not_eligible", problem: true, with: with, contains: why, wake: time.Second}
 	}
 	yield := func(name, why string, with func(*View)) row {
-		return row{name: name, view: vacant(), rule: "race.yield", with: with, says: why, wake: raceRetry}
+		return row{name: name, view: vacant(), rule: "race.yield", with: with, contains: why, wake: raceRetry}
 	}
 	stale := func(v *View) {
 		v.Probes.StartedAt, v.Probes.DoneAt = testNow-1500*time.Millisecond, testNow-1200*time.Millisecond
 	}
-	byHand := func(name string) FailoverRequest { return FailoverRequest{Candidate: name, ModRevision: 90} }
+	manual := func(name string) FailoverRequest { return FailoverRequest{Candidate: name, ModRevision: 90} }
 	return []row{
 		{
-			name: "nofailover", view: vacant(), rule: "race.not_eligible", says: "nofailover", wake: time.Second,
+			name: "nofailover", view: vacant(), rule: "race.not_eligible", contains: "nofailover", wake: time.Second,
 			with: func(v *View) { v.Self.Tags.NoFailover = true },
 		},
 		barred("a promise", "failsafe promise", func(v *View) { v.Fencer.PromiseUntil = testNow + time.Second }),
@@ -45,48 +45,48 @@ func raceRows() []row {
 		}),
 		barred("too far behind the leader's last position", "50 bytes behind", func(v *View) { v.Policy.MaximumLag, v.Local.LSN = 49, 50 }),
 		{
-			name: "an old failure is ignored", view: vacant(), rule: "race.acquire", want: crown(),
+			name: "an old failure is ignored", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 1, 10*time.Second)} },
 		},
 		{
-			name: "a canceled start is not a failure", view: vacant(), rule: "race.acquire", want: crown(),
+			name: "a canceled start is not a failure", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) { v.Results = []JobResult{failed(JobStart, ClassCanceled, 1, time.Second)} },
 		},
 		{
 			name: "priority zero with nofailover false may lead (row C-131)", view: vacant(), rule: "race.yield",
-			with: func(v *View) { v.Self.Tags.FailoverPriority = 0 }, says: "higher failover_priority",
+			with: func(v *View) { v.Self.Tags.FailoverPriority = 0 }, contains: "higher failover_priority",
 		},
 		{
 			name: "yields to a named candidate that responds", view: vacant(), rule: "race.leave_to_candidate", wake: raceRetry,
-			with: func(v *View) { v.Store.Cluster.Failover = byHand("c") }, says: "requested candidate c",
+			with: func(v *View) { v.Store.Cluster.Failover = manual("c") }, contains: "requested candidate c",
 		},
 		{
-			name: "no wait for an unresponsive named candidate (row H-192)", view: vacant(), rule: "race.acquire", want: crown(),
-			with: func(v *View) { v.Store.Cluster.Failover = byHand("a") },
+			name: "no wait for an unresponsive named candidate (row H-192)", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			with: func(v *View) { v.Store.Cluster.Failover = manual("a") },
 		},
 		{
-			name: "no wait for an ineligible named candidate (row H-192)", view: vacant(), rule: "race.acquire", want: crown(),
+			name: "no wait for an ineligible named candidate (row H-192)", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) {
-				v.Store.Cluster.Failover = byHand("c")
+				v.Store.Cluster.Failover = manual("c")
 				setProbe(v, "c", func(p *Probe) { p.NoFailover = true })
 			},
 		},
 		{
-			name: "the wait for an inactive named candidate is bounded", view: vacant(), rule: "race.acquire", want: crown(),
+			name: "the wait for an inactive named candidate is bounded", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) {
-				v.Store.Cluster.Failover = byHand("c")
+				v.Store.Cluster.Failover = manual("c")
 				v.Store.Vacancy.Since = testNow - time.Minute
 			},
 		},
 		{
 			name: "waits for a recently named candidate", view: vacant(), rule: "race.leave_to_candidate",
 			with: func(v *View) {
-				v.Store.Cluster.Failover = byHand("c")
+				v.Store.Cluster.Failover = manual("c")
 				v.Store.Vacancy.Since, v.Store.FailoverAt = testNow-time.Minute, testNow-time.Second
 			},
 		},
 		{
-			name: "a switchover scheduled for later has no candidate yet", view: vacant(), rule: "race.acquire", want: crown(),
+			name: "a switchover scheduled for later has no candidate yet", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) {
 				v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "c", ScheduledAt: testWall.Add(time.Hour), ModRevision: 90}
 			},
@@ -116,28 +116,28 @@ func raceRows() []row {
 			with: func(v *View) { v.Probes.StartedAt = testNow },
 		},
 		{
-			name: "a Patroni leader that stepped down with the most WAL may lead again", view: vacant(), rule: "race.cancel_switchover", trouble: true, wake: raceRetry,
-			with: patroniGone(101, nil), want: []Action{ClearFailover{Revision: 90, Why: "no member has all the WAL that a has"}}, says: "switchover canceled",
+			name: "a Patroni leader that stepped down with the most WAL may lead again", view: vacant(), rule: "race.cancel_switchover", problem: true, wake: raceRetry,
+			with: patroniReleased(101, nil), want: []Action{ClearFailover{Revision: 90, Why: "no member has all the WAL that a has"}}, contains: "switchover canceled",
 		},
 		{
-			name: "the priority of a Patroni leader that stepped down is ignored (row H-037)", view: vacant(), rule: "race.acquire", want: crown(),
-			with: patroniGone(100, func(v *View) { setProbe(v, "a", func(p *Probe) { p.Priority = 2 }) }),
+			name: "the priority of a Patroni leader that stepped down is ignored (row H-037)", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			with: patroniReleased(100, func(v *View) { setProbe(v, "a", func(p *Probe) { p.Priority = 2 }) }),
 		},
 		{
 			name: "a third member has all of the Patroni leader's WAL", view: vacant(), rule: "race.yield",
-			with: patroniGone(101, func(v *View) { setProbe(v, "c", func(p *Probe) { p.LSN = 101 }) }),
+			with: patroniReleased(101, func(v *View) { setProbe(v, "c", func(p *Probe) { p.LSN = 101 }) }),
 		},
 		{
-			name: "a Patroni leader stepped down for a named candidate", view: vacant(), rule: "race.acquire", want: crown(),
-			with: patroniGone(101, func(v *View) { v.Store.Cluster.Failover.Candidate = "b" }),
+			name: "a Patroni leader stepped down for a named candidate", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			with: patroniReleased(101, func(v *View) { v.Store.Cluster.Failover.Candidate = "b" }),
 		},
 		{
 			name: "a Patroni leader has a switchover scheduled for later", view: vacant(), rule: "race.yield",
-			with: patroniGone(101, func(v *View) { v.Store.Cluster.Failover.ScheduledAt = testWall.Add(time.Hour) }),
+			with: patroniReleased(101, func(v *View) { v.Store.Cluster.Failover.ScheduledAt = testWall.Add(time.Hour) }),
 		},
 		{
 			name: "a Patroni leader without a switchover request", view: vacant(), rule: "race.yield",
-			with: patroniGone(101, func(v *View) { v.Store.Cluster.Failover = FailoverRequest{} }),
+			with: patroniReleased(101, func(v *View) { v.Store.Cluster.Failover = FailoverRequest{} }),
 		},
 		yield("another member responds as a primary", "running as a primary", func(v *View) { setProbe(v, "c", func(p *Probe) { p.Role = RolePrimary }) }),
 		yield("another member is on a later timeline with a lower LSN", "timeline 2", func(v *View) {
@@ -149,7 +149,7 @@ func raceRows() []row {
 				setProbe(v, "c", func(p *Probe) { p.LSN = 101 })
 				v.Probes.DoneAt = testNow - 200*time.Millisecond
 			},
-			want: []Action{ProbePeers{}}, says: "1 bytes ahead",
+			want: []Action{ProbePeers{}}, contains: "1 bytes ahead",
 		},
 		{
 			name: "a higher LSN on an older timeline is ignored", view: vacant(), rule: "race.acquire",
@@ -167,16 +167,16 @@ func raceRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 8, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "the candidate of a manual failover wins although another member is ahead", view: vacant(), rule: "race.acquire", want: crown(),
+			name: "the candidate of a manual failover wins although another member is ahead", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) {
-				v.Store.Cluster.Failover = byHand("b")
+				v.Store.Cluster.Failover = manual("b")
 				setProbe(v, "c", func(p *Probe) { p.LSN = 500 })
 			},
 		},
 		{
 			name: "a manual failover does not override a running primary", view: vacant(), rule: "race.yield",
 			with: func(v *View) {
-				v.Store.Cluster.Failover = byHand("b")
+				v.Store.Cluster.Failover = manual("b")
 				setProbe(v, "c", func(p *Probe) { p.Role = RolePrimary })
 			},
 		},
@@ -184,7 +184,7 @@ func raceRows() []row {
 }
 
 // patroniReleased makes member a a Patroni leader that stepped down on request and reports the given position.
-func patroniGone(lsn LSN, with func(*View)) func(*View) {
+func patroniReleased(lsn LSN, with func(*View)) func(*View) {
 	return func(v *View) {
 		v.Store.Vacancy.Patroni = "a"
 		v.Store.Cluster.Failover = FailoverRequest{Leader: "a", ModRevision: 90}
@@ -340,7 +340,7 @@ func TestVacancyProven(t *testing.T) {
 		}
 	}
 	// startedLate makes b an agent that first read the store after the key was deleted.
-	looked := func(f func(*View)) func(*View) {
+	startedLate := func(f func(*View)) func(*View) {
 		return func(v *View) {
 			f(v)
 			v.Store.Vacancy.Revision, v.Store.Vacancy.Lease = 0, 0
@@ -375,11 +375,11 @@ func TestVacancyProven(t *testing.T) {
 		{"a release record of an older key", release(leaderRev-1, 90), false},
 		{"a release record for a later key", release(leaderRev+1, 90), false},
 		{"a release record that is older than the leader epoch", release(leaderRev, leaderRev-1), false},
-		{"a release record read by an agent that started later", looked(release(leaderRev, 90)), true},
-		{"a stale release record read by an agent that started later", looked(release(leaderRev-20, leaderRev-10)), false},
+		{"a release record read by an agent that started later", startedLate(release(leaderRev, 90)), true},
+		{"a stale release record read by an agent that started later", startedLate(release(leaderRev-20, leaderRev-10)), false},
 		{
 			"a release record older than a Patroni leader's position, read by an agent that started later",
-			looked(func(v *View) { release(leaderRev, 90)(v); v.Store.Cluster.Status.ModRevision = 95 }), false,
+			startedLate(func(v *View) { release(leaderRev, 90)(v); v.Store.Cluster.Status.ModRevision = 95 }), false,
 		},
 		{"waited for ttl and margin", func(v *View) {
 			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseGone: No}

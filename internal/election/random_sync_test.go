@@ -83,7 +83,7 @@ func anySynchronous(t *rapid.T, v *View) {
 	c.FailsafeRev = chance(t, "failsafe revision", int64(0), 60)
 	v.Policy.Sync = SyncPolicy{
 		Mode: chance(t, "mode", SyncOff, SyncOn, SyncQuorum), Strict: chance(t, "strict", false, true), Nodes: chance(t, "nodes", 0, 1, 2),
-		MaximumLag: chance(t, "sync lag", uint64(0), 10), Silence: testSilence, TimeOnly: chance(t, "time only", false, false, false, true),
+		MaximumLag: chance(t, "sync lag", uint64(0), 10), Silence: testFailoverTimeout, TimeOnly: chance(t, "time only", false, false, false, true),
 	}
 	v.Local.DataID = chance(t, "own data", dataOf("b"), dataOf("b"), dataOf("b"), "fresh", "")
 	v.Local.Sync = LocalSync{

@@ -80,7 +80,7 @@ func patroniLed(v *View) bool {
 	return clusterTimeline(c) == tl && c.History[len(c.History)-1].NewLeader == v.Self.Name
 }
 
-func takeOverPatroni(v *View) Plan {
+func adoptPatroniKey(v *View) Plan {
 	const reason = "taking over the leader key from the stopped Patroni of the same name, which left this server " +
 		"running as the primary"
 	if v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0 {

@@ -9,7 +9,7 @@ func blockRows() []row {
 	other := func(v *View) { v.Local.SystemID = "7999" }
 	return []row{
 		{
-			name: "no action before the store is read", view: healthyStandby(), rule: "store.unread", trouble: true,
+			name: "no action before the store is read", view: healthyStandby(), rule: "store.unread", problem: true,
 			with: func(v *View) { v.Store = Store{} },
 		},
 		{
@@ -21,21 +21,21 @@ func blockRows() []row {
 			with: func(v *View) { v.Local.Server = ServerUnknown },
 		},
 		{
-			name: "a standby of another system is left untouched", view: healthyStandby(), rule: "system.mismatch", with: other, trouble: true,
-			says: "7999",
+			name: "a standby of another system is left untouched", view: healthyStandby(), rule: "system.mismatch", with: other, problem: true,
+			contains: "7999",
 		},
 		{
-			name: "a primary of another system is demoted", view: healthyStandby(), rule: "system.mismatch", trouble: true,
+			name: "a primary of another system is demoted", view: healthyStandby(), rule: "system.mismatch", problem: true,
 			with: func(v *View) { other(v); v.Local.Role = RolePrimary },
 			want: []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "a stopped leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", trouble: true,
+			name: "a stopped leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", problem: true,
 			with: func(v *View) { other(v); v.Local.Server = ServerDown },
 			want: []Action{ReleaseLeader{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "a standby leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", trouble: true,
+			name: "a standby leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", problem: true,
 			with: func(v *View) {
 				other(v)
 				v.Local.Role, v.Local.Signal = RoleStandby, true
@@ -43,7 +43,7 @@ func blockRows() []row {
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a paused primary of another system is left untouched", view: healthyLeader(), rule: "system.mismatch", trouble: true,
+			name: "a paused primary of another system is left untouched", view: healthyLeader(), rule: "system.mismatch", problem: true,
 			with: func(v *View) { other(v); v.Policy.Pause = true },
 		},
 	}
@@ -53,7 +53,7 @@ func jobRows() []row {
 	clone := func(v *View) { v.Job = Job{Kind: JobClone, Detail: "a", For: leaderRev} }
 	return []row{
 		{
-			name: "a primary's start is canceled at the margin", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
+			name: "a primary's start is canceled at the margin", view: healthyLeader(), rule: "job.lease_lost", problem: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobStart, Writable: true}
 				v.Own.Sent = testNow - testTTL + 2*testMargin
@@ -61,7 +61,7 @@ func jobRows() []row {
 			want: []Action{CancelJob{Why: "leader lease lost"}},
 		},
 		{
-			name: "a promotion is canceled when another member has the key", view: healthyLeader(), rule: "job.lease_lost", trouble: true,
+			name: "a promotion is canceled when another member has the key", view: healthyLeader(), rule: "job.lease_lost", problem: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobPromote, Writable: true}
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -74,7 +74,7 @@ func jobRows() []row {
 		},
 		{
 			name: "a promotion continues under a valid leader lease", view: healthyLeader(), rule: "job.running",
-			with: func(v *View) { v.Job = Job{Kind: JobPromote, Writable: true} }, says: "the promote job is running",
+			with: func(v *View) { v.Job = Job{Kind: JobPromote, Writable: true} }, contains: "the promote job is running",
 		},
 		{
 			name: "a clone is canceled when the agent stops", view: downStandby(), rule: "job.stop_requested",
@@ -94,7 +94,7 @@ func jobRows() []row {
 		},
 		{
 			name: "a clone continues when the same leader rewrites its key", view: downStandby(), rule: "job.running",
-			with: func(v *View) { clone(v); v.Store.Cluster.Leader.ModRevision = 95 }, says: "(a)",
+			with: func(v *View) { clone(v); v.Store.Cluster.Leader.ModRevision = 95 }, contains: "(a)",
 		},
 		{
 			name: "a clone continues without a leader", view: downStandby(), rule: "job.running",
@@ -229,26 +229,26 @@ func leaderLeaseRows() []row {
 	return []row{
 		{
 			name: "paused at the margin: the lease is dropped and the server keeps running (row H-181)", view: healthyLeader(),
-			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "paused with the key expired: the server keeps running (row H-174)", view: healthyLeader(),
-			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "paused with the key taken: the server keeps running (row H-057)", view: healthyLeader(),
-			rule: "lease.lost_in_pause", trouble: true, with: func(v *View) { v.Policy.Pause = true; taken(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; taken(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "margin reached with the server down", view: healthyLeader(), rule: "lease.lost_server_down",
 			with: func(v *View) { v.Local.Server = ServerDown; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", trouble: true, with: taken, says: "acquired by c",
+			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", problem: true, with: taken, contains: "acquired by c",
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "taken under the same name with another lease (hazard 8)", view: healthyLeader(), rule: "lease.taken", trouble: true,
+			name: "taken under the same name with another lease (hazard 8)", view: healthyLeader(), rule: "lease.taken", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 },
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
@@ -261,7 +261,7 @@ func leaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "the margin is reached to the nanosecond", view: healthyLeader(), rule: "lease.expiring", trouble: true, with: late,
+			name: "the margin is reached to the nanosecond", view: healthyLeader(), rule: "lease.expiring", problem: true, with: late,
 			want: []Action{Demote{Why: why}},
 		},
 		{
@@ -270,24 +270,24 @@ func leaderLeaseRows() []row {
 		},
 		{
 			name: "the floor for the granted TTL overrides a lower configured margin", view: healthyLeader(),
-			rule: "lease.expiring", trouble: true, want: []Action{Demote{Why: why}},
+			rule: "lease.expiring", problem: true, want: []Action{Demote{Why: why}},
 			with: func(v *View) {
 				v.Own.TTL = 30 * time.Second
 				v.Own.Sent = testNow - 30*time.Second + 2*MarginFloor(30*time.Second)
 			},
 		},
 		{
-			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring", trouble: true,
+			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring", problem: true,
 			with: func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerSilent, RoleUnknown }, want: []Action{Demote{Why: why}},
 		},
 		{
-			name: "the holder recreates its deleted key", view: healthyLeader(), rule: "lease.key_deleted", trouble: true, with: vanished,
+			name: "the holder recreates its deleted key", view: healthyLeader(), rule: "lease.key_deleted", problem: true, with: vanished,
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
 				Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev,
 			}}},
 		},
 		{
-			name: "a key recreated while the server starts keeps the timelines of its epoch", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
+			name: "a key recreated while the server starts keeps the timelines of its epoch", view: healthyLeader(), rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Local.Server, v.Local.Timeline = ServerStarting, 0
@@ -298,7 +298,7 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "a key is not recreated after another member has led", view: healthyLeader(), rule: "lease.taken", trouble: true,
+			name: "a key is not recreated after another member has led", view: healthyLeader(), rule: "lease.taken", problem: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ModRevision = "c", v.Own.Revision+1
@@ -306,7 +306,7 @@ func leaderLeaseRows() []row {
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "a key recreated before the promotion keeps its reserved timeline", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
+			name: "a key recreated before the promotion keeps its reserved timeline", view: healthyLeader(), rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
 				vanished(v)
 				r := &v.Store.Cluster.LeaderEpoch
@@ -317,7 +317,7 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "the key cannot be recreated without a lease", view: healthyLeader(), rule: "lease.key_deleted", trouble: true,
+			name: "the key cannot be recreated without a lease", view: healthyLeader(), rule: "lease.key_deleted", problem: true,
 			with: func(v *View) { vanished(v); v.Lease = 0 }, wake: shortRetry,
 		},
 		{
@@ -332,7 +332,7 @@ func leaderLeaseRows() []row {
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "a key on this member's lease does not extend the deadline", view: healthyLeader(), rule: "lease.expiring", trouble: true,
+			name: "a key on this member's lease does not extend the deadline", view: healthyLeader(), rule: "lease.expiring", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; late(v) }, want: []Action{Demote{Why: why}},
 		},
 	}
@@ -371,15 +371,15 @@ func pauseRows() []row {
 			with: func(v *View) { ofPatroni(v); v.Lease = 0 },
 		},
 		{
-			name: "a Patroni of the same name at another address may be alive", view: testView("a"), rule: "member.demote", trouble: true,
+			name: "a Patroni of the same name at another address may be alive", view: testView("a"), rule: "member.demote", problem: true,
 			with: func(v *View) { ofPatroni(v); v.Self.APIURL = "http://copy/patroni" }, want: []Action{Demote{Why: "another member leads"}},
 		},
 		{
-			name: "a primary of another system was not led by that Patroni", view: testView("a"), rule: "system.mismatch", trouble: true,
+			name: "a primary of another system was not led by that Patroni", view: testView("a"), rule: "system.mismatch", problem: true,
 			with: func(v *View) { ofPatroni(v); v.Local.SystemID = "2" }, want: []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "a key written by pgha is not taken over", view: testView("a"), rule: "pause.primary_without_key", trouble: true,
+			name: "a key written by pgha is not taken over", view: testView("a"), rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Store.Cluster.Leader.Lease = 99 }),
 		},
 		{
@@ -389,7 +389,7 @@ func pauseRows() []row {
 		},
 		{
 			// Seed 2305843013213714225: the history of the other member's timeline was never published.
-			name: "a primary does not acquire the key after another member has led", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			name: "a primary does not acquire the key after another member has led", view: vacant(), rule: "pause.primary_without_key", problem: true,
 			with: pause(primary),
 		},
 		{
@@ -402,20 +402,20 @@ func pauseRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 3 + ForeignTimelines, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "a manually promoted server does not acquire the key if the last leader may write", view: vacant(), rule: "pause.primary_without_key", trouble: true, says: "will be lost",
+			name: "a manually promoted server does not acquire the key if the last leader may write", view: vacant(), rule: "pause.primary_without_key", problem: true, contains: "will be lost",
 			with: pause(func(v *View) { primary(v); v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2 }),
 		},
 		{
-			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(), rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, trouble: true,
+			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(), rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, problem: true,
 			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseGone = No }),
 		},
 		{
-			name: "a vacant key is not acquired for an unknown system", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			name: "a vacant key is not acquired for an unknown system", view: vacant(), rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Store.Cluster.Initialize = Initialize{} }),
 		},
 		{
 			// Seed 2305843009213696163: the other members were rewound to it when the pause ended.
-			name: "a primary on an old timeline does not acquire the key", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			name: "a primary on an old timeline does not acquire the key", view: vacant(), rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) {
 				primary(v)
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
@@ -423,7 +423,7 @@ func pauseRows() []row {
 		},
 		{
 			// Seed 2305843009643731534: the other leader's acknowledged commits would have been overwritten.
-			name: "a primary on an old timeline must become a standby even if it is the candidate", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			name: "a primary on an old timeline must become a standby even if it is the candidate", view: vacant(), rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) {
 				primary(v)
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
@@ -431,21 +431,21 @@ func pauseRows() []row {
 			}),
 		},
 		{
-			name: "the key of a leader that is down is released", view: healthyLeader(), rule: "pause.release", trouble: true,
+			name: "the key of a leader that is down is released", view: healthyLeader(), rule: "pause.release", problem: true,
 			with: pause(func(v *View) { v.Local.Server = ServerDown }), want: []Action{ReleaseLeader{Why: "server down while paused"}},
 		},
 		{
-			name: "a primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true, with: pause(primary),
+			name: "a primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", problem: true, with: pause(primary),
 		},
 		{
-			name: "an unresponsive primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true,
+			name: "an unresponsive primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Local.Server = ServerSilent }),
 		},
 		{
-			name: "a starting primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", trouble: true,
+			name: "a starting primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Local.Server = ServerStarting }),
 		},
-		{name: "no member is elected", view: vacant(), rule: "pause.no_leader", trouble: true, with: pause(nil)},
+		{name: "no member is elected", view: vacant(), rule: "pause.no_leader", problem: true, with: pause(nil)},
 		{
 			name: "the candidate of a manual failover is elected", view: vacant(), rule: "race.acquire",
 			with: pause(func(v *View) { v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90} }),
@@ -456,7 +456,7 @@ func pauseRows() []row {
 			with: pause(func(v *View) { v.Local.Server = ServerStarting }),
 		},
 		{
-			name: "the last leader's server acquires its key immediately", view: pausedAway(), rule: "pause.take_free_key", with: pause(nil), want: back(),
+			name: "the last leader's server acquires its key immediately", view: pausedAway(), rule: "pause.take_free_key", with: pause(nil), want: acquiredByA(),
 		},
 		{name: "a paused leader leads", view: healthyLeader(), rule: "leader.steady", with: pause(nil)},
 		{name: "a paused standby follows", view: healthyStandby(), rule: "member.steady", with: pause(nil)},

@@ -26,26 +26,26 @@ func failsafeRows() []row {
 		return row{name: name, view: cutOff(), rule: "leader.steady", with: with}
 	}
 	return []row{
-		{name: "promises are requested when the store is unresponsive", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask},
+		{name: "promises are requested when the store is unresponsive", view: cutOff(), rule: "leader.failsafe", problem: true, want: ask},
 		{
-			name: "during a job", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask,
+			name: "during a job", view: cutOff(), rule: "leader.failsafe", problem: true, want: ask,
 			with: func(v *View) { v.Job = Job{Kind: JobRestart, Writable: true} },
 		},
 		{
-			name: "a set of unknown outcome is contacted too", view: cutOff(), rule: "leader.failsafe", trouble: true,
+			name: "a set of unknown outcome is contacted too", view: cutOff(), rule: "leader.failsafe", problem: true,
 			with: func(v *View) { v.Failsafe.Unsettled = []FailsafeMember{{"a", "x"}, {"d", "http://d"}} },
 			want: []Action{AskPromises{Members: append(failsafeSet()[1:], FailsafeMember{"d", "http://d"})}},
 		},
 		{
-			name: "a refused round is retried", view: cutOff(), rule: "leader.failsafe", trouble: true, says: "last attempt failed: c", want: ask,
+			name: "a refused round is retried", view: cutOff(), rule: "leader.failsafe", problem: true, contains: "last attempt failed: c", want: ask,
 			with: func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-time.Second, "c: it is frozen" },
 		},
 		{
-			name: "the only member of the set needs no promise", view: cutOff(), rule: "leader.failsafe", trouble: true,
+			name: "the only member of the set needs no promise", view: cutOff(), rule: "leader.failsafe", problem: true,
 			with: func(v *View) { v.Store.Cluster.Failsafe = failsafeSet()[:1] }, want: []Action{AskPromises{}},
 		},
 		{
-			name: "the promises are about to expire", view: cutOff(), rule: "leader.failsafe", trouble: true, want: ask,
+			name: "the promises are about to expire", view: cutOff(), rule: "leader.failsafe", problem: true, want: ask,
 			with: func(v *View) {
 				v.Own.Sent, v.Own.Promised = testNow-testTTL, testNow-4*time.Second
 				v.Failsafe.DoneAt = v.Own.Promised
@@ -98,11 +98,11 @@ func failsafeRows() []row {
 			},
 		},
 		{
-			name: "the lease ends at the margin without promises", view: cutOff(), rule: "lease.expiring", trouble: true,
+			name: "the lease ends at the margin without promises", view: cutOff(), rule: "lease.expiring", problem: true,
 			with: func(v *View) { v.Own.Sent = testNow - 7*time.Second }, want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{
-			name: "the store returns without the key while the promises hold", view: cutOff(), rule: "lease.key_deleted", trouble: true,
+			name: "the store returns without the key while the promises hold", view: cutOff(), rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
 				v.Own.Sent, v.Own.Promised = testNow-2*testTTL, testNow-time.Second
 				v.Store.Cluster.Leader = Leader{}
@@ -110,7 +110,7 @@ func failsafeRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "not in the failsafe list, regardless of the configuration", view: vacant(), rule: "race.not_eligible", trouble: true, says: "failsafe",
+			name: "not in the failsafe list, regardless of the configuration", view: vacant(), rule: "race.not_eligible", problem: true, contains: "failsafe",
 			with: func(v *View) { v.Store.Cluster.Failsafe = []FailsafeMember{{Name: "a"}, {Name: "c"}} },
 		},
 		outsider("a new member does not acquire a key that may be held by promises", "race.not_eligible", func(*View) {}),
@@ -135,7 +135,7 @@ func failsafeRows() []row {
 			v.Store.Cluster.LeaderEpoch.ModRevision = v.Store.Cluster.Release.ModRevision + 1
 		}),
 		{
-			name: "paused, a promise holds", view: vacant(), rule: "pause.primary_without_key", trouble: true,
+			name: "paused, a promise holds", view: vacant(), rule: "pause.primary_without_key", problem: true,
 			with: func(v *View) {
 				v.Policy.Pause, v.Local.Role, v.Fencer.PromiseUntil = true, RolePrimary, testNow+time.Second
 			},
@@ -150,9 +150,9 @@ func outsider(name string, rule RuleID, with func(*View)) row {
 		with(v)
 	}}
 	if rule == "race.acquire" {
-		r.want = crown()
+		r.want = acquiredByB()
 	} else {
-		r.trouble, r.says = true, "failsafe list (former)"
+		r.problem, r.contains = true, "failsafe list (former)"
 	}
 	return r
 }
@@ -172,14 +172,14 @@ func shutDownAt(end LSN) func(*View) {
 func syncLeaderLeaseRows() []row {
 	voter := func(f func(*View)) func(*View) {
 		return func(v *View) {
-			gone(v)
+			expireLeader(v)
 			v.Store.Cluster.Members = v.Store.Cluster.Members[1:]
 			v.Probes = vacant().Probes
 			f(v)
 		}
 	}
 	by := func(sync SyncState) []Action {
-		a := crown()[0].(AcquireLeader)
+		a := acquiredByB()[0].(AcquireLeader)
 		a.Sync = &sync
 		return []Action{a}
 	}
@@ -201,15 +201,15 @@ func syncLeaderLeaseRows() []row {
 		publish(v, wonSync())
 	}
 	return []row{
-		{name: "a voter does not acquire the key on lease expiry", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(func(v *View) {
+		{name: "a voter does not acquire the key on lease expiry", view: syncVoter(), rule: "race.wait_votes", problem: true, with: voter(func(v *View) {
 			v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow}
 		}), wake: raceRetry},
-		{name: "a voter does not acquire the key on lease expiry and probes again", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(func(v *View) {
+		{name: "a voter does not acquire the key on lease expiry and probes again", view: syncVoter(), rule: "race.wait_votes", problem: true, with: voter(func(v *View) {
 			v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow}
 			v.Probes.DoneAt = testNow - 300*time.Millisecond
 		}), want: []Action{ProbePeers{}}},
 		{
-			name: "the last leader's data acquires the key and keeps the quorum configuration", view: syncVoter(), rule: "race.acquire", want: crown(),
+			name: "the last leader's data acquires the key and keeps the quorum configuration", view: syncVoter(), rule: "race.acquire", want: acquiredByB(),
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -217,7 +217,7 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "the last leader's data restored from a snapshot does not acquire the key", view: syncVoter(), rule: "race.wait_votes", trouble: true,
+			name: "the last leader's data restored from a snapshot does not acquire the key", view: syncVoter(), rule: "race.wait_votes", problem: true,
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -236,7 +236,7 @@ func syncLeaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "the last leader has a different data ID", view: syncVoter(), rule: "race.wait_votes", trouble: true,
+			name: "the last leader has a different data ID", view: syncVoter(), rule: "race.wait_votes", problem: true,
 			with: voter(func(v *View) {
 				v.Store.Cluster.LeaderEpoch.Holder = "b"
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: "old", Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -246,21 +246,21 @@ func syncLeaderLeaseRows() []row {
 			name: "a member with all WAL of a cleanly stopped leader", view: syncVoter(), rule: "race.acquire", with: voter(released(100)),
 			want: by(wonSync()),
 		},
-		{name: "a member that lacks the final WAL", view: syncVoter(), rule: "race.wait_votes", trouble: true, with: voter(released(101))},
+		{name: "a member that lacks the final WAL", view: syncVoter(), rule: "race.wait_votes", problem: true, with: voter(released(101))},
 		{
-			name: "the final WAL is on another timeline", view: syncVoter(), rule: "race.wait_votes", trouble: true,
+			name: "the final WAL is on another timeline", view: syncVoter(), rule: "race.wait_votes", problem: true,
 			with: voter(func(v *View) { released(101)(v); v.Store.Cluster.Release.Timeline = 2 }),
 		},
 		{name: "failover by time with enough responses", view: syncVoter(), rule: "race.acquire", with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true }), want: by(wonSync())},
 		{
-			name: "failover by time with too few responses", view: syncVoter(), rule: "race.wait_votes", trouble: true, says: "1 of the 2",
+			name: "failover by time with too few responses", view: syncVoter(), rule: "race.wait_votes", problem: true, contains: "1 of the 2",
 			with: voter(func(v *View) {
 				v.Policy.Sync.TimeOnly = true
 				setProbe(v, "c", func(p *Probe) { *p = Probe{Name: "c"} })
 			}),
 		},
 		{
-			name: "failover by time while the set is being established", view: syncVoter(), rule: "race.not_eligible", trouble: true,
+			name: "failover by time while the set is being established", view: syncVoter(), rule: "race.not_eligible", problem: true,
 			with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true; publish(v, syncOf()) }),
 		},
 		{name: "a set written by Patroni with enough responses", view: syncVoter(), rule: "race.acquire", with: voter(patroni), want: by(nobody)},
@@ -271,7 +271,7 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "a running primary that was not the last leader is demoted", view: syncVoter(), rule: "vacant.demote", trouble: true,
+			name: "a running primary that was not the last leader is demoted", view: syncVoter(), rule: "vacant.demote", problem: true,
 			with: voter(func(v *View) { v.Local.Role = RolePrimary }), want: []Action{Demote{Why: "primary without the leader key"}},
 		},
 		{
@@ -304,7 +304,7 @@ func syncLeaderLeaseRows() []row {
 			with: func(v *View) { took(v); publish(v, nobody); v.Store.Cluster.Members = v.Store.Cluster.Members[1:2] },
 		},
 		{
-			name: "a synchronous leader's server is down and the voters are running", view: syncLeader(), rule: "leader.crash_release", trouble: true,
+			name: "a synchronous leader's server is down and the voters are running", view: syncLeader(), rule: "leader.crash_release", problem: true,
 			with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{ReleaseLeader{Why: "server down"}},
 		},
 		{
@@ -324,7 +324,7 @@ func syncLeaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(), rule: "leader.start_as_standby", trouble: true,
+			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(), rule: "leader.start_as_standby", problem: true,
 			with: func(v *View) {
 				v.Local.Server = ServerDown
 				v.Store.Cluster.LeaderEpoch.NextTimeline = 2 // pg_control does not show the promotion yet
@@ -345,7 +345,7 @@ func syncLeaderLeaseRows() []row {
 }
 
 func syncSwitchoverRows() []row {
-	asked := func(v View, to string) View {
+	requested := func(v View, to string) View {
 		v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: to, ModRevision: 90}
 		v.Store.FailoverAt = testNow - time.Second
 		v.Store.Cluster.Offers = []Offer{{Name: to, Lease: leaseOf(to), For: leaderRev, ModRevision: 92}}
@@ -354,37 +354,37 @@ func syncSwitchoverRows() []row {
 	inherit := inheriting(1, "a", "b")
 	return []row{
 		{
-			name: "a voter receives the key with its own quorum configuration", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "a voter receives the key with its own quorum configuration", view: requested(syncLeader(), "b"), rule: "switchover.hand_over",
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a", "c")}},
 			}}},
 		},
 		{
-			name: "from a set that a Patroni wrote", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "from a set that a Patroni wrote", view: requested(syncLeader(), "b"), rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}}) },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a")}},
 			}}},
 		},
 		{
-			name: "to a member without a data ID", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "to a member without a data ID", view: requested(syncLeader(), "b"), rule: "switchover.hand_over",
 			with: func(v *View) { setMember(v, "b", func(m *Member) { m.DataID = "" }) },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{Leader: "b"}}},
 		},
 		{
-			name: "a standby outside the set is refused", view: asked(syncLeader(), "c"), rule: "switchover.refused", trouble: true, says: "not a synchronous standby",
+			name: "a standby outside the set is refused", view: requested(syncLeader(), "c"), rule: "switchover.refused", problem: true, contains: "not a synchronous standby",
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b"))) },
 			want: []Action{ClearFailover{Revision: 90, Why: "the cluster is synchronous, and c is not a synchronous standby"}},
 		},
 		{
-			name: "a manual failover may target a member outside the set", view: asked(syncLeader(), "c"), rule: "switchover.hand_over",
+			name: "a manual failover may target a member outside the set", view: requested(syncLeader(), "c"), rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b"))); v.Store.Cluster.Failover.Leader = "" },
 			want: []Action{HandOver{Candidate: "c", OfferRevision: 92, Sync: &SyncState{
 				Leader: "c", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("c"), Sets: []VoterSet{inheriting(1, "a", "c"), setOf(1, "a", "b")}},
 			}}},
 		},
 		{
-			name: "a handover is safe while the set is empty", view: asked(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "a handover is safe while the set is empty", view: requested(syncLeader(), "b"), rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, syncOf()) },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a")}},

@@ -12,16 +12,16 @@ func ownerRows() []row {
 			with: func(v *View) { v.Local = Local{} }, wake: time.Second,
 		},
 		{
-			name: "the directory is missing under the running server", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
+			name: "the directory is missing under the running server", view: healthyLeader(), rule: "leader.data_missing", problem: true,
 			with: func(v *View) { v.Local.Data = DataEmpty }, want: []Action{Demote{Why: "data directory missing"}},
 		},
 		{
-			name: "the directory is missing and the server is down", view: healthyLeader(), rule: "leader.data_missing", trouble: true,
+			name: "the directory is missing and the server is down", view: healthyLeader(), rule: "leader.data_missing", problem: true,
 			with: func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown },
 			want: []Action{ReleaseLeader{Why: "data directory missing"}},
 		},
 		{
-			name: "the fencer is unresponsive", view: healthyLeader(), rule: "leader.fencer_lost", trouble: true,
+			name: "the fencer is unresponsive", view: healthyLeader(), rule: "leader.fencer_lost", problem: true,
 			with: func(v *View) { v.Fencer = Fencer{} },
 		},
 		{
@@ -29,7 +29,7 @@ func ownerRows() []row {
 			with: func(v *View) { v.Local.Server = ServerDying },
 		},
 		{
-			name: "the postmaster is unresponsive", view: healthyLeader(), rule: "leader.unresponsive", trouble: true,
+			name: "the postmaster is unresponsive", view: healthyLeader(), rule: "leader.unresponsive", problem: true,
 			with: func(v *View) { v.Local.Server = ServerSilent },
 		},
 		{
@@ -41,7 +41,7 @@ func ownerRows() []row {
 			with: toBePromoted, want: []Action{Promote{}},
 		},
 		{
-			name: "a server is not promoted twice in one leader epoch (hazard 10)", view: healthyLeader(), rule: "leader.reserve", trouble: true,
+			name: "a server is not promoted twice in one leader epoch (hazard 10)", view: healthyLeader(), rule: "leader.reserve", problem: true,
 			with: func(v *View) { toBePromoted(v); v.Local.Timeline = v.Store.Cluster.LeaderEpoch.NextTimeline },
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
@@ -56,7 +56,7 @@ func ownerRows() []row {
 			want: []Action{Promote{}},
 		},
 		{
-			name: "repeated promotion failures release the key", view: healthyLeader(), rule: "leader.promote", trouble: true,
+			name: "repeated promotion failures release the key", view: healthyLeader(), rule: "leader.promote", problem: true,
 			with: func(v *View) {
 				toBePromoted(v)
 				r := failed(JobPromote, ClassOther, startAttempts, time.Second)
@@ -66,7 +66,7 @@ func ownerRows() []row {
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a refusal by pre_promote releases the key immediately", view: healthyLeader(), rule: "leader.promote", trouble: true,
+			name: "a refusal by pre_promote releases the key immediately", view: healthyLeader(), rule: "leader.promote", problem: true,
 			with: func(v *View) {
 				toBePromoted(v)
 				r := failed(JobPromote, ClassRefused, 1, time.Second)
@@ -97,7 +97,7 @@ func startRows() []row {
 		{name: "a crashed primary is started in place", view: healthyLeader(), rule: "leader.restart_in_place", with: down(nil), want: []Action{StartPrimary{}}},
 		{
 			name: "H-072 a crashed primary with primary_start_timeout 0 releases the key", view: healthyLeader(), rule: "leader.crash_release_at_once",
-			with: down(func(v *View) { v.Policy.PrimaryStartTimeout = 0 }), want: []Action{ReleaseLeader{Why: "server down"}}, trouble: true,
+			with: down(func(v *View) { v.Policy.PrimaryStartTimeout = 0 }), want: []Action{ReleaseLeader{Why: "server down"}}, problem: true,
 		},
 		{
 			name: "H-072 primary_start_timeout 0 without another eligible member", view: healthyLeader(), rule: "leader.restart_in_place",
@@ -117,17 +117,17 @@ func startRows() []row {
 			with: down(toBePromoted), want: []Action{StartStandby{}},
 		},
 		{
-			name: "a stopped server is not started for a second promotion", view: healthyLeader(), rule: "leader.reserve", trouble: true,
+			name: "a stopped server is not started for a second promotion", view: healthyLeader(), rule: "leader.reserve", problem: true,
 			with: down(func(v *View) { toBePromoted(v); v.Local.Timeline = v.Store.Cluster.LeaderEpoch.NextTimeline }),
 			want: []Action{ReleaseLeader{Why: "timeline 2, reserved for this leader, is already in use; a new election must reserve another"}},
 		},
 		{
-			name: "a server that fails to start releases the key", view: healthyLeader(), rule: "leader.start_failed", trouble: true,
+			name: "a server that fails to start releases the key", view: healthyLeader(), rule: "leader.start_failed", problem: true,
 			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 3, time.Second)} }),
 			want: []Action{ReleaseLeader{Why: "server failed to start"}},
 		},
 		{
-			name: "a slow recovery is stopped if another member is eligible", view: healthyLeader(), rule: "leader.start_timeout", trouble: true,
+			name: "a slow recovery is stopped if another member is eligible", view: healthyLeader(), rule: "leader.start_timeout", problem: true,
 			with: starting, want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
@@ -157,60 +157,60 @@ func switchoverRows() []row {
 	}
 	rows := []row{
 		{
-			name: "the local server is observed again first", view: asked("b"), rule: "switchover.observe",
+			name: "the local server is observed again first", view: requestSwitchover("b"), rule: "switchover.observe",
 			with: func(v *View) { v.Store.FailoverAt = testNow; v.Local.At = testNow - time.Millisecond }, wake: 50 * time.Millisecond,
 		},
 		{
-			name: "waits for a candidate that has not had time to connect", view: asked("b"), rule: "switchover.observe", wake: 50 * time.Millisecond,
+			name: "waits for a candidate that has not had time to connect", view: requestSwitchover("b"), rule: "switchover.observe", wake: 50 * time.Millisecond,
 			with: func(v *View) { v.Local.Since, v.Local.Walsenders = testNow-time.Second, nil },
 		},
 		{
-			name: "scheduled for later", view: asked("b"), rule: "switchover.scheduled", with: at(time.Hour), wake: time.Hour,
+			name: "scheduled for later", view: requestSwitchover("b"), rule: "switchover.scheduled", with: at(time.Hour), wake: time.Hour,
 		},
 		{
-			name: "without a candidate the most advanced standby is named", view: asked(""), rule: "switchover.choose_candidate",
+			name: "without a candidate the most advanced standby is named", view: requestSwitchover(""), rule: "switchover.choose_candidate",
 			with: func(v *View) { v.Local.Walsenders[0].LSN = 90 }, want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
-			name: "without a candidate the higher priority is named among equals", view: asked(""), rule: "switchover.choose_candidate",
+			name: "without a candidate the higher priority is named among equals", view: requestSwitchover(""), rule: "switchover.choose_candidate",
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 }) },
 			want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
-			name: "without a candidate the first by name is named among equals", view: asked(""), rule: "switchover.choose_candidate",
+			name: "without a candidate the first by name is named among equals", view: requestSwitchover(""), rule: "switchover.choose_candidate",
 			with: func(v *View) { c := v.Store.Cluster.Members; c[1], c[2] = c[2], c[1] },
 			want: []Action{NameCandidate{Candidate: "b", Revision: 90}},
 		},
 		{
-			name: "the candidate has offered its lease", view: asked("b"), rule: "switchover.hand_over",
+			name: "the candidate has offered its lease", view: requestSwitchover("b"), rule: "switchover.hand_over",
 			with: func(v *View) { offer(v, "b") }, want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
 		},
 		{
-			name: "a Patroni candidate receives the key by a release", view: asked("b"), rule: "switchover.hand_over",
+			name: "a Patroni candidate receives the key by a release", view: requestSwitchover("b"), rule: "switchover.hand_over",
 			with: func(v *View) { setMember(v, "b", func(m *Member) { m.PghaVersion = "" }) }, want: []Action{HandOver{Candidate: "b"}},
 		},
 		{
-			name: "a Patroni candidate does not use the offer of an earlier pgha agent", view: asked("b"), rule: "switchover.hand_over",
+			name: "a Patroni candidate does not use the offer of an earlier pgha agent", view: requestSwitchover("b"), rule: "switchover.hand_over",
 			with: func(v *View) {
 				offer(v, "b")
 				setMember(v, "b", func(m *Member) { m.PghaVersion, m.Lease = "", 98 })
 			}, want: []Action{HandOver{Candidate: "b"}},
 		},
 		{
-			name: "a manual failover names no leader", view: asked("b"), rule: "switchover.hand_over",
+			name: "a manual failover names no leader", view: requestSwitchover("b"), rule: "switchover.hand_over",
 			with: func(v *View) { v.Store.Cluster.Failover.Leader = ""; offer(v, "b") }, want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
 		},
-		{name: "the candidate has not offered yet", view: asked("b"), rule: "switchover.wait_offer"},
+		{name: "the candidate has not offered yet", view: requestSwitchover("b"), rule: "switchover.wait_offer"},
 		{
-			name: "an offer for an older key does not count (hazard 16)", view: asked("b"), rule: "switchover.wait_offer",
+			name: "an offer for an older key does not count (hazard 16)", view: requestSwitchover("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { offer(v, "b"); v.Store.Cluster.Offers[0].For = leaderRev - 1 },
 		},
 		{
-			name: "an offer for a lease other than the member key's does not count (hazard 16)", view: asked("b"), rule: "switchover.wait_offer",
+			name: "an offer for a lease other than the member key's does not count (hazard 16)", view: requestSwitchover("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { offer(v, "b"); v.Store.Cluster.Offers[0].Lease = 99 },
 		},
 		{
-			name: "the offer timeout of a scheduled switchover starts when it is due", view: asked("b"), rule: "switchover.wait_offer",
+			name: "the offer timeout of a scheduled switchover starts when it is due", view: requestSwitchover("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { at(-switchoverTimeout / 2)(v); v.Store.FailoverAt = testNow - time.Hour },
 		},
 	}
@@ -238,7 +238,7 @@ func switchoverRows() []row {
 		{"the candidate never offered its lease", "b", "b did not offer to take over within 10s", func(v *View) { v.Store.FailoverAt = testNow - 11*time.Second }},
 	} {
 		rows = append(rows, row{
-			name: r.name, view: asked(r.candidate), with: r.with, rule: "switchover.refused", want: refused(r.why), says: r.why, trouble: true,
+			name: r.name, view: requestSwitchover(r.candidate), with: r.with, rule: "switchover.refused", want: refused(r.why), contains: r.why, problem: true,
 		})
 	}
 	return rows

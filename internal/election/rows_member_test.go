@@ -19,22 +19,22 @@ func memberDataRows() []row {
 		}
 	}
 	return []row{
-		{name: "a primary while another member leads", view: healthyStandby(), rule: "member.demote", trouble: true, with: primary, want: demote},
+		{name: "a primary while another member leads", view: healthyStandby(), rule: "member.demote", problem: true, with: primary, want: demote},
 		{
-			name: "an unresponsive primary while another member leads", view: healthyStandby(), rule: "member.demote", trouble: true, want: demote,
+			name: "an unresponsive primary while another member leads", view: healthyStandby(), rule: "member.demote", problem: true, want: demote,
 			with: func(v *View) { primary(v); v.Local.Server = ServerSilent },
 		},
 		{
-			name: "a starting primary while another member leads", view: healthyStandby(), rule: "member.demote", trouble: true, want: demote,
+			name: "a starting primary while another member leads", view: healthyStandby(), rule: "member.demote", problem: true, want: demote,
 			with: func(v *View) { primary(v); v.Local.Server = ServerStarting },
 		},
 		{
-			name: "an unowned key with this member's name allows only reads", view: downStandby(), rule: "member.unowned_leader_key", trouble: true,
+			name: "an unowned key with this member's name allows only reads", view: downStandby(), rule: "member.unowned_leader_key", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99} },
 			want: []Action{StartStandby{}},
 		},
 		{
-			name: "an unowned key with this member's name demotes a primary (hazard 8)", view: healthyStandby(), rule: "member.demote", trouble: true,
+			name: "an unowned key with this member's name demotes a primary (hazard 8)", view: healthyStandby(), rule: "member.demote", problem: true,
 			with: func(v *View) {
 				primary(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99}
@@ -42,18 +42,18 @@ func memberDataRows() []row {
 			want: demote,
 		},
 		{
-			name: "an unreadable directory is left untouched", view: downStandby(), rule: "member.data_unreadable", trouble: true,
-			with: func(v *View) { v.Local.Data, v.Local.DataDetail = DataUnreadable, "permission denied" }, says: "permission denied",
+			name: "an unreadable directory is left untouched", view: downStandby(), rule: "member.data_unreadable", problem: true,
+			with: func(v *View) { v.Local.Data, v.Local.DataDetail = DataUnreadable, "permission denied" }, contains: "permission denied",
 		},
 		{
-			name: "a directory with foreign files is left untouched", view: downStandby(), rule: "member.data_foreign", trouble: true,
+			name: "a directory with foreign files is left untouched", view: downStandby(), rule: "member.data_foreign", problem: true,
 			with: func(v *View) { v.Local.Data = DataForeign },
 		},
 		{name: "an empty directory is filled", view: downStandby(), rule: "member.clone", with: empty(nil), want: []Action{cloneOf("a")}},
 		{
 			name: "an unfinished clone is restarted", view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) { v.Local.Data = DataPartial }),
-			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Partial: true}}, says: "unfinished",
+			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Partial: true}}, contains: "unfinished",
 		},
 		{
 			name: "an empty directory is filled from the member named by replicatefrom", view: downStandby(), rule: "member.clone",
@@ -73,18 +73,18 @@ func memberDataRows() []row {
 				v.Self.Tags.ReplicateFrom = "c"
 				setMember(v, "a", func(m *Member) { m.State = StateStarting })
 			}),
-			says: "is not ready yet",
+			contains: "is not ready yet",
 		},
 		{
 			name: "no clone before the bootstrap has finished", view: downStandby(), rule: "member.clone",
-			with: empty(func(v *View) { v.Store.Cluster.Initialize.State = BootstrapRunning }), says: "bootstrap",
+			with: empty(func(v *View) { v.Store.Cluster.Initialize.State = BootstrapRunning }), contains: "bootstrap",
 		},
 		{
 			name: "no clone from a leader without an address", view: downStandby(), rule: "member.clone",
-			with: empty(func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) }), says: "no member is available to clone from",
+			with: empty(func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) }), contains: "no member is available to clone from",
 		},
 		{
-			name: "a failed clone is retried later", view: downStandby(), rule: "member.clone", trouble: true,
+			name: "a failed clone is retried later", view: downStandby(), rule: "member.clone", problem: true,
 			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, time.Second)} }), wake: 3 * time.Second,
 		},
 		{
@@ -155,52 +155,52 @@ func memberDownRows() []row {
 			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Upstream: "c", UpstreamConnURL: urlOf("c")}},
 		},
 		{
-			name: "reinit is refused while the leader is not ready", view: downStandby(), rule: "member.reinit_command", trouble: true,
+			name: "reinit is refused while the leader is not ready", view: downStandby(), rule: "member.reinit_command", problem: true,
 			with: func(v *View) { reinit(v); setMember(v, "a", func(m *Member) { m.Role = "replica" }) },
 			want: []Action{RefuseCommand{Command: 4, Why: "the leader is not ready"}},
 		},
 		{
-			name: "reinit from another system is refused", view: downStandby(), rule: "member.reinit_command", trouble: true,
+			name: "reinit from another system is refused", view: downStandby(), rule: "member.reinit_command", problem: true,
 			with: func(v *View) { reinit(v); diverged(DivergenceWrongOwner)(v) },
 			want: []Action{RefuseCommand{Command: 4, Why: "the leader has a different system identifier"}},
 		},
 		{
-			name: "a directory that PostgreSQL cannot start from is replaced", view: downStandby(), rule: "member.start_bad_data", trouble: true,
+			name: "a directory that PostgreSQL cannot start from is replaced", view: downStandby(), rule: "member.start_bad_data", problem: true,
 			with: badData, want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a directory that was never compared with the leader's is not replaced yet", view: downStandby(), rule: "member.compare", trouble: true,
+			name: "a directory that was never compared with the leader's is not replaced yet", view: downStandby(), rule: "member.compare", problem: true,
 			with: uncompared(startAttempts - 1), wake: time.Second,
 		},
 		{
-			name: "a directory that cannot be compared is replaced", view: downStandby(), rule: "member.start_bad_data", trouble: true,
+			name: "a directory that cannot be compared is replaced", view: downStandby(), rule: "member.start_bad_data", problem: true,
 			with: uncompared(startAttempts), want: []Action{cloneOf("a")},
 		},
 		{
-			name: "diverged data that fails to start is rewound", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "diverged data that fails to start is rewound", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) { badData(v); diverged(DivergenceRewind)(v) }, want: rewind,
 		},
 		{
-			name: "a directory is not replaced by another system's", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "a directory is not replaced by another system's", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				badData(v)
 				diverged(DivergenceWrongOwner)(v)
 				v.Results = append([]JobResult{{Kind: JobCompare, At: testNow - time.Second}}, v.Results...)
-			}, says: "different system identifier", wake: compareInterval,
+			}, contains: "different system identifier", wake: compareInterval,
 		},
 		{
-			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
 		},
 		{
-			name: "a directory is not replaced because a port is taken", view: downStandby(), rule: "member.start", trouble: true,
+			name: "a directory is not replaced because a port is taken", view: downStandby(), rule: "member.start", problem: true,
 			with: func(v *View) { known(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 9, time.Second)} }, wake: 59 * time.Second,
 		},
 		{
-			name: "a directory is not replaced while the leader is not ready", view: downStandby(), rule: "member.start_bad_data", trouble: true,
+			name: "a directory is not replaced while the leader is not ready", view: downStandby(), rule: "member.start_bad_data", problem: true,
 			with: func(v *View) { badData(v); setMember(v, "a", func(m *Member) { m.State = StateStarting }) },
 		},
-		{name: "a diverged server is rewound", view: downStandby(), rule: "member.down_diverged", trouble: true, with: diverged(DivergenceRewind), want: rewind},
+		{name: "a diverged server is rewound", view: downStandby(), rule: "member.down_diverged", problem: true, with: diverged(DivergenceRewind), want: rewind},
 		{
 			name: "a comparison with an older leader key does not count", view: downStandby(), rule: "member.compare",
 			with: func(v *View) { diverged(DivergenceRewind)(v); v.Local.DivergenceFor-- }, want: []Action{CompareHistory{Leader: "a"}},
@@ -213,7 +213,7 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "store failures do not count against a rewind", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "store failures do not count against a rewind", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassStore, 9, 4*time.Second)}
@@ -221,21 +221,21 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "the backoff after store failures is short", view: downStandby(), rule: "member.down_diverged", trouble: true, wake: 3 * time.Second,
+			name: "the backoff after store failures is short", view: downStandby(), rule: "member.down_diverged", problem: true, wake: 3 * time.Second,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassStore, 9, time.Second)}
 			},
 		},
 		{
-			name: "a rewind that failed is tried again later", view: downStandby(), rule: "member.down_diverged", trouble: true, wake: 500 * time.Millisecond,
+			name: "a rewind that failed is tried again later", view: downStandby(), rule: "member.down_diverged", problem: true, wake: 500 * time.Millisecond,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassPeer, 1, 500*time.Millisecond)}
 			},
 		},
 		{
-			name: "two failed rewinds fall back to a clone", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "two failed rewinds fall back to a clone", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassData, 2, time.Second)}
@@ -243,7 +243,7 @@ func memberDownRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a rewind waits for the leader's first checkpoint", view: downStandby(), rule: "member.down_diverged", trouble: true, wake: 14 * time.Minute,
+			name: "a rewind waits for the leader's first checkpoint", view: downStandby(), rule: "member.down_diverged", problem: true, wake: 14 * time.Minute,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - time.Minute
@@ -251,7 +251,7 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "the wait for the leader's checkpoint is bounded", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "the wait for the leader's checkpoint is bounded", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - checkpointTimeout
@@ -260,7 +260,7 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "a rewind that lacks a privilege falls back to a clone", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "a rewind that lacks a privilege falls back to a clone", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassRefused, 2, time.Second)}
@@ -268,7 +268,7 @@ func memberDownRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "an unreachable source is retried because a clone would need it too", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "an unreachable source is retried because a clone would need it too", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassPeer, 9, time.Minute)}
@@ -276,11 +276,11 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "without pg_rewind the data is cloned", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "without pg_rewind the data is cloned", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: func(v *View) { diverged(DivergenceRewind)(v); v.Policy.UseRewind = false }, want: []Action{cloneOf("a")},
 		},
 		{
-			name: "data that cannot be rewound is cloned", view: downStandby(), rule: "member.down_diverged", trouble: true,
+			name: "data that cannot be rewound is cloned", view: downStandby(), rule: "member.down_diverged", problem: true,
 			with: diverged(DivergenceClone), want: []Action{cloneOf("a")},
 		},
 		{name: "a server that is down is compared with the leader first", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}}},
@@ -296,7 +296,7 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "a failed comparison is retried later", view: downStandby(), rule: "member.compare", trouble: true,
+			name: "a failed comparison is retried later", view: downStandby(), rule: "member.compare", problem: true,
 			with: func(v *View) { v.Results = []JobResult{failed(JobCompare, ClassPeer, 1, 0)} }, wake: time.Second,
 		},
 		{
@@ -331,7 +331,7 @@ func memberRunningRows() []row {
 			name: "starting", view: healthyStandby(), rule: "member.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second,
 		},
 		{
-			name: "a manually written leader key is deleted", view: healthyStandby(), rule: "store.key_without_lease", trouble: true,
+			name: "a manually written leader key is deleted", view: healthyStandby(), rule: "store.key_without_lease", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader.Lease = 0 }, want: []Action{DeleteStrayKey{Name: "a", Revision: leaderRev}},
 		},
 		{
@@ -385,7 +385,7 @@ func memberRunningRows() []row {
 			with: func(v *View) {
 				v.Local.Server, v.Local.Since, v.Local.Upstream, v.Local.UpstreamConnURL = ServerStarting, testNow-startGrace-1, "", ""
 			},
-			want: []Action{StopServer{Fast: true}}, says: "started before a became the leader",
+			want: []Action{StopServer{Fast: true}}, contains: "started before a became the leader",
 		},
 		{
 			name: "a start within the grace period continues", view: healthyStandby(), rule: "member.wait_server",
@@ -478,7 +478,7 @@ func memberRunningRows() []row {
 			with: func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) },
 		},
 		{
-			name: "a diverged running standby is rewound", view: healthyStandby(), rule: "member.diverged", trouble: true,
+			name: "a diverged running standby is rewound", view: healthyStandby(), rule: "member.diverged", problem: true,
 			with: quiet(func(v *View) { v.Local.Divergence, v.Local.DivergenceFor = DivergenceRewind, leaderRev }),
 			want: []Action{Rewind{Source: "a", ConnURL: urlOf("a")}},
 		},
@@ -496,12 +496,12 @@ func memberRunningRows() []row {
 			}),
 		},
 		{
-			name: "histories are compared after a while without streaming", view: healthyStandby(), rule: "member.compare_running", trouble: true,
+			name: "histories are compared after a while without streaming", view: healthyStandby(), rule: "member.compare_running", problem: true,
 			with: quiet(func(v *View) { v.Local.StreamingLostAt = testNow - 3*time.Second }), want: []Action{CompareHistory{Leader: "a"}},
 		},
 		{name: "a short interruption of streaming is tolerated", view: healthyStandby(), rule: "member.not_streaming", with: quiet(nil), wake: time.Second},
 		{
-			name: "a long interruption without divergence is reported", view: healthyStandby(), rule: "member.not_streaming", trouble: true,
+			name: "a long interruption without divergence is reported", view: healthyStandby(), rule: "member.not_streaming", problem: true,
 			with: quiet(func(v *View) {
 				v.Local.StreamingLostAt = testNow - time.Minute
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, leaderRev
@@ -509,7 +509,7 @@ func memberRunningRows() []row {
 			}),
 		},
 		{
-			name: "a lasting interruption is compared again in case the leader removed WAL", view: healthyStandby(), rule: "member.compare_running", trouble: true,
+			name: "a lasting interruption is compared again in case the leader removed WAL", view: healthyStandby(), rule: "member.compare_running", problem: true,
 			with: quiet(func(v *View) {
 				v.Local.StreamingLostAt = testNow - time.Minute
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, leaderRev

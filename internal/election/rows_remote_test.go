@@ -33,7 +33,7 @@ func returning() View {
 }
 
 // returningCompared is like returning, but the remote cluster is known to have all of the member's WAL.
-func steppedAside() View {
+func returningCompared() View {
 	v := returning()
 	v.Local.Remote = Asked{At: testNow}
 	return v
@@ -44,7 +44,7 @@ func switchoverToB(v *View) {
 	v.Store.FailoverAt = testNow - time.Second
 }
 
-func partedFromRemote(v *View, d Divergence) {
+func divergeFromRemote(v *View, d Divergence) {
 	v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-time.Minute
 	v.Local.Divergence, v.Local.DivergenceFor, v.Local.DivergedAt, v.Local.DivergenceDetail = d, v.Own.Revision, testNow, "12 bytes beyond the fork"
 }
@@ -91,53 +91,53 @@ func remoteRows() []row {
 			with: func(v *View) { v.Policy.Remote = Source{} },
 		},
 		{
-			name: "no WAL arrives", view: standbyLeader(), rule: "remote.not_streaming", trouble: true, want: []Action{follow},
+			name: "no WAL arrives", view: standbyLeader(), rule: "remote.not_streaming", problem: true, want: []Action{follow},
 			with: func(v *View) { v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-time.Minute },
 		},
 		{
-			name: "a remote failover lost local WAL", view: standbyLeader(), rule: "remote.diverged", trouble: true, says: "12 bytes",
-			with: func(v *View) { partedFromRemote(v, DivergenceRewind) }, want: []Action{Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL}},
+			name: "a remote failover lost local WAL", view: standbyLeader(), rule: "remote.diverged", problem: true, contains: "12 bytes",
+			with: func(v *View) { divergeFromRemote(v, DivergenceRewind) }, want: []Action{Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL}},
 		},
 		{
-			name: "diverged while no other member has usable data", view: standbyLeader(), rule: "remote.diverged", says: "12 bytes",
-			with: func(v *View) { partedFromRemote(v, DivergenceRewind); othersCreate(v) },
+			name: "diverged while no other member has usable data", view: standbyLeader(), rule: "remote.diverged", contains: "12 bytes",
+			with: func(v *View) { divergeFromRemote(v, DivergenceRewind); othersCreate(v) },
 		},
 		{
-			name: "diverged with a leftover synchronous set", view: standbyLeader(), rule: "remote.diverged", trouble: true, want: []Action{DeleteSync{}},
-			with: func(v *View) { partedFromRemote(v, DivergenceRewind); v.Store.Cluster.Sync.ModRevision = 60 },
+			name: "diverged with a leftover synchronous set", view: standbyLeader(), rule: "remote.diverged", problem: true, want: []Action{DeleteSync{}},
+			with: func(v *View) { divergeFromRemote(v, DivergenceRewind); v.Store.Cluster.Sync.ModRevision = 60 },
 		},
 		{
-			name: "diverged and pg_rewind failed recently", view: standbyLeader(), rule: "remote.diverged", trouble: true,
+			name: "diverged and pg_rewind failed recently", view: standbyLeader(), rule: "remote.diverged", problem: true,
 			with: func(v *View) {
-				partedFromRemote(v, DivergenceRewind)
+				divergeFromRemote(v, DivergenceRewind)
 				v.Results = Results{failed(JobRewind, ClassOther, 1, 0)}
 			},
 		},
 		{
-			name: "diverged and pg_rewind keeps failing", view: standbyLeader(), rule: "remote.diverged", trouble: true, want: []Action{copied},
+			name: "diverged and pg_rewind keeps failing", view: standbyLeader(), rule: "remote.diverged", problem: true, want: []Action{copied},
 			with: func(v *View) {
-				partedFromRemote(v, DivergenceRewind)
+				divergeFromRemote(v, DivergenceRewind)
 				v.Results = Results{failed(JobRewind, ClassOther, 3, 0)}
 			},
 		},
 		{
-			name: "diverged beyond the reach of pg_rewind", view: standbyLeader(), rule: "remote.diverged", trouble: true, says: "diverged", want: []Action{copied},
-			with: func(v *View) { partedFromRemote(v, DivergenceClone) },
+			name: "diverged beyond the reach of pg_rewind", view: standbyLeader(), rule: "remote.diverged", problem: true, contains: "diverged", want: []Action{copied},
+			with: func(v *View) { divergeFromRemote(v, DivergenceClone) },
 		},
 		{
-			name: "diverged with pg_rewind disabled", view: standbyLeader(), rule: "remote.diverged", trouble: true, want: []Action{copied},
-			with: func(v *View) { partedFromRemote(v, DivergenceRewind); v.Policy.UseRewind = false },
+			name: "diverged with pg_rewind disabled", view: standbyLeader(), rule: "remote.diverged", problem: true, want: []Action{copied},
+			with: func(v *View) { divergeFromRemote(v, DivergenceRewind); v.Policy.UseRewind = false },
 		},
 		{
-			name: "a clone of the remote cluster failed recently", view: standbyLeader(), rule: "remote.diverged", trouble: true,
+			name: "a clone of the remote cluster failed recently", view: standbyLeader(), rule: "remote.diverged", problem: true,
 			with: func(v *View) {
-				partedFromRemote(v, DivergenceClone)
+				divergeFromRemote(v, DivergenceClone)
 				v.Results = Results{failed(JobClone, ClassPeer, 1, 0)}
 			},
 		},
 		{
-			name: "the remote address belongs to another system", view: standbyLeader(), rule: "remote.diverged", trouble: true,
-			with: func(v *View) { partedFromRemote(v, DivergenceWrongOwner) },
+			name: "the remote address belongs to another system", view: standbyLeader(), rule: "remote.diverged", problem: true,
+			with: func(v *View) { divergeFromRemote(v, DivergenceWrongOwner) },
 		},
 		{name: "its server is down", view: standbyLeader(), rule: "remote.start", with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{from}},
 		{
@@ -152,11 +152,11 @@ func remoteRows() []row {
 			with: func(v *View) { v.Results = Results{{Kind: JobHandOver, At: testNow, For: v.Store.Cluster.ConfigRev}} },
 		},
 		{
-			name: "the remote cluster lacks WAL", view: steppingDown(), rule: "remote.stay_primary", trouble: true, want: []Action{LeadOn{Why: "it lacks 7 bytes"}},
+			name: "the remote cluster lacks WAL", view: steppingDown(), rule: "remote.stay_primary", problem: true, want: []Action{LeadOn{Why: "it lacks 7 bytes"}},
 			with: func(v *View) { v.Results = Results{stepFailed(v, "it lacks 7 bytes")} },
 		},
 		{
-			name: "the remote cluster cannot be followed", view: healthyLeader(), rule: "remote.stay_primary", trouble: true, want: []Action{LeadOn{Why: "no response"}},
+			name: "the remote cluster cannot be followed", view: healthyLeader(), rule: "remote.stay_primary", problem: true, want: []Action{LeadOn{Why: "no response"}},
 			with: func(v *View) { standbyCluster(v); v.Results = Results{stepFailed(v, "no response")} },
 		},
 		{name: "a former primary returns", view: returning(), rule: "remote.keep_data", want: []Action{CompareHistory{Leader: RemoteCluster}}},
@@ -165,22 +165,22 @@ func remoteRows() []row {
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "a former primary has diverged from the remote cluster", view: returning(), rule: "remote.keep_data", trouble: true, says: "12 bytes beyond the fork",
+			name: "a former primary has diverged from the remote cluster", view: returning(), rule: "remote.keep_data", problem: true, contains: "12 bytes beyond the fork",
 			with: func(v *View) {
-				askedAndFound(v, DivergenceRewind)
+				comparedWithRemote(v, DivergenceRewind)
 				v.Commands = []Command{{Kind: CommandRestart, ID: 7}}
 			},
 			want: []Action{RefuseCommand{Command: 7, Why: "this member has a former primary's data, and the remote " +
 				"cluster has diverged and lacks some of its WAL: 12 bytes beyond the fork"}},
 		},
 		{
-			name: "a former primary cannot reach the remote cluster", view: returning(), rule: "remote.keep_data", trouble: true, says: "all of its WAL failed",
+			name: "a former primary cannot reach the remote cluster", view: returning(), rule: "remote.keep_data", problem: true, contains: "all of its WAL failed",
 			with: func(v *View) {
 				v.Store.Cluster.Leader, v.Results = Leader{}, Results{failed(JobCompare, ClassPeer, 1, 0)}
 			},
 		},
 		{
-			name: "a former primary has only an archive to compare with", view: returning(), rule: "remote.keep_data", trouble: true, says: "has no host",
+			name: "a former primary has only an archive to compare with", view: returning(), rule: "remote.keep_data", problem: true, contains: "has no host",
 			with: func(v *View) { v.Policy.Remote = Source{} },
 		},
 		{
@@ -192,7 +192,7 @@ func remoteRows() []row {
 			with: func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 7}} },
 		},
 		{
-			name: "the remote cluster has all of the former primary's WAL", view: steppedAside(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
+			name: "the remote cluster has all of the former primary's WAL", view: returningCompared(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
 		},
 		{
 			name: "a local failover superseded the former primary", view: returning(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
@@ -201,7 +201,7 @@ func remoteRows() []row {
 			},
 		},
 		{
-			name: "standby_cluster points to this cluster", view: healthyLeader(), rule: "remote.stay_primary", trouble: true, says: "points to b,",
+			name: "standby_cluster points to this cluster", view: healthyLeader(), rule: "remote.stay_primary", problem: true, contains: "points to b,",
 			with: func(v *View) { standbyCluster(v); v.Policy.Remote.ConnURL = "postgres://10.9.0.1,b:5432" },
 			want: []Action{LeadOn{Why: "standby_cluster points to b, which is a member of this cluster"}},
 		},
@@ -219,11 +219,11 @@ func remoteRows() []row {
 		},
 		{
 			name: "the archive delivered a timeline of the remote cluster", view: standbyLeader(), rule: "remote.steady", also: []RuleID{"sync.turn_off"},
-			with: func(v *View) { archiveAlone(v); v.Local.Timeline, v.Store.Cluster.Sync.ModRevision = 19, 60 }, want: []Action{DeleteSync{}},
+			with: func(v *View) { archiveOnly(v); v.Local.Timeline, v.Store.Cluster.Sync.ModRevision = 19, 60 }, want: []Action{DeleteSync{}},
 		},
 		{
 			name: "the archive has not delivered a new timeline yet", view: standbyLeader(), rule: "remote.steady",
-			with: func(v *View) { archiveAlone(v); v.Local.Timeline, v.Store.Cluster.Sync.ModRevision = 0, 60 },
+			with: func(v *View) { archiveOnly(v); v.Local.Timeline, v.Store.Cluster.Sync.ModRevision = 0, 60 },
 		},
 		{
 			name: "the remote cluster has all locally acknowledged commits", view: standbyLeader(), rule: "remote.steady", also: []RuleID{"sync.turn_off"},
@@ -239,7 +239,7 @@ func remoteRows() []row {
 		},
 		{
 			name: "the remote primary has higher settings", view: standbyLeader(), rule: "remote.restart", want: []Action{RestartServer{}},
-			with: func(v *View) { v.Local.Outgrown = "max_connections" }, says: "max_connections",
+			with: func(v *View) { v.Local.Outgrown = "max_connections" }, contains: "max_connections",
 		},
 		{
 			name: "a switchover", view: standbyLeader(), rule: "remote.hand_over", want: []Action{Follow{}}, with: switchoverToB,
@@ -252,11 +252,11 @@ func remoteRows() []row {
 			},
 		},
 		{
-			name: "the lease ends and the standby keeps running", view: standbyLeader(), rule: "lease.lost_as_standby", trouble: true, want: []Action{ForgetLeader{}},
+			name: "the lease ends and the standby keeps running", view: standbyLeader(), rule: "lease.lost_as_standby", problem: true, want: []Action{ForgetLeader{}},
 			with: func(v *View) { v.Now = v.Own.DemoteAt(testMargin) },
 		},
 		{
-			name: "the lease ends after the fencer has signaled the promotion", view: standbyLeader(), rule: "lease.expiring", trouble: true,
+			name: "the lease ends after the fencer has signaled the promotion", view: standbyLeader(), rule: "lease.expiring", problem: true,
 			with: func(v *View) { v.Now, v.Fencer.Promoted = v.Own.DemoteAt(testMargin), true }, want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{
@@ -266,21 +266,21 @@ func remoteRows() []row {
 			},
 		},
 		{
-			name: "the configuration is unreadable", view: standbyLeader(), rule: "leader.wait_config", trouble: true,
+			name: "the configuration is unreadable", view: standbyLeader(), rule: "leader.wait_config", problem: true,
 			with: func(v *View) {
 				v.Policy.StandbyCluster, v.Policy.Remote, v.Store.ConfigUnread, v.Store.Cluster.LeaderEpoch.NextTimeline = false, Source{}, true, 2
 			},
 		},
 		{
-			name: "a member that cannot read the configuration does not lead", view: vacant(), rule: "race.not_eligible", trouble: true, says: "cannot read",
+			name: "a member that cannot read the configuration does not lead", view: vacant(), rule: "race.not_eligible", problem: true, contains: "cannot read",
 			with: func(v *View) { v.Store.ConfigUnread = true },
 		},
 		{
-			name: "standby_cluster is added while paused", view: healthyLeader(), rule: "remote.not_demoted", trouble: true,
+			name: "standby_cluster is added while paused", view: healthyLeader(), rule: "remote.not_demoted", problem: true,
 			with: func(v *View) { standbyCluster(v); v.Policy.Pause = true },
 		},
 		{
-			name: "a paused primary is not restarted in a standby cluster", view: healthyLeader(), rule: "remote.refuse_restart", trouble: true,
+			name: "a paused primary is not restarted in a standby cluster", view: healthyLeader(), rule: "remote.refuse_restart", problem: true,
 			with: func(v *View) {
 				standbyCluster(v)
 				v.Policy.Pause, v.Commands = true, []Command{{Kind: CommandRestart, ID: 7}}
@@ -304,7 +304,7 @@ func remoteRows() []row {
 			}}},
 		},
 		{
-			name: "a standby that is far behind a primary which stepped down", view: vacant(), rule: "race.not_eligible", trouble: true, says: "behind",
+			name: "a standby that is far behind a primary which stepped down", view: vacant(), rule: "race.not_eligible", problem: true, contains: "behind",
 			with: func(v *View) { standbyCluster(v); v.Store.Cluster.Status.Optime = 1 << 30 },
 		},
 		{
@@ -315,7 +315,7 @@ func remoteRows() []row {
 			}}},
 		},
 		{
-			name: "a primary does not take the key of a standby cluster", view: vacant(), rule: "vacant.demote", trouble: true,
+			name: "a primary does not take the key of a standby cluster", view: vacant(), rule: "vacant.demote", problem: true,
 			with: func(v *View) { standbyCluster(v); v.Local.Role, v.Local.Signal = RolePrimary, false },
 			want: []Action{Demote{Why: "primary without the leader key"}},
 		},
@@ -335,8 +335,8 @@ func remoteRows() []row {
 			},
 		},
 		{
-			name: "the remote cluster has no address", view: emptyStore(), rule: "bootstrap.wait_claim", trouble: true,
-			with: func(v *View) { v.Policy.StandbyCluster = true }, says: "neither the address",
+			name: "the remote cluster has no address", view: emptyStore(), rule: "bootstrap.wait_claim", problem: true,
+			with: func(v *View) { v.Policy.StandbyCluster = true }, contains: "neither the address",
 		},
 		{
 			name: "a standby cluster is bootstrapped from a backup", view: emptyStore(), rule: "bootstrap.run", want: []Action{Bootstrap{From: Source{Name: RemoteCluster}}},
@@ -354,6 +354,6 @@ func remoteRows() []row {
 	}
 }
 
-func archiveAlone(v *View) {
+func archiveOnly(v *View) {
 	v.Policy.Remote, v.Local.Upstream, v.Local.UpstreamConnURL, v.Local.Streaming = Source{}, "", "", false
 }

@@ -15,7 +15,7 @@ func wonSync() SyncState {
 	}}
 }
 
-func victory(over int64, votes ...Vote) []Action {
+func wonFailover(over int64, votes ...Vote) []Action {
 	return []Action{TakeOver{
 		LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev},
 		Over:        over, Votes: votes, Sync: wonSync(),
@@ -268,76 +268,76 @@ func freezeRows() []row {
 	freeze := []Action{FreezeServer{Epoch: 1, LeaderRevision: leaderRev, Leader: "a"}}
 	alone := func(v *View) { publish(v, syncOf(setOf(1, "b"))) }
 	again := func(v *View) { v.LeaderHeartbeat.HeardAt, v.LeaderHeartbeat.Silent = testNow, 0 }
-	noTrouble := func(name string, with func(*View)) row {
+	noFreeze := func(name string, with func(*View)) row {
 		return row{name: name, view: lostVoter(), rule: "member.steady", with: with}
 	}
 	return []row{
-		{name: "the other members are probed when the leader is lost", view: lostVoter(), rule: "freeze.probe", trouble: true, want: []Action{ProbePeers{}}},
-		{name: "the other members still reach the leader", view: lostVoter(), rule: "freeze.probe", trouble: true, with: func(v *View) { heard(v) }, wake: freezeWake},
+		{name: "the other members are probed when the leader is lost", view: lostVoter(), rule: "freeze.probe", problem: true, want: []Action{ProbePeers{}}},
+		{name: "the other members still reach the leader", view: lostVoter(), rule: "freeze.probe", problem: true, with: func(v *View) { probeLost(v) }, wake: freezeWake},
 		{
 			name: "the other members still reach the leader, and an operator requests a restart", view: lostVoter(), rule: "member.restart_command",
-			with: func(v *View) { heard(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
+			with: func(v *View) { probeLost(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
 		},
-		noTrouble("two missed heartbeats are tolerated", func(v *View) { v.LeaderHeartbeat.Silent = 2 }),
-		noTrouble("an outage shorter than the failover timeout is tolerated", func(v *View) { v.LeaderHeartbeat.HeardAt = testNow - 600*time.Millisecond }),
-		noTrouble("missed heartbeats of an earlier leader are ignored", func(v *View) { v.LeaderHeartbeat.Revision = leaderRev - 1 }),
-		noTrouble("a newly started agent has not monitored the leader long enough", func(v *View) { v.LeaderHeartbeat.HeardAt, v.Store.SeenAt = 0, testNow-100*time.Millisecond }),
-		noTrouble("no vote with failover by time", func(v *View) { v.Policy.Sync.TimeOnly = true }),
-		noTrouble("no vote while paused", func(v *View) { v.Policy.Pause = true }),
-		noTrouble("no vote in a set that a Patroni wrote", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }),
-		noTrouble("no vote with another data ID", func(v *View) { v.Local.DataID = "fresh" }),
-		noTrouble("no vote for a member outside the set", func(v *View) { publish(v, syncOf(setOf(1, "c"))) }),
-		noTrouble("no vote against a later Patroni leader", func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; v.LeaderHeartbeat.Revision = 95 }),
-		noTrouble("no freeze right after an abandoned one", func(v *View) { v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow - time.Second} }),
-		{name: "the other members have lost the leader too", view: lostVoter(), rule: "freeze.freeze", trouble: true, with: func(v *View) { heard(v, "c") }, want: freeze},
+		noFreeze("two missed heartbeats are tolerated", func(v *View) { v.LeaderHeartbeat.Silent = 2 }),
+		noFreeze("an outage shorter than the failover timeout is tolerated", func(v *View) { v.LeaderHeartbeat.HeardAt = testNow - 600*time.Millisecond }),
+		noFreeze("missed heartbeats of an earlier leader are ignored", func(v *View) { v.LeaderHeartbeat.Revision = leaderRev - 1 }),
+		noFreeze("a newly started agent has not monitored the leader long enough", func(v *View) { v.LeaderHeartbeat.HeardAt, v.Store.SeenAt = 0, testNow-100*time.Millisecond }),
+		noFreeze("no vote with failover by time", func(v *View) { v.Policy.Sync.TimeOnly = true }),
+		noFreeze("no vote while paused", func(v *View) { v.Policy.Pause = true }),
+		noFreeze("no vote in a set that a Patroni wrote", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }),
+		noFreeze("no vote with another data ID", func(v *View) { v.Local.DataID = "fresh" }),
+		noFreeze("no vote for a member outside the set", func(v *View) { publish(v, syncOf(setOf(1, "c"))) }),
+		noFreeze("no vote against a later Patroni leader", func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; v.LeaderHeartbeat.Revision = 95 }),
+		noFreeze("no freeze right after an abandoned one", func(v *View) { v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow - time.Second} }),
+		{name: "the other members have lost the leader too", view: lostVoter(), rule: "freeze.freeze", problem: true, with: func(v *View) { probeLost(v, "c") }, want: freeze},
 		{
-			name: "a vote shows that its member has lost the leader", view: lostVoter(), rule: "freeze.freeze", trouble: true,
+			name: "a vote shows that its member has lost the leader", view: lostVoter(), rule: "freeze.freeze", problem: true,
 			with: func(v *View) { cast(v, voteOf("c", 90)) }, want: freeze,
 		},
 		{
-			name: "a quorum of one needs confirmation", view: lostVoter(), rule: "freeze.probe", trouble: true, wake: freezeWake,
-			with: func(v *View) { alone(v); heard(v) },
+			name: "a quorum of one needs confirmation", view: lostVoter(), rule: "freeze.probe", problem: true, wake: freezeWake,
+			with: func(v *View) { alone(v); probeLost(v) },
 		},
-		{name: "a quorum of one has confirmation", view: lostVoter(), rule: "freeze.freeze", trouble: true, with: func(v *View) { alone(v); heard(v, "c") }, want: freeze},
+		{name: "a quorum of one has confirmation", view: lostVoter(), rule: "freeze.freeze", problem: true, with: func(v *View) { alone(v); probeLost(v, "c") }, want: freeze},
 		{
-			name: "a quorum of one reaches no other member", view: lostVoter(), rule: "freeze.probe", trouble: true, wake: freezeWake,
+			name: "a quorum of one reaches no other member", view: lostVoter(), rule: "freeze.probe", problem: true, wake: freezeWake,
 			with: func(v *View) {
 				alone(v)
 				v.Probes = Probes{StartedAt: testNow - 150*time.Millisecond, DoneAt: testNow - 50*time.Millisecond}
 			},
 		},
 		{
-			name: "a quorum of one has no other member", view: lostVoter(), rule: "freeze.freeze", trouble: true, want: freeze,
+			name: "a quorum of one has no other member", view: lostVoter(), rule: "freeze.freeze", problem: true, want: freeze,
 			with: func(v *View) {
 				alone(v)
 				v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
 				v.Probes = Probes{StartedAt: testNow - 150*time.Millisecond, DoneAt: testNow - 50*time.Millisecond}
 			},
 		},
-		{name: "a proven vacancy needs no probe", view: syncVoter(), rule: "freeze.freeze", trouble: true, with: gone, want: freeze},
+		{name: "a proven vacancy needs no probe", view: syncVoter(), rule: "freeze.freeze", problem: true, with: expireLeader, want: freeze},
 		{
-			name: "vacant key, and commits were acknowledged without standbys", view: syncVoter(), rule: "race.not_eligible", trouble: true, says: "only a may lead it",
-			with: func(v *View) { gone(v); publish(v, syncOf()) },
+			name: "vacant key, and commits were acknowledged without standbys", view: syncVoter(), rule: "race.not_eligible", problem: true, contains: "only a may lead it",
+			with: func(v *View) { expireLeader(v); publish(v, syncOf()) },
 		},
 		{
-			name: "vacant key, and commits waited for other standbys", view: syncVoter(), rule: "race.not_eligible", trouble: true, says: "not a synchronous standby",
-			with: func(v *View) { gone(v); publish(v, syncOf(setOf(1, "c"))) },
+			name: "vacant key, and commits waited for other standbys", view: syncVoter(), rule: "race.not_eligible", problem: true, contains: "not a synchronous standby",
+			with: func(v *View) { expireLeader(v); publish(v, syncOf(setOf(1, "c"))) },
 		},
 		{
 			name: "the holder may return to a key that expired during a recent pause", view: syncVoter(), rule: "race.wait_resumed", wake: raceRetry,
-			with: func(v *View) { gone(v); v.Store.ResumedAt = testNow - time.Millisecond },
+			with: func(v *View) { expireLeader(v); v.Store.ResumedAt = testNow - time.Millisecond },
 		},
 		{
-			name: "no failover timeout after the leader released the key", view: syncVoter(), rule: "freeze.freeze", trouble: true, want: freeze,
+			name: "no failover timeout after the leader released the key", view: syncVoter(), rule: "freeze.freeze", problem: true, want: freeze,
 			with: func(v *View) {
-				gone(v)
+				expireLeader(v)
 				v.Store.Vacancy.LeaseGone = No
 				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", ModRevision: 96}
 			},
 		},
 		{
 			name: "the key was deleted, and its holder responds", view: syncVoter(), rule: "race.wait_lease",
-			with: func(v *View) { gone(v); v.Store.Vacancy.LeaseGone = No }, want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
+			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseGone = No }, want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{name: "recorded, not proven", view: frozenVoter(), rule: "freeze.prove", with: func(v *View) { v.Local.Freeze.Proven = false }, want: freeze},
 		{
@@ -345,7 +345,7 @@ func freezeRows() []row {
 			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout },
 		},
 		{
-			name: "not proven: the archive is stuck", view: frozenVoter(), rule: "freeze.restore_hangs", trouble: true, want: []Action{StopServer{Hangs: true}},
+			name: "not proven: the archive is stuck", view: frozenVoter(), rule: "freeze.restore_hangs", problem: true, want: []Action{StopServer{Hangs: true}},
 			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout-1 },
 		},
 		{
@@ -357,28 +357,28 @@ func freezeRows() []row {
 			with: func(v *View) { old := voteOf("b", 50); old.LeaderRevision = leaderRev - 9; cast(v, old) },
 			want: []Action{CastVote{Vote: Vote{Name: "b", Data: dataOf("b"), Epoch: 1, LeaderRevision: leaderRev, Timeline: 1, LSN: 100}}},
 		},
-		{name: "one vote of two", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true, with: func(v *View) { cast(v, voteOf("b", 100)) }},
-		{name: "both votes", view: winner(), rule: "freeze.acquire", want: victory(leaderRev, voteOf("b", 100), voteOf("c", 90))},
+		{name: "one vote of two", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, with: func(v *View) { cast(v, voteOf("b", 100)) }},
+		{name: "both votes", view: winner(), rule: "freeze.acquire", want: wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))},
 		{
 			name: "both votes at the same position, so either voter has all commits", view: frozenVoter(), rule: "freeze.acquire",
 			with: func(v *View) { cast(v, voteOf("b", 100), voteOf("c", 100)) },
 			want: []Action{func() Action {
-				t := victory(leaderRev, voteOf("b", 100), voteOf("c", 100))[0].(TakeOver)
+				t := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 100))[0].(TakeOver)
 				t.Sync.QuorumConfig.Sets[0].Quorum = 1
 				return t
 			}()},
 		},
-		{name: "both votes with a vacant key", view: winner(), rule: "freeze.acquire", with: gone, want: victory(0, voteOf("b", 100), voteOf("c", 90))},
+		{name: "both votes with a vacant key", view: winner(), rule: "freeze.acquire", with: expireLeader, want: wonFailover(0, voteOf("b", 100), voteOf("c", 90))},
 		{
 			name: "a promise does not block a quorum failover", view: winner(), rule: "freeze.acquire", with: func(v *View) { v.Fencer.PromiseUntil = testNow + time.Minute },
-			want: victory(leaderRev, voteOf("b", 100), voteOf("c", 90)),
+			want: wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90)),
 		},
 		{
-			name: "the other voter has more WAL", view: frozenVoter(), rule: "freeze.yield", says: "failover to c",
+			name: "the other voter has more WAL", view: frozenVoter(), rule: "freeze.yield", contains: "failover to c",
 			with: func(v *View) { cast(v, voteOf("b", 100), voteOf("c", 101)) },
 		},
 		{
-			name: "the other voter has more WAL, is inactive, and is needed", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true, says: "with more WAL",
+			name: "the other voter has more WAL, is inactive, and is needed", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, contains: "with more WAL",
 			with: func(v *View) {
 				cast(v, voteOf("b", 100), voteOf("c", 101))
 				v.Local.Freeze.Since = testNow - 1500*time.Millisecond
@@ -397,14 +397,14 @@ func freezeRows() []row {
 			},
 		},
 		{
-			name: "the other voter has the same LSN and a higher priority", view: frozenVoter(), rule: "freeze.yield", says: "failover to c",
+			name: "the other voter has the same LSN and a higher priority", view: frozenVoter(), rule: "freeze.yield", contains: "failover to c",
 			with: func(v *View) {
 				cast(v, voteOf("b", 100), voteOf("c", 100))
 				setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 })
 			},
 		},
 		{
-			name: "the other voter has the same LSN and is the named candidate", view: frozenVoter(), rule: "freeze.yield", says: "failover to c",
+			name: "the other voter has the same LSN and is the named candidate", view: frozenVoter(), rule: "freeze.yield", contains: "failover to c",
 			with: func(v *View) {
 				cast(v, voteOf("b", 100), voteOf("c", 100))
 				v.Self.Tags.FailoverPriority = 2
@@ -412,19 +412,19 @@ func freezeRows() []row {
 			},
 		},
 		{
-			name: "the votes suffice, but this member is ineligible", view: winner(), rule: "freeze.wait_votes", trouble: true, says: "nofailover",
+			name: "the votes suffice, but this member is ineligible", view: winner(), rule: "freeze.wait_votes", problem: true, contains: "nofailover",
 			with: func(v *View) { v.Self.Tags.NoFailover = true },
 		},
 		{
-			name: "a vote with another data ID does not count", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true,
+			name: "a vote with another data ID does not count", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
 			with: func(v *View) { other := voteOf("c", 90); other.Data = "fresh"; cast(v, voteOf("b", 100), other) },
 		},
 		{
-			name: "a vote against an earlier key of the same leader epoch does not count", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true,
+			name: "a vote against an earlier key of the same leader epoch does not count", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
 			with: func(v *View) { other := voteOf("c", 90); other.LeaderRevision--; cast(v, voteOf("b", 100), other) },
 		},
 		{
-			name: "a vote from an abandoned timeline does not count (hazard 17)", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true,
+			name: "a vote from an abandoned timeline does not count (hazard 17)", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
 			with: func(v *View) {
 				dead := voteOf("c", 300)
 				dead.Timeline = 2
@@ -444,37 +444,37 @@ func freezeRows() []row {
 			want: []Action{func() Action {
 				own := voteOf("b", 100)
 				own.Timeline = 2
-				t := victory(leaderRev, own, voteOf("c", 300))[0].(TakeOver)
+				t := wonFailover(leaderRev, own, voteOf("c", 300))[0].(TakeOver)
 				t.LeaderEpoch.ParentTimeline, t.LeaderEpoch.NextTimeline = 2, 4
 				return t
 			}()},
 		},
 		{
-			name: "a vote from an older timeline does not win", view: frozenVoter(), rule: "freeze.wait_votes", trouble: true, says: "timeline 1",
+			name: "a vote from an older timeline does not win", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, contains: "timeline 1",
 			with: func(v *View) {
 				v.Store.Cluster.LeaderEpoch.ParentTimeline, v.Store.Cluster.LeaderEpoch.NextTimeline = 2, 3
 				cast(v, voteOf("b", 100), voteOf("c", 90))
 			},
 		},
 		{
-			name: "while two sets are published both quorums are needed", view: winner(), rule: "freeze.wait_votes", trouble: true,
+			name: "while two sets are published both quorums are needed", view: winner(), rule: "freeze.wait_votes", problem: true,
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "b", "d"))) },
 		},
 		{
-			name: "the leader is responding again", view: winner(), rule: "freeze.withdraw", trouble: true, with: again, says: "responding again",
+			name: "the leader is responding again", view: winner(), rule: "freeze.withdraw", problem: true, with: again, contains: "responding again",
 			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
-			name: "too few votes within the freeze limit", view: frozenVoter(), rule: "freeze.withdraw", trouble: true, says: "too few",
+			name: "too few votes within the freeze limit", view: frozenVoter(), rule: "freeze.withdraw", problem: true, contains: "too few",
 			with: func(v *View) { cast(v, voteOf("b", 100)); v.Local.Freeze.Since = testNow - freezeLimit - 1 },
 			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
-			name: "a vote of unknown outcome is blocked first", view: frozenVoter(), rule: "freeze.withdraw", trouble: true,
+			name: "a vote of unknown outcome is blocked first", view: frozenVoter(), rule: "freeze.withdraw", problem: true,
 			with: func(v *View) { again(v); v.Local.Freeze.VoteSent = true }, want: []Action{WithdrawVote{LeaderRevision: leaderRev}},
 		},
 		{
-			name: "an active vote without a freeze after the directory was lost", view: syncVoter(), rule: "freeze.withdraw", trouble: true,
+			name: "an active vote without a freeze after the directory was lost", view: syncVoter(), rule: "freeze.withdraw", problem: true,
 			with: func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown; cast(v, voteOf("b", 100)) },
 			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
@@ -497,7 +497,7 @@ func freezeRows() []row {
 			with: func(v *View) { v.Local.Server, v.Local.Role = ServerDown, RoleUnknown }, want: []Action{StartStandby{}},
 		},
 		{
-			name: "a frozen server that failed to start", view: frozenVoter(), rule: "freeze.start", trouble: true,
+			name: "a frozen server that failed to start", view: frozenVoter(), rule: "freeze.start", problem: true,
 			with: func(v *View) {
 				v.Local.Server, v.Local.Role = ServerDown, RoleUnknown
 				v.Results = []JobResult{failed(JobStart, ClassEnv, 2, time.Second)}
@@ -523,7 +523,7 @@ func freezeRows() []row {
 		},
 		{
 			name: "the vote is withdrawn on shutdown without a leader", view: winner(), rule: "stop.withdraw_vote",
-			with: func(v *View) { gone(v); v.Stopping, v.Local.Server = true, ServerDown }, want: []Action{WithdrawVote{Revision: 71}},
+			with: func(v *View) { expireLeader(v); v.Stopping, v.Local.Server = true, ServerDown }, want: []Action{WithdrawVote{Revision: 71}},
 		},
 		{
 			name: "the vote remains on shutdown if etcd is unresponsive", view: winner(), rule: "stop.done",

@@ -6,12 +6,12 @@ import (
 )
 
 // acquiredByB returns the actions with which b acquires the key.
-func crown() []Action {
+func acquiredByB() []Action {
 	return []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
 }
 
 // acquiredByA returns the actions with which a acquires the key again.
-func back() []Action {
+func acquiredByA() []Action {
 	return []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}}
 }
 
@@ -37,7 +37,7 @@ func leftForRemote(v *View) {
 	v.Local.Data, v.Local.SystemID, v.Local.CleanShutdown = DataCluster, testSystem, Yes
 }
 
-func askedAndFound(v *View, d Divergence) {
+func comparedWithRemote(v *View, d Divergence) {
 	v.Local.Remote = Asked{At: testNow - time.Second, Parted: d != DivergenceNone, Detail: "12 bytes beyond the fork"}
 }
 
@@ -53,11 +53,11 @@ func bootstrapRows() []row {
 	return []row{
 		{name: "the cluster is initialized from an existing primary's directory", view: emptyStore(), rule: "bootstrap.adopt_existing", with: data(false, testSystem), want: []Action{WriteInitialize{}}},
 		{
-			name: "a former primary's data does not form a standby cluster unchecked", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true,
+			name: "a former primary's data does not form a standby cluster unchecked", view: emptyStore(), rule: "bootstrap.only_standby", problem: true,
 			with: func(v *View) {
 				data(false, testSystem)(v)
 				v.Policy.StandbyCluster = true
-			}, says: "former primary's",
+			}, contains: "former primary's",
 		},
 		{
 			name: "the remote cluster is compared with a former primary", view: emptyStore(), rule: "bootstrap.probe_remote", with: leftForRemote,
@@ -69,21 +69,21 @@ func bootstrapRows() []row {
 		},
 		{
 			name: "already up to date", view: emptyStore(), rule: "bootstrap.join_remote", want: []Action{WriteInitialize{}},
-			with: func(v *View) { leftForRemote(v); askedAndFound(v, DivergenceNone) },
+			with: func(v *View) { leftForRemote(v); comparedWithRemote(v, DivergenceNone) },
 		},
 		{
-			name: "the remote cluster has all WAL, but another member was a primary", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true, says: "a may have data",
+			name: "the remote cluster has all WAL, but another member was a primary", view: emptyStore(), rule: "bootstrap.only_standby", problem: true, contains: "a may have data",
 			with: func(v *View) {
 				leftForRemote(v)
-				askedAndFound(v, DivergenceNone)
+				comparedWithRemote(v, DivergenceNone)
 				v.Store.Cluster.Members = []Member{{Name: "a", Role: "demoted"}, {Name: "b"}}
 			},
 		},
 		{
-			name: "the remote cluster has all WAL, but an absent member may have led since", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true, says: "c may have data",
+			name: "the remote cluster has all WAL, but an absent member may have led since", view: emptyStore(), rule: "bootstrap.only_standby", problem: true, contains: "c may have data",
 			with: func(v *View) {
 				leftForRemote(v)
-				askedAndFound(v, DivergenceNone)
+				comparedWithRemote(v, DivergenceNone)
 				v.Local.Members = []string{"a", "c"}
 				v.Store.Cluster.Members = []Member{{Name: "a", Role: "replica"}, {Name: "b"}}
 			},
@@ -92,16 +92,16 @@ func bootstrapRows() []row {
 			name: "an old comparison is repeated", view: emptyStore(), rule: "bootstrap.probe_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
 			with: func(v *View) {
 				leftForRemote(v)
-				askedAndFound(v, DivergenceNone)
+				comparedWithRemote(v, DivergenceNone)
 				v.Local.Remote.At = testNow - time.Hour
 			},
 		},
 		{
-			name: "the remote cluster lacks WAL", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true, says: "lacks some of its WAL: 12 bytes",
-			with: func(v *View) { leftForRemote(v); askedAndFound(v, DivergenceRewind) },
+			name: "the remote cluster lacks WAL", view: emptyStore(), rule: "bootstrap.only_standby", problem: true, contains: "lacks some of its WAL: 12 bytes",
+			with: func(v *View) { leftForRemote(v); comparedWithRemote(v, DivergenceRewind) },
 		},
 		{
-			name: "no response", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true, says: "all of its WAL failed",
+			name: "no response", view: emptyStore(), rule: "bootstrap.only_standby", problem: true, contains: "all of its WAL failed",
 			with: func(v *View) { leftForRemote(v); v.Results = Results{failed(JobCompare, ClassPeer, 1, 0)} },
 		},
 		{
@@ -109,27 +109,27 @@ func bootstrapRows() []row {
 			with: func(v *View) { leftForRemote(v); v.Local.CleanShutdown = No },
 		},
 		{
-			name: "a former primary waits for members that may have led since", view: emptyStore(), rule: "bootstrap.wait_members", trouble: true,
+			name: "a former primary waits for members that may have led since", view: emptyStore(), rule: "bootstrap.wait_members", problem: true,
 			with: func(v *View) {
 				data(false, testSystem)(v)
 				v.Local.Members = []string{"a", "c"}
 				v.Store.Cluster.Members = []Member{{Name: "a"}, {Name: "b"}}
-			}, says: "c may have been the leader",
+			}, contains: "c may have been the leader",
 		},
 		{
-			name: "a former primary yields to a member on a later timeline", view: emptyStore(), rule: "bootstrap.wait_members", trouble: true,
+			name: "a former primary yields to a member on a later timeline", view: emptyStore(), rule: "bootstrap.wait_members", problem: true,
 			with: func(v *View) {
 				data(false, testSystem)(v)
 				v.Store.Cluster.Members = []Member{{Name: "c", DownTimeline: v.Local.Timeline + 1}}
-			}, says: "c may have been the leader",
+			}, contains: "c may have been the leader",
 		},
 		{
-			name: "in a new store a member yields to one on a later timeline", view: vacant(), rule: "race.not_eligible", trouble: true,
+			name: "in a new store a member yields to one on a later timeline", view: vacant(), rule: "race.not_eligible", problem: true,
 			with: func(v *View) {
 				c := &v.Store.Cluster
 				c.LeaderEpoch, c.Status, c.History, c.HistorySeen = LeaderEpoch{}, Status{}, nil, false
 				setMember(v, "c", func(m *Member) { m.Timeline, m.DownTimeline = 0, v.Local.Timeline+1 })
-			}, says: "c has data on a later timeline",
+			}, contains: "c has data on a later timeline",
 		},
 		{
 			name: "a former primary initializes the cluster once all members are back", view: emptyStore(), rule: "bootstrap.adopt_existing",
@@ -140,16 +140,16 @@ func bootstrapRows() []row {
 			}, want: []Action{WriteInitialize{}},
 		},
 		{
-			name: "an unfinished clone prevents a new bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim", trouble: true,
-			with: func(v *View) { v.Local.Data, v.Local.OfCluster = DataPartial, true }, says: "shows that it exists",
+			name: "an unfinished clone prevents a new bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim", problem: true,
+			with: func(v *View) { v.Local.Data, v.Local.OfCluster = DataPartial, true }, contains: "shows that it exists",
 		},
 		{
-			name: "an unreadable system identifier prevents initialization", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true,
-			with: data(false, ""), says: "identifier",
+			name: "an unreadable system identifier prevents initialization", view: emptyStore(), rule: "bootstrap.only_standby", problem: true,
+			with: data(false, ""), contains: "identifier",
 		},
 		{
-			name: "a standby's directory does not initialize the cluster (row H-012)", view: emptyStore(), rule: "bootstrap.only_standby", trouble: true,
-			with: data(true, testSystem), says: "standby",
+			name: "a standby's directory does not initialize the cluster (row H-012)", view: emptyStore(), rule: "bootstrap.only_standby", problem: true,
+			with: data(true, testSystem), contains: "standby",
 		},
 		{name: "the first member claims the bootstrap", view: emptyStore(), rule: "bootstrap.claim", want: []Action{ClaimBootstrap{}}},
 		{
@@ -157,20 +157,20 @@ func bootstrapRows() []row {
 			want: []Action{ClaimBootstrap{}},
 		},
 		{
-			name: "after a failure the claim waits", view: emptyStore(), rule: "bootstrap.claim", trouble: true, wake: time.Second,
+			name: "after a failure the claim waits", view: emptyStore(), rule: "bootstrap.claim", problem: true, wake: time.Second,
 			with: func(v *View) { v.Results = []JobResult{failed(JobBootstrap, ClassEnv, 1, 0)} },
 		},
 		{name: "waits for other members without a bootstrap section", view: emptyStore(), rule: "bootstrap.wait_claim", with: func(v *View) { v.Self.MayBootstrap = false }},
 		{
-			name: "foreign files prevent a bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim", trouble: true, with: func(v *View) { v.Local.Data = DataForeign },
+			name: "foreign files prevent a bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim", problem: true, with: func(v *View) { v.Local.Data = DataForeign },
 		},
 		{
-			name: "an ineligible member does not bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim", trouble: true,
-			with: func(v *View) { v.Fencer.Lacks = "no watchdog" }, says: "no watchdog",
+			name: "an ineligible member does not bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim", problem: true,
+			with: func(v *View) { v.Fencer.Lacks = "no watchdog" }, contains: "no watchdog",
 		},
 		{name: "the winner of the claim bootstraps", view: emptyStore(), rule: "bootstrap.run", with: running("b", true), want: []Action{Bootstrap{}}},
 		{
-			name: "a claim from an earlier agent process does not overwrite data", view: emptyStore(), rule: "bootstrap.wait", trouble: true,
+			name: "a claim from an earlier agent process does not overwrite data", view: emptyStore(), rule: "bootstrap.wait", problem: true,
 			with: func(v *View) { running("b", true)(v); data(false, testSystem)(v) },
 		},
 		{
@@ -178,14 +178,14 @@ func bootstrapRows() []row {
 			want: []Action{ClaimBootstrap{Reclaim: true}},
 		},
 		{
-			name: "after a failure the reclaim waits", view: emptyStore(), rule: "bootstrap.reclaim", trouble: true, wake: time.Second,
+			name: "after a failure the reclaim waits", view: emptyStore(), rule: "bootstrap.reclaim", problem: true, wake: time.Second,
 			with: func(v *View) {
 				running("", true)(v)
 				v.Results = []JobResult{failed(JobBootstrap, ClassEnv, 1, 0)}
 			},
 		},
-		{name: "another member is bootstrapping", view: emptyStore(), rule: "bootstrap.wait", with: running("c", true), says: "waiting for c", wake: time.Second},
-		{name: "an unknown member, possibly Patroni, is bootstrapping", view: emptyStore(), rule: "bootstrap.wait", with: running("", false), trouble: true},
+		{name: "another member is bootstrapping", view: emptyStore(), rule: "bootstrap.wait", with: running("c", true), contains: "waiting for c", wake: time.Second},
+		{name: "an unknown member, possibly Patroni, is bootstrapping", view: emptyStore(), rule: "bootstrap.wait", with: running("", false), problem: true},
 	}
 }
 
@@ -199,8 +199,8 @@ func vacantRows() []row {
 		}
 	}
 	demote := []Action{Demote{Why: "primary without the leader key"}}
-	silenced := func(name string, with func(*View)) row {
-		return row{name: name, view: pausedAway(), rule: "vacant.demote", trouble: true, want: demote, with: with}
+	demoted := func(name string, with func(*View)) row {
+		return row{name: name, view: pausedAway(), rule: "vacant.demote", problem: true, want: demote, with: with}
 	}
 	// ofPatroni models a Patroni that led with b's server and whose key expired before b's agent started. The pause may
 	// have ended.
@@ -222,25 +222,25 @@ func vacantRows() []row {
 	first := LeaderEpoch{Epoch: 1, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}
 	next := LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}
 	resumed := func(name string, rule RuleID, with func(*View)) row {
-		return row{name: name, view: vacant(), rule: rule, want: crown(), with: func(v *View) { v.Store.ResumedAt = testNow - 100*time.Millisecond; with(v) }}
+		return row{name: name, view: vacant(), rule: rule, want: acquiredByB(), with: func(v *View) { v.Store.ResumedAt = testNow - 100*time.Millisecond; with(v) }}
 	}
 	return []row{
 		{
-			name: "a running primary acquires a proven vacant key (row H-064)", view: vacant(), rule: "vacant.retake", want: crown(),
+			name: "a running primary acquires a proven vacant key (row H-064)", view: vacant(), rule: "vacant.retake", want: acquiredByB(),
 			with: primary(func(v *View) { v.Store.Cluster.LeaderEpoch.Holder = "b" }),
 		},
 		{
-			name: "a running primary is demoted while the vacancy is not proven", view: vacant(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "a running primary is demoted while the vacancy is not proven", view: vacant(), rule: "vacant.demote", problem: true, want: demote,
 			with: primary(func(v *View) { v.Store.Vacancy.LeaseGone = No }),
 		},
 		{
-			name: "a running primary on an older timeline is demoted (row H-064)", view: vacant(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "a running primary on an older timeline is demoted (row H-064)", view: vacant(), rule: "vacant.demote", problem: true, want: demote,
 			with: primary(func(v *View) {
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
 			}),
 		},
 		{
-			name: "a primary whose agent was down acquires its last key regardless of the lease", view: pausedAway(), rule: "vacant.retake", want: back(),
+			name: "a primary whose agent was down acquires its last key regardless of the lease", view: pausedAway(), rule: "vacant.retake", want: acquiredByA(),
 		},
 		{
 			name: "an agent that has just started waits for a lease", view: pausedAway(), rule: "vacant.retake_soon", wake: shortRetry,
@@ -251,7 +251,7 @@ func vacantRows() []row {
 			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerSilent, testNow-999*time.Millisecond },
 		},
 		{
-			name: "the last leader's server is demoted if it stays unresponsive", view: pausedAway(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "the last leader's server is demoted if it stays unresponsive", view: pausedAway(), rule: "vacant.demote", problem: true, want: demote,
 			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerSilent, testNow-time.Second },
 		},
 		{
@@ -273,27 +273,27 @@ func vacantRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: next}},
 		},
 		{
-			name: "a primary left by Patroni is demoted if a pgha member led after it", view: vacant(), rule: "vacant.demote", trouble: true, want: demote, with: promoted("b", 49),
+			name: "a primary left by Patroni is demoted if a pgha member led after it", view: vacant(), rule: "vacant.demote", problem: true, want: demote, with: promoted("b", 49),
 		},
 		{
-			name: "a primary left by Patroni is demoted if another leader was observed", view: vacant(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "a primary left by Patroni is demoted if another leader was observed", view: vacant(), rule: "vacant.demote", problem: true, want: demote,
 			with: ofPatroni(func(v *View) { v.Store.LastLeader = "c" }),
 		},
 		{
-			name: "a primary left by Patroni is demoted if another member created the newest timeline", view: vacant(), rule: "vacant.demote", trouble: true, want: demote, with: promoted("c", 51),
+			name: "a primary left by Patroni is demoted if another member created the newest timeline", view: vacant(), rule: "vacant.demote", problem: true, want: demote, with: promoted("c", 51),
 		},
-		silenced("an agent waits no longer than a second for a lease", func(v *View) { v.Lease, v.Store.SeenAt = 0, testNow-time.Second }),
-		silenced("the fencer was armed for an earlier leader epoch", func(v *View) { v.Fencer.Revision-- }),
-		silenced("a matching name proves nothing", func(v *View) { v.Fencer.Revision = 0 }),
-		silenced("the deleted key was another member's", func(v *View) { v.Store.Vacancy.Revision = leaderRev + 1 }),
-		silenced("the store was replaced", func(v *View) { v.Store.Vacancy.Replaced = true }),
-		silenced("a Patroni member may have led since", func(v *View) { setMember(v, "b", func(m *Member) { m.PghaVersion = "" }) }),
+		demoted("an agent waits no longer than a second for a lease", func(v *View) { v.Lease, v.Store.SeenAt = 0, testNow-time.Second }),
+		demoted("the fencer was armed for an earlier leader epoch", func(v *View) { v.Fencer.Revision-- }),
+		demoted("a matching name proves nothing", func(v *View) { v.Fencer.Revision = 0 }),
+		demoted("the deleted key was another member's", func(v *View) { v.Store.Vacancy.Revision = leaderRev + 1 }),
+		demoted("the store was replaced", func(v *View) { v.Store.Vacancy.Replaced = true }),
+		demoted("a Patroni member may have led since", func(v *View) { setMember(v, "b", func(m *Member) { m.PghaVersion = "" }) }),
 		{
-			name: "after a pause the holder may acquire its expired key again", view: vacant(), rule: "race.wait_resumed", says: "the last leader, a,", wake: raceRetry,
+			name: "after a pause the holder may acquire its expired key again", view: vacant(), rule: "race.wait_resumed", contains: "the last leader, a,", wake: raceRetry,
 			with: func(v *View) { v.Store.ResumedAt = testNow - 100*time.Millisecond },
 		},
 		{
-			name: "after a pause the agent that replaced a Patroni holder may acquire the key", view: vacant(), rule: "race.wait_resumed", says: "the last leader, c,", wake: raceRetry,
+			name: "after a pause the agent that replaced a Patroni holder may acquire the key", view: vacant(), rule: "race.wait_resumed", contains: "the last leader, c,", wake: raceRetry,
 			with: func(v *View) {
 				v.Store.ResumedAt, v.Store.Vacancy.Patroni, v.Store.Cluster.LeaderEpoch = testNow-100*time.Millisecond, "c", LeaderEpoch{}
 			},
@@ -307,19 +307,19 @@ func vacantRows() []row {
 			v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90}
 		}),
 		{
-			name: "an unresponsive primary is demoted", view: vacant(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "an unresponsive primary is demoted", view: vacant(), rule: "vacant.demote", problem: true, want: demote,
 			with: primary(func(v *View) { v.Local.Server = ServerSilent }),
 		},
 		{
-			name: "a member without data cannot lead", view: vacant(), rule: "vacant.no_data", trouble: true,
-			with: func(v *View) { v.Local = Local{Data: DataPartial, DataDetail: "half a clone", Server: ServerDown} }, says: "half a clone",
+			name: "a member without data cannot lead", view: vacant(), rule: "vacant.no_data", problem: true,
+			with: func(v *View) { v.Local = Local{Data: DataPartial, DataDetail: "half a clone", Server: ServerDown} }, contains: "half a clone",
 		},
 		{
 			name: "a member without data restores a backup if that needs no leader", view: vacant(), rule: "vacant.restore", want: []Action{Clone{}},
 			with: func(v *View) { v.Policy.MayRestore, v.Local = true, Local{Data: DataEmpty, Server: ServerDown} },
 		},
 		{ // seed 72057594037928019
-			name: "a newly published cluster is not overwritten by a restore", view: vacant(), rule: "vacant.no_data", trouble: true,
+			name: "a newly published cluster is not overwritten by a restore", view: vacant(), rule: "vacant.no_data", problem: true,
 			with: func(v *View) {
 				v.Policy.MayRestore, v.Local = true, Local{Data: DataPartial, NewCluster: true, Server: ServerDown}
 				v.Store.Cluster.LeaderEpoch.Holder = v.Self.Name
@@ -333,7 +333,7 @@ func vacantRows() []row {
 			},
 		},
 		{
-			name: "a backup that could not be restored is tried again later", view: vacant(), rule: "vacant.restore", trouble: true, wake: time.Second,
+			name: "a backup that could not be restored is tried again later", view: vacant(), rule: "vacant.restore", problem: true, wake: time.Second,
 			with: func(v *View) {
 				v.Policy.MayRestore, v.Local = true, Local{Data: DataEmpty, Server: ServerDown}
 				v.Results = []JobResult{failed(JobClone, ClassOther, 1, 0)}
@@ -349,32 +349,32 @@ func vacantRows() []row {
 			},
 		},
 		{
-			name: "a standby cluster waits if a member with data is eligible", view: vacant(), rule: "vacant.no_data", trouble: true,
+			name: "a standby cluster waits if a member with data is eligible", view: vacant(), rule: "vacant.no_data", problem: true,
 			with: func(v *View) {
 				v.Local, v.Policy.StandbyCluster, v.Policy.Remote.ConnURL = Local{Data: DataEmpty, Server: ServerDown}, true, "host=remote"
 			},
 		},
 		{
-			name: "existing files are not replaced by a backup", view: vacant(), rule: "vacant.no_data", trouble: true,
+			name: "existing files are not replaced by a backup", view: vacant(), rule: "vacant.no_data", problem: true,
 			with: func(v *View) { v.Policy.MayRestore, v.Local = true, Local{Data: DataForeign, Server: ServerDown} },
 		},
 		{
-			name: "data is not reported as lost while another member has it", view: vacant(), rule: "vacant.no_data", trouble: true,
-			with: func(v *View) { v.Local = Local{Data: DataEmpty, Server: ServerDown} }, says: "a leader to clone from",
+			name: "data is not reported as lost while another member has it", view: vacant(), rule: "vacant.no_data", problem: true,
+			with: func(v *View) { v.Local = Local{Data: DataEmpty, Server: ServerDown} }, contains: "a leader to clone from",
 		},
 		{
-			name: "the reason explains how to start over if no member has data", view: vacant(), rule: "vacant.no_data", trouble: true,
+			name: "the reason explains how to start over if no member has data", view: vacant(), rule: "vacant.no_data", problem: true,
 			with: func(v *View) {
 				v.Local = Local{Data: DataEmpty, Server: ServerDown}
 				v.Store.Cluster.Members = []Member{testMember("b", "uninitialized"), testMember("c", "uninitialized")}
-			}, says: "pghactl remove",
+			}, contains: "pghactl remove",
 		},
 		{
 			name: "a stopped server is started to join the election", view: vacant(), rule: "vacant.start", with: func(v *View) { v.Local.Server = ServerDown },
 			want: []Action{StartStandby{}},
 		},
 		{
-			name: "a start that failed is tried again later", view: vacant(), rule: "vacant.start", trouble: true, wake: time.Second,
+			name: "a start that failed is tried again later", view: vacant(), rule: "vacant.start", problem: true, wake: time.Second,
 			with: func(v *View) {
 				v.Local.Server = ServerDown
 				v.Results = []JobResult{failed(JobStart, ClassEnv, 1, 0)}
@@ -382,13 +382,13 @@ func vacantRows() []row {
 		},
 		{
 			// Seed 2305843009213701329: the server became writable without a deadline.
-			name: "a primary that was still starting when a pause ended is demoted", view: vacant(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "a primary that was still starting when a pause ended is demoted", view: vacant(), rule: "vacant.demote", problem: true, want: demote,
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerStarting, RolePrimary, false },
 		},
 		{
 			// Seed 2305843010013705011: the server was promoted in the next leader epoch, on the timeline reserved by
 			// the previous one.
-			name: "a standby whose promotion outlived its leader lease is demoted", view: vacant(), rule: "vacant.demote", trouble: true, want: demote,
+			name: "a standby whose promotion outlived its leader lease is demoted", view: vacant(), rule: "vacant.demote", problem: true, want: demote,
 			with: func(v *View) { v.Fencer.Promoted = true },
 		},
 		{name: "waits for a starting server", view: vacant(), rule: "vacant.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second},
@@ -406,7 +406,7 @@ func vacantRows() []row {
 
 func TestNextLeaderEpoch_MatchesRowExpectation(t *testing.T) {
 	v := vacant()
-	if got := nextLeaderEpoch(&v); got != crown()[0].(AcquireLeader).LeaderEpoch {
+	if got := nextLeaderEpoch(&v); got != acquiredByB()[0].(AcquireLeader).LeaderEpoch {
 		t.Errorf("got %+v", got)
 	}
 }

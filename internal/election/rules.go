@@ -268,7 +268,7 @@ var roleRules = []rule{
 			"it is stopped during a pause. The agent takes over that Patroni's leader key during the pause or just " +
 			"after it.",
 		when: leftByPatroni,
-		then: takeOverPatroni,
+		then: adoptPatroniKey,
 	},
 
 	// The cluster is paused. These rules keep later rules from starting, stopping or promoting servers (rows H-174 to

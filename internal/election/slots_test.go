@@ -35,7 +35,7 @@ func makeSlots(names ...string) SetSlots {
 
 // slotView returns the View of member a, as the leader or as a standby of b, with each kind of member, each kind of
 // permanent slot and one formerly permanent slot.
-func slotWorld(leads bool) View {
+func slotView(leads bool) View {
 	v := healthyLeader()
 	if !leads {
 		v = healthyStandby()
@@ -114,7 +114,7 @@ func TestSlotChanges(t *testing.T) {
 		{"a slot with xmin is kept if its consumer is further behind", standby, []Slot{physical("backup", xmin, at(75))}, nil, ""},
 		{"a local consumer may hold back vacuum", leader, []Slot{physical("backup", xmin)}, nil, ""},
 	} {
-		v := slotWorld(c.leads)
+		v := slotView(c.leads)
 		if c.with != nil {
 			c.with(&v)
 		}
@@ -140,27 +140,27 @@ func TestSlotChanges(t *testing.T) {
 func TestSlotUser_TracksDepartedMembers(t *testing.T) {
 	// as recorded by the previous agent process
 	s := Store{Gone: []Gone{{Member{Name: "pg_1"}, 1}, {Member{Name: "pg_2"}, 1}}}
-	look := func(now Instant, names ...string) {
+	snapshot := func(now Instant, names ...string) {
 		c := Cluster{}
 		for _, name := range names {
 			c.Members = append(c.Members, Member{Name: name})
 		}
 		s.Take(&c, nil, now)
 	}
-	user := func(slot, want string, gone Instant) {
+	user := func(slot, want string, departedAt Instant) {
 		t.Helper()
 		m, since := s.SlotUser(slot)
-		if m == nil && want != "" || m != nil && m.Name != want || since != gone {
-			t.Errorf("slot %s belongs to %v, departed at %d; want %q and %d", slot, m, since, want, gone)
+		if m == nil && want != "" || m != nil && m.Name != want || since != departedAt {
+			t.Errorf("slot %s belongs to %v, departed at %d; want %q and %d", slot, m, since, want, departedAt)
 		}
 	}
-	look(5, "pg-1", "pg-3")
+	snapshot(5, "pg-1", "pg-3")
 	user("pg_1", "pg-1", 0)
 	user("pg_2", "pg_2", 1)
-	look(6, "pg-1")
-	look(7, "pg-1")
+	snapshot(6, "pg-1")
+	snapshot(7, "pg-1")
 	user("pg_3", "pg-3", 6)
-	look(8, "pg-1", "pg-3")
+	snapshot(8, "pg-1", "pg-3")
 	user("pg_3", "pg-3", 0)
 	user("stranger", "", 0)
 }
@@ -168,27 +168,27 @@ func TestSlotUser_TracksDepartedMembers(t *testing.T) {
 // A new member may be the next leader, so it also retains WAL for members that left before it joined.
 func TestSlotUser_LearnsRetainedSlots(t *testing.T) {
 	var s Store
-	look := func(now Instant, retained ...string) {
+	snapshot := func(now Instant, retained ...string) {
 		s.Take(&Cluster{Members: []Member{{Name: "pg-1"}, {Name: "new"}}, Status: Status{RetainSlots: retained}}, nil, now)
 	}
 	since := func(want Instant) {
 		t.Helper()
-		if m, gone := s.SlotUser("pg_2"); (m != nil) != (want != 0) || gone != want {
-			t.Errorf("pg_2 belongs to %v, departed at %d; want %d", m, gone, want)
+		if m, departedAt := s.SlotUser("pg_2"); (m != nil) != (want != 0) || departedAt != want {
+			t.Errorf("pg_2 belongs to %v, departed at %d; want %d", m, departedAt, want)
 		}
 	}
-	look(5, "pg_1", "pg_2")
+	snapshot(5, "pg_1", "pg_2")
 	since(5)
 	if len(s.Gone) != 1 {
 		t.Errorf("departed members: %v", s.Gone)
 	}
-	look(6, "pg_1", "pg_2")
+	snapshot(6, "pg_1", "pg_2")
 	since(5)
 	s.Gone = nil // its retention has ended, but the leader still publishes it
-	look(7, "pg_1", "pg_2")
+	snapshot(7, "pg_1", "pg_2")
 	since(0)
-	look(8, "pg_1")
-	look(9, "pg_1", "pg_2") // published by another leader, which retains it from now on
+	snapshot(8, "pg_1")
+	snapshot(9, "pg_1", "pg_2") // published by another leader, which retains it from now on
 	since(9)
 }
 
@@ -240,7 +240,7 @@ func TestSlotsToAdopt(t *testing.T) {
 		{"a temporary slot", physical("backup", func(s *Slot) { s.Temporary = true }), false},
 		{"a failover slot", logical("cdc", func(s *Slot) { s.Failover = true }), false},
 	} {
-		v := slotWorld(true)
+		v := slotView(true)
 		v.Local.Slots, v.Local.SlotsMade = []Slot{c.slot}, nil
 		if got := v.SlotsFound(); (len(got) == 1) != c.found {
 			t.Errorf("%s: got %q", c.name, got)

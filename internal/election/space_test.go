@@ -6,12 +6,12 @@ import (
 )
 
 type spaceRow struct {
-	name  string
-	space Space
-	rule  RuleID
-	fate  DataDisposition
-	drop  bool
-	says  string
+	name     string
+	space    Space
+	rule     RuleID
+	fate     DataDisposition
+	drop     bool
+	contains string
 }
 
 // volume returns a single volume with the given sizes in GB.
@@ -35,7 +35,7 @@ func spaceRows() []spaceRow {
 		},
 		{
 			name: "a source that is larger than the volume", space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
-			rule: "space.too_small", says: "needs 110.0 GB on /pg, which has 100.0 GB available",
+			rule: "space.too_small", contains: "needs 110.0 GB on /pg, which has 100.0 GB available",
 		},
 		{
 			name: "an empty directory on a volume that is too small", space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: No},
@@ -48,19 +48,19 @@ func spaceRows() []spaceRow {
 		},
 		{
 			name: "a mount point with enough space", space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
-			rule: "space.nothing_lost", fate: DataRemoved, says: mount,
+			rule: "space.nothing_lost", fate: DataRemoved, contains: mount,
 		},
 		{name: "more than half full, requested by an operator", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
-		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "space.setting", fate: DataRemoved, says: setting},
+		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "space.setting", fate: DataRemoved, contains: setting},
 		{
 			name: "more than half full, with unique transactions", space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
-			rule: "space.would_lose", says: "/pg/data contains transactions that the leader does not have, and it " +
+			rule: "space.would_lose", contains: "/pg/data contains transactions that the leader does not have, and it " +
 				"cannot be preserved during a clone: the clone needs 63.0 GB on /pg, which has 40.0 GB available; " +
 				"free disk space, or discard this data with `pghactl reinit c`",
 		},
 		{
 			name: "a mount point, and nothing is proven", space: Space{Volumes: volume(70, 32, 30, 0, 0), Stuck: mount},
-			rule: "space.would_lose", says: mount,
+			rule: "space.would_lose", contains: mount,
 		},
 		{
 			name: "one of two volumes is too full", space: Space{Volumes: append(volume(70, 32, 30, 0, 0), half...)},
@@ -73,8 +73,8 @@ func TestPlanSpace(t *testing.T) {
 	for _, r := range spaceRows() {
 		t.Run(r.name, func(t *testing.T) {
 			got := MakeSpace(r.space)
-			if got.Rule != r.rule || got.Fate != r.fate || got.DropOld != r.drop || !strings.Contains(got.Reason, r.says) || got.Reason == "" {
-				t.Errorf("got %+v\nwant %s, disposition %d, prune %t, %q", got, r.rule, r.fate, r.drop, r.says)
+			if got.Rule != r.rule || got.Fate != r.fate || got.DropOld != r.drop || !strings.Contains(got.Reason, r.contains) || got.Reason == "" {
+				t.Errorf("got %+v\nwant %s, disposition %d, prune %t, %q", got, r.rule, r.fate, r.drop, r.contains)
 			}
 			if why := RemovalViolation(r.space); got.Fate == DataRemoved && why != "" {
 				t.Errorf("the guard refuses: %s", why)

@@ -36,70 +36,70 @@ func formerLeader() View {
 	return restored(v)
 }
 
-func wentBackRows() []row {
+func rollbackRows() []row {
 	sync := SyncState{Leader: "b", Quorum: 1, Standbys: []string{"a", "c"}}
 	again := func(s SyncState) []Action {
 		return []Action{PutBack{Sync: s, LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
 	}
 	return []row{
-		{name: "the primary restores its key", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}), wake: shortRetry},
+		{name: "the primary restores its key", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}), wake: shortRetry},
 		{
-			name: "the sync key is restored too", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(sync),
+			name: "the sync key is restored too", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(sync),
 			with: func(v *View) { v.Store.Back.Sync = sync },
 		},
 		{
-			name: "while paused, even after the leader lease has expired", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
+			name: "while paused, even after the leader lease has expired", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
 			with: func(v *View) { v.Policy.Pause, v.Own = true, Own{} },
 		},
 		{
-			name: "by an agent that has just started", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
+			name: "by an agent that has just started", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
 			with: func(v *View) { v.Own = Own{} },
 		},
 		{
-			name: "after the old key has expired", view: deposed(), rule: "store.restore_leader_key", trouble: true, want: again(SyncState{}),
+			name: "after the old key has expired", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "not before the agent has a lease", view: deposed(), rule: "store.restore_leader_key", trouble: true, wake: shortRetry,
+			name: "not before the agent has a lease", view: deposed(), rule: "store.restore_leader_key", problem: true, wake: shortRetry,
 			with: func(v *View) { v.Lease = 0 },
 		},
 		{
-			name: "not after the leader lease has expired", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not after the leader lease has expired", view: deposed(), rule: "lease.taken", problem: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Own.Sent = testNow - testTTL },
 		},
 		{
 			// Seed 1152930652406195828: the fencer was suspended and its deadline had passed.
-			name: "not after the fencer's deadline has passed", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not after the fencer's deadline has passed", view: deposed(), rule: "lease.taken", problem: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Fencer.Until = testNow },
 		},
 		{
-			name: "not over a key that was won since", view: deposed(), rule: "lease.taken", trouble: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not over a key that was won since", view: deposed(), rule: "lease.taken", problem: true, want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) {
 				v.Store.Cluster.Revision = 150
 				v.Store.Cluster.LeaderEpoch.ModRevision, v.Store.Cluster.Leader.ModRevision = 145, 145
 			},
 		},
-		{name: "the old key gives a standby no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true, says: "when a was the leader: b has become the leader since"},
+		{name: "the old key gives a standby no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", problem: true, contains: "when a was the leader: b has become the leader since"},
 		{
-			name: "the old key gives no leader lease while paused", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "the old key gives no leader lease while paused", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
 			with: func(v *View) { v.Policy.Pause = true },
 		},
 		{
-			name: "the old key gives a stopped former primary no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "the old key gives a stopped former primary no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerDown, RoleUnknown, false },
 		},
 		{
-			name: "a standby keeps following the primary", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "a standby keeps following the primary", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
 			with: func(v *View) { v.Self.Name, v.Lease = "c", leaseOf("c") },
 		},
 		{
-			name: "no bootstrap if the store is now empty", view: formerLeader(), rule: "store.wait_after_rollback", trouble: true,
+			name: "no bootstrap if the store is now empty", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
 			with: func(v *View) {
 				v.Store.Cluster, v.Local = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}, emptyStore().Local
 			},
 		},
 		{
-			name: "the primary restores its key to an empty store", view: deposed(), rule: "store.restore_leader_key", trouble: true,
+			name: "the primary restores its key to an empty store", view: deposed(), rule: "store.restore_leader_key", problem: true,
 			with: func(v *View) {
 				v.Store.Cluster = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}
 			},
@@ -145,7 +145,7 @@ func wentBackRows() []row {
 }
 
 func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
-	for name, spoil := range map[string]func(*View, *PutBack){
+	for name, mutate := range map[string]func(*View, *PutBack){
 		"another member led last":      func(v *View, _ *PutBack) { v.Store.Back.LeaderEpoch.Holder = "c" },
 		"another server led last":      func(v *View, _ *PutBack) { v.Fencer.Revision = 139 },
 		"it is a standby":              func(v *View, _ *PutBack) { v.Local.Role = RoleStandby },
@@ -159,7 +159,7 @@ func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
 		if !ok || Violation(v, p) != "" {
 			t.Fatalf("plan %s: %s", p, Violation(v, p))
 		}
-		spoil(&v, &act)
+		mutate(&v, &act)
 		p.Actions[0] = act
 		if Violation(v, p) == "" {
 			t.Errorf("%s: not refused", name)

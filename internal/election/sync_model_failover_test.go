@@ -8,17 +8,17 @@ import (
 )
 
 // ballot returns the votes of the members selected by mask, and the winner among them.
-func (w *syncWorld) ballot(mask int) (votes []Vote, best *worldNode) {
+func (w *syncModel) ballot(mask int) (votes []Vote, best *modelNode) {
 	e := w.store.QuorumConfig
 	for i, n := range w.nodes {
 		if mask&(1<<i) == 0 || n == w.leader {
 			continue
 		}
-		if e != nil && w.bug != bugOtherCopy && !e.has(n.name, n.data) {
+		if e != nil && w.bug != bugOtherDataID && !e.has(n.name, n.data) {
 			continue // not a voter
 		}
 		vote := Vote{Name: n.name, Data: n.data, Epoch: w.epoch, LeaderRevision: leaderRev, Timeline: n.timeline(), LSN: n.end()}
-		if w.bug == bugOtherCopy && e != nil {
+		if w.bug == bugOtherDataID && e != nil {
 			for _, s := range e.Sets {
 				if voter, ok := s.Voter(n.name); ok {
 					vote.Data = voter.Data
@@ -41,7 +41,7 @@ func (w *syncWorld) ballot(mask int) (votes []Vote, best *worldNode) {
 }
 
 // suffices reports whether the sync key in the store allows a failover with these votes.
-func (w *syncWorld) suffices(votes []Vote) bool {
+func (w *syncModel) suffices(votes []Vote) bool {
 	s := w.store
 	if s.Leader != w.leader.name {
 		return false
@@ -71,7 +71,7 @@ func (w *syncWorld) suffices(votes []Vote) bool {
 
 // check tries every failover that is currently allowed. The winner of the counted votes must have every acknowledged
 // commit.
-func (w *syncWorld) check() string {
+func (w *syncModel) check() string {
 	if !w.leader.contains(w.acked) {
 		return "the leader itself lacks an acknowledged commit"
 	}
@@ -88,7 +88,7 @@ func (w *syncWorld) check() string {
 }
 
 // failOver ends the leader epoch with a random sufficient set of votes, if there is one.
-func (w *syncWorld) takeOver() string {
+func (w *syncModel) failOver() string {
 	first := w.r.IntN(1 << len(w.nodes))
 	for i := range 1 << len(w.nodes) {
 		votes, best := w.ballot((first + i) % (1 << len(w.nodes)))
@@ -98,16 +98,16 @@ func (w *syncWorld) takeOver() string {
 		if w.bug == bugNotBest {
 			best = w.node(votes[w.r.IntN(len(votes))].Name)
 		}
-		return w.crown(best, votes)
+		return w.elect(best, votes)
 	}
 	return ""
 }
 
-func (w *syncWorld) node(name string) *worldNode {
-	return w.nodes[slices.IndexFunc(w.nodes, func(n *worldNode) bool { return n.name == name })]
+func (w *syncModel) node(name string) *modelNode {
+	return w.nodes[slices.IndexFunc(w.nodes, func(n *modelNode) bool { return n.name == name })]
 }
 
-func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
+func (w *syncModel) elect(n *modelNode, votes []Vote) string {
 	w.seen = w.store
 	w.late = nil // these writes also compare the leader key
 	v := w.view(n)
@@ -116,7 +116,7 @@ func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
 	if w.bug == bugNoInherit && sync.QuorumConfig != nil && len(sync.QuorumConfig.Sets) > 0 {
 		sync.QuorumConfig.Sets = sync.QuorumConfig.Sets[len(sync.QuorumConfig.Sets)-1:]
 	}
-	w.takeovers++
+	w.failovers++
 	w.revision++
 	w.note("%s takes over and publishes %s", n.name, describe(sync))
 	w.store = sync
@@ -144,7 +144,7 @@ func (w *syncWorld) crown(n *worldNode, votes []Vote) string {
 			return "the guard refuses the promotion: " + why
 		}
 	}
-	w.setting, w.possible, w.inForce, w.barrier = setting, []SyncSetting{setting}, false, 0
+	w.setting, w.possible, w.applied, w.barrier = setting, []SyncSetting{setting}, false, 0
 	w.note("%s is promoted with %s", n.name, setting)
 	return ""
 }
@@ -158,8 +158,8 @@ func acquired(v *View, votes []Vote) *SyncState {
 }
 
 // runSyncModel runs a model for the given number of steps.
-func runSyncWorld(seed uint64, bug worldBug, patroni bool, steps int) (*syncWorld, string) {
-	w := newSyncWorld(seed, bug)
+func runSyncModel(seed uint64, bug modelBug, patroni bool, steps int) (*syncModel, string) {
+	w := newSyncModel(seed, bug)
 	if patroni {
 		w.nodes[len(w.nodes)-1].patroni = true
 	}
@@ -173,32 +173,32 @@ func runSyncWorld(seed uint64, bug worldBug, patroni bool, steps int) (*syncWorl
 
 func TestSyncModel_LosesNoAcknowledgedCommit(t *testing.T) {
 	for _, patroni := range []bool{false, true} {
-		acks, takeovers, confirmed := 0, 0, 0
+		acks, failovers, confirmed := 0, 0, 0
 		for seed := range uint64(250) {
-			w, why := runSyncWorld(seed, bugNone, patroni, 300)
+			w, why := runSyncModel(seed, bugNone, patroni, 300)
 			if why != "" {
 				t.Fatalf("patroni %t, seed %d: %s\n%s", patroni, seed, why, lines(w.trace))
 			}
-			acks, takeovers, confirmed = acks+w.acks, takeovers+w.takeovers, confirmed+w.confirmed
+			acks, failovers, confirmed = acks+w.acks, failovers+w.failovers, confirmed+w.confirmed
 		}
-		if acks == 0 || takeovers == 0 || confirmed == 0 {
-			t.Errorf("no coverage: %d commits acknowledged, %d failovers, %d sets confirmed", acks, takeovers, confirmed)
+		if acks == 0 || failovers == 0 || confirmed == 0 {
+			t.Errorf("no coverage: %d commits acknowledged, %d failovers, %d sets confirmed", acks, failovers, confirmed)
 		}
-		t.Logf("patroni %t: %d commits acknowledged, %d failovers, %d sets confirmed", patroni, acks, takeovers, confirmed)
+		t.Logf("patroni %t: %d commits acknowledged, %d failovers, %d sets confirmed", patroni, acks, failovers, confirmed)
 	}
 }
 
 // TestSyncModel_InjectedBugsLoseCommits shows that the model can fail: each bug loses an acknowledged commit in some
 // run, and the guard rejects the bugs that are visible in a plan.
 func TestSyncModel_InjectedBugsLoseCommits(t *testing.T) {
-	for bug, guarded := range map[worldBug]bool{
-		bugNoBarrier: false, bugEmptyPromote: true, bugSetFirst: true, bugOneStep: true, bugNotInForce: false, bugNotBest: false,
-		bugFromConfig: false, bugLastSetOnly: false, bugNoInherit: false, bugOtherCopy: false, bugRecompute: true, bugUnsettled: false, bugDeadBranch: false,
+	for bug, guarded := range map[modelBug]bool{
+		bugNoBarrier: false, bugEmptyPromote: true, bugSetFirst: true, bugOneStep: true, bugNotApplied: false, bugNotBest: false,
+		bugFromConfig: false, bugLastSetOnly: false, bugNoInherit: false, bugOtherDataID: false, bugRecompute: true, bugUnsettled: false, bugDeadBranch: false,
 	} {
 		t.Run(string(bug), func(t *testing.T) {
 			t.Parallel()
 			for seed := range uint64(2000) {
-				w, why := runSyncWorld(seed, bug, false, 300)
+				w, why := runSyncModel(seed, bug, false, 300)
 				if why == "" {
 					continue
 				}

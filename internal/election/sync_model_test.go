@@ -11,13 +11,13 @@ import (
 // syncModel is a cluster in which standbys connect and disconnect, agents restart between any two steps of a change,
 // the configuration changes, writes are delayed and leaders are replaced. A commit is a number, and the WAL is a list
 // of commits. The model tracks which commits were acknowledged, which the rules cannot observe.
-type syncWorld struct {
+type syncModel struct {
 	r      *rand.Rand
-	bug    worldBug
+	bug    modelBug
 	now    Instant
 	policy SyncPolicy
-	nodes  []*worldNode
-	leader *worldNode
+	nodes  []*modelNode
+	leader *modelNode
 	epoch  uint64
 	parent Timeline // the leader's parent timeline
 
@@ -28,7 +28,7 @@ type syncWorld struct {
 
 	setting  SyncSetting
 	possible []SyncSetting // settings that some process may still use
-	inForce  bool
+	applied  bool
 	again    bool // another proof was requested
 	barrier  LSN
 	copies   []Voter
@@ -37,10 +37,10 @@ type syncWorld struct {
 	commits int
 	trace   []string
 
-	acks, takeovers, confirmed, refused int
+	acks, failovers, confirmed, refused int
 }
 
-type worldNode struct {
+type modelNode struct {
 	name, data string
 	log        []int
 	streams    bool
@@ -53,39 +53,39 @@ type worldNode struct {
 }
 
 // modelBug is a deliberately injected bug.
-type worldBug string
+type modelBug string
 
 const (
-	bugNone         worldBug = ""
-	bugNoBarrier    worldBug = "B3: the new set is published before it has the old set's commits"
-	bugEmptyPromote worldBug = "B4: no commit waits after a promotion"
-	bugSetFirst     worldBug = "B13: commits stop waiting before that is published"
-	bugOneStep      worldBug = "B14: a set is replaced in one step"
-	bugNotInForce   worldBug = "hazard 13: a setting counts as applied once it is written"
-	bugNotBest      worldBug = "B18: the winner has less WAL than a counted vote"
-	bugFromConfig   worldBug = "B20: the quorum is derived from the configuration"
-	bugLastSetOnly  worldBug = "B3: only the quorum of the newest set is required"
-	bugNoInherit    worldBug = "B3: a new leader epoch drops the previous sets"
-	bugOtherCopy    worldBug = "B11: a vote with another data ID counts"
-	bugDeadBranch   worldBug = "hazard 17: the highest timeline wins regardless of its branch"
-	bugUnsettled    worldBug = "B21: a write of unknown outcome counts as not done"
-	bugRecompute    worldBug = "a new leader epoch waits for fewer than it published"
+	bugNone         modelBug = ""
+	bugNoBarrier    modelBug = "B3: the new set is published before it has the old set's commits"
+	bugEmptyPromote modelBug = "B4: no commit waits after a promotion"
+	bugSetFirst     modelBug = "B13: commits stop waiting before that is published"
+	bugOneStep      modelBug = "B14: a set is replaced in one step"
+	bugNotApplied   modelBug = "hazard 13: a setting counts as applied once it is written"
+	bugNotBest      modelBug = "B18: the winner has less WAL than a counted vote"
+	bugFromConfig   modelBug = "B20: the quorum is derived from the configuration"
+	bugLastSetOnly  modelBug = "B3: only the quorum of the newest set is required"
+	bugNoInherit    modelBug = "B3: a new leader epoch drops the previous sets"
+	bugOtherDataID  modelBug = "B11: a vote with another data ID counts"
+	bugDeadBranch   modelBug = "hazard 17: the highest timeline wins regardless of its branch"
+	bugUnsettled    modelBug = "B21: a write of unknown outcome counts as not done"
+	bugRecompute    modelBug = "a new leader epoch waits for fewer than it published"
 )
 
-func newSyncWorld(seed uint64, bug worldBug) *syncWorld {
-	w := &syncWorld{
+func newSyncModel(seed uint64, bug modelBug) *syncModel {
+	w := &syncModel{
 		r: rand.New(rand.NewPCG(seed, 1)), bug: bug, now: testNow, epoch: 1, acked: map[int]bool{}, revision: syncRev,
-		policy: SyncPolicy{Mode: SyncQuorum, Nodes: 1, Silence: testSilence},
+		policy: SyncPolicy{Mode: SyncQuorum, Nodes: 1, Silence: testFailoverTimeout},
 	}
 	for _, n := range []string{"a", "b", "c", "d"}[:3+w.r.IntN(2)] {
-		w.nodes = append(w.nodes, &worldNode{name: n, data: n + "0", streams: true, streamed: w.now})
+		w.nodes = append(w.nodes, &modelNode{name: n, data: n + "0", streams: true, streamed: w.now})
 	}
 	w.leader = w.nodes[0]
 	w.possible = []SyncSetting{{}}
 	return w
 }
 
-func (w *syncWorld) note(format string, args ...any) {
+func (w *syncModel) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf(format, args...))
 }
 
@@ -95,10 +95,10 @@ func prefix(short, long []int) bool {
 }
 
 // end returns the end of the node's WAL. It is never zero, which the rules treat as unknown.
-func (n *worldNode) end() LSN { return LSN(len(n.log) + 1) }
+func (n *modelNode) end() LSN { return LSN(len(n.log) + 1) }
 
 // timeline returns the timeline of the last promotion in the node's WAL.
-func (n *worldNode) timeline() Timeline {
+func (n *modelNode) timeline() Timeline {
 	for _, c := range slices.Backward(n.log) {
 		if c < 0 {
 			return Timeline(-c)
@@ -107,7 +107,7 @@ func (n *worldNode) timeline() Timeline {
 	return 1
 }
 
-func (n *worldNode) contains(acked map[int]bool) bool {
+func (n *modelNode) contains(acked map[int]bool) bool {
 	for c := range acked {
 		if !slices.Contains(n.log, c) {
 			return false
@@ -117,7 +117,7 @@ func (n *worldNode) contains(acked map[int]bool) bool {
 }
 
 // view returns the View of the leader's agent.
-func (w *syncWorld) view(n *worldNode) View {
+func (w *syncModel) view(n *modelNode) View {
 	v := healthyLeader()
 	v.Now, v.Self.Name, v.Policy.Sync = w.now, n.name, w.policy
 	v.Own.Sent = w.now
@@ -130,7 +130,7 @@ func (w *syncWorld) view(n *worldNode) View {
 	}
 	v.Store.FreshAt, v.Store.SeenAt, v.Local.Since = w.now, 0, 0
 	v.Local.DataID, v.Local.LSN, v.Local.Timeline, v.Local.SlotsKnown = n.data, n.end(), n.timeline(), false
-	v.Local.Sync = LocalSync{Known: true, Setting: w.setting, InForce: w.inForce, Barrier: w.barrier, Copies: w.copies}
+	v.Local.Sync = LocalSync{Known: true, Setting: w.setting, InForce: w.applied, Barrier: w.barrier, Copies: w.copies}
 	v.Local.Walsenders, v.Local.Streamed = nil, nil
 	for _, o := range w.nodes {
 		m := testMember(o.name, "replica")
@@ -152,7 +152,7 @@ func (w *syncWorld) view(n *worldNode) View {
 }
 
 // step performs one random event and returns the resulting violation, or "".
-func (w *syncWorld) step() string {
+func (w *syncModel) step() string {
 	switch w.r.IntN(20) {
 	case 0, 1, 2:
 		w.commits++
@@ -181,7 +181,7 @@ func (w *syncWorld) step() string {
 		}
 	case 19:
 		if w.r.IntN(3) == 0 || w.bug == bugDeadBranch {
-			if why := w.takeOver(); why != "" {
+			if why := w.failOver(); why != "" {
 				return why
 			}
 		}
@@ -190,7 +190,7 @@ func (w *syncWorld) step() string {
 }
 
 // replicate lets a standby receive part of the leader's WAL.
-func (w *syncWorld) replicate(n *worldNode) {
+func (w *syncModel) replicate(n *modelNode) {
 	if n == w.leader || !n.streams {
 		return
 	}
@@ -211,7 +211,7 @@ func (w *syncWorld) replicate(n *worldNode) {
 }
 
 // acknowledge completes the commits that satisfy one of the settings that may be in effect.
-func (w *syncWorld) acknowledge() {
+func (w *syncModel) acknowledge() {
 	s := w.possible[w.r.IntN(len(w.possible))]
 	for i, c := range w.leader.log {
 		n := 0
@@ -229,7 +229,7 @@ func (w *syncWorld) acknowledge() {
 }
 
 // decide runs one decision of the leader's agent.
-func (w *syncWorld) decide() string {
+func (w *syncModel) decide() string {
 	v := w.view(w.leader)
 	p := Decide(v)
 	if p.Rule != "leader.steady" {
@@ -261,7 +261,7 @@ func (w *syncWorld) decide() string {
 }
 
 // write applies a write of the sync key if the key still has the compared revision.
-func (w *syncWorld) write(s SyncState) {
+func (w *syncModel) write(s SyncState) {
 	if s.ModRevision != w.store.ModRevision {
 		return
 	}
@@ -275,7 +275,7 @@ func (w *syncWorld) write(s SyncState) {
 }
 
 // arrive delivers one of the writes in flight.
-func (w *syncWorld) arrive() {
+func (w *syncModel) arrive() {
 	if len(w.late) > 0 && w.r.IntN(2) == 0 {
 		i := w.r.IntN(len(w.late))
 		w.write(w.late[i])
@@ -283,20 +283,20 @@ func (w *syncWorld) arrive() {
 	}
 }
 
-func (w *syncWorld) set(s SyncSetting) {
+func (w *syncModel) set(s SyncSetting) {
 	w.again = true
 	if !w.setting.Equal(s) {
-		w.setting, w.inForce = s, false
+		w.setting, w.applied = s, false
 		w.possible = append(w.possible, s)
 		w.note("%s sets %s", w.leader.name, s)
 	}
-	if w.bug == bugNotInForce {
-		w.inForce, w.barrier = true, w.leader.end()
+	if w.bug == bugNotApplied {
+		w.applied, w.barrier = true, w.leader.end()
 	}
 }
 
 // mistake replaces the action from the rules with the model's injected bug.
-func (w *syncWorld) mistake(v View, a Action) Action {
+func (w *syncModel) mistake(v View, a Action) Action {
 	write, ok := a.(WriteSync)
 	if !ok {
 		return a
@@ -312,10 +312,10 @@ func (w *syncWorld) mistake(v View, a Action) Action {
 }
 
 // prove completes a change of the setting, so that every process uses it.
-func (w *syncWorld) prove() {
+func (w *syncModel) prove() {
 	w.possible = []SyncSetting{w.setting}
-	if !w.inForce || w.again {
-		w.inForce, w.barrier, w.again, w.copies = true, w.leader.end(), false, []Voter{}
+	if !w.applied || w.again {
+		w.applied, w.barrier, w.again, w.copies = true, w.leader.end(), false, []Voter{}
 		for _, n := range w.nodes {
 			w.copies = append(w.copies, Voter{Name: n.name, Data: n.data})
 		}
@@ -326,7 +326,7 @@ func (w *syncWorld) prove() {
 }
 
 // disturb makes a random change to the environment.
-func (w *syncWorld) disturb() {
+func (w *syncModel) disturb() {
 	n := w.nodes[w.r.IntN(len(w.nodes))]
 	switch w.r.IntN(9) {
 	case 0, 1, 2:
@@ -343,14 +343,14 @@ func (w *syncWorld) disturb() {
 			n.data, n.log = fmt.Sprintf("%s%d", n.name, n.copies), slices.Clone(w.leader.log)
 			// A restore from a backup may lack many commits. A set with a Patroni member cannot detect that, because it
 			// has no data IDs.
-			patroni := slices.ContainsFunc(w.nodes, func(o *worldNode) bool { return o.patroni })
+			patroni := slices.ContainsFunc(w.nodes, func(o *modelNode) bool { return o.patroni })
 			if len(n.log) > 0 && !patroni && w.r.IntN(2) == 0 {
 				n.log = n.log[:w.r.IntN(len(n.log))]
 			}
 			w.note("%s is recloned with %d of %d", n.name, len(n.log), len(w.leader.log))
 		}
 	case 7:
-		w.inForce, w.barrier = false, 0
+		w.applied, w.barrier = false, 0
 		w.seen = w.store
 		w.unsettled = SyncWrite{Sent: true, Over: w.store.ModRevision}
 		w.note("the leader's agent restarts")

@@ -62,7 +62,7 @@ func TestDecide_ExhaustiveVoter(t *testing.T) {
 						}
 						state(&v)
 						if i%2 == 1 {
-							heard(&v, "c")
+							probeLost(&v, "c")
 						}
 						for mask := range 8 {
 							w := v

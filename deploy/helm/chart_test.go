@@ -1,14 +1,12 @@
 package helm_test
 
 import (
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"testing"
 
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/lint"
-	"helm.sh/helm/v3/pkg/lint/support"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
@@ -19,76 +17,94 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 )
 
-func TestHelmFindsNothingToSay(t *testing.T) {
-	for name, text := range examples(t) {
-		values, err := chartutil.ReadValues([]byte(text))
+func TestLint_AcceptsAllExamples(t *testing.T) {
+	t.Parallel()
+	for name, values := range examples(t) {
+		_, err := command(t.Context(), values, "helm", "lint", "--strict", "pgha", "--kube-version", minKubeVersion, "--values", "-")
 		if err != nil {
-			t.Fatal(err)
-		}
-		for _, m := range lint.AllWithKubeVersion("pgha", values, "db", &chartutil.KubeVersion{Version: "v1.27.0", Major: "1", Minor: "27"}).Messages {
-			if m.Severity > support.InfoSev {
-				t.Errorf("%s: %v", name, m)
-			}
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-// Tools that compare what is rendered with what runs, ArgoCD and Flux, would never come to rest otherwise.
-func TestTheSameValuesRenderTheSameBytes(t *testing.T) {
+// Argo CD and Flux compare the rendered manifests with the cluster, and would report drift forever.
+func TestRender_IsDeterministic(t *testing.T) {
+	t.Parallel()
 	for name, values := range examples(t) {
-		first, err := render(t, values)
+		first, err := render(values)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if second, _ := render(t, values); !maps.Equal(first, second) {
-			t.Errorf("%s: rendered otherwise the second time", name)
+		if second, _ := helmTemplate("pgha", values); first != second {
+			t.Errorf("%s: the second rendering differs", name)
 		}
 	}
 }
 
-func TestPodsRunWhereNamespacesAreRestricted(t *testing.T) {
+// The documentation states these totals.
+func TestResources_TotalRequests(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]string{"default": "2020m CPU, 4480Mi", "laptop": "570m CPU, 2496Mi"} {
+		var cpu, memory int64
+		for _, o := range objects(t, examples(t)[name]) {
+			if set, ok := o.(*appsv1.StatefulSet); ok {
+				for _, c := range set.Spec.Template.Spec.Containers {
+					cpu += int64(*set.Spec.Replicas) * c.Resources.Requests.Cpu().MilliValue()
+					memory += int64(*set.Spec.Replicas) * c.Resources.Limits.Memory().Value()
+				}
+			}
+		}
+		if got := fmt.Sprintf("%dm CPU, %dMi", cpu, memory>>20); got != want {
+			t.Errorf("%s: requests are %s, want %s", name, got, want)
+		}
+	}
+}
+
+func TestPods_MeetRestrictedPodSecurity(t *testing.T) {
+	t.Parallel()
 	for name, values := range examples(t) {
-		for pod, template := range podsOf(objects(t, values)) {
+		for pod, template := range podTemplates(objects(t, values)) {
 			s := template.Spec.SecurityContext
 			if s == nil || !*s.RunAsNonRoot || *s.RunAsUser == 0 || s.SeccompProfile.Type != corev1.SeccompProfileTypeRuntimeDefault {
 				t.Errorf("%s: pod %s: %+v", name, pod, s)
 			}
 			for _, c := range slices.Concat(template.Spec.InitContainers, template.Spec.Containers) {
-				wire := name == "everything" && c.Name == "postgres" // as it asked for
+				netAdmin := name == "everything" && c.Name == "postgres" // fence.network
 				s := c.SecurityContext
-				if *s.AllowPrivilegeEscalation != wire || !slices.Equal(s.Capabilities.Drop, []corev1.Capability{"ALL"}) || (len(s.Capabilities.Add) > 0) != wire {
+				if *s.AllowPrivilegeEscalation != netAdmin || !slices.Equal(s.Capabilities.Drop, []corev1.Capability{"ALL"}) || (len(s.Capabilities.Add) > 0) != netAdmin {
 					t.Errorf("%s: pod %s, container %s: %+v", name, pod, c.Name, s)
 				}
 			}
 			for _, v := range template.Spec.Volumes {
 				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil {
-					t.Errorf("%s: pod %s: volume %s is of a kind that is not allowed", name, pod, v.Name)
+					t.Errorf("%s: pod %s: volume %s has a type that is not allowed", name, pod, v.Name)
 				}
 			}
 		}
 	}
 }
 
-// What objects say of each other, Kubernetes does not check: a Service without pods is served by nobody, and a name that is missing
-// stops a pod that had been accepted.
-func TestObjectsNameOnlyWhatExists(t *testing.T) {
-	users := []string{"mine", "etcd-client", "orders-tls", "default"} // what the examples have already
+// Kubernetes does not validate references between objects. It accepts a Service that selects no pods, and a pod that
+// cannot start because a Secret is missing.
+func TestReferences_Resolve(t *testing.T) {
+	t.Parallel()
+	preexisting := []string{"mine", "etcd-client", "orders-tls", "default"} // objects that the examples assume
 	for name, values := range examples(t) {
 		t.Run(name, func(t *testing.T) {
 			all := objects(t, values)
-			pods := podsOf(all)
+			pods := podTemplates(all)
 			known := map[string]bool{}
 			for _, o := range all {
 				key := reflect.TypeOf(o).Elem().Name() + " " + o.(metav1.Object).GetName()
 				if known[key] {
-					t.Errorf("%s is there twice", key)
+					t.Errorf("duplicate %s", key)
 				}
 				known[key] = true
 			}
 			exists := func(kind, object string) {
-				if !known[kind+" "+object] && !slices.Contains(users, object) {
-					t.Errorf("there is no %s %s", kind, object)
+				if !known[kind+" "+object] && !slices.Contains(preexisting, object) {
+					t.Errorf("%s %s does not exist", kind, object)
 				}
 			}
 			for _, o := range all {
@@ -122,7 +138,7 @@ func TestObjectsNameOnlyWhatExists(t *testing.T) {
 	}
 }
 
-// checkSelection sees that an object that selects pods selects some, and that a Service leads to ports that they have.
+// checkSelection checks that a selector matches exactly one workload, and that a Service targets existing ports.
 func checkSelection(t *testing.T, o runtime.Object, pods map[string]corev1.PodTemplateSpec) {
 	t.Helper()
 	var selector map[string]string
@@ -130,7 +146,7 @@ func checkSelection(t *testing.T, o runtime.Object, pods map[string]corev1.PodTe
 	switch o := o.(type) {
 	case *corev1.Service:
 		selector = maps.Clone(o.Spec.Selector)
-		for _, label := range []string{"role", "spilo-role", "primary", "serves"} { // the agents write them
+		for _, label := range []string{"role", "spilo-role", "primary", "serves"} { // set by the agents
 			delete(selector, label)
 		}
 		for _, p := range o.Spec.Ports {
@@ -150,12 +166,12 @@ func checkSelection(t *testing.T, o runtime.Object, pods map[string]corev1.PodTe
 		return
 	}
 	name := o.(metav1.Object).GetName()
-	var chosen []string
+	var selected []string
 	for pod, template := range pods {
 		if !labels.SelectorFromSet(selector).Matches(labels.Set(template.Labels)) {
 			continue
 		}
-		chosen = append(chosen, pod)
+		selected = append(selected, pod)
 		for _, port := range ports {
 			if !slices.ContainsFunc(template.Spec.Containers, func(c corev1.Container) bool {
 				return slices.ContainsFunc(c.Ports, func(p corev1.ContainerPort) bool { return p.Name == port.StrVal })
@@ -164,8 +180,8 @@ func checkSelection(t *testing.T, o runtime.Object, pods map[string]corev1.PodTe
 			}
 		}
 	}
-	if len(chosen) != 1 {
-		t.Errorf("%T %s selects the pods of %q, not of one", o, name, chosen)
+	if len(selected) != 1 {
+		t.Errorf("%T %s selects %q, want exactly one workload", o, name, selected)
 	}
 }
 
@@ -189,14 +205,15 @@ func checkMounts(t *testing.T, pod string, c corev1.Container, volumes []corev1.
 		}
 		paths[m.MountPath] = true
 		if !slices.Contains(claims, m.Name) && !slices.ContainsFunc(volumes, func(v corev1.Volume) bool { return v.Name == m.Name }) {
-			t.Errorf("pod %s, container %s: there is no volume %s", pod, c.Name, m.Name)
+			t.Errorf("pod %s, container %s: volume %s does not exist", pod, c.Name, m.Name)
 		}
 	}
 }
 
-// Kubernetes refuses to change the rest of a StatefulSet, and `helm upgrade` fails with it.
-func TestAnUpgradeChangesOnlyWhatKubernetesAllows(t *testing.T) {
-	fixed := func(values string) map[string]appsv1.StatefulSetSpec {
+// Most fields of a StatefulSet are immutable. Changing one makes `helm upgrade` fail.
+func TestUpgrade_KeepsImmutableFields(t *testing.T) {
+	t.Parallel()
+	immutable := func(values string) map[string]appsv1.StatefulSetSpec {
 		out := map[string]appsv1.StatefulSetSpec{}
 		for _, o := range objects(t, values) {
 			if set, ok := o.(*appsv1.StatefulSet); ok {
@@ -207,13 +224,13 @@ func TestAnUpgradeChangesOnlyWhatKubernetesAllows(t *testing.T) {
 		}
 		return out
 	}
-	before := fixed("")
+	before := immutable("")
 	for _, values := range []string{
-		"replicas: 5", "image: {tag: new}", "etcd: {replicas: 5}", "proxy: {replicas: 3}", "tls: {existingSecret: mine}", "fence: {wire: true}",
+		"replicas: 5", "image: {tag: new}", "etcd: {replicas: 5}", "proxy: {replicas: 3}", "tls: {existingSecret: mine}", "fence: {network: true}",
 		"podAnnotations: {a: b}", "nodeSelector: {a: b}", "zones: {spread: required}", "roleLabel: {name: spilo-role}", "scope: other",
 		"credentials: {superuser: other}", "resources: {limits: {memory: 2Gi}}", "parameters: {work_mem: 8MB}", "access: {from: namespace}",
 	} {
-		if after := fixed(values); !reflect.DeepEqual(before, after) {
+		if after := immutable(values); !reflect.DeepEqual(before, after) {
 			t.Errorf("%s: %+v, before: %+v", values, after, before)
 		}
 	}

@@ -1,3 +1,6 @@
-// Package helm holds no program: it is the folder of the Helm chart and of its tests. It is a module of its own, so that Helm and the
-// types of Kubernetes, which the tests render and read the chart with, are no dependencies of pgha.
+// Package helm contains the Helm chart and its tests. It is a separate module, so that the Kubernetes API types that
+// the tests use do not become dependencies of pgha.
+//
+// Tests without a build tag render the chart with the helm program (`make chart`). Tests with the tag "kube" install it
+// on the cluster that tools/kube.sh starts (`make kube`, `make kube-smoke` and `make kube-figures`).
 package helm

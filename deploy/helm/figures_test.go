@@ -1,4 +1,4 @@
-//go:build pods
+//go:build kube
 
 package helm_test
 
@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"slices"
 	"strconv"
@@ -16,9 +14,11 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
 )
 
-// figures are printed as a table at the end: median and worst of each.
+// figures collects measurements and prints the median and worst value of each as a table.
 type figures struct {
 	names []string
 	all   map[string][]time.Duration
@@ -45,147 +45,93 @@ func (f *figures) String() string {
 	return b.String()
 }
 
-// runs of each measurement.
+// runs returns how often each measurement is repeated.
 func runs() int {
 	n, _ := strconv.Atoi(os.Getenv("PGHA_RUNS"))
 	return max(n, 1)
 }
 
-// TestFigures measures what docs/kubernetes.md says: `make kube-figures`.
+// TestFigures measures the outage that clients see for each fault. `make kube-figures` runs it; use an idle machine.
 func TestFigures(t *testing.T) {
-	n := startNode(t)
+	r := newRelease(t, "figures")
 	f := &figures{}
 	defer func() { fmt.Println(f) }()
 	for i := range runs() {
 		if i > 0 {
-			n.uninstall()
-			n.wipe()
+			r.uninstall()
+			r.kubectl("delete", "pvc,secret", "--selector", "app.kubernetes.io/instance=pg")
 		}
-		began := time.Now()
-		n.install("")
-		n.firstWrite().stop()
-		f.add(t, "from the install to the first write", time.Since(began))
-		n.settled(3)
+		start := time.Now()
+		r.install("")
+		r.startWriter(fullName, time.Second).stop()
+		f.add(t, "from installation to the first write", time.Since(start))
+		r.waitHealthy(3)
 	}
-	w := n.write(release, time.Second)
-	n.acknowledged(w, 1)
-	n.settled(3)
-	for _, mode := range []string{quorum, ""} {
-		name := "asynchronous"
-		if mode != "" {
-			name = "quorum"
-			n.quorum()
-		} else {
-			n.install(mode)
+	for _, mode := range []struct{ name, values string }{{"asynchronous", ""}, {"quorum", quorumMode}} {
+		r.runNotes(r.install(mode.values), " wait ")
+		if mode.values == quorumMode {
+			r.waitForQuorumMode()
 		}
+		w := r.startWriter(fullName, time.Second)
 		for i := range runs() {
 			for _, s := range []struct {
 				name string
-				do   func()
+				run  func()
 			}{
-				{"switchover", n.switchover},
-				{"drain of the primary's node", func() {
-					old := n.primary()
-					n.delete(old.name)
-					n.movedFrom(old)
+				{"switchover", r.switchover},
+				{"primary's node drained", r.drainPrimary},
+				{"rolling update of all pods", func() {
+					r.runNotes(r.install(fmt.Sprintf("%spodAnnotations: {run: %s-%d}", mode.values, mode.name, i)), " wait ")
 				}},
-				{"whole roll-out", func() { n.rollOut(fmt.Sprintf("%spodAnnotations: {run: %s-%d}", mode, name, i)) }},
-				{"primary's container killed", func() { n.signal(n.primary(), syscall.SIGKILL) }},
-				{"node of primary and a proxy lost", func() { n.loseNode(t, f, name) }},
+				{"primary's container killed", func() { r.signal(r.primary(), syscall.SIGKILL) }},
+				{"primary's node powered off", func() { r.powerOffPrimary(f, mode.name) }},
 			} {
-				w.outage()
-				s.do()
-				n.settled(3)
-				n.acknowledged(w, n.acknowledged(w, 0)+20)
-				worst, cuts := w.outage()
-				if s.name == "whole roll-out" {
-					t.Log("gaps of the roll-out:", cuts)
-				}
-				f.add(t, name+": "+s.name, worst)
+				r.waitForEtcd(3)
+				longest, _ := w.measure(s.name, s.run)
+				f.add(t, mode.name+": "+s.name, longest)
 			}
 		}
-	}
-	n.check(w)
-}
-
-func (n *node) switchover() {
-	n.t.Helper()
-	old := n.primary()
-	n.podman("exec", old.containers[0], "pghactl", "switchover", "--leader", old.name, "--force")
-	n.movedFrom(old)
-}
-
-// wipe removes what an uninstalled release has left.
-func (n *node) wipe() {
-	n.t.Helper()
-	claims, err := os.ReadDir(n.dir)
-	for _, c := range claims {
-		if strings.HasPrefix(c.Name(), "claim-") {
-			err = errors.Join(err, os.RemoveAll(n.dir+"/"+c.Name()))
+		if mode.values == quorumMode {
+			w.verify() // an asynchronous failover may lose commits
 		}
-	}
-	err = errors.Join(err, n.request(n.t.Context(), "DELETE", "/api/v1/namespaces/"+namespace+"/secrets/"+release+"-credentials", "", nil, nil))
-	if err != nil {
-		n.t.Fatal(err)
+		w.stop()
 	}
 }
 
-// called gives the pod that runs under a name.
-func (n *node) called(name string) *runningPod {
-	n.t.Helper()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, r := range n.pods {
-		if r.name == name && r.up && !r.ending {
-			return r
-		}
-	}
-	n.t.Fatalf("%s does not run", name)
-	return nil
+func (r *release) switchover() {
+	r.t.Helper()
+	old := r.primary()
+	r.must(r.exec(old, "pghactl", "switchover", "--leader", old.Name, "--force"))
+	r.waitForNewPrimary(old)
 }
 
-// loseNode cuts off the primary with a proxy and a member of etcd, and tries new connections all the time.
-func (n *node) loseNode(t *testing.T, f *figures, mode string) {
-	t.Helper()
-	old := n.primary()
-	lost := []*runningPod{old, n.called(release + "-proxy-0"), n.called(release + "-etcd-0")}
-	for _, p := range lost {
-		n.link(p, "down")
-	}
-	proxy, role := n.knock(release), n.knock(release+"-primary")
-	n.movedFrom(old)
-	time.Sleep(3 * time.Second)
-	f.add(t, mode+": last new connection that hangs, by the proxy, after the node was lost", proxy())
-	f.add(t, mode+": last new connection that hangs, by the role's Service, after the node was lost", role())
-	for _, p := range lost {
-		n.link(p, "up")
-	}
+// powerOffPrimary powers off the primary's node and measures how long new connections to each Service keep hanging.
+func (r *release) powerOffPrimary(f *figures, mode string) {
+	r.t.Helper()
+	old, client := r.primary(), r.pod("client")
+	proxy, role := r.probeService(client, fullName), r.probeService(client, fullName+"-primary")
+	r.must(r.run("", kubeScript, "off", nodeNumber(old)))
+	r.waitForNewPrimary(old)
+	time.Sleep(3 * time.Second) // keep probing while the Services converge
+	f.add(r.t, mode+": last hanging connection after power loss, through the proxy", proxy())
+	f.add(r.t, mode+": last hanging connection after power loss, through the role Service", role())
+	r.must(r.run("", kubeScript, "on", nodeNumber(old)))
 }
 
-// knock opens new connections until it is stopped, and then says when the last one was begun that had no answer of any kind within a second.
-func (n *node) knock(service string) (stop func() time.Duration) {
-	ctx, cancel := context.WithCancel(n.t.Context())
+// probeService opens ten connections per second until stop is called. stop returns the start time, relative to this
+// call, of the last connection that received no response within a second.
+func (r *release) probeService(client *corev1.Pod, service string) (stop func() time.Duration) {
+	ctx, cancel := context.WithCancel(r.t.Context())
+	address, start := r.serviceAddress(service), time.Now()
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var last time.Duration
-	began := time.Now()
 	wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
-			ips := n.endpoints(service)
-			if len(ips) == 0 {
-				continue
-			}
 			wg.Go(func() {
-				at := time.Since(began)
-				conn, err := net.DialTimeout("tcp", ips[rand.IntN(len(ips))]+":5432", time.Second)
-				if err == nil {
-					_ = conn.SetDeadline(time.Now().Add(time.Second))
-					if _, err = conn.Write(askForTLS); err == nil {
-						_, err = conn.Read(make([]byte, 1))
-					}
-					_ = conn.Close()
-				}
-				if errors.Is(err, os.ErrDeadlineExceeded) {
+				at := time.Since(start)
+				err := sendSSLRequest(dialFrom(client), address, time.Second)
+				if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded) {
 					mu.Lock()
 					last = max(last, at)
 					mu.Unlock()

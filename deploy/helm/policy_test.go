@@ -15,89 +15,95 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// client is somebody who connects: a pod of the release's namespace or of another one, or an address outside of the cluster.
+// client is the source of a connection. where is "here" (the release's namespace), "elsewhere" (another namespace) or
+// "outside" (not a pod).
 type client struct {
 	labels labels.Set
 	where  string
 }
 
-// letsIn says whether the policies let a client reach a port of a component's pods.
-func letsIn(t *testing.T, all []runtime.Object, c client, component string, port int32) bool {
+// allows reports whether the NetworkPolicies allow a client to reach a port of a component's pods.
+func allows(t *testing.T, all []runtime.Object, c client, component string, port int32) bool {
 	t.Helper()
-	chosen := func(s *metav1.LabelSelector, set labels.Set) bool {
+	matches := func(s *metav1.LabelSelector, set labels.Set) bool {
 		selector, err := metav1.LabelSelectorAsSelector(s)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return selector.Matches(set)
 	}
-	comes := func(from networkingv1.NetworkPolicyPeer) bool {
+	matchesPeer := func(from networkingv1.NetworkPolicyPeer) bool {
 		switch {
 		case from.IPBlock != nil:
 			return c.where == "outside"
 		case c.where == "outside", from.NamespaceSelector == nil && c.where != "here":
 			return false
 		}
-		return from.PodSelector == nil || chosen(from.PodSelector, c.labels)
+		return from.PodSelector == nil || matches(from.PodSelector, c.labels)
 	}
 	for _, o := range all {
 		p, ok := o.(*networkingv1.NetworkPolicy)
-		if !ok || !chosen(&p.Spec.PodSelector, labels.Set{"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": component}) {
+		if !ok || !matches(&p.Spec.PodSelector, labels.Set{"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": component}) {
 			continue
 		}
 		return slices.ContainsFunc(p.Spec.Ingress, func(r networkingv1.NetworkPolicyIngressRule) bool {
-			return slices.ContainsFunc(r.Ports, func(p networkingv1.NetworkPolicyPort) bool { return p.Port.IntVal == port }) && slices.ContainsFunc(r.From, comes)
+			return slices.ContainsFunc(r.Ports, func(p networkingv1.NetworkPolicyPort) bool { return p.Port.IntVal == port }) && slices.ContainsFunc(r.From, matchesPeer)
 		})
 	}
-	t.Fatalf("no policy is for %s", component)
+	t.Fatalf("no NetworkPolicy selects %s", component)
 	return false
 }
 
-func TestWhoMayConnect(t *testing.T) {
-	ours := func(component string) client {
+func TestNetworkPolicy_AllowedPorts(t *testing.T) {
+	t.Parallel()
+	releasePod := func(component string) client {
 		return client{labels.Set{"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": component}, "here"}
 	}
-	shop, far, prometheus := client{labels.Set{"app": "shop"}, "here"}, client{labels.Set{"app": "shop"}, "elsewhere"}, client{labels.Set{"app": "prometheus"}, "here"}
+	shop, remote, prometheus := client{labels.Set{"app": "shop"}, "here"}, client{labels.Set{"app": "shop"}, "elsewhere"}, client{labels.Set{"app": "prometheus"}, "here"}
 	for _, tt := range []struct {
 		values    string
-		who       client
+		source    client
 		component string
 		ports     []int32 // of 5432, 5433, 8008, 7000, 2379 and 2380
 	}{
 		{"", shop, "proxy", []int32{5432, 5433}},
-		{"", far, "proxy", []int32{5432, 5433}},
+		{"", remote, "proxy", []int32{5432, 5433}},
 		{"", client{nil, "outside"}, "proxy", nil},
 		{"service: {type: LoadBalancer}", client{nil, "outside"}, "proxy", []int32{5432, 5433}},
 		{"access: {from: namespace}", shop, "proxy", []int32{5432, 5433}},
-		{"access: {from: namespace}", far, "proxy", nil},
+		{"access: {from: namespace}", remote, "proxy", nil},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", shop, "proxy", []int32{5432, 5433}},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", prometheus, "proxy", nil},
-		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", ours("test"), "proxy", []int32{5432, 5433}},
+		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", releasePod("test"), "proxy", []int32{5432, 5433}},
+		// The agents probe port 7000. Without this rule no proxy ever joins the Service.
+		{"", releasePod("member"), "proxy", []int32{5432, 5433, 7000}},
+		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", releasePod("member"), "proxy", []int32{7000}},
 		{"", shop, "member", []int32{5432}},
 		{"", shop, "etcd", nil},
-		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", ours("member"), "member", []int32{5432, 8008}},
-		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", ours("proxy"), "member", []int32{5432, 8008}},
-		{"", ours("member"), "etcd", []int32{2379}},
-		{"", ours("proxy"), "etcd", []int32{2379}},
-		{"", ours("etcd"), "etcd", []int32{2379, 2380}},
+		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", releasePod("member"), "member", []int32{5432, 8008}},
+		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", releasePod("proxy"), "member", []int32{5432, 8008}},
+		{"", releasePod("member"), "etcd", []int32{2379}},
+		{"", releasePod("proxy"), "etcd", []int32{2379}},
+		{"", releasePod("etcd"), "etcd", []int32{2379, 2380}},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}], monitoring: [{podSelector: {matchLabels: {app: prometheus}}}]}", prometheus, "member", []int32{8008}},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}], monitoring: [{podSelector: {matchLabels: {app: prometheus}}}]}", prometheus, "proxy", []int32{7000}},
 	} {
 		var reached []int32
 		all := objects(t, tt.values)
 		for _, port := range []int32{5432, 5433, 8008, 7000, 2379, 2380} {
-			if letsIn(t, all, tt.who, tt.component, port) {
+			if allows(t, all, tt.source, tt.component, port) {
 				reached = append(reached, port)
 			}
 		}
 		if !slices.Equal(reached, tt.ports) {
-			t.Errorf("{%s}: %v reaches the ports %v of %s, want %v", tt.values, tt.who, reached, tt.component, tt.ports)
+			t.Errorf("{%s}: %v reaches ports %v of %s, want %v", tt.values, tt.source, reached, tt.component, tt.ports)
 		}
 	}
 }
 
-// A node can be drained whatever runs on it, and no two members go at once.
-func TestOneOfSeveralPodsMayGo(t *testing.T) {
+// Every node can be drained, but two pods of one component are never evicted together.
+func TestDisruptionBudget_AllowsOneEviction(t *testing.T) {
+	t.Parallel()
 	for values, want := range map[string][]string{
 		"": {"pg-pgha", "pg-pgha-etcd", "pg-pgha-proxy"},
 		"{replicas: 1, etcd: {replicas: 1}, proxy: {replicas: 1}}":          nil,
@@ -119,8 +125,9 @@ func TestOneOfSeveralPodsMayGo(t *testing.T) {
 	}
 }
 
-func TestPodsAreSpread(t *testing.T) {
-	const own = "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}"
+func TestPods_SpreadAcrossNodesAndZones(t *testing.T) {
+	t.Parallel()
+	const custom = "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}"
 	for _, tt := range []struct {
 		values, pod string
 		want        string // by nodes, by zones
@@ -133,10 +140,10 @@ func TestPodsAreSpread(t *testing.T) {
 		{"zones: {spread: required}", "pg-pgha", "preferred required"},
 		{"zones: {spread: required}", "pg-pgha-etcd", "preferred required"},
 		{"zones: {spread: required}", "pg-pgha-proxy", "preferred preferred"},
-		{own, "pg-pgha", "own"},
-		{own, "pg-pgha-etcd", "preferred preferred"},
+		{custom, "pg-pgha", "custom"},
+		{custom, "pg-pgha-etcd", "preferred preferred"},
 	} {
-		spec, got := podsOf(objects(t, tt.values))[tt.pod].Spec, "own"
+		spec, got := podTemplates(objects(t, tt.values))[tt.pod].Spec, "custom"
 		if a := spec.Affinity.PodAntiAffinity; a != nil {
 			got = "preferred"
 			terms := a.RequiredDuringSchedulingIgnoredDuringExecution
@@ -158,34 +165,32 @@ func TestPodsAreSpread(t *testing.T) {
 	}
 }
 
-func TestNotesWarnOfWhatMaySurprise(t *testing.T) {
-	for _, tt := range []struct{ values, says string }{
+func TestNotes_WarnAboutRiskyValues(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct{ values, message string }{
 		{"", ""},
 		{"replicas: 1", "replicas: 3"},
 		{"etcd: {replicas: 1}", "etcd.replicas: 3"},
 		{"resources: {limits: {cpu: 2, memory: 1Gi}}", "resources.limits.cpu=2"},
-		{"resources: {requests: {memory: 512Mi}}", "requested as 512Mi and limited to 1Gi"},
+		{"resources: {requests: {memory: 512Mi}}", "(512Mi) differs from the limit (1Gi)"},
 		{"{service: {type: LoadBalancer}, access: {from: namespace}}", "access.from=cluster"},
-		{"fence: {wire: true}", "pod-security.kubernetes.io/enforce=privileged"},
+		{"fence: {network: true}", "pod-security.kubernetes.io/enforce=privileged"},
 	} {
-		files, err := render(t, tt.values)
-		if err != nil {
-			t.Fatal(err)
-		}
-		notes := files["pgha/templates/NOTES.txt"]
+		notes := renderNotes(t, tt.values)
 		want := 1
-		if tt.says == "" {
+		if tt.message == "" {
 			want = 0
 		}
-		if !strings.Contains(notes, "pg-pgha.db.svc:5432") || strings.Count(notes, "WARNING: ")+strings.Count(notes, "NOTE: ") != want || !strings.Contains(notes, tt.says) {
-			t.Errorf("{%s}: want %d warnings, with %q:\n%s", tt.values, want, tt.says, notes)
+		if !strings.Contains(notes, "pg-pgha.db.svc:5432") || strings.Count(notes, "WARNING: ")+strings.Count(notes, "NOTE: ") != want || !strings.Contains(notes, tt.message) {
+			t.Errorf("{%s}: want %d warnings, with %q:\n%s", tt.values, want, tt.message, notes)
 		}
 	}
 }
 
-// What an agent does when its pod is to go: a checkpoint, so that handing over takes no time; the user's script; a clean shutdown.
-// docs/operations.md has their bounds.
-func TestAPodHasTheTimeToStopCleanly(t *testing.T) {
+// A terminating agent runs a checkpoint to speed up the handover, then the before_stop script, then a clean shutdown.
+// Each step times out after one minute.
+func TestGracePeriod_CoversCleanShutdown(t *testing.T) {
+	t.Parallel()
 	for name, values := range examples(t) {
 		for _, o := range objects(t, values) {
 			if set, ok := o.(*appsv1.StatefulSet); ok && slices.Contains(slices.Collect(maps.Values(set.Spec.Template.Labels)), "member") {

@@ -19,8 +19,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// standIn is an agent behind the real REST interface: the proxy reads the text of its answers.
-type standIn struct {
+// fakeAgent provides the state behind the real REST API, whose response bodies HAProxy matches.
+type fakeAgent struct {
 	restapi.Node
 	scope string
 	role  *atomic.Int32
@@ -28,40 +28,40 @@ type standIn struct {
 
 const (
 	asPrimary = iota
-	nearStandby
-	farStandby
+	currentStandby
+	laggingStandby
 )
 
-func (standIn) Now() election.Instant { return 0 }
+func (fakeAgent) Now() election.Instant { return 0 }
 
-func (a standIn) LeaderUntil() election.Instant {
+func (a fakeAgent) LeaderUntil() election.Instant {
 	if a.role.Load() == asPrimary {
 		return time.Second
 	}
 	return 0
 }
 
-func (a standIn) State() *restapi.State {
+func (a fakeAgent) State() *restapi.State {
 	const position = 64 << 20
 	server := restapi.ServerState{State: election.StateRunning, Answering: true, Role: restapi.RoleReplica, Received: position, Replayed: position}
 	switch a.role.Load() {
 	case asPrimary:
 		server.Role, server.Writable = restapi.RolePrimary, election.Yes
-	case farStandby:
+	case laggingStandby:
 		server.Received, server.Replayed = position/2, position/2
 	}
 	return &restapi.State{Scope: a.scope, Server: server, ViewUntil: time.Second, View: restapi.ViewState{Leader: "a", LeaderOptime: position}}
 }
 
-// A pod that is gone leaves its address to others, and the next one there may be the primary of another cluster.
-func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
-	dir, err := os.MkdirTemp("", "proxy") // a socket's path must be short
+// A deleted pod's IP address can be reused by the primary of another cluster.
+func TestProxy_RejectsOtherClustersAndLaggingStandbys(t *testing.T) {
+	dir, err := os.MkdirTemp("", "proxy") // socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	socket, file := filepath.Join(dir, "s"), filepath.Join(dir, "haproxy.cfg")
-	text := readFile(t, filepath.Join(written(t, objects(t, "scope: shop.1")), "haproxy.cfg"))
+	text := readFile(t, filepath.Join(writeConfigMap(t, objects(t, "scope: shop.1")), "haproxy.cfg"))
 
 	agents := [2]net.Listener{}
 	agents[0], err = net.Listen("tcp", "127.0.0.21:0")
@@ -74,7 +74,7 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 	}
 	var role atomic.Int32
 	for i, scope := range []string{"shop.1", "shop-1"} {
-		server, err := restapi.New(restapi.Options{Listeners: agents[i : i+1]}, standIn{scope: scope, role: &role}, nil, zap.NewNop())
+		server, err := restapi.New(restapi.Options{Listeners: agents[i : i+1]}, fakeAgent{scope: scope, role: &role}, nil, zap.NewNop())
 		if err == nil {
 			err = server.Start()
 		}
@@ -97,17 +97,17 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 
-	ask := func(command string) string {
+	query := func(command string) string {
 		conn, err := net.Dial("unix", socket)
 		if err != nil {
 			return ""
 		}
 		defer conn.Close()
 		fmt.Fprintln(conn, command)
-		answer, _ := io.ReadAll(conn)
-		return string(answer)
+		response, _ := io.ReadAll(conn)
+		return string(response)
 	}
-	eventually := func(what string, cond func() (bool, string)) {
+	eventually := func(description string, cond func() (bool, string)) {
 		t.Helper()
 		last := ""
 		for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); <-time.After(20 * time.Millisecond) {
@@ -116,20 +116,20 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 				return
 			}
 		}
-		t.Fatalf("not so in time: %s; last state: %s", what, last)
+		t.Fatalf("timed out waiting until %s; last state: %s", description, last)
 	}
-	eventually("HAProxy answers", func() (bool, string) { return ask("show info") != "", "" })
+	eventually("HAProxy responds", func() (bool, string) { return query("show info") != "", "" })
 	for i, agent := range agents {
 		host, _, _ := net.SplitHostPort(agent.Addr().String())
 		for _, port := range []string{"primary", "replicas"} {
 			server := fmt.Sprintf("set server %s/pg-pgha-%d", port, i)
-			ask(server + " addr " + host + "; " + server + " state ready")
+			query(server + " addr " + host + "; " + server + " state ready")
 		}
 	}
-	are := func(port, want string) func() (bool, string) {
+	hasStates := func(port, want string) func() (bool, string) {
 		return func() (bool, string) {
 			var states []string
-			for line := range strings.Lines(ask("show stat " + port + " 4 -1")) {
+			for line := range strings.Lines(query("show stat " + port + " 4 -1")) {
 				if f := strings.Split(line, ","); len(f) > 17 && (f[1] == "pg-pgha-0" || f[1] == "pg-pgha-1") {
 					states = append(states, f[17])
 				}
@@ -137,9 +137,9 @@ func TestTheProxyKeepsToItsOwnCluster(t *testing.T) {
 			return strings.Join(states, " ") == want, strings.Join(states, " ")
 		}
 	}
-	eventually("the own member is up, the other cluster's down", are("primary", "UP DOWN"))
-	role.Store(nearStandby)
-	eventually("a standby that is near gets clients", are("replicas", "UP DOWN"))
-	role.Store(farStandby)
-	eventually("one that is far behind gets none", are("replicas", "DOWN DOWN"))
+	eventually("only this cluster's primary is up", hasStates("primary", "UP DOWN"))
+	role.Store(currentStandby)
+	eventually("an up-to-date standby is up", hasStates("replicas", "UP DOWN"))
+	role.Store(laggingStandby)
+	eventually("a lagging standby is down", hasStates("replicas", "DOWN DOWN"))
 }

@@ -1,88 +1,117 @@
 package helm_test
 
 import (
-	"maps"
+	"context"
+	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
+	"sync"
 	"testing"
 
-	"helm.sh/helm/v3/pkg/chart/loader"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer/json"
-	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/yaml"
 )
 
-// render does what `helm template pg deploy/helm/pgha --namespace db --values …` does: files by their names, or the first error.
-func render(t *testing.T, values string) (map[string]string, error) {
-	t.Helper()
-	return renderBeside(t, values, nil)
+// minKubeVersion is the oldest Kubernetes version that the chart accepts.
+const minKubeVersion = "1.27.0"
+
+// command runs a program with the given standard input and returns its standard output. The error includes all output.
+func command(ctx context.Context, stdin, program string, args ...string) (string, error) {
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Stdin, cmd.Stderr = strings.NewReader(stdin), &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s %s: %w\n%s%s", program, strings.Join(args, " "), err, out, stderr.String())
+	}
+	return string(out), err
 }
 
-// renderBeside does what `helm upgrade` does where these objects are installed already.
-func renderBeside(t *testing.T, values string, there installed) (map[string]string, error) {
+// helmTemplate renders the chart in directory chart as release "pg" in namespace "db".
+func helmTemplate(chart, values string, flags ...string) (string, error) {
+	args := []string{"template", "pg", chart, "--namespace", "db", "--kube-version", minKubeVersion, "--values", "-"}
+	return command(context.Background(), values, "helm", append(args, flags...)...)
+}
+
+// rendered caches the results of render, because many tests use the same values.
+var rendered sync.Map
+
+// render returns the chart's manifests for the given values.
+func render(values string) (string, error) {
+	once, _ := rendered.LoadOrStore(values, sync.OnceValues(func() (string, error) { return helmTemplate("pgha", values) }))
+	return once.(func() (string, error))()
+}
+
+// renderNotes returns the text that Helm prints after an installation. `helm template` omits the notes, so they are
+// rendered into a ConfigMap in a copy of the chart.
+func renderNotes(t *testing.T, values string) string {
 	t.Helper()
-	c, err := loader.Load("pgha")
+	const wrapper = `{apiVersion: v1, kind: ConfigMap, data: {notes: {{ include "pgha/templates/NOTES.txt" . | toJson }} }}`
+	chart := filepath.Join(t.TempDir(), "pgha")
+	err := os.CopyFS(chart, os.DirFS("pgha"))
+	if err = errors.Join(err, os.WriteFile(filepath.Join(chart, "templates/notes.yaml"), []byte(wrapper), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	out, err := helmTemplate(chart, values, "--show-only", "templates/notes.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	given, err := chartutil.ReadValues([]byte(values))
-	if err != nil {
+	var notes corev1.ConfigMap
+	if err := yaml.Unmarshal([]byte(out), &notes); err != nil {
 		t.Fatal(err)
 	}
-	release := chartutil.ReleaseOptions{Name: "pg", Namespace: "db", Revision: 1, IsInstall: true}
-	all, err := chartutil.ToRenderValues(c, given, release, nil)
-	if err != nil {
-		return nil, err
-	}
-	return engine.RenderWithClientProvider(c, all, there)
+	return notes.Data["notes"]
 }
 
-// objects are what Kubernetes would be sent, read strictly: an unknown field is an error.
+// objects renders the chart and decodes the manifests strictly: an unknown field fails the test.
 func objects(t *testing.T, values string) []runtime.Object {
 	t.Helper()
-	files, err := render(t, values)
+	manifests, err := render(values)
 	if err != nil {
 		t.Fatal(err)
 	}
-	strict := json.NewSerializerWithOptions(json.DefaultMetaFactory, scheme.Scheme, scheme.Scheme, json.SerializerOptions{Yaml: true, Strict: true})
+	scheme := runtime.NewScheme()
+	groups := runtime.NewSchemeBuilder(
+		corev1.AddToScheme, appsv1.AddToScheme, networkingv1.AddToScheme, policyv1.AddToScheme, rbacv1.AddToScheme)
+	if err := groups.AddToScheme(scheme); err != nil {
+		t.Fatal(err)
+	}
+	strict := json.NewSerializerWithOptions(json.DefaultMetaFactory, scheme, scheme, json.SerializerOptions{Yaml: true, Strict: true})
 	var out []runtime.Object
-	for _, name := range slices.Sorted(maps.Keys(files)) {
-		if strings.HasSuffix(name, ".txt") {
+	for text := range strings.SplitSeq("\n"+manifests, "\n---") {
+		var document any
+		if err := yaml.Unmarshal([]byte(text), &document); err != nil {
+			t.Fatalf("%v\n%s", err, text)
+		}
+		if document == nil {
 			continue
 		}
-		for text := range strings.SplitSeq("\n"+files[name], "\n---") {
-			var some any
-			if err := yaml.Unmarshal([]byte(text), &some); err != nil {
-				t.Fatalf("%s: %v\n%s", name, err, text)
-			}
-			if some == nil {
-				continue
-			}
-			object, _, err := strict.Decode([]byte(text), nil, nil)
-			if err != nil {
-				t.Fatalf("%s: %v\n%s", name, err, text)
-			}
-			out = append(out, object)
+		object, _, err := strict.Decode([]byte(text), nil, nil)
+		if err != nil {
+			t.Fatalf("%v\n%s", err, text)
 		}
+		out = append(out, object)
 	}
 	return out
 }
 
-// examples are sets of values that people use, by name: the defaults, the profiles, and each part of the chart switched on or off.
+// examples returns sets of values by name: the defaults, the profiles, and the files in testdata.
 func examples(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{"default": ""}
 	for _, pattern := range []string{"pgha/profiles/*.yaml", "testdata/*.yaml"} {
 		files, err := filepath.Glob(pattern)
 		if err != nil || len(files) == 0 {
-			t.Fatalf("%s: no such files (%v)", pattern, err)
+			t.Fatalf("%s: no files match (%v)", pattern, err)
 		}
 		for _, file := range files {
 			name := strings.TrimSuffix(filepath.Base(file), ".yaml")
@@ -95,7 +124,7 @@ func examples(t *testing.T) map[string]string {
 	return out
 }
 
-// valuesOfHelmChart reads the resource by which k3s installs a chart.
+// valuesOfHelmChart returns the values from a k3s HelmChart resource.
 func valuesOfHelmChart(t *testing.T, text string) string {
 	t.Helper()
 	var resource struct {
@@ -109,20 +138,20 @@ func valuesOfHelmChart(t *testing.T, text string) string {
 	if err := yaml.UnmarshalStrict([]byte(text), &resource); err != nil {
 		t.Fatal(err)
 	}
-	if resource.APIVersion != "helm.cattle.io/v1" || resource.Kind != "HelmChart" || !strings.HasSuffix(resource.Spec.Chart, packaged(t)) {
-		t.Fatalf("no HelmChart: %+v", resource)
+	if resource.APIVersion != "helm.cattle.io/v1" || resource.Kind != "HelmChart" || !strings.HasSuffix(resource.Spec.Chart, "/"+packageName(t)) {
+		t.Fatalf("not a HelmChart for this chart: %+v", resource)
 	}
 	return resource.Spec.ValuesContent
 }
 
-// packaged is what `helm package` calls the chart.
-func packaged(t *testing.T) string {
+// packageName returns the name of the file that `helm package` writes.
+func packageName(t *testing.T) string {
 	t.Helper()
-	c, err := loader.Load("pgha")
-	if err != nil {
+	var chart struct{ Name, Version string }
+	if err := yaml.Unmarshal([]byte(readFile(t, "pgha/Chart.yaml")), &chart); err != nil {
 		t.Fatal(err)
 	}
-	return "/" + c.Name() + "-" + c.Metadata.Version + ".tgz"
+	return chart.Name + "-" + chart.Version + ".tgz"
 }
 
 func readFile(t *testing.T, path string) string {
@@ -134,8 +163,8 @@ func readFile(t *testing.T, path string) string {
 	return string(b)
 }
 
-// podsOf gives the pods that an object makes, by its name.
-func podsOf(all []runtime.Object) map[string]corev1.PodTemplateSpec {
+// podTemplates returns the pod template of each workload, by workload name.
+func podTemplates(all []runtime.Object) map[string]corev1.PodTemplateSpec {
 	out := map[string]corev1.PodTemplateSpec{}
 	for _, o := range all {
 		switch o := o.(type) {

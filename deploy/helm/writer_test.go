@@ -1,11 +1,10 @@
-//go:build pods
+//go:build kube
 
 package helm_test
 
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"net/url"
 	"slices"
 	"sync"
@@ -13,143 +12,209 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	corev1 "k8s.io/api/core/v1"
 )
 
-// writer is an application: it connects to the address of a Service, writes rows, and remembers which ones were acknowledged, and when.
-type writer struct {
-	n        *node
-	service  string
-	password string
-	wait     time.Duration // for an answer; half of it for a connection
-	next     atomic.Int64
-	cancel   context.CancelFunc
-	wg       sync.WaitGroup
+const (
+	// sessions is the number of concurrent writers. One hung session alone does not count as an outage.
+	sessions = 3
+	// writeInterval is the pause between the writes of one session.
+	writeInterval = 50 * time.Millisecond
+	// minGap is the shortest interruption that counts as a disconnect.
+	minGap = 250 * time.Millisecond
+	// defaultWriteTimeout leaves room for a loaded machine.
+	defaultWriteTimeout = 10 * time.Second
+)
 
-	mu     sync.Mutex
-	acked  []int64
-	last   time.Time
-	gaps   []gap // since it was asked for them
-	errors int
-	before int // errors at the last acknowledgement
-	failed string
+// writer acts as an application in the client pod. It inserts rows through a Service and records the acknowledgments.
+type writer struct {
+	r       *release
+	service string
+	timeout time.Duration // for a write; connecting gets half of it
+	dial    dialFunc
+	dsn     atomic.Pointer[string]
+	nextID  atomic.Int64
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+
+	mu          sync.Mutex
+	acked       []int64
+	lastAck     time.Time
+	gaps        []gap // since the last call of outage
+	errors      int
+	errorsAtAck int // errors at the time of the last acknowledgment
+	lastError   error
 }
 
-// gap is a time without an acknowledgement. cut: all sessions ended in it. Otherwise writes were slow at most.
+// gap is the time between two acknowledgments.
 type gap struct {
 	time.Duration
-	cut bool
+	disconnected bool // all sessions failed during the gap; otherwise writes were only slow
 }
 
-// shortest is that of a gap which counts.
-const shortest = 250 * time.Millisecond
-
-// sessions write in turn, so that one that hangs does not stand for an outage.
-const sessions = 3
-
-func (n *node) write(service string, wait time.Duration) *writer {
-	n.t.Helper()
+// startWriter waits until the database accepts writes through a Service, and then writes until the test ends.
+func (r *release) startWriter(service string, timeout time.Duration) *writer {
+	r.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &writer{n: n, service: service, password: n.password("admin"), wait: wait, cancel: cancel}
-	w.next.Store(time.Now().UnixMicro()) // above what another has written
+	w := &writer{r: r, service: service, timeout: timeout, cancel: cancel}
+	r.t.Cleanup(w.stop)
+	w.nextID.Store(time.Now().UnixMicro()) // above the IDs of earlier writers
+	r.waitFor("the database", func() error {
+		w.dial = dialFrom(r.pod("client"))
+		w.resolve()
+		conn, err := w.connect(ctx)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		_, err = conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS ledger (id bigint PRIMARY KEY)")
+		return err
+	})
 	for range sessions {
 		w.wg.Go(func() {
 			for ctx.Err() == nil {
 				err := w.session(ctx)
 				w.mu.Lock()
-				w.failed = fmt.Sprint(err)
+				w.lastError = err
 				w.errors++
 				w.mu.Unlock()
-				time.Sleep(20 * time.Millisecond)
+				time.Sleep(writeInterval)
 			}
 		})
 	}
-	n.t.Cleanup(w.stop)
+	w.waitForWrites(1)
 	return w
+}
+
+// resolve reads the Service's address and the password of the application role.
+func (w *writer) resolve() {
+	var secret corev1.Secret
+	w.r.get("secrets/"+fullName+"-credentials", &secret)
+	user := url.UserPassword("admin", string(secret.Data["admin"]))
+	w.dsn.Store(new(fmt.Sprintf("postgres://%s@%s/postgres?sslmode=disable", user, w.r.serviceAddress(w.service))))
+}
+
+// serviceAddress returns the cluster IP and PostgreSQL port of a Service.
+func (r *release) serviceAddress(name string) string {
+	var service corev1.Service
+	r.get("services/"+name, &service)
+	return service.Spec.ClusterIP + ":5432"
 }
 
 func (w *writer) stop() { w.cancel(); w.wg.Wait() }
 
 func (w *writer) connect(ctx context.Context) (*pgx.Conn, error) {
-	ips := w.n.endpoints(w.service)
-	if len(ips) == 0 {
-		return nil, fmt.Errorf("service %s has no address", w.service)
+	config, err := pgx.ParseConfig(*w.dsn.Load())
+	if err != nil {
+		return nil, err
 	}
-	password := w.password
-	if password == "" { // it is made at the first start
-		password = w.n.password("admin")
-	}
-	ctx, cancel := context.WithTimeout(ctx, w.wait/2)
+	config.DialFunc = w.dial
+	ctx, cancel := context.WithTimeout(ctx, w.timeout/2)
 	defer cancel()
-	dsn := url.URL{
-		Scheme: "postgres", User: url.UserPassword("admin", password), Host: ips[rand.IntN(len(ips))] + ":5432", Path: "/postgres", RawQuery: "sslmode=disable",
-	}
-	return pgx.Connect(ctx, dsn.String())
+	return pgx.ConnectConfig(ctx, config)
 }
 
+// session writes on one connection until a write fails.
 func (w *writer) session(ctx context.Context) error {
 	conn, err := w.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() {
-		cctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+		closeCtx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 		defer cancel()
-		_ = conn.Close(cctx)
+		_ = conn.Close(closeCtx)
 	}()
 	for {
-		id := w.next.Add(1)
-		sctx, cancel := context.WithTimeout(ctx, w.wait)
-		_, err := conn.Exec(sctx, "INSERT INTO ledger VALUES ($1)", id)
+		id := w.nextID.Add(1)
+		writeCtx, cancel := context.WithTimeout(ctx, w.timeout)
+		_, err := conn.Exec(writeCtx, "INSERT INTO ledger VALUES ($1)", id)
 		cancel()
 		if err != nil {
 			return err
 		}
 		w.mu.Lock()
 		now := time.Now()
-		if !w.last.IsZero() {
-			w.gaps = append(w.gaps, gap{now.Sub(w.last), w.errors-w.before >= sessions})
+		if !w.lastAck.IsZero() {
+			w.gaps = append(w.gaps, gap{now.Sub(w.lastAck), w.errors-w.errorsAtAck >= sessions})
 		}
-		w.last, w.acked, w.before = now, append(w.acked, id), w.errors
+		w.lastAck, w.acked, w.errorsAtAck = now, append(w.acked, id), w.errors
 		w.mu.Unlock()
-		time.Sleep(15 * time.Millisecond)
+		time.Sleep(writeInterval)
 	}
 }
 
-// outage gives the longest time without an acknowledged write since the last call, and all gaps in which the sessions ended.
-func (w *writer) outage() (worst time.Duration, cuts []gap) {
+// counts returns the numbers of acknowledged writes and of errors so far, and the last error.
+func (w *writer) counts() (acked, errors int, last error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	worst = time.Since(w.last)
+	return len(w.acked), w.errors, w.lastError
+}
+
+// waitForWrites waits until n more writes have been acknowledged.
+func (w *writer) waitForWrites(n int) {
+	w.r.t.Helper()
+	before, _, _ := w.counts()
+	w.r.waitFor(fmt.Sprintf("%d writes", n), func() error {
+		if acked, _, err := w.counts(); acked < before+n {
+			return fmt.Errorf("got %d; last error: %w", acked-before, err)
+		}
+		return nil
+	})
+}
+
+// outage returns the longest time without an acknowledgment since the last call, and the gaps in which all sessions
+// were disconnected.
+func (w *writer) outage() (longest time.Duration, disconnects []gap) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	longest = time.Since(w.lastAck)
 	for _, g := range w.gaps {
-		worst = max(worst, g.Duration)
-		if g.cut && g.Duration >= shortest {
-			cuts = append(cuts, g)
+		longest = max(longest, g.Duration)
+		if g.disconnected && g.Duration >= minGap {
+			disconnects = append(disconnects, g)
 		}
 	}
 	w.gaps = nil
-	return worst, cuts
+	return longest, disconnects
 }
 
-// missing gives the acknowledged rows that the primary does not have.
-func (w *writer) missing(ctx context.Context) ([]int64, error) {
-	conn, err := w.connect(ctx)
-	if err != nil {
-		return nil, err
+// measure runs a scenario, waits until the three members and the writer have recovered, and returns the outage.
+func (w *writer) measure(name string, scenario func()) (longest time.Duration, disconnects []gap) {
+	w.r.t.Helper()
+	start := time.Now()
+	w.outage()
+	scenario()
+	w.r.waitHealthy(3)
+	w.waitForWrites(20)
+	longest, disconnects = w.outage()
+	w.r.t.Logf("%s: %d ms without a write, %d disconnects, recovered after %.0f s",
+		name, longest.Milliseconds(), len(disconnects), time.Since(start).Seconds())
+	return longest, disconnects
+}
+
+// verify stops the writer and checks that the primary has every acknowledged row.
+func (w *writer) verify() {
+	t := w.r.t
+	t.Helper()
+	w.stop()
+	var stored []int64
+	w.r.waitFor("the rows", func() error {
+		conn, err := w.connect(t.Context())
+		if err != nil {
+			return err
+		}
+		defer conn.Close(t.Context())
+		rows, _ := conn.Query(t.Context(), "SELECT id FROM ledger ORDER BY id")
+		stored, err = pgx.CollectRows(rows, pgx.RowTo[int64])
+		return err
+	})
+	lost := slices.DeleteFunc(slices.Clone(w.acked), func(id int64) bool {
+		_, found := slices.BinarySearch(stored, id)
+		return found
+	})
+	if len(lost) > 0 {
+		t.Errorf("lost acknowledged rows: %v", lost[:min(len(lost), 10)])
 	}
-	defer func() { _ = conn.Close(ctx) }()
-	rows, err := conn.Query(ctx, "SELECT id FROM ledger")
-	if err != nil {
-		return nil, err
-	}
-	ids, err := pgx.CollectRows(rows, pgx.RowTo[int64])
-	if err != nil {
-		return nil, err
-	}
-	have := make(map[int64]bool, len(ids))
-	for _, id := range ids {
-		have[id] = true
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(w.acked), func(id int64) bool { return have[id] }), nil
+	t.Logf("%d rows were acknowledged, %d are missing", len(w.acked), len(lost))
 }

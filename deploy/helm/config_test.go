@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// environment is what the container of a pod is given, with something for what only a cluster knows.
+// environment returns a container's environment, with sample values for field and Secret references.
 func environment(c corev1.Container) []string {
 	known := map[string]string{"metadata.name": "pg-pgha-0", "status.podIP": "fd00::7"}
 	var out []string
@@ -31,8 +31,8 @@ func environment(c corev1.Container) []string {
 	return out
 }
 
-// written puts the files of the ConfigMap into a directory.
-func written(t *testing.T, all []runtime.Object) string {
+// writeConfigMap writes the ConfigMap's files to a temporary directory and returns its path.
+func writeConfigMap(t *testing.T, all []runtime.Object) string {
 	t.Helper()
 	dir := t.TempDir()
 	for _, o := range all {
@@ -47,12 +47,13 @@ func written(t *testing.T, all []runtime.Object) string {
 	return dir
 }
 
-// The image's own entrypoint turns the variables of the pod into those of the agent, which must find nothing to remark.
-func TestAgentsAcceptWhatTheyAreTold(t *testing.T) {
+// The image's entrypoint translates the pod's environment. The agent must load the result without any warning.
+func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
+	t.Parallel()
 	for name, values := range examples(t) {
 		t.Run(name, func(t *testing.T) {
 			all := objects(t, values)
-			dir := written(t, all)
+			dir := writeConfigMap(t, all)
 			for _, o := range all {
 				set, ok := o.(*appsv1.StatefulSet)
 				if !ok {
@@ -73,9 +74,9 @@ func TestAgentsAcceptWhatTheyAreTold(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				for _, remark := range append(got.Ignored, got.Mistakes.Error()) {
-					if remark != "" {
-						t.Error(remark)
+				for _, message := range append(got.Ignored, got.Mistakes.Error()) {
+					if message != "" {
+						t.Error(message)
 					}
 				}
 				for _, w := range got.Warnings {
@@ -89,7 +90,7 @@ func TestAgentsAcceptWhatTheyAreTold(t *testing.T) {
 	}
 }
 
-// entrypoint runs the image's, with a stand-in for the agent that prints its environment.
+// entrypoint runs the image's entrypoint and returns the environment that it passes to the agent.
 func entrypoint(t *testing.T, dir string, variables []string) []string {
 	t.Helper()
 	bin := t.TempDir()
@@ -100,19 +101,20 @@ func entrypoint(t *testing.T, dir string, variables []string) []string {
 	}
 	cmd := exec.CommandContext(t.Context(), "../docker/entrypoint", filepath.Join(dir, "pgha.yml"))
 	cmd.Env = append([]string{"PATH=" + bin + ":/usr/bin:/bin"}, variables...)
-	var said strings.Builder
-	cmd.Stderr = &said
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
-	if err != nil || said.Len() > 0 {
-		t.Fatalf("entrypoint: %v: %s", err, said.String())
+	if err != nil || stderr.Len() > 0 {
+		t.Fatalf("entrypoint: %v: %s", err, stderr.String())
 	}
 	return strings.Split(string(out), "\n")
 }
 
-func TestHAProxyAcceptsItsConfiguration(t *testing.T) {
+func TestHAProxyConfig_IsValid(t *testing.T) {
+	t.Parallel()
 	seen := map[string]bool{}
 	for name, values := range examples(t) {
-		dir := written(t, objects(t, values))
+		dir := writeConfigMap(t, objects(t, values))
 		path := filepath.Join(dir, "haproxy.cfg")
 		if _, err := os.Stat(path); err != nil {
 			continue
@@ -129,6 +131,6 @@ func TestHAProxyAcceptsItsConfiguration(t *testing.T) {
 		}
 	}
 	if len(seen) < 2 {
-		t.Errorf("%d files were looked at, want one with TLS and one without", len(seen))
+		t.Errorf("checked %d files, want one with TLS and one without", len(seen))
 	}
 }

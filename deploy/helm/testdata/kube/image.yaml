@@ -1,0 +1,2 @@
+# The image that tools/kube.sh loads onto the nodes.
+image: {repository: localhost/pgha, tag: latest}

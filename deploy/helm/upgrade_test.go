@@ -1,0 +1,100 @@
+//go:build kube
+
+package helm_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+)
+
+func TestUpgrade_ReplacesPrimaryLast(t *testing.T) {
+	r := newParallelRelease(t, "upgrade")
+	r.install(quorumMode)
+	w := r.startWriter(fullName, defaultWriteTimeout)
+	r.waitHealthy(3)
+	r.waitForEtcd(3)
+	r.waitForQuorumMode()
+	primary := r.primary().Name
+
+	var notes string
+	_, disconnects := w.measure("image changed", func() {
+		notes = r.install(quorumMode + nextImage + "parameters: {max_connections: 120}")
+		r.runNotes(notes, " wait ")
+		// The documented commands must not return before all members are updated.
+		for _, p := range r.pods("member") {
+			if image := p.Spec.Containers[0].Image; image != "localhost/pgha:next" || readySince(&p).IsZero() {
+				t.Errorf("%s has image %s and is ready since %v", p.Name, image, readySince(&p))
+			}
+		}
+	})
+	if len(disconnects) > 1 {
+		t.Errorf("clients were disconnected more than once: %v", disconnects)
+	}
+
+	last := r.pod(primary)
+	for _, p := range append(r.pods("member"), r.pods("etcd")...) {
+		if p.Name != primary && (p.Spec.Containers[0].Image != last.Spec.Containers[0].Image || !p.CreationTimestamp.Before(&last.CreationTimestamp)) {
+			t.Errorf("the primary %s was replaced before %s", primary, p.Name)
+		}
+	}
+	// etcd is updated from the highest ordinal down, and each member waits until DNS has the previous one's new address.
+	etcd := r.pods("etcd")
+	for i := range len(etcd) - 1 {
+		if pause := etcd[i].CreationTimestamp.Sub(etcd[i+1].CreationTimestamp.Time); pause < 35*time.Second {
+			t.Errorf("%s was replaced %v after %s, want at least 35s", etcd[i].Name, pause, etcd[i+1].Name)
+		}
+	}
+
+	// Pods that were replaced before the new parameter was applied need the restart that the notes describe.
+	r.waitForParameter(`SELECT setting = '120' OR pending_restart FROM pg_settings WHERE name = 'max_connections'`, nil)
+	r.waitForParameter(`SELECT current_setting('max_connections') = '120'`, func(*corev1.Pod) { r.runNotes(notes, "--pending") })
+	r.waitHealthy(3)
+	w.verify()
+}
+
+// waitForParameter waits until a boolean query is true on all members. It calls fix, if set, while the query is false.
+func (r *release) waitForParameter(query string, fix func(*corev1.Pod)) {
+	r.t.Helper()
+	r.waitFor(query, func() error {
+		for _, p := range r.pods("member") {
+			out, err := r.psql(&p, query)
+			if out == "f" && fix != nil {
+				fix(&p)
+			}
+			if out != "t" {
+				return fmt.Errorf("%s: %q, %w", p.Name, out, err)
+			}
+		}
+		return nil
+	})
+}
+
+func TestEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
+	r := newParallelRelease(t, "etcd")
+	r.install(quorumMode)
+	w := r.startWriter(fullName, defaultWriteTimeout)
+	r.waitHealthy(3)
+	r.waitForEtcd(3)
+	for _, s := range []struct {
+		name string
+		run  func()
+	}{
+		{"etcd volume lost", func() { r.loseVolume(fullName + "-etcd-1"); r.waitForEtcd(3) }},
+		{"etcd scaled up to 5", func() { r.install(quorumMode + "etcd: {replicas: 5}"); r.waitForEtcd(5) }},
+		{"etcd scaled down to 3", func() { r.install(quorumMode); r.waitForEtcd(3) }},
+	} {
+		// None of this requires a failover, and commits do not wait for etcd.
+		if _, disconnects := w.measure(s.name, s.run); len(disconnects) > 0 {
+			t.Errorf("%s: clients were disconnected: %v", s.name, disconnects)
+		}
+	}
+	w.measure("uninstalled and reinstalled", func() {
+		r.uninstall()
+		r.install(quorumMode)
+		w.resolve() // the Service has a new address
+	})
+	w.verify()
+}

@@ -1,0 +1,141 @@
+package helm_test
+
+import (
+	"strings"
+	"testing"
+)
+
+// invalidValues must be rejected with a message that names the value and the fix.
+var invalidValues = []struct{ values, message string }{
+	// Values of Patroni's chart.
+	{"replicaCount: 5", `replicaCount=5: use replicas`},
+	{"persistentVolume: {size: 2Gi}", `persistentVolume={"size":"2Gi"}: use persistence`},
+	{"walE: {enable: true}", `walE={"enable":true}: backups are not supported yet`},
+	{"zookeeper: {enable: true}", `zookeeper={"enable":true}: ZooKeeper is not supported`},
+	{"kubernetes: {dcs: {enable: true}}", `the Kubernetes API is not supported as a DCS yet`},
+	{"etcd: {enable: true}", `etcd.enable=true: remove this value`},
+	{"etcd: {host: etcd.example.com}", `etcd.host="etcd.example.com": use etcd.hosts`},
+	{"etcd: {discovery: example.com}", `etcd.discovery="example.com": use etcd.srv`},
+	// Values of the Control Plane template.
+	{"volumeset: {capacity: 10}", `volumeset={"capacity":10}: use persistence.size`},
+	{"image: controlplanecorporation/patroni-postgres:0.7", `use image.repository and image.tag`},
+	{"postgres: {username: u}", `use credentials.username`},
+	{"resources: {minCpu: 500m}", `resources.minCpu="500m": use resources.requests.cpu`},
+	{"proxy: {minReplicas: 2}", `proxy.minReplicas=2: use proxy.replicas`},
+	{"backup: {enabled: true}", `backups are not supported yet`},
+	// Values of the operators.
+	{"numberOfInstances: 2", `numberOfInstances=2: use replicas`},
+	{"enableMasterLoadBalancer: true", `use service.type=LoadBalancer`},
+	{"pooling: {enabled: true}", `pooling is not supported yet`},
+	{"monitoring: {pgmonitor: {}}", `scrape /metrics`},
+	{"shareProcessNamespace: true", `the fencer must be PID 1`},
+	// Conflicting values.
+	{"settings: {synchronous_mode: quorum}", `settings.synchronous_mode="quorum": use synchronousMode`},
+	{"settings: {postgresql: {parameters: {work_mem: 4MB}}}", `use parameters`},
+	{"etcd: {hosts: ['a:2379'], srv: example.com}", `etcd.srv="example.com": conflicts with etcd.hosts`},
+	{"credentials: {existingSecret: mine, superuser: x}", `existingSecret=mine; store it in that Secret under the key superuser`},
+	// Values that are out of range.
+	{"replicas: 0", `replicas=0: must be at least 1`},
+	{"etcd: {replicas: 4}", `etcd.replicas=4: must be 1, 3, 5 or 7`},
+	{"tls: {internal: true}", `tls.internal=true: requires a certificate`},
+	{"strict: true", `strict=true: requires synchronousMode`},
+	{"replicas: three", `at '/replicas': got string, want integer`},
+	{"replica: 3", `additional properties 'replica' not allowed`},
+	{"persistence: {capacity: 10}", `at '/persistence': additional properties 'capacity' not allowed`},
+	{"persistence: {size: ten}", `at '/persistence/size': 'ten' does not match pattern`},
+	{"persistence: {accessModes: [ReadOnlyMany]}", `at '/persistence/accessModes/0': value must be one of`},
+	{"synchronousMode: sometimes", `at '/synchronousMode': value must be one of 'off', 'on', 'quorum'`},
+	{"antiAffinity: strict", `at '/antiAffinity': value must be one of 'preferred', 'required'`},
+	{"access: {from: anybody}", `at '/access/from': value must be one of 'cluster', 'namespace'`},
+	{"etcd: {hosts: ['http://a:2379']}", `at '/etcd/hosts/0'`},
+	{"fullnameOverride: Orders_DB", `at '/fullnameOverride'`},
+	{"nameOverride: a-name-that-is-longer-than-kubernetes-likes", `is too long for a StatefulSet`},
+	{"proxy: {replicas: 0}", `at '/proxy/replicas': minimum: got 0, want 1`},
+}
+
+func TestValues_InvalidValuesAreRejectedWithHint(t *testing.T) {
+	t.Parallel()
+	for _, tt := range invalidValues {
+		if _, err := render(tt.values); err == nil || !strings.Contains(err.Error(), tt.message) {
+			t.Errorf("%s: got error %v, want %q", tt.values, err, tt.message)
+		}
+	}
+}
+
+func TestValues_AllErrorsAreReportedTogether(t *testing.T) {
+	t.Parallel()
+	_, err := render("{replicaCount: 5, walE: {enable: false}, persistentVolume: {size: 2Gi}, replicas: 0}")
+	for _, name := range []string{"replicaCount=", "walE=", "persistentVolume=", "replicas=0"} {
+		if err == nil || !strings.Contains(err.Error(), name) {
+			t.Errorf("%s is not reported in: %v", name, err)
+		}
+	}
+}
+
+// The schema must accept every name for which the chart has a hint.
+func TestValues_EveryUnsupportedNameHasHint(t *testing.T) {
+	t.Parallel()
+	_, table, _ := strings.Cut(readFile(t, "pgha/templates/_check.tpl"), `"pgha.unsupportedValues" -}}`)
+	table, _, _ = strings.Cut(table, "{{- end }}")
+	var names, flags []string
+	for line := range strings.SplitSeq(table, "\n") {
+		if name, _, found := strings.Cut(line, ": "); found && !strings.HasPrefix(line, "#") {
+			names, flags = append(names, name), append(flags, "--set", name+"=x")
+		}
+	}
+	if len(names) < 30 {
+		t.Fatalf("found only %d names in the table", len(names))
+	}
+	_, err := helmTemplate("pgha", "", flags...)
+	for _, name := range names {
+		if err == nil || !strings.Contains(err.Error(), "\n"+name+`="x": `) {
+			t.Fatalf("no hint for %s in: %v", name, err)
+		}
+	}
+}
+
+func TestValues_EveryValueHasComment(t *testing.T) {
+	t.Parallel()
+	before := ""
+	for line := range strings.Lines(readFile(t, "pgha/values.yaml")) {
+		name, _, isValue := strings.Cut(strings.TrimSpace(line), ":")
+		if isValue && !strings.Contains(line, "#") && !strings.HasPrefix(strings.TrimSpace(before), "#") {
+			t.Errorf("%s has no comment", name)
+		}
+		before = line
+	}
+}
+
+func TestValues_FilesOfOtherChartsPassTheSchema(t *testing.T) {
+	t.Parallel()
+	for _, values := range []string{
+		"{replicaCount: 5, env: {}, affinityTemplate: x, consul: {enabled: false}, etcd: {enable: true, discovery: x}}",
+		"{teamId: acid, numberOfInstances: 2, nodeAffinity: {}, dockerImage: spilo, allowedSourceRanges: [10.0.0.0/8], env: {A: b}}",
+		"{postgresVersion: 15, proxy: {pgBouncer: {replicas: 1}}, imagePullSecrets: [{name: x}], dataSource: {}}",
+	} {
+		if _, err := render(values); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
+			t.Errorf("%s: %v", values, err)
+		}
+	}
+}
+
+func TestValues_EveryValueIsInTheReference(t *testing.T) {
+	t.Parallel()
+	reference := readFile(t, "../../docs/reference/helm-values.md")
+	section := ""
+	for line := range strings.Lines(readFile(t, "pgha/values.yaml")) {
+		key, rest, found := strings.Cut(strings.TrimSpace(line), ":")
+		switch {
+		case !found || strings.HasPrefix(key, "#"):
+			continue
+		case strings.HasPrefix(line, " "):
+			key = section + "." + key
+		case rest == "":
+			section = key
+			continue
+		}
+		if !strings.Contains(reference, "`"+key) {
+			t.Errorf("%s is missing from docs/reference/helm-values.md", key)
+		}
+	}
+}

@@ -134,10 +134,11 @@ unit: ## Run the unit tests of the packages that race and sim leave out
 	@$(IN_MEMORY) all=$$(go list ./...); others=$$(go list $(RACE_PKGS) $(SIM_PKGS)); \
 	$(STAGE) unit go test -p 4 -parallel 3 -timeout 8m $(TEST_ARGS) $(LONGEST_PKGS) $$(comm -23 <(sort <<<"$$all") <(sort <<<"$$others"))
 
-# A module of its own: what renders the chart is no dependency of pgha.
+# deploy/helm is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
 .PHONY: chart
-chart: ## Render the Helm chart by Helm's own library, and read it as Kubernetes, the agents and HAProxy do
-	@$(STAGE) chart go test -C deploy/helm $(TEST_ARGS) .
+chart: ## Lint and render the Helm chart with helm, and validate the manifests and configuration files
+	@tools/deps.sh >/dev/null
+	@helm=$$(tools/kube-tools.sh helm); PATH=$${helm%/*}:$$PATH $(STAGE) chart go test -C deploy/helm $(TEST_ARGS) .
 
 .PHONY: race
 race: ## Run the tests of the core and the shell with the race detector
@@ -185,26 +186,33 @@ acceptance: build ## Run Patroni's own acceptance tests, from a clone of it at P
 	@PATRONI_REPO='$(PATRONI_REPO)' FEATURES='$(FEATURES)' JOBS='$(JOBS)' SLOW='$(SLOW)' $(STAGE) --last acceptance test/acceptance/run
 
 .PHONY: image-test
-image-test: build ## Build the container image with podman, and run it alone, as a cluster, by the compose file and as the pods of the chart (as root)
+image-test: build ## Build the container image with podman; run it alone, as a cluster and with the compose file (as root)
 	@tools/deps.sh image
 	@$(STAGE) image tools/image.sh
-	@eval "$$(tools/image.sh env)"; $(STAGE) image-test go test -tags image -count=1 -parallel 4 -timeout 30m -v $(TEST_ARGS) ./test/image
-	@export PGHA_KUBE_APISERVER=$$(tools/kube.sh); eval "$$(tools/image.sh env)"; \
-	$(STAGE) --last pods go test -C deploy/helm -vet=off -tags pods -count=1 -timeout 20m -v -run TheChart $(TEST_ARGS) .
+	@eval "$$(tools/image.sh env)"; \
+	$(STAGE) --last image-test go test -tags image -count=1 -parallel 4 -timeout 30m -v $(TEST_ARGS) ./test/image
 
-# make kube-figures RUNS=5 is for an idle machine.
-RUNS ?= 5
-.PHONY: kube-figures
-kube-figures: build ## Measure what clients of the chart's pods see of each fault, RUNS times (as root)
-	@tools/deps.sh image
+# These targets start a Kubernetes cluster on this machine (tools/kube.sh), run tests on it and remove it.
+KUBE_TEST = go test -C deploy/helm -tags kube -exec '$(CURDIR)/tools/kube.sh run' -count=1 -v
+
+.PHONY: kube-image
+kube-image:
+	@tools/deps.sh kube
 	@$(STAGE) image tools/image.sh
-	@export PGHA_KUBE_APISERVER=$$(tools/kube.sh) PGHA_RUNS='$(RUNS)'; eval "$$(tools/image.sh env)"; \
-	$(STAGE) --last kube-figures go test -C deploy/helm -vet=off -tags pods -count=1 -timeout 3h -v -run 'Figures|LimitOfCPU' $(TEST_ARGS) .
 
 .PHONY: kube
-kube: build ## Send the Helm chart to a real API server of Kubernetes, which is built first, once
-	@tools/deps.sh
-	@export PGHA_KUBE_APISERVER=$$(tools/kube.sh); $(STAGE) --last kube go test -C deploy/helm -vet=off -tags kube -count=1 -timeout 10m -v -run APIServer $(TEST_ARGS) .
+kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes with NetworkPolicies enforced (as root)
+	@$(STAGE) --last kube $(KUBE_TEST) -parallel 3 -timeout 40m -run '^TestKube' $(TEST_ARGS) .
+
+.PHONY: kube-smoke
+kube-smoke: kube-image ## Install the Helm chart on a real Kubernetes and fail over once, without NetworkPolicies (as root)
+	@PGHA_KUBE_POLICIES=no $(STAGE) --last kube-smoke $(KUBE_TEST) -timeout 20m -run '^TestSmoke$$' $(TEST_ARGS) .
+
+# Run this on an idle machine.
+RUNS ?= 5
+.PHONY: kube-figures
+kube-figures: kube-image ## Measure the outage that clients see for each fault on Kubernetes, RUNS times (as root)
+	@PGHA_RUNS='$(RUNS)' $(STAGE) --last kube-figures $(KUBE_TEST) -timeout 4h -run 'Figures|CPULimit' $(TEST_ARGS) .
 
 .PHONY: storm
 storm: deps build ## Break a real cluster at random for MINUTES, in MODE async, sync or quorum

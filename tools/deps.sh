@@ -47,6 +47,15 @@ aardvark-dns|/usr/lib/podman/aardvark-dns|their names
 podman-compose|podman-compose|the compose file
 debootstrap|debootstrap|a base image where none can be pulled
 '
+# Additional packages for `tools/deps.sh kube`.
+readonly KUBE='
+containerd|containerd|the container runtime of the Kubernetes nodes
+containernetworking-plugins|/usr/lib/cni/bridge|pod networking
+catatonit|catatonit|PID 1 of nodes and pod sandboxes
+ipset|ipset|NetworkPolicy enforcement
+openssl|openssl|certificates for the API server
+procps|pgrep|finding the processes of a node
+'
 readonly GO_MINIMUM=1.26
 
 readonly POLICY=/usr/sbin/policy-rc.d
@@ -129,6 +138,7 @@ main() {
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # with what Patroni itself needs
         image) needed+=$IMAGE ;;
+        kube) needed+=$IMAGE$KUBE ;;
     esac
     while IFS='|' read -r package proof purpose; do
         [ -n "$package" ] || continue

@@ -20,7 +20,7 @@ import (
 const unschedulable = "--set-string=nodeSelector.scheduled=never"
 
 // Every example can be installed by a user who is only an administrator of the namespace.
-func TestInstall_AcceptsAllExamples(t *testing.T) {
+func TestKubeInstall_AcceptsAllExamples(t *testing.T) {
 	t.Parallel()
 	for name, values := range examples(t) {
 		t.Run(name, func(t *testing.T) {
@@ -60,7 +60,7 @@ func (n *namespace) checkDryRun(values, message string) {
 }
 
 // Kubernetes also rejects these changes, but only after Helm has applied the release's other objects.
-func TestUpgrade_RejectsVolumeChanges(t *testing.T) {
+func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 	t.Parallel()
 	const installed = "{persistence: {size: 10Gi, storageClass: fast}, walPersistence: {enabled: true, size: 1536Mi}}"
 	const was = ": the release was installed with "
@@ -84,7 +84,7 @@ func TestUpgrade_RejectsVolumeChanges(t *testing.T) {
 	n.checkDryRun("{persistence: {size: 20Gi}}", "")
 }
 
-func TestInstall_ReportsMissingSecretKeys(t *testing.T) {
+func TestKubeInstall_ReportsMissingSecretKeys(t *testing.T) {
 	t.Parallel()
 	const missing = ": the Secret is missing required keys: "
 	n := newNamespace(t, "secrets")

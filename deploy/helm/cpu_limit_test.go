@@ -18,7 +18,7 @@ import (
 // A CPU limit also throttles the fencer, which cannot raise its priority in a pod. With the agent stopped, etcd frozen
 // and 64 busy backends, no write may be acknowledged once another member could become the leader. This test is not
 // parallel, because it measures time.
-func TestFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
+func TestKubeFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
 	const ttl = 10 * time.Second
 	margin := ttl/8 + 300*time.Millisecond
 	r := newRelease(t, "cpu-limit")

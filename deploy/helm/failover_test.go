@@ -31,7 +31,7 @@ func TestSmoke(t *testing.T) {
 }
 
 // This test is not parallel, because draining a node and stopping the API server affect all releases.
-func TestDefaultValues_SurviveDrainAndAPIServerOutage(t *testing.T) {
+func TestKubeDefaults_SurviveDrainAndAPIServerOutage(t *testing.T) {
 	r := newRelease(t, "defaults")
 	start := time.Now()
 	r.install("")
@@ -90,7 +90,7 @@ func (r *release) failOverWithoutAPIServer(w *writer) {
 	w.waitForWrites(20)
 }
 
-func TestFailover_SurvivesPodFaults(t *testing.T) {
+func TestKubeFailover_SurvivesPodFaults(t *testing.T) {
 	r := newParallelRelease(t, "faults")
 	r.install(quorumMode)
 	w := r.startWriter(fullName, defaultWriteTimeout)
@@ -184,7 +184,7 @@ func (r *release) duplicatePrimary() {
 	r.kubectl("delete", "pod", "duplicate", "--grace-period=5")
 }
 
-func TestSingleMember_RestartsAndRefusesToReplaceLostData(t *testing.T) {
+func TestKubeSingleMember_RestartsAndRefusesToReplaceLostData(t *testing.T) {
 	r := newParallelRelease(t, "single")
 	r.install(singleMember + "livenessProbe: {enabled: true}")
 	w := r.startWriter(fullName, defaultWriteTimeout)

@@ -10,7 +10,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-func TestUpgrade_ReplacesPrimaryLast(t *testing.T) {
+func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 	r := newParallelRelease(t, "upgrade")
 	r.install(quorumMode)
 	w := r.startWriter(fullName, defaultWriteTimeout)
@@ -72,7 +72,7 @@ func (r *release) waitForParameter(query string, fix func(*corev1.Pod)) {
 	})
 }
 
-func TestEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
+func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
 	r := newParallelRelease(t, "etcd")
 	r.install(quorumMode)
 	w := r.startWriter(fullName, defaultWriteTimeout)

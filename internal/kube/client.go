@@ -1,8 +1,9 @@
-// Package kube keeps Kubernetes informed of what the agents know: which pod has which role, what is wrong with a member, and which
-// pods may be replaced next when their template has changed. Nothing of a failover waits for it: without an API server all of it is
-// late, and PostgreSQL is served as ever.
+// Package kube integrates the agent with Kubernetes. It labels pods with their roles, publishes problems as Events,
+// maintains the proxies' Service and performs rolling updates. Failover never waits for this package: while the API
+// server is down, these updates are delayed and PostgreSQL remains available.
 //
-// It speaks plain HTTP to the API server. The official client would be larger than the whole agent, and repeats requests by itself.
+// The package calls the API server with net/http, because client-go is larger than the rest of the agent and retries
+// requests implicitly.
 package kube
 
 import (
@@ -22,52 +23,55 @@ import (
 	"time"
 )
 
-// accountDir is where Kubernetes puts a pod's own credentials.
+// accountDir is where Kubernetes mounts the pod's service account credentials.
 const accountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
-// callTimeout bounds one request. What fails is tried again.
-const callTimeout = 3 * time.Second
+// requestTimeout limits one request. Callers retry.
+const requestTimeout = 3 * time.Second
 
-// Client speaks to the API server in the name of the pod's service account.
+// Client calls the API server as the pod's service account.
 type Client struct {
 	base      string // https://host:port
 	namespace string
-	tokenFile string // read for each request: Kubernetes renews it
+	tokenFile string // read for each request, because Kubernetes rotates the token
 	http      *http.Client
 }
 
-// InCluster is the client of a pod. Outside of Kubernetes, and in a pod without a service account's token, it is an error.
+// InCluster returns a client for the current pod. It fails outside Kubernetes and in a pod without a service account
+// token.
 func InCluster() (*Client, error) { return WithAccount(accountDir) }
 
-// WithAccount is that of a pod whose credentials lie elsewhere.
+// WithAccount is like InCluster but reads the credentials from the directory account.
 func WithAccount(account string) (*Client, error) {
 	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
-		return nil, errors.New("not in a pod of Kubernetes: KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set")
+		return nil, errors.New("not running in a Kubernetes pod: KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set")
 	}
 	namespace, err := os.ReadFile(filepath.Join(account, "namespace"))
 	if err != nil {
-		return nil, fmt.Errorf("the pod has no service account (automountServiceAccountToken): %w", err)
+		return nil, fmt.Errorf("could not read the service account (set automountServiceAccountToken): %w", err)
 	}
 	ca, err := os.ReadFile(filepath.Join(account, "ca.crt"))
 	if err != nil {
-		return nil, fmt.Errorf("the service account's CA: %w", err)
+		return nil, fmt.Errorf("could not read the API server's CA certificate: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
-		return nil, fmt.Errorf("%s/ca.crt holds no certificate", account)
+		return nil, fmt.Errorf("could not parse %s/ca.crt: no PEM certificate found", account)
 	}
 	return &Client{
 		base: "https://" + net.JoinHostPort(host, port), namespace: strings.TrimSpace(string(namespace)),
 		tokenFile: filepath.Join(account, "token"),
-		// HTTP/1.1: over a connection that died silently, HTTP/2 would lose every request for half a minute, not one.
-		http: &http.Client{Timeout: callTimeout, Transport: &http.Transport{
-			TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, IdleConnTimeout: 30 * time.Second, MaxIdleConnsPerHost: 4,
+		// This transport uses HTTP/1.1, where a dead connection costs one request. With HTTP/2, all requests would fail
+		// for about 30 seconds.
+		http: &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
+			TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
+			IdleConnTimeout: 30 * time.Second, MaxIdleConnsPerHost: 4,
 		}},
 	}, nil
 }
 
-// StatusError is an answer of the API server other than success.
+// StatusError is an error response from the API server.
 type StatusError struct {
 	Code    int
 	Message string
@@ -75,7 +79,7 @@ type StatusError struct {
 
 func (e *StatusError) Error() string {
 	if e.Code == http.StatusForbidden {
-		return e.Message + " (the release's Role must allow it: rbac.create)"
+		return e.Message + " (grant this permission in the Role, or set the Helm value rbac.create=true)"
 	}
 	return fmt.Sprintf("%s (%d)", e.Message, e.Code)
 }
@@ -86,29 +90,29 @@ func isStatus(err error, code int) bool {
 }
 
 const (
-	asJSON  = "application/json"
-	asMerge = "application/merge-patch+json"
+	contentJSON       = "application/json"
+	contentMergePatch = "application/merge-patch+json"
 )
 
-// Paths below the namespace.
+// API paths. The placeholder is the namespace.
 const (
-	podsPath   = "/api/v1/namespaces/%s/pods/"
-	secretPath = "/api/v1/namespaces/%s/secrets/" //nolint:gosec // the path of an object, not what is in it
-	setPath    = "/apis/apps/v1/namespaces/%s/statefulsets/"
-	eventsPath = "/apis/events.k8s.io/v1/namespaces/%s/events"
+	podsPath         = "/api/v1/namespaces/%s/pods/"
+	secretsPath      = "/api/v1/namespaces/%s/secrets/" //nolint:gosec // an API path, not a credential
+	statefulSetsPath = "/apis/apps/v1/namespaces/%s/statefulsets/"
+	eventsPath       = "/apis/events.k8s.io/v1/namespaces/%s/events"
 )
 
-// call makes one request. body and out may be nil.
+// call sends one request. body and out may be nil.
 func (c *Client) call(ctx context.Context, method, path, name, contentType string, body, out any) error {
-	var sent io.Reader
+	var payload io.Reader
 	if body != nil {
 		b, err := json.Marshal(body)
 		if err != nil {
 			return err
 		}
-		sent = bytes.NewReader(b)
+		payload = bytes.NewReader(b)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, c.base+fmt.Sprintf(path, c.namespace)+name, sent)
+	req, err := http.NewRequestWithContext(ctx, method, c.base+fmt.Sprintf(path, c.namespace)+name, payload)
 	if err != nil {
 		return err
 	}
@@ -117,7 +121,7 @@ func (c *Client) call(ctx context.Context, method, path, name, contentType strin
 		return err
 	}
 	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
-	req.Header.Set("Accept", asJSON)
+	req.Header.Set("Accept", contentJSON)
 	if contentType != "" {
 		req.Header.Set("Content-Type", contentType)
 	}
@@ -130,11 +134,11 @@ func (c *Client) call(ctx context.Context, method, path, name, contentType strin
 		failure := struct {
 			Message string `json:"message"`
 		}{resp.Status}
-		_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(&failure) // a proxy may answer in prose
+		_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(&failure) // a proxy may return plain text
 		return &StatusError{resp.StatusCode, failure.Message}
 	}
 	if out == nil {
-		_, err = io.Copy(io.Discard, resp.Body) // so that the connection can be used again
+		_, err = io.Copy(io.Discard, resp.Body) // allows the connection to be reused
 		return err
 	}
 	return json.NewDecoder(resp.Body).Decode(out)

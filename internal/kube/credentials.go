@@ -8,12 +8,12 @@ import (
 	"slices"
 )
 
-// initialPrefix begins the keys under which somebody says what a key is to be at first. What he says later changes nothing: the
-// database has the password by then.
+// initialPrefix marks the Secret keys that hold user-supplied initial values. Later patchs to them are ignored,
+// because the database already uses the password.
 const initialPrefix = "initial-"
 
-// FillSecret gives each of the keys of a Secret a value, unless it has one, and returns those that it gave: what stands under
-// initial-KEY, or else a random password. Members that start together agree: whoever comes second finds what the first has written.
+// FillSecret sets those of the given keys that are empty in a Secret, and returns their names. Each gets the value of
+// initial-KEY if that exists, and otherwise a random password. With concurrent callers, the first write wins.
 func (c *Client) FillSecret(ctx context.Context, name string, keys []string) ([]string, error) {
 	for {
 		var secret struct {
@@ -22,27 +22,27 @@ func (c *Client) FillSecret(ctx context.Context, name string, keys []string) ([]
 			} `json:"metadata"`
 			Data map[string][]byte `json:"data"`
 		}
-		if err := c.call(ctx, http.MethodGet, secretPath, name, "", nil, &secret); err != nil {
-			return nil, fmt.Errorf("secret %s: %w", name, err)
+		if err := c.call(ctx, http.MethodGet, secretsPath, name, "", nil, &secret); err != nil {
+			return nil, fmt.Errorf("could not read Secret %s: %w", name, err)
 		}
 		missing := slices.DeleteFunc(slices.Clone(keys), func(k string) bool { return len(secret.Data[k]) > 0 })
 		if len(missing) == 0 {
 			return nil, nil
 		}
-		made := map[string][]byte{}
+		values := map[string][]byte{}
 		for _, k := range missing {
-			if made[k] = secret.Data[initialPrefix+k]; len(made[k]) == 0 {
-				made[k] = []byte(rand.Text())
+			if values[k] = secret.Data[initialPrefix+k]; len(values[k]) == 0 {
+				values[k] = []byte(rand.Text())
 			}
 		}
-		// The version makes it fail if somebody else has written meanwhile.
-		change := map[string]any{"metadata": map[string]any{"resourceVersion": secret.Metadata.ResourceVersion}, "data": made}
-		err := c.call(ctx, http.MethodPatch, secretPath, name, asMerge, change, nil)
+		// The resource version makes the patch fail after a concurrent write.
+		patch := map[string]any{"metadata": map[string]any{"resourceVersion": secret.Metadata.ResourceVersion}, "data": values}
+		err := c.call(ctx, http.MethodPatch, secretsPath, name, contentMergePatch, patch, nil)
 		if isStatus(err, http.StatusConflict) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("secret %s: %w", name, err)
+			return nil, fmt.Errorf("could not update Secret %s: %w", name, err)
 		}
 		return missing, nil
 	}

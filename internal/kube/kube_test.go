@@ -17,14 +17,16 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/problem"
 )
 
-// apiServer is as much of an API server as the package uses. `make kube` has the real one.
+// apiServer fakes the parts of the Kubernetes API that this package uses. `make kube` tests with a real cluster.
 type apiServer struct {
 	mu      sync.Mutex
 	objects map[string]map[string]any // by path
 	version int
-	away    bool
+	down    bool
 	events  []string
 	deleted []string
 }
@@ -33,7 +35,7 @@ func (s *apiServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.away {
+	if s.down {
 		return nil, fmt.Errorf("connection refused")
 	}
 	s.serve(w, r)
@@ -55,8 +57,8 @@ func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
 		fail(http.StatusUnauthorized, "Unauthorized")
 		return
 	case r.Method == http.MethodPost:
-		if wrong := wrongEvent(body); wrong != "" {
-			fail(http.StatusUnprocessableEntity, wrong)
+		if reason := validateEvent(body); reason != "" {
+			fail(http.StatusUnprocessableEntity, reason)
 			return
 		}
 		s.events = append(s.events, body["note"].(string))
@@ -81,13 +83,13 @@ func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(object)
 }
 
-var prefixOfName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*-?$`)
+var generateNamePattern = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*-?$`)
 
-// wrongEvent is what a real API server refuses in an Event; empty: nothing.
-func wrongEvent(body map[string]any) string {
+// validateEvent returns the reason for which a real API server would reject an Event, or "".
+func validateEvent(body map[string]any) string {
 	meta, _ := body["metadata"].(map[string]any)
 	note, _ := body["note"].(string)
-	if name, _ := meta["generateName"].(string); !prefixOfName.MatchString(name) {
+	if name, _ := meta["generateName"].(string); !generateNamePattern.MatchString(name) {
 		return "metadata.generateName: " + name
 	}
 	if note == "" || len(note) > 1024 {
@@ -101,7 +103,7 @@ func wrongEvent(body map[string]any) string {
 	return ""
 }
 
-// merge is a merge patch: null takes away.
+// merge applies a JSON merge patch, in which null removes a key.
 func merge(into, change map[string]any) {
 	for k, v := range change {
 		inner, isMap := v.(map[string]any)
@@ -127,7 +129,7 @@ func (s *apiServer) addPod(name, role, revision string) {
 	s.objects["/api/v1/namespaces/db/pods/"+name] = map[string]any{"metadata": map[string]any{"name": name, "uid": "uid-" + name, "labels": labels}}
 }
 
-// roles are those of all pods, as a Service would select them.
+// roles returns the role labels of all pods.
 func (s *apiServer) roles() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -180,7 +182,7 @@ func (f *fakeCluster) Members(context.Context) ([]Member, bool, error) {
 	return slices.Clone(f.members), false, nil
 }
 
-func (f *fakeCluster) lead(name string, serving ...string) {
+func (f *fakeCluster) setLeader(name string, serving ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.leader, f.members = name, []Member{{Name: name, Leads: true}}
@@ -189,7 +191,7 @@ func (f *fakeCluster) lead(name string, serving ...string) {
 	}
 }
 
-// run starts the keeper of pg-1 for as long as the test's bubble lasts.
+// run starts the Keeper of pg-1 and stops it when the test ends.
 func run(t *testing.T, api *Client, c *fakeCluster) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -201,8 +203,8 @@ func run(t *testing.T, api *Client, c *fakeCluster) {
 	t.Cleanup(func() { cancel(); <-done })
 }
 
-// A primary that is lost cannot take the role off its own pod, and Services would go on sending it clients.
-func TestANewLeaderTakesTheRoleFromTheOldOne(t *testing.T) {
+// A failed primary cannot remove its own label, so Services would keep routing clients to it.
+func TestRoleLabels_NewLeaderUnlabelsOldPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, api := newServer(t)
 		s.setRevision("r1")
@@ -210,34 +212,34 @@ func TestANewLeaderTakesTheRoleFromTheOldOne(t *testing.T) {
 		s.addPod("pg-1", "replica", "r1")
 		s.addPod("pg-2", "replica", "r1")
 		c := &fakeCluster{self: "pg-1"}
-		c.lead("pg-0", "pg-1", "pg-2")
+		c.setLeader("pg-0", "pg-1", "pg-2")
 		run(t, api, c)
 		time.Sleep(time.Second)
 		if got := s.roles(); got != "pg-0=primary pg-1=replica pg-2=replica" {
-			t.Fatalf("a standby's agent changed something: %s", got)
+			t.Fatalf("a standby changed the labels: %s", got)
 		}
-		c.lead("pg-1", "pg-2")
-		time.Sleep(2 * leadPoll)
+		c.setLeader("pg-1", "pg-2")
+		time.Sleep(2 * rolePollInterval)
 		if got, want := s.roles(), "pg-0= pg-1=primary pg-2=replica"; got != want {
-			t.Errorf("after the takeover: %s, want %s", got, want)
+			t.Errorf("after the failover: %s, want %s", got, want)
 		}
-		// With the API server away nothing can be shown; it is made good when it is back.
+		// The labels catch up after an API server outage.
 		s.mu.Lock()
-		s.away = true
+		s.down = true
 		s.mu.Unlock()
-		c.lead("pg-1", "pg-0", "pg-2")
+		c.setLeader("pg-1", "pg-0", "pg-2")
 		time.Sleep(time.Minute)
 		s.mu.Lock()
-		s.away = false
+		s.down = false
 		s.mu.Unlock()
-		time.Sleep(leadLook)
+		time.Sleep(leaderSyncInterval)
 		if got, want := s.roles(), "pg-0=replica pg-1=primary pg-2=replica"; got != want {
 			t.Errorf("after the outage: %s, want %s", got, want)
 		}
 	})
 }
 
-func TestAChangedTemplateReachesThePodsOneByOne(t *testing.T) {
+func TestRollingUpdate_ReplacesLeaderLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, api := newServer(t)
 		s.setRevision("r2")
@@ -245,38 +247,106 @@ func TestAChangedTemplateReachesThePodsOneByOne(t *testing.T) {
 			s.addPod(name, "", "r1")
 		}
 		c := &fakeCluster{self: "pg-1"}
-		c.lead("pg-1", "pg-0", "pg-2")
+		c.setLeader("pg-1", "pg-0", "pg-2")
 		run(t, api, c)
 		var deleted []string
 		for range 3 {
-			time.Sleep(3 * leadLook)
+			time.Sleep(3 * leaderSyncInterval)
 			s.mu.Lock()
 			deleted = slices.Clone(s.deleted)
 			s.mu.Unlock()
 			s.addPod(deleted[len(deleted)-1], "", "r2")
 		}
 		if got := strings.Join(deleted, " "); got != "pg-2 pg-0 pg-1" {
-			t.Errorf("replaced %s, want the standbys one after the other, and the leader last", got)
+			t.Errorf("replaced %s, want the standbys one at a time and the leader last", got)
 		}
 	})
 }
 
-// A node that is lost takes its proxy along, and half of the new clients would be sent there.
-func TestASilentProxyIsTakenOutOfItsService(t *testing.T) {
+func TestRollingUpdate_LeaderWaitsForEtcd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, api := newServer(t)
+		const sets = "/apis/apps/v1/namespaces/db/statefulsets/"
+		s.setRevision("r2")
+		merge(s.objects[sets+"pg"], map[string]any{"metadata": map[string]any{"annotations": map[string]any{etcdAnnotation: "etcd"}}})
+		s.addPod("pg-0", "", "r2")
+		s.addPod("pg-1", "", "r1")
+		s.addPod("pg-2", "", "r2")
+		c := &fakeCluster{self: "pg-1"}
+		c.setLeader("pg-1", "pg-0", "pg-2")
+		run(t, api, c)
+		for _, step := range []struct {
+			observed, updated, available int
+			wantDeleted                  string
+		}{{1, 3, 3, ""}, {2, 2, 3, ""}, {2, 3, 2, ""}, {2, 3, 3, "pg-1"}} {
+			s.mu.Lock()
+			s.objects[sets+"etcd"] = map[string]any{
+				"metadata": map[string]any{"generation": 2}, "spec": map[string]any{"replicas": 3},
+				"status": map[string]any{
+					"observedGeneration": step.observed, "updatedReplicas": step.updated, "availableReplicas": step.available,
+				},
+			}
+			s.mu.Unlock()
+			time.Sleep(3 * leaderSyncInterval)
+			s.mu.Lock()
+			if got := strings.Join(s.deleted, " "); got != step.wantDeleted {
+				t.Errorf("%+v: deleted %q", step, got)
+			}
+			s.mu.Unlock()
+		}
+	})
+}
+
+// problemList is a problem.Reporter with a single source.
+type problemList []problem.Problem
+
+func (l *problemList) Set(_ string, problems ...problem.Problem) { *l = problems }
+func (l *problemList) Clear(string)                              { *l = nil }
+
+// newProxyMonitor returns a monitor for two running proxies and a third that does not exist yet. Probes fail for the
+// addresses in down.
+func newProxyMonitor(t *testing.T, down map[string]bool) (*apiServer, *proxyMonitor, *problemList) {
+	t.Helper()
 	s, api := newServer(t)
 	s.objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{"spec": map[string]any{"replicas": 3}}
-	for i := range 2 { // the third one is not there yet
+	for i := range 2 {
 		name := fmt.Sprintf("proxy-%d", i)
 		s.objects["/api/v1/namespaces/db/pods/"+name] = map[string]any{
 			"metadata": map[string]any{"name": name, "uid": name, "labels": map[string]any{servesLabel: "no"}},
 			"status":   map[string]any{"podIP": fmt.Sprintf("10.0.0.%d", i)},
 		}
 	}
+	problems := &problemList{}
+	return s, &proxyMonitor{
+		set: podSet{api: api, name: "proxy"}, failures: map[string]int{}, problems: problems, log: zap.NewNop(),
+		probe: func(_ context.Context, ip string) bool { return !down[ip] },
+	}, problems
+}
+
+func TestProxyMonitor_ReportsWhenAllProxiesAreUnreachable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := map[string]bool{"10.0.0.0": true, "10.0.0.1": true}
+		_, m, problems := newProxyMonitor(t, down)
+		check := func(name string, isLeader bool, duration time.Duration, want int) {
+			for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(proxyProbeInterval) {
+				m.reconcile(t.Context(), isLeader)
+			}
+			if len(*problems) != want {
+				t.Errorf("%s: got %v, want %d problems", name, *problems, want)
+			}
+		}
+		check("standby", false, 2*proxyProblemDelay, 0)
+		check("leader, briefly", true, proxyProblemDelay/2, 0)
+		check("leader", true, proxyProblemDelay, 1)
+		down["10.0.0.1"] = false
+		check("one proxy recovered", true, proxyProbeInterval, 0)
+	})
+}
+
+// Otherwise half of all new connections would go to the proxy on a failed node.
+func TestProxyMonitor_RemovesUnresponsiveProxy(t *testing.T) {
 	down := map[string]bool{}
-	p := proxies{
-		set: podSet{api: api, name: "proxy"}, missed: map[string]int{}, log: zap.NewNop(),
-		dial: func(_ context.Context, ip string) bool { return !down[ip] },
-	}
+	s, m, _ := newProxyMonitor(t, down)
 	serving := func() (out string) {
 		for i := range 2 {
 			labels := s.objects[fmt.Sprintf("/api/v1/namespaces/db/pods/proxy-%d", i)]["metadata"].(map[string]any)["labels"].(map[string]any)
@@ -289,42 +359,42 @@ func TestASilentProxyIsTakenOutOfItsService(t *testing.T) {
 		down []string
 		want string
 	}{
-		{"one has not answered yet", []string{"10.0.0.1"}, "yes no "},
-		{"all answer", nil, "yes yes "},
-		{"one question is left open", []string{"10.0.0.1"}, "yes yes "},
-		{"two are", []string{"10.0.0.1"}, "yes no "},
-		{"none answers: it may be the leader that is cut off", []string{"10.0.0.0", "10.0.0.1"}, "yes no "},
-		{"still none", []string{"10.0.0.0", "10.0.0.1"}, "yes no "},
-		{"it is back", nil, "yes yes "},
-		{"standby: one question is left open", []string{"10.0.0.0"}, "yes yes "},
-		{"standby: two are, and the leader may be lost, too", []string{"10.0.0.0"}, "no yes "},
-		{"standby: who is in is for the leader to say", nil, "no yes "},
-		{"leader: it is back", nil, "yes yes "},
+		{"one is starting", []string{"10.0.0.1"}, "yes no "},
+		{"all respond", nil, "yes yes "},
+		{"one probe fails", []string{"10.0.0.1"}, "yes yes "},
+		{"two probes fail", []string{"10.0.0.1"}, "yes no "},
+		{"all fail, so the leader may be isolated", []string{"10.0.0.0", "10.0.0.1"}, "yes no "},
+		{"all still fail", []string{"10.0.0.0", "10.0.0.1"}, "yes no "},
+		{"it recovers", nil, "yes yes "},
+		{"standby: one probe fails", []string{"10.0.0.0"}, "yes yes "},
+		{"standby: two probes fail, and the leader may be down too", []string{"10.0.0.0"}, "no yes "},
+		{"standby: only the leader adds a proxy", nil, "no yes "},
+		{"leader: it recovers", nil, "yes yes "},
 	} {
 		clear(down)
 		for _, ip := range step.down {
 			down[ip] = true
 		}
-		p.tend(t.Context(), !strings.HasPrefix(step.name, "standby"))
+		m.reconcile(t.Context(), !strings.HasPrefix(step.name, "standby"))
 		if got := serving(); got != step.want {
-			t.Errorf("%s: the proxies serve: %s, want %s", step.name, got, step.want)
+			t.Errorf("%s: labels are %s, want %s", step.name, got, step.want)
 		}
 	}
 	s.objects["/api/v1/namespaces/db/pods/proxy-0"]["metadata"].(map[string]any)["deletionTimestamp"] = "2030-01-01T00:00:00Z"
-	p.looked = time.Time{}
-	if p.tend(t.Context(), true); serving() != "no yes " {
-		t.Errorf("one is asked to stop, and answers still: the proxies serve: %s", serving())
+	m.refreshed = time.Time{}
+	if m.reconcile(t.Context(), true); serving() != "no yes " {
+		t.Errorf("terminating proxy that still responds: labels are %s", serving())
 	}
 }
 
-func TestReplaceNext(t *testing.T) {
-	podOf := func(name, revision string) pod {
-		p := pod{seen: true}
+func TestNextToReplace(t *testing.T) {
+	newPod := func(name, revision string) pod {
+		p := pod{observed: true}
 		p.Metadata.Name, p.Metadata.UID, p.Metadata.Labels = name, name, map[string]string{revisionLabel: revision}
 		return p
 	}
-	leaving := podOf("b", "old")
-	leaving.Metadata.DeletionTimestamp = "now"
+	terminating := newPod("b", "old")
+	terminating.Metadata.DeletionTimestamp = "now"
 	lead, b, c := Member{Name: "a", Leads: true}, Member{Name: "b", Serves: true}, Member{Name: "c", Serves: true}
 	for _, tt := range []struct {
 		name    string
@@ -332,56 +402,56 @@ func TestReplaceNext(t *testing.T) {
 		members []Member
 		want    string
 	}{
-		{"all new", []pod{podOf("a", "new"), podOf("b", "new")}, []Member{lead, b}, ""},
-		{"a standby before the leader", []pod{podOf("a", "old"), podOf("b", "old")}, []Member{lead, b}, "b"},
-		{"the leader last", []pod{podOf("a", "old"), podOf("b", "new")}, []Member{lead, b}, "a"},
-		{"a single one", []pod{podOf("a", "old")}, []Member{lead}, "a"},
-		{"one is going", []pod{podOf("a", "old"), leaving, podOf("c", "old")}, []Member{lead, b, c}, ""},
-		{"one is missing", []pod{podOf("a", "old"), {}, podOf("c", "old")}, []Member{lead, c}, ""},
-		{"a new one does not run yet", []pod{podOf("a", "old"), podOf("b", "new"), podOf("c", "old")}, []Member{lead, c}, ""},
-		{"an old one does not run", []pod{podOf("a", "old"), podOf("b", "old"), podOf("c", "old")}, []Member{lead, c}, "b"},
-		{"an old one copies", []pod{podOf("a", "old"), podOf("b", "old"), podOf("c", "old")}, []Member{lead, {Name: "b", Copying: true}, c}, ""},
+		{"all new", []pod{newPod("a", "new"), newPod("b", "new")}, []Member{lead, b}, ""},
+		{"a standby before the leader", []pod{newPod("a", "old"), newPod("b", "old")}, []Member{lead, b}, "b"},
+		{"the leader last", []pod{newPod("a", "old"), newPod("b", "new")}, []Member{lead, b}, "a"},
+		{"a single member", []pod{newPod("a", "old")}, []Member{lead}, "a"},
+		{"one is terminating", []pod{newPod("a", "old"), terminating, newPod("c", "old")}, []Member{lead, b, c}, ""},
+		{"one is missing", []pod{newPod("a", "old"), {}, newPod("c", "old")}, []Member{lead, c}, ""},
+		{"an updated member is starting", []pod{newPod("a", "old"), newPod("b", "new"), newPod("c", "old")}, []Member{lead, c}, ""},
+		{"an outdated member is down", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, c}, "b"},
+		{"an outdated member is cloning", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, {Name: "b", Copying: true}, c}, ""},
 	} {
-		if got := replaceNext("new", tt.pods, tt.members); got != tt.want {
+		if got := nextToReplace("new", tt.pods, tt.members); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
-func TestPasswordsAreMadeOnce(t *testing.T) {
+func TestFillSecret_GeneratesEachKeyOnce(t *testing.T) {
 	s, api := newServer(t)
 	const path = "/api/v1/namespaces/db/secrets/pg"
 	s.objects[path] = map[string]any{"metadata": map[string]any{"resourceVersion": "0"}, "data": map[string]any{
 		"chosen": "Z2l2ZW4=", "initial-chosen": "bGF0ZXI=", "initial-username": "cm9vdA==",
 	}}
 	var wg sync.WaitGroup
-	made := make([][]string, 5)
-	for i := range made {
+	filled := make([][]string, 5)
+	for i := range filled {
 		wg.Go(func() {
 			var err error
-			if made[i], err = api.FillSecret(t.Context(), "pg", []string{"chosen", "username", "superuser", "replication"}); err != nil {
+			if filled[i], err = api.FillSecret(t.Context(), "pg", []string{"chosen", "username", "superuser", "replication"}); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 	wg.Wait()
-	if all := slices.Concat(made...); len(all) != 3 {
-		t.Errorf("made %v, want each missing value once", made)
+	if all := slices.Concat(filled...); len(all) != 3 {
+		t.Errorf("filled %v, want each missing value once", filled)
 	}
 	data := s.objects[path]["data"].(map[string]any)
 	if data["chosen"] != "Z2l2ZW4=" || data["username"] != "cm9vdA==" || len(data["superuser"].(string)) < 20 || data["superuser"] == data["replication"] {
 		t.Errorf("the Secret holds %v", data)
 	}
-	if _, err := api.FillSecret(t.Context(), "other", []string{"a"}); err == nil || !strings.Contains(err.Error(), "secret other") {
-		t.Errorf("a Secret that is not there: %v", err)
+	if _, err := api.FillSecret(t.Context(), "other", []string{"a"}); err == nil || !strings.Contains(err.Error(), "Secret other") {
+		t.Errorf("missing Secret: %v", err)
 	}
 }
 
-func TestALongProblemIsCutBetweenLetters(t *testing.T) {
+func TestEvent_TruncatesAtCharacterBoundary(t *testing.T) {
 	s, api := newServer(t)
 	s.addPod("pg-1", "", "r1")
-	for _, begin := range []string{"", "a", "ab"} {
-		if err := api.Tell(t.Context(), "pg-1", begin+strings.Repeat("€", noteLength)); err != nil {
+	for _, prefix := range []string{"", "a", "ab"} {
+		if err := api.Tell(t.Context(), "pg-1", prefix+strings.Repeat("€", maxNoteBytes)); err != nil {
 			t.Error(err)
 		}
 	}
@@ -392,7 +462,7 @@ func TestALongProblemIsCutBetweenLetters(t *testing.T) {
 	}
 }
 
-func TestALastingProblemBecomesAnEvent(t *testing.T) {
+func TestEvent_PublishedOnlyForPersistentProblems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, api := newServer(t)
 		s.addPod("pg-1", "", "r1")
@@ -404,25 +474,25 @@ func TestALastingProblemBecomesAnEvent(t *testing.T) {
 			defer close(done)
 			api.TellProblems(ctx, "pg-1", func() []string { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) }, zap.NewNop())
 		}()
-		told := func() string { s.mu.Lock(); defer s.mu.Unlock(); return strings.Join(s.events, ", ") }
-		time.Sleep(tellAfter / 2)
-		if got := told(); got != "" {
-			t.Errorf("told at once: %s", got)
+		published := func() string { s.mu.Lock(); defer s.mu.Unlock(); return strings.Join(s.events, ", ") }
+		time.Sleep(eventDelay / 2)
+		if got := published(); got != "" {
+			t.Errorf("published immediately: %s", got)
 		}
 		mu.Lock()
-		problems = append(problems, "over in a moment")
+		problems = append(problems, "a brief problem")
 		mu.Unlock()
 		time.Sleep(2 * time.Second)
 		mu.Lock()
 		problems = problems[:1]
 		mu.Unlock()
 		time.Sleep(10 * time.Minute)
-		if got := told(); got != "the disk is full" {
+		if got := published(); got != "the disk is full" {
 			t.Errorf("Events: %q", got)
 		}
-		time.Sleep(tellAgain)
-		if got := told(); got != "the disk is full, the disk is full" {
-			t.Errorf("Events after most of an hour: %q", got)
+		time.Sleep(eventRepeatInterval)
+		if got := published(); got != "the disk is full, the disk is full" {
+			t.Errorf("Events after the repeat interval: %q", got)
 		}
 		cancel()
 		<-done

@@ -8,30 +8,40 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/problem"
 )
 
-// Kubernetes takes most of a minute to see that a node is lost, and sends its proxy new clients for so long. The agents ask the
-// proxies themselves, and take one that is silent out of the Service. All do, since the leader may be lost with that node; only the
-// leader's puts one in.
+// Kubernetes needs almost a minute to detect a failed node, and keeps routing new connections to that node's proxy in
+// the meantime. The agents therefore probe the proxies and remove an unresponsive one from the Service. Any agent may
+// remove a proxy, because the leader may have failed with the same node. Only the leader adds proxies.
 
-// servesLabel is selected by the Service, with the value yes: a proxy is in it from its first answer until it is asked to stop.
-// Kubernetes itself would send clients there all the time, since the Service does not go by what Kubernetes calls ready.
+// servesLabel is "yes" from a proxy's first successful probe until it fails or terminates. The Service selects on this
+// label and ignores readiness.
 const servesLabel = "serves"
 
 const (
-	proxyPoll = 400 * time.Millisecond
-	proxyPort = "7000" // its statistics: a connection to it reaches no database
-	// proxySilent are the questions in a row that a proxy may leave open.
-	proxySilent = 2
+	proxyProbeInterval = 400 * time.Millisecond
+	proxyProbePort     = "7000" // HAProxy's metrics port, so that a probe opens no database connection
+	// proxyFailureThreshold is the number of consecutive failed probes after which a proxy is removed.
+	proxyFailureThreshold = 2
+	// proxyProblemDelay is how long all proxies must be unreachable before the leader reports a problem. A proxy has
+	// an address some seconds before it listens.
+	proxyProblemDelay  = 20 * time.Second
+	proxyProblemSource = "kubernetes proxies"
 )
 
-// Proxies looks after the proxies of a StatefulSet until ctx ends.
-func (c *Client) Proxies(ctx context.Context, name string, leads func() bool, log *zap.Logger) {
-	p := proxies{set: podSet{api: c, name: name}, missed: map[string]int{}, dial: dialOnce, log: log}
-	tick := time.NewTicker(proxyPoll)
+// Proxies maintains the Service membership of the proxies in StatefulSet name until ctx is canceled. The leader
+// reports a problem if it cannot reach any proxy.
+func (c *Client) Proxies(ctx context.Context, name string, isLeader func() bool, problems problem.Reporter, log *zap.Logger) {
+	m := proxyMonitor{
+		set: podSet{api: c, name: name}, failures: map[string]int{}, probe: probeProxy, problems: problems, log: log,
+	}
+	defer problems.Clear(proxyProblemSource)
+	tick := time.NewTicker(proxyProbeInterval)
 	defer tick.Stop()
 	for {
-		p.tend(ctx, leads())
+		m.reconcile(ctx, isLeader())
 		select {
 		case <-ctx.Done():
 			return
@@ -40,87 +50,114 @@ func (c *Client) Proxies(ctx context.Context, name string, leads func() bool, lo
 	}
 }
 
-type proxies struct {
-	set    podSet
-	looked time.Time
-	missed map[string]int // questions that were left open, by pod
-	failed string         // what was said of that last
-	dial   func(ctx context.Context, ip string) bool
-	log    *zap.Logger
+type proxyMonitor struct {
+	set      podSet
+	probe    func(ctx context.Context, ip string) bool
+	problems problem.Reporter
+	log      *zap.Logger
+
+	refreshed        time.Time
+	failures         map[string]int // consecutive failed probes, by pod
+	lastError        string
+	unreachableSince time.Time // zero unless all probes of the leader fail
 }
 
-// look learns where the proxies are, every now and then.
-func (p *proxies) look(ctx context.Context, leads bool) {
-	pause := leadLook
+// refresh reads the proxies' addresses when they are due.
+func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
+	interval := leaderSyncInterval
 	switch {
-	case leads && slices.ContainsFunc(p.set.pods, func(d pod) bool { return d.Status.PodIP == "" }):
-		pause = lookAgain // it is starting, and clients wait for it
-	case !leads && !slices.ContainsFunc(p.set.pods, func(d pod) bool { return p.missed[d.Metadata.Name] > 0 }):
-		pause = standbyLook // until one is silent, which may only have moved
+	case isLeader && slices.ContainsFunc(m.set.pods, func(p pod) bool { return p.Status.PodIP == "" }):
+		interval = retryInterval // a proxy is starting, and clients may be waiting for it
+	case !isLeader && !slices.ContainsFunc(m.set.pods, func(p pod) bool { return m.failures[p.Metadata.Name] > 0 }):
+		interval = standbySyncInterval // a failed probe shortens this, because the address may have changed
 	}
-	if time.Since(p.looked) <= pause {
+	if time.Since(m.refreshed) <= interval {
 		return
 	}
-	p.looked = time.Now()
-	before, text := p.set.pods, ""
-	if err := p.set.look(ctx, true); err != nil {
-		if text = err.Error(); text != p.failed {
-			p.log.Warn("proxies are not looked after", zap.Error(err))
+	m.refreshed = time.Now()
+	previous, text := m.set.pods, ""
+	if err := m.set.refresh(ctx, true); err != nil {
+		if text = err.Error(); text != m.lastError {
+			m.log.Warn("could not read the proxy pods from Kubernetes; using their last known addresses", zap.Error(err))
 		}
-		p.set.pods = before // where they were
+		m.set.pods = previous
 	}
-	p.failed = text
+	m.lastError = text
 }
 
-func (p *proxies) tend(ctx context.Context, leads bool) {
-	p.look(ctx, leads)
+// probeAll returns the proxies that responded and those that have reached the failure threshold.
+func (m *proxyMonitor) probeAll(ctx context.Context) (healthy, failed []*pod) {
 	var mu sync.Mutex
-	var silent, answering []*pod
-	_ = p.set.each(func(d *pod) error {
-		if d.gone() || d.Status.PodIP == "" {
+	_ = m.set.forEach(func(p *pod) error {
+		if p.missingOrTerminating() || p.Status.PodIP == "" {
 			return nil
 		}
-		ok := p.dial(ctx, d.Status.PodIP)
+		ok := m.probe(ctx, p.Status.PodIP)
 		mu.Lock()
 		defer mu.Unlock()
-		if !ok {
-			if p.missed[d.Metadata.Name]++; p.missed[d.Metadata.Name] >= proxySilent {
-				silent = append(silent, d)
-			}
-			return nil
+		if ok {
+			m.failures[p.Metadata.Name] = 0
+			healthy = append(healthy, p)
+		} else if m.failures[p.Metadata.Name]++; m.failures[p.Metadata.Name] >= proxyFailureThreshold {
+			failed = append(failed, p)
 		}
-		p.missed[d.Metadata.Name] = 0
-		answering = append(answering, d)
 		return nil
 	})
-	if len(answering) == 0 {
-		return // it may be this node that is cut off, and none is worse than any
+	return healthy, failed
+}
+
+func (m *proxyMonitor) reconcile(ctx context.Context, isLeader bool) {
+	m.refresh(ctx, isLeader)
+	healthy, failed := m.probeAll(ctx)
+	m.reportUnreachable(isLeader && len(healthy) == 0 && len(failed) > 0)
+	if len(healthy) == 0 {
+		return // this node may be the isolated one, and an empty Service is the worst outcome
 	}
-	_ = p.set.each(func(d *pod) error {
-		want := d.Metadata.Labels[servesLabel]
+	_ = m.set.forEach(func(p *pod) error {
+		want := p.Metadata.Labels[servesLabel]
 		switch {
-		case slices.Contains(silent, d):
+		case slices.Contains(failed, p):
 			want = "no"
-		case !leads:
-		case slices.Contains(answering, d):
+		case !isLeader:
+		case slices.Contains(healthy, p):
 			want = "yes"
-		case d.gone():
+		case p.missingOrTerminating():
 			want = "no"
 		}
-		if d.Metadata.UID == "" || d.Metadata.Labels[servesLabel] == want {
+		if p.Metadata.UID == "" || p.Metadata.Labels[servesLabel] == want {
 			return nil
 		}
-		err := p.set.api.label(ctx, d, servesLabel, want)
-		if err == nil {
-			p.log.Info("proxy is in its Service, or not any more", zap.String("pod", d.Metadata.Name), zap.String("serves", want))
+		if err := m.set.api.setLabel(ctx, p, servesLabel, want); err != nil {
+			return err // retried after the next probe
 		}
-		return err
+		if want == "yes" {
+			m.log.Info("added proxy to the Service", zap.String("pod", p.Metadata.Name))
+		} else {
+			m.log.Info("removed proxy from the Service", zap.String("pod", p.Metadata.Name))
+		}
+		return nil
 	})
 }
 
-func dialOnce(ctx context.Context, ip string) bool {
-	d := net.Dialer{Timeout: proxyPoll / 2}
-	conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(ip, proxyPort))
+func (m *proxyMonitor) reportUnreachable(unreachable bool) {
+	switch {
+	case !unreachable && !m.unreachableSince.IsZero():
+		m.unreachableSince = time.Time{}
+		m.problems.Clear(proxyProblemSource)
+	case !unreachable:
+	case m.unreachableSince.IsZero():
+		m.unreachableSince = time.Now()
+	case time.Since(m.unreachableSince) >= proxyProblemDelay:
+		m.problems.Set(proxyProblemSource, problem.New(problem.ProxyUnreachable,
+			"could not connect to port %s of any pod of %s, so the application Service may have no endpoints",
+			proxyProbePort, m.set.name,
+		).WithRemedy("check that the proxy pods run and that NetworkPolicies allow the members to reach that port"))
+	}
+}
+
+func probeProxy(ctx context.Context, ip string) bool {
+	d := net.Dialer{Timeout: proxyProbeInterval / 2}
+	conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(ip, proxyProbePort))
 	if err != nil {
 		return false
 	}

@@ -2,47 +2,47 @@ package kube
 
 import "slices"
 
-// Member is what the leader's agent knows of a member. Its name is that of its pod.
+// Member is the leader's view of a cluster member. Name is also the name of its pod.
 type Member struct {
 	Name string
-	// Leads: it holds the leader key. Serves: it is a standby that runs.
+	// Leads is set for the holder of the leader key, and Serves for a running standby.
 	Leads, Serves bool
-	// Copying: it makes its copy of the data, which would have to begin anew.
+	// Copying is set while the member takes a base backup, which a restart would discard.
 	Copying bool
 }
 
-// replaceNext names the pod that may be deleted now, so that it comes back from the template of a revision: the standbys first, from
-// the last one down, and the leader, which hands over, at the very end; empty if none is outdated, or one has to be waited for.
-// pods are all that the StatefulSet is to have.
-func replaceNext(revision string, pods []pod, members []Member) string {
-	var standby, leader, broken string
-	waits := false
+// nextToReplace returns the pod to delete next in a rolling update to revision. Failed members go first, then the
+// standbys in descending order, and the leader last. It returns "" if all pods are current or the update must wait.
+// pods has one entry for each replica of the StatefulSet.
+func nextToReplace(revision string, pods []pod, members []Member) string {
+	var standby, leader, failed string
+	mustWait := false
 	for _, p := range pods {
 		i := slices.IndexFunc(members, func(m Member) bool { return m.Name == p.Metadata.Name })
 		var m Member
 		if i >= 0 {
 			m = members[i]
 		}
-		old := p.Metadata.Labels[revisionLabel] != revision
+		outdated := p.Metadata.Labels[revisionLabel] != revision
 		switch {
-		case p.gone():
+		case p.missingOrTerminating():
 			return ""
-		case m.Leads && old:
+		case m.Leads && outdated:
 			leader = p.Metadata.Name
 		case m.Leads:
-		case m.Serves && old:
+		case m.Serves && outdated:
 			standby = p.Metadata.Name
 		case m.Serves:
-		case old && !m.Copying:
-			broken = p.Metadata.Name // the new template may be what heals it
+		case outdated && !m.Copying:
+			failed = p.Metadata.Name // the new template may fix it
 		default:
-			waits = true
+			mustWait = true
 		}
 	}
 	switch {
-	case broken != "":
-		return broken
-	case waits:
+	case failed != "":
+		return failed
+	case mustWait:
 		return ""
 	case standby != "":
 		return standby

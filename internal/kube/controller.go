@@ -1,0 +1,188 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+const (
+	// rolePollInterval limits how late a new leader starts to update the labels.
+	rolePollInterval = 100 * time.Millisecond
+	// leaderSyncInterval is how often the leader reconciles all pods.
+	leaderSyncInterval = 5 * time.Second
+	// standbySyncInterval is how often a standby refreshes the list of pods, which it needs once it is promoted.
+	standbySyncInterval = time.Minute
+	retryInterval       = time.Second
+)
+
+// Cluster provides the local agent's view of the cluster.
+type Cluster interface {
+	// Leads reports whether this member is the leader and accepts writes. It must not block.
+	Leads() bool
+	// Members returns all members that are registered in the store, and whether the cluster is paused.
+	Members(ctx context.Context) (members []Member, paused bool, err error)
+}
+
+// Labels holds the key and the values of the role label.
+type Labels struct{ Key, Primary, Replica string }
+
+// Keeper maintains the role labels of the members' pods and performs rolling updates. It modifies pods only while its
+// member is the leader.
+type Keeper struct {
+	api     *Client
+	self    string
+	labels  Labels
+	cluster Cluster
+	log     *zap.Logger
+
+	set            podSet
+	lastError      string
+	waitingForEtcd bool
+}
+
+// NewKeeper returns a Keeper. self is the name of the local member and its pod, in the form STATEFULSET-ORDINAL.
+func NewKeeper(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Keeper {
+	return &Keeper{
+		api: api, self: self, labels: labels, cluster: cluster, log: log,
+		set: podSet{api: api, name: self[:max(0, strings.LastIndexByte(self, '-'))]},
+	}
+}
+
+// Run reconciles the pods until ctx is canceled.
+func (k *Keeper) Run(ctx context.Context) {
+	tick := time.NewTicker(rolePollInterval)
+	defer tick.Stop()
+	var next time.Time
+	for wasLeader, promoted := false, false; ; {
+		isLeader := k.cluster.Leads()
+		if isLeader != wasLeader {
+			wasLeader, promoted, next = isLeader, isLeader, time.Time{}
+		}
+		if now := time.Now(); now.After(next) {
+			err := k.reconcile(ctx, isLeader, promoted)
+			switch {
+			case err != nil:
+				next = now.Add(retryInterval)
+			case isLeader:
+				promoted, next = false, now.Add(leaderSyncInterval)
+			default:
+				next = now.Add(standbySyncInterval)
+			}
+			k.logError(err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// logError logs err unless it repeats the previous error.
+func (k *Keeper) logError(err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+	}
+	if text != "" && text != k.lastError {
+		k.log.Warn("could not update pods in Kubernetes; role labels and rolling updates are delayed", zap.Error(err))
+	}
+	k.lastError = text
+}
+
+// reconcile refreshes the pods and, on the leader, updates them. A leader that was just promoted writes the labels
+// without reading them first, so that the former primary loses its label as early as possible.
+func (k *Keeper) reconcile(ctx context.Context, isLeader, promoted bool) error {
+	if promoted {
+		for i := range k.set.pods {
+			k.set.pods[i].observed = false
+		}
+	}
+	if !promoted || len(k.set.pods) == 0 {
+		if err := k.set.refresh(ctx, isLeader); err != nil {
+			return err
+		}
+	}
+	if !isLeader {
+		return nil
+	}
+	members, paused, err := k.cluster.Members(ctx)
+	if err != nil && !promoted {
+		return err
+	} else if err != nil {
+		members = []Member{{Name: k.self, Leads: true}} // known even without the store
+	}
+	if err := errors.Join(err, k.updateRoleLabels(ctx, members)); err != nil || promoted || paused {
+		return err
+	}
+	return k.rollOut(ctx, members)
+}
+
+// updateRoleLabels labels the leader and the running standbys. It removes the label from all other pods, because the
+// role Services ignore readiness.
+func (k *Keeper) updateRoleLabels(ctx context.Context, members []Member) error {
+	roles := map[string]string{}
+	for _, m := range members {
+		switch {
+		case m.Leads:
+			roles[m.Name] = k.labels.Primary
+		case m.Serves:
+			roles[m.Name] = k.labels.Replica
+		}
+	}
+	return k.set.forEach(func(p *pod) error {
+		want, hasRole := roles[p.Metadata.Name]
+		current, labeled := p.Metadata.Labels[k.labels.Key]
+		if p.observed && (p.missingOrTerminating() || current == want && labeled == hasRole) {
+			return nil
+		}
+		return k.api.setLabel(ctx, p, k.labels.Key, want)
+	})
+}
+
+// rollOut deletes at most one outdated pod, which Kubernetes then recreates from the current template.
+func (k *Keeper) rollOut(ctx context.Context, members []Member) error {
+	name := ""
+	if k.set.revision != "" {
+		name = nextToReplace(k.set.revision, k.set.pods, members)
+	}
+	if name == "" {
+		return nil
+	}
+	if name == k.self {
+		if ready, err := k.etcdRolledOut(ctx); !ready {
+			return err
+		}
+	}
+	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })
+	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.revision))
+	options := map[string]any{
+		"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": map[string]any{"uid": k.set.pods[i].Metadata.UID},
+	}
+	return k.api.call(ctx, http.MethodDelete, podsPath, name, contentJSON, options, nil)
+}
+
+// etcdRolledOut reports whether the bundled etcd, if there is one, is up to date and fully available. An upgrade
+// usually replaces the etcd pods as well, and a handover during an etcd election would prolong the write outage.
+func (k *Keeper) etcdRolledOut(ctx context.Context) (bool, error) {
+	if k.set.etcd == "" {
+		return true, nil
+	}
+	etcd, err := k.api.getStatefulSet(ctx, k.set.etcd)
+	if err != nil {
+		return false, err
+	}
+	ready := etcd.rolledOut()
+	if !ready && !k.waitingForEtcd {
+		k.log.Info("rolling update: waiting for all etcd pods to be updated and available before replacing the primary",
+			zap.String("statefulset", k.set.etcd))
+	}
+	k.waitingForEtcd = !ready
+	return ready, nil
+}

@@ -1,0 +1,85 @@
+package kube
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+// problemState tracks one active problem.
+type problemState struct{ since, published time.Time }
+
+const (
+	eventPollInterval = time.Second
+	// eventDelay is how long a problem must last before it is published.
+	eventDelay = 5 * time.Second
+	// eventRepeatInterval is shorter than the hour for which Kubernetes retains an Event.
+	eventRepeatInterval = 45 * time.Minute
+)
+
+// TellProblems publishes each persistent problem as an Event of the pod, until ctx is canceled. It calls problems once
+// per second.
+func (c *Client) TellProblems(ctx context.Context, podName string, problems func() []string, log *zap.Logger) {
+	tick := time.NewTicker(eventPollInterval)
+	defer tick.Stop()
+	known := map[string]problemState{}
+	lastError := ""
+	for {
+		now, active := time.Now(), problems()
+		maps.DeleteFunc(known, func(p string, _ problemState) bool { return !slices.Contains(active, p) })
+		for _, p := range active {
+			s, ok := known[p]
+			if !ok {
+				s.since = now
+			}
+			if now.Sub(s.since) >= eventDelay && now.Sub(s.published) >= eventRepeatInterval {
+				s.published = now
+				if err := c.Tell(ctx, podName, p); err != nil {
+					if err.Error() != lastError {
+						lastError = err.Error()
+						log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p), zap.Error(err))
+					}
+					s = problemState{since: now} // retry after eventDelay
+				}
+			}
+			known[p] = s
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// maxNoteBytes is the size limit of an Event's message.
+const maxNoteBytes = 1024
+
+// Tell creates a warning Event for a pod. A message that exceeds the size limit is truncated.
+func (c *Client) Tell(ctx context.Context, podName, problem string) error {
+	var p pod // `kubectl describe` shows only Events that carry the pod's UID
+	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {
+		return fmt.Errorf("could not read pod %s: %w", podName, err)
+	}
+	if len(problem) > maxNoteBytes {
+		// Drop an incomplete character, which JSON encoding would expand to three bytes per byte.
+		problem = strings.ToValidUTF8(problem[:maxNoteBytes-3], "") + "..."
+	}
+	event := map[string]any{
+		"metadata":  map[string]any{"generateName": podName + "-"},
+		"eventTime": time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"),
+		"type":      "Warning", "reason": "Problem", "action": "Report", "note": problem,
+		"reportingController": "pgha-agent", "reportingInstance": podName,
+		"regarding": map[string]any{"apiVersion": "v1", "kind": "Pod", "namespace": c.namespace, "name": podName, "uid": p.Metadata.UID},
+	}
+	if err := c.call(ctx, http.MethodPost, eventsPath, "", contentJSON, event, nil); err != nil {
+		return fmt.Errorf("could not create Event: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,130 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+)
+
+// revisionLabel holds the revision of the template from which Kubernetes created a pod.
+const revisionLabel = "controller-revision-hash"
+
+// etcdAnnotation on the members' StatefulSet names the StatefulSet of the bundled etcd, if there is one.
+const etcdAnnotation = "pgha/etcd-statefulset"
+
+// statefulSet holds the fields of the API object that this package uses.
+type statefulSet struct {
+	Metadata struct {
+		Generation  int64             `json:"generation"`
+		Annotations map[string]string `json:"annotations"`
+	} `json:"metadata"`
+	Spec struct {
+		Replicas int `json:"replicas"`
+	} `json:"spec"`
+	Status struct {
+		ObservedGeneration int64  `json:"observedGeneration"`
+		UpdateRevision     string `json:"updateRevision"`
+		UpdatedReplicas    int    `json:"updatedReplicas"`
+		AvailableReplicas  int    `json:"availableReplicas"`
+	} `json:"status"`
+}
+
+// statusIsCurrent reports whether the status reflects the latest spec.
+func (s statefulSet) statusIsCurrent() bool {
+	return s.Status.ObservedGeneration >= s.Metadata.Generation
+}
+
+// rolledOut reports whether all pods run the current template and are available.
+func (s statefulSet) rolledOut() bool {
+	return s.statusIsCurrent() && min(s.Status.UpdatedReplicas, s.Status.AvailableReplicas) >= s.Spec.Replicas
+}
+
+func (c *Client) getStatefulSet(ctx context.Context, name string) (statefulSet, error) {
+	var set statefulSet
+	if err := c.call(ctx, http.MethodGet, statefulSetsPath, name, "", nil, &set); err != nil {
+		return set, fmt.Errorf("could not read StatefulSet %s: %w", name, err)
+	}
+	return set, nil
+}
+
+// podSet is the last observed state of a StatefulSet's pods.
+type podSet struct {
+	api  *Client
+	name string
+
+	pods     []pod  // one per replica, including pods that do not exist
+	revision string // of the current template; empty if not known yet
+	etcd     string // value of etcdAnnotation
+}
+
+type pod struct {
+	observed bool // false if the other fields may be stale
+	Metadata struct {
+		Name              string            `json:"name"`
+		UID               string            `json:"uid"`
+		Labels            map[string]string `json:"labels"`
+		DeletionTimestamp string            `json:"deletionTimestamp"`
+	} `json:"metadata"`
+	Status struct {
+		PodIP string `json:"podIP"`
+	} `json:"status"`
+}
+
+func (p pod) missingOrTerminating() bool {
+	return p.Metadata.UID == "" || p.Metadata.DeletionTimestamp != ""
+}
+
+// refresh reads the StatefulSet and, if withPods is set, each of its pods.
+func (s *podSet) refresh(ctx context.Context, withPods bool) error {
+	set, err := s.api.getStatefulSet(ctx, s.name)
+	if err != nil {
+		return err
+	}
+	s.revision, s.etcd = "", set.Metadata.Annotations[etcdAnnotation]
+	if set.statusIsCurrent() {
+		s.revision = set.Status.UpdateRevision
+	}
+	s.pods = make([]pod, set.Spec.Replicas)
+	for i := range s.pods {
+		s.pods[i].Metadata.Name = fmt.Sprintf("%s-%d", s.name, i)
+	}
+	if !withPods {
+		return nil
+	}
+	return s.forEach(func(p *pod) error { return s.api.podRequest(ctx, http.MethodGet, p, nil) })
+}
+
+// forEach calls f concurrently for all pods.
+func (s *podSet) forEach(f func(p *pod) error) error {
+	errs := make([]error, len(s.pods))
+	var wg sync.WaitGroup
+	for i := range s.pods {
+		wg.Go(func() { errs[i] = f(&s.pods[i]) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// podRequest sends a request for a pod and stores the response in p. A missing pod is not an error.
+func (c *Client) podRequest(ctx context.Context, method string, p *pod, patch any) error {
+	current := pod{observed: true}
+	err := c.call(ctx, method, podsPath, p.Metadata.Name, contentMergePatch, patch, &current)
+	if err != nil && !isStatus(err, http.StatusNotFound) {
+		return fmt.Errorf("could not %s pod %s: %w", method, p.Metadata.Name, err)
+	}
+	current.Metadata.Name = p.Metadata.Name
+	*p = current
+	return nil
+}
+
+// setLabel sets a label on a pod. An empty value removes the label.
+func (c *Client) setLabel(ctx context.Context, p *pod, key, value string) error {
+	var v any // JSON null
+	if value != "" {
+		v = value
+	}
+	patch := map[string]any{"metadata": map[string]any{"labels": map[string]any{key: v}}}
+	return c.podRequest(ctx, http.MethodPatch, p, patch)
+}

@@ -95,7 +95,7 @@ linters:
         kube-alone:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]
-          allow: [$gostd, go.uber.org/zap]
+          allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/problem]
         config-alone:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]

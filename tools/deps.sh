@@ -125,6 +125,10 @@ install_packages() { # package...
             postgresql-15) service=postgresql ;;
             etcd-server) service=etcd ;;
             haproxy) service=haproxy ;;
+            containerd) # has a systemd unit but no init script
+                ! command -v systemctl >/dev/null || systemctl disable containerd
+                continue
+                ;;
             patroni) service=patroni ;;
             *) continue ;;
         esac

@@ -75,7 +75,7 @@ func (p *parts) tellKubernetes(ctx context.Context, c *config.Config, path strin
 	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	go kube.NewKeeper(api, c.Name, labels, shownCluster{p.agent}, log).Run(ctx)
 	if k.Proxy != "" {
-		go api.Proxies(ctx, k.Proxy, shownCluster{p.agent}.Leads, log)
+		go api.Proxies(ctx, k.Proxy, shownCluster{p.agent}.Leads, p.agent.Reporter(), log)
 	}
 	go api.TellProblems(ctx, c.Name, func() []string { return p.agent.State().Loop.Problems }, log)
 }

@@ -42,8 +42,8 @@ func TestKubeFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
 
 // These patterns match the fencer's log.
 var (
-	killedPattern  = regexp.MustCompile(`server is being killed.*"until": "([^"]+)"`)
-	stoppedPattern = regexp.MustCompile(`(\S+ \S+) INFO: fencer: server is down.*the deadline passed`)
+	killedPattern  = regexp.MustCompile(`fencing: killing PostgreSQL because.*"until": "([^"]+)"`)
+	stoppedPattern = regexp.MustCompile(`(\S+ \S+) INFO: fencer: all PostgreSQL processes have exited`)
 )
 
 // expireLease lets the lease deadline pass while busy backends spin. It returns the times of the last acknowledged write

@@ -67,5 +67,5 @@ func New(code Code, format string, args ...any) Problem {
 
 // Builtin returns the definitions of all codes that pgha reports.
 func Builtin() Catalog {
-	return slices.Concat(featureCatalog())
+	return slices.Concat(featureCatalog(), kubernetesCatalog())
 }

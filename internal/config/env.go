@@ -68,7 +68,7 @@ func ownVariables() []variable {
 	list := []variable{
 		{"STATE_DIR", "pgha.state_dir"},
 		{"SAFETY_MARGIN", "pgha.safety_margin"},
-		{"WIRE_FENCE", "pgha.network_fence"},
+		{"NETWORK_FENCE", "pgha.network_fence"},
 		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
 		{"DECLARED", "pgha.declared"},
 	}

@@ -1,14 +1,12 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
@@ -91,7 +89,7 @@ func (a *Agent) Cluster(ctx context.Context) (restapi.ClusterView, error) {
 func (a *Agent) PatchConfig(ctx context.Context, patch json.RawMessage) restapi.Reply {
 	var p map[string]any
 	if err := json.Unmarshal(patch, &p); err != nil {
-		return restapi.Refused(http.StatusBadRequest, "the patch is not a JSON object: "+err.Error())
+		return restapi.Invalid("the patch is not a JSON object: " + err.Error())
 	}
 	s, err := a.store.Load(ctx)
 	if err != nil {
@@ -103,7 +101,7 @@ func (a *Agent) PatchConfig(ctx context.Context, patch json.RawMessage) restapi.
 	}
 	next, different, err := config.Patch(kv.Value, p)
 	if err != nil {
-		return restapi.Refused(http.StatusBadRequest, err.Error())
+		return restapi.Invalid(err.Error())
 	}
 	if !different {
 		return restapi.ConfigDocument(kv.Value)
@@ -119,21 +117,15 @@ func (a *Agent) PutConfig(ctx context.Context, doc json.RawMessage) restapi.Repl
 }
 
 func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn) restapi.Reply {
-	d, _, err := config.ParseDynamic(doc)
-	if err != nil {
-		return restapi.Refused(http.StatusBadRequest, err.Error())
-	}
-	refused := config.Refusal(before, doc)
-	a.facts.With(func(f *server.Facts) {
-		refused = cmp.Or(refused, whyNotStepDown(d.StandbyCluster, f.Dynamic.StandbyCluster, f.Known.Cluster), tooShortForPatroni(d.TTL, f.Dynamic.TTL, f.Known.Cluster.Members), tooNewForPatroni(d.SynchronousMode, f.Dynamic.SynchronousMode, f.Known.Cluster.Members))
-	})
-	if refused != "" {
-		return restapi.Refused(http.StatusBadRequest, refused)
+	change := admin.ConfigChange{Before: before, After: doc}
+	a.facts.With(func(f *server.Facts) { change.Cluster, change.InEffect = f.Known.Cluster, new(f.Dynamic) })
+	if finding, rejected := admin.ValidateConfig(change).First(admin.SeverityError); rejected {
+		return restapi.Invalid(finding.String())
 	}
 	res, err := a.store.Apply(ctx, txn)
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome):
-		return restapi.Refused(http.StatusBadGateway, "it is not known whether the consensus store took the change: look before you repeat it")
+		return restapi.WriteUnconfirmed()
 	case err != nil:
 		return restapi.WriteFailed()
 	case !res.Done:
@@ -141,47 +133,6 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	}
 	a.poke()
 	return restapi.ConfigDocument(doc)
-}
-
-// whyNotStepDown says why the cluster does not become a standby cluster now; empty: it does, or is one. Only a running primary finds out whether the
-// other cluster has everything.
-func whyNotStepDown(section, before *config.StandbyCluster, c election.Cluster) string {
-	lead, _ := c.Member(c.Leader.Name)
-	leads := c.Leader.Present && (cluster.IsPrimaryRole(lead.Role) || lead.Role == restapi.RoleStandbyLeader) // of a section that lost its source, perhaps
-	if section == nil || before != nil || section.GivesUp != 0 || leads {
-		return ""
-	}
-	return "standby_cluster: no primary leads, which could find out whether the other cluster has everything: wait for one. " +
-		"To give up what only this cluster has: pghactl demote-cluster --give-up-commits"
-}
-
-// tooShortForPatroni says why the ttl may not be changed to a new one (docs/safety.md, hole 18); empty: it may.
-// One that was short before a Patroni came may stay, so that everything else can be changed.
-func tooShortForPatroni(ttl, before time.Duration, members []election.Member) string {
-	if ttl >= election.PatroniTTL || ttl == before {
-		return ""
-	}
-	for _, m := range members {
-		if !m.IsPgha() {
-			return fmt.Sprintf("ttl: %d is less than Patroni uses, which runs %s: move that member to pgha first, or set ttl to %d",
-				int(ttl.Seconds()), m.Name, int(election.PatroniTTL.Seconds()))
-		}
-	}
-	return ""
-}
-
-// tooNewForPatroni says why quorum commit may not be switched on yet; empty: it may.
-func tooNewForPatroni(mode, before config.SyncMode, members []election.Member) string {
-	if mode != config.SyncQuorum || mode == before {
-		return ""
-	}
-	for _, m := range members {
-		if dcs.IgnoresQuorum(m) {
-			return fmt.Sprintf("synchronous_mode: quorum is unknown to Patroni %s, which runs %s: move that member to pgha first, or say synchronous_mode: true",
-				cmp.Or(m.Version, "of unknown version"), m.Name)
-		}
-	}
-	return ""
 }
 
 // Switchover writes the request, and waits for its outcome unless it is scheduled.
@@ -260,9 +211,7 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 			why = now.Leader.Name + " refused it, and its log says why"
 		}
 		if why != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {
-			r := req.Failed()
-			r.Text += ": " + why
-			return r
+			return req.Failed().Because(why)
 		}
 		if !host.Sleep(wctx, 20*time.Millisecond) {
 			return req.StatusUnknown(time.Since(begun))
@@ -314,7 +263,7 @@ func (a *Agent) command(c election.Command) (id uint64, answer <-chan string) {
 // Reload asks the main loop to read the local configuration again.
 func (a *Agent) Reload(context.Context) restapi.Reply {
 	if err := a.ReloadNow(); err != nil {
-		return restapi.Refused(http.StatusInternalServerError, err.Error())
+		return restapi.ReloadFailed(err)
 	}
 	return restapi.ReloadScheduled()
 }
@@ -339,7 +288,7 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 	select {
 	case why := <-answer:
 		if why != "" {
-			return restapi.Refused(http.StatusServiceUnavailable, "reinitialize refused, the data stays as it is: "+why)
+			return restapi.NotPossible("reinitialize refused, the data stays as it is: " + why)
 		}
 	case <-ctx.Done():
 	case <-time.After(reinitPatience): // it looks on, and says in `list` what it finds

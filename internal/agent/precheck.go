@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"net/http"
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
@@ -11,23 +10,19 @@ import (
 
 // precheck refuses before anything is touched: by what the store holds, and by what the members say that are asked. Nil: it does not.
 func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.SwitchoverRequest) *restapi.Reply {
-	refused := func(code int, why string) *restapi.Reply {
-		r := restapi.Refused(code, why)
-		return &r
-	}
 	move := cluster.Move{Leader: req.Leader, Candidate: req.Candidate, At: req.ScheduledAt, Failover: !req.IsSwitchover()}
 	switch why, now := c.Refusal(move, func(m cluster.Member) bool { return a.wouldLead(ctx, m.Member, move.Failover) }); {
 	case now:
-		return refused(http.StatusBadRequest, why)
+		return new(restapi.Invalid(why))
 	case why != "":
-		return refused(http.StatusPreconditionFailed, why)
+		return new(restapi.PreconditionFailed(why))
 	case !move.At.IsZero():
 		return nil // by then all may be different
 	}
 	// Only the leader can try it; whichever member was asked, the hand-over does so again.
 	if m, ok := c.Find(req.Candidate); ok && req.IsSwitchover() && c.Leader.Name == a.name() {
 		if err := a.server.CouldFollow(ctx, a.view(), m.Member); err != nil {
-			return refused(http.StatusPreconditionFailed, move.NotPossible(err.Error()))
+			return new(restapi.PreconditionFailed(move.NotPossible(err.Error())))
 		}
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -43,14 +42,12 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	case st.Server.State == election.StateStarting:
 		return restapi.StillStarting()
 	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.nobodyElseLeads():
-		return restapi.Refused(http.StatusServiceUnavailable, "the server is down, the cluster is paused, and nobody leads: end the pause first")
+		return restapi.NotPossible("the server is down, the cluster is paused, and nobody leads: end the pause first")
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(req.Timeout, 0), restartPatience))
 	defer cancel()
 	if why := a.restartNow(ctx, req.Timeout); why != "" {
-		r := restapi.RestartFailed()
-		r.Text += ": " + why
-		return r
+		return restapi.RestartFailed().Because(why)
 	}
 	// Whoever restarts one member after the other must not have all of them recover at the same time (row H-200).
 	for {
@@ -59,7 +56,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 			return restapi.Restarted()
 		}
 		if !host.Sleep(ctx, 10*member.PollEvery) {
-			return restapi.StillStarting()
+			return restapi.RestartTimedOut()
 		}
 	}
 }
@@ -161,7 +158,7 @@ func (a *Agent) scheduleRestart(req restapi.RestartRequest) restapi.Reply {
 	case a.restarts.next.Load() != nil:
 		return restapi.RestartAlreadyScheduled()
 	case !st.Server.Answering:
-		return restapi.Refused(http.StatusServiceUnavailable, "postgres does not run: there is nothing to restart later")
+		return restapi.NotPossible("postgres does not run: there is nothing to restart later")
 	}
 	done, err := a.restarts.replace(nil, &schedule{Request: req, Life: st.Server.StartTime})
 	switch {

@@ -84,7 +84,7 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request) {
 	case s.operations <- struct{}{}:
 		defer func() { <-s.operations }()
 	default:
-		s.writeReply(w, Refused(http.StatusServiceUnavailable, "too many operations already in progress"))
+		s.writeReply(w, NotPossible("too many operations already in progress"))
 		return
 	}
 	s.runChange(w, r, c, body)
@@ -104,6 +104,7 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	s.log.Info("change requested", zap.String("method", r.Method), zap.String("path", r.URL.Path),
 		zap.String("remote", r.RemoteAddr), zap.String("user", user), zap.Int("code", reply.Code),
 		zap.String("answer", reply.Text), zap.Duration("duration", time.Since(began)))
+	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
 }
 

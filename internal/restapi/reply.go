@@ -16,6 +16,8 @@ type Reply struct {
 	JSON json.RawMessage // when set, it is sent instead of Text
 	// Page marks an error that Patroni answers with an HTML page rather than a plain text.
 	Page bool
+
+	outcome Outcome // empty: the one that Code implies
 }
 
 // OK says whether the operation was carried out or accepted.
@@ -51,7 +53,7 @@ func ReloadScheduled() Reply { return Reply{Code: http.StatusAccepted, Text: "re
 // InProgress refuses an operation because the local job named by action runs. patronictl matches
 // the end of this text.
 func InProgress(action string) Reply {
-	return Reply{Code: http.StatusServiceUnavailable, Text: action + " already in progress"}
+	return Reply{Code: http.StatusServiceUnavailable, Text: action + " already in progress"}.as(OutcomeInProgress)
 }
 
 // Restarted says that PostgreSQL was restarted and accepts connections.
@@ -67,12 +69,12 @@ func RestartAlreadyScheduled() Reply {
 
 // RestartNotNeeded says that role, version or pending flag do not match (row H-197).
 func RestartNotNeeded() Reply {
-	return Refused(http.StatusServiceUnavailable, "restart conditions are not satisfied")
+	return Refused(http.StatusServiceUnavailable, "restart conditions are not satisfied").as(OutcomeNotNeeded)
 }
 
 // StillStarting refuses a restart of a server that has not finished its start.
 func StillStarting() Reply {
-	return Refused(http.StatusServiceUnavailable, "postgres is still starting")
+	return NotPossible("postgres is still starting")
 }
 
 // RestartFailed says that PostgreSQL did not come back.
@@ -80,7 +82,7 @@ func RestartFailed() Reply { return Refused(http.StatusServiceUnavailable, "rest
 
 // RestartWhilePaused refuses to schedule a restart in pause mode.
 func RestartWhilePaused() Reply {
-	return Refused(http.StatusInternalServerError, "Can't schedule restart in the paused state")
+	return Refused(http.StatusInternalServerError, "Can't schedule restart in the paused state").as(OutcomeRefused)
 }
 
 // RestartCancelled and NoRestartScheduled answer DELETE /restart.
@@ -94,12 +96,12 @@ func ReinitializeStarted() Reply { return Reply{Code: http.StatusOK, Text: "rein
 
 // ReinitializeLeader refuses to throw away the leader's data.
 func ReinitializeLeader() Reply {
-	return Refused(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
+	return NotPossible("I am the leader, can not reinitialize")
 }
 
 // ReinitializeNoLeader refuses to throw data away while nobody could supply it again.
 func ReinitializeNoLeader() Reply {
-	return Refused(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
+	return NotPossible("Cluster has no leader, can not reinitialize")
 }
 
 // SwitchoverCancelled answers DELETE /switchover.
@@ -161,7 +163,7 @@ func (r SwitchoverRequest) StatusUnknown(waited time.Duration) Reply {
 	return Reply{
 		Code: http.StatusServiceUnavailable,
 		Text: fmt.Sprintf("%s status unknown after %d seconds; operation may still be in progress", title, int(waited.Seconds())),
-	}
+	}.as(OutcomeUnknown)
 }
 
 // WriteFailed says that the request could not be written down, so nothing was begun.

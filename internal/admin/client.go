@@ -1,0 +1,144 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+const (
+	storeTimeout = 10 * time.Second // for one read or write of the consensus store
+	pollInterval = 500 * time.Millisecond
+)
+
+// Store is the part of the consensus store that the operations use. Keys are relative to the cluster's base path.
+type Store interface {
+	Load(ctx context.Context) (dcs.Snapshot, error)
+	Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error)
+}
+
+// Options configures a Client.
+type Options struct {
+	Scope     string // the cluster name
+	Namespace string
+	Store     Store
+	Agents    *client.Client
+
+	// Progress receives events on the goroutine that called the operation. It may be nil.
+	Progress func(Event)
+	// Now and Sleep replace the system clock in tests. They may be nil.
+	Now   func() time.Time
+	Sleep func(context.Context, time.Duration) error
+}
+
+// Client performs operations on one cluster. It is safe for concurrent use if Options.Progress is.
+type Client struct{ opts Options }
+
+// New returns a Client. The caller remains responsible for closing opts.Store and opts.Agents.
+func New(opts Options) *Client {
+	if opts.Progress == nil {
+		opts.Progress = func(Event) {}
+	}
+	if opts.Now == nil {
+		opts.Now = time.Now
+	}
+	if opts.Sleep == nil {
+		opts.Sleep = Sleep
+	}
+	return &Client{opts: opts}
+}
+
+// Sleep waits for d. If ctx ends first, it returns the context's error.
+func Sleep(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timer.C:
+		return nil
+	}
+}
+
+// BasePath returns the prefix of a cluster's keys, with a trailing slash (row D-01).
+func BasePath(namespace, scope string) string {
+	parts := slices.DeleteFunc(strings.Split(namespace+"/"+scope, "/"), func(part string) bool { return part == "" })
+	return "/" + strings.Join(parts, "/") + "/"
+}
+
+// LoadError indicates that the consensus store could not be read, or has no keys for the cluster (ErrNoCluster).
+// It has no hint, because the remedy depends on where the front end gets its connection settings.
+type LoadError struct {
+	Scope string
+	Err   error
+}
+
+func (e *LoadError) Error() string { return fmt.Sprintf("could not read cluster %s: %v", e.Scope, e.Err) }
+
+// Unwrap returns the cause.
+func (e *LoadError) Unwrap() error { return e.Err }
+
+// Load reads the current state of the cluster from the consensus store. Its error is a *LoadError.
+func (c *Client) Load(ctx context.Context) (*cluster.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	snap, err := c.opts.Store.Load(ctx)
+	if err == nil && len(snap.KVs) == 0 {
+		err = fmt.Errorf("%w (no keys under %s)", ErrNoCluster, BasePath(c.opts.Namespace, c.opts.Scope))
+	}
+	if err != nil {
+		return nil, &LoadError{Scope: c.opts.Scope, Err: err}
+	}
+	return cluster.Decode(snap, c.opts.Scope), nil
+}
+
+// apply runs a transaction and reports whether its conditions held.
+func (c *Client) apply(ctx context.Context, txn dcs.Txn) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	res, err := c.opts.Store.Apply(ctx, txn)
+	return res.Done, err
+}
+
+// waitFor polls check until it reports done, and then returns its error. Errors without done do not end the wait,
+// because the store and the agents are often briefly unavailable during the changes that callers wait for. The last
+// status or error becomes part of the timeout error.
+func (c *Client) waitFor(
+	ctx context.Context, timeout time.Duration, check func() (status string, done bool, err error),
+) error {
+	deadline := c.opts.Now().Add(timeout)
+	for {
+		status, done, err := check()
+		if done {
+			return err
+		}
+		if err != nil {
+			status = err.Error()
+		}
+		if !c.opts.Now().Before(deadline) {
+			return fmt.Errorf("%w after %s; last status: %s", ErrTimeout, timeout, status)
+		}
+		if err := c.opts.Sleep(ctx, pollInterval); err != nil {
+			return fmt.Errorf("stopped waiting: %w; last status: %s", err, status)
+		}
+	}
+}
+
+// waitForState is like waitFor, but loads the cluster before each check.
+func (c *Client) waitForState(
+	ctx context.Context, timeout time.Duration, check func(*cluster.State) (status string, done bool, err error),
+) error {
+	return c.waitFor(ctx, timeout, func() (string, bool, error) {
+		state, err := c.Load(ctx)
+		if err != nil {
+			return "", false, err
+		}
+		return check(state)
+	})
+}

@@ -1,0 +1,63 @@
+package admin
+
+import (
+	"errors"
+	"fmt"
+)
+
+// Errors that callers can detect with errors.Is.
+var (
+	// ErrNoCluster indicates that the consensus store has no keys for the cluster.
+	ErrNoCluster = errors.New("not found in the consensus store")
+	// ErrTimeout indicates that a wait ended before its condition was met.
+	ErrTimeout = errors.New("timed out")
+)
+
+// InvalidRequestError indicates that a request is malformed, so nothing was attempted.
+type InvalidRequestError struct{ Err error }
+
+func (e *InvalidRequestError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the underlying error.
+func (e *InvalidRequestError) Unwrap() error { return e.Err }
+
+// Invalidf returns an *InvalidRequestError with a formatted message.
+func Invalidf(format string, args ...any) error {
+	return &InvalidRequestError{Err: fmt.Errorf(format, args...)}
+}
+
+type hintError struct {
+	err  error
+	hint string
+}
+
+func (e *hintError) Error() string { return e.err.Error() }
+func (e *hintError) Unwrap() error { return e.err }
+
+// WithHint attaches a suggested next step to err. The hint is not part of the error's text, and may have several lines.
+func WithHint(err error, format string, args ...any) error {
+	return &hintError{err: err, hint: fmt.Sprintf(format, args...)}
+}
+
+// Hint returns the hint attached to err, or "". If there are several, it returns the innermost one, which is the
+// closest to the cause.
+func Hint(err error) string {
+	hint := ""
+	for {
+		hinted, ok := errors.AsType[*hintError](err)
+		if !ok {
+			return hint
+		}
+		hint, err = hinted.hint, hinted.err
+	}
+}
+
+// withRecheckHint attaches the hint for an operation that lost a race against a concurrent change.
+func withRecheckHint(err error, scope string) error {
+	return WithHint(err, "check the current state before you retry: pghactl list %s", scope)
+}
+
+// withWhyHint attaches the hint to inspect the decisions of a cluster or member.
+func withWhyHint(err error, name string) error {
+	return WithHint(err, "for details, run: pghactl why %s", name)
+}

@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Explanation holds a member's recent decisions, or the reason why they are unavailable. Its JSON form is documented
+// output of pghactl.
+type Explanation struct {
+	Member    string               `json:"member"`
+	Role      string               `json:"role"`
+	State     string               `json:"state"`
+	Reachable bool                 `json:"reachable"`
+	Now       *restapi.CurrentRule `json:"now,omitempty"` // the rule that currently applies
+	Error     string               `json:"error,omitempty"`
+	FailoverState
+	Decisions []cluster.Decision `json:"decisions"` // newest first
+}
+
+// FailoverState is a member's freeze, vote, failsafe promise and synchronous standby set.
+type FailoverState struct {
+	Frozen     *Freeze             `json:"frozen,omitempty"`
+	LostLeader int64               `json:"lost_leader,omitempty"`
+	PromiseMS  int64               `json:"promise_remaining_ms,omitempty"`
+	Sync       *restapi.SyncStatus `json:"sync,omitempty"`
+}
+
+// Freeze describes a standby that has stopped receiving WAL in order to vote.
+type Freeze struct {
+	Epoch          uint64            `json:"epoch"`
+	LeaderRevision int64             `json:"leader_revision"`
+	AgeMS          int64             `json:"age_ms"`
+	Proven         bool              `json:"proven"`
+	Voted          bool              `json:"voted"`
+	Timeline       election.Timeline `json:"timeline,omitempty"`
+	LSN            TextLSN           `json:"lsn,omitempty"`
+}
+
+// TextLSN is a WAL position that is decoded from a number, as agents send it, and encoded in PostgreSQL's notation.
+type TextLSN election.LSN
+
+// MarshalJSON encodes the position as a string such as "0/3000060".
+func (l TextLSN) MarshalJSON() ([]byte, error) { return json.Marshal(election.LSN(l).String()) }
+
+// UnmarshalJSON decodes the position from a number.
+func (l *TextLSN) UnmarshalJSON(data []byte) error {
+	if err := json.Unmarshal(data, (*uint64)(l)); err != nil {
+		return fmt.Errorf("invalid WAL position %s: %w", data, err)
+	}
+	return nil
+}
+
+// Explain queries members in parallel for their most recent decisions, at most limit for each. The result is in the
+// order of members, or sorted by name if state comes from Discover.
+func (c *Client) Explain(ctx context.Context, state *cluster.State, members []cluster.Member, limit int) []Explanation {
+	explanations := make([]Explanation, len(members))
+	var wg sync.WaitGroup
+	for i, m := range members {
+		wg.Go(func() { explanations[i] = c.explainMember(ctx, state, m, limit) })
+	}
+	wg.Wait()
+	if state.WithoutStore() { // the names come from the responses
+		slices.SortFunc(explanations, func(a, b Explanation) int { return strings.Compare(a.Member, b.Member) })
+	}
+	return explanations
+}
+
+func (c *Client) explainMember(ctx context.Context, state *cluster.State, m cluster.Member, limit int) Explanation {
+	e := Explanation{
+		Member: m.Name, Role: state.DisplayRole(m), State: state.DisplayState(m), Decisions: []cluster.Decision{},
+	}
+	if m.CannotStart != "" {
+		e.Error = "its agent cannot start: " + m.CannotStart
+		return e
+	}
+	if state.WithoutStore() {
+		e.Role = "unknown"
+		if status, err := c.MemberStatus(ctx, m); err == nil {
+			e.Role, e.State = status.Role, string(status.State)
+		}
+	}
+	var doc struct {
+		Name string              `json:"name"`
+		Now  restapi.CurrentRule `json:"now"`
+		FailoverState
+		Decisions []cluster.Decision `json:"decisions"` // oldest first
+	}
+	if err := c.getJSON(ctx, m, "/pgha/why", &doc); err != nil {
+		e.Error = err.Error()
+		if _, responded := errors.AsType[*ResponseError](err); responded && !m.IsPgha() {
+			e.Reachable, e.Error = true, "this member runs Patroni, which does not report its decisions"
+		}
+		return e
+	}
+	e.Reachable, e.FailoverState = true, doc.FailoverState
+	if doc.Name != "" {
+		e.Member = doc.Name
+	}
+	if doc.Now.Rule != "" {
+		e.Now = &doc.Now
+	}
+	for _, d := range slices.Backward(doc.Decisions[max(0, len(doc.Decisions)-limit):]) {
+		d.At = d.At.UTC()
+		e.Decisions = append(e.Decisions, d)
+	}
+	return e
+}
+
+// Discover builds a member list without the consensus store, for use with Explain. It contains the agents at the
+// given addresses (URLs or HOST:PORT) and the peers in their failsafe lists (row D-72).
+func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.State {
+	byURL := map[string]cluster.Member{}
+	add := func(name, url string) cluster.Member {
+		var m cluster.Member
+		m.Name, m.APIURL, m.PghaVersion, m.State = name, url, "unknown", election.StateUnknown
+		byURL[strings.TrimSuffix(url, "/patroni")] = m
+		return m
+	}
+	for _, address := range addresses {
+		if !strings.Contains(address, "://") {
+			address = "http://" + address
+		}
+		var peers map[string]string
+		if c.getJSON(ctx, add(address, address), "/failsafe", &peers) != nil {
+			continue // the agent has no failsafe list, or is unreachable, which Explain will report
+		}
+		for name, url := range peers {
+			add(name, url)
+		}
+	}
+	state := &cluster.State{Scope: c.opts.Scope}
+	for _, url := range slices.Sorted(maps.Keys(byURL)) {
+		state.Members = append(state.Members, byURL[url])
+	}
+	return state
+}

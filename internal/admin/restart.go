@@ -1,0 +1,201 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// restartTimeout limits the restart of one member. The shutdown checkpoint of a large server can take minutes.
+const restartTimeout = time.Hour
+
+// RestartRequest describes a rolling restart of PostgreSQL.
+type RestartRequest struct {
+	Members []string // in restart order; if empty, all members with the leader last
+	Role    string   // see Roles
+	AnyOne  bool     // restart only the first matching member
+
+	OnlyPending  bool   // only members that have a pending restart
+	BelowVersion string // only members that run an older PostgreSQL version than this, such as "15.4"
+	StartTimeout string // how long PostgreSQL may take to start, in seconds unless it has a unit
+
+	At              time.Time // zero: now
+	ReplaceSchedule bool      // replace a restart that is already scheduled
+
+	KeepGoing   bool // continue after a member fails
+	Wait        bool // wait until each member is running, and streaming if it is a standby
+	WaitTimeout time.Duration
+}
+
+// CheckRestart validates a request and returns the members that Restart would restart, in order.
+func CheckRestart(state *cluster.State, req RestartRequest) ([]cluster.Member, error) {
+	if !req.At.IsZero() && state.Config.Pause {
+		return nil, WithHint(errors.New("a restart cannot be scheduled in maintenance mode"),
+			"restart now, or leave maintenance mode first: pghactl resume %s", state.Scope)
+	}
+	selected, err := SelectMembers(state, req.Members, req.Role)
+	if err != nil {
+		return nil, err
+	}
+	var members, last []cluster.Member
+	for _, m := range selected {
+		switch {
+		case req.OnlyPending && req.At.IsZero() && !m.PendingRestart:
+		case len(req.Members) == 0 && state.IsLeader(m):
+			last = append(last, m)
+		default:
+			members = append(members, m)
+		}
+	}
+	members = append(members, last...)
+	if req.AnyOne && len(members) > 1 {
+		members = members[:1]
+	}
+	return members, nil
+}
+
+// Restart restarts members one at a time, or schedules their restart. It returns a result for each member that it
+// tried, and an error only if CheckRestart fails.
+func (c *Client) Restart(ctx context.Context, state *cluster.State, req RestartRequest) ([]MemberResult, error) {
+	members, err := CheckRestart(state, req)
+	if err != nil {
+		return nil, err
+	}
+	var results []MemberResult
+	for i, m := range members {
+		result := c.restartMember(ctx, m, req)
+		if result.OK && req.Wait && req.At.IsZero() {
+			if err := c.waitRunning(ctx, m.Name, req.WaitTimeout); err != nil {
+				result.OK, result.Outcome, result.Err = false, restapi.OutcomeUnknown, err
+				result.Message = fmt.Sprintf("member %s was restarted but is not ready: %s", m.Name, err)
+			}
+		}
+		results = append(results, c.publish(result))
+		if remaining := members[i+1:]; !result.OK && !req.KeepGoing && len(remaining) > 0 {
+			c.noticef("skipped because of this failure: %s", cluster.JoinNames(remaining))
+			break
+		}
+	}
+	return results, nil
+}
+
+func (r RestartRequest) body() map[string]any {
+	body := map[string]any{}
+	if r.BelowVersion != "" {
+		body["postgres_version"] = r.BelowVersion
+	}
+	if r.StartTimeout != "" {
+		body["timeout"] = r.StartTimeout
+	}
+	if r.OnlyPending {
+		body["restart_pending"] = true
+	}
+	if !r.At.IsZero() {
+		body["schedule"] = r.At.Format(time.RFC3339)
+		// The role may change before the scheduled time, so the agent has to check it again.
+		roles := map[string]string{
+			"primary": "primary", "replica": "replica", "standby": "replica", "standby-leader": "standby_leader",
+		}
+		if role, ok := roles[r.Role]; ok {
+			body["role"] = role
+		}
+	}
+	return body
+}
+
+func (c *Client) restartMember(ctx context.Context, m cluster.Member, req RestartRequest) MemberResult {
+	if !req.At.IsZero() && req.ReplaceSchedule && m.ScheduledRestart != nil {
+		resp, err := c.send(ctx, m, http.MethodDelete, "/restart", nil)
+		if resp.Outcome != restapi.OutcomeDone && resp.Outcome != restapi.OutcomeNotNeeded {
+			return newResult(m, ActionRestart, resp, err, nil)
+		}
+	}
+	// A restart changes the facts that the conditions refer to, so they must be evaluated before the request.
+	notNeeded := !m.IsPgha() && req.At.IsZero() && c.restartConditionsFail(ctx, m, req)
+	finish := c.startStep("restart of " + m.Name)
+	resp, err := c.sendWithin(ctx, restartTimeout, m, http.MethodPost, "/restart", req.body())
+	finish()
+	if resp.ambiguous && notNeeded {
+		resp.Outcome = restapi.OutcomeNotNeeded
+	}
+	success := successMessages{
+		restapi.OutcomeDone:      "restart on member " + m.Name,
+		restapi.OutcomeScheduled: "restart scheduled on member " + m.Name,
+	}
+	if resp.Status != http.StatusNotFound { // from a proxy, not from an agent
+		success[restapi.OutcomeNotNeeded] = "no restart needed on member " + m.Name
+	}
+	result := newResult(m, ActionRestart, resp, err, success)
+	if resp.Outcome == restapi.OutcomeConflict {
+		result.Message = "another restart is already scheduled on member " + m.Name
+		result.Err = WithHint(result.Err, "to cancel it, run: pghactl flush %s %s restart", c.opts.Scope, m.Name)
+	}
+	return result
+}
+
+// restartConditionsFail reports whether a Patroni member's status shows that it will skip a conditional restart
+// (row H-197). Patroni responds with 503 both in that case and when the restart fails.
+func (c *Client) restartConditionsFail(ctx context.Context, m cluster.Member, req RestartRequest) bool {
+	var status struct {
+		ServerVersion  int  `json:"server_version"`
+		PendingRestart bool `json:"pending_restart"`
+	}
+	if !req.OnlyPending && req.BelowVersion == "" || c.getJSON(ctx, m, "/patroni", &status) != nil {
+		return false
+	}
+	var major, minor int
+	_, _ = fmt.Sscanf(req.BelowVersion, "%d.%d", &major, &minor) // the agent rejects a malformed version
+	return req.OnlyPending && !status.PendingRestart || major > 0 && status.ServerVersion >= major*10000+minor
+}
+
+// waitRunning waits until a member is running and, if it is a standby, streaming.
+func (c *Client) waitRunning(ctx context.Context, name string, timeout time.Duration) error {
+	return c.waitForState(ctx, timeout, func(state *cluster.State) (string, bool, error) {
+		m, ok := state.Find(name)
+		if !ok {
+			return "the member key is missing", false, nil
+		}
+		ready := m.State == election.StateRunning &&
+			(state.IsLeader(m) || m.ReplicationState == "streaming" || !m.IsPgha())
+		return strings.TrimSpace(string(m.State) + " " + m.ReplicationState), ready, nil
+	})
+}
+
+// FlushRestarts cancels the scheduled restarts of members.
+func (c *Client) FlushRestarts(ctx context.Context, members []cluster.Member) []MemberResult {
+	var results []MemberResult
+	for _, m := range members {
+		// Send the request even if the store shows no schedule: a new one may not be published yet.
+		resp, err := c.send(ctx, m, http.MethodDelete, "/restart", nil)
+		if err != nil && m.ScheduledRestart == nil {
+			resp.Outcome, err = restapi.OutcomeNotNeeded, nil
+		}
+		results = append(results, c.publish(newResult(m, ActionFlushRestart, resp, err, successMessages{
+			restapi.OutcomeDone:      "scheduled restart of member " + m.Name + " canceled",
+			restapi.OutcomeNotNeeded: "no scheduled restart for member " + m.Name,
+		})))
+	}
+	return results
+}
+
+// Reload makes the agents of members reread their configuration file and reload PostgreSQL.
+func (c *Client) Reload(ctx context.Context, state *cluster.State, members []cluster.Member) []MemberResult {
+	var results []MemberResult
+	for _, m := range members {
+		resp, err := c.send(ctx, m, http.MethodPost, "/reload", nil)
+		results = append(results, c.publish(newResult(m, ActionReload, resp, err, successMessages{
+			restapi.OutcomeDone: "no changes to apply on member " + m.Name,
+			restapi.OutcomeScheduled: fmt.Sprintf(
+				"reload request received for member %s and will be processed within %d seconds",
+				m.Name, int(state.Config.LoopWait.Seconds())),
+		})))
+	}
+	return results
+}

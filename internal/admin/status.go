@@ -1,0 +1,126 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+// These limit how long AddReports waits for agents, because a prompt status matters more than a complete one. The
+// shorter timeout applies if the consensus store shows no problem.
+const (
+	reportTimeout        = 1500 * time.Millisecond
+	healthyReportTimeout = time.Second
+)
+
+// Status returns the members of the cluster and the problems that are visible in the consensus store.
+func (c *Client) Status(state *cluster.State) *cluster.View {
+	v := cluster.ViewOf(state, c.opts.Namespace)
+	v.Problems = append(v.Problems, cluster.Problems(state)...)
+	v.Problems = append(v.Problems, cluster.GarbledKeys(state, BasePath(c.opts.Namespace, c.opts.Scope))...)
+	return v
+}
+
+// AddReports queries the pgha agents and adds the problems that they report to v, a result of Status.
+func (c *Client) AddReports(ctx context.Context, v *cluster.View) {
+	timeout := healthyReportTimeout
+	for _, p := range v.Problems {
+		if p.Severity != cluster.SeverityNotice {
+			timeout = reportTimeout
+		}
+	}
+	var members []cluster.Member
+	for _, m := range v.Source.Members {
+		if m.IsPgha() && m.APIURL != "" {
+			members = append(members, m)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var reports []cluster.Report
+	for _, e := range c.Explain(ctx, v.Source, members, 1) {
+		reports = append(reports, cluster.Report{Member: e.Member, Error: e.Error, Now: e.Now, Decisions: e.Decisions})
+	}
+	v.AddReports(reports)
+}
+
+// MemberStatus returns a member's response to GET /patroni, which has a body in every state (row R-034).
+func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (client.PeerStatus, error) {
+	resp, err := c.send(ctx, m, http.MethodGet, "/patroni", nil)
+	if err != nil {
+		return client.PeerStatus{}, err
+	}
+	status, ok := client.ParsePeer(resp.body)
+	if !ok {
+		return status, fmt.Errorf("the response of member %s to GET /patroni is not a JSON object", m.Name)
+	}
+	return status, nil
+}
+
+// MemberVersion lists the software versions of a member. Its JSON form is documented output of pghactl.
+type MemberVersion struct {
+	Member     string `json:"member"`
+	Pgha       string `json:"pgha,omitempty"`
+	Patroni    string `json:"patroni,omitempty"`
+	PostgreSQL string `json:"postgresql,omitempty"`
+	Error      string `json:"error,omitempty"`
+}
+
+// Version queries the versions of a member's agent and PostgreSQL server.
+func (c *Client) Version(ctx context.Context, m cluster.Member) MemberVersion {
+	v := MemberVersion{Member: m.Name, Pgha: m.PghaVersion, Patroni: m.Version}
+	status, err := c.MemberStatus(ctx, m)
+	if err != nil {
+		v.Error = err.Error()
+		return v
+	}
+	v.Patroni, v.Pgha = cmp.Or(status.Version, v.Patroni), cmp.Or(status.Pgha.Version, v.Pgha)
+	switch n := status.ServerVersion; {
+	case n >= 100000:
+		v.PostgreSQL = fmt.Sprintf("%d.%d", n/10000, n%10000)
+	case n > 0:
+		v.PostgreSQL = fmt.Sprintf("%d.%d.%d", n/10000, n/100%100, n%100)
+	default:
+		v.PostgreSQL = "unknown"
+	}
+	return v
+}
+
+// HistoryEntry describes the end of one timeline. Its JSON form is documented output of pghactl.
+type HistoryEntry struct {
+	Timeline  uint32 `json:"timeline"`
+	LSN       string `json:"lsn"`
+	LSNBytes  uint64 `json:"lsn_bytes"`
+	Reason    string `json:"reason"`
+	Timestamp string `json:"timestamp,omitempty"` // RFC 3339 in UTC, or as stored if it could not be parsed
+	NewLeader string `json:"new_leader,omitempty"`
+}
+
+// History returns the timeline history of a cluster, oldest first.
+func History(state *cluster.State) []HistoryEntry {
+	entries := []HistoryEntry{}
+	for _, h := range state.History {
+		entries = append(entries, HistoryEntry{
+			Timeline: uint32(h.Timeline), LSN: h.Switch.String(), LSNBytes: uint64(h.Switch),
+			Reason: h.Reason, Timestamp: toUTC(h.Timestamp), NewLeader: h.NewLeader,
+		})
+	}
+	return entries
+}
+
+func toUTC(timestamp string) string {
+	for _, layout := range []string{
+		time.RFC3339Nano, "2006-01-02T15:04:05.999999-0700",
+		"2006-01-02 15:04:05.999999-07:00", "2006-01-02 15:04:05.999999-07",
+	} {
+		if t, err := time.Parse(layout, timestamp); err == nil {
+			return t.UTC().Format(time.RFC3339)
+		}
+	}
+	return timestamp
+}

@@ -1,0 +1,213 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+const (
+	preflightTimeout = 2 * time.Second
+	// switchoverTimeout only matters if the agent hangs: it normally responds within 2 * max(10 s, loop_wait)
+	// (row R-108).
+	switchoverTimeout = 5 * time.Minute
+)
+
+// Preflight checks whether a switchover or failover is possible, and whether it would be slow or lose data. It changes
+// nothing. The agent repeats the checks when it receives the request.
+func (c *Client) Preflight(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
+	defer cancel()
+	return state.Preflight(move, func(m cluster.Member) (client.PeerStatus, error) { return c.MemberStatus(ctx, m) })
+}
+
+// SwitchoverResult is the result of a switchover or failover. Its JSON form is documented output of pghactl.
+type SwitchoverResult struct {
+	Cluster   string     `json:"cluster"`
+	Action    string     `json:"action"` // "switchover" or "failover"
+	From      string     `json:"from,omitempty"`
+	Requested string     `json:"requested_candidate,omitempty"`
+	Leader    string     `json:"leader,omitempty"`
+	Scheduled *time.Time `json:"scheduled_at,omitempty"`
+	Message   string     `json:"message"`
+	Seconds   float64    `json:"seconds"`
+	LagBefore *uint64    `json:"candidate_lag_bytes_before,omitempty"`
+	// After is nil if no agent was reachable and the request was written to the consensus store instead.
+	After *cluster.View `json:"after,omitempty"`
+}
+
+// Switchover performs or schedules a switchover, or a manual failover if move.Failover is set. It fails if the leader
+// is no longer the one in state. If the agent responds without success, the error wraps a *ResponseError, whose
+// Outcome distinguishes a refusal, a failure and an unknown result.
+func (c *Client) Switchover(ctx context.Context, state *cluster.State, move cluster.Move) (SwitchoverResult, error) {
+	result := SwitchoverResult{
+		Cluster: state.Scope, Action: move.Word(), From: state.Leader.Name, Requested: move.Candidate,
+	}
+	if move.Failover { // a switchover request names the leader, so the agent checks it
+		if _, err := c.loadWithSameLeader(ctx, state, move); err != nil {
+			return result, err
+		}
+	}
+	if m, ok := state.Find(move.Candidate); ok {
+		if lag, known := state.Lag(m.Received()); known {
+			result.LagBefore = &lag
+		}
+	}
+	if !move.At.IsZero() {
+		result.Scheduled = &move.At
+	}
+	start := c.opts.Now()
+	resp, err := c.sendSwitchover(ctx, state, move)
+	result.Seconds = c.opts.Now().Sub(start).Seconds()
+	if notDelivered(err) {
+		c.noticef("could not reach the agent: %s", err)
+		c.noticef("writing the request to the consensus store instead")
+		result.Message = move.Word() + " request written to the consensus store; the agents will carry it out"
+		return result, c.writeSwitchover(ctx, state, move)
+	}
+	if resp.ambiguous {
+		resp.Outcome = c.inferSwitchoverOutcome(ctx, state)
+	}
+	if err := switchoverError(state.Scope, move, resp, err); err != nil {
+		return result, err
+	}
+	result.Message = resp.Text
+	after, err := c.Load(ctx)
+	if err != nil {
+		return result, fmt.Errorf("%s, but %w", result.Message, err)
+	}
+	result.After = cluster.ViewOf(after, c.opts.Namespace)
+	result.After.Problems = append(result.After.Problems, cluster.Problems(after)...)
+	result.Leader = result.After.Leader
+	return result, nil
+}
+
+// switchoverError converts the return values of sendSwitchover into an error, which is nil on success.
+func switchoverError(scope string, move cluster.Move, resp Response, err error) error {
+	if err == nil {
+		err = resp.err()
+	}
+	switch resp.Outcome {
+	case restapi.OutcomeDone, restapi.OutcomeScheduled:
+		return nil
+	case restapi.OutcomeUnknown:
+		return WithHint(fmt.Errorf("the outcome of the %s is unknown: %w", move.Word(), err),
+			"it may still be in progress; check before you retry: pghactl list %s", scope)
+	case restapi.OutcomeFailed:
+		return withWhyHint(fmt.Errorf("%s failed: %w", move.Word(), err), scope)
+	default:
+		return withWhyHint(fmt.Errorf("%s refused: %w", move.Word(), err), scope)
+	}
+}
+
+// inferSwitchoverOutcome interprets a 503 from Patroni, which means either "failed" or "status unknown" (row R-108).
+// The switchover has definitely failed only if the request is gone and the previous leader still holds the leader key.
+func (c *Client) inferSwitchoverOutcome(ctx context.Context, before *cluster.State) restapi.Outcome {
+	now, err := c.Load(ctx)
+	if err == nil && now.Failover.IsZero() && now.Leader.Name == before.Leader.Name {
+		return restapi.OutcomeFailed
+	}
+	return restapi.OutcomeUnknown
+}
+
+// loadWithSameLeader loads the cluster and fails if its leader differs from the one in before. A failover may proceed
+// if there is no leader any more.
+func (c *Client) loadWithSameLeader(
+	ctx context.Context, before *cluster.State, move cluster.Move,
+) (*cluster.State, error) {
+	now, err := c.Load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if now.Leader.Name == before.Leader.Name || now.Leader.Name == "" && move.Failover {
+		return now, nil
+	}
+	return nil, withRecheckHint(errors.New("the leader changed in the meantime; nothing was done"), before.Scope)
+}
+
+// sendSwitchover sends the request to the leader, or to the candidate if there is no leader.
+func (c *Client) sendSwitchover(ctx context.Context, state *cluster.State, move cluster.Move) (Response, error) {
+	target, ok := state.LeadingMember()
+	if !ok {
+		target, _ = state.Find(move.Candidate)
+	}
+	body := map[string]any{}
+	if !move.Failover {
+		body["leader"] = move.Leader
+	}
+	if move.Candidate != "" {
+		body["candidate"] = move.Candidate
+	}
+	if !move.At.IsZero() {
+		body["scheduled_at"] = move.At.Format(time.RFC3339)
+	}
+	defer c.startStep(move.Word())()
+	resp, err := c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/"+move.Word(), body)
+	if resp.Status == http.StatusNotImplemented && !move.Failover { // old versions of Patroni
+		return c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/failover", body)
+	}
+	return resp, err
+}
+
+// writeSwitchover writes the request to the consensus store, where the agents pick it up (row L-27). It does not wait
+// for the outcome, because the agent that would report it is unreachable.
+func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, move cluster.Move) error {
+	now, err := c.loadWithSameLeader(ctx, before, move)
+	if err != nil {
+		return err
+	}
+	kv, _ := now.Snapshot.Get(dcs.KeyFailover)
+	request := election.FailoverRequest{Leader: move.Leader, Candidate: move.Candidate, ScheduledAt: move.At}
+	if move.Failover {
+		request.Leader = ""
+	}
+	written, err := c.apply(ctx, dcs.ReplaceFailover(kv.ModRevision, request))
+	if err == nil && !written {
+		err = withRecheckHint(errors.New("another client wrote a request at the same time"), now.Scope)
+	}
+	if err != nil {
+		return fmt.Errorf("could not write the %s request: %w", move.Word(), err)
+	}
+	return nil
+}
+
+// SwitchoverScheduled reports whether a switchover is scheduled for a later time.
+func SwitchoverScheduled(state *cluster.State) bool {
+	return !state.Failover.IsZero() && !state.Failover.ScheduledAt.IsZero()
+}
+
+// FlushSwitchover cancels the scheduled switchover, if there is one. If no agent accepts the request, it clears the
+// key in the consensus store, provided that the key still holds the switchover in state.
+func (c *Client) FlushSwitchover(ctx context.Context, state *cluster.State) (MemberResult, error) {
+	result := MemberResult{Action: ActionFlushSwitchover, OK: true}
+	if !SwitchoverScheduled(state) {
+		result.Outcome, result.Message = restapi.OutcomeNotNeeded, "no pending scheduled switchover"
+		return c.publish(result), nil
+	}
+	for _, m := range leaderFirst(state) {
+		resp, err := c.send(ctx, m, http.MethodDelete, "/switchover", nil)
+		attempt := newResult(m, ActionFlushSwitchover, resp, err,
+			successMessages{restapi.OutcomeDone: resp.Text, restapi.OutcomeNotNeeded: resp.Text})
+		if attempt.OK {
+			return c.publish(attempt), nil
+		}
+		c.noticef("%s", attempt.Message)
+	}
+	cleared, err := c.apply(ctx, dcs.ClearFailover(state.Failover.ModRevision))
+	if err == nil && !cleared {
+		err = withRecheckHint(errors.New("another client changed it in the meantime"), state.Scope)
+	}
+	if err != nil {
+		return MemberResult{}, fmt.Errorf("could not cancel the scheduled switchover: %w", err)
+	}
+	result.Outcome, result.Message = restapi.OutcomeDone, "scheduled switchover deleted from the consensus store"
+	return c.publish(result), nil
+}

@@ -1,0 +1,274 @@
+package admin
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Severity is the effect that a Finding has on a configuration change.
+type Severity int
+
+// The severities, in ascending order.
+const (
+	// SeverityWarning never blocks a change. It also applies to mistakes in settings that the change leaves as they
+	// are, so that an operator can change one setting during an incident without fixing all others first.
+	SeverityWarning Severity = iota
+	// SeverityStrict marks a value that agents would replace with a usable one. pghactl rejects it. The REST API and
+	// patronictl mode accept it, as Patroni does.
+	SeverityStrict
+	// SeverityError blocks the change on every interface.
+	SeverityError
+)
+
+// Finding is one mistake in a dynamic configuration.
+type Finding struct {
+	Severity Severity
+	Message  string // names the setting and its value
+	Hint     string // may be empty
+}
+
+// String returns the message followed by the hint.
+func (f Finding) String() string {
+	if f.Hint == "" {
+		return f.Message
+	}
+	return f.Message + "; " + f.Hint
+}
+
+// Findings is the result of ValidateConfig.
+type Findings []Finding
+
+// First returns the first finding that has at least the given severity.
+func (fs Findings) First(minimum Severity) (Finding, bool) {
+	i := slices.IndexFunc(fs, func(f Finding) bool { return f.Severity >= minimum })
+	if i < 0 {
+		return Finding{}, false
+	}
+	return fs[i], true
+}
+
+// ConfigChange is a proposed change of the dynamic configuration (the /config key).
+type ConfigChange struct {
+	Before, After []byte // JSON; Before may be empty or invalid
+	Cluster       election.Cluster
+	// InEffect is the configuration that the agents currently use. If it is nil, it is derived from Before.
+	InEffect *config.Dynamic
+}
+
+// ValidateConfig checks a change of the dynamic configuration. It is the only validator for /config: pghactl, the
+// REST API and pgha.declared all use it. It performs no I/O.
+func ValidateConfig(change ConfigChange) Findings {
+	v := validator{cluster: change.Cluster, reported: map[string]bool{}}
+	v.before, _ = ParseConfig(change.Before) // an invalid document counts as empty
+	v.after, _ = ParseConfig(change.After)   // ParseDynamic reports the error below
+	current := config.DefaultDynamic()
+	if change.InEffect != nil {
+		current = *change.InEffect
+	} else if d, _, err := config.ParseDynamic(change.Before); err == nil {
+		current = d
+	}
+	next, warnings, err := config.ParseDynamic(change.After)
+	if err == nil {
+		if reason := config.Refusal(change.Before, change.After); reason != "" {
+			v.add(SeverityError, reason, "")
+		}
+		v.checkDemotion(current.StandbyCluster, next.StandbyCluster)
+	}
+	v.checkTiming()
+	v.checkSizes()
+	if err != nil {
+		v.addParseError(err)
+		return v.findings
+	}
+	v.checkPatroniTTL(current.TTL, next.TTL)
+	v.checkPatroniQuorum(current.SynchronousMode, next.SynchronousMode)
+	for _, w := range warnings {
+		key, _, _ := strings.Cut(w.Path, ".")
+		repeated := slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() })
+		if !repeated && !v.reported[key] && !slices.Contains(timingKeys(), key) {
+			v.add(SeverityWarning, w.String(), "")
+		}
+	}
+	return v.findings
+}
+
+type validator struct {
+	cluster       election.Cluster
+	before, after map[string]any
+	reported      map[string]bool // top-level keys that already have a finding
+	findings      Findings
+}
+
+func (v *validator) add(severity Severity, message, hint string) {
+	v.findings = append(v.findings, Finding{Severity: severity, Message: message, Hint: hint})
+}
+
+// addStrict adds a finding about keys. It is only a warning if the change modifies none of them.
+func (v *validator) addStrict(message, hint string, keys ...string) {
+	severity := SeverityWarning
+	for _, key := range keys {
+		v.reported[key] = true
+		if !reflect.DeepEqual(v.before[key], v.after[key]) {
+			severity = SeverityStrict
+		}
+	}
+	v.add(severity, message, hint)
+}
+
+// addParseError reports a document that agents would reject as a whole. Writing it would have no effect, so it is an
+// error even if the invalid setting was there before.
+func (v *validator) addParseError(err error) {
+	problems, ok := errors.AsType[config.Problems](err)
+	if !ok {
+		v.add(SeverityError, err.Error(), "")
+	}
+	for _, p := range problems {
+		hint := p.Want
+		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
+			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
+		}
+		v.add(SeverityError, fmt.Sprintf("%s: invalid value %s", p.Path, p.Value), hint)
+	}
+}
+
+// checkDemotion rejects a new standby_cluster section while there is no primary, because only a running primary can
+// verify that the remote cluster has all of its WAL.
+func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
+	leader, _ := v.cluster.Member(v.cluster.Leader.Name)
+	// A standby leader counts too: its section may have lost its source.
+	hasPrimary := v.cluster.Leader.Present &&
+		(cluster.IsPrimaryRole(leader.Role) || leader.Role == restapi.RoleStandbyLeader)
+	if next == nil || current != nil || next.GivesUp != 0 || hasPrimary {
+		return
+	}
+	v.add(SeverityError, "standby_cluster: there is no primary to verify that the remote cluster has all commits",
+		"wait for a primary, or discard the commits that only this cluster has: "+
+			"pghactl demote-cluster --give-up-commits")
+}
+
+// checkPatroniTTL rejects a ttl below Patroni's minimum in a mixed cluster (docs/safety.md, hazard 18). A ttl that was
+// already that short may stay.
+func (v *validator) checkPatroniTTL(current, next time.Duration) {
+	names := v.memberNames(func(m election.Member) bool { return !m.IsPgha() })
+	if next >= election.PatroniTTL || names == "" {
+		return
+	}
+	minimum := int(election.PatroniTTL.Seconds())
+	v.add(errorIf(next != current),
+		fmt.Sprintf("ttl: %d is below the minimum of %d for members that run Patroni (%s)",
+			int(next.Seconds()), minimum, names),
+		fmt.Sprintf("migrate those members to pgha first, or set ttl to %d", minimum))
+}
+
+// checkPatroniQuorum rejects quorum commit while a member would treat it as asynchronous replication.
+func (v *validator) checkPatroniQuorum(current, next config.SyncMode) {
+	names := v.memberNames(dcs.IgnoresQuorum)
+	if next != config.SyncQuorum || names == "" {
+		return
+	}
+	v.add(errorIf(next != current),
+		"synchronous_mode: quorum is not supported by members that run Patroni older than 4.0 ("+names+")",
+		"migrate those members to pgha first, or set synchronous_mode: true")
+}
+
+func errorIf(changed bool) Severity {
+	if changed {
+		return SeverityError
+	}
+	return SeverityWarning
+}
+
+func (v *validator) memberNames(match func(election.Member) bool) string {
+	var names []string
+	for _, m := range v.cluster.Members {
+		if match(m) {
+			names = append(names, m.Name)
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+// Minimum values of the timing settings, in seconds.
+const minTTL, minLoopWait, minRetryTimeout = 3, 1, 1
+
+func timingKeys() []string { return []string{"ttl", "loop_wait", "retry_timeout"} }
+
+// checkTiming verifies that loop_wait + 2 * retry_timeout fits into ttl. The lease is renewed every third of ttl, and
+// one heartbeat or one failed request must not consume the remainder.
+func (v *validator) checkTiming() {
+	defaults := config.DefaultDynamic()
+	ttl, ttlOK := v.seconds("ttl", minTTL, defaults.TTL)
+	loopWait, loopWaitOK := v.seconds("loop_wait", minLoopWait, defaults.LoopWait)
+	retry, retryOK := v.seconds("retry_timeout", minRetryTimeout, defaults.RetryTimeout)
+	sum := loopWait + 2*retry
+	if !ttlOK || !loopWaitOK || !retryOK || sum <= ttl {
+		return
+	}
+	hint := fmt.Sprintf("raise ttl to %v, or lower retry_timeout to %d", sum, int((ttl-loopWait)/2))
+	if loopWait+2*minRetryTimeout > ttl {
+		hint = fmt.Sprintf("raise ttl to %v, or lower loop_wait and retry_timeout", sum)
+	}
+	message := fmt.Sprintf("ttl: %v is less than loop_wait + 2 * retry_timeout = %v + 2 * %v = %v",
+		ttl, loopWait, retry, sum)
+	v.addStrict(message, hint, timingKeys()...)
+}
+
+// seconds returns the value of a timing setting. If the value is invalid, it adds a finding and returns false.
+func (v *validator) seconds(key string, minimum float64, fallback time.Duration) (float64, bool) {
+	value, present := v.after[key]
+	if !present {
+		return fallback.Seconds(), true
+	}
+	n, ok := asNumber(value)
+	switch {
+	case !ok:
+		v.addStrict(fmt.Sprintf("%s: %s is not a number of seconds", key, formatValue(value)),
+			fmt.Sprintf("use a number without a unit, such as %s: %v", key, fallback.Seconds()), key)
+	case n < minimum:
+		v.addStrict(fmt.Sprintf("%s: %s is too small", key, formatValue(value)),
+			fmt.Sprintf("the minimum is %v seconds", minimum), key)
+	}
+	return n, ok && n >= minimum
+}
+
+// checkSizes finds sizes with a unit, which agents would replace with the default (row C-145).
+func (v *validator) checkSizes() {
+	for _, key := range []string{"maximum_lag_on_failover", "maximum_lag_on_syncnode"} {
+		value, present := v.after[key]
+		if n, ok := asNumber(value); !present || ok && n == float64(int64(n)) {
+			continue
+		}
+		hint := "use a number of bytes without a unit"
+		if text, ok := value.(string); ok {
+			if bytes, err := pgoptions.ParseBytes(text, 1); err == nil {
+				hint += fmt.Sprintf(": %s: %d", key, bytes)
+			}
+		}
+		v.addStrict(fmt.Sprintf("%s: %s is not a number of bytes", key, formatValue(value)), hint, key)
+	}
+}
+
+func asNumber(value any) (float64, bool) {
+	number, _ := value.(json.Number)
+	f, err := number.Float64()
+	return f, err == nil
+}
+
+// formatValue returns value as JSON, which is also valid YAML.
+func formatValue(value any) string {
+	text, _ := json.Marshal(value) // falls back to Go syntax
+	return cmp.Or(string(text), fmt.Sprint(value))
+}

@@ -1,0 +1,88 @@
+package admin
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+)
+
+func TestValidateConfig_Severity(t *testing.T) {
+	t.Parallel()
+	withMember := func(m election.Member) election.Cluster {
+		m.Name = "b"
+		return election.Cluster{Members: []election.Member{{Name: "a", PghaVersion: "1"}, m}}
+	}
+	ledBy := func(role string) election.Cluster {
+		c := withMember(election.Member{Role: role, PghaVersion: "1"})
+		c.Leader = election.Leader{Present: true, Name: "b"}
+		return c
+	}
+	pgha := withMember(election.Member{Version: "4.1.4", PghaVersion: "1"})
+	patroni3, patroni4 := withMember(election.Member{Version: "3.3.2"}), withMember(election.Member{Version: "4.0.1"})
+	unversioned := withMember(election.Member{})
+	const (
+		none    Severity = -1
+		plain            = `{"ttl":30}`
+		sync             = `{"ttl":30,"synchronous_mode":true}`
+		quorum           = `{"ttl":30,"synchronous_mode":"quorum"}`
+		standby          = `{"standby_cluster":{"host":"far"}}`
+		discard          = `{"standby_cluster":{"host":"far","gives_up_timeline":3}}`
+		invalid          = `{"synchronous_mode":"sometimes"}`
+	)
+	for _, tc := range []struct {
+		name          string
+		cluster       election.Cluster
+		before, after string
+		want          Severity
+		text          string
+	}{
+		{"quorum with Patroni 3", patroni3, sync, quorum, SeverityError, "(b)"},
+		{"quorum with Patroni of unknown version", unversioned, plain, quorum, SeverityError, "(b)"},
+		{"quorum with Patroni 4", patroni4, plain, quorum, none, ""},
+		{"quorum with pgha only", pgha, plain, quorum, none, ""},
+		{"quorum already enabled", patroni3, quorum, quorum, SeverityWarning, "(b)"},
+		{"synchronous mode with Patroni 3", patroni3, plain, sync, none, ""},
+		{"short ttl with pgha only", pgha, plain, `{"ttl":10}`, none, ""},
+		{"short ttl with Patroni", patroni4, plain, `{"ttl":19}`, SeverityError, "(b)"},
+		{"minimum ttl of Patroni", patroni4, plain, `{"ttl":20}`, none, ""},
+		{"short ttl unchanged", patroni4, `{"ttl":10}`, `{"ttl":10}`, SeverityWarning, "(b)"},
+		{"demotion with a primary", ledBy("primary"), plain, standby, none, ""},
+		{"demotion without a leader", pgha, plain, standby, SeverityError, "no primary"},
+		{"demotion before the leader is promoted", ledBy("replica"), plain, standby, SeverityError, "no primary"},
+		{"demotion that discards commits", pgha, plain, discard, none, ""},
+		{"already a standby cluster", pgha, standby, standby, none, ""},
+		{"promotion without a leader", pgha, standby, plain, none, ""},
+		{"inconsistent timing", pgha, plain, `{"ttl":5}`, SeverityStrict, "raise ttl to 9"},
+		{"inconsistent timing unchanged", pgha, `{"ttl":5}`, `{"ttl":5}`, SeverityWarning, "raise ttl to 9"},
+		{"size with a unit", pgha, `{}`, `{"maximum_lag_on_failover":"1MB"}`, SeverityStrict, "1048576"},
+		{"misspelled key", pgha, `{}`, `{"failsafe_mod":true}`, SeverityWarning, "failsafe_mode"},
+		{"invalid value unchanged", pgha, invalid, invalid, SeverityError, "same edit"},
+		{"not an object", pgha, plain, `[]`, SeverityError, ""},
+	} {
+		change := ConfigChange{Before: []byte(tc.before), After: []byte(tc.after), Cluster: tc.cluster}
+		worst := Finding{Severity: none}
+		for _, f := range ValidateConfig(change) {
+			if f.Severity > worst.Severity {
+				worst = f
+			}
+		}
+		if worst.Severity != tc.want || !strings.Contains(worst.String(), tc.text) {
+			t.Errorf("%s: got severity %d, %q; want %d, %q", tc.name, worst.Severity, worst, tc.want, tc.text)
+		}
+	}
+}
+
+// Agents keep their last valid configuration while the stored one is invalid, so repairing it is not a demotion.
+func TestValidateConfig_ComparesWithConfigInEffect(t *testing.T) {
+	t.Parallel()
+	change := ConfigChange{Before: []byte("garbage"), After: []byte(`{"standby_cluster":{"host":"far"}}`)}
+	if _, rejected := ValidateConfig(change).First(SeverityError); !rejected {
+		t.Error("accepted a demotion without a primary")
+	}
+	change.InEffect = &config.Dynamic{StandbyCluster: &config.StandbyCluster{Host: "far"}}
+	if f, rejected := ValidateConfig(change).First(SeverityError); rejected {
+		t.Errorf("rejected the repair of a standby cluster's configuration: %s", f)
+	}
+}

@@ -2,10 +2,7 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
 	"fmt"
-	"net"
 	"strings"
 
 	"github.com/pgha/pgha/cmd/internal/consensus"
@@ -32,7 +29,7 @@ func loadSettings(e *env, path string) (settings, error) {
 		if cfg.RestAPI.TLS() {
 			scheme = "https://"
 		}
-		s.ownAPI = scheme + address + "/patroni"
+		s.localAPI = scheme + address + "/patroni"
 	}
 	ctl := cfg.Ctl
 	s.rest = client.Options{
@@ -51,23 +48,10 @@ func hasAgentVariables(environ []string) bool {
 	return false
 }
 
-// openAgents makes the client of the members' REST API.
-func openAgents(s settings) (*client.Client, error) {
+// newAgentClient makes the client of the members' REST API.
+func newAgentClient(s settings) (*client.Client, error) {
 	s.rest.UserAgent = "pghactl/" + buildinfo.Version()
 	return client.New(s.rest)
-}
-
-// errNoAddress: nobody can be asked whose address is not known.
-var errNoAddress = errors.New("it publishes no API address")
-
-// notReached says that a request certainly never reached the agent: no connection was made.
-func notReached(err error) bool {
-	if failed, ok := errors.AsType[*client.Error](err); ok {
-		dial, ok := errors.AsType[*net.OpError](failed.Err)
-		certificate, _ := errors.AsType[*tls.CertificateVerificationError](failed.Err)
-		return failed.Kind == client.KindRefused || failed.Kind == client.KindName || ok && dial.Op == "dial" || certificate != nil
-	}
-	return errors.Is(err, errNoAddress)
 }
 
 // openEtcd is the real store. Connections are made when they are needed, so an error here is one of

@@ -13,14 +13,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/buildinfo"
-	"github.com/pgha/pgha/internal/dcs"
 )
 
 // store is the part of the consensus store that an operator's tool needs.
 type store interface {
-	Load(ctx context.Context) (dcs.Snapshot, error)
-	Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error)
+	admin.Store
 	Close() error
 }
 
@@ -37,13 +36,13 @@ type env struct {
 	now        func() time.Time
 	environ    []string // NAME=value
 	// pause waits; it returns early, with the context's error, when the context ends.
-	pause func(context.Context, time.Duration) error
+	sleep func(context.Context, time.Duration) error
 
 	configDir string // of the user: ~/.config
 	etcDir    string // /etc/pgha
 
 	openStore func(context.Context, settings) (store, error)
-	typed     *bufio.Reader // stdin, as all questions of a command read it
+	input     *bufio.Reader // stdin, as all questions of a command read it
 	// edit opens an editor on a file and returns when the user has closed it.
 	edit func(ctx context.Context, path string) error
 }
@@ -59,7 +58,7 @@ func osEnv() *env {
 		version:   buildinfo.Version(),
 		now:       time.Now,
 		environ:   os.Environ(),
-		pause:     pauseFor,
+		sleep:     admin.Sleep,
 		configDir: userConfigDir(os.Getenv),
 		etcDir:    "/etc/pgha",
 		openStore: openEtcd,
@@ -70,17 +69,6 @@ func osEnv() *env {
 func isTerminal(f *os.File) bool {
 	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
 	return err == nil
-}
-
-func pauseFor(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-t.C:
-		return nil
-	}
 }
 
 func userConfigDir(getenv func(string) string) string {
@@ -105,7 +93,7 @@ func runEditor(ctx context.Context, getenv func(string) string, path string) err
 		}
 	}
 	if len(words) == 0 {
-		return withHint(fmt.Errorf("no editor found"),
+		return admin.WithHint(fmt.Errorf("no editor found"),
 			"set EDITOR, or change single values with -s NAME=VALUE")
 	}
 	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...) //nolint:forbidigo // an editor may be killed
@@ -128,6 +116,6 @@ func (e *env) getenv(name string) string {
 }
 
 // say prints talk.
-func (e *env) say(format string, args ...any) {
+func (e *env) infof(format string, args ...any) {
 	fmt.Fprintf(e.stderr, format+"\n", args...)
 }

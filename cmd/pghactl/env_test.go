@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/admin"
 )
 
 func TestWatchingGoesOnOverErrorsUntilInterrupted(t *testing.T) {
@@ -18,7 +20,7 @@ func TestWatchingGoesOnOverErrorsUntilInterrupted(t *testing.T) {
 	looks := 0
 	ctx, cancel := context.WithCancel(t.Context())
 	var waited []time.Duration
-	e.pause = func(ctx context.Context, d time.Duration) error {
+	e.sleep = func(ctx context.Context, d time.Duration) error {
 		waited = append(waited, d)
 		if looks == 3 {
 			cancel()
@@ -52,9 +54,9 @@ func TestElapsedTimeIsDrawnOnATerminalAndWipedAtTheEnd(t *testing.T) {
 	var b bytes.Buffer
 	clock := newFakeClock()
 	drawn := make(chan struct{}, 1)
-	s := &session{env: &env{
+	e := &env{
 		stderr: &b, stderrTTY: true, now: clock.Now,
-		pause: func(ctx context.Context, _ time.Duration) error {
+		sleep: func(ctx context.Context, _ time.Duration) error {
 			select {
 			case drawn <- struct{}{}:
 			default:
@@ -63,8 +65,8 @@ func TestElapsedTimeIsDrawnOnATerminalAndWipedAtTheEnd(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		},
-	}}
-	stop := s.showElapsed(t.Context(), "switchover")
+	}
+	stop := showElapsed(e, "switchover")
 	<-drawn
 	stop()
 	if want := "\r\x1b[Kswitchover: 0s\r\x1b[K"; b.String() != want {
@@ -93,10 +95,10 @@ func TestEditorComesFromTheEnvironmentWithItsArguments(t *testing.T) {
 func TestPauseEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := pauseFor(ctx, time.Hour); !errors.Is(err, context.Canceled) {
+	if err := admin.Sleep(ctx, time.Hour); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
-	if err := pauseFor(t.Context(), time.Nanosecond); err != nil {
+	if err := admin.Sleep(t.Context(), time.Nanosecond); err != nil {
 		t.Errorf("got %v", err)
 	}
 }
@@ -128,7 +130,7 @@ func TestOnlyASwitchOnATerminalIsAsked(t *testing.T) {
 	} {
 		e, _, _ := offline()
 		e.stdin, e.stdinTTY = strings.NewReader(tc.typed), tc.tty
-		if err := newAsker(e, tc.force).confirm("Sure?"); !errors.Is(err, tc.want) {
+		if err := newPrompter(e, tc.force).confirm("Sure?"); !errors.Is(err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
 	}

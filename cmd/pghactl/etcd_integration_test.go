@@ -98,11 +98,11 @@ func TestAgainstRealEtcd(t *testing.T) {
 		code int
 		want string
 	}{
-		{[]string{"list", "demo"}, exitDone, "a       10.0.0.1  Leader  running   1"},
-		{[]string{"edit-config", "demo", "-s", "ttl=12", "--force"}, exitDone, "+ttl: 12"},
-		{[]string{"show-config", "demo"}, exitDone, "ttl: 12"},
-		{[]string{"dsn", "demo"}, exitDone, "host=10.0.0.1 port=5432"},
-		{[]string{"remove", "demo", "--force", "--leader", "a"}, exitDone, "4 keys"},
+		{[]string{"list", "demo"}, exitOK, "a       10.0.0.1  Leader  running   1"},
+		{[]string{"edit-config", "demo", "-s", "ttl=12", "--force"}, exitOK, "+ttl: 12"},
+		{[]string{"show-config", "demo"}, exitOK, "ttl: 12"},
+		{[]string{"dsn", "demo"}, exitOK, "host=10.0.0.1 port=5432"},
+		{[]string{"remove", "demo", "--force", "--leader", "a"}, exitOK, "4 keys"},
 		{[]string{"list", "demo"}, exitFailed, ""},
 	} {
 		code, stdout, stderr := command(tc.args...)

@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -27,9 +28,10 @@ type listOptions struct {
 func newListCmd(a *app) *cobra.Command {
 	var opt listOptions
 	cmd := &cobra.Command{
-		Use:     "list [CLUSTER…]",
-		Aliases: []string{"ls"},
-		Short:   "Show the members of a cluster and what is wrong",
+		Use:        "list [CLUSTER…]",
+		Aliases:    []string{"ls"},
+		SuggestFor: []string{"status", "members"},
+		Short:      "Show the members of a cluster and what is wrong",
 		Long: `Show the members of one or more clusters: role, state, timeline and how far each standby is behind.
 
 What is wrong is said below the table, with what the member itself says about it and what to do.
@@ -64,11 +66,6 @@ replicatefrom stands below the member it names, every other one below the leader
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
-}
-
-func addFormatFlag(cmd *cobra.Command, into *string) {
-	cmd.Flags().StringVarP(into, "format", "f", "", "patronictl's formats: pretty, tsv, json or yaml (rows keyed by column title)")
-	completeWith(cmd, "format", formatPretty, formatTSV, formatJSON, formatYAML)
 }
 
 func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) error {
@@ -113,18 +110,16 @@ func (a *app) loadView(ctx context.Context, name string, explain bool) (*cluster
 		return nil, err
 	}
 	defer s.close()
-	c, err := s.load(ctx)
-	if errors.Is(err, errNoCluster) && a.env.patronictl { // which shows an empty one
+	c, err := s.Load(ctx)
+	if errors.Is(err, admin.ErrNoCluster) && a.env.patronictl { // patronictl shows an empty cluster
 		c, err = cluster.Decode(dcs.Snapshot{}, s.settings.scope), nil
 	}
 	if err != nil {
-		return nil, err
+		return nil, withStoreHint(err, s.settings)
 	}
-	v := cluster.ViewOf(c, s.settings.namespace)
-	v.Problems = append(v.Problems, cluster.Problems(c)...)
-	v.Problems = append(v.Problems, cluster.GarbledKeys(c, s.settings.basePath())...)
+	v := s.Status(c)
 	if explain {
-		s.explain(ctx, v)
+		s.AddReports(ctx, v)
 	}
 	return v, nil
 }

@@ -35,7 +35,7 @@ func run(ctx context.Context, e *env, args []string) int {
 	root.SetErr(e.stderr)
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		e.report(e.stderr, err)
+		e.printError(e.stderr, err)
 	}
 	return exitCode(err)
 }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"go.uber.org/goleak"
+
+	"github.com/pgha/pgha/internal/admin"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -25,8 +27,8 @@ func TestEveryCommandHasHelpWithExamples(t *testing.T) {
 		if cmd.Short == "" || cmd.Long == "" || !strings.Contains(cmd.Example, "pghactl ") {
 			t.Errorf("%s: wants a short text, a long text and an example", cmd.CommandPath())
 		}
-		for line := range strings.SplitSeq(cmd.Long+"\n"+cmd.Example, "\n") {
-			if textWidth(line) > 110 {
+		for line := range strings.SplitSeq(cmd.Long+"\n"+cmd.UsageString(), "\n") {
+			if textWidth(line) > 100 {
 				t.Errorf("%s: help line is too long: %q", cmd.CommandPath(), line)
 			}
 		}
@@ -40,7 +42,7 @@ func TestEveryCommandHasHelpWithExamples(t *testing.T) {
 func TestHelpIsDataAndExitsWithZero(t *testing.T) {
 	for _, args := range [][]string{{}, {"--help"}, {"help", "list"}, {"switchover", "--help"}} {
 		e, stdout, stderr := offline()
-		if code := run(t.Context(), e, args); code != exitDone {
+		if code := run(t.Context(), e, args); code != exitOK {
 			t.Errorf("%q: exit status %d, stderr %s", args, code, stderr)
 		}
 		if !strings.Contains(stdout.String(), "Usage:") || stderr.Len() > 0 {
@@ -52,7 +54,7 @@ func TestHelpIsDataAndExitsWithZero(t *testing.T) {
 func TestCompletionScriptsAreWritten(t *testing.T) {
 	for _, shell := range []string{"bash", "zsh", "fish"} {
 		e, stdout, stderr := offline()
-		if code := run(t.Context(), e, []string{"completion", shell}); code != exitDone {
+		if code := run(t.Context(), e, []string{"completion", shell}); code != exitOK {
 			t.Errorf("%s: exit status %d: %s", shell, code, stderr)
 		}
 		if !strings.Contains(stdout.String(), "pghactl") {
@@ -62,9 +64,9 @@ func TestCompletionScriptsAreWritten(t *testing.T) {
 }
 
 func TestTheAdviceNearestToTheCauseIsPrinted(t *testing.T) {
-	inner := withHint(errAborted, "inner advice")
+	inner := admin.WithHint(errAborted, "inner advice")
 	var b bytes.Buffer
-	reportError(&b, withHint(inner, "outer advice"))
+	new(env).printError(&b, admin.WithHint(inner, "outer advice"))
 	want := "pghactl: error: aborted, nothing was changed\npghactl: hint: inner advice\n"
 	if b.String() != want {
 		t.Errorf("got %q, want %q", b.String(), want)

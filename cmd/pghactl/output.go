@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/admin"
 )
 
 // Output formats of -o.
@@ -37,7 +39,7 @@ func (o *outputFlag) check() error {
 	case formatTable, formatJSON, formatYAML:
 		return nil
 	default:
-		return withHint(usagef("unknown output format %q", o.format), "use -o table, -o json or -o yaml")
+		return admin.WithHint(usagef("unknown output format %q", o.format), "use -o table, -o json or -o yaml")
 	}
 }
 
@@ -53,7 +55,7 @@ func checkFormat(format string) (string, error) {
 	case "yml":
 		return formatYAML, nil
 	default:
-		return "", withHint(usagef("unknown format %q", format), "use -f pretty, tsv, json or yaml; -o chooses pgha's own formats")
+		return "", admin.WithHint(usagef("unknown format %q", format), "use -f pretty, tsv, json or yaml; -o chooses pgha's own formats")
 	}
 }
 

@@ -2,11 +2,14 @@ package main
 
 import (
 	"bytes"
+	"maps"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 )
 
@@ -20,6 +23,9 @@ func jsonNames(t reflect.Type, into map[string]bool) {
 	}
 	for field := range t.Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if field.Anonymous {
+			jsonNames(field.Type, into)
+		}
 		if name == "" || name == "-" || into[t.Name()+"."+name] {
 			continue
 		}
@@ -29,28 +35,32 @@ func jsonNames(t reflect.Type, into map[string]bool) {
 }
 
 func TestEveryFieldOfTheOutputIsDocumented(t *testing.T) {
-	text, err := os.ReadFile("OUTPUT.md")
+	text, err := os.ReadFile("../../docs/reference/pghactl-output.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	names := map[string]bool{}
 	for _, v := range []any{
 		cluster.View{},
-		memberWhy{},
-		historyView{},
-		moveView{},
-		actionResult{},
-		pauseView{},
-		promotedView{},
-		editView{},
-		versionView{},
+		admin.Explanation{},
+		admin.HistoryEntry{},
+		admin.SwitchoverResult{},
+		admin.MemberResult{},
+		admin.PauseResult{},
+		admin.PromoteResult{},
+		admin.DemoteResult{},
+		admin.SiteSwitchoverResult{},
+		admin.RemoveResult{},
+		editResult{},
+		versionResult{},
+		endpoint{},
 	} {
 		jsonNames(reflect.TypeOf(v), names)
 	}
-	for _, name := range sortedKeys(names) {
+	for _, name := range slices.Sorted(maps.Keys(names)) {
 		_, field, _ := strings.Cut(name, ".")
 		if !strings.Contains(string(text), "`"+field+"`") {
-			t.Errorf("OUTPUT.md does not mention %s", name)
+			t.Errorf("pghactl-output.md does not mention %s", name)
 		}
 	}
 }
@@ -67,9 +77,9 @@ func TestYAMLKeepsWordsThatOldReadersTakeForBooleans(t *testing.T) {
 }
 
 func TestCompatLagIsRoundedMebibytes(t *testing.T) {
-	for bytes, want := range map[uint64]uint64{0: 0, 1<<19 - 1: 0, 1 << 19: 1, 1 << 20: 1, 3<<20 + 1<<19: 4} {
-		if got := mebibytes(&bytes); got != want {
-			t.Errorf("%d bytes: got %v, want %d", bytes, got, want)
+	for lag, want := range map[uint64]uint64{0: 0, 1<<19 - 1: 0, 1 << 19: 1, 1 << 20: 1, 3<<20 + 1<<19: 4} {
+		if got := mebibytes(&lag); got != want {
+			t.Errorf("%d bytes: got %v, want %d", lag, got, want)
 		}
 	}
 	if mebibytes(nil) != nil {

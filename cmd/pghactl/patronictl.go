@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"path/filepath"
 	"slices"
@@ -11,7 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Called by the name patronictl, through a link, this program keeps that tool's habits, for scripts that were written for it:
@@ -19,11 +23,9 @@ import (
 
 func calledPatronictl(program string) bool { return filepath.Base(program) == "patronictl" }
 
-// patronictlWords puts an error as patronictl does: a sentence behind "Error: ".
-func patronictlWords(err error, hint string) string {
-	text := err.Error()
-	first, size := utf8.DecodeRuneInString(text)
-	text = "Error: " + string(unicode.ToUpper(first)) + text[size:] + "\n"
+// patronictlError puts an error as patronictl does: a sentence behind "Error: ".
+func patronictlError(err error, hint string) string {
+	text := "Error: " + capitalize(err.Error()) + "\n"
 	for line := range strings.SplitSeq(strings.ReplaceAll(hint, "pghactl ", "patronictl "), "\n") {
 		if line != "" {
 			text += "Hint: " + line + "\n"
@@ -32,16 +34,48 @@ func patronictlWords(err error, hint string) string {
 	return text
 }
 
-// sureTo is patronictl's question before something is done to members.
-func sureTo(action string, members []cluster.Member) string {
+func capitalize(text string) string {
+	first, size := utf8.DecodeRuneInString(text)
+	return string(unicode.ToUpper(first)) + text[size:]
+}
+
+// patronictlResult returns patronictl's line for a result, or "" if it is the same as pghactl's.
+func patronictlResult(r admin.MemberResult) string {
+	if resp, ok := errors.AsType[*admin.ResponseError](r.Err); ok && resp.Text != "" {
+		return fmt.Sprintf("Failed: %s for member %s, status code=%d, (%s)", r.Action, r.Member, r.Status, resp.Text)
+	}
+	switch {
+	case !r.OK:
+		return ""
+	case r.Action == admin.ActionFlushRestart && r.Outcome == restapi.OutcomeDone:
+		return "Success: flush scheduled restart for member " + r.Member
+	case r.Action == admin.ActionFlushRestart, r.Action == admin.ActionReload, r.Action == admin.ActionWaitReinit,
+		r.Action == admin.ActionFlushSwitchover && r.Member == "" && r.Outcome == restapi.OutcomeNotNeeded:
+		return capitalize(r.Message)
+	default:
+		return ""
+	}
+}
+
+// patronictlSwitchoverFailure returns patronictl's line for an unsuccessful switchover or failover.
+func patronictlSwitchoverFailure(move cluster.Move, resp *admin.ResponseError) string {
+	result := "failed"
+	if resp.Outcome == restapi.OutcomeUnknown {
+		result = "result unknown"
+	}
+	return fmt.Sprintf("%s %s, details: %d, %s", capitalize(move.Word()), result, resp.Status, resp.Text)
+}
+
+// patronictlMembersPrompt is patronictl's question before something is done to members.
+func patronictlMembersPrompt(action string, members []cluster.Member) string {
 	return "Are you sure you want to " + action + " members " + cluster.JoinNames(members) + "?"
 }
 
 // inAnHour is the example in its questions for a time.
 func (a *app) inAnHour() string { return a.env.now().Add(time.Hour).Format("2006-01-02T15:04") }
 
-// oldMoveQuestion is its question before a switchover or a failover.
-func oldMoveQuestion(c *cluster.State, opt moveOptions) string {
+// patronictlSwitchoverPrompt is its question before a switchover or a failover.
+func patronictlSwitchoverPrompt(c *cluster.State, opt switchoverOptions) string {
 	what := opt.Word() + " cluster " + c.Scope
 	if !opt.At.IsZero() {
 		what = "schedule switchover of cluster " + c.Scope + " at " + opt.At.Format("2006-01-02T15:04:05-07:00")
@@ -53,7 +87,7 @@ func oldMoveQuestion(c *cluster.State, opt moveOptions) string {
 }
 
 // show prints a cluster before something is done to it, and afterwards.
-func (a *app) show(w io.Writer, v *cluster.View) error {
+func (a *app) printTopology(w io.Writer, v *cluster.View) error {
 	if a.env.patronictl {
 		return printCompat(a.env.stdout, []*cluster.View{v}, listOptions{format: formatPretty})
 	}
@@ -66,7 +100,7 @@ func (a *app) refuseGroup() error {
 	if a.global.group == "" {
 		return nil
 	}
-	return withHint(usagef("--group: pgha runs no Citus clusters, and has no groups"), "leave --group out; a Citus cluster stays with Patroni and its own patronictl")
+	return admin.WithHint(usagef("--group: pgha runs no Citus clusters, and has no groups"), "leave --group out; a Citus cluster stays with Patroni and its own patronictl")
 }
 
 // renameShorthands: -c and -d mean something else behind the word query than before it.

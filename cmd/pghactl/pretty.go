@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -157,7 +158,7 @@ func cellText(cell compatCell) string {
 
 func tagsFlow(tags map[string]any) string {
 	var parts []string
-	for _, name := range sortedKeys(tags) {
+	for _, name := range slices.Sorted(maps.Keys(tags)) {
 		parts = append(parts, fmt.Sprintf("%s: %v", name, tags[name]))
 	}
 	return "{" + strings.Join(parts, ", ") + "}"

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -93,5 +94,29 @@ func roundDuration(d time.Duration) time.Duration {
 		return d.Round(time.Second)
 	default:
 		return d.Round(time.Millisecond)
+	}
+}
+
+// showElapsed displays the elapsed time of a step until stop is called. It prints only to a terminal.
+func showElapsed(e *env, step string) (stop func()) {
+	if !e.stderrTTY {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	start, line := e.now(), newProgressLine(e)
+	go func() {
+		defer close(done)
+		defer line.end()
+		for {
+			line.update(fmt.Sprintf("%s: %s", step, roundDuration(e.now().Sub(start))), 0, 0, 0)
+			if e.sleep(ctx, 200*time.Millisecond) != nil {
+				return
+			}
+		}
+	}()
+	return func() {
+		cancel()
+		<-done
 	}
 }

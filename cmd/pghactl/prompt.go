@@ -2,77 +2,88 @@ package main
 
 import (
 	"bufio"
+	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/cluster"
 )
 
-// asker puts questions to the operator. One reader serves all questions of a command, so that
-// nothing typed ahead is lost between two of them.
-type asker struct {
+var errNoTerminal = errors.New("cannot prompt for confirmation: standard input is not a terminal")
+
+// prompter reads the user's responses to prompts.
+type prompter struct {
 	env   *env
-	in    *bufio.Reader
 	force bool
 }
 
-func newAsker(e *env, force bool) *asker {
-	if e.typed == nil {
-		e.typed = bufio.NewReader(e.stdin)
+func newPrompter(e *env, force bool) *prompter {
+	if e.input == nil { // all prompts share one buffer, so that input typed ahead is not lost
+		e.input = bufio.NewReader(e.stdin)
 	}
-	return &asker{env: e, in: e.typed, force: force}
+	return &prompter{env: e, force: force}
 }
 
-// canAsk says whether somebody is there to answer.
-func (a *asker) canAsk() bool { return !a.force && (a.env.stdinTTY || a.env.patronictl) }
+// interactive reports whether prompting is possible. In patronictl mode, responses may come from a pipe.
+func (p *prompter) interactive() bool { return !p.force && (p.env.stdinTTY || p.env.patronictl) }
 
-// words chooses between the own question and that of patronictl, for which scripts wait.
-func (a *asker) words(own, old string, args ...any) string {
-	if a.env.patronictl {
-		return fmt.Sprintf(old, args...)
+// choose returns the compat prompt in patronictl mode, because scripts match its text, and native otherwise.
+func (p *prompter) choose(native, compat string) string {
+	if p.env.patronictl {
+		return compat
 	}
-	return own
+	return native
 }
 
-// line asks for one line; an empty answer gives def.
-func (a *asker) line(question, def string) (string, error) {
-	if def != "" {
-		question += " [" + def + "]"
+// readLine prompts for one line of input. It returns fallback if the line is empty.
+func (p *prompter) readLine(prompt, fallback string) (string, error) {
+	if fallback != "" {
+		prompt += " [" + fallback + "]"
 	}
-	out := a.env.stderr
-	if a.env.patronictl {
-		out = a.env.stdout
+	out := p.env.stderr
+	if p.env.patronictl {
+		out = p.env.stdout
 	}
-	fmt.Fprintf(out, "%s: ", question)
-	text, err := a.in.ReadString('\n')
+	fmt.Fprintf(out, "%s: ", prompt)
+	text, err := p.env.input.ReadString('\n')
 	if err != nil && (err != io.EOF || text == "") {
 		fmt.Fprintln(out)
 		return "", errAborted
 	}
-	text = strings.TrimSpace(text)
-	if text == "" {
-		return def, nil
-	}
-	return text, nil
+	return cmp.Or(strings.TrimSpace(text), fallback), nil
 }
 
-// confirm returns nil only if the operator agrees, or said so on the command line. With nobody to
-// ask it refuses: a script must say --force.
-func (a *asker) confirm(question string) error {
-	if a.force {
+// confirm returns nil if the user agrees or has used --force. It fails if prompting is not possible.
+func (p *prompter) confirm(prompt string) error {
+	if p.force {
 		return nil
 	}
-	if !a.canAsk() {
-		return withHint(fmt.Errorf("standard input is not a terminal, so nobody can confirm"),
-			"add --force (or --yes) to do it without a question")
+	if !p.interactive() {
+		return admin.WithHint(errNoTerminal, "add --force (or --yes) to skip the prompt")
 	}
-	answer, err := a.line(question+" [y/N]", "")
+	input, err := p.readLine(prompt+" [y/N]", "")
 	if err != nil {
 		return err
 	}
-	switch strings.ToLower(answer) {
+	switch strings.ToLower(input) {
 	case "y", "yes":
 		return nil
 	default:
 		return errAborted
 	}
+}
+
+// confirmAction prints a summary of the action and prompts for confirmation. compat is patronictl's prompt.
+func (a *app) confirmAction(c *cluster.State, force bool, summary, compat string) error {
+	if a.env.patronictl {
+		if err := a.printTopology(a.env.stdout, cluster.ViewOf(c, "")); err != nil {
+			return err
+		}
+	}
+	a.env.infof("cluster %s: %s", c.Scope, summary)
+	prompt := newPrompter(a.env, force)
+	return prompt.confirm(prompt.choose("Continue?", compat))
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -50,23 +49,21 @@ An error of the server is printed as a row, and the exit status is 0.`,
 	f.StringVarP(&opt.user, "username", "U", "", "user")
 	f.StringVar(&opt.database, "dbname", "postgres", "database (short: -d)")
 	f.BoolVar(&opt.askPassword, "password", false, "ask for the password")
-	f.StringVarP(&opt.role, "role", "r", "", "role: "+strings.Join(memberRoles(), ", ")+" (default leader)")
-	f.StringVarP(&opt.member, "member", "m", "", "this member")
+	a.addTargetFlags(cmd, &opt.role, &opt.member)
 	f.StringVar(&opt.format, "format", formatTSV, "pretty, tsv, json or yaml")
 	f.StringVar(&opt.delimiter, "delimiter", "\t", "between the columns of tsv")
 	opt.watch.add(cmd)
-	completeWith(cmd, "role", memberRoles()...)
-	a.completeMembers(cmd, "member")
 	return cmd
 }
 
 // refusedQuery is what stands in the place of rows if the server refuses the SQL. Another error is given back.
 func (a *app) refusedQuery(err error, format string) (cols []column, rows [][]compatCell, _ error) {
 	failed, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok {
+	_, loginFailed := errors.AsType[*pgconn.ConnectError](err)
+	if !ok || loginFailed && !a.env.patronictl {
 		return nil, nil, err
 	}
-	a.env.say("%s", failed.Message)
+	a.env.infof("%s", failed.Message)
 	if format != formatTSV {
 		cols = []column{{title: "time"}, {title: "error"}}
 	}
@@ -82,7 +79,7 @@ func (a *app) completeQuery(opt *queryOptions) (err error) {
 	case (opt.command == "") == (opt.file == ""):
 		return usagef("give the SQL by either --command or --file")
 	case opt.role != "" && opt.member != "":
-		return usagef("--role and --member exclude each other")
+		return errRoleAndMember()
 	case opt.file == "":
 		return nil
 	}
@@ -147,34 +144,19 @@ func (a *app) readPassword() (string, error) {
 			fmt.Fprintln(a.env.stderr)
 		}()
 	}
-	return newAsker(a.env, false).line("Password", "")
+	return newPrompter(a.env, false).readLine("Password", "")
 }
 
 // query connects to the first member that fits and answers, and gives the rows of the last statement.
 func (a *app) query(ctx context.Context, name, password string, opt queryOptions) ([]column, [][]compatCell, error) {
-	c, err := a.load(ctx, name)
+	endpoints, err := a.findEndpoints(ctx, name, opt.role, opt.member)
 	if err != nil {
 		return nil, nil, err
 	}
-	var names []string
-	if opt.member != "" {
-		names = []string{opt.member}
-	} else {
-		opt.role = cmp.Or(opt.role, "leader")
-	}
-	members, err := pickMembers(c, names, opt.role)
-	if err != nil {
-		return nil, nil, err
-	}
-	err = errors.New("no member that fits publishes an address")
-	for _, m := range members {
-		host, port := m.HostPort()
-		if host == "" {
-			continue
-		}
+	for _, e := range endpoints {
 		var conn *pgconn.PgConn
-		if conn, err = dialMember(ctx, host, cmp.Or(port, "5432"), password, opt); err != nil {
-			err = fmt.Errorf("member %s: %w", m.Name, err)
+		if conn, err = dialMember(ctx, e.Host, e.Port, password, opt); err != nil {
+			err = fmt.Errorf("member %s: %w", e.Member, err)
 			continue
 		}
 		cols, rows, err := lastRows(ctx, conn, opt.command)

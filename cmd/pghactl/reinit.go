@@ -2,51 +2,52 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 type reinitOptions struct {
-	force      bool
-	cancel     bool
-	fromLeader bool
-	waitOnly   bool
-	wait       waitOptions
+	admin.ReinitOptions
+	force          bool
+	wait, waitOnly bool
+	waitTimeout    time.Duration
 }
 
 func newReinitCmd(a *app) *cobra.Command {
 	var opt reinitOptions
 	cmd := &cobra.Command{
 		Use:   "reinit [CLUSTER] MEMBER…",
-		Short: "Rebuild standbys from another member's data",
-		Long: `Throw a standby's data away and copy it anew from another member. The leader is never rebuilt.
+		Short: "Rebuild standbys from a new base backup",
+		Long: `Replace a standby's data directory with a new base backup from another member. The leader cannot
+be reinitialized, and the cluster must have a leader.
 
-The agent moves the old data aside first. Where there is no space for both, it removes the old data, whatever
-that holds. Nothing happens while there is no leader to copy from, or while no copy could be made: login,
-slot, options and space are tried before the server is stopped. With --wait the progress is shown until the
-member runs again; --wait-only just shows it.`,
-		Example: `  pghactl reinit demo c --wait
-  pghactl reinit demo c --force --from-leader
-  pghactl reinit demo c --wait-only`,
+Before it stops PostgreSQL, the agent checks the replication login, the slot, the backup options
+and the disk space. It preserves the old data directory if there is space for both. Otherwise it
+deletes the old one, even if it holds data that no other member has.
+
+With --wait, the command shows progress until the member is running again.`,
+		Example: `  pghactl reinit node3 --wait
+  pghactl reinit node3 --force --from-leader
+  pghactl reinit node3 --wait-only`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runReinit(cmd.Context(), args, opt)
 		},
 		ValidArgsFunction: a.memberArgs,
 	}
-	addForce(cmd, &opt.force)
-	cmd.Flags().BoolVar(&opt.cancel, "cancel-running", false, "if other work runs on the member, cancel it")
-	cmd.Flags().BoolVar(&opt.fromLeader, "from-leader", false, "copy from the leader, not from another standby")
-	cmd.Flags().BoolVar(&opt.waitOnly, "wait-only", false, "start nothing, show the progress of what runs")
-	opt.wait.add(cmd, "the members are rebuilt and run", 24*time.Hour)
+	f := cmd.Flags()
+	addForceFlag(cmd, &opt.force)
+	f.BoolVar(&opt.CancelRunning, "cancel-running", false, "cancel any other operation that is running on the member")
+	f.BoolVar(&opt.FromLeader, "from-leader", false, "take the base backup from the leader, not from a standby")
+	f.BoolVar(&opt.waitOnly, "wait-only", false, "only show the progress of a running reinitialization")
+	addWaitFlags(cmd, &opt.wait, &opt.waitTimeout, "the members are running again", 24*time.Hour)
 	return cmd
 }
 
@@ -56,169 +57,105 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 		return err
 	}
 	defer s.close()
-	ask := newAsker(a.env, opt.force)
-	members, err := a.reinitMembers(c, names, ask)
+	prompt := newPrompter(a.env, opt.force)
+	members, err := selectStandbys(c, names, prompt)
 	if err != nil {
 		return err
 	}
-	if opt.waitOnly {
-		res := &results{app: a}
-		for _, m := range members {
-			res.add(a.waitReinit(ctx, s, m, "", opt.wait.timeout))
-		}
-		return res.finish("reinitialize")
-	}
-	if !c.Leader.Present {
-		return withHint(fmt.Errorf("cluster %s has no leader to copy from", c.Scope), "see what the members wait for: pghactl why %s", c.Scope)
-	}
 	for _, m := range members {
-		a.env.say("cluster %s: member %s (%s, %s): its data is replaced by a copy%s", c.Scope, m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m), reinitWarning(c, m))
+		if err := admin.CheckReinit(c, m); err != nil && (!opt.waitOnly || c.IsLeader(m)) {
+			return err
+		}
 	}
-	if err := ask.confirm(ask.words("Go ahead?", "%s", sureTo("reinitialize", members))); err != nil {
+	if opt.waitOnly {
+		return a.finishResults("reinitialize", a.waitReinit(ctx, s, members, nil, opt.waitTimeout))
+	}
+	if err := a.confirmReinit(c, members, prompt); err != nil {
 		return err
 	}
-	res := &results{app: a}
+	var results []admin.MemberResult
 	var started []cluster.Member
-	before := map[string]string{}
+	oldDataIDs := map[string]string{}
 	for _, m := range members {
-		if opt.wait.wait {
-			if st, err := s.statusOf(ctx, m); err == nil { // else its agent cannot be asked for anything
-				before[m.Name] = st.Pgha.DataIncarnation
-			}
+		if opt.wait {
+			oldDataIDs[m.Name] = s.DataID(ctx, m)
 		}
-		row := a.startReinit(ctx, s, m, ask, opt)
-		res.add(row)
-		if row.OK {
+		result := a.startReinit(ctx, s, c, m, opt)
+		if results = append(results, result); result.OK && opt.wait {
 			started = append(started, m)
 		}
 	}
-	if opt.wait.wait {
-		for _, m := range started {
-			res.add(a.waitReinit(ctx, s, m, before[m.Name], opt.wait.timeout))
-		}
-	}
-	return res.finish("reinitialize")
+	return a.finishResults("reinitialize", append(results, a.waitReinit(ctx, s, started, oldDataIDs, opt.waitTimeout)...))
 }
 
-// reinitWarning says what is lost besides time.
-func reinitWarning(c *cluster.State, m cluster.Member) string {
-	if c.Config.SyncMode != "" && c.InSync(m.Name) {
-		return "; it is a synchronous standby, so commits wait until another one takes its place"
-	}
-	return ""
-}
-
-func (a *app) reinitMembers(c *cluster.State, names []string, ask *asker) ([]cluster.Member, error) {
+// selectStandbys returns the named members, prompting for names if there are none.
+func selectStandbys(c *cluster.State, names []string, prompt *prompter) ([]cluster.Member, error) {
 	if len(names) == 0 {
-		if !ask.canAsk() {
-			return nil, withHint(usagef("which member?"), "name the members to rebuild: pghactl reinit %s MEMBER…", c.Scope)
+		if !prompt.interactive() {
+			return nil, admin.WithHint(usagef("no member specified"), "run: pghactl reinit %s MEMBER…", c.Scope)
 		}
 		standbys := cluster.JoinNames(slices.DeleteFunc(slices.Clone(c.Members), c.IsLeader))
-		answer, err := ask.line(ask.words("Which member do you want to rebuild ("+standbys+")", "Which member do you want to reinitialize [%s]? []", standbys), "")
+		input, err := prompt.readLine(prompt.choose("Member to reinitialize ("+standbys+")",
+			"Which member do you want to reinitialize ["+standbys+"]? []"), "")
 		if err != nil {
 			return nil, err
 		}
-		names = strings.Fields(answer)
-		if len(names) == 0 {
+		if names = strings.Fields(input); len(names) == 0 {
 			return nil, errAborted
 		}
 	}
-	members, err := pickMembers(c, names, "")
-	if err != nil {
-		return nil, err
-	}
+	return admin.SelectMembers(c, names, "")
+}
+
+func (a *app) confirmReinit(c *cluster.State, members []cluster.Member, prompt *prompter) error {
 	for _, m := range members {
-		if c.IsLeader(m) {
-			return nil, withHint(fmt.Errorf("member %s is the leader: its data is the one that counts", m.Name),
-				"move the leader first: pghactl switchover %s --leader %s", c.Scope, m.Name)
+		a.env.infof("cluster %s: replace the data directory of member %s (%s, %s) with a new base backup",
+			c.Scope, m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m))
+		if c.Config.SyncMode != "" && c.InSync(m.Name) {
+			a.env.infof("warning: %s is a synchronous standby, so commits will block until another replaces it", m.Name)
 		}
 	}
-	return members, nil
+	return prompt.confirm(prompt.choose("Continue?", patronictlMembersPrompt("reinitialize", members)))
 }
 
-func (a *app) startReinit(ctx context.Context, s *session, m cluster.Member, ask *asker, opt reinitOptions) actionResult {
-	body := map[string]any{}
-	if opt.fromLeader {
-		body["from_leader"] = true
-	}
-	if opt.cancel || opt.force && a.env.patronictl { // whose --force means that, too
-		body["force"] = true
-	}
-	success := "reinitialize for member " + m.Name
-	rep, err := s.ask(ctx, m, http.MethodPost, "/reinitialize", body)
-	busy := rep.Code == http.StatusServiceUnavailable && strings.HasSuffix(rep.Text, " already in progress")
-	if busy && ask.canAsk() && !opt.cancel {
-		a.env.say("member %s: %s", m.Name, rep.Text)
-		if ask.confirm(ask.words("Cancel it and rebuild the member anyway?", "Do you want to cancel it and reinitialize anyway?")) == nil {
-			body["force"] = true
-			rep, err = s.ask(ctx, m, http.MethodPost, "/reinitialize", body)
+// startReinit starts to reinitialize a member and prints the result. If the member is busy, it offers to cancel the
+// running operation.
+func (a *app) startReinit(
+	ctx context.Context, s *session, c *cluster.State, m cluster.Member, opt reinitOptions,
+) admin.MemberResult {
+	opt.CancelRunning = opt.CancelRunning || opt.force && a.env.patronictl // patronictl's --force implies it
+	result := s.Reinit(ctx, c, m, opt.ReinitOptions)
+	prompt := newPrompter(a.env, opt.force)
+	if result.Outcome == restapi.OutcomeInProgress && prompt.interactive() && !opt.CancelRunning {
+		a.env.infof("%s", result.Message)
+		if prompt.confirm("Do you want to cancel it and reinitialize anyway?") == nil {
+			opt.CancelRunning = true
+			result = s.Reinit(ctx, c, m, opt.ReinitOptions)
 		}
 	}
-	row := resultOf(m, "reinitialize", rep, err, success, http.StatusOK)
-	if busy && !row.OK {
-		row.Message += " (add --cancel-running to stop that)"
+	if result.Outcome == restapi.OutcomeInProgress && !opt.CancelRunning {
+		result.Err = admin.WithHint(result.Err, "to cancel the running operation, add --cancel-running")
 	}
-	return row
+	if result.OK && opt.wait && !a.env.patronictl {
+		a.env.infof("reinitialization of member %s started", m.Name) // success is reported when it has finished
+	} else {
+		a.printResult(result)
+	}
+	return result
 }
 
-// waitReinit shows how far a rebuild is and ends when the member runs again, on other data than it had
-// before. A member that stays as it is for a while has refused: there was no space for a copy, say. Where
-// the data have no name (a Patroni member, or nobody asked before), it must have been seen at work, or
-// stay as it is for a while.
-func (a *app) waitReinit(ctx context.Context, s *session, m cluster.Member, before string, limit time.Duration) actionResult {
-	row := actionResult{Member: m.Name, Action: "wait", old: "Reinitialize is completed on: " + m.Name}
-	if a.env.patronictl {
-		fmt.Fprintln(a.env.stdout, "Waiting for reinitialize to complete on: "+m.Name)
-	}
-	line := newProgressLine(a.env)
-	defer line.end()
-	idle := a.env.now() // since when nothing has been seen at work
-	seenWorking := false
-	err := s.waitFor(ctx, limit, func(ctx context.Context) (string, bool, error) {
-		st, err := s.statusOf(ctx, m)
-		if err != nil {
-			line.update("member "+m.Name+": its agent does not answer", 0, 0, 0)
-			return "", false, err
+// waitReinit waits for each member in turn and prints the results.
+func (a *app) waitReinit(
+	ctx context.Context, s *session, members []cluster.Member, oldDataIDs map[string]string, timeout time.Duration,
+) []admin.MemberResult {
+	var results []admin.MemberResult
+	for _, m := range members {
+		if a.env.patronictl {
+			fmt.Fprintln(a.env.stdout, "Waiting for reinitialize to complete on: "+m.Name)
 		}
-		state, data := string(st.State), st.Pgha.DataIncarnation
-		working := st.State == election.StateCreating || st.Pgha.Job.Kind != ""
-		seenWorking = seenWorking || working
-		switch {
-		case working:
-			idle = a.env.now()
-			j := st.Pgha.Job
-			if j.Kind == "" {
-				j.Kind = state
-			}
-			line.update(cluster.JobLabel(m, j), j.Done, j.Total, j.Rate)
-			return state, false, nil
-		case st.State == election.StateRunning:
-			waited := a.env.now().Sub(idle) > reinitGrace
-			if before == "" || data == "" {
-				return state, seenWorking || waited, nil
-			}
-			if waited && data == before {
-				return state, true, withHint(errors.New("it runs on the data that it had: no copy was made"), "see: pghactl why %s", m.Name)
-			}
-			return state, data != before, nil
-		case seenWorking && (st.State == election.StateStartFailed || st.State == election.StateCrashed):
-			return state, true, withHint(fmt.Errorf("the rebuild ended but PostgreSQL does not run: %s", st.State), "see: pghactl why %s", m.Name)
-		default:
-			line.update(fmt.Sprintf("member %s: %s", m.Name, st.State), 0, 0, 0)
-			return state, false, nil
-		}
-	})
-	line.end()
-	switch {
-	case err == nil:
-		row.OK, row.Message = true, fmt.Sprintf("reinitialize is completed on: %s", m.Name)
-	case errors.Is(err, context.Canceled):
-		row.Message = fmt.Sprintf("stopped waiting for member %s; the rebuild goes on", m.Name)
-	default:
-		row.Message = fmt.Sprintf("member %s: %s", m.Name, err)
+		result := s.WaitReinit(ctx, m, oldDataIDs[m.Name], timeout)
+		a.printResult(result)
+		results = append(results, result)
 	}
-	return row
+	return results
 }
-
-// reinitGrace is how long a member may take to show that it has begun.
-const reinitGrace = 5 * time.Second

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 )
 
@@ -22,8 +23,9 @@ type app struct {
 func newRootCmd(e *env) *cobra.Command {
 	a := &app{env: e}
 	root := &cobra.Command{
-		Use:   "pghactl",
-		Short: "Look at and operate a pgha cluster",
+		Use:     "pghactl",
+		Version: e.version,
+		Short:   "Look at and operate a pgha cluster",
 		Long: `pghactl looks at and operates a PostgreSQL cluster run by pgha agents (or by Patroni's).
 
 It finds the cluster from flags, then the environment (PGHACTL_CONFIG_FILE, PATRONICTL_CONFIG_FILE,
@@ -56,9 +58,10 @@ Exit status: 0 done, 1 failed or refused, 2 wrong usage.`,
 	flags.StringVar(&a.global.group, "group", "", "a group of Citus, which pgha does not run")
 	_ = flags.MarkHidden("dcs") // fails only for a flag that does not exist
 	_ = flags.MarkHidden("group")
+	root.Flags().Bool("version", false, "print the version of pghactl")
 	a.out.add(root)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return withHint(&usageError{err: err}, "see: %s --help", cmd.CommandPath())
+		return admin.WithHint(usagef("%w", err), "see: %s --help", cmd.CommandPath())
 	})
 	commands := []*cobra.Command{
 		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a), newOperationsCmd(a),
@@ -81,16 +84,16 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 	err := usagef("unknown command %q", name)
 	cmd.SuggestionsMinimumDistance = 2
 	if like := cmd.SuggestionsFor(name); len(like) > 0 {
-		return withHint(err, "did you mean: pghactl %s", strings.Join(like, ", or pghactl "))
+		return admin.WithHint(err, "did you mean: pghactl %s", strings.Join(like, ", or pghactl "))
 	}
-	return withHint(err, "see: pghactl --help")
+	return admin.WithHint(err, "see: pghactl --help")
 }
 
 // argsBetween is cobra.RangeArgs with a usage error that names the command.
 func argsBetween(low, high int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < low || len(args) > high {
-			return withHint(usagef("%s takes %s, not %d arguments", cmd.Name(), what, len(args)), "see: %s --help", cmd.CommandPath())
+			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), what, len(args)), "see: %s --help", cmd.CommandPath())
 		}
 		return nil
 	}
@@ -133,7 +136,7 @@ func (a *app) memberCompletions(ctx context.Context, first string) []string {
 	}
 	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 	defer cancel()
-	if c, err := a.load(ctx, ""); err == nil && (first == "" || first == c.Scope || hasName(c, first)) {
+	if c, err := a.load(ctx, ""); err == nil && (first == "" || first == c.Scope || hasMember(c, first)) {
 		return describeMembers(c)
 	}
 	if first == "" {
@@ -146,7 +149,7 @@ func (a *app) memberCompletions(ctx context.Context, first string) []string {
 	return describeMembers(c)
 }
 
-func hasName(c *cluster.State, name string) bool {
+func hasMember(c *cluster.State, name string) bool {
 	_, ok := c.Find(name)
 	return ok
 }

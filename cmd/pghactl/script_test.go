@@ -95,7 +95,7 @@ func scriptEnv(ts *testscript.TestScript, st *scriptState, stdout, stderr *bytes
 		now:       st.cluster.clock.Now,
 		configDir: filepath.Join(work, "config"),
 		etcDir:    filepath.Join(work, "etc"),
-		pause: func(ctx context.Context, d time.Duration) error {
+		sleep: func(ctx context.Context, d time.Duration) error {
 			st.cluster.clock.Advance(d)
 			return ctx.Err()
 		},
@@ -157,7 +157,7 @@ func cmdMember(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(st.cluster.changeMember(args[0], fields))
 }
 
-// cmdAgent changes an agent: agent NAME stop, or agent NAME METHOD PATH CODE TEXT.
+// cmdAgent changes an agent: agent NAME stop, or agent NAME METHOD PATH CODE TEXT [OUTCOME].
 func cmdAgent(ts *testscript.TestScript, _ bool, args []string) {
 	a := state(ts).cluster.agent(args[0])
 	if a == nil {
@@ -172,6 +172,7 @@ func cmdAgent(ts *testscript.TestScript, _ bool, args []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.answers[args[1]+" "+args[2]] = fakeAnswer{code, args[4]}
+	a.outcomes[args[1]+" "+args[2]] = strings.Join(args[5:], "")
 }
 
 func cmdRequests(ts *testscript.TestScript, _ bool, _ []string) {

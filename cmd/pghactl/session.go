@@ -2,46 +2,45 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
-	"time"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// session is one command's connection to a cluster.
+// session is a command's connection to one cluster.
 type session struct {
-	env      *env
+	*admin.Client
 	settings settings
 	store    store
-	agents   *client.Client
 }
 
 func (a *app) open(ctx context.Context, s settings) (*session, error) {
 	st, err := a.env.openStore(ctx, s)
 	if err != nil {
-		return nil, withHint(fmt.Errorf("open the consensus store: %w", err), "%s", storeHint(s, err))
+		return nil, withStoreHint(fmt.Errorf("could not open the consensus store: %w", err), s)
 	}
-	ag, err := openAgents(s)
+	agents, err := newAgentClient(s)
 	if err != nil {
-		_ = st.Close() // the first error is the one to tell
-		return nil, fmt.Errorf("set up the client of the agents: %w", err)
+		_ = st.Close() // report the first error
+		return nil, fmt.Errorf("could not set up the REST API client: %w", err)
 	}
-	return &session{env: a.env, settings: s, store: st, agents: ag}, nil
+	events := &eventPrinter{app: a}
+	return &session{settings: s, store: st, Client: admin.New(admin.Options{
+		Scope: s.scope, Namespace: s.namespace, Store: st, Agents: agents,
+		Progress: events.print, Now: a.env.now, Sleep: a.env.sleep,
+	})}, nil
 }
 
 func (s *session) close() {
-	// Nothing that was asked for depends on how the connection ends.
-	_ = s.store.Close()
+	_ = s.store.Close() // does not affect the result of the command
 }
 
-// connect opens a session with a cluster that is named on the command line or in the settings.
+// connect opens a session for the named cluster, or for the configured one if name is empty.
 func (a *app) connect(ctx context.Context, name string) (*session, error) {
 	st, err := a.global.resolveCluster(a.env, name)
 	if err != nil {
@@ -50,21 +49,21 @@ func (a *app) connect(ctx context.Context, name string) (*session, error) {
 	return a.open(ctx, st)
 }
 
-// openCluster is connect for a cluster that must exist, and reads it.
+// openCluster is like connect, but also loads the cluster, which must exist.
 func (a *app) openCluster(ctx context.Context, name string) (*session, *cluster.State, error) {
 	s, err := a.connect(ctx, name)
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := s.load(ctx)
+	c, err := s.Load(ctx)
 	if err != nil {
 		s.close()
-		return nil, nil, err
+		return nil, nil, withStoreHint(err, s.settings)
 	}
 	return s, c, nil
 }
 
-// load is openCluster for a command that only looks.
+// load is like openCluster for commands that only read the consensus store.
 func (a *app) load(ctx context.Context, name string) (*cluster.State, error) {
 	s, c, err := a.openCluster(ctx, name)
 	if err == nil {
@@ -73,38 +72,21 @@ func (a *app) load(ctx context.Context, name string) (*cluster.State, error) {
 	return c, err
 }
 
-// loadTimeout bounds one read of the consensus store.
-const loadTimeout = 10 * time.Second
-
-var errNoCluster = errors.New("does not exist: nothing is stored")
-
-// load reads the cluster, which must exist.
-func (s *session) load(ctx context.Context) (*cluster.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
-	defer cancel()
-	scope := s.settings.scope
-	snap, err := s.store.Load(ctx)
-	if err != nil {
-		return nil, withHint(fmt.Errorf("read cluster %s: %w", scope, err), "%s", storeHint(s.settings, err))
+// withStoreHint attaches a hint that names the settings to check after a failure to read the consensus store.
+func withStoreHint(err error, s settings) error {
+	switch {
+	case errors.Is(err, admin.ErrNoCluster):
+		return admin.WithHint(err, "check the cluster name and the namespace (%s)", s.origin())
+	case errors.Is(err, dcs.ErrAuth):
+		return admin.WithHint(err, "check etcd3.username and etcd3.password (%s)", s.origin())
 	}
-	if len(snap.KVs) == 0 {
-		return nil, withHint(fmt.Errorf("cluster %s %w under %s", scope, errNoCluster, s.settings.basePath()),
-			"check the cluster name and the namespace (%s)", s.settings.origin())
-	}
-	return cluster.Decode(snap, scope), nil
-}
-
-func storeHint(s settings, err error) string {
-	if errors.Is(err, dcs.ErrAuth) {
-		return "check etcd3.username and etcd3.password; " + s.origin()
-	}
-	return fmt.Sprintf("is etcd running and reachable at %s? %s; -d HOST:PORT names another\nthe agents can be asked without it: pghactl why --agent HOST:PORT",
+	return admin.WithHint(err, "check that etcd is reachable at %s (%s), or use -d HOST:PORT\n"+
+		"to query the agents without etcd, run: pghactl why --agent HOST:PORT",
 		strings.Join(s.etcd.Endpoints(), ", "), s.origin())
 }
 
-// connectMembers opens a session for a command line "[CLUSTER] [MEMBER…]". The first word is the
-// cluster, unless a cluster is configured and has a member of that name; with --scope all words are
-// members.
+// connectMembers opens a session for the arguments "[CLUSTER] [MEMBER…]" and returns the member names. The first
+// argument is the cluster, unless the configured cluster has a member of that name. With --scope, all are members.
 func (a *app) connectMembers(ctx context.Context, args []string) (*session, *cluster.State, []string, error) {
 	base, err := a.global.resolve(a.env, "")
 	if err != nil {
@@ -114,8 +96,8 @@ func (a *app) connectMembers(ctx context.Context, args []string) (*session, *clu
 	if base.scope != "" && (onlyMembers || args[0] != base.scope) {
 		s, c, err := a.openCluster(ctx, "")
 		switch {
-		case err == nil && (onlyMembers || hasName(c, args[0])):
-			return s, c, a.withoutUnknown(c, args), nil
+		case err == nil && (onlyMembers || hasMember(c, args[0])):
+			return s, c, a.dropUnknownMembers(c, args), nil
 		case err == nil:
 			s.close()
 		case onlyMembers:
@@ -126,75 +108,15 @@ func (a *app) connectMembers(ctx context.Context, args []string) (*session, *clu
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	return s, c, a.withoutUnknown(c, args[1:]), nil
+	return s, c, a.dropUnknownMembers(c, args[1:]), nil
 }
 
-// withoutUnknown passes over members that are not there, as patronictl does if one of them is (row L-12): lists in scripts outlive members.
-func (a *app) withoutUnknown(c *cluster.State, names []string) []string {
-	unknown := func(name string) bool { return !hasName(c, name) }
+// dropUnknownMembers ignores unknown names in patronictl mode if at least one name is valid (row L-12). Scripts often
+// list members that have since been removed.
+func (a *app) dropUnknownMembers(c *cluster.State, names []string) []string {
+	unknown := func(name string) bool { return !hasMember(c, name) }
 	if known := slices.DeleteFunc(slices.Clone(names), unknown); a.env.patronictl && len(known) > 0 {
 		return known
 	}
 	return names
-}
-
-// ask sends a request that is answered at once.
-func (s *session) ask(ctx context.Context, m cluster.Member, method, path string, body any) (client.Answer, error) {
-	return s.askFor(ctx, m, method, path, body, askTimeout)
-}
-
-// askTimeout bounds requests that an agent answers without waiting for anything.
-const askTimeout = 5 * time.Second
-
-func (s *session) askFor(ctx context.Context, m cluster.Member, method, path string, body any, limit time.Duration) (client.Answer, error) {
-	if m.APIURL == "" {
-		return client.Answer{}, errNoAddress
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	a, err := s.agents.Do(ctx, method, m.APIURL, path, body)
-	if failed, ok := errors.AsType[*client.Error](err); ok && failed.Hint != "" {
-		err = withHint(err, "%s", failed.Hint)
-	}
-	return a, err
-}
-
-// askJSON is ask for a GET whose answer is JSON.
-func (s *session) askJSON(ctx context.Context, m cluster.Member, path string, into any) error {
-	r, err := s.ask(ctx, m, http.MethodGet, path, nil)
-	if err != nil {
-		return err
-	}
-	if r.Code != http.StatusOK {
-		return &statusError{code: r.Code, text: r.Text}
-	}
-	if err := json.Unmarshal(r.Body, into); err != nil {
-		return fmt.Errorf("answer of member %s to %s: %w", m.Name, path, err)
-	}
-	return nil
-}
-
-// statusError is an answer that is not the one hoped for.
-type statusError struct {
-	code int
-	text string
-}
-
-func (e *statusError) Error() string {
-	return fmt.Sprintf("status %d: %s", e.code, e.text)
-}
-
-// leaderFirst orders members for requests that any of them can serve: the leader first, because it
-// need not ask anybody else.
-func leaderFirst(c *cluster.State) []cluster.Member {
-	var out []cluster.Member
-	if lead, ok := c.LeadingMember(); ok {
-		out = append(out, lead)
-	}
-	for _, m := range c.Members {
-		if !c.IsLeader(m) {
-			out = append(out, m)
-		}
-	}
-	return out
 }

@@ -2,12 +2,12 @@ package main
 
 import (
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -18,22 +18,14 @@ type settings struct {
 	scope     string
 	namespace string
 	file      string // the configuration file that was read, empty if none
-	ownAPI    string // of the agent whose file that is, empty if it is none
+	localAPI  string // of the agent whose file that is, empty if it is none
 
 	etcd config.Etcd3
 	rest client.Options // how to talk to the agents (rows C-119 to C-124)
 }
 
 // basePath is the prefix of the cluster's keys (row D-01).
-func (s settings) basePath() string {
-	var parts []string
-	for part := range strings.SplitSeq(s.namespace+"/"+s.scope, "/") {
-		if part != "" {
-			parts = append(parts, part)
-		}
-	}
-	return "/" + strings.Join(parts, "/") + "/"
-}
+func (s settings) basePath() string { return admin.BasePath(s.namespace, s.scope) }
 
 // origin says where the settings come from, for hints.
 func (s settings) origin() string {
@@ -97,7 +89,7 @@ func (g *globalFlags) resolveCluster(e *env, cluster string) (settings, error) {
 		return s, err
 	}
 	if s.scope == "" {
-		return s, withHint(usagef("which cluster?"),
+		return s, admin.WithHint(usagef("which cluster?"),
 			"name it as an argument, or give a configuration file with a scope (-c FILE); %s", s.origin())
 	}
 	return s, nil
@@ -114,7 +106,7 @@ func (g *globalFlags) findFile(e *env) (string, error) {
 	}
 	if named != "" {
 		if _, err := os.Stat(named); err != nil {
-			return "", withHint(fmt.Errorf("configuration file: %w", err), "it was named by %s", from)
+			return "", admin.WithHint(fmt.Errorf("configuration file: %w", err), "it was named by %s", from)
 		}
 		return named, nil
 	}
@@ -159,7 +151,7 @@ func (s *settings) applyDCSURL(text string) error {
 	case "https", "etcds", "etcd3s":
 		transport = "https"
 	default:
-		return withHint(usagef("unknown store %q in the URL %q", scheme, text),
+		return admin.WithHint(usagef("unknown store %q in the URL %q", scheme, text),
 			"pgha keeps its state in etcd v3: write etcd3://HOST:PORT or https://HOST:PORT")
 	}
 	hosts, namespace, _ := strings.Cut(rest, "/")
@@ -168,7 +160,7 @@ func (s *settings) applyDCSURL(text string) error {
 	}
 	list := strings.Split(hosts, ",")
 	if slices.Contains(list, "") {
-		return withHint(usagef("no host in the URL %q", text), "write etcd3://HOST:PORT")
+		return admin.WithHint(usagef("no host in the URL %q", text), "write etcd3://HOST:PORT")
 	}
 	e := &s.etcd
 	e.Protocol, e.Port, e.Hosts = transport, 2379, list
@@ -178,5 +170,3 @@ func (s *settings) applyDCSURL(text string) error {
 	}
 	return nil
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

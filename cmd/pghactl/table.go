@@ -134,9 +134,11 @@ func breakPoint(runes []rune, width int) int {
 	if runes[width] == ' ' {
 		return width
 	}
-	for at := width; at > width/3; at-- {
-		if strings.ContainsRune(" -._,:/@", runes[at-1]) {
-			return at
+	for _, separators := range []string{" ", "-._,:/@"} { // prefer spaces, to keep addresses and SQL intact
+		for at := width; at > width/3; at-- {
+			if strings.ContainsRune(separators, runes[at-1]) {
+				return at
+			}
 		}
 	}
 	return width

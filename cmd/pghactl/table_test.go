@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/restapi"
@@ -69,7 +70,7 @@ func TestListFitsTheWidthWithLongNames(t *testing.T) {
 func TestWhyFitsTheWidth(t *testing.T) {
 	var b bytes.Buffer
 	long := strings.Repeat("a very long reason that goes on and on, ", 10)
-	printWhy(&b, memberWhy{
+	printExplanation(&b, admin.Explanation{
 		Member: "a", Role: "leader", State: "running", Reachable: true, Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []string{long}},
 		Decisions: []cluster.Decision{{At: time.Unix(0, 0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
 	})

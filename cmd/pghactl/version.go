@@ -1,28 +1,19 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/buildinfo"
-	"github.com/pgha/pgha/internal/cluster"
 )
 
-// versionView is the result of "version" (documented output).
-type versionView struct {
-	Pghactl string          `json:"pghactl"`
-	Members []memberVersion `json:"members,omitempty"`
-}
-
-type memberVersion struct {
-	Member     string `json:"member"`
-	Pgha       string `json:"pgha,omitempty"`
-	Patroni    string `json:"patroni,omitempty"`
-	PostgreSQL string `json:"postgresql,omitempty"`
-	Error      string `json:"error,omitempty"`
+// versionResult is the result of "version" (documented output).
+type versionResult struct {
+	Pghactl string                `json:"pghactl"`
+	Members []admin.MemberVersion `json:"members,omitempty"`
 }
 
 func newVersionCmd(a *app) *cobra.Command {
@@ -41,19 +32,19 @@ func newVersionCmd(a *app) *cobra.Command {
 }
 
 func (a *app) runVersion(ctx context.Context, args []string) error {
-	view := versionView{Pghactl: a.env.version}
+	view := versionResult{Pghactl: a.env.version}
 	if len(args) > 0 || a.global.scope != "" {
 		s, c, names, err := a.connectMembers(ctx, args)
 		if err != nil {
 			return err
 		}
 		defer s.close()
-		members, err := pickMembers(c, names, "")
+		members, err := admin.SelectMembers(c, names, "")
 		if err != nil {
 			return err
 		}
 		for _, m := range members {
-			view.Members = append(view.Members, s.versionOf(ctx, m))
+			view.Members = append(view.Members, s.Version(ctx, m))
 		}
 	}
 	if a.out.structured() {
@@ -75,21 +66,4 @@ func (a *app) runVersion(ctx context.Context, args []string) error {
 		}
 	}
 	return nil
-}
-
-func (s *session) versionOf(ctx context.Context, m cluster.Member) memberVersion {
-	v := memberVersion{Member: m.Name, Pgha: m.PghaVersion, Patroni: m.Version}
-	st, err := s.statusOf(ctx, m)
-	if err != nil {
-		v.Error = err.Error()
-		return v
-	}
-	v.Patroni, v.Pgha = cmp.Or(st.Version, v.Patroni), cmp.Or(st.Pgha.Version, v.Pgha)
-	v.PostgreSQL = "unknown"
-	if n := st.ServerVersion; n >= 100000 {
-		v.PostgreSQL = fmt.Sprintf("%d.%d", n/10000, n%10000)
-	} else if n > 0 {
-		v.PostgreSQL = fmt.Sprintf("%d.%d.%d", n/10000, n/100%100, n%100)
-	}
-	return v
 }

@@ -49,7 +49,7 @@ func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Co
 			if ctx.Err() != nil {
 				return nil //nolint:nilerr // called off by the person who watches
 			}
-			a.env.report(&screen, err)
+			a.env.printError(&screen, err)
 		}
 		if a.env.stdoutTTY {
 			if _, err := io.WriteString(a.env.stdout, clearScreen); err != nil {
@@ -59,7 +59,7 @@ func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Co
 		if _, err := a.env.stdout.Write(screen.Bytes()); err != nil {
 			return err
 		}
-		if a.env.pause(ctx, interval) != nil {
+		if a.env.sleep(ctx, interval) != nil {
 			return nil //nolint:nilerr // called off by the person who watches
 		}
 	}

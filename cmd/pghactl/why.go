@@ -1,55 +1,37 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
-
-// memberWhy is what one member answered, or why it did not.
-type memberWhy struct {
-	Member    string               `json:"member"`
-	Role      string               `json:"role"`
-	State     string               `json:"state"`
-	Reachable bool                 `json:"reachable"`
-	Now       *restapi.CurrentRule `json:"now,omitempty"` // the plan in force
-	Error     string               `json:"error,omitempty"`
-	commitments
-	Decisions []cluster.Decision `json:"decisions"` // newest first
-}
-
-// errNoWhy says that the member is run by a Patroni, which does not tell.
-var errNoWhy = errors.New("this member is not run by pgha and keeps no decisions")
 
 func newWhyCmd(a *app) *cobra.Command {
 	var last int
 	var addresses []string
 	cmd := &cobra.Command{
 		Use:   "why [CLUSTER] [MEMBER…]",
-		Short: "Say what each member decided last, and why",
-		Long: `Ask each member for its last decisions: the rule, the reason in words, and what would change it.
+		Short: "Explain each member's recent decisions",
+		Long: `Show each member's most recent decisions: the rule that applied, the reason, and the event that
+would change the decision. Members that do not respond are reported as such.
 
-All members are asked at the same time. One that does not answer is shown as such: that is an answer too.
-If the consensus store is out of reach, an agent's own configuration file (-c) or --agent says whom to ask.
-The rules are explained in docs/rules.md.`,
+This also works while the consensus store is down: use --agent, or an agent's configuration file
+(-c). The rule reference in the documentation describes every rule.`,
 		Example: `  pghactl why
-  pghactl why demo b --last 10
-  pghactl why demo -o json
+  pghactl why node2 --last 10
+  pghactl why -o json
   pghactl why --agent 10.0.0.1:8008`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if last < 1 {
@@ -59,198 +41,90 @@ The rules are explained in docs/rules.md.`,
 		},
 		ValidArgsFunction: a.memberArgs,
 	}
-	cmd.Flags().IntVarP(&last, "last", "n", 3, "how many decisions of each member")
-	cmd.Flags().StringSliceVar(&addresses, "agent", nil, "ask the agents at these addresses, HOST:PORT, and not the store")
+	cmd.Flags().IntVarP(&last, "last", "n", 3, "number of decisions to show for each member")
+	cmd.Flags().StringSliceVar(&addresses, "agent", nil, "query these agents (HOST:PORT) without the consensus store")
 	return cmd
 }
 
 func (a *app) runWhy(ctx context.Context, args []string, last int, addresses []string) error {
-	s, c, members, err := a.whyMembers(ctx, args, addresses)
+	s, c, names, err := a.connectOrDiscover(ctx, args, addresses)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	answers := s.askWhy(ctx, c, members, last)
+	members, err := admin.SelectMembers(c, names, "")
+	if err != nil {
+		return err
+	}
+	explanations := s.Explain(ctx, c, members, last)
 	if a.out.structured() {
-		err := encode(a.env.stdout, a.out.format, struct {
-			Cluster string      `json:"cluster"`
-			Members []memberWhy `json:"members"`
-		}{c.Scope, answers})
-		if err != nil {
+		doc := map[string]any{"cluster": c.Scope, "members": explanations}
+		if err := encode(a.env.stdout, a.out.format, doc); err != nil {
 			return err
 		}
 	} else {
-		for i, answer := range answers {
+		for i, e := range explanations {
 			if i > 0 {
 				fmt.Fprintln(a.env.stdout)
 			}
-			printWhy(a.env.stdout, answer)
+			printExplanation(a.env.stdout, e)
 		}
 	}
-	for _, answer := range answers {
-		if answer.Reachable {
-			return nil
-		}
+	if slices.ContainsFunc(explanations, func(e admin.Explanation) bool { return e.Reachable }) {
+		return nil
 	}
-	return withHint(errors.New("no member answered"),
-		"run it on a machine that reaches the members' REST API, or read the agents' logs: they have the same lines")
+	return admin.WithHint(errors.New("no member responded"),
+		"run this on a host that can reach the members' REST API, or find the same decisions in the agents' logs")
 }
 
-// whyMembers finds whom to ask. Without the consensus store, which is when one most wants to know,
-// the agent whose configuration file this is knows its peers.
-func (a *app) whyMembers(ctx context.Context, args, addresses []string) (*session, *cluster.State, []cluster.Member, error) {
-	if len(addresses) > 0 {
-		if len(args) > 0 {
-			return nil, nil, nil, usagef("--agent says whom to ask; name no cluster or member besides")
-		}
-		return a.agentsAt(ctx, addresses)
+// connectOrDiscover is like connectMembers, but finds the members through the agents if addresses are given, or if
+// the consensus store is unavailable and the configuration file belongs to an agent.
+func (a *app) connectOrDiscover(ctx context.Context, args, addresses []string) (*session, *cluster.State, []string, error) {
+	if len(addresses) > 0 && len(args) > 0 {
+		return nil, nil, nil, usagef("--agent cannot be combined with a cluster or member name")
 	}
-	s, c, names, err := a.connectMembers(ctx, args)
-	if err == nil {
-		members, err := pickMembers(c, names, "")
-		if err != nil {
-			s.close()
-			return nil, nil, nil, err
-		}
-		return s, c, members, nil
-	}
-	if base, failed := a.global.resolve(a.env, ""); failed == nil && base.ownAPI != "" && errors.Is(err, dcs.ErrUnavailable) {
-		a.env.say("%s", err)
-		a.env.say("asking the agent at %s and the peers it knows of instead", base.ownAPI)
-		return a.agentsAt(ctx, []string{base.ownAPI})
-	}
-	return nil, nil, nil, err
-}
-
-// agentsAt makes members of addresses, and of the peers in the failsafe list of the first one that
-// has one (row D-72).
-func (a *app) agentsAt(ctx context.Context, addresses []string) (*session, *cluster.State, []cluster.Member, error) {
-	st, err := a.global.resolve(a.env, "")
+	settings, err := a.global.resolve(a.env, "")
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	s, err := a.open(ctx, st)
+	if len(addresses) == 0 {
+		s, c, names, err := a.connectMembers(ctx, args)
+		if settings.localAPI == "" || !errors.Is(err, dcs.ErrUnavailable) {
+			return s, c, names, err
+		}
+		a.env.infof("%s", err)
+		a.env.infof("querying the agent at %s and its peers instead", settings.localAPI)
+		addresses = []string{settings.localAPI}
+	}
+	s, err := a.open(ctx, settings)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	c := &cluster.State{Scope: st.scope}
-	byURL := map[string]cluster.Member{}
-	for _, address := range addresses {
-		if !strings.Contains(address, "://") {
-			address = "http://" + address
-		}
-		m := cluster.Member{Member: election.Member{Name: address, APIURL: address, PghaVersion: "unknown", State: election.StateUnknown}}
-		byURL[strings.TrimSuffix(address, "/patroni")] = m
-		var peers map[string]string
-		if s.askJSON(ctx, m, "/failsafe", &peers) != nil {
-			continue // it has no list, or does not answer at all, which is seen below
-		}
-		for name, peer := range peers {
-			byURL[strings.TrimSuffix(peer, "/patroni")] = cluster.Member{Member: election.Member{Name: name, APIURL: peer, PghaVersion: "unknown", State: election.StateUnknown}}
-		}
-	}
-	for _, key := range sortedKeys(byURL) {
-		c.Members = append(c.Members, byURL[key])
-	}
-	return s, c, c.Members, nil
+	return s, s.Discover(ctx, addresses), nil, nil
 }
 
-// askWhy asks members in parallel; the answers keep the order of the members.
-func (s *session) askWhy(ctx context.Context, c *cluster.State, members []cluster.Member, last int) []memberWhy {
-	answers := make([]memberWhy, len(members))
-	var group errgroup.Group
-	for i, m := range members {
-		group.Go(func() error {
-			answer := memberWhy{Member: m.Name, Role: c.DisplayRole(m), State: c.DisplayState(m), Decisions: []cluster.Decision{}}
-			if m.CannotStart != "" {
-				answer.Error = "its agent cannot start: " + m.CannotStart
-				answers[i] = answer
-				return nil
-			}
-			if c.WithoutStore() {
-				s.askRole(ctx, m, &answer)
-			}
-			doc, err := s.whyOf(ctx, m)
-			if doc.Name != "" {
-				answer.Member = doc.Name
-			}
-			answer.Reachable = err == nil || errors.Is(err, errNoWhy)
-			if err != nil {
-				answer.Error = err.Error()
-			}
-			if doc.Now.Rule != "" {
-				answer.Now = &doc.Now
-			}
-			answer.commitments = doc.commitments
-			answer.Decisions = append(answer.Decisions, doc.Decisions[:min(last, len(doc.Decisions))]...)
-			answers[i] = answer
-			return nil
-		})
-	}
-	// The functions above keep their errors in the answers.
-	_ = group.Wait()
-	if c.WithoutStore() { // the names are known only now
-		slices.SortFunc(answers, func(a, b memberWhy) int { return strings.Compare(a.Member, b.Member) })
-	}
-	return answers
-}
-
-// askRole fills in what the store would have told.
-func (s *session) askRole(ctx context.Context, m cluster.Member, answer *memberWhy) {
-	answer.Role = "unknown"
-	if st, err := s.statusOf(ctx, m); err == nil {
-		answer.Role, answer.State = st.Role, string(st.State)
-	}
-}
-
-// whyDocument is the body of GET /pgha/why.
-type whyDocument struct {
-	Name string              `json:"name"`
-	Now  restapi.CurrentRule `json:"now"`
-	commitments
-	Decisions []cluster.Decision `json:"decisions"`
-}
-
-// whyOf asks one member for its plan and its decisions, and puts the newest first.
-func (s *session) whyOf(ctx context.Context, m cluster.Member) (whyDocument, error) {
-	var doc whyDocument
-	err := s.askJSON(ctx, m, "/pgha/why", &doc)
-	var status *statusError
-	if errors.As(err, &status) && !m.IsPgha() {
-		return whyDocument{}, errNoWhy
-	}
-	if err != nil {
-		return whyDocument{}, err
-	}
-	slices.Reverse(doc.Decisions)
-	for i := range doc.Decisions {
-		doc.Decisions[i].At = doc.Decisions[i].At.UTC()
-	}
-	return doc, nil
-}
-
-func printWhy(w io.Writer, answer memberWhy) {
-	fmt.Fprintf(w, "%s (%s, %s)\n", answer.Member, titleRole(answer.Role), answer.State)
-	if answer.Error != "" {
-		paragraph(w, "  no answer: ", answer.Error)
+func printExplanation(w io.Writer, e admin.Explanation) {
+	fmt.Fprintf(w, "%s (%s, %s)\n", e.Member, titleRole(e.Role), e.State)
+	if e.Error != "" {
+		paragraph(w, "  unavailable: ", e.Error)
 		return
 	}
-	if now := answer.Now; now != nil {
-		paragraph(w, "  now  ", fmt.Sprintf("%s (for %s)", now.Rule, roundDuration(time.Duration(now.AgeMS)*time.Millisecond)))
+	if now := e.Now; now != nil {
+		paragraph(w, "  now  ", fmt.Sprintf("%s (for %s)", now.Rule, roundMillis(now.AgeMS)))
 		paragraph(w, "    ", now.Reason)
 		for _, p := range now.Problems {
 			paragraph(w, "    problem: ", p)
 		}
 	}
-	answer.print(w)
-	if len(answer.Decisions) == 0 {
+	printFailoverState(w, e.FailoverState)
+	if len(e.Decisions) == 0 {
 		fmt.Fprintln(w, "  no decision yet")
 	}
-	for _, d := range answer.Decisions {
+	for _, d := range e.Decisions {
 		paragraph(w, "  "+d.At.Format("2006-01-02 15:04:05.000")+"  ", d.Rule)
 		paragraph(w, "    ", d.Reason)
 		for _, action := range d.Actions {
-			paragraph(w, "    did: ", action)
+			paragraph(w, "    action: ", action)
 		}
 		if d.Result != "" {
 			paragraph(w, "    result: ", d.Result)
@@ -259,74 +133,63 @@ func printWhy(w io.Writer, answer memberWhy) {
 			paragraph(w, "    would change: ", d.Change)
 		}
 	}
-	if answer.Now != nil {
-		printUpkeep(w, answer.Now.Upkeep)
+	if e.Now != nil {
+		printTasks(w, e.Now.Upkeep)
 	}
 }
 
-// printUpkeep names what the agent looks after beside its decisions: when it does, and how long ago it did.
-func printUpkeep(w io.Writer, all []restapi.UpkeepStatus) {
+func printFailoverState(w io.Writer, state admin.FailoverState) {
+	if f := state.Frozen; f != nil {
+		text := fmt.Sprintf("for %s, to replace the leader of epoch %d (revision %d)",
+			roundMillis(f.AgeMS), f.Epoch, f.LeaderRevision)
+		if f.Proven {
+			text += fmt.Sprintf("; WAL ends at %s on timeline %d", election.LSN(f.LSN), f.Timeline)
+		} else {
+			text += "; not yet verified that the WAL receiver has stopped"
+		}
+		if f.Voted {
+			text += "; vote cast"
+		} else {
+			text += "; no vote yet"
+		}
+		paragraph(w, "  frozen  ", text)
+	}
+	if state.LostLeader != 0 {
+		paragraph(w, "  leader lost  ", fmt.Sprintf(
+			"neither the agent nor PostgreSQL of the leader (revision %d) responds", state.LostLeader))
+	}
+	if state.PromiseMS > 0 {
+		paragraph(w, "  promised  ", fmt.Sprintf(
+			"not to acquire the leader key for another %s (failsafe mode)", roundMillis(state.PromiseMS)))
+	}
+	if s := state.Sync; s != nil {
+		set := cluster.VoterSet{Voters: s.Voters, Wait: s.Wait, Quorum: s.Quorum}
+		text := cluster.QuorumConfig{Sets: []cluster.VoterSet{set}}.Sentence()
+		if s.InForce != "yes" {
+			text += "; not yet verified that PostgreSQL has applied this"
+		}
+		paragraph(w, "  synchronous  ", text)
+	}
+}
+
+// printTasks lists an agent's background tasks, grouped by when they run, with the age of their last run.
+func printTasks(w io.Writer, tasks []restapi.UpkeepStatus) {
 	var scopes []string
-	words := map[string][]string{}
-	for _, u := range all {
-		what := u.Name
-		if u.AgeMS > 0 {
-			what += fmt.Sprintf(" (%s ago", roundDuration(time.Duration(u.AgeMS)*time.Millisecond))
-			if u.Failure != "" {
-				what += ", failed: " + u.Failure
-			}
-			what += ")"
+	byScope := map[string][]string{}
+	for _, task := range tasks {
+		text := task.Name
+		if task.AgeMS > 0 {
+			text += fmt.Sprintf(" (%s ago%s)", roundMillis(task.AgeMS), prefixed(", failed: ", task.Failure))
 		}
-		if len(words[u.Scope]) == 0 {
-			scopes = append(scopes, u.Scope)
+		if len(byScope[task.Scope]) == 0 {
+			scopes = append(scopes, task.Scope)
 		}
-		words[u.Scope] = append(words[u.Scope], what)
+		byScope[task.Scope] = append(byScope[task.Scope], text)
 	}
 	for _, scope := range scopes {
-		fmt.Fprintln(w, "  "+cmp.Or(scope, "beside"))
-		paragraph(w, "    ", strings.Join(words[scope], ", "))
+		fmt.Fprintln(w, "  tasks"+prefixed(": ", scope))
+		paragraph(w, "    ", strings.Join(byScope[scope], ", "))
 	}
 }
 
-// These bound what "list" waits for the members' own words: the table is worth more. Where the store shows
-// nothing wrong it is only a question whether a member knows better.
-const (
-	explainTimeout = 1500 * time.Millisecond
-	greetTimeout   = time.Second
-)
-
-// explain asks the members, and adds what they report to the problems.
-func (s *session) explain(ctx context.Context, v *cluster.View) {
-	limit := greetTimeout
-	for _, p := range v.Problems {
-		if p.Severity != cluster.SeverityNotice {
-			limit = explainTimeout
-		}
-	}
-	var members []cluster.Member
-	for _, m := range v.Source.Members {
-		if m.IsPgha() && m.APIURL != "" {
-			members = append(members, m)
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	var reports []cluster.Report
-	for _, answer := range s.askWhy(ctx, v.Source, members, 1) {
-		reports = append(reports, cluster.Report{Member: answer.Member, Error: answer.Error, Now: answer.Now, Decisions: answer.Decisions})
-	}
-	v.AddReports(reports)
-}
-
-// statusOf asks one member how it is. It answers with the body whatever the state is (row R-034).
-func (s *session) statusOf(ctx context.Context, m cluster.Member) (client.PeerStatus, error) {
-	r, err := s.ask(ctx, m, http.MethodGet, "/patroni", nil)
-	if err != nil {
-		return client.PeerStatus{}, err
-	}
-	st, ok := client.ParsePeer(r.Body)
-	if !ok {
-		return st, fmt.Errorf("answer of member %s to /patroni: no JSON object", m.Name)
-	}
-	return st, nil
-}
+func roundMillis(ms int64) time.Duration { return roundDuration(time.Duration(ms) * time.Millisecond) }

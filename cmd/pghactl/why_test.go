@@ -9,17 +9,17 @@ import (
 
 func TestWhatAnAgentLooksAfterIsSortedByWhenItDoes(t *testing.T) {
 	var out strings.Builder
-	printUpkeep(&out, []restapi.UpkeepStatus{
+	printTasks(&out, []restapi.UpkeepStatus{
 		{Name: "rotate the log", Scope: "always", AgeMS: 2000},
 		{Name: "move etcd", Scope: "while this member leads"},
 		{Name: "keep notes", Scope: "always", AgeMS: 3000, Failure: "disk full"},
 		{Name: "by an older agent", AgeMS: 1000},
 	})
-	want := `  always
+	want := `  tasks: always
     rotate the log (2s ago), keep notes (3s ago, failed: disk full)
-  while this member leads
+  tasks: while this member leads
     move etcd
-  beside
+  tasks
     by an older agent (1s ago)
 `
 	if out.String() != want {

@@ -79,7 +79,9 @@ type LoadError struct {
 	Err   error
 }
 
-func (e *LoadError) Error() string { return fmt.Sprintf("could not read cluster %s: %v", e.Scope, e.Err) }
+func (e *LoadError) Error() string {
+	return fmt.Sprintf("could not read cluster %s: %v", e.Scope, e.Err)
+}
 
 // Unwrap returns the cause.
 func (e *LoadError) Unwrap() error { return e.Err }

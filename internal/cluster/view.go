@@ -9,7 +9,7 @@ import (
 )
 
 // The types of this file are the documented output of "list" and of everything that shows a
-// cluster (OUTPUT.md). Fields are only ever added.
+// cluster (docs/reference/pghactl-output.md). Fields are only ever added.
 
 // View is one cluster.
 type View struct {

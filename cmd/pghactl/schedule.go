@@ -5,13 +5,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// parseWhen reads a time of day for something to be scheduled (row L-16). Empty and "now" mean at
+// parseSchedule reads a time of day for something to be scheduled (row L-16). Empty and "now" mean at
 // once, which is the zero time. A time without a zone is meant in the local one, one without a day is
 // today; "+30m" counts from now. The result is in UTC.
-func parseWhen(text string, now time.Time) (time.Time, error) {
+func parseSchedule(text string, now time.Time) (time.Time, error) {
 	text = strings.TrimSpace(text)
 	if text == "" || strings.EqualFold(text, "now") {
 		return time.Time{}, nil
@@ -19,7 +20,7 @@ func parseWhen(text string, now time.Time) (time.Time, error) {
 	if rest, ok := strings.CutPrefix(text, "+"); ok {
 		d, err := time.ParseDuration(rest)
 		if err != nil || d <= 0 {
-			return time.Time{}, withHint(usagef("cannot read the time %q", text), "write a delay such as +30m or +2h")
+			return time.Time{}, admin.WithHint(usagef("cannot read the time %q", text), "write a delay such as +30m or +2h")
 		}
 		return now.Add(d).UTC().Truncate(time.Second), nil
 	}
@@ -34,17 +35,17 @@ func parseWhen(text string, now time.Time) (time.Time, error) {
 		}
 		// An abbreviation that is not known here reads as if it were UTC.
 		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && offset == 0 && zone != "UTC" && zone != "GMT" {
-			return time.Time{}, withHint(usagef("cannot read the time zone %q", zone), "write the offset, such as 2031-05-04T03:00+02:00")
+			return time.Time{}, admin.WithHint(usagef("cannot read the time zone %q", zone), "write the offset, such as 2031-05-04T03:00+02:00")
 		}
 		at = t
 		break
 	}
 	if at.IsZero() {
-		return time.Time{}, withHint(usagef("cannot read the time %q", text),
+		return time.Time{}, admin.WithHint(usagef("cannot read the time %q", text),
 			"write it like 2031-05-04T03:00Z, 2031-05-04T03:00+02:00, \"2031-05-04 03:00\" (local time) or +30m")
 	}
 	if !at.After(now) {
-		return time.Time{}, withHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)), "it is now %s", now.UTC().Format(time.RFC3339))
+		return time.Time{}, admin.WithHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)), "it is now %s", now.UTC().Format(time.RFC3339))
 	}
 	return at.UTC(), nil
 }

@@ -45,7 +45,7 @@ func TestTheFarSiteIsPromotedOnlyWhenTheNearOneHasSteppedDown(t *testing.T) {
 			var out bytes.Buffer
 			e := &env{
 				stdin: strings.NewReader(""), stdout: &out, stderr: &out, now: near.clock.Now,
-				pause: func(ctx context.Context, d time.Duration) error { near.clock.Advance(d); return ctx.Err() },
+				sleep: func(ctx context.Context, d time.Duration) error { near.clock.Advance(d); return ctx.Err() },
 				openStore: func(_ context.Context, s settings) (store, error) {
 					if strings.Contains(strings.Join(s.etcd.Endpoints(), ","), "far") {
 						return far.server.Store(s.basePath()), nil

@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"context"
@@ -16,8 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// busyNode is an agent in the middle of a clone, as far as the real server asks one. The methods
-// that it does not have are not reached by this test.
+// busyNode is an agent that is taking a base backup. It implements only the methods that this test reaches.
 type busyNode struct{ restapi.Node }
 
 func (busyNode) Now() election.Instant                       { return time.Hour }
@@ -50,9 +49,8 @@ func (busyNode) State() *restapi.State {
 	}
 }
 
-// TestRealAgentAnswersAreUnderstood runs the agents' own server, so that a renamed field on either
-// side is found here.
-func TestRealAgentAnswersAreUnderstood(t *testing.T) {
+// TestClient_DecodesRealServerResponses runs the real REST server to detect a field that is renamed on only one side.
+func TestClient_DecodesRealServerResponses(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -69,26 +67,23 @@ func TestRealAgentAnswersAreUnderstood(t *testing.T) {
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
-	agents, err := openAgents(settings{})
+	agents, err := client.New(client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, _, _ := offline()
-	s := &session{env: e, agents: agents}
+	s := New(Options{Agents: agents})
 	m := cluster.Member{Member: election.Member{Name: "c", APIURL: "http://" + listener.Addr().String() + "/patroni", PghaVersion: "0.1.0"}}
 
-	why, err := s.whyOf(t.Context(), m)
-	if err != nil {
-		t.Fatal(err)
-	}
+	why := s.Explain(t.Context(), new(cluster.State), []cluster.Member{m}, 3)[0]
 	at := time.Date(2031, 5, 4, 1, 0, 0, 0, time.UTC)
-	wantWhy := whyDocument{
-		Name: "c", Now: restapi.CurrentRule{
+	wantWhy := Explanation{
+		Member: "c", Role: "replica", State: "creating replica", Reachable: true,
+		Now: &restapi.CurrentRule{
 			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []string{"slow disk"},
 			Upkeep: []restapi.UpkeepStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "no answer"}, {Name: "try logins"}},
 		},
-		commitments: commitments{
-			Frozen:     &frozenView{Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000},
+		FailoverState: FailoverState{
+			Frozen:     &Freeze{Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000},
 			LostLeader: 50, PromiseMS: 3000, Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: "no"},
 		},
 		Decisions: []cluster.Decision{
@@ -96,10 +91,10 @@ func TestRealAgentAnswersAreUnderstood(t *testing.T) {
 			{At: at, Rule: "older", Reason: "first", Actions: []string{}},
 		},
 	}
-	if diff := cmp.Diff(wantWhy, why, cmp.AllowUnexported(whyDocument{})); diff != "" {
+	if diff := cmp.Diff(wantWhy, why); diff != "" {
 		t.Errorf("why (-want +got):\n%s", diff)
 	}
-	st, err := s.statusOf(t.Context(), m)
+	st, err := s.MemberStatus(t.Context(), m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,15 +107,20 @@ func TestRealAgentAnswersAreUnderstood(t *testing.T) {
 		body         any
 		code         int
 		text         string
+		outcome      restapi.Outcome
 	}{
-		{http.MethodPost, "/reload", nil, http.StatusAccepted, "reload scheduled"},
-		{http.MethodPost, "/reinitialize", map[string]any{}, http.StatusServiceUnavailable, "reinitialize already in progress"},
-		{http.MethodDelete, "/restart", nil, http.StatusNotFound, "no restarts are scheduled"},
-		{http.MethodPost, "/switchover", map[string]any{"leader": ""}, http.StatusBadRequest, ""},
+		{http.MethodPost, "/reload", nil, http.StatusAccepted, "reload scheduled", restapi.OutcomeScheduled},
+		{
+			http.MethodPost, "/reinitialize", map[string]any{},
+			http.StatusServiceUnavailable, "reinitialize already in progress", restapi.OutcomeInProgress,
+		},
+		{http.MethodDelete, "/restart", nil, http.StatusNotFound, "no restarts are scheduled", restapi.OutcomeNotNeeded},
+		{http.MethodPost, "/switchover", map[string]any{"leader": ""}, http.StatusBadRequest, "", restapi.OutcomeInvalid},
 	} {
-		r, err := s.ask(t.Context(), m, tc.method, tc.path, tc.body)
-		if err != nil || r.Code != tc.code || tc.text != "" && r.Text != tc.text {
-			t.Errorf("%s %s: %d %q, %v; want %d %q", tc.method, tc.path, r.Code, r.Text, err, tc.code, tc.text)
+		r, err := s.send(t.Context(), m, tc.method, tc.path, tc.body)
+		if err != nil || r.Status != tc.code || r.Outcome != tc.outcome || tc.text != "" && r.Text != tc.text {
+			t.Errorf("%s %s: got %d %s %q, %v; want %d %s %q",
+				tc.method, tc.path, r.Status, r.Outcome, r.Text, err, tc.code, tc.outcome, tc.text)
 		}
 	}
 }

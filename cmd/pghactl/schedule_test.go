@@ -3,6 +3,8 @@ package main
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/admin"
 )
 
 func TestParseWhen(t *testing.T) {
@@ -24,13 +26,13 @@ func TestParseWhen(t *testing.T) {
 		"local time":                 {"2031-05-05 03:00", utc(5, 1, 0)},
 		"today":                      {"23:30", utc(4, 21, 30)},
 	} {
-		got, err := parseWhen(tc.text, now)
+		got, err := parseSchedule(tc.text, now)
 		if err != nil || !got.Equal(tc.want) {
 			t.Errorf("%s: %q gives %v, %v; want %v", name, tc.text, got, err, tc.want)
 		}
 	}
 	for _, text := range []string{"tomorrow", "+", "+-3h", "+0s", "2031-05-04 11:59", "2031-13-01 00:00", "12:00"} {
-		if got, err := parseWhen(text, now); exitCode(err) != exitUsage || hintOf(err) == "" {
+		if got, err := parseSchedule(text, now); exitCode(err) != exitUsage || admin.Hint(err) == "" {
 			t.Errorf("%q gives %v, %v; want a usage error with a hint", text, got, err)
 		}
 	}
@@ -41,7 +43,7 @@ func FuzzParseWhen(f *testing.F) {
 	f.Add("+1h")
 	now := time.Date(2031, 5, 4, 12, 0, 0, 0, time.UTC)
 	f.Fuzz(func(t *testing.T, text string) {
-		if got, err := parseWhen(text, now); err == nil && !got.IsZero() && !got.After(now) {
+		if got, err := parseSchedule(text, now); err == nil && !got.IsZero() && !got.After(now) {
 			t.Errorf("%q gives %v, which is not in the future", text, got)
 		}
 	})

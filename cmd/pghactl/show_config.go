@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -10,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/admin"
 )
 
 func newShowConfigCmd(a *app) *cobra.Command {
@@ -33,10 +34,10 @@ func (a *app) runShowConfig(ctx context.Context, name string) error {
 		return err
 	}
 	if !c.Config.Exists {
-		a.env.say("cluster %s has no dynamic configuration", c.Scope)
+		a.env.infof("cluster %s has no dynamic configuration", c.Scope)
 		return nil
 	}
-	doc, err := parseConfigJSON(c.Config.Raw)
+	doc, err := admin.ParseConfig(c.Config.Raw)
 	if err != nil {
 		return err
 	}
@@ -44,20 +45,6 @@ func (a *app) runShowConfig(ctx context.Context, name string) error {
 		return encode(a.env.stdout, formatJSON, doc)
 	}
 	return encode(a.env.stdout, formatYAML, doc)
-}
-
-// parseConfigJSON keeps numbers as they are written.
-func parseConfigJSON(raw []byte) (map[string]any, error) {
-	doc := map[string]any{}
-	if len(raw) == 0 {
-		return doc, nil
-	}
-	dec := json.NewDecoder(bytes.NewReader(raw))
-	dec.UseNumber()
-	if err := dec.Decode(&doc); err != nil {
-		return map[string]any{}, fmt.Errorf("the stored configuration is no JSON object: %w", err)
-	}
-	return doc, nil
 }
 
 // parseConfigYAML reads a document that somebody wrote, in the types that JSON has: a date stays the
@@ -84,7 +71,7 @@ func parseConfigObject(text []byte) (map[string]any, error) {
 	}
 	doc, ok := value.(map[string]any)
 	if !ok {
-		return nil, withHint(fmt.Errorf("the configuration is not a mapping of names to values"), "write lines such as \"ttl: 20\"")
+		return nil, admin.WithHint(fmt.Errorf("the configuration is not a mapping of names to values"), "write lines such as \"ttl: 20\"")
 	}
 	return doc, nil
 }

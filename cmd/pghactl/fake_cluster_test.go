@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -12,9 +13,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // fakeCluster is a cluster in this process: a store in memory and agents that answer over HTTP the
@@ -147,7 +150,7 @@ func (f *fakeCluster) changeMember(name string, fields map[string]any) error {
 func (f *fakeCluster) members() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return sortedKeys(f.agents)
+	return slices.Sorted(maps.Keys(f.agents))
 }
 
 func (f *fakeCluster) agent(name string) *fakeAgent {
@@ -187,10 +190,11 @@ type fakeAgent struct {
 	name    string
 	server  *httptest.Server
 
-	mu      sync.Mutex
-	answers map[string]fakeAnswer // by "METHOD /path"
-	clone   int                   // steps of a clone still to come, zero if none runs
-	copies  int                   // clones that ended
+	mu       sync.Mutex
+	answers  map[string]fakeAnswer // by "METHOD /path"
+	outcomes map[string]string     // values of the outcome header, by "METHOD /path"
+	clone    int                   // steps of a clone still to come, zero if none runs
+	copies   int                   // clones that ended
 }
 
 type fakeAnswer struct {
@@ -199,7 +203,7 @@ type fakeAnswer struct {
 }
 
 func (f *fakeCluster) startAgent(name string) *fakeAgent {
-	a := &fakeAgent{cluster: f, name: name, answers: map[string]fakeAnswer{}}
+	a := &fakeAgent{cluster: f, name: name, answers: map[string]fakeAnswer{}, outcomes: map[string]string{}}
 	a.server = httptest.NewServer(a)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -223,6 +227,9 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	a.mu.Lock()
 	answer, ok := a.answers[r.Method+" "+r.URL.Path]
+	if outcome := a.outcomes[r.Method+" "+r.URL.Path]; outcome != "" {
+		w.Header().Set(restapi.OutcomeHeader, outcome)
+	}
 	a.mu.Unlock()
 	if !ok {
 		answer = a.answer(r, body)
@@ -321,7 +328,7 @@ func (a *fakeAgent) patch(body []byte) fakeAnswer {
 	if err := json.Unmarshal(body, &patch); err != nil {
 		return fakeAnswer{400, err.Error()}
 	}
-	doc, err := parseConfigJSON([]byte(a.cluster.get("config")))
+	doc, err := admin.ParseConfig([]byte(a.cluster.get("config")))
 	if err != nil {
 		return fakeAnswer{503, err.Error()}
 	}

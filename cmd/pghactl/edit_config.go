@@ -3,22 +3,20 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/rogpeppe/go-internal/diff"
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/dcs"
 )
 
 type editOptions struct {
@@ -63,12 +61,12 @@ meanwhile, and only if its timing makes sense.`,
 	f.StringArrayVarP(&opt.pg, "pg", "p", nil, "set a PostgreSQL parameter, NAME=VALUE; may be repeated")
 	f.StringVar(&opt.apply, "apply", "", "merge a YAML file into the configuration, - for standard input")
 	f.StringVar(&opt.replace, "replace", "", "replace the configuration by a YAML file, - for standard input")
-	addForce(cmd, &opt.force)
+	addForceFlag(cmd, &opt.force)
 	return cmd
 }
 
-// editView is the result of edit-config (documented output).
-type editView struct {
+// editResult is the result of edit-config (documented output).
+type editResult struct {
 	Cluster string         `json:"cluster"`
 	Changed bool           `json:"changed"`
 	Diff    string         `json:"diff,omitempty"`
@@ -77,7 +75,7 @@ type editView struct {
 
 func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
 	if (opt.apply == "-" || opt.replace == "-") && !opt.force {
-		return withHint(usagef("standard input cannot be the configuration and answer questions too"), "add --force")
+		return admin.WithHint(usagef("standard input cannot be the configuration and answer questions too"), "add --force")
 	}
 	if opt.apply == "-" && opt.replace == "-" {
 		return usagef("--apply and --replace cannot both read standard input")
@@ -87,95 +85,59 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 		return err
 	}
 	defer s.close()
-	before, err := parseConfigJSON(c.Config.Raw)
+	before, err := admin.ParseConfig(c.Config.Raw)
 	if err != nil && opt.replace == "" {
-		return withHint(err, "replace the whole: pghactl edit-config %s --replace FILE", c.Scope)
+		return admin.WithHint(err, "replace the whole: pghactl edit-config %s --replace FILE", c.Scope)
 	}
-	ask := newAsker(a.env, opt.force)
 	var after map[string]any
 	if opt.interactive() {
-		after, err = a.editByHand(ctx, c, before, ask)
+		after, err = a.editInEditor(ctx, c, before, opt.force)
 	} else {
-		after, err = a.editByFlags(before, opt)
+		after, err = a.editFromFlags(before, opt)
 	}
 	if err != nil {
 		return err
 	}
-	return a.writeConfig(ctx, s, c, before, after, opt, ask)
-}
-
-func (a *app) writeConfig(ctx context.Context, s *session, c *cluster.State, before, after map[string]any, opt editOptions, ask *asker) error {
-	view := editView{Cluster: c.Scope, Config: after}
-	text, err := configDiff(before, after)
-	if err != nil {
+	result := editResult{Cluster: c.Scope, Config: after}
+	if result.Diff, err = configDiff(before, after); err != nil {
 		return err
 	}
-	view.Diff, view.Changed = text, text != ""
-	if !view.Changed {
-		return a.result(view, "Not changed")
+	if result.Changed = result.Diff != ""; !result.Changed {
+		return a.result(result, "Not changed")
 	}
-	if !opt.quiet && !a.out.structured() {
-		fmt.Fprint(a.env.stdout, text)
-	}
-	if err := a.checkConfig(c, before, after); err != nil {
-		return err
-	}
-	if err := ask.confirm(ask.words("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?")); errors.Is(err, errAborted) && a.env.patronictl {
-		return nil // no is an answer, too
+	if err := a.confirmConfig(c, after, result.Diff, opt); errors.Is(err, errAborted) && a.env.patronictl {
+		return nil // patronictl exits with 0 when the user declines
 	} else if err != nil {
 		return err
 	}
-	value, err := json.Marshal(after)
-	if err != nil {
-		return fmt.Errorf("encode configuration: %w", err)
+	if err := s.ReplaceConfig(ctx, c, after); err != nil {
+		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
-	defer cancel()
-	res, err := s.store.Apply(ctx, dcs.ReplaceConfig(c.Config.ModRevision, value))
-	if err != nil {
-		return withHint(fmt.Errorf("write configuration: %w", err), "see whether it arrived: pghactl show-config %s", c.Scope)
-	}
-	if !res.Done {
-		return withHint(fmt.Errorf("somebody else changed the configuration meanwhile; nothing was written"), "do it again on the new one")
-	}
-	return a.result(view, "Configuration changed")
+	return a.result(result, "Configuration changed")
 }
 
-// checkConfig refuses a change that makes no sense. What was wrong before and is not touched is only
-// mentioned: an operator in trouble must be able to change something else.
-func (a *app) checkConfig(c *cluster.State, before, after map[string]any) error {
-	old, err := json.Marshal(before)
+// confirmConfig shows and validates a change, and prompts for confirmation.
+func (a *app) confirmConfig(c *cluster.State, doc map[string]any, diff string, opt editOptions) error {
+	if !opt.quiet && !a.out.structured() {
+		fmt.Fprint(a.env.stdout, diff)
+	}
+	warnings, err := admin.CheckConfig(c, doc, a.rejectSeverity())
+	for _, w := range warnings {
+		a.env.infof("warning: %s", w)
+	}
 	if err != nil {
-		return fmt.Errorf("encode configuration: %w", err)
+		return err
 	}
-	raw, err := json.Marshal(after)
-	if err != nil {
-		return fmt.Errorf("encode configuration: %w", err)
+	prompt := newPrompter(a.env, opt.force)
+	return prompt.confirm(prompt.choose("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?"))
+}
+
+// rejectSeverity returns the lowest severity that blocks a change. patronictl mode is as lenient as the REST API.
+func (a *app) rejectSeverity() admin.Severity {
+	if a.env.patronictl {
+		return admin.SeverityError
 	}
-	if why := config.Refusal(old, raw); why != "" {
-		return fmt.Errorf("%s; nothing was written", why)
-	}
-	var first *configProblem
-	for _, p := range configProblems(c, after) {
-		touched := false
-		for _, key := range p.keys {
-			touched = touched || !reflect.DeepEqual(before[key], after[key])
-		}
-		if !touched || p.mild || a.env.patronictl { // the agents make do with what it has always written
-			a.env.say("warning: %s (%s)", p.what, p.remedy)
-			continue
-		}
-		if first == nil {
-			first = &p
-		}
-	}
-	if first != nil {
-		return withHint(fmt.Errorf("%s; nothing was written", first.what), "%s", first.remedy)
-	}
-	if _, _, err := config.ParseDynamic(raw); err != nil {
-		return withHint(fmt.Errorf("the agents refuse the configuration as a whole: %w; nothing was written", err), "correct that in the same edit")
-	}
-	return nil
+	return admin.SeverityStrict
 }
 
 // configDiff is the unified difference of the two in YAML, empty if they are the same.
@@ -195,8 +157,8 @@ func configDiff(before, after map[string]any) (string, error) {
 	return string(text), nil
 }
 
-// editByFlags makes the changes of the command line, in the order of row L-31.
-func (a *app) editByFlags(before map[string]any, opt editOptions) (map[string]any, error) {
+// editFromFlags makes the changes of the command line, in the order of row L-31.
+func (a *app) editFromFlags(before map[string]any, opt editOptions) (map[string]any, error) {
 	doc := deepCopy(before)
 	if opt.replace != "" {
 		text, err := a.readSource(opt.replace)
@@ -253,15 +215,15 @@ func applySet(doc map[string]any, assignment, prefix string) error {
 	name, text, ok := strings.Cut(assignment, "=")
 	name = strings.TrimSpace(name)
 	if !ok || name == "" {
-		return withHint(usagef("cannot read the change %q", assignment), "write NAME=VALUE, and NAME=null to delete a setting")
+		return admin.WithHint(usagef("cannot read the change %q", assignment), "write NAME=VALUE, and NAME=null to delete a setting")
 	}
 	value, err := parseConfigYAML([]byte(text))
 	if err != nil {
-		return withHint(usagef("the value of %s: %w", name, err), "put a text with special characters in double quotes inside the shell's single ones")
+		return admin.WithHint(usagef("the value of %s: %w", name, err), "put a text with special characters in double quotes inside the shell's single ones")
 	}
 	path := settingPath(prefix + name)
 	if slices.Contains(path, "") {
-		return withHint(usagef("cannot read the name %q", name), "write a name such as ttl or postgresql.parameters.work_mem")
+		return admin.WithHint(usagef("cannot read the name %q", name), "write a name such as ttl or postgresql.parameters.work_mem")
 	}
 	setPath(doc, path, value)
 	return nil
@@ -307,11 +269,11 @@ func deepCopy(doc map[string]any) map[string]any {
 	return out
 }
 
-// editByHand opens an editor until what was written can be read and makes sense, or the operator
+// editInEditor opens an editor until what was written can be read and makes sense, or the operator
 // gives up.
-func (a *app) editByHand(ctx context.Context, c *cluster.State, before map[string]any, ask *asker) (map[string]any, error) {
+func (a *app) editInEditor(ctx context.Context, c *cluster.State, before map[string]any, force bool) (map[string]any, error) {
 	if !a.env.stdinTTY {
-		return nil, withHint(usagef("standard input is not a terminal, so no editor can be opened"), "use -s NAME=VALUE, --apply FILE or --replace FILE")
+		return nil, admin.WithHint(usagef("standard input is not a terminal, so no editor can be opened"), "use -s NAME=VALUE, --apply FILE or --replace FILE")
 	}
 	text, err := configYAML(before)
 	if err != nil {
@@ -336,13 +298,13 @@ func (a *app) editByHand(ctx context.Context, c *cluster.State, before map[strin
 		}
 		after, err := parseConfigObject(edited)
 		if err == nil {
-			err = a.checkConfig(c, before, after)
+			_, err = admin.CheckConfig(c, after, a.rejectSeverity())
 		}
 		if err == nil {
 			return after, nil
 		}
-		a.env.report(a.env.stderr, err)
-		if ask.confirm("Edit it again?") != nil {
+		a.env.printError(a.env.stderr, err)
+		if newPrompter(a.env, force).confirm("Edit it again?") != nil {
 			return nil, errAborted
 		}
 	}

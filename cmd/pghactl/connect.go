@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// loadSettings reads a configuration file and the agents' environment variables. With neither there
-// are only defaults.
+// loadSettings reads a configuration file and the agents' environment variables. It returns the defaults if there are
+// neither.
 func loadSettings(e *env, path string) (settings, error) {
 	s := settings{file: path, namespace: "/service", etcd: config.Default().Etcd3}
 	if path == "" && !hasAgentVariables(e.environ) {
@@ -20,7 +20,7 @@ func loadSettings(e *env, path string) (settings, error) {
 	}
 	cfg, err := config.LoadClient(path, e.environ)
 	if err != nil {
-		return s, fmt.Errorf("configuration: %w", err)
+		return s, fmt.Errorf("could not load the configuration: %w", err)
 	}
 	s.scope, s.namespace = cfg.Scope, cfg.Namespace
 	s.etcd = cfg.Etcd3
@@ -48,14 +48,13 @@ func hasAgentVariables(environ []string) bool {
 	return false
 }
 
-// newAgentClient makes the client of the members' REST API.
+// newAgentClient returns a client for the members' REST API.
 func newAgentClient(s settings) (*client.Client, error) {
 	s.rest.UserAgent = "pghactl/" + buildinfo.Version()
 	return client.New(s.rest)
 }
 
-// openEtcd is the real store. Connections are made when they are needed, so an error here is one of
-// the settings.
+// openEtcd creates the etcd client. It connects lazily, so an error indicates invalid settings.
 func openEtcd(_ context.Context, s settings) (store, error) {
 	return consensus.Open(s.etcd, strings.TrimSuffix(s.basePath(), "/"), consensus.Options{})
 }

@@ -37,35 +37,35 @@ func newEditConfigCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "edit-config [CLUSTER]",
 		Short: "Change the dynamic configuration",
-		Long: `Change the dynamic configuration: of all members, at once, kept in the consensus store.
+		Long: `Change the dynamic configuration, which is kept in the consensus store and applies to all members.
 
-Without -s, -p, --apply or --replace an editor opens (EDITOR, else editor, else vi). Otherwise the changes
-are made in the order replace, apply, set. Values are YAML; null deletes a setting. The dots of a name
-descend into sections, but not below postgresql.parameters.
+Without -s, -p, --apply or --replace, the command opens $EDITOR (or editor, or vi). Otherwise it
+processes --replace, --apply, -s and -p, in that order. Values are YAML, and null deletes a setting.
+Dots in a name select nested sections, except within postgresql.parameters.
 
-The difference is shown and confirmed. It is written only if nobody else changed the configuration
-meanwhile, and only if its timing makes sense.`,
-		Example: `  pghactl edit-config demo
-  pghactl edit-config demo -s ttl=15 -s synchronous_mode=true --force
-  pghactl edit-config demo -p max_connections=200
-  pghactl edit-config demo --apply patch.yml
-  pghactl edit-config demo --replace - --force < whole.yml`,
+The command shows a diff and prompts for confirmation. It writes nothing if the new configuration is
+invalid, or if another client has changed it in the meantime.`,
+		Example: `  pghactl edit-config
+  pghactl edit-config -s ttl=15 -s synchronous_mode=true --force
+  pghactl edit-config -p max_connections=200
+  pghactl edit-config --apply patch.yml
+  pghactl edit-config --replace - --force < config.yml`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runEditConfig(cmd.Context(), firstArg(args), opt)
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&opt.quiet, "quiet", "q", false, "do not show the difference")
+	f.BoolVarP(&opt.quiet, "quiet", "q", false, "do not show the diff")
 	f.StringArrayVarP(&opt.set, "set", "s", nil, "set NAME=VALUE; may be repeated")
 	f.StringArrayVarP(&opt.pg, "pg", "p", nil, "set a PostgreSQL parameter, NAME=VALUE; may be repeated")
-	f.StringVar(&opt.apply, "apply", "", "merge a YAML file into the configuration, - for standard input")
-	f.StringVar(&opt.replace, "replace", "", "replace the configuration by a YAML file, - for standard input")
+	f.StringVar(&opt.apply, "apply", "", "merge a YAML file into the configuration (- for standard input)")
+	f.StringVar(&opt.replace, "replace", "", "replace the configuration with a YAML file (- for standard input)")
 	addForceFlag(cmd, &opt.force)
 	return cmd
 }
 
-// editResult is the result of edit-config (documented output).
+// editResult is the documented output of edit-config.
 type editResult struct {
 	Cluster string         `json:"cluster"`
 	Changed bool           `json:"changed"`
@@ -75,7 +75,7 @@ type editResult struct {
 
 func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
 	if (opt.apply == "-" || opt.replace == "-") && !opt.force {
-		return admin.WithHint(usagef("standard input cannot be the configuration and answer questions too"), "add --force")
+		return admin.WithHint(usagef("cannot prompt for confirmation while reading the configuration from standard input"), "add --force")
 	}
 	if opt.apply == "-" && opt.replace == "-" {
 		return usagef("--apply and --replace cannot both read standard input")
@@ -87,7 +87,7 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	defer s.close()
 	before, err := admin.ParseConfig(c.Config.Raw)
 	if err != nil && opt.replace == "" {
-		return admin.WithHint(err, "replace the whole: pghactl edit-config %s --replace FILE", c.Scope)
+		return admin.WithHint(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
 	var after map[string]any
 	if opt.interactive() {
@@ -140,7 +140,7 @@ func (a *app) rejectSeverity() admin.Severity {
 	return admin.SeverityStrict
 }
 
-// configDiff is the unified difference of the two in YAML, empty if they are the same.
+// configDiff returns a unified diff of two configurations in YAML, or "" if they are equal.
 func configDiff(before, after map[string]any) (string, error) {
 	old, err := configYAML(before)
 	if err != nil {
@@ -157,7 +157,7 @@ func configDiff(before, after map[string]any) (string, error) {
 	return string(text), nil
 }
 
-// editFromFlags makes the changes of the command line, in the order of row L-31.
+// editFromFlags returns a copy of before with the command-line changes applied in the order of row L-31.
 func (a *app) editFromFlags(before map[string]any, opt editOptions) (map[string]any, error) {
 	doc := deepCopy(before)
 	if opt.replace != "" {
@@ -197,39 +197,39 @@ func (a *app) readSource(path string) ([]byte, error) {
 	if path == "-" {
 		text, err := io.ReadAll(a.env.stdin)
 		if err != nil {
-			return nil, fmt.Errorf("read standard input: %w", err)
+			return nil, fmt.Errorf("could not read standard input: %w", err)
 		}
 		return text, nil
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("read changes: %w", err)
+		return nil, fmt.Errorf("could not read the input file: %w", err)
 	}
 	return text, nil
 }
 
 const parametersPath = "postgresql.parameters."
 
-// applySet carries out one NAME=VALUE. prefix is put before the name.
+// applySet applies one NAME=VALUE assignment, with prefix prepended to the name.
 func applySet(doc map[string]any, assignment, prefix string) error {
 	name, text, ok := strings.Cut(assignment, "=")
 	name = strings.TrimSpace(name)
 	if !ok || name == "" {
-		return admin.WithHint(usagef("cannot read the change %q", assignment), "write NAME=VALUE, and NAME=null to delete a setting")
+		return admin.WithHint(usagef("invalid assignment %q", assignment), "use NAME=VALUE, or NAME=null to delete a setting")
 	}
 	value, err := parseConfigYAML([]byte(text))
 	if err != nil {
-		return admin.WithHint(usagef("the value of %s: %w", name, err), "put a text with special characters in double quotes inside the shell's single ones")
+		return admin.WithHint(usagef("invalid value for %s: %w", name, err), `quote values that contain special characters, such as -s 'NAME="VALUE"'`)
 	}
 	path := settingPath(prefix + name)
 	if slices.Contains(path, "") {
-		return admin.WithHint(usagef("cannot read the name %q", name), "write a name such as ttl or postgresql.parameters.work_mem")
+		return admin.WithHint(usagef("invalid setting name %q", name), "use a name such as ttl or postgresql.parameters.work_mem")
 	}
 	setPath(doc, path, value)
 	return nil
 }
 
-// setPath changes what lies at a path; nil deletes it, and with it the sections that have nothing else.
+// setPath sets the value at path. A nil value deletes the setting, and any sections that become empty.
 func setPath(doc map[string]any, path []string, value any) {
 	step := path[0]
 	next, there := doc[step].(map[string]any)
@@ -242,7 +242,7 @@ func setPath(doc map[string]any, path []string, value any) {
 		if setPath(next, path[1:], value); len(next) == 0 {
 			delete(doc, step)
 		}
-	case len(path) > 1: // nothing there to delete
+	case len(path) > 1: // nothing to delete
 	case value == nil:
 		delete(doc, step)
 	default:
@@ -250,7 +250,7 @@ func setPath(doc map[string]any, path []string, value any) {
 	}
 }
 
-// settingPath splits a name at its dots. A PostgreSQL parameter may have a dot in its own name.
+// settingPath splits a name at its dots, except within the name of a PostgreSQL parameter.
 func settingPath(name string) []string {
 	if rest, ok := strings.CutPrefix(name, parametersPath); ok {
 		return []string{"postgresql", "parameters", rest}
@@ -269,11 +269,10 @@ func deepCopy(doc map[string]any) map[string]any {
 	return out
 }
 
-// editInEditor opens an editor until what was written can be read and makes sense, or the operator
-// gives up.
+// editInEditor opens the configuration in an editor, repeatedly, until it is valid or the user cancels.
 func (a *app) editInEditor(ctx context.Context, c *cluster.State, before map[string]any, force bool) (map[string]any, error) {
 	if !a.env.stdinTTY {
-		return nil, admin.WithHint(usagef("standard input is not a terminal, so no editor can be opened"), "use -s NAME=VALUE, --apply FILE or --replace FILE")
+		return nil, admin.WithHint(usagef("cannot open an editor: standard input is not a terminal"), "use -s NAME=VALUE, --apply FILE or --replace FILE")
 	}
 	text, err := configYAML(before)
 	if err != nil {
@@ -281,12 +280,12 @@ func (a *app) editInEditor(ctx context.Context, c *cluster.State, before map[str
 	}
 	dir, err := os.MkdirTemp("", "pghactl-")
 	if err != nil {
-		return nil, fmt.Errorf("make a temporary directory: %w", err)
+		return nil, fmt.Errorf("could not create a temporary directory: %w", err)
 	}
-	defer func() { _ = os.RemoveAll(dir) }() // in the system's place for what may be lost
+	defer func() { _ = os.RemoveAll(dir) }() // a leftover temporary directory is harmless
 	path := filepath.Join(dir, "config.yaml")
 	if err := os.WriteFile(path, text, 0o600); err != nil {
-		return nil, fmt.Errorf("write a temporary file: %w", err)
+		return nil, fmt.Errorf("could not write a temporary file: %w", err)
 	}
 	for {
 		if err := a.env.edit(ctx, path); err != nil {
@@ -294,7 +293,7 @@ func (a *app) editInEditor(ctx context.Context, c *cluster.State, before map[str
 		}
 		edited, err := os.ReadFile(path)
 		if err != nil {
-			return nil, fmt.Errorf("read the edited file: %w", err)
+			return nil, fmt.Errorf("could not read the edited file: %w", err)
 		}
 		after, err := parseConfigObject(edited)
 		if err == nil {

@@ -17,33 +17,32 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 )
 
-// store is the part of the consensus store that an operator's tool needs.
+// store is a connection to the consensus store.
 type store interface {
 	admin.Store
 	Close() error
 }
 
-// env is the world around a command. Tests give another one.
+// env is the process environment of a command. Tests replace it.
 type env struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
-	// stdinTTY says whether questions can be asked, stderrTTY whether a line may be redrawn,
-	// stdoutTTY whether the screen may be cleared.
+	// These control prompting (stdin), clearing the screen (stdout) and redrawing progress lines (stderr).
 	stdinTTY, stdoutTTY, stderrTTY bool
 
-	patronictl bool   // called by that name
-	version    string // of this program
+	patronictl bool // invoked under the name patronictl
+	version    string
 	now        func() time.Time
 	environ    []string // NAME=value
-	// pause waits; it returns early, with the context's error, when the context ends.
+	// sleep waits for the duration, or returns the context's error if the context ends first.
 	sleep func(context.Context, time.Duration) error
 
-	configDir string // of the user: ~/.config
+	configDir string // usually ~/.config
 	etcDir    string // /etc/pgha
 
 	openStore func(context.Context, settings) (store, error)
-	input     *bufio.Reader // stdin, as all questions of a command read it
-	// edit opens an editor on a file and returns when the user has closed it.
+	input     *bufio.Reader // buffers stdin for prompts
+	// edit opens a file in an editor and returns when the editor exits.
 	edit func(ctx context.Context, path string) error
 }
 
@@ -94,28 +93,28 @@ func runEditor(ctx context.Context, getenv func(string) string, path string) err
 	}
 	if len(words) == 0 {
 		return admin.WithHint(fmt.Errorf("no editor found"),
-			"set EDITOR, or change single values with -s NAME=VALUE")
+			"set EDITOR, or change individual settings with -s NAME=VALUE")
 	}
-	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...) //nolint:forbidigo // an editor may be killed
+	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...) //nolint:forbidigo // killing the editor on cancellation is safe
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("run editor %s: %w", words[0], err)
+		return fmt.Errorf("could not run editor %s: %w", words[0], err)
 	}
 	return nil
 }
 
-// getenv is the value of an environment variable, empty if it is not set.
+// getenv returns the value of an environment variable, or "" if it is not set.
 func (e *env) getenv(name string) string {
 	value := ""
 	for _, entry := range e.environ {
 		if n, v, ok := strings.Cut(entry, "="); ok && n == name {
-			value = v // the last one counts
+			value = v // the last entry wins
 		}
 	}
 	return value
 }
 
-// say prints talk.
+// infof prints a line to standard error.
 func (e *env) infof(format string, args ...any) {
 	fmt.Fprintf(e.stderr, format+"\n", args...)
 }

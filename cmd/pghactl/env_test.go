@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 )
 
-func TestWatchingGoesOnOverErrorsUntilInterrupted(t *testing.T) {
+func TestWatch_ContinuesAfterErrors(t *testing.T) {
 	e, stdout, _ := offline()
 	e.stdoutTTY = true
 	looks := 0
@@ -30,15 +30,15 @@ func TestWatchingGoesOnOverErrorsUntilInterrupted(t *testing.T) {
 	a := &app{env: e}
 	err := a.repeat(ctx, watchOptions{every2: true}, func(_ context.Context, w io.Writer) error {
 		if looks++; looks == 2 {
-			return errors.New("the store is away")
+			return errors.New("store unavailable")
 		}
 		_, err := io.WriteString(w, "table\n")
 		return err
 	})
 	if err != nil {
-		t.Fatalf("got %v, want no error: an interrupt is how watching ends", err)
+		t.Fatalf("got %v, want no error after an interrupt", err)
 	}
-	want := clearScreen + "table\n" + clearScreen + "pghactl: error: the store is away\n" + clearScreen + "table\n"
+	want := clearScreen + "table\n" + clearScreen + "pghactl: error: store unavailable\n" + clearScreen + "table\n"
 	if stdout.String() != want {
 		t.Errorf("got %q, want %q", stdout.String(), want)
 	}
@@ -46,11 +46,11 @@ func TestWatchingGoesOnOverErrorsUntilInterrupted(t *testing.T) {
 		t.Errorf("waited %v, want 2s three times", waited)
 	}
 	if got := (&watchOptions{seconds: 0.5}).interval(); got != 500*time.Millisecond {
-		t.Errorf("-w 0.5 waits %v", got)
+		t.Errorf("-w 0.5: got interval %v", got)
 	}
 }
 
-func TestElapsedTimeIsDrawnOnATerminalAndWipedAtTheEnd(t *testing.T) {
+func TestShowElapsed_ErasesLineWhenStopped(t *testing.T) {
 	var b bytes.Buffer
 	clock := newFakeClock()
 	drawn := make(chan struct{}, 1)
@@ -74,7 +74,7 @@ func TestElapsedTimeIsDrawnOnATerminalAndWipedAtTheEnd(t *testing.T) {
 	}
 }
 
-func TestEditorComesFromTheEnvironmentWithItsArguments(t *testing.T) {
+func TestRunEditor_UsesEditorVariableWithArguments(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, []byte("ttl: 10\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -88,11 +88,11 @@ func TestEditorComesFromTheEnvironmentWithItsArguments(t *testing.T) {
 		t.Errorf("got %q, %v", text, err)
 	}
 	if err := runEditor(t.Context(), func(string) string { return "false" }, path); err == nil {
-		t.Error("an editor that fails is no error")
+		t.Error("got no error for an editor that failed")
 	}
 }
 
-func TestPauseEndsWithItsContext(t *testing.T) {
+func TestSleep_EndsWithContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := admin.Sleep(ctx, time.Hour); !errors.Is(err, context.Canceled) {
@@ -115,7 +115,7 @@ func TestUserConfigDir(t *testing.T) {
 	}
 }
 
-func TestOnlyASwitchOnATerminalIsAsked(t *testing.T) {
+func TestConfirm_RequiresYesOrForce(t *testing.T) {
 	for name, tc := range map[string]struct {
 		tty, force bool
 		typed      string
@@ -123,7 +123,7 @@ func TestOnlyASwitchOnATerminalIsAsked(t *testing.T) {
 	}{
 		"yes":               {true, false, "yes\n", nil},
 		"y without newline": {true, false, "y", nil},
-		"anything else":     {true, false, "ok\n", errAborted},
+		"other input":       {true, false, "ok\n", errAborted},
 		"nothing":           {true, false, "\n", errAborted},
 		"end of input":      {true, false, "", errAborted},
 		"force":             {false, true, "", nil},

@@ -14,11 +14,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// freeAddress binds a port below the ephemeral range, where no outgoing connection can take it.
+// freeAddress finds an unused port below the ephemeral range, so that no outgoing connection can take it.
 func freeAddress(t *testing.T) string {
 	t.Helper()
 	for port := 24000 + os.Getpid()%4000; port < 32000; port++ {
@@ -56,7 +57,7 @@ func startEtcd(t *testing.T) string {
 	return address
 }
 
-func TestAgainstRealEtcd(t *testing.T) {
+func TestCommands_WithRealEtcd(t *testing.T) {
 	address := startEtcd(t)
 	command := func(args ...string) (int, string, string) {
 		var stdout, stderr bytes.Buffer
@@ -87,9 +88,9 @@ func TestAgainstRealEtcd(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("etcd does not take the first keys: %v", err)
+			t.Fatalf("could not write the initial keys: %v", err)
 		}
-		if err := pauseFor(t.Context(), 100*time.Millisecond); err != nil {
+		if err := admin.Sleep(t.Context(), 100*time.Millisecond); err != nil {
 			t.Fatal(err)
 		}
 	}

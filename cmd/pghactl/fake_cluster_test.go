@@ -20,8 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// fakeCluster is a cluster in this process: a store in memory and agents that answer over HTTP the
-// way pgha's do, as far as the operator's tool sees them.
+// fakeCluster is an in-process cluster with an in-memory store and HTTP servers that respond like agents.
 type fakeCluster struct {
 	t      testing.TB
 	clock  *fakeClock
@@ -30,10 +29,10 @@ type fakeCluster struct {
 
 	mu     sync.Mutex
 	agents map[string]*fakeAgent
-	log    []string // requests that change something, in order of arrival
+	log    []string // requests other than GET, in order of arrival
 }
 
-// fakeClock moves only when somebody waits.
+// fakeClock advances only when the command sleeps.
 type fakeClock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -91,7 +90,7 @@ func (f *fakeCluster) get(key string) string {
 	return string(kv.Value)
 }
 
-// healthy writes three members of which a leads and b and c stream.
+// healthy creates a cluster with leader a and streaming standbys b and c.
 func (f *fakeCluster) healthy() error {
 	for _, kv := range [][2]string{
 		{"initialize", "7321456789012345678"},
@@ -135,7 +134,7 @@ func (f *fakeCluster) putMember(name string, m map[string]any) error {
 	return f.put(dcs.MemberKey(name), string(text))
 }
 
-// changeMember merges fields into a member key; null deletes one.
+// changeMember merges fields into a member key. A nil value deletes the field.
 func (f *fakeCluster) changeMember(name string, fields map[string]any) error {
 	m := map[string]any{}
 	if old := f.get(dcs.MemberKey(name)); old != "" {
@@ -165,7 +164,7 @@ func (f *fakeCluster) requests() string {
 	return strings.Join(f.log, "")
 }
 
-// hideAddresses replaces what differs from run to run.
+// hideAddresses replaces the agents' random ports with stable addresses.
 func (f *fakeCluster) hideAddresses(text string) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -180,11 +179,11 @@ func (f *fakeCluster) close() {
 		f.agent(name).server.Close()
 	}
 	if err := f.store.Close(); err != nil {
-		f.t.Errorf("close the store: %v", err)
+		f.t.Errorf("could not close the store: %v", err)
 	}
 }
 
-// fakeAgent answers for one member.
+// fakeAgent serves the REST API of one member.
 type fakeAgent struct {
 	cluster *fakeCluster
 	name    string
@@ -193,8 +192,8 @@ type fakeAgent struct {
 	mu       sync.Mutex
 	answers  map[string]fakeAnswer // by "METHOD /path"
 	outcomes map[string]string     // values of the outcome header, by "METHOD /path"
-	clone    int                   // steps of a clone still to come, zero if none runs
-	copies   int                   // clones that ended
+	clone    int                   // remaining steps of the running clone; zero if there is none
+	copies   int                   // number of completed clones
 }
 
 type fakeAnswer struct {
@@ -245,9 +244,10 @@ func (a *fakeAgent) answer(r *http.Request, body []byte) fakeAnswer {
 	case "GET /patroni":
 		return a.status()
 	case "GET /pgha/why":
-		return fakeAnswer{200, `{"scope":"demo","name":"` + a.name + `","now":{"rule":"standby.follow","reason":"a leads and this server streams from it","age_ms":65000},"decisions":[
+		return fakeAnswer{200, `{"scope":"demo","name":"` + a.name + `","now":{"rule":"standby.follow","reason":"streaming from leader a","age_ms":65000},"decisions":[
 			{"at":"2031-05-04T01:00:00Z","rule":"standby.start","reason":"the server was down","actions":["start"],"result":"done"},
-			{"at":"2031-05-04T01:00:05.25Z","rule":"standby.follow","reason":"a leads and this server streams from it","change":"the leader key goes","actions":[]}]}`}
+			{"at":"2031-05-04T01:00:05.25Z","rule":"standby.follow","reason":"streaming from leader a",
+				"change":"the leader key expires","actions":[]}]}`}
 	case "GET /failsafe":
 		peers := map[string]string{}
 		for _, name := range a.cluster.members() {
@@ -289,7 +289,7 @@ func (a *fakeAgent) answer(r *http.Request, body []byte) fakeAnswer {
 	}
 }
 
-// status is the body of GET /patroni. A clone is one step further at each look.
+// status returns the response to GET /patroni. Each call advances a running clone by one step.
 func (a *fakeAgent) status() fakeAnswer {
 	a.mu.Lock()
 	left := a.clone
@@ -307,7 +307,7 @@ func (a *fakeAgent) status() fakeAnswer {
 		"state": m["state"], "role": m["role"], "timeline": m["timeline"], "server_version": 150004,
 		"patroni": map[string]any{"version": "4.1.4", "scope": fakeScope, "name": a.name},
 	}
-	own := map[string]any{"version": "0.1.0", "data_incarnation": fmt.Sprint("copy ", copies)}
+	own := map[string]any{"version": "0.1.0", "data_incarnation": fmt.Sprint("clone ", copies)}
 	if left > 0 {
 		doc["state"] = "creating replica"
 		const total = 4 << 30

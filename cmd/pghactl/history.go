@@ -14,12 +14,13 @@ func newHistoryCmd(a *app) *cobra.Command {
 	var format string
 	cmd := &cobra.Command{
 		Use:   "history [CLUSTER]",
-		Short: "Show when the leader changed",
-		Long: `Show the timelines of a cluster, oldest first: where each one ended, why, when, and who led next.
+		Short: "Show the timeline history",
+		Long: `Show the past timelines of a cluster, oldest first: the WAL position and time at which each one
+ended, the reason, and the new leader.
 
-What led to a change is told by the members: see pghactl why.`,
-		Example: `  pghactl history demo
-  pghactl history demo -o json`,
+To see the decisions that led to a leader change, use pghactl why.`,
+		Example: `  pghactl history
+  pghactl history -o json`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runHistory(cmd.Context(), firstArg(args), format)
@@ -63,7 +64,7 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	return nil
 }
 
-// historyCompat writes row L-34, with the position as a decimal number.
+// historyCompat prints the history in patronictl's format, with decimal WAL positions (row L-34).
 func (a *app) historyCompat(c *cluster.State, format string) error {
 	cols := []column{{title: "TL", right: true}, {title: "LSN", right: true}, {title: "Reason"}, {title: "Timestamp"}, {title: "New Leader"}}
 	var rows [][]compatCell

@@ -21,7 +21,7 @@ type listOptions struct {
 	extended  bool
 	timestamp bool
 	tree      bool
-	format    string // of -f
+	format    string // value of -f
 	watch     watchOptions
 }
 
@@ -31,20 +31,21 @@ func newListCmd(a *app) *cobra.Command {
 		Use:        "list [CLUSTER…]",
 		Aliases:    []string{"ls"},
 		SuggestFor: []string{"status", "members"},
-		Short:      "Show the members of a cluster and what is wrong",
-		Long: `Show the members of one or more clusters: role, state, timeline and how far each standby is behind.
+		Short:      "Show the status of a cluster's members",
+		Long: `Show the role, state, timeline and replication lag of each member of one or more clusters. Lag is
+measured in bytes from the leader's last published WAL position.
 
-What is wrong is said below the table, with what the member itself says about it and what to do.
-Lag counts bytes against the leader's last published position.`,
+Problems are listed below the table with their cause and a suggested action. They are marked by
+severity, in descending order: "!", "*" (warning) and "-" (notice).`,
 		Example: `  pghactl list
-  pghactl list demo -o json
-  pghactl list demo --watch 1`,
+  pghactl list mycluster -o json
+  pghactl list --watch 1`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "show versions, tags and scheduled restarts too")
-	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the time first")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show agent versions, tags and scheduled restarts")
+	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -54,15 +55,15 @@ func newTopologyCmd(a *app) *cobra.Command {
 	opt := listOptions{tree: true}
 	cmd := &cobra.Command{
 		Use:   "topology [CLUSTER…]",
-		Short: "Show the members as a tree: who replicates from whom",
-		Long: `Show the members of a cluster as a tree. The leader stands at the top; a member with the tag
-replicatefrom stands below the member it names, every other one below the leader.`,
-		Example: `  pghactl topology demo`,
+		Short: "Show the replication topology as a tree",
+		Long: `Show the members of a cluster as a tree, with the leader at the root. A member with a replicatefrom
+tag appears below the member that the tag names. All other members appear below the leader.`,
+		Example: `  pghactl topology`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "show versions, tags and scheduled restarts too")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show agent versions, tags and scheduled restarts")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -91,7 +92,7 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 	})
 }
 
-// loadViews reads clusters for showing. With explain, members with a problem are asked why.
+// loadViews loads the status of clusters. If explain is set, it also collects the problems that the agents report.
 func (a *app) loadViews(ctx context.Context, clusters []string, explain bool) ([]*cluster.View, error) {
 	var views []*cluster.View
 	for _, name := range clusters {
@@ -142,7 +143,7 @@ func (a *app) printViews(w io.Writer, views []*cluster.View, opt listOptions) er
 	return nil
 }
 
-// printCluster writes one cluster as a table with its problems below.
+// printCluster prints a cluster as a table, followed by its problems.
 func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	paragraph(w, "Cluster: ", fmt.Sprintf("%s (%s)", v.Cluster, v.Identity()))
 	t := table{cols: []column{
@@ -180,7 +181,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	printProblems(w, v.Problems)
 }
 
-// printProblems writes what several members say in the same words once, behind all their names.
+// printProblems prints problems. A problem that several members share is printed once, with all their names.
 func printProblems(w io.Writer, problems []cluster.Problem) {
 	for i, p := range problems {
 		same := func(other cluster.Problem) bool {
@@ -241,7 +242,7 @@ func lagCell(v *cluster.View, m cluster.MemberView, lag *uint64) string {
 	}
 }
 
-// printDetails writes what has no column: who runs a member, its tags and what is scheduled.
+// printDetails prints the agent version, tags and scheduled restart of each member.
 func printDetails(w io.Writer, v *cluster.View) {
 	for _, m := range v.Members {
 		agent := "Patroni " + m.Version

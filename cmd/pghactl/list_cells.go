@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 )
 
-// memberRow is a member with its place in the tree.
+// memberRow is a member with its indentation in the topology tree.
 type memberRow struct {
 	cluster.MemberView
 	indent string
@@ -42,8 +42,8 @@ func orderMembers(v *cluster.View, tree bool) []memberRow {
 	return rows
 }
 
-// treeParents names the member above each one; nothing is above the leader, nor above anybody while
-// there is none. A parent that is unknown, the member itself, or part of a circle counts as the leader.
+// treeParents returns the parent of each member in the topology tree, or "" for a root. If the replicatefrom tag is
+// missing, unknown or part of a cycle, the parent is the leader, if there is one.
 func treeParents(v *cluster.View) map[string]string {
 	known := map[string]string{}
 	for _, m := range v.Members {
@@ -78,7 +78,8 @@ func inCircle(from map[string]string, start string) bool {
 	return false
 }
 
-// hostCell shows the port when any member's is not PostgreSQL's own, or when hosts repeat (row L-14).
+// hostCell returns a member's host. It includes the port if any member uses a non-default port or two members share a
+// host (row L-14).
 func hostCell(v *cluster.View, m cluster.MemberView) string {
 	if m.Host == "" {
 		return ""
@@ -99,7 +100,7 @@ func hostCell(v *cluster.View, m cluster.MemberView) string {
 	return fmt.Sprintf("%s:%d", host, m.Port)
 }
 
-// titleRole writes a role word for humans: "sync_standby" is "Sync Standby".
+// titleRole formats a role for display: "sync_standby" becomes "Sync Standby".
 func titleRole(role string) string {
 	words := strings.Split(role, "_")
 	for i, w := range words {

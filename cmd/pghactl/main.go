@@ -1,12 +1,11 @@
-// Command pghactl is the operator's tool of a pgha cluster: it shows who leads and why, moves the
-// leader, changes the dynamic configuration, and restarts, reloads or rebuilds members.
+// Command pghactl inspects and administers a pgha cluster. It shows the state of the members, performs switchovers,
+// edits the dynamic configuration, and restarts, reloads or reinitializes members.
 //
-// It reads the consensus store and asks the agents over their REST API. It decides nothing by
-// itself: what it asks for is checked again by the agent that carries it out. It works against
-// Patroni agents too, as far as the rows D and R of docs/patroni.md go.
+// The operations are implemented in internal/admin. This package parses the command line, prompts and prints. It also
+// works with members that run Patroni, within the limits of rows D and R of docs/patroni.md.
 //
-// Data goes to standard output and talk to standard error. The exit status is 0 if what was asked
-// for is done, 1 if it failed or was refused, and 2 if the command line makes no sense.
+// Results go to standard output and messages to standard error. The exit status is 0 on success, 1 if the operation
+// failed or was refused, and 2 if the command line is invalid.
 package main
 
 import (
@@ -25,8 +24,7 @@ func main() {
 	os.Exit(code)
 }
 
-// run carries out one command line and returns the exit status. Errors are printed here and
-// nowhere else.
+// run executes one command line, prints its error if there is one, and returns the exit status.
 func run(ctx context.Context, e *env, args []string) int {
 	root := newRootCmd(e)
 	root.SetArgs(renameShorthands(root, args))

@@ -13,19 +13,19 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// offline is a world without a store, for commands that need none.
+// offline returns an env without a consensus store, and its standard output and standard error.
 func offline() (*env, *bytes.Buffer, *bytes.Buffer) {
 	var stdout, stderr bytes.Buffer
 	clock := newFakeClock()
 	return &env{stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr, now: clock.Now, etcDir: "/nonexistent"}, &stdout, &stderr
 }
 
-func TestEveryCommandHasHelpWithExamples(t *testing.T) {
+func TestHelp_HasExamplesAndFits100Columns(t *testing.T) {
 	e, _, _ := offline()
 	var walk func(cmd *cobra.Command)
 	walk = func(cmd *cobra.Command) {
 		if cmd.Short == "" || cmd.Long == "" || !strings.Contains(cmd.Example, "pghactl ") {
-			t.Errorf("%s: wants a short text, a long text and an example", cmd.CommandPath())
+			t.Errorf("%s: missing a short description, long description or example", cmd.CommandPath())
 		}
 		for line := range strings.SplitSeq(cmd.Long+"\n"+cmd.UsageString(), "\n") {
 			if textWidth(line) > 100 {
@@ -39,7 +39,7 @@ func TestEveryCommandHasHelpWithExamples(t *testing.T) {
 	walk(newRootCmd(e))
 }
 
-func TestHelpIsDataAndExitsWithZero(t *testing.T) {
+func TestHelp_GoesToStdoutAndSucceeds(t *testing.T) {
 	for _, args := range [][]string{{}, {"--help"}, {"help", "list"}, {"switchover", "--help"}} {
 		e, stdout, stderr := offline()
 		if code := run(t.Context(), e, args); code != exitOK {
@@ -51,7 +51,7 @@ func TestHelpIsDataAndExitsWithZero(t *testing.T) {
 	}
 }
 
-func TestCompletionScriptsAreWritten(t *testing.T) {
+func TestCompletion_PrintsScripts(t *testing.T) {
 	for _, shell := range []string{"bash", "zsh", "fish"} {
 		e, stdout, stderr := offline()
 		if code := run(t.Context(), e, []string{"completion", shell}); code != exitOK {
@@ -63,11 +63,11 @@ func TestCompletionScriptsAreWritten(t *testing.T) {
 	}
 }
 
-func TestTheAdviceNearestToTheCauseIsPrinted(t *testing.T) {
-	inner := admin.WithHint(errAborted, "inner advice")
+func TestPrintError_ShowsInnermostHint(t *testing.T) {
+	inner := admin.WithHint(errAborted, "inner hint")
 	var b bytes.Buffer
-	new(env).printError(&b, admin.WithHint(inner, "outer advice"))
-	want := "pghactl: error: aborted, nothing was changed\npghactl: hint: inner advice\n"
+	new(env).printError(&b, admin.WithHint(inner, "outer hint"))
+	want := "pghactl: error: aborted, nothing was changed\npghactl: hint: inner hint\n"
 	if b.String() != want {
 		t.Errorf("got %q, want %q", b.String(), want)
 	}

@@ -20,7 +20,7 @@ const (
 	formatYAML  = "yaml"
 )
 
-// Further formats of -f, which are patronictl's (row L-09).
+// Additional formats of -f, from patronictl (row L-09).
 const (
 	formatPretty = "pretty"
 	formatTSV    = "tsv"
@@ -43,8 +43,7 @@ func (o *outputFlag) check() error {
 	}
 }
 
-// structured says whether the result goes out as JSON or YAML, so that nothing else may be printed
-// on standard output.
+// structured reports whether the output is JSON or YAML, in which case standard output must contain nothing else.
 func (o *outputFlag) structured() bool { return o.format != formatTable }
 
 // checkFormat normalizes the value of -f.
@@ -55,12 +54,11 @@ func checkFormat(format string) (string, error) {
 	case "yml":
 		return formatYAML, nil
 	default:
-		return "", admin.WithHint(usagef("unknown format %q", format), "use -f pretty, tsv, json or yaml; -o chooses pgha's own formats")
+		return "", admin.WithHint(usagef("unknown format %q", format), "use -f pretty, tsv, json or yaml, or use -o for pgha's formats")
 	}
 }
 
-// encode writes a value as JSON or YAML. The YAML has the same names and nesting as the JSON: it is
-// made from it, so that one contract covers both.
+// encode writes a value as JSON or YAML. The YAML is derived from the JSON, so both have the same structure.
 func encode(w io.Writer, format string, value any) error {
 	text, err := encodeJSON(value, "  ")
 	if err != nil {
@@ -75,7 +73,7 @@ func encode(w io.Writer, format string, value any) error {
 	return err
 }
 
-// result gives what came of a command: the view where somebody wants JSON or YAML, else the line.
+// result prints the result of a command: view with -o json or -o yaml, and otherwise the formatted line.
 func (a *app) result(view any, format string, args ...any) error {
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format, view)
@@ -90,17 +88,17 @@ func encodeJSON(value any, indent string) ([]byte, error) {
 	enc.SetEscapeHTML(false)
 	enc.SetIndent("", indent)
 	if err := enc.Encode(value); err != nil {
-		return nil, fmt.Errorf("encode output: %w", err)
+		return nil, fmt.Errorf("could not encode the output: %w", err)
 	}
 	return b.Bytes(), nil
 }
 
-// jsonToYAML keeps the order of the fields and the exact numbers: JSON is a subset of YAML, so the
-// node tree only has to lose its flow style.
+// jsonToYAML converts JSON to block-style YAML, preserving the field order and exact numbers. JSON is a subset of YAML,
+// so only the style of the nodes has to change.
 func jsonToYAML(text []byte) ([]byte, error) {
 	var doc yaml.Node
 	if err := yaml.Unmarshal(text, &doc); err != nil {
-		return nil, fmt.Errorf("encode output: %w", err)
+		return nil, fmt.Errorf("could not encode the output: %w", err)
 	}
 	blockStyle(&doc)
 	return encodeYAML(&doc)
@@ -118,7 +116,7 @@ func blockStyle(n *yaml.Node) {
 	}
 }
 
-// oldBoolean names the words that readers of YAML 1.1 take for a boolean, so that they stay quoted.
+// isYAML11Boolean reports whether a YAML 1.1 parser would read text as a boolean, so that it must stay quoted.
 func oldBoolean(text string) bool {
 	switch strings.ToLower(text) {
 	case "y", "n", "yes", "no", "on", "off":
@@ -133,10 +131,10 @@ func encodeYAML(value any) ([]byte, error) {
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
 	if err := enc.Encode(value); err != nil {
-		return nil, fmt.Errorf("encode yaml: %w", err)
+		return nil, fmt.Errorf("could not encode YAML: %w", err)
 	}
 	if err := enc.Close(); err != nil {
-		return nil, fmt.Errorf("encode yaml: %w", err)
+		return nil, fmt.Errorf("could not encode YAML: %w", err)
 	}
 	return b.Bytes(), nil
 }

@@ -34,7 +34,7 @@ func jsonNames(t reflect.Type, into map[string]bool) {
 	}
 }
 
-func TestEveryFieldOfTheOutputIsDocumented(t *testing.T) {
+func TestOutput_AllFieldsDocumented(t *testing.T) {
 	text, err := os.ReadFile("../../docs/reference/pghactl-output.md")
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func TestEveryFieldOfTheOutputIsDocumented(t *testing.T) {
 	}
 }
 
-func TestYAMLKeepsWordsThatOldReadersTakeForBooleans(t *testing.T) {
+func TestEncode_QuotesYAML11Booleans(t *testing.T) {
 	var b bytes.Buffer
 	if err := encode(&b, formatYAML, map[string]any{"a": "off", "b": "No", "c": "plain", "d": "12", "e": true}); err != nil {
 		t.Fatal(err)
@@ -76,7 +76,7 @@ func TestYAMLKeepsWordsThatOldReadersTakeForBooleans(t *testing.T) {
 	}
 }
 
-func TestCompatLagIsRoundedMebibytes(t *testing.T) {
+func TestMebibytes_RoundsToNearest(t *testing.T) {
 	for lag, want := range map[uint64]uint64{0: 0, 1<<19 - 1: 0, 1 << 19: 1, 1 << 20: 1, 3<<20 + 1<<19: 4} {
 		if got := mebibytes(&lag); got != want {
 			t.Errorf("%d bytes: got %v, want %d", lag, got, want)

@@ -18,12 +18,12 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Called by the name patronictl, through a link, this program keeps that tool's habits, for scripts that were written for it:
-// its tables, its questions, its wording of errors, an exit status of 0 where an agent refuses, and answers that are read from a pipe.
+// When it is invoked through a link named patronictl, the program imitates that tool for existing scripts. It uses the
+// same tables, prompts and error format, reads responses from a pipe, and exits with 0 when an agent refuses a request.
 
 func calledPatronictl(program string) bool { return filepath.Base(program) == "patronictl" }
 
-// patronictlError puts an error as patronictl does: a sentence behind "Error: ".
+// patronictlError formats an error as patronictl does: "Error: " followed by a capitalized sentence.
 func patronictlError(err error, hint string) string {
 	text := "Error: " + capitalize(err.Error()) + "\n"
 	for line := range strings.SplitSeq(strings.ReplaceAll(hint, "pghactl ", "patronictl "), "\n") {
@@ -66,15 +66,15 @@ func patronictlSwitchoverFailure(move cluster.Move, resp *admin.ResponseError) s
 	return fmt.Sprintf("%s %s, details: %d, %s", capitalize(move.Word()), result, resp.Status, resp.Text)
 }
 
-// patronictlMembersPrompt is patronictl's question before something is done to members.
+// patronictlMembersPrompt returns patronictl's confirmation prompt for an action on members.
 func patronictlMembersPrompt(action string, members []cluster.Member) string {
 	return "Are you sure you want to " + action + " members " + cluster.JoinNames(members) + "?"
 }
 
-// inAnHour is the example in its questions for a time.
+// inAnHour returns the example time in patronictl's scheduling prompts.
 func (a *app) inAnHour() string { return a.env.now().Add(time.Hour).Format("2006-01-02T15:04") }
 
-// patronictlSwitchoverPrompt is its question before a switchover or a failover.
+// patronictlSwitchoverPrompt returns patronictl's confirmation prompt for a switchover or failover.
 func patronictlSwitchoverPrompt(c *cluster.State, opt switchoverOptions) string {
 	what := opt.Word() + " cluster " + c.Scope
 	if !opt.At.IsZero() {
@@ -86,7 +86,7 @@ func patronictlSwitchoverPrompt(c *cluster.State, opt switchoverOptions) string 
 	return "Are you sure you want to " + what + "?"
 }
 
-// show prints a cluster before something is done to it, and afterwards.
+// printTopology prints the members before or after an operation. In patronictl mode it always uses standard output.
 func (a *app) printTopology(w io.Writer, v *cluster.View) error {
 	if a.env.patronictl {
 		return printCompat(a.env.stdout, []*cluster.View{v}, listOptions{format: formatPretty})
@@ -95,15 +95,15 @@ func (a *app) printTopology(w io.Writer, v *cluster.View) error {
 	return nil
 }
 
-// refuseGroup: a cluster of Citus has keys of its own for each group, which pgha does not read.
+// rejectGroup rejects --group, because pgha does not read the per-group keys of a Citus cluster.
 func (a *app) refuseGroup() error {
 	if a.global.group == "" {
 		return nil
 	}
-	return admin.WithHint(usagef("--group: pgha runs no Citus clusters, and has no groups"), "leave --group out; a Citus cluster stays with Patroni and its own patronictl")
+	return admin.WithHint(usagef("--group: pgha does not support Citus clusters"), "omit --group, or use Patroni's tools for a Citus cluster")
 }
 
-// renameShorthands: -c and -d mean something else behind the word query than before it.
+// renameShorthands expands -c and -d after "query" to --command and --dbname. Before it, they are the global flags.
 func renameShorthands(root *cobra.Command, args []string) []string {
 	cmd, _, err := root.Find(args)
 	if err != nil || cmd.Name() != "query" {
@@ -114,7 +114,7 @@ func renameShorthands(root *cobra.Command, args []string) []string {
 		for short, long := range map[string]string{"-c": "--command", "-d": "--dbname"} {
 			if rest, ok := strings.CutPrefix(out[i], short); ok && rest == "" {
 				out[i] = long
-				i++ // its value
+				i++ // skip the value
 				break
 			} else if ok {
 				out[i] = long + "=" + strings.TrimPrefix(rest, "=")

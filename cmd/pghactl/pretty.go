@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// This file writes what patronictl's -f writes (rows L-09, L-13 to L-15), for scripts that read it.
+// This file implements the output formats of patronictl's -f option (rows L-09, L-13 to L-15), which scripts parse.
 
-// compatCell is empty, a text or a number; empty ones are left out of JSON and YAML.
+// compatCell is a table cell: nil, a string, a number or a map. JSON and YAML omit empty cells.
 type compatCell any
 
 func printCompat(w io.Writer, views []*cluster.View, opt listOptions) error {
@@ -48,8 +48,8 @@ func boxTitle(v *cluster.View) string {
 	return fmt.Sprintf(" Cluster: %s (%s) ", v.Cluster, v.Identity())
 }
 
-// compatRows are the columns of row L-13. The pretty form has the cluster in its title and two
-// columns called Lag; the others carry the cluster in each row and tell the two apart.
+// compatRows returns the columns and rows of row L-13. The pretty format has the cluster name in its title and two
+// columns named Lag. The other formats have a Cluster column and distinct names for the two lags.
 func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]compatCell) {
 	receiveLag, replayLag := "Receive Lag", "Replay Lag"
 	var cols []column
@@ -91,7 +91,7 @@ func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]co
 	return cols, rows
 }
 
-// extraColumn appears only if a member has something in it, or with -e.
+// extraColumn is a column that appears only with -e or if a member has a value for it.
 type extraColumn struct {
 	title string
 	has   func(cluster.MemberView) bool
@@ -164,7 +164,7 @@ func tagsFlow(tags map[string]any) string {
 	return "{" + strings.Join(parts, ", ") + "}"
 }
 
-// drawBox draws a table with lines round its cells and the title in the upper one.
+// drawBox prints a table with borders, and with the title in the top border.
 func drawBox(w io.Writer, title string, cols []column, rows [][]compatCell) {
 	texts := cellTexts(rows)
 	widths := naturalWidths(cols, texts)
@@ -199,7 +199,7 @@ func cellTexts(rows [][]compatCell) [][]string {
 	return texts
 }
 
-// titledRule writes the title into the upper line, which grows if the title is longer.
+// titledRule overlays the title on the top border, extending the border if necessary.
 func titledRule(rule, title string) string {
 	runes, text := []rune(rule), []rune("+"+title)
 	if len(text) >= len(runes) {
@@ -243,7 +243,7 @@ type keyedCell struct {
 	value compatCell
 }
 
-// keyedRows leaves out empty cells.
+// keyedRows converts rows to objects, omitting empty cells.
 func keyedRows(cols []column, rows [][]compatCell) (out []keyedRow) {
 	for _, row := range rows {
 		var object keyedRow
@@ -257,7 +257,8 @@ func keyedRows(cols []column, rows [][]compatCell) (out []keyedRow) {
 	return out
 }
 
-// encodeRows writes JSON in one line, as patronictl does: some scripts read the last one, behind what else is said.
+// encodeRows writes rows as YAML or as JSON. Like patronictl, it writes JSON on a single line, because some scripts
+// parse only the last line of the output.
 func encodeRows(w io.Writer, format string, rows []keyedRow) error {
 	if format == formatYAML {
 		objects := []map[string]any{}

@@ -10,8 +10,8 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// progressLine shows how far one long piece of work is: as one line that is redrawn on a terminal,
-// as plain lines now and then elsewhere.
+// progressLine displays the progress of a long operation. On a terminal it redraws one line. Otherwise it prints a new
+// line periodically.
 type progressLine struct {
 	w   io.Writer
 	tty bool
@@ -23,18 +23,17 @@ type progressLine struct {
 	drawn            bool
 }
 
-// plainEvery is how often a line is printed where lines cannot be redrawn.
+// plainProgressInterval is the time between progress lines when standard error is not a terminal.
 const plainEvery = 10 * time.Second
 
 func newProgressLine(e *env) *progressLine {
 	return &progressLine{w: e.stderr, tty: e.stderrTTY, now: e.now}
 }
 
-// update shows a new state. total zero means that the end is not known; rate zero lets the line
-// count it from the bytes it has seen.
+// update displays new values. A total of zero means unknown. If rate is zero, it is computed from earlier updates.
 func (p *progressLine) update(label string, done, total int64, rate float64) {
 	now := p.now()
-	if p.start.IsZero() || done < p.lastDone { // begun, or begun anew
+	if p.start.IsZero() || done < p.lastDone { // started or restarted
 		p.start, p.firstDone = now, done
 	}
 	p.lastDone = done
@@ -53,7 +52,7 @@ func (p *progressLine) update(label string, done, total int64, rate float64) {
 	}
 }
 
-// end leaves the line, so that what follows starts at the left margin.
+// end erases the line, so that later output starts in the first column.
 func (p *progressLine) end() {
 	if p.drawn {
 		fmt.Fprint(p.w, "\r\x1b[K")
@@ -63,7 +62,7 @@ func (p *progressLine) end() {
 
 const barWidth = 20
 
-// progressText is one line: bar, share, bytes, rate, and the time that is left at this rate.
+// progressText formats a progress bar, percentage, byte count, rate and estimated remaining time.
 func progressText(label string, done, total int64, rate float64) string {
 	var b strings.Builder
 	b.WriteString(label)
@@ -85,7 +84,7 @@ func progressText(label string, done, total int64, rate float64) string {
 	return b.String()
 }
 
-// roundDuration drops what nobody reads.
+// roundDuration rounds d to a precision that suits its magnitude.
 func roundDuration(d time.Duration) time.Duration {
 	switch {
 	case d >= time.Hour:

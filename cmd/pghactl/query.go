@@ -24,7 +24,7 @@ type queryOptions struct {
 	watch                        watchOptions
 }
 
-// queryConnect is how long a member may take to let somebody in.
+// queryConnectTimeout limits the connection attempt to one member.
 const queryConnect = 5 * time.Second
 
 func newQueryCmd(a *app) *cobra.Command {
@@ -34,29 +34,30 @@ func newQueryCmd(a *app) *cobra.Command {
 		Short: "Run SQL on a member",
 		Long: `Run SQL on a member, by default the leader, and print the rows of the last statement.
 
-User and password come from where psql takes them: the flags, PGUSER and PGPASSWORD, the password file.
-An error of the server is printed as a row, and the exit status is 0.`,
-		Example: `  pghactl query demo -c 'SELECT pg_is_in_recovery()' -U postgres
-  pghactl query demo -r replica -f report.sql --format json`,
+As in psql, the credentials come from flags, PGUSER and PGPASSWORD, or the password file. If the
+connection fails, the exit status is 1. If the SQL fails, the error is printed as a row and the exit
+status is 0, as in patronictl.`,
+		Example: `  pghactl query -c 'SELECT pg_is_in_recovery()' -U postgres
+  pghactl query -r replica -f report.sql --format json`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runQuery(cmd.Context(), firstArg(args), opt)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&opt.command, "command", "", "the SQL (short: -c)")
-	f.StringVarP(&opt.file, "file", "f", "", "a file with the SQL, - for standard input")
+	f.StringVar(&opt.command, "command", "", "SQL to run (short: -c)")
+	f.StringVarP(&opt.file, "file", "f", "", "file with the SQL to run (- for standard input)")
 	f.StringVarP(&opt.user, "username", "U", "", "user")
-	f.StringVar(&opt.database, "dbname", "postgres", "database (short: -d)")
-	f.BoolVar(&opt.askPassword, "password", false, "ask for the password")
+	f.StringVar(&opt.database, "dbname", "postgres", "database name (short: -d)")
+	f.BoolVar(&opt.askPassword, "password", false, "prompt for the password")
 	a.addTargetFlags(cmd, &opt.role, &opt.member)
 	f.StringVar(&opt.format, "format", formatTSV, "pretty, tsv, json or yaml")
-	f.StringVar(&opt.delimiter, "delimiter", "\t", "between the columns of tsv")
+	f.StringVar(&opt.delimiter, "delimiter", "\t", "column separator for tsv")
 	opt.watch.add(cmd)
 	return cmd
 }
 
-// refusedQuery is what stands in the place of rows if the server refuses the SQL. Another error is given back.
+// errorRows converts an SQL error into a result row, as patronictl does. It returns other errors unchanged.
 func (a *app) refusedQuery(err error, format string) (cols []column, rows [][]compatCell, _ error) {
 	failed, ok := errors.AsType[*pgconn.PgError](err)
 	_, loginFailed := errors.AsType[*pgconn.ConnectError](err)
@@ -70,14 +71,14 @@ func (a *app) refusedQuery(err error, format string) (cols []column, rows [][]co
 	return cols, [][]compatCell{{a.env.now().Format("2006-01-02 15:04:05"), "ERROR, SQLSTATE: " + failed.Code}}, nil
 }
 
-// completeQuery checks the options, and reads the SQL where it is in a file.
+// completeQuery validates the options and reads the SQL file, if there is one.
 func (a *app) completeQuery(opt *queryOptions) (err error) {
 	opt.format, err = checkFormat(opt.format)
 	switch {
 	case err != nil:
 		return err
 	case (opt.command == "") == (opt.file == ""):
-		return usagef("give the SQL by either --command or --file")
+		return usagef("specify exactly one of --command and --file")
 	case opt.role != "" && opt.member != "":
 		return errRoleAndMember()
 	case opt.file == "":
@@ -140,14 +141,15 @@ func (a *app) readPassword() (string, error) {
 			return "", err
 		}
 		defer func() {
-			_ = unix.IoctlSetTermios(int(f.Fd()), unix.TCSETS, shown) // nobody is left to tell
+			_ = unix.IoctlSetTermios(int(f.Fd()), unix.TCSETS, shown) // the terminal may already be closed
 			fmt.Fprintln(a.env.stderr)
 		}()
 	}
 	return newPrompter(a.env, false).readLine("Password", "")
 }
 
-// query connects to the first member that fits and answers, and gives the rows of the last statement.
+// query runs the SQL on the first matching member that accepts a connection, and returns the rows of the last
+// statement.
 func (a *app) query(ctx context.Context, name, password string, opt queryOptions) ([]column, [][]compatCell, error) {
 	endpoints, err := a.findEndpoints(ctx, name, opt.role, opt.member)
 	if err != nil {
@@ -203,7 +205,7 @@ func lastRows(ctx context.Context, conn *pgconn.PgConn, sql string) (cols []colu
 	return cols, rows, nil
 }
 
-// queryCell gives numbers and booleans as such, and the rest as PostgreSQL writes it.
+// queryCell converts integers and booleans, and returns other values in PostgreSQL's text format.
 func queryCell(oid uint32, text []byte) compatCell {
 	switch {
 	case text == nil:
@@ -216,7 +218,7 @@ func queryCell(oid uint32, text []byte) compatCell {
 	return string(text)
 }
 
-// pythonWord writes nothing and truth as patronictl does, whose language says None and True.
+// pythonText formats a cell as patronictl does, with Python's None, True and False.
 func pythonWord(cell compatCell) string {
 	switch v := cell.(type) {
 	case nil:

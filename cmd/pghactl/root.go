@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 )
 
-// app is what the commands share: the world and the global flags.
+// app holds the process environment and the global flags, which all commands share.
 type app struct {
 	env    *env
 	global globalFlags
@@ -25,18 +25,24 @@ func newRootCmd(e *env) *cobra.Command {
 	root := &cobra.Command{
 		Use:     "pghactl",
 		Version: e.version,
-		Short:   "Look at and operate a pgha cluster",
-		Long: `pghactl looks at and operates a PostgreSQL cluster run by pgha agents (or by Patroni's).
+		Short:   "Inspect and administer a pgha cluster",
+		Long: `pghactl inspects and administers a PostgreSQL cluster that is managed by pgha or Patroni.
 
-It finds the cluster from flags, then the environment (PGHACTL_CONFIG_FILE, PATRONICTL_CONFIG_FILE,
-DCS_URL and the agents' own PGHA_… and PATRONI_… variables), then a configuration file: the agent's
-own YAML will do. Without -c the first of these is read:
-  ~/.config/pgha/pghactl.yaml, ~/.config/patroni/patronictl.yaml, /etc/pgha/*.yml if there is just one.
+Connection settings come from flags, then environment variables (DCS_URL, PGHA_* and PATRONI_*),
+then a configuration file, which can be an agent's file. Without -c, pghactl uses the first of:
 
-Exit status: 0 done, 1 failed or refused, 2 wrong usage.`,
+  $PGHACTL_CONFIG_FILE or $PATRONICTL_CONFIG_FILE
+  ~/.config/pgha/pghactl.yaml
+  ~/.config/patroni/patronictl.yaml
+  /etc/pgha/*.yml, if there is exactly one
+
+The CLUSTER argument is optional if the configuration sets scope.
+
+Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usage error.`,
 		Example: `  pghactl list
-  pghactl why demo
-  pghactl switchover demo --candidate b`,
+  pghactl why
+  pghactl switchover --candidate node2
+  pghactl -d 10.0.0.1:2379 list mycluster`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Args:          cobra.ArbitraryArgs,
@@ -49,19 +55,19 @@ Exit status: 0 done, 1 failed or refused, 2 wrong usage.`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { return errors.Join(a.out.check(), a.refuseGroup()) },
 	}
 	flags := root.PersistentFlags()
-	flags.StringVarP(&a.global.configFile, "config-file", "c", "", "configuration file (the agent's own YAML will do)")
+	flags.StringVarP(&a.global.configFile, "config-file", "c", "", "configuration file of pghactl or of an agent")
 	flags.StringVarP(&a.global.dcsURL, "dcs-url", "d", "", "consensus store: [etcd3://]HOST[:PORT][,HOST…][/NAMESPACE]")
-	flags.StringVar(&a.global.dcsURL, "dcs", "", "the same as --dcs-url")
-	flags.StringVar(&a.global.scope, "scope", "", "cluster name, so that all arguments are members")
-	flags.StringVar(&a.global.namespace, "namespace", "", "prefix of all clusters' keys (default service)")
+	flags.StringVar(&a.global.dcsURL, "dcs", "", "same as --dcs-url")
+	flags.StringVar(&a.global.scope, "scope", "", "cluster name; all arguments are then member names")
+	flags.StringVar(&a.global.namespace, "namespace", "", "key prefix in the consensus store (default /service)")
 	flags.BoolVarP(&a.global.insecure, "insecure", "k", false, "do not verify the agents' TLS certificates")
-	flags.StringVar(&a.global.group, "group", "", "a group of Citus, which pgha does not run")
-	_ = flags.MarkHidden("dcs") // fails only for a flag that does not exist
+	flags.StringVar(&a.global.group, "group", "", "Citus group (not supported)")
+	_ = flags.MarkHidden("dcs") // fails only if the flag does not exist
 	_ = flags.MarkHidden("group")
 	root.Flags().Bool("version", false, "print the version of pghactl")
 	a.out.add(root)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return admin.WithHint(usagef("%w", err), "see: %s --help", cmd.CommandPath())
+		return admin.WithHint(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
 	})
 	commands := []*cobra.Command{
 		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a), newOperationsCmd(a),
@@ -86,14 +92,14 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 	if like := cmd.SuggestionsFor(name); len(like) > 0 {
 		return admin.WithHint(err, "did you mean: pghactl %s", strings.Join(like, ", or pghactl "))
 	}
-	return admin.WithHint(err, "see: pghactl --help")
+	return admin.WithHint(err, "for a list of commands, run: pghactl --help")
 }
 
-// argsBetween is cobra.RangeArgs with a usage error that names the command.
+// argsBetween is like cobra.RangeArgs, but returns a usage error that names the command.
 func argsBetween(low, high int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < low || len(args) > high {
-			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), what, len(args)), "see: %s --help", cmd.CommandPath())
+			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), what, len(args)), "for usage, run: %s --help", cmd.CommandPath())
 		}
 		return nil
 	}
@@ -108,24 +114,23 @@ func firstArg(args []string) string {
 	return args[0]
 }
 
-// completeWith offers fixed words for a flag.
+// completeWith registers a fixed list of shell completions for a flag.
 func completeWith(cmd *cobra.Command, flag string, words ...string) {
-	// It fails only for a flag that does not exist or has a completion already.
+	// This fails only if the flag does not exist or already has a completion function.
 	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// completionTimeout bounds the look-up behind the Tab key: a shell that hangs is worse than one
-// that offers nothing.
+// completionTimeout limits the lookup of member names, so that an unreachable store does not hang the shell.
 const completionTimeout = 2 * time.Second
 
-// completeMembers offers the cluster's members for a flag.
+// completeMembers registers member names as the shell completions for a flag.
 func (a *app) completeMembers(cmd *cobra.Command, flag string) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
 	})
 }
 
-// memberArgs offers members as further arguments.
+// memberArgs completes positional arguments with member names.
 func (a *app) memberArgs(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 	return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
 }

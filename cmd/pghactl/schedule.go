@@ -9,9 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// parseSchedule reads a time of day for something to be scheduled (row L-16). Empty and "now" mean at
-// once, which is the zero time. A time without a zone is meant in the local one, one without a day is
-// today; "+30m" counts from now. The result is in UTC.
+// parseSchedule parses the value of --scheduled (row L-16) and returns it in UTC. "" and "now" give the zero time. The
+// zone defaults to local time and the date to today. "+30m" is relative to now.
 func parseSchedule(text string, now time.Time) (time.Time, error) {
 	text = strings.TrimSpace(text)
 	if text == "" || strings.EqualFold(text, "now") {
@@ -20,7 +19,7 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 	if rest, ok := strings.CutPrefix(text, "+"); ok {
 		d, err := time.ParseDuration(rest)
 		if err != nil || d <= 0 {
-			return time.Time{}, admin.WithHint(usagef("cannot read the time %q", text), "write a delay such as +30m or +2h")
+			return time.Time{}, admin.WithHint(usagef("invalid time %q", text), "use a delay such as +30m or +2h")
 		}
 		return now.Add(d).UTC().Truncate(time.Second), nil
 	}
@@ -33,19 +32,19 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 		if err != nil {
 			continue
 		}
-		// An abbreviation that is not known here reads as if it were UTC.
+		// Go parses an unknown zone abbreviation as UTC, which would silently shift the time.
 		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && offset == 0 && zone != "UTC" && zone != "GMT" {
-			return time.Time{}, admin.WithHint(usagef("cannot read the time zone %q", zone), "write the offset, such as 2031-05-04T03:00+02:00")
+			return time.Time{}, admin.WithHint(usagef("unknown time zone %q", zone), "use a numeric offset, such as 2031-05-04T03:00+02:00")
 		}
 		at = t
 		break
 	}
 	if at.IsZero() {
-		return time.Time{}, admin.WithHint(usagef("cannot read the time %q", text),
-			"write it like 2031-05-04T03:00Z, 2031-05-04T03:00+02:00, \"2031-05-04 03:00\" (local time) or +30m")
+		return time.Time{}, admin.WithHint(usagef("invalid time %q", text),
+			`use 2031-05-04T03:00Z, 2031-05-04T03:00+02:00, "2031-05-04 03:00" (local time) or +30m`)
 	}
 	if !at.After(now) {
-		return time.Time{}, admin.WithHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)), "it is now %s", now.UTC().Format(time.RFC3339))
+		return time.Time{}, admin.WithHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)), "the current time is %s", now.UTC().Format(time.RFC3339))
 	}
 	return at.UTC(), nil
 }

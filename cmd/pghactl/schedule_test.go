@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 )
 
-func TestParseWhen(t *testing.T) {
+func TestParseSchedule(t *testing.T) {
 	zone := time.FixedZone("east", 2*3600)
 	now := time.Date(2031, 5, 4, 12, 0, 0, 0, zone)
 	utc := func(day, hour, minute int) time.Time { return time.Date(2031, 5, day, hour, minute, 0, 0, time.UTC) }
@@ -15,9 +15,9 @@ func TestParseWhen(t *testing.T) {
 		text string
 		want time.Time
 	}{
-		"empty is at once":           {"", time.Time{}},
-		"now in any case":            {"NOW", time.Time{}},
-		"a delay":                    {"+90m", utc(4, 11, 30)},
+		"empty means now":            {"", time.Time{}},
+		"now is case-insensitive":    {"NOW", time.Time{}},
+		"relative time":              {"+90m", utc(4, 11, 30)},
 		"utc":                        {"2031-05-05T03:00Z", utc(5, 3, 0)},
 		"with seconds and an offset": {"2031-05-05T03:00:00+01:00", utc(5, 2, 0)},
 		"offset without colon":       {"2031-05-05 03:00:00+0100", utc(5, 2, 0)},
@@ -28,23 +28,23 @@ func TestParseWhen(t *testing.T) {
 	} {
 		got, err := parseSchedule(tc.text, now)
 		if err != nil || !got.Equal(tc.want) {
-			t.Errorf("%s: %q gives %v, %v; want %v", name, tc.text, got, err, tc.want)
+			t.Errorf("%s: %q: got %v, %v; want %v", name, tc.text, got, err, tc.want)
 		}
 	}
 	for _, text := range []string{"tomorrow", "+", "+-3h", "+0s", "2031-05-04 11:59", "2031-13-01 00:00", "12:00"} {
 		if got, err := parseSchedule(text, now); exitCode(err) != exitUsage || admin.Hint(err) == "" {
-			t.Errorf("%q gives %v, %v; want a usage error with a hint", text, got, err)
+			t.Errorf("%q: got %v, %v; want a usage error with a hint", text, got, err)
 		}
 	}
 }
 
-func FuzzParseWhen(f *testing.F) {
+func FuzzParseSchedule(f *testing.F) {
 	f.Add("2031-05-05T03:00Z")
 	f.Add("+1h")
 	now := time.Date(2031, 5, 4, 12, 0, 0, 0, time.UTC)
 	f.Fuzz(func(t *testing.T, text string) {
 		if got, err := parseSchedule(text, now); err == nil && !got.IsZero() && !got.After(now) {
-			t.Errorf("%q gives %v, which is not in the future", text, got)
+			t.Errorf("%q: got %v, want a time in the future", text, got)
 		}
 	})
 }
@@ -59,14 +59,14 @@ func FuzzParseConfigObject(f *testing.F) {
 		}
 		yaml, err := configYAML(doc)
 		if err != nil {
-			t.Fatalf("cannot be written: %v", err)
+			t.Fatalf("could not encode: %v", err)
 		}
 		again, err := parseConfigObject(yaml)
 		if err != nil {
-			t.Fatalf("cannot be read back: %v\n%s", err, yaml)
+			t.Fatalf("could not parse the encoded configuration: %v\n%s", err, yaml)
 		}
 		if diff, err := configDiff(doc, again); err != nil || diff != "" {
-			t.Errorf("changed on the way: %v\n%s", err, diff)
+			t.Errorf("the round trip changed the configuration: %v\n%s", err, diff)
 		}
 	})
 }

@@ -19,16 +19,15 @@ import (
 	"github.com/pgha/pgha/internal/dcs/memory"
 )
 
-var update = flag.Bool("update", false, "write what the commands print into the scripts")
+var update = flag.Bool("update", false, "update the expected output in the test scripts")
 
-// scriptState is what one script has set up. The scripts run pghactl inside this process, so that
-// the store and the agents can be too.
+// scriptState holds the state of one test script. Scripts run pghactl in-process, so it can use the in-memory store.
 type scriptState struct {
 	cluster    *fakeCluster
 	exit       int
 	stdin      string
 	tty        bool
-	patronictl bool // called by that name
+	patronictl bool // invoked under the name patronictl
 }
 
 type scriptKey struct{}
@@ -72,7 +71,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// cmdPghactl runs a command line. A script says "! pghactl" where it must fail.
+// cmdPghactl runs pghactl. Scripts use "! pghactl" to expect a failure.
 func cmdPghactl(ts *testscript.TestScript, neg bool, args []string) {
 	st := state(ts)
 	var stdout, stderr bytes.Buffer
@@ -109,7 +108,7 @@ func scriptEnv(ts *testscript.TestScript, st *scriptState, stdout, stderr *bytes
 		edit: func(_ context.Context, path string) error {
 			text, err := os.ReadFile(filepath.Join(work, "edited"))
 			if err != nil {
-				return errors.New("the script has no file called edited")
+				return errors.New(`the script has no file named "edited"`)
 			}
 			return os.WriteFile(path, text, 0o600)
 		},
@@ -146,7 +145,7 @@ func cmdGet(ts *testscript.TestScript, _ bool, args []string) {
 	fmt.Fprintln(ts.Stdout(), state(ts).cluster.get(args[0]))
 }
 
-// cmdMember changes fields of a member, adding the member if it is new: member NAME JSON.
+// cmdMember changes the fields of a member, creating it if necessary: member NAME JSON.
 func cmdMember(ts *testscript.TestScript, _ bool, args []string) {
 	st := state(ts)
 	if st.cluster.agent(args[0]) == nil {
@@ -157,7 +156,7 @@ func cmdMember(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(st.cluster.changeMember(args[0], fields))
 }
 
-// cmdAgent changes an agent: agent NAME stop, or agent NAME METHOD PATH CODE TEXT [OUTCOME].
+// cmdAgent stops an agent or sets one of its responses: agent NAME stop, or agent NAME METHOD PATH CODE TEXT [OUTCOME].
 func cmdAgent(ts *testscript.TestScript, _ bool, args []string) {
 	a := state(ts).cluster.agent(args[0])
 	if a == nil {
@@ -179,19 +178,19 @@ func cmdRequests(ts *testscript.TestScript, _ bool, _ []string) {
 	fmt.Fprint(ts.Stdout(), state(ts).cluster.requests())
 }
 
-// cmdAddress puts an agent's host:port into a variable: address NAME VARIABLE.
+// cmdAddress stores an agent's host:port in a variable: address NAME VARIABLE.
 func cmdAddress(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[1], strings.TrimPrefix(state(ts).cluster.agent(args[0]).server.URL, "http://"))
 }
 
-// cmdTyped lets the next pghactl run at a terminal where these lines are typed.
+// cmdTyped runs the next command as if on a terminal, with the arguments as input lines.
 func cmdTyped(ts *testscript.TestScript, _ bool, args []string) {
 	st := state(ts)
 	st.tty = true
 	st.stdin = strings.Join(args, "\n") + "\n"
 }
 
-// cmdInput lets the next pghactl read a file as its standard input.
+// cmdInput supplies a file as the standard input of the next command.
 func cmdInput(ts *testscript.TestScript, _ bool, args []string) {
 	state(ts).stdin = ts.ReadFile(args[0])
 }

@@ -12,30 +12,30 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// settings is where the cluster is and how to talk to it, put together from flags, environment,
-// file and defaults, in this order.
+// settings identifies a cluster and how to connect to it. In order of precedence, the values come from flags, the
+// environment, the configuration file and defaults.
 type settings struct {
 	scope     string
 	namespace string
-	file      string // the configuration file that was read, empty if none
-	localAPI  string // of the agent whose file that is, empty if it is none
+	file      string // path of the configuration file; empty if none was read
+	localAPI  string // REST API URL, if the file belongs to an agent
 
 	etcd config.Etcd3
-	rest client.Options // how to talk to the agents (rows C-119 to C-124)
+	rest client.Options // rows C-119 to C-124
 }
 
-// basePath is the prefix of the cluster's keys (row D-01).
+// basePath returns the prefix of the cluster's keys.
 func (s settings) basePath() string { return admin.BasePath(s.namespace, s.scope) }
 
-// origin says where the settings come from, for hints.
+// origin describes the source of the settings, for use in hints.
 func (s settings) origin() string {
 	if s.file == "" {
 		return "no configuration file was read"
 	}
-	return "read from " + s.file
+	return "settings from " + s.file
 }
 
-// globalFlags are the options that every command has.
+// globalFlags holds the flags that all commands accept.
 type globalFlags struct {
 	configFile string
 	dcsURL     string
@@ -45,7 +45,7 @@ type globalFlags struct {
 	group      string
 }
 
-// resolve finds out which cluster is meant. cluster is the name given as an argument, if any.
+// resolve combines flags, environment and configuration file. cluster is the CLUSTER argument, and may be empty.
 func (g *globalFlags) resolve(e *env, cluster string) (settings, error) {
 	path, err := g.findFile(e)
 	if err != nil {
@@ -82,21 +82,21 @@ func (g *globalFlags) resolve(e *env, cluster string) (settings, error) {
 	return s, nil
 }
 
-// resolveCluster is resolve for a command that needs to know the cluster.
+// resolveCluster is like resolve, but fails if no cluster name is set.
 func (g *globalFlags) resolveCluster(e *env, cluster string) (settings, error) {
 	s, err := g.resolve(e, cluster)
 	if err != nil {
 		return s, err
 	}
 	if s.scope == "" {
-		return s, admin.WithHint(usagef("which cluster?"),
-			"name it as an argument, or give a configuration file with a scope (-c FILE); %s", s.origin())
+		return s, admin.WithHint(usagef("no cluster specified"),
+			"pass the cluster name as an argument, or use -c FILE with a file that sets scope (%s)", s.origin())
 	}
 	return s, nil
 }
 
-// findFile chooses the configuration file: the flag, the environment, then the usual places. A file
-// that was named must exist; of the usual places the first that exists is taken.
+// findFile returns the path of the configuration file, or "". A file named by -c or the environment must exist.
+// Otherwise it returns the first default location that exists.
 func (g *globalFlags) findFile(e *env) (string, error) {
 	named, from := g.configFile, "-c"
 	for _, name := range []string{"PGHACTL_CONFIG_FILE", "PATRONICTL_CONFIG_FILE"} {
@@ -106,7 +106,7 @@ func (g *globalFlags) findFile(e *env) (string, error) {
 	}
 	if named != "" {
 		if _, err := os.Stat(named); err != nil {
-			return "", admin.WithHint(fmt.Errorf("configuration file: %w", err), "it was named by %s", from)
+			return "", admin.WithHint(fmt.Errorf("could not read the configuration file: %w", err), "the path comes from %s", from)
 		}
 		return named, nil
 	}
@@ -121,8 +121,8 @@ func (g *globalFlags) findFile(e *env) (string, error) {
 	return onlyFile(e.etcDir), nil
 }
 
-// onlyFile is the one configuration file of a directory, or nothing: with two agents on a machine
-// nobody can know which one is meant.
+// onlyFile returns the YAML file in dir if there is exactly one. With several agents on a host, the choice would be
+// ambiguous.
 func onlyFile(dir string) string {
 	var found []string
 	for _, pattern := range []string{"*.yml", "*.yaml"} {
@@ -138,8 +138,7 @@ func onlyFile(dir string) string {
 	return found[0]
 }
 
-// applyDCSURL reads "[scheme://]host[:port][,host…][/namespace]" (row L-03). It replaces whatever
-// the file says about the store's endpoints.
+// applyDCSURL parses "[scheme://]host[:port][,host…][/namespace]" (row L-03) and replaces all configured endpoints.
 func (s *settings) applyDCSURL(text string) error {
 	scheme, rest, ok := strings.Cut(text, "://")
 	if !ok {
@@ -151,8 +150,8 @@ func (s *settings) applyDCSURL(text string) error {
 	case "https", "etcds", "etcd3s":
 		transport = "https"
 	default:
-		return admin.WithHint(usagef("unknown store %q in the URL %q", scheme, text),
-			"pgha keeps its state in etcd v3: write etcd3://HOST:PORT or https://HOST:PORT")
+		return admin.WithHint(usagef("unsupported consensus store %q in URL %q", scheme, text),
+			"pgha supports only etcd v3: use etcd3://HOST:PORT or https://HOST:PORT")
 	}
 	hosts, namespace, _ := strings.Cut(rest, "/")
 	if transport == "http" && s.etcd.CACert != "" && strings.HasPrefix(scheme, "etcd") {
@@ -160,7 +159,7 @@ func (s *settings) applyDCSURL(text string) error {
 	}
 	list := strings.Split(hosts, ",")
 	if slices.Contains(list, "") {
-		return admin.WithHint(usagef("no host in the URL %q", text), "write etcd3://HOST:PORT")
+		return admin.WithHint(usagef("missing host in URL %q", text), "use etcd3://HOST:PORT")
 	}
 	e := &s.etcd
 	e.Protocol, e.Port, e.Hosts = transport, 2379, list

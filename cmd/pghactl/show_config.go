@@ -17,10 +17,10 @@ func newShowConfigCmd(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show-config [CLUSTER]",
 		Short: "Show the dynamic configuration",
-		Long: `Show the dynamic configuration of a cluster, as it is stored: settings that are not there have their defaults.
-The table format is YAML here, with sorted keys.`,
-		Example: `  pghactl show-config demo
-  pghactl show-config demo -o json | jq .ttl`,
+		Long: `Show the dynamic configuration as it is stored. Settings that are not listed have their default
+values. The output is YAML with sorted keys, unless you use -o json.`,
+		Example: `  pghactl show-config
+  pghactl show-config -o json | jq .ttl`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runShowConfig(cmd.Context(), firstArg(args))
@@ -47,12 +47,11 @@ func (a *app) runShowConfig(ctx context.Context, name string) error {
 	return encode(a.env.stdout, formatYAML, doc)
 }
 
-// parseConfigYAML reads a document that somebody wrote, in the types that JSON has: a date stays the
-// text that it is, and keys are texts.
+// parseConfigYAML parses YAML into the types that JSON supports. Dates and mapping keys become strings.
 func parseConfigYAML(text []byte) (any, error) {
 	var node yaml.Node
 	if err := yaml.Unmarshal(text, &node); err != nil {
-		return nil, fmt.Errorf("read yaml: %w", err)
+		return nil, fmt.Errorf("could not parse YAML: %w", err)
 	}
 	if node.Kind == 0 {
 		return nil, nil
@@ -60,7 +59,7 @@ func parseConfigYAML(text []byte) (any, error) {
 	return yamlValue(&node, 0)
 }
 
-// parseConfigObject is parseConfigYAML for a whole configuration.
+// parseConfigObject is like parseConfigYAML, but requires a mapping.
 func parseConfigObject(text []byte) (map[string]any, error) {
 	value, err := parseConfigYAML(text)
 	if err != nil {
@@ -71,17 +70,17 @@ func parseConfigObject(text []byte) (map[string]any, error) {
 	}
 	doc, ok := value.(map[string]any)
 	if !ok {
-		return nil, admin.WithHint(fmt.Errorf("the configuration is not a mapping of names to values"), "write lines such as \"ttl: 20\"")
+		return nil, admin.WithHint(fmt.Errorf("the configuration is not a YAML mapping"), `use lines such as "ttl: 20"`)
 	}
 	return doc, nil
 }
 
-// maxDepth bounds the nesting, so that an alias that contains itself ends.
+// maxDepth limits nesting, which stops the expansion of a recursive alias.
 const maxDepth = 50
 
 func yamlValue(n *yaml.Node, depth int) (any, error) {
 	if depth > maxDepth {
-		return nil, fmt.Errorf("read yaml: nested too deeply at line %d", n.Line)
+		return nil, fmt.Errorf("could not parse YAML: line %d: nested too deeply", n.Line)
 	}
 	switch n.Kind {
 	case yaml.DocumentNode:
@@ -93,7 +92,7 @@ func yamlValue(n *yaml.Node, depth int) (any, error) {
 		for i := 0; i+1 < len(n.Content); i += 2 {
 			key := n.Content[i]
 			if key.Kind != yaml.ScalarNode || key.Tag == "!!merge" {
-				return nil, fmt.Errorf("read yaml: line %d: a key must be a plain name", key.Line)
+				return nil, fmt.Errorf("could not parse YAML: line %d: a key must be a plain name", key.Line)
 			}
 			value, err := yamlValue(n.Content[i+1], depth+1)
 			if err != nil {
@@ -128,13 +127,13 @@ func yamlScalar(n *yaml.Node) (any, error) {
 	case "!!int":
 		var i int64
 		if err := n.Decode(&i); err != nil {
-			return n.Value, nil //nolint:nilerr // a number too large for us stays the text it is
+			return n.Value, nil //nolint:nilerr // a number that overflows int64 is kept as a string
 		}
 		return json.Number(strconv.FormatInt(i, 10)), nil
 	case "!!float":
 		var f float64
 		if err := n.Decode(&f); err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
-			return n.Value, nil //nolint:nilerr // JSON has no such number
+			return n.Value, nil //nolint:nilerr // JSON cannot represent this number
 		}
 		return json.Number(strconv.FormatFloat(f, 'g', -1, 64)), nil
 	default:
@@ -142,7 +141,7 @@ func yamlScalar(n *yaml.Node) (any, error) {
 	}
 }
 
-// configYAML writes a configuration for people: sorted, one setting a line, which makes good diffs.
+// configYAML formats a configuration with sorted keys and one setting per line, which gives readable diffs.
 func configYAML(doc map[string]any) ([]byte, error) {
 	if len(doc) == 0 {
 		return nil, nil

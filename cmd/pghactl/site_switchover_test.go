@@ -10,17 +10,18 @@ import (
 	"time"
 )
 
-// A switchover between two sites is repeated after an interruption. The far site is promoted only if the near one has stepped down, and it has everything.
-func TestTheFarSiteIsPromotedOnlyWhenTheNearOneHasSteppedDown(t *testing.T) {
+// A site switchover is resumed after an interruption. The remote site must be promoted only if the local site has
+// stepped down and the remote site has all of its WAL.
+func TestSiteSwitchover_PromotesOnlyAfterDemotionAndCatchUp(t *testing.T) {
 	const ends = `PATCH /config {"standby_cluster":null}`
 	for _, c := range []struct {
 		name, role string
 		caughtUp   int
-		near, far  bool // is told to take writes
+		near, far  bool // whether each site must be promoted
 	}{
-		{"the near leader is still a primary", "primary", 200, false, false},
-		{"the far one lacks something", "standby_leader", 202, true, false},
-		{"the far one has everything", "standby_leader", 200, false, true},
+		{"local leader is still a primary", "primary", 200, false, false},
+		{"remote site is missing WAL", "standby_leader", 202, true, false},
+		{"remote site has all WAL", "standby_leader", 200, false, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			near, far := newFakeCluster(t), newFakeCluster(t)
@@ -55,7 +56,7 @@ func TestTheFarSiteIsPromotedOnlyWhenTheNearOneHasSteppedDown(t *testing.T) {
 			}
 			run(t.Context(), e, []string{"demote-cluster", "demo", "--promote", file, "--force"})
 			if strings.Contains(near.requests(), ends) != c.near || strings.Contains(far.requests(), ends) != c.far {
-				t.Errorf("near was asked:\n%sfar was asked:\n%s%s", near.requests(), far.requests(), &out)
+				t.Errorf("local requests:\n%sremote requests:\n%s%s", near.requests(), far.requests(), &out)
 			}
 		})
 	}

@@ -7,23 +7,22 @@ import (
 	"unicode/utf8"
 )
 
-// tableWidth is the widest a table may be: it fits a terminal beside another and a mail.
+// tableWidth is the maximum width of tables and wrapped text, in columns.
 const tableWidth = 100
 
-// minFlexible is the narrowest a column that may wrap is made.
+// minWrapWidth is the minimum width of a column that can wrap.
 const minFlexible = 8
 
 const columnGap = "  "
 
-// column has a title, which is also the key in the JSON and YAML forms of -f.
+// column describes a table column. The title is also the key in the JSON and YAML formats of -f.
 type column struct {
 	title string
-	right bool // numbers
-	wrap  bool // may be folded over several lines if the table is too wide
+	right bool // right-aligned
+	wrap  bool // can wrap if the table is too wide
 }
 
-// table is rows of text under titles. Long cells are folded, never cut: a name that cannot be
-// copied is no name.
+// table is a text table. Long cells are wrapped instead of truncated, so that names remain complete.
 type table struct {
 	cols []column
 	rows [][]string
@@ -48,7 +47,7 @@ func titles(cols []column) []string {
 	return out
 }
 
-// naturalWidths are those of the longest lines.
+// naturalWidths returns the width that each column needs without wrapping.
 func naturalWidths(cols []column, rows [][]string) []int {
 	widths := make([]int, len(cols))
 	for i, c := range cols {
@@ -60,7 +59,7 @@ func naturalWidths(cols []column, rows [][]string) []int {
 	return widths
 }
 
-// widths narrows the widest foldable column until the whole fits.
+// widths returns the column widths, narrowing the widest wrappable column until the table fits.
 func (t table) widths() []int {
 	widths := naturalWidths(t.cols, t.rows)
 	total := len(columnGap) * (len(t.cols) - 1)
@@ -114,8 +113,8 @@ func textWidth(s string) int {
 	return width
 }
 
-// fold breaks text into lines of at most width runes, at a blank or after punctuation where there
-// is one in the latter two thirds of the line.
+// wrapText breaks text into lines of at most width runes. It breaks at a space or after punctuation if there is one in
+// the last two thirds of the line.
 func fold(s string, width int) []string {
 	var lines []string
 	for part := range strings.SplitSeq(s, "\n") {
@@ -144,8 +143,7 @@ func breakPoint(runes []rune, width int) int {
 	return width
 }
 
-// paragraph folds a sentence to the table's width, with a prefix on the first line and blanks of
-// the same width on the others.
+// paragraph prints text wrapped to tableWidth, with prefix on the first line and a matching indent on the rest.
 func paragraph(w io.Writer, prefix, text string) {
 	for i, line := range fold(text, tableWidth-textWidth(prefix)) {
 		if i == 1 {

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// longCluster has names as long as people really make them, and everything wrong at once.
+// longCluster returns a cluster with long but realistic names and many simultaneous problems.
 func longCluster() *cluster.View {
 	snap := dcs.Snapshot{Revision: 7}
 	add := func(key, value string) {
@@ -54,7 +54,7 @@ func assertFits(t *testing.T, text string) {
 	}
 }
 
-func TestListFitsTheWidthWithLongNames(t *testing.T) {
+func TestList_FitsWidthWithLongNames(t *testing.T) {
 	for _, opt := range []listOptions{{}, {extended: true}, {tree: true}, {tree: true, extended: true}} {
 		var b bytes.Buffer
 		v := longCluster()
@@ -67,9 +67,9 @@ func TestListFitsTheWidthWithLongNames(t *testing.T) {
 	}
 }
 
-func TestWhyFitsTheWidth(t *testing.T) {
+func TestWhy_FitsWidth(t *testing.T) {
 	var b bytes.Buffer
-	long := strings.Repeat("a very long reason that goes on and on, ", 10)
+	long := strings.Repeat("a very long reason that needs wrapping, ", 10)
 	printExplanation(&b, admin.Explanation{
 		Member: "a", Role: "leader", State: "running", Reachable: true, Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []string{long}},
 		Decisions: []cluster.Decision{{At: time.Unix(0, 0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
@@ -77,7 +77,7 @@ func TestWhyFitsTheWidth(t *testing.T) {
 	assertFits(t, b.String())
 }
 
-func TestTableFoldsWithoutLosingText(t *testing.T) {
+func TestTable_WrapsWithoutLosingText(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tab := table{cols: []column{{title: "A", wrap: true}, {title: "B", wrap: true}, {title: "C", wrap: true}, {title: "N", right: true}}}
 		var all strings.Builder
@@ -110,17 +110,17 @@ func TestTableFoldsWithoutLosingText(t *testing.T) {
 	})
 }
 
-func TestProgressTextShowsShareRateAndETA(t *testing.T) {
+func TestProgressText_ShowsPercentageRateAndETA(t *testing.T) {
 	for name, tc := range map[string]struct {
 		done, total int64
 		rate        float64
 		want        string
 	}{
-		"nothing known":           {0, 0, 0, "x"},
-		"no end known":            {5 << 20, 0, 1 << 20, "x  5.0 MiB  1.0 MiB/s"},
-		"a quarter":               {1 << 30, 4 << 30, 100 << 20, "x [#####...............]  25%  1.0 GiB of 4.0 GiB  100 MiB/s  ETA 31s"},
-		"hours":                   {0, 1 << 42, 100 << 20, "x [....................]   0%  0 B of 4.0 TiB  100 MiB/s  ETA 11h39m0s"},
-		"more than was announced": {5 << 20, 4 << 20, 0, "x [####################] 100%  5.0 MiB of 4.0 MiB"},
+		"no values":          {0, 0, 0, "x"},
+		"unknown total":      {5 << 20, 0, 1 << 20, "x  5.0 MiB  1.0 MiB/s"},
+		"a quarter":          {1 << 30, 4 << 30, 100 << 20, "x [#####...............]  25%  1.0 GiB of 4.0 GiB  100 MiB/s  ETA 31s"},
+		"hours":              {0, 1 << 42, 100 << 20, "x [....................]   0%  0 B of 4.0 TiB  100 MiB/s  ETA 11h39m0s"},
+		"done exceeds total": {5 << 20, 4 << 20, 0, "x [####################] 100%  5.0 MiB of 4.0 MiB"},
 	} {
 		if got := progressText("x", tc.done, tc.total, tc.rate); got != tc.want {
 			t.Errorf("%s: got %q, want %q", name, got, tc.want)
@@ -128,7 +128,7 @@ func TestProgressTextShowsShareRateAndETA(t *testing.T) {
 	}
 }
 
-func TestProgressCountsTheRateItselfAndRedrawsOnATerminal(t *testing.T) {
+func TestProgressLine_ComputesRateAndRedrawsOnTerminal(t *testing.T) {
 	var b bytes.Buffer
 	clock := newFakeClock()
 	p := &progressLine{w: &b, tty: true, now: clock.Now}
@@ -143,7 +143,7 @@ func TestProgressCountsTheRateItselfAndRedrawsOnATerminal(t *testing.T) {
 	}
 }
 
-func TestProgressPrintsPlainLinesNowAndThenWithoutATerminal(t *testing.T) {
+func TestProgressLine_PrintsPeriodicallyWithoutTerminal(t *testing.T) {
 	var b bytes.Buffer
 	clock := newFakeClock()
 	p := &progressLine{w: &b, now: clock.Now}

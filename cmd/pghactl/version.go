@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 )
 
-// versionResult is the result of "version" (documented output).
+// versionResult is the documented output of version.
 type versionResult struct {
 	Pghactl string                `json:"pghactl"`
 	Members []admin.MemberVersion `json:"members,omitempty"`
@@ -19,11 +19,11 @@ type versionResult struct {
 func newVersionCmd(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version [CLUSTER] [MEMBER…]",
-		Short: "Print versions: of this tool, and of a cluster's agents and servers",
-		Long: `Print the version of pghactl, and for a cluster that is named those of each member's agent and server.
-"compatible with" is the version of Patroni's interface that a pgha agent speaks.`,
+		Short: "Print the versions of pghactl, the agents and PostgreSQL",
+		Long: `Print the version of pghactl. If you name a cluster, also print the agent and PostgreSQL versions
+of its members. "compatible with" is the version of the Patroni API that a pgha agent implements.`,
 		Example: `  pghactl version
-  pghactl version demo`,
+  pghactl version mycluster`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runVersion(cmd.Context(), args)
 		},

@@ -9,15 +9,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// watchOptions are -W and -w of rows L-11.
+// watchOptions holds the flags -W and -w (row L-11).
 type watchOptions struct {
 	every2  bool
 	seconds float64
 }
 
 func (o *watchOptions) add(cmd *cobra.Command) {
-	cmd.Flags().BoolVarP(&o.every2, "watch-every-2", "W", false, "show it again every 2 seconds")
-	cmd.Flags().Float64VarP(&o.seconds, "watch", "w", 0, "show it again every so many seconds")
+	cmd.Flags().BoolVarP(&o.every2, "watch-every-2", "W", false, "repeat every 2 seconds")
+	cmd.Flags().Float64VarP(&o.seconds, "watch", "w", 0, "repeat at this interval, in seconds")
 }
 
 func (o *watchOptions) interval() time.Duration {
@@ -33,8 +33,8 @@ func (o *watchOptions) interval() time.Duration {
 
 const clearScreen = "\x1b[H\x1b[2J"
 
-// repeat shows something once, or again and again until interrupted. A look that fails while
-// watching is shown and tried again: a watch is most wanted when things break.
+// repeat calls show once or, with a watch flag, until it is interrupted. Errors are displayed and do not end the watch,
+// because it is most useful during an outage.
 func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Context, io.Writer) error) error {
 	interval := opt.interval()
 	if opt.seconds < 0 {
@@ -47,7 +47,7 @@ func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Co
 		var screen bytes.Buffer
 		if err := show(ctx, &screen); err != nil {
 			if ctx.Err() != nil {
-				return nil //nolint:nilerr // called off by the person who watches
+				return nil //nolint:nilerr // an interrupt is the normal way to end a watch
 			}
 			a.env.printError(&screen, err)
 		}
@@ -60,7 +60,7 @@ func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Co
 			return err
 		}
 		if a.env.sleep(ctx, interval) != nil {
-			return nil //nolint:nilerr // called off by the person who watches
+			return nil //nolint:nilerr // an interrupt is the normal way to end a watch
 		}
 	}
 }

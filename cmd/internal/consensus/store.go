@@ -1,4 +1,5 @@
-// Package consensus opens the consensus store that a configuration names. A second kind of store would be chosen here.
+// Package consensus opens the consensus store that a configuration specifies. Support for another kind of store would
+// be added here.
 package consensus
 
 import (
@@ -8,18 +9,18 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 )
 
-// Options are what the configuration does not say. The zero value is for a program that ends soon.
+// Options holds the settings that do not come from the configuration file. The zero value suits a short-lived program.
 type Options struct {
-	// Discover: servers are looked up that the configuration does not name (row D-15).
+	// Discover enables the discovery of etcd members that the configuration does not list (row D-15).
 	Discover bool
-	// ClusterID is that of the store that was last used; zero: not known.
+	// ClusterID is the ID of the etcd cluster that was last used, or zero if it is unknown.
 	ClusterID uint64
 	// Login may be nil.
 	Login etcd.Login
 	Log   *zap.Logger
 }
 
-// Open makes the client of a cluster's keys, which lie under base. It connects when it is first used.
+// Open returns a client for the keys under base. The client connects on first use.
 func Open(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 	return etcd.New(etcd.Options{
 		Endpoints: e.Endpoints(), Protocol: e.Protocol, DefaultPort: e.Port, SRV: e.SRV, SRVSuffix: e.SRVSuffix,

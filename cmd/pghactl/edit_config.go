@@ -232,10 +232,10 @@ func applySet(doc map[string]any, assignment, prefix string) error {
 // setPath sets the value at path. A nil value deletes the setting, and any sections that become empty.
 func setPath(doc map[string]any, path []string, value any) {
 	step := path[0]
-	next, there := doc[step].(map[string]any)
+	next, exists := doc[step].(map[string]any)
 	switch {
-	case len(path) > 1 && (there || value != nil):
-		if !there {
+	case len(path) > 1 && (exists || value != nil):
+		if !exists {
 			next = map[string]any{}
 		}
 		doc[step] = next

@@ -17,19 +17,19 @@ import (
 func TestWatch_ContinuesAfterErrors(t *testing.T) {
 	e, stdout, _ := offline()
 	e.stdoutTTY = true
-	looks := 0
+	calls := 0
 	ctx, cancel := context.WithCancel(t.Context())
 	var waited []time.Duration
 	e.sleep = func(ctx context.Context, d time.Duration) error {
 		waited = append(waited, d)
-		if looks == 3 {
+		if calls == 3 {
 			cancel()
 		}
 		return ctx.Err()
 	}
 	a := &app{env: e}
 	err := a.repeat(ctx, watchOptions{every2: true}, func(_ context.Context, w io.Writer) error {
-		if looks++; looks == 2 {
+		if calls++; calls == 2 {
 			return errors.New("store unavailable")
 		}
 		_, err := io.WriteString(w, "table\n")

@@ -111,14 +111,14 @@ func (f *fakeCluster) healthy() error {
 	return nil
 }
 
-func (f *fakeCluster) addMember(name, address string, leads bool) error {
+func (f *fakeCluster) addMember(name, address string, isLeader bool) error {
 	agent := f.startAgent(name)
 	m := map[string]any{
 		"conn_url": "postgres://" + address + "/postgres", "api_url": agent.server.URL + "/patroni",
 		"state": "running", "role": "replica", "version": "4.1.4", "timeline": 2,
 		"pgha": map[string]any{"version": "0.1.0", "incarnation": "x"},
 	}
-	if leads {
+	if isLeader {
 		m["role"], m["xlog_location"] = "primary", 67108864
 	} else {
 		m["replication_state"], m["receive_lsn"], m["replay_lsn"], m["xlog_location"] = "streaming", 67108864, 67108000, 67108864
@@ -189,20 +189,20 @@ type fakeAgent struct {
 	name    string
 	server  *httptest.Server
 
-	mu       sync.Mutex
-	answers  map[string]fakeAnswer // by "METHOD /path"
-	outcomes map[string]string     // values of the outcome header, by "METHOD /path"
-	clone    int                   // remaining steps of the running clone; zero if there is none
-	copies   int                   // number of completed clones
+	mu        sync.Mutex
+	responses map[string]fakeResponse // by "METHOD /path"
+	outcomes  map[string]string       // values of the outcome header, by "METHOD /path"
+	clone     int                     // remaining steps of the running clone; zero if there is none
+	clones    int                     // number of completed clones
 }
 
-type fakeAnswer struct {
+type fakeResponse struct {
 	code int
 	body string
 }
 
 func (f *fakeCluster) startAgent(name string) *fakeAgent {
-	a := &fakeAgent{cluster: f, name: name, answers: map[string]fakeAnswer{}, outcomes: map[string]string{}}
+	a := &fakeAgent{cluster: f, name: name, responses: map[string]fakeResponse{}, outcomes: map[string]string{}}
 	a.server = httptest.NewServer(a)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -225,13 +225,13 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.cluster.mu.Unlock()
 	}
 	a.mu.Lock()
-	answer, ok := a.answers[r.Method+" "+r.URL.Path]
+	answer, ok := a.responses[r.Method+" "+r.URL.Path]
 	if outcome := a.outcomes[r.Method+" "+r.URL.Path]; outcome != "" {
 		w.Header().Set(restapi.OutcomeHeader, outcome)
 	}
 	a.mu.Unlock()
 	if !ok {
-		answer = a.answer(r, body)
+		answer = a.respond(r, body)
 	}
 	w.WriteHeader(answer.code)
 	if _, err := io.WriteString(w, answer.body); err != nil {
@@ -239,12 +239,12 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (a *fakeAgent) answer(r *http.Request, body []byte) fakeAnswer {
+func (a *fakeAgent) respond(r *http.Request, body []byte) fakeResponse {
 	switch r.Method + " " + r.URL.Path {
 	case "GET /patroni":
 		return a.status()
 	case "GET /pgha/why":
-		return fakeAnswer{200, `{"scope":"demo","name":"` + a.name + `","now":{"rule":"standby.follow","reason":"streaming from leader a","age_ms":65000},"decisions":[
+		return fakeResponse{200, `{"scope":"demo","name":"` + a.name + `","now":{"rule":"standby.follow","reason":"streaming from leader a","age_ms":65000},"decisions":[
 			{"at":"2031-05-04T01:00:00Z","rule":"standby.start","reason":"the server was down","actions":["start"],"result":"done"},
 			{"at":"2031-05-04T01:00:05.25Z","rule":"standby.follow","reason":"streaming from leader a",
 				"change":"the leader key expires","actions":[]}]}`}
@@ -255,106 +255,106 @@ func (a *fakeAgent) answer(r *http.Request, body []byte) fakeAnswer {
 		}
 		text, err := json.Marshal(peers)
 		if err != nil {
-			return fakeAnswer{502, err.Error()}
+			return fakeResponse{502, err.Error()}
 		}
-		return fakeAnswer{200, string(text)}
+		return fakeResponse{200, string(text)}
 	case "PATCH /config":
 		return a.patch(body)
 	case "POST /switchover", "POST /failover":
 		return a.switchover(r.URL.Path, body)
 	case "DELETE /switchover":
 		if err := a.cluster.put("failover", "{}"); err != nil {
-			return fakeAnswer{502, err.Error()}
+			return fakeResponse{502, err.Error()}
 		}
-		return fakeAnswer{200, "scheduled switchover deleted"}
+		return fakeResponse{200, "scheduled switchover deleted"}
 	case "POST /restart":
 		if strings.Contains(string(body), `"schedule"`) {
-			return fakeAnswer{202, "Restart scheduled"}
+			return fakeResponse{202, "Restart scheduled"}
 		}
-		return fakeAnswer{200, "restarted successfully"}
+		return fakeResponse{200, "restarted successfully"}
 	case "DELETE /restart":
 		if !strings.Contains(a.cluster.get("members/"+a.name), "scheduled_restart") {
-			return fakeAnswer{404, "no restarts are scheduled"}
+			return fakeResponse{404, "no restarts are scheduled"}
 		}
-		return fakeAnswer{200, "scheduled restart deleted"}
+		return fakeResponse{200, "scheduled restart deleted"}
 	case "POST /reload":
-		return fakeAnswer{202, "reload scheduled"}
+		return fakeResponse{202, "reload scheduled"}
 	case "POST /reinitialize":
 		a.mu.Lock()
 		a.clone = 4
 		a.mu.Unlock()
-		return fakeAnswer{200, "reinitialize started"}
+		return fakeResponse{200, "reinitialize started"}
 	default:
-		return fakeAnswer{503, `{"state":"running"}`}
+		return fakeResponse{503, `{"state":"running"}`}
 	}
 }
 
 // status returns the response to GET /patroni. Each call advances a running clone by one step.
-func (a *fakeAgent) status() fakeAnswer {
+func (a *fakeAgent) status() fakeResponse {
 	a.mu.Lock()
 	left := a.clone
 	a.clone = max(0, a.clone-1)
 	if left == 1 {
-		a.copies++
+		a.clones++
 	}
-	copies := a.copies
+	clones := a.clones
 	a.mu.Unlock()
 	var m map[string]any
 	if err := json.Unmarshal([]byte(a.cluster.get(dcs.MemberKey(a.name))), &m); err != nil {
-		return fakeAnswer{500, err.Error()}
+		return fakeResponse{500, err.Error()}
 	}
 	doc := map[string]any{
 		"state": m["state"], "role": m["role"], "timeline": m["timeline"], "server_version": 150004,
 		"patroni": map[string]any{"version": "4.1.4", "scope": fakeScope, "name": a.name},
 	}
-	own := map[string]any{"version": "0.1.0", "data_incarnation": fmt.Sprint("clone ", copies)}
+	pghaSection := map[string]any{"version": "0.1.0", "data_incarnation": fmt.Sprint("clone ", clones)}
 	if left > 0 {
 		doc["state"] = "creating replica"
 		const total = 4 << 30
-		own["job"] = map[string]any{"kind": "clone", "detail": "from a", "done_bytes": total / 4 * (4 - left), "total_bytes": total, "bytes_per_second": 100 << 20}
+		pghaSection["job"] = map[string]any{"kind": "clone", "detail": "from a", "done_bytes": total / 4 * (4 - left), "total_bytes": total, "bytes_per_second": 100 << 20}
 	}
 	if _, ok := m["pgha"]; ok {
-		doc["pgha"] = own
+		doc["pgha"] = pghaSection
 	}
 	text, err := json.Marshal(doc)
 	if err != nil {
-		return fakeAnswer{500, err.Error()}
+		return fakeResponse{500, err.Error()}
 	}
-	return fakeAnswer{200, string(text)}
+	return fakeResponse{200, string(text)}
 }
 
-func (a *fakeAgent) patch(body []byte) fakeAnswer {
+func (a *fakeAgent) patch(body []byte) fakeResponse {
 	var patch map[string]any
 	if err := json.Unmarshal(body, &patch); err != nil {
-		return fakeAnswer{400, err.Error()}
+		return fakeResponse{400, err.Error()}
 	}
 	doc, err := admin.ParseConfig([]byte(a.cluster.get("config")))
 	if err != nil {
-		return fakeAnswer{503, err.Error()}
+		return fakeResponse{503, err.Error()}
 	}
 	config.MergePatch(doc, patch)
 	text, err := json.Marshal(doc)
 	if err != nil {
-		return fakeAnswer{500, err.Error()}
+		return fakeResponse{500, err.Error()}
 	}
 	if err := a.cluster.put("config", string(text)); err != nil {
-		return fakeAnswer{502, err.Error()}
+		return fakeResponse{502, err.Error()}
 	}
 	for _, name := range a.cluster.members() {
 		if err := a.cluster.changeMember(name, map[string]any{"pause": patch["pause"]}); err != nil {
-			return fakeAnswer{502, err.Error()}
+			return fakeResponse{502, err.Error()}
 		}
 	}
-	return fakeAnswer{200, string(text)}
+	return fakeResponse{200, string(text)}
 }
 
-func (a *fakeAgent) switchover(path string, body []byte) fakeAnswer {
+func (a *fakeAgent) switchover(path string, body []byte) fakeResponse {
 	var req struct {
 		Leader, Candidate string
 		ScheduledAt       string `json:"scheduled_at"`
 	}
 	if err := json.Unmarshal(body, &req); err != nil {
-		return fakeAnswer{400, err.Error()}
+		return fakeResponse{400, err.Error()}
 	}
 	past := map[string]string{"/switchover": "switched", "/failover": "failed"}[path]
 	if req.ScheduledAt != "" {
@@ -363,9 +363,9 @@ func (a *fakeAgent) switchover(path string, body []byte) fakeAnswer {
 			err = a.cluster.put("failover", string(text))
 		}
 		if err != nil {
-			return fakeAnswer{503, err.Error()}
+			return fakeResponse{503, err.Error()}
 		}
-		return fakeAnswer{202, "Switchover scheduled"}
+		return fakeResponse{202, "Switchover scheduled"}
 	}
 	to := req.Candidate
 	if to == "" {
@@ -381,7 +381,7 @@ func (a *fakeAgent) switchover(path string, body []byte) fakeAnswer {
 		err = a.cluster.put("leader", to)
 	}
 	if err != nil {
-		return fakeAnswer{503, err.Error()}
+		return fakeResponse{503, err.Error()}
 	}
-	return fakeAnswer{200, fmt.Sprintf("Successfully %s over to %q", past, to)}
+	return fakeResponse{200, fmt.Sprintf("Successfully %s over to %q", past, to)}
 }

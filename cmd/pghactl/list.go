@@ -197,7 +197,7 @@ func printProblems(w io.Writer, problems []cluster.Problem) {
 			}
 		}
 		mark := map[string]string{cluster.SeverityError: "! ", cluster.SeverityWarning: "* ", cluster.SeverityNotice: "- "}[p.Severity]
-		paragraph(w, mark, prefixedBy(p.Member, ": ")+p.What)
+		paragraph(w, mark, suffixed(p.Member, ": ")+p.What)
 		if p.Decision != nil {
 			paragraph(w, "    why: ", fmt.Sprintf("%s (%s)", p.Decision.Reason, p.Decision.Rule))
 			if p.Decision.Change != "" {
@@ -217,7 +217,7 @@ func prefixed(prefix, text string) string {
 	return prefix + text
 }
 
-func prefixedBy(text, suffix string) string {
+func suffixed(text, suffix string) string {
 	if text == "" {
 		return ""
 	}

@@ -53,7 +53,7 @@ func treeParents(v *cluster.View) map[string]string {
 	parents := map[string]string{}
 	for _, m := range v.Members {
 		parent := known[m.Name]
-		if _, ok := known[parent]; !ok || parent == m.Name || inCircle(known, m.Name) {
+		if _, ok := known[parent]; !ok || parent == m.Name || inCycle(known, m.Name) {
 			parent = v.Leader
 		}
 		if _, ok := known[parent]; !ok || m.Name == v.Leader {
@@ -64,7 +64,7 @@ func treeParents(v *cluster.View) map[string]string {
 	return parents
 }
 
-func inCircle(from map[string]string, start string) bool {
+func inCycle(from map[string]string, start string) bool {
 	seen := map[string]bool{}
 	for at := from[start]; at != ""; at = from[at] {
 		if at == start {

@@ -18,7 +18,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	e := osEnv()
-	e.patronictl = calledPatronictl(os.Args[0])
+	e.patronictl = invokedAsPatronictl(os.Args[0])
 	code := run(ctx, e, os.Args[1:])
 	stop()
 	os.Exit(code)

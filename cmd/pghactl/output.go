@@ -108,7 +108,7 @@ func blockStyle(n *yaml.Node) {
 	if (n.Kind == yaml.MappingNode || n.Kind == yaml.SequenceNode) && len(n.Content) > 0 {
 		n.Style = 0
 	}
-	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" && !oldBoolean(n.Value) {
+	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" && !isYAML11Boolean(n.Value) {
 		n.Style = 0
 	}
 	for _, child := range n.Content {
@@ -117,7 +117,7 @@ func blockStyle(n *yaml.Node) {
 }
 
 // isYAML11Boolean reports whether a YAML 1.1 parser would read text as a boolean, so that it must stay quoted.
-func oldBoolean(text string) bool {
+func isYAML11Boolean(text string) bool {
 	switch strings.ToLower(text) {
 	case "y", "n", "yes", "no", "on", "off":
 		return true

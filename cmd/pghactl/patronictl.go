@@ -21,7 +21,7 @@ import (
 // When it is invoked through a link named patronictl, the program imitates that tool for existing scripts. It uses the
 // same tables, prompts and error format, reads responses from a pipe, and exits with 0 when an agent refuses a request.
 
-func calledPatronictl(program string) bool { return filepath.Base(program) == "patronictl" }
+func invokedAsPatronictl(program string) bool { return filepath.Base(program) == "patronictl" }
 
 // patronictlError formats an error as patronictl does: "Error: " followed by a capitalized sentence.
 func patronictlError(err error, hint string) string {
@@ -76,14 +76,14 @@ func (a *app) inAnHour() string { return a.env.now().Add(time.Hour).Format("2006
 
 // patronictlSwitchoverPrompt returns patronictl's confirmation prompt for a switchover or failover.
 func patronictlSwitchoverPrompt(c *cluster.State, opt switchoverOptions) string {
-	what := opt.Word() + " cluster " + c.Scope
+	action := opt.Word() + " cluster " + c.Scope
 	if !opt.At.IsZero() {
-		what = "schedule switchover of cluster " + c.Scope + " at " + opt.At.Format("2006-01-02T15:04:05-07:00")
+		action = "schedule switchover of cluster " + c.Scope + " at " + opt.At.Format("2006-01-02T15:04:05-07:00")
 	}
 	if c.Leader.Present {
-		what += ", demoting current leader " + c.Leader.Name
+		action += ", demoting current leader " + c.Leader.Name
 	}
-	return "Are you sure you want to " + what + "?"
+	return "Are you sure you want to " + action + "?"
 }
 
 // printTopology prints the members before or after an operation. In patronictl mode it always uses standard output.
@@ -96,7 +96,7 @@ func (a *app) printTopology(w io.Writer, v *cluster.View) error {
 }
 
 // rejectGroup rejects --group, because pgha does not read the per-group keys of a Citus cluster.
-func (a *app) refuseGroup() error {
+func (a *app) rejectGroup() error {
 	if a.global.group == "" {
 		return nil
 	}

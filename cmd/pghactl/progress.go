@@ -24,7 +24,7 @@ type progressLine struct {
 }
 
 // plainProgressInterval is the time between progress lines when standard error is not a terminal.
-const plainEvery = 10 * time.Second
+const plainProgressInterval = 10 * time.Second
 
 func newProgressLine(e *env) *progressLine {
 	return &progressLine{w: e.stderr, tty: e.stderrTTY, now: e.now}
@@ -46,7 +46,7 @@ func (p *progressLine) update(label string, done, total int64, rate float64) {
 		p.drawn = true
 		return
 	}
-	if p.lastPrint.IsZero() || now.Sub(p.lastPrint) >= plainEvery {
+	if p.lastPrint.IsZero() || now.Sub(p.lastPrint) >= plainProgressInterval {
 		fmt.Fprintln(p.w, text)
 		p.lastPrint = now
 	}

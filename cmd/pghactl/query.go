@@ -19,13 +19,13 @@ import (
 type queryOptions struct {
 	command, file                string
 	user, database, role, member string
-	askPassword                  bool
+	promptPassword               bool
 	format, delimiter            string
 	watch                        watchOptions
 }
 
 // queryConnectTimeout limits the connection attempt to one member.
-const queryConnect = 5 * time.Second
+const queryConnectTimeout = 5 * time.Second
 
 func newQueryCmd(a *app) *cobra.Command {
 	var opt queryOptions
@@ -49,7 +49,7 @@ status is 0, as in patronictl.`,
 	f.StringVarP(&opt.file, "file", "f", "", "file with the SQL to run (- for standard input)")
 	f.StringVarP(&opt.user, "username", "U", "", "user")
 	f.StringVar(&opt.database, "dbname", "postgres", "database name (short: -d)")
-	f.BoolVar(&opt.askPassword, "password", false, "prompt for the password")
+	f.BoolVar(&opt.promptPassword, "password", false, "prompt for the password")
 	a.addTargetFlags(cmd, &opt.role, &opt.member)
 	f.StringVar(&opt.format, "format", formatTSV, "pretty, tsv, json or yaml")
 	f.StringVar(&opt.delimiter, "delimiter", "\t", "column separator for tsv")
@@ -58,7 +58,7 @@ status is 0, as in patronictl.`,
 }
 
 // errorRows converts an SQL error into a result row, as patronictl does. It returns other errors unchanged.
-func (a *app) refusedQuery(err error, format string) (cols []column, rows [][]compatCell, _ error) {
+func (a *app) errorRows(err error, format string) (cols []column, rows [][]compatCell, _ error) {
 	failed, ok := errors.AsType[*pgconn.PgError](err)
 	_, loginFailed := errors.AsType[*pgconn.ConnectError](err)
 	if !ok || loginFailed && !a.env.patronictl {
@@ -95,7 +95,7 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 		return err
 	}
 	password := ""
-	if opt.askPassword {
+	if opt.promptPassword {
 		if password, err = a.readPassword(); err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 	return a.repeat(ctx, opt.watch, func(ctx context.Context, w io.Writer) error {
 		cols, rows, err := a.query(ctx, name, password, opt)
 		if err != nil {
-			if cols, rows, err = a.refusedQuery(err, opt.format); err != nil {
+			if cols, rows, err = a.errorRows(err, opt.format); err != nil {
 				return err
 			}
 		}
@@ -111,7 +111,7 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 		case formatPretty:
 			for _, row := range rows {
 				for i, cell := range row {
-					row[i] = pythonWord(cell)
+					row[i] = pythonText(cell)
 				}
 			}
 			drawBox(w, "", cols, rows)
@@ -182,7 +182,7 @@ func dialMember(ctx context.Context, host, port, password string, opt queryOptio
 	if err != nil {
 		return nil, err
 	}
-	config.ConnectTimeout = queryConnect
+	config.ConnectTimeout = queryConnectTimeout
 	return pgconn.ConnectConfig(ctx, config)
 }
 
@@ -219,7 +219,7 @@ func queryCell(oid uint32, text []byte) compatCell {
 }
 
 // pythonText formats a cell as patronictl does, with Python's None, True and False.
-func pythonWord(cell compatCell) string {
+func pythonText(cell compatCell) string {
 	switch v := cell.(type) {
 	case nil:
 		return "None"
@@ -245,7 +245,7 @@ func printDelimited(w io.Writer, delimiter string, cols []column, rows [][]compa
 		line(len(cols), func(i int) string { return cols[i].title })
 	}
 	for _, row := range rows {
-		line(len(row), func(i int) string { return pythonWord(row[i]) })
+		line(len(row), func(i int) string { return pythonText(row[i]) })
 	}
 	_, err := io.WriteString(w, text.String())
 	return err

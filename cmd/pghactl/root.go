@@ -52,7 +52,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 			}
 			return unknownCommand(cmd, args[0])
 		},
-		PersistentPreRunE: func(*cobra.Command, []string) error { return errors.Join(a.out.check(), a.refuseGroup()) },
+		PersistentPreRunE: func(*cobra.Command, []string) error { return errors.Join(a.out.check(), a.rejectGroup()) },
 	}
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.global.configFile, "config-file", "c", "", "configuration file of pghactl or of an agent")
@@ -89,17 +89,17 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 func unknownCommand(cmd *cobra.Command, name string) error {
 	err := usagef("unknown command %q", name)
 	cmd.SuggestionsMinimumDistance = 2
-	if like := cmd.SuggestionsFor(name); len(like) > 0 {
-		return admin.WithHint(err, "did you mean: pghactl %s", strings.Join(like, ", or pghactl "))
+	if suggestions := cmd.SuggestionsFor(name); len(suggestions) > 0 {
+		return admin.WithHint(err, "did you mean: pghactl %s", strings.Join(suggestions, ", or pghactl "))
 	}
 	return admin.WithHint(err, "for a list of commands, run: pghactl --help")
 }
 
 // argsBetween is like cobra.RangeArgs, but returns a usage error that names the command.
-func argsBetween(low, high int, what string) cobra.PositionalArgs {
+func argsBetween(low, high int, expected string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < low || len(args) > high {
-			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), what, len(args)), "for usage, run: %s --help", cmd.CommandPath())
+			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)), "for usage, run: %s --help", cmd.CommandPath())
 		}
 		return nil
 	}

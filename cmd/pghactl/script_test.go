@@ -170,7 +170,7 @@ func cmdAgent(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.answers[args[1]+" "+args[2]] = fakeAnswer{code, args[4]}
+	a.responses[args[1]+" "+args[2]] = fakeResponse{code, args[4]}
 	a.outcomes[args[1]+" "+args[2]] = strings.Join(args[5:], "")
 }
 

@@ -13,21 +13,21 @@ import (
 // A site switchover is resumed after an interruption. The remote site must be promoted only if the local site has
 // stepped down and the remote site has all of its WAL.
 func TestSiteSwitchover_PromotesOnlyAfterDemotionAndCatchUp(t *testing.T) {
-	const ends = `PATCH /config {"standby_cluster":null}`
+	const promoteRequest = `PATCH /config {"standby_cluster":null}`
 	for _, c := range []struct {
-		name, role string
-		caughtUp   int
-		near, far  bool // whether each site must be promoted
+		name, role    string
+		caughtUp      int
+		local, remote bool // whether each site must be promoted
 	}{
 		{"local leader is still a primary", "primary", 200, false, false},
 		{"remote site is missing WAL", "standby_leader", 202, true, false},
 		{"remote site has all WAL", "standby_leader", 200, false, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			near, far := newFakeCluster(t), newFakeCluster(t)
-			defer near.close()
-			defer far.close()
-			for _, f := range []*fakeCluster{near, far} {
+			local, remote := newFakeCluster(t), newFakeCluster(t)
+			defer local.close()
+			defer remote.close()
+			for _, f := range []*fakeCluster{local, remote} {
 				if err := f.healthy(); err != nil {
 					t.Fatal(err)
 				}
@@ -35,28 +35,28 @@ func TestSiteSwitchover_PromotesOnlyAfterDemotionAndCatchUp(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if err := near.changeMember("a", map[string]any{"role": c.role}); err != nil {
+			if err := local.changeMember("a", map[string]any{"role": c.role}); err != nil {
 				t.Fatal(err)
 			}
-			far.agent("a").answers["GET /pgha/caught-up"] = fakeAnswer{c.caughtUp, "{}"}
+			remote.agent("a").responses["GET /pgha/caught-up"] = fakeResponse{c.caughtUp, "{}"}
 			file := filepath.Join(t.TempDir(), "far.yml")
 			if err := os.WriteFile(file, []byte("scope: demo\netcd3: {hosts: \"far:2379\"}\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			var out bytes.Buffer
 			e := &env{
-				stdin: strings.NewReader(""), stdout: &out, stderr: &out, now: near.clock.Now,
-				sleep: func(ctx context.Context, d time.Duration) error { near.clock.Advance(d); return ctx.Err() },
+				stdin: strings.NewReader(""), stdout: &out, stderr: &out, now: local.clock.Now,
+				sleep: func(ctx context.Context, d time.Duration) error { local.clock.Advance(d); return ctx.Err() },
 				openStore: func(_ context.Context, s settings) (store, error) {
 					if strings.Contains(strings.Join(s.etcd.Endpoints(), ","), "far") {
-						return far.server.Store(s.basePath()), nil
+						return remote.server.Store(s.basePath()), nil
 					}
-					return near.server.Store(s.basePath()), nil
+					return local.server.Store(s.basePath()), nil
 				},
 			}
 			run(t.Context(), e, []string{"demote-cluster", "demo", "--promote", file, "--force"})
-			if strings.Contains(near.requests(), ends) != c.near || strings.Contains(far.requests(), ends) != c.far {
-				t.Errorf("local requests:\n%sremote requests:\n%s%s", near.requests(), far.requests(), &out)
+			if strings.Contains(local.requests(), promoteRequest) != c.local || strings.Contains(remote.requests(), promoteRequest) != c.remote {
+				t.Errorf("local requests:\n%sremote requests:\n%s%s", local.requests(), remote.requests(), &out)
 			}
 		})
 	}

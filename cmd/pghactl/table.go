@@ -11,7 +11,7 @@ import (
 const tableWidth = 100
 
 // minWrapWidth is the minimum width of a column that can wrap.
-const minFlexible = 8
+const minWrapWidth = 8
 
 const columnGap = "  "
 
@@ -33,7 +33,7 @@ func (t table) render(w io.Writer) {
 	for _, row := range append([][]string{titles(t.cols)}, t.rows...) {
 		cells := make([][]string, len(row))
 		for i, cell := range row {
-			cells[i] = fold(cell, widths[i])
+			cells[i] = wrapText(cell, widths[i])
 		}
 		printRow(w, t.cols, widths, cells, "", columnGap, "")
 	}
@@ -69,7 +69,7 @@ func (t table) widths() []int {
 	for total > tableWidth {
 		widest := -1
 		for i, c := range t.cols {
-			if c.wrap && widths[i] > minFlexible && (widest < 0 || widths[i] > widths[widest]) {
+			if c.wrap && widths[i] > minWrapWidth && (widest < 0 || widths[i] > widths[widest]) {
 				widest = i
 			}
 		}
@@ -115,7 +115,7 @@ func textWidth(s string) int {
 
 // wrapText breaks text into lines of at most width runes. It breaks at a space or after punctuation if there is one in
 // the last two thirds of the line.
-func fold(s string, width int) []string {
+func wrapText(s string, width int) []string {
 	var lines []string
 	for part := range strings.SplitSeq(s, "\n") {
 		runes := []rune(part)
@@ -145,7 +145,7 @@ func breakPoint(runes []rune, width int) int {
 
 // paragraph prints text wrapped to tableWidth, with prefix on the first line and a matching indent on the rest.
 func paragraph(w io.Writer, prefix, text string) {
-	for i, line := range fold(text, tableWidth-textWidth(prefix)) {
+	for i, line := range wrapText(text, tableWidth-textWidth(prefix)) {
 		if i == 1 {
 			prefix = strings.Repeat(" ", textWidth(prefix))
 		}

@@ -100,8 +100,8 @@ func TestCommands_WithRealEtcd(t *testing.T) {
 		want string
 	}{
 		{[]string{"list", "demo"}, exitOK, "a       10.0.0.1  Leader  running   1"},
-		{[]string{"edit-config", "demo", "-s", "ttl=12", "--force"}, exitOK, "+ttl: 12"},
-		{[]string{"show-config", "demo"}, exitOK, "ttl: 12"},
+		{[]string{"edit-config", "demo", "-s", "ttl=30", "--force"}, exitOK, "+ttl: 30"},
+		{[]string{"show-config", "demo"}, exitOK, "ttl: 30"},
 		{[]string{"dsn", "demo"}, exitOK, "host=10.0.0.1 port=5432"},
 		{[]string{"remove", "demo", "--force", "--leader", "a"}, exitOK, "4 keys"},
 		{[]string{"list", "demo"}, exitFailed, ""},

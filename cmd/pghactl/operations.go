@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -20,18 +21,18 @@ func newOperationsCmd(a *app) *cobra.Command {
 		Short: "List, show or cancel long-running operations",
 		Long: fmt.Sprintf(`List, show or cancel long-running operations. Without a subcommand, list them.
 
-The consensus store keeps the unfinished operations and at least the last %d finished ones, so these commands
-also work while the agents are down.`, feature.Retained),
-		Example: `  pghactl operations list demo
-  pghactl operations show demo 7
-  pghactl operations cancel demo 7`,
+The consensus store keeps the unfinished operations and at least the last %d finished ones, so these
+commands also work while the agents are down.`, feature.Retained),
+		Example: `  pghactl operations list
+  pghactl operations show 7
+  pghactl operations cancel 7`,
 		Args: optionalCluster(),
 		RunE: list,
 	}
 	withID := func(use, short, long string, run func(context.Context, feature.Records, uint64) error) *cobra.Command {
 		return &cobra.Command{
 			Use: use + " [CLUSTER] ID", Short: short, Long: long,
-			Example: "  pghactl operations " + use + " demo 7", ValidArgsFunction: cobra.NoFileCompletions,
+			Example: "  pghactl operations " + use + " 7", ValidArgsFunction: cobra.NoFileCompletions,
 			Args: argsBetween(1, 2, "an optional cluster name and an operation ID"),
 			RunE: func(cmd *cobra.Command, args []string) error { return a.withOperation(cmd.Context(), args, run) },
 		}
@@ -40,7 +41,7 @@ also work while the agents are down.`, feature.Retained),
 		&cobra.Command{
 			Use: "list [CLUSTER]", Short: "List operations, oldest first",
 			Long:    "List the unfinished and the most recently finished operations of a cluster, oldest first.",
-			Example: "  pghactl operations list demo -o json",
+			Example: "  pghactl operations list -o json",
 			Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
 		},
 		withID("show", "Show the progress and result of an operation",
@@ -93,7 +94,7 @@ func (a *app) withOperation(ctx context.Context, args []string, run func(context
 	last := len(args) - 1
 	id, err := feature.ParseID(args[last])
 	if err != nil {
-		return withHint(usagef("operation ID %q is not a number", args[last]), "see: pghactl operations list")
+		return admin.WithHint(usagef("operation ID %q is not a number", args[last]), "to list the IDs, run: pghactl operations list")
 	}
 	s, c, err := a.openCluster(ctx, firstArg(args[:last]))
 	if err != nil {
@@ -101,7 +102,7 @@ func (a *app) withOperation(ctx context.Context, args []string, run func(context
 	}
 	defer s.close()
 	if err = run(ctx, feature.NewRecords(s.store), id); errors.Is(err, feature.ErrNotFound) {
-		return withHint(err, "see: pghactl operations list %s", c.Scope)
+		return admin.WithHint(err, "to list the IDs, run: pghactl operations list %s", c.Scope)
 	}
 	return err
 }

@@ -42,7 +42,7 @@ func TestTwoSitesTakeTheWritesInTurn(t *testing.T) {
 
 	t.Log("a cluster that cannot be followed changes nothing")
 	out, err := near.Pghactl("demote-cluster", "--host", near.Etcd.Members[0].Address, "--port", "1", "--force")
-	if err == nil || !strings.Contains(out+err.Error(), "leads on") {
+	if err == nil || !strings.Contains(out+err.Error(), "remains the primary cluster") {
 		t.Fatalf("demoted for nobody: %s %v", out, err)
 	}
 	if now := near.settle(); now != primary {
@@ -117,7 +117,7 @@ func (s *story) leadsOnWithout(other *story, w *cluster.Writer) {
 		s.ok(m.Freeze(s.ctx, cluster.Server))
 	}
 	out, err = s.Pghactl("demote-cluster", "--promote", other.CtlConfig(), "--wait-timeout", "5s", "--force")
-	if err == nil || !strings.Contains(out, "takes writes again") {
+	if err == nil || !strings.Contains(out, "accepts writes again") {
 		s.Fatalf("the writes went to a site that stands still: %s %v", out, err)
 	}
 	s.resumed(w, s.settle())

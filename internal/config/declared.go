@@ -6,12 +6,12 @@ import (
 	"reflect"
 )
 
-// keyDeclared is where /config keeps, below pgha, the declaration that was carried into it last.
+// keyDeclared is the key below pgha in /config that holds the last applied declaration.
 const keyDeclared = "declared"
 
-// Declare carries a declaration, pgha.declared of the members' files, into a dynamic configuration. One that was carried already
-// changes nothing, so that what people change by hand stays until the declaration itself is another. What it names no more goes, if
-// it still has the value that the last one gave it.
+// Declare applies a declaration, pgha.declared in the members' files, to a dynamic configuration. A declaration that
+// was already applied changes nothing, so manual changes remain until the declaration itself changes. A setting that is
+// no longer declared is removed if it still has its last declared value.
 func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, err error) {
 	base, err := decodeObject(doc)
 	if err != nil {
@@ -21,7 +21,7 @@ func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, er
 	if err != nil {
 		return nil, false, err
 	}
-	want, err := decodeObject(text) // in the types of base
+	want, err := decodeObject(text) // normalize to the types in base
 	if err != nil {
 		return nil, false, err
 	}
@@ -47,7 +47,7 @@ func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, er
 	return next, true, err
 }
 
-// withdraw takes out of a configuration what the last declaration named and this one does not.
+// withdraw removes the settings that the last declaration had and the new one lacks.
 func withdraw(base, last, want map[string]any) {
 	for key, value := range last {
 		given, stays := want[key]
@@ -67,14 +67,14 @@ func withdraw(base, last, want map[string]any) {
 	}
 }
 
-// fingerprint tells declarations apart; empty: there is none.
+// fingerprint identifies a declaration. It returns "" for none.
 func fingerprint(declared map[string]any) string {
 	if declared == nil {
 		return ""
 	}
 	text, err := encodeJSON(declared)
 	if err != nil {
-		return "" // what comes from YAML has a JSON form
+		return "" // values from YAML always have a JSON form
 	}
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:6])

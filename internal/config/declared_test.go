@@ -5,18 +5,18 @@ import "testing"
 func TestDeclare(t *testing.T) {
 	for _, c := range []struct{ name, doc, declared, want string }{
 		{
-			"the first one wins over what is there, and leaves the rest",
+			"the first declaration overrides existing values and keeps the rest",
 			`{"ttl":30,"loop_wait":10}`, `{"ttl":20}`, `{"loop_wait":10,"pgha":{"declared":{"ttl":20}},"ttl":20}`,
 		},
-		{"the same again leaves what was changed by hand", `{"pgha":{"declared":{"ttl":20}},"ttl":40}`, `{"ttl":20}`, ""},
+		{"an unchanged declaration keeps manual changes", `{"pgha":{"declared":{"ttl":20}},"ttl":40}`, `{"ttl":20}`, ""},
 		{
-			"another one takes back what the last one named",
+			"a new declaration removes settings that it no longer has",
 			`{"pgha":{"declared":{"ttl":20,"postgresql":{"parameters":{"work_mem":"1MB","jit":"off"}}}},"postgresql":{"parameters":{"work_mem":"1MB","jit":"off","wal_level":"logical"}},"ttl":20}`,
 			`{"postgresql":{"parameters":{"work_mem":"2MB"}}}`,
 			`{"pgha":{"declared":{"postgresql":{"parameters":{"work_mem":"2MB"}}}},"postgresql":{"parameters":{"wal_level":"logical","work_mem":"2MB"}}}`,
 		},
 		{
-			"but not what somebody has changed since",
+			"unless they were changed manually",
 			`{"pgha":{"declared":{"ttl":20}},"ttl":40}`, `{"loop_wait":5}`, `{"loop_wait":5,"pgha":{"declared":{"loop_wait":5}},"ttl":40}`,
 		},
 		{
@@ -41,7 +41,7 @@ func TestDeclare(t *testing.T) {
 			t.Errorf("%s:\n%s, want\n%s", c.name, got, c.want)
 		}
 		if again, changed, err := Declare(got, declared); err != nil || changed || string(again) != string(got) {
-			t.Errorf("%s: carried a second time: %s, %v", c.name, again, err)
+			t.Errorf("%s: applied a second time: %s, %v", c.name, again, err)
 		}
 	}
 }

@@ -12,22 +12,21 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// decoder fills structs from nodes, guided by their tags, and collects what is wrong instead of
-// stopping at the first problem.
+// decoder fills structs from nodes according to their tags, and collects all problems instead of stopping at the first.
 //
-// Tags: yaml:"name" and alias:"other,names" as usual; config:"gucs" marks a map whose keys are
-// case-insensitive names of PostgreSQL settings; config:"lines" a list whose items may contain commas;
-// config:"textOrList" a text that may be given as a list.
+// The tags yaml:"name" and alias:"other,names" name a key. config:"gucs" marks a map whose keys are case-insensitive
+// PostgreSQL parameters, config:"lines" a list whose items may contain commas, and config:"textOrList" a string that
+// may be given as a list.
 type decoder struct {
 	problems Problems
 	// ignored lists settings that are known and have no effect.
 	ignored []string
-	// ignoredKeys gives the reason for a path, if it is such a setting.
+	// ignoredKeys maps the paths of such settings to the reason.
 	ignoredKeys map[string]string
 	origins     map[string]string
-	// mistakes are keys that nobody reads. Whoever wrote them is told, and the rest counts.
+	// mistakes lists unknown keys. They are reported, and the rest of the file applies.
 	mistakes Problems
-	// unknownKey is told of each unknown key, and of the keys that its section has.
+	// unknownKey is called for each unknown key, with the valid keys of its section.
 	unknownKey func(section, key string, n *node, siblings []string)
 }
 
@@ -38,12 +37,12 @@ func newDecoder() *decoder {
 		switch {
 		case want != "":
 		case n.kind == mapNode && (strings.HasPrefix(path, "postgresql.") || strings.HasPrefix(path, "bootstrap.")):
-			want = "unknown section: a method of your own needs a command in it; anything else remove"
+			want = "unknown section: add a command if it is a custom method, otherwise remove it"
 		default:
 			want = "unknown key: remove it"
 		}
 		problem := Problem{Path: path, Want: want, Origin: n.origin}
-		if strings.HasPrefix(path, "pgha.") { // no other program reads these: it is a misspelt setting of ours
+		if strings.HasPrefix(path, "pgha.") { // no other program reads this section, so it must be a typo
 			d.problems = append(d.problems, problem)
 			return
 		}
@@ -56,7 +55,7 @@ func (d *decoder) bad(path string, n *node, want string) {
 	d.problems = append(d.problems, Problem{Path: path, Value: n.describe(), Want: want, Origin: n.origin})
 }
 
-// hasMethods is implemented by sections in which users describe methods of their own, under names of their choice.
+// hasMethods is implemented by sections in which users define custom methods under arbitrary names.
 type hasMethods interface {
 	isMethod(key string, value, section *node) bool
 	addMethod(name string, m Method)
@@ -101,12 +100,12 @@ func (d *decoder) structure(path string, n *node, v reflect.Value) {
 		return
 	}
 	if n.kind != mapNode {
-		// The value is not shown: user:password is a likely mistake for a section of credentials.
-		kind := "one value"
+		// Do not show the value: it may be user:password, given instead of a credentials section.
+		kind := "a single value"
 		if n.kind == listNode {
 			kind = n.describe()
 		}
-		d.problems = append(d.problems, Problem{Path: path, Value: kind, Want: "want a mapping of settings", Origin: n.origin})
+		d.problems = append(d.problems, Problem{Path: path, Value: kind, Want: "expected a mapping of settings", Origin: n.origin})
 		return
 	}
 	named, names := fields(v)
@@ -163,8 +162,7 @@ func canonical(key string, named map[string]field) (string, bool) {
 	return "", false
 }
 
-// value decodes a node into v. A null leaves v as it is: an empty section in a file means that
-// nothing is set in it.
+// value decodes a node into v. A null leaves v unchanged, because an empty section sets nothing.
 func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 	if n.kind == nullNode {
 		return
@@ -180,7 +178,7 @@ func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 		return
 	}
 	if mode == "textOrList" && n.kind == listNode {
-		text, _ := json.Marshal(n.toAny()) // fails for an infinite number alone, and then the default holds
+		text, _ := json.Marshal(n.toAny()) // fails only for an infinite number, and then the default applies
 		n = newText(string(text), n.origin)
 	}
 	switch v.Interface().(type) {
@@ -206,7 +204,7 @@ func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 
 func (d *decoder) secret(path string, n *node, v reflect.Value) {
 	if n.kind != scalarNode {
-		d.problems = append(d.problems, Problem{Path: path, Want: "want one text", Origin: n.origin})
+		d.problems = append(d.problems, Problem{Path: path, Want: "expected a string", Origin: n.origin})
 		return
 	}
 	v.Set(reflect.ValueOf(NewSecret(n.text)))
@@ -214,7 +212,7 @@ func (d *decoder) secret(path string, n *node, v reflect.Value) {
 
 func (d *decoder) scalar(path string, n *node, v reflect.Value) {
 	if n.kind != scalarNode {
-		d.bad(path, n, "want one value")
+		d.bad(path, n, "expected a single value")
 		return
 	}
 	var err error
@@ -246,7 +244,7 @@ func (d *decoder) scalar(path string, n *node, v reflect.Value) {
 				v.SetInt(i)
 			}
 		default:
-			err = fmt.Errorf("no way to read a %s", v.Type())
+			err = fmt.Errorf("cannot decode a value of type %s", v.Type())
 		}
 	}
 	if err != nil {

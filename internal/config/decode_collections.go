@@ -9,9 +9,9 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// list reads a list of texts. One text with commas in it will do where items have none.
+// list decodes a list of strings. A comma-separated string is accepted if the items contain no commas.
 func (d *decoder) list(path string, n *node, v reflect.Value, mode string) {
-	list := []string{} // given but empty is not the same as not given
+	list := []string{} // an empty list differs from a missing one
 	switch n.kind {
 	case scalarNode:
 		list = append(list, splitList(n.text, mode == "lines")...)
@@ -22,17 +22,17 @@ func (d *decoder) list(path string, n *node, v reflect.Value, mode string) {
 				list = append(list, item.text)
 			case nullNode:
 			default:
-				d.bad(fmt.Sprintf("%s[%d]", path, i), item, "want a text; a line with a colon in it needs quotes")
+				d.bad(fmt.Sprintf("%s[%d]", path, i), item, "expected a string; quote a line that contains a colon")
 			}
 		}
-	case mapNode: // "basebackup: {checkpoint: fast}" among methods: the names are what was meant
+	case mapNode: // for "basebackup: {checkpoint: fast}" in a method list, use the names
 		if mode == "lines" {
-			d.bad(path, n, "want a list")
+			d.bad(path, n, "expected a list")
 			return
 		}
 		list = append(list, n.keys...)
 	default:
-		d.bad(path, n, "want a list")
+		d.bad(path, n, "expected a list")
 		return
 	}
 	if mode == "lines" {
@@ -41,8 +41,8 @@ func (d *decoder) list(path string, n *node, v reflect.Value, mode string) {
 	v.Set(reflect.ValueOf(list))
 }
 
-// splitList takes apart a list given as one text: by line, or by comma with quotes and brackets
-// round it allowed, as variables are often written.
+// splitList splits a list given as one string, by line or by comma. Surrounding quotes and brackets are allowed, as
+// they are common in environment variables.
 func splitList(s string, lines bool) []string {
 	separator, trim := ",", " \t\n'\""
 	if lines {
@@ -62,8 +62,7 @@ func splitList(s string, lines bool) []string {
 	return list
 }
 
-// stringMap reads a mapping of single values. Lists of values are joined with commas, which is
-// how PostgreSQL writes them.
+// stringMap decodes a mapping of single values. A list value is joined with commas, as in PostgreSQL.
 func (d *decoder) stringMap(path string, n *node, v reflect.Value, mode string) {
 	if n.blank() {
 		n = newMap(n.origin)
@@ -71,13 +70,13 @@ func (d *decoder) stringMap(path string, n *node, v reflect.Value, mode string) 
 	if n.kind == scalarNode {
 		parsed, err := parsePairs(n.text, n.origin)
 		if err != nil {
-			d.bad(path, n, "want a mapping")
+			d.bad(path, n, "expected a mapping")
 			return
 		}
 		n = parsed
 	}
 	if n.kind != mapNode {
-		d.bad(path, n, "want a mapping")
+		d.bad(path, n, "expected a mapping")
 		return
 	}
 	out := map[string]string{}
@@ -91,19 +90,19 @@ func (d *decoder) stringMap(path string, n *node, v reflect.Value, mode string) 
 			continue
 		}
 		if _, twice := out[name]; twice {
-			d.mistakes = append(d.mistakes, Problem{Path: here, Want: "given twice in different case, and the last counts: keep one", Origin: item.origin})
+			d.mistakes = append(d.mistakes, Problem{Path: here, Want: "given twice in different case, and the last one applies: remove one", Origin: item.origin})
 		}
 		text, ok := flatText(item)
 		if !ok {
-			d.bad(here, item, "want one value")
+			d.bad(here, item, "expected a single value")
 			continue
 		}
 		if mode == "gucs" && strings.ContainsRune(text, 0) {
-			d.bad(here, item, "want a text without zero bytes")
+			d.bad(here, item, "expected a string without NUL bytes")
 			continue
 		}
 		if mode == "gucs" && item.kind == scalarNode && item.scalar == boolScalar {
-			text = onOff(text) // the spelling in which PostgreSQL shows it
+			text = onOff(text) // as PostgreSQL shows it
 		}
 		out[name] = text
 		d.origins[here] = item.origin
@@ -118,7 +117,7 @@ func onOff(text string) string {
 	return "off"
 }
 
-// texts are the plain items of a list, or one text.
+// texts returns the scalar items of a list, or a single scalar.
 func texts(n *node) (out []string) {
 	if n.kind == scalarNode {
 		return []string{n.text}
@@ -149,7 +148,7 @@ func flatText(n *node) (string, bool) {
 	}
 }
 
-// parsePairs reads a mapping given as one text: "{a: 1, b: 2}", "a: 1, b: 2" or "a=1,b=2".
+// parsePairs parses a mapping given as one string: "{a: 1, b: 2}", "a: 1, b: 2" or "a=1,b=2".
 func parsePairs(s, origin string) (*node, error) {
 	if strings.TrimSpace(s) == "" {
 		return newMap(origin), nil
@@ -183,20 +182,20 @@ func (d *decoder) freeMap(path string, n *node, v reflect.Value) {
 	if n.blank() {
 		return
 	}
-	if n.kind == scalarNode && strings.HasPrefix(n.text, "{") { // a variable
+	if n.kind == scalarNode && strings.HasPrefix(n.text, "{") { // from an environment variable
 		if parsed, err := parsePairs(n.text, n.origin); err == nil {
 			n = parsed
 		}
 	}
 	if n.kind != mapNode {
-		d.bad(path, n, "want a mapping")
+		d.bad(path, n, "expected a mapping")
 		return
 	}
 	d.trace(path, n)
 	v.Set(reflect.ValueOf(n.toAny()).Convert(v.Type()))
 }
 
-// trace remembers the origins of everything in a free-form mapping, for later messages about it.
+// trace records the origins of all keys in a free-form mapping, for later messages.
 func (d *decoder) trace(path string, n *node) {
 	for _, key := range n.keys {
 		here := join(path, key)
@@ -205,8 +204,8 @@ func (d *decoder) trace(path string, n *node) {
 	}
 }
 
-// options reads the options of a program: a list of names and {name: value}, or a mapping, in
-// which true and nothing mean a bare name and false leaves the option out.
+// options decodes the options of a program, given as a list of names and {name: value} or as a mapping. In a mapping,
+// true and null mean a flag without a value, and false omits the option.
 func (d *decoder) options(path string, n *node, v reflect.Value) {
 	opts := CommandOptions{}
 	switch n.kind {
@@ -221,7 +220,7 @@ func (d *decoder) options(path string, n *node, v reflect.Value) {
 				opts = d.optionPairs(path, item, opts)
 			case nullNode:
 			default:
-				d.bad(fmt.Sprintf("%s[%d]", path, i), item, "want a name, or name: value")
+				d.bad(fmt.Sprintf("%s[%d]", path, i), item, "expected a name, or name: value")
 			}
 		}
 	case scalarNode:
@@ -229,7 +228,7 @@ func (d *decoder) options(path string, n *node, v reflect.Value) {
 			opts = append(opts, written(n.text))
 		}
 	default:
-		d.bad(path, n, "want a list of names and name: value")
+		d.bad(path, n, "expected a list of names and name: value")
 		return
 	}
 	v.Set(reflect.ValueOf(opts))
@@ -250,7 +249,7 @@ func (d *decoder) optionPairs(path string, n *node, opts CommandOptions) Command
 			opt.Value = unquote(item.text)
 			opt.Blank = strings.TrimSpace(opt.Value) == ""
 		default:
-			d.bad(join(path, key), item, "want one value")
+			d.bad(join(path, key), item, "expected a single value")
 			continue
 		}
 		d.origins[join(path, key)] = item.origin
@@ -259,7 +258,7 @@ func (d *decoder) optionPairs(path string, n *node, opts CommandOptions) Command
 	return opts
 }
 
-// written reads an option as a command line has it: name, or name=value.
+// written parses an option in command-line form: name or name=value.
 func written(text string) pgoptions.Option {
 	name, value, ok := strings.Cut(text, "=")
 	value = unquote(value)
@@ -274,12 +273,12 @@ func unquote(s string) string {
 	return s
 }
 
-// optionName drops the dashes that some people write.
+// optionName removes leading dashes.
 func optionName(s string) string {
 	return strings.TrimLeft(strings.TrimSpace(s), "-")
 }
 
-// isMethod lets a section of postgresql pass as a replica method when it looks like one.
+// isMethod reports whether a section of postgresql looks like a replica method.
 func (o *PostgresOptions) isMethod(key string, value, parent *node) bool {
 	if value.kind != mapNode && value.kind != nullNode {
 		return false
@@ -300,7 +299,7 @@ func (o *PostgresOptions) isMethod(key string, value, parent *node) bool {
 	return false
 }
 
-// isMethod lets a section of bootstrap pass as a method when it is the chosen one or has a command.
+// isMethod reports whether a section of bootstrap is the selected method or has a command.
 func (b *Bootstrap) isMethod(key string, value, parent *node) bool {
 	if value.kind != mapNode {
 		return false

@@ -14,8 +14,8 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// Default gives the settings that hold when the file names none. Those that follow from other
-// settings (state_dir from data_dir and so on) are filled in by Load.
+// Default returns the default settings. Load fills in those derived from other settings, such as state_dir from
+// data_dir.
 func Default() *Config {
 	return &Config{
 		Namespace: "/service",
@@ -42,7 +42,7 @@ func Default() *Config {
 
 func addressable(c *Config) reflect.Value { return reflect.ValueOf(c).Elem() }
 
-// complete fills in what follows from other settings and brings spellings into one form.
+// complete fills in derived settings and normalizes values.
 func (c *Config) complete() {
 	c.Namespace = cleanNamespace(c.Namespace)
 	c.Log.Level = logLevel(c.Log.Level)
@@ -88,7 +88,7 @@ func (c *Config) completePostgreSQL() {
 	_, said := c.Tags[tagNoSync]
 	_, prefers := c.Tags[tagSyncPriority]
 	if !said && !prefers && pgoptions.Truthy(c.Tags[tagNoFailover]) && strings.ContainsAny(p.RecoveryConf["recovery_min_apply_delay"]+p.Parameters["recovery_min_apply_delay"], "123456789") {
-		// A vote would take its delay away, and with it what it is kept for.
+		// A delayed standby must not be a voter: voting would replay all WAL and defeat the delay.
 		c.Tags = maps.Clone(c.Tags)
 		c.Tags[tagNoSync] = true
 	}
@@ -121,7 +121,7 @@ func (c *Config) completeEmbeddedEtcd() {
 	for _, name := range sortedKeys(e.InitialCluster) {
 		e.InitialCluster[name] = withPort(e.InitialCluster[name], portEtcdPeer)
 		if e.Name == "" && e.InitialCluster[name] == e.AdvertisePeer {
-			e.Name = name // a member of another name by now is the same one of etcd
+			e.Name = name // a renamed member keeps its etcd name
 		}
 	}
 	e.Name = cmp.Or(e.Name, c.Name)
@@ -131,7 +131,7 @@ func (c *Config) completeEmbeddedEtcd() {
 	for i, addr := range e.Join {
 		e.Join[i] = withPort(addr, portEtcd)
 	}
-	// Without a section of its own the client finds the members that are known here.
+	// Without an etcd3 section, the client uses the members listed here.
 	if c.Etcd3.named() {
 		return
 	}
@@ -167,12 +167,12 @@ func (c *Config) completeEtcd() {
 	}
 }
 
-// named says whether the section names any server.
+// named reports whether the section names any server.
 func (e Etcd3) named() bool {
 	return e.Host != "" || len(e.Hosts) > 0 || e.URL != "" || e.Proxy != "" || e.SRV != ""
 }
 
-// Endpoints gives the URLs of the servers. It is empty if they are found by SRV records only.
+// Endpoints returns the URLs of the servers. It is empty if they come only from SRV records.
 func (e Etcd3) Endpoints() []string {
 	switch {
 	case e.Proxy != "":
@@ -203,8 +203,8 @@ func (e Etcd3) endpoint(address string) string {
 	return protocol + "://" + withPort(rest, e.Port)
 }
 
-// withPort adds the default port to an address that has none. What is no address stays as it is,
-// for Validate to name.
+// withPort adds the default port to an address without one. An invalid address is returned unchanged, for Validate to
+// report.
 func withPort(address string, port int) string {
 	host, p, err := SplitHostPort(address, port)
 	if err != nil {
@@ -213,13 +213,13 @@ func withPort(address string, port int) string {
 	return hostPort(host, p)
 }
 
-// cleanNamespace brings a prefix of keys into the form /a/b; the root is the empty text.
+// cleanNamespace normalizes a key prefix to the form /a/b. The root is "".
 func cleanNamespace(s string) string {
 	s = regexp.MustCompile(`/+`).ReplaceAllString("/"+s, "/")
 	return strings.TrimRight(s, "/")
 }
 
-// logLevel maps the names of levels to the four there are. An unknown one stays, for Validate.
+// logLevel normalizes a level name. An unknown name is returned unchanged, for Validate to report.
 func logLevel(s string) string {
 	switch strings.ToUpper(s) {
 	case "DEBUG":
@@ -235,7 +235,7 @@ func logLevel(s string) string {
 	}
 }
 
-// wireFence: an unquoted off is a boolean to YAML.
+// networkFence normalizes the mode. YAML parses an unquoted off as a boolean.
 func wireFence(w WireFence) WireFence {
 	switch strings.ToLower(string(w)) {
 	case "off", "false", "no":

@@ -1,13 +1,13 @@
-// Package config reads the settings of pgha: the YAML file of one member with its environment
-// variables (type Config), and the cluster-wide settings that live in the consensus store as JSON
-// (type Dynamic). The two are different types because they have different owners: the file belongs
-// to whoever runs the node, /config to whoever runs the cluster.
+// Package config reads pgha's settings: the YAML file and environment variables of one member (type Config), and the
+// cluster-wide settings that are stored as JSON in the consensus store (type Dynamic). They are separate types because
+// they have different owners: the file belongs to the host's administrator, and /config to the cluster's.
 //
-// A file with which a Patroni runs starts pgha, unless that would endanger data. What pgha has no use for is listed in
-// Config.Ignored; what is a mistake, in Config.Mistakes, which operators see until it is mended. Only what would change where data,
-// keys or rights are, and what can never work, is an error. Of /config even that is passed over: it is shared with other versions
-// and other programs, and a running cluster must not stop because somebody wrote a bad value into it.
+// Any file that Patroni accepts starts pgha, unless that would endanger data. Settings without effect are listed in
+// Config.Ignored. Mistakes are listed in Config.Mistakes and reported to operators until they are fixed. A setting is
+// an error only if it would change the location of data, keys or permissions, or can never work. In /config even such
+// values are skipped, because it is shared with other versions and programs, and a bad value must not stop a running
+// cluster.
 //
-// The package depends on the standard library, a YAML parser and pgoptions only. It starts nothing, opens
+// The package depends only on the standard library, a YAML parser, pgoptions and logformat. It starts no process, opens
 // no connection and reads no clock.
 package config

@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// Who comes from Patroni finds what has no effect here in one table.
-func TestTheDifferencesNameEverySettingWithoutEffect(t *testing.T) {
+// Users who migrate from Patroni find all ignored settings in one table.
+func TestDocs_DifferencesListIgnoredSettings(t *testing.T) {
 	b, err := os.ReadFile("../../docs/patroni.md")
 	if err != nil {
 		t.Fatal(err)
@@ -21,19 +21,19 @@ func TestTheDifferencesNameEverySettingWithoutEffect(t *testing.T) {
 	text, _, _ = strings.Cut(text, "\n## ")
 	without := storeSections()
 	for key, why := range ignoredKeys() {
-		if why != whyDynamic { // which count in /config
+		if why != whyDynamic { // these apply in /config
 			without = append(without, key)
 		}
 	}
 	for _, key := range append(without, "citus") {
 		if key != "etcd3" && !strings.Contains(text, "`"+key+"`") {
-			t.Errorf("docs/patroni.md does not say that %s has no effect, or is refused", key)
+			t.Errorf("the differences from Patroni do not mention that %s is ignored or refused", key)
 		}
 	}
 }
 
-// The document names every key of the file and of /config, and none as refused or without effect that is not.
-func TestTheDocumentNamesEverySetting(t *testing.T) {
+// The reference names every key of the file and of /config, and describes only ignored keys as having no effect.
+func TestDocs_ReferenceListsEverySetting(t *testing.T) {
 	b, err := os.ReadFile("../../docs/configuration.md")
 	if err != nil {
 		t.Fatal(err)
@@ -73,11 +73,11 @@ func TestTheDocumentNamesEverySetting(t *testing.T) {
 			}
 			known := ignoredKeys()[key] != "" || slices.Contains([]string{"use_unix_socket", "use_unix_socket_repl"}, key)
 			if !known {
-				t.Errorf("docs/configuration.md calls %s without effect, and the program does not", key)
+				t.Errorf("docs/configuration.md describes %s as having no effect, but it has one", key)
 			}
 		}
 	}
 	if p := pgoptions.BaseBackup(); !strings.Contains(text, "`"+p.Name+"`") {
-		t.Errorf("docs/configuration.md does not speak of the options of %s", p.Name)
+		t.Errorf("docs/configuration.md does not mention the options of %s", p.Name)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// SyncMode is how many standbys a commit waits for, and who may take over.
+// SyncMode is the value of synchronous_mode.
 type SyncMode uint8
 
 // The modes of C-150.
@@ -29,21 +29,22 @@ func (m SyncMode) String() string {
 
 // Dynamic is the cluster-wide configuration, the value of the key config (rows C-141 to C-169).
 type Dynamic struct {
-	// TTL is the life of the leader's lease. LoopWait + 2*RetryTimeout fit into it.
+	// TTL is the duration of the leader lease. It is at least LoopWait + 2*RetryTimeout.
 	TTL          time.Duration
 	LoopWait     time.Duration
 	RetryTimeout time.Duration
-	// MaximumLagOnFailover bars members further behind from leading.
+	// MaximumLagOnFailover excludes members with more lag from elections.
 	MaximumLagOnFailover Bytes
-	// CheckTimeline bars those who have not reached the last leader's timeline.
+	// CheckTimeline excludes members that have not reached the last leader's timeline.
 	CheckTimeline bool
-	// MaximumLagOnSyncnode replaces a synchronous standby further behind; zero or less is off.
+	// MaximumLagOnSyncnode is the lag above which a synchronous standby is replaced. Zero or less disables it.
 	MaximumLagOnSyncnode Bytes
-	// MaxTimelinesHistory limits the key history; zero keeps everything.
+	// MaxTimelinesHistory limits the rows in the history key. Zero keeps all.
 	MaxTimelinesHistory int
-	// PrimaryStartTimeout is how long a failed primary may take to come back before another leads.
+	// PrimaryStartTimeout is how long a failed primary may take to recover before a failover.
 	PrimaryStartTimeout time.Duration
-	// PrimaryStopTimeout is how long a clean shutdown of the primary may take in a synchronous mode; 0: pg_ctl_timeout (row C-149).
+	// PrimaryStopTimeout is how long a clean shutdown of the primary may take in a synchronous mode. Zero means
+	// pg_ctl_timeout (row C-149).
 	PrimaryStopTimeout    time.Duration
 	SynchronousMode       SyncMode
 	SynchronousModeStrict bool
@@ -51,63 +52,63 @@ type Dynamic struct {
 	SynchronousNodeCount int
 	FailsafeMode         bool
 	Pause                bool
-	// MemberSlotsTTL is how long the slot of an absent member is kept; zero drops it at once.
+	// MemberSlotsTTL is how long the slot of an absent member is kept. Zero drops it immediately.
 	MemberSlotsTTL time.Duration
-	// Slots are the permanent slots that somebody asks for, sorted by name. IgnoreSlots are those that are left alone.
+	// Slots lists the permanent slots, sorted by name. IgnoreSlots matches the slots that pgha does not manage.
 	Slots       []Slot
 	IgnoreSlots []SlotPattern
 	// StandbyCluster is nil in a normal cluster.
 	StandbyCluster *StandbyCluster
-	// StandbyUnclear: the section is there, and names no source. Nobody is promoted for that.
+	// StandbyUnclear is set if the section exists but names no source. No member is promoted in that case.
 	StandbyUnclear bool
-	// WrittenMode and WrittenFailsafe are as the text has them. Where StandbyCluster is set they count only on a primary that the section has
-	// reached past pgha.
+	// WrittenMode and WrittenFailsafe are the values as stored. If StandbyCluster is set, they apply only to a primary
+	// that is still running because the section was added without pgha's checks.
 	WrittenMode     SyncMode
 	WrittenFailsafe bool
-	// TakeoverSilence is how long a primary of a synchronous cluster answers none of its voters before
-	// they freeze and vote (pgha.failover_timeout): from 300 ms to less than half of TTL.
+	// FailoverTimeout is how long the primary of a synchronous cluster must be unresponsive before its voters freeze
+	// and vote (pgha.failover_timeout). It ranges from 300 ms to less than half of TTL.
 	TakeoverSilence time.Duration
-	// TakeoverTimeOnly switches the takeover by votes off (pgha.failover_method: time): a successor then waits
-	// for the lease in every mode.
+	// FailoverByTimeOnly disables quorum failover (pgha.failover_method: time). A successor then waits for the lease to
+	// expire in every mode.
 	TakeoverTimeOnly bool
-	// PostgreSQL is what Effective merges with the local file.
+	// PostgreSQL holds the settings that Effective merges with the local file.
 	PostgreSQL PostgresOptions
-	// Raw is the text this was read from. Changes are made to it with Patch, so that keys
-	// which pgha does not know stay as they are.
+	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.
 	Raw json.RawMessage
 }
 
-// Slot is a permanent replication slot (C-161). Database and Plugin are those of a logical one; a physical one has none.
+// Slot is a permanent replication slot (C-161). Database and Plugin are set only for a logical slot.
 type Slot struct {
 	Name, Database, Plugin string
-	// ClusterType is the kind of cluster that has it, primary or standby; empty: both.
+	// ClusterType restricts the slot to a primary or standby cluster. Empty means both.
 	ClusterType string
 }
 
-// SlotPattern says what a slot is like that is left alone (C-158). What is empty fits every slot.
+// SlotPattern matches slots that pgha does not manage (C-158). An empty field matches every slot.
 type SlotPattern struct{ Name, Type, Database, Plugin string }
 
-// StandbyCluster is what counts here of the remote cluster that a standby cluster follows (C-162 to C-169).
+// StandbyCluster describes the remote cluster that a standby cluster follows (C-162 to C-169).
 type StandbyCluster struct {
-	Host                  string // or several, with commas; empty: there is an archive alone
+	Host                  string // comma-separated hosts, or empty for an archive only
 	Port                  int
 	PrimarySlotName       string
 	RecoveryMinApplyDelay string
 	RestoreCommand        string
 	ArchiveCleanupCommand string
 	CreateReplicaMethods  []string
-	// GivesUp is the timeline of a primary that may give up what the remote cluster lacks; zero: it may not. By that number an older copy of the
-	// configuration gives up nothing.
+	// DiscardTimeline is the timeline of a primary that may discard WAL that the remote cluster lacks, or zero. Because
+	// it names a timeline, an outdated copy of the configuration cannot cause a loss.
 	GivesUp int
 }
 
-// NamesStandbyCluster says that a text has that section, though ParseDynamic may refuse the text, or find no source in it.
+// NamesStandbyCluster reports whether the JSON has a standby_cluster section, even if ParseDynamic rejects it or it
+// names no source.
 func NamesStandbyCluster(text []byte) bool {
 	m, err := decodeObject(text)
 	return err == nil && !isFalsy(m["standby_cluster"])
 }
 
-// Defaults of the dynamic configuration, where /config says nothing.
+// Defaults for keys that /config does not set.
 const (
 	defaultTTL          = 10 * time.Second
 	defaultLoopWait     = 3 * time.Second
@@ -116,8 +117,8 @@ const (
 	defaultSilence      = 700 * time.Millisecond
 )
 
-// initialDynamic is what pgha writes into a new cluster's /config for keys that bootstrap.dcs
-// does not name. They are written out, not implied, so that every member and every tool sees them.
+// initialDynamic returns the values that a new cluster's /config gets for keys missing from bootstrap.dcs. They are
+// stored explicitly, so that all members and tools use the same values.
 func initialDynamic() map[string]any {
 	return map[string]any{
 		"ttl":                     int64(defaultTTL / time.Second),
@@ -132,8 +133,7 @@ func initialDynamic() map[string]any {
 	}
 }
 
-// DefaultDynamic gives the dynamic configuration of a cluster that pgha initializes without
-// any bootstrap.dcs.
+// DefaultDynamic returns the dynamic configuration of a cluster that is bootstrapped without bootstrap.dcs.
 func DefaultDynamic() Dynamic {
 	raw, err := encodeJSON(initialDynamic())
 	if err != nil {
@@ -143,9 +143,8 @@ func DefaultDynamic() Dynamic {
 	return d
 }
 
-// InitialDynamic gives the first value of the key config: bootstrap.dcs and pgha.declared, with the defaults of a
-// new cluster for what they do not name. The timing keys that were not named are made to fit
-// those that were.
+// InitialDynamic returns the first value of the config key: bootstrap.dcs and pgha.declared, completed with the
+// defaults for a new cluster. Timing keys that were not given are adjusted to fit those that were.
 func (c *Config) InitialDynamic() ([]byte, error) {
 	given := map[string]any{}
 	if c.Bootstrap != nil && c.Bootstrap.DCS != nil {
@@ -179,30 +178,28 @@ func (c *Config) InitialDynamic() ([]byte, error) {
 	return raw, err
 }
 
-// marginFloor is the smallest safe margin: clocks may drift by 1/16 each way, and 0.3 s is what it
-// takes to wake up and to kill a server.
+// marginFloor returns the smallest safe margin. It allows for a clock drift of 1/16 in each direction, plus 0.3 s to
+// wake up and kill the server.
 func marginFloor(ttl time.Duration) time.Duration {
 	return ttl/8 + 300*time.Millisecond
 }
 
-// marginCeiling leaves room for a renewal, which is sent every ttl/3 and takes its time: the primary steps down
-// at ttl-2m.
+// marginCeiling returns the largest margin. The primary steps down at ttl-2m, and that must leave time for a renewal,
+// which is sent every ttl/3.
 func marginCeiling(ttl time.Duration) time.Duration { return ttl / 4 }
 
-// Margin gives the safety margin m of the lease arithmetic: what was configured (zero for
-// nothing), but at least ttl/8 + 0.3 s, and otherwise not so much that a primary steps down
-// between two renewals.
+// Margin returns the safety margin m of the lease arithmetic: the configured value, or zero, raised to at least ttl/8 +
+// 0.3 s and otherwise capped so that a primary does not step down between two renewals.
 func Margin(ttl, configured time.Duration) time.Duration {
 	return max(marginFloor(ttl), min(configured, marginCeiling(ttl)))
 }
 
-// Patch changes a configuration the way PATCH /config does (R-098): null deletes a key, mappings
-// merge, anything else replaces. It says whether anything changed. Keys it does not name keep
-// their exact values.
+// Patch applies a patch like PATCH /config (R-098): null deletes a key, mappings are merged, and other values are
+// replaced. It reports whether anything changed. Other keys keep their exact values.
 func Patch(old []byte, patch map[string]any) (changed []byte, different bool, err error) {
 	base, err := decodeObject(old)
 	if err != nil {
-		return nil, false, errors.Join(errors.New("patch config: the present value cannot be read"), err)
+		return nil, false, errors.Join(errors.New("could not patch the configuration: the stored value is invalid"), err)
 	}
 	before, err := encodeJSON(base)
 	if err != nil {
@@ -226,7 +223,7 @@ func MergePatch(base, patch map[string]any) {
 			if inner, ok := base[key].(map[string]any); ok {
 				MergePatch(inner, value)
 			} else {
-				base[key] = value // as it is: null under `slots` asks for a physical slot
+				base[key] = value // keep nested nulls: below `slots`, null defines a physical slot
 			}
 		default:
 			base[key] = value

@@ -20,7 +20,7 @@ type limits struct {
 	ttlDefault, loopDefault, retryDefault time.Duration
 }
 
-// pghaLimits hold in a cluster of pgha members only.
+// pghaLimits returns the limits for a cluster of only pgha members.
 func pghaLimits() limits {
 	return limits{
 		ttlMin: 3 * time.Second, loopMin: time.Second, retryMin: time.Second,
@@ -28,7 +28,7 @@ func pghaLimits() limits {
 	}
 }
 
-// patroniLimits are what a Patroni makes of the same keys (C-007).
+// patroniLimits returns Patroni's limits for the same keys (C-007).
 func patroniLimits() limits {
 	return limits{
 		ttlMin: 20 * time.Second, loopMin: time.Second, retryMin: 3 * time.Second,
@@ -36,10 +36,10 @@ func patroniLimits() limits {
 	}
 }
 
-// ParseDynamic reads the value of the key config. It is tolerant: a bad value gives a warning and
-// the default, an unknown key is left alone (C-006 to C-009). An error means that the whole text
-// must be refused and the configuration in force kept (C-008): no JSON object, a timing key that
-// is no number, or PostgreSQL parameters that are no mapping.
+// ParseDynamic parses the value of the config key. An invalid value results in a warning and the default, and unknown
+// keys are ignored (C-006 to C-009). An error means that the whole value must be rejected and the current configuration
+// kept (C-008), for example if it is not a JSON object, a timing key is not a number, or the PostgreSQL parameters are
+// not a mapping.
 func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
 	m, err := decodeObject(text)
 	if err != nil {
@@ -59,14 +59,14 @@ func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
 	}
 	d.StandbyUnclear = d.StandbyCluster == nil && !isFalsy(m["standby_cluster"])
 	d.WrittenMode, d.WrittenFailsafe = d.SynchronousMode, d.FailsafeMode
-	if d.StandbyCluster != nil { // it acknowledges no commits that somebody could wait for, or lose
+	if d.StandbyCluster != nil { // a standby cluster acknowledges no commits
 		d.SynchronousMode, d.FailsafeMode = SyncOff, false
 	}
 	return d, r.warnings, nil
 }
 
-// Refusal says why a new text may not take the place of the present one; empty: it may. What stands there already may stay, so
-// that everything else can be changed.
+// Refusal returns why after must not replace before, or "" if it may. Problems that already exist in before are
+// tolerated, so that other keys can still be changed.
 func Refusal(before, after []byte) string {
 	was, old, unread := ParseDynamic(before)
 	is, warnings, _ := ParseDynamic(after)
@@ -84,9 +84,9 @@ func Refusal(before, after []byte) string {
 	return ""
 }
 
-// ForPatroniPeers gives the timing that a Patroni makes of the same text: ttl is at least 20 s and
-// 30 s by default. While a Patroni is a member all must count alike, or leases and promises
-// would not match.
+// ForPatroniPeers returns the timing that Patroni derives from the same JSON, where ttl is at least 20 s and defaults
+// to 30 s. While a member runs Patroni, all members must use these values, or leases and failsafe promises would not
+// match.
 func (d Dynamic) ForPatroniPeers() Dynamic {
 	m, err := decodeObject(d.Raw)
 	if err != nil {
@@ -94,16 +94,16 @@ func (d Dynamic) ForPatroniPeers() Dynamic {
 	}
 	r := &dynamicReader{values: m}
 	r.timing(&d, patroniLimits())
-	r.takeover(&d) // its bound follows the ttl
+	r.takeover(&d) // its limit depends on the ttl
 	return d
 }
 
-// dynamicReader takes values out of a JSON object.
+// dynamicReader extracts values from a JSON object.
 type dynamicReader struct {
 	values   map[string]any
 	warnings []Warning
 	fatal    Problems
-	// unclear are slots of which nobody can say what was meant: a mistake drops none.
+	// unclear matches slots with an invalid definition, so that a mistake does not drop them.
 	unclear []SlotPattern
 }
 
@@ -111,7 +111,7 @@ func (r *dynamicReader) warn(path, format string, args ...any) {
 	r.warnings = append(r.warnings, Warning{Path: path, Message: fmt.Sprintf(format, args...)})
 }
 
-// refuse warns of what nobody may write anew. An agent that finds it goes on without it.
+// refuse records a warning for a value that must not be written. An agent that finds it ignores it.
 func (r *dynamicReader) refuse(path, format string, args ...any) {
 	r.warn(path, format, args...)
 	r.warnings[len(r.warnings)-1].Refuse = true
@@ -121,11 +121,11 @@ func (r *dynamicReader) unknown(path, want string) {
 	r.warnings = append(r.warnings, Warning{Path: path, Message: want, Unknown: true})
 }
 
-// longestTTL is what the fencer takes: a deadline further away is nobody's wish.
+// longestTTL is the longest deadline that the fencer accepts.
 const longestTTL = time.Hour
 
-// timing reads ttl, loop_wait and retry_timeout and makes them fit: loop_wait gives way first,
-// then retry_timeout (C-007).
+// timing reads ttl, loop_wait and retry_timeout. If they do not fit, it reduces loop_wait first and then retry_timeout
+// (C-007).
 func (r *dynamicReader) timing(d *Dynamic, l limits) {
 	ttl := r.timingKey("ttl", l.ttlDefault, l.ttlMin, longestTTL)
 	loop := r.timingKey("loop_wait", l.loopDefault, l.loopMin, pgoptions.Longest)
@@ -159,11 +159,11 @@ func (r *dynamicReader) timingKey(key string, def, least, most time.Duration) ti
 	}
 	f, err := strconv.ParseFloat(strings.TrimSpace(textOf(v)), 64)
 	if err != nil || math.IsNaN(f) {
-		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "want a whole number of seconds"})
+		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "expected a whole number of seconds"})
 		return def
 	}
 	if f != math.Trunc(f) {
-		r.warn(key, "%s: fractions of seconds are cut off", describeAny(v))
+		r.warn(key, "%s: fractions of a second are ignored", describeAny(v))
 	}
 	switch f = math.Trunc(f); {
 	case f < least.Seconds():
@@ -192,7 +192,7 @@ func (r *dynamicReader) cluster(d *Dynamic) {
 	d.MemberSlotsTTL = r.duration("member_slots_ttl", 30*time.Minute)
 }
 
-// present gives the first of several names for a setting that is there. A mapping with nothing in it is not.
+// present returns the first of a setting's names that is set. An empty mapping counts as unset.
 func (r *dynamicReader) present(names ...string) string {
 	for _, name := range names {
 		if m, ok := r.values[name].(map[string]any); r.values[name] != nil && (!ok || len(m) > 0) {
@@ -209,11 +209,11 @@ func (r *dynamicReader) integer(key string, def, least int64) int64 {
 	}
 	f, err := strconv.ParseFloat(strings.TrimSpace(textOf(v)), 64)
 	if _, isBool := v.(bool); err != nil || isBool || math.IsNaN(f) || math.Abs(f) > math.MaxInt32*1024.0*1024.0 {
-		r.warn(key, "%s: want a plain whole number; using %d", describeAny(v), def)
+		r.warn(key, "%s: expected a plain whole number; using %d", describeAny(v), def)
 		return def
 	}
 	if int64(f) < least {
-		r.warn(key, "%s: want at least %d; using %d", describeAny(v), least, def)
+		r.warn(key, "%s: expected at least %d; using %d", describeAny(v), least, def)
 		return def
 	}
 	return int64(f)
@@ -226,13 +226,13 @@ func (r *dynamicReader) duration(key string, def time.Duration) time.Duration {
 	}
 	d, err := pgoptions.ParseDuration(textOf(v))
 	if err != nil || d < 0 {
-		r.warn(key, "%s: want a number of seconds; using %d", describeAny(v), seconds(def))
+		r.warn(key, "%s: expected a number of seconds; using %d", describeAny(v), seconds(def))
 		return def
 	}
 	return d
 }
 
-// boolean reads a flag; what is not there or cannot be read is off.
+// boolean reads a flag. A missing or invalid value is false.
 func (r *dynamicReader) boolean(key string) bool {
 	v := r.values[key]
 	if v == nil {
@@ -240,7 +240,7 @@ func (r *dynamicReader) boolean(key string) bool {
 	}
 	b, err := pgoptions.ParseBool(textOf(v))
 	if err != nil {
-		r.warn(key, "%s: want true or false; using false", describeAny(v))
+		r.warn(key, "%s: expected true or false; using false", describeAny(v))
 		return false
 	}
 	return b
@@ -257,8 +257,8 @@ func (r *dynamicReader) syncMode() SyncMode {
 	}
 	b, err := pgoptions.ParseBool(textOf(v))
 	if err != nil {
-		// Reading a misspelt word as "off" would drop a promise; better to keep what is in force.
-		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "want true, false or quorum"})
+		// Treating a typo as "off" would drop a durability guarantee, so keep the current configuration.
+		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "expected true, false or quorum"})
 		return SyncOff
 	}
 	if b {
@@ -267,17 +267,17 @@ func (r *dynamicReader) syncMode() SyncMode {
 	return SyncOff
 }
 
-// slots reads the permanent slots under the first of their three keys that is there.
+// slots reads the permanent slots from the first of their three keys that is set.
 func (r *dynamicReader) slots() (list []Slot) {
 	key := r.present("permanent_replication_slots", "permanent_slots", "slots")
 	m, ok := r.values[key].(map[string]any)
 	if v := r.values[key]; v != nil && !ok {
-		r.warn(key, "%s: want a mapping of slot names; all slots are left as they are", describeAny(v))
+		r.warn(key, "%s: expected a mapping of slot names; no slot is changed", describeAny(v))
 		r.unclear = append(r.unclear, SlotPattern{})
 	}
 	for _, name := range sortedKeys(m) {
 		if slot, wrong := permanentSlot(name, m[name]); wrong != "" {
-			r.warn(key+"."+name, "%s; the slot is left as it is", wrong)
+			r.warn(key+"."+name, "%s; the slot is not changed", wrong)
 			r.unclear = append(r.unclear, SlotPattern{Name: name})
 		} else {
 			list = append(list, slot)
@@ -288,12 +288,12 @@ func (r *dynamicReader) slots() (list []Slot) {
 
 func permanentSlot(name string, v any) (s Slot, wrong string) {
 	if name == "" || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") != "" {
-		return s, "want a name of a to z, 0 to 9 and _, 63 at most"
+		return s, "expected a name of at most 63 characters from a-z, 0-9 and _"
 	}
 	s.Name = name
 	m, ok := v.(map[string]any)
 	if !ok && !isFalsy(v) {
-		return s, describeAny(v) + ": want a mapping, or nothing for a physical slot"
+		return s, describeAny(v) + ": expected a mapping, or nothing for a physical slot"
 	}
 	database, plugin := textOf(m["database"]), textOf(m["plugin"])
 	s.ClusterType = textOf(m["cluster_type"])
@@ -301,7 +301,7 @@ func permanentSlot(name string, v any) (s Slot, wrong string) {
 	case kind == "physical", kind == "" && database == "" && plugin == "":
 		return s, ""
 	case kind != "" && kind != "logical":
-		return s, describeAny(kind) + ": want the type physical or logical"
+		return s, describeAny(kind) + ": expected the type physical or logical"
 	case database == "" || plugin == "":
 		return s, "a logical slot needs database and plugin"
 	}
@@ -309,17 +309,17 @@ func permanentSlot(name string, v any) (s Slot, wrong string) {
 	return s, ""
 }
 
-// ignoreSlots reads what the slots are like that are somebody else's business.
+// ignoreSlots reads the patterns of slots that pgha does not manage.
 func (r *dynamicReader) ignoreSlots() (list []SlotPattern) {
 	const key = "ignore_slots"
 	entries, ok := r.values[key].([]any)
 	if v := r.values[key]; !isFalsy(v) && !ok {
-		r.warn(key, "%s: want a list of mappings; ignored", describeAny(v))
+		r.warn(key, "%s: expected a list of mappings; ignored", describeAny(v))
 	}
 	for _, e := range entries {
 		m, ok := e.(map[string]any)
 		if !ok {
-			r.warn(key, "%s: want a mapping with name, type, database or plugin; ignored", describeAny(e))
+			r.warn(key, "%s: expected a mapping with name, type, database or plugin; ignored", describeAny(e))
 			continue
 		}
 		list = append(list, SlotPattern{textOf(m["name"]), textOf(m["type"]), textOf(m["database"]), textOf(m["plugin"])})
@@ -327,7 +327,7 @@ func (r *dynamicReader) ignoreSlots() (list []SlotPattern) {
 	return list
 }
 
-// isFalsy says that a setting is as good as not given.
+// isFalsy reports whether a value counts as unset.
 func isFalsy(v any) bool { return !pgoptions.Truthy(v) || textOf(v) == "0" }
 
 // describeAny shows a JSON value in a message.
@@ -335,13 +335,12 @@ func describeAny(v any) string { return fromAny(v).describe() }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// localOnlyKeys are postgresql settings that count in the local file only (C-005).
+// localOnlyKeys returns the postgresql settings that are read only from the local file (C-005).
 func localOnlyKeys() []string {
 	return []string{"connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"}
 }
 
-// postgresql reads the postgresql section key by key, so that one bad value does not take
-// others with it.
+// postgresql reads the postgresql section key by key, so that one invalid value does not affect the others.
 func (r *dynamicReader) postgresql(into *PostgresOptions) {
 	const section = "postgresql"
 	v := r.values[section]
@@ -350,19 +349,19 @@ func (r *dynamicReader) postgresql(into *PostgresOptions) {
 	}
 	m, ok := v.(map[string]any)
 	if !ok {
-		r.fatal = append(r.fatal, Problem{Path: section, Value: describeAny(v), Want: "want a mapping"})
+		r.fatal = append(r.fatal, Problem{Path: section, Value: describeAny(v), Want: "expected a mapping"})
 		return
 	}
 	all := fromAny(m)
 	for _, key := range all.keys {
 		value, here := all.values[key], join(section, key)
 		if slices.Contains(localOnlyKeys(), key) {
-			r.warn(here, "is read from the local file only")
+			r.warn(here, "ignored: it is read only from the local file")
 			continue
 		}
 		isParameters := strings.HasPrefix(key, "parameters")
 		if isParameters && value.kind != mapNode && value.kind != nullNode {
-			r.fatal = append(r.fatal, Problem{Path: here, Value: describeAny(m[key]), Want: "want a mapping"})
+			r.fatal = append(r.fatal, Problem{Path: here, Value: describeAny(m[key]), Want: "expected a mapping"})
 			continue
 		}
 		r.postgresqlKey(key, value, all, into, isParameters)
@@ -372,7 +371,7 @@ func (r *dynamicReader) postgresql(into *PostgresOptions) {
 func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *PostgresOptions, keepGoodPart bool) {
 	one := newMap("")
 	one.set(key, value)
-	// The list of methods is needed to tell the section of a method from a mistake.
+	// The method list is needed to distinguish a method's section from an unknown key.
 	for _, name := range []string{"create_replica_methods", "create_replica_method"} {
 		if list := all.get(name); list != nil && list.kind == listNode && key != name && value.kind == mapNode {
 			one.set(name, list)
@@ -380,7 +379,7 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	}
 	d := newDecoder()
 	d.unknownKey = func(section, key string, _ *node, siblings []string) {
-		r.unknown(join(section, key), cmp.Or(unknownKey(section, key, inDynamic, siblings), "unknown key: nothing reads it"))
+		r.unknown(join(section, key), cmp.Or(unknownKey(section, key, inDynamic, siblings), "unknown key: it has no effect"))
 	}
 	next := *into
 	d.structure("postgresql", one, reflect.ValueOf(&next).Elem())
@@ -395,7 +394,7 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	case "pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader":
 		for _, line := range accessLines(texts(value)) {
 			if err := checkAccess(line); err != nil {
-				r.refuse(join("postgresql", key), "%s: %s; no server starts with it", quoteValue(line), err)
+				r.refuse(join("postgresql", key), "%s: %s; PostgreSQL would not start with this line", quoteValue(line), err)
 			}
 		}
 	case "parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader":
@@ -414,11 +413,12 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	}
 }
 
-// options leaves out what the program does not get. A copy without an option that cannot work is better than none.
+// options removes the options that are not passed to the program. A clone without an invalid option is better than no
+// clone.
 func (r *dynamicReader) options(path string, list CommandOptions, program pgoptions.Program) CommandOptions {
 	pass, dropped, refused := list.judge(path, program, 0)
 	for _, p := range dropped {
-		r.warn(p.Path, "left out: %s", p.Want)
+		r.warn(p.Path, "option ignored: %s", p.Want)
 	}
 	for _, p := range refused {
 		r.refuse(p.Path, "%s", Problem{Value: p.Value, Want: p.Want}.Error())
@@ -426,8 +426,7 @@ func (r *dynamicReader) options(path string, list CommandOptions, program pgopti
 	return pass
 }
 
-// unknownKeys points out keys that look like misspelt ones. Others may belong to newer versions or
-// other programs.
+// unknownKeys reports keys that look misspelled. Other unknown keys may belong to newer versions or other programs.
 func (r *dynamicReader) unknownKeys() {
 	known := append(dynamicKeys(), "postgresql", pghaSection)
 	for _, key := range sortedKeys(r.values) {

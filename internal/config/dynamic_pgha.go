@@ -8,8 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// pghaSection is the key of /config under which pgha's own cluster-wide settings are. A Patroni leaves
-// keys alone that it does not know.
+// pghaSection is the key in /config for pgha's own cluster-wide settings. Patroni ignores unknown keys.
 const pghaSection = "pgha"
 
 // The settings of that section.
@@ -18,15 +17,15 @@ const (
 	keyTakeover = "failover_method"
 )
 
-// silenceFloor keeps a voter from taking a moment's load for the loss of the primary: it has to miss
-// several answers in a row.
+// minFailoverTimeout prevents a voter from mistaking a load spike for the loss of the primary: it has to miss several
+// heartbeats in a row.
 const silenceFloor = 300 * time.Millisecond
 
-// silenceCeiling is the longest silence there may be: beyond half of the ttl a takeover by votes would
-// gain little on one that waits for the lease.
+// maxFailoverTimeout returns the upper limit. Above half the ttl, a quorum failover would be little faster than waiting
+// for the lease.
 func silenceCeiling(ttl time.Duration) time.Duration { return ttl/2 - 100*time.Millisecond }
 
-// takeover reads pgha.failover_timeout and pgha.failover_method. TTL must have been read before.
+// failover reads pgha.failover_timeout and pgha.failover_method. d.TTL must already be set.
 func (r *dynamicReader) takeover(d *Dynamic) {
 	d.TakeoverSilence, d.TakeoverTimeOnly = defaultSilence, false
 	v := r.values[pghaSection]
@@ -35,7 +34,7 @@ func (r *dynamicReader) takeover(d *Dynamic) {
 	}
 	section, ok := v.(map[string]any)
 	if !ok {
-		r.fatal = append(r.fatal, Problem{Path: pghaSection, Value: describeAny(v), Want: "want a mapping"})
+		r.fatal = append(r.fatal, Problem{Path: pghaSection, Value: describeAny(v), Want: "expected a mapping"})
 		return
 	}
 	d.TakeoverSilence = r.silence(section[keySilence], d.TTL)
@@ -58,7 +57,7 @@ func (r *dynamicReader) silence(v any, ttl time.Duration) time.Duration {
 	}
 	d, err := pgoptions.ParseDuration(textOf(v))
 	if _, isBool := v.(bool); err != nil || isBool {
-		r.warn(path, "%s: want a number of seconds, or a time such as 700ms; using %s", describeAny(v), defaultSilence)
+		r.warn(path, "%s: expected a number of seconds, or a time such as 700ms; using %s", describeAny(v), defaultSilence)
 		return defaultSilence
 	}
 	if d < silenceFloor {
@@ -79,8 +78,8 @@ func (r *dynamicReader) timeOnly(v any) bool {
 	case strings.EqualFold(word, "time"):
 		return true
 	}
-	// Whoever wrote this may rely on there being no takeover before the lease has run out; better to
-	// keep what is in force than to guess.
-	r.fatal = append(r.fatal, Problem{Path: join(pghaSection, keyTakeover), Value: describeAny(v), Want: "want quorum or time"})
+	// The author may rely on there being no failover before the lease expires, so keep the current configuration
+	// instead of guessing.
+	r.fatal = append(r.fatal, Problem{Path: join(pghaSection, keyTakeover), Value: describeAny(v), Want: "expected quorum or time"})
 	return false
 }

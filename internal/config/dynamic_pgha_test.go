@@ -8,13 +8,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestTakeoverSettings(t *testing.T) {
+func TestParseDynamic_FailoverSettings(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct {
 		name, text string
 		silence    time.Duration
 		timeOnly   bool
-		warning    string // what it begins with
+		warning    string // prefix of the warning
 	}{
 		{"nothing given", `{}`, 700 * ms, false, ""},
 		{"null is not given", `{"pgha":null}`, 700 * ms, false, ""},
@@ -30,13 +30,13 @@ func TestTakeoverSettings(t *testing.T) {
 		{"half of the ttl", `{"pgha":{"failover_timeout":5}}`, 4900 * ms, false, `pgha.failover_timeout: "5": using 4.9s, the maximum with a ttl of 10 s`},
 		{"milliseconds without their unit", `{"pgha":{"failover_timeout":700}}`, 4900 * ms, false, `pgha.failover_timeout: "700": using 4.9s`},
 		{"against the shortest ttl", `{"ttl":3,"loop_wait":1,"retry_timeout":1,"pgha":{"failover_timeout":2}}`, 1400 * ms, false, `pgha.failover_timeout: "2": using 1.4s, the maximum with a ttl of 3 s`},
-		{"no duration", `{"pgha":{"failover_timeout":"soon"}}`, 700 * ms, false, `pgha.failover_timeout: "soon": want a number of seconds`},
-		{"a flag", `{"pgha":{"failover_timeout":true}}`, 700 * ms, false, `pgha.failover_timeout: "true": want a number of seconds`},
-		{"a list", `{"pgha":{"failover_timeout":[1]}}`, 700 * ms, false, `pgha.failover_timeout: a list: want a number of seconds`},
+		{"no duration", `{"pgha":{"failover_timeout":"soon"}}`, 700 * ms, false, `pgha.failover_timeout: "soon": expected a number of seconds`},
+		{"a flag", `{"pgha":{"failover_timeout":true}}`, 700 * ms, false, `pgha.failover_timeout: "true": expected a number of seconds`},
+		{"a list", `{"pgha":{"failover_timeout":[1]}}`, 700 * ms, false, `pgha.failover_timeout: a list: expected a number of seconds`},
 		{"time only", `{"pgha":{"failover_method":"Time"}}`, 700 * ms, true, ""},
 		{"votes", `{"pgha":{"failover_method":"quorum"}}`, 700 * ms, false, ""},
-		{"misspelt key", `{"pgha":{"takover":"time"}}`, 700 * ms, false, "pgha.takover: unknown key: did you mean takeover?"},
-		{"misspelt section", `{"pgah":{"failover_method":"time"}}`, 700 * ms, false, "pgah: unknown key: did you mean pgha?"},
+		{"misspelled key", `{"pgha":{"failover_metod":"time"}}`, 700 * ms, false, "pgha.failover_metod: unknown key: did you mean failover_method?"},
+		{"misspelled section", `{"pgah":{"failover_method":"time"}}`, 700 * ms, false, "pgah: unknown key: did you mean pgha?"},
 		{"key of a newer version", `{"pgha":{"something_else":{"deep":1}}}`, 700 * ms, false, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -51,18 +51,18 @@ func TestTakeoverSettings(t *testing.T) {
 				t.Errorf("got warning %q, want %q", warnings[0], tt.warning)
 			}
 			if d.TakeoverSilence < silenceFloor || d.TakeoverSilence >= d.TTL/2 {
-				t.Errorf("silence %s does not fit into half of a ttl of %s", d.TakeoverSilence, d.TTL)
+				t.Errorf("failover timeout %s is not below half of the ttl %s", d.TakeoverSilence, d.TTL)
 			}
 		})
 	}
 }
 
-func TestMisspeltKindOfTakeoverIsNoGuess(t *testing.T) {
+func TestParseDynamic_InvalidFailoverMethodIsRejected(t *testing.T) {
 	for text, want := range map[string]string{
-		`{"pgha":{"failover_method":"timer"}}`: `pgha.failover_method: "timer": want quorum or time`,
-		`{"pgha":{"failover_method":true}}`:    `pgha.failover_method: "true": want quorum or time`,
-		`{"pgha":{"failover_method":{}}}`:      `pgha.failover_method: a mapping: want quorum or time`,
-		`{"pgha":"time"}`:                      `pgha: "time": want a mapping`,
+		`{"pgha":{"failover_method":"timer"}}`: `pgha.failover_method: "timer": expected quorum or time`,
+		`{"pgha":{"failover_method":true}}`:    `pgha.failover_method: "true": expected quorum or time`,
+		`{"pgha":{"failover_method":{}}}`:      `pgha.failover_method: a mapping: expected quorum or time`,
+		`{"pgha":"time"}`:                      `pgha: "time": expected a mapping`,
 	} {
 		if _, _, err := ParseDynamic([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %s", text, err, want)
@@ -70,9 +70,9 @@ func TestMisspeltKindOfTakeoverIsNoGuess(t *testing.T) {
 	}
 }
 
-// The bound follows the ttl that counts while a Patroni is a member, and a change of another setting
-// leaves this part of the stored text alone.
-func TestTakeoverSettingsBesidePatroni(t *testing.T) {
+// The limit follows the ttl that applies while a member runs Patroni, and changing another setting does not modify this
+// section.
+func TestForPatroniPeers_FailoverSettings(t *testing.T) {
 	d, _ := parseOK(t, `{"ttl":5,"pgha":{"failover_timeout":4}}`)
 	if got := d.ForPatroniPeers(); d.TakeoverSilence != 2400*time.Millisecond || got.TakeoverSilence != 4*time.Second {
 		t.Errorf("ttl 5: got %s; with a Patroni, ttl 20: got %s", d.TakeoverSilence, got.TakeoverSilence)
@@ -85,9 +85,8 @@ func TestTakeoverSettingsBesidePatroni(t *testing.T) {
 	}
 }
 
-// The settings are the cluster's: two members that went by two files would not agree on when a
-// primary counts as lost.
-func TestTakeoverSettingsInTheLocalFileHaveNoEffect(t *testing.T) {
+// These settings are cluster-wide, because members with different values would disagree on when the primary is lost.
+func TestLoad_LocalFailoverSettingsAreIgnored(t *testing.T) {
 	c := localWith(t, "pgha: {failover_method: time, failover_timeout: 1}\n")
 	if got := strings.Join(c.Ignored, "\n"); !strings.Contains(got, "pgha.failover_method: "+whyDynamic) || !strings.Contains(got, "pgha.failover_timeout: "+whyDynamic) {
 		t.Errorf("got %q", got)

@@ -20,7 +20,7 @@ func parseOK(t *testing.T, text string) (Dynamic, []Warning) {
 	return d, warnings
 }
 
-func TestTimingIsCorrected(t *testing.T) {
+func TestParseDynamic_TimingIsAdjusted(t *testing.T) {
 	for _, tt := range []struct {
 		name                string
 		text                string
@@ -30,7 +30,7 @@ func TestTimingIsCorrected(t *testing.T) {
 	}{
 		{"nothing given", `{}`, 10, 3, 3, [3]int64{30, 10, 10}, 0},
 		{"fits", `{"ttl":30,"loop_wait":10,"retry_timeout":10}`, 30, 10, 10, [3]int64{30, 10, 10}, 0},
-		{"loop_wait gives way", `{"ttl":30,"loop_wait":10,"retry_timeout":11}`, 30, 8, 11, [3]int64{30, 8, 11}, 1},
+		{"loop_wait is reduced", `{"ttl":30,"loop_wait":10,"retry_timeout":11}`, 30, 8, 11, [3]int64{30, 8, 11}, 1},
 		{"then retry_timeout", `{"ttl":20,"loop_wait":10,"retry_timeout":10}`, 20, 1, 9, [3]int64{20, 1, 9}, 1},
 		{"long loop", `{"ttl":25,"loop_wait":30,"retry_timeout":3}`, 25, 19, 3, [3]int64{25, 19, 3}, 1},
 		{"long loop and retry", `{"ttl":40,"loop_wait":25,"retry_timeout":10}`, 40, 20, 10, [3]int64{40, 20, 10}, 1},
@@ -61,7 +61,7 @@ func TestTimingIsCorrected(t *testing.T) {
 	}
 }
 
-func TestTimingAlwaysFits(t *testing.T) {
+func TestFitTiming_AlwaysFits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := rapid.SampledFrom([]limits{pghaLimits(), patroniLimits()}).Draw(t, "limits")
 		second := func(least time.Duration, name string) time.Duration {
@@ -74,20 +74,20 @@ func TestTimingAlwaysFits(t *testing.T) {
 	})
 }
 
-func TestUnusableDynamicConfigurationIsRefusedAsAWhole(t *testing.T) {
+func TestParseDynamic_InvalidValueRejectsAll(t *testing.T) {
 	for _, tt := range []struct{ text, want string }{
 		{``, "not valid JSON"},
-		{`null`, "want a JSON object"},
-		{`[]`, "want a JSON object"},
+		{`null`, "expected a JSON object"},
+		{`[]`, "expected a JSON object"},
 		{`{} {}`, "more than one JSON value"},
-		{`{"ttl":"soon"}`, `ttl: "soon": want a whole number of seconds`},
-		{`{"loop_wait":[1]}`, `loop_wait: a list: want a whole number of seconds`},
-		{`{"retry_timeout":{}}`, `retry_timeout: a mapping: want a whole number of seconds`},
-		{`{"ttl":"NaN"}`, `ttl: "NaN": want a whole number`},
-		{`{"postgresql":{"parameters":["a"]}}`, `postgresql.parameters: a list: want a mapping`},
-		{`{"postgresql":"x"}`, `postgresql: "x": want a mapping`},
-		{`{"synchronous_mode":"sometimes"}`, `synchronous_mode: "sometimes": want true, false or quorum`},
-		{`{"standby_cluster":"10.0.0.9"}`, `standby_cluster: "10.0.0.9": want a mapping`},
+		{`{"ttl":"soon"}`, `ttl: "soon": expected a whole number of seconds`},
+		{`{"loop_wait":[1]}`, `loop_wait: a list: expected a whole number of seconds`},
+		{`{"retry_timeout":{}}`, `retry_timeout: a mapping: expected a whole number of seconds`},
+		{`{"ttl":"NaN"}`, `ttl: "NaN": expected a whole number`},
+		{`{"postgresql":{"parameters":["a"]}}`, `postgresql.parameters: a list: expected a mapping`},
+		{`{"postgresql":"x"}`, `postgresql: "x": expected a mapping`},
+		{`{"synchronous_mode":"sometimes"}`, `synchronous_mode: "sometimes": expected true, false or quorum`},
+		{`{"standby_cluster":"10.0.0.9"}`, `standby_cluster: "10.0.0.9": expected a mapping`},
 	} {
 		_, _, err := ParseDynamic([]byte(tt.text))
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -101,7 +101,7 @@ func TestUnusableDynamicConfigurationIsRefusedAsAWhole(t *testing.T) {
 	}
 }
 
-func TestBadValuesGiveWayToDefaults(t *testing.T) {
+func TestParseDynamic_BadValuesUseDefaults(t *testing.T) {
 	d, warnings := parseOK(t, `{
 		"maximum_lag_on_failover": "1MB", "maximum_lag_on_syncnode": -2, "synchronous_node_count": 0, "failsafe_mode": "perhaps",
 		"primary_start_timeout": "never", "member_slots_ttl": -1, "max_timelines_history": true, "maximum_lag_on_failver": 1,
@@ -124,7 +124,7 @@ func TestBadValuesGiveWayToDefaults(t *testing.T) {
 	}
 }
 
-func TestEveryDynamicKeyIsRead(t *testing.T) {
+func TestParseDynamic_EveryKey(t *testing.T) {
 	d, warnings := parseOK(t, `{
 		"primary_race_backoff": 2, "maximum_lag_on_failover": 5, "maximum_lag_on_syncnode": 6, "max_timelines_history": 7,
 		"master_start_timeout": 8, "master_stop_timeout": "1min", "synchronous_mode": "Quorum", "synchronous_mode_strict": "on",
@@ -153,7 +153,7 @@ func TestEveryDynamicKeyIsRead(t *testing.T) {
 	}
 }
 
-func TestPermanentSlots(t *testing.T) {
+func TestParseDynamic_PermanentSlots(t *testing.T) {
 	for text, want := range map[string]Slot{
 		`null`: {Name: "s"}, `0`: {Name: "s"}, `{}`: {Name: "s"}, `{"type": "physical", "cluster_type": "primary"}`: {Name: "s", ClusterType: "primary"},
 		`{"database": "d"}`: {}, `{"database": "d", "plugn": "p"}`: {}, `{"type": "logical", "database": "d", "plugin": "p"}`: {Name: "s", Database: "d", Plugin: "p"},
@@ -163,33 +163,33 @@ func TestPermanentSlots(t *testing.T) {
 		if want.Name == "" && (len(d.Slots) != 0 || len(warnings) != 2) || want.Name != "" && (len(d.Slots) != 1 || d.Slots[0] != want || len(warnings) != 1) {
 			t.Errorf("%s: %+v, %v", text, d.Slots, warnings)
 		}
-		// What cannot be read may be a slot that somebody needs.
+		// An invalid definition may refer to a slot that is in use.
 		if spared := slices.Contains(d.IgnoreSlots, SlotPattern{Name: "s"}); spared != (want.Name == "") {
-			t.Errorf("%s: left alone: %t", text, spared)
+			t.Errorf("%s: ignored: %t", text, spared)
 		}
 	}
 	if d, _ := parseOK(t, `{"slots": ["s"]}`); !slices.Contains(d.IgnoreSlots, SlotPattern{}) {
-		t.Error("slots that are no mapping: what was made for them may be dropped")
+		t.Error("slots is not a mapping, and existing slots may be dropped")
 	}
-	// By PATCH as Patroni's users send it: null is a physical slot where there was none.
+	// In a PATCH, as Patroni's users send it, null defines a new physical slot.
 	next, _, err := Patch([]byte(`{"ttl":10}`), map[string]any{"slots": map[string]any{"s": nil}})
 	if err != nil || string(next) != `{"slots":{"s":null},"ttl":10}` {
 		t.Errorf("%s, %v", next, err)
 	}
 }
 
-func TestNewNamesWinOverOldOnes(t *testing.T) {
+func TestParseDynamic_NewNamesOverrideOld(t *testing.T) {
 	d, _ := parseOK(t, `{"master_start_timeout": 8, "primary_start_timeout": 9,
 		"slots": {"c": {}}, "permanent_slots": {"b": {}}, "permanent_replication_slots": {"a": {}}}`)
 	if d.PrimaryStartTimeout != 9*time.Second || len(d.Slots) != 1 || d.Slots[0].Name != "a" {
 		t.Errorf("got %v and %v", d.PrimaryStartTimeout, d.Slots)
 	}
 	if d, _ = parseOK(t, `{"slots": {"c": {}}, "permanent_slots": {}}`); len(d.Slots) != 1 {
-		t.Error("an old name without slots takes away those of the new one")
+		t.Error("an empty legacy key hides the slots of the current one")
 	}
 }
 
-func TestStandbyClusterNeedsHostPortOrRestoreCommand(t *testing.T) {
+func TestParseDynamic_StandbyClusterNeedsSource(t *testing.T) {
 	for text, want := range map[string]bool{
 		`{}`: false, `{"standby_cluster":null}`: false, `{"standby_cluster":{}}`: false,
 		`{"standby_cluster":{"primary_slot_name":"x"}}`:     false,
@@ -204,7 +204,7 @@ func TestStandbyClusterNeedsHostPortOrRestoreCommand(t *testing.T) {
 	}
 }
 
-func TestSynchronousModes(t *testing.T) {
+func TestParseDynamic_SynchronousModes(t *testing.T) {
 	for text, want := range map[string]SyncMode{
 		`{}`: SyncOff, `{"synchronous_mode":null}`: SyncOff, `{"synchronous_mode":false}`: SyncOff, `{"synchronous_mode":"off"}`: SyncOff,
 		`{"synchronous_mode":true}`: SyncOn, `{"synchronous_mode":"on"}`: SyncOn, `{"synchronous_mode":1}`: SyncOn, `{"synchronous_mode":"quorum"}`: SyncQuorum,
@@ -215,7 +215,7 @@ func TestSynchronousModes(t *testing.T) {
 	}
 }
 
-func TestDefaultsOfANewCluster(t *testing.T) {
+func TestDefaultDynamic(t *testing.T) {
 	d := DefaultDynamic()
 	if d.TTL != 10*time.Second || d.LoopWait != 3*time.Second || d.RetryTimeout != 3*time.Second || d.MaximumLagOnFailover != 1<<20 || !d.FailsafeMode {
 		t.Errorf("got %+v", d)
@@ -226,7 +226,7 @@ func TestDefaultsOfANewCluster(t *testing.T) {
 	}
 }
 
-func TestBootstrapSettingsWinOverDefaultsOfANewCluster(t *testing.T) {
+func TestInitialDynamic_BootstrapSettingsOverrideDefaults(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		dcs  map[string]any
@@ -234,12 +234,12 @@ func TestBootstrapSettingsWinOverDefaultsOfANewCluster(t *testing.T) {
 	}{
 		{"no section", nil, string(DefaultDynamic().Raw)},
 		{
-			"given keys win and others fit",
+			"given keys override, and the others are adjusted",
 			map[string]any{"ttl": int64(5), "failsafe_mode": false, "postgresql": map[string]any{"use_slots": false, "parameters": map[string]any{"a": true}}},
 			`{"failsafe_mode":false,"loop_wait":1,"maximum_lag_on_failover":1048576,"postgresql":{"parameters":{"a":true},"use_pg_rewind":true,"use_slots":false},"retry_timeout":2,"ttl":5}`,
 		},
 		{
-			"what is given stays as written, even if it does not fit",
+			"given values are kept even if they do not fit",
 			map[string]any{"ttl": int64(20), "loop_wait": int64(10), "retry_timeout": int64(10)},
 			`{"failsafe_mode":true,"loop_wait":10,"maximum_lag_on_failover":1048576,"postgresql":{"use_pg_rewind":true,"use_slots":true},"retry_timeout":10,"ttl":20}`,
 		},
@@ -267,7 +267,7 @@ func TestPatch(t *testing.T) {
 		{"sets", `{"a":1}`, `{"b":2}`, `{"a":1,"b":2}`, true},
 		{"replaces", `{"a":1}`, `{"a":[2]}`, `{"a":[2]}`, true},
 		{"null deletes", `{"a":1,"b":2}`, `{"a":null}`, `{"b":2}`, true},
-		{"null for what is not there", `{"b":2}`, `{"a":null}`, `{"b":2}`, false},
+		{"null for a missing key", `{"b":2}`, `{"a":null}`, `{"b":2}`, false},
 		{"mappings merge", `{"p":{"x":1,"y":{"z":1}}}`, `{"p":{"y":{"z":null,"w":2}}}`, `{"p":{"x":1,"y":{"w":2}}}`, true},
 		{"mapping replaces a value", `{"p":1}`, `{"p":{"a":1,"b":null}}`, `{"p":{"a":1,"b":null}}`, true},
 		{"value replaces a mapping", `{"p":{"a":1}}`, `{"p":5}`, `{"p":5}`, true},
@@ -317,8 +317,8 @@ func TestMargin(t *testing.T) {
 	})
 }
 
-// What is refused may stay where it stood, so that everything else can be changed.
-func TestRefusedSettingsAreNotWrittenAnew(t *testing.T) {
+// An existing invalid value is tolerated, so that other keys can still be changed.
+func TestRefusal(t *testing.T) {
 	const plain, standby = `{"ttl":10}`, `{"ttl":10,"standby_cluster":{"host":"h"}}`
 	for _, c := range []struct {
 		before, after string
@@ -330,9 +330,9 @@ func TestRefusedSettingsAreNotWrittenAnew(t *testing.T) {
 		{standby, standby, false},
 		{standby, `{"ttl":20,"standby_cluster":{"host":"h"}}`, false},
 		{standby, plain, false},
-		{standby, `{"ttl":10,"standby_cluster":{"hots":"h"}}`, true}, // a slip of the hand promotes nobody
+		{standby, `{"ttl":10,"standby_cluster":{"hots":"h"}}`, true}, // a typo must not promote the cluster
 		{standby, `{"ttl":10,"standby_cluster":{}}`, false},
-		{`{"ttl":`, standby, false}, // what cannot be read may be repaired
+		{`{"ttl":`, standby, false}, // an invalid value may be repaired
 		{plain, `{"postgresql":{"rewind":["frobnicate"]}}`, true},
 		{plain, `{"postgresql":{"rewind":["progress"],"basebackup":["verbose",{"max-rate":"1M"}]}}`, false},
 		{plain, `{"postgresql":{"pg_hba_replica":["host all all all nonsense"]}}`, true},

@@ -22,21 +22,21 @@ const (
 	RoleStandbyLeader
 )
 
-// EffectivePostgres is what holds for the local server: the file merged with /config.
+// EffectivePostgres holds the settings of the local server: the local file merged with /config.
 type EffectivePostgres struct {
-	// Parameters go into postgresql.conf in every role, with the controlled settings among
-	// them. Use For, which adds what depends on the role.
+	// Parameters holds the postgresql.conf settings for all roles, including the controlled ones. For adds the
+	// role-specific settings.
 	Parameters map[string]string
-	// PgHBA and PgIdent are the whole contents of the files; nil leaves the file alone.
+	// PgHBA and PgIdent are the complete contents of the files. Nil leaves a file unchanged.
 	PgHBA   []string
 	PgIdent []string
-	// ManageHBA and ManageIdent: the server reads these files in the configuration directory, under their usual names. Lists are
-	// written nowhere else (C-081).
+	// ManageHBA and ManageIdent are set if the server reads these files from their default location in the
+	// configuration directory. pgha writes them nowhere else (C-081).
 	ManageHBA   bool
 	ManageIdent bool
 
 	Callbacks Callbacks
-	// ReplicaMethods are never empty. RemoteMethods are those for a copy of the cluster that a standby cluster follows.
+	// ReplicaMethods is never empty. RemoteMethods is used to clone the remote cluster of a standby cluster.
 	ReplicaMethods, RemoteMethods []ReplicaMethod
 	BaseBackup                    CommandOptions
 	RecoveryConf                  map[string]string
@@ -53,20 +53,20 @@ type EffectivePostgres struct {
 	KrbSrvName string
 	UseSlots   bool
 
-	// Warnings name settings that were given and do not count.
+	// Warnings lists given settings that have no effect.
 	Warnings []Warning
 
 	byRole map[ServerRole]ServerFiles
 }
 
-// ServerFiles is what is written for one role.
+// ServerFiles holds the configuration for one role.
 type ServerFiles struct {
 	Parameters map[string]string
 	PgHBA      []string
 	PgIdent    []string
 }
 
-// For gives the settings for a role.
+// For returns the configuration for a role.
 func (e EffectivePostgres) For(role ServerRole) ServerFiles {
 	own := e.byRole[role]
 	parameters := maps.Clone(e.Parameters)
@@ -74,9 +74,9 @@ func (e EffectivePostgres) For(role ServerRole) ServerFiles {
 	return ServerFiles{parameters, firstList(own.PgHBA, e.PgHBA), firstList(own.PgIdent, e.PgIdent)}
 }
 
-// Effective merges the local file with /config (C-003 to C-005, C-170 to C-188): an option in the
-// file wins over the same option in /config, parameters one by one, lists as a whole. Settings
-// that all members must share are taken from /config alone.
+// Effective merges the local file with /config (C-003 to C-005, C-170 to C-188). The file takes precedence; parameters
+// are merged one by one, and lists are replaced as a whole. Settings that must be equal on all members come only from
+// /config.
 func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 	m := &merger{local: &local.PostgreSQL, dyn: &dyn.PostgreSQL}
 	l, g := m.local, m.dyn
@@ -128,7 +128,7 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 	return e
 }
 
-// merger merges the two sources and keeps what there is to say about it.
+// merger merges the two sources and collects warnings.
 type merger struct {
 	local    *PostgreSQL
 	dyn      *PostgresOptions
@@ -139,7 +139,7 @@ func (m *merger) warn(path, message string) {
 	m.warnings = append(m.warnings, Warning{Path: path, Message: message})
 }
 
-// parameters merges the settings that each member may have its own way.
+// parameters merges the parameters that may differ between members.
 func (m *merger) parameters() map[string]string {
 	out := map[string]string{}
 	for name, value := range m.dyn.Parameters {
@@ -151,24 +151,24 @@ func (m *merger) parameters() map[string]string {
 		path := "postgresql.parameters." + name
 		switch {
 		case slices.Contains(derivedGUCs(), name):
-			m.warn(path, "ignored: it follows from postgresql.listen and scope")
+			m.warn(path, "ignored: it is derived from postgresql.listen and scope")
 		case isControlled(name):
 			m.warn(path, "ignored: "+whyDynamic)
 		case slices.Contains(forbiddenGUCs(), name):
-			m.warn(path, "ignored: it follows from postgresql.data_dir")
+			m.warn(path, "ignored: it is derived from postgresql.data_dir")
 		default:
 			out[name] = m.local.Parameters[name]
 		}
 	}
 	for _, name := range sortedKeys(m.dyn.Parameters) {
 		if slices.Contains(derivedGUCs(), name) || slices.Contains(forbiddenGUCs(), name) {
-			m.warn("postgresql.parameters."+name, "ignored in /config: it follows from the settings of each member")
+			m.warn("postgresql.parameters."+name, "ignored in /config: it is derived from each member's local settings")
 		}
 	}
 	dropHarmful("parameters", out, m.warn)
 	for _, name := range []string{"fsync", "full_page_writes"} {
 		if on, err := pgoptions.ParseBool(out[name]); err == nil && !on {
-			m.warn("postgresql.parameters."+name, "off: a crash can lose or corrupt what was committed")
+			m.warn("postgresql.parameters."+name, "off: a crash can lose or corrupt committed data")
 		}
 	}
 	return out
@@ -191,8 +191,8 @@ func (m *merger) roleParameters(section string, local, dyn map[string]string) ma
 	return out
 }
 
-// shared adds the settings that must agree between members: from /config, with their defaults
-// and minimums. A bad value gives way to the default (C-009).
+// shared adds the parameters that must be equal on all members, from /config and with their defaults and minimums. An
+// invalid value is replaced by the default (C-009).
 func (m *merger) shared(e *EffectivePostgres) {
 	for _, c := range pgoptions.SharedSettings() {
 		text, given := m.dyn.Parameters[c.Name]
@@ -212,7 +212,7 @@ func (m *merger) shared(e *EffectivePostgres) {
 	}
 }
 
-// derived adds what follows from settings with another name.
+// derived adds the parameters that are derived from other settings.
 func (m *merger) derived(e *EffectivePostgres, local *Config) {
 	hosts, port := local.PostgreSQL.ListenAddresses()
 	for i, host := range hosts {
@@ -228,8 +228,7 @@ func (m *merger) derived(e *EffectivePostgres, local *Config) {
 	e.Parameters["ident_file"], e.ManageIdent = configFile(e.Parameters["ident_file"], dir, "pg_ident.conf")
 }
 
-// configFile resolves the path of a file of the server, and says whether it is the one that
-// pgha writes.
+// configFile resolves the path of a server file and reports whether pgha manages it.
 func configFile(given, dir, name string) (path string, managed bool) {
 	usual := filepath.Join(dir, name)
 	if given == "" {
@@ -241,8 +240,8 @@ func configFile(given, dir, name string) (path string, managed bool) {
 	return filepath.Clean(given), filepath.Clean(given) == usual
 }
 
-// recovery collects the settings of a standby. Those found among the parameters replace the
-// section; a standby cluster's own come on top, on all its members (C-089, C-167, C-168).
+// recovery collects the recovery settings. Those among the parameters replace the recovery_conf section. The settings
+// of a standby cluster override both, on all its members (C-089, C-167, C-168).
 func (m *merger) recovery(e *EffectivePostgres, standby *StandbyCluster) {
 	section := m.local.RecoveryConf
 	if section == nil {
@@ -279,7 +278,7 @@ func (m *merger) recovery(e *EffectivePostgres, standby *StandbyCluster) {
 	}
 }
 
-// firstList gives the first list that was given at all, even if it is empty.
+// firstList returns the first list that is not nil, even if it is empty.
 func firstList[L ~[]T, T any](lists ...L) L {
 	for _, list := range lists {
 		if list != nil {

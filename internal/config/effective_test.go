@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// localWith loads the smallest good file with more lines in its section postgresql.
+// localWith loads a minimal valid file with extra lines in its postgresql section.
 func localWith(t *testing.T, lines string) *Config {
 	t.Helper()
 	text := `
@@ -35,7 +35,7 @@ func effectiveOf(t *testing.T, localLines, dynamic string) EffectivePostgres {
 	return Effective(localWith(t, localLines), d)
 }
 
-func TestParametersMergeOneByOne(t *testing.T) {
+func TestEffective_ParametersMergeIndividually(t *testing.T) {
 	e := effectiveOf(t, "  parameters: {work_mem: 8MB, Log_Min_Duration: 5}\n",
 		`{"postgresql":{"parameters":{"work_mem":"4MB","shared_buffers":"1GB","jit":false,"random_page_cost":1.1,"gone":null}}}`)
 	p := e.For(RoleReplica).Parameters
@@ -49,7 +49,7 @@ func TestParametersMergeOneByOne(t *testing.T) {
 	}
 }
 
-func TestOptionsOfTheFileWinOverThoseOfTheCluster(t *testing.T) {
+func TestEffective_FileOverridesCluster(t *testing.T) {
 	const dynamic = `{"postgresql":{
 		"use_pg_rewind": false, "pg_ctl_timeout": 30, "pg_hba": ["local all all peer"], "pg_ident": ["x y z"], "use_unix_socket": true,
 		"pre_promote": "/dyn", "before_stop": "/dyn", "callbacks": {"on_start": "/dyn", "on_stop": "/dyn"}, "basebackup": ["no-slot", "verbose"],
@@ -58,7 +58,7 @@ func TestOptionsOfTheFileWinOverThoseOfTheCluster(t *testing.T) {
 	if e.UsePgRewind || e.PgCtlTimeout != 30*time.Second || len(e.PgHBA) != 1 || len(e.PgIdent) != 1 || e.PrePromote != "/dyn" ||
 		e.BeforeStop != "/dyn" || e.Callbacks.OnStop != "/dyn" || len(e.BaseBackup) != 1 || !e.RemoveDataDirectoryOnRewindFailure ||
 		e.RecoveryConf["restore_command"] != "dyn" || e.KrbSrvName != "dyn" || e.CustomConf != "/dyn" {
-		t.Errorf("cluster alone: got %+v", e)
+		t.Errorf("cluster only: got %+v", e)
 	}
 	e = effectiveOf(t, `
   use_pg_rewind: true
@@ -84,7 +84,7 @@ func TestOptionsOfTheFileWinOverThoseOfTheCluster(t *testing.T) {
 	}
 }
 
-func TestDefaultsOfTheServer(t *testing.T) {
+func TestEffective_Defaults(t *testing.T) {
 	e := effectiveOf(t, "", `{}`)
 	if !e.UsePgRewind || !e.UseSlots || e.PgCtlTimeout != time.Minute || e.PgHBA != nil || !e.ManageHBA || e.Parameters["hba_file"] != "/data/pg/pg_hba.conf" {
 		t.Errorf("got %+v", e)
@@ -101,7 +101,7 @@ func TestDefaultsOfTheServer(t *testing.T) {
 	}
 }
 
-func TestSharedSettingsComeFromTheClusterAlone(t *testing.T) {
+func TestEffective_SharedSettingsComeFromCluster(t *testing.T) {
 	e := effectiveOf(t, "  parameters: {max_connections: 500, port: 1, cluster_name: x, wal_keep_size: 9GB, data_directory: /other}\n  use_slots: true\n",
 		`{"postgresql":{"use_slots":false,"parameters":{"max_connections":200,"listen_addresses":"*","config_file":"/x"}}}`)
 	p := e.For(RoleReplica).Parameters
@@ -119,7 +119,7 @@ func TestSharedSettingsComeFromTheClusterAlone(t *testing.T) {
 	}
 }
 
-func TestSharedSettingsHaveMinimums(t *testing.T) {
+func TestEffective_SharedSettingsHaveMinimums(t *testing.T) {
 	for _, tt := range []struct{ name, value, want string }{
 		{"wal_level", `"hot_standby"`, "replica"},
 		{"wal_level", `"logical"`, "logical"},
@@ -153,7 +153,7 @@ func TestSharedSettingsHaveMinimums(t *testing.T) {
 	}
 }
 
-func TestBothSpellingsOfKeptWALCount(t *testing.T) {
+func TestEffective_WALKeepSegments(t *testing.T) {
 	for _, tt := range []struct{ dynamic, size string }{
 		{`{}`, "128MB"},
 		{`{"wal_keep_segments":10}`, "160MB"},
@@ -168,7 +168,7 @@ func TestBothSpellingsOfKeptWALCount(t *testing.T) {
 	}
 }
 
-func TestSettingsByRole(t *testing.T) {
+func TestEffective_SettingsByRole(t *testing.T) {
 	e := effectiveOf(t, `
   parameters: {archive_mode: on}
   parameters_primary: {archive_timeout: 60, max_connections: 5}
@@ -188,14 +188,14 @@ func TestSettingsByRole(t *testing.T) {
 	}
 }
 
-func TestFilesElsewhereAreLeftAlone(t *testing.T) {
+func TestEffective_FilesElsewhereAreUnmanaged(t *testing.T) {
 	e := effectiveOf(t, "  parameters: {hba_file: /etc/pg_hba.conf, ident_file: pg_ident.conf}\n  config_dir: /conf\n", `{}`)
 	if e.ManageHBA || e.Parameters["hba_file"] != "/etc/pg_hba.conf" || !e.ManageIdent || e.Parameters["ident_file"] != "/conf/pg_ident.conf" {
 		t.Errorf("got %q %t, %q %t", e.Parameters["hba_file"], e.ManageHBA, e.Parameters["ident_file"], e.ManageIdent)
 	}
 }
 
-func TestRecoverySettings(t *testing.T) {
+func TestEffective_RecoverySettings(t *testing.T) {
 	const section = "  recovery_conf: {restore_command: from section, recovery_target_time: now, primary_conninfo: x, archive_cleanup_command: clean}\n"
 	e := effectiveOf(t, section, `{}`)
 	if diff := cmp.Diff(map[string]string{"restore_command": "from section", "archive_cleanup_command": "clean"}, e.RecoveryConf); diff != "" {
@@ -216,7 +216,7 @@ func TestRecoverySettings(t *testing.T) {
 	}
 }
 
-func TestLocalOnlyOptionsInTheClusterHaveNoEffect(t *testing.T) {
+func TestParseDynamic_LocalOnlyOptionsAreIgnored(t *testing.T) {
 	d, warnings := parseOK(t, `{"postgresql":{"listen":"x","connect_address":"y","data_dir":"/","config_dir":"/","pgpass":"/","proxy_address":"z","authentication":{},
 		"use_pg_rewind":"perhaps","use_pg_rewnd":true,"pg_hba":["a",{"b":1}],"whatever":3}}`)
 	if d.PostgreSQL.UsePgRewind != nil || d.PostgreSQL.PgHBA != nil {
@@ -227,7 +227,7 @@ func TestLocalOnlyOptionsInTheClusterHaveNoEffect(t *testing.T) {
 	}
 }
 
-func TestEffectiveSettingsDoNotShareMemoryWithTheirSources(t *testing.T) {
+func TestEffective_DoesNotAliasSources(t *testing.T) {
 	local := localWith(t, "  parameters: {work_mem: 8MB}\n")
 	d, _ := parseOK(t, `{"postgresql":{"parameters":{"max_connections":200}}}`)
 	e := Effective(local, d)
@@ -238,7 +238,7 @@ func TestEffectiveSettingsDoNotShareMemoryWithTheirSources(t *testing.T) {
 	}
 }
 
-func TestReplicaMethods(t *testing.T) {
+func TestEffective_ReplicaMethods(t *testing.T) {
 	const local = `
   create_replica_methods: [pgbackrest, tool, other, basebackup]
   pgbackrest: {command: pgbackrest restore, keep_data: yes, no_params: true, process_max: 4}
@@ -258,8 +258,8 @@ func TestReplicaMethods(t *testing.T) {
 	}
 }
 
-// A section is known by its mark, or by the list that names it.
-func TestSectionsOfMethodsAreKnown(t *testing.T) {
+// A method's section is recognized by a method key, or by the list that names it.
+func TestLoad_MethodSections(t *testing.T) {
 	for _, lines := range []string{
 		"  create_replica_methods: [tool, basebackup]\n  tool: {level: 3}\n",
 		"  create_replica_methods: tool, basebackup\n  tool: {level: 3}\n",
@@ -269,7 +269,7 @@ func TestSectionsOfMethodsAreKnown(t *testing.T) {
 			t.Errorf("%s: %v", lines, c.Mistakes)
 		}
 		if c := localWith(t, strings.Replace(strings.Replace(lines, "tool, ", "", 1), "command: pgbackrest restore, keep_data: yes, ", "", 1)); len(c.Mistakes) == 0 {
-			t.Errorf("%s: without the mark of a method it is known all the same", lines)
+			t.Errorf("%s: recognized as a method without a method key", lines)
 		}
 	}
 }

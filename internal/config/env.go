@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// Prefixes of variables. A PGHA_ variable wins over the PATRONI_ one of the same name.
+// Prefixes of environment variables. A PGHA_ variable overrides the PATRONI_ variable of the same name.
 const (
 	prefixPatroni = "PATRONI_"
 	prefixPgha    = "PGHA_"
-	// configurationVariable holds a whole file, for use without one.
+	// configurationVariable holds the content of a whole configuration file.
 	configurationVariable = "CONFIGURATION"
 	embeddedPrefix        = "EMBEDDED_ETCD_"
 )
@@ -63,7 +63,7 @@ func variables() []variable {
 	return list
 }
 
-// ownVariables lists those that only the prefix PGHA_ has.
+// ownVariables lists the variables that exist only with the prefix PGHA_.
 func ownVariables() []variable {
 	list := []variable{
 		{"STATE_DIR", "pgha.state_dir"},
@@ -82,7 +82,7 @@ func ownVariables() []variable {
 	return list
 }
 
-// parseEnviron turns NAME=value texts into a map. An empty value counts as not set.
+// parseEnviron converts NAME=value strings to a map. An empty value counts as unset.
 func parseEnviron(environ []string) map[string]string {
 	env := map[string]string{}
 	for _, entry := range environ {
@@ -118,7 +118,7 @@ func fromEnvironment(env map[string]string) (*node, []Warning) {
 	return root, unknownVariables(env, read)
 }
 
-// markOtherStores notes that variables configure a store that pgha cannot use.
+// markOtherStores records variables that configure an unsupported store.
 func markOtherStores(root *node, env map[string]string, read map[string]bool) {
 	for _, store := range storeSections() {
 		if store == "etcd" || store == "etcd3" {
@@ -134,16 +134,16 @@ func markOtherStores(root *node, env map[string]string, read map[string]bool) {
 	}
 }
 
-// isServiceLink recognizes the variables that container platforms make for a service that happens
-// to be called pgha or patroni: PGHA_ETCD3_PORT=tcp://10.0.0.1:2379.
+// isServiceLink recognizes the variables that container platforms create for a service named pgha or patroni, such as
+// PGHA_ETCD3_PORT=tcp://10.0.0.1:2379.
 func isServiceLink(name, value string) bool {
 	return strings.HasPrefix(value, "tcp://") || strings.HasPrefix(value, "udp://") ||
 		strings.HasSuffix(name, "_SERVICE_HOST") || strings.Contains(name, "_SERVICE_PORT") ||
 		strings.Contains(name, "_TCP_") || strings.Contains(name, "_UDP_")
 }
 
-// unknownVariables warns of names with our prefixes that are no setting: whoever gave one expects something of it. Of the
-// other prefix a few belong to images.
+// unknownVariables warns about variables that have one of the prefixes but are not settings. A few PATRONI_ variables
+// are set by container images and are skipped.
 func unknownVariables(env map[string]string, read map[string]bool) []Warning {
 	known := sortedKeys(read)
 	var warnings []Warning
@@ -151,9 +151,9 @@ func unknownVariables(env map[string]string, read map[string]bool) []Warning {
 		if read[name] || isServiceLink(name, value) || name == "PATRONI_VERSION" || name == "PATRONI_HOME" {
 			continue
 		}
-		message := "unknown variable, without effect"
+		message := "unknown variable, ignored"
 		if regexp.MustCompile(`^PATRONI_.*[a-z].*_(PASSWORD|OPTIONS)$`).MatchString(name) {
-			message += ": no user is made by it, as by no Patroni since 4.0"
+			message += ": it does not create a user, as in Patroni 4.0 and later"
 		} else if near := nearestVariable(name, known); near != "" {
 			message = "unknown variable, did you mean " + near + "?"
 		}
@@ -163,7 +163,8 @@ func unknownVariables(env map[string]string, read map[string]bool) []Warning {
 	return warnings
 }
 
-// nearestVariable finds a name that differs by a few letters, or the shortest one that has all words of this one.
+// nearestVariable returns a known name that differs by a few letters, or else the shortest one that contains all parts
+// of name.
 func nearestVariable(name string, known []string) string {
 	if near := nearest(name, known); near != "" && distance(name, near) <= 3 {
 		return near

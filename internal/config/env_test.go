@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// least is an environment that is just enough for an agent.
+// least returns the minimal environment for an agent.
 func least() []string {
 	return []string{
 		"PATRONI_SCOPE=main",
@@ -37,7 +37,7 @@ func mustLoad(t *testing.T, path string, environ ...string) *Config {
 	return c
 }
 
-func TestVariablesAloneAreEnough(t *testing.T) {
+func TestEnv_WithoutFile(t *testing.T) {
 	c := mustLoad(t, "", least()...)
 	want := []string{"http://10.0.0.1:2379", "http://10.0.0.2:2379"}
 	if diff := cmp.Diff(want, c.Etcd3.Endpoints()); diff != "" {
@@ -48,7 +48,7 @@ func TestVariablesAloneAreEnough(t *testing.T) {
 	}
 }
 
-func TestVariablesWinOverTheFileAndPghaOverPatroni(t *testing.T) {
+func TestEnv_Precedence(t *testing.T) {
 	file := "testdata/good/minimal.yml"
 	if got := mustLoad(t, file).Name; got != "a" {
 		t.Errorf("file: got %q", got)
@@ -60,7 +60,7 @@ func TestVariablesWinOverTheFileAndPghaOverPatroni(t *testing.T) {
 		t.Errorf("PGHA_ over PATRONI_: got %q", got)
 	}
 	if got := mustLoad(t, file, "PGHA_NAME=").Name; got != "a" {
-		t.Errorf("an empty variable is no variable: got %q", got)
+		t.Errorf("an empty variable counts as unset: got %q", got)
 	}
 	// A variable replaces one setting, not the section around it.
 	c := mustLoad(t, file, "PATRONI_REPLICATION_PASSWORD=other")
@@ -69,7 +69,7 @@ func TestVariablesWinOverTheFileAndPghaOverPatroni(t *testing.T) {
 	}
 }
 
-func TestEveryVariableReachesAKnownSetting(t *testing.T) {
+func TestEnv_EveryVariableMapsToSetting(t *testing.T) {
 	for _, v := range append(variables(), ownVariables()...) {
 		root := newMap("")
 		keys := strings.Split(v.path, ".")
@@ -89,7 +89,7 @@ func TestEveryVariableReachesAKnownSetting(t *testing.T) {
 	}
 }
 
-func TestVariablesOfEveryShape(t *testing.T) {
+func TestEnv_ValueTypes(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml",
 		"PGHA_STATE_DIR=/state", "PGHA_SAFETY_MARGIN=2.5", "PGHA_NETWORK_FENCE=Required",
 		"PGHA_DECLARED={postgresql: {parameters: {max_connections: '200', 'work_mem': 'it''s'}}}", "PATRONI_LOG_STATIC_FIELDS={a: b, c: 1}", "PATRONI_LOG_TYPE=json",
@@ -129,10 +129,10 @@ func TestVariablesOfEveryShape(t *testing.T) {
 	}
 }
 
-func TestProblemsOfVariablesNameTheVariable(t *testing.T) {
+func TestEnv_ProblemsNameVariable(t *testing.T) {
 	_, err := Load("testdata/good/minimal.yml", []string{"PATRONI_POSTGRESQL_LISTEN=foo", "PGHA_EMBEDDED_ETCD_ENABLED=perhaps"})
-	want := `pgha.etcd.enabled: "perhaps": want true or false (PGHA_EMBEDDED_ETCD_ENABLED)
-postgresql.listen: "foo": want host:port, e.g. 10.0.0.1:5432 (PATRONI_POSTGRESQL_LISTEN)`
+	want := `pgha.etcd.enabled: "perhaps": expected true or false (PGHA_EMBEDDED_ETCD_ENABLED)
+postgresql.listen: "foo": expected host:port, e.g. 10.0.0.1:5432 (PATRONI_POSTGRESQL_LISTEN)`
 	if err == nil || err.Error() != want {
 		t.Errorf("got:\n%v\nwant:\n%s", err, want)
 	}
@@ -142,7 +142,7 @@ postgresql.listen: "foo": want host:port, e.g. 10.0.0.1:5432 (PATRONI_POSTGRESQL
 	}
 }
 
-func TestMissingFileFallsBackToTheEnvironment(t *testing.T) {
+func TestLoad_MissingFileUsesEnvironment(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "none.yml")
 	if _, err := Load(missing, nil); err == nil || !strings.Contains(err.Error(), "no such file") {
 		t.Errorf("without variables: got %v", err)
@@ -151,7 +151,7 @@ func TestMissingFileFallsBackToTheEnvironment(t *testing.T) {
 	if len(c.Warnings) != 1 || !strings.Contains(c.Warnings[0].Message, "does not exist") {
 		t.Errorf("got warnings %v", c.Warnings)
 	}
-	// A whole file in a variable switches the others off.
+	// A whole file in a variable disables the other variables.
 	text, err := os.ReadFile("testdata/good/minimal.yml")
 	if err != nil {
 		t.Fatal(err)
@@ -165,14 +165,14 @@ func TestMissingFileFallsBackToTheEnvironment(t *testing.T) {
 	}
 }
 
-func TestConfigurationVariableDoesNotReplaceAFile(t *testing.T) {
+func TestEnv_ConfigurationDoesNotReplaceFile(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml", "PATRONI_CONFIGURATION=scope: other")
 	if c.Scope != "main" {
 		t.Errorf("got scope %q", c.Scope)
 	}
 }
 
-func TestVariablesOfContainerPlatformsAreNotSettings(t *testing.T) {
+func TestEnv_ServiceLinksAreIgnored(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml",
 		"PGHA_ETCD3_PORT=tcp://10.96.0.7:2379", "PGHA_ETCD3_PORT_2379_TCP_PORT=2379", "PGHA_SERVICE_HOST=10.0.0.9", "PATRONI_SERVICE_PORT=80",
 		"PATRONI_CONSUL_SERVICE_HOST=10.0.0.9", "PATRONI_VERSION=4.0.6")
@@ -181,13 +181,13 @@ func TestVariablesOfContainerPlatformsAreNotSettings(t *testing.T) {
 	}
 }
 
-func TestMisspeltVariablesAreWarnedOf(t *testing.T) {
+func TestEnv_MisspelledVariableWarns(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml", "PGHA_STATEDIR=/x", "PATRONI_RESTAPI_CONECT_ADDRESS=1",
 		"PGHA_ETCD_ENABLED=true", "PGHA_PASSWORD=x", "PGHA_FLAVOUR=x")
 	want := []Warning{
 		{Path: "PATRONI_RESTAPI_CONECT_ADDRESS", Message: "unknown variable, did you mean PATRONI_RESTAPI_CONNECT_ADDRESS?"},
 		{Path: "PGHA_ETCD_ENABLED", Message: "unknown variable, did you mean PGHA_EMBEDDED_ETCD_ENABLED?"},
-		{Path: "PGHA_FLAVOUR", Message: "unknown variable, without effect"},
+		{Path: "PGHA_FLAVOUR", Message: "unknown variable, ignored"},
 		{Path: "PGHA_PASSWORD", Message: "unknown variable, did you mean PGHA_CTL_PASSWORD?"},
 		{Path: "PGHA_STATEDIR", Message: "unknown variable, did you mean PGHA_STATE_DIR?"},
 	}
@@ -196,7 +196,7 @@ func TestMisspeltVariablesAreWarnedOf(t *testing.T) {
 	}
 }
 
-func TestOtherStoreInVariablesIsRefused(t *testing.T) {
+func TestEnv_OtherStoreIsRefused(t *testing.T) {
 	environ := slices.DeleteFunc(least(), func(s string) bool { return strings.HasPrefix(s, "PATRONI_ETCD3") })
 	_, err := Load("", append(environ, "PATRONI_ZOOKEEPER_HOSTS=a:2181"))
 	if err == nil || !strings.HasPrefix(err.Error(), "zookeeper: unsupported consensus store") || strings.Contains(err.Error(), "\n") {
@@ -204,7 +204,7 @@ func TestOtherStoreInVariablesIsRefused(t *testing.T) {
 	}
 }
 
-func TestDirectoryIsMergedInOrderOfNames(t *testing.T) {
+func TestLoad_DirectoryMergesInNameOrder(t *testing.T) {
 	c := mustLoad(t, "testdata/good/directory")
 	if c.Name != "b" || c.PostgreSQL.ConnectAddress != "10.0.0.2:5432" || c.PostgreSQL.Listen != "10.0.0.1:5432" {
 		t.Errorf("got name %q, connect_address %q, listen %q", c.Name, c.PostgreSQL.ConnectAddress, c.PostgreSQL.Listen)
@@ -214,7 +214,7 @@ func TestDirectoryIsMergedInOrderOfNames(t *testing.T) {
 	}
 }
 
-func TestSrvVariableReplacesItsOldNameInTheFile(t *testing.T) {
+func TestEnv_SRVOverridesAlias(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "c.yml")
 	if err := os.WriteFile(file, []byte("etcd3: {discovery_srv: old.example.org}\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -228,7 +228,7 @@ func TestSrvVariableReplacesItsOldNameInTheFile(t *testing.T) {
 	}
 }
 
-func TestClientNeedsNoServerSettings(t *testing.T) {
+func TestLoadClient_NeedsNoServerSettings(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ctl.yml")
 	text := "scope: main\netcd3: {host: 10.0.0.1}\nctl: {insecure: true}\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

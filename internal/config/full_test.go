@@ -7,9 +7,8 @@ import (
 	"testing"
 )
 
-// TestTheExampleShowsEverySetting keeps testdata/good/full.yml, which is also the reference for
-// users, complete.
-func TestTheExampleShowsEverySetting(t *testing.T) {
+// testdata/good/full.yml also serves as an example for users, so it must be complete.
+func TestFullExample_HasEverySetting(t *testing.T) {
 	data, err := os.ReadFile("testdata/good/full.yml")
 	if err != nil {
 		t.Fatal(err)
@@ -30,7 +29,7 @@ func TestTheExampleShowsEverySetting(t *testing.T) {
 		named, names := fields(reflect.New(typ).Elem())
 		for _, name := range names {
 			child := n.get(name)
-			// One of several users or ways stands for the others.
+			// One of several similar users or methods is enough.
 			shown := child != nil || strings.Contains(text, name+":") ||
 				(path == "etcd3" && strings.Contains(text, "# or one of: host, url, proxy, srv with srv_suffix"))
 			if !shown && path != "" && name != "use_slots" {
@@ -50,7 +49,7 @@ func TestTheExampleShowsEverySetting(t *testing.T) {
 	}
 }
 
-func TestFullExampleHasItsValues(t *testing.T) {
+func TestFullExample_Values(t *testing.T) {
 	c := mustLoad(t, "testdata/good/full.yml")
 	checks := map[string]bool{
 		"initdb": reflect.DeepEqual(c.Bootstrap.InitDB,
@@ -72,7 +71,7 @@ func TestFullExampleHasItsValues(t *testing.T) {
 	}
 }
 
-func TestReloadKeepsNothingOfTheLastLoad(t *testing.T) {
+func TestLoad_ResultsAreIndependent(t *testing.T) {
 	first := mustLoad(t, "testdata/good/minimal.yml")
 	first.PostgreSQL.BinName.Postgres = "changed"
 	if second := mustLoad(t, "testdata/good/minimal.yml"); second.PostgreSQL.BinName.Postgres != "postgres" {

@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// FuzzParse checks that no file makes the agent panic, and that problems are named.
+// FuzzParse checks that no file causes a panic, and that every error has a message.
 func FuzzParse(f *testing.F) {
 	for _, dir := range []string{"testdata/good/", "testdata/bad/"} {
 		entries, err := os.ReadDir(dir)
@@ -41,7 +41,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// FuzzParseDynamic checks the promises that hold for any text in /config.
+// FuzzParseDynamic checks the invariants that hold for any value of /config.
 func FuzzParseDynamic(f *testing.F) {
 	f.Add([]byte(`{"ttl":30,"loop_wait":10,"retry_timeout":10,"postgresql":{"parameters":{"max_connections":100},"pg_hba":["a"]}}`))
 	f.Add([]byte(`{"synchronous_mode":"quorum","slots":{"a":{"type":"logical","database":"d","plugin":"p"}},"standby_cluster":{"host":"h"}}`))

@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// isGUC says whether a name is that of a setting of PostgreSQL: one of versions 14 to 18, or of an extension, whose names
-// have a dot.
+// isGUC reports whether name is a parameter of PostgreSQL 14 to 18, or contains a dot like the parameters of
+// extensions.
 func isGUC(name string) bool {
 	name = strings.ToLower(name)
 	return strings.Contains(name, ".") || slices.Contains(strings.Fields(gucNames), name)
 }
 
-// gucNames tells a setting that stands one level too high from a misspelt key. One that is missing costs a hint.
+// gucNames distinguishes a misplaced parameter from a misspelled key. A missing name only affects a hint.
 const gucNames = `
 allow_alter_system allow_in_place_tablespaces allow_system_table_mods application_name archive_cleanup_command
 archive_command archive_library archive_mode archive_timeout array_nulls authentication_timeout autovacuum

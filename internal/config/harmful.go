@@ -7,7 +7,8 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// harmful is a legal value of a PostgreSQL setting with which no member could do its work. TestLifeUnkindSettings looks for more.
+// harmful describes valid values of a PostgreSQL parameter that would break every member. An integration test searches
+// for more.
 type harmful struct {
 	name string
 	bad  func(value string) bool
@@ -22,28 +23,29 @@ func harmfulGUCs() []harmful {
 				return n > int64(most/unit)
 			}
 			d, err := pgoptions.ParseDuration(v)
-			return d > most || errors.Is(err, pgoptions.ErrTooLong) // one that is too long to be read
+			return d > most || errors.Is(err, pgoptions.ErrTooLong) // too large to parse
 		}
 	}
-	tiny := func(v string) bool { // for a time in milliseconds; 0 is none at all
+	tiny := func(v string) bool { // for a time in milliseconds, where 0 disables the timeout
 		d, err := pgoptions.ParseDuration(v)
 		if n, ierr := parseInt(v); ierr == nil {
 			d = time.Duration(n) * time.Millisecond
 		}
 		return err == nil && d > 0 && d < time.Second
 	}
-	const whyTiny = "a standby would lose its stream before anything has arrived: want at least 1s, or 0"
+	const whyTiny = "replication would time out before any WAL arrives: expected at least 1s, or 0"
 	return []harmful{
-		{"db_user_namespace", on, "with it no role can log in by its own name, those of pgha included"},
-		{"pre_auth_delay", longer(0, time.Second), "with it every login waits, and those of pgha are given up"},
-		{"wal_retrieve_retry_interval", longer(time.Minute, time.Millisecond), "a standby that loses its stream would wait for that long: want at most 1min"},
+		{"db_user_namespace", on, "it prevents all roles, including pgha's, from logging in with their own name"},
+		{"pre_auth_delay", longer(0, time.Second), "it delays every login, so pgha's connections would time out"},
+		{"wal_retrieve_retry_interval", longer(time.Minute, time.Millisecond), "a standby would wait that long before reconnecting: expected at most 1min"},
 		{"wal_receiver_timeout", tiny, whyTiny},
 		{"wal_sender_timeout", tiny, whyTiny},
-		{"transaction_timeout", tiny, "a login is a transaction, and on a busy machine none would succeed: want at least 1s, or 0, and less for single roles"},
+		{"transaction_timeout", tiny, "a login is a transaction, and would time out on a busy host: expected at least " +
+			"1s, or 0; set shorter timeouts per role"},
 	}
 }
 
-// whyHarmful says why a value must not reach a server; empty: it may.
+// whyHarmful returns why a value must not be applied, or "" if it may.
 func whyHarmful(name, value string) string {
 	for _, h := range harmfulGUCs() {
 		if h.name == name && h.bad(value) {
@@ -53,7 +55,7 @@ func whyHarmful(name, value string) string {
 	return ""
 }
 
-// dropHarmful takes such values out of a section, and tells warn of each.
+// dropHarmful removes harmful values from a section and calls warn for each.
 func dropHarmful(section string, parameters map[string]string, warn func(path, message string)) {
 	for _, name := range sortedKeys(parameters) {
 		if why := whyHarmful(name, parameters[name]); why != "" {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestSettingsThatNoMemberSurvivesAreRefused(t *testing.T) {
+func TestHarmfulParameters_AreRefused(t *testing.T) {
 	for _, c := range []struct {
 		name, value string
 		harmful     bool
@@ -32,9 +32,9 @@ func TestSettingsThatNoMemberSurvivesAreRefused(t *testing.T) {
 			t.Errorf("%s = %s: refused with %q, want %t", c.name, c.value, why, c.harmful)
 		}
 		if again := Refusal(doc, doc); again != "" {
-			t.Errorf("%s = %s stands there already: %q", c.name, c.value, again)
+			t.Errorf("%s = %s already exists: %q", c.name, c.value, again)
 		}
-		// What is in the store or in a member's file all the same reaches no server.
+		// A harmful value that is in the store or a local file anyway is not applied.
 		d, _, err := ParseDynamic(doc)
 		if err != nil {
 			t.Fatal(err)

@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// accessLines are the single lines of pg_hba.conf or pg_ident.conf. An item may hold several of them, and one that ends in a
-// backslash goes on in the next.
+// accessLines splits items into lines of pg_hba.conf or pg_ident.conf. An item may hold several lines, and a trailing
+// backslash continues a line.
 func accessLines(items []string) []string {
 	text := strings.ReplaceAll(strings.Join(items, "\n"), "\r", "")
 	text = strings.TrimSuffix(strings.ReplaceAll(text, "\\\n", ""), `\`)
@@ -23,8 +23,8 @@ func accessLines(items []string) []string {
 	return lines
 }
 
-// checkAccess says why PostgreSQL would not load a line of pg_hba.conf. It loads all lines or none: with one like that a server
-// does not start.
+// checkAccess returns an error if PostgreSQL would reject a line of pg_hba.conf. One invalid line prevents the server
+// from starting.
 func checkAccess(line string) error {
 	words := accessWords(line)
 	if len(words) == 0 {
@@ -34,17 +34,17 @@ func checkAccess(line string) error {
 	switch kind {
 	case "include", "include_if_exists", "include_dir":
 		if len(words) != 2 {
-			return errors.New("want one file behind " + kind)
+			return errors.New("expected one file name after " + kind)
 		}
 		return nil
 	case "local":
 		if len(words) < 4 {
-			return errors.New("want local DATABASE USER METHOD, e.g. local all all peer")
+			return errors.New("expected local DATABASE USER METHOD, e.g. local all all peer")
 		}
 		return checkMethod(kind, words[3], words[4:])
 	case "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc":
 	default:
-		return errors.New("want a line of pg_hba.conf, e.g. host all all 10.0.0.0/8 scram-sha-256")
+		return errors.New("expected a line of pg_hba.conf, e.g. host all all 10.0.0.0/8 scram-sha-256")
 	}
 	rest := words[1:]
 	if len(rest) >= 3 {
@@ -57,10 +57,11 @@ func checkAccess(line string) error {
 			return checkMethod(kind, rest[0], rest[1:])
 		}
 	}
-	return fmt.Errorf("want %s DATABASE USER ADDRESS METHOD, e.g. %s all all 10.0.0.0/8 scram-sha-256", kind, kind)
+	return fmt.Errorf("expected %s DATABASE USER ADDRESS METHOD, e.g. %s all all 10.0.0.0/8 scram-sha-256", kind, kind)
 }
 
-// checkClients reads an address, and says how many words it takes: a mask may stand for itself.
+// checkClients validates a client address and returns the number of tokens that it uses, which is two with a separate
+// mask.
 func checkClients(words []string) (int, error) {
 	address := words[0]
 	if slices.Contains([]string{"all", "samehost", "samenet"}, address) {
@@ -68,21 +69,22 @@ func checkClients(words []string) (int, error) {
 	}
 	if ip, mask, ok := strings.Cut(address, "/"); ok {
 		if n, err := strconv.Atoi(mask); err != nil || n < 0 || n > addressBits(ip) || addressBits(ip) == 0 {
-			return 0, fmt.Errorf("%s is no network: want an address and the number of its bits, e.g. 10.0.0.0/8", quoteValue(address))
+			return 0, fmt.Errorf("%s is not a network: expected an address and a prefix length, e.g. 10.0.0.0/8", quoteValue(address))
 		}
 		return 1, nil
 	}
 	bits := addressBits(address)
 	if bits == 0 {
-		return 1, nil // the name of a host
+		return 1, nil // a host name
 	}
 	if len(words) > 1 && addressBits(words[1]) == bits {
 		return 2, nil
 	}
-	return 0, fmt.Errorf("%s has no mask: want e.g. %s/%d", quoteValue(address), address, bits)
+	return 0, fmt.Errorf("%s has no mask: expected e.g. %s/%d", quoteValue(address), address, bits)
 }
 
-// addressBits is the length of an address as the system's library reads it: 0 is 0.0.0.0, which many write as 0/0. 0: it is none.
+// addressBits returns the bit length of an address, or 0 if text is not one. Like the C library it accepts short forms,
+// since 0/0 is common for 0.0.0.0/0.
 func addressBits(text string) int {
 	if ip, err := netip.ParseAddr(text); err == nil {
 		return ip.BitLen()
@@ -91,7 +93,7 @@ func addressBits(text string) int {
 	for i, p := range parts {
 		space := 8
 		if i == len(parts)-1 {
-			space = 8 * (5 - len(parts)) // the last number fills what is left
+			space = 8 * (5 - len(parts)) // the last number fills the remaining bytes
 		}
 		if _, err := strconv.ParseUint(p, 0, max(space, 1)); err != nil || len(parts) > 4 || strings.ContainsAny(p, "_oObB") && !strings.HasPrefix(strings.ToLower(p), "0x") {
 			return 0
@@ -104,7 +106,7 @@ func checkMethod(kind, method string, options []string) error {
 	known := []string{"trust", "reject", "scram-sha-256", "md5", "password", "gss", "sspi", "ident", "peer", "ldap", "radius", "cert", "pam", "bsd", "oauth"}
 	switch {
 	case !slices.Contains(known, method):
-		return fmt.Errorf("%s is no method of authentication: want e.g. scram-sha-256", quoteValue(method))
+		return fmt.Errorf("%s is not an authentication method: expected e.g. scram-sha-256", quoteValue(method))
 	case method == "peer" && kind != "local":
 		return errors.New("peer is for local lines only")
 	case method == "gss" && kind == "local":
@@ -115,7 +117,7 @@ func checkMethod(kind, method string, options []string) error {
 	for _, o := range options {
 		name, value, ok := strings.Cut(o, "=")
 		if !ok {
-			return fmt.Errorf("%s behind the method: want NAME=VALUE", quoteValue(o))
+			return fmt.Errorf("%s after the method: expected NAME=VALUE", quoteValue(o))
 		}
 		if err := checkMethodOption(kind, method, name, value); err != nil {
 			return err
@@ -124,7 +126,7 @@ func checkMethod(kind, method string, options []string) error {
 	return nil
 }
 
-// checkMethodOption says why a method would not take an option.
+// checkMethodOption returns an error if an authentication method does not accept an option.
 func checkMethodOption(kind, method, name, value string) error {
 	switch name {
 	case "clientcert", "clientname":
@@ -136,7 +138,7 @@ func checkMethodOption(kind, method, name, value string) error {
 			return fmt.Errorf("%s is for hostssl lines only", name)
 		}
 		if !slices.Contains(values, value) {
-			return fmt.Errorf("%s=%s: want %s", name, value, strings.Join(values, " or "))
+			return fmt.Errorf("%s=%s: expected %s", name, value, strings.Join(values, " or "))
 		}
 		return nil
 	}
@@ -156,7 +158,7 @@ func checkMethodOption(kind, method, name, value string) error {
 	} {
 		if strings.HasPrefix(name, o.prefix) {
 			if !slices.Contains(o.methods, method) {
-				return fmt.Errorf("%s is no option of %s: remove it", quoteValue(name), method)
+				return fmt.Errorf("%s is not an option of %s: remove it", quoteValue(name), method)
 			}
 			return nil
 		}
@@ -164,7 +166,8 @@ func checkMethodOption(kind, method, name, value string) error {
 	return nil
 }
 
-// accessWords takes a line apart as PostgreSQL does: quotes keep blanks and # in a word, and a list goes on behind a comma.
+// accessWords splits a line into tokens as PostgreSQL does: quotes protect spaces and #, and a list continues after a
+// comma.
 func accessWords(line string) (words []string) {
 	var word strings.Builder
 	quoted, begun, list := false, false, false

@@ -16,8 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// The server itself says which lines of pg_hba.conf it would not load.
-func TestLinesOfPgHBAAreCheckedAsTheServerDoes(t *testing.T) {
+// The real server determines which lines of pg_hba.conf are invalid.
+func TestCheckAccess_MatchesPostgreSQL(t *testing.T) {
 	lines := []string{
 		"local all all peer", "local all all", "local all all peer map=x", "local all all peer x", "local all all gss", "local all all cert",
 		"host all all 10.0.0.0/8 md5", "host all all 10.0.0.0 255.0.0.0 md5", "host all all 10.0.0.1 md5", "host all all 10.0.0.0/33 md5",
@@ -27,7 +27,7 @@ func TestLinesOfPgHBAAreCheckedAsTheServerDoes(t *testing.T) {
 		"host all all all cert", "hostnossl all all all md5", "hostgssenc all all all gss include_realm=0", "HOST all all all md5",
 		`host "my db" "a#b" all md5 # why`, "host a, b +group all md5", "host a,b c,d all scram", "hosts all all all md5", "# nothing", "host all all all MD5",
 		`host all all all "md5"`, "host replication all fe80::1%eth0/64 md5", "host all /^a all md5",
-		// as files have carried them along since the first versions
+		// legacy forms that are still found in old files
 		"host all all 0/0 md5", "host all all 10/8 md5", "host all all 192.168/16 md5", "host all all 010.0.0.0/08 md5", "host all all 0x0a000000/8 md5",
 		"host all all 1.2.3.4.5/8 md5", "host all all 10.0.0.0/255.0.0.0 md5", "host all all 0 0 md5", "host all all 10.0.0.0 ::ffff md5",
 		"host all all 256/8 md5", "host all all 1.256.0.0/8 md5", "host all all 0b1/8 md5", "host all all 1_0/8 md5", "host all all * md5",

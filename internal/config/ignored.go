@@ -7,12 +7,14 @@ import (
 
 // Reasons why a known setting has no effect.
 const (
-	whyThreads     = "pgha has no such pool"
-	whyDynamic     = "it is read from /config only; change it with pghactl edit-config"
-	whyOtherStores = "another consensus store is configured, and it is used"
-	// whyNotEtcd2: members of one cluster that do not see each other could both lead.
-	whyNotEtcd2 = "Patroni keeps a cluster of this section with etcd's v2 interface, where pgha does not see it. Nothing is kept there, or the cluster is new: call the section etcd3. " +
-		"A Patroni runs it: patronictl pause --wait; etcd3 in place of etcd in all files; restart Patroni on all; patronictl resume"
+	whyThreads     = "pgha has no thread pool"
+	whyDynamic     = "it is read only from /config; change it with pghactl edit-config"
+	whyOtherStores = "another configured consensus store takes precedence"
+	// whyNotEtcd2 explains the refusal: members that use different etcd APIs do not see each other and could both
+	// become the leader.
+	whyNotEtcd2 = "with this section Patroni uses etcd's v2 API, whose keys pgha cannot see. For a new cluster, " +
+		"rename the section to etcd3. For a running Patroni cluster: patronictl pause --wait; rename etcd to etcd3 " +
+		"in all files; restart Patroni on all members; patronictl resume"
 )
 
 // ignoredKeys lists by path the settings of a Patroni file that are accepted without effect.
@@ -21,15 +23,15 @@ func ignoredKeys() map[string]string {
 		"thread_pool_size":           whyThreads,
 		"thread_stack_size":          whyThreads,
 		"restapi.thread_pool_size":   whyThreads,
-		"restapi.request_queue_size": "the queue of the kernel is used",
-		"restapi.ciphers":            "the cipher suites are those that Go holds to be safe",
+		"restapi.request_queue_size": "the kernel's listen queue is used",
+		"restapi.ciphers":            "Go's default cipher suites are used",
 		"log.traceback_level":        "pgha logs no tracebacks",
-		"log.loggers":                "log.level holds for all parts of pgha",
-		"bootstrap.users":            "users have not been made this way since Patroni 4.0; use post_bootstrap",
+		"log.loggers":                "log.level applies to all parts of pgha",
+		"bootstrap.users":            "Patroni 4.0 removed this section; create users with post_bootstrap",
 		"postgresql.use_slots":       whyDynamic,
 		"pgha.failover_method":       whyDynamic,
 		"pgha.failover_timeout":      whyDynamic,
-		"dcs_api":                    "give the store in section etcd3",
+		"dcs_api":                    "configure the store in the etcd3 section",
 	}
 	for _, key := range dynamicKeys() {
 		keys[key] = whyDynamic
@@ -51,30 +53,29 @@ func dynamicKeys() []string {
 	}
 }
 
-// storeSections lists the sections that configure a consensus store, in the order in which
-// Patroni looks at them: the first one that is configured is the one it uses (C-064).
+// storeSections lists the sections that configure a consensus store, in Patroni's order of precedence (C-064).
 func storeSections() []string {
 	return []string{"consul", "etcd", "etcd3", "exhibitor", "kubernetes", "raft", "zookeeper"}
 }
 
-// isGiven says whether a section holds anything.
+// isGiven reports whether a section is not empty.
 func isGiven(n *node) bool {
 	return n != nil && n.kind != nullNode && (n.kind != mapNode || len(n.keys) > 0)
 }
 
-// refuseCitus: the keys of a Citus cluster lie one level lower, by group. A member would find an empty store at its place, take
-// its own data for the whole cluster, and lead beside the one that leads its group.
+// refuseCitus rejects a Citus configuration. Its keys are one level deeper, per group. A member would find an empty
+// store, treat its data as a separate cluster, and become a second leader of its group.
 func refuseCitus(root *node) (found Problems) {
 	if section := root.get("citus"); isGiven(section) && !section.blank() {
-		found = Problems{{Path: "citus", Want: "pgha does not manage Citus: leave this cluster to Patroni; remove the section if it never was one", Origin: section.origin}}
+		found = Problems{{Path: "citus", Want: "pgha does not support Citus: keep this cluster on Patroni, or " +
+			"remove the section if it does not use Citus", Origin: section.origin}}
 	}
 	root.remove("citus")
 	return found
 }
 
-// chooseStore leaves at most one section for the consensus store in the tree, called etcd3.
-// A cluster that agreed in one store must not be joined through another: the members would not
-// see each other, and two of them could lead.
+// chooseStore removes all store sections from the tree except etcd3. A cluster must not be joined through a different
+// store than it uses: the members would not see each other, and two could become the leader.
 func chooseStore(root *node) (problems Problems, ignored []string) {
 	var given []string
 	for _, name := range storeSections() {
@@ -95,7 +96,7 @@ func chooseStore(root *node) (problems Problems, ignored []string) {
 		switch name {
 		case chosen:
 			continue
-		case "etcd": // Patroni would take it
+		case "etcd": // Patroni would prefer it
 			problems = append(problems, Problem{Path: name, Want: whyNotEtcd2, Origin: root.get(name).origin})
 		default:
 			ignored = append(ignored, name+": "+whyOtherStores)
@@ -119,7 +120,7 @@ func chooseStore(root *node) (problems Problems, ignored []string) {
 	return problems, ignored
 }
 
-// modernize rewrites old layouts of the tree into today's.
+// modernize converts legacy layouts of the tree to the current one.
 func modernize(root *node) {
 	modernizeInterface(root)
 	modernizeUsers(root)
@@ -168,7 +169,7 @@ func modernizeUsers(root *node) {
 	}
 	if auth := pg.get("authentication"); auth != nil {
 		for _, user := range auth.values {
-			user.remove("network") // of the replication user, which was once allowed beside the credentials
+			user.remove("network") // a legacy key of the replication user
 		}
 	}
 }

@@ -22,13 +22,13 @@ func decodeObject(data []byte) (map[string]any, error) {
 	}
 	m, ok := v.(map[string]any)
 	if !ok {
-		return nil, errors.New("want a JSON object")
+		return nil, errors.New("expected a JSON object")
 	}
 	return m, nil
 }
 
-// encodeJSON writes compact JSON with sorted keys. Unlike json.Marshal it leaves <, > and & as
-// they are: commands are full of them, and people read this text.
+// encodeJSON writes compact JSON with sorted keys. Unlike json.Marshal it does not escape <, > and &, which are common
+// in commands that operators read.
 func encodeJSON(v any) ([]byte, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)
@@ -39,8 +39,7 @@ func encodeJSON(v any) ([]byte, error) {
 	return bytes.TrimRight(buf.Bytes(), "\n"), nil
 }
 
-// fromAny turns plain Go values into nodes. Maps are walked in sorted order, so that warnings
-// come in the same order each time.
+// fromAny converts plain Go values to nodes. Map keys are sorted, so that warnings have a stable order.
 func fromAny(v any) *node {
 	switch v := v.(type) {
 	case nil:

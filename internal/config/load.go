@@ -12,24 +12,22 @@ import (
 	yaml "go.yaml.in/yaml/v3"
 )
 
-// Load reads the configuration of an agent from a file, or from a directory whose *.yml and *.yaml
-// files are merged in the order of their names, and from environment variables (NAME=value, as
-// os.Environ gives them), which win over files (C-001 to C-003). If path is empty or does not
-// exist the environment is all there is.
+// Load reads an agent's configuration from a file, or from a directory whose *.yml and *.yaml files are merged in name
+// order. Environment variables, in the form of os.Environ, override the files (C-001 to C-003). If path is empty or
+// does not exist, only the environment is used.
 //
-// The result is complete and valid. The error is of type Problems, with everything that is wrong,
-// when the sources could be read.
+// The result is complete and valid. If the sources could be read, an error has the type Problems and lists all
+// problems.
 func Load(path string, environ []string) (*Config, error) {
 	return load(path, environ, (*Config).Validate)
 }
 
-// LoadClient is Load for a program that only talks to a cluster, such as pghactl: settings of the
-// local server may be missing.
+// LoadClient is like Load for a client such as pghactl. The settings of the local server may be missing.
 func LoadClient(path string, environ []string) (*Config, error) {
 	return load(path, environ, (*Config).ValidateClient)
 }
 
-// Parse is Load for a text; name stands for it in messages.
+// Parse is like Load for the content of a file. name is used in messages.
 func Parse(name string, text []byte, environ []string) (*Config, error) {
 	tree, err := parseFile(name, text)
 	if err != nil {
@@ -46,7 +44,7 @@ func load(path string, environ []string, validate func(*Config) error) (*Config,
 	return build(tree, environ, warnings, validate)
 }
 
-// Print gives what files and environment amount to, as YAML, without passwords (C-013).
+// Print returns the merged files and environment as YAML, without passwords (C-013).
 func Print(path string, environ []string) ([]byte, error) {
 	root, environ, _, err := read(path, environ)
 	if err != nil {
@@ -57,7 +55,7 @@ func Print(path string, environ []string) ([]byte, error) {
 	return yaml.Marshal(root.toAny())
 }
 
-// read finds the text of the configuration, and the variables that count beside it.
+// read returns the configuration tree and the environment variables that apply to it.
 func read(path string, environ []string) (*node, []string, []Warning, error) {
 	tree, found, err := readTree(path)
 	if err != nil || found {
@@ -78,7 +76,7 @@ func read(path string, environ []string) (*node, []string, []Warning, error) {
 	}
 	var warnings []Warning
 	if path != "" {
-		warnings = append(warnings, Warning{Message: "config " + path + " does not exist: settings come from environment variables alone"})
+		warnings = append(warnings, Warning{Message: "config " + path + " does not exist: using only environment variables"})
 	}
 	return newMap(path), environ, warnings, nil
 }
@@ -147,15 +145,15 @@ func parseFile(name string, text []byte) (*node, error) {
 	case nullNode:
 		return newMap(name), nil
 	default:
-		return nil, fmt.Errorf("%s: want a mapping of settings, this is %s", name, tree.describe())
+		return nil, fmt.Errorf("%s: expected a mapping of settings, found %s", name, tree.describe())
 	}
 }
 
-// build makes a Config of a tree and the environment.
+// build creates a Config from a tree and the environment.
 func build(root *node, environ []string, warnings []Warning, validate func(*Config) error) (*Config, error) {
 	warnings = append(warnings, mergeEnvironment(root, environ)...)
 	if len(root.keys) == 0 {
-		return nil, errors.New("config: empty: no setting in a file or in the environment")
+		return nil, errors.New("no configuration found: pass a configuration file, or set PGHA_* environment variables")
 	}
 	modernize(root)
 	problems, ignored := chooseStore(root)
@@ -166,7 +164,7 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	d.ignoredKeys = ignoredKeys()
 	d.structure("", root, addressable(c))
 	if root.get("bootstrap") != nil && c.Bootstrap == nil {
-		c.Bootstrap = &Bootstrap{} // empty, and there: a member without the section never makes a cluster
+		c.Bootstrap = &Bootstrap{} // an empty section still allows the member to bootstrap
 	}
 	c.Mistakes = append(root.mistakes, d.mistakes...)
 	problems = append(problems, c.without(d.problems)...)
@@ -196,7 +194,7 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	return c, nil
 }
 
-// mergeEnvironment lays variables over files. It warns of those that nobody knows.
+// mergeEnvironment overrides the tree with environment variables and warns about unknown ones.
 func mergeEnvironment(root *node, environ []string) []Warning {
 	vars, unknown := fromEnvironment(parseEnviron(environ))
 	dropAliases(root, vars)
@@ -204,8 +202,8 @@ func mergeEnvironment(root *node, environ []string) []Warning {
 	return unknown
 }
 
-// without puts the default in the place of each value that cannot be used and that nobody needs, which makes it a mistake. It
-// returns the other problems.
+// without replaces invalid nonessential values by their defaults and records them as mistakes. It returns the remaining
+// problems.
 func (c *Config) without(found Problems) (fatal Problems) {
 	for _, p := range found {
 		if !spared(p.Path) {
@@ -213,14 +211,13 @@ func (c *Config) without(found Problems) (fatal Problems) {
 			continue
 		}
 		c.spare(p.Path)
-		p.Want += "; the default holds until then"
+		p.Want += "; using the default"
 		c.Mistakes = append(c.Mistakes, p)
 	}
 	return fatal
 }
 
-// unreported leaves out what follows from a problem already named: a value that could not be read
-// is missing afterwards, too.
+// unreported removes problems that are consequences of known ones, such as an invalid value that is then also missing.
 func unreported(more, known Problems) Problems {
 	return slices.DeleteFunc(more, func(p Problem) bool {
 		for _, k := range known {
@@ -235,7 +232,7 @@ func unreported(more, known Problems) Problems {
 	})
 }
 
-// dropAliases removes from the file what a variable sets under another name.
+// dropAliases removes the file's aliases of settings that a variable overrides.
 func dropAliases(root, vars *node) {
 	for _, section := range []string{"etcd", "etcd3"} {
 		if vars.get(section).get("srv") == nil || root.get(section) == nil {

@@ -16,12 +16,12 @@ func updating() bool {
 }
 
 func TestMain(m *testing.M) {
-	flag.Bool("update", false, "write the expected texts anew")
+	flag.Bool("update", false, "rewrite the golden files")
 	flag.Parse()
 	os.Exit(m.Run())
 }
 
-// compareWithFile checks a text against a file; a missing file stands for an empty text.
+// compareWithFile compares a text with a golden file. A missing file means an empty text.
 func compareWithFile(t *testing.T, got, file string) {
 	t.Helper()
 	if got != "" && !strings.HasSuffix(got, "\n") {
@@ -62,7 +62,7 @@ func configFiles(t *testing.T, dir string) []string {
 	return files
 }
 
-func TestGoodFilesLoadAndSayOnlyWhatIsExpected(t *testing.T) {
+func TestLoad_GoodFiles(t *testing.T) {
 	files := configFiles(t, "testdata/good")
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestGoodFilesLoadAndSayOnlyWhatIsExpected(t *testing.T) {
 	}
 }
 
-func TestBadFilesAreRefusedWithTheExpectedMessages(t *testing.T) {
+func TestLoad_BadFiles(t *testing.T) {
 	files := configFiles(t, "testdata/bad")
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestBadFilesAreRefusedWithTheExpectedMessages(t *testing.T) {
 	}
 }
 
-func TestThereAreAtLeastFortyFiles(t *testing.T) {
+func TestTestdata_HasAtLeastFortyFiles(t *testing.T) {
 	n := len(configFiles(t, "testdata/good")) + len(configFiles(t, "testdata/bad"))
 	if n < 40 {
 		t.Errorf("got %d files, want 40 or more", n)

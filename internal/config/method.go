@@ -9,29 +9,30 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// Method is a section that says how a command of the user's makes a replica (C-087) or a cluster (C-046 to C-049).
+// Method is a section that defines a custom command for creating a replica (C-087) or bootstrapping a cluster (C-046 to
+// C-049).
 type Method struct {
 	Command string `yaml:"command"`
-	// NoParams: the command is told nothing but what its section says.
+	// NoParams omits the standard arguments, so that the command gets only those in its section.
 	NoParams bool `yaml:"no_params"`
-	// NoLeader: a replica can be made without a source.
+	// NoLeader is set if the command can create a replica without a source.
 	NoLeader bool `yaml:"no_leader" alias:"no_master"`
-	// KeepData: the command works on the old data.
+	// KeepData is set if the command reuses the existing data directory.
 	KeepData bool `yaml:"keep_data"`
-	// KeepExistingRecoveryConf: what the command left of recovery settings counts, else RecoveryConf.
+	// KeepExistingRecoveryConf keeps the recovery settings that the command wrote, instead of RecoveryConf.
 	KeepExistingRecoveryConf bool              `yaml:"keep_existing_recovery_conf"`
 	RecoveryConf             map[string]string `yaml:"recovery_conf" config:"gucs"`
 	// Args are passed on as --name=value.
 	Args CommandOptions `yaml:"-"`
 }
 
-// ReplicaMethod is a way to make a replica. That of the name BaseBackupMethod has no command.
+// ReplicaMethod is a named way to create a replica. BaseBackupMethod has no command.
 type ReplicaMethod struct {
 	Name string
 	Method
 }
 
-// Sourceless says that it can make a replica while nobody leads.
+// Sourceless reports whether the method can create a replica while there is no leader.
 func (m ReplicaMethod) Sourceless() bool { return m.NoLeader && m.Name != BaseBackupMethod }
 
 func (o *PostgresOptions) addMethod(name string, m Method) {
@@ -39,7 +40,7 @@ func (o *PostgresOptions) addMethod(name string, m Method) {
 }
 func (b *Bootstrap) addMethod(name string, m Method) { b.Methods = withMethod(b.Methods, name, m) }
 
-// withMethod leaves the map as it is: a trial reading of /config may have it, too.
+// withMethod returns a copy, because a trial parse of /config may share the map.
 func withMethod(all map[string]Method, name string, m Method) map[string]Method {
 	out := map[string]Method{name: m}
 	for other, method := range all {
@@ -64,10 +65,10 @@ func (d *decoder) method(path string, n *node) (m Method) {
 		}
 		text, ok := flatText(item)
 		if !ok {
-			d.bad(here, item, "want one value")
+			d.bad(here, item, "expected a single value")
 			continue
 		}
-		if item.kind == scalarNode && item.scalar == boolScalar { // as scripts know it that were written for Patroni
+		if item.kind == scalarNode && item.scalar == boolScalar { // scripts written for Patroni expect Python's spelling
 			text = "False"
 			if on, _ := pgoptions.ParseBool(item.text); on {
 				text = "True"
@@ -75,13 +76,13 @@ func (d *decoder) method(path string, n *node) (m Method) {
 		}
 		m.Args = append(m.Args, pgoptions.Option{Name: key, Value: text})
 	}
-	if m.NoParams { // nor of these two
+	if m.NoParams { // also omit no_leader and keep_data
 		m.Args = slices.DeleteFunc(m.Args, func(o pgoptions.Option) bool { _, ours := canonical(o.Name, named); return ours })
 	}
 	return m
 }
 
-// replicaMethods are the ways to make a replica, in order (C-086, C-166). One without a section is a command of that name.
+// replicaMethods resolves method names in order (C-086, C-166). A name without a section is run as a command.
 func (m *merger) replicaMethods(names []string) (out []ReplicaMethod) {
 	sections := maps.Clone(m.dyn.Methods)
 	if sections == nil {

@@ -8,9 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestAnyValueInAnyPlaceIsReadOrRefused puts odd values in the place of good ones all over the
-// full example. Nothing may panic.
-func TestAnyValueInAnyPlaceIsReadOrRefused(t *testing.T) {
+// Unusual values replace valid ones throughout the full example. Nothing may panic.
+func TestBuild_ArbitraryValues(t *testing.T) {
 	data, err := os.ReadFile("testdata/good/full.yml")
 	if err != nil {
 		t.Fatal(err)

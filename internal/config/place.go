@@ -9,14 +9,14 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// Documents in which a setting can stand.
+// Documents in which a setting can appear.
 const (
 	inFile    = false
 	inDynamic = true // /config, or bootstrap.dcs
 )
 
-// unknownKey says what to do about a key that means nothing where it stands: its right place if there is one, else the key
-// that was probably meant; empty: nothing is known of it. siblings are the keys that its section has.
+// unknownKey returns a hint for an unknown key: its correct section or else the most similar key, or "" if there is no
+// hint. siblings lists the valid keys of its section.
 func unknownKey(section, key string, dynamic bool, siblings []string) string {
 	if where := rightPlace(section, key, dynamic); where != "" {
 		return "unknown key: " + where
@@ -27,15 +27,15 @@ func unknownKey(section, key string, dynamic bool, siblings []string) string {
 	return ""
 }
 
-// rightPlace says where a key belongs that stands in the wrong section, or "".
+// rightPlace returns a hint for a key in the wrong section, or "".
 func rightPlace(section, key string, dynamic bool) string {
 	name := strings.ToLower(key)
 	parameters := section == "" || section == "postgresql" || section == "bootstrap"
 	switch {
 	case parameters && slices.Contains(derivedGUCs(), name):
-		return "remove it: it follows from postgresql.listen and scope"
+		return "remove it: it is derived from postgresql.listen and scope"
 	case parameters && slices.Contains(forbiddenGUCs(), name):
-		return "remove it: it follows from postgresql.data_dir"
+		return "remove it: it is derived from postgresql.data_dir"
 	}
 	places := placesOf(section, key, dynamic)
 	if i := slices.Index(places, ""); i >= 0 && len(places) > 1 {
@@ -49,9 +49,9 @@ func rightPlace(section, key string, dynamic bool) string {
 	case len(places) > 1 && len(places) <= 3:
 		return "it belongs under " + pgoptions.AnyOf(places)
 	case !dynamic && slices.Contains(dynamicKeys(), key):
-		return "it belongs under bootstrap.dcs, and a running cluster gets it with pghactl edit-config"
+		return "it belongs under bootstrap.dcs; for a running cluster use pghactl edit-config"
 	case parameters && !dynamic && isControlled(name):
-		return "it belongs under postgresql.parameters of all members: pghactl edit-config -p " + name + "=…"
+		return "it is a cluster-wide parameter: pghactl edit-config -p " + name + "=…"
 	case parameters && isGUC(name):
 		return "it belongs under postgresql.parameters"
 	}
@@ -65,26 +65,26 @@ func belongs(section string) string {
 	return "it belongs under " + section
 }
 
-// misplacedParameter says where a name belongs that stands among PostgreSQL's settings and is none; empty: it may be one that
-// only this server has.
+// misplacedParameter returns a hint for a name in parameters that is not a PostgreSQL parameter. It returns "" if the
+// name may be valid for this server.
 func misplacedParameter(name string) string {
 	if isGUC(name) {
 		return ""
 	}
 	if slices.Contains(dynamicKeys(), name) {
-		return "no setting of PostgreSQL: it belongs at the top level of /config"
+		return "not a PostgreSQL parameter: it belongs at the top level of /config"
 	}
 	if _, options := fields(reflect.ValueOf(&PostgresOptions{}).Elem()); slices.Contains(options, name) {
-		return "no setting of PostgreSQL: it belongs under postgresql"
+		return "not a PostgreSQL parameter: it belongs under postgresql"
 	}
 	const slip = 2
 	if near := nearest(name, strings.Fields(gucNames)); near != "" && distance(name, near) <= slip {
-		return "no setting of PostgreSQL: did you mean " + near + "?"
+		return "not a PostgreSQL parameter: did you mean " + near + "?"
 	}
 	return ""
 }
 
-// placesOf lists the sections that have a key of that name. Those below the section where it stands come alone.
+// placesOf lists the sections that have a key of that name. If some are below section, only those are returned.
 func placesOf(section, key string, dynamic bool) []string {
 	var all []string
 	add := func(where string) {
@@ -113,14 +113,14 @@ func placesOf(section, key string, dynamic bool) []string {
 	return all
 }
 
-// second is the second part of a path, if it has one.
+// second returns the second element of a path, or "".
 func second(path string) string {
 	_, rest, _ := strings.Cut(path, ".")
 	first, _, _ := strings.Cut(rest, ".")
 	return first
 }
 
-// walkKeys calls f with each key of the file and the section that it stands in. The user's own names are not among them.
+// walkKeys calls f with each known key of the file and its section. User-defined names are not included.
 func walkKeys(section string, typ reflect.Type, f func(section, key string)) {
 	if typ.Kind() == reflect.Pointer {
 		typ = typ.Elem()
@@ -138,8 +138,8 @@ func walkKeys(section string, typ reflect.Type, f func(section, key string)) {
 	}
 }
 
-// spared says that a value which cannot be used gives way to the default: no data depends on it, and a Patroni runs with such
-// a file, too. What is refused instead is named in docs/configuration.md.
+// nonessential reports whether an invalid value at path is replaced by its default. No data depends on these settings,
+// and Patroni also runs with such a file. docs/reference/configuration.md lists the settings that are rejected instead.
 func spared(path string) bool {
 	for _, p := range []string{
 		"log", "watchdog", "ctl.insecure", "restapi.server_tokens", "restapi.http_extra_headers", "restapi.https_extra_headers",
@@ -154,7 +154,7 @@ func spared(path string) bool {
 	return false
 }
 
-// spare puts the default in the place of what cannot be used.
+// resetToDefault resets the setting at path.
 func (c *Config) spare(path string) {
 	into, from := addressable(c), addressable(Default())
 	for key := range strings.SplitSeq(path, ".") {

@@ -6,10 +6,10 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// PostgreSQL is section postgresql of the node-local file (C-065 to C-102). What may also be set
-// in /config is in the embedded PostgresOptions; ask Effective for the outcome of both.
+// PostgreSQL is the postgresql section of the local file (C-065 to C-102). Settings that may also appear in /config are
+// in the embedded PostgresOptions; Effective merges both.
 type PostgreSQL struct {
-	// Listen is addr[,addr…]:port. Use ListenAddresses to take it apart.
+	// Listen is addr[,addr…]:port. ListenAddresses parses it.
 	Listen string `yaml:"listen"`
 	// ConnectAddress is the host:port that other members and clients use.
 	ConnectAddress string `yaml:"connect_address"`
@@ -23,7 +23,7 @@ type PostgreSQL struct {
 	BinName BinName `yaml:"bin_name"`
 	// Pgpass is the password file that the agent writes; it defaults to a file in the state directory.
 	Pgpass string `yaml:"pgpass"`
-	// Database is where the agent connects to, and part of the published conn_url.
+	// Database is the database that the agent connects to and publishes in conn_url.
 	Database string `yaml:"database"`
 	// ConfigBaseName is the first part of the name of postgresql.conf.
 	ConfigBaseName string         `yaml:"config_base_name"`
@@ -67,7 +67,7 @@ type User struct {
 	SSLNegotiation string `yaml:"sslnegotiation"`
 }
 
-// BaseBackupMethod is the name of the replica method that every member has: pg_basebackup.
+// BaseBackupMethod is the name of the built-in replica method, pg_basebackup.
 const BaseBackupMethod = "basebackup"
 
 // PostgresOptions are the postgresql settings that may be given both in the file and in /config.
@@ -88,9 +88,9 @@ type PostgresOptions struct {
 	PgIdentReplica       []string  `yaml:"pg_ident_replica" config:"lines"`
 	PgIdentStandbyLeader []string  `yaml:"pg_ident_standby_leader" config:"lines"`
 	Callbacks            Callbacks `yaml:"callbacks"`
-	// CreateReplicaMethods names the ways to make a replica, in order of preference.
+	// CreateReplicaMethods lists the methods for creating a replica, in order of preference.
 	CreateReplicaMethods []string `yaml:"create_replica_methods" alias:"create_replica_method"`
-	// Methods are the sections of those that are the user's, by name.
+	// Methods holds the sections of custom methods by name.
 	Methods map[string]Method `yaml:"-"`
 	// BaseBackup holds extra options of pg_basebackup.
 	BaseBackup CommandOptions `yaml:"basebackup"`
@@ -106,12 +106,12 @@ type PostgresOptions struct {
 	RemoveDataDirectoryOnDivergedTimelines *bool          `yaml:"remove_data_directory_on_diverged_timelines"`
 	UseUnixSocket                          *bool          `yaml:"use_unix_socket"`
 	UseUnixSocketRepl                      *bool          `yaml:"use_unix_socket_repl"`
-	// PrePromote is run after the lock is taken; a failure gives the lock back.
+	// PrePromote runs after the leader key is acquired. If it fails, the key is released.
 	PrePromote string `yaml:"pre_promote"`
 	// BeforeStop is run before a stop signal.
 	BeforeStop string `yaml:"before_stop"`
 	KrbSrvName string `yaml:"krbsrvname"`
-	// UseSlots counts in /config only (C-004).
+	// UseSlots is read only from /config (C-004).
 	UseSlots *bool `yaml:"use_slots"`
 }
 
@@ -124,28 +124,29 @@ type Callbacks struct {
 	OnRoleChange string `yaml:"on_role_change"`
 }
 
-// Bootstrap is section bootstrap (C-039 to C-049).
+// Bootstrap is the bootstrap section (C-039 to C-049).
 type Bootstrap struct {
-	// DCS is what /config gets at first, as written; InitialDynamic adds the defaults.
+	// DCS is the initial content of /config as written. InitialDynamic adds the defaults.
 	DCS map[string]any `yaml:"dcs"`
 	// Method is "initdb", or the name of one of Methods.
 	Method  string            `yaml:"method"`
 	Methods map[string]Method `yaml:"-"`
 	// InitDB holds options of initdb.
 	InitDB CommandOptions `yaml:"initdb"`
-	// PgHBA is appended to what initdb made where neither postgresql.pg_hba nor hba_file is given.
+	// PgHBA is appended to initdb's pg_hba.conf if neither postgresql.pg_hba nor hba_file is set.
 	PgHBA []string `yaml:"pg_hba" config:"lines"`
 	// PostBootstrap is run once on the new primary.
 	PostBootstrap string `yaml:"post_bootstrap" alias:"post_init"`
-	// StandbyCluster says that DCS asks for a standby cluster, so that no other one is made in its place.
+	// StandbyCluster is set if DCS defines a standby cluster, so that no independent cluster is created instead.
 	StandbyCluster bool `yaml:"-"`
 }
 
-// CommandOptions are those of initdb, pg_basebackup or pg_rewind, written as a list of names and {name: value}, or as a map.
+// CommandOptions holds options of initdb, pg_basebackup or pg_rewind, written as a list of names and {name: value}, or
+// as a mapping.
 type CommandOptions []pgoptions.Option
 
-// ForVersion notes the options that the installed version of PostgreSQL does not take. A copy is made without them, a new cluster
-// is not made.
+// ForVersion records as mistakes the options that the installed PostgreSQL version does not support. A clone omits
+// them, and a bootstrap is refused.
 func (c *Config) ForVersion(major int) {
 	v := &validator{c: c}
 	check := func(path string, list CommandOptions, program pgoptions.Program) {
@@ -162,12 +163,12 @@ func (c *Config) ForVersion(major int) {
 	}
 }
 
-// judge says which options a program gets, and of the others why it does not. The problems name each by its path. major is
-// the version of the program; zero: not known.
+// filter returns the options that are passed to a program, and the reasons for dropping or refusing the others. major
+// is the program's version, or zero if it is unknown.
 func (o CommandOptions) judge(path string, program pgoptions.Program, major int) (pass CommandOptions, dropped, refused Problems) {
 	out := program.Judge(o, major)
 	if o != nil {
-		pass = CommandOptions{} // an empty list in the file wins over one in /config
+		pass = CommandOptions{} // an empty list in the file overrides the one in /config
 	}
 	pass = append(pass, out.Pass...)
 	problems := func(list []pgoptions.Remark) (out Problems) {

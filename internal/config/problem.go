@@ -5,20 +5,19 @@ import (
 	"strings"
 )
 
-// Problem is one thing that is wrong with a setting.
+// Problem describes one invalid setting.
 type Problem struct {
 	// Path names the setting: postgresql.listen.
 	Path string
-	// Value is what was given, already quoted or shortened; empty if nothing was, or if it is
-	// a secret.
+	// Value is the given value, quoted and possibly truncated. It is empty if the value is missing or secret.
 	Value string
-	// Want says what to write in its place.
+	// Want describes the expected value or the remedy.
 	Want string
 	// Origin is where the setting was found (file:line, or the name of a variable), if known.
 	Origin string
 }
 
-// Error puts the problem on one line: path, value, remedy, place.
+// Error formats the problem on one line: path, value, remedy and origin.
 func (p Problem) Error() string {
 	var b strings.Builder
 	if p.Path != "" {
@@ -34,7 +33,7 @@ func (p Problem) Error() string {
 	return b.String()
 }
 
-// Problems is everything that is wrong, one line each.
+// Problems is a list of problems, printed one per line.
 type Problems []Problem
 
 // Error joins the problems with line breaks.
@@ -46,7 +45,7 @@ func (p Problems) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// err gives nil for no problems, so that a nil slice is not taken for an error.
+// err returns nil for an empty list, so that it is not mistaken for an error.
 func (p Problems) err() error {
 	if len(p) == 0 {
 		return nil
@@ -54,13 +53,13 @@ func (p Problems) err() error {
 	return p
 }
 
-// Warning is something to tell the operator that does not stop anything.
+// Warning is a finding that does not prevent a start.
 type Warning struct {
 	Path    string
 	Message string
-	// Refuse says that it must not be written into /config: it would do harm, or can never work.
+	// Refuse is set if the value must not be written to /config, because it is harmful or can never work.
 	Refuse bool
-	// Unknown says that nobody reads it.
+	// Unknown is set for an unknown key.
 	Unknown bool
 }
 
@@ -71,8 +70,7 @@ func (w Warning) String() string {
 	return w.Path + ": " + w.Message
 }
 
-// quoteValue shows a value in a message. Long ones are cut: a whole file that landed in one
-// setting must not fill the screen.
+// quoteValue quotes a value for a message, and truncates it in case a whole file ended up in one setting.
 func quoteValue(s string) string {
 	const most = 80
 	if runes := []rune(s); len(runes) > most {
@@ -81,7 +79,7 @@ func quoteValue(s string) string {
 	return strconv.Quote(s)
 }
 
-// join puts a key behind a path.
+// join appends a key to a path.
 func join(path, key string) string {
 	if path == "" {
 		return key

@@ -17,7 +17,7 @@ const (
 	portEtcdPeer   = 2380
 )
 
-// parseInt reads a whole number. A leading zero means octal, as it does to Patroni.
+// parseInt parses an integer. A leading zero means octal, as in Patroni.
 func parseInt(s string) (int64, error) {
 	s = strings.ReplaceAll(strings.TrimSpace(s), "_", "")
 	base := 10
@@ -30,14 +30,14 @@ func parseInt(s string) (int64, error) {
 	}
 	n, err := strconv.ParseInt(s, base, 64)
 	if err != nil {
-		return 0, errors.New("want a whole number")
+		return 0, errors.New("expected a whole number")
 	}
 	return n, nil
 }
 
-// SplitHostPort takes host:port apart. IPv6 addresses should stand in brackets when a port follows;
-// without brackets the last group is the port if what is before it is an address. Without a port
-// defaultPort is taken; if that is zero a port must be there. The host may be empty or "*".
+// SplitHostPort splits host:port. An IPv6 address should be in brackets if a port follows; without brackets, the last
+// group is the port if the rest is a valid address. A missing port is replaced by defaultPort, and is an error if that
+// is zero. The host may be empty or "*".
 func SplitHostPort(s string, defaultPort int) (host string, port int, err error) {
 	s = strings.TrimSpace(s)
 	if s == "" {
@@ -90,7 +90,7 @@ func bareIPv6(s string) (address, port string, ok bool) {
 	return s, "", err == nil
 }
 
-// splitListen takes addr[,addr…]:port apart.
+// splitListen splits addr[,addr…]:port.
 func splitListen(s string, defaultPort int) (hosts []string, port int, err error) {
 	parts := strings.Split(s, ",")
 	for i, part := range parts {
@@ -98,7 +98,7 @@ func splitListen(s string, defaultPort int) (hosts []string, port int, err error
 		if i == len(parts)-1 && !standsAlone(part) {
 			fallback = 0
 		} else if i < len(parts)-1 {
-			fallback = portPostgreSQL // a stand-in: only the last part carries the port
+			fallback = portPostgreSQL // a placeholder: only the last part has the port
 		}
 		var host string
 		host, port, err = SplitHostPort(part, fallback)
@@ -110,8 +110,8 @@ func splitListen(s string, defaultPort int) (hosts []string, port int, err error
 	return hosts, port, nil
 }
 
-// standsAlone says whether an address may do without a port. A bare word may not: it is more
-// often a mistake than the name of a host to listen on.
+// portOptional reports whether the port of an address may be omitted. A bare name requires one, because it is more
+// often a mistake than a host to listen on.
 func standsAlone(s string) bool {
 	s = strings.Trim(strings.TrimSpace(s), "[]")
 	if s == "*" || s == "localhost" {
@@ -121,7 +121,7 @@ func standsAlone(s string) bool {
 	return err == nil
 }
 
-// isAnyHost says whether listening on this host means listening on all addresses.
+// isAnyHost reports whether the host means all addresses.
 func isAnyHost(host string) bool {
 	return host == "" || host == "*" || host == "0.0.0.0" || host == "::"
 }
@@ -134,13 +134,13 @@ func isLoopbackHost(host string) bool {
 	return err == nil && ip.IsLoopback()
 }
 
-// hostPort is the opposite of SplitHostPort.
+// hostPort is the inverse of SplitHostPort.
 func hostPort(host string, port int) string {
 	return net.JoinHostPort(host, strconv.Itoa(port))
 }
 
-// ListenAddresses gives the addresses and the port that PostgreSQL listens on. An empty host
-// means any, as "*" does.
+// ListenAddresses returns the addresses and the port that PostgreSQL listens on. An empty host means all addresses,
+// like "*".
 func (p PostgreSQL) ListenAddresses() (hosts []string, port int) {
 	hosts, port, err := splitListen(p.Listen, portPostgreSQL)
 	if err != nil {

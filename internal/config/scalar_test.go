@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestAddresses(t *testing.T) {
+func TestSplitHostPort(t *testing.T) {
 	for _, tt := range []struct {
 		text, host string
 		port       int
@@ -53,14 +53,14 @@ func TestEndpoints(t *testing.T) {
 	}
 }
 
-func TestCredentialsOfAUrlMoveOutOfIt(t *testing.T) {
+func TestLoad_CredentialsMoveOutOfURL(t *testing.T) {
 	e := mustLoad(t, "testdata/good/url-with-credentials.yml").Etcd3
 	if e.URL != "https://etcd.example.org:2379" || e.Username != "root" || e.Password.Reveal() != "hunter2" || e.Protocol != "https" {
 		t.Errorf("got %q, %q, %q", e.URL, e.Username, e.Protocol)
 	}
 }
 
-func TestEmbeddedEtcdFeedsTheClient(t *testing.T) {
+func TestLoad_EmbeddedEtcdConfiguresClient(t *testing.T) {
 	c := mustLoad(t, "testdata/good/embedded-etcd-alone.yml")
 	if got := strings.Join(c.Etcd3.Endpoints(), " "); got != "http://10.0.0.1:2379" {
 		t.Errorf("endpoints: got %q", got)
@@ -73,7 +73,7 @@ func TestEmbeddedEtcdFeedsTheClient(t *testing.T) {
 	}
 }
 
-func TestNamespaces(t *testing.T) {
+func TestCleanNamespace(t *testing.T) {
 	for text, want := range map[string]string{"": "", "/": "", "service": "/service", "/service/": "/service", "//a///b//": "/a/b"} {
 		if got := cleanNamespace(text); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
@@ -81,7 +81,7 @@ func TestNamespaces(t *testing.T) {
 	}
 }
 
-func TestSuggestions(t *testing.T) {
+func TestNearest(t *testing.T) {
 	known := []string{"listen", "connect_address", "data_dir", "use_pg_rewind", "pg_hba"}
 	for word, want := range map[string]string{
 		"listn": "listen", "lisetn": "listen", "datadir": "data_dir", "data-dir": "data_dir", "Listen": "listen", "connectaddress": "connect_address",
@@ -93,8 +93,8 @@ func TestSuggestions(t *testing.T) {
 	}
 }
 
-// A member that is renamed goes on as the same member of etcd: its agent would not start otherwise, and its primary would be fenced.
-func TestARenamedMemberIsTheSameInEtcd(t *testing.T) {
+// A renamed member keeps its etcd name. Otherwise its agent would not start, and its primary would be fenced.
+func TestParse_RenamedMemberKeepsEtcdName(t *testing.T) {
 	c, err := Parse("file", []byte(put(t, "top", `pgha:
   etcd:
     enabled: true

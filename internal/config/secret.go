@@ -5,22 +5,22 @@ import (
 	"io"
 )
 
-// hidden is what every formatter shows of a secret.
+// hidden replaces a secret in all output.
 const hidden = "<secret>"
 
-// Secret is a text that must not reach a log, an API answer or a dump. Every way to print it
-// gives "<secret>"; only Reveal gives the text. The text sits behind a pointer, because fmt
-// prints unexported fields of other structs without asking their methods.
+// Secret is a string that must not appear in a log, an API response or a dump. All formatting prints "<secret>"; only
+// Reveal returns the value. The value is behind a pointer, because fmt prints unexported fields of other structs
+// without calling their methods.
 type Secret struct {
 	text *string
 }
 
-// NewSecret hides a text.
+// NewSecret wraps a string.
 func NewSecret(text string) Secret {
 	return Secret{text: &text}
 }
 
-// Reveal gives the text, for a connection or a password file.
+// Reveal returns the value, for a connection or a password file.
 func (s Secret) Reveal() string {
 	if s.text == nil {
 		return ""
@@ -28,10 +28,10 @@ func (s Secret) Reveal() string {
 	return *s.text
 }
 
-// IsSet says whether there is a text that is not empty.
+// IsSet reports whether the value is not empty.
 func (s Secret) IsSet() bool { return s.Reveal() != "" }
 
-// String hides the text.
+// String hides the value.
 func (s Secret) String() string {
 	if !s.IsSet() {
 		return ""
@@ -39,8 +39,8 @@ func (s Secret) String() string {
 	return hidden
 }
 
-// Format hides the text from every verb of fmt.
+// Format hides the value from all fmt verbs.
 func (s Secret) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, s.String()) }
 
-// MarshalText hides the text from JSON, YAML and the like.
+// MarshalText hides the value from JSON, YAML and other encodings.
 func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }

@@ -13,7 +13,7 @@ import (
 	yaml "go.yaml.in/yaml/v3"
 )
 
-// dressed has secrets in every kind of place.
+// secretHolder has secrets in every kind of field.
 type dressed struct {
 	Public  Secret
 	Pointer *Secret
@@ -22,7 +22,7 @@ type dressed struct {
 	hidden  Secret
 }
 
-func TestNoWayOfPrintingShowsASecret(t *testing.T) {
+func TestSecret_NeverPrinted(t *testing.T) {
 	s := NewSecret("hunter2")
 	v := dressed{Public: s, Pointer: &s, List: []Secret{s}, Map: map[string]Secret{"a": s}, hidden: s}
 	cfg := Default()
@@ -69,7 +69,7 @@ func TestNoWayOfPrintingShowsASecret(t *testing.T) {
 	}
 }
 
-func TestSecretsOfAFileAreNotInItsWrittenForm(t *testing.T) {
+func TestSecret_NotInMarshalledConfig(t *testing.T) {
 	c, err := Load("testdata/good/full.yml", nil)
 	if err != nil {
 		t.Fatal(err)

@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// whyNoHost is why a section may not be added that names a port alone.
-const whyNoHost = "standby_cluster: nothing says where the other cluster is: it needs a host or a restore_command"
+// whyNoHost is the refusal of a new section that has only a port.
+const whyNoHost = "standby_cluster: the remote cluster is not specified: set host or restore_command"
 
-// WhyUnclear is said of a section that names no source.
+// WhyUnclear is the refusal of a section that names no source.
 const WhyUnclear = "it names no host, port or restore_command; to promote this cluster remove the section: pghactl promote-cluster"
 
-// standbyCluster reads the section; without host, port and restore_command there is none (C-162).
+// standbyCluster reads the section. It returns nil without host, port and restore_command (C-162).
 func (r *dynamicReader) standbyCluster() *StandbyCluster {
 	const key = "standby_cluster"
 	v := r.values[key]
@@ -21,7 +21,7 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 	m, ok := v.(map[string]any)
 	if !ok {
 		// Ignoring it would turn a standby cluster into one that accepts writes.
-		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "want a mapping with host, port or restore_command"})
+		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "expected a mapping with host, port or restore_command"})
 		return nil
 	}
 	if isFalsy(m["host"]) && isFalsy(m["port"]) && isFalsy(m["restore_command"]) {
@@ -39,11 +39,11 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 			s.CreateReplicaMethods = strings.FieldsFunc(textOf(methods), func(r rune) bool { return r == ',' || r == ' ' })
 		}
 	}
-	s.GivesUp, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // what is no number gives up nothing
+	s.GivesUp, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss
 	if port := m["port"]; !isFalsy(port) {
 		n, err := strconv.Atoi(textOf(port))
 		if err != nil || n < 1 || n > 65535 {
-			r.warn(key+".port", "%s: want a port; 5432 holds", describeAny(port))
+			r.warn(key+".port", "%s: expected a port; using 5432", describeAny(port))
 		} else {
 			s.Port = n
 		}
@@ -51,7 +51,7 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 	return s
 }
 
-// textsOf gives the values of a list; nil: it is none.
+// textsOf returns the items of a list as strings, or nil if v is not a list.
 func textsOf(v any) (texts []string) {
 	list, _ := v.([]any)
 	for _, item := range list {

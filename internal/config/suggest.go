@@ -2,7 +2,7 @@ package config
 
 import "strings"
 
-// nearest finds the known word that a misspelt one was most likely meant to be, or "".
+// nearest returns the known name that is most similar to a misspelled one, or "".
 func nearest(word string, known []string) string {
 	best, bestDistance := "", len(word)/3+1
 	for _, candidate := range known {
@@ -16,7 +16,7 @@ func nearest(word string, known []string) string {
 	return best
 }
 
-// squeeze drops what people leave out or put in when they recall a key from memory.
+// squeeze removes case and separators, which are often misremembered.
 func squeeze(s string) string {
 	return strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(s))
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// Names of the tags with a meaning (C-130 to C-137). Any other tag is published as it is.
+// Names of the tags that pgha interprets (C-130 to C-137). Other tags are published unchanged.
 const (
 	tagNoFailover       = "nofailover"
 	tagFailoverPriority = "failover_priority"
@@ -18,12 +18,11 @@ const (
 	tagNoStream         = "nostream"
 )
 
-// Tags is section tags as written: a value is nil, bool, int64, float64, string, []any or
-// map[string]any. dcs.DecodeTags gives the meaning.
+// Tags is the tags section as written. A value is nil, bool, int64, float64, string, []any or map[string]any.
+// dcs.DecodeTags interprets them.
 type Tags map[string]any
 
-// Published gives the tags as other members see them (C-129). A tag that merely says "no" is left
-// out, unless it stands beside the priority that it overrides.
+// Published returns the tags as they are published (C-129). A false tag is omitted, unless it overrides a priority tag.
 func (t Tags) Published() map[string]any {
 	out := maps.Clone(map[string]any(t))
 	dropFalse := func(name, unlessBeside string) {
@@ -40,7 +39,7 @@ func (t Tags) Published() map[string]any {
 	return out
 }
 
-// SignedOff is what a member publishes whose server is about to stop: Published, and nosync (row H-137).
+// Leaving returns the tags of a member whose server is about to stop: Published plus nosync (row H-137).
 func (t Tags) SignedOff() map[string]any {
 	out := t.Published()
 	if out == nil {

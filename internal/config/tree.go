@@ -25,7 +25,7 @@ const (
 	mapNode
 )
 
-// scalarKind is what an unquoted scalar looks like. Quoted ones are always text.
+// scalarKind is the type that an unquoted scalar appears to have. Quoted scalars are always strings.
 type scalarKind uint8
 
 const (
@@ -35,8 +35,8 @@ const (
 	floatScalar
 )
 
-// node is a value of a file, a variable or a JSON document before it has a type. Scalars keep the
-// text they were written with, so that a password 0123 stays one, and each node knows its origin.
+// node is an untyped value from a file, an environment variable or a JSON document. Scalars keep their original text,
+// so that a password such as 0123 is unchanged. Each node records its origin.
 type node struct {
 	kind   nodeKind
 	scalar scalarKind
@@ -45,7 +45,7 @@ type node struct {
 	keys   []string // in the order written
 	values map[string]*node
 	origin string
-	// mistakes are of the whole document: its root has them.
+	// mistakes is set on the root node for the whole document.
 	mistakes Problems
 }
 
@@ -82,7 +82,7 @@ func (n *node) remove(key string) {
 	n.keys = slices.DeleteFunc(n.keys, func(k string) bool { return k == key })
 }
 
-// at walks down a path of keys, making maps where there are none.
+// at follows a path of keys, creating missing maps.
 func (n *node) at(keys []string, origin string) *node {
 	for _, key := range keys {
 		next := n.values[key]
@@ -95,7 +95,7 @@ func (n *node) at(keys []string, origin string) *node {
 	return n
 }
 
-// merge lays other over n: maps merge, anything else is replaced.
+// merge overrides n with other: maps are merged, and other values replaced.
 func (n *node) merge(other *node) {
 	for _, key := range other.keys {
 		theirs := other.values[key]
@@ -108,7 +108,7 @@ func (n *node) merge(other *node) {
 	}
 }
 
-// blank says that a section is there and holds nothing, as a template leaves it that had nothing to fill in.
+// blank reports whether a section exists but is empty, as templates often produce.
 func (n *node) blank() bool {
 	return n.kind == nullNode || n.kind == listNode && len(n.items) == 0 || n.kind == scalarNode && strings.TrimSpace(n.text) == ""
 }
@@ -168,7 +168,7 @@ func (n *node) scalarToAny() any {
 	return n.text
 }
 
-// hideSecrets takes passwords out of the tree, also those in URLs.
+// hideSecrets masks passwords in the tree, including those in URLs.
 func (n *node) hideSecrets() {
 	for _, item := range n.items {
 		item.hideSecrets()
@@ -183,7 +183,7 @@ func (n *node) hideSecrets() {
 	}
 }
 
-// textOf writes a plain value the way a command line or a parameter wants it.
+// textOf formats a plain value for a command line or a parameter.
 func textOf(v any) string {
 	switch v := v.(type) {
 	case nil:
@@ -206,8 +206,8 @@ type yamlReader struct {
 	found Problems
 }
 
-// parseYAML reads one YAML document. Of a key that is given twice the last counts, as for Patroni, and the root says so; a
-// document that is no YAML at all, or too big, is an error.
+// parseYAML parses one YAML document. For a duplicate key the last value applies, as in Patroni, and the root records a
+// mistake. An invalid or oversized document is an error.
 func parseYAML(file string, data []byte) (*node, error) {
 	var doc yaml.Node
 	dec := yaml.NewDecoder(strings.NewReader(string(data)))
@@ -219,7 +219,7 @@ func parseYAML(file string, data []byte) (*node, error) {
 	}
 	var second yaml.Node
 	if err := dec.Decode(&second); err == nil {
-		return nil, fmt.Errorf("%s: want one YAML document, this file has several", file)
+		return nil, fmt.Errorf("%s: expected one YAML document, this file has several", file)
 	}
 	r := &yamlReader{file: file, left: maxNodes}
 	root, err := r.convert(&doc, 0)
@@ -273,7 +273,8 @@ func (r *yamlReader) convertMap(y *yaml.Node, depth int) (*node, error) {
 	for i := 0; i+1 < len(y.Content); i += 2 {
 		key, value := y.Content[i], y.Content[i+1]
 		if key.Kind != yaml.ScalarNode {
-			return nil, fmt.Errorf("line %d: want a plain word as key; a text that begins with a brace needs quotes, and a template its values", key.Line)
+			return nil, fmt.Errorf("line %d: expected a simple key; quote a value that starts with a brace, and check "+
+				"for an unexpanded template", key.Line)
 		}
 		below := len(r.found)
 		n, err := r.convert(value, depth+1)
@@ -289,11 +290,11 @@ func (r *yamlReader) convertMap(y *yaml.Node, depth int) (*node, error) {
 		}
 		if first := m.values[key.Value]; first != nil {
 			r.found = append(r.found, Problem{
-				Path: key.Value, Want: "given twice, first at " + first.origin + ", and the last counts: keep one", Origin: r.origin(key),
+				Path: key.Value, Want: "given twice, first at " + first.origin + ", and the last one applies: remove one", Origin: r.origin(key),
 			})
 		}
 		if n.kind != mapNode && n.kind != listNode {
-			n.origin = r.origin(key) // the line of the key is what an editor jumps to
+			n.origin = r.origin(key) // point to the key's line
 		}
 		m.set(key.Value, n)
 	}
@@ -305,7 +306,7 @@ func (r *yamlReader) convertMap(y *yaml.Node, depth int) (*node, error) {
 	return m, nil
 }
 
-// mergeKey carries out "<<": the first of several mappings wins.
+// mergeKey implements "<<". The first of several mappings takes precedence.
 func mergeKey(into, n *node) {
 	sources := []*node{n}
 	if n.kind == listNode {
@@ -336,8 +337,7 @@ func (r *yamlReader) convertScalar(y *yaml.Node) *node {
 	case "!!float":
 		n.scalar = floatScalar
 	default:
-		// These words are text in YAML 1.2 and booleans in YAML 1.1, which the files were
-		// written for.
+		// These are strings in YAML 1.2, but booleans in YAML 1.1, for which Patroni's files were written.
 		switch y.Value {
 		case "on", "On", "ON", "yes", "Yes", "YES", "off", "Off", "OFF", "no", "No", "NO":
 			n.scalar = boolScalar

@@ -13,12 +13,11 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// reservedName stands for "no standby" in the key sync of a strictly synchronous cluster; a member
-// of that name would be taken for nobody.
+// reservedName means "no standby" in the sync key of a strictly synchronous cluster, so no member may have this name.
 const reservedName = "__patroni_strict_sync_replica_placeholder__"
 
-// Validate checks the configuration of an agent. The error is of type Problems and holds
-// everything that is wrong. What is merely doubtful is appended to Warnings.
+// Validate checks an agent's configuration. The error has the type Problems and lists all problems. Questionable
+// settings are appended to Warnings.
 func (c *Config) Validate() error {
 	v := &validator{c: c}
 	v.identity()
@@ -37,8 +36,8 @@ func (c *Config) Validate() error {
 	return v.result()
 }
 
-// ValidateClient checks what a program needs that only talks to the cluster. The consensus store
-// may be missing, since such a program may be told of it on its command line.
+// ValidateClient checks the settings that a client needs. The consensus store may be missing, because a client can get
+// it from its command line.
 func (c *Config) ValidateClient() error {
 	v := &validator{c: c}
 	v.ctl()
@@ -59,35 +58,35 @@ func (v *validator) result() error {
 	return v.found.err()
 }
 
-// sectionRank orders problems as the sections stand in the file.
+// sectionRank orders problems by the usual order of the sections.
 func sectionRank(path string) int {
 	order := []string{"scope", "name", "namespace", "log", "restapi", "ctl", "etcd3", "bootstrap", "postgresql", "watchdog", "tags", "pgha"}
 	section, _, _ := strings.Cut(path, ".")
 	return slices.Index(order, section)
 }
 
-// origin finds where a setting was given. An item of a list is where the list is.
+// origin returns where a setting was given. A list item has the origin of its list.
 func (v *validator) origin(path string) string {
 	list, _, _ := strings.Cut(path, "[")
 	return v.c.origins[list]
 }
 
-// bad notes a wrong value.
+// bad records an invalid value.
 func (v *validator) bad(path, value, want string) {
 	v.found = append(v.found, Problem{Path: path, Value: quoteValue(value), Want: want, Origin: v.origin(path)})
 }
 
-// missing notes a setting that must be there.
+// missing records a missing required setting.
 func (v *validator) missing(path, want string) {
-	v.found = append(v.found, Problem{Path: path, Want: "missing: want " + want})
+	v.found = append(v.found, Problem{Path: path, Want: "missing: expected " + want})
 }
 
-// wrong notes a contradiction in which the value itself need not be shown.
+// wrong records a problem without showing the value.
 func (v *validator) wrong(path, want string) {
 	v.found = append(v.found, Problem{Path: path, Want: want, Origin: v.origin(path)})
 }
 
-// mistake notes what does not keep the agent from starting.
+// mistake records a problem that does not prevent a start.
 func (v *validator) mistake(p Problem) {
 	if !slices.Contains(v.c.Mistakes, p) { // it may have been validated before
 		v.c.Mistakes = append(v.c.Mistakes, p)
@@ -103,15 +102,15 @@ func (v *validator) warn(path, format string, args ...any) {
 
 func (v *validator) oneOf(path, value string, allowed ...string) {
 	if !slices.Contains(allowed, value) {
-		v.bad(path, value, "want "+pgoptions.AnyOf(allowed))
+		v.bad(path, value, "expected "+pgoptions.AnyOf(allowed))
 	}
 }
 
-// pair checks that a certificate comes with its key and the other way round.
+// pair checks that a certificate and its key are given together.
 func (v *validator) pair(section, certName, cert, keyName, key string) {
 	switch {
 	case cert != "" && key == "" && slices.Contains([]string{"restapi", "ctl", "etcd3"}, section):
-		// The key may be in the certificate's file there.
+		// In these sections the key may be in the certificate file.
 	case cert != "" && key == "":
 		v.missing(join(section, keyName), "the private key of "+join(section, certName))
 	case cert == "" && key != "":
@@ -119,7 +118,7 @@ func (v *validator) pair(section, certName, cert, keyName, key string) {
 	}
 }
 
-const wantHostPort = "want host:port, e.g. 10.0.0.1:"
+const wantHostPort = "expected host:port, e.g. 10.0.0.1:"
 
 // address checks one host:port that others connect to.
 func (v *validator) address(path, value string, port int) {
@@ -128,11 +127,11 @@ func (v *validator) address(path, value string, port int) {
 	case err != nil:
 		v.bad(path, value, fmt.Sprintf("%s%d", wantHostPort, port))
 	case strings.Contains(host, ","):
-		v.bad(path, value, fmt.Sprintf("want one address, by which the others reach this member, e.g. 10.0.0.1:%d", port))
+		v.bad(path, value, fmt.Sprintf("expected a single address at which other members reach this one, e.g. 10.0.0.1:%d", port))
 	case isAnyHost(host):
-		v.bad(path, value, fmt.Sprintf("want an address that others can connect to, e.g. 10.0.0.1:%d", port))
+		v.bad(path, value, fmt.Sprintf("expected an address that others can connect to, e.g. 10.0.0.1:%d", port))
 	case isLoopbackHost(host):
-		v.warn(path, "%s: only this machine can connect to it", quoteValue(value))
+		v.warn(path, "%s: a loopback address, which other hosts cannot connect to", quoteValue(value))
 	}
 }
 
@@ -141,10 +140,10 @@ func (v *validator) identity() {
 	if c.Scope == "" {
 		v.missing("scope", "the name of the cluster, e.g. main")
 	} else if strings.ContainsAny(c.Scope, "/\x00") || hasControl(c.Scope) {
-		v.bad("scope", c.Scope, "want a name without slashes and control characters, it is part of the keys in etcd")
+		v.bad("scope", c.Scope, "expected a name without slashes or control characters, because it is part of the keys in etcd")
 	}
 	if hasControl(c.Namespace) {
-		v.bad("namespace", c.Namespace, "want a path without control characters, e.g. /service")
+		v.bad("namespace", c.Namespace, "expected a path without control characters, e.g. /service")
 	}
 }
 
@@ -154,11 +153,12 @@ func (v *validator) name() {
 	case name == "":
 		v.missing("name", "a name for this member, unique in the cluster, e.g. its host name")
 	case name == reservedName:
-		v.bad("name", name, "want another name, this one is reserved")
+		v.bad("name", name, "expected another name, this one is reserved")
 	case strings.ContainsAny(name, "/,*\"") || hasControl(name) || strings.TrimSpace(name) != name:
-		v.bad("name", name, `want a name without / , * " and blanks at its ends, it is part of keys in etcd and of synchronous_standby_names`)
+		v.bad("name", name, `expected a name without / , * " or surrounding spaces, because it is used in etcd keys and in synchronous_standby_names`)
 	case len(name) > 63 || strings.ContainsFunc(name, func(r rune) bool { return r > 126 }):
-		v.warn("name", "%s: PostgreSQL cuts application_name to 63 characters of plain ASCII; such a member cannot be a synchronous standby", quoteValue(name))
+		v.warn("name", "%s: PostgreSQL limits application_name to 63 ASCII characters, so this member cannot be a "+
+			"synchronous standby", quoteValue(name))
 	}
 }
 
@@ -170,7 +170,7 @@ func (v *validator) log() {
 	l := v.c.Log
 	v.oneOf("log.type", l.Type, "plain", "json")
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, l.Level) {
-		v.bad("log.level", l.Level, "want DEBUG, INFO, WARNING or ERROR")
+		v.bad("log.level", l.Level, "expected DEBUG, INFO, WARNING or ERROR")
 	}
 	if _, err := logformat.New(logformat.Options{JSON: l.Line().JSON, Format: l.Format}); err != nil {
 		v.bad("log.format", l.Format, err.Error())
@@ -179,16 +179,16 @@ func (v *validator) log() {
 		v.bad("log.dateformat", l.DateFormat, err.Error())
 	}
 	if l.Mode < 0 || l.Mode > 0o777 {
-		v.bad("log.mode", fmt.Sprintf("%#o", l.Mode), "want permissions, e.g. 0640")
+		v.bad("log.mode", fmt.Sprintf("%#o", l.Mode), "expected permissions, e.g. 0640")
 	}
 	if l.MaxQueueSize < 0 {
-		v.bad("log.max_queue_size", fmt.Sprint(l.MaxQueueSize), "want a number of lines, such as 1000")
+		v.bad("log.max_queue_size", fmt.Sprint(l.MaxQueueSize), "expected a number of lines, such as 1000")
 	}
 	if l.FileNum < 0 {
-		v.bad("log.file_num", fmt.Sprint(l.FileNum), "want 0 or more")
+		v.bad("log.file_num", fmt.Sprint(l.FileNum), "expected 0 or more")
 	}
 	if l.FileSize <= 0 {
-		v.bad("log.file_size", fmt.Sprint(int64(l.FileSize)), "want a size above 0, e.g. 25MB")
+		v.bad("log.file_size", fmt.Sprint(int64(l.FileSize)), "expected a size above 0, e.g. 25MB")
 	}
 	if len(l.StaticFields) > 0 && l.Type != "json" {
 		v.warn("log.static_fields", "has no effect unless log.type is json")
@@ -204,8 +204,8 @@ func (v *validator) restAPI() {
 	if _, _, err := SplitHostPort(r.Listen, 0); err != nil {
 		v.bad("restapi.listen", r.Listen, wantHostPort+"8008")
 	} else if host, _, _ := SplitHostPort(r.Listen, 0); r.ConnectAddress == r.Listen && isAnyHost(host) {
-		// The default is a copy of listen, with which many clusters of one machine run.
-		v.warn("restapi.connect_address", "%s: not an address that other members can connect to; give one, e.g. 10.0.0.1:8008", quoteValue(r.Listen))
+		// The default equals listen, which works for clusters on a single host.
+		v.warn("restapi.connect_address", "%s: other members cannot connect to this address; set one that they can reach, e.g. 10.0.0.1:8008", quoteValue(r.Listen))
 	} else {
 		v.address("restapi.connect_address", r.ConnectAddress, portRestAPI)
 	}
@@ -221,7 +221,7 @@ func (v *validator) restAPI() {
 	v.credentials("restapi.authentication", r.Authentication)
 	for i, entry := range r.Allowlist {
 		if !validNetwork(entry) {
-			v.bad(fmt.Sprintf("restapi.allowlist[%d]", i), entry, "want a host name, an address or a network, e.g. 10.0.0.0/24")
+			v.bad(fmt.Sprintf("restapi.allowlist[%d]", i), entry, "expected a host name, an address or a network, e.g. 10.0.0.0/24")
 		}
 	}
 }
@@ -229,13 +229,14 @@ func (v *validator) restAPI() {
 func (v *validator) credentials(path string, c Credentials) {
 	switch {
 	case c.Username == "" && c.Password.IsSet():
-		v.missing(path+".username", "a user name beside the password")
+		v.missing(path+".username", "a user name for the password")
 	case c.Username != "" && !c.Password.IsSet():
-		v.missing(path+".password", "a password beside the user name")
+		v.missing(path+".password", "a password for the user name")
 	}
 }
 
-// withoutNetmask writes a network that has a mask of four numbers (10.0.0.0/255.255.255.0) by the length of its prefix. Anything else stays as it is.
+// withoutNetmask converts a network with a dotted mask (10.0.0.0/255.255.255.0) to prefix notation. Other input is
+// returned unchanged.
 func withoutNetmask(s string) string {
 	network, text, _ := strings.Cut(s, "/")
 	mask, err := netip.ParseAddr(text)
@@ -276,7 +277,7 @@ func (v *validator) etcd() {
 	}
 	v.oneOf("etcd3.protocol", e.Protocol, "http", "https")
 	if e.Port < 1 || e.Port > 65535 {
-		v.bad("etcd3.port", fmt.Sprint(e.Port), "want a port between 1 and 65535")
+		v.bad("etcd3.port", fmt.Sprint(e.Port), "expected a port between 1 and 65535")
 		return
 	}
 	v.endpoint("etcd3.host", e.Host)
@@ -306,7 +307,7 @@ func (v *validator) endpoint(path, value string) {
 	rest := value
 	if protocol, after, ok := strings.Cut(value, "://"); ok {
 		if protocol != "http" && protocol != "https" {
-			v.endpointProblem(path, value, "want http:// or https:// in front, or nothing")
+			v.endpointProblem(path, value, "expected the scheme http:// or https://, or none")
 			return
 		}
 		rest = after
@@ -320,7 +321,7 @@ func (v *validator) endpoint(path, value string) {
 
 func (v *validator) endpointProblem(path, value, want string) {
 	if strings.Contains(value, "@") {
-		value = "…" // a password may stand there
+		value = "…" // it may contain a password
 	}
 	v.bad(path, value, want)
 }

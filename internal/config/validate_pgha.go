@@ -15,14 +15,14 @@ import (
 func (v *validator) watchdog() {
 	w := v.c.Watchdog
 	if !slices.Contains([]WatchdogMode{WatchdogOff, WatchdogAutomatic, WatchdogRequired}, w.Mode) {
-		v.bad("watchdog.mode", string(w.Mode), "want off, automatic or required")
+		v.bad("watchdog.mode", string(w.Mode), "expected off, automatic or required")
 	}
 	if w.SafetyMargin < 0 && w.SafetyMargin != -time.Second {
-		v.bad("watchdog.safety_margin", w.SafetyMargin.String(), "want a number of seconds, or -1 for half the ttl")
+		v.bad("watchdog.safety_margin", w.SafetyMargin.String(), "expected a number of seconds, or -1 for half the ttl")
 	}
 	v.oneOf("watchdog.driver", w.Driver, "default", "testing")
 	if w.Mode != WatchdogOff && !filepath.IsAbs(w.Device) {
-		v.bad("watchdog.device", w.Device, "want an absolute path, e.g. /dev/watchdog")
+		v.bad("watchdog.device", w.Device, "expected an absolute path, e.g. /dev/watchdog")
 	}
 }
 
@@ -36,35 +36,35 @@ func (v *validator) tags() {
 		}
 		n, err := strconv.Atoi(strings.TrimSpace(textOf(value)))
 		if err != nil || n < 0 {
-			v.bad("tags."+priority, textOf(value), "want a whole number, 0 or more")
+			v.bad("tags."+priority, textOf(value), "expected a whole number, 0 or more")
 			continue
 		}
 		if _, both := t[veto]; both && pgoptions.Truthy(t[veto]) != (n <= 0) {
-			v.warn("tags."+priority, "%d contradicts tags.%s: %t, which wins", n, veto, pgoptions.Truthy(t[veto]))
+			v.warn("tags."+priority, "%d contradicts tags.%s: %t, which takes precedence", n, veto, pgoptions.Truthy(t[veto]))
 		}
 	}
 	for _, name := range []string{tagNoFailover, tagNoSync, tagNoLoadBalance, tagCloneFrom} {
 		if text, ok := t[name].(string); ok {
 			if b, err := pgoptions.ParseBool(text); err != nil || !b {
-				v.warn("tags."+name, "%s: any text in quotes means true", quoteValue(text))
+				v.warn("tags."+name, "%s: any quoted string counts as true", quoteValue(text))
 			}
 		}
 	}
 	if value := t[tagNoStream]; value != nil {
 		if _, err := pgoptions.ParseBool(textOf(value)); err != nil {
-			v.bad("tags."+tagNoStream, textOf(value), "want true or false")
+			v.bad("tags."+tagNoStream, textOf(value), "expected true or false")
 		}
 	}
 	if source := textOf(t[tagReplicateFrom]); source != "" && source == v.c.Name {
-		v.bad("tags."+tagReplicateFrom, source, "want the name of another member")
+		v.bad("tags."+tagReplicateFrom, source, "expected the name of another member")
 	}
 }
 
-// directories checks that nothing of pgha's lies where pg_basebackup and pg_rewind would copy it
-// to other members, or where a clone would delete it.
+// directories checks that none of pgha's files are where pg_basebackup and pg_rewind would copy them to other members,
+// or where a clone would delete them.
 func (v *validator) directories() {
 	p, g := v.c.PostgreSQL, v.c.Pgha
-	const want = "want an absolute path"
+	const want = "expected an absolute path"
 	data := p.DataDir
 	switch {
 	case data == "":
@@ -74,7 +74,7 @@ func (v *validator) directories() {
 		v.bad("postgresql.data_dir", data, want+", e.g. /var/lib/postgresql/17/main")
 		return
 	case data == "/":
-		v.bad("postgresql.data_dir", data, "want a directory of its own")
+		v.bad("postgresql.data_dir", data, "expected a dedicated directory")
 		return
 	}
 	if !filepath.IsAbs(p.ConfigDir) {
@@ -83,21 +83,21 @@ func (v *validator) directories() {
 	if !filepath.IsAbs(p.Pgpass) {
 		v.bad("postgresql.pgpass", p.Pgpass, want)
 	} else if within(p.Pgpass, data) {
-		v.warn("postgresql.pgpass", "%s: lies in postgresql.data_dir, of which other members get a copy", quoteValue(p.Pgpass))
+		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members", quoteValue(p.Pgpass))
 	}
 	v.outside("pgha.state_dir", g.StateDir, data, "postgresql.data_dir")
 	if !slices.Contains([]WireFence{WireFenceOff, WireFenceAuto, WireFenceRequired}, g.WireFence) {
-		v.bad("pgha.network_fence", string(g.WireFence), "want auto, off or required")
+		v.bad("pgha.network_fence", string(g.WireFence), "expected auto, off or required")
 	}
 	if g.SafetyMargin != 0 {
-		// 3 s is the shortest ttl there can be.
+		// 3 s is the minimum ttl.
 		if least := marginFloor(3 * time.Second); g.SafetyMargin < least {
-			v.bad("pgha.safety_margin", g.SafetyMargin.String(), fmt.Sprintf("want at least ttl/8 + 0.3 s, that is %s with the shortest ttl; or leave it out", least))
+			v.bad("pgha.safety_margin", g.SafetyMargin.String(), fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting", least))
 		}
 	}
 	v.dynamic("pgha.declared", g.Declared)
 	if g.Kubernetes.RoleLabel != "" && !regexp.MustCompile(`.-[0-9]+$`).MatchString(v.c.Name) {
-		v.bad("name", v.c.Name, "want that of the member's pod in a StatefulSet, such as pg-0 (pgha.kubernetes is set)")
+		v.bad("name", v.c.Name, "expected the name of the member's pod in a StatefulSet, such as pg-0, because pgha.kubernetes is set")
 	}
 	if e := g.Etcd; e.Enabled {
 		if e.DataDir == "" {
@@ -108,19 +108,19 @@ func (v *validator) directories() {
 	}
 }
 
-// outside checks that a directory is neither inside another nor around it.
+// outside checks that neither directory contains the other.
 func (v *validator) outside(path, dir, other, otherPath string) {
 	switch {
 	case !filepath.IsAbs(dir):
-		v.bad(path, dir, "want an absolute path")
+		v.bad(path, dir, "expected an absolute path")
 	case within(dir, other):
-		v.bad(path, dir, "want a directory outside "+otherPath+" ("+other+")")
+		v.bad(path, dir, "expected a directory outside "+otherPath+" ("+other+")")
 	case within(other, dir):
-		v.bad(path, dir, "want a directory that does not contain "+otherPath+" ("+other+")")
+		v.bad(path, dir, "expected a directory that does not contain "+otherPath+" ("+other+")")
 	}
 }
 
-// within says whether a path is a directory or lies below it.
+// within reports whether path is dir or below it.
 func within(path, dir string) bool {
 	rel, err := filepath.Rel(dir, path)
 	return err == nil && rel != ".." && !strings.HasPrefix(rel, ".."+string(filepath.Separator))
@@ -152,14 +152,14 @@ func (v *validator) embeddedEtcd() {
 		v.address(fmt.Sprintf("%sjoin[%d]", section, i), host, portEtcd)
 	}
 	if len(e.InitialCluster) > 1 && len(e.ClientHosts) == 0 && v.origin("etcd3") == "" {
-		v.warn(section+"client_hosts", "empty: the agent reaches etcd through this node's member only")
+		v.warn(section+"client_hosts", "empty: the agent can reach etcd only through the local member")
 	}
 	if e.HeartbeatInterval < 10*time.Millisecond {
-		v.bad(section+"heartbeat_interval", e.HeartbeatInterval.String(), "want at least 10ms")
+		v.bad(section+"heartbeat_interval", e.HeartbeatInterval.String(), "expected at least 10ms")
 	}
 	if e.ElectionTimeout < 5*e.HeartbeatInterval || e.ElectionTimeout > 50*time.Second {
 		v.bad(section+"election_timeout", e.ElectionTimeout.String(),
-			fmt.Sprintf("want from 5 times heartbeat_interval (%s) to 50s", 5*e.HeartbeatInterval))
+			fmt.Sprintf("expected from 5 times heartbeat_interval (%s) to 50s", 5*e.HeartbeatInterval))
 	}
 	v.pair("pgha.etcd", "certfile", e.CertFile, "keyfile", e.KeyFile)
 	v.pair("pgha.etcd", "peer_certfile", e.PeerCertFile, "peer_keyfile", e.PeerKeyFile)
@@ -175,10 +175,10 @@ func (v *validator) initialCluster(e EmbeddedEtcd) {
 	case !ok:
 		v.wrong(path, fmt.Sprintf("has no member %s: add %s: %s (pgha.etcd.advertise_peer)", e.Name, e.Name, e.AdvertisePeer))
 	case peer != e.AdvertisePeer:
-		v.bad(join(path, e.Name), peer, "want "+e.AdvertisePeer+", the value of pgha.etcd.advertise_peer")
+		v.bad(join(path, e.Name), peer, "expected "+e.AdvertisePeer+", the value of pgha.etcd.advertise_peer")
 	}
 	if n := len(e.InitialCluster); n > 0 && n%2 == 0 {
-		v.warn(path, "%d members survive the loss of no more members than %d do", n, n-1)
+		v.warn(path, "%d members tolerate no more failures than %d; use an odd number", n, n-1)
 	}
 }
 
@@ -208,7 +208,7 @@ func (v *validator) ports() {
 	for i, a := range all {
 		for _, b := range all[:i] {
 			if a.port == b.port && overlap(a.hosts, b.hosts) {
-				v.bad(a.path, hostPort(a.hosts[0], a.port), "want another port: "+b.path+" has the same")
+				v.bad(a.path, hostPort(a.hosts[0], a.port), "expected another port: "+b.path+" uses the same")
 				break
 			}
 		}

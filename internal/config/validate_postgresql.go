@@ -28,7 +28,7 @@ func (v *validator) postgreSQL() {
 		v.address("postgresql.proxy_address", p.ProxyAddress, portPostgreSQL)
 	}
 	if p.BinDir != "" && !filepath.IsAbs(p.BinDir) {
-		v.bad("postgresql.bin_dir", p.BinDir, "want an absolute path, e.g. /usr/lib/postgresql/17/bin")
+		v.bad("postgresql.bin_dir", p.BinDir, "expected an absolute path, e.g. /usr/lib/postgresql/17/bin")
 	}
 	v.binNames(p.BinName)
 	v.users(p.Authentication)
@@ -46,7 +46,7 @@ func (v *validator) binNames(b BinName) {
 		{"pg_rewind", b.PgRewind},
 	} {
 		if bin.value == "" || strings.Contains(bin.value, "/") && !filepath.IsAbs(bin.value) {
-			v.bad("postgresql.bin_name."+bin.key, bin.value, "want the name of a program, or its whole path")
+			v.bad("postgresql.bin_name."+bin.key, bin.value, "expected a program name or an absolute path")
 		}
 	}
 }
@@ -65,19 +65,19 @@ func (v *validator) users(a Authentication) {
 			continue
 		}
 		if user.u.Username == "" && user.u.Password.IsSet() && user.key == "rewind" {
-			v.missing(path+".username", "a user name beside the password")
+			v.missing(path+".username", "a user name for the password")
 		}
 		v.enum(path+".sslmode", user.u.SSLMode, "disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 		v.enum(path+".gssencmode", user.u.GSSEncMode, "disable", "prefer", "require")
 		v.enum(path+".channel_binding", user.u.ChannelBinding, "disable", "prefer", "require")
 		v.enum(path+".sslnegotiation", user.u.SSLNegotiation, "postgres", "direct")
 		if strings.ContainsAny(user.u.Password.Reveal(), "\x00\n") {
-			v.wrong(path+".password", "want a password without line breaks and zero bytes; quote it if the file ends it with one")
+			v.wrong(path+".password", "expected a password without line breaks or NUL bytes; quote it if it ends with a newline")
 		}
 	}
 }
 
-// enum is oneOf for a setting that may be left out.
+// enum is like oneOf for an optional setting.
 func (v *validator) enum(path, value string, allowed ...string) {
 	if value != "" {
 		v.oneOf(path, value, allowed...)
@@ -89,7 +89,7 @@ func (v *validator) postgresOptions(o PostgresOptions) {
 	v.options(section+".basebackup", &v.c.PostgreSQL.BaseBackup, pgoptions.BaseBackup())
 	v.options(section+".rewind", &v.c.PostgreSQL.Rewind, pgoptions.Rewind())
 	if o.PgCtlTimeout != nil && *o.PgCtlTimeout <= 0 {
-		v.bad(section+".pg_ctl_timeout", o.PgCtlTimeout.String(), "want a time above 0, e.g. 60")
+		v.bad(section+".pg_ctl_timeout", o.PgCtlTimeout.String(), "expected a time above 0, e.g. 60")
 	}
 	v.hba(section+".pg_hba", o.PgHBA)
 	v.hba(section+".pg_hba_primary", o.PgHBAPrimary)
@@ -106,12 +106,12 @@ func (v *validator) postgresOptions(o PostgresOptions) {
 
 func (v *validator) parameterName(path, name string) {
 	if !regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)*$`).MatchString(name) {
-		v.wrong(path, "not the name of a PostgreSQL setting: want letters, digits and underscores")
+		v.wrong(path, "not a valid PostgreSQL parameter name: expected letters, digits and underscores")
 	}
 }
 
-// hba refuses lines with which the server would not start. A list without a line for this cluster's own connections is the
-// user's affair.
+// hba rejects lines that would prevent the server from starting. It does not check that the cluster's own connections
+// are allowed.
 func (v *validator) hba(path string, lines []string) {
 	for i, line := range lines {
 		if err := checkAccess(line); err != nil {
@@ -120,7 +120,8 @@ func (v *validator) hba(path string, lines []string) {
 	}
 }
 
-// options leaves in a list what the program gets. What is dropped has no effect, and what can never work is refused.
+// options reduces a list to the options that the program gets. Dropped options are recorded as ignored, and invalid
+// ones as errors.
 func (v *validator) options(path string, list *CommandOptions, program pgoptions.Program) {
 	pass, dropped, refused := list.judge(path, program, 0)
 	*list = pass
@@ -135,7 +136,8 @@ func (v *validator) options(path string, list *CommandOptions, program pgoptions
 	}
 }
 
-// initOptions says what is wrong with the options of a new cluster. An old one runs with them, and no new one is made: initdb is not called then.
+// initOptions records problems with initdb's options as mistakes. They do not affect an existing cluster, and prevent a
+// bootstrap.
 func (v *validator) initOptions(list CommandOptions) {
 	const path = "bootstrap.initdb"
 	_, dropped, refused := list.judge(path, pgoptions.InitDB(), 0)
@@ -164,7 +166,8 @@ func (v *validator) bootstrap() {
 		return err != nil
 	})
 	if b.Method != "initdb" && b.Methods[b.Method].Command == "" {
-		v.warn("bootstrap.method", "%s: an existing cluster is joined, a new one is not made: bootstrap.%s.command does not say how", quoteValue(b.Method), b.Method)
+		v.warn("bootstrap.method", "%s: this member can join a cluster but cannot bootstrap one, because "+
+			"bootstrap.%s.command is not set", quoteValue(b.Method), b.Method)
 	}
 	if dyn, ok := v.dynamic("bootstrap.dcs", b.DCS); ok {
 		b.StandbyCluster = dyn.StandbyCluster != nil
@@ -172,8 +175,8 @@ func (v *validator) bootstrap() {
 	}
 }
 
-// dynamic reads a section the way the agents will read /config later, and is stricter: here
-// the author is present and can correct it.
+// dynamic parses a section as the agents will later parse /config. It is stricter, because the author can still correct
+// the file.
 func (v *validator) dynamic(section string, doc map[string]any) (Dynamic, bool) {
 	raw, err := encodeJSON(doc)
 	if err != nil || doc == nil {
@@ -216,6 +219,6 @@ func (v *validator) margin(b *Bootstrap, dyn Dynamic) {
 	}
 	low, high := marginFloor(dyn.TTL), marginCeiling(dyn.TTL)
 	if m < low || m > high {
-		v.warn(path, "%s: with a ttl of %s (bootstrap.dcs.ttl) it counts as one from %s to %s", m, dyn.TTL, low, high.Round(1e7))
+		v.warn(path, "%s: with a ttl of %s (bootstrap.dcs.ttl) the margin is limited to between %s and %s", m, dyn.TTL, low, high.Round(1e7))
 	}
 }

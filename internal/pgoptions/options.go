@@ -1,9 +1,9 @@
-// Package pgoptions knows which options of PostgreSQL's programs an operator may set, which settings all members of a cluster share,
-// and PostgreSQL's units. The check of a configuration and the work both ask it, so that what is found valid is what runs.
+// Package pgoptions defines which options of PostgreSQL's programs an operator may set, which parameters all members of
+// a cluster share, and PostgreSQL's units. Validation and execution both use it, so a valid configuration is the one
+// that runs.
 //
-// An option is passed on, dropped or refused. Dropped is what pgha sets itself, and what would change the output only:
-// the program does its work without it. Refused is what can never work, and what asks for something else than a
-// server's data directory.
+// An option is passed on, dropped or refused. Options that pgha sets itself or that affect only the output are dropped,
+// and the program runs without them. Options that can never work or would not produce a data directory are refused.
 package pgoptions
 
 import (
@@ -13,14 +13,14 @@ import (
 	"strings"
 )
 
-// Option is an option of a program, without leading dashes. Without a value it is a bare switch.
+// Option is an option of a program, without leading dashes. Without a value it is a flag.
 type Option struct {
 	Name, Value string
-	// Blank: the operator named a value and wrote none.
+	// Blank is set if the operator gave an empty value.
 	Blank bool
 }
 
-// String is the option as an argument.
+// String formats the option as a command-line argument.
 func (o Option) String() string {
 	if o.Value == "" {
 		return "--" + o.Name
@@ -28,16 +28,16 @@ func (o Option) String() string {
 	return "--" + o.Name + "=" + o.Value
 }
 
-// Remark says of an option why it is not passed on.
+// Remark explains why an option is not passed on.
 type Remark struct {
 	Name, Value string
 	Why         string
 }
 
-// Outcome is what becomes of a list of options.
+// Outcome is the result of filtering a list of options.
 type Outcome struct {
 	Pass []Option
-	// Dropped are without effect, Refused are mistakes.
+	// Dropped options have no effect. Refused options are errors.
 	Dropped, Refused []Remark
 }
 
@@ -45,33 +45,33 @@ type Outcome struct {
 type Program struct {
 	Name string
 	rows []row
-	// together finds what the program does not take in one call; nil: nothing.
+	// together returns the options that conflict with each other. It may be nil.
 	together func(pass []Option, major int) []Remark
 }
 
-// row is one option. The zero check takes any value.
+// row describes one option. A nil check accepts any value.
 type row struct {
 	name  string
-	short string // its one-letter form, which the file does not have
-	since int    // the first version that has it; zero: all
-	takes string // what its value is; empty: it has none
+	short string // its one-letter form, which is not accepted in the file
+	since int    // the first version that has it, or zero for all
+	takes string // description of its value, or empty for a flag
 	check func(string) error
 	drop  string // why it is not passed on
-	spare bool   // the program does its work without it: what would be refused is dropped
+	spare bool   // an invalid value is dropped instead of refused
 	never string // why it cannot work
 }
 
 // Reasons that several options share.
 const (
 	whyOurs   = "pgha sets it"
-	whyOutput = "it changes the program's output only"
+	whyOutput = "it affects only the program's output"
 	whyBlank  = "it has no value"
-	whyPrints = "the program would only print something and end"
+	whyPrints = "the program would only print information and exit"
 	whySync   = "pgha syncs the files itself"
 )
 
-// Judge says what becomes of the operator's options. major is the version of the program; zero: not known, and what any
-// version has is let pass.
+// Filter classifies the operator's options. major is the program's version; if it is zero, the options of all versions
+// are accepted.
 func (p Program) Judge(given []Option, major int) Outcome {
 	var out Outcome
 	for _, g := range given {
@@ -98,7 +98,7 @@ func (p Program) Judge(given []Option, major int) Outcome {
 	return out
 }
 
-// Has says whether an option is among others.
+// Has reports whether list contains the named option.
 func Has(list []Option, name string) bool {
 	return slices.ContainsFunc(list, func(o Option) bool { return o.Name == name })
 }
@@ -116,15 +116,15 @@ func (p Program) judge(g Option, major int) (o Option, drop, refuse string) {
 	case r.drop != "":
 		return o, r.drop, ""
 	case major > 0 && major < r.since:
-		return o, "", fmt.Sprintf("%s has it from version %d on, and this is version %d", p.Name, r.since, major)
+		return o, "", fmt.Sprintf("%s supports it since version %d, and this is version %d", p.Name, r.since, major)
 	case r.takes == "":
 		return bare(r, value)
 	case g.Blank:
 		return o, whyBlank, ""
 	case value == "":
-		return o, "", fmt.Sprintf("want a value: %s: %s", r.name, r.takes)
+		return o, "", fmt.Sprintf("expected a value: %s: %s", r.name, r.takes)
 	case strings.ContainsFunc(value, func(c rune) bool { return c < ' ' }):
-		return o, "", "want a value without line breaks and other control characters"
+		return o, "", "expected a value without line breaks and other control characters"
 	}
 	if r.check != nil {
 		if err := r.check(value); err != nil {
@@ -134,23 +134,23 @@ func (p Program) judge(g Option, major int) (o Option, drop, refuse string) {
 	return Option{Name: r.name, Value: value}, "", ""
 }
 
-// bare takes a switch without a value. A word for yes or no is how a mapping says whether it is there.
+// bare handles a flag. A boolean value, as in a mapping, selects whether it is set.
 func bare(r row, value string) (o Option, drop, refuse string) {
 	on, err := ParseBool(value)
 	switch {
 	case err == nil && !on:
-		return o, "it is switched off", ""
+		return o, "it is set to false", ""
 	case err != nil && value != "":
-		return o, "", "want no value: it is a switch"
+		return o, "", "expected no value: it is a flag"
 	}
 	return Option{Name: r.name}, "", ""
 }
 
-// unknown says what to write in place of a name that the program does not have.
+// unknown returns a hint for an option that the program does not have.
 func (p Program) unknown(name string) string {
 	for _, r := range p.rows {
 		if r.short == name && name != "" || plain(r.name) == plain(name) {
-			return "want its long name: " + r.name
+			return "expected its long name: " + r.name
 		}
 	}
 	var near []string
@@ -160,23 +160,23 @@ func (p Program) unknown(name string) string {
 		}
 	}
 	if len(near) == 1 {
-		return "want its whole name: " + near[0]
+		return "expected its full name: " + near[0]
 	}
 	if head, _, ok := strings.Cut(name, ":"); ok && slices.ContainsFunc(p.rows, func(r row) bool { return r.name == head }) {
-		return "want the quotes round the value only: " + head + `: "…"`
+		return "expected quotes around the value only: " + head + `: "…"`
 	}
 	return p.Name + " has no such option: remove it"
 }
 
 func plain(s string) string { return strings.NewReplacer("-", "", "_", "").Replace(strings.ToLower(s)) }
 
-// oneOf takes some words, in any case.
+// oneOf accepts the given values, case-insensitively.
 func oneOf(words ...string) func(string) error {
 	return func(s string) error {
 		if slices.ContainsFunc(words, func(w string) bool { return strings.EqualFold(w, s) }) {
 			return nil
 		}
-		return errors.New("want " + AnyOf(words))
+		return errors.New("expected " + AnyOf(words))
 	}
 }
 

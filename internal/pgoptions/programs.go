@@ -1,19 +1,18 @@
 package pgoptions
 
-// BaseBackup is pg_basebackup, as pgha copies a running server with it: into a plain directory, with the log streamed
-// beside it.
+// BaseBackup describes pg_basebackup as pgha uses it: in plain format, with streamed WAL.
 func BaseBackup() Program {
 	return Program{Name: "pg_basebackup", rows: []row{
 		{name: "pgdata", short: "D", takes: "DIRECTORY", drop: whyOurs + ", to postgresql.data_dir"},
-		{name: "format", short: "F", takes: "plain", drop: "a server needs the plain format"},
+		{name: "format", short: "F", takes: "plain", drop: "a data directory needs the plain format"},
 		{name: "max-rate", short: "r", takes: "RATE, e.g. 100M", check: maxRate},
 		{name: "write-recovery-conf", short: "R", drop: whyOurs},
-		{name: "target", short: "t", since: 15, takes: "TARGET", never: "remove it: the copy must arrive here"},
+		{name: "target", short: "t", since: 15, takes: "TARGET", never: "remove it: the base backup must be written to this host"},
 		{name: "tablespace-mapping", short: "T", takes: "/OLD/DIRECTORY=/NEW/DIRECTORY", check: mapping},
 		{name: "waldir", takes: "DIRECTORY", check: absolute},
 		{name: "wal-method", short: "X", takes: "METHOD", drop: whyOurs},
 		{name: "xlog-method", takes: "METHOD", drop: whyOurs},
-		{name: "gzip", short: "z", drop: "a data directory is not compressed; compress: server-gzip packs it on its way"},
+		{name: "gzip", short: "z", drop: "a data directory cannot be compressed; use compress: server-gzip to compress the transfer"},
 		{name: "compress", short: "Z", takes: "server-gzip", since: 15, check: compression, spare: true},
 		{name: "checkpoint", short: "c", takes: "fast or spread", check: oneOf("fast", "spread")},
 		{name: "create-slot", short: "C", drop: whyOurs},
@@ -27,7 +26,7 @@ func BaseBackup() Program {
 		{name: "verbose", short: "v", drop: whyOutput},
 		{name: "version", short: "V", drop: whyPrints},
 		{name: "help", short: "?", drop: whyPrints},
-		{name: "incremental", short: "i", since: 17, takes: "MANIFEST", never: "remove it: an incremental backup is no data directory"},
+		{name: "incremental", short: "i", since: 17, takes: "MANIFEST", never: "remove it: an incremental backup is not a data directory"},
 		{name: "manifest-checksums", takes: "ALGORITHM", check: oneOf("SHA224", "SHA256", "SHA384", "SHA512", "CRC32C", "NONE")},
 		{name: "manifest-force-encode"},
 		{name: "no-manifest"},
@@ -38,12 +37,12 @@ func BaseBackup() Program {
 		{name: "port", short: "p", takes: "PORT", drop: whyOurs},
 		{name: "username", short: "U", takes: "NAME", drop: whyOurs + " to postgresql.authentication.replication"},
 		{name: "no-password", short: "w", drop: whyOurs},
-		{name: "password", short: "W", drop: "nobody is there to be asked"},
+		{name: "password", short: "W", drop: "the agent cannot prompt for a password"},
 		{name: "status-interval", short: "s", takes: "SECONDS", check: wholeSeconds},
 	}, together: backupTogether}
 }
 
-// Rewind is pg_rewind. Nearly all of its options say what pgha knows better.
+// Rewind describes pg_rewind. pgha sets nearly all of its options itself.
 func Rewind() Program {
 	return Program{Name: "pg_rewind", rows: []row{
 		{name: "target-pgdata", short: "D", takes: "DIRECTORY", drop: whyOurs},
@@ -51,7 +50,7 @@ func Rewind() Program {
 		{name: "source-server", takes: "CONNSTR", drop: whyOurs},
 		{name: "write-recovery-conf", short: "R", drop: whyOurs},
 		{name: "dry-run", short: "n", drop: "nothing would be rewound"},
-		{name: "restore-target-wal", short: "c", drop: whyOurs + " where there is a restore_command"},
+		{name: "restore-target-wal", short: "c", drop: whyOurs + " if there is a restore_command"},
 		{name: "config-file", since: 15, takes: "FILE", drop: whyOurs},
 		{name: "no-ensure-shutdown", drop: whyOurs},
 		{name: "no-sync", short: "N", drop: whySync},
@@ -63,7 +62,7 @@ func Rewind() Program {
 	}}
 }
 
-// InitDB is initdb, with which a new cluster is made.
+// InitDB describes initdb, which bootstraps a new cluster.
 func InitDB() Program {
 	return Program{Name: "initdb", rows: []row{
 		{name: "pgdata", short: "D", takes: "DIRECTORY", drop: whyOurs + ", to postgresql.data_dir"},
@@ -85,7 +84,7 @@ func InitDB() Program {
 		{name: "auth-host", takes: "scram-sha-256", check: authMethod(true, false)},
 		{name: "auth-local", takes: "peer", check: authMethod(false, true)},
 		{name: "username", short: "U", takes: "NAME", drop: whyOurs + " to postgresql.authentication.superuser"},
-		{name: "pwprompt", short: "W", drop: "nobody is there to be asked"},
+		{name: "pwprompt", short: "W", drop: "the agent cannot prompt for a password"},
 		{name: "pwfile", takes: "FILE", drop: whyOurs + " to postgresql.authentication.superuser"},
 		{name: "data-checksums", short: "k"},
 		{name: "no-data-checksums", since: 18},

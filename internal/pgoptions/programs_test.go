@@ -16,10 +16,11 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// trial runs a program with an option as far as it goes without a server, and says whether it took the option.
+// trial runs a program as far as it gets without a server, to find out whether it accepts an option.
 type trial struct {
 	program Program
-	// args are what pgha passes itself; reached is what the program says when it has read and checked them all.
+	// args are the arguments that pgha passes. reached is the output that shows that the program has accepted all
+	// options.
 	args    func(dir string) []string
 	reached string
 }
@@ -38,7 +39,7 @@ func trials() []trial {
 	}
 }
 
-// values are tried with the options that do not take any; each right and wrong one is here.
+// values returns valid and invalid values for the options that restrict them.
 func values() map[string][]string {
 	return map[string][]string{
 		"max-rate":           {"32", "31", "31k", "32 k", "1000M", "1024M", "1025M", "1G", "1048577", "100 MB", "0", "-5", "1.5M", ".5M", "fast"},
@@ -73,13 +74,13 @@ func version(t *testing.T, name string) int {
 	t.Helper()
 	m := regexp.MustCompile(`\(PostgreSQL\) (\d+)`).FindStringSubmatch(run(t, name, []string{"--version"}))
 	if m == nil {
-		t.Fatalf("%s says no version", name)
+		t.Fatalf("%s prints no version", name)
 	}
 	major, _ := strconv.Atoi(m[1])
 	return major
 }
 
-func TestEveryOptionOfTheInstalledProgramsIsInTheTable(t *testing.T) {
+func TestPrograms_TableHasEveryOption(t *testing.T) {
 	for _, tr := range trials() {
 		major := version(t, tr.program.Name)
 		help := run(t, tr.program.Name, []string{"--help"})
@@ -90,7 +91,7 @@ func TestEveryOptionOfTheInstalledProgramsIsInTheTable(t *testing.T) {
 				t.Errorf("%s --%s is not in the table for version %d", tr.program.Name, m[1], major)
 			}
 		}
-		old := []string{"xlog-method", "noclean", "nosync"} // still known to files, or to the program
+		old := []string{"xlog-method", "noclean", "nosync"} // legacy names that files or the program still use
 		for _, r := range tr.program.rows {
 			if r.since <= major && !seen[r.name] && !slices.Contains(old, r.name) {
 				t.Errorf("%s %d has no --%s", tr.program.Name, major, r.name)
@@ -99,8 +100,8 @@ func TestEveryOptionOfTheInstalledProgramsIsInTheTable(t *testing.T) {
 	}
 }
 
-// What the table lets pass the program takes, and what the table refuses by its value the program refuses as well.
-func TestTheTableAndTheProgramsAgree(t *testing.T) {
+// The program accepts every option that the table passes, and rejects every value that the table refuses.
+func TestPrograms_TableMatchesPrograms(t *testing.T) {
 	for _, tr := range trials() {
 		t.Run(tr.program.Name, func(t *testing.T) {
 			major := version(t, tr.program.Name)
@@ -123,7 +124,7 @@ func TestTheTableAndTheProgramsAgree(t *testing.T) {
 						outcome := tr.program.Judge([]Option{g}, major)
 						for _, o := range outcome.Pass {
 							if ok, out := takes(o); !ok {
-								t.Errorf("%s passes, and the program says: %s", o, out)
+								t.Errorf("%s passes, but the program prints: %s", o, out)
 							}
 						}
 						for _, refused := range outcome.Refused {
@@ -131,7 +132,7 @@ func TestTheTableAndTheProgramsAgree(t *testing.T) {
 								t.Errorf("%s: refused without a reason", r.name)
 							}
 							if ok, _ := takes(Option{Name: r.name, Value: g.Value}); ok && r.never == "" && r.since <= major && !later(tr.program, r) {
-								t.Errorf("--%s=%s is refused (%s), and the program takes it", r.name, g.Value, refused.Why)
+								t.Errorf("--%s=%s is refused (%s), but the program accepts it", r.name, g.Value, refused.Why)
 							}
 						}
 					}
@@ -142,10 +143,10 @@ func TestTheTableAndTheProgramsAgree(t *testing.T) {
 	}
 }
 
-// later: initdb looks at this path only when it has made the rest.
+// later reports whether initdb checks the option only after it has created the cluster.
 func later(p Program, r row) bool { return p.Name == "initdb" && r.name == "waldir" }
 
-// given are the ways to write an option that are tried.
+// given returns the forms of an option to try.
 func given(r row) []Option {
 	switch {
 	case r.takes == "":
@@ -153,7 +154,7 @@ func given(r row) []Option {
 	case len(values()[r.name]) == 0:
 		right := map[string]string{"text-search-config": "english", "lc-messages": "C", "manifest-checksums": "sha256"}[r.name]
 		if r.name == "icu-locale" || r.name == "builtin-locale" {
-			return nil // takes another option as well: see TestOptionsThatNeedOrExcludeOneAnother
+			return nil // needs a second option; see TestFilter_DependentOptions
 		}
 		return []Option{{Name: r.name}, {Name: r.name, Value: cmp.Or(right, "C")}}
 	}
@@ -164,7 +165,7 @@ func given(r row) []Option {
 	return list
 }
 
-func TestOptionsThatNeedOrExcludeOneAnother(t *testing.T) {
+func TestFilter_DependentOptions(t *testing.T) {
 	for _, c := range []struct {
 		program Program
 		major   int
@@ -195,8 +196,8 @@ func TestOptionsThatNeedOrExcludeOneAnother(t *testing.T) {
 	}
 }
 
-// What people write for an option that they know, and what they are told.
-func TestWhatIsWrittenForAnOption(t *testing.T) {
+// Common ways to write an option, and the resulting messages.
+func TestFilter_Spellings(t *testing.T) {
 	for _, c := range []struct {
 		given Option
 		want  string
@@ -205,17 +206,17 @@ func TestWhatIsWrittenForAnOption(t *testing.T) {
 		{Option{Name: "verbose"}, "dropped"},
 		{Option{Name: "no-slot", Value: "true"}, "--no-slot"},
 		{Option{Name: "no-slot", Value: "off"}, "dropped"},
-		{Option{Name: "no-slot", Value: "maybe"}, "want no value: it is a switch"},
+		{Option{Name: "no-slot", Value: "maybe"}, "expected no value: it is a flag"},
 		{Option{Name: "max-rate", Blank: true}, "dropped"},
-		{Option{Name: "max-rate"}, "want a value: max-rate: RATE, e.g. 100M"},
-		{Option{Name: "max_rate", Value: "1M"}, "want its long name: max-rate"},
-		{Option{Name: "c", Value: "fast"}, "want its long name: checkpoint"},
-		{Option{Name: "check", Value: "fast"}, "want its whole name: checkpoint"},
+		{Option{Name: "max-rate"}, "expected a value: max-rate: RATE, e.g. 100M"},
+		{Option{Name: "max_rate", Value: "1M"}, "expected its long name: max-rate"},
+		{Option{Name: "c", Value: "fast"}, "expected its long name: checkpoint"},
+		{Option{Name: "check", Value: "fast"}, "expected its full name: checkpoint"},
 		{Option{Name: "nonsense"}, "pg_basebackup has no such option: remove it"},
 		{Option{Name: ""}, "pg_basebackup has no such option: remove it"},
 		{Option{Name: "format", Value: "tar"}, "dropped"},
 		{Option{Name: "compress", Value: "gzip"}, "dropped"},
-		{Option{Name: "label", Value: "a\nb"}, "want a value without line breaks and other control characters"},
+		{Option{Name: "label", Value: "a\nb"}, "expected a value without line breaks and other control characters"},
 	} {
 		out := BaseBackup().Judge([]Option{c.given}, 0)
 		got := "dropped"

@@ -8,16 +8,16 @@ import (
 	"strings"
 )
 
-// Shared is a setting on which a primary and its standbys must agree, or nearly so. It comes from the cluster's configuration
-// alone, and has a default and a least value (rows C-173 to C-184).
+// Shared is a parameter that must be the same, or nearly so, on a primary and its standbys. It comes only from the
+// cluster's configuration, and has a default and a minimum (rows C-173 to C-184).
 type Shared struct {
 	Name, Default string
-	// Argument: the server is given it as an argument, too, which wins over ALTER SYSTEM.
+	// Argument is set if it is also passed on the server's command line, which overrides ALTER SYSTEM.
 	Argument bool
 	check    func(string) (string, error)
 }
 
-// SharedSettings are all of them.
+// SharedSettings returns all shared parameters.
 func SharedSettings() []Shared {
 	return []Shared{
 		{"wal_level", "replica", true, walLevel},
@@ -34,7 +34,8 @@ func SharedSettings() []Shared {
 	}
 }
 
-// Value is what a given text comes to. One that cannot be used gives the default, with an error that says what is wanted.
+// Value normalizes a given value. For an invalid one it returns the default and an error that describes the valid
+// values.
 func (s Shared) Value(given string) (string, error) {
 	v, err := s.check(strings.TrimSpace(given))
 	if err != nil {
@@ -50,14 +51,14 @@ func walLevel(s string) (string, error) {
 	case "logical":
 		return "logical", nil
 	default:
-		return "", errors.New("want replica or logical")
+		return "", errors.New("expected replica or logical")
 	}
 }
 
 func onOrOff(s string) (string, error) {
 	switch on, err := ParseBool(s); {
 	case err != nil:
-		return "", errors.New("want on or off")
+		return "", errors.New("expected on or off")
 	case on:
 		return "on", nil
 	}
@@ -66,30 +67,30 @@ func onOrOff(s string) (string, error) {
 
 func mustBeOn(s string) (string, error) {
 	if on, err := ParseBool(s); err != nil || !on {
-		return "", errors.New("want on")
+		return "", errors.New("expected on")
 	}
 	return "on", nil
 }
 
-// mostSlots is PostgreSQL's own limit for what is sized by the number of backends.
+// maxBackends is PostgreSQL's limit for parameters that are sized by the number of backends.
 const mostSlots = 262143
 
 func atLeast(least int64) func(string) (string, error) {
 	return func(s string) (string, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
 		if err != nil || n < least || n > mostSlots {
-			return "", fmt.Errorf("want a number from %d to %d", least, mostSlots)
+			return "", fmt.Errorf("expected a number from %d to %d", least, mostSlots)
 		}
 		return strconv.FormatInt(n, 10), nil
 	}
 }
 
-// megabytes checks a size whose bare numbers count megabytes.
+// megabytes checks a size whose default unit is megabytes.
 func megabytes(least int64) func(string) (string, error) {
 	return func(s string) (string, error) {
 		n, err := ParseBytes(s, 1<<20)
 		if err != nil || n < least<<20 || n > math.MaxInt32<<20 {
-			return "", fmt.Errorf("want at least %dMB", least)
+			return "", fmt.Errorf("expected at least %dMB", least)
 		}
 		return strconv.FormatInt((n+1<<20-1)>>20, 10) + "MB", nil
 	}

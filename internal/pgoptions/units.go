@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// ParseBool understands the words of the interface in any case, and the one-letter answers not.
+// ParseBool parses on, off, true, false, yes, no, 1 and 0, case-insensitively. It rejects one-letter forms.
 func ParseBool(s string) (bool, error) {
 	switch strings.ToLower(strings.TrimSpace(s)) {
 	case "on", "true", "yes", "1":
@@ -18,12 +18,12 @@ func ParseBool(s string) (bool, error) {
 	case "off", "false", "no", "0":
 		return false, nil
 	default:
-		return false, errors.New("want true or false")
+		return false, errors.New("expected true or false")
 	}
 }
 
-// Truthy reads a value of JSON or YAML as Patroni reads a flag (row C-130).
-// What is nothing, zero or empty is no. So the text "false" is yes.
+// Truthy interprets a JSON or YAML value as Patroni interprets a flag (row C-130). Null, zero and empty values are
+// false, so the string "false" is true.
 func Truthy(v any) bool {
 	if n, ok := v.(json.Number); ok {
 		f, err := n.Float64()
@@ -36,7 +36,7 @@ func Truthy(v any) bool {
 	return r.IsValid() && !r.IsZero()
 }
 
-// SplitUnit takes "30 min" apart.
+// SplitUnit splits a value such as "30 min".
 func SplitUnit(s string) (number, unit string) {
 	s = strings.TrimSpace(s)
 	i := strings.IndexFunc(s, func(r rune) bool {
@@ -48,9 +48,9 @@ func SplitUnit(s string) (number, unit string) {
 	return s[:i], strings.TrimSpace(s[i:])
 }
 
-// ParseBytes reads a number of bytes, or a number with a unit of 1024. A bare number counts bare bytes.
+// ParseBytes parses a size with a binary unit. A number without a unit is multiplied by bare.
 func ParseBytes(s string, bare int64) (int64, error) {
-	bad := errors.New("want a size, e.g. 16777216 or 16MB")
+	bad := errors.New("expected a size, e.g. 16777216 or 16MB")
 	number, unit := SplitUnit(s)
 	scale := bare
 	switch strings.ToLower(unit) {
@@ -78,12 +78,12 @@ func ParseBytes(s string, bare int64) (int64, error) {
 // Longest bounds every duration. It is far above any sensible setting, and far below where arithmetic with time.Duration overflows.
 const Longest = 365 * 24 * time.Hour
 
-// ErrTooLong says that a duration is beyond Longest.
-var ErrTooLong = errors.New("want at most 365 days")
+// ErrTooLong is returned for a duration above Longest.
+var ErrTooLong = errors.New("expected at most 365 days")
 
-// ParseDuration reads a number of seconds, or a number with PostgreSQL's or Go's unit.
+// ParseDuration parses a number of seconds, or a number with a PostgreSQL or Go unit.
 func ParseDuration(s string) (time.Duration, error) {
-	bad := errors.New("want seconds, or a number with a unit, e.g. 10, 1.5 or 300ms")
+	bad := errors.New("expected seconds, or a number with a unit, e.g. 10, 1.5 or 300ms")
 	number, unit := SplitUnit(s)
 	var scale time.Duration
 	switch unit {

@@ -1,4 +1,4 @@
-# Every setting that pgha knows, with a value that works. Durations are seconds, or carry a unit.
+# Every setting that pgha supports, with a value that works. Durations are seconds, or carry a unit.
 
 scope: main                       # name of the cluster
 name: pg1                         # name of this member, unique in the cluster
@@ -71,7 +71,7 @@ bootstrap:                        # used once, by the member that initializes th
     check_timeline: false
     member_slots_ttl: 30min
     pgha:
-      failover_timeout: 700ms     # in the synchronous modes: how long a primary must be silent
+      failover_timeout: 700ms     # in the synchronous modes: how long a primary must be unresponsive
       failover_method: quorum            # quorum, time
     slots:
       archive_stream: {type: physical}
@@ -193,7 +193,7 @@ postgresql:
   custom_conf: /etc/postgresql/17/custom.conf
   pg_ctl_timeout: 60
   use_pg_rewind: true
-  rewind: []                      # pgha sets all that pg_rewind has
+  rewind: []                      # pgha sets the options of pg_rewind itself
   remove_data_directory_on_rewind_failure: false
   remove_data_directory_on_diverged_timelines: false
   use_unix_socket: true
@@ -223,14 +223,14 @@ pgha:
   state_dir: /var/lib/postgresql/17/main.pgha
   safety_margin: 1.6              # seconds; at least ttl/8 + 0.3
   network_fence: auto                # off, auto or required
-  heartbeat_log: false            # a line for each loop_wait, in Patroni's words
-  # The cluster's settings, where files are to say them: carried into /config whenever they change here.
+  heartbeat_log: false            # a line for each loop_wait, with Patroni's messages
+  # Cluster-wide settings, applied to /config whenever they change in this file.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
   # For pods of a StatefulSet, whose names are those of the members:
   # kubernetes: {role_label: role, leader_label_value: primary, follower_label_value: replica, proxy: pg-proxy}
   etcd:                           # a member of etcd that pgha runs in a process of its own
     enabled: true
-    managed_by: agent             # agent, or service: what starts it
+    managed_by: agent             # agent or service: its supervisor
     name: pg1
     data_dir: /var/lib/pgha/etcd
     listen_client: 10.0.0.1:2379

@@ -174,7 +174,7 @@ type WireFence string
 // Network fence modes.
 const (
 	WireFenceOff      WireFence = "off"
-	WireFenceAuto     WireFence = "auto"     // used if the kernel allows it
+	NetworkFenceAuto  WireFence = "auto"     // used if the kernel allows it
 	WireFenceRequired WireFence = "required" // required to become the leader
 )
 

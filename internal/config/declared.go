@@ -25,14 +25,14 @@ func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, er
 	if err != nil {
 		return nil, false, err
 	}
-	last, carried := map[string]any{}, false
+	last, applied := map[string]any{}, false
 	if section, ok := base[pghaSection].(map[string]any); ok {
 		if l, ok := section[keyDeclared].(map[string]any); ok {
-			last, carried = l, true
+			last, applied = l, true
 		}
 		delete(section, keyDeclared)
 	}
-	if carried && reflect.DeepEqual(last, want) {
+	if applied && reflect.DeepEqual(last, want) {
 		return doc, false, nil
 	}
 	withdraw(base, last, want)

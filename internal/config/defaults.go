@@ -33,7 +33,7 @@ func Default() *Config {
 		Watchdog: Watchdog{
 			Mode: WatchdogAutomatic, Device: "/dev/watchdog", SafetyMargin: 5 * time.Second, Driver: "default",
 		},
-		Pgha: Pgha{WireFence: WireFenceAuto, Etcd: EmbeddedEtcd{
+		Pgha: Pgha{WireFence: NetworkFenceAuto, Etcd: EmbeddedEtcd{
 			ManagedBy: ManagedByAgent, InitialClusterState: "new", InitialClusterToken: "pgha",
 			HeartbeatInterval: 100 * time.Millisecond, ElectionTimeout: 500 * time.Millisecond,
 		}, Kubernetes: Kubernetes{LeaderLabelValue: "primary", FollowerLabelValue: "replica"}},
@@ -53,7 +53,7 @@ func (c *Config) complete() {
 	for i, entry := range c.RestAPI.Allowlist {
 		c.RestAPI.Allowlist[i] = withoutNetmask(entry)
 	}
-	if standsAlone(c.RestAPI.Listen) {
+	if portOptional(c.RestAPI.Listen) {
 		c.RestAPI.Listen = withPort(c.RestAPI.Listen, portRestAPI)
 	}
 	c.RestAPI.ConnectAddress = cmp.Or(c.RestAPI.ConnectAddress, c.RestAPI.Listen)
@@ -63,7 +63,7 @@ func (c *Config) complete() {
 	}
 	c.Ctl.CACert = cmp.Or(c.Ctl.CACert, c.RestAPI.CAFile)
 	c.Watchdog.Mode = watchdogMode(c.Watchdog.Mode)
-	c.Pgha.WireFence = wireFence(c.Pgha.WireFence)
+	c.Pgha.WireFence = networkFence(c.Pgha.WireFence)
 	if b := c.Bootstrap; b != nil {
 		b.Method = cmp.Or(b.Method, "initdb")
 	}
@@ -85,9 +85,9 @@ func (c *Config) completePostgreSQL() {
 		c.Pgha.StateDir = cmp.Or(c.Pgha.StateDir, p.DataDir+".pgha")
 		p.Pgpass = cmp.Or(p.Pgpass, filepath.Join(c.Pgha.StateDir, "pgpass"))
 	}
-	_, said := c.Tags[tagNoSync]
+	_, reported := c.Tags[tagNoSync]
 	_, prefers := c.Tags[tagSyncPriority]
-	if !said && !prefers && pgoptions.Truthy(c.Tags[tagNoFailover]) && strings.ContainsAny(p.RecoveryConf["recovery_min_apply_delay"]+p.Parameters["recovery_min_apply_delay"], "123456789") {
+	if !reported && !prefers && pgoptions.Truthy(c.Tags[tagNoFailover]) && strings.ContainsAny(p.RecoveryConf["recovery_min_apply_delay"]+p.Parameters["recovery_min_apply_delay"], "123456789") {
 		// A delayed standby must not be a voter: voting would replay all WAL and defeat the delay.
 		c.Tags = maps.Clone(c.Tags)
 		c.Tags[tagNoSync] = true
@@ -109,10 +109,10 @@ func (c *Config) completeEmbeddedEtcd() {
 	}
 	e.ListenClient = cmp.Or(e.ListenClient, hostPort("127.0.0.1", portEtcd))
 	e.ListenPeer = cmp.Or(e.ListenPeer, hostPort("127.0.0.1", portEtcdPeer))
-	if standsAlone(e.ListenClient) {
+	if portOptional(e.ListenClient) {
 		e.ListenClient = withPort(e.ListenClient, portEtcd)
 	}
-	if standsAlone(e.ListenPeer) {
+	if portOptional(e.ListenPeer) {
 		e.ListenPeer = withPort(e.ListenPeer, portEtcdPeer)
 	}
 	e.AdvertiseClient = cmp.Or(e.AdvertiseClient, e.ListenClient)
@@ -236,7 +236,7 @@ func logLevel(s string) string {
 }
 
 // networkFence normalizes the mode. YAML parses an unquoted off as a boolean.
-func wireFence(w WireFence) WireFence {
+func networkFence(w WireFence) WireFence {
 	switch strings.ToLower(string(w)) {
 	case "off", "false", "no":
 		return WireFenceOff

@@ -110,11 +110,11 @@ func NamesStandbyCluster(text []byte) bool {
 
 // Defaults for keys that /config does not set.
 const (
-	defaultTTL          = 10 * time.Second
-	defaultLoopWait     = 3 * time.Second
-	defaultRetryTimeout = 3 * time.Second
-	defaultMaximumLag   = Bytes(1 << 20)
-	defaultSilence      = 700 * time.Millisecond
+	defaultTTL             = 10 * time.Second
+	defaultLoopWait        = 3 * time.Second
+	defaultRetryTimeout    = 3 * time.Second
+	defaultMaximumLag      = Bytes(1 << 20)
+	defaultFailoverTimeout = 700 * time.Millisecond
 )
 
 // initialDynamic returns the values that a new cluster's /config gets for keys missing from bootstrap.dcs. They are

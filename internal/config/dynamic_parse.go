@@ -49,7 +49,7 @@ func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
 	d := Dynamic{Raw: slices.Clone(text)}
 	r.timing(&d, pghaLimits())
 	r.cluster(&d)
-	r.takeover(&d)
+	r.failover(&d)
 	d.Slots, d.IgnoreSlots = r.slots(), append(r.ignoreSlots(), r.unclear...)
 	d.StandbyCluster = r.standbyCluster()
 	r.postgresql(&d.PostgreSQL)
@@ -94,7 +94,7 @@ func (d Dynamic) ForPatroniPeers() Dynamic {
 	}
 	r := &dynamicReader{values: m}
 	r.timing(&d, patroniLimits())
-	r.takeover(&d) // its limit depends on the ttl
+	r.failover(&d) // its limit depends on the ttl
 	return d
 }
 
@@ -152,7 +152,7 @@ func fitTiming(ttl, loop, retry time.Duration) (fittedTTL, fittedLoop, fittedRet
 
 func seconds(d time.Duration) int64 { return int64(d / time.Second) }
 
-func (r *dynamicReader) timingKey(key string, def, least, most time.Duration) time.Duration {
+func (r *dynamicReader) timingKey(key string, def, least, limit time.Duration) time.Duration {
 	v := r.values[key]
 	if v == nil {
 		return def
@@ -169,9 +169,9 @@ func (r *dynamicReader) timingKey(key string, def, least, most time.Duration) ti
 	case f < least.Seconds():
 		r.warn(key, "%s: using %d, the minimum", describeAny(v), seconds(least))
 		return least
-	case f > most.Seconds():
-		r.warn(key, "%s: using %d, the maximum", describeAny(v), seconds(most))
-		return most
+	case f > limit.Seconds():
+		r.warn(key, "%s: using %d, the maximum", describeAny(v), seconds(limit))
+		return limit
 	}
 	return time.Duration(f) * time.Second
 }
@@ -416,7 +416,7 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 // options removes the options that are not passed to the program. A clone without an invalid option is better than no
 // clone.
 func (r *dynamicReader) options(path string, list CommandOptions, program pgoptions.Program) CommandOptions {
-	pass, dropped, refused := list.judge(path, program, 0)
+	pass, dropped, refused := list.filter(path, program, 0)
 	for _, p := range dropped {
 		r.warn(p.Path, "option ignored: %s", p.Want)
 	}

@@ -13,21 +13,21 @@ const pghaSection = "pgha"
 
 // The settings of that section.
 const (
-	keySilence  = "failover_timeout"
-	keyTakeover = "failover_method"
+	keyFailoverTimeout = "failover_timeout"
+	keyFailoverMethod  = "failover_method"
 )
 
 // minFailoverTimeout prevents a voter from mistaking a load spike for the loss of the primary: it has to miss several
 // heartbeats in a row.
-const silenceFloor = 300 * time.Millisecond
+const minFailoverTimeout = 300 * time.Millisecond
 
 // maxFailoverTimeout returns the upper limit. Above half the ttl, a quorum failover would be little faster than waiting
 // for the lease.
-func silenceCeiling(ttl time.Duration) time.Duration { return ttl/2 - 100*time.Millisecond }
+func maxFailoverTimeout(ttl time.Duration) time.Duration { return ttl/2 - 100*time.Millisecond }
 
 // failover reads pgha.failover_timeout and pgha.failover_method. d.TTL must already be set.
-func (r *dynamicReader) takeover(d *Dynamic) {
-	d.TakeoverSilence, d.TakeoverTimeOnly = defaultSilence, false
+func (r *dynamicReader) failover(d *Dynamic) {
+	d.TakeoverSilence, d.TakeoverTimeOnly = defaultFailoverTimeout, false
 	v := r.values[pghaSection]
 	if v == nil {
 		return
@@ -37,9 +37,9 @@ func (r *dynamicReader) takeover(d *Dynamic) {
 		r.fatal = append(r.fatal, Problem{Path: pghaSection, Value: describeAny(v), Want: "expected a mapping"})
 		return
 	}
-	d.TakeoverSilence = r.silence(section[keySilence], d.TTL)
-	d.TakeoverTimeOnly = r.timeOnly(section[keyTakeover])
-	known := []string{keySilence, keyTakeover, keyDeclared}
+	d.TakeoverSilence = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
+	d.TakeoverTimeOnly = r.timeOnly(section[keyFailoverMethod])
+	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared}
 	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {
 			continue
@@ -50,23 +50,23 @@ func (r *dynamicReader) takeover(d *Dynamic) {
 	}
 }
 
-func (r *dynamicReader) silence(v any, ttl time.Duration) time.Duration {
-	path := join(pghaSection, keySilence)
+func (r *dynamicReader) failoverTimeout(v any, ttl time.Duration) time.Duration {
+	path := join(pghaSection, keyFailoverTimeout)
 	if v == nil {
-		return defaultSilence
+		return defaultFailoverTimeout
 	}
 	d, err := pgoptions.ParseDuration(textOf(v))
 	if _, isBool := v.(bool); err != nil || isBool {
-		r.warn(path, "%s: expected a number of seconds, or a time such as 700ms; using %s", describeAny(v), defaultSilence)
-		return defaultSilence
+		r.warn(path, "%s: expected a number of seconds, or a time such as 700ms; using %s", describeAny(v), defaultFailoverTimeout)
+		return defaultFailoverTimeout
 	}
-	if d < silenceFloor {
-		r.warn(path, "%s: using %s, the minimum", describeAny(v), silenceFloor)
-		return silenceFloor
+	if d < minFailoverTimeout {
+		r.warn(path, "%s: using %s, the minimum", describeAny(v), minFailoverTimeout)
+		return minFailoverTimeout
 	}
-	if most := silenceCeiling(ttl); d > most {
-		r.warn(path, "%s: using %s, the maximum with a ttl of %d s", describeAny(v), most, seconds(ttl))
-		return most
+	if limit := maxFailoverTimeout(ttl); d > limit {
+		r.warn(path, "%s: using %s, the maximum with a ttl of %d s", describeAny(v), limit, seconds(ttl))
+		return limit
 	}
 	return d
 }
@@ -80,6 +80,6 @@ func (r *dynamicReader) timeOnly(v any) bool {
 	}
 	// The author may rely on there being no failover before the lease expires, so keep the current configuration
 	// instead of guessing.
-	r.fatal = append(r.fatal, Problem{Path: join(pghaSection, keyTakeover), Value: describeAny(v), Want: "expected quorum or time"})
+	r.fatal = append(r.fatal, Problem{Path: join(pghaSection, keyFailoverMethod), Value: describeAny(v), Want: "expected quorum or time"})
 	return false
 }

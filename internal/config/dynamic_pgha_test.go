@@ -11,10 +11,10 @@ import (
 func TestParseDynamic_FailoverSettings(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct {
-		name, text string
-		silence    time.Duration
-		timeOnly   bool
-		warning    string // prefix of the warning
+		name, text      string
+		failoverTimeout time.Duration
+		timeOnly        bool
+		warning         string // prefix of the warning
 	}{
 		{"nothing given", `{}`, 700 * ms, false, ""},
 		{"null is not given", `{"pgha":null}`, 700 * ms, false, ""},
@@ -41,8 +41,8 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			d, warnings := parseOK(t, tt.text)
-			if d.TakeoverSilence != tt.silence || d.TakeoverTimeOnly != tt.timeOnly {
-				t.Errorf("got %s, time only %v, want %s, %v", d.TakeoverSilence, d.TakeoverTimeOnly, tt.silence, tt.timeOnly)
+			if d.TakeoverSilence != tt.failoverTimeout || d.TakeoverTimeOnly != tt.timeOnly {
+				t.Errorf("got %s, time only %v, want %s, %v", d.TakeoverSilence, d.TakeoverTimeOnly, tt.failoverTimeout, tt.timeOnly)
 			}
 			switch {
 			case tt.warning == "" && len(warnings) > 0, tt.warning != "" && len(warnings) != 1:
@@ -50,7 +50,7 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 			case tt.warning != "" && !strings.HasPrefix(warnings[0].String(), tt.warning):
 				t.Errorf("got warning %q, want %q", warnings[0], tt.warning)
 			}
-			if d.TakeoverSilence < silenceFloor || d.TakeoverSilence >= d.TTL/2 {
+			if d.TakeoverSilence < minFailoverTimeout || d.TakeoverSilence >= d.TTL/2 {
 				t.Errorf("failover timeout %s is not below half of the ttl %s", d.TakeoverSilence, d.TTL)
 			}
 		})

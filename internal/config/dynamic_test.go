@@ -164,8 +164,8 @@ func TestParseDynamic_PermanentSlots(t *testing.T) {
 			t.Errorf("%s: %+v, %v", text, d.Slots, warnings)
 		}
 		// An invalid definition may refer to a slot that is in use.
-		if spared := slices.Contains(d.IgnoreSlots, SlotPattern{Name: "s"}); spared != (want.Name == "") {
-			t.Errorf("%s: ignored: %t", text, spared)
+		if nonessential := slices.Contains(d.IgnoreSlots, SlotPattern{Name: "s"}); nonessential != (want.Name == "") {
+			t.Errorf("%s: ignored: %t", text, nonessential)
 		}
 	}
 	if d, _ := parseOK(t, `{"slots": ["s"]}`); !slices.Contains(d.IgnoreSlots, SlotPattern{}) {

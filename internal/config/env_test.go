@@ -160,7 +160,7 @@ func TestLoad_MissingFileUsesEnvironment(t *testing.T) {
 	if c.Name != "a" {
 		t.Errorf("got name %q, want a", c.Name)
 	}
-	if _, err := Load("", nil); err == nil || !strings.Contains(err.Error(), "empty") {
+	if _, err := Load("", nil); err == nil || !strings.Contains(err.Error(), "no configuration found") {
 		t.Errorf("nothing at all: got %v", err)
 	}
 }

@@ -17,13 +17,13 @@ type harmful struct {
 
 func harmfulGUCs() []harmful {
 	on := func(v string) bool { b, err := pgoptions.ParseBool(v); return err == nil && b }
-	longer := func(most, unit time.Duration) func(string) bool {
+	longer := func(limit, unit time.Duration) func(string) bool {
 		return func(v string) bool {
 			if n, err := parseInt(v); err == nil {
-				return n > int64(most/unit)
+				return n > int64(limit/unit)
 			}
 			d, err := pgoptions.ParseDuration(v)
-			return d > most || errors.Is(err, pgoptions.ErrTooLong) // too large to parse
+			return d > limit || errors.Is(err, pgoptions.ErrTooLong) // too large to parse
 		}
 	}
 	tiny := func(v string) bool { // for a time in milliseconds, where 0 disables the timeout

@@ -170,19 +170,19 @@ func checkMethodOption(kind, method, name, value string) error {
 // comma.
 func accessWords(line string) (words []string) {
 	var word strings.Builder
-	quoted, begun, list := false, false, false
+	quoted, inToken, list := false, false, false
 	end := func() {
-		if begun {
+		if inToken {
 			words = append(words, word.String())
 		}
 		word.Reset()
-		begun = false
+		inToken = false
 	}
 	for _, c := range line {
 		blank := c == ' ' || c == '\t'
 		switch {
 		case c == '"':
-			quoted, begun, list = !quoted, true, false
+			quoted, inToken, list = !quoted, true, false
 		case quoted:
 			word.WriteRune(c)
 		case c == '#':
@@ -192,7 +192,7 @@ func accessWords(line string) (words []string) {
 		case blank:
 			end()
 		default:
-			begun, list = true, c == ','
+			inToken, list = true, c == ','
 			word.WriteRune(c)
 		}
 	}

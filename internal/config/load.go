@@ -206,11 +206,11 @@ func mergeEnvironment(root *node, environ []string) []Warning {
 // problems.
 func (c *Config) without(found Problems) (fatal Problems) {
 	for _, p := range found {
-		if !spared(p.Path) {
+		if !nonessential(p.Path) {
 			fatal = append(fatal, p)
 			continue
 		}
-		c.spare(p.Path)
+		c.resetToDefault(p.Path)
 		p.Want += "; using the default"
 		c.Mistakes = append(c.Mistakes, p)
 	}

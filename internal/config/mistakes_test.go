@@ -50,7 +50,7 @@ func put(t *testing.T, mark, lines string) string {
 
 // Common mistakes in long-lived files do not prevent a start, and are reported with a remedy.
 func TestParse_CommonMistakesAreReported(t *testing.T) {
-	for _, c := range []struct{ mark, lines, says string }{
+	for _, c := range []struct{ mark, lines, message string }{
 		{"restapi", "username: admin\npassword: x", "restapi.username: unknown key: it belongs under restapi.authentication"},
 		{"restapi", "verify_client: optional", "has no effect without restapi.certfile"},
 		{"restapi", "server_tokens: Nothing", "restapi.server_tokens: \"nothing\": expected original, productonly or minimal; using the default"},
@@ -84,7 +84,7 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 		{"postgresql", "data_dir: /data/pg", "data_dir: given twice, first at file:22, and the last one applies"},
 		{"authentication", "pg_rewind: {username: rewinder, password: x}", "postgresql.authentication.pg_rewind: unknown key: did you mean rewind?"},
 		{"authentication", "rewind:", ""},
-		{"bootstrap", "initdb: [{encoding: UTF-9}, {local: de_DE}]", "bootstrap.initdb.encoding: \"UTF-9\": expected an encoding"},
+		{"bootstrap", "initdb: [{encoding: UTF-9}, {local: de_DE}]", "bootstrap.initdb.encoding: \"UTF-9\": expected a server encoding"},
 		{"bootstrap", "pg_hba: [host all all 10.0.0.0/8]", "bootstrap.pg_hba: \"host all all 10.0.0.0/8\": expected host DATABASE"},
 		{"bootstrap", "postgresql: {parameters: {work_mem: 1MB}}", "bootstrap.postgresql: unknown key: it belongs under bootstrap.dcs"},
 		{"restapi", "verify_client: false", ""},
@@ -130,16 +130,16 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 			if err != nil {
 				t.Fatalf("does not start:\n%v", err)
 			}
-			said := slices.Clone(got.Ignored)
+			reported := slices.Clone(got.Ignored)
 			for _, m := range got.Mistakes {
-				said = append(said, m.Error())
+				reported = append(reported, m.Error())
 			}
 			for _, w := range got.Warnings {
-				said = append(said, w.String())
+				reported = append(reported, w.String())
 			}
-			all := strings.Join(said, "\n")
-			if c.says == "" && all != "" || !strings.Contains(all, c.says) {
-				t.Errorf("got:\n%s\nwant: %s", all, c.says)
+			all := strings.Join(reported, "\n")
+			if c.message == "" && all != "" || !strings.Contains(all, c.message) {
+				t.Errorf("got:\n%s\nwant: %s", all, c.message)
 			}
 			if err := got.Validate(); err != nil {
 				t.Errorf("started, and is not valid: %v", err)
@@ -150,7 +150,7 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 
 // These would change the location of data, keys or permissions, or could never start a server or complete a clone.
 func TestParse_FatalMistakes(t *testing.T) {
-	for _, c := range []struct{ mark, lines, says string }{
+	for _, c := range []struct{ mark, lines, message string }{
 		{"top", "citus: {group: 1, database: app}", "pgha does not support Citus"},
 		{"top", "etcd: {hosts: 10.0.0.7:2379}", "etcd: with this section Patroni uses etcd's v2 API"},
 		{"top", "postgresql: {data_dir: data, listen: 10.0.0.1, connect_address: 10.0.0.1}", "postgresql.data_dir: \"data\": expected an absolute path"}, // and it is given twice
@@ -172,8 +172,8 @@ func TestParse_FatalMistakes(t *testing.T) {
 		{"postgresql", "pg_hba: [local all all]", "expected local DATABASE USER METHOD"},
 	} {
 		t.Run(c.mark+" "+c.lines, func(t *testing.T) {
-			if _, err := Parse("file", []byte(put(t, c.mark, c.lines)), nil); err == nil || !strings.Contains(err.Error(), c.says) {
-				t.Errorf("got: %v\nwant: %s", err, c.says)
+			if _, err := Parse("file", []byte(put(t, c.mark, c.lines)), nil); err == nil || !strings.Contains(err.Error(), c.message) {
+				t.Errorf("got: %v\nwant: %s", err, c.message)
 			}
 		})
 	}

@@ -77,8 +77,8 @@ func misplacedParameter(name string) string {
 	if _, options := fields(reflect.ValueOf(&PostgresOptions{}).Elem()); slices.Contains(options, name) {
 		return "not a PostgreSQL parameter: it belongs under postgresql"
 	}
-	const slip = 2
-	if near := nearest(name, strings.Fields(gucNames)); near != "" && distance(name, near) <= slip {
+	const maxTypos = 2
+	if near := nearest(name, strings.Fields(gucNames)); near != "" && distance(name, near) <= maxTypos {
 		return "not a PostgreSQL parameter: did you mean " + near + "?"
 	}
 	return ""
@@ -140,7 +140,7 @@ func walkKeys(section string, typ reflect.Type, f func(section, key string)) {
 
 // nonessential reports whether an invalid value at path is replaced by its default. No data depends on these settings,
 // and Patroni also runs with such a file. docs/reference/configuration.md lists the settings that are rejected instead.
-func spared(path string) bool {
+func nonessential(path string) bool {
 	for _, p := range []string{
 		"log", "watchdog", "ctl.insecure", "restapi.server_tokens", "restapi.http_extra_headers", "restapi.https_extra_headers",
 		"postgresql.pg_ctl_timeout", "postgresql.callbacks", "postgresql.use_unix_socket", "postgresql.use_unix_socket_repl",
@@ -155,7 +155,7 @@ func spared(path string) bool {
 }
 
 // resetToDefault resets the setting at path.
-func (c *Config) spare(path string) {
+func (c *Config) resetToDefault(path string) {
 	into, from := addressable(c), addressable(Default())
 	for key := range strings.SplitSeq(path, ".") {
 		if into.Kind() == reflect.Map { // tags

@@ -150,7 +150,7 @@ type CommandOptions []pgoptions.Option
 func (c *Config) ForVersion(major int) {
 	v := &validator{c: c}
 	check := func(path string, list CommandOptions, program pgoptions.Program) {
-		_, _, refused := list.judge(path, program, major)
+		_, _, refused := list.filter(path, program, major)
 		for _, p := range refused {
 			p.Origin = v.origin(path)
 			v.mistake(p)
@@ -165,7 +165,7 @@ func (c *Config) ForVersion(major int) {
 
 // filter returns the options that are passed to a program, and the reasons for dropping or refusing the others. major
 // is the program's version, or zero if it is unknown.
-func (o CommandOptions) judge(path string, program pgoptions.Program, major int) (pass CommandOptions, dropped, refused Problems) {
+func (o CommandOptions) filter(path string, program pgoptions.Program, major int) (pass CommandOptions, dropped, refused Problems) {
 	out := program.Judge(o, major)
 	if o != nil {
 		pass = CommandOptions{} // an empty list in the file overrides the one in /config

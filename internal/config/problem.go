@@ -72,9 +72,9 @@ func (w Warning) String() string {
 
 // quoteValue quotes a value for a message, and truncates it in case a whole file ended up in one setting.
 func quoteValue(s string) string {
-	const most = 80
-	if runes := []rune(s); len(runes) > most {
-		s = string(runes[:most]) + "…"
+	const limit = 80
+	if runes := []rune(s); len(runes) > limit {
+		s = string(runes[:limit]) + "…"
 	}
 	return strconv.Quote(s)
 }

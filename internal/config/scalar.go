@@ -95,7 +95,7 @@ func splitListen(s string, defaultPort int) (hosts []string, port int, err error
 	parts := strings.Split(s, ",")
 	for i, part := range parts {
 		fallback := defaultPort
-		if i == len(parts)-1 && !standsAlone(part) {
+		if i == len(parts)-1 && !portOptional(part) {
 			fallback = 0
 		} else if i < len(parts)-1 {
 			fallback = portPostgreSQL // a placeholder: only the last part has the port
@@ -112,7 +112,7 @@ func splitListen(s string, defaultPort int) (hosts []string, port int, err error
 
 // portOptional reports whether the port of an address may be omitted. A bare name requires one, because it is more
 // often a mistake than a host to listen on.
-func standsAlone(s string) bool {
+func portOptional(s string) bool {
 	s = strings.Trim(strings.TrimSpace(s), "[]")
 	if s == "*" || s == "localhost" {
 		return true

@@ -14,7 +14,7 @@ import (
 )
 
 // secretHolder has secrets in every kind of field.
-type dressed struct {
+type secretHolder struct {
 	Public  Secret
 	Pointer *Secret
 	List    []Secret
@@ -24,7 +24,7 @@ type dressed struct {
 
 func TestSecret_NeverPrinted(t *testing.T) {
 	s := NewSecret("hunter2")
-	v := dressed{Public: s, Pointer: &s, List: []Secret{s}, Map: map[string]Secret{"a": s}, hidden: s}
+	v := secretHolder{Public: s, Pointer: &s, List: []Secret{s}, Map: map[string]Secret{"a": s}, hidden: s}
 	cfg := Default()
 	cfg.RestAPI.Authentication = Credentials{Username: "admin", Password: s}
 	var printed []string

@@ -25,8 +25,8 @@ type Tags map[string]any
 // Published returns the tags as they are published (C-129). A false tag is omitted, unless it overrides a priority tag.
 func (t Tags) Published() map[string]any {
 	out := maps.Clone(map[string]any(t))
-	dropFalse := func(name, unlessBeside string) {
-		if _, beside := t[unlessBeside]; beside || pgoptions.Truthy(t[name]) {
+	dropFalse := func(name, unlessWith string) {
+		if _, present := t[unlessWith]; present || pgoptions.Truthy(t[name]) {
 			return
 		}
 		delete(out, name)

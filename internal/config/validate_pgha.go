@@ -86,7 +86,7 @@ func (v *validator) directories() {
 		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members", quoteValue(p.Pgpass))
 	}
 	v.outside("pgha.state_dir", g.StateDir, data, "postgresql.data_dir")
-	if !slices.Contains([]WireFence{WireFenceOff, WireFenceAuto, WireFenceRequired}, g.WireFence) {
+	if !slices.Contains([]WireFence{WireFenceOff, NetworkFenceAuto, WireFenceRequired}, g.WireFence) {
 		v.bad("pgha.network_fence", string(g.WireFence), "expected auto, off or required")
 	}
 	if g.SafetyMargin != 0 {

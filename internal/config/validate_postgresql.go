@@ -123,7 +123,7 @@ func (v *validator) hba(path string, lines []string) {
 // options reduces a list to the options that the program gets. Dropped options are recorded as ignored, and invalid
 // ones as errors.
 func (v *validator) options(path string, list *CommandOptions, program pgoptions.Program) {
-	pass, dropped, refused := list.judge(path, program, 0)
+	pass, dropped, refused := list.filter(path, program, 0)
 	*list = pass
 	for _, p := range dropped {
 		v.c.Ignored = append(v.c.Ignored, p.Path+": "+p.Want)
@@ -140,7 +140,7 @@ func (v *validator) options(path string, list *CommandOptions, program pgoptions
 // bootstrap.
 func (v *validator) initOptions(list CommandOptions) {
 	const path = "bootstrap.initdb"
-	_, dropped, refused := list.judge(path, pgoptions.InitDB(), 0)
+	_, dropped, refused := list.filter(path, pgoptions.InitDB(), 0)
 	for _, p := range dropped {
 		if text := p.Path + ": " + p.Want; !slices.Contains(v.c.Ignored, text) {
 			v.c.Ignored = append(v.c.Ignored, text)

@@ -51,14 +51,14 @@ type Program struct {
 
 // row describes one option. A nil check accepts any value.
 type row struct {
-	name  string
-	short string // its one-letter form, which is not accepted in the file
-	since int    // the first version that has it, or zero for all
-	takes string // description of its value, or empty for a flag
-	check func(string) error
-	drop  string // why it is not passed on
-	spare bool   // an invalid value is dropped instead of refused
-	never string // why it cannot work
+	name     string
+	short    string // its one-letter form, which is not accepted in the file
+	since    int    // the first version that has it, or zero for all
+	takes    string // description of its value, or empty for a flag
+	check    func(string) error
+	drop     string // why it is not passed on
+	optional bool   // an invalid value is dropped instead of refused
+	never    string // why it cannot work
 }
 
 // Reasons that several options share.
@@ -76,8 +76,8 @@ func (p Program) Judge(given []Option, major int) Outcome {
 	var out Outcome
 	for _, g := range given {
 		g.Name = strings.TrimLeft(strings.TrimSpace(g.Name), "-")
-		o, drop, refuse := p.judge(g, major)
-		if refuse != "" && slices.ContainsFunc(p.rows, func(r row) bool { return r.name == g.Name && r.spare }) {
+		o, drop, refuse := p.classify(g, major)
+		if refuse != "" && slices.ContainsFunc(p.rows, func(r row) bool { return r.name == g.Name && r.optional }) {
 			drop, refuse = refuse, ""
 		}
 		switch {
@@ -103,7 +103,7 @@ func Has(list []Option, name string) bool {
 	return slices.ContainsFunc(list, func(o Option) bool { return o.Name == name })
 }
 
-func (p Program) judge(g Option, major int) (o Option, drop, refuse string) {
+func (p Program) classify(g Option, major int) (o Option, drop, refuse string) {
 	i := slices.IndexFunc(p.rows, func(r row) bool { return r.name == g.Name })
 	if i < 0 {
 		return o, "", p.unknown(g.Name)

@@ -13,7 +13,7 @@ func BaseBackup() Program {
 		{name: "wal-method", short: "X", takes: "METHOD", drop: whyOurs},
 		{name: "xlog-method", takes: "METHOD", drop: whyOurs},
 		{name: "gzip", short: "z", drop: "a data directory cannot be compressed; use compress: server-gzip to compress the transfer"},
-		{name: "compress", short: "Z", takes: "server-gzip", since: 15, check: compression, spare: true},
+		{name: "compress", short: "Z", takes: "server-gzip", since: 15, check: compression, optional: true},
 		{name: "checkpoint", short: "c", takes: "fast or spread", check: oneOf("fast", "spread")},
 		{name: "create-slot", short: "C", drop: whyOurs},
 		{name: "slot", short: "S", takes: "NAME", drop: whyOurs},

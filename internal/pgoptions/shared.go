@@ -73,13 +73,13 @@ func mustBeOn(s string) (string, error) {
 }
 
 // maxBackends is PostgreSQL's limit for parameters that are sized by the number of backends.
-const mostSlots = 262143
+const maxBackends = 262143
 
 func atLeast(least int64) func(string) (string, error) {
 	return func(s string) (string, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
-		if err != nil || n < least || n > mostSlots {
-			return "", fmt.Errorf("expected a number from %d to %d", least, mostSlots)
+		if err != nil || n < least || n > maxBackends {
+			return "", fmt.Errorf("expected a number from %d to %d", least, maxBackends)
 		}
 		return strconv.FormatInt(n, 10), nil
 	}

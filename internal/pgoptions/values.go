@@ -20,7 +20,7 @@ func absolute(s string) error {
 
 // maxRate accepts a number of kB/s, optionally with the suffix k or M.
 func maxRate(s string) error {
-	const least, most = 32, 1 << 20
+	const least, limit = 32, 1 << 20
 	m := regexp.MustCompile(`^(\d+(?:\.\d*)?|\.\d+)\s*([kM]?)$`).FindStringSubmatch(s)
 	if m == nil {
 		return errors.New("expected a number of kB/s, or one with k or M, e.g. 100M")
@@ -29,8 +29,8 @@ func maxRate(s string) error {
 	if m[2] == "M" {
 		rate *= 1024
 	}
-	if err != nil || rate < least || rate >= most+1 {
-		return fmt.Errorf("expected from %dk to %dM", least, most/1024)
+	if err != nil || rate < least || rate >= limit+1 {
+		return fmt.Errorf("expected from %dk to %dM", least, limit/1024)
 	}
 	return nil
 }
@@ -50,8 +50,8 @@ func compression(s string) error {
 		return nil
 	}
 	method, detail, _ := strings.Cut(s, ":")
-	most := map[string]int{"server-gzip": 9, "server-lz4": 12, "server-zstd": 22}[method]
-	if most == 0 {
+	limit := map[string]int{"server-gzip": 9, "server-lz4": 12, "server-zstd": 22}[method]
+	if limit == 0 {
 		return errors.New("expected server-gzip, server-lz4 or server-zstd, because the result must be a plain directory")
 	}
 	if detail == "" {
@@ -68,11 +68,11 @@ func compression(s string) error {
 			key, n, err, given = "level", bare, nil, true
 		}
 		switch {
-		case key == "level" && err == nil && n >= 1 && n <= most:
+		case key == "level" && err == nil && n >= 1 && n <= limit:
 		case key == "workers" && err == nil && n >= 0 && method == "server-zstd":
 		case key == "long" && method == "server-zstd" && (!given || notBool == nil):
 		default:
-			return fmt.Errorf("expected a level from 1 to %d after the colon, e.g. %s:1", most, method)
+			return fmt.Errorf("expected a level from 1 to %d after the colon, e.g. %s:1", limit, method)
 		}
 	}
 	return nil
@@ -80,9 +80,9 @@ func compression(s string) error {
 
 // label limits the length to leave space for pgha's suffix.
 func label(s string) error {
-	const most = 800
-	if len(s) > most {
-		return fmt.Errorf("expected at most %d characters", most)
+	const limit = 800
+	if len(s) > limit {
+		return fmt.Errorf("expected at most %d characters", limit)
 	}
 	return nil
 }

@@ -15,8 +15,8 @@ func noted(c *config.Config) []string {
 	return notes
 }
 
-// What we give people to start from must be accepted by the agent, without a warning.
-func TestExamplesAreValidConfigurations(t *testing.T) {
+// The agent must accept the shipped examples without a warning.
+func TestExamples_AreValid(t *testing.T) {
 	for _, name := range []string{"a", "b", "c"} {
 		got, err := config.Load("examples/"+name+".yml", nil)
 		if err != nil {
@@ -24,7 +24,7 @@ func TestExamplesAreValidConfigurations(t *testing.T) {
 			continue
 		}
 		if notes := noted(got); got.Name != name || len(notes) > 0 {
-			t.Errorf("examples/%s.yml: name %q, notes %q", name, got.Name, notes)
+			t.Errorf("examples/%s.yml: name %q, warnings %q", name, got.Name, notes)
 		}
 		if endpoints := got.Etcd3.Endpoints(); len(endpoints) != 3 {
 			t.Errorf("examples/%s.yml: etcd endpoints %q", name, endpoints)
@@ -32,7 +32,7 @@ func TestExamplesAreValidConfigurations(t *testing.T) {
 	}
 }
 
-func TestExampleInTheReadmeIsAValidConfiguration(t *testing.T) {
+func TestReadmeExample_IsValid(t *testing.T) {
 	_, text, _ := strings.Cut(readFile(t, "../README.md"), "```yaml\n")
 	text, _, found := strings.Cut(text, "```")
 	if !found {
@@ -43,15 +43,15 @@ func TestExampleInTheReadmeIsAValidConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	if notes := noted(got); len(notes) > 0 {
-		t.Errorf("notes %q", notes)
+		t.Errorf("unexpected warnings: %q", notes)
 	}
 	if endpoints := got.Etcd3.Endpoints(); len(endpoints) != 3 {
 		t.Errorf("etcd endpoints %q", endpoints)
 	}
 }
 
-// The file inside the image is complete only with what the entrypoint makes of the environment.
-func TestImageIsConfiguredByItsEntrypoint(t *testing.T) {
+// The configuration file in the image is complete only together with the variables that the entrypoint sets.
+func TestImageConfig_IsCompletedByEntrypoint(t *testing.T) {
 	stdout, stderr, status := runEntrypoint(t,
 		"PATRONI_NAME=a", "POSTGRES_USER=admin", "POSTGRES_PASSWORD=x", "PATRONI_REPLICATION_PASSWORD=y",
 		"PATRONI_RESTAPI_USERNAME=pgha", "PATRONI_RESTAPI_PASSWORD_FILE="+secretFile(t, "z"))
@@ -63,20 +63,20 @@ func TestImageIsConfiguredByItsEntrypoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	if notes := noted(got); len(notes) > 0 {
-		t.Errorf("notes %q", notes)
+		t.Errorf("unexpected warnings: %q", notes)
 	}
 	if got.PostgreSQL.ConnectAddress != "a:5432" || got.RestAPI.ConnectAddress != "a:8008" {
 		t.Errorf("addresses %q, %q", got.PostgreSQL.ConnectAddress, got.RestAPI.ConnectAddress)
 	}
 	if auth := got.RestAPI.Authentication; auth.Username != "pgha" || auth.Password.Reveal() != "z" {
-		t.Errorf("REST credentials of %q, set: %t", auth.Username, auth.IsSet())
+		t.Errorf("REST API user = %q, credentials set = %t", auth.Username, auth.IsSet())
 	}
 	if user := got.PostgreSQL.Authentication.Superuser.Username; user != "admin" {
 		t.Errorf("superuser %q", user)
 	}
 }
 
-func TestComposeEtcdFilesAreValidConfigurations(t *testing.T) {
+func TestComposeEtcdConfig_IsValid(t *testing.T) {
 	for _, name := range []string{"etcd1", "etcd2", "etcd3"} {
 		got, err := config.LoadClient("compose/"+name+".yml", nil)
 		if err != nil {

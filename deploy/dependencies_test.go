@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// A dependency without a reason is one too many: docs/decisions names each and why it is there.
-func TestEveryDirectDependencyHasAReason(t *testing.T) {
+// The decision record must give a reason for each direct dependency, and for no other module.
+func TestDependencies_AreDocumented(t *testing.T) {
 	reasons := readFile(t, "../docs/decisions/0007-direct-dependencies.md")
 	direct := map[string]bool{}
 	inRequire := false
@@ -27,7 +27,7 @@ func TestEveryDirectDependencyHasAReason(t *testing.T) {
 	}
 	for module := range direct {
 		if !strings.Contains(reasons, "`"+module+"`") {
-			t.Errorf("no reason is given for %s", module)
+			t.Errorf("the decision record does not list %s", module)
 		}
 	}
 	for line := range strings.Lines(reasons) {
@@ -37,7 +37,7 @@ func TestEveryDirectDependencyHasAReason(t *testing.T) {
 		}
 		for i, module := range strings.Split(cells[1], "`") {
 			if i%2 == 1 && strings.Contains(module, "/") && !direct[module] {
-				t.Errorf("a reason is given for %s, which is no direct dependency", module)
+				t.Errorf("the decision record lists %s, which is not a direct dependency", module)
 			}
 		}
 	}

@@ -1,8 +1,6 @@
-// Package deploy holds no program: it is the folder of what pgha is installed with, and of the
-// tests that read those files.
+// Package deploy contains the files with which pgha is installed, and their tests. It has no code.
 //
-// The HAProxy configuration is run against stand-ins of the members. The entrypoint of the image is
-// run against a stand-in of the agent. The unit files, the compose file and the Dockerfile are only
-// parsed and cross-checked: starting them needs a systemd and a container engine. `make image-test`
-// builds the image and runs it, alone and by the compose file.
+// The HAProxy configuration is tested against fake members, and the image's entrypoint against a stub agent. The
+// systemd units, the compose file and the Dockerfile are only parsed and cross-checked here. `make image-test` runs the
+// image and the compose file, and `make package-test` runs the units.
 package deploy

@@ -13,10 +13,10 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// logLine is the agent's default line, by which the entrypoint's messages are collected too.
+// logLine matches the agent's default log format, which the entrypoint uses too, so that one log parser handles both.
 var logLine = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (INFO|WARNING|ERROR): entrypoint: `)
 
-// stub writes a program that says how it was called.
+// stub writes an executable shell script that replaces a program.
 func stub(t *testing.T, dir, name, script string) {
 	t.Helper()
 	if err := pgtest.WriteProgram(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script)); err != nil {
@@ -24,8 +24,7 @@ func stub(t *testing.T, dir, name, script string) {
 	}
 }
 
-// runEntrypoint runs the entrypoint with a stand-in for the agent, which prints its arguments and
-// its environment.
+// runEntrypoint runs the entrypoint with a stub agent that prints its arguments and environment.
 func runEntrypoint(t *testing.T, environment ...string) (stdout, stderr string, status int) {
 	t.Helper()
 	return runEntrypointWith(t, []string{"/etc/pgha/pgha.yml"}, environment...)
@@ -45,7 +44,7 @@ func runEntrypointWith(t *testing.T, args []string, environment ...string) (stdo
 	err := cmd.Run()
 	for line := range strings.Lines(errOut.String()) {
 		if !logLine.MatchString(line) {
-			t.Errorf("not in the format of the agent's log: %q", line)
+			t.Errorf("line is not in the agent's log format: %q", line)
 		}
 	}
 	if exit := new(exec.ExitError); errors.As(err, &exit) {
@@ -66,10 +65,10 @@ func secretFile(t *testing.T, secret string) string {
 	return path
 }
 
-// A password in the user's own file is not known here, so the interface's secret cannot be made of it. The image starts all the
-// same, since a network may see to that, but says so.
-func TestEntrypointNamesAnOpenInterface(t *testing.T) {
-	const warning = "who reaches port 8008 may switch over"
+// The entrypoint cannot derive the REST API password from a superuser password in a mounted file. The container still
+// starts, because the network may be protected, but it logs a warning.
+func TestEntrypoint_WarnsAboutUnauthenticatedAPI(t *testing.T) {
+	const warning = "the REST API has no authentication"
 	own := filepath.Join(t.TempDir(), "own.yml")
 	if err := os.WriteFile(own, []byte("name: x\npostgresql:\n  superuser: {password: x}\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -79,14 +78,14 @@ func TestEntrypointNamesAnOpenInterface(t *testing.T) {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}
 	if strings.Contains(stdout, "PATRONI_NAME") {
-		t.Errorf("what the file says is overruled:\n%s", stdout)
+		t.Errorf("a default overrides a setting in the file:\n%s", stdout)
 	}
 	if _, stderr, _ := runEntrypoint(t, "POSTGRES_PASSWORD=x"); strings.Contains(stderr, warning) {
 		t.Errorf("stderr %q", stderr)
 	}
 }
 
-func TestEntrypointFillsInTheEnvironment(t *testing.T) {
+func TestEntrypoint_SetsDefaults(t *testing.T) {
 	secret := secretFile(t, "p'a$(id)\"ss word")
 	tests := []struct {
 		name        string
@@ -95,7 +94,7 @@ func TestEntrypointFillsInTheEnvironment(t *testing.T) {
 		absent      []string
 	}{
 		{
-			name:        "name and addresses are those of the container",
+			name:        "name and addresses default to the host name",
 			environment: []string{"POSTGRES_PASSWORD=x"},
 			want: []string{
 				"args=/etc/pgha/pgha.yml", "PATRONI_NAME=box",
@@ -107,39 +106,39 @@ func TestEntrypointFillsInTheEnvironment(t *testing.T) {
 			absent: []string{"PATRONI_RESTAPI_PASSWORD=x", "PGHA_EMBEDDED_ETCD_ENABLED"},
 		},
 		{
-			name:        "an address of its own wins over the host name",
+			name:        "PGHA_ADDRESS overrides the host name",
 			environment: []string{"PGHA_ADDRESS=10.1.2.3", "PATRONI_NAME=a", "POSTGRES_PASSWORD=x"},
 			want:        []string{"PATRONI_NAME=a", "PATRONI_POSTGRESQL_CONNECT_ADDRESS=10.1.2.3:5432"},
 			absent:      []string{"PGHA_ADDRESS="},
 		},
 		{
-			name:        "the names of the official image are understood",
+			name:        "variables of the official image",
 			environment: []string{"POSTGRES_USER=admin", "POSTGRES_PASSWORD=x", "POSTGRES_DB=shop"},
 			want:        []string{"PATRONI_SUPERUSER_USERNAME=admin", "POSTGRES_DB=shop"},
 		},
 		{
-			name:        "an etcd of one's own wins over the embedded one",
+			name:        "external etcd disables the embedded one",
 			environment: []string{"POSTGRES_PASSWORD=x", "PATRONI_ETCD3_HOSTS=e:2379", "PGHA_ETCD3_PORT=tcp://10.0.0.1:2379"},
 			want:        []string{"PGHA_EMBEDDED_ETCD_ENABLED=false"},
 		},
 		{
-			name:        "an address of a platform's service is no etcd",
+			name:        "a service link variable does not configure etcd",
 			environment: []string{"POSTGRES_PASSWORD=x", "PGHA_ETCD3_PORT=tcp://10.0.0.1:2379"},
 			absent:      []string{"PGHA_EMBEDDED_ETCD_ENABLED"},
 		},
 		{
-			name:        "another member is joined",
+			name:        "PGHA_JOIN",
 			environment: []string{"POSTGRES_PASSWORD=x", "PGHA_JOIN=a"},
 			want:        []string{"PGHA_EMBEDDED_ETCD_JOIN=a"},
 			absent:      []string{"PGHA_JOIN="},
 		},
 		{
-			name:        "the agent's own names win over those of the official image",
+			name:        "agent variables override those of the official image",
 			environment: []string{"POSTGRES_USER=admin", "PATRONI_SUPERUSER_USERNAME=root", "POSTGRES_PASSWORD=x"},
 			want:        []string{"PATRONI_SUPERUSER_USERNAME=root"},
 		},
 		{
-			name:        "a secret is read from a file without being interpreted",
+			name:        "a secret file is not evaluated",
 			environment: []string{"PATRONI_REPLICATION_PASSWORD_FILE=" + secret, "POSTGRES_PASSWORD_FILE=" + secret},
 			want: []string{
 				"PATRONI_REPLICATION_USERNAME=replicator", "PATRONI_REPLICATION_PASSWORD=p'a$(id)\"ss word", "PATRONI_SUPERUSER_PASSWORD=p'a$(id)\"ss word",
@@ -160,28 +159,28 @@ func TestEntrypointFillsInTheEnvironment(t *testing.T) {
 			}
 			for _, absent := range test.absent {
 				if strings.Contains(stdout, absent) {
-					t.Errorf("%q in\n%s", absent, stdout)
+					t.Errorf("unexpected %q in\n%s", absent, stdout)
 				}
 			}
 		})
 	}
 }
 
-func TestEntrypointRefusesUnclearSecrets(t *testing.T) {
+func TestEntrypoint_RejectsInvalidSecrets(t *testing.T) {
 	tests := []struct {
 		name        string
 		environment []string
 		want        string
 	}{
 		{
-			name:        "value and file at once",
+			name:        "both value and file",
 			environment: []string{"POSTGRES_PASSWORD=x", "POSTGRES_PASSWORD_FILE=/dev/null"},
 			want:        "both POSTGRES_PASSWORD and POSTGRES_PASSWORD_FILE are set",
 		},
 		{
-			name:        "a file that is not there",
+			name:        "missing file",
 			environment: []string{"PGHA_RESTAPI_PASSWORD_FILE=/nowhere"},
-			want:        "PGHA_RESTAPI_PASSWORD_FILE: cannot read /nowhere",
+			want:        "PGHA_RESTAPI_PASSWORD_FILE: could not read /nowhere",
 		},
 	}
 	for _, test := range tests {
@@ -194,8 +193,8 @@ func TestEntrypointRefusesUnclearSecrets(t *testing.T) {
 	}
 }
 
-// What would end in a cluster that nobody can use, or beside the data that was meant, ends before anything is made.
-func TestEntrypointRefusesWhatCannotBeMeant(t *testing.T) {
+// The entrypoint must fail before it creates a cluster that is unusable or that ignores existing data.
+func TestEntrypoint_RejectsUnsafeSetup(t *testing.T) {
 	volume := t.TempDir()
 	if err := os.WriteFile(filepath.Join(volume, "PG_VERSION"), []byte("15\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -213,10 +212,10 @@ func TestEntrypointRefusesWhatCannotBeMeant(t *testing.T) {
 		environment []string
 		want        string
 	}{
-		{"the volume itself", []string{"POSTGRES_PASSWORD=x", "PGDATA=" + mount, "MOUNT=" + mount}, "set PGDATA=" + mount + "/pgdata"},
-		{"a member whose address changes", []string{"POSTGRES_PASSWORD=x", "PGHA_JOIN=a", "HOST=0123456789ab"}, "give the container a --hostname"},
-		{"no password", nil, "no password: set POSTGRES_PASSWORD"},
-		{"trust in place of a password", []string{"POSTGRES_HOST_AUTH_METHOD=trust"}, "POSTGRES_HOST_AUTH_METHOD has no effect here"},
+		{"data directory is the mount point", []string{"POSTGRES_PASSWORD=x", "PGDATA=" + mount, "MOUNT=" + mount}, "set PGDATA=" + mount + "/pgdata"},
+		{"generated host name", []string{"POSTGRES_PASSWORD=x", "PGHA_JOIN=a", "HOST=0123456789ab"}, "start the container with --hostname"},
+		{"no password", nil, "no superuser password: set POSTGRES_PASSWORD"},
+		{"trust authentication instead of a password", []string{"POSTGRES_HOST_AUTH_METHOD=trust"}, "POSTGRES_HOST_AUTH_METHOD is not supported"},
 		{
 			"data of the official image",
 			[]string{"POSTGRES_PASSWORD=x", "PGDATA=" + volume + "/pgdata"},
@@ -238,9 +237,9 @@ func TestEntrypointRefusesWhatCannotBeMeant(t *testing.T) {
 	}
 }
 
-// Without --hostname each container has another host name, and a volume may be given to a container with a name of its own. The
-// member stays the one that its cluster knows, at the new address, unless somebody names it.
-func TestEntrypointRemembersTheMember(t *testing.T) {
+// Without --hostname each container gets a new host name, and a volume may also move to a container with a different
+// name. The member keeps its name and uses the new address, unless a name is set explicitly.
+func TestEntrypoint_RemembersMemberName(t *testing.T) {
 	data := "PGDATA=" + t.TempDir() + "/pgdata"
 	for _, test := range []struct{ host, given, name string }{{"first", "", "first"}, {"second", "", "first"}, {"third", "PGHA_NAME=c", ""}, {"fourth", "", "c"}} {
 		stdout, stderr, status := runEntrypoint(t, "POSTGRES_PASSWORD=x", data, "HOST="+test.host, test.given)
@@ -255,8 +254,9 @@ func TestEntrypointRemembersTheMember(t *testing.T) {
 	}
 }
 
-// The image's own volume, below a folder where somebody mounted another, would end with the container.
-func TestEntrypointTakesTheVolumeThatIsThere(t *testing.T) {
+// If a volume is mounted at the parent directory, data in the image's anonymous volume would be lost with the
+// container.
+func TestEntrypoint_UsesMountedVolume(t *testing.T) {
 	for mount, want := range map[string]string{"": "/var/lib/postgresql/data/pgdata", "/var/lib/postgresql": "/var/lib/postgresql/pgdata"} {
 		stdout, _, _ := runEntrypoint(t, "POSTGRES_PASSWORD=x", "PGDATA=", "MOUNT="+mount, "PGHA_STATE_DIR="+t.TempDir())
 		if !strings.Contains(stdout, "PATRONI_POSTGRESQL_DATA_DIR="+want+"\n") {
@@ -265,8 +265,8 @@ func TestEntrypointTakesTheVolumeThatIsThere(t *testing.T) {
 	}
 }
 
-// `command: postgres -c …`, as for the official image.
-func TestEntrypointDeclaresSettings(t *testing.T) {
+// The entrypoint accepts `command: postgres -c name=value`, as the official image does.
+func TestEntrypoint_DeclaresCommandLineSettings(t *testing.T) {
 	tests := []struct {
 		args []string
 		want string
@@ -283,12 +283,12 @@ func TestEntrypointDeclaresSettings(t *testing.T) {
 			t.Errorf("%q: status %d, declared %q, stderr %q", test.args, status, got, stderr)
 		}
 	}
-	if _, stderr, status := runEntrypointWith(t, []string{"postgres", "-N", "200", "-c", "a=b"}); status != 1 || !strings.Contains(stderr, "option -N of PostgreSQL") {
+	if _, stderr, status := runEntrypointWith(t, []string{"postgres", "-N", "200", "-c", "a=b"}); status != 1 || !strings.Contains(stderr, "unsupported PostgreSQL option -N") {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}
 }
 
-func TestInitdbTakesTheArgumentsOfTheOfficialImage(t *testing.T) {
+func TestInitdbWrapper_PassesInitdbArgs(t *testing.T) {
 	bin := t.TempDir()
 	stub(t, bin, "initdb", `printf '<%s>' "$@"`+"\n")
 	text, err := os.ReadFile("docker/pgha-initdb")
@@ -303,7 +303,7 @@ func TestInitdbTakesTheArgumentsOfTheOfficialImage(t *testing.T) {
 	}
 }
 
-func TestEntrypointRunsOtherPrograms(t *testing.T) {
+func TestEntrypoint_RunsOtherPrograms(t *testing.T) {
 	if stdout, stderr, status := runEntrypointWith(t, []string{"echo", "hello"}); stdout != "hello\n" || stderr != "" || status != 0 {
 		t.Errorf("status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
@@ -312,7 +312,7 @@ func TestEntrypointRunsOtherPrograms(t *testing.T) {
 	}
 }
 
-func TestScriptsOfTheImageAreValidShell(t *testing.T) {
+func TestImageScripts_AreValidShell(t *testing.T) {
 	for _, script := range []string{"docker/entrypoint", "docker/post-bootstrap", "docker/pghactl", "docker/pgha-initdb"} {
 		if out, err := exec.CommandContext(t.Context(), "sh", "-n", script).CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", script, err, out)
@@ -327,9 +327,9 @@ func TestScriptsOfTheImageAreValidShell(t *testing.T) {
 	}
 }
 
-func TestPostBootstrapMakesTheNamedDatabaseAndRunsScripts(t *testing.T) {
+func TestPostBootstrap_CreatesDatabaseAndRunsScripts(t *testing.T) {
 	scripts := t.TempDir()
-	// Scripts for the official image are written for bash, and those that may be executed for what their first line says.
+	// Scripts for the official image are run with bash, unless they are executable.
 	passwords := filepath.Join(t.TempDir(), "passwords")
 	for name, text := range map[string]string{
 		filepath.Join(scripts, "1.sql"): "SELECT 1",
@@ -349,9 +349,9 @@ func TestPostBootstrapMakesTheNamedDatabaseAndRunsScripts(t *testing.T) {
 		name, environment string
 		want              []string
 	}{
-		{"no name", "", []string{file + "'postgres'", "script of postgres", `by %/3.sh with it:s a \secret in postgres`, "not run", "%/notes"}},
-		{"the user's", "POSTGRES_USER=admin", []string{"--set database=admin host=x", file + "'admin'", "script of admin"}},
-		{"a name", "POSTGRES_DB=shop", []string{"--set database=shop host=x", file + "'shop'"}},
+		{"default database", "", []string{file + "'postgres'", "script of postgres", `by %/3.sh with it:s a \secret in postgres`, "skipping", "%/notes"}},
+		{"named after the user", "POSTGRES_USER=admin", []string{"--set database=admin host=x", file + "'admin'", "script of admin"}},
+		{"explicit name", "POSTGRES_DB=shop", []string{"--set database=shop host=x", file + "'shop'"}},
 		{"a name that must be quoted", "POSTGRES_DB=my 'shop'", []string{"--set database=my 'shop' host=x", file + `'my \'shop\''`}},
 	}
 	for _, test := range tests {
@@ -371,14 +371,14 @@ func TestPostBootstrapMakesTheNamedDatabaseAndRunsScripts(t *testing.T) {
 				}
 			}
 			if test.environment == "" && strings.Contains(got, "--set database=") {
-				t.Errorf("a database was made: %q", got)
+				t.Errorf("a database was created: %q", got)
 			}
 		})
 	}
 }
 
-// Kubernetes does so to a volume that is new to it.
-func TestEntrypointTakesDataFromTheGroupThatMayWriteToIt(t *testing.T) {
+// Kubernetes makes a new volume group-writable (fsGroup), which PostgreSQL rejects.
+func TestEntrypoint_RemovesGroupWritePermission(t *testing.T) {
 	data := t.TempDir()
 	if err := os.WriteFile(filepath.Join(data, "PG_VERSION"), []byte("15\n"), 0o660); err != nil {
 		t.Fatal(err)
@@ -390,6 +390,6 @@ func TestEntrypointTakesDataFromTheGroupThatMayWriteToIt(t *testing.T) {
 		t.Fatal(stderr)
 	}
 	if info, err := os.Stat(data); err != nil || info.Mode().Perm() != 0o750 {
-		t.Errorf("mode %v, %v: PostgreSQL starts with 0750 at most", info.Mode(), err)
+		t.Errorf("mode = %v, error = %v; PostgreSQL requires 0750 or less", info.Mode(), err)
 	}
 }

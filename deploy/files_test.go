@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// The parts of a compose file that the checks look at.
+// composeFile holds the parts of a compose file that the tests check.
 type composeFile struct {
 	Services map[string]composeService `yaml:"services"`
 	Volumes  map[string]any            `yaml:"volumes"`
@@ -56,7 +56,7 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
-func TestComposeFileNamesOnlyWhatExists(t *testing.T) {
+func TestCompose_ReferencesExist(t *testing.T) {
 	var file composeFile
 	readYAML(t, "compose/compose.yml", &file)
 
@@ -92,7 +92,7 @@ func TestComposeFileNamesOnlyWhatExists(t *testing.T) {
 	}
 }
 
-func TestComposeMembersHaveTheirOwnNames(t *testing.T) {
+func TestCompose_MemberSettings(t *testing.T) {
 	var file composeFile
 	readYAML(t, "compose/compose.yml", &file)
 
@@ -103,7 +103,7 @@ func TestComposeMembersHaveTheirOwnNames(t *testing.T) {
 		}
 		for _, password := range []string{"POSTGRES_PASSWORD", "PATRONI_REPLICATION_PASSWORD", "PATRONI_RESTAPI_PASSWORD"} {
 			if got := environment[password]; !strings.Contains(got, ":?") {
-				t.Errorf("service %s: %s has a default or none: %q", name, password, got)
+				t.Errorf("service %s: %s is not a required variable: %q", name, password, got)
 			}
 		}
 	}
@@ -114,8 +114,8 @@ func TestComposeMembersHaveTheirOwnNames(t *testing.T) {
 	}
 }
 
-// A container engine ends with SIGKILL what does not stop in time, and `down` stops all members at once.
-func TestComposeEtcdMembersStopAtOnce(t *testing.T) {
+// `down` stops all members together, and the container engine kills any that do not stop in time.
+func TestCompose_EtcdStopsImmediately(t *testing.T) {
 	var file composeFile
 	readYAML(t, "compose/compose.yml", &file)
 	for _, name := range []string{"etcd1", "etcd2", "etcd3"} {
@@ -125,7 +125,7 @@ func TestComposeEtcdMembersStopAtOnce(t *testing.T) {
 	}
 }
 
-func TestComposeEtcdMembersAgreeOnTheirCluster(t *testing.T) {
+func TestCompose_EtcdMembersAgree(t *testing.T) {
 	var first etcdFile
 	readYAML(t, "compose/etcd1.yml", &first)
 	for _, name := range []string{"etcd1", "etcd2", "etcd3"} {
@@ -136,23 +136,23 @@ func TestComposeEtcdMembersAgreeOnTheirCluster(t *testing.T) {
 			t.Errorf("%s.yml: name is %q", name, etcd.Name)
 		}
 		if got := etcd.InitialCluster[name]; got != etcd.AdvertisePeer {
-			t.Errorf("%s.yml: advertises peer %q, initial cluster has %q", name, etcd.AdvertisePeer, got)
+			t.Errorf("%s.yml: advertise_peer is %q, but initial_cluster has %q", name, etcd.AdvertisePeer, got)
 		}
 		if len(etcd.InitialCluster) != 3 {
 			t.Errorf("%s.yml: initial cluster has %d members", name, len(etcd.InitialCluster))
 		}
 		for member, address := range first.Pgha.Etcd.InitialCluster {
 			if etcd.InitialCluster[member] != address {
-				t.Errorf("%s.yml: member %s at %q, etcd1.yml says %q",
+				t.Errorf("%s.yml: member %s is at %q, but at %q in etcd1.yml",
 					name, member, etcd.InitialCluster[member], address)
 			}
 		}
 	}
 }
 
-// TestMembersMayCloseTheWire: the container has the right, and the program file can take it up without
+// The network fence needs the capability on the container, and as a file capability, because the program is not run as
 // root.
-func TestMembersMayCloseTheWire(t *testing.T) {
+func TestCompose_AllowsNetworkFence(t *testing.T) {
 	var file composeFile
 	readYAML(t, "compose/compose.yml", &file)
 	for _, name := range []string{"a", "b", "c"} {
@@ -161,11 +161,11 @@ func TestMembersMayCloseTheWire(t *testing.T) {
 		}
 	}
 	if !strings.Contains(readFile(t, "docker/Dockerfile"), "setcap cap_net_admin+p /usr/bin/pgha-agent") {
-		t.Error("the program in the image cannot take up the right")
+		t.Error("pgha-agent in the image does not have the file capability")
 	}
 }
 
-func TestDockerfileCopiesOnlyWhatExists(t *testing.T) {
+func TestDockerfile_CopiedFilesExist(t *testing.T) {
 	ignored := strings.Fields(readFile(t, "docker/Dockerfile.dockerignore"))
 	var copies int
 	for line := range strings.Lines(readFile(t, "docker/Dockerfile")) {
@@ -179,16 +179,16 @@ func TestDockerfileCopiesOnlyWhatExists(t *testing.T) {
 				t.Errorf("COPY %s: %v", source, err)
 			}
 			if !sentToBuilder(ignored, source) {
-				t.Errorf("COPY %s: left out by Dockerfile.dockerignore", source)
+				t.Errorf("COPY %s: excluded by Dockerfile.dockerignore", source)
 			}
 		}
 	}
 	if copies < 6 {
-		t.Errorf("found %d sources of COPY: the check reads the file wrongly", copies)
+		t.Errorf("found only %d COPY sources: the test does not parse the Dockerfile correctly", copies)
 	}
 }
 
-// sentToBuilder says whether one of the ignore file's exceptions lets a path through.
+// inBuildContext reports whether an exception in the ignore file includes the path.
 func sentToBuilder(ignored []string, path string) bool {
 	return slices.ContainsFunc(ignored, func(pattern string) bool {
 		kept, exception := strings.CutPrefix(pattern, "!")
@@ -196,7 +196,7 @@ func sentToBuilder(ignored []string, path string) bool {
 	})
 }
 
-func TestExamplesDifferOnlyInNameAndAddress(t *testing.T) {
+func TestExamples_DifferOnlyInNameAndAddress(t *testing.T) {
 	settings := func(name, address string) string {
 		var lines []string
 		for line := range strings.Lines(readFile(t, "examples/"+name+".yml")) {
@@ -218,6 +218,6 @@ func TestExamplesDifferOnlyInNameAndAddress(t *testing.T) {
 		}
 	}
 	if !strings.Contains(want, "connect_address: ADDRESS:5432") {
-		t.Error("the check does not find the addresses")
+		t.Error("the test did not find the addresses")
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// A stand-in of one member: a server that says its name to whoever connects, and an agent that
-// answers checks as it is told.
+// member is a fake cluster member. Its SQL port sends the member's name to each client, and its agent port responds to
+// health checks according to the flags.
 type member struct {
 	name         string
 	sql, agent   net.Listener
@@ -28,7 +28,7 @@ type member struct {
 	openSessions atomic.Int64
 }
 
-// listen picks a free port below the range that outgoing connections use.
+// listen opens a free port below the ephemeral port range.
 func listen(t *testing.T) net.Listener {
 	t.Helper()
 	var last error
@@ -79,7 +79,7 @@ func (m *member) serveSQL() {
 			defer m.openSessions.Add(-1)
 			defer conn.Close()
 			_, _ = io.WriteString(conn, m.name+"\n")
-			_, _ = io.Copy(io.Discard, conn) // until the proxy or the client hangs up
+			_, _ = io.Copy(io.Discard, conn) // until the proxy or the client disconnects
 		}()
 	}
 }
@@ -100,8 +100,8 @@ func (m *member) check(w http.ResponseWriter, r *http.Request) {
 
 func port(listener net.Listener) int { return listener.Addr().(*net.TCPAddr).Port }
 
-// startHAProxy runs the configuration as it is shipped, but for addresses and ports, and returns
-// the addresses of the primary, of the replicas and of the statistics.
+// startHAProxy runs the shipped configuration with only the addresses and ports replaced. It returns the addresses of
+// the primary, replica and statistics listeners.
 func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats string) {
 	t.Helper()
 	config := readFile(t, "haproxy/haproxy.cfg")
@@ -144,7 +144,7 @@ func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats st
 	return addresses[0], addresses[1], addresses[2]
 }
 
-// session connects through the proxy and returns the connection and the member it leads to.
+// session connects through the proxy and returns the connection and the name of the member that accepted it.
 func session(t *testing.T, address string) (net.Conn, string, error) {
 	t.Helper()
 	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(t.Context(), "tcp", address)
@@ -160,14 +160,13 @@ func session(t *testing.T, address string) (net.Conn, string, error) {
 	return conn, strings.TrimSpace(name), nil
 }
 
-// waitFor connects again and again until it is led to the wanted member, and returns that session
-// and how long it took.
+// waitFor reconnects until it reaches the wanted member, and returns that session and the elapsed time.
 func waitFor(t *testing.T, address, want string, limit time.Duration) (net.Conn, time.Duration) {
 	t.Helper()
 	start := time.Now()
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
-	last := "no connection was tried"
+	last := "no connection was attempted"
 	for time.Since(start) < limit {
 		conn, got, err := session(t, address)
 		switch {
@@ -176,16 +175,16 @@ func waitFor(t *testing.T, address, want string, limit time.Duration) (net.Conn,
 		case got == want:
 			return conn, time.Since(start)
 		default:
-			last = "led to " + got
+			last = "connected to " + got
 			_ = conn.Close()
 		}
 		<-ticker.C
 	}
-	t.Fatalf("not led to %s within %v: last state: %s", want, limit, last)
+	t.Fatalf("did not reach %s within %v: last state: %s", want, limit, last)
 	return nil, 0
 }
 
-// waitCut waits until the proxy ends a session.
+// waitClosed waits until the proxy closes a session.
 func waitCut(t *testing.T, conn net.Conn, limit time.Duration) time.Duration {
 	t.Helper()
 	start := time.Now()
@@ -198,9 +197,8 @@ func waitCut(t *testing.T, conn net.Conn, limit time.Duration) time.Duration {
 	return time.Since(start)
 }
 
-// The limits are generous beside what the comments of haproxy.cfg promise: they are the bound that
-// must hold on a loaded machine.
-func TestHAProxyFollowsThePrimary(t *testing.T) {
+// The time limits are much longer than the figures in haproxy.cfg, because they must hold on a loaded machine.
+func TestHAProxy_FollowsPrimary(t *testing.T) {
 	a, b, c := startMember(t, "a"), startMember(t, "b"), startMember(t, "c")
 	a.primary.Store(true)
 	b.replica.Store(true)
@@ -212,22 +210,22 @@ func TestHAProxyFollowsThePrimary(t *testing.T) {
 	reader, _ := waitFor(t, replicas, "c", limit)
 	defer reader.Close()
 
-	// A switchover: a says no, b says yes.
+	// Switch over from a to b.
 	a.primary.Store(false)
 	b.replica.Store(false)
 	b.primary.Store(true)
 	cut := waitCut(t, old, limit)
 	next, found := waitFor(t, primary, "b", limit)
-	t.Logf("answer changed: old session cut after %v, new primary reached %v later", cut, found)
+	t.Logf("switchover: old session closed after %v, new primary reached %v later", cut, found)
 
-	// The machine of b goes silent: its agent accepts connections and says nothing.
+	// b hangs: its agent accepts connections but does not respond.
 	b.silent.Store(true)
 	c.replica.Store(false)
 	c.primary.Store(true)
 	cut = waitCut(t, next, limit)
 	last, found := waitFor(t, primary, "c", limit)
 	defer last.Close()
-	t.Logf("member went silent: session cut after %v, new primary reached %v later", cut, found)
+	t.Logf("unresponsive member: session closed after %v, new primary reached %v later", cut, found)
 
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+stats+"/metrics", http.NoBody)
 	if err != nil {
@@ -243,16 +241,16 @@ func TestHAProxyFollowsThePrimary(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(body), `haproxy_server_status{proxy="primary",server="c",state="UP"} 1`) {
-		t.Errorf("GET /metrics: %s, no server c that is UP", response.Status)
+		t.Errorf("GET /metrics: %s, server c is not UP", response.Status)
 	}
 }
 
-func TestHAProxyConfigurationIsValid(t *testing.T) {
+func TestHAProxy_ConfigurationIsValid(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", "haproxy/haproxy.cfg").CombinedOutput()
 	if err != nil {
 		t.Errorf("haproxy -c: %v\n%s", err, out)
 	}
-	// Names that cannot be looked up here are no fault of the file; any other warning is.
+	// The member names do not resolve on this machine. Any other warning is an error in the file.
 	for line := range strings.Lines(string(out)) {
 		if strings.Contains(line, "[WARNING]") && !strings.Contains(line, "could not resolve address") {
 			t.Error(strings.TrimSpace(line))

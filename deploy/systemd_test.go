@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// unitSettings reads "Section.Key" → values. The unit files use no continuation lines.
+// unitSettings returns the values of each "Section.Key". The unit files use no continuation lines.
 func unitSettings(t *testing.T, path string) map[string][]string {
 	t.Helper()
 	settings := map[string][]string{}
@@ -24,7 +24,7 @@ func unitSettings(t *testing.T, path string) map[string][]string {
 		default:
 			key, value, found := strings.Cut(line, "=")
 			if !found {
-				t.Fatalf("%s: no setting: %s", path, line)
+				t.Fatalf("%s: not a setting: %s", path, line)
 			}
 			settings[section+"."+key] = append(settings[section+"."+key], value)
 		}
@@ -32,8 +32,8 @@ func unitSettings(t *testing.T, path string) map[string][]string {
 	return settings
 }
 
-// A restart or a crash of the agent must leave PostgreSQL running (docs/safety.md, hole 7).
-func TestAgentUnitLeavesPostgresRunning(t *testing.T) {
+// A restart or crash of the agent must leave PostgreSQL running (docs/safety.md, hazard 7).
+func TestAgentUnit_LeavesPostgresRunning(t *testing.T) {
 	settings := unitSettings(t, "systemd/pgha-agent.service")
 	for key, want := range map[string]string{
 		"Service.Type":              "notify",
@@ -47,8 +47,8 @@ func TestAgentUnitLeavesPostgresRunning(t *testing.T) {
 			t.Errorf("%s = %q, want %q", key, got, want)
 		}
 	}
-	// A private /tmp or PID namespace would hide what the fencer must find; as another user than root
-	// the fencer could not have the priority that it needs.
+	// A private /tmp or PID namespace would hide files and processes from the fencer, and only root can give the fencer
+	// its scheduling priority.
 	for _, forbidden := range []string{
 		"Service.PrivateTmp", "Service.PrivatePIDs", "Service.KillSignal", "Service.User",
 	} {
@@ -58,9 +58,9 @@ func TestAgentUnitLeavesPostgresRunning(t *testing.T) {
 	}
 }
 
-// The etcd member has one manager: the agent's unit leaves it to the other. And that one lets a member
-// refuse to take the majority away, which any limit of time would end with SIGKILL.
-func TestEtcdUnitManagesTheMemberAlone(t *testing.T) {
+// Only pgha-etcd.service manages the etcd member. It has no stop timeout, because systemd would otherwise kill a member
+// that delays its stop to preserve the majority.
+func TestEtcdUnit_IsOnlyManager(t *testing.T) {
 	agent := unitSettings(t, "systemd/pgha-agent.service")["Service.Environment"]
 	for _, example := range []string{"a", "b", "c"} {
 		got, err := config.Load("examples/"+example+".yml", agent)
@@ -68,7 +68,7 @@ func TestEtcdUnitManagesTheMemberAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if notes := noted(got); got.Pgha.Etcd.ManagedBy != config.ManagedByService || len(notes) > 0 {
-			t.Errorf("examples/%s.yml under the agent's unit: managed by %q, notes %q", example, got.Pgha.Etcd.ManagedBy, notes)
+			t.Errorf("examples/%s.yml with the agent's unit: managed by %q, warnings %q", example, got.Pgha.Etcd.ManagedBy, notes)
 		}
 	}
 	etcd := unitSettings(t, "systemd/pgha-etcd.service")
@@ -76,11 +76,11 @@ func TestEtcdUnitManagesTheMemberAlone(t *testing.T) {
 		t.Errorf("TimeoutStopSec = %q", got)
 	}
 	if signal, set := etcd["Service.KillSignal"]; set {
-		t.Errorf("KillSignal = %q: the member refuses SIGTERM only", signal)
+		t.Errorf("KillSignal = %q, but the member delays its stop only on SIGTERM", signal)
 	}
 }
 
-func TestUnitsPassSystemdsOwnCheck(t *testing.T) {
+func TestUnits_PassSystemdAnalyze(t *testing.T) {
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
 		t.Log("no systemd-analyze on this machine: the units were only parsed")
@@ -92,7 +92,7 @@ func TestUnitsPassSystemdsOwnCheck(t *testing.T) {
 		if len(settings["Service.ExecStart"]) != 1 {
 			t.Fatalf("%s: ExecStart = %q", name, settings["Service.ExecStart"])
 		}
-		// The check wants the program to exist, which here it need not.
+		// systemd-analyze requires the program to exist, and pgha-agent may not be installed.
 		text := strings.ReplaceAll(readFile(t, "systemd/"+name), "/usr/bin/pgha-agent", "/bin/true")
 		unit := filepath.Join(dir, name)
 		if err := os.WriteFile(unit, []byte(text), 0o600); err != nil {

@@ -1,11 +1,11 @@
-# Three members, three etcd, one HAProxy, on one machine: to try it out, and as a pattern.
+# Three PostgreSQL members, three etcd members and HAProxy on one machine, for evaluation and as a template.
 #
 #     export POSTGRES_PASSWORD=… REPLICATION_PASSWORD=… RESTAPI_PASSWORD=…
 #     docker compose -f deploy/compose/compose.yml up --build --detach
 #     docker compose -f deploy/compose/compose.yml exec a pghactl list
-#     psql -h 127.0.0.1 -p 5000 -U postgres app        # 5001: read-only, 7000: state of the servers
+#     psql -h 127.0.0.1 -p 5000 -U postgres app        # 5001: replicas, 7000: HAProxy statistics
 #
-# On three machines of your own use deploy/systemd, or one service of this file on each.
+# For three separate machines, install the packages, or run one member service of this file on each.
 name: pgha
 
 x-image: &image
@@ -17,16 +17,16 @@ x-image: &image
 
 x-member: &member
   <<: *image
-  # etcd stops last: a member that cannot reach it takes longer to stop.
+  # Stop etcd last, because a member takes longer to stop without it.
   depends_on: [etcd1, etcd2, etcd3]
-  # A clean stop writes a checkpoint and hands the cluster over.
+  # A clean shutdown writes a checkpoint and hands over to a standby.
   stop_grace_period: 2m
   shm_size: 256m
-  # Where the engine may raise limits (one that runs as root mostly may), this keeps the fencer's deadline from waiting for a
-  # busy processor or for swapped-out memory. Elsewhere no container would start with it.
+  # These limits keep CPU load and swapping from delaying the fencer. Enable them only if the engine may raise limits
+  # (usually when it runs as root); otherwise the containers do not start.
   #ulimits: {rtprio: 20, memlock: -1}
-  # The fencer alone takes it up: the kernel closes PostgreSQL's port when the lease has run out, even
-  # if the whole container stood still (pgha.network_fence).
+  # Only the fencer uses this capability. It lets the kernel block PostgreSQL's port when the lease expires, even if the
+  # whole container is frozen (pgha.network_fence).
   cap_add: [NET_ADMIN]
   environment: &environment
     PATRONI_ETCD3_HOSTS: etcd1:2379,etcd2:2379,etcd3:2379
@@ -34,7 +34,7 @@ x-member: &member
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
     POSTGRES_DB: ${POSTGRES_DB:-app}
     PATRONI_REPLICATION_PASSWORD: ${REPLICATION_PASSWORD:?set REPLICATION_PASSWORD}
-    # For whatever changes something, a switchover for instance; health checks need none.
+    # Required for requests that change the cluster, such as a switchover. Health checks need no credentials.
     PATRONI_RESTAPI_USERNAME: ${RESTAPI_USER:-pgha}
     PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD:?set RESTAPI_PASSWORD}
 
@@ -42,7 +42,7 @@ x-etcd: &etcd
   <<: *image
   entrypoint: ["pgha-agent", "etcd", "/etc/pgha/etcd.yml"]
   command: []
-  # On SIGTERM a member waits until the others keep their majority, which `down` would never give them.
+  # On SIGTERM a member waits until the others have a majority without it, which never happens during `down`.
   stop_signal: SIGINT
 
 services:

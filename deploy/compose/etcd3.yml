@@ -1,4 +1,4 @@
-# One of three etcd members, run by `pgha-agent etcd` in a container of its own.
+# One of three etcd members, run by `pgha-agent etcd` in a separate container.
 scope: main
 name: etcd3
 pgha:

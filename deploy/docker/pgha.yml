@@ -1,14 +1,13 @@
-# The configuration inside the image. What differs from member to member, and every secret, comes
-# from the environment (PATRONI_* or PGHA_*, which win over this file); mount another file here to
-# say it all in one place.
+# The image's default configuration. Secrets and per-member settings come from PATRONI_* or PGHA_* variables, which
+# override this file. To keep all settings in one place, mount another file at /etc/pgha/pgha.yml.
 scope: main
 namespace: /service
 
 restapi:
   listen: 0.0.0.0:8008
 
-# Unless PATRONI_ETCD3_HOSTS names an etcd of your own. Whoever reaches these ports may do anything: keep them inside the
-# containers' network.
+# The embedded etcd runs unless PATRONI_ETCD3_HOSTS is set. It has no authentication, so do not publish its ports
+# outside the containers' network.
 pgha:
   etcd:
     enabled: true
@@ -17,8 +16,8 @@ pgha:
 
 postgresql:
   listen: 0.0.0.0:5432
-  bin_dir: /usr/lib/postgresql/15/bin
-  bin_name: {initdb: pgha-initdb} # also takes POSTGRES_INITDB_ARGS
+  bin_dir: /usr/lib/postgresql/15/bin # the Dockerfile replaces the version with PG_MAJOR
+  bin_name: {initdb: pgha-initdb} # a wrapper that adds POSTGRES_INITDB_ARGS
   parameters:
     unix_socket_directories: /run/postgresql
   pg_hba:

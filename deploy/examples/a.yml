@@ -1,13 +1,15 @@
-# Member a of three: PostgreSQL, its agent, and one of three etcd members, on the host 10.0.0.1.
-# The three files of this directory differ in the name and in the addresses, and in nothing else.
-# Put it at /etc/pgha/pgha.yml, owner root, group postgres, mode 0640; change the addresses and passwords.
+# Member a of a three-member cluster, on host 10.0.0.1: PostgreSQL, its agent and one etcd member. The three example
+# files differ only in the name and the addresses.
+#
+# "pgha-agent init" writes a configuration with generated passwords. To use this file instead, change the addresses and
+# passwords, and install it as /etc/pgha/pgha.yml with owner root, group postgres and mode 0640.
 scope: main
 name: a
 
 restapi:
   listen: 0.0.0.0:8008
   connect_address: 10.0.0.1:8008
-  # Without it anybody who reaches the port may ask for a switchover.
+  # Without authentication, any client that can reach the port can request a switchover.
   authentication:
     username: pgha
     password: change-me-too
@@ -33,7 +35,7 @@ postgresql:
     - host all all 10.0.0.0/24 scram-sha-256
     - host replication replicator 10.0.0.0/24 scram-sha-256
 
-# Used once, by the member that makes the cluster; later changes go through `pghactl edit-config`.
+# This section is used only to bootstrap the cluster. Make later changes with `pghactl edit-config`.
 bootstrap:
   dcs:
     ttl: 10
@@ -50,7 +52,7 @@ bootstrap:
     - data-checksums
 
 pgha:
-  # An etcd cluster of your own? Leave this section out and say `etcd3: {hosts: …}` at the top.
+  # To use an external etcd, remove this section and set `etcd3.hosts` at the top level.
   etcd:
     enabled: true
     data_dir: /var/lib/pgha/etcd

@@ -1,5 +1,4 @@
-# Member b of three: PostgreSQL, its agent, and one of three etcd members, on the host 10.0.0.2.
-# See a.yml for the comments.
+# Member b of a three-member cluster, on host 10.0.0.2. See a.yml for comments.
 scope: main
 name: b
 

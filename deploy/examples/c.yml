@@ -1,5 +1,4 @@
-# Member c of three: PostgreSQL, its agent, and one of three etcd members, on the host 10.0.0.3.
-# See a.yml for the comments.
+# Member c of a three-member cluster, on host 10.0.0.3. See a.yml for comments.
 scope: main
 name: c
 

@@ -25,8 +25,8 @@ func compose(ctx context.Context, args ...string) (string, error) {
 
 func service(name string) string { return project + "_" + name + "_1" }
 
-// The compose file as it is, from `up` to `down`.
-func TestComposeFile(t *testing.T) {
+// The unmodified compose file is tested from `up` to `down`.
+func TestCompose_Lifecycle(t *testing.T) {
 	if out, err := compose(t.Context(), "up", "--detach", "--no-build"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -41,15 +41,15 @@ func TestComposeFile(t *testing.T) {
 		down(ctx)
 	})
 	leader := whole(t, service("a"), 2)
-	until(t, "the database that was asked for, through the proxy", func() (bool, string) {
+	until(t, "the configured database is reachable through the proxy", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", service("a"), "psql", "-XAtqc", "SELECT current_database()", "host=haproxy port=5000 dbname=app")
 		return out == "app", fmt.Sprint(out, err)
 	})
 
-	t.Run("a crash of the agent ends no session", func(t *testing.T) { crashAgent(t, service(leader)) }) // C9
-	t.Run("no row is lost when all stood still", func(t *testing.T) { freezeAll(t, leader) })            // C1, C2
-	t.Run("a standby stops soon when etcd has stopped", func(t *testing.T) { stopWithoutEtcd(t) })       // C13
-	t.Run("nothing is left behind", func(t *testing.T) {                                                 // C14
+	t.Run("sessions survive an agent crash", func(t *testing.T) { crashAgent(t, service(leader)) })
+	t.Run("no row is lost when all containers are frozen", func(t *testing.T) { freezeAll(t, leader) })
+	t.Run("a standby stops promptly without etcd", func(t *testing.T) { stopWithoutEtcd(t) })
+	t.Run("down removes all volumes", func(t *testing.T) {
 		containers := strings.Fields(podman(t, "ps", "--all", "--quiet", "--filter", "name=^"+project))
 		volumes := strings.Fields(podman(t, append([]string{"inspect", "--format", "{{range .Mounts}}{{.Name}} {{end}}"}, containers...)...))
 		if len(volumes) < 6 {
@@ -58,13 +58,13 @@ func TestComposeFile(t *testing.T) {
 		down(t.Context())
 		for _, volume := range volumes {
 			if _, err := try(t.Context(), "podman", "volume", "exists", volume); err == nil {
-				t.Errorf("volume %s is left", volume)
+				t.Errorf("volume %s still exists", volume)
 			}
 		}
 	})
 }
 
-// crashAgent kills the leader's agent under a session that goes through the proxy.
+// crashAgent kills the leader's agent while a session through the proxy is active.
 func crashAgent(t *testing.T, leader string) {
 	session := exec.CommandContext(t.Context(), "podman", "exec", leader, "psql", "-XAtq", "-c", "SELECT 'begun'",
 		"-c", "SELECT pg_sleep(5)", "-c", "SELECT 'ended'", "host=haproxy port=5000 dbname=app application_name=witness")
@@ -91,11 +91,12 @@ func crashAgent(t *testing.T, leader string) {
 		t.Fatalf("%d agents were killed", killed)
 	}
 	if out := <-done; !strings.Contains(out, "ended") {
-		t.Errorf("the session: %s\n%s", out, tail(logs(t.Context(), service("haproxy")), 6))
+		t.Errorf("the session was interrupted: %s\n%s", out, tail(logs(t.Context(), service("haproxy")), 6))
 	}
 }
 
-// freezeAll stops everything for longer than the lease, as a closed lid does, standbys first, and lets it go on.
+// freezeAll pauses all containers, standbys first, for longer than the lease and then resumes them. Suspending a laptop
+// has the same effect.
 func freezeAll(t *testing.T, leader string) {
 	client := service("etcd1")
 	insert := func() error {
@@ -122,13 +123,13 @@ func freezeAll(t *testing.T, leader string) {
 	rest := []string{service(leader), service("etcd1"), service("etcd2"), service("etcd3"), service("haproxy")}
 	podman(t, append([]string{"pause"}, rest...)...)
 	select {
-	case <-time.After(14 * time.Second): // longer than the lease: that is the situation
+	case <-time.After(14 * time.Second): // the scenario requires a pause that is longer than the lease
 	case <-t.Context().Done():
 	}
 	podman(t, append([]string{"unpause"}, append(order, rest...)...)...)
 	now := whole(t, service("a"), 2)
 	if out, err := sql(t, service(now), "SELECT count(*) FROM frozen"); err != nil || out != strconv.Itoa(acknowledged) {
-		t.Errorf("%s led, %s leads now and has %s rows of %d that were acknowledged (%v)", leader, now, out, acknowledged, err)
+		t.Errorf("the leader was %s and is now %s, which has %s of %d acknowledged rows (%v)", leader, now, out, acknowledged, err)
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// What people bring from the official image: its variables, scripts, arguments and mounts.
+// These tests cover compatibility with the official postgres image: variables, init scripts, arguments and mounts.
 
-// folder makes one on this machine that the containers' users can read.
+// hostDir creates a directory on the host that the containers' users can read.
 func folder(t *testing.T, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -36,8 +36,8 @@ func expect(t *testing.T, name string, answers map[string]string) {
 	}
 }
 
-// Scripts as that image's documentation and many projects have them, in a folder of the host, with data in another.
-func TestScriptsAndFoldersOfTheHost(t *testing.T) {
+// The init scripts follow the official image's documentation. Scripts and data are in bind mounts.
+func TestImage_InitScriptsAndBindMounts(t *testing.T) {
 	t.Parallel()
 	scripts := folder(t, map[string]string{
 		"1-databases.sh": `#!/bin/bash
@@ -59,7 +59,7 @@ for name in $(echo "$DATABASES" | tr ',' ' '); do create "$name"; done
 	}
 	_, err := try(t.Context(), append([]string{"podman", "run", "--rm"}, args...)...)
 	if err == nil || !strings.Contains(err.Error(), "chown -R 999:999") {
-		t.Fatalf("a folder that belongs to root: %v", err)
+		t.Fatalf("with a data directory owned by root: %v", err)
 	}
 	if err := os.Chown(data, 999, 999); err != nil {
 		t.Fatal(err)
@@ -71,12 +71,12 @@ for name in $(echo "$DATABASES" | tr ',' ' '); do create "$name"; done
 		"SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE datdba <> 10": "one two",
 	})
 	if out, err := try(t.Context(), "podman", "exec", "-e", "PGPASSWORD="+password, a, "psql", "-XAtqc", "SELECT current_user", "host=a user=two dbname=two"); out != "two" {
-		t.Errorf("log in as a user of the script: %q %v", out, err)
+		t.Errorf("could not log in as a user that the script created: %q %v", out, err)
 	}
 }
 
-// Arguments and variables that say how the server is to be, with docker's way of --user: an id without a name.
-func TestSettingsOfTheOfficialImage(t *testing.T) {
+// The server is configured by arguments and variables. As with docker's --user, the user ID has no passwd entry.
+func TestImage_OfficialImageSettings(t *testing.T) {
 	t.Parallel()
 	a := start(t, "a", "--user", "1000:1000", "--passwd=false", "--cap-drop", "all", "--security-opt", "no-new-privileges",
 		"-e", "POSTGRES_PASSWORD="+password, "-e", "POSTGRES_INITDB_ARGS=--encoding=UTF-8 --lc-collate=C --lc-ctype=C", "-e", "TZ=Europe/Berlin",
@@ -90,15 +90,15 @@ func TestSettingsOfTheOfficialImage(t *testing.T) {
 	podman(t, "healthcheck", "run", a)
 }
 
-// Nobody names containers that he starts by `run --rm` or by compose: each has another host name. The volume may be mounted as
-// that image wants it since version 18.
-func TestAnotherContainerOnTheVolume(t *testing.T) {
+// Containers started by `run --rm` or compose get a new host name each time. The volume is mounted at the path that the
+// official image uses since PostgreSQL 18.
+func TestImage_NewContainerReusesVolume(t *testing.T) {
 	t.Parallel()
 	volume := volume(t)
 	run := func(host string, command ...string) string {
 		return start(t, host, append([]string{"-e", "POSTGRES_PASSWORD=" + password, "-v", volume + ":/var/lib/postgresql", "pgha"}, command...)...)
 	}
-	first := run("0123456789ab", "bash", "-c", "/usr/lib/pgha/entrypoint & wait") // as with --init: process 1 is another program
+	first := run("0123456789ab", "bash", "-c", "/usr/lib/pgha/entrypoint & wait") // as with --init, the agent is not PID 1
 	accepts(t, first)
 	expect(t, first, map[string]string{"CREATE TABLE kept AS SELECT 7 AS n": ""})
 	podman(t, "kill", first)

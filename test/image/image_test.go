@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// readmeCommand gives the arguments of the README's command that runs a container of this name, for one of our own.
+// readmeCommand returns the arguments of the README's command that runs the named container, adapted for the test.
 func readmeCommand(t *testing.T, host string) []string {
 	t.Helper()
 	text, err := os.ReadFile("../../README.md")
@@ -29,7 +29,7 @@ func readmeCommand(t *testing.T, host string) []string {
 	args := strings.Fields(line)
 	for i, arg := range args {
 		switch arg {
-		case "5432:5432": // may be taken here
+		case "5432:5432": // the host port may be in use
 			args[i] = "5432"
 		case "POSTGRES_PASSWORD=secret":
 			args[i] = "POSTGRES_PASSWORD=" + password
@@ -38,15 +38,15 @@ func readmeCommand(t *testing.T, host string) []string {
 	return args
 }
 
-// entry is the form of every line of a container's log.
+// entry matches the start of every line in a container's log.
 var entry = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (DEBUG|INFO|WARNING|ERROR): `)
 
-// C6, C7, C11, C14: the README's first command gives a server, whose log says how to go on.
-func TestOneCommandGivesAServer(t *testing.T) {
+// The README's first command starts a server, and the log explains the next steps.
+func TestImage_SingleCommandStartsServer(t *testing.T) {
 	t.Parallel()
 	a := start(t, "a", readmeCommand(t, "a")...)
 	accepts(t, a)
-	until(t, "the log says how to connect and how to add a member", func() (bool, string) {
+	until(t, "the log explains how to connect and how to add a member", func() (bool, string) {
 		text := logs(t.Context(), a)
 		return strings.Contains(text, "psql -h a -U postgres") && strings.Contains(text, "PGHA_JOIN=a"), tail(text, 5)
 	})
@@ -56,7 +56,7 @@ func TestOneCommandGivesAServer(t *testing.T) {
 	}
 	for line := range strings.Lines(text) {
 		if !entry.MatchString(line) {
-			t.Errorf("another format: %q", line)
+			t.Errorf("unexpected log format: %q", line)
 		}
 	}
 	for _, command := range []string{`psql -XAtqc 'SELECT 1' "$(pghactl dsn)"`, `psql -XAtqc 'SELECT 1' -h a`, "pghactl restart --force a"} {
@@ -69,12 +69,12 @@ func TestOneCommandGivesAServer(t *testing.T) {
 	}
 }
 
-func TestOtherProgramsRun(t *testing.T) {
+func TestImage_RunsOtherPrograms(t *testing.T) {
 	t.Parallel()
 	if out := podman(t, "run", "--rm", "pgha", "bash", "-c", "echo $0"); out != "bash" {
 		t.Errorf("bash: %q", out)
 	}
-	// The program is stored once: a layer that only changes its rights would hold it again.
+	// The image must contain the agent only once. A layer that changed its capabilities would store it again.
 	var layers []struct{ Size int64 }
 	if err := json.Unmarshal([]byte(podman(t, "history", "--format", "json", "--human=false", "pgha")), &layers); err != nil {
 		t.Fatal(err)
@@ -90,8 +90,8 @@ func TestOtherProgramsRun(t *testing.T) {
 	}
 }
 
-// C4: a cluster that nobody can log in to is not made.
-func TestNoPasswordNoCluster(t *testing.T) {
+// The image must not create a cluster to which no user can log in.
+func TestImage_RequiresPassword(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{nil, {"-e", "POSTGRES_HOST_AUTH_METHOD=trust"}} {
 		_, err := try(t.Context(), append(append([]string{"podman", "run", "--rm"}, args...), "pgha")...)
@@ -101,8 +101,8 @@ func TestNoPasswordNoCluster(t *testing.T) {
 	}
 }
 
-// C5: data of the official image is neither passed over nor touched, and goes on where the message says.
-func TestDataOfTheOfficialImage(t *testing.T) {
+// Data from the official image is neither ignored nor modified, and is used once it is mounted as the error suggests.
+func TestImage_AdoptsOfficialImageData(t *testing.T) {
 	t.Parallel()
 	volume := volume(t)
 	const mount = "/var/lib/postgresql/data"
@@ -122,13 +122,14 @@ pg_ctl -w -D ` + mount + ` stop >/dev/null`
 	}
 }
 
-// The README's other commands: the first member's loss is made good by the others, and it finds its place again without data.
-func TestThreeMembersReplaceALostOne(t *testing.T) {
+// With the README's three containers, the cluster fails over when the first is lost, and that member rejoins without
+// data.
+func TestImage_FailoverAndRejoin(t *testing.T) {
 	t.Parallel()
 	net := network(t)
 	a := start(t, "a", readmeCommand(t, "a")...)
 	podman(t, "network", "connect", "--alias", "a", net, a)
-	accepts(t, a) // among three without data any may make the cluster
+	accepts(t, a) // otherwise any of the three empty members could bootstrap the cluster
 	for _, host := range []string{"b", "c"} {
 		args := readmeCommand(t, host)
 		for i := range args {
@@ -140,9 +141,9 @@ func TestThreeMembersReplaceALostOne(t *testing.T) {
 	}
 	b := strings.TrimSuffix(a, "a") + "b"
 	if leader := whole(t, a, 2); leader != "a" {
-		t.Fatalf("%s leads", leader)
+		t.Fatalf("the leader is %s, want a", leader)
 	}
-	until(t, "etcd has three votes", func() (bool, string) {
+	until(t, "etcd has three voters", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", b, "sh", "-c", "cat /var/lib/postgresql/data/pgdata.pgha/etcd.log")
 		return strings.Contains(out, "became a voter"), fmt.Sprint(tail(out, 3), err)
 	})
@@ -157,15 +158,14 @@ func TestThreeMembersReplaceALostOne(t *testing.T) {
 	podman(t, "run", "--detach", "--name", a, "--hostname", "a", "--network", net+":alias=a",
 		"-e", "POSTGRES_PASSWORD="+password, "-e", "PGHA_JOIN=b,c", "pgha")
 	if leader := whole(t, a, 2); leader == "a" {
-		t.Error("the member without data leads")
+		t.Error("the member that lost its data is the leader")
 	}
 	if out, err := sql(t, a, "SELECT count(*) FROM t"); out != "2" || err != nil {
 		t.Errorf("rows on the new a: %s %v", out, err)
 	}
 }
 
-// C12: a read-only container, and another user's id.
-func TestReadOnlyAndOtherUsers(t *testing.T) {
+func TestImage_ReadOnlyAndArbitraryUser(t *testing.T) {
 	t.Parallel()
 	ro := start(t, "ro", "--read-only", "-e", "POSTGRES_PASSWORD="+password, "pgha")
 	other := start(t, "other", "--user", "12345", "-e", "POSTGRES_PASSWORD="+password, "pgha")
@@ -176,8 +176,9 @@ func TestReadOnlyAndOtherUsers(t *testing.T) {
 	})
 }
 
-// C3: POSTGRES_PASSWORD must stay the role's. A container that was made anew with another one says so while all is well.
-func TestAnotherPasswordIsTold(t *testing.T) {
+// POSTGRES_PASSWORD must match the role's password. A container that is recreated with a different one reports the
+// mismatch before it causes a failure.
+func TestImage_ReportsPasswordMismatch(t *testing.T) {
 	t.Parallel()
 	volume := volume(t)
 	run := func(password string) string {
@@ -185,21 +186,21 @@ func TestAnotherPasswordIsTold(t *testing.T) {
 	}
 	a := run(password)
 	accepts(t, a)
-	until(t, "list has looked at the roles, and is content", func() (bool, string) {
+	until(t, "pghactl list reports no password problem", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", a, "pghactl", "list")
 		return err == nil && strings.Contains(out, "running") && !strings.Contains(out, "password"), fmt.Sprint(out, err)
 	})
 	podman(t, "rm", "--force", "--time", "30", a)
 	a = run("changed")
 	accepts(t, a)
-	until(t, "list tells of the password", func() (bool, string) {
+	until(t, "pghactl list reports the password problem", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", a, "pghactl", "list")
 		return strings.Contains(out, "password"), fmt.Sprint(out, err)
 	})
 }
 
-// C8: the secret of the REST interface comes from a file, for the agent and for pghactl in the container.
-func TestSecretsFromFiles(t *testing.T) {
+// Both the agent and pghactl in the container read the REST API password from a file.
+func TestImage_ReadsSecretsFromFiles(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(file, []byte(password+"\n"), 0o644); err != nil {

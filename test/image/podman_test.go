@@ -1,6 +1,6 @@
 //go:build image
 
-// Package image runs the container image as somebody does who has just found it: `make image-test` builds it first.
+// Package image tests the container image as a new user would run it. `make image-test` builds the image first.
 package image
 
 import (
@@ -20,10 +20,10 @@ import (
 
 const password = "it's a \\secret"
 
-// ours begins the name of all that these tests make.
+// prefix starts the name of every container, volume and network that these tests create.
 const ours = "pgha-image-"
 
-// TestMain waits for another run, and removes what one that was killed has left.
+// TestMain waits for any concurrent run to finish and removes the leftovers of an interrupted one.
 func TestMain(m *testing.M) {
 	lock, err := os.OpenFile(filepath.Join(os.TempDir(), ours+"test.lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err == nil {
@@ -45,10 +45,10 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// patience is for a loaded machine: nothing here measures how long something takes, unless it says so.
+// timeout is generous enough for a loaded machine. Tests that measure a duration have separate limits.
 const patience = 3 * time.Minute
 
-// try runs a command and gives what it printed.
+// try runs a command and returns its standard output.
 func try(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	var out, errOut bytes.Buffer
@@ -68,7 +68,7 @@ func podman(t *testing.T, args ...string) string {
 	return out
 }
 
-// gone removes something at the end of the test, whatever became of it.
+// removeOnCleanup runs a podman removal command at the end of the test and only logs its errors.
 func gone(t *testing.T, args ...string) {
 	t.Helper()
 	t.Cleanup(func() {
@@ -80,7 +80,7 @@ func gone(t *testing.T, args ...string) {
 	})
 }
 
-// network is one in which names are answered.
+// network creates a network with name resolution.
 func network(t *testing.T) string {
 	t.Helper()
 	name := called(t)
@@ -101,7 +101,7 @@ func called(t *testing.T) string {
 	return ours + strings.ToLower(strings.NewReplacer("/", "-", "_", "-").Replace(t.Name()))
 }
 
-// start runs a container of the image, called and reached as its host name, and removes it in the end.
+// start runs a container with the given host name, and removes it at the end of the test.
 func start(t *testing.T, host string, args ...string) string {
 	t.Helper()
 	name := called(t) + "-" + host
@@ -125,7 +125,7 @@ func tail(text string, lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// until waits for a condition, which gives its last state.
+// until waits for a condition, which also returns its current state for the failure message.
 func until(t *testing.T, what string, condition func() (bool, string)) {
 	t.Helper()
 	deadline := time.Now().Add(patience)
@@ -135,7 +135,7 @@ func until(t *testing.T, what string, condition func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not so in time: %s; last state: %s", what, state)
+			t.Fatalf("timed out waiting until %s; last state: %s", what, state)
 		}
 		select {
 		case <-t.Context().Done():
@@ -145,7 +145,7 @@ func until(t *testing.T, what string, condition func() (bool, string)) {
 	}
 }
 
-// sql asks the server of a container over its socket; write finds the primary among hosts by the network.
+// sql runs a query on a container's server through its Unix socket.
 func sql(t *testing.T, name, query string) (string, error) {
 	t.Helper()
 	return try(t.Context(), "podman", "exec", name, "psql", "-XAtqc", query)
@@ -165,7 +165,7 @@ func accepts(t *testing.T, name string) {
 	})
 }
 
-// member is one as `pghactl list` shows it.
+// member is an entry in the output of `pghactl list`.
 type member struct{ Name, Role, State string }
 
 func list(t *testing.T, name string) ([]member, string) {
@@ -181,10 +181,10 @@ func list(t *testing.T, name string) ([]member, string) {
 	return answer.Clusters[0].Members, fmt.Sprint(answer.Clusters[0].Members)
 }
 
-// whole waits for a leader and so many replicas that stream, and names the leader.
+// waitForCluster waits for a leader and the given number of streaming replicas, and returns the leader's name.
 func whole(t *testing.T, name string, replicas int) (leader string) {
 	t.Helper()
-	until(t, fmt.Sprintf("a leader and %d replicas", replicas), func() (bool, string) {
+	until(t, fmt.Sprintf("there are a leader and %d replicas", replicas), func() (bool, string) {
 		members, state := list(t, name)
 		streaming := 0
 		leader = ""

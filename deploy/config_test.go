@@ -7,12 +7,12 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-func noted(c *config.Config) []string {
-	notes := c.Ignored
+func warnings(c *config.Config) []string {
+	warns := c.Ignored
 	for _, warning := range c.Warnings {
-		notes = append(notes, warning.Path+": "+warning.Message)
+		warns = append(warns, warning.Path+": "+warning.Message)
 	}
-	return notes
+	return warns
 }
 
 // The agent must accept the shipped examples without a warning.
@@ -23,8 +23,8 @@ func TestExamples_AreValid(t *testing.T) {
 			t.Errorf("examples/%s.yml: %v", name, err)
 			continue
 		}
-		if notes := noted(got); got.Name != name || len(notes) > 0 {
-			t.Errorf("examples/%s.yml: name %q, warnings %q", name, got.Name, notes)
+		if warns := warnings(got); got.Name != name || len(warns) > 0 {
+			t.Errorf("examples/%s.yml: name %q, warnings %q", name, got.Name, warns)
 		}
 		if endpoints := got.Etcd3.Endpoints(); len(endpoints) != 3 {
 			t.Errorf("examples/%s.yml: etcd endpoints %q", name, endpoints)
@@ -42,8 +42,8 @@ func TestReadmeExample_IsValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if notes := noted(got); len(notes) > 0 {
-		t.Errorf("unexpected warnings: %q", notes)
+	if warns := warnings(got); len(warns) > 0 {
+		t.Errorf("unexpected warnings: %q", warns)
 	}
 	if endpoints := got.Etcd3.Endpoints(); len(endpoints) != 3 {
 		t.Errorf("etcd endpoints %q", endpoints)
@@ -62,8 +62,8 @@ func TestImageConfig_IsCompletedByEntrypoint(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if notes := noted(got); len(notes) > 0 {
-		t.Errorf("unexpected warnings: %q", notes)
+	if warns := warnings(got); len(warns) > 0 {
+		t.Errorf("unexpected warnings: %q", warns)
 	}
 	if got.PostgreSQL.ConnectAddress != "a:5432" || got.RestAPI.ConnectAddress != "a:8008" {
 		t.Errorf("addresses %q, %q", got.PostgreSQL.ConnectAddress, got.RestAPI.ConnectAddress)

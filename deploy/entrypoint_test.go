@@ -69,11 +69,11 @@ func secretFile(t *testing.T, secret string) string {
 // starts, because the network may be protected, but it logs a warning.
 func TestEntrypoint_WarnsAboutUnauthenticatedAPI(t *testing.T) {
 	const warning = "the REST API has no authentication"
-	own := filepath.Join(t.TempDir(), "own.yml")
-	if err := os.WriteFile(own, []byte("name: x\npostgresql:\n  superuser: {password: x}\n"), 0o600); err != nil {
+	custom := filepath.Join(t.TempDir(), "own.yml")
+	if err := os.WriteFile(custom, []byte("name: x\npostgresql:\n  superuser: {password: x}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	stdout, stderr, status := runEntrypointWith(t, []string{own})
+	stdout, stderr, status := runEntrypointWith(t, []string{custom})
 	if status != 0 || !strings.Contains(stderr, warning) {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}

@@ -178,7 +178,7 @@ func TestDockerfile_CopiedFilesExist(t *testing.T) {
 			if _, err := os.Stat(filepath.Join("..", source)); err != nil {
 				t.Errorf("COPY %s: %v", source, err)
 			}
-			if !sentToBuilder(ignored, source) {
+			if !inBuildContext(ignored, source) {
 				t.Errorf("COPY %s: excluded by Dockerfile.dockerignore", source)
 			}
 		}
@@ -189,7 +189,7 @@ func TestDockerfile_CopiedFilesExist(t *testing.T) {
 }
 
 // inBuildContext reports whether an exception in the ignore file includes the path.
-func sentToBuilder(ignored []string, path string) bool {
+func inBuildContext(ignored []string, path string) bool {
 	return slices.ContainsFunc(ignored, func(pattern string) bool {
 		kept, exception := strings.CutPrefix(pattern, "!")
 		return exception && (path == kept || strings.HasPrefix(path, kept+"/"))

@@ -23,7 +23,7 @@ type member struct {
 	sql, agent   net.Listener
 	primary      atomic.Bool
 	replica      atomic.Bool
-	silent       atomic.Bool
+	hung         atomic.Bool
 	stop         chan struct{}
 	openSessions atomic.Int64
 }
@@ -85,7 +85,7 @@ func (m *member) serveSQL() {
 }
 
 func (m *member) check(w http.ResponseWriter, r *http.Request) {
-	if m.silent.Load() {
+	if m.hung.Load() {
 		select {
 		case <-m.stop:
 		case <-r.Context().Done():
@@ -185,7 +185,7 @@ func waitFor(t *testing.T, address, want string, limit time.Duration) (net.Conn,
 }
 
 // waitClosed waits until the proxy closes a session.
-func waitCut(t *testing.T, conn net.Conn, limit time.Duration) time.Duration {
+func waitClosed(t *testing.T, conn net.Conn, limit time.Duration) time.Duration {
 	t.Helper()
 	start := time.Now()
 	_ = conn.SetReadDeadline(start.Add(limit))
@@ -214,18 +214,18 @@ func TestHAProxy_FollowsPrimary(t *testing.T) {
 	a.primary.Store(false)
 	b.replica.Store(false)
 	b.primary.Store(true)
-	cut := waitCut(t, old, limit)
+	closed := waitClosed(t, old, limit)
 	next, found := waitFor(t, primary, "b", limit)
-	t.Logf("switchover: old session closed after %v, new primary reached %v later", cut, found)
+	t.Logf("switchover: old session closed after %v, new primary reached %v later", closed, found)
 
 	// b hangs: its agent accepts connections but does not respond.
-	b.silent.Store(true)
+	b.hung.Store(true)
 	c.replica.Store(false)
 	c.primary.Store(true)
-	cut = waitCut(t, next, limit)
+	closed = waitClosed(t, next, limit)
 	last, found := waitFor(t, primary, "c", limit)
 	defer last.Close()
-	t.Logf("unresponsive member: session closed after %v, new primary reached %v later", cut, found)
+	t.Logf("unresponsive member: session closed after %v, new primary reached %v later", closed, found)
 
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+stats+"/metrics", http.NoBody)
 	if err != nil {

@@ -67,8 +67,8 @@ func TestEtcdUnit_IsOnlyManager(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if notes := noted(got); got.Pgha.Etcd.ManagedBy != config.ManagedByService || len(notes) > 0 {
-			t.Errorf("examples/%s.yml with the agent's unit: managed by %q, warnings %q", example, got.Pgha.Etcd.ManagedBy, notes)
+		if warns := warnings(got); got.Pgha.Etcd.ManagedBy != config.ManagedByService || len(warns) > 0 {
+			t.Errorf("examples/%s.yml with the agent's unit: managed by %q, warnings %q", example, got.Pgha.Etcd.ManagedBy, warns)
 		}
 	}
 	etcd := unitSettings(t, "systemd/pgha-etcd.service")

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-const project = ours + "compose"
+const project = prefix + "compose"
 
 func compose(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "podman-compose", append([]string{"-p", project, "-f", "../../deploy/compose/compose.yml"}, args...)...)
@@ -40,7 +40,7 @@ func TestCompose_Lifecycle(t *testing.T) {
 		defer cancel()
 		down(ctx)
 	})
-	leader := whole(t, service("a"), 2)
+	leader := waitForCluster(t, service("a"), 2)
 	until(t, "the configured database is reachable through the proxy", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", service("a"), "psql", "-XAtqc", "SELECT current_database()", "host=haproxy port=5000 dbname=app")
 		return out == "app", fmt.Sprint(out, err)
@@ -127,22 +127,22 @@ func freezeAll(t *testing.T, leader string) {
 	case <-t.Context().Done():
 	}
 	podman(t, append([]string{"unpause"}, append(order, rest...)...)...)
-	now := whole(t, service("a"), 2)
+	now := waitForCluster(t, service("a"), 2)
 	if out, err := sql(t, service(now), "SELECT count(*) FROM frozen"); err != nil || out != strconv.Itoa(acknowledged) {
 		t.Errorf("the leader was %s and is now %s, which has %s of %d acknowledged rows (%v)", leader, now, out, acknowledged, err)
 	}
 }
 
 func stopWithoutEtcd(t *testing.T) {
-	leader := whole(t, service("a"), 2)
+	leader := waitForCluster(t, service("a"), 2)
 	standby := "a"
 	if leader == standby {
 		standby = "b"
 	}
 	podman(t, "stop", "--time", "5", service("etcd1"), service("etcd2"), service("etcd3"))
-	begun := time.Now()
+	started := time.Now()
 	podman(t, "stop", "--time", "60", service(standby))
-	if took := time.Since(begun); took > 20*time.Second {
+	if took := time.Since(started); took > 20*time.Second {
 		t.Errorf("took %v\n%s", took, tail(logs(t.Context(), service(standby)), 15))
 	} else {
 		t.Logf("took %v", took)

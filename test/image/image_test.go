@@ -45,7 +45,7 @@ var entry = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (DEBUG|INF
 func TestImage_SingleCommandStartsServer(t *testing.T) {
 	t.Parallel()
 	a := start(t, "a", readmeCommand(t, "a")...)
-	accepts(t, a)
+	waitForWrites(t, a)
 	until(t, "the log explains how to connect and how to add a member", func() (bool, string) {
 		text := logs(t.Context(), a)
 		return strings.Contains(text, "psql -h a -U postgres") && strings.Contains(text, "PGHA_JOIN=a"), tail(text, 5)
@@ -116,7 +116,7 @@ pg_ctl -w -D ` + mount + ` stop >/dev/null`
 		t.Fatalf("got %v", err)
 	}
 	a := start(t, "a", "-e", "POSTGRES_PASSWORD="+password, "-v", volume+":"+mount+"/pgdata", "pgha")
-	accepts(t, a)
+	waitForWrites(t, a)
 	if out, err := sql(t, a, "SELECT n FROM kept"); out != "7" || err != nil {
 		t.Errorf("the table: %s %v", out, err)
 	}
@@ -129,7 +129,7 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 	net := network(t)
 	a := start(t, "a", readmeCommand(t, "a")...)
 	podman(t, "network", "connect", "--alias", "a", net, a)
-	accepts(t, a) // otherwise any of the three empty members could bootstrap the cluster
+	waitForWrites(t, a) // otherwise any of the three empty members could bootstrap the cluster
 	for _, host := range []string{"b", "c"} {
 		args := readmeCommand(t, host)
 		for i := range args {
@@ -140,7 +140,7 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 		start(t, host, args...)
 	}
 	b := strings.TrimSuffix(a, "a") + "b"
-	if leader := whole(t, a, 2); leader != "a" {
+	if leader := waitForCluster(t, a, 2); leader != "a" {
 		t.Fatalf("the leader is %s, want a", leader)
 	}
 	until(t, "etcd has three voters", func() (bool, string) {
@@ -157,7 +157,7 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 	})
 	podman(t, "run", "--detach", "--name", a, "--hostname", "a", "--network", net+":alias=a",
 		"-e", "POSTGRES_PASSWORD="+password, "-e", "PGHA_JOIN=b,c", "pgha")
-	if leader := whole(t, a, 2); leader == "a" {
+	if leader := waitForCluster(t, a, 2); leader == "a" {
 		t.Error("the member that lost its data is the leader")
 	}
 	if out, err := sql(t, a, "SELECT count(*) FROM t"); out != "2" || err != nil {
@@ -169,7 +169,7 @@ func TestImage_ReadOnlyAndArbitraryUser(t *testing.T) {
 	t.Parallel()
 	ro := start(t, "ro", "--read-only", "-e", "POSTGRES_PASSWORD="+password, "pgha")
 	other := start(t, "other", "--user", "12345", "-e", "POSTGRES_PASSWORD="+password, "pgha")
-	accepts(t, ro)
+	waitForWrites(t, ro)
 	until(t, "the server of user 12345 accepts writes", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", other, "psql", "-U", "postgres", "-XAtqc", "SELECT pg_is_in_recovery()")
 		return out == "f", fmt.Sprint(out, err)
@@ -185,14 +185,14 @@ func TestImage_ReportsPasswordMismatch(t *testing.T) {
 		return start(t, "a", "-e", "POSTGRES_PASSWORD="+password, "-v", volume+":/var/lib/postgresql/data", "pgha")
 	}
 	a := run(password)
-	accepts(t, a)
+	waitForWrites(t, a)
 	until(t, "pghactl list reports no password problem", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", a, "pghactl", "list")
 		return err == nil && strings.Contains(out, "running") && !strings.Contains(out, "password"), fmt.Sprint(out, err)
 	})
 	podman(t, "rm", "--force", "--time", "30", a)
 	a = run("changed")
-	accepts(t, a)
+	waitForWrites(t, a)
 	until(t, "pghactl list reports the password problem", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", a, "pghactl", "list")
 		return strings.Contains(out, "password"), fmt.Sprint(out, err)
@@ -208,10 +208,10 @@ func TestImage_ReadsSecretsFromFiles(t *testing.T) {
 	}
 	a := start(t, "a", "-v", file+":/run/secret:ro", "-e", "POSTGRES_PASSWORD_FILE=/run/secret",
 		"-e", "PATRONI_RESTAPI_USERNAME=me", "-e", "PATRONI_RESTAPI_PASSWORD_FILE=/run/secret", "pgha")
-	accepts(t, a)
-	begun := time.Now()
+	waitForWrites(t, a)
+	started := time.Now()
 	if out, err := try(t.Context(), "podman", "exec", a, "pghactl", "restart", "--force", "a"); err != nil {
 		t.Errorf("%s%v", out, err)
 	}
-	t.Logf("restarted after %v", time.Since(begun))
+	t.Logf("restarted after %v", time.Since(started))
 }

@@ -21,18 +21,18 @@ import (
 const password = "it's a \\secret"
 
 // prefix starts the name of every container, volume and network that these tests create.
-const ours = "pgha-image-"
+const prefix = "pgha-image-"
 
 // TestMain waits for any concurrent run to finish and removes the leftovers of an interrupted one.
 func TestMain(m *testing.M) {
-	lock, err := os.OpenFile(filepath.Join(os.TempDir(), ours+"test.lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := os.OpenFile(filepath.Join(os.TempDir(), prefix+"test.lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err == nil {
 		err = syscall.Flock(int(lock.Fd()), syscall.LOCK_EX)
 	}
 	for _, kind := range [][]string{{"ps", "--all", "rm --volumes --time 0"}, {"volume", "ls", "volume rm"}, {"network", "ls", "network rm"}} {
 		var left string
 		if err == nil {
-			left, err = try(context.Background(), "podman", kind[0], kind[1], "--quiet", "--filter", "name=^"+ours)
+			left, err = try(context.Background(), "podman", kind[0], kind[1], "--quiet", "--filter", "name=^"+prefix)
 		}
 		if err == nil && left != "" {
 			_, err = try(context.Background(), slices.Concat([]string{"podman"}, strings.Fields(kind[2]), []string{"--force"}, strings.Fields(left))...)
@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 }
 
 // timeout is generous enough for a loaded machine. Tests that measure a duration have separate limits.
-const patience = 3 * time.Minute
+const timeout = 3 * time.Minute
 
 // try runs a command and returns its standard output.
 func try(ctx context.Context, args ...string) (string, error) {
@@ -69,7 +69,7 @@ func podman(t *testing.T, args ...string) string {
 }
 
 // removeOnCleanup runs a podman removal command at the end of the test and only logs its errors.
-func gone(t *testing.T, args ...string) {
+func removeOnCleanup(t *testing.T, args ...string) {
 	t.Helper()
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -83,30 +83,30 @@ func gone(t *testing.T, args ...string) {
 // network creates a network with name resolution.
 func network(t *testing.T) string {
 	t.Helper()
-	name := called(t)
+	name := resourceName(t)
 	podman(t, "network", "create", name)
-	gone(t, "network", "rm", "--force", name)
+	removeOnCleanup(t, "network", "rm", "--force", name)
 	return name
 }
 
 func volume(t *testing.T) string {
 	t.Helper()
-	name := called(t)
+	name := resourceName(t)
 	podman(t, "volume", "create", name)
-	gone(t, "volume", "rm", "--force", name)
+	removeOnCleanup(t, "volume", "rm", "--force", name)
 	return name
 }
 
-func called(t *testing.T) string {
-	return ours + strings.ToLower(strings.NewReplacer("/", "-", "_", "-").Replace(t.Name()))
+func resourceName(t *testing.T) string {
+	return prefix + strings.ToLower(strings.NewReplacer("/", "-", "_", "-").Replace(t.Name()))
 }
 
 // start runs a container with the given host name, and removes it at the end of the test.
 func start(t *testing.T, host string, args ...string) string {
 	t.Helper()
-	name := called(t) + "-" + host
+	name := resourceName(t) + "-" + host
 	podman(t, append([]string{"run", "--detach", "--name", name, "--hostname", host}, args...)...)
-	gone(t, "rm", "--force", "--volumes", "--time", "0", name)
+	removeOnCleanup(t, "rm", "--force", "--volumes", "--time", "0", name)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("log of %s:\n%s", host, tail(logs(context.Background(), name), 40))
@@ -126,16 +126,16 @@ func tail(text string, lines int) string {
 }
 
 // until waits for a condition, which also returns its current state for the failure message.
-func until(t *testing.T, what string, condition func() (bool, string)) {
+func until(t *testing.T, description string, condition func() (bool, string)) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(timeout)
 	for {
 		ok, state := condition()
 		if ok {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s; last state: %s", what, state)
+			t.Fatalf("timed out waiting until %s; last state: %s", description, state)
 		}
 		select {
 		case <-t.Context().Done():
@@ -157,7 +157,7 @@ func write(t *testing.T, from, hosts, query string) (string, error) {
 		"host="+hosts+" user=postgres dbname=postgres connect_timeout=2 target_session_attrs=read-write")
 }
 
-func accepts(t *testing.T, name string) {
+func waitForWrites(t *testing.T, name string) {
 	t.Helper()
 	until(t, name+" accepts writes", func() (bool, string) {
 		out, err := sql(t, name, "SELECT pg_is_in_recovery()")
@@ -174,15 +174,15 @@ func list(t *testing.T, name string) ([]member, string) {
 	if err != nil {
 		return nil, err.Error()
 	}
-	var answer struct{ Clusters []struct{ Members []member } }
-	if err := json.Unmarshal([]byte(out), &answer); err != nil || len(answer.Clusters) != 1 {
+	var response struct{ Clusters []struct{ Members []member } }
+	if err := json.Unmarshal([]byte(out), &response); err != nil || len(response.Clusters) != 1 {
 		return nil, fmt.Sprint(err, out)
 	}
-	return answer.Clusters[0].Members, fmt.Sprint(answer.Clusters[0].Members)
+	return response.Clusters[0].Members, fmt.Sprint(response.Clusters[0].Members)
 }
 
 // waitForCluster waits for a leader and the given number of streaming replicas, and returns the leader's name.
-func whole(t *testing.T, name string, replicas int) (leader string) {
+func waitForCluster(t *testing.T, name string, replicas int) (leader string) {
 	t.Helper()
 	until(t, fmt.Sprintf("there are a leader and %d replicas", replicas), func() (bool, string) {
 		members, state := list(t, name)

@@ -13,7 +13,7 @@ import (
 // These tests cover compatibility with the official postgres image: variables, init scripts, arguments and mounts.
 
 // hostDir creates a directory on the host that the containers' users can read.
-func folder(t *testing.T, files map[string]string) string {
+func hostDir(t *testing.T, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.Chmod(dir, 0o755); err != nil {
@@ -27,9 +27,9 @@ func folder(t *testing.T, files map[string]string) string {
 	return dir
 }
 
-func expect(t *testing.T, name string, answers map[string]string) {
+func expect(t *testing.T, name string, results map[string]string) {
 	t.Helper()
-	for query, want := range answers {
+	for query, want := range results {
 		if out, err := sql(t, name, query); out != want || err != nil {
 			t.Errorf("%s: %q %v, want %q", query, out, err, want)
 		}
@@ -39,7 +39,7 @@ func expect(t *testing.T, name string, answers map[string]string) {
 // The init scripts follow the official image's documentation. Scripts and data are in bind mounts.
 func TestImage_InitScriptsAndBindMounts(t *testing.T) {
 	t.Parallel()
-	scripts := folder(t, map[string]string{
+	scripts := hostDir(t, map[string]string{
 		"1-databases.sh": `#!/bin/bash
 set -eu
 function create() {
@@ -52,7 +52,7 @@ for name in $(echo "$DATABASES" | tr ',' ' '); do create "$name"; done
 `,
 		"2-table.sql": "CREATE TABLE made AS SELECT current_database() AS place",
 	})
-	data := folder(t, nil)
+	data := hostDir(t, nil)
 	args := []string{
 		"-e", "POSTGRES_PASSWORD=" + password, "-e", "POSTGRES_USER=app", "-e", "POSTGRES_DB=shop", "-e", "DATABASES=one,two",
 		"-e", "PGUSER=app", "-e", "PGDATABASE=shop", "-v", scripts + ":/docker-entrypoint-initdb.d:ro", "-v", data + ":/var/lib/postgresql/data", "pgha",
@@ -65,7 +65,7 @@ for name in $(echo "$DATABASES" | tr ',' ' '); do create "$name"; done
 		t.Fatal(err)
 	}
 	a := start(t, "a", args...)
-	accepts(t, a)
+	waitForWrites(t, a)
 	expect(t, a, map[string]string{
 		"SELECT place FROM made": "shop",
 		"SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE datdba <> 10": "one two",
@@ -82,7 +82,7 @@ func TestImage_OfficialImageSettings(t *testing.T) {
 		"-e", "POSTGRES_PASSWORD="+password, "-e", "POSTGRES_INITDB_ARGS=--encoding=UTF-8 --lc-collate=C --lc-ctype=C", "-e", "TZ=Europe/Berlin",
 		"-e", "PGUSER=postgres", "--health-cmd", "pg_isready -U postgres",
 		"pgha", "postgres", "-c", "max_connections=150", "-c", "work_mem=5MB", "-c", "search_path=a, public")
-	accepts(t, a)
+	waitForWrites(t, a)
 	expect(t, a, map[string]string{
 		"SHOW max_connections": "150", "SHOW work_mem": "5MB", "SHOW search_path": "a, public", "SHOW timezone": "Europe/Berlin",
 		"SELECT datcollate FROM pg_database WHERE datname = 'postgres'": "C",
@@ -99,16 +99,16 @@ func TestImage_NewContainerReusesVolume(t *testing.T) {
 		return start(t, host, append([]string{"-e", "POSTGRES_PASSWORD=" + password, "-v", volume + ":/var/lib/postgresql", "pgha"}, command...)...)
 	}
 	first := run("0123456789ab", "bash", "-c", "/usr/lib/pgha/entrypoint & wait") // as with --init, the agent is not PID 1
-	accepts(t, first)
+	waitForWrites(t, first)
 	expect(t, first, map[string]string{"CREATE TABLE kept AS SELECT 7 AS n": ""})
 	podman(t, "kill", first)
 	podman(t, "start", first)
-	accepts(t, first)
+	waitForWrites(t, first)
 	podman(t, "kill", first)
 	podman(t, "rm", "--volumes", first)
 
 	second := run("ba9876543210")
-	accepts(t, second)
+	waitForWrites(t, second)
 	expect(t, second, map[string]string{"SELECT n FROM kept": "7"})
 	members, state := list(t, second)
 	if len(members) != 1 || members[0].Name != "0123456789ab" {

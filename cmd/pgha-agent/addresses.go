@@ -26,11 +26,14 @@ import (
 func newAddressesCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "addresses CONFIG.yml SOCKET",
-		Short: "Tell HAProxy where the members are",
-		Long: `Runs beside HAProxy and keeps the addresses of its servers as the members publish them in etcd, so that a
-member that comes back at another address is found without DNS. It speaks to HAProxy's runtime socket
-(stats socket … level admin), and changes the servers of the backends "primary" and "replicas" that are named as the members are.
-A server that the configuration has disabled is enabled as soon as its member is known. While etcd is away all stays as it was.`,
+		Short: "Keep HAProxy's server addresses in sync with the members",
+		Long: `Runs next to HAProxy and updates its server addresses from those that the members publish in etcd,
+so that a member with a new address is found without DNS. It uses HAProxy's runtime socket
+("stats socket PATH level admin") and updates the servers in the backends "primary" and "replicas"
+whose names match a member.
+
+A server that is disabled in HAProxy's configuration is enabled once its member is known. While
+etcd is unavailable, the last known addresses remain in use.`,
 		Example:       "  pgha-agent addresses /etc/pgha/pgha.yml /run/haproxy/admin.sock",
 		Args:          cobra.ExactArgs(2),
 		SilenceErrors: true, SilenceUsage: true,
@@ -54,13 +57,14 @@ A server that the configuration has disabled is enabled as soon as its member is
 	}
 }
 
-// newEndSessionsCommand is for a proxy that is about to stop, in its pod's preStop.
+// newEndSessionsCommand returns the command that the preStop hook of a proxy pod runs.
 func newEndSessionsCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "end-sessions SOCKET",
-		Short: "End HAProxy's sessions one after the other, before it stops",
-		Long: `An HAProxy that stops ends all its sessions at once. If every client of the primary came through it, none can write until the first
-has connected anew. This takes two seconds for them. New clients must be led elsewhere by then.`,
+		Short: "Close HAProxy's sessions gradually before it stops",
+		Long: `When HAProxy stops, it closes all sessions together. If all clients of the primary used this proxy,
+writes then pause until the first one has reconnected. This command closes the sessions one by one
+over two seconds. Route new clients elsewhere before you run it.`,
 		Example:       "  pgha-agent end-sessions /run/haproxy/admin.sock",
 		Args:          cobra.ExactArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
@@ -70,7 +74,7 @@ has connected anew. This takes two seconds for them. New clients must be led els
 	}
 }
 
-// endSessions pauses after each.
+// endSessions closes the database sessions one by one, and calls pause with their total number after each.
 func (a *addresses) endSessions(ctx context.Context, pause func(of int)) error {
 	all, err := a.ask(ctx, "show sess")
 	if err != nil {
@@ -92,15 +96,15 @@ func (a *addresses) endSessions(ctx context.Context, pause func(of int)) error {
 	return nil
 }
 
-// proxyLook is how often HAProxy is looked at: it may have been restarted.
+// proxyCheckInterval is how often HAProxy's servers are checked, because HAProxy may have been restarted.
 const proxyLook = time.Second
 
-// addresses keeps the servers of an HAProxy where the members are.
+// addressSyncer updates HAProxy's servers with the addresses of the members.
 type addresses struct {
 	socket  string
 	log     *zap.Logger
-	members map[string]netip.AddrPort // as last known
-	told    string                    // the last trouble
+	members map[string]netip.AddrPort // last known addresses
+	told    string                    // the error that was logged last
 }
 
 func (a *addresses) follow(ctx context.Context, store dcs.Store) {
@@ -120,14 +124,14 @@ func (a *addresses) follow(ctx context.Context, store dcs.Store) {
 			trouble = err.Error()
 		}
 		if trouble != a.told && trouble != "" {
-			a.log.Error("HAProxy's servers may have old addresses", zap.String("error", trouble))
+			a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address", zap.String("error", trouble))
 		}
 		a.told = trouble
 	}
 }
 
-// learn takes over where members are. One that published nothing, or a name, which HAProxy looks up by itself, stays
-// where it was.
+// record saves the members' IP addresses. It skips members that publish no address, or a host name, which HAProxy
+// resolves itself.
 func (a *addresses) learn(s dcs.Snapshot) {
 	for _, kv := range s.KVs {
 		name, found := strings.CutPrefix(kv.Key, dcs.PrefixMembers)
@@ -147,10 +151,10 @@ func (a *addresses) learn(s dcs.Snapshot) {
 	}
 }
 
-// configuredOff is the bit of srv_admin_state that says: the configuration has disabled this server.
+// disabledInConfig is the bit of srv_admin_state that marks a server as disabled in the configuration.
 const configuredOff = 4
 
-// adjust moves each server that is not where its member is.
+// reconcile updates each server whose address differs from that of its member.
 func (a *addresses) adjust(ctx context.Context) error {
 	servers, err := a.ask(ctx, "show servers state")
 	if err != nil {
@@ -158,7 +162,7 @@ func (a *addresses) adjust(ctx context.Context) error {
 	}
 	lines := strings.Split(strings.TrimSpace(servers), "\n")
 	if len(lines) < 2 || !strings.HasPrefix(lines[1], "# ") {
-		return fmt.Errorf("show servers state: %q", servers)
+		return fmt.Errorf("unexpected response to \"show servers state\": %q", servers)
 	}
 	columns := strings.Fields(lines[1])[1:]
 	var errs []error
@@ -189,12 +193,12 @@ func (a *addresses) adjust(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("%s: %w", command, err))
 			continue
 		}
-		a.log.Info("HAProxy knows where a member is", zap.String("server", server), zap.Stringer("address", at))
+		a.log.Info("updated server address in HAProxy", zap.String("server", server), zap.Stringer("address", at))
 	}
 	return errors.Join(errs...)
 }
 
-// ask gives the answer to one line on HAProxy's runtime socket.
+// execute sends one command to HAProxy's runtime socket and returns the response.
 func (a *addresses) ask(ctx context.Context, command string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, proxyLook)
 	defer cancel()
@@ -202,7 +206,7 @@ func (a *addresses) ask(ctx context.Context, command string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = conn.Close() }() // all was read
+	defer func() { _ = conn.Close() }() // the response is already complete
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := conn.SetDeadline(deadline); err != nil {
 			return "", err

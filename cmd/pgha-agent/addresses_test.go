@@ -23,10 +23,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// place is an address at which a member can be: a server that says where it is, and an agent that calls it the primary.
+// fakeMember has an SQL port that sends its address to each client, and an agent port that passes all health checks.
 type place struct{ sql, agent net.Listener }
 
-// places gives members on different hosts, with the same ports.
+// fakeMembers returns one member for each host, all with the same ports.
 func places(t *testing.T, hosts ...string) []place {
 	t.Helper()
 	for range 100 {
@@ -67,7 +67,7 @@ func (p place) serve() {
 	}()
 }
 
-// haproxy runs the configuration that is shipped, with servers that are nowhere yet, and gives the hands to end it.
+// haproxy runs the shipped configuration with disabled placeholder servers, and returns a function that stops it.
 func haproxy(t *testing.T, socket, listen string, agentPort int) (stop func()) {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/haproxy/haproxy.cfg")
@@ -93,7 +93,7 @@ func haproxy(t *testing.T, socket, listen string, agentPort int) (stop func()) {
 	return stop
 }
 
-// shortPath is for a socket.
+// shortPath returns a path that is short enough for a Unix socket.
 func shortPath(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "haproxy")
@@ -104,7 +104,7 @@ func shortPath(t *testing.T) string {
 	return filepath.Join(dir, "s")
 }
 
-func TestHAProxyIsToldWhereTheMembersAre(t *testing.T) {
+func TestAddresses_FollowMember(t *testing.T) {
 	at := places(t, "127.0.0.2", "127.0.0.3", "127.0.0.4")
 	for _, p := range at {
 		p.serve()
@@ -144,7 +144,7 @@ func TestHAProxyIsToldWhereTheMembersAre(t *testing.T) {
 			}
 			<-time.After(10 * time.Millisecond)
 		}
-		t.Fatalf("clients are led to %q, want %q", last, want)
+		t.Fatalf("clients are routed to %q, want %q", last, want)
 		return 0
 	}
 
@@ -155,28 +155,28 @@ func TestHAProxyIsToldWhereTheMembersAre(t *testing.T) {
 	_ = at[0].agent.Close()
 	publish(at[1].sql.Addr().String())
 	took := leadsTo(at[1].sql.Addr().String())
-	for try := 0; took > 3*time.Second && try < 5; try++ { // a busy machine is slow now and then, not always
+	for try := 0; took > 3*time.Second && try < 5; try++ { // retry, because a loaded machine is occasionally slow
 		publish("192.0.2.1:5432")
 		<-time.After(2 * proxyLook)
 		publish(at[1].sql.Addr().String())
 		took = leadsTo(at[1].sql.Addr().String())
 	}
 	if took > 3*time.Second {
-		t.Errorf("a primary with another address is served after %v", took)
+		t.Errorf("the primary's new address was reachable only after %v", took)
 	}
 
-	// The store is away, and HAProxy starts anew and knows nothing.
+	// HAProxy restarts and loses the addresses while the store is unavailable.
 	server.SetDown(true)
 	stop()
 	haproxy(t, socket, listen, agentPort)
 	leadsTo(at[1].sql.Addr().String())
 }
 
-// When a proxy was replaced that all clients had come through, all lost their sessions at once, and none could write.
-func TestAProxyThatStopsEndsOneSessionAfterTheOther(t *testing.T) {
+// Regression test: replacing a proxy closed all client sessions together, which interrupted all writes.
+func TestEndSessions_ClosesSessionsOneByOne(t *testing.T) {
 	at := places(t, "127.0.0.2", "127.0.0.3")
 	go func() { _ = http.Serve(at[0].agent, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) }()
-	go func() { // an echo
+	go func() { // echo server
 		for {
 			conn, err := at[0].sql.Accept()
 			if err != nil {
@@ -210,10 +210,10 @@ func TestAProxyThatStopsEndsOneSessionAfterTheOther(t *testing.T) {
 			clients = slices.DeleteFunc(clients, func(c net.Conn) bool { return !answers(c) })
 		}
 		if len(clients) != 3-ended {
-			t.Errorf("%d of 3 sessions are left after %d were ended", len(clients), ended)
+			t.Errorf("%d of 3 sessions remain after %d were closed", len(clients), ended)
 		}
 	})
 	if err != nil || ended != 3 {
-		t.Errorf("%d sessions were ended, %v", ended, err)
+		t.Errorf("closed %d sessions, error %v", ended, err)
 	}
 }

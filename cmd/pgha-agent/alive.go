@@ -17,10 +17,10 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Whoever started the agent ends and restarts it if it decides nothing any more: process 1 of a container by what it reads from
-// descriptor heldBeat, systemd by WatchdogSec=. PostgreSQL runs on.
+// The agent's supervisor restarts it when its decision loop stalls; PostgreSQL keeps running. In a container, PID 1
+// reads heartbeats from the descriptor heartbeatFD. On a host, systemd uses WatchdogSec=.
 
-// beat shows that the agent lives, for as long as its loop does, until ctx ends.
+// sendHeartbeats notifies the supervisor while the decision loop makes progress, until ctx is canceled.
 func beat(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Logger) {
 	watched, err := daemon.SdWatchdogEnabled(false)
 	if pipe == nil && (err != nil || watched == 0) {
@@ -31,7 +31,7 @@ func beat(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Lo
 	for {
 		if st := node.State(); node.Now() < st.NextLoop+st.TTL {
 			if pipe != nil {
-				_, _ = pipe.Write([]byte{'.'}) // without a reader there is nobody to restart it
+				_, _ = pipe.Write([]byte{'.'}) // an error means that no supervisor is reading
 			}
 			if watched != 0 {
 				notify(log, daemon.SdNotifyWatchdog)
@@ -45,20 +45,22 @@ func beat(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Lo
 	}
 }
 
-// aliveTimeout is within the second that Kubernetes gives a probe by default.
+// aliveTimeout is shorter than Kubernetes' default probe timeout of one second.
 const aliveTimeout = 800 * time.Millisecond
 
 func newAliveCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "alive [CONFIG.yml]",
-		Short: "Ask the fencer of this node whether it lives, for a liveness probe that a policy demands",
-		Long: `Succeeds as long as the fencer answers. It says nothing of PostgreSQL or etcd, on purpose: a server that recovers, or a store
-that is away, is no reason to kill a container. The fencer itself restarts an agent that hangs.`,
+		Short: "Check that the local fencer responds (for a liveness probe)",
+		Long: `Exits with status 0 if the fencer responds. Use it where a policy requires a liveness probe.
+
+It deliberately ignores PostgreSQL and etcd: neither a long recovery nor an etcd outage is a reason
+to kill the container. The fencer itself restarts an agent that hangs.`,
 		Example:       "  pgha-agent alive /etc/pgha/pgha.yml",
 		Args:          cobra.MaximumNArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path := os.Getenv("PGHACTL_CONFIG_FILE") // as the image has it
+			path := os.Getenv("PGHACTL_CONFIG_FILE") // set in the container image
 			if len(args) > 0 {
 				path = args[0]
 			}
@@ -67,12 +69,12 @@ that is away, is no reason to kill a container. The fencer itself restarts an ag
 				return err
 			}
 			if c.Pgha.StateDir == "" {
-				return errors.New("postgresql.data_dir is not set: the fencer is found by it")
+				return errors.New("could not locate the fencer: postgresql.data_dir is not set")
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), aliveTimeout)
 			defer cancel()
 			if err := fencer.Alive(ctx, c.Pgha.StateDir); err != nil {
-				return fmt.Errorf("the fencer does not answer: %w", err)
+				return fmt.Errorf("could not reach the fencer: %w", err)
 			}
 			return nil
 		},

@@ -21,21 +21,21 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// An agent whose surroundings do not let it start (a volume that is not mounted or read-only, a port that is
-// taken) does not exit: whoever restarts it would do so for ever, and nobody would see why but in the log of
-// that machine. It says in its member key what it waits for, where `pghactl list` and `why` find it, and goes
-// on by itself when that is mended.
+// The agent does not exit when its environment prevents it from starting, for example because a volume is missing or
+// read-only or a port is in use. It would be restarted forever, and the cause would appear only in the local log.
+// Instead it publishes the error in its member key, where `pghactl list` and `pghactl why` show it, and retries until
+// the problem is fixed.
 
 const (
-	startSoon      = 100 * time.Millisecond // the first pause: a leader's lease goes on running out
+	startSoon      = 100 * time.Millisecond // short, because a leader's lease is running out
 	startRetry     = 3 * time.Second
 	cannotStartTTL = 5 * startRetry
-	// cannotStartSlot is how long a member that cannot start keeps its replication slot on the leader, as one that
-	// is gone does (member_slots_ttl): the log that it holds back must not fill the leader's disk.
+	// cannotStartSlotTTL is how long a member that cannot start keeps its replication slot on the leader. As for a lost
+	// member (member_slots_ttl), the retained WAL must not fill the leader's disk.
 	cannotStartSlot = 30 * time.Minute
 )
 
-// untilDone tries a step of the start until it succeeds, or a signal or ctx ends the agent.
+// retryStartup repeats a startup step until it succeeds, a signal arrives or ctx is canceled.
 func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer stop()
@@ -43,7 +43,7 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 	if err == nil {
 		return nil
 	}
-	// To standard error in any case: a file that root made here would not be the agent's to write.
+	// Always log to standard error: if root created the log file here, the agent could not write to it later.
 	log := logging.NewStderr(c.Log)
 	defer logging.Flush(log)
 	h := &herald{c: c, log: log, since: time.Now(), id: incarnation()}
@@ -52,13 +52,13 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 	for last := ""; err != nil; err = step() {
 		if err.Error() != last {
 			last = err.Error()
-			log.Error("the agent cannot start, and tries again until it can", zap.Error(err))
-			// For a service manager this is a service that runs: to restart it would not help.
+			log.Error("could not start the agent; retrying until the error is fixed", zap.Error(err))
+			// Report the service as ready, because a restart by systemd would not help.
 			notify(log, daemon.SdNotifyReady+"\nSTATUS=cannot start: "+last)
 		}
 		notify(log, daemon.SdNotifyWatchdog)
 		if pause == startRetry {
-			h.tell(ctx, last) // not what is over in a moment
+			h.tell(ctx, last) // brief failures are not published
 		}
 		select {
 		case <-ctx.Done():
@@ -67,42 +67,42 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 		}
 		pause = min(2*pause, startRetry)
 	}
-	log.Info("what kept the agent from starting is mended")
+	log.Info("startup error is resolved; continuing to start the agent")
 	return nil
 }
 
-// herald publishes why this member's agent does not start.
+// startupReporter publishes why this member's agent cannot start.
 type herald struct {
 	c        *config.Config
 	log      *zap.Logger
 	since    time.Time
 	store    *etcd.Store
 	lease    election.LeaseID
-	revision int64 // of the own key; zero: there is none
+	revision int64 // of the member key; zero if there is none
 	told     string
-	event    string // what the pod's last Event says
-	id       string // of this life, for a namesake
+	event    string // the error in the pod's last Event
+	id       string // this process's incarnation, sent to an agent with the same member name
 }
 
-// tell is best effort, since the store may be what is out of reach: the log has it all.
+// report is best effort, because etcd itself may be unreachable. The error is in the log in any case.
 func (h *herald) tell(ctx context.Context, why string) {
 	ctx, cancel := context.WithTimeout(ctx, startRetry)
 	defer cancel()
 	if h.c.Pgha.Kubernetes.RoleLabel != "" && why != h.event {
 		api, err := kube.InCluster()
 		if err == nil {
-			err = api.Tell(ctx, h.c.Name, "the agent cannot start: "+why)
+			err = api.Tell(ctx, h.c.Name, "could not start the agent: "+why)
 		}
 		var refused *kube.StatusError
 		if errors.As(err, &refused) {
-			h.log.Warn("no Event was made of it", zap.Error(err))
+			h.log.Warn("could not create a Kubernetes Event for the startup error", zap.Error(err))
 		}
-		if err == nil || refused != nil { // which it would be again
+		if err == nil || refused != nil { // a retry would be refused again
 			h.event = why
 		}
 	}
 	if err := h.publish(ctx, why); err != nil {
-		h.log.Debug("not published why the agent cannot start", zap.Error(err))
+		h.log.Debug("could not publish the startup error in etcd", zap.Error(err))
 		h.lease, h.revision = 0, 0
 	}
 }
@@ -133,7 +133,8 @@ func (h *herald) publish(ctx context.Context, why string) (err error) {
 	if h.revision != 0 && h.told == string(value) {
 		return nil
 	}
-	// A key that is there is another's: of this agent's last life, which expires, or of a namesake.
+	// An existing key belongs either to this agent's previous process, in which case it expires, or to another agent
+	// with the same member name.
 	res, err := h.store.Apply(ctx, dcs.ReplaceMember(h.c.Name, h.lease, h.revision, value))
 	switch {
 	case err != nil:
@@ -145,7 +146,8 @@ func (h *herald) publish(ctx context.Context, why string) (err error) {
 	return nil
 }
 
-// knock tells whoever has the key, which shows it to its operator: `pghactl list` has nothing else of an agent whose name and volume are in use.
+// notifyKeyOwner contacts the agent that owns the member key, which then reports the duplicate name. `pghactl list` has
+// no other way to show an agent whose name and volume are already in use.
 func (h *herald) knock(ctx context.Context) error {
 	s, err := h.store.Load(ctx)
 	if err != nil {
@@ -162,7 +164,7 @@ func (h *herald) knock(ctx context.Context) error {
 	return err
 }
 
-// close takes the key away: the agent writes its own now.
+// close removes the member key, so that the agent can create it.
 func (h *herald) close() {
 	if h.store == nil {
 		return
@@ -171,7 +173,7 @@ func (h *herald) close() {
 	defer cancel()
 	if h.lease != 0 {
 		if err := h.store.Revoke(ctx, h.lease); err != nil {
-			h.log.Debug("lease not given back", zap.Error(err)) // it expires
+			h.log.Debug("could not revoke the temporary member lease", zap.Error(err)) // it expires anyway
 		}
 	}
 	_ = h.store.Close()

@@ -26,33 +26,34 @@ import (
 func newEtcdCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "etcd CONFIG.yml",
-		Short: "Run the embedded etcd member of this node (section pgha.etcd)",
-		Long: `Runs a member of an etcd cluster from etcd's own server, in a process of its own that survives
-restarts of the agent. Where pgha.etcd.enabled is set the agent starts it by itself, or leaves that to
-a service of its own (pgha.etcd.managed_by: service).
+		Short: "Run this host's member of the embedded etcd",
+		Long: `Runs the etcd member that the section pgha.etcd configures, in a separate process that survives
+restarts of the agent. If pgha.etcd.enabled is set, the agent starts this process, unless
+pgha.etcd.managed_by is "service".
 
-SIGTERM stops it in good order, as soon as the other members keep their majority without it; SIGINT
-stops it at once in any case.`,
-		Example:       "  pgha-agent etcd /etc/pgha/node1.yml",
+SIGTERM stops the member as soon as the other members have a majority without it. SIGINT stops it
+immediately.`,
+		Example:       "  pgha-agent etcd /etc/pgha/pgha.yml",
 		Args:          cobra.ExactArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error { return runEtcd(cmd.Context(), args[0]) },
 	}
 }
 
-// runEtcd is the life of an etcd member.
+// runEtcd runs the embedded etcd member until a signal or an error stops it.
 func runEtcd(ctx context.Context, path string) error {
 	path, err := absolute(path)
 	if err != nil {
 		return err
 	}
-	byRoot := writtenByRoot(path) // before it is read: nobody else can change it then
+	byRoot := writtenByRoot(path) // checked before the file is read, so no other user can replace it in between
 	c, err := config.LoadClient(path, os.Environ())
 	if err != nil {
 		return err
 	}
 	if !c.Pgha.Etcd.Enabled {
-		return errors.New("pgha.etcd.enabled: false: set it, or run the agent with an etcd of your own")
+		return errors.New("the embedded etcd is disabled: set pgha.etcd.enabled to true, or do not run this command " +
+			"if you use an external etcd")
 	}
 	who, err := findOwner(c)
 	if err != nil {
@@ -69,7 +70,7 @@ func runEtcd(ctx context.Context, path string) error {
 		return err
 	}
 	if !ok {
-		return fmt.Errorf("the embedded etcd member of %s runs already (lock %s)", c.Name, etcdLock(c))
+		return fmt.Errorf("the embedded etcd member of %s is already running (lock file %s)", c.Name, etcdLock(c))
 	}
 	defer func() { _ = lock.Close() }()
 	log := logging.NewStderr(c.Log)
@@ -85,8 +86,8 @@ func runEtcd(ctx context.Context, path string) error {
 	return etcdserver.Run(ctx, settings, log)
 }
 
-// membersNow reads the list of members anew each time: it may change while this one runs. A file that cannot be read
-// changes nothing.
+// joinListLoader returns a function that rereads pgha.etcd.join, which may change at run time. If the file cannot be
+// read, the function returns the previous list.
 func membersNow(c *config.Config, path string) func() []string {
 	var last atomic.Pointer[[]string]
 	last.Store(&c.Pgha.Etcd.Join)
@@ -98,11 +99,11 @@ func membersNow(c *config.Config, path string) func() []string {
 	}
 }
 
-// stopRetry is how often a member that was asked to stop, and must not yet, looks whether it may.
+// stopRetryInterval is how often a member that delays its stop checks whether it can stop.
 const stopRetry = time.Second
 
-// stopOnSignal ends the member: on SIGINT at once, on SIGTERM as soon as the others keep a majority. A
-// service manager asks once and then waits, so the request stands until it can be met.
+// stopOnSignal stops the member: immediately on SIGINT, and on SIGTERM as soon as the others have a majority without
+// it. A service manager sends SIGTERM only once, so the request remains pending until it can be granted.
 func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomic.Pointer[etcdserver.Member], log *zap.Logger) {
 	sigs := make(chan os.Signal, 2)
 	signal.Notify(sigs, syscall.SIGTERM, syscall.SIGINT)
@@ -129,8 +130,9 @@ func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomi
 			return
 		}
 		if again == nil {
-			log.Error("not stopping yet: send SIGINT to stop in any case", zap.Error(err))
-			notify(log, "STATUS=waits with its stop: "+err.Error())
+			log.Error("delaying etcd shutdown to preserve the quorum; start the other etcd members, or send SIGINT "+
+				"to force it", zap.Error(err))
+			notify(log, "STATUS=delaying shutdown: "+err.Error())
 		}
 		again = time.After(stopRetry)
 	}
@@ -139,7 +141,7 @@ func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomi
 func etcdSettings(c *config.Config) etcdserver.Config {
 	e := c.Pgha.Etcd
 	return etcdserver.Config{
-		// A directory below the configured one, whose parent is ours to write a note into.
+		// etcd gets a subdirectory, so that pgha can keep its files in the configured directory.
 		Name: e.Name, DataDir: filepath.Join(e.DataDir, "etcd"), ListenClient: e.ListenClient, ListenPeer: e.ListenPeer,
 		AdvertiseClient: e.AdvertiseClient, AdvertisePeer: e.AdvertisePeer, InitialCluster: e.InitialCluster,
 		InitialClusterState: e.InitialClusterState, InitialClusterToken: e.InitialClusterToken,
@@ -149,10 +151,11 @@ func etcdSettings(c *config.Config) etcdserver.Config {
 	}
 }
 
-// etcdLock lies in etcd's own directory, so that a node that runs nothing but etcd needs no other.
+// etcdLock returns the path of the lock file. It is in etcd's directory, so a host that runs only etcd needs no other.
 func etcdLock(c *config.Config) string { return filepath.Join(c.Pgha.Etcd.DataDir, "pgha.lock") }
 
-// lockFile takes an exclusive lock that the kernel gives back when its holder dies.
+// lockFile tries to take an exclusive lock, which the kernel releases when the process exits. It returns false if
+// another process holds the lock.
 func lockFile(path string) (*os.File, bool, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|syscall.O_CLOEXEC, 0o600)
 	if err != nil {
@@ -163,17 +166,17 @@ func lockFile(path string) (*os.File, bool, error) {
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, false, nil
 		}
-		return nil, false, fmt.Errorf("lock %s: %w", path, err)
+		return nil, false, fmt.Errorf("could not lock %s: %w", path, err)
 	}
 	return f, true, nil
 }
 
-// etcdLook is how long an etcd that was started gets to take its lock.
+// etcdStartDelay is the time that a newly started etcd gets to take its lock.
 const etcdLook = 2 * time.Second
 
-// superviseEtcd keeps the embedded etcd of this node running, as a process that outlives the agent. One
-// that a service manager keeps is left to it: started here in the moment between its stop and its next
-// start, it would keep that start from succeeding, and could not be stopped for good.
+// superviseEtcd keeps the embedded etcd running, in a process that outlives the agent. It does nothing if a service
+// manager runs etcd: a process started here between that service's stop and start would make the start fail, and etcd
+// could never be stopped permanently.
 func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string, log *zap.Logger) <-chan struct{} {
 	done := make(chan struct{})
 	if !c.Pgha.Etcd.Enabled || c.Pgha.Etcd.ManagedBy == config.ManagedByService {
@@ -188,9 +191,9 @@ func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string
 				return
 			case err := <-etcdEnded(c):
 				if err != nil {
-					log.Error("embedded etcd not watched", zap.Error(err))
+					log.Error("could not monitor the embedded etcd process", zap.Error(err))
 				} else if err := startEtcd(c, path); err != nil {
-					log.Error("embedded etcd not started", zap.Error(err))
+					log.Error("could not start the embedded etcd", zap.Error(err))
 				} else {
 					log.Info("embedded etcd started", zap.String("data_dir", c.Pgha.Etcd.DataDir))
 				}
@@ -205,9 +208,9 @@ func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string
 	return done
 }
 
-// etcdEnded tells when nobody holds the lock of the etcd member any more. Waiting for the lock itself
-// costs nothing while etcd runs, and its end is known at once. The wait is not called off: it ends
-// with this process at the latest.
+// etcdExited returns a channel that receives a value when no process holds the etcd member's lock. Blocking on the lock
+// needs no polling and detects an exit immediately. The wait cannot be canceled; it ends with this process at the
+// latest.
 func etcdEnded(c *config.Config) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
@@ -223,7 +226,7 @@ func etcdEnded(c *config.Config) <-chan error {
 	return ended
 }
 
-// startEtcd starts the member in a session of its own, with its log beside the fencer's.
+// startEtcd starts the member in a new session. Its log is etcd.log in the state directory.
 func startEtcd(c *config.Config, path string) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -240,12 +243,12 @@ func startEtcd(c *config.Config, path string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	go func() { _ = cmd.Wait() }() // reaped if it ends before the agent does
+	go func() { _ = cmd.Wait() }() // reap the process if it exits before the agent
 	return nil
 }
 
-// etcdMover gives a function that moves the leadership of the embedded etcd off this node: a node
-// that is lost should not take the consensus store's leader with it. Nil without embedded etcd.
+// etcdMover returns a function that moves the embedded etcd's leadership off this host, so that losing the primary does
+// not also require an etcd election. It returns nil unless pgha.etcd.initial_cluster has at least two members.
 func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(context.Context) error {
 	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.InitialCluster) < 2 {
 		return nil
@@ -274,7 +277,7 @@ func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(contex
 		if !leads || len(healthy) == 0 {
 			return nil
 		}
-		log.Info("moving etcd's leadership off the primary's node")
+		log.Info("moving etcd leadership away from the primary's host")
 		return admin.MoveLeader(ctx, healthy[0])
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// entries are a mapping in the order in which people read it.
+// entries is a YAML mapping that keeps the order of its keys.
 type entries []entry
 
 type entry struct {
@@ -25,7 +25,7 @@ type entry struct {
 	value any
 }
 
-// MarshalYAML leaves out what is empty.
+// MarshalYAML omits empty values.
 func (e entries) MarshalYAML() (any, error) {
 	m := &yaml.Node{Kind: yaml.MappingNode}
 	for _, one := range e {
@@ -41,10 +41,10 @@ func (e entries) MarshalYAML() (any, error) {
 	return m, nil
 }
 
-// changeMe stands where only a person knows what to write.
+// changeMe is the placeholder for values that the operator must fill in.
 const changeMe = "change-me"
 
-// generateConfig writes a configuration file that Patroni takes as well (row C-014).
+// generateConfig writes a configuration file that Patroni also accepts (row C-014).
 func generateConfig(cmd *cobra.Command, path string, f flags) error {
 	r := &postgres.Running{
 		Superuser: "postgres", DataDir: "/var/lib/postgresql/data", Port: "5432", ListenAddresses: "*", HBAMethod: "scram-sha-256",
@@ -66,7 +66,7 @@ func generateConfig(cmd *cobra.Command, path string, f flags) error {
 		_, err = cmd.OutOrStdout().Write(text)
 		return err
 	}
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // it has a password
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // the file contains a password
 	if err != nil {
 		return err
 	}
@@ -84,13 +84,13 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 	replicator := cmp.Or(r.ReplicationRole, "replicator")
 	listen := r.ListenAddresses
 	if !strings.Contains(listen, "*") && !strings.Contains(listen, "0.0.0.0") && !strings.Contains(listen, host) {
-		listen = host + ",localhost" // the other members must reach it
+		listen = host + ",localhost" // the other members must be able to connect
 	}
 	shared, local := map[string]string{}, map[string]string{}
 	for name, value := range r.Settings {
 		switch {
 		case slices.Contains([]string{"listen_addresses", "port", "cluster_name", "hot_standby", "primary_conninfo", "primary_slot_name", "synchronous_standby_names"}, name):
-		case strings.HasPrefix(value, "/"): // another machine may have it elsewhere
+		case strings.HasPrefix(value, "/"): // paths can differ between hosts
 			local[name] = value
 		default:
 			shared[name] = value
@@ -145,23 +145,25 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 	return b.Bytes(), enc.Close()
 }
 
-// leftToDo is what stands at the top of the file.
+// headerLines returns the comment at the top of the file, which lists the remaining manual steps.
 func leftToDo(r *postgres.Running, replicator string, fresh bool) []string {
 	lines := []string{
-		"This is a configuration file to begin with. Before an agent starts with it:",
-		"- write what stands for " + changeMe + ", and the addresses of your etcd servers",
+		"This is a sample configuration. Before you start the agent:",
+		"- replace " + changeMe + " and set the addresses of your etcd servers",
 	}
 	if !fresh {
-		lines[0] = "This file is made from the server that runs on port " + r.Port + ". Before an agent starts with it:"
+		lines[0] = "This configuration was generated from the server on port " + r.Port + ". Before you start the agent:"
 		if r.ReplicationRole == "" {
-			lines = append(lines, "- make the role for replication: CREATE ROLE "+replicator+" LOGIN REPLICATION PASSWORD '…'")
+			lines = append(lines, "- create the replication role: CREATE ROLE "+replicator+" LOGIN REPLICATION PASSWORD '…'")
 		}
-		lines = append(lines, "- disable the service that starts PostgreSQL, which may run on: from now on the agent starts it")
+		lines = append(lines, "- disable the service that starts PostgreSQL; the server can keep running, and the "+
+			"agent takes it over")
 	}
-	return append(lines, "The other members get the same file with their own name and addresses, and an empty data directory.")
+	return append(lines, "For the other members, copy this file, change the name and addresses, and start with an "+
+		"empty data directory.")
 }
 
-// ownAddress is the first address by which others can reach this machine, and its network.
+// localAddress returns the first non-loopback IPv4 address of this host and its subnet.
 func ownAddress() (host, subnet string) {
 	addrs, _ := net.InterfaceAddrs()
 	for _, a := range addrs {

@@ -18,11 +18,11 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// filesLook is how often mounted files are looked at. Kubernetes itself takes up to a minute to bring a change to them.
+// fileCheckInterval is how often mounted files are checked. Kubernetes itself takes up to a minute to update them.
 const filesLook = 5 * time.Second
 
-// followFiles reloads the configuration whenever it or a certificate has changed: of what Kubernetes changes in a volume nobody tells
-// the agent.
+// watchFiles reloads the configuration when it or a certificate changes, because Kubernetes sends no signal when it
+// updates a volume.
 func (p *parts) followFiles(ctx context.Context, path string, log *zap.Logger) {
 	last := p.fileVersions(path)
 	for {
@@ -33,15 +33,15 @@ func (p *parts) followFiles(ctx context.Context, path string, log *zap.Logger) {
 		}
 		if now := p.fileVersions(path); now != last {
 			last = now
-			log.Info("the configuration, or a certificate that it names, has changed")
+			log.Info("configuration or certificate file changed; reloading")
 			if err := p.agent.ReloadNow(); err != nil {
-				log.Error("reload", zap.Error(err))
+				log.Error("could not reload the configuration; the previous settings remain in effect", zap.Error(err))
 			}
 		}
 	}
 }
 
-// fileVersions tells one state of the files from another.
+// fileVersions returns a string that changes whenever one of the files changes.
 func (p *parts) fileVersions(path string) string {
 	c := p.started
 	if n := p.newest.Load(); n != nil {
@@ -59,7 +59,7 @@ func (p *parts) fileVersions(path string) string {
 	return all.String()
 }
 
-// tellKubernetes keeps pods informed until ctx ends, where pgha.kubernetes asks for it.
+// startKubernetes maintains pod labels and Events until ctx is canceled, if pgha.kubernetes is configured.
 func (p *parts) tellKubernetes(ctx context.Context, c *config.Config, path string, log *zap.Logger) {
 	k := c.Pgha.Kubernetes
 	if k.RoleLabel == "" {
@@ -69,7 +69,7 @@ func (p *parts) tellKubernetes(ctx context.Context, c *config.Config, path strin
 	go p.followFiles(ctx, path, log)
 	api, err := kube.InCluster()
 	if err != nil {
-		log.Error("pods show no roles (pgha.kubernetes)", zap.Error(err))
+		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
 		return
 	}
 	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
@@ -80,7 +80,7 @@ func (p *parts) tellKubernetes(ctx context.Context, c *config.Config, path strin
 	go api.TellProblems(ctx, c.Name, func() []string { return p.agent.State().Loop.Problems }, log)
 }
 
-// shownCluster is what the agent shows everybody, as the keeper of pods wants it.
+// clusterAdapter presents the agent's view of the cluster to package kube.
 type shownCluster struct{ node restapi.Node }
 
 func (s shownCluster) Leads() bool {
@@ -107,10 +107,11 @@ const credentialsPatience = 2 * time.Minute
 
 func newCredentialsCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "credentials SECRET KEY…",
-		Short: "Give a Secret of Kubernetes the passwords that nobody has chosen, once",
-		Long: `Runs in a pod before the agent. Keys that the Secret has are left as they are. The service account needs the verbs get and patch
-for that Secret.`,
+		Use:   "credentials SECRET KEY...",
+		Short: "Generate missing passwords in a Kubernetes Secret",
+		Long: `Runs in a pod before the agent starts, and generates a password for each KEY that the Secret does
+not contain. Existing keys are not changed. The service account needs the verbs get and patch on
+the Secret.`,
 		Example:       "  pgha-agent credentials pg-pgha-credentials superuser-password replication-password",
 		Args:          cobra.MinimumNArgs(2),
 		SilenceErrors: true, SilenceUsage: true,
@@ -126,11 +127,11 @@ for that Secret.`,
 				var refused *kube.StatusError
 				if err == nil || errors.As(err, &refused) && refused.Code < http.StatusInternalServerError {
 					if len(made) > 0 {
-						cmd.Println("made and kept in Secret", args[0]+":", fmt.Sprint(made))
+						cmd.Println("generated passwords in Secret", args[0]+":", fmt.Sprint(made))
 					}
 					return err
 				}
-				cmd.PrintErrln("the API server does not answer, and is asked again:", err)
+				cmd.PrintErrln("could not reach the Kubernetes API server; retrying:", err)
 				select {
 				case <-ctx.Done():
 					return err

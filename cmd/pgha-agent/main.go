@@ -1,9 +1,10 @@
-// Command pgha-agent runs beside one PostgreSQL server and keeps it highly available.
+// Command pgha-agent runs next to one PostgreSQL server and keeps it highly available.
 //
-//	pgha-agent CONFIG.yml          the agent
-//	pgha-agent fencer --dir …      the fencer (started by the agent)
-//	pgha-agent etcd CONFIG.yml     a member of an embedded etcd
-//	pgha-agent addresses …         tells HAProxy where the members are
+//	pgha-agent CONFIG.yml          run the agent
+//	pgha-agent init                write the configuration of this host
+//	pgha-agent fencer --dir DIR    run the fencer (started by the agent)
+//	pgha-agent etcd CONFIG.yml     run a member of the embedded etcd
+//	pgha-agent addresses ...       update HAProxy's server addresses
 package main
 
 import (
@@ -29,19 +30,19 @@ func main() {
 	os.Exit(report(newCommand().Execute()))
 }
 
-// runFencer writes in the format of the agent's log, which process 1 of a container hands down.
+// runFencer runs the fencer. In a container it inherits the agent's log format from PID 1.
 func runFencer(args []string) error {
 	log := logging.NewStderr(handedDownLog())
 	defer logging.Flush(log)
 	return fencerd.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
 }
 
-// exitError carries the exit code of a process that has said all it had to say.
+// exitError carries the exit status of a failure that was already reported.
 type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
-// report prints an error once, in the form that every command of pgha uses.
+// report prints an error in the format that all pgha commands use, and returns the exit status.
 func report(err error) int {
 	var code exitError
 	switch {
@@ -75,17 +76,17 @@ func newCommand() *cobra.Command {
 	var f flags
 	cmd := &cobra.Command{
 		Use:   "pgha-agent CONFIG.yml",
-		Short: "High availability for one PostgreSQL server",
-		Long: `pgha-agent runs beside a PostgreSQL server. The agents of a cluster hold a lease in etcd that says
-which server is the primary; they start, promote, demote, clone and rewind their own server, and
-answer the health checks of a load balancer.
+		Short: "High-availability agent for PostgreSQL",
+		Long: `pgha-agent runs next to a PostgreSQL server. The agents of a cluster elect the primary through a
+lease in etcd. Each agent starts, promotes, demotes, clones and rewinds its local server, and
+responds to the health checks of a load balancer.
 
-CONFIG.yml is a Patroni configuration file, with a section "pgha" for what Patroni has no name for.
-It may also be a directory of such files.`,
-		Example: `  pgha-agent /etc/pgha/node1.yml
-  pgha-agent --check-config /etc/pgha/node1.yml
-  pgha-agent --generate-config node1.yml          # a configuration file for the PostgreSQL that runs here
-  pgha-agent --on-stop=keep /etc/pgha/node1.yml   # a stop of the agent leaves PostgreSQL running`,
+CONFIG.yml is a Patroni configuration file, or a directory of such files. Settings that only pgha
+has are in the section "pgha". To create the file for a new cluster, run "pgha-agent init".`,
+		Example: `  pgha-agent /etc/pgha/pgha.yml
+  pgha-agent --check-config /etc/pgha/pgha.yml
+  pgha-agent --generate-config pgha.yml          # describe the server that is running here
+  pgha-agent --on-stop=keep /etc/pgha/pgha.yml   # leave PostgreSQL running when the agent stops`,
 		Args:          cobra.MaximumNArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -98,7 +99,7 @@ It may also be a directory of such files.`,
 				path = args[0]
 			}
 			if f.onStop != stopServer && f.onStop != keepServer {
-				return fmt.Errorf("--on-stop: %q: want %s or %s", f.onStop, stopServer, keepServer)
+				return fmt.Errorf("invalid value %q for --on-stop: use %s or %s", f.onStop, stopServer, keepServer)
 			}
 			switch {
 			case f.generate, f.sample:
@@ -109,24 +110,24 @@ It may also be a directory of such files.`,
 			return runAgent(cmd.Context(), path, f)
 		},
 	}
-	cmd.Flags().BoolVar(&f.checkConfig, "check-config", false, "check the configuration and exit")
-	cmd.Flags().BoolVar(&f.checkConfig, "validate-config", false, "the same, by its name in Patroni")
-	cmd.Flags().BoolVarP(&f.print, "print", "p", false, "with --check-config: print what files and variables amount to")
-	cmd.Flags().BoolVar(&f.generate, "generate-config", false, "write a configuration file for a server that runs, and exit")
-	cmd.Flags().BoolVar(&f.sample, "generate-sample-config", false, "write a configuration file to begin with, and exit")
-	cmd.Flags().StringVar(&f.dsn, "dsn", "", "with --generate-config: how to connect to the server as a superuser")
-	cmd.Flags().BoolP("ignore-listen-port", "i", false, "no effect: a check tries no port")
+	cmd.Flags().BoolVar(&f.checkConfig, "check-config", false, "validate the configuration and exit")
+	cmd.Flags().BoolVar(&f.checkConfig, "validate-config", false, "same as --check-config (Patroni's name)")
+	cmd.Flags().BoolVarP(&f.print, "print", "p", false, "with --check-config: print the merged configuration")
+	cmd.Flags().BoolVar(&f.generate, "generate-config", false, "write a configuration for a running server and exit")
+	cmd.Flags().BoolVar(&f.sample, "generate-sample-config", false, "write a sample configuration and exit")
+	cmd.Flags().StringVar(&f.dsn, "dsn", "", "with --generate-config: connection string of a superuser")
+	cmd.Flags().BoolP("ignore-listen-port", "i", false, "ignored, because --check-config does not test ports")
 	_ = cmd.Flags().MarkHidden("ignore-listen-port")
 	cmd.Flags().BoolVar(&f.version, "version", false, "print the version and exit")
-	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "what SIGTERM does to PostgreSQL: stop or keep")
-	cmd.Flags().BoolVar(&f.underInit, "under-init", false, "the parent is the fencer as process 1 (internal)")
+	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "effect of SIGTERM on PostgreSQL: stop or keep")
+	cmd.Flags().BoolVar(&f.underInit, "under-init", false, "the parent process is the fencer, running as PID 1 (internal)")
 	_ = cmd.Flags().MarkHidden("under-init")
 	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	return cmd
 }
 
-// checkConfig loads and validates, and says what was found.
+// checkConfig loads and validates the configuration and prints the result.
 func checkConfig(cmd *cobra.Command, path string, show bool) error {
 	c, err := config.Load(path, os.Environ())
 	if err != nil {
@@ -138,16 +139,17 @@ func checkConfig(cmd *cobra.Command, path string, show bool) error {
 	if err := findPrograms(cmd.Context(), c); errors.Is(err, errTooOld) {
 		return err
 	} else if err != nil {
-		cmd.PrintErrln("warning: PostgreSQL's programs: " + err.Error())
+		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + err.Error())
 	}
 	for _, w := range c.Warnings {
 		cmd.PrintErrln("warning: " + w.String())
 	}
 	for _, s := range c.Ignored {
-		cmd.PrintErrln("without effect: " + s)
+		cmd.PrintErrln("ignored setting: " + s)
 	}
 	if len(c.Mistakes) > 0 {
-		return fmt.Errorf("%w\nthe agent starts all the same, and `pghactl list` shows this until it is mended", c.Mistakes)
+		return fmt.Errorf("%w\nthe agent can start with this configuration, but `pghactl list` reports these errors "+
+			"until they are fixed", c.Mistakes)
 	}
 	if show {
 		text, err := config.Print(path, os.Environ())

@@ -12,18 +12,18 @@ import (
 	"unsafe"
 )
 
-// settleTime is when the start is over and its pages are not needed any more.
+// trimDelay is the time after which startup is over and its memory can be released.
 const settleTime = 10 * time.Second
 
-// fixProcs lets one thread at a time run the agent's code. All that it does is short or waits, and with
-// more of them every wake of an idle agent wakes a second thread to look for work that is not there.
-// What blocks in the kernel gives its place up by itself. Said explicitly, the number is also not looked
-// for again every second for ever, which would be the most frequent thing an idle agent does.
+// limitProcs runs the agent's Go code on one thread at a time. All its work is short or blocks, and with more threads
+// every wake-up of an idle agent would wake a second thread that finds no work. A thread that blocks in a system call
+// releases its processor anyway. An explicit value also stops the runtime from rereading the CPU limit every second,
+// which would be an idle agent's most frequent activity.
 func fixProcs() { runtime.GOMAXPROCS(1) }
 
-// trimMemory gives back what only the start needed: heap, and the pages of the program file that
-// initialization touched (the program carries a whole etcd server that the agent never runs). Those
-// pages are read-only and backed by the file, so dropping them costs a page fault at most.
+// trimMemory releases memory that only startup needed: free heap, and the pages of the executable that initialization
+// touched (it contains an etcd server that the agent never runs). These pages are read-only and file-backed, so
+// dropping them costs a page fault at most.
 func trimMemory() {
 	debug.FreeOSMemory()
 	self, err := os.Executable()
@@ -43,8 +43,8 @@ func trimMemory() {
 	}
 }
 
-// readOnlyRange reads one line of /proc/self/maps; ok is false unless it is a mapping of the file
-// that cannot be written, whose pages the kernel can always read again.
+// readOnlyRange parses one line of /proc/self/maps. ok is true only for a read-only mapping of the file, whose pages
+// the kernel can always read again.
 func readOnlyRange(line, file string) (start, size uintptr, ok bool) {
 	fields := strings.Fields(line)
 	if len(fields) < 6 || fields[5] != file || !strings.HasPrefix(fields[1], "r-") {

@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// A vote stands under the name that it was cast with, and only that member withdraws it.
-func TestAFrozenMemberKeepsItsNameUntilTheNextStart(t *testing.T) {
+// A vote is stored under the member's name, and only a member with that name can withdraw it.
+func TestEffectiveName_FrozenMemberKeepsOldName(t *testing.T) {
 	c := &config.Config{Name: "new"}
 	c.Pgha.StateDir = t.TempDir()
 	if got := nameInForce(c); got.Name != "new" {
@@ -20,6 +20,6 @@ func TestAFrozenMemberKeepsItsNameUntilTheNextStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := nameInForce(c); got.Name != "old" || c.Name != "new" {
-		t.Errorf("frozen: %s, the file says %s", got.Name, c.Name)
+		t.Errorf("frozen: effective name %s, configured name %s", got.Name, c.Name)
 	}
 }

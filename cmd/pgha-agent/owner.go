@@ -18,11 +18,11 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// owner is the user that PostgreSQL, the agent and the state directory belong to.
+// owner is the user that runs PostgreSQL and the agent and owns the state directory.
 type owner struct{ uid, gid int }
 
-// findOwner is the owner of the data directory, if that is not root, else the user postgres.
-// PostgreSQL refuses to run as root, and the agent needs nothing that root has.
+// findOwner returns the current user, unless that is root. For root it returns the non-root owner of the data
+// directory, or the user postgres. PostgreSQL refuses to run as root, and the agent needs no privileges.
 func findOwner(c *config.Config) (owner, error) {
 	if os.Geteuid() != 0 {
 		return owner{os.Geteuid(), os.Getegid()}, nil
@@ -34,7 +34,8 @@ func findOwner(c *config.Config) (owner, error) {
 	}
 	u, err := user.Lookup("postgres")
 	if err != nil {
-		return owner{}, fmt.Errorf("started as root, which PostgreSQL refuses; the data directory %s belongs to nobody else, and there is no user postgres to change to: %w",
+		return owner{}, fmt.Errorf("could not choose a user for PostgreSQL, which cannot run as root: create the "+
+			"user postgres, or give the data directory %s to another user: %w",
 			c.PostgreSQL.DataDir, err)
 	}
 	uid, err1 := strconv.Atoi(u.Uid)
@@ -42,8 +43,9 @@ func findOwner(c *config.Config) (owner, error) {
 	return owner{uid, gid}, errors.Join(err1, err2)
 }
 
-// prepareDirs makes the directories that a configuration names. What the owner may make is made with his rights: the names
-// are his to choose, also by a link. Below a parent of root's it takes root, who must then have written the configuration.
+// prepareDirs creates the configured directories. It uses the owner's privileges where possible, because the owner may
+// control the paths, including through symbolic links. It falls back to root's privileges only if the configuration is
+// writable by root alone.
 func prepareDirs(o owner, byRoot bool, dirs ...string) error {
 	for _, dir := range dirs {
 		if dir == "" {
@@ -52,25 +54,25 @@ func prepareDirs(o owner, byRoot bool, dirs ...string) error {
 		err := fencer.As(o.uid, o.gid, func() error { return makeDir(dir) })
 		switch {
 		case err != nil && !(byRoot && os.Geteuid() == 0 && errors.Is(err, os.ErrPermission)):
-			return fmt.Errorf("directory %s: %w (make it by hand, for the user of PostgreSQL)", dir, err)
+			return fmt.Errorf("could not create directory %s: %w (create it manually, owned by the user that runs PostgreSQL)", dir, err)
 		case err != nil:
-			mask := syscall.Umask(0o022) // the owner must get through what root makes
+			mask := syscall.Umask(0o022) // the owner must be able to traverse the parents that root creates
 			err := errors.Join(os.MkdirAll(filepath.Dir(dir), 0o755), os.Mkdir(dir, 0o700), os.Lchown(dir, o.uid, o.gid))
 			syscall.Umask(mask)
 			if err != nil {
-				return fmt.Errorf("directory %s: %w", dir, err)
+				return fmt.Errorf("could not prepare directory %s: %w", dir, err)
 			}
 		case byRoot && emptyOfRoot(dir):
 			if err := os.Lchown(dir, o.uid, o.gid); err != nil {
-				return fmt.Errorf("directory %s: %w", dir, err)
+				return fmt.Errorf("could not prepare directory %s: %w", dir, err)
 			}
 		}
 	}
 	return nil
 }
 
-// makeDir makes a directory, also where a link to it is all that there is: before a fresh copy the old data is moved away from
-// behind the link.
+// makeDir creates a directory, or the target of a dangling symbolic link. Such a link remains when the old data
+// directory is moved away before a clone.
 func makeDir(dir string) error {
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
@@ -86,8 +88,9 @@ func makeDir(dir string) error {
 	return os.MkdirAll(target, 0o700)
 }
 
-// prepareSockets makes the directories of PostgreSQL's sockets that are missing, as what lies in /run is after a restart of the machine, and that
-// of the statistics of PostgreSQL 14, which Debian has there, too. No server starts without them. If that fails, it says so itself.
+// prepareSockets creates missing socket directories, because /run is empty after a reboot. It also creates
+// stats_temp_directory, which Debian puts in /run for PostgreSQL 14. The server cannot start without them, and reports
+// the error itself if this function fails.
 func prepareSockets(o owner, byRoot bool, c *config.Config) {
 	settings := c.PostgreSQL.Parameters
 	for dir := range strings.SplitSeq(cmp.Or(settings["unix_socket_directories"], "/run/postgresql")+","+settings["stats_temp_directory"], ",") {
@@ -99,8 +102,8 @@ func prepareSockets(o owner, byRoot bool, c *config.Config) {
 	}
 }
 
-// writtenByRoot says that nobody but root could write the configuration, or put another in its place. Without a file it is
-// root's environment.
+// writtenByRoot reports whether only root can modify or replace the configuration. Without a file, the configuration
+// comes from root's environment.
 func writtenByRoot(path string) bool {
 	paths := []string{path}
 	if entries, err := os.ReadDir(path); err == nil {
@@ -111,11 +114,12 @@ func writtenByRoot(path string) bool {
 	return path == "" || !slices.ContainsFunc(paths, func(p string) bool { return !rootsAlone(p) })
 }
 
-// linksMost is how many links a path may have, as for the kernel.
+// maxSymlinks is the kernel's limit on symbolic links in a path.
 const linksMost = 40
 
-// rootsAlone says that only root can change what an absolute path leads to, or that it leads nowhere. Each directory on
-// the way counts, and each link: who may write there may put something else in the place of the next name.
+// controlledByRoot reports whether only root can change the file that an absolute path resolves to, or create it if it
+// does not exist. It checks every directory and link in the path, because write access to one of them allows replacing
+// the next component.
 func rootsAlone(path string) bool {
 	if !filepath.IsAbs(path) {
 		return false
@@ -145,7 +149,7 @@ func rootsAlone(path string) bool {
 			names = slices.Concat([]string{""}, strings.Split(target, "/"), names[1:])
 			continue
 		}
-		// In a sticky directory root's names stay as they are.
+		// In a sticky directory, other users cannot replace root's entries.
 		if st.Mode().Perm()&0o022 != 0 && st.Mode()&os.ModeSticky == 0 && !readOnly(next) {
 			return false
 		}
@@ -154,13 +158,13 @@ func rootsAlone(path string) bool {
 	return true
 }
 
-// readOnly says that a path is mounted so that nobody writes there, as the files of a ConfigMap are.
+// readOnly reports whether a path is on a read-only mount, such as a ConfigMap volume.
 func readOnly(path string) bool {
 	var fs unix.Statfs_t
 	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.ST_RDONLY != 0
 }
 
-// emptyOfRoot says that a directory is root's and holds nothing, but for what a new file system comes with.
+// isEmptyRootDir reports whether a directory is owned by root and is empty except for lost+found.
 func emptyOfRoot(dir string) bool {
 	st, err := os.Lstat(dir)
 	if err != nil || !st.IsDir() || os.Geteuid() != 0 {
@@ -171,7 +175,7 @@ func emptyOfRoot(dir string) bool {
 	return ok && sys.Uid == 0 && err == nil && !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" })
 }
 
-// become changes all threads to the owner, for good.
+// dropPrivileges permanently switches all threads to the owner.
 func (o owner) become() error {
 	if os.Geteuid() != 0 || o.uid == 0 {
 		return nil
@@ -190,13 +194,13 @@ func (o owner) become() error {
 		}
 	}
 	if err := syscall.Setgroups(groups); err != nil {
-		return fmt.Errorf("change to user %d: %w", o.uid, err)
+		return fmt.Errorf("could not switch to user %d: %w", o.uid, err)
 	}
 	if err := syscall.Setgid(o.gid); err != nil {
-		return fmt.Errorf("change to group %d: %w", o.gid, err)
+		return fmt.Errorf("could not switch to group %d: %w", o.gid, err)
 	}
 	if err := syscall.Setuid(o.uid); err != nil {
-		return fmt.Errorf("change to user %d: %w", o.uid, err)
+		return fmt.Errorf("could not switch to user %d: %w", o.uid, err)
 	}
 	return nil
 }

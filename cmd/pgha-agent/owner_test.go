@@ -8,26 +8,26 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// TestWhoeverWritesTheWayWritesTheFile: an agent that starts as root makes directories for postgres only if a configuration
-// asks for them that postgres could not have put there.
-func TestWhoeverWritesTheWayWritesTheFile(t *testing.T) {
+// An agent that starts as root uses its privileges to create directories only if no other user could have written the
+// configuration.
+func TestWrittenByRoot_ChecksWholePath(t *testing.T) {
 	const stranger = 65534
-	root := os.Geteuid() == 0 // files of anybody else are nobody's word, whatever their mode
+	root := os.Geteuid() == 0 // files of other users are never trusted, whatever their mode
 	for name, c := range map[string]struct {
 		change func(dir string) error
 		want   bool
 	}{
-		"root's file on root's way":       {func(string) error { return nil }, true},
-		"a link of root's to it":          {func(d string) error { return swap(d, "conf/a.yml", "real.yml") }, true},
-		"no file: root's environment":     {func(d string) error { return os.Remove(filepath.Join(d, "conf/a.yml")) }, true},
-		"everybody may write the file":    {func(d string) error { return os.Chmod(filepath.Join(d, "conf/a.yml"), 0o666) }, false},
-		"everybody may write beside it":   {func(d string) error { return os.Chmod(filepath.Join(d, "conf"), 0o777) }, false},
-		"everybody may write further up":  {func(d string) error { return os.Chmod(d, 0o777) }, false},
-		"sticky, as /tmp is":              {func(d string) error { return os.Chmod(d, 0o777|os.ModeSticky) }, true},
-		"the directory is a stranger's":   {func(d string) error { return strange(filepath.Join(d, "conf"), stranger) }, false},
-		"the link is a stranger's":        {func(d string) error { return strangeLink(d, stranger) }, false},
-		"the link leads through his hand": {func(d string) error { return detour(d, stranger) }, false},
-		"no file, and anybody may have removed it": {func(d string) error {
+		"file and path owned by root":           {func(string) error { return nil }, true},
+		"link owned by root":                    {func(d string) error { return swap(d, "conf/a.yml", "real.yml") }, true},
+		"missing file":                          {func(d string) error { return os.Remove(filepath.Join(d, "conf/a.yml")) }, true},
+		"world-writable file":                   {func(d string) error { return os.Chmod(filepath.Join(d, "conf/a.yml"), 0o666) }, false},
+		"world-writable directory":              {func(d string) error { return os.Chmod(filepath.Join(d, "conf"), 0o777) }, false},
+		"world-writable parent":                 {func(d string) error { return os.Chmod(d, 0o777) }, false},
+		"sticky parent":                         {func(d string) error { return os.Chmod(d, 0o777|os.ModeSticky) }, true},
+		"directory owned by another user":       {func(d string) error { return strange(filepath.Join(d, "conf"), stranger) }, false},
+		"link owned by another user":            {func(d string) error { return strangeLink(d, stranger) }, false},
+		"link through another user's directory": {func(d string) error { return detour(d, stranger) }, false},
+		"missing file in a world-writable directory": {func(d string) error {
 			if err := os.Chmod(filepath.Join(d, "conf"), 0o777|os.ModeSticky); err != nil {
 				return err
 			}
@@ -50,7 +50,7 @@ func TestWhoeverWritesTheWayWritesTheFile(t *testing.T) {
 		})
 	}
 	if !writtenByRoot("") {
-		t.Error("no path at all is root's environment")
+		t.Error("an empty path (configuration from the environment) was not trusted")
 	}
 	his := t.TempDir()
 	t.Chdir(his)
@@ -58,11 +58,11 @@ func TestWhoeverWritesTheWayWritesTheFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if writtenByRoot("a.yml") {
-		t.Error("a relative path was looked for elsewhere, and trusted")
+		t.Error("a relative path was trusted")
 	}
 }
 
-// swap moves a file away and puts a link to it in its place.
+// swap moves a file and replaces it with a link to the new location.
 func swap(dir, name, to string) error {
 	if err := os.Rename(filepath.Join(dir, name), filepath.Join(dir, to)); err != nil {
 		return err
@@ -79,7 +79,7 @@ func strangeLink(dir string, uid int) error {
 	return strange(filepath.Join(dir, "conf/a.yml"), uid)
 }
 
-// detour has root's link lead to root's file by way of a link in a stranger's directory.
+// linkThroughOtherUser makes a link owned by root resolve to root's file through a link in another user's directory.
 func detour(dir string, uid int) error {
 	his := filepath.Join(dir, "his")
 	if err := os.Mkdir(his, 0o755); err != nil {
@@ -97,8 +97,8 @@ func detour(dir string, uid int) error {
 	return strange(his, uid)
 }
 
-// An agent that is started anew between the removal of old data and its copy finds a link that leads nowhere.
-func TestADirectoryIsMadeBehindItsLink(t *testing.T) {
+// An agent that restarts between removing the old data and cloning finds a dangling link.
+func TestPrepareDirs_CreatesTargetOfDanglingLink(t *testing.T) {
 	top := t.TempDir()
 	for link, target := range map[string]string{"data": filepath.Join(top, "disk", "real"), "other": "disk/other"} {
 		if err := os.Symlink(target, filepath.Join(top, link)); err != nil {
@@ -113,8 +113,8 @@ func TestADirectoryIsMadeBehindItsLink(t *testing.T) {
 	}
 }
 
-// A restart of the machine empties /run.
-func TestDirectoriesOfSocketsAreMade(t *testing.T) {
+// /run is empty after a reboot.
+func TestPrepareSockets_CreatesMissingDirectories(t *testing.T) {
 	dir := t.TempDir()
 	c := config.Default()
 	there, gone := filepath.Join(dir, "there"), filepath.Join(dir, "run", "postgresql")

@@ -16,8 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// findPrograms fills in where PostgreSQL's programs are if the configuration does not say so, and notes the options that their
-// version does not take. The fencer and every job get that directory.
+// findPrograms locates the PostgreSQL programs if the configuration has no bin_dir, and records the options that their
+// version does not support. The fencer and all jobs use that directory.
 func findPrograms(ctx context.Context, c *config.Config) error {
 	p := &c.PostgreSQL
 	if p.BinDir != "" {
@@ -41,7 +41,7 @@ func findPrograms(ctx context.Context, c *config.Config) error {
 		if _, err := os.Stat(filepath.Join(dir, *name)); err == nil {
 			continue
 		}
-		if path, err := exec.LookPath(*name); err == nil { // one of the operator's own beside the others
+		if path, err := exec.LookPath(*name); err == nil { // a custom program elsewhere in PATH
 			*name = path
 		}
 	}
@@ -49,18 +49,20 @@ func findPrograms(ctx context.Context, c *config.Config) error {
 	return tooOld(major)
 }
 
-// errTooOld: no server of such a version is started. Whoever stops its old manager should hear that before.
+// errTooOld means that the PostgreSQL version is unsupported. --check-config reports it, so that the operator finds out
+// before stopping the current cluster manager.
 var errTooOld = errors.New("too old for pgha")
 
 func tooOld(major int) error {
 	if major >= postgres.OldestMajor {
 		return nil
 	}
-	return fmt.Errorf("PostgreSQL %d is %w, which needs %d: upgrade the cluster under its present manager first", major, errTooOld, postgres.OldestMajor)
+	return fmt.Errorf("PostgreSQL %d is %w, which requires version %d or later: upgrade PostgreSQL before you "+
+		"migrate to pgha", major, errTooOld, postgres.OldestMajor)
 }
 
-// needPrograms is findPrograms for a start, which waits for programs that are not there yet: unless their directory is given, or a
-// server runs, whose agent is needed at once.
+// requirePrograms calls findPrograms at startup, which is retried while the programs are missing. Missing programs are
+// not an error if bin_dir is set, or if a server is running and therefore needs its agent immediately.
 func needPrograms(c *config.Config) error {
 	given := c.PostgreSQL.BinDir != ""
 	if err := findPrograms(context.Background(), c); err != nil && (errors.Is(err, errTooOld) || !given && !serverRuns(c.PostgreSQL.DataDir)) {
@@ -69,7 +71,7 @@ func needPrograms(c *config.Config) error {
 	return nil
 }
 
-// serverRuns says that a server of the data directory seems to run. Its agent is needed, whatever is not found.
+// serverRunning reports whether postmaster.pid in the data directory names a running process.
 func serverRuns(dataDir string) bool {
 	b, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid"))
 	if err != nil {

@@ -28,33 +28,34 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// What SIGTERM does to PostgreSQL.
+// Values of --on-stop, which selects the effect of SIGTERM on PostgreSQL.
 const (
 	stopServer = "stop"
 	keepServer = "keep"
 )
 
-// restStop bounds the end of the REST server, which goes last.
+// restStopTimeout limits the shutdown of the REST server, which is stopped last.
 const restStop = 2 * time.Second
 
-// When the servers of etcd are asked for their versions one by one: nothing waits for the answer.
+// Intervals for querying the status of each etcd server. Nothing blocks on the result.
 const (
 	serversFirst = 3 * time.Second
 	serversLook  = time.Minute
-	serversAgain = 20 * time.Second // while one of them does not answer
+	serversAgain = 20 * time.Second // while a server has a problem
 )
 
-// runAgent is the agent's life, or that of process 1 of a container, which runs the agent as its
-// child.
+// runAgent runs the agent. As PID 1 of a container it runs the fencer instead, with the agent as a child process.
 func runAgent(ctx context.Context, path string, f flags) error {
-	// The path is passed on to processes that work elsewhere, and used again at a reload.
+	// The path must be absolute, because reloads and child processes use it from other working directories.
 	path, err := absolute(path)
 	if err != nil {
 		return err
 	}
-	byRoot := writtenByRoot(path) // before it is read: nobody else can change it then
+	byRoot := writtenByRoot(path) // checked before the file is read, so no other user can replace it in between
 	c, err := config.Load(path, os.Environ())
-	if err != nil {
+	if err != nil && path == "" {
+		return fmt.Errorf("%w\nhint: pass a configuration file, or run \"pgha-agent init\" to create one; see pgha-agent --help", err)
+	} else if err != nil {
 		return err
 	}
 	who, err := findOwner(c)
@@ -72,26 +73,28 @@ func runAgent(ctx context.Context, path string, f flags) error {
 		return runAsInit(ctx, c, who, path, f)
 	}
 	if c.Pgha.Kubernetes.RoleLabel != "" && !f.underInit {
-		return fmt.Errorf("process %d of this pod is to be number 1, so that the fencer outlives the agent: take shareProcessNamespace and hostPID out of the pod", os.Getpid())
+		return fmt.Errorf("pgha-agent runs as PID %d but must be PID 1, so that the fencer outlives the agent: "+
+			"remove shareProcessNamespace and hostPID from the pod", os.Getpid())
 	}
-	// From here on a signal waits until there is somebody to carry it out.
+	// From here on, signals are queued until serve handles them.
 	sigs := make(chan os.Signal, 4)
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
-	unlike := fencer.As(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) }) // the file is of the agent's user, who writes to it
+	// the agent's user must own the file
+	unlike := fencer.As(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) })
 	log := logging.New(c.Log)
 	defer logging.Flush(log.Logger)
 	if unlike != nil {
-		log.Warn("the log file may not have the permissions of log.mode", zap.Error(unlike))
+		log.Warn("could not create the log file with the permissions in log.mode", zap.Error(unlike))
 	}
 	scriptEnv, withheld, err := proc.ScrubEnvironment()
 	if err != nil {
 		return err
 	}
 	if len(withheld) > 0 {
-		log.Info("variables that PostgreSQL and its programs are not given: see Environment in docs/configuration.md", zap.Strings("names", withheld))
+		log.Info("some environment variables are not passed to PostgreSQL and its programs", zap.Strings("names", withheld))
 	}
-	runtime.MemProfileRate = 0 // nobody can ask for the profile, and its samples cost an idle agent time and pages
+	runtime.MemProfileRate = 0 // the profile is not exposed, and sampling costs an idle agent CPU time and memory
 	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit {
 		if err := portFree(ctx, c.RestAPI.Listen); err != nil {
 			return err
@@ -110,8 +113,8 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, who, path, f, scriptEnv, log.Logger) })
 }
 
-// portFree refuses to start a second agent in a shell, beside the service: it would take the fencer away from the first. One that is just leaving
-// has a moment for that.
+// checkPortFree prevents an operator from starting a second agent in a shell while the service is running, which would
+// take the fencer away from the first. It waits briefly for an agent that is exiting.
 func portFree(ctx context.Context, address string) error {
 	const patience = 5 * time.Second
 	for until := time.Now().Add(patience); ; {
@@ -120,9 +123,9 @@ func portFree(ctx context.Context, address string) error {
 		case err == nil:
 			return l.Close()
 		case !errors.Is(err, syscall.EADDRINUSE):
-			return nil // that is told of later, and tried again
+			return nil // reported and retried later
 		case time.Now().After(until):
-			return fmt.Errorf("another agent of this member runs, or another program has restapi.listen: %w", err)
+			return fmt.Errorf("the port of restapi.listen is in use, probably by another agent for this member: %w", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -132,7 +135,7 @@ func portFree(ctx context.Context, address string) error {
 	}
 }
 
-// directories are those that an agent works in.
+// directories returns the directories that the agent writes to.
 func directories(c *config.Config) []string {
 	dirs := []string{c.Pgha.StateDir, c.PostgreSQL.DataDir}
 	if c.Pgha.Etcd.Enabled {
@@ -148,7 +151,7 @@ func absolute(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// runAsInit makes this process the fencer and the init of the container (docs/safety.md, hole 7).
+// runAsInit runs this process as the fencer and init process of the container (docs/safety.md, hazard 7).
 func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f flags) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -183,23 +186,24 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	return nil
 }
 
-// launchFencer starts the fencer while this process may still be root, so that it can have the
-// priority and the memory lock that only root gives. The connection is to be held until the agent has one of its
-// own: a fencer that nobody needs ends, and the next would be started without those rights.
+// launchFencer starts the fencer before this process drops root privileges, so that the fencer can use real-time
+// priority and locked memory. The caller must keep the connection open until the agent has connected: an unused fencer
+// exits, and its replacement would lack these privileges.
 func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Client, error) {
 	cctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	opts := fencerOptions(c, who)
 	if agent.KnownStore(c.Pgha.StateDir) == 0 {
-		// A server that runs and was never led by pgha stays until its agent has found etcd, which the person at the machine may have to mend first.
+		// Leave a running server that pgha has never managed alone until the agent has reached etcd, which the operator
+		// may have to fix first.
 		opts.ExtraArgs = []string{"--adopt-grace=24h"}
 	}
 	client, st, err := fencer.Connect(cctx, opts, fencer.Hello{Name: c.Name})
 	if err != nil {
 		return nil, err
 	}
-	// One of another build makes way if no server runs, which it sees to itself, and if the next one can have
-	// the same rights. Else that comes with the next restart of PostgreSQL.
+	// Replace a fencer from another build if its replacement can have the same privileges. The fencer refuses while a
+	// server is running; it is then replaced at the next restart of PostgreSQL.
 	if st.Outdated() && (os.Geteuid() == 0 || !runsAsRoot(st.PID)) && client.Shutdown(cctx) == nil {
 		_ = client.Close()
 		if client, st, err = fencer.Connect(cctx, opts, fencer.Hello{Name: c.Name}); err != nil {
@@ -207,10 +211,10 @@ func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Cli
 		}
 	}
 	if os.Geteuid() == 0 && st.Wire == fencer.WireFailed && !runsAsRoot(st.PID) {
-		// The one that runs was started by an agent that had given up being root. Another one takes
-		// over token and server within a moment.
+		// The running fencer was started by an agent that had already dropped root privileges. Its replacement takes
+		// over the token and the server almost immediately.
 		for _, pid := range []int{st.SecondPID, st.PID} {
-			if pid > 1 && runsAs(pid, who.uid) { // whoever listens there may name any process
+			if pid > 1 && runsAs(pid, who.uid) { // the socket's peer is untrusted and could report any PID
 				_ = syscall.Kill(pid, syscall.SIGKILL)
 			}
 		}
@@ -220,7 +224,7 @@ func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Cli
 		}
 	}
 	go func() {
-		for range client.Events() { // whoever connects next is told how things stand
+		for range client.Events() { // discard them; the next client receives the current state
 		}
 	}()
 	return client, nil
@@ -231,7 +235,7 @@ func runsAs(pid, uid int) bool {
 	return syscall.Stat("/proc/"+strconv.Itoa(pid), &st) == nil && int(st.Uid) == uid
 }
 
-// runsAsRoot says whether a process has at least not given up being root.
+// runsAsRoot reports whether a process runs as root. It also returns true if the process cannot be inspected.
 func runsAsRoot(pid int) bool {
 	var st syscall.Stat_t
 	return syscall.Stat("/proc/"+strconv.Itoa(pid), &st) != nil || st.Uid == 0
@@ -249,7 +253,7 @@ func fencerOptions(c *config.Config, who owner) fencer.Options {
 	return o
 }
 
-// serve wires the parts and runs them until a signal or a failure ends them.
+// serve builds the components and runs them until a signal or an error stops the agent.
 func serve(ctx context.Context, c *config.Config, path string, f flags, logs logging.Logger, held *fencer.Client, sigs <-chan os.Signal, wired func() (*parts, error)) error {
 	log := logs.Logger
 	ctx, cancel := context.WithCancel(ctx)
@@ -302,13 +306,13 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 			notify(log, daemon.SdNotifyStopping)
 			return lastWord(log, logs.ToStderr(), ignoreCanceled(err))
 		case s := <-sigs:
-			log.Info("signal", zap.Stringer("signal", s))
+			log.Info("received signal", zap.Stringer("signal", s))
 			switch {
 			case s == syscall.SIGHUP:
 				parts.reloadNow(log)
 			case s == syscall.SIGUSR1, s == syscall.SIGTERM && (f.onStop == keepServer || parts.agent.Paused()), stopping:
-				// The server, the fencer and the key stay; the next agent takes them up. SIGUSR1 is
-				// for a service manager that can name another signal for a restart than for a stop.
+				// Leave the server, the fencer and the leader key for the next agent. SIGUSR1 is for service managers
+				// that can use different signals for restart and stop.
 				notify(log, daemon.SdNotifyStopping)
 				parts.agent.HandsOff(ctx)
 				acancel()
@@ -321,14 +325,14 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 	}
 }
 
-// lastWord writes into the log why the agent ends, where whoever reads that looks for it. alone: standard error is the log, and need not
-// have it twice.
+// logExit logs the error that stops the agent. If the log goes to standard error, it returns an exitError, so that the
+// message is not printed twice.
 func lastWord(log *zap.Logger, alone bool, err error) error {
 	if err == nil {
 		return nil
 	}
-	// Not by log.Fatal, which ends the process at once.
-	entry := zapcore.Entry{Level: zapcore.FatalLevel, Time: time.Now(), Message: "the agent ends: " + err.Error()}
+	// log.Fatal would exit the process immediately.
+	entry := zapcore.Entry{Level: zapcore.FatalLevel, Time: time.Now(), Message: "agent is exiting after a fatal error: " + err.Error()}
 	if log.Core().Write(entry, nil) == nil && alone {
 		return exitError(1)
 	}
@@ -342,19 +346,20 @@ func ignoreCanceled(err error) error {
 	return err
 }
 
-// reloadNow tells systemd of both ends of the reload: a unit with Type=notify-reload waits for them, and tells one from another by the time.
+// reloadNow reloads the configuration and notifies systemd before and after. A unit with Type=notify-reload waits for
+// both notifications and matches them by the timestamp.
 func (p *parts) reloadNow(log *zap.Logger) {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // never fails on Linux
 	notify(log, fmt.Sprintf("%s\nMONOTONIC_USEC=%d", daemon.SdNotifyReloading, now.Nano()/1000))
 	if err := p.agent.ReloadNow(); err != nil {
-		log.Error("reload", zap.Error(err))
+		log.Error("could not reload the configuration; the previous settings remain in effect", zap.Error(err))
 	}
 	notify(log, daemon.SdNotifyReady)
 }
 
 func notify(log *zap.Logger, state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {
-		log.Debug("service manager not told", zap.Error(err))
+		log.Debug("could not notify systemd", zap.Error(err))
 	}
 }

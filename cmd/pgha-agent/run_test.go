@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// In a pod whose containers share their processes the fencer would end with the agent.
-func TestInAPodTheFencerMustBeProcessOne(t *testing.T) {
+// In a pod with a shared process namespace, the fencer would exit together with the agent.
+func TestRunAgent_RequiresPID1InPod(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "pgha.yml")
 	text := `
@@ -27,7 +27,7 @@ pgha: {kubernetes: {role_label: role}}
 		t.Fatal(err)
 	}
 	err := runAgent(t.Context(), path, flags{})
-	if err == nil || !strings.Contains(err.Error(), "is to be number 1") || !strings.Contains(err.Error(), "shareProcessNamespace") {
+	if err == nil || !strings.Contains(err.Error(), "must be PID 1") || !strings.Contains(err.Error(), "shareProcessNamespace") {
 		t.Errorf("got %v", err)
 	}
 }

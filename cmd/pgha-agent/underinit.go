@@ -16,19 +16,20 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// In a container process 1 keeps for the agents, one after the other, what must not be gone for the moment in which one of them
-// crashed and the next begins:
+// In a container, PID 1 passes these descriptors to each agent process, so that they stay open between a crash of the
+// agent and its restart:
 //
-//   - the port of the REST API. Shut for 0.3 s, it would make a load balancer end every session of a server that runs on;
-//   - the place up to which the server's log was read. Descriptors that come from one share it.
+//   - The REST API's listener. If the port were closed for 0.3 s, a load balancer would close all sessions of a healthy
+//     server.
+//   - The PostgreSQL log. Inherited descriptors share the read offset.
 const (
 	heldPort = 3 + iota
 	heldLog
-	heldBeat // made anew for each agent: where it shows that it lives
+	heldBeat // a new pipe for each agent process, which writes heartbeats to it
 )
 
-// logVariable is section log for the fencer's second process, which reads no configuration. The agent inherits it too, so it has not the
-// name of a setting: that would win over the file at a reload.
+// logVariable passes the log settings to the backup fencer, which does not read the configuration. The agent inherits
+// the variable too, so it must not be named like a setting, or it would override the file at a reload.
 const logVariable = "FENCER_LOG"
 
 func handDownLog(c config.Log) error {
@@ -40,12 +41,12 @@ func handDownLog(c config.Log) error {
 }
 
 func handedDownLog() (c config.Log) {
-	_ = json.Unmarshal([]byte(os.Getenv(logVariable)), &c) // without it the defaults hold
+	_ = json.Unmarshal([]byte(os.Getenv(logVariable)), &c) // the defaults apply if the variable is not set
 	return c
 }
 
-// heldFiles opens them. The port may be taken, or be another one in the next configuration: an agent that finds it is not its
-// own opens one itself, and says what is wrong.
+// openInheritedFiles opens the files that PID 1 passes to the agent. If the port is in use or changes later, the agent
+// opens a listener itself and reports any error.
 func heldFiles(ctx context.Context, c *config.Config) ([]*os.File, error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
@@ -56,7 +57,7 @@ func heldFiles(ctx context.Context, c *config.Config) ([]*os.File, error) {
 		if port, err = l.(*net.TCPListener).File(); err != nil {
 			return nil, err
 		}
-		_ = l.Close() // its copy stays open
+		_ = l.Close() // the duplicated descriptor stays open
 	}
 	log, err := os.OpenFile(filepath.Join(c.Pgha.StateDir, "postgres.log"), os.O_RDONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -68,7 +69,7 @@ func heldFiles(ctx context.Context, c *config.Config) ([]*os.File, error) {
 	return []*os.File{port, log}, nil
 }
 
-// heldListener is the port that process 1 keeps, if it is the one of the configuration.
+// inheritedListener returns the listener from PID 1 if its port matches the configuration.
 func heldListener(c *config.Config) []net.Listener {
 	f := os.NewFile(heldPort, "restapi")
 	defer func() { _ = f.Close() }()
@@ -84,7 +85,7 @@ func heldListener(c *config.Config) []net.Listener {
 	return []net.Listener{l}
 }
 
-// slogHandler lets the fencer, which knows the standard library only, write into the agent's log.
+// slogHandler forwards the fencer's log records to zap, because the fencer uses only the standard library's logger.
 type slogHandler struct{ log *zap.Logger }
 
 func (h slogHandler) Enabled(_ context.Context, level slog.Level) bool {

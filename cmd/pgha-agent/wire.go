@@ -31,7 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// parts are what an agent process is made of.
+// parts holds the components of an agent process.
 type parts struct {
 	store *etcd.Store
 	pg    *postgres.Server
@@ -40,8 +40,8 @@ type parts struct {
 	rest  *restapi.Server
 	log   logging.Logger
 
-	started *config.Config                // what all parts began with
-	newest  atomic.Pointer[config.Config] // what was read last
+	started *config.Config                // the configuration at startup
+	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
 	renew   sync.Mutex
 }
 
@@ -57,7 +57,7 @@ func (p *parts) close() {
 	}
 }
 
-// wire builds all parts. Nothing runs yet; on an error what was built is closed again.
+// wire builds all components without starting them. On an error it closes those that it has built.
 func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string, log *zap.Logger) (_ *parts, err error) {
 	wanted := c
 	c = nameInForce(c)
@@ -100,10 +100,12 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	return p, nil
 }
 
-// loginPatience is how long a log-in to etcd waits for the configuration to be read. Its disk may hang, and the lease must be renewed.
+// loginConfigTimeout limits how long an etcd login waits for the configuration to be read. The disk may hang, and the
+// lease must still be renewed.
 const loginPatience = 100 * time.Millisecond
 
-// etcdLogin gives the user that stands in the configuration now, or else the one that was read last.
+// etcdLogin returns a function that provides the etcd credentials from the current configuration file or, if that
+// cannot be read in time, the previous credentials.
 func etcdLogin(load func() (*config.Config, error)) etcd.Login {
 	var reading singleflight.Group
 	var last atomic.Pointer[config.Etcd3]
@@ -125,8 +127,8 @@ func etcdLogin(load func() (*config.Config, error)) etcd.Login {
 	}
 }
 
-// nameInForce lets a member that was renamed while its vote may stand keep its name for this life of the agent, which
-// withdraws the vote: only under that name can it.
+// withEffectiveName keeps the old name of a member that was renamed while it may have an active vote, until the agent
+// restarts. The vote can only be withdrawn under that name.
 func nameInForce(c *config.Config) *config.Config {
 	name := postgres.FrozenName(c.Pgha.StateDir)
 	if name == "" || name == c.Name {
@@ -137,14 +139,14 @@ func nameInForce(c *config.Config) *config.Config {
 	return &kept
 }
 
-// incarnation names this life of the agent.
+// incarnation returns a random ID for this agent process.
 func incarnation() string {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails on Linux
 	return hex.EncodeToString(b[:])
 }
 
-// openStore opens the store as a program does that stays. login may be nil.
+// openStore opens the store for a long-running process. login may be nil.
 func openStore(c *config.Config, log *zap.Logger, login etcd.Login) (*etcd.Store, error) {
 	s, err := consensus.Open(c.Etcd3, c.Namespace+"/"+c.Scope, consensus.Options{
 		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Log: log,
@@ -192,7 +194,8 @@ func credentials(u config.User) postgres.Credentials {
 	return postgres.Credentials{Username: u.Username, Password: u.Password.Reveal(), Extra: extra}
 }
 
-// peerOptions: agents do not verify one another's server certificates (row C-120).
+// peerOptions returns the client options for requests to other agents, which do not verify server certificates (row
+// C-120).
 func peerOptions(c *config.Config) client.Options {
 	auth := c.Ctl.Authentication
 	if !auth.IsSet() {
@@ -219,7 +222,7 @@ func restOptions(c *config.Config) restapi.Options {
 	}
 }
 
-// verifyClient: without TLS no client has a certificate, and the file says nothing wrong.
+// verifyClient ignores restapi.verify_client without TLS, because no client can present a certificate then.
 func verifyClient(r config.RestAPI) restapi.VerifyClient {
 	if !r.TLS() {
 		return restapi.VerifyNone
@@ -227,17 +230,17 @@ func verifyClient(r config.RestAPI) restapi.VerifyClient {
 	return restapi.VerifyClient(r.VerifyClient)
 }
 
-// reload reads the configuration again, for a signal as for a request, and has the other parts take over what can
-// change without a restart. It does not wait for them: the request itself may be one that they wait for.
+// reload rereads the configuration, on a signal or a REST request, and applies the settings that can change without a
+// restart. It does not wait for the components, because the REST server may be waiting for this very request.
 func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
-	_ = log.Sync() // see logFile
+	_ = log.Sync() // reopens the log file
 	c, err := config.Load(path, os.Environ())
 	if err != nil {
 		return nil, err
 	}
 	missing := findPrograms(context.Background(), c)
 	if missing != nil {
-		log.Warn("PostgreSQL's programs", zap.Error(missing))
+		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir", zap.Error(missing))
 	}
 	now, unusable := takenOver(p.pg.Options(), postgresOptions(c, owner{}, nil), missing)
 	p.agent.NoteReloaded("postgresql.bin_name", unusable)
@@ -251,10 +254,11 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	return c, nil
 }
 
-// takenOver keeps the names of the programs that are in use, unless the new ones were found in the directory that is. The error says why.
+// reloadedOptions keeps the current program names unless the new ones were found in the current bin_dir. The error
+// gives the reason.
 func takenOver(old, now postgres.Options, missing error) (postgres.Options, error) {
 	if missing == nil && now.BinDir != old.BinDir {
-		missing = errors.New("they are names in another bin_dir, which waits for a restart of the agent")
+		missing = errors.New("the new names refer to a different bin_dir, which takes effect when the agent is restarted")
 	}
 	if missing == nil || maps.Equal(now.BinNames, old.BinNames) {
 		return now, nil
@@ -272,11 +276,11 @@ func (p *parts) takeOver(c *config.Config) {
 	p.agent.NoteRestart(waitForRestart(p.started, c))
 }
 
-// waitForRestart names what differs and is read only when the agent starts.
+// waitForRestart returns the names of changed settings that take effect only when the agent restarts.
 func waitForRestart(old, c *config.Config) []string {
 	var names []string
 	store, newStore := old.Etcd3, c.Etcd3
-	newStore.Username, newStore.Password = store.Username, store.Password // read anew for each log-in
+	newStore.Username, newStore.Password = store.Username, store.Password // reread for each login
 	pgha, newPgha := old.Pgha, c.Pgha
 	newPgha.Declared, newPgha.DeclaredID = pgha.Declared, pgha.DeclaredID
 	for _, s := range []struct {

@@ -18,8 +18,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// A setting that the check warns of only must not keep the agent from starting.
-func TestVerifyClientWithoutTLSStarts(t *testing.T) {
+// A setting that causes only a validation warning must not prevent the agent from starting.
+func TestRestOptions_VerifyClientWithoutTLS(t *testing.T) {
 	c := config.Default()
 	c.RestAPI.Listen, c.RestAPI.VerifyClient = "127.0.0.1:0", config.VerifyClientRequired
 	if _, err := restapi.New(restOptions(c), nil, prometheus.NewRegistry(), zap.NewNop()); err != nil {
@@ -54,23 +54,23 @@ func TestWhatEtcdReportsIsTold(t *testing.T) {
 	}
 }
 
-// The directory of PostgreSQL's programs is found, not read, where the file names none. One that is not found at a reload, in the
-// middle of an upgrade of packages, is no change of the file.
-func TestWhatWasNotFoundIsNoChangeOfTheFile(t *testing.T) {
+// Without bin_dir in the file, the directory is detected. A failed detection at a reload, for example during a package
+// upgrade, is not a configuration change.
+func TestWaitForRestart_IgnoresUndetectedBinDir(t *testing.T) {
 	started, read := config.Default(), config.Default()
 	started.PostgreSQL.BinDir = "/usr/lib/postgresql/15/bin"
-	read.Log.Level = "debug" // counts at once
+	read.Log.Level = "debug" // takes effect immediately
 	if got := waitForRestart(started, read); len(got) != 0 {
-		t.Errorf("said to wait for a restart: %q", got)
+		t.Errorf("unexpected pending restart: %q", got)
 	}
 	read.PostgreSQL.BinDir = "/opt/bin"
 	if got := waitForRestart(started, read); len(got) != 1 {
-		t.Errorf("another directory: said to wait for a restart: %q", got)
+		t.Errorf("with a different bin_dir, pending restart = %q", got)
 	}
 }
 
-// A server that no agent would start is named before its old manager stops.
-func TestAnOldPostgreSQLIsRefusedAtOnce(t *testing.T) {
+// An unsupported version must be reported before the operator stops the current cluster manager.
+func TestRequirePrograms_RejectsOldVersion(t *testing.T) {
 	bin := t.TempDir()
 	c := config.Default()
 	c.PostgreSQL.BinDir, c.PostgreSQL.BinName.Postgres = bin, "postgres"
@@ -85,7 +85,7 @@ func TestAnOldPostgreSQLIsRefusedAtOnce(t *testing.T) {
 	}
 }
 
-func TestALogInDoesNotWaitForADiskThatHangs(t *testing.T) {
+func TestEtcdLogin_DoesNotBlockOnHungDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := make(chan string, 1)
 		login := etcdLogin(func() (*config.Config, error) { return &config.Config{Etcd3: config.Etcd3{Username: <-disk}}, nil })
@@ -98,7 +98,7 @@ func TestALogInDoesNotWaitForADiskThatHangs(t *testing.T) {
 		wants("")
 		disk <- "first"
 		synctest.Wait()
-		wants("first") // it hangs again
+		wants("first") // the disk hangs again
 		disk <- "second"
 		synctest.Wait()
 		disk <- "third"
@@ -106,7 +106,7 @@ func TestALogInDoesNotWaitForADiskThatHangs(t *testing.T) {
 	})
 }
 
-func TestNamesOfProgramsAreTakenOverOnlyIfTheyWereFound(t *testing.T) {
+func TestReloadedOptions_KeepsNamesUnlessFound(t *testing.T) {
 	named := func(dir, name string) postgres.Options {
 		return postgres.Options{BinDir: dir, BinNames: map[string]string{"postgres": name}}
 	}

@@ -51,7 +51,7 @@ etcd is unavailable, the last known addresses remain in use.`,
 			defer func() { _ = store.Close() }()
 			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
 			defer stop()
-			(&addresses{socket: args[1], log: log.Named("addresses"), members: map[string]netip.AddrPort{}}).follow(ctx, store)
+			(&addressSyncer{socket: args[1], log: log.Named("addresses"), members: map[string]netip.AddrPort{}}).follow(ctx, store)
 			return nil
 		},
 	}
@@ -69,14 +69,14 @@ over two seconds. Route new clients elsewhere before you run it.`,
 		Args:          cobra.ExactArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return (&addresses{socket: args[0]}).endSessions(cmd.Context(), func(of int) { time.Sleep(2 * time.Second / time.Duration(of)) })
+			return (&addressSyncer{socket: args[0]}).endSessions(cmd.Context(), func(total int) { time.Sleep(2 * time.Second / time.Duration(total)) })
 		},
 	}
 }
 
 // endSessions closes the database sessions one by one, and calls pause with their total number after each.
-func (a *addresses) endSessions(ctx context.Context, pause func(of int)) error {
-	all, err := a.ask(ctx, "show sess")
+func (a *addressSyncer) endSessions(ctx context.Context, pause func(total int)) error {
+	all, err := a.execute(ctx, "show sess")
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (a *addresses) endSessions(ctx context.Context, pause func(of int)) error {
 		}
 	}
 	for _, id := range sessions {
-		if _, err := a.ask(ctx, "shutdown session "+id); err != nil {
+		if _, err := a.execute(ctx, "shutdown session "+id); err != nil {
 			return err
 		}
 		pause(len(sessions))
@@ -97,42 +97,42 @@ func (a *addresses) endSessions(ctx context.Context, pause func(of int)) error {
 }
 
 // proxyCheckInterval is how often HAProxy's servers are checked, because HAProxy may have been restarted.
-const proxyLook = time.Second
+const proxyCheckInterval = time.Second
 
 // addressSyncer updates HAProxy's servers with the addresses of the members.
-type addresses struct {
-	socket  string
-	log     *zap.Logger
-	members map[string]netip.AddrPort // last known addresses
-	told    string                    // the error that was logged last
+type addressSyncer struct {
+	socket    string
+	log       *zap.Logger
+	members   map[string]netip.AddrPort // last known addresses
+	lastError string                    // the error that was logged last
 }
 
-func (a *addresses) follow(ctx context.Context, store dcs.Store) {
+func (a *addressSyncer) follow(ctx context.Context, store dcs.Store) {
 	updates := store.Watch(ctx)
-	tick := time.NewTicker(proxyLook)
+	tick := time.NewTicker(proxyCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case u := <-updates:
-			a.learn(u.Snapshot)
+			a.record(u.Snapshot)
 		case <-tick.C:
 		}
-		trouble := ""
-		if err := a.adjust(ctx); err != nil {
-			trouble = err.Error()
+		message := ""
+		if err := a.reconcile(ctx); err != nil {
+			message = err.Error()
 		}
-		if trouble != a.told && trouble != "" {
-			a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address", zap.String("error", trouble))
+		if message != a.lastError && message != "" {
+			a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address", zap.String("error", message))
 		}
-		a.told = trouble
+		a.lastError = message
 	}
 }
 
 // record saves the members' IP addresses. It skips members that publish no address, or a host name, which HAProxy
 // resolves itself.
-func (a *addresses) learn(s dcs.Snapshot) {
+func (a *addressSyncer) record(s dcs.Snapshot) {
 	for _, kv := range s.KVs {
 		name, found := strings.CutPrefix(kv.Key, dcs.PrefixMembers)
 		if !found {
@@ -152,11 +152,11 @@ func (a *addresses) learn(s dcs.Snapshot) {
 }
 
 // disabledInConfig is the bit of srv_admin_state that marks a server as disabled in the configuration.
-const configuredOff = 4
+const disabledInConfig = 4
 
 // reconcile updates each server whose address differs from that of its member.
-func (a *addresses) adjust(ctx context.Context) error {
-	servers, err := a.ask(ctx, "show servers state")
+func (a *addressSyncer) reconcile(ctx context.Context) error {
+	servers, err := a.execute(ctx, "show servers state")
 	if err != nil {
 		return err
 	}
@@ -182,12 +182,12 @@ func (a *addresses) adjust(ctx context.Context) error {
 		server := backend + "/" + name
 		command := fmt.Sprintf("set server %s addr %s port %d", server, at.Addr(), at.Port())
 		var off int
-		if _, err := fmt.Sscan(field("srv_admin_state"), &off); err == nil && off&configuredOff != 0 {
+		if _, err := fmt.Sscan(field("srv_admin_state"), &off); err == nil && off&disabledInConfig != 0 {
 			command += "; set server " + server + " state ready"
 		}
-		answer, err := a.ask(ctx, command)
-		if err == nil && !strings.Contains(answer, "changed from") {
-			err = errors.New(strings.TrimSpace(answer))
+		response, err := a.execute(ctx, command)
+		if err == nil && !strings.Contains(response, "changed from") {
+			err = errors.New(strings.TrimSpace(response))
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", command, err))
@@ -199,8 +199,8 @@ func (a *addresses) adjust(ctx context.Context) error {
 }
 
 // execute sends one command to HAProxy's runtime socket and returns the response.
-func (a *addresses) ask(ctx context.Context, command string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, proxyLook)
+func (a *addressSyncer) execute(ctx context.Context, command string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, proxyCheckInterval)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", a.socket)
 	if err != nil {
@@ -215,6 +215,6 @@ func (a *addresses) ask(ctx context.Context, command string) (string, error) {
 	if _, err := io.WriteString(conn, command+"\n"); err != nil {
 		return "", err
 	}
-	answer, err := io.ReadAll(conn)
-	return string(answer), err
+	response, err := io.ReadAll(conn)
+	return string(response), err
 }

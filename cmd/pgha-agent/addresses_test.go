@@ -24,14 +24,14 @@ import (
 )
 
 // fakeMember has an SQL port that sends its address to each client, and an agent port that passes all health checks.
-type place struct{ sql, agent net.Listener }
+type fakeMember struct{ sql, agent net.Listener }
 
 // fakeMembers returns one member for each host, all with the same ports.
-func places(t *testing.T, hosts ...string) []place {
+func fakeMembers(t *testing.T, hosts ...string) []fakeMember {
 	t.Helper()
 	for range 100 {
 		port := 10000 + rand.IntN(20000)
-		var all []place
+		var all []fakeMember
 		for _, host := range hosts {
 			sql, err := net.Listen("tcp", net.JoinHostPort(host, fmt.Sprint(port)))
 			if err != nil {
@@ -43,7 +43,7 @@ func places(t *testing.T, hosts ...string) []place {
 				break
 			}
 			t.Cleanup(func() { _ = agent.Close() })
-			all = append(all, place{sql, agent})
+			all = append(all, fakeMember{sql, agent})
 		}
 		if len(all) == len(hosts) {
 			return all
@@ -53,7 +53,7 @@ func places(t *testing.T, hosts ...string) []place {
 	return nil
 }
 
-func (p place) serve() {
+func (p fakeMember) serve() {
 	go func() { _ = http.Serve(p.agent, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) }()
 	go func() {
 		for {
@@ -105,7 +105,7 @@ func shortPath(t *testing.T) string {
 }
 
 func TestAddresses_FollowMember(t *testing.T) {
-	at := places(t, "127.0.0.2", "127.0.0.3", "127.0.0.4")
+	at := fakeMembers(t, "127.0.0.2", "127.0.0.3", "127.0.0.4")
 	for _, p := range at {
 		p.serve()
 	}
@@ -127,10 +127,10 @@ func TestAddresses_FollowMember(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		(&addresses{socket: socket, log: zaptest.NewLogger(t), members: map[string]netip.AddrPort{}}).follow(ctx, store)
+		(&addressSyncer{socket: socket, log: zaptest.NewLogger(t), members: map[string]netip.AddrPort{}}).follow(ctx, store)
 	}()
 	defer func() { cancel(); <-done }()
-	leadsTo := func(want string) time.Duration {
+	waitForRoute := func(want string) time.Duration {
 		t.Helper()
 		begin, last := time.Now(), ""
 		for deadline := begin.Add(20 * time.Second); time.Now().Before(deadline); {
@@ -149,17 +149,17 @@ func TestAddresses_FollowMember(t *testing.T) {
 	}
 
 	publish(at[0].sql.Addr().String())
-	leadsTo(at[0].sql.Addr().String())
+	waitForRoute(at[0].sql.Addr().String())
 
 	_ = at[0].sql.Close()
 	_ = at[0].agent.Close()
 	publish(at[1].sql.Addr().String())
-	took := leadsTo(at[1].sql.Addr().String())
+	took := waitForRoute(at[1].sql.Addr().String())
 	for try := 0; took > 3*time.Second && try < 5; try++ { // retry, because a loaded machine is occasionally slow
 		publish("192.0.2.1:5432")
-		<-time.After(2 * proxyLook)
+		<-time.After(2 * proxyCheckInterval)
 		publish(at[1].sql.Addr().String())
-		took = leadsTo(at[1].sql.Addr().String())
+		took = waitForRoute(at[1].sql.Addr().String())
 	}
 	if took > 3*time.Second {
 		t.Errorf("the primary's new address was reachable only after %v", took)
@@ -169,12 +169,12 @@ func TestAddresses_FollowMember(t *testing.T) {
 	server.SetDown(true)
 	stop()
 	haproxy(t, socket, listen, agentPort)
-	leadsTo(at[1].sql.Addr().String())
+	waitForRoute(at[1].sql.Addr().String())
 }
 
 // Regression test: replacing a proxy closed all client sessions together, which interrupted all writes.
 func TestEndSessions_ClosesSessionsOneByOne(t *testing.T) {
-	at := places(t, "127.0.0.2", "127.0.0.3")
+	at := fakeMembers(t, "127.0.0.2", "127.0.0.3")
 	go func() { _ = http.Serve(at[0].agent, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) }()
 	go func() { // echo server
 		for {
@@ -188,8 +188,8 @@ func TestEndSessions_ClosesSessionsOneByOne(t *testing.T) {
 	socket, listen := shortPath(t), at[1].sql.Addr().String()
 	_ = at[1].sql.Close()
 	haproxy(t, socket, listen, at[0].agent.Addr().(*net.TCPAddr).Port)
-	a := &addresses{socket: socket}
-	answers := func(conn net.Conn) bool {
+	a := &addressSyncer{socket: socket}
+	responds := func(conn net.Conn) bool {
 		_, err := conn.Write([]byte{'.'})
 		if err == nil {
 			_, err = conn.Read(make([]byte, 1))
@@ -198,8 +198,8 @@ func TestEndSessions_ClosesSessionsOneByOne(t *testing.T) {
 	}
 	var clients []net.Conn
 	for deadline := time.Now().Add(20 * time.Second); len(clients) < 3 && time.Now().Before(deadline); {
-		_, _ = a.ask(t.Context(), fmt.Sprintf("set server primary/a addr %s port %d; set server primary/a state ready", "127.0.0.2", at[0].sql.Addr().(*net.TCPAddr).Port))
-		if conn, err := net.Dial("tcp", listen); err == nil && answers(conn) {
+		_, _ = a.execute(t.Context(), fmt.Sprintf("set server primary/a addr %s port %d; set server primary/a state ready", "127.0.0.2", at[0].sql.Addr().(*net.TCPAddr).Port))
+		if conn, err := net.Dial("tcp", listen); err == nil && responds(conn) {
 			clients = append(clients, conn)
 		}
 	}
@@ -207,7 +207,7 @@ func TestEndSessions_ClosesSessionsOneByOne(t *testing.T) {
 	err := a.endSessions(t.Context(), func(int) {
 		ended++
 		for deadline := time.Now().Add(20 * time.Second); len(clients) > 3-ended && time.Now().Before(deadline); {
-			clients = slices.DeleteFunc(clients, func(c net.Conn) bool { return !answers(c) })
+			clients = slices.DeleteFunc(clients, func(c net.Conn) bool { return !responds(c) })
 		}
 		if len(clients) != 3-ended {
 			t.Errorf("%d of 3 sessions remain after %d were closed", len(clients), ended)

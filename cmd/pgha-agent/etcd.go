@@ -55,14 +55,14 @@ func runEtcd(ctx context.Context, path string) error {
 		return errors.New("the embedded etcd is disabled: set pgha.etcd.enabled to true, or do not run this command " +
 			"if you use an external etcd")
 	}
-	who, err := findOwner(c)
+	user, err := findOwner(c)
 	if err != nil {
 		return err
 	}
-	if err := prepareDirs(who, byRoot, c.Pgha.Etcd.DataDir); err != nil {
+	if err := prepareDirs(user, byRoot, c.Pgha.Etcd.DataDir); err != nil {
 		return err
 	}
-	if err := errors.Join(who.become(), fencer.DropWireRight()); err != nil {
+	if err := errors.Join(user.dropPrivileges(), fencer.DropWireRight()); err != nil {
 		return err
 	}
 	lock, ok, err := lockFile(etcdLock(c))
@@ -80,15 +80,15 @@ func runEtcd(ctx context.Context, path string) error {
 	var serving atomic.Pointer[etcdserver.Member]
 	settings := etcdSettings(c)
 	settings.Ready = serving.Store
-	settings.Tell = func(what string) { notify(log, "STATUS="+what) }
-	settings.Join = membersNow(c, path)
+	settings.Tell = func(status string) { notify(log, "STATUS="+status) }
+	settings.Join = joinListLoader(c, path)
 	go stopOnSignal(ctx, cancel, &serving, log)
 	return etcdserver.Run(ctx, settings, log)
 }
 
 // joinListLoader returns a function that rereads pgha.etcd.join, which may change at run time. If the file cannot be
 // read, the function returns the previous list.
-func membersNow(c *config.Config, path string) func() []string {
+func joinListLoader(c *config.Config, path string) func() []string {
 	var last atomic.Pointer[[]string]
 	last.Store(&c.Pgha.Etcd.Join)
 	return func() []string {
@@ -100,7 +100,7 @@ func membersNow(c *config.Config, path string) func() []string {
 }
 
 // stopRetryInterval is how often a member that delays its stop checks whether it can stop.
-const stopRetry = time.Second
+const stopRetryInterval = time.Second
 
 // stopOnSignal stops the member: immediately on SIGINT, and on SIGTERM as soon as the others have a majority without
 // it. A service manager sends SIGTERM only once, so the request remains pending until it can be granted.
@@ -134,7 +134,7 @@ func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomi
 				"to force it", zap.Error(err))
 			notify(log, "STATUS=delaying shutdown: "+err.Error())
 		}
-		again = time.After(stopRetry)
+		again = time.After(stopRetryInterval)
 	}
 }
 
@@ -172,7 +172,7 @@ func lockFile(path string) (*os.File, bool, error) {
 }
 
 // etcdStartDelay is the time that a newly started etcd gets to take its lock.
-const etcdLook = 2 * time.Second
+const etcdStartDelay = 2 * time.Second
 
 // superviseEtcd keeps the embedded etcd running, in a process that outlives the agent. It does nothing if a service
 // manager runs etcd: a process started here between that service's stop and start would make the start fail, and etcd
@@ -189,7 +189,7 @@ func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string
 			select {
 			case <-ctx.Done():
 				return
-			case err := <-etcdEnded(c):
+			case err := <-etcdExited(c):
 				if err != nil {
 					log.Error("could not monitor the embedded etcd process", zap.Error(err))
 				} else if err := startEtcd(c, path); err != nil {
@@ -201,7 +201,7 @@ func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(etcdLook):
+			case <-time.After(etcdStartDelay):
 			}
 		}
 	}()
@@ -211,7 +211,7 @@ func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string
 // etcdExited returns a channel that receives a value when no process holds the etcd member's lock. Blocking on the lock
 // needs no polling and detects an exit immediately. The wait cannot be canceled; it ends with this process at the
 // latest.
-func etcdEnded(c *config.Config) <-chan error {
+func etcdExited(c *config.Config) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
 		f, err := os.OpenFile(etcdLock(c), os.O_CREATE|os.O_RDWR|syscall.O_CLOEXEC, 0o600)

@@ -78,7 +78,7 @@ func generateConfig(cmd *cobra.Command, path string, f flags) error {
 }
 
 func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
-	host, subnet := ownAddress()
+	host, subnet := localAddress()
 	name, _ := os.Hostname()
 	name, _, _ = strings.Cut(name, ".")
 	replicator := cmp.Or(r.ReplicationRole, "replicator")
@@ -134,7 +134,7 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 		}},
 	}
 	var b bytes.Buffer
-	for _, line := range leftToDo(r, replicator, fresh) {
+	for _, line := range headerLines(r, replicator, fresh) {
 		b.WriteString(strings.TrimRight("# "+line, " ") + "\n")
 	}
 	enc := yaml.NewEncoder(&b)
@@ -146,7 +146,7 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 }
 
 // headerLines returns the comment at the top of the file, which lists the remaining manual steps.
-func leftToDo(r *postgres.Running, replicator string, fresh bool) []string {
+func headerLines(r *postgres.Running, replicator string, fresh bool) []string {
 	lines := []string{
 		"This is a sample configuration. Before you start the agent:",
 		"- replace " + changeMe + " and set the addresses of your etcd servers",
@@ -164,7 +164,7 @@ func leftToDo(r *postgres.Running, replicator string, fresh bool) []string {
 }
 
 // localAddress returns the first non-loopback IPv4 address of this host and its subnet.
-func ownAddress() (host, subnet string) {
+func localAddress() (host, subnet string) {
 	addrs, _ := net.InterfaceAddrs()
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && n.IP.IsGlobalUnicast() {

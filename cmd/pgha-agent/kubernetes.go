@@ -19,17 +19,17 @@ import (
 )
 
 // fileCheckInterval is how often mounted files are checked. Kubernetes itself takes up to a minute to update them.
-const filesLook = 5 * time.Second
+const fileCheckInterval = 5 * time.Second
 
 // watchFiles reloads the configuration when it or a certificate changes, because Kubernetes sends no signal when it
 // updates a volume.
-func (p *parts) followFiles(ctx context.Context, path string, log *zap.Logger) {
+func (p *parts) watchFiles(ctx context.Context, path string, log *zap.Logger) {
 	last := p.fileVersions(path)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(filesLook):
+		case <-time.After(fileCheckInterval):
 		}
 		if now := p.fileVersions(path); now != last {
 			last = now
@@ -60,34 +60,34 @@ func (p *parts) fileVersions(path string) string {
 }
 
 // startKubernetes maintains pod labels and Events until ctx is canceled, if pgha.kubernetes is configured.
-func (p *parts) tellKubernetes(ctx context.Context, c *config.Config, path string, log *zap.Logger) {
+func (p *parts) startKubernetes(ctx context.Context, c *config.Config, path string, log *zap.Logger) {
 	k := c.Pgha.Kubernetes
 	if k.RoleLabel == "" {
 		return
 	}
 	log = log.Named("kubernetes")
-	go p.followFiles(ctx, path, log)
+	go p.watchFiles(ctx, path, log)
 	api, err := kube.InCluster()
 	if err != nil {
 		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
 		return
 	}
 	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
-	go kube.NewKeeper(api, c.Name, labels, shownCluster{p.agent}, log).Run(ctx)
+	go kube.NewKeeper(api, c.Name, labels, clusterAdapter{p.agent}, log).Run(ctx)
 	if k.Proxy != "" {
-		go api.Proxies(ctx, k.Proxy, shownCluster{p.agent}.Leads, p.agent.Reporter(), log)
+		go api.Proxies(ctx, k.Proxy, clusterAdapter{p.agent}.Leads, p.agent.Reporter(), log)
 	}
 	go api.TellProblems(ctx, c.Name, func() []string { return p.agent.State().Loop.Problems }, log)
 }
 
 // clusterAdapter presents the agent's view of the cluster to package kube.
-type shownCluster struct{ node restapi.Node }
+type clusterAdapter struct{ node restapi.Node }
 
-func (s shownCluster) Leads() bool {
+func (s clusterAdapter) Leads() bool {
 	return s.node.Now() < s.node.LeaderUntil() && s.node.State().Server.Writable == election.Yes
 }
 
-func (s shownCluster) Members(ctx context.Context) ([]kube.Member, bool, error) {
+func (s clusterAdapter) Members(ctx context.Context) ([]kube.Member, bool, error) {
 	view, err := s.node.Cluster(ctx)
 	if err != nil {
 		return nil, false, err
@@ -103,7 +103,7 @@ func (s shownCluster) Members(ctx context.Context) ([]kube.Member, bool, error) 
 	return out, view.Pause, nil
 }
 
-const credentialsPatience = 2 * time.Minute
+const credentialsTimeout = 2 * time.Minute
 
 func newCredentialsCommand() *cobra.Command {
 	return &cobra.Command{
@@ -120,7 +120,7 @@ the Secret.`,
 			if err != nil {
 				return err
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), credentialsPatience)
+			ctx, cancel := context.WithTimeout(cmd.Context(), credentialsTimeout)
 			defer cancel()
 			for {
 				made, err := api.FillSecret(ctx, args[0], args[1:])

@@ -32,7 +32,7 @@ func main() {
 
 // runFencer runs the fencer. In a container it inherits the agent's log format from PID 1.
 func runFencer(args []string) error {
-	log := logging.NewStderr(handedDownLog())
+	log := logging.NewStderr(inheritedLogConfig())
 	defer logging.Flush(log)
 	return fencerd.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
 }

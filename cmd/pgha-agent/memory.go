@@ -13,13 +13,13 @@ import (
 )
 
 // trimDelay is the time after which startup is over and its memory can be released.
-const settleTime = 10 * time.Second
+const trimDelay = 10 * time.Second
 
 // limitProcs runs the agent's Go code on one thread at a time. All its work is short or blocks, and with more threads
 // every wake-up of an idle agent would wake a second thread that finds no work. A thread that blocks in a system call
 // releases its processor anyway. An explicit value also stops the runtime from rereading the CPU limit every second,
 // which would be an idle agent's most frequent activity.
-func fixProcs() { runtime.GOMAXPROCS(1) }
+func limitProcs() { runtime.GOMAXPROCS(1) }
 
 // trimMemory releases memory that only startup needed: free heap, and the pages of the executable that initialization
 // touched (it contains an etcd server that the agent never runs). These pages are read-only and file-backed, so

@@ -62,7 +62,7 @@ func prepareDirs(o owner, byRoot bool, dirs ...string) error {
 			if err != nil {
 				return fmt.Errorf("could not prepare directory %s: %w", dir, err)
 			}
-		case byRoot && emptyOfRoot(dir):
+		case byRoot && isEmptyRootDir(dir):
 			if err := os.Lchown(dir, o.uid, o.gid); err != nil {
 				return fmt.Errorf("could not prepare directory %s: %w", dir, err)
 			}
@@ -111,16 +111,16 @@ func writtenByRoot(path string) bool {
 			paths = append(paths, filepath.Join(path, e.Name()))
 		}
 	}
-	return path == "" || !slices.ContainsFunc(paths, func(p string) bool { return !rootsAlone(p) })
+	return path == "" || !slices.ContainsFunc(paths, func(p string) bool { return !controlledByRoot(p) })
 }
 
 // maxSymlinks is the kernel's limit on symbolic links in a path.
-const linksMost = 40
+const maxSymlinks = 40
 
 // controlledByRoot reports whether only root can change the file that an absolute path resolves to, or create it if it
 // does not exist. It checks every directory and link in the path, because write access to one of them allows replacing
 // the next component.
-func rootsAlone(path string) bool {
+func controlledByRoot(path string) bool {
 	if !filepath.IsAbs(path) {
 		return false
 	}
@@ -140,7 +140,7 @@ func rootsAlone(path string) bool {
 		}
 		if st.Mode()&os.ModeSymlink != 0 {
 			target, err := os.Readlink(next)
-			if links++; err != nil || links > linksMost {
+			if links++; err != nil || links > maxSymlinks {
 				return false
 			}
 			if filepath.IsAbs(target) {
@@ -165,7 +165,7 @@ func readOnly(path string) bool {
 }
 
 // isEmptyRootDir reports whether a directory is owned by root and is empty except for lost+found.
-func emptyOfRoot(dir string) bool {
+func isEmptyRootDir(dir string) bool {
 	st, err := os.Lstat(dir)
 	if err != nil || !st.IsDir() || os.Geteuid() != 0 {
 		return false
@@ -176,7 +176,7 @@ func emptyOfRoot(dir string) bool {
 }
 
 // dropPrivileges permanently switches all threads to the owner.
-func (o owner) become() error {
+func (o owner) dropPrivileges() error {
 	if os.Geteuid() != 0 || o.uid == 0 {
 		return nil
 	}

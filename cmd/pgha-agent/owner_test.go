@@ -11,7 +11,7 @@ import (
 // An agent that starts as root uses its privileges to create directories only if no other user could have written the
 // configuration.
 func TestWrittenByRoot_ChecksWholePath(t *testing.T) {
-	const stranger = 65534
+	const otherUser = 65534
 	root := os.Geteuid() == 0 // files of other users are never trusted, whatever their mode
 	for name, c := range map[string]struct {
 		change func(dir string) error
@@ -24,9 +24,9 @@ func TestWrittenByRoot_ChecksWholePath(t *testing.T) {
 		"world-writable directory":              {func(d string) error { return os.Chmod(filepath.Join(d, "conf"), 0o777) }, false},
 		"world-writable parent":                 {func(d string) error { return os.Chmod(d, 0o777) }, false},
 		"sticky parent":                         {func(d string) error { return os.Chmod(d, 0o777|os.ModeSticky) }, true},
-		"directory owned by another user":       {func(d string) error { return strange(filepath.Join(d, "conf"), stranger) }, false},
-		"link owned by another user":            {func(d string) error { return strangeLink(d, stranger) }, false},
-		"link through another user's directory": {func(d string) error { return detour(d, stranger) }, false},
+		"directory owned by another user":       {func(d string) error { return chownTo(filepath.Join(d, "conf"), otherUser) }, false},
+		"link owned by another user":            {func(d string) error { return otherUsersLink(d, otherUser) }, false},
+		"link through another user's directory": {func(d string) error { return linkThroughOtherUser(d, otherUser) }, false},
 		"missing file in a world-writable directory": {func(d string) error {
 			if err := os.Chmod(filepath.Join(d, "conf"), 0o777|os.ModeSticky); err != nil {
 				return err
@@ -52,8 +52,8 @@ func TestWrittenByRoot_ChecksWholePath(t *testing.T) {
 	if !writtenByRoot("") {
 		t.Error("an empty path (configuration from the environment) was not trusted")
 	}
-	his := t.TempDir()
-	t.Chdir(his)
+	otherDir := t.TempDir()
+	t.Chdir(otherDir)
 	if err := os.WriteFile("a.yml", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -70,22 +70,22 @@ func swap(dir, name, to string) error {
 	return os.Symlink(filepath.Join(dir, to), filepath.Join(dir, name))
 }
 
-func strange(path string, uid int) error { return os.Lchown(path, uid, uid) }
+func chownTo(path string, uid int) error { return os.Lchown(path, uid, uid) }
 
-func strangeLink(dir string, uid int) error {
+func otherUsersLink(dir string, uid int) error {
 	if err := swap(dir, "conf/a.yml", "real.yml"); err != nil {
 		return err
 	}
-	return strange(filepath.Join(dir, "conf/a.yml"), uid)
+	return chownTo(filepath.Join(dir, "conf/a.yml"), uid)
 }
 
 // linkThroughOtherUser makes a link owned by root resolve to root's file through a link in another user's directory.
-func detour(dir string, uid int) error {
-	his := filepath.Join(dir, "his")
-	if err := os.Mkdir(his, 0o755); err != nil {
+func linkThroughOtherUser(dir string, uid int) error {
+	otherDir := filepath.Join(dir, "his")
+	if err := os.Mkdir(otherDir, 0o755); err != nil {
 		return err
 	}
-	if err := os.Symlink("../conf/real.yml", filepath.Join(his, "link")); err != nil {
+	if err := os.Symlink("../conf/real.yml", filepath.Join(otherDir, "link")); err != nil {
 		return err
 	}
 	if err := os.Rename(filepath.Join(dir, "conf/a.yml"), filepath.Join(dir, "conf/real.yml")); err != nil {
@@ -94,7 +94,7 @@ func detour(dir string, uid int) error {
 	if err := os.Symlink("../his/link", filepath.Join(dir, "conf/a.yml")); err != nil {
 		return err
 	}
-	return strange(his, uid)
+	return chownTo(otherDir, uid)
 }
 
 // An agent that restarts between removing the old data and cloning finds a dangling link.

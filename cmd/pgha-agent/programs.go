@@ -63,16 +63,16 @@ func tooOld(major int) error {
 
 // requirePrograms calls findPrograms at startup, which is retried while the programs are missing. Missing programs are
 // not an error if bin_dir is set, or if a server is running and therefore needs its agent immediately.
-func needPrograms(c *config.Config) error {
+func requirePrograms(c *config.Config) error {
 	given := c.PostgreSQL.BinDir != ""
-	if err := findPrograms(context.Background(), c); err != nil && (errors.Is(err, errTooOld) || !given && !serverRuns(c.PostgreSQL.DataDir)) {
+	if err := findPrograms(context.Background(), c); err != nil && (errors.Is(err, errTooOld) || !given && !serverRunning(c.PostgreSQL.DataDir)) {
 		return err
 	}
 	return nil
 }
 
 // serverRunning reports whether postmaster.pid in the data directory names a running process.
-func serverRuns(dataDir string) bool {
+func serverRunning(dataDir string) bool {
 	b, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid"))
 	if err != nil {
 		return false

@@ -35,7 +35,7 @@ const (
 )
 
 // restStopTimeout limits the shutdown of the REST server, which is stopped last.
-const restStop = 2 * time.Second
+const restStopTimeout = 2 * time.Second
 
 // Intervals for querying the status of each etcd server. Nothing blocks on the result.
 const (
@@ -62,12 +62,12 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if err != nil {
 		return err
 	}
-	if err := untilDone(ctx, c, func() error { return prepareDirs(who, byRoot, directories(c)...) }); err != nil {
+	if err := retryStartup(ctx, c, func() error { return prepareDirs(who, byRoot, directories(c)...) }); err != nil {
 		return err
 	}
 	prepareSockets(who, byRoot, c)
 	if os.Getpid() == 1 && !f.underInit {
-		if err := untilDone(ctx, c, func() error { return fencer.Free(fencerOptions(c, who)) }); err != nil {
+		if err := retryStartup(ctx, c, func() error { return fencer.Free(fencerOptions(c, who)) }); err != nil {
 			return err
 		}
 		return runAsInit(ctx, c, who, path, f)
@@ -81,11 +81,11 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
 	// the agent's user must own the file
-	unlike := fencer.As(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) })
+	logFileErr := fencer.As(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) })
 	log := logging.New(c.Log)
 	defer logging.Flush(log.Logger)
-	if unlike != nil {
-		log.Warn("could not create the log file with the permissions in log.mode", zap.Error(unlike))
+	if logFileErr != nil {
+		log.Warn("could not create the log file with the permissions in log.mode", zap.Error(logFileErr))
 	}
 	scriptEnv, withheld, err := proc.ScrubEnvironment()
 	if err != nil {
@@ -96,18 +96,18 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}
 	runtime.MemProfileRate = 0 // the profile is not exposed, and sampling costs an idle agent CPU time and memory
 	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit {
-		if err := portFree(ctx, c.RestAPI.Listen); err != nil {
+		if err := checkPortFree(ctx, c.RestAPI.Listen); err != nil {
 			return err
 		}
 	}
 	var held *fencer.Client
-	if err := untilDone(ctx, c, func() (err error) {
+	if err := retryStartup(ctx, c, func() (err error) {
 		held, err = launchFencer(ctx, c, who)
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := errors.Join(who.become(), fencer.DropWireRight()); err != nil {
+	if err := errors.Join(who.dropPrivileges(), fencer.DropWireRight()); err != nil {
 		return err
 	}
 	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, who, path, f, scriptEnv, log.Logger) })
@@ -115,9 +115,9 @@ func runAgent(ctx context.Context, path string, f flags) error {
 
 // checkPortFree prevents an operator from starting a second agent in a shell while the service is running, which would
 // take the fencer away from the first. It waits briefly for an agent that is exiting.
-func portFree(ctx context.Context, address string) error {
-	const patience = 5 * time.Second
-	for until := time.Now().Add(patience); ; {
+func checkPortFree(ctx context.Context, address string) error {
+	const timeout = 5 * time.Second
+	for until := time.Now().Add(timeout); ; {
 		l, err := restapi.Listen(ctx, address)
 		switch {
 		case err == nil:
@@ -130,7 +130,7 @@ func portFree(ctx context.Context, address string) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(patience / 20):
+		case <-time.After(timeout / 20):
 		}
 	}
 }
@@ -161,13 +161,13 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	if path != "" {
 		command = append(command, path)
 	}
-	held, err := heldFiles(ctx, c)
+	held, err := openInheritedFiles(ctx, c)
 	if err != nil {
 		return err
 	}
 	log := logging.NewStderr(c.Log)
 	defer logging.Flush(log)
-	if err := handDownLog(c.Log); err != nil {
+	if err := exportLogConfig(c.Log); err != nil {
 		return err
 	}
 	code, err := fencerd.RunInit(ctx, fencerd.InitOptions{
@@ -259,7 +259,7 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var parts *parts
-	if err := untilDone(ctx, c, func() (err error) {
+	if err := retryStartup(ctx, c, func() (err error) {
 		parts, err = wired()
 		return err
 	}); err != nil {
@@ -270,17 +270,17 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 	_ = held.Close()
 	var pipe *os.File
 	if f.underInit {
-		go logging.FollowServerLog(ctx, os.NewFile(heldLog, "postgres.log"), logs.Blocking)
-		syscall.CloseOnExec(heldBeat)
-		pipe = os.NewFile(heldBeat, "beat")
+		go logging.FollowServerLog(ctx, os.NewFile(serverLogFD, "postgres.log"), logs.Blocking)
+		syscall.CloseOnExec(heartbeatFD)
+		pipe = os.NewFile(heartbeatFD, "beat")
 	}
-	go beat(ctx, parts.agent, pipe, log)
-	parts.tellKubernetes(ctx, c, path, log)
+	go sendHeartbeats(ctx, parts.agent, pipe, log)
+	parts.startKubernetes(ctx, c, path, log)
 	if err := parts.rest.Start(); err != nil {
 		return err
 	}
 	defer func() {
-		sctx, scancel := context.WithTimeout(context.Background(), restStop)
+		sctx, scancel := context.WithTimeout(context.Background(), restStopTimeout)
 		defer scancel()
 		_ = parts.rest.Stop(sctx)
 	}()
@@ -291,20 +291,20 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		cancel()
 		<-etcdDone
 	}()
-	fixProcs()
+	limitProcs()
 	done := make(chan error, 1)
 	actx, acancel := context.WithCancel(ctx)
 	defer acancel()
 	go func() { done <- parts.agent.Run(actx) }()
 	notify(log, daemon.SdNotifyReady)
 	go parts.watchEtcd(ctx, log)
-	settled := time.AfterFunc(settleTime, trimMemory)
+	settled := time.AfterFunc(trimDelay, trimMemory)
 	defer settled.Stop()
 	for stopping := false; ; {
 		select {
 		case err := <-done:
 			notify(log, daemon.SdNotifyStopping)
-			return lastWord(log, logs.ToStderr(), ignoreCanceled(err))
+			return logExit(log, logs.ToStderr(), ignoreCanceled(err))
 		case s := <-sigs:
 			log.Info("received signal", zap.Stringer("signal", s))
 			switch {
@@ -327,13 +327,13 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 
 // logExit logs the error that stops the agent. If the log goes to standard error, it returns an exitError, so that the
 // message is not printed twice.
-func lastWord(log *zap.Logger, alone bool, err error) error {
+func logExit(log *zap.Logger, toStderr bool, err error) error {
 	if err == nil {
 		return nil
 	}
 	// log.Fatal would exit the process immediately.
 	entry := zapcore.Entry{Level: zapcore.FatalLevel, Time: time.Now(), Message: "agent is exiting after a fatal error: " + err.Error()}
-	if log.Core().Write(entry, nil) == nil && alone {
+	if log.Core().Write(entry, nil) == nil && toStderr {
 		return exitError(1)
 	}
 	return err

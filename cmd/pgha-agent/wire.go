@@ -60,14 +60,14 @@ func (p *parts) close() {
 // wire builds all components without starting them. On an error it closes those that it has built.
 func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string, log *zap.Logger) (_ *parts, err error) {
 	wanted := c
-	c = nameInForce(c)
+	c = withEffectiveName(c)
 	p := &parts{started: c}
 	defer func() {
 		if err != nil {
 			p.close()
 		}
 	}()
-	if err := needPrograms(c); err != nil {
+	if err := requirePrograms(c); err != nil {
 		return nil, err
 	}
 	if p.store, err = openStore(c, log, etcdLogin(func() (*config.Config, error) { return config.Load(path, os.Environ()) })); err != nil {
@@ -92,7 +92,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	p.agent.NoteRestart(waitForRestart(c, wanted))
 	rest := restOptions(c)
 	if f.underInit {
-		rest.Listeners, rest.FirstAnswer = heldListener(c), time.Second
+		rest.Listeners, rest.FirstAnswer = inheritedListener(c), time.Second
 	}
 	if p.rest, err = restapi.New(rest, p.agent, reg, log.Named("restapi")); err != nil {
 		return nil, fmt.Errorf("restapi: %w", err)
@@ -102,7 +102,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 
 // loginConfigTimeout limits how long an etcd login waits for the configuration to be read. The disk may hang, and the
 // lease must still be renewed.
-const loginPatience = 100 * time.Millisecond
+const loginConfigTimeout = 100 * time.Millisecond
 
 // etcdLogin returns a function that provides the etcd credentials from the current configuration file or, if that
 // cannot be read in time, the previous credentials.
@@ -111,7 +111,7 @@ func etcdLogin(load func() (*config.Config, error)) etcd.Login {
 	var last atomic.Pointer[config.Etcd3]
 	return func() (user, password string, ok bool) {
 		select {
-		case <-time.After(loginPatience):
+		case <-time.After(loginConfigTimeout):
 		case <-reading.DoChan("", func() (any, error) {
 			c, err := load()
 			if err == nil {
@@ -129,7 +129,7 @@ func etcdLogin(load func() (*config.Config, error)) etcd.Login {
 
 // withEffectiveName keeps the old name of a member that was renamed while it may have an active vote, until the agent
 // restarts. The vote can only be withdrawn under that name.
-func nameInForce(c *config.Config) *config.Config {
+func withEffectiveName(c *config.Config) *config.Config {
 	name := postgres.FrozenName(c.Pgha.StateDir)
 	if name == "" || name == c.Name {
 		return c
@@ -242,7 +242,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	if missing != nil {
 		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir", zap.Error(missing))
 	}
-	now, unusable := takenOver(p.pg.Options(), postgresOptions(c, owner{}, nil), missing)
+	now, unusable := reloadedOptions(p.pg.Options(), postgresOptions(c, owner{}, nil), missing)
 	p.agent.NoteReloaded("postgresql.bin_name", unusable)
 	p.pg.Reconfigure(now) // before the agent writes the server's files
 	p.newest.Store(c)
@@ -256,7 +256,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 
 // reloadedOptions keeps the current program names unless the new ones were found in the current bin_dir. The error
 // gives the reason.
-func takenOver(old, now postgres.Options, missing error) (postgres.Options, error) {
+func reloadedOptions(old, now postgres.Options, missing error) (postgres.Options, error) {
 	if missing == nil && now.BinDir != old.BinDir {
 		missing = errors.New("the new names refer to a different bin_dir, which takes effect when the agent is restarted")
 	}
@@ -270,7 +270,7 @@ func takenOver(old, now postgres.Options, missing error) (postgres.Options, erro
 func (p *parts) takeOver(c *config.Config) {
 	p.agent.NoteReloaded("log", p.log.Reload(c.Log))
 	p.agent.NoteReloaded("ctl", p.peers.Authenticate(peerOptions(c)))
-	ctx, cancel := context.WithTimeout(context.Background(), restStop)
+	ctx, cancel := context.WithTimeout(context.Background(), restStopTimeout)
 	defer cancel()
 	p.agent.NoteRest(c.RestAPI, p.rest.Reload(ctx, restOptions(c)))
 	p.agent.NoteRestart(waitForRestart(p.started, c))

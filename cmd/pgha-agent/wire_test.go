@@ -79,7 +79,7 @@ func TestRequirePrograms_RejectsOldVersion(t *testing.T) {
 		if err := pgtest.WriteProgram(filepath.Join(bin, "postgres"), []byte(script)); err != nil {
 			t.Fatal(err)
 		}
-		if err := needPrograms(c); errors.Is(err, errTooOld) != refused || !refused && err != nil {
+		if err := requirePrograms(c); errors.Is(err, errTooOld) != refused || !refused && err != nil {
 			t.Errorf("%s: %v", version, err)
 		}
 	}
@@ -114,14 +114,14 @@ func TestReloadedOptions_KeepsNamesUnlessFound(t *testing.T) {
 		read    postgres.Options
 		missing error
 		want    string
-		told    bool
+		wantErr bool
 	}{
 		{named("/bin", "new"), nil, "new", false},
 		{named("/bin", "typo"), os.ErrNotExist, "old", true},
 		{named("/opt", "new"), nil, "old", true},
 		{named("", "old"), os.ErrNotExist, "old", false}, // packages are being upgraded
 	} {
-		if got, err := takenOver(named("/bin", "old"), c.read, c.missing); got.BinNames["postgres"] != c.want || (err != nil) != c.told {
+		if got, err := reloadedOptions(named("/bin", "old"), c.read, c.missing); got.BinNames["postgres"] != c.want || (err != nil) != c.wantErr {
 			t.Errorf("%+v: got %v, %v", c, got.BinNames, err)
 		}
 	}

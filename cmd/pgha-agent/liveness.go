@@ -21,7 +21,7 @@ import (
 // reads heartbeats from the descriptor heartbeatFD. On a host, systemd uses WatchdogSec=.
 
 // sendHeartbeats notifies the supervisor while the decision loop makes progress, until ctx is canceled.
-func beat(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Logger) {
+func sendHeartbeats(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Logger) {
 	watched, err := daemon.SdWatchdogEnabled(false)
 	if pipe == nil && (err != nil || watched == 0) {
 		return

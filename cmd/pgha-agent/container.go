@@ -23,16 +23,16 @@ import (
 //     server.
 //   - The PostgreSQL log. Inherited descriptors share the read offset.
 const (
-	heldPort = 3 + iota
-	heldLog
-	heldBeat // a new pipe for each agent process, which writes heartbeats to it
+	listenerFD = 3 + iota
+	serverLogFD
+	heartbeatFD // a new pipe for each agent process, which writes heartbeats to it
 )
 
 // logVariable passes the log settings to the backup fencer, which does not read the configuration. The agent inherits
 // the variable too, so it must not be named like a setting, or it would override the file at a reload.
 const logVariable = "FENCER_LOG"
 
-func handDownLog(c config.Log) error {
+func exportLogConfig(c config.Log) error {
 	text, err := json.Marshal(config.Log{Type: c.Type, Format: c.Format, DateFormat: c.DateFormat, StaticFields: c.StaticFields})
 	if err != nil {
 		return err
@@ -40,14 +40,14 @@ func handDownLog(c config.Log) error {
 	return os.Setenv(logVariable, string(text))
 }
 
-func handedDownLog() (c config.Log) {
+func inheritedLogConfig() (c config.Log) {
 	_ = json.Unmarshal([]byte(os.Getenv(logVariable)), &c) // the defaults apply if the variable is not set
 	return c
 }
 
 // openInheritedFiles opens the files that PID 1 passes to the agent. If the port is in use or changes later, the agent
 // opens a listener itself and reports any error.
-func heldFiles(ctx context.Context, c *config.Config) ([]*os.File, error) {
+func openInheritedFiles(ctx context.Context, c *config.Config) ([]*os.File, error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		return nil, err
@@ -70,8 +70,8 @@ func heldFiles(ctx context.Context, c *config.Config) ([]*os.File, error) {
 }
 
 // inheritedListener returns the listener from PID 1 if its port matches the configuration.
-func heldListener(c *config.Config) []net.Listener {
-	f := os.NewFile(heldPort, "restapi")
+func inheritedListener(c *config.Config) []net.Listener {
+	f := os.NewFile(listenerFD, "restapi")
 	defer func() { _ = f.Close() }()
 	l, err := net.FileListener(f)
 	if err != nil {

@@ -27,16 +27,16 @@ import (
 // the problem is fixed.
 
 const (
-	startSoon      = 100 * time.Millisecond // short, because a leader's lease is running out
-	startRetry     = 3 * time.Second
-	cannotStartTTL = 5 * startRetry
+	firstStartRetry = 100 * time.Millisecond // short, because a leader's lease is running out
+	startRetry      = 3 * time.Second
+	cannotStartTTL  = 5 * startRetry
 	// cannotStartSlotTTL is how long a member that cannot start keeps its replication slot on the leader. As for a lost
 	// member (member_slots_ttl), the retained WAL must not fill the leader's disk.
-	cannotStartSlot = 30 * time.Minute
+	cannotStartSlotTTL = 30 * time.Minute
 )
 
 // retryStartup repeats a startup step until it succeeds, a signal arrives or ctx is canceled.
-func untilDone(ctx context.Context, c *config.Config, step func() error) error {
+func retryStartup(ctx context.Context, c *config.Config, step func() error) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer stop()
 	err := step()
@@ -46,9 +46,9 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 	// Always log to standard error: if root created the log file here, the agent could not write to it later.
 	log := logging.NewStderr(c.Log)
 	defer logging.Flush(log)
-	h := &herald{c: c, log: log, since: time.Now(), id: incarnation()}
+	h := &startupReporter{c: c, log: log, since: time.Now(), id: incarnation()}
 	defer h.close()
-	pause := startSoon
+	pause := firstStartRetry
 	for last := ""; err != nil; err = step() {
 		if err.Error() != last {
 			last = err.Error()
@@ -58,7 +58,7 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 		}
 		notify(log, daemon.SdNotifyWatchdog)
 		if pause == startRetry {
-			h.tell(ctx, last) // brief failures are not published
+			h.report(ctx, last) // brief failures are not published
 		}
 		select {
 		case <-ctx.Done():
@@ -72,42 +72,42 @@ func untilDone(ctx context.Context, c *config.Config, step func() error) error {
 }
 
 // startupReporter publishes why this member's agent cannot start.
-type herald struct {
-	c        *config.Config
-	log      *zap.Logger
-	since    time.Time
-	store    *etcd.Store
-	lease    election.LeaseID
-	revision int64 // of the member key; zero if there is none
-	told     string
-	event    string // the error in the pod's last Event
-	id       string // this process's incarnation, sent to an agent with the same member name
+type startupReporter struct {
+	c         *config.Config
+	log       *zap.Logger
+	since     time.Time
+	store     *etcd.Store
+	lease     election.LeaseID
+	revision  int64 // of the member key; zero if there is none
+	published string
+	event     string // the error in the pod's last Event
+	id        string // this process's incarnation, sent to an agent with the same member name
 }
 
 // report is best effort, because etcd itself may be unreachable. The error is in the log in any case.
-func (h *herald) tell(ctx context.Context, why string) {
+func (h *startupReporter) report(ctx context.Context, reason string) {
 	ctx, cancel := context.WithTimeout(ctx, startRetry)
 	defer cancel()
-	if h.c.Pgha.Kubernetes.RoleLabel != "" && why != h.event {
+	if h.c.Pgha.Kubernetes.RoleLabel != "" && reason != h.event {
 		api, err := kube.InCluster()
 		if err == nil {
-			err = api.Tell(ctx, h.c.Name, "could not start the agent: "+why)
+			err = api.Tell(ctx, h.c.Name, "could not start the agent: "+reason)
 		}
 		var refused *kube.StatusError
 		if errors.As(err, &refused) {
 			h.log.Warn("could not create a Kubernetes Event for the startup error", zap.Error(err))
 		}
 		if err == nil || refused != nil { // a retry would be refused again
-			h.event = why
+			h.event = reason
 		}
 	}
-	if err := h.publish(ctx, why); err != nil {
+	if err := h.publish(ctx, reason); err != nil {
 		h.log.Debug("could not publish the startup error in etcd", zap.Error(err))
 		h.lease, h.revision = 0, 0
 	}
 }
 
-func (h *herald) publish(ctx context.Context, why string) (err error) {
+func (h *startupReporter) publish(ctx context.Context, reason string) (err error) {
 	if h.store == nil {
 		if h.store, err = openStore(h.c, zap.NewNop(), nil); err != nil {
 			return err
@@ -124,13 +124,13 @@ func (h *herald) publish(ctx context.Context, why string) (err error) {
 	}
 	m := dcs.MemberData{
 		Member:    election.Member{State: election.StateStartFailed, Role: "uninitialized", Version: buildinfo.PatroniVersion, PghaVersion: buildinfo.Version()},
-		PghaExtra: map[string]any{dcs.ExtraCannotStart: why},
+		PghaExtra: map[string]any{dcs.ExtraCannotStart: reason},
 	}
-	if time.Since(h.since) > cannotStartSlot {
+	if time.Since(h.since) > cannotStartSlotTTL {
 		m.Tags = map[string]any{"nostream": true}
 	}
 	value := dcs.EncodeMember(m)
-	if h.revision != 0 && h.told == string(value) {
+	if h.revision != 0 && h.published == string(value) {
 		return nil
 	}
 	// An existing key belongs either to this agent's previous process, in which case it expires, or to another agent
@@ -140,15 +140,15 @@ func (h *herald) publish(ctx context.Context, why string) (err error) {
 	case err != nil:
 		return err
 	case !res.Done:
-		return h.knock(ctx)
+		return h.notifyKeyOwner(ctx)
 	}
-	h.revision, h.told = res.Revision, string(value)
+	h.revision, h.published = res.Revision, string(value)
 	return nil
 }
 
 // notifyKeyOwner contacts the agent that owns the member key, which then reports the duplicate name. `pghactl list` has
 // no other way to show an agent whose name and volume are already in use.
-func (h *herald) knock(ctx context.Context) error {
+func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 	s, err := h.store.Load(ctx)
 	if err != nil {
 		return err
@@ -165,7 +165,7 @@ func (h *herald) knock(ctx context.Context) error {
 }
 
 // close removes the member key, so that the agent can create it.
-func (h *herald) close() {
+func (h *startupReporter) close() {
 	if h.store == nil {
 		return
 	}

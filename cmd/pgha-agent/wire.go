@@ -233,7 +233,7 @@ func verifyClient(r config.RestAPI) restapi.VerifyClient {
 // reload rereads the configuration, on a signal or a REST request, and applies the settings that can change without a
 // restart. It does not wait for the components, because the REST server may be waiting for this very request.
 func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
-	_ = log.Sync() // reopens the log file
+	_ = log.Sync() // recreates a log file that was rotated externally
 	c, err := config.Load(path, os.Environ())
 	if err != nil {
 		return nil, err

@@ -35,7 +35,8 @@ func origin(v *View) Source {
 
 // mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.
 func mayBootstrap(v *View) bool {
-	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Lacks == "" && v.Lease != 0 && v.down()
+	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Lacks == "" &&
+		v.Lease != 0 && v.down()
 }
 
 func claimBootstrap(v *View, reason string, claim ClaimBootstrap) Plan {
@@ -56,11 +57,14 @@ func waitForClaim(v *View) Plan {
 		return problem("the cluster is missing from etcd, but an unfinished clone in the data directory shows that "+
 			"it exists; not bootstrapping a new one", "starting a member that has the data")
 	case v.Fencer.Lacks != "":
-		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Lacks, "another member that can bootstrap it")
+		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Lacks,
+			"another member that can bootstrap it")
 	case v.Local.Data == DataForeign:
-		return problem("this member cannot bootstrap the cluster: "+v.Local.DataDetail, "emptying the data directory, or setting a different data_dir")
+		return problem("this member cannot bootstrap the cluster: "+v.Local.DataDetail,
+			"emptying the data directory, or setting a different data_dir")
 	}
-	p := waits("waiting for another member to bootstrap the cluster", "a member with a bootstrap section and an empty data directory")
+	p := waits("waiting for another member to bootstrap the cluster",
+		"a member with a bootstrap section and an empty data directory")
 	p.Trouble = v.Local.Data != DataEmpty
 	return p
 }
@@ -72,7 +76,8 @@ func waitForBootstrap(v *View) Plan {
 			"data directory is not empty",
 			"expiry of its lease, or deleting the initialize key in etcd")
 	case "":
-		return problem("a bootstrap was started by an unknown member and has not finished", "completion of the bootstrap, or deleting the initialize key in etcd")
+		return problem("a bootstrap was started by an unknown member and has not finished",
+			"completion of the bootstrap, or deleting the initialize key in etcd")
 	default:
 		return waits("waiting for "+runner+" to bootstrap the cluster", "completion of the bootstrap").wake(time.Second)
 	}
@@ -136,7 +141,8 @@ func hasData(m Member) bool {
 // because its primary may only be slow to start.
 func MayNameSystem(v View) bool {
 	c := &v.Store.Cluster
-	return !c.Leader.Present && c.Initialize.State == BootstrapNever && v.Local.SystemID != "" && v.Local.Data == DataCluster
+	return !c.Leader.Present && c.Initialize.State == BootstrapNever && v.Local.SystemID != "" &&
+		v.Local.Data == DataCluster
 }
 
 // bootstrappedHere reports whether the directory marked as unfinished is a new cluster that this member has already

@@ -51,7 +51,8 @@ func safeLeaderLease(v View) bool {
 // armedForTheLastLeaderEpoch reports whether the local server was the last one allowed to write.
 func armedForTheLastLeaderEpoch(v View) bool {
 	r := v.Store.Cluster.LeaderEpoch
-	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name && v.Local.Role == RolePrimary && !v.Store.Vacancy.Replaced
+	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name &&
+		v.Local.Role == RolePrimary && !v.Store.Vacancy.Replaced
 }
 
 func makesWritable(v View, a Action) bool {
@@ -68,19 +69,23 @@ func fault(v View, a Action) string {
 	c := &v.Store.Cluster
 	copied, isCopy := a.(Clone)
 	switch {
-	case isCopy && copied.Source == "" && !c.Leader.Present && v.Own.Revision == 0 && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial):
+	case isCopy && copied.Source == "" && !c.Leader.Present && v.Own.Revision == 0 &&
+		(v.Local.Data == DataEmpty || v.Local.Data == DataPartial):
 		return "" // restoring a backup into an empty directory
 	case makesWritable(v, a) && !safeLeaderLease(v):
 		return "writable without a leader lease"
 	case makesWritable(v, a) && !v.Fencer.Alive:
 		return "writable without a fencer"
-	case isDestructive(a) && v.Policy.StandbyCluster && v.standby() && (a == Action(Rewind{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}) || a == Action(Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})):
+	case isDestructive(a) && v.Policy.StandbyCluster && v.standby() &&
+		(a == Action(Rewind{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}) ||
+			a == Action(Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})):
 		return "" // the standby leader rejoins the remote cluster, which has the writes
 	case isDestructive(a) && v.Own.Revision != 0:
 		return "the key holder's data is destroyed"
 	case isDestructive(a) && (!c.Leader.Present || c.Leader.Name == v.Self.Name):
 		return "data is destroyed while no other member is the leader"
-	case isDestructive(a) && (v.Local.Data == DataUnknown || v.Local.Server == ServerUnknown || v.Local.Data == DataForeign || v.Local.Data == DataUnreadable):
+	case isDestructive(a) && (v.Local.Data == DataUnknown || v.Local.Server == ServerUnknown ||
+		v.Local.Data == DataForeign || v.Local.Data == DataUnreadable):
 		return "unknown data is destroyed"
 	case isDestructive(a) && v.Local.Server != ServerDown && v.Local.Role == RoleUnknown && !v.Local.Signal:
 		return "data of a server of unknown role is destroyed"
@@ -99,8 +104,10 @@ func fault(v View, a Action) string {
 		if v.Lease == 0 || c.Leader.Present {
 			return "the key is acquired without a lease or while it exists"
 		}
-		if v.Store.Vacancy.LeaseGone != Yes && c.Release == (Release{}) && v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
-			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) && !armedForTheLastLeaderEpoch(v) &&
+		if v.Store.Vacancy.LeaseGone != Yes && c.Release == (Release{}) &&
+			v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
+			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) &&
+			!armedForTheLastLeaderEpoch(v) &&
 			(v.Local.Role != RolePrimary || lastPromoted(&v) != v.Self.Name) {
 			return "the key is acquired while its last holder may still write"
 		}
@@ -125,7 +132,8 @@ func syncFault(v View, a Action) string {
 	c, f := v.Store.Cluster, v.Local.Freeze
 	towards := func(upstream string) string {
 		vote, _ := c.Vote(v.Self.Name)
-		if upstream != "" && c.Leader.Present && (f.Recorded && f.LeaderRevision == c.Leader.ModRevision || vote.LeaderRevision == c.Leader.ModRevision) {
+		if upstream != "" && c.Leader.Present &&
+			(f.Recorded && f.LeaderRevision == c.Leader.ModRevision || vote.LeaderRevision == c.Leader.ModRevision) {
 			return "the member follows the leader that it is frozen against"
 		}
 		return ""
@@ -144,7 +152,8 @@ func syncFault(v View, a Action) string {
 			return "a promise is broken"
 		}
 	case TakeOver:
-		if !f.Proven || v.Own.Held() || len(a.Votes) == 0 || len(a.Sync.QuorumConfig.Sets) <= len(c.Sync.QuorumConfig.Sets) || v.Policy.Pause || v.Policy.Sync.TimeOnly {
+		if !f.Proven || v.Own.Held() || len(a.Votes) == 0 ||
+			len(a.Sync.QuorumConfig.Sets) <= len(c.Sync.QuorumConfig.Sets) || v.Policy.Pause || v.Policy.Sync.TimeOnly {
 			return "a quorum failover without its preconditions"
 		}
 	case CastVote:

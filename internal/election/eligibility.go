@@ -50,11 +50,13 @@ func ineligible(v *View) string {
 			"another " + ago(v.Fencer.PromiseUntil-v.Now)
 	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
-	case c.Sync.Active() && !manualFailover(v) && !localDataLedLast(v) && c.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead:
+	case c.Sync.Active() && !manualFailover(v) && !localDataLedLast(v) &&
+		c.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead:
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.
 		return fmt.Sprintf("its timeline %d is not in the leader's history", v.Local.Timeline)
-	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(EndedWhole(v) && manualFailover(v)) && !(onlyPghaMembers(v) && (c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v))):
+	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(EndedWhole(v) && manualFailover(v)) &&
+		!(onlyPghaMembers(v) && (c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v))):
 		if EndedWhole(v) {
 			return fmt.Sprintf("this member is not in the failsafe list (%s), so it was absent when the last leader "+
 				"shut down and may lack its data; start that leader, or promote this member with pghactl failover "+
@@ -70,7 +72,8 @@ func ineligible(v *View) string {
 		return fmt.Sprintf("%s has data on a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
-	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) && Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
+	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) &&
+		Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
 		return fmt.Sprintf("it is %d bytes behind the leader's last known position, which exceeds maximum_lag_on_failover (%d)",
@@ -91,7 +94,8 @@ func leftBehind(v *View) string {
 		// determines which timelines contain the acknowledged commits, and the votes determine which member has the
 		// most.
 		return ""
-	case !c.Sync.Active() && !v.Policy.CheckTimeline && branch == branchParent && v.Local.LSN <= r.LSN && clusterTimeline(c) == r.NextTimeline:
+	case !c.Sync.Active() && !v.Policy.CheckTimeline && branch == branchParent && v.Local.LSN <= r.LSN &&
+		clusterTimeline(c) == r.NextTimeline:
 		// The last leader died before this standby switched to its timeline. The local WAL is a prefix of that
 		// leader's, so maximum_lag_on_failover decides whether too much is missing.
 		return ""
@@ -139,7 +143,8 @@ func inSyncSet(s SyncState, name string) bool {
 
 func notInSet(s SyncState) string {
 	if len(s.Standbys) == 0 && (s.QuorumConfig == nil || len(s.QuorumConfig.Sets) == 0) {
-		return "the cluster is synchronous, and only " + s.Leader + " may lead it: no other member is known to have every commit"
+		return "the cluster is synchronous, and only " + s.Leader +
+			" may lead it: no other member is known to have every commit"
 	}
 	return "the cluster is synchronous and this member is not a synchronous standby"
 }
@@ -248,7 +253,8 @@ func patronisFollow(v *View) bool {
 // it to restart as a standby.
 func patroniSteppedDown(v *View) bool {
 	f := v.Store.Cluster.Failover
-	return f.Leader != "" && f.Leader == v.Store.Vacancy.Patroni && v.untilScheduled() <= 0 && v.Local.LSN >= v.Store.Cluster.Status.Optime
+	return f.Leader != "" && f.Leader == v.Store.Vacancy.Patroni && v.untilScheduled() <= 0 &&
+		v.Local.LSN >= v.Store.Cluster.Status.Optime
 }
 
 // ownServerLed reports whether the last holder of the key was this server, which is still running as the primary. The
@@ -269,7 +275,8 @@ func serverLed(v *View) bool {
 func holderAwaited(v *View) bool {
 	c, vacancy, since := &v.Store.Cluster, v.Store.Vacancy, v.Store.ResumedAt
 	last := lastHolder(v)
-	return since != 0 && v.Now-since < v.Policy.TTL && !c.Leader.Present && vacancy.Since != 0 && vacancy.Since <= since && !vacancy.Replaced &&
+	return since != 0 && v.Now-since < v.Policy.TTL && !c.Leader.Present && vacancy.Since != 0 &&
+		vacancy.Since <= since && !vacancy.Replaced &&
 		last != "" && last != v.Self.Name && c.Failover.IsZero() && !released(c, vacancy)
 }
 
@@ -289,7 +296,8 @@ func (v *View) vacancyWait() time.Duration {
 	if !onlyPghaMembers(v) {
 		ttl = max(ttl, PatroniTTL)
 	}
-	if assumed := max(ttl, assumedLostTTL); v.Store.Vacancy.Replaced || v.Store.Back.At != 0 && v.Now-v.Store.Back.At < VacancyWait(assumed, v.Policy.Margin) {
+	if assumed := max(ttl, assumedLostTTL); v.Store.Vacancy.Replaced ||
+		v.Store.Back.At != 0 && v.Now-v.Store.Back.At < VacancyWait(assumed, v.Policy.Margin) {
 		ttl = assumed // the store may have lost a TTL change that this member never observed
 	}
 	return VacancyWait(ttl, v.Policy.Margin)
@@ -340,13 +348,15 @@ func betterCandidate(v *View) string {
 		}
 		switch {
 		case p.Timeline != 0 && v.Local.Timeline != 0 && p.Timeline > v.Local.Timeline:
-			return fmt.Sprintf("%s is on timeline %d and this member is on timeline %d", p.Name, p.Timeline, v.Local.Timeline)
+			return fmt.Sprintf("%s is on timeline %d and this member is on timeline %d", p.Name, p.Timeline,
+				v.Local.Timeline)
 		case p.Timeline != 0 && p.Timeline < v.Local.Timeline, c.Sync.Active() && p.Name == c.Sync.Leader:
 			// WAL that the leader of a synchronous cluster has beyond its voters was never acknowledged (row H-043).
 			continue
 		case p.LSN > v.Local.LSN:
 			return fmt.Sprintf("%s is %d bytes ahead", p.Name, uint64(p.LSN-v.Local.LSN))
-		case p.LSN == v.Local.LSN && p.Priority > v.Self.Tags.FailoverPriority && p.Name != c.LeaderEpoch.Holder && p.Name != v.Store.Vacancy.Patroni:
+		case p.LSN == v.Local.LSN && p.Priority > v.Self.Tags.FailoverPriority && p.Name != c.LeaderEpoch.Holder &&
+			p.Name != v.Store.Vacancy.Patroni:
 			// The former leader's priority is ignored, because it has just failed or was requested to step down (row
 			// H-037).
 			return fmt.Sprintf("%s has the same WAL position and a higher failover_priority", p.Name)
@@ -362,7 +372,8 @@ func outrunByPatroni(v *View) bool {
 	f := v.Store.Cluster.Failover
 	p, _ := v.Probes.Answer(f.Leader)
 	if f.Leader == "" || f.Leader != v.Store.Vacancy.Patroni || f.Candidate != "" || v.untilScheduled() > 0 ||
-		!p.Answered || p.Role != RoleStandby || p.NoFailover || p.Timeline != v.Local.Timeline || p.LSN <= v.Local.LSN {
+		!p.Answered || p.Role != RoleStandby || p.NoFailover || p.Timeline != v.Local.Timeline ||
+		p.LSN <= v.Local.LSN {
 		return false
 	}
 	return !slices.ContainsFunc(v.Probes.Answers, func(a Probe) bool {
@@ -378,7 +389,8 @@ const ForeignTimelines = 16
 // above all earlier reservations (docs/safety.md, hazard 10).
 func nextLeaderEpoch(v *View) LeaderEpoch {
 	prev := v.newestLeaderEpoch()
-	if v.Local.Timeline == 0 || v.Own.Held() && prev.Holder == v.Self.Name && v.Local.Timeline == prev.ParentTimeline {
+	if v.Local.Timeline == 0 ||
+		v.Own.Held() && prev.Holder == v.Self.Name && v.Local.Timeline == prev.ParentTimeline {
 		// The holder is recreating a deleted key while its server is starting or not yet promoted. The server's
 		// timeline is, or will be, one that its epoch already names.
 		prev.Epoch++
@@ -388,7 +400,8 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 	// An operator may have named a member that is behind the cluster's timeline.
 	known := max(v.Local.Timeline, clusterTimeline(&v.Store.Cluster), newestMemberTimeline(v))
 	used := max(prev.NextTimeline, known)
-	if v.Policy.StandbyCluster || known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Back.At == 0 && !patroniLedLast(&v.Store) {
+	if v.Policy.StandbyCluster ||
+		known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Back.At == 0 && !patroniLedLast(&v.Store) {
 		// A timeline ID that no epoch reserved comes from a remote cluster. IDs are not skipped again for every leader
 		// of a standby cluster, because a promotion probes the archive for each ID.
 		used = max(used, known+ForeignTimelines)
@@ -426,7 +439,8 @@ func newestMemberTimeline(v *View) (newest Timeline) {
 // before the current epoch started does not apply to the epoch's own timeline: that timeline branched off at the start
 // of the epoch, and any loss was accepted then, for example by an operator.
 func (c *Cluster) lastPosition(tl Timeline) LSN {
-	if r := &c.LeaderEpoch; r.StatusRevision != 0 && r.StatusRevision == c.Status.ModRevision && r.branchOf(tl) == branchOwn {
+	if r := &c.LeaderEpoch; r.StatusRevision != 0 && r.StatusRevision == c.Status.ModRevision &&
+		r.branchOf(tl) == branchOwn {
 		return r.LSN
 	}
 	return c.Status.Optime

@@ -66,7 +66,8 @@ func failsafeStale(v *View) bool {
 // can have changed it since, so no member outside the set can acquire the key.
 func (v *View) failsafeReady() bool {
 	c := &v.Store.Cluster
-	return v.Policy.FailsafeMode && c.FailsafeRev != 0 && c.Leader.Present && c.Leader.ModRevision == v.Own.Revision &&
+	return v.Policy.FailsafeMode && c.FailsafeRev != 0 && c.Leader.Present &&
+		c.Leader.ModRevision == v.Own.Revision &&
 		v.failsafeExcludes()
 }
 
@@ -108,7 +109,8 @@ func RoundMisses(v View, requested []FailsafeMember) string {
 // reliesOnPromises reports whether promises extend the leader lease beyond its last proof, or may do so at any time.
 // The failsafe set must not change until the next proof, because members outside it have promised nothing.
 func (v *View) reliesOnPromises() bool {
-	return v.Failsafe.Asking || v.Failsafe.Unanswered || v.Own.Held() && v.Own.Promised > v.Own.Sent
+	return v.Failsafe.Asking || v.Failsafe.Unanswered ||
+		v.Own.Held() && v.Own.Promised > v.Own.Sent
 }
 
 // failsafeDue reports whether a failsafe round is due: the store has been unresponsive for longer than a renewal may

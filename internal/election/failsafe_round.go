@@ -43,7 +43,8 @@ type FailsafeRounds struct {
 // its own epoch, during which no other member changes it.
 func (f *FailsafeRounds) Seen(own Own, c *Cluster) FailsafeRound {
 	r := FailsafeRound{
-		Asking: f.Last.Asking, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused, Unanswered: own.Held() && f.unconfirmedAt > own.Sent,
+		Asking: f.Last.Asking, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused,
+		Unanswered: own.Held() && f.unconfirmedAt > own.Sent,
 	}
 	if !own.Held() || c.Revision < own.Revision {
 		return r

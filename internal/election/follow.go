@@ -11,7 +11,8 @@ const RemoteCluster = "remote/cluster"
 // uncompared reports whether m was the previous leader and does not stream from the current one yet, so that it may
 // have diverged WAL.
 func (v *View) uncompared(m *Member) bool {
-	return m.Name == v.Store.PreviousLeader && m.Name != v.Store.Cluster.Leader.Name && m.IsPgha() && m.ReplicationState != "streaming"
+	return m.Name == v.Store.PreviousLeader && m.Name != v.Store.Cluster.Leader.Name && m.IsPgha() &&
+		m.ReplicationState != "streaming"
 }
 
 // WithholdsWAL reports whether a server that is about to start as a standby must refuse replication connections: it
@@ -19,7 +20,8 @@ func (v *View) uncompared(m *Member) bool {
 // them; only leading or following the leader ends that. Otherwise other standbys and external WAL receivers would have
 // to be rewound with it, or could not continue with the next leader's WAL.
 func KeepsOwnLog(v View, before bool) bool {
-	return v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown && !v.Own.Held() && !v.Self.Tags.NoStream
+	return v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown &&
+		!v.Own.Held() && !v.Self.Tags.NoStream
 }
 
 // source returns the upstream to stream from: the replicatefrom member if it is running and not on an older timeline
@@ -31,7 +33,8 @@ func (v *View) source() (Source, bool) {
 		return v.Policy.Remote, v.Policy.Remote.ConnURL != ""
 	}
 	if from := v.Self.Tags.ReplicateFrom; from != "" && from != v.Self.Name {
-		if m := c.member(from); m != nil && m.State == StateRunning && m.ConnURL != "" && (m.Timeline == 0 || m.Timeline >= v.Local.Timeline) && !v.uncompared(m) {
+		if m := c.member(from); m != nil && m.State == StateRunning && m.ConnURL != "" &&
+			(m.Timeline == 0 || m.Timeline >= v.Local.Timeline) && !v.uncompared(m) {
 			return Source{m.Name, m.ConnURL}, true
 		}
 	}

@@ -287,7 +287,8 @@ func waitVotesReason(v *View) string {
 }
 
 func probeLostLeader(v *View) Plan {
-	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is not responding", "a response from the leader, or a quorum of members that cannot reach it either").wake(freezeWake)
+	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is not responding",
+		"a response from the leader, or a quorum of members that cannot reach it either").wake(freezeWake)
 	if !lostProbeFresh(v) && !probing(v) {
 		p.Actions = []Action{ProbePeers{}}
 	}

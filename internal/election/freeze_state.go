@@ -29,7 +29,8 @@ type Freeze struct {
 // the vote is assumed to have been sent.
 func FoundFrozen(epoch uint64, leaderRevision int64, since Instant, abandoned int) Freeze {
 	return Freeze{
-		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, VoteSent: true, RestoreOff: true, Since: since, Fruitless: abandoned,
+		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, VoteSent: true, RestoreOff: true, Since: since,
+		Fruitless: abandoned,
 	}
 }
 
@@ -49,7 +50,8 @@ func (f *Freeze) Record(epoch uint64, leaderRevision int64, now Instant) {
 // SendVote notes that a vote may be in flight from now on. It returns false unless the server is currently frozen
 // exactly as the vote states.
 func (f *Freeze) SendVote(vote Vote) bool {
-	if !f.Recorded || !f.Proven || f.Epoch != vote.Epoch || f.LeaderRevision != vote.LeaderRevision || f.LSN != vote.LSN || f.Timeline != vote.Timeline {
+	if !f.Recorded || !f.Proven || f.Epoch != vote.Epoch || f.LeaderRevision != vote.LeaderRevision ||
+		f.LSN != vote.LSN || f.Timeline != vote.Timeline {
 		return false
 	}
 	f.VoteSent = true
@@ -88,7 +90,8 @@ func (f *Freeze) Release(leaderRevision int64) {
 func MayRestore(v *View) bool {
 	leader := v.Store.Cluster.member(v.Store.Cluster.Leader.Name)
 	return LeadsRunning(v) ||
-		leader != nil && v.Local.Streaming && leader.Role == "primary" && leader.Timeline != 0 && v.Local.Timeline == leader.Timeline
+		leader != nil && v.Local.Streaming && leader.Role == "primary" && leader.Timeline != 0 &&
+			v.Local.Timeline == leader.Timeline
 }
 
 // LeadsRunning reports whether this member holds the leader lease and its server is running as the primary.

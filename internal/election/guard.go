@@ -105,7 +105,7 @@ func actionViolation(v *View, a Action) string {
 func releaseViolation(v *View, a Action) string {
 	_, forgets := a.(ForgetLeader)
 	switch {
-	case v.Local.Server == ServerDown || onlyReads(v) || forgets && v.Policy.Pause:
+	case v.Local.Server == ServerDown || readOnlyStandby(v) || forgets && v.Policy.Pause:
 		return ""
 	case forgets:
 		return "refusing to drop the leader lease: the server is not proven down"
@@ -124,21 +124,23 @@ func bootstrapViolation(v *View) string {
 	return ""
 }
 
-// ReadOnlyLeader reports whether the server is a running standby in a standby cluster and is not being promoted.
-func OnlyReads(v View) bool { return onlyReads(&v) }
+// ReadOnlyStandby reports whether the server is a running standby in a standby cluster and is not being promoted.
+func OnlyReads(v View) bool { return readOnlyStandby(&v) }
 
-func onlyReads(v *View) bool {
+func readOnlyStandby(v *View) bool {
 	return v.Policy.StandbyCluster && v.Local.Server == ServerRunning && v.Local.Role == RoleStandby && !v.Fencer.Promoted
 }
 
 // adoptionViolation checks the creation of a cluster from existing data.
 func adoptionViolation(v *View) string {
-	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.Own.Revision == 0 && (r.At == 0 || r.Parted || r.Behind != 0 || v.Now-r.At > time.Minute) {
+	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.Own.Revision == 0 &&
+		(r.At == 0 || r.Parted || r.Behind != 0 || v.Now-r.At > time.Minute) {
 		return "refusing to form a standby cluster: the data has not been compared with the remote cluster"
 	}
-	if v.Policy.StandbyCluster && v.Own.Revision == 0 && slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
-		return m.Name != v.Self.Name && slices.Contains([]string{"primary", "promoted", "demoted"}, m.Role)
-	}) {
+	if v.Policy.StandbyCluster && v.Own.Revision == 0 &&
+		slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
+			return m.Name != v.Self.Name && slices.Contains([]string{"primary", "promoted", "demoted"}, m.Role)
+		}) {
 		return "refusing to form a standby cluster: another member has a former primary's data"
 	}
 	return ""
@@ -226,7 +228,8 @@ func writableViolation(v *View) string {
 func stopViolation(v *View, a StopServer) string {
 	f := v.Store.Cluster.Failover
 	switch {
-	case v.Own.Revision == 0 || v.Stopping || v.Local.Server != ServerSilent || v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
+	case v.Own.Revision == 0 || v.Stopping || v.Local.Server != ServerSilent ||
+		v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
 		return ""
 	case f.Candidate == "" || f.Candidate == v.Self.Name:
 		return "refusing to stop the leader's unresponsive server: no other candidate was requested"
@@ -248,11 +251,14 @@ func acquireViolation(v *View) string {
 	switch {
 	case v.Store.Cluster.Leader.Present:
 		return "refusing to acquire the leader key: it still exists"
-	case v.Own.Revision != 0 && v.Store.Cluster.LeaderEpoch.ModRevision > v.Own.Revision && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name:
+	case v.Own.Revision != 0 && v.Store.Cluster.LeaderEpoch.ModRevision > v.Own.Revision &&
+		v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name:
 		return "refusing to recreate the leader key: another member has held it since"
-	case v.Own.Held() && v.Now < max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-2*guardMargin(v):
+	case v.Own.Held() &&
+		v.Now < max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-2*guardMargin(v):
 		return "" // this member's key was deleted while its lease is valid
-	case v.Store.Back.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) && v.Now-v.Store.Back.At < max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL)+v.Policy.Margin:
+	case v.Store.Back.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) &&
+		v.Now-v.Store.Back.At < max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL)+v.Policy.Margin:
 		return "refusing to acquire the leader key: etcd was rolled back and its lease information is unreliable"
 	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
@@ -263,12 +269,15 @@ func acquireViolation(v *View) string {
 		return ""
 	case vacancy.Lease != 0 && vacancy.LeaseGone == Yes:
 		return ""
-	case vacancy.Patroni != "" && vacancy.Revision > v.Store.Cluster.LeaderEpoch.ModRevision && v.Probes.StartedAt >= vacancy.Since && unconfirmedPatronis(v) == 0:
+	case vacancy.Patroni != "" && vacancy.Revision > v.Store.Cluster.LeaderEpoch.ModRevision &&
+		v.Probes.StartedAt >= vacancy.Since && unconfirmedPatronis(v) == 0:
 		return "" // Patroni held the key, and every Patroni member has since reported being a standby
-	case v.Fencer.Revision != 0 && v.Fencer.Revision == v.Store.Cluster.LeaderEpoch.ModRevision && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name &&
+	case v.Fencer.Revision != 0 && v.Fencer.Revision == v.Store.Cluster.LeaderEpoch.ModRevision &&
+		v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name &&
 		(vacancy.Revision == 0 || vacancy.Revision == v.Fencer.Revision) && v.Local.Role == RolePrimary:
 		return "" // this server was the former holder
-	case v.Local.Role == RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name && lastPromoted(v) == v.Self.Name:
+	case v.Local.Role == RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name &&
+		lastPromoted(v) == v.Self.Name:
 		return "" // likewise, when Patroni managed this server
 	case v.Store.Cluster.LeaderEpoch.Epoch == 0 && v.Store.Cluster.Status.ModRevision == 0 && vacancy.Revision == 0:
 		return ""
@@ -310,7 +319,8 @@ func unconfirmedPatronis(v *View) (n int) {
 	}
 	for _, name := range names {
 		a, ok := v.Probes.Answer(name)
-		requested := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni && v.Store.Cluster.Status.Optime <= v.Local.LSN
+		requested := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni &&
+			v.Store.Cluster.Status.Optime <= v.Local.LSN
 		if !ok || a.Role != RoleStandby || !a.Answered && !requested {
 			n++
 		}
@@ -332,7 +342,8 @@ func destroyViolation(v *View, source string) string {
 		return "refusing to overwrite data: the leader is not running"
 	case source == "" || source == v.Self.Name:
 		return "refusing to overwrite data: the source is not another member"
-	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceWrongOwner && v.Local.DivergenceFor == c.Leader.ModRevision:
+	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceWrongOwner &&
+		v.Local.DivergenceFor == c.Leader.ModRevision:
 		return "refusing to overwrite data: the source has a different system identifier"
 	case v.Local.Role == RolePrimary && v.Local.Server == ServerRunning:
 		return "refusing to overwrite data: the server is a running primary"
@@ -359,7 +370,8 @@ func rewindViolation(v *View, a Rewind) string {
 
 func cloneViolation(v *View, a Clone) string {
 	if a.Source == "" {
-		if v.Own.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown || v.Local.Data != DataEmpty && v.Local.Data != DataPartial {
+		if v.Own.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown ||
+			v.Local.Data != DataEmpty && v.Local.Data != DataPartial {
 			return "refusing to restore a backup: there is a leader, or the data directory is in use"
 		}
 		if v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
@@ -375,7 +387,8 @@ func cloneViolation(v *View, a Clone) string {
 	}
 	c := &v.Store.Cluster
 	leader, _ := c.Member(c.Leader.Name)
-	if src, ok := c.Member(a.Source); a.Source != leader.Name && (!ok || src.State != StateRunning || src.Role == "primary" || src.Timeline != leader.Timeline) {
+	if src, ok := c.Member(a.Source); a.Source != leader.Name &&
+		(!ok || src.State != StateRunning || src.Role == "primary" || src.Timeline != leader.Timeline) {
 		return "refusing to clone: the source does not follow the leader"
 	}
 	if v.Local.Data == DataEmpty || v.Local.Data == DataPartial {

@@ -16,7 +16,8 @@ func slotsViolation(v *View, a SetSlots) string {
 		switch {
 		case v.Policy.Pause:
 			return "refusing to drop a replication slot while the cluster is paused"
-		case s.Failover && !s.Synced && !s.Active && !s.Temporary && !v.Own.Held() && v.Store.Cluster.Status.position(name) != 0:
+		case s.Failover && !s.Synced && !s.Active && !s.Temporary && !v.Own.Held() &&
+			v.Store.Cluster.Status.position(name) != 0:
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
 		case s.Active || s.Temporary || s.Failover || s.Synced:
 			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"

@@ -31,7 +31,8 @@ func formerPrimaryViolation(v *View, a Action) string {
 	switch a.(type) {
 	case StartStandby, Rewind, Clone:
 		confirmed := l.Remote.At != 0 && !l.Remote.Parted
-		if v.Policy.StandbyCluster && v.Own.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown && !l.Signal && !requested && !confirmed && !v.lossAccepted() {
+		if v.Policy.StandbyCluster && v.Own.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown &&
+			!l.Signal && !requested && !confirmed && !v.lossAccepted() {
 			return "refusing to discard a former primary's data: the remote cluster may lack some of it"
 		}
 	default:
@@ -42,7 +43,8 @@ func formerPrimaryViolation(v *View, a Action) string {
 // remoteViolation checks that the leader of a standby cluster discards only data that diverged from the remote cluster,
 // and never a primary's data or the only data in the cluster.
 func remoteViolation(v *View, connURL string, found ...Divergence) string {
-	l, others := &v.Local, slices.DeleteFunc(slices.Clone(v.Store.Cluster.Members), func(m Member) bool { return m.Name == v.Self.Name })
+	l, others := &v.Local, slices.DeleteFunc(slices.Clone(v.Store.Cluster.Members),
+		func(m Member) bool { return m.Name == v.Self.Name })
 	switch {
 	case !v.Policy.StandbyCluster || connURL == "" || connURL != v.Policy.Remote.ConnURL:
 		return "refusing to overwrite data: this member holds the leader key"

@@ -74,7 +74,8 @@ func openSets(s SyncState) []VoterSet {
 // covered reports whether no failover that key allows can miss a commit acknowledged under s.
 func covered(s SyncSetting, key SyncState) bool {
 	sets := openSets(key)
-	return len(sets) == 0 || slices.ContainsFunc(sets, func(set VoterSet) bool { return !quorumCanMiss(s, without(set, key.Leader)) })
+	return len(sets) == 0 ||
+		slices.ContainsFunc(sets, func(set VoterSet) bool { return !quorumCanMiss(s, without(set, key.Leader)) })
 }
 
 // without returns set without the leader, which does not vote against itself.
@@ -115,7 +116,8 @@ func writeSyncViolation(v *View, s SyncState) string {
 		return "refusing to write the sync key: its data ID is not the leader's"
 	case v.Store.SyncWrite.Sent && sameKey(s, have):
 		return "" // rewrites the current value, regardless of its author
-	case len(s.Standbys) > 0 && (len(next) != 1 || !slices.Equal(s.Standbys, next[0].Names()) || s.Quorum != next[0].Quorum-1):
+	case len(s.Standbys) > 0 &&
+		(len(next) != 1 || !slices.Equal(s.Standbys, next[0].Names()) || s.Quorum != next[0].Quorum-1):
 		return "refusing to write the sync key: Patroni's fields must describe the only published set"
 	case len(next) == 0:
 		return ""
@@ -215,7 +217,8 @@ func votesViolation(v *View, votes []Vote) string {
 	for _, set := range v.Store.Cluster.Sync.QuorumConfig.Sets {
 		missing := set.Quorum
 		for _, voter := range set.Voters {
-			if slices.ContainsFunc(votes, func(o Vote) bool { return o.Name == voter.Name && o.Data == voter.Data && o.Data != "" }) {
+			if slices.ContainsFunc(votes,
+				func(o Vote) bool { return o.Name == voter.Name && o.Data == voter.Data && o.Data != "" }) {
 				missing--
 			}
 		}
@@ -233,9 +236,11 @@ func countedViolation(v *View, vote Vote) string {
 	switch {
 	case !ok || stored != vote || vote.ModRevision == 0:
 		return "refusing quorum failover: a counted vote is not in the store"
-	case vote.Epoch != c.LeaderEpoch.Epoch || vote.LeaderRevision != c.LeaderEpoch.ModRevision || vote.LeaderRevision == 0:
+	case vote.Epoch != c.LeaderEpoch.Epoch || vote.LeaderRevision != c.LeaderEpoch.ModRevision ||
+		vote.LeaderRevision == 0:
 		return "refusing quorum failover: a counted vote is against another leader epoch"
-	case vote.Timeline > v.Local.Freeze.Timeline || vote.Timeline == v.Local.Freeze.Timeline && vote.LSN > v.Local.Freeze.LSN:
+	case vote.Timeline > v.Local.Freeze.Timeline ||
+		vote.Timeline == v.Local.Freeze.Timeline && vote.LSN > v.Local.Freeze.LSN:
 		return "refusing quorum failover: a counted vote has more WAL than this member"
 	case vote.Timeline > c.LeaderEpoch.ParentTimeline && vote.Timeline < c.LeaderEpoch.NextTimeline:
 		return "refusing quorum failover: a counted vote is from an abandoned timeline"
@@ -257,7 +262,8 @@ func quorumConfigViolation(v *View, s SyncState, epoch uint64, votes []Vote) str
 		return "refusing to start a leader epoch: the quorum configuration belongs to another epoch or data ID"
 	case len(next) == 0:
 		return ""
-	case slices.ContainsFunc(openSets(v.Store.Cluster.Sync), func(old VoterSet) bool { return !inheritedBy(next, old, v, votes) }):
+	case slices.ContainsFunc(openSets(v.Store.Cluster.Sync),
+		func(old VoterSet) bool { return !inheritedBy(next, old, v, votes) }):
 		return "refusing to start a leader epoch: the quorum configuration drops the old quorums"
 	case votes != nil && len(next) <= len(openSets(v.Store.Cluster.Sync)):
 		return "refusing to start a leader epoch: it has no voter set of its own"
@@ -269,7 +275,8 @@ func inheritedBy(next []VoterSet, old VoterSet, v *View, votes []Vote) bool {
 	whole := 0
 	for _, voter := range old.Voters {
 		if slices.ContainsFunc(votes, func(o Vote) bool {
-			return o.Name == voter.Name && o.Data == voter.Data && o.Timeline == v.Local.Freeze.Timeline && o.LSN >= v.Local.Freeze.LSN
+			return o.Name == voter.Name && o.Data == voter.Data && o.Timeline == v.Local.Freeze.Timeline &&
+				o.LSN >= v.Local.Freeze.LSN
 		}) {
 			whole++
 		}
@@ -291,11 +298,13 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	if s.Leader == "" || v.Own.Revision != 0 {
 		return ""
 	}
-	ledLast := s.Leader == v.Self.Name && (s.QuorumConfig == nil || s.QuorumConfig.LeaderData == v.Local.DataID && v.Local.DataID != "")
+	ledLast := s.Leader == v.Self.Name &&
+		(s.QuorumConfig == nil || s.QuorumConfig.LeaderData == v.Local.DataID && v.Local.DataID != "")
 	switch {
 	case ledLast:
 	case c.Failover.Candidate == v.Self.Name && c.Failover.Leader == "":
-	case rel.Checkpoint != 0 && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline && rel.LeaderRevision != 0:
+	case rel.Checkpoint != 0 && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline &&
+		rel.LeaderRevision != 0:
 	case v.Policy.Pause && v.Local.Role == RolePrimary:
 	case s.QuorumConfig != nil && !v.Policy.Sync.TimeOnly && !v.Store.Vacancy.Replaced:
 		return "refusing to acquire the leader key: lease expiry is not sufficient in a synchronous cluster"
@@ -319,7 +328,8 @@ func boundViolation(v *View) string {
 		return "refusing to follow the leader: this member is frozen against it"
 	}
 	vote, _ := c.Vote(v.Self.Name)
-	if vote.LeaderRevision != 0 && (vote.LeaderRevision == c.Leader.ModRevision || vote.LeaderRevision == c.LeaderEpoch.ModRevision) ||
+	if vote.LeaderRevision != 0 &&
+		(vote.LeaderRevision == c.Leader.ModRevision || vote.LeaderRevision == c.LeaderEpoch.ModRevision) ||
 		f.Recorded && f.VoteSent && f.LeaderRevision >= c.LeaderEpoch.ModRevision {
 		return "refusing to follow the leader: this member's vote against the current epoch is active or in flight"
 	}
@@ -331,7 +341,8 @@ func voteViolation(v *View, vote Vote) string {
 	switch {
 	case !f.Recorded || !f.Proven:
 		return "refusing to vote: the server is not proven frozen"
-	case f.LeaderRevision != r.ModRevision || vote.LeaderRevision != r.ModRevision || vote.Epoch != r.Epoch || f.Epoch != r.Epoch:
+	case f.LeaderRevision != r.ModRevision || vote.LeaderRevision != r.ModRevision || vote.Epoch != r.Epoch ||
+		f.Epoch != r.Epoch:
 		return "refusing to vote: the vote or the freeze is for another leader epoch"
 	case vote.Timeline != f.Timeline || vote.LSN != f.LSN || vote.LSN == 0:
 		return "refusing to vote: the position is not the end of the frozen WAL"
@@ -345,7 +356,8 @@ func voteViolation(v *View, vote Vote) string {
 
 func thawViolation(v *View) string {
 	vote, _ := v.Store.Cluster.Vote(v.Self.Name)
-	if v.Local.Freeze.VoteSent || vote.LeaderRevision != 0 && vote.LeaderRevision >= v.Store.Cluster.LeaderEpoch.ModRevision {
+	if v.Local.Freeze.VoteSent ||
+		vote.LeaderRevision != 0 && vote.LeaderRevision >= v.Store.Cluster.LeaderEpoch.ModRevision {
 		return "refusing to thaw: this member's vote is active or in flight"
 	}
 	if l := v.Store.Cluster.Leader; !l.Present {
@@ -362,7 +374,8 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 		against = max(against, v.Local.Freeze.LeaderRevision)
 	}
 	free := v.Own.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
-	if w.LeaderRevision == 0 && !free && against >= c.LeaderEpoch.ModRevision && (!c.Leader.Present || c.Leader.ModRevision == against) {
+	if w.LeaderRevision == 0 && !free && against >= c.LeaderEpoch.ModRevision &&
+		(!c.Leader.Present || c.Leader.ModRevision == against) {
 		return "refusing to withdraw the vote without checking that its leader still leads"
 	}
 	return ""
@@ -370,10 +383,13 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 
 func promoteViolation(v *View, s SyncSetting) string {
 	have, leaderEpoch := v.Store.Cluster.Sync, v.Store.Cluster.LeaderEpoch
-	if v.Local.Server == ServerRunning && leaderEpoch.Holder == v.Self.Name && leaderEpoch.ModRevision == v.Own.Revision && leaderEpoch.NextTimeline <= v.Local.Timeline && v.Local.Timeline > 0 {
+	if v.Local.Server == ServerRunning && leaderEpoch.Holder == v.Self.Name &&
+		leaderEpoch.ModRevision == v.Own.Revision && leaderEpoch.NextTimeline <= v.Local.Timeline &&
+		v.Local.Timeline > 0 {
 		return "refusing to promote: the new timeline is not reserved"
 	}
-	if v.Store.Cluster.Revision < v.Own.Revision && (v.Policy.Sync.Mode != SyncOff || have.Active()) && v.Local.Server == ServerRunning && v.Local.Role == RoleStandby {
+	if v.Store.Cluster.Revision < v.Own.Revision && (v.Policy.Sync.Mode != SyncOff || have.Active()) &&
+		v.Local.Server == ServerRunning && v.Local.Role == RoleStandby {
 		return "refusing to promote: the quorum configuration of this leader lease has not been read yet"
 	}
 	if have.Leader == v.Self.Name && !covered(s, have) {
@@ -395,7 +411,8 @@ func handOverSyncViolation(v *View, h HandOver) string {
 	}
 	sets := openSets(*h.Sync)
 	whole := func(s VoterSet) bool { // every voter of s has all commits
-		return !slices.ContainsFunc(s.Voters, func(o Voter) bool { return o.Name != v.Self.Name && o.Name != h.Candidate })
+		return !slices.ContainsFunc(s.Voters,
+			func(o Voter) bool { return o.Name != v.Self.Name && o.Name != h.Candidate })
 	}
 	if len(sets) > 0 && !slices.ContainsFunc(sets, whole) {
 		return "refusing to hand over: the new quorums may miss an acknowledged commit"

@@ -50,7 +50,8 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a set that names another leader", syncLeader, one(), func(v *View) { v.Self.Name = "b" }, nil, "names another member"},
 		{"a set for another data ID", syncLeader, one(), func(v *View) { v.Local.DataID = "fresh" }, nil, "data ID"},
 		{"Patroni's fields describe one of two sets", syncLeader, one(setOf(1, "b", "c"), setOf(1, "b")), same, WriteSync{State: SyncState{
-			Leader: "a", Standbys: []string{"b"}, QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("a"), Sets: []VoterSet{setOf(1, "b", "c"), setOf(1, "b")}},
+			Leader: "a", Standbys: []string{"b"},
+			QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("a"), Sets: []VoterSet{setOf(1, "b", "c"), setOf(1, "b")}},
 		}}, "Patroni's fields"},
 		{"no synchronous standby under a published set (B13)", syncLeader, SetSync{Setting: anyOf(1, "b", "c")}, same, SetSync{}, "miss"},
 		{"commits that wait for too few (B13)", syncLeader, SetSync{Setting: anyOf(2, "b", "c")}, func(v *View) { publish(v, syncOf(setOf(2, "b", "c"))) }, SetSync{Setting: anyOf(1, "b", "c")}, "miss"},
@@ -110,7 +111,8 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"the key of a synchronous cluster under the old quorum configuration", free, AcquireLeader{}, func(v *View) { publish(v, syncOf(setOf(1, "b"))); v.Policy.Sync.TimeOnly = true }, nil, "belongs to another leader"},
 		{"a handover under the old quorum configuration", syncLeader, HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{Leader: "b"}}, same, HandOver{Candidate: "b", OfferRevision: 92}, "remain the old leader"},
 		{"a handover that omits the members with all commits", syncLeader, HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{Leader: "b"}}, same, HandOver{
-			Candidate: "b", OfferRevision: 92, Sync: &SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "c")}}},
+			Candidate: "b", OfferRevision: 92,
+			Sync: &SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "c")}}},
 		}, "miss"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

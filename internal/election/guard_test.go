@@ -181,7 +181,8 @@ func TestGuard_RejectsViolations(t *testing.T) {
 				t.Fatalf("got %q, want a refusal that contains %q", why, tc.want)
 			}
 			got := guarded(&v, p)
-			if got.Rule != ruleRefused || len(got.Actions) != 0 || !got.Trouble || !strings.Contains(got.Reason, "some.rule") || !strings.Contains(got.Reason, why) {
+			if got.Rule != ruleRefused || len(got.Actions) != 0 || !got.Trouble ||
+				!strings.Contains(got.Reason, "some.rule") || !strings.Contains(got.Reason, why) {
 				t.Errorf("the refused plan became %s", got)
 			}
 		})
@@ -191,7 +192,8 @@ func TestGuard_RejectsViolations(t *testing.T) {
 func TestGuard_RejectsTwoJobs(t *testing.T) {
 	v := healthyLeader()
 	v.Local.Server = ServerDown
-	if why := Violation(v, Plan{Actions: []Action{StartPrimary{}, StartPrimary{}}}); why != "refusing to start more than one job" {
+	if why := Violation(v,
+		Plan{Actions: []Action{StartPrimary{}, StartPrimary{}}}); why != "refusing to start more than one job" {
 		t.Errorf("got %q", why)
 	}
 }

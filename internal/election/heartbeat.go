@@ -51,7 +51,8 @@ func (c *LeaderHeartbeat) Unanswered() { c.Silent++ }
 func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
 	c := &s.Cluster
 	switch {
-	case !s.Seen || !votes || !c.Sync.Active() || !c.Sync.QuorumConfig.involves(self) || c.Leader.Present && c.Leader.Name == self:
+	case !s.Seen || !votes || !c.Sync.Active() || !c.Sync.QuorumConfig.involves(self) ||
+		c.Leader.Present && c.Leader.Name == self:
 		return 0
 	case c.Leader.Present:
 		return c.Leader.ModRevision
@@ -65,6 +66,7 @@ func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
 // quorum of one, which a second member must confirm (docs/safety.md, hazard 19).
 func (e *QuorumConfig) involves(name string) bool {
 	return e != nil && slices.ContainsFunc(e.Sets, func(s VoterSet) bool {
-		return s.Quorum == 1 && len(s.Voters) > 0 || slices.ContainsFunc(s.Voters, func(v Voter) bool { return strings.EqualFold(v.Name, name) })
+		return s.Quorum == 1 && len(s.Voters) > 0 ||
+			slices.ContainsFunc(s.Voters, func(v Voter) bool { return strings.EqualFold(v.Name, name) })
 	})
 }

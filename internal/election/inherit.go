@@ -35,7 +35,8 @@ func inheritedSync(v *View, votes []Vote) *SyncState {
 func mayLack(s VoterSet, votes []Vote) int {
 	n := len(s.Voters)
 	for _, vote := range votes {
-		if voter, in := s.Voter(vote.Name); in && voter.Data == vote.Data && compareVotes(vote, slices.MaxFunc(votes, compareVotes)) == 0 {
+		if voter, in := s.Voter(vote.Name); in && voter.Data == vote.Data &&
+			compareVotes(vote, slices.MaxFunc(votes, compareVotes)) == 0 {
 			n--
 		}
 	}
@@ -75,7 +76,8 @@ func nextSet(e *QuorumConfig, former Voter, leader string, lost bool) VoterSet {
 	for _, voter := range byName {
 		set.Voters = append(set.Voters, voter)
 	}
-	slices.SortFunc(set.Voters, func(a, b Voter) int { return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Data, b.Data)) })
+	slices.SortFunc(set.Voters,
+		func(a, b Voter) int { return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Data, b.Data)) })
 	n := len(set.Voters)
 	set.Wait = min(wait, n)
 	set.Quorum = n - set.Wait + 1

@@ -23,7 +23,8 @@ func TestPublishedSetting(t *testing.T) {
 	}{
 		{name: "no sync key"},
 		{
-			name: "the published set", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(2, "b", "c")}, mode: SyncQuorum,
+			name: "the published set", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(2, "b", "c")},
+			mode: SyncQuorum,
 			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{
@@ -31,11 +32,13 @@ func TestPublishedSetting(t *testing.T) {
 			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{
-			name: "all selected standbys", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(1, "b", "c")}, mode: SyncOn,
+			name: "all selected standbys", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(1, "b", "c")},
+			mode: SyncOn,
 			want: SyncSetting{Wait: 2, Names: []string{"b", "c"}},
 		},
 		{
-			name: "a list written by Patroni", sync: SyncState{Leader: "a", Standbys: []string{"b", "c"}, Quorum: 1}, mode: SyncQuorum,
+			name: "a list written by Patroni", sync: SyncState{Leader: "a", Standbys: []string{"b", "c"}, Quorum: 1},
+			mode: SyncQuorum,
 			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{name: "only the leader may lead", sync: SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Epoch: 1}}, mode: SyncQuorum},
@@ -51,7 +54,8 @@ func TestPublishedSetting(t *testing.T) {
 			}
 			for _, s := range r.sync.QuorumConfig.Sets {
 				if got.Wait+s.Quorum <= len(s.Voters) {
-					t.Errorf("%d acknowledgments and %d votes of %d need not intersect", got.Wait, s.Quorum, len(s.Voters))
+					t.Errorf("%d acknowledgments and %d votes of %d need not intersect", got.Wait, s.Quorum,
+						len(s.Voters))
 				}
 			}
 		})

@@ -85,7 +85,8 @@ func (rs Results) failed(kind JobKind, since Instant) bool {
 
 // With returns rs with r recorded.
 func (rs Results) With(r JobResult) Results {
-	i, found := slices.BinarySearchFunc(rs, r.Kind, func(o JobResult, kind JobKind) int { return cmp.Compare(o.Kind, kind) })
+	i, found := slices.BinarySearchFunc(rs, r.Kind,
+		func(o JobResult, kind JobKind) int { return cmp.Compare(o.Kind, kind) })
 	if r.Err != "" && found {
 		r.Failures = rs[i].Failures
 	}
@@ -149,6 +150,7 @@ func cancelledByStop(k JobKind) bool {
 // cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.
 func cloneSourceReplaced(v *View) bool {
 	c := &v.Store.Cluster
-	return v.Job.Kind == JobClone && v.jobRuns() && v.Job.For != 0 && c.Leader.Present && c.Leader.ModRevision != v.Job.For &&
+	return v.Job.Kind == JobClone && v.jobRuns() && v.Job.For != 0 && c.Leader.Present &&
+		c.Leader.ModRevision != v.Job.For &&
 		c.Revision > v.Job.For && c.Leader.Name != v.Job.Detail && v.Job.Detail != ""
 }

@@ -63,7 +63,8 @@ func TestPublishedState_ReflectsServer(t *testing.T) {
 		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: No}, pause: true, state: StateStopped, role: "demoted"},
 	} {
 		p := Policy{Pause: r.pause}
-		if state, role := p.StateWord(r.doing, &r.local, r.results), r.local.RoleName(); state != r.state || role != r.role {
+		if state, role := p.StateWord(r.doing, &r.local, r.results), r.local.RoleName(); state != r.state ||
+			role != r.role {
 			t.Errorf("%+v: got %s, %s, want %s, %s", r.local, state, role, r.state, r.role)
 		}
 	}

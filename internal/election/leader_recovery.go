@@ -21,7 +21,8 @@ func stopAndRelease() StopServer { return StopServer{ReleaseAfter: true} }
 
 // promote promotes the standby, or releases the key if promotion has failed.
 func promote(v *View) Plan {
-	if r := v.Result(JobPromote); r.Err != "" && r.For == v.Own.Revision && (r.Failures >= startAttempts || r.Class == ClassRefused) {
+	if r := v.Result(JobPromote); r.Err != "" && r.For == v.Own.Revision &&
+		(r.Failures >= startAttempts || r.Class == ClassRefused) {
 		return problem("promotion failed: "+r.Err, "", stopAndRelease())
 	}
 	return do("this member holds the leader key; promoting PostgreSQL", Promote{Sync: v.syncForPromotion()})
@@ -63,7 +64,8 @@ func votersRun(v *View) bool {
 // a newer one. Another promotion would create an unreserved timeline ID.
 func reservationUsed(v *View) bool {
 	r := v.Store.Cluster.LeaderEpoch
-	return r.Holder == v.Self.Name && r.ModRevision == v.Own.Revision && v.Local.Timeline != 0 && v.Local.Timeline >= r.NextTimeline
+	return r.Holder == v.Self.Name && r.ModRevision == v.Own.Revision && v.Local.Timeline != 0 &&
+		v.Local.Timeline >= r.NextTimeline
 }
 
 // mustStartAsStandby reports whether a leader's server is down and must not start directly as a primary, because it
@@ -86,8 +88,10 @@ func (v *View) anotherCouldLead(settled bool) bool {
 	c := &v.Store.Cluster
 	for _, m := range c.Members {
 		at := max(m.XlogLocation, m.ReceiveLSN, m.ReplayLSN)
-		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) || !c.Sync.Active() && at != 0 && Behind(c.Status.Optime, at) > v.Policy.MaximumLag
-		if m.Name != v.Self.Name && m.State == StateRunning && !m.Tags.NoFailover && m.APIURL != "" && !(settled && barred) {
+		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) ||
+			!c.Sync.Active() && at != 0 && Behind(c.Status.Optime, at) > v.Policy.MaximumLag
+		if m.Name != v.Self.Name && m.State == StateRunning && !m.Tags.NoFailover && m.APIURL != "" &&
+			!(settled && barred) {
 			return true
 		}
 	}
@@ -107,7 +111,8 @@ func (v *View) failoverDue() bool {
 	if !v.unready() || f.IsZero() || v.requestDone() || v.untilScheduled() > 0 {
 		return false
 	}
-	return !f.IsSwitchover() || votersDecide(v) || v.Local.Server == ServerSilent && v.pendingFor() > switchoverTimeout
+	return !f.IsSwitchover() || votersDecide(v) ||
+		v.Local.Server == ServerSilent && v.pendingFor() > switchoverTimeout
 }
 
 // operatorOverride reports whether an operator's request applies even though the server is not ready.
@@ -137,7 +142,8 @@ func failoverRefusal(v *View) string {
 	}
 	switch sync := v.Store.Cluster.Sync.Active(); {
 	case f.Candidate == "":
-		return fmt.Sprintf("PostgreSQL on %s %s, so the best standby cannot be determined; specify a candidate", v.Self.Name, unreadyState(v))
+		return fmt.Sprintf("PostgreSQL on %s %s, so the best standby cannot be determined; specify a candidate",
+			v.Self.Name, unreadyState(v))
 	case !sync && f.IsSwitchover():
 		return fmt.Sprintf("PostgreSQL on %s %s, so a switchover without data loss is impossible; use a failover instead", v.Self.Name, unreadyState(v))
 	case sync && v.Policy.Pause:

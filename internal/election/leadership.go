@@ -57,7 +57,8 @@ func (v *View) keyOnOwnLease() bool {
 // keyTaken reports whether another member has taken the key. The watch may show this agent's own write, such as the
 // recreation of a deleted key, before the response arrives; that is no reason to demote.
 func (v *View) keyTaken() bool {
-	return v.keyMoved() && !v.keyOnOwnLease() || v.Own.Held() && v.otherLeaderEpoch() && !v.Store.Cluster.Leader.Present
+	return v.keyMoved() && !v.keyOnOwnLease() ||
+		v.Own.Held() && v.otherLeaderEpoch() && !v.Store.Cluster.Leader.Present
 }
 
 // otherLeaderEpoch reports whether another member started an epoch after this member won its leader lease. If the key

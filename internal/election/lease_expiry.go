@@ -31,7 +31,8 @@ func holdsFinalCheckpoint(v *View) bool {
 func holdsFinalWAL(v *View) bool {
 	c := &v.Store.Cluster
 	r := c.Release
-	return released(c, v.Store.Vacancy) && !v.Store.Vacancy.Replaced && r.Checkpoint != 0 && v.Local.LSN >= r.Checkpoint &&
+	return released(c, v.Store.Vacancy) && !v.Store.Vacancy.Replaced && r.Checkpoint != 0 &&
+		v.Local.LSN >= r.Checkpoint &&
 		r.Timeline != 0 && r.Timeline == v.Local.Timeline
 }
 
@@ -42,7 +43,8 @@ func cannotBeAhead(v *View, p Probe) bool {
 	if !s.Active() {
 		return false
 	}
-	return !inSyncSet(s, p.Name) || v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0 || s.QuorumConfig != nil && localDataLedLast(v) && !v.Store.Vacancy.Replaced
+	return !inSyncSet(s, p.Name) || v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0 ||
+		s.QuorumConfig != nil && localDataLedLast(v) && !v.Store.Vacancy.Replaced
 }
 
 // expiryRefusal returns the reason why this member must not acquire the vacant key of a synchronous cluster without
@@ -108,9 +110,11 @@ func countNotAhead(v *View, names []string) int {
 			continue
 		}
 		p, ok := v.Probes.Answer(name)
-		behind := p.Timeline == 0 || p.Timeline < v.Local.Timeline || p.Timeline == v.Local.Timeline && p.LSN <= v.Local.LSN
+		behind := p.Timeline == 0 || p.Timeline < v.Local.Timeline ||
+			p.Timeline == v.Local.Timeline && p.LSN <= v.Local.LSN
 		dead := p.Timeline != 0 && v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead
-		if ok && !dead && p.Answered && (!p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil) && p.Role != RolePrimary && p.LSN != 0 && behind {
+		if ok && !dead && p.Answered && (!p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil) &&
+			p.Role != RolePrimary && p.LSN != 0 && behind {
 			n++
 		}
 	}

@@ -55,7 +55,8 @@ func TestLeaderLease_DeadlinesAreOrdered(t *testing.T) {
 			o := Own{Revision: 1, Sent: 7 * time.Second, TTL: ttl}
 			demote, fence, expire := o.DemoteAt(margin), o.FenceAt(margin), o.ExpiresAt()
 			if o.Sent >= demote || demote >= fence || fence >= expire {
-				t.Errorf("ttl %s, margin %s: sent %s, demote %s, fence %s, expire %s are out of order", ttl, margin, o.Sent, demote, fence, expire)
+				t.Errorf("ttl %s, margin %s: sent %s, demote %s, fence %s, expire %s are out of order", ttl, margin,
+					o.Sent, demote, fence, expire)
 			}
 			if o.Sent+RenewEvery(ttl) >= demote {
 				t.Errorf("ttl %s, margin %s: the first renewal comes after the demotion", ttl, margin)
@@ -151,8 +152,10 @@ func TestHistory_SameBranch(t *testing.T) {
 // Regression test for seed 9902002342, in which promises that had already ended moved the deadline past the lease.
 func TestReattached_DoesNotExtendPromises(t *testing.T) {
 	own := Own{Revision: 1, Lease: 2, Sent: 100 * time.Second, TTL: 5 * time.Second, Promised: 103 * time.Second}
-	longer, shorter := own.Rehung(3, 4, 10*time.Second, 101*time.Second), own.Rehung(3, 4, 3*time.Second, 101*time.Second)
-	if end := longer.Promised + longer.TTL; end != own.Promised+own.TTL || longer.Sent != 101*time.Second || longer.Revision != 3 || longer.Lease != 4 {
+	longer, shorter := own.Rehung(3, 4, 10*time.Second, 101*time.Second), own.Rehung(3, 4, 3*time.Second,
+		101*time.Second)
+	if end := longer.Promised + longer.TTL; end != own.Promised+own.TTL || longer.Sent != 101*time.Second ||
+		longer.Revision != 3 || longer.Lease != 4 {
 		t.Errorf("promises end at %s under the longer lease, were given until %s: %+v", end, own.Promised+own.TTL, longer)
 	}
 	if shorter.Promised != own.Promised || shorter.TTL != 3*time.Second {

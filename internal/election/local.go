@@ -249,10 +249,13 @@ func (l *Local) Differs(b *Local) bool {
 	s, t := &l.Sync, &b.Sync
 	return l.Data != b.Data || l.Server != b.Server || l.Role != b.Role || l.Timeline != b.Timeline ||
 		l.Streaming != b.Streaming || l.SystemID != b.SystemID || l.PendingRestart != b.PendingRestart ||
-		l.PromotedCheckpoint != b.PromotedCheckpoint || l.Signal != b.Signal || l.DataID != b.DataID || l.Freeze != b.Freeze ||
-		(l.LSN == 0) != (b.LSN == 0) || !slices.EqualFunc(l.Slots, b.Slots, func(x, y Slot) bool { return x.Name == y.Name }) || !slices.Equal(l.Strangers, b.Strangers) ||
+		l.PromotedCheckpoint != b.PromotedCheckpoint || l.Signal != b.Signal || l.DataID != b.DataID ||
+		l.Freeze != b.Freeze ||
+		(l.LSN == 0) != (b.LSN == 0) || !slices.EqualFunc(l.Slots, b.Slots,
+		func(x, y Slot) bool { return x.Name == y.Name }) || !slices.Equal(l.Strangers, b.Strangers) ||
 		len(l.Walsenders) != len(b.Walsenders) || l.streams() != b.streams() ||
-		s.Known != t.Known || s.InForce != t.InForce || s.Foreign != t.Foreign || s.Barrier != t.Barrier || !s.Setting.Equal(t.Setting) ||
+		s.Known != t.Known || s.InForce != t.InForce || s.Foreign != t.Foreign || s.Barrier != t.Barrier ||
+		!s.Setting.Equal(t.Setting) ||
 		l.confirmed(s.Barrier) != b.confirmed(t.Barrier)
 }
 
@@ -269,8 +272,9 @@ func (v *View) standby() bool { return v.Local.Server == ServerRunning && v.Loca
 // time, on the timeline reserved when it started; in a later leader epoch that timeline ID would belong to another
 // member.
 func (v *View) writable() bool {
-	return v.Fencer.Promoted && v.standby() || v.Local.Role == RolePrimary && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent ||
-		v.Local.Server == ServerStarting && !v.Local.Signal)
+	return v.Fencer.Promoted && v.standby() ||
+		v.Local.Role == RolePrimary && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent ||
+			v.Local.Server == ServerStarting && !v.Local.Signal)
 }
 
 // knownStandby reports whether the server, in any state, is known not to be a primary.

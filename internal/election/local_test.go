@@ -31,7 +31,8 @@ func TestLocalAfter_CarriesOverState(t *testing.T) {
 			want: Local{At: at, Since: 3, Server: ServerRunning, StreamingLostAt: at},
 		},
 		{
-			name: "a new upstream restarts the streaming grace period", before: running, next: Local{Server: ServerRunning},
+			name: "a new upstream restarts the streaming grace period", before: running,
+			next:       Local{Server: ServerRunning},
 			followedAt: 8, want: Local{At: at, Since: 3, Server: ServerRunning, StreamingLostAt: 8},
 		},
 		{
@@ -39,13 +40,15 @@ func TestLocalAfter_CarriesOverState(t *testing.T) {
 			want: Local{At: at, Since: 3, Server: ServerRunning, Divergence: DivergenceRewind, DivergenceFor: 7, LostBytes: 99},
 		},
 		{
-			name: "streaming supersedes the comparison", before: compared, next: Local{Server: ServerRunning, Streaming: true},
+			name: "streaming supersedes the comparison", before: compared,
+			next: Local{Server: ServerRunning, Streaming: true},
 			want: Local{At: at, Since: 3, Server: ServerRunning, Streaming: true, DivergenceFor: 7, LostBytes: 99},
 		},
 	} {
 		r.next.After(&r.before, at, r.followedAt, true)
 		if r.next.At != r.want.At || r.next.Since != r.want.Since || r.next.StreamingLostAt != r.want.StreamingLostAt ||
-			r.next.Divergence != r.want.Divergence || r.next.DivergenceFor != r.want.DivergenceFor || r.next.LostBytes != r.want.LostBytes {
+			r.next.Divergence != r.want.Divergence || r.next.DivergenceFor != r.want.DivergenceFor ||
+			r.next.LostBytes != r.want.LostBytes {
 			t.Errorf("%s:\n got %+v\nwant %+v", r.name, r.next, r.want)
 		}
 	}
@@ -69,8 +72,9 @@ func TestLocalAfter_RecordsPromotionWithoutLeader(t *testing.T) {
 func TestLocalDiffers(t *testing.T) {
 	observe := func(change func(*Local)) Local {
 		l := Local{
-			Server: ServerRunning, Role: RolePrimary, LSN: 100, Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
-			Sync: LocalSync{Known: true, InForce: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
+			Server: ServerRunning, Role: RolePrimary, LSN: 100,
+			Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
+			Sync:       LocalSync{Known: true, InForce: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
 		}
 		if change != nil {
 			change(&l)

@@ -24,7 +24,8 @@ const noStoreTimeout = 5 * time.Second
 func CouldLeadSoon(v View) Soon {
 	l := &v.Local
 	switch {
-	case v.Self.Tags.NoFailover, v.Policy.StandbyCluster, v.Policy.Pause, v.Stopping, !v.Fencer.Alive, v.Fencer.Lacks != "",
+	case v.Self.Tags.NoFailover, v.Policy.StandbyCluster, v.Policy.Pause, v.Stopping, !v.Fencer.Alive,
+		v.Fencer.Lacks != "",
 		l.Data != DataCluster, recentFailure(&v, JobPromote), recentFailure(&v, JobStart):
 		return Soon{}
 	}
@@ -58,9 +59,11 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return "", 0
 	}
 	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
-	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Answered && !p.Soon.Expected && begin+v.Policy.TTL > v.Now {
+	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Answered &&
+		!p.Soon.Expected && begin+v.Policy.TTL > v.Now {
 		// This agent has just started. The other agents may be starting too, and the last leader may be the slowest.
-		why, left = fmt.Sprintf("%s shut down as the leader with more WAL and is not responding yet", c.Release.Name), begin+v.Policy.TTL-v.Now
+		why, left = fmt.Sprintf("%s shut down as the leader with more WAL and is not responding yet",
+			c.Release.Name), begin+v.Policy.TTL-v.Now
 	}
 	for _, p := range v.Probes.Answers {
 		s := p.Soon
@@ -70,13 +73,15 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		}
 		rest := begin + timeout - v.Now
 		switch {
-		case !s.Expected || rest <= left || p.Name == v.Self.Name || p.Name == c.Failover.Leader && v.untilScheduled() <= 0:
+		case !s.Expected || rest <= left || p.Name == v.Self.Name ||
+			p.Name == c.Failover.Leader && v.untilScheduled() <= 0:
 		case s.LSN == 0:
 			why, left = p.Name+" is starting, and its WAL position is not known yet", rest
 		case s.Timeline > v.Local.Timeline:
 			why, left = fmt.Sprintf("%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon", p.Name, s.Timeline, v.Local.Timeline), rest
 		case s.Timeline == v.Local.Timeline && s.LSN > v.Local.LSN:
-			why, left = fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name, uint64(s.LSN-v.Local.LSN)), rest
+			why, left = fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name,
+				uint64(s.LSN-v.Local.LSN)), rest
 		}
 	}
 	return why, left
@@ -95,7 +100,8 @@ func preferred(v *View) string {
 		m := &v.Store.Cluster.Members[i]
 		p, _ := v.Probes.Answer(m.Name)
 		late := !p.Answered || p.WatchdogFailed
-		if late && m.Tags.FailoverPriority > v.Self.Tags.FailoverPriority && !m.Tags.NoFailover && m.Name != v.Self.Name &&
+		if late && m.Tags.FailoverPriority > v.Self.Tags.FailoverPriority && !m.Tags.NoFailover &&
+			m.Name != v.Self.Name &&
 			m.Name != v.Store.Cluster.LeaderEpoch.Holder && m.Name != v.Store.Vacancy.Patroni {
 			return m.Name
 		}

@@ -40,24 +40,34 @@ func pendingRows() []row {
 	}
 	late := Probe{Answered: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
 	return []row{
-		waits("a member with a higher priority has not responded yet", "c has a higher failover_priority", Soon{}, preferred(Probe{}, yieldTimeout/2)),
-		waits("a member with a higher priority has not yet established that it has all WAL", "c has a higher failover_priority", Soon{}, preferred(late, yieldTimeout/2)),
-		leads("a member with a higher priority is unresponsive for a second", Soon{}, preferred(Probe{}, yieldTimeout)),
+		waits("a member with a higher priority has not responded yet", "c has a higher failover_priority",
+			Soon{}, preferred(Probe{}, yieldTimeout/2)),
+		waits("a member with a higher priority has not yet established that it has all WAL",
+			"c has a higher failover_priority", Soon{}, preferred(late, yieldTimeout/2)),
+		leads("a member with a higher priority is unresponsive for a second", Soon{},
+			preferred(Probe{}, yieldTimeout)),
 		waits("the last leader has more WAL and is starting", "a has 70 more bytes", ahead, nil),
-		waits("the last leader's WAL position is not known yet", "not known yet", Soon{Expected: true, Timeline: 1}, nil),
-		waits("a member on a later timeline is starting", "timeline 2", Soon{Expected: true, Timeline: 2, LSN: 90}, nil),
-		waits("a member with more WAL cannot reach the store yet", "a has 70 more bytes", cut, since(noStoreTimeout-time.Second)),
+		waits("the last leader's WAL position is not known yet", "not known yet",
+			Soon{Expected: true, Timeline: 1}, nil),
+		waits("a member on a later timeline is starting", "timeline 2",
+			Soon{Expected: true, Timeline: 2, LSN: 90}, nil),
+		waits("a member with more WAL cannot reach the store yet", "a has 70 more bytes", cut,
+			since(noStoreTimeout-time.Second)),
 		leads("the wait for a member with more WAL ends after the ttl", ahead, since(testTTL)),
 		leads("the wait for a member without the store ends after five seconds", cut, since(noStoreTimeout)),
-		leads("a starting member has no more WAL than this one", Soon{Expected: true, Timeline: 1, LSN: 100}, nil),
+		leads("a starting member has no more WAL than this one",
+			Soon{Expected: true, Timeline: 1, LSN: 100}, nil),
 		leads("a starting member is on an older timeline", Soon{Expected: true, LSN: 170}, nil),
 		leads("no wait for a member that cannot lead soon", Soon{}, nil),
 		leads("no wait for a leader that released the key", ahead, func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: leaderRev + 5}
 		}),
-		waits("a leader that shut down with more WAL is back after cluster-wide maintenance", "a has 70 more bytes", ahead, shutDown(170)),
-		waits("a leader that shut down with more WAL is not back yet", "not responding yet", Soon{}, shutDown(170)),
-		leads("the wait for a leader that shut down with more WAL ends after the ttl", Soon{}, func(v *View) { shutDown(170)(v); since(testTTL)(v) }),
+		waits("a leader that shut down with more WAL is back after cluster-wide maintenance", "a has 70 more bytes",
+			ahead, shutDown(170)),
+		waits("a leader that shut down with more WAL is not back yet", "not responding yet", Soon{},
+			shutDown(170)),
+		leads("the wait for a leader that shut down with more WAL ends after the ttl", Soon{},
+			func(v *View) { shutDown(170)(v); since(testTTL)(v) }),
 		leads("no wait for a leader whose shutdown this member observed", Soon{}, func(v *View) {
 			shutDown(170)(v)
 			v.Store.Vacancy.Revision = leaderRev

@@ -321,7 +321,8 @@ func ActionName(a Action) string {
 // IsJob reports whether the action is long-running and occupies the single job slot.
 func IsJob(a Action) bool {
 	switch a.(type) {
-	case Bootstrap, Promote, StartPrimary, StartStandby, Demote, StopServer, HandOver, StepDown, CompareHistory, Rewind, Clone, RestartServer:
+	case Bootstrap, Promote, StartPrimary, StartStandby, Demote, StopServer, HandOver, StepDown, CompareHistory, Rewind,
+		Clone, RestartServer:
 		return true
 	default:
 		return false

@@ -53,7 +53,8 @@ func tornRows() []preservedRow {
 func TestTornSurplusOf_KeepsOneWeek(t *testing.T) {
 	for _, tc := range tornRows() {
 		removal := TornSurplusOf(pieces(tc.data))
-		if got := strings.Join(removal.Paths, ""); got != tc.removed || removal.Rule != "preserved.torn" || removal.Reason == "" {
+		if got := strings.Join(removal.Paths, ""); got != tc.removed || removal.Rule != "preserved.torn" ||
+			removal.Reason == "" {
 			t.Errorf("%q: %+v, want %q", tc.data, removal, tc.removed)
 		}
 		if why := SurplusViolation(pieces(tc.data), removal.Paths); why != "" {
@@ -65,7 +66,8 @@ func TestTornSurplusOf_KeepsOneWeek(t *testing.T) {
 func TestSurplusOf(t *testing.T) {
 	for _, tc := range preservedRows() {
 		removal := SurplusOf(pieces(tc.data), tc.tight)
-		if got := strings.Join(removal.Paths, ""); got != tc.removed || (removal.Rule == "preserved.disk_full") != tc.tight || removal.Reason == "" {
+		if got := strings.Join(removal.Paths, ""); got != tc.removed ||
+			(removal.Rule == "preserved.disk_full") != tc.tight || removal.Reason == "" {
 			t.Errorf("%q, tight %t: %+v, want %q", tc.data, tc.tight, removal, tc.removed)
 		}
 		if why := SurplusViolation(pieces(tc.data), removal.Paths); why != "" {

@@ -76,7 +76,8 @@ func TestDecide_IndependentOfSliceOrder(t *testing.T) {
 // drastic reports whether an action must never result from missing information.
 func drastic(v View, a Action) bool {
 	switch a.(type) {
-	case Demote, ReleaseLeader, StopServer, Rewind, Clone, AcquireLeader, Bootstrap, ClaimBootstrap, TakeOver, FreezeServer, CastVote, SetSync:
+	case Demote, ReleaseLeader, StopServer, Rewind, Clone, AcquireLeader, Bootstrap, ClaimBootstrap, TakeOver,
+		FreezeServer, CastVote, SetSync:
 		return true
 	}
 	return makesWritable(v, a)
@@ -206,7 +207,8 @@ func TestRace_MostAdvancedEligibleMemberWins(t *testing.T) {
 					})
 				}
 			}
-			wins := !barred[n] && !slices.ContainsFunc(names, func(o string) bool { return !barred[o] && better(ranks[o], ranks[n]) })
+			wins := !barred[n] &&
+				!slices.ContainsFunc(names, func(o string) bool { return !barred[o] && better(ranks[o], ranks[n]) })
 			if p := Decide(v); acquires(p) != wins {
 				t.Fatalf("%s of %v (barred: %v) acquires: %t, want %t: %s", n, ranks, barred, acquires(p), wins, p)
 			}

@@ -84,7 +84,8 @@ func VotingQuorumConfig(v View) (QuorumConfig, bool) { return v.votingQuorumConf
 func (v *View) votingQuorumConfig() (QuorumConfig, bool) {
 	c := &v.Store.Cluster
 	e := c.Sync.QuorumConfig
-	if e == nil || c.LeaderEpoch.Epoch == 0 || c.Sync.Leader != c.LeaderEpoch.Holder || e.Epoch > c.LeaderEpoch.Epoch || c.LeaderEpoch.ModRevision == 0 {
+	if e == nil || c.LeaderEpoch.Epoch == 0 || c.Sync.Leader != c.LeaderEpoch.Holder || e.Epoch > c.LeaderEpoch.Epoch ||
+		c.LeaderEpoch.ModRevision == 0 {
 		return QuorumConfig{}, false
 	}
 	if c.Leader.Present {
@@ -138,7 +139,8 @@ func (v *View) countVotes() []Vote {
 	}
 	var out []Vote
 	for _, vote := range v.Store.Cluster.Votes {
-		if v.againstThisLeaderEpoch(vote) && e.has(vote.Name, vote.Data) && v.Store.Cluster.LeaderEpoch.branchOf(vote.Timeline) != branchDead {
+		if v.againstThisLeaderEpoch(vote) && e.has(vote.Name, vote.Data) &&
+			v.Store.Cluster.LeaderEpoch.branchOf(vote.Timeline) != branchDead {
 			out = append(out, vote)
 		}
 	}

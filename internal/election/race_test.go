@@ -33,7 +33,8 @@ func raceRows() []row {
 		barred("a recently failed start", "failed recently", func(v *View) {
 			v.Results = []JobResult{failed(JobStart, ClassEnv, 1, 9*time.Second)}
 		}),
-		barred("not in the synchronous set", "synchronous", func(v *View) { v.Store.Cluster.Sync = SyncState{Leader: "a", Standbys: []string{"c"}} }),
+		barred("not in the synchronous set", "synchronous",
+			func(v *View) { v.Store.Cluster.Sync = SyncState{Leader: "a", Standbys: []string{"c"}} }),
 		barred("not in the failsafe list (row H-069)", "failsafe", func(v *View) {
 			v.Policy.FailsafeMode = true
 			v.Store.Cluster.Failsafe = []FailsafeMember{{Name: "a"}, {Name: "c"}}
@@ -43,7 +44,8 @@ func raceRows() []row {
 		barred("an older timeline", "behind the cluster's timeline 2", func(v *View) {
 			v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
 		}),
-		barred("too far behind the leader's last position", "50 bytes behind", func(v *View) { v.Policy.MaximumLag, v.Local.LSN = 49, 50 }),
+		barred("too far behind the leader's last position", "50 bytes behind",
+			func(v *View) { v.Policy.MaximumLag, v.Local.LSN = 49, 50 }),
 		{
 			name: "an old failure is ignored", view: vacant(), rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 1, 10*time.Second)} },
@@ -57,22 +59,26 @@ func raceRows() []row {
 			with: func(v *View) { v.Self.Tags.FailoverPriority = 0 }, contains: "higher failover_priority",
 		},
 		{
-			name: "yields to a named candidate that responds", view: vacant(), rule: "race.leave_to_candidate", wake: raceRetry,
+			name: "yields to a named candidate that responds", view: vacant(), rule: "race.leave_to_candidate",
+			wake: raceRetry,
 			with: func(v *View) { v.Store.Cluster.Failover = manual("c") }, contains: "requested candidate c",
 		},
 		{
-			name: "no wait for an unresponsive named candidate (row H-192)", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "no wait for an unresponsive named candidate (row H-192)", view: vacant(), rule: "race.acquire",
+			want: acquiredByB(),
 			with: func(v *View) { v.Store.Cluster.Failover = manual("a") },
 		},
 		{
-			name: "no wait for an ineligible named candidate (row H-192)", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "no wait for an ineligible named candidate (row H-192)", view: vacant(), rule: "race.acquire",
+			want: acquiredByB(),
 			with: func(v *View) {
 				v.Store.Cluster.Failover = manual("c")
 				setProbe(v, "c", func(p *Probe) { p.NoFailover = true })
 			},
 		},
 		{
-			name: "the wait for an inactive named candidate is bounded", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "the wait for an inactive named candidate is bounded", view: vacant(), rule: "race.acquire",
+			want: acquiredByB(),
 			with: func(v *View) {
 				v.Store.Cluster.Failover = manual("c")
 				v.Store.Vacancy.Since = testNow - time.Minute
@@ -86,17 +92,21 @@ func raceRows() []row {
 			},
 		},
 		{
-			name: "a switchover scheduled for later has no candidate yet", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "a switchover scheduled for later has no candidate yet", view: vacant(), rule: "race.acquire",
+			want: acquiredByB(),
 			with: func(v *View) {
 				v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "c", ScheduledAt: testWall.Add(time.Hour), ModRevision: 90}
 			},
 		},
 		{
-			name: "queries the store while the lease may be valid", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
-			with: func(v *View) { v.Store.Vacancy.LeaseGone = Unknown }, want: []Action{AskLease{Lease: leaseOf("a")}},
+			name: "queries the store while the lease may be valid", view: vacant(), rule: "race.wait_lease",
+			wake: leaseCheckInterval,
+			with: func(v *View) { v.Store.Vacancy.LeaseGone = Unknown },
+			want: []Action{AskLease{Lease: leaseOf("a")}},
 		},
 		{
-			name: "probes the peers while the lease may be valid", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
+			name: "probes the peers while the lease may be valid", view: vacant(), rule: "race.wait_lease",
+			wake: leaseCheckInterval,
 			with: func(v *View) { v.Store.Vacancy.LeaseGone = No; v.Probes = Probes{} },
 			want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
@@ -105,7 +115,8 @@ func raceRows() []row {
 			with: func(v *View) { v.Store.Vacancy = Vacancy{Since: testNow - time.Second} },
 		},
 		{
-			name: "stale responses do not count", view: vacant(), rule: "race.probe", with: stale, want: []Action{ProbePeers{}}, wake: raceRetry,
+			name: "stale responses do not count", view: vacant(), rule: "race.probe", with: stale,
+			want: []Action{ProbePeers{}}, wake: raceRetry,
 		},
 		{
 			name: "responses from before the vacancy do not count", view: vacant(), rule: "race.probe",
@@ -116,11 +127,15 @@ func raceRows() []row {
 			with: func(v *View) { v.Probes.StartedAt = testNow },
 		},
 		{
-			name: "a Patroni leader that stepped down with the most WAL may lead again", view: vacant(), rule: "race.cancel_switchover", problem: true, wake: raceRetry,
-			with: patroniReleased(101, nil), want: []Action{ClearFailover{Revision: 90, Why: "no member has all the WAL that a has"}}, contains: "switchover canceled",
+			name: "a Patroni leader that stepped down with the most WAL may lead again", view: vacant(),
+			rule: "race.cancel_switchover", problem: true, wake: raceRetry,
+			with:     patroniReleased(101, nil),
+			want:     []Action{ClearFailover{Revision: 90, Why: "no member has all the WAL that a has"}},
+			contains: "switchover canceled",
 		},
 		{
-			name: "the priority of a Patroni leader that stepped down is ignored (row H-037)", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "the priority of a Patroni leader that stepped down is ignored (row H-037)", view: vacant(),
+			rule: "race.acquire", want: acquiredByB(),
 			with: patroniReleased(100, func(v *View) { setProbe(v, "a", func(p *Probe) { p.Priority = 2 }) }),
 		},
 		{
@@ -128,7 +143,8 @@ func raceRows() []row {
 			with: patroniReleased(101, func(v *View) { setProbe(v, "c", func(p *Probe) { p.LSN = 101 }) }),
 		},
 		{
-			name: "a Patroni leader stepped down for a named candidate", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "a Patroni leader stepped down for a named candidate", view: vacant(), rule: "race.acquire",
+			want: acquiredByB(),
 			with: patroniReleased(101, func(v *View) { v.Store.Cluster.Failover.Candidate = "b" }),
 		},
 		{
@@ -139,7 +155,8 @@ func raceRows() []row {
 			name: "a Patroni leader without a switchover request", view: vacant(), rule: "race.yield",
 			with: patroniReleased(101, func(v *View) { v.Store.Cluster.Failover = FailoverRequest{} }),
 		},
-		yield("another member responds as a primary", "running as a primary", func(v *View) { setProbe(v, "c", func(p *Probe) { p.Role = RolePrimary }) }),
+		yield("another member responds as a primary", "running as a primary",
+			func(v *View) { setProbe(v, "c", func(p *Probe) { p.Role = RolePrimary }) }),
 		yield("another member is on a later timeline with a lower LSN", "timeline 2", func(v *View) {
 			setProbe(v, "c", func(p *Probe) { p.Timeline, p.LSN = 2, 50 })
 		}),
@@ -162,12 +179,14 @@ func raceRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "the leader epoch reserves a timeline above all earlier reservations (hazard 10)", view: vacant(), rule: "race.acquire",
+			name: "the leader epoch reserves a timeline above all earlier reservations (hazard 10)", view: vacant(),
+			rule: "race.acquire",
 			with: func(v *View) { v.Store.Cluster.LeaderEpoch.NextTimeline = 7 },
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 8, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "the candidate of a manual failover wins although another member is ahead", view: vacant(), rule: "race.acquire", want: acquiredByB(),
+			name: "the candidate of a manual failover wins although another member is ahead", view: vacant(),
+			rule: "race.acquire", want: acquiredByB(),
 			with: func(v *View) {
 				v.Store.Cluster.Failover = manual("b")
 				setProbe(v, "c", func(p *Probe) { p.LSN = 500 })

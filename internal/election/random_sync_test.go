@@ -7,7 +7,8 @@ import (
 )
 
 func anySet(t *rapid.T) VoterSet {
-	s := chance(t, "set", setOf(1, "b", "c"), setOf(1, "b"), setOf(2, "b", "c"), setOf(1, "a", "c"), inheriting(2, "b", "c"), inheriting(1, "a", "b"), setOf(1, "c", "d"))
+	s := chance(t, "set", setOf(1, "b", "c"), setOf(1, "b"), setOf(2, "b", "c"), setOf(1, "a", "c"),
+		inheriting(2, "b", "c"), inheriting(1, "a", "b"), setOf(1, "c", "d"))
 	if chance(t, "recloned", false, false, false, true) {
 		s.Voters = append([]Voter{}, s.Voters...)
 		s.Voters[0].Data = "fresh"
@@ -21,7 +22,8 @@ func anySyncState(t *rapid.T) SyncState {
 	}
 	s := SyncState{Leader: chance(t, "sync leader", "a", "a", "b", "c"), ModRevision: syncRev}
 	if chance(t, "by a Patroni", false, false, true) {
-		s.Standbys, s.Quorum = chance(t, "voters", []string{"b", "c"}, []string{"b"}, []string{"a", "c"}, nil), chance(t, "quorum", 0, 1)
+		s.Standbys, s.Quorum = chance(t, "voters", []string{"b", "c"}, []string{"b"}, []string{"a", "c"},
+			nil), chance(t, "quorum", 0, 1)
 		return s
 	}
 	e := &QuorumConfig{Epoch: chance(t, "published in", uint64(1), 1, 4), LeaderData: chance(t, "leader data", dataOf(s.Leader), dataOf(s.Leader), "fresh")}
@@ -36,7 +38,9 @@ func anySyncState(t *rapid.T) SyncState {
 			}
 			e.Sets = append(e.Sets, set)
 		}
-		e.Sets = append(e.Sets, rapid.Custom(anySet).Filter(func(set VoterSet) bool { return set.Wait > 0 && !names(set) }).Draw(t, "own set"))
+		e.Sets = append(e.Sets,
+			rapid.Custom(anySet).Filter(func(set VoterSet) bool { return set.Wait > 0 && !names(set) }).Draw(t,
+				"own set"))
 	}
 	if len(e.Sets) == 1 {
 		s.Standbys, s.Quorum = e.Sets[0].Names(), e.Sets[0].Quorum-1
@@ -46,12 +50,14 @@ func anySyncState(t *rapid.T) SyncState {
 }
 
 func anySetting(t *rapid.T) SyncSetting {
-	return chance(t, "setting", SyncSetting{}, anyOf(1, "b", "c"), anyOf(1, "a", "c"), anyOf(2, "b", "c"), SyncSetting{Wait: 1, Names: []string{"c"}}, anyOf(1, StrictPlaceholder))
+	return chance(t, "setting", SyncSetting{}, anyOf(1, "b", "c"), anyOf(1, "a", "c"), anyOf(2, "b", "c"),
+		SyncSetting{Wait: 1, Names: []string{"c"}}, anyOf(1, StrictPlaceholder))
 }
 
 func anyVote(t *rapid.T, name string) Vote {
 	v := voteOf(name, chance(t, "vote lsn", LSN(100), 99, 101))
-	v.Epoch, v.LeaderRevision = chance(t, "vote epoch", uint64(1), 1, 4), chance(t, "vote against", int64(leaderRev), leaderRev, 20, 95)
+	v.Epoch, v.LeaderRevision = chance(t, "vote epoch", uint64(1), 1, 4), chance(t, "vote against", int64(leaderRev),
+		leaderRev, 20, 95)
 	v.Data, v.Timeline = chance(t, "vote data", v.Data, v.Data, "fresh"), chance(t, "vote timeline", Timeline(1), 1, 2, 3)
 	if chance(t, "withdrawn", false, false, false, true) {
 		return Vote{Name: name, ModRevision: v.ModRevision}
@@ -82,21 +88,27 @@ func anySynchronous(t *rapid.T, v *View) {
 	c.LeaderEpoch.ParentTimeline = chance(t, "parent", Timeline(0), 1, 2)
 	c.FailsafeRev = chance(t, "failsafe revision", int64(0), 60)
 	v.Policy.Sync = SyncPolicy{
-		Mode: chance(t, "mode", SyncOff, SyncOn, SyncQuorum), Strict: chance(t, "strict", false, true), Nodes: chance(t, "nodes", 0, 1, 2),
-		MaximumLag: chance(t, "sync lag", uint64(0), 10), Silence: testFailoverTimeout, TimeOnly: chance(t, "time only", false, false, false, true),
+		Mode: chance(t, "mode", SyncOff, SyncOn, SyncQuorum), Strict: chance(t, "strict", false, true),
+		Nodes:      chance(t, "nodes", 0, 1, 2),
+		MaximumLag: chance(t, "sync lag", uint64(0), 10), Silence: testFailoverTimeout,
+		TimeOnly: chance(t, "time only", false, false, false, true),
 	}
 	v.Local.DataID = chance(t, "own data", dataOf("b"), dataOf("b"), dataOf("b"), "fresh", "")
 	v.Local.Sync = LocalSync{
-		Known: chance(t, "sync known", true, true, false), Setting: anySetting(t), Foreign: chance(t, "foreign", false, false, true),
+		Known: chance(t, "sync known", true, true, false), Setting: anySetting(t),
+		Foreign: chance(t, "foreign", false, false, true),
 		InForce: chance(t, "applied", true, false), Barrier: chance(t, "barrier", LSN(0), 90, 101),
 	}
 	v.Local.Streamed = []Streamed{{Name: "a", At: anyInstant(t, "a streamed")}, {Name: "c", At: anyInstant(t, "c streamed")}}
 	if chance(t, "frozen", true, false) {
 		v.Local.Freeze = Freeze{
 			Recorded: chance(t, "recorded", true, true, false), Epoch: chance(t, "frozen in", uint64(1), 1, 4),
-			LeaderRevision: chance(t, "frozen against", int64(leaderRev), leaderRev, 20, 95), Proven: chance(t, "proven", true, false),
-			Timeline: chance(t, "frozen timeline", Timeline(1), 1, 2, 0), LSN: chance(t, "frozen lsn", LSN(100), 100, 0), Since: anyInstant(t, "frozen since"),
-			VoteSent: chance(t, "vote sent", true, false), Fruitless: chance(t, "abandoned", 0, 1, 9), LastThaw: anyInstant(t, "thawed"),
+			LeaderRevision: chance(t, "frozen against", int64(leaderRev), leaderRev, 20, 95),
+			Proven:         chance(t, "proven", true, false),
+			Timeline:       chance(t, "frozen timeline", Timeline(1), 1, 2, 0),
+			LSN:            chance(t, "frozen lsn", LSN(100), 100, 0), Since: anyInstant(t, "frozen since"),
+			VoteSent: chance(t, "vote sent", true, false), Fruitless: chance(t, "abandoned", 0, 1, 9),
+			LastThaw: anyInstant(t, "thawed"),
 		}
 	}
 	v.LeaderHeartbeat = LeaderHeartbeat{Revision: chance(t, "asked", int64(leaderRev), leaderRev, 95), HeardAt: anyInstant(t, "heard"), Silent: chance(t, "silent", 0, 3, 9)}

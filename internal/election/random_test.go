@@ -14,8 +14,11 @@ func chance[T any](t *rapid.T, label string, values ...T) T {
 
 func anyTags(t *rapid.T) Tags {
 	return Tags{
-		NoFailover: chance(t, "nofailover", false, false, false, true), FailoverPriority: chance(t, "priority", 1, 1, 2, 0),
-		NoStream: chance(t, "nostream", false, false, true), CloneFrom: chance(t, "clonefrom", false, false, true), ReplicateFrom: chance(t, "replicatefrom", "", "", "a", "c", "x"),
+		NoFailover:       chance(t, "nofailover", false, false, false, true),
+		FailoverPriority: chance(t, "priority", 1, 1, 2, 0),
+		NoStream:         chance(t, "nostream", false, false, true),
+		CloneFrom:        chance(t, "clonefrom", false, false, true),
+		ReplicateFrom:    chance(t, "replicatefrom", "", "", "a", "c", "x"),
 	}
 }
 
@@ -35,8 +38,10 @@ func anyCluster(t *rapid.T) Cluster {
 	c := Cluster{
 		Revision: chance(t, "revision", int64(0), leaderRev-1, leaderRev, storeRev), ClusterID: 1,
 		Initialize: Initialize{
-			State:    chance(t, "initialize", BootstrapDone, BootstrapDone, BootstrapDone, BootstrapUnknown, BootstrapNever, BootstrapRunning),
-			SystemID: chance(t, "system", testSystem, testSystem, testSystem, "7999"), Runner: chance(t, "runner", "", "b", "c"),
+			State: chance(t, "initialize", BootstrapDone, BootstrapDone, BootstrapDone, BootstrapUnknown,
+				BootstrapNever, BootstrapRunning),
+			SystemID:   chance(t, "system", testSystem, testSystem, testSystem, "7999"),
+			Runner:     chance(t, "runner", "", "b", "c"),
 			RunnerEver: chance(t, "runner ever", true, false), ModRevision: 5,
 		},
 		Status:      Status{Optime: chance(t, "optime", LSN(0), 100, 200), ModRevision: rev("status"), Slots: chance(t, "published slots", nil, []SlotPosition{{"backup", 70}, {"cdc", 60}})},
@@ -48,8 +53,9 @@ func anyCluster(t *rapid.T) Cluster {
 	}
 	if chance(t, "leader", true, false) {
 		c.Leader = Leader{
-			Present: true, Name: chance(t, "leader name", "a", "a", "b", "c", "x"), ModRevision: chance(t, "leader revision", int64(leaderRev), 95),
-			Lease: chance(t, "leader lease", leaseOf("a"), leaseOf("b"), 99),
+			Present: true, Name: chance(t, "leader name", "a", "a", "b", "c", "x"),
+			ModRevision: chance(t, "leader revision", int64(leaderRev), 95),
+			Lease:       chance(t, "leader lease", leaseOf("a"), leaseOf("b"), 99),
 		}
 	}
 	if at := chance(t, "scheduled", 0, 0, -time.Hour, -time.Second, time.Hour); at != 0 {
@@ -82,20 +88,27 @@ func anyInstant(t *rapid.T, label string) Instant {
 
 func anyLocal(t *rapid.T) Local {
 	return Local{
-		Data:     chance(t, "data", DataCluster, DataCluster, DataCluster, DataUnknown, DataEmpty, DataPartial, DataForeign, DataUnreadable),
-		SystemID: chance(t, "own system", testSystem, testSystem, ""), At: anyInstant(t, "at"), Since: anyInstant(t, "since"),
-		Server:   chance(t, "server", ServerRunning, ServerRunning, ServerDown, ServerDown, ServerUnknown, ServerDying, ServerStarting, ServerSilent),
+		Data: chance(t, "data", DataCluster, DataCluster, DataCluster, DataUnknown, DataEmpty, DataPartial,
+			DataForeign, DataUnreadable),
+		SystemID: chance(t, "own system", testSystem, testSystem, ""), At: anyInstant(t, "at"),
+		Since: anyInstant(t, "since"),
+		Server: chance(t, "server", ServerRunning, ServerRunning, ServerDown, ServerDown, ServerUnknown, ServerDying,
+			ServerStarting, ServerSilent),
 		Role:     chance(t, "own role", RolePrimary, RoleStandby, RoleUnknown),
 		Signal:   chance(t, "signal", true, false),
 		Timeline: chance(t, "timeline", Timeline(1), 1, 2, 0), LSN: chance(t, "lsn", LSN(100), 101, 99, 0),
-		Upstream: chance(t, "upstream", "a", "c", ""), UpstreamConnURL: chance(t, "upstream url", urlOf("a"), urlOf("c"), ""),
-		Streaming: chance(t, "streaming", true, false), StreamingLostAt: anyInstant(t, "lost"),
-		Divergence: chance(t, "divergence", DivergenceUnknown, DivergenceNone, DivergenceRewind, DivergenceClone, DivergenceWrongOwner),
+		Upstream:        chance(t, "upstream", "a", "c", ""),
+		UpstreamConnURL: chance(t, "upstream url", urlOf("a"), urlOf("c"), ""),
+		Streaming:       chance(t, "streaming", true, false), StreamingLostAt: anyInstant(t, "lost"),
+		Divergence: chance(t, "divergence", DivergenceUnknown, DivergenceNone, DivergenceRewind, DivergenceClone,
+			DivergenceWrongOwner),
 
 		DivergenceFor: chance(t, "divergence for", int64(leaderRev), 95), ConfigRev: 8,
 		Walsenders: []Walsender{{Name: "c", State: chance(t, "sender", "streaming", "catchup"), LSN: chance(t, "sent", LSN(100), 50)}, {Name: "a", State: "streaming", LSN: 100}},
-		SlotsKnown: chance(t, "slots known", true, false), Slots: anySlots(t), SlotsMade: chance(t, "slots made", nil, []string{"backup", "cdc"}),
-		SlotsMissed: chance(t, "slots missed", nil, []string{"cdc"}), SlotsMovedAt: anyInstant(t, "slots moved"), Redo: chance(t, "redo", LSN(0), 60, 100),
+		SlotsKnown: chance(t, "slots known", true, false), Slots: anySlots(t),
+		SlotsMade:   chance(t, "slots made", nil, []string{"backup", "cdc"}),
+		SlotsMissed: chance(t, "slots missed", nil, []string{"cdc"}), SlotsMovedAt: anyInstant(t, "slots moved"),
+		Redo: chance(t, "redo", LSN(0), 60, 100),
 
 		PromotedCheckpoint: chance(t, "checkpoint", Yes, No, Unknown),
 	}
@@ -107,7 +120,8 @@ func anySlots(t *rapid.T) (slots []Slot) {
 			continue
 		}
 		s := chance(t, "kind", physical(name), physical(name), logical(name))
-		s.Active, s.Failover, s.Xmin = chance(t, "active", false, false, true), chance(t, "failover slot", false, false, true), chance(t, "xmin", false, true)
+		s.Active, s.Failover, s.Xmin = chance(t, "active", false, false, true), chance(t, "failover slot", false, false,
+			true), chance(t, "xmin", false, true)
 		s.RestartLSN = chance(t, "restart", LSN(50), 0, 100)
 		slots = append(slots, s)
 	}
@@ -129,7 +143,8 @@ func anyResults(t *rapid.T) []JobResult {
 	var out []JobResult
 	for _, k := range []JobKind{JobBootstrap, JobClone, JobCompare, JobHandOver, JobPromote, JobRewind, JobStart} {
 		if chance(t, "result", false, false, true) {
-			r := failed(k, chance(t, "class", ClassData, ClassEnv, ClassPeer, ClassCanceled, ClassOther), chance(t, "failures", 1, 2, 3, 9), 0)
+			r := failed(k, chance(t, "class", ClassData, ClassEnv, ClassPeer, ClassCanceled, ClassOther),
+				chance(t, "failures", 1, 2, 3, 9), 0)
 			r.At, r.For = anyInstant(t, "failed at"), chance(t, "failed for", int64(leaderRev), 90)
 			if chance(t, "succeeded", false, false, true) {
 				r.Err, r.Class = "", ClassNone
@@ -145,7 +160,8 @@ func anyProbes(t *rapid.T) Probes {
 	for _, name := range []string{"a", "c", "d"} {
 		if chance(t, "probed", true, false) {
 			p.Answers = append(p.Answers, Probe{
-				Name: name, Answered: chance(t, "answered", true, false), Role: chance(t, "its role", RoleStandby, RoleStandby, RoleUnknown, RolePrimary),
+				Name: name, Answered: chance(t, "answered", true, false),
+				Role:     chance(t, "its role", RoleStandby, RoleStandby, RoleUnknown, RolePrimary),
 				Timeline: chance(t, "its timeline", Timeline(1), 2, 0), LSN: chance(t, "its lsn", LSN(100), 101, 0),
 				NoFailover: chance(t, "its nofailover", false, false, true), Priority: chance(t, "its priority", 1, 2),
 			})
@@ -160,21 +176,28 @@ func anyView(t *rapid.T) View {
 	v.Self.Tags, v.Self.MayBootstrap = anyTags(t), chance(t, "may bootstrap", true, false)
 	v.Policy = Policy{
 		TTL: testTTL, Margin: chance(t, "margin", testMargin, testMargin, 2*time.Second, 0), LoopWait: 3 * time.Second,
-		MaximumLag: chance(t, "maximum lag", uint64(1<<20), 0), PrimaryStartTimeout: chance(t, "start timeout", 300*time.Second, time.Millisecond, 0),
-		UseRewind: chance(t, "use rewind", true, false), Pause: chance(t, "pause", false, false, true), UseSlots: chance(t, "use slots", true, false), Slots: anySlotPolicy(t),
-		StandbyCluster: chance(t, "standby cluster", false, false, false, true), FailsafeMode: chance(t, "failsafe mode", false, true),
+		MaximumLag:          chance(t, "maximum lag", uint64(1<<20), 0),
+		PrimaryStartTimeout: chance(t, "start timeout", 300*time.Second, time.Millisecond, 0),
+		UseRewind:           chance(t, "use rewind", true, false), Pause: chance(t, "pause", false, false, true),
+		UseSlots: chance(t, "use slots", true, false), Slots: anySlotPolicy(t),
+		StandbyCluster: chance(t, "standby cluster", false, false, false, true),
+		FailsafeMode:   chance(t, "failsafe mode", false, true),
 	}
 	v.Store = Store{
-		Seen: chance(t, "seen", true, true, true, true, false), FreshAt: anyInstant(t, "fresh"), Cluster: anyCluster(t),
-		FailoverAt: anyInstant(t, "failover at"), ResumedAt: chance(t, "resumed", 0, 0, testNow-time.Second, testNow-2*testTTL), StatusAt: anyInstant(t, "status at"),
+		Seen: chance(t, "seen", true, true, true, true, false), FreshAt: anyInstant(t, "fresh"),
+		Cluster:    anyCluster(t),
+		FailoverAt: anyInstant(t, "failover at"), ResumedAt: chance(t, "resumed", 0, 0, testNow-time.Second,
+			testNow-2*testTTL), StatusAt: anyInstant(t, "status at"),
 	}
 	if chance(t, "left", false, true) {
 		v.Store.Gone = []Gone{{anyMember(t, "left"), anyInstant(t, "left at")}}
 	}
 	if !v.Store.Cluster.Leader.Present {
 		v.Store.Vacancy = Vacancy{
-			Since: anyInstant(t, "vacant since"), Revision: chance(t, "vacated", int64(0), leaderRev, 95), Lease: chance(t, "vacated lease", 0, leaseOf("a")),
-			LeaseGone: chance(t, "lease expired", Unknown, No, Yes), Replaced: chance(t, "replaced", false, false, false, true),
+			Since: anyInstant(t, "vacant since"), Revision: chance(t, "vacated", int64(0), leaderRev, 95),
+			Lease:     chance(t, "vacated lease", 0, leaseOf("a")),
+			LeaseGone: chance(t, "lease expired", Unknown, No, Yes),
+			Replaced:  chance(t, "replaced", false, false, false, true),
 		}
 	}
 	if chance(t, "leader lease", true, false) {
@@ -185,8 +208,10 @@ func anyView(t *rapid.T) View {
 	v.Fencer = Fencer{Alive: chance(t, "fencer", true, true, true, false), Revision: chance(t, "armed for", 0, 0, int64(leaderRev))}
 	if chance(t, "job", false, false, false, true) {
 		v.Job = Job{
-			Kind:   chance(t, "job kind", JobBootstrap, JobClone, JobRewind, JobCompare, JobStart, JobPromote, JobDemote, JobStop, JobRestart, JobHandOver),
-			Detail: chance(t, "detail", "a", "c", ""), Writable: chance(t, "writable", true, false), Cancelling: chance(t, "cancelling", false, true), For: leaderRev,
+			Kind: chance(t, "job kind", JobBootstrap, JobClone, JobRewind, JobCompare, JobStart, JobPromote,
+				JobDemote, JobStop, JobRestart, JobHandOver),
+			Detail: chance(t, "detail", "a", "c", ""), Writable: chance(t, "writable", true, false),
+			Cancelling: chance(t, "cancelling", false, true), For: leaderRev,
 		}
 	}
 	v.Results, v.Probes = anyResults(t), anyProbes(t)

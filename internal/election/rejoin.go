@@ -74,7 +74,8 @@ func (v *View) leaderMember() (*Member, bool) {
 // cluster, so that it can be cloned or compared with.
 func (v *View) leaderServes() bool {
 	m, ok := v.leaderMember()
-	leads := m.Role == "primary" || m.Role == "promoted" || m.Role == roleStandbyLeader && (v.Policy.StandbyCluster || v.Store.ConfigUnread)
+	leads := m.Role == "primary" || m.Role == "promoted" ||
+		m.Role == roleStandbyLeader && (v.Policy.StandbyCluster || v.Store.ConfigUnread)
 	return ok && m.State == StateRunning && leads && m.ConnURL != ""
 }
 
@@ -93,7 +94,8 @@ func clone(v *View) Plan {
 	leader := v.Store.Cluster.Leader.Name
 	switch {
 	case v.Self.Pods != "" && strings.TrimRight(leader, "0123456789") != v.Self.Pods:
-		return problem("the leader "+leader+" is a pod of a different StatefulSet: two clusters use the same scope", "setting a different scope for the new cluster")
+		return problem("the leader "+leader+" is a pod of a different StatefulSet: two clusters use the same scope",
+			"setting a different scope for the new cluster")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:
 		return Plan{Reason: "waiting for the bootstrap to finish", Change: "a running leader"}
 	case !ok:
@@ -155,8 +157,10 @@ func reinit(v *View) Plan {
 // that its files are still a primary's. The leader has all of its WAL in that case.
 func handedOver(v *View) bool {
 	r, d := v.Store.Cluster.Release, v.diverged()
-	return r.Name == v.Self.Name && r.Checkpoint != 0 && r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision && r.Timeline == v.Local.Timeline &&
-		v.Local.CleanShutdown == Yes && !v.Local.Signal && (d == DivergenceUnknown || d == DivergenceNone) && v.Result(JobStart).Class != ClassData
+	return r.Name == v.Self.Name && r.Checkpoint != 0 && r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision &&
+		r.Timeline == v.Local.Timeline &&
+		v.Local.CleanShutdown == Yes && !v.Local.Signal && (d == DivergenceUnknown || d == DivergenceNone) &&
+		v.Result(JobStart).Class != ClassData
 }
 
 // dataDoesNotStart reports whether the server fails to start because of its data and pg_rewind cannot help.
@@ -169,14 +173,16 @@ func dataDoesNotStart(v *View) bool {
 // mustRejoin reports whether the local history has diverged from the leader's.
 func mustRejoin(v *View) bool {
 	d := v.diverged()
-	return (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner) && !v.Policy.Pause && v.Local.Data == DataCluster
+	return (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner) && !v.Policy.Pause &&
+		v.Local.Data == DataCluster
 }
 
 // rejoin returns the plan for a diverged history.
 func rejoin(v *View) Plan {
 	switch {
 	case v.diverged() == DivergenceWrongOwner:
-		p := problem("the leader has a different system identifier: "+v.Local.DivergenceDetail, "the correct leader, or the correct data_dir")
+		p := problem("the leader has a different system identifier: "+v.Local.DivergenceDetail,
+			"the correct leader, or the correct data_dir")
 		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareInterval { // the address may have briefly belonged to another server
 			p.Actions = []Action{CompareHistory{Leader: v.Store.Cluster.Leader.Name}}
 		}
@@ -188,8 +194,10 @@ func rejoin(v *View) Plan {
 		m, _ := v.leaderMember()
 		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == No && left > 0 {
 			return Plan{
-				Reason: "the local timeline has diverged from the leader's, and " + m.Name + " has not finished its first checkpoint after promotion, which pg_rewind needs",
-				Change: "completion of that checkpoint, or a timeout of " + checkpointTimeout.String(), Trouble: true, Wake: left,
+				Reason: "the local timeline has diverged from the leader's, and " + m.Name +
+					" has not finished its first checkpoint after promotion, which pg_rewind needs",
+				Change: "completion of that checkpoint, or a timeout of " + checkpointTimeout.String(), Trouble: true,
+				Wake: left,
 			}
 		}
 		if v.retryIn(JobRewind) > 0 {
@@ -242,13 +250,16 @@ func compareBeforeStart(v *View) Plan {
 // mustCompare reports whether a standby has not streamed for a while and its history may be the cause.
 func mustCompare(v *View) bool {
 	return !v.Local.Streaming && v.leaderServes() &&
-		(v.diverged() == DivergenceUnknown || v.diverged() == DivergenceNone && v.Now-v.Result(JobCompare).At > compareInterval) &&
-		v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > streamGrace && v.retryIn(JobCompare) == 0 && !v.Self.Tags.NoStream
+		(v.diverged() == DivergenceUnknown ||
+			v.diverged() == DivergenceNone && v.Now-v.Result(JobCompare).At > compareInterval) &&
+		v.Now-max(v.Local.StreamingLostAt, v.Local.Since) > streamGrace && v.retryIn(JobCompare) == 0 &&
+		!v.Self.Tags.NoStream
 }
 
 // startForReads starts a stopped standby without an upstream, so that it at least serves reads.
 func startForReads(v *View) []Action {
-	if v.Local.Data == DataCluster && v.Local.Server == ServerDown && v.retryIn(JobStart) == 0 && !v.Policy.Pause && !remoteMayLack(v) {
+	if v.Local.Data == DataCluster && v.Local.Server == ServerDown && v.retryIn(JobStart) == 0 && !v.Policy.Pause &&
+		!remoteMayLack(v) {
 		return []Action{StartStandby{}}
 	}
 	return nil
@@ -280,14 +291,17 @@ func unreadyRestartReason(v *View) string {
 	src, ok := v.source()
 	from := v.Store.Cluster.member(l.Upstream)
 	gone := from == nil || from.State != StateRunning || from.ConnURL != l.UpstreamConnURL
-	if ok && gone && (src.Name != l.Upstream || src.ConnURL != l.UpstreamConnURL) && v.leaderServes() && !v.Self.Tags.NoStream && v.Now-l.Since > startGrace {
-		return "its upstream is unavailable: it was started before " + v.Store.Cluster.Leader.Name + " became the leader or changed its address"
+	if ok && gone && (src.Name != l.Upstream || src.ConnURL != l.UpstreamConnURL) && v.leaderServes() &&
+		!v.Self.Tags.NoStream && v.Now-l.Since > startGrace {
+		return "its upstream is unavailable: it was started before " + v.Store.Cluster.Leader.Name +
+			" became the leader or changed its address"
 	}
 	return ""
 }
 
 func notStreaming(v *View) Plan {
-	p := waits("the standby is not streaming from "+orNone(v.Local.Upstream), "an established replication connection").wake(time.Second)
+	p := waits("the standby is not streaming from "+orNone(v.Local.Upstream),
+		"an established replication connection").wake(time.Second)
 	if r := v.Result(JobCompare); r.Err != "" {
 		p.Reason += ": " + r.Err
 	}
@@ -305,7 +319,8 @@ func restartStandby(v *View) Plan {
 	if v.restartRequested() {
 		return restartForOperator(v)
 	}
-	return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.Outgrown, RestartServer{})
+	return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.Outgrown,
+		RestartServer{})
 }
 
 // waitForPrimary returns the plan for a member that has data but may not initialize the cluster from it, although the
@@ -315,7 +330,8 @@ func waitForPrimary(v *View) Plan {
 	case v.Policy.StandbyCluster && v.Local.SystemID != "":
 		return joinRefusal(v)
 	case !v.Local.Signal:
-		return problem("the cluster is not initialized in etcd, and the local system identifier cannot be read", "a readable pg_control")
+		return problem("the cluster is not initialized in etcd, and the local system identifier cannot be read",
+			"a readable pg_control")
 	}
 	return problem("the cluster is not initialized in etcd, and this server is a standby",
 		"starting the agent on the primary; if the primary is permanently lost, run pghactl failover --candidate "+v.Self.Name)

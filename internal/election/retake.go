@@ -14,8 +14,10 @@ func retakeRefusal(v *View) string {
 	}
 	// Promoted manually (row H-175) while the last leader's server was down. A leader that was only partitioned keeps
 	// writing during a pause.
-	promoted := v.Policy.Pause && v.Local.PromotedWithoutLeader && !v.Store.Cluster.Sync.Active() && released(&v.Store.Cluster, v.Store.Vacancy)
-	if last := v.Store.Cluster.LeaderEpoch.Holder; last != "" && last != v.Self.Name && !manualFailover(v) && !patroniLed(v) && !promoted {
+	promoted := v.Policy.Pause && v.Local.PromotedWithoutLeader && !v.Store.Cluster.Sync.Active() &&
+		released(&v.Store.Cluster, v.Store.Vacancy)
+	if last := v.Store.Cluster.LeaderEpoch.Holder; last != "" && last != v.Self.Name && !manualFailover(v) &&
+		!patroniLed(v) && !promoted {
 		// Its promotion may be missing from the published history.
 		return last + " was the last leader and may have commits that this member lacks"
 	}
@@ -62,8 +64,10 @@ func leftByPatroni(v *View) bool {
 	c := &v.Store.Cluster
 	m := c.member(v.Self.Name)
 	return m != nil && !m.IsPgha() && m.APIURL == v.Self.APIURL && m.APIURL != "" &&
-		!v.Own.Held() && c.Leader.Present && c.Leader.Name == v.Self.Name && c.Leader.ModRevision > c.LeaderEpoch.ModRevision &&
-		v.Local.Server == ServerRunning && v.Local.Role == RolePrimary && c.Initialize.State == BootstrapDone && c.Initialize.SystemID == v.Local.SystemID && v.Lease != c.Leader.Lease
+		!v.Own.Held() && c.Leader.Present && c.Leader.Name == v.Self.Name &&
+		c.Leader.ModRevision > c.LeaderEpoch.ModRevision &&
+		v.Local.Server == ServerRunning && v.Local.Role == RolePrimary && c.Initialize.State == BootstrapDone &&
+		c.Initialize.SystemID == v.Local.SystemID && v.Lease != c.Leader.Lease
 }
 
 // patroniLed is like leftByPatroni for a key that has expired: this server was promoted last, or no server ever was, no

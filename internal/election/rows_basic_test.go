@@ -21,21 +21,25 @@ func blockRows() []row {
 			with: func(v *View) { v.Local.Server = ServerUnknown },
 		},
 		{
-			name: "a standby of another system is left untouched", view: healthyStandby(), rule: "system.mismatch", with: other, problem: true,
+			name: "a standby of another system is left untouched", view: healthyStandby(), rule: "system.mismatch",
+			with: other, problem: true,
 			contains: "7999",
 		},
 		{
-			name: "a primary of another system is demoted", view: healthyStandby(), rule: "system.mismatch", problem: true,
-			with: func(v *View) { other(v); v.Local.Role = RolePrimary },
-			want: []Action{Demote{Why: "system identifier mismatch"}},
+			name: "a primary of another system is demoted", view: healthyStandby(), rule: "system.mismatch",
+			problem: true,
+			with:    func(v *View) { other(v); v.Local.Role = RolePrimary },
+			want:    []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "a stopped leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", problem: true,
-			with: func(v *View) { other(v); v.Local.Server = ServerDown },
-			want: []Action{ReleaseLeader{Why: "system identifier mismatch"}},
+			name: "a stopped leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch",
+			problem: true,
+			with:    func(v *View) { other(v); v.Local.Server = ServerDown },
+			want:    []Action{ReleaseLeader{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "a standby leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch", problem: true,
+			name: "a standby leader of another system releases the key", view: healthyLeader(), rule: "system.mismatch",
+			problem: true,
 			with: func(v *View) {
 				other(v)
 				v.Local.Role, v.Local.Signal = RoleStandby, true
@@ -43,7 +47,8 @@ func blockRows() []row {
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a paused primary of another system is left untouched", view: healthyLeader(), rule: "system.mismatch", problem: true,
+			name: "a paused primary of another system is left untouched", view: healthyLeader(),
+			rule: "system.mismatch", problem: true,
 			with: func(v *View) { other(v); v.Policy.Pause = true },
 		},
 	}
@@ -53,7 +58,8 @@ func jobRows() []row {
 	clone := func(v *View) { v.Job = Job{Kind: JobClone, Detail: "a", For: leaderRev} }
 	return []row{
 		{
-			name: "a primary's start is canceled at the margin", view: healthyLeader(), rule: "job.lease_lost", problem: true,
+			name: "a primary's start is canceled at the margin", view: healthyLeader(), rule: "job.lease_lost",
+			problem: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobStart, Writable: true}
 				v.Own.Sent = testNow - testTTL + 2*testMargin
@@ -61,7 +67,8 @@ func jobRows() []row {
 			want: []Action{CancelJob{Why: "leader lease lost"}},
 		},
 		{
-			name: "a promotion is canceled when another member has the key", view: healthyLeader(), rule: "job.lease_lost", problem: true,
+			name: "a promotion is canceled when another member has the key", view: healthyLeader(),
+			rule: "job.lease_lost", problem: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobPromote, Writable: true}
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
@@ -121,23 +128,29 @@ func stopRows() []row {
 	down := func(v *View) { stop(v); v.Local.Server = ServerDown }
 	return []row{
 		{
-			name: "a leader shuts down and releases the key once a standby has all WAL", view: healthyLeader(), rule: "stop.server", with: stop,
+			name: "a leader shuts down and releases the key once a standby has all WAL", view: healthyLeader(),
+			rule: "stop.server", with: stop,
 			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "b"}},
 		},
 		{
-			name: "without an eligible standby the key is kept until the server is down", view: healthyLeader(), rule: "stop.server",
-			with: func(v *View) { stop(v); v.Local.Walsenders = nil }, want: []Action{StopServer{Fast: true, ReleaseAfter: true}},
+			name: "without an eligible standby the key is kept until the server is down", view: healthyLeader(),
+			rule: "stop.server",
+			with: func(v *View) { stop(v); v.Local.Walsenders = nil },
+			want: []Action{StopServer{Fast: true, ReleaseAfter: true}},
 		},
 		{
-			name: "a stopping leader ignores standbys outside the synchronous set", view: healthyLeader(), rule: "stop.server",
-			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "c"))) }, want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
+			name: "a stopping leader ignores standbys outside the synchronous set", view: healthyLeader(),
+			rule: "stop.server",
+			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "c"))) },
+			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
 		},
 		{
 			name: "a standby is shut down", view: healthyStandby(), rule: "stop.server", with: stop,
 			want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a synchronous standby announces its shutdown first", view: syncVoter(), rule: "stop.announce", with: stop,
+			name: "a synchronous standby announces its shutdown first", view: syncVoter(), rule: "stop.announce",
+			with: stop,
 		},
 		{
 			name: "a synchronous standby that the primary has removed", view: syncVoter(), rule: "stop.server",
@@ -149,7 +162,8 @@ func stopRows() []row {
 		},
 		{
 			name: "the only voter of a strict set cannot be removed", view: syncVoter(), rule: "stop.server",
-			with: func(v *View) { stop(v); v.Policy.Sync.Strict = true; publish(v, syncOf(setOf(1, "b"))) }, want: []Action{StopServer{Fast: true}},
+			with: func(v *View) { stop(v); v.Policy.Sync.Strict = true; publish(v, syncOf(setOf(1, "b"))) },
+			want: []Action{StopServer{Fast: true}},
 		},
 		{
 			name: "the only voter of a set that may be empty", view: syncVoter(), rule: "stop.announce",
@@ -157,14 +171,16 @@ func stopRows() []row {
 		},
 		{
 			name: "the primary does not remove the standby in time", view: syncVoter(), rule: "stop.server",
-			with: func(v *View) { stop(v); v.StopAsked -= 2 * v.Policy.LoopWait }, want: []Action{StopServer{Fast: true}},
+			with: func(v *View) { stop(v); v.StopAsked -= 2 * v.Policy.LoopWait },
+			want: []Action{StopServer{Fast: true}},
 		},
 		{
 			name: "no wait for removal without a primary", view: syncVoter(), rule: "stop.server",
 			with: func(v *View) { stop(v); v.Store.Cluster.Leader = Leader{} }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a frozen voter does not wait for removal", view: frozenVoter(), rule: "stop.server", with: stop, want: []Action{StopServer{Fast: true}},
+			name: "a frozen voter does not wait for removal", view: frozenVoter(), rule: "stop.server", with: stop,
+			want: []Action{StopServer{Fast: true}},
 		},
 		{
 			name: "a standby listed in Patroni's fields", view: syncVoter(), rule: "stop.announce",
@@ -179,7 +195,8 @@ func stopRows() []row {
 			with: func(v *View) { stop(v); v.Store = Store{} }, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a directory of another system does not delay the shutdown", view: healthyStandby(), rule: "stop.server",
+			name: "a directory of another system does not delay the shutdown", view: healthyStandby(),
+			rule: "stop.server",
 			with: func(v *View) { stop(v); v.Local.SystemID = "7999" }, want: []Action{StopServer{Fast: true}},
 		},
 		{
@@ -187,20 +204,24 @@ func stopRows() []row {
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
-			name: "the key is released even within the margin, because the server is down", view: healthyLeader(), rule: "stop.release",
+			name: "the key is released even within the margin, because the server is down", view: healthyLeader(),
+			rule: "stop.release",
 			with: func(v *View) { down(v); v.Own.Sent = testNow - testTTL + testMargin/2 },
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
-			name: "an expired lease needs no release, so an unresponsive store causes no delay", view: healthyLeader(), rule: "stop.leave_lease",
+			name: "an expired lease needs no release, so an unresponsive store causes no delay", view: healthyLeader(),
+			rule: "stop.leave_lease",
 			with: func(v *View) { down(v); v.Own.Sent = testNow - testTTL }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "a store that does not accept the release does not delay the exit", view: healthyLeader(), rule: "stop.leave_lease",
+			name: "a store that does not accept the release does not delay the exit", view: healthyLeader(),
+			rule: "stop.leave_lease",
 			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow-time.Minute, testNow-ReleasePatience }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "the key is released even if the server stopped long before", view: healthyLeader(), rule: "stop.release",
+			name: "the key is released even if the server stopped long before", view: healthyLeader(),
+			rule: "stop.release",
 			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow, testNow-time.Minute },
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
@@ -228,29 +249,35 @@ func leaderLeaseRows() []row {
 	const why = "lease margin reached"
 	return []row{
 		{
-			name: "paused at the margin: the lease is dropped and the server keeps running (row H-181)", view: healthyLeader(),
-			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; late(v) }, want: []Action{ForgetLeader{}},
+			name: "paused at the margin: the lease is dropped and the server keeps running (row H-181)",
+			view: healthyLeader(),
+			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; late(v) },
+			want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "paused with the key expired: the server keeps running (row H-174)", view: healthyLeader(),
-			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", problem: true,
+			with: func(v *View) { v.Policy.Pause = true; late(v); vanished(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "paused with the key taken: the server keeps running (row H-057)", view: healthyLeader(),
-			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; taken(v) }, want: []Action{ForgetLeader{}},
+			rule: "lease.lost_in_pause", problem: true, with: func(v *View) { v.Policy.Pause = true; taken(v) },
+			want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "margin reached with the server down", view: healthyLeader(), rule: "lease.lost_server_down",
 			with: func(v *View) { v.Local.Server = ServerDown; late(v) }, want: []Action{ForgetLeader{}},
 		},
 		{
-			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", problem: true, with: taken, contains: "acquired by c",
-			want: []Action{Demote{Why: "leader key taken"}},
+			name: "taken by another member", view: healthyLeader(), rule: "lease.taken", problem: true, with: taken,
+			contains: "acquired by c",
+			want:     []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "taken under the same name with another lease (hazard 8)", view: healthyLeader(), rule: "lease.taken", problem: true,
-			with: func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 },
-			want: []Action{Demote{Why: "leader key taken"}},
+			name: "taken under the same name with another lease (hazard 8)", view: healthyLeader(), rule: "lease.taken",
+			problem: true,
+			with:    func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Leader.Lease = 95, 99 },
+			want:    []Action{Demote{Why: "leader key taken"}},
 		},
 		{
 			name: "an older snapshot with another leader proves nothing", view: healthyLeader(), rule: "leader.steady",
@@ -261,7 +288,8 @@ func leaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "the margin is reached to the nanosecond", view: healthyLeader(), rule: "lease.expiring", problem: true, with: late,
+			name: "the margin is reached to the nanosecond", view: healthyLeader(), rule: "lease.expiring",
+			problem: true, with: late,
 			want: []Action{Demote{Why: why}},
 		},
 		{
@@ -277,17 +305,22 @@ func leaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring", problem: true,
-			with: func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerSilent, RoleUnknown }, want: []Action{Demote{Why: why}},
+			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring",
+			problem: true,
+			with:    func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerSilent, RoleUnknown },
+			want:    []Action{Demote{Why: why}},
 		},
 		{
-			name: "the holder recreates its deleted key", view: healthyLeader(), rule: "lease.key_deleted", problem: true, with: vanished,
+			name: "the holder recreates its deleted key", view: healthyLeader(), rule: "lease.key_deleted",
+			problem: true, with: vanished,
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
-				Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev,
+				Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"),
+				StatusRevision: statusRev,
 			}}},
 		},
 		{
-			name: "a key recreated while the server starts keeps the timelines of its epoch", view: healthyLeader(), rule: "lease.key_deleted", problem: true,
+			name: "a key recreated while the server starts keeps the timelines of its epoch", view: healthyLeader(),
+			rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Local.Server, v.Local.Timeline = ServerStarting, 0
@@ -298,7 +331,8 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "a key is not recreated after another member has led", view: healthyLeader(), rule: "lease.taken", problem: true,
+			name: "a key is not recreated after another member has led", view: healthyLeader(), rule: "lease.taken",
+			problem: true,
 			with: func(v *View) {
 				vanished(v)
 				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ModRevision = "c", v.Own.Revision+1
@@ -306,7 +340,8 @@ func leaderLeaseRows() []row {
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
 		{
-			name: "a key recreated before the promotion keeps its reserved timeline", view: healthyLeader(), rule: "lease.key_deleted", problem: true,
+			name: "a key recreated before the promotion keeps its reserved timeline", view: healthyLeader(),
+			rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
 				vanished(v)
 				r := &v.Store.Cluster.LeaderEpoch
@@ -317,8 +352,9 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
-			name: "the key cannot be recreated without a lease", view: healthyLeader(), rule: "lease.key_deleted", problem: true,
-			with: func(v *View) { vanished(v); v.Lease = 0 }, wake: shortRetry,
+			name: "the key cannot be recreated without a lease", view: healthyLeader(), rule: "lease.key_deleted",
+			problem: true,
+			with:    func(v *View) { vanished(v); v.Lease = 0 }, wake: shortRetry,
 		},
 		{
 			name: "a key on this member's lease was handed over", view: healthyStandby(), rule: "lease.adopt",
@@ -328,11 +364,13 @@ func leaderLeaseRows() []row {
 			want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "observing the recreated key before the response does not demote", view: healthyLeader(), rule: "lease.adopt",
+			name: "observing the recreated key before the response does not demote", view: healthyLeader(),
+			rule: "lease.adopt",
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
-			name: "a key on this member's lease does not extend the deadline", view: healthyLeader(), rule: "lease.expiring", problem: true,
+			name: "a key on this member's lease does not extend the deadline", view: healthyLeader(),
+			rule: "lease.expiring", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; late(v) }, want: []Action{Demote{Why: why}},
 		},
 	}
@@ -359,28 +397,36 @@ func pauseRows() []row {
 	taken := PutBack{LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}
 	return []row{
 		{
-			name: "a primary left running by a Patroni of the same name stays the leader", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
+			name: "a primary left running by a Patroni of the same name stays the leader", view: testView("a"),
+			rule: "member.take_over_patroni", wake: shortRetry,
 			with: pause(ofPatroni), want: []Action{taken},
 		},
 		{
-			name: "a primary left by Patroni stays the leader if the pause has already ended", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
+			name: "a primary left by Patroni stays the leader if the pause has already ended", view: testView("a"),
+			rule: "member.take_over_patroni", wake: shortRetry,
 			with: ofPatroni, want: []Action{taken},
 		},
 		{
-			name: "a primary left by Patroni waits for a lease", view: testView("a"), rule: "member.take_over_patroni", wake: shortRetry,
+			name: "a primary left by Patroni waits for a lease", view: testView("a"), rule: "member.take_over_patroni",
+			wake: shortRetry,
 			with: func(v *View) { ofPatroni(v); v.Lease = 0 },
 		},
 		{
-			name: "a Patroni of the same name at another address may be alive", view: testView("a"), rule: "member.demote", problem: true,
-			with: func(v *View) { ofPatroni(v); v.Self.APIURL = "http://copy/patroni" }, want: []Action{Demote{Why: "another member leads"}},
+			name: "a Patroni of the same name at another address may be alive", view: testView("a"),
+			rule: "member.demote", problem: true,
+			with: func(v *View) { ofPatroni(v); v.Self.APIURL = "http://copy/patroni" },
+			want: []Action{Demote{Why: "another member leads"}},
 		},
 		{
-			name: "a primary of another system was not led by that Patroni", view: testView("a"), rule: "system.mismatch", problem: true,
-			with: func(v *View) { ofPatroni(v); v.Local.SystemID = "2" }, want: []Action{Demote{Why: "system identifier mismatch"}},
+			name: "a primary of another system was not led by that Patroni", view: testView("a"),
+			rule: "system.mismatch", problem: true,
+			with: func(v *View) { ofPatroni(v); v.Local.SystemID = "2" },
+			want: []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
-			name: "a key written by pgha is not taken over", view: testView("a"), rule: "pause.primary_without_key", problem: true,
-			with: pause(func(v *View) { primary(v); v.Store.Cluster.Leader.Lease = 99 }),
+			name: "a key written by pgha is not taken over", view: testView("a"), rule: "pause.primary_without_key",
+			problem: true,
+			with:    pause(func(v *View) { primary(v); v.Store.Cluster.Leader.Lease = 99 }),
 		},
 		{
 			name: "a running primary acquires a vacant key", view: vacant(), rule: "pause.take_free_key",
@@ -389,11 +435,13 @@ func pauseRows() []row {
 		},
 		{
 			// Seed 2305843013213714225: the history of the other member's timeline was never published.
-			name: "a primary does not acquire the key after another member has led", view: vacant(), rule: "pause.primary_without_key", problem: true,
+			name: "a primary does not acquire the key after another member has led", view: vacant(),
+			rule: "pause.primary_without_key", problem: true,
 			with: pause(primary),
 		},
 		{
-			name: "a server promoted manually without a leader acquires the key", view: vacant(), rule: "pause.take_free_key",
+			name: "a server promoted manually without a leader acquires the key", view: vacant(),
+			rule: "pause.take_free_key",
 			with: pause(func(v *View) {
 				primary(v)
 				v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2
@@ -402,20 +450,24 @@ func pauseRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 3 + ForeignTimelines, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "a manually promoted server does not acquire the key if the last leader may write", view: vacant(), rule: "pause.primary_without_key", problem: true, contains: "will be lost",
+			name: "a manually promoted server does not acquire the key if the last leader may write", view: vacant(),
+			rule: "pause.primary_without_key", problem: true, contains: "will be lost",
 			with: pause(func(v *View) { primary(v); v.Local.PromotedWithoutLeader, v.Local.Timeline = true, 2 }),
 		},
 		{
-			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(), rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, problem: true,
+			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(),
+			rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, problem: true,
 			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseGone = No }),
 		},
 		{
-			name: "a vacant key is not acquired for an unknown system", view: vacant(), rule: "pause.primary_without_key", problem: true,
+			name: "a vacant key is not acquired for an unknown system", view: vacant(),
+			rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Store.Cluster.Initialize = Initialize{} }),
 		},
 		{
 			// Seed 2305843009213696163: the other members were rewound to it when the pause ended.
-			name: "a primary on an old timeline does not acquire the key", view: vacant(), rule: "pause.primary_without_key", problem: true,
+			name: "a primary on an old timeline does not acquire the key", view: vacant(),
+			rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) {
 				primary(v)
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
@@ -423,7 +475,8 @@ func pauseRows() []row {
 		},
 		{
 			// Seed 2305843009643731534: the other leader's acknowledged commits would have been overwritten.
-			name: "a primary on an old timeline must become a standby even if it is the candidate", view: vacant(), rule: "pause.primary_without_key", problem: true,
+			name: "a primary on an old timeline must become a standby even if it is the candidate", view: vacant(),
+			rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) {
 				primary(v)
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
@@ -431,18 +484,23 @@ func pauseRows() []row {
 			}),
 		},
 		{
-			name: "the key of a leader that is down is released", view: healthyLeader(), rule: "pause.release", problem: true,
-			with: pause(func(v *View) { v.Local.Server = ServerDown }), want: []Action{ReleaseLeader{Why: "server down while paused"}},
+			name: "the key of a leader that is down is released", view: healthyLeader(), rule: "pause.release",
+			problem: true,
+			with:    pause(func(v *View) { v.Local.Server = ServerDown }),
+			want:    []Action{ReleaseLeader{Why: "server down while paused"}},
 		},
 		{
-			name: "a primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", problem: true, with: pause(primary),
+			name: "a primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key",
+			problem: true, with: pause(primary),
 		},
 		{
-			name: "an unresponsive primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", problem: true,
+			name: "an unresponsive primary without the key keeps running", view: healthyStandby(),
+			rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Local.Server = ServerSilent }),
 		},
 		{
-			name: "a starting primary without the key keeps running", view: healthyStandby(), rule: "pause.primary_without_key", problem: true,
+			name: "a starting primary without the key keeps running", view: healthyStandby(),
+			rule: "pause.primary_without_key", problem: true,
 			with: pause(func(v *View) { primary(v); v.Local.Server = ServerStarting }),
 		},
 		{name: "no member is elected", view: vacant(), rule: "pause.no_leader", problem: true, with: pause(nil)},
@@ -456,7 +514,8 @@ func pauseRows() []row {
 			with: pause(func(v *View) { v.Local.Server = ServerStarting }),
 		},
 		{
-			name: "the last leader's server acquires its key immediately", view: pausedAway(), rule: "pause.take_free_key", with: pause(nil), want: acquiredByA(),
+			name: "the last leader's server acquires its key immediately", view: pausedAway(),
+			rule: "pause.take_free_key", with: pause(nil), want: acquiredByA(),
 		},
 		{name: "a paused leader leads", view: healthyLeader(), rule: "leader.steady", with: pause(nil)},
 		{name: "a paused standby follows", view: healthyStandby(), rule: "member.steady", with: pause(nil)},

@@ -64,7 +64,8 @@ func cloneRows() []row {
 	return append(
 		rows,
 		row{
-			name: "not from a pod of another StatefulSet", view: downStandby(), rule: "member.clone", problem: true, with: pods("other-0"), contains: "same scope",
+			name: "not from a pod of another StatefulSet", view: downStandby(), rule: "member.clone", problem: true,
+			with: pods("other-0"), contains: "same scope",
 		},
 		row{
 			name: "reinit always uses a tagged replica", view: downStandby(), rule: "member.reinit_command", want: fromC,
@@ -75,7 +76,8 @@ func cloneRows() []row {
 			with: whole(func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 4, FromLeader: true}} }),
 		},
 		row{
-			name: "data that cannot be rewound is cloned from a tagged replica", view: downStandby(), rule: "member.down_diverged", problem: true, want: fromC,
+			name: "data that cannot be rewound is cloned from a tagged replica", view: downStandby(),
+			rule: "member.down_diverged", problem: true, want: fromC,
 			with: whole(func(v *View) { v.Local.Divergence, v.Local.DivergenceFor = DivergenceClone, leaderRev }),
 		},
 	)

@@ -34,14 +34,17 @@ func failoverRows() []row {
 	rows := []row{
 		{name: "an unresponsive leader steps down", view: hung(""), rule: "failover.stop_server", problem: true, want: clean, contains: "20s"},
 		{
-			name: "a leader in recovery steps down (row H-075)", view: hung(""), rule: "failover.stop_server", problem: true, want: immediate, with: starting,
+			name: "a leader in recovery steps down (row H-075)", view: hung(""), rule: "failover.stop_server",
+			problem: true, want: immediate, with: starting,
 		},
 		{
-			name: "a paused, unresponsive leader steps down", view: hung(""), rule: "failover.stop_server", problem: true, want: clean,
+			name: "a paused, unresponsive leader steps down", view: hung(""), rule: "failover.stop_server",
+			problem: true, want: clean,
 			with: func(v *View) { v.Policy.Pause = true },
 		},
 		{
-			name: "the operator accepts any lag of the candidate", view: hung(""), rule: "failover.stop_server", problem: true, want: clean,
+			name: "the operator accepts any lag of the candidate", view: hung(""), rule: "failover.stop_server",
+			problem: true, want: clean,
 			with: func(v *View) { v.Policy.MaximumLag = 1; setProbe(v, "b", func(p *Probe) { p.LSN = 50 }) },
 		},
 		{
@@ -49,35 +52,43 @@ func failoverRows() []row {
 			with: func(v *View) { v.Store.Cluster.Failover = FailoverRequest{Candidate: "a", ModRevision: leaderRev - 1} },
 		},
 		{
-			name: "the candidate is probed first", view: hung(""), rule: "failover.probe_candidate", problem: true, want: []Action{ProbePeers{}},
+			name: "the candidate is probed first", view: hung(""), rule: "failover.probe_candidate", problem: true,
+			want: []Action{ProbePeers{}},
 			with: func(v *View) { v.Probes = Probes{} },
 		},
 		{
-			name: "a response from before the request does not count", view: hung(""), rule: "failover.probe_candidate", problem: true, want: []Action{ProbePeers{}},
+			name: "a response from before the request does not count", view: hung(""), rule: "failover.probe_candidate",
+			problem: true, want: []Action{ProbePeers{}},
 			with: func(v *View) { v.Store.FailoverAt = testNow - 300*time.Millisecond },
 		},
 		{
-			name: "an unresponsive candidate is probed again", view: hung(""), rule: "failover.probe_candidate", problem: true,
-			with: func(v *View) { setProbe(v, "b", func(p *Probe) { *p = Probe{Name: "b"} }) },
+			name: "an unresponsive candidate is probed again", view: hung(""), rule: "failover.probe_candidate",
+			problem: true,
+			with:    func(v *View) { setProbe(v, "b", func(p *Probe) { *p = Probe{Name: "b"} }) },
 		},
 		{
-			name: "the voters decide in a synchronous cluster", view: hungSync(""), rule: "failover.keep_commits", problem: true,
-			want: []Action{NameCandidate{Leader: "a", Candidate: "b", Revision: 90}},
+			name: "the voters decide in a synchronous cluster", view: hungSync(""), rule: "failover.keep_commits",
+			problem: true,
+			want:    []Action{NameCandidate{Leader: "a", Candidate: "b", Revision: 90}},
 		},
 		{name: "the voters complete a switchover in a synchronous cluster", view: hungSync("a"), rule: "failover.stop_server", problem: true, want: clean},
 		{name: "a switchover waits for a server that may respond again", view: hung("a"), rule: "leader.unresponsive", problem: true},
 		{name: "a switchover waits for the end of a recovery", view: hung("a"), rule: "leader.starting", with: func(v *View) { starting(v); late(v) }},
 		{
-			name: "an unresponsive server is restarted on request", view: hung("a"), rule: "leader.restart_command", with: restart,
+			name: "an unresponsive server is restarted on request", view: hung("a"), rule: "leader.restart_command",
+			with: restart,
 			want: []Action{RestartServer{Command: 7}},
 		},
 		{
-			name: "an unresponsive server is restarted while paused", view: hung("a"), rule: "leader.restart_command", want: []Action{RestartServer{Command: 7}},
+			name: "an unresponsive server is restarted while paused", view: hung("a"), rule: "leader.restart_command",
+			want: []Action{RestartServer{Command: 7}},
 			with: func(v *View) { restart(v); v.Policy.Pause = true },
 		},
 		{
-			name: "an unresponsive standby is restarted on request", view: healthyStandby(), rule: "member.restart_command",
-			with: func(v *View) { restart(v); v.Local.Server = ServerSilent }, want: []Action{RestartServer{Command: 7}},
+			name: "an unresponsive standby is restarted on request", view: healthyStandby(),
+			rule: "member.restart_command",
+			with: func(v *View) { restart(v); v.Local.Server = ServerSilent },
+			want: []Action{RestartServer{Command: 7}},
 		},
 	}
 	return append(rows, failoverRefusedRows(late)...)
@@ -116,7 +127,8 @@ func failoverRefusedRows(late func(*View)) (rows []row) {
 			func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateStopped }) },
 		},
 	} {
-		rows = append(rows, row{name: r.name, view: r.view, with: r.with, rule: "failover.refused", want: refused(r.why), contains: r.why, problem: true})
+		rows = append(rows,
+			row{name: r.name, view: r.view, with: r.with, rule: "failover.refused", want: refused(r.why), contains: r.why, problem: true})
 	}
 	return rows
 }

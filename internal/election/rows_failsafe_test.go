@@ -37,7 +37,8 @@ func failsafeRows() []row {
 			want: []Action{AskPromises{Members: append(failsafeSet()[1:], FailsafeMember{"d", "http://d"})}},
 		},
 		{
-			name: "a refused round is retried", view: cutOff(), rule: "leader.failsafe", problem: true, contains: "last attempt failed: c", want: ask,
+			name: "a refused round is retried", view: cutOff(), rule: "leader.failsafe", problem: true,
+			contains: "last attempt failed: c", want: ask,
 			with: func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-time.Second, "c: it is frozen" },
 		},
 		{
@@ -56,7 +57,8 @@ func failsafeRows() []row {
 			v.Failsafe.DoneAt = v.Own.Promised
 		}),
 		no("a round is in progress", func(v *View) { v.Failsafe.Asking = true }),
-		no("a round failed recently", func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-500*time.Millisecond, "c" }),
+		no("a round failed recently",
+			func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-500*time.Millisecond, "c" }),
 		no("a renewal is only slightly late", func(v *View) { v.Own.Sent = testNow - 4*time.Second }),
 		no("a write that removes the set is in flight", func(v *View) { v.Failsafe.Opening = true }),
 		no("the set is kept with failsafe mode off while the lease relies on promises", func(v *View) {
@@ -72,7 +74,8 @@ func failsafeRows() []row {
 			v.Own.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
 		}),
 		{
-			name: "the set is removed when failsafe mode is off", view: cutOff(), rule: "leader.steady", with: func(v *View) { v.Policy.FailsafeMode = false },
+			name: "the set is removed when failsafe mode is off", view: cutOff(), rule: "leader.steady",
+			with: func(v *View) { v.Policy.FailsafeMode = false },
 			want: []Action{WriteFailsafe{}}, also: []RuleID{"reconcile.failsafe"},
 		},
 		{
@@ -80,7 +83,8 @@ func failsafeRows() []row {
 			with: func(v *View) { v.Store.Cluster.Failsafe, v.Store.Cluster.FailsafeRev = nil, 0 },
 			want: []Action{WriteFailsafe{Members: failsafeSet()}}, also: []RuleID{"reconcile.failsafe"},
 		},
-		no("a set observed before this leader epoch does not count", func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Revision = leaderRev-9, leaderRev-1 }),
+		no("a set observed before this leader epoch does not count",
+			func(v *View) { v.Store.Cluster.Leader.ModRevision, v.Store.Cluster.Revision = leaderRev-9, leaderRev-1 }),
 		{
 			name: "a member joined", view: healthyLeader(), rule: "leader.steady", also: []RuleID{"reconcile.failsafe"},
 			with: func(v *View) {
@@ -99,10 +103,12 @@ func failsafeRows() []row {
 		},
 		{
 			name: "the lease ends at the margin without promises", view: cutOff(), rule: "lease.expiring", problem: true,
-			with: func(v *View) { v.Own.Sent = testNow - 7*time.Second }, want: []Action{Demote{Why: "lease margin reached"}},
+			with: func(v *View) { v.Own.Sent = testNow - 7*time.Second },
+			want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{
-			name: "the store returns without the key while the promises hold", view: cutOff(), rule: "lease.key_deleted", problem: true,
+			name: "the store returns without the key while the promises hold", view: cutOff(),
+			rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
 				v.Own.Sent, v.Own.Promised = testNow-2*testTTL, testNow-time.Second
 				v.Store.Cluster.Leader = Leader{}
@@ -110,21 +116,28 @@ func failsafeRows() []row {
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}},
 		},
 		{
-			name: "not in the failsafe list, regardless of the configuration", view: vacant(), rule: "race.not_eligible", problem: true, contains: "failsafe",
+			name: "not in the failsafe list, regardless of the configuration", view: vacant(),
+			rule: "race.not_eligible", problem: true, contains: "failsafe",
 			with: func(v *View) { v.Store.Cluster.Failsafe = []FailsafeMember{{Name: "a"}, {Name: "c"}} },
 		},
 		outsider("a new member does not acquire a key that may be held by promises", "race.not_eligible", func(*View) {}),
-		outsider("a cloned machine does not inherit the token", "race.not_eligible", func(v *View) { v.Fencer.Revision = 0 }),
-		outsider("a fencer armed for an earlier leader epoch does not qualify", "race.not_eligible", func(v *View) { v.Fencer.Revision = leaderRev - 1 }),
+		outsider("a cloned machine does not inherit the token", "race.not_eligible",
+			func(v *View) { v.Fencer.Revision = 0 }),
+		outsider("a fencer armed for an earlier leader epoch does not qualify", "race.not_eligible",
+			func(v *View) { v.Fencer.Revision = leaderRev - 1 }),
 		outsider("the last leader acquires the key under a new name and address", "race.acquire", ledHere),
-		outsider("the last leader qualifies if its agent died before updating the fencer", "race.acquire", func(v *View) { ledHere(v); v.Fencer.Revision-- }),
-		outsider("the last leader does not qualify if a Patroni member may have led since", "race.not_eligible", func(v *View) {
-			ledHere(v)
-			v.Store.Cluster.Members[1].PghaVersion = ""
-		}),
-		outsider("the last leader does not qualify if another store reused the revision", "race.not_eligible", func(v *View) { ledHere(v); v.Fencer.Lease++ }),
+		outsider("the last leader qualifies if its agent died before updating the fencer", "race.acquire",
+			func(v *View) { ledHere(v); v.Fencer.Revision-- }),
+		outsider("the last leader does not qualify if a Patroni member may have led since", "race.not_eligible",
+			func(v *View) {
+				ledHere(v)
+				v.Store.Cluster.Members[1].PghaVersion = ""
+			}),
+		outsider("the last leader does not qualify if another store reused the revision", "race.not_eligible",
+			func(v *View) { ledHere(v); v.Fencer.Lease++ }),
 		outsider("the last leader shut down, and this member has all of its WAL", "race.acquire", shutDownAt(100)),
-		outsider("the last leader shut down, and this member lacks some of its WAL", "race.not_eligible", shutDownAt(101)),
+		outsider("the last leader shut down, and this member lacks some of its WAL", "race.not_eligible",
+			shutDownAt(101)),
 		outsider("a member that lacks WAL qualifies for a manual failover", "race.acquire", func(v *View) {
 			shutDownAt(101)(v)
 			v.Store.Cluster.Failover = FailoverRequest{Candidate: "b", ModRevision: 90}
@@ -209,7 +222,8 @@ func syncLeaderLeaseRows() []row {
 			v.Probes.DoneAt = testNow - 300*time.Millisecond
 		}), want: []Action{ProbePeers{}}},
 		{
-			name: "the last leader's data acquires the key and keeps the quorum configuration", view: syncVoter(), rule: "race.acquire", want: acquiredByB(),
+			name: "the last leader's data acquires the key and keeps the quorum configuration", view: syncVoter(),
+			rule: "race.acquire", want: acquiredByB(),
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -217,7 +231,8 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "the last leader's data restored from a snapshot does not acquire the key", view: syncVoter(), rule: "race.wait_votes", problem: true,
+			name: "the last leader's data restored from a snapshot does not acquire the key", view: syncVoter(),
+			rule: "race.wait_votes", problem: true,
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -225,14 +240,16 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "the winner's data kept streaming from an abandoned timeline (sim seed 4000231237)", view: syncVoter(), rule: "race.acquire",
+			name: "the winner's data kept streaming from an abandoned timeline (sim seed 4000231237)",
+			view: syncVoter(), rule: "race.acquire",
 			with: voter(func(v *View) {
 				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ParentTimeline, v.Store.Cluster.LeaderEpoch.NextTimeline = "b", 1, 4
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b")}})
 				v.Local.Timeline = 2
 			}),
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
-				Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 5, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev,
+				Epoch: 2, Holder: "b", ParentTimeline: 2, NextTimeline: 5, LSN: 100, Lease: leaseOf("b"),
+				StatusRevision: statusRev,
 			}}},
 		},
 		{
@@ -243,7 +260,8 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "a member with all WAL of a cleanly stopped leader", view: syncVoter(), rule: "race.acquire", with: voter(released(100)),
+			name: "a member with all WAL of a cleanly stopped leader", view: syncVoter(), rule: "race.acquire",
+			with: voter(released(100)),
 			want: by(wonSync()),
 		},
 		{name: "a member that lacks the final WAL", view: syncVoter(), rule: "race.wait_votes", problem: true, with: voter(released(101))},
@@ -253,15 +271,17 @@ func syncLeaderLeaseRows() []row {
 		},
 		{name: "failover by time with enough responses", view: syncVoter(), rule: "race.acquire", with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true }), want: by(wonSync())},
 		{
-			name: "failover by time with too few responses", view: syncVoter(), rule: "race.wait_votes", problem: true, contains: "1 of the 2",
+			name: "failover by time with too few responses", view: syncVoter(), rule: "race.wait_votes", problem: true,
+			contains: "1 of the 2",
 			with: voter(func(v *View) {
 				v.Policy.Sync.TimeOnly = true
 				setProbe(v, "c", func(p *Probe) { *p = Probe{Name: "c"} })
 			}),
 		},
 		{
-			name: "failover by time while the set is being established", view: syncVoter(), rule: "race.not_eligible", problem: true,
-			with: voter(func(v *View) { v.Policy.Sync.TimeOnly = true; publish(v, syncOf()) }),
+			name: "failover by time while the set is being established", view: syncVoter(), rule: "race.not_eligible",
+			problem: true,
+			with:    voter(func(v *View) { v.Policy.Sync.TimeOnly = true; publish(v, syncOf()) }),
 		},
 		{name: "a set written by Patroni with enough responses", view: syncVoter(), rule: "race.acquire", with: voter(patroni), want: by(nobody)},
 		{
@@ -271,23 +291,28 @@ func syncLeaderLeaseRows() []row {
 			}),
 		},
 		{
-			name: "a running primary that was not the last leader is demoted", view: syncVoter(), rule: "vacant.demote", problem: true,
-			with: voter(func(v *View) { v.Local.Role = RolePrimary }), want: []Action{Demote{Why: "primary without the leader key"}},
+			name: "a running primary that was not the last leader is demoted", view: syncVoter(), rule: "vacant.demote",
+			problem: true,
+			with:    voter(func(v *View) { v.Local.Role = RolePrimary }),
+			want:    []Action{Demote{Why: "primary without the leader key"}},
 		},
 		{
 			name: "the winner waits for the other voter", view: syncVoter(), rule: "leader.promote", with: took,
 			want: []Action{Promote{Sync: anyOf(1, "c")}},
 		},
 		{
-			name: "the winner waits until it reads its own sync key", view: syncVoter(), rule: "leader.wait_snapshot", wake: shortRetry,
+			name: "the winner waits until it reads its own sync key", view: syncVoter(), rule: "leader.wait_snapshot",
+			wake: shortRetry,
 			with: func(v *View) { took(v); v.Store.Cluster.Revision = 94 },
 		},
 		{
-			name: "mode on uses a priority-based setting", view: syncVoter(), rule: "leader.promote", with: func(v *View) { took(v); v.Policy.Sync.Mode = SyncOn },
+			name: "mode on uses a priority-based setting", view: syncVoter(), rule: "leader.promote",
+			with: func(v *View) { took(v); v.Policy.Sync.Mode = SyncOn },
 			want: []Action{Promote{Sync: SyncSetting{Wait: 1, Names: []string{"c"}}}},
 		},
 		{
-			name: "without a set commits wait for the running members", view: syncVoter(), rule: "leader.promote", want: []Action{Promote{Sync: anyOf(1, "a", "c")}},
+			name: "without a set commits wait for the running members", view: syncVoter(), rule: "leader.promote",
+			want: []Action{Promote{Sync: anyOf(1, "a", "c")}},
 			with: func(v *View) { took(v); publish(v, nobody) },
 		},
 		{
@@ -304,7 +329,8 @@ func syncLeaderLeaseRows() []row {
 			with: func(v *View) { took(v); publish(v, nobody); v.Store.Cluster.Members = v.Store.Cluster.Members[1:2] },
 		},
 		{
-			name: "a synchronous leader's server is down and the voters are running", view: syncLeader(), rule: "leader.crash_release", problem: true,
+			name: "a synchronous leader's server is down and the voters are running", view: syncLeader(),
+			rule: "leader.crash_release", problem: true,
 			with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{ReleaseLeader{Why: "server down"}},
 		},
 		{
@@ -316,7 +342,8 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{StartPrimary{}},
 		},
 		{
-			name: "no voter may lead", view: syncLeader(), rule: "leader.restart_in_place", want: []Action{StartPrimary{}},
+			name: "no voter may lead", view: syncLeader(), rule: "leader.restart_in_place",
+			want: []Action{StartPrimary{}},
 			with: func(v *View) {
 				v.Local.Server = ServerDown
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
@@ -324,7 +351,8 @@ func syncLeaderLeaseRows() []row {
 			},
 		},
 		{
-			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(), rule: "leader.start_as_standby", problem: true,
+			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(),
+			rule: "leader.start_as_standby", problem: true,
 			with: func(v *View) {
 				v.Local.Server = ServerDown
 				v.Store.Cluster.LeaderEpoch.NextTimeline = 2 // pg_control does not show the promotion yet
@@ -334,8 +362,10 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{StartStandby{}},
 		},
 		{
-			name: "a voter prepares the setting that it would need", view: syncVoter(), rule: "member.steady", also: []RuleID{"sync.prepare"},
-			with: func(v *View) { v.Local.Sync = LocalSync{Known: true} }, want: []Action{SetSync{Setting: anyOf(1, "c")}},
+			name: "a voter prepares the setting that it would need", view: syncVoter(), rule: "member.steady",
+			also: []RuleID{"sync.prepare"},
+			with: func(v *View) { v.Local.Sync = LocalSync{Known: true} },
+			want: []Action{SetSync{Setting: anyOf(1, "c")}},
 		},
 		{
 			name: "a voter that has the setting", view: syncVoter(), rule: "member.steady",
@@ -354,7 +384,8 @@ func syncSwitchoverRows() []row {
 	inherit := inheriting(1, "a", "b")
 	return []row{
 		{
-			name: "a voter receives the key with its own quorum configuration", view: requested(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "a voter receives the key with its own quorum configuration", view: requested(syncLeader(), "b"),
+			rule: "switchover.hand_over",
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a", "c")}},
 			}}},
@@ -372,19 +403,22 @@ func syncSwitchoverRows() []row {
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{Leader: "b"}}},
 		},
 		{
-			name: "a standby outside the set is refused", view: requested(syncLeader(), "c"), rule: "switchover.refused", problem: true, contains: "not a synchronous standby",
+			name: "a standby outside the set is refused", view: requested(syncLeader(), "c"),
+			rule: "switchover.refused", problem: true, contains: "not a synchronous standby",
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b"))) },
 			want: []Action{ClearFailover{Revision: 90, Why: "the cluster is synchronous, and c is not a synchronous standby"}},
 		},
 		{
-			name: "a manual failover may target a member outside the set", view: requested(syncLeader(), "c"), rule: "switchover.hand_over",
+			name: "a manual failover may target a member outside the set", view: requested(syncLeader(), "c"),
+			rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, syncOf(setOf(1, "b"))); v.Store.Cluster.Failover.Leader = "" },
 			want: []Action{HandOver{Candidate: "c", OfferRevision: 92, Sync: &SyncState{
 				Leader: "c", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("c"), Sets: []VoterSet{inheriting(1, "a", "c"), setOf(1, "a", "b")}},
 			}}},
 		},
 		{
-			name: "a handover is safe while the set is empty", view: requested(syncLeader(), "b"), rule: "switchover.hand_over",
+			name: "a handover is safe while the set is empty", view: requested(syncLeader(), "b"),
+			rule: "switchover.hand_over",
 			with: func(v *View) { publish(v, syncOf()) },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92, Sync: &SyncState{
 				Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inherit, setOf(1, "a")}},

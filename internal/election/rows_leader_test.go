@@ -8,24 +8,28 @@ import (
 func ownerRows() []row {
 	return []row{
 		{
-			name: "a leader waits for the first observation of its server", view: healthyLeader(), rule: "leader.unobserved",
+			name: "a leader waits for the first observation of its server", view: healthyLeader(),
+			rule: "leader.unobserved",
 			with: func(v *View) { v.Local = Local{} }, wake: time.Second,
 		},
 		{
-			name: "the directory is missing under the running server", view: healthyLeader(), rule: "leader.data_missing", problem: true,
+			name: "the directory is missing under the running server", view: healthyLeader(),
+			rule: "leader.data_missing", problem: true,
 			with: func(v *View) { v.Local.Data = DataEmpty }, want: []Action{Demote{Why: "data directory missing"}},
 		},
 		{
-			name: "the directory is missing and the server is down", view: healthyLeader(), rule: "leader.data_missing", problem: true,
-			with: func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown },
-			want: []Action{ReleaseLeader{Why: "data directory missing"}},
+			name: "the directory is missing and the server is down", view: healthyLeader(), rule: "leader.data_missing",
+			problem: true,
+			with:    func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown },
+			want:    []Action{ReleaseLeader{Why: "data directory missing"}},
 		},
 		{
 			name: "the fencer is unresponsive", view: healthyLeader(), rule: "leader.fencer_lost", problem: true,
 			with: func(v *View) { v.Fencer = Fencer{} },
 		},
 		{
-			name: "the postmaster has exited and other processes may remain", view: healthyLeader(), rule: "leader.wait_backends",
+			name: "the postmaster has exited and other processes may remain", view: healthyLeader(),
+			rule: "leader.wait_backends",
 			with: func(v *View) { v.Local.Server = ServerDying },
 		},
 		{
@@ -34,14 +38,16 @@ func ownerRows() []row {
 		},
 		{
 			name: "an operator's restart", view: healthyLeader(), rule: "leader.restart_command",
-			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
+			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 7}} },
+			want: []Action{RestartServer{Command: 7}},
 		},
 		{
 			name: "the winner of the race is promoted", view: healthyLeader(), rule: "leader.promote",
 			with: toBePromoted, want: []Action{Promote{}},
 		},
 		{
-			name: "a server is not promoted twice in one leader epoch (hazard 10)", view: healthyLeader(), rule: "leader.reserve", problem: true,
+			name: "a server is not promoted twice in one leader epoch (hazard 10)", view: healthyLeader(),
+			rule: "leader.reserve", problem: true,
 			with: func(v *View) { toBePromoted(v); v.Local.Timeline = v.Store.Cluster.LeaderEpoch.NextTimeline },
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
@@ -56,7 +62,8 @@ func ownerRows() []row {
 			want: []Action{Promote{}},
 		},
 		{
-			name: "repeated promotion failures release the key", view: healthyLeader(), rule: "leader.promote", problem: true,
+			name: "repeated promotion failures release the key", view: healthyLeader(), rule: "leader.promote",
+			problem: true,
 			with: func(v *View) {
 				toBePromoted(v)
 				r := failed(JobPromote, ClassOther, startAttempts, time.Second)
@@ -66,7 +73,8 @@ func ownerRows() []row {
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a refusal by pre_promote releases the key immediately", view: healthyLeader(), rule: "leader.promote", problem: true,
+			name: "a refusal by pre_promote releases the key immediately", view: healthyLeader(),
+			rule: "leader.promote", problem: true,
 			with: func(v *View) {
 				toBePromoted(v)
 				r := failed(JobPromote, ClassRefused, 1, time.Second)
@@ -96,11 +104,14 @@ func startRows() []row {
 	return []row{
 		{name: "a crashed primary is started in place", view: healthyLeader(), rule: "leader.restart_in_place", with: down(nil), want: []Action{StartPrimary{}}},
 		{
-			name: "H-072 a crashed primary with primary_start_timeout 0 releases the key", view: healthyLeader(), rule: "leader.crash_release_at_once",
-			with: down(func(v *View) { v.Policy.PrimaryStartTimeout = 0 }), want: []Action{ReleaseLeader{Why: "server down"}}, problem: true,
+			name: "H-072 a crashed primary with primary_start_timeout 0 releases the key", view: healthyLeader(),
+			rule: "leader.crash_release_at_once",
+			with: down(func(v *View) { v.Policy.PrimaryStartTimeout = 0 }),
+			want: []Action{ReleaseLeader{Why: "server down"}}, problem: true,
 		},
 		{
-			name: "H-072 primary_start_timeout 0 without another eligible member", view: healthyLeader(), rule: "leader.restart_in_place",
+			name: "H-072 primary_start_timeout 0 without another eligible member", view: healthyLeader(),
+			rule: "leader.restart_in_place",
 			with: down(func(v *View) {
 				v.Policy.PrimaryStartTimeout = 0
 				setMember(v, "b", func(m *Member) { m.State = StateStarting })
@@ -109,29 +120,36 @@ func startRows() []row {
 			want: []Action{StartPrimary{}},
 		},
 		{
-			name: "a start that was canceled three times is retried", view: healthyLeader(), rule: "leader.restart_in_place",
-			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassCanceled, 3, time.Second)} }), want: []Action{StartPrimary{}},
+			name: "a start that was canceled three times is retried", view: healthyLeader(),
+			rule: "leader.restart_in_place",
+			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassCanceled, 3, time.Second)} }),
+			want: []Action{StartPrimary{}},
 		},
 		{
-			name: "a standby that won the key and stopped is started as a standby", view: healthyLeader(), rule: "leader.start_as_standby",
+			name: "a standby that won the key and stopped is started as a standby", view: healthyLeader(),
+			rule: "leader.start_as_standby",
 			with: down(toBePromoted), want: []Action{StartStandby{}},
 		},
 		{
-			name: "a stopped server is not started for a second promotion", view: healthyLeader(), rule: "leader.reserve", problem: true,
+			name: "a stopped server is not started for a second promotion", view: healthyLeader(),
+			rule: "leader.reserve", problem: true,
 			with: down(func(v *View) { toBePromoted(v); v.Local.Timeline = v.Store.Cluster.LeaderEpoch.NextTimeline }),
 			want: []Action{ReleaseLeader{Why: "timeline 2, reserved for this leader, is already in use; a new election must reserve another"}},
 		},
 		{
-			name: "a server that fails to start releases the key", view: healthyLeader(), rule: "leader.start_failed", problem: true,
-			with: down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 3, time.Second)} }),
-			want: []Action{ReleaseLeader{Why: "server failed to start"}},
+			name: "a server that fails to start releases the key", view: healthyLeader(), rule: "leader.start_failed",
+			problem: true,
+			with:    down(func(v *View) { v.Results = []JobResult{failed(JobStart, ClassEnv, 3, time.Second)} }),
+			want:    []Action{ReleaseLeader{Why: "server failed to start"}},
 		},
 		{
-			name: "a slow recovery is stopped if another member is eligible", view: healthyLeader(), rule: "leader.start_timeout", problem: true,
+			name: "a slow recovery is stopped if another member is eligible", view: healthyLeader(),
+			rule: "leader.start_timeout", problem: true,
 			with: starting, want: []Action{StopServer{ReleaseAfter: true}},
 		},
 		{
-			name: "a slow recovery continues if no other member is eligible", view: healthyLeader(), rule: "leader.starting",
+			name: "a slow recovery continues if no other member is eligible", view: healthyLeader(),
+			rule: "leader.starting",
 			with: func(v *View) {
 				starting(v)
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
@@ -158,26 +176,33 @@ func switchoverRows() []row {
 	rows := []row{
 		{
 			name: "the local server is observed again first", view: requestSwitchover("b"), rule: "switchover.observe",
-			with: func(v *View) { v.Store.FailoverAt = testNow; v.Local.At = testNow - time.Millisecond }, wake: 50 * time.Millisecond,
+			with: func(v *View) { v.Store.FailoverAt = testNow; v.Local.At = testNow - time.Millisecond },
+			wake: 50 * time.Millisecond,
 		},
 		{
-			name: "waits for a candidate that has not had time to connect", view: requestSwitchover("b"), rule: "switchover.observe", wake: 50 * time.Millisecond,
+			name: "waits for a candidate that has not had time to connect", view: requestSwitchover("b"),
+			rule: "switchover.observe", wake: 50 * time.Millisecond,
 			with: func(v *View) { v.Local.Since, v.Local.Walsenders = testNow-time.Second, nil },
 		},
 		{
-			name: "scheduled for later", view: requestSwitchover("b"), rule: "switchover.scheduled", with: at(time.Hour), wake: time.Hour,
+			name: "scheduled for later", view: requestSwitchover("b"), rule: "switchover.scheduled",
+			with: at(time.Hour), wake: time.Hour,
 		},
 		{
-			name: "without a candidate the most advanced standby is named", view: requestSwitchover(""), rule: "switchover.choose_candidate",
-			with: func(v *View) { v.Local.Walsenders[0].LSN = 90 }, want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
+			name: "without a candidate the most advanced standby is named", view: requestSwitchover(""),
+			rule: "switchover.choose_candidate",
+			with: func(v *View) { v.Local.Walsenders[0].LSN = 90 },
+			want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
-			name: "without a candidate the higher priority is named among equals", view: requestSwitchover(""), rule: "switchover.choose_candidate",
+			name: "without a candidate the higher priority is named among equals", view: requestSwitchover(""),
+			rule: "switchover.choose_candidate",
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 }) },
 			want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
-			name: "without a candidate the first by name is named among equals", view: requestSwitchover(""), rule: "switchover.choose_candidate",
+			name: "without a candidate the first by name is named among equals", view: requestSwitchover(""),
+			rule: "switchover.choose_candidate",
 			with: func(v *View) { c := v.Store.Cluster.Members; c[1], c[2] = c[2], c[1] },
 			want: []Action{NameCandidate{Candidate: "b", Revision: 90}},
 		},
@@ -186,11 +211,14 @@ func switchoverRows() []row {
 			with: func(v *View) { offer(v, "b") }, want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
 		},
 		{
-			name: "a Patroni candidate receives the key by a release", view: requestSwitchover("b"), rule: "switchover.hand_over",
-			with: func(v *View) { setMember(v, "b", func(m *Member) { m.PghaVersion = "" }) }, want: []Action{HandOver{Candidate: "b"}},
+			name: "a Patroni candidate receives the key by a release", view: requestSwitchover("b"),
+			rule: "switchover.hand_over",
+			with: func(v *View) { setMember(v, "b", func(m *Member) { m.PghaVersion = "" }) },
+			want: []Action{HandOver{Candidate: "b"}},
 		},
 		{
-			name: "a Patroni candidate does not use the offer of an earlier pgha agent", view: requestSwitchover("b"), rule: "switchover.hand_over",
+			name: "a Patroni candidate does not use the offer of an earlier pgha agent", view: requestSwitchover("b"),
+			rule: "switchover.hand_over",
 			with: func(v *View) {
 				offer(v, "b")
 				setMember(v, "b", func(m *Member) { m.PghaVersion, m.Lease = "", 98 })
@@ -198,19 +226,23 @@ func switchoverRows() []row {
 		},
 		{
 			name: "a manual failover names no leader", view: requestSwitchover("b"), rule: "switchover.hand_over",
-			with: func(v *View) { v.Store.Cluster.Failover.Leader = ""; offer(v, "b") }, want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
+			with: func(v *View) { v.Store.Cluster.Failover.Leader = ""; offer(v, "b") },
+			want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
 		},
 		{name: "the candidate has not offered yet", view: requestSwitchover("b"), rule: "switchover.wait_offer"},
 		{
-			name: "an offer for an older key does not count (hazard 16)", view: requestSwitchover("b"), rule: "switchover.wait_offer",
+			name: "an offer for an older key does not count (hazard 16)", view: requestSwitchover("b"),
+			rule: "switchover.wait_offer",
 			with: func(v *View) { offer(v, "b"); v.Store.Cluster.Offers[0].For = leaderRev - 1 },
 		},
 		{
-			name: "an offer for a lease other than the member key's does not count (hazard 16)", view: requestSwitchover("b"), rule: "switchover.wait_offer",
+			name: "an offer for a lease other than the member key's does not count (hazard 16)",
+			view: requestSwitchover("b"), rule: "switchover.wait_offer",
 			with: func(v *View) { offer(v, "b"); v.Store.Cluster.Offers[0].Lease = 99 },
 		},
 		{
-			name: "the offer timeout of a scheduled switchover starts when it is due", view: requestSwitchover("b"), rule: "switchover.wait_offer",
+			name: "the offer timeout of a scheduled switchover starts when it is due", view: requestSwitchover("b"),
+			rule: "switchover.wait_offer",
 			with: func(v *View) { at(-switchoverTimeout / 2)(v); v.Store.FailoverAt = testNow - time.Hour },
 		},
 	}
@@ -238,7 +270,8 @@ func switchoverRows() []row {
 		{"the candidate never offered its lease", "b", "b did not offer to take over within 10s", func(v *View) { v.Store.FailoverAt = testNow - 11*time.Second }},
 	} {
 		rows = append(rows, row{
-			name: r.name, view: requestSwitchover(r.candidate), with: r.with, rule: "switchover.refused", want: refused(r.why), contains: r.why, problem: true,
+			name: r.name, view: requestSwitchover(r.candidate), with: r.with, rule: "switchover.refused",
+			want: refused(r.why), contains: r.why, problem: true,
 		})
 	}
 	return rows
@@ -249,14 +282,19 @@ func reconcileRows() []row {
 		return row{name: name, view: healthyLeader(), rule: "leader.steady", with: with, also: []RuleID{id}, want: want}
 	}
 	return []row{
-		leads("reconcile.config", "a new configuration is applied", func(v *View) { v.Local.ConfigRev = 7 }, ApplyConfig{}),
+		leads("reconcile.config", "a new configuration is applied", func(v *View) { v.Local.ConfigRev = 7 },
+			ApplyConfig{}),
 		{
-			name: "a standby applies a new configuration as well", view: healthyStandby(), rule: "member.steady", also: []RuleID{"reconcile.config"},
+			name: "a standby applies a new configuration as well", view: healthyStandby(), rule: "member.steady",
+			also: []RuleID{"reconcile.config"},
 			with: func(v *View) { v.Local.ConfigRev = 7 }, want: []Action{ApplyConfig{}},
 		},
-		leads("reconcile.initialize", "a lost initialize key is repaired", func(v *View) { v.Store.Cluster.Initialize = Initialize{State: BootstrapNever} }, WriteInitialize{}),
-		leads("reconcile.restore_config", "a lost configuration is written back", func(v *View) { v.Store.Cluster.ConfigRev = 0 }, RestoreConfig{}),
-		leads("reconcile.slots", "a missing slot is created", func(v *View) { v.Local.Slots = v.Local.Slots[:1] }, makeSlots("c")),
+		leads("reconcile.initialize", "a lost initialize key is repaired",
+			func(v *View) { v.Store.Cluster.Initialize = Initialize{State: BootstrapNever} }, WriteInitialize{}),
+		leads("reconcile.restore_config", "a lost configuration is written back",
+			func(v *View) { v.Store.Cluster.ConfigRev = 0 }, RestoreConfig{}),
+		leads("reconcile.slots", "a missing slot is created", func(v *View) { v.Local.Slots = v.Local.Slots[:1] },
+			makeSlots("c")),
 		leads("reconcile.slots", "a cascaded member needs no slot on the leader", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.Tags.ReplicateFrom = "b" })
 		}, SetSlots{SlotChanges{Drop: []string{"c"}}}),
@@ -264,7 +302,8 @@ func reconcileRows() []row {
 			setMember(v, "c", func(m *Member) { m.Tags.NoStream = true })
 		}, SetSlots{SlotChanges{Drop: []string{"c"}}}),
 		{
-			name: "a member whose upstream is absent gets a slot on the leader (row H-096)", view: healthyLeader(), rule: "leader.steady",
+			name: "a member whose upstream is absent gets a slot on the leader (row H-096)", view: healthyLeader(),
+			rule: "leader.steady",
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.ReplicateFrom = "x" }) },
 		},
 		{
@@ -275,13 +314,16 @@ func reconcileRows() []row {
 			name: "slots that could not be read are left untouched", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { v.Local.Slots, v.Local.SlotsKnown = nil, false },
 		},
-		leads("reconcile.logical_slots", "a configured logical slot is created", func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{cdc}}),
+		leads("reconcile.logical_slots", "a configured logical slot is created",
+			func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{cdc}}),
 		{
-			name: "a logical slot that the last leader had is not recreated", view: healthyLeader(), rule: "leader.steady",
+			name: "a logical slot that the last leader had is not recreated", view: healthyLeader(),
+			rule: "leader.steady",
 			with: func(v *View) { v.Policy.Slots.Permanent, v.Local.SlotsMissed = []WantedSlot{cdc}, []string{"cdc"} },
 		},
 		{
-			name: "a standby retains WAL for the other members", view: healthyStandby(), rule: "member.steady", also: []RuleID{"reconcile.slots"},
+			name: "a standby retains WAL for the other members", view: healthyStandby(), rule: "member.steady",
+			also: []RuleID{"reconcile.slots"},
 			with: func(v *View) { v.Local.SlotsKnown, v.Policy.Slots.KeepFor = true, time.Minute },
 			want: []Action{SetSlots{SlotChanges{Make: []WantedSlot{{Name: "a", Reached: 100}, {Name: "c", Reached: 100}}}}},
 		},
@@ -292,12 +334,14 @@ func reconcileRows() []row {
 				v.Local.SlotsMovedAt = testNow - time.Second
 			},
 		},
-		leads("reconcile.status", "a position that moved is published", func(v *View) { v.Local.LSN = 200 }, WriteStatus{Optime: 200}),
+		leads("reconcile.status", "a position that moved is published", func(v *View) { v.Local.LSN = 200 },
+			WriteStatus{Optime: 200}),
 		{
 			name: "a position is published at most once per loop_wait", view: healthyLeader(), rule: "leader.steady",
 			with: func(v *View) { v.Local.LSN = 200; v.Store.StatusAt = testNow - 2*time.Second },
 		},
-		leads("reconcile.history", "the history of a new timeline is published", func(v *View) { v.Local.Timeline = 2 }, WriteHistory{}),
+		leads("reconcile.history", "the history of a new timeline is published", func(v *View) { v.Local.Timeline = 2 },
+			WriteHistory{}),
 		leads("reconcile.history", "a history left over on timeline one is emptied (row D-71)", func(v *View) {
 			v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
 		}, WriteHistory{}),
@@ -308,12 +352,14 @@ func reconcileRows() []row {
 				v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}, {Timeline: 2}}, true
 			},
 		},
-		leads("reconcile.checkpoint", "a checkpoint follows a promotion", func(v *View) { v.Local.PromotedCheckpoint = No }, CheckpointNow{}),
+		leads("reconcile.checkpoint", "a checkpoint follows a promotion",
+			func(v *View) { v.Local.PromotedCheckpoint = No }, CheckpointNow{}),
 		leads("reconcile.failover_done", "a fulfilled request is cleared rather than refused", func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{Leader: "c", Candidate: "a", ModRevision: leaderRev - 1}
 		}, ClearFailover{Revision: leaderRev - 1, Why: "done"}),
-		leads("reconcile.failover_done", "a fulfilled request to a Patroni leader without a candidate is cleared", func(v *View) {
-			v.Store.Cluster.Failover = FailoverRequest{Leader: "c", ModRevision: leaderRev - 1}
-		}, ClearFailover{Revision: leaderRev - 1, Why: "done"}),
+		leads("reconcile.failover_done", "a fulfilled request to a Patroni leader without a candidate is cleared",
+			func(v *View) {
+				v.Store.Cluster.Failover = FailoverRequest{Leader: "c", ModRevision: leaderRev - 1}
+			}, ClearFailover{Revision: leaderRev - 1, Why: "done"}),
 	}
 }

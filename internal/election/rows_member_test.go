@@ -21,20 +21,24 @@ func memberDataRows() []row {
 	return []row{
 		{name: "a primary while another member leads", view: healthyStandby(), rule: "member.demote", problem: true, with: primary, want: demote},
 		{
-			name: "an unresponsive primary while another member leads", view: healthyStandby(), rule: "member.demote", problem: true, want: demote,
+			name: "an unresponsive primary while another member leads", view: healthyStandby(), rule: "member.demote",
+			problem: true, want: demote,
 			with: func(v *View) { primary(v); v.Local.Server = ServerSilent },
 		},
 		{
-			name: "a starting primary while another member leads", view: healthyStandby(), rule: "member.demote", problem: true, want: demote,
+			name: "a starting primary while another member leads", view: healthyStandby(), rule: "member.demote",
+			problem: true, want: demote,
 			with: func(v *View) { primary(v); v.Local.Server = ServerStarting },
 		},
 		{
-			name: "an unowned key with this member's name allows only reads", view: downStandby(), rule: "member.unowned_leader_key", problem: true,
+			name: "an unowned key with this member's name allows only reads", view: downStandby(),
+			rule: "member.unowned_leader_key", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99} },
 			want: []Action{StartStandby{}},
 		},
 		{
-			name: "an unowned key with this member's name demotes a primary (hazard 8)", view: healthyStandby(), rule: "member.demote", problem: true,
+			name: "an unowned key with this member's name demotes a primary (hazard 8)", view: healthyStandby(),
+			rule: "member.demote", problem: true,
 			with: func(v *View) {
 				primary(v)
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99}
@@ -42,12 +46,15 @@ func memberDataRows() []row {
 			want: demote,
 		},
 		{
-			name: "an unreadable directory is left untouched", view: downStandby(), rule: "member.data_unreadable", problem: true,
-			with: func(v *View) { v.Local.Data, v.Local.DataDetail = DataUnreadable, "permission denied" }, contains: "permission denied",
+			name: "an unreadable directory is left untouched", view: downStandby(), rule: "member.data_unreadable",
+			problem:  true,
+			with:     func(v *View) { v.Local.Data, v.Local.DataDetail = DataUnreadable, "permission denied" },
+			contains: "permission denied",
 		},
 		{
-			name: "a directory with foreign files is left untouched", view: downStandby(), rule: "member.data_foreign", problem: true,
-			with: func(v *View) { v.Local.Data = DataForeign },
+			name: "a directory with foreign files is left untouched", view: downStandby(), rule: "member.data_foreign",
+			problem: true,
+			with:    func(v *View) { v.Local.Data = DataForeign },
 		},
 		{name: "an empty directory is filled", view: downStandby(), rule: "member.clone", with: empty(nil), want: []Action{cloneOf("a")}},
 		{
@@ -56,11 +63,13 @@ func memberDataRows() []row {
 			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Partial: true}}, contains: "unfinished",
 		},
 		{
-			name: "an empty directory is filled from the member named by replicatefrom", view: downStandby(), rule: "member.clone",
+			name: "an empty directory is filled from the member named by replicatefrom", view: downStandby(),
+			rule: "member.clone",
 			with: empty(func(v *View) { v.Self.Tags.ReplicateFrom = "c" }), want: []Action{cloneOf("c")},
 		},
 		{
-			name: "an empty directory is cloned from the leader if the replicatefrom member is down", view: downStandby(), rule: "member.clone",
+			name: "an empty directory is cloned from the leader if the replicatefrom member is down",
+			view: downStandby(), rule: "member.clone",
 			with: empty(func(v *View) {
 				v.Self.Tags.ReplicateFrom = "c"
 				setMember(v, "c", func(m *Member) { m.State = StateStopped })
@@ -81,18 +90,22 @@ func memberDataRows() []row {
 		},
 		{
 			name: "no clone from a leader without an address", view: downStandby(), rule: "member.clone",
-			with: empty(func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) }), contains: "no member is available to clone from",
+			with:     empty(func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) }),
+			contains: "no member is available to clone from",
 		},
 		{
 			name: "a failed clone is retried later", view: downStandby(), rule: "member.clone", problem: true,
-			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, time.Second)} }), wake: 3 * time.Second,
+			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, time.Second)} }),
+			wake: 3 * time.Second,
 		},
 		{
 			name: "a failed clone is retried after the backoff", view: downStandby(), rule: "member.clone",
-			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, 4*time.Second)} }), want: []Action{cloneOf("a")},
+			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, 4*time.Second)} }),
+			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a paused member does not fill its directory (row H-009)", view: downStandby(), rule: "member.pause_down",
+			name: "a paused member does not fill its directory (row H-009)", view: downStandby(),
+			rule: "member.pause_down",
 			with: empty(func(v *View) { v.Policy.Pause = true }),
 		},
 	}
@@ -118,7 +131,8 @@ func memberDownRows() []row {
 			v.Policy.Pause, v.Commands = true, []Command{{Kind: CommandRestart, ID: 1}}
 		}},
 		{
-			name: "paused, a leader that handed over restarts as a standby", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
+			name: "paused, a leader that handed over restarts as a standby", view: downStandby(),
+			rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
 			with: func(v *View) {
 				v.Policy.Pause = true
 				v.Local.Signal, v.Local.CleanShutdown = false, Yes
@@ -138,11 +152,13 @@ func memberDownRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "reinit of a standby that never started", view: healthyStandby(), rule: "member.reinit_command", want: []Action{cloneOf("a")},
+			name: "reinit of a standby that never started", view: healthyStandby(), rule: "member.reinit_command",
+			want: []Action{cloneOf("a")},
 			with: func(v *View) { reinit(v); v.Local.Server, v.Local.Role = ServerStarting, RoleUnknown },
 		},
 		{
-			name: "reinit waits until the running server is known not to be a primary", view: healthyStandby(), rule: "member.wait_server",
+			name: "reinit waits until the running server is known not to be a primary", view: healthyStandby(),
+			rule: "member.wait_server",
 			with: func(v *View) { reinit(v); v.Local.Role, v.Local.Signal = RoleUnknown, false },
 		},
 		{
@@ -155,33 +171,40 @@ func memberDownRows() []row {
 			want: []Action{Clone{Source: "a", ConnURL: urlOf("a"), Upstream: "c", UpstreamConnURL: urlOf("c")}},
 		},
 		{
-			name: "reinit is refused while the leader is not ready", view: downStandby(), rule: "member.reinit_command", problem: true,
-			with: func(v *View) { reinit(v); setMember(v, "a", func(m *Member) { m.Role = "replica" }) },
-			want: []Action{RefuseCommand{Command: 4, Why: "the leader is not ready"}},
+			name: "reinit is refused while the leader is not ready", view: downStandby(), rule: "member.reinit_command",
+			problem: true,
+			with:    func(v *View) { reinit(v); setMember(v, "a", func(m *Member) { m.Role = "replica" }) },
+			want:    []Action{RefuseCommand{Command: 4, Why: "the leader is not ready"}},
 		},
 		{
-			name: "reinit from another system is refused", view: downStandby(), rule: "member.reinit_command", problem: true,
-			with: func(v *View) { reinit(v); diverged(DivergenceWrongOwner)(v) },
-			want: []Action{RefuseCommand{Command: 4, Why: "the leader has a different system identifier"}},
+			name: "reinit from another system is refused", view: downStandby(), rule: "member.reinit_command",
+			problem: true,
+			with:    func(v *View) { reinit(v); diverged(DivergenceWrongOwner)(v) },
+			want:    []Action{RefuseCommand{Command: 4, Why: "the leader has a different system identifier"}},
 		},
 		{
-			name: "a directory that PostgreSQL cannot start from is replaced", view: downStandby(), rule: "member.start_bad_data", problem: true,
+			name: "a directory that PostgreSQL cannot start from is replaced", view: downStandby(),
+			rule: "member.start_bad_data", problem: true,
 			with: badData, want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a directory that was never compared with the leader's is not replaced yet", view: downStandby(), rule: "member.compare", problem: true,
+			name: "a directory that was never compared with the leader's is not replaced yet", view: downStandby(),
+			rule: "member.compare", problem: true,
 			with: uncompared(startAttempts - 1), wake: time.Second,
 		},
 		{
-			name: "a directory that cannot be compared is replaced", view: downStandby(), rule: "member.start_bad_data", problem: true,
-			with: uncompared(startAttempts), want: []Action{cloneOf("a")},
+			name: "a directory that cannot be compared is replaced", view: downStandby(), rule: "member.start_bad_data",
+			problem: true,
+			with:    uncompared(startAttempts), want: []Action{cloneOf("a")},
 		},
 		{
-			name: "diverged data that fails to start is rewound", view: downStandby(), rule: "member.down_diverged", problem: true,
-			with: func(v *View) { badData(v); diverged(DivergenceRewind)(v) }, want: rewind,
+			name: "diverged data that fails to start is rewound", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
+			with:    func(v *View) { badData(v); diverged(DivergenceRewind)(v) }, want: rewind,
 		},
 		{
-			name: "a directory is not replaced by another system's", view: downStandby(), rule: "member.down_diverged", problem: true,
+			name: "a directory is not replaced by another system's", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
 			with: func(v *View) {
 				badData(v)
 				diverged(DivergenceWrongOwner)(v)
@@ -189,21 +212,26 @@ func memberDownRows() []row {
 			}, contains: "different system identifier", wake: compareInterval,
 		},
 		{
-			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged", problem: true,
-			with: diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
+			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
+			with:    diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
 		},
 		{
-			name: "a directory is not replaced because a port is taken", view: downStandby(), rule: "member.start", problem: true,
-			with: func(v *View) { known(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 9, time.Second)} }, wake: 59 * time.Second,
+			name: "a directory is not replaced because a port is taken", view: downStandby(), rule: "member.start",
+			problem: true,
+			with:    func(v *View) { known(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 9, time.Second)} },
+			wake:    59 * time.Second,
 		},
 		{
-			name: "a directory is not replaced while the leader is not ready", view: downStandby(), rule: "member.start_bad_data", problem: true,
+			name: "a directory is not replaced while the leader is not ready", view: downStandby(),
+			rule: "member.start_bad_data", problem: true,
 			with: func(v *View) { badData(v); setMember(v, "a", func(m *Member) { m.State = StateStarting }) },
 		},
 		{name: "a diverged server is rewound", view: downStandby(), rule: "member.down_diverged", problem: true, with: diverged(DivergenceRewind), want: rewind},
 		{
 			name: "a comparison with an older leader key does not count", view: downStandby(), rule: "member.compare",
-			with: func(v *View) { diverged(DivergenceRewind)(v); v.Local.DivergenceFor-- }, want: []Action{CompareHistory{Leader: "a"}},
+			with: func(v *View) { diverged(DivergenceRewind)(v); v.Local.DivergenceFor-- },
+			want: []Action{CompareHistory{Leader: "a"}},
 		},
 		{
 			name: "no rewind before the leader is ready", view: downStandby(), rule: "member.down_diverged",
@@ -213,7 +241,8 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "store failures do not count against a rewind", view: downStandby(), rule: "member.down_diverged", problem: true,
+			name: "store failures do not count against a rewind", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassStore, 9, 4*time.Second)}
@@ -221,21 +250,24 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "the backoff after store failures is short", view: downStandby(), rule: "member.down_diverged", problem: true, wake: 3 * time.Second,
+			name: "the backoff after store failures is short", view: downStandby(), rule: "member.down_diverged",
+			problem: true, wake: 3 * time.Second,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassStore, 9, time.Second)}
 			},
 		},
 		{
-			name: "a rewind that failed is tried again later", view: downStandby(), rule: "member.down_diverged", problem: true, wake: 500 * time.Millisecond,
+			name: "a rewind that failed is tried again later", view: downStandby(), rule: "member.down_diverged",
+			problem: true, wake: 500 * time.Millisecond,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassPeer, 1, 500*time.Millisecond)}
 			},
 		},
 		{
-			name: "two failed rewinds fall back to a clone", view: downStandby(), rule: "member.down_diverged", problem: true,
+			name: "two failed rewinds fall back to a clone", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassData, 2, time.Second)}
@@ -243,7 +275,8 @@ func memberDownRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "a rewind waits for the leader's first checkpoint", view: downStandby(), rule: "member.down_diverged", problem: true, wake: 14 * time.Minute,
+			name: "a rewind waits for the leader's first checkpoint", view: downStandby(), rule: "member.down_diverged",
+			problem: true, wake: 14 * time.Minute,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - time.Minute
@@ -251,7 +284,8 @@ func memberDownRows() []row {
 			},
 		},
 		{
-			name: "the wait for the leader's checkpoint is bounded", view: downStandby(), rule: "member.down_diverged", problem: true,
+			name: "the wait for the leader's checkpoint is bounded", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - checkpointTimeout
@@ -260,7 +294,8 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "a rewind that lacks a privilege falls back to a clone", view: downStandby(), rule: "member.down_diverged", problem: true,
+			name: "a rewind that lacks a privilege falls back to a clone", view: downStandby(),
+			rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassRefused, 2, time.Second)}
@@ -268,7 +303,8 @@ func memberDownRows() []row {
 			want: []Action{cloneOf("a")},
 		},
 		{
-			name: "an unreachable source is retried because a clone would need it too", view: downStandby(), rule: "member.down_diverged", problem: true,
+			name: "an unreachable source is retried because a clone would need it too", view: downStandby(),
+			rule: "member.down_diverged", problem: true,
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Results = []JobResult{failed(JobRewind, ClassPeer, 9, time.Minute)}
@@ -276,20 +312,25 @@ func memberDownRows() []row {
 			want: rewind,
 		},
 		{
-			name: "without pg_rewind the data is cloned", view: downStandby(), rule: "member.down_diverged", problem: true,
-			with: func(v *View) { diverged(DivergenceRewind)(v); v.Policy.UseRewind = false }, want: []Action{cloneOf("a")},
+			name: "without pg_rewind the data is cloned", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
+			with:    func(v *View) { diverged(DivergenceRewind)(v); v.Policy.UseRewind = false },
+			want:    []Action{cloneOf("a")},
 		},
 		{
-			name: "data that cannot be rewound is cloned", view: downStandby(), rule: "member.down_diverged", problem: true,
-			with: diverged(DivergenceClone), want: []Action{cloneOf("a")},
+			name: "data that cannot be rewound is cloned", view: downStandby(), rule: "member.down_diverged",
+			problem: true,
+			with:    diverged(DivergenceClone), want: []Action{cloneOf("a")},
 		},
 		{name: "a server that is down is compared with the leader first", view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}}},
 		{
 			name: "a standby starts while the leader is being promoted", view: downStandby(), rule: "member.compare",
-			with: func(v *View) { setMember(v, "a", func(m *Member) { m.Role = "replica" }) }, want: []Action{StartStandby{}},
+			with: func(v *View) { setMember(v, "a", func(m *Member) { m.Role = "replica" }) },
+			want: []Action{StartStandby{}},
 		},
 		{
-			name: "a former primary waits while the leader is being promoted", view: downStandby(), rule: "member.compare",
+			name: "a former primary waits while the leader is being promoted", view: downStandby(),
+			rule: "member.compare",
 			with: func(v *View) {
 				v.Local.Signal = false
 				setMember(v, "a", func(m *Member) { m.Role = "replica" })
@@ -300,7 +341,8 @@ func memberDownRows() []row {
 			with: func(v *View) { v.Results = []JobResult{failed(JobCompare, ClassPeer, 1, 0)} }, wake: time.Second,
 		},
 		{
-			name: "failing comparisons do not keep the server down indefinitely", view: downStandby(), rule: "member.start",
+			name: "failing comparisons do not keep the server down indefinitely", view: downStandby(),
+			rule: "member.start",
 			with: func(v *View) { v.Results = []JobResult{failed(JobCompare, ClassPeer, 3, 0)} }, want: start,
 		},
 		{name: "a server that can stream is started", view: downStandby(), rule: "member.start", with: known, want: start},
@@ -328,25 +370,30 @@ func memberRunningRows() []row {
 	offers := []Action{OfferLease{For: leaderRev}}
 	return []row{
 		{
-			name: "starting", view: healthyStandby(), rule: "member.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second,
+			name: "starting", view: healthyStandby(), rule: "member.wait_server",
+			with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second,
 		},
 		{
-			name: "a manually written leader key is deleted", view: healthyStandby(), rule: "store.key_without_lease", problem: true,
-			with: func(v *View) { v.Store.Cluster.Leader.Lease = 0 }, want: []Action{DeleteStrayKey{Name: "a", Revision: leaderRev}},
+			name: "a manually written leader key is deleted", view: healthyStandby(), rule: "store.key_without_lease",
+			problem: true,
+			with:    func(v *View) { v.Store.Cluster.Leader.Lease = 0 },
+			want:    []Action{DeleteStrayKey{Name: "a", Revision: leaderRev}},
 		},
 		{
 			name: "a manually written leader key is kept while paused", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Store.Cluster.Leader.Lease, v.Policy.Pause = 0, true },
 		},
 		{
-			name: "a leader without an address leaves a standby without an upstream", view: healthyStandby(), rule: "member.unfollow", want: []Action{Follow{}},
+			name: "a leader without an address leaves a standby without an upstream", view: healthyStandby(),
+			rule: "member.unfollow", want: []Action{Follow{}},
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
 			},
 		},
 		{
-			name: "an uncompared former leader is not used as a cascading upstream", view: healthyStandby(), rule: "member.follow", want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
+			name: "an uncompared former leader is not used as a cascading upstream", view: healthyStandby(),
+			rule: "member.follow", want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Self.Tags.ReplicateFrom, v.Store.PreviousLeader = "a", "a"
@@ -354,7 +401,8 @@ func memberRunningRows() []row {
 			},
 		},
 		{
-			name: "a former leader that follows the new one is a valid upstream", view: healthyStandby(), rule: "member.steady",
+			name: "a former leader that follows the new one is a valid upstream", view: healthyStandby(),
+			rule: "member.steady",
 			with: func(v *View) {
 				v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: leaderRev + 40, Lease: leaseOf("c")}
 				v.Self.Tags.ReplicateFrom, v.Store.PreviousLeader = "a", "a"
@@ -362,26 +410,31 @@ func memberRunningRows() []row {
 			},
 		},
 		{
-			name: "a new configuration is applied to a server that fails to finish starting", view: healthyStandby(), rule: "member.wait_server",
+			name: "a new configuration is applied to a server that fails to finish starting", view: healthyStandby(),
+			rule: "member.wait_server",
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.ConfigRev = ServerStarting, RoleUnknown, 7 },
 			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
-			name: "a new configuration is applied to an unresponsive server", view: healthyStandby(), rule: "member.wait_server",
-			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerSilent, 7 }, want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
+			name: "a new configuration is applied to an unresponsive server", view: healthyStandby(),
+			rule: "member.wait_server",
+			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerSilent, 7 },
+			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
 			name: "a dying server is not reloaded", view: healthyStandby(), rule: "member.wait_server",
 			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerDying, 7 },
 		},
 		{
-			name: "a pending restart is performed if the server accepts no connections", view: healthyStandby(), rule: "member.restart_unready",
+			name: "a pending restart is performed if the server accepts no connections", view: healthyStandby(),
+			rule: "member.restart_unready",
 			with: func(v *View) {
 				v.Local.Server, v.Local.Role, v.Local.PendingRestart = ServerStarting, RoleUnknown, true
 			}, want: []Action{StopServer{Fast: true}},
 		},
 		{
-			name: "a start without an upstream is restarted once there is a leader", view: healthyStandby(), rule: "member.restart_unready",
+			name: "a start without an upstream is restarted once there is a leader", view: healthyStandby(),
+			rule: "member.restart_unready",
 			with: func(v *View) {
 				v.Local.Server, v.Local.Since, v.Local.Upstream, v.Local.UpstreamConnURL = ServerStarting, testNow-startGrace-1, "", ""
 			},
@@ -400,7 +453,8 @@ func memberRunningRows() []row {
 			},
 		},
 		{
-			name: "a running standby leaves a pending restart to the operator", view: healthyStandby(), rule: "member.steady",
+			name: "a running standby leaves a pending restart to the operator", view: healthyStandby(),
+			rule: "member.steady",
 			with: func(v *View) { v.Local.PendingRestart = true },
 		},
 		{
@@ -416,7 +470,8 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow}} },
 		},
 		{
-			name: "a synchronous standby restarts when its removal times out", view: syncVoter(), rule: "member.restart_command",
+			name: "a synchronous standby restarts when its removal times out", view: syncVoter(),
+			rule: "member.restart_command",
 			with: func(v *View) {
 				v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow - 2*v.Policy.LoopWait}}
 			},
@@ -424,7 +479,8 @@ func memberRunningRows() []row {
 		},
 		{
 			name: "an operator's restart", view: healthyStandby(), rule: "member.restart_command",
-			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
+			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 7}} },
+			want: []Action{RestartServer{Command: 7}},
 		},
 		{
 			name: "a logical slot is copied by a restart", view: healthyStandby(), rule: "member.copy_slots",
@@ -439,30 +495,36 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Self.Name, v.Local.SlotsLackSince = "c", v.Now },
 		},
 		{
-			name: "a slot restart does not wait for a standby that gets no slots", view: healthyStandby(), rule: "member.copy_slots", want: []Action{RestartServer{}},
+			name: "a slot restart does not wait for a standby that gets no slots", view: healthyStandby(),
+			rule: "member.copy_slots", want: []Action{RestartServer{}},
 			with: func(v *View) {
 				v.Self.Name, v.Local.SlotsLackSince = "c", v.Now
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
 			},
 		},
 		{
-			name: "replay is paused for insufficient settings", view: healthyStandby(), rule: "member.restart_for_settings",
+			name: "replay is paused for insufficient settings", view: healthyStandby(),
+			rule: "member.restart_for_settings",
 			with: func(v *View) { v.Local.Outgrown = "max_connections" }, want: []Action{RestartServer{}},
 		},
 		{
-			name: "replay is paused for insufficient settings while the cluster is paused", view: healthyStandby(), rule: "member.steady",
+			name: "replay is paused for insufficient settings while the cluster is paused", view: healthyStandby(),
+			rule: "member.steady",
 			with: func(v *View) { v.Local.Outgrown, v.Policy.Pause = "max_connections", true },
 		},
 		{
-			name: "a new leader is followed", view: healthyStandby(), rule: "member.follow", with: func(v *View) { v.Local.Upstream = "c" },
+			name: "a new leader is followed", view: healthyStandby(), rule: "member.follow",
+			with: func(v *View) { v.Local.Upstream = "c" },
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "a leader with a new address is followed", view: healthyStandby(), rule: "member.follow", with: func(v *View) { v.Local.UpstreamConnURL = "postgres://old" },
+			name: "a leader with a new address is followed", view: healthyStandby(), rule: "member.follow",
+			with: func(v *View) { v.Local.UpstreamConnURL = "postgres://old" },
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "the member named by replicatefrom is not followed back to an older timeline", view: healthyStandby(), rule: "member.steady",
+			name: "the member named by replicatefrom is not followed back to an older timeline", view: healthyStandby(),
+			rule: "member.steady",
 			with: func(v *View) {
 				v.Self.Tags.ReplicateFrom = "c"
 				v.Local.Timeline++
@@ -471,10 +533,12 @@ func memberRunningRows() []row {
 		},
 		{
 			name: "the member named by replicatefrom is followed", view: healthyStandby(), rule: "member.follow",
-			with: func(v *View) { v.Self.Tags.ReplicateFrom = "c" }, want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
+			with: func(v *View) { v.Self.Tags.ReplicateFrom = "c" },
+			want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}},
 		},
 		{
-			name: "the upstream is kept if the leader has no address (row H-090)", view: healthyStandby(), rule: "member.steady",
+			name: "the upstream is kept if the leader has no address (row H-090)", view: healthyStandby(),
+			rule: "member.steady",
 			with: func(v *View) { setMember(v, "a", func(m *Member) { m.ConnURL = "" }) },
 		},
 		{
@@ -490,18 +554,22 @@ func memberRunningRows() []row {
 			}),
 		},
 		{
-			name: "a running standby whose directory vanished is not rewound", view: healthyStandby(), rule: "member.not_streaming",
+			name: "a running standby whose directory vanished is not rewound", view: healthyStandby(),
+			rule: "member.not_streaming",
 			with: quiet(func(v *View) {
 				v.Local.Data, v.Local.Divergence, v.Local.DivergenceFor = DataEmpty, DivergenceRewind, leaderRev
 			}),
 		},
 		{
-			name: "histories are compared after a while without streaming", view: healthyStandby(), rule: "member.compare_running", problem: true,
-			with: quiet(func(v *View) { v.Local.StreamingLostAt = testNow - 3*time.Second }), want: []Action{CompareHistory{Leader: "a"}},
+			name: "histories are compared after a while without streaming", view: healthyStandby(),
+			rule: "member.compare_running", problem: true,
+			with: quiet(func(v *View) { v.Local.StreamingLostAt = testNow - 3*time.Second }),
+			want: []Action{CompareHistory{Leader: "a"}},
 		},
 		{name: "a short interruption of streaming is tolerated", view: healthyStandby(), rule: "member.not_streaming", with: quiet(nil), wake: time.Second},
 		{
-			name: "a long interruption without divergence is reported", view: healthyStandby(), rule: "member.not_streaming", problem: true,
+			name: "a long interruption without divergence is reported", view: healthyStandby(),
+			rule: "member.not_streaming", problem: true,
 			with: quiet(func(v *View) {
 				v.Local.StreamingLostAt = testNow - time.Minute
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, leaderRev
@@ -509,7 +577,8 @@ func memberRunningRows() []row {
 			}),
 		},
 		{
-			name: "a lasting interruption is compared again in case the leader removed WAL", view: healthyStandby(), rule: "member.compare_running", problem: true,
+			name: "a lasting interruption is compared again in case the leader removed WAL", view: healthyStandby(),
+			rule: "member.compare_running", problem: true,
 			with: quiet(func(v *View) {
 				v.Local.StreamingLostAt = testNow - time.Minute
 				v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, leaderRev
@@ -519,7 +588,8 @@ func memberRunningRows() []row {
 		},
 		{name: "a switchover names this member", view: healthyStandby(), rule: "member.offer", with: named(nil), want: offers},
 		{
-			name: "an offer for an older leader key is renewed", view: healthyStandby(), rule: "member.offer", want: offers,
+			name: "an offer for an older leader key is renewed", view: healthyStandby(), rule: "member.offer",
+			want: offers,
 			with: named(func(v *View) {
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev - 1, ModRevision: 92}}
 			}),

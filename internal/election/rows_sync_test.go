@@ -28,7 +28,8 @@ func syncRows() []row {
 			for _, n := range names {
 				for i, w := range v.Local.Walsenders {
 					if w.Name == n {
-						v.Local.Walsenders = append(append([]Walsender{}, v.Local.Walsenders[:i]...), v.Local.Walsenders[i+1:]...)
+						v.Local.Walsenders = append(append([]Walsender{}, v.Local.Walsenders[:i]...),
+							v.Local.Walsenders[i+1:]...)
 						break
 					}
 				}
@@ -56,9 +57,11 @@ func syncRows() []row {
 	}
 	return []row{
 		rest("a healthy synchronous leader", nil),
-		step("the mode was just enabled", "sync.activate", func(v *View) { v.Store.Cluster.Sync, v.Local.Sync = SyncState{}, LocalSync{Known: true} },
+		step("the mode was just enabled", "sync.activate",
+			func(v *View) { v.Store.Cluster.Sync, v.Local.Sync = SyncState{}, LocalSync{Known: true} },
 			WriteSync{State: syncOf()}),
-		step("Patroni wrote the key", "sync.activate", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }, WriteSync{State: syncOf()}),
+		step("Patroni wrote the key", "sync.activate", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil },
+			WriteSync{State: syncOf()}),
 		step("the key has another data ID", "sync.activate", func(v *View) {
 			publish(v, SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: "old", Sets: []VoterSet{setOf(1, "b", "c")}}})
 		}, WriteSync{State: syncOf()}),
@@ -66,20 +69,25 @@ func syncRows() []row {
 			publish(v, syncOf())
 			v.Local.Sync = LocalSync{Known: true}
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
-		step("the first set is confirmed", "sync.confirm", func(v *View) { publish(v, syncOf()) }, WriteSync{State: syncOf(setOf(1, "b", "c"))}),
-		rest("the first set waits until a voter reaches the barrier", func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }),
-		rest("a set is not confirmed without a barrier", func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 0 }),
+		step("the first set is confirmed", "sync.confirm", func(v *View) { publish(v, syncOf()) },
+			WriteSync{State: syncOf(setOf(1, "b", "c"))}),
+		rest("the first set waits until a voter reaches the barrier",
+			func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }),
+		rest("a set is not confirmed without a barrier",
+			func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 0 }),
 		rest("a recently disconnected voter stays in the set", func(v *View) {
 			dropped("c")(v)
 			v.Local.Streamed[1].At = testNow - time.Second
 		}),
 		step("both sets are published when a voter is lost", "sync.announce", dropped("c"), WriteSync{State: both}),
-		step("an unknown standby uses a voter's name and cannot be distinguished", "sync.announce", func(v *View) { v.Local.Strangers = []string{"c"} }, WriteSync{State: both}),
+		step("an unknown standby uses a voter's name and cannot be distinguished", "sync.announce",
+			func(v *View) { v.Local.Strangers = []string{"c"} }, WriteSync{State: both}),
 		step("an unknown standby uses the name of a voter whose agent is down", "sync.announce", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
 			v.Local.Strangers = []string{"c"}
 		}, WriteSync{State: both}),
-		step("the setting is applied once both sets are published", "sync.apply", func(v *View) { dropped("c")(v); publish(v, both) },
+		step("the setting is applied once both sets are published", "sync.apply",
+			func(v *View) { dropped("c")(v); publish(v, both) },
 			SetSync{Setting: anyOf(1, "b")}),
 		step("the setting is written but not proven", "sync.apply", func(v *View) {
 			dropped("c")(v)
@@ -96,7 +104,8 @@ func syncRows() []row {
 			publish(v, both)
 			v.Local.Sync.Setting, v.Local.Sync.Barrier = anyOf(1, "b"), 101
 		}),
-		step("the old set is wanted again before the new one is applied", "sync.confirm", func(v *View) { publish(v, both) },
+		step("the old set is wanted again before the new one is applied", "sync.confirm",
+			func(v *View) { publish(v, both) },
 			WriteSync{State: syncOf(setOf(1, "b", "c"))}),
 		step("a set that was never applied is omitted from the next announcement", "sync.announce", func(v *View) {
 			publish(v, both)
@@ -106,7 +115,8 @@ func syncRows() []row {
 			publish(v, both)
 			v.Policy.Sync.Nodes, v.Local.Sync.InForce = 2, false
 		}, WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(1, "b"), setOf(2, "b", "c"))}),
-		step("mode on selects the configured number", "sync.announce", func(v *View) { v.Policy.Sync.Mode = SyncOn }, WriteSync{State: both}),
+		step("mode on selects the configured number", "sync.announce", func(v *View) { v.Policy.Sync.Mode = SyncOn },
+			WriteSync{State: both}),
 		step("mode on, with sync_priority", "sync.announce", func(v *View) {
 			v.Policy.Sync.Mode = SyncOn
 			setMember(v, "c", func(m *Member) { m.Tags.SyncPriority = 2 })
@@ -129,9 +139,12 @@ func syncRows() []row {
 			v.Local.Streamed = v.Local.Streamed[:1]
 		}, WriteSync{State: both}),
 		rest("a new leader waits for its voters to connect", promoted()),
-		rest("the first voter of a new leader is still catching up", promoted(Walsender{Name: "b", State: "catchup", LSN: 80})),
-		rest("a base backup does not count as a connected voter", promoted(Walsender{Name: "pg_basebackup", State: "backup"})),
-		rest("an archiving WAL receiver does not count as a connected voter", promoted(Walsender{Name: "pg_receivewal", State: "streaming", LSN: 100})),
+		rest("the first voter of a new leader is still catching up",
+			promoted(Walsender{Name: "b", State: "catchup", LSN: 80})),
+		rest("a base backup does not count as a connected voter",
+			promoted(Walsender{Name: "pg_basebackup", State: "backup"})),
+		rest("an archiving WAL receiver does not count as a connected voter",
+			promoted(Walsender{Name: "pg_receivewal", State: "streaming", LSN: 100})),
 		rest("a nosync standby does not count as a connected voter", func(v *View) {
 			promoted(Walsender{Name: "d", State: "streaming", LSN: 100})(v)
 			d := v.Store.Cluster.Members[1]
@@ -139,23 +152,30 @@ func syncRows() []row {
 			v.Store.Cluster.Members = append(v.Store.Cluster.Members, d)
 			v.Local.Slots = append(v.Local.Slots, physical("d"))
 		}),
-		step("a new leader stops waiting once one voter has connected", "sync.announce", promoted(Walsender{Name: "b", State: "streaming", LSN: 100}), WriteSync{State: both}),
+		step("a new leader stops waiting once one voter has connected", "sync.announce",
+			promoted(Walsender{Name: "b", State: "streaming", LSN: 100}), WriteSync{State: both}),
 		step("a voter whose agent is down counts as connected", "sync.announce", func(v *View) {
 			promoted(Walsender{Name: "b", State: "streaming", LSN: 100})(v)
-			v.Store.Cluster.Members = slices.DeleteFunc(v.Store.Cluster.Members, func(m Member) bool { return m.Name == "b" })
+			v.Store.Cluster.Members = slices.DeleteFunc(v.Store.Cluster.Members,
+				func(m Member) bool { return m.Name == "b" })
 		}, WriteSync{State: both}),
 		step("a new leader whose first voter catches up for too long", "sync.loosen", func(v *View) {
 			promoted(Walsender{Name: "b", State: "catchup", LSN: 80})(v)
 			v.Results[0].At = testNow - 3*time.Second
 		}, WriteSync{State: syncOf()}),
-		step("the setting is proven again after an agent restart", "sync.apply", func(v *View) { v.Local.Sync.InForce, v.Local.Sync.Barrier = false, 0 },
+		step("the setting is proven again after an agent restart", "sync.apply",
+			func(v *View) { v.Local.Sync.InForce, v.Local.Sync.Barrier = false, 0 },
 			SetSync{Setting: anyOf(1, "b", "c")}),
-		step("the setting was changed externally", "sync.apply", func(v *View) { v.Local.Sync.Foreign = true }, SetSync{Setting: anyOf(1, "b", "c")}),
-		step("the fields that Patroni members read are wrong", "sync.confirm", func(v *View) { v.Store.Cluster.Sync.Quorum = 0 }, WriteSync{State: syncOf(setOf(1, "b", "c"))}),
-		step("a standby tagged nosync is not a voter", "sync.announce", func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.NoSync = true }) }, WriteSync{State: both}),
-		step("an ineligible standby is not a voter while there are better ones (row H-145)", "sync.announce", func(v *View) {
-			setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true })
-		}, WriteSync{State: both}),
+		step("the setting was changed externally", "sync.apply", func(v *View) { v.Local.Sync.Foreign = true },
+			SetSync{Setting: anyOf(1, "b", "c")}),
+		step("the fields that Patroni members read are wrong", "sync.confirm",
+			func(v *View) { v.Store.Cluster.Sync.Quorum = 0 }, WriteSync{State: syncOf(setOf(1, "b", "c"))}),
+		step("a standby tagged nosync is not a voter", "sync.announce",
+			func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.NoSync = true }) }, WriteSync{State: both}),
+		step("an ineligible standby is not a voter while there are better ones (row H-145)", "sync.announce",
+			func(v *View) {
+				setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true })
+			}, WriteSync{State: both}),
 		step("a recloned voter is a different voter", "sync.announce", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.DataID = "fresh" })
 		}, WriteSync{State: syncOf(setOf(1, "b", "c"), VoterSet{Voters: []Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2})}),
@@ -166,9 +186,12 @@ func syncRows() []row {
 			v.Policy.Sync.MaximumLag, v.Local.Walsenders = 10, []Walsender{{Name: "b", State: "streaming", LSN: 100}, {Name: "c", State: "streaming", LSN: 80}}
 		}, WriteSync{State: both}),
 		step("the loss of all standbys is published first", "sync.loosen", dropped("b", "c"), WriteSync{State: syncOf()}),
-		step("commits stop waiting once the loss of all standbys is published", "sync.relax", func(v *View) { dropped("b", "c")(v); publish(v, syncOf()) }, SetSync{}),
-		rest("commits block in strict mode without standbys", func(v *View) { dropped("b", "c")(v); v.Policy.Sync.Strict = true }),
-		rest("a voter frozen against this leader gets a longer grace period", func(v *View) { dropped("b", "c")(v); cast(v, voteOf("b", 100), voteOf("c", 90)) }),
+		step("commits stop waiting once the loss of all standbys is published", "sync.relax",
+			func(v *View) { dropped("b", "c")(v); publish(v, syncOf()) }, SetSync{}),
+		rest("commits block in strict mode without standbys",
+			func(v *View) { dropped("b", "c")(v); v.Policy.Sync.Strict = true }),
+		rest("a voter frozen against this leader gets a longer grace period",
+			func(v *View) { dropped("b", "c")(v); cast(v, voteOf("b", 100), voteOf("c", 90)) }),
 		step("strict mode starts without standbys", "sync.apply", func(v *View) {
 			dropped("b", "c")(v)
 			publish(v, syncOf())
@@ -219,7 +242,8 @@ func syncRows() []row {
 		step("the mode was disabled and the user's setting differs", "sync.relax", func(v *View) {
 			v.Policy.Sync.Mode, v.Policy.Sync.Own, v.Store.Cluster.Sync = SyncOff, anyOf(2, "b", "c"), SyncState{}
 		}, SetSync{}),
-		rest("the server's setting is unknown", func(v *View) { v.Local.Sync = LocalSync{}; v.Store.Cluster.Sync = SyncState{} }),
+		rest("the server's setting is unknown",
+			func(v *View) { v.Local.Sync = LocalSync{}; v.Store.Cluster.Sync = SyncState{} }),
 		rest("the local data has no ID yet", func(v *View) { v.Local.DataID = ""; v.Store.Cluster.Sync = SyncState{} }),
 	}
 }
@@ -245,13 +269,18 @@ func patroniRows() []row {
 	}
 	return []row{
 		step("a Patroni voter first requires the empty set", "sync.activate", nil, WriteSync{State: syncOf()}),
-		step("with Patroni members the setting is applied under the empty set", "sync.apply", func(v *View) { publish(v, syncOf()); v.Local.Sync = LocalSync{Known: true} },
+		step("with Patroni members the setting is applied under the empty set", "sync.apply",
+			func(v *View) { publish(v, syncOf()); v.Local.Sync = LocalSync{Known: true} },
 			SetSync{Setting: anyOf(1, "b", "c")}),
-		step("with Patroni members the set is published without pgha's part", "sync.confirm", func(v *View) { publish(v, syncOf()) }, WriteSync{State: goal}),
-		rest("with Patroni members the set waits for the barrier", func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }),
+		step("with Patroni members the set is published without pgha's part", "sync.confirm",
+			func(v *View) { publish(v, syncOf()) }, WriteSync{State: goal}),
+		rest("with Patroni members the set waits for the barrier",
+			func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }),
 		rest("a set with Patroni members is steady", func(v *View) { publish(v, goal) }),
-		step("a set with Patroni members is proven again", "sync.apply", func(v *View) { publish(v, goal); v.Local.Sync.InForce = false }, SetSync{Setting: anyOf(1, "b", "c")}),
-		step("a set with Patroni members changes through the empty set", "sync.activate", func(v *View) { publish(v, goal); v.Policy.Sync.Nodes = 2 }, WriteSync{State: syncOf()}),
+		step("a set with Patroni members is proven again", "sync.apply",
+			func(v *View) { publish(v, goal); v.Local.Sync.InForce = false }, SetSync{Setting: anyOf(1, "b", "c")}),
+		step("a set with Patroni members changes through the empty set", "sync.activate",
+			func(v *View) { publish(v, goal); v.Policy.Sync.Nodes = 2 }, WriteSync{State: syncOf()}),
 		rest("commits block in strict mode when all Patroni members are disconnected", func(v *View) {
 			publish(v, goal)
 			v.Policy.Sync.Strict, v.Local.Walsenders, v.Local.Streamed = true, nil, nil
@@ -275,39 +304,50 @@ func freezeRows() []row {
 		{name: "the other members are probed when the leader is lost", view: lostVoter(), rule: "freeze.probe", problem: true, want: []Action{ProbePeers{}}},
 		{name: "the other members still reach the leader", view: lostVoter(), rule: "freeze.probe", problem: true, with: func(v *View) { probeLost(v) }, wake: freezeWake},
 		{
-			name: "the other members still reach the leader, and an operator requests a restart", view: lostVoter(), rule: "member.restart_command",
-			with: func(v *View) { probeLost(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} }, want: []Action{RestartServer{Command: 7}},
+			name: "the other members still reach the leader, and an operator requests a restart", view: lostVoter(),
+			rule: "member.restart_command",
+			with: func(v *View) { probeLost(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} },
+			want: []Action{RestartServer{Command: 7}},
 		},
 		noFreeze("two missed heartbeats are tolerated", func(v *View) { v.LeaderHeartbeat.Silent = 2 }),
-		noFreeze("an outage shorter than the failover timeout is tolerated", func(v *View) { v.LeaderHeartbeat.HeardAt = testNow - 600*time.Millisecond }),
-		noFreeze("missed heartbeats of an earlier leader are ignored", func(v *View) { v.LeaderHeartbeat.Revision = leaderRev - 1 }),
-		noFreeze("a newly started agent has not monitored the leader long enough", func(v *View) { v.LeaderHeartbeat.HeardAt, v.Store.SeenAt = 0, testNow-100*time.Millisecond }),
+		noFreeze("an outage shorter than the failover timeout is tolerated",
+			func(v *View) { v.LeaderHeartbeat.HeardAt = testNow - 600*time.Millisecond }),
+		noFreeze("missed heartbeats of an earlier leader are ignored",
+			func(v *View) { v.LeaderHeartbeat.Revision = leaderRev - 1 }),
+		noFreeze("a newly started agent has not monitored the leader long enough",
+			func(v *View) { v.LeaderHeartbeat.HeardAt, v.Store.SeenAt = 0, testNow-100*time.Millisecond }),
 		noFreeze("no vote with failover by time", func(v *View) { v.Policy.Sync.TimeOnly = true }),
 		noFreeze("no vote while paused", func(v *View) { v.Policy.Pause = true }),
 		noFreeze("no vote in a set that a Patroni wrote", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }),
 		noFreeze("no vote with another data ID", func(v *View) { v.Local.DataID = "fresh" }),
 		noFreeze("no vote for a member outside the set", func(v *View) { publish(v, syncOf(setOf(1, "c"))) }),
-		noFreeze("no vote against a later Patroni leader", func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; v.LeaderHeartbeat.Revision = 95 }),
-		noFreeze("no freeze right after an abandoned one", func(v *View) { v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow - time.Second} }),
+		noFreeze("no vote against a later Patroni leader",
+			func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; v.LeaderHeartbeat.Revision = 95 }),
+		noFreeze("no freeze right after an abandoned one",
+			func(v *View) { v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow - time.Second} }),
 		{name: "the other members have lost the leader too", view: lostVoter(), rule: "freeze.freeze", problem: true, with: func(v *View) { probeLost(v, "c") }, want: freeze},
 		{
-			name: "a vote shows that its member has lost the leader", view: lostVoter(), rule: "freeze.freeze", problem: true,
-			with: func(v *View) { cast(v, voteOf("c", 90)) }, want: freeze,
+			name: "a vote shows that its member has lost the leader", view: lostVoter(), rule: "freeze.freeze",
+			problem: true,
+			with:    func(v *View) { cast(v, voteOf("c", 90)) }, want: freeze,
 		},
 		{
-			name: "a quorum of one needs confirmation", view: lostVoter(), rule: "freeze.probe", problem: true, wake: freezeWake,
+			name: "a quorum of one needs confirmation", view: lostVoter(), rule: "freeze.probe", problem: true,
+			wake: freezeWake,
 			with: func(v *View) { alone(v); probeLost(v) },
 		},
 		{name: "a quorum of one has confirmation", view: lostVoter(), rule: "freeze.freeze", problem: true, with: func(v *View) { alone(v); probeLost(v, "c") }, want: freeze},
 		{
-			name: "a quorum of one reaches no other member", view: lostVoter(), rule: "freeze.probe", problem: true, wake: freezeWake,
+			name: "a quorum of one reaches no other member", view: lostVoter(), rule: "freeze.probe", problem: true,
+			wake: freezeWake,
 			with: func(v *View) {
 				alone(v)
 				v.Probes = Probes{StartedAt: testNow - 150*time.Millisecond, DoneAt: testNow - 50*time.Millisecond}
 			},
 		},
 		{
-			name: "a quorum of one has no other member", view: lostVoter(), rule: "freeze.freeze", problem: true, want: freeze,
+			name: "a quorum of one has no other member", view: lostVoter(), rule: "freeze.freeze", problem: true,
+			want: freeze,
 			with: func(v *View) {
 				alone(v)
 				v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
@@ -316,19 +356,23 @@ func freezeRows() []row {
 		},
 		{name: "a proven vacancy needs no probe", view: syncVoter(), rule: "freeze.freeze", problem: true, with: expireLeader, want: freeze},
 		{
-			name: "vacant key, and commits were acknowledged without standbys", view: syncVoter(), rule: "race.not_eligible", problem: true, contains: "only a may lead it",
+			name: "vacant key, and commits were acknowledged without standbys", view: syncVoter(),
+			rule: "race.not_eligible", problem: true, contains: "only a may lead it",
 			with: func(v *View) { expireLeader(v); publish(v, syncOf()) },
 		},
 		{
-			name: "vacant key, and commits waited for other standbys", view: syncVoter(), rule: "race.not_eligible", problem: true, contains: "not a synchronous standby",
+			name: "vacant key, and commits waited for other standbys", view: syncVoter(), rule: "race.not_eligible",
+			problem: true, contains: "not a synchronous standby",
 			with: func(v *View) { expireLeader(v); publish(v, syncOf(setOf(1, "c"))) },
 		},
 		{
-			name: "the holder may return to a key that expired during a recent pause", view: syncVoter(), rule: "race.wait_resumed", wake: raceRetry,
+			name: "the holder may return to a key that expired during a recent pause", view: syncVoter(),
+			rule: "race.wait_resumed", wake: raceRetry,
 			with: func(v *View) { expireLeader(v); v.Store.ResumedAt = testNow - time.Millisecond },
 		},
 		{
-			name: "no failover timeout after the leader released the key", view: syncVoter(), rule: "freeze.freeze", problem: true, want: freeze,
+			name: "no failover timeout after the leader released the key", view: syncVoter(), rule: "freeze.freeze",
+			problem: true, want: freeze,
 			with: func(v *View) {
 				expireLeader(v)
 				v.Store.Vacancy.LeaseGone = No
@@ -337,7 +381,8 @@ func freezeRows() []row {
 		},
 		{
 			name: "the key was deleted, and its holder responds", view: syncVoter(), rule: "race.wait_lease",
-			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseGone = No }, want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
+			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseGone = No },
+			want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{name: "recorded, not proven", view: frozenVoter(), rule: "freeze.prove", with: func(v *View) { v.Local.Freeze.Proven = false }, want: freeze},
 		{
@@ -345,7 +390,8 @@ func freezeRows() []row {
 			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout },
 		},
 		{
-			name: "not proven: the archive is stuck", view: frozenVoter(), rule: "freeze.restore_hangs", problem: true, want: []Action{StopServer{Hangs: true}},
+			name: "not proven: the archive is stuck", view: frozenVoter(), rule: "freeze.restore_hangs", problem: true,
+			want: []Action{StopServer{Hangs: true}},
 			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout-1 },
 		},
 		{
@@ -360,7 +406,8 @@ func freezeRows() []row {
 		{name: "one vote of two", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, with: func(v *View) { cast(v, voteOf("b", 100)) }},
 		{name: "both votes", view: winner(), rule: "freeze.acquire", want: wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))},
 		{
-			name: "both votes at the same position, so either voter has all commits", view: frozenVoter(), rule: "freeze.acquire",
+			name: "both votes at the same position, so either voter has all commits", view: frozenVoter(),
+			rule: "freeze.acquire",
 			with: func(v *View) { cast(v, voteOf("b", 100), voteOf("c", 100)) },
 			want: []Action{func() Action {
 				t := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 100))[0].(TakeOver)
@@ -370,7 +417,8 @@ func freezeRows() []row {
 		},
 		{name: "both votes with a vacant key", view: winner(), rule: "freeze.acquire", with: expireLeader, want: wonFailover(0, voteOf("b", 100), voteOf("c", 90))},
 		{
-			name: "a promise does not block a quorum failover", view: winner(), rule: "freeze.acquire", with: func(v *View) { v.Fencer.PromiseUntil = testNow + time.Minute },
+			name: "a promise does not block a quorum failover", view: winner(), rule: "freeze.acquire",
+			with: func(v *View) { v.Fencer.PromiseUntil = testNow + time.Minute },
 			want: wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90)),
 		},
 		{
@@ -378,14 +426,16 @@ func freezeRows() []row {
 			with: func(v *View) { cast(v, voteOf("b", 100), voteOf("c", 101)) },
 		},
 		{
-			name: "the other voter has more WAL, is inactive, and is needed", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, contains: "with more WAL",
+			name: "the other voter has more WAL, is inactive, and is needed", view: frozenVoter(),
+			rule: "freeze.wait_votes", problem: true, contains: "with more WAL",
 			with: func(v *View) {
 				cast(v, voteOf("b", 100), voteOf("c", 101))
 				v.Local.Freeze.Since = testNow - 1500*time.Millisecond
 			},
 		},
 		{
-			name: "the other voter has more WAL, is inactive, and is not needed", view: frozenVoter(), rule: "freeze.acquire", want: []Action{TakeOver{
+			name: "the other voter has more WAL, is inactive, and is not needed", view: frozenVoter(),
+			rule: "freeze.acquire", want: []Action{TakeOver{
 				LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}, Over: leaderRev,
 				Votes: []Vote{voteOf("b", 100), voteOf("d", 90)},
 				Sync:  SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inheriting(2, "b", "c", "d"), setOf(2, "c", "d")}}},
@@ -397,14 +447,16 @@ func freezeRows() []row {
 			},
 		},
 		{
-			name: "the other voter has the same LSN and a higher priority", view: frozenVoter(), rule: "freeze.yield", contains: "failover to c",
+			name: "the other voter has the same LSN and a higher priority", view: frozenVoter(), rule: "freeze.yield",
+			contains: "failover to c",
 			with: func(v *View) {
 				cast(v, voteOf("b", 100), voteOf("c", 100))
 				setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 })
 			},
 		},
 		{
-			name: "the other voter has the same LSN and is the named candidate", view: frozenVoter(), rule: "freeze.yield", contains: "failover to c",
+			name: "the other voter has the same LSN and is the named candidate", view: frozenVoter(),
+			rule: "freeze.yield", contains: "failover to c",
 			with: func(v *View) {
 				cast(v, voteOf("b", 100), voteOf("c", 100))
 				v.Self.Tags.FailoverPriority = 2
@@ -412,19 +464,23 @@ func freezeRows() []row {
 			},
 		},
 		{
-			name: "the votes suffice, but this member is ineligible", view: winner(), rule: "freeze.wait_votes", problem: true, contains: "nofailover",
+			name: "the votes suffice, but this member is ineligible", view: winner(), rule: "freeze.wait_votes",
+			problem: true, contains: "nofailover",
 			with: func(v *View) { v.Self.Tags.NoFailover = true },
 		},
 		{
-			name: "a vote with another data ID does not count", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
-			with: func(v *View) { other := voteOf("c", 90); other.Data = "fresh"; cast(v, voteOf("b", 100), other) },
+			name: "a vote with another data ID does not count", view: frozenVoter(), rule: "freeze.wait_votes",
+			problem: true,
+			with:    func(v *View) { other := voteOf("c", 90); other.Data = "fresh"; cast(v, voteOf("b", 100), other) },
 		},
 		{
-			name: "a vote against an earlier key of the same leader epoch does not count", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
+			name: "a vote against an earlier key of the same leader epoch does not count", view: frozenVoter(),
+			rule: "freeze.wait_votes", problem: true,
 			with: func(v *View) { other := voteOf("c", 90); other.LeaderRevision--; cast(v, voteOf("b", 100), other) },
 		},
 		{
-			name: "a vote from an abandoned timeline does not count (hazard 17)", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
+			name: "a vote from an abandoned timeline does not count (hazard 17)", view: frozenVoter(),
+			rule: "freeze.wait_votes", problem: true,
 			with: func(v *View) {
 				dead := voteOf("c", 300)
 				dead.Timeline = 2
@@ -450,51 +506,62 @@ func freezeRows() []row {
 			}()},
 		},
 		{
-			name: "a vote from an older timeline does not win", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, contains: "timeline 1",
+			name: "a vote from an older timeline does not win", view: frozenVoter(), rule: "freeze.wait_votes",
+			problem: true, contains: "timeline 1",
 			with: func(v *View) {
 				v.Store.Cluster.LeaderEpoch.ParentTimeline, v.Store.Cluster.LeaderEpoch.NextTimeline = 2, 3
 				cast(v, voteOf("b", 100), voteOf("c", 90))
 			},
 		},
 		{
-			name: "while two sets are published both quorums are needed", view: winner(), rule: "freeze.wait_votes", problem: true,
-			with: func(v *View) { publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "b", "d"))) },
+			name: "while two sets are published both quorums are needed", view: winner(), rule: "freeze.wait_votes",
+			problem: true,
+			with:    func(v *View) { publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "b", "d"))) },
 		},
 		{
-			name: "the leader is responding again", view: winner(), rule: "freeze.withdraw", problem: true, with: again, contains: "responding again",
-			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
+			name: "the leader is responding again", view: winner(), rule: "freeze.withdraw", problem: true, with: again,
+			contains: "responding again",
+			want:     []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
-			name: "too few votes within the freeze limit", view: frozenVoter(), rule: "freeze.withdraw", problem: true, contains: "too few",
-			with: func(v *View) { cast(v, voteOf("b", 100)); v.Local.Freeze.Since = testNow - freezeLimit - 1 },
-			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
+			name: "too few votes within the freeze limit", view: frozenVoter(), rule: "freeze.withdraw", problem: true,
+			contains: "too few",
+			with:     func(v *View) { cast(v, voteOf("b", 100)); v.Local.Freeze.Since = testNow - freezeLimit - 1 },
+			want:     []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
-			name: "a vote of unknown outcome is blocked first", view: frozenVoter(), rule: "freeze.withdraw", problem: true,
-			with: func(v *View) { again(v); v.Local.Freeze.VoteSent = true }, want: []Action{WithdrawVote{LeaderRevision: leaderRev}},
+			name: "a vote of unknown outcome is blocked first", view: frozenVoter(), rule: "freeze.withdraw",
+			problem: true,
+			with:    func(v *View) { again(v); v.Local.Freeze.VoteSent = true },
+			want:    []Action{WithdrawVote{LeaderRevision: leaderRev}},
 		},
 		{
-			name: "an active vote without a freeze after the directory was lost", view: syncVoter(), rule: "freeze.withdraw", problem: true,
+			name: "an active vote without a freeze after the directory was lost", view: syncVoter(),
+			rule: "freeze.withdraw", problem: true,
 			with: func(v *View) { v.Local.Data, v.Local.Server = DataEmpty, ServerDown; cast(v, voteOf("b", 100)) },
 			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
-			name: "a Patroni member replaced the leader while a vote is active", view: winner(), rule: "freeze.withdraw_replaced",
+			name: "a Patroni member replaced the leader while a vote is active", view: winner(),
+			rule: "freeze.withdraw_replaced",
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: 99} },
 			want: []Action{WithdrawVote{Revision: 71}},
 		},
 		{
 			name: "thaws after the withdrawal", view: frozenVoter(), rule: "freeze.thaw",
-			with: func(v *View) { again(v); cast(v, Vote{Name: "b", ModRevision: 80}) }, want: []Action{Thaw{Why: "the leader is responding again"}},
+			with: func(v *View) { again(v); cast(v, Vote{Name: "b", ModRevision: 80}) },
+			want: []Action{Thaw{Why: "the leader is responding again"}},
 		},
 		{name: "thaws if it never voted", view: frozenVoter(), rule: "freeze.thaw", with: again, want: []Action{Thaw{Why: "the leader is responding again"}}},
 		{
-			name: "thaws while paused", view: frozenVoter(), rule: "freeze.thaw", with: func(v *View) { v.Policy.Pause = true },
+			name: "thaws while paused", view: frozenVoter(), rule: "freeze.thaw",
+			with: func(v *View) { v.Policy.Pause = true },
 			want: []Action{Thaw{Why: "the cluster is paused"}},
 		},
 		{
 			name: "a stopped frozen server is started without an upstream", view: frozenVoter(), rule: "freeze.start",
-			with: func(v *View) { v.Local.Server, v.Local.Role = ServerDown, RoleUnknown }, want: []Action{StartStandby{}},
+			with: func(v *View) { v.Local.Server, v.Local.Role = ServerDown, RoleUnknown },
+			want: []Action{StartStandby{}},
 		},
 		{
 			name: "a frozen server that failed to start", view: frozenVoter(), rule: "freeze.start", problem: true,
@@ -506,10 +573,13 @@ func freezeRows() []row {
 		{name: "a frozen server that is starting", view: frozenVoter(), rule: "freeze.wait_server", with: func(v *View) { v.Local.Server = ServerStarting }, wake: time.Second},
 		{
 			name: "a new leader is followed although the old vote is still active", view: winner(), rule: "member.follow",
-			with: func(v *View) { epoch2(v) }, want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}, WithdrawVote{Revision: 71}}, also: []RuleID{"reconcile.old_vote"},
+			with: func(v *View) { epoch2(v) },
+			want: []Action{Follow{Upstream: "c", ConnURL: urlOf("c")}, WithdrawVote{Revision: 71}},
+			also: []RuleID{"reconcile.old_vote"},
 		},
 		{
-			name: "the old vote is withdrawn while streaming from the new leader", view: syncVoter(), rule: "member.steady",
+			name: "the old vote is withdrawn while streaming from the new leader", view: syncVoter(),
+			rule: "member.steady",
 			with: func(v *View) {
 				epoch2(v)
 				cast(v, voteOf("b", 100))
@@ -519,11 +589,13 @@ func freezeRows() []row {
 		},
 		{
 			name: "the vote is withdrawn on shutdown", view: winner(), rule: "stop.withdraw_vote",
-			with: func(v *View) { v.Stopping, v.Local.Server = true, ServerDown }, want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
+			with: func(v *View) { v.Stopping, v.Local.Server = true, ServerDown },
+			want: []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
 			name: "the vote is withdrawn on shutdown without a leader", view: winner(), rule: "stop.withdraw_vote",
-			with: func(v *View) { expireLeader(v); v.Stopping, v.Local.Server = true, ServerDown }, want: []Action{WithdrawVote{Revision: 71}},
+			with: func(v *View) { expireLeader(v); v.Stopping, v.Local.Server = true, ServerDown },
+			want: []Action{WithdrawVote{Revision: 71}},
 		},
 		{
 			name: "the vote remains on shutdown if etcd is unresponsive", view: winner(), rule: "stop.done",
@@ -606,8 +678,10 @@ func TestQuorumSet_ConvergesLikePatroni(t *testing.T) {
 			steps = append(steps, step.move)
 		}
 		key, now := v.Store.Cluster.Sync, v.Local.Sync.Setting
-		if got := strings.Join(key.Standbys, ""); got != c.then || key.Quorum != c.quorum || strings.Join(now.Names, "") != c.then || now.Wait != c.sync {
-			t.Errorf("%s: after %v the key lists %q with quorum %d, and commits wait for %d of %v", c.row, steps, got, key.Quorum, now.Wait, now.Names)
+		if got := strings.Join(key.Standbys, ""); got != c.then || key.Quorum != c.quorum ||
+			strings.Join(now.Names, "") != c.then || now.Wait != c.sync {
+			t.Errorf("%s: after %v the key lists %q with quorum %d, and commits wait for %d of %v", c.row, steps, got,
+				key.Quorum, now.Wait, now.Names)
 		}
 	}
 }

@@ -35,7 +35,8 @@ var roleRules = []rule{
 			"and this member never becomes the leader.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return in.State == BootstrapDone && v.Local.SystemID != "" && v.Local.SystemID != in.SystemID && v.Job.Kind == JobNone && !v.Stopping
+			return in.State == BootstrapDone && v.Local.SystemID != "" && v.Local.SystemID != in.SystemID &&
+				v.Job.Kind == JobNone && !v.Stopping
 		},
 		then: refuseSystem,
 	},
@@ -66,7 +67,8 @@ var roleRules = []rule{
 		doc:  "The agent is shutting down. It first cancels a running clone, rewind, comparison or bootstrap.",
 		when: func(v *View) bool { return v.Stopping && v.jobRuns() && cancelledByStop(v.Job.Kind) },
 		then: func(v *View) Plan {
-			return do("the agent is shutting down; canceling the "+string(v.Job.Kind)+" job", CancelJob{Why: "agent is shutting down"})
+			return do("the agent is shutting down; canceling the "+string(v.Job.Kind)+" job",
+				CancelJob{Why: "agent is shutting down"})
 		},
 	},
 	{
@@ -75,7 +77,8 @@ var roleRules = []rule{
 			"to restart it.",
 		when: cloneSourceReplaced,
 		then: func(v *View) Plan {
-			return do(v.Store.Cluster.Leader.Name+" is the new leader; canceling the clone from "+v.Job.Detail, CancelJob{Why: "source lost the leader key"})
+			return do(v.Store.Cluster.Leader.Name+" is the new leader; canceling the clone from "+v.Job.Detail,
+				CancelJob{Why: "source lost the leader key"})
 		},
 	},
 	{
@@ -84,10 +87,12 @@ var roleRules = []rule{
 			"could block for a long time on an unreachable node, and this member may have to take over.",
 		when: func(v *View) bool {
 			c := &v.Store.Cluster
-			return v.Job.Kind == JobCompare && v.jobRuns() && v.Job.For != 0 && c.Revision > v.Job.For && c.Leader.ModRevision != v.Job.For
+			return v.Job.Kind == JobCompare && v.jobRuns() && v.Job.For != 0 && c.Revision > v.Job.For &&
+				c.Leader.ModRevision != v.Job.For
 		},
 		then: func(v *View) Plan {
-			return do(v.Job.Detail+" is no longer the leader; canceling the timeline comparison", CancelJob{Why: "leader changed"})
+			return do(v.Job.Detail+" is no longer the leader; canceling the timeline comparison",
+				CancelJob{Why: "leader changed"})
 		},
 	},
 	{
@@ -159,7 +164,8 @@ var roleRules = []rule{
 			if !v.Own.Held() {
 				return do("the agent is shutting down; stopping PostgreSQL", StopServer{Fast: true})
 			}
-			return do("the agent is shutting down; stopping PostgreSQL", StopServer{Fast: true, ReleaseAfter: true, Successor: successor(v)})
+			return do("the agent is shutting down; stopping PostgreSQL",
+				StopServer{Fast: true, ReleaseAfter: true, Successor: successor(v)})
 		},
 	},
 
@@ -180,7 +186,8 @@ var roleRules = []rule{
 		when: func(v *View) bool {
 			// A key that outlasts the old one may be a newer key, written before this agent first read the store.
 			c := &v.Store.Cluster
-			return v.outdated() && !v.Own.Held() && v.Now-v.Store.Back.At < staleKeyTTLs*v.Policy.TTL && (c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
+			return v.outdated() && !v.Own.Held() && v.Now-v.Store.Back.At < staleKeyTTLs*v.Policy.TTL &&
+				(c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
 		},
 		then: waitAfterRollback,
 	},
@@ -207,7 +214,7 @@ var roleRules = []rule{
 		id: "lease.lost_as_standby",
 		doc: "The leader lease of a standby cluster is about to expire, or another member has acquired the leader " +
 			"key. The agent drops its leader lease, and PostgreSQL keeps running as a standby.",
-		when: func(v *View) bool { return v.Own.Held() && !v.leads() && onlyReads(v) },
+		when: func(v *View) bool { return v.Own.Held() && !v.leads() && readOnlyStandby(v) },
 		then: func(v *View) Plan {
 			return problem("the leader lease is lost or about to expire; PostgreSQL keeps running as a read-only standby", "a response from a majority of etcd members", ForgetLeader{})
 		},
@@ -239,7 +246,8 @@ var roleRules = []rule{
 			if v.Lease == 0 {
 				return problem("the leader key and its lease were deleted from etcd", "a new lease").wake(shortRetry)
 			}
-			return problem("the leader key was deleted from etcd while its lease was valid; recreating it", "", AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
+			return problem("the leader key was deleted from etcd while its lease was valid; recreating it", "",
+				AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
 		},
 	},
 	{
@@ -248,7 +256,8 @@ var roleRules = []rule{
 			"previous leader handed the key over, or this agent wrote it and the response was lost.",
 		when: func(v *View) bool { return (!v.Own.Held() || v.keyMoved()) && v.keyOnOwnLease() },
 		then: func(v *View) Plan {
-			return do("the leader key was handed over to this member", AdoptHandOver{Revision: v.Store.Cluster.Leader.ModRevision})
+			return do("the leader key was handed over to this member",
+				AdoptHandOver{Revision: v.Store.Cluster.Leader.ModRevision})
 		},
 	},
 	{
@@ -259,7 +268,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.unleasedKey() && !v.Own.Held() && !v.Policy.Pause },
 		then: func(v *View) Plan {
 			l := &v.Store.Cluster.Leader
-			return problem("the leader key names "+l.Name+" but has no lease, so it was written manually; deleting it", "", DeleteStrayKey{Name: l.Name, Revision: l.ModRevision})
+			return problem("the leader key names "+l.Name+" but has no lease, so it was written manually; deleting it",
+				"", DeleteStrayKey{Name: l.Name, Revision: l.ModRevision})
 		},
 	},
 	{
@@ -279,7 +289,8 @@ var roleRules = []rule{
 			"member has been the leader since, because that member's commits would be lost.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return v.Policy.Pause && v.noLeader() && !v.Own.Held() && v.primary() && in.State == BootstrapDone && in.SystemID == v.Local.SystemID &&
+			return v.Policy.Pause && v.noLeader() && !v.Own.Held() && v.primary() &&
+				in.State == BootstrapDone && in.SystemID == v.Local.SystemID &&
 				vacancyProven(v) && retakeRefusal(v) == ""
 		},
 		then: func(v *View) Plan {
@@ -290,9 +301,12 @@ var roleRules = []rule{
 		id: "pause.release",
 		doc: "The cluster is paused and the leader's server is down, so the leader releases the leader key. No " +
 			"server is started or promoted.",
-		when: func(v *View) bool { return v.Policy.Pause && v.Own.Held() && v.down() && v.Local.Data == DataCluster },
+		when: func(v *View) bool {
+			return v.Policy.Pause && v.Own.Held() && v.down() && v.Local.Data == DataCluster
+		},
 		then: func(v *View) Plan {
-			return problem("cluster is paused: PostgreSQL is not running on the leader; releasing the leader key", "", ReleaseLeader{Why: "server down while paused"})
+			return problem("cluster is paused: PostgreSQL is not running on the leader; releasing the leader key", "",
+				ReleaseLeader{Why: "server down while paused"})
 		},
 	},
 	{
@@ -307,7 +321,8 @@ var roleRules = []rule{
 		doc: "The cluster is paused and has no leader. Only a candidate named by an operator may acquire the leader " +
 			"key.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.noLeader() && !v.Own.Held() && v.Store.Cluster.Failover.Candidate != v.Self.Name
+			return v.Policy.Pause && v.noLeader() && !v.Own.Held() &&
+				v.Store.Cluster.Failover.Candidate != v.Self.Name
 		},
 		then: func(v *View) Plan {
 			return problem("cluster is paused and has no leader", "pghactl resume, or a manual failover")
@@ -322,7 +337,8 @@ var roleRules = []rule{
 			return v.Policy.Pause && v.Own.Held() && v.Local.Server != ServerRunning && !v.operatorOverride()
 		},
 		then: func(v *View) Plan {
-			return waits("cluster is paused: PostgreSQL on the leader is not accepting connections", "pghactl resume, or a manual failover or restart")
+			return waits("cluster is paused: PostgreSQL on the leader is not accepting connections",
+				"pghactl resume, or a manual failover or restart")
 		},
 		steady: true,
 	},
@@ -354,7 +370,8 @@ var roleRules = []rule{
 			"the last armed deadline remains in effect.",
 		when: func(v *View) bool { return v.leads() && !v.Fencer.Alive },
 		then: func(v *View) Plan {
-			return problem("the fencer process is not responding; /primary returns 503", "a restarted fencer that takes over PostgreSQL")
+			return problem("the fencer process is not responding; /primary returns 503",
+				"a restarted fencer that takes over PostgreSQL")
 		},
 	},
 	{
@@ -363,7 +380,8 @@ var roleRules = []rule{
 			"server process is left (hazard 7).",
 		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerDying },
 		then: func(v *View) Plan {
-			return waits("the postmaster has exited; terminating the remaining PostgreSQL processes", "exit of all PostgreSQL processes")
+			return waits("the postmaster has exited; terminating the remaining PostgreSQL processes",
+				"exit of all PostgreSQL processes")
 		},
 	},
 	{
@@ -372,7 +390,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.leads() && v.down() && startExhausted(v) },
 		then: func(v *View) Plan {
 			r := v.Result(JobStart)
-			return problem(fmt.Sprintf("releasing the leader key because PostgreSQL failed to start %d times: %s", r.Failures, r.Err), "", ReleaseLeader{Why: "server failed to start"})
+			return problem(fmt.Sprintf("releasing the leader key because PostgreSQL failed to start %d times: %s",
+				r.Failures, r.Err), "", ReleaseLeader{Why: "server failed to start"})
 		},
 	},
 	{
@@ -457,7 +476,8 @@ var roleRules = []rule{
 			return v.leads() && v.down() && v.Policy.PrimaryStartTimeout == 0 && v.anotherCouldLead(false)
 		},
 		then: func(v *View) Plan {
-			return problem("PostgreSQL is down on the leader and primary_start_timeout is 0; releasing the leader key", "", ReleaseLeader{Why: "server down"})
+			return problem("PostgreSQL is down on the leader and primary_start_timeout is 0; releasing the leader key",
+				"", ReleaseLeader{Why: "server down"})
 		},
 	},
 	{
@@ -479,7 +499,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.leads() && v.failoverDue() && failoverRefusal(v) != "" },
 		then: func(v *View) Plan {
 			why := failoverRefusal(v)
-			return problem("failover refused: "+why, "", ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
+			return problem("failover refused: "+why, "",
+				ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
 		},
 	},
 	{
@@ -497,7 +518,8 @@ var roleRules = []rule{
 			"converts a manual failover into a switchover: the candidate is preferred, but becomes the leader only " +
 			"if it has every acknowledged commit.",
 		when: func(v *View) bool {
-			return v.leads() && v.failoverDue() && v.Store.Cluster.Sync.Active() && !v.Store.Cluster.Failover.IsSwitchover()
+			return v.leads() && v.failoverDue() && v.Store.Cluster.Sync.Active() &&
+				!v.Store.Cluster.Failover.IsSwitchover()
 		},
 		then: func(v *View) Plan {
 			f := v.Store.Cluster.Failover
@@ -542,7 +564,8 @@ var roleRules = []rule{
 			"has paused WAL replay because the remote primary has a higher value for a parameter that requires a " +
 			"restart.",
 		when: func(v *View) bool {
-			needsRestart := v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.retryIn(JobRestart) == 0
+			needsRestart := v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause &&
+				v.retryIn(JobRestart) == 0
 			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && (v.restartRequested() || needsRestart)
 		},
 		then: restartStandby,
@@ -571,7 +594,8 @@ var roleRules = []rule{
 			"an overloaded server behaves the same way and killing it could do more harm than good.",
 		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerSilent },
 		then: func(v *View) Plan {
-			return problem("PostgreSQL on the leader has not responded for "+ago(v.Now-v.Local.Since), "a response from PostgreSQL, its exit, or a manual failover or restart")
+			return problem("PostgreSQL on the leader has not responded for "+ago(v.Now-v.Local.Since),
+				"a response from PostgreSQL, its exit, or a manual failover or restart")
 		},
 		steady: true,
 	},
@@ -610,7 +634,8 @@ var roleRules = []rule{
 		doc: "The leader checks its replication connections before it evaluates a switchover, because the request " +
 			"is newer than the last observation or the candidate has not had time to connect.",
 		when: func(v *View) bool {
-			return v.switchoverRequested() && (v.Local.At < v.Store.FailoverAt || mayConnectSoon(v, v.Store.Cluster.Failover.Candidate))
+			return v.switchoverRequested() &&
+				(v.Local.At < v.Store.FailoverAt || mayConnectSoon(v, v.Store.Cluster.Failover.Candidate))
 		},
 		then: func(v *View) Plan {
 			return do("checking the standbys before the switchover").wake(50 * time.Millisecond)
@@ -622,7 +647,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.switchoverRequested() && switchoverRefusal(v) != "" },
 		then: func(v *View) Plan {
 			why := switchoverRefusal(v)
-			return problem("switchover refused: "+why, "", ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
+			return problem("switchover refused: "+why, "",
+				ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: why})
 		},
 	},
 	{
@@ -630,7 +656,8 @@ var roleRules = []rule{
 		doc:  "A switchover is scheduled for later. The leader continues normally until then.",
 		when: func(v *View) bool { return v.switchoverRequested() && v.untilScheduled() > 0 },
 		then: func(v *View) Plan {
-			return do("a switchover is scheduled for " + v.Store.Cluster.Failover.ScheduledAt.UTC().Format(time.RFC3339)).wake(v.untilScheduled())
+			return do("a switchover is scheduled for " +
+				v.Store.Cluster.Failover.ScheduledAt.UTC().Format(time.RFC3339)).wake(v.untilScheduled())
 		},
 		steady: true,
 	},
@@ -641,7 +668,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.switchoverRequested() && v.Store.Cluster.Failover.Candidate == "" },
 		then: func(v *View) Plan {
 			best := bestStandby(v)
-			return do("selected "+best+" as the switchover candidate", NameCandidate{Candidate: best, Revision: v.Store.Cluster.Failover.ModRevision})
+			return do("selected "+best+" as the switchover candidate",
+				NameCandidate{Candidate: best, Revision: v.Store.Cluster.Failover.ModRevision})
 		},
 	},
 	{
@@ -691,11 +719,13 @@ var roleRules = []rule{
 			"disconnects from its previous upstream and compares its timeline history with the remote cluster's.",
 		when: func(v *View) bool {
 			r := v.Policy.Remote
-			return v.followsRemote() && v.free() && !v.Self.Tags.NoStream && (v.Local.Upstream != r.Name || v.Local.UpstreamConnURL != r.ConnURL)
+			return v.followsRemote() && v.free() && !v.Self.Tags.NoStream &&
+				(v.Local.Upstream != r.Name || v.Local.UpstreamConnURL != r.ConnURL)
 		},
 		then: func(v *View) Plan {
 			r := v.Policy.Remote
-			p := do("changing the upstream to "+orNone(r.Name), Follow{Upstream: r.Name, ConnURL: r.ConnURL}).wake(time.Second)
+			p := do("changing the upstream to "+orNone(r.Name),
+				Follow{Upstream: r.Name, ConnURL: r.ConnURL}).wake(time.Second)
 			p.Trouble = r.ConnURL != "" && streamOverdue(v)
 			return p
 		},
@@ -735,7 +765,8 @@ var roleRules = []rule{
 		doc:  "The cluster is paused, so the leader remains the primary although `standby_cluster` is configured.",
 		when: func(v *View) bool { return v.Policy.StandbyCluster && v.leadsRunning() },
 		then: func(v *View) Plan {
-			return problem("cluster is paused: this server is still a primary although standby_cluster is configured", "pghactl resume")
+			return problem("cluster is paused: this server is still a primary although standby_cluster is configured",
+				"pghactl resume")
 		},
 		steady: true,
 	},
@@ -756,7 +787,8 @@ var roleRules = []rule{
 			"old votes. This member withdraws its vote before it follows any server.",
 		when: func(v *View) bool { return v.mayNotFollow() && v.Store.Cluster.Leader.ModRevision != v.against() },
 		then: func(v *View) Plan {
-			return do("withdrawing the failover vote: the leader was replaced by "+v.Store.Cluster.Leader.Name, WithdrawVote{Revision: ownVoteRevision(v)}).wake(freezeWake)
+			return do("withdrawing the failover vote: the leader was replaced by "+v.Store.Cluster.Leader.Name,
+				WithdrawVote{Revision: ownVoteRevision(v)}).wake(freezeWake)
 		},
 	},
 	{
@@ -766,7 +798,8 @@ var roleRules = []rule{
 			"confirmed the withdrawal (hazard 1).",
 		when: func(v *View) bool { return v.mayNotFollow() && thawReason(v) != "" && v.voteOutstanding() },
 		then: func(v *View) Plan {
-			return problem("abandoning the failover and withdrawing the vote: "+thawReason(v), "confirmation of the withdrawal from etcd",
+			return problem("abandoning the failover and withdrawing the vote: "+thawReason(v),
+				"confirmation of the withdrawal from etcd",
 				WithdrawVote{Revision: ownVoteRevision(v), LeaderRevision: v.against()}).wake(freezeWake)
 		},
 	},
@@ -785,7 +818,8 @@ var roleRules = []rule{
 			"leader that it is frozen against.",
 		when: func(v *View) bool { return v.mayNotFollow() && v.down() && !remoteMayLack(v) },
 		then: func(v *View) Plan {
-			return startStandby(v, "WAL reception is frozen for a failover, and PostgreSQL is not running", StartStandby{})
+			return startStandby(v, "WAL reception is frozen for a failover, and PostgreSQL is not running",
+				StartStandby{})
 		},
 	},
 	{
@@ -805,7 +839,8 @@ var roleRules = []rule{
 			return v.frozenVoter() && !v.Local.Freeze.Proven && since != 0 && v.Now-since > restoreTimeout
 		},
 		then: func(v *View) Plan {
-			return problem("restore_command is stuck and blocks the failover vote; restarting PostgreSQL without it", "", StopServer{Hangs: true}).wake(freezeWake)
+			return problem("restore_command is stuck and blocks the failover vote; restarting PostgreSQL without it",
+				"", StopServer{Hangs: true}).wake(freezeWake)
 		},
 	},
 	{
@@ -814,7 +849,8 @@ var roleRules = []rule{
 			"it could acknowledge a commit that its vote does not cover (hazard 9).",
 		when: func(v *View) bool { return v.frozenVoter() && !v.Local.Freeze.Proven },
 		then: func(v *View) Plan {
-			return waits("stopping WAL reception before voting for a failover", "exit of the WAL receiver", freezeNow(v)).wake(freezeWake)
+			return waits("stopping WAL reception before voting for a failover", "exit of the WAL receiver",
+				freezeNow(v)).wake(freezeWake)
 		},
 	},
 	{
@@ -825,7 +861,8 @@ var roleRules = []rule{
 		},
 		then: func(v *View) Plan {
 			vote := ownVote(v)
-			return do(fmt.Sprintf("voting for a failover: the local WAL ends at %s on timeline %d", vote.LSN, vote.Timeline), CastVote{Vote: vote}).wake(freezeWake)
+			return do(fmt.Sprintf("voting for a failover: the local WAL ends at %s on timeline %d", vote.LSN,
+				vote.Timeline), CastVote{Vote: vote}).wake(freezeWake)
 		},
 	},
 	{
@@ -845,7 +882,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.frozenVoter() && cannotLead(v) == "" && winningVotes(v) != nil },
 		then: func(v *View) Plan {
 			votes := winningVotes(v)
-			return do(fmt.Sprintf("%d votes reach the failover quorum; acquiring the leader key", len(votes)), quorumFailover(v, votes)).wake(freezeWake)
+			return do(fmt.Sprintf("%d votes reach the failover quorum; acquiring the leader key", len(votes)),
+				quorumFailover(v, votes)).wake(freezeWake)
 		},
 	},
 	{
@@ -853,7 +891,8 @@ var roleRules = []rule{
 		doc:  "A frozen standby waits because the votes do not reach the quorum yet or this member cannot lead.",
 		when: func(v *View) bool { return v.frozenVoter() && v.Store.Cluster.Leader.Present },
 		then: func(v *View) Plan {
-			return problem(waitVotesReason(v), "more votes, a response from the leader, or "+ago(freezeLimit)+" of waiting").wake(freezeWake)
+			return problem(waitVotesReason(v),
+				"more votes, a response from the leader, or "+ago(freezeLimit)+" of waiting").wake(freezeWake)
 		},
 	},
 	{
@@ -862,7 +901,8 @@ var roleRules = []rule{
 			"freezes: it stops receiving WAL so that it can vote for a new leader. The freeze persists across " +
 			"restarts of the agent and of PostgreSQL (hazard 2).",
 		when: func(v *View) bool {
-			return wantsFreeze(v) && (quorumLostLeader(v) || v.noLeader() && vacancyProven(v) && len(v.Store.Cluster.Sync.QuorumConfig.Sets) > 0)
+			return wantsFreeze(v) && (quorumLostLeader(v) ||
+				v.noLeader() && vacancyProven(v) && len(v.Store.Cluster.Sync.QuorumConfig.Sets) > 0)
 		},
 		then: func(v *View) Plan {
 			return problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is lost; freezing WAL reception to start a failover", "", freezeNow(v)).wake(freezeWake)
@@ -897,7 +937,8 @@ var roleRules = []rule{
 			"8).",
 		when: func(v *View) bool { return v.otherLeads() && v.Store.Cluster.Leader.Name == v.Self.Name },
 		then: func(v *View) Plan {
-			return problem("the leader key contains this member's name but was written by another agent process", "expiry of the leader key", startForReads(v)...)
+			return problem("the leader key contains this member's name but was not written by this agent",
+				"expiry of the leader key", startForReads(v)...)
 		},
 	},
 	{
@@ -914,7 +955,8 @@ var roleRules = []rule{
 			"exists next to it. The agent neither clones into it nor empties it.",
 		when: func(v *View) bool { return v.otherLeads() && v.Local.Data == DataForeign },
 		then: func(v *View) Plan {
-			return problem("refusing to clone into the data directory: "+v.Local.DataDetail, "emptying the data directory, or setting a different data_dir")
+			return problem("refusing to clone into the data directory: "+v.Local.DataDetail,
+				"emptying the data directory, or setting a different data_dir")
 		},
 	},
 	{
@@ -923,7 +965,8 @@ var roleRules = []rule{
 			"a standby. It does not clone while the cluster is paused (row H-009), or if the leader is a pod of a " +
 			"different StatefulSet, which means that two clusters use the same scope.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial) && !v.Policy.Pause
+			return v.otherLeads() && v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial) &&
+				!v.Policy.Pause
 		},
 		then: clone,
 	},
@@ -948,7 +991,8 @@ var roleRules = []rule{
 			return v.otherLeads() && v.down() && v.Policy.Pause && !restart && !handedOver(v)
 		},
 		then: func(v *View) Plan {
-			return waits("cluster is paused: PostgreSQL is not running and will not be started", "pghactl resume, or a manual restart")
+			return waits("cluster is paused: PostgreSQL is not running and will not be started",
+				"pghactl resume, or a manual restart")
 		},
 	},
 	{
@@ -984,7 +1028,8 @@ var roleRules = []rule{
 		doc: "The agent compares the local timeline history with the leader's before it starts PostgreSQL, because " +
 			"the two may have diverged.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.down() && v.diverged() == DivergenceUnknown && v.Result(JobCompare).Failures < startAttempts
+			return v.otherLeads() && v.down() && v.diverged() == DivergenceUnknown &&
+				v.Result(JobCompare).Failures < startAttempts
 		},
 		then: compareBeforeStart,
 	},
@@ -1024,7 +1069,8 @@ var roleRules = []rule{
 		doc: "PostgreSQL has paused WAL replay because the primary has a higher value for a parameter that requires " +
 			"a restart. The agent restarts the standby.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause && v.retryIn(JobRestart) == 0
+			return v.otherLeads() && v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause &&
+				v.retryIn(JobRestart) == 0
 		},
 		then: func(v *View) Plan {
 			return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.Outgrown, RestartServer{})
@@ -1075,7 +1121,8 @@ var roleRules = []rule{
 			return v.otherLeads() && v.standby() && !known && LetsGoFirst(*v, "")
 		},
 		then: func(v *View) Plan {
-			return waits(v.Local.Upstream+" is no longer the leader", "the address of "+v.Store.Cluster.Leader.Name, Follow{})
+			return waits(v.Local.Upstream+" is no longer the leader", "the address of "+v.Store.Cluster.Leader.Name,
+				Follow{})
 		},
 		steady: true,
 	},
@@ -1086,7 +1133,8 @@ var roleRules = []rule{
 			"diverged (hazard 23).",
 		when: func(v *View) bool {
 			src, known := v.source()
-			return v.otherLeads() && v.standby() && known && !v.Self.Tags.NoStream && (v.Local.Upstream != src.Name || v.Local.UpstreamConnURL != src.ConnURL)
+			return v.otherLeads() && v.standby() && known && !v.Self.Tags.NoStream &&
+				(v.Local.Upstream != src.Name || v.Local.UpstreamConnURL != src.ConnURL)
 		},
 		then: func(v *View) Plan {
 			src, _ := v.source()
@@ -1100,7 +1148,8 @@ var roleRules = []rule{
 			"leader's. It repeats the comparison until streaming resumes.",
 		when: func(v *View) bool { return v.otherLeads() && v.standby() && mustCompare(v) },
 		then: func(v *View) Plan {
-			return problem("the standby is not streaming; comparing its timeline with the leader's", "", CompareHistory{Leader: v.Store.Cluster.Leader.Name})
+			return problem("the standby is not streaming; comparing its timeline with the leader's", "",
+				CompareHistory{Leader: v.Store.Cluster.Leader.Name})
 		},
 	},
 	{
@@ -1149,7 +1198,8 @@ var roleRules = []rule{
 		doc: "The cluster is not initialized in etcd, and the data directory is a former primary's. This member " +
 			"initializes the cluster from it.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) == "" && !v.Policy.StandbyCluster
+			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) == "" &&
+				!v.Policy.StandbyCluster
 		},
 		then: func(v *View) Plan {
 			return do("initializing the cluster from the existing data directory", WriteInitialize{})
@@ -1179,7 +1229,8 @@ var roleRules = []rule{
 			"waits for a member that may have been the leader after it: a known member that has not returned yet, " +
 			"or one with data on a later timeline.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) != "" && !v.Policy.StandbyCluster
+			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) != "" &&
+				!v.Policy.StandbyCluster
 		},
 		then: func(v *View) Plan {
 			return problem("the cluster is not initialized in etcd, and "+possibleLaterLeader(v)+" may have been the leader after this member",
@@ -1214,7 +1265,8 @@ var roleRules = []rule{
 			"publishes the cluster. For a standby cluster it clones the remote cluster or restores its backup. It " +
 			"never bootstraps into a directory that contains other data.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapRunning) && v.Store.Cluster.Initialize.Runner == v.Self.Name && v.Lease != 0 && fillable(v) && hasOrigin(v) && v.down()
+			return v.bootstrap(BootstrapRunning) && v.Store.Cluster.Initialize.Runner == v.Self.Name && v.Lease != 0 &&
+				fillable(v) && hasOrigin(v) && v.down()
 		},
 		then: func(v *View) Plan { return do("bootstrapping the cluster", Bootstrap{From: origin(v)}) },
 	},
@@ -1227,7 +1279,8 @@ var roleRules = []rule{
 			return v.bootstrap(BootstrapRunning) && in.Runner == "" && in.RunnerEver && mayBootstrap(v)
 		},
 		then: func(v *View) Plan {
-			return claimBootstrap(v, "the member that was bootstrapping the cluster has died", ClaimBootstrap{Reclaim: true})
+			return claimBootstrap(v, "the member that was bootstrapping the cluster has died",
+				ClaimBootstrap{Reclaim: true})
 		},
 	},
 	{
@@ -1254,7 +1307,8 @@ var roleRules = []rule{
 			"key.",
 		when: func(v *View) bool { return v.noLeader() && retakesSoon(v) },
 		then: func(v *View) Plan {
-			return waits("this server is a primary and was the last leader", "obtaining an etcd lease and the local WAL position").wake(shortRetry)
+			return waits("this server is a primary and was the last leader",
+				"obtaining an etcd lease and the local WAL position").wake(shortRetry)
 		},
 	},
 	{
@@ -1263,7 +1317,8 @@ var roleRules = []rule{
 			"The agent stops it immediately.",
 		when: func(v *View) bool { return v.noLeader() && v.writable() },
 		then: func(v *View) Plan {
-			return problem("demoting PostgreSQL: it is a primary without the leader key", "", Demote{Why: "primary without the leader key"})
+			return problem("demoting PostgreSQL: it is a primary without the leader key", "",
+				Demote{Why: "primary without the leader key"})
 		},
 	},
 	{
@@ -1274,14 +1329,16 @@ var roleRules = []rule{
 			"leader only if it has enough WAL. A new cluster that this member has bootstrapped and published is " +
 			"never replaced.",
 		when: func(v *View) bool {
-			return v.noLeader() && (v.Policy.MayRestore || lostByAll(v)) && !v.Policy.Pause && v.Store.Cluster.Initialize.State == BootstrapDone &&
+			return v.noLeader() && (v.Policy.MayRestore || lostByAll(v)) && !v.Policy.Pause &&
+				v.Store.Cluster.Initialize.State == BootstrapDone &&
 				v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial && !bootstrappedHere(v))
 		},
 		then: func(v *View) Plan {
 			if v.retryIn(JobClone) > 0 {
 				return waitFor(v, JobClone, "restoring the backup")
 			}
-			return do("the cluster has no leader; restoring data from a source that needs none", Clone{Partial: v.Local.Data == DataPartial})
+			return do("the cluster has no leader; restoring data from a source that needs none",
+				Clone{Partial: v.Local.Data == DataPartial})
 		},
 	},
 	{
@@ -1348,7 +1405,8 @@ var roleRules = []rule{
 			"for the maximum time needed to prove that the last leader cannot write, plus ten seconds.",
 		when: func(v *View) bool { return v.noLeader() && candidateAwaited(v) },
 		then: func(v *View) Plan {
-			return waits("yielding the leader key to the requested candidate "+v.Store.Cluster.Failover.Candidate, "that member becoming unresponsive", probeUnlessFresh(v)...).wake(raceRetry)
+			return waits("yielding the leader key to the requested candidate "+v.Store.Cluster.Failover.Candidate,
+				"that member becoming unresponsive", probeUnlessFresh(v)...).wake(raceRetry)
 		},
 	},
 	{
@@ -1374,7 +1432,8 @@ var roleRules = []rule{
 			"the leader key. It waits for the votes of the synchronous standbys or for the last leader.",
 		when: func(v *View) bool { return v.noLeader() && expiryRefusal(v) != "" },
 		then: func(v *View) Plan {
-			return problem(expiryRefusal(v), "more running members, the return of "+v.Store.Cluster.Sync.Leader+", or a manual failover", probeAgain(v)...).wake(raceRetry)
+			return problem(expiryRefusal(v),
+				"more running members, the return of "+v.Store.Cluster.Sync.Leader+", or a manual failover", probeAgain(v)...).wake(raceRetry)
 		},
 		steady: true,
 	},
@@ -1386,7 +1445,8 @@ var roleRules = []rule{
 		then: func(v *View) Plan {
 			f := v.Store.Cluster.Failover
 			why := "no member has all the WAL that " + f.Leader + " has"
-			return problem("switchover canceled: "+why, f.Leader+" becoming the leader again", ClearFailover{Revision: f.ModRevision, Why: why}).wake(raceRetry)
+			return problem("switchover canceled: "+why, f.Leader+" becoming the leader again",
+				ClearFailover{Revision: f.ModRevision, Why: why}).wake(raceRetry)
 		},
 	},
 	{
@@ -1394,7 +1454,8 @@ var roleRules = []rule{
 		doc:  "This member yields the leader key to a better candidate that responded to the probe.",
 		when: func(v *View) bool { return v.noLeader() && betterCandidate(v) != "" },
 		then: func(v *View) Plan {
-			return waits("yielding the leader key to a better candidate: "+betterCandidate(v), "that member becoming unresponsive", probeAgain(v)...).wake(raceRetry)
+			return waits("yielding the leader key to a better candidate: "+betterCandidate(v),
+				"that member becoming unresponsive", probeAgain(v)...).wake(raceRetry)
 		},
 	},
 	{
@@ -1407,7 +1468,8 @@ var roleRules = []rule{
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },
 		then: func(v *View) Plan {
 			why, left := awaitedCandidate(v)
-			return waits("waiting for a better candidate: "+why, "that member becoming ready or unresponsive, or "+ago(left)+" of waiting", probeAgain(v)...).wake(min(raceRetry, left))
+			return waits("waiting for a better candidate: "+why,
+				"that member becoming ready or unresponsive, or "+ago(left)+" of waiting", probeAgain(v)...).wake(min(raceRetry, left))
 		},
 	},
 	{
@@ -1482,7 +1544,8 @@ var reconcileRules = []reconcileRule{
 		doc: "The leader publishes its LSN and the positions of its replication slots, at most once per " +
 			"`loop_wait`. A slot that was created or dropped is published immediately.",
 		when: func(v *View) bool {
-			return v.leadsReady() && v.Local.LSN != 0 && (v.Local.LSN != v.Store.Cluster.Status.Optime || v.Local.SlotsMoved) &&
+			return v.leadsReady() && v.Local.LSN != 0 &&
+				(v.Local.LSN != v.Store.Cluster.Status.Optime || v.Local.SlotsMoved) &&
 				(v.Store.StatusAt == 0 || v.Now-v.Store.StatusAt >= v.Policy.LoopWait)
 		},
 		then: func(v *View) Action { return WriteStatus{Optime: v.Local.LSN} },

@@ -23,7 +23,8 @@ func TestRules_IDsAreUniqueAndWellFormed(t *testing.T) {
 
 func TestRules_HaveDocumentation(t *testing.T) {
 	for _, r := range Rules() {
-		if len(r.Doc) < 20 || !strings.HasSuffix(r.Doc, ".") || strings.ToUpper(r.Doc[:1]) != r.Doc[:1] || strings.Contains(r.Doc, "\n") {
+		if len(r.Doc) < 20 || !strings.HasSuffix(r.Doc, ".") || strings.ToUpper(r.Doc[:1]) != r.Doc[:1] ||
+			strings.Contains(r.Doc, "\n") {
 			t.Errorf("rule %s: want a sentence, got %q", r.ID, r.Doc)
 		}
 	}

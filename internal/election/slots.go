@@ -133,7 +133,8 @@ func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 // the leader (row H-096).
 func (v *View) feeds(m *Member) bool {
 	from := m.Tags.ReplicateFrom
-	return from == v.Self.Name || v.Own.Held() && (from == "" || from == m.Name || v.Store.Cluster.member(from) == nil)
+	return from == v.Self.Name ||
+		v.Own.Held() && (from == "" || from == m.Name || v.Store.Cluster.member(from) == nil)
 }
 
 // memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
@@ -188,7 +189,8 @@ func (s *Status) position(slot string) LSN {
 // new slot retains, which is the WAL since the last checkpoint. A logical slot is never recreated, because its consumer
 // would not notice the gap.
 func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
-	return s.Physical && (s.RestartLSN == 0 || s.WALStatus == "lost" || s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo))
+	return s.Physical && (s.RestartLSN == 0 || s.WALStatus == "lost" ||
+		s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo))
 }
 
 // advanceTarget returns the position to which a slot is advanced when its consumer reads elsewhere (row H-109). The
@@ -321,7 +323,8 @@ func (v *View) SlotsFound() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
-		if wanted && w.Permanent && w.fits(s) && !s.Temporary && !s.Failover && !v.ignored(s) && !slices.Contains(v.Local.SlotsMade, s.Name) {
+		if wanted && w.Permanent && w.fits(s) && !s.Temporary && !s.Failover && !v.ignored(s) &&
+			!slices.Contains(v.Local.SlotsMade, s.Name) {
 			names = append(names, s.Name)
 		}
 	}
@@ -377,7 +380,8 @@ const slotTurn = 10 * time.Second
 func slotsDue(v *View) bool {
 	turn := Instant(0)
 	for i := range v.Store.Cluster.Members {
-		if m := &v.Store.Cluster.Members[i]; m.Name < v.Self.Name && m.Name != v.Store.Cluster.Leader.Name && !m.Tags.NoFailover && !m.Tags.NoStream {
+		if m := &v.Store.Cluster.Members[i]; m.Name < v.Self.Name && m.Name != v.Store.Cluster.Leader.Name &&
+			!m.Tags.NoFailover && !m.Tags.NoStream {
 			turn += slotTurn
 		}
 	}

@@ -48,7 +48,8 @@ func slotView(leads bool) View {
 	}
 	v.Store.Cluster.Members = []Member{
 		testMember("a", "replica"), testMember("b", "replica"), testMember("new-1", "replica"),
-		tagged("archiver", func(t *Tags) { t.NoStream = true }), tagged("fed", func(t *Tags) { t.ReplicateFrom = "a" }), tagged("cascaded", func(t *Tags) { t.ReplicateFrom = "b" }),
+		tagged("archiver", func(t *Tags) { t.NoStream = true }), tagged("fed",
+			func(t *Tags) { t.ReplicateFrom = "a" }), tagged("cascaded", func(t *Tags) { t.ReplicateFrom = "b" }),
 	}
 	v.Store.Gone = []Gone{{testMember("gone", "replica"), testNow - time.Hour}, {testMember("left", "replica"), testNow - time.Second}}
 	v.Store.Cluster.Status.Slots = []SlotPosition{{"backup", 70}, {"cdc", 60}}

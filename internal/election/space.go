@@ -215,7 +215,8 @@ func (r *Space) preserveRefusal() string {
 func (r *Space) shortfall(more func(Volume) int64) string {
 	for _, v := range r.Volumes {
 		if free := v.Free + more(v); v.Need > free {
-			return fmt.Sprintf("the clone needs %s on %s, which has %s available", megabytes(v.Need), v.Path, megabytes(free))
+			return fmt.Sprintf("the clone needs %s on %s, which has %s available", megabytes(v.Need), v.Path,
+				megabytes(free))
 		}
 	}
 	return ""

@@ -30,37 +30,44 @@ func spaceRows() []spaceRow {
 		{name: "unknown sizes", space: Space{Volumes: volume(1, 0, 0, 0, 0)}, rule: "space.preserve", fate: DataPreserved},
 		{name: "surplus preserved data uses the space", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataPreserved, drop: true},
 		{
-			name: "preserved data that this data supersedes", space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
-			rule: "space.prune", fate: DataPreserved, drop: true,
+			name:  "preserved data that this data supersedes",
+			space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
+			rule:  "space.prune", fate: DataPreserved, drop: true,
 		},
 		{
-			name: "a source that is larger than the volume", space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
-			rule: "space.too_small", contains: "needs 110.0 GB on /pg, which has 100.0 GB available",
+			name:  "a source that is larger than the volume",
+			space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
+			rule:  "space.too_small", contains: "needs 110.0 GB on /pg, which has 100.0 GB available",
 		},
 		{
-			name: "an empty directory on a volume that is too small", space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: No},
-			rule: "space.too_small",
+			name:  "an empty directory on a volume that is too small",
+			space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: No},
+			rule:  "space.too_small",
 		},
 		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: No}, rule: "space.nothing_lost", fate: DataRemoved},
 		{
-			name: "nothing lost, and preserved data must be pruned", space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, Stuck: mount},
-			rule: "space.nothing_lost", fate: DataRemoved, drop: true,
+			name:  "nothing lost, and preserved data must be pruned",
+			space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, Stuck: mount},
+			rule:  "space.nothing_lost", fate: DataRemoved, drop: true,
 		},
 		{
-			name: "a mount point with enough space", space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
-			rule: "space.nothing_lost", fate: DataRemoved, contains: mount,
+			name:  "a mount point with enough space",
+			space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
+			rule:  "space.nothing_lost", fate: DataRemoved, contains: mount,
 		},
 		{name: "more than half full, requested by an operator", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
 		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "space.setting", fate: DataRemoved, contains: setting},
 		{
-			name: "more than half full, with unique transactions", space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
-			rule: "space.would_lose", contains: "/pg/data contains transactions that the leader does not have, and it " +
+			name:  "more than half full, with unique transactions",
+			space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
+			rule:  "space.would_lose", contains: "/pg/data contains transactions that the leader does not have, and it " +
 				"cannot be preserved during a clone: the clone needs 63.0 GB on /pg, which has 40.0 GB available; " +
 				"free disk space, or discard this data with `pghactl reinit c`",
 		},
 		{
-			name: "a mount point, and nothing is proven", space: Space{Volumes: volume(70, 32, 30, 0, 0), Stuck: mount},
-			rule: "space.would_lose", contains: mount,
+			name:  "a mount point, and nothing is proven",
+			space: Space{Volumes: volume(70, 32, 30, 0, 0), Stuck: mount},
+			rule:  "space.would_lose", contains: mount,
 		},
 		{
 			name: "one of two volumes is too full", space: Space{Volumes: append(volume(70, 32, 30, 0, 0), half...)},
@@ -73,7 +80,8 @@ func TestPlanSpace(t *testing.T) {
 	for _, r := range spaceRows() {
 		t.Run(r.name, func(t *testing.T) {
 			got := MakeSpace(r.space)
-			if got.Rule != r.rule || got.Fate != r.fate || got.DropOld != r.drop || !strings.Contains(got.Reason, r.contains) || got.Reason == "" {
+			if got.Rule != r.rule || got.Fate != r.fate || got.DropOld != r.drop ||
+				!strings.Contains(got.Reason, r.contains) || got.Reason == "" {
 				t.Errorf("got %+v\nwant %s, disposition %d, prune %t, %q", got, r.rule, r.fate, r.drop, r.contains)
 			}
 			if why := RemovalViolation(r.space); got.Fate == DataRemoved && why != "" {

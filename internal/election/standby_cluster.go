@@ -56,7 +56,8 @@ func (v *View) remoteAdvanced() bool {
 // divergedFromRemote reports whether the history of a standby cluster's leader has diverged from the remote cluster's.
 func (v *View) divergedFromRemote() bool {
 	d := v.diverged()
-	return v.Local.DivergenceFor == v.Own.Revision && !v.Local.Streaming && !v.Policy.Pause && v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner)
+	return v.Local.DivergenceFor == v.Own.Revision && !v.Local.Streaming && !v.Policy.Pause &&
+		v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner)
 }
 
 // ledByStandby reports whether the last leader led a standby cluster, as this member will, so that any leader gets
@@ -70,7 +71,8 @@ func ledByStandby(v *View) bool {
 // Waiting for them cannot recover any WAL, and the remote cluster has the rest.
 func lastOfStandbyCluster(v *View) bool {
 	c := &v.Store.Cluster
-	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && HolderOfData(*c, v.Self.Name) == "" && v.Local.Members != nil &&
+	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && HolderOfData(*c, v.Self.Name) == "" &&
+		v.Local.Members != nil &&
 		!slices.ContainsFunc(v.Local.Members, func(name string) bool { return c.member(name) == nil })
 }
 
@@ -79,7 +81,8 @@ func lastOfStandbyCluster(v *View) bool {
 func lostByAll(v *View) bool {
 	c := &v.Store.Cluster
 	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" &&
-		!slices.ContainsFunc(HoldersOfData(*c, v.Self.Name), func(name string) bool { return !c.member(name).Tags.NoFailover })
+		!slices.ContainsFunc(HoldersOfData(*c, v.Self.Name),
+			func(name string) bool { return !c.member(name).Tags.NoFailover })
 }
 
 // onlyMember reports whether the cluster has no other member.

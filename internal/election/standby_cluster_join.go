@@ -7,7 +7,8 @@ import "time"
 // mayJoinRemote reports whether the local data can be compared with the remote cluster for that purpose.
 func mayJoinRemote(v *View) bool {
 	l := &v.Local
-	return v.bootstrap(BootstrapNever) && v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && l.Data == DataCluster && l.SystemID != "" &&
+	return v.bootstrap(BootstrapNever) && v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" &&
+		l.Data == DataCluster && l.SystemID != "" &&
 		(v.standby() || v.down()) && mayHaveMore(v) == ""
 }
 
@@ -55,7 +56,8 @@ func remoteHasAllWAL(v *View) bool {
 // have continued without some of its WAL.
 func remoteMayLack(v *View) bool {
 	l := &v.Local
-	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.Own.Held() && !(remoteCheckFresh(v) && !l.Remote.Parted) && !v.lossAccepted()
+	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.Own.Held() &&
+		!(remoteCheckFresh(v) && !l.Remote.Parted) && !v.lossAccepted()
 }
 
 // lossAccepted reports whether WAL that exists only in the local data has been abandoned, either by an operator who
@@ -78,7 +80,8 @@ func keepForRemote(v *View) Plan {
 	default:
 		why += "the check whether the remote cluster has all of its WAL failed: " + r.Err
 	}
-	p := problem(why, "to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, back up the data directory before running that or pghactl promote-cluster")
+	p := problem(why,
+		"to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, back up the data directory before running that or pghactl promote-cluster")
 	if v.noLeader() {
 		p = problem(why, "to accept writes here, run pghactl promote-cluster; to discard the data that only this "+
 			"member has, empty the data directory so that it is cloned")

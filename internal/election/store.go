@@ -91,7 +91,8 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (rollback bool)
 // without a lease and a missing epoch key result from manual edits and do not count.
 func (s *Store) patroniLedSinceSync() bool {
 	c := &s.Cluster
-	return patroniLedLast(s) && c.LeaderEpoch.ModRevision != 0 && max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || !c.Leader.Present)
+	return patroniLedLast(s) && c.LeaderEpoch.ModRevision != 0 &&
+		max(c.Leader.ModRevision, s.Vacancy.Revision) > c.Sync.ModRevision && (c.Leader.Lease != 0 || !c.Leader.Present)
 }
 
 // ApplyLeaderRead records the leader key as read at the given revision, and reports whether that is newer than the

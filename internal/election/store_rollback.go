@@ -37,13 +37,15 @@ func (v *View) outdated() bool {
 // LeaderEpochToKeep returns the epoch that the agent should persist, so that it also detects a rollback after a
 // restart.
 func LeaderEpochToKeep(v *View) (LeaderEpoch, bool) {
-	return v.Store.Cluster.LeaderEpoch, v.Store.Seen && (!v.outdated() || v.Now-v.Store.Back.At > staleKeyTTLs*v.Policy.TTL)
+	return v.Store.Cluster.LeaderEpoch, v.Store.Seen &&
+		(!v.outdated() || v.Now-v.Store.Back.At > staleKeyTTLs*v.Policy.TTL)
 }
 
 // ledLast reports whether the newest epoch belongs to this server, which is still the primary.
 func (v *View) ledLast() bool {
 	r := &v.Store.Back.LeaderEpoch
-	return r.Holder == v.Self.Name && v.Fencer.Revision == r.ModRevision && v.Local.Server == ServerRunning && v.Local.Role == RolePrimary
+	return r.Holder == v.Self.Name && v.Fencer.Revision == r.ModRevision && v.Local.Server == ServerRunning &&
+		v.Local.Role == RolePrimary
 }
 
 // newestLeaderEpoch returns the epoch in the store, or the later one that was lost in a rollback.
@@ -58,14 +60,17 @@ func (v *View) newestLeaderEpoch() LeaderEpoch {
 func mayRestoreKey(v *View) bool {
 	// An agent that has just started has no leader lease yet, but its fencer is still armed.
 	return v.ledLast() && (v.Policy.Pause ||
-		v.Fencer.Armed && v.Now < v.Fencer.Until && (!v.Own.Held() || v.Now < v.Own.DemoteAt(v.Policy.Margin)))
+		v.Fencer.Armed && v.Now < v.Fencer.Until &&
+			(!v.Own.Held() || v.Now < v.Own.DemoteAt(v.Policy.Margin)))
 }
 
 func restoreLeaderKey(v *View) Plan {
 	if v.Lease == 0 {
-		return problem("etcd was restored from an older backup and has lost this leader's key and lease", "a new lease").wake(shortRetry)
+		return problem("etcd was restored from an older backup and has lost this leader's key and lease",
+			"a new lease").wake(shortRetry)
 	}
-	return problem("etcd was restored from an older backup and has lost this leader's key; restoring it", "", PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(shortRetry)
+	return problem("etcd was restored from an older backup and has lost this leader's key; restoring it", "",
+		PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(shortRetry)
 }
 
 func waitAfterRollback(v *View) Plan {
@@ -81,12 +86,14 @@ func waitAfterRollback(v *View) Plan {
 // can have a leader lease.
 func restoreKeyViolation(v *View, a PutBack) string {
 	b, c := v.Store.Back, &v.Store.Cluster
-	if m := c.member(v.Self.Name); m != nil && !m.IsPgha() && b.LeaderEpoch.Epoch == 0 && v.Own.Revision == 0 && c.Leader.Name == v.Self.Name && c.LeaderEpoch.ModRevision < c.Leader.ModRevision &&
+	if m := c.member(v.Self.Name); m != nil && !m.IsPgha() && b.LeaderEpoch.Epoch == 0 && v.Own.Revision == 0 &&
+		c.Leader.Name == v.Self.Name && c.LeaderEpoch.ModRevision < c.Leader.ModRevision &&
 		v.Local.Role == RolePrimary && v.Local.SystemID == c.Initialize.SystemID {
 		return "" // written by the Patroni that previously ran on this node
 	}
 	switch {
-	case b.LeaderEpoch.Holder != v.Self.Name || v.Fencer.Revision != b.LeaderEpoch.ModRevision || v.Local.Role != RolePrimary:
+	case b.LeaderEpoch.Holder != v.Self.Name || v.Fencer.Revision != b.LeaderEpoch.ModRevision ||
+		v.Local.Role != RolePrimary:
 		return "refusing to restore the leader key: this member was not the last leader"
 	case c.Leader.ModRevision > b.Revision || c.LeaderEpoch.ModRevision > b.Revision:
 		return "refusing to restore the leader key: it has been written since the rollback"

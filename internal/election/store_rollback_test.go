@@ -44,36 +44,44 @@ func rollbackRows() []row {
 	return []row{
 		{name: "the primary restores its key", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}), wake: shortRetry},
 		{
-			name: "the sync key is restored too", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(sync),
+			name: "the sync key is restored too", view: deposed(), rule: "store.restore_leader_key", problem: true,
+			want: again(sync),
 			with: func(v *View) { v.Store.Back.Sync = sync },
 		},
 		{
-			name: "while paused, even after the leader lease has expired", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
+			name: "while paused, even after the leader lease has expired", view: deposed(),
+			rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
 			with: func(v *View) { v.Policy.Pause, v.Own = true, Own{} },
 		},
 		{
-			name: "by an agent that has just started", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
+			name: "by an agent that has just started", view: deposed(), rule: "store.restore_leader_key", problem: true,
+			want: again(SyncState{}),
 			with: func(v *View) { v.Own = Own{} },
 		},
 		{
-			name: "after the old key has expired", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
+			name: "after the old key has expired", view: deposed(), rule: "store.restore_leader_key", problem: true,
+			want: again(SyncState{}),
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
-			name: "not before the agent has a lease", view: deposed(), rule: "store.restore_leader_key", problem: true, wake: shortRetry,
+			name: "not before the agent has a lease", view: deposed(), rule: "store.restore_leader_key", problem: true,
+			wake: shortRetry,
 			with: func(v *View) { v.Lease = 0 },
 		},
 		{
-			name: "not after the leader lease has expired", view: deposed(), rule: "lease.taken", problem: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not after the leader lease has expired", view: deposed(), rule: "lease.taken", problem: true,
+			want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Own.Sent = testNow - testTTL },
 		},
 		{
 			// Seed 1152930652406195828: the fencer was suspended and its deadline had passed.
-			name: "not after the fencer's deadline has passed", view: deposed(), rule: "lease.taken", problem: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not after the fencer's deadline has passed", view: deposed(), rule: "lease.taken", problem: true,
+			want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) { v.Fencer.Until = testNow },
 		},
 		{
-			name: "not over a key that was won since", view: deposed(), rule: "lease.taken", problem: true, want: []Action{Demote{Why: "leader key taken"}},
+			name: "not over a key that was won since", view: deposed(), rule: "lease.taken", problem: true,
+			want: []Action{Demote{Why: "leader key taken"}},
 			with: func(v *View) {
 				v.Store.Cluster.Revision = 150
 				v.Store.Cluster.LeaderEpoch.ModRevision, v.Store.Cluster.Leader.ModRevision = 145, 145
@@ -81,25 +89,30 @@ func rollbackRows() []row {
 		},
 		{name: "the old key gives a standby no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", problem: true, contains: "when a was the leader: b has become the leader since"},
 		{
-			name: "the old key gives no leader lease while paused", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
+			name: "the old key gives no leader lease while paused", view: formerLeader(),
+			rule: "store.wait_after_rollback", problem: true,
 			with: func(v *View) { v.Policy.Pause = true },
 		},
 		{
-			name: "the old key gives a stopped former primary no leader lease", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
+			name: "the old key gives a stopped former primary no leader lease", view: formerLeader(),
+			rule: "store.wait_after_rollback", problem: true,
 			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerDown, RoleUnknown, false },
 		},
 		{
-			name: "a standby keeps following the primary", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
-			with: func(v *View) { v.Self.Name, v.Lease = "c", leaseOf("c") },
+			name: "a standby keeps following the primary", view: formerLeader(), rule: "store.wait_after_rollback",
+			problem: true,
+			with:    func(v *View) { v.Self.Name, v.Lease = "c", leaseOf("c") },
 		},
 		{
-			name: "no bootstrap if the store is now empty", view: formerLeader(), rule: "store.wait_after_rollback", problem: true,
+			name: "no bootstrap if the store is now empty", view: formerLeader(), rule: "store.wait_after_rollback",
+			problem: true,
 			with: func(v *View) {
 				v.Store.Cluster, v.Local = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}, emptyStore().Local
 			},
 		},
 		{
-			name: "the primary restores its key to an empty store", view: deposed(), rule: "store.restore_leader_key", problem: true,
+			name: "the primary restores its key to an empty store", view: deposed(), rule: "store.restore_leader_key",
+			problem: true,
 			with: func(v *View) {
 				v.Store.Cluster = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}
 			},
@@ -113,7 +126,8 @@ func rollbackRows() []row {
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
 		{
-			name: "waits for the lease of a deleted old key that its holder renewed", view: formerLeader(), rule: "race.wait_lease", wake: leaseCheckInterval,
+			name: "waits for the lease of a deleted old key that its holder renewed", view: formerLeader(),
+			rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				w := vacant()
 				v.Store.Back.At = testNow - 2*testTTL
@@ -125,13 +139,15 @@ func rollbackRows() []row {
 			want: []Action{AskLease{Lease: leaseOf("a")}},
 		},
 		{
-			name: "the key was on another lease at the rollback (sim seed 1152921505506851546)", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
+			name: "the key was on another lease at the rollback (sim seed 1152921505506851546)", view: vacant(),
+			rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				v.Store.Back = Back{At: testNow - time.Second, Revision: storeRev - 1, LeaderEpoch: v.Store.Cluster.LeaderEpoch}
 			},
 		},
 		{
-			name: "the next leader epoch continues from the newest", view: formerLeader(), rule: "race.acquire", wake: raceRetry,
+			name: "the next leader epoch continues from the newest", view: formerLeader(), rule: "race.acquire",
+			wake: raceRetry,
 			with: func(v *View) {
 				w := vacant()
 				v.Store.Back.At = testNow - VacancyWait(assumedLostTTL, v.Policy.Margin)
@@ -146,10 +162,13 @@ func rollbackRows() []row {
 
 func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
 	for name, mutate := range map[string]func(*View, *PutBack){
-		"another member led last":      func(v *View, _ *PutBack) { v.Store.Back.LeaderEpoch.Holder = "c" },
-		"another server led last":      func(v *View, _ *PutBack) { v.Fencer.Revision = 139 },
-		"it is a standby":              func(v *View, _ *PutBack) { v.Local.Role = RoleStandby },
-		"the key is newer":             func(v *View, _ *PutBack) { v.Store.Cluster.Leader.ModRevision = storeRev },
+		"another member led last": func(v *View, _ *PutBack) { v.Store.Back.LeaderEpoch.Holder = "c" },
+		"another server led last": func(v *View, _ *PutBack) { v.Fencer.Revision = 139 },
+		"it is a standby":         func(v *View, _ *PutBack) { v.Local.Role = RoleStandby },
+		"the key is newer": func(v *View,
+			_ *PutBack) {
+			v.Store.Cluster.Leader.ModRevision = storeRev
+		},
 		"its deadline has passed":      func(v *View, _ *PutBack) { v.Fencer.Until = testNow },
 		"the leader epoch is no newer": func(_ *View, a *PutBack) { a.LeaderEpoch.Epoch = 2 },
 	} {

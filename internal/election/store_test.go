@@ -35,8 +35,9 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 			want: Vacancy{Since: now, Revision: 7, Lease: 70, Patroni: "a"},
 		},
 		{
-			name: "a newer key was created and deleted after a Patroni member's", from: theirs, to: gone, vanished: key(9, 90),
-			want: Vacancy{Since: now, Revision: 9, Lease: 90},
+			name: "a newer key was created and deleted after a Patroni member's", from: theirs, to: gone,
+			vanished: key(9, 90),
+			want:     Vacancy{Since: now, Revision: 9, Lease: 90},
 		},
 		{
 			name: "a newer key was created and deleted between two snapshots", from: led, to: gone, vanished: key(9, 90),
@@ -62,8 +63,9 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 			want: Vacancy{Since: now, Replaced: true},
 		},
 		{
-			name: "a vacancy persists across snapshots", before: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseGone: No},
-			from: gone, to: gone, want: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseGone: No},
+			name:   "a vacancy persists across snapshots",
+			before: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseGone: No},
+			from:   gone, to: gone, want: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseGone: No},
 		},
 		{
 			name: "the first snapshot takes the lease from the leader epoch", to: gone,
@@ -71,7 +73,8 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 		},
 		{
 			name: "a rolled-back store has no valid lease information",
-			from: Cluster{ClusterID: 1, Leader: led.Leader, LeaderEpoch: LeaderEpoch{Epoch: 4, ModRevision: 7}}, to: Cluster{ClusterID: 1, LeaderEpoch: LeaderEpoch{Epoch: 3, Lease: 60, ModRevision: 5}},
+			from: Cluster{ClusterID: 1, Leader: led.Leader, LeaderEpoch: LeaderEpoch{Epoch: 4, ModRevision: 7}},
+			to:   Cluster{ClusterID: 1, LeaderEpoch: LeaderEpoch{Epoch: 3, Lease: 60, ModRevision: 5}},
 			want: Vacancy{Since: now, Replaced: true},
 		},
 		{
@@ -133,8 +136,9 @@ func TestQuorumConfig_EndsWhenPatroniLeads(t *testing.T) {
 		var s Store
 		for _, leader := range []Leader{c.leader, {}} {
 			s.Take(&Cluster{
-				Revision: s.Revision + 20, Leader: leader, LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
-				Sync: SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
+				Revision: s.Revision + 20, Leader: leader,
+				LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
+				Sync:        SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
 			}, nil, 1)
 			if got := s.Cluster.Sync.QuorumConfig != nil; got != c.counts {
 				t.Errorf("%s, present %t: counts %t", name, leader.Present, got)
@@ -160,8 +164,9 @@ func TestVotingQuorumConfig_AfterManualLeaderKey(t *testing.T) {
 	var v View
 	for _, leader := range []Leader{{Present: true, Name: "b", ModRevision: 20}, {}} {
 		v.Store.Take(&Cluster{
-			Revision: v.Store.Revision + 20, Leader: leader, LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
-			Sync: SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
+			Revision: v.Store.Revision + 20, Leader: leader,
+			LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
+			Sync:        SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
 		}, nil, 1)
 	}
 	if _, counts := v.votingQuorumConfig(); !counts || vacancyProven(&v) {

@@ -222,7 +222,8 @@ func bestStandby(v *View) string {
 		}
 		w, _ := walsender(v, m.Name)
 		equal := w.LSN == bestLSN && m.Tags.FailoverPriority == bestPriority
-		if best == "" || w.LSN > bestLSN || w.LSN == bestLSN && m.Tags.FailoverPriority > bestPriority || equal && m.Name < best {
+		if best == "" || w.LSN > bestLSN || w.LSN == bestLSN && m.Tags.FailoverPriority > bestPriority ||
+			equal && m.Name < best {
 			best, bestLSN, bestPriority = m.Name, w.LSN, m.Tags.FailoverPriority
 		}
 	}

@@ -118,7 +118,8 @@ func trueFirst(a, b bool) int {
 }
 
 func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
-	if m.Name == v.Self.Name || m.Tags.NoSync || m.Tags.NoStream || slices.Contains(v.Local.Strangers, m.Name) || m.IsPgha() && m.DataID == "" {
+	if m.Name == v.Self.Name || m.Tags.NoSync || m.Tags.NoStream || slices.Contains(v.Local.Strangers, m.Name) ||
+		m.IsPgha() && m.DataID == "" {
 		return syncCandidate{}, false
 	}
 	cand := syncCandidate{voter: Voter{Name: m.Name}, member: m, failover: !m.Tags.NoFailover}
@@ -171,7 +172,8 @@ func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
 		if v.Policy.Sync.Mode == SyncOn && len(chosen) >= nodes {
 			break
 		}
-		if _, present := v.Store.Cluster.Member(voter.Name); present || voter.Name == v.Self.Name || slices.Contains(v.Local.Strangers, voter.Name) {
+		if _, present := v.Store.Cluster.Member(voter.Name); present || voter.Name == v.Self.Name ||
+			slices.Contains(v.Local.Strangers, voter.Name) {
 			continue
 		}
 		if slices.Contains(v.Local.Sync.Setting.Names, voter.Name) && v.streamedRecently(voter.Name) {
@@ -319,7 +321,8 @@ func settled(v *View, s SyncSetting) bool {
 // has the same name but lacks the commits that its previous data acknowledged after an older barrier.
 func sameDataIDs(v *View, set VoterSet) bool {
 	ids := v.Local.Sync.Copies
-	return ids == nil || !slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(ids, o) })
+	return ids == nil ||
+		!slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(ids, o) })
 }
 
 // VotersOfSetting returns the standbys of a setting with their current data IDs, for LocalSync.DataIDs. For a member
@@ -352,7 +355,8 @@ func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 		return syncStep{move: syncAnnounce, state: syncPublished(v, append(needed(v, sets), want))}
 	case !settled(v, setting) || !sameDataIDs(v, want):
 		return syncStep{move: syncApply, setting: setting}
-	case onlySet && slices.Equal(v.Store.Cluster.Sync.Standbys, want.Names()) && v.Store.Cluster.Sync.Quorum == want.Quorum-1:
+	case onlySet && slices.Equal(v.Store.Cluster.Sync.Standbys, want.Names()) &&
+		v.Store.Cluster.Sync.Quorum == want.Quorum-1:
 		return syncStep{}
 	case onlySet || flushed(v, want):
 		return syncStep{move: syncConfirm, state: syncPublished(v, []VoterSet{want})}
@@ -376,11 +380,13 @@ func needed(v *View, sets []VoterSet) []VoterSet {
 func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncStep {
 	setting := settingOf(want, v.Policy.Sync.Mode == SyncQuorum)
 	goal, have := syncPublished(v, []VoterSet{want}), v.Store.Cluster.Sync
-	present := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys) && have.QuorumConfig == nil
+	present := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys) &&
+		have.QuorumConfig == nil
 	switch {
 	case present && settled(v, setting):
 		return syncStep{}
-	case present && v.Local.Sync.Setting.Equal(setting), mine && len(sets) == 0 && !(settled(v, setting) && sameDataIDs(v, want)):
+	case present && v.Local.Sync.Setting.Equal(setting),
+		mine && len(sets) == 0 && !(settled(v, setting) && sameDataIDs(v, want)):
 		return syncStep{move: syncApply, setting: setting}
 	case mine && len(sets) == 0 && flushed(v, want):
 		return syncStep{move: syncConfirm, state: goal}
@@ -414,7 +420,8 @@ func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 
 // CommitsBlocked reports whether strict mode blocks all commits because no synchronous standby is available.
 func CommitsWait(v View) bool {
-	return v.leadsRunning() && v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict && v.Local.Sync.Known && len(wantedSet(&v).Voters) == 0
+	return v.leadsRunning() && v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict && v.Local.Sync.Known &&
+		len(wantedSet(&v).Voters) == 0
 }
 
 func strictSetting(v *View) SyncSetting {

@@ -184,7 +184,8 @@ func TestSyncModel_LosesNoAcknowledgedCommit(t *testing.T) {
 		if acks == 0 || failovers == 0 || confirmed == 0 {
 			t.Errorf("no coverage: %d commits acknowledged, %d failovers, %d sets confirmed", acks, failovers, confirmed)
 		}
-		t.Logf("patroni %t: %d commits acknowledged, %d failovers, %d sets confirmed", patroni, acks, failovers, confirmed)
+		t.Logf("patroni %t: %d commits acknowledged, %d failovers, %d sets confirmed", patroni, acks, failovers,
+			confirmed)
 	}
 }
 
@@ -192,8 +193,10 @@ func TestSyncModel_LosesNoAcknowledgedCommit(t *testing.T) {
 // run, and the guard rejects the bugs that are visible in a plan.
 func TestSyncModel_InjectedBugsLoseCommits(t *testing.T) {
 	for bug, guarded := range map[modelBug]bool{
-		bugNoBarrier: false, bugEmptyPromote: true, bugSetFirst: true, bugOneStep: true, bugNotApplied: false, bugNotBest: false,
-		bugFromConfig: false, bugLastSetOnly: false, bugNoInherit: false, bugOtherDataID: false, bugRecompute: true, bugUnsettled: false, bugDeadBranch: false,
+		bugNoBarrier: false, bugEmptyPromote: true, bugSetFirst: true, bugOneStep: true, bugNotApplied: false,
+		bugNotBest:    false,
+		bugFromConfig: false, bugLastSetOnly: false, bugNoInherit: false, bugOtherDataID: false, bugRecompute: true,
+		bugUnsettled: false, bugDeadBranch: false,
 	} {
 		t.Run(string(bug), func(t *testing.T) {
 			t.Parallel()

@@ -13,12 +13,14 @@ var voterStates = []func(*View){
 	},
 	func(v *View) {
 		v.Local.Freeze = Freeze{
-			Recorded: true, Epoch: 1, LeaderRevision: leaderRev, Proven: true, Timeline: 1, LSN: 100, Since: testNow - 3*time.Second, VoteSent: true,
+			Recorded: true, Epoch: 1, LeaderRevision: leaderRev, Proven: true, Timeline: 1, LSN: 100,
+			Since: testNow - 3*time.Second, VoteSent: true,
 		}
 	},
 	func(v *View) {
 		v.Local.Freeze = Freeze{
-			Recorded: true, Epoch: 1, LeaderRevision: leaderRev, Proven: true, Timeline: 1, LSN: 100, Since: testNow - time.Second, VoteSent: true,
+			Recorded: true, Epoch: 1, LeaderRevision: leaderRev, Proven: true, Timeline: 1, LSN: 100,
+			Since: testNow - time.Second, VoteSent: true,
 		}
 		cast(v, voteOf("b", 100), voteOf("c", 90))
 	},

@@ -145,7 +145,8 @@ func TestDecide_ExhaustiveDataDirectory(t *testing.T) {
 		{from: "c", commands: []Command{{Kind: CommandReinit, ID: 2, FromLeader: true}}},
 	}
 	for _, r := range []JobResult{
-		failed(JobStart, ClassData, 2, time.Minute), failed(JobStart, ClassEnv, 5, time.Second), failed(JobRewind, ClassData, 2, time.Minute),
+		failed(JobStart, ClassData, 2, time.Minute), failed(JobStart, ClassEnv, 5, time.Second), failed(JobRewind,
+			ClassData, 2, time.Minute),
 		failed(JobCompare, ClassPeer, 3, time.Minute), failed(JobClone, ClassPeer, 1, 0),
 	} {
 		pasts = append(pasts, past{results: []JobResult{r}}, past{results: []JobResult{r}, commands: reinit})
@@ -159,7 +160,8 @@ func TestDecide_ExhaustiveDataDirectory(t *testing.T) {
 					l.Divergence, l.DivergenceFor = divergence, v.Store.Cluster.Leader.ModRevision
 					l.Streaming = l.Server == ServerRunning && divergence == DivergenceNone
 					v.Local, v.Self.Tags.ReplicateFrom, v.Results, v.Commands = l, w.from, w.results, w.commands
-					v.Policy.Pause = l.Signal && divergence == DivergenceNone || len(w.commands) > 0 && divergence == DivergenceRewind
+					v.Policy.Pause = l.Signal && divergence == DivergenceNone ||
+						len(w.commands) > 0 && divergence == DivergenceRewind
 					if _, ok := mustBeSound(t, v); !ok {
 						t.FailNow()
 					}

@@ -85,7 +85,8 @@ func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error)
 // operator's responsibility.
 func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
 	switch {
-	case k.Armed == 0 || !e.Paused || f.Alive && !f.Armed, k.Own.Held() && e.Now < k.Own.DemoteAt(e.Margin):
+	case k.Armed == 0 || !e.Paused || f.Alive && !f.Armed,
+		k.Own.Held() && e.Now < k.Own.DemoteAt(e.Margin):
 		return 0
 	default:
 		return e.Now + e.TTL

@@ -279,7 +279,8 @@ func TestExchange_ChangesTTL(t *testing.T) {
 	if _, err := k.Shorten(election.Fencer{Alive: true}, 0); err == nil {
 		t.Error("the key moves although the fencer's state is unknown")
 	}
-	if k.Moved(50, 60, next); k.Own.Revision != 60 || k.Own.Lease != 8 || k.Own.Sent != next.Sent {
+	if k.Moved(50, 60, next); k.Own.Revision != 60 || k.Own.Lease != 8 ||
+		k.Own.Sent != next.Sent {
 		t.Errorf("after the key has moved: %+v", k.Own)
 	}
 }
@@ -382,18 +383,37 @@ func TestServeUntil(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	green := lease.Serving{Now: began, Margin: margin, Serves: true, Fencer: armed()}
-	if until := k.ServeUntil(green); until <= began || until > k.Own.DemoteAt(margin) || until > armed().Until-margin {
+	if until := k.ServeUntil(green); until <= began || until > k.Own.DemoteAt(margin) ||
+		until > armed().Until-margin {
 		t.Errorf("serves until %s", until)
 	}
 	for name, change := range map[string]func(*lease.Serving, *lease.Keeper){
-		"its server is stopped or not accepting clients":      func(s *lease.Serving, _ *lease.Keeper) { s.Serves = false },
-		"the store has shown another leader":                  func(s *lease.Serving, _ *lease.Keeper) { s.Refuted = true },
-		"the fencer is not running":                           func(s *lease.Serving, _ *lease.Keeper) { s.Fencer.Alive = false },
-		"the fencer holds no deadline":                        func(s *lease.Serving, _ *lease.Keeper) { s.Fencer.Armed = false },
-		"the previous leader may still pass its health check": func(s *lease.Serving, _ *lease.Keeper) { s.From = began + 1 },
-		"the leader key was released":                         func(_ *lease.Serving, k *lease.Keeper) { k.Drop(false) },
-		"there is only a claim":                               func(_ *lease.Serving, k *lease.Keeper) { k.Claim = true },
-		"its voters may have replaced it":                     func(s *lease.Serving, _ *lease.Keeper) { s.Voters, s.Now = true, began+1 },
+		"its server is stopped or not accepting clients": func(s *lease.Serving,
+			_ *lease.Keeper) {
+			s.Serves = false
+		},
+		"the store has shown another leader": func(s *lease.Serving,
+			_ *lease.Keeper) {
+			s.Refuted = true
+		},
+		"the fencer is not running": func(s *lease.Serving,
+			_ *lease.Keeper) {
+			s.Fencer.Alive = false
+		},
+		"the fencer holds no deadline": func(s *lease.Serving,
+			_ *lease.Keeper) {
+			s.Fencer.Armed = false
+		},
+		"the previous leader may still pass its health check": func(s *lease.Serving,
+			_ *lease.Keeper) {
+			s.From = began + 1
+		},
+		"the leader key was released": func(_ *lease.Serving, k *lease.Keeper) { k.Drop(false) },
+		"there is only a claim":       func(_ *lease.Serving, k *lease.Keeper) { k.Claim = true },
+		"its voters may have replaced it": func(s *lease.Serving,
+			_ *lease.Keeper) {
+			s.Voters, s.Now = true, began+1
+		},
 	} {
 		s, k := green, k
 		if change(&s, &k); k.ServeUntil(s) > s.Now {

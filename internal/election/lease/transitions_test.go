@@ -56,7 +56,8 @@ func TestNotSent_KeepsKeyInUse(t *testing.T) {
 		t.Error("a server may start while a release is pending")
 	}
 	k.NotSent()
-	if ready, err := k.Ready(armed()); !ready || err != nil || k.Own != leading().Own || k.Released != 50 {
+	if ready, err := k.Ready(armed()); !ready || err != nil || k.Own != leading().Own ||
+		k.Released != 50 {
 		t.Errorf("ready: %t, %v, keeper %+v", ready, err, k)
 	}
 }

@@ -46,7 +46,7 @@ func waits() []wait {
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: whole},
 		{row: "a copy", bounds: "postgres.silentCopyTime", programs: "pg_basebackup", test: whole},
 		{row: "`pg_rewind`", programs: "pg_rewind", test: "TestALongJobIsToldOf"},
-		{row: "the first checkpoint", bounds: "election.checkpointPatience member.checkpointTime", test: "TestLifeARejoinTakesTheWayThatWorks"},
+		{row: "the first checkpoint", bounds: "election.checkpointTimeout member.checkpointTime", test: "TestLifeARejoinTakesTheWayThatWorks"},
 		{row: "a comparison"},
 		{row: "the other end"},
 		{row: "a standby that a commit", test: "TestWaitsThatComeAndGoAreSeenAtOneMoment"},

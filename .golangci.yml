@@ -92,6 +92,15 @@ linters:
           deny:
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "use internal/feature, and register the feature in cmd/pgha-agent"}
             - {pkg: github.com/pgha/pgha/internal/member, desc: "features read the member's state through feature.Member"}
+        # Every front end uses internal/admin, and the agent uses its validator.
+        admin-no-frontend:
+          list-mode: lax
+          files: ["**/internal/admin/*.go", "!$test"]
+          deny:
+            - {pkg: os, desc: "admin neither prints nor prompts"}
+            - {pkg: github.com/spf13/cobra, desc: "command-line parsing belongs in cmd/pghactl"}
+            - {pkg: github.com/pgha/pgha/internal/agent, desc: "the agent imports admin"}
+            - {pkg: github.com/pgha/pgha/internal/member, desc: "admin reaches members only through the REST API"}
         kube-alone:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]

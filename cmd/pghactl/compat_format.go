@@ -59,7 +59,8 @@ func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]co
 		cols = append(cols, column{title: "Cluster"})
 	}
 	cols = append(cols, column{title: "Member"}, column{title: "Host"}, column{title: "Role"},
-		column{title: "State"}, column{title: "TL", right: true}, column{title: "Receive LSN", right: true}, column{title: receiveLag, right: true},
+		column{title: "State"}, column{title: "TL", right: true}, column{title: "Receive LSN", right: true},
+		column{title: receiveLag, right: true},
 		column{title: "Replay LSN", right: true}, column{title: replayLag, right: true})
 	var extras []extraColumn
 	for _, x := range extraColumns(pretty) {
@@ -235,7 +236,7 @@ func printTSV(w io.Writer, cols []column, rows [][]compatCell, header bool) {
 	}
 }
 
-// keyedRow is a row as an object keyed by column title, in the order of the columns.
+// keyedRow is a row as an object whose keys are the column headings, in column order.
 type keyedRow []keyedCell
 
 type keyedCell struct {

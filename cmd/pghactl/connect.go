@@ -33,7 +33,8 @@ func loadSettings(e *env, path string) (settings, error) {
 	}
 	ctl := cfg.Ctl
 	s.rest = client.Options{
-		Username: ctl.Authentication.Username, Password: ctl.Authentication.Password.Reveal(), CertFile: ctl.CertFile, KeyFile: ctl.KeyFile,
+		Username: ctl.Authentication.Username, Password: ctl.Authentication.Password.Reveal(), CertFile: ctl.CertFile,
+		KeyFile:         ctl.KeyFile,
 		KeyFilePassword: ctl.KeyFilePassword.Reveal(), CAFile: ctl.CACert, Insecure: ctl.Insecure,
 	}
 	return s, nil

@@ -215,15 +215,18 @@ func applySet(doc map[string]any, assignment, prefix string) error {
 	name, text, ok := strings.Cut(assignment, "=")
 	name = strings.TrimSpace(name)
 	if !ok || name == "" {
-		return admin.WithHint(usagef("invalid assignment %q", assignment), "use NAME=VALUE, or NAME=null to delete a setting")
+		return admin.WithHint(usagef("invalid assignment %q", assignment),
+			"use NAME=VALUE, or NAME=null to delete a setting")
 	}
 	value, err := parseConfigYAML([]byte(text))
 	if err != nil {
-		return admin.WithHint(usagef("invalid value for %s: %w", name, err), `quote values that contain special characters, such as -s 'NAME="VALUE"'`)
+		return admin.WithHint(usagef("invalid value for %s: %w", name, err),
+			`quote values that contain special characters, such as -s 'NAME="VALUE"'`)
 	}
 	path := settingPath(prefix + name)
 	if slices.Contains(path, "") {
-		return admin.WithHint(usagef("invalid setting name %q", name), "use a name such as ttl or postgresql.parameters.work_mem")
+		return admin.WithHint(usagef("invalid setting name %q", name),
+			"use a name such as ttl or postgresql.parameters.work_mem")
 	}
 	setPath(doc, path, value)
 	return nil
@@ -270,9 +273,12 @@ func deepCopy(doc map[string]any) map[string]any {
 }
 
 // editInEditor opens the configuration in an editor, repeatedly, until it is valid or the user cancels.
-func (a *app) editInEditor(ctx context.Context, c *cluster.State, before map[string]any, force bool) (map[string]any, error) {
+func (a *app) editInEditor(
+	ctx context.Context, c *cluster.State, before map[string]any, force bool,
+) (map[string]any, error) {
 	if !a.env.stdinTTY {
-		return nil, admin.WithHint(usagef("cannot open an editor: standard input is not a terminal"), "use -s NAME=VALUE, --apply FILE or --replace FILE")
+		return nil, admin.WithHint(usagef("cannot open an editor: standard input is not a terminal"),
+			"use -s NAME=VALUE, --apply FILE or --replace FILE")
 	}
 	text, err := configYAML(before)
 	if err != nil {

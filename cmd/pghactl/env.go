@@ -95,7 +95,8 @@ func runEditor(ctx context.Context, getenv func(string) string, path string) err
 		return admin.WithHint(fmt.Errorf("no editor found"),
 			"set EDITOR, or change individual settings with -s NAME=VALUE")
 	}
-	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...) //nolint:forbidigo // killing the editor on cancellation is safe
+	//nolint:forbidigo // killing the editor on cancellation is safe
+	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("could not run editor %s: %w", words[0], err)

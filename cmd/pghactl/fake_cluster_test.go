@@ -60,7 +60,10 @@ func newFakeCluster(t testing.TB) *fakeCluster {
 	clock := newFakeClock()
 	start := clock.Now()
 	server := memory.NewServer(func() time.Duration { return clock.Now().Sub(start) })
-	return &fakeCluster{t: t, clock: clock, server: server, store: server.Store("/service/" + fakeScope), agents: map[string]*fakeAgent{}}
+	return &fakeCluster{
+		t: t, clock: clock, server: server, store: server.Store("/service/" + fakeScope),
+		agents: map[string]*fakeAgent{},
+	}
 }
 
 func (f *fakeCluster) put(key, value string) error {
@@ -221,7 +224,8 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.Method != http.MethodGet {
 		a.cluster.mu.Lock()
-		a.cluster.log = append(a.cluster.log, strings.TrimRight(fmt.Sprintf("%s %s %s %s", a.name, r.Method, r.URL.Path, body), " ")+"\n")
+		a.cluster.log = append(a.cluster.log,
+			strings.TrimRight(fmt.Sprintf("%s %s %s %s", a.name, r.Method, r.URL.Path, body), " ")+"\n")
 		a.cluster.mu.Unlock()
 	}
 	a.mu.Lock()
@@ -311,7 +315,10 @@ func (a *fakeAgent) status() fakeResponse {
 	if left > 0 {
 		doc["state"] = "creating replica"
 		const total = 4 << 30
-		pghaSection["job"] = map[string]any{"kind": "clone", "detail": "from a", "done_bytes": total / 4 * (4 - left), "total_bytes": total, "bytes_per_second": 100 << 20}
+		pghaSection["job"] = map[string]any{
+			"kind": "clone", "detail": "from a", "done_bytes": total / 4 * (4 - left), "total_bytes": total,
+			"bytes_per_second": 100 << 20,
+		}
 	}
 	if _, ok := m["pgha"]; ok {
 		doc["pgha"] = pghaSection
@@ -358,7 +365,9 @@ func (a *fakeAgent) switchover(path string, body []byte) fakeResponse {
 	}
 	past := map[string]string{"/switchover": "switched", "/failover": "failed"}[path]
 	if req.ScheduledAt != "" {
-		text, err := json.Marshal(map[string]string{"leader": req.Leader, "member": req.Candidate, "scheduled_at": req.ScheduledAt})
+		text, err := json.Marshal(map[string]string{
+			"leader": req.Leader, "member": req.Candidate, "scheduled_at": req.ScheduledAt,
+		})
 		if err == nil {
 			err = a.cluster.put("failover", string(text))
 		}
@@ -375,7 +384,11 @@ func (a *fakeAgent) switchover(path string, body []byte) fakeResponse {
 	old := a.cluster.get("leader")
 	err := a.cluster.changeMember(to, map[string]any{"role": "primary", "replication_state": nil, "timeline": 3})
 	if err == nil && old != "" {
-		err = a.cluster.changeMember(old, map[string]any{"role": "replica", "replication_state": "streaming", "timeline": 3, "receive_lsn": 67108864, "replay_lsn": 67108864})
+		err = a.cluster.changeMember(old,
+			map[string]any{
+				"role": "replica", "replication_state": "streaming", "timeline": 3, "receive_lsn": 67108864,
+				"replay_lsn": 67108864,
+			})
 	}
 	if err == nil {
 		err = a.cluster.put("leader", to)

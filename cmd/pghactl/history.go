@@ -66,7 +66,13 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 
 // historyCompat prints the history in patronictl's format, with decimal WAL positions (row L-34).
 func (a *app) historyCompat(c *cluster.State, format string) error {
-	cols := []column{{title: "TL", right: true}, {title: "LSN", right: true}, {title: "Reason"}, {title: "Timestamp"}, {title: "New Leader"}}
+	cols := []column{
+		{title: "TL", right: true},
+		{title: "LSN", right: true},
+		{title: "Reason"},
+		{title: "Timestamp"},
+		{title: "New Leader"},
+	}
 	var rows [][]compatCell
 	for _, h := range c.History {
 		rows = append(rows, []compatCell{uint64(h.Timeline), uint64(h.Switch), h.Reason, h.Timestamp, h.NewLeader})

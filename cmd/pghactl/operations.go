@@ -90,11 +90,14 @@ func (a *app) listOperations(ctx context.Context, name string) error {
 }
 
 // withOperation calls run for the arguments "[CLUSTER] ID".
-func (a *app) withOperation(ctx context.Context, args []string, run func(context.Context, feature.Records, uint64) error) error {
+func (a *app) withOperation(
+	ctx context.Context, args []string, run func(context.Context, feature.Records, uint64) error,
+) error {
 	last := len(args) - 1
 	id, err := feature.ParseID(args[last])
 	if err != nil {
-		return admin.WithHint(usagef("operation ID %q is not a number", args[last]), "to list the IDs, run: pghactl operations list")
+		return admin.WithHint(usagef("operation ID %q is not a number", args[last]),
+			"to list the IDs, run: pghactl operations list")
 	}
 	s, c, err := a.openCluster(ctx, firstArg(args[:last]))
 	if err != nil {

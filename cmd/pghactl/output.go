@@ -54,7 +54,8 @@ func checkFormat(format string) (string, error) {
 	case "yml":
 		return formatYAML, nil
 	default:
-		return "", admin.WithHint(usagef("unknown format %q", format), "use -f pretty, tsv, json or yaml, or use -o for pgha's formats")
+		return "", admin.WithHint(usagef("unknown format %q", format),
+			"use -f pretty, tsv, json or yaml, or use -o for pgha's formats")
 	}
 }
 

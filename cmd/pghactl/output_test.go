@@ -67,7 +67,8 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 
 func TestEncode_QuotesYAML11Booleans(t *testing.T) {
 	var b bytes.Buffer
-	if err := encode(&b, formatYAML, map[string]any{"a": "off", "b": "No", "c": "plain", "d": "12", "e": true}); err != nil {
+	if err := encode(&b, formatYAML,
+		map[string]any{"a": "off", "b": "No", "c": "plain", "d": "12", "e": true}); err != nil {
 		t.Fatal(err)
 	}
 	want := "a: \"off\"\nb: \"No\"\nc: plain\nd: \"12\"\ne: true\n"

@@ -100,7 +100,8 @@ func (a *app) rejectGroup() error {
 	if a.global.group == "" {
 		return nil
 	}
-	return admin.WithHint(usagef("--group: pgha does not support Citus clusters"), "omit --group, or use Patroni's tools for a Citus cluster")
+	return admin.WithHint(usagef("--group: pgha does not support Citus clusters"),
+		"omit --group, or use Patroni's tools for a Citus cluster")
 }
 
 // renameShorthands expands -c and -d after "query" to --command and --dbname. Before it, they are the global flags.

@@ -171,7 +171,8 @@ func dialMember(ctx context.Context, host, port, password string, opt queryOptio
 	quote := func(text string) string {
 		return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(text) + "'"
 	}
-	dsn := fmt.Sprintf("host=%s port=%s dbname=%s application_name=pghactl", quote(host), quote(port), quote(opt.database))
+	dsn := fmt.Sprintf("host=%s port=%s dbname=%s application_name=pghactl", quote(host), quote(port),
+		quote(opt.database))
 	if opt.user != "" {
 		dsn += " user=" + quote(opt.user)
 	}

@@ -85,7 +85,8 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 			started = append(started, m)
 		}
 	}
-	return a.finishResults("reinitialize", append(results, a.waitReinit(ctx, s, started, oldDataIDs, opt.waitTimeout)...))
+	return a.finishResults("reinitialize",
+		append(results, a.waitReinit(ctx, s, started, oldDataIDs, opt.waitTimeout)...))
 }
 
 // selectStandbys returns the named members, prompting for names if there are none.

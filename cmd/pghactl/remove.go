@@ -89,7 +89,8 @@ func (a *app) confirmRemove(c *cluster.State, force bool, leader string) error {
 	steps := []step{ // patronictl's prompts, which scripts match
 		{"Please confirm the cluster name to remove", c.Scope},
 		{
-			fmt.Sprintf("You are about to remove all information in DCS for %s, please type: %q", c.Scope, removePhrase),
+			fmt.Sprintf("You are about to remove all information in DCS for %s, please type: %q", c.Scope,
+				removePhrase),
 			removePhrase,
 		},
 	}

@@ -48,7 +48,8 @@ the standbys first after raising them, and the leader first after lowering them.
 	f.StringVar(&opt.StartTimeout, "timeout", "", "seconds that PostgreSQL may take to start")
 	f.BoolVar(&opt.KeepGoing, "keep-going", false, "continue with the remaining members after a failure")
 	addForceFlag(cmd, &opt.force)
-	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "each member is running and each standby is streaming", 5*time.Minute)
+	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "each member is running and each standby is streaming",
+		5*time.Minute)
 	return cmd
 }
 
@@ -100,7 +101,8 @@ func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, opt res
 	summary := fmt.Sprintf("restart PostgreSQL on %s, one at a time", cluster.JoinNames(members))
 	compat := patronictlMembersPrompt("restart", members)
 	if !opt.At.IsZero() {
-		summary = fmt.Sprintf("schedule a restart of %s for %s", cluster.JoinNames(members), opt.At.Format(time.RFC3339))
+		summary = fmt.Sprintf("schedule a restart of %s for %s", cluster.JoinNames(members),
+			opt.At.Format(time.RFC3339))
 		compat = strings.Replace(patronictlMembersPrompt("schedule restart of", members),
 			"?", " at "+opt.At.Format("2006-01-02 15:04:05-07:00")+"?", 1)
 	}

@@ -99,7 +99,8 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 func argsBetween(low, high int, expected string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < low || len(args) > high {
-			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)), "for usage, run: %s --help", cmd.CommandPath())
+			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)),
+				"for usage, run: %s --help", cmd.CommandPath())
 		}
 		return nil
 	}

@@ -34,7 +34,8 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 		}
 		// Go parses an unknown zone abbreviation as UTC, which would silently shift the time.
 		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && offset == 0 && zone != "UTC" && zone != "GMT" {
-			return time.Time{}, admin.WithHint(usagef("unknown time zone %q", zone), "use a numeric offset, such as 2031-05-04T03:00+02:00")
+			return time.Time{}, admin.WithHint(usagef("unknown time zone %q", zone),
+				"use a numeric offset, such as 2031-05-04T03:00+02:00")
 		}
 		at = t
 		break
@@ -44,7 +45,8 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 			`use 2031-05-04T03:00Z, 2031-05-04T03:00+02:00, "2031-05-04 03:00" (local time) or +30m`)
 	}
 	if !at.After(now) {
-		return time.Time{}, admin.WithHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)), "the current time is %s", now.UTC().Format(time.RFC3339))
+		return time.Time{}, admin.WithHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)),
+			"the current time is %s", now.UTC().Format(time.RFC3339))
 	}
 	return at.UTC(), nil
 }

@@ -106,7 +106,8 @@ func (g *globalFlags) findFile(e *env) (string, error) {
 	}
 	if named != "" {
 		if _, err := os.Stat(named); err != nil {
-			return "", admin.WithHint(fmt.Errorf("could not read the configuration file: %w", err), "the path comes from %s", from)
+			return "", admin.WithHint(fmt.Errorf("could not read the configuration file: %w", err),
+				"the path comes from %s", from)
 		}
 		return named, nil
 	}

@@ -55,7 +55,8 @@ func TestSiteSwitchover_PromotesOnlyAfterDemotionAndCatchUp(t *testing.T) {
 				},
 			}
 			run(t.Context(), e, []string{"demote-cluster", "demo", "--promote", file, "--force"})
-			if strings.Contains(local.requests(), promoteRequest) != c.local || strings.Contains(remote.requests(), promoteRequest) != c.remote {
+			if strings.Contains(local.requests(), promoteRequest) != c.local || strings.Contains(remote.requests(),
+				promoteRequest) != c.remote {
 				t.Errorf("local requests:\n%sremote requests:\n%s%s", local.requests(), remote.requests(), &out)
 			}
 		})

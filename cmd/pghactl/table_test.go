@@ -24,7 +24,8 @@ func longCluster() *cluster.View {
 	long := "postgres-production-eu-central-1a-customer-orders-database"
 	add("initialize", "7321456789012345678")
 	add("config", `{"synchronous_mode":true,"pause":true}`)
-	add("failover", fmt.Sprintf(`{"leader":"%s-0","member":"%s-1","scheduled_at":"2031-05-05T05:00:00+02:00"}`, long, long))
+	add("failover",
+		fmt.Sprintf(`{"leader":"%s-0","member":"%s-1","scheduled_at":"2031-05-05T05:00:00+02:00"}`, long, long))
 	add("failsafe", fmt.Sprintf(`{"%s-9":"http://x:8008/patroni"}`, long))
 	for i := range 3 {
 		state := []string{"running", "start failed", "creating replica"}[i]
@@ -40,7 +41,10 @@ func longCluster() *cluster.View {
 	v := cluster.ViewOf(c, "/service/")
 	v.Problems = cluster.Problems(c)
 	for i := range v.Problems {
-		v.Problems[i].Decision = &cluster.Decision{Rule: "standby.a_rule_with_a_rather_long_identifier", Reason: strings.Repeat(long+" ", 3), Change: strings.Repeat("x", 150)}
+		v.Problems[i].Decision = &cluster.Decision{
+			Rule: "standby.a_rule_with_a_rather_long_identifier", Reason: strings.Repeat(long+" ", 3),
+			Change: strings.Repeat("x", 150),
+		}
 	}
 	return v
 }
@@ -71,15 +75,19 @@ func TestWhy_FitsWidth(t *testing.T) {
 	var b bytes.Buffer
 	long := strings.Repeat("a very long reason that needs wrapping, ", 10)
 	printExplanation(&b, admin.Explanation{
-		Member: "a", Role: "leader", State: "running", Reachable: true, Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []string{long}},
-		Decisions: []cluster.Decision{{At: time.Unix(0, 0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
+		Member: "a", Role: "leader", State: "running", Reachable: true,
+		Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []string{long}},
+		Decisions: []cluster.Decision{{At: time.Unix(0,
+			0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
 	})
 	assertFits(t, b.String())
 }
 
 func TestTable_WrapsWithoutLosingText(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		tab := table{cols: []column{{title: "A", wrap: true}, {title: "B", wrap: true}, {title: "C", wrap: true}, {title: "N", right: true}}}
+		tab := table{
+			cols: []column{{title: "A", wrap: true}, {title: "B", wrap: true}, {title: "C", wrap: true}, {title: "N", right: true}},
+		}
 		var all strings.Builder
 		for range rapid.IntRange(0, 4).Draw(t, "rows") {
 			row := make([]string, 4)
@@ -116,10 +124,14 @@ func TestProgressText_ShowsPercentageRateAndETA(t *testing.T) {
 		rate        float64
 		want        string
 	}{
-		"no values":          {0, 0, 0, "x"},
-		"unknown total":      {5 << 20, 0, 1 << 20, "x  5.0 MiB  1.0 MiB/s"},
-		"a quarter":          {1 << 30, 4 << 30, 100 << 20, "x [#####...............]  25%  1.0 GiB of 4.0 GiB  100 MiB/s  ETA 31s"},
-		"hours":              {0, 1 << 42, 100 << 20, "x [....................]   0%  0 B of 4.0 TiB  100 MiB/s  ETA 11h39m0s"},
+		"no values":     {0, 0, 0, "x"},
+		"unknown total": {5 << 20, 0, 1 << 20, "x  5.0 MiB  1.0 MiB/s"},
+		"a quarter": {
+			1 << 30, 4 << 30, 100 << 20, "x [#####...............]  25%  1.0 GiB of 4.0 GiB  100 MiB/s  ETA 31s",
+		},
+		"hours": {
+			0, 1 << 42, 100 << 20, "x [....................]   0%  0 B of 4.0 TiB  100 MiB/s  ETA 11h39m0s",
+		},
 		"done exceeds total": {5 << 20, 4 << 20, 0, "x [####################] 100%  5.0 MiB of 4.0 MiB"},
 	} {
 		if got := progressText("x", tc.done, tc.total, tc.rate); got != tc.want {

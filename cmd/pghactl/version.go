@@ -60,7 +60,8 @@ func (a *app) runVersion(ctx context.Context, args []string) error {
 		case m.Error != "":
 			fmt.Fprintf(a.env.stdout, "%s: failed to get version: %s\n", m.Member, m.Error)
 		case m.Pgha != "" && !a.env.patronictl:
-			fmt.Fprintf(a.env.stdout, "%s: pgha %s (compatible with Patroni %s) PostgreSQL %s\n", m.Member, m.Pgha, m.Patroni, m.PostgreSQL)
+			fmt.Fprintf(a.env.stdout, "%s: pgha %s (compatible with Patroni %s) PostgreSQL %s\n", m.Member, m.Pgha,
+				m.Patroni, m.PostgreSQL)
 		default:
 			fmt.Fprintf(a.env.stdout, "%s: Patroni %s PostgreSQL %s\n", m.Member, m.Patroni, m.PostgreSQL)
 		}

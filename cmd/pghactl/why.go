@@ -79,7 +79,9 @@ func (a *app) runWhy(ctx context.Context, args []string, last int, addresses []s
 
 // connectOrDiscover is like connectMembers, but finds the members through the agents if addresses are given, or if
 // the consensus store is unavailable and the configuration file belongs to an agent.
-func (a *app) connectOrDiscover(ctx context.Context, args, addresses []string) (*session, *cluster.State, []string, error) {
+func (a *app) connectOrDiscover(
+	ctx context.Context, args, addresses []string,
+) (*session, *cluster.State, []string, error) {
 	if len(addresses) > 0 && len(args) > 0 {
 		return nil, nil, nil, usagef("--agent cannot be combined with a cluster or member name")
 	}

@@ -35,17 +35,26 @@ func (busyNode) State() *restapi.State {
 		Name: "c", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0",
 		Server: restapi.ServerState{
 			State: election.StateCreating, Role: "replica",
-			Frozen: &restapi.Frozen{Epoch: 7, LeaderRevision: 50, Since: time.Hour - 2*time.Second, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000},
+			Frozen: &restapi.Frozen{
+				Epoch: 7, LeaderRevision: 50, Since: time.Hour - 2*time.Second, Proven: true, Voted: true, Timeline: 2,
+				LSN: 0x4000000,
+			},
 		},
 		LostLeader: 50, Fencer: restapi.FencerState{PromiseUntil: time.Hour + 3*time.Second},
 		Sync: restapi.SyncState{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: election.No},
-		Job:  &restapi.Job{Kind: "clone", Detail: "from a", Started: time.Hour - time.Minute, Done: 1 << 30, Total: 4 << 30, Rate: 100 << 20},
+		Job: &restapi.Job{
+			Kind: "clone", Detail: "from a", Started: time.Hour - time.Minute, Done: 1 << 30, Total: 4 << 30,
+			Rate: 100 << 20,
+		},
 		Decisions: []restapi.Decision{
 			{At: at, Rule: "older", Reason: "first"},
 			{At: at.Add(time.Second), Rule: "newer", Reason: "second", Change: "a leader", Actions: []string{"clone"}, Result: "running"},
 		},
-		Loop:    restapi.LoopState{Rule: "newer", Reason: "second", LastAt: time.Hour, Since: time.Hour - time.Second, Problems: []string{"slow disk"}},
-		Upkeeps: []restapi.Upkeep{{Name: "compare settings", Scope: "always", Begun: time.Hour - time.Minute, Failure: "no answer"}, {Name: "try logins"}},
+		Loop: restapi.LoopState{
+			Rule: "newer", Reason: "second", LastAt: time.Hour, Since: time.Hour - time.Second,
+			Problems: []string{"slow disk"},
+		},
+		Upkeeps: []restapi.Upkeep{{Name: "compare settings", Scope: "always", Begun: time.Hour - time.Minute, Failure: "timed out"}, {Name: "check logins"}},
 	}
 }
 
@@ -55,7 +64,8 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, err := restapi.New(restapi.Options{Listeners: []net.Listener{listener}}, busyNode{}, nil, zaptest.NewLogger(t))
+	server, err := restapi.New(restapi.Options{Listeners: []net.Listener{listener}}, busyNode{}, nil,
+		zaptest.NewLogger(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +82,11 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := New(Options{Agents: agents})
-	m := cluster.Member{Member: election.Member{Name: "c", APIURL: "http://" + listener.Addr().String() + "/patroni", PghaVersion: "0.1.0"}}
+	m := cluster.Member{
+		Member: election.Member{
+			Name: "c", APIURL: "http://" + listener.Addr().String() + "/patroni", PghaVersion: "0.1.0",
+		},
+	}
 
 	why := s.Explain(t.Context(), new(cluster.State), []cluster.Member{m}, 3)[0]
 	at := time.Date(2031, 5, 4, 1, 0, 0, 0, time.UTC)
@@ -80,11 +94,14 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 		Member: "c", Role: "replica", State: "creating replica", Reachable: true,
 		Now: &restapi.CurrentRule{
 			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []string{"slow disk"},
-			Upkeep: []restapi.UpkeepStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "no answer"}, {Name: "try logins"}},
+			Upkeep: []restapi.UpkeepStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
 		},
 		FailoverState: FailoverState{
-			Frozen:     &Freeze{Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000},
-			LostLeader: 50, PromiseMS: 3000, Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: "no"},
+			Frozen: &Freeze{
+				Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000,
+			},
+			LostLeader: 50, PromiseMS: 3000,
+			Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: "no"},
 		},
 		Decisions: []cluster.Decision{
 			{At: at.Add(time.Second), Rule: "newer", Reason: "second", Change: "a leader", Actions: []string{"clone"}, Result: "running"},

@@ -82,7 +82,8 @@ func SwitchSites(ctx context.Context, from, to Site, req DemoteRequest) (result 
 		return result, err
 	}
 	if err := to.Client.clearStandbySection(ctx, to.State); err != nil {
-		return result, fmt.Errorf("neither cluster accepts writes; repeat the command to resume the switchover: %w", err)
+		return result, fmt.Errorf("neither cluster accepts writes; repeat the command to resume the switchover: %w",
+			err)
 	}
 	if result.Primary, err = to.Client.waitPrimary(ctx, req.Timeout); err != nil {
 		return result, WithHint(fmt.Errorf("cluster %s is being promoted, but has no primary yet: %w", result.To, err),

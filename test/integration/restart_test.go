@@ -100,7 +100,7 @@ func TestScheduledRestarts(t *testing.T) {
 		s.schedule(m, time.Now().Add(time.Hour))
 		out, err := s.Pghactl("flush", s.Options.Scope, m.Name, "restart", "--force")
 		s.ok(err)
-		if !strings.Contains(out, "dropped") {
+		if !strings.Contains(out, "canceled") {
 			s.Errorf("flush: %s", out)
 		}
 		s.wants(m, http.MethodDelete, nil, http.StatusNotFound)

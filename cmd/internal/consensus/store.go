@@ -24,7 +24,8 @@ type Options struct {
 func Open(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 	return etcd.New(etcd.Options{
 		Endpoints: e.Endpoints(), Protocol: e.Protocol, DefaultPort: e.Port, SRV: e.SRV, SRVSuffix: e.SRVSuffix,
-		Discover: o.Discover && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(), Login: o.Login,
+		Discover: o.Discover && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(),
+		Login:    o.Login,
 		TLS:      etcd.TLS{CAFile: e.CACert, CertFile: e.Cert, KeyFile: e.Key},
 		BasePath: base, Logger: o.Log, ClusterID: o.ClusterID,
 	})

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// sink is a ResponseWriter that keeps nothing.
+// sink is a ResponseWriter that discards its output.
 type sink struct {
 	header http.Header
 	code   int
@@ -22,7 +22,7 @@ func BenchmarkHealth(b *testing.B) {
 		{"HEAD primary", http.MethodHead, "/primary"},
 		{"OPTIONS root", http.MethodOptions, "/"},
 		{"GET primary", http.MethodGet, "/primary"},
-		{"GET heartbeat", http.MethodGet, "/pgha/heartbeat?from=b&for=50&echo=1000000000000&trip=400000"},
+		{"GET heartbeat", http.MethodGet, "/pgha/heartbeat?from=b&for=50&echo=1000000000000&rtt=400000"},
 		{"GET replica with lag", http.MethodGet, "/replica?lag=1MB"},
 	} {
 		b.Run(bb.name, func(b *testing.B) {
@@ -43,9 +43,8 @@ func BenchmarkHealth(b *testing.B) {
 	}
 }
 
-// A check without a body allocates nothing of ours, so that a flood of checks can not make the
-// garbage collector delay the one that matters.
-func TestHealthCheckWithoutBodyDoesNotAllocate(t *testing.T) {
+// A check without a body must not allocate, so a flood of checks cannot cause garbage collection delays.
+func TestHealthCheck_DoesNotAllocate(t *testing.T) {
 	s := newTestServer(t, newFakeNode(primaryState).lead(time.Hour), nil)
 	r, w := httptest.NewRequest(http.MethodOptions, "/primary", nil), &sink{header: http.Header{}}
 	if n := testing.AllocsPerRun(1000, func() { s.serve(w, r) }); n > 0 {

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// authority signs certificates for tests.
+// authority is a test CA.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -60,7 +60,7 @@ func writePEM(t *testing.T, path, kind string, der []byte) {
 	}
 }
 
-// issue writes a certificate for loopback with the given serial number and returns its files.
+// issue writes a loopback certificate with the given serial number and returns its files.
 func (a *authority) issue(t *testing.T, name string, serial int64) (certFile, keyFile string) {
 	t.Helper()
 	key := newKey(t)
@@ -84,7 +84,7 @@ func (a *authority) issue(t *testing.T, name string, serial int64) (certFile, ke
 	return certFile, keyFile
 }
 
-// clientTLS trusts the authority and shows the certificate, if there is one.
+// clientTLS returns a configuration that trusts the CA and presents the given certificate, if any.
 func (a *authority) clientTLS(t *testing.T, certFile, keyFile string) *tls.Config {
 	t.Helper()
 	pool := x509.NewCertPool()
@@ -95,7 +95,7 @@ func (a *authority) clientTLS(t *testing.T, certFile, keyFile string) *tls.Confi
 		if err != nil {
 			t.Fatal(err)
 		}
-		// GetClientCertificate also shows it when the server names other authorities.
+		// GetClientCertificate presents it even if the server lists other CAs.
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }
 	}
 	return c

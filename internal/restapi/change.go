@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// bodyRule says what a request must bring along (row R-010).
+// bodyRule specifies the body that a request must have (row R-010).
 type bodyRule uint8
 
 const (
@@ -20,13 +20,14 @@ const (
 	requiredObject
 )
 
-// change describes one endpoint that changes something.
+// change describes an endpoint that modifies state.
 type change struct {
 	body bodyRule
 	run  func(n Node, ctx context.Context, body json.RawMessage) Reply
 }
 
-// changes is the table of row R-005, by method and segment. POST /citus, /mpp and /sigterm are not served.
+// changes returns the endpoints of row R-005, keyed by method and first path segment. POST /citus, /mpp and /sigterm
+// are not supported.
 func changes() map[string]change {
 	plain := func(run func(Node, context.Context) Reply) change {
 		return change{noBody, func(n Node, ctx context.Context, _ json.RawMessage) Reply { return run(n, ctx) }}
@@ -56,8 +57,7 @@ func changes() map[string]change {
 	}
 }
 
-// change handles every method that is not for reading: who may, then what is asked, then the
-// agent, then one line in the log about it.
+// change handles all modifying methods. It authorizes the request, reads the body, calls the agent and logs the result.
 func (s *Server) change(w http.ResponseWriter, r *http.Request) {
 	seg := segment(r.URL.Path)
 	failsafe := r.Method == http.MethodPost && seg == "failsafe"
@@ -90,26 +90,26 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request) {
 	s.runChange(w, r, c, body)
 }
 
-// runChange lets the agent carry the change out. A client that goes away does not end it: half a
-// switchover is worse than one that nobody watches.
+// runChange executes a change. It is not canceled if the client disconnects, because an interrupted switchover is worse
+// than an unobserved one.
 func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, body json.RawMessage) {
-	// The answer may come long after the deadline that suits everything else. A connection
-	// without deadlines (in tests) has nothing to move.
+	// The response may take much longer than the usual write deadline. Test connections do not support deadlines, so
+	// the error is ignored.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(operationTimeout + writeTimeout))
 	ctx, cancel := context.WithTimeout(s.base, operationTimeout)
 	defer cancel()
 	began := time.Now()
 	reply := c.run(s.node, ctx, body)
 	user, _, _ := r.BasicAuth()
-	s.log.Info("change requested", zap.String("method", r.Method), zap.String("path", r.URL.Path),
+	s.log.Info("REST API change request completed", zap.String("method", r.Method), zap.String("path", r.URL.Path),
 		zap.String("remote", r.RemoteAddr), zap.String("user", user), zap.Int("code", reply.Code),
-		zap.String("answer", reply.Text), zap.Duration("duration", time.Since(began)))
+		zap.String("response", reply.Text), zap.Duration("duration", time.Since(began)))
 	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
 }
 
 func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
-	s.log.Warn("change refused", zap.String("method", r.Method), zap.String("path", r.URL.Path),
+	s.log.Warn("rejected an unauthorized REST API request", zap.String("method", r.Method), zap.String("path", r.URL.Path),
 		zap.String("remote", r.RemoteAddr), zap.Error(reason))
 	code := http.StatusForbidden
 	if errors.Is(reason, errNoAuth) || errors.Is(reason, errUnauthorized) {
@@ -119,7 +119,7 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 	s.writeText(w, code, reason.Error())
 }
 
-// readObject reads a JSON object from the body, or says why not.
+// readObject reads a JSON object from the body. On failure it returns the reply to send.
 func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int64) (json.RawMessage, *Reply) {
 	if rule == noBody {
 		return nil, nil
@@ -136,7 +136,7 @@ func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int
 		return nil, page(http.StatusRequestEntityTooLarge, "the request body is too large")
 	}
 	if err != nil {
-		return nil, page(http.StatusBadRequest, "the request body ended early")
+		return nil, page(http.StatusBadRequest, "the request body is incomplete")
 	}
 	if len(body) == 0 && rule == optionalObject {
 		return json.RawMessage("{}"), nil
@@ -151,7 +151,7 @@ func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int
 	return body, nil
 }
 
-// move is a switchover, or a failover by hand.
+// switchoverHandler returns the handler for a switchover or a manual failover.
 func move(failover bool) func(Node, context.Context, json.RawMessage) Reply {
 	return func(n Node, ctx context.Context, body json.RawMessage) Reply {
 		req, refusal := parseSwitchover(body, failover, time.Now())

@@ -13,13 +13,13 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// changeRow is one request and what must come of it. A want without text is not compared.
+// changeRow is a request and its expected result. An empty text is not compared.
 type changeRow struct {
 	name, method, path, body string
 	paused                   bool
 	code                     int
 	text                     string
-	reaches                  bool // the agent
+	reaches                  bool // whether the agent is called
 }
 
 func changeRows() []changeRow {
@@ -27,7 +27,7 @@ func changeRows() []changeRow {
 	return []changeRow{
 		{name: "patch", method: "PATCH", path: "/config", body: `{"ttl":20}`, code: 200, text: `{"ttl": 20}`, reaches: true},
 		{name: "patch below config", method: "PATCH", path: "/config/x", body: `{"ttl":20}`, code: 200, reaches: true},
-		{name: "patch with nothing", method: "PATCH", path: "/config", body: `{}`, code: 400},
+		{name: "patch with an empty object", method: "PATCH", path: "/config", body: `{}`, code: 400},
 		{name: "patch with a list", method: "PATCH", path: "/config", body: `[1]`, code: 400},
 		{name: "patch with null", method: "PATCH", path: "/config", body: `null`, code: 400},
 		{name: "patch with garbage", method: "PATCH", path: "/config", body: `{`, code: 400},
@@ -40,11 +40,11 @@ func changeRows() []changeRow {
 		{name: "restart scheduled in pause", method: "POST", path: "/restart", paused: true, body: `{"schedule":"` + future + `"}`, code: 500, text: "Can't schedule restart in the paused state"},
 		{name: "restart now in pause", method: "POST", path: "/restart", paused: true, body: `{}`, code: 200, reaches: true},
 		{name: "restart in the past", method: "POST", path: "/restart", body: `{"schedule":"2020-01-01T00:00:00Z"}`, code: 422},
-		{name: "restart at nonsense", method: "POST", path: "/restart", body: `{"schedule":"soon"}`, code: 422},
+		{name: "restart at an invalid time", method: "POST", path: "/restart", body: `{"schedule":"soon"}`, code: 422},
 		{name: "restart at null", method: "POST", path: "/restart", body: `{"schedule":null}`, code: 422},
 		{name: "restart without zone", method: "POST", path: "/restart", body: `{"schedule":"2099-01-01T00:00:00"}`, code: 400},
-		{name: "restart of a bad role", method: "POST", path: "/restart", body: `{"role":"boss"}`, code: 400},
-		{name: "restart of a bad version", method: "POST", path: "/restart", body: `{"postgres_version":"15"}`, code: 400},
+		{name: "restart with a bad role", method: "POST", path: "/restart", body: `{"role":"boss"}`, code: 400},
+		{name: "restart with a bad version", method: "POST", path: "/restart", body: `{"postgres_version":"15"}`, code: 400},
 		{name: "restart with a bad timeout", method: "POST", path: "/restart", body: `{"timeout":"-1"}`, code: 400},
 		{name: "restart with an unknown key", method: "POST", path: "/restart", body: `{"foo":1}`, code: 400},
 		{name: "restart with everything", method: "POST", path: "/restart", body: `{"role":"replica","postgres_version":"15.1","timeout":"1min","restart_pending":true}`, code: 200, reaches: true},
@@ -53,37 +53,37 @@ func changeRows() []changeRow {
 		{name: "reinitialize with a list", method: "POST", path: "/reinitialize", body: `[]`, code: 400},
 		{name: "failover", method: "POST", path: "/failover", body: `{"candidate":"b"}`, code: 200, text: `Successfully failed over to "b"`, reaches: true},
 		{name: "failover by the old name", method: "POST", path: "/failover", body: `{"member":"c"}`, code: 200, text: `Failed over to "b" instead of "c"`, reaches: true},
-		{name: "failover to nobody", method: "POST", path: "/failover", body: `{"leader":"a"}`, code: 400, text: "Failover could be performed only to a specific candidate"},
-		{name: "failover later", method: "POST", path: "/failover", body: `{"candidate":"b","scheduled_at":"` + future + `"}`, code: 400, text: "Failover can't be scheduled"},
+		{name: "failover without a candidate", method: "POST", path: "/failover", body: `{"leader":"a"}`, code: 400, text: "Failover could be performed only to a specific candidate"},
+		{name: "scheduled failover", method: "POST", path: "/failover", body: `{"candidate":"b","scheduled_at":"` + future + `"}`, code: 400, text: "Failover can't be scheduled"},
 		{name: "failover with a leader is a switchover", method: "POST", path: "/failover", body: `{"leader":"a","candidate":"b"}`, code: 200, text: `Successfully switched over to "b"`, reaches: true},
 		{name: "switchover", method: "POST", path: "/switchover", body: `{"leader":"a"}`, code: 200, text: `Successfully switched over to "b"`, reaches: true},
-		{name: "switchover that went elsewhere", method: "POST", path: "/switchover", body: `{"leader":"a","candidate":"c"}`, code: 200, text: `Switched over to "b" instead of "c"`, reaches: true},
-		{name: "switchover later", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"` + future + `"}`, code: 202, text: "Switchover scheduled", reaches: true},
+		{name: "switchover won by another member", method: "POST", path: "/switchover", body: `{"leader":"a","candidate":"c"}`, code: 200, text: `Switched over to "b" instead of "c"`, reaches: true},
+		{name: "scheduled switchover", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"` + future + `"}`, code: 202, text: "Switchover scheduled", reaches: true},
 		{name: "switchover in pause", method: "POST", path: "/switchover", paused: true, body: `{"leader":"a","candidate":"b"}`, code: 200, reaches: true},
-		{name: "switchover from nobody", method: "POST", path: "/switchover", body: `{"candidate":"b"}`, code: 400, text: "Switchover could be performed only from a specific leader"},
-		{name: "switchover to oneself", method: "POST", path: "/switchover", body: `{"leader":"a","candidate":"a"}`, code: 400, text: "Switchover target and source are the same"},
+		{name: "switchover without a leader", method: "POST", path: "/switchover", body: `{"candidate":"b"}`, code: 400, text: "Switchover could be performed only from a specific leader"},
+		{name: "switchover to the leader", method: "POST", path: "/switchover", body: `{"leader":"a","candidate":"a"}`, code: 400, text: "Switchover target and source are the same"},
 		{name: "switchover in the past", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"2020-01-01 00:00+00"}`, code: 422},
 		{name: "switchover without zone", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"2099-01-01 00:00"}`, code: 400},
-		{name: "switchover at nonsense", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"x"}`, code: 422},
+		{name: "switchover at an invalid time", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"x"}`, code: 422},
 		{name: "delete switchover", method: "DELETE", path: "/switchover", code: 200, text: "scheduled switchover deleted", reaches: true},
 		{name: "failsafe", method: "POST", path: "/failsafe", body: `{"name":"a"}`, code: 200, text: "Accepted", reaches: true},
-		{name: "failsafe with nothing", method: "POST", path: "/failsafe", body: `{}`, code: 400},
-		{name: "failsafe for less than no time", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":-1}}`, code: 400},
-		{name: "failsafe without a time", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"epoch":7}}`, code: 400},
-		{name: "failsafe for longer than a promise may last", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":3600001}}`, code: 400},
-		{name: "failsafe with a time of a strange form", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":"10s"}}`, code: 400},
-		{name: "failsafe of a strange form", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":[]}`, code: 400},
+		{name: "failsafe with an empty object", method: "POST", path: "/failsafe", body: `{}`, code: 400},
+		{name: "failsafe with a negative ttl", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":-1}}`, code: 400},
+		{name: "failsafe without a ttl", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"epoch":7}}`, code: 400},
+		{name: "failsafe with a ttl over the maximum", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":3600001}}`, code: 400},
+		{name: "failsafe with a malformed ttl", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":"10s"}}`, code: 400},
+		{name: "failsafe with a malformed extension", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":[]}`, code: 400},
 		{name: "failsafe without length", method: "POST", path: "/failsafe", code: 411},
 		{name: "sigterm", method: "POST", path: "/sigterm", code: 501},
 		{name: "citus", method: "POST", path: "/citus", body: `{"type":"x"}`, code: 501},
 		{name: "patroni", method: "POST", path: "/patroni", code: 501},
 		{name: "delete config", method: "DELETE", path: "/config", code: 501},
-		{name: "strange method", method: "BREW", path: "/restart", code: 501},
+		{name: "unknown method", method: "BREW", path: "/restart", code: 501},
 		{name: "trace", method: "TRACE", path: "/primary", code: 501},
 	}
 }
 
-func TestChangesAnswerByRow(t *testing.T) {
+func TestChanges_Responses(t *testing.T) {
 	for _, row := range changeRows() {
 		t.Run(row.name, func(t *testing.T) {
 			node := newFakeNode(func(st *State) { st.Pause = row.paused })
@@ -102,7 +102,7 @@ func TestChangesAnswerByRow(t *testing.T) {
 	}
 }
 
-func TestRequestsAreDecoded(t *testing.T) {
+func TestChanges_DecodeRequests(t *testing.T) {
 	node := newFakeNode(nil)
 	var got any
 	node.SwitchoverFunc = func(ctx context.Context, r SwitchoverRequest) Reply {
@@ -150,7 +150,7 @@ func TestRequestsAreDecoded(t *testing.T) {
 	}
 }
 
-func TestFailsafeOutcomes(t *testing.T) {
+func TestFailsafe_Outcomes(t *testing.T) {
 	for _, tt := range []struct {
 		reply Reply
 		own   election.LSN
@@ -162,8 +162,8 @@ func TestFailsafeOutcomes(t *testing.T) {
 		{FailsafeAccepted(), 0, 200, "Accepted", ""},
 		{FailsafeIAmLeader(), 0, 500, "Running as a leader", ""},
 		{FailsafeOff(), 0, 502, "failsafe mode is off", ""},
-		{Reply{}, 0, 500, "the agent gave no answer", ""},
-		{Refused(503, "a takeover is under way"), 0, 503, "a takeover is under way", ""},
+		{Reply{}, 0, 500, "the agent returned no response", ""},
+		{Refused(503, "a quorum failover is in progress"), 0, 503, "a quorum failover is in progress", ""},
 	} {
 		node := newFakeNode(nil)
 		node.FailsafeFunc = func(context.Context, FailsafeRequest) (Reply, election.LSN) { return tt.reply, tt.own }
@@ -174,7 +174,7 @@ func TestFailsafeOutcomes(t *testing.T) {
 	}
 }
 
-func TestRepliesHaveTheContractTexts(t *testing.T) {
+func TestReplies_MatchPatroniTexts(t *testing.T) {
 	over, fail := SwitchoverRequest{Leader: "a", Candidate: "c"}, SwitchoverRequest{Candidate: "c"}
 	for _, tt := range []struct {
 		reply Reply
@@ -202,7 +202,7 @@ func TestRepliesHaveTheContractTexts(t *testing.T) {
 	}
 }
 
-func TestOperationsAreBounded(t *testing.T) {
+func TestChanges_ConcurrencyIsLimited(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
 	for range maxOperations {
 		s.operations <- struct{}{}
@@ -212,11 +212,11 @@ func TestOperationsAreBounded(t *testing.T) {
 		t.Errorf("got %d %q, want 503 and already in progress", w.Code, w.Body)
 	}
 	if w := ask(s, http.MethodPost, "/failsafe", `{"name":"a"}`); w.Code != http.StatusOK {
-		t.Errorf("failsafe beside busy operations: got %d, want 200", w.Code)
+		t.Errorf("failsafe while operations are at the limit: got %d, want 200", w.Code)
 	}
 }
 
-func TestTooLargeBodyIsRefused(t *testing.T) {
+func TestChanges_RejectLargeBody(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.MaxBody = 100 })
 	w := ask(s, http.MethodPatch, "/config", `{"a":"`+strings.Repeat("x", 100)+`"}`)
 	if w.Code != http.StatusRequestEntityTooLarge {
@@ -224,7 +224,7 @@ func TestTooLargeBodyIsRefused(t *testing.T) {
 	}
 }
 
-func TestPanicIsAnAnswer(t *testing.T) {
+func TestServe_RecoversFromPanic(t *testing.T) {
 	node := newFakeNode(nil)
 	node.RestartFunc = func(context.Context, RestartRequest) Reply { panic("no") }
 	s, err := New(Options{Listen: []string{"127.0.0.1:0"}}, node, nil, nopLogger())
@@ -272,7 +272,7 @@ func TestCaughtUp(t *testing.T) {
 	}
 }
 
-func TestWhyShowsTheLastDecisions(t *testing.T) {
+func TestWhy_LimitsDecisions(t *testing.T) {
 	s := newTestServer(t, newFakeNode(busyState), nil)
 	for query, want := range map[string]int{"": 2, "?last=1": 1, "?last=9": 2} {
 		var doc WhyDocument

@@ -19,14 +19,15 @@ type ClusterDocument struct {
 	Scope               string               `json:"scope"`
 }
 
-// ScheduledSwitchover is row R-070.
+// ScheduledSwitchover is the scheduled_switchover field of GET /cluster (row R-070).
 type ScheduledSwitchover struct {
 	At   string `json:"at"`
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
 }
 
-// ClusterMember is one member in GET /cluster. A lag is a number of bytes or the word "unknown" (row R-068), and nil for the leader.
+// ClusterMember is one member in GET /cluster. A lag is a number of bytes or the string "unknown" (row R-068), and nil
+// for the leader.
 type ClusterMember struct {
 	Name                 string            `json:"name"`
 	Role                 string            `json:"role"`
@@ -49,7 +50,7 @@ type ClusterMember struct {
 
 const unknown = "unknown"
 
-// DescribeCluster renders the store's content the way GET /cluster shows it.
+// DescribeCluster converts the store's content to the body of GET /cluster.
 func DescribeCluster(v ClusterView) ClusterDocument {
 	c := v.Cluster
 	doc := ClusterDocument{Members: []ClusterMember{}, Pause: v.Pause, Scope: v.Scope}
@@ -88,7 +89,7 @@ func describeMember(v ClusterView, m election.Member) ClusterMember {
 		Scheduled json.RawMessage `json:"scheduled_restart"`
 		Tags      json.RawMessage `json:"tags"`
 	}
-	// A value that does not parse is a member about which nothing is known (row D-75).
+	// An unparsable value is treated as a member without details (row D-75).
 	if json.Unmarshal(v.Members[m.Name], &raw) == nil {
 		d.PendingRestartReason = presentObject(raw.Reason)
 		d.ScheduledRestart = presentObject(raw.Scheduled)
@@ -103,7 +104,7 @@ func describeMember(v ClusterView, m election.Member) ClusterMember {
 	return d
 }
 
-// presentObject drops what is not a JSON object with something in it.
+// presentObject returns raw, compacted, if it is a non-empty JSON object, and nil otherwise.
 func presentObject(raw json.RawMessage) json.RawMessage {
 	var compact bytes.Buffer
 	if !isObject(raw) || json.Compact(&compact, raw) != nil || compact.String() == "{}" {
@@ -112,7 +113,7 @@ func presentObject(raw json.RawMessage) json.RawMessage {
 	return compact.Bytes()
 }
 
-// ClusterRole is the word for a member's role in a cluster (row R-064).
+// ClusterRole returns a member's role as shown in GET /cluster (row R-064).
 func ClusterRole(v ClusterView, m election.Member) string {
 	owner := v.Cluster.Leader.Present && v.Cluster.Leader.Name == m.Name
 	switch {
@@ -133,10 +134,9 @@ func ClusterRole(v ClusterView, m election.Member) string {
 	}
 }
 
-// InSync says whether the sync key makes the member a synchronous standby: its list names it, whatever
-// the case of the letters (row D-58). While the set of voters changes, that list is empty so that no
-// Patroni believes it; then a member counts that votes in the set before the change as well as in
-// the one after.
+// InSync reports whether the sync key lists the member as a synchronous standby, ignoring case (row D-58). While the
+// set of voters changes, that list is empty so that Patroni does not rely on it. A member then counts if it is in both
+// the old and the new set.
 func InSync(s election.SyncState, name string) bool {
 	same := func(other string) bool { return strings.EqualFold(other, name) }
 	if s.Leader == "" || same(s.Leader) {
@@ -153,7 +153,7 @@ func InSync(s election.SyncState, name string) bool {
 	return true
 }
 
-// lag renders a position and how far it is behind the leader's last known one, never negative.
+// lag returns a WAL position and its distance behind the leader's last known position, which is never negative.
 func lag(leader, own election.LSN) (position string, behind any) {
 	if own == 0 {
 		return unknown, unknown

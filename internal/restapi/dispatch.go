@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// serve finds the handler for method and first path segment (row R-002); the rest of the path
-// counts only for health checks and below /pgha.
+// serve dispatches on the method and the first path segment (row R-002). The rest of the path matters only for health
+// checks and under /pgha.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	defer s.recovered(w, r)
 	if s.serveMounted(w, r) {
@@ -23,7 +23,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	case http.MethodGet:
 		s.get(w, r)
 	case http.MethodHead, http.MethodOptions:
-		// Always the health check, never a body (row R-003).
+		// Always a health check, without a body (row R-003).
 		_, ok := s.check(r)
 		w.WriteHeader(healthCode(ok))
 	default:
@@ -42,7 +42,7 @@ func (s *Server) get(w http.ResponseWriter, r *http.Request) {
 	case "config":
 		s.getStored(w, "config", false, func(v ViewState) json.RawMessage { return v.Config })
 	case "failsafe":
-		// Who the members are is asked for when the store is away.
+		// The member list is needed precisely when the store is unavailable.
 		s.getStored(w, "failsafe", true, func(v ViewState) json.RawMessage { return v.Failsafe })
 	case "metrics":
 		s.setHeaders(w)
@@ -58,7 +58,7 @@ func (s *Server) get(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// segment is the first element of a path.
+// segment returns the first element of a path.
 func segment(path string) string {
 	path = strings.TrimPrefix(path, "/")
 	first, _, _ := strings.Cut(path, "/")
@@ -92,14 +92,14 @@ func (s *Server) setHeaders(w http.ResponseWriter) {
 	}
 }
 
-// write sends one answer whole. An error in sending means that the client is gone.
+// write sends a complete response. Write errors are ignored, because they mean that the client has disconnected.
 func (s *Server) write(w http.ResponseWriter, code int, contentType string, body []byte) {
 	s.setHeaders(w)
 	h := w.Header()
 	h.Set("Content-Type", contentType)
 	h.Set("Content-Length", strconv.Itoa(len(body)))
 	if contentType == typeText {
-		// The texts are not meant to be pages, whatever name a candidate has.
+		// The text may contain user input, such as a candidate's name, and must not be rendered as active content.
 		h.Set("Content-Security-Policy", "default-src 'none'")
 		h.Set("X-Content-Type-Options", "nosniff")
 	}
@@ -107,7 +107,8 @@ func (s *Server) write(w http.ResponseWriter, code int, contentType string, body
 	_, _ = w.Write(body)
 }
 
-// spaced puts a blank after each colon and comma of a JSON text, as Python writes it: scripts search the answers for `"role": "primary"`.
+// spaced inserts a space after each colon and comma in JSON, as Python does. Existing scripts grep responses for
+// `"role": "primary"`.
 func spaced(text []byte) []byte {
 	out, quoted := make([]byte, 0, len(text)+len(text)/8), false
 	for i := 0; i < len(text); i++ {
@@ -130,7 +131,7 @@ func (s *Server) writeText(w http.ResponseWriter, code int, text string) {
 	s.write(w, code, typeText, []byte(text))
 }
 
-// writePage sends an error in the form of a page (the rows marked html).
+// writePage sends an error as an HTML page (the rows marked html).
 func (s *Server) writePage(w http.ResponseWriter, code int, text string) {
 	title := strconv.Itoa(code) + " " + http.StatusText(code)
 	page := "<!DOCTYPE html>\n<html><head><title>" + title + "</title></head>\n<body><h1>" + title +
@@ -141,7 +142,7 @@ func (s *Server) writePage(w http.ResponseWriter, code int, text string) {
 func (s *Server) writeReply(w http.ResponseWriter, r Reply) {
 	switch {
 	case r.Code < 100 || r.Code > 999:
-		s.writePage(w, http.StatusInternalServerError, "the agent gave no answer")
+		s.writePage(w, http.StatusInternalServerError, "the agent returned no response")
 	case r.JSON != nil:
 		s.write(w, r.Code, typeJSON, spaced(r.JSON))
 	case r.Page:
@@ -151,13 +152,13 @@ func (s *Server) writeReply(w http.ResponseWriter, r Reply) {
 	}
 }
 
-// recovered turns a panic in a handler into an answer and a log line; the agent goes on.
+// recovered converts a panic in a handler into a 500 response and a log entry. The agent keeps running.
 func (s *Server) recovered(w http.ResponseWriter, r *http.Request) {
 	p := recover()
 	if p == nil {
 		return
 	}
-	s.log.Error("request handler panicked", zap.String("method", r.Method), zap.String("path", r.URL.Path),
+	s.log.Error("REST API handler panicked; this is a bug in pgha", zap.String("method", r.Method), zap.String("path", r.URL.Path),
 		zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
 	s.writePage(w, http.StatusInternalServerError, "internal error")
 }

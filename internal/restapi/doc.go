@@ -1,26 +1,25 @@
-// Package restapi serves an agent's HTTP API: the health checks that load balancers poll, the
-// endpoints that Patroni's tools and members use (rows R of docs/patroni.md), the metrics, and
-// pgha's own endpoints under /pgha/.
+// Package restapi serves an agent's HTTP API: the health checks for load balancers, the endpoints that Patroni's tools
+// and members use (the R rows of docs/patroni.md), the metrics, and the pgha-specific endpoints under /pgha/.
 //
-// It decides nothing and changes nothing itself. Health checks answer from the last State that
-// the agent published and from two quick reads, Now and LeaderUntil; they never run SQL, call
-// the consensus store or wait for anything. Everything else is: decode, one call on Node, encode.
+// The package makes no decisions and changes no state itself. Health checks use the last State that the agent published
+// and two cheap reads, Now and LeaderUntil. They never run SQL or call the consensus store. Every other endpoint
+// decodes the request, makes one call on Node and encodes the result.
 //
-// # Where it differs from Patroni, and why
+// # Differences from Patroni
 //
-//   - HTTP/1.1 with connections that may be kept (R-001 closes each). Clients that speak
-//     HTTP/1.0, HAProxy's plain check among them, are answered in kind and closed.
-//   - HEAD and OPTIONS carry a Date header; Patroni sends the status line alone.
-//   - /primary needs, beyond R-013, that PostgreSQL was not last seen down or in recovery: a new
-//     leader answers 200 when its server accepts writes, not when it has won the key.
-//   - The state reads "unknown", and checks that need a running server answer 503, when nobody has
-//     looked at the server for two ttl: a hung agent must not vouch for its standby.
-//   - Health checks, /metrics and /readiness run no SQL; GET /patroni has the agent look
-//     at the server anew if the last look is older than 50 ms.
-//   - GET /cluster answers 503 when the store can not be read; Patroni drops the connection.
-//   - /metrics is sorted by name, and the values of patroni_postgres_state are listed in its HELP
-//     line rather than in a comment of its own (R-096).
-//   - A change is refused (403) when a browser makes it for a page of another site; a 413 answers
-//     a body over 1 MiB; POST /reinitialize also takes the documented spelling from-leader.
-//   - POST /sigterm, /citus and /mpp are not served (501).
+//   - The server uses HTTP/1.1 with keep-alive, whereas Patroni closes every connection. HTTP/1.0 clients, such
+//     as HAProxy's default check, get an HTTP/1.0 response and are disconnected.
+//   - Responses to HEAD and OPTIONS have a Date header. Patroni sends only the status line.
+//   - In addition to R-013, /primary requires that PostgreSQL was not last observed down or in recovery. A new leader
+//     returns 200 when its server accepts writes, not when it acquires the leader key.
+//   - If the server has not been observed for twice the ttl, the state is "unknown" and checks that need a running
+//     server return 503. A hung agent must not report its standby as healthy.
+//   - Health checks, /metrics and /readiness run no SQL. GET /patroni triggers a new observation if the last
+//     one is older than 50 ms.
+//   - GET /cluster returns 503 if the store cannot be read. Patroni drops the connection.
+//   - /metrics is sorted by name, and the values of patroni_postgres_state are listed in its HELP line instead of a
+//     separate comment.
+//   - A cross-site change request from a browser is rejected with 403, and a body over 1 MiB with 413. POST
+//     /reinitialize also accepts the documented spelling from-leader.
+//   - POST /sigterm, /citus and /mpp are not supported (501).
 package restapi

@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// failsafeTimeout bounds one answer to a primary in failsafe mode. A Patroni gives up after two
-// seconds, and an answer after that would be a promise that nobody counts on.
+// failsafeTimeout bounds the response to a primary in failsafe mode. Patroni times out after two seconds, so a later
+// promise would be useless.
 const failsafeTimeout = 1500 * time.Millisecond
 
-// failsafe answers POST /failsafe (row R-110). It has its own path because the answer carries a
-// header, and because it takes no place among the operations: a restart that lasts must not make
-// this member refuse its primary.
+// failsafe handles POST /failsafe (row R-110). It is separate from other changes because the response has an extra
+// header and because it must not count against maxOperations: a slow restart must not make this member reject its
+// primary.
 func (s *Server) failsafe(w http.ResponseWriter, r *http.Request, set *settings) {
 	received := s.node.Now()
 	body, failure := readObject(w, r, requiredObject, set.MaxBody)

@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeNode answers what a test puts into it. Every call beyond the three of Observer is counted.
+// fakeNode returns the values that a test configures. It counts all calls except those of Observer.
 type fakeNode struct {
 	state atomic.Pointer[State]
 	now   atomic.Int64
@@ -46,7 +46,7 @@ var (
 	_ NamesakeObserver  = (*fakeNode)(nil)
 )
 
-// at is the instant of all tests unless they move it.
+// at is the current instant in all tests, unless they change it.
 const at = 1000 * time.Second
 
 func newFakeNode(change func(*State)) *fakeNode {
@@ -81,7 +81,7 @@ func (n *fakeNode) Heartbeat(from string, revision int64, heard election.Instant
 
 func (n *fakeNode) Namesake(from, incarnation string) bool {
 	n.namesakes = append(n.namesakes, from+" "+incarnation)
-	return incarnation != "heir"
+	return incarnation != "successor"
 }
 
 func (n *fakeNode) Fresh(ctx context.Context) *State {
@@ -177,7 +177,7 @@ func (n *fakeNode) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN
 	return n.CaughtUpFunc(ctx, lsn)
 }
 
-// replicaState is a healthy streaming standby of member a.
+// replicaState returns the state of a healthy standby that streams from member a.
 func replicaState() *State {
 	return &State{
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
@@ -202,11 +202,11 @@ func replicaState() *State {
 		DCSLastSeen: time.Date(2026, 5, 4, 4, 0, 1, 0, time.UTC),
 		TTL:         10 * time.Second,
 		NextLoop:    at + 3*time.Second,
-		Loop:        LoopState{Count: 42, LastAt: at - 100*time.Millisecond, Since: at - 100*time.Millisecond, Rule: "replica.follow", Reason: "a leads and is streamed from"},
+		Loop:        LoopState{Count: 42, LastAt: at - 100*time.Millisecond, Since: at - 100*time.Millisecond, Rule: "replica.follow", Reason: "streaming from leader a"},
 	}
 }
 
-// primaryState is a healthy primary that holds the leader key.
+// primaryState turns st into a healthy primary that holds the leader key.
 func primaryState(st *State) {
 	st.Name = "a"
 	st.Server.Role = RolePrimary
@@ -222,8 +222,7 @@ func primaryState(st *State) {
 	}}
 }
 
-// newTestServer serves node on a free port; its New listens there as well, for the tests that need
-// a real connection.
+// newTestServer returns a server for node. It is bound to a free port for tests that need a real connection.
 func newTestServer(t testing.TB, node Node, change func(*Options)) *Server {
 	t.Helper()
 	o := Options{Listen: []string{"127.0.0.1:0"}}
@@ -246,14 +245,14 @@ func newTestServer(t testing.TB, node Node, change func(*Options)) *Server {
 	return s
 }
 
-// ask sends one request through the handler, without a connection.
+// doRequest sends a request directly to the handler.
 func ask(s *Server, method, target, body string, change ...func(*http.Request)) *httptest.ResponseRecorder {
 	var r *http.Request
 	if body == "" {
 		r = httptest.NewRequest(method, target, nil)
 	} else {
 		r = httptest.NewRequest(method, target, strings.NewReader(body))
-		r.Header.Set("Content-Length", "1") // as a real request has one; the value is not used
+		r.Header.Set("Content-Length", "1") // present as in a real request; the value is unused
 	}
 	for _, c := range change {
 		c(r)

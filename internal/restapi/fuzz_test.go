@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// Any body to any changing endpoint gets an answer of HTTP, never a panic (500 is what a panic
-// turns into), and only an object reaches the agent.
+// No body may cause a panic (status 500) in a modifying endpoint, and only a JSON object may reach the agent.
 func FuzzChangeBodies(f *testing.F) {
 	for _, row := range changeRows() {
 		f.Add(uint8(0), row.body)
@@ -33,13 +32,13 @@ func FuzzChangeBodies(f *testing.F) {
 	})
 }
 
-// Any path and query to a reading endpoint gets 200, 202, 400, 404, 502 or 503.
+// Every path and query of a read request must yield 200, 202, 400, 404, 502 or 503.
 func FuzzReadingPaths(f *testing.F) {
 	for _, r := range readingRoutes() {
 		f.Add(r.path, "lag=1MB&tag_az=eu")
 	}
 	f.Add("/pgha/caught-up", "lsn=FFFFFFFF/FFFFFFFF&wait=0")
-	f.Add("/pgha/heartbeat", "from=b&for=50&echo=1&trip=9223372036854775807&for=%zz;&from=%")
+	f.Add("/pgha/heartbeat", "from=b&for=50&echo=1&rtt=9223372036854775807&for=%zz;&from=%")
 	f.Add("/replica", "lag=1e400&lag=%zz;&tag_=")
 	s := newTestServer(f, newFakeNode(nil), nil)
 	f.Fuzz(func(t *testing.T, path, rawQuery string) {

@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // golden compares got with a file in testdata.
 func golden(t *testing.T, name string, got []byte) {
@@ -38,7 +38,7 @@ func golden(t *testing.T, name string, got []byte) {
 	}
 }
 
-// exchange writes down one answer: status, the headers that are part of the contract, body.
+// formatResponse formats a response's status, contract headers and body.
 func exchange(t *testing.T, w *httptest.ResponseRecorder) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -81,12 +81,12 @@ func busyState(st *State) {
 		KillMethod: "cgroup", FencedAt: at - time.Minute, PromiseUntil: at + 4*time.Second, Problems: []string{"no realtime priority"}, Version: "0.9",
 	}
 	st.Decisions = []Decision{
-		{At: time.Date(2026, 5, 4, 3, 0, 0, 0, time.UTC), Rule: "race.yield", Reason: "a is ahead by 96 bytes", Change: "a gone or behind", Result: "nothing done"},
+		{At: time.Date(2026, 5, 4, 3, 0, 0, 0, time.UTC), Rule: "race.yield", Reason: "a is ahead by 96 bytes", Change: "a leaves or falls behind", Result: "nothing done"},
 		{At: time.Date(2026, 5, 4, 3, 0, 1, 0, time.UTC), Rule: "member.clone", Reason: "the data directory is empty", Actions: []string{"clone from a"}},
 	}
 }
 
-// syncLeader is a primary whose commits wait for one of two voters.
+// syncLeader turns st into a primary whose commits wait for one of two voters.
 func syncLeader(st *State) {
 	primaryState(st)
 	st.LeaderRevision = 50
@@ -94,7 +94,7 @@ func syncLeader(st *State) {
 	st.Counters = Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1, SyncWaitsCancelled: 3}
 }
 
-// voter is a standby that lost its leader, froze and voted, and promised something before that.
+// voter turns st into a standby that gave a promise, lost its leader, froze and voted.
 func voter(st *State) {
 	st.LostLeader = 50
 	st.Server.ReplicationState = ""
@@ -136,7 +136,7 @@ func testCluster() ClusterView {
 	}
 }
 
-func TestAnswersAreGolden(t *testing.T) {
+func TestResponses_Golden(t *testing.T) {
 	leader := func() *fakeNode { return newFakeNode(primaryState).lead(7 * time.Second) }
 	replica := func() *fakeNode { return newFakeNode(nil) }
 	busy := func() *fakeNode { return newFakeNode(busyState) }
@@ -148,13 +148,13 @@ func TestAnswersAreGolden(t *testing.T) {
 		body   string
 	}{
 		{"primary_ok.txt", leader(), "GET", "/primary", ""},
-		{"primary_red.txt", replica(), "GET", "/primary", ""},
+		{"primary_unavailable.txt", replica(), "GET", "/primary", ""},
 		{"replica_ok.txt", newFakeNode(func(st *State) { st.View.QuorumStandby = true }), "GET", "/replica", ""},
 		{"busy.txt", busy(), "GET", "/health", ""},
 		{"patroni_primary.txt", leader(), "GET", "/patroni", ""},
 		{"patroni_replica.txt", newFakeNode(func(st *State) { st.View.SyncStandby = true }), "GET", "/patroni", ""},
 		{"patroni_busy.txt", busy(), "GET", "/patroni", ""},
-		{"patroni_nothing.txt", newFakeNode(func(st *State) { *st = State{} }), "GET", "/patroni", ""},
+		{"patroni_zero_state.txt", newFakeNode(func(st *State) { *st = State{} }), "GET", "/patroni", ""},
 		{"cluster.txt", replica(), "GET", "/cluster", ""},
 		{"config.txt", replica(), "GET", "/config", ""},
 		{"config_missing.txt", newFakeNode(func(st *State) { st.View.Config = nil }), "GET", "/config", ""},
@@ -175,8 +175,8 @@ func TestAnswersAreGolden(t *testing.T) {
 		{"status_sync_leader.txt", newFakeNode(syncLeader).lead(7 * time.Second), "GET", "/pgha/status", ""},
 		{"metrics_sync_leader.txt", newFakeNode(syncLeader).lead(7 * time.Second), "GET", "/metrics", ""},
 		{"metrics_voter.txt", newFakeNode(voter), "GET", "/metrics", ""},
-		{"pulse.txt", newFakeNode(syncLeader).lead(7 * time.Second), "GET", "/pgha/heartbeat?from=b&for=50", ""},
-		{"pulse_voter.txt", newFakeNode(voter), "GET", "/pgha/heartbeat", ""},
+		{"heartbeat.txt", newFakeNode(syncLeader).lead(7 * time.Second), "GET", "/pgha/heartbeat?from=b&for=50", ""},
+		{"heartbeat_voter.txt", newFakeNode(voter), "GET", "/pgha/heartbeat", ""},
 		{"metrics_primary.txt", leader(), "GET", "/metrics", ""},
 		{"metrics_replica.txt", replica(), "GET", "/metrics", ""},
 		{"metrics_busy.txt", busy(), "GET", "/metrics", ""},
@@ -189,7 +189,7 @@ func TestAnswersAreGolden(t *testing.T) {
 	}
 }
 
-func TestMetricsOfTheAgentAreServedBesideOurs(t *testing.T) {
+func TestMetrics_IncludeAgentRegistry(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	decisions := prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_decisions_total", Help: "Decisions."})
 	registry.MustRegister(decisions)
@@ -203,14 +203,14 @@ func TestMetricsOfTheAgentAreServedBesideOurs(t *testing.T) {
 	}
 }
 
-func TestClusterThatCanNotBeLoadedIsAnError(t *testing.T) {
+func TestCluster_StoreUnavailable(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
 	if w := ask(s, http.MethodGet, "/cluster", ""); w.Code != http.StatusServiceUnavailable {
 		t.Errorf("got %d, want 503", w.Code)
 	}
 }
 
-func TestClusterRolesFollowTheMode(t *testing.T) {
+func TestDescribeCluster_RolesFollowMode(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		change func(*ClusterView)
@@ -221,7 +221,7 @@ func TestClusterRolesFollowTheMode(t *testing.T) {
 		{"asynchronous", func(v *ClusterView) { v.SynchronousMode = "" }, "leader", "replica"},
 		{"sync key without a leader", func(v *ClusterView) { v.Cluster.Sync.Leader = "" }, "leader", "replica"},
 		{"standby cluster", func(v *ClusterView) { v.StandbyCluster, v.Cluster.Members[2].Role = true, "standby_leader" }, "standby_leader", "sync_standby"},
-		{"primary while a standby cluster is asked for", func(v *ClusterView) { v.StandbyCluster = true }, "leader", "sync_standby"},
+		{"primary in a cluster configured as standby", func(v *ClusterView) { v.StandbyCluster = true }, "leader", "sync_standby"},
 		{"no leader", func(v *ClusterView) { v.Cluster.Leader = election.Leader{} }, "replica", "sync_standby"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -251,14 +251,14 @@ func TestInSync(t *testing.T) {
 	}{
 		{"no key", election.SyncState{}, false},
 		{"listed", election.SyncState{Leader: "a", Standbys: []string{"b"}}, true},
-		{"listed in other letters", election.SyncState{Leader: "a", Standbys: []string{"B"}}, true},
+		{"listed in different case", election.SyncState{Leader: "a", Standbys: []string{"B"}}, true},
 		{"list without a leader", election.SyncState{Standbys: []string{"b"}}, false},
 		{"not listed, though a voter", election.SyncState{Leader: "a", Standbys: []string{"c"}, QuorumConfig: quorumConfig(set("b"), set("b"))}, false},
-		{"nobody yet", election.SyncState{Leader: "a", QuorumConfig: quorumConfig()}, false},
-		{"first set, not in force yet", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("b"))}, false},
+		{"no voters yet", election.SyncState{Leader: "a", QuorumConfig: quorumConfig()}, false},
+		{"first set, not applied yet", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("b"))}, false},
 		{"before and after a change", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("b"), set("b", "c"))}, true},
 		{"only after a change", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("c"), set("b", "c"))}, false},
-		{"only before it", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("b", "c"), set("c"))}, false},
+		{"only before a change", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("b", "c"), set("c"))}, false},
 		{"the leader itself", election.SyncState{Leader: "B", QuorumConfig: quorumConfig(set("b"), set("b"))}, false},
 	} {
 		if got := InSync(tt.s, "b"); got != tt.want {
@@ -267,7 +267,7 @@ func TestInSync(t *testing.T) {
 	}
 }
 
-func TestPatroniLooksAnewOnlyWhenTheLastLookIsOld(t *testing.T) {
+func TestPatroni_ObservesOnlyWhenStale(t *testing.T) {
 	node := newFakeNode(nil)
 	node.FreshFunc = func(ctx context.Context) *State {
 		if _, ok := ctx.Deadline(); !ok {
@@ -290,7 +290,7 @@ func TestPatroniLooksAnewOnlyWhenTheLastLookIsOld(t *testing.T) {
 		return body.Xlog.Replayed
 	}
 	if got := replayed(); got != 50331648 || node.calls.Load() != 0 {
-		t.Errorf("right after a look: got %d and %d calls, want 50331648 and none", got, node.calls.Load())
+		t.Errorf("right after an observation: got %d and %d calls, want 50331648 and none", got, node.calls.Load())
 	}
 	node.now.Add(int64(time.Second))
 	if got := replayed(); got != 50331649 || node.calls.Load() != 1 {

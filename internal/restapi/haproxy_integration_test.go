@@ -16,10 +16,9 @@ import (
 	"time"
 )
 
-// A real HAProxy polls a real server in the three ways that are in use: the shipped haproxy.cfg
-// (OPTIONS /), the confd template (HEAD /primary), and GET over a kept connection. It must follow
-// every change of the check.
-func TestHAProxyFollowsTheChecks(t *testing.T) {
+// A real HAProxy polls a real server in the commonly used ways: the shipped haproxy.cfg (OPTIONS /), the confd template
+// (HEAD /primary) and GET over HTTP/1.1. It must follow every change of the check.
+func TestHAProxy_FollowsHealthChecks(t *testing.T) {
 	node := newFakeNode(primaryState).lead(time.Hour)
 	s := started(t, node, nil)
 	dir := t.TempDir()
@@ -66,7 +65,7 @@ func TestHAProxyFollowsTheChecks(t *testing.T) {
 		})
 	}
 	expect("UP")
-	node.now.Store(int64(at + 2*time.Hour)) // the deadline passes, nothing else happens
+	node.now.Store(int64(at + 2*time.Hour)) // only the deadline passes
 	expect("DOWN")
 	node.lead(3 * time.Hour)
 	expect("UP")
@@ -75,7 +74,7 @@ func TestHAProxyFollowsTheChecks(t *testing.T) {
 	}
 }
 
-// haproxyStates asks for the state of server a in each backend.
+// haproxyStates returns the state of server a in each backend.
 func haproxyStates(socket string) map[string]string {
 	states := map[string]string{}
 	conn, err := net.DialTimeout("unix", socket, time.Second)

@@ -11,23 +11,25 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// moment is everything that one answer depends on, read once when the request arrived.
+// snapshot holds everything that one response depends on. It is read once per request.
 type moment struct {
 	*State
 	now    election.Instant
-	until  election.Instant // how long this node may say that it leads
-	leader bool             // until lies ahead
-	view   bool             // the last loaded view may still be used
+	until  election.Instant // until when this node may report itself as the leader
+	leader bool             // until is in the future
+	view   bool             // the last loaded cluster view is still valid
 }
 
 func observe(node Observer) moment { return observeAs(node, node.State()) }
 
-// check answers a health check. A "no" waits for a moment where it is about to become a "yes": a load balancer would ask again only later.
+// check evaluates a health check. If a failing check is about to pass, it waits briefly, because the load balancer
+// would not retry until its next interval.
 func (s *Server) check(r *http.Request) (m moment, ok bool) {
 	q := parseQuery(r)
 	for begun := time.Now(); ; {
 		m = observe(s.node)
-		// The port may have been kept open while one agent took the place of another (FirstAnswer), whose server runs on.
+		// The port may have stayed open across an agent restart while the server kept running (see
+		// Options.StartupWait).
 		unsure := !m.leader && (m.Server.State == "" || m.View.Leader == "" || m.View.Leader == m.Name) && time.Now().Before(s.patient)
 		if ok = m.healthy(r.URL.Path, q); ok || !unsure && (!m.begins() || time.Since(begun) > beginPatience) {
 			return m, ok
@@ -40,27 +42,26 @@ func (s *Server) check(r *http.Request) (m moment, ok bool) {
 	}
 }
 
-// beginPatience is how long a health check waits for the server of a leader that starts or is promoted.
+// becomingLeaderWait is how long a health check waits for a leader's server that is starting or being promoted.
 const beginPatience = time.Second
 
-// knownPoll is how often check looks.
+// checkPollInterval is how often a waiting health check is reevaluated.
 const knownPoll = 5 * time.Millisecond
 
-// observeAs is observe with a State that the caller has already.
+// observeAs is like observe but uses the given State.
 func observeAs(node Observer, st *State) moment {
-	// LeaderUntil is read before Now: if the deadline passes between the two reads, the
-	// comparison says so.
+	// Read LeaderUntil before Now, so that a deadline that passes between the two reads counts as passed.
 	until := node.LeaderUntil()
 	now := node.Now()
 	return moment{State: st, now: now, until: until, leader: now < until, view: now < st.ViewUntil}
 }
 
-// leaderFor is the time left for which this node may say that it leads.
+// leaderFor returns how much longer this node may report itself as the leader.
 func (m moment) leaderFor() time.Duration { return max(0, m.until-m.now) }
 
-// serverState is the state word that may be shown now (row R-041). A running server that does not
-// answer is unknown. So is one that nobody looked at for two ttl: then the main loop hangs, and an
-// old observation must not keep a standby in a load balancer.
+// serverState returns the state to report (row R-041). It is unknown if a running server does not respond or has not
+// been observed for twice the ttl. In the latter case the main loop is hung, and a stale observation must not keep a
+// standby in a load balancer.
 func (m moment) serverState() election.MemberState {
 	s := m.Server
 	if s.State == "" || s.State == election.StateRunning && !s.Answering {
@@ -78,12 +79,12 @@ func (m moment) clusterUnlocked() bool { return !m.view || m.View.Leader == "" }
 
 func (m moment) failsafeActive() bool { return m.now < m.FailsafeUntil }
 
-// roleDecides is row R-016: in pause nobody demotes a primary for a lost consensus store, so the
-// server's role is all there is to go by. It is the one case in which /primary may answer 200
-// past the lease deadline, and it needs both: pause, and a view that has run out.
+// roleDecides implements row R-016. In pause mode a primary is not demoted when the consensus store is lost, so the
+// server's role is the only information available. This is the only case in which /primary may return 200 after the
+// lease deadline, and it requires both pause mode and an expired view.
 func (m moment) roleDecides() bool { return m.Pause && !m.view }
 
-// begins says that this member leads, and that its server is about to serve.
+// becomingLeader reports whether this member holds the leader key and its server is about to accept connections.
 func (m moment) begins() bool {
 	return m.LeaderRevision != 0 && (m.Server.State == election.StateStarting ||
 		m.Job != nil && m.Job.Kind == string(election.JobPromote) && !m.Server.IsPrimary())
@@ -96,7 +97,7 @@ func (m moment) primary() bool {
 	if m.roleDecides() {
 		return m.Server.IsPrimary()
 	}
-	// A cluster that is to follow another one has a primary until that has stepped down.
+	// A cluster that is being converted to a standby cluster has a primary until that is demoted.
 	return m.leader && (!m.View.StandbyCluster || m.Server.IsPrimary())
 }
 
@@ -114,7 +115,7 @@ func (m moment) anyLeader() bool {
 	return m.leader
 }
 
-// leaderPosition is the furthest position of the leader that this node has heard of.
+// leaderPosition returns the leader's highest WAL position known to this node.
 func (m moment) leaderPosition() election.LSN {
 	p := m.Server.LatestEnd
 	if m.view {
@@ -137,17 +138,17 @@ func (m moment) replica(q query) bool {
 	return !ok || !behind(m.leaderPosition(), m.Server.Replayed, limit)
 }
 
-// behind says whether own is more than limit bytes behind leader.
+// behind reports whether local is more than limit bytes behind leader.
 func behind(leader, own election.LSN, limit int64) bool {
 	if limit < 0 {
-		// A negative allowance asks to be ahead of the leader; nobody is.
+		// A negative limit would require a standby to be ahead of the leader.
 		return true
 	}
 	return election.Behind(leader, own) > uint64(limit)
 }
 
-// healthy answers one health check. The order of the names, and that they match anywhere in the
-// path, is row R-004: load balancers out there use paths such as /replica/ and /master?x.
+// healthy evaluates one health check. Row R-004 defines the order of the names and that they match anywhere in the
+// path, because deployed load balancers use paths such as /replica/ and /master?x.
 func (m moment) healthy(path string, q query) bool {
 	has := func(s string) bool { return strings.Contains(path, s) }
 	switch {
@@ -163,7 +164,7 @@ func (m moment) healthy(path string, q query) bool {
 	return m.healthyTagged(path, q) && m.tagsMatch(q)
 }
 
-// healthyTagged holds the checks to which tag_ parameters apply (row R-031).
+// healthyTagged evaluates the checks to which tag_ parameters apply (row R-031).
 func (m moment) healthyTagged(path string, q query) bool {
 	has := func(s string) bool { return strings.Contains(path, s) }
 	writer := func() bool { return m.primary() || m.standbyLeader() }
@@ -175,7 +176,7 @@ func (m moment) healthyTagged(path string, q query) bool {
 	case has("health"):
 		return m.running()
 	case !m.view:
-		return false // row R-024: who is synchronous is not known
+		return false // row R-024: the synchronous standbys are unknown
 	}
 	switch path {
 	case "/sync", "/synchronous":
@@ -206,8 +207,8 @@ func (m moment) tagsMatch(q query) bool {
 	return true
 }
 
-// live is row R-026. A server that is not the leader gets twice the time, because nothing waits
-// for it.
+// live implements /liveness (row R-026). A member that is not the primary gets twice the time, because no other member
+// depends on it.
 func (m moment) live() bool {
 	if m.Pause {
 		return true
@@ -219,7 +220,7 @@ func (m moment) live() bool {
 	return m.now < m.NextLoop+allowance
 }
 
-// ready is rows.
+// ready implements /readiness (rows ).
 func (m moment) ready(q query) bool {
 	if m.leader {
 		return true
@@ -241,8 +242,7 @@ func (m moment) ready(q query) bool {
 	return !behind(m.leaderPosition(), own, limit)
 }
 
-// received is the position of row R-045: what has been received, or replayed where a standby that
-// never streamed has received nothing.
+// received returns the received position of row R-045, or the replayed position if the standby has never streamed.
 func (s ServerState) received() election.LSN {
 	if s.Received == 0 {
 		return s.Replayed
@@ -250,7 +250,7 @@ func (s ServerState) received() election.LSN {
 	return s.Received
 }
 
-// query holds the parameters of a request. Only the first value of each counts (row R-032).
+// query holds a request's parameters. Only the first value of each is used (row R-032).
 type query url.Values
 
 func (q query) get(name string) (string, bool) {
@@ -261,8 +261,8 @@ func (q query) get(name string) (string, bool) {
 	return v[0], true
 }
 
-// bytes reads a parameter such as 10MB; ok is false where it is absent or makes no sense, and a
-// limit that makes no sense is no limit (row R-029).
+// bytes parses a size parameter such as 10MB. ok is false if it is missing or invalid, which means no limit (row
+//
 func (q query) bytes(name string) (int64, bool) {
 	v, ok := q.get(name)
 	if !ok {
@@ -276,9 +276,9 @@ func parseQuery(r *http.Request) query {
 	if r.URL.RawQuery == "" {
 		return nil
 	}
-	// ParseQuery returns what it understood beside the error; a health check goes on with that.
+	// ParseQuery returns the valid parameters even on error, and a health check uses them.
 	values, _ := url.ParseQuery(r.URL.RawQuery)
-	for name, given := range values { // a template leaves "lag=" where it has nothing to fill in
+	for name, given := range values { // templates produce "lag=" for an unset value
 		if values[name] = slices.DeleteFunc(given, func(v string) bool { return v == "" }); len(values[name]) == 0 {
 			delete(values, name)
 		}

@@ -14,17 +14,17 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// healthRow says which checks answer 200 for one situation; all others of checks answer 503.
+// healthRow lists the checks that return 200 in one situation. All others in checks() must return 503.
 type healthRow struct {
 	name   string
-	rows   string // of the interface
+	rows   string // rows of docs/patroni.md
 	leader bool
 	state  func(*State)
 	green  []string
-	red    []string // besides the usual ones
+	red    []string // in addition to checks()
 }
 
-// checks are asked in every situation.
+// checks returns the paths that are requested in every situation.
 func checks() []string {
 	return []string{
 		"/", "/primary", "/master", "/read-write", "/leader", "/standby-leader", "/standby_leader", "/replica",
@@ -69,7 +69,7 @@ func healthRows() []healthRow {
 			green: []string{"/leader", "/replica", "/read-only", "/health", "/async", "/asynchronous"},
 		},
 		{
-			name: "leader whose server has not been asked yet", rows: "R-013", leader: true,
+			name: "leader whose server has not been observed yet", rows: "R-013", leader: true,
 			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Answering = election.Unknown, false }),
 			green: join(primary, readOnly, []string{"/leader"}),
 		},
@@ -99,11 +99,11 @@ func healthRows() []healthRow {
 			green: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health", "/x-standby-leader"}),
 		},
 		{
-			name: "owner of a standby cluster's key that still calls itself replica", rows: "R-015 R-017", leader: true, state: standbyCluster,
+			name: "holder of a standby cluster's key whose role is still replica", rows: "R-015 R-017", leader: true, state: standbyCluster,
 			green: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health"}),
 		},
 		{
-			name: "primary that leads while a standby cluster is asked for", rows: "R-013 R-015", leader: true, state: with(primaryState, standbyCluster),
+			name: "primary in a cluster configured as standby", rows: "R-013 R-015", leader: true, state: with(primaryState, standbyCluster),
 			green: join(primary, readOnly, []string{"/leader", "/health"}),
 		},
 		{
@@ -121,7 +121,7 @@ func healthRows() []healthRow {
 			},
 		},
 		{
-			name: "replica with numbers for tags", rows: "R-031",
+			name: "replica with numeric tags", rows: "R-031",
 			state: func(st *State) { st.Tags = map[string]any{"release": 1.0, "size": 2e6, "share": 0.25} },
 			green: join(replica, async, []string{"/replica?tag_release=1.0", "/replica?tag_size=2000000.0&tag_share=0.25"}),
 			red:   []string{"/replica?tag_release=1"},
@@ -133,7 +133,7 @@ func healthRows() []healthRow {
 			red:   []string{"/replica?lag=0", "/replica?lag=4MB", "/read-only?lag=5242879", "/async?lag=1B", "/replica?lag=-1"},
 		},
 		{
-			name: "replica behind what the walreceiver has heard", rows: "R-029",
+			name: "replica behind the WAL receiver's latest position", rows: "R-029",
 			state: with(noView, func(st *State) { st.Server.LatestEnd += 2 << 20 }),
 			green: join(replica, []string{"/replica?lag=2MB"}),
 			red:   []string{"/replica?lag=1MB"},
@@ -170,16 +170,16 @@ func healthRows() []healthRow {
 			green: []string{"/leader"},
 		},
 		{
-			name: "replica that does not answer", rows: "R-025 R-041", state: func(st *State) { st.Server.Answering = false },
+			name: "unresponsive replica", rows: "R-025 R-041", state: func(st *State) { st.Server.Answering = false },
 		},
 		{
-			name: "replica that nobody looked at for long", rows: "R-041", state: func(st *State) { st.Server.ObservedAt = at - 21*time.Second },
+			name: "replica with a stale observation", rows: "R-041", state: func(st *State) { st.Server.ObservedAt = at - 21*time.Second },
 		},
-		{name: "member that knows nothing", rows: "R-013 to R-025", state: func(st *State) { *st = State{} }},
+		{name: "member with zero state", rows: "R-013 to R-025", state: func(st *State) { *st = State{} }},
 	}
 }
 
-func TestHealthChecksAnswerByRow(t *testing.T) {
+func TestHealthChecks_Responses(t *testing.T) {
 	for _, row := range healthRows() {
 		t.Run(row.name, func(t *testing.T) {
 			node := newFakeNode(row.state)
@@ -201,7 +201,7 @@ func TestHealthChecksAnswerByRow(t *testing.T) {
 				}
 				var body map[string]any
 				if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil || body["patroni"] == nil {
-					t.Errorf("GET %s: body %q is no member status", path, w.Body)
+					t.Errorf("GET %s: body %q is not a member status", path, w.Body)
 				}
 				for _, method := range []string{http.MethodHead, http.MethodOptions} {
 					w := ask(s, method, path, "")
@@ -217,7 +217,7 @@ func TestHealthChecksAnswerByRow(t *testing.T) {
 	}
 }
 
-func TestHeadAndOptionsAreHealthChecksOnEveryPath(t *testing.T) {
+func TestHeadAndOptions_AreAlwaysHealthChecks(t *testing.T) {
 	s := newTestServer(t, newFakeNode(primaryState).lead(time.Second), nil)
 	for _, path := range []string{"/patroni", "/cluster", "/config", "/metrics", "/liveness", "/history", "/failsafe", "/pgha/why"} {
 		for _, method := range []string{http.MethodHead, http.MethodOptions} {
@@ -269,8 +269,8 @@ func TestReadiness(t *testing.T) {
 		{"standby beyond lag parameter", false, behind, "/readiness?lag=2MB", 503},
 		{"received counts with mode=write", false, behind, "/readiness?mode=write", 200},
 		{"replayed counts with mode=apply", false, behind, "/readiness?mode=apply", 503},
-		{"nothing to compare with", false, blind, "/readiness", 503},
-		{"nothing to compare with in failsafe", false, func(st *State) { blind(st); st.FailsafeUntil = at + 1 }, "/readiness", 200},
+		{"leader position unknown", false, blind, "/readiness", 503},
+		{"leader position unknown in failsafe mode", false, func(st *State) { blind(st); st.FailsafeUntil = at + 1 }, "/readiness", 200},
 		{"starting", false, func(st *State) { st.Server.State = election.StateStarting }, "/readiness", 503},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -285,8 +285,8 @@ func TestReadiness(t *testing.T) {
 	}
 }
 
-// The agent does nothing at all between the two requests: it hangs. Time alone turns the check.
-func TestPrimaryTurnsRedByItselfWhenTheDeadlinePasses(t *testing.T) {
+// The agent is hung between the two requests. The check fails only because time passes.
+func TestPrimary_FailsAfterDeadline(t *testing.T) {
 	node := newFakeNode(primaryState).lead(time.Second)
 	s := newTestServer(t, node, nil)
 	for _, path := range []string{"/", "/primary", "/leader", "/read-write", "/read-only"} {
@@ -303,9 +303,9 @@ func TestPrimaryTurnsRedByItselfWhenTheDeadlinePasses(t *testing.T) {
 	}
 }
 
-// Everything that could hang hangs: a reload holds the server's lock, every place for operations
-// and polls is taken, and the agent answers no call. Health checks must not notice.
-func TestHealthChecksAnswerWhileEverythingElseHangs(t *testing.T) {
+// Health checks must work while a reload holds the server's lock, all operation and poll slots are taken, and the
+// agent's calls block.
+func TestHealthChecks_NeverBlock(t *testing.T) {
 	release := make(chan struct{})
 	node := newFakeNode(primaryState).lead(time.Second)
 	node.FreshFunc = func(context.Context) *State { <-release; return nil }
@@ -341,12 +341,12 @@ func TestHealthChecksAnswerWhileEverythingElseHangs(t *testing.T) {
 	s.mu.Unlock()
 }
 
-func TestHealthBodyFollowsTheState(t *testing.T) {
+func TestHealthBody_FollowsState(t *testing.T) {
 	node := newFakeNode(nil)
 	s := newTestServer(t, node, nil)
 	first := ask(s, http.MethodGet, "/health", "").Body.Bytes()
 	if again := ask(s, http.MethodGet, "/health", "").Body.Bytes(); !bytes.Equal(first, again) {
-		t.Errorf("same state, other body:\n%s\n%s", first, again)
+		t.Errorf("same state, different body:\n%s\n%s", first, again)
 	}
 	unlocked := func() any {
 		var body map[string]any
@@ -355,9 +355,9 @@ func TestHealthBodyFollowsTheState(t *testing.T) {
 		}
 		return body["cluster_unlocked"]
 	}
-	node.now.Store(int64(at + 8*time.Second)) // the view runs out, nothing is published
+	node.now.Store(int64(at + 8*time.Second)) // the view expires without a new state
 	if got := unlocked(); got != true {
-		t.Errorf("cluster_unlocked after the view ran out: got %v, want true", got)
+		t.Errorf("cluster_unlocked after the view expired: got %v, want true", got)
 	}
 	node.publish(func(st *State) { st.ViewUntil = at + time.Hour })
 	if got := unlocked(); got != nil {
@@ -365,9 +365,9 @@ func TestHealthBodyFollowsTheState(t *testing.T) {
 	}
 }
 
-// A "no" that is about to become a "yes" is held back: of an agent that has just begun, whose port was open before it, for a server that runs on;
-// and of a leader whose server starts or is promoted, until that is published.
-func TestHealthChecksWaitForWhatIsAboutToServe(t *testing.T) {
+// A check that is about to pass waits. This applies to a restarted agent whose port and server stayed up, and to a
+// leader whose server is starting or being promoted.
+func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 	starting := func(st *State) {
 		primaryState(st)
 		st.LeaderRevision, st.Server.State, st.Server.Role = 7, election.StateStarting, "demoted"
@@ -378,10 +378,10 @@ func TestHealthChecksWaitForWhatIsAboutToServe(t *testing.T) {
 		first time.Duration
 		path  string
 	}{
-		"an agent that has just begun": {func(st *State) { *st = State{Name: "a"} }, time.Minute, "/primary"},
-		"a server that starts":         {starting, 0, "/"},
-		"a server that starts, health": {starting, 0, "/health"},
-		"a promotion":                  {func(st *State) { st.LeaderRevision, st.Job = 7, &Job{Kind: "promote"} }, 0, "/primary"},
+		"restarted agent":         {func(st *State) { *st = State{Name: "a"} }, time.Minute, "/primary"},
+		"starting server":         {starting, 0, "/"},
+		"starting server, health": {starting, 0, "/health"},
+		"promotion":               {func(st *State) { st.LeaderRevision, st.Job = 7, &Job{Kind: "promote"} }, 0, "/primary"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			node := newFakeNode(c.begin)
@@ -390,7 +390,7 @@ func TestHealthChecksWaitForWhatIsAboutToServe(t *testing.T) {
 			go func() { answered <- ask(s, http.MethodGet, c.path, "") }()
 			select {
 			case a := <-answered:
-				t.Fatalf("answered %d before it was known", a.Code)
+				t.Fatalf("responded %d before the state was known", a.Code)
 			case <-time.After(20 * time.Millisecond):
 			}
 			node.lead(time.Second)
@@ -402,6 +402,6 @@ func TestHealthChecksWaitForWhatIsAboutToServe(t *testing.T) {
 	}
 	waits := newFakeNode(func(st *State) { starting(st); st.LeaderRevision = 0 })
 	if code := ask(newTestServer(t, waits, nil), http.MethodGet, "/primary", "").Code; code != http.StatusServiceUnavailable {
-		t.Errorf("a server that starts without the leader key: %d", code)
+		t.Errorf("starting server without the leader key: %d", code)
 	}
 }

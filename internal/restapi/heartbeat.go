@@ -11,41 +11,40 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A voter asks its leader several times a second whether it is there. The answer bears a stamp, and
-// the voter's next question brings it back together with the time that the round trip took. So the
-// leader learns, on its own clock, when the question was asked that this voter last heard an answer
-// to; it can then say that it is the leader only while its voters can not have lost it (docs/safety.md,
-// hole 12). A question that was long on its way makes that moment older, never younger.
+// A voter sends its leader a heartbeat request several times per second. The response carries a timestamp, which the
+// voter echoes in its next request together with the round-trip time. From these the leader computes, on its own clock,
+// when the voter sent the last request that got a response. It reports itself as the leader only while its voters
+// cannot have timed out (docs/safety.md, hazard 12). A delayed request can only make that time earlier, never later.
 
-// Bounds of a heartbeat. What lies outside is answered, but counts for nothing.
+// Limits of a heartbeat. A request outside them gets a response but is not recorded.
 const (
 	maxHeartbeatName = 255
 	maxHeartbeatTrip = time.Minute
 )
 
-// HeartbeatPath is where heartbeats are asked for, with the parameters of HeartbeatQuery.
+// HeartbeatPath is the heartbeat endpoint. Its parameters are those of HeartbeatQuery.
 const HeartbeatPath = "/pgha/heartbeat"
 
-// HeartbeatQuery is what a voter says in a question.
+// HeartbeatQuery holds the parameters of a heartbeat request.
 type HeartbeatQuery struct {
-	From string // the member that asks
-	// Revision of the leader key that it asks the holder of.
+	From string // the sending member
+	// Revision is the revision of the leader key that the sender assumes the receiver holds.
 	Revision int64
-	// Echo is the stamp of the last answer, and Trip how long the question and that answer took. A zero
-	// Echo: no answer yet.
+	// Echo is the timestamp of the last response, or zero if there was none. RTT is the round-trip time of that
+	// exchange.
 	Echo, Trip election.Instant
 }
 
-// Encode writes the parameters of a request.
+// Encode returns q as a URL query string.
 func (q HeartbeatQuery) Encode() string {
 	text := fmt.Sprintf("from=%s&for=%d", url.QueryEscape(q.From), q.Revision)
 	if q.Echo > 0 {
-		text += fmt.Sprintf("&echo=%d&trip=%d", q.Echo, q.Trip)
+		text += fmt.Sprintf("&echo=%d&rtt=%d", q.Echo, q.Trip)
 	}
 	return text
 }
 
-// parseHeartbeatQuery reads it back.
+// parseHeartbeatQuery is the inverse of Encode.
 func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 	values, err := url.ParseQuery(raw)
 	q.From = values.Get("from")
@@ -57,12 +56,12 @@ func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 		err = errors.Join(err, nerr)
 		return n
 	}
-	q.Revision, q.Echo, q.Trip = number("for"), election.Instant(number("echo")), election.Instant(number("trip"))
+	q.Revision, q.Echo, q.Trip = number("for"), election.Instant(number("echo")), election.Instant(number("rtt"))
 	return q, err == nil
 }
 
-// heard is the moment that the question was asked to which the voter last heard the answer. Anybody
-// can send this, so it is held against the clock.
+// sentAt returns when the voter sent the last request that got a response. The endpoint is unauthenticated, so the
+// values are validated against the clock.
 func (q HeartbeatQuery) heard(now election.Instant) (election.Instant, bool) {
 	heard := q.Echo - q.Trip
 	ok := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0 &&
@@ -70,8 +69,8 @@ func (q HeartbeatQuery) heard(now election.Instant) (election.Instant, bool) {
 	return heard, ok
 }
 
-// getHeartbeat answers a voter. Like a health check it waits for nothing, asks nobody and needs no
-// credentials, and it is asked more often than one.
+// getHeartbeat responds to a voter. Like a health check, it does not block, call the agent's operations or require
+// credentials, and it is called more often.
 func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 	until := s.node.LeaderUntil()
 	now := s.node.Now()
@@ -86,12 +85,12 @@ func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 	s.writeJSON(w, http.StatusOK, heartbeat{now, st.LeaderRevision, st.Epoch, st.Server.Role, now < until, st.LostLeader})
 }
 
-// heartbeat is the body: the stamp, which leader epoch this agent has a leader lease to, and what it knows.
+// heartbeat is the response body: the timestamp, the leader epoch of this agent's lease, and its view of the leader.
 type heartbeat struct {
 	At         election.Instant `json:"at"`
 	Revision   int64            `json:"revision"`
 	Epoch      uint64           `json:"epoch"`
 	Role       string           `json:"role"`
 	Leader     bool             `json:"leader"`
-	LostLeader int64            `json:"lost,omitempty"`
+	LostLeader int64            `json:"lost_leader,omitempty"`
 }

@@ -13,37 +13,37 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// heardOf is one report to the agent.
+// heartbeatReport is one call of HeartbeatObserver.Heartbeat.
 type heardOf struct {
 	From     string
 	Revision int64
 	Heard    election.Instant
 }
 
-func TestHeartbeatTellsTheAgentWhoHeardIt(t *testing.T) {
+func TestHeartbeat_ReportsToAgent(t *testing.T) {
 	const ms = time.Millisecond
 	question := func(q HeartbeatQuery) string { return HeartbeatPath + "?" + q.Encode() }
 	for _, tt := range []struct {
 		name, target string
 		want         *heardOf
 	}{
-		{"heard 100 ms ago, round trip 3 ms", question(HeartbeatQuery{"b", 50, at - 100*ms, 3 * ms}), &heardOf{"b", 50, at - 103*ms}},
-		{"this very moment", question(HeartbeatQuery{"b", 50, at, 0}), &heardOf{"b", 50, at}},
-		{"a name with odd letters", question(HeartbeatQuery{"b&for=1 ü+", 50, at, ms}), &heardOf{"b&for=1 ü+", 50, at - ms}},
+		{"response 100 ms ago, round trip 3 ms", question(HeartbeatQuery{"b", 50, at - 100*ms, 3 * ms}), &heardOf{"b", 50, at - 103*ms}},
+		{"response just now", question(HeartbeatQuery{"b", 50, at, 0}), &heardOf{"b", 50, at}},
+		{"special characters in the name", question(HeartbeatQuery{"b&for=1 ü+", 50, at, ms}), &heardOf{"b&for=1 ü+", 50, at - ms}},
 		{"longest round trip", question(HeartbeatQuery{"b", 50, at, time.Minute}), &heardOf{"b", 50, at - time.Minute}},
-		{"nothing heard yet", question(HeartbeatQuery{From: "b", Revision: 50}), nil},
+		{"no response yet", question(HeartbeatQuery{From: "b", Revision: 50}), nil},
 		{"no name", question(HeartbeatQuery{"", 50, at - ms, ms}), nil},
 		{"no revision", question(HeartbeatQuery{"b", 0, at - ms, ms}), nil},
-		{"stamp of the future", question(HeartbeatQuery{"b", 50, at + 1, ms}), nil},
-		{"round trip backwards in time", question(HeartbeatQuery{"b", 50, at - ms, -time.Hour}), nil},
+		{"timestamp in the future", question(HeartbeatQuery{"b", 50, at + 1, ms}), nil},
+		{"negative round trip", question(HeartbeatQuery{"b", 50, at - ms, -time.Hour}), nil},
 		{"round trip of an hour", question(HeartbeatQuery{"b", 50, at - ms, time.Hour}), nil},
-		{"stamp before the start of the machine", HeartbeatPath + "?from=b&for=50&echo=5&trip=9", nil},
+		{"timestamp before boot", HeartbeatPath + "?from=b&for=50&echo=5&rtt=9", nil},
 		{"name too long", question(HeartbeatQuery{strings.Repeat("b", 256), 50, at - ms, ms}), nil},
-		{"no number", HeartbeatPath + "?from=b&for=50&echo=1e3&trip=1", nil},
-		{"number too large", HeartbeatPath + "?from=b&for=50&echo=9&trip=99999999999999999999", nil},
-		{"name of a strange form", HeartbeatPath + "?from=%zz&for=50&echo=900000000000&trip=1", nil},
+		{"not a number", HeartbeatPath + "?from=b&for=50&echo=1e3&rtt=1", nil},
+		{"number too large", HeartbeatPath + "?from=b&for=50&echo=9&rtt=99999999999999999999", nil},
+		{"malformed name", HeartbeatPath + "?from=%zz&for=50&echo=900000000000&rtt=1", nil},
 		{"no parameters", HeartbeatPath, nil},
-		{"others beside", question(HeartbeatQuery{"b", 50, at, 0}) + "&new=1&&=", &heardOf{"b", 50, at}},
+		{"unknown parameters", question(HeartbeatQuery{"b", 50, at, 0}) + "&new=1&&=", &heardOf{"b", 50, at}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			node := newFakeNode(syncLeader).lead(time.Second)
@@ -56,7 +56,7 @@ func TestHeartbeatTellsTheAgentWhoHeardIt(t *testing.T) {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 			if w.Code != http.StatusOK || !json.Valid(w.Body.Bytes()) || w.Body.Len() > 200 {
-				t.Errorf("got %d %q, want 200 and a small object whatever the question", w.Code, w.Body)
+				t.Errorf("got %d %q, want 200 and a small object for any request", w.Code, w.Body)
 			}
 			if n := node.calls.Load(); n != 0 {
 				t.Errorf("a heartbeat called the agent %d times", n)
@@ -65,7 +65,7 @@ func TestHeartbeatTellsTheAgentWhoHeardIt(t *testing.T) {
 	}
 }
 
-func TestHeartbeatOfANodeThatDoesNotCareIsAnswered(t *testing.T) {
+func TestHeartbeat_WithoutObserver(t *testing.T) {
 	node := newFakeNode(syncLeader)
 	s := newTestServer(t, struct{ Node }{node}, nil)
 	w := ask(s, http.MethodGet, HeartbeatPath+"?"+HeartbeatQuery{"b", 50, at, 0}.Encode(), "")
@@ -74,7 +74,7 @@ func TestHeartbeatOfANodeThatDoesNotCareIsAnswered(t *testing.T) {
 	}
 }
 
-func TestHeartbeatTurnsRedByItself(t *testing.T) {
+func TestHeartbeat_LeaderFlagExpires(t *testing.T) {
 	node := newFakeNode(syncLeader).lead(time.Second)
 	s := newTestServer(t, node, nil)
 	for _, tt := range []struct {
@@ -93,7 +93,7 @@ func TestHeartbeatTurnsRedByItself(t *testing.T) {
 	}
 }
 
-func TestHeartbeatQueryIsReadAsWritten(t *testing.T) {
+func TestHeartbeatQuery_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := HeartbeatQuery{
 			From: rapid.StringN(0, 40, 200).Draw(t, "from"), Revision: rapid.Int64().Draw(t, "revision"),
@@ -101,7 +101,7 @@ func TestHeartbeatQueryIsReadAsWritten(t *testing.T) {
 		}
 		got, ok := parseHeartbeatQuery(q.Encode())
 		if !ok || got != q {
-			t.Fatalf("%+v came back as %+v, %v", q, got, ok)
+			t.Fatalf("%+v was parsed as %+v, %v", q, got, ok)
 		}
 	})
 }

@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// countingListener bounds the number of open connections and starts TLS where it is on. TLS is
-// looked up per connection, so a reload may turn it on or off on an open port.
+// countingListener limits the number of open connections and starts TLS if it is enabled. The TLS setting is read per
+// connection, so a reload can switch it on an open port.
 type countingListener struct {
 	net.Listener
 	server *Server
@@ -16,16 +16,15 @@ type countingListener struct {
 	closing sync.Once
 }
 
-// Close may be called more than once: a reload closes a listener that the HTTP server, when it
-// stops, closes as well.
+// Close is idempotent, because both a reload and the HTTP server's shutdown close the listener.
 func (l *countingListener) Close() error {
 	var err error
 	l.closing.Do(func() { err = l.Listener.Close() })
 	return err
 }
 
-// Accept closes connections beyond the bound at once instead of leaving them to wait: a load
-// balancer that gets no answer learns nothing, one that is refused does.
+// Accept closes connections over the limit immediately. A load balancer can act on a refused connection, but not on one
+// that hangs.
 func (l *countingListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
@@ -35,7 +34,7 @@ func (l *countingListener) Accept() (net.Conn, error) {
 		s := l.server
 		if s.conns.Add(1) > s.maxConns.Load() {
 			s.conns.Add(-1)
-			_ = c.Close() // the peer learns it by the reset
+			_ = c.Close() // the peer sees a reset
 			continue
 		}
 		conn := &countedConn{Conn: c, release: sync.OnceFunc(func() { s.conns.Add(-1) })}
@@ -57,7 +56,7 @@ type countedConn struct {
 	begun   bool
 }
 
-// Read mends checks of HAProxy that Patroni answers, and net/http refuses. A check comes in one piece.
+// Read repairs HAProxy checks that Patroni accepts but net/http rejects. A check arrives in a single read.
 func (c *countedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if !c.begun {
@@ -68,12 +67,13 @@ func (c *countedConn) Read(p []byte) (int, error) {
 }
 
 func mendCheck(request []byte) {
-	// Many have "option httpchk OPTIONS/master" or "GET/master", without its blank. That is sent as "OPTIONS GET/master", and the role is found in it.
+	// Many configurations have "option httpchk OPTIONS/master" or "GET/master", without the space. HAProxy sends that
+	// as "OPTIONS GET/master", and Patroni finds the role in it.
 	const method = "OPTIONS "
 	if at := len(method); len(request) > at && bytes.HasPrefix(request, []byte(method)) && request[at] >= 'A' && request[at] <= 'Z' {
 		request[at] = '/'
 	}
-	// One of HTTP/1.1 without a host is read as one of 1.0.
+	// Treat an HTTP/1.1 request without a Host header as HTTP/1.0.
 	head, _, whole := bytes.Cut(request, []byte("\r\n\r\n"))
 	if at := bytes.Index(head, []byte(" HTTP/1.1")); whole && at > 0 && !bytes.Contains(bytes.ToLower(head), []byte("\r\nhost:")) {
 		request[at+len(" HTTP/1.")] = '0'

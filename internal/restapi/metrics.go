@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// metricsHandler serves the metrics of rows from the published State, and those of
-// extra, which the agent fills with its own.
+// metricsHandler serves the metrics of rows from the published State, together with the agent's metrics
+// from extra.
 func metricsHandler(node Observer, extra prometheus.Gatherer) http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(newCollector(node))
@@ -23,15 +23,14 @@ func metricsHandler(node Observer, extra prometheus.Gatherer) http.Handler {
 		gatherers = append(gatherers, extra)
 	}
 	return promhttp.HandlerFor(gatherers, promhttp.HandlerOpts{
-		// A broken metric of one part must not hide all others.
+		// One broken metric must not hide the others.
 		ErrorHandling:       promhttp.ContinueOnError,
 		MaxRequestsInFlight: 8,
 		Timeout:             queryTimeout,
 	})
 }
 
-// gauge is one metric: how it is called and how it follows from a moment. A value that is not to
-// be shown has ok false.
+// gauge describes a metric and computes it from a snapshot. The metric is omitted if ok is false.
 type gauge struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
@@ -50,7 +49,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements prometheus.Collector. All values are of one moment.
+// Collect implements prometheus.Collector. All values come from one snapshot.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	m := observe(c.node)
 	for _, g := range c.gauges {
@@ -101,17 +100,17 @@ func epoch(t time.Time) float64 {
 	return float64(t.UnixMicro()) / 1e6
 }
 
-// addServer: rows.
+// addServer adds the metrics of rows.
 func (c *collector) addServer() {
 	c.number("patroni_version", "Patroni version that this agent is compatible with, without dots.",
 		func(m moment) float64 { return versionNumber(m.Version) })
 	c.flag("patroni_postgres_running", "1 if PostgreSQL is running.", moment.running)
-	c.number("patroni_postmaster_start_time", "Start of the postmaster, seconds since the epoch, 0 if unknown.",
+	c.number("patroni_postmaster_start_time", "Start time of the postmaster in seconds since the epoch, 0 if unknown.",
 		func(m moment) float64 { return epoch(m.answered().StartTime) })
-	c.flag("patroni_primary", "1 if PostgreSQL is a primary, whoever holds the leader key.",
+	c.flag("patroni_primary", "1 if PostgreSQL runs as a primary, regardless of the leader key.",
 		func(m moment) bool { return m.Server.Role == RolePrimary })
-	c.flag("patroni_master", "As patroni_primary, for alerts from before Patroni 4.", func(m moment) bool { return m.Server.Role == RolePrimary })
-	c.flag("patroni_standby_leader", "1 if this node leads a standby cluster.",
+	c.flag("patroni_master", "Same as patroni_primary, for alerts written before Patroni 4.", func(m moment) bool { return m.Server.Role == RolePrimary })
+	c.flag("patroni_standby_leader", "1 if this node is the leader of a standby cluster.",
 		func(m moment) bool { return m.Server.Role == RoleStandbyLeader })
 	c.flag("patroni_replica", "1 if PostgreSQL is a replica.",
 		func(m moment) bool { return m.Server.Role == RoleReplica })
@@ -120,7 +119,7 @@ func (c *collector) addServer() {
 	}
 	c.add("patroni_postgres_streaming", "1 if PostgreSQL is streaming.", prometheus.GaugeValue,
 		known(func(m moment) bool { return m.Server.ReplicationState == "streaming" }))
-	c.add("patroni_postgres_in_archive_recovery", "1 if PostgreSQL replays from the archive.", prometheus.GaugeValue,
+	c.add("patroni_postgres_in_archive_recovery", "1 if PostgreSQL is replaying WAL from the archive.", prometheus.GaugeValue,
 		known(func(m moment) bool { return m.Server.ReplicationState == "in archive recovery" }))
 	c.number("patroni_postgres_server_version", "Version of PostgreSQL, 0 if unknown.",
 		func(m moment) float64 { return float64(m.answered().Version) })
@@ -131,7 +130,7 @@ func (c *collector) addServer() {
 		func(m moment) float64 { return number(m.serverState()) })
 }
 
-// addPositions: rows.
+// addPositions adds the metrics of rows.
 func (c *collector) addPositions() {
 	standby := func(value func(ServerState) float64) func(moment) float64 {
 		return func(m moment) float64 {
@@ -141,24 +140,24 @@ func (c *collector) addPositions() {
 			return 0
 		}
 	}
-	c.counter("patroni_xlog_location", "Write position of the primary in bytes, 0 on a standby.",
+	c.counter("patroni_xlog_location", "WAL write position of the primary in bytes, 0 on a standby.",
 		func(m moment) float64 {
 			if s := m.answered(); s.IsPrimary() {
 				return float64(s.Location)
 			}
 			return 0
 		})
-	c.counter("patroni_xlog_received_location", "Position received by the standby in bytes, 0 on a primary.",
+	c.counter("patroni_xlog_received_location", "WAL position received by the standby in bytes, 0 on a primary.",
 		standby(func(s ServerState) float64 { return float64(s.received()) }))
-	c.counter("patroni_xlog_replayed_location", "Position replayed by the standby in bytes, 0 on a primary.",
+	c.counter("patroni_xlog_replayed_location", "WAL position replayed by the standby in bytes, 0 on a primary.",
 		standby(func(s ServerState) float64 { return float64(s.Replayed) }))
 	c.number("patroni_xlog_replayed_timestamp", "Commit time of the last replayed transaction, 0 if none.",
 		standby(func(s ServerState) float64 { return epoch(s.ReplayedTimestamp) }))
-	c.number("patroni_xlog_paused", "1 if replay is paused.",
+	c.number("patroni_xlog_paused", "1 if WAL replay is paused.",
 		standby(func(s ServerState) float64 { return one(s.ReplayPaused) }))
 }
 
-// addCluster: rows.
+// addCluster adds the metrics of rows.
 func (c *collector) addCluster() {
 	synchronous := func(value func(ViewState) bool) func(moment) bool {
 		return func(m moment) bool { return m.view && !m.Server.IsPrimary() && value(m.View) }
@@ -169,11 +168,11 @@ func (c *collector) addCluster() {
 		synchronous(func(v ViewState) bool { return v.QuorumStandby }))
 	c.flag("patroni_cluster_unlocked", "1 if no leader is known.", moment.clusterUnlocked)
 	c.flag("patroni_failsafe_mode_is_active", "1 if failsafe mode is active.", moment.failsafeActive)
-	c.flag("patroni_failsafe_mode_enabled", "1 if failsafe mode is switched on.",
+	c.flag("patroni_failsafe_mode_enabled", "1 if failsafe mode is enabled.",
 		func(m moment) bool { return m.View.FailsafeMode })
 	c.flag("patroni_failsafe_member", "1 if this node is listed as a failsafe member.",
 		func(m moment) bool { return m.View.FailsafeMember })
-	c.number("patroni_dcs_last_seen", "When the consensus store was last reached, seconds since the epoch.",
+	c.number("patroni_dcs_last_seen", "Time of the last contact with the consensus store in seconds since the epoch.",
 		func(m moment) float64 {
 			if m.DCSLastSeen.IsZero() {
 				return 0
@@ -187,45 +186,46 @@ func (c *collector) addCluster() {
 		func(m moment) float64 { return float64(m.FailoverPriority) })
 }
 
-// addPgha adds what only this package knows at the moment of the request; the agent registers
-// everything else that begins with pgha_.
+// addPgha adds the metrics that depend on the time of the request. The agent registers the other pgha_ metrics.
 func (c *collector) addPgha() {
-	c.number("pgha_leader_remaining_seconds", "Time left for which this node may say that it is the leader.",
+	c.number("pgha_leader_remaining_seconds", "Time for which this node may still report itself as the leader.",
 		func(m moment) float64 { return m.leaderFor().Seconds() })
-	c.number("pgha_observation_age_seconds", "Age of the last look at the local server.",
+	c.number("pgha_observation_age_seconds", "Age of the last observation of the local PostgreSQL server.",
 		func(m moment) float64 { return (m.now - m.Server.ObservedAt).Seconds() })
 }
 
-// addTakeover: votes, promises and the set of voters.
+// addQuorum adds the metrics for votes, promises and the set of voters.
 func (c *collector) addTakeover() {
 	count := func(name, help string, value func(Counters) uint64) {
 		c.counter(name, help, func(m moment) float64 { return float64(value(m.State.Counters)) })
 	}
-	count("pgha_votes_cast_total", "Votes that this member cast.", func(n Counters) uint64 { return n.VotesCast })
-	count("pgha_freezes_total", "Freezes of this member in order to vote.", func(n Counters) uint64 { return n.Freezes })
-	count("pgha_abandoned_freezes_total", "Freezes that ended with the same leader.",
+	count("pgha_votes_cast_total", "Votes cast by this member in quorum failovers.", func(n Counters) uint64 { return n.VotesCast })
+	count("pgha_freezes_total", "Number of times this member froze its WAL receiver in order to vote.", func(n Counters) uint64 { return n.Freezes })
+	count("pgha_abandoned_freezes_total", "Freezes that ended without a leader change.",
 		func(n Counters) uint64 { return n.FruitlessFreezes })
-	count("pgha_quorum_failovers_total", "Takeovers of this member by votes.", func(n Counters) uint64 { return n.VoteTakeovers })
-	count("pgha_failsafe_promises_total", "Promises not to race that this member gave to a leader without a store.",
+	count("pgha_quorum_failovers_total", "Quorum failovers in which this member became the leader.", func(n Counters) uint64 { return n.VoteTakeovers })
+	count("pgha_failsafe_promises_total", "Failsafe promises given by this member to a leader that could not reach the consensus store.",
 		func(n Counters) uint64 { return n.PromisesGiven })
-	count("pgha_sync_waits_cancelled_total", "Commits that were acknowledged before they were replicated, because the wait was cancelled.",
+	count("pgha_sync_waits_cancelled_total", "Commits acknowledged before they were replicated, because the synchronous wait was canceled.",
 		func(n Counters) uint64 { return n.SyncWaitsCancelled })
-	c.labelled("pgha_failsafe_rounds_total", "Rounds in which this leader, without a store, asked the members for their promise.",
+	c.labelled("pgha_failsafe_rounds_total", "Rounds in which this leader requested failsafe promises because it "+
+		"could not reach the consensus store.",
 		"result", map[string]func(moment) float64{
 			"ok":     func(m moment) float64 { return float64(m.State.Counters.FailsafeRoundsOK) },
 			"failed": func(m moment) float64 { return float64(m.State.Counters.FailsafeRoundsFailed) },
 		})
-	c.number("pgha_sync_voters", "Members whose acknowledgement counts for a commit, 0 if this member does not lead a synchronous cluster.",
+	c.number("pgha_sync_voters", "Members whose acknowledgment counts for a commit, 0 unless this member leads a "+
+		"synchronous cluster.",
 		func(m moment) float64 { return float64(len(m.State.Sync.Voters)) })
-	c.number("pgha_sync_wait", "Voters that a commit waits for.", func(m moment) float64 { return float64(m.State.Sync.Wait) })
-	c.number("pgha_sync_quorum", "Votes that a takeover needs.", func(m moment) float64 { return float64(m.State.Sync.Quorum) })
-	c.number("pgha_sync_lowered_settings", "Settings (of server, databases, roles) by which commits wait for less than synchronous_commit = on.",
+	c.number("pgha_sync_wait", "Number of voters that a commit waits for.", func(m moment) float64 { return float64(m.State.Sync.Wait) })
+	c.number("pgha_sync_quorum", "Number of votes that a quorum failover needs.", func(m moment) float64 { return float64(m.State.Sync.Quorum) })
+	c.number("pgha_sync_lowered_settings", "Server, database and role settings that lower synchronous_commit below on.",
 		func(m moment) float64 { return float64(m.State.Sync.Lowered) })
-	c.flag("pgha_sync_applied", "1 if PostgreSQL is proven to go by the present setting.",
+	c.flag("pgha_sync_applied", "1 if PostgreSQL is confirmed to have applied the current synchronous_standby_names.",
 		func(m moment) bool { return m.State.Sync.InForce == election.Yes })
 }
 
-// labelled is a counter with one label more.
+// labeled adds a counter with one additional label.
 func (c *collector) labelled(name, help, label string, values map[string]func(moment) float64) {
 	for word, value := range values {
 		desc := prometheus.NewDesc(name, help, []string{"scope", "name"}, prometheus.Labels{label: word})
@@ -233,7 +233,7 @@ func (c *collector) labelled(name, help, label string, values map[string]func(mo
 	}
 }
 
-// answered is the server's state, empty where it did not answer.
+// responding returns the server's state, or the zero value if the server did not respond.
 func (m moment) answered() ServerState {
 	if !m.Server.Answering {
 		return ServerState{}
@@ -241,7 +241,7 @@ func (m moment) answered() ServerState {
 	return m.Server
 }
 
-// versionNumber turns 4.1.4 into 40104 (row R-072).
+// versionNumber converts 4.1.4 to 40104 (row R-072).
 func versionNumber(version string) float64 {
 	var major, minor, patch int
 	if _, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch); err != nil {
@@ -250,7 +250,8 @@ func versionNumber(version string) float64 {
 	return float64(major*10000 + minor*100 + patch)
 }
 
-// stateNumbers gives the frozen numbers of row R-096, and a line that lists them.
+// stateNumbers returns a legend of the fixed state numbers of row R-096, and a function that maps a state to its
+// number.
 func stateNumbers() (words string, number func(election.MemberState) float64) {
 	order := []struct{ word, state string }{
 		{"initdb", "initializing new cluster"},

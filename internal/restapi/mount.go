@@ -47,11 +47,11 @@ func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, handler h
 	recorder := &statusRecorder{ResponseWriter: w, code: http.StatusOK}
 	http.MaxBytesHandler(handler, set.MaxBody).ServeHTTP(recorder, r)
 	user, _, _ := r.BasicAuth()
-	s.log.Info("change requested", zap.String("method", r.Method), zap.String("path", r.URL.Path),
+	s.log.Info("REST API change request completed", zap.String("method", r.Method), zap.String("path", r.URL.Path),
 		zap.String("remote", r.RemoteAddr), zap.String("user", user), zap.Int("code", recorder.code))
 }
 
-// statusRecorder remembers the status code of a response.
+// statusRecorder records the status code of a response.
 type statusRecorder struct {
 	http.ResponseWriter
 	code int

@@ -8,119 +8,118 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Observer is what a health check may ask of the agent. None of its methods may run SQL, talk to the
-// consensus store, or take a lock that is held across such a thing: a load balancer calls them hundreds of
-// times a second, and they must answer when everything else hangs.
+// Observer is the part of the agent that health checks use. Its methods must not run SQL, call the consensus store or
+// take a lock that is held during such calls. Load balancers call them hundreds of times per second, and they must
+// return even when everything else is blocked.
 type Observer interface {
-	// State is the last published snapshot. It is never nil and never changes after publication;
-	// an agent publishes a new one instead. Its zero value is a member that knows nothing.
+	// State returns the last published state. It is never nil and is immutable. The zero value describes a member with
+	// no information.
 	State() *State
-	// Now is the local CLOCK_BOOTTIME.
+	// Now returns the local CLOCK_BOOTTIME.
 	Now() election.Instant
-	// LeaderUntil is the instant up to which this node may say that it is the leader. It is worked out
-	// when it is asked for, and zero when the node is not the leader. Whatever must turn the check red
-	// (ownership not proven anew, fencer silent, too few synchronous standbys answering) is in
-	// it already, because the comparison with Now is made when the request arrives: a hung loop
-	// turns /primary red by doing nothing.
+	// LeaderUntil returns the instant until which this node may report itself as the leader, or zero if it is not the
+	// leader. It is computed on each call and accounts for everything that must fail the check: ownership that was not
+	// confirmed again, an unresponsive fencer, and too few responding synchronous standbys. It is compared with Now for
+	// each request, so /primary fails even if the loop is hung.
 	LeaderUntil() election.Instant
 }
 
-// Operator is what the other endpoints ask of the agent. Every call has a deadline in its context.
+// Operator is the part of the agent that the other endpoints use. Every context has a deadline.
 type Operator interface {
-	// Fresh is State after one new look at the local server, for GET /patroni: peers compare the
-	// positions in it before they race. The agent joins concurrent calls into one look, and
-	// returns the last published state if the look fails or ctx ends.
+	// Fresh returns State after a new observation of the local server. It serves GET /patroni, whose positions peers
+	// compare before they compete for the leader key. The agent merges concurrent calls into one observation, and
+	// returns the last published state if that fails or ctx ends.
 	Fresh(ctx context.Context) *State
-	// Cluster loads the consensus store's content now (row R-011).
+	// Cluster loads the current content of the consensus store (row R-011).
 	Cluster(ctx context.Context) (ClusterView, error)
-	// PatchConfig merges patch (an object) into the dynamic configuration (row R-098).
+	// PatchConfig merges the JSON object patch into the dynamic configuration (row R-098).
 	PatchConfig(ctx context.Context, patch json.RawMessage) Reply
-	// PutConfig replaces the dynamic configuration by doc (an object) (row R-099).
+	// PutConfig replaces the dynamic configuration with the JSON object doc (row R-099).
 	PutConfig(ctx context.Context, doc json.RawMessage) Reply
-	// Switchover carries out, or schedules, a well-formed request and waits for its outcome
-	// (rows R-104 to R-108). CancelSwitchover drops a scheduled one (row R-109).
+	// Switchover performs or schedules a well-formed request and waits for the outcome (rows R-104 to R-108).
+	// CancelSwitchover cancels a scheduled switchover (row R-109).
 	Switchover(ctx context.Context, req SwitchoverRequest) Reply
 	CancelSwitchover(ctx context.Context) Reply
-	// Restart restarts PostgreSQL and waits, or schedules that (row R-101). CancelRestart drops
-	// a scheduled one (row R-102).
+	// Restart restarts PostgreSQL and waits for it, or schedules a restart (row R-101). CancelRestart cancels a
+	// scheduled restart (row R-102).
 	Restart(ctx context.Context, req RestartRequest) Reply
 	CancelRestart(ctx context.Context) Reply
-	// Reload asks the main loop to read the configuration again (row R-100).
+	// Reload makes the main loop reread the configuration (row R-100).
 	Reload(ctx context.Context) Reply
 	// Reinitialize starts a new clone of this member (row R-103).
 	Reinitialize(ctx context.Context, req ReinitializeRequest) Reply
-	// Failsafe answers a primary that cannot reach the consensus store (row R-110). FailsafeAccepted
-	// means that the promise not to race is already durable; lsn is then the own received or
-	// replayed position, or zero if that is not known.
+	// Failsafe responds to a primary that cannot reach the consensus store (row R-110). FailsafeAccepted means that the
+	// promise not to compete for the leader key is already durable. lsn is then this member's received or replayed
+	// position, or zero if unknown.
 	Failsafe(ctx context.Context, req FailsafeRequest) (reply Reply, lsn election.LSN)
-	// CaughtUp waits until this server has received the log up to lsn, or ctx ends. It wakes on
-	// news, not on a timer of its own, and returns what has been received either way.
+	// CaughtUp waits until this server has received WAL up to lsn or ctx ends, and returns the received position. It is
+	// woken by observations and does not poll.
 	CaughtUp(ctx context.Context, lsn election.LSN) (received election.LSN, ok bool)
 }
 
-// HeartbeatObserver is a Node that wants to know which members hear its heartbeats (see getHeartbeat). It is no
-// part of Node, because only a leader of a synchronous cluster has a use for it.
+// HeartbeatObserver is an optional extension of Node that records which members receive its heartbeat responses (see
+// getHeartbeat). Only the leader of a synchronous cluster needs it.
 type HeartbeatObserver interface {
-	// Heartbeat says that the member from holds the leader key of revision to be its leader's, and that the
-	// last question of it that this agent answered was asked at heard (local CLOCK_BOOTTIME) or
-	// later. Anybody may call the endpoint, so a name that is no member's must be ignored. Like the
-	// methods of Observer it must not block.
+	// Heartbeat records that the member from regards the leader key of the given revision as current, and that its last
+	// successful request was sent no earlier than sentAt (local CLOCK_BOOTTIME). The endpoint is unauthenticated, so
+	// unknown names must be ignored. Heartbeat must not block.
 	Heartbeat(from string, revision int64, heard election.Instant)
 }
 
-// NamesakeQuery begins what an agent adds to GET /patroni when it asks whoever bears its own name whether that lives; its
-// incarnation follows. Whoever does not know it answers all the same.
-const NamesakeQuery = "namesake="
+// DuplicateNameQuery is the query prefix, followed by its incarnation, that an agent adds to GET /patroni when it
+// probes for another agent with its name. Agents that do not recognize it respond normally.
+const NamesakeQuery = "duplicate_name="
 
-// NamesakeObserver is a Node that wants to know of that.
+// DuplicateNameObserver is an optional extension of Node that is notified of such probes.
 type NamesakeObserver interface {
-	// Namesake says that an agent of this name asked from a host, this very one perhaps. Anybody may; it must not block.
-	// If this agent does not stay, the answer is 503, and the other need not give way.
+	// DuplicateName reports that an agent with the same name, possibly this one, sent a probe from the given host. The
+	// endpoint is unauthenticated, and the method must not block. If it returns false, this agent yields: the response
+	// is 503 and the other agent may continue.
 	Namesake(from, incarnation string) (stays bool)
 }
 
-// Node is the agent as the HTTP server sees it.
+// Node is the HTTP server's view of the agent.
 type Node interface {
 	Observer
 	Operator
 }
 
-// State is what an agent publishes about itself: one immutable value, replaced as a whole.
-// Maps and slices in it belong to the reader and the publisher alike and are never written to.
+// State is the immutable value that an agent publishes about itself. Its maps and slices are shared between the
+// publisher and the readers and must not be modified.
 type State struct {
 	Name        string // member name
 	Scope       string // cluster name
-	Version     string // the Patroni-compatible number of row D-30, such as "4.1.4"
+	Version     string // Patroni-compatible version (row D-30), such as "4.1.4"
 	PghaVersion string
-	Incarnation string // changes with each start of the agent
-	Epoch       uint64 // the leader epoch this node knows of, zero if none
-	// LeaderRevision is that of the leader key to which this agent itself holds a leader lease, zero if none.
+	Incarnation string // changes on each start of the agent
+	Epoch       uint64 // latest known leader epoch, or zero
+	// LeaderRevision is the revision of the leader key for which this agent holds a leader lease, or zero.
 	LeaderRevision int64
-	// LostLeader is the revision of the leader key whose holder this member has lost sight of, zero if
-	// none: a voter that has lost it too may freeze.
+	// LostLeader is the revision of the leader key whose holder this member cannot reach, or zero. Another voter that
+	// cannot reach it either may freeze.
 	LostLeader int64
 
 	Server      ServerState
 	Replication []ReplicationRow
-	// Tags are the effective tags as published (row C-129), custom ones included.
+	// Tags are the effective tags as published (row C-129), including custom tags.
 	Tags             map[string]any
 	NoLoadBalance    bool
-	FailoverPriority int // effective: zero or less when nofailover
+	FailoverPriority int // effective value; zero or less with nofailover
 
-	// ViewUntil is the instant up to which the last loaded cluster view may be used: its load
-	// plus ttl (row D-14). A view is valid while Now is before it.
+	// ViewUntil is when the last loaded cluster view expires: its load time plus ttl (row D-14).
 	ViewUntil election.Instant
 	View      ViewState
 
-	Pause       bool // pause mode, as last known
+	Pause       bool // last known pause mode
 	DCSLastSeen time.Time
-	// FailsafeUntil is the instant up to which failsafe mode counts as active here: the last
-	// ping or confirmation plus ttl (row R-053).
+	// FailsafeUntil is the instant until which failsafe mode is active on this member: the last ping or confirmation
+	// plus ttl (row R-053).
 	FailsafeUntil  election.Instant
-	WatchdogFailed bool // row R-060: this standby could not lead now
-	// Why this standby would not lead even if a switchover or a failover by hand named it; empty: it would.
+	WatchdogFailed bool // row R-060: this standby cannot become the leader now
+	// RefusesSwitchover and RefusesFailover are the reasons why this standby would reject a switchover or a manual
+	// failover that names it. Empty means that it would accept.
 	RefusesSwitchover, RefusesFailover string
-	// Soon is why the others may have to wait for this member before one of them leads.
+	// Pending describes why other members may have to wait for this one before they elect a leader.
 	Soon election.Soon
 
 	PendingRestart       bool
@@ -128,110 +127,109 @@ type State struct {
 	ScheduledRestart     *ScheduledRestart
 
 	TTL time.Duration
-	// NextLoop is when the main loop will run at the latest; /liveness compares it with Now.
+	// NextLoop is the latest time for the next run of the main loop. /liveness compares it with Now.
 	NextLoop election.Instant
 
 	Fencer    FencerState
 	Sync      SyncState
 	Counters  Counters
-	Job       *Job       // the local job that runs; nil when none does
-	Decisions []Decision // newest last; a bounded history
+	Job       *Job       // the running local job, or nil
+	Decisions []Decision // bounded history, newest last
 	Loop      LoopState
 	Upkeeps   []Upkeep
 }
 
-// ServerState is the local PostgreSQL as last observed.
+// ServerState is the last observed state of the local PostgreSQL server.
 type ServerState struct {
 	ObservedAt election.Instant
 	State      election.MemberState
-	// Role is the word of row R-043: what the server itself says when it answers, else the role
-	// the agent remembers.
+	// Role is the role of row R-043. It comes from the server if that responds, and from the agent's memory otherwise.
 	Role string
-	// Answering says that the last observation got an answer. The fields below up to
-	// ReplicationState are shown only then.
+	// Responding is true if the server responded to the last observation. The fields from here to ReplicationState are
+	// reported only in that case.
 	Answering bool
-	// Writable is Yes when the server was last seen out of recovery and accepting connections,
-	// No when it was seen down or in recovery. /primary is refused only on No.
+	// Writable is Yes if the server was last observed out of recovery and accepting connections, and No if it was down
+	// or in recovery. /primary fails only on No.
 	Writable  election.Tristate
 	StartTime time.Time // of the postmaster
 	Version   int       // such as 150004
 	Timeline  election.Timeline
-	// Location is the write position of a primary.
+	// Location is the WAL write position of a primary.
 	Location election.LSN
-	// Received and Replayed are the positions of a standby (row R-045).
+	// Received and Replayed are the WAL positions of a standby (row R-045).
 	Received, Replayed election.LSN
-	ReplayedTimestamp  time.Time // zero: none
+	ReplayedTimestamp  time.Time // zero if none
 	ReplayPaused       bool
-	// ReadingLog: a standby that began a moment ago still reads what it had received before, and may be further
-	// than its positions say.
+	// ReplayingWAL is true while a newly started standby is still reading WAL that it received earlier. It may then be
+	// further ahead than its positions indicate.
 	ReadingLog bool
-	// LatestEnd is the upstream's position as the walreceiver last heard it; zero: unknown.
+	// LatestEnd is the upstream's position as last reported to the WAL receiver, or zero.
 	LatestEnd        election.LSN
 	ReplicationState string // "streaming", "in archive recovery" or empty
 	SystemID         string // decimal, empty if unknown
-	// DataIncarnation names this copy of the data; it changes with each clone or rewind.
+	// DataIncarnation identifies this data directory. It changes with each clone or rewind.
 	DataIncarnation string
-	// UpstreamSeen is when the primary was last heard of by this standby (walreceiver message
-	// or probe); zero: never.
+	// UpstreamSeen is the time of this standby's last contact with the primary (a WAL receiver message or a probe), or
+	// zero.
 	UpstreamSeen election.Instant
-	// Frozen describes the freeze of a member that receives nothing any more in order to vote; nil:
-	// it is not frozen.
+	// Frozen describes the freeze of a member that has stopped receiving WAL in order to vote, or is nil.
 	Frozen *Frozen
 }
 
-// Frozen is what a member did to its server in order to vote, and against whom.
+// Frozen describes a freeze and the leader that it is directed against.
 type Frozen struct {
-	// Epoch and LeaderRevision name the leader epoch that it is against.
+	// Epoch and LeaderRevision identify the leader epoch that the freeze is directed against.
 	Epoch          uint64
 	LeaderRevision int64
 	Since          election.Instant
-	// Proven: nothing can arrive any more, so that Timeline and LSN are where the log ends.
+	// Proven is true once no more WAL can arrive. Timeline and LSN are then the end of the WAL.
 	Proven   bool
 	Timeline election.Timeline
 	LSN      election.LSN
-	// Voted: the vote stands in the consensus store.
+	// Voted is true once the vote is in the consensus store.
 	Voted bool
 }
 
-// SyncState is synchronous replication as the leader runs it. The zero value is a member that does
-// not lead a synchronous cluster.
+// SyncState describes synchronous replication on the leader. It is zero on any other member and in an asynchronous
+// cluster.
 type SyncState struct {
-	Voters []string // sorted; the set as published last
-	// Wait is how many of them a commit waits for, Quorum how many votes a takeover needs.
+	Voters []string // the last published set, sorted
+	// Wait is the number of voters that a commit waits for. Quorum is the number of votes that a quorum failover needs.
 	Wait, Quorum int
-	// InForce is Yes when PostgreSQL is proven to go by the setting.
+	// Applied is Yes once PostgreSQL is confirmed to use the setting.
 	InForce election.Tristate
-	// Lowered counts the settings of server, databases and roles by which commits wait for less.
+	// Lowered counts the server, database and role settings that weaken synchronous_commit.
 	Lowered int
 }
 
-// Counters count what happened since the agent started.
+// Counters count events since the agent started.
 type Counters struct {
 	VotesCast        uint64
 	Freezes          uint64
-	FruitlessFreezes uint64 // that ended with the same leader
-	VoteTakeovers    uint64 // of this member, by frozen votes
-	// FailsafeRoundsOK and FailsafeRoundsFailed count rounds of questions by a leader without a store.
+	FruitlessFreezes uint64 // ended without a leader change
+	VoteTakeovers    uint64 // won by this member
+	// FailsafeRoundsOK and FailsafeRoundsFailed count the rounds of failsafe requests of a leader that cannot reach the
+	// store.
 	FailsafeRoundsOK, FailsafeRoundsFailed uint64
 	PromisesGiven                          uint64 // to such a leader
-	SyncWaitsCancelled                     uint64 // commits that answered before they were replicated
+	SyncWaitsCancelled                     uint64 // commits acknowledged before they were replicated
 }
 
-// IsPrimary says whether the server reports itself as out of recovery.
+// IsPrimary reports whether the server is out of recovery.
 func (s ServerState) IsPrimary() bool { return s.Role == RolePrimary }
 
-// The role words of rows D-29 that this package compares with.
+// The role names of row D-29 that this package uses.
 const (
 	RolePrimary       = "primary"
 	RoleReplica       = "replica"
 	RoleStandbyLeader = "standby_leader"
 )
 
-// ViewState is what the last loaded cluster view said. It counts only until State.ViewUntil.
+// ViewState is the content of the last loaded cluster view. It is valid until State.ViewUntil.
 type ViewState struct {
-	Leader       string       // name in the leader key, empty if there is none
+	Leader       string       // name in the leader key, or empty
 	LeaderOptime election.LSN // row D-63
-	// SyncStandby and QuorumStandby: this member is in /sync, in mode "on" or "quorum".
+	// SyncStandby and QuorumStandby are true if this member is listed in /sync, in mode "on" or "quorum" respectively.
 	SyncStandby, QuorumStandby bool
 	StandbyCluster             bool // a standby cluster is configured
 	// MaximumLag is maximum_lag_on_failover in bytes.
@@ -245,7 +243,7 @@ type ViewState struct {
 	SynchronousMode string          // "", "on" or "quorum"
 }
 
-// ReplicationRow is one walsender (row R-050).
+// ReplicationRow describes one WAL sender (row R-050).
 type ReplicationRow struct {
 	Username        string  `json:"usename"`
 	ApplicationName string  `json:"application_name"`
@@ -255,13 +253,13 @@ type ReplicationRow struct {
 	SyncPriority    int     `json:"sync_priority"`
 }
 
-// ChangedValue is one reason of a pending restart (row D-35).
+// ChangedValue is a setting that causes a pending restart (row D-35).
 type ChangedValue struct {
 	Old string `json:"old_value"`
 	New string `json:"new_value"`
 }
 
-// ScheduledRestart is a restart that waits for its hour (rows D-41 and R-059).
+// ScheduledRestart describes a scheduled restart (rows D-41 and R-059).
 type ScheduledRestart struct {
 	Schedule        time.Time
 	Role            string // only if the member still has this role
@@ -270,13 +268,13 @@ type ScheduledRestart struct {
 	RestartPending  bool // only if a restart is pending
 }
 
-// FencerState is the fencer as the agent last heard of it, for /pgha/status.
+// FencerState is the last known state of the fencer, for /pgha/status.
 type FencerState struct {
 	Connected    bool
 	PID          int
 	Armed        bool
 	Epoch        uint64
-	Until        election.Instant // the deadline T; zero when not armed
+	Until        election.Instant // the deadline T; zero if not armed
 	Postmaster   int              // process ID, zero if none
 	Priority     string           // "fifo", "nice", "normal"
 	KillMethod   string           // "cgroup", "scan"
@@ -284,57 +282,57 @@ type FencerState struct {
 	FencedAt     election.Instant
 	PromiseUntil election.Instant
 	Problems     []string
-	Version      string // its build; empty: older than that field
+	Version      string // build version
 }
 
-// Job is the one long-running local job.
+// Job describes the long-running local job.
 type Job struct {
 	Kind    string // "clone", "rewind", "start", "stop", "crash recovery", …
 	Detail  string
 	Started election.Instant
-	// Done and Total count bytes; Total zero means unknown.
+	// Done and Total are in bytes. Total is zero if unknown.
 	Done, Total int64
 	Rate        float64       // bytes per second
-	ETA         time.Duration // zero: unknown
+	ETA         time.Duration // zero if unknown
 }
 
-// Decision is one entry of the history that `why` shows.
+// Decision is an entry in the history that `pghactl why` shows.
 type Decision struct {
 	At      time.Time `json:"at"`
 	Rule    string    `json:"rule"` // stable rule ID
 	Reason  string    `json:"reason"`
-	Change  string    `json:"change,omitempty"` // what would have to be different for another decision
+	Change  string    `json:"change,omitempty"` // the change that would lead to a different decision
 	Actions []string  `json:"actions"`
-	Result  string    `json:"result,omitempty"` // empty while it is being carried out
+	Result  string    `json:"result,omitempty"` // empty while in progress
 }
 
-// LoopState is a summary of the agent's main loop.
+// LoopState summarizes the agent's main loop.
 type LoopState struct {
-	Count  uint64 // of decisions made
+	Count  uint64 // number of decisions
 	LastAt election.Instant
-	// Since is when the plan in force came to be.
+	// Since is when the current plan was first chosen.
 	Since    election.Instant
-	Rule     string // of the plan in force
+	Rule     string // of the current plan
 	Reason   string
 	Problems []string
-	// NoWrites: the server of this leader runs, and no client can write to it. Problems say why.
+	// NoWrites is true if this leader's server is running but accepts no writes. Problems gives the cause.
 	NoWrites bool
 }
 
-// Upkeep is something that an agent keeps in order beside its decisions.
+// Task describes a background task of the agent.
 type Upkeep struct {
 	Name    string
-	Scope   string           // when it is done, in words
-	Begun   election.Instant // last; zero: not yet
-	Failure string           // of the last time; empty: it went well
+	Scope   string           // human-readable condition under which it runs
+	Begun   election.Instant // start of the last run, or zero
+	Failure string           // error of the last run, or empty
 }
 
-// ClusterView is the consensus store's content for GET /cluster, decoded and raw.
+// ClusterView holds the content of the consensus store for GET /cluster, both decoded and raw.
 type ClusterView struct {
 	Scope   string
 	Cluster election.Cluster
-	// Members holds the raw value of each members/<name>, for the fields that only readers of
-	// the API use (tags, reasons of a pending restart, schedules).
+	// Members holds the raw value of each members/<name> key, for the fields that only API clients use: tags, pending
+	// restart reasons and schedules.
 	Members         map[string]json.RawMessage
 	Pause           bool
 	SynchronousMode string // "", "on" or "quorum"
@@ -343,45 +341,45 @@ type ClusterView struct {
 
 // SwitchoverRequest is a well-formed POST /switchover or /failover.
 type SwitchoverRequest struct {
-	Leader      string // empty: a manual failover
-	Candidate   string // empty: any
+	Leader      string // empty for a manual failover
+	Candidate   string // empty means any
 	ScheduledAt time.Time
 }
 
-// IsSwitchover tells a switchover (a leader is named) from a manual failover.
+// IsSwitchover reports whether r is a switchover, which names the leader, rather than a manual failover.
 func (r SwitchoverRequest) IsSwitchover() bool { return r.Leader != "" }
 
-// RestartRequest is a well-formed POST /restart. The zero value is "restart now, whatever you are".
+// RestartRequest is a well-formed POST /restart. The zero value requests an immediate, unconditional restart.
 type RestartRequest struct {
-	Schedule        time.Time // zero: now
+	Schedule        time.Time // zero means now
 	Role            string    // primary, standby_leader, replica or empty
-	PostgresVersion string    // empty: any
+	PostgresVersion string    // empty means any
 	Timeout         time.Duration
 	RestartPending  bool
 }
 
 // ReinitializeRequest is a POST /reinitialize.
 type ReinitializeRequest struct {
-	Force      bool // cancel the job that runs
-	FromLeader bool // clone from the leader only
+	Force      bool // cancel the running job
+	FromLeader bool // clone only from the leader
 }
 
-// FailsafeRequest is a POST /failsafe from a primary (row R-110), with pgha's own additions.
+// FailsafeRequest is a POST /failsafe from a primary (row R-110), with the pgha extensions.
 type FailsafeRequest struct {
 	Name    string
 	ConnURL string
 	APIURL  string
 	Slots   map[string]election.LSN
-	// TTL is how long the caller will rely on the promise; zero from a Patroni, for which the
-	// agent assumes at least 20 s (docs/safety.md, hole 15).
+	// TTL is how long the caller will rely on the promise. It is zero in a request from Patroni, for which the agent
+	// assumes at least 20 s (docs/safety.md, hazard 15).
 	TTL time.Duration
-	// Epoch, LeaderRevision and Round identify the caller's leader epoch and its round of questions; zero
-	// from a Patroni.
+	// Epoch, LeaderRevision and Round identify the caller's leader epoch and its round of requests. They are zero in a
+	// request from Patroni.
 	Epoch          uint64
 	LeaderRevision int64
 	Round          uint64
-	// ReceivedAt is when the request arrived here; a promise counts from it.
+	// ReceivedAt is when the request arrived. A promise is counted from this time.
 	ReceivedAt election.Instant
-	// To and Scope are the member and the cluster that are asked; empty: whoever answers.
+	// To and Scope are the intended member and cluster. Empty matches any.
 	To, Scope string
 }

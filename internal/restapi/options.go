@@ -7,69 +7,68 @@ import (
 	"time"
 )
 
-// VerifyClient says what is asked of a client's certificate (row R-008).
+// VerifyClient specifies whether client certificates are required (row R-008).
 type VerifyClient string
 
-// The three settings. The empty value is VerifyNone.
+// Values of VerifyClient. The empty value means VerifyNone.
 const (
 	VerifyNone     VerifyClient = "none"
-	VerifyOptional VerifyClient = "optional" // demanded for changes only
-	VerifyRequired VerifyClient = "required" // demanded in the handshake, for reading too
+	VerifyOptional VerifyClient = "optional" // required only for changes
+	VerifyRequired VerifyClient = "required" // required in the handshake, also for reads
 )
 
-// Options are the settings of section restapi (rows C-103 to C-118), as package config has checked them.
+// Options are the validated settings of the restapi section (rows C-103 to C-118).
 type Options struct {
-	// Listen holds addresses "host:port"; an empty host or * is every address.
+	// Listen holds "host:port" addresses. An empty host or * means all addresses.
 	Listen []string
-	// Listeners are already bound and are used instead of Listen, for ports that only root may
-	// bind. The server closes them when it stops. A Reload with the same Listen keeps them.
+	// Listeners are already bound and replace Listen, for ports that only root may bind. The server closes them when it
+	// stops. A Reload with the same Listen keeps them.
 	Listeners []net.Listener
-	// FirstAnswer is how long after New a health check waits for an agent that does not know yet whether it leads. Zero: it
-	// gets a "no".
+	// StartupWait is how long after New a health check waits for an agent that has not yet determined whether it is the
+	// leader. With zero, the check fails immediately.
 	FirstAnswer time.Duration
 
-	// Username and Password guard every change; both empty means that they are not asked for.
+	// Username and Password protect all changes. If both are empty, no credentials are required.
 	Username, Password string
 
-	// CertFile and KeyFile turn TLS on. The files are read again when they change.
+	// CertFile and KeyFile enable TLS. The files are reloaded when they change.
 	CertFile, KeyFile string
 	KeyFilePassword   string
 	CAFile            string // verifies client certificates
 	VerifyClient      VerifyClient
 
-	// Allowlist holds hosts, addresses or networks that may make changes; empty: everybody.
-	// Names are resolved by New and Reload.
+	// Allowlist holds the hosts, addresses and networks that may make changes. Empty allows all. New and Reload resolve
+	// the names.
 	Allowlist               []string
-	AllowlistIncludeMembers bool // members' API hosts as well
+	AllowlistIncludeMembers bool // also allow the members' API hosts
 
-	ExtraHeaders    map[string]string // on every answer with a body
-	ExtraTLSHeaders map[string]string // added when TLS is on
+	ExtraHeaders    map[string]string // added to every response with a body
+	ExtraTLSHeaders map[string]string // added if TLS is enabled
 	ServerTokens    string            // original, productonly, minimal
 
-	// MaxBody bounds a request body in bytes. Zero: 1 MiB, which is less than etcd takes.
+	// MaxBody limits a request body, in bytes. The default is 1 MiB, which is below etcd's limit.
 	MaxBody int64
-	// MaxConnections bounds the open connections; more are closed at once. Zero: 1000.
+	// MaxConnections limits the number of open connections. Excess connections are closed immediately. The default is
+	// 1000.
 	MaxConnections int
 }
 
-// Bounds of one request. A health check needs none of this long.
+// Limits of one request. A health check stays far below them.
 const (
 	readHeaderTimeout = 5 * time.Second
 	readTimeout       = 15 * time.Second
 	writeTimeout      = 15 * time.Second
 	idleTimeout       = 60 * time.Second
 	maxHeaderBytes    = 16 << 10
-	// operationTimeout bounds one change, such as a switchover that is waited for. A restart may wait for a long crash recovery.
+	// operationTimeout bounds one change, such as a switchover. A restart may have to wait for a long crash recovery.
 	operationTimeout = 30 * time.Minute
-	// maxOperations bounds the changes that are carried out at one time; they wait for the
-	// agent, and a script gone wild must not pile them up.
+	// maxOperations limits concurrent changes. They wait for the agent, and a runaway script must not pile them up.
 	maxOperations = 16
-	// maxPolls bounds the long polls of caught-up.
+	// maxPolls limits concurrent long polls of /pgha/caught-up.
 	maxPolls = 64
-	// queryTimeout bounds the reads that ask the agent to look something up.
+	// queryTimeout bounds read requests that call the agent.
 	queryTimeout = 10 * time.Second
-	// freshTimeout bounds the look at the local server behind GET /patroni. Patroni members
-	// give a peer two seconds.
+	// freshTimeout bounds the observation for GET /patroni. Patroni members wait two seconds for a peer.
 	freshTimeout = time.Second
 )
 
@@ -89,13 +88,13 @@ func (o Options) withDefaults() Options {
 
 func (o Options) tls() bool { return o.CertFile != "" }
 
-// Listen opens the port of an address in the form of Options.Listen.
+// Listen opens a listener on an address in the format of Options.Listen.
 func Listen(ctx context.Context, address string) (net.Listener, error) {
 	var lc net.ListenConfig
 	return lc.Listen(ctx, "tcp", listenAddress(address))
 }
 
-// listenAddress turns the forms of row C-103 into what net.Listen takes.
+// listenAddress converts the formats of row C-103 for net.Listen.
 func listenAddress(s string) string {
 	host, port, err := net.SplitHostPort(s)
 	if err != nil || host != "*" {

@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// apiError is the one shape of an error below /pgha/.
+// apiError is the format of all errors under /pgha/.
 type apiError struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
@@ -29,12 +29,12 @@ func (s *Server) writeJSON(w http.ResponseWriter, code int, v any) {
 	body, err := json.Marshal(v)
 	if err != nil {
 		code = http.StatusInternalServerError
-		body = []byte(`{"error":{"code":"internal","message":"the answer could not be encoded"}}`)
+		body = []byte(`{"error":{"code":"internal","message":"could not encode the response"}}`)
 	}
 	s.write(w, code, typeJSON, body)
 }
 
-// getPgha serves pgha's own endpoints. They only read.
+// getPgha serves the read-only endpoints under /pgha/.
 func (s *Server) getPgha(w http.ResponseWriter, r *http.Request) {
 	switch strings.TrimSuffix(r.URL.Path, "/") {
 	case "/pgha/why":
@@ -48,7 +48,7 @@ func (s *Server) getPgha(w http.ResponseWriter, r *http.Request) {
 	default:
 		s.writeError(w, http.StatusNotFound, apiError{
 			Code: "not_found", Message: "no such endpoint",
-			Hint: "there are /pgha/why, /pgha/status, /pgha/caught-up and /pgha/heartbeat",
+			Hint: "use /pgha/why, /pgha/status, /pgha/caught-up or /pgha/heartbeat",
 		})
 	}
 }
@@ -59,14 +59,14 @@ type WhyDocument struct {
 	Name      string      `json:"name"`
 	Now       CurrentRule `json:"now"`
 	Decisions []Decision  `json:"decisions"` // newest last
-	// What binds this member's hands or its vote; each left out where there is nothing to say.
+	// State that restricts this member's actions or its vote. Each field is omitted if it does not apply.
 	Frozen     *frozenStatus `json:"frozen,omitempty"`
 	LostLeader int64         `json:"lost_leader,omitempty"`
 	PromiseMS  int64         `json:"promise_remaining_ms,omitempty"`
 	Sync       *SyncStatus   `json:"sync,omitempty"`
 }
 
-// SyncStatus is synchronous replication as the leader runs it.
+// SyncStatus describes synchronous replication on the leader.
 type SyncStatus struct {
 	Voters  []string `json:"voters"`
 	Wait    int      `json:"wait"`
@@ -97,22 +97,22 @@ func (m moment) sync() *SyncStatus {
 	return &SyncStatus{voters, s.Wait, s.Quorum, tristate(s.InForce)}
 }
 
-// CurrentRule is the plan in force.
+// CurrentRule describes the current plan.
 type CurrentRule struct {
 	Rule     string   `json:"rule"`
 	Reason   string   `json:"reason"`
 	AgeMS    int64    `json:"age_ms"`
 	Problems []string `json:"problems,omitempty"`
 	NoWrites bool     `json:"no_writes,omitempty"`
-	// Upkeep is what is kept in order beside the decisions.
+	// Tasks lists the background tasks.
 	Upkeep []UpkeepStatus `json:"tasks,omitempty"`
 }
 
-// UpkeepStatus says when something was looked after last, and why that failed, if it did.
+// TaskStatus reports when a background task last ran and its error, if any.
 type UpkeepStatus struct {
 	Name    string `json:"name"`
 	Scope   string `json:"scope,omitempty"`
-	AgeMS   int64  `json:"age_ms,omitempty"` // left out: not yet
+	AgeMS   int64  `json:"age_ms,omitempty"` // omitted before the first run
 	Failure string `json:"failure,omitempty"`
 }
 
@@ -122,7 +122,7 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 		n, err := strconv.Atoi(v)
 		if err != nil || n < 1 {
 			s.writeError(w, http.StatusBadRequest, apiError{
-				Code: "bad_request", Message: "last is not a number greater than zero", Hint: "for example /pgha/why?last=10",
+				Code: "bad_request", Message: "last must be a positive integer", Hint: "for example /pgha/why?last=10",
 			})
 			return
 		}
@@ -147,7 +147,7 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 	s.writeJSON(w, http.StatusOK, doc)
 }
 
-// statusDocument is the body of GET /pgha/status: /patroni and everything behind it.
+// statusDocument is the body of GET /pgha/status: the fields of /patroni and the underlying state.
 type statusDocument struct {
 	memberStatus
 
@@ -244,14 +244,14 @@ type caughtUp struct {
 // maxWait bounds one long poll.
 const maxWait = 30 * time.Second
 
-// getCaughtUp answers 200 as soon as this server has received the log up to lsn, and 202 with the
-// present position when the wait is over before that. A primary that hands over asks it.
+// getCaughtUp returns 200 as soon as this server has received WAL up to lsn, or 202 with the current position if the
+// wait times out. A primary calls it during a handover.
 func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 	q := parseQuery(r)
 	lsn, wait, ok := parseCaughtUp(q)
 	if !ok {
 		s.writeError(w, http.StatusBadRequest, apiError{
-			Code: "bad_request", Message: "lsn or wait is missing or not understood",
+			Code: "bad_request", Message: "lsn or wait is missing or invalid",
 			Hint: "for example /pgha/caught-up?lsn=0/3000060&wait=5000, wait in milliseconds up to 30000",
 		})
 		return
@@ -261,7 +261,7 @@ func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 		defer func() { <-s.polls }()
 	default:
 		s.writeError(w, http.StatusServiceUnavailable, apiError{
-			Code: "busy", Message: "too many requests wait already", Hint: "try again in a moment",
+			Code: "busy", Message: "too many requests are already waiting", Hint: "try again in a moment",
 		})
 		return
 	}

@@ -7,124 +7,123 @@ import (
 	"time"
 )
 
-// Reply is the agent's answer to an operation: a status code and either a text or a JSON body.
-// The agent makes one with the functions below, so that the texts which other programs match on
-// (patronictl, scripts) stand in one place. Any other refusal is Refused(code, text).
+// Reply is the agent's response to an operation: a status code and a text or JSON body. The agent builds replies with
+// the functions below, which keeps the texts that patronictl and scripts match in one place. Use Refused for any other
+// rejection.
 type Reply struct {
 	Code int
 	Text string
-	JSON json.RawMessage // when set, it is sent instead of Text
-	// Page marks an error that Patroni answers with an HTML page rather than a plain text.
+	JSON json.RawMessage // if set, it is sent instead of Text
+	// Page marks an error that Patroni sends as an HTML page instead of plain text.
 	Page bool
 
 	outcome Outcome // empty: the one that Code implies
 }
 
-// OK says whether the operation was carried out or accepted.
+// OK reports whether the operation was completed or accepted.
 func (r Reply) OK() bool { return r.Code >= 200 && r.Code < 300 }
 
-// Refused is a refusal in the agent's own words.
+// Refused returns a rejection with a custom text.
 func Refused(code int, text string) Reply { return Reply{Code: code, Text: text} }
 
-// Failed is a refusal because something broke on the way: 503 with the error's text.
+// Failed returns a 503 reply with the text of an unexpected error.
 func Failed(err error) Reply { return Reply{Code: http.StatusServiceUnavailable, Text: err.Error()} }
 
-// ConfigDocument answers PATCH and PUT /config with the document now in force.
+// ConfigDocument returns the reply to PATCH and PUT /config, which contains the resulting configuration.
 func ConfigDocument(doc json.RawMessage) Reply { return Reply{Code: http.StatusOK, JSON: doc} }
 
-// ConfigMissing says that the store holds no configuration that could be patched.
+// ConfigMissing reports that the store contains no configuration to patch.
 func ConfigMissing() Reply {
 	return Reply{Code: http.StatusServiceUnavailable, Text: "there is no dynamic configuration to change", Page: true}
 }
 
-// Conflict says that somebody else changed the same key meanwhile.
+// Conflict reports that the key was changed concurrently.
 func Conflict() Reply {
-	return Reply{Code: http.StatusConflict, Text: "somebody else made a change at the same time, try again", Page: true}
+	return Reply{Code: http.StatusConflict, Text: "the key was changed concurrently; try again", Page: true}
 }
 
-// WriteFailed says that a write to the consensus store failed.
+// WriteFailed reports that a write to the consensus store failed.
 func WriteFailed() Reply {
-	return Reply{Code: http.StatusBadGateway, Text: "the consensus store did not take the change", Page: true}
+	return Reply{Code: http.StatusBadGateway, Text: "could not write the change to the consensus store", Page: true}
 }
 
-// ReloadScheduled answers POST /reload.
+// ReloadScheduled returns the reply to POST /reload.
 func ReloadScheduled() Reply { return Reply{Code: http.StatusAccepted, Text: "reload scheduled"} }
 
-// InProgress refuses an operation because the local job named by action runs. patronictl matches
-// the end of this text.
+// InProgress rejects an operation because the local job named action is running. patronictl matches the end of this
+// text.
 func InProgress(action string) Reply {
 	return Reply{Code: http.StatusServiceUnavailable, Text: action + " already in progress"}.as(OutcomeInProgress)
 }
 
-// Restarted says that PostgreSQL was restarted and accepts connections.
+// Restarted reports that PostgreSQL was restarted and accepts connections.
 func Restarted() Reply { return Reply{Code: http.StatusOK, Text: "restarted successfully"} }
 
-// RestartScheduled says that the restart waits for its hour.
+// RestartScheduled reports that the restart was scheduled.
 func RestartScheduled() Reply { return Reply{Code: http.StatusAccepted, Text: "Restart scheduled"} }
 
-// RestartAlreadyScheduled refuses a second schedule.
+// RestartAlreadyScheduled rejects a second scheduled restart.
 func RestartAlreadyScheduled() Reply {
 	return Refused(http.StatusConflict, "Another restart is already scheduled")
 }
 
-// RestartNotNeeded says that role, version or pending flag do not match (row H-197).
+// RestartNotNeeded reports that the role, version or pending restart condition does not match (row H-197).
 func RestartNotNeeded() Reply {
 	return Refused(http.StatusServiceUnavailable, "restart conditions are not satisfied").as(OutcomeNotNeeded)
 }
 
-// StillStarting refuses a restart of a server that has not finished its start.
+// StillStarting rejects the restart of a server that is still starting.
 func StillStarting() Reply {
 	return NotPossible("postgres is still starting")
 }
 
-// RestartFailed says that PostgreSQL did not come back.
+// RestartFailed reports that PostgreSQL did not start again.
 func RestartFailed() Reply { return Refused(http.StatusServiceUnavailable, "restart failed") }
 
-// RestartWhilePaused refuses to schedule a restart in pause mode.
+// RestartWhilePaused rejects a scheduled restart in pause mode.
 func RestartWhilePaused() Reply {
 	return Refused(http.StatusInternalServerError, "Can't schedule restart in the paused state").as(OutcomeRefused)
 }
 
-// RestartCancelled and NoRestartScheduled answer DELETE /restart.
+// RestartCancelled returns the reply to a successful DELETE /restart.
 func RestartCancelled() Reply { return Reply{Code: http.StatusOK, Text: "scheduled restart deleted"} }
 
-// NoRestartScheduled answers DELETE /restart when there is nothing to drop.
+// NoRestartScheduled returns the reply to DELETE /restart if no restart is scheduled.
 func NoRestartScheduled() Reply { return Refused(http.StatusNotFound, "no restarts are scheduled") }
 
-// ReinitializeStarted answers POST /reinitialize.
+// ReinitializeStarted returns the reply to a successful POST /reinitialize.
 func ReinitializeStarted() Reply { return Reply{Code: http.StatusOK, Text: "reinitialize started"} }
 
-// ReinitializeLeader refuses to throw away the leader's data.
+// ReinitializeLeader refuses to discard the leader's data.
 func ReinitializeLeader() Reply {
 	return NotPossible("I am the leader, can not reinitialize")
 }
 
-// ReinitializeNoLeader refuses to throw data away while nobody could supply it again.
+// ReinitializeNoLeader refuses to discard data while there is no leader to clone from.
 func ReinitializeNoLeader() Reply {
 	return NotPossible("Cluster has no leader, can not reinitialize")
 }
 
-// SwitchoverCancelled answers DELETE /switchover.
+// SwitchoverCancelled returns the reply to a successful DELETE /switchover.
 func SwitchoverCancelled() Reply {
 	return Reply{Code: http.StatusOK, Text: "scheduled switchover deleted"}
 }
 
-// NoSwitchoverScheduled answers DELETE /switchover when there is nothing to drop.
+// NoSwitchoverScheduled returns the reply to DELETE /switchover if no switchover is scheduled.
 func NoSwitchoverScheduled() Reply { return Refused(http.StatusNotFound, "no switchover is scheduled") }
 
-// FailsafeAccepted is the promise that a primary asks for with POST /failsafe (row R-110).
+// FailsafeAccepted grants the promise that a primary requests with POST /failsafe (row R-110).
 func FailsafeAccepted() Reply { return Reply{Code: http.StatusOK, Text: "Accepted"} }
 
-// FailsafeIAmLeader refuses it because this node is itself a running primary.
+// FailsafeIAmLeader refuses the promise because this node is itself a running primary.
 func FailsafeIAmLeader() Reply { return Refused(http.StatusInternalServerError, "Running as a leader") }
 
-// FailsafeOff refuses it because failsafe_mode is off.
+// FailsafeOff refuses the promise because failsafe_mode is off.
 func FailsafeOff() Reply {
 	return Reply{Code: http.StatusBadGateway, Text: "failsafe mode is off", Page: true}
 }
 
-// words are the request's name at the start of a sentence and inside one, and its past tense
-// (row H-196).
+// names returns the capitalized name of the request and its past tense (row H-196).
 func (r SwitchoverRequest) words() (title, past string) {
 	if r.IsSwitchover() {
 		return "Switchover", "switched over"
@@ -132,7 +131,7 @@ func (r SwitchoverRequest) words() (title, past string) {
 	return "Failover", "failed over"
 }
 
-// Succeeded says who leads now.
+// Succeeded reports the new leader.
 func (r SwitchoverRequest) Succeeded(leader string) Reply {
 	_, past := r.words()
 	if r.Candidate == "" || r.Candidate == leader {
@@ -145,19 +144,19 @@ func (r SwitchoverRequest) Succeeded(leader string) Reply {
 	return Reply{Code: http.StatusOK, Text: fmt.Sprintf("%s to %q instead of %q", first, leader, r.Candidate)}
 }
 
-// Scheduled says that the request waits for its hour.
+// Scheduled reports that the request was scheduled.
 func (r SwitchoverRequest) Scheduled() Reply {
 	title, _ := r.words()
 	return Reply{Code: http.StatusAccepted, Text: title + " scheduled"}
 }
 
-// Failed says that the request ended and the leader is still the old one.
+// Failed reports that the request ended without a leader change.
 func (r SwitchoverRequest) Failed() Reply {
 	title, _ := r.words()
 	return Reply{Code: http.StatusServiceUnavailable, Text: title + " failed"}
 }
 
-// StatusUnknown says that no outcome was seen within waited.
+// StatusUnknown reports that no outcome was observed within waited.
 func (r SwitchoverRequest) StatusUnknown(waited time.Duration) Reply {
 	title, _ := r.words()
 	return Reply{
@@ -166,7 +165,7 @@ func (r SwitchoverRequest) StatusUnknown(waited time.Duration) Reply {
 	}.as(OutcomeUnknown)
 }
 
-// WriteFailed says that the request could not be written down, so nothing was begun.
+// WriteFailed reports that the request could not be stored and was therefore not started.
 func (r SwitchoverRequest) WriteFailed() Reply {
 	return Refused(http.StatusServiceUnavailable, "failed to write failover key into DCS")
 }

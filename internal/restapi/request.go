@@ -18,8 +18,8 @@ func bad(format string, args ...any) *Reply {
 	return &r
 }
 
-// fields is a JSON object whose values are looked at one by one: a field of a wrong type must be
-// refused or ignored by itself, not spoil the others.
+// fields is a JSON object whose values are decoded individually, so a field of the wrong type does not affect the
+// others.
 type fields map[string]json.RawMessage
 
 func parseFields(body json.RawMessage) fields {
@@ -30,7 +30,7 @@ func parseFields(body json.RawMessage) fields {
 	return f
 }
 
-// text reads a string; numbers are taken as they are written, everything else is absent.
+// text returns the first of the named fields that is a non-empty string or a number. Other types count as missing.
 func (f fields) text(names ...string) string {
 	for _, name := range names {
 		var s string
@@ -45,7 +45,7 @@ func (f fields) text(names ...string) string {
 	return ""
 }
 
-// truth reads a flag, also as a word or a number.
+// boolean reports whether any of the named fields is true, given as a boolean, a string or a number.
 func (f fields) truth(names ...string) bool {
 	for _, name := range names {
 		var b bool
@@ -60,8 +60,8 @@ func (f fields) truth(names ...string) bool {
 	return false
 }
 
-// parseSwitchover checks the form of POST /switchover and /failover, in the order of rows R-104
-// and R-105. Whether the cluster allows it is for the agent to say.
+// parseSwitchover validates the format of POST /switchover and /failover, in the order of rows R-104 and R-105. The
+// agent checks whether the cluster permits the request.
 func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (SwitchoverRequest, *Reply) {
 	f := parseFields(body)
 	req := SwitchoverRequest{Leader: f.text("leader"), Candidate: f.text("candidate", "member")}
@@ -87,7 +87,7 @@ func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (Switch
 	return req, nil
 }
 
-// validVersion says whether s has the form X.Y or X.Y.Z.
+// validVersion reports whether s has the form X.Y or X.Y.Z.
 func validVersion(s string) bool {
 	parts := strings.Split(s, ".")
 	for _, part := range parts {
@@ -98,7 +98,7 @@ func validVersion(s string) bool {
 	return len(parts) == 2 || len(parts) == 3
 }
 
-// parseRestart checks the form of POST /restart (row R-101).
+// parseRestart validates the format of POST /restart (row R-101).
 func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) {
 	var req RestartRequest
 	f := parseFields(body)
@@ -140,21 +140,21 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 		case "restart_pending":
 			req.RestartPending = true // any value counts (row H-197)
 		default:
-			return req, bad("unknown filter %s for a restart", strconv.Quote(name))
+			return req, bad("unknown restart filter %s", strconv.Quote(name))
 		}
 	}
 	return req, nil
 }
 
-// parseReinitialize accepts both spellings of from_leader: the one that works elsewhere and the
-// one that is documented (row R-103).
+// parseReinitialize accepts both spellings of from_leader: the one that Patroni implements and the one that it
+// documents (row R-103).
 func parseReinitialize(body json.RawMessage) ReinitializeRequest {
 	f := parseFields(body)
 	return ReinitializeRequest{Force: f.truth("force"), FromLeader: f.truth("from_leader", "from-leader")}
 }
 
-// parseFailsafe reads row R-110 with pgha's part. Slots of a strange form are dropped, but a part of
-// pgha's that is not understood is refused: it says how long the caller will rely on the promise.
+// parseFailsafe parses the request of row R-110 and the pgha extension. Malformed slots are dropped. A malformed
+// extension is rejected, because it specifies how long the caller will rely on the promise.
 func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeRequest, *Reply) {
 	f := parseFields(body)
 	req := FailsafeRequest{
@@ -176,32 +176,32 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	}
 	var own FailsafeExtra
 	if err := json.Unmarshal(raw, &own); err != nil {
-		return req, bad("pgha: not understood: %v", err)
+		return req, bad("invalid pgha field: %v", err)
 	}
 	if own.TTLMillis <= 0 || own.TTLMillis > maxPromise.Milliseconds() {
-		return req, bad("pgha.ttl_ms: %d: a promise may last from 1 ms to %s", own.TTLMillis, maxPromise)
+		return req, bad("pgha.ttl_ms: %d: must be between 1 ms and %s", own.TTLMillis, maxPromise)
 	}
 	req.TTL = time.Duration(own.TTLMillis) * time.Millisecond
 	req.Epoch, req.LeaderRevision, req.Round, req.To, req.Scope = own.Epoch, own.LeaderRevision, own.Round, own.To, own.Scope
 	return req, nil
 }
 
-// maxPromise bounds what a caller may ask a member to promise; the fencer keeps none that is longer.
+// maxPromise is the longest promise that a caller may request. The fencer rejects longer ones.
 const maxPromise = time.Hour
 
-// FailsafeExtra is pgha's part of the body of POST /failsafe, under the name "pgha".
+// FailsafeExtra is the "pgha" field in the body of POST /failsafe.
 type FailsafeExtra struct {
 	TTLMillis      int64  `json:"ttl_ms"`
 	Epoch          uint64 `json:"epoch"`
 	LeaderRevision int64  `json:"leader_revision"`
 	Round          uint64 `json:"round"`
-	// To and Scope are whom the question is for: an address may be another's by now. Empty: anybody.
+	// To and Scope identify the intended recipient, because its address may have been reassigned. Empty matches any.
 	To    string `json:"to,omitempty"`
 	Scope string `json:"scope,omitempty"`
 }
 
-// TimeLayouts are the forms of a timestamp that are understood, with the zone in one of these forms; none given: any. Seconds
-// may carry a fraction in all of them.
+// TimeLayouts returns the accepted timestamp layouts for the given zone formats, or for all zone formats if none is
+// given. Fractional seconds are accepted in all layouts.
 func TimeLayouts(zones ...string) (layouts []string) {
 	if len(zones) == 0 {
 		zones = []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " Z07", " MST"}
@@ -216,7 +216,7 @@ func TimeLayouts(zones ...string) (layouts []string) {
 	return layouts
 }
 
-// parseSchedule reads a point in time that must be ahead and name its time zone.
+// parseSchedule parses a time, which must be in the future and include a time zone.
 func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
 	unprocessable := func(text string) (time.Time, *Reply) {
 		r := Refused(http.StatusUnprocessableEntity, text)
@@ -228,12 +228,12 @@ func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
 		if err != nil {
 			continue
 		}
-		// Only UTC and GMT are unambiguous as abbreviations; others parse as if they were UTC.
+		// UTC and GMT are the only unambiguous abbreviations. Go would parse the others as UTC.
 		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && (offset != 0 || zone != "UTC" && zone != "GMT") {
 			continue
 		}
 		if !t.After(now) {
-			return unprocessable("the " + action + " can not be scheduled in the past")
+			return unprocessable("the " + action + " cannot be scheduled in the past")
 		}
 		return t, nil
 	}
@@ -242,5 +242,5 @@ func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
 			return time.Time{}, bad("the time of the %s needs a time zone", action)
 		}
 	}
-	return unprocessable("the time of the " + action + " is not understood, write it as 2006-01-02T15:04:05+00:00")
+	return unprocessable("the time of the " + action + " is invalid; use the format 2006-01-02T15:04:05+00:00")
 }

@@ -36,10 +36,10 @@ func readingRoutes() []route {
 	return routes
 }
 
-func TestChangesNeedCredentials(t *testing.T) {
+func TestChanges_RequireCredentials(t *testing.T) {
 	credentials := map[string]struct {
 		set  func(*http.Request)
-		text string // empty: let in
+		text string // empty if accepted
 	}{
 		"missing":        {func(*http.Request) {}, "no auth header received"},
 		"wrong password": {func(r *http.Request) { r.SetBasicAuth("admin", "wrong") }, "not authenticated"},
@@ -59,7 +59,7 @@ func TestChangesNeedCredentials(t *testing.T) {
 			reached := node.calls.Load() > before
 			switch {
 			case c.text == "" && (w.Code >= 300 || !reached):
-				t.Errorf("%s %s with %s credentials: got %d %q, want to be let in", r.method, r.path, name, w.Code, w.Body)
+				t.Errorf("%s %s with %s credentials: got %d %q, want success", r.method, r.path, name, w.Code, w.Body)
 			case c.text != "" && (w.Code != http.StatusUnauthorized || reached || w.Body.String() != c.text):
 				t.Errorf("%s %s with %s credentials: got %d %q, want 401 %q", r.method, r.path, name, w.Code, w.Body, c.text)
 			case c.text != "" && w.Header().Get("WWW-Authenticate") != `Basic realm="Patroni"`:
@@ -69,13 +69,13 @@ func TestChangesNeedCredentials(t *testing.T) {
 	}
 }
 
-func TestReadingNeedsNoCredentials(t *testing.T) {
+func TestReads_NeedNoCredentials(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) {
 		o.Username, o.Password, o.Allowlist = "admin", "secret", []string{"10.9.9.9"}
 	})
 	for _, r := range readingRoutes() {
 		if w := ask(s, r.method, r.path, ""); w.Code == 401 || w.Code == 403 {
-			t.Errorf("%s %s: got %d, want an answer", r.method, r.path, w.Code)
+			t.Errorf("%s %s: got %d, want no rejection", r.method, r.path, w.Code)
 		}
 	}
 }
@@ -96,13 +96,13 @@ func TestAllowlist(t *testing.T) {
 		{"network with host bits", []string{"10.0.0.77/24"}, false, "10.0.0.8:1", true, true},
 		{"outside the network", []string{"10.0.0.0/24"}, false, "10.0.1.8:1", false, false},
 		{"mapped address", []string{"10.0.0.9"}, false, "[::ffff:10.0.0.9]:1", true, true},
-		{"address of version 6", []string{"fd00::/8"}, false, "[fd00::1]:1", true, true},
+		{"IPv6 address", []string{"fd00::/8"}, false, "[fd00::1]:1", true, true},
 		{"name", []string{"localhost"}, false, "127.0.0.1:1", true, true},
 		{"name that does not resolve", []string{"nobody.invalid"}, false, "127.0.0.1:1", false, false},
 		{"member with members only", nil, true, "127.0.0.2:1", true, true},
-		{"stranger with members only", nil, true, "10.0.0.9:1", false, true},
-		{"member beside a list", []string{"10.0.0.9"}, true, "127.0.0.2:1", true, true},
-		{"stranger beside both", []string{"10.0.0.9"}, true, "10.0.0.8:1", false, false},
+		{"unknown host with members only", nil, true, "10.0.0.9:1", false, true},
+		{"member and a list", []string{"10.0.0.9"}, true, "127.0.0.2:1", true, true},
+		{"unknown host with members and a list", []string{"10.0.0.9"}, true, "10.0.0.8:1", false, false},
 		{"no address", []string{"10.0.0.9"}, false, "@", false, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -116,14 +116,14 @@ func TestAllowlist(t *testing.T) {
 				}
 				w := ask(s, r.method, r.path, r.body, from(tt.peer))
 				if want && w.Code >= 300 || !want && (w.Code != 403 || w.Body.String() != "Access is denied") {
-					t.Errorf("%s %s: got %d %q, want let in: %v", r.method, r.path, w.Code, w.Body, want)
+					t.Errorf("%s %s: got %d %q, want allowed: %v", r.method, r.path, w.Code, w.Body, want)
 				}
 			}
 		})
 	}
 }
 
-func TestAddressIsCheckedBeforeCredentials(t *testing.T) {
+func TestAdmit_ChecksAddressBeforeCredentials(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) {
 		o.Username, o.Password, o.Allowlist = "admin", "secret", []string{"10.9.9.9"}
 	})
@@ -132,13 +132,13 @@ func TestAddressIsCheckedBeforeCredentials(t *testing.T) {
 	}
 }
 
-func TestForeignPagesMayNotMakeChanges(t *testing.T) {
+func TestChanges_RejectCrossSiteRequests(t *testing.T) {
 	node := newFakeNode(nil)
 	s := newTestServer(t, node, nil)
 	for _, r := range mutatingRoutes() {
 		w := ask(s, r.method, r.path, r.body, func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") })
 		if w.Code != http.StatusForbidden {
-			t.Errorf("%s %s from a foreign page: got %d, want 403", r.method, r.path, w.Code)
+			t.Errorf("cross-site %s %s: got %d, want 403", r.method, r.path, w.Code)
 		}
 	}
 	if n := node.calls.Load(); n != 0 {
@@ -146,8 +146,7 @@ func TestForeignPagesMayNotMakeChanges(t *testing.T) {
 	}
 }
 
-// Client certificates are tried over real connections: with and without one, from the right and
-// from a foreign authority, for each setting.
+// Each setting is tested over real connections, without a certificate, with a valid one and with one from another CA.
 func TestClientCertificates(t *testing.T) {
 	ca, foreign := newAuthority(t, "ours"), newAuthority(t, "foreign")
 	certFile, keyFile := ca.issue(t, "server", 2)
@@ -202,7 +201,7 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-// fetch makes one request over a connection of its own; zero means that there was no answer.
+// fetch sends a request over a new connection and returns the status code, or zero if there was no response.
 func fetch(t *testing.T, s *Server, c *tls.Config, method, path string) int {
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: c, DisableKeepAlives: true}
@@ -228,7 +227,7 @@ func fetch(t *testing.T, s *Server, c *tls.Config, method, path string) int {
 	return resp.StatusCode
 }
 
-func TestAMissingCertificateIsRefused(t *testing.T) {
+func TestNew_FailsOnMissingCertificate(t *testing.T) {
 	o := Options{Listen: []string{"127.0.0.1:0"}, CertFile: "/nonexistent"}
 	if s, err := New(o, newFakeNode(nil), nil, nopLogger()); err == nil {
 		t.Error("accepted")
@@ -236,8 +235,8 @@ func TestAMissingCertificateIsRefused(t *testing.T) {
 	}
 }
 
-// Half a credential would look like protection and be none.
-func TestHalfACredentialLetsNobodyIn(t *testing.T) {
+// A username or a password alone must not leave the API unprotected.
+func TestChanges_PartialCredentialsStillRequireAuth(t *testing.T) {
 	for _, change := range []func(*Options){
 		func(o *Options) { o.Username = "admin" },
 		func(o *Options) { o.Password = "secret" },

@@ -15,37 +15,37 @@ import (
 	"go.uber.org/zap"
 )
 
-// Server answers HTTP for one agent.
+// Server serves the HTTP API of one agent.
 type Server struct {
 	node       Node
-	heartbeats HeartbeatObserver // node, if it is one; else nil
+	heartbeats HeartbeatObserver // node, if it implements the interface
 	log        *zap.Logger
 	metrics    http.Handler
 	mounts     []mount
 	http       *http.Server
 	settings   atomic.Pointer[settings]
 
-	// base ends when the server stops, and with it everything that a request waits for.
-	base context.Context //nolint:containedctx // the server's own life, which requests end with
+	// base is canceled when the server stops, which ends all waiting requests.
+	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests
 	end  context.CancelFunc
 
-	operations chan struct{} // one place per change under way
-	polls      chan struct{} // one place per long poll
+	operations chan struct{} // semaphore for changes
+	polls      chan struct{} // semaphore for long polls
 	conns      atomic.Int64
 	maxConns   atomic.Int64
-	patient    time.Time // until then a health check waits, see known
+	patient    time.Time // health checks wait until then; see check
 
-	mu        sync.Mutex // guards the fields below; no request ever takes it
+	mu        sync.Mutex // guards the fields below; never taken by a request
 	opts      Options
-	listeners map[string]net.Listener // by address as configured
+	listeners map[string]net.Listener // by configured address
 	started   bool
 	stopped   bool
 	serving   sync.WaitGroup
 }
 
-// New checks the options, loads certificates and binds all addresses, so that a caller may give up
-// root afterwards. Nothing is answered before Start. The metrics of extra are served beside the
-// server's own; it may be nil. Stop must be called even without Start.
+// New validates the options, loads the certificates and binds all addresses, so the caller can drop root afterward.
+// Requests are served only after Start. The metrics of extra, which may be nil, are served with the server's. Stop must
+// be called even if Start was not.
 func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Server, error) {
 	o = o.withDefaults()
 	s := &Server{
@@ -71,14 +71,14 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		WriteTimeout:                 writeTimeout,
 		IdleTimeout:                  idleTimeout,
 		MaxHeaderBytes:               maxHeaderBytes,
-		// Failed handshakes and the like are the clients' affair and would fill the log.
+		// Client errors such as failed handshakes would flood the log.
 		ErrorLog:    zap.NewStdLog(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel))),
 		BaseContext: func(net.Listener) context.Context { return s.base },
 	}
 	return s, nil
 }
 
-// apply takes over options: first everything that can fail, then the switch.
+// apply applies the options. It performs all steps that can fail before it switches.
 func (s *Server) apply(ctx context.Context, o Options) error {
 	set, unresolved, err := newSettings(ctx, o, s.certificateRead)
 	if err != nil {
@@ -91,17 +91,17 @@ func (s *Server) apply(ctx context.Context, o Options) error {
 		}
 	}
 	for _, name := range unresolved {
-		s.log.Warn("allowlist entry not resolved", zap.String("entry", name))
+		s.log.Warn("could not resolve a restapi.allowlist entry; change requests from that host will be rejected", zap.String("entry", name))
 	}
 	s.settings.Store(set)
 	s.maxConns.Store(int64(o.MaxConnections))
-	o.Listeners = nil // they are ours now
+	o.Listeners = nil // the server owns them now
 	s.opts = o
 	s.replaceListeners(keep)
 	return nil
 }
 
-// bind opens the listeners of o, reusing those that are open already.
+// bind opens the listeners of o, reusing those that are already open.
 func (s *Server) bind(ctx context.Context, o Options) (map[string]net.Listener, error) {
 	next := map[string]net.Listener{}
 	if len(o.Listeners) > 0 {
@@ -119,18 +119,17 @@ func (s *Server) bind(ctx context.Context, o Options) (map[string]net.Listener, 
 		if err != nil {
 			for name, opened := range next {
 				if s.listeners[name] == nil {
-					_ = opened.Close() // was opened a moment ago, for nothing
+					_ = opened.Close() // undo this call
 				}
 			}
-			return nil, fmt.Errorf("restapi listen: %w", err)
+			return nil, fmt.Errorf("could not listen on restapi.listen: %w", err)
 		}
 		next[addr] = &countingListener{Listener: l, server: s}
 	}
 	return next, nil
 }
 
-// replaceListeners serves the new listeners and closes those that are gone. Connections that are
-// open stay open.
+// replaceListeners starts serving the new listeners and closes the obsolete ones. Open connections are not affected.
 func (s *Server) replaceListeners(next map[string]net.Listener) {
 	old := s.listeners
 	s.listeners = next
@@ -143,7 +142,7 @@ func (s *Server) replaceListeners(next map[string]net.Listener) {
 	}
 	for name, l := range old {
 		if next[name] != l {
-			_ = l.Close() // nobody is to come through it any more
+			_ = l.Close()
 		}
 	}
 }
@@ -152,17 +151,17 @@ func (s *Server) serveOn(l net.Listener) {
 	s.serving.Go(func() {
 		err := s.http.Serve(l)
 		if err != nil && !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
-			s.log.Error("api listener ended", zap.Stringer("address", l.Addr()), zap.Error(err))
+			s.log.Error("REST API listener failed; health checks on this address will fail until the agent is restarted", zap.Stringer("address", l.Addr()), zap.Error(err))
 		}
 	})
 }
 
-// Start begins to answer. A second call does nothing.
+// Start begins serving requests. It is idempotent.
 func (s *Server) Start() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
-		return errors.New("restapi start: the server was stopped")
+		return errors.New("could not start the REST API: the server has been stopped")
 	}
 	if s.started {
 		return nil
@@ -170,26 +169,26 @@ func (s *Server) Start() error {
 	s.started = true
 	for _, l := range s.listeners {
 		s.serveOn(l)
-		s.log.Info("api listening", zap.Stringer("address", l.Addr()), zap.Bool("tls", s.opts.tls()))
+		s.log.Info("REST API is listening", zap.Stringer("address", l.Addr()), zap.Bool("tls", s.opts.tls()))
 	}
 	return nil
 }
 
-// Reload takes over new options while requests go on. On an error the old ones stay in force.
+// Reload applies new options without interrupting requests. On error, the old options remain in effect.
 func (s *Server) Reload(ctx context.Context, o Options) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
-		return errors.New("restapi reload: the server was stopped")
+		return errors.New("could not reload the REST API: the server has been stopped")
 	}
 	return s.apply(ctx, o.withDefaults())
 }
 
-// stopGrace bounds Stop when its context does not.
+// stopGrace bounds Stop if its context has no earlier deadline.
 const stopGrace = 5 * time.Second
 
-// Stop ends long polls and changes that are waited for, lets other answers finish until ctx ends
-// (at most 5 s), and closes everything. A second call returns at once.
+// Stop cancels long polls and pending changes, waits for other responses until ctx ends (at most 5 s), and closes all
+// connections. It is idempotent.
 func (s *Server) Stop(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -202,16 +201,16 @@ func (s *Server) Stop(ctx context.Context) error {
 	defer cancel()
 	err := s.http.Shutdown(ctx)
 	if err != nil {
-		err = errors.Join(fmt.Errorf("restapi stop: %w", err), s.http.Close())
+		err = errors.Join(fmt.Errorf("could not shut down the REST API: %w", err), s.http.Close())
 	}
 	for _, l := range s.listeners {
-		_ = l.Close() // closed already if it was served
+		_ = l.Close() // already closed if it was being served
 	}
 	s.serving.Wait()
 	return err
 }
 
-// Addrs lists the bound addresses, sorted.
+// Addrs returns the bound addresses, sorted.
 func (s *Server) Addrs() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -225,8 +224,8 @@ func (s *Server) Addrs() []string {
 
 func (s *Server) certificateRead(err error) {
 	if err != nil {
-		s.log.Warn("changed certificate not usable, keeping the old one", zap.Error(err))
+		s.log.Warn("could not load the changed REST API certificate; still using the previous one", zap.Error(err))
 		return
 	}
-	s.log.Info("certificate reloaded")
+	s.log.Info("reloaded the REST API certificate")
 }

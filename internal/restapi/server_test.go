@@ -28,7 +28,7 @@ func started(t *testing.T, node Node, change func(*Options)) *Server {
 	return s
 }
 
-// eventually waits for a condition and prints what it last said.
+// eventually waits for a condition. On timeout it reports the last state.
 func eventually(t *testing.T, what string, check func() (state string, ok bool)) {
 	t.Helper()
 	deadline := time.After(10 * time.Second)
@@ -47,7 +47,7 @@ func eventually(t *testing.T, what string, check func() (state string, ok bool))
 	}
 }
 
-func TestStartAndStopMayBeRepeated(t *testing.T) {
+func TestStartAndStop_AreIdempotent(t *testing.T) {
 	s := started(t, newFakeNode(nil), nil)
 	if err := s.Start(); err != nil {
 		t.Errorf("second start: %v", err)
@@ -65,7 +65,7 @@ func TestStartAndStopMayBeRepeated(t *testing.T) {
 	}
 }
 
-func TestStopWithoutStartFreesThePort(t *testing.T) {
+func TestStop_FreesPortWithoutStart(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
 	addr := s.Addrs()[0]
 	if err := s.Stop(t.Context()); err != nil {
@@ -78,7 +78,7 @@ func TestStopWithoutStartFreesThePort(t *testing.T) {
 	_ = l.Close()
 }
 
-func TestStopEndsLongPollsAndChanges(t *testing.T) {
+func TestStop_CancelsLongPollsAndChanges(t *testing.T) {
 	node := newFakeNode(nil)
 	entered := make(chan struct{}, 2)
 	node.CaughtUpFunc = func(ctx context.Context, _ election.LSN) (election.LSN, bool) {
@@ -109,7 +109,7 @@ func TestStopEndsLongPollsAndChanges(t *testing.T) {
 	}
 }
 
-func TestChangeGoesOnWhenItsClientLeaves(t *testing.T) {
+func TestChanges_SurviveClientDisconnect(t *testing.T) {
 	node := newFakeNode(nil)
 	var outcome error
 	node.SwitchoverFunc = func(ctx context.Context, r SwitchoverRequest) Reply {
@@ -120,13 +120,13 @@ func TestChangeGoesOnWhenItsClientLeaves(t *testing.T) {
 	leave()
 	ask(newTestServer(t, node, nil), "POST", "/switchover", `{"leader":"a"}`, func(r *http.Request) { *r = *r.WithContext(gone) })
 	if node.calls.Load() != 1 || outcome != nil {
-		t.Errorf("%d calls, context %v: the change ended with its client", node.calls.Load(), outcome)
+		t.Errorf("%d calls, context %v: the change was canceled with its client", node.calls.Load(), outcome)
 	}
 }
 
-// The deadlines of a connection suit health checks; what waits longer must outlive them.
-func TestWaitingRequestsOutliveTheDeadlinesOfTheConnection(t *testing.T) {
-	const deadline = 200 * time.Millisecond // a request must be read within it, on a busy machine, too
+// The connection deadlines are sized for health checks, so longer requests must extend them.
+func TestLongRequests_OutliveConnectionDeadlines(t *testing.T) {
+	const deadline = 200 * time.Millisecond // enough to read a request on a busy machine
 	node := newFakeNode(nil)
 	wait := func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 5*deadline)
@@ -154,7 +154,7 @@ func TestWaitingRequestsOutliveTheDeadlinesOfTheConnection(t *testing.T) {
 	}
 }
 
-func TestGivenListenersAreUsed(t *testing.T) {
+func TestNew_UsesGivenListeners(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -163,7 +163,7 @@ func TestGivenListenersAreUsed(t *testing.T) {
 	if s.Addrs()[0] != l.Addr().String() {
 		t.Fatalf("addresses: got %v, want %v", s.Addrs(), l.Addr())
 	}
-	// A reload that names the same addresses keeps them: nobody could bind port 1 again.
+	// A reload with the same addresses keeps the listeners. An unprivileged process could not bind port 1 again.
 	if err := s.Reload(t.Context(), Options{Listen: []string{"127.0.0.1:1"}, Username: "a", Password: "b"}); err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func TestGivenListenersAreUsed(t *testing.T) {
 	}
 }
 
-func TestReloadMovesToOtherAddresses(t *testing.T) {
+func TestReload_ChangesAddresses(t *testing.T) {
 	s := started(t, newFakeNode(nil), func(o *Options) { o.Listen = []string{"127.0.0.1:0", "localhost:0"} })
 	old := s.Addrs()
 	if len(old) != 2 {
@@ -187,7 +187,7 @@ func TestReloadMovesToOtherAddresses(t *testing.T) {
 	}
 	defer taken.Close()
 	if err := s.Reload(t.Context(), Options{Listen: []string{"127.0.0.2:0", taken.Addr().String()}}); err == nil {
-		t.Fatal("reload to a taken address: no error")
+		t.Fatal("reload to an address in use: no error")
 	}
 	if got := s.Addrs(); strings.Join(got, " ") != strings.Join(old, " ") {
 		t.Errorf("addresses after a failed reload: got %v, want %v", got, old)
@@ -214,11 +214,11 @@ func serial(t *testing.T, s *Server) (int64, error) {
 	return conn.ConnectionState().PeerCertificates[0].SerialNumber.Int64(), nil
 }
 
-func TestCertificatesAreReadAgainWhenTheyChange(t *testing.T) {
+func TestTLS_ReloadsChangedCertificate(t *testing.T) {
 	ca := newAuthority(t, "ca")
 	certFile, keyFile := ca.issue(t, "server", 10)
 	s := started(t, newFakeNode(nil), func(o *Options) { o.CertFile, o.KeyFile = certFile, keyFile })
-	// The files are looked at once a second; a test need not wait for that.
+	// The files are checked once per second. Force a check instead of waiting.
 	look := func() {
 		src := s.settings.Load().tls
 		src.mu.Lock()
@@ -244,7 +244,7 @@ func TestCertificatesAreReadAgainWhenTheyChange(t *testing.T) {
 	expect(12)
 }
 
-func TestReloadTurnsTLSOnAndOff(t *testing.T) {
+func TestReload_SwitchesTLS(t *testing.T) {
 	ca := newAuthority(t, "ca")
 	certFile, keyFile := ca.issue(t, "server", 10)
 	s := started(t, newFakeNode(nil), nil)
@@ -264,7 +264,7 @@ func TestReloadTurnsTLSOnAndOff(t *testing.T) {
 	}
 }
 
-func TestExtraHeadersAndServerTokens(t *testing.T) {
+func TestHeaders_ExtraAndServerTokens(t *testing.T) {
 	for tokens, want := range map[string]string{"": "", "original": "", "ProductOnly": "Patroni", "Minimal": "Patroni/4.1.4"} {
 		s := newTestServer(t, newFakeNode(nil), func(o *Options) {
 			o.ServerTokens = tokens
@@ -280,8 +280,8 @@ func TestExtraHeadersAndServerTokens(t *testing.T) {
 	}
 }
 
-// What HAProxy sends for a plain "option httpchk", byte for byte, and what it must see.
-func TestLoadBalancersUnderstandTheAnswers(t *testing.T) {
+// These are the exact bytes that HAProxy sends for "option httpchk", and the responses that it expects.
+func TestHealthChecks_RawLoadBalancerRequests(t *testing.T) {
 	s := started(t, newFakeNode(primaryState).lead(time.Minute), nil)
 	for _, tt := range []struct{ send, want string }{
 		{"OPTIONS / HTTP/1.0\r\n\r\n", "HTTP/1.0 200 OK\r\n"},
@@ -297,7 +297,7 @@ func TestLoadBalancersUnderstandTheAnswers(t *testing.T) {
 		}
 		_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
 		fmt.Fprint(conn, tt.send)
-		answer, err := io.ReadAll(conn) // to the end: the server closes
+		answer, err := io.ReadAll(conn) // until the server closes the connection
 		_ = conn.Close()
 		if err != nil || !bytes.HasPrefix(answer, []byte(tt.want)) {
 			t.Errorf("%q: got %q (%v), want it to begin with %q", tt.send, answer, err, tt.want)
@@ -308,7 +308,7 @@ func TestLoadBalancersUnderstandTheAnswers(t *testing.T) {
 	}
 }
 
-func TestConnectionsAreBounded(t *testing.T) {
+func TestConnections_AreLimited(t *testing.T) {
 	s := started(t, newFakeNode(nil), func(o *Options) { o.MaxConnections = 2 })
 	var held []net.Conn
 	for range 2 {
@@ -328,13 +328,13 @@ func TestConnectionsAreBounded(t *testing.T) {
 	for _, c := range held {
 		_ = c.Close()
 	}
-	eventually(t, "an answer when the others are gone", func() (string, bool) {
+	eventually(t, "a response after the other connections closed", func() (string, bool) {
 		code := fetch(t, s, nil, "GET", "/health")
 		return fmt.Sprint(code), code == 200
 	})
 }
 
-func TestConnectionsMayBeReused(t *testing.T) {
+func TestConnections_KeepAlive(t *testing.T) {
 	s := started(t, newFakeNode(nil), nil)
 	conn, err := net.Dial("tcp", s.Addrs()[0])
 	if err != nil {
@@ -353,21 +353,21 @@ func TestConnectionsMayBeReused(t *testing.T) {
 	}
 }
 
-// Whoever asks whether another agent of his own name lives is told of at both ends.
-func TestANamesakeThatAsksIsHeardOf(t *testing.T) {
+// A duplicate name probe is reported to the agent, and the response shows whether that agent yields.
+func TestPatroni_DuplicateNameProbe(t *testing.T) {
 	node := newFakeNode(nil)
 	srv := newTestServer(t, node, nil)
 	plain := ask(srv, http.MethodGet, "/patroni", "").Body.String()
 	if len(node.namesakes) != 0 {
-		t.Errorf("anybody counts as a namesake: %v", node.namesakes)
+		t.Errorf("a plain request counted as a duplicate name probe: %v", node.namesakes)
 	}
-	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"life", "").Body.String(); got != plain {
+	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"other", "").Body.String(); got != plain {
 		t.Errorf("got %s, want %s", got, plain)
 	}
-	if !slices.Equal(node.namesakes, []string{"192.0.2.1 life"}) { // httptest's client
+	if !slices.Equal(node.namesakes, []string{"192.0.2.1 other"}) { // httptest's client
 		t.Errorf("got %v", node.namesakes)
 	}
-	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"heir", "").Code; got != http.StatusServiceUnavailable {
-		t.Errorf("an agent that gives way answers %d", got)
+	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
+		t.Errorf("an agent that yields responded with %d", got)
 	}
 }

@@ -14,20 +14,19 @@ import (
 	"time"
 )
 
-// settings is what requests read of the options: one immutable value behind an atomic pointer, so
-// that a reload never makes a request wait.
+// settings is the part of the options that requests read. It is immutable and replaced atomically, so a reload never
+// blocks a request.
 type settings struct {
 	Options
 	credentials  [sha256.Size]byte
-	tls          *tlsSource     // nil: plain HTTP
-	allow        []netip.Prefix // of the Allowlist, as far as its names could be resolved
+	tls          *tlsSource     // nil for plain HTTP
+	allow        []netip.Prefix // the Allowlist entries that could be resolved
 	headers      http.Header
-	serverHeader string // with "%" where the version goes
+	serverHeader string // "%" stands for the version
 }
 
-// newSettings resolves names and loads certificates. The list of names that could not be resolved
-// is returned beside the settings: they are a warning, not an error, since a name server that is
-// down must not keep an agent from starting.
+// newSettings resolves names and loads certificates. It also returns the names that could not be resolved. They are not
+// an error, because a DNS outage must not prevent an agent from starting.
 func newSettings(ctx context.Context, o Options, notify func(error)) (*settings, []string, error) {
 	s := &settings{Options: o, credentials: digest(o.Username, o.Password), headers: http.Header{}}
 	for k, v := range o.ExtraHeaders {
@@ -60,13 +59,12 @@ func newSettings(ctx context.Context, o Options, notify func(error)) (*settings,
 	return s, unresolved, nil
 }
 
-// digest is compared instead of the credentials themselves, so that neither their content nor
-// their length shows in the time that a comparison takes.
+// digest hashes credentials for comparison, so that timing reveals neither their content nor their length.
 func digest(username, password string) [sha256.Size]byte {
 	return sha256.Sum256([]byte(username + ":" + password))
 }
 
-// resolve turns an address, a network or a host name into networks.
+// resolve converts an address, a network or a host name to prefixes.
 func resolve(ctx context.Context, entry string) ([]netip.Prefix, error) {
 	entry = strings.Trim(strings.TrimSpace(entry), "[]")
 	if p, err := netip.ParsePrefix(entry); err == nil {
@@ -93,23 +91,23 @@ func single(a netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(a, a.BitLen())
 }
 
-// Reasons for refusing a change, with the texts of row R-006.
+// Reasons for rejecting a change, with the texts of row R-006.
 var (
-	errDenied       = errors.New("Access is denied") //nolint:staticcheck // a contract text
-	errCrossSite    = errors.New("a web page of another site may not make this request")
+	errDenied       = errors.New("Access is denied") //nolint:staticcheck // Patroni's text
+	errCrossSite    = errors.New("cross-site browser requests are not allowed")
 	errNoCert       = errors.New("client certificate required")
 	errNoAuth       = errors.New("no auth header received")
 	errUnauthorized = errors.New("not authenticated")
 )
 
-// admit decides whether a request may change something: address, then certificate, then
-// credentials (row R-006). Nothing here is asked of a request that only reads.
+// admit authorizes a change by checking the address, the certificate and the credentials, in that order (row R-006).
+// Read requests are not checked.
 func (s *settings) admit(r *http.Request, st *State, membersCount bool) error {
 	if !s.addressAllowed(r, st, membersCount) {
 		return errDenied
 	}
-	// A browser that holds the credentials must not be used by a foreign page; programs do not
-	// send the headers that this looks at.
+	// Prevent CSRF through a browser that has cached the credentials. Other clients do not send the headers that this
+	// checks.
 	if http.NewCrossOriginProtection().Check(r) != nil {
 		return errCrossSite
 	}
@@ -130,8 +128,8 @@ func (s *settings) admit(r *http.Request, st *State, membersCount bool) error {
 	return nil
 }
 
-// addressAllowed checks the peer's address. POST /failsafe comes from a primary that is cut off from etcd: without a list it is let in from anywhere
-// (row R-007).
+// addressAllowed checks the peer's address. POST /failsafe comes from a primary that cannot reach etcd, so without an
+// explicit allowlist it is accepted from any address (row R-007).
 func (s *settings) addressAllowed(r *http.Request, st *State, failsafe bool) bool {
 	members := s.AllowlistIncludeMembers
 	if len(s.Allowlist) == 0 && (!members || failsafe) {
@@ -156,8 +154,8 @@ func contains(prefixes []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// memberAddress resolves the members' API hosts at the time of the request (row C-113), because
-// members come and go and change their addresses.
+// memberAddress reports whether peer is a member's API host. It resolves the hosts for each request (row C-113),
+// because members and their addresses change.
 func memberAddress(ctx context.Context, urls []string, peer netip.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()

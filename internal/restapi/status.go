@@ -6,8 +6,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// memberStatus is the body of health checks and of GET /patroni (rows R-041 to R-061), with
-// pgha's own part at the end.
+// memberStatus is the body of health checks and of GET /patroni (rows R-041 to R-061), followed by the pgha extension.
 type memberStatus struct {
 	State               election.MemberState    `json:"state"`
 	PostmasterStartTime string                  `json:"postmaster_start_time,omitempty"`
@@ -58,14 +57,14 @@ type scheduledRestart struct {
 	RestartPending  bool   `json:"restart_pending,omitempty"`
 }
 
-// pghaStatus is what pgha members tell each other beyond Patroni's fields. Only GET /patroni
-// carries it: the ages in it would make every health body different.
+// pghaStatus holds the fields that pgha members exchange in addition to Patroni's. Only GET /patroni includes it,
+// because its ages would make every health check body different.
 type pghaStatus struct {
 	Version         string        `json:"version"`
 	Incarnation     string        `json:"incarnation,omitempty"`
 	DataIncarnation string        `json:"data_incarnation,omitempty"`
 	Epoch           uint64        `json:"epoch,omitempty"`
-	Leader          string        `json:"leader,omitempty"` // as this member's valid view has it
+	Leader          string        `json:"leader,omitempty"` // according to this member's valid view
 	LeaderRemaining int64         `json:"leader_remaining_ms,omitempty"`
 	Writable        string        `json:"writable"` // yes, no, unknown
 	ObservedAge     int64         `json:"observed_age_ms"`
@@ -77,21 +76,21 @@ type pghaStatus struct {
 	PromiseMS       int64         `json:"promise_remaining_ms,omitempty"`
 	Job             *jobStatus    `json:"job,omitempty"`
 	Rule            string        `json:"rule,omitempty"`
-	// Why it would not lead if it were asked to; absent: it would.
+	// The reasons why this member would reject a request to become the leader. Omitted if it would accept.
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
-	Timeline          election.Timeline `json:"timeline,omitempty"` // known even when the server is silent
+	Timeline          election.Timeline `json:"timeline,omitempty"` // known even if the server does not respond
 	Soon              *soonStatus       `json:"eligible_soon,omitempty"`
 }
 
-// soonStatus is where the log ends of a member that cannot lead yet; without a location it does not know.
+// pendingStatus is the end of the WAL of a member that cannot become the leader yet. Location is zero if unknown.
 type soonStatus struct {
 	Timeline election.Timeline `json:"timeline,omitempty"`
 	Location election.LSN      `json:"location,omitempty"`
 	NoStore  bool              `json:"without_store,omitempty"`
 }
 
-// frozenStatus is the freeze of a member that votes, or is about to.
+// frozenStatus describes the freeze of a member that has voted or is about to.
 type frozenStatus struct {
 	Epoch          uint64            `json:"epoch"`
 	LeaderRevision int64             `json:"leader_revision"`
@@ -113,7 +112,7 @@ type jobStatus struct {
 	Progress float64 `json:"progress,omitempty"` // 0 to 1
 }
 
-// status fills the body that both kinds of request share.
+// status returns the body that health checks and GET /patroni share.
 func (m moment) status() memberStatus {
 	s := m.Server
 	b := memberStatus{
@@ -147,7 +146,7 @@ func (m moment) status() memberStatus {
 	return b
 }
 
-// serverStatus adds what only an answering server can say.
+// serverStatus adds the fields that require a responding server.
 func (m moment) serverStatus(b *memberStatus) {
 	s := m.Server
 	if !s.StartTime.IsZero() {
@@ -172,7 +171,7 @@ func (m moment) serverStatus(b *memberStatus) {
 	}
 }
 
-// pgha fills pgha's own part of GET /patroni.
+// pgha returns the pgha extension of GET /patroni.
 func (m moment) pgha() *pghaStatus {
 	s := m.Server
 	p := &pghaStatus{
@@ -247,8 +246,7 @@ func tristate(t election.Tristate) string {
 	}
 }
 
-// encodeStatus cannot fail on anything but a tag of a kind that JSON does not have; such tags are
-// left out rather than the whole answer.
+// encodeStatus encodes b. Only a tag that JSON cannot represent makes encoding fail, and such tags are omitted.
 func encodeStatus(b memberStatus) []byte {
 	body, err := json.Marshal(b)
 	if err != nil {

@@ -12,26 +12,26 @@ import (
 	"time"
 )
 
-// tlsSource hands out the TLS configuration of each new connection and reads the certificate
-// files again when they changed on disk, so that rotation needs neither a signal nor a restart.
+// tlsSource provides the TLS configuration for new connections. It reloads the certificate files when they change, so
+// rotation needs no signal or restart.
 type tlsSource struct {
 	opts   Options
 	config atomic.Pointer[tls.Config]
-	// notify is told of every attempt to read changed files.
+	// notify is called after every attempt to load changed files.
 	notify func(error)
 
-	mu      sync.Mutex // held by the one handshake that looks at the files
+	mu      sync.Mutex // held by the handshake that is checking the files
 	seen    fileMarks
 	checked time.Time
 }
 
-// fileMarks tells changed files from unchanged ones without reading them.
+// fileMarks detects changed files without reading them.
 type fileMarks [3]struct {
-	modified, changed time.Time // a chown changes the latter alone
+	modified, changed time.Time // chown updates only the latter
 	size              int64
 }
 
-// tlsCheckInterval is how often the certificate files are looked at, at most.
+// tlsCheckInterval is the minimum time between checks of the certificate files.
 const tlsCheckInterval = time.Second
 
 func newTLSSource(o Options, notify func(error)) (*tlsSource, error) {
@@ -46,11 +46,10 @@ func newTLSSource(o Options, notify func(error)) (*tlsSource, error) {
 	return s, nil
 }
 
-// current is the configuration for a new connection. If the changed files make no sense (half
-// written, key and certificate of different pairs), the old certificate goes on being used until
-// the files change once more.
+// current returns the configuration for a new connection. If the changed files are invalid (partly written, or a key
+// that does not match), the old certificate stays in use until they change again.
 func (s *tlsSource) current() *tls.Config {
-	// A handshake that finds another one looking does not wait for it.
+	// Do not wait if another handshake is already checking.
 	if s.mu.TryLock() {
 		defer s.mu.Unlock()
 		if time.Since(s.checked) >= tlsCheckInterval {
@@ -93,21 +92,21 @@ func (s *tlsSource) marks() fileMarks {
 func loadTLS(o Options) (*tls.Config, error) {
 	cert, err := LoadKeyPair(o.CertFile, o.KeyFile, o.KeyFilePassword)
 	if err != nil {
-		return nil, fmt.Errorf("restapi certificate: %w", err)
+		return nil, fmt.Errorf("could not load restapi.certfile and restapi.keyfile: %w", err)
 	}
 	c := &tls.Config{
 		Certificates: []tls.Certificate{cert},
 		MinVersion:   tls.VersionTLS12,
 		NextProtos:   []string{"http/1.1"},
-		ClientCAs:    x509.NewCertPool(), // without an authority nobody's certificate is good
+		ClientCAs:    x509.NewCertPool(), // without a CA, no client certificate is valid
 	}
 	if o.CAFile != "" {
 		pem, err := os.ReadFile(o.CAFile)
 		if err != nil {
-			return nil, fmt.Errorf("restapi certificate authority: %w", err)
+			return nil, fmt.Errorf("could not read restapi.cafile: %w", err)
 		}
 		if !c.ClientCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("restapi certificate authority: %s holds no certificate", o.CAFile)
+			return nil, fmt.Errorf("restapi.cafile %s contains no certificate", o.CAFile)
 		}
 	}
 	switch o.VerifyClient {
@@ -120,8 +119,8 @@ func loadTLS(o Options) (*tls.Config, error) {
 	return c, nil
 }
 
-// LoadKeyPair reads a certificate and its key. An empty keyFile means that the key stands in
-// certFile as well. A password is needed only for an encrypted key.
+// LoadKeyPair reads a certificate and its key. If keyFile is empty, the key is read from certFile. password is needed
+// only for an encrypted key.
 func LoadKeyPair(certFile, keyFile, password string) (tls.Certificate, error) {
 	if keyFile == "" {
 		keyFile = certFile
@@ -145,4 +144,4 @@ func LoadKeyPair(certFile, keyFile, password string) (tls.Certificate, error) {
 	return cert, nil
 }
 
-var errKeyEncrypted = errors.New("the private key is encrypted and no password is given")
+var errKeyEncrypted = errors.New("the private key is encrypted, but keyfile_password is not set")

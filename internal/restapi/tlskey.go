@@ -17,8 +17,8 @@ import (
 	"github.com/youmark/pkcs8"
 )
 
-// decryptKey returns the PEM of a private key without its encryption: the PKCS #8 form that
-// OpenSSL writes today, and the older one with a DEK-Info header.
+// decryptKey returns the unencrypted PEM of a private key. It supports PKCS #8, which current OpenSSL writes, and the
+// older format with a DEK-Info header.
 func decryptKey(data []byte, password string) ([]byte, error) {
 	rest := data
 	for {
@@ -27,7 +27,7 @@ func decryptKey(data []byte, password string) ([]byte, error) {
 		if block == nil {
 			return data, nil
 		}
-		//nolint:staticcheck // the format is deprecated, the files exist
+		//nolint:staticcheck // the format is deprecated but still in use
 		legacy := x509.IsEncryptedPEMBlock(block)
 		if !legacy && block.Type != "ENCRYPTED PRIVATE KEY" {
 			continue

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// The keys are encrypted by openssl itself, in the forms that its versions have written.
-func TestEncryptedKeysAreRead(t *testing.T) {
+// openssl encrypts the keys, in the formats that its various versions write.
+func TestLoadKeyPair_EncryptedKeys(t *testing.T) {
 	ca := newAuthority(t, "ca")
 	certFile, keyFile := ca.issue(t, "server", 5)
 	for name, args := range map[string][]string{
@@ -22,14 +22,14 @@ func TestEncryptedKeysAreRead(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			out := filepath.Join(t.TempDir(), "enc.key")
-			args = append(args, "-in", keyFile, "-out", out, "-passout", "pass:geheim")
+			args = append(args, "-in", keyFile, "-out", out, "-passout", "pass:secret")
 			if msg, err := exec.Command("openssl", args...).CombinedOutput(); err != nil {
 				t.Fatalf("openssl: %v: %s", err, msg)
 			}
-			if _, err := LoadKeyPair(certFile, out, "geheim"); err != nil {
+			if _, err := LoadKeyPair(certFile, out, "secret"); err != nil {
 				t.Errorf("right password: %v", err)
 			}
-			for _, password := range []string{"", "falsch"} {
+			for _, password := range []string{"", "wrong"} {
 				if _, err := LoadKeyPair(certFile, out, password); err == nil {
 					t.Errorf("password %q: accepted", password)
 				}
@@ -64,7 +64,7 @@ func TestDecryptKey_ReportsWrongPasswordAndDamage(t *testing.T) {
 	}
 }
 
-func TestKeyMayStandInTheCertificateFile(t *testing.T) {
+func TestLoadKeyPair_KeyInCertificateFile(t *testing.T) {
 	ca := newAuthority(t, "ca")
 	certFile, keyFile := ca.issue(t, "server", 5)
 	cert, err := os.ReadFile(certFile)

@@ -13,10 +13,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Agents of two versions ask one another while a cluster is upgraded. testdata/versions has what each version
-// says: its questions (heartbeat.query, failsafe.json) and its answers (heartbeat.json, peer.json), which the tests
-// of package client read. What was released is never changed: who changes what is said adds the next
-// directory, and both sides go on understanding all of them.
+// Agents of two versions communicate during an upgrade. testdata/versions records each version's requests
+// (heartbeat.query, failsafe.json) and responses (heartbeat.json, peer.json); package client tests the other direction.
+// A released version is never changed. To change a format, add a new directory; both sides must keep parsing all of
+// them.
 const versionSpoken = "testdata/versions/1/"
 
 func versionFile(t *testing.T, path string) string {
@@ -32,7 +32,7 @@ func versionQuery() HeartbeatQuery {
 	return HeartbeatQuery{From: "b c", Revision: 50, Echo: 2 * time.Hour, Trip: time.Millisecond}
 }
 
-func TestWhatOtherVersionsHearIsWhatWasSaid(t *testing.T) {
+func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
 	_, answer, _ := strings.Cut(versionFile(t, "testdata/patroni_voter.txt"), "\n\n") // the golden file of GET /patroni
 	var peer bytes.Buffer
 	if err := json.Compact(&peer, []byte(answer)); err != nil {
@@ -43,17 +43,18 @@ func TestWhatOtherVersionsHearIsWhatWasSaid(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, got := range map[string]string{
-		"pulse.query": versionQuery().Encode(),
-		"pulse.json":  string(spoken),
-		"peer.json":   peer.String(),
+		"heartbeat.query": versionQuery().Encode(),
+		"heartbeat.json":  string(spoken),
+		"peer.json":       peer.String(),
 	} {
 		if want := versionFile(t, versionSpoken+name); got != want {
-			t.Errorf("%s changed. Keep it, add the next version, and see that the last one understands it:\ngot  %s\nwant %s", name, got, want)
+			t.Errorf("%s changed. Keep it, add a new version, and check that the previous version can parse "+
+				"it:\ngot  %s\nwant %s", name, got, want)
 		}
 	}
 }
 
-func TestQuestionsOfOtherVersionsAreUnderstood(t *testing.T) {
+func TestVersions_AllRequestsAreParsed(t *testing.T) {
 	versions, err := filepath.Glob("testdata/versions/*")
 	if err != nil || len(versions) == 0 {
 		t.Fatal("no versions", err)
@@ -63,7 +64,7 @@ func TestQuestionsOfOtherVersionsAreUnderstood(t *testing.T) {
 		ReceivedAt: 1, TTL: 10 * time.Second, Epoch: 7, LeaderRevision: 50, Round: 3,
 	}
 	for _, dir := range versions {
-		query, call := versionFile(t, dir+"/pulse.query"), versionFile(t, dir+"/failsafe.json")
+		query, call := versionFile(t, dir+"/heartbeat.query"), versionFile(t, dir+"/failsafe.json")
 		for _, query := range []string{query, "newer=1&" + query + "&newest"} {
 			if got, ok := parseHeartbeatQuery(query); !ok || got != versionQuery() {
 				t.Errorf("%s: %s: got %+v, %t", dir, query, got, ok)

@@ -22,38 +22,38 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Options say how to reach agents (rows C-119 to C-124).
+// Options configure the connection to agents (rows C-119 to C-124).
 type Options struct {
-	Username, Password string // sent with every request when Username is set
+	Username, Password string // sent with every request if Username is set
 	CertFile, KeyFile  string // client certificate
 	KeyFilePassword    string
-	CAFile             string // empty: the system's authorities
-	// Insecure accepts any server certificate. Agents use it among themselves (row C-120).
+	CAFile             string // default: the system's CAs
+	// Insecure accepts any server certificate. Agents use it for their peers (row C-120).
 	Insecure bool
-	// Timeout bounds a request whose context has no deadline. Zero: 10 s.
+	// Timeout bounds a request whose context has no deadline. The default is 10 s.
 	Timeout time.Duration
-	// UserAgent is sent along; empty: "pgha".
+	// UserAgent is the User-Agent header. The default is "pgha".
 	UserAgent string
 }
 
-// Client is safe for concurrent use.
+// Client sends requests to agents. It is safe for concurrent use.
 type Client struct {
 	opts Options
 	user atomic.Pointer[url.Userinfo]
-	keys atomic.Pointer[keyPair] // nil: no certificate
+	keys atomic.Pointer[keyPair] // nil without a certificate
 	tls  *tls.Config
 	http *http.Client
 }
 
-// Authenticate has all further requests sent with the user and the certificate of o. An empty name is nobody. If the certificate cannot be
-// read, the one before stays.
+// Authenticate sets the credentials and the client certificate for all later requests. An empty username disables basic
+// authentication. If the certificate cannot be loaded, the previous one is kept.
 func (c *Client) Authenticate(o Options) error {
 	c.user.Store(url.UserPassword(o.Username, o.Password))
 	var keys *keyPair
 	if o.CertFile != "" {
 		keys = &keyPair{opts: o}
 		if _, err := keys.get(nil); err != nil {
-			return fmt.Errorf("api client: certificate: %w", err)
+			return fmt.Errorf("could not load the REST API client certificate: %w", err)
 		}
 	}
 	c.keys.Store(keys)
@@ -67,16 +67,16 @@ func (c *Client) certificate(i *tls.CertificateRequestInfo) (*tls.Certificate, e
 	}
 	cert, err := keys.get(i)
 	if err == nil && (i.SupportsCertificate(cert) != nil || !forClients(cert.Leaf)) {
-		cert = none // whoever can do without one would break off for a wrong one
+		cert = none // a server that does not require one would still reject a wrong one
 	}
 	return cert, err
 }
 
-// maxAnswer bounds what is read of one answer.
+// maxResponse limits the size of a response body.
 const maxAnswer = 4 << 20
 
-// New loads the certificates that the options name. The client certificate is read again when its
-// file changes; the authorities are not.
+// New returns a client and loads the configured certificates. The client certificate is reloaded when its file changes,
+// but the CAs are not.
 func New(o Options) (*Client, error) {
 	if o.Timeout <= 0 {
 		o.Timeout = 10 * time.Second
@@ -86,21 +86,21 @@ func New(o Options) (*Client, error) {
 	}
 	t := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		InsecureSkipVerify: o.Insecure, //nolint:gosec // the operator's choice, or peers by row C-120
+		InsecureSkipVerify: o.Insecure, //nolint:gosec // configured by the operator, or for peers by row C-120
 	}
 	if o.CAFile != "" {
 		pem, err := os.ReadFile(o.CAFile)
 		if err != nil {
-			return nil, fmt.Errorf("api client: certificate authority: %w", err)
+			return nil, fmt.Errorf("could not read the REST API CA file: %w", err)
 		}
 		t.RootCAs = x509.NewCertPool()
 		if !t.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("api client: certificate authority: %s holds no certificate", o.CAFile)
+			return nil, fmt.Errorf("REST API CA file %s contains no certificate", o.CAFile)
 		}
 	}
 	c := &Client{opts: o, tls: t, http: &http.Client{
 		Transport: &http.Transport{
-			// No proxy: peers are named by address, and a proxy would answer for a dead one.
+			// Never use a proxy, which would respond in place of a dead peer.
 			Proxy:                 nil,
 			DialContext:           (&net.Dialer{KeepAlive: -1, Timeout: dialTimeout}).DialContext,
 			TLSClientConfig:       t,
@@ -117,13 +117,13 @@ func New(o Options) (*Client, error) {
 	return c, nil
 }
 
-// dialTimeout bounds the wait for a machine that does not answer at all, however long an answer may take.
+// dialTimeout bounds the wait for an unreachable host, independently of the request's timeout.
 const dialTimeout = 3 * time.Second
 
-// Close drops what the client holds open.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// keyPair is a client certificate that follows its file.
+// keyPair is a client certificate that is reloaded when its file changes.
 type keyPair struct {
 	opts Options
 
@@ -132,7 +132,7 @@ type keyPair struct {
 	cert  *tls.Certificate
 }
 
-// forClients says that a certificate is not for servers alone.
+// forClients reports whether a certificate may be used for client authentication.
 func forClients(c *x509.Certificate) bool {
 	return c == nil || len(c.ExtKeyUsage)+len(c.UnknownExtKeyUsage) == 0 ||
 		slices.ContainsFunc(c.ExtKeyUsage, func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageAny || u == x509.ExtKeyUsageClientAuth })
@@ -151,7 +151,7 @@ func (k *keyPair) get(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	}
 	if err != nil {
 		if k.cert != nil {
-			return k.cert, nil // half-written files: the old pair is better than none
+			return k.cert, nil // the files may be partly written; keep the old pair
 		}
 		return nil, err
 	}
@@ -159,19 +159,19 @@ func (k *keyPair) get(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	return k.cert, nil
 }
 
-// Answer is what an agent said, whatever the status code.
+// Response is an agent's response, with any status code.
 type Answer struct {
 	Code   int
-	Text   string // the body, without the tags of an error page
+	Text   string // the body, without the markup of an error page
 	Body   []byte
 	Header http.Header
 	URL    string
 }
 
-// OK says whether the code is one of success.
+// OK reports whether the status code is 2xx.
 func (a Answer) OK() bool { return a.Code >= 200 && a.Code < 300 }
 
-// Err is nil for a success, and otherwise an *Error that says what to do.
+// Err returns nil on success, and otherwise an *Error with a hint if one applies.
 func (a Answer) Err() error {
 	if a.OK() {
 		return nil
@@ -183,28 +183,29 @@ func (a Answer) Err() error {
 		e.Hint = "set ctl.authentication (or restapi.authentication) to the agent's username and password"
 	case http.StatusForbidden:
 		e.Kind = KindForbidden
-		e.Hint = "the agent allows changes only from restapi.allowlist; run this on a member, or add this host"
+		e.Hint = "the agent accepts changes only from restapi.allowlist; run this on a member, or add this host to " +
+			"the list"
 		if strings.Contains(a.Text, "certificate") {
-			e.Hint = "the agent asks for a client certificate: set ctl.certfile and ctl.keyfile"
+			e.Hint = "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
 		}
 	}
 	return e
 }
 
-// Base turns an api_url such as http://host:8008/patroni into http://host:8008.
+// Base converts an api_url such as http://host:8008/patroni to http://host:8008.
 func Base(apiURL string) (string, error) {
 	u, err := url.Parse(apiURL)
 	if err != nil {
-		return "", fmt.Errorf("api url: %w", err)
+		return "", fmt.Errorf("invalid api_url: %w", err)
 	}
 	if u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
-		return "", fmt.Errorf("api url %q: want http://host:port or https://host:port", apiURL)
+		return "", fmt.Errorf("invalid api_url %q: expected http://host:port or https://host:port", apiURL)
 	}
 	return u.Scheme + "://" + u.Host, nil
 }
 
-// Do makes one request to an agent. path begins with a slash; body nil sends none. The error is an
-// *Error when no answer came; an answer of any code is no error here.
+// Do sends a request to an agent. path must begin with a slash, and body may be nil. Do returns an *Error if there is
+// no response. A response with any status code is not an error.
 func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) (Answer, error) {
 	base, err := Base(apiURL)
 	if err != nil {
@@ -214,7 +215,7 @@ func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) 
 	if body != nil {
 		data, err := json.Marshal(body)
 		if err != nil {
-			return Answer{}, fmt.Errorf("api request: encode: %w", err)
+			return Answer{}, fmt.Errorf("could not encode the request: %w", err)
 		}
 		reader = bytes.NewReader(data)
 	}
@@ -229,7 +230,7 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 	}
 	req, err := http.NewRequestWithContext(ctx, method, address, body)
 	if err != nil {
-		return Answer{}, fmt.Errorf("api request: %w", err)
+		return Answer{}, fmt.Errorf("could not create the request: %w", err)
 	}
 	req.Header.Set("User-Agent", c.opts.UserAgent)
 	if body != nil {
@@ -243,26 +244,26 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 	if err != nil {
 		return Answer{}, explain(address, err)
 	}
-	defer resp.Body.Close() //nolint:errcheck // only read from
+	defer resp.Body.Close() //nolint:errcheck // read-only
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer+1))
 	if err != nil {
 		return Answer{}, explain(address, err)
 	}
 	if len(data) > maxAnswer {
-		return Answer{}, &Error{URL: address, Kind: KindBadAnswer, Text: "the answer is too long"}
+		return Answer{}, &Error{URL: address, Kind: KindBadAnswer, Text: "the response is too large"}
 	}
 	return Answer{
 		Code: resp.StatusCode, Text: plainText(data), Body: data, Header: resp.Header, URL: address,
 	}, nil
 }
 
-// plainText takes the message out of an error page; other bodies stay as they are.
+// plainText extracts the message from an HTML error page and returns other bodies unchanged.
 func plainText(body []byte) string {
 	s := strings.TrimSpace(string(body))
 	if !strings.HasPrefix(strings.ToLower(s), "<!doctype") && !strings.HasPrefix(strings.ToLower(s), "<html") {
 		return s
 	}
-	// pgha's pages have one <p> with the message, others (Patroni's) "Message: …" in one of them.
+	// A pgha page has a single <p> with the message. A Patroni page has several, one of which begins with "Message:".
 	var best string
 	for _, part := range strings.Split(s, "<p>")[1:] {
 		text, _, _ := strings.Cut(part, "</p>")

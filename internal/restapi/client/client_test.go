@@ -31,13 +31,12 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// agent is a real API server over a member that is made up. Calls that no test expects panic on
-// the nil interface.
+// agent is a fake member behind a real API server. Unexpected calls panic on the nil interface.
 type agent struct {
 	restapi.Node
 	state     *restapi.State
 	failsafe  func(restapi.FailsafeRequest) (restapi.Reply, election.LSN)
-	now       func() election.Instant // nil: always 100 s
+	now       func() election.Instant // if nil, the time is always 100 s
 	heartbeat func(from string, revision int64, heard election.Instant)
 	caughtUp  func(context.Context, election.LSN) (election.LSN, bool)
 }
@@ -85,7 +84,7 @@ func newAgent() *agent {
 	}}
 }
 
-// serve starts the real server over a and returns its api_url.
+// serve starts a real server for a and returns its api_url.
 func serve(t *testing.T, a *agent, change func(*restapi.Options)) string {
 	t.Helper()
 	o := restapi.Options{Listen: []string{"127.0.0.1:0"}}
@@ -121,7 +120,7 @@ func newClient(t *testing.T, o Options) *Client {
 	return c
 }
 
-func TestPeerReadsEverythingThatAnAgentSays(t *testing.T) {
+func TestPeer_ParsesAllFields(t *testing.T) {
 	got, err := newClient(t, Options{}).Peer(t.Context(), serve(t, newAgent(), nil))
 	if err != nil {
 		t.Fatal(err)
@@ -137,7 +136,7 @@ func TestPeerReadsEverythingThatAnAgentSays(t *testing.T) {
 	}
 }
 
-func TestPeerReadsAPatroni(t *testing.T) {
+func TestParsePeer_Patroni(t *testing.T) {
 	for _, tt := range []struct {
 		name, body string
 		want       PeerStatus
@@ -148,11 +147,11 @@ func TestPeerReadsAPatroni(t *testing.T) {
 			PeerStatus{State: "running", Role: "primary", ServerVersion: 90603, Answering: true, Location: 67395656, Timeline: 2, Version: "1.6.0", Scope: "s"},
 		},
 		{
-			"server that does not answer", `{"state":"starting","role":"replica","patroni":{"version":"4.1.4","scope":"s","name":"x"}}`,
+			"unresponsive server", `{"state":"starting","role":"replica","patroni":{"version":"4.1.4","scope":"s","name":"x"}}`,
 			PeerStatus{State: "starting", Role: "replica", Version: "4.1.4", Scope: "s", Name: "x"},
 		},
 		{
-			"fields of strange types",
+			"fields of unexpected types",
 			`{"state":7,"role":null,"xlog":{"received_location":"12","replayed_location":5},"timeline":-1,"tags":[],"patroni":"x","pgha":3,"watchdog_failed":"x"}`,
 			PeerStatus{Answering: true, Replayed: 5},
 		},
@@ -176,10 +175,10 @@ func FuzzParsePeer(f *testing.F) {
 	})
 }
 
-// One answers, one refuses, one never answers, one talks nonsense. All are asked at once, and the
-// silence costs the timeout and no more.
-func TestProbesRunInParallel(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // completes handshakes in the kernel, never answers
+// The targets respond, refuse, hang or return garbage. They are probed concurrently, so the hung ones cost only one
+// timeout.
+func TestProbeAll_IsConcurrent(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,8 +188,8 @@ func TestProbesRunInParallel(t *testing.T) {
 	targets := []Target{
 		{"good", serve(t, newAgent(), nil)},
 		{"refusing", "http://" + closedPort(t) + "/patroni"},
-		{"silent 1", "http://" + silent.Addr().String() + "/patroni"},
-		{"silent 2", "http://" + silent.Addr().String() + "/patroni"},
+		{"hung 1", "http://" + silent.Addr().String() + "/patroni"},
+		{"hung 2", "http://" + silent.Addr().String() + "/patroni"},
 		{"nonsense", nonsense.URL},
 		{"no url", ""},
 	}
@@ -201,7 +200,7 @@ func TestProbesRunInParallel(t *testing.T) {
 	if took := time.Since(began); took > 2*timeout {
 		t.Errorf("took %v, want about %v", took, timeout)
 	}
-	kinds := map[string]Kind{"refusing": KindRefused, "silent 1": KindTimeout, "silent 2": KindTimeout, "nonsense": KindBadAnswer}
+	kinds := map[string]Kind{"refusing": KindRefused, "hung 1": KindTimeout, "hung 2": KindTimeout, "nonsense": KindBadAnswer}
 	for i, p := range probes {
 		if p.Name != targets[i].Name || p.Reachable() != (p.Name == "good") {
 			t.Errorf("probe %d: got %+v", i, p)
@@ -223,7 +222,7 @@ func closedPort(t *testing.T) string {
 	return l.Addr().String()
 }
 
-func TestErrorsSayWhatToDo(t *testing.T) {
+func TestErrors_HaveHints(t *testing.T) {
 	protected := serve(t, newAgent(), func(o *restapi.Options) { o.Username, o.Password = "admin", "secret" })
 	listed := serve(t, newAgent(), func(o *restapi.Options) { o.Allowlist = []string{"10.9.9.9"} })
 	for _, tt := range []struct {
@@ -232,12 +231,12 @@ func TestErrorsSayWhatToDo(t *testing.T) {
 		kind       Kind
 		text, hint string
 	}{
-		{"refused", "http://" + closedPort(t), Options{}, KindRefused, "connection refused", "is pgha-agent running"},
+		{"refused", "http://" + closedPort(t), Options{}, KindRefused, "connection refused", "pgha-agent is running"},
 		{"unknown host", "http://nobody.invalid:8008", Options{}, KindName, "unknown host", "connect_address"},
 		{"no credentials", protected, Options{}, KindUnauthorized, "401: no auth header received", "ctl.authentication"},
 		{"wrong credentials", protected, Options{Username: "x", Password: "y"}, KindUnauthorized, "401: not authenticated", "ctl.authentication"},
 		{"not in the list", listed, Options{}, KindForbidden, "403: Access is denied", "allowlist"},
-		{"no tls there", strings.Replace(protected, "http:", "https:", 1), Options{}, KindTLS, "does not speak TLS", "restapi.certfile"},
+		{"server without TLS", strings.Replace(protected, "http:", "https:", 1), Options{}, KindTLS, "does not use TLS", "restapi.certfile"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			a, err := newClient(t, tt.o).Do(t.Context(), http.MethodPost, tt.url, "/reload", struct{}{})
@@ -256,7 +255,7 @@ func TestErrorsSayWhatToDo(t *testing.T) {
 	}
 }
 
-func TestServerCertificatesAreVerifiedUnlessInsecure(t *testing.T) {
+func TestTLS_VerifiesServerUnlessInsecure(t *testing.T) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
 	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.StartTLS()
@@ -269,14 +268,14 @@ func TestServerCertificatesAreVerifiedUnlessInsecure(t *testing.T) {
 		t.Errorf("insecure: %v", err)
 	}
 	if _, err := New(Options{CAFile: "/nonexistent"}); err == nil {
-		t.Error("missing authority: no error")
+		t.Error("missing CA file: no error")
 	}
 	if _, err := New(Options{CertFile: "/nonexistent"}); err == nil {
 		t.Error("missing certificate: no error")
 	}
 }
 
-func TestFailsafeCalls(t *testing.T) {
+func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 	a := newAgent()
 	var got restapi.FailsafeRequest
 	reply, lsn := restapi.FailsafeAccepted(), election.LSN(77)
@@ -302,26 +301,26 @@ func TestFailsafeCalls(t *testing.T) {
 	for _, refusal := range []restapi.Reply{{}, restapi.Refused(503, "not now"), restapi.FailsafeIAmLeader(), restapi.FailsafeOff()} {
 		reply, lsn = refusal, 0
 		if got := c.Failsafe(t.Context(), Target{"b", good}, call); got.Accepted || got.Err != nil || got.Text == "" {
-			t.Errorf("%+v: got %+v, want a refusal with its words", refusal, got)
+			t.Errorf("%+v: got %+v, want a refusal with a text", refusal, got)
 		}
 	}
 }
 
-// A page that happens to contain the word is no acceptance.
-func TestOnlyTheExactWordAccepts(t *testing.T) {
+// A body that merely contains "Accepted" is not an acceptance.
+func TestFailsafe_RequiresExactBody(t *testing.T) {
 	for body, code := range map[string]int{"Accepted\n": 200, "accepted": 200, "Accepted": 202, "": 200} {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(code)
 			fmt.Fprint(w, body)
 		}))
 		if got := newClient(t, Options{}).Failsafe(t.Context(), Target{"b", s.URL}, FailsafeCall{}); got.Accepted {
-			t.Errorf("%d %q: taken for an acceptance", code, body)
+			t.Errorf("%d %q: treated as an acceptance", code, body)
 		}
 		s.Close()
 	}
 }
 
-func TestCaughtUpReturnsAtOnceWhenReached(t *testing.T) {
+func TestCaughtUp_ReturnsWhenReached(t *testing.T) {
 	a := newAgent()
 	a.caughtUp = func(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
 		if lsn <= 96 {
@@ -345,7 +344,7 @@ func TestCaughtUpReturnsAtOnceWhenReached(t *testing.T) {
 	}
 }
 
-func TestErrorPagesBecomeTexts(t *testing.T) {
+func TestPlainText_ExtractsMessage(t *testing.T) {
 	for page, want := range map[string]string{
 		"<!DOCTYPE html>\n<html><body><h1>502 Bad Gateway</h1><p>a &lt;b&gt;</p></body></html>":                        "a <b>",
 		"<html><body><h1>Error</h1><p>Error code: 409</p><p>Message: Conflict.</p><p>Explanation: x</p></body></html>": "Conflict.",
@@ -358,9 +357,9 @@ func TestErrorPagesBecomeTexts(t *testing.T) {
 	}
 }
 
-// That a member could not lead unasked, which a synchronous cluster's standbys say of themselves most of the
-// time, must not stand in the way of an operator (rows H-192 and L-25).
-func TestWhoWouldLeadIfAsked(t *testing.T) {
+// Standbys in a synchronous cluster are usually not eligible for an automatic failover. That must not block an
+// operator's request (rows H-192 and L-25).
+func TestAsCandidate_Refusal(t *testing.T) {
 	pgha := func(switchover, failover string) PeerStatus {
 		return PeerStatus{WatchdogFailed: true, Pgha: PeerPgha{Version: "1", RefusesSwitchover: switchover, RefusesFailover: failover}}
 	}
@@ -369,23 +368,23 @@ func TestWhoWouldLeadIfAsked(t *testing.T) {
 		peer             PeerStatus
 		switched, byHand bool
 	}{
-		{"could lead if named", pgha("", ""), true, true},
+		{"eligible if named", pgha("", ""), true, true},
 		{"is not in the synchronous set", pgha("not in the set", ""), false, true},
-		{"lacks its fencer", pgha("no fencer", "no fencer"), false, false},
-		{"a Patroni", PeerStatus{}, true, true},
-		{"a Patroni whose watchdog failed", PeerStatus{WatchdogFailed: true}, false, false},
+		{"has no fencer", pgha("no fencer", "no fencer"), false, false},
+		{"Patroni", PeerStatus{}, true, true},
+		{"Patroni with a failed watchdog", PeerStatus{WatchdogFailed: true}, false, false},
 		{"tagged nofailover", PeerStatus{Tags: map[string]any{"nofailover": true}}, false, false},
 	} {
 		if got := r.peer.AsCandidate().Refusal(false) == ""; got != r.switched {
-			t.Errorf("%s: after a switchover: got %t", r.name, got)
+			t.Errorf("%s: switchover: got %t", r.name, got)
 		}
 		if got := r.peer.AsCandidate().Refusal(true) == ""; got != r.byHand {
-			t.Errorf("%s: after a failover by hand: got %t", r.name, got)
+			t.Errorf("%s: manual failover: got %t", r.name, got)
 		}
 	}
 }
 
-func TestAnotherCertificateIsShownFromThenOn(t *testing.T) {
+func TestAuthenticate_ReplacesCertificate(t *testing.T) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for _, c := range r.TLS.PeerCertificates {
 			fmt.Fprint(w, c.Subject.CommonName)
@@ -408,7 +407,7 @@ func TestAnotherCertificateIsShownFromThenOn(t *testing.T) {
 	}
 }
 
-// selfSigned is a file with a certificate and its key.
+// selfSigned writes a certificate and its key to one file and returns the path.
 func selfSigned(t *testing.T, name string) string {
 	t.Helper()
 	public, key, err := ed25519.GenerateKey(nil)

@@ -1,4 +1,4 @@
-// Package client talks to the HTTP API of agents: pgha's own and Patroni's. Agents use it to ask
-// their peers, pghactl to give orders. It keeps no connection open between requests, because a
-// connection that outlived a network failure would stall the first question after it.
+// Package client is a client for the HTTP API of pgha and Patroni agents. Agents use it to query their peers, and
+// pghactl uses it to request operations. Except for heartbeats, it does not reuse connections, because a connection
+// from before a network failure would stall the first request after it.
 package client

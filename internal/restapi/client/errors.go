@@ -13,30 +13,30 @@ import (
 	"syscall"
 )
 
-// Kind is the closed set of ways in which a request fails.
+// Kind classifies a failed request.
 type Kind uint8
 
-// Kinds. Only the first five mean that no answer came.
+// Kinds of failure. The first five mean that there was no response.
 const (
 	KindUnreachable  Kind = iota // any other network failure
-	KindRefused                  // nothing listens there
-	KindTimeout                  // no answer in time
-	KindName                     // the host name is unknown
-	KindTLS                      // no secure connection could be made
+	KindRefused                  // connection refused
+	KindTimeout                  // timed out
+	KindName                     // the host name does not resolve
+	KindTLS                      // the TLS handshake failed
 	KindUnauthorized             // 401
 	KindForbidden                // 403
-	KindStatus                   // any other code that is no success
-	KindBadAnswer                // a success whose body makes no sense
+	KindStatus                   // any other unsuccessful status code
+	KindBadAnswer                // a successful response with an invalid body
 )
 
-// Error says what went wrong with a request and what to do about it. Its text has no hint.
+// Error describes a failed request and its remedy. The Error method does not include the hint.
 type Error struct {
 	URL  string
 	Kind Kind
-	Code int    // status code, zero if no answer came
-	Text string // what the agent said
-	Hint string // what to do, may be empty
-	Err  error  // the cause, may be nil
+	Code int    // status code, or zero without a response
+	Text string // the agent's message
+	Hint string // the remedy; may be empty
+	Err  error  // the cause; may be nil
 }
 
 func (e *Error) Error() string {
@@ -50,13 +50,13 @@ func (e *Error) Error() string {
 	}
 }
 
-// Unwrap gives the cause.
+// Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// explain translates what net/http returns.
+// classify converts an error from net/http to an *Error.
 func explain(address string, err error) error {
 	e := &Error{URL: address, Err: err}
-	// The wrapper would print method and address once more.
+	// The wrapper would repeat the method and the URL.
 	if wrapped := new(url.Error); errors.As(err, &wrapped) {
 		e.Err = wrapped.Err
 	}
@@ -70,26 +70,27 @@ func explain(address string, err error) error {
 	)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &timeout) && timeout.Timeout():
-		e.Kind, e.Text = KindTimeout, "no answer in time"
-		e.Hint = "the host is down, cut off or overloaded, or a firewall drops the packets"
+		e.Kind, e.Text = KindTimeout, "request timed out"
+		e.Hint = "the host is down, unreachable or overloaded, or a firewall drops the packets"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		e.Kind, e.Text = KindRefused, "connection refused"
-		e.Hint = "the host is up but no agent listens there: is pgha-agent running, and is restapi.connect_address right?"
+		e.Hint = "the host is up, but nothing listens on the port: check that pgha-agent is running and that " +
+			"restapi.connect_address is correct"
 	case errors.As(err, &dns):
 		e.Kind, e.Text = KindName, "unknown host "+dns.Name
-		e.Hint = "the name in restapi.connect_address does not resolve here"
+		e.Hint = "the name in restapi.connect_address does not resolve on this host"
 	case errors.As(err, &verify), errors.As(err, &authority):
 		e.Kind = KindTLS
-		e.Hint = "set ctl.cacert to the authority that signed the agent's certificate, or use --insecure"
+		e.Hint = "set ctl.cacert to the CA that signed the agent's certificate, or use --insecure"
 	case errors.As(err, &record), errors.Is(err, http.ErrSchemeMismatch):
-		e.Kind, e.Text = KindTLS, "the agent does not speak TLS there"
-		e.Hint = "its api_url says https, but restapi.certfile is not set on it"
+		e.Kind, e.Text = KindTLS, "the agent does not use TLS on this port"
+		e.Hint = "its api_url uses https, but restapi.certfile is not set on that agent"
 	case errors.As(err, &alert):
 		e.Kind = KindTLS
-		e.Hint = "the agent may ask for a client certificate: set ctl.certfile and ctl.keyfile"
+		e.Hint = "the agent may require a client certificate: set ctl.certfile and ctl.keyfile"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
-		e.Text = "the connection was closed without an answer"
-		e.Hint = "the agent is stopping, or its api_url says http while it speaks TLS"
+		e.Text = "the connection was closed without a response"
+		e.Hint = "the agent is shutting down, or it uses TLS although its api_url uses http"
 	}
 	return e
 }

@@ -10,28 +10,27 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// FailsafeCall is what a primary tells its peers when it can not reach the consensus store.
+// FailsafeCall is the request that a primary sends to its peers when it cannot reach the consensus store.
 type FailsafeCall struct {
 	Name    string `json:"name"`
 	ConnURL string `json:"conn_url"`
 	APIURL  string `json:"api_url"`
-	// Slots are positions by slot name. They are sent even when there are none, as a Patroni does.
+	// Slots maps slot names to positions. Like Patroni, pgha sends the field even if it is empty.
 	Slots map[string]election.LSN `json:"slots"`
-	// Extra is pgha's part; a Patroni ignores it.
+	// Extra is the pgha extension, which Patroni ignores.
 	Extra restapi.FailsafeExtra `json:"pgha"`
 }
 
-// FailsafeAnswer is what came of one call. Anything but Accepted is a refusal.
+// FailsafeResult is the result of one call. Anything other than Accepted is a refusal.
 type FailsafeAnswer struct {
 	Target
 	Accepted bool
-	LSN      election.LSN // the member's own position; zero if it did not say
-	Text     string       // its words when it refused
-	Err      error        // when it did not answer
+	LSN      election.LSN // the member's WAL position, or zero
+	Text     string       // the response text
+	Err      error        // set if there was no response
 }
 
-// Failsafe asks one member. A call that got no answer is repeated once while time is left
-// (row R-110).
+// Failsafe requests a promise from one member. A call without a response is retried once if time remains (row R-110).
 func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) FailsafeAnswer {
 	answer := FailsafeAnswer{Target: t}
 	if call.Slots == nil {
@@ -56,18 +55,17 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) Fail
 	return answer
 }
 
-// FailsafeAll asks all targets at the same time, each for at most timeout, and answers in the
-// order of targets. It returns as soon as all have answered.
+// FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration) []FailsafeAnswer {
 	return askAll(ctx, targets, timeout, func(ctx context.Context, t Target) FailsafeAnswer { return c.Failsafe(ctx, t, call) })
 }
 
-// CaughtUp waits until the member has received the log up to lsn, at most for wait, and returns
-// its position either way. The member answers at once when the position is reached.
+// CaughtUp waits at most wait for the member to receive WAL up to lsn, and returns its position. The member responds as
+// soon as it reaches lsn.
 func (c *Client) CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration) (received election.LSN, ok bool, err error) {
 	path := "/pgha/caught-up?lsn=" + strconv.FormatUint(uint64(lsn), 10) +
 		"&wait=" + strconv.FormatInt(max(0, wait.Milliseconds()), 10)
-	// The answer needs its way back, too.
+	// Allow extra time for the response to arrive.
 	ctx, cancel := context.WithTimeout(ctx, wait+c.opts.Timeout)
 	defer cancel()
 	a, err := c.Do(ctx, http.MethodGet, apiURL, path, nil)
@@ -79,7 +77,7 @@ func (c *Client) CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, 
 	}
 	o, ok := parseObject(a.Body)
 	if !ok {
-		return 0, false, &Error{URL: a.URL, Kind: KindBadAnswer, Text: "the answer is not a JSON object"}
+		return 0, false, &Error{URL: a.URL, Kind: KindBadAnswer, Text: "the response is not a JSON object"}
 	}
 	return get[election.LSN](o, "received_location"), a.Code == http.StatusOK && get[bool](o, "caught_up"), nil
 }

@@ -14,17 +14,17 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// HeartbeatOptions say who asks.
+// HeartbeatOptions configure the sender of heartbeats.
 type HeartbeatOptions struct {
-	// Name of the member that asks; the leader counts it as one that hears it.
+	// Name is the sending member, as recorded by the leader.
 	Name string
-	// Now is the local CLOCK_BOOTTIME: a round trip during which this machine stood still was long.
+	// Now returns the local CLOCK_BOOTTIME, so a round trip includes any time that the machine was suspended.
 	Now func() election.Instant
-	// Timeout bounds one question, and each attempt to connect for one. Zero: 300 ms.
+	// Timeout bounds each request and each connection attempt. The default is 300 ms.
 	Timeout time.Duration
 }
 
-// Heartbeats asks leaders for their heartbeat over connections that stay open. It is safe for concurrent use.
+// Heartbeats sends heartbeat requests to leaders over persistent connections. It is safe for concurrent use.
 type Heartbeats struct {
 	o    HeartbeatOptions
 	http *http.Client
@@ -33,29 +33,29 @@ type Heartbeats struct {
 	last map[string]*lastHeartbeat // by api_url
 }
 
-// lastHeartbeat is what is sent along with the next question to the same agent.
+// lastHeartbeat holds the parameters of the next request to an agent.
 type lastHeartbeat struct {
 	base  string
-	sent  election.Instant // when the question was asked whose answer the query tells of
+	sent  election.Instant // send time of the request whose response query echoes
 	query restapi.HeartbeatQuery
 }
 
-// Heartbeat is an agent's answer.
+// Heartbeat describes a successful heartbeat exchange.
 type Heartbeat struct {
-	// Sent and Received are when the question was asked and its answer had come, on the asker's clock.
+	// Sent and Received are the times of the request and the response, on the sender's clock.
 	Sent, Received election.Instant
 }
 
 const (
-	// maxHeartbeatTargets bounds what is kept about agents; members that come and go must not pile up.
+	// maxHeartbeatTargets limits the per-agent state, so that departed members do not accumulate.
 	maxHeartbeatTargets = 64
 	maxHeartbeatAnswer  = 4 << 10
-	heartbeatIdle       = 30 * time.Second // less than agents keep a connection without requests
+	heartbeatIdle       = 30 * time.Second // less than the server's idle timeout
 	heartbeatTimeout    = 300 * time.Millisecond
 )
 
-// Heartbeats makes one that reaches agents as c does, but without credentials: a heartbeat needs none, and is
-// sent too often to carry them.
+// Heartbeats returns a heartbeat sender with the TLS settings of c. It sends no credentials, because the endpoint needs
+// none and is called too often to expose them.
 func (c *Client) Heartbeats(o HeartbeatOptions) *Heartbeats {
 	if o.Timeout <= 0 {
 		o.Timeout = heartbeatTimeout
@@ -63,8 +63,8 @@ func (c *Client) Heartbeats(o HeartbeatOptions) *Heartbeats {
 	return &Heartbeats{o: o, last: map[string]*lastHeartbeat{}, http: &http.Client{
 		Transport: &http.Transport{
 			Proxy: nil,
-			// A connection attempt may outlive the question it was begun for. The dialer's own limit
-			// keeps those to a host that swallows packets from piling up.
+			// A connection attempt can outlive its request. The dialer's timeout keeps attempts to an unreachable host
+			// from piling up.
 			DialContext:         (&net.Dialer{Timeout: o.Timeout, KeepAlive: -1}).DialContext,
 			TLSHandshakeTimeout: o.Timeout,
 			TLSClientConfig:     c.tls.Clone(),
@@ -78,12 +78,12 @@ func (c *Client) Heartbeats(o HeartbeatOptions) *Heartbeats {
 	}}
 }
 
-// Close closes the connections that wait for the next question.
+// Close closes idle connections.
 func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 
-// Ask asks the agent at apiURL, which the asker takes to be the holder of the leader key of revision.
-// The next question to it tells the agent that this one was heard, if it was answered by the holder of
-// that very key. An *Error of KindStatus or KindBadAnswer means that something answered, but no pgha.
+// Send sends a heartbeat request to the agent at apiURL, which is expected to hold the leader key of the given
+// revision. If it does, the next request echoes its response. An *Error of KindStatus or KindBadResponse means that the
+// responder is not a pgha agent.
 func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Timeout)
 	defer cancel()
@@ -99,10 +99,10 @@ func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (He
 	received := p.o.Now()
 	var answer struct {
 		At       election.Instant `json:"at"`
-		Revision int64            `json:"revision"` // of the leader key that the agent has a leader lease to
+		Revision int64            `json:"revision"` // of the leader key for which the agent holds a lease
 	}
 	if err := json.Unmarshal(body, &answer); err != nil || answer.At <= 0 {
-		return Heartbeat{}, &Error{URL: base + restapi.HeartbeatPath, Kind: KindBadAnswer, Text: "the answer is no heartbeat"}
+		return Heartbeat{}, &Error{URL: base + restapi.HeartbeatPath, Kind: KindBadAnswer, Text: "the response is not a heartbeat"}
 	}
 	if answer.Revision == revision {
 		p.remember(apiURL, sent, restapi.HeartbeatQuery{From: p.o.Name, Revision: revision, Echo: answer.At, Trip: received - sent})
@@ -110,7 +110,7 @@ func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (He
 	return Heartbeat{Sent: sent, Received: received}, nil
 }
 
-// question finds what to ask with: what was heard last counts only for the same key.
+// nextQuery returns the parameters of the next request. A response is echoed only for the same leader key.
 func (p *Heartbeats) question(apiURL string, revision int64) (base string, q restapi.HeartbeatQuery, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -132,7 +132,7 @@ func (p *Heartbeats) question(apiURL string, revision int64) (base string, q res
 	return last.base, last.query, nil
 }
 
-// remember keeps the question that was asked last of all those that were answered.
+// remember stores q if its request is the most recently sent one that got a response.
 func (p *Heartbeats) remember(apiURL string, sent election.Instant, q restapi.HeartbeatQuery) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -145,13 +145,13 @@ func (p *Heartbeats) remember(apiURL string, sent election.Instant, q restapi.He
 func (p *Heartbeats) get(ctx context.Context, address string) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
-		return nil, fmt.Errorf("heartbeat: %w", err)
+		return nil, fmt.Errorf("could not create the heartbeat request: %w", err)
 	}
 	resp, err := p.http.Do(req)
 	if err != nil {
 		return nil, explain(address, err)
 	}
-	defer resp.Body.Close() //nolint:errcheck // only read from
+	defer resp.Body.Close() //nolint:errcheck // read-only
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxHeartbeatAnswer))
 	if err != nil {
 		return nil, explain(address, err)

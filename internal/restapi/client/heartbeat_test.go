@@ -19,13 +19,13 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// clock is one clock for both sides, so that a test can compare what they say.
+// clock returns a clock that both sides share, so a test can compare their times.
 func clock() func() election.Instant {
 	began := time.Now()
 	return func() election.Instant { return time.Hour + time.Since(began) }
 }
 
-// slowProxy passes bytes to addr, each piece so much later than it came.
+// slowProxy forwards connections to addr with the given delay in each direction.
 func slowProxy(t *testing.T, addr string, there, back time.Duration) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -41,7 +41,7 @@ func slowProxy(t *testing.T, addr string, there, back time.Duration) string {
 			if err != nil {
 				return
 			}
-			time.Sleep(delay) // the network's, not the test's
+			time.Sleep(delay) // simulated network latency
 			if _, err := to.Write(buffer[:n]); err != nil {
 				return
 			}
@@ -66,12 +66,12 @@ func slowProxy(t *testing.T, addr string, there, back time.Duration) string {
 	return l.Addr().String()
 }
 
-// What the leader learns from a voter's question must never be younger than the truth: the voter
-// counts from the moment at which it asked, however long the network took for either direction.
-func TestLeaderLearnsWhenItWasHeardAndNeverTooYoung(t *testing.T) {
+// The time that the leader derives must never be later than the true send time, regardless of the latency in either
+// direction. The voter's timeout starts when it sends the request.
+func TestHeartbeats_SendTimeIsNeverOverestimated(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct{ there, back time.Duration }{{0, 0}, {60 * ms, 0}, {0, 60 * ms}, {40 * ms, 20 * ms}} {
-		t.Run(fmt.Sprintf("%s there, %s back", tt.there, tt.back), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s out, %s back", tt.there, tt.back), func(t *testing.T) {
 			now := clock()
 			a := newAgent()
 			a.now = now
@@ -96,7 +96,7 @@ func TestLeaderLearnsWhenItWasHeardAndNeverTooYoung(t *testing.T) {
 				}
 				if i == 0 {
 					if len(reports) != 0 {
-						t.Fatalf("the first question tells of an answer: %+v", <-reports)
+						t.Fatalf("the first request echoed a response: %+v", <-reports)
 					}
 					last = heartbeat
 					continue
@@ -104,10 +104,10 @@ func TestLeaderLearnsWhenItWasHeardAndNeverTooYoung(t *testing.T) {
 				got := <-reports
 				trip := last.Received - last.Sent
 				if got.from != "c" || got.revision != 50 || got.heard > last.Sent || got.heard < last.Sent-trip {
-					t.Errorf("asked at %s, heard at %s: the leader learned %+v", last.Sent, last.Received, got)
+					t.Errorf("sent at %s, received at %s: the leader recorded %+v", last.Sent, last.Received, got)
 				}
 				if naive := got.told - (heartbeat.Sent - last.Sent); tt.there > 0 && naive <= last.Sent {
-					t.Errorf("the network was not slow: the test shows nothing")
+					t.Errorf("invalid test: the network was not slow")
 				}
 				last = heartbeat
 			}
@@ -115,9 +115,8 @@ func TestLeaderLearnsWhenItWasHeardAndNeverTooYoung(t *testing.T) {
 	}
 }
 
-// A voter that takes another key for the leader's, or an agent that has no leader lease, must not
-// become evidence that this leader was heard.
-func TestOnlyTheHolderOfTheKeyIsToldThatItWasHeard(t *testing.T) {
+// A heartbeat must not count if the voter expects a different leader key or the agent holds no leader lease.
+func TestHeartbeats_EchoOnlyToKeyHolder(t *testing.T) {
 	a := newAgent()
 	a.now = clock()
 	var told atomic.Int64
@@ -127,19 +126,19 @@ func TestOnlyTheHolderOfTheKeyIsToldThatItWasHeard(t *testing.T) {
 	t.Cleanup(p.Close)
 	for i, tt := range []struct {
 		revision int64
-		told     int64 // after this question
+		told     int64 // after this request
 	}{{49, 0}, {49, 0}, {50, 0}, {50, 1}, {51, 1}, {50, 1}, {50, 2}} {
 		if _, err := p.Ask(t.Context(), url, tt.revision); err != nil {
 			t.Fatal(err)
 		}
 		if got := told.Load(); got != tt.told {
-			t.Fatalf("question %d, for revision %d: %d reports, want %d", i, tt.revision, got, tt.told)
+			t.Fatalf("request %d, for revision %d: %d reports, want %d", i, tt.revision, got, tt.told)
 		}
 	}
 }
 
-// Connections stay open, also encrypted ones; credentials stay at home.
-func TestHeartbeatsShareOneConnection(t *testing.T) {
+// Connections are reused, including TLS connections, and no credentials are sent.
+func TestHeartbeats_ReuseConnection(t *testing.T) {
 	for _, encrypted := range []bool{false, true} {
 		var opened atomic.Int64
 		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -165,15 +164,15 @@ func TestHeartbeatsShareOneConnection(t *testing.T) {
 			}
 		}
 		if got := opened.Load(); got != 1 {
-			t.Errorf("encrypted %v: %d connections for 20 questions, want one", encrypted, got)
+			t.Errorf("encrypted %v: %d connections for 20 requests, want one", encrypted, got)
 		}
 		p.Close()
 		s.Close()
 	}
 }
 
-func TestHeartbeatErrors(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // completes handshakes in the kernel, never answers
+func TestHeartbeats_Errors(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -192,13 +191,13 @@ func TestHeartbeatErrors(t *testing.T) {
 		url  string
 		kind Kind
 	}{
-		"silent":         {"http://" + silent.Addr().String(), KindTimeout},
-		"refused":        {"http://" + closedPort(t), KindRefused},
-		"older agent":    {answering(404, `{"error":{}}`), KindStatus},
-		"Patroni":        {answering(200, `{"state":"running","role":"primary"}`), KindBadAnswer},
-		"red Patroni":    {answering(503, `{"state":"running"}`), KindStatus},
-		"nonsense":       {answering(200, "hello"), KindBadAnswer},
-		"endless answer": {answering(200, strings.Repeat(" ", 1<<20)), KindBadAnswer},
+		"hung":               {"http://" + silent.Addr().String(), KindTimeout},
+		"refused":            {"http://" + closedPort(t), KindRefused},
+		"older agent":        {answering(404, `{"error":{}}`), KindStatus},
+		"Patroni":            {answering(200, `{"state":"running","role":"primary"}`), KindBadAnswer},
+		"unhealthy Patroni":  {answering(503, `{"state":"running"}`), KindStatus},
+		"nonsense":           {answering(200, "hello"), KindBadAnswer},
+		"oversized response": {answering(200, strings.Repeat(" ", 1<<20)), KindBadAnswer},
 	} {
 		var e *Error
 		if _, err := p.Ask(t.Context(), tt.url, 50); !errors.As(err, &e) || e.Kind != tt.kind {
@@ -206,17 +205,17 @@ func TestHeartbeatErrors(t *testing.T) {
 		}
 	}
 	if _, err := p.Ask(t.Context(), "nonsense", 50); err == nil {
-		t.Error("an address that is none: no error")
+		t.Error("invalid address: no error")
 	}
 	for i := range 3 * maxHeartbeatTargets {
-		_, _ = p.Ask(t.Context(), fmt.Sprintf("http://127.0.0.1:1/%d", i), 50) // nobody listens there
+		_, _ = p.Ask(t.Context(), fmt.Sprintf("http://127.0.0.1:1/%d", i), 50) // nothing listens on this port
 	}
 	if n := len(p.last); n > maxHeartbeatTargets {
 		t.Errorf("%d agents are remembered, want at most %d", n, maxHeartbeatTargets)
 	}
 }
 
-func TestHeartbeatsAreSafeForConcurrentUse(t *testing.T) {
+func TestHeartbeats_ConcurrentUse(t *testing.T) {
 	a := newAgent()
 	a.now = clock()
 	url := serve(t, a, nil)
@@ -235,7 +234,7 @@ func TestHeartbeatsAreSafeForConcurrentUse(t *testing.T) {
 	asking.Wait()
 }
 
-// The cost of one question with its answer, both sides and the loopback between them included.
+// BenchmarkHeartbeat measures one exchange, including both sides and the loopback interface.
 func BenchmarkHeartbeat(b *testing.B) {
 	now := clock()
 	a := newAgent()

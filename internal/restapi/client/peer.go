@@ -12,16 +12,16 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// PeerStatus is what a member says about itself in GET /patroni (row R-040), as far as somebody here
-// wants to know. Fields that it did not send, or sent in a strange form, are zero.
+// PeerStatus holds the fields of a member's GET /patroni response (row R-040) that pgha uses. Missing or malformed
+// fields are zero.
 type PeerStatus struct {
 	Name    string
 	Scope   string
 	Version string // the Patroni version
 	State   election.MemberState
-	Role    string // as sent; "master" reads as "primary"
-	// Answering says that the member's PostgreSQL answered. If not, the agent lives but nothing
-	// is known of the positions, and the member is no candidate.
+	Role    string // as sent, except that "master" becomes "primary"
+	// Responding is true if the member's PostgreSQL responded. Otherwise the agent is alive, but its positions are
+	// unknown and it is not a candidate.
 	Answering        bool
 	ServerVersion    int
 	Timeline         election.Timeline
@@ -34,23 +34,24 @@ type PeerStatus struct {
 	Pgha             PeerPgha
 }
 
-// PeerPgha is pgha's part of the answer, empty from a Patroni.
+// PeerPgha is the pgha extension of the response. It is zero for a Patroni member.
 type PeerPgha struct {
 	Version         string
 	Incarnation     string
 	DataIncarnation string
-	// Why it would not lead if a switchover, or a failover by hand, named it; empty: it would.
+	// RefusesSwitchover and RefusesFailover are the reasons why the member would reject a switchover or a manual
+	// failover that names it. Empty means that it would accept.
 	RefusesSwitchover, RefusesFailover string
-	// ReadingLog: the member may be further than its positions say.
+	// ReplayingWAL is true if the member may be further ahead than its positions indicate.
 	ReadingLog bool
-	// LostLeader is the revision of the leader key whose holder the peer has lost sight of; zero: none.
+	// LostLeader is the revision of the leader key whose holder the peer cannot reach, or zero.
 	LostLeader int64
-	// Job is the long work that the peer is at; the zero value is none.
+	// Job is the peer's running job, or the zero value.
 	Job  PeerJob
 	Soon election.Soon
 }
 
-// PeerJob is the long-running work of a member, such as a clone. Sizes are zero where they are not known.
+// PeerJob describes a member's long-running job, such as a clone. Unknown sizes are zero.
 type PeerJob struct {
 	Kind   string  `json:"kind"`
 	Detail string  `json:"detail"`
@@ -59,8 +60,8 @@ type PeerJob struct {
 	Rate   float64 `json:"bytes_per_second"`
 }
 
-// AsCandidate is the part of the answer that says whether the member would lead. A pgha member sets watchdog_failed whenever it
-// could not lead unasked, so only a Patroni is taken at that word.
+// AsCandidate returns the fields that determine whether the member would become the leader. A pgha member sets
+// watchdog_failed whenever it is not eligible for an automatic failover, so the flag is honored only for Patroni.
 func (p PeerStatus) AsCandidate() election.CandidateAnswer {
 	noFailover, _ := p.Tags["nofailover"].(bool)
 	return election.CandidateAnswer{
@@ -70,7 +71,7 @@ func (p PeerStatus) AsCandidate() election.CandidateAnswer {
 	}
 }
 
-// Peer asks one member. apiURL is the member's api_url, used with its own path.
+// Peer queries one member. apiURL is the member's api_url, including its path.
 func (c *Client) Peer(ctx context.Context, apiURL string) (PeerStatus, error) {
 	if _, err := Base(apiURL); err != nil {
 		return PeerStatus{}, err
@@ -88,30 +89,28 @@ func (c *Client) Peer(ctx context.Context, apiURL string) (PeerStatus, error) {
 	}
 	p, ok := ParsePeer(a.Body)
 	if !ok {
-		return PeerStatus{}, &Error{URL: apiURL, Kind: KindBadAnswer, Text: "the answer is not a JSON object"}
+		return PeerStatus{}, &Error{URL: apiURL, Kind: KindBadAnswer, Text: "the response is not a JSON object"}
 	}
 	return p, nil
 }
 
-// Target is one member to ask.
+// Target is a member to query.
 type Target struct {
 	Name   string
 	APIURL string
 }
 
-// Probe is what came of asking one member. Err nil means that Status is an answer.
+// Probe is the result of querying one member. Status is valid if Err is nil.
 type Probe struct {
 	Target
 	Status PeerStatus
 	Err    error
 }
 
-// Reachable says whether the member counts as reachable by row R-040: it answered, and so did its
-// PostgreSQL.
+// Reachable reports whether both the member and its PostgreSQL responded (row R-040).
 func (p Probe) Reachable() bool { return p.Err == nil && p.Status.Answering }
 
-// ProbeAll asks all targets at the same time and waits for all answers, at most for timeout.
-// The result is in the order of targets.
+// ProbeAll queries all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) ProbeAll(ctx context.Context, targets []Target, timeout time.Duration) []Probe {
 	return askAll(ctx, targets, timeout, func(ctx context.Context, t Target) Probe {
 		status, err := c.Peer(ctx, t.APIURL)
@@ -131,8 +130,7 @@ func askAll[T any](ctx context.Context, targets []Target, timeout time.Duration,
 	return answers
 }
 
-// object is a JSON object read field by field, so that one strange field does not spoil the rest
-// (row D-75).
+// object is a JSON object that is decoded field by field, so one malformed field does not affect the others (row D-75).
 type object map[string]json.RawMessage
 
 func parseObject(data []byte) (object, bool) {
@@ -150,7 +148,7 @@ func get[T any](o object, name string) T {
 	return v
 }
 
-// ParsePeer reads the body of GET /patroni; ok is false if it is not a JSON object.
+// ParsePeer parses the body of GET /patroni. ok is false if it is not a JSON object.
 func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 	o, ok := parseObject(body)
 	if !ok {

@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// The other half of the test of the same name in package restapi, which says what the files are.
+// These tests complement versions_test.go in package restapi, which describes the files.
 const versions = "../testdata/versions/"
 
 func versionFile(t *testing.T, path string) string {
@@ -28,17 +28,17 @@ func versionFile(t *testing.T, path string) string {
 	return strings.TrimSuffix(string(content), "\n")
 }
 
-func TestWhatOtherVersionsAreAskedIsWhatWasSaid(t *testing.T) {
+func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
 	got, err := json.Marshal(FailsafeCall{
 		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]election.LSN{"b": 990},
 		Extra: restapi.FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	})
 	if want := versionFile(t, versions+"1/failsafe.json"); err != nil || string(got) != want {
-		t.Errorf("failsafe.json changed. Keep it, add the next version:\ngot  %s, %v\nwant %s", got, err, want)
+		t.Errorf("failsafe.json changed. Keep it and add a new version:\ngot  %s, %v\nwant %s", got, err, want)
 	}
 }
 
-func TestAnswersOfOtherVersionsAreUnderstood(t *testing.T) {
+func TestVersions_AllResponsesAreParsed(t *testing.T) {
 	dirs, err := filepath.Glob(versions + "*")
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no versions", err)
@@ -55,11 +55,11 @@ func TestAnswersOfOtherVersionsAreUnderstood(t *testing.T) {
 				return []byte(strings.ReplaceAll(versionFile(t, dir+"/"+name), "{", "{"+add))
 			}
 			got, ok := ParsePeer(answer("peer.json"))
-			delete(got.Tags, "of_a_newer_version") // tags may be called anything
+			delete(got.Tags, "of_a_newer_version") // tags may have any name
 			if diff := cmp.Diff(peer, got); !ok || diff != "" {
 				t.Errorf("%s/peer.json with %q: %t %s", dir, add, ok, diff)
 			}
-			agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(answer("pulse.json")) }))
+			agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(answer("heartbeat.json")) }))
 			c, err := New(Options{})
 			if err != nil {
 				t.Fatal(err)
@@ -67,7 +67,7 @@ func TestAnswersOfOtherVersionsAreUnderstood(t *testing.T) {
 			p := c.Heartbeats(HeartbeatOptions{Name: "b", Now: clock(), Timeout: 10 * time.Second})
 			_, err = p.Ask(t.Context(), agent.URL, 50)
 			if heard := p.last[agent.URL].query.Echo; err != nil || heard == 0 {
-				t.Errorf("%s/heartbeat.json with %q: heard at %v, %v", dir, add, heard, err)
+				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, heard, err)
 			}
 			p.Close()
 			c.Close()

@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// getPatroni is row R-034, asked by peers before they race for the leader key and by pghactl. It
-// looks at the server anew when the last look is older than a moment, because positions that are
-// a heartbeat old would make the wrong standby look ahead.
+// getPatroni implements row R-034. Peers call it before they compete for the leader key, and so does pghactl. It
+// observes the server again unless the last observation is very recent, because stale positions could make the wrong
+// standby appear to be ahead.
 func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
 	if incarnation, asks := strings.CutPrefix(r.URL.RawQuery, NamesakeQuery); asks {
 		if n, ok := s.node.(NamesakeObserver); ok {
-			host, _, _ := net.SplitHostPort(r.RemoteAddr) // it is always of that form
+			host, _, _ := net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
 			if !n.Namesake(host, incarnation) {
 				w.WriteHeader(http.StatusServiceUnavailable)
 				return
@@ -37,28 +37,27 @@ func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
 	s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(b)))
 }
 
-// freshEnough is the age up to which an observation needs no new look. It bounds the SQL that a
-// crowd of pollers can cause.
+// maxObservationAge is the age up to which an observation is reused. It limits the SQL that many pollers can cause.
 const freshEnough = 50 * time.Millisecond
 
-// getCluster is row R-035.
+// getCluster implements row R-035.
 func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
 	defer cancel()
 	view, err := s.node.Cluster(ctx)
 	if err != nil {
-		s.writePage(w, http.StatusServiceUnavailable, "cluster view: "+err.Error())
+		s.writePage(w, http.StatusServiceUnavailable, "could not load the cluster state: "+err.Error())
 		return
 	}
 	body, err := json.Marshal(DescribeCluster(view))
 	if err != nil {
-		s.writePage(w, http.StatusInternalServerError, "cluster view: "+err.Error())
+		s.writePage(w, http.StatusInternalServerError, "could not load the cluster state: "+err.Error())
 		return
 	}
 	s.write(w, http.StatusOK, typeJSON, spaced(body))
 }
 
-// getHistory is row R-036.
+// getHistory implements row R-036.
 func (s *Server) getHistory(w http.ResponseWriter) {
 	m := observe(s.node)
 	body := []byte(m.View.History)
@@ -68,12 +67,13 @@ func (s *Server) getHistory(w http.ResponseWriter) {
 	s.write(w, http.StatusOK, typeJSON, spaced(body))
 }
 
-// getStored serves one JSON object of the store as it is (rows ); old: also as it was.
+// getStored serves a JSON object from the store unchanged (rows ). If allowStale is true, it also serves
+// it from an expired view.
 func (s *Server) getStored(w http.ResponseWriter, what string, old bool, field func(ViewState) json.RawMessage) {
 	m := observe(s.node)
 	doc := field(m.View)
 	if !m.view && !old || !isObject(doc) {
-		s.writePage(w, http.StatusBadGateway, "there is no usable "+what+" in the consensus store")
+		s.writePage(w, http.StatusBadGateway, "there is no valid "+what+" in the consensus store")
 		return
 	}
 	s.write(w, http.StatusOK, typeJSON, spaced(doc))

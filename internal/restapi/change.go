@@ -45,8 +45,8 @@ func changes() map[string]change {
 	return map[string]change{
 		"PATCH config":      {requiredObject, Node.PatchConfig},
 		"PUT config":        {requiredObject, Node.PutConfig},
-		"POST switchover":   {requiredObject, move(false)},
-		"POST failover":     {requiredObject, move(true)},
+		"POST switchover":   {requiredObject, switchoverHandler(false)},
+		"POST failover":     {requiredObject, switchoverHandler(true)},
 		"DELETE switchover": plain(Node.CancelSwitchover),
 		"POST restart":      {optionalObject, restart},
 		"DELETE restart":    plain(Node.CancelRestart),
@@ -98,12 +98,12 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(operationTimeout + writeTimeout))
 	ctx, cancel := context.WithTimeout(s.base, operationTimeout)
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	reply := c.run(s.node, ctx, body)
 	user, _, _ := r.BasicAuth()
 	s.log.Info("REST API change request completed", zap.String("method", r.Method), zap.String("path", r.URL.Path),
 		zap.String("remote", r.RemoteAddr), zap.String("user", user), zap.Int("code", reply.Code),
-		zap.String("response", reply.Text), zap.Duration("duration", time.Since(began)))
+		zap.String("response", reply.Text), zap.Duration("duration", time.Since(start)))
 	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
 }
@@ -152,7 +152,7 @@ func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int
 }
 
 // switchoverHandler returns the handler for a switchover or a manual failover.
-func move(failover bool) func(Node, context.Context, json.RawMessage) Reply {
+func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessage) Reply {
 	return func(n Node, ctx context.Context, body json.RawMessage) Reply {
 		req, refusal := parseSwitchover(body, failover, time.Now())
 		if refusal != nil {

@@ -88,7 +88,7 @@ func TestChanges_Responses(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			node := newFakeNode(func(st *State) { st.Pause = row.paused })
 			s := newTestServer(t, node, nil)
-			w := ask(s, row.method, row.path, row.body)
+			w := doRequest(s, row.method, row.path, row.body)
 			if w.Code != row.code {
 				t.Errorf("got %d %q, want %d", w.Code, w.Body, row.code)
 			}
@@ -143,7 +143,7 @@ func TestChanges_DecodeRequests(t *testing.T) {
 		{"/failsafe", `{"name":"a","pgha":{"ttl_ms":3600000}}`, FailsafeRequest{Name: "a", TTL: time.Hour, ReceivedAt: at}},
 	} {
 		got = nil
-		ask(s, http.MethodPost, tt.path, tt.body)
+		doRequest(s, http.MethodPost, tt.path, tt.body)
 		if diff := cmp.Diff(tt.want, got); diff != "" {
 			t.Errorf("%s %s (-want +got):\n%s", tt.path, tt.body, diff)
 		}
@@ -152,11 +152,11 @@ func TestChanges_DecodeRequests(t *testing.T) {
 
 func TestFailsafe_Outcomes(t *testing.T) {
 	for _, tt := range []struct {
-		reply Reply
-		own   election.LSN
-		code  int
-		text  string
-		lsn   string
+		reply    Reply
+		position election.LSN
+		code     int
+		text     string
+		lsn      string
 	}{
 		{FailsafeAccepted(), 123, 200, "Accepted", "123"},
 		{FailsafeAccepted(), 0, 200, "Accepted", ""},
@@ -166,8 +166,8 @@ func TestFailsafe_Outcomes(t *testing.T) {
 		{Refused(503, "a quorum failover is in progress"), 0, 503, "a quorum failover is in progress", ""},
 	} {
 		node := newFakeNode(nil)
-		node.FailsafeFunc = func(context.Context, FailsafeRequest) (Reply, election.LSN) { return tt.reply, tt.own }
-		w := ask(newTestServer(t, node, nil), http.MethodPost, "/failsafe", `{"name":"a"}`)
+		node.FailsafeFunc = func(context.Context, FailsafeRequest) (Reply, election.LSN) { return tt.reply, tt.position }
+		w := doRequest(newTestServer(t, node, nil), http.MethodPost, "/failsafe", `{"name":"a"}`)
 		if w.Code != tt.code || !strings.Contains(w.Body.String(), tt.text) || w.Header().Get("lsn") != tt.lsn {
 			t.Errorf("%+v: got %d %q lsn %q, want %d %q lsn %q", tt.reply, w.Code, w.Body, w.Header().Get("lsn"), tt.code, tt.text, tt.lsn)
 		}
@@ -207,18 +207,18 @@ func TestChanges_ConcurrencyIsLimited(t *testing.T) {
 	for range maxOperations {
 		s.operations <- struct{}{}
 	}
-	w := ask(s, http.MethodPost, "/restart", "")
+	w := doRequest(s, http.MethodPost, "/restart", "")
 	if w.Code != http.StatusServiceUnavailable || !strings.HasSuffix(w.Body.String(), " already in progress") {
 		t.Errorf("got %d %q, want 503 and already in progress", w.Code, w.Body)
 	}
-	if w := ask(s, http.MethodPost, "/failsafe", `{"name":"a"}`); w.Code != http.StatusOK {
+	if w := doRequest(s, http.MethodPost, "/failsafe", `{"name":"a"}`); w.Code != http.StatusOK {
 		t.Errorf("failsafe while operations are at the limit: got %d, want 200", w.Code)
 	}
 }
 
 func TestChanges_RejectLargeBody(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.MaxBody = 100 })
-	w := ask(s, http.MethodPatch, "/config", `{"a":"`+strings.Repeat("x", 100)+`"}`)
+	w := doRequest(s, http.MethodPatch, "/config", `{"a":"`+strings.Repeat("x", 100)+`"}`)
 	if w.Code != http.StatusRequestEntityTooLarge {
 		t.Errorf("got %d, want 413", w.Code)
 	}
@@ -232,10 +232,10 @@ func TestServe_RecoversFromPanic(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Stop(context.Background()) //nolint:errcheck // nothing was served
-	if w := ask(s, http.MethodPost, "/restart", ""); w.Code != http.StatusInternalServerError {
+	if w := doRequest(s, http.MethodPost, "/restart", ""); w.Code != http.StatusInternalServerError {
 		t.Errorf("got %d, want 500", w.Code)
 	}
-	if w := ask(s, http.MethodPost, "/reload", ""); w.Code != http.StatusAccepted {
+	if w := doRequest(s, http.MethodPost, "/reload", ""); w.Code != http.StatusAccepted {
 		t.Errorf("the next request: got %d, want 202", w.Code)
 	}
 }
@@ -265,7 +265,7 @@ func TestCaughtUp(t *testing.T) {
 		{"lsn=1&wait=x", 400, ""},
 		{"lsn=1&wait=-5", 400, ""},
 	} {
-		w := ask(s, http.MethodGet, "/pgha/caught-up?"+tt.query, "")
+		w := doRequest(s, http.MethodGet, "/pgha/caught-up?"+tt.query, "")
 		if w.Code != tt.code || tt.want != "" && w.Body.String() != tt.want {
 			t.Errorf("%s: got %d %s, want %d %s", tt.query, w.Code, w.Body, tt.code, tt.want)
 		}
@@ -276,14 +276,14 @@ func TestWhy_LimitsDecisions(t *testing.T) {
 	s := newTestServer(t, newFakeNode(busyState), nil)
 	for query, want := range map[string]int{"": 2, "?last=1": 1, "?last=9": 2} {
 		var doc WhyDocument
-		if err := json.Unmarshal(ask(s, http.MethodGet, "/pgha/why"+query, "").Body.Bytes(), &doc); err != nil {
+		if err := json.Unmarshal(doRequest(s, http.MethodGet, "/pgha/why"+query, "").Body.Bytes(), &doc); err != nil {
 			t.Fatal(err)
 		}
 		if len(doc.Decisions) != want || doc.Decisions[want-1].Rule != "member.clone" {
 			t.Errorf("%s: got %+v, want %d decisions, the newest last", query, doc.Decisions, want)
 		}
 	}
-	if w := ask(s, http.MethodGet, "/pgha/why?last=0", ""); w.Code != http.StatusBadRequest {
+	if w := doRequest(s, http.MethodGet, "/pgha/why?last=0", ""); w.Code != http.StatusBadRequest {
 		t.Errorf("last=0: got %d, want 400", w.Code)
 	}
 }

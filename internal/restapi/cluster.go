@@ -154,9 +154,9 @@ func InSync(s election.SyncState, name string) bool {
 }
 
 // lag returns a WAL position and its distance behind the leader's last known position, which is never negative.
-func lag(leader, own election.LSN) (position string, behind any) {
-	if own == 0 {
+func lag(leader, local election.LSN) (position string, behind any) {
+	if local == 0 {
 		return unknown, unknown
 	}
-	return own.String(), election.Behind(leader, own)
+	return local.String(), election.Behind(leader, local)
 }

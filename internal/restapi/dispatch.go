@@ -158,7 +158,8 @@ func (s *Server) recovered(w http.ResponseWriter, r *http.Request) {
 	if p == nil {
 		return
 	}
-	s.log.Error("REST API handler panicked; this is a bug in pgha", zap.String("method", r.Method), zap.String("path", r.URL.Path),
+	s.log.Error("REST API handler panicked; this is a bug in pgha", zap.String("method", r.Method),
+		zap.String("path", r.URL.Path),
 		zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
 	s.writePage(w, http.StatusInternalServerError, "internal error")
 }

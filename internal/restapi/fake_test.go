@@ -36,8 +36,8 @@ type fakeNode struct {
 	ReinitializeFunc func(context.Context, ReinitializeRequest) Reply
 	FailsafeFunc     func(context.Context, FailsafeRequest) (Reply, election.LSN)
 	CaughtUpFunc     func(context.Context, election.LSN) (election.LSN, bool)
-	HeartbeatFunc    func(from string, revision int64, heard election.Instant)
-	namesakes        []string
+	HeartbeatFunc    func(from string, revision int64, sentAt election.Instant)
+	duplicateProbes  []string
 }
 
 var (
@@ -73,14 +73,14 @@ func (n *fakeNode) State() *State                 { return n.state.Load() }
 func (n *fakeNode) Now() election.Instant         { return election.Instant(n.now.Load()) }
 func (n *fakeNode) LeaderUntil() election.Instant { return election.Instant(n.until.Load()) }
 
-func (n *fakeNode) Heartbeat(from string, revision int64, heard election.Instant) {
+func (n *fakeNode) Heartbeat(from string, revision int64, sentAt election.Instant) {
 	if n.HeartbeatFunc != nil {
-		n.HeartbeatFunc(from, revision, heard)
+		n.HeartbeatFunc(from, revision, sentAt)
 	}
 }
 
 func (n *fakeNode) Namesake(from, incarnation string) bool {
-	n.namesakes = append(n.namesakes, from+" "+incarnation)
+	n.duplicateProbes = append(n.duplicateProbes, from+" "+incarnation)
 	return incarnation != "successor"
 }
 
@@ -246,7 +246,7 @@ func newTestServer(t testing.TB, node Node, change func(*Options)) *Server {
 }
 
 // doRequest sends a request directly to the handler.
-func ask(s *Server, method, target, body string, change ...func(*http.Request)) *httptest.ResponseRecorder {
+func doRequest(s *Server, method, target, body string, change ...func(*http.Request)) *httptest.ResponseRecorder {
 	var r *http.Request
 	if body == "" {
 		r = httptest.NewRequest(method, target, nil)

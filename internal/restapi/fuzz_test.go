@@ -21,7 +21,7 @@ func FuzzChangeBodies(f *testing.F) {
 	f.Fuzz(func(t *testing.T, which uint8, body string) {
 		r := routes[int(which)%len(routes)]
 		before := node.calls.Load()
-		w := ask(s, r.method, r.path, body)
+		w := doRequest(s, r.method, r.path, body)
 		if w.Code < 200 || w.Code == http.StatusInternalServerError || w.Code > 599 {
 			t.Errorf("%s %s %q: got %d %q", r.method, r.path, body, w.Code, w.Body)
 		}

@@ -39,7 +39,7 @@ func golden(t *testing.T, name string, got []byte) {
 }
 
 // formatResponse formats a response's status, contract headers and body.
-func exchange(t *testing.T, w *httptest.ResponseRecorder) []byte {
+func formatResponse(t *testing.T, w *httptest.ResponseRecorder) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	b.WriteString(http.StatusText(w.Code) + "\n")
@@ -184,7 +184,7 @@ func TestResponses_Golden(t *testing.T) {
 		t.Run(tt.file, func(t *testing.T) {
 			tt.node.ClusterFunc = func(context.Context) (ClusterView, error) { return testCluster(), nil }
 			s := newTestServer(t, tt.node, nil)
-			golden(t, tt.file, exchange(t, ask(s, tt.method, tt.path, tt.body)))
+			golden(t, tt.file, formatResponse(t, doRequest(s, tt.method, tt.path, tt.body)))
 		})
 	}
 }
@@ -195,7 +195,7 @@ func TestMetrics_IncludeAgentRegistry(t *testing.T) {
 	registry.MustRegister(decisions)
 	s := newTestServer(t, newFakeNode(nil), nil)
 	s.metrics = metricsHandler(s.node, registry)
-	body := ask(s, http.MethodGet, "/metrics", "").Body.String()
+	body := doRequest(s, http.MethodGet, "/metrics", "").Body.String()
 	for _, want := range []string{"pgha_decisions_total 0", `patroni_replica{name="b",scope="demo"} 1`} {
 		if !bytes.Contains([]byte(body), []byte(want)) {
 			t.Errorf("metrics lack %q", want)
@@ -205,7 +205,7 @@ func TestMetrics_IncludeAgentRegistry(t *testing.T) {
 
 func TestCluster_StoreUnavailable(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
-	if w := ask(s, http.MethodGet, "/cluster", ""); w.Code != http.StatusServiceUnavailable {
+	if w := doRequest(s, http.MethodGet, "/cluster", ""); w.Code != http.StatusServiceUnavailable {
 		t.Errorf("got %d, want 503", w.Code)
 	}
 }
@@ -284,7 +284,7 @@ func TestPatroni_ObservesOnlyWhenStale(t *testing.T) {
 				Replayed int64 `json:"replayed_location"`
 			} `json:"xlog"`
 		}
-		if err := json.Unmarshal(ask(s, http.MethodGet, "/patroni", "").Body.Bytes(), &body); err != nil {
+		if err := json.Unmarshal(doRequest(s, http.MethodGet, "/patroni", "").Body.Bytes(), &body); err != nil {
 			t.Fatal(err)
 		}
 		return body.Xlog.Replayed

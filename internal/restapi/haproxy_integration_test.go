@@ -60,8 +60,8 @@ func TestHAProxy_FollowsHealthChecks(t *testing.T) {
 		t.Helper()
 		eventually(t, "all checks "+want, func() (string, bool) {
 			got := haproxyStates(stats)
-			said, _ := os.ReadFile(out.Name())
-			return fmt.Sprintf("%v\n%s", got, said), got["options"] == want && got["head"] == want && got["get"] == want && got["joined"] == want && got["getjoin"] == want && got["nohost"] == want
+			output, _ := os.ReadFile(out.Name())
+			return fmt.Sprintf("%v\n%s", got, output), got["options"] == want && got["head"] == want && got["get"] == want && got["joined"] == want && got["getjoin"] == want && got["nohost"] == want
 		})
 	}
 	expect("UP")
@@ -84,9 +84,9 @@ func haproxyStates(socket string) map[string]string {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(time.Second))
 	fmt.Fprintln(conn, "show stat")
-	var answer bytes.Buffer
-	_, _ = answer.ReadFrom(conn)
-	for line := range strings.Lines(answer.String()) {
+	var response bytes.Buffer
+	_, _ = response.ReadFrom(conn)
+	for line := range strings.Lines(response.String()) {
 		f := strings.Split(line, ",")
 		if len(f) > 17 && f[1] == "a" {
 			states[f[0]], _, _ = strings.Cut(f[17], " ")

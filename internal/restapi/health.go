@@ -12,7 +12,7 @@ import (
 )
 
 // snapshot holds everything that one response depends on. It is read once per request.
-type moment struct {
+type snapshot struct {
 	*State
 	now    election.Instant
 	until  election.Instant // until when this node may report itself as the leader
@@ -20,49 +20,51 @@ type moment struct {
 	view   bool             // the last loaded cluster view is still valid
 }
 
-func observe(node Observer) moment { return observeAs(node, node.State()) }
+func observe(node Observer) snapshot { return observeAs(node, node.State()) }
 
 // check evaluates a health check. If a failing check is about to pass, it waits briefly, because the load balancer
 // would not retry until its next interval.
-func (s *Server) check(r *http.Request) (m moment, ok bool) {
+func (s *Server) check(r *http.Request) (m snapshot, ok bool) {
 	q := parseQuery(r)
-	for begun := time.Now(); ; {
+	for start := time.Now(); ; {
 		m = observe(s.node)
 		// The port may have stayed open across an agent restart while the server kept running (see
 		// Options.StartupWait).
-		unsure := !m.leader && (m.Server.State == "" || m.View.Leader == "" || m.View.Leader == m.Name) && time.Now().Before(s.patient)
-		if ok = m.healthy(r.URL.Path, q); ok || !unsure && (!m.begins() || time.Since(begun) > beginPatience) {
+		roleUnknown := !m.leader && (m.Server.State == "" || m.View.Leader == "" || m.View.Leader == m.Name) &&
+			time.Now().Before(s.startupDeadline)
+		if ok = m.healthy(r.URL.Path, q); ok || !roleUnknown &&
+			(!m.becomingLeader() || time.Since(start) > becomingLeaderWait) {
 			return m, ok
 		}
 		select {
 		case <-r.Context().Done():
 			return m, ok
-		case <-time.After(knownPoll):
+		case <-time.After(checkPollInterval):
 		}
 	}
 }
 
 // becomingLeaderWait is how long a health check waits for a leader's server that is starting or being promoted.
-const beginPatience = time.Second
+const becomingLeaderWait = time.Second
 
 // checkPollInterval is how often a waiting health check is reevaluated.
-const knownPoll = 5 * time.Millisecond
+const checkPollInterval = 5 * time.Millisecond
 
 // observeAs is like observe but uses the given State.
-func observeAs(node Observer, st *State) moment {
+func observeAs(node Observer, st *State) snapshot {
 	// Read LeaderUntil before Now, so that a deadline that passes between the two reads counts as passed.
 	until := node.LeaderUntil()
 	now := node.Now()
-	return moment{State: st, now: now, until: until, leader: now < until, view: now < st.ViewUntil}
+	return snapshot{State: st, now: now, until: until, leader: now < until, view: now < st.ViewUntil}
 }
 
 // leaderFor returns how much longer this node may report itself as the leader.
-func (m moment) leaderFor() time.Duration { return max(0, m.until-m.now) }
+func (m snapshot) leaderFor() time.Duration { return max(0, m.until-m.now) }
 
 // serverState returns the state to report (row R-041). It is unknown if a running server does not respond or has not
 // been observed for twice the ttl. In the latter case the main loop is hung, and a stale observation must not keep a
 // standby in a load balancer.
-func (m moment) serverState() election.MemberState {
+func (m snapshot) serverState() election.MemberState {
 	s := m.Server
 	if s.State == "" || s.State == election.StateRunning && !s.Answering {
 		return election.StateUnknown
@@ -73,24 +75,24 @@ func (m moment) serverState() election.MemberState {
 	return s.State
 }
 
-func (m moment) running() bool { return m.serverState() == election.StateRunning }
+func (m snapshot) running() bool { return m.serverState() == election.StateRunning }
 
-func (m moment) clusterUnlocked() bool { return !m.view || m.View.Leader == "" }
+func (m snapshot) clusterUnlocked() bool { return !m.view || m.View.Leader == "" }
 
-func (m moment) failsafeActive() bool { return m.now < m.FailsafeUntil }
+func (m snapshot) failsafeActive() bool { return m.now < m.FailsafeUntil }
 
 // roleDecides implements row R-016. In pause mode a primary is not demoted when the consensus store is lost, so the
 // server's role is the only information available. This is the only case in which /primary may return 200 after the
 // lease deadline, and it requires both pause mode and an expired view.
-func (m moment) roleDecides() bool { return m.Pause && !m.view }
+func (m snapshot) roleDecides() bool { return m.Pause && !m.view }
 
 // becomingLeader reports whether this member holds the leader key and its server is about to accept connections.
-func (m moment) begins() bool {
+func (m snapshot) becomingLeader() bool {
 	return m.LeaderRevision != 0 && (m.Server.State == election.StateStarting ||
 		m.Job != nil && m.Job.Kind == string(election.JobPromote) && !m.Server.IsPrimary())
 }
 
-func (m moment) primary() bool {
+func (m snapshot) primary() bool {
 	if m.Server.Writable == election.No || m.Server.State == election.StateStarting {
 		return false
 	}
@@ -101,14 +103,14 @@ func (m moment) primary() bool {
 	return m.leader && (!m.View.StandbyCluster || m.Server.IsPrimary())
 }
 
-func (m moment) standbyLeader() bool {
+func (m snapshot) standbyLeader() bool {
 	if m.roleDecides() {
 		return m.Server.Role == RoleStandbyLeader
 	}
 	return m.leader && m.View.StandbyCluster && (m.Server.Role == RoleReplica || m.Server.Role == RoleStandbyLeader)
 }
 
-func (m moment) anyLeader() bool {
+func (m snapshot) anyLeader() bool {
 	if m.roleDecides() {
 		return m.Server.IsPrimary() || m.Server.Role == RoleStandbyLeader
 	}
@@ -116,7 +118,7 @@ func (m moment) anyLeader() bool {
 }
 
 // leaderPosition returns the leader's highest WAL position known to this node.
-func (m moment) leaderPosition() election.LSN {
+func (m snapshot) leaderPosition() election.LSN {
 	p := m.Server.LatestEnd
 	if m.view {
 		p = max(p, m.View.LeaderOptime)
@@ -124,7 +126,7 @@ func (m moment) leaderPosition() election.LSN {
 	return p
 }
 
-func (m moment) replica(q query) bool {
+func (m snapshot) replica(q query) bool {
 	if !m.running() || m.Server.Role != RoleReplica || m.NoLoadBalance {
 		return false
 	}
@@ -139,17 +141,17 @@ func (m moment) replica(q query) bool {
 }
 
 // behind reports whether local is more than limit bytes behind leader.
-func behind(leader, own election.LSN, limit int64) bool {
+func behind(leader, local election.LSN, limit int64) bool {
 	if limit < 0 {
 		// A negative limit would require a standby to be ahead of the leader.
 		return true
 	}
-	return election.Behind(leader, own) > uint64(limit)
+	return election.Behind(leader, local) > uint64(limit)
 }
 
 // healthy evaluates one health check. Row R-004 defines the order of the names and that they match anywhere in the
 // path, because deployed load balancers use paths such as /replica/ and /master?x.
-func (m moment) healthy(path string, q query) bool {
+func (m snapshot) healthy(path string, q query) bool {
 	has := func(s string) bool { return strings.Contains(path, s) }
 	switch {
 	case path == "/" || path == "":
@@ -165,7 +167,7 @@ func (m moment) healthy(path string, q query) bool {
 }
 
 // healthyTagged evaluates the checks to which tag_ parameters apply (row R-031).
-func (m moment) healthyTagged(path string, q query) bool {
+func (m snapshot) healthyTagged(path string, q query) bool {
 	has := func(s string) bool { return strings.Contains(path, s) }
 	writer := func() bool { return m.primary() || m.standbyLeader() }
 	switch {
@@ -193,7 +195,7 @@ func (m moment) healthyTagged(path string, q query) bool {
 	return false
 }
 
-func (m moment) tagsMatch(q query) bool {
+func (m snapshot) tagsMatch(q query) bool {
 	for name, values := range q {
 		tag, ok := strings.CutPrefix(name, "tag_")
 		if !ok {
@@ -209,7 +211,7 @@ func (m moment) tagsMatch(q query) bool {
 
 // live implements /liveness (row R-026). A member that is not the primary gets twice the time, because no other member
 // depends on it.
-func (m moment) live() bool {
+func (m snapshot) live() bool {
 	if m.Pause {
 		return true
 	}
@@ -221,7 +223,7 @@ func (m moment) live() bool {
 }
 
 // ready implements /readiness (rows ).
-func (m moment) ready(q query) bool {
+func (m snapshot) ready(q query) bool {
 	if m.leader {
 		return true
 	}
@@ -231,15 +233,15 @@ func (m moment) ready(q query) bool {
 	if !m.view && m.Server.LatestEnd == 0 {
 		return m.failsafeActive()
 	}
-	own := m.Server.Replayed
+	local := m.Server.Replayed
 	if mode, _ := q.get("mode"); mode == "write" {
-		own = m.Server.received()
+		local = m.Server.received()
 	}
 	limit, ok := q.bytes("lag")
 	if !ok {
 		limit = m.View.MaximumLag
 	}
-	return !behind(m.leaderPosition(), own, limit)
+	return !behind(m.leaderPosition(), local, limit)
 }
 
 // received returns the received position of row R-045, or the replayed position if the standby has never streamed.

@@ -20,8 +20,8 @@ type healthRow struct {
 	rows   string // rows of docs/patroni.md
 	leader bool
 	state  func(*State)
-	green  []string
-	red    []string // in addition to checks()
+	pass   []string
+	fail   []string // in addition to checks()
 }
 
 // checks returns the paths that are requested in every situation.
@@ -61,60 +61,60 @@ func healthRows() []healthRow {
 	return []healthRow{
 		{
 			name: "leader with a running primary", rows: "R-013 R-014 R-018 R-022 R-023 R-025", leader: true, state: primaryState,
-			green: join(primary, readOnly, []string{"/leader", "/health", "/primary/x", "/x-master-y", "/?lag=1", "/primary?tag_az=no", "/leader?tag_az=no", "/health?tag_az=eu-1"}),
-			red:   []string{"/health?tag_az=no", "/read-only?tag_az=no", "/replica?x"},
+			pass: join(primary, readOnly, []string{"/leader", "/health", "/primary/x", "/x-master-y", "/?lag=1", "/primary?tag_az=no", "/leader?tag_az=no", "/health?tag_az=eu-1"}),
+			fail: []string{"/health?tag_az=no", "/read-only?tag_az=no", "/replica?x"},
 		},
 		{
 			name: "leader whose server is still in recovery", rows: "R-013 R-014", leader: true,
-			green: []string{"/leader", "/replica", "/read-only", "/health", "/async", "/asynchronous"},
+			pass: []string{"/leader", "/replica", "/read-only", "/health", "/async", "/asynchronous"},
 		},
 		{
 			name: "leader whose server has not been observed yet", rows: "R-013", leader: true,
 			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Answering = election.Unknown, false }),
-			green: join(primary, readOnly, []string{"/leader"}),
+			pass:  join(primary, readOnly, []string{"/leader"}),
 		},
 		{
 			name: "leader without a view", rows: "R-013 R-024", leader: true, state: with(primaryState, noView),
-			green: join(primary, []string{"/leader", "/read-only", "/health"}),
+			pass: join(primary, []string{"/leader", "/read-only", "/health"}),
 		},
 		{
 			name: "primary whose lease deadline has passed", rows: "R-013 R-014", state: primaryState,
-			green: []string{"/health"},
+			pass: []string{"/health"},
 		},
 		{
 			name: "primary in pause without a view", rows: "R-016", state: with(primaryState, pause, noView),
-			green: join(primary, []string{"/leader", "/read-only", "/health"}),
+			pass: join(primary, []string{"/leader", "/read-only", "/health"}),
 		},
 		{
 			name: "primary in pause with a view and without the key", rows: "R-016", state: with(primaryState, pause),
-			green: []string{"/health"},
+			pass: []string{"/health"},
 		},
 		{
 			name: "standby leader in pause without a view", rows: "R-016",
 			state: with(pause, noView, standbyCluster, role(RoleStandbyLeader)),
-			green: []string{"/standby-leader", "/standby_leader", "/leader", "/read-only", "/health"},
+			pass:  []string{"/standby-leader", "/standby_leader", "/leader", "/read-only", "/health"},
 		},
 		{
 			name: "standby leader", rows: "R-014 R-015 R-018 R-022 R-023", leader: true, state: with(standbyCluster, role(RoleStandbyLeader)),
-			green: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health", "/x-standby-leader"}),
+			pass: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health", "/x-standby-leader"}),
 		},
 		{
 			name: "holder of a standby cluster's key whose role is still replica", rows: "R-015 R-017", leader: true, state: standbyCluster,
-			green: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health"}),
+			pass: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health"}),
 		},
 		{
 			name: "primary in a cluster configured as standby", rows: "R-013 R-015", leader: true, state: with(primaryState, standbyCluster),
-			green: join(primary, readOnly, []string{"/leader", "/health"}),
+			pass: join(primary, readOnly, []string{"/leader", "/health"}),
 		},
 		{
 			name: "asynchronous replica", rows: "R-017 R-018 R-021 R-029 R-030 R-031 R-032",
-			green: join(replica, async, []string{
+			pass: join(replica, async, []string{
 				"/replica?lag=0", "/replica?lag=10MB", "/replica?lag=nonsense", "/replica?replication_state=streaming",
 				"/replica?tag_az=eu-1", "/replica?tag_weight=10&tag_ssd=true", "/replica?tag_az=eu-1&tag_az=no",
 				"/replica?replication_state=", "/replica?tag_none=&lag=&lag=0",
 				"/read-only?lag=1", "/async?lag=1MB", "/a/replica/b",
 			}),
-			red: []string{
+			fail: []string{
 				"/replica?replication_state=in%20archive%20recovery", "/replica?tag_az=us", "/replica?tag_none=x",
 				"/replica?tag_ssd=True", "/replica?tag_az=no&tag_az=eu-1", "/async?tag_az=us",
 				"/read-only-async", "/sync/x", "/async/",
@@ -123,42 +123,42 @@ func healthRows() []healthRow {
 		{
 			name: "replica with numeric tags", rows: "R-031",
 			state: func(st *State) { st.Tags = map[string]any{"release": 1.0, "size": 2e6, "share": 0.25} },
-			green: join(replica, async, []string{"/replica?tag_release=1.0", "/replica?tag_size=2000000.0&tag_share=0.25"}),
-			red:   []string{"/replica?tag_release=1"},
+			pass:  join(replica, async, []string{"/replica?tag_release=1.0", "/replica?tag_size=2000000.0&tag_share=0.25"}),
+			fail:  []string{"/replica?tag_release=1"},
 		},
 		{
 			name: "replica behind", rows: "R-029",
 			state: func(st *State) { st.Server.Replayed -= 5 << 20 },
-			green: join(replica, async, []string{"/replica?lag=5MB", "/replica?lag=5120kB", "/replica?lag=1GB", "/replica?lag=5242880"}),
-			red:   []string{"/replica?lag=0", "/replica?lag=4MB", "/read-only?lag=5242879", "/async?lag=1B", "/replica?lag=-1"},
+			pass:  join(replica, async, []string{"/replica?lag=5MB", "/replica?lag=5120kB", "/replica?lag=1GB", "/replica?lag=5242880"}),
+			fail:  []string{"/replica?lag=0", "/replica?lag=4MB", "/read-only?lag=5242879", "/async?lag=1B", "/replica?lag=-1"},
 		},
 		{
 			name: "replica behind the WAL receiver's latest position", rows: "R-029",
 			state: with(noView, func(st *State) { st.Server.LatestEnd += 2 << 20 }),
-			green: join(replica, []string{"/replica?lag=2MB"}),
-			red:   []string{"/replica?lag=1MB"},
+			pass:  join(replica, []string{"/replica?lag=2MB"}),
+			fail:  []string{"/replica?lag=1MB"},
 		},
 		{
 			name: "replica without a view whose known optime is old", rows: "R-029",
 			state: with(noView, func(st *State) { st.View.LeaderOptime += 2 << 20 }),
-			green: join(replica, []string{"/replica?lag=1MB"}),
+			pass:  join(replica, []string{"/replica?lag=1MB"}),
 		},
 		{
 			name: "synchronous replica", rows: "R-019 R-021 R-022", state: func(st *State) { st.View.SyncStandby = true },
-			green: join(replica, []string{"/sync", "/synchronous", "/read-only-sync", "/read-only-synchronous", "/sync?lag=1MB"}),
-			red:   []string{"/sync?tag_az=us"},
+			pass: join(replica, []string{"/sync", "/synchronous", "/read-only-sync", "/read-only-synchronous", "/sync?lag=1MB"}),
+			fail: []string{"/sync?tag_az=us"},
 		},
 		{
 			name: "quorum replica", rows: "R-020 R-021 R-023", state: func(st *State) { st.View.QuorumStandby = true },
-			green: join(replica, []string{"/quorum", "/read-only-quorum"}),
+			pass: join(replica, []string{"/quorum", "/read-only-quorum"}),
 		},
 		{
 			name: "synchronous replica without a view", rows: "R-024", state: with(noView, func(st *State) { st.View.SyncStandby = true }),
-			green: replica,
+			pass: replica,
 		},
 		{
 			name: "replica with noloadbalance", rows: "R-017", state: func(st *State) { st.NoLoadBalance = true; st.View.SyncStandby = true },
-			green: []string{"/health"},
+			pass: []string{"/health"},
 		},
 		{
 			name: "replica that is starting", rows: "R-017 R-025", state: func(st *State) { st.Server.State = election.StateStarting },
@@ -167,7 +167,7 @@ func healthRows() []healthRow {
 		{
 			name: "leader whose primary is down", rows: "R-013 R-014", leader: true,
 			state: with(primaryState, down, func(st *State) { st.Server.Writable = election.No }),
-			green: []string{"/leader"},
+			pass:  []string{"/leader"},
 		},
 		{
 			name: "unresponsive replica", rows: "R-025 R-041", state: func(st *State) { st.Server.Answering = false },
@@ -188,14 +188,14 @@ func TestHealthChecks_Responses(t *testing.T) {
 			}
 			s := newTestServer(t, node, nil)
 			want := map[string]int{}
-			for _, path := range join(checks(), row.red) {
+			for _, path := range join(checks(), row.fail) {
 				want[path] = http.StatusServiceUnavailable
 			}
-			for _, path := range row.green {
+			for _, path := range row.pass {
 				want[path] = http.StatusOK
 			}
 			for path, code := range want {
-				w := ask(s, http.MethodGet, path, "")
+				w := doRequest(s, http.MethodGet, path, "")
 				if w.Code != code {
 					t.Errorf("GET %s: got %d, want %d (%s)", path, w.Code, code, row.rows)
 				}
@@ -204,7 +204,7 @@ func TestHealthChecks_Responses(t *testing.T) {
 					t.Errorf("GET %s: body %q is not a member status", path, w.Body)
 				}
 				for _, method := range []string{http.MethodHead, http.MethodOptions} {
-					w := ask(s, method, path, "")
+					w := doRequest(s, method, path, "")
 					if w.Code != code || w.Body.Len() != 0 {
 						t.Errorf("%s %s: got %d with %d bytes, want %d and none", method, path, w.Code, w.Body.Len(), code)
 					}
@@ -221,7 +221,7 @@ func TestHeadAndOptions_AreAlwaysHealthChecks(t *testing.T) {
 	s := newTestServer(t, newFakeNode(primaryState).lead(time.Second), nil)
 	for _, path := range []string{"/patroni", "/cluster", "/config", "/metrics", "/liveness", "/history", "/failsafe", "/pgha/why"} {
 		for _, method := range []string{http.MethodHead, http.MethodOptions} {
-			if w := ask(s, method, path, ""); w.Code != http.StatusServiceUnavailable || w.Body.Len() != 0 {
+			if w := doRequest(s, method, path, ""); w.Code != http.StatusServiceUnavailable || w.Body.Len() != 0 {
 				t.Errorf("%s %s: got %d with %d bytes, want 503 and none (row R-003)", method, path, w.Code, w.Body.Len())
 			}
 		}
@@ -244,7 +244,7 @@ func TestLiveness(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTestServer(t, newFakeNode(tt.state), nil)
-			if w := ask(s, http.MethodGet, "/liveness", ""); w.Code != tt.want || w.Body.Len() != 0 {
+			if w := doRequest(s, http.MethodGet, "/liveness", ""); w.Code != tt.want || w.Body.Len() != 0 {
 				t.Errorf("got %d with %d bytes, want %d and none", w.Code, w.Body.Len(), tt.want)
 			}
 		})
@@ -253,7 +253,7 @@ func TestLiveness(t *testing.T) {
 
 func TestReadiness(t *testing.T) {
 	behind := func(st *State) { st.Server.Replayed -= 3 << 20 }
-	blind := func(st *State) { st.ViewUntil = at; st.Server.LatestEnd = 0 }
+	noLeaderPosition := func(st *State) { st.ViewUntil = at; st.Server.LatestEnd = 0 }
 	for _, tt := range []struct {
 		name   string
 		leader bool
@@ -269,8 +269,8 @@ func TestReadiness(t *testing.T) {
 		{"standby beyond lag parameter", false, behind, "/readiness?lag=2MB", 503},
 		{"received counts with mode=write", false, behind, "/readiness?mode=write", 200},
 		{"replayed counts with mode=apply", false, behind, "/readiness?mode=apply", 503},
-		{"leader position unknown", false, blind, "/readiness", 503},
-		{"leader position unknown in failsafe mode", false, func(st *State) { blind(st); st.FailsafeUntil = at + 1 }, "/readiness", 200},
+		{"leader position unknown", false, noLeaderPosition, "/readiness", 503},
+		{"leader position unknown in failsafe mode", false, func(st *State) { noLeaderPosition(st); st.FailsafeUntil = at + 1 }, "/readiness", 200},
 		{"starting", false, func(st *State) { st.Server.State = election.StateStarting }, "/readiness", 503},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -278,7 +278,7 @@ func TestReadiness(t *testing.T) {
 			if tt.leader {
 				node.lead(time.Second)
 			}
-			if w := ask(newTestServer(t, node, nil), http.MethodGet, tt.path, ""); w.Code != tt.want || w.Body.Len() != 0 {
+			if w := doRequest(newTestServer(t, node, nil), http.MethodGet, tt.path, ""); w.Code != tt.want || w.Body.Len() != 0 {
 				t.Errorf("got %d with %d bytes, want %d and none (rows R-027, R-028)", w.Code, w.Body.Len(), tt.want)
 			}
 		})
@@ -291,12 +291,12 @@ func TestPrimary_FailsAfterDeadline(t *testing.T) {
 	s := newTestServer(t, node, nil)
 	for _, path := range []string{"/", "/primary", "/leader", "/read-write", "/read-only"} {
 		node.now.Store(int64(at + time.Second - 1))
-		if w := ask(s, http.MethodGet, path, ""); w.Code != http.StatusOK {
+		if w := doRequest(s, http.MethodGet, path, ""); w.Code != http.StatusOK {
 			t.Fatalf("%s a nanosecond before the deadline: got %d, want 200", path, w.Code)
 		}
 		for _, late := range []time.Duration{0, 1, time.Hour} {
 			node.now.Store(int64(at + time.Second + late))
-			if w := ask(s, http.MethodGet, path, ""); w.Code != http.StatusServiceUnavailable {
+			if w := doRequest(s, http.MethodGet, path, ""); w.Code != http.StatusServiceUnavailable {
 				t.Fatalf("%s %v past the deadline: got %d, want 503", path, late, w.Code)
 			}
 		}
@@ -321,7 +321,7 @@ func TestHealthChecks_NeverBlock(t *testing.T) {
 	go func() {
 		defer close(done)
 		for _, path := range []string{"/", "/primary", "/health", "/liveness", "/readiness"} {
-			if w := ask(s, http.MethodGet, path, ""); w.Code != http.StatusOK {
+			if w := doRequest(s, http.MethodGet, path, ""); w.Code != http.StatusOK {
 				done <- fmt.Sprintf("GET %s: got %d, want 200", path, w.Code)
 			}
 		}
@@ -344,13 +344,13 @@ func TestHealthChecks_NeverBlock(t *testing.T) {
 func TestHealthBody_FollowsState(t *testing.T) {
 	node := newFakeNode(nil)
 	s := newTestServer(t, node, nil)
-	first := ask(s, http.MethodGet, "/health", "").Body.Bytes()
-	if again := ask(s, http.MethodGet, "/health", "").Body.Bytes(); !bytes.Equal(first, again) {
+	first := doRequest(s, http.MethodGet, "/health", "").Body.Bytes()
+	if again := doRequest(s, http.MethodGet, "/health", "").Body.Bytes(); !bytes.Equal(first, again) {
 		t.Errorf("same state, different body:\n%s\n%s", first, again)
 	}
 	unlocked := func() any {
 		var body map[string]any
-		if err := json.Unmarshal(ask(s, http.MethodGet, "/health", "").Body.Bytes(), &body); err != nil {
+		if err := json.Unmarshal(doRequest(s, http.MethodGet, "/health", "").Body.Bytes(), &body); err != nil {
 			t.Fatal(err)
 		}
 		return body["cluster_unlocked"]
@@ -386,22 +386,22 @@ func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			node := newFakeNode(c.begin)
 			s := newTestServer(t, node, func(o *Options) { o.FirstAnswer = c.first })
-			answered := make(chan *httptest.ResponseRecorder, 1)
-			go func() { answered <- ask(s, http.MethodGet, c.path, "") }()
+			responses := make(chan *httptest.ResponseRecorder, 1)
+			go func() { responses <- doRequest(s, http.MethodGet, c.path, "") }()
 			select {
-			case a := <-answered:
+			case a := <-responses:
 				t.Fatalf("responded %d before the state was known", a.Code)
 			case <-time.After(20 * time.Millisecond):
 			}
 			node.lead(time.Second)
 			time.AfterFunc(20*time.Millisecond, func() { node.publish(primaryState) })
-			if a := <-answered; a.Code != http.StatusOK || strings.Contains(a.Body.String(), "starting") {
+			if a := <-responses; a.Code != http.StatusOK || strings.Contains(a.Body.String(), "starting") {
 				t.Errorf("got %d, %s", a.Code, a.Body)
 			}
 		})
 	}
 	waits := newFakeNode(func(st *State) { starting(st); st.LeaderRevision = 0 })
-	if code := ask(newTestServer(t, waits, nil), http.MethodGet, "/primary", "").Code; code != http.StatusServiceUnavailable {
+	if code := doRequest(newTestServer(t, waits, nil), http.MethodGet, "/primary", "").Code; code != http.StatusServiceUnavailable {
 		t.Errorf("starting server without the leader key: %d", code)
 	}
 }

@@ -19,7 +19,7 @@ import (
 // Limits of a heartbeat. A request outside them gets a response but is not recorded.
 const (
 	maxHeartbeatName = 255
-	maxHeartbeatTrip = time.Minute
+	maxHeartbeatRTT  = time.Minute
 )
 
 // HeartbeatPath is the heartbeat endpoint. Its parameters are those of HeartbeatQuery.
@@ -62,11 +62,11 @@ func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 
 // sentAt returns when the voter sent the last request that got a response. The endpoint is unauthenticated, so the
 // values are validated against the clock.
-func (q HeartbeatQuery) heard(now election.Instant) (election.Instant, bool) {
-	heard := q.Echo - q.Trip
+func (q HeartbeatQuery) sentAt(now election.Instant) (election.Instant, bool) {
+	sentAt := q.Echo - q.Trip
 	ok := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0 &&
-		q.Echo > 0 && q.Echo <= now && q.Trip >= 0 && q.Trip <= maxHeartbeatTrip && heard > 0
-	return heard, ok
+		q.Echo > 0 && q.Echo <= now && q.Trip >= 0 && q.Trip <= maxHeartbeatRTT && sentAt > 0
+	return sentAt, ok
 }
 
 // getHeartbeat responds to a voter. Like a health check, it does not block, call the agent's operations or require
@@ -76,8 +76,8 @@ func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 	now := s.node.Now()
 	if s.heartbeats != nil {
 		if q, ok := parseHeartbeatQuery(r.URL.RawQuery); ok {
-			if heard, ok := q.heard(now); ok {
-				s.heartbeats.Heartbeat(q.From, q.Revision, heard)
+			if sentAt, ok := q.sentAt(now); ok {
+				s.heartbeats.Heartbeat(q.From, q.Revision, sentAt)
 			}
 		}
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // heartbeatReport is one call of HeartbeatObserver.Heartbeat.
-type heardOf struct {
+type heartbeatReport struct {
 	From     string
 	Revision int64
 	Heard    election.Instant
@@ -22,36 +22,36 @@ type heardOf struct {
 
 func TestHeartbeat_ReportsToAgent(t *testing.T) {
 	const ms = time.Millisecond
-	question := func(q HeartbeatQuery) string { return HeartbeatPath + "?" + q.Encode() }
+	request := func(q HeartbeatQuery) string { return HeartbeatPath + "?" + q.Encode() }
 	for _, tt := range []struct {
 		name, target string
-		want         *heardOf
+		want         *heartbeatReport
 	}{
-		{"response 100 ms ago, round trip 3 ms", question(HeartbeatQuery{"b", 50, at - 100*ms, 3 * ms}), &heardOf{"b", 50, at - 103*ms}},
-		{"response just now", question(HeartbeatQuery{"b", 50, at, 0}), &heardOf{"b", 50, at}},
-		{"special characters in the name", question(HeartbeatQuery{"b&for=1 ü+", 50, at, ms}), &heardOf{"b&for=1 ü+", 50, at - ms}},
-		{"longest round trip", question(HeartbeatQuery{"b", 50, at, time.Minute}), &heardOf{"b", 50, at - time.Minute}},
-		{"no response yet", question(HeartbeatQuery{From: "b", Revision: 50}), nil},
-		{"no name", question(HeartbeatQuery{"", 50, at - ms, ms}), nil},
-		{"no revision", question(HeartbeatQuery{"b", 0, at - ms, ms}), nil},
-		{"timestamp in the future", question(HeartbeatQuery{"b", 50, at + 1, ms}), nil},
-		{"negative round trip", question(HeartbeatQuery{"b", 50, at - ms, -time.Hour}), nil},
-		{"round trip of an hour", question(HeartbeatQuery{"b", 50, at - ms, time.Hour}), nil},
+		{"response 100 ms ago, round trip 3 ms", request(HeartbeatQuery{"b", 50, at - 100*ms, 3 * ms}), &heartbeatReport{"b", 50, at - 103*ms}},
+		{"response just now", request(HeartbeatQuery{"b", 50, at, 0}), &heartbeatReport{"b", 50, at}},
+		{"special characters in the name", request(HeartbeatQuery{"b&for=1 ü+", 50, at, ms}), &heartbeatReport{"b&for=1 ü+", 50, at - ms}},
+		{"longest round trip", request(HeartbeatQuery{"b", 50, at, time.Minute}), &heartbeatReport{"b", 50, at - time.Minute}},
+		{"no response yet", request(HeartbeatQuery{From: "b", Revision: 50}), nil},
+		{"no name", request(HeartbeatQuery{"", 50, at - ms, ms}), nil},
+		{"no revision", request(HeartbeatQuery{"b", 0, at - ms, ms}), nil},
+		{"timestamp in the future", request(HeartbeatQuery{"b", 50, at + 1, ms}), nil},
+		{"negative round trip", request(HeartbeatQuery{"b", 50, at - ms, -time.Hour}), nil},
+		{"round trip of an hour", request(HeartbeatQuery{"b", 50, at - ms, time.Hour}), nil},
 		{"timestamp before boot", HeartbeatPath + "?from=b&for=50&echo=5&rtt=9", nil},
-		{"name too long", question(HeartbeatQuery{strings.Repeat("b", 256), 50, at - ms, ms}), nil},
+		{"name too long", request(HeartbeatQuery{strings.Repeat("b", 256), 50, at - ms, ms}), nil},
 		{"not a number", HeartbeatPath + "?from=b&for=50&echo=1e3&rtt=1", nil},
 		{"number too large", HeartbeatPath + "?from=b&for=50&echo=9&rtt=99999999999999999999", nil},
 		{"malformed name", HeartbeatPath + "?from=%zz&for=50&echo=900000000000&rtt=1", nil},
 		{"no parameters", HeartbeatPath, nil},
-		{"unknown parameters", question(HeartbeatQuery{"b", 50, at, 0}) + "&new=1&&=", &heardOf{"b", 50, at}},
+		{"unknown parameters", request(HeartbeatQuery{"b", 50, at, 0}) + "&new=1&&=", &heartbeatReport{"b", 50, at}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			node := newFakeNode(syncLeader).lead(time.Second)
-			var got *heardOf
-			node.HeartbeatFunc = func(from string, revision int64, heard election.Instant) {
-				got = &heardOf{from, revision, heard}
+			var got *heartbeatReport
+			node.HeartbeatFunc = func(from string, revision int64, sentAt election.Instant) {
+				got = &heartbeatReport{from, revision, sentAt}
 			}
-			w := ask(newTestServer(t, node, nil), http.MethodGet, tt.target, "")
+			w := doRequest(newTestServer(t, node, nil), http.MethodGet, tt.target, "")
 			if diff := cmp.Diff(tt.want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
@@ -68,7 +68,7 @@ func TestHeartbeat_ReportsToAgent(t *testing.T) {
 func TestHeartbeat_WithoutObserver(t *testing.T) {
 	node := newFakeNode(syncLeader)
 	s := newTestServer(t, struct{ Node }{node}, nil)
-	w := ask(s, http.MethodGet, HeartbeatPath+"?"+HeartbeatQuery{"b", 50, at, 0}.Encode(), "")
+	w := doRequest(s, http.MethodGet, HeartbeatPath+"?"+HeartbeatQuery{"b", 50, at, 0}.Encode(), "")
 	if w.Code != http.StatusOK || !strings.Contains(w.Body.String(), `"revision":50`) {
 		t.Errorf("got %d %q", w.Code, w.Body)
 	}
@@ -86,7 +86,7 @@ func TestHeartbeat_LeaderFlagExpires(t *testing.T) {
 			At     election.Instant
 			Leader bool
 		}
-		w := ask(s, http.MethodGet, HeartbeatPath, "")
+		w := doRequest(s, http.MethodGet, HeartbeatPath, "")
 		if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil || body.Leader != tt.want || body.At != at+time.Second+tt.late {
 			t.Errorf("%d ns after the deadline: got %q, %v", tt.late, w.Body, err)
 		}

@@ -53,29 +53,31 @@ func (l *countingListener) Accept() (net.Conn, error) {
 type countedConn struct {
 	net.Conn
 	release func()
-	begun   bool
+	started bool
 }
 
 // Read repairs HAProxy checks that Patroni accepts but net/http rejects. A check arrives in a single read.
 func (c *countedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if !c.begun {
-		mendCheck(p[:n])
+	if !c.started {
+		repairCheck(p[:n])
 	}
-	c.begun = c.begun || n > 0
+	c.started = c.started || n > 0
 	return n, err
 }
 
-func mendCheck(request []byte) {
+func repairCheck(request []byte) {
 	// Many configurations have "option httpchk OPTIONS/master" or "GET/master", without the space. HAProxy sends that
 	// as "OPTIONS GET/master", and Patroni finds the role in it.
 	const method = "OPTIONS "
-	if at := len(method); len(request) > at && bytes.HasPrefix(request, []byte(method)) && request[at] >= 'A' && request[at] <= 'Z' {
+	if at := len(method); len(request) > at && bytes.HasPrefix(request, []byte(method)) && request[at] >= 'A' &&
+		request[at] <= 'Z' {
 		request[at] = '/'
 	}
 	// Treat an HTTP/1.1 request without a Host header as HTTP/1.0.
 	head, _, whole := bytes.Cut(request, []byte("\r\n\r\n"))
-	if at := bytes.Index(head, []byte(" HTTP/1.1")); whole && at > 0 && !bytes.Contains(bytes.ToLower(head), []byte("\r\nhost:")) {
+	if at := bytes.Index(head, []byte(" HTTP/1.1")); whole && at > 0 &&
+		!bytes.Contains(bytes.ToLower(head), []byte("\r\nhost:")) {
 		request[at+len(" HTTP/1.")] = '0'
 	}
 }

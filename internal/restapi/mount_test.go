@@ -29,7 +29,7 @@ func TestMount_AuthenticatesAndLimitsChanges(t *testing.T) {
 		{"POST", "/pgha/things", "{}", "secret", http.StatusTeapot},
 		{"POST", "/pgha/things", strings.Repeat("x", 11), "secret", http.StatusRequestEntityTooLarge},
 	} {
-		w := ask(s, c.method, c.path, c.body, func(r *http.Request) {
+		w := doRequest(s, c.method, c.path, c.body, func(r *http.Request) {
 			if c.password != "" {
 				r.SetBasicAuth("admin", c.password)
 			}

@@ -63,7 +63,7 @@ type HeartbeatObserver interface {
 	// Heartbeat records that the member from regards the leader key of the given revision as current, and that its last
 	// successful request was sent no earlier than sentAt (local CLOCK_BOOTTIME). The endpoint is unauthenticated, so
 	// unknown names must be ignored. Heartbeat must not block.
-	Heartbeat(from string, revision int64, heard election.Instant)
+	Heartbeat(from string, revision int64, sentAt election.Instant)
 }
 
 // DuplicateNameQuery is the query prefix, followed by its incarnation, that an agent adds to GET /patroni when it
@@ -75,7 +75,7 @@ type NamesakeObserver interface {
 	// DuplicateName reports that an agent with the same name, possibly this one, sent a probe from the given host. The
 	// endpoint is unauthenticated, and the method must not block. If it returns false, this agent yields: the response
 	// is 503 and the other agent may continue.
-	Namesake(from, incarnation string) (stays bool)
+	Namesake(from, incarnation string) (keepsRunning bool)
 }
 
 // Node is the HTTP server's view of the agent.

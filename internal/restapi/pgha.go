@@ -74,18 +74,18 @@ type SyncStatus struct {
 	InForce string   `json:"applied"` // yes, no, unknown
 }
 
-func (m moment) upkeep() (out []UpkeepStatus) {
+func (m snapshot) tasks() (out []UpkeepStatus) {
 	for _, u := range m.Upkeeps {
-		said := UpkeepStatus{Name: u.Name, Scope: u.Scope, Failure: u.Failure}
+		status := UpkeepStatus{Name: u.Name, Scope: u.Scope, Failure: u.Failure}
 		if u.Begun != 0 {
-			said.AgeMS = max(1, (m.now - u.Begun).Milliseconds())
+			status.AgeMS = max(1, (m.now - u.Begun).Milliseconds())
 		}
-		out = append(out, said)
+		out = append(out, status)
 	}
 	return out
 }
 
-func (m moment) sync() *SyncStatus {
+func (m snapshot) sync() *SyncStatus {
 	s := m.State.Sync
 	if len(s.Voters) == 0 && s.Wait == 0 {
 		return nil
@@ -131,7 +131,8 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 	m := observe(s.node)
 	doc := WhyDocument{
 		Scope: m.Scope, Name: m.Name, Decisions: []Decision{},
-		Now:    CurrentRule{m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems, m.Loop.NoWrites, m.upkeep()},
+		Now: CurrentRule{m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems,
+			m.Loop.NoWrites, m.tasks()},
 		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(),
 		PromiseMS: max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
 	}
@@ -212,8 +213,9 @@ func (s *Server) getStatus(w http.ResponseWriter) {
 	doc.Lease = leaseStatus{m.leader, m.leaderFor().Milliseconds(), m.TTL.Milliseconds()}
 	f := m.State.Fencer
 	doc.Fencer = fencerStatus{
-		Connected: f.Connected, PID: f.PID, Version: f.Version, Armed: f.Armed, Epoch: f.Epoch, RemainingMS: remaining(f.Until),
-		Postmaster: f.Postmaster, Priority: f.Priority, KillMethod: f.KillMethod, Wire: f.Wire,
+		Connected: f.Connected, PID: f.PID, Version: f.Version, Armed: f.Armed, Epoch: f.Epoch,
+		RemainingMS: remaining(f.Until),
+		Postmaster:  f.Postmaster, Priority: f.Priority, KillMethod: f.KillMethod, Wire: f.Wire,
 		PromiseMS: remaining(f.PromiseUntil), Problems: f.Problems,
 	}
 	if f.FencedAt > 0 {

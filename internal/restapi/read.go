@@ -14,7 +14,7 @@ import (
 // observes the server again unless the last observation is very recent, because stale positions could make the wrong
 // standby appear to be ahead.
 func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
-	if incarnation, asks := strings.CutPrefix(r.URL.RawQuery, NamesakeQuery); asks {
+	if incarnation, isProbe := strings.CutPrefix(r.URL.RawQuery, NamesakeQuery); isProbe {
 		if n, ok := s.node.(NamesakeObserver); ok {
 			host, _, _ := net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
 			if !n.Namesake(host, incarnation) {
@@ -24,7 +24,7 @@ func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	st := s.node.State()
-	if s.node.Now()-st.Server.ObservedAt > freshEnough {
+	if s.node.Now()-st.Server.ObservedAt > maxObservationAge {
 		ctx, cancel := context.WithTimeout(r.Context(), freshTimeout)
 		defer cancel()
 		if fresh := s.node.Fresh(ctx); fresh != nil {
@@ -38,7 +38,7 @@ func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
 }
 
 // maxObservationAge is the age up to which an observation is reused. It limits the SQL that many pollers can cause.
-const freshEnough = 50 * time.Millisecond
+const maxObservationAge = 50 * time.Millisecond
 
 // getCluster implements row R-035.
 func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
@@ -69,11 +69,11 @@ func (s *Server) getHistory(w http.ResponseWriter) {
 
 // getStored serves a JSON object from the store unchanged (rows ). If allowStale is true, it also serves
 // it from an expired view.
-func (s *Server) getStored(w http.ResponseWriter, what string, old bool, field func(ViewState) json.RawMessage) {
+func (s *Server) getStored(w http.ResponseWriter, desc string, allowStale bool, field func(ViewState) json.RawMessage) {
 	m := observe(s.node)
 	doc := field(m.View)
-	if !m.view && !old || !isObject(doc) {
-		s.writePage(w, http.StatusBadGateway, "there is no valid "+what+" in the consensus store")
+	if !m.view && !allowStale || !isObject(doc) {
+		s.writePage(w, http.StatusBadGateway, "there is no valid "+desc+" in the consensus store")
 		return
 	}
 	s.write(w, http.StatusOK, typeJSON, spaced(doc))

@@ -124,7 +124,7 @@ func FailsafeOff() Reply {
 }
 
 // names returns the capitalized name of the request and its past tense (row H-196).
-func (r SwitchoverRequest) words() (title, past string) {
+func (r SwitchoverRequest) names() (title, past string) {
 	if r.IsSwitchover() {
 		return "Switchover", "switched over"
 	}
@@ -133,7 +133,7 @@ func (r SwitchoverRequest) words() (title, past string) {
 
 // Succeeded reports the new leader.
 func (r SwitchoverRequest) Succeeded(leader string) Reply {
-	_, past := r.words()
+	_, past := r.names()
 	if r.Candidate == "" || r.Candidate == leader {
 		return Reply{Code: http.StatusOK, Text: fmt.Sprintf("Successfully %s to %q", past, leader)}
 	}
@@ -146,22 +146,23 @@ func (r SwitchoverRequest) Succeeded(leader string) Reply {
 
 // Scheduled reports that the request was scheduled.
 func (r SwitchoverRequest) Scheduled() Reply {
-	title, _ := r.words()
+	title, _ := r.names()
 	return Reply{Code: http.StatusAccepted, Text: title + " scheduled"}
 }
 
 // Failed reports that the request ended without a leader change.
 func (r SwitchoverRequest) Failed() Reply {
-	title, _ := r.words()
+	title, _ := r.names()
 	return Reply{Code: http.StatusServiceUnavailable, Text: title + " failed"}
 }
 
 // StatusUnknown reports that no outcome was observed within waited.
 func (r SwitchoverRequest) StatusUnknown(waited time.Duration) Reply {
-	title, _ := r.words()
+	title, _ := r.names()
 	return Reply{
 		Code: http.StatusServiceUnavailable,
-		Text: fmt.Sprintf("%s status unknown after %d seconds; operation may still be in progress", title, int(waited.Seconds())),
+		Text: fmt.Sprintf("%s status unknown after %d seconds; operation may still be in progress", title,
+			int(waited.Seconds())),
 	}.as(OutcomeUnknown)
 }
 

@@ -46,7 +46,7 @@ func (f fields) text(names ...string) string {
 }
 
 // boolean reports whether any of the named fields is true, given as a boolean, a string or a number.
-func (f fields) truth(names ...string) bool {
+func (f fields) boolean(names ...string) bool {
 	for _, name := range names {
 		var b bool
 		if json.Unmarshal(f[name], &b) == nil && b {
@@ -150,7 +150,7 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 // documents (row R-103).
 func parseReinitialize(body json.RawMessage) ReinitializeRequest {
 	f := parseFields(body)
-	return ReinitializeRequest{Force: f.truth("force"), FromLeader: f.truth("from_leader", "from-leader")}
+	return ReinitializeRequest{Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader")}
 }
 
 // parseFailsafe parses the request of row R-110 and the pgha extension. Malformed slots are dropped. A malformed
@@ -174,15 +174,15 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	if !ok {
 		return req, nil
 	}
-	var own FailsafeExtra
-	if err := json.Unmarshal(raw, &own); err != nil {
+	var extra FailsafeExtra
+	if err := json.Unmarshal(raw, &extra); err != nil {
 		return req, bad("invalid pgha field: %v", err)
 	}
-	if own.TTLMillis <= 0 || own.TTLMillis > maxPromise.Milliseconds() {
-		return req, bad("pgha.ttl_ms: %d: must be between 1 ms and %s", own.TTLMillis, maxPromise)
+	if extra.TTLMillis <= 0 || extra.TTLMillis > maxPromise.Milliseconds() {
+		return req, bad("pgha.ttl_ms: %d: must be between 1 ms and %s", extra.TTLMillis, maxPromise)
 	}
-	req.TTL = time.Duration(own.TTLMillis) * time.Millisecond
-	req.Epoch, req.LeaderRevision, req.Round, req.To, req.Scope = own.Epoch, own.LeaderRevision, own.Round, own.To, own.Scope
+	req.TTL = time.Duration(extra.TTLMillis) * time.Millisecond
+	req.Epoch, req.LeaderRevision, req.Round, req.To, req.Scope = extra.Epoch, extra.LeaderRevision, extra.Round, extra.To, extra.Scope
 	return req, nil
 }
 

@@ -55,7 +55,7 @@ func TestChanges_RequireCredentials(t *testing.T) {
 	for name, c := range credentials {
 		for _, r := range mutatingRoutes() {
 			before := node.calls.Load()
-			w := ask(s, r.method, r.path, r.body, c.set)
+			w := doRequest(s, r.method, r.path, r.body, c.set)
 			reached := node.calls.Load() > before
 			switch {
 			case c.text == "" && (w.Code >= 300 || !reached):
@@ -74,7 +74,7 @@ func TestReads_NeedNoCredentials(t *testing.T) {
 		o.Username, o.Password, o.Allowlist = "admin", "secret", []string{"10.9.9.9"}
 	})
 	for _, r := range readingRoutes() {
-		if w := ask(s, r.method, r.path, ""); w.Code == 401 || w.Code == 403 {
+		if w := doRequest(s, r.method, r.path, ""); w.Code == 401 || w.Code == 403 {
 			t.Errorf("%s %s: got %d, want no rejection", r.method, r.path, w.Code)
 		}
 	}
@@ -114,7 +114,7 @@ func TestAllowlist(t *testing.T) {
 				if r.path == "/failsafe" {
 					want = tt.inFailsafe // row R-007
 				}
-				w := ask(s, r.method, r.path, r.body, from(tt.peer))
+				w := doRequest(s, r.method, r.path, r.body, from(tt.peer))
 				if want && w.Code >= 300 || !want && (w.Code != 403 || w.Body.String() != "Access is denied") {
 					t.Errorf("%s %s: got %d %q, want allowed: %v", r.method, r.path, w.Code, w.Body, want)
 				}
@@ -127,7 +127,7 @@ func TestAdmit_ChecksAddressBeforeCredentials(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) {
 		o.Username, o.Password, o.Allowlist = "admin", "secret", []string{"10.9.9.9"}
 	})
-	if w := ask(s, "POST", "/reload", ""); w.Code != 403 {
+	if w := doRequest(s, "POST", "/reload", ""); w.Code != 403 {
 		t.Errorf("got %d, want 403 (row R-006)", w.Code)
 	}
 }
@@ -136,7 +136,7 @@ func TestChanges_RejectCrossSiteRequests(t *testing.T) {
 	node := newFakeNode(nil)
 	s := newTestServer(t, node, nil)
 	for _, r := range mutatingRoutes() {
-		w := ask(s, r.method, r.path, r.body, func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") })
+		w := doRequest(s, r.method, r.path, r.body, func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") })
 		if w.Code != http.StatusForbidden {
 			t.Errorf("cross-site %s %s: got %d, want 403", r.method, r.path, w.Code)
 		}
@@ -241,7 +241,7 @@ func TestChanges_PartialCredentialsStillRequireAuth(t *testing.T) {
 		func(o *Options) { o.Username = "admin" },
 		func(o *Options) { o.Password = "secret" },
 	} {
-		if got := ask(newTestServer(t, newFakeNode(nil), change), http.MethodPost, "/reload", ""); got.Code != http.StatusUnauthorized {
+		if got := doRequest(newTestServer(t, newFakeNode(nil), change), http.MethodPost, "/reload", ""); got.Code != http.StatusUnauthorized {
 			t.Errorf("got %d", got.Code)
 		}
 	}

@@ -29,11 +29,11 @@ type Server struct {
 	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests
 	end  context.CancelFunc
 
-	operations chan struct{} // semaphore for changes
-	polls      chan struct{} // semaphore for long polls
-	conns      atomic.Int64
-	maxConns   atomic.Int64
-	patient    time.Time // health checks wait until then; see check
+	operations      chan struct{} // semaphore for changes
+	polls           chan struct{} // semaphore for long polls
+	conns           atomic.Int64
+	maxConns        atomic.Int64
+	startupDeadline time.Time // health checks wait until then; see check
 
 	mu        sync.Mutex // guards the fields below; never taken by a request
 	opts      Options
@@ -56,7 +56,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		listeners:  map[string]net.Listener{},
 	}
 	s.heartbeats, _ = node.(HeartbeatObserver)
-	s.patient = time.Now().Add(o.FirstAnswer)
+	s.startupDeadline = time.Now().Add(o.FirstAnswer)
 	s.base, s.end = context.WithCancel(context.Background())
 	if err := s.apply(s.base, o); err != nil {
 		s.end()
@@ -91,7 +91,8 @@ func (s *Server) apply(ctx context.Context, o Options) error {
 		}
 	}
 	for _, name := range unresolved {
-		s.log.Warn("could not resolve a restapi.allowlist entry; change requests from that host will be rejected", zap.String("entry", name))
+		s.log.Warn("could not resolve a restapi.allowlist entry; change requests from that host will be rejected",
+			zap.String("entry", name))
 	}
 	s.settings.Store(set)
 	s.maxConns.Store(int64(o.MaxConnections))
@@ -151,7 +152,8 @@ func (s *Server) serveOn(l net.Listener) {
 	s.serving.Go(func() {
 		err := s.http.Serve(l)
 		if err != nil && !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
-			s.log.Error("REST API listener failed; health checks on this address will fail until the agent is restarted", zap.Stringer("address", l.Addr()), zap.Error(err))
+			s.log.Error("REST API listener failed; health checks on this address will fail until the agent is restarted",
+				zap.Stringer("address", l.Addr()), zap.Error(err))
 		}
 	})
 }

@@ -29,7 +29,7 @@ func started(t *testing.T, node Node, change func(*Options)) *Server {
 }
 
 // eventually waits for a condition. On timeout it reports the last state.
-func eventually(t *testing.T, what string, check func() (state string, ok bool)) {
+func eventually(t *testing.T, desc string, check func() (state string, ok bool)) {
 	t.Helper()
 	deadline := time.After(10 * time.Second)
 	tick := time.NewTicker(5 * time.Millisecond)
@@ -41,7 +41,7 @@ func eventually(t *testing.T, what string, check func() (state string, ok bool))
 		}
 		select {
 		case <-deadline:
-			t.Fatalf("%s: still %s", what, state)
+			t.Fatalf("%s: still %s", desc, state)
 		case <-tick.C:
 		}
 	}
@@ -97,11 +97,11 @@ func TestStop_CancelsLongPollsAndChanges(t *testing.T) {
 	go func() { codes <- fetch(t, s, nil, "POST", "/restart") }()
 	<-entered
 	<-entered
-	began := time.Now()
+	start := time.Now()
 	if err := s.Stop(t.Context()); err != nil {
 		t.Errorf("stop: %v", err)
 	}
-	if took := time.Since(began); took > 3*time.Second {
+	if took := time.Since(start); took > 3*time.Second {
 		t.Errorf("stop took %v", took)
 	}
 	if sum := <-codes + <-codes; sum != 202+503 {
@@ -118,7 +118,7 @@ func TestChanges_SurviveClientDisconnect(t *testing.T) {
 	}
 	gone, leave := context.WithCancel(t.Context())
 	leave()
-	ask(newTestServer(t, node, nil), "POST", "/switchover", `{"leader":"a"}`, func(r *http.Request) { *r = *r.WithContext(gone) })
+	doRequest(newTestServer(t, node, nil), "POST", "/switchover", `{"leader":"a"}`, func(r *http.Request) { *r = *r.WithContext(gone) })
 	if node.calls.Load() != 1 || outcome != nil {
 		t.Errorf("%d calls, context %v: the change was canceled with its client", node.calls.Load(), outcome)
 	}
@@ -219,7 +219,7 @@ func TestTLS_ReloadsChangedCertificate(t *testing.T) {
 	certFile, keyFile := ca.issue(t, "server", 10)
 	s := started(t, newFakeNode(nil), func(o *Options) { o.CertFile, o.KeyFile = certFile, keyFile })
 	// The files are checked once per second. Force a check instead of waiting.
-	look := func() {
+	forceCheck := func() {
 		src := s.settings.Load().tls
 		src.mu.Lock()
 		src.checked = time.Time{}
@@ -227,7 +227,7 @@ func TestTLS_ReloadsChangedCertificate(t *testing.T) {
 	}
 	expect := func(want int64) {
 		t.Helper()
-		look()
+		forceCheck()
 		eventually(t, "the new certificate", func() (string, bool) {
 			got, err := serial(t, s)
 			return fmt.Sprintf("serial %d, error %v, want %d", got, err, want), got == want
@@ -272,7 +272,7 @@ func TestHeaders_ExtraAndServerTokens(t *testing.T) {
 			o.ExtraTLSHeaders = map[string]string{"x-secure": "yes"}
 		})
 		for _, path := range []string{"/health", "/patroni", "/metrics", "/pgha/why"} {
-			h := ask(s, "GET", path, "").Header()
+			h := doRequest(s, "GET", path, "").Header()
 			if h.Get("Server") != want || h.Get("X-Extra") != "yes" || h.Get("X-Secure") != "" {
 				t.Errorf("%s with tokens %q: got headers %v", path, tokens, h)
 			}
@@ -297,12 +297,12 @@ func TestHealthChecks_RawLoadBalancerRequests(t *testing.T) {
 		}
 		_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
 		fmt.Fprint(conn, tt.send)
-		answer, err := io.ReadAll(conn) // until the server closes the connection
+		response, err := io.ReadAll(conn) // until the server closes the connection
 		_ = conn.Close()
-		if err != nil || !bytes.HasPrefix(answer, []byte(tt.want)) {
-			t.Errorf("%q: got %q (%v), want it to begin with %q", tt.send, answer, err, tt.want)
+		if err != nil || !bytes.HasPrefix(response, []byte(tt.want)) {
+			t.Errorf("%q: got %q (%v), want it to begin with %q", tt.send, response, err, tt.want)
 		}
-		if _, body, _ := bytes.Cut(answer, []byte("\r\n\r\n")); !strings.HasPrefix(tt.send, "GET") && len(body) != 0 {
+		if _, body, _ := bytes.Cut(response, []byte("\r\n\r\n")); !strings.HasPrefix(tt.send, "GET") && len(body) != 0 {
 			t.Errorf("%q: got a body %q", tt.send, body)
 		}
 	}
@@ -357,17 +357,17 @@ func TestConnections_KeepAlive(t *testing.T) {
 func TestPatroni_DuplicateNameProbe(t *testing.T) {
 	node := newFakeNode(nil)
 	srv := newTestServer(t, node, nil)
-	plain := ask(srv, http.MethodGet, "/patroni", "").Body.String()
-	if len(node.namesakes) != 0 {
-		t.Errorf("a plain request counted as a duplicate name probe: %v", node.namesakes)
+	plain := doRequest(srv, http.MethodGet, "/patroni", "").Body.String()
+	if len(node.duplicateProbes) != 0 {
+		t.Errorf("a plain request counted as a duplicate name probe: %v", node.duplicateProbes)
 	}
-	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"other", "").Body.String(); got != plain {
+	if got := doRequest(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"other", "").Body.String(); got != plain {
 		t.Errorf("got %s, want %s", got, plain)
 	}
-	if !slices.Equal(node.namesakes, []string{"192.0.2.1 other"}) { // httptest's client
-		t.Errorf("got %v", node.namesakes)
+	if !slices.Equal(node.duplicateProbes, []string{"192.0.2.1 other"}) { // httptest's client
+		t.Errorf("got %v", node.duplicateProbes)
 	}
-	if got := ask(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
+	if got := doRequest(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
 		t.Errorf("an agent that yields responded with %d", got)
 	}
 }

@@ -102,8 +102,8 @@ var (
 
 // admit authorizes a change by checking the address, the certificate and the credentials, in that order (row R-006).
 // Read requests are not checked.
-func (s *settings) admit(r *http.Request, st *State, membersCount bool) error {
-	if !s.addressAllowed(r, st, membersCount) {
+func (s *settings) admit(r *http.Request, st *State, failsafe bool) error {
+	if !s.addressAllowed(r, st, failsafe) {
 		return errDenied
 	}
 	// Prevent CSRF through a browser that has cached the credentials. Other clients do not send the headers that this

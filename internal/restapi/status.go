@@ -80,11 +80,11 @@ type pghaStatus struct {
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
 	Timeline          election.Timeline `json:"timeline,omitempty"` // known even if the server does not respond
-	Soon              *soonStatus       `json:"eligible_soon,omitempty"`
+	Soon              *pendingStatus    `json:"eligible_soon,omitempty"`
 }
 
 // pendingStatus is the end of the WAL of a member that cannot become the leader yet. Location is zero if unknown.
-type soonStatus struct {
+type pendingStatus struct {
 	Timeline election.Timeline `json:"timeline,omitempty"`
 	Location election.LSN      `json:"location,omitempty"`
 	NoStore  bool              `json:"without_store,omitempty"`
@@ -113,7 +113,7 @@ type jobStatus struct {
 }
 
 // status returns the body that health checks and GET /patroni share.
-func (m moment) status() memberStatus {
+func (m snapshot) status() memberStatus {
 	s := m.Server
 	b := memberStatus{
 		State:           m.serverState(),
@@ -147,7 +147,7 @@ func (m moment) status() memberStatus {
 }
 
 // serverStatus adds the fields that require a responding server.
-func (m moment) serverStatus(b *memberStatus) {
+func (m snapshot) serverStatus(b *memberStatus) {
 	s := m.Server
 	if !s.StartTime.IsZero() {
 		b.PostmasterStartTime = Stamp(s.StartTime)
@@ -172,7 +172,7 @@ func (m moment) serverStatus(b *memberStatus) {
 }
 
 // pgha returns the pgha extension of GET /patroni.
-func (m moment) pgha() *pghaStatus {
+func (m snapshot) pgha() *pghaStatus {
 	s := m.Server
 	p := &pghaStatus{
 		Version:         m.PghaVersion,
@@ -197,7 +197,7 @@ func (m moment) pgha() *pghaStatus {
 		p.Leader = m.View.Leader
 	}
 	if n := m.Soon; n.Expected {
-		p.Soon = &soonStatus{n.Timeline, n.LSN, n.NoStore}
+		p.Soon = &pendingStatus{n.Timeline, n.LSN, n.NoStore}
 	}
 	if s.UpstreamSeen > 0 {
 		age := (m.now - s.UpstreamSeen).Milliseconds()
@@ -206,13 +206,14 @@ func (m moment) pgha() *pghaStatus {
 	return p
 }
 
-func (m moment) frozen() *frozenStatus {
+func (m snapshot) frozen() *frozenStatus {
 	f := m.Server.Frozen
 	if f == nil {
 		return nil
 	}
 	st := &frozenStatus{
-		Epoch: f.Epoch, LeaderRevision: f.LeaderRevision, Age: (m.now - f.Since).Milliseconds(), Proven: f.Proven, Voted: f.Voted,
+		Epoch: f.Epoch, LeaderRevision: f.LeaderRevision, Age: (m.now - f.Since).Milliseconds(), Proven: f.Proven,
+		Voted: f.Voted,
 	}
 	if f.Proven {
 		st.Timeline, st.LSN = f.Timeline, f.LSN
@@ -220,7 +221,7 @@ func (m moment) frozen() *frozenStatus {
 	return st
 }
 
-func (m moment) job() *jobStatus {
+func (m snapshot) job() *jobStatus {
 	j := m.Job
 	if j == nil {
 		return nil

@@ -17,7 +17,7 @@ import (
 // (heartbeat.query, failsafe.json) and responses (heartbeat.json, peer.json); package client tests the other direction.
 // A released version is never changed. To change a format, add a new directory; both sides must keep parsing all of
 // them.
-const versionSpoken = "testdata/versions/1/"
+const currentVersionDir = "testdata/versions/1/"
 
 func versionFile(t *testing.T, path string) string {
 	t.Helper()
@@ -33,21 +33,21 @@ func versionQuery() HeartbeatQuery {
 }
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
-	_, answer, _ := strings.Cut(versionFile(t, "testdata/patroni_voter.txt"), "\n\n") // the golden file of GET /patroni
+	_, response, _ := strings.Cut(versionFile(t, "testdata/patroni_voter.txt"), "\n\n") // the golden file of GET /patroni
 	var peer bytes.Buffer
-	if err := json.Compact(&peer, []byte(answer)); err != nil {
+	if err := json.Compact(&peer, []byte(response)); err != nil {
 		t.Fatal(err)
 	}
-	spoken, err := json.Marshal(heartbeat{2 * time.Hour, 50, 7, RolePrimary, true, 49})
+	encoded, err := json.Marshal(heartbeat{2 * time.Hour, 50, 7, RolePrimary, true, 49})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, got := range map[string]string{
 		"heartbeat.query": versionQuery().Encode(),
-		"heartbeat.json":  string(spoken),
+		"heartbeat.json":  string(encoded),
 		"peer.json":       peer.String(),
 	} {
-		if want := versionFile(t, versionSpoken+name); got != want {
+		if want := versionFile(t, currentVersionDir+name); got != want {
 			t.Errorf("%s changed. Keep it, add a new version, and check that the previous version can parse "+
 				"it:\ngot  %s\nwant %s", name, got, want)
 		}

@@ -73,7 +73,7 @@ func (c *Client) certificate(i *tls.CertificateRequestInfo) (*tls.Certificate, e
 }
 
 // maxResponse limits the size of a response body.
-const maxAnswer = 4 << 20
+const maxResponse = 4 << 20
 
 // New returns a client and loads the configured certificates. The client certificate is reloaded when its file changes,
 // but the CAs are not.
@@ -135,7 +135,10 @@ type keyPair struct {
 // forClients reports whether a certificate may be used for client authentication.
 func forClients(c *x509.Certificate) bool {
 	return c == nil || len(c.ExtKeyUsage)+len(c.UnknownExtKeyUsage) == 0 ||
-		slices.ContainsFunc(c.ExtKeyUsage, func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageAny || u == x509.ExtKeyUsageClientAuth })
+		slices.ContainsFunc(c.ExtKeyUsage, func(u x509.ExtKeyUsage) bool {
+			return u == x509.ExtKeyUsageAny ||
+				u == x509.ExtKeyUsageClientAuth
+		})
 }
 
 func (k *keyPair) get(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -242,15 +245,15 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return Answer{}, explain(address, err)
+		return Answer{}, classify(address, err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
-	data, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer+1))
+	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))
 	if err != nil {
-		return Answer{}, explain(address, err)
+		return Answer{}, classify(address, err)
 	}
-	if len(data) > maxAnswer {
-		return Answer{}, &Error{URL: address, Kind: KindBadAnswer, Text: "the response is too large"}
+	if len(data) > maxResponse {
+		return Answer{}, &Error{URL: address, Kind: KindBadResponse, Text: "the response is too large"}
 	}
 	return Answer{
 		Code: resp.StatusCode, Text: plainText(data), Body: data, Header: resp.Header, URL: address,

@@ -37,7 +37,7 @@ type agent struct {
 	state     *restapi.State
 	failsafe  func(restapi.FailsafeRequest) (restapi.Reply, election.LSN)
 	now       func() election.Instant // if nil, the time is always 100 s
-	heartbeat func(from string, revision int64, heard election.Instant)
+	heartbeat func(from string, revision int64, sentAt election.Instant)
 	caughtUp  func(context.Context, election.LSN) (election.LSN, bool)
 }
 
@@ -52,9 +52,9 @@ func (a *agent) Now() election.Instant {
 	return 100 * time.Second
 }
 
-func (a *agent) Heartbeat(from string, revision int64, heard election.Instant) {
+func (a *agent) Heartbeat(from string, revision int64, sentAt election.Instant) {
 	if a.heartbeat != nil {
-		a.heartbeat(from, revision, heard)
+		a.heartbeat(from, revision, sentAt)
 	}
 }
 
@@ -178,29 +178,29 @@ func FuzzParsePeer(f *testing.F) {
 // The targets respond, refuse, hang or return garbage. They are probed concurrently, so the hung ones cost only one
 // timeout.
 func TestProbeAll_IsConcurrent(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
+	hung, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
-	nonsense := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }))
-	defer nonsense.Close()
+	defer hung.Close()
+	garbage := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }))
+	defer garbage.Close()
 	targets := []Target{
 		{"good", serve(t, newAgent(), nil)},
 		{"refusing", "http://" + closedPort(t) + "/patroni"},
-		{"hung 1", "http://" + silent.Addr().String() + "/patroni"},
-		{"hung 2", "http://" + silent.Addr().String() + "/patroni"},
-		{"nonsense", nonsense.URL},
+		{"hung 1", "http://" + hung.Addr().String() + "/patroni"},
+		{"hung 2", "http://" + hung.Addr().String() + "/patroni"},
+		{"nonsense", garbage.URL},
 		{"no url", ""},
 	}
 	c := newClient(t, Options{})
-	began := time.Now()
+	start := time.Now()
 	const timeout = 3 * time.Second / 2
 	probes := c.ProbeAll(t.Context(), targets, timeout)
-	if took := time.Since(began); took > 2*timeout {
+	if took := time.Since(start); took > 2*timeout {
 		t.Errorf("took %v, want about %v", took, timeout)
 	}
-	kinds := map[string]Kind{"refusing": KindRefused, "hung 1": KindTimeout, "hung 2": KindTimeout, "nonsense": KindBadAnswer}
+	kinds := map[string]Kind{"refusing": KindRefused, "hung 1": KindTimeout, "hung 2": KindTimeout, "nonsense": KindBadResponse}
 	for i, p := range probes {
 		if p.Name != targets[i].Name || p.Reachable() != (p.Name == "good") {
 			t.Errorf("probe %d: got %+v", i, p)
@@ -286,9 +286,9 @@ func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 9},
 		Extra: restapi.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2, Scope: "demo"},
 	}
-	answers := c.FailsafeAll(t.Context(), []Target{{"b", good}, {"c", "http://" + closedPort(t)}}, call, time.Second)
-	if !answers[0].Accepted || answers[0].LSN != 77 || answers[1].Accepted || answers[1].Err == nil || answers[1].Name != "c" {
-		t.Errorf("got %+v", answers)
+	results := c.FailsafeAll(t.Context(), []Target{{"b", good}, {"c", "http://" + closedPort(t)}}, call, time.Second)
+	if !results[0].Accepted || results[0].LSN != 77 || results[1].Accepted || results[1].Err == nil || results[1].Name != "c" {
+		t.Errorf("got %+v", results)
 	}
 	want := restapi.FailsafeRequest{
 		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 9}, TTL: 3 * time.Second,
@@ -366,7 +366,7 @@ func TestAsCandidate_Refusal(t *testing.T) {
 	for _, r := range []struct {
 		name             string
 		peer             PeerStatus
-		switched, byHand bool
+		switched, manual bool
 	}{
 		{"eligible if named", pgha("", ""), true, true},
 		{"is not in the synchronous set", pgha("not in the set", ""), false, true},
@@ -378,7 +378,7 @@ func TestAsCandidate_Refusal(t *testing.T) {
 		if got := r.peer.AsCandidate().Refusal(false) == ""; got != r.switched {
 			t.Errorf("%s: switchover: got %t", r.name, got)
 		}
-		if got := r.peer.AsCandidate().Refusal(true) == ""; got != r.byHand {
+		if got := r.peer.AsCandidate().Refusal(true) == ""; got != r.manual {
 			t.Errorf("%s: manual failover: got %t", r.name, got)
 		}
 	}

@@ -26,7 +26,7 @@ const (
 	KindUnauthorized             // 401
 	KindForbidden                // 403
 	KindStatus                   // any other unsuccessful status code
-	KindBadAnswer                // a successful response with an invalid body
+	KindBadResponse              // a successful response with an invalid body
 )
 
 // Error describes a failed request and its remedy. The Error method does not include the hint.
@@ -54,7 +54,7 @@ func (e *Error) Error() string {
 func (e *Error) Unwrap() error { return e.Err }
 
 // classify converts an error from net/http to an *Error.
-func explain(address string, err error) error {
+func classify(address string, err error) error {
 	e := &Error{URL: address, Err: err}
 	// The wrapper would repeat the method and the URL.
 	if wrapped := new(url.Error); errors.As(err, &wrapped) {

@@ -32,32 +32,35 @@ type FailsafeAnswer struct {
 
 // Failsafe requests a promise from one member. A call without a response is retried once if time remains (row R-110).
 func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) FailsafeAnswer {
-	answer := FailsafeAnswer{Target: t}
+	result := FailsafeAnswer{Target: t}
 	if call.Slots == nil {
 		call.Slots = map[string]election.LSN{}
 	}
 	call.Extra.To = t.Name
 	for range 2 {
 		a, err := c.Do(ctx, http.MethodPost, t.APIURL, "/failsafe", call)
-		answer.Err = err
+		result.Err = err
 		if err == nil {
-			answer.Text = a.Text
-			answer.Accepted = a.Code == http.StatusOK && string(a.Body) == "Accepted"
+			result.Text = a.Text
+			result.Accepted = a.Code == http.StatusOK && string(a.Body) == "Accepted"
 			if lsn, err := strconv.ParseUint(a.Header.Get("lsn"), 10, 64); err == nil {
-				answer.LSN = election.LSN(lsn)
+				result.LSN = election.LSN(lsn)
 			}
-			return answer
+			return result
 		}
 		if ctx.Err() != nil {
 			break
 		}
 	}
-	return answer
+	return result
 }
 
 // FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration) []FailsafeAnswer {
-	return askAll(ctx, targets, timeout, func(ctx context.Context, t Target) FailsafeAnswer { return c.Failsafe(ctx, t, call) })
+	return queryAll(ctx, targets, timeout, func(ctx context.Context,
+		t Target) FailsafeAnswer {
+		return c.Failsafe(ctx, t, call)
+	})
 }
 
 // CaughtUp waits at most wait for the member to receive WAL up to lsn, and returns its position. The member responds as
@@ -77,7 +80,7 @@ func (c *Client) CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, 
 	}
 	o, ok := parseObject(a.Body)
 	if !ok {
-		return 0, false, &Error{URL: a.URL, Kind: KindBadAnswer, Text: "the response is not a JSON object"}
+		return 0, false, &Error{URL: a.URL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
 	}
 	return get[election.LSN](o, "received_location"), a.Code == http.StatusOK && get[bool](o, "caught_up"), nil
 }

@@ -48,10 +48,10 @@ type Heartbeat struct {
 
 const (
 	// maxHeartbeatTargets limits the per-agent state, so that departed members do not accumulate.
-	maxHeartbeatTargets = 64
-	maxHeartbeatAnswer  = 4 << 10
-	heartbeatIdle       = 30 * time.Second // less than the server's idle timeout
-	heartbeatTimeout    = 300 * time.Millisecond
+	maxHeartbeatTargets  = 64
+	maxHeartbeatResponse = 4 << 10
+	heartbeatIdle        = 30 * time.Second // less than the server's idle timeout
+	heartbeatTimeout     = 300 * time.Millisecond
 )
 
 // Heartbeats returns a heartbeat sender with the TLS settings of c. It sends no credentials, because the endpoint needs
@@ -87,7 +87,7 @@ func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Timeout)
 	defer cancel()
-	base, query, err := p.question(apiURL, revision)
+	base, query, err := p.nextQuery(apiURL, revision)
 	if err != nil {
 		return Heartbeat{}, err
 	}
@@ -97,21 +97,23 @@ func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (He
 		return Heartbeat{}, err
 	}
 	received := p.o.Now()
-	var answer struct {
+	var result struct {
 		At       election.Instant `json:"at"`
 		Revision int64            `json:"revision"` // of the leader key for which the agent holds a lease
 	}
-	if err := json.Unmarshal(body, &answer); err != nil || answer.At <= 0 {
-		return Heartbeat{}, &Error{URL: base + restapi.HeartbeatPath, Kind: KindBadAnswer, Text: "the response is not a heartbeat"}
+	if err := json.Unmarshal(body, &result); err != nil || result.At <= 0 {
+		return Heartbeat{}, &Error{URL: base + restapi.HeartbeatPath, Kind: KindBadResponse,
+			Text: "the response is not a heartbeat"}
 	}
-	if answer.Revision == revision {
-		p.remember(apiURL, sent, restapi.HeartbeatQuery{From: p.o.Name, Revision: revision, Echo: answer.At, Trip: received - sent})
+	if result.Revision == revision {
+		p.remember(apiURL, sent, restapi.HeartbeatQuery{From: p.o.Name, Revision: revision, Echo: result.At,
+			Trip: received - sent})
 	}
 	return Heartbeat{Sent: sent, Received: received}, nil
 }
 
 // nextQuery returns the parameters of the next request. A response is echoed only for the same leader key.
-func (p *Heartbeats) question(apiURL string, revision int64) (base string, q restapi.HeartbeatQuery, err error) {
+func (p *Heartbeats) nextQuery(apiURL string, revision int64) (base string, q restapi.HeartbeatQuery, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	last := p.last[apiURL]
@@ -149,12 +151,12 @@ func (p *Heartbeats) get(ctx context.Context, address string) ([]byte, error) {
 	}
 	resp, err := p.http.Do(req)
 	if err != nil {
-		return nil, explain(address, err)
+		return nil, classify(address, err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxHeartbeatAnswer))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxHeartbeatResponse))
 	if err != nil {
-		return nil, explain(address, err)
+		return nil, classify(address, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		return nil, &Error{URL: address, Kind: KindStatus, Code: resp.StatusCode, Text: resp.Status}

@@ -21,12 +21,12 @@ import (
 
 // clock returns a clock that both sides share, so a test can compare their times.
 func clock() func() election.Instant {
-	began := time.Now()
-	return func() election.Instant { return time.Hour + time.Since(began) }
+	start := time.Now()
+	return func() election.Instant { return time.Hour + time.Since(start) }
 }
 
 // slowProxy forwards connections to addr with the given delay in each direction.
-func slowProxy(t *testing.T, addr string, there, back time.Duration) string {
+func slowProxy(t *testing.T, addr string, outbound, back time.Duration) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -58,7 +58,7 @@ func slowProxy(t *testing.T, addr string, there, back time.Duration) string {
 				_ = in.Close()
 				return
 			}
-			open.Go(func() { pass(in, out, there) })
+			open.Go(func() { pass(in, out, outbound) })
 			open.Go(func() { pass(out, in, back) })
 		}
 	})
@@ -70,22 +70,22 @@ func slowProxy(t *testing.T, addr string, there, back time.Duration) string {
 // direction. The voter's timeout starts when it sends the request.
 func TestHeartbeats_SendTimeIsNeverOverestimated(t *testing.T) {
 	const ms = time.Millisecond
-	for _, tt := range []struct{ there, back time.Duration }{{0, 0}, {60 * ms, 0}, {0, 60 * ms}, {40 * ms, 20 * ms}} {
-		t.Run(fmt.Sprintf("%s out, %s back", tt.there, tt.back), func(t *testing.T) {
+	for _, tt := range []struct{ outbound, back time.Duration }{{0, 0}, {60 * ms, 0}, {0, 60 * ms}, {40 * ms, 20 * ms}} {
+		t.Run(fmt.Sprintf("%s out, %s back", tt.outbound, tt.back), func(t *testing.T) {
 			now := clock()
 			a := newAgent()
 			a.now = now
 			type report struct {
-				from        string
-				revision    int64
-				heard, told election.Instant
+				from             string
+				revision         int64
+				sentAt, reported election.Instant
 			}
 			reports := make(chan report, 10)
-			a.heartbeat = func(from string, revision int64, heard election.Instant) {
-				reports <- report{from, revision, heard, now()}
+			a.heartbeat = func(from string, revision int64, sentAt election.Instant) {
+				reports <- report{from, revision, sentAt, now()}
 			}
 			direct := serve(t, a, nil)
-			through := slowProxy(t, strings.TrimSuffix(strings.TrimPrefix(direct, "http://"), "/patroni"), tt.there, tt.back)
+			through := slowProxy(t, strings.TrimSuffix(strings.TrimPrefix(direct, "http://"), "/patroni"), tt.outbound, tt.back)
 			p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: now, Timeout: 5 * time.Second})
 			t.Cleanup(p.Close)
 			var last Heartbeat
@@ -103,10 +103,10 @@ func TestHeartbeats_SendTimeIsNeverOverestimated(t *testing.T) {
 				}
 				got := <-reports
 				trip := last.Received - last.Sent
-				if got.from != "c" || got.revision != 50 || got.heard > last.Sent || got.heard < last.Sent-trip {
+				if got.from != "c" || got.revision != 50 || got.sentAt > last.Sent || got.sentAt < last.Sent-trip {
 					t.Errorf("sent at %s, received at %s: the leader recorded %+v", last.Sent, last.Received, got)
 				}
-				if naive := got.told - (heartbeat.Sent - last.Sent); tt.there > 0 && naive <= last.Sent {
+				if naive := got.reported - (heartbeat.Sent - last.Sent); tt.outbound > 0 && naive <= last.Sent {
 					t.Errorf("invalid test: the network was not slow")
 				}
 				last = heartbeat
@@ -119,20 +119,20 @@ func TestHeartbeats_SendTimeIsNeverOverestimated(t *testing.T) {
 func TestHeartbeats_EchoOnlyToKeyHolder(t *testing.T) {
 	a := newAgent()
 	a.now = clock()
-	var told atomic.Int64
-	a.heartbeat = func(string, int64, election.Instant) { told.Add(1) }
+	var reported atomic.Int64
+	a.heartbeat = func(string, int64, election.Instant) { reported.Add(1) }
 	url := serve(t, a, nil)
 	p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: a.now, Timeout: 5 * time.Second})
 	t.Cleanup(p.Close)
 	for i, tt := range []struct {
 		revision int64
-		told     int64 // after this request
+		reported int64 // after this request
 	}{{49, 0}, {49, 0}, {50, 0}, {50, 1}, {51, 1}, {50, 1}, {50, 2}} {
 		if _, err := p.Ask(t.Context(), url, tt.revision); err != nil {
 			t.Fatal(err)
 		}
-		if got := told.Load(); got != tt.told {
-			t.Fatalf("request %d, for revision %d: %d reports, want %d", i, tt.revision, got, tt.told)
+		if got := reported.Load(); got != tt.reported {
+			t.Fatalf("request %d, for revision %d: %d reports, want %d", i, tt.revision, got, tt.reported)
 		}
 	}
 }
@@ -172,12 +172,12 @@ func TestHeartbeats_ReuseConnection(t *testing.T) {
 }
 
 func TestHeartbeats_Errors(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
+	hung, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
-	answering := func(code int, body string) string {
+	defer hung.Close()
+	responding := func(code int, body string) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(code)
 			fmt.Fprint(w, body)
@@ -191,13 +191,13 @@ func TestHeartbeats_Errors(t *testing.T) {
 		url  string
 		kind Kind
 	}{
-		"hung":               {"http://" + silent.Addr().String(), KindTimeout},
+		"hung":               {"http://" + hung.Addr().String(), KindTimeout},
 		"refused":            {"http://" + closedPort(t), KindRefused},
-		"older agent":        {answering(404, `{"error":{}}`), KindStatus},
-		"Patroni":            {answering(200, `{"state":"running","role":"primary"}`), KindBadAnswer},
-		"unhealthy Patroni":  {answering(503, `{"state":"running"}`), KindStatus},
-		"nonsense":           {answering(200, "hello"), KindBadAnswer},
-		"oversized response": {answering(200, strings.Repeat(" ", 1<<20)), KindBadAnswer},
+		"older agent":        {responding(404, `{"error":{}}`), KindStatus},
+		"Patroni":            {responding(200, `{"state":"running","role":"primary"}`), KindBadResponse},
+		"unhealthy Patroni":  {responding(503, `{"state":"running"}`), KindStatus},
+		"nonsense":           {responding(200, "hello"), KindBadResponse},
+		"oversized response": {responding(200, strings.Repeat(" ", 1<<20)), KindBadResponse},
 	} {
 		var e *Error
 		if _, err := p.Ask(t.Context(), tt.url, 50); !errors.As(err, &e) || e.Kind != tt.kind {
@@ -221,9 +221,9 @@ func TestHeartbeats_ConcurrentUse(t *testing.T) {
 	url := serve(t, a, nil)
 	p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: a.now, Timeout: 10 * time.Second})
 	t.Cleanup(p.Close)
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range 8 {
-		asking.Go(func() {
+		wg.Go(func() {
 			for range 20 {
 				if _, err := p.Ask(t.Context(), url, 50+int64(i%2)); err != nil {
 					t.Error(err)
@@ -231,7 +231,7 @@ func TestHeartbeats_ConcurrentUse(t *testing.T) {
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 }
 
 // BenchmarkHeartbeat measures one exchange, including both sides and the loopback interface.

@@ -89,7 +89,7 @@ func (c *Client) Peer(ctx context.Context, apiURL string) (PeerStatus, error) {
 	}
 	p, ok := ParsePeer(a.Body)
 	if !ok {
-		return PeerStatus{}, &Error{URL: apiURL, Kind: KindBadAnswer, Text: "the response is not a JSON object"}
+		return PeerStatus{}, &Error{URL: apiURL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
 	}
 	return p, nil
 }
@@ -112,22 +112,22 @@ func (p Probe) Reachable() bool { return p.Err == nil && p.Status.Answering }
 
 // ProbeAll queries all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) ProbeAll(ctx context.Context, targets []Target, timeout time.Duration) []Probe {
-	return askAll(ctx, targets, timeout, func(ctx context.Context, t Target) Probe {
+	return queryAll(ctx, targets, timeout, func(ctx context.Context, t Target) Probe {
 		status, err := c.Peer(ctx, t.APIURL)
 		return Probe{t, status, err}
 	})
 }
 
-func askAll[T any](ctx context.Context, targets []Target, timeout time.Duration, ask func(context.Context, Target) T) []T {
+func queryAll[T any](ctx context.Context, targets []Target, timeout time.Duration, query func(context.Context, Target) T) []T {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	answers := make([]T, len(targets))
-	var asked sync.WaitGroup
+	results := make([]T, len(targets))
+	var wg sync.WaitGroup
 	for i, t := range targets {
-		asked.Go(func() { answers[i] = ask(ctx, t) })
+		wg.Go(func() { results[i] = query(ctx, t) })
 	}
-	asked.Wait()
-	return answers
+	wg.Wait()
+	return results
 }
 
 // object is a JSON object that is decoded field by field, so one malformed field does not affect the others (row D-75).
@@ -173,21 +173,23 @@ func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 	p.Location = get[election.LSN](position, "location")
 	p.Received = get[election.LSN](position, "received_location")
 	p.Replayed = get[election.LSN](position, "replayed_location")
-	if own, has := parseObject(o["pgha"]); has {
-		p.Pgha = parsePgha(own)
+	if extra, has := parseObject(o["pgha"]); has {
+		p.Pgha = parsePgha(extra)
 	}
 	return p, true
 }
 
 func parsePgha(o object) PeerPgha {
 	p := PeerPgha{
-		Version: get[string](o, "version"), Incarnation: get[string](o, "incarnation"), DataIncarnation: get[string](o, "data_incarnation"),
-		ReadingLog: get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
+		Version: get[string](o, "version"), Incarnation: get[string](o, "incarnation"),
+		DataIncarnation: get[string](o, "data_incarnation"),
+		ReadingLog:      get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
 		RefusesSwitchover: get[string](o, "refuses_switchover"), RefusesFailover: get[string](o, "refuses_failover"),
 	}
 	if s, ok := parseObject(o["eligible_soon"]); ok {
 		p.Soon = election.Soon{
-			Expected: true, Timeline: get[election.Timeline](s, "timeline"), LSN: get[election.LSN](s, "location"), NoStore: get[bool](s, "without_store"),
+			Expected: true, Timeline: get[election.Timeline](s, "timeline"), LSN: get[election.LSN](s, "location"),
+			NoStore: get[bool](s, "without_store"),
 		}
 	}
 	return p

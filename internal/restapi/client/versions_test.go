@@ -51,23 +51,23 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 	}
 	for _, dir := range dirs {
 		for _, add := range []string{"", `"of_a_newer_version":[1],`} {
-			answer := func(name string) []byte {
+			result := func(name string) []byte {
 				return []byte(strings.ReplaceAll(versionFile(t, dir+"/"+name), "{", "{"+add))
 			}
-			got, ok := ParsePeer(answer("peer.json"))
+			got, ok := ParsePeer(result("peer.json"))
 			delete(got.Tags, "of_a_newer_version") // tags may have any name
 			if diff := cmp.Diff(peer, got); !ok || diff != "" {
 				t.Errorf("%s/peer.json with %q: %t %s", dir, add, ok, diff)
 			}
-			agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(answer("heartbeat.json")) }))
+			agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(result("heartbeat.json")) }))
 			c, err := New(Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
 			p := c.Heartbeats(HeartbeatOptions{Name: "b", Now: clock(), Timeout: 10 * time.Second})
 			_, err = p.Ask(t.Context(), agent.URL, 50)
-			if heard := p.last[agent.URL].query.Echo; err != nil || heard == 0 {
-				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, heard, err)
+			if sentAt := p.last[agent.URL].query.Echo; err != nil || sentAt == 0 {
+				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, sentAt, err)
 			}
 			p.Close()
 			c.Close()

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// rewindFunctions are those that pg_rewind calls on its source.
+// rewindFunctions returns the functions that pg_rewind calls on its source.
 func rewindFunctions() []string {
 	return []string{
 		"pg_ls_dir(text, boolean, boolean)", "pg_stat_file(text, boolean)",
@@ -18,8 +18,9 @@ func rewindFunctions() []string {
 	}
 }
 
-// TryAccess logs in as a fresh copy and pg_rewind would one day, and says what would fail then. src is the leader, or this
-// server itself if it leads: pg_hba.conf may well not let a machine in from itself. A source that does not answer is no finding.
+// CheckAccess logs in the way a future base backup and pg_rewind would, and returns the problems that would make them
+// fail. src is the leader. If this server is the leader, itself is true and pg_hba.conf rejections are ignored, because
+// a host need not accept connections from itself. An unreachable source is not reported.
 func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool) (problems []string) {
 	refused := func(role, setting, purpose string, err error) {
 		var pg *pgconn.PgError
@@ -28,16 +29,17 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 		}
 		switch {
 		case pg.Code == codeWrongPassword:
-			problems = append(problems, fmt.Sprintf("the password of role %s in this member's configuration (%s) is not the one that the servers have, or has run out: %s would fail. "+
-				"Correct it there and reload the agent, or as a superuser: ALTER ROLE %s PASSWORD '…' VALID UNTIL 'infinity', or CREATE ROLE if it is missing there: "+
-				"PostgreSQL does not tell",
+			problems = append(problems, fmt.Sprintf("password authentication failed for role %s (%s), so %s would "+
+				"fail. The password is wrong or expired, or the role does not exist. Correct the password in this "+
+				"member's configuration and reload the agent, or run as a superuser: ALTER ROLE %s PASSWORD '…' "+
+				"VALID UNTIL 'infinity' (CREATE ROLE if it is missing)",
 				role, setting, purpose, pgx.Identifier{role}.Sanitize()))
 		case pg.Code == "42501", pg.Code == "28000" && !itself:
-			problems = append(problems, fmt.Sprintf("role %s (%s) is not let in at %s: %s would fail: %s", role, setting, src, purpose, pg.Message))
+			problems = append(problems, fmt.Sprintf("role %s (%s) is not allowed to connect to %s, so %s would fail: %s", role, setting, src, purpose, pg.Message))
 		}
 	}
 	if conn, err := s.connectReplication(ctx, src); err != nil {
-		refused(s.now.Load().Replication.Username, "postgresql.authentication.replication", "a fresh copy, and replication,", err)
+		refused(s.now.Load().Replication.Username, "postgresql.authentication.replication", "base backups and replication", err)
 	} else {
 		_ = conn.Close(ctx)
 	}
@@ -58,13 +60,14 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 	defer closeConn(conn)
 	if missing := missingRights(ctx, conn); len(missing) > 0 {
 		list, role := strings.Join(missing, ", "), pgx.Identifier{s.now.Load().Rewind.Username}.Sanitize()
-		problems = append(problems, fmt.Sprintf("pg_rewind would fail: its role lacks a right. On the primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
+		problems = append(problems, fmt.Sprintf("pg_rewind would fail because its role lacks privileges. Run on the "+
+			"primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
 			conn.Config().Database, list, role))
 	}
 	return problems
 }
 
-// missingRights are the functions that pg_rewind needs and its role may not call.
+// missingPrivileges returns the functions that pg_rewind needs but its role cannot execute.
 func missingRights(ctx context.Context, conn *pgx.Conn) (missing []string) {
 	for _, f := range rewindFunctions() {
 		may := true
@@ -75,7 +78,8 @@ func missingRights(ctx context.Context, conn *pgx.Conn) (missing []string) {
 	return missing
 }
 
-// trySuperuser tries a password that nothing needs as long as the Unix socket asks for none.
+// checkSuperuser verifies the superuser's password over TCP. It is otherwise never used while the Unix socket requires
+// no password.
 func (s *Server) trySuperuser(ctx context.Context, refused func(role, setting, purpose string, err error)) {
 	addrs, err := s.localAddresses()
 	if err != nil || strings.HasPrefix(addrs[len(addrs)-1].Host, "/") {
@@ -91,14 +95,15 @@ func (s *Server) trySuperuser(ctx context.Context, refused func(role, setting, p
 		return
 	}
 	if sqlState(err) == codeWrongPassword {
-		refused(s.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's own sessions over TCP", err)
+		refused(s.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's TCP connections", err)
 	}
 }
 
-// passwordNotice is how long before its end a password is named.
+// passwordNotice is how long before its expiry a password is reported.
 const passwordNotice = "14 days"
 
-// Doubts names what makes a failover to this server, or from it, worse than it need be. rewinds: pg_rewind is to be used.
+// FailoverRisks returns the conditions that would make a failover to or from this server harmful. rewinds is true if
+// use_pg_rewind is enabled.
 func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, err error) {
 	err = s.withKept(ctx, func(conn *pgx.Conn) error {
 		var torn bool
@@ -106,25 +111,28 @@ func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, e
 			return err
 		}
 		if torn && rewinds {
-			problems = append(problems, "full_page_writes is off, and pg_rewind refuses such a server: after each failover a former primary is copied anew as a whole. "+
-				"Switch it on, or use_pg_rewind off")
+			problems = append(problems, "full_page_writes is off, so pg_rewind cannot be used and a former primary "+
+				"needs a full base backup after every failover. Enable full_page_writes, or disable use_pg_rewind")
 		}
-		if s.major() < 15 { // it does not keep the version
+		if s.major() < 15 { // earlier versions do not record the collation version
 			return nil
 		}
 		var names *string
 		err := conn.QueryRow(ctx, `SELECT pg_catalog.string_agg(pg_catalog.quote_ident(datname), ', ' ORDER BY datname) FROM pg_catalog.pg_database
 			WHERE datallowconn AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid)`).Scan(&names)
 		if err == nil && names != nil {
-			problems = append(problems, "the C library or ICU here sorts texts by another version than the indexes of these databases: "+*names+
-				". Queries may miss rows while this server leads. Then, in each: REINDEX DATABASE …; ALTER DATABASE … REFRESH COLLATION VERSION")
+			problems = append(problems, "collation version mismatch: the C library or ICU on this host differs from "+
+				"the one that built the indexes in these databases: "+*names+
+				". Queries may miss rows while this server is the primary. After it is promoted, run in each "+
+				"database: REINDEX DATABASE …; ALTER DATABASE … REFRESH COLLATION VERSION")
 		}
 		return err
 	})
 	return problems, err
 }
 
-// RunningOut names passwords of the agent's roles that end soon: the next failover would find no standby that streams.
+// ExpiringPasswords reports the agent's roles whose passwords expire soon. After expiry, no standby could reconnect at
+// the next failover.
 func (s *Server) RunningOut(ctx context.Context) (problems []string, err error) {
 	err = s.withKept(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
@@ -135,8 +143,8 @@ func (s *Server) RunningOut(ctx context.Context) (problems []string, err error) 
 		}
 		var role, end string
 		_, err = pgx.ForEachRow(rows, []any{&role, &end}, func() error {
-			problems = append(problems, fmt.Sprintf("the password of role %s, with which the members connect to each other, is valid until %s: "+
-				"ALTER ROLE %[1]s VALID UNTIL 'infinity'", role, end))
+			problems = append(problems, fmt.Sprintf("the password of role %s, which members use to connect to each "+
+				"other, expires at %s: run ALTER ROLE %[1]s VALID UNTIL 'infinity'", role, end))
 			return nil
 		})
 		return err

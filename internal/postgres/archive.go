@@ -20,8 +20,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// archiverQuery: what the archiver's last try came to, where it is to archive at all. The server would look at each file that waits,
-// of which there can be a hundred thousand, and nothing else can be asked over this session meanwhile: they are counted here.
+// archiverQuery returns whether archiving is active and the result of the last attempt. The agent counts the pending
+// files itself: the server would stat each of them, possibly 100,000, and block the shared session meanwhile.
 const archiverQuery = `SELECT json_build_object(
  'on', current_setting('archive_mode') = 'always' OR current_setting('archive_mode') = 'on' AND NOT pg_catalog.pg_is_in_recovery(),
  'command', current_setting('archive_command') NOT IN ('', '(disabled)') OR coalesce(current_setting('archive_library', true), '') <> '',
@@ -29,7 +29,7 @@ const archiverQuery = `SELECT json_build_object(
  'last', a.last_archived_time, 'file', a.last_failed_wal, 'segment', pg_catalog.pg_size_bytes(current_setting('wal_segment_size')))
  FROM pg_catalog.pg_stat_archiver a`
 
-// archiveLate is how long a file may wait while the command does not fail.
+// archiveLate is how long a file may be pending before a non-failing archive_command is reported as slow.
 const archiveLate = 5 * time.Minute
 
 type archiverAnswer struct {
@@ -40,22 +40,22 @@ type archiverAnswer struct {
 	File    string     `json:"file"`
 	Segment int64      `json:"segment"`
 	Waiting int64      `json:"-"`
-	Late    bool       `json:"-"` // one of them has waited for long
+	Late    bool       `json:"-"` // the oldest pending file is older than archiveLate
 }
 
-// ArchiverTrouble says that log does not get to the archive, which fills the volume; empty: all is well. log is the file of the
-// server's standard error, where a command that fails may say why.
+// ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns "" if archiving works.
+// log is the path of the server's stderr, which may contain the cause.
 func (s *Server) ArchiverTrouble(ctx context.Context, log string) (string, error) {
 	var a archiverAnswer
 	if err := s.askKept(ctx, archiverQuery, &a); err != nil {
-		return "", fmt.Errorf("archiver: %w", err)
+		return "", fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
 		return "", nil
 	}
 	names, err := s.readyToArchive()
 	if err != nil {
-		return "", fmt.Errorf("archiver: %w", err)
+		return "", fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if a.Waiting = int64(len(names)); a.Waiting > 0 {
 		first, err := os.Stat(s.Data.Path("pg_wal", "archive_status", names[0]+readySuffix))
@@ -72,30 +72,33 @@ func (s *Server) ArchiverTrouble(ctx context.Context, log string) (string, error
 	return a.words(lastArchiveFailure(strings.Join(said, "\n"))), nil
 }
 
-// words change only when there is news: people read them, and each new text is logged.
+// describe returns the problem text. The backlog is rounded down to a power of two, because every change of the text is
+// logged.
 func (a archiverAnswer) words(failure string) string {
 	size := a.Segment
 	for size*2 <= a.Waiting*a.Segment {
 		size *= 2
 	}
-	space := fmt.Sprintf("%s of WAL or more wait for it, and fill the volume until that ends", conf.FormatBytes(size))
+	space := fmt.Sprintf("at least %s of WAL is waiting to be archived and will keep filling the disk", conf.FormatBytes(size))
 	if !a.Command {
-		return "archive_mode is on, and there is no archive_command: " + space + ". Set one: pghactl edit-config -p archive_command=…"
+		return "archive_mode is on but archive_command is not set: " + space + ". Set it with: pghactl edit-config -p archive_command=…"
 	}
 	since := "nothing has been archived yet"
 	if a.Last != nil {
-		since = "nothing was archived since " + a.Last.UTC().Format(time.RFC3339)
+		since = "nothing has been archived since " + a.Last.UTC().Format(time.RFC3339)
 	}
 	if !a.Failing {
-		return "archive_command hangs, or is too slow for what is written: " + since + ", " + space
+		return "archive_command is hanging or cannot keep up: " + since + ", " + space
 	}
 	if failure != "" {
 		failure = " (" + failure + ")"
 	}
-	return fmt.Sprintf("archive_command fails for %s%s: %s, %s. Run it by hand as the user of PostgreSQL to see why", a.File, failure, since, space)
+	return fmt.Sprintf("archive_command is failing for %s%s: %s, %s. Run the command manually as the PostgreSQL "+
+		"user to find the cause", a.File, failure, since, space)
 }
 
-// lastArchiveFailure finds in a log how the command ended. What it was may hold secrets, and everybody reads this.
+// lastArchiveFailure returns the exit status of the last failed archive_command in a server log. It omits the command
+// line, which may contain secrets.
 func lastArchiveFailure(log string) string {
 	lines := strings.Split(log, "\n")
 	for _, line := range slices.Backward(lines) {
@@ -108,30 +111,30 @@ func lastArchiveFailure(log string) string {
 	return ""
 }
 
-// A primary that ended before its archiver had done everything leaves WAL that nobody archives any more: its successor
-// received it as a standby, and takes it for archived. A rewind, a new copy or the life of a standby removes it here, and
-// no recovery to a point in time gets past the gap. So it goes to the archive before (row H-085).
+// A primary that stops before its archiver has finished leaves WAL that no member will archive: the successor received
+// it as a standby and assumes that it was archived. A rewind, a clone or running as a standby would then remove it
+// here, and point-in-time recovery could not cross the gap. The agent therefore archives it first (row H-085).
 
-// Of one file: as patient as the archiver itself.
+// Retry limits per file, modeled on PostgreSQL's archiver.
 const (
 	archiveTries = 3
 	archivePause = time.Second
 	archiveTime  = 2 * election.Minute
 )
 
-// The archiver's marks in pg_wal/archive_status.
+// Suffixes of the status files in pg_wal/archive_status.
 const readySuffix, doneSuffix = ".ready", ".done"
 
-// owedSuffix is a mark of ours beside them, which no archiver heeds: the file is ready once the server is a standby.
+// owedSuffix marks a status file that PostgreSQL ignores. It becomes ".ready" once the server is a standby.
 const owedSuffix = ".owed"
 
-// readyToArchive lists the WAL files that wait for the archiver, the oldest first.
+// readyToArchive returns the WAL files that are waiting for the archiver, oldest first.
 func (s *Server) readyToArchive() (names []string, err error) {
 	entries, err := os.ReadDir(s.Data.Path("pg_wal", "archive_status"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	for _, e := range entries { // sorted by name: a timeline's history comes after its segments
+	for _, e := range entries { // sorted by name, which orders them by timeline and position
 		if name, ready := strings.CutSuffix(e.Name(), readySuffix); ready {
 			names = append(names, name)
 		}
@@ -139,32 +142,31 @@ func (s *Server) readyToArchive() (names []string, err error) {
 	return names, nil
 }
 
-// Unarchived lists the finished WAL files that a stopped server wrote as a primary and that did not get to the archive.
+// Unarchived returns the completed WAL files that a stopped primary has not archived.
 func (s *Server) Unarchived() ([]string, error) {
 	names, err := s.readyToArchive()
 	if err != nil {
-		return nil, fmt.Errorf("unarchived wal: %w", err)
+		return nil, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
 	if len(names) == 0 {
 		return nil, nil
 	}
 	c, err := s.Data.Control()
 	if err != nil {
-		return nil, fmt.Errorf("unarchived wal: %w", err)
+		return nil, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
 	if c.State != wal.ShutDown && c.State != wal.ShuttingDown && c.State != wal.InProduction {
-		return nil, nil // a standby's marks came with its copy, or were its business long ago
+		return nil, nil // on a standby, these status files came with the base backup or are obsolete
 	}
 	return names, nil
 }
 
-// ArchiveLeft runs the server's archive_command for files that Unarchived named, as far as they are of the history that
-// is common with d's source: what lies beyond the fork would lead others astray. It returns
-// how many were left out although they are common.
+// ArchiveRemaining runs archive_command for those files from Unarchived that precede the fork in d. Archiving diverged
+// WAL would mislead later recoveries. It returns the number of eligible files that could not be archived.
 func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) (left int, err error) {
 	c, err := s.Data.Control()
 	if err != nil {
-		return 0, fmt.Errorf("archive: %w", err)
+		return 0, fmt.Errorf("could not archive the former primary's WAL: %w", err)
 	}
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !commonWAL(name, d, election.LSN(c.WALSegmentSize)) })
 	if len(names) == 0 {
@@ -175,10 +177,10 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 	case errors.Is(err, errNoArchive):
 		return 0, nil
 	case err != nil:
-		return len(names), fmt.Errorf("archive: %w", err)
+		return len(names), fmt.Errorf("could not archive the former primary's WAL: %w", err)
 	}
-	s.log.Info("archiving what the last primary here had not archived", zap.Int("files", len(names)))
-	// One file may be there already, and be refused for that. Two in a row are an archive that fails.
+	s.log.Info("archiving WAL that the former primary left unarchived", zap.Int("files", len(names)))
+	// A single failure may only mean that the file is already archived. Two in a row mean that archiving is broken.
 	var failed error
 	refused := false
 	for i, name := range names {
@@ -196,7 +198,8 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 
 var errNoArchive = errors.New("archive_mode is off")
 
-// configuredArchiver is the archive_command that the server's files have. An error says that there is none, or that it would not be run.
+// configuredArchiver returns the archive_command in the configuration files. It fails if the command is not set or
+// archive_mode is off.
 func (s *Server) configuredArchiver(ctx context.Context) (string, error) {
 	mode, err := s.offlineSetting(ctx, "archive_mode")
 	if err != nil {
@@ -207,12 +210,13 @@ func (s *Server) configuredArchiver(ctx context.Context) (string, error) {
 	}
 	command, err := s.offlineSetting(ctx, "archive_command")
 	if err == nil && (command == "" || command == "(disabled)") {
-		err = errors.New("no archive_command is set")
+		err = errors.New("archive_command is not set")
 	}
 	return command, err
 }
 
-// CanArchive says why the running primary could not bring all of its WAL to the archive, by itself and by ArchiveAll. log is as for ArchiverTrouble.
+// CanArchive returns an error if the running primary could not archive all its WAL, through its archiver and
+// ArchiveAll. log is as for ArchiverProblem.
 func (s *Server) CanArchive(ctx context.Context, log string) error {
 	if _, err := s.configuredArchiver(ctx); err != nil {
 		return err
@@ -222,7 +226,7 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 		return err
 	}
 	if !a.On {
-		return errors.New("archive_mode waits for a restart of the server")
+		return errors.New("archive_mode is not in effect until PostgreSQL is restarted")
 	}
 	trouble, err := s.ArchiverTrouble(ctx, log)
 	if trouble != "" {
@@ -231,8 +235,9 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 	return err
 }
 
-// ArchiveAll does what the archiver of a primary that has shut down has left. last: for the segment of the shutdown checkpoint too, which
-// is not full. The server must never write to that one again, so it is made a standby first.
+// ArchiveAll archives the remaining WAL of a primary that has shut down. If last is true, it includes the partly filled
+// segment with the shutdown checkpoint. The server must never write to that segment again, so it is first turned into a
+// standby.
 func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	command, err := s.configuredArchiver(ctx)
 	if err != nil {
@@ -242,10 +247,11 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	if err != nil {
 		return err
 	}
-	// A server that archives changes to a new segment before it shuts down. One that does not has marked nothing as ready.
+	// With archiving enabled, PostgreSQL switches segments before the shutdown checkpoint. Without it, no file has been
+	// marked as ready.
 	name, fresh := c.CheckpointSegment()
 	if !fresh {
-		return errors.New("the server ran without archive_mode: restart it first")
+		return errors.New("PostgreSQL was running with archive_mode off: restart it first")
 	}
 	if last {
 		status := s.Data.Path("pg_wal", "archive_status", name)
@@ -263,7 +269,8 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 	return err
 }
 
-// ArchiveOwed does on a standby what ArchiveAll has left of the last segment. Its archiver does not, unless archive_mode is always.
+// ArchiveOwed archives the last segment on a standby if ArchiveAll was interrupted. The standby's archiver does so only
+// with archive_mode=always.
 func (s *Server) ArchiveOwed(ctx context.Context) error {
 	c, err := s.Data.Control()
 	if err != nil {
@@ -290,7 +297,7 @@ func (s *Server) ArchiveOwed(ctx context.Context) error {
 	return s.archiveFile(ctx, command, name)
 }
 
-// archiveFile does for one file what the archiver does.
+// archiveFile archives one file and marks it as done, as the archiver would.
 func (s *Server) archiveFile(ctx context.Context, command, name string) error {
 	err := s.archive(ctx, command, name)
 	if err == nil {
@@ -319,7 +326,7 @@ func (s *Server) archive(ctx context.Context, command, name string, env ...strin
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// commonWAL says that all of a WAL file lies before the point where the histories part.
+// commonWAL reports whether a WAL file lies entirely before the fork.
 func commonWAL(name string, d Divergence, segSize election.LSN) bool {
 	if len(name) < 8 || segSize == 0 || d.Verdict == VerdictUnknown || d.Verdict == VerdictDifferentSystem {
 		return false
@@ -336,7 +343,7 @@ func commonWAL(name string, d Divergence, segSize election.LSN) bool {
 	return ok && (segment+1)*segSize <= d.ForkLSN
 }
 
-// offlineSetting is what a server that does not run would begin with, whichever file says so.
+// offlineSetting returns the value that a parameter would have at startup, using postgres -C.
 func (s *Server) offlineSetting(ctx context.Context, name string) (string, error) {
 	_, args, _ := s.StartArgs()
 	out, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: append(args, "-C", name)})
@@ -347,16 +354,18 @@ func (s *Server) offlineSetting(ctx context.Context, name string) (string, error
 	return out[strings.LastIndexByte(out, '\n')+1:], nil // warnings come first
 }
 
-// archivePatience is how long an archive may fail to bring the next segment before it counts as lacking it. One that is out of order mostly comes back.
+// archiveMissingTimeout is how long restore_command must fail before a segment is considered missing. Most archive
+// outages are shorter.
 const archivePatience = 10 * time.Minute
 
-// lackingSegment is what an archive did not bring, and since when.
+// missingSegment records a segment that could not be restored, and since when.
 type lackingSegment struct {
 	name  string
 	since time.Time
 }
 
-// archiveLacks says that restore_command has brought none of these files for so long: a segment has one for each timeline that reaches into it.
+// archiveLacks reports whether restore_command has failed for all of names for longer than archiveMissingTimeout. names
+// are the files of one segment, one per timeline.
 func (s *Server) archiveLacks(ctx context.Context, command string, names []string) bool {
 	if slices.ContainsFunc(names, func(name string) bool { return s.restores(ctx, command, name) }) || ctx.Err() != nil || len(names) == 0 {
 		s.lacking = lackingSegment{}
@@ -368,11 +377,12 @@ func (s *Server) archiveLacks(ctx context.Context, command string, names []strin
 	return time.Since(s.lacking.since) > archivePatience
 }
 
-// restores says that a restore_command brings a file. It is asked as the server would ask it, and the file is removed.
+// canRestore reports whether restore_command can fetch a file. It runs the command as PostgreSQL would, then deletes
+// the file.
 func (s *Server) restores(ctx context.Context, command, name string) bool {
 	const to = "pg_wal/RECOVERYPGHA"
 	defer func() { _ = os.Remove(s.Data.Path(to)) }()
-	none := strings.Repeat("0", 24) // some commands remove from the archive what comes before %r
+	none := strings.Repeat("0", 24) // some commands delete archived files older than %r
 	line := strings.NewReplacer("%%", "%", "%p", to, "%f", name, "%r", none).Replace(command)
 	return s.runner.RunScript(ctx, proc.Cmd{Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir}) == nil
 }

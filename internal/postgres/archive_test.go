@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-func TestWhatAPrimaryHadNotArchivedGoesToTheArchive(t *testing.T) {
+func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	dir := filepath.Dir(a.opt.DataDir)
@@ -59,7 +59,7 @@ func TestWhatAPrimaryHadNotArchivedGoesToTheArchive(t *testing.T) {
 			t.Fatalf("the archive has %v, %v; want %v", got, err, want)
 		}
 	}
-	run(t.Context(), 2, true) // the archive is still out of reach
+	run(t.Context(), 2, true) // the archive is still unavailable
 	holds(nil)
 	if err := os.Remove(gate); err != nil {
 		t.Fatal(err)
@@ -67,11 +67,11 @@ func TestWhatAPrimaryHadNotArchivedGoesToTheArchive(t *testing.T) {
 	run(over, 2, true)
 	holds(nil)
 	run(t.Context(), 0, false)
-	holds(names[:2]) // what lies beyond the fork is nobody's history
+	holds(names[:2]) // diverged WAL must not be archived
 	if left, err := a.Unarchived(); err != nil || !slices.Equal(left, names[2:]) {
 		t.Fatalf("%v, %v", left, err)
 	}
-	// The server's own archiver goes on where this ended.
+	// PostgreSQL's archiver continues with the remaining files.
 	a.launch()
 	pgtest.Wait(t, "the rest is archived", func() (bool, string) {
 		_, err := os.Stat(filepath.Join(archive, names[len(names)-1]))
@@ -83,12 +83,12 @@ func TestWhatAPrimaryHadNotArchivedGoesToTheArchive(t *testing.T) {
 	}
 }
 
-func TestWhichWALIsCommon(t *testing.T) {
+func TestCommonWAL_ExcludesFilesAfterFork(t *testing.T) {
 	const mb = 1 << 20
 	d := Divergence{Verdict: VerdictNeedsRewind, ForkTimeline: 2, ForkLSN: 16*mb + 5}
 	for name, want := range map[string]bool{
 		"00000002000000000000000F":                 true,
-		"000000020000000000000010":                 false, // the histories part in it
+		"000000020000000000000010":                 false, // contains the fork
 		"000000010000000000000010":                 true,
 		"000000010000000000000010.partial":         true,
 		"00000002000000000000000F.00000028.backup": true,
@@ -103,11 +103,11 @@ func TestWhichWALIsCommon(t *testing.T) {
 		}
 	}
 	if commonWAL("00000002.history", Divergence{ForkTimeline: election.Timeline(9)}, mb) {
-		t.Error("an unknown history has something in common")
+		t.Error("commonWAL returned true for an unknown verdict")
 	}
 }
 
-func TestRetiredDataThatIsSpare(t *testing.T) {
+func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 	for reason, want := range map[string]bool{
 		datadir.ReasonRedundant: true,
 		"replaced":              false,
@@ -122,7 +122,7 @@ func TestRetiredDataThatIsSpare(t *testing.T) {
 	}
 }
 
-// archivesBy writes the server's files. Without a command archive_mode is off.
+// setArchiveCommand writes the configuration. An empty command turns archive_mode off.
 func (n *node) archivesBy(command string) {
 	parameters := n.parameters()
 	if command != "" {
@@ -131,7 +131,7 @@ func (n *node) archivesBy(command string) {
 	n.configure(ConfigSpec{Parameters: parameters})
 }
 
-// leftToArchive is a primary that has shut down, and the segment of its checkpoint.
+// stoppedArchivingPrimary returns a primary that has shut down, and the segment of its shutdown checkpoint.
 func leftToArchive(t *testing.T, command string) (a *node, last string) {
 	t.Helper()
 	a = newPrimary(t, "a")
@@ -145,40 +145,41 @@ func leftToArchive(t *testing.T, command string) (a *node, last string) {
 	return a, wal.FileName(c.Timeline, uint64(c.Checkpoint), uint64(c.WALSegmentSize))
 }
 
-// A primary that went on would have its archiver send the segment that it writes to.
-func TestTheLastSegmentIsMarkedForTheArchiveOnAStandbyOnly(t *testing.T) {
+// If the server continued as a primary, its archiver would archive the segment that it is still writing.
+func TestArchiveAll_MarksLastSegmentOnlyOnStandby(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "test -e postmaster.pid")
 	ready := a.Data.Path("pg_wal", "archive_status", last+readySuffix)
 	a.must(a.ArchiveAll(t.Context(), false))
 	if _, err := os.Stat(ready); err == nil || a.HasStandbySignal() {
-		t.Fatal("it could not lead on any more")
+		t.Fatal("the server can no longer restart as a primary")
 	}
 	failed := a.ArchiveAll(t.Context(), true)
 	if _, err := os.Stat(ready); failed == nil || err != nil || !a.HasStandbySignal() {
-		t.Errorf("%v; the mark: %v; a standby: %t", failed, err, a.HasStandbySignal())
+		t.Errorf("%v; .ready file: %v; standby.signal: %t", failed, err, a.HasStandbySignal())
 	}
 	if err := a.ArchiveOwed(t.Context()); err == nil {
-		t.Error("it is not tried again")
+		t.Error("ArchiveOwed did not retry the failing command")
 	}
 	a.archivesBy("true")
 	a.must(a.ArchiveOwed(t.Context()))
 	if _, err := os.Stat(ready); err == nil {
-		t.Error("it is still owed")
+		t.Error("the segment is still marked as ready")
 	}
 }
 
-func TestTheLastSegmentIsOwedFromTheMomentThatTheServerIsAStandby(t *testing.T) {
+func TestArchiveOwed_ResumesAfterStandbySignal(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "true")
 	status := a.Data.Path("pg_wal", "archive_status", last)
-	a.must(os.Mkdir(status+readySuffix, 0o700)) // ArchiveAll ends right after the signal, as if the agent had died
+	// makes ArchiveAll fail just after writing standby.signal, like an agent crash
+	a.must(os.Mkdir(status+readySuffix, 0o700))
 	if err := a.ArchiveAll(t.Context(), true); err == nil || !a.HasStandbySignal() {
-		t.Fatalf("%v; a standby: %t", err, a.HasStandbySignal())
+		t.Fatalf("%v; standby.signal: %t", err, a.HasStandbySignal())
 	}
 	a.must(os.Remove(status + readySuffix))
 	for _, step := range []struct{ mode, mark string }{
-		{"always", readySuffix}, // the server's own archiver has it: two must not write one file
+		{"always", readySuffix}, // left to PostgreSQL's archiver, so that the file is not archived twice
 		{"on", doneSuffix},
 	} {
 		parameters := a.parameters()
@@ -191,7 +192,7 @@ func TestTheLastSegmentIsOwedFromTheMomentThatTheServerIsAStandby(t *testing.T) 
 	}
 }
 
-func TestAnArchiveModeThatWaitedForARestartHasArchivedNothing(t *testing.T) {
+func TestCanArchive_FailsWhileArchiveModeIsPendingRestart(t *testing.T) {
 	t.Parallel()
 	a, _ := leftToArchive(t, "")
 	a.launch()
@@ -206,7 +207,7 @@ func TestAnArchiveModeThatWaitedForARestartHasArchivedNothing(t *testing.T) {
 	}
 }
 
-func TestASegmentThatWasOnItsWayFromTheArchiveIsPutInItsPlace(t *testing.T) {
+func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	t.Parallel()
 	a, last := leftToArchive(t, "")
 	place, restored := a.Data.Path("pg_wal", last), a.Data.Path("pg_wal", "RECOVERYXLOG")
@@ -215,11 +216,11 @@ func TestASegmentThatWasOnItsWayFromTheArchiveIsPutInItsPlace(t *testing.T) {
 	whole, err := os.ReadFile(place)
 	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.MendWAL()))
 	if _, err := os.Stat(place); err == nil {
-		t.Fatal("half a segment was taken")
+		t.Fatal("an incomplete segment was installed")
 	}
 	a.must(errors.Join(os.WriteFile(restored, whole, 0o600), os.WriteFile(a.historyPath(2), []byte("1\t0/1\tx\n"), 0o600), a.placeRestored(c)))
 	if _, err := os.Stat(place); err == nil {
-		t.Fatal("a segment was taken that may be of a newer timeline")
+		t.Fatal("a segment that may belong to a newer timeline was installed")
 	}
 	a.must(errors.Join(os.Remove(a.historyPath(2)), a.MendWAL()))
 	a.launch()

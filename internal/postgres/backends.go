@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// EndBackend does what pg_terminate_backend does, for a server that takes no sessions any more. It says whether there was such a
-// process: a number that was given to another one since is left alone.
+// TerminateBackend is pg_terminate_backend for a server that no longer accepts connections. It reports whether the
+// process existed. It never signals an unrelated process that has reused the PID.
 func (s *Server) EndBackend(postmaster, pid int) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
@@ -22,7 +22,7 @@ func (s *Server) EndBackend(postmaster, pid int) (bool, error) {
 	defer func() { _ = unix.Close(fd) }()
 	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
 	if err != nil || !bytes.Contains(status, []byte("\nPPid:\t"+strconv.Itoa(postmaster)+"\n")) {
-		return false, nil // it has ended
+		return false, nil // already exited
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGTERM, nil, 0); err != nil {
 		return false, ignoreGone(pid, err)
@@ -34,10 +34,11 @@ func ignoreGone(pid int, err error) error {
 	if errors.Is(err, unix.ESRCH) {
 		return nil
 	}
-	return fmt.Errorf("end process %d: %w", pid, err)
+	return fmt.Errorf("could not terminate process %d: %w", pid, err)
 }
 
-// Recovering says what a server that does not accept connections yet is reading; empty: not known.
+// RecoveryActivity returns the activity in the title of the startup process, or "" if it is unknown. It works before
+// the server accepts connections.
 func (s *Server) Recovering(postmaster int) string {
 	for _, title := range childTitles(postmaster) {
 		if _, doing, ok := strings.Cut(title, "startup "); ok {
@@ -47,7 +48,8 @@ func (s *Server) Recovering(postmaster int) string {
 	return ""
 }
 
-// ReplayWrote is how many bytes the startup process has written so far; empty: not known.
+// ReplayWriteCounter returns the number of bytes written by the startup process as an opaque string, or "" if it is
+// unknown.
 func (s *Server) ReplayWrote(postmaster int) string {
 	for pid, title := range childTitles(postmaster) {
 		if strings.Contains(title, "startup recovering ") {
@@ -58,7 +60,8 @@ func (s *Server) ReplayWrote(postmaster int) string {
 	return ""
 }
 
-// ReceiverConnects is the process of a walreceiver that has not been connected yet: it would say what it streams. Zero: there is none.
+// ConnectingReceiver returns the PID of a WAL receiver that is still connecting, or zero. Once connected, its title
+// shows the streaming position.
 func (s *Server) ReceiverConnects(postmaster int) int {
 	for pid, title := range childTitles(postmaster) {
 		if strings.HasSuffix(title, "walreceiver") {
@@ -68,7 +71,7 @@ func (s *Server) ReceiverConnects(postmaster int) int {
 	return 0
 }
 
-// children are the processes that a process has started itself and that run; none: that cannot be told, perhaps.
+// children returns the PIDs of the direct children of a process, or nil if they cannot be read.
 func children(pid int) []string {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 	if err != nil {
@@ -77,7 +80,7 @@ func children(pid int) []string {
 	return strings.Fields(string(b))
 }
 
-// childTitles are what the postmaster's own processes say that they do.
+// childTitles returns the process titles of the postmaster's children by PID.
 func childTitles(postmaster int) map[int]string {
 	titles := map[int]string{}
 	for _, pid := range children(postmaster) {
@@ -90,7 +93,7 @@ func childTitles(postmaster int) map[int]string {
 	return titles
 }
 
-// Stopping says that the server has been told to shut down.
+// Stopping reports whether the server is shutting down.
 func (s *Server) Stopping() bool {
 	pm, err := s.Data.ReadPIDFile()
 	return err == nil && pm.Status == "stopping"

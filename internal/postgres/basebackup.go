@@ -20,57 +20,57 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// BackupOptions of BaseBackup.
+// BackupOptions configures BaseBackup.
 type BackupOptions struct {
-	// Options are the operator's (row C-088), without leading dashes.
+	// Options are the user's pg_basebackup options (row C-088), without leading dashes.
 	Options []Option
-	// KeepMark leaves the directory declared unfinished, as InitDB does: the copy becomes a standby cluster, which is yet to be
-	// published.
+	// KeepMarker leaves the directory marked as unfinished, like InitDB. It is used for a standby cluster that has not
+	// been published yet.
 	KeepMark bool
 }
 
-// BaseBackup clones the source into the missing or empty data directory, with the WAL streamed
-// beside it. Until the copy is complete and durable the directory reads as DataPartial. Source's
-// slot, where given, is made if it is missing; without one pg_basebackup uses a temporary slot.
+// BaseBackup clones the source into the missing or empty data directory, streaming the WAL in parallel. The directory
+// is datadir.Partial until the clone is complete and durable. If src names a slot, it is created if necessary;
+// otherwise pg_basebackup uses a temporary slot.
 //
-// It makes one attempt, and leaves behind what it made when that fails, for the caller to clear (Leftover). A failure of the program is a
-// *HelperError.
+// BaseBackup makes one attempt. After a failure the caller must remove the partial data (see datadir.Dir.IsLeftover). A
+// failure of pg_basebackup is a *proc.ExitError.
 func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, progress Progress) error {
 	if err := s.Data.RequireStopped(); err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	label := fmt.Sprintf("pgha %s %d", s.opt.Name, time.Now().UnixNano())
 	o.Options = s.placeWAL(s.placed(ctx, src, o.Options), o.Options)
 	args, err := s.backupArgs(ctx, src, o, label)
 	if err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	env, cleanup, err := s.helperPassFile(src, s.now.Load().Replication)
 	if err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	defer cleanup()
 	if err := s.Data.PrepareEmpty(); err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	if err := s.readySpaces(ctx, src, o.Options); err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	if err := s.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	s.log.Info("clone started", zap.String("source", src.String()))
+	s.log.Info("base backup started", zap.String("source", src.String()))
 	if src.Slot != "" {
 		its := &sourceLog{s: s, src: src}
 		its.reserveSlot(ctx)
 		its.close(ctx)
 	}
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(s.major(), connectionSettings(), transactionSettings())))
-	var skipped string // a link among the data: the server warns, and leaves out what it leads to
+	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
 	_, err = s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args, Env: env,
 		OnLine: func(line string) {
-			// The message ends with the name, as those about checksums do not.
+			// This warning ends with the file name, unlike checksum warnings.
 			if l := strings.TrimSpace(line); strings.HasSuffix(l, `"`) && (strings.Contains(l, `"./base/`) || strings.Contains(l, `"./global/`)) {
 				skipped = line
 			}
@@ -79,23 +79,23 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 		IdleTimeout: copySilence(args),
 	})
 	if h, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(h.Status, "no progress") {
-		h.Hint += "; where the source has millions of files, basebackup: [no-estimate-size] spares it the counting"
+		h.Hint += "; if the source has millions of files, set basebackup: [no-estimate-size] to skip the size estimate"
 	}
 	if err == nil && skipped != "" {
-		err = fmt.Errorf("the copy is not whole: %s. Move what a link leads to back into the data directory of the source, or into a tablespace", skipped)
+		err = fmt.Errorf("the base backup is incomplete: %s. On the source, move the target of the symbolic link "+
+			"into the data directory or a tablespace", skipped)
 	}
 	if err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	if err := s.finishClone(o.KeepMark); err != nil {
-		return fmt.Errorf("clone from %s: %w", src, err)
+		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	return nil
 }
 
-// finishClone removes what the source's own role left in the copy, puts this member's own files into it, makes it durable and
-// takes the mark away. A copy is never a running server, nor one that recovers by itself: started without a signal it would become a
-// primary of its own.
+// finishClone removes the source's role files, writes standby.signal, restores the local files, syncs the data and
+// removes the marker. Without standby.signal, the clone would start as a second primary.
 func (s *Server) finishClone(keepMark bool) error {
 	last := s.Data.Finish
 	if keepMark {
@@ -104,7 +104,7 @@ func (s *Server) finishClone(keepMark bool) error {
 	return fsutil.Sequence(s.dropRole, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll, s.keepSpaces, last)
 }
 
-// dropRole removes the files by which another server was what it was.
+// removeRoleFiles removes the signal and PID files that were copied from another server.
 func (s *Server) dropRole() error {
 	for _, name := range []string{"recovery.signal", "standby.signal", "postmaster.pid", "promote"} {
 		if err := os.RemoveAll(s.Data.Path(name)); err != nil {
@@ -114,21 +114,21 @@ func (s *Server) dropRole() error {
 	return nil
 }
 
-// backupArgs are the arguments of pg_basebackup. The label identifies this very copy (see Leftover).
+// backupArgs returns the arguments of pg_basebackup. The label identifies this clone (see datadir.Dir.IsLeftover).
 func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, label string) ([]string, error) {
 	major, err := s.programMajor(ctx, "pg_basebackup")
 	if err != nil {
 		return nil, err
 	}
-	// The database name matters to nobody, but row H-103 and password files expect one.
+	// The server ignores the database name, but row H-103 and password files expect one.
 	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Replication, "replication", major))
 	if err != nil {
 		return nil, err
 	}
 	args := []string{
 		"--pgdata=" + s.opt.DataDir, "--dbname=" + dsn, "--wal-method=stream", "--no-password",
-		"--progress", "--no-sync", // one sync of the file systems follows
-		"--no-clean", // it would empty whatever lies there by then
+		"--progress", "--no-sync", // SyncAll follows
+		"--no-clean", // cleanup would also delete files that were put there in the meantime
 	}
 	checkpoint := "fast"
 	for _, op := range s.judged(pgoptions.BaseBackup(), o.Options, major) {
@@ -139,7 +139,7 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 		case "label":
 			label = op.Value + " " + label
 			continue
-		case "no-estimate-size": // there is no progress then, which the program does not take together
+		case "no-estimate-size": // incompatible with --progress
 			args = slices.DeleteFunc(args, func(arg string) bool { return arg == "--progress" })
 		case "no-slot":
 			src.Slot = ""
@@ -153,17 +153,17 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 	return args, nil
 }
 
-// judged are the operator's options that a program takes. The check of the configuration has refused the others, but for those
-// that only this version lacks and those of /config: the work is done without them.
+// validOptions returns the user's options that the program supports, and logs the rest. Configuration validation
+// rejects most invalid options earlier, but not those from /config or those that only this version lacks.
 func (s *Server) judged(p pgoptions.Program, options []Option, major int) []Option {
 	out := p.Judge(options, major)
 	for _, r := range append(out.Dropped, out.Refused...) {
-		s.log.Warn("option left out", zap.String("program", p.Name), zap.String("option", r.Name), zap.String("value", r.Value), zap.String("reason", r.Why))
+		s.log.Warn("ignoring unsupported program option", zap.String("program", p.Name), zap.String("option", r.Name), zap.String("value", r.Value), zap.String("reason", r.Why))
 	}
 	return out.Pass
 }
 
-// programMajor asks a program for its version.
+// programMajor returns the major version of a PostgreSQL program.
 func (s *Server) programMajor(ctx context.Context, name string) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, proc.VersionTimeout)
 	defer cancel()
@@ -178,7 +178,7 @@ func (s *Server) programMajor(ctx context.Context, name string) (int, error) {
 	return major, nil
 }
 
-// reportProgress reads a progress line such as "1234/5678 kB (21%), 0/1 tablespace".
+// reportProgress parses a progress line such as "1234/5678 kB (21%), 0/1 tablespace".
 func reportProgress(line string, progress Progress) {
 	var done, total int64
 	if _, err := fmt.Sscanf(strings.TrimSpace(line), "%d/%d kB", &done, &total); err == nil && progress != nil {
@@ -186,11 +186,11 @@ func reportProgress(line string, progress Progress) {
 	}
 }
 
-// silentCopyTime is how long a copy may go on without a byte.
+// backupStallTimeout is how long a base backup may make no progress.
 const silentCopyTime = 15 * election.Minute
 
-// copySilence is how long a copy may stand still. Before its first byte the source writes a checkpoint, as fast as it can unless
-// the operator wants it spread over hours.
+// backupIdleTimeout returns the idle timeout for pg_basebackup, or zero for none. No timeout applies without progress
+// reports, or with a spread checkpoint, which can delay the first byte for hours.
 func copySilence(args []string) time.Duration {
 	if !slices.Contains(args, "--progress") || !slices.Contains(args, "--checkpoint=fast") {
 		return 0
@@ -198,16 +198,17 @@ func copySilence(args []string) time.Duration {
 	return silentCopyTime
 }
 
-// spacesFile names the directories of tablespaces that a clone has begun to fill. pg_basebackup cleans up the data
-// directory after a failure and leaves these as they are, without a link that leads there, and refuses them the next time.
+// tablespacesFile lists the tablespace directories that a clone has started to fill. After a failure these remain, with
+// no link pointing to them, and pg_basebackup would refuse them on the next attempt.
 const spacesFile = "tablespaces.json"
 
-// readySpaces empties what an earlier clone of ours left in the places where the source's tablespaces go, and notes
-// those that the next one will fill. What anybody else has there is for pg_basebackup to refuse.
+// prepareTablespaces empties the tablespace directories left by an earlier failed clone, and records the ones that the
+// next clone will fill. It does not touch other content, which pg_basebackup will refuse.
 func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) error {
 	locations, err := s.sourceSpaces(ctx, src)
 	if err != nil {
-		s.log.Warn("the source's tablespaces are not known", zap.Error(err)) // the copy needs another login than the question
+		// the base backup uses a different role and may still succeed
+		s.log.Warn("could not list the source's tablespaces; continuing with the base backup", zap.Error(err))
 		return nil
 	}
 	begun := s.begunSpaces()
@@ -217,14 +218,14 @@ func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) 
 		entries, err := os.ReadDir(dir)
 		switch foreign := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), "PG_") }); {
 		case err != nil && !errors.Is(err, os.ErrNotExist):
-			return fmt.Errorf("tablespace directory: %w", err)
+			return fmt.Errorf("could not read tablespace directory: %w", err)
 		case len(entries) > 0 && (foreign || !slices.Contains(begun, dir)):
 			continue
 		case len(entries) > 0:
 			if err := fsutil.EmptyDir(dir); err != nil {
-				return fmt.Errorf("unfinished copy of a tablespace: %w", err)
+				return fmt.Errorf("could not remove tablespace files of a failed base backup: %w", err)
 			}
-			s.log.Warn("unfinished copy of a tablespace removed", zap.String("path", dir))
+			s.log.Warn("removed tablespace files left by a failed base backup", zap.String("path", dir))
 		}
 		next = append(next, dir)
 	}
@@ -234,19 +235,19 @@ func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) 
 	return s.Data.SaveJSON(spacesFile, next)
 }
 
-// begunSpaces are the directories of tablespaces that a clone of ours began to fill and did not finish.
+// partialTablespaces returns the tablespace directories of an unfinished clone.
 func (s *Server) begunSpaces() (begun []string) {
-	_ = s.Data.LoadJSON(spacesFile, &begun) // what cannot be read names nothing to empty
+	_ = s.Data.LoadJSON(spacesFile, &begun) // if the file is unreadable, nothing is emptied
 	return begun
 }
 
-// space is a tablespace of a source.
+// tablespace is a tablespace on the source.
 type space struct {
 	ID       string
 	Location string
 }
 
-// sourceSpaces lists where a source has its tablespaces.
+// sourceTablespaces returns the tablespaces of a source and their locations.
 func (s *Server) sourceSpaces(ctx context.Context, src Source) ([]space, error) {
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
@@ -261,12 +262,13 @@ func (s *Server) sourceSpaces(ctx context.Context, src Source) ([]space, error) 
 	return pgx.CollectRows(rows, pgx.RowToStructByPos[space])
 }
 
-// keepSpaces: the copy is whole, and what lies in its tablespaces is no leftover.
+// commitTablespaces records that the clone is complete, so its tablespaces are never treated as leftovers.
 func (s *Server) keepSpaces() error {
 	return fsutil.Remove(s.Data.StatePath(spacesFile))
 }
 
-// placed adds to the options of a copy where this member has its WAL and its tablespaces, unless they say otherwise.
+// withLocalLayout adds options that keep the WAL and the tablespaces in this member's current locations, unless the
+// options already specify them.
 func (s *Server) placed(ctx context.Context, src Source, options []Option) []Option {
 	out := slices.Clone(options)
 	wal, spaces := s.Data.Layout()
@@ -278,7 +280,7 @@ func (s *Server) placed(ctx context.Context, src Source, options []Option) []Opt
 	}
 	there, err := s.sourceSpaces(ctx, src)
 	if err != nil {
-		s.log.Warn("the source's tablespaces are not known: a copy has them where the source has them", zap.Error(err))
+		s.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations", zap.Error(err))
 	}
 	for _, sp := range there {
 		if here := spaces[sp.ID]; here != "" && here != mapped(sp.Location, options) {
@@ -288,8 +290,8 @@ func (s *Server) placed(ctx context.Context, src Source, options []Option) []Opt
 	return out
 }
 
-// placeWAL takes the place of the WAL out of the options again if nothing can be copied there, and says so: the operator chose
-// that place, and another volume may be too small or too slow.
+// dropUnusableWALDir removes an inferred waldir option if that directory cannot be used. It logs a warning, because the
+// operator chose the location and the data volume may be too small or too slow.
 func (s *Server) placeWAL(options, given []Option) []Option {
 	if pgoptions.Has(given, "waldir") {
 		return options
@@ -300,7 +302,7 @@ func (s *Server) placeWAL(options, given []Option) []Option {
 		}
 		err := fillable(o.Value, false)
 		if err != nil {
-			s.log.Warn("the WAL changes its place: it was on another volume by a link", zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
+			s.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory", zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
 		}
 		return err != nil
 	})

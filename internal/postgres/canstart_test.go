@@ -14,8 +14,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// What would keep a server from coming back is known while it runs, and the look does not disturb it.
-func TestWhetherAServerWouldStartAgain(t *testing.T) {
+// CanStart detects startup failures in advance without disturbing the running server.
+func TestCanStart_PredictsStartupFailures(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	life := n.sql("SELECT pg_postmaster_start_time()")
@@ -34,17 +34,17 @@ func TestWhetherAServerWouldStartAgain(t *testing.T) {
 		name       string
 		parameters map[string]string
 		change     func(*Options)
-		says       string // empty: it would start
+		says       string // empty if the server would start
 	}{
 		{name: "nothing changed"},
-		{name: "a library that is there", parameters: map[string]string{"shared_preload_libraries": "pg_prewarm"}},
-		{name: "a library that is not", parameters: map[string]string{"shared_preload_libraries": "nosuch"}, says: `could not access file "nosuch"`},
+		{name: "existing library", parameters: map[string]string{"shared_preload_libraries": "pg_prewarm"}},
+		{name: "missing library", parameters: map[string]string{"shared_preload_libraries": "nosuch"}, says: `could not access file "nosuch"`},
 		{name: "no certificate", parameters: map[string]string{"ssl": "on"}, says: "could not load server certificate"},
-		{name: "more memory than there is", parameters: map[string]string{"shared_buffers": "8000GB"}, says: "shared_buffers"},
-		{name: "programs of another version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, says: "is of 13: name the programs of "},
-		{name: "a program that says nothing", change: func(o *Options) { o.BinNames = map[string]string{"postgres": silent} }},
-		{name: "a port that is taken", change: func(o *Options) { o.Port = taken.Addr().(*net.TCPAddr).Port }, says: "address already in use"},
-		{name: "an address of another machine", change: func(o *Options) { o.ListenAddresses = "192.0.2.1" }, says: "postgresql.listen"},
+		{name: "too much shared memory", parameters: map[string]string{"shared_buffers": "8000GB"}, says: "shared_buffers"},
+		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, says: "is version 13: point postgresql.bin_dir at version "},
+		{name: "binary without output", change: func(o *Options) { o.BinNames = map[string]string{"postgres": silent} }},
+		{name: "port in use", change: func(o *Options) { o.Port = taken.Addr().(*net.TCPAddr).Port }, says: "address already in use"},
+		{name: "non-local address", change: func(o *Options) { o.ListenAddresses = "192.0.2.1" }, says: "postgresql.listen"},
 		{name: "one of two addresses", change: func(o *Options) { o.ListenAddresses = "192.0.2.1,127.0.0.1" }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -69,7 +69,7 @@ func TestWhetherAServerWouldStartAgain(t *testing.T) {
 		})
 	}
 	if now := n.sql("SELECT pg_postmaster_start_time()"); now != life {
-		t.Errorf("the server was started anew: %s, was %s", now, life)
+		t.Errorf("the server restarted: start time %s, was %s", now, life)
 	}
 	if left, err := os.ReadDir(filepath.Join(n.opt.StateDir, "trial")); !os.IsNotExist(err) {
 		t.Errorf("left behind: %v, %v", left, err)
@@ -79,6 +79,6 @@ func TestWhetherAServerWouldStartAgain(t *testing.T) {
 	b.must(b.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}, true))
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 	if err := b.CanRewind(t.Context(), n.source(), true); err == nil || !strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ProblemRefused {
-		t.Errorf("a missing right of the rewind role: %v", err)
+		t.Errorf("rewind role without a privilege: %v", err)
 	}
 }

@@ -7,11 +7,10 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// A standby that already streams from a server which is promoted must not release commits by the setting that
-// stood before: its walsender cannot confirm the new timeline before it has begun to stream it, and loads the
-// files when it is told to. So what is written before a promotion holds for a cascade's walsenders, also for
-// one that slept all the while.
-func TestAPromotionTakesTheWalsendersOfACascadeAlong(t *testing.T) {
+// When a standby is promoted, the WAL sender of its cascading standby must not release commits under the old setting.
+// The WAL sender cannot confirm the new timeline before it starts streaming it, and it reloads the configuration first.
+// A setting written before the promotion therefore applies to it, even if it was suspended throughout.
+func TestSetSync_AppliesToCascadingSendersAfterPromotion(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
@@ -19,11 +18,11 @@ func TestAPromotionTakesTheWalsendersOfACascadeAlong(t *testing.T) {
 	b.waitStreaming(a)
 	c := newStandby(t, "c", b)
 	c.waitStreaming(b)
-	// Its walsender stands still for as long as this machine takes, and must not be given up for that.
+	// The WAL sender is suspended for an unpredictable time, so the standby must not time out.
 	c.sql("ALTER SYSTEM SET wal_receiver_timeout = '1min'")
 	c.sql("SELECT pg_reload_conf()")
 	if res, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil || !res.Loaded {
-		t.Fatalf("the setting that stood before: %+v, %v", res, err)
+		t.Fatalf("initial setting: %+v, %v", res, err)
 	}
 	pid := b.sql("SELECT pid FROM pg_stat_replication WHERE application_name = 'c'")
 
@@ -42,24 +41,24 @@ func TestAPromotionTakesTheWalsendersOfACascadeAlong(t *testing.T) {
 		return out == "t", out
 	})
 	if now := b.sql("SELECT pid FROM pg_stat_replication WHERE application_name = 'c'"); now != pid {
-		t.Errorf("c streams by another walsender (%s, before %s): the case that this is about does not exist", now, pid)
+		t.Errorf("test precondition failed: c has a new WAL sender (%s, was %s)", now, pid)
 	}
-	// What comes after this was confirmed by c as well, so its walsender has looked at the commit twice.
+	// c confirms the next commit as well, so its WAL sender has processed the waiting one twice.
 	if b.commits(soon) {
-		t.Error("c's walsender released a commit by the setting that stood before the promotion")
+		t.Error("c's WAL sender released a commit under the setting from before the promotion")
 	}
 	select {
 	case err := <-waiting:
-		t.Errorf("c's walsender released a commit that waited since the promotion: %v", err)
+		t.Errorf("c's WAL sender released the commit that had been waiting since the promotion: %v", err)
 	default:
 	}
 	b.waitSync(anyOf(1, "c"))
 	if err := <-waiting; err != nil {
-		t.Errorf("the commit that waited, although c is asked for now: %v", err)
+		t.Errorf("the waiting commit failed after c became synchronous: %v", err)
 	}
 }
 
-// beginCommit begins a commit and returns when it waits for a standby; the channel gives its end.
+// beginCommit starts a commit and returns once it is waiting for a standby. The channel receives its result.
 func (n *node) beginCommit() <-chan error {
 	n.t.Helper()
 	done := make(chan error, 1)

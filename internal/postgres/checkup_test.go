@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// TestWhatWasAskedForIsComparedWithWhatHolds tries what one day would be missed on a running server: settings, the archive, logins.
-func TestWhatWasAskedForIsComparedWithWhatHolds(t *testing.T) {
+// The subtests share one server and cover the periodic checks of parameters, archiving and logins.
+func TestHealthChecks_ReportLatentProblems(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "a")
 	t.Run("settings", func(t *testing.T) { n.overridden(t) })
@@ -22,7 +22,8 @@ func TestWhatWasAskedForIsComparedWithWhatHolds(t *testing.T) {
 	t.Run("logins", func(t *testing.T) { n.loginsFail(t) })
 }
 
-// wants waits until what has been found is one sentence with all these words; none: until nothing is found.
+// wantFinding waits until find returns exactly one message that contains all the substrings. Without substrings, it
+// waits until there is no message.
 func wants(t *testing.T, find func() ([]string, error), words ...string) {
 	t.Helper()
 	pgtest.Wait(t, fmt.Sprintf("one finding with %q", words), func() (bool, string) {
@@ -52,13 +53,13 @@ func (n *node) overridden(t *testing.T) {
 	}
 	wants(t, standing)
 	n.sql("ALTER SYSTEM SET work_mem = '4MB'")
-	wants(t, standing, `work_mem: the configuration says "64MB", and "4MB" counts`, "postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
+	wants(t, standing, `work_mem: the configured value "64MB" is overridden by "4MB"`, "postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET archive_command = 'KEY=secret send %p'")
-	wants(t, standing, `archive_command: the configuration says "…", and "…" counts`)
+	wants(t, standing, `archive_command: the configured value "…" is overridden by "…"`)
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET max_connections = 77")
-	wants(t, standing, `max_connections: ALTER SYSTEM set "77", which never counts`, "edit-config -p max_connections=")
+	wants(t, standing, `max_connections: the value "77" from ALTER SYSTEM has no effect`, "edit-config -p max_connections=")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER ROLE ALL SET work_mem = '5MB'")
 	wants(t, standing, "work_mem", `"5MB"`, "ALTER ROLE ALL RESET work_mem")
@@ -66,7 +67,7 @@ func (n *node) overridden(t *testing.T) {
 	n.sql("ALTER DATABASE template1 SET work_mem = '6MB'")
 	wants(t, standing)
 	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 || !strings.Contains(o.Elsewhere["work_mem"][0], `ALTER DATABASE "template1" RESET work_mem`) {
-		t.Errorf("a database of its own: %v, %v", o.Elsewhere, err)
+		t.Errorf("per-database override: %v, %v", o.Elsewhere, err)
 	}
 	original, err := os.OpenFile(n.Data.Path("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
@@ -79,7 +80,7 @@ func (n *node) overridden(t *testing.T) {
 	}{
 		{"max_worker_processes = 31", []string{"max_worker_processes", "postgresql.base.conf, line ", `"31"`, "edit-config -p max_worker_processes=31"}},
 		{"max_worker_processes = 3", nil},
-		{"no_such_setting = 3", []string{"no_such_setting", "postgresql.base.conf, line ", "none of the changes"}},
+		{"no_such_setting = 3", []string{"no_such_setting", "postgresql.base.conf, line ", "ignore all configuration changes"}},
 	} {
 		if _, err := original.WriteString("\n" + step.line + "\n"); err != nil {
 			t.Fatal(err)
@@ -103,21 +104,21 @@ func (n *node) archiverFails(t *testing.T) {
 	}
 	wants(t, trouble)
 	n.sql("SELECT pg_switch_wal()")
-	wants(t, trouble, "archive_command fails for 0000", "it failed with exit code 1", "1MB of WAL or more")
+	wants(t, trouble, "archive_command is failing for 0000", "it failed with exit code 1", "at least 1MB of WAL")
 	if err := os.WriteFile(n.Data.Path("archive"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n.fillSegment() // after some failures the archiver waits for the next file
+	n.fillSegment() // after repeated failures, the archiver sleeps until the next file
 	wants(t, trouble)
-	// While this is there no file gets to the archive.
+	// archive_command blocks while this file exists.
 	if err := os.WriteFile(n.Data.Path("hang"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	segments, err := filepath.Glob(n.Data.Path("pg_wal", "00000001????????????????"))
 	if err != nil || len(segments) == 0 {
-		t.Fatalf("no log in pg_wal: %v", err)
+		t.Fatalf("no segments in pg_wal: %v", err)
 	}
-	// The archiver removes what belongs to a segment that is gone.
+	// Use an existing segment, because the archiver removes orphaned status files.
 	left, old := n.Data.Path("pg_wal", "archive_status", filepath.Base(segments[0])+".ready"), time.Now().Add(-time.Hour)
 	if err := os.WriteFile(left, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -125,7 +126,7 @@ func (n *node) archiverFails(t *testing.T) {
 	if err := os.Chtimes(left, old, old); err != nil {
 		t.Fatal(err)
 	}
-	wants(t, trouble, "archive_command hangs, or is too slow", "nothing was archived since")
+	wants(t, trouble, "archive_command is hanging or cannot keep up", "nothing has been archived since")
 	for _, path := range []string{left, n.Data.Path("hang")} {
 		if err := os.RemoveAll(path); err != nil {
 			t.Fatal(err)
@@ -136,7 +137,7 @@ func (n *node) archiverFails(t *testing.T) {
 	n.pm.Reload()
 	n.fillSegment()
 	n.fillSegment()
-	wants(t, trouble, "there is no archive_command", "2MB of WAL or more")
+	wants(t, trouble, "archive_command is not set", "at least 2MB of WAL")
 }
 
 func (n *node) fillSegment() {
@@ -156,13 +157,13 @@ func (n *node) loginsFail(t *testing.T) {
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
 	wants(t, access, "pg_rewind would fail", "GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), pg_catalog.pg_read_binary_file(text) TO \"rewinder\"")
 	n.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) TO rewinder")
-	for role, words := range map[string]string{"repl": "a fresh copy", "rewinder": "pg_rewind", "postgres": "over TCP"} {
+	for role, words := range map[string]string{"repl": "base backups and replication", "rewinder": "pg_rewind", "postgres": "TCP connections"} {
 		was := n.sql("SELECT rolpassword FROM pg_authid WHERE rolname = '" + role + "'")
 		local := "host=" + filepath.Dir(n.opt.DataDir) + " port=" + fmt.Sprint(n.Options().Port) + " user=postgres dbname=postgres"
 		for _, step := range []struct {
 			password string
 			words    []string
-		}{{"another", []string{"the password of role " + role + " ", words, "ALTER ROLE"}}, {was, nil}} {
+		}{{"another", []string{"password authentication failed for role " + role + " ", words, "ALTER ROLE"}}, {was, nil}} {
 			if _, err := pgtest.Query(t.Context(), local, "ALTER ROLE "+role+" PASSWORD '"+step.password+"'"); err != nil {
 				t.Fatal(err)
 			}
@@ -179,9 +180,9 @@ func (n *node) loginsFail(t *testing.T) {
 		n.sql("DROP DATABASE sorted")
 	}
 	n.sql("ALTER ROLE repl VALID UNTIL '2001-02-03'")
-	wants(t, func() ([]string, error) { return n.RunningOut(t.Context()) }, "role repl,", "until 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
-	wants(t, access, "the password of role repl ", "or has run out", "VALID UNTIL 'infinity'")
+	wants(t, func() ([]string, error) { return n.RunningOut(t.Context()) }, "role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
+	wants(t, access, "password authentication failed for role repl ", "wrong or expired", "VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl NOREPLICATION")
-	wants(t, access, "role repl", "is not let in")
+	wants(t, access, "role repl", "is not allowed to connect")
 }

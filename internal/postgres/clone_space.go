@@ -13,13 +13,13 @@ import (
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
-// CopyPlan is what Volumes measures.
+// ClonePlan describes the base backup that Volumes measures.
 type CopyPlan struct {
 	Source  Source
 	Options []Option
-	// AtLeast is what an earlier try found the copy to take.
+	// AtLeast is a lower bound for the size in bytes, from an earlier attempt.
 	AtLeast int64
-	// Old and Superseded are paths of retired data, as in election.Volume.
+	// Old and Superseded are paths of preserved data, as in election.Volume.
 	Old, Superseded []string
 }
 
@@ -30,7 +30,7 @@ func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, er
 	opts := s.placed(rctx, p.Source, p.Options)
 	sizes, err := s.sourceSizes(rctx, p.Source)
 	if err != nil {
-		s.log.Warn("the source does not say how large it is: the present data is the measure", zap.Error(err))
+		s.log.Warn("could not query the size of the source; estimating the base backup from the local data directory", zap.Error(err))
 	}
 	need := map[string]int64{}
 	for place, size := range sizes {
@@ -42,7 +42,7 @@ func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, er
 	return s.Data.Volumes(ctx, datadir.Demand{Sizes: need, AtLeast: p.AtLeast, Old: p.Old, Superseded: p.Superseded})
 }
 
-// mapped is where pg_basebackup puts a tablespace.
+// mappedLocation returns the directory in which pg_basebackup places a tablespace.
 func mapped(location string, options []Option) string {
 	for _, o := range options {
 		from, to, ok := strings.Cut(o.Value, "=")
@@ -53,8 +53,8 @@ func mapped(location string, options []Option) string {
 	return location
 }
 
-// sourceSizes asks a source how much it holds, by the location of its tablespaces; "" is the data directory
-// itself. The rewind role need not be allowed to ask for tablespaces: without any, databases say the same.
+// sourceSizes returns the size of the source in bytes by tablespace location; "" is the data directory. The rewind role
+// may lack the privilege to read tablespace sizes, so database sizes are used if there are no user tablespaces.
 func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
@@ -64,7 +64,7 @@ func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64,
 	const spaces = "SELECT count(*) FROM pg_catalog.pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"
 	var n int
 	if err := conn.QueryRow(ctx, spaces).Scan(&n); err != nil {
-		return nil, fmt.Errorf("source %s: %w", src, err)
+		return nil, fmt.Errorf("could not query source %s: %w", src, err)
 	}
 	query := "SELECT '', sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
 	if n > 0 {
@@ -72,13 +72,13 @@ func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64,
 	}
 	rows, err := conn.Query(ctx, query)
 	if err != nil {
-		return nil, fmt.Errorf("source %s: %w", src, err)
+		return nil, fmt.Errorf("could not query source %s: %w", src, err)
 	}
 	out := make(map[string]int64)
 	var place string
 	var size int64
 	if _, err := pgx.ForEachRow(rows, []any{&place, &size}, func() error { out[place] = size; return nil }); err != nil {
-		return nil, fmt.Errorf("source %s: size: %w", src, err)
+		return nil, fmt.Errorf("could not query the size of source %s: %w", src, err)
 	}
 	return out, nil
 }

@@ -27,8 +27,8 @@ func readSettings(t *testing.T, path string) map[string]string {
 	return conf.SettingsMap(s)
 }
 
-// One real data directory serves all steps, because each looks at what the one before left.
-func TestWriteConfigRendersWhatTheServerTakes(t *testing.T) {
+// The steps share one data directory, because each depends on the result of the previous one.
+func TestWriteConfig_RendersValidConfiguration(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "node one", func(o *Options) { o.Scope = "it's" })
 	n.initDB()
@@ -46,12 +46,12 @@ func TestWriteConfigRendersWhatTheServerTakes(t *testing.T) {
 	if err := os.WriteFile(n.Data.Path("postgresql.auto.conf"), []byte(auto), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// As a backup tool leaves it: somebody wants the data as it was at that time.
+	// Simulate a point-in-time restore by a backup tool.
 	if err := os.WriteFile(n.Data.Path("recovery.signal"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.WriteConfig(ConfigSpec{Parameters: p}); err == nil || !strings.Contains(err.Error(), "recovery_target_time") {
-		t.Errorf("a recovery to a point in time is not refused: %v", err)
+		t.Errorf("got %v, want an error about the recovery target", err)
 	}
 	if err := os.Remove(n.Data.Path("recovery.signal")); err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestWriteConfigRendersWhatTheServerTakes(t *testing.T) {
 	n.standbySteps(p)
 }
 
-// standbySteps renders the same directory as a standby.
+// standbySteps configures the same directory as a standby.
 func (n *node) standbySteps(p map[string]string) {
 	t := n.t
 	t.Helper()
@@ -143,13 +143,14 @@ func (n *node) standbySteps(p map[string]string) {
 		t.Errorf("%s, want it to begin with %s, %v", got["primary_conninfo"], info, err)
 	}
 	pass, err := os.ReadFile(n.opt.PassFile)
-	if err != nil || string(pass) != "# The next line is pgha's.\n10.1.2.3:5433:*:repl:re\\\\pl\\:\"x\n"+others {
+	if err != nil || string(pass) != "# The next line is managed by pgha.\n10.1.2.3:5433:*:repl:re\\\\pl\\:\"x\n"+others {
 		t.Errorf("%q, %v", pass, err)
 	}
 	if st, err := os.Stat(n.opt.PassFile); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v", st.Mode(), err)
 	}
-	if err := errors.Join(os.Remove(n.opt.PassFile), n.KeepPassFile(t.Context())); err != nil { // as after whoever cleans /tmp
+	// simulate a cleanup of /tmp
+	if err := errors.Join(os.Remove(n.opt.PassFile), n.KeepPassFile(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	if again, err := os.ReadFile(n.opt.PassFile); err != nil || !strings.HasSuffix(string(pass), others) || string(again)+others != string(pass) {
@@ -171,11 +172,11 @@ func (n *node) standbySteps(p map[string]string) {
 	}
 }
 
-func TestConfigRefusesLinesThatAreMoreThanOne(t *testing.T) {
+func TestWriteConfig_RejectsMultilineHBAItem(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n")
 	n.initDB()
-	// A fresh directory has no setting to keep, which is no error.
+	// KeepSync is not an error when there is no earlier setting.
 	if ch := n.configure(ConfigSpec{KeepSync: true}); !ch.Files {
 		t.Errorf("%+v", ch)
 	}
@@ -184,11 +185,11 @@ func TestConfigRefusesLinesThatAreMoreThanOne(t *testing.T) {
 	}
 }
 
-func TestInitDBGetsNoOptionThatItDoesNotKnowOrThatPghaSets(t *testing.T) {
+func TestInitDB_FiltersUnknownAndManagedOptions(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n")
 	for _, name := range []string{"D", "nonsense", "wal-segsize"} {
-		if err := n.InitDB(t.Context(), []Option{{Name: name, Value: "x"}}, nil); err == nil || !strings.Contains(err.Error(), "initdb: option "+name) {
+		if err := n.InitDB(t.Context(), []Option{{Name: name, Value: "x"}}, nil); err == nil || !strings.Contains(err.Error(), "invalid initdb option "+name) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -203,7 +204,7 @@ func TestInitDBGetsNoOptionThatItDoesNotKnowOrThatPghaSets(t *testing.T) {
 	}
 }
 
-func TestPostBootstrapMakesRolesWithoutSecretsInTheLog(t *testing.T) {
+func TestPostBootstrap_CreatesRolesWithoutLoggingPasswords(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n", func(o *Options) { o.Rewind.Password = "geheim\u00e4" })
 	var made int64
@@ -219,7 +220,7 @@ func TestPostBootstrapMakesRolesWithoutSecretsInTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	command := "'" + script + "' \"a b\""
-	for range 2 { // it may be repeated
+	for range 2 { // PostBootstrap is idempotent
 		if err := n.PostBootstrap(t.Context(), command); err != nil {
 			t.Fatal(err)
 		}
@@ -250,8 +251,8 @@ func TestPostBootstrapMakesRolesWithoutSecretsInTheLog(t *testing.T) {
 	}
 }
 
-// A server that speaks another language refuses the same settings.
-func TestASettingIsDroppedInAnyLanguage(t *testing.T) {
+// Invalid parameters must be detected even if the server's messages are localized.
+func TestWriteConfig_DropsInvalidParameterInAnyLanguage(t *testing.T) {
 	locales := pgtest.Dir(t)
 	if err := os.Symlink("/usr/lib/locale/C.utf8", filepath.Join(locales, "de_DE.UTF-8")); err != nil {
 		t.Fatal(err)
@@ -268,8 +269,8 @@ func TestASettingIsDroppedInAnyLanguage(t *testing.T) {
 	}
 }
 
-// A lower max_connections comes to the primary first: a standby refuses to replay with less than that one had.
-func TestAStandbyFollowsItsPrimaryToASmallerSetting(t *testing.T) {
+// max_connections must be lowered on the primary first, because a standby cannot replay with a lower value.
+func TestRelaxed_StandbyLowersParameterAfterPrimary(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -288,7 +289,7 @@ func TestAStandbyFollowsItsPrimaryToASmallerSetting(t *testing.T) {
 	a.pm.Stop()
 	a.configure(lower(a))
 	a.launch()
-	b.waitFor("the log of the smaller setting", func(Observation) bool { return b.Relaxed() })
+	b.waitFor("the parameter change is replayed", func(Observation) bool { return b.Relaxed() })
 	if ch := b.configure(spec); !ch.RestartNeeded || b.Relaxed() {
 		t.Errorf("after that: %+v, relaxed: %t", ch, b.Relaxed())
 	}
@@ -298,8 +299,8 @@ func TestAStandbyFollowsItsPrimaryToASmallerSetting(t *testing.T) {
 	})
 }
 
-// Files that were written for a Patroni may have numbers that it has cut for years.
-func TestANumberOutOfRangeIsCutToTheLimit(t *testing.T) {
+// Patroni clamps out-of-range values, so migrated configurations may contain them.
+func TestWriteConfig_ClampsOutOfRangeValues(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	n.pm.Stop()
@@ -317,8 +318,8 @@ func TestANumberOutOfRangeIsCutToTheLimit(t *testing.T) {
 	}
 }
 
-// A playbook that opens everything ("chmod -R 755") keeps no server down.
-func TestAServerStartsAgainAfterItsFilesWereOpenedToAll(t *testing.T) {
+// A "chmod -R 755", for example from a playbook, must not keep the server from starting.
+func TestWriteConfig_RestrictsOpenPermissions(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	n.pm.Stop()
@@ -332,8 +333,9 @@ func TestAServerStartsAgainAfterItsFilesWereOpenedToAll(t *testing.T) {
 	}
 }
 
-// Debian writes the data directory into postgresql.conf, and old managers a file that promotes. Both outlive what they were for.
-func TestLeftoversOfTheOldFileDoNotCount(t *testing.T) {
+// The original postgresql.conf may contain a stale data_directory (Debian) or promote_trigger_file (an earlier HA
+// tool).
+func TestWriteConfig_OverridesStaleOriginalSettings(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -350,26 +352,26 @@ func TestLeftoversOfTheOldFileDoNotCount(t *testing.T) {
 	b.follow(a)
 	b.waitStreaming(a)
 	if got := b.sql("SHOW data_directory"); got != b.opt.DataDir {
-		t.Errorf("it runs in %s", got)
+		t.Errorf("data_directory is %s", got)
 	}
 }
 
-// A database that was moved away by hand is in no copy.
-func TestACopyThatLacksADatabaseIsNone(t *testing.T) {
+// pg_basebackup skips a database directory that was replaced with a symbolic link.
+func TestBaseBackup_FailsIfDatabaseIsSkipped(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE DATABASE large")
 	from, to := a.Data.Path("base", a.sql("SELECT oid FROM pg_database WHERE datname = 'large'")), filepath.Join(filepath.Dir(a.opt.DataDir), "large")
 	a.must(errors.Join(os.Rename(from, to), os.Symlink(to, from)))
 	b := newNode(t, "b")
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || !strings.Contains(err.Error(), "the copy is not whole") {
+	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || !strings.Contains(err.Error(), "the base backup is incomplete") {
 		t.Errorf("%v", err)
 	}
 	b.wantState(t, datadir.Partial)
 }
 
-// certbot and playbooks renew a certificate and tell nobody.
-func TestARenewedCertificateIsNoticed(t *testing.T) {
+// certbot and playbooks renew certificates without reloading PostgreSQL.
+func TestChangedTLSFile_DetectsRenewal(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	n.pm.Stop()
@@ -392,6 +394,6 @@ func TestARenewedCertificateIsNoticed(t *testing.T) {
 	renewed(true)
 	before := n.observe().ConfLoadTime
 	n.pm.Reload()
-	n.waitFor("read its files", func(o Observation) bool { return o.ConfLoadTime.After(before) })
+	n.waitFor("the configuration is reloaded", func(o Observation) bool { return o.ConfLoadTime.After(before) })
 	renewed(false)
 }

@@ -25,7 +25,7 @@ const (
 	applicationName      = "pgha"
 )
 
-// address is one way to reach a server.
+// address is a socket on which a server listens.
 type address struct {
 	Host string // directory of a Unix socket if it begins with a slash
 	Port string
@@ -38,12 +38,12 @@ func (a address) network() (network, addr string) {
 	return "tcp", net.JoinHostPort(a.Host, a.Port)
 }
 
-// localAddresses lists how the local server may be reached, the Unix socket first. The running
-// postmaster's own file is believed before the configuration.
+// localAddresses returns the addresses of the local server, the Unix socket first. postmaster.pid takes precedence over
+// the configuration.
 func (s *Server) localAddresses() ([]address, error) {
 	pm, err := s.Data.ReadPIDFile()
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%w: no postmaster.pid", ErrNotRunning)
+		return nil, fmt.Errorf("%w: postmaster.pid does not exist", ErrNotRunning)
 	}
 	if err != nil {
 		return nil, err
@@ -57,8 +57,8 @@ func (s *Server) localAddresses() ([]address, error) {
 		out = append(out, address{localHost(pm.Host), port})
 	}
 	if len(out) == 0 {
-		// The postmaster has not written its addresses yet: it is about to start.
-		return nil, fmt.Errorf("%w: it has no address yet", ErrNotRunning)
+		// The postmaster is starting and has not written its addresses yet.
+		return nil, fmt.Errorf("%w: it is not listening yet", ErrNotRunning)
 	}
 	return out, nil
 }
@@ -74,14 +74,14 @@ func localHost(listen string) string {
 	return listen
 }
 
-// driverConfig makes the settings of a connection of our own. Every keyword is given, so that
-// PG* variables of the agent's environment decide nothing.
+// driverConfig returns the driver configuration for one of the agent's connections. Every keyword is explicit, so PG*
+// environment variables have no effect.
 func (s *Server) driverConfig(a address, database string, cred Credentials, timeout time.Duration) (*pgx.ConnConfig, error) {
 	kv := map[string]string{
 		"host": a.Host, "port": a.Port, "user": cred.Username, "password": cred.Password,
 		"dbname": database, "sslmode": "prefer",
 	}
-	// Those that the Go driver understands: it would send others to the server as settings.
+	// Pass only the keywords that pgx supports. It would send the rest to the server as parameters.
 	for _, k := range []string{"sslmode", "sslcert", "sslkey", "sslpassword", "sslrootcert"} {
 		if v := cred.Extra[k]; v != "" {
 			kv[k] = v
@@ -93,23 +93,24 @@ func (s *Server) driverConfig(a address, database string, cred Credentials, time
 	}
 	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {
-		// The driver's message may hold the password.
-		return nil, errors.New("connection settings: the driver does not take them: check the ssl files")
+		// The driver's error may contain the password.
+		return nil, errors.New("invalid connection settings: check the SSL certificate and key files in postgresql.authentication")
 	}
-	if cred.Password != "" { // else the driver has looked into the password file of this user, as PostgreSQL's own programs do
+	// otherwise keep the password that the driver found in the user's password file, as libpq would
+	if cred.Password != "" {
 		cfg.Password = cred.Password
 	}
 	cfg.ConnectTimeout = timeout
 	cfg.LookupFunc = lookUp
 	cfg.RuntimeParams = sessionSettings(s.major(), connectionSettings(), transactionSettings())
 	cfg.RuntimeParams["application_name"] = applicationName
-	// A database of another encoding answers in its own unless asked; the driver takes UTF-8 only.
+	// pgx requires UTF-8, but the default is the encoding of the database.
 	cfg.RuntimeParams["client_encoding"] = "UTF8"
 	return cfg, nil
 }
 
-// lookUp finds the addresses of a name, for as long as somebody waits for them: the driver's own way goes on until the name servers
-// have had their time, and a job that is called off would not end before.
+// resolveHost resolves a host name and returns as soon as ctx is done. The driver's default waits for the DNS timeout,
+// which would delay the cancellation of a job.
 func lookUp(ctx context.Context, host string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, remoteConnectTimeout)
 	defer cancel()
@@ -121,8 +122,8 @@ func lookUp(ctx context.Context, host string) ([]string, error) {
 	return addrs, err
 }
 
-// connectLocal opens a connection to the local server as the superuser and makes sure that it
-// is the server of this data directory. first is tried before the other addresses.
+// connectLocal connects to the local server as the superuser and verifies that it serves this data directory. If first
+// is not nil, that address is tried first.
 func (s *Server) connectLocal(ctx context.Context, database string, settings map[string]string, first *address) (*pgx.Conn, address, error) {
 	addrs, err := s.localAddresses()
 	if err != nil {
@@ -154,7 +155,8 @@ func (s *Server) connectLocal(ctx context.Context, database string, settings map
 	return nil, address{}, connectError(errors.Join(errs...))
 }
 
-// connectError marks the errors that mean "down or not ready" so that callers need not know the driver.
+// connectError wraps errors that mean "down or not ready" in ErrNotRunning, so that callers do not depend on the
+// driver.
 func connectError(err error) error {
 	if state := sqlState(err); state != "" && state != codeCannotConnectNow || errors.Is(err, ErrOtherServer) {
 		return err
@@ -170,7 +172,7 @@ const (
 	codeDuplicateObject   = "42710"
 	codeAdminShutdown     = "57P01"
 	codeUndefinedDatabase = "3D000"
-	codeWrongState        = "55000" // of a database: it takes no connections
+	codeWrongState        = "55000" // for a database: it does not allow connections
 	codeNoPrivilege       = "42501"
 	codeInvalidValue      = "22023"
 	codeProtocol          = "08P01"
@@ -178,7 +180,7 @@ const (
 	codeUndefinedFile     = "58P01"
 )
 
-// sqlState is the code of an error that a server has answered; empty: it is none of a server.
+// sqlState returns the SQLSTATE of a server error, or "" for any other error.
 func sqlState(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return pg.Code
@@ -186,36 +188,37 @@ func sqlState(err error) string {
 	return ""
 }
 
-// verifyOwn compares the data directory of the server that answered with ours.
+// verifyDataDir checks that the connected server uses this data directory.
 func (s *Server) verifyOwn(ctx context.Context, conn *pgx.Conn) error {
 	var dir string
 	if err := conn.QueryRow(ctx, "SELECT pg_catalog.current_setting('data_directory')", pgx.QueryExecModeSimpleProtocol).Scan(&dir); err != nil {
-		return fmt.Errorf("which server answers: %w", err)
+		return fmt.Errorf("could not identify the server: %w", err)
 	}
 	if !sameFile(dir, s.opt.DataDir) {
-		return fmt.Errorf("%w: it serves %s, not %s", ErrOtherServer, dir, s.opt.DataDir)
+		return fmt.Errorf("%w: its data directory is %s, not %s", ErrOtherServer, dir, s.opt.DataDir)
 	}
 	return nil
 }
 
-// closeConn ends a connection without waiting long for a server that hangs.
+// closeConn closes a connection without waiting long for an unresponsive server.
 func closeConn(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 	defer cancel()
 	_ = conn.Close(ctx)
 }
 
-// What server, database and role say of a session is meant for applications. A session of pgha's own is asked for with
-// values of its own, which win over all of these and hold from the first moment. The names exist in every version from
-// `since` on; an unknown one would keep the session from beginning.
+// Settings on the server, a database or a role are meant for applications. pgha sends explicit values in the startup
+// packet, which override all of them from the start of the session. An unknown parameter would fail the connection, so
+// each one has a minimum version.
 
-// sessionSetting is one of them.
+// sessionSetting is a parameter that pgha sets for its sessions.
 type sessionSetting struct {
 	name, value string
-	since       int // major version; 0: every one that pgha runs
+	since       int // first major version that has it; 0 for all supported versions
 }
 
-// connectionSettings are those that could end or delay any session, a walsender's too. Any role may set these and the next two.
+// connectionSettings returns the parameters that could terminate or delay any session, including a WAL sender. Any role
+// may set these and those of the next two tables.
 func connectionSettings() []sessionSetting {
 	return []sessionSetting{
 		{"idle_session_timeout", "0", 0},
@@ -224,21 +227,21 @@ func connectionSettings() []sessionSetting {
 	}
 }
 
-// transactionSettings are those that could end, refuse or hold up a statement. What a commit waits for is not among them: Observe
-// reports what the server says of that, and whoever writes asks for it.
+// transactionSettings returns the parameters that could cancel, reject or delay a statement. synchronous_commit is
+// omitted: Observe reports the server's value, and sessions that write set it explicitly.
 func transactionSettings() []sessionSetting {
 	return []sessionSetting{
 		{"statement_timeout", "0", 0},
 		{"lock_timeout", "0", 0},
 		{"idle_in_transaction_session_timeout", "0", 0},
 		{"transaction_timeout", "0", 17},
-		{"default_transaction_isolation", "read committed", 0}, // a standby has no serializable one
+		{"default_transaction_isolation", "read committed", 0}, // a standby does not support serializable
 		{"default_transaction_read_only", "off", 0},
 		{"default_transaction_deferrable", "off", 0},
 	}
 }
 
-// readingSettings are those that change what a statement means, how its answer reads, or how it is carried out.
+// querySettings returns the parameters that affect the meaning, output format or execution of a statement.
 func readingSettings() []sessionSetting {
 	return []sessionSetting{
 		{"search_path", "pg_catalog", 0},
@@ -261,20 +264,22 @@ func readingSettings() []sessionSetting {
 	}
 }
 
-// superuserSettings are those that only a superuser may set.
+// superuserSettings returns the parameters that only a superuser may set.
 func superuserSettings() []sessionSetting {
 	return []sessionSetting{
-		// Statements, durations, plans, audits: what a session writes to the server's log is all below this.
+		// Suppress statement, duration, plan and audit logging for the agent's sessions.
 		{"log_min_messages", "fatal", 0},
 		{"lc_messages", "C", 0},
-		{"session_preload_libraries", "", 0}, // one that is missing would end every session
-		{"event_triggers", "off", 17},        // as would one on login
-		// Else the agent's questions are the most frequent statements of an idle server. Without the extension it means nothing.
+		{"session_preload_libraries", "", 0}, // a missing library would fail every connection
+		{"event_triggers", "off", 17},        // so would a failing login trigger
+		// Otherwise the agent's queries would dominate the statistics of an idle server. It has no effect without the
+		// extension.
 		{"pg_stat_statements.track", "none", 0},
 	}
 }
 
-// sessionSettings are those of the given tables that a version has; 0: not known, so those that all versions have.
+// sessionSettings merges the settings from tables that exist in a major version. For version 0 (unknown), it returns
+// those that all versions have.
 func sessionSettings(major int, tables ...[]sessionSetting) map[string]string {
 	out := map[string]string{}
 	for _, t := range tables {
@@ -287,7 +292,7 @@ func sessionSettings(major int, tables ...[]sessionSetting) map[string]string {
 	return out
 }
 
-// sessionOptions renders settings as libpq's options, for programs that open sessions for pgha.
+// sessionOptions renders settings as a libpq options string, for programs that connect on behalf of pgha.
 func sessionOptions(settings map[string]string) string {
 	escape := strings.NewReplacer(`\`, `\\`, " ", `\ `)
 	var out []string
@@ -297,13 +302,14 @@ func sessionOptions(settings map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-// major is the version of the own data; 0: there is none.
+// major returns the major version of the data directory, or 0 if there is no data.
 func (s *Server) major() int {
 	v, _ := s.Data.MajorVersion()
 	return v
 }
 
-// openSession connects to the database of cfg, or to another one where somebody dropped or closed that.
+// openSession connects to the database in cfg. If that database was dropped or does not allow connections, it uses a
+// different one.
 func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := beginSession(ctx, cfg)
 	if !databaseGone(err) {
@@ -316,13 +322,13 @@ func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	return beginSession(ctx, other)
 }
 
-// databaseGone says that a login failed for its database alone.
+// databaseGone reports whether a login failed only because of its database.
 func databaseGone(err error) bool {
 	return slices.Contains([]string{codeUndefinedDatabase, codeWrongState}, sqlState(err))
 }
 
-// anotherDatabase finds one to stay in; empty: there is none. It is no template: while somebody is connected to a template, nobody
-// can make a database from it.
+// fallbackDatabase returns a database that accepts connections, or "". It avoids templates, because an open connection
+// blocks CREATE DATABASE from that template.
 func anotherDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
 	look := cfg.Copy()
 	look.Database = "template1"
@@ -340,8 +346,8 @@ func anotherDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
 	return name
 }
 
-// beginSession connects, with the settings of cfg from the first moment. A role that may not set one of them, or a pooler
-// that passes none on, refuses: then the session begins without, and takes over what it may.
+// beginSession connects with the settings of cfg in the startup packet. If the role lacks the privilege for one of
+// them, or a connection pooler rejects them, it reconnects without them and applies as many as it can.
 func beginSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err == nil || !settingsRefused(err) {
@@ -363,7 +369,7 @@ func beginSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	return conn, nil
 }
 
-// plainParams are what everybody lets pass.
+// plainParams returns the startup parameters that every server and pooler accepts.
 func plainParams(all map[string]string) map[string]string {
 	out := maps.Clone(all)
 	maps.DeleteFunc(out, func(name, _ string) bool {
@@ -372,28 +378,27 @@ func plainParams(all map[string]string) map[string]string {
 	return out
 }
 
-// settingsRefused says that a login failed for what it asked for, and not for who asked.
+// settingsRefused reports whether a login failed because of its startup parameters and not its credentials.
 func settingsRefused(err error) bool {
 	return slices.Contains([]string{codeNoPrivilege, codeUndefinedObject, codeInvalidValue, codeProtocol}, sqlState(err))
 }
 
-// adminConnect opens a local connection for statements of our own that may take long, and must
-// never wait for a synchronous standby.
+// adminConnect opens a local connection for long-running statements, which must never wait for a synchronous standby.
 func (s *Server) adminConnect(ctx context.Context, database string) (*pgx.Conn, error) {
 	conn, _, err := s.connectLocal(ctx, database, map[string]string{"synchronous_commit": "local"}, nil)
 	return conn, err
 }
 
-// Checkpoint runs CHECKPOINT on the local server; on a standby it is a restartpoint. Under load
-// it may take minutes: ctx bounds it.
+// Checkpoint runs CHECKPOINT on the local server, which performs a restartpoint on a standby. It can take minutes under
+// load and is limited only by ctx.
 func (s *Server) Checkpoint(ctx context.Context) error {
 	conn, err := s.adminConnect(ctx, s.opt.Database)
 	if err != nil {
-		return fmt.Errorf("checkpoint: %w", err)
+		return fmt.Errorf("could not run CHECKPOINT: %w", err)
 	}
 	defer closeConn(conn)
 	if _, err := conn.Exec(ctx, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("checkpoint: %w", err)
+		return fmt.Errorf("could not run CHECKPOINT: %w", err)
 	}
 	return nil
 }

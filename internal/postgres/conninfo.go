@@ -10,10 +10,10 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
-// helperPassFile writes a password file for one helper program, and gives its environment and
-// what removes the file again.
+// helperPassFile writes the password and service files for one program run. It returns the environment variables that
+// refer to them and a function that removes them.
 func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cleanup func(), err error) {
-	files := map[string]string{} // by the variable that names them
+	files := map[string]string{} // content by environment variable
 	if cred.Password != "" {
 		if files["PGPASSFILE"], err = passText(src, cred); err != nil {
 			return nil, nil, err
@@ -21,7 +21,7 @@ func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cle
 	}
 	if key := cred.Extra["sslpassword"]; key != "" {
 		if strings.ContainsAny(key, "\r\n") {
-			return nil, nil, errors.New("sslpassword: holds a line break")
+			return nil, nil, errors.New("sslpassword must not contain a line break")
 		}
 		files["PGSERVICEFILE"] = "[" + helperService + "]\nsslpassword=" + key + "\n"
 	}
@@ -45,14 +45,14 @@ func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cle
 	return env, cleanup, nil
 }
 
-// helperService is the name of the section with what must not stand on a command line.
+// helperService is the connection service that holds secrets, which must not appear on a command line.
 const helperService = "pgha"
 
 func (s *Server) helperFile(variable string) string {
 	return filepath.Join(s.opt.StateDir, strings.ToLower(variable)+".helper")
 }
 
-// helperConnInfo is the connection string for pg_basebackup and pg_rewind.
+// helperConnInfo returns the connection parameters for pg_basebackup and pg_rewind.
 func (s *Server) helperConnInfo(src Source, cred Credentials, database string, major int) map[string]string {
 	kv := connKeywords(cred, major)
 	kv["host"], kv["port"], kv["user"], kv["dbname"] = src.Host, src.Port, cred.Username, database
@@ -61,13 +61,13 @@ func (s *Server) helperConnInfo(src Source, cred Credentials, database string, m
 		kv["service"] = helperService
 	}
 	kv["connect_timeout"] = "10"
-	// A source that vanished without a word must not hold a copy up for hours.
+	// Detect a dead source in seconds instead of hours.
 	kv["keepalives_idle"], kv["keepalives_interval"], kv["keepalives_count"] = "10", "5", "3"
 	kv["krbsrvname"] = s.krbSrvName()
 	return kv
 }
 
-// passText has the lines for a source. A socket directory is looked up as localhost.
+// passText returns the password file lines for a source. libpq matches a socket directory as localhost.
 func passText(src Source, cred Credentials) (string, error) {
 	var entries []conf.PassEntry
 	for host := range strings.SplitSeq(src.Host, ",") {
@@ -80,9 +80,9 @@ func passText(src Source, cred Credentials) (string, error) {
 	return conf.RenderPassFile(entries)
 }
 
-// primaryConnInfo renders the connection string of the walreceiver (row H-092). A standby that vanished must not
-// hold up a shutdown of its primary, nor stay in the synchronous set: unless the user has set a time for all, this
-// one asks for a short one.
+// primaryConnInfo renders the WAL receiver's connection string (row H-092). Unless userTimeout is true, it requests a
+// short wal_sender_timeout, so that a dead standby neither delays the primary's shutdown nor remains a synchronous
+// standby.
 func (s *Server) primaryConnInfo(src Source, major int, ownTimeout bool) (string, error) {
 	kv := connKeywords(s.now.Load().Replication, major)
 	kv["user"], kv["host"], kv["port"] = s.now.Load().Replication.Username, src.Host, src.Port
@@ -99,7 +99,7 @@ func (s *Server) primaryConnInfo(src Source, major int, ownTimeout bool) (string
 	return conf.RenderConnInfo(kv)
 }
 
-// connKeywords are the libpq keywords of a role that this version knows (row C-078).
+// connKeywords returns the libpq keywords of a role that the given version supports (row C-078).
 func connKeywords(cred Credentials, major int) map[string]string {
 	since := map[string]int{
 		"sslmode": 0, "sslcert": 0, "sslkey": 0, "sslrootcert": 0, "sslcrl": 0,
@@ -114,5 +114,5 @@ func connKeywords(cred Credentials, major int) map[string]string {
 	return kv
 }
 
-// streamTimeout is how long either end of a standby's stream may hear nothing from the other: more than the stalls of a slow disk.
+// streamTimeout is the replication timeout for both ends of a stream. It exceeds the typical stalls of a slow disk.
 const streamTimeout = "5s"

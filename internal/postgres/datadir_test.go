@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-func TestCloneOntoAFullDiskSaysSo(t *testing.T) {
+func TestBaseBackup_ReportsFullDisk(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newNode(t, "b")
@@ -25,7 +25,7 @@ func TestCloneOntoAFullDiskSaysSo(t *testing.T) {
 	}
 }
 
-func TestInitDBOntoAFullDiskLeavesNoCluster(t *testing.T) {
+func TestInitDB_FullDiskLeavesNoCluster(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n", func(o *Options) { o.BinDir = pgtest.Installed(t) })
 	pgtest.MountTmpfs(t, n.opt.DataDir, "6m")
@@ -42,12 +42,12 @@ func TestInitDBOntoAFullDiskLeavesNoCluster(t *testing.T) {
 func (n *node) wantLeftover(t *testing.T, want bool) {
 	t.Helper()
 	if got, err := n.Data.IsLeftover(); got != want || err != nil {
-		t.Errorf("holds only what an operation of our own left: got %t, %v, want %t", got, err, want)
+		t.Errorf("IsLeftover() = %t, %v; want %t", got, err, want)
 	}
 }
 
-// Whatever the mark says, a backup that somebody restored since is not to be removed.
-func TestARestoredBackupIsNoLeftover(t *testing.T) {
+// A backup that was restored after the marker was written must not be treated as a leftover.
+func TestIsLeftover_FalseForRestoredBackup(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newNode(t, "b")
@@ -57,20 +57,20 @@ func TestARestoredBackupIsNoLeftover(t *testing.T) {
 		var mark *datadir.Marker
 		err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, func(int64, int64) { mark, _ = b.Data.Unfinished() })
 		if err != nil || mark == nil {
-			t.Fatalf("mark %v, %v", mark, err)
+			t.Fatalf("marker %v, %v", mark, err)
 		}
 		return *mark
 	}
 	first := copied(Option{Name: "label", Value: "nightly"})
 	b.wantLeftover(t, false)
-	if err := b.Data.Begin(first); err != nil { // as if the last step had not been done
+	if err := b.Data.Begin(first); err != nil { // simulate a crash before the marker was removed
 		t.Fatal(err)
 	}
 	b.wantLeftover(t, true)
 	if err := b.Data.Clear(); err != nil {
 		t.Fatal(err)
 	}
-	copied() // what somebody else put there, for all that the first mark knows
+	copied() // from the first marker's point of view, this is an unrelated backup
 	if err := b.Data.Begin(first); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestARestoredBackupIsNoLeftover(t *testing.T) {
 		if err := b.Data.RestoreMarker(&datadir.Marker{Operation: "initdb", Started: time.Now(), SystemID: tc.system}); err != nil {
 			t.Fatal(err)
 		}
-		b.wantLeftover(t, tc.want) // what somebody else made there is another system
+		b.wantLeftover(t, tc.want) // a cluster created externally has a different system identifier
 		if st, err := b.Data.State(); st != tc.state || err != nil {
 			t.Errorf("system %d: %s, %v", tc.system, st, err)
 		}

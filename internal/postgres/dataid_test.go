@@ -15,12 +15,12 @@ func (n *node) dataID() string {
 	n.t.Helper()
 	id, err := n.Data.ID()
 	if err != nil || id == "" {
-		n.t.Fatalf("data identity %q, %v", id, err)
+		n.t.Fatalf("data ID %q, %v", id, err)
 	}
 	return id
 }
 
-// identities remembers every identity, because none may come back.
+// identities records every data ID, because none may be reused.
 type identities map[string]string
 
 func (seen identities) wantNew(t *testing.T, id, after string) {
@@ -31,8 +31,8 @@ func (seen identities) wantNew(t *testing.T, id, after string) {
 	seen[id] = after
 }
 
-// One pair of servers goes through everything that may happen to a copy of the data.
-func TestDataIDNamesThisVeryCopyOfTheData(t *testing.T) {
+// One pair of servers goes through every event that can affect a data directory.
+func TestDataID_ChangesOnlyWhenDataIsReplaced(t *testing.T) {
 	t.Parallel()
 	seen := identities{}
 	a := newPrimary(t, "a")
@@ -41,10 +41,10 @@ func TestDataIDNamesThisVeryCopyOfTheData(t *testing.T) {
 	same := func(after string) {
 		t.Helper()
 		if got := a.dataID(); got != id {
-			t.Fatalf("%s: identity %s, was %s", after, got, id)
+			t.Fatalf("%s: data ID %s, want %s", after, got, id)
 		}
 	}
-	same("asked again")
+	same("a second call")
 	if err := a.Checkpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func TestDataIDNamesThisVeryCopyOfTheData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := again.Data.ID(); got != id || err != nil {
-		t.Fatalf("a restart of the agent: identity %s, %v; was %s", got, err, id)
+		t.Fatalf("agent restart: data ID %s, %v; want %s", got, err, id)
 	}
 
 	b := newNode(t, "b")
@@ -66,7 +66,7 @@ func TestDataIDNamesThisVeryCopyOfTheData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(b.Data.Path(datadir.IDFile)); err != nil || string(text) != id+"\n" {
-		t.Fatalf("the clone does not hold the source's marker, so this test shows nothing: %q, %v", text, err)
+		t.Fatalf("test precondition failed: the clone lacks the source's ID file: %q, %v", text, err)
 	}
 	seen.wantNew(t, b.dataID(), "clone")
 	same("being cloned")
@@ -76,11 +76,11 @@ func TestDataIDNamesThisVeryCopyOfTheData(t *testing.T) {
 	a.tamper(seen)
 }
 
-// tamper does to a stopped directory what pgha does not see being done.
+// tamper modifies a stopped data directory outside pgha.
 func (n *node) tamper(seen identities) {
 	t := n.t
 	t.Helper()
-	n.dataID() // notes the shutdown checkpoint
+	n.dataID() // records the shutdown checkpoint
 	control, err := os.ReadFile(n.Data.Path("global", "pg_control"))
 	if err != nil {
 		t.Fatal(err)
@@ -94,34 +94,34 @@ func (n *node) tamper(seen identities) {
 	if err := os.WriteFile(n.Data.Path("global", "pg_control"), control, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	seen.wantNew(t, n.dataID(), "put back to an earlier state, file by file in place")
+	seen.wantNew(t, n.dataID(), "reverted in place to an earlier state")
 
 	old := n.opt.DataDir + ".old"
 	pgtest.Run(t, "mv", n.opt.DataDir, old)
 	pgtest.Run(t, "cp", "-a", old, n.opt.DataDir)
-	seen.wantNew(t, n.dataID(), "copied by hand")
+	seen.wantNew(t, n.dataID(), "copied manually")
 
 	if err := os.WriteFile(n.Data.Path(datadir.IDFile), []byte("SOMEBODYELSES\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	seen.wantNew(t, n.dataID(), "rewound by hand, which brings the source's marker")
+	seen.wantNew(t, n.dataID(), "rewound manually, with the source's ID file")
 	if err := os.Remove(n.Data.Path(datadir.IDFile)); err != nil {
 		t.Fatal(err)
 	}
-	seen.wantNew(t, n.dataID(), "restored by hand from a backup without a marker")
+	seen.wantNew(t, n.dataID(), "restored manually, without an ID file")
 
 	path, err := n.Data.Preserve("test")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if id, err := n.Data.ID(); !errors.Is(err, datadir.ErrWrongState) {
-		t.Fatalf("nothing is there: %q, %v", id, err)
+		t.Fatalf("missing data directory: %q, %v", id, err)
 	}
 	pgtest.Run(t, "mv", path, n.opt.DataDir)
-	seen.wantNew(t, n.dataID(), "moved aside and back")
+	seen.wantNew(t, n.dataID(), "preserved and moved back")
 	if err := n.Data.Clear(); err != nil {
 		t.Fatal(err)
 	}
 	n.initDB()
-	seen.wantNew(t, n.dataID(), "made anew")
+	seen.wantNew(t, n.dataID(), "reinitialized")
 }

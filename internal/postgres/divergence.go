@@ -13,26 +13,26 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// Verdict is the outcome of comparing own history with a source's.
+// Verdict is the result of comparing the local WAL history with that of a source.
 type Verdict uint8
 
-// The verdicts. Only VerdictStreamable allows to follow without more, only VerdictNeedsRewind to rewind.
+// Verdicts. Only VerdictStreamable permits following the source directly, and only VerdictNeedsRewind permits a rewind.
 const (
-	VerdictUnknown         Verdict = iota // could not be told: do nothing to the data
-	VerdictStreamable                     // own WAL is a prefix of the source's
-	VerdictNeedsRewind                    // own WAL left the source's history; pg_rewind can mend it
-	VerdictNeedsClone                     // own WAL left it in a way that pg_rewind does not see
-	VerdictDifferentSystem                // another system identifier: never to be mixed
+	VerdictUnknown         Verdict = iota // undetermined: do not touch the data
+	VerdictStreamable                     // the local WAL is a prefix of the source's
+	VerdictNeedsRewind                    // the local WAL has diverged, and pg_rewind can repair it
+	VerdictNeedsClone                     // neither streaming nor pg_rewind can bring the server in line
+	VerdictDifferentSystem                // the system identifiers differ: never mix the two
 )
 
 func (v Verdict) String() string {
 	return [...]string{"unknown", "streamable", "needs rewind", "needs clone", "different system"}[v]
 }
 
-// Divergence compares the local history with a source's.
+// Divergence describes how the local WAL history relates to that of a source.
 type Divergence struct {
 	Verdict Verdict
-	Why     string // one sentence
+	Why     string // explanation of the verdict
 
 	// The positions that were compared.
 	LocalTimeline, SourceTimeline election.Timeline
@@ -40,22 +40,22 @@ type Divergence struct {
 	SourceHistory                 election.History
 	SourceInRecovery              election.Tristate
 
-	// ForkLSN is where own history and the source's part, on ForkTimeline, their last common one.
+	// ForkLSN is where the histories diverge, on ForkTimeline, their last common timeline.
 	ForkTimeline election.Timeline
 	ForkLSN      election.LSN
-	// LostBytes of own WAL lie beyond the fork and would be given up by a rewind or clone.
+	// LostBytes is the amount of local WAL after the fork, which a rewind or clone would discard.
 	LostBytes int64
-	// LostTransactions counts the commits among them; -1: not counted. LostAtLeast is set when
+	// LostTransactions is the number of commits in that WAL, or -1 if they were not counted. LostAtLeast is true if
 	// counting stopped early.
 	LostTransactions int
 	LostAtLeast      bool
-	// Proven is Yes if the end of own WAL was compared with the source's, byte by byte, and is
-	// the same; No if it differs; Unknown if the source no longer has it or could not be asked.
+	// Proven is Yes if the end of the local WAL matches the source byte for byte, No if it differs, and Unknown if the
+	// source no longer has that WAL or could not be queried.
 	Proven election.Tristate
 }
 
-// Unique says whether the local WAL has something that the source's history does not have. No is a proof: the
-// source is a primary, and everything here is before the point up to which the two are the same.
+// Unique reports whether the local WAL contains records that the source's history lacks. No is definitive: the source
+// is a primary, and all local WAL precedes the end of the common history.
 func (d Divergence) Unique() election.Tristate {
 	switch {
 	case d.Verdict == VerdictUnknown || d.Verdict == VerdictDifferentSystem || d.LocalLSN == 0:
@@ -68,30 +68,30 @@ func (d Divergence) Unique() election.Tristate {
 	return election.No
 }
 
-// Position is how far the local server's own WAL goes.
+// Position is the end of the local WAL and its timeline history.
 type Position struct {
 	SystemID uint64
 	Timeline election.Timeline
 	LSN      election.LSN
 	History  election.History
-	// Clean says that the position is the end of a primary's shutdown checkpoint.
+	// Clean is true if the position is the end of a primary's shutdown checkpoint.
 	Clean bool
 }
 
-// lostScanLimit bounds the counting of lost transactions.
+// lostScanLimit is the maximum number of WAL bytes scanned to count lost transactions.
 const lostScanLimit = 1 << 30
 
-// remoteTime bounds the questions to a source. How long the end of the own log takes to find depends on how much there is.
+// remoteTimeout limits queries to a source. It does not apply to scanning the local WAL, whose duration depends on its
+// size.
 const remoteTime = 30 * time.Second
 
-// Divergence compares the end of the local WAL with the source's history (rows H-081, H-082).
-// The local position is read first, so a source that is ahead cannot look as if it were behind.
-// The server may run or be down. Unknown comes with its reason in Why, and an error where
-// something could not be read.
+// Divergence compares the end of the local WAL with the source's history (rows H-081, H-082). It reads the local
+// position first, so a source that is ahead cannot appear to be behind. The server may be running or stopped. With
+// VerdictUnknown, Why gives the reason, and the error is set if a read failed.
 func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error) {
 	local, err := s.localPosition(ctx)
 	if err != nil {
-		return Divergence{Why: "the end of the local WAL is not known", LostTransactions: -1}, fmt.Errorf("divergence: local: %w", err)
+		return Divergence{Why: "the end of the local WAL is unknown", LostTransactions: -1}, fmt.Errorf("could not determine the local WAL position: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, remoteTime)
 	defer cancel()
@@ -99,7 +99,7 @@ func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error)
 		return d.Verdict == VerdictStreamable || d.Verdict == VerdictNeedsClone && d.LostBytes == 0
 	})
 	if err != nil {
-		return d, fmt.Errorf("divergence: %w", err)
+		return d, fmt.Errorf("could not compare WAL with the source: %w", err)
 	}
 	if d.LostBytes > 0 {
 		s.countLost(&d, local)
@@ -107,10 +107,10 @@ func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error)
 	return d, nil
 }
 
-// CanFollow says whether this running standby may be pointed at a source: VerdictStreamable if its
-// log is a prefix of the source's, by the whole list of timelines and, where the source still has
-// it, by the log itself: two members that were promoted apart may both call their timeline 2, and a
-// standby of the one must not stream from the other. It takes a few round trips and no SQL at the source.
+// CanFollow checks whether this running standby may stream from src. The verdict is VerdictStreamable if the local WAL
+// is a prefix of the source's, according to the full timeline history and, if the source still has it, the WAL itself.
+// Two independently promoted members may both be on timeline 2, and a standby of one must not stream from the other.
+// The check takes a few round trips and runs no SQL on the source.
 func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) {
 	o, err := s.ObserveOrRead(ctx)
 	if err == nil && o.Role != election.RoleStandby {
@@ -125,19 +125,19 @@ func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) 
 		d, err = s.compareWith(ctx, src, local, func(d Divergence) bool { return d.Verdict == VerdictStreamable })
 	}
 	if err != nil {
-		return d, fmt.Errorf("can follow: %w", err)
+		return d, fmt.Errorf("could not check whether this standby can follow the source: %w", err)
 	}
 	return d, nil
 }
 
-// compareWith asks the source, and compares the log itself where the histories leave it open. A source that can be followed is asked
-// for a slot at once.
+// compareWith queries the source and compares the histories. If needsProof returns true for the result, it also
+// compares the WAL itself. If the source can be followed, it reserves the slot there immediately.
 func (s *Server) compareWith(ctx context.Context, src Source, local Position, open func(Divergence) bool) (Divergence, error) {
 	its := &sourceLog{s: s, src: src}
 	defer its.close(ctx)
 	source, err := its.identify(ctx)
 	if err != nil {
-		return Divergence{Why: "the source could not be asked", LostTransactions: -1}, err
+		return Divergence{Why: "the source could not be queried", LostTransactions: -1}, err
 	}
 	d := CompareHistories(local, source)
 	if open(d) {
@@ -149,8 +149,8 @@ func (s *Server) compareWith(ctx context.Context, src Source, local Position, op
 	return d, nil
 }
 
-// CompareHistories decides from two positions. A history is the whole list of timelines and
-// switch points: two servers that both made "timeline 2" apart share only what lies before.
+// CompareHistories returns the verdict for two positions. It compares whole histories, including switch points: two
+// servers that each created a timeline 2 share only the WAL before it.
 func CompareHistories(local Position, source SourceInfo) Divergence {
 	d := Divergence{
 		LocalTimeline: local.Timeline, SourceTimeline: source.Timeline,
@@ -159,7 +159,7 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 	}
 	if local.SystemID != source.SystemID {
 		d.Verdict = VerdictDifferentSystem
-		d.Why = fmt.Sprintf("the system identifiers differ: here %d, there %d", local.SystemID, source.SystemID)
+		d.Why = fmt.Sprintf("the system identifiers differ: local %d, source %d", local.SystemID, source.SystemID)
 		return d
 	}
 	own, its := wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History)
@@ -178,15 +178,15 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		d.ForkLSN = its[common+1].Begin
 		ancestorTimeline(&d, local)
 	case itsLast && source.InRecovery != election.No:
-		// It may replay up to our timeline yet.
-		d.Why = fmt.Sprintf("a standby on timeline %d says nothing of %d, on which this server is", d.SourceTimeline, d.LocalTimeline)
+		// The source may still replay up to the local timeline.
+		d.Why = fmt.Sprintf("the source is a standby on timeline %d and has not reached the local timeline %d", d.SourceTimeline, d.LocalTimeline)
 	case itsLast:
 		d.ForkLSN = own[common+1].Begin
 		diverged(&d)
 		if d.ForkLSN > source.LSN {
 			d.ForkLSN, d.Verdict = source.LSN, VerdictNeedsClone
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
-			d.Why = fmt.Sprintf("this server left timeline %d after a point that the source has not reached", d.ForkTimeline)
+			d.Why = fmt.Sprintf("this server switched from timeline %d at an LSN that the source has not reached", d.ForkTimeline)
 		}
 	default:
 		d.ForkLSN = min(own[common+1].Begin, its[common+1].Begin)
@@ -198,39 +198,40 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 func sameTimeline(d *Divergence) {
 	d.ForkLSN = d.LocalLSN
 	if d.LocalLSN <= d.SourceLSN || d.SourceInRecovery != election.No {
-		d.Verdict, d.Why = VerdictStreamable, "both are on the same history"
+		d.Verdict, d.Why = VerdictStreamable, "both servers have the same timeline history"
 		return
 	}
-	// A primary has everything that it ever sent. One that has less is not what it was.
+	// A primary has all the WAL that it ever sent, so this one must have lost data.
 	d.Verdict, d.ForkLSN = VerdictNeedsClone, d.SourceLSN
 	d.LostBytes = int64(d.LocalLSN - d.SourceLSN)
-	d.Why = fmt.Sprintf("this server is %d bytes ahead of a primary on the same timeline, which pg_rewind would not see", d.LostBytes)
+	d.Why = fmt.Sprintf("this server is %d bytes ahead of the primary on the same timeline, which pg_rewind cannot detect", d.LostBytes)
 }
 
-// ancestorTimeline: own timeline is one that the source left at the fork.
+// ancestorTimeline handles a local timeline that is an ancestor of the source's.
 func ancestorTimeline(d *Divergence, local Position) {
 	switch {
 	case d.LocalLSN == d.ForkLSN:
-		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("own WAL ends exactly where the source left timeline %d", d.ForkTimeline)
+		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends exactly where the source switched from timeline %d", d.ForkTimeline)
 	case d.LocalLSN > d.ForkLSN:
 		diverged(d)
 	case local.Clean:
-		// Nobody but this server wrote on its timeline, and it ends before the point up to which
-		// the source has it: what the source has there is not from this data directory.
+		// Only this server wrote on its timeline, yet the source has more WAL on it. That WAL cannot have come from
+		// this data directory.
 		d.Verdict = VerdictNeedsClone
-		d.Why = fmt.Sprintf("a clean shutdown at %s ends before the source left timeline %d at %s: this is an older copy of the data", d.LocalLSN, d.ForkTimeline, d.ForkLSN)
+		d.Why = fmt.Sprintf("local WAL ends with a clean shutdown at %s, but the source has timeline %d up to %s: "+
+			"the data directory is outdated", d.LocalLSN, d.ForkTimeline, d.ForkLSN)
 	default:
-		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("own WAL ends before the source left timeline %d", d.ForkTimeline)
+		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends before the source switched from timeline %d", d.ForkTimeline)
 	}
 }
 
 func diverged(d *Divergence) {
 	d.LostBytes = max(0, int64(d.LocalLSN)-int64(d.ForkLSN))
 	d.Verdict = VerdictNeedsRewind
-	d.Why = fmt.Sprintf("own WAL goes %d bytes beyond %s, where the histories part on timeline %d", d.LostBytes, d.ForkLSN, d.ForkTimeline)
+	d.Why = fmt.Sprintf("local WAL extends %d bytes past %s, where the histories diverged on timeline %d", d.LostBytes, d.ForkLSN, d.ForkTimeline)
 	if d.LocalTimeline == d.SourceTimeline {
 		d.Verdict = VerdictNeedsClone
-		d.Why += fmt.Sprintf("; both call their timeline %d, which pg_rewind takes for the same", d.LocalTimeline)
+		d.Why += fmt.Sprintf("; both servers use timeline number %d, so pg_rewind cannot detect the divergence", d.LocalTimeline)
 	}
 }
 
@@ -247,7 +248,7 @@ func (s *Server) localPosition(ctx context.Context) (Position, error) {
 	if err != nil {
 		return Position{}, err
 	}
-	// After a crash soon after a promotion the last checkpoint is still on the old timeline.
+	// If the server crashed soon after a promotion, the last checkpoint is still on the old timeline.
 	p := Position{SystemID: c.SystemID, Timeline: max(c.Timeline, c.MinRecoveryEndTimeline)}
 	if p.History, err = s.TimelineHistory(p.Timeline); err != nil {
 		return Position{}, err
@@ -261,8 +262,9 @@ func (s *Server) localPosition(ctx context.Context) (Position, error) {
 	return p, err
 }
 
-// endOfWAL finds where valid WAL ends after anything but a clean shutdown of a primary. What a
-// standby received but did not replay counts too: it would be replayed at the next start. known is a position that the log is known to have reached.
+// endOfWAL finds the end of the valid WAL in any state except the clean shutdown of a primary. WAL that a standby
+// received but did not replay is included, because it would be replayed at the next start. known is an LSN that the WAL
+// is known to have reached.
 func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, known election.LSN) (election.LSN, error) {
 	r, err := wal.NewReader(s.Data.Path("pg_wal"), c, p.Timeline, p.History)
 	if err != nil {
@@ -278,18 +280,18 @@ func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, kn
 	case err == nil:
 		return scan.End, nil
 	case from == c.MinRecoveryEnd && (errors.Is(err, wal.ErrNoRecord) || errors.Is(err, wal.ErrNoSegment)):
-		return from, nil // nothing follows what was replayed
+		return from, nil // no WAL follows the replayed part
 	default:
-		return 0, fmt.Errorf("end of WAL after %s: %w", from, err)
+		return 0, fmt.Errorf("could not find the end of the WAL after %s: %w", from, err)
 	}
 }
 
-// positionOf is the end of the log of a server that was observed. A standby's pg_control may name an
-// older timeline than the log that it holds, and without a walreceiver nothing else names it.
+// positionOf returns the end of the WAL of an observed server. For a standby it also checks pg_wal, because pg_control
+// may show an older timeline and there may be no WAL receiver to report the current one.
 func (s *Server) positionOf(o Observation) (Position, error) {
 	p := Position{SystemID: o.SystemID, Timeline: o.Timeline, LSN: max(o.FlushLSN, o.ReceiveLSN, o.ReplayLSN)}
 	if o.Timeline == 0 || p.LSN == 0 {
-		return p, errors.New("the running server does not know its timeline or position yet")
+		return p, errors.New("PostgreSQL has not reported its timeline or WAL position yet")
 	}
 	if o.Role == election.RoleStandby {
 		tl, err := s.WALTimeline(p.LSN)
@@ -303,7 +305,7 @@ func (s *Server) positionOf(o Observation) (Position, error) {
 	return p, err
 }
 
-// countLost counts commits beyond the fork, as far as the local WAL can be read.
+// countLost counts the commits after the fork, as far as the local WAL is readable.
 func (s *Server) countLost(d *Divergence, local Position) {
 	r, err := s.readWAL(local.Timeline, local.History)
 	if err != nil {
@@ -314,23 +316,23 @@ func (s *Server) countLost(d *Divergence, local Position) {
 	}
 }
 
-// Equal histories are no proof of equal data: two standbys that had the same WAL and were both
-// promoted left their timeline at the same byte, with the same next number. Then only the WAL
-// itself tells them apart, so a little of it is compared before a verdict says "streamable":
-// the beginning of the last common timeline, where such a pair must part, and the end of ours.
+// Equal histories do not prove equal data. Two standbys with the same WAL that were both promoted switch at the same
+// LSN to the same timeline number, and only the WAL itself distinguishes them. Before returning VerdictStreamable, two
+// samples are therefore compared: the start of the last common timeline, where such a pair must differ, and the end of
+// the local WAL.
 
 const proofWindow = 64 << 10
 
-// walWindow is a piece of WAL to compare.
+// walWindow is a range of WAL to compare.
 type walWindow struct {
 	Timeline   election.Timeline
 	Start, End election.LSN
 }
 
-// proofWindows picks what to compare, for own timelines (oldest first) of which the first
-// common+1 are the source's too. Everything lies before the local end.
+// proofWindows selects the ranges to compare. local lists the local timelines, oldest first, of which the first
+// common+1 are shared with the source. All ranges precede end.
 func proofWindows(own []wal.Span, common int, end election.LSN, segSize uint64) []walWindow {
-	// At the very start of a timeline all that is there came from the one before.
+	// A timeline with no WAL before end has nothing to compare, so use its parent.
 	for common > 0 && own[common].Begin >= end {
 		common--
 	}
@@ -339,7 +341,7 @@ func proofWindows(own []wal.Span, common int, end election.LSN, segSize uint64) 
 	if tl.Begin > 0 {
 		out = append(out, walWindow{tl.Timeline, tl.Begin, min(end, tl.Begin+proofWindow)})
 	}
-	// The source must have the segment of our end anyway, if we are to stream from it.
+	// Stay within the last segment, which the source must have anyway for streaming to work.
 	segStart := election.LSN((uint64(end) - 1) / segSize * segSize)
 	tail := walWindow{tl.Timeline, max(segStart, end-min(end, proofWindow)), end}
 	if len(out) == 0 || tail.Start > out[0].Start {
@@ -348,7 +350,7 @@ func proofWindows(own []wal.Span, common int, end election.LSN, segSize uint64) 
 	return out
 }
 
-// prove compares own WAL with the source's and corrects the verdict.
+// verifyWAL compares the local WAL with the source's and corrects the verdict.
 func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *Divergence) {
 	own, its := wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory)
 	common := commonSpans(own, its)
@@ -365,13 +367,14 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 		theirs, err := src.fetch(ctx, w)
 		if err != nil {
 			gone = gone || walRemoved(err)
-			continue // the other window may still do
+			continue // the other window may still be available
 		}
 		if !bytes.Equal(mine, theirs) {
 			d.Proven = election.No
 			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, own[slices.IndexFunc(own, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
-			d.Why = fmt.Sprintf("the WAL of timeline %d differs between %s and %s, though the histories look equal", w.Timeline, w.Start, w.End)
+			d.Why = fmt.Sprintf("the WAL of timeline %d differs from the source between %s and %s, although the "+
+				"timeline histories match", w.Timeline, w.Start, w.End)
 			return
 		}
 		if w.End == local.LSN {
@@ -380,15 +383,15 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 	}
 	if d.Proven == election.Yes && d.Verdict == VerdictNeedsClone {
 		d.Verdict, d.LostBytes = VerdictStreamable, 0
-		d.Why = "own WAL ends with the same bytes as the source's"
+		d.Why = "the end of the local WAL is identical to the source's"
 	}
 	if gone && d.Verdict == VerdictStreamable && s.outrun(ctx, src, local.LSN, d) {
-		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf("the source has removed the WAL after %s, which this server needs next", local.LSN)
+		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf("the source has already removed the WAL after %s, which this server needs", local.LSN)
 	}
 }
 
-// outrun says that a server whose WAL ends at lsn could not stream from the source, which has removed what
-// comes next, nor get it from an archive.
+// nextWALUnavailable reports whether the WAL after lsn has been removed from the source and cannot be restored from an
+// archive either.
 func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d *Divergence) bool {
 	archive, _, err := s.fileSetting("restore_command")
 	c, err2 := s.Data.Control()
@@ -400,7 +403,7 @@ func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d
 		return false
 	}
 	if _, err := here.Record(lsn); err == nil {
-		return false // it was received before, and is yet to be replayed
+		return false // already received, but not yet replayed
 	}
 	its := wal.Spans(d.SourceTimeline, d.SourceHistory)
 	next := its[0]
@@ -413,10 +416,10 @@ func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d
 	return walRemoved(err) && (archive == "" || s.archiveLacks(ctx, archive, here.Files(uint64(lsn))))
 }
 
-// walRemoved says that a server refused to stream because it does not have the segment any more.
+// walRemoved reports whether a server refused to stream because it has removed the segment.
 func walRemoved(err error) bool { return sqlState(err) == codeUndefinedFile }
 
-// commonSpans is the index of the last timeline that two servers share; -1 if none.
+// commonSpans returns the index of the last timeline that two servers share, or -1.
 func commonSpans(own, its []wal.Span) int {
 	common := -1
 	for common+1 < min(len(own), len(its)) && own[common+1] == its[common+1] {

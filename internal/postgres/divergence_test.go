@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-func TestHistoriesAreComparedAsWholeLists(t *testing.T) {
+func TestCompareHistories_UsesWholeHistory(t *testing.T) {
 	hist := func(e ...election.HistoryEntry) election.History { return e }
 	at := func(tl election.Timeline, lsn election.LSN) election.HistoryEntry {
 		return election.HistoryEntry{Timeline: tl, Switch: lsn}
@@ -38,7 +38,7 @@ func TestHistoriesAreComparedAsWholeLists(t *testing.T) {
 		lost   int64
 	}{
 		{"behind on the same timeline", local(1, 90, nil), source(1, 100, nil), VerdictStreamable, 90, 0},
-		{"level on the same timeline", local(1, 100, nil), source(1, 100, nil), VerdictStreamable, 100, 0},
+		{"caught up on the same timeline", local(1, 100, nil), source(1, 100, nil), VerdictStreamable, 100, 0},
 		{"ahead of a primary on the same timeline", local(1, 110, nil), source(1, 100, nil), VerdictNeedsClone, 100, 10},
 		{"ahead of a cascading standby on the same timeline", local(1, 110, nil), standby(source(1, 100, nil)), VerdictStreamable, 110, 0},
 		{"standby that ends before the switch", local(1, 90, nil), source(2, 200, hist(at(1, 100))), VerdictStreamable, 100, 0},
@@ -46,15 +46,15 @@ func TestHistoriesAreComparedAsWholeLists(t *testing.T) {
 		{"standby that went beyond the switch", local(1, 101, nil), source(2, 200, hist(at(1, 100))), VerdictNeedsRewind, 100, 1},
 		{"former primary whose shutdown checkpoint ends at the switch", clean(local(1, 100, nil)), source(2, 200, hist(at(1, 100))), VerdictStreamable, 100, 0},
 		{"former primary that wrote beyond the switch", clean(local(1, 140, nil)), source(2, 120, hist(at(1, 100))), VerdictNeedsRewind, 100, 40},
-		{"an older copy of a former primary", clean(local(1, 90, nil)), source(2, 200, hist(at(1, 100))), VerdictNeedsClone, 100, 0},
+		{"outdated data of a former primary", clean(local(1, 90, nil)), source(2, 200, hist(at(1, 100))), VerdictNeedsClone, 100, 0},
 		{"two switches ago", local(1, 100, nil), source(3, 300, hist(at(1, 100), at(2, 200))), VerdictStreamable, 100, 0},
 		{"beyond, two switches ago", local(2, 220, hist(at(1, 100))), source(3, 300, hist(at(1, 100), at(2, 200))), VerdictNeedsRewind, 200, 20},
-		{"own promotion after the source's last timeline", local(2, 150, hist(at(1, 100))), source(1, 130, nil), VerdictNeedsRewind, 100, 50},
-		{"own promotion beyond what the source ever had", local(2, 150, hist(at(1, 100))), source(1, 80, nil), VerdictNeedsClone, 80, 70},
-		{"both made the same timeline number", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 98))), VerdictNeedsClone, 98, 52},
-		{"both made the same timeline number at the same place", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 100))), VerdictStreamable, 150, 0},
-		{"the source skipped our number", local(2, 150, hist(at(1, 100))), source(3, 180, hist(at(1, 98))), VerdictNeedsRewind, 98, 52},
-		{"same number further down", local(3, 400, hist(at(1, 100), at(2, 300))), source(4, 400, hist(at(1, 98), at(2, 200))), VerdictNeedsRewind, 98, 302},
+		{"local promotion after the source's last timeline", local(2, 150, hist(at(1, 100))), source(1, 130, nil), VerdictNeedsRewind, 100, 50},
+		{"local promotion beyond the source's WAL", local(2, 150, hist(at(1, 100))), source(1, 80, nil), VerdictNeedsClone, 80, 70},
+		{"same timeline number, different switch point", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 98))), VerdictNeedsClone, 98, 52},
+		{"same timeline number and switch point", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 100))), VerdictStreamable, 150, 0},
+		{"the source skipped the local timeline number", local(2, 150, hist(at(1, 100))), source(3, 180, hist(at(1, 98))), VerdictNeedsRewind, 98, 52},
+		{"same number earlier in the history", local(3, 400, hist(at(1, 100), at(2, 300))), source(4, 400, hist(at(1, 98), at(2, 200))), VerdictNeedsRewind, 98, 302},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			d := CompareHistories(tc.local, tc.source)
@@ -69,9 +69,9 @@ func TestHistoriesAreComparedAsWholeLists(t *testing.T) {
 	}
 }
 
-// Two servers that were promoted apart both call their timeline 2. pg_rewind takes them for the
-// same; the verdict must not (docs/safety.md, hole 10).
-func TestSameTimelineNumberMadeTwiceNeedsAClone(t *testing.T) {
+// Two independently promoted servers are both on timeline 2. pg_rewind treats them as identical, but the verdict must
+// not (docs/safety.md, hazard 10).
+func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b, c := newStandby(t, "b", a), newStandby(t, "c", a)
@@ -90,8 +90,8 @@ func TestSameTimelineNumberMadeTwiceNeedsAClone(t *testing.T) {
 	if err := errors.Join(err1, err2); err != nil {
 		t.Fatal(err)
 	}
-	// Both had the same WAL, so both left timeline 1 at the same byte: the lists are equal too,
-	// and only the WAL tells the two apart.
+	// Both had the same WAL and switched at the same LSN, so the histories are equal and only the WAL distinguishes
+	// them.
 	if !hb.SameBranch(hc) {
 		t.Logf("the histories differ: %v and %v", hb, hc)
 	}
@@ -100,15 +100,15 @@ func TestSameTimelineNumberMadeTwiceNeedsAClone(t *testing.T) {
 	if twin.ForkLSN != hb[0].Switch || twin.LostBytes == 0 || twin.LostTransactions < 1 {
 		t.Errorf("%+v", twin)
 	}
-	// A running standby of the one is as far from the other, also while nobody feeds it.
+	// A standby of one has diverged from the other as well, even while it has no upstream.
 	d := newStandby(t, "d", c)
 	d.waitStreaming(c)
 	if can, err := d.CanFollow(t.Context(), c.source()); err != nil || can.Verdict != VerdictStreamable {
-		t.Errorf("the standby's own source: %+v, %v", can, err)
+		t.Errorf("current upstream: %+v, %v", can, err)
 	}
 	c.pm.Stop()
 	wantVerdict(t, c.divergence(b), VerdictNeedsClone)
-	// By positions and histories alone it would be behind b, on the same line.
+	// By position and history alone, d would appear to be merely behind b.
 	b.sql("CREATE TABLE more AS SELECT generate_series(1, 60000)")
 	can, err := d.CanFollow(t.Context(), b.source())
 	if err != nil || can.LocalLSN >= can.SourceLSN {
@@ -120,7 +120,7 @@ func TestSameTimelineNumberMadeTwiceNeedsAClone(t *testing.T) {
 	}
 }
 
-func TestAnotherClusterIsNeverMixedIn(t *testing.T) {
+func TestDivergence_DetectsDifferentSystem(t *testing.T) {
 	t.Parallel()
 	a, b := newPrimary(t, "a"), newPrimary(t, "b", func(o *Options) { o.BinDir = pgtest.Installed(t) })
 	wantVerdict(t, a.divergence(b), VerdictDifferentSystem)
@@ -139,7 +139,7 @@ func TestAnotherClusterIsNeverMixedIn(t *testing.T) {
 	}
 }
 
-func TestRewindThatCannotLogInLeavesTheClusterWhole(t *testing.T) {
+func TestRewind_LoginFailureLeavesClusterIntact(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -157,8 +157,9 @@ func TestRewindThatCannotLogInLeavesTheClusterWhole(t *testing.T) {
 	}
 }
 
-// A remote cluster may be given as the addresses of all its members. A standby there has no checkpoint on the new timeline for minutes.
-func TestRewindGoesByThePrimaryOfSeveralHosts(t *testing.T) {
+// A remote cluster may be configured with the addresses of all its members. Its standbys lack a checkpoint on a new
+// timeline for minutes.
+func TestRewind_ChoosesPrimaryAmongHosts(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -174,13 +175,13 @@ func TestRewindGoesByThePrimaryOfSeveralHosts(t *testing.T) {
 	}
 }
 
-// recycle has a primary write on until it has removed all segments that it had begun before.
+// recycle writes WAL on a primary until all its current segments have been removed.
 func (n *node) recycle() {
 	n.t.Helper()
 	n.sql("ALTER SYSTEM SET wal_keep_size = 0")
 	n.sql("SELECT pg_reload_conf()")
-	last := n.sql("SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))") // the segment of its end
-	pgtest.Wait(n.t, "the log up to now is gone", func() (bool, string) {
+	last := n.sql("SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))") // the current segment
+	pgtest.Wait(n.t, "the old WAL is removed", func() (bool, string) {
 		for range 4 {
 			n.sql("SELECT pg_logical_emit_message(false, 'x', 'y')")
 			n.sql("SELECT pg_switch_wal()")
@@ -192,8 +193,8 @@ func (n *node) recycle() {
 	})
 }
 
-// Without slots a leader removes what an absent standby still needs. Such a standby would ask for it for ever.
-func TestWhatTheSourceHasRemovedCannotBeStreamed(t *testing.T) {
+// Without slots, the leader removes WAL that a stopped standby still needs. That standby would request it forever.
+func TestDivergence_RemovedWALNeedsClone(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -203,13 +204,13 @@ func TestWhatTheSourceHasRemovedCannotBeStreamed(t *testing.T) {
 	wantVerdict(t, b.divergence(a), VerdictStreamable)
 	a.recycle()
 	if d := b.divergence(a); d.Verdict != VerdictNeedsClone || d.LostBytes != 0 || d.Unique() != election.No {
-		t.Errorf("the log is gone: %+v", d)
+		t.Errorf("after the WAL was removed: %+v", d)
 	}
 	b.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": "cp /somewhere/%f %p"}})
-	wantVerdict(t, b.divergence(a), VerdictStreamable) // an archive may have it
+	wantVerdict(t, b.divergence(a), VerdictStreamable) // the archive may have it
 }
 
-func TestARewindFromWhichNoRecoveryCouldBeginFails(t *testing.T) {
+func TestRewind_FailsIfRequiredWALIsRemoved(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -221,14 +222,14 @@ func TestARewindFromWhichNoRecoveryCouldBeginFails(t *testing.T) {
 	b.promote()
 	b.recycle()
 	_, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
-	if !errors.Is(err, ErrCannotRewind) || !strings.Contains(err.Error(), "has removed the WAL") {
+	if !errors.Is(err, ErrCannotRewind) || !strings.Contains(err.Error(), "has already removed the WAL") {
 		t.Fatalf("%v", err)
 	}
 	a.wantState(t, datadir.Partial)
 }
 
-// TestARewindOfAServerWithItsConfigurationElsewhere: Debian keeps it in /etc. Before 15 pg_rewind does not ask where it is.
-func TestARewindOfAServerWithItsConfigurationElsewhere(t *testing.T) {
+// Debian keeps the configuration in /etc, and pg_rewind has no --config-file before PostgreSQL 15.
+func TestRewind_WithSeparateConfigDir(t *testing.T) {
 	t.Parallel()
 	elsewhere := func(o *Options) { o.ConfigDir = filepath.Join(filepath.Dir(o.DataDir), "etc") }
 	a := newNode(t, "a", elsewhere)
@@ -257,8 +258,8 @@ func TestARewindOfAServerWithItsConfigurationElsewhere(t *testing.T) {
 	a.waitStreaming(b)
 }
 
-// TestARewindNeedsTheSourcesChecksums: pg_rewind takes the source's word that there are some, for pages that have none.
-func TestARewindNeedsTheSourcesChecksums(t *testing.T) {
+// pg_rewind would copy the source's checksum setting, although the local pages have no checksums.
+func TestRewind_FailsIfOnlySourceHasChecksums(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -270,7 +271,7 @@ func TestARewindNeedsTheSourcesChecksums(t *testing.T) {
 	b.promote()
 	a.sql("CREATE TABLE lost ()")
 	a.pm.Crash()
-	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); done || !errors.Is(err, ErrCannotRewind) || !strings.Contains(fmt.Sprint(err), "data checksums are on at the source") {
+	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); done || !errors.Is(err, ErrCannotRewind) || !strings.Contains(fmt.Sprint(err), "data checksums are enabled on the source") {
 		t.Fatalf("%t, %v", done, err)
 	}
 }

@@ -1,12 +1,9 @@
-// Package postgres knows one local PostgreSQL server: its data directory, its configuration
-// files, the helper programs that make and mend it, and what it answers over SQL.
+// Package postgres manages one local PostgreSQL server: it writes the configuration files, initializes, clones and
+// rewinds the data, and queries the server over SQL. It builds on the subpackages conf (text formats), datadir (the
+// data directory), proc (running programs) and wal (reading WAL and pg_control).
 //
-// It never starts, promotes, signals or stops the postmaster: that is the fencer's, which alone
-// may let a server write. What this package does to a data directory is guarded in two ways:
-// a long operation leaves a durable mark outside the directory before its first write and takes
-// it away only when the result is on disk, so that a half-made directory is never mistaken for
-// a cluster; and nothing is deleted here unless the caller asks for exactly that, directories
-// are moved aside instead.
+// The package never starts, promotes, signals or stops the postmaster. That is the job of the fencer, which alone may
+// make a server writable. See package datadir for the rules that protect the data.
 //
-// Every reading that failed is an error or an Unknown, never a zero that could pass for an answer.
+// A failed read always yields an error or an Unknown value, never a zero value that could be mistaken for a result.
 package postgres

@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// Whoever starts a server with pg_ctl has that variable in archive_command, whatever it is where the agent runs.
-func TestTheServersCommandsKnowItsDirectory(t *testing.T) {
+// As with pg_ctl, archive_command must see the server's PGDATA, regardless of the agent's environment.
+func TestStartArgs_SetsPGDATA(t *testing.T) {
 	t.Setenv("PGDATA", "/elsewhere")
 	n := newNode(t, "n")
 	if _, _, env := n.StartArgs(); !slices.Contains(env, "PGDATA="+n.opt.DataDir) || slices.Contains(env, "PGDATA=/elsewhere") {
@@ -17,7 +17,7 @@ func TestTheServersCommandsKnowItsDirectory(t *testing.T) {
 	}
 }
 
-func TestNewDatabasesHaveTheLocaleOfTheService(t *testing.T) {
+func TestCheckInit_UsesAgentLocale(t *testing.T) {
 	t.Setenv("LC_ALL", "C.UTF-8")
 	n := newNode(t, "n")
 	options := []Option{{Name: "encoding", Value: "UTF8"}}
@@ -32,10 +32,10 @@ func TestNewDatabasesHaveTheLocaleOfTheService(t *testing.T) {
 	t.Setenv("LC_ALL", "xx_YY.UTF-8")
 	err := n.CheckInit(t.Context(), options)
 	if err == nil || !strings.Contains(err.Error(), `LC_ALL="xx_YY.UTF-8"`) || !strings.Contains(err.Error(), "install it") {
-		t.Errorf("a locale that is not there: %v", err)
+		t.Errorf("missing locale: %v", err)
 	}
 	options = append(options, Option{Name: "locale", Value: "C.UTF-8"})
 	if err := n.CheckInit(t.Context(), options); err != nil {
-		t.Errorf("the file names one that is there: %v", err)
+		t.Errorf("with an installed locale in the options: %v", err)
 	}
 }

@@ -18,20 +18,19 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// Problem sorts failures by what may be done about them. Only ProblemData speaks against the data
-// directory itself.
+// FailureClass groups failures by their remedy. Only ClassData indicates that the data directory itself is unusable.
 type Problem uint8
 
-// Problems.
+// Failure classes.
 const (
 	ProblemOther       Problem = iota
-	ProblemData                // the directory: corrupt, history or WAL missing
+	ProblemData                // corrupt data directory, or missing history or WAL
 	ProblemEnvironment         // port, disk, permission, setting, missing program
-	ProblemPeer                // the other server: unreachable, busy, not ready
-	ProblemRefused             // a login, a right or an option is missing: trying again does not mend that
+	ProblemPeer                // the remote server is unreachable, busy or not ready
+	ProblemRefused             // missing login, privilege or option; a retry will not help
 )
 
-// StartError is a server that exited right after its start, in its own words.
+// StartError reports that the server exited during startup, with its log output.
 type StartError struct {
 	Problem Problem
 	Output  string
@@ -39,21 +38,21 @@ type StartError struct {
 }
 
 func (e *StartError) Error() string {
-	return proc.FormatFailure("the server exited while starting", fatalLines(e.Output), e.Hint)
+	return proc.FormatFailure("PostgreSQL exited during startup", fatalLines(e.Output), e.Hint)
 }
 
-// startRules are tried in order. A cause outside the directory is looked for first: nothing may be
-// removed because a port was taken or a disk was full.
+// startPatterns returns the patterns in matching order. Causes outside the data directory come first, so that data is
+// never removed because of a busy port or a full disk.
 func startRules() []proc.Pattern[Problem] {
 	return []proc.Pattern[Problem]{
 		{
 			Value:      ProblemEnvironment,
-			Hint:       "no space left: free some or enlarge the volume",
+			Hint:       "the disk is full: free up space or enlarge the volume",
 			Substrings: []string{"no space left on device", "disk quota exceeded"},
 		},
 		{
 			Value: ProblemEnvironment,
-			Hint:  "another program uses the port: see postgresql.listen",
+			Hint:  "the port is in use or the address is unavailable: check postgresql.listen",
 			Substrings: []string{
 				"could not bind", "address already in use", "could not create any tcp/ip sockets",
 				"could not create any unix-domain sockets",
@@ -61,7 +60,8 @@ func startRules() []proc.Pattern[Problem] {
 		},
 		{
 			Value: ProblemEnvironment,
-			Hint:  "a setting is wrong: see postgresql.parameters, and what ALTER SYSTEM left in postgresql.auto.conf",
+			Hint: "invalid configuration: check postgresql.parameters and the ALTER SYSTEM settings in " +
+				"postgresql.auto.conf",
 			Substrings: []string{
 				"configuration file", "invalid value for parameter", "unrecognized configuration parameter",
 				"could not access file", "insufficient shared memory", "could not load server certificate",
@@ -70,23 +70,24 @@ func startRules() []proc.Pattern[Problem] {
 			},
 		},
 		{
-			Value:      ProblemEnvironment,
-			Hint:       "the data is of another major version: postgresql.bin_dir names the programs, which must be of that one, or upgrade the data",
+			Value: ProblemEnvironment,
+			Hint: "the data directory belongs to a different major version: point postgresql.bin_dir at that " +
+				"version, or run pg_upgrade",
 			Substrings: []string{"database files are incompatible with server"},
 		},
 		{
 			Value:      ProblemEnvironment,
-			Hint:       "the primary has a tablespace there: make the directory, for the user of PostgreSQL",
+			Hint:       "the primary has a tablespace at this path: create the directory, owned by the PostgreSQL user",
 			Substrings: []string{"create this directory for the tablespace"},
 		},
 		{
 			Value:      ProblemEnvironment,
-			Hint:       "another server runs on this directory",
+			Hint:       "another PostgreSQL server is using this data directory",
 			Substrings: []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"},
 		},
 		{
 			Value: ProblemEnvironment,
-			Hint:  "a file is not the server's to use",
+			Hint:  "check the owner and permissions of the file, and that its file system is writable",
 			Substrings: []string{
 				"permission denied", "has group or world access", "has wrong ownership", "has invalid permissions",
 				"read-only file system",
@@ -94,7 +95,7 @@ func startRules() []proc.Pattern[Problem] {
 		},
 		{
 			Value: ProblemData,
-			Hint:  "the data directory cannot be recovered from",
+			Hint:  "the data directory is corrupt or lacks required WAL and cannot be recovered",
 			Substrings: []string{
 				"could not locate a valid checkpoint record", "could not locate required checkpoint record",
 				"invalid checkpoint record", "requested timeline", "not a child of server's history",
@@ -106,28 +107,29 @@ func startRules() []proc.Pattern[Problem] {
 	}
 }
 
-// MakeTablespace makes the directory of a tablespace that the primary has and this server lacks, if that is why it ended, in its own words. It says
-// whether the next start may go farther.
+// CreateTablespaceDir creates a missing tablespace directory if the server's output shows that this is why it exited.
+// It reports whether another start is worthwhile.
 func (s *Server) MakeTablespace(words string) bool {
 	m := regexp.MustCompile(`FATAL:  directory "(/[^"]+)" does not exist`).FindStringSubmatch(words)
 	if m == nil {
 		return false
 	}
 	if err := os.MkdirAll(m[1], 0o700); err != nil {
-		s.log.Warn("cannot make the directory of a new tablespace", zap.Error(err))
+		s.log.Warn("could not create the directory for a tablespace that was added on the primary", zap.Error(err))
 		return false
 	}
-	s.log.Warn("made the directory of a new tablespace, as the primary has it", zap.String("path", m[1]))
+	s.log.Warn("created the directory for a tablespace that was added on the primary", zap.String("path", m[1]))
 	return true
 }
 
-// turnedAway is what a server says to sessions while it starts or ends. It is never the reason for that.
+// connectionRejected starts the messages that clients receive during startup and shutdown. They are never the cause of
+// an exit.
 const turnedAway = "the database system is "
 
-// fatalLines picks the lines that say why.
+// fatalLines returns the log lines that explain a failure.
 func fatalLines(out string) string {
 	var picked []string
-	said := "" // what the server found wrong with a setting stands before the verdict on the file
+	said := "" // the detail about a bad parameter precedes the "contains errors" line
 	for line := range strings.SplitSeq(out, "\n") {
 		if _, text, ok := strings.Cut(line, "LOG:  "); ok {
 			said = text
@@ -151,7 +153,7 @@ func fatalLines(out string) string {
 	return strings.Join(picked[max(0, len(picked)-2):], "; ")
 }
 
-// Classify sorts any error of this package.
+// Classify returns the FailureClass of any error from this package.
 func Classify(err error) Problem {
 	if start, ok := errors.AsType[*StartError](err); ok {
 		return start.Problem
@@ -181,24 +183,23 @@ func Classify(err error) Problem {
 	}
 }
 
-// StartLog remembers where the server's logs ended before a start: what they say after that is about this
-// start, and an older complaint must not be held against the data.
+// StartLog records the sizes of the server's log files before a start, so that older errors are not attributed to this
+// start or to the data.
 type StartLog struct {
-	path string // its standard error
+	path string // the server's stderr
 	data string
 	ends map[string]int64
-	dirs map[string]bool // whose files are all in ends
+	dirs map[string]bool // directories whose files are all recorded in ends
 }
 
-// currentLogfiles is where a server with logging_collector names the files that it writes to in place of
-// its standard error.
+// currentLogfiles lists the files that the server writes to instead of stderr when logging_collector is on.
 const currentLogfiles = "current_logfiles"
 
-// MarkLogs is to be called before a start. path is the file of the server's standard error.
+// MarkLogs returns a StartLog. Call it before starting the server. path is the server's stderr file.
 func (s *Server) MarkLogs(path string) StartLog {
 	l := StartLog{path: path, data: s.opt.DataDir, ends: map[string]int64{}, dirs: map[string]bool{}}
 	l.note(path)
-	for _, file := range append(l.collected(), s.Data.Path("log", "x")) { // log is log_directory's default
+	for _, file := range append(l.collected(), s.Data.Path("log", "x")) { // "log" is the default log_directory
 		dir := filepath.Dir(file)
 		entries, err := os.ReadDir(dir)
 		l.dirs[dir] = err == nil || os.IsNotExist(err)
@@ -233,7 +234,7 @@ func (l StartLog) collected() []string {
 	return paths
 }
 
-// Failure reads why the server exited, from what it wrote since.
+// Failure returns a *StartError based on the output since MarkLogs.
 func (l StartLog) Failure() error {
 	texts := []string{tailOf(l.path, l.ends[l.path])}
 	for _, path := range l.collected() {
@@ -244,8 +245,8 @@ func (l StartLog) Failure() error {
 	return startFailure(strings.Join(texts, "\n"), "see "+l.path)
 }
 
-// WhyEnded reads why the server last ended, or ended all sessions, without being asked to; empty: it did not, or its log does not say. path is the
-// file of its standard error. runs: it has begun anew since by itself.
+// CrashReason returns the cause of the last unrequested exit or crash restart from the server log, or "" if there is
+// none. path is the server's stderr file. running is true if the server has since restarted automatically.
 func (s *Server) WhyEnded(path string, runs bool) string {
 	files := StartLog{path: path, data: s.opt.DataDir}.collected()
 	if len(files) == 0 {
@@ -259,12 +260,12 @@ func (s *Server) WhyEnded(path string, runs bool) string {
 	return ""
 }
 
-// lastEnd finds the process that took the server with it, and the last words of that process.
+// lastCrash returns the process that caused the last crash and its last error message.
 func lastEnd(log string, runs bool) (why string) {
 	end := regexp.MustCompile(`([a-z][a-z "]*) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
 	words := regexp.MustCompile(`(?:FATAL|PANIC)[:,].*`)
 	var fatal []string
-	served := true // a start that fails has its own words (Failure)
+	served := true // failed starts are handled by StartLog.Failure
 	for line := range strings.Lines(log) {
 		line = strings.TrimSpace(line)
 		switch m := end.FindStringSubmatch(line); {
@@ -275,11 +276,12 @@ func lastEnd(log string, runs bool) (why string) {
 			if !runs {
 				why = ""
 			}
-		case m != nil && strings.Contains(m[1], "worker") && strings.HasPrefix(m[3], "exited"): // as at each shutdown
+		case m != nil && strings.Contains(m[1], "worker") && strings.HasPrefix(m[3], "exited"): // normal at every shutdown
 		case m != nil && served && (why == "" || runs):
 			why = m[1] + " " + m[3]
 			for _, said := range slices.Backward(fatal) {
-				if strings.Contains(said, "["+m[2]+"]") || strings.Contains(said, ","+m[2]+",") { // as most prefixes of lines have it
+				// matches most log_line_prefix values and csvlog
+				if strings.Contains(said, "["+m[2]+"]") || strings.Contains(said, ","+m[2]+",") {
 					why = words.FindString(said) + "; " + why
 					break
 				}
@@ -291,13 +293,13 @@ func lastEnd(log string, runs bool) (why string) {
 	return why
 }
 
-// startFailure reads what a server said before it exited.
+// startFailure classifies the output of a server that exited during startup.
 func startFailure(out, hint string) error {
 	r := proc.Match(startRules(), out)
 	return &StartError{Problem: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 
-// tailOf is the end of what a file holds from a position on.
+// tailOf returns the tail of a file, starting no earlier than the offset from.
 func tailOf(path string, from int64) string {
 	f, err := os.Open(path)
 	if err != nil {
@@ -308,9 +310,10 @@ func tailOf(path string, from int64) string {
 	if err != nil {
 		return ""
 	}
-	if size < from { // it was begun anew
+	if size < from { // the file was truncated or rotated
 		from = 0
 	}
-	b, _ := io.ReadAll(io.NewSectionReader(f, max(from, size-proc.OutputTail), proc.OutputTail)) // what can be read is told
+	// return whatever could be read
+	b, _ := io.ReadAll(io.NewSectionReader(f, max(from, size-proc.OutputTail), proc.OutputTail))
 	return string(b)
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// What a program was refused for does not come by waiting: the next step is another one. What passes by itself is tried again.
-func TestARefusalIsNoSilence(t *testing.T) {
+// Permanent rejections need a different action, while transient failures are retried.
+func TestClassify_SeparatesTransientFromPermanentFailures(t *testing.T) {
 	t.Parallel()
 	const at = `pg_rewind: error: connection to server at "10.0.0.1", port 5432 failed: FATAL:  `
 	for out, passes := range map[string]bool{
@@ -34,7 +34,7 @@ func TestARefusalIsNoSilence(t *testing.T) {
 		kind, hint := proc.Diagnose(out)
 		got := Classify(&proc.ExitError{Program: "pg_rewind", Output: out, Kind: kind, Hint: hint})
 		if (got == ProblemPeer || got == ProblemEnvironment) != passes {
-			t.Errorf("%s\nis taken for problem %d (%s); passes by itself: %v", out, got, kind, passes)
+			t.Errorf("%s\nis classified as %d (%s); want transient: %v", out, got, kind, passes)
 		}
 	}
 }

@@ -18,75 +18,74 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// A voter freezes: it stops the walreceiver for good, so that it acknowledges nothing more to the
-// leader it votes against, and then says where its log ends. The setting alone stops nothing: the
-// startup process reads it when it comes to it, and until then it may even start a walreceiver with
-// the old one. So the proof is where the startup process stands.
+// A voter freezes by stopping its WAL receiver permanently, so that it acknowledges no more WAL to the leader it votes
+// against. It then reports the end of its WAL. Changing the setting is not enough: the startup process reads it
+// asynchronously and may even start a WAL receiver with the old value first. The proof is therefore based on the state
+// of the startup process.
 //
-// First the postmaster is known to have loaded the empty setting, and to have signalled the startup
-// process (waitReloaded). If a session then sees the startup process asleep between two tries to get
-// more log (freezeWait), two things hold: on its way there it stopped the walreceiver and read all the
-// local log, and the first thing that it does when it wakes is to read the new settings.
+// First, waitReloaded establishes that the postmaster has loaded the empty setting and signaled the startup process. If
+// a session then sees the startup process sleeping between two attempts to fetch WAL (freezeWait), two facts follow. It
+// has stopped the WAL receiver and read all local WAL, and it will reload the configuration as soon as it wakes up.
 
 const (
 	freezeWait = "RecoveryRetrieveRetryInterval"
-	// freezeProofTime bounds one call; the record stays, and the next call goes on.
+	// freezeProofTimeout limits one call. The record remains, and the next call continues.
 	freezeProofTime = 2 * time.Second
-	// conflictPause is how often blockers of the replay are cancelled.
+	// conflictCancelInterval is the interval at which sessions that block replay are canceled.
 	conflictPause = 20 * time.Millisecond
 )
 
-// Errors of Freeze.
+// Errors returned by Freeze.
 var (
-	// ErrNotProven: the member is not yet seen to have frozen. The record stands; try again.
-	ErrNotProven = errors.New("not proven to be frozen")
-	// ErrRestoring comes with it: the startup process waits for a restore_command that does not end, perhaps because the
-	// archive went with the leader. It reads no settings meanwhile; only a restart ends that.
-	ErrRestoring = errors.New("restore_command does not end")
-	// ErrCannotFreeze: this server cannot freeze as it is, such as a primary.
-	ErrCannotFreeze = errors.New("cannot freeze")
+	// ErrNotProven means that the freeze has not been confirmed yet. The record remains, and the caller should retry.
+	ErrNotProven = errors.New("could not confirm that WAL receiving has stopped")
+	// ErrRestoring accompanies ErrNotProven when the startup process is blocked in restore_command, perhaps because the
+	// archive failed along with the leader. It does not reload settings in that state, so only a restart helps.
+	ErrRestoring = errors.New("restore_command is hanging")
+	// ErrCannotFreeze means that the server cannot freeze in its current state, for example because it is a primary.
+	ErrCannotFreeze = errors.New("freezing is not possible")
 )
 
-// Frozen is where the log of a frozen member ends: everything that it ever acknowledged lies before,
-// and no more will come.
+// Frozen is the end of a frozen member's WAL. Everything it has acknowledged precedes this position, and it will
+// receive no more.
 type Frozen struct {
 	Timeline election.Timeline
 	LSN      election.LSN
-	// StartTime of the server that this was proven for.
+	// StartTime is the start time of the postmaster for which the freeze was confirmed.
 	StartTime time.Time
 }
 
-// Freeze stops this running standby from following anybody: it writes the record durably, then the
-// files, has the server reload, and proves that no walreceiver runs and none will start. Queries
-// that hold up the replay are cancelled, and a paused replay goes on. It may be repeated, also with
-// the same record. Any error says that nothing is proven, and so that no vote may be cast.
+// Freeze stops a running standby from receiving WAL. It durably writes the record and then the configuration, reloads
+// the server, and confirms that no WAL receiver is running or will start. It cancels queries that block replay and
+// resumes a paused replay. Freeze is idempotent. After any error the freeze is unconfirmed, and the member must not
+// vote.
 func (s *Server) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (Frozen, error) {
 	begun := time.Now()
 	if err := s.freezable(ctx, rec); err != nil {
-		return Frozen{}, fmt.Errorf("freeze: %w", err)
+		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
 	if err := s.writeFreezeRecord(rec); err != nil {
-		return Frozen{}, fmt.Errorf("freeze: %w", err)
+		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
 	if err := s.freezeFiles(); err != nil {
-		return Frozen{}, fmt.Errorf("freeze: %w", err)
+		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
 	if err := reload(ctx); err != nil {
-		return Frozen{}, fmt.Errorf("freeze: %w: reload: %w", ErrNotProven, err)
+		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w", ErrNotProven, err)
 	}
 	out, err := s.proveFrozen(ctx)
 	if err != nil {
-		return Frozen{}, fmt.Errorf("freeze: %w", err)
+		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
 	s.log.Info("frozen", zap.String("leader", rec.Leader), zap.Int64("leader_revision", rec.LeaderRevision),
 		zap.Stringer("lsn", out.LSN), zap.Uint32("timeline", uint32(out.Timeline)), zap.Duration("took", time.Since(begun)))
 	return out, nil
 }
 
-// freezable refuses before anything is written, unless a record stands already.
+// freezable checks the preconditions before anything is written. It skips the server checks if a record already exists.
 func (s *Server) freezable(ctx context.Context, rec FreezeRecord) error {
 	if rec.LeaderRevision == 0 {
-		return fmt.Errorf("%w: the leader revision is not known", ErrCannotFreeze)
+		return fmt.Errorf("%w: the revision of the leader key is unknown", ErrCannotFreeze)
 	}
 	old, err := s.FreezeRecord()
 	if err != nil || old != nil {
@@ -94,7 +93,7 @@ func (s *Server) freezable(ctx context.Context, rec FreezeRecord) error {
 	}
 	o, err := s.Observe(ctx)
 	if err != nil {
-		return fmt.Errorf("%w: only a running server votes: %w", ErrNotProven, err)
+		return fmt.Errorf("%w: PostgreSQL must be running to vote: %w", ErrNotProven, err)
 	}
 	if o.Role != election.RoleStandby {
 		return fmt.Errorf("%w: the server is a %s", ErrCannotFreeze, o.Role)
@@ -102,7 +101,7 @@ func (s *Server) freezable(ctx context.Context, rec FreezeRecord) error {
 	return nil
 }
 
-// freezeFiles empties the settings that bring log in, in every file that could hold them.
+// freezeFiles clears the settings that fetch WAL, in every file that may contain them.
 func (s *Server) freezeFiles() error {
 	s.files.Lock()
 	defer s.files.Unlock()
@@ -112,12 +111,12 @@ func (s *Server) freezeFiles() error {
 	}
 	_, err := s.patchConfig(map[string]string{
 		"primary_conninfo": "", "primary_slot_name": "", "restore_command": "",
-		"recovery_min_apply_delay": "0", // the proof waits for the startup process, which would sleep
+		"recovery_min_apply_delay": "0", // a delay would stall the startup process, and with it the proof
 	})
 	return err
 }
 
-// frozenRow is one look at the server.
+// frozenRow is the result of frozenQuery.
 type frozenRow struct {
 	Recovery          bool
 	Conninfo, Restore string
@@ -147,25 +146,25 @@ func (s *Server) readFrozenRow(ctx context.Context) (frozenRow, error) {
 	return r, err
 }
 
-// still says why the row does not show a frozen server; empty if it does.
+// notFrozenReason returns why the row does not show a frozen server, or "" if it does.
 func (r frozenRow) still() string {
 	switch {
 	case r.Receivers > 0:
-		return "a walreceiver runs"
+		return "a WAL receiver is still running"
 	case r.StartupPID == 0:
-		return "no startup process is seen"
+		return "the startup process was not found"
 	case r.Wait != freezeWait:
-		return fmt.Sprintf("the startup process is at %q, not waiting for more WAL", strings.TrimSpace(r.WaitType+" "+r.Wait))
+		return fmt.Sprintf("the startup process has wait event %q and is not yet waiting for WAL", strings.TrimSpace(r.WaitType+" "+r.Wait))
 	}
 	return ""
 }
 
-// blocked says that the replay waits for somebody's query or transaction.
+// blocked reports whether replay is waiting for a query or transaction.
 func (r frozenRow) blocked() bool {
 	return r.WaitType == "Lock" || r.WaitType == "BufferPin" || strings.HasPrefix(r.Wait, "RecoveryConflict")
 }
 
-// proveFrozen looks until two looks in a row show the same frozen server.
+// proveFrozen polls until two consecutive observations show the same frozen state.
 func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
 	ctx, cancel := context.WithTimeout(ctx, freezeProofTime)
 	defer cancel()
@@ -175,16 +174,16 @@ func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
 	}
 	var before *frozenRow
 	var freed, restores time.Time
-	for why := "nothing was seen"; ; {
+	for why := "no observation yet"; ; {
 		row, err := s.readFrozenRow(ctx)
 		if err != nil {
 			return Frozen{}, fmt.Errorf("%w: %s: %w", ErrNotProven, why, err)
 		}
 		if !row.Recovery {
-			return Frozen{}, fmt.Errorf("%w: the server is no standby any more", ErrCannotFreeze)
+			return Frozen{}, fmt.Errorf("%w: the server is no longer a standby", ErrCannotFreeze)
 		}
 		if row.Conninfo != "" || row.Restore != "" {
-			return Frozen{}, fmt.Errorf("%w: somebody changed the settings back", ErrNotProven)
+			return Frozen{}, fmt.Errorf("%w: primary_conninfo or restore_command was set again externally", ErrNotProven)
 		}
 		if why = row.still(); why == "" && before != nil && *before == row {
 			return s.frozenAt(row)
@@ -222,9 +221,8 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// frozenAt makes the result. What a walreceiver of this postmaster made durable counts as well as
-// what was replayed; without one, all that there is was replayed, or the startup process would not
-// ask for more.
+// frozenAt returns the end of the WAL, which is the higher of the flushed and the replayed LSN. If no WAL receiver has
+// run under this postmaster, all local WAL has been replayed, or the startup process would not be waiting for more.
 func (s *Server) frozenAt(row frozenRow) (Frozen, error) {
 	receive, err1 := election.ParseLSN(row.Receive)
 	replay, err2 := election.ParseLSN(row.Replay)
@@ -233,35 +231,36 @@ func (s *Server) frozenAt(row frozenRow) (Frozen, error) {
 	}
 	out := Frozen{LSN: max(receive, replay), StartTime: row.Start}
 	if out.LSN == 0 {
-		return out, fmt.Errorf("%w: the server does not know its position", ErrNotProven)
+		return out, fmt.Errorf("%w: PostgreSQL reports no WAL position", ErrNotProven)
 	}
 	tl, err := s.WALTimeline(out.LSN)
 	if err != nil || tl == 0 {
-		return out, errors.Join(fmt.Errorf("%w: the timeline is not known", ErrNotProven), err)
+		return out, errors.Join(fmt.Errorf("%w: the timeline is unknown", ErrNotProven), err)
 	}
 	out.Timeline = tl
 	return out, nil
 }
 
-// FreeReplay ends what holds up the replay of a standby that is to lead: a report that needs rows which the log removes,
-// a lock. With max_standby_streaming_delay = -1 the promotion would wait for the end of that report.
+// UnblockReplay cancels the sessions that block replay on a standby that is about to be promoted, such as a long query
+// or a lock holder. With max_standby_streaming_delay = -1, the promotion would otherwise wait for them to finish.
 func (s *Server) FreeReplay(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 2*observeTimeout) // a server that hangs holds nobody up
+	ctx, cancel := context.WithTimeout(ctx, 2*observeTimeout) // do not block on an unresponsive server
 	defer cancel()
 	if row, err := s.readFrozenRow(ctx); err == nil && row.Recovery {
 		s.freeReplay(ctx, row)
 	}
 }
 
-// freeReplay lets a replay go on that waits for a session or for an operator: the startup process
-// reads no settings meanwhile, and a voter must be able to lead. Errors show as no progress.
+// unblockReplay resumes a replay that is paused or blocked by a session. The startup process does not reload settings
+// in that state, and a voter must be able to become the leader. Errors are only logged; the caller notices the lack of
+// progress.
 func (s *Server) freeReplay(ctx context.Context, row frozenRow) {
 	if row.Paused {
 		err := s.withKept(ctx, func(conn *pgx.Conn) error {
 			_, err := conn.Exec(ctx, "SELECT pg_wal_replay_resume()")
 			return err
 		})
-		s.log.Warn("replay was paused, it goes on: this member may have to lead", zap.Error(err))
+		s.log.Warn("resumed paused WAL replay because this standby may be promoted", zap.Error(err))
 	}
 	if !row.blocked() {
 		return
@@ -270,11 +269,12 @@ func (s *Server) freeReplay(ctx context.Context, row frozenRow) {
 	err := s.withKept(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, cancelBlockers, row.StartupPID, row.WaitType == "Lock").Scan(&n)
 	})
-	s.log.Warn("sessions that held up the replay were cancelled: this member may have to lead", zap.Int("sessions", n), zap.Error(err))
+	s.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n), zap.Error(err))
 }
 
-// cancelBlockers cancels what may hold up the replay: holders of the lock it waits for, or else
-// every transaction. A session between two statements of a transaction has nothing to cancel, and one whose client reads no more does not hear it.
+// cancelBlockers cancels the holders of the lock that replay is waiting for or, for other conflicts, all transactions.
+// Sessions that are idle in a transaction or blocked writing to their client do not react to a cancel request and are
+// terminated.
 const cancelBlockers = `
 SELECT count(CASE WHEN a.state = 'active' AND a.wait_event IS DISTINCT FROM 'ClientWrite' THEN pg_cancel_backend(a.pid) ELSE pg_terminate_backend(a.pid) END)::int
 FROM pg_stat_activity a
@@ -283,32 +283,31 @@ WHERE a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND (a.xac
   SELECT h.pid FROM pg_locks h JOIN pg_locks w ON h.locktype = w.locktype AND h.database IS NOT DISTINCT FROM w.database
    AND h.relation IS NOT DISTINCT FROM w.relation WHERE h.granted AND NOT w.granted AND w.pid = $1))`
 
-// freezeFile is the record of a freeze, in the state directory. Whoever reads it after any crash
-// knows that this member may have voted, and against whom (docs/safety.md, hole 2).
+// freezeFile is the freeze record in the state directory. After any crash, it shows that this member may have voted,
+// and against which leader (docs/safety.md, hazard 2).
 const freezeFile = "freeze.json"
 
-// FreezeRecord says that this member stopped following the holder of a leader key, to vote.
+// FreezeRecord records that this member stopped following the holder of a leader key in order to vote.
 type FreezeRecord struct {
 	Epoch          uint64 `json:"epoch"`
 	LeaderRevision int64  `json:"leader_revision"`
 	Leader         string `json:"leader"`
-	// Since is when the freeze was begun; zero if that was before the machine last started, whose
-	// clock began anew then.
+	// Since is when the freeze began. It is zero if the host has rebooted since, because that resets the clock.
 	Since     election.Instant `json:"since"`
-	Fruitless int              `json:"abandoned"` // freezes in a row before this one that came to nothing
+	Fruitless int              `json:"abandoned"` // consecutive earlier freezes that were abandoned
 }
 
-// ErrFrozen says that a freeze record forbids to follow this upstream.
-var ErrFrozen = errors.New("frozen by a vote")
+// ErrFrozen is returned when a freeze record forbids following the upstream.
+var ErrFrozen = errors.New("replication is frozen for a quorum failover vote")
 
 type storedFreeze struct {
 	FreezeRecord
-	Name string `json:"name,omitempty"` // that the member votes under
+	Name string `json:"name,omitempty"` // member name used in the vote
 	Boot string `json:"boot"`
 }
 
-// FreezeRecord returns the record of a freeze that was not ended; nil if there is none. A record
-// that cannot be read is an error, and the member stays frozen against everybody.
+// FreezeRecord returns the current freeze record, or nil if there is none. An unreadable record is an error, and the
+// member then remains frozen with respect to every leader.
 func (s *Server) FreezeRecord() (*FreezeRecord, error) {
 	var st storedFreeze
 	err := s.Data.LoadJSON(freezeFile, &st)
@@ -316,10 +315,10 @@ func (s *Server) FreezeRecord() (*FreezeRecord, error) {
 		return nil, nil //nolint:nilnil // no record is the normal case
 	}
 	if err == nil && st.LeaderRevision == 0 {
-		err = errors.New("it names no leader revision")
+		err = errors.New("the leader revision is missing")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: freeze record: %w", ErrFrozen, err)
+		return nil, fmt.Errorf("%w: could not read the freeze record: %w", ErrFrozen, err)
 	}
 	if st.Boot != bootID() {
 		st.Since = 0
@@ -327,9 +326,9 @@ func (s *Server) FreezeRecord() (*FreezeRecord, error) {
 	return &st.FreezeRecord, nil
 }
 
-// FrozenName is the name under which the member with this state directory froze, and may have voted; empty: it is not frozen.
-// Renamed before that vote is withdrawn it would leave it behind, to be counted while its server follows again
-// (docs/safety.md, hole 1).
+// FrozenName returns the name under which the member with this state directory froze and may have voted, or "" if it is
+// not frozen. If the member were renamed before withdrawing that vote, the vote would still count while the server is
+// streaming again (docs/safety.md, hazard 1).
 func FrozenName(stateDir string) string {
 	var st storedFreeze
 	b, err := os.ReadFile(filepath.Join(stateDir, freezeFile))
@@ -339,28 +338,28 @@ func FrozenName(stateDir string) string {
 	return st.Name
 }
 
-// writeFreezeRecord puts the record down, durably.
+// writeFreezeRecord durably writes the record.
 func (s *Server) writeFreezeRecord(rec FreezeRecord) error {
 	err := s.Data.EnsureDir(s.opt.StateDir)
 	if err == nil {
 		err = s.Data.SaveJSON(freezeFile, storedFreeze{rec, s.opt.Name, bootID()})
 	}
 	if err != nil {
-		return fmt.Errorf("freeze record: %w", err)
+		return fmt.Errorf("could not update the freeze record: %w", err)
 	}
 	return nil
 }
 
-// RemoveFreezeRecord ends a freeze, durably: the vote is known to be withdrawn, or this member
-// follows, or is, the leader that came after. The files stay frozen until the next WriteConfig.
+// RemoveFreezeRecord durably ends a freeze. Call it only when the vote is known to be withdrawn, or when this member is
+// or follows a later leader. The configuration remains frozen until the next WriteConfig.
 func (s *Server) RemoveFreezeRecord() error {
 	if err := fsutil.Remove(filepath.Join(s.opt.StateDir, freezeFile)); err != nil {
-		return fmt.Errorf("freeze record: %w", err)
+		return fmt.Errorf("could not update the freeze record: %w", err)
 	}
 	return nil
 }
 
-// bootID tells one run of the machine from the next.
+// bootID returns the kernel's identifier for the current boot.
 func bootID() string {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -369,8 +368,8 @@ func bootID() string {
 	return strings.TrimSpace(string(b))
 }
 
-// checkFreeze is the one gate to primary_conninfo: while a freeze record stands, a member follows
-// nobody but for a leader that came after the one it voted against, and restores nothing.
+// checkFreeze guards every write of primary_conninfo. While a freeze record exists, the member may follow only a later
+// leader than the one it voted against, and restore_command stays empty.
 func (w *configWriter) checkFreeze() error {
 	rec, err := w.s.FreezeRecord()
 	if err == nil && rec == nil {
@@ -378,13 +377,13 @@ func (w *configWriter) checkFreeze() error {
 	}
 	w.restoreOff = true
 	if !w.spec.Standby || w.spec.Frozen || w.spec.Upstream == nil {
-		return nil // nobody is followed, whatever the record says
+		return nil // no upstream is configured, so the record does not matter
 	}
 	if err != nil {
 		return err
 	}
 	if w.spec.LeaderRevision == 0 || w.spec.LeaderRevision == rec.LeaderRevision {
-		return fmt.Errorf("%w: revision %d of the leader key, held by %s: not to be followed, also by way of %s", ErrFrozen, rec.LeaderRevision, rec.Leader, w.spec.Upstream)
+		return fmt.Errorf("%w: refusing to follow leader key revision %d, held by %s, through upstream %s", ErrFrozen, rec.LeaderRevision, rec.Leader, w.spec.Upstream)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func (n *node) freeze(limit time.Duration) (Frozen, error) {
 func (n *node) mustFreeze() Frozen {
 	n.t.Helper()
 	var f Frozen
-	pgtest.Wait(n.t, "it is frozen", func() (bool, string) {
+	pgtest.Wait(n.t, "the standby is frozen", func() (bool, string) {
 		var err error
 		f, err = n.freeze(while)
 		return err == nil, fmt.Sprint(err)
@@ -43,7 +43,7 @@ func (n *node) mustFreeze() Frozen {
 	return f
 }
 
-// thaw points the standby at a source again, once the record is gone.
+// thaw removes the freeze record and points the standby at a source again.
 func (n *node) thaw(from *node) {
 	n.t.Helper()
 	if err := n.RemoveFreezeRecord(); err != nil {
@@ -55,13 +55,13 @@ func (n *node) thaw(from *node) {
 	n.waitStreaming(from)
 }
 
-// unproven wants a freeze that is not proven, for the reason given.
+// wantUnproven expects Freeze to fail with ErrNotProven for the given reason.
 func (n *node) unproven(reason string) {
 	n.t.Helper()
-	pgtest.Wait(n.t, "it is not proven: "+reason, func() (bool, string) {
+	pgtest.Wait(n.t, "Freeze is unconfirmed: "+reason, func() (bool, string) {
 		f, err := n.freeze(soon)
 		if !errors.Is(err, ErrNotProven) {
-			n.t.Fatalf("%+v, %v; want it not proven: %s", f, err, reason)
+			n.t.Fatalf("%+v, %v; want ErrNotProven: %s", f, err, reason)
 		}
 		return strings.Contains(err.Error(), reason), err.Error()
 	})
@@ -70,7 +70,7 @@ func (n *node) unproven(reason string) {
 	}
 }
 
-func TestAFrozenStandbyStaysWhereItIsThroughEverything(t *testing.T) {
+func TestFreeze_SurvivesCrashAndReconfiguration(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
@@ -98,7 +98,7 @@ func TestAFrozenStandbyStaysWhereItIsThroughEverything(t *testing.T) {
 	}
 	b.gateWhileFrozen(a)
 
-	// A crash of server and agent forgets that a walreceiver ever ran, and thaws nothing.
+	// After a crash the server reports no received LSN, but it stays frozen.
 	b.pm.Crash()
 	if _, err := b.freeze(soon); !errors.Is(err, ErrNotProven) {
 		t.Errorf("a server that is down: %v", err)
@@ -115,8 +115,9 @@ func TestAFrozenStandbyStaysWhereItIsThroughEverything(t *testing.T) {
 	}
 }
 
-// An archive that went with the leader keeps the startup process waiting, which reads no settings meanwhile.
-func TestARestoreThatHangsDoesNotPreventAVoteForEver(t *testing.T) {
+// If the archive failed along with the leader, the startup process blocks in restore_command and does not reload its
+// settings.
+func TestFreeze_SucceedsAfterRestartIfRestoreHangs(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -125,18 +126,18 @@ func TestARestoreThatHangsDoesNotPreventAVoteForEver(t *testing.T) {
 	b.standby(ConfigSpec{Upstream: &src, RecoveryConf: map[string]string{"restore_command": "sleep 600"}})
 	b.pm.Reload()
 	a.pm.Stop()
-	b.waitFor("it asks the archive", func(o Observation) bool { return o.StartupWait == "RestoreCommand" })
+	b.waitFor("restore_command is running", func(o Observation) bool { return o.StartupWait == "RestoreCommand" })
 	if _, err := b.freeze(while); !errors.Is(err, ErrRestoring) || !errors.Is(err, ErrNotProven) {
 		t.Fatalf("got %v", err)
 	}
 	b.pm.Stop()
 	b.launch()
 	if f := b.mustFreeze(); f.LSN < end {
-		t.Errorf("frozen at %s, and it had %s", f.LSN, end)
+		t.Errorf("frozen at %s, want at least %s", f.LSN, end)
 	}
 }
 
-// gateWhileFrozen tries every way to write primary_conninfo.
+// gateWhileFrozen tries every way of writing primary_conninfo while frozen.
 func (n *node) gateWhileFrozen(a *node) {
 	t := n.t
 	t.Helper()
@@ -171,7 +172,7 @@ func (n *node) gateWhileFrozen(a *node) {
 	if err := os.WriteFile(file, record, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// The next leader is followed, without its archive.
+	// A later leader may be followed, but restore_command stays empty.
 	if _, err := n.WriteConfig(spec); err != nil || !strings.Contains(conf(), "host=127.0.0.1") || !strings.HasSuffix(conf(), "|") {
 		t.Fatalf("%v, %s", err, conf())
 	}
@@ -179,7 +180,7 @@ func (n *node) gateWhileFrozen(a *node) {
 	if _, err := n.WriteConfig(spec); err != nil || conf() != "|" {
 		t.Fatalf("%v, %s", err, conf())
 	}
-	// What Freeze writes is what WriteConfig would: nothing is left to reload.
+	// Freeze writes the same file as WriteConfig, so no further reload is needed.
 	n.configure(ConfigSpec{Standby: true, Frozen: true})
 	n.mustFreeze()
 	if ch := n.configure(ConfigSpec{Standby: true, Frozen: true}); ch.Files {
@@ -187,8 +188,8 @@ func (n *node) gateWhileFrozen(a *node) {
 	}
 }
 
-// The new text shows at once, and the walreceiver lives on: only the startup process can stop it.
-func TestAFreezeIsNotProvenBeforeTheStartupProcessTakesItUp(t *testing.T) {
+// The new value is visible immediately, but the WAL receiver runs until the startup process stops it.
+func TestFreeze_UnprovenUntilStartupProcessReloads(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
@@ -196,13 +197,13 @@ func TestAFreezeIsNotProvenBeforeTheStartupProcessTakesItUp(t *testing.T) {
 	b.waitStreaming(a)
 
 	resume := b.stopProcess("backend_type = 'startup'")
-	b.unproven("walreceiver")
+	b.unproven("WAL receiver")
 	if text := b.sql("SHOW primary_conninfo"); text != "" {
 		t.Errorf("a new session shows %q", text)
 	}
 	a.waitSync(anyOf(1, "b"))
 	if !a.commits(while) {
-		t.Error("a walreceiver that lives on acknowledges nothing: the case that this is about does not exist")
+		t.Error("test precondition failed: the running WAL receiver did not acknowledge the commit")
 	}
 	acked := a.observe().FlushLSN
 	resume()
@@ -216,7 +217,7 @@ func TestAFreezeIsNotProvenBeforeTheStartupProcessTakesItUp(t *testing.T) {
 	b.freezeWithoutAFreeConnection()
 	b.thaw(a)
 
-	// A query on the standby holds the replay up for ever; the freeze ends it.
+	// A query on the standby blocks replay indefinitely, so the freeze cancels it.
 	b.sql("ALTER SYSTEM SET max_standby_streaming_delay = -1")
 	b.pm.Reload()
 	b.waitFor("the setting", func(Observation) bool { return b.sql("SHOW max_standby_streaming_delay") == "-1" })
@@ -242,7 +243,8 @@ func TestAFreezeIsNotProvenBeforeTheStartupProcessTakesItUp(t *testing.T) {
 	b.freezeWhileConnecting()
 }
 
-// freezeWithoutThePostmaster: the kept session has read the files, and the startup process has not been told to.
+// freezeWithoutThePostmaster covers the case that the persistent session has reloaded but the startup process has not
+// been signaled.
 func (n *node) freezeWithoutThePostmaster() {
 	t := n.t
 	t.Helper()
@@ -252,7 +254,7 @@ func (n *node) freezeWithoutThePostmaster() {
 	}
 	resume := func() { _ = syscall.Kill(n.pm.Pid(), syscall.SIGCONT) }
 	defer resume()
-	pgtest.Wait(t, "it is not proven without the postmaster", func() (bool, string) {
+	pgtest.Wait(t, "Freeze is unconfirmed while the postmaster is suspended", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), soon)
 		defer cancel()
 		f, err := n.Freeze(ctx, againstA, func(context.Context) error {
@@ -262,13 +264,13 @@ func (n *node) freezeWithoutThePostmaster() {
 		if !errors.Is(err, ErrNotProven) {
 			t.Fatalf("%+v, %v", f, err)
 		}
-		return strings.Contains(err.Error(), "the postmaster takes up no connection"), err.Error()
+		return strings.Contains(err.Error(), "the postmaster is not accepting connections"), err.Error()
 	})
 	resume()
 	n.mustFreeze()
 }
 
-// freezeWithoutAFreeConnection: clients have taken all that there are, and a voter must vote.
+// freezeWithoutAFreeConnection checks that a voter can freeze when clients use all connection slots.
 func (n *node) freezeWithoutAFreeConnection() {
 	n.t.Helper()
 	n.observe()
@@ -289,8 +291,8 @@ func (n *node) freezeWithoutAFreeConnection() {
 	}
 }
 
-// freezeWhileConnecting: the leader's machine takes connections and says nothing, so the walreceiver is
-// there and no view shows it.
+// freezeWhileConnecting covers a leader host that accepts TCP connections but never responds. The WAL receiver then
+// exists without appearing in pg_stat_wal_receiver.
 func (n *node) freezeWhileConnecting() {
 	t := n.t
 	t.Helper()
@@ -309,16 +311,16 @@ func (n *node) freezeWhileConnecting() {
 	}
 	n.configure(ConfigSpec{Standby: true, Upstream: &Source{Host: "127.0.0.1", Port: port}})
 	n.pm.Reload()
-	n.waitFor("a walreceiver that connects", func(o Observation) bool {
+	n.waitFor("the WAL receiver is connecting", func(o Observation) bool {
 		return o.WalReceiver == nil && n.sql("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'") == "1"
 	})
 	n.mustFreeze()
 	if left := n.sql("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'"); left != "0" {
-		t.Errorf("%s walreceivers", left)
+		t.Errorf("%s WAL receivers are still running", left)
 	}
 }
 
-// votesOfASlowReplay are votes where less is replayed than was acknowledged.
+// votesOfASlowReplay checks the vote when less WAL has been replayed than acknowledged.
 func (n *node) votesOfASlowReplay(a *node) {
 	t := n.t
 	t.Helper()
@@ -329,15 +331,15 @@ func (n *node) votesOfASlowReplay(a *node) {
 	}
 	acked := a.observe().FlushLSN
 	if o := n.observe(); o.ReplayLSN >= acked {
-		t.Fatalf("replayed %s, acknowledged %s: the case that this is about does not exist", o.ReplayLSN, acked)
+		t.Fatalf("test precondition failed: replayed %s, acknowledged %s", o.ReplayLSN, acked)
 	}
 	if f := n.mustFreeze(); f.LSN < acked {
 		t.Errorf("vote %s, acknowledged %s", f.LSN, acked)
 	}
 	n.thaw(a)
 
-	// A delay that keeps the replay behind does not keep a freeze from being proven, for which the replay has to
-	// take it up: nor does it after a restart, when nothing is known to be received.
+	// recovery_min_apply_delay must not prevent the proof, which depends on the startup process. That also holds after
+	// a restart, when no received LSN is known.
 	src := a.source()
 	delayed := ConfigSpec{Standby: true, Upstream: &src, RecoveryConf: map[string]string{"recovery_min_apply_delay": "1h"}}
 	n.configure(delayed)
@@ -354,14 +356,14 @@ func (n *node) votesOfASlowReplay(a *node) {
 	delayed.Upstream, delayed.Frozen = nil, true
 	n.configure(delayed)
 	if o := n.launch(); o.ReceiveLSN != 0 {
-		t.Fatalf("received %s: the case that this is about does not exist", o.ReceiveLSN)
+		t.Fatalf("test precondition failed: received %s, want 0", o.ReceiveLSN)
 	}
 	if f := n.mustFreeze(); f.LSN < acked {
 		t.Errorf("vote %s, acknowledged %s", f.LSN, acked)
 	}
 }
 
-func TestAFreezeRecordOfAnEarlierBootHasNoTime(t *testing.T) {
+func TestFreezeRecord_ClearsTimeAfterReboot(t *testing.T) {
 	s := newNode(t, "n").Server
 	if err := s.writeFreezeRecord(againstA); err != nil {
 		t.Fatal(err)
@@ -387,14 +389,15 @@ func TestAFreezeRecordOfAnEarlierBootHasNoTime(t *testing.T) {
 	}
 }
 
-// A promotion looks now and then what holds up its replay. Where the server hangs it must go on to see that, and to be called off.
-func TestALookAtTheReplayHasAnEnd(t *testing.T) {
+// A promotion periodically calls UnblockReplay. If the server hangs, the call must return so that the promotion can
+// detect that and be canceled.
+func TestUnblockReplay_TimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := New(Options{DataDir: t.TempDir()}, zap.NewNop())
 		if err != nil {
 			t.Fatal(err)
 		}
-		<-s.obs.turn // another question gets no answer
+		<-s.obs.turn // simulate a query that never returns
 		defer s.obs.give()
 		ended := make(chan struct{})
 		go func() {
@@ -404,7 +407,7 @@ func TestALookAtTheReplayHasAnEnd(t *testing.T) {
 		select {
 		case <-ended:
 		case <-time.After(time.Minute):
-			t.Fatal("it still waits")
+			t.Fatal("the call did not return")
 		}
 	})
 }

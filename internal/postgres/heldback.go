@@ -17,14 +17,15 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
-// PostgreSQL checks a setting when it reads it, and some only when it starts: whether there is memory for shared_buffers, a
-// certificate for ssl, a folder for its sockets. Such a mistake reaches all members and shows at the next restart of each. So
-// the settings of the last good start are kept, and hold until the new ones are changed.
+// PostgreSQL validates some parameters only at startup: memory for shared_buffers, a certificate for ssl, a directory
+// for its sockets. Such a mistake reaches all members and breaks each of them at its next restart. The agent therefore
+// saves the parameters of the last successful start and falls back to them until the new values are changed.
 
-// startedFile has the user's settings with which the server last started.
+// startedFile holds the user's parameters from the last successful start.
 const startedFile = "started.json"
 
-// NoteStarted remembers that the server started with the settings of the last WriteConfig, and those of ALTER SYSTEM.
+// RecordStarted saves the parameters of the last WriteConfig and postgresql.auto.conf as the last known good
+// configuration.
 func (s *Server) NoteStarted() error {
 	s.mu.Lock()
 	b, err := json.Marshal(s.given)
@@ -39,8 +40,8 @@ func (s *Server) NoteStarted() error {
 	return errors.Join(s.Data.SaveState(startedFile, b), s.Data.SaveState(startedAltered, altered))
 }
 
-// HoldBack has the next WriteConfig put the settings of the last good start in the place of those that changed since. False:
-// none has, or the failure lies elsewhere, in the data for one.
+// HoldBack makes the next WriteConfig revert changed parameters to their values at the last successful start. It
+// returns false if none has changed, or if the failure has a different cause, such as corrupt data.
 func (s *Server) HoldBack(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
 	if !ok || start.Problem == ProblemData {
@@ -64,12 +65,12 @@ func (s *Server) HoldBack(failure error) bool {
 	return held
 }
 
-// checkedAtStart says that a setting which a reload takes over can keep the server from starting all the same.
+// checkedAtStart reports whether a reloadable parameter can nevertheless prevent startup.
 func checkedAtStart(name string) bool {
 	return strings.HasPrefix(name, "ssl") || strings.HasPrefix(name, "log_") || strings.HasSuffix(name, "_wal_size")
 }
 
-// HoldNothingBack undoes HoldBack, after a start that failed all the same.
+// UndoHoldBack undoes HoldBack after a start that failed even with the old values.
 func (s *Server) HoldNothingBack() {
 	s.giveBackAltered()
 	s.mu.Lock()
@@ -77,7 +78,7 @@ func (s *Server) HoldNothingBack() {
 	maps.DeleteFunc(s.refused, func(_ string, r refusal) bool { return r.held })
 }
 
-// release gives all settings that are held back another chance once one of them has changed: it may have been the cause.
+// release retries all held-back parameters once any of them has changed, because that one may have been the cause.
 func (w *configWriter) release() {
 	for name, r := range w.s.refused {
 		if r.held && w.settings[name] != r.value {
@@ -87,42 +88,44 @@ func (w *configWriter) release() {
 	}
 }
 
-// HeldBack says which settings the server does without, and why.
+// HeldBack describes the parameters that are not applied, and why.
 func (s *Server) HeldBack() []string {
 	out := s.heldBackAltered()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(s.refused)) {
 		r := s.refused[name]
-		if !r.held && s.wanted[name] != r.value || s.given[name] == r.value { // a standby needs it as large as its primary has it
+		// the value is in use anyway, because a standby must match its primary
+		if !r.held && s.wanted[name] != r.value || s.given[name] == r.value {
 			continue
 		}
-		refuses, instead, until := "refuses", cmp.Or(s.given[name], "its default"), "that is changed"
-		if r.held { // the cause may have been a file, which is there by now
-			refuses, until = "did not start with", "that is changed or the agent is started anew"
+		refuses, instead, until := "refuses", cmp.Or(s.given[name], "the default"), "the value is changed"
+		if r.held { // the cause may have been a missing file that exists by now
+			refuses, until = "failed to start with", "the value is changed or the agent is restarted"
 		}
-		out = append(out, fmt.Sprintf("postgresql.parameters.%s: PostgreSQL %s %s, and has %s until %s: %s", name, refuses, r.value, instead, until, r.why))
+		out = append(out, fmt.Sprintf("postgresql.parameters.%s: PostgreSQL %s %s and uses %s until %s: %s", name, refuses, r.value, instead, until, r.why))
 	}
 	return out
 }
 
-// ALTER SYSTEM writes its settings into a file that belongs to the operator. PostgreSQL takes them without a look at whether it could
-// start with them, and a member whose server does not would be lost until somebody edits that file.
+// ALTER SYSTEM writes to postgresql.auto.conf without checking that the server can start with the new values. A member
+// that cannot would stay down until an operator edits the file.
 const (
 	autoConf = "postgresql.auto.conf"
-	// startedAltered is that file as the server last started with it, refusedAltered as it did not.
+	// startedAutoConf is a copy of that file from the last successful start, and refusedAutoConf from the failed one.
 	startedAltered = "started.auto.conf"
 	refusedAltered = "refused.auto.conf"
 )
 
-// heldAltered is what was taken back of it: the operator's file, what stands there instead, and which settings differ.
+// revertedAutoConf records a revert of postgresql.auto.conf: the operator's content, its replacement, and the lines
+// that differ.
 type heldAltered struct {
 	refused, instead []byte
 	changed          []string
 }
 
-// holdBackAltered takes back what ALTER SYSTEM has changed since the last good start, as far as it matters at a start. The whole file
-// is kept in the state directory.
+// revertAutoConf reverts the ALTER SYSTEM changes since the last successful start that can affect startup. It saves the
+// original file in the state directory.
 func (s *Server) holdBackAltered() bool {
 	then, err := os.ReadFile(s.Data.StatePath(startedAltered))
 	now, err2 := os.ReadFile(s.Data.Path(autoConf))
@@ -138,14 +141,15 @@ func (s *Server) holdBackAltered() bool {
 		return false
 	}
 	if err := s.Data.WriteFile(s.Data.Path(autoConf), []byte(next), s.Data.FileMode()); err != nil {
-		s.log.Warn("settings of ALTER SYSTEM are not taken back", zap.Error(err))
+		s.log.Warn("could not revert the ALTER SYSTEM settings that may prevent PostgreSQL from starting", zap.Error(err))
 		return false
 	}
 	s.altered.Store(&heldAltered{now, []byte(next), changed})
 	return true
 }
 
-// standingAltered is what is held back; nil: nothing, or ALTER SYSTEM has changed the file since, which is the operator's again.
+// activeRevert returns the current revert. It returns nil if there is none, or if the operator has changed the file
+// since.
 func (s *Server) standingAltered() *heldAltered {
 	held := s.altered.Load()
 	if held == nil {
@@ -158,7 +162,8 @@ func (s *Server) standingAltered() *heldAltered {
 	return held
 }
 
-// alteredAsBefore is the file as it is now, with the settings that matter as they were then, and those of them that were others.
+// revertSettings returns the content now with the parameters selected by matters reset to their lines in then, and the
+// lines that it replaced.
 func alteredAsBefore(now, then string, matters func(name string) bool) (next string, changed []string) {
 	setting := func(line string) string {
 		return strings.ToLower(conf.ParseLine(line).Name)
@@ -182,31 +187,31 @@ func alteredAsBefore(now, then string, matters func(name string) bool) (next str
 	return strings.Join(lines, "\n"), changed
 }
 
-// giveBackAltered puts the operator's file in place again: it was not what kept the server from starting.
+// restoreAutoConf restores the operator's file, which turned out not to be the cause of the failed start.
 func (s *Server) giveBackAltered() {
 	held := s.standingAltered()
 	if held == nil {
 		return
 	}
 	if err := s.Data.WriteFile(s.Data.Path(autoConf), held.refused, s.Data.FileMode()); err != nil {
-		s.log.Warn("settings of ALTER SYSTEM are not given back", zap.String("kept", s.Data.StatePath(refusedAltered)), zap.Error(err))
+		s.log.Warn("could not restore the reverted ALTER SYSTEM settings; copy the saved file to postgresql.auto.conf", zap.String("kept", s.Data.StatePath(refusedAltered)), zap.Error(err))
 	}
 	s.altered.Store(nil)
 }
 
-// heldBackAltered says what was taken back.
+// describeRevert describes the reverted ALTER SYSTEM settings.
 func (s *Server) heldBackAltered() []string {
 	held := s.standingAltered()
 	if held == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("PostgreSQL did not start with what ALTER SYSTEM has set, and goes on without: %s. "+
-		"ALTER SYSTEM SET another value; the file as it was is %s", strings.Join(held.changed, ", "), s.Data.StatePath(refusedAltered))}
+	return []string{fmt.Sprintf("PostgreSQL failed to start with these ALTER SYSTEM settings, so they were "+
+		"reverted: %s. Run ALTER SYSTEM SET with a valid value; the original file is saved as %s", strings.Join(held.changed, ", "), s.Data.StatePath(refusedAltered))}
 }
 
-// InEnglish has the next WriteConfig make the server speak English, after a start that failed for a reason that was not understood and may
-// have been told in another language: whether data is beyond use is read from these words. False: it was English. A start that
-// came to something is followed by AsBefore.
+// ForceEnglish makes the next WriteConfig set lc_messages to C if a start failed with unrecognized, possibly localized,
+// output. Detecting unusable data depends on English messages. It returns false if the output was already in English.
+// Call RestoreLanguage after the retry.
 func (s *Server) InEnglish(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
 	if !ok || start.Problem != ProblemOther || strings.Contains(start.Output, "database system") {
@@ -218,7 +223,7 @@ func (s *Server) InEnglish(failure error) bool {
 	return true
 }
 
-// AsBefore gives the server its own language back with the next WriteConfig.
+// RestoreLanguage makes the next WriteConfig use the configured lc_messages again.
 func (s *Server) AsBefore() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// TestSettingsThatKeepTheServerDownAreHeldBack: PostgreSQL takes them when it reads the files, and refuses to start.
-func TestSettingsThatKeepTheServerDownAreHeldBack(t *testing.T) {
+// PostgreSQL accepts these values when parsing the configuration, but fails to start with them.
+func TestHoldBack_RevertsParametersThatPreventStartup(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	if err := a.NoteStarted(); err != nil {
@@ -22,13 +22,13 @@ func TestSettingsThatKeepTheServerDownAreHeldBack(t *testing.T) {
 	} {
 		p := a.parameters()
 		p[name], p["work_mem"] = value, "7MB"
-		p["max_files_per_process"] = "900" // does no harm, and is held back with the other
+		p["max_files_per_process"] = "900" // harmless, but held back together with the bad value
 		a.configure(ConfigSpec{Parameters: p})
 		a.pm.Stop()
 		bin, args, env := a.StartArgs()
 		a.pm = pgtest.Launch(t, bin, args, env)
 		started := false
-		pgtest.Wait(t, "an end or an answer", func() (bool, string) {
+		pgtest.Wait(t, "the server has exited or accepts connections", func() (bool, string) {
 			select {
 			case <-a.pm.Done():
 				return true, ""
@@ -39,7 +39,7 @@ func TestSettingsThatKeepTheServerDownAreHeldBack(t *testing.T) {
 			}
 		})
 		if started {
-			if name != "log_timezone" && name != "huge_pages" { // a machine may have some
+			if name != "log_timezone" && name != "huge_pages" { // the host may have huge pages
 				t.Errorf("the server starts with %s = %s", name, value)
 			}
 			continue
@@ -49,11 +49,11 @@ func TestSettingsThatKeepTheServerDownAreHeldBack(t *testing.T) {
 		}
 		a.configure(ConfigSpec{Parameters: p})
 		a.launch()
-		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(got, " "), name+": PostgreSQL did not start with "+value) {
+		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(got, " "), name+": PostgreSQL failed to start with "+value) {
 			t.Errorf("%s = %s: %q", name, value, got)
 		}
 		if got := a.sql("SHOW work_mem"); got != "7MB" {
-			t.Errorf("work_mem = %s: it did no harm", got)
+			t.Errorf("work_mem = %s, want the new value", got)
 		}
 		delete(p, name)
 		if own, ok := a.parameters()[name]; ok {
@@ -61,16 +61,16 @@ func TestSettingsThatKeepTheServerDownAreHeldBack(t *testing.T) {
 		}
 		a.configure(ConfigSpec{Parameters: p})
 		if got := a.HeldBack(); len(got) != 0 {
-			t.Errorf("the cause is taken back, and still held: %q", got)
+			t.Errorf("still held back after the cause was removed: %q", got)
 		}
 	}
 	if a.HoldBack(&StartError{Problem: ProblemData}) || a.HoldBack(nil) {
-		t.Error("held back for want of data")
+		t.Error("HoldBack returned true for a failure unrelated to parameters")
 	}
 }
 
-// PostgreSQL takes any value from ALTER SYSTEM, and finds out at its next start.
-func TestWhatAlterSystemLeftIsHeldBack(t *testing.T) {
+// ALTER SYSTEM accepts values that fail only at the next start.
+func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("ALTER SYSTEM SET max_files_per_process = 900")
@@ -90,7 +90,7 @@ func TestWhatAlterSystemLeftIsHeldBack(t *testing.T) {
 	}
 	a.HoldNothingBack()
 	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) || len(a.HeldBack()) != 0 {
-		t.Errorf("the operator's file is not back: %s %v %q", b, err, a.HeldBack())
+		t.Errorf("the operator's file was not restored: %s %v %q", b, err, a.HeldBack())
 	}
 	a.HoldBack(failure)
 	a.launch()
@@ -98,16 +98,16 @@ func TestWhatAlterSystemLeftIsHeldBack(t *testing.T) {
 		t.Errorf("the server has %s", got)
 	}
 	if got := strings.Join(a.HeldBack(), " "); !strings.Contains(got, "shared_buffers = '7TB'") || strings.Contains(got, "work_mem") {
-		t.Errorf("it says %q", got)
+		t.Errorf("HeldBack() = %q", got)
 	}
 	a.sql("ALTER SYSTEM SET max_files_per_process = 700")
 	if got := a.HeldBack(); len(got) != 0 {
-		t.Errorf("after another ALTER SYSTEM it still says %q", got)
+		t.Errorf("HeldBack() = %q after another ALTER SYSTEM", got)
 	}
 }
 
-// The operator's remedy counts at once, and no later failure puts the refused value over it.
-func TestARemedyByAlterSystemStays(t *testing.T) {
+// The operator's fix takes effect immediately, and a later failure does not overwrite it with the rejected value.
+func TestHoldBack_KeepsOperatorsFix(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n")
 	n.initDB()
@@ -116,22 +116,22 @@ func TestARemedyByAlterSystemStays(t *testing.T) {
 	altered := func(line string) { n.must(os.WriteFile(n.Data.Path(autoConf), []byte(line), 0o600)) }
 	altered("shared_buffers = '7TB'\n")
 	if !n.HoldBack(&StartError{Output: "FATAL:  no memory"}) || len(n.HeldBack()) != 1 {
-		t.Fatalf("it is not held back: %q", n.HeldBack())
+		t.Fatalf("not held back: %q", n.HeldBack())
 	}
 	const remedy = "shared_buffers = '64MB'\n"
 	altered(remedy)
 	if got := n.HeldBack(); len(got) != 0 {
-		t.Errorf("after the remedy it still says %q", got)
+		t.Errorf("HeldBack() = %q after the fix", got)
 	}
 	n.HoldNothingBack()
 	if b, err := os.ReadFile(n.Data.Path(autoConf)); err != nil || string(b) != remedy {
-		t.Errorf("the remedy is gone: %q %v", b, err)
+		t.Errorf("the fix was overwritten: %q %v", b, err)
 	}
 }
 
-// TestAStandbyKeepsWhatItsPrimaryDemands: the settings of its last start may be smaller than those that its primary got since, or
-// there were none. With such it would refuse to replay, and never start.
-func TestAStandbyKeepsWhatItsPrimaryDemands(t *testing.T) {
+// The values from a standby's last start may be unset or lower than the primary's current ones. Falling back to them
+// would make replay, and thus every start, fail.
+func TestHoldBack_KeepsMinimumsRequiredByPrimary(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n")
 	n.initDB()
@@ -139,7 +139,7 @@ func TestAStandbyKeepsWhatItsPrimaryDemands(t *testing.T) {
 	p["max_worker_processes"] = "60"
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
-	n.pm.Stop() // its pg_control says 60 now
+	n.pm.Stop() // pg_control now records 60
 	for before, given := range map[string]string{"9": "70", "": "70", "8": "20"} {
 		delete(p, "huge_pages")
 		delete(p, "max_worker_processes")
@@ -160,7 +160,7 @@ func TestAStandbyKeepsWhatItsPrimaryDemands(t *testing.T) {
 			t.Errorf("%q before, %s now: the start gets %q and\n%s%v", before, given, args, text, err)
 		}
 		held := strings.Join(n.HeldBack(), "\n")
-		if strings.Contains(held, "start with 70, and has 60") != (given == "70") || !strings.Contains(held, "huge_pages") || strings.Contains(held, "start with 60") {
+		if strings.Contains(held, "start with 70 and uses 60") != (given == "70") || !strings.Contains(held, "huge_pages") || strings.Contains(held, "start with 60") {
 			t.Errorf("%q before, %s now: %s", before, given, held)
 		}
 	}

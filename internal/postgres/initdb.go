@@ -27,18 +27,18 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// initTime bounds initdb, which takes seconds: the other members wait for it.
+// initTimeout limits initdb, which normally takes seconds, because the other members are waiting for it.
 const initTime = 10 * election.Minute
 
-// CheckInit has initdb look at its options and at the locale of this service, before anything rests on them: databases keep
-// their locale for life, so another one is not taken in its place.
+// CheckInit has initdb validate its options and the agent's locale before the bootstrap begins. There is no fallback
+// locale, because the locale of a database cannot be changed later.
 func (s *Server) CheckInit(ctx context.Context, options []Option) error {
 	major, err := s.programMajor(ctx, "initdb")
 	if err != nil {
 		return err
 	}
 	opt := s.opt
-	opt.DataDir = "/" // which it looks at last, and refuses for not being empty
+	opt.DataDir = "/" // initdb checks the directory last, and fails because it is not empty
 	args, err := initArgs(options, opt, major)
 	if err != nil {
 		return err
@@ -50,23 +50,24 @@ func (s *Server) CheckInit(ctx context.Context, options []Option) error {
 		return nil
 	case failed && h.Kind == proc.FailureLocale:
 		_, said, _ := strings.Cut(proc.LastLines(h.Output, 1), "error: ")
-		return fmt.Errorf("initdb: %s (this service has LC_ALL=%q, LANG=%q): %s", said, os.Getenv("LC_ALL"), os.Getenv("LANG"), h.Hint)
+		return fmt.Errorf("initdb failed: %s (the agent runs with LC_ALL=%q, LANG=%q): %s", said, os.Getenv("LC_ALL"), os.Getenv("LANG"), h.Hint)
 	case err == nil:
-		return errors.New("initdb: takes / for an empty directory")
+		return errors.New("initdb unexpectedly accepted / as an empty data directory")
 	}
 	return err
 }
 
-// localeOf is what initdb says of the locale that it takes.
+// localeOf extracts the chosen locale from the output of initdb.
 func localeOf(output string) string {
 	_, said, _ := strings.Cut(output, "initialized with ")
 	said, _, _ = strings.Cut(said, "The default text")
 	return strings.Join(strings.Fields(strings.TrimPrefix(said, "this locale configuration:")), " ")
 }
 
-// InitDB makes a new cluster in the missing or empty data directory, with data checksums unless
-// the options (row C-042) speak of them, and the superuser of Options with its password. Until FinishInit
-// the directory reads as DataPartial: roles and publication belong to its making. progress is told the bytes made so far.
+// InitDB creates a cluster in the missing or empty data directory, with the configured superuser and password. Data
+// checksums are enabled unless the options (row C-042) specify otherwise. The directory is datadir.Partial until
+// FinishInit, because creating the roles and publishing the cluster are part of the bootstrap. progress receives the
+// number of bytes written so far.
 func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress) error {
 	major, err := s.programMajor(ctx, "initdb")
 	if err != nil {
@@ -77,15 +78,15 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 		return err
 	}
 	if err := s.Data.PrepareEmpty(); err != nil {
-		return fmt.Errorf("initdb: %w", err)
+		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
 	if err := s.Data.Begin(datadir.Marker{Operation: "initdb"}); err != nil {
-		return fmt.Errorf("initdb: %w", err)
+		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
 	if pw := s.now.Load().Superuser.Password; pw != "" {
 		path := filepath.Join(s.opt.StateDir, "initdb.pw")
 		if err := s.Data.WriteFile(path, []byte(pw+"\n"), 0o600); err != nil {
-			return fmt.Errorf("initdb: %w", err)
+			return fmt.Errorf("could not initialize the data directory: %w", err)
 		}
 		defer func() { _ = os.Remove(path) }()
 		args = append(args, "--pwfile="+path)
@@ -94,38 +95,38 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	ictx, cancel := context.WithTimeout(ctx, initTime)
 	output, err := s.runner.Run(ictx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: args})
 	if ictx.Err() != nil && ctx.Err() == nil {
-		err = fmt.Errorf("initdb has not ended within %s", initTime) // another member may make the cluster
+		err = fmt.Errorf("initdb timed out after %s", initTime) // let another member bootstrap the cluster
 	}
 	cancel()
 	stop()
 	if err != nil {
 		if st, derr := s.Data.State(); derr == nil && (st == datadir.Empty || st == datadir.Missing) {
-			err = errors.Join(err, s.Data.Finish()) // it has cleared up; what somebody puts there now is no leftover
+			err = errors.Join(err, s.Data.Finish()) // initdb has cleaned up, so files that appear later are not leftovers
 		}
 		return err
 	}
-	s.log.Info("the new databases have the locale of this service, unless bootstrap.initdb names one", zap.String("locale", localeOf(output)))
+	s.log.Info("initialized the data directory; the locale comes from bootstrap.initdb or the agent's environment", zap.String("locale", localeOf(output)))
 	if err := s.Data.SyncAll(); err != nil {
-		return fmt.Errorf("initdb: %w", err)
+		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
 	return s.markMade()
 }
 
-// markMade declares a directory unfinished whose cluster is made and not published yet.
+// markUnpublished marks the directory as a cluster that has been created but not yet published.
 func (s *Server) markMade() error {
 	c, err := s.Data.Control()
 	if err != nil {
-		return fmt.Errorf("new cluster: %w", err)
+		return fmt.Errorf("could not read the new cluster's system identifier: %w", err)
 	}
 	return s.Data.Begin(datadir.Marker{Operation: "initdb", SystemID: c.SystemID})
 }
 
-// initArgs checks the options and adds ours (row C-042).
+// initArgs validates the user's options and adds pgha's (row C-042).
 func initArgs(options []Option, opt Options, major int) ([]string, error) {
 	args := []string{"--pgdata=" + opt.DataDir, "--username=" + opt.Superuser.Username, "--no-sync"}
 	out := pgoptions.InitDB().Judge(options, major)
-	for _, r := range out.Refused { // a cluster made without them would be another for good
-		return nil, fmt.Errorf("initdb: option %s: %s", r.Name, r.Why)
+	for _, r := range out.Refused { // ignoring an option would permanently change the cluster
+		return nil, fmt.Errorf("invalid initdb option %s: %s", r.Name, r.Why)
 	}
 	for _, op := range out.Pass {
 		args = append(args, op.String())
@@ -135,16 +136,16 @@ func initArgs(options []Option, opt Options, major int) ([]string, error) {
 	}
 	auth := slices.ContainsFunc(out.Pass, func(op Option) bool { return strings.HasPrefix(op.Name, "auth") })
 	if !auth && opt.Superuser.Password != "" {
-		// initdb itself would trust everybody on this machine, and only warns of it.
+		// By default initdb trusts all local users and only prints a warning.
 		args = append(args, "--auth=scram-sha-256")
 	}
 	if strings.ContainsAny(opt.Superuser.Password, "\r\n\x00") {
-		return nil, errors.New("initdb: the superuser's password holds a line break or a zero byte")
+		return nil, errors.New("the superuser password must not contain a line break or a zero byte")
 	}
 	return args, nil
 }
 
-// watchSize reports now and then how large a directory is, until stop is called.
+// watchSize periodically reports the size of a directory until stop is called.
 func watchSize(dir string, progress Progress) (stop func()) {
 	if progress == nil {
 		return func() {}
@@ -166,35 +167,34 @@ func watchSize(dir string, progress Progress) (stop func()) {
 	return func() { close(quit); <-gone }
 }
 
-// AppendHBA adds lines to the pg_hba.conf that initdb made (row C-044).
+// AppendHBA appends lines to the pg_hba.conf that initdb created (row C-044).
 func (s *Server) AppendHBA(lines []string) error {
 	path := filepath.Join(s.opt.ConfigDir, "pg_hba.conf")
 	made, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) { // config_dir is another one
+	if errors.Is(err, fs.ErrNotExist) { // config_dir differs from the data directory
 		made, err = os.ReadFile(s.Data.Path("pg_hba.conf"))
 	}
 	if err != nil {
-		return fmt.Errorf("pg_hba.conf: %w", err)
+		return fmt.Errorf("could not update pg_hba.conf: %w", err)
 	}
 	text, err := conf.RenderLines([]string{"From bootstrap.pg_hba."}, lines)
 	if err != nil {
-		return fmt.Errorf("bootstrap.pg_hba: %w", err)
+		return fmt.Errorf("invalid bootstrap.pg_hba: %w", err)
 	}
 	if _, err := s.Data.WriteIfChanged(path, append(made, "\n"+text...), s.Data.FileMode()); err != nil {
-		return fmt.Errorf("pg_hba.conf: %w", err)
+		return fmt.Errorf("could not update pg_hba.conf: %w", err)
 	}
 	return nil
 }
 
-// PostBootstrap makes what a new cluster needs, over a local connection to the new primary
-// (row H-018): the superuser's password, the replication and rewind roles, the operator's
-// command (post_bootstrap, row C-043), if there is one. It may be repeated.
+// PostBootstrap sets up a new cluster over a local connection (row H-018). It sets the superuser's password, runs the
+// post_bootstrap command if there is one (row C-043), and creates the replication and rewind roles. It may be repeated.
 //
-// Passwords are sent as SCRAM verifiers, so that no log of the server can hold them.
+// Passwords are sent as SCRAM verifiers, so they cannot appear in the server log.
 func (s *Server) PostBootstrap(ctx context.Context, command string) error {
 	conn, err := s.adminConnect(ctx, s.opt.Database)
 	if err != nil {
-		return fmt.Errorf("post bootstrap: %w", err)
+		return fmt.Errorf("could not complete post-bootstrap setup: %w", err)
 	}
 	defer closeConn(conn)
 	err = makeRole(ctx, conn, s.now.Load().Superuser, "SUPERUSER LOGIN")
@@ -208,7 +208,7 @@ func (s *Server) PostBootstrap(ctx context.Context, command string) error {
 		err = makeRewindRole(ctx, conn, r)
 	}
 	if err != nil {
-		return fmt.Errorf("post bootstrap: %w", err)
+		return fmt.Errorf("could not complete post-bootstrap setup: %w", err)
 	}
 	return nil
 }
@@ -230,7 +230,7 @@ func makeRole(ctx context.Context, conn *pgx.Conn, cred Credentials, attributes 
 		_, err = conn.Exec(ctx, pick(exists, "ALTER ROLE ", "CREATE ROLE ")+sql)
 	}
 	if err != nil {
-		return fmt.Errorf("role %s: %w", cred.Username, err)
+		return fmt.Errorf("could not create or alter role %s: %w", cred.Username, err)
 	}
 	return nil
 }
@@ -242,17 +242,17 @@ func makeRewindRole(ctx context.Context, conn *pgx.Conn, cred Credentials) error
 	name := pgx.Identifier{cred.Username}.Sanitize()
 	for _, f := range rewindFunctions() {
 		if _, err := conn.Exec(ctx, "GRANT EXECUTE ON FUNCTION pg_catalog."+f+" TO "+name); err != nil {
-			return fmt.Errorf("role %s: grant on %s: %w", cred.Username, f, err)
+			return fmt.Errorf("could not grant role %s access to %s: %w", cred.Username, f, err)
 		}
 	}
 	return nil
 }
 
-// runPostBootstrap runs the operator's command, which gets a connection string as its last argument.
+// runPostBootstrap runs the operator's command with a connection string as its last argument.
 func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	words, err := proc.SplitCommand(command)
 	if err != nil {
-		return fmt.Errorf("command: %w", err)
+		return fmt.Errorf("invalid post_bootstrap command: %w", err)
 	}
 	addrs, err := s.localAddresses()
 	if err != nil {
@@ -272,17 +272,18 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	defer cleanup()
 	settings := sessionSettings(s.major(), connectionSettings(), transactionSettings())
 	settings["synchronous_commit"] = "local"
-	// Those that connect without the connection string find the server, too, which is nowhere else yet.
+	// Also set PG* variables for commands that ignore the connection string, since the server listens only on this
+	// socket.
 	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port, "PGUSER="+s.now.Load().Superuser.Username)
 	return s.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
 }
 
-// scramVerifier makes what PostgreSQL stores for a SCRAM-SHA-256 password.
+// scramVerifier returns the SCRAM-SHA-256 verifier that PostgreSQL stores for a password.
 func scramVerifier(password string) (string, error) {
 	if strings.IndexByte(password, 0) >= 0 {
-		return "", errors.New("a password cannot hold a zero byte")
+		return "", errors.New("password must not contain a zero byte")
 	}
-	// PostgreSQL takes a password that cannot be normalized as it is.
+	// Like PostgreSQL, use the raw password if it cannot be normalized.
 	if normal, err := precis.OpaqueString.String(password); err == nil {
 		password = normal
 	}
@@ -305,24 +306,24 @@ func scramVerifier(password string) (string, error) {
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", rounds, b64(salt), b64(stored[:]), b64(mac("Server Key"))), nil
 }
 
-// LocalStartArgs is StartArgs for a server that only this agent's own user can reach: it listens on
-// a Unix socket in the state directory, which nobody else may enter, and trusts whoever comes in
-// there. So roles can be made before any of them has a password.
+// LocalStartArgs is like StartArgs, but for a server that only the agent's user can reach. The server listens on a Unix
+// socket in the private state directory and uses trust authentication, so that roles can be created before any password
+// exists.
 func (s *Server) LocalStartArgs() (bin string, args, env []string, err error) {
-	const longest = 107 // bytes, of the path of a socket
+	const longest = 107 // maximum length of a socket path in bytes
 	if socket := filepath.Join(s.opt.StateDir, fmt.Sprint(".s.PGSQL.", s.now.Load().Port)); len(socket) > longest {
-		return "", nil, nil, fmt.Errorf("the bootstrap needs the socket %s, whose path is longer than %d bytes: set a shorter pgha.state_dir", socket, longest)
+		return "", nil, nil, fmt.Errorf("the bootstrap socket path %s is longer than %d bytes: set a shorter pgha.state_dir", socket, longest)
 	}
 	bin, args, env = s.StartArgs()
 	hba := filepath.Join(s.opt.StateDir, "bootstrap_hba.conf")
 	if err := s.Data.WriteFile(hba, []byte("local all all trust\n"), 0o600); err != nil {
-		return "", nil, nil, fmt.Errorf("pg_hba for the bootstrap: %w", err)
+		return "", nil, nil, fmt.Errorf("could not write pg_hba.conf for the bootstrap: %w", err)
 	}
 	args = append(localOnly(args), "--listen_addresses=", "--unix_socket_directories="+s.opt.StateDir, "--hba_file="+hba)
 	return bin, args, env, nil
 }
 
-// localOnly leaves out what the caller sets otherwise.
+// localOnly removes the arguments that LocalStartArgs overrides.
 func localOnly(args []string) []string {
 	return slices.DeleteFunc(slices.Clone(args), func(a string) bool {
 		return strings.HasPrefix(a, "--listen_addresses=") || strings.HasPrefix(a, "--unix_socket_directories=") ||
@@ -330,5 +331,5 @@ func localOnly(args []string) []string {
 	})
 }
 
-// FinishInit declares a bootstrapped directory finished.
+// FinishInit marks the bootstrap as complete.
 func (s *Server) FinishInit() error { return s.Data.Finish() }

@@ -26,58 +26,62 @@ func lostWALReason(d Divergence) string {
 	return datadir.SanitizeReason(fmt.Sprintf("%s-%d-%s-%s", datadir.ReasonDivergedWAL, uint32(d.ForkTimeline), d.ForkLSN, what))
 }
 
-// keptReadme is the file that says how to read the WAL beside it.
+// readmeFile explains how to read the saved WAL next to it.
 const keptReadme = "README"
 
-// ErrNoSpace says that something would have been kept if there had been space.
-var ErrNoSpace = errors.New("no space to keep it")
+// ErrNoSpace is returned when there is not enough disk space to save diverged WAL.
+var ErrNoSpace = errors.New("not enough disk space")
 
-// KeepWAL copies the local WAL that lies beyond the fork, with the histories of the timelines, and returns
-// where it is and how to read it. Space for reserve bytes stays free on that file system.
+// SaveDivergedWAL copies the local WAL after the fork, and the timeline history files, to a new directory of preserved
+// data. That WAL exists nowhere else, and pg_rewind removes it. Hard links would not do, because pg_rewind may
+// overwrite the files in place.
+//
+// It returns the directory and the commands that display its contents. It fails with ErrNoSpace unless reserve bytes
+// would remain free.
 func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []string, err error) {
 	spans, files, size, err := s.beyondFork(d)
 	if err != nil {
-		return "", nil, fmt.Errorf("keep wal: %w", err)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	dir, err := s.Data.EnsurePreservedDir()
 	if err != nil {
-		return "", nil, fmt.Errorf("keep wal: %w", err)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	reason := lostWALReason(d)
 	retired, err := s.Data.ListPreserved()
 	if err != nil {
-		return "", nil, fmt.Errorf("keep wal: %w", err)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	for _, a := range retired {
 		if a.Reason == reason {
-			return a.Path, readingWAL(a.Path, spans, d), nil // kept by an earlier try
+			return a.Path, readingWAL(a.Path, spans, d), nil // saved by an earlier attempt
 		}
 	}
 	free, err := datadir.FreeSpace(dir)
 	if err != nil {
-		return "", nil, fmt.Errorf("keep wal: %w", err)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	if size+reserve > free {
-		return "", nil, fmt.Errorf("keep wal: %w: %d MB of WAL, with %d MB free in %s, of which %d must stay free", ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w: %d MB needed, %d MB free in %s, of which %d MB are reserved", ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
 	}
 	path = filepath.Join(dir, time.Now().UTC().Format(datadir.TimestampLayout)+"-"+reason)
-	// Under this name it is not retired data: what a crash leaves half-copied is removed by the next copy.
+	// This name is not listed as preserved data. If a crash leaves it behind, the next call removes it.
 	tmp := filepath.Join(dir, "copying-wal")
 	if err := os.RemoveAll(tmp); err != nil {
-		return "", nil, fmt.Errorf("keep wal: %w", err)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	howto = readingWAL(path, spans, d)
 	if err := s.copyWAL(tmp, files, howto, d); err != nil {
-		return "", nil, errors.Join(fmt.Errorf("keep wal: %w", err), os.RemoveAll(tmp))
+		return "", nil, errors.Join(fmt.Errorf("could not save diverged WAL: %w", err), os.RemoveAll(tmp))
 	}
 	if err := errors.Join(os.Rename(tmp, path), fsutil.Sync(dir)); err != nil {
-		return "", nil, fmt.Errorf("keep wal: %w", err)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	s.log.Info("wal beyond the fork kept", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))
+	s.log.Info("saved diverged WAL", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))
 	return path, howto, nil
 }
 
-// beyondFork lists the own timelines from the fork on, and the files that hold them.
+// divergedFiles returns the local timelines from the fork onward, and the files that contain them.
 func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, size int64, err error) {
 	c, err := s.Data.Control()
 	if err != nil {
@@ -112,38 +116,38 @@ func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, siz
 		files, size = append(files, e.Name()), size+info.Size()
 	}
 	if segments == 0 {
-		return nil, nil, 0, fmt.Errorf("no WAL from %s on is in pg_wal", d.ForkLSN)
+		return nil, nil, 0, fmt.Errorf("pg_wal contains no WAL after %s", d.ForkLSN)
 	}
 	return after, files, size, nil
 }
 
-// holdsBeyond says whether a segment file has something of these timelines between the fork and the end.
+// isDivergedSegment reports whether a segment file contains WAL of these timelines between the fork and the local end.
 func holdsBeyond(name string, after []wal.Span, d Divergence, segSize election.LSN) bool {
 	if segSize == 0 || d.LocalLSN == 0 {
 		return false
 	}
 	tl, segment, ok := wal.ParseFileName(name, segSize)
 	if !ok || segment < d.ForkLSN/segSize || segment > (d.LocalLSN-1)/segSize {
-		return false // what is named for the future is a recycled file
+		return false // segments past the end are recycled files
 	}
 	return slices.ContainsFunc(after, func(sp wal.Span) bool { return sp.Timeline == tl })
 }
 
-// readingWAL are the commands that show what was kept, a line for each timeline.
+// waldumpCommands returns one pg_waldump command per saved timeline.
 func readingWAL(path string, after []wal.Span, d Divergence) []string {
 	var out []string
 	path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 	for i, sp := range after {
 		from := max(sp.Begin, d.ForkLSN)
 		if i+1 < len(after) && after[i+1].Begin <= from {
-			continue // it ended where the next began
+			continue // no WAL on this timeline after the fork
 		}
 		out = append(out, fmt.Sprintf("pg_waldump --path=%s --timeline=%d --start=%s", path, uint32(sp.Timeline), from))
 	}
 	return out
 }
 
-// copyWAL fills a new directory, durably.
+// copyWAL durably copies the files and a README to a new directory.
 func (s *Server) copyWAL(dir string, files, howto []string, d Divergence) error {
 	if err := s.Data.EnsureDir(dir); err != nil {
 		return err
@@ -153,7 +157,9 @@ func (s *Server) copyWAL(dir string, files, howto []string, d Divergence) error 
 			return err
 		}
 	}
-	text := fmt.Sprintf("WAL that only this member had: from %s, where timeline %d was left, to %s.\nThe leader's history does not have it. To read it:\n\n    %s\n",
+	text := fmt.Sprintf("This directory contains diverged WAL that existed only on this member and is not in the "+
+		"leader's history.\nIt starts at %s, where timeline %d forked, and ends at %s.\n\nTo inspect it, run:\n\n   "+
+		" %s\n",
 		d.ForkLSN, uint32(d.ForkTimeline), d.LocalLSN, strings.Join(howto, "\n    "))
 	return s.Data.WriteFile(filepath.Join(dir, keptReadme), []byte(text), 0o600)
 }

@@ -13,21 +13,21 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// keepsLost keeps the WAL beyond a fork and reads it again as the message says.
+// checkSavedWAL saves the diverged WAL and reads it back with the returned commands.
 func (n *node) keepsLost(d Divergence, commits int) {
 	n.t.Helper()
 	if path, _, err := n.KeepWAL(d, 1<<60); !errors.Is(err, ErrNoSpace) {
-		n.t.Fatalf("kept at %q on a volume without that much space: %v", path, err)
+		n.t.Fatalf("saved at %q despite insufficient space: %v", path, err)
 	}
 	if err := os.MkdirAll(filepath.Join(n.opt.StateDir, "preserved", "copying-wal", "x"), 0o700); err != nil {
-		n.t.Fatal(err) // what an earlier try left must not be in the way
+		n.t.Fatal(err) // leftovers of an earlier attempt must not interfere
 	}
 	path, howto, err := n.KeepWAL(d, 0)
 	if err != nil {
 		n.t.Fatal(err)
 	}
 	if again, _, err := n.KeepWAL(d, 0); again != path || err != nil {
-		n.t.Errorf("kept a second time: %s and %s, %v", path, again, err)
+		n.t.Errorf("saved twice: %s and %s, %v", path, again, err)
 	}
 	retired, err := n.Data.ListPreserved()
 	if err != nil || len(retired) != 1 || retired[0].Path != path || !strings.HasPrefix(retired[0].Reason, datadir.ReasonDivergedWAL) {
@@ -40,18 +40,18 @@ func (n *node) keepsLost(d Divergence, commits int) {
 	got := 0
 	for _, command := range howto {
 		if !strings.Contains(string(readme), command) {
-			n.t.Errorf("the text beside the files does not say %q", command)
+			n.t.Errorf("the README does not contain %q", command)
 		}
-		// It ends with an error where the log ends.
+		// pg_waldump exits with an error at the end of the WAL.
 		out, _ := exec.Command("/bin/sh", "-c", n.opt.BinDir+"/"+command).Output()
 		got += strings.Count(string(out), "desc: COMMIT")
 	}
 	if got != commits {
-		n.t.Errorf("%d commits are in the WAL that was kept, want %d: %q", got, commits, howto)
+		n.t.Errorf("the saved WAL has %d commits, want %d: %q", got, commits, howto)
 	}
 }
 
-func TestWhichSegmentsLieBeyondTheFork(t *testing.T) {
+func TestIsDivergedSegment_SelectsRangeAfterFork(t *testing.T) {
 	const mb = 1 << 20
 	after := []wal.Span{{Timeline: 2, Begin: 10 * mb}, {Timeline: 5, Begin: 18 * mb}}
 	d := Divergence{ForkTimeline: 2, ForkLSN: 16*mb + 5, LocalTimeline: 5, LocalLSN: 20 * mb}
@@ -59,8 +59,8 @@ func TestWhichSegmentsLieBeyondTheFork(t *testing.T) {
 		"000000020000000000000010": true,
 		"00000002000000000000000F": false, // before the fork
 		"000000050000000000000013": true,
-		"000000050000000000000014": false, // recycled: the log ends before it
-		"000000030000000000000011": false, // not a timeline of ours
+		"000000050000000000000014": false, // recycled, past the end of the WAL
+		"000000030000000000000011": false, // not a local timeline
 		"000000010000000000000011": false,
 		"000000020000000100000010": false,
 		"00000002.history":         false,
@@ -71,7 +71,7 @@ func TestWhichSegmentsLieBeyondTheFork(t *testing.T) {
 		}
 	}
 	if holdsBeyond("000000020000000000000000", after, Divergence{}, mb) {
-		t.Error("an unknown end has segments before it")
+		t.Error("got true although the end of the WAL is unknown")
 	}
 	got := strings.Join(readingWAL("/w", after, d), "; ")
 	if want := "pg_waldump --path='/w' --timeline=2 --start=0/1000005; pg_waldump --path='/w' --timeline=5 --start=0/1200000"; got != want {

@@ -74,7 +74,7 @@ func (n *node) sql(sql string) string {
 	return out
 }
 
-// parameters for small fast servers.
+// parameters returns the settings for a small, fast server.
 func (n *node) parameters() map[string]string {
 	return map[string]string{
 		"unix_socket_directories": filepath.Dir(n.opt.DataDir), "fsync": "off", "shared_buffers": "16MB",
@@ -95,7 +95,7 @@ func (n *node) configure(spec ConfigSpec) Changed {
 	return ch
 }
 
-// standby is configure for a directory that is started without a fencer, which would write the signal.
+// standby is like configure, but also writes standby.signal, which is normally the fencer's job.
 func (n *node) standby(spec ConfigSpec) {
 	n.t.Helper()
 	spec.Standby = true
@@ -108,7 +108,7 @@ func (n *node) launch() Observation {
 	n.t.Helper()
 	bin, args, env := n.StartArgs()
 	n.pm = pgtest.Launch(n.t, bin, args, env)
-	pgtest.Wait(n.t, n.opt.Name+" takes connections", func() (bool, string) {
+	pgtest.Wait(n.t, n.opt.Name+" accepts connections", func() (bool, string) {
 		r, err := n.Ready(n.t.Context())
 		return r == Accepting, fmt.Sprint(r, err)
 	})
@@ -124,7 +124,8 @@ func (n *node) observe() Observation {
 	return o
 }
 
-// kept is the process of the session that observations use. Others of pgha's may be on their way out, and are listed still.
+// observerPID returns the backend PID of the persistent session. pg_stat_activity may still list pgha's other sessions
+// while they exit.
 func (n *node) kept() int {
 	n.t.Helper()
 	n.observe()
@@ -148,14 +149,14 @@ func (n *node) promote() {
 	n.waitFor("primary", func(o Observation) bool { return o.Role == election.RolePrimary })
 }
 
-// initDB makes a cluster and its directory a finished one.
+// initDB creates a cluster and marks the bootstrap as complete.
 func (n *node) initDB(options ...Option) {
 	n.t.Helper()
 	n.must(n.InitDB(n.t.Context(), options, nil))
 	n.must(n.FinishInit())
 }
 
-// newPrimary makes and starts a primary with its roles.
+// newPrimary creates and starts a primary with its roles.
 func newPrimary(t *testing.T, name string, change ...func(*Options)) *node {
 	t.Helper()
 	n := newNode(t, name, change...)
@@ -168,7 +169,7 @@ func newPrimary(t *testing.T, name string, change ...func(*Options)) *node {
 	return n
 }
 
-// newStandby clones a running server and starts the copy as its standby.
+// newStandby clones a running server and starts the clone as its standby.
 func newStandby(t *testing.T, name string, from *node, change ...func(*Options)) *node {
 	t.Helper()
 	n := newNode(t, name, change...)
@@ -211,10 +212,9 @@ func wantVerdict(t *testing.T, d Divergence, want Verdict) {
 	}
 }
 
-// The whole life of a pair of servers, in one test because each step needs the one before:
-// goal is that a former primary comes back, with and without a rewind, and loses only what the
-// verdict said it would lose.
-func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
+// A former primary must rejoin, with and without a rewind, and lose only the transactions that the verdict reported.
+// The steps form one test because each depends on the previous one.
+func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	o := a.observe()
@@ -237,7 +237,7 @@ func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
 		t.Fatalf("%+v", d)
 	}
 
-	// Clean switchover: a is shut down with everything sent, b promoted, a follows without rewind.
+	// Clean switchover: a shuts down after sending all WAL, b is promoted, and a follows without a rewind.
 	a.pm.Stop()
 	c, err := a.Data.Control()
 	if err != nil || c.State != wal.ShutDown {
@@ -259,7 +259,7 @@ func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
 		t.Fatalf("timeline %d after the switch", o.Timeline)
 	}
 
-	// Failover with lost transactions: a is cut off and promoted while b goes on writing.
+	// Failover with lost transactions: a is disconnected and promoted while b keeps writing.
 	frozen := a.configure(ConfigSpec{Standby: true, Frozen: true})
 	if !frozen.Files || frozen.RestartNeeded {
 		t.Fatalf("freezing: %+v", frozen)
@@ -286,23 +286,23 @@ func TestFormerPrimaryComesBackByStreamingOrByRewind(t *testing.T) {
 	a.rewinds(b)
 }
 
-// rewinds brings the crashed former primary b back under n.
+// rewinds rewinds the crashed former primary b and makes it follow n.
 func (n *node) rewinds(b *node) {
 	t := n.t
 	t.Helper()
-	if err := n.Checkpoint(t.Context()); err != nil { // or pg_rewind would be misled by the old timeline in pg_control
+	if err := n.Checkpoint(t.Context()); err != nil { // otherwise pg_rewind would see the old timeline in pg_control
 		t.Fatal(err)
 	}
 	hba, err := os.ReadFile(b.Data.Path("pg_hba.conf"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	own := string(hba) + "# b's own\n"
+	own := string(hba) + "# local to b\n"
 	if err := os.WriteFile(b.Data.Path("pg_hba.conf"), []byte(own), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// As it is found when b had been started as a standby and then lost its power: the crash recovery
-	// before the rewind must not stumble over the signal, nor over a process id that is another's now.
+	// Simulate a power loss while b was a standby. The crash recovery before the rewind must cope with standby.signal
+	// and with a PID that has been reused.
 	if err := b.WriteStandbySignal(); err != nil {
 		t.Fatal(err)
 	}
@@ -332,7 +332,7 @@ func (n *node) rewinds(b *node) {
 	wantVerdict(t, b.divergence(n), VerdictStreamable)
 }
 
-func TestCloneFailuresSayWhatIsWrong(t *testing.T) {
+func TestBaseBackup_ClassifiesFailures(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	for _, tc := range []struct {
@@ -343,9 +343,9 @@ func TestCloneFailuresSayWhatIsWrong(t *testing.T) {
 	}{
 		{"wrong password", func(o *Options) { o.Replication.Password = "wrong" }, a.source(), proc.FailurePassword},
 		{"no password", func(o *Options) { o.Replication.Password = "" }, a.source(), proc.FailurePassword},
-		{"nobody listens", func(*Options) {}, Source{Name: "x", Host: "127.0.0.1", Port: "1"}, proc.FailureUnreachable},
+		{"connection refused", func(*Options) {}, Source{Name: "x", Host: "127.0.0.1", Port: "1"}, proc.FailureUnreachable},
 		{"role without replication", func(o *Options) { o.Replication = o.Rewind }, a.source(), proc.FailureNotAllowed},
-		{"slot cannot be made", func(*Options) {}, Source{Host: "127.0.0.1", Port: a.source().Port, Slot: "NoSuch"}, proc.FailureSlot},
+		{"invalid slot name", func(*Options) {}, Source{Host: "127.0.0.1", Port: a.source().Port, Slot: "NoSuch"}, proc.FailureSlot},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			b := newNode(t, "b", tc.change)
@@ -364,7 +364,7 @@ func TestCloneFailuresSayWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestInterruptedCloneIsPartialAndCanBeMovedAsideAndRepeated(t *testing.T) {
+func TestBaseBackup_CanBeRetriedAfterInterruption(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE big AS SELECT i, repeat('y', 500) AS v FROM generate_series(1, 40000) i")
@@ -385,7 +385,7 @@ func TestInterruptedCloneIsPartialAndCanBeMovedAsideAndRepeated(t *testing.T) {
 	}
 	b.wantLeftover(t, true)
 	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); !errors.Is(err, datadir.ErrWrongState) {
-		t.Fatalf("a partial directory was filled: %v", err)
+		t.Fatalf("cloning into a partial directory: got %v, want ErrWrongState", err)
 	}
 	path, err := b.Data.Preserve("clone failed")
 	if err != nil || !strings.HasSuffix(path, "-clone-failed") {
@@ -404,7 +404,7 @@ func TestInterruptedCloneIsPartialAndCanBeMovedAsideAndRepeated(t *testing.T) {
 	b.waitStreaming(a)
 }
 
-// files gives a Server that looks at a directory without any server running in it.
+// filesOf returns a Server for inspecting an existing data directory.
 func filesOf(t *testing.T, dataDir string) *Server {
 	t.Helper()
 	n := newNode(t, "files", func(o *Options) {

@@ -14,8 +14,9 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// LogEnd is where the log on disk really ends, of a server that is down or reads its log. pg_control names the last checkpoint,
-// behind which there can be gigabytes. Known is a position that the log is known to have reached, to begin there; zero: none.
+// WALEnd returns the end of the WAL on disk for a server that is stopped or replaying. pg_control records only the last
+// checkpoint, which gigabytes of WAL may follow. If known is nonzero, it is an LSN that the WAL has reached, and the
+// scan starts there.
 func (s *Server) LogEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
 	c, err := s.Data.Control()
 	var r *wal.Reader
@@ -23,7 +24,7 @@ func (s *Server) LogEnd(ctx context.Context, known election.LSN) (election.LSN, 
 		r, err = s.readWALTo(max(c.Checkpoint, c.MinRecoveryEnd, known))
 	}
 	if err != nil {
-		return 0, fmt.Errorf("end of the WAL: %w", err)
+		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
 	}
 	r.Interrupt = ctx.Err
 	from, ok := r.RecordBefore(known, c.Checkpoint)
@@ -32,15 +33,15 @@ func (s *Server) LogEnd(ctx context.Context, known election.LSN) (election.LSN, 
 	}
 	found, err := r.Scan(from, from, ^uint64(0))
 	if err != nil {
-		return 0, fmt.Errorf("end of the WAL: %w", err)
+		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
 	}
 	if tl, err := s.WALTimeline(found.End); err != nil || tl != r.Timeline() {
-		return found.End, errors.Join(err, errors.New("end of the WAL: a newer timeline goes on from there"))
+		return found.End, errors.Join(err, errors.New("could not find the end of the WAL: it continues on a newer timeline"))
 	}
 	return found.End, nil
 }
 
-// readWALTo reads the log of the newest timeline that this server has at a position.
+// readWALTo returns a reader for the newest local timeline at an LSN.
 func (s *Server) readWALTo(lsn election.LSN) (*wal.Reader, error) {
 	tl, err := s.WALTimeline(lsn)
 	if err != nil {
@@ -53,11 +54,11 @@ func (s *Server) readWALTo(lsn election.LSN) (*wal.Reader, error) {
 	return s.readWAL(tl, history)
 }
 
-// A server can live, serve its clients, and have nothing but errors for pgha: nobody may log in any more by pg_hba.conf, the
-// role or the database is gone, every connection is taken. Its files say what it is and where its log ends.
+// A server can be serving its clients while rejecting pgha, for example because of pg_hba.conf, a dropped role or
+// database, or max_connections. Its role and WAL position can then still be read from its files.
 
-// Refusal is the error with which a server answered a question. False: it did not answer, is on its way up or down, or gave
-// up for want of time.
+// Refusal returns the error with which a server rejected a connection or query. It returns false if the server did not
+// respond, is starting or stopping, or timed out.
 func Refusal(err error) (string, bool) {
 	var pg *pgconn.PgError
 	if !errors.As(err, &pg) || strings.HasPrefix(pg.Code, "57") || errors.Is(err, ErrOtherServer) {
@@ -66,7 +67,7 @@ func Refusal(err error) (string, bool) {
 	return fmt.Sprintf("%s: %s (SQLSTATE %s)", pg.Severity, pg.Message, pg.Code), true
 }
 
-// walEnd is where the log ended when it was last read, at the end of a record.
+// walEnd caches the end of the last valid record from the previous scan.
 type walEnd struct {
 	mu       sync.Mutex
 	system   uint64
@@ -74,9 +75,9 @@ type walEnd struct {
 	at       election.LSN
 }
 
-// ObserveOrRead is Observe, and ObserveFiles where the server answers with an error.
+// ObserveOrRead calls Observe, and falls back to ObserveFiles if the server responds with an error.
 func (s *Server) ObserveOrRead(ctx context.Context) (Observation, error) {
-	octx, cancel := context.WithTimeout(ctx, remoteTime) // a server that hangs; to read its files may take longer
+	octx, cancel := context.WithTimeout(ctx, remoteTime) // limits only the query; reading the files may take longer
 	defer cancel()
 	o, err := s.Observe(octx)
 	if _, refused := Refusal(err); refused {
@@ -87,8 +88,8 @@ func (s *Server) ObserveOrRead(ctx context.Context) (Observation, error) {
 	return o, err
 }
 
-// ObserveFiles says of a running server what its files know: role, system, timeline, and where the log ends, of which a standby
-// may not have replayed the last part yet. reached is a position that the server is known to have had.
+// ObserveFiles derives the role, system identifier, timeline and end of WAL of a running server from its files. A
+// standby may not have replayed up to that position yet. reached is an LSN that the server is known to have reached.
 func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observation, error) {
 	c, err := s.Data.Control()
 	if err != nil {
@@ -101,7 +102,7 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 	case wal.InArchiveRecovery:
 		o.Role = election.RoleStandby
 	default:
-		return o, fmt.Errorf("pg_control: the server is %s", c.State)
+		return o, fmt.Errorf("unexpected cluster state in pg_control: %s", c.State)
 	}
 	if o.Timeline, err = s.WALTimeline(max(reached, c.MinRecoveryEnd, c.Checkpoint)); err != nil {
 		return o, err
@@ -114,7 +115,7 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 	last.mu.Lock()
 	defer last.mu.Unlock()
 	if last.system == c.SystemID && last.timeline == o.Timeline {
-		c.MinRecoveryEnd = max(c.MinRecoveryEnd, last.at) // else all since the last checkpoint is read each time
+		c.MinRecoveryEnd = max(c.MinRecoveryEnd, last.at) // avoid rescanning from the last checkpoint every time
 	}
 	end, err := s.endOfWAL(ctx, c, p, reached)
 	if err != nil {
@@ -130,26 +131,26 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 	return o, nil
 }
 
-// WALTimeline is the highest timeline of which this server holds the log at a position: the one a
-// standby has received up to there, also when pg_control does not say so yet.
+// WALTimeline returns the highest timeline for which pg_wal has a segment at lsn. On a standby, it can be newer than
+// the timeline in pg_control.
 func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	c, err := s.Data.Control()
 	if err != nil {
 		return 0, err
 	}
 	if c.WALSegmentSize == 0 {
-		return 0, fmt.Errorf("wal timeline: pg_control names no segment size")
+		return 0, fmt.Errorf("could not determine the WAL timeline: pg_control has no WAL segment size")
 	}
 	size := election.LSN(c.WALSegmentSize)
 	segment := lsn / size
 	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
 	if err != nil {
-		return 0, fmt.Errorf("wal timeline: %w", err)
+		return 0, fmt.Errorf("could not determine the WAL timeline: %w", err)
 	}
 	tl := max(c.Timeline, c.MinRecoveryEndTimeline)
 	for _, e := range entries {
 		own, number, ok := wal.ParseFileName(e.Name(), size)
-		// At a segment's very beginning the position is the end of the one before.
+		// An LSN on a segment boundary is also the end of the previous segment.
 		if ok && (number == segment || lsn%size == 0 && number+1 == segment) {
 			tl = max(tl, own)
 		}
@@ -157,7 +158,7 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	return tl, nil
 }
 
-// readWAL reads the log of this server.
+// readWAL returns a reader for the local WAL.
 func (s *Server) readWAL(tl election.Timeline, h election.History) (*wal.Reader, error) {
 	c, err := s.Data.Control()
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-func TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd(t *testing.T) {
+func TestWALEnd_MatchesEndOfCrashRecovery(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "autovacuum=off", "checkpoint_timeout=1d")
 	s := filesOf(t, pg.DataDir)
@@ -31,7 +31,7 @@ func TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	var ends []election.LSN
-	for _, from := range []election.LSN{0, known, 1, known + 1<<30} { // the last is of other data, or a lie
+	for _, from := range []election.LSN{0, known, 1, known + 1<<30} { // the last hint is invalid for this data directory
 		end, err := s.LogEnd(t.Context(), from)
 		if err != nil {
 			t.Fatal(err)
@@ -39,19 +39,19 @@ func TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd(t *testing.T) {
 		ends = append(ends, end)
 	}
 	if again, err := s.LogEnd(t.Context(), ends[0]); err != nil || again != ends[0] {
-		t.Errorf("from its end on the log ends at %s (%v)", again, err)
+		t.Errorf("starting from the end, the WAL ends at %s (%v)", again, err)
 	}
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	if end, err := s.LogEnd(gone, 0); !errors.Is(err, context.Canceled) {
-		t.Errorf("reading goes on for nobody: %s, %v", end, err)
+		t.Errorf("with a canceled context: %s, %v", end, err)
 	}
 	pg.Restart(t)
-	// The next record begins there, or behind the header of the next page.
+	// The next record begins there, or after the header of the next page.
 	next := read("redo_lsn FROM pg_control_checkpoint()")
 	for _, end := range ends {
 		if end <= known || end > next || next > end+wal.LongHeaderSize {
-			t.Errorf("the log ends at %s, its recovery ended at %s (pg_control said %s)", end, next, c.Checkpoint)
+			t.Errorf("the WAL ends at %s, but recovery ended at %s (checkpoint in pg_control: %s)", end, next, c.Checkpoint)
 		}
 	}
 }

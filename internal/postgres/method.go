@@ -24,35 +24,36 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// Method is a command of the user's that fills the data directory, from a backup mostly, in place of pg_basebackup or initdb.
+// Method is a user-defined command that populates the data directory instead of pg_basebackup or initdb, usually by
+// restoring a backup.
 type Method struct {
 	Name, Command string
-	// NoParams: the command is told nothing but Args.
+	// NoParams passes only Args to the command, without the standard arguments.
 	NoParams bool
 	// Args are passed as --name=value.
 	Args []Option
-	// InPlace: the command works on the old data, of which the leader has everything.
+	// InPlace runs the command on the existing data, all of which the leader must also have.
 	InPlace bool
-	// KeepMark leaves the directory declared unfinished, as that of BackupOptions does.
+	// KeepMarker leaves the directory marked as unfinished, as in BackupOptions.
 	KeepMark bool
-	// Archive: the server has a restore_command for the log since the backup.
+	// Archive is true if the server has a restore_command for the WAL written since the backup.
 	Archive bool
 }
 
-// CanRun says why the command cannot be run.
+// CanRun returns an error if the command is invalid or not executable.
 func (m Method) CanRun() error {
 	words, err := proc.SplitCommand(m.Command)
 	if err == nil {
 		_, err = exec.LookPath(words[0])
 	}
 	if err != nil {
-		return fmt.Errorf("method %s: %w", m.Name, err)
+		return fmt.Errorf("could not run the command of method %s: %w", m.Name, err)
 	}
 	return nil
 }
 
-// CloneBy makes a copy of a system by a command of the user's (row H-102). What that leaves must be a complete cluster of the same
-// system: it is a standby from then on. Without a source the command is given an empty connection string. System zero: any.
+// CloneWithMethod creates a standby with a user-defined command (row H-102). The result must be a complete cluster with
+// the given system identifier; zero accepts any. Without a source, the command receives an empty connection string.
 func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Method) error {
 	dsn, env := "", []string(nil)
 	if src.Host != "" {
@@ -71,9 +72,9 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 	}
 	m.Args = slices.Clone(m.Args)
 	if src.Host != "" && !m.InPlace {
-		// What a failed restore leaves in a tablespace would be in the way of each later copy.
+		// Tablespace files left by a failed restore would block every later attempt.
 		if err := s.readySpaces(ctx, src, s.placed(ctx, src, nil)); err != nil {
-			return fmt.Errorf("clone by method %s: %w", m.Name, err)
+			return fmt.Errorf("could not create a replica with method %s: %w", m.Name, err)
 		}
 	}
 	if !m.NoParams {
@@ -81,7 +82,7 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 	}
 	err := s.fill(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
 		if c.SystemID != system && system != 0 {
-			return fmt.Errorf("it made a copy of system %d, the cluster is %d", c.SystemID, system)
+			return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d", c.SystemID, system)
 		}
 		if m.Archive || src.Host == "" {
 			return nil
@@ -92,21 +93,22 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 		err = s.finishClone(m.KeepMark)
 	}
 	if err != nil {
-		return fmt.Errorf("clone by method %s: %w", m.Name, err)
+		return fmt.Errorf("could not create a replica with method %s: %w", m.Name, err)
 	}
 	return nil
 }
 
-// canCatchUp says that the log since the backup is gone. The server would wait for it for ever.
+// canCatchUp returns an error if the source no longer has the WAL written since the backup. The standby would wait for
+// it forever.
 func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 	label, err := fsutil.ReadSmall(s.Data.Path("backup_label"), fsutil.SmallFileMax)
 	var hi, lo uint64
 	var tl election.Timeline
 	if err != nil {
-		return nil // no backup of a running server: it has what it needs
+		return nil // not an online backup, so it needs no additional WAL
 	}
 	if _, err := fmt.Sscanf(string(label), "START WAL LOCATION: %X/%X (file %8X", &hi, &lo, &tl); err != nil {
-		return fmt.Errorf("backup_label: %.60q: no start of recovery", label)
+		return fmt.Errorf("could not find the start WAL location in backup_label: %.60q", label)
 	}
 	_, file, _ := strings.Cut(string(label), "(file ")
 	if _, err := os.Stat(s.Data.Path("pg_wal", file[:min(24, len(file))])); err == nil {
@@ -115,12 +117,13 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 	from, its := election.LSN(hi<<32|lo), &sourceLog{s: s, src: src}
 	defer its.close(ctx)
 	if _, err := its.fetch(ctx, walWindow{Timeline: tl, Start: from, End: from + 1}); walRemoved(err) {
-		return fmt.Errorf("its backup is too old: %s has no WAL from %s on any more, and there is no restore_command (postgresql.recovery_conf)", src, from)
+		return fmt.Errorf("the backup is too old: %s no longer has the WAL from %s, and postgresql.recovery_conf "+
+			"has no restore_command", src, from)
 	}
 	return nil
 }
 
-// fill runs the command of a method, and looks whether it has left a complete cluster that suits.
+// runMethod runs the command of a method, then checks that it produced a complete cluster that validate accepts.
 func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.Marker, suits func(wal.ControlData) error) error {
 	words, err := proc.SplitCommand(m.Command)
 	if err != nil {
@@ -147,14 +150,15 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.
 		return err
 	}
 	var old uint64
-	if m.InPlace { // the command may remove what its backup does not have
+	if m.InPlace { // the command may delete files that are not in its backup
 		if err := s.Data.SaveLocalFiles(before, true); err != nil {
 			return err
 		}
-		_ = os.Remove(s.Data.Path("postmaster.pid")) // of a lost server: pgBackRest would refuse its work, and says so if this fails
+		// pgBackRest refuses to run with a stale PID file, and reports it if this removal fails
+		_ = os.Remove(s.Data.Path("postmaster.pid"))
 		old = s.stamp()
 	}
-	s.log.Info("the data directory is filled by a command", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
+	s.log.Info("populating the data directory with a custom method", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
 	script := func() error {
 		return s.runner.RunScript(ctx, proc.Cmd{Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env)})
 	}
@@ -168,26 +172,29 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.
 	}
 	switch {
 	case err == nil:
-	case m.InPlace && old != 0 && s.stamp() == old: // it has refused before it began, and the old data is as good as it was
+	// the command failed without changing anything, so the old data is still valid
+	case m.InPlace && old != 0 && s.stamp() == old:
 		err = errors.Join(err, s.Data.RestoreMarker(before), s.Data.RecoverLocalFiles())
 	case !m.InPlace && ctx.Err() == nil:
-		// The backup is still where it was. The links of the copy may lead to somebody else's data, so they are removed and not followed.
+		// The backup still exists, so discard the result. Its symbolic links may point to another server's data and are
+		// not followed.
 		err = errors.Join(err, fsutil.EmptyDir(s.opt.DataDir), s.Data.Finish())
 	}
 	return err
 }
 
-// fillMissing runs a script that is to make the data directory, which is empty. It does not find it there, as under Patroni: `cp -r` would copy
-// into it. If it ends without having made one it is run again with the directory: pgBackRest wants that.
+// runOnMissingDir removes the empty data directory and then runs the script, as Patroni does, because `cp -r` would
+// copy into an existing directory. If the script fails without creating the directory, it is run again with the
+// directory present, which pgBackRest requires.
 func (s *Server) fillMissing(ctx context.Context, script func() error) error {
 	dir := s.opt.DataDir
 	before, err := os.Stat(dir)
-	if err != nil || unix.Rmdir(dir) != nil { // a mount point or a link, or the directory above is somebody else's
+	if err != nil || unix.Rmdir(dir) != nil { // a mount point, a symbolic link, or a parent that is not writable
 		return errors.Join(err, script())
 	}
 	err = script()
 	if _, missing := os.Lstat(dir); missing == nil {
-		_ = s.Data.RestoreAttributes() // where that has been kept
+		_ = s.Data.RestoreAttributes() // if any were saved
 		return errors.Join(err, os.Chmod(dir, before.Mode().Perm()))
 	}
 	if made := s.Data.EnsureDir(dir); made != nil || err == nil || ctx.Err() != nil {
@@ -196,7 +203,7 @@ func (s *Server) fillMissing(ctx context.Context, script func() error) error {
 	return script()
 }
 
-// stamp is another number after any change to the data or to what it links to; zero: it cannot be told.
+// fingerprint returns a hash that changes whenever the data or its link targets change, or zero if they cannot be read.
 func (s *Server) stamp() uint64 {
 	links, err := s.Data.Links()
 	if err != nil {
@@ -225,7 +232,7 @@ func (s *Server) stamp() uint64 {
 
 func (s *Server) checkFilled(ctx context.Context, suits func(wal.ControlData) error) error {
 	if err := s.Data.CheckComplete(); err != nil {
-		return fmt.Errorf("it ended well and left no complete cluster: %w", err)
+		return fmt.Errorf("the command succeeded but did not produce a complete data directory: %w", err)
 	}
 	c, err := s.Data.Control()
 	if err == nil {
@@ -237,30 +244,32 @@ func (s *Server) checkFilled(ctx context.Context, suits func(wal.ControlData) er
 	return err
 }
 
-// Recovery says how a cluster that was restored goes on from its backup.
+// Recovery configures the recovery of a cluster that is bootstrapped from a backup.
 type Recovery struct {
 	// Settings as in bootstrap.<method>.recovery_conf.
 	Settings map[string]string
-	// AsLeft: those that the command has left count more.
+	// KeepExisting gives precedence to the recovery settings that the command wrote.
 	AsLeft bool
 }
 
-// InitBy makes a new cluster by a command of the user's (row H-017). TakeRecovery says what comes next. As with InitDB the directory stays declared unfinished.
+// InitWithMethod bootstraps a cluster with a user-defined command (row H-017). Call TakeRecovery for the arguments of
+// the first start. As with InitDB, the directory remains marked as unfinished.
 func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 	s.recovery = nil
 	var made wal.ControlData
 	mark := datadir.Marker{Operation: "initdb"}
 	err := s.fill(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
-		return fmt.Errorf("bootstrap by method %s: %w", m.Name, err)
+		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}
 	settings := lowerKeys(r.Settings)
-	if r.AsLeft { // above the section's, as with Patroni
+	if r.AsLeft { // the command's settings override the configuration, as in Patroni
 		left := s.leftRecovery()
 		if settings["recovery_target_timeline"] != "" && left["recovery_target_timeline"] == latest {
-			delete(left, "recovery_target_timeline") // mostly nobody's wish but ours
+			delete(left, "recovery_target_timeline") // usually just the default from existingRecovery
 		}
-		if slices.ContainsFunc(targets(), func(name string) bool { return left[name] != "" }) { // a server takes one
+		// PostgreSQL allows only one target
+		if slices.ContainsFunc(targets(), func(name string) bool { return left[name] != "" }) {
 			maps.DeleteFunc(settings, func(name, _ string) bool { return slices.Contains(targets(), name) })
 		}
 		maps.Copy(settings, left)
@@ -273,7 +282,7 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 		err = fsutil.Sequence(s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll)
 	}
 	if err != nil {
-		return fmt.Errorf("bootstrap by method %s: %w", m.Name, err)
+		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}
 	mark.SystemID, mark.Spare, mark.Foreign = made.SystemID, true, true
 	return s.Data.Begin(mark)
@@ -281,12 +290,12 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 
 const latest = "latest"
 
-// targets are the settings that end a recovery.
+// recoveryTargets returns the parameters that specify a recovery target.
 func targets() []string {
 	return []string{"recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn"}
 }
 
-// leftRecovery is what the command has written for the server's first start; empty: that is to be no recovery.
+// existingRecovery returns the recovery settings that the command wrote, or nil if it did not request recovery.
 func (s *Server) leftRecovery() map[string]string {
 	if _, err := os.Stat(s.Data.Path("recovery.signal")); err != nil && !s.HasStandbySignal() {
 		return nil
@@ -295,7 +304,7 @@ func (s *Server) leftRecovery() map[string]string {
 	for _, name := range []string{s.opt.ConfigBaseName + ".conf", autoConf} {
 		text, err := os.ReadFile(s.Data.Path(name))
 		if err != nil {
-			continue // it has none
+			continue // the file is optional
 		}
 		for line := range strings.SplitSeq(string(text), "\n") {
 			if set := conf.ParseLine(line); isRecoverySetting(strings.ToLower(set.Name)) {
@@ -306,17 +315,18 @@ func (s *Server) leftRecovery() map[string]string {
 	return out
 }
 
-// TakeRecovery gives the further arguments of the first start of a restored cluster, once; none: it needs no recovery.
+// TakeRecovery returns, once, the extra arguments for the first start of a restored cluster. They are empty if no
+// recovery is needed.
 func (s *Server) TakeRecovery() (args []string) {
 	args, s.recovery = s.recovery, nil
 	return args
 }
 
-// recoveryArgs are the arguments of a server that recovers a cluster and then goes on as its primary. It accepts nobody before: so none
-// of its settings has to be as large as the old primary's (row C-191).
+// recoveryArgs returns the arguments for a server that recovers and then promotes itself. Hot standby is off, so its
+// parameters need not be as high as the old primary's (row C-191).
 func recoveryArgs(settings map[string]string) []string {
 	args := []string{"--hot_standby=off"}
-	// The server takes one target only. An empty one here keeps those of its files from being looked at.
+	// PostgreSQL allows only one target. Empty values override any targets in the configuration files.
 	for _, name := range []string{"", "_name", "_time", "_xid", "_lsn"} {
 		args = append(args, "--recovery_target"+name+"=")
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// A copy of a directory has its links, too: they may lead to the tablespaces of a server that lives.
-func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
+// A copied data directory may contain links to the tablespaces of a live server.
+func TestCloneWithMethod_CleanupDoesNotFollowLinks(t *testing.T) {
 	t.Parallel()
 	a, b := newPrimary(t, "a"), newNode(t, "b")
 	system, err := a.Data.Control()
@@ -40,13 +40,13 @@ func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
 		}
 	}
 	if err := b.CloneBy(t.Context(), a.source(), system.SystemID, m); err == nil {
-		t.Error("half a cluster is taken for a copy")
+		t.Error("an incomplete cluster was accepted")
 	}
 	check("after the failure", nil)
 	for what, clear := range map[string]func() error{
-		"removed": b.Data.Clear, "moved aside": func() error { _, err := b.Data.Preserve("replaced"); return err },
+		"removed": b.Data.Clear, "preserved": func() error { _, err := b.Data.Preserve("replaced"); return err },
 	} {
-		pgtest.Run(t, command) // as if the agent had died then
+		pgtest.Run(t, command) // simulate an agent crash at this point
 		if err := b.Data.Begin(datadir.Marker{Operation: "clone", Foreign: true}); err != nil {
 			t.Fatal(err)
 		}
@@ -54,8 +54,8 @@ func TestWhatAMethodLeavesIsRemovedWithoutWhatItLinksTo(t *testing.T) {
 	}
 }
 
-// The server takes one target, and the last word on each setting counts.
-func TestARecoveryEndsInAPrimary(t *testing.T) {
+// PostgreSQL allows only one recovery target, and the last value of each parameter wins.
+func TestRecoveryArgs_EndInPromotion(t *testing.T) {
 	t.Parallel()
 	got := recoveryArgs(map[string]string{
 		"recovery_target_time": "2026-01-02", "restore_command": "cp %f", "recovery_target_action": "pause", "standby_mode": "on",
@@ -70,8 +70,8 @@ func TestARecoveryEndsInAPrimary(t *testing.T) {
 	}
 }
 
-// Scripts written for Patroni make the directory themselves; pgBackRest wants to find it.
-func TestAMethodMakesTheDirectoryOrFindsIt(t *testing.T) {
+// Scripts written for Patroni create the data directory, while pgBackRest expects it to exist.
+func TestRunOnMissingDir_SupportsBothConventions(t *testing.T) {
 	t.Parallel()
 	s := newNode(t, "a")
 	dir := s.opt.DataDir
@@ -81,9 +81,9 @@ func TestAMethodMakesTheDirectoryOrFindsIt(t *testing.T) {
 		calls int
 		fails bool
 	}{
-		{"makes it", func() error { return os.Mkdir(dir, 0o755) }, 1, false},
-		{"finds it", func() error { _, err := os.Stat(dir); return err }, 2, false},
-		{"makes it and fails", func() error { return errors.Join(os.Mkdir(dir, 0o755), io.EOF) }, 1, true},
+		{"creates the directory", func() error { return os.Mkdir(dir, 0o755) }, 1, false},
+		{"needs the directory", func() error { _, err := os.Stat(dir); return err }, 2, false},
+		{"creates the directory and fails", func() error { return errors.Join(os.Mkdir(dir, 0o755), io.EOF) }, 1, true},
 		{"fails", func() error { return io.EOF }, 2, true},
 		{"does nothing", func() error { return nil }, 1, false},
 	} {
@@ -99,8 +99,8 @@ func TestAMethodMakesTheDirectoryOrFindsIt(t *testing.T) {
 	}
 }
 
-// pgBackRest restores nothing while there is a postmaster.pid, whoever has left it.
-func TestAMethodIsNotStoppedByALostServersFile(t *testing.T) {
+// pgBackRest refuses to restore while postmaster.pid exists, even if it is stale.
+func TestCloneWithMethod_RemovesStalePIDFile(t *testing.T) {
 	t.Parallel()
 	s := newNode(t, "a")
 	s.initDB()

@@ -17,42 +17,41 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Observation is what the local server says about itself, all from one SQL statement. What has a name in JSON is taken over from the
-// answer as it is, and null leaves the zero value.
+// Observation is the state of the local server, read with one SQL statement. Fields with a JSON name are decoded
+// directly from the result, and null leaves the zero value.
 type Observation struct {
 	Role      election.Role     `json:"-"`
-	Timeline  election.Timeline `json:"-"` // zero if a standby cannot tell yet
+	Timeline  election.Timeline `json:"-"` // zero if not yet known on a standby
 	SystemID  uint64            `json:"-"`
-	Version   int               `json:"-"` // server_version_num, as 150004
+	Version   int               `json:"-"` // server_version_num, for example 150004
 	StartTime time.Time         `json:"start"`
-	// CheckpointerPID is the process id of the checkpointer: another one after the postmaster made the
-	// shared memory anew because a backend crashed.
+	// CheckpointerPID changes when the postmaster reinitializes shared memory after a backend crash.
 	CheckpointerPID int `json:"ckpt_pid"`
 
 	// WriteLSN is the end of WAL written by a primary; zero on a standby.
 	WriteLSN election.LSN `json:"write"`
-	// FlushLSN is the end of WAL that a primary has made durable; zero on a standby.
+	// FlushLSN is the end of WAL flushed by a primary; zero on a standby.
 	FlushLSN election.LSN `json:"flush"`
-	// ReceiveLSN is the end of WAL that a walreceiver of this postmaster made durable; zero if
-	// none ran since the start, which is not the same as nothing received (docs/safety.md, hole 9).
+	// ReceiveLSN is the end of WAL flushed by a WAL receiver of this postmaster. It is zero if none has run since the
+	// start, which does not mean that nothing was ever received (docs/safety.md, hazard 9).
 	ReceiveLSN election.LSN `json:"receive"`
-	// WrittenLSN is what the running walreceiver has written, perhaps not flushed.
+	// WrittenLSN is the end of WAL written, but not necessarily flushed, by the running WAL receiver.
 	WrittenLSN election.LSN `json:"-"`
 	ReplayLSN  election.LSN `json:"replay"`
 	// ReplayTime is the commit time of the last replayed transaction; zero if none.
 	ReplayTime time.Time `json:"replay_time"`
 	// ReplayPaused is PostgreSQL's pause state: "not paused", "pause requested" or "paused".
 	ReplayPaused string `json:"paused"`
-	// WalReceiver is nil while none runs.
+	// WalReceiver is nil if no WAL receiver is running.
 	WalReceiver *WalReceiver `json:"-"`
-	// StartupWait is the wait event of the startup process, empty if it works or is gone. In
-	// "RecoveryRetrieveRetryInterval" and "RecoveryWalStream" it has read all the WAL there is.
+	// StartupWait is the wait event of the startup process, or "" if it is busy or has exited.
+	// "RecoveryRetrieveRetryInterval" and "RecoveryWalStream" mean that it has read all available WAL.
 	StartupWait string `json:"startup"`
 
-	// CheckpointTimeline is the timeline of the last checkpoint in pg_control: behind Timeline
-	// on a primary until the first checkpoint after its promotion (row D-32).
+	// CheckpointTimeline is the timeline of the last checkpoint in pg_control. After a promotion, it lags behind
+	// Timeline until the first checkpoint (row D-32).
 	CheckpointTimeline election.Timeline `json:"ckpt_tli"`
-	// RedoLSN is where the log of that checkpoint begins, from which on a server keeps it.
+	// RedoLSN is the redo location of that checkpoint. The server retains WAL from there on.
 	RedoLSN election.LSN `json:"redo"`
 
 	// PrimaryConnInfo, RestoreCommand and SyncNames are the values this server has loaded.
@@ -61,9 +60,9 @@ type Observation struct {
 	SyncNames       string    `json:"sync"`
 	ConfLoadTime    time.Time `json:"loaded"`
 
-	// CancelledWaits counts the commits of which this look found that they were acknowledged without
-	// their standbys. Lowered counts the settings (of the server, a database, a role) by which commits
-	// wait for less than a standby's flush, where there is a set to wait for.
+	// CancelledWaits is the number of commits, newly detected by this observation, that were acknowledged without their
+	// synchronous standbys. Lowered is the number of server, database and role settings that make commits wait for less
+	// than a standby's flush. It is counted only while synchronous_standby_names is set.
 	CancelledWaits int `json:"-"`
 	Lowered        int `json:"lowered"`
 
@@ -72,8 +71,8 @@ type Observation struct {
 	Slots          []Slot           `json:"slots"`
 }
 
-// ReadAll says that a standby has read all the log that there is here: only then does it look for more, and
-// only then is it known how far it is.
+// ReadAll reports whether a standby has read all its local WAL. Only then does it request more, and only then is its
+// position known.
 func (o *Observation) ReadAll() bool {
 	switch o.StartupWait {
 	case "RecoveryRetrieveRetryInterval", "RecoveryWalStream", "RecoveryWalAll":
@@ -85,18 +84,18 @@ func (o *Observation) ReadAll() bool {
 // WalReceiver is the row of pg_stat_wal_receiver.
 type WalReceiver struct {
 	PID          int          `json:"pid"`
-	Status       string       `json:"status"`     // "streaming" is the steady one; also starting, waiting, restarting, stopping
-	LatestEndLSN election.LSN `json:"latest_end"` // what the sender last said its end of WAL is
-	LastMessage  time.Time    `json:"last_msg"`   // when the last message of the sender arrived
+	Status       string       `json:"status"`     // normally "streaming"; also starting, waiting, restarting, stopping
+	LatestEndLSN election.LSN `json:"latest_end"` // end of WAL last reported by the sender
+	LastMessage  time.Time    `json:"last_msg"`   // arrival time of the sender's last message
 	Port         int          `json:"port"`
 	Slot         string       `json:"slot"`
 }
 
-// PendingSetting is a setting whose new value waits for a restart.
+// PendingSetting is a parameter whose new value requires a restart.
 type PendingSetting struct {
 	Name    string `json:"name"`
 	Current string `json:"current"`
-	New     string `json:"new"` // "?" if the files no longer name it (the default will apply)
+	New     string `json:"new"` // "?" if it was removed from the files, so that the default will apply
 }
 
 // WalSender is a row of pg_stat_replication.
@@ -110,7 +109,7 @@ type WalSender struct {
 	SyncPriority    int          `json:"sync_priority"`
 	SentLSN         election.LSN `json:"sent"`
 	FlushLSN        election.LSN `json:"flush"`
-	// AppliedLSN is what it has replayed, if commits here wait for that (synchronous_commit is remote_apply); else zero.
+	// AppliedLSN is the standby's replay position if synchronous_commit is remote_apply, and zero otherwise.
 	AppliedLSN election.LSN `json:"applied"`
 	ReplyTime  time.Time    `json:"-"`
 }
@@ -118,7 +117,7 @@ type WalSender struct {
 // Slot is a row of pg_replication_slots.
 type Slot = election.Slot
 
-// observedRow is the statement's answer.
+// observedRow is the result of the observation query.
 type observedRow struct {
 	Observation
 	InRecovery bool              `json:"rec"`
@@ -131,7 +130,7 @@ type observedRow struct {
 		TLI     election.Timeline `json:"tli"`
 		Written election.LSN      `json:"written"`
 	} `json:"receiver"`
-	Replies []time.Time       `json:"-"` // of the senders, in their order
+	Replies []time.Time       `json:"-"` // reply times, in the order of the senders
 	Pending *[]PendingSetting `json:"pending"`
 }
 
@@ -139,9 +138,9 @@ func (r observedRow) observation() (Observation, error) {
 	o := r.Observation
 	sysid, err := strconv.ParseInt(r.System, 10, 64)
 	if err != nil {
-		return o, fmt.Errorf("system identifier %q: %w", r.System, err)
+		return o, fmt.Errorf("invalid system identifier %q: %w", r.System, err)
 	}
-	o.SystemID = uint64(sysid) // shown signed by the function, unsigned everywhere else
+	o.SystemID = uint64(sysid) // pg_control_system() returns it as a signed integer
 	o.Role = election.RolePrimary
 	if r.InRecovery {
 		o.Role, o.Timeline = election.RoleStandby, max(o.CheckpointTimeline, r.MinTLI)
@@ -151,35 +150,35 @@ func (r observedRow) observation() (Observation, error) {
 	} else {
 		tli, err := strconv.ParseUint(r.WALFile[:min(8, len(r.WALFile))], 16, 32)
 		if err != nil {
-			return o, fmt.Errorf("wal file name %q: %w", r.WALFile, err)
+			return o, fmt.Errorf("invalid WAL file name %q: %w", r.WALFile, err)
 		}
 		o.Timeline = election.Timeline(tli)
 	}
-	o.Replication = slices.Clone(o.Replication) // the row is kept for the next look
+	o.Replication = slices.Clone(o.Replication) // the row is cached for the next observation
 	for i := range min(len(o.Replication), len(r.Replies)) {
 		o.Replication[i].ReplyTime = r.Replies[i]
 	}
 	return o, nil
 }
 
-// observeTimeout is the server's own limit for the observing statement.
+// observeTimeout is the statement_timeout of the observation query.
 const observeTimeout = 2 * time.Second
 
-// observer keeps one connection and what does not change while it lives.
+// observer holds the persistent connection and the state cached for its lifetime.
 type observer struct {
-	turn    chan struct{} // holds one token: who takes it may use the rest
+	turn    chan struct{} // a lock that supports cancellation; guards the other fields
 	conn    *pgx.Conn
-	addr    *address // what worked last
+	addr    *address // the last address that worked
 	query   string
 	version int
 	loaded  time.Time // configuration load time for which pending was read
 	pending []PendingSetting
 	waits   waitWatch
-	// timeline of the own primary, and where it began.
+	// timeline and begin are the primary's current timeline and its start LSN.
 	timeline election.Timeline
 	begin    election.LSN
-	text     []byte      // the last answer
-	row      observedRow // what it says
+	text     []byte      // the last raw result
+	row      observedRow // text, decoded
 }
 
 func (o *observer) init() {
@@ -187,7 +186,7 @@ func (o *observer) init() {
 	o.turn <- struct{}{}
 }
 
-// take waits for the turn, which give ends.
+// lock acquires the observer, or fails when ctx is done.
 func (o *observer) take(ctx context.Context) error {
 	select {
 	case <-o.turn:
@@ -212,25 +211,24 @@ func (o *observer) drop() {
 	o.conn, o.pending, o.loaded, o.text = nil, nil, time.Time{}, nil
 }
 
-// Observe asks the local server everything in one statement over a kept connection, which is
-// made anew when it broke. The error is ErrNotRunning when nobody answers, ErrOtherServer when
-// the server found is not that of the data directory, and else the server's own.
+// Observe reads the state of the local server with one statement on a persistent connection, and reconnects if
+// necessary. It returns ErrNotRunning if the server does not respond, ErrOtherServer if the server uses a different
+// data directory, and otherwise the server's error.
 func (s *Server) Observe(ctx context.Context) (Observation, error) {
 	o := &s.obs
 	if err := o.take(ctx); err != nil {
-		return Observation{}, fmt.Errorf("observe: %w", err)
+		return Observation{}, fmt.Errorf("could not query PostgreSQL status: %w", err)
 	}
 	defer o.give()
 	kept := o.conn != nil
 	obs, err := s.observeOnce(ctx)
 	var pg *pgconn.PgError
 	if err != nil && kept && (!errors.As(err, &pg) || pg.Severity == "FATAL") && ctx.Err() == nil {
-		// The end of a connection, perhaps to the server before its restart, says nothing about
-		// the one that runs now.
+		// The broken connection may predate a restart and proves nothing about the current server, so retry once.
 		obs, err = s.observeOnce(ctx)
 	}
 	if err != nil {
-		return Observation{}, fmt.Errorf("observe: %w", err)
+		return Observation{}, fmt.Errorf("could not query PostgreSQL status: %w", err)
 	}
 	return obs, nil
 }
@@ -254,7 +252,7 @@ func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
 	row, err := o.read(text, replies)
 	if err != nil {
 		o.drop()
-		return Observation{}, fmt.Errorf("the answer: %w", err)
+		return Observation{}, fmt.Errorf("could not decode the result: %w", err)
 	}
 	if row.Pending != nil {
 		o.pending = *row.Pending
@@ -272,8 +270,7 @@ func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
 	return obs, err
 }
 
-// read takes an answer apart, unless it is the last one word for word. After an error the connection must be
-// dropped.
+// read decodes a result, unless it is identical to the previous one. After an error the connection must be dropped.
 func (o *observer) read(text, replies []byte) (observedRow, error) {
 	if !bytes.Equal(text, o.text) {
 		o.text, o.row = text, observedRow{}
@@ -314,29 +311,28 @@ func (s *Server) observerConnect(ctx context.Context) error {
 	return nil
 }
 
-// ReceivedLSN is the end of the log that this standby holds durably.
+// ReceivedLSN returns the end of the WAL that this standby has flushed.
 func (s *Server) ReceivedLSN(ctx context.Context) (election.LSN, error) {
 	o, err := s.Observe(ctx)
 	if err != nil {
 		return 0, err
 	}
 	if o.Role != election.RoleStandby {
-		return 0, fmt.Errorf("received position: the server is a %s", o.Role)
+		return 0, fmt.Errorf("could not read the received LSN: the server is a %s", o.Role)
 	}
 	return max(o.ReceiveLSN, o.ReplayLSN), nil
 }
 
-// observeQuery is the one statement of Observe, for a server version. Settings that wait for a
-// restart are read only when the configuration was loaded since the time given as $1: the
-// view behind them is by far the dearest part.
+// observeQuery returns the statement of Observe for a server version. Parameters pending a restart are by far the most
+// expensive part, so they are read only if the configuration load time differs from $1.
 //
-// When the standbys last replied is a column of its own: on an idle primary nothing else changes from one look
-// to the next.
+// The standbys' reply times are a separate column, because on an idle primary nothing else changes between
+// observations.
 func observeQuery(version int) string {
 	r := strings.NewReplacer(
 		"@failover", pick(version >= 170000, "s.failover", "false"),
 		"@synced", pick(version >= 170000, "s.synced", "false"),
-		"@self", applicationName, // a commit that proves the setting is cancelled on purpose
+		"@self", applicationName, // pgha cancels its probe commits deliberately
 	)
 	return r.Replace(observeText)
 }
@@ -348,7 +344,7 @@ func pick(cond bool, a, b string) string {
 	return b
 }
 
-// A position less '0/0' is a number, which JSON has.
+// Subtracting '0/0' turns an LSN into a number, which JSON can represent.
 const observeText = `
 SELECT json_build_object(
  'rec', r.rec,

@@ -15,13 +15,13 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-func TestObserveComesBackAfterARestartAndKnowsItsOwnServer(t *testing.T) {
+func TestObserve_ReconnectsAndRejectsOtherServer(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	first := a.observe()
 	pid := a.kept()
 	if again := a.kept(); again != pid {
-		t.Errorf("connections %d and %d: not kept", pid, again)
+		t.Errorf("backend PIDs %d and %d: the connection was not reused", pid, again)
 	}
 
 	a.sql(fmt.Sprintf("SELECT pg_terminate_backend(%d)", pid))
@@ -39,7 +39,7 @@ func TestObserveComesBackAfterARestartAndKnowsItsOwnServer(t *testing.T) {
 		t.Errorf("start time %s, before %s", o.StartTime, first.StartTime)
 	}
 
-	// Another server at the address in postmaster.pid must not be taken for ours.
+	// A different server at the address in postmaster.pid must be rejected.
 	other := newPrimary(t, "other")
 	a.pm.Stop()
 	file, err := os.ReadFile(other.Data.Path("postmaster.pid"))
@@ -60,7 +60,7 @@ func TestObserveComesBackAfterARestartAndKnowsItsOwnServer(t *testing.T) {
 	}
 }
 
-func TestObserveGivesUpOnAFrozenServer(t *testing.T) {
+func TestObserve_TimesOutOnStalledServer(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	backend := a.kept()
@@ -82,7 +82,7 @@ func TestObserveGivesUpOnAFrozenServer(t *testing.T) {
 	a.observe()
 }
 
-func TestPendingRestartIsReadOnlyAfterAReload(t *testing.T) {
+func TestObserve_TracksPendingRestartAcrossReloads(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	if o := a.observe(); len(o.PendingRestart) != 0 {
@@ -101,23 +101,22 @@ func TestPendingRestartIsReadOnlyAfterAReload(t *testing.T) {
 		t.Errorf("%+v", o.PendingRestart[0])
 	}
 	if o := a.observe(); len(o.PendingRestart) != 1 {
-		t.Errorf("forgotten: %+v", o.PendingRestart)
+		t.Errorf("pending restart was not cached: %+v", o.PendingRestart)
 	}
 	if ch := a.configure(ConfigSpec{}); !ch.Files {
 		t.Fatalf("%+v", ch)
 	}
 	a.pm.Reload()
-	a.waitFor("nothing waits", func(o Observation) bool { return len(o.PendingRestart) == 0 })
+	a.waitFor("no restart is pending", func(o Observation) bool { return len(o.PendingRestart) == 0 })
 }
 
-func TestReadyTellsAStandbyThatIsNotConsistent(t *testing.T) {
+func TestReady_DetectsInconsistentStandby(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
 	b.waitStreaming(a)
 	b.pm.Stop()
-	// A standby with neither a source nor WAL after a crash-like state stays inconsistent: its
-	// minimum recovery point is ahead of the WAL that it has.
+	// A standby with no upstream and no WAL stays inconsistent, because it cannot reach its minimum recovery point.
 	b2 := newNode(t, "c")
 	if err := b2.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32M"}}}, nil); err != nil {
 		t.Fatal(err)
@@ -136,7 +135,7 @@ func TestReadyTellsAStandbyThatIsNotConsistent(t *testing.T) {
 	b2.standby(ConfigSpec{Upstream: &Source{Host: "127.0.0.1", Port: "1"}})
 	bin, args, env := b2.StartArgs()
 	b2.pm = pgtest.Launch(t, bin, args, env)
-	pgtest.Wait(t, "the standby says that it starts", func() (bool, string) {
+	pgtest.Wait(t, "the standby reports that it is starting", func() (bool, string) {
 		r, err := b2.Ready(t.Context())
 		return r == Starting || r == NotConsistent, fmt.Sprint(r, err)
 	})
@@ -145,7 +144,7 @@ func TestReadyTellsAStandbyThatIsNotConsistent(t *testing.T) {
 	}
 }
 
-func TestRefusalsAreReadByTheirCode(t *testing.T) {
+func TestReadinessOf_UsesSQLState(t *testing.T) {
 	for _, tc := range []struct {
 		code, message, detail string
 		want                  Readiness
@@ -166,7 +165,7 @@ func TestRefusalsAreReadByTheirCode(t *testing.T) {
 	}
 }
 
-// slots has some made and others dropped.
+// slots returns changes that create and drop physical slots.
 func slots(wanted []string, gone ...string) election.SlotChanges {
 	c := election.SlotChanges{Drop: gone}
 	for _, name := range wanted {
@@ -175,7 +174,7 @@ func slots(wanted []string, gone ...string) election.SlotChanges {
 	return c
 }
 
-func TestSlotsAreMadeMendedAndDropped(t *testing.T) {
+func TestSetSlots_CreatesRecreatesAndDrops(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("SELECT pg_create_physical_replication_slot('old'), pg_create_physical_replication_slot('keep_me'), pg_create_physical_replication_slot('unreserved')")
@@ -193,7 +192,7 @@ func TestSlotsAreMadeMendedAndDropped(t *testing.T) {
 		t.Errorf("%+v", o.Slots)
 	}
 
-	// A standby that streams through a slot makes it active; it is then not dropped.
+	// A slot that a standby streams from is active and is not dropped.
 	b := newNode(t, "b")
 	src := a.source()
 	src.Slot = "b"
@@ -208,13 +207,13 @@ func TestSlotsAreMadeMendedAndDropped(t *testing.T) {
 	if done, err := a.SetSlots(t.Context(), slots(nil, "b")); err != nil || done.Any() {
 		t.Errorf("%+v, %v", done, err)
 	}
-	// Standbys keep slots for each other too (row H-108).
+	// Standbys also keep slots for each other (row H-108).
 	if done, err := b.SetSlots(t.Context(), slots([]string{"c"})); err != nil || !slices.Equal(done.Created, []string{"c"}) {
 		t.Errorf("on a standby: %+v, %v", done, err)
 	}
 }
 
-func TestObserveOnAStandbySaysWhyItWaits(t *testing.T) {
+func TestObserve_ReportsStandbyReplayState(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -223,18 +222,18 @@ func TestObserveOnAStandbySaysWhyItWaits(t *testing.T) {
 	b.sql("SELECT pg_wal_replay_pause()")
 	b.waitFor("paused", func(o Observation) bool { return o.ReplayPaused == "paused" })
 	b.sql("SELECT pg_wal_replay_resume()")
-	b.waitFor("goes on", func(o Observation) bool { return o.ReplayPaused == "not paused" })
+	b.waitFor("replay resumes", func(o Observation) bool { return o.ReplayPaused == "not paused" })
 	a.sql("CREATE TABLE t AS SELECT 1")
 	o := b.waitStreaming(a)
 	if o.ReplayTime.IsZero() || o.ReceiveLSN < o.ReplayLSN || o.WrittenLSN < o.ReceiveLSN || o.WalReceiver.LastMessage.IsZero() {
 		t.Errorf("%+v %+v", o, o.WalReceiver)
 	}
 	a.pm.Crash()
-	b.waitFor("the walreceiver is gone", func(o Observation) bool { return o.WalReceiver == nil && o.Role == election.RoleStandby })
+	b.waitFor("the WAL receiver has exited", func(o Observation) bool { return o.WalReceiver == nil && o.Role == election.RoleStandby })
 }
 
-// An answer like the last one is not taken apart again, but when the standbys replied is news each time.
-func TestAnAnswerIsTakenApartOnce(t *testing.T) {
+// An unchanged result is not decoded again, but the reply times are updated every time.
+func TestObserver_CachesResultButUpdatesReplyTimes(t *testing.T) {
 	t.Parallel()
 	var o observer
 	text := func(lsn election.LSN) []byte {
@@ -251,7 +250,7 @@ func TestAnAnswerIsTakenApartOnce(t *testing.T) {
 			t.Fatalf("got %+v, %v", obs, err)
 		}
 		if w := obs.Replication[0]; w.SentLSN != lsn || !w.ReplyTime.Equal(second) || w.ApplicationName != "b" {
-			t.Errorf("look %d: %+v", i, w)
+			t.Errorf("observation %d: %+v", i, w)
 		}
 	}
 }

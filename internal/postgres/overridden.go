@@ -13,15 +13,16 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
-// Overridden says where the server has something else than its configuration asks for.
+// Overridden describes where the effective parameters differ from the configuration.
 type Overridden struct {
-	// Standing are sentences that hold until somebody changes something: which value counts, why, and what to do.
+	// Standing are messages about server-wide overrides: the effective value, its source, and the remedy.
 	Standing []string
-	// Elsewhere are those of single databases and roles, by the setting: they may be meant so.
+	// Scoped are messages about overrides for single databases and roles, by parameter. They may be intentional.
 	Elsewhere map[string][]string
 }
 
-// settingsQuery asks for all that has a say in a setting. The server's own sessions set some, so that pg_settings alone does not tell.
+// settingsQuery reads all sources of parameter values. pg_settings alone is not enough, because pgha's session
+// overrides some of them.
 const settingsQuery = `SELECT json_build_object(
  'lines', (SELECT json_agg(json_build_object('file', f.sourcefile, 'line', f.sourceline, 'name', lower(f.name), 'value', f.setting, 'error', f.error)
    ORDER BY f.seqno) FROM pg_catalog.pg_file_settings f),
@@ -52,7 +53,7 @@ type settingLine struct {
 
 func (l settingLine) String() string { return fmt.Sprintf("%s, line %d", l.File, l.Line) }
 
-// heldSetting is what pg_settings says.
+// effectiveSetting is a row of pg_settings.
 type heldSetting struct {
 	Value   string `json:"value"`
 	Unit    string `json:"unit"`
@@ -61,11 +62,11 @@ type heldSetting struct {
 	Pending bool   `json:"pending"`
 }
 
-// Overridden compares the configuration that pgha wrote with all else that has a say.
+// Overridden compares the generated configuration with all other sources of parameter values.
 func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 	var a settingsAnswer
 	if err := s.askKept(ctx, settingsQuery, &a); err != nil {
-		return Overridden{}, fmt.Errorf("settings in force: %w", err)
+		return Overridden{}, fmt.Errorf("could not read the effective parameters: %w", err)
 	}
 	s.mu.Lock()
 	given := slices.Collect(maps.Keys(s.cmdline))
@@ -73,7 +74,8 @@ func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 	return a.compare(func(file string) bool { return sameFile(file, s.mainFile()) }, given), nil
 }
 
-// compare works on what the server said. ours tells pgha's own file; given are the settings on the command line of pgha.
+// compare finds the overrides. isGenerated identifies pgha's file, and given lists the parameters that pgha passes on
+// the command line.
 func (a settingsAnswer) compare(ours func(file string) bool, given []string) Overridden {
 	out := Overridden{Elsewhere: map[string][]string{}}
 	say := func(format string, args ...any) { out.Standing = append(out.Standing, fmt.Sprintf(format, args...)) }
@@ -86,11 +88,11 @@ func (a settingsAnswer) compare(ours func(file string) bool, given []string) Ove
 		}
 		switch {
 		case l.Error != "" && !a.Settings[l.Name].Pending:
-			say("%s: %s; mend it there: with some mistakes in its files the server takes none of the changes in them", l,
+			say("%s: %s; fix this line: some errors make PostgreSQL ignore all configuration changes", l,
 				strings.TrimPrefix(l.Name+": "+l.Error, ": "))
 		case mine:
 			asked[l.Name] = l
-		case strings.HasSuffix(l.File, "/postgresql.auto.conf"): // is read last, and wins
+		case strings.HasSuffix(l.File, "/postgresql.auto.conf"): // read last, so it takes precedence
 			altered[l.Name] = l
 		default:
 			others[l.Name] = l
@@ -100,10 +102,10 @@ func (a settingsAnswer) compare(ours func(file string) bool, given []string) Ove
 		want, held := asked[name], a.Settings[name]
 		same := func(value string) bool { return conf.SameValue(want.Value, value, held.Type, held.Unit) }
 		if defaultSettings(true)[name] == want.Value {
-			continue // everybody may have another
+			continue // pgha's defaults may be overridden
 		}
 		alter, isAltered := altered[name]
-		show := func(value string) string { // everybody may read this
+		show := func(value string) string { // these values may contain secrets
 			if strings.HasSuffix(name, "_command") || name == "primary_conninfo" {
 				return "…"
 			}
@@ -111,15 +113,18 @@ func (a settingsAnswer) compare(ours func(file string) bool, given []string) Ove
 		}
 		switch {
 		case isAltered && !same(alter.Value) && slices.Contains(given, name):
-			say("%s: ALTER SYSTEM set %q, which never counts: pgha starts the server with %q, as all members share this setting. "+
-				"ALTER SYSTEM RESET %s; for another value: pghactl edit-config -p %s=…", name, show(alter.Value), show(want.Value), name, name)
+			say("%s: the value %q from ALTER SYSTEM has no effect, because pgha passes the cluster-wide value %q on "+
+				"the command line. Run ALTER SYSTEM RESET %s; to change the value, run pghactl edit-config -p %s=…", name, show(alter.Value), show(want.Value), name, name)
 		case isAltered && !same(alter.Value):
-			say("%s: the configuration says %q, and %q counts, by ALTER SYSTEM (%s). To have the former: ALTER SYSTEM RESET %s; SELECT pg_reload_conf()",
+			say("%s: the configured value %q is overridden by %q from ALTER SYSTEM (%s). To apply the configured "+
+				"value: ALTER SYSTEM RESET %s; SELECT pg_reload_conf()",
 				name, show(want.Value), show(alter.Value), alter, name)
 		case held.Source == "command line" && !slices.Contains(given, name) && !same(held.Value):
-			say("%s: the configuration says %q, and %q counts, by the command line with which somebody else started the server: pghactl restart", name, show(want.Value), show(held.Value+held.Unit))
+			say("%s: the configured value %q is overridden by %q on the command line of a server that was started "+
+				"outside pgha: run pghactl restart", name, show(want.Value), show(held.Value+held.Unit))
 		case asksForMore(others[name].Value, want.Value) && isControlled(name, want.Value):
-			say("%s: %s asks for %q, and %q counts, the default of what all members share. To have the former: pghactl edit-config -p %s=%s, and a restart",
+			say("%s: %s sets %q, but the cluster-wide default %q is in effect. To apply the former, run pghactl "+
+				"edit-config -p %s=%s and restart",
 				name, others[name], others[name].Value, want.Value, name, others[name].Value)
 		}
 		a.elsewhere(&out, want, same)
@@ -127,7 +132,7 @@ func (a settingsAnswer) compare(ours func(file string) bool, given []string) Ove
 	return out
 }
 
-// elsewhere finds the databases and roles that have their own value.
+// findScoped finds the databases and roles that override a parameter.
 func (a settingsAnswer) elsewhere(out *Overridden, want settingLine, same func(string) bool) {
 	for _, o := range a.Own {
 		for _, set := range o.Set {
@@ -145,7 +150,8 @@ func (a settingsAnswer) elsewhere(out *Overridden, want settingLine, same func(s
 			if o.Role != "" && o.Database != "" {
 				of += " IN DATABASE " + pgx.Identifier{o.Database}.Sanitize()
 			}
-			text := fmt.Sprintf("%s: the configuration says %q, and sessions have %q by ALTER %s. To have the former: ALTER %s RESET %s", want.Name, want.Value, value, of, of, want.Name)
+			text := fmt.Sprintf("%s: the configured value %q is overridden by %q from ALTER %s. To apply the "+
+				"configured value: ALTER %s RESET %s", want.Name, want.Value, value, of, of, want.Name)
 			if of == "ROLE ALL" {
 				out.Standing = append(out.Standing, text)
 				continue
@@ -155,12 +161,12 @@ func (a settingsAnswer) elsewhere(out *Overridden, want settingLine, same func(s
 	}
 }
 
-// isControlled says that a value is only the default of a setting that all members share.
+// isSharedDefault reports whether value is merely the default of a cluster-wide parameter.
 func isControlled(name, value string) bool {
 	return slices.ContainsFunc(pgoptions.SharedSettings(), func(c pgoptions.Shared) bool { return c.Name == name && c.Default == value })
 }
 
-// asksForMore says that a server that was set up for the one does not do with the other.
+// exceeds reports whether a server that was set up for the value given would be limited by the value have.
 func asksForMore(given, have string) bool {
 	var a, b float64
 	if _, err := fmt.Sscan(given, &a); err == nil {

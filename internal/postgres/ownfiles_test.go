@@ -13,14 +13,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// perHost are files and directories that every host has for itself; the table in docs/operations.md has a row for each.
+// perHost lists files that each host has its own version of. The documentation has a table row for each.
 var perHost = []string{
 	"postgresql.base.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf", "conf.d/10-host.conf", "patroni.dynamic.json",
 	"server.crt", "server.key", "root.crt", "root.crl", "certs/ca.pem", ".pgpass", ".psqlrc", "archive.sh", "pgbackrest.conf",
 	"log/postgresql-Mon.log", "audit/today.log",
 }
 
-// mark adds a line to each of the files, so that it is known whose they are.
+// mark appends the node's name to each file, to identify its origin.
 func (n *node) mark() {
 	n.t.Helper()
 	for _, name := range perHost {
@@ -43,7 +43,7 @@ func (n *node) mark() {
 	}
 }
 
-// elsewhere moves a directory of the data to another place and links to it, as an administrator does.
+// relocate moves a subdirectory out of the data directory and replaces it with a symbolic link.
 func (n *node) elsewhere(name string) (place string) {
 	n.t.Helper()
 	place = filepath.Join(pgtest.Dir(n.t), filepath.Base(name))
@@ -63,8 +63,7 @@ func (n *node) must(err error) {
 	}
 }
 
-// What belongs to a host stays there, whatever is done to the data beside it.
-func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
+func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	spaceA, spaceB := pgtest.Dir(t), pgtest.Dir(t)
@@ -87,27 +86,27 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 		name string
 		do   func(*testing.T)
 	}{
-		{"a copy beside the old data", func(t *testing.T) {
+		{"clone after preserving the old data", func(t *testing.T) {
 			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
 			copyAnew(t)
 		}},
-		{"a copy in the place of the old data", func(t *testing.T) {
+		{"clone after deleting the old data", func(t *testing.T) {
 			b.must(b.Data.Clear())
 			copyAnew(t)
 		}},
-		{"a copy after two that failed", func(t *testing.T) {
+		{"clone after two failed attempts", func(t *testing.T) {
 			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
 			if err := b.BaseBackup(t.Context(), Source{Name: "x", Host: "127.0.0.1", Port: "1"}, BackupOptions{}, nil); err == nil {
-				t.Fatal("copied from nobody")
+				t.Fatal("the base backup from an unreachable source succeeded")
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			if err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32k"}}}, func(int64, int64) { cancel() }); err == nil {
-				t.Fatal("copied although called off")
+				t.Fatal("the canceled base backup succeeded")
 			}
 			b.must(b.Data.Clear())
 			copyAnew(t)
@@ -118,7 +117,7 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 			b.promote()
 			b.sql("CREATE TABLE lost()")
 			b.pm.Stop()
-			b.mark() // some of them were written for the start
+			b.mark() // some files were rewritten for the start
 			if done, err := b.Rewind(t.Context(), a.source(), RewindOptions{}, nil); err != nil || !done {
 				t.Fatalf("%t, %v", done, err)
 			}
@@ -129,12 +128,12 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 			for _, name := range perHost {
 				text, err := os.ReadFile(b.Data.Path(name))
 				if err != nil || !strings.Contains(string(text), "# of b\n") || strings.Contains(string(text), "# of a\n") {
-					t.Errorf("%s is not b's own any more: %v\n%s", name, err, text)
+					t.Errorf("%s is no longer b's version: %v\n%s", name, err, text)
 				}
 			}
 			for link, place := range map[string]string{"pg_wal": wal, "audit": audit, "pg_tblspc/" + a.sql("SELECT oid FROM pg_tablespace WHERE spcname = 's'"): spaceB} {
 				if got, err := os.Readlink(b.Data.Path(link)); err != nil || got != place {
-					t.Errorf("%s leads to %q, not to %s: %v", link, got, place, err)
+					t.Errorf("%s points to %q, want %s: %v", link, got, place, err)
 				}
 			}
 			if segments, err := filepath.Glob(filepath.Join(wal, "0*")); err != nil || len(segments) == 0 {
@@ -144,7 +143,7 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 				t.Errorf("data of an extension did not come from the source: %v", err)
 			}
 			b.wantModes(t)
-			if left, err := filepath.Glob(filepath.Join(b.opt.StateDir, "own*")); err != nil || len(left) != 0 {
+			if left, err := filepath.Glob(filepath.Join(b.opt.StateDir, "local_files*")); err != nil || len(left) != 0 {
 				t.Errorf("left behind: %v %v", left, err)
 			}
 		})
@@ -153,8 +152,8 @@ func TestWhatBelongsToAHostOutlivesItsData(t *testing.T) {
 	b.waitStreaming(a)
 }
 
-// Who reads the primary's data for a backup reads that of a new standby, too.
-func TestANewCopyIsOpenToTheSameGroup(t *testing.T) {
+// A backup user with group access to the primary's data needs the same access on a new standby.
+func TestBaseBackup_KeepsGroupAccess(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.pm.Stop()
@@ -168,7 +167,7 @@ func TestANewCopyIsOpenToTheSameGroup(t *testing.T) {
 	}
 }
 
-// wantModes checks that the group may read all of the data, and nobody the key.
+// wantModes checks that the group can read the cluster's files but not the private key.
 func (n *node) wantModes(t *testing.T) {
 	t.Helper()
 	label := make([]byte, 10)

@@ -25,16 +25,16 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// What stands here is asked before a server that works is stopped: could that be done which is to come after? It changes
-// nothing, neither here nor at the source.
+// The checks in this file run before a working server is stopped, to confirm that the next step can succeed. They
+// change nothing, locally or on the source.
 
-// slotPatience is how long the slot of a server that was just stopped may take to become free.
+// slotReleaseTimeout is how long to wait for the slot of a just-stopped server to become inactive.
 const slotPatience = 3 * time.Second
 
-// CanCopy says why no copy of the source could be made or used here; nil: nothing that can be known speaks against it.
-// Streams: the local server streams from the source, and its connection and its slot there are free once it is down.
+// CanClone returns an error if a base backup of the source is known to fail or to be unusable here. streams is true if
+// the local server streams from the source, so that its connection and slot will be free once it stops.
 //
-// The source that it returns is to be given to BaseBackup: where no other slot is free it names the member's own.
+// Pass the returned Source to BaseBackup. If the source has no free slot, it names this member's existing slot.
 func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, streams bool) (Source, error) {
 	major, err := s.programMajor(ctx, "postgres")
 	if err != nil {
@@ -46,7 +46,7 @@ func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, stre
 	if err := s.canFill(ctx, src, s.placed(ctx, src, options)); err != nil {
 		return src, err
 	}
-	// pg_basebackup takes two connections at a time: for the data, and for the WAL that is written meanwhile.
+	// pg_basebackup needs two connections: one for the data and one for the WAL.
 	seats, err := s.takeSeats(ctx, src, 2, streams)
 	defer closeSeats(seats)
 	if err != nil {
@@ -55,7 +55,8 @@ func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, stre
 	there := 0
 	_, _ = fmt.Sscan(seats[0].ParameterStatus("server_version"), &there) // "15.4 (Debian 15.4-1)"
 	if there != major {
-		return src, fmt.Errorf("%s runs PostgreSQL %d, the programs here are of %d (%s): a copy would not start: see postgresql.bin_dir", src, there, major, s.bin("postgres"))
+		return src, fmt.Errorf("%s runs PostgreSQL %d, but the local version is %d (%s), so a base backup could not "+
+			"start: check postgresql.bin_dir", src, there, major, s.bin("postgres"))
 	}
 	if src.Slot != "" || pgoptions.Has(options, "no-slot") {
 		return src, nil
@@ -64,7 +65,7 @@ func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, stre
 	return src, err
 }
 
-// CanStream says why the local server could not stream from a source, which may still be a standby; nil: it could.
+// CanStream returns an error if the local server could not stream from src, which may still be a standby.
 func (s *Server) CanStream(ctx context.Context, src Source, slots bool) error {
 	seats, err := s.takeSeats(ctx, src, 1, false)
 	defer closeSeats(seats)
@@ -75,15 +76,15 @@ func (s *Server) CanStream(ctx context.Context, src Source, slots bool) error {
 	return err
 }
 
-// tryBackupOptions has pg_basebackup itself read its options: it refuses a wrong one before it connects, which it is given
-// no chance to.
+// checkBackupOptions has pg_basebackup validate its options. It rejects invalid ones before connecting, and the address
+// given here cannot be reached.
 func (s *Server) tryBackupOptions(ctx context.Context, src Source, options []Option) error {
 	args, err := s.backupArgs(ctx, src, BackupOptions{Options: options}, "test")
 	if err != nil {
 		return err
 	}
 	nowhere := filepath.Join(s.opt.StateDir, "nowhere")
-	// The path of a socket may not be long.
+	// Socket paths have a length limit, so use a short one.
 	source, err := conf.RenderConnInfo(map[string]string{"host": "/nonexistent", "port": "1", "user": "nobody", "dbname": "replication"})
 	if err != nil {
 		return err
@@ -94,12 +95,13 @@ func (s *Server) tryBackupOptions(ctx context.Context, src Source, options []Opt
 		return nil
 	}
 	if err == nil {
-		return errors.New("pg_basebackup: it does nothing with its options: is it another program?")
+		return errors.New("pg_basebackup unexpectedly succeeded without a server: check postgresql.bin_dir and bin_name")
 	}
-	return fmt.Errorf("%w: see postgresql.basebackup", err)
+	return fmt.Errorf("%w: check postgresql.basebackup", err)
 }
 
-// takeSeats opens as many replication connections as are needed at a time. mine: one more will be free.
+// openReplicationConns opens need simultaneous replication connections. If streams is true, one fewer is enough,
+// because the local server will release its connection.
 func (s *Server) takeSeats(ctx context.Context, src Source, need int, mine bool) (seats []*pgconn.PgConn, err error) {
 	for range need {
 		conn, err := s.connectReplication(ctx, src)
@@ -124,11 +126,11 @@ func closeSeats(seats []*pgconn.PgConn) {
 }
 
 func notServed(src Source, err error, kind proc.FailureKind, hint string) error {
-	return &proc.ExitError{Program: "replication from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "), Kind: kind, Hint: hint}
+	return &proc.ExitError{Program: "could not replicate from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "), Kind: kind, Hint: hint}
 }
 
-// slotAt finds a slot at a source: empty if a new one can be made, as a trial shows, else the member's own. streams: that one
-// may be in use, by the local server.
+// findSlot returns "" if a new slot can be created on the source, which it tests with a temporary slot. Otherwise it
+// returns this member's existing slot. If streams is true, that slot may be in use by the local server.
 func (s *Server) slotAt(ctx context.Context, conn *pgconn.PgConn, src Source, streams bool) (string, error) {
 	trial := fmt.Sprintf("pgha_trial_%d", conn.PID())
 	_, err := conn.Exec(ctx, "CREATE_REPLICATION_SLOT "+trial+" TEMPORARY PHYSICAL").ReadAll()
@@ -144,7 +146,7 @@ func (s *Server) slotAt(ctx context.Context, conn *pgconn.PgConn, src Source, st
 	wctx, cancel := context.WithTimeout(ctx, slotPatience)
 	defer cancel()
 	for {
-		all, _ := s.sourceSlots(wctx, src) // none, if that cannot be asked
+		all, _ := s.sourceSlots(wctx, src) // empty if the query fails
 		names, usable := make([]string, 0, len(all)), false
 		for _, sl := range all {
 			names = append(names, sl.Name)
@@ -170,7 +172,8 @@ func (s *Server) sourceSlots(ctx context.Context, src Source) ([]Slot, error) {
 	return readSlots(ctx, conn)
 }
 
-// canFill looks at the directories that a copy fills: what is there now, other than this server's own, pg_basebackup refuses.
+// checkTargetDirs checks the directories that a base backup would fill. pg_basebackup refuses any content, and only
+// this server's files will be removed first.
 func (s *Server) canFill(ctx context.Context, src Source, options []Option) error {
 	ours, begun := []string{s.opt.DataDir}, s.begunSpaces()
 	links, err := s.Data.Links()
@@ -186,23 +189,24 @@ func (s *Server) canFill(ctx context.Context, src Source, options []Option) erro
 			places = append(places, o.Value)
 		}
 	}
-	// Without this login the copy may go well all the same: it needs another.
+	// A failure here is not fatal, because the base backup uses a different role.
 	if spaces, err := s.sourceSpaces(ctx, src); err == nil {
 		for _, sp := range spaces {
 			places = append(places, mapped(sp.Location, options))
 		}
 	}
 	for _, dir := range places {
-		// The same place has many names where a directory above it is a link.
+		// Compare inodes, because symbolic links give a directory several paths.
 		own := slices.ContainsFunc(ours, func(our string) bool { return sameFile(our, dir) })
 		if err := fillable(resolveLinks(dir), own || slices.Contains(begun, dir)); err != nil {
-			return fmt.Errorf("a copy needs the directory %s: %w", dir, err)
+			return fmt.Errorf("the base backup cannot use directory %s: %w", dir, err)
 		}
 	}
 	return nil
 }
 
-// fillable says why a directory cannot be made, or written to. ours: what it holds goes before.
+// checkTargetDir returns an error if dir cannot be created or written. If ours is true, its contents will be removed
+// first.
 func fillable(dir string, ours bool) error {
 	entries, err := os.ReadDir(dir)
 	for at := dir; errors.Is(err, fs.ErrNotExist); {
@@ -214,15 +218,15 @@ func fillable(dir string, ours bool) error {
 	case err != nil:
 		return err
 	case len(entries) > 0 && !ours:
-		return fmt.Errorf("it holds %q, which is not this server's: move that away, or name another place", entries[0].Name())
+		return fmt.Errorf("it contains %q, which does not belong to this server: move it or configure a different location", entries[0].Name())
 	}
 	if err := unix.Access(dir, unix.W_OK|unix.X_OK); err != nil {
-		return fmt.Errorf("this user cannot write to %s: %w", dir, err)
+		return fmt.Errorf("%s is not writable: %w", dir, err)
 	}
 	return nil
 }
 
-// CanRewind says why pg_rewind could not bring the data back to a source's history, or the result not follow it; nil: it could.
+// CanRewind returns an error if pg_rewind could not run against src, or if the result could not stream from it.
 func (s *Server) CanRewind(ctx context.Context, src Source, slots bool) error {
 	if _, err := exec.LookPath(s.bin("pg_rewind")); err != nil {
 		return err
@@ -244,8 +248,7 @@ func (s *Server) CanRewind(ctx context.Context, src Source, slots bool) error {
 	return s.CanStream(ctx, src, slots)
 }
 
-// CanStart says why the running server would not start again with the programs and files as they are now; nil: nothing that can
-// be known speaks against it.
+// CanStart returns an error if the running server is known to be unable to restart with the current binaries and files.
 func (s *Server) CanStart(ctx context.Context) error {
 	major, err := s.MatchingMajor(ctx)
 	if err != nil {
@@ -254,7 +257,8 @@ func (s *Server) CanStart(ctx context.Context) error {
 	return errors.Join(s.canListen(ctx), s.tryStart(ctx, major))
 }
 
-// MatchingMajor is the version of the data and of the programs, which may have been replaced since the server was started.
+// MatchingMajor returns the major version of the binaries, and an error if it differs from that of the data. The
+// binaries may have been replaced since the server started.
 func (s *Server) MatchingMajor(ctx context.Context) (int, error) {
 	data, err := s.Data.MajorVersion()
 	if err != nil {
@@ -262,14 +266,16 @@ func (s *Server) MatchingMajor(ctx context.Context) (int, error) {
 	}
 	major, err := s.programMajor(ctx, "postgres")
 	if err == nil && major != data {
-		err = fmt.Errorf("%w: it is of PostgreSQL %d, and %s is of %d: name the programs of %d in postgresql.bin_dir, or upgrade the data with pg_upgrade",
+		err = fmt.Errorf("%w: it requires PostgreSQL %d, but %s is version %d: point postgresql.bin_dir at version "+
+			"%d, or run pg_upgrade",
 			datadir.ErrWrongState, data, s.bin("postgres"), major, data)
 	}
 	return major, err
 }
 
-// tryStart has the server do what comes before it takes memory and opens the data: it reads its files, loads libraries and
-// certificates, and reckons its shared memory. The running one is not disturbed: the trial has a data directory of its own, of links.
+// tryStart runs the early part of startup: the server reads its configuration, loads libraries and certificates, and
+// computes its shared memory size. The trial uses a directory of symbolic links, so it does not disturb the running
+// server.
 func (s *Server) tryStart(ctx context.Context, major int) error {
 	trial := filepath.Join(s.opt.StateDir, "trial")
 	if err := errors.Join(os.RemoveAll(trial), s.Data.EnsureDir(trial)); err != nil {
@@ -290,7 +296,7 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 	}
 	ask := "shared_memory_size"
 	if major < 15 {
-		ask = "config_file" // libraries are not loaded for that, nor is there anything else to ask
+		ask = "config_file" // older versions offer no query that loads the libraries
 	}
 	_, args, env := s.StartArgs()
 	args = append(args, "--data_directory="+trial, "--log_destination=stderr", "--log_min_messages=log", "-C", ask)
@@ -304,25 +310,26 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 	out = strings.TrimSpace(out)
 	megabytes, err := strconv.Atoi(out[strings.LastIndexByte(out, '\n')+1:])
 	if err != nil {
-		return nil // a library has said something: the size is not known
+		return nil // a library printed something, so the size is unknown
 	}
 	return canMap(megabytes)
 }
 
-// canMap asks the kernel for as much shared memory as the server will, and gives it back untouched.
+// canMap checks that the kernel grants the shared memory that the server needs, without touching the pages.
 func canMap(megabytes int) error {
 	if mode, err := fsutil.ReadSmall("/proc/sys/vm/overcommit_memory", fsutil.SmallFileMax); err != nil || strings.TrimSpace(string(mode)) == "2" {
 		return nil //nolint:nilerr // what the running server has would count twice
 	}
 	b, err := unix.Mmap(-1, 0, megabytes<<20, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)
 	if err != nil {
-		return fmt.Errorf("the server would need %d MB of shared memory, which the kernel refuses (%w): see shared_buffers and max_connections", megabytes, err)
+		return fmt.Errorf("PostgreSQL would need %d MB of shared memory, which the kernel refuses (%w): lower "+
+			"shared_buffers or max_connections", megabytes, err)
 	}
 	return unix.Munmap(b)
 }
 
-// canListen tries the addresses of the next start. On the port that the running server has only the addresses can be tried. A
-// server starts if it gets one of them.
+// canListen tests the listen addresses of the next start. If the port is that of the running server, only the addresses
+// are tested. PostgreSQL starts if it can bind at least one.
 func (s *Server) canListen(ctx context.Context) error {
 	_, now := s.ListensOn()
 	port := strconv.Itoa(s.now.Load().Port)
@@ -341,5 +348,5 @@ func (s *Server) canListen(ctx context.Context) error {
 		}
 		errs = append(errs, err)
 	}
-	return fmt.Errorf("the server could not listen (postgresql.listen): %w", errors.Join(errs...))
+	return fmt.Errorf("PostgreSQL could not listen on any address in postgresql.listen: %w", errors.Join(errs...))
 }

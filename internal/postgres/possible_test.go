@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// Whatever would make a copy fail is found before anything is taken away for it, and named.
-func TestWhatACopyNeedsIsKnownBefore(t *testing.T) {
+// CanClone must report the cause of a failing base backup before any data is removed.
+func TestCanClone_PredictsFailures(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a", func(o *Options) { o.Name = "a" })
 	senders, slots := 3, 4
@@ -58,22 +58,22 @@ func TestWhatACopyNeedsIsKnownBefore(t *testing.T) {
 		options []Option
 		streams bool
 		slot    string
-		says    string // empty: it is possible
+		says    string // empty if the clone is possible
 	}{
-		{name: "all is well"},
+		{name: "no problem"},
 		{name: "a wrong password", change: func(o *Options) { o.Replication.Password = "wrong" }, says: "password"},
-		{name: "a role without the right", change: func(o *Options) { o.Replication = o.Rewind }, says: "REPLICATION attribute"},
-		{name: "an option that pgha sets is left out", options: []Option{{Name: "pgdata", Value: "/x"}}},
-		{name: "options that the program refuses", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": picky} }, says: "see postgresql.basebackup"},
-		{name: "programs of another version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, says: "the programs here are of 14"},
+		{name: "role without REPLICATION", change: func(o *Options) { o.Replication = o.Rewind }, says: "REPLICATION attribute"},
+		{name: "managed option is ignored", options: []Option{{Name: "pgdata", Value: "/x"}}},
+		{name: "options that the program refuses", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": picky} }, says: "check postgresql.basebackup"},
+		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, says: "the local version is 14"},
 		{name: "no such program", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": "/nonexistent"} }, says: "no such file"},
-		{name: "a place for the WAL that holds something", options: []Option{{Name: "waldir", Value: foreign}}, says: "precious"},
+		{name: "non-empty WAL directory", options: []Option{{Name: "waldir", Value: foreign}}, says: "precious"},
 		{name: "one connection left", before: hold(senders - 1), says: "max_wal_senders"},
-		{name: "one connection left, and the server's own will be free", before: hold(senders - 1), streams: true},
+		{name: "one connection left, and the standby's will be released", before: hold(senders - 1), streams: true},
 		{name: "no connection left", before: hold(senders), streams: true, says: "max_wal_senders"},
 		{name: "one slot left", before: fill("s1", "s2", "s3")},
 		{name: "no slot left", before: fill("s1", "s2", "s3", "s4"), says: "max_replication_slots"},
-		{name: "no slot left but the member's own", before: fill("s1", "s2", "s3", "b"), slot: "b"},
+		{name: "no slot left except the member's", before: fill("s1", "s2", "s3", "b"), slot: "b"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			b := newNode(t, "b", func(o *Options) {
@@ -89,22 +89,22 @@ func TestWhatACopyNeedsIsKnownBefore(t *testing.T) {
 				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.says)
 			}
 			if st, err := b.Data.State(); st != datadir.Missing || err != nil {
-				t.Errorf("the look left something behind: %s, %v", st, err)
+				t.Errorf("CanClone changed the data directory: %s, %v", st, err)
 			}
 			if err != nil {
 				return
 			}
-			// What is said to be possible is.
+			// Confirm the prediction with a real base backup.
 			if tc.before != nil && !tc.streams {
 				if err := b.BaseBackup(t.Context(), src, BackupOptions{}, nil); err != nil {
-					t.Errorf("found possible, and failed: %v", err)
+					t.Errorf("CanClone succeeded, but BaseBackup failed: %v", err)
 				}
 			}
 		})
 	}
 }
 
-// letGo closes connections and waits until the server has noticed.
+// releaseConns closes connections and waits until their WAL senders have exited.
 func letGo(t *testing.T, n *node, seats []*pgconn.PgConn) {
 	closeSeats(seats)
 	pgtest.Wait(t, "the connections are free again", func() (bool, string) {
@@ -113,8 +113,8 @@ func letGo(t *testing.T, n *node, seats []*pgconn.PgConn) {
 	})
 }
 
-// An administrator's paths go through links, and what lies there is this server's own all the same.
-func TestACopyKnowsItsOwnPlaceByAnyName(t *testing.T) {
+// A configured path may reach this server's directory through a symbolic link.
+func TestCheckTargetDirs_RecognizesLinkedPaths(t *testing.T) {
 	t.Parallel()
 	b := newNode(t, "b")
 	b.makeCluster()
@@ -125,8 +125,8 @@ func TestACopyKnowsItsOwnPlaceByAnyName(t *testing.T) {
 	b.must(b.canFill(t.Context(), Source{Host: "127.0.0.1", Port: "1"}, []Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
 }
 
-// /var/lib/postgresql may be a link to a larger disk: what lies below is no more linked for that.
-func TestADataDirectoryBelowALinkIsCopiedAgain(t *testing.T) {
+// /var/lib/postgresql may be a link to a larger disk. That does not make the directories below it links.
+func TestBaseBackup_RepeatsBelowLinkedParent(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newNode(t, "b", func(o *Options) {
@@ -143,10 +143,10 @@ func TestADataDirectoryBelowALinkIsCopiedAgain(t *testing.T) {
 		b.must(err)
 		b.must(b.BaseBackup(t.Context(), src, BackupOptions{}, nil))
 	}
-	// A link that leads into the data itself is known by any path.
+	// A link into the data directory is detected through any path.
 	b.must(os.Rename(b.Data.Path("pg_wal"), b.Data.Path("wal")))
 	b.must(os.Symlink("wal", b.Data.Path("pg_wal")))
-	if err := b.Data.CanPreserve(); err == nil || !strings.Contains(err.Error(), "back into the data directory") {
+	if err := b.Data.CanPreserve(); err == nil || !strings.Contains(err.Error(), "inside the data directory") {
 		t.Errorf("%v", err)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-func TestScriptsAreGivenWhatTheServiceWasAndMayLeaveSomethingRunning(t *testing.T) {
+func TestRunCommand_InheritsEnvironmentAndKeepsBackgroundJobs(t *testing.T) {
 	dir := pgtest.Dir(t)
 	core, logs := logobserver.New(zapcore.InfoLevel)
 	n := newNode(t, "n")
@@ -50,16 +50,16 @@ id -un; pwd; echo "$PGHOST.$PGBACKREST_STANZA.$LC_ALL $1"
 		t.Fatal(err)
 	}
 	if want := here + "\n.main.C.UTF-8 primary\n"; !strings.HasSuffix(said(), want) || os.Geteuid() == 0 && !strings.HasPrefix(said(), "postgres\n") {
-		t.Errorf("said %q, want %q at its end", said(), want)
+		t.Errorf("output %q, want suffix %q", said(), want)
 	}
 	pgtest.Run(t, "/bin/sh", "-c", "echo done > "+script+".go")
-	pgtest.Wait(t, "what the script left goes on", func() (bool, string) {
+	pgtest.Wait(t, "the script's background job has finished", func() (bool, string) {
 		b, _ := os.ReadFile(script + ".left")
 		return string(b) == "done\n" && strings.HasSuffix(said(), "lives\n"), string(b) + said()
 	})
 }
 
-func TestAHelperThatSaysNothingIsGivenUp(t *testing.T) {
+func TestClassify_IdleTimeoutIsPeerFailure(t *testing.T) {
 	s := newNode(t, "n").Server
 	const most = time.Second
 	talks := "for i in 1 2 3 4 5 6 7 8 9 10 11 12; do echo $i/12 kB; sleep 0.1; done"
@@ -72,7 +72,7 @@ func TestAHelperThatSaysNothingIsGivenUp(t *testing.T) {
 	}
 }
 
-func TestProgressLinesAreRead(t *testing.T) {
+func TestReportProgress_ParsesLines(t *testing.T) {
 	var done, total int64
 	p := func(d, t int64) { done, total = d, t }
 	reportProgress("  22536/1234567 kB (1%), 0/1 tablespace", p)

@@ -12,12 +12,12 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// readyTimeout bounds one try. A local server answers within a millisecond or is in trouble.
+// readyTimeout limits one probe. A healthy local server responds within a millisecond.
 const readyTimeout = 500 * time.Millisecond
 
-// Ready connects to the local server and reads its first answer, and goes away again: no
-// authentication, no SQL, so it tells what the server does even where SQL would fail. It may be
-// called every few milliseconds. The error says why when the answer is not Accepting.
+// Ready sends a startup packet to the local server and classifies the first response. It neither authenticates nor runs
+// SQL, so it works where queries would fail, and is cheap enough to call every few milliseconds. The error explains any
+// result other than Accepting.
 func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 	addrs, err := s.localAddresses()
 	if errors.Is(err, ErrNotRunning) {
@@ -40,7 +40,7 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 		return ReadyUnknown, err
 	}
 	client := pgproto3.NewFrontend(conn, conn)
-	client.SetMaxBodyLen(1 << 16) // another protocol's first bytes may read as any length
+	client.SetMaxBodyLen(1 << 16) // the first bytes of a different protocol can look like any length
 	client.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{
 		"user": s.now.Load().Superuser.Username, "database": s.opt.Database, "application_name": applicationName,
 	}})
@@ -58,20 +58,19 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 	case *pgproto3.ErrorResponse:
 		return readinessOf(map[byte]string{'C': m.Code, 'M': m.Message, 'D': m.Detail})
 	}
-	return ReadyUnknown, errors.Join(fmt.Errorf("startup answer: %T: is this PostgreSQL?", answer), err)
+	return ReadyUnknown, errors.Join(fmt.Errorf("unexpected startup response %T: the server may not be PostgreSQL", answer), err)
 }
 
-// readinessOf reads a refusal. The messages are translated by lc_messages, so the state code
-// decides where it can; only what 57P03 has in common is told apart by words, and an unknown
-// wording counts as starting.
+// readinessOf classifies an error response. Messages are localized, so it relies on the SQLSTATE. Only the variants of
+// 57P03 are distinguished by text, and unknown text counts as Starting.
 func readinessOf(f map[byte]string) (Readiness, error) {
-	err := fmt.Errorf("the server answers: %s (%s)", f['M'], f['C'])
+	err := fmt.Errorf("PostgreSQL rejected the connection: %s (%s)", f['M'], f['C'])
 	switch f['C'] {
 	case codeCannotConnectNow:
 	case codeAdminShutdown:
 		return ShuttingDown, err
 	default:
-		// Any other refusal comes from a server that is up: too many connections, pg_hba, no such role.
+		// Any other error, such as too many connections, pg_hba.conf or an unknown role, means that the server is up.
 		return Accepting, nil
 	}
 	words := f['M'] + " " + f['D']
@@ -85,53 +84,52 @@ func readinessOf(f map[byte]string) (Readiness, error) {
 	}
 }
 
-// Readiness is the startup answer of the local server.
+// Readiness is the local server's response to a new connection.
 type Readiness uint8
 
-// What a server answers to a new connection.
+// Readiness values.
 const (
-	// ReadyUnknown is an answer that could not be read as any of the others.
+	// ReadyUnknown means that the response could not be classified.
 	ReadyUnknown Readiness = iota
-	// NoAnswer: nobody listens, or nobody answered in time.
+	// NoResponse means that the connection failed or timed out.
 	NoAnswer
-	// Starting: the server starts up or recovers and takes no connections yet.
+	// Starting means that the server is starting up or recovering and does not accept connections yet.
 	Starting
-	// NotConsistent: a standby that has not reached a consistent state yet.
+	// NotConsistent means that a standby has not reached a consistent state yet.
 	NotConsistent
-	// ShuttingDown: the server refuses because it stops.
+	// ShuttingDown means that the server rejects connections because it is shutting down.
 	ShuttingDown
-	// Accepting: the server asks for credentials or lets in.
+	// Accepting means that the server requests credentials or accepts the connection.
 	Accepting
 )
 
 func (r Readiness) String() string {
-	return [...]string{"unknown", "no answer", "starting up", "not yet consistent", "shutting down", "accepting connections"}[r]
+	return [...]string{"unknown", "no response", "starting up", "not yet consistent", "shutting down", "accepting connections"}[r]
 }
 
-// Ask asks the server at an address (see net.Dial) whether it would encrypt, to which a server that
-// lives answers with one byte before anything else, whatever its pg_hba.conf says and even when it has
-// no connection left to give. A kernel alone, under a server that stands still, does not answer. It
-// returns nil for an answer, and otherwise what is wrong, when ctx ends at the latest.
+// Ping sends an SSLRequest to the server at an address (see net.Dial). A live postmaster responds with one byte,
+// regardless of pg_hba.conf and max_connections. A stalled server does not, even though the kernel accepts the
+// connection. Ping returns nil on a response, and an error no later than when ctx is done.
 func Ask(ctx context.Context, network, addr string) error {
 	dialer := net.Dialer{KeepAlive: -1}
 	conn, err := dialer.DialContext(ctx, network, addr)
 	if err != nil {
-		return fmt.Errorf("ask server: %w", err)
+		return fmt.Errorf("could not ping PostgreSQL: %w", err)
 	}
 	defer conn.Close() //nolint:errcheck // nothing is owed to the other side
-	// The end of ctx, by time or by hand, ends the wait.
+	// Interrupt the read when ctx expires or is canceled.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if _, err := conn.Write([]byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}); err != nil {
-		return fmt.Errorf("ask server: %w", errors.Join(err, ctx.Err()))
+		return fmt.Errorf("could not ping PostgreSQL: %w", errors.Join(err, ctx.Err()))
 	}
 	var answer [1]byte
 	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return fmt.Errorf("ask server: %w", errors.Join(err, ctx.Err()))
+		return fmt.Errorf("could not ping PostgreSQL: %w", errors.Join(err, ctx.Err()))
 	}
 	switch answer[0] {
-	case 'S', 'N', 'E': // it would encrypt, would not, or has an error to report
+	case 'S', 'N', 'E': // SSL accepted, SSL refused, or an error message
 		return nil
 	}
-	return fmt.Errorf("ask server: %s answers with byte %#x, which is no PostgreSQL server", addr, answer[0])
+	return fmt.Errorf("could not ping PostgreSQL: %s responded with byte %#x and is not a PostgreSQL server", addr, answer[0])
 }

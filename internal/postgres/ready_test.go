@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// answerer plays a server's port: it reads the request, compares it, and sends the answer.
+// fakePort listens like a server: it checks the SSLRequest and sends the given response.
 func answerer(t *testing.T, answer string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -40,7 +40,7 @@ func answerer(t *testing.T, answer string) string {
 	return l.Addr().String()
 }
 
-func TestAskTellsWhoAnswersLikePostgreSQL(t *testing.T) {
+func TestPing_RecognizesPostgreSQL(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +52,7 @@ func TestAskTellsWhoAnswersLikePostgreSQL(t *testing.T) {
 		{"encrypts", answerer(t, "S"), ""},
 		{"does not encrypt", answerer(t, "N"), ""},
 		{"reports an error", answerer(t, "Ecould not fork"), ""},
-		{"another protocol", answerer(t, "HTTP/1.1 400"), "no PostgreSQL server"},
+		{"another protocol", answerer(t, "HTTP/1.1 400"), "not a PostgreSQL server"},
 		{"hangs up", answerer(t, ""), "EOF"},
 		{"refused", fmt.Sprintf("127.0.0.1:%d", pgtest.FreePort(t)), "refused"},
 		{"silent", silent.Addr().String(), "deadline exceeded"},
@@ -76,14 +76,14 @@ func TestAskTellsWhoAnswersLikePostgreSQL(t *testing.T) {
 	select {
 	case err := <-done:
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("called off: got %v", err)
+			t.Errorf("canceled: got %v", err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("a question that was called off still waits")
+		t.Error("Ping did not return after cancellation")
 	}
 }
 
-func BenchmarkAsk(b *testing.B) {
+func BenchmarkPing(b *testing.B) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)

@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// TestAServerThatRefusesTheAgentIsReadFromItsFiles: it lives and has a position, though nobody may ask it.
-func TestAServerThatRefusesTheAgentIsReadFromItsFiles(t *testing.T) {
+// A server that rejects all logins is still running and has a WAL position.
+func TestObserveOrRead_UsesFilesWhenLoginFails(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -19,7 +19,7 @@ func TestAServerThatRefusesTheAgentIsReadFromItsFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.waitFor("all of it", func(o Observation) bool { return o.ReplayLSN >= end })
+	b.waitFor("all WAL", func(o Observation) bool { return o.ReplayLSN >= end })
 	a.sql("ALTER ROLE postgres NOLOGIN")
 	for _, n := range []*node{a, b} {
 		want := map[*node]election.Role{a: election.RolePrimary, b: election.RoleStandby}[n]
@@ -29,7 +29,7 @@ func TestAServerThatRefusesTheAgentIsReadFromItsFiles(t *testing.T) {
 			why, refused := Refusal(err)
 			return refused && strings.Contains(why, "not permitted to log in"), why + o.Role.String()
 		})
-		// What is written meanwhile counts as well, from where the log ended at the first look.
+		// The second call continues from the end of the WAL that the first one found.
 		for range 2 {
 			o, err := n.ObserveOrRead(t.Context())
 			if err != nil || o.Role != want || o.Timeline != 1 || max(o.FlushLSN, o.ReplayLSN) < end || o.SystemID == 0 {

@@ -8,15 +8,16 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// keepsItsLog has a running server refuse receivers and take them again. What else is written meanwhile changes nothing of that.
+// checkWithholdWAL makes a running server reject and then accept replication connections. WriteConfig must not change
+// that state.
 func (n *node) keepsItsLog(spec ConfigSpec) {
 	n.t.Helper()
 	for _, keep := range []bool{true, false} {
 		if changed, err := n.KeepLog(keep); err != nil || !changed || n.KeepsLog() != keep {
-			n.t.Fatalf("keep %t: changed %t, %v", keep, changed, err)
+			n.t.Fatalf("withhold %t: changed %t, %v", keep, changed, err)
 		}
 		if ch := n.configure(spec); ch.Files || n.KeepsLog() != keep {
-			n.t.Errorf("keep %t: the next rendering changed %v", keep, ch.Written)
+			n.t.Errorf("withhold %t: the next WriteConfig changed %v", keep, ch.Written)
 		}
 		n.pm.Reload()
 		pgtest.Wait(n.t, fmt.Sprintf("receivers to be refused: %t", keep), func() (bool, string) {
@@ -33,7 +34,7 @@ func (n *node) keepsItsLog(spec ConfigSpec) {
 		n.t.Fatal(err)
 	}
 	if changed, err := n.KeepLog(true); changed || err != nil {
-		n.t.Errorf("the operator's own file was changed: %v", err)
+		n.t.Errorf("a user-managed pg_hba.conf was changed: %v", err)
 	}
 	if err := os.WriteFile(n.hbaFile(), own, 0o600); err != nil {
 		n.t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
+func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 	t.Parallel()
 	const mb = 1 << 20
 	a := newPrimary(t, "a")
@@ -40,14 +40,14 @@ func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
 	}
 	plan.AtLeast = 200 * mb
 	if v = get(); v.Need != 210*mb+datadir.WALReserve {
-		t.Errorf("what an earlier try found does not count: %+v", v)
+		t.Errorf("AtLeast was ignored: %+v", v)
 	}
-	// Without an answer the present data is the measure.
+	// If the source is unreachable, the local data is the estimate.
 	plan.AtLeast, plan.Source.Port = 0, "1"
 	if v = get(); v.Need < 3*mb+datadir.WALReserve || v.Need > 4*mb+datadir.WALReserve {
 		t.Errorf("%+v", v)
 	}
-	// Tablespaces count where they go.
+	// Tablespaces count toward their target volume.
 	other := filepath.Join(filepath.Dir(b.opt.DataDir), "elsewhere")
 	pgtest.MountTmpfs(t, other, "50m")
 	space := filepath.Join(filepath.Dir(a.opt.DataDir), "space")
@@ -65,7 +65,7 @@ func TestVolumesAreMeasuredBySourceAndData(t *testing.T) {
 	}
 }
 
-func TestOnlyAProofSaysThatNothingIsLost(t *testing.T) {
+func TestUnique_NoOnlyWithProof(t *testing.T) {
 	same := Divergence{
 		Verdict: VerdictStreamable, LocalTimeline: 1, SourceTimeline: 1, LocalLSN: 100, ForkLSN: 100, SourceLSN: 200, SourceInRecovery: election.No,
 	}
@@ -77,11 +77,11 @@ func TestOnlyAProofSaysThatNothingIsLost(t *testing.T) {
 		{"behind a primary", func(*Divergence) {}, election.No},
 		{"nothing is known", func(d *Divergence) { *d = Divergence{} }, election.Unknown},
 		{"no verdict", func(d *Divergence) { d.Verdict = VerdictUnknown }, election.Unknown},
-		{"another system", func(d *Divergence) { d.Verdict = VerdictDifferentSystem }, election.Unknown},
+		{"different system", func(d *Divergence) { d.Verdict = VerdictDifferentSystem }, election.Unknown},
 		{"beyond the fork", func(d *Divergence) { d.Verdict, d.LostBytes = VerdictNeedsRewind, 1 }, election.Yes},
 		{"a fork, and nothing after it", func(d *Divergence) { d.Verdict, d.SourceTimeline = VerdictNeedsRewind, 2 }, election.No},
-		{"an older copy", func(d *Divergence) { d.Verdict, d.SourceTimeline, d.ForkLSN = VerdictNeedsClone, 2, 150 }, election.No},
-		{"the leader is a standby yet", func(d *Divergence) { d.SourceInRecovery = election.Yes }, election.Unknown},
+		{"outdated data", func(d *Divergence) { d.Verdict, d.SourceTimeline, d.ForkLSN = VerdictNeedsClone, 2, 150 }, election.No},
+		{"the leader is still a standby", func(d *Divergence) { d.SourceInRecovery = election.Yes }, election.Unknown},
 		{"the leader's role is not known", func(d *Divergence) { d.SourceInRecovery = election.Unknown }, election.Unknown},
 		{"ahead of the source", func(d *Divergence) { d.LocalLSN, d.ForkLSN = 300, 100 }, election.Unknown},
 		{"the bytes differ", func(d *Divergence) { d.Proven = election.No }, election.Unknown},
@@ -94,8 +94,8 @@ func TestOnlyAProofSaysThatNothingIsLost(t *testing.T) {
 	}
 }
 
-// pg_basebackup leaves what it has copied of a tablespace, and refuses it the next time.
-func TestACloneWithATablespaceCanBeRepeated(t *testing.T) {
+// An interrupted pg_basebackup leaves tablespace files behind and refuses them on the next attempt.
+func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	space, there := filepath.Join(filepath.Dir(a.opt.DataDir), "space"), filepath.Join(filepath.Dir(a.opt.DataDir), "there")
@@ -116,7 +116,7 @@ func TestACloneWithATablespaceCanBeRepeated(t *testing.T) {
 	})
 	left, readErr := os.ReadDir(there)
 	if err == nil || readErr != nil || len(left) == 0 {
-		t.Fatalf("the copy was not interrupted in the tablespace: %v, %v, %v", err, left, readErr)
+		t.Fatalf("the base backup was not interrupted in the tablespace: %v, %v, %v", err, left, readErr)
 	}
 	if err := b.Data.Clear(); err != nil {
 		t.Fatal(err)
@@ -130,7 +130,7 @@ func TestACloneWithATablespaceCanBeRepeated(t *testing.T) {
 		t.Errorf("%s rows", n)
 	}
 	b.pm.Stop()
-	// A whole copy is none of ours to remove: somebody may have unlinked the data directory alone.
+	// The tablespace of a complete clone must not be removed, even if the data directory was deleted manually.
 	if err := os.RemoveAll(b.opt.DataDir); err != nil {
 		t.Fatal(err)
 	}

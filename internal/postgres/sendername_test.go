@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestASettingCanNameAMemberSoThatNobodyElseIsMeant(t *testing.T) {
+func TestSettingText_UsesUniqueNames(t *testing.T) {
 	set := election.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c.d", "e"}}
 	apart := map[string]string{"b": OwnName("b", "10.0.0.2:5432"), "c.d": OwnName("c.d", "[::1]:5432")}
 	text, err := settingText(set, []string{"e"}, apart)
@@ -18,11 +18,11 @@ func TestASettingCanNameAMemberSoThatNobodyElseIsMeant(t *testing.T) {
 		t.Errorf("reads back as %+v (%v)", got, err)
 	}
 	if got := apartIn(text); len(got) != 2 || got["b"] != apart["b"] {
-		t.Errorf("told apart: %v", got)
+		t.Errorf("unique names: %v", got)
 	}
 	for name, address := range map[string]string{"é": "h:1", strings.Repeat("n", 60): "h:1", "b": "no port", "b (h:1)": "h:1"} {
 		if own := OwnName(name, address); own != "" {
-			t.Errorf("%q at %s: PostgreSQL would not keep, or we not read back, %q", name, address, own)
+			t.Errorf("%q at %s: got %q, which would be truncated or could not be parsed", name, address, own)
 		}
 	}
 }

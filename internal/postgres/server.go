@@ -23,29 +23,28 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// Errors that callers branch on.
+// Errors that callers test for.
 var (
-	// ErrNotRunning says that no server answers at the local address; it may be down or starting.
-	ErrNotRunning = errors.New("postgresql does not answer")
-	// ErrOtherServer says that the server at the local address serves another data directory:
-	// nothing it says may be believed, and nothing may be done to it.
-	ErrOtherServer = errors.New("another server answers at the local address")
+	// ErrNotRunning means that no server responds at the local address. It may be stopped or starting.
+	ErrNotRunning = errors.New("PostgreSQL is not responding")
+	// ErrOtherServer means that the server at the local address uses a different data directory. It must be neither
+	// trusted nor modified.
+	ErrOtherServer = errors.New("a different PostgreSQL server is listening on this member's address")
 )
 
-// Credentials are those of one of the three roles (rows C-075 to C-078).
+// Credentials are the login details of one of the three roles (rows C-075 to C-078).
 type Credentials struct {
 	Username string
 	Password string
-	// Extra holds libpq keywords beside these two: sslmode, sslcert, sslkey, sslpassword,
-	// sslrootcert, sslcrl, sslcrldir, gssencmode, channel_binding, sslnegotiation. Those that
-	// the server's version does not know are left out.
+	// Extra holds additional libpq keywords: sslmode, sslcert, sslkey, sslpassword, sslrootcert, sslcrl, sslcrldir,
+	// gssencmode, channel_binding and sslnegotiation. Keywords that the server's version does not support are omitted.
 	Extra map[string]string
 }
 
-// Roles are those that the agent and its programs log in as.
+// Roles are the database roles that the agent and its programs use.
 type Roles struct {
 	Superuser, Replication Credentials
-	// Rewind is the superuser when its Username is empty.
+	// Rewind defaults to Superuser if its Username is empty.
 	Rewind Credentials
 }
 
@@ -59,13 +58,13 @@ func (r Roles) complete() Roles {
 
 // Options describe the local server. Paths should be absolute.
 type Options struct {
-	Name      string // member name; application_name of the walreceiver
+	Name      string // member name; application_name of the WAL receiver
 	Scope     string // cluster_name
 	DataDir   string
 	ConfigDir string // default DataDir
-	StateDir  string // default DataDir + ".pgha"; marks, retired data, the password file
+	StateDir  string // default DataDir + ".pgha"; holds markers, preserved data and the password file
 	BinDir    string // default: search PATH
-	// BinNames renames programs (row C-071), by their usual name.
+	// BinNames maps standard program names to custom ones (row C-071).
 	BinNames map[string]string
 	// ConfigBaseName is "postgresql" by default: <base>.conf and <base>.base.conf.
 	ConfigBaseName string
@@ -74,78 +73,77 @@ type Options struct {
 	Port            int
 	Database        string // maintenance database, default "postgres"
 	Roles
-	// PassFile is where libpq passwords for the walreceiver and helper programs are written.
-	// Default StateDir/pgpass.
+	// PassFile is the libpq password file for the WAL receiver. The default is StateDir/pgpass.
 	PassFile string
-	// KrbSrvName is what holds until a ConfigSpec names another.
+	// KrbSrvName applies unless ConfigSpec.KrbSrvName is set.
 	KrbSrvName string
-	// ScriptEnv are the service's PGPORT, PGDATA and the like, as NAME=value. Callbacks, pre_promote, before_stop and the commands that
-	// make data get them, as under Patroni. PostgreSQL and its programs do not.
+	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,
+	// callbacks, pre_promote, before_stop and custom methods receive them. PostgreSQL and its programs do not.
 	ScriptEnv []string
-	// UID and GID own the files and run the helper programs. They matter only when the agent is
-	// root; zero then means the owner of the data directory, or else the user "postgres".
+	// UID and GID own the files and run the programs when the agent runs as root. Zero means the owner of the data
+	// directory, or the user "postgres" if there is none.
 	UID, GID int
 }
 
-// Progress is told how far a long operation is, in bytes. total is 0 while it is not known.
-// It is called from one goroutine at a time and must not block.
+// Progress receives the progress of a long operation in bytes. total is 0 while unknown. It is called from one
+// goroutine at a time and must not block.
 type Progress func(done, total int64)
 
-// Server is one local PostgreSQL server. Its methods may be called from several goroutines;
-// the long ones (InitDB, BaseBackup, Rewind, Retire) exclude one another through the caller.
+// Server is one local PostgreSQL server. Its methods are safe for concurrent use, but the caller must serialize the
+// operations that replace the data, such as InitDB, BaseBackup and Rewind.
 type Server struct {
 	// Data is the data directory of the server.
 	Data *datadir.Dir
 
-	opt    Options // without what Reconfigure changes
+	opt    Options // without the fields that Reconfigure changes
 	now    atomic.Pointer[Options]
 	log    *zap.Logger
 	runner proc.Runner
 
 	obs observer
-	// recovery is added to the arguments of the first start of a cluster that was restored.
+	// recovery holds extra arguments for the first start of a restored cluster.
 	recovery []string
 
-	// files is held by whoever changes the configuration files, from reading them to the last write.
+	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
-	passLines string // what the password file is to hold of ours; under files
+	passLines string // pgha's lines in the password file; guarded by files
 	sync      syncKnown
 	parsed    parsedFile
 	walEnd    walEnd
-	lacking   lackingSegment         // of one comparison at a time
-	krbSrv    atomic.Pointer[string] // of the last ConfigSpec
+	lacking   lackingSegment         // used by one comparison at a time
+	krbSrv    atomic.Pointer[string] // from the last ConfigSpec
 	remote    patience
 	altered   atomic.Pointer[heldAltered]
 
 	mu      sync.Mutex
 	cmdline map[string]string // command line settings of the last WriteConfig (row C-190)
-	// needRestart are the settings that a reload does not take over; nil until asked.
+	// needRestart is the set of parameters that require a restart. It is loaded lazily.
 	needRestart map[string]bool
-	refused     map[string]refusal // settings that the server would not start with
-	inEnglish   bool               // the next files have the server say why it does not start in the words of startRules
-	// given is what the last WriteConfig made of the user's settings, wanted what they were.
+	refused     map[string]refusal // parameters that would prevent startup
+	inEnglish   bool               // set lc_messages to C so that startPatterns can match
+	// given holds the user's parameters as the last WriteConfig applied them, and wanted as they were requested.
 	given, wanted map[string]string
-	lifted        []string // settings of the last WriteConfig that the primary has larger than the user wants
+	lifted        []string // parameters that the last WriteConfig raised to match the primary
 }
 
-// New checks the options and fills in defaults. It touches nothing on disk.
+// New validates the options and applies defaults. It does not modify the disk.
 func New(opt Options, log *zap.Logger) (*Server, error) {
 	if opt.DataDir == "" || !filepath.IsAbs(opt.DataDir) {
-		return nil, fmt.Errorf("postgres: data directory %q: want an absolute path", opt.DataDir)
+		return nil, fmt.Errorf("data directory %q must be an absolute path", opt.DataDir)
 	}
 	if log == nil {
-		return nil, errors.New("postgres: want a logger")
+		return nil, errors.New("postgres: logger is nil")
 	}
 	named := filepath.Clean(opt.DataDir)
 	opt.StateDir = cmp.Or(opt.StateDir, named+".pgha")
 	opt.ConfigDir = cmp.Or(opt.ConfigDir, named)
-	// What is measured, renamed or removed is the directory itself, not a link to it.
+	// Measure, rename and remove the directory itself, not a symbolic link to it.
 	opt.DataDir = resolveLinks(named)
 	opt.ConfigBaseName = cmp.Or(opt.ConfigBaseName, "postgresql")
 	opt.Database = cmp.Or(opt.Database, "postgres")
 	opt.PassFile = cmp.Or(opt.PassFile, filepath.Join(opt.StateDir, "pgpass"))
 	if fsutil.Inside(opt.StateDir, opt.DataDir) {
-		return nil, fmt.Errorf("postgres: state directory %s: must lie outside the data directory, which is copied and replaced", opt.StateDir)
+		return nil, fmt.Errorf("state directory %s must be outside the data directory: change pgha.state_dir", opt.StateDir)
 	}
 	s := &Server{opt: opt, log: log, refused: map[string]refusal{}}
 	s.opt.Roles, s.opt.ListenAddresses, s.opt.Port, s.opt.BinNames = Roles{}, "", 0, nil
@@ -160,7 +158,7 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	return s, nil
 }
 
-// krbSrvName is the Kerberos name of the servers that this one and its programs connect to; empty: libpq's own.
+// krbSrvName returns the Kerberos service name for connections to other servers, or "" for libpq's default.
 func (s *Server) krbSrvName() string {
 	if name := s.krbSrv.Load(); name != nil && *name != "" {
 		return *name
@@ -168,9 +166,9 @@ func (s *Server) krbSrvName() string {
 	return s.opt.KrbSrvName
 }
 
-// resolveLinks follows a symbolic link, also to a directory that does not exist at the moment.
+// resolveLinks follows symbolic links, even if the final target does not exist.
 func resolveLinks(path string) string {
-	for range 40 { // as many as Linux follows
+	for range 40 { // Linux's limit
 		target, err := os.Readlink(path)
 		if err != nil {
 			break
@@ -183,21 +181,21 @@ func resolveLinks(path string) string {
 	return path
 }
 
-// Close ends the kept connection. The server goes on.
+// Close closes the persistent connection. It does not stop the server.
 func (s *Server) Close() { s.obs.close() }
 
-// Options returns the options as they are now, with defaults filled in.
+// Options returns the current options, with defaults applied.
 func (s *Server) Options() Options { return *s.now.Load() }
 
-// Reconfigure takes over Roles, ListenAddresses, Port and BinNames, and no other option. Sessions that are open stay, and a running server
-// listens where it did. The next ConfigSpec that is written has the new address, and has the walreceiver use the new password.
+// Reconfigure applies Roles, ListenAddresses, Port and BinNames, and ignores all other options. Open sessions and the
+// running server's sockets are unaffected. The next WriteConfig uses the new address and the new replication password.
 func (s *Server) Reconfigure(opt Options) {
 	now := s.opt
 	now.Roles, now.ListenAddresses, now.Port, now.BinNames = opt.complete(), opt.ListenAddresses, cmp.Or(opt.Port, 5432), opt.BinNames
 	s.now.Store(&now)
 }
 
-// helperCredential finds the user that owns the data, for an agent that is root.
+// helperCredential returns the user that owns the data if the agent runs as root, and nil otherwise.
 func helperCredential(opt Options) (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil //nolint:nilnil // no change of user is the normal case
@@ -210,7 +208,7 @@ func helperCredential(opt Options) (*syscall.Credential, error) {
 		}
 	}
 	if uid == 0 {
-		return nil, errors.New("postgres: the agent is root and PostgreSQL refuses root: give the user that shall own the data directory")
+		return nil, errors.New("PostgreSQL cannot run as root: make an unprivileged user the owner of the data directory")
 	}
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
@@ -223,14 +221,14 @@ func ownerOf(dataDir string) (uid, gid int, err error) {
 	}
 	u, err := user.Lookup("postgres")
 	if err != nil {
-		return 0, 0, fmt.Errorf("postgres: the agent is root: user to run PostgreSQL as: %w", err)
+		return 0, 0, fmt.Errorf("the agent runs as root and could not find the user to run PostgreSQL as: %w", err)
 	}
 	uid, err1 := strconv.Atoi(u.Uid)
 	gid, err2 := strconv.Atoi(u.Gid)
 	return uid, gid, errors.Join(err1, err2)
 }
 
-// bin finds a program of PostgreSQL by its usual name.
+// bin returns the path of a PostgreSQL program, given its standard name.
 func (s *Server) bin(name string) string {
 	if n := s.now.Load().BinNames[name]; n != "" {
 		name = n
@@ -241,8 +239,8 @@ func (s *Server) bin(name string) string {
 	return filepath.Join(s.opt.BinDir, name)
 }
 
-// ListensOn is where the running server is reached, as it was started: its addresses and its port. Of one that was started by hand only the
-// first address is known. Empty: not known. The configuration may say something else by now, which counts from the next start.
+// ListensOn returns the addresses and port that the running server was started with, or zero values if they are
+// unknown. For a manually started server, only the first address is known. The configuration may have changed since.
 func (s *Server) ListensOn() (hosts []string, port string) {
 	pm, err := s.Data.ReadPIDFile()
 	if err != nil {
@@ -258,11 +256,10 @@ func (s *Server) ListensOn() (hosts []string, port string) {
 // SaveState durably writes one of the agent's files in the state directory. Empty content removes the file.
 func (s *Server) SaveState(name string, content []byte) error { return s.Data.SaveState(name, content) }
 
-// Option is one option of a helper program.
+// Option is a command-line option of a PostgreSQL program.
 type Option = pgoptions.Option
 
-// RunCommand runs an operator's script, with more arguments if given, as the server's user and
-// waits for it. What it says goes to the log.
+// RunCommand runs an operator's script as the PostgreSQL user, with optional extra arguments, and logs its output.
 func (s *Server) RunCommand(ctx context.Context, name, command string, more ...string) error {
 	words, err := proc.SplitCommand(command)
 	if err != nil {
@@ -271,10 +268,10 @@ func (s *Server) RunCommand(ctx context.Context, name, command string, more ...s
 	return s.runner.RunScript(ctx, proc.Cmd{Name: name, Path: words[0], Args: append(words[1:], more...), Env: s.opt.ScriptEnv})
 }
 
-// serverEnvironment is that of the postmaster.
+// serverEnvironment returns the environment of the postmaster.
 func (s *Server) serverEnvironment() []string {
-	env := append(proc.Environment(), "PGDATA="+s.opt.DataDir) // as pg_ctl has it: an archive_command may count on it
-	if n := os.Getenv("PG_MALLOC_ARENA_MAX"); n != "" {        // for the server alone, as Patroni has it
+	env := append(proc.Environment(), "PGDATA="+s.opt.DataDir) // pg_ctl sets it, so archive_command may rely on it
+	if n := os.Getenv("PG_MALLOC_ARENA_MAX"); n != "" {        // for the server only, as in Patroni
 		env = append(slices.DeleteFunc(env, func(e string) bool { return strings.HasPrefix(e, "MALLOC_ARENA_MAX=") }), "MALLOC_ARENA_MAX="+n)
 	}
 	if name := s.krbSrvName(); name != "" {

@@ -14,15 +14,16 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// TestSessionsDependOnNobodysSettings gives a primary and a standby all that could hinder a session, and has pgha ask.
-func TestSessionsDependOnNobodysSettings(t *testing.T) {
+// The test applies every parameter value that could disturb a session to a primary and a standby, and runs all of
+// pgha's queries.
+func TestSessions_IndependentOfServerSettings(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
 	b.waitStreaming(a)
 	all := pgtest.Settings(t, a.dsn(), "user", "superuser", "superuser-backend", "backend")
 	all = slices.DeleteFunc(all, func(s pgtest.Setting) bool {
-		// The one has an effect in builds for tests only. With the other no role but a superuser can log in anywhere.
+		// The first only affects debug builds. The second would lock out every role except superusers.
 		return s.Name == "debug_discard_caches" || s.Name == "session_preload_libraries"
 	})
 	tried := 0
@@ -47,14 +48,14 @@ func TestSessionsDependOnNobodysSettings(t *testing.T) {
 	}
 }
 
-// disturbed asks both servers while they have some settings.
+// queryWithSettings runs all queries on both servers with the given settings applied.
 func disturbed(a, b *node, some map[string]string) error {
 	text, err := conf.RenderFile(nil, conf.Sorted(some))
 	if err != nil {
 		return err
 	}
 	for _, n := range []*node{a, b} {
-		// Where ALTER SYSTEM writes: a server takes what it can use, and passes the rest over.
+		// Use postgresql.auto.conf, from which a running server applies the valid values and ignores the rest.
 		if err := os.WriteFile(n.Data.Path("postgresql.auto.conf"), []byte(text), 0o600); err != nil {
 			return err
 		}
@@ -68,7 +69,7 @@ func disturbed(a, b *node, some map[string]string) error {
 			return err
 		}
 		network, addr := addrs[0].network()
-		if err := Ask(ctx, network, addr); err != nil { // it answers when it has loaded the settings
+		if err := Ask(ctx, network, addr); err != nil { // the postmaster responds once it has reloaded
 			return err
 		}
 		if err := n.everythingAsked(ctx); err != nil {
@@ -78,7 +79,7 @@ func disturbed(a, b *node, some map[string]string) error {
 	return nil
 }
 
-// everythingAsked opens each kind of session that pgha has anew, and asks what it asks.
+// runAllQueries opens each kind of session that pgha uses and runs its queries.
 func (n *node) everythingAsked(ctx context.Context) error {
 	n.obs.drop()
 	o, err := n.Observe(ctx)
@@ -106,7 +107,7 @@ func (n *node) everythingAsked(ctx context.Context) error {
 	its.reserveSlot(ctx)
 	its.reserveSlot(ctx)
 	if done, err := n.SetSlots(ctx, slots(nil, "own")); err != nil || !slices.Equal(done.Dropped, []string{"own"}) {
-		return fmt.Errorf("the slot that a standby made: %+v, %w", done, err)
+		return fmt.Errorf("slot created by a standby: %+v, %w", done, err)
 	}
 	conn, err := n.connectSource(ctx, n.source())
 	if err != nil {
@@ -126,8 +127,8 @@ func (n *node) everythingAsked(ctx context.Context) error {
 	return c.failed()
 }
 
-// Some people remove the database that they have no use for. The agent lived in it.
-func TestTheMaintenanceDatabaseMayGo(t *testing.T) {
+// Some operators drop the postgres database, to which the agent is connected.
+func TestObserve_SurvivesDroppedMaintenanceDatabase(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE DATABASE app")
@@ -137,7 +138,7 @@ func TestTheMaintenanceDatabaseMayGo(t *testing.T) {
 	app := strings.Replace(a.dsn(), "dbname=postgres", "dbname=app", 1)
 	for _, q := range []string{"DROP DATABASE postgres WITH (FORCE)", "SELECT 1", "CREATE DATABASE another"} {
 		if _, err := pgtest.Query(t.Context(), app, q); err != nil {
-			t.Fatalf("%s: %v", q, err) // while the agent sits in template1 nobody can make a database
+			t.Fatalf("%s: %v", q, err) // CREATE DATABASE would fail if the agent stayed in template1
 		}
 		if _, err := a.Observe(t.Context()); err != nil {
 			t.Errorf("after %s: %v", q, err)

@@ -19,22 +19,23 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// defaultSettings stand first in postgresql.conf, so that the original file and the user's
+// defaultSettings returns pgha's defaults. They come first in postgresql.conf, so the original file and the user's
 // parameters override them.
 func defaultSettings(standby bool) map[string]string {
 	m := map[string]string{
-		// At PostgreSQL's own 5 s a promotion or a re-pointed standby can sleep through all of it.
+		// PostgreSQL's default of 5 s can delay a promotion or an upstream change by that long.
 		"wal_retrieve_retry_interval": "100ms",
-		// How old a standby's word may be on an idle primary. At 10 s a changed synchronous setting
-		// is not seen to be in force for that long.
+		// Limits the age of standby feedback on an idle primary. With the default of 10 s, confirming a change of
+		// synchronous standbys takes that long.
 		"wal_receiver_status_interval": "1s",
-		// One call instead of opening each file: most of the time of a restart after a crash.
+		// One syncfs replaces an fsync of every file, which otherwise dominates a restart after a crash.
 		"recovery_init_sync_method": "syncfs",
 	}
 	if standby {
-		// A receiver that waits for its disk hears nothing meanwhile, and would take the primary for dead at each commit. Who
-		// knows better ends it sooner: a voter that lost sight of the primary freezes, and whoever hears of another leader is
-		// pointed there. On a primary it would be the timeout of its subscriptions, which may be idle for longer.
+		// A WAL receiver reads no messages while it waits for its disk, so a shorter timeout would drop the connection
+		// on slow commits. Real failures are handled sooner: a voter that loses the primary freezes, and a standby that
+		// sees a new leader is repointed. The value is not set on a primary, where it would apply to subscriptions,
+		// which may be idle for longer.
 		m["wal_receiver_timeout"] = streamTimeout
 	}
 	return m
@@ -57,7 +58,7 @@ func lowerKeys(m map[string]string) map[string]string {
 	return out
 }
 
-// compose merges defaults, the user's parameters and what pgha decides.
+// compose merges the defaults, the user's parameters and the values that pgha enforces.
 func (w *configWriter) compose() error {
 	user := lowerKeys(w.spec.Parameters)
 	for name := range user {
@@ -76,13 +77,13 @@ func (w *configWriter) compose() error {
 	return w.recoverySettings()
 }
 
-// control puts in what primary and standbys must agree on: what the user gave, or else the default, and no less than this
-// data demands. It is asked again whenever a setting was taken out or exchanged.
+// applyShared sets the parameters that must agree between primary and standbys. Each is the user's value or the
+// default, but no lower than the data requires. It must be called again whenever a parameter is dropped or replaced.
 func (w *configWriter) control() error {
 	for _, c := range pgoptions.SharedSettings() {
 		v := c.Default
 		if given, ok := w.settings[c.Name]; ok {
-			v, _ = c.Value(given) // the agent's configuration has said what is wrong with it
+			v, _ = c.Value(given) // configuration validation has already reported any error
 		}
 		w.settings[c.Name] = v
 		if c.Argument {
@@ -92,7 +93,7 @@ func (w *configWriter) control() error {
 	return w.applyFloor()
 }
 
-// decided are the settings that the user cannot override.
+// applyEnforced sets the parameters that the user cannot override.
 func (w *configWriter) decided() {
 	opt := w.s.Options()
 	set := func(name, value string) { w.settings[name], w.cmdline[name] = value, value }
@@ -115,8 +116,8 @@ func (w *configWriter) decided() {
 	}
 }
 
-// applyFloor lifts settings on a standby to what the primary had when it wrote pg_control:
-// with less, replay refuses to go on (row C-191).
+// applyFloor raises a standby's parameters to the primary's values recorded in pg_control. With lower values, replay
+// cannot continue (row C-191).
 func (w *configWriter) applyFloor() error {
 	if !w.spec.Standby {
 		return nil
@@ -135,7 +136,8 @@ func (w *configWriter) applyFloor() error {
 	return nil
 }
 
-// Relaxed says that this standby was given a setting for its primary's sake, which needs less by now: written anew, the files have a restart pending.
+// Relaxed reports whether a parameter was raised to match the primary, and the primary has since lowered it. Rewriting
+// the configuration then leads to a pending restart.
 func (s *Server) Relaxed() bool {
 	s.mu.Lock()
 	lifted, given := s.lifted, s.cmdline
@@ -150,8 +152,8 @@ func (s *Server) Relaxed() bool {
 	})
 }
 
-// Outgrown names the settings of the running standby that are smaller than its log demands, for which PostgreSQL pauses the
-// replay; empty: none.
+// InsufficientSettings returns the parameters of the running standby that are lower than its WAL requires, or "".
+// PostgreSQL pauses replay in that case.
 func (s *Server) Outgrown(ctx context.Context) (string, error) {
 	c, err := s.Data.Control()
 	if err != nil {
@@ -178,15 +180,14 @@ func (s *Server) Outgrown(ctx context.Context) (string, error) {
 	return strings.Join(small, ", "), err
 }
 
-// recoverySettings are those of row H-091. A primary has only those that cannot change without a
-// restart, as the standby that it was had them: taking them away would leave a restart pending
-// after every promotion.
+// recoverySettings sets the parameters of row H-091. A primary keeps only those that require a restart, with the values
+// it had as a standby. Removing them would leave a restart pending after every promotion.
 func (w *configWriter) recoverySettings() error {
 	for _, name := range targets() {
 		w.settings[name] = ""
 	}
 	w.settings["recovery_target_timeline"] = "latest"
-	if w.major < 16 { // later versions have none; a file of that name, left by an older manager, would promote a standby
+	if w.major < 16 { // removed in 16; a trigger file left by a previous HA tool would promote the standby
 		w.settings["promote_trigger_file"] = ""
 	}
 	if !w.spec.Standby {
@@ -202,12 +203,12 @@ func (w *configWriter) recoverySettings() error {
 	}
 	w.settings["primary_conninfo"], w.settings["primary_slot_name"] = "", ""
 	if !w.spec.Unattended {
-		// A standby that lost a backend begins anew from its log. Only MendWAL, before a start of ours, makes sure that
-		// it finds all that it has acknowledged.
+		// After a backend crash, a standby redoes recovery from its WAL. Only RepairWAL, which runs before the agent
+		// starts the server, ensures that it finds all the WAL it has acknowledged.
 		w.settings["restart_after_crash"] = "off"
 	}
 	if w.restoreOff {
-		w.settings["restore_command"], w.settings["recovery_min_apply_delay"] = "", "0" // as the freeze left them
+		w.settings["restore_command"], w.settings["recovery_min_apply_delay"] = "", "0" // as set by the freeze
 	}
 	if w.spec.Frozen || w.spec.Upstream == nil {
 		return nil
@@ -222,8 +223,8 @@ func (w *configWriter) recoverySettings() error {
 	return nil
 }
 
-// restartSettings are those that a reload does not take over: the server binary lists them.
-// It is asked once in the life of the agent.
+// restartSettings returns the parameters that require a restart, as listed by the server binary. The result is cached
+// for the lifetime of the agent.
 func (s *Server) restartSettings() map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -239,22 +240,22 @@ func (s *Server) restartSettings() map[string]bool {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	note := func(line string) { // the output that run returns is the end of it
+	note := func(line string) { // Run returns only the tail of the output
 		if f := strings.Split(line, "\t"); len(f) > 2 && strings.EqualFold(f[1], "postmaster") {
 			out[strings.ToLower(f[0])] = true
 		}
 	}
 	_, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: note})
 	if err != nil {
-		s.log.Warn("the server does not list its settings; some that need a restart may go unseen", zap.Error(err))
+		s.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected", zap.Error(err))
 		return out
 	}
 	s.needRestart = out
 	return out
 }
 
-// dropRefused has the server itself read the new file, and takes the user's settings out that
-// it would refuse to start with (rows C-188, C-189).
+// dropRefused validates the new file with the server binary, and drops the user's parameters that would prevent startup
+// (rows C-188, C-189).
 func (s *Server) dropRefused(w *configWriter) error {
 	path := w.mainFile() + ".check"
 	defer func() { _ = os.Remove(path) }()
@@ -279,25 +280,27 @@ func (s *Server) dropRefused(w *configWriter) error {
 			}
 			found = true
 			_, said, _ := strings.Cut(line, "LOG:  ")
-			said, _, _ = strings.Cut(said, ` in file "`) // which is there for the question only
+			said, _, _ = strings.Cut(said, ` in file "`) // omit the name of the temporary file
 			w.drop(strings.ToLower(m[1]), cmp.Or(said, line))
 		}
 		if !found {
 			w.changed.Refused = err.Error()
-			s.log.Warn("the server refuses its configuration", zap.Error(err))
+			s.log.Warn("PostgreSQL rejects its configuration files and will not start until they are fixed", zap.Error(err))
 			return nil
 		}
 	}
 	return nil
 }
 
-// refusal is a value that the server refused, and what it said. Held: it refused to start, and has another value instead.
+// refusal records a value that the server rejected, the error, and the value used instead. held is true if it was
+// rejected by a failed start.
 type refusal struct {
 	value, why, instead string
 	held                bool
 }
 
-// drop takes a setting out and remembers it, so that the server is not asked again each time. A number out of range is cut to the limit (row C-188).
+// drop removes a parameter and caches the refusal, so that it is not validated again. An out-of-range number is clamped
+// to the limit (row C-188).
 func (w *configWriter) drop(name, why string) {
 	r := refusal{value: w.settings[name], why: why, instead: nearestLimit(why)}
 	w.s.mu.Lock()
@@ -309,10 +312,10 @@ func (w *configWriter) drop(name, why string) {
 	}
 }
 
-// outsideRange is what the server says of a number. All of them are in the setting's own unit.
+// outsideRange matches PostgreSQL's range error. All three numbers are in the parameter's base unit.
 var outsideRange = regexp.MustCompile(`^([-+.0-9e]+).* is outside the valid range for parameter "[^"]+" \(([-+.0-9e]+).* \.\. ([-+.0-9e]+)`)
 
-// nearestLimit is the limit that a number is beyond; empty: the server refuses it for another reason.
+// nearestLimit returns the limit that a number exceeds, or "" if the error is not a range error.
 func nearestLimit(said string) string {
 	m := outsideRange.FindStringSubmatch(said)
 	if m == nil {
@@ -335,7 +338,7 @@ func (w *configWriter) forget(name, why string) {
 	delete(w.cmdline, name)
 }
 
-// forgetRefused takes out what the server refused before, or puts in what it started with.
+// forgetRefused drops the values that were rejected earlier, or replaces them with their fallbacks.
 func (w *configWriter) forgetRefused() {
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
@@ -354,7 +357,7 @@ func (w *configWriter) forgetRefused() {
 	}
 }
 
-// noteGiven keeps what the user's settings have come to, for the next start.
+// recordGiven saves the applied values of the user's parameters for the next start.
 func (w *configWriter) noteGiven() {
 	given := map[string]string{}
 	for name, v := range w.settings {
@@ -365,8 +368,8 @@ func (w *configWriter) noteGiven() {
 	w.s.given, w.s.wanted = given, lowerKeys(w.spec.Parameters)
 }
 
-// checkConfig has the server's own parser read a configuration file. Once it has read lc_messages it complains in that language, so
-// it is asked again in English, in which it does not look at lc_messages.
+// checkConfig parses a configuration file with the server binary. Errors after lc_messages are localized, so a failed
+// check is repeated in English. The first run is still needed to validate lc_messages itself.
 func (s *Server) checkConfig(path string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -381,7 +384,7 @@ func (s *Server) checkConfig(path string) (output string, err error) {
 	return output, err
 }
 
-// userSetting says whether a setting in the file is one that the user gave.
+// userSetting reports whether a parameter in the file comes from the user.
 func (w *configWriter) userSetting(name string) bool {
 	_, in := w.settings[name]
 	_, given := lowerKeys(w.spec.Parameters)[name]

@@ -15,23 +15,23 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// SlotChanges says what SetSlots did, by slot name.
+// SlotChanges lists the slots that SetSlots created and dropped.
 type SlotChanges struct{ Created, Dropped []string }
 
-// Any says whether something changed that people may want to know.
+// Any reports whether a slot was created or dropped.
 func (c SlotChanges) Any() bool { return len(c.Created)+len(c.Dropped) > 0 }
 
-// SetSlots changes the slots. One that somebody has begun to use is not dropped.
+// SetSlots creates, advances and drops replication slots. A slot that has become active is not dropped.
 func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done SlotChanges, err error) {
 	conn, err := s.adminConnect(ctx, s.opt.Database)
 	if err != nil {
-		return done, fmt.Errorf("slots: %w", err)
+		return done, fmt.Errorf("could not update replication slots: %w", err)
 	}
 	defer closeConn(conn)
 	var errs []error
 	failed := func(name, what string, err error) bool {
 		if err != nil {
-			errs = append(errs, fmt.Errorf("slot %s: %s: %w", name, what, err))
+			errs = append(errs, fmt.Errorf("replication slot %s: could not %s it: %w", name, what, err))
 		}
 		return err != nil
 	}
@@ -53,7 +53,7 @@ func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done Slo
 	return done, errors.Join(errs...)
 }
 
-// inDatabase runs fn on a connection to a database, as whatever reads a logical slot must; empty: conn will do.
+// inDatabase runs fn on a connection to the given database, as logical slots require. For an empty name it uses conn.
 func (s *Server) inDatabase(ctx context.Context, conn *pgx.Conn, database string, fn func(*pgx.Conn) error) error {
 	if database == "" || database == s.opt.Database {
 		return fn(conn)
@@ -66,7 +66,7 @@ func (s *Server) inDatabase(ctx context.Context, conn *pgx.Conn, database string
 	return fn(other)
 }
 
-// makeSlot makes a slot. A logical one waits until all transactions have ended that run now.
+// createSlot creates a slot. Creating a logical slot waits for all running transactions.
 func (s *Server) makeSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
 	err = s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		if w.Logical() {
@@ -82,7 +82,7 @@ func (s *Server) makeSlot(ctx context.Context, conn *pgx.Conn, w election.Wanted
 	return err == nil, err
 }
 
-// advanceSlot frees the log that the user of a slot has read elsewhere.
+// advanceSlot releases the WAL that the slot's consumer has already read from another member.
 func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) error {
 	return s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::text::pg_lsn)", w.Name, w.Reached.String())
@@ -90,8 +90,9 @@ func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Wan
 	})
 }
 
-// CopySlots copies logical slots of the primary into the data of a server that is down: PostgreSQL reads them at its start only. Those that are
-// there stay. note is told of the others before one is written.
+// CopySlots copies logical slots from the primary into the data directory of a stopped server, since PostgreSQL reads
+// slots only at startup. Existing slots are left unchanged. record is called with the names of the missing slots before
+// any is written.
 func (s *Server) CopySlots(ctx context.Context, src Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error) {
 	dir := s.Data.Path("pg_replslot")
 	var names []string
@@ -113,15 +114,15 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 	if err := note(names); err != nil {
 		return nil, err
 	}
-	var failed []error // one slot that cannot be had keeps no other away
+	var failed []error // one failing slot does not block the rest
 	for _, w := range want {
 		name := w.Name
 		state, err := s.copySnapshot(ctx, conn, func() ([]byte, error) { return slotState(ctx, conn, w) })
 		if err != nil {
-			failed = append(failed, fmt.Errorf("slot %s: %w", name, err))
+			failed = append(failed, fmt.Errorf("could not copy logical slot %s: %w", name, err))
 			continue
 		}
-		// PostgreSQL does not start with half a slot, and removes what is called .tmp.
+		// PostgreSQL does not start with an incomplete slot, but removes directories ending in .tmp.
 		half := filepath.Join(dir, name+".tmp")
 		err = fsutil.Sequence(
 			func() error { return os.RemoveAll(half) },
@@ -131,37 +132,39 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 			func() error { return fsutil.Sync(dir) },
 		)
 		if err != nil {
-			return copied, fmt.Errorf("slot %s: %w", name, err)
+			return copied, fmt.Errorf("could not copy logical slot %s: %w", name, err)
 		}
 		copied = append(copied, name)
 	}
 	return copied, errors.Join(failed...)
 }
 
-// slotState reads the file in which a server keeps a logical slot.
+// slotState reads the state file of a logical slot from a server.
 func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (state []byte, err error) {
 	err = conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
 		WHERE s.slot_type = 'logical' AND NOT s.temporary AND s.wal_status <> 'lost' AND s.slot_name::text = $1
 		AND s.database::text = $2 AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).Scan(&state)
 	if errors.Is(err, pgx.ErrNoRows) {
-		err = errors.New("the leader has no such slot, or has lost its WAL")
+		err = errors.New("the slot does not exist on the leader or has lost its WAL")
 	}
 	return state, err
 }
 
-// copySnapshot copies the snapshot from which decoding by a slot begins, and returns the state of the slot that goes with it. Without the snapshot
-// PostgreSQL builds a new one where transactions ran at that point, and leaves out those that commit meanwhile, without an error.
+// copySnapshot copies the snapshot from which a slot starts decoding, and returns the matching slot state. Without the
+// snapshot, PostgreSQL builds a new one if transactions were running at that point, and silently omits those that
+// commit in the meantime.
 //
-// A slot that has never moved has none, and needs none. But a checkpoint removes that of a slot which has just moved on: so the state is read again.
+// A slot that has never advanced has no snapshot and needs none. A checkpoint can also remove the snapshot of a slot
+// that has just advanced, so the state is read again to distinguish the two cases.
 func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
-	const restartAt = 96 // restart_lsn in ReplicationSlotOnDisk, of PostgreSQL 14 to 18
+	const restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 18
 	for missing := ""; ; {
 		state, err := readState()
 		if err != nil {
 			return nil, err
 		}
 		if len(state) < restartAt+8 {
-			return nil, errors.New("its state file is too short")
+			return nil, errors.New("the slot's state file is too short")
 		}
 		at := binary.NativeEndian.Uint64(state[restartAt:])
 		path := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", at>>32, uint32(at))
@@ -180,7 +183,7 @@ func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState fun
 	}
 }
 
-// readSlots reads the slots of any server.
+// readSlots returns the replication slots of any server.
 func readSlots(ctx context.Context, conn *pgx.Conn) ([]Slot, error) {
 	rows, err := conn.Query(ctx, `SELECT s.slot_name::text, s.slot_type = 'physical', s.temporary, s.active, COALESCE(s.active_pid, 0),
 		COALESCE((s.restart_lsn - '0/0')::bigint, 0), COALESCE(s.wal_status, ''),

@@ -13,9 +13,9 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// On a server that is never idle a slot begins where transactions run. Decoding from there needs the snapshot that the primary has kept:
-// without it PostgreSQL builds one first, and silently leaves out what commits meanwhile.
-func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
+// On a busy server, a slot's restart point has running transactions. Decoding from there needs the primary's saved
+// snapshot. Without it, PostgreSQL builds a new one and silently omits the commits in between.
+func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	t.Parallel()
 	logical := func(n *node) map[string]string {
 		parameters := n.parameters()
@@ -32,7 +32,7 @@ func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
 	const read = "SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('feed', NULL, NULL)"
 	var open *pgx.Conn
 	work := func() {
-		for range 5 { // one transaction begins before the other ends
+		for range 5 { // keep the transactions overlapping
 			next, err := pgx.Connect(t.Context(), a.dsn())
 			a.must(err)
 			t.Cleanup(func() { closeConn(next) })
@@ -50,7 +50,7 @@ func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
 	work()
 	feed := election.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
 
-	// The slot moves on between the two files, and the snapshot of the state that was read is gone.
+	// The slot advances between reading its state and its snapshot, which removes that snapshot.
 	conn, err := b.connectSource(t.Context(), src)
 	b.must(err)
 	defer closeConn(conn)
@@ -68,7 +68,7 @@ func TestACopiedSlotMissesNothingOfABusyPrimary(t *testing.T) {
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()
 	end := a.sql("SELECT pg_logical_emit_message(true, 'x', 'the news')")
-	pgtest.Wait(t, "b has the news", func() (bool, string) {
+	pgtest.Wait(t, "b has replayed the message", func() (bool, string) {
 		got, err := pgtest.Query(t.Context(), b.dsn(), "SELECT pg_last_wal_replay_lsn() > '"+end+"'")
 		return got == "t", fmt.Sprint(got, err)
 	})

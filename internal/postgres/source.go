@@ -23,33 +23,33 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// Source is another server to copy from, to compare with or to follow. The credentials are
-// those of Options (replication, rewind).
+// Source is another server to clone, compare with or follow. Connections use the replication and rewind roles in
+// Options.
 type Source struct {
 	Name string // member name, for messages only
 	Host string
 	Port string
-	// Database of SQL connections; default Options.Database.
+	// Database is used for SQL connections. The default is Options.Database.
 	Database string
-	// Slot is the name of the physical slot to use there, or empty.
+	// Slot is the physical replication slot to use on the source, if any.
 	Slot string
-	// CallMe is the name to stream under, where it is not the member's own.
+	// StreamName is the application_name to stream with. The default is the member name.
 	CallMe string
 }
 
-// ParseSource reads the conn_url that a member publishes (row D-26).
+// ParseSource parses the conn_url that a member publishes (row D-26).
 func ParseSource(name, connURL string) (Source, error) {
 	u, err := url.Parse(connURL)
 	if err != nil {
-		// The parser's own message would repeat the URL, and with it what may be a password.
-		return Source{}, fmt.Errorf("conn_url of %s: not a URL", name)
+		// The parser's error would include the URL, which may contain a password.
+		return Source{}, fmt.Errorf("conn_url of %s is not a valid URL", name)
 	}
 	if u.Scheme != "postgres" && u.Scheme != "postgresql" {
-		return Source{}, fmt.Errorf("conn_url of %s: scheme %q: want postgres", name, u.Scheme)
+		return Source{}, fmt.Errorf("conn_url of %s has scheme %q, expected postgres", name, u.Scheme)
 	}
 	src := Source{Name: name, Host: u.Hostname(), Port: u.Port()}
 	if src.Host == "" {
-		return Source{}, fmt.Errorf("conn_url of %s: no host in it", name)
+		return Source{}, fmt.Errorf("conn_url of %s has no host", name)
 	}
 	if src.Port == "" {
 		src.Port = "5432"
@@ -60,7 +60,7 @@ func ParseSource(name, connURL string) (Source, error) {
 	return src, nil
 }
 
-// String is the address for messages, with the name where there is one.
+// String returns the address, preceded by the member name if there is one.
 func (s Source) String() string {
 	addr := net.JoinHostPort(s.Host, s.Port)
 	if s.Name == "" {
@@ -69,18 +69,18 @@ func (s Source) String() string {
 	return s.Name + " (" + addr + ")"
 }
 
-// SourceInfo is what a source says about itself over a replication connection.
+// SourceInfo is the state that a source reports over a replication connection.
 type SourceInfo struct {
 	SystemID uint64
 	Timeline election.Timeline
-	// LSN is the end of flushed WAL on a primary, of what it replayed or received on a standby.
+	// LSN is the flushed position of a primary, or the replayed or received position of a standby.
 	LSN        election.LSN
 	History    election.History
 	InRecovery election.Tristate
 }
 
-// IdentifySource asks a source for its system identifier, timeline, position and history, with
-// the replication role. It needs no SQL rights there.
+// IdentifySource returns the system identifier, timeline, position and history of a source. It uses the replication
+// role and needs no SQL privileges.
 func (s *Server) IdentifySource(ctx context.Context, src Source) (SourceInfo, error) {
 	its := &sourceLog{s: s, src: src}
 	defer its.close(ctx)
@@ -96,7 +96,7 @@ func identify(ctx context.Context, conn *pgconn.PgConn) (info SourceInfo, err er
 	tl, err2 := strconv.ParseUint(row[1], 10, 32)
 	lsn, err3 := election.ParseLSN(row[2])
 	if err := errors.Join(err1, err2, err3); err != nil {
-		return info, fmt.Errorf("IDENTIFY_SYSTEM: %w", err)
+		return info, fmt.Errorf("invalid IDENTIFY_SYSTEM response: %w", err)
 	}
 	info = SourceInfo{SystemID: system, Timeline: election.Timeline(tl), LSN: lsn}
 	if role := conn.ParameterStatus("in_hot_standby"); role != "" {
@@ -110,14 +110,14 @@ func identify(ctx context.Context, conn *pgconn.PgConn) (info SourceInfo, err er
 	return info, err
 }
 
-// replicationRow runs a replication command and gives the one row of its answer.
+// replicationRow runs a replication command and returns its single result row.
 func replicationRow(ctx context.Context, conn *pgconn.PgConn, command string, columns int) ([]string, error) {
 	results, err := conn.Exec(ctx, command).ReadAll()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", command, err)
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 || len(results[0].Rows[0]) < columns {
-		return nil, fmt.Errorf("%s: want one row of %d columns", command, columns)
+		return nil, fmt.Errorf("%s: expected one row with %d columns", command, columns)
 	}
 	out := make([]string, len(results[0].Rows[0]))
 	for i, v := range results[0].Rows[0] {
@@ -126,15 +126,15 @@ func replicationRow(ctx context.Context, conn *pgconn.PgConn, command string, co
 	return out, nil
 }
 
-// sourceLog asks a source for its history and its log over one replication connection: commits may be waiting for the
-// answers, and a server that has just been promoted takes long to open each.
+// sourceConn reads a source's history and WAL over a single replication connection. Commits may be waiting for the
+// result, and a newly promoted server is slow to accept connections.
 type sourceLog struct {
 	s    *Server
 	src  Source
 	conn *pgconn.PgConn
 }
 
-// with runs fn over the connection, which is given up after an error.
+// with runs fn on the connection, and closes it after an error.
 func (l *sourceLog) with(ctx context.Context, fn func(*pgconn.PgConn) error) error {
 	if l.conn == nil {
 		conn, err := l.s.connectReplication(ctx, l.src)
@@ -157,11 +157,11 @@ func (l *sourceLog) close(ctx context.Context) {
 	l.conn = nil
 }
 
-// identify is IdentifySource.
+// identify implements IdentifySource.
 func (l *sourceLog) identify(ctx context.Context) (info SourceInfo, err error) {
 	err = l.with(ctx, func(conn *pgconn.PgConn) error {
 		if info, err = identify(ctx, conn); err != nil {
-			return fmt.Errorf("source %s: %w", l.src, err)
+			return fmt.Errorf("could not query source %s: %w", l.src, err)
 		}
 		return nil
 	})
@@ -181,10 +181,10 @@ func (l *sourceLog) fetch(ctx context.Context, w walWindow) (out []byte, err err
 	return out, err
 }
 
-// endPatience bounds how long what a source has sent beyond a window is read: over a slow link a new connection is sooner there.
+// endStreamTimeout limits how long WAL sent beyond a window is drained. On a slow link, reconnecting is faster.
 const endPatience = 50 * time.Millisecond
 
-// endStream has the source stop streaming, and reads on until it takes the next command.
+// endStream stops streaming and drains the connection until it is ready for the next command.
 func endStream(ctx context.Context, conn *pgconn.PgConn) error {
 	ctx, cancel := context.WithTimeout(ctx, endPatience)
 	defer cancel()
@@ -232,21 +232,21 @@ func streamWAL(ctx context.Context, conn *pgconn.PgConn, w walWindow) ([]byte, e
 	return out, nil
 }
 
-// appendWAL takes one message of the stream: 'w', where it starts, two more numbers, the bytes.
+// appendWAL appends the payload of an XLogData message: 'w', the start LSN, two more 64-bit fields, then the data.
 func appendWAL(out, msg []byte, w walWindow) ([]byte, error) {
 	const header = 1 + 3*8
 	if len(msg) == 0 || msg[0] != 'w' {
 		return out, nil // a keepalive
 	}
 	if len(msg) < header || binary.BigEndian.Uint64(msg[1:]) != uint64(w.Start)+uint64(len(out)) {
-		return nil, errors.New("wal stream: not what was asked for")
+		return nil, errors.New("the source sent WAL from an unexpected position")
 	}
 	data := msg[header:]
 	return append(out, data[:min(len(data), int(w.End-w.Start)-len(out))]...), nil
 }
 
-// patience is how long the server of another member may take to let us in. Each time that it was too slow doubles it, up to
-// eight times: on machines under heavy load a member that always gave up after the same time would never come back.
+// adaptiveTimeout is the login timeout for other members' servers. Each timeout doubles it, up to a factor of eight.
+// With a fixed timeout, a member might never rejoin while the hosts are under heavy load.
 type patience struct{ late atomic.Int32 }
 
 func (p *patience) now() time.Duration { return remoteConnectTimeout << min(p.late.Load(), 3) }
@@ -260,8 +260,8 @@ func (p *patience) note(err error) {
 	}
 }
 
-// remoteConfig is driverConfig for another member's server. The network has no more time than before: a machine that does not
-// answer at all is asked again soon.
+// remoteConfig is driverConfig for another member's server. The TCP connect timeout does not grow, so an unreachable
+// host is retried soon.
 func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
 	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.now())
 	if err != nil {
@@ -285,12 +285,13 @@ func (s *Server) connectReplication(ctx context.Context, src Source) (*pgconn.Pg
 		conn, err = pgconn.ConnectConfig(ctx, &cfg.Config)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("source %s: %w", src, lastTryError{err})
+		return nil, fmt.Errorf("could not query source %s: %w", src, lastTryError{err})
 	}
 	return conn, nil
 }
 
-// lastTryError is what the last attempt to connect met. The driver names each, with TLS and without, in a line of its own.
+// lastTryError shows only the last connection attempt. The driver reports each attempt, with and without TLS, on a
+// separate line.
 type lastTryError struct{ error }
 
 func (e lastTryError) Unwrap() error { return e.error }
@@ -310,16 +311,16 @@ func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, erro
 	conn, err := openSession(ctx, cfg)
 	s.remote.note(err)
 	if err != nil {
-		return nil, fmt.Errorf("source %s: %w", src, lastTryError{err})
+		return nil, fmt.Errorf("could not query source %s: %w", src, lastTryError{err})
 	}
 	return conn, nil
 }
 
-// reserveSlot makes the slot by which this member is to stream from a source, if there is none, with no more than the replication
-// role may. Failing is no reason not to follow: the source's agent may make it yet.
+// reserveSlot creates this member's replication slot on the source if it is missing, using only the replication role. A
+// failure does not prevent following the source, because its agent may still create the slot.
 func (l *sourceLog) reserveSlot(ctx context.Context) {
 	err := l.with(ctx, func(conn *pgconn.PgConn) error {
-		if l.s.major() >= 15 { // before, only the attempt tells, and the source logs it
+		if l.s.major() >= 15 { // older versions lack this command, so the attempt fails there and the source logs an error
 			row, err := replicationRow(ctx, conn, `READ_REPLICATION_SLOT "`+l.src.Slot+`"`, 1)
 			if err != nil || row[0] != "" {
 				return err
@@ -329,6 +330,6 @@ func (l *sourceLog) reserveSlot(ctx context.Context) {
 		return err
 	})
 	if err != nil && sqlState(err) != codeDuplicateObject {
-		l.s.log.Warn("own slot at the source", zap.String("source", l.src.String()), zap.Error(err))
+		l.s.log.Warn("could not create this member's replication slot on the source; the source's agent will create it", zap.String("source", l.src.String()), zap.Error(err))
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// TestASlowSourceIsGivenMoreTime: under heavy load a server may need longer to let anybody in than the first attempt waits.
-func TestASlowSourceIsGivenMoreTime(t *testing.T) {
+// Under heavy load, a login can take longer than the timeout of the first attempt.
+func TestConnectReplication_ExtendsTimeoutForSlowSource(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -33,7 +33,7 @@ func TestASlowSourceIsGivenMoreTime(t *testing.T) {
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	src := Source{Name: "b", Host: "127.0.0.1", Port: port}
 	if _, err := s.connectReplication(t.Context(), src); err == nil {
-		t.Fatal("the source was too slow, and let us in")
+		t.Fatal("the first attempt succeeded, want a timeout")
 	}
 	conn, err := s.connectReplication(t.Context(), src)
 	if err != nil {
@@ -41,11 +41,11 @@ func TestASlowSourceIsGivenMoreTime(t *testing.T) {
 	}
 	defer conn.Close(t.Context())
 	if now := s.remote.now(); now != remoteConnectTimeout {
-		t.Errorf("%v for the next one: want the usual time again", now)
+		t.Errorf("timeout is %v after a success, want the default", now)
 	}
 }
 
-// letInAfter answers like a server without TLS that needs so long for a login.
+// acceptAfter acts as a server without TLS whose login takes d.
 func letInAfter(conn net.Conn, d time.Duration) {
 	defer conn.Close()
 	b := pgproto3.NewBackend(conn, conn)
@@ -61,7 +61,7 @@ func letInAfter(conn net.Conn, d time.Duration) {
 			return
 		}
 	}
-	time.Sleep(d) // this is the fault
+	time.Sleep(d) // the injected fault
 	b.Send(&pgproto3.AuthenticationOk{})
 	b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 	if err := b.Flush(); err != nil {

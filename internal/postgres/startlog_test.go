@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// With logging_collector on, the standard error says only where the reason is.
-func TestStartFailureIsFoundWhereTheServerLogs(t *testing.T) {
+// With logging_collector on, stderr only points to the log file that has the cause.
+func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 	t.Parallel()
 	for _, collector := range []string{"off", "on"} {
 		t.Run("logging_collector "+collector, func(t *testing.T) {
@@ -38,21 +38,21 @@ func TestStartFailureIsFoundWhereTheServerLogs(t *testing.T) {
 				t.Fatal(err)
 			}
 			var failed *StartError
-			pgtest.Wait(t, "a fault of the data", func() (bool, string) { // the collector outlives the postmaster by a moment
+			pgtest.Wait(t, "the failure is classified as ClassData", func() (bool, string) { // the collector briefly outlives the postmaster
 				err := logs.Failure()
 				return errors.As(err, &failed) && failed.Problem == ProblemData, fmt.Sprint(err)
 			})
-			// Told once, it is old news at the next start.
+			// The error must not be attributed to the next start.
 			err := n.MarkLogs(stderr).Failure()
 			if !errors.As(err, &failed) || failed.Problem != ProblemOther || strings.Contains(err.Error(), "checkpoint") {
-				t.Errorf("an older start's words count: %v", err)
+				t.Errorf("output of an earlier start was used: %v", err)
 			}
 		})
 	}
 }
 
-// What sessions were told meanwhile is not why a server ended.
-func TestAStartFailureNamesItsCause(t *testing.T) {
+// Rejected client connections are not the cause of an exit.
+func TestStartFailure_NamesCause(t *testing.T) {
 	t.Parallel()
 	err := startFailure(`LOG:  entering standby mode
 FATAL:  the database system is starting up
@@ -73,8 +73,8 @@ FATAL:  configuration file "/data/postgresql.conf" contains errors
 	}
 }
 
-// Whether data is beyond use is read from the server's words, which may be in any language.
-func TestAServerSaysInEnglishWhyItDoesNotStart(t *testing.T) {
+// Detecting unusable data depends on the server's messages, which may be localized.
+func TestForceEnglish_OnlyForLocalizedOutput(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "a")
 	set := n.parameters()
@@ -89,17 +89,17 @@ func TestAServerSaysInEnglishWhyItDoesNotStart(t *testing.T) {
 	}
 	language("C.UTF-8")
 	if n.InEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) || n.InEnglish(nil) {
-		t.Error("it spoke English")
+		t.Error("ForceEnglish returned true for English output")
 	}
 	if !n.InEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG:  Datenbanksystem ist heruntergefahren", "")) {
-		t.Error("it spoke German")
+		t.Error("ForceEnglish returned false for German output")
 	}
 	language("C")
 	n.AsBefore()
 	language("C.UTF-8")
 }
 
-func TestTheLogSaysWhyAServerEnded(t *testing.T) {
+func TestLastCrash_FindsCauseInLog(t *testing.T) {
 	t.Parallel()
 	const (
 		begin   = "2026-12-22 10:00:00 UTC [7] LOG:  starting PostgreSQL 15.18 on x86_64\n"
@@ -118,13 +118,13 @@ func TestTheLogSaysWhyAServerEnded(t *testing.T) {
 		want      string
 	}{
 		{name: "damage", log: begin + ready + login + page + startup + others, want: "FATAL:  invalid page in block 3 of relation base/5/16384; startup process exited with exit code 1"},
-		{name: "killed, by 18", log: begin + ready + strings.Replace(killed, "server process", "client backend", 1), want: "client backend was terminated by signal 9: Killed"},
+		{name: "killed, PostgreSQL 18", log: begin + ready + strings.Replace(killed, "server process", "client backend", 1), want: "client backend was terminated by signal 9: Killed"},
 		{name: "killed", log: begin + ready + login + killed + others, want: "server process was terminated by signal 9: Killed"},
-		{name: "it did not start", log: begin + page + startup},
-		{name: "asked for", log: begin + ready + login + asked},
-		{name: "of a life before", log: begin + ready + killed + begin + ready + asked},
-		{name: "it went on, and was stopped", log: begin + ready + killed + ready + asked},
-		{name: "it went on", log: begin + ready + killed + ready, runs: true, want: "server process was terminated by signal 9: Killed"},
+		{name: "failed start", log: begin + page + startup},
+		{name: "requested shutdown", log: begin + ready + login + asked},
+		{name: "crash before the last start", log: begin + ready + killed + begin + ready + asked},
+		{name: "recovered, then stopped", log: begin + ready + killed + ready + asked},
+		{name: "recovered", log: begin + ready + killed + ready, runs: true, want: "server process was terminated by signal 9: Killed"},
 		{
 			name: "csv", log: `10:00,,,9,,a.1,2,,10:00,1/0,0,FATAL,XX001,"invalid page",,` + "\n" + `10:00,,,7,,a.2,3,,10:00,,0,LOG,00000,"startup process (PID 9) exited with exit code 1",,` + "\n",
 			want: `FATAL,XX001,"invalid page",,; startup process exited with exit code 1",,`,
@@ -136,8 +136,8 @@ func TestTheLogSaysWhyAServerEnded(t *testing.T) {
 	}
 }
 
-// A tablespace is made on the primary, in a directory that nobody has made on the standbys.
-func TestADirectoryOfANewTablespaceIsMade(t *testing.T) {
+// A tablespace is created on the primary in a directory that does not exist on the standby.
+func TestCreateTablespaceDir_LetsStandbyStart(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -146,18 +146,18 @@ func TestADirectoryOfANewTablespaceIsMade(t *testing.T) {
 	space := filepath.Join(pgtest.Dir(t), "fast", "ssd")
 	pgtest.Run(t, "mkdir", "-p", space)
 	a.sql("CREATE TABLESPACE fast LOCATION '" + space + "'")
-	pgtest.Run(t, "mv", filepath.Dir(space), filepath.Dir(space)+".of-a") // both servers have one file system here
+	pgtest.Run(t, "mv", filepath.Dir(space), filepath.Dir(space)+".of-a") // both servers share one file system in this test
 	bin, args, env := b.StartArgs()
 	failed := pgtest.Launch(t, bin, args, env)
 	<-failed.Done()
 	err := startFailure(failed.Log(), "")
-	if Classify(err) != ProblemEnvironment || !strings.Contains(err.Error(), "make the directory") {
-		t.Errorf("it says %v", err)
+	if Classify(err) != ProblemEnvironment || !strings.Contains(err.Error(), "create the directory") {
+		t.Errorf("got %v", err)
 	}
 	if !b.MakeTablespace(err.Error()) {
-		t.Fatalf("no directory made for: %v", err)
+		t.Fatalf("no directory was created for: %v", err)
 	}
-	if cred := pgtest.Credential(t); cred != nil { // the agent is that user
+	if cred := pgtest.Credential(t); cred != nil { // in production the agent runs as that user
 		n := func(path string) { b.must(os.Chown(path, int(cred.Uid), int(cred.Gid))) }
 		n(filepath.Dir(space))
 		n(space)

@@ -13,25 +13,25 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
-// PostgreSQL counts what a standby says it has flushed, and does not ask of which history. A standby that had received
-// more than the new primary, and connects to it, names its own end at once: from then on commits up to that position
-// return although no other server has them (docs/safety.md, hole 21). So where a standby may be ahead, the setting
-// names it in a way that no standby's name matches, until it was seen to follow the primary's own timeline.
+// PostgreSQL trusts the flush position that a standby reports, without checking its history. A standby that had
+// received more WAL than the new primary reports its higher position as soon as it connects. Commits up to that
+// position then return although no other server has them (docs/safety.md, hazard 21). A standby that may be ahead is
+// therefore listed under a name that matches no standby, until it is seen to follow the primary's timeline.
 
-// doubt ends the name of such a standby.
+// unprovenSuffix is appended to the name of such a standby.
 const doubt = " (history not proven)"
 
-// followsHere says whether a standby of this primary, whose timeline began at a position, has log of that timeline.
-// One that left an older timeline beyond the fork is never sent anything later than that, and says that it has more.
+// followsTimeline reports whether a standby has WAL of the primary's timeline, which starts at begin. A standby that is
+// past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent.
 func (w WalSender) followsHere(begin election.LSN) bool {
 	return w.State == "streaming" && begin < w.FlushLSN && w.FlushLSN <= w.SentLSN
 }
 
-// UnprovenStandby is the state of a standby that PostgreSQL says is streaming, and that has no log of the primary's own
-// timeline: not yet, or because it went its own way.
+// UnprovenStandby is the state of a standby that PostgreSQL reports as streaming but that has no WAL of the primary's
+// timeline, either not yet or because it has diverged.
 const UnprovenStandby = "unproven"
 
-// markUnproven has no standby count as streaming that does not follow the primary's own timeline (yet).
+// markUnproven sets UnprovenStandby on streaming standbys that do not follow the primary's timeline.
 func (s *Server) markUnproven(o *Observation) {
 	if o.Role != election.RolePrimary {
 		return
@@ -50,14 +50,15 @@ func (s *Server) markUnproven(o *Observation) {
 	}
 }
 
-// DoubtHistories says which standbys may be ahead of this one, which is about to be promoted.
+// MarkUnprovenStandbys records which standbys may be ahead of this one, which is about to be promoted.
 func (s *Server) DoubtHistories(names []string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	s.sync.unproven = append([]string{}, names...)
 }
 
-// inDoubt are the names that do not count yet; after a restart of the agent, those that a text says are. Callers hold s.sync.mu.
+// unprovenNames returns the standbys that do not count yet. After an agent restart, they are recovered from the text of
+// the setting. The caller must hold s.sync.mu.
 func (k *syncKnown) inDoubt(text string) []string {
 	if k.unproven != nil {
 		return k.unproven
@@ -73,41 +74,41 @@ func (k *syncKnown) inDoubt(text string) []string {
 	return out
 }
 
-// HasProven says whether there is somebody for AdmitProven.
+// HasProven reports whether AdmitProven has a standby to admit.
 func (s *Server) HasProven(o Observation) bool {
 	if o.Role != election.RolePrimary || !strings.Contains(o.SyncNames, doubt) || !s.sync.mu.TryLock() {
-		return false // a change of the setting holds the lock, whose disk may hang
+		return false // do not wait for a change of the setting, which may be stalled on disk I/O
 	}
 	defer s.sync.mu.Unlock()
 	return slices.ContainsFunc(s.sync.inDoubt(o.SyncNames), func(n string) bool { return o.follows(n) })
 }
 
-// believe takes those out of doubt that are not in the setting, and follow. Callers hold the lock.
+// clearProven forgets the unproven standbys that follow the primary's timeline and are not marked in the setting. The
+// caller must hold s.sync.mu.
 func (k *syncKnown) believe(o Observation, text string) {
 	if o.Role == election.RolePrimary {
 		k.unproven = slices.DeleteFunc(k.unproven, func(n string) bool { return !strings.Contains(text, n+doubt) && o.follows(n) })
 	}
 }
 
-// follows says that a standby of this name streams, which markUnproven has looked into.
+// follows reports whether a standby of this name is streaming, as verified by markUnproven.
 func (o Observation) follows(name string) bool {
 	return slices.ContainsFunc(o.Replication, func(w WalSender) bool { return w.State == "streaming" && strings.EqualFold(w.Member(), name) })
 }
 
-// AdmitProven has the standbys count that were in doubt and follow the primary's timeline by now.
+// AdmitProven restores the real names of unproven standbys that now follow the primary's timeline.
 func (s *Server) AdmitProven(ctx context.Context, o Observation, reload Reload) (admitted []string, err error) {
 	text, admitted, err := s.admit(o)
 	if err != nil || len(admitted) == 0 {
 		return nil, err
 	}
 	if err := reload(ctx); err != nil {
-		return admitted, fmt.Errorf("admit standbys: %w", err)
+		return admitted, fmt.Errorf("could not admit verified synchronous standbys: %w", err)
 	}
 	return admitted, s.nudge(ctx, text, admitted)
 }
 
-// admit changes the file. Commits waited for nobody's reply in the place of those names, so what was proven of the
-// setting holds.
+// admit updates the file. The marked names matched no standby, so the earlier proof of the setting remains valid.
 func (s *Server) admit(o Observation) (text string, admitted []string, err error) {
 	if o.Role != election.RolePrimary {
 		return "", nil, nil
@@ -146,8 +147,8 @@ func (s *Server) admit(o Observation) (text string, admitted []string, err error
 	return text, admitted, nil
 }
 
-// nudge writes a little log once the walsenders know the new names: the reply that a commit waits for may have come
-// before, and a standby repeats it only when there is something new.
+// nudge writes a little WAL once the WAL senders have loaded the new names. The reply that a commit is waiting for may
+// have arrived earlier, and a standby replies again only when there is new WAL.
 func (s *Server) nudge(ctx context.Context, text string, names []string) error {
 	ctx, cancel := context.WithTimeout(ctx, syncProofTime)
 	defer cancel()
@@ -170,18 +171,19 @@ func (s *Server) nudge(ctx context.Context, text string, names []string) error {
 	}
 }
 
-// PostgreSQL has a commit confirmed by whoever bears a name of synchronous_standby_names, and anybody may call himself as he likes:
-// a receiver of the log, a standby of another cluster, a forgotten old one. So where a stranger has a member's name, the setting asks
-// for another that only the member has, and the member takes it (docs/safety.md, hole 24). Where nobody else has its name the member
-// goes by that alone, as Patroni and people know it.
+// PostgreSQL accepts a confirmation from any client whose application_name is in synchronous_standby_names, and clients
+// choose that name freely: pg_receivewal, a standby of another cluster, or a forgotten old standby. If an unknown
+// standby uses a member's name, the setting therefore lists a unique name, which the member then adopts
+// (docs/safety.md, hazard 24). Otherwise the member uses its plain name, as in Patroni.
 
-// ownName ends the name that only one member has: its address.
+// uniqueSuffix matches the suffix of a unique name, which is the member's address.
 var ownName = regexp.MustCompile(` \([^() ]+:[0-9]+\)$`)
 
-// nameLength is what PostgreSQL keeps of an application_name.
+// nameLength is the length to which PostgreSQL truncates application_name.
 const nameLength = 63
 
-// OwnName is the name that a member takes where a stranger has its plain one; empty: it cannot have any.
+// UniqueName returns the name that a member uses when an unknown standby has its plain name, or "" if no valid one can
+// be formed.
 func OwnName(member, address string) string {
 	name := member + " (" + address + ")"
 	if len(name) > nameLength || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r > '~' }) || memberNamed(name) != member || memberNamed(member) != member {
@@ -190,32 +192,32 @@ func OwnName(member, address string) string {
 	return name
 }
 
-// memberNamed is the member that a name of the setting, or of a standby, is of.
+// memberNamed returns the member that a name in the setting, or an application_name, refers to.
 func memberNamed(name string) string {
 	return ownName.ReplaceAllString(strings.TrimSuffix(name, doubt), "")
 }
 
-// StrangerStandby is the state of a sender that has a member's name and is not known to be that member's.
+// UnknownStandby is the state of a WAL sender that uses a member's name but is not known to belong to that member.
 const StrangerStandby = "stranger"
 
-// UsesSlot says whether a sender uses the slot of the member whose name it has.
+// UsesSlot reports whether a WAL sender uses the slot of the member whose name it has.
 func (o *Observation) UsesSlot(w WalSender) bool {
 	slot := election.SlotName(w.Member())
 	return slices.ContainsFunc(o.Slots, func(s Slot) bool { return s.Physical && s.Name == slot && s.ActivePID == w.PID })
 }
 
-// Member is the member whose name the standby has, in whichever form.
+// Member returns the member name in the standby's application_name, without any suffix.
 func (w WalSender) Member() string { return memberNamed(w.ApplicationName) }
 
-// TellApart has the setting name these members by the names that only they have. It takes effect with the next SetSync, which is
-// wanted from now on: SyncNow says that the setting is not in force.
+// SetUniqueNames makes the setting list these members by their unique names. The change takes effect with the next
+// SetSync; until then SyncNow reports that the setting is not applied.
 func (s *Server) TellApart(names map[string]string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	s.sync.apart = maps.Clone(names)
 }
 
-// ToldApart are the members that the file names so.
+// UniquelyNamed returns the members that the file lists by their unique names.
 func (s *Server) ToldApart() []string {
 	text, _, err := s.fileSetting(SyncNamesSetting)
 	if err != nil {
@@ -224,7 +226,7 @@ func (s *Server) ToldApart() []string {
 	return slices.Sorted(maps.Keys(apartIn(text)))
 }
 
-// Apart are the names that only one has and that the setting is to use.
+// UniqueNames returns the unique names that the setting should use, by member.
 func (s *Server) Apart() map[string]string {
 	text, _, err := s.fileSetting(SyncNamesSetting)
 	s.sync.mu.Lock()
@@ -247,7 +249,8 @@ func apartIn(text string) map[string]string {
 	return out
 }
 
-// apartNow are the names that the setting is to use; after a restart of the agent, those that it does use. Callers hold s.sync.mu.
+// uniqueNames returns the unique names that the setting should use. After an agent restart, they are recovered from the
+// text of the setting. The caller must hold s.sync.mu.
 func (k *syncKnown) apartNow(text string) map[string]string {
 	if k.apart != nil {
 		return k.apart
@@ -255,8 +258,8 @@ func (k *syncKnown) apartNow(text string) map[string]string {
 	return apartIn(text)
 }
 
-// settingText renders a setting with the names that count: of a standby in doubt none that anybody could have, of one that shares
-// its name with a stranger the one that only it has.
+// settingText renders a setting with the effective names: an unmatchable name for an unproven standby, and the unique
+// name for a member whose plain name is ambiguous.
 func settingText(set election.SyncSetting, unproven []string, apart map[string]string) (string, error) {
 	text, err := SyncText(set)
 	if err != nil || text == "" || len(unproven)+len(apart) == 0 {

@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// aheadOf has c receive log that b never gets, and a, from which both had it, die. In the middle of a segment: at its
-// beginning PostgreSQL would not send c anything.
+// aheadOf makes n receive WAL that b does not, and then crashes their primary a. The fork is in the middle of a
+// segment, because at a segment boundary PostgreSQL would send n nothing.
 func (n *node) aheadOf(b, a *node) {
 	n.t.Helper()
 	for uint64(a.observe().FlushLSN)%(1<<20) < 1<<18 || uint64(a.observe().FlushLSN)%(1<<20) > 1<<19 {
@@ -19,7 +19,7 @@ func (n *node) aheadOf(b, a *node) {
 	b.standby(ConfigSpec{KeepSync: true})
 	b.pm.Reload()
 	b.waitFor("has no source", func(o Observation) bool { return o.WalReceiver == nil })
-	a.sql("INSERT INTO t SELECT generate_series(1, 5000)") // more than the first pages that b writes as a primary, and in one segment
+	a.sql("INSERT INTO t SELECT generate_series(1, 5000)") // more than b's first pages as a primary, but within one segment
 	n.waitStreaming(a)
 	a.pm.Crash()
 	if has, lacks := n.observe().ReplayLSN, b.observe().ReplayLSN; has <= lacks {
@@ -27,8 +27,8 @@ func (n *node) aheadOf(b, a *node) {
 	}
 }
 
-// A standby that has more than the new primary confirms everything up to its own end, without having it.
-func TestAStandbyThatIsAheadConfirmsNothing(t *testing.T) {
+// A standby that is ahead of the new primary would confirm commits up to its position without having them.
+func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
@@ -44,10 +44,10 @@ func TestAStandbyThatIsAheadConfirmsNothing(t *testing.T) {
 	})
 	b.promote()
 	if now := b.syncNow(); !now.Setting.Equal(anyOf(1, "c")) || now.Foreign {
-		t.Errorf("the setting in doubt reads as %+v", now)
+		t.Errorf("the setting with an unproven standby reads as %+v", now)
 	}
-	// The fault is there: c says that it has more than it was sent.
-	b.waitFor("c names its own end", func(o Observation) bool {
+	// Precondition: c reports more WAL than it was sent.
+	b.waitFor("c reports its higher position", func(o Observation) bool {
 		return len(o.Replication) == 1 && o.Replication[0].FlushLSN > o.Replication[0].SentLSN
 	})
 	admit := func() []string {
@@ -66,21 +66,21 @@ func TestAStandbyThatIsAheadConfirmsNothing(t *testing.T) {
 			t.Fatalf("%v confirm a commit that only b has", names)
 		}
 	}
-	// The same without the reservation is what this is about.
+	// Without the protection, the hazard occurs.
 	b.DoubtHistories(nil)
 	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
-	pgtest.Wait(t, "PostgreSQL believes c", func() (bool, string) { return b.commits(soon), "" })
+	pgtest.Wait(t, "PostgreSQL accepts c's confirmation", func() (bool, string) { return b.commits(soon), "" })
 	b.DoubtHistories([]string{"c"})
 	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
 
 	c.pm.Stop()
-	// PostgreSQL goes on to let commits return up to where c was, so b has to get beyond that.
+	// PostgreSQL keeps releasing commits up to c's old position, so b must write past it.
 	b.sql("SET synchronous_commit = local; INSERT INTO t SELECT generate_series(1, 10000)")
-	b.must(b.Checkpoint(t.Context())) // or pg_rewind would be misled by the old timeline in pg_control
+	b.must(b.Checkpoint(t.Context())) // otherwise pg_rewind would see the old timeline in pg_control
 	if done, err := c.Rewind(t.Context(), src, RewindOptions{}, nil); err != nil || !done {
 		t.Fatalf("rewind: %t, %v", done, err)
 	}
@@ -93,7 +93,7 @@ func TestAStandbyThatIsAheadConfirmsNothing(t *testing.T) {
 	if text := b.observe().SyncNames; text != "ANY 1 (c)" {
 		t.Errorf("the setting is %s", text)
 	}
-	// Who proved itself while nobody waited for it counts from the first.
+	// A standby that was proven while it was not synchronous counts immediately.
 	b.DoubtHistories([]string{"c"})
 	b.waitSync(election.SyncSetting{})
 	b.sql("INSERT INTO t VALUES (1)")
@@ -101,23 +101,23 @@ func TestAStandbyThatIsAheadConfirmsNothing(t *testing.T) {
 	b.syncNow()
 	b.waitSync(anyOf(1, "c"))
 	if !b.commits(while) {
-		t.Error("no commit with c, which had proved itself before")
+		t.Error("the commit did not return, although c was already proven")
 	}
 }
 
-func TestWhoFollowsATimeline(t *testing.T) {
+func TestFollowsTimeline_RequiresFlushedWAL(t *testing.T) {
 	const begin = 100
 	for name, tc := range map[string]struct {
 		w    WalSender
 		want bool
 	}{
-		"has log of it":                     {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 110}, true},
-		"was sent some, and has none":       {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 100}, false},
-		"has more than it was sent":         {WalSender{State: "streaming", SentLSN: 100, FlushLSN: 130}, false},
-		"is sent what it had before":        {WalSender{State: "catchup", SentLSN: 120, FlushLSN: 110}, false},
-		"has not said yet how far it is":    {WalSender{State: "streaming", SentLSN: 120}, false},
-		"is at the end of the one before":   {WalSender{State: "streaming", SentLSN: 100, FlushLSN: 100}, false},
-		"has everything, and nothing comes": {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 120}, true},
+		"has WAL of the timeline":             {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 110}, true},
+		"was sent WAL but has not flushed it": {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 100}, false},
+		"has more than it was sent":           {WalSender{State: "streaming", SentLSN: 100, FlushLSN: 130}, false},
+		"catching up":                         {WalSender{State: "catchup", SentLSN: 120, FlushLSN: 110}, false},
+		"has not reported a position":         {WalSender{State: "streaming", SentLSN: 120}, false},
+		"at the end of the parent timeline":   {WalSender{State: "streaming", SentLSN: 100, FlushLSN: 100}, false},
+		"caught up and idle":                  {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 120}, true},
 	} {
 		if got := tc.w.followsHere(begin); got != tc.want {
 			t.Errorf("%s: %t", name, got)

@@ -14,44 +14,44 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// What SHOW says is not yet what commits go by. "Empty to set" is carried out by the checkpointer:
-// while it is busy, commits wait for nobody. And each walsender releases waiting commits by the
-// value that it has itself loaded. So two things are seen before a setting counts as in force.
+// The value that SHOW reports is not necessarily the one that commits obey. The checkpointer applies a change from
+// empty to non-empty, and while it is busy, commits do not wait. In addition, each WAL sender releases waiting commits
+// according to the value that it has loaded. A setting therefore counts as applied only after two observations.
 //
-// A commit of our own is seen waiting. That it came back, and that the standbys have its position
-// by then, would prove nothing: they have it a moment later in any case.
+// First, a canary commit is seen waiting. It would prove nothing to check that the standbys have the commit once it
+// returns, because they receive it a moment later anyway.
 //
-// Every walsender is seen asleep in its main loop by a session that began after the postmaster had
-// signalled it: the first thing that it does when it wakes is to load the value, before it reads
-// another reply. Those that the old or the new value names must also have replied twice since.
+// Second, a session that began after the postmaster's signal sees every WAL sender sleeping in its main loop. On
+// waking, a WAL sender reloads the configuration before it reads another reply. Those named in the old or the new value
+// must also have received two replies since.
 
 const (
 	syncProofTime = 2 * time.Second
-	// canaryBurst canaries follow one another at once; then they come every canaryPause.
+	// The first canaryBurst commits run back to back, and later ones every canaryPause.
 	canaryBurst = 30
 	canaryPause = 5 * time.Millisecond
-	// The canary writes a few bytes of log that no table and no replication slot needs: an empty
-	// message. A transaction number alone would not wait for a standby.
+	// The canary writes an empty logical message, which no table or slot depends on. A commit that only has a
+	// transaction ID would not wait for a standby.
 	canarySQL = "SELECT pg_logical_emit_message(true, 'pgha', '')"
 )
 
 // syncProof is one attempt to prove a setting.
 type syncProof struct {
 	s      *Server
-	named  []string // names of walsenders that must reply
+	named  []string // names of the standbys that must reply
 	out    SyncResult
 	life   Life
 	loaded time.Time
 
 	probe   *pgx.Conn
 	canary  *canary
-	senders map[int]*provenSender // nil: not looked at yet
+	senders map[int]*provenSender // nil before the first poll
 	pinged  time.Time
 }
 
 type provenSender struct {
 	name    string
-	logical bool // it has a database, and so no standby behind it
+	logical bool // connected to a database, so not a physical standby
 	asleep  bool
 	idle    bool // between two commands
 	reply   time.Time
@@ -77,7 +77,7 @@ func (p *syncProof) run(ctx context.Context) error {
 	return p.readBarrier(ctx)
 }
 
-// connect opens the session that began after the reload. A value that does not come is foreign.
+// connect opens a session that began after the reload. If the value does not appear there, it has been overridden.
 func (p *syncProof) connect(ctx context.Context) error {
 	half := syncProofTime / 2
 	if end, ok := ctx.Deadline(); ok {
@@ -90,9 +90,9 @@ func (p *syncProof) connect(ctx context.Context) error {
 		if short.Err() == nil || ctx.Err() != nil {
 			return err
 		}
-		p.out.Why = "the server does not have the setting: " + err.Error()
+		p.out.Why = "PostgreSQL has not loaded the setting: " + err.Error()
 		if o, err := p.s.Observe(ctx); err == nil && !sameSync(o.SyncNames, p.out.Text) {
-			p.out.Why = "somebody overrides the setting with " + o.SyncNames
+			p.out.Why = "the setting is overridden outside pgha with " + o.SyncNames
 		}
 		return nil
 	}
@@ -104,21 +104,21 @@ func (p *syncProof) connect(ctx context.Context) error {
 	).Scan(&p.out.Standby, &start, &p.loaded, &checkpointer)
 	if err != nil || checkpointer == nil {
 		closeConn(conn)
-		return errors.Join(errors.New("the server cannot be looked at"), err)
+		return errors.Join(errors.New("could not query the server's state"), err)
 	}
 	p.life = Life{start.UTC(), *checkpointer}
 	return nil
 }
 
-// showsSetting asks whether a session has a value of synchronous_standby_names.
+// showsSetting returns a query that tests the session's value of synchronous_standby_names.
 func showsSetting(text string) string {
 	quoted := strings.ReplaceAll(text, "'", "''")
 	return fmt.Sprintf("SELECT current_setting('%s') = E'%s'", SyncNamesSetting, strings.ReplaceAll(quoted, `\`, `\\`))
 }
 
-// proveLoaded is what can be said of a standby: nothing keeps its checkpointer from loading the
-// setting before the promotion. The walsenders of a cascade need no proof: each loads the files before it
-// begins the new timeline, and confirms nothing of that before.
+// proveLoaded proves as much as possible on a standby: its checkpointer is free to load the setting before the
+// promotion. Cascading WAL senders need no proof, because each reloads the configuration before it starts the new
+// timeline and confirms nothing on it earlier.
 func (p *syncProof) proveLoaded(ctx context.Context) error {
 	p.out.Why = "the server is a standby and its checkpointer is busy"
 	for ctx.Err() == nil {
@@ -128,15 +128,15 @@ func (p *syncProof) proveLoaded(ctx context.Context) error {
 		}
 		if wait == "CheckpointerMain" {
 			p.out.Loaded = true
-			p.out.Why = "the server is a standby: what a commit waits for shows after the promotion"
+			p.out.Why = "the server is a standby, so the setting can be verified only after promotion"
 			break
 		}
-		_ = pause(ctx, 2*time.Millisecond) // the loop looks at the end of time itself
+		_ = pause(ctx, 2*time.Millisecond) // the loop condition checks ctx
 	}
 	return nil
 }
 
-// prove looks until everything was seen, or time is up: then Why says what was not.
+// prove polls until the proof is complete or ctx is done. In the latter case, Why names the missing part.
 func (p *syncProof) prove(ctx context.Context) error {
 	c, err := startCanary(ctx, p.s)
 	if err != nil {
@@ -159,7 +159,7 @@ func (p *syncProof) prove(ctx context.Context) error {
 		case !waits && p.out.Setting.Wait > 0:
 			p.out.Why = "no commit was seen waiting: the checkpointer has not loaded the setting"
 		case !waits:
-			p.out.Why = "commits still wait: the checkpointer has not loaded the setting"
+			p.out.Why = "commits are still waiting: the checkpointer has not loaded the setting"
 		case missing != "":
 			p.out.Why = missing
 		default:
@@ -167,28 +167,28 @@ func (p *syncProof) prove(ctx context.Context) error {
 			return nil
 		}
 		if err = p.ping(ctx); err == nil && time.Since(begun) > 20*canaryPause {
-			err = pause(ctx, canaryPause/2) // it takes longer: no need to hurry
+			err = pause(ctx, canaryPause/2) // back off once the proof is slow anyway
 		}
 		if err != nil {
 			break
 		}
 	}
 	if ctx.Err() != nil {
-		return nil // Why says what was missing
+		return nil // Why names the missing part
 	}
 	return err
 }
 
-// waitOf is what a process waits for.
+// waitOf returns the wait event of a process.
 func (p *syncProof) waitOf(ctx context.Context, pid int) (wait string, err error) {
 	err = p.probe.QueryRow(ctx, "SELECT COALESCE((SELECT a.wait_event FROM pg_stat_get_activity($1) a), '')", pid).Scan(&wait)
 	return wait, err
 }
 
-// commitsGoByIt says whether a commit was seen waiting, or, where none shall, coming back.
+// commitsObey reports whether a canary commit was seen waiting or, for an empty setting, has returned.
 func (p *syncProof) commitsGoByIt(ctx context.Context) (bool, error) {
 	if err := p.canary.failed(); err != nil {
-		return false, fmt.Errorf("canary: %w", err)
+		return false, fmt.Errorf("canary commit failed: %w", err)
 	}
 	if p.out.Setting.Wait == 0 {
 		return p.canary.returned.Load() > 0, nil
@@ -202,8 +202,8 @@ func (p *syncProof) commitsGoByIt(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// walsenders looks at those that ran when the probing session began; later ones began with the new
-// value. It says what is missing.
+// walsenders polls the WAL senders that existed when the probe session began; later ones started with the new value. It
+// returns the missing part of the proof, if any.
 func (p *syncProof) walsenders(ctx context.Context) (missing string, err error) {
 	rows, err := p.probe.Query(ctx, `SELECT w.pid, w.state, COALESCE(a.wait_event, ''), COALESCE(a.application_name, ''), w.reply_time, a.datid IS NOT NULL AND a.datid <> 0
 		FROM pg_stat_get_wal_senders() w JOIN LATERAL pg_stat_get_activity(w.pid) a ON true WHERE w.state <> 'backup'`)
@@ -234,24 +234,24 @@ func (p *syncProof) walsenders(ctx context.Context) (missing string, err error) 
 	}
 	for pid, w := range p.senders {
 		if !slices.Contains(there, pid) {
-			delete(p.senders, pid) // gone
+			delete(p.senders, pid) // exited
 			continue
 		}
 		if why := w.lacks(p.named); why != "" {
-			missing = fmt.Sprintf("the walsender of %s (process %d) %s", w.name, pid, why)
+			missing = fmt.Sprintf("the WAL sender of %s (process %d) %s", w.name, pid, why)
 		}
 	}
 	return missing, rows.Err()
 }
 
-// see takes one look at a walsender in.
+// observe records one observation of a WAL sender.
 func (w *provenSender) see(state, wait string, reply *time.Time, first bool) {
 	switch {
 	case wait == "WalSenderMain" || strings.EqualFold(wait, "WalSenderWaitForWAL"):
 		w.asleep = true
 	case state == "startup" && wait == "ClientRead":
-		// It streams nothing and waits for a command. It loads the setting before it carries one out, and
-		// confirms nothing until then.
+		// It is waiting for a command and not streaming. It reloads the setting before running one, and confirms
+		// nothing until then.
 		w.idle = true
 	}
 	if reply == nil {
@@ -263,23 +263,22 @@ func (w *provenSender) see(state, wait string, reply *time.Time, first bool) {
 	w.reply = *reply
 }
 
-// lacks says what of the proof is missing for this walsender.
+// missingProof returns the part of the proof that is missing for this WAL sender, or "".
 func (w *provenSender) lacks(named []string) string {
 	counts := slices.ContainsFunc(named, func(n string) bool { return n == "*" || strings.EqualFold(n, w.name) })
 	switch {
-	case w.idle, w.logical && !counts: // a subscriber may keep it busy for hours
+	case w.idle, w.logical && !counts: // a subscriber can keep it busy for hours
 		return ""
 	case !w.asleep:
-		return "was not seen to load the setting"
+		return "has not been seen to load the setting"
 	}
 	if w.replies < 2 && counts {
-		return "has not replied twice since"
+		return "has not received two replies since the reload"
 	}
 	return ""
 }
 
-// ping writes a little log that waits for nobody, so that the standbys have something to reply to
-// even while the canary waits.
+// ping writes a little WAL without waiting, so that the standbys have something to reply to while the canary waits.
 func (p *syncProof) ping(ctx context.Context) error {
 	if time.Since(p.pinged) < canaryPause {
 		return ctx.Err()
@@ -289,8 +288,8 @@ func (p *syncProof) ping(ctx context.Context) error {
 	return err
 }
 
-// readBarrier reads the end of the log, and writes a little more, because an end that lies at the
-// beginning of a page is reached by no standby until something follows.
+// readBarrier reads the insert position and then writes a little more WAL. If that position is at the start of a page,
+// no standby reaches it until more WAL follows.
 func (p *syncProof) readBarrier(ctx context.Context) error {
 	var text string
 	err := p.probe.QueryRow(ctx, "SELECT pg_current_wal_insert_lsn()::text").Scan(&text)
@@ -301,14 +300,14 @@ func (p *syncProof) readBarrier(ctx context.Context) error {
 		_, err = p.probe.Exec(ctx, canarySQL)
 	}
 	if err != nil {
-		p.out.Why = "the end of the WAL could not be read"
+		p.out.Why = "could not read the current WAL position"
 		return err
 	}
 	p.out.InForce = true
 	return nil
 }
 
-// canary commits again and again over a session of its own, as a client would.
+// canary commits repeatedly in a separate session, like a client.
 type canary struct {
 	conn     *pgx.Conn
 	pid      uint32
@@ -320,14 +319,14 @@ type canary struct {
 
 func startCanary(ctx context.Context, s *Server) (*canary, error) {
 	conn, _, err := s.connectLocal(ctx, s.opt.Database, map[string]string{
-		// Waiting for the replay takes a little longer, which is all the easier to see.
+		// remote_apply waits slightly longer, which makes the wait easier to observe.
 		"synchronous_commit": "remote_apply",
 	}, nil)
 	if err != nil {
-		return nil, fmt.Errorf("canary: %w", err)
+		return nil, fmt.Errorf("canary commit failed: %w", err)
 	}
 	c := &canary{conn: conn, pid: conn.PgConn().PID(), quit: make(chan struct{}), done: make(chan struct{})}
-	// Whoever asks may give up; the canary then ends by stop, which leaves nothing behind.
+	// The caller's context may be canceled, but only stop can end the canary cleanly.
 	go c.sing(context.WithoutCancel(ctx))
 	return c, nil
 }
@@ -354,7 +353,7 @@ func (c *canary) sing(ctx context.Context) {
 	}
 }
 
-// failed is the error that ended the canary, if any.
+// failed returns the error that ended the canary, if any.
 func (c *canary) failed() error {
 	select {
 	case <-c.done:
@@ -364,8 +363,8 @@ func (c *canary) failed() error {
 	}
 }
 
-// stop ends the canary, also one that waits for a standby that is not there: its wait is cancelled
-// on the server, because a session that waits notices nothing else.
+// stop ends the canary. If it is waiting for an absent standby, the wait is canceled on the server, because a waiting
+// backend does not notice a closed connection.
 func (c *canary) stop(probe *pgx.Conn) {
 	close(c.quit)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -380,8 +379,8 @@ func (c *canary) stop(probe *pgx.Conn) {
 		case <-t.C:
 		}
 		if _, err := probe.Exec(ctx, "SELECT pg_cancel_backend($1)", c.pid); err != nil {
-			// Nothing answers any more. Without its connection the canary ends here; there the
-			// server ends it.
+			// The server is unresponsive. Closing the socket ends the goroutine; the server cleans up the backend
+			// later.
 			_ = c.conn.PgConn().Conn().Close()
 			<-c.done
 			return

@@ -16,33 +16,33 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
-// SyncNamesSetting names the standbys that commits wait for.
+// SyncNamesSetting is the parameter that lists the synchronous standbys.
 const SyncNamesSetting = "synchronous_standby_names"
 
-// ErrForeignSync says that synchronous_standby_names holds what pgha never writes.
-var ErrForeignSync = errors.New("not a synchronous setting of pgha's")
+// ErrForeignSync means that synchronous_standby_names has a value that pgha never writes.
+var ErrForeignSync = errors.New("synchronous_standby_names has a form that pgha does not manage")
 
-// SyncText renders a setting (rows H-133, H-147). It refuses "*" and doubled names, which would let
-// a stranger acknowledge, and a wait for more standbys than are named.
+// SyncText renders a setting (rows H-133, H-147). It rejects "*" and duplicate names, which would let an unknown
+// standby acknowledge commits, and a count higher than the number of names.
 func SyncText(set election.SyncSetting) (string, error) {
 	if set.Wait == 0 && len(set.Names) == 0 {
 		return "", nil
 	}
 	if set.Wait < 1 || set.Wait > len(set.Names) {
-		return "", fmt.Errorf("%w: wait for %d of %d names", ErrForeignSync, set.Wait, len(set.Names))
+		return "", fmt.Errorf("%w: cannot wait for %d of %d standbys", ErrForeignSync, set.Wait, len(set.Names))
 	}
 	seen := map[string]bool{}
 	for _, n := range set.Names {
-		// The server compares names without regard to case.
+		// PostgreSQL compares names case-insensitively.
 		if low := strings.ToLower(n); n == "*" || n == "" || seen[low] {
-			return "", fmt.Errorf("%w: name %q", ErrForeignSync, n)
+			return "", fmt.Errorf("%w: invalid or duplicate name %q", ErrForeignSync, n)
 		}
 		seen[strings.ToLower(n)] = true
 	}
 	return conf.RenderSyncNames(set)
 }
 
-// ParseSyncText reads the text back. ErrForeignSync marks what SyncText would not write.
+// ParseSyncText is the inverse of SyncText. It returns ErrForeignSync for a value that SyncText would not produce.
 func ParseSyncText(text string) (election.SyncSetting, error) {
 	set, err := conf.ParseSyncNames(text)
 	if err != nil {
@@ -56,78 +56,80 @@ func ParseSyncText(text string) (election.SyncSetting, error) {
 	return set, err
 }
 
-// SyncResult is what SetSync came to.
+// SyncResult is the result of SetSync.
 type SyncResult struct {
 	Setting election.SyncSetting
-	Text    string // as the server has it
-	// Standby: the server is in recovery, where nothing waits and so nothing can be proven. Loaded:
-	// its checkpointer, which tells commits to wait, was free to take the setting over.
+	Text    string // as written for the server
+	// Standby is true if the server is in recovery, where no commit waits and no proof is possible. Loaded is then true
+	// if its checkpointer, which enables the waiting, was free to load the setting.
 	Standby, Loaded bool
-	// InForce is proven; Barrier is an end of the log after all that did not wait by this setting.
+	// Applied is true if the setting is proven to be in effect. Barrier is then an LSN after all commits that did not
+	// wait under this setting.
 	InForce bool
 	Barrier election.LSN
-	// Why it is not in force; empty if it is.
+	// Why explains why the setting is not applied.
 	Why string
 }
 
-// syncKnown is what was last proven, and for which life of the server.
+// syncState records the last proof and the server incarnation for which it holds.
 type syncKnown struct {
 	mu      sync.Mutex
 	text    string
 	barrier election.LSN
 	life    Life
-	loaded  time.Time // when the server had loaded the files
+	loaded  time.Time // when the server loaded the configuration
 	proven  bool
-	// doubted are standbys named by settings that were never proven to be gone again.
+	// possiblyActive lists the standbys in earlier settings that have not been proven to be replaced.
 	doubted []string
-	// unproven names the standbys that may be ahead of this primary, and do not count until they are known to follow it; nil: not known.
+	// unproven lists the standbys that may be ahead of this primary and do not count until they are seen to follow it.
+	// It is nil if unknown.
 	unproven []string
-	// apart are the names of members that share their plain one with a stranger; nil: not known.
+	// unique holds the unique names of members whose plain name an unknown standby also uses. It is nil if unknown.
 	apart map[string]string
 }
 
-// Life changes whenever the shared memory of a server is made anew: at a start, and when a
-// crashed backend makes the postmaster begin again, which no start time shows.
+// Incarnation changes whenever the server's shared memory is initialized: at startup, and after a backend crash, which
+// does not change the start time.
 type Life struct {
 	Start        time.Time
-	Checkpointer int // its process id; zero: not known
+	Checkpointer int // PID; zero if unknown
 }
 
-// SetSync writes synchronous_standby_names, has the server reload and proves that commits and
-// walsenders go by it (docs/safety.md, hole 13). It takes at most two seconds; if the proof is not
-// there by then InForce is false and Why says what is missing: call it again. The same setting is
-// only proven again. On a standby it writes and loads.
+// SetSync writes synchronous_standby_names, reloads the server and proves that commits and WAL senders obey the value
+// (docs/safety.md, hazard 13). It takes at most two seconds. If the proof is incomplete by then, Applied is false and
+// Why names the missing part; call SetSync again. For an unchanged setting it only repeats the proof. On a standby it
+// only writes and loads the setting.
 //
-// It loosens as readily as it tightens: what must be published before is the caller's to know.
+// SetSync weakens the setting as readily as it strengthens it. The caller must publish any required state first.
 func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload Reload) (SyncResult, error) {
 	text, named, err := s.writeSync(want)
 	if err != nil {
-		return SyncResult{}, fmt.Errorf("set synchronous standbys: %w", err)
+		return SyncResult{}, fmt.Errorf("could not set synchronous_standby_names: %w", err)
 	}
 	if err := reload(ctx); err != nil {
-		return SyncResult{}, fmt.Errorf("set synchronous standbys: reload: %w", err)
+		return SyncResult{}, fmt.Errorf("could not set synchronous_standby_names: reload failed: %w", err)
 	}
 	p := syncProof{s: s, named: named, out: SyncResult{Setting: want, Text: text}}
 	if err := p.run(ctx); err != nil {
-		return p.out, fmt.Errorf("set synchronous standbys: %w", err)
+		return p.out, fmt.Errorf("could not set synchronous_standby_names: %w", err)
 	}
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	if p.out.InForce && s.sync.text == text {
 		s.sync.proven, s.sync.barrier, s.sync.life, s.sync.loaded = true, p.out.Barrier, p.life, p.loaded
 		s.sync.doubted = slices.Clone(want.Names)
-		s.log.Info("synchronous standbys are in force", zap.String("setting", text), zap.Stringer("barrier", p.out.Barrier))
+		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text), zap.Stringer("barrier", p.out.Barrier))
 	}
 	return p.out, nil
 }
 
-// loadTime bounds LoadSync.
+// loadTimeout limits LoadSync.
 const loadTime = 500 * time.Millisecond
 
-// LoadSync is SetSync for a standby of which it is known that its commits, once it is promoted, will wait for somebody: its
-// checkpointer has nothing left to take over. It is done when the kept session shows the setting. That session reads the files
-// when the postmaster, which has read them by then, tells it to; and a promotion is asked for by a later signal to the same
-// postmaster. No session is opened, for which a busy server takes longer than for all the rest.
+// LoadSync is a faster SetSync for a standby whose checkpointer is already known to have loaded a non-empty setting, so
+// that commits will wait after promotion. It returns once the persistent session shows the new value. That session
+// reloads only after the postmaster has, and the promotion is a later signal to the same postmaster. LoadSync opens no
+// new session, which on a busy server would take longer than all the other steps.
 func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Life, error) {
 	ctx, cancel := context.WithTimeout(ctx, loadTime)
 	defer cancel()
@@ -144,11 +146,11 @@ func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload
 			err = pause(ctx, time.Millisecond)
 		}
 	}
-	return Life{}, fmt.Errorf("load synchronous standbys: %w", err)
+	return Life{}, fmt.Errorf("could not load synchronous_standby_names: %w", err)
 }
 
-// writeSync changes the file and forgets the proof. It returns the text and every name that a walsender may
-// still go by: those of the new value, of the file's old one, and of all that were never proven.
+// writeSync updates the file and invalidates the proof. It returns the text and every name that a WAL sender may still
+// obey: those in the new value, in the file's old value, and in all values that were never proven.
 func (s *Server) writeSync(want election.SyncSetting) (text string, named []string, err error) {
 	s.files.Lock()
 	defer s.files.Unlock()
@@ -176,27 +178,27 @@ func (s *Server) writeSync(want election.SyncSetting) (text string, named []stri
 	return text, slices.Clone(s.sync.doubted), nil
 }
 
-// SyncNow gives the state of synchronous replication for an observation of the own server. The
-// setting is what pgha's file holds; it is foreign if the server goes by something else.
+// SyncNow returns the state of synchronous replication for an observation of the local server. The setting is the one
+// in the generated file, and it is Foreign if the server uses a different one.
 func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	text, _, err := s.fileSetting(SyncNamesSetting)
 	if err != nil {
-		return election.LocalSync{}, fmt.Errorf("synchronous standbys: %w", err)
+		return election.LocalSync{}, fmt.Errorf("could not read synchronous_standby_names: %w", err)
 	}
 	s.sync.believe(o, text)
 	out := election.LocalSync{Known: true}
 	set, err := ParseSyncText(text)
 	if err != nil {
 		out.Foreign = true
-		return out, nil // that is the finding
+		return out, nil // reported as Foreign, not as an error
 	}
 	out.Setting = set
 	known := s.sync.proven && s.sync.text == text
 	out.Foreign = !sameSync(text, o.SyncNames)
-	// The kept session may not have read the files yet that a new one has already shown. The times
-	// alone say nothing where it has: each process notes its own.
+	// The persistent session may not yet have loaded the configuration that a newer session has shown. The load times
+	// matter only if the values differ, because each process records its own.
 	if known && out.Foreign && o.ConfLoadTime.Before(s.sync.loaded) {
 		out.Known, out.Foreign = false, false
 		return out, nil
@@ -208,10 +210,10 @@ func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 	return out, nil
 }
 
-// Life is the life in which the server was observed.
+// Incarnation returns the incarnation of the observed server.
 func (o Observation) Life() Life { return Life{o.StartTime.UTC(), o.CheckpointerPID} }
 
-// sameSync compares two texts by what they mean.
+// sameSync reports whether two values are equivalent.
 func sameSync(a, b string) bool {
 	x, err1 := ParseSyncText(a)
 	y, err2 := ParseSyncText(b)
@@ -221,13 +223,13 @@ func sameSync(a, b string) bool {
 	return x.Any == y.Any && x.Wait == y.Wait && slices.Equal(x.Names, y.Names)
 }
 
-// keepSync takes synchronous_standby_names from pgha's file as it is.
+// keepSync carries synchronous_standby_names over from the generated file.
 func (w *configWriter) keepSync() error {
 	if !w.spec.KeepSync {
 		return nil
 	}
 	v, given, err := w.s.fileSetting(SyncNamesSetting)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a fresh directory has no file of ours
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a new data directory has no generated file yet
 		return err
 	}
 	delete(w.settings, SyncNamesSetting)
@@ -237,19 +239,19 @@ func (w *configWriter) keepSync() error {
 	return nil
 }
 
-// observedWait is a session whose commit waits for its standbys.
+// observedWait is a session whose commit is waiting for synchronous standbys.
 type observedWait struct {
 	PID     int       `json:"pid"`
-	Backend time.Time `json:"backend"` // its start: a process id comes again
-	Query   time.Time `json:"query"`   // start of the statement that waits
+	Backend time.Time `json:"backend"` // backend start time, because PIDs are reused
+	Query   time.Time `json:"query"`   // start of the waiting statement
 }
 
-// waitWatch finds commits whose wait was cancelled: PostgreSQL then acknowledges them, with a
-// warning that few clients read, although no standby has them.
+// waitWatch detects commits whose synchronous wait was canceled. PostgreSQL acknowledges such a commit, with a warning
+// that few clients read, although no standby has it.
 //
-// It sees sessions, not positions, so it counts only what cannot be anything else: a wait that was
-// there in two looks and is over in the next, while the set had confirmed nothing in all three. What
-// happens between two looks is not seen; the count is a lower bound.
+// waitWatch sees sessions and not their LSNs, so it counts only unambiguous cases: a wait that was present in two
+// observations and gone in the third, while the confirmed position did not move. Waits between observations are missed,
+// so the count is a lower bound.
 type waitWatch struct {
 	life      Life
 	setting   string
@@ -257,7 +259,7 @@ type waitWatch struct {
 	looks     map[observedWait]int
 }
 
-// look takes the waits of one observation and returns those that ended without a confirmation.
+// observe records the waits of one observation and returns those that ended without a confirmation.
 func (w *waitWatch) look(o Observation, waits []observedWait) (ended []observedWait) {
 	confirmed, ok := confirmedBySet(o)
 	if !ok {
@@ -283,8 +285,8 @@ func (w *waitWatch) look(o Observation, waits []observedWait) (ended []observedW
 	return ended
 }
 
-// confirmedBySet is the position up to which the set has acknowledged; false where nothing waits, and
-// where it cannot be told from the senders alone (the first of several by priority).
+// confirmedBySet returns the LSN up to which the synchronous standbys have acknowledged. It returns false if commits do
+// not wait, or if the WAL senders alone do not determine it, as with priority-based selection.
 func confirmedBySet(o Observation) (election.LSN, bool) {
 	set, err := ParseSyncText(o.SyncNames)
 	if err != nil || set.Wait == 0 || o.Role != election.RolePrimary || !set.Any && set.Wait < len(set.Names) {
@@ -302,8 +304,8 @@ func confirmedBySet(o Observation) (election.LSN, bool) {
 	return flushed[len(flushed)-set.Wait], true
 }
 
-// cancelledWaits counts the commits that were acknowledged without their standbys since the last
-// call. A session that is gone was terminated, which acknowledges nothing.
+// cancelledWaits counts the commits acknowledged without their standbys since the last call. Sessions that no longer
+// exist are not counted, because a terminated session acknowledges nothing.
 func (s *Server) cancelledWaits(ctx context.Context, o Observation, waits []observedWait) (int, error) {
 	ended := s.obs.waits.look(o, waits)
 	if len(ended) == 0 {

@@ -21,7 +21,7 @@ func anyOf(wait int, names ...string) election.SyncSetting {
 	return election.SyncSetting{Any: true, Wait: wait, Names: names}
 }
 
-func TestSyncTextIsWrittenReadAndRefused(t *testing.T) {
+func TestSyncText_RoundTripsAndRejectsForeignForms(t *testing.T) {
 	for _, tc := range []struct {
 		set  election.SyncSetting
 		text string
@@ -51,11 +51,11 @@ func TestSyncTextIsWrittenReadAndRefused(t *testing.T) {
 	}
 }
 
-// stopProcess freezes one process of the server, found by its kind, until the returned function.
+// stopProcess suspends the server process that matches a pg_stat_activity condition, until resume is called.
 func (n *node) stopProcess(where string) (resume func()) {
 	n.t.Helper()
 	var pid int
-	pgtest.Wait(n.t, "a process with "+where, func() (bool, string) { // a standby that gave up connects again soon
+	pgtest.Wait(n.t, "a process with "+where, func() (bool, string) { // a standby that timed out reconnects soon
 		var err error
 		pid, err = strconv.Atoi(n.sql("SELECT pid FROM pg_stat_activity WHERE " + where))
 		return err == nil, fmt.Sprint(err)
@@ -70,8 +70,8 @@ func (n *node) stopProcess(where string) (resume func()) {
 
 func (n *node) reload(context.Context) error { n.pm.Reload(); return nil }
 
-// notInForce wants a setting that does not come into force, for the reason given. A machine that is
-// busy may need more than one try to get as far as that reason.
+// wantNotApplied expects SetSync to leave a setting unproven for the given reason. On a busy machine, it may take
+// several attempts to reach that reason.
 func (n *node) notInForce(set election.SyncSetting, why string) SyncResult {
 	n.t.Helper()
 	var res SyncResult
@@ -80,18 +80,18 @@ func (n *node) notInForce(set election.SyncSetting, why string) SyncResult {
 		defer cancel()
 		var err error
 		if res, err = n.SetSync(ctx, set, n.reload); res.InForce || n.syncNow().InForce {
-			n.t.Fatalf("in force, want %q: %+v", why, res)
+			n.t.Fatalf("the setting was applied, want %q: %+v", why, res)
 		}
 		return err == nil && strings.Contains(res.Why, why), fmt.Sprintf("%+v %v", res, err)
 	})
 	return res
 }
 
-// waitSync tries until the setting is in force.
+// waitSync retries until the setting is applied.
 func (n *node) waitSync(set election.SyncSetting) SyncResult {
 	n.t.Helper()
 	var res SyncResult
-	pgtest.Wait(n.t, set.String()+" is in force", func() (bool, string) {
+	pgtest.Wait(n.t, set.String()+" is applied", func() (bool, string) {
 		var err error
 		res, err = n.SetSync(n.t.Context(), set, n.reload)
 		return err == nil && res.InForce, fmt.Sprintf("%+v %v", res, err)
@@ -114,7 +114,7 @@ func (n *node) syncNow() election.LocalSync {
 	return now
 }
 
-// commits says whether a commit returns in time; it needs an ordinary session that waits.
+// commits reports whether an ordinary commit returns within limit.
 func (n *node) commits(limit time.Duration) bool {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), limit)
@@ -127,12 +127,12 @@ func (n *node) commits(limit time.Duration) bool {
 }
 
 const (
-	soon  = 400 * time.Millisecond // for what shall not happen
-	while = 10 * time.Second       // for what shall
+	soon  = 400 * time.Millisecond // for events that must not happen
+	while = 10 * time.Second       // for events that must happen
 )
 
-// The steps share one cluster, because starting servers takes longer than all of them.
-func TestASyncSettingIsInForceOnlyWhenCommitsGoByIt(t *testing.T) {
+// The steps share one cluster, because starting the servers takes longer than all of them.
+func TestSetSync_AppliedOnlyWhenCommitsObey(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
@@ -143,7 +143,7 @@ func TestASyncSettingIsInForceOnlyWhenCommitsGoByIt(t *testing.T) {
 	res := a.waitSync(anyOf(1, "b", "c"))
 	flush := a.observe().FlushLSN
 	if res.Barrier == 0 || res.Barrier > flush {
-		t.Errorf("barrier %s, and the log is flushed to %s: an idle cluster would never reach it", res.Barrier, flush)
+		t.Errorf("barrier %s is beyond the flushed WAL at %s: an idle cluster would never reach it", res.Barrier, flush)
 	}
 	if !a.commits(while) {
 		t.Fatal("no commit with two standbys")
@@ -155,15 +155,14 @@ func TestASyncSettingIsInForceOnlyWhenCommitsGoByIt(t *testing.T) {
 	a.settingsWithABusySubscriber()
 	a.foreignSettings()
 
-	if res := b.notInForce(anyOf(1, "a", "c"), "shows after the promotion"); !res.Standby || !res.Loaded {
+	if res := b.notInForce(anyOf(1, "a", "c"), "verified only after promotion"); !res.Standby || !res.Loaded {
 		t.Errorf("on a standby: %+v", res)
 	}
 	a.settingWithoutAStandby(b, c)
 	a.settingAfterACrashOfABackend()
 }
 
-// laggingObservations come from a session that has read the files before, or after, the one that
-// proved the setting.
+// laggingObservations checks observations from a session that reloaded before or after the one that proved the setting.
 func (n *node) laggingObservations() {
 	n.t.Helper()
 	now := n.observe()
@@ -189,17 +188,17 @@ func (n *node) laggingObservations() {
 func (n *node) emptySettingWhileTheCheckpointerStands(b, c *node) {
 	t := n.t
 	t.Helper()
-	// From set to empty: commits go on waiting, and nobody releases them.
+	// From non-empty to empty: commits keep waiting until the checkpointer reloads.
 	resume := n.stopProcess("backend_type = 'checkpointer'")
 	n.notInForce(election.SyncSetting{}, "checkpointer")
 	resume()
 	n.waitSync(election.SyncSetting{})
 	if !n.commits(while) {
-		t.Fatal("commits wait for nobody, and do not return")
+		t.Fatal("the commit did not return with an empty setting")
 	}
 
-	// From empty to set: the new text is to be seen, and commits still wait for nobody.
-	// The standbys have every commit a moment later, which proves nothing.
+	// From empty to non-empty: the new value is visible, but commits do not wait yet. The standbys receive each commit
+	// a moment later, which proves nothing.
 	resume = n.stopProcess("backend_type = 'checkpointer'")
 	n.notInForce(anyOf(1, "b", "c"), "checkpointer")
 	resumeB, resumeC := b.stopProcess("backend_type = 'walreceiver'"), c.stopProcess("backend_type = 'walreceiver'")
@@ -207,12 +206,12 @@ func (n *node) emptySettingWhileTheCheckpointerStands(b, c *node) {
 		t.Errorf("the server shows %q", text)
 	}
 	if !n.commits(while) {
-		t.Error("a commit waits although the checkpointer stands: the case that this is about does not exist")
+		t.Error("test precondition failed: a commit waits although the checkpointer is suspended")
 	}
 	resume()
 	pgtest.Wait(t, "a commit waits", func() (bool, string) { return !n.commits(soon / 4), "it returned" })
-	// Commits wait now, but what the walsenders go by is not known before they have replied.
-	n.notInForce(anyOf(1, "b", "c"), "walsender")
+	// Commits now wait, but the WAL senders' setting is unknown until the standbys reply.
+	n.notInForce(anyOf(1, "b", "c"), "WAL sender")
 	resumeB()
 	resumeC()
 	n.waitSync(anyOf(1, "b", "c"))
@@ -222,15 +221,15 @@ func (n *node) settingsWithAStalledWalsender() {
 	t := n.t
 	t.Helper()
 	resume := n.stopProcess("backend_type = 'walsender' AND application_name = 'c'")
-	n.notInForce(anyOf(2, "b", "c"), "walsender of c")
-	// One that only the value before names counts as well, also when that was never in force.
-	n.notInForce(election.SyncSetting{Wait: 1, Names: []string{"b"}}, "walsender of c")
+	n.notInForce(anyOf(2, "b", "c"), "WAL sender of c")
+	// A standby named only in the previous value also counts, even if that value was never applied.
+	n.notInForce(election.SyncSetting{Wait: 1, Names: []string{"b"}}, "WAL sender of c")
 	resume()
 	n.waitSync(anyOf(2, "b", "c"))
 }
 
-// settingsWithAnIdleReplicationConnection: a walsender between two commands, as it is kept by a standby
-// that gets no further, would never be seen in the sleep of one that streams.
+// settingsWithAnIdleReplicationConnection covers a WAL sender that is idle between commands, as with a stuck standby.
+// It never sleeps in the streaming loop.
 func (n *node) settingsWithAnIdleReplicationConnection() {
 	t := n.t
 	t.Helper()
@@ -246,7 +245,8 @@ func (n *node) settingsWithAnIdleReplicationConnection() {
 	n.waitSync(anyOf(2, "b", "c"))
 }
 
-// settingsWithABusySubscriber has one copy a table and not read it: its walsender waits for it, for hours perhaps.
+// settingsWithABusySubscriber covers a subscriber that starts a table copy and stops reading, which can block its WAL
+// sender for hours.
 func (n *node) settingsWithABusySubscriber() {
 	t := n.t
 	t.Helper()
@@ -255,7 +255,7 @@ func (n *node) settingsWithABusySubscriber() {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
-	r, w := io.Pipe() // nobody reads
+	r, w := io.Pipe() // never read
 	ctx, cancel := context.WithCancel(t.Context())
 	copied := make(chan struct{})
 	go func() {
@@ -284,7 +284,7 @@ func (n *node) foreignSettings() {
 	if now := n.syncNow(); !now.Foreign || now.InForce {
 		t.Errorf("observed as %+v", now)
 	}
-	n.notInForce(anyOf(1, "b", "c"), "overrides the setting with *")
+	n.notInForce(anyOf(1, "b", "c"), "overridden outside pgha with *")
 	n.sql("ALTER SYSTEM RESET synchronous_standby_names")
 	n.waitSync(anyOf(1, "b", "c"))
 }
@@ -294,14 +294,14 @@ func (n *node) settingWithoutAStandby(b, c *node) {
 	t.Helper()
 	b.pm.Stop()
 	c.pm.Stop()
-	n.waitFor("nobody is connected", func(o Observation) bool { return len(o.Replication) == 0 })
+	n.waitFor("no standby is connected", func(o Observation) bool { return len(o.Replication) == 0 })
 	n.waitSync(anyOf(1, "b"))
 	if n.commits(soon) {
 		t.Error("a commit returned without a standby")
 	}
-	// The files are rendered anew without losing it.
+	// WriteConfig keeps the setting.
 	if ch := n.configure(ConfigSpec{KeepSync: true}); ch.Files {
-		t.Errorf("rendered anew: %+v", ch)
+		t.Errorf("WriteConfig changed the files: %+v", ch)
 	}
 	pgtest.Wait(t, "no session of pgha waits for a standby", func() (bool, string) {
 		left := n.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'pgha'")
@@ -318,12 +318,12 @@ func (n *node) settingAfterACrashOfABackend() {
 	if err := syscall.Kill(n.kept(), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	after := n.waitFor("begins again", func(o Observation) bool { return o.CheckpointerPID != before.CheckpointerPID })
+	after := n.waitFor("the server has reinitialized", func(o Observation) bool { return o.CheckpointerPID != before.CheckpointerPID })
 	if !after.StartTime.Equal(before.StartTime) {
-		t.Errorf("the postmaster itself began again: %s, %s", before.StartTime, after.StartTime)
+		t.Errorf("the postmaster restarted: %s, %s", before.StartTime, after.StartTime)
 	}
 	if now := n.syncNow(); now.InForce {
-		t.Errorf("a proof of before the crash still counts: %+v", now)
+		t.Errorf("the proof from before the crash is still accepted: %+v", now)
 	}
 	n.waitSync(anyOf(1, "b"))
 }

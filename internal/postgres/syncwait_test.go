@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-func TestOnlyAWaitThatEndedWithoutProgressWasCancelled(t *testing.T) {
+func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 	begun := time.Unix(1000, 0)
 	session := func(pid int, statement int64) observedWait {
 		return observedWait{PID: pid, Backend: begun, Query: begun.Add(time.Duration(statement))}
@@ -23,7 +23,7 @@ func TestOnlyAWaitThatEndedWithoutProgressWasCancelled(t *testing.T) {
 	type look struct {
 		setting  string
 		flushed  [2]election.LSN // of b and c
-		crashed  bool            // the server has another life
+		crashed  bool            // the server has a new incarnation
 		waits    []observedWait
 		noSender bool
 	}
@@ -32,17 +32,17 @@ func TestOnlyAWaitThatEndedWithoutProgressWasCancelled(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		looks []look
-		ended []observedWait // in the last look
+		ended []observedWait // in the last observation
 	}{
-		{"a wait that goes on", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}}, nil},
+		{"still waiting", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}}, nil},
 		{"seen twice, gone", []look{{any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
 		{"seen once, gone", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, false}}, nil},
 		{"the same session waits again", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
 		{"confirmed meanwhile", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, [2]election.LSN{101, 50}, false, nil, false}}, nil},
 		{"one of the two that are needed moved", []look{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
 		{"the other one moved", []look{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 51}, false, nil, false}}, nil},
-		{"first of several cannot be told", []look{{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false}, {first, at, false, nil, false}}, nil},
-		{"another setting", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 100}, false, nil, false}}, nil},
+		{"priority-based selection is undetermined", []look{{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false}, {first, at, false, nil, false}}, nil},
+		{"setting changed", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 100}, false, nil, false}}, nil},
 		{"no setting", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {"", at, false, nil, false}}, nil},
 		{"the server crashed", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, true, nil, false}}, nil},
 		{"a standby left", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, true}}, nil},
@@ -67,7 +67,7 @@ func TestOnlyAWaitThatEndedWithoutProgressWasCancelled(t *testing.T) {
 	}
 }
 
-// writer is a session whose commit waits.
+// writer is a session whose commit is waiting.
 type writer struct {
 	conn *pgx.Conn
 	done chan error
@@ -95,7 +95,7 @@ func (n *node) write() *writer {
 
 func (w *writer) pid() string { return strconv.Itoa(int(w.conn.PgConn().PID())) }
 
-func TestCommitsWhoseWaitWasCancelledAreCounted(t *testing.T) {
+func TestObserve_CountsCancelledWaits(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	n.sql("CREATE TABLE waited (i int)")
@@ -151,7 +151,7 @@ func TestCommitsWhoseWaitWasCancelledAreCounted(t *testing.T) {
 	counted(0)
 }
 
-func TestSettingsThatWaitForLessAreCounted(t *testing.T) {
+func TestObserve_CountsLoweredSynchronousCommit(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	steps := []struct {
@@ -167,17 +167,17 @@ func TestSettingsThatWaitForLessAreCounted(t *testing.T) {
 	for i, st := range steps {
 		n.sql("SET synchronous_commit = off; " + st.sql)
 		if o := n.observe(); o.Lowered != 0 {
-			t.Errorf("%d without a set to wait for", o.Lowered)
+			t.Errorf("Lowered = %d without synchronous standbys", o.Lowered)
 		}
 		n.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (absent)'")
 		n.pm.Reload()
 		pgtest.Wait(t, fmt.Sprint("step ", i), func() (bool, string) {
 			o := n.observe()
-			// The observing session has the database's own value from when it connected.
+			// The observing session keeps the database's value from when it connected.
 			return o.SyncNames != "" && o.Lowered == st.want, fmt.Sprintf("%q %d", o.SyncNames, o.Lowered)
 		})
 		n.sql("ALTER SYSTEM RESET synchronous_standby_names")
 		n.pm.Reload()
-		pgtest.Wait(t, "no set", func() (bool, string) { o := n.observe(); return o.SyncNames == "", o.SyncNames })
+		pgtest.Wait(t, "the setting is empty", func() (bool, string) { o := n.observe(); return o.SyncNames == "", o.SyncNames })
 	}
 }

@@ -18,14 +18,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// ErrNoHistory says that the history file of a timeline is not here. That is not an empty history.
-var ErrNoHistory = errors.New("the timeline's history file is missing")
+// ErrNoHistory means that the history file of a timeline is missing, which differs from an empty history.
+var ErrNoHistory = errors.New("timeline history file is missing")
 
 // TimelineHistory reads the ancestors of a timeline from its history file in pg_wal. Timeline 1
 // has none and needs no file.
 func (s *Server) TimelineHistory(tl election.Timeline) (election.History, error) {
 	if tl == 0 {
-		return nil, errors.New("timeline history: the timeline is not known")
+		return nil, errors.New("could not read timeline history: the timeline is unknown")
 	}
 	if tl == 1 {
 		return nil, nil
@@ -35,12 +35,13 @@ func (s *Server) TimelineHistory(tl election.Timeline) (election.History, error)
 		return nil, fmt.Errorf("timeline %d: %w", tl, ErrNoHistory)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("timeline %d: history: %w", tl, err)
+		return nil, fmt.Errorf("could not read the history of timeline %d: %w", tl, err)
 	}
 	return wal.ParseHistory(tl, string(b))
 }
 
-// TimelineBegan is when this server made a timeline, or got its history; zero: not known.
+// TimelineBegan returns when this server created a timeline or received its history file, or the zero time if that is
+// unknown.
 func (s *Server) TimelineBegan(tl election.Timeline) (at time.Time) {
 	if st, err := os.Stat(s.historyPath(tl)); err == nil {
 		at = st.ModTime()
@@ -48,32 +49,32 @@ func (s *Server) TimelineBegan(tl election.Timeline) (at time.Time) {
 	return at
 }
 
-// A promotion takes the first timeline number after its own for which the server finds no history
-// file here. A number that another member reserved and perhaps used before it died must not be used
-// again (docs/safety.md, hole 10), and cannot be chosen in any setting. So a history file is put down
-// for each such number. It names no ancestor, so that no standby ever takes it for its future.
+// A promotion chooses the first higher timeline number for which the server finds no history file. A number that
+// another member reserved, and perhaps used before it failed, must not be reused (docs/safety.md, hazard 10), and no
+// parameter selects the number. The agent therefore writes a placeholder history file for each number to skip. It lists
+// no ancestors, so no standby ever treats it as its future timeline.
 //
-// A server that is started as a standby while such a file is the newest does trip over it. Hence it
-// is put down right before a promotion, and taken away again before any start that follows.
+// A standby fails to start if such a file is the newest. Placeholders are therefore written just before a promotion and
+// removed before any later start.
 
-const reservedText = "# pgha: this number was reserved by a leader epoch that is over, and is not to be used\n"
+const reservedText = "# pgha: this timeline number was reserved by an earlier leader and must not be used\n"
 
-// ErrTimelineTaken says that a promotion here could not take the timeline number it was to take.
-var ErrTimelineTaken = errors.New("the timeline number cannot be reserved here")
+// ErrTimelineTaken means that a promotion on this server cannot use the requested timeline number.
+var ErrTimelineTaken = errors.New("could not reserve the timeline number")
 
 func (s *Server) historyPath(tl election.Timeline) string {
 	return s.Data.Path("pg_wal", fmt.Sprintf("%08X.history", uint32(tl)))
 }
 
-// ReserveTimeline makes the next promotion of this standby, which is on timeline current, take the
-// number next. It comes right before the promotion, after the last WriteConfig. ErrTimelineTaken if
-// next is in use here already, or this server has set out for a timeline that begins beyond its end.
+// ReserveTimeline makes the next promotion of this standby, which is on timeline current, use the number next. Call it
+// just before the promotion, after the last WriteConfig. It returns ErrTimelineTaken if next is already in use here, or
+// if the server's recovery target is a timeline that begins beyond its WAL.
 func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Timeline, reload Reload) error {
 	if current == 0 || next <= current {
-		return fmt.Errorf("%w: %d after %d", ErrTimelineTaken, next, current)
+		return fmt.Errorf("%w: %d cannot follow %d", ErrTimelineTaken, next, current)
 	}
 	if _, err := os.Stat(s.historyPath(next)); !errors.Is(err, fs.ErrNotExist) {
-		return errors.Join(fmt.Errorf("%w: %d: there is a history file of it", ErrTimelineTaken, next), err)
+		return errors.Join(fmt.Errorf("%w: timeline %d already has a history file", ErrTimelineTaken, next), err)
 	}
 	var missing []election.Timeline
 	for tl := current + 1; tl < next; tl++ {
@@ -93,25 +94,26 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 		return nil
 	}
 	if err := s.spareArchive(ctx, reload); err != nil {
-		s.log.Warn("the promotion asks the archive for each timeline number that is left out, and takes longer", zap.Error(err))
+		s.log.Warn("could not bypass the archive for skipped timeline numbers; the promotion will take longer", zap.Error(err))
 	}
-	for _, tl := range slices.Backward(missing) { // whoever looks for the first one finds all or none
+	for _, tl := range slices.Backward(missing) { // highest first, so that an upward search finds all or none
 		if err := s.Data.WriteFile(s.historyPath(tl), []byte(reservedText), s.Data.FileMode()); err != nil {
-			return fmt.Errorf("reserve timeline %d: %w", next, err)
+			return fmt.Errorf("could not reserve timeline %d: %w", next, err)
 		}
-		s.log.Info("timeline number reserved", zap.Uint32("timeline", uint32(tl)), zap.Uint32("next", uint32(next)))
+		s.log.Info("skipping a timeline number reserved by an earlier leader", zap.Uint32("timeline", uint32(tl)), zap.Uint32("next", uint32(next)))
 	}
 	return nil
 }
 
-// hereAlready comes before the user's restore_command: a history file that is here is not looked for in the archive.
+// skipLocalHistory is prepended to restore_command, so that history files in pg_wal are not looked up in the archive.
 const hereAlready = "case %f in *.history) test -e pg_wal/%f && exit 1;; esac; "
 
-// sparePatience bounds the wait for a restore_command that runs. The promotion would wait for its end, too.
+// bypassTimeout limits the wait for a running restore_command. The promotion would have to wait for it as well.
 const sparePatience = 10 * time.Second
 
-// spareArchive keeps a promotion from looking for each reserved number in the archive, twice. A promotion out of a standby cluster leaves many out,
-// and an archive may take a second for each answer. It still gives log. The next WriteConfig takes this away.
+// bypassArchive prevents a promotion from querying the archive twice for each reserved number. Promoting a standby
+// cluster skips many numbers, and each lookup may take a second. WAL segments are still restored. The next WriteConfig
+// undoes the change.
 func (s *Server) spareArchive(ctx context.Context, reload Reload) error {
 	ctx, cancel := context.WithTimeout(ctx, sparePatience)
 	defer cancel()
@@ -137,8 +139,9 @@ func (s *Server) spareArchive(ctx context.Context, reload Reload) error {
 	return s.outlastRestore(ctx)
 }
 
-// outlastRestore waits for the end of the command that the startup process runs: only then does it read its settings. If it looks for a new timeline
-// just now, it would find the first reserved number, and go on with all others by the old setting.
+// awaitRestoreCommand waits for the command that the startup process is running, because it reloads its settings only
+// afterward. If it is searching for a new timeline right now, it would find the first reserved number and look up all
+// the rest with the old setting.
 func (s *Server) outlastRestore(ctx context.Context) error {
 	startup := 0
 	if err := s.askKept(ctx, "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'", &startup); err != nil {
@@ -153,9 +156,9 @@ func (s *Server) outlastRestore(ctx context.Context) error {
 	return nil
 }
 
-// mayBeFollowed refuses a timeline that left ours at a point that this server has not reached: the
-// startup process has it for its goal, and would make it a parent of the new one all the same. One
-// that left at our end becomes an empty parent, one that left before it is no goal.
+// checkSkippedTimeline rejects a timeline that forked from the current one beyond the local WAL. It is the startup
+// process's recovery target and would become the parent of the new timeline regardless. A timeline that forked exactly
+// at the local end becomes an empty parent, and one that forked earlier is not a target.
 func (s *Server) mayBeFollowed(current, tl election.Timeline, h election.History) error {
 	i := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == current })
 	if i < 0 {
@@ -165,18 +168,17 @@ func (s *Server) mayBeFollowed(current, tl election.Timeline, h election.History
 	defer cancel()
 	o, err := s.Observe(ctx)
 	if at := max(o.ReceiveLSN, o.ReplayLSN); err != nil || h[i].Switch > at {
-		return errors.Join(fmt.Errorf("%w: timeline %d left %d at %s, which this server has not reached", ErrTimelineTaken, tl, current, h[i].Switch), err)
+		return errors.Join(fmt.Errorf("%w: timeline %d forked from %d at %s, which this server has not reached", ErrTimelineTaken, tl, current, h[i].Switch), err)
 	}
 	return nil
 }
 
-// ForgetReservations takes reserved numbers away that no promotion of this server used: those with
-// nothing after them. A number between two real timelines stays, because those who follow look for
-// an unbroken row.
+// ForgetReservations removes the placeholders that no promotion on this server used, which are those above the newest
+// real timeline. Placeholders between two real timelines remain, because standbys search for consecutive numbers.
 func (s *Server) ForgetReservations() error {
 	c, err := s.Data.Control()
 	if err != nil {
-		return fmt.Errorf("forget reservations: %w", err)
+		return fmt.Errorf("could not remove unused timeline reservations: %w", err)
 	}
 	newest := max(c.Timeline, c.MinRecoveryEndTimeline)
 	first := newest
@@ -188,26 +190,29 @@ func (s *Server) ForgetReservations() error {
 	for ; newest > first; newest-- {
 		b, err := os.ReadFile(s.historyPath(newest))
 		if err != nil {
-			return fmt.Errorf("forget reservations: %w", err)
+			return fmt.Errorf("could not remove unused timeline reservations: %w", err)
 		}
 		if !strings.HasPrefix(string(b), reservedText) {
 			return nil
 		}
 		if err := fsutil.Remove(s.historyPath(newest)); err != nil {
-			return fmt.Errorf("forget reservations: %w", err)
+			return fmt.Errorf("could not remove unused timeline reservations: %w", err)
 		}
 	}
 	return nil
 }
 
-// ArchiveReserved puts the reserved numbers right below this server's own timeline into the archive, by its archive_command. A recovery to the latest
-// timeline looks for each number there, and would end at the first that is missing, with all that came later left out. The server's own history is there
-// before, and the lowest number comes last: until then nobody is led to a number that has no log. A number that somebody used after all has its history there,
-// as restore_command shows; without one nothing is done. The archiver never hears of these files: one that is refused would keep it from all log.
+// ArchiveReserved archives the placeholders directly below this server's timeline, using its archive_command. Recovery
+// to the latest timeline looks up each number and stops at the first gap, which would omit all later WAL.
+//
+// The server's history file must be archived first, and the lowest placeholder is archived last, so that no recovery is
+// led to a timeline without WAL. A number that was used after all already has a history file in the archive, which
+// restore_command reveals; without a restore_command, nothing is done. The files bypass PostgreSQL's archiver, because
+// one rejected file would block all archiving.
 func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
 	c, err := s.Data.Control()
 	if err != nil {
-		return fmt.Errorf("archive reserved timelines: %w", err)
+		return fmt.Errorf("could not archive reserved timelines: %w", err)
 	}
 	status := func(tl election.Timeline) string {
 		return s.Data.Path("pg_wal", "archive_status", filepath.Base(s.historyPath(tl))) + doneSuffix
@@ -229,28 +234,29 @@ func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
 		return err
 	}
 	if !s.restores(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {
-		return nil // it does not even bring what is archived, and so does not tell what is not: a real history might be written over
+		return nil // restore_command fails even for an archived file, so a real history file might be overwritten
 	}
 	for _, tl := range reserved {
 		name := filepath.Base(s.historyPath(tl))
 		if !s.restores(ctx, restore, name) {
-			// Barman wants a line in each history. Nobody can follow one that parted before there was any log.
+			// Barman requires an entry in each history file. No server can follow a timeline that forked at 0/1.
 			text := fmt.Sprintf("%s%d\t0/1\treserved\n", reservedText, tl-1)
 			if err = s.Data.WriteFile(s.historyPath(tl), []byte(text), s.Data.FileMode()); err == nil {
-				err = s.archive(ctx, command, name, "PGBACKREST_ARCHIVE_ASYNC=n") // else it looks for a mark that only PostgreSQL makes
+				// asynchronous mode needs a .ready file from PostgreSQL
+				err = s.archive(ctx, command, name, "PGBACKREST_ARCHIVE_ASYNC=n")
 			}
 		}
 		if err == nil {
 			err = s.Data.WriteFile(status(tl), nil, s.Data.FileMode())
 		}
 		if err != nil {
-			return fmt.Errorf("archive reserved timeline %d: %w", tl, err)
+			return fmt.Errorf("could not archive reserved timeline %d: %w", tl, err)
 		}
 	}
 	return nil
 }
 
-// forgetReservations comes before every start as a standby.
+// forgetReservations removes unused placeholders before every start as a standby.
 func (w *configWriter) forgetReservations() error {
 	if !w.spec.Standby {
 		return nil

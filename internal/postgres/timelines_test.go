@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// histories lists the history files in pg_wal, with a mark at the reserved ones.
+// histories lists the history files in pg_wal and labels the placeholders.
 func (n *node) histories() []string {
 	n.t.Helper()
 	files, err := filepath.Glob(n.Data.Path("pg_wal", "*.history"))
@@ -44,9 +44,9 @@ func (n *node) wantHistories(when string, want ...string) {
 	}
 }
 
-// A promotion takes the reserved number, and the numbers reserved for that harm nobody: not the
-// standby before, not those who follow, not a rewind, not the archive, not a later start.
-func TestAPromotionTakesTheReservedTimeline(t *testing.T) {
+// A promotion uses the reserved number, and the placeholders do not disturb the standby itself, its followers, a
+// rewind, the archive or a later start.
+func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	archive := pgtest.Dir(t)
@@ -67,14 +67,14 @@ func TestAPromotionTakesTheReservedTimeline(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.wantHistories("reserved", "2 reserved", "3 reserved")
-	// The startup process looks for new timelines again and again, and does not take these.
+	// The startup process keeps polling for new timelines and rejects these.
 	pgtest.Wait(t, "the standby saw the reserved numbers and refused them", func() (bool, string) {
 		return strings.Count(c.pm.Log(), "new timeline 3 is not a child") > 1, c.pm.Log()
 	})
 	if o := c.observe(); o.Role != election.RoleStandby || o.Timeline != 1 {
 		t.Fatalf("%+v", o)
 	}
-	// A start would trip over them: it comes after a WriteConfig, which takes them away.
+	// A start would fail on them, so the preceding WriteConfig removes them.
 	c.pm.Crash()
 	c.configure(ConfigSpec{Standby: true, Parameters: p})
 	c.wantHistories("written for a start")
@@ -95,14 +95,15 @@ func TestAPromotionTakesTheReservedTimeline(t *testing.T) {
 		_, err := os.Stat(filepath.Join(archive, "00000004.history"))
 		return err == nil, fmt.Sprint(err)
 	})
-	// A recovery to the latest timeline looks for each number, and must not end at one that was left out. Of one that was used the history is there.
+	// Recovery to the latest timeline looks up each number and must not stop at a skipped one. A number that was used
+	// already has a history file.
 	if err := os.WriteFile(filepath.Join(archive, "00000003.history"), []byte("of 3"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	c.must(c.ArchiveReserved(t.Context(), ""))
-	c.must(c.ArchiveReserved(t.Context(), "false")) // an archive that is out of reach
+	c.must(c.ArchiveReserved(t.Context(), "false")) // the archive is unavailable
 	if _, err := os.Stat(filepath.Join(archive, "00000002.history")); err == nil {
-		t.Error("archived without a look")
+		t.Error("a placeholder was archived although the archive could not be checked")
 	}
 	c.must(c.ArchiveReserved(t.Context(), "cp "+archive+"/%f %p"))
 	for name, want := range map[string]string{"00000003.history": "of 3", "00000002.history": reservedText + "1\t0/1\treserved\n"} {
@@ -121,7 +122,7 @@ func TestAPromotionTakesTheReservedTimeline(t *testing.T) {
 	}
 }
 
-// followersAfterAReservation: d re-points while it runs, a comes back through a rewind.
+// followersAfterAReservation repoints the running standby d, and rejoins a through a rewind.
 func (n *node) followersAfterAReservation(a, d *node) {
 	t := n.t
 	t.Helper()
@@ -140,10 +141,10 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	d.configure(ConfigSpec{Standby: true, Upstream: &src})
 	d.wantHistories("written again while it follows", "2 reserved", "3 reserved", "4")
 
-	// Without a walreceiver nothing but the log itself says which timeline it is on.
+	// Without a WAL receiver, only pg_wal shows the current timeline.
 	d.configure(ConfigSpec{Standby: true, Frozen: true})
 	d.pm.Reload()
-	d.waitFor("follows nobody", func(o Observation) bool { return o.WalReceiver == nil && o.StartupWait == freezeWait })
+	d.waitFor("has no upstream", func(o Observation) bool { return o.WalReceiver == nil && o.StartupWait == freezeWait })
 	if can, err = d.CanFollow(t.Context(), n.source()); err != nil || can.Verdict != VerdictStreamable || can.LocalTimeline != 4 {
 		t.Errorf("after following: %+v, %v", can, err)
 	}
@@ -164,7 +165,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 			t.Errorf("restore_command %q: %q, %v", archive, args, err)
 		}
 	}
-	// pg_rewind takes the one that is there.
+	// pg_rewind uses the configured restore_command.
 	a.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": "false"}})
 	if err := n.Checkpoint(t.Context()); err != nil {
 		t.Fatal(err)
@@ -173,7 +174,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 		t.Fatal(err)
 	}
 	if after := a.dataID(); after == before {
-		t.Error("a rewound directory kept its identity")
+		t.Error("a rewound directory kept its data ID")
 	}
 	a.follow(n)
 	if o := a.waitStreaming(n); o.Timeline != 4 {
@@ -181,7 +182,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	}
 }
 
-func TestATimelineThatIsTakenIsNotReserved(t *testing.T) {
+func TestReserveTimeline_RejectsUsedNumber(t *testing.T) {
 	t.Parallel()
 	s := newNode(t, "n").Server
 	write := func(tl election.Timeline, text string) {
@@ -197,7 +198,7 @@ func TestATimelineThatIsTakenIsNotReserved(t *testing.T) {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}
-	// A line that does not come from ours is only a number that is taken.
+	// A timeline on an unrelated branch only occupies its number.
 	if err := s.ReserveTimeline(t.Context(), 4, 7, nil); err != nil {
 		t.Error(err)
 	}
@@ -207,8 +208,8 @@ func TestATimelineThatIsTakenIsNotReserved(t *testing.T) {
 	}
 }
 
-// Each answer of an archive may take a second, and a promotion out of a standby cluster leaves 17 numbers out.
-func TestAPromotionDoesNotAskTheArchiveForReservedTimelines(t *testing.T) {
+// Each archive lookup may take a second, and promoting a standby cluster skips 17 numbers.
+func TestReserveTimeline_SkipsArchiveLookups(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	c := newStandby(t, "c", a)
@@ -225,12 +226,12 @@ func TestAPromotionDoesNotAskTheArchiveForReservedTimelines(t *testing.T) {
 		return string(b)
 	}
 	a.pm.Crash()
-	pgtest.Wait(t, "the standby looks for a new timeline", func() (bool, string) { return strings.Contains(asked(), "00000002.history"), asked() })
+	pgtest.Wait(t, "the standby polls for a new timeline", func() (bool, string) { return strings.Contains(asked(), "00000002.history"), asked() })
 	c.must(c.ReserveTimeline(t.Context(), 1, 19, c.reload))
 	before := asked()
 	c.promote()
 	if after := strings.TrimPrefix(asked(), before); strings.Count(after, ".history") > 3 || !strings.Contains("\n"+after, "\n0000000100000000") {
-		t.Errorf("asked for in the promotion, in the place of what may be there:\n%s", after)
+		t.Errorf("unexpected archive lookups during the promotion:\n%s", after)
 	}
 	if o := c.observe(); o.Timeline != 19 {
 		t.Errorf("promoted to timeline %d", o.Timeline)

@@ -20,41 +20,41 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// A standby that follows a new primary receives the segment in which it stands once more, from its
-// beginning, into a file of the new timeline. If that primary dies before the standby has got as far
-// as it was, the new file holds less than the old one. The server reads the file of the newest
-// timeline and no other: it finds the end of the log too early, or cannot go back to the old file for
-// the rest. It then does not start, fails at its promotion, or, worst of all, says less than it has
-// acknowledged (docs/safety.md, hole 9).
+// A standby that follows a new primary receives its current segment again from the beginning, into a file of the new
+// timeline. If that primary fails before the standby has caught up with its earlier position, the new file is shorter
+// than the old one. PostgreSQL reads only the file of the newest timeline, so it finds the end of the WAL too early and
+// cannot fall back to the old file. It then fails to start, fails to promote or, worst of all, reports less WAL than it
+// has acknowledged (docs/safety.md, hazard 9).
 //
-// What such a file holds the older one holds, too: both are the same up to where the timelines part.
+// The older file contains everything in such a torn file, because the two are identical up to the switch point.
 
-// MendWAL moves the segments of a timeline aside that end before those of its ancestor, in which all
-// they hold is found, and the timeline's history with them if the log here does not reach to where it
-// begins: the server must not set out for it. A history that came before any of its log goes in the same case: it
-// would stand in the way of a promotion here (ReserveTimeline). Who has the timeline sends both again. It comes before a
-// start as a standby, when no server runs: one that runs has them open and its goal in mind. The files go
-// to torn_wal in the state directory, for a week (rule preserved.torn).
+// RepairWAL moves away the segments of a timeline that end before those of its ancestor, which contain the same data.
+// If the local WAL does not reach the switch point, it also moves the timeline's history file, so that the server does
+// not target that timeline. The same applies to a history file that arrived before any of its WAL, which would block a
+// promotion (see ReserveTimeline). An upstream on that timeline sends both again.
+//
+// Call RepairWAL before a start as a standby, while the server is stopped: a running server has the files open and has
+// already chosen its target. The files are kept in torn_wal in the state directory for a week (rule preserved.torn).
 func (s *Server) MendWAL() error {
 	c, err := s.Data.Control()
 	if err != nil {
-		return fmt.Errorf("mend wal: %w", err)
+		return fmt.Errorf("could not repair partially received WAL: %w", err)
 	}
 	if err := s.placeRestored(c); err != nil {
-		return fmt.Errorf("mend wal: %w", err)
+		return fmt.Errorf("could not repair partially received WAL: %w", err)
 	}
 	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
 	if err != nil {
-		return fmt.Errorf("mend wal: %w", err)
+		return fmt.Errorf("could not repair partially received WAL: %w", err)
 	}
 	for _, tl := range slices.Sorted(maps.Keys(m.Files)) {
 		history, err := s.TimelineHistory(tl)
 		if err != nil {
-			continue // without its ancestors nothing can be said of it
+			continue // cannot be checked without its history
 		}
 		by, reached, err := m.Torn(tl, history)
 		if err != nil {
-			return fmt.Errorf("mend wal: timeline %d: %w", tl, err)
+			return fmt.Errorf("could not repair partially received WAL of timeline %d: %w", tl, err)
 		}
 		if by == 0 {
 			continue
@@ -64,28 +64,29 @@ func (s *Server) MendWAL() error {
 			names = append([]string{filepath.Base(s.historyPath(tl))}, names...)
 		}
 		if err := s.retireTorn(names); err != nil {
-			return fmt.Errorf("mend wal: timeline %d: %w", tl, err)
+			return fmt.Errorf("could not repair partially received WAL of timeline %d: %w", tl, err)
 		}
 		delete(m.Files, tl)
-		s.log.Warn("segments that end before those of an older timeline were moved aside",
+		s.log.Warn("moved partially received WAL segments out of pg_wal; the previous timeline has the same data",
 			zap.Uint32("timeline", uint32(tl)), zap.Uint32("ancestor", uint32(by)), zap.Strings("files", names))
 	}
 	if err := s.mendHistories(m, c.Timeline); err != nil {
 		return err
 	}
-	return s.ForgetReservations() // one that stood before a history that went is the newest now
+	return s.ForgetReservations() // removing a history file may have left a placeholder as the newest
 }
 
-// placeRestored ends what a standby was killed in. To keep a segment from the archive PostgreSQL removes the one of that name, syncs the new
-// one, and renames it. In between the segment is gone, and restore_command, which would bring it again, may be gone by the next start.
+// placeRestored completes a restore during which the standby was killed. To install an archived segment, PostgreSQL
+// removes the existing file, syncs the new one and renames it. In between, the segment is missing, and restore_command
+// may no longer be configured at the next start.
 func (s *Server) placeRestored(c wal.ControlData) error {
 	restored := s.Data.Path("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
 	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
 		return nil //nolint:nilerr // there is none, which is usual, or it is not all there
 	}
-	// The first segment of a timeline begins with pages of its parent: the last page says whose it is. If a newer timeline is known, that may
-	// have begun within this page.
+	// The first segment of a timeline begins with its parent's pages, so the last page identifies the timeline. If a
+	// newer timeline is known, it may have begun within that page.
 	var tl election.Timeline
 	at := binary.LittleEndian.Uint64(content[8:])
 	for page := 0; page < len(content) && binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
@@ -97,19 +98,18 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 	if err != nil || missing == nil || tl < c.Timeline || len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
 		return err
 	}
-	s.log.Warn("a segment from the archive is put in its place: the server was stopped before it had done that", zap.String("file", name))
+	s.log.Warn("completed the restore of a WAL segment that was interrupted when PostgreSQL stopped", zap.String("file", name))
 	return fsutil.Sequence(
 		func() error {
 			return s.Data.WriteFile(s.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, s.Data.FileMode())
 		},
-		func() error { return fsutil.Sync(restored) }, // it is renamed: the volume may have no room for a copy
+		func() error { return fsutil.Sync(restored) }, // rename instead of copying, since the volume may be full
 		func() error { return os.Rename(restored, s.Data.Path("pg_wal", name)) },
 		func() error { return fsutil.Sync(s.Data.Path("pg_wal")) },
 	)
 }
 
-// mendHistories moves those aside that say where a timeline begins which this server has not reached, and of which it
-// has no log.
+// repairHistories moves away the history files of timelines that have no local WAL and begin beyond the local end.
 func (s *Server) mendHistories(m *wal.Segments, current election.Timeline) error {
 	for tl := current + 1; ; tl++ {
 		history, err := s.TimelineHistory(tl)
@@ -121,15 +121,15 @@ func (s *Server) mendHistories(m *wal.Segments, current election.Timeline) error
 		}
 		ahead, err := m.EndsBefore(history)
 		if err != nil {
-			return fmt.Errorf("mend wal: history of timeline %d: %w", tl, err)
+			return fmt.Errorf("could not check the history file of timeline %d: %w", tl, err)
 		}
 		if !ahead {
 			continue
 		}
 		if err := s.retireTorn([]string{filepath.Base(s.historyPath(tl))}); err != nil {
-			return fmt.Errorf("mend wal: history of timeline %d: %w", tl, err)
+			return fmt.Errorf("could not check the history file of timeline %d: %w", tl, err)
 		}
-		s.log.Warn("moved aside the history file of a timeline that begins after the end of the WAL here", zap.Uint32("timeline", uint32(tl)))
+		s.log.Warn("moved a timeline history file out of pg_wal; the timeline begins after the end of the local WAL", zap.Uint32("timeline", uint32(tl)))
 	}
 }
 
@@ -138,7 +138,7 @@ func (s *Server) retireTorn(names []string) error {
 	if err := errors.Join(s.Data.EnsureDir(s.opt.StateDir), s.Data.EnsureDir(dir)); err != nil {
 		return err
 	}
-	// The newest segment first and the history last: whenever this ends, what is left is of one piece.
+	// Move the newest segment first and the history file last, so that an interruption leaves no gap.
 	for _, name := range slices.Backward(names) {
 		from := s.Data.Path("pg_wal", name)
 		err := os.Rename(from, filepath.Join(dir, name))
@@ -152,13 +152,14 @@ func (s *Server) retireTorn(names []string) error {
 	return errors.Join(fsutil.Sync(dir), fsutil.Sync(s.Data.Path("pg_wal")))
 }
 
-// Torn lists the files that were retired that way. RemoveRetired removes them.
+// TornFiles lists the files that RepairWAL has moved. Use datadir.Dir.RemovePreserved to delete them.
 func (s *Server) Torn() (out []datadir.Preserved) {
-	lie, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are ours
+	lie, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are valid
 	beside, _ := filepath.Glob(s.Data.Path("pg_wal", "*.torn"))
 	for _, path := range append(lie, beside...) {
 		if st, err := os.Lstat(path); err == nil && st.Mode().IsRegular() {
-			out = append(out, datadir.Preserved{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())}) // a rename sets that time
+			// a rename updates ctime
+			out = append(out, datadir.Preserved{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())})
 		}
 	}
 	return out

@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// walFile is the segment of a timeline that holds a position.
+// walFile returns the path of the segment of a timeline that contains an LSN.
 func (n *node) walFile(tl election.Timeline, at election.LSN) string {
 	n.t.Helper()
 	c, err := n.Data.Control()
@@ -22,8 +22,8 @@ func (n *node) walFile(tl election.Timeline, at election.LSN) string {
 	return n.Data.Path("pg_wal", wal.FileName(tl, uint64(at), uint64(c.WALSegmentSize)))
 }
 
-// beginNextTimeline gives a stopped standby what it has when a primary died that had begun timeline 2
-// and had sent so many pages of the present segment on it.
+// beginNextTimeline gives a stopped standby the files it would have if a primary on timeline 2 had failed after sending
+// the given number of pages of the current segment.
 func (n *node) beginNextTimeline(end, fork election.LSN, pages int) (file string) {
 	n.t.Helper()
 	old, err := os.ReadFile(n.walFile(1, end))
@@ -44,7 +44,7 @@ func (n *node) beginNextTimeline(end, fork election.LSN, pages int) (file string
 	return file
 }
 
-func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing.T) {
+func TestRepairWAL_MovesTornSegment(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t AS SELECT generate_series(1, 1000) i")
@@ -62,14 +62,14 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 	fork := election.LSN((uint64(end)/size+1)*size - 64) // beyond the end, in the same segment
 	whole := uint64(end)%size/8192 + 1
 
-	// As far as the old one, or further than the point at which the timelines part: nothing is torn.
+	// A segment that is as long as the old one, or extends past the fork, is not torn.
 	for _, tc := range []struct {
 		name  string
 		fork  election.LSN
 		pages int
 	}{
-		{"all of it", fork, int(whole)},
-		{"the timelines part before", election.LSN(uint64(end)/size*size) + 8192, 2},
+		{"all WAL", fork, int(whole)},
+		{"the fork comes earlier", election.LSN(uint64(end)/size*size) + 8192, 2},
 	} {
 		file := b.beginNextTimeline(end, tc.fork, tc.pages)
 		if err := b.MendWAL(); err != nil {
@@ -80,7 +80,7 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 		}
 	}
 
-	// A history that came before any log of its timeline would bar this member from ever leading.
+	// A history file without any WAL of its timeline would prevent this member from ever being promoted.
 	if err := os.Remove(b.beginNextTimeline(end, fork, 2)); err != nil {
 		t.Fatal(err)
 	}
@@ -88,10 +88,10 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(b.historyPath(2)); !os.IsNotExist(err) {
-		t.Errorf("the history of a timeline that begins beyond the log is still there: %v", err)
+		t.Errorf("the history file of an unreachable timeline was not moved: %v", err)
 	}
 
-	// Nor may a number be left that was reserved before it: the server would set out for that one.
+	// A placeholder below it must be removed as well, or the server would target it.
 	for tl, text := range map[election.Timeline]string{2: reservedText, 3: fmt.Sprintf("1\t%s\tno recovery target specified\n", fork)} {
 		if err := b.Data.WriteFile(b.historyPath(tl), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 	if err := b.MendWAL(); err != nil {
 		t.Fatal(err)
 	}
-	b.wantHistories("a reserved number before one that is out of reach")
+	b.wantHistories("placeholder below an unreachable timeline")
 
 	file := b.beginNextTimeline(end, fork, 2)
 	if err := b.MendWAL(); err != nil {
@@ -117,11 +117,11 @@ func TestASegmentThatTheNextPrimaryDidNotFinishSendingIsNoEndOfTheLog(t *testing
 	}
 	b.standby(ConfigSpec{})
 	b.launch()
-	pgtest.Wait(t, "b has what it had", func() (bool, string) {
+	pgtest.Wait(t, "b has replayed all its WAL", func() (bool, string) {
 		o := b.observe()
 		return o.ReplayLSN >= end, fmt.Sprintf("%s of %s", o.ReplayLSN, end)
 	})
-	// It can be promoted, too, past the number that was begun.
+	// It can also be promoted, skipping the timeline that was started.
 	if err := b.ReserveTimeline(t.Context(), 1, 3, b.reload); err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestQuoteAgreesWithPostgreSQLSyntax(t *testing.T) {
+func TestQuote_MatchesPostgreSQLSyntax(t *testing.T) {
 	for _, tc := range []struct{ in, want string }{
 		{"on", `'on'`},
 		{"", `''`},
@@ -28,7 +28,7 @@ func TestQuoteAgreesWithPostgreSQLSyntax(t *testing.T) {
 	}
 }
 
-func TestParseFileReadsWhatPostgreSQLReads(t *testing.T) {
+func TestParseFile_AcceptsPostgreSQLSyntax(t *testing.T) {
 	text := strings.Join([]string{
 		"# comment",
 		"",
@@ -69,15 +69,15 @@ func TestParseFileReadsWhatPostgreSQLReads(t *testing.T) {
 	}
 }
 
-func TestParseFileRefusesBrokenLines(t *testing.T) {
+func TestParseFile_RejectsInvalidLines(t *testing.T) {
 	for _, line := range []string{"a b c", "x = 'open", "= 3", "9a = 1", "x =", "x", "x = 'a' 'b'", "x = \"a\""} {
 		if got, err := ParseFile(line); err == nil {
-			t.Errorf("%q was read as %v", line, got)
+			t.Errorf("%q parsed as %v, want an error", line, got)
 		}
 	}
 }
 
-func TestRenderFileRefusesWhatIsNoName(t *testing.T) {
+func TestRenderFile_RejectsInvalidNames(t *testing.T) {
 	for _, name := range []string{"", "a b", "a=1\nb", "a.b.c", ".a", "a.", "1a", "a-b", "ä"} {
 		if out, err := RenderFile(nil, []Setting{{name, "1"}}); err == nil {
 			t.Errorf("name %q was rendered: %q", name, out)
@@ -85,7 +85,7 @@ func TestRenderFileRefusesWhatIsNoName(t *testing.T) {
 	}
 }
 
-func FuzzRenderedFileReadsBackTheSame(f *testing.F) {
+func FuzzRenderFile_RoundTrip(f *testing.F) {
 	f.Add("work_mem", "4MB", "a.b", "it's")
 	f.Add("x", "\n\r\\'", "y", "''\\")
 	f.Add("x", "\xff\xfe", "y", "\t")
@@ -108,12 +108,12 @@ func FuzzRenderedFileReadsBackTheSame(f *testing.F) {
 	})
 }
 
-func FuzzParseFileNeverPanics(f *testing.F) {
+func FuzzParseFile_NeverPanics(f *testing.F) {
 	f.Add("a = 'b\\")
 	f.Fuzz(func(_ *testing.T, s string) { _, _ = ParseFile(s) })
 }
 
-func TestConnInfoHasAFixedOrderAndQuotes(t *testing.T) {
+func TestRenderConnInfo_OrdersAndQuotes(t *testing.T) {
 	got, err := RenderConnInfo(map[string]string{
 		"host": "10.0.0.1", "port": "5432", "user": "repl", "dbname": "postgres",
 		"application_name": "node one", "passfile": `/a\b/it's`, "zzz": "1", "sslcert": "",
@@ -127,7 +127,7 @@ func TestConnInfoHasAFixedOrderAndQuotes(t *testing.T) {
 	}
 }
 
-func FuzzConnInfoReadsBackTheSame(f *testing.F) {
+func FuzzRenderConnInfo_RoundTrip(f *testing.F) {
 	f.Add("host", "a b", "'\\=")
 	f.Add("password", "", "x\ny dbname=z")
 	f.Fuzz(func(t *testing.T, k, v, v2 string) {
@@ -151,12 +151,12 @@ func FuzzConnInfoReadsBackTheSame(f *testing.F) {
 	})
 }
 
-func FuzzParseConnInfoNeverPanics(f *testing.F) {
+func FuzzParseConnInfo_NeverPanics(f *testing.F) {
 	f.Add(`a = 'b\' c`)
 	f.Fuzz(func(_ *testing.T, s string) { _, _ = parseConnInfo(s) })
 }
 
-func TestPassFileEscapesColonsAndBackslashes(t *testing.T) {
+func TestRenderPassFile_EscapesColonsAndBackslashes(t *testing.T) {
 	got, err := RenderPassFile([]PassEntry{{"::1", "5432", "*", "re:pl", `p\a:ss`}})
 	if err != nil || got != "\\:\\:1:5432:*:re\\:pl:p\\\\a\\:ss\n" {
 		t.Errorf("%q, %v", got, err)
@@ -166,7 +166,7 @@ func TestPassFileEscapesColonsAndBackslashes(t *testing.T) {
 	}
 }
 
-func TestPassFileKeepsTheLinesOfOthers(t *testing.T) {
+func TestMergePassFile_KeepsUnmanagedLines(t *testing.T) {
 	const others = "# backups\n10.0.0.9:5432:*:backup:keep-me\n\n*:*:*:*:last"
 	const one, two = "a:5432:*:repl:x\n", "b:5432:*:repl:x\nlocalhost:5432:*:repl:x\n"
 	first := MergePassFile(others, one)
@@ -174,18 +174,18 @@ func TestPassFileKeepsTheLinesOfOthers(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s", first, want)
 	}
 	if again := MergePassFile(first, one); again != first {
-		t.Errorf("changed for nothing:\n%s", again)
+		t.Errorf("second merge changed the file:\n%s", again)
 	}
 	if next := MergePassFile(first, two); strings.Contains(next, "a:5432") || !strings.HasSuffix(next, others+"\n") || len(parsePassFile(next)) != 4 {
 		t.Errorf("got\n%s", next)
 	}
-	// Files of before have no notes.
+	// An identical line without the comment is not duplicated.
 	if next := MergePassFile(one, one); next != ourNote+"\n"+one {
 		t.Errorf("got\n%s", next)
 	}
 }
 
-func FuzzPassFileReadsBackTheSame(f *testing.F) {
+func FuzzRenderPassFile_RoundTrip(f *testing.F) {
 	f.Add("h", "u", "p:\\#")
 	f.Fuzz(func(t *testing.T, host, user, password string) {
 		in := []PassEntry{{host, "5432", "*", user, password}, {"localhost", "*", "*", user, password}}
@@ -199,7 +199,7 @@ func FuzzPassFileReadsBackTheSame(f *testing.F) {
 	})
 }
 
-func TestSyncNamesRenderAsTheContractSays(t *testing.T) {
+func TestRenderSyncNames_MatchesPatroniFormat(t *testing.T) {
 	for _, tc := range []struct {
 		in   election.SyncSetting
 		want string
@@ -224,7 +224,7 @@ func TestSyncNamesRenderAsTheContractSays(t *testing.T) {
 	}
 }
 
-func TestSyncNamesAreReadInEveryForm(t *testing.T) {
+func TestParseSyncNames_AcceptsAllSyntaxes(t *testing.T) {
 	for _, tc := range []struct {
 		in   string
 		want election.SyncSetting
@@ -249,12 +249,12 @@ func TestSyncNamesAreReadInEveryForm(t *testing.T) {
 	}
 	for _, bad := range []string{"ANY 1", "2 (a", "0 (a)", "a b", "a,", ",a", `"a`, "(a)", `""`, "ANY 1 a", "1 ()"} {
 		if got, err := ParseSyncNames(bad); err == nil {
-			t.Errorf("%q was read as %+v", bad, got)
+			t.Errorf("%q parsed as %+v, want an error", bad, got)
 		}
 	}
 }
 
-func FuzzSyncNamesReadBackTheSame(f *testing.F) {
+func FuzzRenderSyncNames_RoundTrip(f *testing.F) {
 	f.Add(true, 1, "a", `b"c`)
 	f.Add(false, 2, "*", "first")
 	f.Fuzz(func(t *testing.T, quorum bool, num int, a, b string) {
@@ -274,12 +274,12 @@ func FuzzSyncNamesReadBackTheSame(f *testing.F) {
 	})
 }
 
-func FuzzParseSyncNamesNeverPanics(f *testing.F) {
+func FuzzParseSyncNames_NeverPanics(f *testing.F) {
 	f.Add("ANY 1 (")
 	f.Fuzz(func(_ *testing.T, s string) { _, _ = ParseSyncNames(s) })
 }
 
-func TestHBALinesCannotRunIntoOneAnother(t *testing.T) {
+func TestRenderLines_RejectsMultilineItems(t *testing.T) {
 	got, err := RenderLines([]string{"made"}, []string{"local all all trust\n", "# note"})
 	if err != nil || got != "# made\nlocal all all trust\n# note\n" {
 		t.Errorf("%q, %v", got, err)
@@ -291,7 +291,7 @@ func TestHBALinesCannotRunIntoOneAnother(t *testing.T) {
 	}
 }
 
-func TestSameValueKnowsUnitsAndWords(t *testing.T) {
+func TestSameValue_NormalizesUnitsAndBooleans(t *testing.T) {
 	for _, tc := range []struct {
 		a, b, vartype, unit string
 		want                bool

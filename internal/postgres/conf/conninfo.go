@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// conninfoOrder is the fixed order of keywords (row H-092): equal contents give equal texts, so
-// that a change is seen by comparing them.
+// conninfoOrder returns the fixed order of keywords (row H-092). Equal parameters then render as equal strings, so a
+// string comparison detects changes.
 func conninfoOrder() []string {
 	return []string{
 		"dbname", "user", "password", "passfile", "host", "port", "sslmode", "sslcompression",
@@ -17,14 +17,14 @@ func conninfoOrder() []string {
 	}
 }
 
-// RenderConnInfo renders a libpq connection string of keyword=value pairs. Empty values are left
-// out. Known keywords come in a fixed order, others after them by name.
+// RenderConnInfo renders a libpq connection string of keyword=value pairs, omitting empty values. Known keywords come
+// first, in a fixed order; the rest are sorted by name.
 func RenderConnInfo(kv map[string]string) (string, error) {
 	order := conninfoOrder()
 	var others []string
 	for k := range kv {
 		if !validIdentifier(k) {
-			return "", fmt.Errorf("connection keyword %q: not a valid name", k)
+			return "", fmt.Errorf("invalid connection keyword %q", k)
 		}
 		if !slices.Contains(order, k) {
 			others = append(others, k)
@@ -38,14 +38,14 @@ func RenderConnInfo(kv map[string]string) (string, error) {
 			continue
 		}
 		if strings.IndexByte(v, 0) >= 0 {
-			return "", fmt.Errorf("connection keyword %s: a value cannot hold a zero byte", k)
+			return "", fmt.Errorf("value of connection keyword %s contains a zero byte", k)
 		}
 		parts = append(parts, k+"="+quoteConnValue(v))
 	}
 	return strings.Join(parts, " "), nil
 }
 
-// quoteConnValue leaves plain words bare, quotes the rest, and escapes with backslashes.
+// quoteConnValue quotes and escapes a value if necessary.
 func quoteConnValue(v string) string {
 	plain := !strings.ContainsFunc(v, func(r rune) bool {
 		return r <= ' ' || r == '\'' || r == '\\' || r == '=' || r > '~'
@@ -67,8 +67,8 @@ type PassEntry struct {
 	Host, Port, Database, User, Password string
 }
 
-// RenderPassFile renders a password file (row H-227). A line break or a zero byte cannot be
-// written in this format and is an error.
+// RenderPassFile renders a password file (row H-227). It fails on line breaks and zero bytes, which the format cannot
+// represent.
 func RenderPassFile(entries []PassEntry) (string, error) {
 	escape := strings.NewReplacer(`\`, `\\`, `:`, `\:`)
 	var b strings.Builder
@@ -76,28 +76,29 @@ func RenderPassFile(entries []PassEntry) (string, error) {
 		fields := []string{e.Host, e.Port, e.Database, e.User, e.Password}
 		for i, f := range fields {
 			if strings.ContainsAny(f, "\x00\r\n") {
-				return "", fmt.Errorf("password file: field %d of user %q holds a line break or a zero byte", i+1, e.User)
+				return "", fmt.Errorf("invalid password file entry: field %d for user %q contains a line break or a zero byte", i+1, e.User)
 			}
 			fields[i] = escape.Replace(f)
 		}
 		if strings.HasPrefix(fields[0], "#") {
-			return "", fmt.Errorf("password file: host %q would read as a comment", e.Host)
+			return "", fmt.Errorf("invalid password file entry: host %q would be parsed as a comment", e.Host)
 		}
 		b.WriteString(strings.Join(fields, ":") + "\n")
 	}
 	return b.String(), nil
 }
 
-// ourNote stands before each line of ours in a password file, which may have lines of others.
-const ourNote = "# The next line is pgha's."
+// managedComment precedes each line that pgha manages, since the password file may also contain the user's lines.
+const ourNote = "# The next line is managed by pgha."
 
-// MergePassFile replaces our lines in a password file. They come first, because the first line that fits counts.
+// MergePassFile replaces the managed lines in a password file. They are written first, because libpq uses the first
+// match.
 func MergePassFile(old, ours string) string {
 	var b strings.Builder
 	for line := range strings.Lines(ours) {
 		b.WriteString(ourNote + "\n" + line)
 	}
-	follows := false // one of ours
+	follows := false // the previous line was managedComment
 	for line := range strings.Lines(old) {
 		text := strings.TrimRight(line, "\r\n")
 		note := text == ourNote

@@ -1,8 +1,6 @@
-// Package conf renders and parses the texts that PostgreSQL reads: its configuration file,
-// pg_hba.conf, connection strings, the password file, synchronous_standby_names, and the units
-// of settings. It is pure: bytes in, bytes out.
+// Package conf renders and parses PostgreSQL's text formats: the configuration file, pg_hba.conf, connection strings,
+// the password file, synchronous_standby_names, and parameter units. It performs no I/O.
 //
-// Its guarantee is that a value stays a value. Whatever the text of a setting, a password or a
-// name, what is rendered reads back as that text, and cannot begin another line or another
-// keyword; what a format cannot hold at all is an error.
+// Rendering is safe against injection. Any parameter value, password or name is parsed back unchanged and cannot start
+// a new line or keyword. A value that the format cannot represent is an error.
 package conf

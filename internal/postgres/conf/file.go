@@ -16,8 +16,8 @@ type Setting struct {
 	Value string
 }
 
-// ValidName says whether name can stand as a setting's name: letters, digits, underscores and
-// dollar signs, perhaps with one dot for an extension's setting.
+// ValidName reports whether name is a valid parameter name: letters, digits, underscores and dollar signs, with at most
+// one dot for extension parameters.
 func ValidName(name string) bool {
 	first, rest, dotted := strings.Cut(name, ".")
 	return validIdentifier(first) && (!dotted || validIdentifier(rest))
@@ -27,26 +27,26 @@ var identifier = regexp.MustCompile(`^[A-Za-z_][\w$]*$`)
 
 func validIdentifier(s string) bool { return identifier.MatchString(s) }
 
-// Quote renders a value for a configuration file, always in single quotes. A line break becomes
-// an escape, because a raw one would end the line. PostgreSQL cannot hold a zero byte.
+// Quote renders a value for a configuration file, always in single quotes and with line breaks escaped. It fails on a
+// zero byte, which PostgreSQL does not support.
 func Quote(value string) (string, error) {
 	if strings.IndexByte(value, 0) >= 0 {
-		return "", errors.New("a setting cannot hold a zero byte")
+		return "", errors.New("value contains a zero byte")
 	}
 	return "'" + strings.NewReplacer("'", "''", `\`, `\\`, "\n", `\n`, "\r", `\r`).Replace(value) + "'", nil
 }
 
-// RenderFile renders a configuration file: a header of comment lines, then the settings in the
-// given order. It refuses names and values that a line cannot hold.
+// RenderFile renders a configuration file: header comments followed by the settings in the given order. It fails on
+// invalid names and values.
 func RenderFile(header []string, settings []Setting) (string, error) {
 	lines := make([]string, 0, len(settings))
 	for _, s := range settings {
 		if !ValidName(s.Name) {
-			return "", fmt.Errorf("setting %q: not a valid name", s.Name)
+			return "", fmt.Errorf("invalid parameter name %q", s.Name)
 		}
 		q, err := Quote(s.Value)
 		if err != nil {
-			return "", fmt.Errorf("setting %s: %w", s.Name, err)
+			return "", fmt.Errorf("invalid parameter %s: %w", s.Name, err)
 		}
 		switch s.Name {
 		case "include", "include_if_exists", "include_dir":
@@ -84,14 +84,13 @@ func ParseFile(text string) ([]Setting, error) {
 	return out, nil
 }
 
-// ParseLine reads one line; none: there is no setting in it, or it cannot be read.
+// ParseLine parses one line. It returns the zero Setting if the line is blank, a comment or invalid.
 func ParseLine(line string) Setting {
 	s, _, _ := parseLine(line)
 	return s
 }
 
-// SettingsMap gives the settings by lower-case name; where one is named twice, the last counts.
-// Include directives are left out.
+// SettingsMap returns the settings by lower-case name, omitting include directives. The last occurrence of a name wins.
 func SettingsMap(settings []Setting) map[string]string {
 	m := make(map[string]string, len(settings))
 	for _, s := range settings {
@@ -104,7 +103,8 @@ func SettingsMap(settings []Setting) map[string]string {
 	return m
 }
 
-// settingLine is a line as PostgreSQL's scanner takes it: a name, perhaps "=", a value in quotes or bare, a comment.
+// settingLine matches a line as PostgreSQL's lexer does: a name, an optional "=", a quoted or bare value, and an
+// optional comment.
 var settingLine = regexp.MustCompile(`^[ \t\r]*([^ \t\r=#']+)([ \t\r]*=?[ \t\r]*)(?:'((?:[^'\\]|''|\\.)*)'|([-\w.:/+$\x{80}-\x{10FFFF}]+))[ \t\r]*(?:#.*)?$`)
 
 func parseLine(line string) (s Setting, ok bool, err error) {
@@ -112,13 +112,13 @@ func parseLine(line string) (s Setting, ok bool, err error) {
 		return s, false, nil
 	}
 	m := settingLine.FindStringSubmatch(line)
-	if m == nil || !ValidName(m[1]) || m[2] == "" && m[4] != "" { // the end of a name is no value
-		return s, false, fmt.Errorf("%q is not a setting", line)
+	if m == nil || !ValidName(m[1]) || m[2] == "" && m[4] != "" { // do not split a lone name into name and value
+		return s, false, fmt.Errorf("syntax error in %q", line)
 	}
 	return Setting{Name: m[1], Value: unquote(m[3]) + m[4]}, true, nil
 }
 
-// escaped are the ways to write a character between quotes.
+// escaped matches the escape sequences in a quoted value.
 var escaped = regexp.MustCompile(`''|\\[0-7]{1,3}|\\.`)
 
 func unquote(value string) string {
@@ -131,28 +131,27 @@ func unquote(value string) string {
 		case letter >= 0:
 			return "\b\f\n\r\t"[letter : letter+1]
 		}
-		return e[1:] // also of a doubled quote
+		return e[1:] // also handles a doubled quote
 	})
 }
 
-// RenderLines renders pg_hba.conf or pg_ident.conf from whole lines: a header of comments, then
-// the lines as they are. An item that would be more than one line, or that a final backslash
-// would join to the next, is refused.
+// RenderLines renders pg_hba.conf or pg_ident.conf: header comments followed by the lines unchanged. It rejects an item
+// that spans several lines or ends in a continuation backslash.
 func RenderLines(header, lines []string) (string, error) {
 	var b strings.Builder
 	for _, h := range header {
 		if strings.ContainsAny(h, "\r\n") {
-			return "", fmt.Errorf("header %q: holds a line break", h)
+			return "", fmt.Errorf("header %q contains a line break", h)
 		}
 		b.WriteString("# " + h + "\n")
 	}
 	for i, l := range lines {
 		l = strings.TrimRight(l, " \t\r\n")
 		if strings.ContainsAny(l, "\x00\r\n") {
-			return "", fmt.Errorf("line %d: holds a line break or a zero byte: give each line as an item of its own", i+1)
+			return "", fmt.Errorf("line %d contains a line break or a zero byte: use a separate list item for each line", i+1)
 		}
 		if strings.HasSuffix(l, `\`) {
-			return "", fmt.Errorf("line %d: ends in a backslash, which would swallow the next line", i+1)
+			return "", fmt.Errorf("line %d ends in a backslash, which would join it to the next line", i+1)
 		}
 		b.WriteString(l + "\n")
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// parseConnInfo reads a keyword=value connection string. URLs are not understood.
+// parseConnInfo parses a keyword=value connection string. It does not support URLs.
 func parseConnInfo(s string) (map[string]string, error) {
 	kv := map[string]string{}
 	for rest := skipSpace(s); rest != ""; rest = skipSpace(rest) {
@@ -53,12 +53,12 @@ func connValue(s string) (value, rest string, err error) {
 		}
 	}
 	if quoted {
-		return "", "", errors.New("the quote is not closed")
+		return "", "", errors.New("unterminated quote")
 	}
 	return b.String(), "", nil
 }
 
-// parsePassFile reads a password file. Lines of another shape are skipped, as libpq does.
+// parsePassFile parses a password file. Like libpq, it skips malformed lines.
 func parsePassFile(text string) []PassEntry {
 	var out []PassEntry
 	for line := range strings.SplitSeq(text, "\n") {

@@ -11,23 +11,23 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// ErrSyncNames marks a text that synchronous_standby_names cannot hold.
+// ErrSyncNames is returned for an invalid value of synchronous_standby_names.
 var ErrSyncNames = errors.New("synchronous_standby_names")
 
-// RenderSyncNames writes the setting's text (rows H-133 and H-147): the names sorted, "n1" alone for one
-// name by priority, "2 (n1,n2)" for several, "ANY 1 (n1)" for a quorum. The name "*" matches every one.
+// RenderSyncNames renders synchronous_standby_names with sorted names (rows H-133 and H-147): "n1" for a single
+// standby, "2 (n1,n2)" for several by priority, and "ANY 1 (n1)" for a quorum. The name "*" matches any standby.
 func RenderSyncNames(s election.SyncSetting) (string, error) {
 	if s.Wait == 0 && len(s.Names) == 0 {
 		return "", nil
 	}
 	if s.Wait < 1 || len(s.Names) == 0 {
-		return "", fmt.Errorf("%w: %d of %d names", ErrSyncNames, s.Wait, len(s.Names))
+		return "", fmt.Errorf("%w: cannot wait for %d of %d standbys", ErrSyncNames, s.Wait, len(s.Names))
 	}
 	names := slices.Sorted(slices.Values(s.Names))
 	plain := regexp.MustCompile(`^[A-Za-z_][A-Za-z_0-9$]*$`)
 	for i, n := range names {
 		if n == "" || strings.IndexByte(n, 0) >= 0 {
-			return "", fmt.Errorf("%w: name %q", ErrSyncNames, n)
+			return "", fmt.Errorf("%w: invalid name %q", ErrSyncNames, n)
 		}
 		if n == "*" || plain.MatchString(n) && !isSyncKeyword(n) {
 			continue
@@ -49,13 +49,14 @@ func isSyncKeyword(s string) bool {
 	return strings.EqualFold(s, "first") || strings.EqualFold(s, "any")
 }
 
-// syncToken is a word, a quoted name, or one of ( ) ,
+// syncToken is an identifier, a quoted name, a parenthesis or a comma.
 type syncToken struct {
 	text   string
 	quoted bool
 }
 
-// ParseSyncNames reads the setting in every form that PostgreSQL takes. The names keep their order.
+// ParseSyncNames parses synchronous_standby_names in any syntax that PostgreSQL accepts. It preserves the order of the
+// names.
 func ParseSyncNames(text string) (election.SyncSetting, error) {
 	toks, err := syncTokens(text)
 	if err != nil || len(toks) == 0 {
@@ -70,15 +71,15 @@ func ParseSyncNames(text string) (election.SyncSetting, error) {
 	}
 	if len(toks) > 1 && !toks[0].quoted && isNumber(toks[0].text) && toks[1] == (syncToken{text: "("}) {
 		if out.Wait, err = strconv.Atoi(toks[0].text); err != nil || out.Wait < 1 {
-			return election.SyncSetting{}, fmt.Errorf("%w: %q: want a number above zero", ErrSyncNames, toks[0].text)
+			return election.SyncSetting{}, fmt.Errorf("%w: %q: expected a positive number", ErrSyncNames, toks[0].text)
 		}
 		if toks[len(toks)-1] != (syncToken{text: ")"}) {
-			return election.SyncSetting{}, fmt.Errorf("%w: %q: the list is not closed", ErrSyncNames, text)
+			return election.SyncSetting{}, fmt.Errorf("%w: %q: missing closing parenthesis", ErrSyncNames, text)
 		}
 		toks, explicit = toks[2:len(toks)-1], false
 	}
 	if explicit {
-		return election.SyncSetting{}, fmt.Errorf("%w: %q: want a number and a list in parentheses", ErrSyncNames, text)
+		return election.SyncSetting{}, fmt.Errorf("%w: %q: expected a number and a list in parentheses", ErrSyncNames, text)
 	}
 	out.Names, err = syncList(toks)
 	return out, err
@@ -93,19 +94,19 @@ func syncList(toks []syncToken) ([]string, error) {
 	for i, t := range toks {
 		comma := t == syncToken{text: ","}
 		if comma != (i%2 == 1) || !t.quoted && (t.text == "(" || t.text == ")") {
-			return nil, fmt.Errorf("%w: %q out of place", ErrSyncNames, t.text)
+			return nil, fmt.Errorf("%w: unexpected %q", ErrSyncNames, t.text)
 		}
 		if !comma {
 			names = append(names, t.text)
 		}
 	}
 	if len(toks)%2 == 0 {
-		return nil, fmt.Errorf("%w: want names with commas between them", ErrSyncNames)
+		return nil, fmt.Errorf("%w: expected a comma-separated list of names", ErrSyncNames)
 	}
 	return names, nil
 }
 
-// syncWord is a quoted name, in which a quote is doubled, or else a sign or a word.
+// syncTokenPattern matches a quoted name (with doubled inner quotes), a punctuation mark or a bare name.
 var syncWord = regexp.MustCompile(`^(?:"((?:[^"]|"")+)"|[(),*]|[^\t-\r (),*"]+)`)
 
 func syncTokens(s string) ([]syncToken, error) {
@@ -114,9 +115,9 @@ func syncTokens(s string) ([]syncToken, error) {
 		m := syncWord.FindStringSubmatch(s)
 		switch {
 		case m == nil && strings.HasPrefix(s, `""`):
-			return nil, fmt.Errorf("%w: an empty name", ErrSyncNames)
+			return nil, fmt.Errorf("%w: empty name", ErrSyncNames)
 		case m == nil:
-			return nil, fmt.Errorf("%w: the quote is not closed", ErrSyncNames)
+			return nil, fmt.Errorf("%w: unterminated quote", ErrSyncNames)
 		case m[1] != "":
 			toks = append(toks, syncToken{text: strings.ReplaceAll(m[1], `""`, `"`), quoted: true})
 		default:

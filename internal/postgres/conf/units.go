@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/pgoptions"
 )
 
-// FormatBytes writes a size in the largest unit that leaves a whole number.
+// FormatBytes formats a size in the largest unit that yields an integer.
 func FormatBytes(n int64) string {
 	for _, u := range []struct {
 		unit int64
@@ -22,7 +22,7 @@ func FormatBytes(n int64) string {
 	return strconv.FormatInt(n, 10) + "B"
 }
 
-// SameValue says that two texts mean the same for a setting of this type and unit, as pg_settings has them.
+// SameValue reports whether two values are equivalent for a parameter with the given vartype and unit from pg_settings.
 func SameValue(a, b, vartype, unit string) bool {
 	if strings.EqualFold(strings.TrimSpace(a), strings.TrimSpace(b)) {
 		return true
@@ -32,13 +32,13 @@ func SameValue(a, b, vartype, unit string) bool {
 		x, err := inBaseUnit(a, unit)
 		y, err2 := inBaseUnit(b, unit)
 		return err == nil && err2 == nil && x == y
-	case "bool", "enum": // many an enumeration takes on and off, too
+	case "bool", "enum": // many enums also accept booleans
 		return truth(a) != "" && truth(a) == truth(b)
 	}
 	return false
 }
 
-// truth reads a boolean, which may be shortened as long as it is clear.
+// parseBool returns "on" or "off" for a boolean or an unambiguous prefix of one, and "" otherwise.
 func truth(s string) string {
 	s = strings.ToLower(strings.TrimSpace(s))
 	for word, value := range map[string]string{"true": "on", "yes": "on", "on": "on", "1": "on", "false": "off", "no": "off", "off": "off", "0": "off"} {
@@ -49,7 +49,7 @@ func truth(s string) string {
 	return ""
 }
 
-// inBaseUnit is a number in the unit that the server counts in.
+// inBaseUnit converts a value to the base unit of its parameter.
 func inBaseUnit(s, unit string) (float64, error) {
 	text, given := pgoptions.SplitUnit(s)
 	num, err := strconv.ParseFloat(text, 64)
@@ -62,7 +62,7 @@ func inBaseUnit(s, unit string) (float64, error) {
 	}
 	from, to := sizes[given], sizes[unit]
 	if from == 0 || to == 0 {
-		return 0, fmt.Errorf("%q: no such unit of %q", s, unit)
+		return 0, fmt.Errorf("%q cannot be converted to unit %q", s, unit)
 	}
 	return math.Round(num * from / to), nil
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// ErrDataDir is returned when the state of the data directory does not permit the operation.
-var ErrWrongState = errors.New("the data directory is not in the state that this needs")
+// ErrWrongState is returned when the state of the data directory does not permit the operation.
+var ErrWrongState = errors.New("data directory is in the wrong state for this operation")
 
 // Dir is a data directory together with its state directory, which holds markers, the data ID and preserved data.
 // Several Dirs can be used at the same time if their state directories differ. Methods are safe for concurrent use,

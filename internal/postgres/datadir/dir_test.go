@@ -50,7 +50,7 @@ func (n *fixture) wantState(t *testing.T, want State) {
 	}
 }
 
-// elsewhere moves a directory of the data to another place and links to it, as an administrator does.
+// relocate moves a subdirectory out of the data directory and replaces it with a symbolic link.
 func (n *fixture) elsewhere(name string) (place string) {
 	n.t.Helper()
 	place = filepath.Join(pgtest.Dir(n.t), filepath.Base(name))

@@ -17,48 +17,49 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// A data identity names this very copy of the data. A vote or an acknowledgement counts only for the
-// copy that it was given with: a directory that was cloned, rewound, restored or made anew may hold
-// less than the one before it under the same member name (docs/safety.md, hole 9).
+// A data ID identifies one instance of a data directory. A vote or an acknowledgement is valid only for the instance
+// that gave it, because a directory that was cloned, rewound, restored or reinitialized may contain less WAL than its
+// predecessor under the same member name (docs/safety.md, hazard 9).
 //
-// The identity stands in the state directory, which no copy of the data carries along. What it is
-// bound to tells whether the data below it is still the same: a marker file inside the data
-// directory with the same identity, as the very file that was written then (a copy of it is another
-// file), on the same disk, and a last checkpoint that never goes back (a directory that was put
-// back to an earlier snapshot).
+// The ID is stored in the state directory, which base backups do not include. It remains valid only while all of the
+// following hold:
+//   - The data directory contains an ID file with the same ID.
+//   - That file has its original inode and birth time, so it is not a duplicate.
+//   - The data directory is on the same disk.
+//   - The last checkpoint has not moved backward, as it would after reverting to a snapshot.
 
 const (
 	dataIDFile = "data_id.json"   // in the state directory
 	IDFile     = "pgha.data_id"   // in the data directory
-	sysBlock   = "/sys/dev/block" // where Linux names disks
+	sysBlock   = "/sys/dev/block" // block devices by number
 )
 
-// dataIdentity is the content of dataIDFile.
+// idRecord is the content of dataIDFile.
 type dataIdentity struct {
 	ID     string    `json:"id"`
 	Marker fileBirth `json:"marker"`
 	Disk   string    `json:"disk,omitempty"`
-	// Checkpoint is the newest last checkpoint that pg_control was seen with.
+	// Checkpoint is the highest checkpoint LSN seen in pg_control.
 	Checkpoint election.LSN `json:"checkpoint"`
 }
 
-// fileBirth tells a file from its copies. Device numbers are no part of it: they change when a
-// machine restarts.
+// fileBirth distinguishes a file from its duplicates. It omits device numbers, which can change on reboot.
 type fileBirth struct {
 	Inode uint64 `json:"inode"`
-	Birth int64  `json:"birth"` // nanoseconds since 1970, 0 where the file system keeps none
+	Birth int64  `json:"birth"` // Unix time in nanoseconds; 0 if the file system does not record it
 }
 
-// DataID is the identity of this copy of the data: random, kept through restarts of agent, server
-// and machine, and another one after a clone, a rewind, a move, or when somebody else put other
-// data in the place. It is created if there is none. ErrDataDir unless the directory is a complete cluster.
+// ID returns the data ID, creating a random one if necessary. The ID survives restarts of the agent, the server and the
+// host. It changes after a clone, a rewind or a move, and when the data is replaced externally. ID returns
+// ErrWrongState unless the directory is a complete cluster.
 func (d *Dir) ID() (string, error) { return d.CachedID(0) }
 
-// DataIDUnder is DataID while a postmaster runs on the directory: its process id, or zero for none. What
-// cannot change while that very process runs is not looked at again, so that an idle agent stays cheap:
-// a server that runs has a complete directory, and since it works in it, the file system cannot be
-// exchanged for one on another disk, nor its files for those of another copy. Of what this program does to
-// the data nothing is missed: it drops the identity first, also the one in memory.
+// CachedID is like ID, but skips the checks whose results cannot change while the given postmaster process runs, which
+// keeps an idle agent cheap. Pass zero if no postmaster is running.
+//
+// A running server has a complete data directory and uses it as its working directory, so neither the file system nor
+// the files can be swapped. Changes made by this package are not missed, because they first drop the ID, including the
+// cached one.
 func (d *Dir) CachedID(postmaster int) (string, error) {
 	d.idMu.Lock()
 	defer d.idMu.Unlock()
@@ -67,12 +68,12 @@ func (d *Dir) CachedID(postmaster int) (string, error) {
 	}
 	if d.idKnown.ID == "" {
 		if err := d.requireCluster(postmaster); err != nil {
-			return "", fmt.Errorf("data identity: %w", err)
+			return "", fmt.Errorf("could not update data ID: %w", err)
 		}
 	}
 	c, err := d.Control()
 	if err != nil {
-		return "", fmt.Errorf("data identity: %w", err)
+		return "", fmt.Errorf("could not update data ID: %w", err)
 	}
 	known, why := d.idKnown, ""
 	if known.ID == "" || c.Checkpoint < known.Checkpoint {
@@ -85,7 +86,7 @@ func (d *Dir) CachedID(postmaster int) (string, error) {
 	if c.Checkpoint != known.Checkpoint {
 		known.Checkpoint = c.Checkpoint
 		if err := d.SaveJSON(dataIDFile, known); err != nil {
-			return "", fmt.Errorf("data identity: %w", err)
+			return "", fmt.Errorf("could not update data ID: %w", err)
 		}
 	}
 	if postmaster != 0 {
@@ -94,23 +95,23 @@ func (d *Dir) CachedID(postmaster int) (string, error) {
 	return known.ID, nil
 }
 
-// requireCluster refuses unless the directory is a complete cluster with no operation under way.
+// requireCluster fails unless the directory is a complete cluster with no operation in progress.
 func (d *Dir) requireCluster(postmaster int) error {
 	if postmaster != 0 && d.idDisk.postmaster == postmaster {
 		mark, err := d.Unfinished()
 		if err == nil && mark != nil {
-			err = fmt.Errorf("%w: it is %s", ErrWrongState, Partial)
+			err = fmt.Errorf("%w: its state is %s", ErrWrongState, Partial)
 		}
 		return err
 	}
 	st, err := d.State()
 	if err == nil && st != Cluster {
-		err = fmt.Errorf("%w: it is %s", ErrWrongState, st)
+		err = fmt.Errorf("%w: its state is %s", ErrWrongState, st)
 	}
 	return err
 }
 
-// knownDisk is the name of a file system's disk, while the process lives that keeps it mounted.
+// diskCache caches the name of a disk for the lifetime of the postmaster, which keeps its file system mounted.
 type knownDisk struct {
 	postmaster   int
 	major, minor uint32
@@ -125,39 +126,39 @@ func (k *knownDisk) of(major, minor uint32) string {
 	return k.name
 }
 
-// knownIdentity reads the identity, or says why there is none for what lies in the data directory.
-// What cannot be read binds nothing, so it counts as another copy.
+// loadID reads the stored ID. If the ID is not valid for the data directory, loadID returns the reason. An ID that
+// cannot be verified counts as invalid.
 func (d *Dir) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
 	err := d.LoadJSON(dataIDFile, &id)
 	if errors.Is(err, fs.ErrNotExist) {
-		return id, "there was none"
+		return id, "no previous ID"
 	}
 	if err != nil || id.ID == "" {
-		return id, "the old one cannot be read"
+		return id, "previous ID is unreadable"
 	}
 	text, err := fsutil.ReadSmall(d.Path(IDFile), fsutil.SmallFileMax)
 	if err != nil {
-		return id, "the data directory has no marker"
+		return id, "data directory has no ID file"
 	}
 	if strings.TrimSpace(string(text)) != id.ID {
-		return id, "the data directory has the marker of another copy"
+		return id, "ID file belongs to a different data directory"
 	}
 	birth, disk, err := d.markerBirth()
 	switch {
 	case err != nil:
-		return id, "the marker cannot be looked at"
+		return id, "could not stat the ID file"
 	case birth != id.Marker:
-		return id, "the marker in the data directory is a copy"
+		return id, "ID file was copied or restored"
 	case disk != id.Disk:
-		return id, "the data directory is on another disk"
+		return id, "data directory is on a different disk"
 	case c.Checkpoint < id.Checkpoint:
-		return id, fmt.Sprintf("the last checkpoint went back from %s to %s", id.Checkpoint, c.Checkpoint)
+		return id, fmt.Sprintf("last checkpoint moved backward from %s to %s", id.Checkpoint, c.Checkpoint)
 	}
 	return id, ""
 }
 
-// newIdentity makes a new identity. A crash in between leaves one that does not match its marker,
-// and so another new one.
+// createID generates and stores a new ID. After a crash between the writes, the record does not match the ID file, so
+// the next call generates a new ID again.
 func (d *Dir) newIdentity(c wal.ControlData, why string) (string, error) {
 	id := dataIdentity{ID: rand.Text(), Checkpoint: c.Checkpoint}
 	err := fsutil.Sequence(
@@ -168,19 +169,19 @@ func (d *Dir) newIdentity(c wal.ControlData, why string) (string, error) {
 		func() error { return d.SaveJSON(dataIDFile, id) },
 	)
 	if err != nil {
-		return "", fmt.Errorf("data identity: %w", err)
+		return "", fmt.Errorf("could not update data ID: %w", err)
 	}
-	d.log.Info("new identity of the data", zap.String("data_id", id.ID), zap.String("reason", why))
+	d.log.Info("assigned a new data ID", zap.String("data_id", id.ID), zap.String("reason", why))
 	return id.ID, nil
 }
 
-// dropDataID forgets the identity, durably. Whatever changes the data calls it before its first write.
+// dropDataID durably removes the ID. Every operation that replaces data calls it before its first write.
 func (d *Dir) dropDataID() error {
 	d.idKnown = dataIdentity{}
 	return fsutil.Remove(filepath.Join(d.stateDir, dataIDFile))
 }
 
-// markerBirth looks at the marker file and at the disk below it.
+// statIDFile returns the identity of the ID file and the name of the disk that contains it.
 func (d *Dir) markerBirth() (fileBirth, string, error) {
 	path := d.Path(IDFile)
 	var st unix.Statx_t
@@ -194,8 +195,8 @@ func (d *Dir) markerBirth() (fileBirth, string, error) {
 	return out, d.idDisk.of(st.Dev_major, st.Dev_minor), nil
 }
 
-// diskName is what the kernel knows a disk by beyond a restart: a volume that was restored from a
-// snapshot is another disk. Empty where there is no such name, as for a file system in memory.
+// diskName returns a name for a disk that is stable across reboots. A volume restored from a snapshot has a different
+// name. The result is empty if the device has no such name, as with tmpfs.
 func diskName(root string, major, minor uint32) string {
 	dev, err := filepath.EvalSymlinks(filepath.Join(root, fmt.Sprintf("%d:%d", major, minor)))
 	if err != nil {

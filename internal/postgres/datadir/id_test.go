@@ -9,59 +9,58 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// The mark of the operation cannot be written here, as after a crash between the two writes: the
-// identity is gone by then.
-func TestDataIDIsForgottenBeforeAnythingElseIsWritten(t *testing.T) {
+// Writing the marker fails here, which simulates a crash between the two writes. The ID must already be gone.
+func TestBegin_ResetsIDBeforeWritingMarker(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t)
 	pgtest.MakeFiles(t, s.stateDir, dataIDFile, markFile+"/")
 	if err := s.Begin(Marker{Operation: "rewind", Source: "b"}); err == nil {
-		t.Fatal("the mark was written over a directory")
+		t.Fatal("Begin succeeded although the marker path is a directory")
 	}
 	if _, err := os.Stat(filepath.Join(s.stateDir, dataIDFile)); !errors.Is(err, os.ErrNotExist) {
-		t.Fatalf("the identity is still there: %v", err)
+		t.Fatalf("the data ID was not removed: %v", err)
 	}
 }
 
-// While one server runs neither its disk nor its files are looked at again, and an operation that began still
-// counts.
-func TestWhatARunningServerHoldsIsNotLookedAtAgain(t *testing.T) {
+// The disk and the ID file are not rechecked while the same postmaster runs, but a new operation still invalidates the
+// ID.
+func TestCachedID_SkipsChecksForSamePostmaster(t *testing.T) {
 	t.Parallel()
 	n := fixtureAt(t, pgtest.Start(t).DataDir)
 	id, err := n.ID()
 	if err != nil || id == "" {
-		t.Fatalf("data identity %q, %v", id, err)
+		t.Fatalf("data ID %q, %v", id, err)
 	}
 	under := func(postmaster int) {
 		t.Helper()
 		if got, err := n.CachedID(postmaster); got != id || err != nil {
-			t.Fatalf("under %d: %q, %v; want %q", postmaster, got, err, id)
+			t.Fatalf("postmaster %d: got %q, %v; want %q", postmaster, got, err, id)
 		}
 	}
 	under(42)
 	if !n.idDisk.known || n.idDisk.postmaster != 42 {
-		t.Fatalf("under a server that runs: %+v", n.idDisk)
+		t.Fatalf("disk cache with a running server: %+v", n.idDisk)
 	}
 	marker := n.Path(IDFile)
 	pgtest.Run(t, "mv", marker, marker+".away")
 	under(42)
 	pgtest.Run(t, "mv", marker+".away", marker)
-	n.idDisk.name = "another" // a disk that was exchanged, as it was known under the server before
+	n.idDisk.name = "another" // stale entry cached for the previous postmaster
 	under(43)
 	under(0)
 	if n.idDisk.postmaster != 0 {
-		t.Fatalf("without a server: %+v", n.idDisk)
+		t.Fatalf("disk cache without a server: %+v", n.idDisk)
 	}
 	under(43)
 	if err := n.Begin(Marker{Operation: "rewind", Source: "b"}); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := n.CachedID(43); !errors.Is(err, ErrWrongState) {
-		t.Fatalf("while an operation is under way: %q, %v", got, err)
+		t.Fatalf("during an operation: got %q, %v; want ErrWrongState", got, err)
 	}
 }
 
-func TestADiskIsKnownByTheNameThatItKeeps(t *testing.T) {
+func TestDiskName_UsesStableIdentifier(t *testing.T) {
 	root := t.TempDir()
 	pgtest.MakeFiles(t, root, "devices/vda/wwid", "devices/vda/vda1/partition", "devices/dm-0/dm/uuid", "devices/ram/x")
 	for name, to := range map[string]string{"254:1": "devices/vda/vda1", "253:0": "devices/dm-0", "1:0": "devices/ram"} {

@@ -16,25 +16,28 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// A data directory holds more than the cluster's data: configuration, certificates, scripts and logs of this very machine,
-// links to other volumes. A copy brings those of its source, and pg_rewind removes what the source does not have. So they are
-// put into the state directory before, and back into their place when the data is whole again, be it days and failures later.
+// Besides the cluster's data, a data directory contains local files: this host's configuration, certificates, scripts,
+// server logs, and symbolic links to other volumes. A base backup brings the source's versions of these files, and
+// pg_rewind removes those that the source lacks. They are therefore saved in the state directory first, and restored
+// when the data is complete again, even if that takes days and several attempts.
 
 const (
-	// ownDirName holds them once all of them are there; until then it has the other name.
-	ownDirName, ownDirBegun = "own", "own.begun"
-	// ownDataDir is an empty directory like the data directory, among them.
+	// localDirName contains the saved files. It is named localDirPartial until all of them have been saved.
+	ownDirName, ownDirBegun = "local_files", "local_files.partial"
+	// templateDirName is an empty directory among the saved files with the attributes of the data directory.
 	ownDataDir = "pg_data"
-	// ownPart is one of them while it is copied: half a file must not come back as a whole one.
-	ownPart = "own.part"
-	// ownSmall and ownFew are what is copied where it cannot be renamed, or is to be in two places.
+	// localPartName is the temporary name during copying, so that a partial file is never restored.
+	ownPart = "local_files.tmp"
+	// maxCopyBytes and maxCopyFiles limit an entry that is copied, either because it cannot be renamed or because it is
+	// needed in both places.
 	ownSmall, ownFew = 16 << 20, 10000
 )
 
 func (d *Dir) ownDir() string { return filepath.Join(d.stateDir, ownDirName) }
 
-// ofCluster says that an entry at the top of a data directory is the cluster's, which every copy must have from its source. Of a
-// directory that nobody knows it is assumed: extensions keep tables in some. Links are an administrator's, but that of the WAL.
+// isClusterEntry reports whether a top-level entry of a data directory is cluster data, which a clone must take from
+// its source. Unknown directories count as cluster data, because some extensions store tables in them. Symbolic links
+// are local files unless they replace a PostgreSQL directory such as pg_wal.
 func ofCluster(dir string, e os.DirEntry) bool {
 	switch name := e.Name(); {
 	case name == "lost+found" || strings.HasPrefix(name, ".s.PGSQL.") || slices.Contains(clusterDirs(), name):
@@ -52,14 +55,15 @@ func ofCluster(dir string, e os.DirEntry) bool {
 	return !onlyTexts(filepath.Join(dir, e.Name()))
 }
 
-// clusterDirs are those that PostgreSQL makes. One that is a link is the cluster's all the same: put over a fresh copy it would
-// lead to old data. Of pg_stat_tmp nothing outlives a start.
+// clusterDirs lists the directories that PostgreSQL creates. They are cluster data even if they are symbolic links,
+// since restoring such a link over a new clone would point it at old data. pg_stat_tmp is omitted because its contents
+// do not survive a restart.
 func clusterDirs() []string {
 	return strings.Fields(`base global pg_commit_ts pg_dynshmem pg_logical pg_multixact pg_notify pg_replslot pg_serial pg_snapshots
 		pg_stat pg_subtrans pg_tblspc pg_twophase pg_wal pg_xact`)
 }
 
-// onlyTexts says that a directory holds configuration, certificates, scripts or logs, and nothing else.
+// hasOnlyTextFiles reports whether a directory contains only configuration files, certificates, scripts or logs.
 func onlyTexts(dir string) bool {
 	const ends = " .conf .crt .cer .pem .key .crl .r0 .sh .py .pl .sql .txt .md .log .csv .json .yml .yaml .ini .env .gz "
 	texts := 0
@@ -67,7 +71,7 @@ func onlyTexts(dir string) bool {
 		if err == nil && !e.IsDir() {
 			texts++
 			if ext := filepath.Ext(e.Name()); ext == "" || !strings.Contains(ends, " "+ext+" ") {
-				return errors.New("another file")
+				return errors.New("unrecognized file type")
 			}
 		}
 		return err
@@ -75,26 +79,27 @@ func onlyTexts(dir string) bool {
 	return err == nil && texts > 0
 }
 
-// takeOwn puts this member's own things into safety, where the data directory still holds them: before is the mark of the
-// operation that was under way until now. Small ones leave a copy behind, for whoever reads or starts the old data. goes: what stays
-// there will be gone. After an error everything is as it was.
+// SaveLocalFiles moves the local files to the state directory, unless they are already there. Small files are also left
+// in place, so that the old data can still be inspected or started. before is the marker of the previous unfinished
+// operation, if any. destructive is true if the files that remain in the data directory will be lost. On error, the
+// files and the marker are restored.
 func (d *Dir) SaveLocalFiles(before *Marker, goes bool) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("own files: %w", errors.Join(err, d.RestoreMarker(before), d.RecoverLocalFiles()))
+			err = fmt.Errorf("could not save or restore host-specific files of the data directory: %w", errors.Join(err, d.RestoreMarker(before), d.RecoverLocalFiles()))
 		}
 	}()
 	own, begun := d.ownDir(), filepath.Join(d.stateDir, ownDirBegun)
 	if _, err := os.Lstat(own); err == nil {
 		if before != nil {
-			return nil // what lies in the data directory since may be another member's
+			return nil // the files now in the data directory may be from a different member
 		}
 		if err := d.RestoreLocalFiles(); err != nil {
 			return err
 		}
 	}
-	if before != nil && !slices.Contains([]string{"rewind", "move aside", "remove"}, before.Operation) {
-		return nil // an unfinished copy of our own has nothing of this member
+	if before != nil && !slices.Contains([]string{"rewind", "preserve", "remove"}, before.Operation) {
+		return nil // an unfinished clone or initdb contains no local files
 	}
 	return fsutil.Sequence(
 		func() error { return errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(begun)) },
@@ -107,7 +112,7 @@ func (d *Dir) SaveLocalFiles(before *Marker, goes bool) (err error) {
 	)
 }
 
-// takeAll moves what is not the cluster's out of the data directory. goes: what stays there will be gone.
+// saveAll moves all local files out of the data directory. For destructive, see SaveLocalFiles.
 func (d *Dir) takeAll(to string, goes bool) error {
 	entries, err := os.ReadDir(d.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -115,8 +120,9 @@ func (d *Dir) takeAll(to string, goes bool) error {
 	}
 	for _, e := range entries {
 		if path := d.Path(e.Name()); goes && e.IsDir() && e.Name() != "lost+found" && closedTo(d.Path("base"), path) {
-			// Neither pg_rewind nor a removal could end what it began. No os.ErrPermission: it is not tried again and again for that.
-			return fmt.Errorf("%s belongs to another user than the server: chown it", path)
+			// pg_rewind or the removal would fail halfway. Do not wrap os.ErrPermission, which would make the caller
+			// retry indefinitely.
+			return fmt.Errorf("%s is not owned by the PostgreSQL user: change its owner with chown", path)
 		}
 	}
 	for _, e := range entries {
@@ -127,14 +133,14 @@ func (d *Dir) takeAll(to string, goes bool) error {
 			if goes && !errors.Is(err, errLarge) {
 				return err
 			}
-			// It is in the way of nothing: the old data keeps it.
-			d.log.Warn("a file of this member's own stays with the old data", zap.String("path", d.Path(e.Name())), zap.Error(err))
+			// The file does not block the operation, so leave it in the old data directory.
+			d.log.Warn("could not save a host-specific file; it will be missing from the new data directory", zap.String("path", d.Path(e.Name())), zap.Error(err))
 		}
 	}
 	return nil
 }
 
-// closedTo says that the owner of one directory cannot empty another.
+// cannotEmpty reports whether the user who owns the path owner lacks permission to empty dir.
 func closedTo(owner, dir string) bool {
 	var a, b unix.Stat_t
 	if unix.Stat(owner, &a) != nil || unix.Lstat(dir, &b) != nil || a.Uid == b.Uid || b.Mode&0o022 != 0 {
@@ -144,10 +150,10 @@ func closedTo(owner, dir string) bool {
 	return err != nil || len(entries) > 0
 }
 
-// takeOne moves something, and leaves a copy where that is cheap: of a link, what it leads to.
+// saveOne moves an entry and, if it is small, leaves a duplicate behind. For a symbolic link, the target is duplicated.
 func (d *Dir) takeOne(from, to string) error {
 	if _, err := os.Lstat(to); err == nil {
-		return nil // taken before a crash: what is left is the copy
+		return nil // saved before a crash; the remaining entry is the duplicate
 	}
 	if os.Rename(from, to) != nil {
 		return d.takeCopy(from, to)
@@ -162,7 +168,7 @@ func (d *Dir) takeOne(from, to string) error {
 	return nil
 }
 
-// takeCopy copies something into the state directory: all of it, or nothing.
+// saveByCopy atomically copies an entry into the state directory.
 func (d *Dir) takeCopy(from, to string) error {
 	if err := checkSmall(from); err != nil {
 		return fmt.Errorf("%s: %w", from, err)
@@ -175,9 +181,9 @@ func (d *Dir) takeCopy(from, to string) error {
 	return errors.Join(err, os.RemoveAll(part))
 }
 
-var errLarge = errors.New("too large to be copied")
+var errLarge = errors.New("too large to copy")
 
-// checkSmall refuses what takes long to copy, and does not look through all of it.
+// checkSmall returns errLarge as soon as path is found to exceed the copy limits.
 func checkSmall(path string) error {
 	size, files := int64(0), 0
 	return filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
@@ -195,7 +201,7 @@ func checkSmall(path string) error {
 	})
 }
 
-// copyTree copies a file, a link or a directory to where nothing is.
+// copyTree copies a file, symbolic link or directory to a new path.
 func copyTree(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -224,18 +230,18 @@ func copyEntry(from, to string, e fs.DirEntry) error {
 		}
 		return os.Symlink(target, to)
 	case !e.Type().IsRegular():
-		return nil // a socket or a pipe is made anew by whoever needs it
+		return nil // sockets and pipes are recreated by their users
 	}
 	return fsutil.CopyFile(from, to, func(out *os.File) error {
 		mode := info.Mode().Perm()
 		if sys, ok := info.Sys().(*syscall.Stat_t); ok && out.Chown(int(sys.Uid), int(sys.Gid)) != nil {
-			mode &= 0o700 // PostgreSQL wants a key that is its own to be nobody else's
+			mode &= 0o700 // PostgreSQL rejects a private key that it owns if other users can access it
 		}
 		return out.Chmod(mode)
 	})
 }
 
-// returnOwn puts everything back into its place, over what came from elsewhere.
+// RestoreLocalFiles moves the saved local files back, replacing any versions that came from the source.
 func (d *Dir) RestoreLocalFiles() error {
 	for _, dir := range []string{d.ownDir(), filepath.Join(d.stateDir, ownDirBegun)} {
 		entries, err := os.ReadDir(dir)
@@ -243,18 +249,18 @@ func (d *Dir) RestoreLocalFiles() error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("own files: %w", err)
+			return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 		}
 		for _, e := range entries {
 			if e.Name() == "pg_wal" || e.Name() == "pg_tblspc" || e.Name() == ownDataDir {
-				continue // these say where things are, and how
+				continue // these only record layout and attributes
 			}
 			if err := d.returnOne(filepath.Join(dir, e.Name()), d.Path(e.Name())); err != nil {
-				return fmt.Errorf("own files: %w", err)
+				return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 			}
 		}
 		if err := errors.Join(fsutil.Sync(d.path), os.RemoveAll(dir)); err != nil {
-			return fmt.Errorf("own files: %w", err)
+			return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 		}
 	}
 	return nil
@@ -273,11 +279,12 @@ func (d *Dir) returnOne(from, to string) error {
 	if os.Rename(from, to) == nil {
 		return nil
 	}
-	_ = os.Remove(to) // a file that is mounted there stays, and is written
+	_ = os.Remove(to) // a bind-mounted file cannot be removed and is overwritten instead
 	return copyTree(from, to)
 }
 
-// bringOwnBack does the same where it was interrupted, or where somebody has restored the data by hand since.
+// RecoverLocalFiles calls RestoreLocalFiles if saved files exist and the directory is a complete cluster. This happens
+// after an interrupted restore, or after the operator has restored the data manually.
 func (d *Dir) RecoverLocalFiles() error {
 	if _, err := os.Lstat(d.ownDir()); err != nil {
 		if _, err := os.Lstat(filepath.Join(d.stateDir, ownDirBegun)); err != nil {
@@ -290,14 +297,15 @@ func (d *Dir) RecoverLocalFiles() error {
 	return d.RestoreLocalFiles()
 }
 
-// makeAlike makes an empty directory of the same owner, mode and attributes (ACLs, the label of SELinux) as another.
+// mkdirWithAttributes creates an empty directory with the owner, mode and extended attributes (ACLs, SELinux label) of
+// like.
 func makeAlike(dir, like string) error {
 	st, err := os.Stat(like)
 	if err != nil {
 		return err
 	}
 	if err := remakeDir(dir, st); errors.Is(err, fs.ErrExist) {
-		_ = os.Chmod(dir, st.Mode().Perm()) // a mount point may be somebody else's
+		_ = os.Chmod(dir, st.Mode().Perm()) // a mount point may have a different owner
 	} else if err != nil {
 		return err
 	}
@@ -309,13 +317,13 @@ func makeAlike(dir, like string) error {
 	for name := range strings.SplitSeq(strings.TrimRight(string(names[:n]), "\x00"), "\x00") {
 		value := make([]byte, 64<<10)
 		if n, err := unix.Getxattr(like, name, value); err == nil && name != "" {
-			_ = unix.Setxattr(dir, name, value[:n], 0) // some are not this user's to set
+			_ = unix.Setxattr(dir, name, value[:n], 0) // some attributes require privileges
 		}
 	}
 	return nil
 }
 
-// takeDots clears an otherwise empty data directory of dot files, which pg_basebackup and initdb refuse.
+// saveDotFiles moves dot files out of an otherwise empty data directory, because pg_basebackup and initdb reject them.
 func (d *Dir) takeDots() error {
 	entries, err := os.ReadDir(d.path)
 	if err != nil {
@@ -330,7 +338,7 @@ func (d *Dir) takeDots() error {
 		}
 		from, to := d.Path(e.Name()), filepath.Join(d.ownDir(), e.Name())
 		if os.Rename(from, to) == nil || d.takeCopy(from, to) != nil {
-			continue // what stays is named by the caller
+			continue // the caller reports any file that remains
 		}
 		if err := os.RemoveAll(from); err != nil {
 			return err
@@ -339,8 +347,9 @@ func (d *Dir) takeDots() error {
 	return nil
 }
 
-// alignModes gives a copy the mode of its directory: a group that may read there (row H-228) may read all of it. The source's files
-// have the mode of the source's directory, and so has a directory that nobody made here.
+// AlignModes makes the modes of a clone consistent with its data directory: if the group can read the directory (row
+// H-228), it can read all cluster files. Cloned files arrive with the source's modes. If the data directory was newly
+// created, it takes its mode from the source instead.
 func (d *Dir) AlignModes() error {
 	st, err := os.Stat(d.Path("PG_VERSION"))
 	if err == nil && d.madeDir && st.Mode().Perm()&0o040 != 0 {
@@ -353,16 +362,16 @@ func (d *Dir) AlignModes() error {
 	if err != nil {
 		return err
 	}
-	dirs := d.clusterEntries() // keys, for one, must stay closed
+	dirs := d.clusterEntries() // local files such as private keys keep their modes
 	for _, l := range links {
 		dirs = append(dirs, l.Target)
 	}
 	for _, dir := range dirs {
 		if st, err := os.Lstat(dir); err == nil && st.Mode()&fs.ModeSymlink != 0 {
-			continue // where it leads is in the list
+			continue // its target is in the list
 		}
 		if err := openToGroup(dir); err != nil {
-			return fmt.Errorf("mode of the copy: %w", err)
+			return fmt.Errorf("could not grant group access to the cloned files: %w", err)
 		}
 	}
 	return nil
@@ -388,10 +397,11 @@ func openToGroup(path string) error {
 	})
 }
 
-// Where an administrator has put the WAL or a tablespace on another volume, a fresh copy goes there, too: links lead there from
-// the data directory, and after it was replaced from the state directory.
+// If the WAL or a tablespace is on a separate volume, a new clone must use the same location. The locations are read
+// from the symbolic links in the data directory or, once that has been removed, from links saved in the state
+// directory.
 
-// noteLayout keeps the links of the data directory in dir, where they lead to wherever they are read from.
+// saveLayout recreates the symbolic links of the data directory in dir.
 func (d *Dir) noteLayout(dir string) error {
 	wal, spaces := d.Layout()
 	links := map[string]string{}
@@ -413,7 +423,7 @@ func (d *Dir) noteLayout(dir string) error {
 	return nil
 }
 
-// layout says where this member has its WAL, if that is a link, and its tablespaces, by their object id.
+// Layout returns the target of pg_wal, if it is a symbolic link, and the tablespace locations by OID.
 func (d *Dir) Layout() (wal string, spaces map[string]string) {
 	from := d.ownDir()
 	if _, err := os.Lstat(from); err != nil {
@@ -421,8 +431,8 @@ func (d *Dir) Layout() (wal string, spaces map[string]string) {
 	}
 	spaces = map[string]string{}
 	link := filepath.Join(from, "pg_wal")
-	if target, err := os.Readlink(link); err == nil { // only then: a directory above the data may be a link, too
-		wal = target // it may be gone, and can be made again
+	if target, err := os.Readlink(link); err == nil { // test the link itself, since a parent directory may also be a link
+		wal = target // the target may be missing; it can be recreated
 		if target, err := filepath.EvalSymlinks(link); err == nil {
 			wal = target
 		}

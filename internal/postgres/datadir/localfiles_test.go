@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// ownFile is a file of a member's own: text says whose.
+// writeFile creates a file in the data directory. The text identifies its origin.
 func (n *fixture) ownFile(name, text string) {
 	n.t.Helper()
 	pgtest.MakeFiles(n.t, n.path, name)
@@ -23,7 +23,7 @@ func (n *fixture) wantFile(name, text string) {
 	}
 }
 
-// makeCluster fills the data directory as a copy of another member's does.
+// makeCluster populates the data directory as if it had been cloned.
 func (n *fixture) makeCluster() {
 	pgtest.MakeFiles(n.t, n.path, clusterFiles...)
 	for _, name := range []string{"pg_hba.conf", "log/server.log", "base/1"} {
@@ -31,8 +31,8 @@ func (n *fixture) makeCluster() {
 	}
 }
 
-// A link to old data must not come back over a fresh copy: the result would be half of the one, half of the other.
-func TestTheClustersOwnDirectoriesAreNeverTheHosts(t *testing.T) {
+// Restoring a link to old data over a new clone would mix the two.
+func TestLocalFiles_ExcludeLinkedClusterDirectories(t *testing.T) {
 	for _, name := range clusterDirs() {
 		n := newFixture(t)
 		pgtest.MakeFiles(t, n.path, append([]string{name + "/"}, clusterFiles...)...)
@@ -46,8 +46,8 @@ func TestTheClustersOwnDirectoriesAreNeverTheHosts(t *testing.T) {
 	}
 }
 
-// Things that cannot be renamed are copied: as a whole, or the old data keeps them.
-func TestOwnFilesOutliveADataDirectoryOnAVolumeOfItsOwn(t *testing.T) {
+// An entry that cannot be renamed is either copied completely or left with the old data.
+func TestLocalFiles_SurviveAcrossFileSystems(t *testing.T) {
 	n := newFixture(t)
 	pgtest.MountTmpfs(t, n.path, "80m")
 	n.makeCluster()
@@ -68,14 +68,14 @@ func TestOwnFilesOutliveADataDirectoryOnAVolumeOfItsOwn(t *testing.T) {
 	n.wantFile(".psqlrc", "mine")
 	n.wantFile("log/server.log", large)
 
-	// The next copy lands on another volume than the one that they were renamed on.
+	// Restore a large file to a different file system.
 	n.must(os.Mkdir(n.ownDir(), 0o700))
 	n.must(os.WriteFile(filepath.Join(n.ownDir(), "server.log"), []byte(large), 0o600))
 	n.must(n.RecoverLocalFiles())
 	n.wantFile("server.log", large)
 }
 
-func TestDotFilesOfAVolumeAreInNoCopysWay(t *testing.T) {
+func TestPrepareEmpty_SavesDotFiles(t *testing.T) {
 	n := newFixture(t)
 	pgtest.MountTmpfs(t, n.path, "4m")
 	n.ownFile(".profile", "mine")
@@ -85,8 +85,8 @@ func TestDotFilesOfAVolumeAreInNoCopysWay(t *testing.T) {
 	n.wantFile(".profile", "mine")
 }
 
-// What cannot be kept keeps the data: nothing has happened to it.
-func TestDataWhoseOwnFilesCannotBeKeptStays(t *testing.T) {
+// If the local files cannot be saved, the data directory must remain unchanged.
+func TestClear_AbortsIfLocalFilesCannotBeSaved(t *testing.T) {
 	n := newFixture(t)
 	pgtest.MountTmpfs(t, n.stateDir, "64k")
 	n.makeCluster()
@@ -98,38 +98,39 @@ func TestDataWhoseOwnFilesCannotBeKeptStays(t *testing.T) {
 	n.wantState(t, Cluster)
 	n.wantFile("certs/a.pem", "mine")
 	n.wantFile("pg_hba.conf", "of the source")
-	if left, err := filepath.Glob(filepath.Join(n.stateDir, "own*")); err != nil || len(left) != 0 {
+	if left, err := filepath.Glob(filepath.Join(n.stateDir, "local_files*")); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v %v", left, err)
 	}
 }
 
-// What a robot keeps there as root could neither be rewound nor removed, once that has begun.
-func TestDataWithADirectoryOfAnotherUserStays(t *testing.T) {
+// A directory created by a different user, such as a certificate renewal job, would make a rewind or a removal fail
+// halfway.
+func TestClear_AbortsOnDirectoryOfOtherUser(t *testing.T) {
 	n := newFixture(t)
 	n.makeCluster()
 	n.ownFile("certs/a.pem", "mine")
 	n.must(os.Chown(n.Path("certs"), 4711, 4711))
-	if err := n.Clear(); err == nil || !strings.Contains(err.Error(), "certs belongs to another user") {
+	if err := n.Clear(); err == nil || !strings.Contains(err.Error(), "certs is not owned by the PostgreSQL user") {
 		t.Errorf("%v", err)
 	}
 	n.wantState(t, Cluster)
 	n.wantFile("certs/a.pem", "mine")
 }
 
-// A rewind needs no space beside the WAL, so whatever lies there is none of its business.
-func TestARewindKeepsAForeignFileBesideTheWAL(t *testing.T) {
+// A rewind does not empty the WAL directory, so unrelated files in it are not an error.
+func TestSaveLocalFiles_ToleratesUnrelatedFilesInWALDirectory(t *testing.T) {
 	n := newFixture(t)
 	n.makeCluster()
 	wal := n.elsewhere("pg_wal")
 	pgtest.MakeFiles(t, wal, "archive/1")
 	n.must(n.SaveLocalFiles(nil, true))
 	if got, _ := n.Layout(); got != wal {
-		t.Errorf("the WAL is in %q, not in %s", got, wal)
+		t.Errorf("WAL location is %q, want %s", got, wal)
 	}
 }
 
-// Between the old data and the copy the agent may be started anew, and makes the directory as any other.
-func TestACopyHasTheModeOfTheOldDataAfterARestart(t *testing.T) {
+// The agent may restart between Preserve and the clone, and then creates the data directory with the default mode.
+func TestPrepareEmpty_RestoresModeAfterRestart(t *testing.T) {
 	n := newFixture(t)
 	n.makeCluster()
 	n.must(os.Chmod(n.path, 0o750))

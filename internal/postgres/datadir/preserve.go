@@ -18,28 +18,30 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// RetiredData is something that was moved away: a data directory, or the WAL that a rewind gave up.
+// Preserved is an old data directory, or diverged WAL that was saved before a rewind.
 type Preserved struct {
 	Path   string
 	Moved  time.Time
 	Reason string
 }
 
-// SpareReason is the reason of data that was retired although the leader had everything in it.
+// ReasonRedundant is the reason for preserved data that the leader has in full.
 const ReasonRedundant = "nothing-lost"
 
-// Spare says that nothing is lost with it: the leader had everything, or no transaction was in the WAL that was kept.
+// Redundant reports whether the data can be deleted without loss: the leader had all of it, or the saved WAL contains
+// no committed transaction.
 func (a Preserved) Spare() bool {
 	if a.Reason == ReasonRedundant {
 		return true
 	}
 	what, kept := strings.CutPrefix(a.Reason, ReasonDivergedWAL+"-")
-	// The timeline, the two halves of the fork's position and the number: where that is not known, a position stands for it.
+	// The parts are the timeline, the two halves of the fork LSN, and the transaction count. If the count is unknown,
+	// an LSN replaces it and adds a fifth part.
 	parts := strings.Split(what, "-")
 	return kept && len(parts) == 4 && parts[3] == "0"
 }
 
-// Retired lists the retired data, newest first.
+// ListPreserved returns the preserved data, newest first.
 func (d *Dir) ListPreserved() ([]Preserved, error) {
 	dir := filepath.Join(d.stateDir, "preserved")
 	entries, err := os.ReadDir(dir)
@@ -47,14 +49,14 @@ func (d *Dir) ListPreserved() ([]Preserved, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("aside: %w", err)
+		return nil, fmt.Errorf("could not list preserved data: %w", err)
 	}
 	var out []Preserved
 	for _, e := range entries {
 		stamp, reason, ok := strings.Cut(e.Name(), "Z-")
 		t, err := time.Parse(TimestampLayout, stamp+"Z")
 		if !ok || err != nil || !e.IsDir() {
-			continue // not ours to list, and so not ours to remove
+			continue // not created by pgha, so it must never be pruned
 		}
 		out = append(out, Preserved{Path: filepath.Join(dir, e.Name()), Moved: t, Reason: reason})
 	}
@@ -62,53 +64,54 @@ func (d *Dir) ListPreserved() ([]Preserved, error) {
 	return out, nil
 }
 
-// SpaceIsTight says that the volume of the retired data has less than a quarter of its space left.
+// LowOnSpace reports whether the volume that holds preserved data has less than 25% free space.
 func (d *Dir) LowOnSpace() (bool, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(d.stateDir, &fs); err != nil {
-		return false, fmt.Errorf("free space of %s: %w", d.stateDir, err)
+		return false, fmt.Errorf("could not determine free space of %s: %w", d.stateDir, err)
 	}
 	return fs.Bavail < fs.Blocks/4, nil
 }
 
-// RemoveRetired deletes retired data.
+// RemovePreserved deletes preserved data, including WAL and tablespace directories that were preserved with it.
 func (d *Dir) RemovePreserved(paths ...string) error {
 	for _, path := range paths {
 		for _, dir := range append(linkedRetired(path), path) {
 			if err := os.RemoveAll(dir); err != nil {
-				return fmt.Errorf("remove retired data: %w", err)
+				return fmt.Errorf("could not remove preserved data: %w", err)
 			}
 		}
 	}
 	return nil
 }
 
-// linkedRetired lists what was renamed together with a directory that was moved aside.
+// preservedTargets returns the link targets that were renamed together with a preserved data directory.
 func linkedRetired(path string) (out []string) {
-	links, _ := ways(path) // what cannot be read leads nowhere
+	links, _ := ways(path) // unreadable links are skipped
 	for _, link := range links {
-		// The name says whether it was: anything else that is linked to is not ours.
-		if target, err := os.Readlink(link); err == nil && strings.Contains(filepath.Base(target), ".aside-") {
+		// Only targets with this suffix were renamed by pgha. Never touch any other target.
+		if target, err := os.Readlink(link); err == nil && strings.Contains(filepath.Base(target), ".preserved-") {
 			out = append(out, target)
 		}
 	}
 	return out
 }
 
-// RemoveData deletes the contents of the data directory, and of what pg_wal and tablespaces link
-// to (row H-229), but for this member's own files, which wait for the next copy (ownfiles.go). It is for callers that were told so by somebody: prefer Retire. The server must be down.
-// From before the first file goes until the last is gone the directory reads as DataPartial, and without
-// its pg_control, which goes first, no PostgreSQL starts on it either.
+// Clear deletes the contents of the data directory and of the targets of pg_wal and the tablespace links (row H-229).
+// Local files are saved for the next clone. Use Clear only when deletion was explicitly requested; otherwise use
+// Preserve. The server must be stopped.
+//
+// The state is Partial for the whole deletion. pg_control is deleted first, so PostgreSQL cannot start on the remains.
 func (d *Dir) Clear() error {
 	if err := d.RequireStopped(); err != nil {
 		return err
 	}
 	links, err := d.Links()
 	if err != nil {
-		return fmt.Errorf("remove data: %w", err)
+		return fmt.Errorf("could not empty the data directory: %w", err)
 	}
-	// A mount point has one, and no copy can be made beside it. It is empty unless a check of the file
-	// system saved something there, and such a check makes it anew.
+	// A mount point has a lost+found directory, and pg_basebackup refuses a target that contains it. It is empty unless
+	// fsck has recovered files, and fsck recreates it when needed.
 	found := []string{d.Path("lost+found")}
 	for _, l := range links {
 		if filepath.Base(l.Path) != "pg_wal" {
@@ -117,7 +120,7 @@ func (d *Dir) Clear() error {
 	}
 	for _, path := range found {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove data: %w: nothing can be copied into a directory that holds it", err)
+			return fmt.Errorf("could not empty the data directory: %w: pg_basebackup requires that lost+found be removed", err)
 		}
 	}
 	before, err := d.Unfinished()
@@ -128,34 +131,33 @@ func (d *Dir) Clear() error {
 		return err
 	}
 	if err := d.SaveLocalFiles(before, true); err != nil {
-		return fmt.Errorf("remove data: %w", err)
+		return fmt.Errorf("could not empty the data directory: %w", err)
 	}
 	if err := fsutil.Remove(d.Path("global", "pg_control")); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove data: %w", err)
+		return fmt.Errorf("could not empty the data directory: %w", err)
 	}
 	for _, l := range links {
 		if err := fsutil.EmptyDir(l.Target); err != nil {
-			return fmt.Errorf("remove data: %w", err)
+			return fmt.Errorf("could not empty the data directory: %w", err)
 		}
 	}
 	if err := fsutil.EmptyDir(d.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove data: %w", err)
+		return fmt.Errorf("could not empty the data directory: %w", err)
 	}
-	d.log.Warn("data directory emptied", zap.String("path", d.path))
+	d.log.Warn("deleted the contents of the data directory", zap.String("path", d.path))
 	return d.Finish()
 }
 
-// Moving aside renames, it never copies: it takes no space and no time, and undoes itself when
-// one of its renames fails. What it cannot rename it refuses with the reason.
+// TimestampLayout is the time format in the names of preserved data.
 
 const TimestampLayout = "20060102T150405.000Z"
 
-// CanRetire says why Retire would refuse once the server is down; nil if it should work. It changes
-// nothing but for making the aside directory.
+// CanPreserve returns the error that Preserve would return once the server is stopped, or nil if Preserve is expected
+// to succeed. Its only side effect is to create the directory for preserved data.
 func (d *Dir) CanPreserve() error {
 	links, err := d.Links()
 	if err != nil {
-		return fmt.Errorf("move aside: %w", err)
+		return fmt.Errorf("could not preserve the old data directory: %w", err)
 	}
 	if err := canRename(links); err != nil {
 		return err
@@ -165,9 +167,10 @@ func (d *Dir) CanPreserve() error {
 		return err
 	}
 	if same, err := sameVolume(d.path, dir); err != nil {
-		return fmt.Errorf("move aside: %w", err)
+		return fmt.Errorf("could not preserve the old data directory: %w", err)
 	} else if !same {
-		return fmt.Errorf("move aside: %s and %s are on different file systems: set state_dir beside the data, or data_dir below its mount point", d.path, dir)
+		return fmt.Errorf("could not preserve the old data directory: %s and %s are on different file systems: put "+
+			"state_dir on the data volume, or set data_dir to a subdirectory of its mount point", d.path, dir)
 	}
 	return nil
 }
@@ -175,22 +178,25 @@ func (d *Dir) CanPreserve() error {
 func (d *Dir) EnsurePreservedDir() (string, error) {
 	dir := filepath.Join(d.stateDir, "preserved")
 	if err := errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(dir)); err != nil {
-		return "", fmt.Errorf("aside directory: %w", err)
+		return "", fmt.Errorf("could not create the directory for preserved data: %w", err)
 	}
 	return dir, nil
 }
 
-// sameVolume says whether something can be renamed from one directory to the other.
+// sameVolume reports whether two paths are on the same file system, which rename(2) requires.
 func sameVolume(one, other string) (bool, error) {
 	var a, b unix.Stat_t
 	err := errors.Join(unix.Stat(one, &a), unix.Stat(other, &b))
 	return a.Dev == b.Dev, err
 }
 
-// Retire renames the data directory to <state_dir>/preserved/<time>-<reason>, with the
-// directories that pg_wal and tablespaces link to, and returns the new path. This member's own files wait for
-// the next copy (ownfiles.go). The server must be down. Where the directory itself cannot be renamed, its contents are. A missing or empty data
-// directory gives an empty path and no error.
+// Preserve renames the data directory to <state_dir>/preserved/<time>-<reason> and returns the new path. It also
+// renames the targets of pg_wal and the tablespace links, and saves the local files for the next clone. If the
+// directory itself cannot be renamed, its entries are moved. For a missing or empty data directory, Preserve returns an
+// empty path and no error. The server must be stopped.
+//
+// Preserve never copies cluster data, so it is fast and needs no disk space. If a rename fails, the earlier ones are
+// undone.
 func (d *Dir) Preserve(reason string) (path string, err error) {
 	if err := d.RequireStopped(); err != nil {
 		return "", err
@@ -210,39 +216,39 @@ func (d *Dir) Preserve(reason string) (path string, err error) {
 	path = filepath.Join(dir, stamp+"-"+SanitizeReason(reason))
 	links, err := d.Links()
 	if err != nil {
-		return "", fmt.Errorf("move aside: %w", err)
+		return "", fmt.Errorf("could not preserve the old data directory: %w", err)
 	}
 	if err := canRename(links); err != nil {
 		return "", err
 	}
-	// A crash between the renames leaves neither place complete: the mark says so.
+	// A crash between the renames leaves both locations incomplete, which the marker records.
 	before, err := d.Unfinished()
 	if err != nil {
 		return "", err
 	}
-	if err := d.Begin(Marker{Operation: "move aside"}); err != nil {
+	if err := d.Begin(Marker{Operation: "preserve"}); err != nil {
 		return "", err
 	}
 	if err := d.SaveLocalFiles(before, false); err != nil {
-		return "", fmt.Errorf("move aside: %w", err)
+		return "", fmt.Errorf("could not preserve the old data directory: %w", err)
 	}
 	if err := d.moveAll(links, stamp, path, before); err != nil {
-		return "", fmt.Errorf("move aside: %w", errors.Join(err, d.RecoverLocalFiles()))
+		return "", fmt.Errorf("could not preserve the old data directory: %w", errors.Join(err, d.RecoverLocalFiles()))
 	}
-	// Until the renames are durable the mark stands: after a loss of power, what was moved may be back in its place.
+	// Keep the marker until the renames are durable, since a power loss could undo some of them.
 	parents := []string{dir, filepath.Dir(d.path)}
 	for _, l := range links {
 		parents = append(parents, filepath.Dir(l.Target))
 	}
 	for _, parent := range parents {
 		if err := fsutil.Sync(parent); err != nil {
-			return path, fmt.Errorf("move aside: %w", err)
+			return path, fmt.Errorf("could not preserve the old data directory: %w", err)
 		}
 	}
 	if err := d.Finish(); err != nil {
-		return path, fmt.Errorf("move aside: %w", err)
+		return path, fmt.Errorf("could not preserve the old data directory: %w", err)
 	}
-	d.log.Info("data directory moved aside", zap.String("path", path), zap.String("reason", reason))
+	d.log.Info("preserved the old data directory", zap.String("path", path), zap.String("reason", reason))
 	return path, nil
 }
 
@@ -251,14 +257,14 @@ func SanitizeReason(reason string) string {
 	return clean[:min(len(clean), 60)]
 }
 
-// moveAll carries out the renames; if one fails, those before it are undone, and the mark is what it was before.
+// moveAll performs the renames. If one fails, it undoes the earlier ones and restores the previous marker.
 func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
-	aside := func(l Link) string { return l.Target + ".aside-" + stamp }
+	aside := func(l Link) string { return l.Target + ".preserved-" + stamp }
 	done := 0
 	undo := func(cause error) error {
 		var failed error
 		for _, l := range slices.Backward(links[:done]) {
-			_ = os.Remove(l.Target) // the empty directory put in its place
+			_ = os.Remove(l.Target) // the empty replacement directory
 			failed = errors.Join(failed, os.Rename(aside(l), l.Target))
 		}
 		if failed == nil {
@@ -282,7 +288,8 @@ func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
 	if err := d.moveData(path); err != nil {
 		return undo(err)
 	}
-	// The links inside lead to where their targets went. A relative one leads nowhere from its new place, so they are not looked at again.
+	// Point the preserved links at the renamed targets. Relative links no longer resolve after the move, so use the
+	// targets recorded earlier.
 	for _, l := range links {
 		link := filepath.Join(path, strings.TrimPrefix(l.Path, d.path))
 		tmp := link + ".new"
@@ -293,12 +300,12 @@ func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
 	return nil
 }
 
-// remakeDir puts an empty directory of the same owner and mode in the place of a moved one.
+// mkdirLike creates an empty directory with the owner and mode of like.
 func remakeDir(dir string, like fs.FileInfo) error {
 	if err := os.Mkdir(dir, like.Mode().Perm()); err != nil {
 		return err
 	}
-	if err := os.Chmod(dir, like.Mode().Perm()); err != nil { // whatever the umask says
+	if err := os.Chmod(dir, like.Mode().Perm()); err != nil { // override the umask
 		return err
 	}
 	if sys, ok := like.Sys().(*syscall.Stat_t); ok && os.Geteuid() == 0 {
@@ -307,8 +314,8 @@ func remakeDir(dir string, like fs.FileInfo) error {
 	return nil
 }
 
-// moveData renames the data directory, or its entries where the directory itself cannot go (its
-// parent belongs to somebody else, or it is a mount point).
+// moveData renames the data directory. If that fails, because it is a mount point or its parent is not writable,
+// moveData moves the entries instead.
 func (d *Dir) moveData(path string) error {
 	err := os.Rename(d.path, path)
 	if err == nil {
@@ -337,7 +344,7 @@ func (d *Dir) moveData(path string) error {
 	return fsutil.Sync(d.path)
 }
 
-// ways are where links may lead out of a data directory: the WAL and the tablespaces.
+// linkPaths returns the paths in a data directory that may be symbolic links: pg_wal and the tablespaces.
 func ways(dataDir string) ([]string, error) {
 	out := []string{filepath.Join(dataDir, "pg_wal")}
 	spaces, err := os.ReadDir(filepath.Join(dataDir, "pg_tblspc"))
@@ -350,11 +357,11 @@ func ways(dataDir string) ([]string, error) {
 	return out, nil
 }
 
-// outLink is a link of the data directory to a part of the cluster that lies elsewhere.
+// Link is a symbolic link from the data directory to WAL or a tablespace stored outside it.
 type Link struct{ Path, Target string }
 
-// links lists where pg_wal and the tablespaces lead out of the data directory. It refuses a link that it
-// does not understand, because half a cluster moved or removed is worse than none.
+// Links returns the symbolic links for pg_wal and the tablespaces. It fails on any link that it cannot validate,
+// because moving or deleting part of a cluster is worse than leaving it untouched.
 func (d *Dir) Links() ([]Link, error) {
 	if mark, err := d.Unfinished(); err != nil || mark != nil && mark.Foreign {
 		return nil, err
@@ -374,20 +381,20 @@ func (d *Dir) Links() ([]Link, error) {
 		}
 		target, err := filepath.EvalSymlinks(link)
 		if err != nil {
-			return nil, fmt.Errorf("link %s: %w", link, err)
+			return nil, fmt.Errorf("could not resolve symbolic link %s: %w", link, err)
 		}
 		if err := d.checkOwned(link, target); err != nil {
-			return nil, fmt.Errorf("link %s to %s: %w", link, target, err)
+			return nil, fmt.Errorf("symbolic link %s to %s: %w", link, target, err)
 		}
 		out = append(out, Link{Path: link, Target: target})
 	}
 	return out, nil
 }
 
-// checkOwned refuses a linked directory that is not this server's alone.
+// checkExclusive fails if a link target contains anything besides the files of this server.
 func (d *Dir) checkOwned(link, target string) error {
 	if data, err := filepath.EvalSymlinks(d.path); err != nil || fsutil.Inside(target, data) {
-		return errors.Join(errors.New("leads back into the data directory"), err)
+		return errors.Join(errors.New("target is inside the data directory"), err)
 	}
 	entries, err := os.ReadDir(target)
 	if err != nil || len(entries) == 0 {
@@ -395,7 +402,7 @@ func (d *Dir) checkOwned(link, target string) error {
 	}
 	what, own := "WAL", ownWAL
 	if filepath.Base(link) != "pg_wal" {
-		version := "PG_" // of an unfinished copy none may be known
+		version := "PG_" // an unfinished clone may have no PG_VERSION yet
 		if major, err := d.MajorVersion(); err == nil {
 			version = fmt.Sprintf("PG_%d_", major)
 		} else if !errors.Is(err, fs.ErrNotExist) {
@@ -407,44 +414,40 @@ func (d *Dir) checkOwned(link, target string) error {
 		if !own(e.Name()) {
 			hint := ""
 			if strings.HasPrefix(e.Name(), "PG_") {
-				hint = ": if it is what pg_upgrade left of the old version, remove it (delete_old_cluster.sh)"
+				hint = ": if pg_upgrade left it behind, remove it with delete_old_cluster.sh"
 			}
-			return fmt.Errorf("holds %q beside the %s%s", e.Name(), what, hint)
+			return fmt.Errorf("target contains %q, which is not part of the %s%s", e.Name(), what, hint)
 		}
 	}
 	return nil
 }
 
-// ownWAL says that PostgreSQL makes files or directories of such a name in pg_wal, or the file system does.
+// isWALEntry reports whether PostgreSQL or the file system creates entries with this name in pg_wal.
 func ownWAL(name string) bool {
 	if slices.Contains([]string{"archive_status", "summaries", "lost+found"}, name) || strings.HasPrefix(name, "xlogtemp.") || strings.HasPrefix(name, "RECOVERY") {
 		return true
 	}
-	number, _, _ := strings.Cut(name, ".") // segments, partial ones, histories and backup labels
+	number, _, _ := strings.Cut(name, ".") // segments, partial segments, history files and backup history files
 	return len(number) >= 8 && strings.Trim(number, "0123456789ABCDEF") == ""
 }
 
-// canRename refuses links to directories that cannot be renamed.
+// canRename fails if a link target cannot be renamed.
 func canRename(links []Link) error {
 	for _, l := range links {
 		parent := filepath.Dir(l.Target)
 		err := unix.Access(parent, unix.W_OK)
 		if err != nil {
-			err = fmt.Errorf("cannot be renamed in its parent: %w", err)
+			err = fmt.Errorf("parent directory of the target is not writable: %w", err)
 		} else if same, serr := sameVolume(l.Target, parent); serr != nil || !same {
-			err = errors.Join(errors.New("is a mount point, which cannot be renamed"), serr)
+			err = errors.Join(errors.New("target is a mount point and cannot be renamed"), serr)
 		}
 		if err != nil {
-			return fmt.Errorf("move aside: link %s to %s: %w", l.Path, l.Target, err)
+			return fmt.Errorf("could not preserve the old data directory: symbolic link %s to %s: %w", l.Path, l.Target, err)
 		}
 	}
 	return nil
 }
 
-// What a server wrote beyond the point where its history and the leader's part is nowhere else, and
-// pg_rewind removes it. Before that, the WAL from there on is copied to where data directories are moved
-// aside. Copied, not linked: pg_rewind may write to the very files.
-
-// LostWALReason begins the reason of such retired data. It goes on with the timeline and the position of the fork,
-// and with how many transactions are lost, or where the log ends if that is not known.
+// ReasonDivergedWAL is the prefix of the reason for WAL that was saved before a rewind. It is followed by the timeline
+// and LSN of the fork, and by the number of lost transactions or, if that is unknown, the end of the WAL.
 const ReasonDivergedWAL = "rewound-wal"

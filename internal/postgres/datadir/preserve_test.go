@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-func TestMoveAsideKeepsTablespacesAndWALTogether(t *testing.T) {
+func TestPreserve_IncludesTablespacesAndWAL(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t)
 	space := filepath.Join(filepath.Dir(pg.DataDir), "space")
@@ -21,12 +21,12 @@ func TestMoveAsideKeepsTablespacesAndWALTogether(t *testing.T) {
 	pg.SQL(t, "CREATE TABLE t TABLESPACE s AS SELECT 42 AS answer")
 	pg.Stop()
 	pgtest.Run(t, "mv", filepath.Join(pg.DataDir, "pg_wal"), wal)
-	pgtest.Run(t, "ln", "-s", "../wal", filepath.Join(pg.DataDir, "pg_wal")) // a relative link leads nowhere from another place
+	pgtest.Run(t, "ln", "-s", "../wal", filepath.Join(pg.DataDir, "pg_wal")) // a relative link breaks when it is moved
 	pg.Restart(t)
 
 	s := fixtureAt(t, pg.DataDir)
 	if _, err := s.Preserve("while it runs"); !errors.Is(err, ErrWrongState) {
-		t.Fatalf("a running server was moved: %v", err)
+		t.Fatalf("Preserve on a running server: got %v, want ErrWrongState", err)
 	}
 	pg.Stop()
 	if err := s.CanPreserve(); err != nil {
@@ -42,9 +42,9 @@ func TestMoveAsideKeepsTablespacesAndWALTogether(t *testing.T) {
 		}
 	}
 	if m, err := s.Unfinished(); m != nil || err != nil {
-		t.Errorf("mark %+v, %v", m, err)
+		t.Errorf("marker %+v, %v; want none", m, err)
 	}
-	// What was moved is still a whole cluster.
+	// The preserved directory is still a complete cluster.
 	pgtest.Run(t, "sed", "-i", "1d", filepath.Join(path, "postgresql.auto.conf"))
 	p := pgtest.Launch(t, filepath.Join(pgtest.BinDir(t), "postgres"), []string{
 		"-D", path, "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=",
@@ -62,13 +62,13 @@ func TestMoveAsideKeepsTablespacesAndWALTogether(t *testing.T) {
 	if err := s.RemovePreserved(path); err != nil {
 		t.Fatal(err)
 	}
-	left, err := filepath.Glob(filepath.Join(filepath.Dir(pg.DataDir), "*.aside-*"))
+	left, err := filepath.Glob(filepath.Join(filepath.Dir(pg.DataDir), "*.preserved-*"))
 	if err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
 }
 
-func TestMoveAsideRefusesWhatItCannotRename(t *testing.T) {
+func TestPreserve_FailsIfRenameIsImpossible(t *testing.T) {
 	t.Run("a shared tablespace directory", func(t *testing.T) {
 		s := newFixture(t)
 		pgtest.MakeFiles(t, s.path, clusterFiles...)
@@ -109,7 +109,7 @@ func TestMoveAsideRefusesWhatItCannotRename(t *testing.T) {
 	})
 }
 
-func TestRemoveDataEmptiesAMountPoint(t *testing.T) {
+func TestClear_EmptiesMountPoint(t *testing.T) {
 	s := newFixture(t)
 	pgtest.MountTmpfs(t, s.path, "4m")
 	pgtest.MakeFiles(t, s.path, clusterFiles...)
@@ -121,8 +121,8 @@ func TestRemoveDataEmptiesAMountPoint(t *testing.T) {
 	}
 }
 
-// Whatever a removal got to before it was interrupted, the rest never reads as a cluster and can be removed.
-func TestARemovalThatWasInterruptedGoesOn(t *testing.T) {
+// Wherever a removal is interrupted, the remains are never classified as a cluster, and the removal can be repeated.
+func TestClear_ResumesAfterInterruption(t *testing.T) {
 	for _, gone := range []string{"", "global/pg_control", "PG_VERSION", "base", "pg_tblspc"} {
 		t.Run("after "+gone, func(t *testing.T) {
 			s := newFixture(t)
@@ -149,8 +149,8 @@ func TestARemovalThatWasInterruptedGoesOn(t *testing.T) {
 	}
 }
 
-func TestRemoveDataOnMountPoints(t *testing.T) {
-	t.Run("with the lost+found that comes with them", func(t *testing.T) {
+func TestClear_HandlesMountPoints(t *testing.T) {
+	t.Run("empty lost+found", func(t *testing.T) {
 		s := newFixture(t)
 		pgtest.MountTmpfs(t, s.path, "4m")
 		pgtest.MakeFiles(t, s.path, append([]string{"lost+found/"}, clusterFiles...)...)
@@ -158,10 +158,10 @@ func TestRemoveDataOnMountPoints(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := s.PrepareEmpty(); err != nil {
-			t.Errorf("no copy can be made there now: %v", err)
+			t.Errorf("directory is not ready for a clone: %v", err)
 		}
 	})
-	t.Run("with something in lost+found", func(t *testing.T) {
+	t.Run("non-empty lost+found", func(t *testing.T) {
 		s := newFixture(t)
 		pgtest.MakeFiles(t, s.path, append([]string{"lost+found/#12"}, clusterFiles...)...)
 		if err := s.Clear(); err == nil || !strings.Contains(err.Error(), "lost+found") {
@@ -169,7 +169,7 @@ func TestRemoveDataOnMountPoints(t *testing.T) {
 		}
 		s.wantState(t, Cluster)
 	})
-	t.Run("with a tablespace that is one", func(t *testing.T) {
+	t.Run("tablespace on a mount point", func(t *testing.T) {
 		s := newFixture(t)
 		pgtest.MakeFiles(t, s.path, clusterFiles...)
 		major, err := s.MajorVersion()
@@ -182,7 +182,7 @@ func TestRemoveDataOnMountPoints(t *testing.T) {
 			t.Errorf("left: %v, %v", e, err)
 		}
 	})
-	t.Run("with a pg_wal on a volume of its own", func(t *testing.T) {
+	t.Run("pg_wal on a separate volume", func(t *testing.T) {
 		s := newFixture(t)
 		pgtest.MakeFiles(t, s.path, clusterFiles...)
 		wal := filepath.Join(filepath.Dir(s.path), "wal")
@@ -195,8 +195,8 @@ func TestRemoveDataOnMountPoints(t *testing.T) {
 			t.Fatal(err)
 		}
 		pgtest.MakeFiles(t, wal, "archive/000000010000000000000001")
-		if err := s.Clear(); err == nil || !strings.Contains(err.Error(), `holds "archive" beside the WAL`) {
-			t.Errorf("with somebody's archive beside it: %v", err)
+		if err := s.Clear(); err == nil || !strings.Contains(err.Error(), `contains "archive", which is not part of the WAL`) {
+			t.Errorf("with an archive in the WAL directory: %v", err)
 		}
 		s.wantState(t, Cluster)
 		if err := os.RemoveAll(filepath.Join(wal, "archive")); err != nil {

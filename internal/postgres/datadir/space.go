@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// walSpace is the least that a fresh copy gets for the WAL that arrives while it is made and after.
+// WALReserve is the minimum space, in bytes, reserved for WAL that arrives during and after a base backup.
 const WALReserve = 64 << 20
 
 // Demand describes the disk space that a base backup needs.
@@ -29,30 +29,30 @@ type Demand struct {
 	Old, Superseded []string
 }
 
-// Volumes measures the file systems that a fresh copy of the source would need space on. Need is what the
-// source says that it holds, with something for WAL; if it does not say, what the present data takes.
+// Volumes measures the file systems that a base backup would use. Need is the size of the source plus a reserve for
+// WAL. If the size of the source is unknown, the size of the current data is used instead.
 func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) {
 	var m measure
 	main, err := m.at(d.path)
 	if err != nil {
-		return nil, fmt.Errorf("free space: %w", err)
+		return nil, fmt.Errorf("could not determine free disk space: %w", err)
 	}
 	links, err := d.Links()
 	if err != nil {
-		d.log.Warn("size of the data directory without what it links to", zap.Error(err))
+		d.log.Warn("could not resolve pg_wal and tablespace links; the disk space estimate excludes them", zap.Error(err))
 	}
 	dirs := d.clusterEntries()
 	for _, l := range links {
 		dirs = append(dirs, l.Target)
 		if _, err := m.at(l.Target); err != nil {
-			return nil, fmt.Errorf("free space: %w", err)
+			return nil, fmt.Errorf("could not determine free disk space: %w", err)
 		}
 	}
 	for place, size := range p.Sizes {
 		v := main
 		if place != "" {
 			if v, err = m.at(place); err != nil {
-				return nil, fmt.Errorf("free space: %w", err)
+				return nil, fmt.Errorf("could not determine free disk space: %w", err)
 			}
 		}
 		m.volumes[v].Need += size
@@ -73,9 +73,9 @@ func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) 
 	return m.volumes, ctx.Err()
 }
 
-// clusterEntries are the parts of the data directory that a copy replaces.
+// clusterEntries returns the top-level paths in the data directory that a clone replaces.
 func (d *Dir) clusterEntries() (paths []string) {
-	entries, _ := os.ReadDir(d.path) // see held
+	entries, _ := os.ReadDir(d.path) // errors are ignored; see addUsage
 	for _, e := range entries {
 		if ofCluster(d.path, e) {
 			paths = append(paths, d.Path(e.Name()))
@@ -84,7 +84,7 @@ func (d *Dir) clusterEntries() (paths []string) {
 	return paths
 }
 
-// withLinked adds what was renamed together with each path.
+// withLinked returns paths together with the link targets that were preserved with them.
 func withLinked(paths []string) (out []string) {
 	for _, path := range paths {
 		out = append(append(out, linkedRetired(path)...), path)
@@ -92,13 +92,13 @@ func withLinked(paths []string) (out []string) {
 	return out
 }
 
-// measure collects file systems by their device.
+// volumeSet collects file systems by device number.
 type measure struct {
 	devices []uint64
 	volumes []election.Volume
 }
 
-// at finds the file system that a path is on, or will be on once it is made.
+// indexOf returns the index of the file system that contains path, or that will contain it once it is created.
 func (m *measure) at(path string) (int, error) {
 	var st unix.Stat_t
 	err := unix.Stat(path, &st)
@@ -123,8 +123,8 @@ func (m *measure) at(path string) (int, error) {
 	return len(m.volumes) - 1, nil
 }
 
-// held adds up what lies below the directories, by file system. What vanishes meanwhile, or cannot be
-// read, counts for nothing: too little is found then, and the data stays where it is.
+// addUsage sums the disk usage of dirs per file system. Files that vanish or are unreadable count as zero. This
+// underestimates the reclaimable space, which is safe because it never causes data to be deleted.
 func (m *measure) held(ctx context.Context, add func(*election.Volume, int64), dirs ...string) {
 	for _, dir := range dirs {
 		walkSizes(ctx, dir, func(st *syscall.Stat_t) {
@@ -148,7 +148,7 @@ func TreeSize(ctx context.Context, dir string) (n int64) {
 func walkSizes(ctx context.Context, dir string, each func(*syscall.Stat_t)) {
 	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || ctx.Err() != nil {
-			return ctx.Err() // see held
+			return ctx.Err() // errors are ignored; see addUsage
 		}
 		if info, err := e.Info(); err == nil {
 			if st, ok := info.Sys().(*syscall.Stat_t); ok {
@@ -159,7 +159,7 @@ func walkSizes(ctx context.Context, dir string, each func(*syscall.Stat_t)) {
 	})
 }
 
-// FreeSpace is what PostgreSQL may still write to the file system of a path.
+// FreeSpace returns the number of bytes available to unprivileged users on the file system that contains path.
 func FreeSpace(path string) (int64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {

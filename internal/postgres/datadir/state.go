@@ -15,17 +15,17 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// DataDirState says what the data directory is, from its files alone.
+// State classifies a data directory by its files.
 type State uint8
 
-// The states of a data directory. Only a missing or an empty one may be filled.
+// Data directory states. Only a Missing or Empty directory may be initialized or cloned into.
 const (
 	Unknown    State = iota
 	Missing          // does not exist
-	Empty            // holds nothing but dot files and lost+found
+	Empty            // contains only dot files and lost+found
 	Cluster          // a complete cluster
-	Partial          // an initdb, clone or rewind began here and did not finish
-	Foreign          // files that are no cluster
+	Partial          // an initdb, clone or rewind started but did not finish
+	Foreign          // contains files but no cluster
 	Unreadable       // exists, but cannot be read
 )
 
@@ -33,36 +33,36 @@ func (d State) String() string {
 	return [...]string{"unknown", "missing", "empty", "cluster", "partial", "foreign", "unreadable"}[d]
 }
 
-// markFile is where an unfinished operation leaves its mark: in the state directory, because
-// whatever lies in the data directory is copied, replaced or moved.
+// markerFile records an unfinished operation. It is in the state directory, because the contents of the data directory
+// get copied, replaced or moved.
 const markFile = "unfinished.json"
 
-// Mark describes an operation that changes the data directory and has not finished.
+// Marker describes an operation on the data directory that has started but not finished.
 type Marker struct {
-	Operation string    `json:"operation"` // initdb, clone, rewind, move aside or remove
+	Operation string    `json:"operation"` // initdb, clone, rewind, preserve or remove
 	Source    string    `json:"source,omitempty"`
 	Started   time.Time `json:"started"`
 	DataDir   string    `json:"data_dir"`
-	// Spare: the directory held nothing that is not elsewhere, too, when the operation began.
+	// Redundant is true if the directory contained no unique data when the operation began.
 	Spare bool `json:"spare,omitempty"`
-	// Foreign: a command of the user's fills the directory. Where its links lead may be in use by somebody else.
+	// Custom is true if a user-defined command populates the directory. The targets of its symbolic links may be shared
+	// with other servers.
 	Foreign bool `json:"foreign,omitempty"`
-	// Label is what the backup_label of a clone says, a name that no other copy has.
+	// Label is the unique label in the backup_label file of a clone.
 	Label string `json:"label,omitempty"`
-	// SystemID is that of the cluster that an initdb has made; zero: it did not get so far.
+	// SystemID identifies the cluster that initdb created. It is zero if initdb did not get that far.
 	SystemID uint64 `json:"system_id,omitempty"`
 }
 
-// madeBy says that a system was made by the initdb that the mark speaks of, which died before it could say so: the upper
-// half of a system identifier is the second in which it was made.
+// created reports whether the marked initdb created this cluster but was interrupted before its system identifier was
+// recorded. The upper 32 bits of a system identifier are its creation time in seconds.
 func (m *Marker) madeBy(c wal.ControlData) bool {
-	const longest = 60 // from the mark to the identifier, in seconds
+	const longest = 60 // seconds between writing the marker and generating the identifier
 	after := int64(c.SystemID>>32) - m.Started.Unix()
 	return after >= 0 && after <= longest
 }
 
-// foreign says that the directory holds another cluster than the one that a bootstrap of ours left unfinished:
-// somebody has made it since, by hand.
+// superseded reports whether the operator has replaced an unfinished bootstrap with a different cluster.
 func (m *Marker) foreign(d *Dir) bool {
 	if m == nil || m.Operation != "initdb" || m.SystemID == 0 {
 		return false
@@ -71,26 +71,26 @@ func (m *Marker) foreign(d *Dir) bool {
 	return err == nil && c.SystemID != m.SystemID
 }
 
-// Unfinished returns the mark of an operation that began and did not finish; nil if there is none.
+// Unfinished returns the marker of an unfinished operation, or nil if there is none.
 func (d *Dir) Unfinished() (*Marker, error) {
 	b, err := fsutil.ReadSmall(filepath.Join(d.stateDir, markFile), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // no mark is the normal case
 	}
 	if err != nil {
-		return nil, fmt.Errorf("mark of an unfinished operation: %w", err)
+		return nil, fmt.Errorf("could not access the marker of an unfinished operation: %w", err)
 	}
 	m := &Marker{}
 	if err := json.Unmarshal(b, m); err != nil || m.Operation == "" {
-		// The mark is written whole or not at all. Whatever this is, it says that something began.
+		// The marker is written atomically, so even an unparsable one means that an operation has started.
 		m.Operation = "unknown"
 	}
 	return m, nil
 }
 
-// Leftover says that the data directory holds nothing but what an initdb, a clone or a removal of our own
-// left half done. The mark alone is no proof: somebody may have restored a backup there since. A pg_control
-// is the last file that a clone gets and the first one that a removal takes.
+// IsLeftover reports whether the data directory contains only the remains of an initdb, clone or removal that pgha did
+// not finish. The marker alone does not prove this, because the operator may have restored a backup since. pg_control
+// is the last file that a clone writes and the first that a removal deletes.
 func (d *Dir) IsLeftover() (bool, error) {
 	mark, err := d.Unfinished()
 	if err != nil || mark == nil {
@@ -108,17 +108,17 @@ func (d *Dir) IsLeftover() (bool, error) {
 		return err == nil && mark.Label != "" && strings.Contains(string(label), mark.Label), nil
 	case "initdb":
 		c, err := d.Control()
-		// Of a restored cluster many copies may have the same identifier.
+		// The identifier proves nothing for a custom method, since all restores of a backup share it.
 		return err == nil && !mark.Foreign && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.madeBy(c)), nil
 	}
 	return false, nil
 }
 
-// begin puts the mark down, durably, before the first byte of the data directory changes. Whatever
-// comes out of it is another copy of the data, so the identity goes first.
+// Begin durably writes the marker. Call it before the first change to the data directory. The operation produces a new
+// instance of the data, so Begin resets the data ID first.
 func (d *Dir) Begin(m Marker) error {
 	if err := d.EnsureDir(d.stateDir); err != nil {
-		return fmt.Errorf("state directory: %w", err)
+		return fmt.Errorf("could not create the state directory: %w", err)
 	}
 	m.Started, m.DataDir = time.Now().UTC(), d.path
 	if err := d.ResetID(); err != nil {
@@ -127,7 +127,7 @@ func (d *Dir) Begin(m Marker) error {
 	return d.RestoreMarker(&m)
 }
 
-// restoreMark writes a mark as it is; nil takes away what is there.
+// RestoreMarker writes m unchanged. If m is nil, it removes the marker.
 func (d *Dir) RestoreMarker(m *Marker) error {
 	if m == nil {
 		return d.Finish()
@@ -135,26 +135,25 @@ func (d *Dir) RestoreMarker(m *Marker) error {
 	return d.SaveJSON(markFile, m)
 }
 
-// DisownData makes this copy of the data another one, which nobody has counted on yet.
+// ResetID discards the data ID, so that earlier votes and acknowledgements no longer apply to this data directory.
 func (d *Dir) ResetID() error {
 	d.idMu.Lock()
 	defer d.idMu.Unlock()
 	if err := d.dropDataID(); err != nil {
-		return fmt.Errorf("data identity: %w", err)
+		return fmt.Errorf("could not update data ID: %w", err)
 	}
 	return nil
 }
 
-// finish takes the mark away. What the operation made must be durable before.
+// Finish removes the marker. The result of the operation must already be durable.
 func (d *Dir) Finish() error {
 	if err := fsutil.Remove(filepath.Join(d.stateDir, markFile)); err != nil {
-		return fmt.Errorf("mark of an unfinished operation: %w", err)
+		return fmt.Errorf("could not access the marker of an unfinished operation: %w", err)
 	}
 	return nil
 }
 
-// DataDir looks at the data directory and at the marks of unfinished operations. With
-// DataUnreadable, and only then, it also returns an error, which says why.
+// State classifies the data directory, taking the marker into account. With Unreadable, the error gives the cause.
 func (d *Dir) State() (State, error) {
 	mark, err := d.Unfinished()
 	if err != nil {
@@ -172,7 +171,7 @@ func (d *Dir) State() (State, error) {
 	return Partial, nil
 }
 
-// missingFile looks for what every cluster has.
+// CheckComplete returns an error if a file or directory that every cluster has is missing.
 func (d *Dir) CheckComplete() error {
 	for _, needed := range []string{"PG_VERSION", "global/pg_control", "base", "pg_wal"} {
 		if _, err := os.Stat(d.Path(needed)); err != nil {
@@ -182,14 +181,14 @@ func (d *Dir) CheckComplete() error {
 	return nil
 }
 
-// incomplete says what a directory is in which something is missing, or could not be looked at.
+// incomplete classifies a directory for which CheckComplete has failed.
 func (d *Dir) incomplete(mark *Marker, missing error) (State, error) {
 	entries, err := os.ReadDir(d.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return Missing, nil
 	case err != nil:
-		return Unreadable, fmt.Errorf("data directory: %w", err)
+		return Unreadable, fmt.Errorf("could not access the data directory: %w", err)
 	case !holdsAnything(entries):
 		return Empty, nil
 	case mark != nil:
@@ -197,10 +196,10 @@ func (d *Dir) incomplete(mark *Marker, missing error) (State, error) {
 	case errors.Is(missing, fs.ErrNotExist):
 		return Foreign, nil
 	}
-	return Unreadable, fmt.Errorf("data directory: %w", missing)
+	return Unreadable, fmt.Errorf("could not access the data directory: %w", missing)
 }
 
-// holdsAnything says whether there is more than what an empty file system comes with.
+// hasContent reports whether there are entries other than dot files and lost+found.
 func holdsAnything(entries []os.DirEntry) bool {
 	for _, e := range entries {
 		if e.Name() != "lost+found" && !strings.HasPrefix(e.Name(), ".") {
@@ -210,36 +209,36 @@ func holdsAnything(entries []os.DirEntry) bool {
 	return false
 }
 
-// MajorVersion is the version of the data, as 15.
+// MajorVersion returns the PostgreSQL major version of the data, for example 15.
 func (d *Dir) MajorVersion() (int, error) { return MajorVersion(d.path) }
 
-// majorIn reads PG_VERSION.
+// MajorVersion reads PG_VERSION in dir.
 func MajorVersion(dir string) (int, error) {
 	b, err := os.ReadFile(filepath.Join(dir, "PG_VERSION"))
 	if err != nil {
-		return 0, fmt.Errorf("PG_VERSION: %w", err)
+		return 0, fmt.Errorf("could not read PG_VERSION: %w", err)
 	}
 	v, err := strconv.Atoi(strings.TrimSpace(string(b)))
 	if err != nil || v < 10 {
-		return 0, fmt.Errorf("PG_VERSION: %q: want a major version from 10 on", b)
+		return 0, fmt.Errorf("invalid PG_VERSION %q: expected a major version of 10 or later", b)
 	}
 	return v, nil
 }
 
-// requireFillable refuses unless the data directory may be filled by initdb or a clone, and
-// makes it if it is missing.
+// PrepareEmpty prepares the data directory for initdb or a clone, creating it if necessary. It returns ErrWrongState
+// unless the directory is missing or empty.
 func (d *Dir) PrepareEmpty() error {
 	st, err := d.State()
 	if err != nil {
 		return err
 	}
 	if st != Missing && st != Empty {
-		return fmt.Errorf("%w: %s is %s: move it aside first", ErrWrongState, d.path, st)
+		return fmt.Errorf("%w: %s is not empty (state: %s): move its contents elsewhere", ErrWrongState, d.path, st)
 	}
 	err = d.RestoreAttributes()
-	first := errors.Is(err, fs.ErrNotExist) // there was none before
+	first := errors.Is(err, fs.ErrNotExist) // there was no previous data directory
 	if err != nil && !first {
-		return fmt.Errorf("data directory: %w", err)
+		return fmt.Errorf("could not access the data directory: %w", err)
 	}
 	d.madeDir = first && st == Missing
 	err = d.EnsureDir(d.path)
@@ -251,10 +250,11 @@ func (d *Dir) PrepareEmpty() error {
 		entries, err = os.ReadDir(d.path)
 	}
 	if err != nil {
-		return fmt.Errorf("data directory: %w", err)
+		return fmt.Errorf("could not access the data directory: %w", err)
 	}
 	if len(entries) != 0 {
-		return fmt.Errorf("%w: %s holds %q, which pg_basebackup and initdb refuse: use a directory below it", ErrWrongState, d.path, entries[0].Name())
+		return fmt.Errorf("%w: %s contains %q, but pg_basebackup and initdb require an empty directory: set "+
+			"postgresql.data_dir to a subdirectory", ErrWrongState, d.path, entries[0].Name())
 	}
 	if d.owner != nil {
 		return os.Chown(d.path, int(d.owner.Uid), int(d.owner.Gid))
@@ -262,8 +262,8 @@ func (d *Dir) PrepareEmpty() error {
 	return nil
 }
 
-// requireStopped refuses while postmaster.pid names a living process. The caller stops the
-// server; this is the second look.
+// RequireStopped fails if postmaster.pid refers to a running server process. The caller is responsible for stopping the
+// server; this is a second line of defense.
 func (d *Dir) RequireStopped() error {
 	pm, err := d.ReadPIDFile()
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errNoPID) && d.oldPostmasterFile() {
@@ -273,16 +273,17 @@ func (d *Dir) RequireStopped() error {
 		return err
 	}
 	if d.holdsDataDir(pm.PID) {
-		return fmt.Errorf("%w: process %d in postmaster.pid is alive", ErrWrongState, pm.PID)
+		return fmt.Errorf("%w: PostgreSQL is still running (PID %d in postmaster.pid)", ErrWrongState, pm.PID)
 	}
 	return nil
 }
 
-// Data that somebody has, one directory away from where it is looked for: another image had it at the top of the volume, a script
-// in a directory below, the version before in a directory of its own. An empty cluster must not appear beside it.
+// Existing data is often close to the configured path: at the root of the volume (a different image), in a subdirectory
+// (a script), or in the directory of the previous major version. pgha must not initialize an empty cluster next to it.
 
-// OldData says what is in the way of filling the data directory, and which setting takes it up; empty: nothing. copied: it would be a
-// copy of a running cluster, and after an upgrade of that one the version before may stay where it was.
+// DescribeConflict explains why the data directory must not be populated, and how to fix the configuration. It returns
+// "" if there is no conflict. Set clone if the directory would be cloned from a running cluster: that cluster may have
+// been upgraded, so data of an earlier major version is then not a conflict.
 func (d *Dir) DescribeConflict(copied bool) string {
 	st, err := d.State()
 	if err != nil {
@@ -293,17 +294,19 @@ func (d *Dir) DescribeConflict(copied bool) string {
 	if st == Foreign {
 		for _, below := range []string{"*", "*/*"} {
 			if at, major := clusterAt(filepath.Join(dir, below)); at != "" {
-				return fmt.Sprintf("%s: %s is no cluster, but %s is one, of PostgreSQL %s: name that to take it up", setting, dir, at, major)
+				return fmt.Sprintf("%s: %s is not a data directory, but %s is (PostgreSQL %s): point data_dir at it", setting, dir, at, major)
 			}
 		}
-		return fmt.Sprintf("%s: %s holds %s and no complete cluster: move that away, or name another directory", setting, dir, someNames(dir))
+		return fmt.Sprintf("%s: %s is not empty (%s) and is not a complete data directory: move the files or choose "+
+			"a different directory", setting, dir, someNames(dir))
 	}
 	if st != Missing && st != Empty {
 		return ""
 	}
 	for above := filepath.Dir(dir); above != "/"; above = filepath.Dir(above) {
 		if at, major := clusterAt(above); at != "" {
-			return fmt.Sprintf("%s: %s is empty, but %s above it is a cluster of PostgreSQL %s: name that to take it up, or move it away", setting, dir, at, major)
+			return fmt.Sprintf("%s: %s is empty, but its parent %s is a PostgreSQL %s data directory: point "+
+				"data_dir at it, or move it", setting, dir, at, major)
 		}
 	}
 	if copied {
@@ -316,14 +319,15 @@ func (d *Dir) DescribeConflict(copied bool) string {
 		}
 		parts[i] = "[0-9]*"
 		if at, major := clusterAt(strings.Join(parts, "/")); strings.Contains(at+"/", "/"+major+"/") && !serves(at) {
-			return fmt.Sprintf("%s: %s is empty, but %s is a cluster of PostgreSQL %s: upgrade it, name it to take it up, or move it away", setting, dir, at, major)
+			return fmt.Sprintf("%s: %s is empty, but %s is a PostgreSQL %s data directory: run pg_upgrade, point "+
+				"data_dir at it, or move it", setting, dir, at, major)
 		}
 		parts[i] = part
 	}
 	return ""
 }
 
-// clusterAt finds the first directory of a pattern that holds a cluster, and its major version.
+// clusterAt returns the first directory matching pattern that contains a cluster, and its major version.
 func clusterAt(pattern string) (dir, major string) {
 	found, _ := filepath.Glob(filepath.Join(pattern, "global", "pg_control"))
 	for _, control := range found {
@@ -335,7 +339,7 @@ func clusterAt(pattern string) (dir, major string) {
 	return "", ""
 }
 
-// serves says that a server runs on a directory: then somebody has a use for it there.
+// inUse reports whether a server is running on dir, in which case the directory has a separate purpose.
 func serves(dir string) bool {
 	b, err := fsutil.ReadSmall(filepath.Join(dir, "postmaster.pid"), fsutil.SmallFileMax)
 	if err != nil {

@@ -11,36 +11,36 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-func TestDataDirIsToldByItsFiles(t *testing.T) {
+func TestState_ClassifiesByFiles(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		setup func(t *testing.T, s *fixture)
 		want  State
 	}{
-		{"not there", func(*testing.T, *fixture) {}, Missing},
-		{"nothing in it", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "./") }, Empty},
+		{"missing", func(*testing.T, *fixture) {}, Missing},
+		{"empty", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "./") }, Empty},
 		{"a fresh file system", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "lost+found/", ".snapshot") }, Empty},
 		{"a cluster", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, clusterFiles...) }, Cluster},
-		{"half a cluster without a mark", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "PG_VERSION", "base/") }, Foreign},
-		{"somebody's files", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "holiday.jpg") }, Foreign},
-		{"a cluster with the mark of a clone", func(t *testing.T, s *fixture) {
+		{"incomplete cluster without a marker", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "PG_VERSION", "base/") }, Foreign},
+		{"unrelated files", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "holiday.jpg") }, Foreign},
+		{"cluster with a clone marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
 			if err := s.Begin(Marker{Operation: "clone", Source: "b"}); err != nil {
 				t.Fatal(err)
 			}
 		}, Partial},
-		{"a cluster with a mark that cannot be understood", func(t *testing.T, s *fixture) {
+		{"cluster with an unparsable marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
 			pgtest.MakeFiles(t, s.stateDir, markFile)
 		}, Partial},
-		{"empty with the mark of a clone", func(t *testing.T, s *fixture) {
+		{"empty with a clone marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, "./")
 			if err := s.Begin(Marker{Operation: "clone", Source: "b"}); err != nil {
 				t.Fatal(err)
 			}
 		}, Empty},
 		{"a file in place of the directory", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, filepath.Dir(s.path), filepath.Base(s.path)) }, Unreadable},
-		{"a mark that cannot be read", func(t *testing.T, s *fixture) {
+		{"unreadable marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
 			pgtest.MakeFiles(t, s.stateDir, markFile+"/")
 		}, Unreadable},
@@ -56,8 +56,8 @@ func TestDataDirIsToldByItsFiles(t *testing.T) {
 	}
 }
 
-// The power went between the making of postmaster.pid and its first line (or a server is just about to write it).
-func TestAPostmasterFileWithoutAProcessIDStandsInTheWayOnlyWhileItIsNew(t *testing.T) {
+// An empty postmaster.pid is either being written right now or was left by a power loss.
+func TestRequireStopped_EmptyPIDFileBlocksOnlyWhileRecent(t *testing.T) {
 	s := newFixture(t)
 	pgtest.MakeFiles(t, s.path, append(clusterFiles, "postmaster.pid")...)
 	pid := s.Path("postmaster.pid")
@@ -76,25 +76,24 @@ func TestAPostmasterFileWithoutAProcessIDStandsInTheWayOnlyWhileItIsNew(t *testi
 	}
 }
 
-// Data one directory away from where it is looked for is named, with the setting that takes it up.
-func TestOldDataBesideAnEmptyDirectoryIsNamed(t *testing.T) {
+func TestDescribeConflict_FindsNearbyCluster(t *testing.T) {
 	for _, tc := range []struct {
 		name, dataDir string
 		old           string // a cluster of version 15
-		has           string // something else that lies about
-		want          string // empty: the directory may be filled
+		has           string // an additional file or directory
+		want          string // empty if there is no conflict
 	}{
 		{name: "nothing", dataDir: "volume/pgdata"},
-		{name: "at the top of the volume", dataDir: "volume/pgdata", old: "volume", want: "volume above it is a cluster of PostgreSQL 15"},
-		{name: "at its top, and the directory is there", dataDir: "volume/pgdata", old: "volume", has: "volume/pgdata/", want: "volume above it is a cluster"},
-		{name: "two levels up", dataDir: "volume/pgroot/data", old: "volume", want: "volume above it is a cluster"},
-		{name: "below", dataDir: "volume", old: "volume/pgdata", want: "volume/pgdata is one, of PostgreSQL 15"},
-		{name: "two levels below", dataDir: "volume", old: "volume/15/main", want: "volume/15/main is one"},
-		{name: "of the version before", dataDir: "volume/16/main", old: "volume/15/main", want: "volume/15/main is a cluster of PostgreSQL 15"},
-		{name: "of the version before, and the directory is there", dataDir: "volume/16/main", old: "volume/15/main", has: "volume/16/main/", want: "volume/15/main is a cluster"},
+		{name: "at the top of the volume", dataDir: "volume/pgdata", old: "volume", want: "volume is a PostgreSQL 15 data directory"},
+		{name: "at the top of the volume, data_dir exists", dataDir: "volume/pgdata", old: "volume", has: "volume/pgdata/", want: "volume is a PostgreSQL 15 data directory: point data_dir at it"},
+		{name: "two levels up", dataDir: "volume/pgroot/data", old: "volume", want: "volume is a PostgreSQL 15 data directory: point data_dir at it"},
+		{name: "below", dataDir: "volume", old: "volume/pgdata", want: "volume/pgdata is (PostgreSQL 15)"},
+		{name: "two levels below", dataDir: "volume", old: "volume/15/main", want: "volume/15/main is (PostgreSQL 15)"},
+		{name: "previous version", dataDir: "volume/16/main", old: "volume/15/main", want: "volume/15/main is a PostgreSQL 15 data directory"},
+		{name: "previous version, data_dir exists", dataDir: "volume/16/main", old: "volume/15/main", has: "volume/16/main/", want: "volume/15/main is a PostgreSQL 15 data directory: run pg_upgrade"},
 		{name: "another cluster of this version", dataDir: "volume/15/two", old: "volume/15/one"},
-		{name: "files of somebody", dataDir: "volume", has: "volume/photos", want: `holds "photos" and no complete cluster`},
-		{name: "a file system's own", dataDir: "volume", has: "volume/lost+found/"},
+		{name: "unrelated files", dataDir: "volume", has: "volume/photos", want: `is not empty ("photos") and is not a complete data directory`},
+		{name: "only lost+found", dataDir: "volume", has: "volume/lost+found/"},
 		{name: "a cluster", dataDir: "volume", old: "volume"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -110,11 +109,11 @@ func TestOldDataBesideAnEmptyDirectoryIsNamed(t *testing.T) {
 				pgtest.MakeFiles(t, root, tc.has)
 			}
 			got, asCopy := s.DescribeConflict(false), ""
-			if !strings.Contains(tc.name, "version before") {
+			if !strings.Contains(tc.name, "previous version") {
 				asCopy = got
 			}
 			if s.DescribeConflict(true) != asCopy {
-				t.Errorf("as a copy of a running cluster: got %q, want %q", s.DescribeConflict(true), asCopy)
+				t.Errorf("for a clone: got %q, want %q", s.DescribeConflict(true), asCopy)
 			}
 			if (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) || got != "" && !strings.HasPrefix(got, "postgresql.data_dir: ") {
 				t.Errorf("got %q, want %q", got, tc.want)

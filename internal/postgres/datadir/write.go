@@ -14,14 +14,13 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// writeDurably replaces a file so that after a crash it has either the old or the new content:
-// a temporary file beside it, fsync, rename, fsync of the directory. The owner is set when the
-// agent is root, so that PostgreSQL can read it.
+// WriteFile atomically and durably replaces a file: it writes and syncs a temporary file, renames it, and syncs the
+// directory. When running as root, it gives the file to the PostgreSQL user.
 func (d *Dir) WriteFile(path string, content []byte, mode fs.FileMode) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".new-*")
 	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
+		return fmt.Errorf("could not write %s: %w", path, err)
 	}
 	tmp := f.Name()
 	_, err = f.Write(content)
@@ -30,15 +29,15 @@ func (d *Dir) WriteFile(path string, content []byte, mode fs.FileMode) error {
 		err = os.Rename(tmp, path)
 	}
 	if err != nil {
-		return fmt.Errorf("write %s: %w", path, errors.Join(err, os.Remove(tmp)))
+		return fmt.Errorf("could not write %s: %w", path, errors.Join(err, os.Remove(tmp)))
 	}
 	if err := fsutil.Sync(dir); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
+		return fmt.Errorf("could not write %s: %w", path, err)
 	}
 	return nil
 }
 
-// giveFile gives a file to the server's user, for an agent that is root.
+// Chown gives f to the PostgreSQL user when running as root. Otherwise it does nothing.
 func (d *Dir) Chown(f *os.File) error {
 	if d.owner == nil {
 		return nil
@@ -46,7 +45,7 @@ func (d *Dir) Chown(f *os.File) error {
 	return f.Chown(int(d.owner.Uid), int(d.owner.Gid))
 }
 
-// SaveState keeps a file of the agent's in the state directory, durably. Nothing to keep removes it.
+// SaveState durably writes a file in the state directory. Empty content removes the file.
 func (d *Dir) SaveState(name string, content []byte) error {
 	if len(content) == 0 {
 		return fsutil.Remove(d.StatePath(name))
@@ -55,7 +54,7 @@ func (d *Dir) SaveState(name string, content []byte) error {
 	return err
 }
 
-// saveJSON keeps a value in the state directory, durably.
+// SaveJSON durably writes value to a file in the state directory.
 func (d *Dir) SaveJSON(name string, value any) error {
 	b, err := json.Marshal(value)
 	if err != nil {
@@ -64,7 +63,7 @@ func (d *Dir) SaveJSON(name string, value any) error {
 	return d.SaveState(name, b)
 }
 
-// loadJSON reads what saveJSON has kept.
+// LoadJSON reads a file written by SaveJSON.
 func (d *Dir) LoadJSON(name string, value any) error {
 	b, err := fsutil.ReadSmall(d.StatePath(name), fsutil.SmallFileMax)
 	if err != nil {
@@ -73,8 +72,8 @@ func (d *Dir) LoadJSON(name string, value any) error {
 	return json.Unmarshal(b, value)
 }
 
-// writeIfDifferent is writeDurably, but leaves a file alone that already has this content and
-// mode: its time stamp is what others look at.
+// WriteIfChanged is like WriteFile, but does not touch a file that already has this content and mode, because other
+// programs rely on its modification time.
 func (d *Dir) WriteIfChanged(path string, content []byte, mode fs.FileMode) (written bool, err error) {
 	old, err := os.ReadFile(path)
 	if err == nil && bytes.Equal(old, content) {
@@ -86,7 +85,7 @@ func (d *Dir) WriteIfChanged(path string, content []byte, mode fs.FileMode) (wri
 	return true, d.WriteFile(path, content, mode)
 }
 
-// ensureDir makes a directory of the server's user, with the parents that are missing.
+// EnsureDir creates a directory owned by the PostgreSQL user, along with any missing parents.
 func (d *Dir) EnsureDir(dir string) error {
 	if st, err := os.Stat(dir); err == nil && st.IsDir() {
 		return nil
@@ -108,8 +107,7 @@ func (d *Dir) EnsureDir(dir string) error {
 	return fsutil.Sync(parent)
 }
 
-// fileMode is the mode of files made for the server: like the data directory's, readable for
-// the group where that is (row H-228).
+// FileMode returns the mode for new files: 0640 if the data directory allows group access (row H-228), otherwise 0600.
 func (d *Dir) FileMode() fs.FileMode {
 	if st, err := os.Stat(d.path); err == nil && st.Mode().Perm()&0o050 == 0o050 {
 		return 0o640
@@ -117,19 +115,19 @@ func (d *Dir) FileMode() fs.FileMode {
 	return 0o600
 }
 
-// syncTree makes everything below the data directory durable, also what hangs on symbolic links
-// (pg_wal, tablespaces): one call per file system rather than one per file. It reports write
-// errors that happened since the file system was mounted or last asked (Linux 5.8).
+// SyncAll flushes the data directory and the targets of pg_wal and the tablespace links, with one syncfs(2) per file
+// system instead of one fsync per file. Since Linux 5.8, syncfs reports write errors that occurred since the mount or
+// the previous call.
 func (d *Dir) SyncAll() error {
 	dirs, err := ways(d.path)
 	if err != nil {
-		return fmt.Errorf("sync: %w", err)
+		return fmt.Errorf("could not sync the data directory: %w", err)
 	}
 	done := map[uint64]bool{}
 	for _, dir := range append(dirs, d.path) {
 		f, err := os.Open(dir)
 		if err != nil {
-			return fmt.Errorf("sync: %w", err)
+			return fmt.Errorf("could not sync the data directory: %w", err)
 		}
 		var st unix.Stat_t
 		err = unix.Fstat(int(f.Fd()), &st)
@@ -138,7 +136,7 @@ func (d *Dir) SyncAll() error {
 			err = unix.Syncfs(int(f.Fd()))
 		}
 		if err = errors.Join(err, f.Close()); err != nil {
-			return fmt.Errorf("sync %s: %w", dir, err)
+			return fmt.Errorf("could not sync %s: %w", dir, err)
 		}
 	}
 	return fsutil.Sync(filepath.Dir(d.path))

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fsync makes a file durable, or the entries of a directory.
+// Sync flushes a file, or the entries of a directory, to disk.
 func Sync(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -23,7 +23,7 @@ func Sync(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// removeDurably deletes one file; a missing one is no error.
+// Remove durably deletes a file. A missing file is not an error.
 func Remove(path string) error {
 	err := os.Remove(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -35,7 +35,7 @@ func Remove(path string) error {
 	return Sync(filepath.Dir(path))
 }
 
-// inTurn does one thing after the other until one fails.
+// Sequence runs steps in order and returns the first error.
 func Sequence(steps ...func() error) error {
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -45,12 +45,11 @@ func Sequence(steps ...func() error) error {
 	return nil
 }
 
-// smallFileMax is far more than any file that is read whole at every look at the server.
+// SmallFileMax is the size limit of ReadSmall in bytes, far above the size of any file that is polled.
 const SmallFileMax = 1 << 20
 
-// readSmall reads a regular file, at most n bytes of it, as os.ReadFile does. It is for what is read at
-// every look at an idle server: os.ReadFile first offers the descriptor to the poller, in vain, which
-// more than doubles the system calls.
+// ReadSmall reads up to n bytes of a regular file. Use it for files that are polled: os.ReadFile first tries to
+// register the descriptor with the network poller, which more than doubles the number of system calls.
 func ReadSmall(path string, n int) ([]byte, error) {
 	fail := func(op string, err error) ([]byte, error) {
 		return nil, &fs.PathError{Op: op, Path: path, Err: err}
@@ -76,7 +75,7 @@ func ReadSmall(path string, n int) ([]byte, error) {
 		}
 		have += got
 		if have > SmallFileMax {
-			return fail("read", fmt.Errorf("longer than %d bytes", SmallFileMax))
+			return fail("read", fmt.Errorf("file is larger than %d bytes", SmallFileMax))
 		}
 		if have == len(buf) {
 			buf = append(buf, make([]byte, min(len(buf), n-len(buf)))...)
@@ -84,13 +83,14 @@ func ReadSmall(path string, n int) ([]byte, error) {
 	}
 }
 
-// inside says whether path is dir or lies below it.
+// Inside reports whether path is dir or a descendant of dir.
 func Inside(path, dir string) bool {
 	rel, err := filepath.Rel(dir, path)
 	return err == nil && rel != ".." && !strings.HasPrefix(rel, "../")
 }
 
-// copyFile copies one file durably; give says whose it is to be. The directory is the caller's to sync.
+// CopyFile copies and syncs one file. setOwner sets the owner and mode of the new file. The caller must sync the
+// directory.
 func CopyFile(from, to string, give func(*os.File) error) error {
 	in, err := os.Open(from)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-func TestReadSmallReadsWhatReadFileReads(t *testing.T) {
+func TestReadSmall_MatchesReadFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "f")
 	put := func(b []byte) {
@@ -30,17 +30,17 @@ func TestReadSmallReadsWhatReadFileReads(t *testing.T) {
 	}
 	put(make([]byte, SmallFileMax+10_000))
 	if _, err := ReadSmall(path, 1<<30); err == nil {
-		t.Error("a file beyond the bound was read")
+		t.Error("reading an oversized file succeeded")
 	}
 	if _, err := ReadSmall(filepath.Join(dir, "none"), 10); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("unexpected %v", err)
 	}
 	if _, err := ReadSmall(dir, 10); err == nil {
-		t.Error("a directory was read")
+		t.Error("reading a directory succeeded")
 	}
 }
 
-func TestStateDirInsideTheDataDirIsRefused(t *testing.T) {
+func TestInside_ComparesPathElements(t *testing.T) {
 	for dir, ok := range map[string]bool{"/d/data/x": false, "/d/data": false, "/d/data.pgha": true, "/d/..data": true} {
 		if got := !Inside(dir, "/d/data"); got != ok {
 			t.Errorf("%s: %v", dir, got)

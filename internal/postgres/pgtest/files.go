@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MakeFiles makes empty files, with their directories; a name with a final slash is a directory.
+// MakeFiles creates files that contain "15\n", with their parent directories. A name that ends in a slash is a
+// directory.
 func MakeFiles(t testing.TB, dir string, names ...string) {
 	t.Helper()
 	for _, n := range names {
@@ -29,14 +30,14 @@ func MakeFiles(t testing.TB, dir string, names ...string) {
 	}
 }
 
-// MountTmpfs mounts a small file system for the test, which needs root.
+// MountTmpfs mounts a tmpfs of the given size for the duration of the test. It requires root.
 func MountTmpfs(t testing.TB, dir, size string) {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size+",mode=0700"); err != nil {
-		t.Fatalf("mount a small file system (root is needed): %v", err)
+		t.Fatalf("could not mount tmpfs (requires root): %v", err)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {

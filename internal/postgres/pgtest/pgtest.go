@@ -1,7 +1,6 @@
-// Package pgtest starts real PostgreSQL servers for tests: as the user postgres when the test
-// runs as root, on free loopback ports below the ephemeral range, with their sockets, logs and
-// data below the test's own directory. Everything it starts is gone when the test ends. A
-// missing PostgreSQL fails the test.
+// Package pgtest starts real PostgreSQL servers for tests. They run as the user postgres if the test runs as root,
+// listen on free loopback ports below the ephemeral range, and keep their sockets, logs and data in a per-test
+// directory. All servers are stopped when the test ends. The test fails if PostgreSQL is not installed.
 package pgtest
 
 import (
@@ -26,7 +25,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BinDir is where the programs are that tests use: those of Main, or else those of Installed.
+// BinDir returns the directory of the PostgreSQL programs for tests: the one prepared by Main, if any, otherwise
+// Installed.
 func BinDir(t testing.TB) string {
 	t.Helper()
 	if quick != "" {
@@ -35,7 +35,7 @@ func BinDir(t testing.TB) string {
 	return Installed(t)
 }
 
-// Installed is where the PostgreSQL programs are: $PGHA_PG_BIN, or else Debian's newest.
+// Installed returns the directory of the installed PostgreSQL programs: $PGHA_PG_BIN, or the newest Debian package.
 func Installed(t testing.TB) string {
 	t.Helper()
 	dir, err := installed()
@@ -51,13 +51,13 @@ func installed() (string, error) {
 	}
 	dirs, err := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if err != nil || len(dirs) == 0 {
-		return "", errors.New("no PostgreSQL found below /usr/lib/postgresql: install it, or set PGHA_PG_BIN")
+		return "", errors.New("could not find PostgreSQL in /usr/lib/postgresql: install it or set PGHA_PG_BIN")
 	}
 	slices.Sort(dirs)
 	return filepath.Dir(dirs[len(dirs)-1]), nil
 }
 
-// Credential is the user to run PostgreSQL as; nil when the test does not run as root.
+// Credential returns the user to run PostgreSQL as, or nil if the test does not run as root.
 func Credential(t testing.TB) *syscall.Credential {
 	t.Helper()
 	cred, err := credential()
@@ -80,8 +80,8 @@ func credential() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(err1, err2)
 }
 
-// root is where the directories of tests are made: in memory where there is space, because a sync of the test machine's
-// disk also waits for what every other test wrote there; $PGHA_TEST_DIR puts them elsewhere.
+// root returns the parent of the test directories: $PGHA_TEST_DIR if set, otherwise /dev/shm if it is large enough. On
+// a disk, syncfs would also wait for the writes of all other tests.
 func root() string {
 	var fs unix.Statfs_t
 	if dir := os.Getenv("PGHA_TEST_DIR"); dir != "" {
@@ -92,7 +92,7 @@ func root() string {
 	return os.TempDir()
 }
 
-// Dir makes a directory for the test that PostgreSQL's user owns and can reach.
+// Dir creates a temporary directory that is owned by and accessible to the PostgreSQL user.
 func Dir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(root(), "pgha-test-*")
@@ -111,7 +111,7 @@ func Dir(t testing.TB) string {
 	return dir
 }
 
-// Own gives a path to PostgreSQL's user.
+// Chown gives path to the PostgreSQL user.
 func Own(t testing.TB, path string) {
 	t.Helper()
 	if cred := Credential(t); cred != nil {
@@ -121,8 +121,8 @@ func Own(t testing.TB, path string) {
 	}
 }
 
-// FreePort finds a loopback port below the ephemeral range that nobody uses. No other test on this machine gets it until this one
-// ends, also while nobody listens there: it is claimed by a name that the kernel forgets with the process.
+// FreePort returns an unused loopback port below the ephemeral range and reserves it until the test ends, even while
+// nothing listens on it. The reservation is an abstract Unix socket, which the kernel releases when the process exits.
 func FreePort(t testing.TB) int {
 	t.Helper()
 	for range 200 {
@@ -183,7 +183,7 @@ func Launch(t testing.TB, bin string, args, env []string) *Postmaster {
 	p := &Postmaster{t: t, cmd: cmd, done: make(chan struct{}), log: logFile.Name()}
 	started := make(chan error, 1)
 	go func() {
-		// The server gets its death signal when the thread that forked it ends.
+		// Pdeathsig fires when the forking thread exits, so keep the thread alive.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
@@ -205,28 +205,28 @@ func Launch(t testing.TB, bin string, args, env []string) *Postmaster {
 	return p
 }
 
-// Pid is the postmaster's process id.
+// Pid returns the PID of the postmaster.
 func (p *Postmaster) Pid() int { return p.cmd.Process.Pid }
 
-// Done is closed when the postmaster has gone.
+// Done returns a channel that is closed when the postmaster has exited.
 func (p *Postmaster) Done() <-chan struct{} { return p.done }
 
-// LogFile is where the server writes.
+// LogFile returns the path of the server log.
 func (p *Postmaster) LogFile() string { return p.log }
 
-// Log is what the server wrote so far, at most its last 8 kB.
+// Log returns the last 8 kB of the server log.
 func (p *Postmaster) Log() string {
 	b, _ := os.ReadFile(p.log)
 	return string(b[max(0, len(b)-8192):])
 }
 
-// Stop shuts down fast and waits.
+// Stop performs a fast shutdown and waits for it.
 func (p *Postmaster) Stop() { p.stop(syscall.SIGINT) }
 
-// Crash stops the server at once, without a checkpoint, as a crash would leave it.
+// Crash performs an immediate shutdown, which writes no checkpoint.
 func (p *Postmaster) Crash() { p.stop(syscall.SIGQUIT) }
 
-// Reload has the server read its configuration again.
+// Reload signals the server to reload its configuration.
 func (p *Postmaster) Reload() { _ = p.cmd.Process.Signal(syscall.SIGHUP) }
 
 func (p *Postmaster) stop(sig syscall.Signal) {
@@ -255,8 +255,8 @@ type Server struct {
 	args      []string
 }
 
-// Start makes a new cluster with the given settings ("name=value") and starts it; it is ready
-// when Start returns. The superuser is postgres, without a password.
+// Start initializes a cluster, starts it with the given settings ("name=value") and waits until it is ready. The
+// superuser is postgres, without a password.
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	dir, bin := Dir(t), BinDir(t)
@@ -281,15 +281,15 @@ func (s *Server) Restart(t testing.TB) {
 	s.WaitReady(t)
 }
 
-// DSN is a connection string for the superuser.
+// DSN returns a connection string for the superuser.
 func (s *Server) DSN() string {
 	return fmt.Sprintf("host=127.0.0.1 port=%d user=postgres dbname=postgres sslmode=disable", s.Port)
 }
 
-// WaitReady waits until the server takes connections.
+// WaitReady waits until the server accepts connections.
 func (s *Server) WaitReady(t testing.TB) {
 	t.Helper()
-	Wait(t, "the server takes connections", func() (bool, string) {
+	Wait(t, "the server accepts connections", func() (bool, string) {
 		_, err := Query(t.Context(), s.DSN(), "SELECT 1")
 		return err == nil, fmt.Sprint(err)
 	})
@@ -305,8 +305,8 @@ func (s *Server) SQL(t testing.TB, sql string) string {
 	return out
 }
 
-// Query runs a statement over a connection of its own and returns the first column of the first
-// row as text; empty if there is none.
+// Query runs a statement on a new connection and returns the first column of the first row as text, or "" if there are
+// no rows.
 func Query(ctx context.Context, dsn, sql string) (string, error) {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {
@@ -340,7 +340,7 @@ func Wait(t testing.TB, what string, cond func() (ok bool, state string)) {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			t.Fatalf("waited 20 s until %s; last: %s", what, state)
+			t.Fatalf("timed out after 20 s waiting until %s; last state: %s", what, state)
 		}
 	}
 }

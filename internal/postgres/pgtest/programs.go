@@ -15,14 +15,14 @@ import (
 //go:embed initdb.sh
 var initdbThatRemembers []byte
 
-// quick are the programs of Main.
+// cachedBinDir is the directory of the programs prepared by Main.
 var quick string
 
-// Main runs the tests of a package with the programs that Programs makes, looks for leaked goroutines, and exits.
+// Main runs the tests of a package with the programs from Programs, checks for leaked goroutines, and exits.
 func Main(m *testing.M) {
 	dir, remove, err := Programs()
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "tests with PostgreSQL:", err)
+		fmt.Fprintln(os.Stderr, "could not prepare PostgreSQL for tests:", err)
 		os.Exit(1)
 	}
 	quick = dir
@@ -32,9 +32,9 @@ func Main(m *testing.M) {
 	}))
 }
 
-// Programs makes a directory with links to all installed programs, but for initdb: there it is one that copies what it
-// made before by the same arguments, which takes a tenth of the time. All databases made by the same arguments then
-// have the same system identifier. Remove takes the directory away.
+// Programs creates a directory with links to the installed programs and a caching wrapper for initdb. The wrapper
+// copies the result of an earlier run with the same arguments, which is ten times faster. Clusters created with the
+// same arguments therefore share a system identifier. remove deletes the directory.
 func Programs() (dir string, remove func(), err error) {
 	bin, err := installed()
 	if err != nil {
@@ -44,16 +44,16 @@ func Programs() (dir string, remove func(), err error) {
 	if err != nil {
 		return "", nil, err
 	}
-	remove = func() { _ = os.RemoveAll(dir) } // a leftover in the temporary directory harms nobody
+	remove = func() { _ = os.RemoveAll(dir) } // best effort
 	if err := fill(dir, bin); err != nil {
 		remove()
-		return "", nil, fmt.Errorf("programs of %s for tests: %w", bin, err)
+		return "", nil, fmt.Errorf("could not link the programs in %s: %w", bin, err)
 	}
 	return dir, remove, nil
 }
 
-// WriteProgram writes a file that is going to be run. By os.WriteFile it may fail to start with "text file busy": a child that another
-// test forks meanwhile has the file open for writing until its own exec. So nobody forks while it is open.
+// WriteProgram writes an executable file while blocking forks. With os.WriteFile, running the file can fail with "text
+// file busy", because a child forked by a parallel test keeps the file open for writing until it calls exec.
 func WriteProgram(path string, content []byte) error {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// With os.WriteFile in its place some of these starts fail in each run.
-func TestAProgramStartsThoughOthersForkWhileItIsWritten(t *testing.T) {
+// With os.WriteFile instead of WriteProgram, some of these starts fail in every run.
+func TestWriteProgram_SafeWithConcurrentForks(t *testing.T) {
 	script := []byte("#!/bin/sh\nexit\n" + strings.Repeat("#", 1<<20))
 	dir := t.TempDir()
 	var tests sync.WaitGroup

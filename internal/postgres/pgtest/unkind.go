@@ -13,13 +13,13 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Setting is a row of pg_settings, as far as it says which values are legal.
+// Setting holds the columns of pg_settings that define the valid values of a parameter.
 type Setting struct {
 	Name, Context, Kind, Unit, Least, Greatest, Boot string
 	Words                                            []string
 }
 
-// Settings reads those of some contexts from the running version.
+// Settings reads the parameters of the given contexts from a running server.
 func Settings(t testing.TB, dsn string, contexts ...string) []Setting {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -39,7 +39,7 @@ func Settings(t testing.TB, dsn string, contexts ...string) []Setting {
 	return all
 }
 
-// texts are unkind values of settings whose kind does not tell them.
+// extremeOverrides returns extreme values for parameters where they cannot be derived from the type.
 func texts() map[string][]string {
 	return map[string][]string{
 		"search_path":               {"unkind", ""},
@@ -54,8 +54,8 @@ func texts() map[string][]string {
 		"log_filename":              {"x"},
 		"unix_socket_directories":   {"/nowhere"},
 		"shared_preload_libraries":  {"no_such_library"},
-		"transaction_timeout":       {"1s", "0"}, // a login is a transaction, and begins with the server's value
-		// The greatest are a matter of memory, which tests share.
+		"transaction_timeout":       {"1s", "0"}, // a login runs in a transaction that uses the server's value
+		// The real maximums would need too much of the memory that the tests share.
 		"max_connections":                 {"100", "1"},
 		"superuser_reserved_connections":  {"99", "0"},
 		"max_worker_processes":            {"100", "0"},
@@ -71,7 +71,7 @@ func texts() map[string][]string {
 	}
 }
 
-// Unkind are legal values that nobody would call friendly: the least, the greatest, each word.
+// ExtremeValues returns valid but hostile values: the minimum, the maximum, and each enum or boolean value.
 func (s Setting) Unkind() []string {
 	if v, ok := texts()[s.Name]; ok {
 		return v
@@ -84,14 +84,14 @@ func (s Setting) Unkind() []string {
 	case "integer", "real":
 		out := []string{s.Greatest, s.Least}
 		if s.Least == "0" || s.Least == "-1" {
-			out = append(out, "1") // these two often switch something off
+			out = append(out, "1") // 0 and -1 often disable a feature
 		}
 		return out
 	}
 	return nil
 }
 
-// Rounds puts the unkind values of many settings together: each round has at most one of each.
+// Rounds combines the extreme values of many parameters into configurations with at most one value per parameter.
 func Rounds(all []Setting) []map[string]string {
 	var out []map[string]string
 	for _, s := range all {
@@ -105,7 +105,8 @@ func Rounds(all []Setting) []map[string]string {
 	return out
 }
 
-// Culprits finds which of some settings make try fail, by halves. What fails only together is one of them.
+// Culprits finds by bisection the settings that make try fail. Settings that fail only in combination are reported as
+// one entry.
 func Culprits(settings map[string]string, try func(map[string]string) error) map[string]error {
 	err := try(settings)
 	if err == nil {
@@ -137,7 +138,8 @@ func name(settings map[string]string, names []string) string {
 	return strings.Join(out, " ")
 }
 
-// StartsWith says why the server does not start with some more settings; nil: it does. It is down afterwards.
+// StartsWith starts the server with additional settings and returns an error if the start fails. The server is stopped
+// afterward.
 func (s *Server) StartsWith(t testing.TB, more map[string]string) error {
 	t.Helper()
 	s.Stop()
@@ -145,10 +147,10 @@ func (s *Server) StartsWith(t testing.TB, more map[string]string) error {
 	for _, n := range slices.Sorted(maps.Keys(more)) {
 		args = append(args, "-c", n+"="+more[n])
 	}
-	s.Postmaster = Launch(t, s.bin, append(args, s.args...), os.Environ()) // its own addresses win
+	s.Postmaster = Launch(t, s.bin, append(args, s.args...), os.Environ()) // the server's addresses take precedence
 	defer s.Crash()
 	var err error
-	Wait(t, "the server is ready, or gone", func() (bool, string) {
+	Wait(t, "the server is ready or has exited", func() (bool, string) {
 		select {
 		case <-s.Done():
 			err = errors.New(s.Log())

@@ -7,19 +7,20 @@ import (
 	"strings"
 )
 
-// Environment is what everything that the agent starts is given: the server with its archive_command, PostgreSQL's programs,
-// and the operator's scripts, which get Options.ScriptEnv besides. It is the service's own without what would mislead them and without the agent's secrets.
+// Environment returns the environment for every process that the agent starts: the server and its archive_command,
+// PostgreSQL's programs, and the operator's scripts (which also get Options.ScriptEnv). It is the agent's environment
+// without connection overrides and secrets.
 func Environment() []string {
 	given, _ := passedOn(os.Environ())
 	return given
 }
 
-// Unmislead takes the variables out of this process that would mislead its own connections, and returns them as NAME=value for
-// Options.ScriptEnv. Withheld names all variables that PostgreSQL and its programs are not given.
+// ScrubEnvironment unsets the PG* variables that would redirect the agent's connections, and returns them as NAME=value
+// for Options.ScriptEnv. withheld names all variables that are not passed to PostgreSQL and its programs.
 func ScrubEnvironment() (scriptEnv, withheld []string, err error) {
 	_, withheld = passedOn(os.Environ())
 	for _, name := range withheld {
-		if strings.HasPrefix(name, "PG") && slices.Contains(misleading(), name) { // the others the agent needs itself
+		if strings.HasPrefix(name, "PG") && slices.Contains(misleading(), name) { // the agent itself needs the rest
 			scriptEnv = append(scriptEnv, name+"="+os.Getenv(name))
 			err = errors.Join(err, os.Unsetenv(name))
 		}
@@ -28,7 +29,7 @@ func ScrubEnvironment() (scriptEnv, withheld []string, err error) {
 }
 
 func passedOn(environ []string) (given, withheld []string) {
-	given = make([]string, 0, len(environ)+2) // never nil, which would mean the fencer's
+	given = make([]string, 0, len(environ)+2) // not nil, which would mean inheriting the fencer's environment
 	for _, entry := range environ {
 		name, _, _ := strings.Cut(entry, "=")
 		if slices.Contains(misleading(), name) || isSecret(name) {
@@ -40,9 +41,9 @@ func passedOn(environ []string) (given, withheld []string) {
 	return given, withheld
 }
 
-// misleading lists the variables by which PostgreSQL's programs, or the library that they connect with, would take another
-// server, role or file than the one that they are told. Names that only begin alike, as those of pgBackRest, are no business
-// of ours. The last line is between the service manager and the agent.
+// overrideVariables lists the variables that could make libpq or PostgreSQL's programs use a different server, role or
+// file from the one specified. Names that merely start with PG, such as pgBackRest's, are not affected. The last line
+// lists variables that systemd sets for the agent alone.
 func misleading() []string {
 	return strings.Fields(`
 		PGHOST PGHOSTADDR PGPORT PGDATABASE PGUSER PGPASSWORD PGPASSFILE PGSERVICE PGSERVICEFILE PGSYSCONFDIR PGLOCALEDIR
@@ -54,8 +55,8 @@ func misleading() []string {
 		NOTIFY_SOCKET WATCHDOG_USEC WATCHDOG_PID LISTEN_FDS LISTEN_PID LISTEN_FDNAMES`)
 }
 
-// isSecret says that a variable is the agent's own, or its image's, and may hold a password: an address or a whole
-// configuration may, too.
+// isSecret reports whether a variable belongs to the agent or its container image and may contain a password. URLs and
+// inline configurations count, because they can embed one.
 func isSecret(name string) bool {
 	if !slices.ContainsFunc([]string{"PATRONI_", "PGHA_", "POSTGRES_"}, func(own string) bool { return strings.HasPrefix(name, own) }) {
 		return false
@@ -63,8 +64,8 @@ func isSecret(name string) bool {
 	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "CONFIGURATION", "_URL", "_PROXY"}, func(word string) bool { return strings.Contains(name, word) })
 }
 
-// inEnglish is an environment for programs whose messages are read here. The rest of the locale stays: initdb makes the
-// databases with it.
+// withEnglishMessages returns an environment for programs whose messages are parsed. The other locale categories are
+// unchanged, because initdb creates databases with them.
 func withEnglishMessages(environ []string) []string {
 	value := func(name string) (found string) {
 		for _, entry := range environ {
@@ -74,7 +75,7 @@ func withEnglishMessages(environ []string) []string {
 		}
 		return found
 	}
-	all := value("LC_ALL") // would win over the language of messages
+	all := value("LC_ALL") // would override LC_MESSAGES
 	out := slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
 		return name == "LC_ALL" || name == "LC_MESSAGES" || name == "LANGUAGE" || name == "PG_COLOR" ||

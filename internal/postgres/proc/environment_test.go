@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestWhatIsStartedGetsAllButWhatMisleadsAndSecrets(t *testing.T) {
+func TestFilterEnvironment_WithholdsOverridesAndSecrets(t *testing.T) {
 	passes := []string{
 		"PGBACKREST_STANZA", "PGBACKREST_REPO1_S3_KEY", "PGBOUNCER_DATABASE", "PG_OOM_ADJUST_FILE", "PGX", "AWS_REGION", "AWS_SECRET_ACCESS_KEY", "WALG_S3_PREFIX",
 		"http_proxy", "LD_PRELOAD", "LD_LIBRARY_PATH", "SSL_CERT_FILE", "TZ", "LANG", "LC_ALL", "KRB5CCNAME", "PATRONI_SCOPE", "PATRONI_NAME",
@@ -29,12 +29,12 @@ func TestWhatIsStartedGetsAllButWhatMisleadsAndSecrets(t *testing.T) {
 		t.Errorf("given %q\nwithheld %q", given, withheld)
 	}
 	if given, _ := passedOn(nil); given == nil {
-		t.Error("nil would mean the fencer's own environment")
+		t.Error("got nil, which would inherit the fencer's environment")
 	}
 }
 
-// TestEveryVariableOfTheClientLibraryIsWithheld reads the names out of the library that is installed: a new version may have more.
-func TestEveryVariableOfTheClientLibraryIsWithheld(t *testing.T) {
+// The names are read from the installed libpq, because a new version may add variables.
+func TestOverrideVariables_CoverLibpq(t *testing.T) {
 	paths, err := filepath.Glob("/usr/lib/*/libpq.so.5")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("libpq is not installed: %v", err)
@@ -50,7 +50,7 @@ func TestEveryVariableOfTheClientLibraryIsWithheld(t *testing.T) {
 			continue
 		}
 		if found++; !slices.Contains(misleading(), name) {
-			t.Errorf("%s is read by libpq and passed on", name)
+			t.Errorf("%s is read by libpq but not withheld", name)
 		}
 	}
 	if found < 20 {
@@ -58,7 +58,7 @@ func TestEveryVariableOfTheClientLibraryIsWithheld(t *testing.T) {
 	}
 }
 
-func TestOnlyTheLanguageOfMessagesChangesForProgramsThatAreRead(t *testing.T) {
+func TestWithEnglishMessages_KeepsOtherLocaleCategories(t *testing.T) {
 	for _, test := range []struct{ given, want string }{
 		{"", "LC_MESSAGES=C"},
 		{"LANG=de_DE.UTF-8 A=1 LANGUAGE=de PG_COLOR=always", "LANG=de_DE.UTF-8 A=1 LC_MESSAGES=C"},

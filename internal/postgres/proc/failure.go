@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// FailureKind says why a helper program or a connection failed, as far as its words tell.
+// FailureKind is the cause of a program or connection failure, as derived from its error message.
 type FailureKind string
 
-// The kinds of failure.
+// Failure kinds.
 const (
 	FailureOther              FailureKind = ""
 	FailurePassword           FailureKind = "password"
-	FailureNotAllowed         FailureKind = "not_allowed" // pg_hba.conf refuses, or the role lacks REPLICATION
+	FailureNotAllowed         FailureKind = "not_allowed" // rejected by pg_hba.conf, or the role lacks a privilege
 	FailureUnreachable        FailureKind = "unreachable"
-	FailureNotReady           FailureKind = "not_ready" // the source starts up or stops
+	FailureNotReady           FailureKind = "not_ready" // the source is starting up or shutting down
 	FailureTooManyConnections FailureKind = "too_many_connections"
 	FailureTooManySenders     FailureKind = "too_many_senders"
 	FailureSlot               FailureKind = "slot"
@@ -27,17 +27,17 @@ const (
 	FailureOtherSystem        FailureKind = "other_system"
 	FailureNoHints            FailureKind = "no_hints" // pg_rewind: neither checksums nor wal_log_hints
 	FailureDamaged            FailureKind = "damaged"
-	FailureLocale             FailureKind = "locale" // initdb: this machine does not have it
+	FailureLocale             FailureKind = "locale" // initdb: the locale is not installed
 )
 
-// wordRule says what it means if one of some words is in a text.
+// Pattern maps any of several substrings of a message to a value and a hint for the operator.
 type Pattern[T any] struct {
 	Value      T
 	Hint       string
 	Substrings []string // in lower case
 }
 
-// firstRule finds the first that holds; else one that says nothing.
+// Match returns the first pattern that matches text, ignoring case, or the zero Pattern if none does.
 func Match[T any](rules []Pattern[T], text string) (none Pattern[T]) {
 	text = strings.ToLower(text)
 	for _, r := range rules {
@@ -48,17 +48,17 @@ func Match[T any](rules []Pattern[T], text string) (none Pattern[T]) {
 	return none
 }
 
-// failureRules are tried in order: what is more to the point comes first.
+// failurePatterns returns the patterns in matching order, most specific first.
 func failureRules() []Pattern[FailureKind] {
 	return []Pattern[FailureKind]{
 		{
 			Value:      FailureDiskFull,
-			Hint:       "no space left where the data goes: free some, or enlarge the volume",
+			Hint:       "the target disk is full: free up space or enlarge the volume",
 			Substrings: []string{"no space left on device", "disk quota exceeded", "file too large"},
 		},
 		{
 			Value: FailurePassword,
-			Hint:  "the password for this role is wrong, or there is no such role: compare authentication in the configuration with the roles of the source",
+			Hint:  "wrong password or unknown role: compare postgresql.authentication with the roles on the source",
 			Substrings: []string{
 				"password authentication failed", "fe_sendauth: no password supplied", "pam authentication failed",
 				"ldap authentication failed", "scram authentication failed", "sqlstate 28p01",
@@ -66,7 +66,7 @@ func failureRules() []Pattern[FailureKind] {
 		},
 		{
 			Value:      FailureNotAllowed,
-			Hint:       "pg_hba.conf of the source does not let this role in for replication",
+			Hint:       "add a pg_hba.conf entry on the source that allows this role to connect for replication",
 			Substrings: []string{"no pg_hba.conf entry", "pg_hba.conf rejects"},
 		},
 		{
@@ -75,13 +75,15 @@ func failureRules() []Pattern[FailureKind] {
 			Substrings: []string{"must be superuser or replication role", "permission denied to start wal sender"},
 		},
 		{
-			Value:      FailureNotAllowed,
-			Hint:       "the role may not read what pg_rewind needs: grant EXECUTE on pg_ls_dir, pg_stat_file and pg_read_binary_file",
+			Value: FailureNotAllowed,
+			Hint: "the role lacks privileges for pg_rewind: grant EXECUTE on pg_ls_dir, pg_stat_file and " +
+				"pg_read_binary_file",
 			Substrings: []string{"permission denied for function"},
 		},
 		{
 			Value: FailureNotAllowed,
-			Hint:  "the role may not log in there, or lacks a right: see authentication in the configuration, and the role on the source",
+			Hint: "the role cannot log in or lacks a privilege: check postgresql.authentication and the role on " +
+				"the source",
 			Substrings: []string{
 				"permission denied for", "is not permitted to log in", "too many connections for role",
 				"too many connections for database", "sqlstate 28000", "sqlstate 42501",
@@ -94,22 +96,22 @@ func failureRules() []Pattern[FailureKind] {
 		},
 		{
 			Value:      FailureSlot,
-			Hint:       "raise max_replication_slots on the source, or drop slots that nobody uses",
+			Hint:       "raise max_replication_slots on the source, or drop unused slots",
 			Substrings: []string{"all replication slots are in use", "sqlstate 53400"},
 		},
 		{
 			Value:      FailureSlot,
-			Hint:       "the slot is missing on the source or in use by another",
+			Hint:       "the slot does not exist on the source or is in use by another process",
 			Substrings: []string{"replication slot"},
 		},
 		{
 			Value:      FailureTooManyConnections,
-			Hint:       "the source has no free connection",
+			Hint:       "the source has reached max_connections",
 			Substrings: []string{"too many clients", "remaining connection slots", "sqlstate 53300"},
 		},
 		{
 			Value: FailureWALRemoved,
-			Hint:  "the source no longer has the WAL that is needed",
+			Hint:  "the source no longer has the required WAL",
 			Substrings: []string{
 				"has already been removed", "could not find previous wal record", "could not find common ancestor",
 			},
@@ -121,7 +123,7 @@ func failureRules() []Pattern[FailureKind] {
 		},
 		{
 			Value:      FailureNoHints,
-			Hint:       "neither data checksums nor wal_log_hints are on: clone instead",
+			Hint:       "neither data checksums nor wal_log_hints are enabled: reinitialize the member from a base backup",
 			Substrings: []string{"needs to use either data checksums"},
 		},
 		{
@@ -131,7 +133,7 @@ func failureRules() []Pattern[FailureKind] {
 		},
 		{
 			Value:      FailureNotEmpty,
-			Hint:       "move the directory aside first",
+			Hint:       "the target directory must be empty: move its contents elsewhere",
 			Substrings: []string{"exists but is not empty"},
 		},
 		{
@@ -144,7 +146,7 @@ func failureRules() []Pattern[FailureKind] {
 		},
 		{
 			Value: FailureUnreachable,
-			Hint:  "nobody answers there: is the source running, and the address right?",
+			Hint:  "could not reach the source: check that it is running and that its address is correct",
 			Substrings: []string{
 				"connection refused", "could not translate host name", "no route to host", "network is unreachable",
 				"connection timed out", "timeout expired", "connection reset",
@@ -153,32 +155,33 @@ func failureRules() []Pattern[FailureKind] {
 		},
 		{
 			Value: FailureDamaged,
-			Hint:  "pg_control is damaged: clone instead",
+			Hint:  "pg_control is corrupt: reinitialize the member from a base backup",
 			Substrings: []string{
 				"incorrect checksum in control file", "unexpected control file size", "invalid control file",
 			},
 		},
 		{
-			Value:      FailureLocale,
-			Hint:       "this machine does not have that locale: install it (`locale -a` lists what there is) and restart the agent, or name another in the file: bootstrap.initdb: [{locale: C.UTF-8}]",
+			Value: FailureLocale,
+			Hint: "the locale is missing on this host: install it (see `locale -a`) and restart the agent, or " +
+				"configure a different one, for example bootstrap.initdb: [{locale: C.UTF-8}]",
 			Substrings: []string{"invalid locale"},
 		},
 		{
 			Value:      FailureFilePermission,
-			Hint:       "a file in the data directory cannot be written by the server's user",
+			Hint:       "the PostgreSQL user cannot write a file in the data directory: check its owner and permissions",
 			Substrings: []string{"permission denied"},
 		},
 	}
 }
 
-// classify reads the output of a helper program, which speaks English, or an error of our own connections: of that the words are in
-// the language of the server, and the state is not.
+// Diagnose returns the failure kind and a hint for a program's output or a connection error. Programs run with English
+// messages. Connection errors are in the server's language, so they are also matched by SQLSTATE.
 func Diagnose(output string) (FailureKind, string) {
 	r := Match(failureRules(), output)
 	return r.Value, r.Hint
 }
 
-// WithHint adds what an operator may do, where an error's words tell.
+// WithHint appends a hint for the operator to err if Diagnose recognizes its message.
 func WithHint(err error) error {
 	if _, hint := Diagnose(err.Error()); hint != "" {
 		return fmt.Errorf("%w (%s)", err, hint)
@@ -186,20 +189,20 @@ func WithHint(err error) error {
 	return err
 }
 
-// HelperError is a helper program that failed.
+// ExitError describes a program that failed or stopped making progress.
 type ExitError struct {
 	Program string
-	Status  string // as "exit status 1"
+	Status  string // for example "exit status 1"
 	Output  string // the last lines
 	Kind    FailureKind
-	Hint    string // what an operator may do; empty if nothing is known
+	Hint    string // remedy for the operator; empty if the cause is unknown
 }
 
 func (e *ExitError) Error() string {
 	return FormatFailure(e.Program+": "+e.Status, LastLines(e.Output, 3), e.Hint)
 }
 
-// withReason adds to a message what a program said, and what an operator may do.
+// FormatFailure appends a program's output and a hint, either of which may be empty, to msg.
 func FormatFailure(msg, said, hint string) string {
 	if said != "" {
 		msg += ": " + said

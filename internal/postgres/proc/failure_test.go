@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// The other server speaks its own language, also to our connections.
-func TestAServersErrorIsKnownInAnyLanguage(t *testing.T) {
+// A remote server reports errors in its configured language.
+func TestDiagnose_UsesSQLStateInAnyLanguage(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[string]FailureKind{
 		"28P01": FailurePassword, "28000": FailureNotAllowed, "42501": FailureNotAllowed, "53300": FailureTooManyConnections,

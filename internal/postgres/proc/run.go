@@ -21,16 +21,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stopGrace is how long a helper program may take to end after SIGTERM before SIGKILL.
+// stopGrace is the time between SIGTERM and SIGKILL when a program is canceled.
 const stopGrace = 5 * time.Second
 
-// How long the last words of a program are waited for that has ended, while something that it started has its output open.
+// How long to wait for the remaining output of a program that has exited while one of its children still has the pipe
+// open.
 const (
 	helperOutput = 2 * time.Second
 	scriptOutput = 100 * time.Millisecond
 )
 
-// outputTail is how much of a helper's output is kept for messages.
+// OutputTail is the number of bytes of a program's output that are kept for error messages.
 const OutputTail = 16 << 10
 
 // Runner runs commands and logs their outcome.
@@ -40,24 +41,25 @@ type Runner struct {
 	Log        *zap.Logger
 }
 
-// helper is one run of a program that comes with PostgreSQL, or of an operator's script.
+// Cmd describes one run of a PostgreSQL program or of an operator's script.
 type Cmd struct {
 	Name string // for messages
 	Path string
 	Args []string
-	Env  []string // added to the service's
-	Dir  string   // where it works; empty: the root, or for a script where the agent does
-	// Script is the operator's: it speaks the service's language, and what it leaves running lives on.
+	Env  []string // added to Environment()
+	Dir  string   // working directory; the default is "/", or the agent's directory for a script
+	// Script marks an operator's script. A script keeps the agent's locale, and its background processes are not killed
+	// when it exits.
 	Script bool
-	// OnLine sees every line of output as it comes, from one goroutine.
+	// OnLine is called for each line of output as it arrives, from a single goroutine.
 	OnLine func(line string)
-	// Silence is how long it may say nothing before it is given up; zero: for ever.
+	// IdleTimeout stops the program if it writes no output for this long. Zero means no limit.
 	IdleTimeout time.Duration
 }
 
-// run starts a helper program in a process group of its own, as the server's user, and waits for
-// it. When ctx ends, the group gets SIGTERM, and SIGKILL after a grace. The kernel kills the
-// program should this process die, so it is never left behind. Only what a script started in the background and left is.
+// Run runs a program in a new process group and returns the tail of its output. When ctx is done, the group receives
+// SIGTERM, then SIGKILL after a grace period. If the agent dies, the kernel kills the program. Only the background
+// processes of a script can outlive the call. A program that fails yields an *ExitError.
 func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	if err := ctx.Err(); err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
@@ -79,7 +81,7 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	done := make(chan error, 1)
 	started := make(chan error, 1)
 	go func() {
-		// The death signal fires when the thread that forked ends, so it must live until the wait is over.
+		// Pdeathsig fires when the forking thread exits, so keep the thread alive until Wait returns.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
@@ -89,7 +91,7 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 		}
 	}()
 	err = <-started
-	_ = opened.Close() // the program has its own
+	_ = opened.Close() // the child has a duplicate
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
 	}
@@ -98,20 +100,20 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	silent := heard()
 	select {
 	case <-drained:
-	case <-time.After(lastWords): // something that it started has its output still
+	case <-time.After(lastWords): // a descendant still has the pipe open
 	}
 	output = tail.String()
-	r.Log.Debug("helper program ended", zap.String("program", h.Name), zap.Duration("took", time.Since(begun)), zap.Error(err))
+	r.Log.Debug("program exited", zap.String("program", h.Name), zap.Duration("took", time.Since(begun)), zap.Error(err))
 	if err == nil {
 		return output, nil
 	}
 	if cause := ctx.Err(); cause != nil {
-		return output, fmt.Errorf("%s: stopped: %w", h.Name, cause)
+		return output, fmt.Errorf("%s was canceled: %w", h.Name, cause)
 	}
 	if silent {
 		return output, &ExitError{
 			Program: h.Name, Status: "no progress for " + h.IdleTimeout.String(), Output: output, Kind: FailureUnreachable,
-			Hint: "the other server, or a disk, stands still: it is tried again",
+			Hint: "the remote server or a disk is stalled; the operation will be retried",
 		}
 	}
 	failed := &ExitError{Program: h.Name, Status: err.Error(), Output: output}
@@ -119,8 +121,8 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	return output, failed
 }
 
-// awaitGroup waits for the leader of a process group, and leaves none of the group alive: but for what a script that ended by
-// itself put into the background.
+// awaitGroup waits for the leader of a process group and then kills the rest of the group. The exception is a script
+// that exits normally: its background processes keep running.
 func awaitGroup(ctx context.Context, pid int, done <-chan error, script bool) error {
 	var err error
 	select {
@@ -142,14 +144,14 @@ func awaitGroup(ctx context.Context, pid int, done <-chan error, script bool) er
 			err = ctx.Err()
 		}
 	}
-	// A child of the helper may outlive it. The group's id cannot be taken again while it has a member.
+	// Children may outlive the program. The process group ID cannot be reused while the group has members.
 	if e := syscall.Kill(-pid, syscall.SIGKILL); e != nil && !errors.Is(e, syscall.ESRCH) && err == nil {
 		err = e
 	}
 	return err
 }
 
-// ownDir is where the agent works, for scripts that count on it; the root, if their user may not be there.
+// scriptDir returns "" to run a script in the agent's working directory, or "/" if that directory is not accessible.
 func ownDir() string {
 	if unix.Access(".", unix.X_OK) != nil {
 		return "/"
@@ -157,19 +159,19 @@ func ownDir() string {
 	return ""
 }
 
-// tailWriter keeps the last bytes of output and hands out whole lines. pg_basebackup and
-// pg_rewind end a progress line with a carriage return.
+// tailWriter keeps the last bytes of output and passes complete lines to a callback. A carriage return also ends a
+// line, because pg_basebackup and pg_rewind use it for progress reports.
 type tailWriter struct {
 	mu     sync.Mutex
 	tail   []byte
 	line   []byte
 	onLine func(string)
-	quiet  *time.Timer // runs out when the program has been silent for too long
+	quiet  *time.Timer // fires when the idle timeout expires
 	most   time.Duration
 }
 
-// within gives a context that ends when nothing is written for so long. The function that comes with it ends the watch, and says
-// whether that was so.
+// withIdleTimeout returns a context that is canceled when nothing is written for the given time. The returned function
+// stops the timer and reports whether it had expired.
 func (w *tailWriter) within(ctx context.Context, most time.Duration) (context.Context, func() bool) {
 	if most <= 0 {
 		return ctx, func() bool { return false }
@@ -191,7 +193,8 @@ func (w *tailWriter) within(ctx context.Context, most time.Duration) (context.Co
 
 var _ io.Writer = (*tailWriter)(nil)
 
-// attach reads a program's output until nobody has it open any more. opened is to be closed once the program runs.
+// attach reads a program's output until all writers have closed the pipe. The caller must close writeEnd after starting
+// the program.
 func (w *tailWriter) attach(cmd *exec.Cmd) (drained <-chan struct{}, opened io.Closer, err error) {
 	from, to, err := os.Pipe()
 	if err != nil {
@@ -243,8 +246,8 @@ func (w *tailWriter) String() string {
 	return strings.ReplaceAll(string(w.tail), "\r", "\n")
 }
 
-// splitCommand splits an operator's command into words, with quotes and backslashes as in a
-// shell, but without its expansions.
+// SplitCommand splits a command line into arguments. It handles quotes and backslashes like a shell, but performs no
+// expansions.
 func SplitCommand(s string) ([]string, error) {
 	var words []string
 	var b strings.Builder
@@ -274,13 +277,13 @@ func SplitCommand(s string) ([]string, error) {
 		in = true
 	}
 	if quote != 0 {
-		return nil, errors.New("command: the quote is not closed")
+		return nil, errors.New("unterminated quote in command")
 	}
 	if in {
 		words = append(words, b.String())
 	}
 	if len(words) == 0 {
-		return nil, errors.New("command: empty")
+		return nil, errors.New("command is empty")
 	}
 	return words, nil
 }
@@ -289,7 +292,7 @@ func SplitCommand(s string) ([]string, error) {
 func (r Runner) RunScript(ctx context.Context, h Cmd) error {
 	h.Script = true
 	h.OnLine = func(line string) {
-		r.Log.Info("a script says", zap.String("script", h.Name), zap.String("output", line))
+		r.Log.Info("script output", zap.String("script", h.Name), zap.String("output", line))
 	}
 	_, err := r.Run(ctx, h)
 	return err

@@ -22,12 +22,12 @@ func newRunner(t *testing.T) Runner {
 	return Runner{Credential: pgtest.Credential(t), Log: zaptest.NewLogger(t)}
 }
 
-func TestHelperIsStoppedWithAllItsChildren(t *testing.T) {
+func TestRun_CancelStopsProcessGroup(t *testing.T) {
 	r := newRunner(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var pids []string
-	// The shell ignores SIGTERM; its child does not see the terminal at all.
+	// The background child must be stopped together with the shell.
 	_, err := r.Run(ctx, Cmd{
 		Name: "stubborn", Path: "/bin/sh",
 		Args: []string{"-c", "sleep 1000 & echo $! $$; exec sleep 1000"},
@@ -44,14 +44,14 @@ func TestHelperIsStoppedWithAllItsChildren(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pgtest.Wait(t, "process "+p+" is gone", func() (bool, string) {
+		pgtest.Wait(t, "process "+p+" has exited", func() (bool, string) {
 			b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 			return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) || strings.Contains(string(b), ") Z "), string(b)
 		})
 	}
 }
 
-func TestHelperThatIgnoresSIGTERMIsKilled(t *testing.T) {
+func TestRun_KillsProgramThatIgnoresSIGTERM(t *testing.T) {
 	t.Parallel()
 	r := newRunner(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -66,7 +66,7 @@ func TestHelperThatIgnoresSIGTERMIsKilled(t *testing.T) {
 	}
 }
 
-func TestHelperFailureKeepsTheLastOutput(t *testing.T) {
+func TestRun_FailureKeepsOutputTail(t *testing.T) {
 	r := newRunner(t)
 	_, err := r.Run(t.Context(), Cmd{Name: "loud", Path: "/bin/sh", Args: []string{"-c", "seq 1 100000; echo 'No space left on device' >&2; exit 3"}})
 	var h *ExitError
@@ -78,7 +78,7 @@ func TestHelperFailureKeepsTheLastOutput(t *testing.T) {
 	}
 }
 
-func TestCommandsAreSplitAsAShellWould(t *testing.T) {
+func TestSplitCommand_FollowsShellQuoting(t *testing.T) {
 	for in, want := range map[string][]string{
 		`/a/b c`:                {"/a/b", "c"},
 		`  'a b' "c \" d" e\ f`: {"a b", `c " d`, "e f"},

@@ -16,22 +16,22 @@ import (
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
-// ProgramSearch looks for PostgreSQL's programs where the configuration does not name their directory.
+// Search locates PostgreSQL's programs when postgresql.bin_dir is not set.
 type Search struct {
-	DataDir string // what lies there tells the version that is needed
-	Server  string // the name of the server's program, usually postgres
+	DataDir string // its PG_VERSION determines the required version
+	Server  string // name of the server binary, usually postgres
 	Path    string // as in $PATH
-	// Places are patterns of directories; empty: where the packages of Debian and of Red Hat put them.
+	// Globs are the directory patterns to search after Path. The default covers Debian and Red Hat packages.
 	Places []string
 }
 
-// Find gives the directory and the major version. PATH comes first, as for any program; then what is installed, if only one version
-// is, or the data names it.
+// Find returns the directory of the programs and their major version. It searches Path first. It then searches Globs,
+// and accepts the version that matches the data directory or the only version installed.
 func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
-	need, _ := datadir.MajorVersion(p.DataDir)  // zero: there is no data, or it cannot be read
-	var other []string                          // those of another version
-	var broken error                            // one that does not run
-	versionIn := func(dir string) (major int) { // zero: no program that runs
+	need, _ := datadir.MajorVersion(p.DataDir)  // zero if the data directory is missing or unreadable
+	var other []string                          // directories with a different version
+	var broken error                            // first binary that failed to run
+	versionIn := func(dir string) (major int) { // zero if there is no working binary
 		path := filepath.Join(dir, p.Server)
 		if filepath.IsAbs(dir) && executable(path) {
 			var err error
@@ -54,7 +54,7 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 	}
 	found := map[int]string{}
 	for _, pattern := range p.Places {
-		dirs, _ := filepath.Glob(pattern) // the patterns are ours
+		dirs, _ := filepath.Glob(pattern) // the patterns are valid
 		for _, dir := range dirs {
 			if major := versionIn(dir); major != 0 && found[major] == "" {
 				found[major] = dir
@@ -66,9 +66,10 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 	case need != 0 && found[need] != "":
 		return found[need], need, nil
 	case broken != nil && (need != 0 || len(found) == 0):
-		return "", 0, fmt.Errorf("a program of PostgreSQL does not run: %w: mend that, or say postgresql.bin_dir", broken)
+		return "", 0, fmt.Errorf("could not run PostgreSQL: %w: repair the installation or set postgresql.bin_dir", broken)
 	case need != 0 && len(other) > 0:
-		return "", 0, fmt.Errorf("the data in %s is of PostgreSQL %d, and only other versions are installed (%s): install that one, or say postgresql.bin_dir",
+		return "", 0, fmt.Errorf("data directory %s requires PostgreSQL %d, but only other versions are installed "+
+			"(%s): install that version or set postgresql.bin_dir",
 			p.DataDir, need, strings.Join(other, ", "))
 	case len(found) == 1:
 		for major, dir := range found {
@@ -76,30 +77,30 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 		}
 	case len(found) > 1:
 		slices.Sort(other)
-		return "", 0, fmt.Errorf("several versions of PostgreSQL are installed (%s): say which in postgresql.bin_dir", strings.Join(other, ", "))
+		return "", 0, fmt.Errorf("several versions of PostgreSQL are installed (%s): set postgresql.bin_dir to choose one", strings.Join(other, ", "))
 	}
-	return "", 0, fmt.Errorf("no program %s in PATH (%s) nor in %s: install PostgreSQL's server, or say postgresql.bin_dir",
+	return "", 0, fmt.Errorf("could not find %s in PATH (%s) or in %s: install the PostgreSQL server or set postgresql.bin_dir",
 		p.Server, p.Path, strings.Join(p.Places, ", "))
 }
 
 func executable(path string) bool {
-	_, err := exec.LookPath(path) // which looks no further for a path
+	_, err := exec.LookPath(path) // does not search PATH if the name contains a slash
 	return err == nil
 }
 
-// versionTime is plenty for a program that only says its version.
+// VersionTimeout limits a run of a program with --version.
 const VersionTimeout = 10 * time.Second
 
-// ProgramMajor asks a program of PostgreSQL for its major version.
+// MajorVersion runs a PostgreSQL program with --version and returns its major version.
 func MajorVersion(ctx context.Context, path string) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, VersionTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, path, "--version").Output()
 	if e, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(e.Stderr))) // a library that is missing, say
+		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(e.Stderr))) // for example a missing library
 	}
 	if err != nil {
-		return 0, fmt.Errorf("%s --version: %w", path, err)
+		return 0, fmt.Errorf("could not run %s --version: %w", path, err)
 	}
 	return ParseVersion(string(out))
 }
@@ -107,7 +108,7 @@ func MajorVersion(ctx context.Context, path string) (int, error) {
 func ParseVersion(output string) (int, error) {
 	m := regexp.MustCompile(`\(PostgreSQL\) (\d+)`).FindStringSubmatch(output)
 	if m == nil {
-		return 0, errors.New("no version in " + strconv.Quote(strings.TrimSpace(output)))
+		return 0, errors.New("could not find a PostgreSQL version in " + strconv.Quote(strings.TrimSpace(output)))
 	}
 	return strconv.Atoi(m[1])
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// fakeServer puts a program into a directory that says a version.
+// fakeServer creates a program in dir that prints a version.
 func fakeServer(t *testing.T, dir, name, version string) {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -21,7 +21,7 @@ func fakeServer(t *testing.T, dir, name, version string) {
 	}
 }
 
-func TestProgramsAreFoundWithoutBinDir(t *testing.T) {
+func TestSearch_FindsProgramsWithoutBinDir(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	at := func(elem ...string) string { return filepath.Join(append([]string{root}, elem...)...) }
@@ -50,14 +50,14 @@ func TestProgramsAreFoundWithoutBinDir(t *testing.T) {
 		err                              string
 	}{
 		{name: "in PATH", path: "/nowhere:" + at("path15"), places: two, dir: at("path15"), major: 15},
-		{name: "in PATH by its own name", server: "pg_server", path: at("path15") + ":" + at("own"), places: one, dir: at("own"), major: 14},
-		{name: "in PATH for other data", data: "data17", path: at("path15"), places: two, dir: at("two", "17", "bin"), major: 17},
-		{name: "the only one installed", path: "relative:", places: one, dir: at("one", "16", "bin"), major: 16},
-		{name: "the one for the data", data: "data15", places: two, dir: at("two", "15", "bin"), major: 15},
-		{name: "several", places: two, err: "say which in postgresql.bin_dir"},
-		{name: "not the data's", data: "data13", places: two, err: "is of PostgreSQL 13, and only other versions are installed"},
+		{name: "in PATH under a custom name", server: "pg_server", path: at("path15") + ":" + at("own"), places: one, dir: at("own"), major: 14},
+		{name: "version in PATH does not match the data", data: "data17", path: at("path15"), places: two, dir: at("two", "17", "bin"), major: 17},
+		{name: "single installed version", path: "relative:", places: one, dir: at("one", "16", "bin"), major: 16},
+		{name: "version that matches the data", data: "data15", places: two, dir: at("two", "15", "bin"), major: 15},
+		{name: "several", places: two, err: "set postgresql.bin_dir to choose one"},
+		{name: "required version not installed", data: "data13", places: two, err: "requires PostgreSQL 13, but only other versions are installed"},
 		{name: "a library is missing", path: at("broken"), places: none, err: "libicu.so.72: cannot open"},
-		{name: "none", path: "/nowhere", places: none, err: "no program postgres in PATH (/nowhere)"},
+		{name: "none", path: "/nowhere", places: none, err: "could not find postgres in PATH (/nowhere)"},
 	} {
 		if c.server == "" {
 			c.server = "postgres"

@@ -12,21 +12,21 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// ControlState is the state in pg_control.
+// ControlState is the cluster state recorded in pg_control.
 type ControlState uint32
 
-// The states of pg_control, as PostgreSQL numbers them.
+// The cluster states, numbered as in PostgreSQL's DBState.
 const (
 	Startup            ControlState = iota
 	ShutDown                        // clean shutdown of a primary
 	ShutDownInRecovery              // clean shutdown of a standby
-	ShuttingDown                    // shutdown checkpoint under way, or died in it
+	ShuttingDown                    // shutdown checkpoint in progress, or crashed during it
 	InCrashRecovery
-	InArchiveRecovery // a standby that runs, or died
-	InProduction      // a primary that runs, or died
+	InArchiveRecovery // a running or crashed standby
+	InProduction      // a running or crashed primary
 )
 
-// String is the word that pg_controldata prints.
+// String returns the state as pg_controldata prints it.
 func (c ControlState) String() string {
 	names := []string{
 		"starting up", "shut down", "shut down in recovery", "shutting down",
@@ -38,16 +38,16 @@ func (c ControlState) String() string {
 	return "unrecognized status code"
 }
 
-// ControlData is what global/pg_control holds.
+// ControlData holds the fields of global/pg_control that pgha uses.
 type ControlData struct {
 	SystemID uint64
 	State    ControlState
-	// Checkpoint is where the last checkpoint record starts; see ShutdownCheckpointEnd.
+	// Checkpoint is the start of the last checkpoint record. See ShutdownCheckpointEnd.
 	Checkpoint election.LSN
-	// Timeline is that of the last checkpoint: right after a promotion still the old one.
+	// Timeline is the timeline of the last checkpoint. Just after a promotion it is still the old timeline.
 	Timeline election.Timeline
-	// MinRecoveryEnd is how far a standby must replay to be consistent again; zero on a server
-	// that was last a primary.
+	// MinRecoveryEnd is the LSN that a standby must replay to become consistent. It is zero if the server last ran as a
+	// primary.
 	MinRecoveryEnd         election.LSN
 	MinRecoveryEndTimeline election.Timeline
 
@@ -62,11 +62,11 @@ type ControlData struct {
 	DataChecksums      bool
 }
 
-// ErrControl says that pg_control could not be read, or not be believed.
+// ErrControl is returned when pg_control is unreadable or invalid.
 var ErrControl = errors.New("pg_control")
 
-// Layout of ControlFileData on 64-bit little-endian machines. Everything up to the block sizes
-// has kept its place from PostgreSQL 12 to 18; only the tail moved.
+// Offsets in ControlFileData on 64-bit little-endian machines. The fields up to the block sizes have the same offsets
+// from PostgreSQL 12 to 18; only later fields have moved.
 const (
 	ctlSystemID      = 0
 	ctlVersion       = 8
@@ -88,19 +88,19 @@ const (
 	ctlMaxSize       = 512
 )
 
-// controlCRCOffset gives the place of the checksum by pg_control_version.
+// controlCRCOffset returns the offset of the checksum for a pg_control_version, or false if the version is unknown.
 func controlCRCOffset(version uint32) (int, bool) {
 	switch version {
 	case 1201, 1300, 1700: // PostgreSQL 12; 13 to 16; 17
 		return 288, true
-	case 1800: // PostgreSQL 18: default_char_signedness came in
+	case 1800: // PostgreSQL 18 added default_char_signedness
 		return 292, true
 	}
 	return 0, false
 }
 
-// Control reads global/pg_control directly, without a child process. The server rewrites the
-// file in place, so a reading can be torn: the checksum tells, and it is read again.
+// ReadControl reads global/pg_control without running pg_controldata. PostgreSQL rewrites the file in place, so a read
+// can be torn; ReadControl retries if the checksum does not match. Errors wrap ErrControl.
 func ReadControl(dataDir string) (ControlData, error) {
 	path := filepath.Join(dataDir, "global", "pg_control")
 	var err error
@@ -120,28 +120,27 @@ func ReadControl(dataDir string) (ControlData, error) {
 	return ControlData{}, err
 }
 
-var errTorn = errors.New("the checksum does not match")
+var errTorn = errors.New("checksum mismatch")
 
-// parseControl reads the bytes of pg_control and believes them only if the checksum and the
-// floating point probe agree.
+// parseControl decodes pg_control and validates its checksum and its floating-point format field.
 func parseControl(b []byte) (ControlData, error) {
 	le := binary.LittleEndian
 	if len(b) < 16 {
-		return ControlData{}, fmt.Errorf("%w: %d bytes are too few", ErrControl, len(b))
+		return ControlData{}, fmt.Errorf("%w: file is too short (%d bytes)", ErrControl, len(b))
 	}
 	version := le.Uint32(b[ctlVersion:])
 	at, known := controlCRCOffset(version)
 	if !known {
-		return ControlData{}, fmt.Errorf("%w: version %d is not one of PostgreSQL 12 to 18 on this kind of machine", ErrControl, version)
+		return ControlData{}, fmt.Errorf("%w: unsupported version %d: expected PostgreSQL 12 to 18 on a 64-bit little-endian machine", ErrControl, version)
 	}
 	if len(b) < at+4 {
-		return ControlData{}, fmt.Errorf("%w: %d bytes are too few", ErrControl, len(b))
+		return ControlData{}, fmt.Errorf("%w: file is too short (%d bytes)", ErrControl, len(b))
 	}
 	if crc32.Checksum(b[:at], crc32.MakeTable(crc32.Castagnoli)) != le.Uint32(b[at:]) {
 		return ControlData{}, fmt.Errorf("%w: %w", ErrControl, errTorn)
 	}
 	if f := math.Float64frombits(le.Uint64(b[ctlFloatFormat:])); f != 1234567.0 {
-		return ControlData{}, fmt.Errorf("%w: layout: the floating point probe reads %v", ErrControl, f)
+		return ControlData{}, fmt.Errorf("%w: unsupported layout: the floating-point format field is %v", ErrControl, f)
 	}
 	lsn := func(off int) election.LSN { return election.LSN(le.Uint64(b[off:])) }
 	num := func(off int) int { return int(int32(le.Uint32(b[off:]))) }
@@ -164,16 +163,17 @@ func parseControl(b []byte) (ControlData, error) {
 	}, nil
 }
 
-// checkpointSegment is the file of the last checkpoint. fresh: that is the first record in it.
+// CheckpointSegment returns the name of the WAL segment that contains the last checkpoint, and whether the checkpoint
+// is the first record in that segment.
 func (c ControlData) CheckpointSegment() (name string, fresh bool) {
 	at, size := uint64(c.Checkpoint), uint64(c.WALSegmentSize)
 	return FileName(c.Timeline, at, size), at%size == LongHeaderSize
 }
 
-// CanRewind says whether the data directory meets pg_rewind's condition (row H-080).
+// CanRewind reports whether the data directory meets the requirement of pg_rewind (row H-080).
 func (c ControlData) CanRewind() bool { return c.DataChecksums || c.WALLogHints }
 
-// demands are the least values with which a standby replays the log of the primary that wrote this.
+// StandbyMinimums returns the lowest parameter values with which a standby can replay the WAL of the primary.
 func (c ControlData) StandbyMinimums() map[string]int {
 	return map[string]int{
 		"max_connections": c.MaxConnections, "max_prepared_transactions": c.MaxPreparedXacts,

@@ -14,7 +14,7 @@ import (
 
 func TestMain(m *testing.M) { pgtest.Main(m) }
 
-// controlText is what pg_controldata says, by label.
+// controlText returns the output of pg_controldata by label.
 func controlText(t *testing.T, dataDir string) map[string]string {
 	t.Helper()
 	m := map[string]string{}
@@ -26,7 +26,7 @@ func controlText(t *testing.T, dataDir string) map[string]string {
 	return m
 }
 
-func TestControlDataAgreesWithPgControldata(t *testing.T) {
+func TestReadControl_MatchesPgControldata(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "max_connections=37", "max_worker_processes=9", "max_wal_senders=7",
 		"max_prepared_transactions=3", "max_locks_per_transaction=71", "track_commit_timestamp=on", "wal_level=logical")
@@ -55,7 +55,7 @@ func TestControlDataAgreesWithPgControldata(t *testing.T) {
 			"Data page checksum version":         map[bool]string{true: "1", false: "0"}[c.DataChecksums],
 		} {
 			if w, ok := want[label]; !ok || w != got {
-				t.Errorf("%s: got %s, pg_controldata says %q", label, got, w)
+				t.Errorf("%s: got %s, pg_controldata reports %q", label, got, w)
 			}
 		}
 		return c
@@ -81,8 +81,8 @@ func TestControlDataAgreesWithPgControldata(t *testing.T) {
 	}
 }
 
-// This one needs no pg_controldata, so it can run with any version's server alone.
-func TestControlDataHoldsTheSettingsOfTheLastRun(t *testing.T) {
+// This test does not use pg_controldata, so it needs only the server binary of a PostgreSQL version.
+func TestReadControl_ReturnsSettingsOfLastRun(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "max_connections=41", "max_worker_processes=11", "max_wal_senders=6",
 		"max_prepared_transactions=4", "max_locks_per_transaction=73", "track_commit_timestamp=on", "wal_level=logical")
@@ -105,7 +105,7 @@ func TestControlDataHoldsTheSettingsOfTheLastRun(t *testing.T) {
 	}
 }
 
-func TestControlDataIsNotBelievedWithoutItsChecksum(t *testing.T) {
+func TestReadControl_RejectsCorruptFile(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t)
 	path := filepath.Join(pg.DataDir, "global", "pg_control")
@@ -115,11 +115,11 @@ func TestControlDataIsNotBelievedWithoutItsChecksum(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, change := range map[string]func([]byte) []byte{
-		"one bit":     func(b []byte) []byte { b[ctlCheckpoint] ^= 1; return b },
-		"torn":        func(b []byte) []byte { clear(b[128:]); return b },
-		"short":       func(b []byte) []byte { return b[:200] },
-		"empty":       func([]byte) []byte { return nil },
-		"new version": func(b []byte) []byte { binary.LittleEndian.PutUint32(b[ctlVersion:], 9900); return b },
+		"flipped bit":     func(b []byte) []byte { b[ctlCheckpoint] ^= 1; return b },
+		"torn":            func(b []byte) []byte { clear(b[128:]); return b },
+		"short":           func(b []byte) []byte { return b[:200] },
+		"empty":           func([]byte) []byte { return nil },
+		"unknown version": func(b []byte) []byte { binary.LittleEndian.PutUint32(b[ctlVersion:], 9900); return b },
 	} {
 		changed := change(append([]byte(nil), b...))
 		if err := os.WriteFile(path, changed, 0o600); err != nil {
@@ -131,7 +131,7 @@ func TestControlDataIsNotBelievedWithoutItsChecksum(t *testing.T) {
 	}
 }
 
-func FuzzParseControlNeverPanics(f *testing.F) {
+func FuzzParseControl_NeverPanics(f *testing.F) {
 	seed := make([]byte, ctlMaxSize)
 	binary.LittleEndian.PutUint32(seed[ctlVersion:], 1300)
 	f.Add(seed)

@@ -8,13 +8,13 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// walSpan is a timeline and where it begins.
+// Span is a timeline and the LSN at which it begins.
 type Span struct {
 	Timeline election.Timeline
 	Begin    election.LSN
 }
 
-// spans lists timelines with where they begin, oldest first.
+// Spans returns the ancestors of tl followed by tl itself, oldest first.
 func Spans(tl election.Timeline, h election.History) []Span {
 	var out []Span
 	begin := election.LSN(0)
@@ -25,8 +25,8 @@ func Spans(tl election.Timeline, h election.History) []Span {
 	return append(out, Span{tl, begin})
 }
 
-// ParseHistory reads the text of a history file: a line "parent<TAB>switch point<TAB>reason" for
-// each ancestor. Timelines and switch points must rise, and stay below the timeline itself.
+// ParseHistory parses a timeline history file, which has one line "parent<TAB>switch point<TAB>reason" per ancestor.
+// Timelines and switch points must be in ascending order, and each ancestor must be lower than tl.
 func ParseHistory(tl election.Timeline, text string) (election.History, error) {
 	var h election.History
 	for n, line := range strings.Split(text, "\n") {
@@ -42,14 +42,14 @@ func ParseHistory(tl election.Timeline, text string) (election.History, error) {
 		}
 		switch {
 		case err != nil:
-			err = fmt.Errorf("want a timeline and a position: %w", err)
+			err = fmt.Errorf("expected a timeline and an LSN: %w", err)
 		case e.Timeline == 0 || e.Timeline >= tl:
 			err = fmt.Errorf("timeline %d cannot be an ancestor", e.Timeline)
 		case len(h) > 0 && (e.Timeline <= h[len(h)-1].Timeline || e.Switch < h[len(h)-1].Switch):
-			err = errors.New("out of order")
+			err = errors.New("entries are out of order")
 		}
 		if err != nil {
-			return nil, fmt.Errorf("history of timeline %d: line %d: %w", tl, n+1, err)
+			return nil, fmt.Errorf("could not parse history file of timeline %d: line %d: %w", tl, n+1, err)
 		}
 		if words := strings.SplitN(line, "\t", 3); len(words) == 3 {
 			e.Reason = words[2]

@@ -13,15 +13,15 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A reader of the write-ahead log on disk, for the three questions that decide about a rewind:
-// where a record ends, where the valid log ends, and how many commits lie beyond a point. It
-// believes a record only if its checksum, its back link and its pages agree.
+// The decision to rewind depends on three facts from the WAL on disk: where a record ends, where the valid WAL ends,
+// and how many commits follow a given LSN. A record is accepted only if its checksum, its prev-link and its page
+// headers are valid.
 
 var (
-	// errNoRecord says that no valid record begins at a position: the log ends there.
-	ErrNoRecord = errors.New("no valid record")
-	// errNoSegment says that the file that would hold a position is not here.
-	ErrNoSegment = errors.New("the segment is not in pg_wal")
+	// ErrNoRecord is returned when no valid record begins at an LSN, which marks the end of the WAL.
+	ErrNoRecord = errors.New("no valid WAL record")
+	// ErrNoSegment is returned when the segment file for an LSN does not exist.
+	ErrNoSegment = errors.New("WAL segment not found in pg_wal")
 )
 
 const (
@@ -46,14 +46,14 @@ const (
 	xactCommitPrepared     = 0x30
 )
 
-// walRecord is the header of one record and where it lies.
+// Record is the header and the location of a WAL record.
 type Record struct {
 	Start, End, Prev election.LSN
 	Rmgr, Info       uint8
 	XID              uint32
 }
 
-// isCommit says whether the record commits a transaction, or promises somebody that it can be committed.
+// isCommit reports whether the record commits a transaction or prepares it for two-phase commit.
 func (r Record) isCommit() bool {
 	op := r.Info & xactOpMask
 	return r.Rmgr == rmgrXact && (op == xactCommit || op == xactPrepare || op == xactCommitPrepared)
@@ -68,21 +68,22 @@ type Reader struct {
 
 	chunk     []byte
 	chunkAt   uint64
-	Interrupt func() error // if set, what ends the reading of a log that may be long
+	Interrupt func() error // if not nil, called before each file read; an error aborts the read
 }
 
-// newWALReader reads the log of a timeline with the given ancestors.
+// NewReader returns a Reader for timeline tl and its ancestors h. dir is a pg_wal directory.
 func NewReader(dir string, c ControlData, tl election.Timeline, h election.History) (*Reader, error) {
 	size, block := uint64(c.WALSegmentSize), uint64(c.WALBlockSize)
 	if block < 512 || size < block || size%block != 0 || size&(size-1) != 0 || block&(block-1) != 0 {
-		return nil, fmt.Errorf("wal: segment size %d, block size %d: not plausible", size, block)
+		return nil, fmt.Errorf("invalid WAL segment size %d or block size %d in pg_control", size, block)
 	}
 	r := &Reader{dir: dir, segSize: size, block: block, sysID: c.SystemID, spans: Spans(tl, h)}
 	slices.Reverse(r.spans)
 	return r, nil
 }
 
-// firstIn is where in a page the first record begins: after what is left of one from the page before.
+// firstRecordOffset returns the offset of the first record that begins in a page, skipping any continuation from the
+// previous page.
 func firstIn(page []byte, header uint64) uint64 {
 	if binary.LittleEndian.Uint16(page[2:])&flagContinuation == 0 {
 		return header
@@ -90,9 +91,9 @@ func firstIn(page []byte, header uint64) uint64 {
 	return header + (uint64(binary.LittleEndian.Uint32(page[16:]))+7)&^7
 }
 
-// load reads the chunk of a segment file that holds the position. Like the server it takes the
-// file of the newest timeline that reaches back to this segment: the segment in which a timeline
-// began holds a copy of what its parent wrote there.
+// load reads the chunk of a segment file that contains an LSN. Like PostgreSQL, it prefers the file of the newest
+// timeline that covers the segment, because the first segment of a timeline contains a copy of its parent's WAL up to
+// the switch point.
 func (r *Reader) load(at uint64) error {
 	size := min(uint64(chunkSize), r.segSize)
 	start := at / size * size
@@ -116,17 +117,17 @@ func (r *Reader) load(at uint64) error {
 			r.chunk = make([]byte, size)
 		}
 		r.chunkAt = start
-		n, _ := f.ReadAt(r.chunk, int64(start%r.segSize)) // it has an error if it is not all
+		n, _ := f.ReadAt(r.chunk, int64(start%r.segSize)) // errors are detected as a short read
 		if uint64(n) != size {
 			r.chunk = nil
-			return errors.Join(fmt.Errorf("%w: %s is short", ErrNoRecord, filepath.Base(f.Name())), f.Close())
+			return errors.Join(fmt.Errorf("%w: %s is truncated", ErrNoRecord, filepath.Base(f.Name())), f.Close())
 		}
 		return f.Close()
 	}
 	return fmt.Errorf("%w: %s", ErrNoSegment, election.LSN(at))
 }
 
-// files are those that may hold a position: one for each timeline that reaches into its segment, the newest first.
+// Files returns the names of the segment files that may contain an LSN, one per timeline, newest first.
 func (r *Reader) Files(at uint64) (names []string) {
 	for _, span := range r.spans {
 		if uint64(span.Begin)/r.segSize <= at/r.segSize {
@@ -136,7 +137,7 @@ func (r *Reader) Files(at uint64) (names []string) {
 	return names
 }
 
-// page gives the page that begins at the position, after checking its header, and the header's size.
+// page validates and returns the page that begins at an LSN, and the size of its header.
 func (r *Reader) page(at uint64) (page []byte, header uint64, err error) {
 	if err := r.load(at); err != nil {
 		return nil, 0, err
@@ -146,27 +147,27 @@ func (r *Reader) page(at uint64) (page []byte, header uint64, err error) {
 	le := binary.LittleEndian
 	info := le.Uint16(p[2:])
 	if le.Uint16(p) == 0 || le.Uint64(p[8:]) != at {
-		return nil, 0, fmt.Errorf("%w: page %s was not written", ErrNoRecord, election.LSN(at))
+		return nil, 0, fmt.Errorf("%w: page %s has not been written", ErrNoRecord, election.LSN(at))
 	}
 	header = ShortHeaderSize
 	if at%r.segSize == 0 {
 		header = LongHeaderSize
 		if le.Uint64(p[24:]) != r.sysID || uint64(le.Uint32(p[32:])) != r.segSize {
-			return nil, 0, fmt.Errorf("%w: page %s is of another system", ErrNoRecord, election.LSN(at))
+			return nil, 0, fmt.Errorf("%w: page %s belongs to a different database system", ErrNoRecord, election.LSN(at))
 		}
 	}
 	if (info&flagLongHeader != 0) != (header == LongHeaderSize) {
-		return nil, 0, fmt.Errorf("%w: page %s has the wrong header", ErrNoRecord, election.LSN(at))
+		return nil, 0, fmt.Errorf("%w: page %s has an invalid header", ErrNoRecord, election.LSN(at))
 	}
 	return p, header, nil
 }
 
-// overwrittenError says that a record was given up half-written; the log goes on at Next.
+// overwrittenError reports a record that was abandoned after a partial write. The WAL continues at Next.
 type overwrittenError struct{ Next election.LSN }
 
-func (e *overwrittenError) Error() string { return "the record was overwritten" }
+func (e *overwrittenError) Error() string { return "incomplete WAL record was overwritten" }
 
-// record reads the record that begins at the position, which may also be the start of a page.
+// Record reads the record that begins at an LSN. If the LSN is a page boundary, the page header is skipped.
 func (r *Reader) Record(at election.LSN) (Record, error) {
 	pos := uint64(at)
 	pageAt := pos / r.block * r.block
@@ -176,17 +177,17 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 	}
 	if pos == pageAt {
 		if binary.LittleEndian.Uint16(p[2:])&flagContinuation != 0 {
-			return Record{}, fmt.Errorf("%w: %s continues another record", ErrNoRecord, at)
+			return Record{}, fmt.Errorf("%w: %s is the continuation of an earlier record", ErrNoRecord, at)
 		}
 		pos += header
 	}
 	if pos < pageAt+header || pos%8 != 0 {
-		return Record{}, fmt.Errorf("%w: %s cannot be the start of one", ErrNoRecord, at)
+		return Record{}, fmt.Errorf("%w: invalid record offset at %s", ErrNoRecord, at)
 	}
 	start := pos
 	length := uint64(binary.LittleEndian.Uint32(p[pos-pageAt:]))
 	if length < recordHeaderSize || length > maxRecordSize {
-		return Record{}, fmt.Errorf("%w: at %s a length of %d", ErrNoRecord, at, length)
+		return Record{}, fmt.Errorf("%w: record at %s has invalid length %d", ErrNoRecord, at, length)
 	}
 	head := make([]byte, 0, recordHeaderSize)
 	table := crc32.MakeTable(crc32.Castagnoli)
@@ -208,12 +209,12 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 	}
 	crc = crc32.Update(crc, table, head[:20])
 	if crc != binary.LittleEndian.Uint32(head[20:]) {
-		return Record{}, fmt.Errorf("%w: at %s: the checksum does not match", ErrNoRecord, at)
+		return Record{}, fmt.Errorf("%w: incorrect checksum in record at %s", ErrNoRecord, at)
 	}
 	return r.finishRecord(head, start, pos), nil
 }
 
-// continued steps over the header of the next page of a record of which left bytes are missing.
+// continued moves past the header of the next page of a record that has left bytes remaining.
 func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, err error) {
 	p, header, err := r.page(at)
 	if err != nil {
@@ -225,7 +226,7 @@ func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, er
 		return 0, 0, nil, &overwrittenError{Next: election.LSN(at)}
 	}
 	if info&flagContinuation == 0 || uint64(le.Uint32(p[16:])) != left {
-		return 0, 0, nil, fmt.Errorf("%w: page %s does not continue it", ErrNoRecord, election.LSN(at))
+		return 0, 0, nil, fmt.Errorf("%w: page %s does not continue the record", ErrNoRecord, election.LSN(at))
 	}
 	return at, at + header, p, nil
 }
@@ -241,23 +242,23 @@ func (r *Reader) finishRecord(head []byte, start, end uint64) Record {
 	}
 	end = (end + 7) &^ 7
 	if rec.Rmgr == rmgrXLOG && rec.Info&0xF0 == xlogSwitch {
-		// The rest of the segment is left empty after a switch.
+		// The rest of the segment is unused after a WAL switch.
 		end = (end + r.segSize - 1) / r.segSize * r.segSize
 	}
 	rec.End = election.LSN(end)
 	return rec
 }
 
-// walScan is what scanning the log found.
+// ScanResult is the result of Reader.Scan.
 type ScanResult struct {
 	End     election.LSN // end of the last valid record
 	Records int
-	Commits int  // of records that start at or after the given point
-	Stopped bool // by the limit, not by the end of the log
+	Commits int  // among the records at or after countFrom
+	Stopped bool // the scan reached the limit before the end of the WAL
 }
 
-// scan reads on from a record's start until the log ends, or limit bytes are read. Commits are
-// counted from countFrom on. It fails if there is no valid record at the start.
+// Scan reads records starting at from until the WAL ends or limit bytes have been read, and counts the commits at or
+// after countFrom. It fails if there is no valid record at from.
 func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, error) {
 	out := ScanResult{End: from}
 	prev := election.LSN(0)
@@ -268,7 +269,7 @@ func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, e
 			continue
 		}
 		if err == nil && prev != 0 && rec.Prev != prev {
-			err = fmt.Errorf("%w: at %s: the back link does not match", ErrNoRecord, at)
+			err = fmt.Errorf("%w: incorrect prev-link in record at %s", ErrNoRecord, at)
 		}
 		if errors.Is(err, ErrNoRecord) || errors.Is(err, ErrNoSegment) {
 			if out.Records == 0 {
@@ -292,26 +293,26 @@ func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, e
 	}
 }
 
-// ShutdownCheckpointEnd returns the end of the shutdown checkpoint record that pg_control points
-// to: where the log of a cleanly stopped primary ends, and what its successor must have received
-// (row H-082). It is an error if the last checkpoint is not a shutdown checkpoint.
+// ShutdownCheckpointEnd returns the end LSN of the shutdown checkpoint record that pg_control points to. The WAL of a
+// cleanly stopped primary ends there, and its successor must have received that much (row H-082). It fails if the last
+// checkpoint is not a shutdown checkpoint. dir is the pg_wal directory.
 func ShutdownCheckpointEnd(dir string, c ControlData) (election.LSN, error) {
-	// An older timeline's history is not needed to read one record of the current one.
+	// Reading one record of the current timeline does not require its history.
 	r, err := NewReader(dir, c, c.Timeline, nil)
 	if err != nil {
 		return 0, err
 	}
 	rec, err := r.Record(c.Checkpoint)
 	if err != nil {
-		return 0, fmt.Errorf("shutdown checkpoint at %s: %w", c.Checkpoint, err)
+		return 0, fmt.Errorf("could not read shutdown checkpoint at %s: %w", c.Checkpoint, err)
 	}
 	if rec.Rmgr != rmgrXLOG || rec.Info&0xF0 != xlogCheckpointShutdown {
-		return 0, fmt.Errorf("checkpoint at %s: is not a shutdown checkpoint", c.Checkpoint)
+		return 0, fmt.Errorf("checkpoint at %s is not a shutdown checkpoint", c.Checkpoint)
 	}
 	return rec.End, nil
 }
 
-// recordBefore finds where a record begins in the last pages before a position, no further back than to the least.
+// RecordBefore returns the start of a valid record in the last pages before known. It does not search below floor.
 func (r *Reader) RecordBefore(known, least election.LSN) (election.LSN, bool) {
 	if known <= least {
 		return 0, false
@@ -332,7 +333,7 @@ func (r *Reader) RecordBefore(known, least election.LSN) (election.LSN, bool) {
 	return 0, false
 }
 
-// bytes reads raw WAL from pg_wal.
+// Bytes returns the raw WAL in the range [from, to).
 func (r *Reader) Bytes(from, to election.LSN) ([]byte, error) {
 	out := make([]byte, 0, to-from)
 	for at := uint64(from); at < uint64(to); {

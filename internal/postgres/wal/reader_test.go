@@ -12,11 +12,11 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// dumpLine is what pg_waldump prints for one record.
+// dumpLine matches one record in the output of pg_waldump.
 var dumpLine = regexp.MustCompile(`rmgr: (\S+)\s+len \(rec/tot\):\s*\d+/\s*(\d+), tx:\s*(\d+), lsn: ([0-9A-F]+/[0-9A-F]+), prev ([0-9A-F]+/[0-9A-F]+), desc: (\S+)`)
 
-// compareWithWaldump reads the log with both, from a position on, and returns how many records
-// and how many of them cross a page.
+// compareWithWaldump compares Reader with pg_waldump, starting at from. It returns the number of records and how many
+// of them cross a page boundary.
 func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from election.LSN) (records, crossing int) {
 	t.Helper()
 	r, err := NewReader(filepath.Join(dataDir, "pg_wal"), c, c.Timeline, nil)
@@ -44,13 +44,13 @@ func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from electi
 		at, err1 := election.ParseLSN(m[4])
 		prev, err2 := election.ParseLSN(m[5])
 		if err1 != nil || err2 != nil || rec.Start != at || rec.Prev != prev || strconv.Itoa(int(rec.XID)) != m[3] {
-			t.Fatalf("record %+v, pg_waldump says %s", rec, line)
+			t.Fatalf("record %+v, pg_waldump reports %s", rec, line)
 		}
 		if uint64(rec.Start)/8192 != uint64(rec.End-1)/8192 {
 			crossing++
 		}
 		if rec.isCommit() != (m[1] == "Transaction" && (strings.HasPrefix(m[6], "COMMIT") || strings.HasPrefix(m[6], "PREPARE"))) {
-			t.Fatalf("commit or not: %s", line)
+			t.Fatalf("isCommit disagrees with pg_waldump: %s", line)
 		}
 		if rec.isCommit() {
 			commits++
@@ -67,7 +67,7 @@ func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from electi
 	return records, crossing
 }
 
-func TestShutdownCheckpointEndAgreesWithPgWaldump(t *testing.T) {
+func TestReader_MatchesPgWaldump(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "autovacuum=off", "max_prepared_transactions=5", "wal_keep_size=128MB")
 	from, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
@@ -87,19 +87,19 @@ func TestShutdownCheckpointEndAgreesWithPgWaldump(t *testing.T) {
 	}
 	records, crossing := compareWithWaldump(t, pg.DataDir, c, from)
 	if records < 3000 || crossing < 50 {
-		t.Errorf("only %d records, %d across pages: the test shows nothing", records, crossing)
+		t.Errorf("only %d records, %d across pages: too few for a meaningful test", records, crossing)
 	}
 }
 
-// The shutdown checkpoint record is made to cross a page boundary, by filling the page before
-// with records of known length until it must.
-func TestShutdownCheckpointEndAcrossAPageBoundary(t *testing.T) {
+// The test forces the shutdown checkpoint record across a page boundary by padding the page with records of known
+// length.
+func TestShutdownCheckpointEnd_AcrossPageBoundary(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "autovacuum=off", "bgwriter_lru_maxpages=0", "checkpoint_timeout=1d")
 	seen := ""
 	for range 12 {
-		// The record takes 114 bytes: it must start within that of the page's end. What the
-		// shutdown itself writes before it is measured by the round before.
+		// The record is 114 bytes long, so it must start within 114 bytes of the end of the page. The shutdown may
+		// write other records first, so several rounds can be needed.
 		for try := 0; ; try++ {
 			at, err := election.ParseLSN(pg.SQL(t, "SELECT pg_current_wal_insert_lsn()"))
 			if err != nil {
@@ -125,7 +125,7 @@ func TestShutdownCheckpointEndAcrossAPageBoundary(t *testing.T) {
 		seen += fmt.Sprintf("%s..%s ", c.Checkpoint, end)
 		pg.Restart(t)
 		if uint64(c.Checkpoint)/8192 != uint64(end-1)/8192 {
-			// The server's own word for where the record ended: the next record starts behind it.
+			// Confirm that PostgreSQL restarted from this checkpoint.
 			next, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
 			if err != nil || next != c.Checkpoint {
 				t.Fatalf("%s, %v", next, err)

@@ -10,26 +10,26 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// walFileName is the name of the segment file that holds a position.
+// FileName returns the name of the segment file that contains an LSN.
 func FileName(tl election.Timeline, at, segSize uint64) string {
 	seg, perID := at/segSize, (uint64(1)<<32)/segSize
 	return fmt.Sprintf("%08X%08X%08X", uint32(tl), seg/perID, seg%perID)
 }
 
-// parseSegmentName reads the name of a WAL file: timeline, and segment counted from the log's begin.
+// ParseFileName returns the timeline and the segment number of a WAL file name. size is the segment size in bytes.
 func ParseFileName(name string, size election.LSN) (election.Timeline, election.LSN, bool) {
 	if len(name) != 24 {
 		return 0, 0, false
 	}
 	tl, err1 := strconv.ParseUint(name[:8], 16, 32)
-	number, err2 := strconv.ParseUint(name[8:], 16, 64) // as many segments as make 4 GB, and those of the rest
+	number, err2 := strconv.ParseUint(name[8:], 16, 64) // high half: 4 GB units; low half: segments within the unit
 	if err1 != nil || err2 != nil {
 		return 0, 0, false
 	}
 	return election.Timeline(tl), election.LSN(number>>32)*(1<<32/size) + election.LSN(uint32(number)), true
 }
 
-// walMender looks at the segments that several timelines have.
+// Segments lists the segment files in pg_wal by timeline, so that timelines can be compared.
 type Segments struct {
 	dir     string
 	control ControlData
@@ -40,7 +40,7 @@ type Segments struct {
 func ListSegments(dir string, c ControlData) (*Segments, error) {
 	m := &Segments{dir: dir, control: c, Files: map[election.Timeline][]uint64{}}
 	if m.control.WALSegmentSize == 0 {
-		return nil, errors.New("pg_control names no segment size")
+		return nil, errors.New("pg_control has no WAL segment size")
 	}
 	entries, err := os.ReadDir(m.dir)
 	if err != nil {
@@ -64,7 +64,8 @@ func (m *Segments) Names(tl election.Timeline) []string {
 	return out
 }
 
-// ahead says that the log here ends before the point at which its newest timeline in a history was left.
+// EndsBefore reports whether the local WAL ends before the switch point of the newest timeline in h that has local
+// segments.
 func (m *Segments) EndsBefore(h election.History) (bool, error) {
 	for _, e := range slices.Backward(h) {
 		files := m.Files[e.Timeline]
@@ -79,8 +80,8 @@ func (m *Segments) EndsBefore(h election.History) (bool, error) {
 	return false, nil
 }
 
-// torn finds the ancestor that has all segments of the timeline, and more of the log; zero: none. It says
-// too whether the ancestor's log reaches to where the timelines part.
+// Torn returns an ancestor of tl that has all the segments of tl and more WAL in them, or zero if there is none.
+// reached reports whether the WAL of that ancestor extends to the switch point.
 func (m *Segments) Torn(tl election.Timeline, h election.History) (by election.Timeline, reached bool, err error) {
 	first := m.Files[tl][0]
 	for _, e := range slices.Backward(h) {
@@ -103,10 +104,9 @@ func (m *Segments) Torn(tl election.Timeline, h election.History) (by election.T
 	return 0, false, nil
 }
 
-// end is where the log in the files of one timeline ends, from a segment on; it looks no further than
-// to enough.
+// end returns the end of the WAL in the files of one timeline. It starts at the given segment and stops at limit.
 func (m *Segments) end(tl election.Timeline, segment uint64, enough election.LSN) (election.LSN, error) {
-	r, err := NewReader(m.dir, m.control, tl, nil) // these files and no others
+	r, err := NewReader(m.dir, m.control, tl, nil) // no history: read only this timeline's files
 	if err != nil {
 		return 0, err
 	}
@@ -124,7 +124,8 @@ func (m *Segments) end(tl election.Timeline, segment uint64, enough election.LSN
 	return end, nil
 }
 
-// lastIn is the end of the last whole record that begins in a page; its beginning if none does.
+// lastRecordEnd returns the end of the last complete record that begins in a page, or the start of the page if there is
+// none.
 func (r *Reader) lastIn(at uint64, page []byte, header uint64) election.LSN {
 	end := election.LSN(at)
 	for pos := at + firstIn(page, header); pos < at+r.block; {

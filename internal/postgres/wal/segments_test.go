@@ -2,7 +2,7 @@ package wal
 
 import "testing"
 
-func TestSegmentNamesAreRead(t *testing.T) {
+func TestParseFileName_AcceptsOnlySegments(t *testing.T) {
 	for _, r := range []struct {
 		name   string
 		tl     uint32

@@ -47,7 +47,7 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 	if s.now.Load().Rewind.Username == s.now.Load().Superuser.Username {
 		who = "superuser"
 	} else if s.now.Load().Superuser.Password != "" {
-		s.trySuperuser(ctx, refused)
+		s.checkSuperuser(ctx, refused)
 	}
 	if !rewind {
 		return problems
@@ -58,7 +58,7 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 		return problems
 	}
 	defer closeConn(conn)
-	if missing := missingRights(ctx, conn); len(missing) > 0 {
+	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
 		list, role := strings.Join(missing, ", "), pgx.Identifier{s.now.Load().Rewind.Username}.Sanitize()
 		problems = append(problems, fmt.Sprintf("pg_rewind would fail because its role lacks privileges. Run on the "+
 			"primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
@@ -68,7 +68,7 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 }
 
 // missingPrivileges returns the functions that pg_rewind needs but its role cannot execute.
-func missingRights(ctx context.Context, conn *pgx.Conn) (missing []string) {
+func missingPrivileges(ctx context.Context, conn *pgx.Conn) (missing []string) {
 	for _, f := range rewindFunctions() {
 		may := true
 		if err := conn.QueryRow(ctx, "SELECT pg_catalog.has_function_privilege($1, 'EXECUTE')", "pg_catalog."+f).Scan(&may); err == nil && !may {
@@ -80,7 +80,7 @@ func missingRights(ctx context.Context, conn *pgx.Conn) (missing []string) {
 
 // checkSuperuser verifies the superuser's password over TCP. It is otherwise never used while the Unix socket requires
 // no password.
-func (s *Server) trySuperuser(ctx context.Context, refused func(role, setting, purpose string, err error)) {
+func (s *Server) checkSuperuser(ctx context.Context, refused func(role, setting, purpose string, err error)) {
 	addrs, err := s.localAddresses()
 	if err != nil || strings.HasPrefix(addrs[len(addrs)-1].Host, "/") {
 		return
@@ -105,7 +105,7 @@ const passwordNotice = "14 days"
 // FailoverRisks returns the conditions that would make a failover to or from this server harmful. rewinds is true if
 // use_pg_rewind is enabled.
 func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, err error) {
-	err = s.withKept(ctx, func(conn *pgx.Conn) error {
+	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		var torn bool
 		if err := conn.QueryRow(ctx, "SELECT NOT pg_catalog.current_setting('full_page_writes')::bool").Scan(&torn); err != nil {
 			return err
@@ -134,7 +134,7 @@ func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, e
 // ExpiringPasswords reports the agent's roles whose passwords expire soon. After expiry, no standby could reconnect at
 // the next failover.
 func (s *Server) RunningOut(ctx context.Context) (problems []string, err error) {
-	err = s.withKept(ctx, func(conn *pgx.Conn) error {
+	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
 			[]string{s.now.Load().Superuser.Username, s.now.Load().Replication.Username, s.now.Load().Rewind.Username}, passwordNotice)

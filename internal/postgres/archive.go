@@ -32,7 +32,7 @@ const archiverQuery = `SELECT json_build_object(
 // archiveLate is how long a file may be pending before a non-failing archive_command is reported as slow.
 const archiveLate = 5 * time.Minute
 
-type archiverAnswer struct {
+type archiverStatus struct {
 	On      bool       `json:"on"`
 	Command bool       `json:"command"`
 	Failing bool       `json:"failing"`
@@ -46,8 +46,8 @@ type archiverAnswer struct {
 // ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns "" if archiving works.
 // log is the path of the server's stderr, which may contain the cause.
 func (s *Server) ArchiverTrouble(ctx context.Context, log string) (string, error) {
-	var a archiverAnswer
-	if err := s.askKept(ctx, archiverQuery, &a); err != nil {
+	var a archiverStatus
+	if err := s.queryRow(ctx, archiverQuery, &a); err != nil {
 		return "", fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
@@ -65,16 +65,16 @@ func (s *Server) ArchiverTrouble(ctx context.Context, log string) (string, error
 		return "", nil
 	}
 	files := StartLog{path: log, data: s.opt.DataDir}
-	said := []string{tailOf(log, 0)}
+	logged := []string{tailOf(log, 0)}
 	for _, path := range files.collected() {
-		said = append(said, tailOf(path, 0))
+		logged = append(logged, tailOf(path, 0))
 	}
-	return a.words(lastArchiveFailure(strings.Join(said, "\n"))), nil
+	return a.describe(lastArchiveFailure(strings.Join(logged, "\n"))), nil
 }
 
 // describe returns the problem text. The backlog is rounded down to a power of two, because every change of the text is
 // logged.
-func (a archiverAnswer) words(failure string) string {
+func (a archiverStatus) describe(failure string) string {
 	size := a.Segment
 	for size*2 <= a.Waiting*a.Segment {
 		size *= 2
@@ -117,9 +117,9 @@ func lastArchiveFailure(log string) string {
 
 // Retry limits per file, modeled on PostgreSQL's archiver.
 const (
-	archiveTries = 3
-	archivePause = time.Second
-	archiveTime  = 2 * election.Minute
+	archiveTries   = 3
+	archivePause   = time.Second
+	archiveTimeout = 2 * election.Minute
 )
 
 // Suffixes of the status files in pg_wal/archive_status.
@@ -221,16 +221,16 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 	if _, err := s.configuredArchiver(ctx); err != nil {
 		return err
 	}
-	var a archiverAnswer
-	if err := s.askKept(ctx, archiverQuery, &a); err != nil {
+	var a archiverStatus
+	if err := s.queryRow(ctx, archiverQuery, &a); err != nil {
 		return err
 	}
 	if !a.On {
 		return errors.New("archive_mode is not in effect until PostgreSQL is restarted")
 	}
-	trouble, err := s.ArchiverTrouble(ctx, log)
-	if trouble != "" {
-		return errors.New(trouble)
+	problem, err := s.ArchiverTrouble(ctx, log)
+	if problem != "" {
+		return errors.New(problem)
 	}
 	return err
 }
@@ -316,7 +316,7 @@ func (s *Server) archive(ctx context.Context, command, name string, env ...strin
 				return err
 			}
 		}
-		actx, cancel := context.WithTimeout(ctx, archiveTime)
+		actx, cancel := context.WithTimeout(ctx, archiveTimeout)
 		err = s.runner.RunScript(actx, proc.Cmd{Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env})
 		cancel()
 		if err == nil {
@@ -356,10 +356,10 @@ func (s *Server) offlineSetting(ctx context.Context, name string) (string, error
 
 // archiveMissingTimeout is how long restore_command must fail before a segment is considered missing. Most archive
 // outages are shorter.
-const archivePatience = 10 * time.Minute
+const archiveMissingTimeout = 10 * time.Minute
 
 // missingSegment records a segment that could not be restored, and since when.
-type lackingSegment struct {
+type missingSegment struct {
 	name  string
 	since time.Time
 }
@@ -367,19 +367,19 @@ type lackingSegment struct {
 // archiveLacks reports whether restore_command has failed for all of names for longer than archiveMissingTimeout. names
 // are the files of one segment, one per timeline.
 func (s *Server) archiveLacks(ctx context.Context, command string, names []string) bool {
-	if slices.ContainsFunc(names, func(name string) bool { return s.restores(ctx, command, name) }) || ctx.Err() != nil || len(names) == 0 {
-		s.lacking = lackingSegment{}
+	if slices.ContainsFunc(names, func(name string) bool { return s.canRestore(ctx, command, name) }) || ctx.Err() != nil || len(names) == 0 {
+		s.lacking = missingSegment{}
 		return false
 	}
 	if s.lacking.name != names[0] {
-		s.lacking = lackingSegment{names[0], time.Now()}
+		s.lacking = missingSegment{names[0], time.Now()}
 	}
-	return time.Since(s.lacking.since) > archivePatience
+	return time.Since(s.lacking.since) > archiveMissingTimeout
 }
 
 // canRestore reports whether restore_command can fetch a file. It runs the command as PostgreSQL would, then deletes
 // the file.
-func (s *Server) restores(ctx context.Context, command, name string) bool {
+func (s *Server) canRestore(ctx context.Context, command, name string) bool {
 	const to = "pg_wal/RECOVERYPGHA"
 	defer func() { _ = os.Remove(s.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands delete archived files older than %r

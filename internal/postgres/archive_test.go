@@ -111,10 +111,10 @@ func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 	for reason, want := range map[string]bool{
 		datadir.ReasonRedundant: true,
 		"replaced":              false,
-		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0}):                                     true,
-		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 500}):                                   false,
-		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true}):                  false,
-		lostWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000)}): false,
+		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0}):                                     true,
+		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 500}):                                   false,
+		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true}):                  false,
+		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000)}): false,
 	} {
 		if got := (datadir.Preserved{Reason: reason}).Spare(); got != want {
 			t.Errorf("%s: %t", reason, got)
@@ -123,7 +123,7 @@ func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 }
 
 // setArchiveCommand writes the configuration. An empty command turns archive_mode off.
-func (n *node) archivesBy(command string) {
+func (n *node) setArchiveCommand(command string) {
 	parameters := n.parameters()
 	if command != "" {
 		parameters["archive_mode"], parameters["archive_command"] = "on", command
@@ -132,11 +132,11 @@ func (n *node) archivesBy(command string) {
 }
 
 // stoppedArchivingPrimary returns a primary that has shut down, and the segment of its shutdown checkpoint.
-func leftToArchive(t *testing.T, command string) (a *node, last string) {
+func stoppedArchivingPrimary(t *testing.T, command string) (a *node, last string) {
 	t.Helper()
 	a = newPrimary(t, "a")
 	a.pm.Stop()
-	a.archivesBy(command)
+	a.setArchiveCommand(command)
 	a.launch()
 	a.sql("CREATE TABLE left_to_the_archive ()")
 	a.pm.Stop()
@@ -148,7 +148,7 @@ func leftToArchive(t *testing.T, command string) (a *node, last string) {
 // If the server continued as a primary, its archiver would archive the segment that it is still writing.
 func TestArchiveAll_MarksLastSegmentOnlyOnStandby(t *testing.T) {
 	t.Parallel()
-	a, last := leftToArchive(t, "test -e postmaster.pid")
+	a, last := stoppedArchivingPrimary(t, "test -e postmaster.pid")
 	ready := a.Data.Path("pg_wal", "archive_status", last+readySuffix)
 	a.must(a.ArchiveAll(t.Context(), false))
 	if _, err := os.Stat(ready); err == nil || a.HasStandbySignal() {
@@ -161,7 +161,7 @@ func TestArchiveAll_MarksLastSegmentOnlyOnStandby(t *testing.T) {
 	if err := a.ArchiveOwed(t.Context()); err == nil {
 		t.Error("ArchiveOwed did not retry the failing command")
 	}
-	a.archivesBy("true")
+	a.setArchiveCommand("true")
 	a.must(a.ArchiveOwed(t.Context()))
 	if _, err := os.Stat(ready); err == nil {
 		t.Error("the segment is still marked as ready")
@@ -170,7 +170,7 @@ func TestArchiveAll_MarksLastSegmentOnlyOnStandby(t *testing.T) {
 
 func TestArchiveOwed_ResumesAfterStandbySignal(t *testing.T) {
 	t.Parallel()
-	a, last := leftToArchive(t, "true")
+	a, last := stoppedArchivingPrimary(t, "true")
 	status := a.Data.Path("pg_wal", "archive_status", last)
 	// makes ArchiveAll fail just after writing standby.signal, like an agent crash
 	a.must(os.Mkdir(status+readySuffix, 0o700))
@@ -194,10 +194,10 @@ func TestArchiveOwed_ResumesAfterStandbySignal(t *testing.T) {
 
 func TestCanArchive_FailsWhileArchiveModeIsPendingRestart(t *testing.T) {
 	t.Parallel()
-	a, _ := leftToArchive(t, "")
+	a, _ := stoppedArchivingPrimary(t, "")
 	a.launch()
 	a.sql("DROP TABLE left_to_the_archive")
-	a.archivesBy("true")
+	a.setArchiveCommand("true")
 	running := a.CanArchive(t.Context(), "")
 	a.pm.Stop()
 	for _, err := range []error{running, a.ArchiveAll(t.Context(), false)} {
@@ -209,7 +209,7 @@ func TestCanArchive_FailsWhileArchiveModeIsPendingRestart(t *testing.T) {
 
 func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	t.Parallel()
-	a, last := leftToArchive(t, "")
+	a, last := stoppedArchivingPrimary(t, "")
 	place, restored := a.Data.Path("pg_wal", last), a.Data.Path("pg_wal", "RECOVERYXLOG")
 	c, err := a.Data.Control()
 	a.must(err)

@@ -40,7 +40,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	label := fmt.Sprintf("pgha %s %d", s.opt.Name, time.Now().UnixNano())
-	o.Options = s.placeWAL(s.placed(ctx, src, o.Options), o.Options)
+	o.Options = s.dropUnusableWALDir(s.withLocalLayout(ctx, src, o.Options), o.Options)
 	args, err := s.backupArgs(ctx, src, o, label)
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
@@ -53,7 +53,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	if err := s.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.readySpaces(ctx, src, o.Options); err != nil {
+	if err := s.prepareTablespaces(ctx, src, o.Options); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	if err := s.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
@@ -61,9 +61,9 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	}
 	s.log.Info("base backup started", zap.String("source", src.String()))
 	if src.Slot != "" {
-		its := &sourceLog{s: s, src: src}
-		its.reserveSlot(ctx)
-		its.close(ctx)
+		remote := &sourceConn{s: s, src: src}
+		remote.reserveSlot(ctx)
+		remote.close(ctx)
 	}
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(s.major(), connectionSettings(), transactionSettings())))
 	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
@@ -76,7 +76,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 			}
 			reportProgress(line, progress)
 		},
-		IdleTimeout: copySilence(args),
+		IdleTimeout: backupIdleTimeout(args),
 	})
 	if h, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(h.Status, "no progress") {
 		h.Hint += "; if the source has millions of files, set basebackup: [no-estimate-size] to skip the size estimate"
@@ -96,16 +96,16 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 
 // finishClone removes the source's role files, writes standby.signal, restores the local files, syncs the data and
 // removes the marker. Without standby.signal, the clone would start as a second primary.
-func (s *Server) finishClone(keepMark bool) error {
+func (s *Server) finishClone(keepMarker bool) error {
 	last := s.Data.Finish
-	if keepMark {
-		last = s.markMade
+	if keepMarker {
+		last = s.markUnpublished
 	}
-	return fsutil.Sequence(s.dropRole, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll, s.keepSpaces, last)
+	return fsutil.Sequence(s.removeRoleFiles, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll, s.commitTablespaces, last)
 }
 
 // removeRoleFiles removes the signal and PID files that were copied from another server.
-func (s *Server) dropRole() error {
+func (s *Server) removeRoleFiles() error {
 	for _, name := range []string{"recovery.signal", "standby.signal", "postmaster.pid", "promote"} {
 		if err := os.RemoveAll(s.Data.Path(name)); err != nil {
 			return err
@@ -131,7 +131,7 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 		"--no-clean", // cleanup would also delete files that were put there in the meantime
 	}
 	checkpoint := "fast"
-	for _, op := range s.judged(pgoptions.BaseBackup(), o.Options, major) {
+	for _, op := range s.validOptions(pgoptions.BaseBackup(), o.Options, major) {
 		switch op.Name {
 		case "checkpoint":
 			checkpoint = op.Value
@@ -155,7 +155,7 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 
 // validOptions returns the user's options that the program supports, and logs the rest. Configuration validation
 // rejects most invalid options earlier, but not those from /config or those that only this version lacks.
-func (s *Server) judged(p pgoptions.Program, options []Option, major int) []Option {
+func (s *Server) validOptions(p pgoptions.Program, options []Option, major int) []Option {
 	out := p.Judge(options, major)
 	for _, r := range append(out.Dropped, out.Refused...) {
 		s.log.Warn("ignoring unsupported program option", zap.String("program", p.Name), zap.String("option", r.Name), zap.String("value", r.Value), zap.String("reason", r.Why))
@@ -187,34 +187,34 @@ func reportProgress(line string, progress Progress) {
 }
 
 // backupStallTimeout is how long a base backup may make no progress.
-const silentCopyTime = 15 * election.Minute
+const backupStallTimeout = 15 * election.Minute
 
 // backupIdleTimeout returns the idle timeout for pg_basebackup, or zero for none. No timeout applies without progress
 // reports, or with a spread checkpoint, which can delay the first byte for hours.
-func copySilence(args []string) time.Duration {
+func backupIdleTimeout(args []string) time.Duration {
 	if !slices.Contains(args, "--progress") || !slices.Contains(args, "--checkpoint=fast") {
 		return 0
 	}
-	return silentCopyTime
+	return backupStallTimeout
 }
 
 // tablespacesFile lists the tablespace directories that a clone has started to fill. After a failure these remain, with
 // no link pointing to them, and pg_basebackup would refuse them on the next attempt.
-const spacesFile = "tablespaces.json"
+const tablespacesFile = "tablespaces.json"
 
 // prepareTablespaces empties the tablespace directories left by an earlier failed clone, and records the ones that the
 // next clone will fill. It does not touch other content, which pg_basebackup will refuse.
-func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) error {
-	locations, err := s.sourceSpaces(ctx, src)
+func (s *Server) prepareTablespaces(ctx context.Context, src Source, options []Option) error {
+	locations, err := s.sourceTablespaces(ctx, src)
 	if err != nil {
 		// the base backup uses a different role and may still succeed
 		s.log.Warn("could not list the source's tablespaces; continuing with the base backup", zap.Error(err))
 		return nil
 	}
-	begun := s.begunSpaces()
+	begun := s.partialTablespaces()
 	var next []string
 	for _, sp := range locations {
-		dir := mapped(sp.Location, options)
+		dir := mappedLocation(sp.Location, options)
 		entries, err := os.ReadDir(dir)
 		switch foreign := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), "PG_") }); {
 		case err != nil && !errors.Is(err, os.ErrNotExist):
@@ -232,23 +232,23 @@ func (s *Server) readySpaces(ctx context.Context, src Source, options []Option) 
 	if len(next) == 0 {
 		return nil
 	}
-	return s.Data.SaveJSON(spacesFile, next)
+	return s.Data.SaveJSON(tablespacesFile, next)
 }
 
 // partialTablespaces returns the tablespace directories of an unfinished clone.
-func (s *Server) begunSpaces() (begun []string) {
-	_ = s.Data.LoadJSON(spacesFile, &begun) // if the file is unreadable, nothing is emptied
+func (s *Server) partialTablespaces() (begun []string) {
+	_ = s.Data.LoadJSON(tablespacesFile, &begun) // if the file is unreadable, nothing is emptied
 	return begun
 }
 
 // tablespace is a tablespace on the source.
-type space struct {
+type tablespace struct {
 	ID       string
 	Location string
 }
 
 // sourceTablespaces returns the tablespaces of a source and their locations.
-func (s *Server) sourceSpaces(ctx context.Context, src Source) ([]space, error) {
+func (s *Server) sourceTablespaces(ctx context.Context, src Source) ([]tablespace, error) {
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
 		return nil, err
@@ -259,17 +259,17 @@ func (s *Server) sourceSpaces(ctx context.Context, src Source) ([]space, error) 
 	if err != nil {
 		return nil, err
 	}
-	return pgx.CollectRows(rows, pgx.RowToStructByPos[space])
+	return pgx.CollectRows(rows, pgx.RowToStructByPos[tablespace])
 }
 
 // commitTablespaces records that the clone is complete, so its tablespaces are never treated as leftovers.
-func (s *Server) keepSpaces() error {
-	return fsutil.Remove(s.Data.StatePath(spacesFile))
+func (s *Server) commitTablespaces() error {
+	return fsutil.Remove(s.Data.StatePath(tablespacesFile))
 }
 
 // withLocalLayout adds options that keep the WAL and the tablespaces in this member's current locations, unless the
 // options already specify them.
-func (s *Server) placed(ctx context.Context, src Source, options []Option) []Option {
+func (s *Server) withLocalLayout(ctx context.Context, src Source, options []Option) []Option {
 	out := slices.Clone(options)
 	wal, spaces := s.Data.Layout()
 	if wal != "" && !pgoptions.Has(options, "waldir") {
@@ -278,12 +278,12 @@ func (s *Server) placed(ctx context.Context, src Source, options []Option) []Opt
 	if len(spaces) == 0 {
 		return out
 	}
-	there, err := s.sourceSpaces(ctx, src)
+	there, err := s.sourceTablespaces(ctx, src)
 	if err != nil {
 		s.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations", zap.Error(err))
 	}
 	for _, sp := range there {
-		if here := spaces[sp.ID]; here != "" && here != mapped(sp.Location, options) {
+		if here := spaces[sp.ID]; here != "" && here != mappedLocation(sp.Location, options) {
 			out = append(out, Option{Name: "tablespace-mapping", Value: sp.Location + "=" + here})
 		}
 	}
@@ -292,7 +292,7 @@ func (s *Server) placed(ctx context.Context, src Source, options []Option) []Opt
 
 // dropUnusableWALDir removes an inferred waldir option if that directory cannot be used. It logs a warning, because the
 // operator chose the location and the data volume may be too small or too slow.
-func (s *Server) placeWAL(options, given []Option) []Option {
+func (s *Server) dropUnusableWALDir(options, given []Option) []Option {
 	if pgoptions.Has(given, "waldir") {
 		return options
 	}
@@ -300,7 +300,7 @@ func (s *Server) placeWAL(options, given []Option) []Option {
 		if o.Name != "waldir" {
 			return false
 		}
-		err := fillable(o.Value, false)
+		err := checkTargetDir(o.Value, false)
 		if err != nil {
 			s.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory", zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
 		}

@@ -18,7 +18,7 @@ import (
 func TestCanStart_PredictsStartupFailures(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
-	life := n.sql("SELECT pg_postmaster_start_time()")
+	incarnation := n.sql("SELECT pg_postmaster_start_time()")
 	older, silent := filepath.Join(pgtest.Dir(t), "postgres"), filepath.Join(pgtest.Dir(t), "postgres")
 	for path, text := range map[string]string{older: "echo 'postgres (PostgreSQL) 13.1'", silent: "test \"$1\" != --version || exec " + n.bin("postgres") + " --version"} {
 		if err := pgtest.WriteProgram(path, []byte("#!/bin/sh\n"+text+"\n")); err != nil {
@@ -34,17 +34,17 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 		name       string
 		parameters map[string]string
 		change     func(*Options)
-		says       string // empty if the server would start
+		wantText   string // empty if the server would start
 	}{
 		{name: "nothing changed"},
 		{name: "existing library", parameters: map[string]string{"shared_preload_libraries": "pg_prewarm"}},
-		{name: "missing library", parameters: map[string]string{"shared_preload_libraries": "nosuch"}, says: `could not access file "nosuch"`},
-		{name: "no certificate", parameters: map[string]string{"ssl": "on"}, says: "could not load server certificate"},
-		{name: "too much shared memory", parameters: map[string]string{"shared_buffers": "8000GB"}, says: "shared_buffers"},
-		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, says: "is version 13: point postgresql.bin_dir at version "},
+		{name: "missing library", parameters: map[string]string{"shared_preload_libraries": "nosuch"}, wantText: `could not access file "nosuch"`},
+		{name: "no certificate", parameters: map[string]string{"ssl": "on"}, wantText: "could not load server certificate"},
+		{name: "too much shared memory", parameters: map[string]string{"shared_buffers": "8000GB"}, wantText: "shared_buffers"},
+		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, wantText: "is version 13: point postgresql.bin_dir at version "},
 		{name: "binary without output", change: func(o *Options) { o.BinNames = map[string]string{"postgres": silent} }},
-		{name: "port in use", change: func(o *Options) { o.Port = taken.Addr().(*net.TCPAddr).Port }, says: "address already in use"},
-		{name: "non-local address", change: func(o *Options) { o.ListenAddresses = "192.0.2.1" }, says: "postgresql.listen"},
+		{name: "port in use", change: func(o *Options) { o.Port = taken.Addr().(*net.TCPAddr).Port }, wantText: "address already in use"},
+		{name: "non-local address", change: func(o *Options) { o.ListenAddresses = "192.0.2.1" }, wantText: "postgresql.listen"},
 		{name: "one of two addresses", change: func(o *Options) { o.ListenAddresses = "192.0.2.1,127.0.0.1" }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -63,13 +63,13 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if err := s.CanStart(t.Context()); (err == nil) != (tc.says == "") || err != nil && !strings.Contains(err.Error(), tc.says) {
-				t.Errorf("got %v, want %q", err, tc.says)
+			if err := s.CanStart(t.Context()); (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) {
+				t.Errorf("got %v, want %q", err, tc.wantText)
 			}
 		})
 	}
-	if now := n.sql("SELECT pg_postmaster_start_time()"); now != life {
-		t.Errorf("the server restarted: start time %s, was %s", now, life)
+	if now := n.sql("SELECT pg_postmaster_start_time()"); now != incarnation {
+		t.Errorf("the server restarted: start time %s, was %s", now, incarnation)
 	}
 	if left, err := os.ReadDir(filepath.Join(n.opt.StateDir, "trial")); !os.IsNotExist(err) {
 		t.Errorf("left behind: %v, %v", left, err)

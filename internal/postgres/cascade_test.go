@@ -44,7 +44,7 @@ func TestSetSync_AppliesToCascadingSendersAfterPromotion(t *testing.T) {
 		t.Errorf("test precondition failed: c has a new WAL sender (%s, was %s)", now, pid)
 	}
 	// c confirms the next commit as well, so its WAL sender has processed the waiting one twice.
-	if b.commits(soon) {
+	if b.commits(shortWait) {
 		t.Error("c's WAL sender released a commit under the setting from before the promotion")
 	}
 	select {

@@ -24,7 +24,7 @@ func TestHealthChecks_ReportLatentProblems(t *testing.T) {
 
 // wantFinding waits until find returns exactly one message that contains all the substrings. Without substrings, it
 // waits until there is no message.
-func wants(t *testing.T, find func() ([]string, error), words ...string) {
+func wantFinding(t *testing.T, find func() ([]string, error), words ...string) {
 	t.Helper()
 	pgtest.Wait(t, fmt.Sprintf("one finding with %q", words), func() (bool, string) {
 		found, err := find()
@@ -47,25 +47,25 @@ func (n *node) overridden(t *testing.T) {
 		o, err := n.Overridden(t.Context())
 		return o.Standing, err
 	}
-	wants(t, standing)
+	wantFinding(t, standing)
 	for _, same := range []string{"work_mem = '65536kB'", "deadlock_timeout = 2000", "track_io_timing = on", "random_page_cost = 1.5", "wal_compression = on", "effective_cache_size = 131072"} {
 		n.sql("ALTER SYSTEM SET " + same)
 	}
-	wants(t, standing)
+	wantFinding(t, standing)
 	n.sql("ALTER SYSTEM SET work_mem = '4MB'")
-	wants(t, standing, `work_mem: the configured value "64MB" is overridden by "4MB"`, "postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
+	wantFinding(t, standing, `work_mem: the configured value "64MB" is overridden by "4MB"`, "postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET archive_command = 'KEY=secret send %p'")
-	wants(t, standing, `archive_command: the configured value "…" is overridden by "…"`)
+	wantFinding(t, standing, `archive_command: the configured value "…" is overridden by "…"`)
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET max_connections = 77")
-	wants(t, standing, `max_connections: the value "77" from ALTER SYSTEM has no effect`, "edit-config -p max_connections=")
+	wantFinding(t, standing, `max_connections: the value "77" from ALTER SYSTEM has no effect`, "edit-config -p max_connections=")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER ROLE ALL SET work_mem = '5MB'")
-	wants(t, standing, "work_mem", `"5MB"`, "ALTER ROLE ALL RESET work_mem")
+	wantFinding(t, standing, "work_mem", `"5MB"`, "ALTER ROLE ALL RESET work_mem")
 	n.sql("ALTER ROLE ALL RESET ALL")
 	n.sql("ALTER DATABASE template1 SET work_mem = '6MB'")
-	wants(t, standing)
+	wantFinding(t, standing)
 	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 || !strings.Contains(o.Elsewhere["work_mem"][0], `ALTER DATABASE "template1" RESET work_mem`) {
 		t.Errorf("per-database override: %v, %v", o.Elsewhere, err)
 	}
@@ -85,7 +85,7 @@ func (n *node) overridden(t *testing.T) {
 		if _, err := original.WriteString("\n" + step.line + "\n"); err != nil {
 			t.Fatal(err)
 		}
-		wants(t, standing, step.words...)
+		wantFinding(t, standing, step.words...)
 	}
 }
 
@@ -98,18 +98,18 @@ func (n *node) archiverFails(t *testing.T) {
 	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("while test -e %q; do sleep 0.1; done; test -e %q", n.Data.Path("hang"), n.Data.Path("archive"))
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
-	trouble := func() ([]string, error) {
+	problem := func() ([]string, error) {
 		words, err := n.ArchiverTrouble(t.Context(), n.pm.LogFile())
 		return slices.DeleteFunc([]string{words}, func(s string) bool { return s == "" }), err
 	}
-	wants(t, trouble)
+	wantFinding(t, problem)
 	n.sql("SELECT pg_switch_wal()")
-	wants(t, trouble, "archive_command is failing for 0000", "it failed with exit code 1", "at least 1MB of WAL")
+	wantFinding(t, problem, "archive_command is failing for 0000", "it failed with exit code 1", "at least 1MB of WAL")
 	if err := os.WriteFile(n.Data.Path("archive"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	n.fillSegment() // after repeated failures, the archiver sleeps until the next file
-	wants(t, trouble)
+	wantFinding(t, problem)
 	// archive_command blocks while this file exists.
 	if err := os.WriteFile(n.Data.Path("hang"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -126,7 +126,7 @@ func (n *node) archiverFails(t *testing.T) {
 	if err := os.Chtimes(left, old, old); err != nil {
 		t.Fatal(err)
 	}
-	wants(t, trouble, "archive_command is hanging or cannot keep up", "nothing has been archived since")
+	wantFinding(t, problem, "archive_command is hanging or cannot keep up", "nothing has been archived since")
 	for _, path := range []string{left, n.Data.Path("hang")} {
 		if err := os.RemoveAll(path); err != nil {
 			t.Fatal(err)
@@ -137,7 +137,7 @@ func (n *node) archiverFails(t *testing.T) {
 	n.pm.Reload()
 	n.fillSegment()
 	n.fillSegment()
-	wants(t, trouble, "archive_command is not set", "at least 2MB of WAL")
+	wantFinding(t, problem, "archive_command is not set", "at least 2MB of WAL")
 }
 
 func (n *node) fillSegment() {
@@ -153,9 +153,9 @@ func (n *node) loginsFail(t *testing.T) {
 	}
 	n.pm.Reload()
 	access := func() ([]string, error) { return n.TryAccess(t.Context(), n.source(), true, true), nil }
-	wants(t, access)
+	wantFinding(t, access)
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
-	wants(t, access, "pg_rewind would fail", "GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), pg_catalog.pg_read_binary_file(text) TO \"rewinder\"")
+	wantFinding(t, access, "pg_rewind would fail", "GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), pg_catalog.pg_read_binary_file(text) TO \"rewinder\"")
 	n.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) TO rewinder")
 	for role, words := range map[string]string{"repl": "base backups and replication", "rewinder": "pg_rewind", "postgres": "TCP connections"} {
 		was := n.sql("SELECT rolpassword FROM pg_authid WHERE rolname = '" + role + "'")
@@ -167,22 +167,22 @@ func (n *node) loginsFail(t *testing.T) {
 			if _, err := pgtest.Query(t.Context(), local, "ALTER ROLE "+role+" PASSWORD '"+step.password+"'"); err != nil {
 				t.Fatal(err)
 			}
-			wants(t, access, step.words...)
+			wantFinding(t, access, step.words...)
 		}
 	}
-	wants(t, func() ([]string, error) { return n.RunningOut(t.Context()) })
-	doubts := func() ([]string, error) { return n.Doubts(t.Context(), true) }
-	wants(t, doubts)
+	wantFinding(t, func() ([]string, error) { return n.RunningOut(t.Context()) })
+	risks := func() ([]string, error) { return n.Doubts(t.Context(), true) }
+	wantFinding(t, risks)
 	if n.major() >= 15 {
 		n.sql("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE_PROVIDER icu ICU_LOCALE 'en' LOCALE 'C'")
 		n.sql("UPDATE pg_database SET datcollversion = '1' WHERE datname = 'sorted'")
-		wants(t, doubts, "sorted", "REINDEX DATABASE")
+		wantFinding(t, risks, "sorted", "REINDEX DATABASE")
 		n.sql("DROP DATABASE sorted")
 	}
 	n.sql("ALTER ROLE repl VALID UNTIL '2001-02-03'")
-	wants(t, func() ([]string, error) { return n.RunningOut(t.Context()) }, "role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
-	wants(t, access, "password authentication failed for role repl ", "wrong or expired", "VALID UNTIL 'infinity'")
+	wantFinding(t, func() ([]string, error) { return n.RunningOut(t.Context()) }, "role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
+	wantFinding(t, access, "password authentication failed for role repl ", "wrong or expired", "VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl NOREPLICATION")
-	wants(t, access, "role repl", "is not allowed to connect")
+	wantFinding(t, access, "role repl", "is not allowed to connect")
 }

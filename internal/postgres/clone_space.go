@@ -25,9 +25,9 @@ type CopyPlan struct {
 
 // Volumes measures the file systems that a base backup of the source would use. See datadir.Dir.Volumes.
 func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, error) {
-	rctx, cancel := context.WithTimeout(ctx, remoteTime)
+	rctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
-	opts := s.placed(rctx, p.Source, p.Options)
+	opts := s.withLocalLayout(rctx, p.Source, p.Options)
 	sizes, err := s.sourceSizes(rctx, p.Source)
 	if err != nil {
 		s.log.Warn("could not query the size of the source; estimating the base backup from the local data directory", zap.Error(err))
@@ -35,7 +35,7 @@ func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, er
 	need := map[string]int64{}
 	for place, size := range sizes {
 		if place != "" {
-			place = mapped(place, opts)
+			place = mappedLocation(place, opts)
 		}
 		need[place] += size
 	}
@@ -43,7 +43,7 @@ func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, er
 }
 
 // mappedLocation returns the directory in which pg_basebackup places a tablespace.
-func mapped(location string, options []Option) string {
+func mappedLocation(location string, options []Option) string {
 	for _, o := range options {
 		from, to, ok := strings.Cut(o.Value, "=")
 		if ok && o.Name == "tablespace-mapping" && filepath.Clean(from) == location {

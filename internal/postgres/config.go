@@ -91,12 +91,12 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 	defer s.files.Unlock()
 	s.krbSrv.Store(&spec.KrbSrvName)
 	w := configWriter{s: s, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}}}
-	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.keepSpaces, s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
-		w.writeLines, w.cleanAutoConf, w.compose, w.closeModes, w.writeMain); err != nil {
+	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.commitTablespaces, s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
+		w.writeLines, w.cleanAutoConf, w.compose, w.restrictModes, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
 	s.mu.Lock()
-	w.noteGiven()
+	w.recordGiven()
 	s.lifted = w.lifted
 	if !maps.Equal(s.cmdline, w.cmdline) {
 		w.changed.RestartNeeded = w.changed.RestartNeeded || s.cmdline != nil
@@ -166,7 +166,7 @@ func (w *configWriter) writePassFile() error {
 		return err
 	}
 	w.s.passLines = text
-	return w.s.keepPassLines()
+	return w.s.ensurePassLines()
 }
 
 // EnsurePassFile restores pgha's lines in the password file. The file is often in /tmp, where cleanup jobs delete it,
@@ -174,10 +174,10 @@ func (w *configWriter) writePassFile() error {
 func (s *Server) KeepPassFile(context.Context) error {
 	s.files.Lock()
 	defer s.files.Unlock()
-	return s.keepPassLines()
+	return s.ensurePassLines()
 }
 
-func (s *Server) keepPassLines() error {
+func (s *Server) ensurePassLines() error {
 	if s.passLines == "" {
 		return nil
 	}
@@ -197,18 +197,18 @@ func (s *Server) keepPassLines() error {
 // restrictModes removes permissions that PostgreSQL rejects at startup. Otherwise a stray "chmod -R 755" would keep
 // every member down after its next restart. A key outside the data directory may be shared on purpose and is not
 // changed.
-func (w *configWriter) closeModes() error {
+func (w *configWriter) restrictModes() error {
 	paths := map[string]fs.FileMode{w.s.opt.DataDir: 0o750}
 	if key := cmp.Or(w.settings["ssl_key_file"], "server.key"); filepath.IsLocal(key) {
 		paths[w.s.Data.Path(key)] = 0o700
 	}
-	for path, most := range paths {
+	for path, limit := range paths {
 		st, err := os.Stat(path)
 		// PostgreSQL needs the group or world bits to read a file owned by root
-		if err != nil || st.Mode().Perm()&^most == 0 || st.Sys().(*syscall.Stat_t).Uid == 0 {
+		if err != nil || st.Mode().Perm()&^limit == 0 || st.Sys().(*syscall.Stat_t).Uid == 0 {
 			continue
 		}
-		err = os.Chmod(path, st.Mode().Perm()&most)
+		err = os.Chmod(path, st.Mode().Perm()&limit)
 		w.s.log.Warn("permissions were too open for PostgreSQL to start; restricted them", zap.String("path", path), zap.Stringer("mode", st.Mode()), zap.Error(err))
 	}
 	return nil
@@ -230,7 +230,7 @@ func (w *configWriter) writeLines() error {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
 		if f.guc == "hba_file" && w.s.KeepsLog() {
-			text = keepsLogFirst(text)
+			text = prependWithholdLine(text)
 		}
 		if err := w.put(path, text, w.s.Data.FileMode()); err != nil {
 			return err
@@ -256,7 +256,7 @@ func (w *configWriter) writeMain() error {
 		return err
 	}
 	w.forgetRefused()
-	if err := w.control(); err != nil {
+	if err := w.applyShared(); err != nil {
 		return err
 	}
 	text, err := w.render(w.settings)
@@ -269,7 +269,7 @@ func (w *configWriter) writeMain() error {
 	// Changing the upstream or the synchronous standbys is urgent and cannot produce an invalid configuration, so skip
 	// validation in that case.
 	if w.compare(string(old), text); !w.onlyReplication() {
-		if err := errors.Join(w.s.dropRefused(w), w.control()); err != nil {
+		if err := errors.Join(w.s.dropRefused(w), w.applyShared()); err != nil {
 			return err
 		}
 		if text, err = w.render(w.settings); err != nil {
@@ -286,7 +286,7 @@ func (w *configWriter) writeMain() error {
 }
 
 func (w *configWriter) render(settings map[string]string) (string, error) {
-	if w.s.speaksEnglish() {
+	if w.s.englishForced() {
 		settings = maps.Clone(settings)
 		settings["lc_messages"] = "C"
 	}
@@ -358,7 +358,7 @@ func (w *configWriter) checkTarget() error {
 	}
 	for line := range strings.SplitSeq(string(b), "\n") {
 		set := conf.ParseLine(line)
-		if name := strings.ToLower(set.Name); slices.Contains(targets(), name) && set.Value != "" {
+		if name := strings.ToLower(set.Name); slices.Contains(recoveryTargets(), name) && set.Value != "" {
 			remedy := "start PostgreSQL manually, wait until it is promoted and stop it; or remove recovery.signal " +
 				"to replay all WAL"
 			if w.spec.Upstream != nil {

@@ -100,7 +100,7 @@ func TestWriteConfig_RendersValidConfiguration(t *testing.T) {
 	if ch := n.configure(ConfigSpec{Parameters: p}); ch.RestartNeeded || !slices.Equal(ch.Settings, []string{"work_mem"}) {
 		t.Errorf("%+v", ch)
 	}
-	n.keepsItsLog(ConfigSpec{Parameters: p})
+	n.checkWithholdWAL(ConfigSpec{Parameters: p})
 	n.pm.Stop()
 	n.standbySteps(p)
 }

@@ -101,7 +101,7 @@ func (s *Server) driverConfig(a address, database string, cred Credentials, time
 		cfg.Password = cred.Password
 	}
 	cfg.ConnectTimeout = timeout
-	cfg.LookupFunc = lookUp
+	cfg.LookupFunc = resolveHost
 	cfg.RuntimeParams = sessionSettings(s.major(), connectionSettings(), transactionSettings())
 	cfg.RuntimeParams["application_name"] = applicationName
 	// pgx requires UTF-8, but the default is the encoding of the database.
@@ -111,7 +111,7 @@ func (s *Server) driverConfig(a address, database string, cred Credentials, time
 
 // resolveHost resolves a host name and returns as soon as ctx is done. The driver's default waits for the DNS timeout,
 // which would delay the cancellation of a job.
-func lookUp(ctx context.Context, host string) ([]string, error) {
+func resolveHost(ctx context.Context, host string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, remoteConnectTimeout)
 	defer cancel()
 	found, err := net.DefaultResolver.LookupIPAddr(ctx, host)
@@ -138,11 +138,11 @@ func (s *Server) connectLocal(ctx context.Context, database string, settings map
 		if err != nil {
 			return nil, address{}, err
 		}
-		maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), readingSettings(), superuserSettings()))
+		maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings(), superuserSettings()))
 		maps.Copy(cfg.RuntimeParams, settings)
 		conn, err := openSession(ctx, cfg)
 		if err == nil {
-			if err = s.verifyOwn(ctx, conn); err == nil {
+			if err = s.verifyDataDir(ctx, conn); err == nil {
 				return conn, a, nil
 			}
 			closeConn(conn)
@@ -189,7 +189,7 @@ func sqlState(err error) string {
 }
 
 // verifyDataDir checks that the connected server uses this data directory.
-func (s *Server) verifyOwn(ctx context.Context, conn *pgx.Conn) error {
+func (s *Server) verifyDataDir(ctx context.Context, conn *pgx.Conn) error {
 	var dir string
 	if err := conn.QueryRow(ctx, "SELECT pg_catalog.current_setting('data_directory')", pgx.QueryExecModeSimpleProtocol).Scan(&dir); err != nil {
 		return fmt.Errorf("could not identify the server: %w", err)
@@ -242,7 +242,7 @@ func transactionSettings() []sessionSetting {
 }
 
 // querySettings returns the parameters that affect the meaning, output format or execution of a statement.
-func readingSettings() []sessionSetting {
+func querySettings() []sessionSetting {
 	return []sessionSetting{
 		{"search_path", "pg_catalog", 0},
 		{"role", "none", 0},
@@ -316,7 +316,7 @@ func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 		return conn, err
 	}
 	other := cfg.Copy()
-	if other.Database = anotherDatabase(ctx, cfg); other.Database == "" {
+	if other.Database = fallbackDatabase(ctx, cfg); other.Database == "" {
 		return nil, err
 	}
 	return beginSession(ctx, other)
@@ -329,10 +329,10 @@ func databaseGone(err error) bool {
 
 // fallbackDatabase returns a database that accepts connections, or "". It avoids templates, because an open connection
 // blocks CREATE DATABASE from that template.
-func anotherDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
-	look := cfg.Copy()
-	look.Database = "template1"
-	conn, err := beginSession(ctx, look)
+func fallbackDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
+	templateCfg := cfg.Copy()
+	templateCfg.Database = "template1"
+	conn, err := beginSession(ctx, templateCfg)
 	if err != nil {
 		return ""
 	}

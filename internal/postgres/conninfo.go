@@ -83,7 +83,7 @@ func passText(src Source, cred Credentials) (string, error) {
 // primaryConnInfo renders the WAL receiver's connection string (row H-092). Unless userTimeout is true, it requests a
 // short wal_sender_timeout, so that a dead standby neither delays the primary's shutdown nor remains a synchronous
 // standby.
-func (s *Server) primaryConnInfo(src Source, major int, ownTimeout bool) (string, error) {
+func (s *Server) primaryConnInfo(src Source, major int, userTimeout bool) (string, error) {
 	kv := connKeywords(s.now.Load().Replication, major)
 	kv["user"], kv["host"], kv["port"] = s.now.Load().Replication.Username, src.Host, src.Port
 	kv["dbname"] = cmp.Or(src.Database, s.opt.Database)
@@ -92,7 +92,7 @@ func (s *Server) primaryConnInfo(src Source, major int, ownTimeout bool) (string
 	}
 	kv["application_name"], kv["krbsrvname"] = cmp.Or(src.CallMe, s.opt.Name), s.krbSrvName()
 	options := sessionSettings(major, connectionSettings())
-	if !ownTimeout {
+	if !userTimeout {
 		options["wal_sender_timeout"] = streamTimeout
 	}
 	kv["options"] = sessionOptions(options)

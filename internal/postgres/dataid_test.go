@@ -26,7 +26,7 @@ type identities map[string]string
 func (seen identities) wantNew(t *testing.T, id, after string) {
 	t.Helper()
 	if was := seen[id]; was != "" {
-		t.Fatalf("%s: the identity is that of before, %s", after, was)
+		t.Fatalf("%s: the data ID was already seen after %s", after, was)
 	}
 	seen[id] = after
 }

@@ -83,7 +83,7 @@ const lostScanLimit = 1 << 30
 
 // remoteTimeout limits queries to a source. It does not apply to scanning the local WAL, whose duration depends on its
 // size.
-const remoteTime = 30 * time.Second
+const remoteTimeout = 30 * time.Second
 
 // Divergence compares the end of the local WAL with the source's history (rows H-081, H-082). It reads the local
 // position first, so a source that is ahead cannot appear to be behind. The server may be running or stopped. With
@@ -93,7 +93,7 @@ func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error)
 	if err != nil {
 		return Divergence{Why: "the end of the local WAL is unknown", LostTransactions: -1}, fmt.Errorf("could not determine the local WAL position: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, remoteTime)
+	ctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
 	d, err := s.compareWith(ctx, src, local, func(d Divergence) bool {
 		return d.Verdict == VerdictStreamable || d.Verdict == VerdictNeedsClone && d.LostBytes == 0
@@ -132,19 +132,19 @@ func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) 
 
 // compareWith queries the source and compares the histories. If needsProof returns true for the result, it also
 // compares the WAL itself. If the source can be followed, it reserves the slot there immediately.
-func (s *Server) compareWith(ctx context.Context, src Source, local Position, open func(Divergence) bool) (Divergence, error) {
-	its := &sourceLog{s: s, src: src}
-	defer its.close(ctx)
-	source, err := its.identify(ctx)
+func (s *Server) compareWith(ctx context.Context, src Source, local Position, needsProof func(Divergence) bool) (Divergence, error) {
+	sourceSide := &sourceConn{s: s, src: src}
+	defer sourceSide.close(ctx)
+	source, err := sourceSide.identify(ctx)
 	if err != nil {
 		return Divergence{Why: "the source could not be queried", LostTransactions: -1}, err
 	}
 	d := CompareHistories(local, source)
-	if open(d) {
-		s.prove(ctx, its, local, &d)
+	if needsProof(d) {
+		s.verifyWAL(ctx, sourceSide, local, &d)
 	}
 	if d.Verdict == VerdictStreamable && src.Slot != "" {
-		its.reserveSlot(ctx)
+		sourceSide.reserveSlot(ctx)
 	}
 	return d, nil
 }
@@ -162,26 +162,26 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		d.Why = fmt.Sprintf("the system identifiers differ: local %d, source %d", local.SystemID, source.SystemID)
 		return d
 	}
-	own, its := wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History)
-	common := commonSpans(own, its)
+	localSpans, sourceSide := wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History)
+	common := commonSpans(localSpans, sourceSide)
 	if common < 0 {
 		d.Verdict, d.Why = VerdictNeedsClone, "the histories have no timeline in common"
 		d.LostBytes = int64(local.LSN)
 		return d
 	}
-	ownLast, itsLast := common == len(own)-1, common == len(its)-1
-	d.ForkTimeline = own[common].Timeline
+	localLast, sourceLast := common == len(localSpans)-1, common == len(sourceSide)-1
+	d.ForkTimeline = localSpans[common].Timeline
 	switch {
-	case ownLast && itsLast:
+	case localLast && sourceLast:
 		sameTimeline(&d)
-	case ownLast:
-		d.ForkLSN = its[common+1].Begin
+	case localLast:
+		d.ForkLSN = sourceSide[common+1].Begin
 		ancestorTimeline(&d, local)
-	case itsLast && source.InRecovery != election.No:
+	case sourceLast && source.InRecovery != election.No:
 		// The source may still replay up to the local timeline.
 		d.Why = fmt.Sprintf("the source is a standby on timeline %d and has not reached the local timeline %d", d.SourceTimeline, d.LocalTimeline)
-	case itsLast:
-		d.ForkLSN = own[common+1].Begin
+	case sourceLast:
+		d.ForkLSN = localSpans[common+1].Begin
 		diverged(&d)
 		if d.ForkLSN > source.LSN {
 			d.ForkLSN, d.Verdict = source.LSN, VerdictNeedsClone
@@ -189,7 +189,7 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 			d.Why = fmt.Sprintf("this server switched from timeline %d at an LSN that the source has not reached", d.ForkTimeline)
 		}
 	default:
-		d.ForkLSN = min(own[common+1].Begin, its[common+1].Begin)
+		d.ForkLSN = min(localSpans[common+1].Begin, sourceSide[common+1].Begin)
 		diverged(&d)
 	}
 	return d
@@ -331,12 +331,12 @@ type walWindow struct {
 
 // proofWindows selects the ranges to compare. local lists the local timelines, oldest first, of which the first
 // common+1 are shared with the source. All ranges precede end.
-func proofWindows(own []wal.Span, common int, end election.LSN, segSize uint64) []walWindow {
+func proofWindows(localSpans []wal.Span, common int, end election.LSN, segSize uint64) []walWindow {
 	// A timeline with no WAL before end has nothing to compare, so use its parent.
-	for common > 0 && own[common].Begin >= end {
+	for common > 0 && localSpans[common].Begin >= end {
 		common--
 	}
-	tl := own[common]
+	tl := localSpans[common]
 	var out []walWindow
 	if tl.Begin > 0 {
 		out = append(out, walWindow{tl.Timeline, tl.Begin, min(end, tl.Begin+proofWindow)})
@@ -351,15 +351,15 @@ func proofWindows(own []wal.Span, common int, end election.LSN, segSize uint64) 
 }
 
 // verifyWAL compares the local WAL with the source's and corrects the verdict.
-func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *Divergence) {
-	own, its := wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory)
-	common := commonSpans(own, its)
+func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) {
+	localSpans, sourceSide := wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory)
+	common := commonSpans(localSpans, sourceSide)
 	r, err := s.readWAL(local.Timeline, local.History)
 	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
 		return
 	}
 	gone := false
-	for _, w := range proofWindows(own, common, min(local.LSN, d.SourceLSN), r.SegmentSize()) {
+	for _, w := range proofWindows(localSpans, common, min(local.LSN, d.SourceLSN), r.SegmentSize()) {
 		mine, err := r.Bytes(w.Start, w.End)
 		if err != nil {
 			continue
@@ -371,7 +371,7 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 		}
 		if !bytes.Equal(mine, theirs) {
 			d.Proven = election.No
-			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, own[slices.IndexFunc(own, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })].Begin
+			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, localSpans[slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
 			d.Why = fmt.Sprintf("the WAL of timeline %d differs from the source between %s and %s, although the "+
 				"timeline histories match", w.Timeline, w.Start, w.End)
@@ -385,14 +385,14 @@ func (s *Server) prove(ctx context.Context, src *sourceLog, local Position, d *D
 		d.Verdict, d.LostBytes = VerdictStreamable, 0
 		d.Why = "the end of the local WAL is identical to the source's"
 	}
-	if gone && d.Verdict == VerdictStreamable && s.outrun(ctx, src, local.LSN, d) {
+	if gone && d.Verdict == VerdictStreamable && s.nextWALUnavailable(ctx, src, local.LSN, d) {
 		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf("the source has already removed the WAL after %s, which this server needs", local.LSN)
 	}
 }
 
 // nextWALUnavailable reports whether the WAL after lsn has been removed from the source and cannot be restored from an
 // archive either.
-func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d *Divergence) bool {
+func (s *Server) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn election.LSN, d *Divergence) bool {
 	archive, _, err := s.fileSetting("restore_command")
 	c, err2 := s.Data.Control()
 	if err != nil || err2 != nil || lsn >= d.SourceLSN {
@@ -405,9 +405,9 @@ func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d
 	if _, err := here.Record(lsn); err == nil {
 		return false // already received, but not yet replayed
 	}
-	its := wal.Spans(d.SourceTimeline, d.SourceHistory)
-	next := its[0]
-	for _, sp := range its {
+	sourceSide := wal.Spans(d.SourceTimeline, d.SourceHistory)
+	next := sourceSide[0]
+	for _, sp := range sourceSide {
 		if sp.Begin <= lsn {
 			next = sp
 		}
@@ -420,9 +420,9 @@ func (s *Server) outrun(ctx context.Context, src *sourceLog, lsn election.LSN, d
 func walRemoved(err error) bool { return sqlState(err) == codeUndefinedFile }
 
 // commonSpans returns the index of the last timeline that two servers share, or -1.
-func commonSpans(own, its []wal.Span) int {
+func commonSpans(localSpans, sourceSide []wal.Span) int {
 	common := -1
-	for common+1 < min(len(own), len(its)) && own[common+1] == its[common+1] {
+	for common+1 < min(len(localSpans), len(sourceSide)) && localSpans[common+1] == sourceSide[common+1] {
 		common++
 	}
 	return common

@@ -24,9 +24,9 @@ func TestCheckInit_UsesAgentLocale(t *testing.T) {
 	if err := n.CheckInit(t.Context(), options); err != nil {
 		t.Error(err)
 	}
-	said, _ := n.runner.Run(t.Context(), proc.Cmd{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
-	if locale := localeOf(said); !strings.Contains(locale, "LC_COLLATE: C.UTF-8 ") || !strings.Contains(locale, "LC_MESSAGES: C ") {
-		t.Errorf("locale %q of %s", locale, said)
+	logged, _ := n.runner.Run(t.Context(), proc.Cmd{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
+	if locale := localeOf(logged); !strings.Contains(locale, "LC_COLLATE: C.UTF-8 ") || !strings.Contains(locale, "LC_MESSAGES: C ") {
+		t.Errorf("locale %q of %s", locale, logged)
 	}
 
 	t.Setenv("LC_ALL", "xx_YY.UTF-8")

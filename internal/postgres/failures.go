@@ -23,7 +23,7 @@ type Problem uint8
 
 // Failure classes.
 const (
-	ProblemOther       Problem = iota
+	ClassOther         Problem = iota
 	ProblemData                // corrupt data directory, or missing history or WAL
 	ProblemEnvironment         // port, disk, permission, setting, missing program
 	ProblemPeer                // the remote server is unreachable, busy or not ready
@@ -43,7 +43,7 @@ func (e *StartError) Error() string {
 
 // startPatterns returns the patterns in matching order. Causes outside the data directory come first, so that data is
 // never removed because of a busy port or a full disk.
-func startRules() []proc.Pattern[Problem] {
+func startPatterns() []proc.Pattern[Problem] {
 	return []proc.Pattern[Problem]{
 		{
 			Value:      ProblemEnvironment,
@@ -124,20 +124,20 @@ func (s *Server) MakeTablespace(words string) bool {
 
 // connectionRejected starts the messages that clients receive during startup and shutdown. They are never the cause of
 // an exit.
-const turnedAway = "the database system is "
+const connectionRejected = "the database system is "
 
 // fatalLines returns the log lines that explain a failure.
 func fatalLines(out string) string {
 	var picked []string
-	said := "" // the detail about a bad parameter precedes the "contains errors" line
+	logged := "" // the detail about a bad parameter precedes the "contains errors" line
 	for line := range strings.SplitSeq(out, "\n") {
 		if _, text, ok := strings.Cut(line, "LOG:  "); ok {
-			said = text
+			logged = text
 		}
-		if said != "" && strings.Contains(line, "contains errors") {
-			picked = append(picked, said)
+		if logged != "" && strings.Contains(line, "contains errors") {
+			picked = append(picked, logged)
 		}
-		if strings.Contains(line, turnedAway) {
+		if strings.Contains(line, connectionRejected) {
 			continue
 		}
 		for _, level := range []string{"FATAL:", "PANIC:", "ERROR:", "could not"} {
@@ -167,7 +167,7 @@ func Classify(err error) Problem {
 		case unreachable || pgconn.Timeout(err):
 			return ProblemPeer
 		}
-		return ProblemOther
+		return ClassOther
 	}
 	switch h.Kind {
 	case proc.FailurePassword, proc.FailureNotAllowed, proc.FailureFilePermission:
@@ -179,7 +179,7 @@ func Classify(err error) Problem {
 	case proc.FailureWALRemoved, proc.FailureDamaged, proc.FailureNoHints:
 		return ProblemData
 	default:
-		return ProblemOther
+		return ClassOther
 	}
 }
 
@@ -198,19 +198,19 @@ const currentLogfiles = "current_logfiles"
 // MarkLogs returns a StartLog. Call it before starting the server. path is the server's stderr file.
 func (s *Server) MarkLogs(path string) StartLog {
 	l := StartLog{path: path, data: s.opt.DataDir, ends: map[string]int64{}, dirs: map[string]bool{}}
-	l.note(path)
+	l.recordSize(path)
 	for _, file := range append(l.collected(), s.Data.Path("log", "x")) { // "log" is the default log_directory
 		dir := filepath.Dir(file)
 		entries, err := os.ReadDir(dir)
 		l.dirs[dir] = err == nil || os.IsNotExist(err)
 		for _, e := range entries {
-			l.note(filepath.Join(dir, e.Name()))
+			l.recordSize(filepath.Join(dir, e.Name()))
 		}
 	}
 	return l
 }
 
-func (l StartLog) note(path string) {
+func (l StartLog) recordSize(path string) {
 	if st, err := os.Stat(path); err == nil {
 		l.ends[path] = st.Size()
 	}
@@ -247,13 +247,13 @@ func (l StartLog) Failure() error {
 
 // CrashReason returns the cause of the last unrequested exit or crash restart from the server log, or "" if there is
 // none. path is the server's stderr file. running is true if the server has since restarted automatically.
-func (s *Server) WhyEnded(path string, runs bool) string {
+func (s *Server) WhyEnded(path string, running bool) string {
 	files := StartLog{path: path, data: s.opt.DataDir}.collected()
 	if len(files) == 0 {
 		files = []string{path}
 	}
 	for _, f := range files {
-		if why := lastEnd(tailOf(f, 0), runs); why != "" {
+		if why := lastCrash(tailOf(f, 0), running); why != "" {
 			return why
 		}
 	}
@@ -261,7 +261,7 @@ func (s *Server) WhyEnded(path string, runs bool) string {
 }
 
 // lastCrash returns the process that caused the last crash and its last error message.
-func lastEnd(log string, runs bool) (why string) {
+func lastCrash(log string, running bool) (why string) {
 	end := regexp.MustCompile(`([a-z][a-z "]*) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
 	words := regexp.MustCompile(`(?:FATAL|PANIC)[:,].*`)
 	var fatal []string
@@ -273,16 +273,16 @@ func lastEnd(log string, runs bool) (why string) {
 			why, served = "", false
 		case strings.Contains(line, "database system is ready to accept"):
 			served = true
-			if !runs {
+			if !running {
 				why = ""
 			}
 		case m != nil && strings.Contains(m[1], "worker") && strings.HasPrefix(m[3], "exited"): // normal at every shutdown
-		case m != nil && served && (why == "" || runs):
+		case m != nil && served && (why == "" || running):
 			why = m[1] + " " + m[3]
-			for _, said := range slices.Backward(fatal) {
+			for _, logged := range slices.Backward(fatal) {
 				// matches most log_line_prefix values and csvlog
-				if strings.Contains(said, "["+m[2]+"]") || strings.Contains(said, ","+m[2]+",") {
-					why = words.FindString(said) + "; " + why
+				if strings.Contains(logged, "["+m[2]+"]") || strings.Contains(logged, ","+m[2]+",") {
+					why = words.FindString(logged) + "; " + why
 					break
 				}
 			}
@@ -295,7 +295,7 @@ func lastEnd(log string, runs bool) (why string) {
 
 // startFailure classifies the output of a server that exited during startup.
 func startFailure(out, hint string) error {
-	r := proc.Match(startRules(), out)
+	r := proc.Match(startPatterns(), out)
 	return &StartError{Problem: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 

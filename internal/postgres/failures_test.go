@@ -10,7 +10,7 @@ import (
 func TestClassify_SeparatesTransientFromPermanentFailures(t *testing.T) {
 	t.Parallel()
 	const at = `pg_rewind: error: connection to server at "10.0.0.1", port 5432 failed: FATAL:  `
-	for out, passes := range map[string]bool{
+	for out, transient := range map[string]bool{
 		`pg_rewind: error: could not fetch remote file "global/pg_control": ERROR:  permission denied for function pg_read_binary_file`: false,
 		at + `password authentication failed for user "rewinder"`:                                                                       false,
 		at + `no pg_hba.conf entry for host "10.0.0.2", user "rewinder", database "postgres", no encryption`:                            false,
@@ -33,8 +33,8 @@ func TestClassify_SeparatesTransientFromPermanentFailures(t *testing.T) {
 	} {
 		kind, hint := proc.Diagnose(out)
 		got := Classify(&proc.ExitError{Program: "pg_rewind", Output: out, Kind: kind, Hint: hint})
-		if (got == ProblemPeer || got == ProblemEnvironment) != passes {
-			t.Errorf("%s\nis classified as %d (%s); want transient: %v", out, got, kind, passes)
+		if (got == ProblemPeer || got == ProblemEnvironment) != transient {
+			t.Errorf("%s\nis classified as %d (%s); want transient: %v", out, got, kind, transient)
 		}
 	}
 }

@@ -30,9 +30,9 @@ import (
 const (
 	freezeWait = "RecoveryRetrieveRetryInterval"
 	// freezeProofTimeout limits one call. The record remains, and the next call continues.
-	freezeProofTime = 2 * time.Second
+	freezeProofTimeout = 2 * time.Second
 	// conflictCancelInterval is the interval at which sessions that block replay are canceled.
-	conflictPause = 20 * time.Millisecond
+	conflictCancelInterval = 20 * time.Millisecond
 )
 
 // Errors returned by Freeze.
@@ -139,7 +139,7 @@ FROM (SELECT 1) one LEFT JOIN pg_stat_activity s ON s.backend_type = 'startup'`
 
 func (s *Server) readFrozenRow(ctx context.Context) (frozenRow, error) {
 	var r frozenRow
-	err := s.withKept(ctx, func(conn *pgx.Conn) error {
+	err := s.withConn(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, frozenQuery).Scan(&r.Recovery, &r.Conninfo, &r.Restore, &r.StartupPID, &r.WaitType, &r.Wait,
 			&r.Receivers, &r.Receive, &r.Replay, &r.Paused, &r.Start)
 	})
@@ -147,7 +147,7 @@ func (s *Server) readFrozenRow(ctx context.Context) (frozenRow, error) {
 }
 
 // notFrozenReason returns why the row does not show a frozen server, or "" if it does.
-func (r frozenRow) still() string {
+func (r frozenRow) notFrozenReason() string {
 	switch {
 	case r.Receivers > 0:
 		return "a WAL receiver is still running"
@@ -166,7 +166,7 @@ func (r frozenRow) blocked() bool {
 
 // proveFrozen polls until two consecutive observations show the same frozen state.
 func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
-	ctx, cancel := context.WithTimeout(ctx, freezeProofTime)
+	ctx, cancel := context.WithTimeout(ctx, freezeProofTimeout)
 	defer cancel()
 	if err := s.waitReloaded(ctx,
 		"SELECT current_setting('primary_conninfo') = '' AND current_setting('restore_command') = ''"); err != nil {
@@ -185,23 +185,23 @@ func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
 		if row.Conninfo != "" || row.Restore != "" {
 			return Frozen{}, fmt.Errorf("%w: primary_conninfo or restore_command was set again externally", ErrNotProven)
 		}
-		if why = row.still(); why == "" && before != nil && *before == row {
+		if why = row.notFrozenReason(); why == "" && before != nil && *before == row {
 			return s.frozenAt(row)
 		}
 		before = nil
 		if why == "" {
 			before = &row
 		}
-		if time.Since(freed) > conflictPause {
+		if time.Since(freed) > conflictCancelInterval {
 			freed = time.Now()
-			s.freeReplay(ctx, row)
+			s.unblockReplay(ctx, row)
 		}
 		switch {
 		case row.Wait != "RestoreCommand":
 			restores = time.Time{}
 		case restores.IsZero():
 			restores = time.Now()
-		case time.Since(restores) > freezeProofTime/2:
+		case time.Since(restores) > freezeProofTimeout/2:
 			return Frozen{}, fmt.Errorf("%w: %w", ErrNotProven, ErrRestoring)
 		}
 		if err := pause(ctx, time.Millisecond); err != nil {
@@ -247,16 +247,16 @@ func (s *Server) FreeReplay(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*observeTimeout) // do not block on an unresponsive server
 	defer cancel()
 	if row, err := s.readFrozenRow(ctx); err == nil && row.Recovery {
-		s.freeReplay(ctx, row)
+		s.unblockReplay(ctx, row)
 	}
 }
 
 // unblockReplay resumes a replay that is paused or blocked by a session. The startup process does not reload settings
 // in that state, and a voter must be able to become the leader. Errors are only logged; the caller notices the lack of
 // progress.
-func (s *Server) freeReplay(ctx context.Context, row frozenRow) {
+func (s *Server) unblockReplay(ctx context.Context, row frozenRow) {
 	if row.Paused {
-		err := s.withKept(ctx, func(conn *pgx.Conn) error {
+		err := s.withConn(ctx, func(conn *pgx.Conn) error {
 			_, err := conn.Exec(ctx, "SELECT pg_wal_replay_resume()")
 			return err
 		})
@@ -266,7 +266,7 @@ func (s *Server) freeReplay(ctx context.Context, row frozenRow) {
 		return
 	}
 	var n int
-	err := s.withKept(ctx, func(conn *pgx.Conn) error {
+	err := s.withConn(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, cancelBlockers, row.StartupPID, row.WaitType == "Lock").Scan(&n)
 	})
 	s.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n), zap.Error(err))

@@ -34,7 +34,7 @@ func (n *node) mustFreeze() Frozen {
 	var f Frozen
 	pgtest.Wait(n.t, "the standby is frozen", func() (bool, string) {
 		var err error
-		f, err = n.freeze(while)
+		f, err = n.freeze(longWait)
 		return err == nil, fmt.Sprint(err)
 	})
 	if o := n.observe(); o.WalReceiver != nil || o.PrimaryConnInfo != "" || o.RestoreCommand != "" {
@@ -56,10 +56,10 @@ func (n *node) thaw(from *node) {
 }
 
 // wantUnproven expects Freeze to fail with ErrNotProven for the given reason.
-func (n *node) unproven(reason string) {
+func (n *node) wantUnproven(reason string) {
 	n.t.Helper()
 	pgtest.Wait(n.t, "Freeze is unconfirmed: "+reason, func() (bool, string) {
-		f, err := n.freeze(soon)
+		f, err := n.freeze(shortWait)
 		if !errors.Is(err, ErrNotProven) {
 			n.t.Fatalf("%+v, %v; want ErrNotProven: %s", f, err, reason)
 		}
@@ -74,7 +74,7 @@ func TestFreeze_SurvivesCrashAndReconfiguration(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
-	if _, err := a.freeze(while); !errors.Is(err, ErrCannotFreeze) {
+	if _, err := a.freeze(longWait); !errors.Is(err, ErrCannotFreeze) {
 		t.Fatalf("a primary: %v", err)
 	}
 	if rec, err := a.FreezeRecord(); rec != nil || err != nil {
@@ -93,14 +93,14 @@ func TestFreeze_SurvivesCrashAndReconfiguration(t *testing.T) {
 	if rec, err := b.FreezeRecord(); err != nil || *rec != againstA {
 		t.Errorf("the record: %+v, %v", rec, err)
 	}
-	if a.commits(soon) {
+	if a.commits(shortWait) {
 		t.Error("a commit was acknowledged by a frozen standby")
 	}
 	b.gateWhileFrozen(a)
 
 	// After a crash the server reports no received LSN, but it stays frozen.
 	b.pm.Crash()
-	if _, err := b.freeze(soon); !errors.Is(err, ErrNotProven) {
+	if _, err := b.freeze(shortWait); !errors.Is(err, ErrNotProven) {
 		t.Errorf("a server that is down: %v", err)
 	}
 	if o := b.launch(); o.WalReceiver != nil || o.ReceiveLSN != 0 {
@@ -110,7 +110,7 @@ func TestFreeze_SurvivesCrashAndReconfiguration(t *testing.T) {
 		t.Errorf("vote %s after a restart, before %s", again.LSN, f.LSN)
 	}
 	b.thaw(a)
-	if !a.commits(while) {
+	if !a.commits(longWait) {
 		t.Error("no commit after the thaw")
 	}
 }
@@ -127,7 +127,7 @@ func TestFreeze_SucceedsAfterRestartIfRestoreHangs(t *testing.T) {
 	b.pm.Reload()
 	a.pm.Stop()
 	b.waitFor("restore_command is running", func(o Observation) bool { return o.StartupWait == "RestoreCommand" })
-	if _, err := b.freeze(while); !errors.Is(err, ErrRestoring) || !errors.Is(err, ErrNotProven) {
+	if _, err := b.freeze(longWait); !errors.Is(err, ErrRestoring) || !errors.Is(err, ErrNotProven) {
 		t.Fatalf("got %v", err)
 	}
 	b.pm.Stop()
@@ -197,12 +197,12 @@ func TestFreeze_UnprovenUntilStartupProcessReloads(t *testing.T) {
 	b.waitStreaming(a)
 
 	resume := b.stopProcess("backend_type = 'startup'")
-	b.unproven("WAL receiver")
+	b.wantUnproven("WAL receiver")
 	if text := b.sql("SHOW primary_conninfo"); text != "" {
 		t.Errorf("a new session shows %q", text)
 	}
 	a.waitSync(anyOf(1, "b"))
-	if !a.commits(while) {
+	if !a.commits(longWait) {
 		t.Error("test precondition failed: the running WAL receiver did not acknowledge the commit")
 	}
 	acked := a.observe().FlushLSN
@@ -231,7 +231,7 @@ func TestFreeze_UnprovenUntilStartupProcessReloads(t *testing.T) {
 	}
 	a.sql("DROP TABLE t; CREATE TABLE t (i int)")
 	b.waitFor("the replay waits for a lock", func(o Observation) bool { return o.StartupWait == "relation" })
-	if !a.commits(while) {
+	if !a.commits(longWait) {
 		t.Fatal("no commit while the replay waits")
 	}
 	acked = a.observe().FlushLSN
@@ -248,14 +248,14 @@ func TestFreeze_UnprovenUntilStartupProcessReloads(t *testing.T) {
 func (n *node) freezeWithoutThePostmaster() {
 	t := n.t
 	t.Helper()
-	kept := n.kept()
+	kept := n.observerPID()
 	if err := syscall.Kill(n.pm.Pid(), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	resume := func() { _ = syscall.Kill(n.pm.Pid(), syscall.SIGCONT) }
 	defer resume()
 	pgtest.Wait(t, "Freeze is unconfirmed while the postmaster is suspended", func() (bool, string) {
-		ctx, cancel := context.WithTimeout(t.Context(), soon)
+		ctx, cancel := context.WithTimeout(t.Context(), shortWait)
 		defer cancel()
 		f, err := n.Freeze(ctx, againstA, func(context.Context) error {
 			n.pm.Reload()
@@ -326,7 +326,7 @@ func (n *node) votesOfASlowReplay(a *node) {
 	t.Helper()
 	n.sql("SELECT pg_wal_replay_pause()")
 	n.waitFor("paused", func(o Observation) bool { return o.ReplayPaused == "paused" })
-	if !a.commits(while) {
+	if !a.commits(longWait) {
 		t.Fatal("no commit while the replay is paused")
 	}
 	acked := a.observe().FlushLSN
@@ -345,7 +345,7 @@ func (n *node) votesOfASlowReplay(a *node) {
 	n.configure(delayed)
 	n.pm.Reload()
 	n.waitFor("the delay", func(Observation) bool { return n.sql("SHOW recovery_min_apply_delay") == "1h" })
-	if !a.commits(while) {
+	if !a.commits(longWait) {
 		t.Fatal("no commit with a delayed replay")
 	}
 	acked = a.observe().FlushLSN
@@ -397,8 +397,8 @@ func TestUnblockReplay_TimesOut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		<-s.obs.turn // simulate a query that never returns
-		defer s.obs.give()
+		<-s.obs.token // simulate a query that never returns
+		defer s.obs.unlock()
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)

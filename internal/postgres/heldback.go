@@ -37,7 +37,7 @@ func (s *Server) NoteStarted() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return errors.Join(s.Data.SaveState(startedFile, b), s.Data.SaveState(startedAltered, altered))
+	return errors.Join(s.Data.SaveState(startedFile, b), s.Data.SaveState(startedAutoConf, altered))
 }
 
 // HoldBack makes the next WriteConfig revert changed parameters to their values at the last successful start. It
@@ -47,7 +47,7 @@ func (s *Server) HoldBack(failure error) bool {
 	if !ok || start.Problem == ProblemData {
 		return false
 	}
-	held := s.holdBackAltered()
+	held := s.revertAutoConf()
 	var good map[string]string
 	if b, err := os.ReadFile(s.Data.StatePath(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
 		return held
@@ -72,7 +72,7 @@ func checkedAtStart(name string) bool {
 
 // UndoHoldBack undoes HoldBack after a start that failed even with the old values.
 func (s *Server) HoldNothingBack() {
-	s.giveBackAltered()
+	s.restoreAutoConf()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.DeleteFunc(s.refused, func(_ string, r refusal) bool { return r.held })
@@ -90,7 +90,7 @@ func (w *configWriter) release() {
 
 // HeldBack describes the parameters that are not applied, and why.
 func (s *Server) HeldBack() []string {
-	out := s.heldBackAltered()
+	out := s.describeRevert()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(s.refused)) {
@@ -113,44 +113,44 @@ func (s *Server) HeldBack() []string {
 const (
 	autoConf = "postgresql.auto.conf"
 	// startedAutoConf is a copy of that file from the last successful start, and refusedAutoConf from the failed one.
-	startedAltered = "started.auto.conf"
-	refusedAltered = "refused.auto.conf"
+	startedAutoConf = "started.auto.conf"
+	refusedAutoConf = "refused.auto.conf"
 )
 
 // revertedAutoConf records a revert of postgresql.auto.conf: the operator's content, its replacement, and the lines
 // that differ.
-type heldAltered struct {
+type revertedAutoConf struct {
 	refused, instead []byte
 	changed          []string
 }
 
 // revertAutoConf reverts the ALTER SYSTEM changes since the last successful start that can affect startup. It saves the
 // original file in the state directory.
-func (s *Server) holdBackAltered() bool {
-	then, err := os.ReadFile(s.Data.StatePath(startedAltered))
+func (s *Server) revertAutoConf() bool {
+	then, err := os.ReadFile(s.Data.StatePath(startedAutoConf))
 	now, err2 := os.ReadFile(s.Data.Path(autoConf))
 	if err != nil || err2 != nil {
 		return false
 	}
 	atStart := s.restartSettings()
-	next, changed := alteredAsBefore(string(now), string(then), func(name string) bool { return atStart[name] || checkedAtStart(name) })
+	next, changed := revertSettings(string(now), string(then), func(name string) bool { return atStart[name] || checkedAtStart(name) })
 	if len(changed) == 0 {
 		return false
 	}
-	if err := s.Data.SaveState(refusedAltered, now); err != nil {
+	if err := s.Data.SaveState(refusedAutoConf, now); err != nil {
 		return false
 	}
 	if err := s.Data.WriteFile(s.Data.Path(autoConf), []byte(next), s.Data.FileMode()); err != nil {
 		s.log.Warn("could not revert the ALTER SYSTEM settings that may prevent PostgreSQL from starting", zap.Error(err))
 		return false
 	}
-	s.altered.Store(&heldAltered{now, []byte(next), changed})
+	s.altered.Store(&revertedAutoConf{now, []byte(next), changed})
 	return true
 }
 
 // activeRevert returns the current revert. It returns nil if there is none, or if the operator has changed the file
 // since.
-func (s *Server) standingAltered() *heldAltered {
+func (s *Server) activeRevert() *revertedAutoConf {
 	held := s.altered.Load()
 	if held == nil {
 		return nil
@@ -164,7 +164,7 @@ func (s *Server) standingAltered() *heldAltered {
 
 // revertSettings returns the content now with the parameters selected by matters reset to their lines in then, and the
 // lines that it replaced.
-func alteredAsBefore(now, then string, matters func(name string) bool) (next string, changed []string) {
+func revertSettings(now, then string, matters func(name string) bool) (next string, changed []string) {
 	setting := func(line string) string {
 		return strings.ToLower(conf.ParseLine(line).Name)
 	}
@@ -188,25 +188,25 @@ func alteredAsBefore(now, then string, matters func(name string) bool) (next str
 }
 
 // restoreAutoConf restores the operator's file, which turned out not to be the cause of the failed start.
-func (s *Server) giveBackAltered() {
-	held := s.standingAltered()
+func (s *Server) restoreAutoConf() {
+	held := s.activeRevert()
 	if held == nil {
 		return
 	}
 	if err := s.Data.WriteFile(s.Data.Path(autoConf), held.refused, s.Data.FileMode()); err != nil {
-		s.log.Warn("could not restore the reverted ALTER SYSTEM settings; copy the saved file to postgresql.auto.conf", zap.String("kept", s.Data.StatePath(refusedAltered)), zap.Error(err))
+		s.log.Warn("could not restore the reverted ALTER SYSTEM settings; copy the saved file to postgresql.auto.conf", zap.String("kept", s.Data.StatePath(refusedAutoConf)), zap.Error(err))
 	}
 	s.altered.Store(nil)
 }
 
 // describeRevert describes the reverted ALTER SYSTEM settings.
-func (s *Server) heldBackAltered() []string {
-	held := s.standingAltered()
+func (s *Server) describeRevert() []string {
+	held := s.activeRevert()
 	if held == nil {
 		return nil
 	}
 	return []string{fmt.Sprintf("PostgreSQL failed to start with these ALTER SYSTEM settings, so they were "+
-		"reverted: %s. Run ALTER SYSTEM SET with a valid value; the original file is saved as %s", strings.Join(held.changed, ", "), s.Data.StatePath(refusedAltered))}
+		"reverted: %s. Run ALTER SYSTEM SET with a valid value; the original file is saved as %s", strings.Join(held.changed, ", "), s.Data.StatePath(refusedAutoConf))}
 }
 
 // ForceEnglish makes the next WriteConfig set lc_messages to C if a start failed with unrecognized, possibly localized,
@@ -214,7 +214,7 @@ func (s *Server) heldBackAltered() []string {
 // Call RestoreLanguage after the retry.
 func (s *Server) InEnglish(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
-	if !ok || start.Problem != ProblemOther || strings.Contains(start.Output, "database system") {
+	if !ok || start.Problem != ClassOther || strings.Contains(start.Output, "database system") {
 		return false
 	}
 	s.mu.Lock()
@@ -230,7 +230,7 @@ func (s *Server) AsBefore() {
 	s.inEnglish = false
 }
 
-func (s *Server) speaksEnglish() bool {
+func (s *Server) englishForced() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.inEnglish

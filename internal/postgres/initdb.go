@@ -28,7 +28,7 @@ import (
 )
 
 // initTimeout limits initdb, which normally takes seconds, because the other members are waiting for it.
-const initTime = 10 * election.Minute
+const initTimeout = 10 * election.Minute
 
 // CheckInit has initdb validate its options and the agent's locale before the bootstrap begins. There is no fallback
 // locale, because the locale of a database cannot be changed later.
@@ -49,8 +49,8 @@ func (s *Server) CheckInit(ctx context.Context, options []Option) error {
 	case failed && h.Kind == proc.FailureNotEmpty:
 		return nil
 	case failed && h.Kind == proc.FailureLocale:
-		_, said, _ := strings.Cut(proc.LastLines(h.Output, 1), "error: ")
-		return fmt.Errorf("initdb failed: %s (the agent runs with LC_ALL=%q, LANG=%q): %s", said, os.Getenv("LC_ALL"), os.Getenv("LANG"), h.Hint)
+		_, logged, _ := strings.Cut(proc.LastLines(h.Output, 1), "error: ")
+		return fmt.Errorf("initdb failed: %s (the agent runs with LC_ALL=%q, LANG=%q): %s", logged, os.Getenv("LC_ALL"), os.Getenv("LANG"), h.Hint)
 	case err == nil:
 		return errors.New("initdb unexpectedly accepted / as an empty data directory")
 	}
@@ -59,9 +59,9 @@ func (s *Server) CheckInit(ctx context.Context, options []Option) error {
 
 // localeOf extracts the chosen locale from the output of initdb.
 func localeOf(output string) string {
-	_, said, _ := strings.Cut(output, "initialized with ")
-	said, _, _ = strings.Cut(said, "The default text")
-	return strings.Join(strings.Fields(strings.TrimPrefix(said, "this locale configuration:")), " ")
+	_, logged, _ := strings.Cut(output, "initialized with ")
+	logged, _, _ = strings.Cut(logged, "The default text")
+	return strings.Join(strings.Fields(strings.TrimPrefix(logged, "this locale configuration:")), " ")
 }
 
 // InitDB creates a cluster in the missing or empty data directory, with the configured superuser and password. Data
@@ -92,10 +92,10 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 		args = append(args, "--pwfile="+path)
 	}
 	stop := watchSize(s.opt.DataDir, progress)
-	ictx, cancel := context.WithTimeout(ctx, initTime)
+	ictx, cancel := context.WithTimeout(ctx, initTimeout)
 	output, err := s.runner.Run(ictx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: args})
 	if ictx.Err() != nil && ctx.Err() == nil {
-		err = fmt.Errorf("initdb timed out after %s", initTime) // let another member bootstrap the cluster
+		err = fmt.Errorf("initdb timed out after %s", initTimeout) // let another member bootstrap the cluster
 	}
 	cancel()
 	stop()
@@ -109,11 +109,11 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	if err := s.Data.SyncAll(); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
-	return s.markMade()
+	return s.markUnpublished()
 }
 
 // markUnpublished marks the directory as a cluster that has been created but not yet published.
-func (s *Server) markMade() error {
+func (s *Server) markUnpublished() error {
 	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("could not read the new cluster's system identifier: %w", err)

@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-func lostWALReason(d Divergence) string {
+func divergedWALReason(d Divergence) string {
 	what := strconv.Itoa(d.LostTransactions)
 	if d.LostTransactions < 0 || d.LostAtLeast {
 		what = d.LocalLSN.String()
@@ -27,7 +27,7 @@ func lostWALReason(d Divergence) string {
 }
 
 // readmeFile explains how to read the saved WAL next to it.
-const keptReadme = "README"
+const readmeFile = "README"
 
 // ErrNoSpace is returned when there is not enough disk space to save diverged WAL.
 var ErrNoSpace = errors.New("not enough disk space")
@@ -38,8 +38,8 @@ var ErrNoSpace = errors.New("not enough disk space")
 //
 // It returns the directory and the commands that display its contents. It fails with ErrNoSpace unless reserve bytes
 // would remain free.
-func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []string, err error) {
-	spans, files, size, err := s.beyondFork(d)
+func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, commands []string, err error) {
+	spans, files, size, err := s.divergedFiles(d)
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
@@ -47,14 +47,14 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	reason := lostWALReason(d)
-	retired, err := s.Data.ListPreserved()
+	reason := divergedWALReason(d)
+	preserved, err := s.Data.ListPreserved()
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	for _, a := range retired {
+	for _, a := range preserved {
 		if a.Reason == reason {
-			return a.Path, readingWAL(a.Path, spans, d), nil // saved by an earlier attempt
+			return a.Path, waldumpCommands(a.Path, spans, d), nil // saved by an earlier attempt
 		}
 	}
 	free, err := datadir.FreeSpace(dir)
@@ -70,19 +70,19 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, howto []stri
 	if err := os.RemoveAll(tmp); err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	howto = readingWAL(path, spans, d)
-	if err := s.copyWAL(tmp, files, howto, d); err != nil {
+	commands = waldumpCommands(path, spans, d)
+	if err := s.copyWAL(tmp, files, commands, d); err != nil {
 		return "", nil, errors.Join(fmt.Errorf("could not save diverged WAL: %w", err), os.RemoveAll(tmp))
 	}
 	if err := errors.Join(os.Rename(tmp, path), fsutil.Sync(dir)); err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	s.log.Info("saved diverged WAL", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))
-	return path, howto, nil
+	return path, commands, nil
 }
 
 // divergedFiles returns the local timelines from the fork onward, and the files that contain them.
-func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, size int64, err error) {
+func (s *Server) divergedFiles(d Divergence) (after []wal.Span, files []string, size int64, err error) {
 	c, err := s.Data.Control()
 	if err != nil {
 		return nil, nil, 0, err
@@ -102,7 +102,7 @@ func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, siz
 	}
 	segments := 0
 	for _, e := range entries {
-		segment := holdsBeyond(e.Name(), after, d, election.LSN(c.WALSegmentSize))
+		segment := isDivergedSegment(e.Name(), after, d, election.LSN(c.WALSegmentSize))
 		if !segment && !strings.HasSuffix(e.Name(), ".history") {
 			continue
 		}
@@ -122,7 +122,7 @@ func (s *Server) beyondFork(d Divergence) (after []wal.Span, files []string, siz
 }
 
 // isDivergedSegment reports whether a segment file contains WAL of these timelines between the fork and the local end.
-func holdsBeyond(name string, after []wal.Span, d Divergence, segSize election.LSN) bool {
+func isDivergedSegment(name string, after []wal.Span, d Divergence, segSize election.LSN) bool {
 	if segSize == 0 || d.LocalLSN == 0 {
 		return false
 	}
@@ -134,7 +134,7 @@ func holdsBeyond(name string, after []wal.Span, d Divergence, segSize election.L
 }
 
 // waldumpCommands returns one pg_waldump command per saved timeline.
-func readingWAL(path string, after []wal.Span, d Divergence) []string {
+func waldumpCommands(path string, after []wal.Span, d Divergence) []string {
 	var out []string
 	path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 	for i, sp := range after {
@@ -148,7 +148,7 @@ func readingWAL(path string, after []wal.Span, d Divergence) []string {
 }
 
 // copyWAL durably copies the files and a README to a new directory.
-func (s *Server) copyWAL(dir string, files, howto []string, d Divergence) error {
+func (s *Server) copyWAL(dir string, files, commands []string, d Divergence) error {
 	if err := s.Data.EnsureDir(dir); err != nil {
 		return err
 	}
@@ -160,6 +160,6 @@ func (s *Server) copyWAL(dir string, files, howto []string, d Divergence) error 
 	text := fmt.Sprintf("This directory contains diverged WAL that existed only on this member and is not in the "+
 		"leader's history.\nIt starts at %s, where timeline %d forked, and ends at %s.\n\nTo inspect it, run:\n\n   "+
 		" %s\n",
-		d.ForkLSN, uint32(d.ForkTimeline), d.LocalLSN, strings.Join(howto, "\n    "))
-	return s.Data.WriteFile(filepath.Join(dir, keptReadme), []byte(text), 0o600)
+		d.ForkLSN, uint32(d.ForkTimeline), d.LocalLSN, strings.Join(commands, "\n    "))
+	return s.Data.WriteFile(filepath.Join(dir, readmeFile), []byte(text), 0o600)
 }

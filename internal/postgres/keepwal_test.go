@@ -14,7 +14,7 @@ import (
 )
 
 // checkSavedWAL saves the diverged WAL and reads it back with the returned commands.
-func (n *node) keepsLost(d Divergence, commits int) {
+func (n *node) checkSavedWAL(d Divergence, commits int) {
 	n.t.Helper()
 	if path, _, err := n.KeepWAL(d, 1<<60); !errors.Is(err, ErrNoSpace) {
 		n.t.Fatalf("saved at %q despite insufficient space: %v", path, err)
@@ -22,23 +22,23 @@ func (n *node) keepsLost(d Divergence, commits int) {
 	if err := os.MkdirAll(filepath.Join(n.opt.StateDir, "preserved", "copying-wal", "x"), 0o700); err != nil {
 		n.t.Fatal(err) // leftovers of an earlier attempt must not interfere
 	}
-	path, howto, err := n.KeepWAL(d, 0)
+	path, commands, err := n.KeepWAL(d, 0)
 	if err != nil {
 		n.t.Fatal(err)
 	}
 	if again, _, err := n.KeepWAL(d, 0); again != path || err != nil {
 		n.t.Errorf("saved twice: %s and %s, %v", path, again, err)
 	}
-	retired, err := n.Data.ListPreserved()
-	if err != nil || len(retired) != 1 || retired[0].Path != path || !strings.HasPrefix(retired[0].Reason, datadir.ReasonDivergedWAL) {
-		n.t.Errorf("%+v, %v", retired, err)
+	preserved, err := n.Data.ListPreserved()
+	if err != nil || len(preserved) != 1 || preserved[0].Path != path || !strings.HasPrefix(preserved[0].Reason, datadir.ReasonDivergedWAL) {
+		n.t.Errorf("%+v, %v", preserved, err)
 	}
-	readme, err := os.ReadFile(filepath.Join(path, keptReadme))
+	readme, err := os.ReadFile(filepath.Join(path, readmeFile))
 	if err != nil {
 		n.t.Error(err)
 	}
 	got := 0
-	for _, command := range howto {
+	for _, command := range commands {
 		if !strings.Contains(string(readme), command) {
 			n.t.Errorf("the README does not contain %q", command)
 		}
@@ -47,7 +47,7 @@ func (n *node) keepsLost(d Divergence, commits int) {
 		got += strings.Count(string(out), "desc: COMMIT")
 	}
 	if got != commits {
-		n.t.Errorf("the saved WAL has %d commits, want %d: %q", got, commits, howto)
+		n.t.Errorf("the saved WAL has %d commits, want %d: %q", got, commits, commands)
 	}
 }
 
@@ -66,19 +66,19 @@ func TestIsDivergedSegment_SelectsRangeAfterFork(t *testing.T) {
 		"00000002.history":         false,
 		"00000002000000000000001Z": false,
 	} {
-		if got := holdsBeyond(name, after, d, mb); got != want {
+		if got := isDivergedSegment(name, after, d, mb); got != want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
-	if holdsBeyond("000000020000000000000000", after, Divergence{}, mb) {
+	if isDivergedSegment("000000020000000000000000", after, Divergence{}, mb) {
 		t.Error("got true although the end of the WAL is unknown")
 	}
-	got := strings.Join(readingWAL("/w", after, d), "; ")
+	got := strings.Join(waldumpCommands("/w", after, d), "; ")
 	if want := "pg_waldump --path='/w' --timeline=2 --start=0/1000005; pg_waldump --path='/w' --timeline=5 --start=0/1200000"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	d.ForkLSN = election.LSN(18 * mb)
-	if got := readingWAL("/w", after, d); len(got) != 1 || !strings.Contains(got[0], "--timeline=5") {
+	if got := waldumpCommands("/w", after, d); len(got) != 1 || !strings.Contains(got[0], "--timeline=5") {
 		t.Errorf("%q", got)
 	}
 }

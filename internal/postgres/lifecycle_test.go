@@ -126,7 +126,7 @@ func (n *node) observe() Observation {
 
 // observerPID returns the backend PID of the persistent session. pg_stat_activity may still list pgha's other sessions
 // while they exit.
-func (n *node) kept() int {
+func (n *node) observerPID() int {
 	n.t.Helper()
 	n.observe()
 	return int(n.obs.conn.PgConn().PID())
@@ -282,7 +282,7 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 	if lost.LostTransactions != 5 {
 		t.Fatalf("crashed server: %d transactions, want 5: %+v", lost.LostTransactions, lost)
 	}
-	b.keepsLost(lost, 5)
+	b.checkSavedWAL(lost, 5)
 	a.rewinds(b)
 }
 

@@ -77,7 +77,7 @@ type walEnd struct {
 
 // ObserveOrRead calls Observe, and falls back to ObserveFiles if the server responds with an error.
 func (s *Server) ObserveOrRead(ctx context.Context) (Observation, error) {
-	octx, cancel := context.WithTimeout(ctx, remoteTime) // limits only the query; reading the files may take longer
+	octx, cancel := context.WithTimeout(ctx, remoteTimeout) // limits only the query; reading the files may take longer
 	defer cancel()
 	o, err := s.Observe(octx)
 	if _, refused := Refusal(err); refused {

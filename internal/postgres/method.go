@@ -73,14 +73,14 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 	m.Args = slices.Clone(m.Args)
 	if src.Host != "" && !m.InPlace {
 		// Tablespace files left by a failed restore would block every later attempt.
-		if err := s.readySpaces(ctx, src, s.placed(ctx, src, nil)); err != nil {
+		if err := s.prepareTablespaces(ctx, src, s.withLocalLayout(ctx, src, nil)); err != nil {
 			return fmt.Errorf("could not create a replica with method %s: %w", m.Name, err)
 		}
 	}
 	if !m.NoParams {
 		m.Args = append([]Option{{Name: "role", Value: "replica"}, {Name: "connstring", Value: dsn}}, m.Args...)
 	}
-	err := s.fill(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
+	err := s.runMethod(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
 		if c.SystemID != system && system != 0 {
 			return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d", c.SystemID, system)
 		}
@@ -114,9 +114,9 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 	if _, err := os.Stat(s.Data.Path("pg_wal", file[:min(24, len(file))])); err == nil {
 		return nil
 	}
-	from, its := election.LSN(hi<<32|lo), &sourceLog{s: s, src: src}
-	defer its.close(ctx)
-	if _, err := its.fetch(ctx, walWindow{Timeline: tl, Start: from, End: from + 1}); walRemoved(err) {
+	from, remote := election.LSN(hi<<32|lo), &sourceConn{s: s, src: src}
+	defer remote.close(ctx)
+	if _, err := remote.fetch(ctx, walWindow{Timeline: tl, Start: from, End: from + 1}); walRemoved(err) {
 		return fmt.Errorf("the backup is too old: %s no longer has the WAL from %s, and postgresql.recovery_conf "+
 			"has no restore_command", src, from)
 	}
@@ -124,7 +124,7 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 }
 
 // runMethod runs the command of a method, then checks that it produced a complete cluster that validate accepts.
-func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.Marker, suits func(wal.ControlData) error) error {
+func (s *Server) runMethod(ctx context.Context, m Method, env []string, mark datadir.Marker, validate func(wal.ControlData) error) error {
 	words, err := proc.SplitCommand(m.Command)
 	if err != nil {
 		return err
@@ -156,7 +156,7 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.
 		}
 		// pgBackRest refuses to run with a stale PID file, and reports it if this removal fails
 		_ = os.Remove(s.Data.Path("postmaster.pid"))
-		old = s.stamp()
+		old = s.fingerprint()
 	}
 	s.log.Info("populating the data directory with a custom method", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
 	script := func() error {
@@ -165,15 +165,15 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.
 	if m.InPlace {
 		err = script()
 	} else {
-		err = s.fillMissing(ctx, script)
+		err = s.runOnMissingDir(ctx, script)
 	}
 	if err == nil {
-		err = s.checkFilled(ctx, suits)
+		err = s.checkMethodResult(ctx, validate)
 	}
 	switch {
 	case err == nil:
 	// the command failed without changing anything, so the old data is still valid
-	case m.InPlace && old != 0 && s.stamp() == old:
+	case m.InPlace && old != 0 && s.fingerprint() == old:
 		err = errors.Join(err, s.Data.RestoreMarker(before), s.Data.RecoverLocalFiles())
 	case !m.InPlace && ctx.Err() == nil:
 		// The backup still exists, so discard the result. Its symbolic links may point to another server's data and are
@@ -186,7 +186,7 @@ func (s *Server) fill(ctx context.Context, m Method, env []string, mark datadir.
 // runOnMissingDir removes the empty data directory and then runs the script, as Patroni does, because `cp -r` would
 // copy into an existing directory. If the script fails without creating the directory, it is run again with the
 // directory present, which pgBackRest requires.
-func (s *Server) fillMissing(ctx context.Context, script func() error) error {
+func (s *Server) runOnMissingDir(ctx context.Context, script func() error) error {
 	dir := s.opt.DataDir
 	before, err := os.Stat(dir)
 	if err != nil || unix.Rmdir(dir) != nil { // a mount point, a symbolic link, or a parent that is not writable
@@ -204,7 +204,7 @@ func (s *Server) fillMissing(ctx context.Context, script func() error) error {
 }
 
 // fingerprint returns a hash that changes whenever the data or its link targets change, or zero if they cannot be read.
-func (s *Server) stamp() uint64 {
+func (s *Server) fingerprint() uint64 {
 	links, err := s.Data.Links()
 	if err != nil {
 		return 0
@@ -230,13 +230,13 @@ func (s *Server) stamp() uint64 {
 	return sum.Sum64()
 }
 
-func (s *Server) checkFilled(ctx context.Context, suits func(wal.ControlData) error) error {
+func (s *Server) checkMethodResult(ctx context.Context, validate func(wal.ControlData) error) error {
 	if err := s.Data.CheckComplete(); err != nil {
 		return fmt.Errorf("the command succeeded but did not produce a complete data directory: %w", err)
 	}
 	c, err := s.Data.Control()
 	if err == nil {
-		err = suits(c)
+		err = validate(c)
 	}
 	if err == nil {
 		_, err = s.MatchingMajor(ctx)
@@ -258,23 +258,23 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 	s.recovery = nil
 	var made wal.ControlData
 	mark := datadir.Marker{Operation: "initdb"}
-	err := s.fill(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
+	err := s.runMethod(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
 		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}
 	settings := lowerKeys(r.Settings)
 	if r.AsLeft { // the command's settings override the configuration, as in Patroni
-		left := s.leftRecovery()
+		left := s.existingRecovery()
 		if settings["recovery_target_timeline"] != "" && left["recovery_target_timeline"] == latest {
 			delete(left, "recovery_target_timeline") // usually just the default from existingRecovery
 		}
 		// PostgreSQL allows only one target
-		if slices.ContainsFunc(targets(), func(name string) bool { return left[name] != "" }) {
-			maps.DeleteFunc(settings, func(name, _ string) bool { return slices.Contains(targets(), name) })
+		if slices.ContainsFunc(recoveryTargets(), func(name string) bool { return left[name] != "" }) {
+			maps.DeleteFunc(settings, func(name, _ string) bool { return slices.Contains(recoveryTargets(), name) })
 		}
 		maps.Copy(settings, left)
 	}
-	err = s.dropRole()
+	err = s.removeRoleFiles()
 	if len(settings) > 0 {
 		s.recovery = recoveryArgs(settings)
 	}
@@ -291,12 +291,12 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 const latest = "latest"
 
 // recoveryTargets returns the parameters that specify a recovery target.
-func targets() []string {
+func recoveryTargets() []string {
 	return []string{"recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn"}
 }
 
 // existingRecovery returns the recovery settings that the command wrote, or nil if it did not request recovery.
-func (s *Server) leftRecovery() map[string]string {
+func (s *Server) existingRecovery() map[string]string {
 	if _, err := os.Stat(s.Data.Path("recovery.signal")); err != nil && !s.HasStandbySignal() {
 		return nil
 	}

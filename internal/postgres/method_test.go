@@ -91,7 +91,7 @@ func TestRunOnMissingDir_SupportsBothConventions(t *testing.T) {
 			t.Fatal(err)
 		}
 		calls := 0
-		err := s.fillMissing(t.Context(), func() error { calls++; return tc.do() })
+		err := s.runOnMissingDir(t.Context(), func() error { calls++; return tc.do() })
 		st, missing := os.Stat(dir)
 		if (err != nil) != tc.fails || calls != tc.calls || missing != nil || st.Mode().Perm() != 0o700 {
 			t.Errorf("a script that %s: %v after %d calls; the directory: %v, %v", tc.name, err, calls, st, missing)

@@ -166,7 +166,7 @@ const observeTimeout = 2 * time.Second
 
 // observer holds the persistent connection and the state cached for its lifetime.
 type observer struct {
-	turn    chan struct{} // a lock that supports cancellation; guards the other fields
+	token   chan struct{} // a lock that supports cancellation; guards the other fields
 	conn    *pgx.Conn
 	addr    *address // the last address that worked
 	query   string
@@ -182,26 +182,26 @@ type observer struct {
 }
 
 func (o *observer) init() {
-	o.turn = make(chan struct{}, 1)
-	o.turn <- struct{}{}
+	o.token = make(chan struct{}, 1)
+	o.token <- struct{}{}
 }
 
 // lock acquires the observer, or fails when ctx is done.
-func (o *observer) take(ctx context.Context) error {
+func (o *observer) lock(ctx context.Context) error {
 	select {
-	case <-o.turn:
+	case <-o.token:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (o *observer) give() { o.turn <- struct{}{} }
+func (o *observer) unlock() { o.token <- struct{}{} }
 
 func (o *observer) close() {
-	<-o.turn
+	<-o.token
 	o.drop()
-	o.give()
+	o.unlock()
 }
 
 func (o *observer) drop() {
@@ -216,10 +216,10 @@ func (o *observer) drop() {
 // data directory, and otherwise the server's error.
 func (s *Server) Observe(ctx context.Context) (Observation, error) {
 	o := &s.obs
-	if err := o.take(ctx); err != nil {
+	if err := o.lock(ctx); err != nil {
 		return Observation{}, fmt.Errorf("could not query PostgreSQL status: %w", err)
 	}
-	defer o.give()
+	defer o.unlock()
 	kept := o.conn != nil
 	obs, err := s.observeOnce(ctx)
 	var pg *pgconn.PgError

@@ -19,8 +19,8 @@ func TestObserve_ReconnectsAndRejectsOtherServer(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	first := a.observe()
-	pid := a.kept()
-	if again := a.kept(); again != pid {
+	pid := a.observerPID()
+	if again := a.observerPID(); again != pid {
 		t.Errorf("backend PIDs %d and %d: the connection was not reused", pid, again)
 	}
 
@@ -63,7 +63,7 @@ func TestObserve_ReconnectsAndRejectsOtherServer(t *testing.T) {
 func TestObserve_TimesOutOnStalledServer(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
-	backend := a.kept()
+	backend := a.observerPID()
 	if err := syscall.Kill(backend, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}

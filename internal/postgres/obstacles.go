@@ -35,10 +35,10 @@ type CommitWait struct {
 func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles, error) {
 	out := Obstacles{Writes: s.FullDisks()}
 	o := &s.obs
-	if err := o.take(ctx); err != nil {
+	if err := o.lock(ctx); err != nil {
 		return out, err
 	}
-	defer o.give()
+	defer o.unlock()
 	if o.conn == nil {
 		return out, ErrNotRunning
 	}

@@ -19,7 +19,7 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	var found Obstacles
-	says := func(where func() []string, words string) {
+	wantText := func(where func() []string, words string) {
 		t.Helper()
 		pgtest.Wait(t, words, func() (bool, string) {
 			var err error
@@ -36,7 +36,7 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 	n.sql("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
 	n.sql("SELECT pg_reload_conf()")
 	done := n.beginCommit()
-	says(writes, "commits wait for a standby")
+	wantText(writes, "commits wait for a standby")
 	n.sql("ALTER SYSTEM RESET synchronous_standby_names")
 	n.sql("SELECT pg_reload_conf()")
 	if err := <-done; err != nil {
@@ -44,9 +44,9 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 	}
 
 	n.sql("ALTER SYSTEM SET default_transaction_read_only = on")
-	says(writes, "default_transaction_read_only is on")
+	wantText(writes, "default_transaction_read_only is on")
 	n.sql("ALTER DATABASE postgres SET default_transaction_read_only = on")
-	says(others, "for the database postgres")
+	wantText(others, "for the database postgres")
 }
 
 // Commits begin and end to wait while the agent looks.

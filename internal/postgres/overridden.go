@@ -32,9 +32,9 @@ const settingsQuery = `SELECT json_build_object(
    FROM pg_catalog.pg_db_role_setting s LEFT JOIN pg_catalog.pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_catalog.pg_roles r ON r.oid = s.setrole) END
 )`
 
-type settingsAnswer struct {
-	Lines    []settingLine          `json:"lines"`
-	Settings map[string]heldSetting `json:"settings"`
+type settingsResult struct {
+	Lines    []settingLine               `json:"lines"`
+	Settings map[string]effectiveSetting `json:"settings"`
 	Own      []struct {
 		Database string   `json:"database"`
 		Role     string   `json:"role"`
@@ -54,7 +54,7 @@ type settingLine struct {
 func (l settingLine) String() string { return fmt.Sprintf("%s, line %d", l.File, l.Line) }
 
 // effectiveSetting is a row of pg_settings.
-type heldSetting struct {
+type effectiveSetting struct {
 	Value   string `json:"value"`
 	Unit    string `json:"unit"`
 	Type    string `json:"type"`
@@ -64,8 +64,8 @@ type heldSetting struct {
 
 // Overridden compares the generated configuration with all other sources of parameter values.
 func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
-	var a settingsAnswer
-	if err := s.askKept(ctx, settingsQuery, &a); err != nil {
+	var a settingsResult
+	if err := s.queryRow(ctx, settingsQuery, &a); err != nil {
 		return Overridden{}, fmt.Errorf("could not read the effective parameters: %w", err)
 	}
 	s.mu.Lock()
@@ -76,30 +76,30 @@ func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 
 // compare finds the overrides. isGenerated identifies pgha's file, and given lists the parameters that pgha passes on
 // the command line.
-func (a settingsAnswer) compare(ours func(file string) bool, given []string) Overridden {
+func (a settingsResult) compare(isGenerated func(file string) bool, given []string) Overridden {
 	out := Overridden{Elsewhere: map[string][]string{}}
-	say := func(format string, args ...any) { out.Standing = append(out.Standing, fmt.Sprintf(format, args...)) }
-	asked, others, altered, own := map[string]settingLine{}, map[string]settingLine{}, map[string]settingLine{}, map[string]bool{}
+	report := func(format string, args ...any) { out.Standing = append(out.Standing, fmt.Sprintf(format, args...)) }
+	configured, others, altered, generated := map[string]settingLine{}, map[string]settingLine{}, map[string]settingLine{}, map[string]bool{}
 	for _, l := range a.Lines {
-		mine, known := own[l.File]
+		mine, known := generated[l.File]
 		if !known {
-			mine = ours(l.File)
-			own[l.File] = mine
+			mine = isGenerated(l.File)
+			generated[l.File] = mine
 		}
 		switch {
 		case l.Error != "" && !a.Settings[l.Name].Pending:
-			say("%s: %s; fix this line: some errors make PostgreSQL ignore all configuration changes", l,
+			report("%s: %s; fix this line: some errors make PostgreSQL ignore all configuration changes", l,
 				strings.TrimPrefix(l.Name+": "+l.Error, ": "))
 		case mine:
-			asked[l.Name] = l
+			configured[l.Name] = l
 		case strings.HasSuffix(l.File, "/postgresql.auto.conf"): // read last, so it takes precedence
 			altered[l.Name] = l
 		default:
 			others[l.Name] = l
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(asked)) {
-		want, held := asked[name], a.Settings[name]
+	for _, name := range slices.Sorted(maps.Keys(configured)) {
+		want, held := configured[name], a.Settings[name]
 		same := func(value string) bool { return conf.SameValue(want.Value, value, held.Type, held.Unit) }
 		if defaultSettings(true)[name] == want.Value {
 			continue // pgha's defaults may be overridden
@@ -113,27 +113,27 @@ func (a settingsAnswer) compare(ours func(file string) bool, given []string) Ove
 		}
 		switch {
 		case isAltered && !same(alter.Value) && slices.Contains(given, name):
-			say("%s: the value %q from ALTER SYSTEM has no effect, because pgha passes the cluster-wide value %q on "+
+			report("%s: the value %q from ALTER SYSTEM has no effect, because pgha passes the cluster-wide value %q on "+
 				"the command line. Run ALTER SYSTEM RESET %s; to change the value, run pghactl edit-config -p %s=…", name, show(alter.Value), show(want.Value), name, name)
 		case isAltered && !same(alter.Value):
-			say("%s: the configured value %q is overridden by %q from ALTER SYSTEM (%s). To apply the configured "+
+			report("%s: the configured value %q is overridden by %q from ALTER SYSTEM (%s). To apply the configured "+
 				"value: ALTER SYSTEM RESET %s; SELECT pg_reload_conf()",
 				name, show(want.Value), show(alter.Value), alter, name)
 		case held.Source == "command line" && !slices.Contains(given, name) && !same(held.Value):
-			say("%s: the configured value %q is overridden by %q on the command line of a server that was started "+
+			report("%s: the configured value %q is overridden by %q on the command line of a server that was started "+
 				"outside pgha: run pghactl restart", name, show(want.Value), show(held.Value+held.Unit))
-		case asksForMore(others[name].Value, want.Value) && isControlled(name, want.Value):
-			say("%s: %s sets %q, but the cluster-wide default %q is in effect. To apply the former, run pghactl "+
+		case exceeds(others[name].Value, want.Value) && isSharedDefault(name, want.Value):
+			report("%s: %s sets %q, but the cluster-wide default %q is in effect. To apply the former, run pghactl "+
 				"edit-config -p %s=%s and restart",
 				name, others[name], others[name].Value, want.Value, name, others[name].Value)
 		}
-		a.elsewhere(&out, want, same)
+		a.findScoped(&out, want, same)
 	}
 	return out
 }
 
 // findScoped finds the databases and roles that override a parameter.
-func (a settingsAnswer) elsewhere(out *Overridden, want settingLine, same func(string) bool) {
+func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(string) bool) {
 	for _, o := range a.Own {
 		for _, set := range o.Set {
 			name, value, _ := strings.Cut(set, "=")
@@ -162,12 +162,12 @@ func (a settingsAnswer) elsewhere(out *Overridden, want settingLine, same func(s
 }
 
 // isSharedDefault reports whether value is merely the default of a cluster-wide parameter.
-func isControlled(name, value string) bool {
+func isSharedDefault(name, value string) bool {
 	return slices.ContainsFunc(pgoptions.SharedSettings(), func(c pgoptions.Shared) bool { return c.Name == name && c.Default == value })
 }
 
 // exceeds reports whether a server that was set up for the value given would be limited by the value have.
-func asksForMore(given, have string) bool {
+func exceeds(given, have string) bool {
 	var a, b float64
 	if _, err := fmt.Sscan(given, &a); err == nil {
 		_, err := fmt.Sscan(have, &b)

@@ -44,7 +44,7 @@ func (n *node) mark() {
 }
 
 // relocate moves a subdirectory out of the data directory and replaces it with a symbolic link.
-func (n *node) elsewhere(name string) (place string) {
+func (n *node) relocate(name string) (place string) {
 	n.t.Helper()
 	place = filepath.Join(pgtest.Dir(n.t), filepath.Base(name))
 	if err := os.Rename(n.Data.Path(name), place); err != nil {
@@ -77,11 +77,11 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 	b.must(os.WriteFile(a.Data.Path("extension_data", "1.tbl"), []byte("data"), 0o600))
 	pgtest.Own(t, a.Data.Path("extension_data"))
 	pgtest.Own(t, a.Data.Path("extension_data", "1.tbl"))
-	wal, audit := b.elsewhere("pg_wal"), b.elsewhere("audit")
+	wal, audit := b.relocate("pg_wal"), b.relocate("audit")
 	b.must(os.Chmod(b.opt.DataDir, 0o750))
 	b.must(unix.Setxattr(b.opt.DataDir, "user.label", []byte("b"), 0))
 
-	copyAnew := func(t *testing.T) { b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)) }
+	clone := func(t *testing.T) { b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)) }
 	for _, way := range []struct {
 		name string
 		do   func(*testing.T)
@@ -90,11 +90,11 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
-			copyAnew(t)
+			clone(t)
 		}},
 		{"clone after deleting the old data", func(t *testing.T) {
 			b.must(b.Data.Clear())
-			copyAnew(t)
+			clone(t)
 		}},
 		{"clone after two failed attempts", func(t *testing.T) {
 			if _, err := b.Data.Preserve("replaced"); err != nil {
@@ -109,7 +109,7 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 				t.Fatal("the canceled base backup succeeded")
 			}
 			b.must(b.Data.Clear())
-			copyAnew(t)
+			clone(t)
 		}},
 		{"a rewind", func(t *testing.T) {
 			b.configure(ConfigSpec{Standby: true})

@@ -29,7 +29,7 @@ import (
 // change nothing, locally or on the source.
 
 // slotReleaseTimeout is how long to wait for the slot of a just-stopped server to become inactive.
-const slotPatience = 3 * time.Second
+const slotReleaseTimeout = 3 * time.Second
 
 // CanClone returns an error if a base backup of the source is known to fail or to be unusable here. streams is true if
 // the local server streams from the source, so that its connection and slot will be free once it stops.
@@ -40,20 +40,20 @@ func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, stre
 	if err != nil {
 		return src, err
 	}
-	if err := s.tryBackupOptions(ctx, src, options); err != nil {
+	if err := s.checkBackupOptions(ctx, src, options); err != nil {
 		return src, err
 	}
-	if err := s.canFill(ctx, src, s.placed(ctx, src, options)); err != nil {
+	if err := s.checkTargetDirs(ctx, src, s.withLocalLayout(ctx, src, options)); err != nil {
 		return src, err
 	}
 	// pg_basebackup needs two connections: one for the data and one for the WAL.
-	seats, err := s.takeSeats(ctx, src, 2, streams)
-	defer closeSeats(seats)
+	conns, err := s.openReplicationConns(ctx, src, 2, streams)
+	defer closeConns(conns)
 	if err != nil {
 		return src, err
 	}
 	there := 0
-	_, _ = fmt.Sscan(seats[0].ParameterStatus("server_version"), &there) // "15.4 (Debian 15.4-1)"
+	_, _ = fmt.Sscan(conns[0].ParameterStatus("server_version"), &there) // "15.4 (Debian 15.4-1)"
 	if there != major {
 		return src, fmt.Errorf("%s runs PostgreSQL %d, but the local version is %d (%s), so a base backup could not "+
 			"start: check postgresql.bin_dir", src, there, major, s.bin("postgres"))
@@ -61,24 +61,24 @@ func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, stre
 	if src.Slot != "" || pgoptions.Has(options, "no-slot") {
 		return src, nil
 	}
-	src.Slot, err = s.slotAt(ctx, seats[0], src, streams)
+	src.Slot, err = s.findSlot(ctx, conns[0], src, streams)
 	return src, err
 }
 
 // CanStream returns an error if the local server could not stream from src, which may still be a standby.
 func (s *Server) CanStream(ctx context.Context, src Source, slots bool) error {
-	seats, err := s.takeSeats(ctx, src, 1, false)
-	defer closeSeats(seats)
+	conns, err := s.openReplicationConns(ctx, src, 1, false)
+	defer closeConns(conns)
 	if err != nil || !slots {
 		return err
 	}
-	_, err = s.slotAt(ctx, seats[0], src, true)
+	_, err = s.findSlot(ctx, conns[0], src, true)
 	return err
 }
 
 // checkBackupOptions has pg_basebackup validate its options. It rejects invalid ones before connecting, and the address
 // given here cannot be reached.
-func (s *Server) tryBackupOptions(ctx context.Context, src Source, options []Option) error {
+func (s *Server) checkBackupOptions(ctx context.Context, src Source, options []Option) error {
 	args, err := s.backupArgs(ctx, src, BackupOptions{Options: options}, "test")
 	if err != nil {
 		return err
@@ -102,36 +102,36 @@ func (s *Server) tryBackupOptions(ctx context.Context, src Source, options []Opt
 
 // openReplicationConns opens need simultaneous replication connections. If streams is true, one fewer is enough,
 // because the local server will release its connection.
-func (s *Server) takeSeats(ctx context.Context, src Source, need int, mine bool) (seats []*pgconn.PgConn, err error) {
+func (s *Server) openReplicationConns(ctx context.Context, src Source, need int, streams bool) (conns []*pgconn.PgConn, err error) {
 	for range need {
 		conn, err := s.connectReplication(ctx, src)
 		if err != nil {
 			kind, hint := proc.Diagnose(err.Error())
-			if mine && len(seats) == need-1 && len(seats) > 0 && (kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
-				return seats, nil
+			if streams && len(conns) == need-1 && len(conns) > 0 && (kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
+				return conns, nil
 			}
-			return seats, notServed(src, err, kind, hint)
+			return conns, replicationError(src, err, kind, hint)
 		}
-		seats = append(seats, conn)
+		conns = append(conns, conn)
 	}
-	return seats, nil
+	return conns, nil
 }
 
-func closeSeats(seats []*pgconn.PgConn) {
+func closeConns(conns []*pgconn.PgConn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 	defer cancel()
-	for _, c := range seats {
+	for _, c := range conns {
 		_ = c.Close(ctx)
 	}
 }
 
-func notServed(src Source, err error, kind proc.FailureKind, hint string) error {
+func replicationError(src Source, err error, kind proc.FailureKind, hint string) error {
 	return &proc.ExitError{Program: "could not replicate from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "), Kind: kind, Hint: hint}
 }
 
 // findSlot returns "" if a new slot can be created on the source, which it tests with a temporary slot. Otherwise it
 // returns this member's existing slot. If streams is true, that slot may be in use by the local server.
-func (s *Server) slotAt(ctx context.Context, conn *pgconn.PgConn, src Source, streams bool) (string, error) {
+func (s *Server) findSlot(ctx context.Context, conn *pgconn.PgConn, src Source, streams bool) (string, error) {
 	trial := fmt.Sprintf("pgha_trial_%d", conn.PID())
 	_, err := conn.Exec(ctx, "CREATE_REPLICATION_SLOT "+trial+" TEMPORARY PHYSICAL").ReadAll()
 	if err == nil {
@@ -140,10 +140,10 @@ func (s *Server) slotAt(ctx context.Context, conn *pgconn.PgConn, src Source, st
 	}
 	kind, hint := proc.Diagnose(err.Error())
 	if kind != proc.FailureSlot {
-		return "", notServed(src, err, kind, hint)
+		return "", replicationError(src, err, kind, hint)
 	}
 	own := election.SlotName(s.opt.Name)
-	wctx, cancel := context.WithTimeout(ctx, slotPatience)
+	wctx, cancel := context.WithTimeout(ctx, slotReleaseTimeout)
 	defer cancel()
 	for {
 		all, _ := s.sourceSlots(wctx, src) // empty if the query fails
@@ -158,7 +158,7 @@ func (s *Server) slotAt(ctx context.Context, conn *pgconn.PgConn, src Source, st
 			}
 		}
 		if !usable || pause(wctx, 50*time.Millisecond) != nil {
-			return "", notServed(src, fmt.Errorf("%w (%s)", err, strings.Join(names, ", ")), kind, hint)
+			return "", replicationError(src, fmt.Errorf("%w (%s)", err, strings.Join(names, ", ")), kind, hint)
 		}
 	}
 }
@@ -174,8 +174,8 @@ func (s *Server) sourceSlots(ctx context.Context, src Source) ([]Slot, error) {
 
 // checkTargetDirs checks the directories that a base backup would fill. pg_basebackup refuses any content, and only
 // this server's files will be removed first.
-func (s *Server) canFill(ctx context.Context, src Source, options []Option) error {
-	ours, begun := []string{s.opt.DataDir}, s.begunSpaces()
+func (s *Server) checkTargetDirs(ctx context.Context, src Source, options []Option) error {
+	ours, begun := []string{s.opt.DataDir}, s.partialTablespaces()
 	links, err := s.Data.Links()
 	if err != nil {
 		return err
@@ -190,15 +190,15 @@ func (s *Server) canFill(ctx context.Context, src Source, options []Option) erro
 		}
 	}
 	// A failure here is not fatal, because the base backup uses a different role.
-	if spaces, err := s.sourceSpaces(ctx, src); err == nil {
+	if spaces, err := s.sourceTablespaces(ctx, src); err == nil {
 		for _, sp := range spaces {
-			places = append(places, mapped(sp.Location, options))
+			places = append(places, mappedLocation(sp.Location, options))
 		}
 	}
 	for _, dir := range places {
 		// Compare inodes, because symbolic links give a directory several paths.
 		own := slices.ContainsFunc(ours, func(our string) bool { return sameFile(our, dir) })
-		if err := fillable(resolveLinks(dir), own || slices.Contains(begun, dir)); err != nil {
+		if err := checkTargetDir(resolveLinks(dir), own || slices.Contains(begun, dir)); err != nil {
 			return fmt.Errorf("the base backup cannot use directory %s: %w", dir, err)
 		}
 	}
@@ -207,7 +207,7 @@ func (s *Server) canFill(ctx context.Context, src Source, options []Option) erro
 
 // checkTargetDir returns an error if dir cannot be created or written. If ours is true, its contents will be removed
 // first.
-func fillable(dir string, ours bool) error {
+func checkTargetDir(dir string, ours bool) error {
 	entries, err := os.ReadDir(dir)
 	for at := dir; errors.Is(err, fs.ErrNotExist); {
 		if at = filepath.Dir(at); at == "/" || unix.Access(at, unix.F_OK) == nil {
@@ -237,13 +237,13 @@ func (s *Server) CanRewind(ctx context.Context, src Source, slots bool) error {
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
 		kind, hint := proc.Diagnose(err.Error())
-		return notServed(src, err, kind, hint)
+		return replicationError(src, err, kind, hint)
 	}
 	defer closeConn(conn)
-	if missing := missingRights(ctx, conn); len(missing) > 0 {
+	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
 		err := errors.New("permission denied for function " + strings.Join(missing, ", "))
 		kind, hint := proc.Diagnose(err.Error())
-		return notServed(src, err, kind, hint)
+		return replicationError(src, err, kind, hint)
 	}
 	return s.CanStream(ctx, src, slots)
 }
@@ -294,12 +294,12 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 			return err
 		}
 	}
-	ask := "shared_memory_size"
+	parameter := "shared_memory_size"
 	if major < 15 {
-		ask = "config_file" // older versions offer no query that loads the libraries
+		parameter = "config_file" // older versions offer no query that loads the libraries
 	}
 	_, args, env := s.StartArgs()
-	args = append(args, "--data_directory="+trial, "--log_destination=stderr", "--log_min_messages=log", "-C", ask)
+	args = append(args, "--data_directory="+trial, "--log_destination=stderr", "--log_min_messages=log", "-C", parameter)
 	out, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: args, Env: env})
 	if h, ok := errors.AsType[*proc.ExitError](err); ok {
 		return startFailure(h.Output, "")

@@ -36,11 +36,11 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 	}
 	hold := func(n int) func(*testing.T, *node) {
 		return func(t *testing.T, b *node) {
-			seats, err := b.takeSeats(t.Context(), a.source(), n, false)
+			conns, err := b.openReplicationConns(t.Context(), a.source(), n, false)
 			if err != nil {
 				t.Fatal(err)
 			}
-			t.Cleanup(func() { letGo(t, a, seats) })
+			t.Cleanup(func() { releaseConns(t, a, conns) })
 		}
 	}
 	fill := func(names ...string) func(*testing.T, *node) {
@@ -52,27 +52,27 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 		}
 	}
 	for _, tc := range []struct {
-		name    string
-		change  func(*Options)
-		before  func(*testing.T, *node)
-		options []Option
-		streams bool
-		slot    string
-		says    string // empty if the clone is possible
+		name     string
+		change   func(*Options)
+		before   func(*testing.T, *node)
+		options  []Option
+		streams  bool
+		slot     string
+		wantText string // empty if the clone is possible
 	}{
 		{name: "no problem"},
-		{name: "a wrong password", change: func(o *Options) { o.Replication.Password = "wrong" }, says: "password"},
-		{name: "role without REPLICATION", change: func(o *Options) { o.Replication = o.Rewind }, says: "REPLICATION attribute"},
+		{name: "a wrong password", change: func(o *Options) { o.Replication.Password = "wrong" }, wantText: "password"},
+		{name: "role without REPLICATION", change: func(o *Options) { o.Replication = o.Rewind }, wantText: "REPLICATION attribute"},
 		{name: "managed option is ignored", options: []Option{{Name: "pgdata", Value: "/x"}}},
-		{name: "options that the program refuses", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": picky} }, says: "check postgresql.basebackup"},
-		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, says: "the local version is 14"},
-		{name: "no such program", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": "/nonexistent"} }, says: "no such file"},
-		{name: "non-empty WAL directory", options: []Option{{Name: "waldir", Value: foreign}}, says: "precious"},
-		{name: "one connection left", before: hold(senders - 1), says: "max_wal_senders"},
+		{name: "options that the program refuses", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": picky} }, wantText: "check postgresql.basebackup"},
+		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, wantText: "the local version is 14"},
+		{name: "no such program", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": "/nonexistent"} }, wantText: "no such file"},
+		{name: "non-empty WAL directory", options: []Option{{Name: "waldir", Value: foreign}}, wantText: "precious"},
+		{name: "one connection left", before: hold(senders - 1), wantText: "max_wal_senders"},
 		{name: "one connection left, and the standby's will be released", before: hold(senders - 1), streams: true},
-		{name: "no connection left", before: hold(senders), streams: true, says: "max_wal_senders"},
+		{name: "no connection left", before: hold(senders), streams: true, wantText: "max_wal_senders"},
 		{name: "one slot left", before: fill("s1", "s2", "s3")},
-		{name: "no slot left", before: fill("s1", "s2", "s3", "s4"), says: "max_replication_slots"},
+		{name: "no slot left", before: fill("s1", "s2", "s3", "s4"), wantText: "max_replication_slots"},
 		{name: "no slot left except the member's", before: fill("s1", "s2", "s3", "b"), slot: "b"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -85,8 +85,8 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 				tc.before(t, b)
 			}
 			src, err := b.CanCopy(t.Context(), a.source(), tc.options, tc.streams)
-			if (err == nil) != (tc.says == "") || err != nil && !strings.Contains(err.Error(), tc.says) || src.Slot != tc.slot {
-				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.says)
+			if (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) || src.Slot != tc.slot {
+				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.wantText)
 			}
 			if st, err := b.Data.State(); st != datadir.Missing || err != nil {
 				t.Errorf("CanClone changed the data directory: %s, %v", st, err)
@@ -105,8 +105,8 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 }
 
 // releaseConns closes connections and waits until their WAL senders have exited.
-func letGo(t *testing.T, n *node, seats []*pgconn.PgConn) {
-	closeSeats(seats)
+func releaseConns(t *testing.T, n *node, conns []*pgconn.PgConn) {
+	closeConns(conns)
 	pgtest.Wait(t, "the connections are free again", func() (bool, string) {
 		left := n.sql("SELECT count(*) FROM pg_stat_replication")
 		return left == "0", left
@@ -118,11 +118,11 @@ func TestCheckTargetDirs_RecognizesLinkedPaths(t *testing.T) {
 	t.Parallel()
 	b := newNode(t, "b")
 	b.makeCluster()
-	wal, alias := b.elsewhere("pg_wal"), filepath.Join(pgtest.Dir(t), "alias")
+	wal, alias := b.relocate("pg_wal"), filepath.Join(pgtest.Dir(t), "alias")
 	b.must(os.Symlink(filepath.Dir(wal), alias))
 	b.must(os.Remove(filepath.Join(wal, "x")))
 	pgtest.MakeFiles(t, wal, "000000010000000000000001")
-	b.must(b.canFill(t.Context(), Source{Host: "127.0.0.1", Port: "1"}, []Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
+	b.must(b.checkTargetDirs(t.Context(), Source{Host: "127.0.0.1", Port: "1"}, []Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
 }
 
 // /var/lib/postgresql may be a link to a larger disk. That does not make the directories below it links.

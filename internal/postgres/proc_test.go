@@ -39,7 +39,7 @@ id -un; pwd; echo "$PGHOST.$PGBACKREST_STANZA.$LC_ALL $1"
 	if err := s.RunCommand(t.Context(), "on_start", script, "primary"); err != nil {
 		t.Fatal(err)
 	}
-	said := func() (words string) {
+	logged := func() (words string) {
 		for _, e := range logs.FilterField(zap.String("script", "on_start")).All() {
 			words += e.ContextMap()["output"].(string) + "\n"
 		}
@@ -49,24 +49,24 @@ id -un; pwd; echo "$PGHOST.$PGBACKREST_STANZA.$LC_ALL $1"
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := here + "\n.main.C.UTF-8 primary\n"; !strings.HasSuffix(said(), want) || os.Geteuid() == 0 && !strings.HasPrefix(said(), "postgres\n") {
-		t.Errorf("output %q, want suffix %q", said(), want)
+	if want := here + "\n.main.C.UTF-8 primary\n"; !strings.HasSuffix(logged(), want) || os.Geteuid() == 0 && !strings.HasPrefix(logged(), "postgres\n") {
+		t.Errorf("output %q, want suffix %q", logged(), want)
 	}
 	pgtest.Run(t, "/bin/sh", "-c", "echo done > "+script+".go")
 	pgtest.Wait(t, "the script's background job has finished", func() (bool, string) {
 		b, _ := os.ReadFile(script + ".left")
-		return string(b) == "done\n" && strings.HasSuffix(said(), "lives\n"), string(b) + said()
+		return string(b) == "done\n" && strings.HasSuffix(logged(), "lives\n"), string(b) + logged()
 	})
 }
 
 func TestClassify_IdleTimeoutIsPeerFailure(t *testing.T) {
 	s := newNode(t, "n").Server
-	const most = time.Second
+	const limit = time.Second
 	talks := "for i in 1 2 3 4 5 6 7 8 9 10 11 12; do echo $i/12 kB; sleep 0.1; done"
-	if out, err := s.runner.Run(t.Context(), proc.Cmd{Name: "talks", Path: "/bin/sh", Args: []string{"-c", talks}, IdleTimeout: most}); err != nil {
+	if out, err := s.runner.Run(t.Context(), proc.Cmd{Name: "talks", Path: "/bin/sh", Args: []string{"-c", talks}, IdleTimeout: limit}); err != nil {
 		t.Errorf("%s, %v", out, err)
 	}
-	_, err := s.runner.Run(t.Context(), proc.Cmd{Name: "hangs", Path: "/bin/sh", Args: []string{"-c", "echo 1/6 kB; sleep 600"}, IdleTimeout: most})
+	_, err := s.runner.Run(t.Context(), proc.Cmd{Name: "hangs", Path: "/bin/sh", Args: []string{"-c", "echo 1/6 kB; sleep 600"}, IdleTimeout: limit})
 	if Classify(err) != ProblemPeer || !strings.Contains(err.Error(), "no progress for 1s") {
 		t.Errorf("%v", err)
 	}

@@ -45,20 +45,20 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 		"user": s.now.Load().Superuser.Username, "database": s.opt.Database, "application_name": applicationName,
 	}})
 	err = client.Flush()
-	var answer pgproto3.BackendMessage
+	var response pgproto3.BackendMessage
 	if err == nil {
-		answer, err = client.Receive()
+		response, err = client.Receive()
 	}
 	if _, network := errors.AsType[net.Error](err); network || errors.Is(err, io.ErrUnexpectedEOF) {
 		return NoAnswer, fmt.Errorf("%w: %w", ErrNotRunning, err)
 	}
-	switch m := answer.(type) {
+	switch m := response.(type) {
 	case pgproto3.AuthenticationResponseMessage, *pgproto3.NegotiateProtocolVersion:
 		return Accepting, nil
 	case *pgproto3.ErrorResponse:
 		return readinessOf(map[byte]string{'C': m.Code, 'M': m.Message, 'D': m.Detail})
 	}
-	return ReadyUnknown, errors.Join(fmt.Errorf("unexpected startup response %T: the server may not be PostgreSQL", answer), err)
+	return ReadyUnknown, errors.Join(fmt.Errorf("unexpected startup response %T: the server may not be PostgreSQL", response), err)
 }
 
 // readinessOf classifies an error response. Messages are localized, so it relies on the SQLSTATE. Only the variants of
@@ -123,13 +123,13 @@ func Ask(ctx context.Context, network, addr string) error {
 	if _, err := conn.Write([]byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}); err != nil {
 		return fmt.Errorf("could not ping PostgreSQL: %w", errors.Join(err, ctx.Err()))
 	}
-	var answer [1]byte
-	if _, err := io.ReadFull(conn, answer[:]); err != nil {
+	var response [1]byte
+	if _, err := io.ReadFull(conn, response[:]); err != nil {
 		return fmt.Errorf("could not ping PostgreSQL: %w", errors.Join(err, ctx.Err()))
 	}
-	switch answer[0] {
+	switch response[0] {
 	case 'S', 'N', 'E': // SSL accepted, SSL refused, or an error message
 		return nil
 	}
-	return fmt.Errorf("could not ping PostgreSQL: %s responded with byte %#x and is not a PostgreSQL server", addr, answer[0])
+	return fmt.Errorf("could not ping PostgreSQL: %s responded with byte %#x and is not a PostgreSQL server", addr, response[0])
 }

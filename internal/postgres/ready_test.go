@@ -15,7 +15,7 @@ import (
 )
 
 // fakePort listens like a server: it checks the SSLRequest and sends the given response.
-func answerer(t *testing.T, answer string) string {
+func fakePort(t *testing.T, response string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -32,7 +32,7 @@ func answerer(t *testing.T, answer string) string {
 			if _, err := io.ReadFull(c, request); err != nil || string(request) != "\x00\x00\x00\x08\x04\xd2\x16\x2f" {
 				t.Errorf("got request %q, %v", request, err)
 			}
-			_, _ = io.WriteString(c, answer)
+			_, _ = io.WriteString(c, response)
 			_ = c.Close()
 		}
 	})
@@ -49,11 +49,11 @@ func TestPing_RecognizesPostgreSQL(t *testing.T) {
 	for _, tt := range []struct {
 		name, addr, want string
 	}{
-		{"encrypts", answerer(t, "S"), ""},
-		{"does not encrypt", answerer(t, "N"), ""},
-		{"reports an error", answerer(t, "Ecould not fork"), ""},
-		{"another protocol", answerer(t, "HTTP/1.1 400"), "not a PostgreSQL server"},
-		{"hangs up", answerer(t, ""), "EOF"},
+		{"encrypts", fakePort(t, "S"), ""},
+		{"does not encrypt", fakePort(t, "N"), ""},
+		{"reports an error", fakePort(t, "Ecould not fork"), ""},
+		{"another protocol", fakePort(t, "HTTP/1.1 400"), "not a PostgreSQL server"},
+		{"hangs up", fakePort(t, ""), "EOF"},
 		{"refused", fmt.Sprintf("127.0.0.1:%d", pgtest.FreePort(t)), "refused"},
 		{"silent", silent.Addr().String(), "deadline exceeded"},
 		{"no address", "nonsense", "missing port"},

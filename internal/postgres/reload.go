@@ -105,12 +105,12 @@ type parsedFile struct {
 }
 
 // withConn runs fn on the persistent connection that Observe also uses. An error closes the connection.
-func (s *Server) withKept(ctx context.Context, fn func(*pgx.Conn) error) error {
+func (s *Server) withConn(ctx context.Context, fn func(*pgx.Conn) error) error {
 	o := &s.obs
-	if err := o.take(ctx); err != nil {
+	if err := o.lock(ctx); err != nil {
 		return err
 	}
-	defer o.give()
+	defer o.unlock()
 	if o.conn == nil {
 		if err := s.observerConnect(ctx); err != nil {
 			return err
@@ -124,9 +124,9 @@ func (s *Server) withKept(ctx context.Context, fn func(*pgx.Conn) error) error {
 }
 
 // queryRow runs a single-row query on the persistent connection.
-func (s *Server) askKept(ctx context.Context, question string, into ...any) error {
-	return s.withKept(ctx, func(conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, question, pgx.QueryExecModeSimpleProtocol).Scan(into...)
+func (s *Server) queryRow(ctx context.Context, query string, into ...any) error {
+	return s.withConn(ctx, func(conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, query, pgx.QueryExecModeSimpleProtocol).Scan(into...)
 	})
 }
 
@@ -140,7 +140,7 @@ func (s *Server) waitReloaded(ctx context.Context, query string) error {
 	var at address
 	for {
 		ok := false
-		err := s.withKept(ctx, func(conn *pgx.Conn) error {
+		err := s.withConn(ctx, func(conn *pgx.Conn) error {
 			at = *s.obs.addr
 			return conn.QueryRow(ctx, query, pgx.QueryExecModeSimpleProtocol).Scan(&ok)
 		})
@@ -166,7 +166,7 @@ func (s *Server) waitReloaded(ctx context.Context, query string) error {
 func (s *Server) Renewed(ctx context.Context) (string, error) {
 	var loaded time.Time
 	var files []string
-	err := s.askKept(ctx, `SELECT pg_catalog.pg_conf_load_time(), ARRAY(SELECT setting FROM pg_catalog.pg_settings WHERE setting <> ''
+	err := s.queryRow(ctx, `SELECT pg_catalog.pg_conf_load_time(), ARRAY(SELECT setting FROM pg_catalog.pg_settings WHERE setting <> ''
 		AND name IN ('ssl_cert_file', 'ssl_key_file', 'ssl_ca_file', 'ssl_crl_file') AND pg_catalog.current_setting('ssl') = 'on')`, &loaded, &files)
 	for _, file := range files {
 		if !filepath.IsAbs(file) {
@@ -186,13 +186,13 @@ func (s *Server) Renewed(ctx context.Context) (string, error) {
 
 // withholdWALLine is the pg_hba.conf line that rejects all replication over TCP. Unix sockets remain allowed, so that
 // an operator can back up the last surviving server.
-const keepsLog = "host replication all all reject # until this server's WAL is verified against the leader's, or it " +
+const withholdWALLine = "host replication all all reject # until this server's WAL is verified against the leader's, or it " +
 	"becomes the leader"
 
 // WithholdsWAL reports whether pg_hba.conf rejects replication connections.
 func (s *Server) KeepsLog() bool {
 	text, err := os.ReadFile(s.hbaFile())
-	return err == nil && strings.Contains(string(text), keepsLog+"\n")
+	return err == nil && strings.Contains(string(text), withholdWALLine+"\n")
 }
 
 // WithholdWAL rejects or allows replication connections from the next start or reload on, and reports whether
@@ -210,9 +210,9 @@ func (s *Server) KeepLog(keep bool) (changed bool, err error) {
 	case !strings.HasPrefix(text, "# "+generatedHeader()[0]):
 		return false, nil
 	}
-	text = strings.ReplaceAll(text, keepsLog+"\n", "")
+	text = strings.ReplaceAll(text, withholdWALLine+"\n", "")
 	if keep {
-		text = keepsLogFirst(text)
+		text = prependWithholdLine(text)
 	}
 	changed, err = s.Data.WriteIfChanged(s.hbaFile(), []byte(text), s.Data.FileMode())
 	if err != nil {
@@ -222,13 +222,13 @@ func (s *Server) KeepLog(keep bool) (changed bool, err error) {
 }
 
 // prependWithholdLine inserts withholdWALLine directly after the header.
-func keepsLogFirst(text string) string {
+func prependWithholdLine(text string) string {
 	head := ""
 	for strings.HasPrefix(text, "# ") {
 		line, rest, _ := strings.Cut(text, "\n")
 		head, text = head+line+"\n", rest
 	}
-	return head + keepsLog + "\n" + text
+	return head + withholdWALLine + "\n" + text
 }
 
 // sessionAfterReload opens sessions until query is true in one of them. This proves that the postmaster loaded the new

@@ -10,7 +10,7 @@ import (
 
 // checkWithholdWAL makes a running server reject and then accept replication connections. WriteConfig must not change
 // that state.
-func (n *node) keepsItsLog(spec ConfigSpec) {
+func (n *node) checkWithholdWAL(spec ConfigSpec) {
 	n.t.Helper()
 	for _, keep := range []bool{true, false} {
 		if changed, err := n.KeepLog(keep); err != nil || !changed || n.KeepsLog() != keep {

@@ -18,14 +18,14 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 	a.sql("CREATE TABLE big AS SELECT i, repeat('y', 500) AS v FROM generate_series(1, 40000) i")
 	b := newNode(t, "b")
 	pgtest.MountTmpfs(t, b.opt.DataDir, "300m")
-	aside := filepath.Join(b.opt.DataDir, "base", "old")
-	if err := os.Mkdir(filepath.Dir(aside), 0o700); err != nil {
+	oldData := filepath.Join(b.opt.DataDir, "base", "old")
+	if err := os.Mkdir(filepath.Dir(oldData), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(aside, make([]byte, 3*mb), 0o600); err != nil {
+	if err := os.WriteFile(oldData, make([]byte, 3*mb), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	plan := CopyPlan{Source: a.source(), Old: []string{aside}}
+	plan := CopyPlan{Source: a.source(), Old: []string{oldData}}
 	get := func() election.Volume {
 		t.Helper()
 		v, err := b.Volumes(t.Context(), plan)

@@ -76,7 +76,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 		return false, fmt.Errorf("could not rewind from %s: could not prepare crash recovery: %w", src, err)
 	}
 	s.log.Info("pg_rewind started", zap.String("source", src.String()))
-	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(), readingSettings())))
+	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(), querySettings())))
 	var writing atomic.Bool
 	out, err := s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_rewind", Path: s.bin("pg_rewind"), Args: args, Env: env,
@@ -181,7 +181,7 @@ func (s *Server) rewindArgs(src Source, o RewindOptions, major int) ([]string, e
 	if major >= 15 && !usual {
 		args = append(args, "--config-file="+s.mainFile())
 	}
-	for _, op := range s.judged(pgoptions.Rewind(), o.Options, major) {
+	for _, op := range s.validOptions(pgoptions.Rewind(), o.Options, major) {
 		args = append(args, op.String())
 	}
 	return args, nil
@@ -236,7 +236,7 @@ func (s *Server) canRecover() error {
 // finishRewind restores the local files, removes the source's role files, writes standby.signal, syncs the data and
 // removes the marker. Without standby.signal, the server would recover and then accept writes as a second primary.
 func (s *Server) finishRewind() error {
-	return fsutil.Sequence(s.Data.RestoreLocalFiles, s.canRecover, s.dropRole, s.WriteStandbySignal, s.Data.SyncAll, s.Data.Finish)
+	return fsutil.Sequence(s.Data.RestoreLocalFiles, s.canRecover, s.removeRoleFiles, s.WriteStandbySignal, s.Data.SyncAll, s.Data.Finish)
 }
 
 // prepareRecovery prepares an uncleanly stopped directory for the crash recovery that pg_rewind runs in single-user

@@ -107,13 +107,13 @@ type Server struct {
 	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
 	passLines string // pgha's lines in the password file; guarded by files
-	sync      syncKnown
+	sync      syncState
 	parsed    parsedFile
 	walEnd    walEnd
-	lacking   lackingSegment         // used by one comparison at a time
+	lacking   missingSegment         // used by one comparison at a time
 	krbSrv    atomic.Pointer[string] // from the last ConfigSpec
-	remote    patience
-	altered   atomic.Pointer[heldAltered]
+	remote    adaptiveTimeout
+	altered   atomic.Pointer[revertedAutoConf]
 
 	mu      sync.Mutex
 	cmdline map[string]string // command line settings of the last WriteConfig (row C-190)

@@ -29,7 +29,7 @@ func TestSessions_IndependentOfServerSettings(t *testing.T) {
 	tried := 0
 	for _, round := range pgtest.Rounds(all) {
 		tried += len(round)
-		for what, err := range pgtest.Culprits(round, func(some map[string]string) error { return disturbed(a, b, some) }) {
+		for what, err := range pgtest.Culprits(round, func(some map[string]string) error { return queryWithSettings(a, b, some) }) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -39,17 +39,17 @@ func TestSessions_IndependentOfServerSettings(t *testing.T) {
 		"log_statement": "all", "log_duration": "on", "log_min_duration_statement": "0", "log_disconnections": "on",
 		"log_parser_stats": "on", "debug_print_plan": "on",
 	}
-	if err := disturbed(a, b, talkative); err != nil {
+	if err := queryWithSettings(a, b, talkative); err != nil {
 		t.Fatal(err)
 	}
 	before := b.pm.Log()
-	if err := b.everythingAsked(t.Context()); err != nil || b.pm.Log() != before {
+	if err := b.runAllQueries(t.Context()); err != nil || b.pm.Log() != before {
 		t.Errorf("%v; the server's log has grown:\n%s", err, b.pm.Log())
 	}
 }
 
 // queryWithSettings runs all queries on both servers with the given settings applied.
-func disturbed(a, b *node, some map[string]string) error {
+func queryWithSettings(a, b *node, some map[string]string) error {
 	text, err := conf.RenderFile(nil, conf.Sorted(some))
 	if err != nil {
 		return err
@@ -72,7 +72,7 @@ func disturbed(a, b *node, some map[string]string) error {
 		if err := Ask(ctx, network, addr); err != nil { // the postmaster responds once it has reloaded
 			return err
 		}
-		if err := n.everythingAsked(ctx); err != nil {
+		if err := n.runAllQueries(ctx); err != nil {
 			return fmt.Errorf("%s: %w", n.opt.Name, err)
 		}
 	}
@@ -80,7 +80,7 @@ func disturbed(a, b *node, some map[string]string) error {
 }
 
 // runAllQueries opens each kind of session that pgha uses and runs its queries.
-func (n *node) everythingAsked(ctx context.Context) error {
+func (n *node) runAllQueries(ctx context.Context) error {
 	n.obs.drop()
 	o, err := n.Observe(ctx)
 	if err != nil {
@@ -101,11 +101,11 @@ func (n *node) everythingAsked(ctx context.Context) error {
 	if _, err := n.IdentifySource(ctx, n.source()); err != nil {
 		return err
 	}
-	its := &sourceLog{s: n.Server, src: n.source()}
-	defer its.close(ctx)
-	its.src.Slot = "own"
-	its.reserveSlot(ctx)
-	its.reserveSlot(ctx)
+	remote := &sourceConn{s: n.Server, src: n.source()}
+	defer remote.close(ctx)
+	remote.src.Slot = "own"
+	remote.reserveSlot(ctx)
+	remote.reserveSlot(ctx)
 	if done, err := n.SetSlots(ctx, slots(nil, "own")); err != nil || !slices.Equal(done.Dropped, []string{"own"}) {
 		return fmt.Errorf("slot created by a standby: %+v, %w", done, err)
 	}

@@ -67,11 +67,11 @@ func (w *configWriter) compose() error {
 		}
 	}
 	w.settings, w.cmdline = user, map[string]string{}
-	w.decided()
+	w.applyEnforced()
 	if err := w.keepSync(); err != nil {
 		return err
 	}
-	if err := w.control(); err != nil {
+	if err := w.applyShared(); err != nil {
 		return err
 	}
 	return w.recoverySettings()
@@ -79,7 +79,7 @@ func (w *configWriter) compose() error {
 
 // applyShared sets the parameters that must agree between primary and standbys. Each is the user's value or the
 // default, but no lower than the data requires. It must be called again whenever a parameter is dropped or replaced.
-func (w *configWriter) control() error {
+func (w *configWriter) applyShared() error {
 	for _, c := range pgoptions.SharedSettings() {
 		v := c.Default
 		if given, ok := w.settings[c.Name]; ok {
@@ -94,7 +94,7 @@ func (w *configWriter) control() error {
 }
 
 // applyEnforced sets the parameters that the user cannot override.
-func (w *configWriter) decided() {
+func (w *configWriter) applyEnforced() {
 	opt := w.s.Options()
 	set := func(name, value string) { w.settings[name], w.cmdline[name] = value, value }
 	if opt.ListenAddresses != "" {
@@ -161,7 +161,7 @@ func (s *Server) Outgrown(ctx context.Context) (string, error) {
 	}
 	demands := c.StandbyMinimums()
 	var small []string
-	err = s.withKept(ctx, func(conn *pgx.Conn) error {
+	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, "SELECT name, setting::int FROM pg_settings WHERE name = ANY($1)", slices.Sorted(maps.Keys(demands)))
 		if err != nil {
 			return err
@@ -183,7 +183,7 @@ func (s *Server) Outgrown(ctx context.Context) (string, error) {
 // recoverySettings sets the parameters of row H-091. A primary keeps only those that require a restart, with the values
 // it had as a standby. Removing them would leave a restart pending after every promotion.
 func (w *configWriter) recoverySettings() error {
-	for _, name := range targets() {
+	for _, name := range recoveryTargets() {
 		w.settings[name] = ""
 	}
 	w.settings["recovery_target_timeline"] = "latest"
@@ -240,12 +240,12 @@ func (s *Server) restartSettings() map[string]bool {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	note := func(line string) { // Run returns only the tail of the output
+	onLine := func(line string) { // Run returns only the tail of the output
 		if f := strings.Split(line, "\t"); len(f) > 2 && strings.EqualFold(f[1], "postmaster") {
 			out[strings.ToLower(f[0])] = true
 		}
 	}
-	_, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: note})
+	_, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: onLine})
 	if err != nil {
 		s.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected", zap.Error(err))
 		return out
@@ -279,9 +279,9 @@ func (s *Server) dropRefused(w *configWriter) error {
 				continue
 			}
 			found = true
-			_, said, _ := strings.Cut(line, "LOG:  ")
-			said, _, _ = strings.Cut(said, ` in file "`) // omit the name of the temporary file
-			w.drop(strings.ToLower(m[1]), cmp.Or(said, line))
+			_, logged, _ := strings.Cut(line, "LOG:  ")
+			logged, _, _ = strings.Cut(logged, ` in file "`) // omit the name of the temporary file
+			w.drop(strings.ToLower(m[1]), cmp.Or(logged, line))
 		}
 		if !found {
 			w.changed.Refused = err.Error()
@@ -316,8 +316,8 @@ func (w *configWriter) drop(name, why string) {
 var outsideRange = regexp.MustCompile(`^([-+.0-9e]+).* is outside the valid range for parameter "[^"]+" \(([-+.0-9e]+).* \.\. ([-+.0-9e]+)`)
 
 // nearestLimit returns the limit that a number exceeds, or "" if the error is not a range error.
-func nearestLimit(said string) string {
-	m := outsideRange.FindStringSubmatch(said)
+func nearestLimit(logged string) string {
+	m := outsideRange.FindStringSubmatch(logged)
 	if m == nil {
 		return ""
 	}
@@ -358,7 +358,7 @@ func (w *configWriter) forgetRefused() {
 }
 
 // recordGiven saves the applied values of the user's parameters for the next start.
-func (w *configWriter) noteGiven() {
+func (w *configWriter) recordGiven() {
 	given := map[string]string{}
 	for name, v := range w.settings {
 		if w.userSetting(name) {

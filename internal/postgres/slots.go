@@ -45,7 +45,7 @@ func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done Slo
 		failed(w.Name, "advance", s.advanceSlot(ctx, conn, w))
 	}
 	for _, w := range c.Make {
-		made, err := s.makeSlot(ctx, conn, w)
+		made, err := s.createSlot(ctx, conn, w)
 		if !failed(w.Name, "create", err) && made {
 			done.Created = append(done.Created, w.Name)
 		}
@@ -67,7 +67,7 @@ func (s *Server) inDatabase(ctx context.Context, conn *pgx.Conn, database string
 }
 
 // createSlot creates a slot. Creating a logical slot waits for all running transactions.
-func (s *Server) makeSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
+func (s *Server) createSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
 	err = s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		if w.Logical() {
 			_, err := conn.Exec(ctx, "SELECT pg_create_logical_replication_slot($1, $2)", w.Name, w.Plugin)
@@ -93,7 +93,7 @@ func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Wan
 // CopySlots copies logical slots from the primary into the data directory of a stopped server, since PostgreSQL reads
 // slots only at startup. Existing slots are left unchanged. record is called with the names of the missing slots before
 // any is written.
-func (s *Server) CopySlots(ctx context.Context, src Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error) {
+func (s *Server) CopySlots(ctx context.Context, src Source, want []election.WantedSlot, record func([]string) error) (copied []string, err error) {
 	dir := s.Data.Path("pg_replslot")
 	var names []string
 	want = slices.DeleteFunc(slices.Clone(want), func(w election.WantedSlot) bool {
@@ -111,7 +111,7 @@ func (s *Server) CopySlots(ctx context.Context, src Source, want []election.Want
 		return nil, err
 	}
 	defer closeConn(conn)
-	if err := note(names); err != nil {
+	if err := record(names); err != nil {
 		return nil, err
 	}
 	var failed []error // one failing slot does not block the rest

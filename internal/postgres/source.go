@@ -82,9 +82,9 @@ type SourceInfo struct {
 // IdentifySource returns the system identifier, timeline, position and history of a source. It uses the replication
 // role and needs no SQL privileges.
 func (s *Server) IdentifySource(ctx context.Context, src Source) (SourceInfo, error) {
-	its := &sourceLog{s: s, src: src}
-	defer its.close(ctx)
-	return its.identify(ctx)
+	remote := &sourceConn{s: s, src: src}
+	defer remote.close(ctx)
+	return remote.identify(ctx)
 }
 
 func identify(ctx context.Context, conn *pgconn.PgConn) (info SourceInfo, err error) {
@@ -128,14 +128,14 @@ func replicationRow(ctx context.Context, conn *pgconn.PgConn, command string, co
 
 // sourceConn reads a source's history and WAL over a single replication connection. Commits may be waiting for the
 // result, and a newly promoted server is slow to accept connections.
-type sourceLog struct {
+type sourceConn struct {
 	s    *Server
 	src  Source
 	conn *pgconn.PgConn
 }
 
 // with runs fn on the connection, and closes it after an error.
-func (l *sourceLog) with(ctx context.Context, fn func(*pgconn.PgConn) error) error {
+func (l *sourceConn) with(ctx context.Context, fn func(*pgconn.PgConn) error) error {
 	if l.conn == nil {
 		conn, err := l.s.connectReplication(ctx, l.src)
 		if err != nil {
@@ -150,7 +150,7 @@ func (l *sourceLog) with(ctx context.Context, fn func(*pgconn.PgConn) error) err
 	return err
 }
 
-func (l *sourceLog) close(ctx context.Context) {
+func (l *sourceConn) close(ctx context.Context) {
 	if l.conn != nil {
 		_ = l.conn.Close(ctx)
 	}
@@ -158,7 +158,7 @@ func (l *sourceLog) close(ctx context.Context) {
 }
 
 // identify implements IdentifySource.
-func (l *sourceLog) identify(ctx context.Context) (info SourceInfo, err error) {
+func (l *sourceConn) identify(ctx context.Context) (info SourceInfo, err error) {
 	err = l.with(ctx, func(conn *pgconn.PgConn) error {
 		if info, err = identify(ctx, conn); err != nil {
 			return fmt.Errorf("could not query source %s: %w", l.src, err)
@@ -169,8 +169,8 @@ func (l *sourceLog) identify(ctx context.Context) (info SourceInfo, err error) {
 }
 
 // fetch reads raw WAL.
-func (l *sourceLog) fetch(ctx context.Context, w walWindow) (out []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, l.s.remote.now())
+func (l *sourceConn) fetch(ctx context.Context, w walWindow) (out []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, l.s.remote.current())
 	defer cancel()
 	err = l.with(ctx, func(conn *pgconn.PgConn) error {
 		if out, err = streamWAL(ctx, conn, w); err == nil && endStream(ctx, conn) != nil {
@@ -182,11 +182,11 @@ func (l *sourceLog) fetch(ctx context.Context, w walWindow) (out []byte, err err
 }
 
 // endStreamTimeout limits how long WAL sent beyond a window is drained. On a slow link, reconnecting is faster.
-const endPatience = 50 * time.Millisecond
+const endStreamTimeout = 50 * time.Millisecond
 
 // endStream stops streaming and drains the connection until it is ready for the next command.
 func endStream(ctx context.Context, conn *pgconn.PgConn) error {
-	ctx, cancel := context.WithTimeout(ctx, endPatience)
+	ctx, cancel := context.WithTimeout(ctx, endStreamTimeout)
 	defer cancel()
 	conn.Frontend().Send(&pgproto3.CopyDone{})
 	if err := conn.Frontend().Flush(); err != nil {
@@ -247,11 +247,13 @@ func appendWAL(out, msg []byte, w walWindow) ([]byte, error) {
 
 // adaptiveTimeout is the login timeout for other members' servers. Each timeout doubles it, up to a factor of eight.
 // With a fixed timeout, a member might never rejoin while the hosts are under heavy load.
-type patience struct{ late atomic.Int32 }
+type adaptiveTimeout struct{ late atomic.Int32 }
 
-func (p *patience) now() time.Duration { return remoteConnectTimeout << min(p.late.Load(), 3) }
+func (p *adaptiveTimeout) current() time.Duration {
+	return remoteConnectTimeout << min(p.late.Load(), 3)
+}
 
-func (p *patience) note(err error) {
+func (p *adaptiveTimeout) record(err error) {
 	switch {
 	case err == nil:
 		p.late.Store(0)
@@ -263,7 +265,7 @@ func (p *patience) note(err error) {
 // remoteConfig is driverConfig for another member's server. The TCP connect timeout does not grow, so an unreachable
 // host is retried soon.
 func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
-	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.now())
+	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.current())
 	if err != nil {
 		return nil, err
 	}
@@ -279,7 +281,7 @@ func (s *Server) connectReplication(ctx context.Context, src Source) (*pgconn.Pg
 	}
 	cfg.RuntimeParams["replication"] = "true"
 	conn, err := pgconn.ConnectConfig(ctx, &cfg.Config)
-	s.remote.note(err)
+	s.remote.record(err)
 	if err != nil && settingsRefused(err) {
 		cfg.RuntimeParams = plainParams(cfg.RuntimeParams)
 		conn, err = pgconn.ConnectConfig(ctx, &cfg.Config)
@@ -307,9 +309,9 @@ func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, erro
 	if err != nil {
 		return nil, err
 	}
-	maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), readingSettings()))
+	maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings()))
 	conn, err := openSession(ctx, cfg)
-	s.remote.note(err)
+	s.remote.record(err)
 	if err != nil {
 		return nil, fmt.Errorf("could not query source %s: %w", src, lastTryError{err})
 	}
@@ -318,7 +320,7 @@ func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, erro
 
 // reserveSlot creates this member's replication slot on the source if it is missing, using only the replication role. A
 // failure does not prevent following the source, because its agent may still create the slot.
-func (l *sourceLog) reserveSlot(ctx context.Context) {
+func (l *sourceConn) reserveSlot(ctx context.Context) {
 	err := l.with(ctx, func(conn *pgconn.PgConn) error {
 		if l.s.major() >= 15 { // older versions lack this command, so the attempt fails there and the source logs an error
 			row, err := replicationRow(ctx, conn, `READ_REPLICATION_SLOT "`+l.src.Slot+`"`, 1)

@@ -23,7 +23,7 @@ func TestConnectReplication_ExtendsTimeoutForSlowSource(t *testing.T) {
 			if err != nil {
 				return
 			}
-			go letInAfter(conn, remoteConnectTimeout+500*time.Millisecond)
+			go acceptAfter(conn, remoteConnectTimeout+500*time.Millisecond)
 		}
 	}()
 	s, err := New(Options{DataDir: t.TempDir()}, zap.NewNop())
@@ -40,13 +40,13 @@ func TestConnectReplication_ExtendsTimeoutForSlowSource(t *testing.T) {
 		t.Fatalf("the second attempt: %v", err)
 	}
 	defer conn.Close(t.Context())
-	if now := s.remote.now(); now != remoteConnectTimeout {
+	if now := s.remote.current(); now != remoteConnectTimeout {
 		t.Errorf("timeout is %v after a success, want the default", now)
 	}
 }
 
 // acceptAfter acts as a server without TLS whose login takes d.
-func letInAfter(conn net.Conn, d time.Duration) {
+func acceptAfter(conn net.Conn, d time.Duration) {
 	defer conn.Close()
 	b := pgproto3.NewBackend(conn, conn)
 	for {

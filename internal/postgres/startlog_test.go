@@ -44,7 +44,7 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 			})
 			// The error must not be attributed to the next start.
 			err := n.MarkLogs(stderr).Failure()
-			if !errors.As(err, &failed) || failed.Problem != ProblemOther || strings.Contains(err.Error(), "checkpoint") {
+			if !errors.As(err, &failed) || failed.Problem != ClassOther || strings.Contains(err.Error(), "checkpoint") {
 				t.Errorf("output of an earlier start was used: %v", err)
 			}
 		})
@@ -130,7 +130,7 @@ func TestLastCrash_FindsCauseInLog(t *testing.T) {
 			want: `FATAL,XX001,"invalid page",,; startup process exited with exit code 1",,`,
 		},
 	} {
-		if got := lastEnd(c.log, c.runs); got != c.want {
+		if got := lastCrash(c.log, c.runs); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
 	}

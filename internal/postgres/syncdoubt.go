@@ -19,11 +19,11 @@ import (
 // therefore listed under a name that matches no standby, until it is seen to follow the primary's timeline.
 
 // unprovenSuffix is appended to the name of such a standby.
-const doubt = " (history not proven)"
+const unprovenSuffix = " (history not proven)"
 
 // followsTimeline reports whether a standby has WAL of the primary's timeline, which starts at begin. A standby that is
 // past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent.
-func (w WalSender) followsHere(begin election.LSN) bool {
+func (w WalSender) followsTimeline(begin election.LSN) bool {
 	return w.State == "streaming" && begin < w.FlushLSN && w.FlushLSN <= w.SentLSN
 }
 
@@ -44,7 +44,7 @@ func (s *Server) markUnproven(o *Observation) {
 		s.obs.timeline, s.obs.begin = o.Timeline, begin
 	}
 	for i := range o.Replication {
-		if w := &o.Replication[i]; w.State == "streaming" && !w.followsHere(s.obs.begin) {
+		if w := &o.Replication[i]; w.State == "streaming" && !w.followsTimeline(s.obs.begin) {
 			w.State = UnprovenStandby
 		}
 	}
@@ -59,14 +59,14 @@ func (s *Server) DoubtHistories(names []string) {
 
 // unprovenNames returns the standbys that do not count yet. After an agent restart, they are recovered from the text of
 // the setting. The caller must hold s.sync.mu.
-func (k *syncKnown) inDoubt(text string) []string {
+func (k *syncState) unprovenNames(text string) []string {
 	if k.unproven != nil {
 		return k.unproven
 	}
 	out := []string{}
 	if names, err := conf.ParseSyncNames(text); err == nil {
 		for _, n := range names.Names {
-			if strings.HasSuffix(n, doubt) {
+			if strings.HasSuffix(n, unprovenSuffix) {
 				out = append(out, memberNamed(n))
 			}
 		}
@@ -76,18 +76,18 @@ func (k *syncKnown) inDoubt(text string) []string {
 
 // HasProven reports whether AdmitProven has a standby to admit.
 func (s *Server) HasProven(o Observation) bool {
-	if o.Role != election.RolePrimary || !strings.Contains(o.SyncNames, doubt) || !s.sync.mu.TryLock() {
+	if o.Role != election.RolePrimary || !strings.Contains(o.SyncNames, unprovenSuffix) || !s.sync.mu.TryLock() {
 		return false // do not wait for a change of the setting, which may be stalled on disk I/O
 	}
 	defer s.sync.mu.Unlock()
-	return slices.ContainsFunc(s.sync.inDoubt(o.SyncNames), func(n string) bool { return o.follows(n) })
+	return slices.ContainsFunc(s.sync.unprovenNames(o.SyncNames), func(n string) bool { return o.follows(n) })
 }
 
 // clearProven forgets the unproven standbys that follow the primary's timeline and are not marked in the setting. The
 // caller must hold s.sync.mu.
-func (k *syncKnown) believe(o Observation, text string) {
+func (k *syncState) clearProven(o Observation, text string) {
 	if o.Role == election.RolePrimary {
-		k.unproven = slices.DeleteFunc(k.unproven, func(n string) bool { return !strings.Contains(text, n+doubt) && o.follows(n) })
+		k.unproven = slices.DeleteFunc(k.unproven, func(n string) bool { return !strings.Contains(text, n+unprovenSuffix) && o.follows(n) })
 	}
 }
 
@@ -118,7 +118,7 @@ func (s *Server) admit(o Observation) (text string, admitted []string, err error
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	was, _, err := s.fileSetting(SyncNamesSetting)
-	if err != nil || !strings.Contains(was, doubt) {
+	if err != nil || !strings.Contains(was, unprovenSuffix) {
 		return "", nil, err
 	}
 	set, err := ParseSyncText(was)
@@ -126,21 +126,21 @@ func (s *Server) admit(o Observation) (text string, admitted []string, err error
 		return "", nil, err
 	}
 	unproven := []string{}
-	for _, n := range s.sync.inDoubt(was) {
+	for _, n := range s.sync.unprovenNames(was) {
 		if o.follows(n) {
 			admitted = append(admitted, n)
 		} else {
 			unproven = append(unproven, n)
 		}
 	}
-	if text, err = settingText(set, unproven, s.sync.apartNow(was)); err != nil || text == was {
+	if text, err = settingText(set, unproven, s.sync.uniqueNames(was)); err != nil || text == was {
 		return "", nil, err
 	}
 	if _, err := s.patchConfig(map[string]string{SyncNamesSetting: text}); err != nil {
 		return "", nil, err
 	}
 	s.sync.unproven = unproven
-	s.sync.doubted = append(s.sync.doubted, admitted...)
+	s.sync.possiblyActive = append(s.sync.possiblyActive, admitted...)
 	if s.sync.text == was {
 		s.sync.text = text
 	}
@@ -150,7 +150,7 @@ func (s *Server) admit(o Observation) (text string, admitted []string, err error
 // nudge writes a little WAL once the WAL senders have loaded the new names. The reply that a commit is waiting for may
 // have arrived earlier, and a standby replies again only when there is new WAL.
 func (s *Server) nudge(ctx context.Context, text string, names []string) error {
-	ctx, cancel := context.WithTimeout(ctx, syncProofTime)
+	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
 	defer cancel()
 	conn, err := s.sessionAfterReload(ctx, showsSetting(text))
 	if err != nil {
@@ -177,7 +177,7 @@ func (s *Server) nudge(ctx context.Context, text string, names []string) error {
 // (docs/safety.md, hazard 24). Otherwise the member uses its plain name, as in Patroni.
 
 // uniqueSuffix matches the suffix of a unique name, which is the member's address.
-var ownName = regexp.MustCompile(` \([^() ]+:[0-9]+\)$`)
+var uniqueSuffix = regexp.MustCompile(` \([^() ]+:[0-9]+\)$`)
 
 // nameLength is the length to which PostgreSQL truncates application_name.
 const nameLength = 63
@@ -194,11 +194,11 @@ func OwnName(member, address string) string {
 
 // memberNamed returns the member that a name in the setting, or an application_name, refers to.
 func memberNamed(name string) string {
-	return ownName.ReplaceAllString(strings.TrimSuffix(name, doubt), "")
+	return uniqueSuffix.ReplaceAllString(strings.TrimSuffix(name, unprovenSuffix), "")
 }
 
 // UnknownStandby is the state of a WAL sender that uses a member's name but is not known to belong to that member.
-const StrangerStandby = "stranger"
+const StrangerStandby = "unknown"
 
 // UsesSlot reports whether a WAL sender uses the slot of the member whose name it has.
 func (o *Observation) UsesSlot(w WalSender) bool {
@@ -214,7 +214,7 @@ func (w WalSender) Member() string { return memberNamed(w.ApplicationName) }
 func (s *Server) TellApart(names map[string]string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
-	s.sync.apart = maps.Clone(names)
+	s.sync.unique = maps.Clone(names)
 }
 
 // UniquelyNamed returns the members that the file lists by their unique names.
@@ -223,7 +223,7 @@ func (s *Server) ToldApart() []string {
 	if err != nil {
 		return nil
 	}
-	return slices.Sorted(maps.Keys(apartIn(text)))
+	return slices.Sorted(maps.Keys(uniqueNamesIn(text)))
 }
 
 // UniqueNames returns the unique names that the setting should use, by member.
@@ -231,17 +231,17 @@ func (s *Server) Apart() map[string]string {
 	text, _, err := s.fileSetting(SyncNamesSetting)
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
-	if err != nil && s.sync.apart == nil {
+	if err != nil && s.sync.unique == nil {
 		return map[string]string{}
 	}
-	return maps.Clone(s.sync.apartNow(text))
+	return maps.Clone(s.sync.uniqueNames(text))
 }
 
-func apartIn(text string) map[string]string {
+func uniqueNamesIn(text string) map[string]string {
 	out := map[string]string{}
 	if names, err := conf.ParseSyncNames(text); err == nil {
 		for _, n := range names.Names {
-			if ownName.MatchString(n) {
+			if uniqueSuffix.MatchString(n) {
 				out[memberNamed(n)] = n
 			}
 		}
@@ -251,25 +251,25 @@ func apartIn(text string) map[string]string {
 
 // uniqueNames returns the unique names that the setting should use. After an agent restart, they are recovered from the
 // text of the setting. The caller must hold s.sync.mu.
-func (k *syncKnown) apartNow(text string) map[string]string {
-	if k.apart != nil {
-		return k.apart
+func (k *syncState) uniqueNames(text string) map[string]string {
+	if k.unique != nil {
+		return k.unique
 	}
-	return apartIn(text)
+	return uniqueNamesIn(text)
 }
 
 // settingText renders a setting with the effective names: an unmatchable name for an unproven standby, and the unique
 // name for a member whose plain name is ambiguous.
-func settingText(set election.SyncSetting, unproven []string, apart map[string]string) (string, error) {
+func settingText(set election.SyncSetting, unproven []string, unique map[string]string) (string, error) {
 	text, err := SyncText(set)
-	if err != nil || text == "" || len(unproven)+len(apart) == 0 {
+	if err != nil || text == "" || len(unproven)+len(unique) == 0 {
 		return text, err
 	}
 	set.Names = slices.Clone(set.Names)
 	for i, n := range set.Names {
 		if slices.Contains(unproven, n) {
-			set.Names[i] = n + doubt
-		} else if own := apart[n]; own != "" {
+			set.Names[i] = n + unprovenSuffix
+		} else if own := unique[n]; own != "" {
 			set.Names[i] = own
 		}
 	}

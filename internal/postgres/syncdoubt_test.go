@@ -62,7 +62,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 		if o := b.observe(); o.follows("c") || b.HasProven(o) {
 			t.Fatalf("c counts as a standby of this timeline: %+v", o.Replication)
 		}
-		if names := admit(); len(names) > 0 || b.commits(soon) {
+		if names := admit(); len(names) > 0 || b.commits(shortWait) {
 			t.Fatalf("%v confirm a commit that only b has", names)
 		}
 	}
@@ -71,7 +71,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
-	pgtest.Wait(t, "PostgreSQL accepts c's confirmation", func() (bool, string) { return b.commits(soon), "" })
+	pgtest.Wait(t, "PostgreSQL accepts c's confirmation", func() (bool, string) { return b.commits(shortWait), "" })
 	b.DoubtHistories([]string{"c"})
 	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	b.waitFor("c follows", func(o Observation) bool { return o.follows("c") })
 	b.syncNow()
 	b.waitSync(anyOf(1, "c"))
-	if !b.commits(while) {
+	if !b.commits(longWait) {
 		t.Error("the commit did not return, although c was already proven")
 	}
 }
@@ -119,7 +119,7 @@ func TestFollowsTimeline_RequiresFlushedWAL(t *testing.T) {
 		"at the end of the parent timeline":   {WalSender{State: "streaming", SentLSN: 100, FlushLSN: 100}, false},
 		"caught up and idle":                  {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 120}, true},
 	} {
-		if got := tc.w.followsHere(begin); got != tc.want {
+		if got := tc.w.followsTimeline(begin); got != tc.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}

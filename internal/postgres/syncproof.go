@@ -26,7 +26,7 @@ import (
 // must also have received two replies since.
 
 const (
-	syncProofTime = 2 * time.Second
+	syncProofTimeout = 2 * time.Second
 	// The first canaryBurst commits run back to back, and later ones every canaryPause.
 	canaryBurst = 30
 	canaryPause = 5 * time.Millisecond
@@ -37,11 +37,11 @@ const (
 
 // syncProof is one attempt to prove a setting.
 type syncProof struct {
-	s      *Server
-	named  []string // names of the standbys that must reply
-	out    SyncResult
-	life   Life
-	loaded time.Time
+	s           *Server
+	named       []string // names of the standbys that must reply
+	out         SyncResult
+	incarnation Life
+	loaded      time.Time
 
 	probe   *pgx.Conn
 	canary  *canary
@@ -59,7 +59,7 @@ type provenSender struct {
 }
 
 func (p *syncProof) run(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, syncProofTime)
+	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
 	defer cancel()
 	if err := p.connect(ctx); err != nil || p.out.Why != "" {
 		return err
@@ -79,7 +79,7 @@ func (p *syncProof) run(ctx context.Context) error {
 
 // connect opens a session that began after the reload. If the value does not appear there, it has been overridden.
 func (p *syncProof) connect(ctx context.Context) error {
-	half := syncProofTime / 2
+	half := syncProofTimeout / 2
 	if end, ok := ctx.Deadline(); ok {
 		half = time.Until(end) / 2
 	}
@@ -106,7 +106,7 @@ func (p *syncProof) connect(ctx context.Context) error {
 		closeConn(conn)
 		return errors.Join(errors.New("could not query the server's state"), err)
 	}
-	p.life = Life{start.UTC(), *checkpointer}
+	p.incarnation = Life{start.UTC(), *checkpointer}
 	return nil
 }
 
@@ -122,7 +122,7 @@ func showsSetting(text string) string {
 func (p *syncProof) proveLoaded(ctx context.Context) error {
 	p.out.Why = "the server is a standby and its checkpointer is busy"
 	for ctx.Err() == nil {
-		wait, err := p.waitOf(ctx, p.life.Checkpointer)
+		wait, err := p.waitOf(ctx, p.incarnation.Checkpointer)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
@@ -147,7 +147,7 @@ func (p *syncProof) prove(ctx context.Context) error {
 	begun, waits := time.Now(), false
 	for {
 		if !waits {
-			if waits, err = p.commitsGoByIt(ctx); err != nil {
+			if waits, err = p.commitsObey(ctx); err != nil {
 				break
 			}
 		}
@@ -186,7 +186,7 @@ func (p *syncProof) waitOf(ctx context.Context, pid int) (wait string, err error
 }
 
 // commitsObey reports whether a canary commit was seen waiting or, for an empty setting, has returned.
-func (p *syncProof) commitsGoByIt(ctx context.Context) (bool, error) {
+func (p *syncProof) commitsObey(ctx context.Context) (bool, error) {
 	if err := p.canary.failed(); err != nil {
 		return false, fmt.Errorf("canary commit failed: %w", err)
 	}
@@ -229,7 +229,7 @@ func (p *syncProof) walsenders(ctx context.Context) (missing string, err error) 
 		}
 		there = append(there, pid)
 		if w := p.senders[pid]; w != nil {
-			w.see(state, wait, reply, first)
+			w.observe(state, wait, reply, first)
 		}
 	}
 	for pid, w := range p.senders {
@@ -237,7 +237,7 @@ func (p *syncProof) walsenders(ctx context.Context) (missing string, err error) 
 			delete(p.senders, pid) // exited
 			continue
 		}
-		if why := w.lacks(p.named); why != "" {
+		if why := w.missingProof(p.named); why != "" {
 			missing = fmt.Sprintf("the WAL sender of %s (process %d) %s", w.name, pid, why)
 		}
 	}
@@ -245,7 +245,7 @@ func (p *syncProof) walsenders(ctx context.Context) (missing string, err error) 
 }
 
 // observe records one observation of a WAL sender.
-func (w *provenSender) see(state, wait string, reply *time.Time, first bool) {
+func (w *provenSender) observe(state, wait string, reply *time.Time, first bool) {
 	switch {
 	case wait == "WalSenderMain" || strings.EqualFold(wait, "WalSenderWaitForWAL"):
 		w.asleep = true
@@ -264,7 +264,7 @@ func (w *provenSender) see(state, wait string, reply *time.Time, first bool) {
 }
 
 // missingProof returns the part of the proof that is missing for this WAL sender, or "".
-func (w *provenSender) lacks(named []string) string {
+func (w *provenSender) missingProof(named []string) string {
 	counts := slices.ContainsFunc(named, func(n string) bool { return n == "*" || strings.EqualFold(n, w.name) })
 	switch {
 	case w.idle, w.logical && !counts: // a subscriber can keep it busy for hours
@@ -327,11 +327,11 @@ func startCanary(ctx context.Context, s *Server) (*canary, error) {
 	}
 	c := &canary{conn: conn, pid: conn.PgConn().PID(), quit: make(chan struct{}), done: make(chan struct{})}
 	// The caller's context may be canceled, but only stop can end the canary cleanly.
-	go c.sing(context.WithoutCancel(ctx))
+	go c.loop(context.WithoutCancel(ctx))
 	return c, nil
 }
 
-func (c *canary) sing(ctx context.Context) {
+func (c *canary) loop(ctx context.Context) {
 	defer close(c.done)
 	t := time.NewTimer(0)
 	defer t.Stop()

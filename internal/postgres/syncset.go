@@ -72,20 +72,20 @@ type SyncResult struct {
 }
 
 // syncState records the last proof and the server incarnation for which it holds.
-type syncKnown struct {
-	mu      sync.Mutex
-	text    string
-	barrier election.LSN
-	life    Life
-	loaded  time.Time // when the server loaded the configuration
-	proven  bool
+type syncState struct {
+	mu          sync.Mutex
+	text        string
+	barrier     election.LSN
+	incarnation Life
+	loaded      time.Time // when the server loaded the configuration
+	proven      bool
 	// possiblyActive lists the standbys in earlier settings that have not been proven to be replaced.
-	doubted []string
+	possiblyActive []string
 	// unproven lists the standbys that may be ahead of this primary and do not count until they are seen to follow it.
 	// It is nil if unknown.
 	unproven []string
 	// unique holds the unique names of members whose plain name an unknown standby also uses. It is nil if unknown.
-	apart map[string]string
+	unique map[string]string
 }
 
 // Incarnation changes whenever the server's shared memory is initialized: at startup, and after a backend crash, which
@@ -116,22 +116,22 @@ func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload 
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	if p.out.InForce && s.sync.text == text {
-		s.sync.proven, s.sync.barrier, s.sync.life, s.sync.loaded = true, p.out.Barrier, p.life, p.loaded
-		s.sync.doubted = slices.Clone(want.Names)
+		s.sync.proven, s.sync.barrier, s.sync.incarnation, s.sync.loaded = true, p.out.Barrier, p.incarnation, p.loaded
+		s.sync.possiblyActive = slices.Clone(want.Names)
 		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text), zap.Stringer("barrier", p.out.Barrier))
 	}
 	return p.out, nil
 }
 
 // loadTimeout limits LoadSync.
-const loadTime = 500 * time.Millisecond
+const loadTimeout = 500 * time.Millisecond
 
 // LoadSync is a faster SetSync for a standby whose checkpointer is already known to have loaded a non-empty setting, so
 // that commits will wait after promotion. It returns once the persistent session shows the new value. That session
 // reloads only after the postmaster has, and the promotion is a later signal to the same postmaster. LoadSync opens no
 // new session, which on a busy server would take longer than all the other steps.
 func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Life, error) {
-	ctx, cancel := context.WithTimeout(ctx, loadTime)
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	text, _, err := s.writeSync(want)
 	if err == nil {
@@ -160,7 +160,7 @@ func (s *Server) writeSync(want election.SyncSetting) (text string, named []stri
 	if err != nil {
 		return "", nil, err
 	}
-	if text, err = settingText(want, s.sync.inDoubt(old), s.sync.apartNow(old)); err != nil {
+	if text, err = settingText(want, s.sync.unprovenNames(old), s.sync.uniqueNames(old)); err != nil {
 		return "", nil, err
 	}
 	was, err := s.patchConfig(map[string]string{SyncNamesSetting: text})
@@ -170,12 +170,12 @@ func (s *Server) writeSync(want election.SyncSetting) (text string, named []stri
 	s.sync.proven, s.sync.text = false, text
 	for _, t := range []string{text, was[SyncNamesSetting]} {
 		if names, err := conf.ParseSyncNames(t); err == nil {
-			s.sync.doubted = append(s.sync.doubted, names.Names...)
+			s.sync.possiblyActive = append(s.sync.possiblyActive, names.Names...)
 		}
 	}
-	slices.Sort(s.sync.doubted)
-	s.sync.doubted = slices.Compact(s.sync.doubted)
-	return text, slices.Clone(s.sync.doubted), nil
+	slices.Sort(s.sync.possiblyActive)
+	s.sync.possiblyActive = slices.Compact(s.sync.possiblyActive)
+	return text, slices.Clone(s.sync.possiblyActive), nil
 }
 
 // SyncNow returns the state of synchronous replication for an observation of the local server. The setting is the one
@@ -187,7 +187,7 @@ func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 	if err != nil {
 		return election.LocalSync{}, fmt.Errorf("could not read synchronous_standby_names: %w", err)
 	}
-	s.sync.believe(o, text)
+	s.sync.clearProven(o, text)
 	out := election.LocalSync{Known: true}
 	set, err := ParseSyncText(text)
 	if err != nil {
@@ -203,8 +203,8 @@ func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 		out.Known, out.Foreign = false, false
 		return out, nil
 	}
-	wanted, err := settingText(set, s.sync.inDoubt(text), s.sync.apartNow(text))
-	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.life == o.Life() && err == nil && wanted == text {
+	wanted, err := settingText(set, s.sync.unprovenNames(text), s.sync.uniqueNames(text))
+	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.incarnation == o.Life() && err == nil && wanted == text {
 		out.InForce, out.Barrier = true, s.sync.barrier
 	}
 	return out, nil
@@ -253,35 +253,35 @@ type observedWait struct {
 // observations and gone in the third, while the confirmed position did not move. Waits between observations are missed,
 // so the count is a lower bound.
 type waitWatch struct {
-	life      Life
-	setting   string
-	confirmed election.LSN
-	looks     map[observedWait]int
+	incarnation Life
+	setting     string
+	confirmed   election.LSN
+	counts      map[observedWait]int
 }
 
 // observe records the waits of one observation and returns those that ended without a confirmation.
-func (w *waitWatch) look(o Observation, waits []observedWait) (ended []observedWait) {
+func (w *waitWatch) observe(o Observation, waits []observedWait) (ended []observedWait) {
 	confirmed, ok := confirmedBySet(o)
 	if !ok {
 		*w = waitWatch{}
 		return nil
 	}
-	same := w.looks != nil && w.life == o.Life() && w.setting == o.SyncNames && w.confirmed == confirmed
-	looks := make(map[observedWait]int, len(waits))
+	same := w.counts != nil && w.incarnation == o.Life() && w.setting == o.SyncNames && w.confirmed == confirmed
+	counts := make(map[observedWait]int, len(waits))
 	for _, x := range waits {
-		looks[x] = 1
+		counts[x] = 1
 		if same {
-			looks[x] += w.looks[x]
+			counts[x] += w.counts[x]
 		}
 	}
 	if same {
-		for x, n := range w.looks {
-			if n > 1 && looks[x] == 0 {
+		for x, n := range w.counts {
+			if n > 1 && counts[x] == 0 {
 				ended = append(ended, x)
 			}
 		}
 	}
-	*w = waitWatch{life: o.Life(), setting: o.SyncNames, confirmed: confirmed, looks: looks}
+	*w = waitWatch{incarnation: o.Life(), setting: o.SyncNames, confirmed: confirmed, counts: counts}
 	return ended
 }
 
@@ -307,7 +307,7 @@ func confirmedBySet(o Observation) (election.LSN, bool) {
 // cancelledWaits counts the commits acknowledged without their standbys since the last call. Sessions that no longer
 // exist are not counted, because a terminated session acknowledges nothing.
 func (s *Server) cancelledWaits(ctx context.Context, o Observation, waits []observedWait) (int, error) {
-	ended := s.obs.waits.look(o, waits)
+	ended := s.obs.waits.observe(o, waits)
 	if len(ended) == 0 {
 		return 0, nil
 	}

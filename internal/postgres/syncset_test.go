@@ -72,11 +72,11 @@ func (n *node) reload(context.Context) error { n.pm.Reload(); return nil }
 
 // wantNotApplied expects SetSync to leave a setting unproven for the given reason. On a busy machine, it may take
 // several attempts to reach that reason.
-func (n *node) notInForce(set election.SyncSetting, why string) SyncResult {
+func (n *node) wantNotApplied(set election.SyncSetting, why string) SyncResult {
 	n.t.Helper()
 	var res SyncResult
 	pgtest.Wait(n.t, set.String()+": "+why, func() (bool, string) {
-		ctx, cancel := context.WithTimeout(n.t.Context(), soon)
+		ctx, cancel := context.WithTimeout(n.t.Context(), shortWait)
 		defer cancel()
 		var err error
 		if res, err = n.SetSync(ctx, set, n.reload); res.InForce || n.syncNow().InForce {
@@ -127,8 +127,8 @@ func (n *node) commits(limit time.Duration) bool {
 }
 
 const (
-	soon  = 400 * time.Millisecond // for events that must not happen
-	while = 10 * time.Second       // for events that must happen
+	shortWait = 400 * time.Millisecond // for events that must not happen
+	longWait  = 10 * time.Second       // for events that must happen
 )
 
 // The steps share one cluster, because starting the servers takes longer than all of them.
@@ -145,17 +145,17 @@ func TestSetSync_AppliedOnlyWhenCommitsObey(t *testing.T) {
 	if res.Barrier == 0 || res.Barrier > flush {
 		t.Errorf("barrier %s is beyond the flushed WAL at %s: an idle cluster would never reach it", res.Barrier, flush)
 	}
-	if !a.commits(while) {
+	if !a.commits(longWait) {
 		t.Fatal("no commit with two standbys")
 	}
 	a.laggingObservations()
-	a.emptySettingWhileTheCheckpointerStands(b, c)
+	a.emptySettingWithSuspendedCheckpointer(b, c)
 	a.settingsWithAStalledWalsender()
 	a.settingsWithAnIdleReplicationConnection()
 	a.settingsWithABusySubscriber()
 	a.foreignSettings()
 
-	if res := b.notInForce(anyOf(1, "a", "c"), "verified only after promotion"); !res.Standby || !res.Loaded {
+	if res := b.wantNotApplied(anyOf(1, "a", "c"), "verified only after promotion"); !res.Standby || !res.Loaded {
 		t.Errorf("on a standby: %+v", res)
 	}
 	a.settingWithoutAStandby(b, c)
@@ -169,7 +169,7 @@ func (n *node) laggingObservations() {
 	for _, tc := range []struct {
 		text                    string
 		ago                     time.Duration
-		known, inForce, strange bool
+		known, applied, foreign bool
 	}{
 		{now.SyncNames, 0, true, true, false},
 		{now.SyncNames, time.Hour, true, true, false},
@@ -179,39 +179,39 @@ func (n *node) laggingObservations() {
 		o := now
 		o.SyncNames, o.ConfLoadTime = tc.text, now.ConfLoadTime.Add(-tc.ago)
 		l, err := n.SyncNow(o)
-		if err != nil || l.Known != tc.known || l.InForce != tc.inForce || l.Foreign != tc.strange {
+		if err != nil || l.Known != tc.known || l.InForce != tc.applied || l.Foreign != tc.foreign {
 			n.t.Errorf("%+v: %+v, %v", tc, l, err)
 		}
 	}
 }
 
-func (n *node) emptySettingWhileTheCheckpointerStands(b, c *node) {
+func (n *node) emptySettingWithSuspendedCheckpointer(b, c *node) {
 	t := n.t
 	t.Helper()
 	// From non-empty to empty: commits keep waiting until the checkpointer reloads.
 	resume := n.stopProcess("backend_type = 'checkpointer'")
-	n.notInForce(election.SyncSetting{}, "checkpointer")
+	n.wantNotApplied(election.SyncSetting{}, "checkpointer")
 	resume()
 	n.waitSync(election.SyncSetting{})
-	if !n.commits(while) {
+	if !n.commits(longWait) {
 		t.Fatal("the commit did not return with an empty setting")
 	}
 
 	// From empty to non-empty: the new value is visible, but commits do not wait yet. The standbys receive each commit
 	// a moment later, which proves nothing.
 	resume = n.stopProcess("backend_type = 'checkpointer'")
-	n.notInForce(anyOf(1, "b", "c"), "checkpointer")
+	n.wantNotApplied(anyOf(1, "b", "c"), "checkpointer")
 	resumeB, resumeC := b.stopProcess("backend_type = 'walreceiver'"), c.stopProcess("backend_type = 'walreceiver'")
 	if text := n.sql("SHOW synchronous_standby_names"); text != "ANY 1 (b,c)" {
 		t.Errorf("the server shows %q", text)
 	}
-	if !n.commits(while) {
+	if !n.commits(longWait) {
 		t.Error("test precondition failed: a commit waits although the checkpointer is suspended")
 	}
 	resume()
-	pgtest.Wait(t, "a commit waits", func() (bool, string) { return !n.commits(soon / 4), "it returned" })
+	pgtest.Wait(t, "a commit waits", func() (bool, string) { return !n.commits(shortWait / 4), "it returned" })
 	// Commits now wait, but the WAL senders' setting is unknown until the standbys reply.
-	n.notInForce(anyOf(1, "b", "c"), "WAL sender")
+	n.wantNotApplied(anyOf(1, "b", "c"), "WAL sender")
 	resumeB()
 	resumeC()
 	n.waitSync(anyOf(1, "b", "c"))
@@ -221,9 +221,9 @@ func (n *node) settingsWithAStalledWalsender() {
 	t := n.t
 	t.Helper()
 	resume := n.stopProcess("backend_type = 'walsender' AND application_name = 'c'")
-	n.notInForce(anyOf(2, "b", "c"), "WAL sender of c")
+	n.wantNotApplied(anyOf(2, "b", "c"), "WAL sender of c")
 	// A standby named only in the previous value also counts, even if that value was never applied.
-	n.notInForce(election.SyncSetting{Wait: 1, Names: []string{"b"}}, "WAL sender of c")
+	n.wantNotApplied(election.SyncSetting{Wait: 1, Names: []string{"b"}}, "WAL sender of c")
 	resume()
 	n.waitSync(anyOf(2, "b", "c"))
 }
@@ -284,7 +284,7 @@ func (n *node) foreignSettings() {
 	if now := n.syncNow(); !now.Foreign || now.InForce {
 		t.Errorf("observed as %+v", now)
 	}
-	n.notInForce(anyOf(1, "b", "c"), "overridden outside pgha with *")
+	n.wantNotApplied(anyOf(1, "b", "c"), "overridden outside pgha with *")
 	n.sql("ALTER SYSTEM RESET synchronous_standby_names")
 	n.waitSync(anyOf(1, "b", "c"))
 }
@@ -296,7 +296,7 @@ func (n *node) settingWithoutAStandby(b, c *node) {
 	c.pm.Stop()
 	n.waitFor("no standby is connected", func(o Observation) bool { return len(o.Replication) == 0 })
 	n.waitSync(anyOf(1, "b"))
-	if n.commits(soon) {
+	if n.commits(shortWait) {
 		t.Error("a commit returned without a standby")
 	}
 	// WriteConfig keeps the setting.
@@ -315,7 +315,7 @@ func (n *node) settingAfterACrashOfABackend() {
 	t.Helper()
 	n.waitSync(anyOf(1, "b"))
 	before := n.observe()
-	if err := syscall.Kill(n.kept(), syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(n.observerPID(), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	after := n.waitFor("the server has reinitialized", func(o Observation) bool { return o.CheckpointerPID != before.CheckpointerPID })

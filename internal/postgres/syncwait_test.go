@@ -20,7 +20,7 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 		return observedWait{PID: pid, Backend: begun, Query: begun.Add(time.Duration(statement))}
 	}
 	x, y := session(7, 1), session(8, 1)
-	type look struct {
+	type sample struct {
 		setting  string
 		flushed  [2]election.LSN // of b and c
 		crashed  bool            // the server has a new incarnation
@@ -30,27 +30,27 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 	const any1, both, first = "ANY 1 (b,c)", "2 (b,c)", "1 (b,c)"
 	at := [2]election.LSN{100, 50}
 	for _, tc := range []struct {
-		name  string
-		looks []look
-		ended []observedWait // in the last observation
+		name    string
+		samples []sample
+		ended   []observedWait // in the last observation
 	}{
-		{"still waiting", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}}, nil},
-		{"seen twice, gone", []look{{any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
-		{"seen once, gone", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, false}}, nil},
-		{"the same session waits again", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
-		{"confirmed meanwhile", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, [2]election.LSN{101, 50}, false, nil, false}}, nil},
-		{"one of the two that are needed moved", []look{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
-		{"the other one moved", []look{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 51}, false, nil, false}}, nil},
-		{"priority-based selection is undetermined", []look{{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false}, {first, at, false, nil, false}}, nil},
-		{"setting changed", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 100}, false, nil, false}}, nil},
-		{"no setting", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {"", at, false, nil, false}}, nil},
-		{"the server crashed", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, true, nil, false}}, nil},
-		{"a standby left", []look{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, true}}, nil},
+		{"still waiting", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}}, nil},
+		{"seen twice, gone", []sample{{any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
+		{"seen once, gone", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, false}}, nil},
+		{"the same session waits again", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
+		{"confirmed meanwhile", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, [2]election.LSN{101, 50}, false, nil, false}}, nil},
+		{"one of the two that are needed moved", []sample{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
+		{"the other one moved", []sample{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 51}, false, nil, false}}, nil},
+		{"priority-based selection is undetermined", []sample{{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false}, {first, at, false, nil, false}}, nil},
+		{"setting changed", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 100}, false, nil, false}}, nil},
+		{"no setting", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {"", at, false, nil, false}}, nil},
+		{"the server crashed", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, true, nil, false}}, nil},
+		{"a standby left", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, true}}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var w waitWatch
 			var got []observedWait
-			for _, l := range tc.looks {
+			for _, l := range tc.samples {
 				o := Observation{Role: election.RolePrimary, SyncNames: l.setting, StartTime: begun, CheckpointerPID: 1}
 				if l.crashed {
 					o.CheckpointerPID = 2
@@ -58,7 +58,7 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 				if !l.noSender {
 					o.Replication = []WalSender{{ApplicationName: "b", FlushLSN: l.flushed[0]}, {ApplicationName: "C", FlushLSN: l.flushed[1]}}
 				}
-				got = w.look(o, l.waits)
+				got = w.observe(o, l.waits)
 			}
 			if !slices.Equal(got, tc.ended) {
 				t.Errorf("ended: %v, want %v", got, tc.ended)

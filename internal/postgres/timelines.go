@@ -85,7 +85,7 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 		case err != nil:
 			return fmt.Errorf("%w: %w", ErrTimelineTaken, err)
 		default:
-			if err := s.mayBeFollowed(current, tl, h); err != nil {
+			if err := s.checkSkippedTimeline(current, tl, h); err != nil {
 				return err
 			}
 		}
@@ -93,7 +93,7 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 	if len(missing) == 0 {
 		return nil
 	}
-	if err := s.spareArchive(ctx, reload); err != nil {
+	if err := s.bypassArchive(ctx, reload); err != nil {
 		s.log.Warn("could not bypass the archive for skipped timeline numbers; the promotion will take longer", zap.Error(err))
 	}
 	for _, tl := range slices.Backward(missing) { // highest first, so that an upward search finds all or none
@@ -106,26 +106,26 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 }
 
 // skipLocalHistory is prepended to restore_command, so that history files in pg_wal are not looked up in the archive.
-const hereAlready = "case %f in *.history) test -e pg_wal/%f && exit 1;; esac; "
+const skipLocalHistory = "case %f in *.history) test -e pg_wal/%f && exit 1;; esac; "
 
 // bypassTimeout limits the wait for a running restore_command. The promotion would have to wait for it as well.
-const sparePatience = 10 * time.Second
+const bypassTimeout = 10 * time.Second
 
 // bypassArchive prevents a promotion from querying the archive twice for each reserved number. Promoting a standby
 // cluster skips many numbers, and each lookup may take a second. WAL segments are still restored. The next WriteConfig
 // undoes the change.
-func (s *Server) spareArchive(ctx context.Context, reload Reload) error {
-	ctx, cancel := context.WithTimeout(ctx, sparePatience)
+func (s *Server) bypassArchive(ctx context.Context, reload Reload) error {
+	ctx, cancel := context.WithTimeout(ctx, bypassTimeout)
 	defer cancel()
 	command := ""
-	if err := s.askKept(ctx, "SELECT pg_catalog.current_setting('restore_command')", &command); err != nil {
+	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('restore_command')", &command); err != nil {
 		return err
 	}
-	if command == "" || strings.HasPrefix(command, hereAlready) {
+	if command == "" || strings.HasPrefix(command, skipLocalHistory) {
 		return nil
 	}
 	s.files.Lock()
-	_, err := s.patchConfig(map[string]string{"restore_command": hereAlready + command})
+	_, err := s.patchConfig(map[string]string{"restore_command": skipLocalHistory + command})
 	s.files.Unlock()
 	if err == nil {
 		err = reload(ctx)
@@ -136,15 +136,15 @@ func (s *Server) spareArchive(ctx context.Context, reload Reload) error {
 	if err := s.waitReloaded(ctx, "SELECT pg_catalog.strpos(pg_catalog.current_setting('restore_command'), 'case %f in *.history)') = 1"); err != nil {
 		return err
 	}
-	return s.outlastRestore(ctx)
+	return s.awaitRestoreCommand(ctx)
 }
 
 // awaitRestoreCommand waits for the command that the startup process is running, because it reloads its settings only
 // afterward. If it is searching for a new timeline right now, it would find the first reserved number and look up all
 // the rest with the old setting.
-func (s *Server) outlastRestore(ctx context.Context) error {
+func (s *Server) awaitRestoreCommand(ctx context.Context) error {
 	startup := 0
-	if err := s.askKept(ctx, "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'", &startup); err != nil {
+	if err := s.queryRow(ctx, "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'", &startup); err != nil {
 		return err
 	}
 	runs := children(startup)
@@ -159,7 +159,7 @@ func (s *Server) outlastRestore(ctx context.Context) error {
 // checkSkippedTimeline rejects a timeline that forked from the current one beyond the local WAL. It is the startup
 // process's recovery target and would become the parent of the new timeline regardless. A timeline that forked exactly
 // at the local end becomes an empty parent, and one that forked earlier is not a target.
-func (s *Server) mayBeFollowed(current, tl election.Timeline, h election.History) error {
+func (s *Server) checkSkippedTimeline(current, tl election.Timeline, h election.History) error {
 	i := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == current })
 	if i < 0 {
 		return nil
@@ -230,15 +230,15 @@ func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
 	if len(reserved) == 0 || restore == "" {
 		return nil
 	}
-	if err := s.askKept(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" || command == "(disabled)" {
+	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" || command == "(disabled)" {
 		return err
 	}
-	if !s.restores(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {
+	if !s.canRestore(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {
 		return nil // restore_command fails even for an archived file, so a real history file might be overwritten
 	}
 	for _, tl := range reserved {
 		name := filepath.Base(s.historyPath(tl))
-		if !s.restores(ctx, restore, name) {
+		if !s.canRestore(ctx, restore, name) {
 			// Barman requires an entry in each history file. No server can follow a timeline that forked at 0/1.
 			text := fmt.Sprintf("%s%d\t0/1\treserved\n", reservedText, tl-1)
 			if err = s.Data.WriteFile(s.historyPath(tl), []byte(text), s.Data.FileMode()); err == nil {

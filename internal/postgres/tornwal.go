@@ -63,14 +63,14 @@ func (s *Server) MendWAL() error {
 		if !reached {
 			names = append([]string{filepath.Base(s.historyPath(tl))}, names...)
 		}
-		if err := s.retireTorn(names); err != nil {
+		if err := s.moveTorn(names); err != nil {
 			return fmt.Errorf("could not repair partially received WAL of timeline %d: %w", tl, err)
 		}
 		delete(m.Files, tl)
 		s.log.Warn("moved partially received WAL segments out of pg_wal; the previous timeline has the same data",
 			zap.Uint32("timeline", uint32(tl)), zap.Uint32("ancestor", uint32(by)), zap.Strings("files", names))
 	}
-	if err := s.mendHistories(m, c.Timeline); err != nil {
+	if err := s.repairHistories(m, c.Timeline); err != nil {
 		return err
 	}
 	return s.ForgetReservations() // removing a history file may have left a placeholder as the newest
@@ -110,7 +110,7 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 }
 
 // repairHistories moves away the history files of timelines that have no local WAL and begin beyond the local end.
-func (s *Server) mendHistories(m *wal.Segments, current election.Timeline) error {
+func (s *Server) repairHistories(m *wal.Segments, current election.Timeline) error {
 	for tl := current + 1; ; tl++ {
 		history, err := s.TimelineHistory(tl)
 		if errors.Is(err, ErrNoHistory) {
@@ -126,14 +126,14 @@ func (s *Server) mendHistories(m *wal.Segments, current election.Timeline) error
 		if !ahead {
 			continue
 		}
-		if err := s.retireTorn([]string{filepath.Base(s.historyPath(tl))}); err != nil {
+		if err := s.moveTorn([]string{filepath.Base(s.historyPath(tl))}); err != nil {
 			return fmt.Errorf("could not check the history file of timeline %d: %w", tl, err)
 		}
 		s.log.Warn("moved a timeline history file out of pg_wal; the timeline begins after the end of the local WAL", zap.Uint32("timeline", uint32(tl)))
 	}
 }
 
-func (s *Server) retireTorn(names []string) error {
+func (s *Server) moveTorn(names []string) error {
 	dir := filepath.Join(s.opt.StateDir, "torn_wal")
 	if err := errors.Join(s.Data.EnsureDir(s.opt.StateDir), s.Data.EnsureDir(dir)); err != nil {
 		return err
@@ -154,9 +154,9 @@ func (s *Server) retireTorn(names []string) error {
 
 // TornFiles lists the files that RepairWAL has moved. Use datadir.Dir.RemovePreserved to delete them.
 func (s *Server) Torn() (out []datadir.Preserved) {
-	lie, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are valid
+	moved, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are valid
 	beside, _ := filepath.Glob(s.Data.Path("pg_wal", "*.torn"))
-	for _, path := range append(lie, beside...) {
+	for _, path := range append(moved, beside...) {
 		if st, err := os.Lstat(path); err == nil && st.Mode().IsRegular() {
 			// a rename updates ctime
 			out = append(out, datadir.Preserved{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())})

@@ -170,7 +170,7 @@ func TestMergePassFile_KeepsUnmanagedLines(t *testing.T) {
 	const others = "# backups\n10.0.0.9:5432:*:backup:keep-me\n\n*:*:*:*:last"
 	const one, two = "a:5432:*:repl:x\n", "b:5432:*:repl:x\nlocalhost:5432:*:repl:x\n"
 	first := MergePassFile(others, one)
-	if want := ourNote + "\n" + one + others + "\n"; first != want {
+	if want := managedComment + "\n" + one + others + "\n"; first != want {
 		t.Errorf("got\n%s\nwant\n%s", first, want)
 	}
 	if again := MergePassFile(first, one); again != first {
@@ -180,7 +180,7 @@ func TestMergePassFile_KeepsUnmanagedLines(t *testing.T) {
 		t.Errorf("got\n%s", next)
 	}
 	// An identical line without the comment is not duplicated.
-	if next := MergePassFile(one, one); next != ourNote+"\n"+one {
+	if next := MergePassFile(one, one); next != managedComment+"\n"+one {
 		t.Errorf("got\n%s", next)
 	}
 }

@@ -89,23 +89,23 @@ func RenderPassFile(entries []PassEntry) (string, error) {
 }
 
 // managedComment precedes each line that pgha manages, since the password file may also contain the user's lines.
-const ourNote = "# The next line is managed by pgha."
+const managedComment = "# The next line is managed by pgha."
 
 // MergePassFile replaces the managed lines in a password file. They are written first, because libpq uses the first
 // match.
-func MergePassFile(old, ours string) string {
+func MergePassFile(old, managed string) string {
 	var b strings.Builder
-	for line := range strings.Lines(ours) {
-		b.WriteString(ourNote + "\n" + line)
+	for line := range strings.Lines(managed) {
+		b.WriteString(managedComment + "\n" + line)
 	}
 	follows := false // the previous line was managedComment
 	for line := range strings.Lines(old) {
 		text := strings.TrimRight(line, "\r\n")
-		note := text == ourNote
-		if !note && !follows && !strings.Contains("\n"+ours, "\n"+text+"\n") {
+		isComment := text == managedComment
+		if !isComment && !follows && !strings.Contains("\n"+managed, "\n"+text+"\n") {
 			b.WriteString(text + "\n")
 		}
-		follows = note
+		follows = isComment
 	}
 	return b.String()
 }

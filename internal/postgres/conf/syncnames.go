@@ -107,12 +107,12 @@ func syncList(toks []syncToken) ([]string, error) {
 }
 
 // syncTokenPattern matches a quoted name (with doubled inner quotes), a punctuation mark or a bare name.
-var syncWord = regexp.MustCompile(`^(?:"((?:[^"]|"")+)"|[(),*]|[^\t-\r (),*"]+)`)
+var syncTokenPattern = regexp.MustCompile(`^(?:"((?:[^"]|"")+)"|[(),*]|[^\t-\r (),*"]+)`)
 
 func syncTokens(s string) ([]syncToken, error) {
 	var toks []syncToken
 	for s = skipSpace(s); s != ""; s = skipSpace(s) {
-		m := syncWord.FindStringSubmatch(s)
+		m := syncTokenPattern.FindStringSubmatch(s)
 		switch {
 		case m == nil && strings.HasPrefix(s, `""`):
 			return nil, fmt.Errorf("%w: empty name", ErrSyncNames)

@@ -33,13 +33,13 @@ func SameValue(a, b, vartype, unit string) bool {
 		y, err2 := inBaseUnit(b, unit)
 		return err == nil && err2 == nil && x == y
 	case "bool", "enum": // many enums also accept booleans
-		return truth(a) != "" && truth(a) == truth(b)
+		return parseBool(a) != "" && parseBool(a) == parseBool(b)
 	}
 	return false
 }
 
 // parseBool returns "on" or "off" for a boolean or an unambiguous prefix of one, and "" otherwise.
-func truth(s string) string {
+func parseBool(s string) string {
 	s = strings.ToLower(strings.TrimSpace(s))
 	for word, value := range map[string]string{"true": "on", "yes": "on", "on": "on", "1": "on", "false": "off", "no": "off", "off": "off", "0": "off"} {
 		if s != "" && s != "o" && strings.HasPrefix(word, s) {

@@ -30,10 +30,10 @@ type Dir struct {
 
 	idMu sync.Mutex // guards the data ID, on disk and in memory
 	// idDisk and idKnown cache the disk and the data ID for the lifetime of one postmaster.
-	idDisk  knownDisk
-	idKnown dataIdentity
+	idDisk  diskCache
+	idKnown idRecord
 
-	madeDir bool // the data directory was created here, with no earlier one to take the mode from
+	createdDir bool // the data directory was created here, with no earlier one to take the mode from
 }
 
 // New returns the Dir for path, which must be absolute and not a symbolic link. stateDir must be outside path. If

@@ -51,7 +51,7 @@ func (n *fixture) wantState(t *testing.T, want State) {
 }
 
 // relocate moves a subdirectory out of the data directory and replaces it with a symbolic link.
-func (n *fixture) elsewhere(name string) (place string) {
+func (n *fixture) relocate(name string) (place string) {
 	n.t.Helper()
 	place = filepath.Join(pgtest.Dir(n.t), filepath.Base(name))
 	if err := os.Rename(n.Path(name), place); err != nil {

@@ -35,7 +35,7 @@ const (
 )
 
 // idRecord is the content of dataIDFile.
-type dataIdentity struct {
+type idRecord struct {
 	ID     string    `json:"id"`
 	Marker fileBirth `json:"marker"`
 	Disk   string    `json:"disk,omitempty"`
@@ -64,7 +64,7 @@ func (d *Dir) CachedID(postmaster int) (string, error) {
 	d.idMu.Lock()
 	defer d.idMu.Unlock()
 	if postmaster == 0 || postmaster != d.idDisk.postmaster {
-		d.idDisk, d.idKnown = knownDisk{}, dataIdentity{}
+		d.idDisk, d.idKnown = diskCache{}, idRecord{}
 	}
 	if d.idKnown.ID == "" {
 		if err := d.requireCluster(postmaster); err != nil {
@@ -75,13 +75,13 @@ func (d *Dir) CachedID(postmaster int) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("could not update data ID: %w", err)
 	}
-	known, why := d.idKnown, ""
+	known, reason := d.idKnown, ""
 	if known.ID == "" || c.Checkpoint < known.Checkpoint {
-		known, why = d.knownIdentity(c)
+		known, reason = d.loadID(c)
 	}
 	d.idDisk.postmaster = postmaster
-	if why != "" {
-		return d.newIdentity(c, why)
+	if reason != "" {
+		return d.createID(c, reason)
 	}
 	if c.Checkpoint != known.Checkpoint {
 		known.Checkpoint = c.Checkpoint
@@ -112,14 +112,14 @@ func (d *Dir) requireCluster(postmaster int) error {
 }
 
 // diskCache caches the name of a disk for the lifetime of the postmaster, which keeps its file system mounted.
-type knownDisk struct {
+type diskCache struct {
 	postmaster   int
 	major, minor uint32
 	name         string
 	known        bool
 }
 
-func (k *knownDisk) of(major, minor uint32) string {
+func (k *diskCache) of(major, minor uint32) string {
 	if !k.known || k.major != major || k.minor != minor {
 		k.major, k.minor, k.name, k.known = major, minor, diskName(sysBlock, major, minor), true
 	}
@@ -128,7 +128,7 @@ func (k *knownDisk) of(major, minor uint32) string {
 
 // loadID reads the stored ID. If the ID is not valid for the data directory, loadID returns the reason. An ID that
 // cannot be verified counts as invalid.
-func (d *Dir) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
+func (d *Dir) loadID(c wal.ControlData) (id idRecord, reason string) {
 	err := d.LoadJSON(dataIDFile, &id)
 	if errors.Is(err, fs.ErrNotExist) {
 		return id, "no previous ID"
@@ -143,7 +143,7 @@ func (d *Dir) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
 	if strings.TrimSpace(string(text)) != id.ID {
 		return id, "ID file belongs to a different data directory"
 	}
-	birth, disk, err := d.markerBirth()
+	birth, disk, err := d.statIDFile()
 	switch {
 	case err != nil:
 		return id, "could not stat the ID file"
@@ -159,30 +159,30 @@ func (d *Dir) knownIdentity(c wal.ControlData) (id dataIdentity, why string) {
 
 // createID generates and stores a new ID. After a crash between the writes, the record does not match the ID file, so
 // the next call generates a new ID again.
-func (d *Dir) newIdentity(c wal.ControlData, why string) (string, error) {
-	id := dataIdentity{ID: rand.Text(), Checkpoint: c.Checkpoint}
+func (d *Dir) createID(c wal.ControlData, reason string) (string, error) {
+	id := idRecord{ID: rand.Text(), Checkpoint: c.Checkpoint}
 	err := fsutil.Sequence(
 		func() error { return d.EnsureDir(d.stateDir) },
 		d.dropDataID,
 		func() error { return d.WriteFile(d.Path(IDFile), []byte(id.ID+"\n"), d.FileMode()) },
-		func() (err error) { id.Marker, id.Disk, err = d.markerBirth(); return err },
+		func() (err error) { id.Marker, id.Disk, err = d.statIDFile(); return err },
 		func() error { return d.SaveJSON(dataIDFile, id) },
 	)
 	if err != nil {
 		return "", fmt.Errorf("could not update data ID: %w", err)
 	}
-	d.log.Info("assigned a new data ID", zap.String("data_id", id.ID), zap.String("reason", why))
+	d.log.Info("assigned a new data ID", zap.String("data_id", id.ID), zap.String("reason", reason))
 	return id.ID, nil
 }
 
 // dropDataID durably removes the ID. Every operation that replaces data calls it before its first write.
 func (d *Dir) dropDataID() error {
-	d.idKnown = dataIdentity{}
+	d.idKnown = idRecord{}
 	return fsutil.Remove(filepath.Join(d.stateDir, dataIDFile))
 }
 
 // statIDFile returns the identity of the ID file and the name of the disk that contains it.
-func (d *Dir) markerBirth() (fileBirth, string, error) {
+func (d *Dir) statIDFile() (fileBirth, string, error) {
 	path := d.Path(IDFile)
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil {

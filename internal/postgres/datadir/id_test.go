@@ -13,7 +13,7 @@ import (
 func TestBegin_ResetsIDBeforeWritingMarker(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t)
-	pgtest.MakeFiles(t, s.stateDir, dataIDFile, markFile+"/")
+	pgtest.MakeFiles(t, s.stateDir, dataIDFile, markerFile+"/")
 	if err := s.Begin(Marker{Operation: "rewind", Source: "b"}); err == nil {
 		t.Fatal("Begin succeeded although the marker path is a directory")
 	}

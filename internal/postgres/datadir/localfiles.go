@@ -23,22 +23,22 @@ import (
 
 const (
 	// localDirName contains the saved files. It is named localDirPartial until all of them have been saved.
-	ownDirName, ownDirBegun = "local_files", "local_files.partial"
+	localDirName, localDirPartial = "local_files", "local_files.partial"
 	// templateDirName is an empty directory among the saved files with the attributes of the data directory.
-	ownDataDir = "pg_data"
+	templateDirName = "pg_data"
 	// localPartName is the temporary name during copying, so that a partial file is never restored.
-	ownPart = "local_files.tmp"
+	localPartName = "local_files.tmp"
 	// maxCopyBytes and maxCopyFiles limit an entry that is copied, either because it cannot be renamed or because it is
 	// needed in both places.
-	ownSmall, ownFew = 16 << 20, 10000
+	maxCopyBytes, maxCopyFiles = 16 << 20, 10000
 )
 
-func (d *Dir) ownDir() string { return filepath.Join(d.stateDir, ownDirName) }
+func (d *Dir) localDir() string { return filepath.Join(d.stateDir, localDirName) }
 
 // isClusterEntry reports whether a top-level entry of a data directory is cluster data, which a clone must take from
 // its source. Unknown directories count as cluster data, because some extensions store tables in them. Symbolic links
 // are local files unless they replace a PostgreSQL directory such as pg_wal.
-func ofCluster(dir string, e os.DirEntry) bool {
+func isClusterEntry(dir string, e os.DirEntry) bool {
 	switch name := e.Name(); {
 	case name == "lost+found" || strings.HasPrefix(name, ".s.PGSQL.") || slices.Contains(clusterDirs(), name):
 		return true
@@ -52,7 +52,7 @@ func ofCluster(dir string, e os.DirEntry) bool {
 	case name == "log" || name == "pg_log" || strings.HasPrefix(name, "."):
 		return false
 	}
-	return !onlyTexts(filepath.Join(dir, e.Name()))
+	return !hasOnlyTextFiles(filepath.Join(dir, e.Name()))
 }
 
 // clusterDirs lists the directories that PostgreSQL creates. They are cluster data even if they are symbolic links,
@@ -64,13 +64,13 @@ func clusterDirs() []string {
 }
 
 // hasOnlyTextFiles reports whether a directory contains only configuration files, certificates, scripts or logs.
-func onlyTexts(dir string) bool {
-	const ends = " .conf .crt .cer .pem .key .crl .r0 .sh .py .pl .sql .txt .md .log .csv .json .yml .yaml .ini .env .gz "
+func hasOnlyTextFiles(dir string) bool {
+	const extensions = " .conf .crt .cer .pem .key .crl .r0 .sh .py .pl .sql .txt .md .log .csv .json .yml .yaml .ini .env .gz "
 	texts := 0
 	err := filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
 			texts++
-			if ext := filepath.Ext(e.Name()); ext == "" || !strings.Contains(ends, " "+ext+" ") {
+			if ext := filepath.Ext(e.Name()); ext == "" || !strings.Contains(extensions, " "+ext+" ") {
 				return errors.New("unrecognized file type")
 			}
 		}
@@ -83,14 +83,14 @@ func onlyTexts(dir string) bool {
 // in place, so that the old data can still be inspected or started. before is the marker of the previous unfinished
 // operation, if any. destructive is true if the files that remain in the data directory will be lost. On error, the
 // files and the marker are restored.
-func (d *Dir) SaveLocalFiles(before *Marker, goes bool) (err error) {
+func (d *Dir) SaveLocalFiles(before *Marker, destructive bool) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("could not save or restore host-specific files of the data directory: %w", errors.Join(err, d.RestoreMarker(before), d.RecoverLocalFiles()))
 		}
 	}()
-	own, begun := d.ownDir(), filepath.Join(d.stateDir, ownDirBegun)
-	if _, err := os.Lstat(own); err == nil {
+	saved, partial := d.localDir(), filepath.Join(d.stateDir, localDirPartial)
+	if _, err := os.Lstat(saved); err == nil {
 		if before != nil {
 			return nil // the files now in the data directory may be from a different member
 		}
@@ -102,35 +102,35 @@ func (d *Dir) SaveLocalFiles(before *Marker, goes bool) (err error) {
 		return nil // an unfinished clone or initdb contains no local files
 	}
 	return fsutil.Sequence(
-		func() error { return errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(begun)) },
-		func() error { return d.takeAll(begun, goes) },
+		func() error { return errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(partial)) },
+		func() error { return d.saveAll(partial, destructive) },
 		func() error {
-			return errors.Join(d.noteLayout(begun), makeAlike(filepath.Join(begun, ownDataDir), d.path), fsutil.Sync(begun))
+			return errors.Join(d.saveLayout(partial), mkdirWithAttributes(filepath.Join(partial, templateDirName), d.path), fsutil.Sync(partial))
 		},
-		func() error { return os.Rename(begun, own) },
+		func() error { return os.Rename(partial, saved) },
 		func() error { return fsutil.Sync(d.stateDir) },
 	)
 }
 
 // saveAll moves all local files out of the data directory. For destructive, see SaveLocalFiles.
-func (d *Dir) takeAll(to string, goes bool) error {
+func (d *Dir) saveAll(to string, destructive bool) error {
 	entries, err := os.ReadDir(d.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, e := range entries {
-		if path := d.Path(e.Name()); goes && e.IsDir() && e.Name() != "lost+found" && closedTo(d.Path("base"), path) {
+		if path := d.Path(e.Name()); destructive && e.IsDir() && e.Name() != "lost+found" && cannotEmpty(d.Path("base"), path) {
 			// pg_rewind or the removal would fail halfway. Do not wrap os.ErrPermission, which would make the caller
 			// retry indefinitely.
 			return fmt.Errorf("%s is not owned by the PostgreSQL user: change its owner with chown", path)
 		}
 	}
 	for _, e := range entries {
-		if ofCluster(d.path, e) {
+		if isClusterEntry(d.path, e) {
 			continue
 		}
-		if err := d.takeOne(d.Path(e.Name()), filepath.Join(to, e.Name())); err != nil {
-			if goes && !errors.Is(err, errLarge) {
+		if err := d.saveOne(d.Path(e.Name()), filepath.Join(to, e.Name())); err != nil {
+			if destructive && !errors.Is(err, errLarge) {
 				return err
 			}
 			// The file does not block the operation, so leave it in the old data directory.
@@ -141,7 +141,7 @@ func (d *Dir) takeAll(to string, goes bool) error {
 }
 
 // cannotEmpty reports whether the user who owns the path owner lacks permission to empty dir.
-func closedTo(owner, dir string) bool {
+func cannotEmpty(owner, dir string) bool {
 	var a, b unix.Stat_t
 	if unix.Stat(owner, &a) != nil || unix.Lstat(dir, &b) != nil || a.Uid == b.Uid || b.Mode&0o022 != 0 {
 		return false
@@ -151,29 +151,29 @@ func closedTo(owner, dir string) bool {
 }
 
 // saveOne moves an entry and, if it is small, leaves a duplicate behind. For a symbolic link, the target is duplicated.
-func (d *Dir) takeOne(from, to string) error {
+func (d *Dir) saveOne(from, to string) error {
 	if _, err := os.Lstat(to); err == nil {
 		return nil // saved before a crash; the remaining entry is the duplicate
 	}
 	if os.Rename(from, to) != nil {
-		return d.takeCopy(from, to)
+		return d.saveByCopy(from, to)
 	}
-	what := to
+	subject := to
 	if target, err := filepath.EvalSymlinks(to); err == nil {
-		what = target
+		subject = target
 	}
-	if checkSmall(what) != nil || copyTree(what, from) != nil {
+	if checkSmall(subject) != nil || copyTree(subject, from) != nil {
 		_ = os.RemoveAll(from)
 	}
 	return nil
 }
 
 // saveByCopy atomically copies an entry into the state directory.
-func (d *Dir) takeCopy(from, to string) error {
+func (d *Dir) saveByCopy(from, to string) error {
 	if err := checkSmall(from); err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
-	part := filepath.Join(d.stateDir, ownPart)
+	part := filepath.Join(d.stateDir, localPartName)
 	err := errors.Join(os.RemoveAll(part), copyTree(from, part))
 	if err == nil {
 		err = os.Rename(part, to)
@@ -194,7 +194,7 @@ func checkSmall(path string) error {
 		if err != nil {
 			return err
 		}
-		if size, files = size+info.Size(), files+1; size > ownSmall || files > ownFew {
+		if size, files = size+info.Size(), files+1; size > maxCopyBytes || files > maxCopyFiles {
 			return errLarge
 		}
 		return nil
@@ -222,7 +222,7 @@ func copyEntry(from, to string, e fs.DirEntry) error {
 	}
 	switch {
 	case e.IsDir():
-		return remakeDir(to, info)
+		return mkdirLike(to, info)
 	case e.Type()&fs.ModeSymlink != 0:
 		target, err := os.Readlink(from)
 		if err != nil {
@@ -243,7 +243,7 @@ func copyEntry(from, to string, e fs.DirEntry) error {
 
 // RestoreLocalFiles moves the saved local files back, replacing any versions that came from the source.
 func (d *Dir) RestoreLocalFiles() error {
-	for _, dir := range []string{d.ownDir(), filepath.Join(d.stateDir, ownDirBegun)} {
+	for _, dir := range []string{d.localDir(), filepath.Join(d.stateDir, localDirPartial)} {
 		entries, err := os.ReadDir(dir)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -252,10 +252,10 @@ func (d *Dir) RestoreLocalFiles() error {
 			return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 		}
 		for _, e := range entries {
-			if e.Name() == "pg_wal" || e.Name() == "pg_tblspc" || e.Name() == ownDataDir {
+			if e.Name() == "pg_wal" || e.Name() == "pg_tblspc" || e.Name() == templateDirName {
 				continue // these only record layout and attributes
 			}
-			if err := d.returnOne(filepath.Join(dir, e.Name()), d.Path(e.Name())); err != nil {
+			if err := d.restoreOne(filepath.Join(dir, e.Name()), d.Path(e.Name())); err != nil {
 				return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 			}
 		}
@@ -266,7 +266,7 @@ func (d *Dir) RestoreLocalFiles() error {
 	return nil
 }
 
-func (d *Dir) returnOne(from, to string) error {
+func (d *Dir) restoreOne(from, to string) error {
 	is, err := os.Lstat(from)
 	if err != nil {
 		return err
@@ -286,8 +286,8 @@ func (d *Dir) returnOne(from, to string) error {
 // RecoverLocalFiles calls RestoreLocalFiles if saved files exist and the directory is a complete cluster. This happens
 // after an interrupted restore, or after the operator has restored the data manually.
 func (d *Dir) RecoverLocalFiles() error {
-	if _, err := os.Lstat(d.ownDir()); err != nil {
-		if _, err := os.Lstat(filepath.Join(d.stateDir, ownDirBegun)); err != nil {
+	if _, err := os.Lstat(d.localDir()); err != nil {
+		if _, err := os.Lstat(filepath.Join(d.stateDir, localDirPartial)); err != nil {
 			return nil //nolint:nilerr // nothing is kept
 		}
 	}
@@ -299,12 +299,12 @@ func (d *Dir) RecoverLocalFiles() error {
 
 // mkdirWithAttributes creates an empty directory with the owner, mode and extended attributes (ACLs, SELinux label) of
 // like.
-func makeAlike(dir, like string) error {
+func mkdirWithAttributes(dir, like string) error {
 	st, err := os.Stat(like)
 	if err != nil {
 		return err
 	}
-	if err := remakeDir(dir, st); errors.Is(err, fs.ErrExist) {
+	if err := mkdirLike(dir, st); errors.Is(err, fs.ErrExist) {
 		_ = os.Chmod(dir, st.Mode().Perm()) // a mount point may have a different owner
 	} else if err != nil {
 		return err
@@ -324,7 +324,7 @@ func makeAlike(dir, like string) error {
 }
 
 // saveDotFiles moves dot files out of an otherwise empty data directory, because pg_basebackup and initdb reject them.
-func (d *Dir) takeDots() error {
+func (d *Dir) saveDotFiles() error {
 	entries, err := os.ReadDir(d.path)
 	if err != nil {
 		return err
@@ -333,11 +333,11 @@ func (d *Dir) takeDots() error {
 		if !strings.HasPrefix(e.Name(), ".") {
 			continue
 		}
-		if err := d.EnsureDir(d.ownDir()); err != nil {
+		if err := d.EnsureDir(d.localDir()); err != nil {
 			return err
 		}
-		from, to := d.Path(e.Name()), filepath.Join(d.ownDir(), e.Name())
-		if os.Rename(from, to) == nil || d.takeCopy(from, to) != nil {
+		from, to := d.Path(e.Name()), filepath.Join(d.localDir(), e.Name())
+		if os.Rename(from, to) == nil || d.saveByCopy(from, to) != nil {
 			continue // the caller reports any file that remains
 		}
 		if err := os.RemoveAll(from); err != nil {
@@ -352,7 +352,7 @@ func (d *Dir) takeDots() error {
 // created, it takes its mode from the source instead.
 func (d *Dir) AlignModes() error {
 	st, err := os.Stat(d.Path("PG_VERSION"))
-	if err == nil && d.madeDir && st.Mode().Perm()&0o040 != 0 {
+	if err == nil && d.createdDir && st.Mode().Perm()&0o040 != 0 {
 		return os.Chmod(d.path, 0o750) //nolint:gosec // as open to the group as the source is
 	}
 	if err != nil || st.Mode().Perm() == d.FileMode() || d.FileMode() == 0o600 {
@@ -402,13 +402,13 @@ func openToGroup(path string) error {
 // directory.
 
 // saveLayout recreates the symbolic links of the data directory in dir.
-func (d *Dir) noteLayout(dir string) error {
-	wal, spaces := d.Layout()
+func (d *Dir) saveLayout(dir string) error {
+	wal, tablespaces := d.Layout()
 	links := map[string]string{}
 	if wal != "" {
 		links["pg_wal"] = wal
 	}
-	for id, target := range spaces {
+	for id, target := range tablespaces {
 		links[filepath.Join("pg_tblspc", id)] = target
 	}
 	for name, target := range links {
@@ -424,12 +424,12 @@ func (d *Dir) noteLayout(dir string) error {
 }
 
 // Layout returns the target of pg_wal, if it is a symbolic link, and the tablespace locations by OID.
-func (d *Dir) Layout() (wal string, spaces map[string]string) {
-	from := d.ownDir()
+func (d *Dir) Layout() (wal string, tablespaces map[string]string) {
+	from := d.localDir()
 	if _, err := os.Lstat(from); err != nil {
 		from = d.path
 	}
-	spaces = map[string]string{}
+	tablespaces = map[string]string{}
 	link := filepath.Join(from, "pg_wal")
 	if target, err := os.Readlink(link); err == nil { // test the link itself, since a parent directory may also be a link
 		wal = target // the target may be missing; it can be recreated
@@ -440,13 +440,13 @@ func (d *Dir) Layout() (wal string, spaces map[string]string) {
 	entries, _ := os.ReadDir(filepath.Join(from, "pg_tblspc"))
 	for _, e := range entries {
 		if target, err := os.Readlink(filepath.Join(from, "pg_tblspc", e.Name())); err == nil {
-			spaces[e.Name()] = filepath.Clean(target)
+			tablespaces[e.Name()] = filepath.Clean(target)
 		}
 	}
-	return wal, spaces
+	return wal, tablespaces
 }
 
 // RestoreAttributes gives the data directory the mode and extended attributes that were saved with the local files.
 func (d *Dir) RestoreAttributes() error {
-	return makeAlike(d.path, filepath.Join(d.ownDir(), ownDataDir))
+	return mkdirWithAttributes(d.path, filepath.Join(d.localDir(), templateDirName))
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // writeFile creates a file in the data directory. The text identifies its origin.
-func (n *fixture) ownFile(name, text string) {
+func (n *fixture) writeFile(name, text string) {
 	n.t.Helper()
 	pgtest.MakeFiles(n.t, n.path, name)
 	n.must(os.WriteFile(n.Path(name), []byte(text), 0o600))
@@ -27,7 +27,7 @@ func (n *fixture) wantFile(name, text string) {
 func (n *fixture) makeCluster() {
 	pgtest.MakeFiles(n.t, n.path, clusterFiles...)
 	for _, name := range []string{"pg_hba.conf", "log/server.log", "base/1"} {
-		n.ownFile(name, "of the source")
+		n.writeFile(name, "of the source")
 	}
 }
 
@@ -36,7 +36,7 @@ func TestLocalFiles_ExcludeLinkedClusterDirectories(t *testing.T) {
 	for _, name := range clusterDirs() {
 		n := newFixture(t)
 		pgtest.MakeFiles(t, n.path, append([]string{name + "/"}, clusterFiles...)...)
-		n.elsewhere(name)
+		n.relocate(name)
 		n.must(n.SaveLocalFiles(nil, true))
 		n.must(os.RemoveAll(n.path))
 		n.makeCluster()
@@ -53,12 +53,12 @@ func TestLocalFiles_SurviveAcrossFileSystems(t *testing.T) {
 	n.makeCluster()
 	logs := filepath.Join(pgtest.Dir(t), "logs")
 	pgtest.MakeFiles(t, logs, "./")
-	large := strings.Repeat("x", ownSmall+1)
+	large := strings.Repeat("x", maxCopyBytes+1)
 	n.must(os.WriteFile(filepath.Join(logs, "server.log"), []byte(large), 0o600))
 	n.must(os.RemoveAll(n.Path("log")))
 	n.must(os.Symlink(logs, n.Path("log")))
-	n.ownFile("certs/a.pem", "mine")
-	n.ownFile(".psqlrc", "mine")
+	n.writeFile("certs/a.pem", "mine")
+	n.writeFile(".psqlrc", "mine")
 	n.must(n.Clear())
 	n.must(n.PrepareEmpty())
 	n.makeCluster()
@@ -69,8 +69,8 @@ func TestLocalFiles_SurviveAcrossFileSystems(t *testing.T) {
 	n.wantFile("log/server.log", large)
 
 	// Restore a large file to a different file system.
-	n.must(os.Mkdir(n.ownDir(), 0o700))
-	n.must(os.WriteFile(filepath.Join(n.ownDir(), "server.log"), []byte(large), 0o600))
+	n.must(os.Mkdir(n.localDir(), 0o700))
+	n.must(os.WriteFile(filepath.Join(n.localDir(), "server.log"), []byte(large), 0o600))
 	n.must(n.RecoverLocalFiles())
 	n.wantFile("server.log", large)
 }
@@ -78,7 +78,7 @@ func TestLocalFiles_SurviveAcrossFileSystems(t *testing.T) {
 func TestPrepareEmpty_SavesDotFiles(t *testing.T) {
 	n := newFixture(t)
 	pgtest.MountTmpfs(t, n.path, "4m")
-	n.ownFile(".profile", "mine")
+	n.writeFile(".profile", "mine")
 	n.must(n.PrepareEmpty())
 	n.makeCluster()
 	n.must(n.RecoverLocalFiles())
@@ -90,8 +90,8 @@ func TestClear_AbortsIfLocalFilesCannotBeSaved(t *testing.T) {
 	n := newFixture(t)
 	pgtest.MountTmpfs(t, n.stateDir, "64k")
 	n.makeCluster()
-	n.ownFile("certs/a.pem", "mine")
-	n.ownFile("certs/b.pem", strings.Repeat("x", 100<<10))
+	n.writeFile("certs/a.pem", "mine")
+	n.writeFile("certs/b.pem", strings.Repeat("x", 100<<10))
 	if err := n.Clear(); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("%v", err)
 	}
@@ -108,7 +108,7 @@ func TestClear_AbortsIfLocalFilesCannotBeSaved(t *testing.T) {
 func TestClear_AbortsOnDirectoryOfOtherUser(t *testing.T) {
 	n := newFixture(t)
 	n.makeCluster()
-	n.ownFile("certs/a.pem", "mine")
+	n.writeFile("certs/a.pem", "mine")
 	n.must(os.Chown(n.Path("certs"), 4711, 4711))
 	if err := n.Clear(); err == nil || !strings.Contains(err.Error(), "certs is not owned by the PostgreSQL user") {
 		t.Errorf("%v", err)
@@ -121,7 +121,7 @@ func TestClear_AbortsOnDirectoryOfOtherUser(t *testing.T) {
 func TestSaveLocalFiles_ToleratesUnrelatedFilesInWALDirectory(t *testing.T) {
 	n := newFixture(t)
 	n.makeCluster()
-	wal := n.elsewhere("pg_wal")
+	wal := n.relocate("pg_wal")
 	pgtest.MakeFiles(t, wal, "archive/1")
 	n.must(n.SaveLocalFiles(nil, true))
 	if got, _ := n.Layout(); got != wal {

@@ -46,12 +46,12 @@ func (d *Dir) ReadPIDFile() (PIDFile, error) {
 // does not count.
 func (d *Dir) Running() bool {
 	pm, err := d.ReadPIDFile()
-	return err == nil && !pm.Single && d.holdsDataDir(pm.PID)
+	return err == nil && !pm.Single && d.usesDataDir(pm.PID)
 }
 
 // pidFileIsStale reports whether postmaster.pid is too old to be in the middle of being written. It tolerates clock
 // changes in either direction.
-func (d *Dir) oldPostmasterFile() bool {
+func (d *Dir) pidFileIsStale() bool {
 	const written = 2 * time.Second
 	info, err := os.Stat(d.Path("postmaster.pid"))
 	return err == nil && time.Since(info.ModTime()).Abs() > written
@@ -59,7 +59,7 @@ func (d *Dir) oldPostmasterFile() bool {
 
 // usesDataDir reports whether a process is alive and has the data directory as its working directory, as all PostgreSQL
 // processes do. If that cannot be determined, it returns true.
-func (d *Dir) holdsDataDir(pid int) bool {
+func (d *Dir) usesDataDir(pid int) bool {
 	if pid <= 0 || errors.Is(unix.Kill(pid, 0), unix.ESRCH) {
 		return false
 	}
@@ -76,6 +76,6 @@ func (d *Dir) holdsDataDir(pid int) bool {
 	if err != nil {
 		return true
 	}
-	own, err := os.Stat(d.path)
-	return err != nil || os.SameFile(cwd, own)
+	dataDir, err := os.Stat(d.path)
+	return err != nil || os.SameFile(cwd, dataDir)
 }

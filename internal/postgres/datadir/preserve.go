@@ -34,10 +34,10 @@ func (a Preserved) Spare() bool {
 	if a.Reason == ReasonRedundant {
 		return true
 	}
-	what, kept := strings.CutPrefix(a.Reason, ReasonDivergedWAL+"-")
+	subject, kept := strings.CutPrefix(a.Reason, ReasonDivergedWAL+"-")
 	// The parts are the timeline, the two halves of the fork LSN, and the transaction count. If the count is unknown,
 	// an LSN replaces it and adds a fifth part.
-	parts := strings.Split(what, "-")
+	parts := strings.Split(subject, "-")
 	return kept && len(parts) == 4 && parts[3] == "0"
 }
 
@@ -76,7 +76,7 @@ func (d *Dir) LowOnSpace() (bool, error) {
 // RemovePreserved deletes preserved data, including WAL and tablespace directories that were preserved with it.
 func (d *Dir) RemovePreserved(paths ...string) error {
 	for _, path := range paths {
-		for _, dir := range append(linkedRetired(path), path) {
+		for _, dir := range append(preservedTargets(path), path) {
 			if err := os.RemoveAll(dir); err != nil {
 				return fmt.Errorf("could not remove preserved data: %w", err)
 			}
@@ -86,8 +86,8 @@ func (d *Dir) RemovePreserved(paths ...string) error {
 }
 
 // preservedTargets returns the link targets that were renamed together with a preserved data directory.
-func linkedRetired(path string) (out []string) {
-	links, _ := ways(path) // unreadable links are skipped
+func preservedTargets(path string) (out []string) {
+	links, _ := linkPaths(path) // unreadable links are skipped
 	for _, link := range links {
 		// Only targets with this suffix were renamed by pgha. Never touch any other target.
 		if target, err := os.Readlink(link); err == nil && strings.Contains(filepath.Base(target), ".preserved-") {
@@ -259,13 +259,13 @@ func SanitizeReason(reason string) string {
 
 // moveAll performs the renames. If one fails, it undoes the earlier ones and restores the previous marker.
 func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
-	aside := func(l Link) string { return l.Target + ".preserved-" + stamp }
+	preservedName := func(l Link) string { return l.Target + ".preserved-" + stamp }
 	done := 0
 	undo := func(cause error) error {
 		var failed error
 		for _, l := range slices.Backward(links[:done]) {
 			_ = os.Remove(l.Target) // the empty replacement directory
-			failed = errors.Join(failed, os.Rename(aside(l), l.Target))
+			failed = errors.Join(failed, os.Rename(preservedName(l), l.Target))
 		}
 		if failed == nil {
 			failed = d.RestoreMarker(before)
@@ -275,13 +275,13 @@ func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
 	for _, l := range links {
 		st, err := os.Stat(l.Target)
 		if err == nil {
-			err = os.Rename(l.Target, aside(l))
+			err = os.Rename(l.Target, preservedName(l))
 		}
 		if err != nil {
 			return undo(err)
 		}
 		done++
-		if err := remakeDir(l.Target, st); err != nil {
+		if err := mkdirLike(l.Target, st); err != nil {
 			return undo(err)
 		}
 	}
@@ -293,7 +293,7 @@ func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
 	for _, l := range links {
 		link := filepath.Join(path, strings.TrimPrefix(l.Path, d.path))
 		tmp := link + ".new"
-		if err := errors.Join(os.Symlink(aside(l), tmp), os.Rename(tmp, link)); err != nil {
+		if err := errors.Join(os.Symlink(preservedName(l), tmp), os.Rename(tmp, link)); err != nil {
 			return err
 		}
 	}
@@ -301,7 +301,7 @@ func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
 }
 
 // mkdirLike creates an empty directory with the owner and mode of like.
-func remakeDir(dir string, like fs.FileInfo) error {
+func mkdirLike(dir string, like fs.FileInfo) error {
 	if err := os.Mkdir(dir, like.Mode().Perm()); err != nil {
 		return err
 	}
@@ -345,13 +345,13 @@ func (d *Dir) moveData(path string) error {
 }
 
 // linkPaths returns the paths in a data directory that may be symbolic links: pg_wal and the tablespaces.
-func ways(dataDir string) ([]string, error) {
+func linkPaths(dataDir string) ([]string, error) {
 	out := []string{filepath.Join(dataDir, "pg_wal")}
-	spaces, err := os.ReadDir(filepath.Join(dataDir, "pg_tblspc"))
+	tablespaces, err := os.ReadDir(filepath.Join(dataDir, "pg_tblspc"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return out, err
 	}
-	for _, e := range spaces {
+	for _, e := range tablespaces {
 		out = append(out, filepath.Join(dataDir, "pg_tblspc", e.Name()))
 	}
 	return out, nil
@@ -366,7 +366,7 @@ func (d *Dir) Links() ([]Link, error) {
 	if mark, err := d.Unfinished(); err != nil || mark != nil && mark.Foreign {
 		return nil, err
 	}
-	all, err := ways(d.path)
+	all, err := linkPaths(d.path)
 	if err != nil {
 		return nil, err
 	}
@@ -383,7 +383,7 @@ func (d *Dir) Links() ([]Link, error) {
 		if err != nil {
 			return nil, fmt.Errorf("could not resolve symbolic link %s: %w", link, err)
 		}
-		if err := d.checkOwned(link, target); err != nil {
+		if err := d.checkExclusive(link, target); err != nil {
 			return nil, fmt.Errorf("symbolic link %s to %s: %w", link, target, err)
 		}
 		out = append(out, Link{Path: link, Target: target})
@@ -392,7 +392,7 @@ func (d *Dir) Links() ([]Link, error) {
 }
 
 // checkExclusive fails if a link target contains anything besides the files of this server.
-func (d *Dir) checkOwned(link, target string) error {
+func (d *Dir) checkExclusive(link, target string) error {
 	if data, err := filepath.EvalSymlinks(d.path); err != nil || fsutil.Inside(target, data) {
 		return errors.Join(errors.New("target is inside the data directory"), err)
 	}
@@ -400,7 +400,7 @@ func (d *Dir) checkOwned(link, target string) error {
 	if err != nil || len(entries) == 0 {
 		return err
 	}
-	what, own := "WAL", ownWAL
+	subject, expected := "WAL", isWALEntry
 	if filepath.Base(link) != "pg_wal" {
 		version := "PG_" // an unfinished clone may have no PG_VERSION yet
 		if major, err := d.MajorVersion(); err == nil {
@@ -408,22 +408,22 @@ func (d *Dir) checkOwned(link, target string) error {
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		what, own = "tablespace", func(name string) bool { return strings.HasPrefix(name, version) || name == "lost+found" }
+		subject, expected = "tablespace", func(name string) bool { return strings.HasPrefix(name, version) || name == "lost+found" }
 	}
 	for _, e := range entries {
-		if !own(e.Name()) {
+		if !expected(e.Name()) {
 			hint := ""
 			if strings.HasPrefix(e.Name(), "PG_") {
 				hint = ": if pg_upgrade left it behind, remove it with delete_old_cluster.sh"
 			}
-			return fmt.Errorf("target contains %q, which is not part of the %s%s", e.Name(), what, hint)
+			return fmt.Errorf("target contains %q, which is not part of the %s%s", e.Name(), subject, hint)
 		}
 	}
 	return nil
 }
 
 // isWALEntry reports whether PostgreSQL or the file system creates entries with this name in pg_wal.
-func ownWAL(name string) bool {
+func isWALEntry(name string) bool {
 	if slices.Contains([]string{"archive_status", "summaries", "lost+found"}, name) || strings.HasPrefix(name, "xlogtemp.") || strings.HasPrefix(name, "RECOVERY") {
 		return true
 	}

@@ -55,9 +55,9 @@ func TestPreserve_IncludesTablespacesAndWAL(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 	p.Stop()
-	retired, err := s.ListPreserved()
-	if err != nil || len(retired) != 1 || retired[0].Path != path || retired[0].Reason != "needs-clone-" || retired[0].Moved.IsZero() {
-		t.Fatalf("%+v, %v", retired, err)
+	preserved, err := s.ListPreserved()
+	if err != nil || len(preserved) != 1 || preserved[0].Path != path || preserved[0].Reason != "needs-clone-" || preserved[0].Moved.IsZero() {
+		t.Fatalf("%+v, %v", preserved, err)
 	}
 	if err := s.RemovePreserved(path); err != nil {
 		t.Fatal(err)

@@ -32,8 +32,8 @@ type Demand struct {
 // Volumes measures the file systems that a base backup would use. Need is the size of the source plus a reserve for
 // WAL. If the size of the source is unknown, the size of the current data is used instead.
 func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) {
-	var m measure
-	main, err := m.at(d.path)
+	var m volumeSet
+	main, err := m.indexOf(d.path)
 	if err != nil {
 		return nil, fmt.Errorf("could not determine free disk space: %w", err)
 	}
@@ -44,22 +44,22 @@ func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) 
 	dirs := d.clusterEntries()
 	for _, l := range links {
 		dirs = append(dirs, l.Target)
-		if _, err := m.at(l.Target); err != nil {
+		if _, err := m.indexOf(l.Target); err != nil {
 			return nil, fmt.Errorf("could not determine free disk space: %w", err)
 		}
 	}
 	for place, size := range p.Sizes {
 		v := main
 		if place != "" {
-			if v, err = m.at(place); err != nil {
+			if v, err = m.indexOf(place); err != nil {
 				return nil, fmt.Errorf("could not determine free disk space: %w", err)
 			}
 		}
 		m.volumes[v].Need += size
 	}
-	m.held(ctx, func(v *election.Volume, n int64) { v.Own += n }, dirs...)
-	m.held(ctx, func(v *election.Volume, n int64) { v.Old += n }, withLinked(p.Old)...)
-	m.held(ctx, func(v *election.Volume, n int64) { v.Superseded += n }, withLinked(p.Superseded)...)
+	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Own += n }, dirs...)
+	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Old += n }, withLinked(p.Old)...)
+	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Superseded += n }, withLinked(p.Superseded)...)
 	for i := range m.volumes {
 		v := &m.volumes[i]
 		if len(p.Sizes) == 0 {
@@ -77,7 +77,7 @@ func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) 
 func (d *Dir) clusterEntries() (paths []string) {
 	entries, _ := os.ReadDir(d.path) // errors are ignored; see addUsage
 	for _, e := range entries {
-		if ofCluster(d.path, e) {
+		if isClusterEntry(d.path, e) {
 			paths = append(paths, d.Path(e.Name()))
 		}
 	}
@@ -87,19 +87,19 @@ func (d *Dir) clusterEntries() (paths []string) {
 // withLinked returns paths together with the link targets that were preserved with them.
 func withLinked(paths []string) (out []string) {
 	for _, path := range paths {
-		out = append(append(out, linkedRetired(path)...), path)
+		out = append(append(out, preservedTargets(path)...), path)
 	}
 	return out
 }
 
 // volumeSet collects file systems by device number.
-type measure struct {
+type volumeSet struct {
 	devices []uint64
 	volumes []election.Volume
 }
 
 // indexOf returns the index of the file system that contains path, or that will contain it once it is created.
-func (m *measure) at(path string) (int, error) {
+func (m *volumeSet) indexOf(path string) (int, error) {
 	var st unix.Stat_t
 	err := unix.Stat(path, &st)
 	for errors.Is(err, fs.ErrNotExist) && path != "/" {
@@ -125,7 +125,7 @@ func (m *measure) at(path string) (int, error) {
 
 // addUsage sums the disk usage of dirs per file system. Files that vanish or are unreadable count as zero. This
 // underestimates the reclaimable space, which is safe because it never causes data to be deleted.
-func (m *measure) held(ctx context.Context, add func(*election.Volume, int64), dirs ...string) {
+func (m *volumeSet) addUsage(ctx context.Context, add func(*election.Volume, int64), dirs ...string) {
 	for _, dir := range dirs {
 		walkSizes(ctx, dir, func(st *syscall.Stat_t) {
 			for i, dev := range m.devices {

@@ -35,7 +35,7 @@ func (d State) String() string {
 
 // markerFile records an unfinished operation. It is in the state directory, because the contents of the data directory
 // get copied, replaced or moved.
-const markFile = "unfinished.json"
+const markerFile = "unfinished.json"
 
 // Marker describes an operation on the data directory that has started but not finished.
 type Marker struct {
@@ -56,14 +56,14 @@ type Marker struct {
 
 // created reports whether the marked initdb created this cluster but was interrupted before its system identifier was
 // recorded. The upper 32 bits of a system identifier are its creation time in seconds.
-func (m *Marker) madeBy(c wal.ControlData) bool {
+func (m *Marker) created(c wal.ControlData) bool {
 	const longest = 60 // seconds between writing the marker and generating the identifier
 	after := int64(c.SystemID>>32) - m.Started.Unix()
 	return after >= 0 && after <= longest
 }
 
 // superseded reports whether the operator has replaced an unfinished bootstrap with a different cluster.
-func (m *Marker) foreign(d *Dir) bool {
+func (m *Marker) superseded(d *Dir) bool {
 	if m == nil || m.Operation != "initdb" || m.SystemID == 0 {
 		return false
 	}
@@ -73,7 +73,7 @@ func (m *Marker) foreign(d *Dir) bool {
 
 // Unfinished returns the marker of an unfinished operation, or nil if there is none.
 func (d *Dir) Unfinished() (*Marker, error) {
-	b, err := fsutil.ReadSmall(filepath.Join(d.stateDir, markFile), fsutil.SmallFileMax)
+	b, err := fsutil.ReadSmall(filepath.Join(d.stateDir, markerFile), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // no mark is the normal case
 	}
@@ -109,7 +109,7 @@ func (d *Dir) IsLeftover() (bool, error) {
 	case "initdb":
 		c, err := d.Control()
 		// The identifier proves nothing for a custom method, since all restores of a backup share it.
-		return err == nil && !mark.Foreign && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.madeBy(c)), nil
+		return err == nil && !mark.Foreign && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.created(c)), nil
 	}
 	return false, nil
 }
@@ -132,7 +132,7 @@ func (d *Dir) RestoreMarker(m *Marker) error {
 	if m == nil {
 		return d.Finish()
 	}
-	return d.SaveJSON(markFile, m)
+	return d.SaveJSON(markerFile, m)
 }
 
 // ResetID discards the data ID, so that earlier votes and acknowledgements no longer apply to this data directory.
@@ -147,7 +147,7 @@ func (d *Dir) ResetID() error {
 
 // Finish removes the marker. The result of the operation must already be durable.
 func (d *Dir) Finish() error {
-	if err := fsutil.Remove(filepath.Join(d.stateDir, markFile)); err != nil {
+	if err := fsutil.Remove(filepath.Join(d.stateDir, markerFile)); err != nil {
 		return fmt.Errorf("could not access the marker of an unfinished operation: %w", err)
 	}
 	return nil
@@ -165,7 +165,7 @@ func (d *Dir) State() (State, error) {
 	switch {
 	case mark == nil:
 		return Cluster, nil
-	case mark.foreign(d):
+	case mark.superseded(d):
 		return Cluster, d.Finish()
 	}
 	return Partial, nil
@@ -189,7 +189,7 @@ func (d *Dir) incomplete(mark *Marker, missing error) (State, error) {
 		return Missing, nil
 	case err != nil:
 		return Unreadable, fmt.Errorf("could not access the data directory: %w", err)
-	case !holdsAnything(entries):
+	case !hasContent(entries):
 		return Empty, nil
 	case mark != nil:
 		return Partial, nil
@@ -200,7 +200,7 @@ func (d *Dir) incomplete(mark *Marker, missing error) (State, error) {
 }
 
 // hasContent reports whether there are entries other than dot files and lost+found.
-func holdsAnything(entries []os.DirEntry) bool {
+func hasContent(entries []os.DirEntry) bool {
 	for _, e := range entries {
 		if e.Name() != "lost+found" && !strings.HasPrefix(e.Name(), ".") {
 			return true
@@ -240,10 +240,10 @@ func (d *Dir) PrepareEmpty() error {
 	if err != nil && !first {
 		return fmt.Errorf("could not access the data directory: %w", err)
 	}
-	d.madeDir = first && st == Missing
+	d.createdDir = first && st == Missing
 	err = d.EnsureDir(d.path)
 	if err == nil {
-		err = d.takeDots() // pg_basebackup and initdb count dot files as content
+		err = d.saveDotFiles() // pg_basebackup and initdb count dot files as content
 	}
 	var entries []os.DirEntry
 	if err == nil {
@@ -266,13 +266,13 @@ func (d *Dir) PrepareEmpty() error {
 // server; this is a second line of defense.
 func (d *Dir) RequireStopped() error {
 	pm, err := d.ReadPIDFile()
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errNoPID) && d.oldPostmasterFile() {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errNoPID) && d.pidFileIsStale() {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if d.holdsDataDir(pm.PID) {
+	if d.usesDataDir(pm.PID) {
 		return fmt.Errorf("%w: PostgreSQL is still running (PID %d in postmaster.pid)", ErrWrongState, pm.PID)
 	}
 	return nil
@@ -284,7 +284,7 @@ func (d *Dir) RequireStopped() error {
 // DescribeConflict explains why the data directory must not be populated, and how to fix the configuration. It returns
 // "" if there is no conflict. Set clone if the directory would be cloned from a running cluster: that cluster may have
 // been upgraded, so data of an earlier major version is then not a conflict.
-func (d *Dir) DescribeConflict(copied bool) string {
+func (d *Dir) DescribeConflict(clone bool) string {
 	st, err := d.State()
 	if err != nil {
 		return ""
@@ -298,7 +298,7 @@ func (d *Dir) DescribeConflict(copied bool) string {
 			}
 		}
 		return fmt.Sprintf("%s: %s is not empty (%s) and is not a complete data directory: move the files or choose "+
-			"a different directory", setting, dir, someNames(dir))
+			"a different directory", setting, dir, sampleNames(dir))
 	}
 	if st != Missing && st != Empty {
 		return ""
@@ -309,7 +309,7 @@ func (d *Dir) DescribeConflict(copied bool) string {
 				"data_dir at it, or move it", setting, dir, at, major)
 		}
 	}
-	if copied {
+	if clone {
 		return ""
 	}
 	parts := strings.Split(dir, "/")
@@ -318,7 +318,7 @@ func (d *Dir) DescribeConflict(copied bool) string {
 			continue
 		}
 		parts[i] = "[0-9]*"
-		if at, major := clusterAt(strings.Join(parts, "/")); strings.Contains(at+"/", "/"+major+"/") && !serves(at) {
+		if at, major := clusterAt(strings.Join(parts, "/")); strings.Contains(at+"/", "/"+major+"/") && !inUse(at) {
 			return fmt.Sprintf("%s: %s is empty, but %s is a PostgreSQL %s data directory: run pg_upgrade, point "+
 				"data_dir at it, or move it", setting, dir, at, major)
 		}
@@ -340,7 +340,7 @@ func clusterAt(pattern string) (dir, major string) {
 }
 
 // inUse reports whether a server is running on dir, in which case the directory has a separate purpose.
-func serves(dir string) bool {
+func inUse(dir string) bool {
 	b, err := fsutil.ReadSmall(filepath.Join(dir, "postmaster.pid"), fsutil.SmallFileMax)
 	if err != nil {
 		return false
@@ -350,11 +350,11 @@ func serves(dir string) bool {
 	return err == nil && strings.HasPrefix(string(name), "postgres")
 }
 
-func someNames(dir string) string {
+func sampleNames(dir string) string {
 	entries, _ := os.ReadDir(dir)
 	var names []string
 	for _, e := range entries {
-		if holdsAnything([]os.DirEntry{e}) {
+		if hasContent([]os.DirEntry{e}) {
 			names = append(names, strconv.Quote(e.Name()))
 		}
 	}

@@ -31,7 +31,7 @@ func TestState_ClassifiesByFiles(t *testing.T) {
 		}, Partial},
 		{"cluster with an unparsable marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
-			pgtest.MakeFiles(t, s.stateDir, markFile)
+			pgtest.MakeFiles(t, s.stateDir, markerFile)
 		}, Partial},
 		{"empty with a clone marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, "./")
@@ -42,7 +42,7 @@ func TestState_ClassifiesByFiles(t *testing.T) {
 		{"a file in place of the directory", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, filepath.Dir(s.path), filepath.Base(s.path)) }, Unreadable},
 		{"unreadable marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
-			pgtest.MakeFiles(t, s.stateDir, markFile+"/")
+			pgtest.MakeFiles(t, s.stateDir, markerFile+"/")
 		}, Unreadable},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -119,7 +119,7 @@ func (d *Dir) FileMode() fs.FileMode {
 // system instead of one fsync per file. Since Linux 5.8, syncfs reports write errors that occurred since the mount or
 // the previous call.
 func (d *Dir) SyncAll() error {
-	dirs, err := ways(d.path)
+	dirs, err := linkPaths(d.path)
 	if err != nil {
 		return fmt.Errorf("could not sync the data directory: %w", err)
 	}

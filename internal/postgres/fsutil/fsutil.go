@@ -91,7 +91,7 @@ func Inside(path, dir string) bool {
 
 // CopyFile copies and syncs one file. setOwner sets the owner and mode of the new file. The caller must sync the
 // directory.
-func CopyFile(from, to string, give func(*os.File) error) error {
+func CopyFile(from, to string, setOwner func(*os.File) error) error {
 	in, err := os.Open(from)
 	if err != nil {
 		return err
@@ -102,7 +102,7 @@ func CopyFile(from, to string, give func(*os.File) error) error {
 		return err
 	}
 	_, err = io.Copy(out, in)
-	return errors.Join(err, give(out), out.Sync(), out.Close())
+	return errors.Join(err, setOwner(out), out.Sync(), out.Close())
 }
 
 func EmptyDir(dir string) error {

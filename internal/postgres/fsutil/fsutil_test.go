@@ -21,10 +21,10 @@ func TestReadSmall_MatchesReadFile(t *testing.T) {
 	for _, size := range []int{0, 1, 2047, 2048, 2049, 4096, 100_000} {
 		want := []byte(strings.Repeat("abcdefg", size/7+1)[:size])
 		put(want)
-		for _, most := range []int{1, 512, 2048, 5000, SmallFileMax} {
-			got, err := ReadSmall(path, most)
-			if err != nil || !bytes.Equal(got, want[:min(size, most)]) {
-				t.Errorf("%d bytes, at most %d: got %d bytes, %v", size, most, len(got), err)
+		for _, limit := range []int{1, 512, 2048, 5000, SmallFileMax} {
+			got, err := ReadSmall(path, limit)
+			if err != nil || !bytes.Equal(got, want[:min(size, limit)]) {
+				t.Errorf("%d bytes, at most %d: got %d bytes, %v", size, limit, len(got), err)
 			}
 		}
 	}

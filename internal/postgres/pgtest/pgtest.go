@@ -29,8 +29,8 @@ import (
 // Installed.
 func BinDir(t testing.TB) string {
 	t.Helper()
-	if quick != "" {
-		return quick
+	if cachedBinDir != "" {
+		return cachedBinDir
 	}
 	return Installed(t)
 }

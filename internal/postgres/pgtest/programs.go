@@ -13,10 +13,10 @@ import (
 )
 
 //go:embed initdb.sh
-var initdbThatRemembers []byte
+var cachingInitdb []byte
 
 // cachedBinDir is the directory of the programs prepared by Main.
-var quick string
+var cachedBinDir string
 
 // Main runs the tests of a package with the programs from Programs, checks for leaked goroutines, and exits.
 func Main(m *testing.M) {
@@ -25,7 +25,7 @@ func Main(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "could not prepare PostgreSQL for tests:", err)
 		os.Exit(1)
 	}
-	quick = dir
+	cachedBinDir = dir
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		remove()
 		os.Exit(code)
@@ -74,15 +74,15 @@ func fill(dir, bin string) error {
 			return err
 		}
 	}
-	made := filepath.Join(dir, "made")
+	cache := filepath.Join(dir, "made")
 	err = errors.Join(
-		WriteProgram(filepath.Join(dir, "initdb"), initdbThatRemembers),
+		WriteProgram(filepath.Join(dir, "initdb"), cachingInitdb),
 		os.Chmod(dir, 0o755),
-		os.Mkdir(made, 0o700),
+		os.Mkdir(cache, 0o700),
 	)
 	cred, errUser := credential()
 	if err := errors.Join(err, errUser); err != nil || cred == nil {
 		return err
 	}
-	return os.Chown(made, int(cred.Uid), int(cred.Gid))
+	return os.Chown(cache, int(cred.Uid), int(cred.Gid))
 }

@@ -15,8 +15,8 @@ import (
 
 // Setting holds the columns of pg_settings that define the valid values of a parameter.
 type Setting struct {
-	Name, Context, Kind, Unit, Least, Greatest, Boot string
-	Words                                            []string
+	Name, Context, Kind, Unit, Min, Max, Boot string
+	Words                                     []string
 }
 
 // Settings reads the parameters of the given contexts from a running server.
@@ -40,7 +40,7 @@ func Settings(t testing.TB, dsn string, contexts ...string) []Setting {
 }
 
 // extremeOverrides returns extreme values for parameters where they cannot be derived from the type.
-func texts() map[string][]string {
+func extremeOverrides() map[string][]string {
 	return map[string][]string{
 		"search_path":               {"unkind", ""},
 		"DateStyle":                 {"German", "SQL, DMY", "Postgres, MDY"},
@@ -72,8 +72,8 @@ func texts() map[string][]string {
 }
 
 // ExtremeValues returns valid but hostile values: the minimum, the maximum, and each enum or boolean value.
-func (s Setting) Unkind() []string {
-	if v, ok := texts()[s.Name]; ok {
+func (s Setting) ExtremeValues() []string {
+	if v, ok := extremeOverrides()[s.Name]; ok {
 		return v
 	}
 	switch s.Kind {
@@ -82,8 +82,8 @@ func (s Setting) Unkind() []string {
 	case "enum":
 		return s.Words
 	case "integer", "real":
-		out := []string{s.Greatest, s.Least}
-		if s.Least == "0" || s.Least == "-1" {
+		out := []string{s.Max, s.Min}
+		if s.Min == "0" || s.Min == "-1" {
 			out = append(out, "1") // 0 and -1 often disable a feature
 		}
 		return out
@@ -95,7 +95,7 @@ func (s Setting) Unkind() []string {
 func Rounds(all []Setting) []map[string]string {
 	var out []map[string]string
 	for _, s := range all {
-		for i, v := range s.Unkind() {
+		for i, v := range s.ExtremeValues() {
 			if i == len(out) {
 				out = append(out, map[string]string{})
 			}

@@ -11,16 +11,16 @@ import (
 // PostgreSQL's programs, and the operator's scripts (which also get Options.ScriptEnv). It is the agent's environment
 // without connection overrides and secrets.
 func Environment() []string {
-	given, _ := passedOn(os.Environ())
+	given, _ := filterEnvironment(os.Environ())
 	return given
 }
 
 // ScrubEnvironment unsets the PG* variables that would redirect the agent's connections, and returns them as NAME=value
 // for Options.ScriptEnv. withheld names all variables that are not passed to PostgreSQL and its programs.
 func ScrubEnvironment() (scriptEnv, withheld []string, err error) {
-	_, withheld = passedOn(os.Environ())
+	_, withheld = filterEnvironment(os.Environ())
 	for _, name := range withheld {
-		if strings.HasPrefix(name, "PG") && slices.Contains(misleading(), name) { // the agent itself needs the rest
+		if strings.HasPrefix(name, "PG") && slices.Contains(overrideVariables(), name) { // the agent itself needs the rest
 			scriptEnv = append(scriptEnv, name+"="+os.Getenv(name))
 			err = errors.Join(err, os.Unsetenv(name))
 		}
@@ -28,11 +28,11 @@ func ScrubEnvironment() (scriptEnv, withheld []string, err error) {
 	return scriptEnv, withheld, err
 }
 
-func passedOn(environ []string) (given, withheld []string) {
+func filterEnvironment(environ []string) (given, withheld []string) {
 	given = make([]string, 0, len(environ)+2) // not nil, which would mean inheriting the fencer's environment
 	for _, entry := range environ {
 		name, _, _ := strings.Cut(entry, "=")
-		if slices.Contains(misleading(), name) || isSecret(name) {
+		if slices.Contains(overrideVariables(), name) || isSecret(name) {
 			withheld = append(withheld, name)
 			continue
 		}
@@ -44,7 +44,7 @@ func passedOn(environ []string) (given, withheld []string) {
 // overrideVariables lists the variables that could make libpq or PostgreSQL's programs use a different server, role or
 // file from the one specified. Names that merely start with PG, such as pgBackRest's, are not affected. The last line
 // lists variables that systemd sets for the agent alone.
-func misleading() []string {
+func overrideVariables() []string {
 	return strings.Fields(`
 		PGHOST PGHOSTADDR PGPORT PGDATABASE PGUSER PGPASSWORD PGPASSFILE PGSERVICE PGSERVICEFILE PGSYSCONFDIR PGLOCALEDIR
 		PGOPTIONS PGAPPNAME PGCONNECT_TIMEOUT PGCLIENTENCODING PGDATESTYLE PGTZ PGGEQO PGTARGETSESSIONATTRS PGLOADBALANCEHOSTS
@@ -58,10 +58,10 @@ func misleading() []string {
 // isSecret reports whether a variable belongs to the agent or its container image and may contain a password. URLs and
 // inline configurations count, because they can embed one.
 func isSecret(name string) bool {
-	if !slices.ContainsFunc([]string{"PATRONI_", "PGHA_", "POSTGRES_"}, func(own string) bool { return strings.HasPrefix(name, own) }) {
+	if !slices.ContainsFunc([]string{"PATRONI_", "PGHA_", "POSTGRES_"}, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
 		return false
 	}
-	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "CONFIGURATION", "_URL", "_PROXY"}, func(word string) bool { return strings.Contains(name, word) })
+	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "CONFIGURATION", "_URL", "_PROXY"}, func(part string) bool { return strings.Contains(name, part) })
 }
 
 // withEnglishMessages returns an environment for programs whose messages are parsed. The other locale categories are

@@ -10,25 +10,25 @@ import (
 )
 
 func TestFilterEnvironment_WithholdsOverridesAndSecrets(t *testing.T) {
-	passes := []string{
+	allowed := []string{
 		"PGBACKREST_STANZA", "PGBACKREST_REPO1_S3_KEY", "PGBOUNCER_DATABASE", "PG_OOM_ADJUST_FILE", "PGX", "AWS_REGION", "AWS_SECRET_ACCESS_KEY", "WALG_S3_PREFIX",
 		"http_proxy", "LD_PRELOAD", "LD_LIBRARY_PATH", "SSL_CERT_FILE", "TZ", "LANG", "LC_ALL", "KRB5CCNAME", "PATRONI_SCOPE", "PATRONI_NAME",
 		"PGHA_NAME", "POSTGRES_DB", "APP_PASSWORD", "CREDENTIALS_DIRECTORY",
 	}
-	stays := []string{
+	blocked := []string{
 		"PGHOST", "PGPORT", "PGUSER", "PGPASSWORD", "PGSERVICE", "PGOPTIONS", "PGDATA", "PGSSLROOTCERT", "NOTIFY_SOCKET", "WATCHDOG_USEC",
 		"PATRONI_SUPERUSER_PASSWORD", "PATRONI_REPLICATION_SSLPASSWORD", "PGHA_RESTAPI_PASSWORD", "PATRONI_CTL_KEYFILE_PASSWORD", "PATRONI_ETCD3_PASSWORD",
 		"PATRONI_ETCD3_URL", "PATRONI_ETCD3_PROXY", "PATRONI_CONSUL_TOKEN", "PATRONI_CONFIGURATION", "PGHA_CONFIGURATION", "POSTGRES_PASSWORD",
 	}
 	var environ []string
-	for _, name := range slices.Concat(passes, stays) {
+	for _, name := range slices.Concat(allowed, blocked) {
 		environ = append(environ, name+"=a=b")
 	}
-	given, withheld := passedOn(environ)
-	if want := environ[:len(passes)]; !slices.Equal(given, want) || !slices.Equal(withheld, stays) {
+	given, withheld := filterEnvironment(environ)
+	if want := environ[:len(allowed)]; !slices.Equal(given, want) || !slices.Equal(withheld, blocked) {
 		t.Errorf("given %q\nwithheld %q", given, withheld)
 	}
-	if given, _ := passedOn(nil); given == nil {
+	if given, _ := filterEnvironment(nil); given == nil {
 		t.Error("got nil, which would inherit the fencer's environment")
 	}
 }
@@ -49,7 +49,7 @@ func TestOverrideVariables_CoverLibpq(t *testing.T) {
 		if strings.HasPrefix(name, "PGRES_") || strings.HasPrefix(name, "PGEVT_") { // results and events
 			continue
 		}
-		if found++; !slices.Contains(misleading(), name) {
+		if found++; !slices.Contains(overrideVariables(), name) {
 			t.Errorf("%s is read by libpq but not withheld", name)
 		}
 	}

@@ -38,9 +38,9 @@ type Pattern[T any] struct {
 }
 
 // Match returns the first pattern that matches text, ignoring case, or the zero Pattern if none does.
-func Match[T any](rules []Pattern[T], text string) (none Pattern[T]) {
+func Match[T any](patterns []Pattern[T], text string) (none Pattern[T]) {
 	text = strings.ToLower(text)
-	for _, r := range rules {
+	for _, r := range patterns {
 		if slices.ContainsFunc(r.Substrings, func(w string) bool { return strings.Contains(text, w) }) {
 			return r
 		}
@@ -49,7 +49,7 @@ func Match[T any](rules []Pattern[T], text string) (none Pattern[T]) {
 }
 
 // failurePatterns returns the patterns in matching order, most specific first.
-func failureRules() []Pattern[FailureKind] {
+func failurePatterns() []Pattern[FailureKind] {
 	return []Pattern[FailureKind]{
 		{
 			Value:      FailureDiskFull,
@@ -177,7 +177,7 @@ func failureRules() []Pattern[FailureKind] {
 // Diagnose returns the failure kind and a hint for a program's output or a connection error. Programs run with English
 // messages. Connection errors are in the server's language, so they are also matched by SQLSTATE.
 func Diagnose(output string) (FailureKind, string) {
-	r := Match(failureRules(), output)
+	r := Match(failurePatterns(), output)
 	return r.Value, r.Hint
 }
 
@@ -203,9 +203,9 @@ func (e *ExitError) Error() string {
 }
 
 // FormatFailure appends a program's output and a hint, either of which may be empty, to msg.
-func FormatFailure(msg, said, hint string) string {
-	if said != "" {
-		msg += ": " + said
+func FormatFailure(msg, output, hint string) string {
+	if output != "" {
+		msg += ": " + output
 	}
 	if hint != "" {
 		msg += " (" + hint + ")"

@@ -27,8 +27,8 @@ const stopGrace = 5 * time.Second
 // How long to wait for the remaining output of a program that has exited while one of its children still has the pipe
 // open.
 const (
-	helperOutput = 2 * time.Second
-	scriptOutput = 100 * time.Millisecond
+	programDrainTimeout = 2 * time.Second
+	scriptDrainTimeout  = 100 * time.Millisecond
 )
 
 // OutputTail is the number of bytes of a program's output that are kept for error messages.
@@ -67,17 +67,17 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	tail := &tailWriter{onLine: h.OnLine}
 	cmd := exec.Command(h.Path, h.Args...)
 	cmd.Dir, cmd.Env = cmp.Or(h.Dir, "/"), append(withEnglishMessages(Environment()), h.Env...)
-	lastWords := helperOutput
+	drainTimeout := programDrainTimeout
 	if h.Script {
-		cmd.Dir, cmd.Env = cmp.Or(h.Dir, ownDir()), append(Environment(), h.Env...)
-		lastWords = scriptOutput
+		cmd.Dir, cmd.Env = cmp.Or(h.Dir, scriptDir()), append(Environment(), h.Env...)
+		drainTimeout = scriptDrainTimeout
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: r.Credential}
-	drained, opened, err := tail.attach(cmd)
+	drained, writeEnd, err := tail.attach(cmd)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
 	}
-	begun := time.Now()
+	start := time.Now()
 	done := make(chan error, 1)
 	started := make(chan error, 1)
 	go func() {
@@ -91,26 +91,26 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 		}
 	}()
 	err = <-started
-	_ = opened.Close() // the child has a duplicate
+	_ = writeEnd.Close() // the child has a duplicate
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
 	}
-	hctx, heard := tail.within(ctx, h.IdleTimeout)
+	hctx, stopTimer := tail.withIdleTimeout(ctx, h.IdleTimeout)
 	err = awaitGroup(hctx, cmd.Process.Pid, done, h.Script)
-	silent := heard()
+	timedOut := stopTimer()
 	select {
 	case <-drained:
-	case <-time.After(lastWords): // a descendant still has the pipe open
+	case <-time.After(drainTimeout): // a descendant still has the pipe open
 	}
 	output = tail.String()
-	r.Log.Debug("program exited", zap.String("program", h.Name), zap.Duration("took", time.Since(begun)), zap.Error(err))
+	r.Log.Debug("program exited", zap.String("program", h.Name), zap.Duration("took", time.Since(start)), zap.Error(err))
 	if err == nil {
 		return output, nil
 	}
 	if cause := ctx.Err(); cause != nil {
 		return output, fmt.Errorf("%s was canceled: %w", h.Name, cause)
 	}
-	if silent {
+	if timedOut {
 		return output, &ExitError{
 			Program: h.Name, Status: "no progress for " + h.IdleTimeout.String(), Output: output, Kind: FailureUnreachable,
 			Hint: "the remote server or a disk is stalled; the operation will be retried",
@@ -152,7 +152,7 @@ func awaitGroup(ctx context.Context, pid int, done <-chan error, script bool) er
 }
 
 // scriptDir returns "" to run a script in the agent's working directory, or "/" if that directory is not accessible.
-func ownDir() string {
+func scriptDir() string {
 	if unix.Access(".", unix.X_OK) != nil {
 		return "/"
 	}
@@ -162,32 +162,32 @@ func ownDir() string {
 // tailWriter keeps the last bytes of output and passes complete lines to a callback. A carriage return also ends a
 // line, because pg_basebackup and pg_rewind use it for progress reports.
 type tailWriter struct {
-	mu     sync.Mutex
-	tail   []byte
-	line   []byte
-	onLine func(string)
-	quiet  *time.Timer // fires when the idle timeout expires
-	most   time.Duration
+	mu        sync.Mutex
+	tail      []byte
+	line      []byte
+	onLine    func(string)
+	idleTimer *time.Timer // fires when the idle timeout expires
+	timeout   time.Duration
 }
 
 // withIdleTimeout returns a context that is canceled when nothing is written for the given time. The returned function
 // stops the timer and reports whether it had expired.
-func (w *tailWriter) within(ctx context.Context, most time.Duration) (context.Context, func() bool) {
-	if most <= 0 {
+func (w *tailWriter) withIdleTimeout(ctx context.Context, timeout time.Duration) (context.Context, func() bool) {
+	if timeout <= 0 {
 		return ctx, func() bool { return false }
 	}
 	wctx, cancel := context.WithCancel(ctx)
 	w.mu.Lock()
-	w.most, w.quiet = most, time.AfterFunc(most, cancel)
+	w.timeout, w.idleTimer = timeout, time.AfterFunc(timeout, cancel)
 	w.mu.Unlock()
 	return wctx, func() bool {
 		w.mu.Lock()
-		w.most = 0
-		w.quiet.Stop()
+		w.timeout = 0
+		w.idleTimer.Stop()
 		w.mu.Unlock()
-		silent := wctx.Err() != nil && ctx.Err() == nil
+		timedOut := wctx.Err() != nil && ctx.Err() == nil
 		cancel()
-		return silent
+		return timedOut
 	}
 }
 
@@ -195,7 +195,7 @@ var _ io.Writer = (*tailWriter)(nil)
 
 // attach reads a program's output until all writers have closed the pipe. The caller must close writeEnd after starting
 // the program.
-func (w *tailWriter) attach(cmd *exec.Cmd) (drained <-chan struct{}, opened io.Closer, err error) {
+func (w *tailWriter) attach(cmd *exec.Cmd) (drained <-chan struct{}, writeEnd io.Closer, err error) {
 	from, to, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
@@ -213,8 +213,8 @@ func (w *tailWriter) attach(cmd *exec.Cmd) (drained <-chan struct{}, opened io.C
 func (w *tailWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.most > 0 {
-		w.quiet.Reset(w.most)
+	if w.timeout > 0 {
+		w.idleTimer.Reset(w.timeout)
 	}
 	w.tail = append(w.tail, p...)
 	if over := len(w.tail) - OutputTail; over > 0 {
@@ -249,7 +249,7 @@ func (w *tailWriter) String() string {
 // SplitCommand splits a command line into arguments. It handles quotes and backslashes like a shell, but performs no
 // expansions.
 func SplitCommand(s string) ([]string, error) {
-	var words []string
+	var args []string
 	var b strings.Builder
 	quote, in := byte(0), false
 	for i := 0; i < len(s); i++ {
@@ -257,7 +257,7 @@ func SplitCommand(s string) ([]string, error) {
 		switch {
 		case quote == 0 && (c == ' ' || c == '\t' || c == '\n'):
 			if in {
-				words = append(words, b.String())
+				args = append(args, b.String())
 				b.Reset()
 				in = false
 			}
@@ -280,12 +280,12 @@ func SplitCommand(s string) ([]string, error) {
 		return nil, errors.New("unterminated quote in command")
 	}
 	if in {
-		words = append(words, b.String())
+		args = append(args, b.String())
 	}
-	if len(words) == 0 {
+	if len(args) == 0 {
 		return nil, errors.New("command is empty")
 	}
-	return words, nil
+	return args, nil
 }
 
 // RunScript runs an operator's script and logs each line of its output.

@@ -56,12 +56,12 @@ func TestRun_KillsProgramThatIgnoresSIGTERM(t *testing.T) {
 	r := newRunner(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	begun := time.Now()
+	start := time.Now()
 	_, err := r.Run(ctx, Cmd{
 		Name: "stubborn", Path: "/bin/sh", Args: []string{"-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},
 		OnLine: func(string) { cancel() },
 	})
-	if took := time.Since(begun); !errors.Is(err, context.Canceled) || took > 3*stopGrace {
+	if took := time.Since(start); !errors.Is(err, context.Canceled) || took > 3*stopGrace {
 		t.Fatalf("%v after %s", err, took)
 	}
 }

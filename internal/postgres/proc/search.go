@@ -22,7 +22,7 @@ type Search struct {
 	Server  string // name of the server binary, usually postgres
 	Path    string // as in $PATH
 	// Globs are the directory patterns to search after Path. The default covers Debian and Red Hat packages.
-	Places []string
+	Globs []string
 }
 
 // Find returns the directory of the programs and their major version. It searches Path first. It then searches Globs,
@@ -49,11 +49,11 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 			other = append(other, dir)
 		}
 	}
-	if len(p.Places) == 0 {
-		p.Places = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/lib/postgresql*/bin", "/usr/local/pgsql/bin"}
+	if len(p.Globs) == 0 {
+		p.Globs = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/lib/postgresql*/bin", "/usr/local/pgsql/bin"}
 	}
 	found := map[int]string{}
-	for _, pattern := range p.Places {
+	for _, pattern := range p.Globs {
 		dirs, _ := filepath.Glob(pattern) // the patterns are valid
 		for _, dir := range dirs {
 			if major := versionIn(dir); major != 0 && found[major] == "" {
@@ -80,7 +80,7 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 		return "", 0, fmt.Errorf("several versions of PostgreSQL are installed (%s): set postgresql.bin_dir to choose one", strings.Join(other, ", "))
 	}
 	return "", 0, fmt.Errorf("could not find %s in PATH (%s) or in %s: install the PostgreSQL server or set postgresql.bin_dir",
-		p.Server, p.Path, strings.Join(p.Places, ", "))
+		p.Server, p.Path, strings.Join(p.Globs, ", "))
 }
 
 func executable(path string) bool {

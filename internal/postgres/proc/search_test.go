@@ -62,7 +62,7 @@ func TestSearch_FindsProgramsWithoutBinDir(t *testing.T) {
 		if c.server == "" {
 			c.server = "postgres"
 		}
-		dir, major, err := Search{DataDir: at(c.data), Server: c.server, Path: c.path, Places: []string{c.places}}.Find(t.Context())
+		dir, major, err := Search{DataDir: at(c.data), Server: c.server, Path: c.path, Globs: []string{c.places}}.Find(t.Context())
 		if dir != c.dir || major != c.major || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 			t.Errorf("%s: got %q, %d, %v; want %q, %d, %q", c.name, dir, major, err, c.dir, c.major, c.err)
 		}

@@ -165,7 +165,7 @@ func parseControl(b []byte) (ControlData, error) {
 
 // CheckpointSegment returns the name of the WAL segment that contains the last checkpoint, and whether the checkpoint
 // is the first record in that segment.
-func (c ControlData) CheckpointSegment() (name string, fresh bool) {
+func (c ControlData) CheckpointSegment() (name string, first bool) {
 	at, size := uint64(c.Checkpoint), uint64(c.WALSegmentSize)
 	return FileName(c.Timeline, at, size), at%size == LongHeaderSize
 }

@@ -51,8 +51,8 @@ func ParseHistory(tl election.Timeline, text string) (election.History, error) {
 		if err != nil {
 			return nil, fmt.Errorf("could not parse history file of timeline %d: line %d: %w", tl, n+1, err)
 		}
-		if words := strings.SplitN(line, "\t", 3); len(words) == 3 {
-			e.Reason = words[2]
+		if fields := strings.SplitN(line, "\t", 3); len(fields) == 3 {
+			e.Reason = fields[2]
 		}
 		h = append(h, e)
 	}

@@ -84,7 +84,7 @@ func NewReader(dir string, c ControlData, tl election.Timeline, h election.Histo
 
 // firstRecordOffset returns the offset of the first record that begins in a page, skipping any continuation from the
 // previous page.
-func firstIn(page []byte, header uint64) uint64 {
+func firstRecordOffset(page []byte, header uint64) uint64 {
 	if binary.LittleEndian.Uint16(page[2:])&flagContinuation == 0 {
 		return header
 	}
@@ -313,16 +313,16 @@ func ShutdownCheckpointEnd(dir string, c ControlData) (election.LSN, error) {
 }
 
 // RecordBefore returns the start of a valid record in the last pages before known. It does not search below floor.
-func (r *Reader) RecordBefore(known, least election.LSN) (election.LSN, bool) {
-	if known <= least {
+func (r *Reader) RecordBefore(known, floor election.LSN) (election.LSN, bool) {
+	if known <= floor {
 		return 0, false
 	}
-	for at := uint64(known-1) / r.block * r.block; at > uint64(least); at -= r.block {
+	for at := uint64(known-1) / r.block * r.block; at > uint64(floor); at -= r.block {
 		page, header, err := r.page(at)
 		if err != nil {
 			return 0, false
 		}
-		next := firstIn(page, header)
+		next := firstRecordOffset(page, header)
 		begin := election.LSN(at + next)
 		if next >= r.block || begin >= known {
 			continue

@@ -82,36 +82,36 @@ func (m *Segments) EndsBefore(h election.History) (bool, error) {
 
 // Torn returns an ancestor of tl that has all the segments of tl and more WAL in them, or zero if there is none.
 // reached reports whether the WAL of that ancestor extends to the switch point.
-func (m *Segments) Torn(tl election.Timeline, h election.History) (by election.Timeline, reached bool, err error) {
+func (m *Segments) Torn(tl election.Timeline, h election.History) (ancestor election.Timeline, reached bool, err error) {
 	first := m.Files[tl][0]
 	for _, e := range slices.Backward(h) {
 		covered := !slices.ContainsFunc(m.Files[tl], func(n uint64) bool { return !slices.Contains(m.Files[e.Timeline], n) })
 		if !covered {
 			continue
 		}
-		its, err := m.end(e.Timeline, first, e.Switch)
+		ancestorEnd, err := m.end(e.Timeline, first, e.Switch)
 		if err != nil {
 			return 0, false, err
 		}
-		own, err := m.end(tl, first, min(its, e.Switch))
+		childEnd, err := m.end(tl, first, min(ancestorEnd, e.Switch))
 		if err != nil {
 			return 0, false, err
 		}
-		if own < min(its, e.Switch) {
-			return e.Timeline, its >= e.Switch, nil
+		if childEnd < min(ancestorEnd, e.Switch) {
+			return e.Timeline, ancestorEnd >= e.Switch, nil
 		}
 	}
 	return 0, false, nil
 }
 
 // end returns the end of the WAL in the files of one timeline. It starts at the given segment and stops at limit.
-func (m *Segments) end(tl election.Timeline, segment uint64, enough election.LSN) (election.LSN, error) {
+func (m *Segments) end(tl election.Timeline, segment uint64, limit election.LSN) (election.LSN, error) {
 	r, err := NewReader(m.dir, m.control, tl, nil) // no history: read only this timeline's files
 	if err != nil {
 		return 0, err
 	}
 	end := election.LSN(segment * r.segSize)
-	for at := uint64(end); slices.Contains(m.Files[tl], at/r.segSize) && election.LSN(at) < enough; at += r.block {
+	for at := uint64(end); slices.Contains(m.Files[tl], at/r.segSize) && election.LSN(at) < limit; at += r.block {
 		p, header, err := r.page(at)
 		if errors.Is(err, ErrNoRecord) {
 			break
@@ -119,16 +119,16 @@ func (m *Segments) end(tl election.Timeline, segment uint64, enough election.LSN
 		if err != nil {
 			return 0, err
 		}
-		end = max(end, r.lastIn(at, p, header))
+		end = max(end, r.lastRecordEnd(at, p, header))
 	}
 	return end, nil
 }
 
 // lastRecordEnd returns the end of the last complete record that begins in a page, or the start of the page if there is
 // none.
-func (r *Reader) lastIn(at uint64, page []byte, header uint64) election.LSN {
+func (r *Reader) lastRecordEnd(at uint64, page []byte, header uint64) election.LSN {
 	end := election.LSN(at)
-	for pos := at + firstIn(page, header); pos < at+r.block; {
+	for pos := at + firstRecordOffset(page, header); pos < at+r.block; {
 		rec, err := r.Record(election.LSN(pos))
 		if err != nil {
 			break

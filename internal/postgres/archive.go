@@ -285,7 +285,7 @@ func (s *Server) ArchiveOwed(ctx context.Context) error {
 		return err
 	}
 	if _, err := os.Lstat(status + readySuffix); err != nil {
-		return nil //nolint:nilerr // nothing is owed
+		return nil //nolint:nilerr // no segment is pending
 	}
 	if mode, err := s.offlineSetting(ctx, "archive_mode"); err != nil || mode == "always" {
 		return err

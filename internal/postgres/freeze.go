@@ -312,7 +312,7 @@ func (s *Server) FreezeRecord() (*FreezeRecord, error) {
 	var st storedFreeze
 	err := s.Data.LoadJSON(freezeFile, &st)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // no record is the normal case
+		return nil, nil //nolint:nilnil // a missing record is the normal case
 	}
 	if err == nil && st.LeaderRevision == 0 {
 		err = errors.New("the leader revision is missing")

@@ -116,7 +116,7 @@ func Ask(ctx context.Context, network, addr string) error {
 	if err != nil {
 		return fmt.Errorf("could not ping PostgreSQL: %w", err)
 	}
-	defer conn.Close() //nolint:errcheck // nothing is owed to the other side
+	defer conn.Close() //nolint:errcheck // the probe has nothing to flush
 	// Interrupt the read when ctx expires or is canceled.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()

@@ -198,7 +198,7 @@ func (s *Server) Reconfigure(opt Options) {
 // helperCredential returns the user that owns the data if the agent runs as root, and nil otherwise.
 func helperCredential(opt Options) (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
-		return nil, nil //nolint:nilnil // no change of user is the normal case
+		return nil, nil //nolint:nilnil // keeping the current user is the normal case
 	}
 	uid, gid := opt.UID, opt.GID
 	if uid == 0 {

@@ -67,13 +67,13 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()
-	end := a.sql("SELECT pg_logical_emit_message(true, 'x', 'the news')")
+	end := a.sql("SELECT pg_logical_emit_message(true, 'x', 'the message')")
 	pgtest.Wait(t, "b has replayed the message", func() (bool, string) {
 		got, err := pgtest.Query(t.Context(), b.dsn(), "SELECT pg_last_wal_replay_lsn() > '"+end+"'")
 		return got == "t", fmt.Sprint(got, err)
 	})
 	b.promote()
-	if got := b.sql(read); !strings.Contains(got, "the news") {
+	if got := b.sql(read); !strings.Contains(got, "the message") {
 		t.Errorf("the reader got %q", got)
 	}
 }

@@ -29,8 +29,10 @@ import (
 //   - The last checkpoint has not moved backward, as it would after reverting to a snapshot.
 
 const (
+	// IDFile is the name of the ID file in the data directory.
+	IDFile = "pgha.data_id"
+
 	dataIDFile = "data_id.json"   // in the state directory
-	IDFile     = "pgha.data_id"   // in the data directory
 	sysBlock   = "/sys/dev/block" // block devices by number
 )
 

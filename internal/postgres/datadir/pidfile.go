@@ -27,6 +27,7 @@ type PIDFile struct {
 // file, so an older file without one is the result of a power loss.
 var errNoPID = errors.New("postmaster.pid contains no PID")
 
+// ReadPIDFile reads postmaster.pid. Fields that have not been written yet are empty.
 func (d *Dir) ReadPIDFile() (PIDFile, error) {
 	b, err := os.ReadFile(d.Path("postmaster.pid"))
 	if err != nil {

@@ -175,6 +175,7 @@ func (d *Dir) CanPreserve() error {
 	return nil
 }
 
+// EnsurePreservedDir creates <state_dir>/preserved if necessary and returns its path.
 func (d *Dir) EnsurePreservedDir() (string, error) {
 	dir := filepath.Join(d.stateDir, "preserved")
 	if err := errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(dir)); err != nil {
@@ -252,6 +253,7 @@ func (d *Dir) Preserve(reason string) (path string, err error) {
 	return path, nil
 }
 
+// SanitizeReason makes a reason safe for use in a file name.
 func SanitizeReason(reason string) string {
 	clean := regexp.MustCompile("[^A-Za-z0-9_-]").ReplaceAllString(reason, "-")
 	return clean[:min(len(clean), 60)]

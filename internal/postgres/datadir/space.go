@@ -137,6 +137,7 @@ func (m *volumeSet) addUsage(ctx context.Context, add func(*election.Volume, int
 	}
 }
 
+// TreeSize returns the disk usage of a directory in bytes, ignoring unreadable files.
 func TreeSize(ctx context.Context, dir string) (n int64) {
 	if target, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = target

@@ -75,7 +75,7 @@ func (m *Marker) superseded(d *Dir) bool {
 func (d *Dir) Unfinished() (*Marker, error) {
 	b, err := fsutil.ReadSmall(filepath.Join(d.stateDir, markerFile), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // no mark is the normal case
+		return nil, nil //nolint:nilnil // a missing marker is the normal case
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not access the marker of an unfinished operation: %w", err)

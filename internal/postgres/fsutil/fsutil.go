@@ -105,6 +105,7 @@ func CopyFile(from, to string, setOwner func(*os.File) error) error {
 	return errors.Join(err, setOwner(out), out.Sync(), out.Close())
 }
 
+// EmptyDir durably deletes the contents of a directory, except for lost+found.
 func EmptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

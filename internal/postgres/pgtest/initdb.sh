@@ -1,5 +1,5 @@
 #!/bin/sh
-# initdb for tests: what it made once by some arguments it copies when asked by the same ones again.
+# A caching initdb for tests: a second run with the same arguments copies the result of the first.
 set -eu
 here=$(dirname "$0")
 
@@ -23,7 +23,7 @@ if [ -d "$made" ] && [ "$data" ] && [ ! "$(ls -A "$data" 2>/dev/null)" ]; then
     exec cp -a "$made/." "$data/"
 fi
 "$here/initdb.real" "$@"
-[ -f "$data/PG_VERSION" ] || exit 0 # it was asked for something else
+[ -f "$data/PG_VERSION" ] || exit 0 # no cluster was requested, for example with --version
 copy=$(mktemp -d "$here/made/copy.XXXXXX")
 cp -a "$data/." "$copy/"
-mv -T "$copy" "$made" 2>/dev/null || rm -rf "$copy" # somebody else was faster
+mv -T "$copy" "$made" 2>/dev/null || rm -rf "$copy" # a parallel run has filled the cache

@@ -69,7 +69,7 @@ func Credential(t testing.TB) *syscall.Credential {
 
 func credential() (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
-		return nil, nil //nolint:nilnil // as exec.Cmd takes it: the present user
+		return nil, nil //nolint:nilnil // exec.Cmd treats nil as the current user
 	}
 	u, err := user.Lookup("postgres")
 	if err != nil {

@@ -213,6 +213,7 @@ func FormatFailure(msg, output, hint string) string {
 	return msg
 }
 
+// LastLines returns the last n non-blank lines of s, joined by "; ".
 func LastLines(s string, n int) string {
 	lines := slices.DeleteFunc(strings.Split(s, "\n"), func(line string) bool { return strings.TrimSpace(line) == "" })
 	return strings.TrimSpace(strings.Join(lines[max(0, len(lines)-n):], "; "))

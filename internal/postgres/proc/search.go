@@ -105,6 +105,7 @@ func MajorVersion(ctx context.Context, path string) (int, error) {
 	return ParseVersion(string(out))
 }
 
+// ParseVersion extracts the major version from the output of --version.
 func ParseVersion(output string) (int, error) {
 	m := regexp.MustCompile(`\(PostgreSQL\) (\d+)`).FindStringSubmatch(output)
 	if m == nil {

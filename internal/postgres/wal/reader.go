@@ -25,6 +25,7 @@ var (
 )
 
 const (
+	// ShortHeaderSize and LongHeaderSize are the sizes of a page header. The first page of a segment has the long one.
 	ShortHeaderSize  = 24
 	LongHeaderSize   = 40
 	recordHeaderSize = 24
@@ -59,6 +60,7 @@ func (r Record) isCommit() bool {
 	return r.Rmgr == rmgrXact && (op == xactCommit || op == xactPrepare || op == xactCommitPrepared)
 }
 
+// Reader reads WAL records from segment files. It is not safe for concurrent use.
 type Reader struct {
 	dir     string
 	segSize uint64

@@ -35,8 +35,8 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 		ended   []observedWait // in the last observation
 	}{
 		{"still waiting", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}}, nil},
-		{"seen twice, gone", []sample{{any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
-		{"seen once, gone", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, false}}, nil},
+		{"seen twice, then ended", []sample{{any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
+		{"seen once, then ended", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, false}}, nil},
 		{"the same session waits again", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
 		{"confirmed meanwhile", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, [2]election.LSN{101, 50}, false, nil, false}}, nil},
 		{"one of the two that are needed moved", []sample{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
@@ -127,7 +127,7 @@ func TestObserve_CountsCancelledWaits(t *testing.T) {
 	if err := <-killed.done; err == nil {
 		t.Fatal("a terminated session acknowledged its commit")
 	}
-	pgtest.Wait(t, "the session is gone", func() (bool, string) {
+	pgtest.Wait(t, "the session has exited", func() (bool, string) {
 		got := n.sql("SELECT count(*) FROM pg_stat_activity WHERE pid = " + killed.pid())
 		return got == "0", got
 	})

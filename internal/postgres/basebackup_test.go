@@ -65,35 +65,6 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 	}
 }
 
-func TestUnique_NoOnlyWithProof(t *testing.T) {
-	same := Divergence{
-		Verdict: VerdictStreamable, LocalTimeline: 1, SourceTimeline: 1, LocalLSN: 100, ForkLSN: 100, SourceLSN: 200, SourceInRecovery: election.No,
-	}
-	for _, tc := range []struct {
-		name string
-		with func(*Divergence)
-		want election.Tristate
-	}{
-		{"behind a primary", func(*Divergence) {}, election.No},
-		{"nothing is known", func(d *Divergence) { *d = Divergence{} }, election.Unknown},
-		{"no verdict", func(d *Divergence) { d.Verdict = VerdictUnknown }, election.Unknown},
-		{"different system", func(d *Divergence) { d.Verdict = VerdictDifferentSystem }, election.Unknown},
-		{"beyond the fork", func(d *Divergence) { d.Verdict, d.LostBytes = VerdictNeedsRewind, 1 }, election.Yes},
-		{"a fork, and nothing after it", func(d *Divergence) { d.Verdict, d.SourceTimeline = VerdictNeedsRewind, 2 }, election.No},
-		{"outdated data", func(d *Divergence) { d.Verdict, d.SourceTimeline, d.ForkLSN = VerdictNeedsClone, 2, 150 }, election.No},
-		{"the leader is still a standby", func(d *Divergence) { d.SourceInRecovery = election.Yes }, election.Unknown},
-		{"the leader's role is not known", func(d *Divergence) { d.SourceInRecovery = election.Unknown }, election.Unknown},
-		{"ahead of the source", func(d *Divergence) { d.LocalLSN, d.ForkLSN = 300, 100 }, election.Unknown},
-		{"the bytes differ", func(d *Divergence) { d.Proven = election.No }, election.Unknown},
-	} {
-		d := same
-		tc.with(&d)
-		if got := d.Unique(); got != tc.want {
-			t.Errorf("%s: %d, want %d", tc.name, got, tc.want)
-		}
-	}
-}
-
 // An interrupted pg_basebackup leaves tablespace files behind and refuses them on the next attempt.
 func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	t.Parallel()

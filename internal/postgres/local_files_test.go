@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// perHost lists files that each host has its own version of. The documentation has a table row for each.
+// perHost lists files that each host has a separate version of. The documentation has a table row for each.
 var perHost = []string{
 	"postgresql.base.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf", "conf.d/10-host.conf", "patroni.dynamic.json",
 	"server.crt", "server.key", "root.crt", "root.crl", "certs/ca.pem", ".pgpass", ".psqlrc", "archive.sh", "pgbackrest.conf",
@@ -172,7 +172,7 @@ func (n *node) wantModes(t *testing.T) {
 	t.Helper()
 	label := make([]byte, 10)
 	if got, err := unix.Getxattr(n.opt.DataDir, "user.label", label); err != nil || string(label[:got]) != "b" {
-		t.Errorf("the attributes of the data directory are gone: %v", err)
+		t.Errorf("the extended attributes of the data directory were lost: %v", err)
 	}
 	for path, want := range map[string]fs.FileMode{".": 0o750, "base": 0o750, "global/pg_control": 0o640, "server.key": 0o600} {
 		if st, err := os.Stat(n.Data.Path(path)); err != nil || st.Mode().Perm() != want {

@@ -288,7 +288,7 @@ func (d *Dir) restoreOne(from, to string) error {
 func (d *Dir) RecoverLocalFiles() error {
 	if _, err := os.Lstat(d.localDir()); err != nil {
 		if _, err := os.Lstat(filepath.Join(d.stateDir, localDirPartial)); err != nil {
-			return nil //nolint:nilerr // nothing is kept
+			return nil //nolint:nilerr // no files are saved
 		}
 	}
 	if st, err := d.State(); err != nil || st != Cluster {
@@ -353,7 +353,7 @@ func (d *Dir) saveDotFiles() error {
 func (d *Dir) AlignModes() error {
 	st, err := os.Stat(d.Path("PG_VERSION"))
 	if err == nil && d.createdDir && st.Mode().Perm()&0o040 != 0 {
-		return os.Chmod(d.path, 0o750) //nolint:gosec // as open to the group as the source is
+		return os.Chmod(d.path, 0o750) //nolint:gosec // matches the group access of the source
 	}
 	if err != nil || st.Mode().Perm() == d.FileMode() || d.FileMode() == 0o600 {
 		return err

@@ -83,7 +83,7 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 	restored := s.Data.Path("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
 	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
-		return nil //nolint:nilerr // there is none, which is usual, or it is not all there
+		return nil //nolint:nilerr // the file is normally absent, or it is incomplete
 	}
 	// The first segment of a timeline begins with its parent's pages, so the last page identifies the timeline. If a
 	// newer timeline is known, it may have begun within that page.

@@ -318,7 +318,7 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 // canMap checks that the kernel grants the shared memory that the server needs, without touching the pages.
 func canMap(megabytes int) error {
 	if mode, err := fsutil.ReadSmall("/proc/sys/vm/overcommit_memory", fsutil.SmallFileMax); err != nil || strings.TrimSpace(string(mode)) == "2" {
-		return nil //nolint:nilerr // what the running server has would count twice
+		return nil //nolint:nilerr // the running server's memory would count twice
 	}
 	b, err := unix.Mmap(-1, 0, megabytes<<20, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)
 	if err != nil {

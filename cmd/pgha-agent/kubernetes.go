@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/kube"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -21,24 +22,20 @@ import (
 // fileCheckInterval is how often mounted files are checked. Kubernetes itself takes up to a minute to update them.
 const fileCheckInterval = 5 * time.Second
 
-// watchFiles reloads the configuration when it or a certificate changes, because Kubernetes sends no signal when it
-// updates a volume.
-func (p *parts) watchFiles(ctx context.Context, path string, log *zap.Logger) {
+// reloadTask returns a task that reloads the configuration when its file or a certificate has changed. Kubernetes does
+// not signal the agent when it updates a volume.
+func (p *parts) reloadTask(path string) feature.Task {
 	last := p.fileVersions(path)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(fileCheckInterval):
+	run := func(_ context.Context, env feature.Env) error {
+		now := p.fileVersions(path)
+		if now == last {
+			return nil
 		}
-		if now := p.fileVersions(path); now != last {
-			last = now
-			log.Info("configuration or certificate file changed; reloading")
-			if err := p.agent.ReloadNow(); err != nil {
-				log.Error("could not reload the configuration; the previous settings remain in effect", zap.Error(err))
-			}
-		}
+		last = now
+		env.Log.Info("configuration or certificate file changed; reloading")
+		return p.agent.ReloadNow()
 	}
+	return feature.Task{Name: "reload changed files", Interval: fileCheckInterval, Timeout: 30 * time.Second, Run: run}
 }
 
 // fileVersions returns a string that changes whenever one of the files changes.
@@ -59,25 +56,39 @@ func (p *parts) fileVersions(path string) string {
 	return all.String()
 }
 
-// startKubernetes maintains pod labels and Events until ctx is canceled, if pgha.kubernetes is configured.
-func (p *parts) startKubernetes(ctx context.Context, c *config.Config, path string, log *zap.Logger) {
+// addKubernetes registers the Kubernetes integration if pgha.kubernetes enables it. Its services run on every member,
+// because a standby labels its own pod and reports its own problems.
+func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string, log *zap.Logger) {
 	k := c.Pgha.Kubernetes
 	if k.RoleLabel == "" {
 		return
 	}
 	log = log.Named("kubernetes")
-	go p.watchFiles(ctx, path, log)
+	p.agent.AddTask(host.Isolate(p.reloadTask(path)))
 	api, err := kube.InCluster()
 	if err != nil {
 		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
 		return
 	}
-	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
-	go kube.NewKeeper(api, c.Name, labels, clusterAdapter{p.agent}, log).Run(ctx)
-	if k.Proxy != "" {
-		go api.Proxies(ctx, k.Proxy, clusterAdapter{p.agent}.Leads, p.agent.Reporter(), log)
+	add := func(name string, run func(context.Context, feature.Env)) {
+		host.AddService(feature.Service{Name: name, Run: func(ctx context.Context, env feature.Env) error {
+			run(ctx, env)
+			return nil
+		}})
 	}
-	go api.TellProblems(ctx, c.Name, func() []string { return p.agent.State().Loop.Problems }, log)
+	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
+	cluster := clusterAdapter{p.agent}
+	add("kubernetes labels", func(ctx context.Context, _ feature.Env) {
+		kube.NewKeeper(api, c.Name, labels, cluster, log).Run(ctx)
+	})
+	if k.Proxy != "" {
+		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {
+			api.Proxies(ctx, k.Proxy, cluster.Leads, env.Problems, log)
+		})
+	}
+	add("kubernetes events", func(ctx context.Context, _ feature.Env) {
+		api.TellProblems(ctx, c.Name, func() []string { return p.agent.State().Loop.Problems }, log)
+	})
 }
 
 // clusterAdapter presents the agent's view of the cluster to package kube.

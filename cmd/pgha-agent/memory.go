@@ -15,11 +15,19 @@ import (
 // trimDelay is the time after which startup is over and its memory can be released.
 const trimDelay = 10 * time.Second
 
-// limitProcs runs the agent's Go code on one thread at a time. All its work is short or blocks, and with more threads
-// every wake-up of an idle agent would wake a second thread that finds no work. A thread that blocks in a system call
-// releases its processor anyway. An explicit value also stops the runtime from rereading the CPU limit every second,
-// which would be an idle agent's most frequent activity.
-func limitProcs() { runtime.GOMAXPROCS(1) }
+// setMaxProcs sets how many threads may run Go code at the same time.
+//
+// One is enough while no operation runs: the agent's own work is short or waits, a blocking system call releases its
+// slot, and the runtime preempts a busy task or service. With more, every wake-up of an idle agent would also wake a
+// second thread. An operation may compute for hours, so it gets a second thread and does not delay the lease by a time
+// slice at every step. An explicit value also stops the runtime from recomputing the default every second.
+func setMaxProcs(operationRunning bool) {
+	procs := 1
+	if operationRunning {
+		procs = 2
+	}
+	runtime.GOMAXPROCS(procs)
+}
 
 // trimMemory releases memory that only startup needed: free heap, and the pages of the executable that initialization
 // touched (it contains an etcd server that the agent never runs). These pages are read-only and file-backed, so

@@ -275,7 +275,7 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		pipe = os.NewFile(heartbeatFD, "beat")
 	}
 	go sendHeartbeats(ctx, parts.agent, pipe, log)
-	parts.startKubernetes(ctx, c, path, log)
+	features := parts.newFeatures(c, path, log)
 	if err := parts.rest.Start(); err != nil {
 		return err
 	}
@@ -291,7 +291,8 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		cancel()
 		<-etcdDone
 	}()
-	limitProcs()
+	setMaxProcs(false)
+	defer runFeatures(ctx, features)()
 	done := make(chan error, 1)
 	actx, acancel := context.WithCancel(ctx)
 	defer acancel()

@@ -61,7 +61,7 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 
 func TestOnlyTheLeaderCarriesDeclaredSettingsAndTellsOfThem(t *testing.T) {
 	a := idle(t, Options{})
-	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "carry declared settings" })]
+	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "apply declared settings" })]
 	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
 		a.SetProblems(declaredTopic, "the files differ")
 		a.endProblems(v)

@@ -3,19 +3,34 @@ package agent
 import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 // allTasks returns the background tasks of the agent, including those of its server.
 func (a *Agent) allTasks() []*task.Task {
 	always := task.Always()
-	leading := task.Scope{Name: "while this member leads", Active: func(v *election.View) bool { return v.Own.Held() }}
+	leading := task.Scope{
+		Name:   "while this member is the leader",
+		Active: func(v *election.View) bool { return v.Own.Held() },
+	}
 	all := append(a.server.Tasks(), []*task.Task{
-		{Step: task.Named("do the scheduled restart"), While: always, Timeout: restartMost, Due: a.restarts.work},
-		{Step: task.Named("carry declared settings"), While: leading, Timeout: storeCall, Due: a.declared.work},
-		{Step: task.Named("ask who else has this name"), While: always, Timeout: 2 * namesakeTime, Due: a.namesakes.work},
+		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartMost, Due: a.restarts.work},
+		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeCall, Due: a.declared.work},
+		{
+			Step:  task.Named("check for a duplicate member name"),
+			While: always, Timeout: 2 * namesakeTime, Due: a.namesakes.work,
+		},
 	}...)
-	if a.opt.MoveEtcd != nil { // it does not stay on the primary's node (docs/safety.md, hole 20)
-		all = append(all, &task.Task{Step: task.Named("move etcd's leadership"), While: leading, Interval: etcdEvery, Timeout: 3 * storeCall, Due: task.Whenever(a.opt.MoveEtcd)})
+	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/safety.md, hazard 20)
+		all = append(all, &task.Task{
+			Step:  task.Named("move the etcd leader off this node"),
+			While: leading, Interval: etcdEvery, Timeout: 3 * storeCall, Due: task.Whenever(a.opt.MoveEtcd),
+		})
 	}
 	return all
+}
+
+// AddTask schedules the task of a feature. It must be called before Run, and before the REST API is served.
+func (a *Agent) AddTask(t feature.IsolatedTask) {
+	a.tasks.Tasks = append(a.tasks.Tasks, task.FromFeature(t))
 }

@@ -22,7 +22,12 @@ func (a *Agent) watchStore(ctx context.Context) error {
 	}
 	checked := false
 	var vanished []election.Leader
+	var previous dcs.Update
 	for u := range a.store.Watch(ctx) {
+		skip := u.OnlyOperationsChanged(previous)
+		if previous = u; skip {
+			continue
+		}
 		vanished = append(vanished, dcs.VanishedLeaders(u.Vanished)...)
 		if u.Err != nil {
 			a.m.StoreTrouble(u.Err)

@@ -53,7 +53,7 @@ type Member interface {
 type Env struct {
 	Member Member
 	Log    *zap.Logger
-	// Problems shows problems in pghactl list and in the metrics. Use the feature's name as the source.
+	// Problems shows problems in pghactl list and in the metrics. Sources are private to each task, service or kind.
 	Problems problem.Reporter
 }
 

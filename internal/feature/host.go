@@ -98,7 +98,20 @@ func (h *Host) Isolate(t Task) IsolatedTask {
 func (h *Host) envFor(name string) Env {
 	env := h.env
 	env.Log = env.Log.With(zap.String("feature", name))
+	env.Problems = prefixedReporter{"feature " + name + ": ", env.Problems}
 	return env
+}
+
+// prefixedReporter keeps a feature from replacing the problems of the agent or of another feature.
+type prefixedReporter struct {
+	prefix string
+	next   problem.Reporter
+}
+
+func (r prefixedReporter) Clear(source string) { r.next.Clear(r.prefix + source) }
+
+func (r prefixedReporter) Set(source string, problems ...problem.Problem) {
+	r.next.Set(r.prefix+source, problems...)
 }
 
 // Run runs services and operations until ctx ends. It then waits at most 250 ms for them to return.

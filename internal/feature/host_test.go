@@ -185,3 +185,13 @@ func TestService_BusyLoopDoesNotStarveTimers(t *testing.T) {
 	}
 	t.Logf("a 1 ms timer fired after %v", delays)
 }
+
+func TestEnv_ProblemSourcesArePrivate(t *testing.T) {
+	a := newAgent(t, newStore(), "a")
+	a.envFor("backup").Problems.Set("disk", problem.Problem{Code: "repository_full"})
+	a.envFor("pooler").Problems.Clear("disk")
+	a.Clear("disk")
+	a.wantProblems(t, "repository_full")
+	a.envFor("backup").Problems.Clear("disk")
+	a.wantProblems(t)
+}

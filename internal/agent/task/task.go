@@ -1,4 +1,4 @@
-// Package task runs the short background tasks of an agent beside its decision loop.
+// Package task schedules the short background tasks of an agent: the built-in ones and those of features.
 package task
 
 import (
@@ -15,25 +15,28 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Work is one run of an upkeep. Nil: there is nothing to do.
+// Work is one run of a task. It runs on a goroutine of its own.
 type Work func(context.Context) error
 
-// Task is something that is kept in order beside the decisions. It decides nothing about who may write. `pghactl why` names it.
+// Task is recurring background work that has no influence on who may write. `pghactl why` lists all tasks.
+//
+// While.Active and Due run on the decision loop and must not block. A feature supplies neither; see FromFeature.
 type Task struct {
 	member.Step
-	// While: it is done only then. What is under way is called off when that ends.
+	// While limits when the task runs. A run in progress is canceled when the scope ends.
 	While Scope
-	// Interval is the least time between two beginnings, most what one run may take.
+	// Interval is the minimum time between two starts. Timeout limits one run.
 	Interval, Timeout time.Duration
-	Due               func(*election.View) Work
-	// First: it is begun before what was decided is carried out.
+	// Due returns the work to start now, or nil if there is none.
+	Due func(*election.View) Work
+	// First starts the task before the plan is executed instead of after it.
 	First bool
 
-	span  context.Context //nolint:containedctx // from the moment at which its scope began until that ends
-	leave context.CancelFunc
+	scopeCtx context.Context //nolint:containedctx // lasts as long as the scope is active
+	endScope context.CancelFunc
 }
 
-// Runner begins the tasks that are due.
+// Runner starts the tasks that are due.
 type Runner struct {
 	host.Runtime
 	*agentproblem.Tracker
@@ -41,16 +44,16 @@ type Runner struct {
 	Tasks []*Task
 }
 
-// Stepper does short work beside the decisions (internal/member).
+// Stepper runs short work outside the decision loop. member.Member implements it.
 type Stepper interface {
-	Once(s *member.Step, most time.Duration, do func(context.Context) error)
+	Once(s *member.Step, timeout time.Duration, do func(context.Context) error)
 	MayBegin(s *member.Step) bool
 	Last(s *member.Step) (begun election.Instant, failure string)
-	// Tended is what the member keeps in order itself.
+	// Tended returns the member's own tasks.
 	Tended() []member.Tended
 }
 
-// Scope says when an upkeep is done.
+// Scope is the condition under which a task runs.
 type Scope struct {
 	Name   string
 	Active func(*election.View) bool
@@ -59,46 +62,46 @@ type Scope struct {
 // Named returns the step of a task with that name.
 func Named(name string) member.Step { return member.Step{Name: name} }
 
-// Whenever is an upkeep that has something to do each time.
+// Whenever returns a Due function for a task that always has work.
 func Whenever(do Work) func(*election.View) Work {
 	return func(*election.View) Work { return do }
 }
 
-// Begin begins what is due, before what was decided is carried out (first) or after that.
-func (k *Runner) Begin(v *election.View, first bool) {
-	for _, u := range k.Tasks {
-		if u.First != first || !u.inScope(k.Life(), v) {
+// Begin starts the due tasks whose First field equals first.
+func (r *Runner) Begin(v *election.View, first bool) {
+	for _, t := range r.Tasks {
+		if t.First != first || !t.inScope(r.Life(), v) {
 			continue
 		}
-		if begun, _ := k.Steps.Last(&u.Step); begun != 0 && k.Now()-begun < u.Interval || !k.Steps.MayBegin(&u.Step) {
+		if begun, _ := r.Steps.Last(&t.Step); begun != 0 && r.Now()-begun < t.Interval || !r.Steps.MayBegin(&t.Step) {
 			continue
 		}
-		if do := u.Due(v); do != nil {
-			k.Steps.Once(&u.Step, u.Timeout, k.within(u.span, u.Name, do))
+		if do := t.Due(v); do != nil {
+			r.Steps.Once(&t.Step, t.Timeout, r.within(t.scopeCtx, t.Name, do))
 		}
 	}
 }
 
-// inScope says whether the upkeep is done at present, and calls off what is under way when that ends.
-func (u *Task) inScope(life context.Context, v *election.View) bool {
-	in := u.While.Active(v)
+// inScope reports whether the task's scope is active, and cancels a run in progress if it is not.
+func (t *Task) inScope(parent context.Context, v *election.View) bool {
+	in := t.While.Active(v)
 	switch {
-	case in && u.leave == nil:
-		u.span, u.leave = context.WithCancel(life)
-	case !in && u.leave != nil:
-		u.leave()
-		u.leave = nil
+	case in && t.endScope == nil:
+		t.scopeCtx, t.endScope = context.WithCancel(parent)
+	case !in && t.endScope != nil:
+		t.endScope()
+		t.endScope = nil
 	}
 	return in
 }
 
-// within calls work off with its scope.
-func (k *Runner) within(span context.Context, name string, do Work) Work {
-	do = Recovering(k.Tracker, name, do)
+// within wraps do so that it is canceled when scopeCtx ends.
+func (r *Runner) within(scopeCtx context.Context, name string, do Work) Work {
+	do = Recovering(r.Tracker, name, do)
 	return func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(span, cancel)()
+		defer context.AfterFunc(scopeCtx, cancel)()
 		return do(ctx)
 	}
 }
@@ -122,14 +125,14 @@ func Recovering(t *agentproblem.Tracker, name string, do Work) Work {
 	}
 }
 
-// State is what `pghactl why` says of them.
-func (k *Runner) State() (out []restapi.Upkeep) {
-	for _, u := range k.Tasks {
-		begun, failure := k.Steps.Last(&u.Step)
-		out = append(out, restapi.Upkeep{Name: u.Name, Scope: u.While.Name, Begun: begun, Failure: failure})
+// State returns the status of all tasks for `pghactl why`.
+func (r *Runner) State() (out []restapi.Upkeep) {
+	for _, t := range r.Tasks {
+		begun, failure := r.Steps.Last(&t.Step)
+		out = append(out, restapi.Upkeep{Name: t.Name, Scope: t.While.Name, Begun: begun, Failure: failure})
 	}
-	for _, t := range k.Steps.Tended() {
-		begun, failure := k.Steps.Last(t.Step)
+	for _, t := range r.Steps.Tended() {
+		begun, failure := r.Steps.Last(t.Step)
 		out = append(out, restapi.Upkeep{Name: t.Name, Scope: t.While, Begun: begun, Failure: failure})
 	}
 	return out

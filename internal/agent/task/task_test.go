@@ -14,35 +14,34 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// What nothing rests on must not end the agent of a server that its clients use.
-func TestAnUpkeepThatPanicsEndsNothing(t *testing.T) {
+func TestRunner_RecoversFromPanic(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	a, _ := newRunner(t)
 	a.Log = zap.New(core)
 	var waits []string
-	look := func(at int) error {
-		return a.within(t.Context(), "look at it", func(context.Context) error {
+	run := func(at int) error {
+		return a.within(t.Context(), "check", func(context.Context) error {
 			_ = waits[at]
 			return nil
 		})(t.Context())
 	}
-	_, _ = look(3), look(3)
-	if standing := a.AppendTo(nil); len(standing) != 1 || !strings.Contains(standing[0], "index out of range [3]") {
-		t.Errorf("list says %q", standing)
+	_, _ = run(3), run(3)
+	if problems := a.AppendTo(nil); len(problems) != 1 || !strings.Contains(problems[0], "index out of range [3]") {
+		t.Errorf("got problems %q", problems)
 	}
-	if all := logs.All(); len(all) != 1 || !strings.Contains(all[0].ContextMap()["stack"].(string), "TestAnUpkeepThatPanicsEndsNothing") {
-		t.Errorf("want one line that says where it was: %v", all)
+	if all := logs.All(); len(all) != 1 || !strings.Contains(all[0].ContextMap()["stack"].(string), "TestRunner_RecoversFromPanic") {
+		t.Errorf("want one log entry with the stack trace, got: %v", all)
 	}
 	waits = append(waits, "")
-	if err := look(0); err != nil || len(a.AppendTo(nil)) != 0 {
-		t.Errorf("it works again, and list says %q", a.AppendTo(nil))
+	if err := run(0); err != nil || len(a.AppendTo(nil)) != 0 {
+		t.Errorf("after a successful run, got problems %q", a.AppendTo(nil))
 	}
 }
 
-func TestAnUpkeepEndsWithItsScope(t *testing.T) {
+func TestRunner_CancelsTaskWhenScopeEnds(t *testing.T) {
 	a, m := newRunner(t)
 	ended := make(chan error)
-	u := &Task{Step: Named("wait"), While: Scope{"at times", func(v *election.View) bool { return v.Own.Held() }}, Interval: time.Hour, Timeout: time.Hour, Due: Whenever(func(ctx context.Context) error {
+	u := &Task{Step: Named("wait"), While: Scope{"on the leader", func(v *election.View) bool { return v.Own.Held() }}, Interval: time.Hour, Timeout: time.Hour, Due: Whenever(func(ctx context.Context) error {
 		<-ctx.Done()
 		ended <- ctx.Err()
 		return nil
@@ -51,27 +50,26 @@ func TestAnUpkeepEndsWithItsScope(t *testing.T) {
 	leader := &election.View{Own: election.Own{Revision: 1, Lease: 1}}
 	a.Begin(&election.View{}, false)
 	if m.UnderWay(&u.Step) {
-		t.Fatal("it is done by one that does not lead")
+		t.Fatal("the task ran on a standby")
 	}
 	a.Begin(leader, false)
 	if a.Begin(leader, false); !m.UnderWay(&u.Step) {
-		t.Fatal("the leader does not do it")
+		t.Fatal("the task did not run on the leader")
 	}
 	a.Begin(&election.View{}, false)
 	if err := <-ended; err == nil {
-		t.Error("it ended by itself")
+		t.Error("the task was not canceled")
 	}
 	a.Wait()
 	if a.Begin(leader, false); m.UnderWay(&u.Step) {
-		t.Error("it is done again before its time")
+		t.Error("the task ran again before its interval had passed")
 	}
-	if said := a.State(); len(said) != 1+len(m.Tended()) || said[0].Name != "wait" || said[0].Scope != "at times" || said[0].Begun == 0 || said[0].Failure != "" {
-		t.Errorf("why says %+v", said)
+	if status := a.State(); len(status) != 1+len(m.Tended()) || status[0].Name != "wait" || status[0].Scope != "on the leader" || status[0].Begun == 0 || status[0].Failure != "" {
+		t.Errorf("got status %+v", status)
 	}
 }
 
-// Standbys that are ready are let in before the set changes, which would wait for them in vain.
-func TestWhatIsFirstBeginsBeforeThePlan(t *testing.T) {
+func TestRunner_StartsFirstTasksBeforePlan(t *testing.T) {
 	a, _ := newRunner(t)
 	var begun []string
 	does := func(name string) *Task {
@@ -86,7 +84,7 @@ func TestWhatIsFirstBeginsBeforeThePlan(t *testing.T) {
 	a.Begin(&election.View{}, true)
 	begun = append(begun, "the plan")
 	if a.Begin(&election.View{}, false); strings.Join(begun, ", ") != "first, the plan, later" {
-		t.Errorf("began %q", begun)
+		t.Errorf("started %q", begun)
 	}
 }
 

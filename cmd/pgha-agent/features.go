@@ -1,0 +1,52 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// newFeatures registers all features (docs/development/features.md). It must be called before the agent runs and
+// before the REST API is served.
+func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *feature.Host {
+	host := feature.NewHost(feature.Env{Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter()}, p.store)
+	host.OnBusy = setMaxProcs
+
+	p.addKubernetes(host, c, path, log)
+
+	p.rest.Mount(feature.OperationsPath, host.Handler())
+	return host
+}
+
+// runFeatures starts host and returns a function that stops it.
+func runFeatures(ctx context.Context, host *feature.Host) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		host.Run(ctx)
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
+}
+
+// memberView gives features the same view of the member as the health checks have.
+type memberView struct{ agent restapi.Observer }
+
+func (m memberView) LeaderFor() time.Duration { return m.agent.LeaderUntil() - m.agent.Now() }
+
+func (m memberView) State() feature.State {
+	s := m.agent.State()
+	return feature.State{
+		Name: s.Name, Scope: s.Scope, Joined: s.ViewUntil != 0, Leader: s.View.Leader, Paused: s.Pause,
+		Running: s.Server.Answering, Writable: s.Server.Writable == election.Yes,
+	}
+}

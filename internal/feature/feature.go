@@ -49,7 +49,7 @@ type Member interface {
 	LeaderFor() time.Duration
 }
 
-// Env is what the agent provides to a feature.
+// Env holds the facilities that the agent provides to a feature.
 type Env struct {
 	Member Member
 	Log    *zap.Logger

@@ -279,9 +279,9 @@ func TestDocumentsLinkToPartsThatExist(t *testing.T) {
 	}
 }
 
-const patroniDocument = "docs/patroni.md"
+const patroniDocument = "docs/reference/patroni-compatibility.md"
 
-// citedRows are the rows of docs/patroni.md that a text cites, alone or as "X-01 to X-09".
+// citedRows are the rows of docs/reference/patroni-compatibility.md that a text cites, alone or as "X-01 to X-09".
 func citedRows(text string) (ids []string) {
 	text = regexp.MustCompile(`\n\s*(//|#)?\s*`).ReplaceAllString(text, " ")
 	for _, m := range regexp.MustCompile(`\b(CP|[CDHKLR])-(\d{2,3})\b(?: to (?:CP|[CDHKLR])-(\d{2,3})\b)?`).FindAllStringSubmatch(text, -1) {
@@ -294,7 +294,7 @@ func citedRows(text string) (ids []string) {
 	return ids
 }
 
-// differences is the part of docs/patroni.md that says where pgha differs.
+// differences is the part of docs/reference/patroni-compatibility.md that says where pgha differs.
 func differences(t *testing.T) string {
 	t.Helper()
 	_, text, found := strings.Cut(string(read(t, patroniDocument)), "\n## Where pgha differs\n")
@@ -305,7 +305,7 @@ func differences(t *testing.T) string {
 	return text
 }
 
-// rowsOfPatroni are the rows of docs/patroni.md by their ids, with what becomes of each here.
+// rowsOfPatroni are the rows of docs/reference/patroni-compatibility.md by their ids, with what becomes of each here.
 func rowsOfPatroni(t *testing.T) map[string]string {
 	t.Helper()
 	rows := make(map[string]string)
@@ -399,7 +399,7 @@ func TestNoPathOfAWorkplaceIsInTheTree(t *testing.T) {
 	}
 }
 
-// A setting that is merged and that nobody reads has no effect, whatever docs/configuration.md says.
+// A setting that is merged and that nobody reads has no effect, whatever docs/reference/configuration.md says.
 func TestEverySettingThatIsMergedIsRead(t *testing.T) {
 	without := []string{"Raw"} // the document itself
 	var agent bytes.Buffer

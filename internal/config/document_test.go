@@ -13,7 +13,7 @@ import (
 
 // Users who migrate from Patroni find all ignored settings in one table.
 func TestDocs_DifferencesListIgnoredSettings(t *testing.T) {
-	b, err := os.ReadFile("../../docs/patroni.md")
+	b, err := os.ReadFile("../../docs/reference/patroni-compatibility.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestDocs_DifferencesListIgnoredSettings(t *testing.T) {
 
 // The reference names every key of the file and of /config, and describes only ignored keys as having no effect.
 func TestDocs_ReferenceListsEverySetting(t *testing.T) {
-	b, err := os.ReadFile("../../docs/configuration.md")
+	b, err := os.ReadFile("../../docs/reference/configuration.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +56,7 @@ func TestDocs_ReferenceListsEverySetting(t *testing.T) {
 		}
 	}
 	for key := range missing {
-		t.Errorf("docs/configuration.md does not name %s", key)
+		t.Errorf("docs/reference/configuration.md does not name %s", key)
 	}
 	for line := range strings.SplitSeq(text, "\n") {
 		cells := strings.Split(line, "|")
@@ -73,11 +73,11 @@ func TestDocs_ReferenceListsEverySetting(t *testing.T) {
 			}
 			known := ignoredKeys()[key] != "" || slices.Contains([]string{"use_unix_socket", "use_unix_socket_repl"}, key)
 			if !known {
-				t.Errorf("docs/configuration.md describes %s as having no effect, but it has one", key)
+				t.Errorf("docs/reference/configuration.md describes %s as having no effect, but it has one", key)
 			}
 		}
 	}
 	if p := pgoptions.BaseBackup(); !strings.Contains(text, "`"+p.Name+"`") {
-		t.Errorf("docs/configuration.md does not mention the options of %s", p.Name)
+		t.Errorf("docs/reference/configuration.md does not mention the options of %s", p.Name)
 	}
 }

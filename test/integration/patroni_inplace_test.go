@@ -59,7 +59,7 @@ func underPatroni(t *testing.T, o cluster.Options) (s *story, program string) {
 	return s, program
 }
 
-// TestServersChangeHandsInAPausedPatroniCluster types what docs/patroni.md has for it, and the same with the names exchanged, under a client that notices nothing.
+// TestServersChangeHandsInAPausedPatroniCluster types what docs/how-to/migrate-from-patroni.md has for it, and the same with the names exchanged, under a client that notices nothing.
 func TestServersChangeHandsInAPausedPatroniCluster(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Synchronous} {
 		t.Run(string(mode), func(t *testing.T) {
@@ -127,10 +127,10 @@ func (s *story) changeHands(program string, without time.Duration) {
 	s.judge(nothingLost, fault, w, nil)
 }
 
-// way are the paragraphs of commands in docs/patroni.md.
+// way are the paragraphs of commands in docs/how-to/migrate-from-patroni.md.
 func (s *story) way(primary *cluster.Member, program string) (paragraphs [][]string) {
 	s.Helper()
-	text, err := os.ReadFile("../../docs/patroni.md")
+	text, err := os.ReadFile("../../docs/how-to/migrate-from-patroni.md")
 	s.ok(err)
 	_, block, _ := strings.Cut(string(text), "\n## Take over running servers\n")
 	_, block, _ = strings.Cut(block, "\n```sh\n")
@@ -143,7 +143,7 @@ func (s *story) way(primary *cluster.Member, program string) (paragraphs [][]str
 		paragraphs = append(paragraphs, strings.Split(p, "\n"))
 	}
 	if len(paragraphs) != 4 || len(paragraphs[1]) != 4 {
-		s.Fatalf("docs/patroni.md has other steps than before each host, on each, after them, and at the end:\n%s", block)
+		s.Fatalf("docs/how-to/migrate-from-patroni.md has other steps than before each host, on each, after them, and at the end:\n%s", block)
 	}
 	return paragraphs
 }

@@ -32,7 +32,7 @@ type Cluster interface {
 // Labels holds the key and the values of the role label.
 type Labels struct{ Key, Primary, Replica string }
 
-// Keeper maintains the role labels of the members' pods and performs rolling updates. It modifies pods only while its
+// Controller maintains the role labels of the members' pods and performs rolling updates. It modifies pods only while its
 // member is the leader.
 type Keeper struct {
 	api     *Client
@@ -46,7 +46,7 @@ type Keeper struct {
 	waitingForEtcd bool
 }
 
-// NewKeeper returns a Keeper. self is the name of the local member and its pod, in the form STATEFULSET-ORDINAL.
+// NewController returns a Controller. self is the name of the local member and its pod, in the form STATEFULSET-ORDINAL.
 func NewKeeper(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Keeper {
 	return &Keeper{
 		api: api, self: self, labels: labels, cluster: cluster, log: log,

@@ -23,7 +23,7 @@ const (
 	eventRepeatInterval = 45 * time.Minute
 )
 
-// TellProblems publishes each persistent problem as an Event of the pod, until ctx is canceled. It calls problems once
+// PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled. It calls problems once
 // per second.
 func (c *Client) TellProblems(ctx context.Context, podName string, problems func() []string, log *zap.Logger) {
 	tick := time.NewTicker(eventPollInterval)
@@ -61,7 +61,7 @@ func (c *Client) TellProblems(ctx context.Context, podName string, problems func
 // maxNoteBytes is the size limit of an Event's message.
 const maxNoteBytes = 1024
 
-// Tell creates a warning Event for a pod. A message that exceeds the size limit is truncated.
+// CreateEvent creates a warning Event for a pod. A message that exceeds the size limit is truncated.
 func (c *Client) Tell(ctx context.Context, podName, problem string) error {
 	var p pod // `kubectl describe` shows only Events that carry the pod's UID
 	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {

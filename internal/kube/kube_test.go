@@ -191,7 +191,7 @@ func (f *fakeCluster) setLeader(name string, serving ...string) {
 	}
 }
 
-// run starts the Keeper of pg-1 and stops it when the test ends.
+// run starts the Controller of pg-1 and stops it when the test ends.
 func run(t *testing.T, api *Client, c *fakeCluster) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

@@ -31,7 +31,7 @@ const (
 	proxyProblemSource = "kubernetes proxies"
 )
 
-// Proxies maintains the Service membership of the proxies in StatefulSet name until ctx is canceled. The leader
+// MonitorProxies maintains the Service membership of the proxies in StatefulSet name until ctx is canceled. The leader
 // reports a problem if it cannot reach any proxy.
 func (c *Client) Proxies(ctx context.Context, name string, isLeader func() bool, problems problem.Reporter, log *zap.Logger) {
 	m := proxyMonitor{

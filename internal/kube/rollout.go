@@ -5,9 +5,9 @@ import "slices"
 // Member is the leader's view of a cluster member. Name is also the name of its pod.
 type Member struct {
 	Name string
-	// Leads is set for the holder of the leader key, and Serves for a running standby.
+	// IsLeader is set for the holder of the leader key, and IsRunningStandby for a running standby.
 	Leads, Serves bool
-	// Copying is set while the member takes a base backup, which a restart would discard.
+	// IsCloning is set while the member takes a base backup, which a restart would discard.
 	Copying bool
 }
 

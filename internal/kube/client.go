@@ -99,7 +99,7 @@ const (
 	podsPath         = "/api/v1/namespaces/%s/pods/"
 	secretsPath      = "/api/v1/namespaces/%s/secrets/" //nolint:gosec // an API path, not a credential
 	statefulSetsPath = "/apis/apps/v1/namespaces/%s/statefulsets/"
-	eventsPath       = "/apis/events.k8s.io/v1/namespaces/%s/events"
+	eventsPath       = "/api/v1/namespaces/%s/events"
 )
 
 // call sends one request. body and out may be nil.

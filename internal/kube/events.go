@@ -58,8 +58,8 @@ func (c *Client) TellProblems(ctx context.Context, podName string, problems func
 	}
 }
 
-// maxNoteBytes is the size limit of an Event's message.
-const maxNoteBytes = 1024
+// maxMessageBytes is the size limit of an Event's message.
+const maxMessageBytes = 1024
 
 // CreateEvent creates a warning Event for a pod. A message that exceeds the size limit is truncated.
 func (c *Client) Tell(ctx context.Context, podName, problem string) error {
@@ -67,16 +67,18 @@ func (c *Client) Tell(ctx context.Context, podName, problem string) error {
 	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {
 		return fmt.Errorf("could not read pod %s: %w", podName, err)
 	}
-	if len(problem) > maxNoteBytes {
+	if len(problem) > maxMessageBytes {
 		// Drop an incomplete character, which JSON encoding would expand to three bytes per byte.
-		problem = strings.ToValidUTF8(problem[:maxNoteBytes-3], "") + "..."
+		problem = strings.ToValidUTF8(problem[:maxMessageBytes-3], "") + "..."
 	}
 	event := map[string]any{
 		"metadata":  map[string]any{"generateName": podName + "-"},
 		"eventTime": time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"),
-		"type":      "Warning", "reason": "Problem", "action": "Report", "note": problem,
-		"reportingController": "pgha-agent", "reportingInstance": podName,
-		"regarding": map[string]any{"apiVersion": "v1", "kind": "Pod", "namespace": c.namespace, "name": podName, "uid": p.Metadata.UID},
+		"type":      "Warning", "reason": "Problem", "action": "Report", "message": problem,
+		"reportingComponent": "pgha-agent", "reportingInstance": podName,
+		"involvedObject": map[string]any{
+			"apiVersion": "v1", "kind": "Pod", "namespace": c.namespace, "name": podName, "uid": p.Metadata.UID,
+		},
 	}
 	if err := c.call(ctx, http.MethodPost, eventsPath, "", contentJSON, event, nil); err != nil {
 		return fmt.Errorf("could not create Event: %w", err)

@@ -61,7 +61,7 @@ func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
 			fail(http.StatusUnprocessableEntity, reason)
 			return
 		}
-		s.events = append(s.events, body["note"].(string))
+		s.events = append(s.events, body["message"].(string))
 		return
 	case object == nil:
 		fail(http.StatusNotFound, r.URL.Path+" not found")
@@ -88,14 +88,14 @@ var generateNamePattern = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[
 // validateEvent returns the reason for which a real API server would reject an Event, or "".
 func validateEvent(body map[string]any) string {
 	meta, _ := body["metadata"].(map[string]any)
-	note, _ := body["note"].(string)
+	note, _ := body["message"].(string)
 	if name, _ := meta["generateName"].(string); !generateNamePattern.MatchString(name) {
 		return "metadata.generateName: " + name
 	}
 	if note == "" || len(note) > 1024 {
-		return fmt.Sprintf("note: %d bytes", len(note))
+		return fmt.Sprintf("message: %d bytes", len(note))
 	}
-	for _, field := range []string{"eventTime", "type", "reason", "action", "reportingController", "reportingInstance"} {
+	for _, field := range []string{"eventTime", "type", "reason", "action", "reportingComponent", "reportingInstance"} {
 		if v, _ := body[field].(string); v == "" || len(v) > 128 {
 			return field + ": " + v
 		}
@@ -451,7 +451,7 @@ func TestEvent_TruncatesAtCharacterBoundary(t *testing.T) {
 	s, api := newServer(t)
 	s.addPod("pg-1", "", "r1")
 	for _, prefix := range []string{"", "a", "ab"} {
-		if err := api.Tell(t.Context(), "pg-1", prefix+strings.Repeat("€", maxNoteBytes)); err != nil {
+		if err := api.Tell(t.Context(), "pg-1", prefix+strings.Repeat("€", maxMessageBytes)); err != nil {
 			t.Error(err)
 		}
 	}

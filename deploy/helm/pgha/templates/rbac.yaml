@@ -42,8 +42,9 @@ rules:
       - {{ $name }}-etcd
 {{- end }}
     verbs: [get]
-  # Problems are published as Events, which `kubectl describe pod` shows.
-  - apiGroups: [events.k8s.io]
+  # Problems are published as Events, which `kubectl describe pod` shows. The agents use the core API, because a
+  # namespace administrator cannot grant permissions for events.k8s.io.
+  - apiGroups: [""]
     resources: [events]
     verbs: [create]
 {{- if not $v.credentials.existingSecret }}

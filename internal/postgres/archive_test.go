@@ -111,10 +111,18 @@ func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 	for reason, want := range map[string]bool{
 		datadir.ReasonRedundant: true,
 		"replaced":              false,
-		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0}):                                     true,
-		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 500}):                                   false,
-		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true}):                  false,
-		divergedWALReason(Divergence{ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000)}): false,
+		divergedWALReason(Divergence{
+			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0,
+		}): true,
+		divergedWALReason(Divergence{
+			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 500,
+		}): false,
+		divergedWALReason(Divergence{
+			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true,
+		}): false,
+		divergedWALReason(Divergence{
+			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000),
+		}): false,
 	} {
 		if got := (datadir.Preserved{Reason: reason}).Spare(); got != want {
 			t.Errorf("%s: %t", reason, got)
@@ -218,7 +226,8 @@ func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("an incomplete segment was installed")
 	}
-	a.must(errors.Join(os.WriteFile(restored, whole, 0o600), os.WriteFile(a.historyPath(2), []byte("1\t0/1\tx\n"), 0o600), a.placeRestored(c)))
+	a.must(errors.Join(os.WriteFile(restored, whole, 0o600),
+		os.WriteFile(a.historyPath(2), []byte("1\t0/1\tx\n"), 0o600), a.placeRestored(c)))
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("a segment that may belong to a newer timeline was installed")
 	}

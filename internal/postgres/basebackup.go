@@ -71,7 +71,8 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 		Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args, Env: env,
 		OnLine: func(line string) {
 			// This warning ends with the file name, unlike checksum warnings.
-			if l := strings.TrimSpace(line); strings.HasSuffix(l, `"`) && (strings.Contains(l, `"./base/`) || strings.Contains(l, `"./global/`)) {
+			if l := strings.TrimSpace(line); strings.HasSuffix(l, `"`) &&
+				(strings.Contains(l, `"./base/`) || strings.Contains(l, `"./global/`)) {
 				skipped = line
 			}
 			reportProgress(line, progress)
@@ -101,7 +102,8 @@ func (s *Server) finishClone(keepMarker bool) error {
 	if keepMarker {
 		last = s.markUnpublished
 	}
-	return fsutil.Sequence(s.removeRoleFiles, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll, s.commitTablespaces, last)
+	return fsutil.Sequence(s.removeRoleFiles, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles,
+		s.Data.SyncAll, s.commitTablespaces, last)
 }
 
 // removeRoleFiles removes the signal and PID files that were copied from another server.
@@ -158,7 +160,8 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 func (s *Server) validOptions(p pgoptions.Program, options []Option, major int) []Option {
 	out := p.Judge(options, major)
 	for _, r := range append(out.Dropped, out.Refused...) {
-		s.log.Warn("ignoring unsupported program option", zap.String("program", p.Name), zap.String("option", r.Name), zap.String("value", r.Value), zap.String("reason", r.Why))
+		s.log.Warn("ignoring unsupported program option", zap.String("program", p.Name), zap.String("option", r.Name),
+			zap.String("value", r.Value), zap.String("reason", r.Why))
 	}
 	return out.Pass
 }
@@ -216,7 +219,8 @@ func (s *Server) prepareTablespaces(ctx context.Context, src Source, options []O
 	for _, sp := range locations {
 		dir := mappedLocation(sp.Location, options)
 		entries, err := os.ReadDir(dir)
-		switch foreign := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), "PG_") }); {
+		switch foreign := slices.ContainsFunc(entries,
+			func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), "PG_") }); {
 		case err != nil && !errors.Is(err, os.ErrNotExist):
 			return fmt.Errorf("could not read tablespace directory: %w", err)
 		case len(entries) > 0 && (foreign || !slices.Contains(begun, dir)):
@@ -280,7 +284,8 @@ func (s *Server) withLocalLayout(ctx context.Context, src Source, options []Opti
 	}
 	there, err := s.sourceTablespaces(ctx, src)
 	if err != nil {
-		s.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations", zap.Error(err))
+		s.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations",
+			zap.Error(err))
 	}
 	for _, sp := range there {
 		if here := spaces[sp.ID]; here != "" && here != mappedLocation(sp.Location, options) {
@@ -302,7 +307,8 @@ func (s *Server) dropUnusableWALDir(options, given []Option) []Option {
 		}
 		err := checkTargetDir(o.Value, false)
 		if err != nil {
-			s.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory", zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
+			s.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory",
+				zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
 		}
 		return err != nil
 	})

@@ -30,7 +30,8 @@ func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, er
 	opts := s.withLocalLayout(rctx, p.Source, p.Options)
 	sizes, err := s.sourceSizes(rctx, p.Source)
 	if err != nil {
-		s.log.Warn("could not query the size of the source; estimating the base backup from the local data directory", zap.Error(err))
+		s.log.Warn("could not query the size of the source; estimating the base backup from the local data directory",
+			zap.Error(err))
 	}
 	need := map[string]int64{}
 	for place, size := range sizes {

@@ -35,7 +35,8 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 		return v[0]
 	}
 	v := get()
-	if v.Need < 40*mb+datadir.WALReserve || v.Need > 80*mb+datadir.WALReserve || v.Free != 297*mb || v.Own != 3*mb || v.Old != 3*mb || v.Superseded != 0 {
+	if v.Need < 40*mb+datadir.WALReserve || v.Need > 80*mb+datadir.WALReserve || v.Free != 297*mb || v.Own != 3*mb ||
+		v.Old != 3*mb || v.Superseded != 0 {
 		t.Errorf("%+v", v)
 	}
 	plan.AtLeast = 200 * mb
@@ -80,7 +81,8 @@ func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	options := []Option{{Name: "tablespace-mapping", Value: space + "=" + there}}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: append([]Option{{Name: "max-rate", Value: "2M"}}, options...)}, func(done, _ int64) {
+	err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: append([]Option{{Name: "max-rate", Value: "2M"}},
+		options...)}, func(done, _ int64) {
 		if done > 1<<20 {
 			cancel()
 		}

@@ -49,7 +49,8 @@ id -un; pwd; echo "$PGHOST.$PGBACKREST_STANZA.$LC_ALL $1"
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := here + "\n.main.C.UTF-8 primary\n"; !strings.HasSuffix(logged(), want) || os.Geteuid() == 0 && !strings.HasPrefix(logged(), "postgres\n") {
+	if want := here + "\n.main.C.UTF-8 primary\n"; !strings.HasSuffix(logged(), want) ||
+		os.Geteuid() == 0 && !strings.HasPrefix(logged(), "postgres\n") {
 		t.Errorf("output %q, want suffix %q", logged(), want)
 	}
 	pgtest.Run(t, "/bin/sh", "-c", "echo done > "+script+".go")
@@ -63,10 +64,14 @@ func TestClassify_IdleTimeoutIsPeerFailure(t *testing.T) {
 	s := newNode(t, "n").Server
 	const limit = time.Second
 	talks := "for i in 1 2 3 4 5 6 7 8 9 10 11 12; do echo $i/12 kB; sleep 0.1; done"
-	if out, err := s.runner.Run(t.Context(), proc.Cmd{Name: "talks", Path: "/bin/sh", Args: []string{"-c", talks}, IdleTimeout: limit}); err != nil {
+	if out, err := s.runner.Run(t.Context(), proc.Cmd{
+		Name: "talks", Path: "/bin/sh", Args: []string{"-c", talks}, IdleTimeout: limit,
+	}); err != nil {
 		t.Errorf("%s, %v", out, err)
 	}
-	_, err := s.runner.Run(t.Context(), proc.Cmd{Name: "hangs", Path: "/bin/sh", Args: []string{"-c", "echo 1/6 kB; sleep 600"}, IdleTimeout: limit})
+	_, err := s.runner.Run(t.Context(), proc.Cmd{
+		Name: "hangs", Path: "/bin/sh", Args: []string{"-c", "echo 1/6 kB; sleep 600"}, IdleTimeout: limit,
+	})
 	if Classify(err) != ProblemPeer || !strings.Contains(err.Error(), "no progress for 1s") {
 		t.Errorf("%v", err)
 	}

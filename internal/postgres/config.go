@@ -85,13 +85,17 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 		return Changed{}, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
 	if major < OldestMajor {
-		return Changed{}, fmt.Errorf("PostgreSQL %d is not supported: pgha requires version %d or later", major, OldestMajor)
+		return Changed{}, fmt.Errorf("PostgreSQL %d is not supported: pgha requires version %d or later", major,
+			OldestMajor)
 	}
 	s.files.Lock()
 	defer s.files.Unlock()
 	s.krbSrv.Store(&spec.KrbSrvName)
-	w := configWriter{s: s, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}}}
-	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.commitTablespaces, s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
+	w := configWriter{
+		s: s, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}},
+	}
+	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.commitTablespaces,
+		s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
 		w.writeLines, w.cleanAutoConf, w.compose, w.restrictModes, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
@@ -209,7 +213,8 @@ func (w *configWriter) restrictModes() error {
 			continue
 		}
 		err = os.Chmod(path, st.Mode().Perm()&limit)
-		w.s.log.Warn("permissions were too open for PostgreSQL to start; restricted them", zap.String("path", path), zap.Stringer("mode", st.Mode()), zap.Error(err))
+		w.s.log.Warn("permissions were too open for PostgreSQL to start; restricted them", zap.String("path", path),
+			zap.Stringer("mode", st.Mode()), zap.Error(err))
 	}
 	return nil
 }
@@ -364,7 +369,8 @@ func (w *configWriter) checkTarget() error {
 			if w.spec.Upstream != nil {
 				remedy = "to make it a standby of " + w.spec.Upstream.Name + ", remove recovery.signal"
 			}
-			return fmt.Errorf("%w: it was restored for point-in-time recovery to %s = '%s', which the agent does not perform: %s", datadir.ErrWrongState, name, set.Value, remedy)
+			return fmt.Errorf("%w: it was restored for point-in-time recovery to %s = '%s', which the agent does not perform: %s",
+				datadir.ErrWrongState, name, set.Value, remedy)
 		}
 	}
 	return nil
@@ -401,7 +407,10 @@ func (s *Server) WriteStandbySignal() error {
 func (s *Server) StartArgs() (bin string, args, env []string) {
 	// Debian's postgresql.conf sets data_directory, which would override -D and may be stale if the file was moved with
 	// the data.
-	args = []string{"-D", s.opt.DataDir, "--data_directory=" + s.opt.DataDir, "--config-file=" + filepath.Join(s.opt.ConfigDir, s.opt.ConfigBaseName+".conf")}
+	args = []string{
+		"-D", s.opt.DataDir, "--data_directory=" + s.opt.DataDir,
+		"--config-file=" + filepath.Join(s.opt.ConfigDir, s.opt.ConfigBaseName+".conf"),
+	}
 	s.mu.Lock()
 	for _, set := range conf.Sorted(s.cmdline) {
 		args = append(args, "--"+set.Name+"="+set.Value)

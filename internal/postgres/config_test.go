@@ -50,7 +50,8 @@ func TestWriteConfig_RendersValidConfiguration(t *testing.T) {
 	if err := os.WriteFile(n.Data.Path("recovery.signal"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.WriteConfig(ConfigSpec{Parameters: p}); err == nil || !strings.Contains(err.Error(), "recovery_target_time") {
+	if _, err := n.WriteConfig(ConfigSpec{Parameters: p}); err == nil ||
+		!strings.Contains(err.Error(), "recovery_target_time") {
 		t.Errorf("got %v, want an error about the recovery target", err)
 	}
 	if err := os.Remove(n.Data.Path("recovery.signal")); err != nil {
@@ -63,7 +64,8 @@ func TestWriteConfig_RendersValidConfiguration(t *testing.T) {
 	if b, err := os.ReadFile(n.Data.Path("postgresql.base.conf")); err != nil || string(b) != base {
 		t.Errorf("the original file was not kept: %q, %v", b, err)
 	}
-	if b, err := os.ReadFile(n.Data.Path("postgresql.auto.conf")); err != nil || string(b) != "# Do not edit\nwork_mem = '1MB'\n" {
+	if b, err := os.ReadFile(n.Data.Path("postgresql.auto.conf")); err != nil ||
+		string(b) != "# Do not edit\nwork_mem = '1MB'\n" {
 		t.Errorf("postgresql.auto.conf: %q, %v", b, err)
 	}
 	got := readSettings(t, n.Data.Path("postgresql.conf"))
@@ -117,7 +119,9 @@ func (n *node) standbySteps(p map[string]string) {
 	src := Source{Name: "b", Host: "10.1.2.3", Port: "5433", Slot: "node_one"}
 	spec := ConfigSpec{
 		Standby: true, Parameters: p, Upstream: &src, HBA: testHBA,
-		RecoveryConf: map[string]string{"restore_command": "cp x '%f'", "recovery_target_time": "2020-01-01", "recovery_min_apply_delay": "1min"},
+		RecoveryConf: map[string]string{
+			"restore_command": "cp x '%f'", "recovery_target_time": "2020-01-01", "recovery_min_apply_delay": "1min",
+		},
 	}
 	const others = "backup-host:5432:*:backup:keep-me\n"
 	if err := os.WriteFile(n.opt.PassFile, []byte(others), 0o644); err != nil {
@@ -127,11 +131,13 @@ func (n *node) standbySteps(p map[string]string) {
 		t.Fatal(err)
 	}
 	_, args, _ := n.StartArgs()
-	if !slices.Contains(args, "--max_connections=200") || !slices.Contains(args, "--max_wal_senders=20") || !slices.Contains(args, "--cluster_name=it's") {
+	if !slices.Contains(args, "--max_connections=200") || !slices.Contains(args, "--max_wal_senders=20") ||
+		!slices.Contains(args, "--cluster_name=it's") {
 		t.Errorf("command line %q", args)
 	}
 	got := readSettings(t, n.Data.Path("postgresql.conf"))
-	if got["restore_command"] != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" || got["recovery_target_time"] != "" ||
+	if got["restore_command"] != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" ||
+		got["recovery_target_time"] != "" ||
 		got["recovery_target_timeline"] != "latest" || got["primary_slot_name"] != "node_one" {
 		t.Errorf("%v", got)
 	}
@@ -153,16 +159,19 @@ func (n *node) standbySteps(p map[string]string) {
 	if err := errors.Join(os.Remove(n.opt.PassFile), n.KeepPassFile(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if again, err := os.ReadFile(n.opt.PassFile); err != nil || !strings.HasSuffix(string(pass), others) || string(again)+others != string(pass) {
+	if again, err := os.ReadFile(n.opt.PassFile); err != nil || !strings.HasSuffix(string(pass), others) ||
+		string(again)+others != string(pass) {
 		t.Errorf("written again: %q, %v", again, err)
 	}
 
 	src.Host, src.Slot = "10.1.2.4", ""
-	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded || !slices.Equal(ch.Settings, []string{"primary_conninfo", "primary_slot_name"}) {
+	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded ||
+		!slices.Equal(ch.Settings, []string{"primary_conninfo", "primary_slot_name"}) {
 		t.Errorf("re-pointing: %+v, %v", ch, err)
 	}
 	spec.Frozen = true
-	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded || !slices.Equal(ch.Settings, []string{"primary_conninfo", "recovery_min_apply_delay", "restore_command"}) {
+	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded ||
+		!slices.Equal(ch.Settings, []string{"primary_conninfo", "recovery_min_apply_delay", "restore_command"}) {
 		t.Errorf("freezing: %+v, %v", ch, err)
 	}
 	left, err := filepath.Glob(n.Data.Path("*new-*"))
@@ -189,7 +198,8 @@ func TestInitDB_FiltersUnknownAndManagedOptions(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n")
 	for _, name := range []string{"D", "nonsense", "wal-segsize"} {
-		if err := n.InitDB(t.Context(), []Option{{Name: name, Value: "x"}}, nil); err == nil || !strings.Contains(err.Error(), "invalid initdb option "+name) {
+		if err := n.InitDB(t.Context(), []Option{{Name: name, Value: "x"}}, nil); err == nil ||
+			!strings.Contains(err.Error(), "invalid initdb option "+name) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -208,7 +218,8 @@ func TestPostBootstrap_CreatesRolesWithoutLoggingPasswords(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n", func(o *Options) { o.Rewind.Password = "geheim\u00e4" })
 	var made int64
-	if err := errors.Join(n.InitDB(t.Context(), nil, func(done, _ int64) { made = done }), n.FinishInit()); err != nil || made < 0 {
+	if err := errors.Join(n.InitDB(t.Context(), nil, func(done, _ int64) { made = done }),
+		n.FinishInit()); err != nil || made < 0 {
 		t.Fatal(err, made)
 	}
 	n.configure(ConfigSpec{})
@@ -263,7 +274,8 @@ func TestWriteConfig_DropsInvalidParameterInAnyLanguage(t *testing.T) {
 		n.makeCluster()
 		p := n.parameters()
 		p["lc_messages"], p["work_mem"] = language, "1XB"
-		if ch := n.configure(ConfigSpec{Parameters: p}); len(ch.Dropped) != want || ch.Dropped["work_mem"] == "" || ch.Refused != "" {
+		if ch := n.configure(ConfigSpec{Parameters: p}); len(ch.Dropped) != want || ch.Dropped["work_mem"] == "" ||
+			ch.Refused != "" {
 			t.Errorf("%s: dropped %q, %s", language, ch.Dropped, ch.Refused)
 		}
 	}
@@ -311,7 +323,9 @@ func TestWriteConfig_ClampsOutOfRangeValues(t *testing.T) {
 		t.Errorf("dropped %q, %s", ch.Dropped, ch.Refused)
 	}
 	n.launch()
-	for name, want := range map[string]string{"work_mem": "64kB", "checkpoint_completion_target": "1", "autovacuum_naptime": "2147483s"} {
+	for name, want := range map[string]string{
+		"work_mem": "64kB", "checkpoint_completion_target": "1", "autovacuum_naptime": "2147483s",
+	} {
 		if got := n.sql("SHOW " + name); got != want {
 			t.Errorf("%s is %s, want %s", name, got, want)
 		}
@@ -364,7 +378,8 @@ func TestBaseBackup_FailsIfDatabaseIsSkipped(t *testing.T) {
 	from, to := a.Data.Path("base", a.sql("SELECT oid FROM pg_database WHERE datname = 'large'")), filepath.Join(filepath.Dir(a.opt.DataDir), "large")
 	a.must(errors.Join(os.Rename(from, to), os.Symlink(to, from)))
 	b := newNode(t, "b")
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || !strings.Contains(err.Error(), "the base backup is incomplete") {
+	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil ||
+		!strings.Contains(err.Error(), "the base backup is incomplete") {
 		t.Errorf("%v", err)
 	}
 	b.wantState(t, datadir.Partial)
@@ -376,7 +391,8 @@ func TestChangedTLSFile_DetectsRenewal(t *testing.T) {
 	n := newPrimary(t, "n")
 	n.pm.Stop()
 	issue := func() {
-		pgtest.Run(t, "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=n", "-keyout", n.Data.Path("server.key"), "-out", n.Data.Path("server.crt"))
+		pgtest.Run(t, "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=n", "-keyout",
+			n.Data.Path("server.key"), "-out", n.Data.Path("server.crt"))
 	}
 	renewed := func(want bool) {
 		t.Helper()

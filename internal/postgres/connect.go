@@ -76,7 +76,9 @@ func localHost(listen string) string {
 
 // driverConfig returns the driver configuration for one of the agent's connections. Every keyword is explicit, so PG*
 // environment variables have no effect.
-func (s *Server) driverConfig(a address, database string, cred Credentials, timeout time.Duration) (*pgx.ConnConfig, error) {
+func (s *Server) driverConfig(
+	a address, database string, cred Credentials, timeout time.Duration,
+) (*pgx.ConnConfig, error) {
 	kv := map[string]string{
 		"host": a.Host, "port": a.Port, "user": cred.Username, "password": cred.Password,
 		"dbname": database, "sslmode": "prefer",
@@ -124,7 +126,9 @@ func resolveHost(ctx context.Context, host string) ([]string, error) {
 
 // connectLocal connects to the local server as the superuser and verifies that it serves this data directory. If first
 // is not nil, that address is tried first.
-func (s *Server) connectLocal(ctx context.Context, database string, settings map[string]string, first *address) (*pgx.Conn, address, error) {
+func (s *Server) connectLocal(
+	ctx context.Context, database string, settings map[string]string, first *address,
+) (*pgx.Conn, address, error) {
 	addrs, err := s.localAddresses()
 	if err != nil {
 		return nil, address{}, err
@@ -191,7 +195,8 @@ func sqlState(err error) string {
 // verifyDataDir checks that the connected server uses this data directory.
 func (s *Server) verifyDataDir(ctx context.Context, conn *pgx.Conn) error {
 	var dir string
-	if err := conn.QueryRow(ctx, "SELECT pg_catalog.current_setting('data_directory')", pgx.QueryExecModeSimpleProtocol).Scan(&dir); err != nil {
+	if err := conn.QueryRow(ctx, "SELECT pg_catalog.current_setting('data_directory')",
+		pgx.QueryExecModeSimpleProtocol).Scan(&dir); err != nil {
 		return fmt.Errorf("could not identify the server: %w", err)
 	}
 	if !sameFile(dir, s.opt.DataDir) {
@@ -360,7 +365,8 @@ func beginSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 		return nil, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		_, err := conn.Exec(ctx, "SELECT pg_catalog.set_config($1, $2, false)", pgx.QueryExecModeSimpleProtocol, name, wanted[name])
+		_, err := conn.Exec(ctx, "SELECT pg_catalog.set_config($1, $2, false)", pgx.QueryExecModeSimpleProtocol, name,
+			wanted[name])
 		if err != nil && ctx.Err() != nil {
 			closeConn(conn)
 			return nil, err

@@ -71,7 +71,9 @@ func (s *Server) helperConnInfo(src Source, cred Credentials, database string, m
 func passText(src Source, cred Credentials) (string, error) {
 	var entries []conf.PassEntry
 	for host := range strings.SplitSeq(src.Host, ",") {
-		entries = append(entries, conf.PassEntry{Host: host, Port: src.Port, Database: "*", User: cred.Username, Password: cred.Password})
+		entries = append(entries, conf.PassEntry{
+			Host: host, Port: src.Port, Database: "*", User: cred.Username, Password: cred.Password,
+		})
 		if strings.HasPrefix(host, "/") {
 			entries = append(entries, entries[len(entries)-1])
 			entries[len(entries)-1].Host = "localhost"

@@ -55,7 +55,8 @@ func TestIsLeftover_FalseForRestoredBackup(t *testing.T) {
 	copied := func(options ...Option) datadir.Marker {
 		t.Helper()
 		var mark *datadir.Marker
-		err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, func(int64, int64) { mark, _ = b.Data.Unfinished() })
+		err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options},
+			func(int64, int64) { mark, _ = b.Data.Unfinished() })
 		if err != nil || mark == nil {
 			t.Fatalf("marker %v, %v", mark, err)
 		}
@@ -84,7 +85,9 @@ func TestIsLeftover_FalseForRestoredBackup(t *testing.T) {
 		want   bool
 		state  datadir.State
 	}{{c.SystemID, true, datadir.Partial}, {c.SystemID + 1, false, datadir.Cluster}, {0, false, datadir.Partial}} {
-		if err := b.Data.RestoreMarker(&datadir.Marker{Operation: "initdb", Started: time.Now(), SystemID: tc.system}); err != nil {
+		if err := b.Data.RestoreMarker(&datadir.Marker{
+			Operation: "initdb", Started: time.Now(), SystemID: tc.system,
+		}); err != nil {
 			t.Fatal(err)
 		}
 		b.wantLeftover(t, tc.want) // a cluster created externally has a different system identifier
@@ -103,5 +106,6 @@ func (n *node) wantState(t *testing.T, want datadir.State) {
 
 // makeCluster creates placeholders for the files by which a cluster is recognized.
 func (n *node) makeCluster() {
-	pgtest.MakeFiles(n.t, n.opt.DataDir, "PG_VERSION", "global/pg_control", "base/1", "pg_wal/x", "pg_tblspc/", "pg_hba.conf")
+	pgtest.MakeFiles(n.t, n.opt.DataDir, "PG_VERSION", "global/pg_control", "base/1", "pg_wal/x", "pg_tblspc/",
+		"pg_hba.conf")
 }

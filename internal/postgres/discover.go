@@ -45,7 +45,8 @@ func FindRunning(ctx context.Context, dsn string) (*Running, error) {
 	defer func() { _ = conn.Close(ctx) }()
 	r := &Running{Password: cfg.Password}
 	var hba, ident string
-	if err := conn.QueryRow(ctx, runningQuery).Scan(&r.Superuser, &r.DataDir, &r.ConfigDir, &r.BinDir, &r.ListenAddresses, &r.Port, &r.ClusterName,
+	if err := conn.QueryRow(ctx, runningQuery).Scan(&r.Superuser, &r.DataDir, &r.ConfigDir, &r.BinDir,
+		&r.ListenAddresses, &r.Port, &r.ClusterName,
 		&r.ReplicationRole, &r.HBAMethod, &r.Settings, &hba, &ident); err != nil {
 		return nil, fmt.Errorf("could not read the server's configuration (a superuser connection is required): %w", err)
 	}

@@ -23,7 +23,8 @@ func divergedWALReason(d Divergence) string {
 	if d.LostTransactions < 0 || d.LostAtLeast {
 		what = d.LocalLSN.String()
 	}
-	return datadir.SanitizeReason(fmt.Sprintf("%s-%d-%s-%s", datadir.ReasonDivergedWAL, uint32(d.ForkTimeline), d.ForkLSN, what))
+	return datadir.SanitizeReason(fmt.Sprintf("%s-%d-%s-%s", datadir.ReasonDivergedWAL, uint32(d.ForkTimeline),
+		d.ForkLSN, what))
 }
 
 // readmeFile explains how to read the saved WAL next to it.
@@ -62,7 +63,8 @@ func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, commands []s
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	if size+reserve > free {
-		return "", nil, fmt.Errorf("could not save diverged WAL: %w: %d MB needed, %d MB free in %s, of which %d MB are reserved", ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
+		return "", nil, fmt.Errorf("could not save diverged WAL: %w: %d MB needed, %d MB free in %s, of which %d MB are reserved",
+			ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
 	}
 	path = filepath.Join(dir, time.Now().UTC().Format(datadir.TimestampLayout)+"-"+reason)
 	// This name is not listed as preserved data. If a crash leaves it behind, the next call removes it.

@@ -30,7 +30,8 @@ func (n *node) checkSavedWAL(d Divergence, commits int) {
 		n.t.Errorf("saved twice: %s and %s, %v", path, again, err)
 	}
 	preserved, err := n.Data.ListPreserved()
-	if err != nil || len(preserved) != 1 || preserved[0].Path != path || !strings.HasPrefix(preserved[0].Reason, datadir.ReasonDivergedWAL) {
+	if err != nil || len(preserved) != 1 || preserved[0].Path != path ||
+		!strings.HasPrefix(preserved[0].Reason, datadir.ReasonDivergedWAL) {
 		n.t.Errorf("%+v, %v", preserved, err)
 	}
 	readme, err := os.ReadFile(filepath.Join(path, readmeFile))

@@ -91,7 +91,9 @@ const remoteTimeout = 30 * time.Second
 func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error) {
 	local, err := s.localPosition(ctx)
 	if err != nil {
-		return Divergence{Why: "the end of the local WAL is unknown", LostTransactions: -1}, fmt.Errorf("could not determine the local WAL position: %w", err)
+		return Divergence{
+			Why: "the end of the local WAL is unknown", LostTransactions: -1,
+		}, fmt.Errorf("could not determine the local WAL position: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
@@ -132,7 +134,9 @@ func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) 
 
 // compareWith queries the source and compares the histories. If needsProof returns true for the result, it also
 // compares the WAL itself. If the source can be followed, it reserves the slot there immediately.
-func (s *Server) compareWith(ctx context.Context, src Source, local Position, needsProof func(Divergence) bool) (Divergence, error) {
+func (s *Server) compareWith(
+	ctx context.Context, src Source, local Position, needsProof func(Divergence) bool,
+) (Divergence, error) {
 	sourceSide := &sourceConn{s: s, src: src}
 	defer sourceSide.close(ctx)
 	source, err := sourceSide.identify(ctx)
@@ -179,14 +183,16 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		ancestorTimeline(&d, local)
 	case sourceLast && source.InRecovery != election.No:
 		// The source may still replay up to the local timeline.
-		d.Why = fmt.Sprintf("the source is a standby on timeline %d and has not reached the local timeline %d", d.SourceTimeline, d.LocalTimeline)
+		d.Why = fmt.Sprintf("the source is a standby on timeline %d and has not reached the local timeline %d",
+			d.SourceTimeline, d.LocalTimeline)
 	case sourceLast:
 		d.ForkLSN = localSpans[common+1].Begin
 		diverged(&d)
 		if d.ForkLSN > source.LSN {
 			d.ForkLSN, d.Verdict = source.LSN, VerdictNeedsClone
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
-			d.Why = fmt.Sprintf("this server switched from timeline %d at an LSN that the source has not reached", d.ForkTimeline)
+			d.Why = fmt.Sprintf("this server switched from timeline %d at an LSN that the source has not reached",
+				d.ForkTimeline)
 		}
 	default:
 		d.ForkLSN = min(localSpans[common+1].Begin, sourceSide[common+1].Begin)
@@ -204,14 +210,16 @@ func sameTimeline(d *Divergence) {
 	// A primary has all the WAL that it ever sent, so this one must have lost data.
 	d.Verdict, d.ForkLSN = VerdictNeedsClone, d.SourceLSN
 	d.LostBytes = int64(d.LocalLSN - d.SourceLSN)
-	d.Why = fmt.Sprintf("this server is %d bytes ahead of the primary on the same timeline, which pg_rewind cannot detect", d.LostBytes)
+	d.Why = fmt.Sprintf("this server is %d bytes ahead of the primary on the same timeline, which pg_rewind cannot detect",
+		d.LostBytes)
 }
 
 // ancestorTimeline handles a local timeline that is an ancestor of the source's.
 func ancestorTimeline(d *Divergence, local Position) {
 	switch {
 	case d.LocalLSN == d.ForkLSN:
-		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends exactly where the source switched from timeline %d", d.ForkTimeline)
+		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends exactly where the source switched from timeline %d",
+			d.ForkTimeline)
 	case d.LocalLSN > d.ForkLSN:
 		diverged(d)
 	case local.Clean:
@@ -221,17 +229,20 @@ func ancestorTimeline(d *Divergence, local Position) {
 		d.Why = fmt.Sprintf("local WAL ends with a clean shutdown at %s, but the source has timeline %d up to %s: "+
 			"the data directory is outdated", d.LocalLSN, d.ForkTimeline, d.ForkLSN)
 	default:
-		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends before the source switched from timeline %d", d.ForkTimeline)
+		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends before the source switched from timeline %d",
+			d.ForkTimeline)
 	}
 }
 
 func diverged(d *Divergence) {
 	d.LostBytes = max(0, int64(d.LocalLSN)-int64(d.ForkLSN))
 	d.Verdict = VerdictNeedsRewind
-	d.Why = fmt.Sprintf("local WAL extends %d bytes past %s, where the histories diverged on timeline %d", d.LostBytes, d.ForkLSN, d.ForkTimeline)
+	d.Why = fmt.Sprintf("local WAL extends %d bytes past %s, where the histories diverged on timeline %d", d.LostBytes,
+		d.ForkLSN, d.ForkTimeline)
 	if d.LocalTimeline == d.SourceTimeline {
 		d.Verdict = VerdictNeedsClone
-		d.Why += fmt.Sprintf("; both servers use timeline number %d, so pg_rewind cannot detect the divergence", d.LocalTimeline)
+		d.Why += fmt.Sprintf("; both servers use timeline number %d, so pg_rewind cannot detect the divergence",
+			d.LocalTimeline)
 	}
 }
 
@@ -371,7 +382,8 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 		}
 		if !bytes.Equal(mine, theirs) {
 			d.Proven = election.No
-			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, localSpans[slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })].Begin
+			i := slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })
+			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, localSpans[i].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
 			d.Why = fmt.Sprintf("the WAL of timeline %d differs from the source between %s and %s, although the "+
 				"timeline histories match", w.Timeline, w.Start, w.End)

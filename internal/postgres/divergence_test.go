@@ -40,26 +40,54 @@ func TestCompareHistories_UsesWholeHistory(t *testing.T) {
 		{"behind on the same timeline", local(1, 90, nil), source(1, 100, nil), VerdictStreamable, 90, 0},
 		{"caught up on the same timeline", local(1, 100, nil), source(1, 100, nil), VerdictStreamable, 100, 0},
 		{"ahead of a primary on the same timeline", local(1, 110, nil), source(1, 100, nil), VerdictNeedsClone, 100, 10},
-		{"ahead of a cascading standby on the same timeline", local(1, 110, nil), standby(source(1, 100, nil)), VerdictStreamable, 110, 0},
+		{
+			"ahead of a cascading standby on the same timeline", local(1, 110, nil), standby(source(1, 100, nil)),
+			VerdictStreamable, 110, 0,
+		},
 		{"standby that ends before the switch", local(1, 90, nil), source(2, 200, hist(at(1, 100))), VerdictStreamable, 100, 0},
 		{"standby that ends at the switch", local(1, 100, nil), source(2, 200, hist(at(1, 100))), VerdictStreamable, 100, 0},
 		{"standby that went beyond the switch", local(1, 101, nil), source(2, 200, hist(at(1, 100))), VerdictNeedsRewind, 100, 1},
-		{"former primary whose shutdown checkpoint ends at the switch", clean(local(1, 100, nil)), source(2, 200, hist(at(1, 100))), VerdictStreamable, 100, 0},
-		{"former primary that wrote beyond the switch", clean(local(1, 140, nil)), source(2, 120, hist(at(1, 100))), VerdictNeedsRewind, 100, 40},
+		{
+			"former primary whose shutdown checkpoint ends at the switch", clean(local(1, 100, nil)),
+			source(2, 200, hist(at(1, 100))), VerdictStreamable, 100, 0,
+		},
+		{
+			"former primary that wrote beyond the switch", clean(local(1, 140, nil)), source(2, 120, hist(at(1, 100))),
+			VerdictNeedsRewind, 100, 40,
+		},
 		{"outdated data of a former primary", clean(local(1, 90, nil)), source(2, 200, hist(at(1, 100))), VerdictNeedsClone, 100, 0},
 		{"two switches ago", local(1, 100, nil), source(3, 300, hist(at(1, 100), at(2, 200))), VerdictStreamable, 100, 0},
-		{"beyond, two switches ago", local(2, 220, hist(at(1, 100))), source(3, 300, hist(at(1, 100), at(2, 200))), VerdictNeedsRewind, 200, 20},
-		{"local promotion after the source's last timeline", local(2, 150, hist(at(1, 100))), source(1, 130, nil), VerdictNeedsRewind, 100, 50},
+		{
+			"beyond, two switches ago", local(2, 220, hist(at(1, 100))), source(3, 300, hist(at(1, 100), at(2, 200))),
+			VerdictNeedsRewind, 200, 20,
+		},
+		{
+			"local promotion after the source's last timeline", local(2, 150, hist(at(1, 100))), source(1, 130, nil),
+			VerdictNeedsRewind, 100, 50,
+		},
 		{"local promotion beyond the source's WAL", local(2, 150, hist(at(1, 100))), source(1, 80, nil), VerdictNeedsClone, 80, 70},
-		{"same timeline number, different switch point", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 98))), VerdictNeedsClone, 98, 52},
-		{"same timeline number and switch point", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 100))), VerdictStreamable, 150, 0},
-		{"the source skipped the local timeline number", local(2, 150, hist(at(1, 100))), source(3, 180, hist(at(1, 98))), VerdictNeedsRewind, 98, 52},
-		{"same number earlier in the history", local(3, 400, hist(at(1, 100), at(2, 300))), source(4, 400, hist(at(1, 98), at(2, 200))), VerdictNeedsRewind, 98, 302},
+		{
+			"same timeline number, different switch point", local(2, 150, hist(at(1, 100))),
+			source(2, 180, hist(at(1, 98))), VerdictNeedsClone, 98, 52,
+		},
+		{
+			"same timeline number and switch point", local(2, 150, hist(at(1, 100))), source(2, 180, hist(at(1, 100))),
+			VerdictStreamable, 150, 0,
+		},
+		{
+			"the source skipped the local timeline number", local(2, 150, hist(at(1, 100))),
+			source(3, 180, hist(at(1, 98))), VerdictNeedsRewind, 98, 52,
+		},
+		{
+			"same number earlier in the history", local(3, 400, hist(at(1, 100), at(2, 300))),
+			source(4, 400, hist(at(1, 98), at(2, 200))), VerdictNeedsRewind, 98, 302,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			d := CompareHistories(tc.local, tc.source)
 			if d.Verdict != tc.want || d.ForkLSN != tc.fork || d.LostBytes != tc.lost || d.Why == "" {
-				t.Errorf("got %s, fork %d, lost %d (%s); want %s, %d, %d", d.Verdict, d.ForkLSN, d.LostBytes, d.Why, tc.want, tc.fork, tc.lost)
+				t.Errorf("got %s, fork %d, lost %d (%s); want %s, %d, %d", d.Verdict, d.ForkLSN, d.LostBytes, d.Why,
+					tc.want, tc.fork, tc.lost)
 			}
 		})
 	}
@@ -170,7 +198,8 @@ func TestRewind_ChoosesPrimaryAmongHosts(t *testing.T) {
 	c.waitFor("the new timeline", func(o Observation) bool { return o.Timeline == 2 })
 	a.sql("CREATE TABLE lost ()")
 	a.pm.Stop()
-	if done, err := a.Rewind(t.Context(), Source{Name: "remote", Host: "127.0.0.2,127.0.0.1", Port: b.source().Port}, RewindOptions{}, nil); err != nil || !done {
+	if done, err := a.Rewind(t.Context(), Source{Name: "remote", Host: "127.0.0.2,127.0.0.1", Port: b.source().Port},
+		RewindOptions{}, nil); err != nil || !done {
 		t.Errorf("done %t, %v", done, err)
 	}
 }
@@ -271,14 +300,16 @@ func TestRewind_FailsIfOnlySourceHasChecksums(t *testing.T) {
 	b.promote()
 	a.sql("CREATE TABLE lost ()")
 	a.pm.Crash()
-	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); done || !errors.Is(err, ErrCannotRewind) || !strings.Contains(fmt.Sprint(err), "data checksums are enabled on the source") {
+	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); done || !errors.Is(err, ErrCannotRewind) ||
+		!strings.Contains(fmt.Sprint(err), "data checksums are enabled on the source") {
 		t.Fatalf("%t, %v", done, err)
 	}
 }
 
 func TestUnique_NoOnlyWithProof(t *testing.T) {
 	same := Divergence{
-		Verdict: VerdictStreamable, LocalTimeline: 1, SourceTimeline: 1, LocalLSN: 100, ForkLSN: 100, SourceLSN: 200, SourceInRecovery: election.No,
+		Verdict: VerdictStreamable, LocalTimeline: 1, SourceTimeline: 1, LocalLSN: 100, ForkLSN: 100, SourceLSN: 200,
+		SourceInRecovery: election.No,
 	}
 	for _, tc := range []struct {
 		name string

@@ -12,7 +12,8 @@ import (
 func TestStartArgs_SetsPGDATA(t *testing.T) {
 	t.Setenv("PGDATA", "/elsewhere")
 	n := newNode(t, "n")
-	if _, _, env := n.StartArgs(); !slices.Contains(env, "PGDATA="+n.opt.DataDir) || slices.Contains(env, "PGDATA=/elsewhere") {
+	if _, _, env := n.StartArgs(); !slices.Contains(env, "PGDATA="+n.opt.DataDir) ||
+		slices.Contains(env, "PGDATA=/elsewhere") {
 		t.Errorf("%q", env)
 	}
 }
@@ -25,13 +26,15 @@ func TestCheckInit_UsesAgentLocale(t *testing.T) {
 		t.Error(err)
 	}
 	logged, _ := n.runner.Run(t.Context(), proc.Cmd{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
-	if locale := localeOf(logged); !strings.Contains(locale, "LC_COLLATE: C.UTF-8 ") || !strings.Contains(locale, "LC_MESSAGES: C ") {
+	if locale := localeOf(logged); !strings.Contains(locale, "LC_COLLATE: C.UTF-8 ") ||
+		!strings.Contains(locale, "LC_MESSAGES: C ") {
 		t.Errorf("locale %q of %s", locale, logged)
 	}
 
 	t.Setenv("LC_ALL", "xx_YY.UTF-8")
 	err := n.CheckInit(t.Context(), options)
-	if err == nil || !strings.Contains(err.Error(), `LC_ALL="xx_YY.UTF-8"`) || !strings.Contains(err.Error(), "install it") {
+	if err == nil || !strings.Contains(err.Error(), `LC_ALL="xx_YY.UTF-8"`) ||
+		!strings.Contains(err.Error(), "install it") {
 		t.Errorf("missing locale: %v", err)
 	}
 	options = append(options, Option{Name: "locale", Value: "C.UTF-8"})

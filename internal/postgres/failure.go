@@ -172,7 +172,8 @@ func Classify(err error) Problem {
 	switch h.Kind {
 	case proc.FailurePassword, proc.FailureNotAllowed, proc.FailureFilePermission:
 		return ProblemRefused
-	case proc.FailureUnreachable, proc.FailureNotReady, proc.FailureTooManyConnections, proc.FailureTooManySenders, proc.FailureSlot, proc.FailureOtherSystem:
+	case proc.FailureUnreachable, proc.FailureNotReady, proc.FailureTooManyConnections, proc.FailureTooManySenders,
+		proc.FailureSlot, proc.FailureOtherSystem:
 		return ProblemPeer
 	case proc.FailureDiskFull, proc.FailureNotEmpty, proc.FailureLocale:
 		return ProblemEnvironment

@@ -71,7 +71,8 @@ func (s *Server) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (F
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
 	if err := reload(ctx); err != nil {
-		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w", ErrNotProven, err)
+		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w",
+			ErrNotProven, err)
 	}
 	out, err := s.proveFrozen(ctx)
 	if err != nil {
@@ -154,7 +155,8 @@ func (r frozenRow) notFrozenReason() string {
 	case r.StartupPID == 0:
 		return "the startup process was not found"
 	case r.Wait != freezeWait:
-		return fmt.Sprintf("the startup process has wait event %q and is not yet waiting for WAL", strings.TrimSpace(r.WaitType+" "+r.Wait))
+		return fmt.Sprintf("the startup process has wait event %q and is not yet waiting for WAL",
+			strings.TrimSpace(r.WaitType+" "+r.Wait))
 	}
 	return ""
 }
@@ -269,7 +271,8 @@ func (s *Server) unblockReplay(ctx context.Context, row frozenRow) {
 	err := s.withConn(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, cancelBlockers, row.StartupPID, row.WaitType == "Lock").Scan(&n)
 	})
-	s.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n), zap.Error(err))
+	s.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n),
+		zap.Error(err))
 }
 
 // cancelBlockers cancels the holders of the lock that replay is waiting for or, for other conflicts, all transactions.
@@ -383,7 +386,8 @@ func (w *configWriter) checkFreeze() error {
 		return err
 	}
 	if w.spec.LeaderRevision == 0 || w.spec.LeaderRevision == rec.LeaderRevision {
-		return fmt.Errorf("%w: refusing to follow leader key revision %d, held by %s, through upstream %s", ErrFrozen, rec.LeaderRevision, rec.Leader, w.spec.Upstream)
+		return fmt.Errorf("%w: refusing to follow leader key revision %d, held by %s, through upstream %s", ErrFrozen,
+			rec.LeaderRevision, rec.Leader, w.spec.Upstream)
 	}
 	return nil
 }

@@ -173,7 +173,8 @@ func (n *node) gateWhileFrozen(a *node) {
 		t.Fatal(err)
 	}
 	// A later leader may be followed, but restore_command stays empty.
-	if _, err := n.WriteConfig(spec); err != nil || !strings.Contains(conf(), "host=127.0.0.1") || !strings.HasSuffix(conf(), "|") {
+	if _, err := n.WriteConfig(spec); err != nil || !strings.Contains(conf(), "host=127.0.0.1") ||
+		!strings.HasSuffix(conf(), "|") {
 		t.Fatalf("%v, %s", err, conf())
 	}
 	spec.Upstream, spec.LeaderRevision = nil, 0

@@ -43,14 +43,17 @@ func (s *Server) CheckInit(ctx context.Context, options []Option) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.runner.Run(ctx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: append(args, "--auth-local=trust", "--auth-host=trust")})
+	_, err = s.runner.Run(ctx, proc.Cmd{
+		Name: "initdb", Path: s.bin("initdb"), Args: append(args, "--auth-local=trust", "--auth-host=trust"),
+	})
 	h, failed := errors.AsType[*proc.ExitError](err)
 	switch {
 	case failed && h.Kind == proc.FailureNotEmpty:
 		return nil
 	case failed && h.Kind == proc.FailureLocale:
 		_, logged, _ := strings.Cut(proc.LastLines(h.Output, 1), "error: ")
-		return fmt.Errorf("initdb failed: %s (the agent runs with LC_ALL=%q, LANG=%q): %s", logged, os.Getenv("LC_ALL"), os.Getenv("LANG"), h.Hint)
+		return fmt.Errorf("initdb failed: %s (the agent runs with LC_ALL=%q, LANG=%q): %s", logged, os.Getenv("LC_ALL"),
+			os.Getenv("LANG"), h.Hint)
 	case err == nil:
 		return errors.New("initdb unexpectedly accepted / as an empty data directory")
 	}
@@ -105,7 +108,8 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 		}
 		return err
 	}
-	s.log.Info("initialized the data directory; the locale comes from bootstrap.initdb or the agent's environment", zap.String("locale", localeOf(output)))
+	s.log.Info("initialized the data directory; the locale comes from bootstrap.initdb or the agent's environment",
+		zap.String("locale", localeOf(output)))
 	if err := s.Data.SyncAll(); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
@@ -224,7 +228,8 @@ func makeRole(ctx context.Context, conn *pgx.Conn, cred Credentials, attributes 
 	}
 	exists := false
 	if err == nil {
-		err = conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = $1)", cred.Username).Scan(&exists)
+		err = conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = $1)",
+			cred.Username).Scan(&exists)
 	}
 	if err == nil {
 		_, err = conn.Exec(ctx, pick(exists, "ALTER ROLE ", "CREATE ROLE ")+sql)
@@ -274,7 +279,8 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	settings["synchronous_commit"] = "local"
 	// Also set PG* variables for commands that ignore the connection string, since the server listens only on this
 	// socket.
-	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port, "PGUSER="+s.now.Load().Superuser.Username)
+	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port,
+		"PGUSER="+s.now.Load().Superuser.Username)
 	return s.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
 }
 
@@ -312,7 +318,8 @@ func scramVerifier(password string) (string, error) {
 func (s *Server) LocalStartArgs() (bin string, args, env []string, err error) {
 	const longest = 107 // maximum length of a socket path in bytes
 	if socket := filepath.Join(s.opt.StateDir, fmt.Sprint(".s.PGSQL.", s.now.Load().Port)); len(socket) > longest {
-		return "", nil, nil, fmt.Errorf("the bootstrap socket path %s is longer than %d bytes: set a shorter pgha.state_dir", socket, longest)
+		return "", nil, nil, fmt.Errorf("the bootstrap socket path %s is longer than %d bytes: set a shorter pgha.state_dir",
+			socket, longest)
 	}
 	bin, args, env = s.StartArgs()
 	hba := filepath.Join(s.opt.StateDir, "bootstrap_hba.conf")

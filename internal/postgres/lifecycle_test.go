@@ -62,7 +62,8 @@ func (n *node) source() Source {
 }
 
 func (n *node) dsn() string {
-	return fmt.Sprintf("host=127.0.0.1 port=%d user=postgres password='su:per\\'s' dbname=postgres sslmode=disable", n.Options().Port)
+	return fmt.Sprintf("host=127.0.0.1 port=%d user=postgres password='su:per\\'s' dbname=postgres sslmode=disable",
+		n.Options().Port)
 }
 
 func (n *node) sql(sql string) string {
@@ -226,12 +227,14 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 
 	b := newStandby(t, "b", a)
 	ob := b.waitStreaming(a)
-	if ob.Role != election.RoleStandby || ob.Timeline != 1 || ob.SystemID != o.SystemID || ob.WalReceiver.Port != a.Options().Port {
+	if ob.Role != election.RoleStandby || ob.Timeline != 1 || ob.SystemID != o.SystemID ||
+		ob.WalReceiver.Port != a.Options().Port {
 		t.Fatalf("standby observed as %+v", ob)
 	}
 	pgtest.Wait(t, "the primary reports its standby", func() (bool, string) {
 		o := a.observe()
-		return len(o.Replication) == 1 && o.Replication[0].ApplicationName == "b" && o.Replication[0].State == "streaming", fmt.Sprintf("%+v", o.Replication)
+		return len(o.Replication) == 1 && o.Replication[0].ApplicationName == "b" &&
+			o.Replication[0].State == "streaming", fmt.Sprintf("%+v", o.Replication)
 	})
 	if d := b.divergence(a); d.Verdict != VerdictStreamable || d.Proven != election.Yes {
 		t.Fatalf("%+v", d)
@@ -372,11 +375,12 @@ func TestBaseBackup_CanBeRetriedAfterInterruption(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var total int64
-	err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "2M"}}}, func(done, all int64) {
-		if total = all; done > 1<<20 {
-			cancel()
-		}
-	})
+	err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "2M"}}},
+		func(done, all int64) {
+			if total = all; done > 1<<20 {
+				cancel()
+			}
+		})
 	if !errors.Is(err, context.Canceled) || total < 20<<20 {
 		t.Fatalf("%v, total %d", err, total)
 	}

@@ -70,7 +70,8 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 	a.sql("CREATE TABLESPACE s LOCATION '" + spaceA + "'")
 	a.sql("CREATE TABLE t TABLESPACE s AS SELECT 1 AS i")
 	b := newNode(t, "b")
-	b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "tablespace-mapping", Value: spaceA + "=" + spaceB}}}, nil))
+	b.must(b.BaseBackup(t.Context(), a.source(),
+		BackupOptions{Options: []Option{{Name: "tablespace-mapping", Value: spaceA + "=" + spaceB}}}, nil))
 	a.mark()
 	b.mark()
 	b.must(os.MkdirAll(a.Data.Path("extension_data"), 0o700))
@@ -100,12 +101,14 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
-			if err := b.BaseBackup(t.Context(), Source{Name: "x", Host: "127.0.0.1", Port: "1"}, BackupOptions{}, nil); err == nil {
+			if err := b.BaseBackup(t.Context(), Source{Name: "x", Host: "127.0.0.1", Port: "1"}, BackupOptions{},
+				nil); err == nil {
 				t.Fatal("the base backup from an unreachable source succeeded")
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			if err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32k"}}}, func(int64, int64) { cancel() }); err == nil {
+			if err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32k"}}},
+				func(int64, int64) { cancel() }); err == nil {
 				t.Fatal("the canceled base backup succeeded")
 			}
 			b.must(b.Data.Clear())
@@ -131,7 +134,10 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 					t.Errorf("%s is no longer b's version: %v\n%s", name, err, text)
 				}
 			}
-			for link, place := range map[string]string{"pg_wal": wal, "audit": audit, "pg_tblspc/" + a.sql("SELECT oid FROM pg_tablespace WHERE spcname = 's'"): spaceB} {
+			for link, place := range map[string]string{
+				"pg_wal": wal, "audit": audit,
+				"pg_tblspc/" + a.sql("SELECT oid FROM pg_tablespace WHERE spcname = 's'"): spaceB,
+			} {
 				if got, err := os.Readlink(b.Data.Path(link)); err != nil || got != place {
 					t.Errorf("%s points to %q, want %s: %v", link, got, place, err)
 				}
@@ -174,7 +180,9 @@ func (n *node) wantModes(t *testing.T) {
 	if got, err := unix.Getxattr(n.opt.DataDir, "user.label", label); err != nil || string(label[:got]) != "b" {
 		t.Errorf("the extended attributes of the data directory were lost: %v", err)
 	}
-	for path, want := range map[string]fs.FileMode{".": 0o750, "base": 0o750, "global/pg_control": 0o640, "server.key": 0o600} {
+	for path, want := range map[string]fs.FileMode{
+		".": 0o750, "base": 0o750, "global/pg_control": 0o640, "server.key": 0o600,
+	} {
 		if st, err := os.Stat(n.Data.Path(path)); err != nil || st.Mode().Perm() != want {
 			t.Errorf("%s: mode %v, want %v: %v", path, st.Mode(), want, err)
 		}

@@ -61,7 +61,8 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 		if err != nil {
 			return err
 		}
-		if dsn, err = conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Replication, s.opt.Database, major)); err != nil {
+		if dsn, err = conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Replication, s.opt.Database,
+			major)); err != nil {
 			return err
 		}
 		var cleanup func()
@@ -80,15 +81,16 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 	if !m.NoParams {
 		m.Args = append([]Option{{Name: "role", Value: "replica"}, {Name: "connstring", Value: dsn}}, m.Args...)
 	}
-	err := s.runMethod(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()}, func(c wal.ControlData) error {
-		if c.SystemID != system && system != 0 {
-			return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d", c.SystemID, system)
-		}
-		if m.Archive || src.Host == "" {
-			return nil
-		}
-		return s.canCatchUp(ctx, src)
-	})
+	err := s.runMethod(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()},
+		func(c wal.ControlData) error {
+			if c.SystemID != system && system != 0 {
+				return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d", c.SystemID, system)
+			}
+			if m.Archive || src.Host == "" {
+				return nil
+			}
+			return s.canCatchUp(ctx, src)
+		})
 	if err == nil {
 		err = s.finishClone(m.KeepMark)
 	}
@@ -124,7 +126,9 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 }
 
 // runMethod runs the command of a method, then checks that it produced a complete cluster that validate accepts.
-func (s *Server) runMethod(ctx context.Context, m Method, env []string, mark datadir.Marker, validate func(wal.ControlData) error) error {
+func (s *Server) runMethod(
+	ctx context.Context, m Method, env []string, mark datadir.Marker, validate func(wal.ControlData) error,
+) error {
 	words, err := proc.SplitCommand(m.Command)
 	if err != nil {
 		return err
@@ -158,9 +162,12 @@ func (s *Server) runMethod(ctx context.Context, m Method, env []string, mark dat
 		_ = os.Remove(s.Data.Path("postmaster.pid"))
 		old = s.fingerprint()
 	}
-	s.log.Info("populating the data directory with a custom method", zap.String("method", m.Name), zap.Bool("in_place", m.InPlace))
+	s.log.Info("populating the data directory with a custom method", zap.String("method", m.Name),
+		zap.Bool("in_place", m.InPlace))
 	script := func() error {
-		return s.runner.RunScript(ctx, proc.Cmd{Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env)})
+		return s.runner.RunScript(ctx, proc.Cmd{
+			Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env),
+		})
 	}
 	if m.InPlace {
 		err = script()
@@ -292,7 +299,9 @@ const latest = "latest"
 
 // recoveryTargets returns the parameters that specify a recovery target.
 func recoveryTargets() []string {
-	return []string{"recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn"}
+	return []string{
+		"recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn",
+	}
 }
 
 // existingRecovery returns the recovery settings that the command wrote, or nil if it did not request recovery.
@@ -332,7 +341,8 @@ func recoveryArgs(settings map[string]string) []string {
 	}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		switch {
-		case name == "standby_mode", strings.HasPrefix(name, "primary_"), strings.HasSuffix(name, "trigger_file"), name == "recovery_target_action", settings[name] == "":
+		case name == "standby_mode", strings.HasPrefix(name, "primary_"), strings.HasSuffix(name, "trigger_file"),
+			name == "recovery_target_action", settings[name] == "":
 		case isRecoverySetting(name):
 			args = append(args, "--"+name+"="+settings[name])
 		}

@@ -25,7 +25,8 @@ func TestCloneWithMethod_CleanupDoesNotFollowLinks(t *testing.T) {
 	theirs := filepath.Join(dir, "space")
 	pgtest.Run(t, "mkdir", "-p", filepath.Join(theirs, "PG_15_202209061", "5"))
 	command := filepath.Join(dir, "method")
-	text := fmt.Sprintf("#!/bin/sh\nmkdir -p \"%s/pg_tblspc\" && echo 15 >\"%[1]s/PG_VERSION\" && ln -s %s \"%[1]s/pg_tblspc/16384\"\n", b.opt.DataDir, theirs)
+	text := fmt.Sprintf("#!/bin/sh\nmkdir -p \"%s/pg_tblspc\" && echo 15 >\"%[1]s/PG_VERSION\" && ln -s %s "+
+		"\"%[1]s/pg_tblspc/16384\"\n", b.opt.DataDir, theirs)
 	if err := pgtest.WriteProgram(command, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +63,8 @@ func TestRecoveryArgs_EndInPromotion(t *testing.T) {
 		"primary_conninfo": "host=old", "work_mem": "1GB", "recovery_target_name": "",
 	})
 	want := []string{
-		"--hot_standby=off", "--recovery_target=", "--recovery_target_name=", "--recovery_target_time=", "--recovery_target_xid=", "--recovery_target_lsn=",
+		"--hot_standby=off", "--recovery_target=", "--recovery_target_name=", "--recovery_target_time=",
+		"--recovery_target_xid=", "--recovery_target_lsn=",
 		"--recovery_target_time=2026-01-02", "--restore_command=cp %f", "--recovery_target_action=promote",
 	}
 	if !slices.Equal(got, want) {

@@ -118,7 +118,8 @@ func TestReady_DetectsInconsistentStandby(t *testing.T) {
 	b.pm.Stop()
 	// A standby with no upstream and no WAL stays inconsistent, because it cannot reach its minimum recovery point.
 	b2 := newNode(t, "c")
-	if err := b2.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32M"}}}, nil); err != nil {
+	if err := b2.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32M"}}},
+		nil); err != nil {
 		t.Fatal(err)
 	}
 	wal, err := os.ReadDir(b2.Data.Path("pg_wal"))
@@ -151,7 +152,10 @@ func TestReadinessOf_UsesSQLState(t *testing.T) {
 	}{
 		{"57P03", "the database system is starting up", "", Starting},
 		{"57P03", "le système de bases de données se lance", "", Starting},
-		{"57P03", "the database system is not yet accepting connections", "Consistent recovery state has not been yet reached.", NotConsistent},
+		{
+			"57P03", "the database system is not yet accepting connections",
+			"Consistent recovery state has not been yet reached.", NotConsistent,
+		},
 		{"57P03", "the database system is shutting down", "", ShuttingDown},
 		{"57P03", "the database system is in recovery mode", "", Starting},
 		{"57P01", "terminating connection", "", ShuttingDown},
@@ -208,7 +212,8 @@ func TestSetSlots_CreatesRecreatesAndDrops(t *testing.T) {
 		t.Errorf("%+v, %v", done, err)
 	}
 	// Standbys also keep slots for each other (row H-108).
-	if done, err := b.SetSlots(t.Context(), slots([]string{"c"})); err != nil || !slices.Equal(done.Created, []string{"c"}) {
+	if done, err := b.SetSlots(t.Context(), slots([]string{"c"})); err != nil ||
+		!slices.Equal(done.Created, []string{"c"}) {
 		t.Errorf("on a standby: %+v, %v", done, err)
 	}
 }
@@ -218,18 +223,22 @@ func TestObserve_ReportsStandbyReplayState(t *testing.T) {
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
 	b.waitStreaming(a)
-	b.waitFor("the startup process has read everything", func(o Observation) bool { return o.StartupWait == "RecoveryWalStream" })
+	b.waitFor("the startup process has read everything",
+		func(o Observation) bool { return o.StartupWait == "RecoveryWalStream" })
 	b.sql("SELECT pg_wal_replay_pause()")
 	b.waitFor("paused", func(o Observation) bool { return o.ReplayPaused == "paused" })
 	b.sql("SELECT pg_wal_replay_resume()")
 	b.waitFor("replay resumes", func(o Observation) bool { return o.ReplayPaused == "not paused" })
 	a.sql("CREATE TABLE t AS SELECT 1")
 	o := b.waitStreaming(a)
-	if o.ReplayTime.IsZero() || o.ReceiveLSN < o.ReplayLSN || o.WrittenLSN < o.ReceiveLSN || o.WalReceiver.LastMessage.IsZero() {
+	if o.ReplayTime.IsZero() || o.ReceiveLSN < o.ReplayLSN || o.WrittenLSN < o.ReceiveLSN ||
+		o.WalReceiver.LastMessage.IsZero() {
 		t.Errorf("%+v %+v", o, o.WalReceiver)
 	}
 	a.pm.Crash()
-	b.waitFor("the WAL receiver has exited", func(o Observation) bool { return o.WalReceiver == nil && o.Role == election.RoleStandby })
+	b.waitFor("the WAL receiver has exited", func(o Observation) bool {
+		return o.WalReceiver == nil && o.Role == election.RoleStandby
+	})
 }
 
 // An unchanged result is not decoded again, but the reply times are updated every time.

@@ -85,7 +85,9 @@ func (s *Server) checkBackupOptions(ctx context.Context, src Source, options []O
 	}
 	nowhere := filepath.Join(s.opt.StateDir, "nowhere")
 	// Socket paths have a length limit, so use a short one.
-	source, err := conf.RenderConnInfo(map[string]string{"host": "/nonexistent", "port": "1", "user": "nobody", "dbname": "replication"})
+	source, err := conf.RenderConnInfo(map[string]string{
+		"host": "/nonexistent", "port": "1", "user": "nobody", "dbname": "replication",
+	})
 	if err != nil {
 		return err
 	}
@@ -102,12 +104,15 @@ func (s *Server) checkBackupOptions(ctx context.Context, src Source, options []O
 
 // openReplicationConns opens need simultaneous replication connections. If streams is true, one fewer is enough,
 // because the local server will release its connection.
-func (s *Server) openReplicationConns(ctx context.Context, src Source, need int, streams bool) (conns []*pgconn.PgConn, err error) {
+func (s *Server) openReplicationConns(
+	ctx context.Context, src Source, need int, streams bool,
+) (conns []*pgconn.PgConn, err error) {
 	for range need {
 		conn, err := s.connectReplication(ctx, src)
 		if err != nil {
 			kind, hint := proc.Diagnose(err.Error())
-			if streams && len(conns) == need-1 && len(conns) > 0 && (kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
+			if streams && len(conns) == need-1 && len(conns) > 0 &&
+				(kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
 				return conns, nil
 			}
 			return conns, replicationError(src, err, kind, hint)
@@ -126,7 +131,10 @@ func closeConns(conns []*pgconn.PgConn) {
 }
 
 func replicationError(src Source, err error, kind proc.FailureKind, hint string) error {
-	return &proc.ExitError{Program: "could not replicate from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "), Kind: kind, Hint: hint}
+	return &proc.ExitError{
+		Program: "could not replicate from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "),
+		Kind: kind, Hint: hint,
+	}
 }
 
 // findSlot returns "" if a new slot can be created on the source, which it tests with a temporary slot. Otherwise it
@@ -218,7 +226,8 @@ func checkTargetDir(dir string, ours bool) error {
 	case err != nil:
 		return err
 	case len(entries) > 0 && !ours:
-		return fmt.Errorf("it contains %q, which does not belong to this server: move it or configure a different location", entries[0].Name())
+		return fmt.Errorf("it contains %q, which does not belong to this server: move it or configure a different location",
+			entries[0].Name())
 	}
 	if err := unix.Access(dir, unix.W_OK|unix.X_OK); err != nil {
 		return fmt.Errorf("%s is not writable: %w", dir, err)
@@ -317,7 +326,8 @@ func (s *Server) tryStart(ctx context.Context, major int) error {
 
 // canMap checks that the kernel grants the shared memory that the server needs, without touching the pages.
 func canMap(megabytes int) error {
-	if mode, err := fsutil.ReadSmall("/proc/sys/vm/overcommit_memory", fsutil.SmallFileMax); err != nil || strings.TrimSpace(string(mode)) == "2" {
+	if mode, err := fsutil.ReadSmall("/proc/sys/vm/overcommit_memory", fsutil.SmallFileMax); err != nil ||
+		strings.TrimSpace(string(mode)) == "2" {
 		return nil //nolint:nilerr // the running server's memory would count twice
 	}
 	b, err := unix.Mmap(-1, 0, megabytes<<20, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)

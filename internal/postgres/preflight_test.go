@@ -68,9 +68,20 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 		{name: "a wrong password", change: func(o *Options) { o.Replication.Password = "wrong" }, wantText: "password"},
 		{name: "role without REPLICATION", change: func(o *Options) { o.Replication = o.Rewind }, wantText: "REPLICATION attribute"},
 		{name: "managed option is ignored", options: []Option{{Name: "pgdata", Value: "/x"}}},
-		{name: "options that the program refuses", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": picky} }, wantText: "check postgresql.basebackup"},
-		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, wantText: "the local version is 14"},
-		{name: "no such program", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": "/nonexistent"} }, wantText: "no such file"},
+		{
+			name:     "options that the program refuses",
+			change:   func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": picky} },
+			wantText: "check postgresql.basebackup",
+		},
+		{
+			name:     "binaries of a different version",
+			change:   func(o *Options) { o.BinNames = map[string]string{"postgres": older} },
+			wantText: "the local version is 14",
+		},
+		{
+			name: "no such program", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": "/nonexistent"} },
+			wantText: "no such file",
+		},
 		{name: "non-empty WAL directory", options: []Option{{Name: "waldir", Value: foreign}}, wantText: "precious"},
 		{name: "one connection left", before: hold(senders - 1), wantText: "max_wal_senders"},
 		{name: "one connection left, and the standby's will be released", before: hold(senders - 1), streams: true},
@@ -89,7 +100,8 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 				tc.before(t, b)
 			}
 			src, err := b.CanCopy(t.Context(), a.source(), tc.options, tc.streams)
-			if (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) || src.Slot != tc.slot {
+			if (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) ||
+				src.Slot != tc.slot {
 				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.wantText)
 			}
 			if st, err := b.Data.State(); st != datadir.Missing || err != nil {
@@ -126,7 +138,8 @@ func TestCheckTargetDirs_RecognizesLinkedPaths(t *testing.T) {
 	b.must(os.Symlink(filepath.Dir(wal), alias))
 	b.must(os.Remove(filepath.Join(wal, "x")))
 	pgtest.MakeFiles(t, wal, "000000010000000000000001")
-	b.must(b.checkTargetDirs(t.Context(), Source{Host: "127.0.0.1", Port: "1"}, []Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
+	b.must(b.checkTargetDirs(t.Context(), Source{Host: "127.0.0.1", Port: "1"},
+		[]Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
 }
 
 // /var/lib/postgresql may be a link to a larger disk. That does not make the directories below it links.
@@ -161,7 +174,10 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 	n := newPrimary(t, "n")
 	incarnation := n.sql("SELECT pg_postmaster_start_time()")
 	older, silent := filepath.Join(pgtest.Dir(t), "postgres"), filepath.Join(pgtest.Dir(t), "postgres")
-	for path, text := range map[string]string{older: "echo 'postgres (PostgreSQL) 13.1'", silent: "test \"$1\" != --version || exec " + n.bin("postgres") + " --version"} {
+	for path, text := range map[string]string{
+		older:  "echo 'postgres (PostgreSQL) 13.1'",
+		silent: "test \"$1\" != --version || exec " + n.bin("postgres") + " --version",
+	} {
 		if err := pgtest.WriteProgram(path, []byte("#!/bin/sh\n"+text+"\n")); err != nil {
 			t.Fatal(err)
 		}
@@ -179,12 +195,22 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 	}{
 		{name: "nothing changed"},
 		{name: "existing library", parameters: map[string]string{"shared_preload_libraries": "pg_prewarm"}},
-		{name: "missing library", parameters: map[string]string{"shared_preload_libraries": "nosuch"}, wantText: `could not access file "nosuch"`},
+		{
+			name: "missing library", parameters: map[string]string{"shared_preload_libraries": "nosuch"},
+			wantText: `could not access file "nosuch"`,
+		},
 		{name: "no certificate", parameters: map[string]string{"ssl": "on"}, wantText: "could not load server certificate"},
 		{name: "too much shared memory", parameters: map[string]string{"shared_buffers": "8000GB"}, wantText: "shared_buffers"},
-		{name: "binaries of a different version", change: func(o *Options) { o.BinNames = map[string]string{"postgres": older} }, wantText: "is version 13: point postgresql.bin_dir at version "},
+		{
+			name:     "binaries of a different version",
+			change:   func(o *Options) { o.BinNames = map[string]string{"postgres": older} },
+			wantText: "is version 13: point postgresql.bin_dir at version ",
+		},
 		{name: "binary without output", change: func(o *Options) { o.BinNames = map[string]string{"postgres": silent} }},
-		{name: "port in use", change: func(o *Options) { o.Port = taken.Addr().(*net.TCPAddr).Port }, wantText: "address already in use"},
+		{
+			name: "port in use", change: func(o *Options) { o.Port = taken.Addr().(*net.TCPAddr).Port },
+			wantText: "address already in use",
+		},
 		{name: "non-local address", change: func(o *Options) { o.ListenAddresses = "192.0.2.1" }, wantText: "postgresql.listen"},
 		{name: "one of two addresses", change: func(o *Options) { o.ListenAddresses = "192.0.2.1,127.0.0.1" }},
 	} {
@@ -204,7 +230,8 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if err := s.CanStart(t.Context()); (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) {
+			if err := s.CanStart(t.Context()); (err == nil) != (tc.wantText == "") ||
+				err != nil && !strings.Contains(err.Error(), tc.wantText) {
 				t.Errorf("got %v, want %q", err, tc.wantText)
 			}
 		})
@@ -219,7 +246,8 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 	b.must(b.BaseBackup(t.Context(), n.source(), BackupOptions{}, nil))
 	b.must(b.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}, true))
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
-	if err := b.CanRewind(t.Context(), n.source(), true); err == nil || !strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ProblemRefused {
+	if err := b.CanRewind(t.Context(), n.source(), true); err == nil ||
+		!strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ProblemRefused {
 		t.Errorf("rewind role without a privilege: %v", err)
 	}
 }

@@ -58,7 +58,8 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 	case *pgproto3.ErrorResponse:
 		return readinessOf(map[byte]string{'C': m.Code, 'M': m.Message, 'D': m.Detail})
 	}
-	return ReadyUnknown, errors.Join(fmt.Errorf("unexpected startup response %T: the server may not be PostgreSQL", response), err)
+	return ReadyUnknown, errors.Join(fmt.Errorf("unexpected startup response %T: the server may not be PostgreSQL",
+		response), err)
 }
 
 // readinessOf classifies an error response. Messages are localized, so it relies on the SQLSTATE. Only the variants of
@@ -104,7 +105,9 @@ const (
 )
 
 func (r Readiness) String() string {
-	return [...]string{"unknown", "no response", "starting up", "not yet consistent", "shutting down", "accepting connections"}[r]
+	return [...]string{
+		"unknown", "no response", "starting up", "not yet consistent", "shutting down", "accepting connections",
+	}[r]
 }
 
 // Ping sends an SSLRequest to the server at an address (see net.Dial). A live postmaster responds with one byte,
@@ -131,5 +134,6 @@ func Ask(ctx context.Context, network, addr string) error {
 	case 'S', 'N', 'E': // SSL accepted, SSL refused, or an error message
 		return nil
 	}
-	return fmt.Errorf("could not ping PostgreSQL: %s responded with byte %#x and is not a PostgreSQL server", addr, response[0])
+	return fmt.Errorf("could not ping PostgreSQL: %s responded with byte %#x and is not a PostgreSQL server", addr,
+		response[0])
 }

@@ -22,7 +22,8 @@ func (n *node) checkWithholdWAL(spec ConfigSpec) {
 		n.pm.Reload()
 		pgtest.Wait(n.t, fmt.Sprintf("receivers to be refused: %t", keep), func() (bool, string) {
 			_, err := n.IdentifySource(n.t.Context(), n.source())
-			return err != nil && strings.Contains(err.Error(), "rejects replication connection") == keep || err == nil && !keep, fmt.Sprint(err)
+			return err != nil && strings.Contains(err.Error(), "rejects replication connection") == keep ||
+				err == nil && !keep, fmt.Sprint(err)
 		})
 	}
 	own, err := os.ReadFile(n.hbaFile())

@@ -76,7 +76,8 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 		return false, fmt.Errorf("could not rewind from %s: could not prepare crash recovery: %w", src, err)
 	}
 	s.log.Info("pg_rewind started", zap.String("source", src.String()))
-	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(), querySettings())))
+	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(),
+		querySettings())))
 	var writing atomic.Bool
 	out, err := s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_rewind", Path: s.bin("pg_rewind"), Args: args, Env: env,
@@ -130,7 +131,8 @@ func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.Contr
 	if st != datadir.Cluster {
 		mark, err := s.Data.Unfinished()
 		if err != nil || st != datadir.Partial || mark == nil || mark.Operation != "rewind" {
-			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: its state is %s", ErrCannotRewind, datadir.ErrWrongState, st), err)
+			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: its state is %s", ErrCannotRewind,
+				datadir.ErrWrongState, st), err)
 		}
 	}
 	c, err := s.Data.Control()
@@ -145,7 +147,8 @@ func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.Contr
 		return c, err
 	}
 	if info.SystemID != c.SystemID {
-		return c, fmt.Errorf("%w: the system identifiers differ: local %d, source %d", ErrCannotRewind, c.SystemID, info.SystemID)
+		return c, fmt.Errorf("%w: the system identifiers differ: local %d, source %d", ErrCannotRewind, c.SystemID,
+			info.SystemID)
 	}
 	if conn, err := s.connectSource(ctx, src); err == nil { // otherwise pg_rewind reports the error
 		defer closeConn(conn)
@@ -227,7 +230,8 @@ func (s *Server) canRecover() error {
 	}
 	for n := election.LSN(hi<<32|lo) / election.LSN(c.WALSegmentSize); n < last; n++ {
 		if !have[n] {
-			return fmt.Errorf("%w: the source has already removed the WAL starting at %s, which recovery needs", ErrCannotRewind, n*election.LSN(c.WALSegmentSize))
+			return fmt.Errorf("%w: the source has already removed the WAL starting at %s, which recovery needs",
+				ErrCannotRewind, n*election.LSN(c.WALSegmentSize))
 		}
 	}
 	return nil
@@ -236,7 +240,8 @@ func (s *Server) canRecover() error {
 // finishRewind restores the local files, removes the source's role files, writes standby.signal, syncs the data and
 // removes the marker. Without standby.signal, the server would recover and then accept writes as a second primary.
 func (s *Server) finishRewind() error {
-	return fsutil.Sequence(s.Data.RestoreLocalFiles, s.canRecover, s.removeRoleFiles, s.WriteStandbySignal, s.Data.SyncAll, s.Data.Finish)
+	return fsutil.Sequence(s.Data.RestoreLocalFiles, s.canRecover, s.removeRoleFiles, s.WriteStandbySignal,
+		s.Data.SyncAll, s.Data.Finish)
 }
 
 // prepareRecovery prepares an uncleanly stopped directory for the crash recovery that pg_rewind runs in single-user

@@ -191,7 +191,8 @@ func (s *Server) Options() Options { return *s.now.Load() }
 // running server's sockets are unaffected. The next WriteConfig uses the new address and the new replication password.
 func (s *Server) Reconfigure(opt Options) {
 	now := s.opt
-	now.Roles, now.ListenAddresses, now.Port, now.BinNames = opt.complete(), opt.ListenAddresses, cmp.Or(opt.Port, 5432), opt.BinNames
+	now.Roles, now.BinNames = opt.complete(), opt.BinNames
+	now.ListenAddresses, now.Port = opt.ListenAddresses, cmp.Or(opt.Port, 5432)
 	s.now.Store(&now)
 }
 
@@ -265,14 +266,17 @@ func (s *Server) RunCommand(ctx context.Context, name, command string, more ...s
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return s.runner.RunScript(ctx, proc.Cmd{Name: name, Path: words[0], Args: append(words[1:], more...), Env: s.opt.ScriptEnv})
+	return s.runner.RunScript(ctx, proc.Cmd{
+		Name: name, Path: words[0], Args: append(words[1:], more...), Env: s.opt.ScriptEnv,
+	})
 }
 
 // serverEnvironment returns the environment of the postmaster.
 func (s *Server) serverEnvironment() []string {
 	env := append(proc.Environment(), "PGDATA="+s.opt.DataDir) // pg_ctl sets it, so archive_command may rely on it
 	if n := os.Getenv("PG_MALLOC_ARENA_MAX"); n != "" {        // for the server only, as in Patroni
-		env = append(slices.DeleteFunc(env, func(e string) bool { return strings.HasPrefix(e, "MALLOC_ARENA_MAX=") }), "MALLOC_ARENA_MAX="+n)
+		env = append(slices.DeleteFunc(env, func(e string) bool { return strings.HasPrefix(e, "MALLOC_ARENA_MAX=") }),
+			"MALLOC_ARENA_MAX="+n)
 	}
 	if name := s.krbSrvName(); name != "" {
 		env = append(env, "PGKRBSRVNAME="+name)

@@ -29,7 +29,8 @@ func TestSessions_IndependentOfServerSettings(t *testing.T) {
 	tried := 0
 	for _, round := range pgtest.Rounds(all) {
 		tried += len(round)
-		for what, err := range pgtest.Culprits(round, func(some map[string]string) error { return queryWithSettings(a, b, some) }) {
+		for what, err := range pgtest.Culprits(round,
+			func(some map[string]string) error { return queryWithSettings(a, b, some) }) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

@@ -162,7 +162,8 @@ func (s *Server) Outgrown(ctx context.Context) (string, error) {
 	demands := c.StandbyMinimums()
 	var small []string
 	err = s.withConn(ctx, func(conn *pgx.Conn) error {
-		rows, err := conn.Query(ctx, "SELECT name, setting::int FROM pg_settings WHERE name = ANY($1)", slices.Sorted(maps.Keys(demands)))
+		rows, err := conn.Query(ctx, "SELECT name, setting::int FROM pg_settings WHERE name = ANY($1)",
+			slices.Sorted(maps.Keys(demands)))
 		if err != nil {
 			return err
 		}
@@ -232,7 +233,10 @@ func (s *Server) restartSettings() map[string]bool {
 		return s.needRestart
 	}
 	out := map[string]bool{}
-	for _, n := range []string{"listen_addresses", "port", "cluster_name", "wal_level", "hot_standby", "hba_file", "ident_file", "shared_buffers", "shared_preload_libraries", "archive_mode", "unix_socket_directories"} {
+	for _, n := range []string{
+		"listen_addresses", "port", "cluster_name", "wal_level", "hot_standby", "hba_file", "ident_file",
+		"shared_buffers", "shared_preload_libraries", "archive_mode", "unix_socket_directories",
+	} {
 		out[n] = true
 	}
 	for _, c := range pgoptions.SharedSettings() {
@@ -245,7 +249,9 @@ func (s *Server) restartSettings() map[string]bool {
 			out[strings.ToLower(f[0])] = true
 		}
 	}
-	_, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: onLine})
+	_, err := s.runner.Run(ctx, proc.Cmd{
+		Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: onLine,
+	})
 	if err != nil {
 		s.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected", zap.Error(err))
 		return out
@@ -373,7 +379,10 @@ func (w *configWriter) recordGiven() {
 func (s *Server) checkConfig(path string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	h := proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: []string{"-D", s.opt.DataDir, "--config-file=" + path, "-C", "config_file"}}
+	h := proc.Cmd{
+		Name: "postgres", Path: s.bin("postgres"),
+		Args: []string{"-D", s.opt.DataDir, "--config-file=" + path, "-C", "config_file"},
+	}
 	if output, err = s.runner.Run(ctx, h); err == nil {
 		return output, nil
 	}

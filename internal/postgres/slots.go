@@ -93,7 +93,9 @@ func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Wan
 // CopySlots copies logical slots from the primary into the data directory of a stopped server, since PostgreSQL reads
 // slots only at startup. Existing slots are left unchanged. record is called with the names of the missing slots before
 // any is written.
-func (s *Server) CopySlots(ctx context.Context, src Source, want []election.WantedSlot, record func([]string) error) (copied []string, err error) {
+func (s *Server) CopySlots(
+	ctx context.Context, src Source, want []election.WantedSlot, record func([]string) error,
+) (copied []string, err error) {
 	dir := s.Data.Path("pg_replslot")
 	var names []string
 	want = slices.DeleteFunc(slices.Clone(want), func(w election.WantedSlot) bool {
@@ -172,7 +174,8 @@ func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState fun
 			return state, nil
 		}
 		var snapshot []byte
-		err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)", path).Scan(&snapshot)
+		err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)",
+			path).Scan(&snapshot)
 		if err != nil {
 			return nil, err
 		}

@@ -332,6 +332,7 @@ func (l *sourceConn) reserveSlot(ctx context.Context) {
 		return err
 	})
 	if err != nil && sqlState(err) != codeDuplicateObject {
-		l.s.log.Warn("could not create this member's replication slot on the source; the source's agent will create it", zap.String("source", l.src.String()), zap.Error(err))
+		l.s.log.Warn("could not create this member's replication slot on the source; the source's agent will create it",
+			zap.String("source", l.src.String()), zap.Error(err))
 	}
 }

@@ -38,7 +38,8 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 				t.Fatal(err)
 			}
 			var failed *StartError
-			pgtest.Wait(t, "the failure is classified as ClassData", func() (bool, string) { // the collector briefly outlives the postmaster
+			// The collector briefly outlives the postmaster.
+			pgtest.Wait(t, "the failure is classified as ClassData", func() (bool, string) {
 				err := logs.Failure()
 				return errors.As(err, &failed) && failed.Problem == ProblemData, fmt.Sprint(err)
 			})
@@ -88,10 +89,12 @@ func TestForceEnglish_OnlyForLocalizedOutput(t *testing.T) {
 		}
 	}
 	language("C.UTF-8")
-	if n.InEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) || n.InEnglish(nil) {
+	if n.InEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) ||
+		n.InEnglish(nil) {
 		t.Error("ForceEnglish returned true for English output")
 	}
-	if !n.InEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG:  Datenbanksystem ist heruntergefahren", "")) {
+	if !n.InEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG: "+
+		" Datenbanksystem ist heruntergefahren", "")) {
 		t.Error("ForceEnglish returned false for German output")
 	}
 	language("C")
@@ -117,8 +120,12 @@ func TestLastCrash_FindsCauseInLog(t *testing.T) {
 		runs      bool
 		want      string
 	}{
-		{name: "damage", log: begin + ready + login + page + startup + others, want: "FATAL:  invalid page in block 3 of relation base/5/16384; startup process exited with exit code 1"},
-		{name: "killed, PostgreSQL 18", log: begin + ready + strings.Replace(killed, "server process", "client backend", 1), want: "client backend was terminated by signal 9: Killed"},
+		{
+			name: "damage", log: begin + ready + login + page + startup + others,
+			want: "FATAL:  invalid page in block 3 of relation base/5/16384; startup process exited with exit code 1",
+		},
+		{name: "killed, PostgreSQL 18", log: begin + ready + strings.Replace(killed, "server process", "client backend",
+			1), want: "client backend was terminated by signal 9: Killed"},
 		{name: "killed", log: begin + ready + login + killed + others, want: "server process was terminated by signal 9: Killed"},
 		{name: "failed start", log: begin + page + startup},
 		{name: "requested shutdown", log: begin + ready + login + asked},

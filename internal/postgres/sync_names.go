@@ -87,13 +87,16 @@ func (s *Server) HasProven(o Observation) bool {
 // caller must hold s.sync.mu.
 func (k *syncState) clearProven(o Observation, text string) {
 	if o.Role == election.RolePrimary {
-		k.unproven = slices.DeleteFunc(k.unproven, func(n string) bool { return !strings.Contains(text, n+unprovenSuffix) && o.follows(n) })
+		k.unproven = slices.DeleteFunc(k.unproven,
+			func(n string) bool { return !strings.Contains(text, n+unprovenSuffix) && o.follows(n) })
 	}
 }
 
 // follows reports whether a standby of this name is streaming, as verified by markUnproven.
 func (o Observation) follows(name string) bool {
-	return slices.ContainsFunc(o.Replication, func(w WalSender) bool { return w.State == "streaming" && strings.EqualFold(w.Member(), name) })
+	return slices.ContainsFunc(o.Replication, func(w WalSender) bool {
+		return w.State == "streaming" && strings.EqualFold(w.Member(), name)
+	})
 }
 
 // AdmitProven restores the real names of unproven standbys that now follow the primary's timeline.
@@ -186,7 +189,8 @@ const nameLength = 63
 // be formed.
 func OwnName(member, address string) string {
 	name := member + " (" + address + ")"
-	if len(name) > nameLength || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r > '~' }) || memberNamed(name) != member || memberNamed(member) != member {
+	if len(name) > nameLength || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r > '~' }) ||
+		memberNamed(name) != member || memberNamed(member) != member {
 		return ""
 	}
 	return name

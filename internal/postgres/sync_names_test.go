@@ -139,7 +139,9 @@ func TestSettingText_UsesUniqueNames(t *testing.T) {
 	if got := uniqueNamesIn(text); len(got) != 2 || got["b"] != unique["b"] {
 		t.Errorf("unique names: %v", got)
 	}
-	for name, address := range map[string]string{"é": "h:1", strings.Repeat("n", 60): "h:1", "b": "no port", "b (h:1)": "h:1"} {
+	for name, address := range map[string]string{
+		"é": "h:1", strings.Repeat("n", 60): "h:1", "b": "no port", "b (h:1)": "h:1",
+	} {
 		if own := OwnName(name, address); own != "" {
 			t.Errorf("%q at %s: got %q, which would be truncated or could not be parsed", name, address, own)
 		}

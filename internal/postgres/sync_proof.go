@@ -181,7 +181,8 @@ func (p *syncProof) prove(ctx context.Context) error {
 
 // waitOf returns the wait event of a process.
 func (p *syncProof) waitOf(ctx context.Context, pid int) (wait string, err error) {
-	err = p.probe.QueryRow(ctx, "SELECT COALESCE((SELECT a.wait_event FROM pg_stat_get_activity($1) a), '')", pid).Scan(&wait)
+	err = p.probe.QueryRow(ctx, "SELECT COALESCE((SELECT a.wait_event FROM pg_stat_get_activity($1) a), '')",
+		pid).Scan(&wait)
 	return wait, err
 }
 

@@ -118,7 +118,8 @@ func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload 
 	if p.out.InForce && s.sync.text == text {
 		s.sync.proven, s.sync.barrier, s.sync.incarnation, s.sync.loaded = true, p.out.Barrier, p.incarnation, p.loaded
 		s.sync.possiblyActive = slices.Clone(want.Names)
-		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text), zap.Stringer("barrier", p.out.Barrier))
+		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text),
+			zap.Stringer("barrier", p.out.Barrier))
 	}
 	return p.out, nil
 }
@@ -204,7 +205,8 @@ func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 		return out, nil
 	}
 	wanted, err := settingText(set, s.sync.unprovenNames(text), s.sync.uniqueNames(text))
-	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.incarnation == o.Life() && err == nil && wanted == text {
+	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.incarnation == o.Life() && err == nil &&
+		wanted == text {
 		out.InForce, out.Barrier = true, s.sync.barrier
 	}
 	return out, nil

@@ -39,7 +39,9 @@ func TestSyncText_RoundTripsAndRejectsForeignForms(t *testing.T) {
 			t.Errorf("%q: %v, %v", text, back, err)
 		}
 	}
-	for _, bad := range []election.SyncSetting{anyOf(1, "*"), anyOf(1, "b", "B"), anyOf(2, "b"), anyOf(1, ""), anyOf(0, "b")} {
+	for _, bad := range []election.SyncSetting{
+		anyOf(1, "*"), anyOf(1, "b", "B"), anyOf(2, "b"), anyOf(1, ""), anyOf(0, "b"),
+	} {
 		if text, err := SyncText(bad); !errors.Is(err, ErrForeignSync) {
 			t.Errorf("%v: %q, %v", bad, text, err)
 		}
@@ -96,7 +98,8 @@ func (n *node) waitSync(set election.SyncSetting) SyncResult {
 		res, err = n.SetSync(n.t.Context(), set, n.reload)
 		return err == nil && res.InForce, fmt.Sprintf("%+v %v", res, err)
 	})
-	if now := n.syncNow(); !now.InForce || now.Barrier != res.Barrier || now.Setting.String() != set.String() || now.Foreign {
+	if now := n.syncNow(); !now.InForce || now.Barrier != res.Barrier || now.Setting.String() != set.String() ||
+		now.Foreign {
 		n.t.Fatalf("observed as %+v after %+v", now, res)
 	}
 	return res
@@ -318,7 +321,8 @@ func (n *node) settingAfterACrashOfABackend() {
 	if err := syscall.Kill(n.observerPID(), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	after := n.waitFor("the server has reinitialized", func(o Observation) bool { return o.CheckpointerPID != before.CheckpointerPID })
+	after := n.waitFor("the server has reinitialized",
+		func(o Observation) bool { return o.CheckpointerPID != before.CheckpointerPID })
 	if !after.StartTime.Equal(before.StartTime) {
 		t.Errorf("the postmaster restarted: %s, %s", before.StartTime, after.StartTime)
 	}

@@ -34,18 +34,48 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 		samples []sample
 		ended   []observedWait // in the last observation
 	}{
-		{"still waiting", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}}, nil},
-		{"seen twice, then ended", []sample{{any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{x, y}, false}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
+		{"still waiting", []sample{
+			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+		}, nil},
+		{"seen twice, then ended", []sample{{any1, at, false, []observedWait{x, y}, false}, {
+			any1, at, false, []observedWait{x, y}, false,
+		}, {any1, at, false, []observedWait{y}, false}}, []observedWait{x}},
 		{"seen once, then ended", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, false}}, nil},
-		{"the same session waits again", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
-		{"confirmed meanwhile", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, [2]election.LSN{101, 50}, false, nil, false}}, nil},
-		{"one of the two that are needed moved", []sample{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
-		{"the other one moved", []sample{{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 51}, false, nil, false}}, nil},
-		{"priority-based selection is undetermined", []sample{{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false}, {first, at, false, nil, false}}, nil},
-		{"setting changed", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {both, [2]election.LSN{100, 100}, false, nil, false}}, nil},
-		{"no setting", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {"", at, false, nil, false}}, nil},
-		{"the server crashed", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, true, nil, false}}, nil},
-		{"a standby left", []sample{{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false}, {any1, at, false, nil, true}}, nil},
+		{"the same session waits again", []sample{{any1, at, false, []observedWait{x}, false}, {
+			any1, at, false, []observedWait{x}, false,
+		}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
+		{"confirmed meanwhile", []sample{
+			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, [2]election.LSN{101, 50}, false, nil, false},
+		}, nil},
+		{"one of the two that are needed moved", []sample{{both, at, false, []observedWait{x}, false}, {
+			both, at, false, []observedWait{x}, false,
+		}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
+		{"the other one moved", []sample{
+			{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false},
+			{both, [2]election.LSN{100, 51}, false, nil, false},
+		}, nil},
+		{"priority-based selection is undetermined", []sample{
+			{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false},
+			{first, at, false, nil, false},
+		}, nil},
+		{"setting changed", []sample{
+			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{both, [2]election.LSN{100, 100}, false, nil, false},
+		}, nil},
+		{"no setting", []sample{
+			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{"", at, false, nil, false},
+		}, nil},
+		{"the server crashed", []sample{
+			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, true, nil, false},
+		}, nil},
+		{"a standby left", []sample{
+			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, nil, true},
+		}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var w waitWatch
@@ -56,7 +86,9 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 					o.CheckpointerPID = 2
 				}
 				if !l.noSender {
-					o.Replication = []WalSender{{ApplicationName: "b", FlushLSN: l.flushed[0]}, {ApplicationName: "C", FlushLSN: l.flushed[1]}}
+					o.Replication = []WalSender{
+						{ApplicationName: "b", FlushLSN: l.flushed[0]}, {ApplicationName: "C", FlushLSN: l.flushed[1]},
+					}
 				}
 				got = w.observe(o, l.waits)
 			}
@@ -178,6 +210,7 @@ func TestObserve_CountsLoweredSynchronousCommit(t *testing.T) {
 		})
 		n.sql("ALTER SYSTEM RESET synchronous_standby_names")
 		n.pm.Reload()
-		pgtest.Wait(t, "the setting is empty", func() (bool, string) { o := n.observe(); return o.SyncNames == "", o.SyncNames })
+		pgtest.Wait(t, "the setting is empty",
+			func() (bool, string) { o := n.observe(); return o.SyncNames == "", o.SyncNames })
 	}
 }

@@ -94,13 +94,15 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 		return nil
 	}
 	if err := s.bypassArchive(ctx, reload); err != nil {
-		s.log.Warn("could not bypass the archive for skipped timeline numbers; the promotion will take longer", zap.Error(err))
+		s.log.Warn("could not bypass the archive for skipped timeline numbers; the promotion will take longer",
+			zap.Error(err))
 	}
 	for _, tl := range slices.Backward(missing) { // highest first, so that an upward search finds all or none
 		if err := s.Data.WriteFile(s.historyPath(tl), []byte(reservedText), s.Data.FileMode()); err != nil {
 			return fmt.Errorf("could not reserve timeline %d: %w", next, err)
 		}
-		s.log.Info("skipping a timeline number reserved by an earlier leader", zap.Uint32("timeline", uint32(tl)), zap.Uint32("next", uint32(next)))
+		s.log.Info("skipping a timeline number reserved by an earlier leader", zap.Uint32("timeline", uint32(tl)),
+			zap.Uint32("next", uint32(next)))
 	}
 	return nil
 }
@@ -144,7 +146,8 @@ func (s *Server) bypassArchive(ctx context.Context, reload Reload) error {
 // the rest with the old setting.
 func (s *Server) awaitRestoreCommand(ctx context.Context) error {
 	startup := 0
-	if err := s.queryRow(ctx, "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'", &startup); err != nil {
+	if err := s.queryRow(ctx, "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'",
+		&startup); err != nil {
 		return err
 	}
 	runs := children(startup)
@@ -168,7 +171,8 @@ func (s *Server) checkSkippedTimeline(current, tl election.Timeline, h election.
 	defer cancel()
 	o, err := s.Observe(ctx)
 	if at := max(o.ReceiveLSN, o.ReplayLSN); err != nil || h[i].Switch > at {
-		return errors.Join(fmt.Errorf("%w: timeline %d forked from %d at %s, which this server has not reached", ErrTimelineTaken, tl, current, h[i].Switch), err)
+		return errors.Join(fmt.Errorf("%w: timeline %d forked from %d at %s, which this server has not reached",
+			ErrTimelineTaken, tl, current, h[i].Switch), err)
 	}
 	return nil
 }
@@ -230,7 +234,8 @@ func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
 	if len(reserved) == 0 || restore == "" {
 		return nil
 	}
-	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" || command == "(disabled)" {
+	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil ||
+		command == "" || command == "(disabled)" {
 		return err
 	}
 	if !s.canRestore(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {

@@ -106,7 +106,9 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 		t.Error("a placeholder was archived although the archive could not be checked")
 	}
 	c.must(c.ArchiveReserved(t.Context(), "cp "+archive+"/%f %p"))
-	for name, want := range map[string]string{"00000003.history": "of 3", "00000002.history": reservedText + "1\t0/1\treserved\n"} {
+	for name, want := range map[string]string{
+		"00000003.history": "of 3", "00000002.history": reservedText + "1\t0/1\treserved\n",
+	} {
 		if b, err := os.ReadFile(filepath.Join(archive, name)); err != nil || string(b) != want {
 			t.Errorf("%s in the archive: %q, %v", name, b, err)
 		}
@@ -145,7 +147,8 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	d.configure(ConfigSpec{Standby: true, Frozen: true})
 	d.pm.Reload()
 	d.waitFor("has no upstream", func(o Observation) bool { return o.WalReceiver == nil && o.StartupWait == freezeWait })
-	if can, err = d.CanFollow(t.Context(), n.source()); err != nil || can.Verdict != VerdictStreamable || can.LocalTimeline != 4 {
+	if can, err = d.CanFollow(t.Context(), n.source()); err != nil || can.Verdict != VerdictStreamable ||
+		can.LocalTimeline != 4 {
 		t.Errorf("after following: %+v, %v", can, err)
 	}
 	d.configure(ConfigSpec{Standby: true, Upstream: &src})
@@ -216,7 +219,9 @@ func TestReserveTimeline_SkipsArchiveLookups(t *testing.T) {
 	c.waitStreaming(a)
 	list := filepath.Join(pgtest.Dir(t), "asked")
 	src := a.source()
-	c.configure(ConfigSpec{Standby: true, Upstream: &src, RecoveryConf: map[string]string{"restore_command": "echo %f >>" + list + "; sleep 0.3; false"}})
+	c.configure(ConfigSpec{
+		Standby: true, Upstream: &src, RecoveryConf: map[string]string{"restore_command": "echo %f >>" + list + "; sleep 0.3; false"},
+	})
 	c.pm.Reload()
 	asked := func() string {
 		b, err := os.ReadFile(list)
@@ -226,11 +231,13 @@ func TestReserveTimeline_SkipsArchiveLookups(t *testing.T) {
 		return string(b)
 	}
 	a.pm.Crash()
-	pgtest.Wait(t, "the standby polls for a new timeline", func() (bool, string) { return strings.Contains(asked(), "00000002.history"), asked() })
+	pgtest.Wait(t, "the standby polls for a new timeline",
+		func() (bool, string) { return strings.Contains(asked(), "00000002.history"), asked() })
 	c.must(c.ReserveTimeline(t.Context(), 1, 19, c.reload))
 	before := asked()
 	c.promote()
-	if after := strings.TrimPrefix(asked(), before); strings.Count(after, ".history") > 3 || !strings.Contains("\n"+after, "\n0000000100000000") {
+	if after := strings.TrimPrefix(asked(), before); strings.Count(after, ".history") > 3 ||
+		!strings.Contains("\n"+after, "\n0000000100000000") {
 		t.Errorf("unexpected archive lookups during the promotion:\n%s", after)
 	}
 	if o := c.observe(); o.Timeline != 19 {

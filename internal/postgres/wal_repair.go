@@ -82,7 +82,8 @@ func (s *Server) MendWAL() error {
 func (s *Server) placeRestored(c wal.ControlData) error {
 	restored := s.Data.Path("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
-	if err != nil || len(content) != int(c.WALSegmentSize) || binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
+	if err != nil || len(content) != int(c.WALSegmentSize) ||
+		binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
 		return nil //nolint:nilerr // the file is normally absent, or it is incomplete
 	}
 	// The first segment of a timeline begins with its parent's pages, so the last page identifies the timeline. If a
@@ -95,10 +96,12 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 	histories, err := fs.Glob(os.DirFS(s.Data.Path("pg_wal")), "*.history")
 	name := wal.FileName(tl, at, uint64(c.WALSegmentSize))
 	_, missing := os.Lstat(s.Data.Path("pg_wal", name))
-	if err != nil || missing == nil || tl < c.Timeline || len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
+	if err != nil || missing == nil || tl < c.Timeline ||
+		len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
 		return err
 	}
-	s.log.Warn("completed the restore of a WAL segment that was interrupted when PostgreSQL stopped", zap.String("file", name))
+	s.log.Warn("completed the restore of a WAL segment that was interrupted when PostgreSQL stopped",
+		zap.String("file", name))
 	return fsutil.Sequence(
 		func() error {
 			return s.Data.WriteFile(s.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, s.Data.FileMode())
@@ -129,7 +132,8 @@ func (s *Server) repairHistories(m *wal.Segments, current election.Timeline) err
 		if err := s.moveTorn([]string{filepath.Base(s.historyPath(tl))}); err != nil {
 			return fmt.Errorf("could not check the history file of timeline %d: %w", tl, err)
 		}
-		s.log.Warn("moved a timeline history file out of pg_wal; the timeline begins after the end of the local WAL", zap.Uint32("timeline", uint32(tl)))
+		s.log.Warn("moved a timeline history file out of pg_wal; the timeline begins after the end of the local WAL",
+			zap.Uint32("timeline", uint32(tl)))
 	}
 }
 

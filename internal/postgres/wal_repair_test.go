@@ -92,7 +92,9 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 	}
 
 	// A placeholder below it must be removed as well, or the server would target it.
-	for tl, text := range map[election.Timeline]string{2: reservedText, 3: fmt.Sprintf("1\t%s\tno recovery target specified\n", fork)} {
+	for tl, text := range map[election.Timeline]string{
+		2: reservedText, 3: fmt.Sprintf("1\t%s\tno recovery target specified\n", fork),
+	} {
 		if err := b.Data.WriteFile(b.historyPath(tl), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -176,7 +176,8 @@ func TestMergePassFile_KeepsUnmanagedLines(t *testing.T) {
 	if again := MergePassFile(first, one); again != first {
 		t.Errorf("second merge changed the file:\n%s", again)
 	}
-	if next := MergePassFile(first, two); strings.Contains(next, "a:5432") || !strings.HasSuffix(next, others+"\n") || len(parsePassFile(next)) != 4 {
+	if next := MergePassFile(first, two); strings.Contains(next, "a:5432") || !strings.HasSuffix(next, others+"\n") ||
+		len(parsePassFile(next)) != 4 {
 		t.Errorf("got\n%s", next)
 	}
 	// An identical line without the comment is not duplicated.
@@ -217,7 +218,9 @@ func TestRenderSyncNames_MatchesPatroniFormat(t *testing.T) {
 			t.Errorf("%+v: got %q, %v; want %q", tc.in, got, err, tc.want)
 		}
 	}
-	for _, bad := range []election.SyncSetting{{Any: true, Names: []string{"a"}}, {Any: true, Wait: 1}, {Wait: 1, Names: []string{""}}} {
+	for _, bad := range []election.SyncSetting{
+		{Any: true, Names: []string{"a"}}, {Any: true, Wait: 1}, {Wait: 1, Names: []string{""}},
+	} {
 		if got, err := RenderSyncNames(bad); err == nil {
 			t.Errorf("%+v rendered as %q", bad, got)
 		}

@@ -41,7 +41,9 @@ func SameValue(a, b, vartype, unit string) bool {
 // parseBool returns "on" or "off" for a boolean or an unambiguous prefix of one, and "" otherwise.
 func parseBool(s string) string {
 	s = strings.ToLower(strings.TrimSpace(s))
-	for word, value := range map[string]string{"true": "on", "yes": "on", "on": "on", "1": "on", "false": "off", "no": "off", "off": "off", "0": "off"} {
+	for word, value := range map[string]string{
+		"true": "on", "yes": "on", "on": "on", "1": "on", "false": "off", "no": "off", "off": "off", "0": "off",
+	} {
 		if s != "" && s != "o" && strings.HasPrefix(word, s) {
 			return value
 		}

@@ -44,7 +44,8 @@ func isClusterEntry(dir string, e os.DirEntry) bool {
 		return true
 	case !e.IsDir():
 		switch name {
-		case "PG_VERSION", "backup_label", "backup_label.old", "tablespace_map", "tablespace_map.old", "backup_manifest", "recovery.signal",
+		case "PG_VERSION", "backup_label", "backup_label.old", "tablespace_map", "tablespace_map.old",
+			"backup_manifest", "recovery.signal",
 			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", IDFile:
 			return true
 		}
@@ -86,7 +87,8 @@ func hasOnlyTextFiles(dir string) bool {
 func (d *Dir) SaveLocalFiles(before *Marker, destructive bool) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("could not save or restore host-specific files of the data directory: %w", errors.Join(err, d.RestoreMarker(before), d.RecoverLocalFiles()))
+			err = fmt.Errorf("could not save or restore host-specific files of the data directory: %w",
+				errors.Join(err, d.RestoreMarker(before), d.RecoverLocalFiles()))
 		}
 	}()
 	saved, partial := d.localDir(), filepath.Join(d.stateDir, localDirPartial)
@@ -105,7 +107,8 @@ func (d *Dir) SaveLocalFiles(before *Marker, destructive bool) (err error) {
 		func() error { return errors.Join(d.EnsureDir(d.stateDir), d.EnsureDir(partial)) },
 		func() error { return d.saveAll(partial, destructive) },
 		func() error {
-			return errors.Join(d.saveLayout(partial), mkdirWithAttributes(filepath.Join(partial, templateDirName), d.path), fsutil.Sync(partial))
+			return errors.Join(d.saveLayout(partial),
+				mkdirWithAttributes(filepath.Join(partial, templateDirName), d.path), fsutil.Sync(partial))
 		},
 		func() error { return os.Rename(partial, saved) },
 		func() error { return fsutil.Sync(d.stateDir) },
@@ -119,7 +122,8 @@ func (d *Dir) saveAll(to string, destructive bool) error {
 		return err
 	}
 	for _, e := range entries {
-		if path := d.Path(e.Name()); destructive && e.IsDir() && e.Name() != "lost+found" && cannotEmpty(d.Path("base"), path) {
+		if path := d.Path(e.Name()); destructive && e.IsDir() && e.Name() != "lost+found" &&
+			cannotEmpty(d.Path("base"), path) {
 			// pg_rewind or the removal would fail halfway. Do not wrap os.ErrPermission, which would make the caller
 			// retry indefinitely.
 			return fmt.Errorf("%s is not owned by the PostgreSQL user: change its owner with chown", path)
@@ -134,7 +138,8 @@ func (d *Dir) saveAll(to string, destructive bool) error {
 				return err
 			}
 			// The file does not block the operation, so leave it in the old data directory.
-			d.log.Warn("could not save a host-specific file; it will be missing from the new data directory", zap.String("path", d.Path(e.Name())), zap.Error(err))
+			d.log.Warn("could not save a host-specific file; it will be missing from the new data directory",
+				zap.String("path", d.Path(e.Name())), zap.Error(err))
 		}
 	}
 	return nil

@@ -40,7 +40,9 @@ func (d *Dir) ReadPIDFile() (PIDFile, error) {
 	}
 	// A single-user server writes its PID as a negative number.
 	line := func(i int) string { return strings.TrimSpace(lines[i]) }
-	return PIDFile{PID: max(pid, -pid), Port: line(3), SocketDir: line(4), Host: line(5), Single: pid < 0, Status: line(7)}, nil
+	return PIDFile{
+		PID: max(pid, -pid), Port: line(3), SocketDir: line(4), Host: line(5), Single: pid < 0, Status: line(7),
+	}, nil
 }
 
 // Running reports whether a server is running on the data directory, regardless of how it was started. Single-user mode

@@ -120,7 +120,8 @@ func (d *Dir) Clear() error {
 	}
 	for _, path := range found {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("could not empty the data directory: %w: pg_basebackup requires that lost+found be removed", err)
+			return fmt.Errorf("could not empty the data directory: %w: pg_basebackup requires that lost+found be removed",
+				err)
 		}
 	}
 	before, err := d.Unfinished()
@@ -410,7 +411,9 @@ func (d *Dir) checkExclusive(link, target string) error {
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		subject, expected = "tablespace", func(name string) bool { return strings.HasPrefix(name, version) || name == "lost+found" }
+		subject, expected = "tablespace", func(name string) bool {
+			return strings.HasPrefix(name, version) || name == "lost+found"
+		}
 	}
 	for _, e := range entries {
 		if !expected(e.Name()) {
@@ -426,7 +429,8 @@ func (d *Dir) checkExclusive(link, target string) error {
 
 // isWALEntry reports whether PostgreSQL or the file system creates entries with this name in pg_wal.
 func isWALEntry(name string) bool {
-	if slices.Contains([]string{"archive_status", "summaries", "lost+found"}, name) || strings.HasPrefix(name, "xlogtemp.") || strings.HasPrefix(name, "RECOVERY") {
+	if slices.Contains([]string{"archive_status", "summaries", "lost+found"}, name) ||
+		strings.HasPrefix(name, "xlogtemp.") || strings.HasPrefix(name, "RECOVERY") {
 		return true
 	}
 	number, _, _ := strings.Cut(name, ".") // segments, partial segments, history files and backup history files
@@ -444,7 +448,8 @@ func canRename(links []Link) error {
 			err = errors.Join(errors.New("target is a mount point and cannot be renamed"), serr)
 		}
 		if err != nil {
-			return fmt.Errorf("could not preserve the old data directory: symbolic link %s to %s: %w", l.Path, l.Target, err)
+			return fmt.Errorf("could not preserve the old data directory: symbolic link %s to %s: %w", l.Path, l.Target,
+				err)
 		}
 	}
 	return nil

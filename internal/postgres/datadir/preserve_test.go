@@ -56,7 +56,8 @@ func TestPreserve_IncludesTablespacesAndWAL(t *testing.T) {
 	}
 	p.Stop()
 	preserved, err := s.ListPreserved()
-	if err != nil || len(preserved) != 1 || preserved[0].Path != path || preserved[0].Reason != "needs-clone-" || preserved[0].Moved.IsZero() {
+	if err != nil || len(preserved) != 1 || preserved[0].Path != path || preserved[0].Reason != "needs-clone-" ||
+		preserved[0].Moved.IsZero() {
 		t.Fatalf("%+v, %v", preserved, err)
 	}
 	if err := s.RemovePreserved(path); err != nil {
@@ -175,7 +176,8 @@ func TestClear_HandlesMountPoints(t *testing.T) {
 		major, err := s.MajorVersion()
 		space := filepath.Join(filepath.Dir(s.path), "space")
 		pgtest.MakeFiles(t, space, "lost+found/", fmt.Sprintf("PG_%d_1/5/6", major))
-		if err := errors.Join(err, os.MkdirAll(s.Path("pg_tblspc"), 0o700), os.Symlink(space, s.Path("pg_tblspc", "16400")), s.Clear()); err != nil {
+		if err := errors.Join(err, os.MkdirAll(s.Path("pg_tblspc"), 0o700),
+			os.Symlink(space, s.Path("pg_tblspc", "16400")), s.Clear()); err != nil {
 			t.Fatal(err)
 		}
 		if e, err := os.ReadDir(space); err != nil || len(e) != 0 {
@@ -195,7 +197,8 @@ func TestClear_HandlesMountPoints(t *testing.T) {
 			t.Fatal(err)
 		}
 		pgtest.MakeFiles(t, wal, "archive/000000010000000000000001")
-		if err := s.Clear(); err == nil || !strings.Contains(err.Error(), `contains "archive", which is not part of the WAL`) {
+		if err := s.Clear(); err == nil || !strings.Contains(err.Error(),
+			`contains "archive", which is not part of the WAL`) {
 			t.Errorf("with an archive in the WAL directory: %v", err)
 		}
 		s.wantState(t, Cluster)

@@ -294,7 +294,8 @@ func (d *Dir) DescribeConflict(clone bool) string {
 	if st == Foreign {
 		for _, below := range []string{"*", "*/*"} {
 			if at, major := clusterAt(filepath.Join(dir, below)); at != "" {
-				return fmt.Sprintf("%s: %s is not a data directory, but %s is (PostgreSQL %s): point data_dir at it", setting, dir, at, major)
+				return fmt.Sprintf("%s: %s is not a data directory, but %s is (PostgreSQL %s): point data_dir at it",
+					setting, dir, at, major)
 			}
 		}
 		return fmt.Sprintf("%s: %s is not empty (%s) and is not a complete data directory: move the files or choose "+

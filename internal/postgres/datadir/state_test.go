@@ -21,7 +21,10 @@ func TestState_ClassifiesByFiles(t *testing.T) {
 		{"empty", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "./") }, Empty},
 		{"a fresh file system", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "lost+found/", ".snapshot") }, Empty},
 		{"a cluster", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, clusterFiles...) }, Cluster},
-		{"incomplete cluster without a marker", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "PG_VERSION", "base/") }, Foreign},
+		{
+			"incomplete cluster without a marker",
+			func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "PG_VERSION", "base/") }, Foreign,
+		},
 		{"unrelated files", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, s.path, "holiday.jpg") }, Foreign},
 		{"cluster with a clone marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
@@ -39,7 +42,9 @@ func TestState_ClassifiesByFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 		}, Empty},
-		{"a file in place of the directory", func(t *testing.T, s *fixture) { pgtest.MakeFiles(t, filepath.Dir(s.path), filepath.Base(s.path)) }, Unreadable},
+		{"a file in place of the directory", func(t *testing.T, s *fixture) {
+			pgtest.MakeFiles(t, filepath.Dir(s.path), filepath.Base(s.path))
+		}, Unreadable},
 		{"unreadable marker", func(t *testing.T, s *fixture) {
 			pgtest.MakeFiles(t, s.path, clusterFiles...)
 			pgtest.MakeFiles(t, s.stateDir, markerFile+"/")
@@ -85,14 +90,29 @@ func TestDescribeConflict_FindsNearbyCluster(t *testing.T) {
 	}{
 		{name: "nothing", dataDir: "volume/pgdata"},
 		{name: "at the top of the volume", dataDir: "volume/pgdata", old: "volume", want: "volume is a PostgreSQL 15 data directory"},
-		{name: "at the top of the volume, data_dir exists", dataDir: "volume/pgdata", old: "volume", has: "volume/pgdata/", want: "volume is a PostgreSQL 15 data directory: point data_dir at it"},
-		{name: "two levels up", dataDir: "volume/pgroot/data", old: "volume", want: "volume is a PostgreSQL 15 data directory: point data_dir at it"},
+		{
+			name: "at the top of the volume, data_dir exists", dataDir: "volume/pgdata", old: "volume",
+			has: "volume/pgdata/", want: "volume is a PostgreSQL 15 data directory: point data_dir at it",
+		},
+		{
+			name: "two levels up", dataDir: "volume/pgroot/data", old: "volume",
+			want: "volume is a PostgreSQL 15 data directory: point data_dir at it",
+		},
 		{name: "below", dataDir: "volume", old: "volume/pgdata", want: "volume/pgdata is (PostgreSQL 15)"},
 		{name: "two levels below", dataDir: "volume", old: "volume/15/main", want: "volume/15/main is (PostgreSQL 15)"},
-		{name: "previous version", dataDir: "volume/16/main", old: "volume/15/main", want: "volume/15/main is a PostgreSQL 15 data directory"},
-		{name: "previous version, data_dir exists", dataDir: "volume/16/main", old: "volume/15/main", has: "volume/16/main/", want: "volume/15/main is a PostgreSQL 15 data directory: run pg_upgrade"},
+		{
+			name: "previous version", dataDir: "volume/16/main", old: "volume/15/main",
+			want: "volume/15/main is a PostgreSQL 15 data directory",
+		},
+		{
+			name: "previous version, data_dir exists", dataDir: "volume/16/main", old: "volume/15/main",
+			has: "volume/16/main/", want: "volume/15/main is a PostgreSQL 15 data directory: run pg_upgrade",
+		},
 		{name: "another cluster of this version", dataDir: "volume/15/two", old: "volume/15/one"},
-		{name: "unrelated files", dataDir: "volume", has: "volume/photos", want: `is not empty ("photos") and is not a complete data directory`},
+		{
+			name: "unrelated files", dataDir: "volume", has: "volume/photos",
+			want: `is not empty ("photos") and is not a complete data directory`,
+		},
 		{name: "only lost+found", dataDir: "volume", has: "volume/lost+found/"},
 		{name: "a cluster", dataDir: "volume", old: "volume"},
 	} {
@@ -115,7 +135,8 @@ func TestDescribeConflict_FindsNearbyCluster(t *testing.T) {
 			if s.DescribeConflict(true) != asCopy {
 				t.Errorf("for a clone: got %q, want %q", s.DescribeConflict(true), asCopy)
 			}
-			if (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) || got != "" && !strings.HasPrefix(got, "postgresql.data_dir: ") {
+			if (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) ||
+				got != "" && !strings.HasPrefix(got, "postgresql.data_dir: ") {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}
 		})

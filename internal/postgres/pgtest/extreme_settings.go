@@ -112,7 +112,8 @@ func Culprits(settings map[string]string, try func(map[string]string) error) map
 	if err == nil {
 		return nil
 	}
-	names := slices.SortedFunc(maps.Keys(settings), func(a, b string) int { return cmp.Compare(strings.ToLower(a), strings.ToLower(b)) })
+	names := slices.SortedFunc(maps.Keys(settings),
+		func(a, b string) int { return cmp.Compare(strings.ToLower(a), strings.ToLower(b)) })
 	if len(names) < 2 {
 		return map[string]error{name(settings, names): err}
 	}

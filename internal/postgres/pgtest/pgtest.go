@@ -260,7 +260,9 @@ type Server struct {
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	dir, bin := Dir(t), BinDir(t)
-	s := &Server{DataDir: filepath.Join(dir, "data"), SocketDir: dir, Port: FreePort(t), bin: filepath.Join(bin, "postgres")}
+	s := &Server{
+		DataDir: filepath.Join(dir, "data"), SocketDir: dir, Port: FreePort(t), bin: filepath.Join(bin, "postgres"),
+	}
 	Run(t, filepath.Join(bin, "initdb"), "-D", s.DataDir, "-U", "postgres", "--auth=trust", "--no-sync", "-k")
 	s.args = []string{
 		"-D", s.DataDir, "-c", "listen_addresses=127.0.0.1", "-c", "port=" + strconv.Itoa(s.Port),

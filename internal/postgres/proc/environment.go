@@ -58,10 +58,12 @@ func overrideVariables() []string {
 // isSecret reports whether a variable belongs to the agent or its container image and may contain a password. URLs and
 // inline configurations count, because they can embed one.
 func isSecret(name string) bool {
-	if !slices.ContainsFunc([]string{"PATRONI_", "PGHA_", "POSTGRES_"}, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+	if !slices.ContainsFunc([]string{"PATRONI_", "PGHA_", "POSTGRES_"},
+		func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
 		return false
 	}
-	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "CONFIGURATION", "_URL", "_PROXY"}, func(part string) bool { return strings.Contains(name, part) })
+	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "CONFIGURATION", "_URL", "_PROXY"},
+		func(part string) bool { return strings.Contains(name, part) })
 }
 
 // withEnglishMessages returns an environment for programs whose messages are parsed. The other locale categories are

@@ -68,12 +68,16 @@ func TestRun_KillsProgramThatIgnoresSIGTERM(t *testing.T) {
 
 func TestRun_FailureKeepsOutputTail(t *testing.T) {
 	r := newRunner(t)
-	_, err := r.Run(t.Context(), Cmd{Name: "loud", Path: "/bin/sh", Args: []string{"-c", "seq 1 100000; echo 'No space left on device' >&2; exit 3"}})
+	_, err := r.Run(t.Context(), Cmd{
+		Name: "loud", Path: "/bin/sh", Args: []string{"-c", "seq 1 100000; echo 'No space left on device' >&2; exit 3"},
+	})
 	var h *ExitError
-	if !errors.As(err, &h) || h.Kind != FailureDiskFull || h.Status != "exit status 3" || len(h.Output) > OutputTail || !strings.Contains(h.Error(), "No space left") {
+	if !errors.As(err, &h) || h.Kind != FailureDiskFull || h.Status != "exit status 3" || len(h.Output) > OutputTail ||
+		!strings.Contains(h.Error(), "No space left") {
 		t.Errorf("%v", err)
 	}
-	if _, err := r.Run(t.Context(), Cmd{Name: "missing", Path: "/nonexistent/x"}); err == nil || !strings.Contains(err.Error(), "missing") {
+	if _, err := r.Run(t.Context(), Cmd{Name: "missing", Path: "/nonexistent/x"}); err == nil ||
+		!strings.Contains(err.Error(), "missing") {
 		t.Errorf("%v", err)
 	}
 }

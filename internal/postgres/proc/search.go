@@ -50,7 +50,9 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 		}
 	}
 	if len(p.Globs) == 0 {
-		p.Globs = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/lib/postgresql*/bin", "/usr/local/pgsql/bin"}
+		p.Globs = []string{
+			"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/lib/postgresql*/bin", "/usr/local/pgsql/bin",
+		}
 	}
 	found := map[int]string{}
 	for _, pattern := range p.Globs {
@@ -77,7 +79,8 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 		}
 	case len(found) > 1:
 		slices.Sort(other)
-		return "", 0, fmt.Errorf("several versions of PostgreSQL are installed (%s): set postgresql.bin_dir to choose one", strings.Join(other, ", "))
+		return "", 0, fmt.Errorf("several versions of PostgreSQL are installed (%s): set postgresql.bin_dir to choose one",
+			strings.Join(other, ", "))
 	}
 	return "", 0, fmt.Errorf("could not find %s in PATH (%s) or in %s: install the PostgreSQL server or set postgresql.bin_dir",
 		p.Server, p.Path, strings.Join(p.Globs, ", "))

@@ -31,7 +31,8 @@ func TestSearch_FindsProgramsWithoutBinDir(t *testing.T) {
 	fakeServer(t, at("two", "17", "bin"), "postgres", "17beta1")
 	fakeServer(t, at("own"), "pg_server", "14.9")
 	fakeServer(t, at("broken"), "postgres", "")
-	if err := pgtest.WriteProgram(at("broken", "postgres"), []byte("#!/bin/sh\necho libicu.so.72: cannot open >&2; exit 127\n")); err != nil {
+	if err := pgtest.WriteProgram(at("broken", "postgres"),
+		[]byte("#!/bin/sh\necho libicu.so.72: cannot open >&2; exit 127\n")); err != nil {
 		t.Fatal(err)
 	}
 	for _, version := range []string{"15", "16", "17", "13"} {
@@ -50,20 +51,32 @@ func TestSearch_FindsProgramsWithoutBinDir(t *testing.T) {
 		err                              string
 	}{
 		{name: "in PATH", path: "/nowhere:" + at("path15"), places: two, dir: at("path15"), major: 15},
-		{name: "in PATH under a custom name", server: "pg_server", path: at("path15") + ":" + at("own"), places: one, dir: at("own"), major: 14},
-		{name: "version in PATH does not match the data", data: "data17", path: at("path15"), places: two, dir: at("two", "17", "bin"), major: 17},
+		{
+			name: "in PATH under a custom name", server: "pg_server", path: at("path15") + ":" + at("own"), places: one,
+			dir: at("own"), major: 14,
+		},
+		{
+			name: "version in PATH does not match the data", data: "data17", path: at("path15"), places: two,
+			dir: at("two", "17", "bin"), major: 17,
+		},
 		{name: "single installed version", path: "relative:", places: one, dir: at("one", "16", "bin"), major: 16},
 		{name: "version that matches the data", data: "data15", places: two, dir: at("two", "15", "bin"), major: 15},
 		{name: "several", places: two, err: "set postgresql.bin_dir to choose one"},
-		{name: "required version not installed", data: "data13", places: two, err: "requires PostgreSQL 13, but only other versions are installed"},
+		{
+			name: "required version not installed", data: "data13", places: two,
+			err: "requires PostgreSQL 13, but only other versions are installed",
+		},
 		{name: "a library is missing", path: at("broken"), places: none, err: "libicu.so.72: cannot open"},
 		{name: "none", path: "/nowhere", places: none, err: "could not find postgres in PATH (/nowhere)"},
 	} {
 		if c.server == "" {
 			c.server = "postgres"
 		}
-		dir, major, err := Search{DataDir: at(c.data), Server: c.server, Path: c.path, Globs: []string{c.places}}.Find(t.Context())
-		if dir != c.dir || major != c.major || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+		dir, major, err := Search{
+			DataDir: at(c.data), Server: c.server, Path: c.path, Globs: []string{c.places},
+		}.Find(t.Context())
+		if dir != c.dir || major != c.major || (err == nil) != (c.err == "") ||
+			err != nil && !strings.Contains(err.Error(), c.err) {
 			t.Errorf("%s: got %q, %d, %v; want %q, %d, %q", c.name, dir, major, err, c.dir, c.major, c.err)
 		}
 	}

@@ -131,7 +131,8 @@ func parseControl(b []byte) (ControlData, error) {
 	version := le.Uint32(b[ctlVersion:])
 	at, known := controlCRCOffset(version)
 	if !known {
-		return ControlData{}, fmt.Errorf("%w: unsupported version %d: expected PostgreSQL 12 to 18 on a 64-bit little-endian machine", ErrControl, version)
+		return ControlData{}, fmt.Errorf("%w: unsupported version %d: expected PostgreSQL 12 to 18 on a 64-bit "+
+			"little-endian machine", ErrControl, version)
 	}
 	if len(b) < at+4 {
 		return ControlData{}, fmt.Errorf("%w: file is too short (%d bytes)", ErrControl, len(b))

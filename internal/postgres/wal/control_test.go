@@ -18,7 +18,8 @@ func TestMain(m *testing.M) { pgtest.Main(m) }
 func controlText(t *testing.T, dataDir string) map[string]string {
 	t.Helper()
 	m := map[string]string{}
-	for line := range strings.SplitSeq(pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_controldata"), "-D", dataDir), "\n") {
+	for line := range strings.SplitSeq(pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_controldata"), "-D", dataDir),
+		"\n") {
 		if k, v, ok := strings.Cut(line, ":"); ok {
 			m[k] = strings.TrimSpace(v)
 		}

@@ -49,7 +49,8 @@ func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from electi
 		if uint64(rec.Start)/8192 != uint64(rec.End-1)/8192 {
 			crossing++
 		}
-		if rec.isCommit() != (m[1] == "Transaction" && (strings.HasPrefix(m[6], "COMMIT") || strings.HasPrefix(m[6], "PREPARE"))) {
+		if rec.isCommit() != (m[1] == "Transaction" &&
+			(strings.HasPrefix(m[6], "COMMIT") || strings.HasPrefix(m[6], "PREPARE"))) {
 			t.Fatalf("isCommit disagrees with pg_waldump: %s", line)
 		}
 		if rec.isCommit() {

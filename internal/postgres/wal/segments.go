@@ -85,7 +85,8 @@ func (m *Segments) EndsBefore(h election.History) (bool, error) {
 func (m *Segments) Torn(tl election.Timeline, h election.History) (ancestor election.Timeline, reached bool, err error) {
 	first := m.Files[tl][0]
 	for _, e := range slices.Backward(h) {
-		covered := !slices.ContainsFunc(m.Files[tl], func(n uint64) bool { return !slices.Contains(m.Files[e.Timeline], n) })
+		covered := !slices.ContainsFunc(m.Files[tl],
+			func(n uint64) bool { return !slices.Contains(m.Files[e.Timeline], n) })
 		if !covered {
 			continue
 		}

@@ -34,7 +34,7 @@ func waits() []wait {
 		{row: "a standby's receiver that looks up"},
 		{row: "a standby's receiver that has no connection"},
 		{row: "etcd, when an agent"},
-		{row: "the archiver", bounds: "server.archiveTime postgres.archiveTime", programs: "archive_command", test: waitedFor},
+		{row: "the archiver", bounds: "server.archiveTime postgres.archiveTimeout", programs: "archive_command", test: waitedFor},
 		{row: "receivers of log"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: whole},
 		{row: "a callback", bounds: "callback.callbackTime", programs: "callback", test: whole},
@@ -42,15 +42,15 @@ func waits() []wait {
 		{row: "crash recovery of a standby", test: "TestWhatAServerRecoversIsSeen"},
 		{row: "where the log", bounds: "member.logEndTime", test: "TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd"},
 		{row: "a promotion", bounds: "server.promotePatience", test: waitedFor},
-		{row: "`initdb`", bounds: "postgres.initTime", programs: "initdb", test: whole},
+		{row: "`initdb`", bounds: "postgres.initTimeout", programs: "initdb", test: whole},
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: whole},
-		{row: "a copy", bounds: "postgres.silentCopyTime", programs: "pg_basebackup", test: whole},
+		{row: "a copy", bounds: "postgres.backupStallTimeout", programs: "pg_basebackup", test: whole},
 		{row: "`pg_rewind`", programs: "pg_rewind", test: "TestALongJobIsToldOf"},
 		{row: "the first checkpoint", bounds: "election.checkpointTimeout member.checkpointTime", test: "TestLifeARejoinTakesTheWayThatWorks"},
 		{row: "a comparison"},
 		{row: "the other end"},
 		{row: "a standby that a commit", test: "TestWaitsThatComeAndGoAreSeenAtOneMoment"},
-		{row: "`restore_command`", bounds: "postgres.archivePatience", programs: "restore_command", test: "TestAnArchiveThatHangsIsToldOf"},
+		{row: "`restore_command`", bounds: "postgres.archiveMissingTimeout", programs: "restore_command", test: "TestAnArchiveThatHangsIsToldOf"},
 		{row: "a new logical", bounds: "member.logicalSlotTime"},
 		{row: "a replication slot", test: "TestSlotsThatCannotBeSetAreToldOf"},
 		{row: "`archive_command`", test: "TestWhatKeepsClientsFromWritingIsFound"},
@@ -134,7 +134,7 @@ func isAgent(path string) bool {
 // longBounds are the constants of a minute and more that bound a wait: names that end so say what they are. A pace, at which
 // something is looked at again, has another name.
 func longBounds(t *testing.T) map[string]time.Duration {
-	bound := regexp.MustCompile(`(Time|Patience|StopTimeout)$`)
+	bound := regexp.MustCompile(`(Time|Patience|Timeout)$`)
 	found := map[string]time.Duration{}
 	for _, file := range files(t, isAgent) {
 		_, f := parse(t, file)
@@ -197,7 +197,7 @@ func startedPrograms(t *testing.T) map[string]bool {
 		ast.Inspect(f, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.CompositeLit:
-				if id, ok := n.Type.(*ast.Ident); ok && id.Name == "helper" {
+				if sel, ok := n.Type.(*ast.SelectorExpr); ok && fmt.Sprint(sel.X) == "proc" && sel.Sel.Name == "Cmd" {
 					for _, e := range n.Elts {
 						if kv, ok := e.(*ast.KeyValueExpr); ok && fmt.Sprint(kv.Key) == "Name" {
 							note(kv.Value, "--version")
@@ -210,7 +210,7 @@ func startedPrograms(t *testing.T) map[string]bool {
 					note(n.Args[1], "callback")
 				case "Command", "CommandContext":
 					if !slices.Contains(starters(), file) {
-						t.Errorf("%s starts a program by itself: postgres.Server.run ends it with whoever waits for it", file)
+						t.Errorf("%s starts a program by itself: proc.Runner.Run ends it with whoever waits for it", file)
 					}
 				}
 			}
@@ -223,5 +223,5 @@ func startedPrograms(t *testing.T) map[string]bool {
 // starters are the files that may start a program themselves: the first two wait for it within a bound, the others start what is to
 // outlive the agent.
 func starters() []string {
-	return []string{"internal/postgres/proc.go", "internal/postgres/programs.go", "internal/fencer/launch.go", "cmd/pgha-agent/etcd.go"}
+	return []string{"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "cmd/pgha-agent/etcd.go"}
 }

@@ -50,6 +50,11 @@ func Match[T any](patterns []Pattern[T], text string) (none Pattern[T]) {
 
 // failurePatterns returns the patterns in matching order, most specific first.
 func failurePatterns() []Pattern[FailureKind] {
+	return slices.Concat(resourcePatterns(), statePatterns())
+}
+
+// resourcePatterns covers missing disk space, privileges, connections and slots.
+func resourcePatterns() []Pattern[FailureKind] {
 	return []Pattern[FailureKind]{
 		{
 			Value:      FailureDiskFull,
@@ -109,6 +114,12 @@ func failurePatterns() []Pattern[FailureKind] {
 			Hint:       "the source has reached max_connections",
 			Substrings: []string{"too many clients", "remaining connection slots", "sqlstate 53300"},
 		},
+	}
+}
+
+// statePatterns covers the state of the source, the target and the host.
+func statePatterns() []Pattern[FailureKind] {
+	return []Pattern[FailureKind]{
 		{
 			Value: FailureWALRemoved,
 			Hint:  "the source no longer has the required WAL",

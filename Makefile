@@ -242,9 +242,9 @@ fuzz: ## Run every fuzzer for FUZZTIME
 clean: ## Remove what was built
 	rm -rf bin dist
 
-# Releases. tools/release/go.mod pins nFPM, cyclonedx-gomod, actionlint and govulncheck.
+# Releases and hosted CI. The tools are pinned in two modules, because nFPM and actionlint need different YAML versions.
 ARCHES ?= amd64 arm64
-release-tool = "$$(go -C tools/release tool -n $(1))"
+ci-tool = "$$(go -C tools/ci tool -n $(1))"
 
 .PHONY: dist
 dist: ## Build packages, archives, SBOMs and checksums for ARCHES in dist/
@@ -262,8 +262,8 @@ package-test: ## Follow the quick start with the .deb on three systemd container
 
 .PHONY: lint-workflows
 lint-workflows: ## Check the GitHub workflows with actionlint
-	@$(STAGE) lint-workflows $(call release-tool,actionlint) .github/workflows/*.yml
+	@$(STAGE) lint-workflows $(call ci-tool,actionlint) .github/workflows/*.yml
 
 .PHONY: vulncheck
 vulncheck: ## Check the programs against the Go vulnerability database (needs network access)
-	@$(STAGE) vulncheck $(call release-tool,govulncheck) ./cmd/...
+	@$(STAGE) vulncheck $(call ci-tool,govulncheck) ./cmd/...

@@ -19,6 +19,8 @@ const (
 const (
 	dataDir       = "/var/lib/pgha/15/main"
 	debianDataDir = "/var/lib/postgresql/15/main"
+
+	countProcesses = "pgrep -cf '^/usr/(bin/pgha-agent|lib/postgresql)'" // includes the fencer, which runs as root
 )
 
 // cluster is the result of the quick start.
@@ -95,7 +97,7 @@ func (c *cluster) waitForStandbys(from *host, n int) {
 	c.t.Helper()
 	from.waitFor(c.query("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"),
 		fmt.Sprint(n))
-	from.waitFor("pghactl list | grep -c '|.*streaming\\| streaming '", fmt.Sprint(n))
+	from.waitFor(`pghactl list -o json | grep -c '"state": "streaming"'`, fmt.Sprint(n))
 }
 
 // primary returns the primary and the other hosts.
@@ -115,6 +117,7 @@ func (c *cluster) start() {
 	}
 	h := c.hosts[0]
 	c.waitForStandbys(h, 2)
+	h.waitFor("pghactl list | grep -c etcd", "0") // problems from before the other hosts were started
 	h.show(documented(c.t, "pghactl list"))
 	h.show(c.psql + ` -c "CREATE TABLE t AS SELECT 1 AS n" -c "SELECT inet_server_addr()"`)
 }
@@ -132,7 +135,7 @@ func (c *cluster) upgrade() {
 	for i, h := range c.hosts {
 		h.upload(newPackage)
 		h.show("apt install ./pgha_*.deb")
-		h.waitFor(`pghactl list --extended --format json | grep -c '"pgha_version": "`+newVersion+`"'`, fmt.Sprint(i+1))
+		h.waitFor(`pghactl list -o json | grep -c '"pgha_version": "`+newVersion+`"'`, fmt.Sprint(i+1))
 	}
 	// A lease that the new agent had failed to take over would expire within one ttl (10 s) of its start.
 	last := c.hosts[len(c.hosts)-1]
@@ -168,7 +171,8 @@ func (c *cluster) purge() {
 	_, standbys := c.primary()
 	h := standbys[0]
 	h.show("apt remove pgha")
-	h.expect("pgrep -c 'postgres|pgha-agent'", "0")
+	h.expect("pgrep -c -u postgres", "0")
+	h.waitFor(countProcesses, "0")
 	const checksum = "find /etc/pgha /var/lib/pgha /var/lib/postgresql -type f -print0 | sort -z | xargs -0 cat | cksum"
 	before := h.run(checksum)
 	h.show("apt purge pgha")
@@ -188,5 +192,5 @@ func (c *cluster) purge() {
 	h.run("apt install ./pgha_*.deb && systemctl enable --now pgha-etcd pgha-agent")
 	h.waitFor(sql("SELECT count(*) FROM t"), "4")
 	h.expect("stat -c %i "+dataDir+"/PG_VERSION", inode)
-	other.waitFor("pgrep -c 'postgres|pgha-agent'", "0")
+	other.waitFor(countProcesses, "0")
 }

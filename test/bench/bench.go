@@ -10,17 +10,17 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// series are the outages of one fault as one kind of client saw them.
+// series holds the outages of one fault for one kind of client.
 type series struct {
 	Mode    cluster.Mode    `json:"mode"`
 	TTL     time.Duration   `json:"ttl_ns"`
 	Fault   string          `json:"fault"`
 	Client  string          `json:"client"`
 	Outages []time.Duration `json:"outages_ns"`
-	// Lost rows over all runs, of Acked.
+	// Lost counts the lost rows of all runs, out of Acked.
 	Lost  int `json:"lost"`
 	Acked int `json:"acked"`
-	// Overlaps are breaches of "one writer" over all runs.
+	// Overlaps counts violations of the single-writer guarantee in all runs.
 	Overlaps int `json:"overlaps"`
 }
 
@@ -65,7 +65,7 @@ func (b *bench) all(ctx context.Context, r *result) error {
 	return nil
 }
 
-// once makes a fault while both clients write, and adds what each saw.
+// once injects a fault while both clients write, and records the results of each.
 func (b *bench) once(ctx context.Context, f fault, proxy, direct *series) error {
 	old, err := b.c.WaitHealthy(ctx, b.standbys(), time.Minute)
 	if err != nil {

@@ -9,14 +9,14 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// fault is a way to disturb a cluster and to repair it.
+// fault describes how to inject and revert one fault.
 type fault struct {
 	name   string
 	inject func(ctx context.Context, c *cluster.Cluster, primary *cluster.Member) error
 	heal   func(ctx context.Context, c *cluster.Cluster, old *cluster.Member) error
-	// moves: another member must be primary afterwards.
+	// moves is set if another member must become primary.
 	moves bool
-	// lasts is how long the fault stays at least, in lifetimes of the lease.
+	// lasts is the minimum duration of the fault, in multiples of ttl.
 	lasts int
 }
 

@@ -9,16 +9,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// idle is what a cluster costs while nobody uses it.
+// idle is the resource usage of an idle cluster.
 type idle struct {
 	Mode cluster.Mode  `json:"mode"`
 	TTL  time.Duration `json:"ttl_ns"`
 	Span time.Duration `json:"span_ns"`
-	// Checked: HAProxy asked every member for its health meanwhile, eleven times a second.
+	// Checked is set if HAProxy ran its health checks, about eleven per second and member.
 	Checked bool `json:"checked"`
-	// Per member: the agent's and the fencer's processor time in the span and memory at its end.
+	// Members holds each member's CPU time in the span and memory at its end.
 	Members []idleMember `json:"members"`
-	// EtcdWrites in the span. Keep-alives of leases are no writes.
+	// EtcdWrites counts the writes in the span. Lease keep-alives are not writes.
 	EtcdWrites int64 `json:"etcd_writes"`
 }
 
@@ -31,7 +31,7 @@ type idleMember struct {
 	FencerRSS int64         `json:"fencer_rss_bytes"`
 }
 
-// usage is the processor time and memory of one kind of process of a member.
+// usage returns the CPU time and memory of a member's processes of one kind.
 func usage(m *cluster.Member, kind cluster.Kind) (cpu time.Duration, rss int64, err error) {
 	found, err := m.Processes(kind)
 	if err != nil {
@@ -54,7 +54,7 @@ func usage(m *cluster.Member, kind cluster.Kind) (cpu time.Duration, rss int64, 
 	return cpu, rss, nil
 }
 
-// unasked is rest while nobody asks the members for their health.
+// idleWithoutChecks measures idle usage while health checks are suspended.
 func (b *bench) unasked(ctx context.Context) (idle, error) {
 	primary, err := b.c.WaitHealthy(ctx, b.standbys(), time.Minute)
 	if err != nil {
@@ -68,7 +68,7 @@ func (b *bench) unasked(ctx context.Context) (idle, error) {
 	return out, errors.Join(err, goOn())
 }
 
-// asked is rest while HAProxy checks the members.
+// idleWithChecks measures idle usage while HAProxy checks the members.
 func (b *bench) asked(ctx context.Context) (idle, error) {
 	primary, err := b.c.WaitHealthy(ctx, b.standbys(), time.Minute)
 	if err != nil {
@@ -79,12 +79,12 @@ func (b *bench) asked(ctx context.Context) (idle, error) {
 	return out, err
 }
 
-// calm waits until nothing has been written to etcd for a while: a server that was just started moves its
-// log for a minute by itself, and every position is published.
+// waitQuiet waits until etcd has had no writes for a while. A newly started server writes WAL for about a minute, and
+// every position is published.
 func (b *bench) calm(ctx context.Context) error {
 	const quiet = 20 * time.Second
 	last, since := int64(0), cluster.Mono()
-	return b.c.WaitFor(ctx, 3*time.Minute, "etcd to be left alone", func(ctx context.Context) (bool, string) {
+	return b.c.WaitFor(ctx, 3*time.Minute, "writes to etcd to stop", func(ctx context.Context) (bool, string) {
 		revision, err := b.c.Etcd.Revision(ctx)
 		if err != nil || revision != last {
 			last, since = revision, cluster.Mono()
@@ -93,7 +93,7 @@ func (b *bench) calm(ctx context.Context) error {
 	})
 }
 
-// rest measures a span in which the cluster must stay as it is.
+// measureIdle measures one span in which the cluster must not change.
 func (b *bench) rest(ctx context.Context, primary *cluster.Member) (idle, error) {
 	out := idle{Mode: b.mode, TTL: b.ttl}
 	if err := b.calm(ctx); err != nil {
@@ -112,10 +112,10 @@ func (b *bench) rest(ctx context.Context, primary *cluster.Member) (idle, error)
 	if err != nil {
 		return out, err
 	}
-	// Nothing is asked of the members by this program meanwhile.
+	// This program sends no requests to the members meanwhile.
 	begin := cluster.Mono()
 	if err := b.c.Holds(ctx, b.o.idle, "agents run", func(context.Context) (bool, string) {
-		return primary.Running(), "the primary's agent ended"
+		return primary.Running(), "the primary's agent exited"
 	}); err != nil {
 		return out, err
 	}

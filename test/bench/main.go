@@ -25,7 +25,7 @@ type options struct {
 	hz     int
 }
 
-// result is everything that one call of the program found.
+// result holds all measurements of one invocation.
 type result struct {
 	Started time.Time `json:"started"`
 	Outages []series  `json:"outages"`
@@ -47,13 +47,13 @@ func main() {
 
 func parse() (options, error) {
 	var o options
-	ttls := flag.String("ttl", "10s,5s", "lease lifetimes to try")
-	modes := flag.String("modes", "async,any", "replication modes to try: async, any (one standby), sync, quorum")
-	faults := flag.String("faults", "none,switchover,postmaster,node,partition", "faults to make")
+	ttls := flag.String("ttl", "10s,5s", "values of ttl to measure")
+	modes := flag.String("modes", "async,any", "replication modes to measure: async, any (one standby), sync, quorum")
+	faults := flag.String("faults", "none,switchover,postmaster,node,partition", "faults to inject")
 	flag.IntVar(&o.runs, "n", 5, "runs of each fault")
-	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure a cluster at rest; 0 leaves it out")
-	flag.StringVar(&o.json, "json", "", "also write the figures as JSON to this `file`, - for standard output")
-	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on nodes of their own")
+	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure an idle cluster; 0 skips it")
+	flag.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
+	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
 	flag.Parse()
 	o.modes, o.faults = strings.Split(*modes, ","), strings.Split(*faults, ",")
@@ -70,7 +70,7 @@ func parse() (options, error) {
 		}
 	}
 	if o.runs < 1 {
-		return o, fmt.Errorf("flag -n: want at least 1")
+		return o, fmt.Errorf("flag -n: expected at least 1")
 	}
 	return o, nil
 }
@@ -88,7 +88,7 @@ func run(ctx context.Context, o options) error {
 	return cluster.WriteJSON(o.json, r)
 }
 
-// measure starts a cluster of its own for one mode and ttl and makes every fault in it.
+// measure starts a cluster for one mode and ttl and injects every selected fault.
 func (r *result) measure(ctx context.Context, o options, mode cluster.Mode, ttl time.Duration) error {
 	options := cluster.Options{
 		Scope: "bench", Network: cluster.Namespaces, HAProxy: true, EtcdMembers: o.etcd,

@@ -12,11 +12,11 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// print writes the figures for people.
+// print writes the results as a table.
 func (r *result) print(w io.Writer) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	line := func(format string, args ...any) {
-		_, _ = fmt.Fprintf(t, format, args...) // into memory until Flush
+		_, _ = fmt.Fprintf(t, format, args...) // buffered until Flush
 	}
 	line("mode\tttl\tfault\tclient\truns\tmedian ms\tworst ms\tlost\tacknowledged\toverlaps\t\n")
 	for _, s := range r.Outages {
@@ -42,5 +42,5 @@ func (r *result) print(w io.Writer) {
 				m.FencerCPU.Seconds()*perMinute, humanize.IBytes(uint64(m.FencerRSS)), writes)
 		}
 	}
-	_ = t.Flush() // standard output that is gone has no reader to disappoint
+	_ = t.Flush() // a write error on standard output cannot be reported
 }

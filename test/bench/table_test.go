@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestMedianIsTheMiddleOne(t *testing.T) {
+func TestMedian(t *testing.T) {
 	if got := cluster.Median([]time.Duration{5, 1, 9}); got != 5 {
 		t.Errorf("got %d, want 5", got)
 	}
@@ -17,7 +17,7 @@ func TestMedianIsTheMiddleOne(t *testing.T) {
 	}
 }
 
-func TestTheTableShowsMedianWorstAndWhatWasLost(t *testing.T) {
+func TestTable_ShowsMedianWorstAndLoss(t *testing.T) {
 	r := result{
 		Outages: []series{{
 			Mode: "quorum", TTL: 5 * time.Second, Fault: "node", Client: "haproxy", Lost: 7, Acked: 1234,

@@ -25,16 +25,16 @@ type spec struct {
 	ns   *namespace
 }
 
-// child is a program that this process started and reaps.
+// child is a process that this process started and reaps.
 type child struct {
 	name string
 	proc Process
 	log  string
 	done chan struct{} // closed after the program has been reaped
-	err  error         // how it ended; read only after done
+	err  error         // the exit status; read only after done is closed
 }
 
-// credential of the user that runs PostgreSQL.
+// credential identifies the user that runs PostgreSQL.
 type credential struct {
 	uid, gid uint32
 	home     string
@@ -56,14 +56,13 @@ func lookupUser(name string) (*credential, error) {
 	return &credential{uint32(uid), uint32(gid), u.HomeDir}, nil
 }
 
-// start starts a program in a session of its own, so that a Ctrl-C at the terminal reaches only
-// this process, which then decides.
+// start starts a program in its own session, so that Ctrl-C at the terminal reaches only this process.
 func start(s spec) (*child, error) {
 	log, err := os.OpenFile(s.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", s.name, err)
 	}
-	defer func() { _ = log.Close() }() // the child has its own copy
+	defer func() { _ = log.Close() }() // the child has its own descriptor
 	cmd := exec.Command(s.path, s.args...)
 	cmd.Dir = s.dir
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "LC_ALL=C", "TZ=UTC"}, s.env...)
@@ -76,7 +75,7 @@ func start(s spec) (*child, error) {
 	if err := s.ns.do(cmd.Start); err != nil {
 		return nil, fmt.Errorf("start %s: %w", s.name, err)
 	}
-	proc, err := readProcess(cmd.Process.Pid) // at worst a zombie, never gone: nobody has reaped it
+	proc, err := readProcess(cmd.Process.Pid) // at worst a zombie, because it has not been reaped yet
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", s.name, err)
 	}
@@ -111,7 +110,7 @@ func (c *child) kill(ctx context.Context) error {
 	return c.wait(ctx)
 }
 
-// terminate asks for an orderly end and waits for it.
+// terminate sends SIGTERM and waits for the process to exit.
 func (c *child) terminate(ctx context.Context) error {
 	if !c.running() {
 		return nil
@@ -127,11 +126,11 @@ func (c *child) wait(ctx context.Context) error {
 	case <-c.done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%s (pid %d) did not end: %w", c.name, c.proc.PID, ctx.Err())
+		return fmt.Errorf("%s (pid %d) did not exit: %w", c.name, c.proc.PID, ctx.Err())
 	}
 }
 
-// tail is the last lines of a file, for messages. A missing file is an empty one.
+// tail returns the last lines of a file, or "" if it cannot be read.
 func tail(path string, lines int) string {
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mono is CLOCK_MONOTONIC: one clock for all writers, faults and processes of this machine.
+// Mono returns CLOCK_MONOTONIC, the clock shared by all writers, faults and processes of this machine.
 func Mono() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
@@ -16,21 +16,21 @@ func Mono() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// pollEvery is how often waits look again. Short against every wait, long against the CPU.
+// pollInterval is short compared with every timeout, and long enough to use little CPU.
 const pollEvery = 50 * time.Millisecond
 
-// poll calls cond until it is true, its context ends, or the timeout passes. The last state that
-// cond described is returned in every case.
+// poll calls cond until it returns true, ctx ends, or the timeout passes. It always returns the last state that cond
+// reported.
 func poll(ctx context.Context, timeout time.Duration, cond func(context.Context) (bool, string)) (string, bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
-	state := "never looked"
+	state := "never checked"
 	for {
 		done, now := cond(ctx)
 		if ctx.Err() == nil || done {
-			// A condition cut off by the deadline describes the deadline, not the cluster.
+			// A check that the deadline interrupted reports the deadline, not the state of the cluster.
 			state = now
 		}
 		if done {

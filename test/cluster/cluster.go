@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TB is what the package needs of a *testing.T; a program that is no test needs none.
+// TB is the part of testing.TB that this package uses.
 type TB interface {
 	Helper()
 	Cleanup(func())
@@ -25,10 +25,10 @@ type TB interface {
 	Fatalf(format string, args ...any)
 }
 
-// Cluster is a run: members, etcd, proxy, network and directory.
+// Cluster is one test run: members, etcd, proxy, network and directory.
 type Cluster struct {
 	Options Options
-	// Dir holds everything of the run: <Dir>/<member>/, <Dir>/etcd-<n>/, haproxy.cfg, logs.
+	// Dir holds all files of the run: <Dir>/<member>/, <Dir>/etcd-<n>/, haproxy.cfg and logs.
 	Dir     string
 	Members []*Member
 	Etcd    *Etcd
@@ -37,16 +37,15 @@ type Cluster struct {
 
 	ports   *ports
 	fabric  *fabric
-	client  *host // where this process and the proxy live in namespaces; nil on loopback
+	client  *host // the namespace of this process's clients and the proxy; nil on loopback
 	user    *credential
 	janitor *janitor
 	closed  bool
-	// writers counts the writers of the run; each has a range of ids of its own.
+	// writers counts the writers of the run. Each has its own range of IDs.
 	writers atomic.Int64
 }
 
-// New starts a cluster for a test and takes it down at the test's end. The run directory is kept
-// if the test failed.
+// New starts a cluster and removes it when the test ends. The run directory is kept if the test fails.
 func New(t TB, options Options) *Cluster {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
@@ -58,7 +57,7 @@ func New(t TB, options Options) *Cluster {
 	t.Cleanup(func() {
 		if t.Failed() {
 			c.Options.KeepDir = true
-			t.Logf("the run's directory is kept: %s", c.Dir)
+			t.Logf("kept the run directory: %s", c.Dir)
 		}
 		if err := c.Close(); err != nil {
 			t.Logf("close cluster: %v", err)
@@ -67,8 +66,8 @@ func New(t TB, options Options) *Cluster {
 	return c
 }
 
-// Start prepares a run and starts etcd, the proxy and, unless Options.Idle, every agent. It does
-// not wait for a primary. On error everything is taken down again.
+// Start prepares a run and starts etcd, the proxy and, unless Options.Idle is set, every agent. It does not wait for a
+// primary. On error it stops everything that it started.
 func Start(ctx context.Context, options Options) (*Cluster, error) {
 	options, err := options.withDefaults()
 	if err != nil {
@@ -111,7 +110,7 @@ func (c *Cluster) build(ctx context.Context) error {
 	return c.StartAll()
 }
 
-// makeDir makes the run's directory, which the PostgreSQL user must be able to walk through.
+// makeDir creates the run directory, which the PostgreSQL user must be able to traverse.
 func (c *Cluster) makeDir() error {
 	dir, err := os.MkdirTemp(c.Options.Dir, "pgha-"+c.Options.Scope+"-")
 	if err != nil {
@@ -135,10 +134,10 @@ func (c *Cluster) makeDir() error {
 	return err
 }
 
-// marker is a file that only run directories have.
+// marker is a file that identifies a run directory.
 const marker = "pgha-run"
 
-// makeAddresses gives every member its address, and in namespaces its port on the fabric.
+// makeAddresses assigns an address to every member and, with namespaces, attaches it to the bridge.
 func (c *Cluster) makeAddresses() error {
 	if c.Options.Network == Namespaces {
 		var err error
@@ -185,7 +184,7 @@ func (c *Cluster) StartAll() error {
 	return nil
 }
 
-// Member finds a member by name; an unknown name is a mistake in the test.
+// Member returns the member with the given name. It panics if there is none.
 func (c *Cluster) Member(name string) *Member {
 	for _, m := range c.Members {
 		if m.Name == name {
@@ -195,12 +194,12 @@ func (c *Cluster) Member(name string) *Member {
 	panic(fmt.Sprintf("cluster: no member %q", name))
 }
 
-// Others are all members but the named ones.
+// Others returns all members except the given ones.
 func (c *Cluster) Others(not ...*Member) []*Member {
 	return slices.DeleteFunc(slices.Clone(c.Members), func(m *Member) bool { return slices.Contains(not, m) })
 }
 
-// Dial connects as a client of the cluster would: from the clients' namespace if there is one.
+// Dial connects like a client of the cluster, from the client namespace if there is one.
 func (c *Cluster) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if c.client == nil {
 		return (&net.Dialer{}).DialContext(ctx, network, address)
@@ -208,7 +207,7 @@ func (c *Cluster) Dial(ctx context.Context, network, address string) (net.Conn, 
 	return c.client.ns.dial(ctx, network, address)
 }
 
-// Run runs a program (psql, pghactl …) from the clients' namespace and returns its output.
+// Run runs a program, such as psql, in the client namespace and returns its output.
 func (c *Cluster) Run(name string, args ...string) (string, error) {
 	var ns *namespace
 	if c.client != nil {
@@ -217,10 +216,10 @@ func (c *Cluster) Run(name string, args ...string) (string, error) {
 	return ns.output(name, args...)
 }
 
-// CtlConfig is the file that pghactl needs to find this cluster.
+// CtlConfig returns the path of a configuration file for pghactl.
 func (c *Cluster) CtlConfig() string { return c.Members[0].ConfigFile() }
 
-// Pghactl runs the operator's tool against this cluster.
+// Pghactl runs pghactl against this cluster and returns its output.
 func (c *Cluster) Pghactl(args ...string) (string, error) {
 	return c.Run(c.Options.Ctl, append([]string{"-c", c.CtlConfig()}, args...)...)
 }
@@ -231,8 +230,8 @@ func (c *Cluster) Release() error {
 	return c.janitor.dismiss()
 }
 
-// Close kills everything of the run, waits until it is gone, and removes the directory unless
-// Options.KeepDir. It is safe to call twice.
+// Close kills all processes of the run, waits for them to exit, and removes the directory unless Options.KeepDir is
+// set. It is safe to call twice.
 func (c *Cluster) Close() error {
 	if c.closed {
 		return nil
@@ -260,33 +259,33 @@ func (c *Cluster) Close() error {
 	return errors.Join(errs...)
 }
 
-// Down ends a run that was released: it kills everything of it and removes its directory.
+// Down kills all processes of a released run and removes its directory.
 func Down(ctx context.Context, dir string) error {
 	dir, err := filepath.EvalSymlinks(dir)
 	if err != nil {
-		return fmt.Errorf("take down: %w", err)
+		return fmt.Errorf("could not stop the cluster: %w", err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, marker)); err != nil {
-		return fmt.Errorf("take down: not a run's directory: %w", err)
+		return fmt.Errorf("not the directory of a test cluster: %w", err)
 	}
 	if _, err := sweep(ctx, func() ([]Process, error) { return ours(dir) }); err != nil {
-		return fmt.Errorf("take down: %w", err)
+		return fmt.Errorf("could not stop the cluster: %w", err)
 	}
 	return os.RemoveAll(dir)
 }
 
-// chown gives a path to the PostgreSQL user when this process is root.
+// chown makes the PostgreSQL user the owner of path if this process is root.
 func (c *Cluster) chown(path string) error {
 	if c.user == nil {
 		return nil
 	}
 	if err := os.Chown(path, int(c.user.uid), int(c.user.gid)); err != nil {
-		return fmt.Errorf("give %s to the PostgreSQL user: %w", path, err)
+		return fmt.Errorf("could not change the owner of %s: %w", path, err)
 	}
 	return nil
 }
 
-// mountTmpfs puts a small file system at path.
+// mountTmpfs mounts a file system of size bytes at path.
 func mountTmpfs(path string, size int64) error {
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return fmt.Errorf("small volume: %w", err)

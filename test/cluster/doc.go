@@ -1,15 +1,13 @@
-// Package cluster runs whole pgha clusters of real processes for tests, the demonstration and the
-// benchmark: agents, PostgreSQL, etcd and HAProxy on loopback addresses, or with every member in a
-// network namespace of its own so that links can really be cut.
+// Package cluster runs pgha clusters of real processes for tests, the demo and the benchmark. Agents, PostgreSQL, etcd
+// and HAProxy run on loopback addresses, or with each member in its own network namespace so that links can be cut.
 //
-// Its rules:
+// The package follows these rules:
 //
-//   - A fault method returns only when the fault is proven: the process is gone, stopped, or no
-//     packet gets through. A test whose fault did not happen must fail, not pass.
-//   - Nothing waits by sleeping. Every wait names a condition, and when it times out its error
-//     carries the cluster as it was then: members, reasons, log tails and the keys in etcd.
-//   - What acknowledged a write, and when, is written down by the client (Ledger), and judged by
-//     pure functions that have negative tests of their own.
-//   - Everything that was started is killed at the end, by process id, also when the test process
-//     itself dies; nothing else is.
+//   - A method that injects a fault returns only after verifying it: the process has exited or stopped, or no packet
+//     gets through. A test whose fault did not happen must fail.
+//   - Every wait has a condition. A timeout error includes a dump of the cluster: members, decisions, log tails and
+//     etcd keys.
+//   - Clients record in a Ledger which server acknowledged each write, and when. Pure functions, which have their own
+//     negative tests, check the ledger.
+//   - All started processes, and no others, are killed by PID at the end, even if the test process dies.
 package cluster

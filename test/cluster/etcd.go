@@ -31,14 +31,14 @@ type EtcdMember struct {
 	Address          string
 	Client, Peer     int // ports
 	etcd             *Etcd
-	member           *Member // the node it lives on, if embedded
+	member           *Member // the host member, if embedded
 	host             *host   // its own namespace, if external and in namespaces
 	proc             *child
 	frozen           []Process
 	dir, config, log string
 }
 
-// layoutEtcd gives every etcd member its place, before any configuration is written.
+// layoutEtcd assigns addresses and directories to the etcd members. It must run before any configuration is written.
 func (c *Cluster) layoutEtcd() error {
 	c.Etcd = &Etcd{c: c}
 	for i := range c.Options.EtcdMembers {
@@ -77,7 +77,7 @@ func (e *EtcdMember) layout(c *Cluster, i int) (err error) {
 	return err
 }
 
-// Endpoints are host:port of every client address.
+// Endpoints returns the client addresses as host:port.
 func (e *Etcd) Endpoints() []string {
 	var out []string
 	for _, m := range e.Members {
@@ -89,7 +89,7 @@ func (e *Etcd) Endpoints() []string {
 func (e *EtcdMember) endpoint() string { return fmt.Sprintf("%s:%d", e.Address, e.Client) }
 func (e *EtcdMember) peer() string     { return fmt.Sprintf("%s:%d", e.Address, e.Peer) }
 
-// section is the member's pgha.etcd configuration.
+// section returns the member's pgha.etcd configuration.
 func (e *EtcdMember) section() map[string]any {
 	initial := map[string]any{}
 	for _, m := range e.etcd.Members {
@@ -103,12 +103,12 @@ func (e *EtcdMember) section() map[string]any {
 	}
 }
 
-// start starts every member and waits until all answer.
+// start starts every member and waits until all respond.
 func (e *Etcd) start(ctx context.Context) error {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: e.Endpoints(), DialTimeout: 2 * time.Second, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-			// A member that was killed and started again must be seen at once.
+			// Reconnect quickly to a member that was killed and restarted.
 			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}, MinConnectTimeout: time.Second,
 		}), grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			return e.c.Dial(ctx, "tcp", strings.TrimPrefix(address, "//"))
@@ -119,7 +119,7 @@ func (e *Etcd) start(ctx context.Context) error {
 	}
 	e.client = client
 	if e.c.Options.Idle && e.c.Options.Etcd == EtcdEmbedded {
-		return nil // embedded members are the program under test: an idle run has none
+		return nil // embedded members are part of the program under test, which an idle run does not start
 	}
 	for _, m := range e.Members {
 		if err := m.spawn(); err != nil {
@@ -147,7 +147,7 @@ func (e *EtcdMember) spawn() error {
 			s.ns = e.host.ns
 		}
 	case e.member != nil:
-		// Embedded: its data belongs to the user that the agent drops to.
+		// The data of an embedded member belongs to the user that the agent switches to.
 		s.path, s.args, s.dir, s.ns = c.Options.Agent, []string{"etcd", e.config}, e.member.dir, e.member.namespace()
 		if c.Options.AsPostgres {
 			s.user = c.user
@@ -177,7 +177,7 @@ func (e *EtcdMember) spawn() error {
 	return nil
 }
 
-// writeConfig writes what `pgha-agent etcd` needs of a node that runs nothing else.
+// writeConfig writes the configuration for `pgha-agent etcd` on a node that runs nothing else.
 func (e *EtcdMember) writeConfig() error {
 	data, err := yaml.Marshal(map[string]any{
 		"scope": e.etcd.c.Options.Scope, "name": e.Name, "log": map[string]any{"level": "WARNING"},
@@ -193,8 +193,8 @@ func (e *EtcdMember) writeConfig() error {
 	return nil
 }
 
-// Start starts a member that was killed, and waits until it serves again. A member that runs
-// (an agent may have started its embedded one) is only waited for.
+// Start starts a killed member and waits until it serves requests. If it is already running, for example because its
+// agent restarted it, Start only waits.
 func (e *EtcdMember) Start(ctx context.Context) error {
 	running, err := e.processes()
 	if err != nil {
@@ -205,7 +205,7 @@ func (e *EtcdMember) Start(ctx context.Context) error {
 			return err
 		}
 	}
-	// Without a majority no member can answer; the caller that starts the last one learns.
+	// Without quorum no member can respond. The call that restores quorum does the waiting.
 	if e.etcd.majority() {
 		return e.WaitReady(ctx)
 	}
@@ -222,7 +222,7 @@ func (e *Etcd) majority() bool {
 	return running*2 > len(e.Members)
 }
 
-// processes of this etcd member: searched, since an agent may have started it.
+// processes searches for the member's processes, because an agent may have started them.
 func (e *EtcdMember) processes() ([]Process, error) {
 	if e.member != nil {
 		return e.member.Processes(EtcdProcess)
@@ -233,12 +233,12 @@ func (e *EtcdMember) processes() ([]Process, error) {
 	return []Process{e.proc.proc}, nil
 }
 
-// WaitReady waits until the member answers a linearizable read.
+// WaitReady waits until the member responds and reports an etcd leader.
 func (e *EtcdMember) WaitReady(ctx context.Context) error {
 	died := false
 	state, ok := poll(ctx, 20*time.Second, func(ctx context.Context) (bool, string) {
 		if died = e.proc != nil && !e.proc.running(); died {
-			return true, fmt.Sprintf("it ended: %v", e.proc.err)
+			return true, fmt.Sprintf("exited: %v", e.proc.err)
 		}
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
@@ -254,7 +254,7 @@ func (e *EtcdMember) WaitReady(ctx context.Context) error {
 	return nil
 }
 
-// Leader is the member that leads etcd now.
+// Leader returns the current etcd leader.
 func (e *Etcd) Leader(ctx context.Context) (*EtcdMember, error) {
 	var leader *EtcdMember
 	state, ok := poll(ctx, 10*time.Second, func(ctx context.Context) (bool, string) {
@@ -280,13 +280,13 @@ func (e *Etcd) Leader(ctx context.Context) (*EtcdMember, error) {
 	return leader, nil
 }
 
-// Client is a client of the whole store, for tests that write keys themselves.
+// Client returns a client for tests that write keys directly.
 func (e *Etcd) Client() *clientv3.Client { return e.client }
 
-// Key is the full name of a cluster key.
+// Key returns the full path of a cluster key.
 func (c *Cluster) Key(name string) string { return "/service/" + c.Options.Scope + "/" + name }
 
-// Get is the value of a cluster key, empty if it is absent.
+// Get returns the value of a cluster key, or "" if it does not exist.
 func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -300,7 +300,7 @@ func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
 	return string(answer.Kvs[0].Value), nil
 }
 
-// Revision of the store: it grows by one with every write and by none with a keep-alive.
+// Revision returns the store's revision. Each write increments it; a keep-alive does not.
 func (e *Etcd) Revision(ctx context.Context) (int64, error) {
 	answer, err := e.client.Get(ctx, "revision")
 	if err != nil {
@@ -316,12 +316,12 @@ func (e *Etcd) closeClient() error {
 	return e.client.Close()
 }
 
-// SaveTo copies the data of an etcd member that does not run; RestoreFrom puts such a copy in its place.
+// SaveTo copies the data of a stopped etcd member to dir.
 func (e *EtcdMember) SaveTo(dir string) error {
 	return os.CopyFS(filepath.Join(dir, e.Name), os.DirFS(e.dir))
 }
 
-// RestoreFrom puts a copy in the place of the data.
+// RestoreFrom replaces the member's data with a copy made by SaveTo.
 func (e *EtcdMember) RestoreFrom(dir string) error {
 	if err := e.Wipe(); err != nil {
 		return err
@@ -329,5 +329,5 @@ func (e *EtcdMember) RestoreFrom(dir string) error {
 	return os.CopyFS(e.dir, os.DirFS(filepath.Join(dir, e.Name)))
 }
 
-// Wipe removes a dead member's data: the loss of its disk.
+// Wipe removes a stopped member's data, which simulates the loss of its disk.
 func (e *EtcdMember) Wipe() error { return os.RemoveAll(e.dir) }

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sleeper is a harmless process to be killed and frozen.
+// sleeper starts a process that tests can kill and freeze.
 func sleeper(t *testing.T) (*child, Process) {
 	t.Helper()
 	path, err := exec.LookPath("sleep")
@@ -30,10 +30,10 @@ func sleeper(t *testing.T) (*child, Process) {
 	return c, c.proc
 }
 
-func TestFreezeIsProvenAndThawed(t *testing.T) {
+func TestFreeze_StopsAndResumesProcess(t *testing.T) {
 	_, p := sleeper(t)
 	if p.Stopped() {
-		t.Fatal("a running process counts as stopped")
+		t.Fatal("a running process is reported as stopped")
 	}
 	if err := stopAll(t.Context(), []Process{p}); err != nil {
 		t.Fatal(err)
@@ -49,18 +49,18 @@ func TestFreezeIsProvenAndThawed(t *testing.T) {
 	}
 }
 
-func TestKillIsProvenAndAnotherProcessWithTheSameIDIsLeftAlone(t *testing.T) {
+func TestKill_IgnoresReusedPID(t *testing.T) {
 	c, p := sleeper(t)
 	impostor := p
-	impostor.Start++ // an older process whose id is now p's
+	impostor.Start++ // a different process with the same PID
 	if impostor.Alive() {
-		t.Fatal("a process of another start time counts as alive")
+		t.Fatal("a process with another start time is reported as alive")
 	}
 	if err := impostor.Signal(unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	if !c.running() {
-		t.Fatal("the signal hit a process that was not meant")
+		t.Fatal("the signal reached the wrong process")
 	}
 	if err := killAll(t.Context(), []Process{p}); err != nil {
 		t.Fatal(err)
@@ -70,16 +70,16 @@ func TestKillIsProvenAndAnotherProcessWithTheSameIDIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestAFaultThatDoesNotHappenIsAnError(t *testing.T) {
+func TestVerifyExited_FailsForLiveProcess(t *testing.T) {
 	_, p := sleeper(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if err := proveGone(ctx, []Process{p}); err == nil || !strings.Contains(err.Error(), "still alive") {
-		t.Fatalf("got %v, want the living process named", err)
+		t.Fatalf("got %v, want an error that names the live process", err)
 	}
 }
 
-func TestMentionsNeedsTheWholeDirectoryName(t *testing.T) {
+func TestMentions_MatchesWholeDirectoryName(t *testing.T) {
 	tests := []struct {
 		args []string
 		cwd  string
@@ -100,7 +100,7 @@ func TestMentionsNeedsTheWholeDirectoryName(t *testing.T) {
 	}
 }
 
-func TestParseStatSurvivesBracketsAndBlanksInTheCommand(t *testing.T) {
+func TestParseStat_CommandWithParenthesesAndSpaces(t *testing.T) {
 	line := "42 (a) b (c)) T 7 1 1 0 -1 0 0 0 0 0 1 2 0 0 20 0 1 0 999 0 0"
 	p, err := parseStat([]byte(line))
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Kill9 sends SIGKILL to the member's processes of the given kinds at once and returns when they
-// are gone. At least one process must have been killed: a kill of nothing is an error.
+// Kill9 sends SIGKILL to the member's processes of the given kinds and waits for them to exit. It returns an error if
+// there is no such process.
 func (m *Member) Kill9(ctx context.Context, kinds Kind) error {
 	if kinds == Node {
 		return m.PowerOff(ctx)
@@ -29,7 +29,7 @@ func (m *Member) Kill9(ctx context.Context, kinds Kind) error {
 	return m.reap(ctx, kinds)
 }
 
-// reap waits until this process knows that its own child is gone, so that Start starts again.
+// reap waits until the killed agent has been reaped, so that Start starts a new one.
 func (m *Member) reap(ctx context.Context, kinds Kind) error {
 	if kinds&Agent != 0 && m.agent.running() {
 		return m.agent.wait(ctx)
@@ -37,28 +37,27 @@ func (m *Member) reap(ctx context.Context, kinds Kind) error {
 	return nil
 }
 
-// PowerOff kills everything of the member at once, as losing its power would: all are stopped
-// first, so that none sees another die. Returns when nothing of it is left.
+// PowerOff kills all of the member's processes and waits for them to exit. They are stopped first so that, as in a
+// power loss, none reacts to the death of another.
 func (m *Member) PowerOff(ctx context.Context) error {
 	killed, err := sweep(ctx, func() ([]Process, error) { return m.Processes(Node) })
 	if err != nil {
 		return fmt.Errorf("power off %s: %w", m.Name, err)
 	}
 	if killed == 0 {
-		return fmt.Errorf("power off %s: nothing of it was running", m.Name)
+		return fmt.Errorf("power off %s: no process was running", m.Name)
 	}
 	m.frozen = nil
 	return m.reap(ctx, Agent)
 }
 
-// Freeze stops (SIGSTOP) the member's processes of the given kinds and returns when none of their
-// threads runs. With Node it is the machine that stands still; its kernel goes on acknowledging
-// packets, as that of a starved machine does.
+// Freeze sends SIGSTOP to the member's processes of the given kinds and waits until all their threads have stopped.
+// With Node it simulates a stalled host, whose kernel still acknowledges packets.
 func (m *Member) Freeze(ctx context.Context, kinds Kind) error {
 	if len(m.frozen) > 0 {
 		return fmt.Errorf("freeze %s: already frozen", m.Name)
 	}
-	// Twice: what was being forked during the first look is caught by the second.
+	// The second round catches processes that were forked during the first.
 	for round := range 2 {
 		victims, err := m.Processes(kinds)
 		if err != nil {
@@ -75,10 +74,10 @@ func (m *Member) Freeze(ctx context.Context, kinds Kind) error {
 	return nil
 }
 
-// Thaw lets a frozen member run again.
+// Thaw resumes a frozen member.
 func (m *Member) Thaw(ctx context.Context) error {
 	if len(m.frozen) == 0 {
-		return fmt.Errorf("thaw %s: it is not frozen", m.Name)
+		return fmt.Errorf("thaw %s: not frozen", m.Name)
 	}
 	if err := contAll(ctx, m.frozen); err != nil {
 		return fmt.Errorf("thaw %s: %w", m.Name, err)
@@ -87,7 +86,7 @@ func (m *Member) Thaw(ctx context.Context) error {
 	return nil
 }
 
-// ThawOnly lets the processes of some kinds run again, and the others stand still until Thaw.
+// ThawOnly resumes the processes of the given kinds. The others stay frozen until Thaw.
 func (m *Member) ThawOnly(ctx context.Context, kinds Kind) error {
 	postmaster := m.PostmasterPID()
 	var some, others []Process
@@ -108,7 +107,7 @@ func (m *Member) ThawOnly(ctx context.Context, kinds Kind) error {
 	return nil
 }
 
-// Frozen is true if every process of the last Freeze that still lives is stopped.
+// Frozen reports whether every surviving process of the last Freeze is stopped.
 func (m *Member) Frozen() bool {
 	for _, p := range m.frozen {
 		if p.Alive() && !p.Stopped() {
@@ -118,16 +117,16 @@ func (m *Member) Frozen() bool {
 	return len(m.frozen) > 0
 }
 
-// From says which links a partition cuts.
+// From selects the links that a partition cuts.
 type From uint8
 
-// What a member can be cut off from.
+// Kinds of partitions.
 const (
-	// FromEveryone: no packet in or out, clients included.
+	// FromEveryone drops all packets, including those of clients.
 	FromEveryone From = iota
-	// FromEtcd: the etcd members only.
+	// FromEtcd cuts only the links to etcd.
 	FromEtcd
-	// FromMembers: the other members only, etcd and clients stay reachable.
+	// FromMembers cuts only the links to other members. etcd and clients stay reachable.
 	FromMembers
 )
 
@@ -135,8 +134,8 @@ func (f From) String() string {
 	return [...]string{"everyone", "etcd", "the other members"}[f]
 }
 
-// Partition cuts links without a sign to anybody: packets vanish. It returns when it is proven
-// that none gets through. Needs network namespaces.
+// Partition silently drops packets on the selected links, and verifies that none gets through. It requires network
+// namespaces.
 func (m *Member) Partition(ctx context.Context, from From) error {
 	if m.host == nil {
 		return fmt.Errorf("partition %s: the cluster is not in network namespaces", m.Name)
@@ -167,7 +166,7 @@ func (m *Member) Partition(ctx context.Context, from From) error {
 	return m.proveCut(ctx, from)
 }
 
-// peers are host:port of something that listens (or should) on the far side of a cut.
+// peers returns the addresses, as host:port, on the far side of a partition.
 func (m *Member) peers(from From) []string {
 	var out []string
 	if from != FromMembers {
@@ -185,8 +184,8 @@ func (m *Member) peers(from From) []string {
 	return out
 }
 
-// proveCut tries every far address from the member's side. Silence proves the cut; an answer of
-// any kind, a refusal too, is a packet that came back.
+// verifyCut dials every address on the far side. Only a timeout proves the partition; even a refused connection means
+// that a packet came back.
 func (m *Member) proveCut(ctx context.Context, from From) error {
 	for _, address := range m.peers(from) {
 		if err := m.silent(ctx, address); err != nil {
@@ -209,7 +208,7 @@ func (m *Member) silent(ctx context.Context, address string) error {
 	if ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout() {
 		return nil
 	}
-	return fmt.Errorf("%s answered: %w", address, err)
+	return fmt.Errorf("%s responded: %w", address, err)
 }
 
 func closeNote(err error) string {
@@ -219,8 +218,7 @@ func closeNote(err error) string {
 	return ""
 }
 
-// Heal undoes every partition of the member, and returns when something on the other side of the
-// switch answers it again (a refused connection is an answer).
+// Heal removes all partitions of the member and waits until the client namespace is reachable again.
 func (m *Member) Heal(ctx context.Context) error {
 	if m.host == nil {
 		return fmt.Errorf("heal %s: the cluster is not in network namespaces", m.Name)
@@ -231,11 +229,11 @@ func (m *Member) Heal(ctx context.Context) error {
 	if err := m.host.undropAll(); err != nil {
 		return fmt.Errorf("heal %s: %w", m.Name, err)
 	}
-	// The clients' namespace has no listener on this port, but its kernel answers: refused.
+	// Nothing listens on this port, but the kernel's refusal shows that packets get through.
 	probe := m.c.client.address + ":1"
 	state, ok := poll(ctx, proofTimeout, func(ctx context.Context) (bool, string) {
 		err := m.silent(ctx, probe)
-		return err != nil, "no answer from " + probe
+		return err != nil, "no response from " + probe
 	})
 	if !ok {
 		return fmt.Errorf("heal %s: %s", m.Name, state)
@@ -243,8 +241,8 @@ func (m *Member) Heal(ctx context.Context) error {
 	return nil
 }
 
-// Repair undoes every fault of the run that can be undone: it thaws, heals, and starts what does
-// not run. It does not wait for health.
+// Repair reverts all reversible faults: it thaws processes, heals partitions and restarts stopped processes. It does
+// not wait for the cluster to become healthy.
 func (c *Cluster) Repair(ctx context.Context) error {
 	for _, m := range c.Members {
 		if len(m.frozen) > 0 {
@@ -272,14 +270,14 @@ func (c *Cluster) Repair(ctx context.Context) error {
 	return c.StartAll()
 }
 
-// Kill sends SIGKILL to an etcd member and returns when it is gone.
+// Kill sends SIGKILL to an etcd member and waits for it to exit.
 func (e *EtcdMember) Kill(ctx context.Context) error {
 	victims, err := e.processes()
 	if err != nil {
 		return err
 	}
 	if len(victims) == 0 {
-		return fmt.Errorf("kill etcd member %s: it does not run", e.Name)
+		return fmt.Errorf("kill etcd member %s: not running", e.Name)
 	}
 	if err := killAll(ctx, victims); err != nil {
 		return fmt.Errorf("kill etcd member %s: %w", e.Name, err)
@@ -291,11 +289,11 @@ func (e *EtcdMember) Kill(ctx context.Context) error {
 	return nil
 }
 
-// Terminate asks an etcd member to stop, as a service manager does. It may take its time: see Runs.
+// Terminate sends SIGTERM to an etcd member without waiting. The member may delay its exit; see Runs.
 func (e *EtcdMember) Terminate() error {
 	found, err := e.processes()
 	if err == nil && len(found) == 0 {
-		err = errors.New("it does not run")
+		err = errors.New("not running")
 	}
 	for _, p := range found {
 		err = errors.Join(err, p.Signal(unix.SIGTERM))
@@ -306,32 +304,32 @@ func (e *EtcdMember) Terminate() error {
 	return nil
 }
 
-// Runs says whether an etcd process of this member runs, whoever started it.
+// Runs reports whether an etcd process of this member is running, regardless of what started it.
 func (e *EtcdMember) Runs() (bool, error) {
 	found, err := e.processes()
 	return len(found) > 0, err
 }
 
-// Freeze stops an etcd member.
+// Freeze sends SIGSTOP to an etcd member.
 func (e *EtcdMember) Freeze(ctx context.Context) error {
 	victims, err := e.processes()
 	if err != nil {
 		return err
 	}
 	if len(victims) == 0 {
-		return fmt.Errorf("freeze etcd member %s: it does not run", e.Name)
+		return fmt.Errorf("freeze etcd member %s: not running", e.Name)
 	}
 	e.frozen = victims
 	return stopAll(ctx, victims)
 }
 
-// Thaw lets a frozen etcd member run again.
+// Thaw resumes a frozen etcd member.
 func (e *EtcdMember) Thaw(ctx context.Context) error {
 	defer func() { e.frozen = nil }()
 	return contAll(ctx, e.frozen)
 }
 
-// KillLeader kills the member that leads and tells which it was.
+// KillLeader kills the etcd leader and returns it.
 func (e *Etcd) KillLeader(ctx context.Context) (*EtcdMember, error) {
 	leader, err := e.Leader(ctx)
 	if err != nil {
@@ -340,7 +338,7 @@ func (e *Etcd) KillLeader(ctx context.Context) (*EtcdMember, error) {
 	return leader, leader.Kill(ctx)
 }
 
-// KillMajority kills so many members that the rest cannot decide, the leader among them.
+// KillMajority kills enough members, including the leader, that etcd loses quorum.
 func (e *Etcd) KillMajority(ctx context.Context) ([]*EtcdMember, error) {
 	victims, err := e.majorityOf(ctx)
 	if err != nil {
@@ -354,7 +352,7 @@ func (e *Etcd) KillMajority(ctx context.Context) ([]*EtcdMember, error) {
 	return victims, e.proveSilent(ctx)
 }
 
-// FreezeMajority is KillMajority without the restart of data and connections.
+// FreezeMajority is like KillMajority but freezes the members, which keeps their connections open.
 func (e *Etcd) FreezeMajority(ctx context.Context) ([]*EtcdMember, error) {
 	victims, err := e.majorityOf(ctx)
 	if err != nil {
@@ -382,17 +380,17 @@ func (e *Etcd) majorityOf(ctx context.Context) ([]*EtcdMember, error) {
 	return victims, nil
 }
 
-// proveSilent shows that no linearizable read is answered any more.
+// verifyUnavailable checks that linearizable reads fail.
 func (e *Etcd) proveSilent(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
 	if _, err := e.client.Get(ctx, "proof"); err == nil {
-		return fmt.Errorf("etcd still answers reads without its majority")
+		return fmt.Errorf("etcd still serves reads without quorum")
 	}
 	return nil
 }
 
-// Restore starts what was killed, thaws what was frozen, and waits until all answer.
+// Restore starts killed members, thaws frozen ones, and waits until all respond.
 func (e *Etcd) Restore(ctx context.Context) error {
 	for _, m := range e.Members {
 		if len(m.frozen) > 0 {

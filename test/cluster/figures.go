@@ -8,21 +8,21 @@ import (
 	"time"
 )
 
-// Median of a list that is not empty; the upper of the two in the middle.
+// Median returns the median of a non-empty list. For an even length it returns the upper middle value.
 func Median(all []time.Duration) time.Duration {
 	sorted := slices.Clone(all)
 	slices.Sort(sorted)
 	return sorted[len(sorted)/2]
 }
 
-// WriteJSON writes figures to a file, to standard output if its name is -, and nowhere if it is empty.
+// WriteJSON writes results to the file at path, or to standard output if path is "-". It does nothing if path is empty.
 func WriteJSON(path string, figures any) error {
 	if path == "" {
 		return nil
 	}
 	data, err := json.MarshalIndent(figures, "", "  ")
 	if err != nil {
-		return fmt.Errorf("write figures: %w", err)
+		return fmt.Errorf("could not encode results: %w", err)
 	}
 	data = append(data, '\n')
 	if path == "-" {

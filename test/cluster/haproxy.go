@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Proxy is HAProxy in front of the run.
+// Proxy is the cluster's HAProxy.
 type Proxy struct {
 	Address                  string
 	PrimaryPort, ReplicaPort int
@@ -20,8 +20,7 @@ type Proxy struct {
 	config, log              string
 }
 
-// proxyConfig has the timings of deploy/haproxy/haproxy.cfg, so that what is measured is what
-// users get.
+// proxyConfig has the timings of deploy/haproxy/haproxy.cfg, so that measurements reflect the shipped configuration.
 const proxyConfig = `global
     maxconn 2000
     spread-checks 5
@@ -106,14 +105,13 @@ func (p *Proxy) waitReady(ctx context.Context, c *Cluster) error {
 	return nil
 }
 
-// PrimaryAddress is where clients write.
+// PrimaryAddress returns the address for writes.
 func (p *Proxy) PrimaryAddress() string { return fmt.Sprintf("%s:%d", p.Address, p.PrimaryPort) }
 
-// ReplicaAddress is where clients read.
+// ReplicaAddress returns the address for reads.
 func (p *Proxy) ReplicaAddress() string { return fmt.Sprintf("%s:%d", p.Address, p.ReplicaPort) }
 
-// Stand makes the proxy stand still until the function it returns is called: nobody asks the agents
-// for their health meanwhile.
+// Suspend stops the proxy, and with it all health checks, until resume is called.
 func (p *Proxy) Stand() (goOn func() error, err error) {
 	if err := p.proc.proc.Signal(unix.SIGSTOP); err != nil {
 		return nil, fmt.Errorf("stop the proxy: %w", err)

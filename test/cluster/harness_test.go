@@ -15,8 +15,7 @@ import (
 	"time"
 )
 
-// bare starts a PostgreSQL of its own, without any agent, where the member's would be. Two of
-// them are two primaries: a split brain made to order.
+// bare starts PostgreSQL without an agent in the member's place. Two such servers form a deliberate split brain.
 func bare(t *testing.T, m *Member) {
 	t.Helper()
 	bin := m.c.Options.PostgresBin
@@ -63,7 +62,7 @@ func bare(t *testing.T, m *Member) {
 	}
 }
 
-// health answers a member's health checks the way the test wants.
+// health controls a member's health check responses.
 type health struct {
 	primary atomic.Bool
 }
@@ -100,7 +99,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestTheWitnessCatchesASplitBrainAndTheVerifierALostRow(t *testing.T) {
+func TestCheckers_DetectSplitBrainAndLostRow(t *testing.T) {
 	c := New(t, Options{Idle: true, HAProxy: true, Names: []string{"a", "b"}})
 	a, b := c.Members[0], c.Members[1]
 	bare(t, a)
@@ -117,7 +116,7 @@ func TestTheWitnessCatchesASplitBrainAndTheVerifierALostRow(t *testing.T) {
 	if _, err := b.SQL(t.Context(), createLedger); err != nil {
 		t.Fatal(err)
 	}
-	// The proxy is led over to b while a lives on: an honest failover would have stopped a.
+	// Route the proxy to b while a keeps running. A correct failover would have stopped a.
 	fault := Mono()
 	ha.primary.Store(false)
 	hb.primary.Store(true)
@@ -135,14 +134,14 @@ func TestTheWitnessCatchesASplitBrainAndTheVerifierALostRow(t *testing.T) {
 	}))
 	report := witness.Stop()
 	if len(report.Overlaps) == 0 || !report.Overlaps[0].Certain || len(report.Forks) == 0 {
-		t.Errorf("two primaries were not noticed: %s", report)
+		t.Errorf("two primaries were not detected: %s", report)
 	}
 	proxy := w.Stop()
 	t.Logf("through the proxy: %s; outage %s", proxy, w.Ledger.Outage(fault).Length())
 	if len(proxy.LeaderEpochs) != 2 || len(proxy.Forks) == 0 {
 		t.Errorf("the proxy's writer saw %v, want two servers on one timeline", proxy.LeaderEpochs)
 	}
-	// What a had acknowledged is not on b.
+	// The rows that a acknowledged are missing on b.
 	lost, err := c.Verify(t.Context(), b, w.Ledger)
 	must(t, err)
 	if len(lost) != proxy.LeaderEpochs[0].Acks {
@@ -151,9 +150,9 @@ func TestTheWitnessCatchesASplitBrainAndTheVerifierALostRow(t *testing.T) {
 	lost, err = c.Verify(t.Context(), a, witness.Ledger)
 	must(t, err)
 	if len(lost) == 0 {
-		t.Error("rows of b's witness cannot be on a, but none was missed")
+		t.Error("rows written to b were not reported as missing on a")
 	}
-	// One single row taken away is found.
+	// A single deleted row is detected.
 	victim := w.Ledger.Acks()[0].ID
 	aOnly := NewLedger()
 	for _, ack := range w.Ledger.Acks() {
@@ -170,7 +169,7 @@ func TestTheWitnessCatchesASplitBrainAndTheVerifierALostRow(t *testing.T) {
 	}
 }
 
-func TestPowerOffLeavesNothingOfTheServerAndFreezeStopsAllOfIt(t *testing.T) {
+func TestNodeFaults_AffectAllProcessesOfOneMember(t *testing.T) {
 	c := New(t, Options{Idle: true, Names: []string{"a", "b"}})
 	a, b := c.Members[0], c.Members[1]
 	bare(t, a)
@@ -183,27 +182,28 @@ func TestPowerOffLeavesNothingOfTheServerAndFreezeStopsAllOfIt(t *testing.T) {
 		t.Fatal("not frozen")
 	}
 	if _, err := a.SQL(t.Context(), "SELECT 1"); err == nil {
-		t.Fatal("a frozen server answered")
+		t.Fatal("a frozen server responded")
 	}
 	must(t, a.Thaw(t.Context()))
 	must(t, w.WaitAcks(t.Context(), 10, 10*time.Second))
 	if gap := w.Ledger.Outage(fault); gap.Open || gap.Length() < time.Second {
-		t.Errorf("the freeze lasted a second and more, the writer saw %s (open %t)", gap.Length(), gap.Open)
+		t.Errorf("the freeze lasted over a second, but the writer's gap is %s (open %t)", gap.Length(), gap.Open)
 	}
 	must(t, a.PowerOff(t.Context()))
 	if left, err := a.Processes(Node); err != nil || len(left) > 0 {
 		t.Errorf("left after the power-off: %v, %v", left, err)
 	}
 	if b.PostmasterPID() == 0 {
-		t.Error("the other member was hit")
+		t.Error("the other member was killed")
 	}
 	if err := a.PowerOff(t.Context()); err == nil {
-		t.Error("a power-off of nothing was taken for a fault")
+		t.Error("PowerOff succeeded although nothing was running")
 	}
 	w.Stop()
 }
 
-// reaches says whether anything on the other side answers. Where an answer is expected, a busy machine may give it late.
+// reaches reports whether the address responds. It retries if a response is expected, because a busy machine can be
+// slow.
 func reaches(t *testing.T, from *Member, address string, expected bool) bool {
 	t.Helper()
 	if !expected {
@@ -215,7 +215,7 @@ func reaches(t *testing.T, from *Member, address string, expected bool) bool {
 	return answered
 }
 
-func TestPartitionsDropPacketsAndHealBringsThemBack(t *testing.T) {
+func TestPartition_DropsPacketsUntilHealed(t *testing.T) {
 	c := New(t, Options{Idle: true, Network: Namespaces, HAProxy: true, EtcdMembers: 3})
 	a, b := c.Members[0], c.Members[1]
 	bare(t, a)
@@ -252,19 +252,19 @@ func TestPartitionsDropPacketsAndHealBringsThemBack(t *testing.T) {
 		t.Logf("cut from %s: longest gap of writes %s", test.from, w.Ledger.Outage(fault).Length())
 	}
 	if err := a.proveCut(t.Context(), FromEtcd); err == nil {
-		t.Error("a healed member was proven to be cut off")
+		t.Error("verifyCut succeeded for a healed member")
 	}
 	w.Stop()
 }
 
-func TestEtcdLosesLeaderAndMajorityAndComesBack(t *testing.T) {
+func TestEtcdFaults_LeaderAndQuorumLoss(t *testing.T) {
 	c := New(t, Options{Idle: true, EtcdMembers: 3})
 	first, err := c.Etcd.KillLeader(t.Context())
 	must(t, err)
 	second, err := c.Etcd.Leader(t.Context())
 	must(t, err)
 	if first == second {
-		t.Fatalf("the dead member %s still leads", first.Name)
+		t.Fatalf("the killed member %s is still the leader", first.Name)
 	}
 	must(t, c.Etcd.Restore(t.Context()))
 	frozen, err := c.Etcd.FreezeMajority(t.Context())
@@ -276,7 +276,7 @@ func TestEtcdLosesLeaderAndMajorityAndComesBack(t *testing.T) {
 	if _, answers := poll(t.Context(), proofTimeout, func(ctx context.Context) (bool, string) {
 		return c.Etcd.proveSilent(ctx) != nil, ""
 	}); !answers {
-		t.Error("a working etcd was proven to be silent")
+		t.Error("verifyUnavailable succeeded for a working etcd")
 	}
 	_, err = c.Etcd.KillMajority(t.Context())
 	must(t, err)
@@ -293,7 +293,7 @@ func TestEtcdLosesLeaderAndMajorityAndComesBack(t *testing.T) {
 	}
 }
 
-func TestNothingIsLeftWhenTheClusterIsClosed(t *testing.T) {
+func TestClose_RemovesEverything(t *testing.T) {
 	c, err := Start(t.Context(), Options{Idle: true, HAProxy: true, Names: []string{"a"}, Volumes: map[string]int64{"a": 200 << 20}})
 	must(t, err)
 	bare(t, c.Members[0])
@@ -317,7 +317,7 @@ func TestNothingIsLeftWhenTheClusterIsClosed(t *testing.T) {
 	}
 }
 
-// TestMain lets the test binary stand in for a test that dies without cleaning up.
+// TestMain lets the test binary simulate a test that exits without cleaning up.
 func TestMain(m *testing.M) {
 	if os.Getenv("PGHA_TEST_DIE") == "" {
 		os.Exit(m.Run())
@@ -331,7 +331,7 @@ func TestMain(m *testing.M) {
 	os.Exit(3)
 }
 
-func TestTheJanitorCleansUpAfterATestThatDied(t *testing.T) {
+func TestJanitor_CleansUpAfterCrashedTest(t *testing.T) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), "PGHA_TEST_DIE=1")
 	out, err := cmd.Output()
@@ -345,6 +345,6 @@ func TestTheJanitorCleansUpAfterATestThatDied(t *testing.T) {
 		return err == nil && len(found) == 0 && os.IsNotExist(gone), fmt.Sprint(found, err, gone)
 	})
 	if !ok {
-		t.Errorf("the dead run left: %s", state)
+		t.Errorf("the crashed run left behind: %s", state)
 	}
 }

@@ -8,9 +8,8 @@ import (
 	"syscall"
 )
 
-// janitor is a small shell script that outlives this process. If this process ends without saying
-// goodbye (a panic, a test timeout, kill -9), its end of the pipe closes, and the script kills
-// what the run left behind and removes its directory.
+// janitor is a shell script that outlives this process. If this process ends without dismissing it (panic, test
+// timeout, SIGKILL), the pipe closes, and the script kills the run's processes and removes its directory.
 type janitor struct {
 	cmd  *exec.Cmd
 	line io.WriteCloser
@@ -56,7 +55,7 @@ func startJanitor(dir string, keep bool) (*janitor, error) {
 	return &janitor{cmd, line}, nil
 }
 
-// dismiss ends the janitor without a kill.
+// dismiss ends the janitor without cleaning up.
 func (g *janitor) dismiss() error {
 	if g == nil {
 		return nil

@@ -12,12 +12,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// proofTimeout bounds how long a signal may take to show its effect. A process in
-// uninterruptible disk sleep can take a while on a busy machine.
+// verifyTimeout limits how long a signal may take to have an effect. A process in uninterruptible disk sleep can be
+// slow on a busy machine.
 const proofTimeout = 10 * time.Second
 
-// ourPrograms are the commands that a run may have started. Only these are ever killed by
-// searching: an editor or pager that looks at a log of the run is none of our business.
+// ourPrograms lists the programs that a run can start. A search kills only these, never an editor or pager that has a
+// log of the run open.
 func ourPrograms() []string {
 	return []string{
 		"pgha-agent", "pghactl", "etcd", "haproxy", "postgres", "postmaster", "initdb", "pg_ctl",
@@ -25,8 +25,7 @@ func ourPrograms() []string {
 	}
 }
 
-// ours finds the processes that belong to a directory of the run, with all their descendants,
-// and never this process itself.
+// ours returns the processes that belong to a directory of the run, with their descendants. It excludes this process.
 func ours(dir string) ([]Process, error) {
 	all, err := processes()
 	if err != nil {
@@ -41,14 +40,13 @@ func ours(dir string) ([]Process, error) {
 	return slices.DeleteFunc(withDescendants(roots, all), func(p Process) bool { return p.PID == os.Getpid() }), nil
 }
 
-// isOneOf looks at the command name and at the name that the program was started by: a program
-// that starts itself again through /proc/self/exe has the command name "exe". The kernel cuts
-// command names to 15 bytes; every name that we look for is shorter.
+// isOneOf checks both the command name and argv[0], because a program that re-executes itself through /proc/self/exe is
+// named "exe". The kernel truncates command names to 15 bytes; all names here are shorter.
 func (p Process) isOneOf(programs []string) bool {
 	return slices.Contains(programs, p.Comm) || len(p.Args) > 0 && slices.Contains(programs, filepath.Base(p.Args[0]))
 }
 
-// killAll sends SIGKILL and returns when every one of the processes is gone.
+// killAll sends SIGKILL and waits for all processes to exit.
 func killAll(ctx context.Context, victims []Process) error {
 	for _, p := range victims {
 		if err := p.Signal(unix.SIGKILL); err != nil {
@@ -103,9 +101,8 @@ func contAll(ctx context.Context, victims []Process) error {
 	return nil
 }
 
-// sweep kills everything that find returns, again and again until it returns nothing twice: a
-// process killed in the middle of a fork leaves a child that the first look did not see. All are
-// stopped before any is killed, so that none can react to the death of another.
+// sweep kills the processes that find returns until it returns none twice in a row, because a process killed during a
+// fork can leave a new child. All are stopped before any is killed, so that none reacts to the death of another.
 func sweep(ctx context.Context, find func() ([]Process, error)) (int, error) {
 	killed := 0
 	for empty := 0; empty < 2; {

@@ -13,22 +13,22 @@ import (
 // Ack is one write that a server acknowledged to a client.
 type Ack struct {
 	ID int64
-	// Sent and Received are the client's clock (Mono) before the request and after the answer.
+	// Sent and Received are the client's clock (Mono) before the request and after the response.
 	Sent, Received time.Duration
-	// Executed is the server's clock when it ran the statement, before the commit. All servers of
-	// a run are on one machine, so these compare too.
+	// Executed is the server's clock when it ran the statement, before the commit. All servers share one machine, so
+	// these times are comparable.
 	Executed time.Time
-	// Server is host:port as the server itself gave it, PID its backend, Timeline its WAL's.
+	// Server is the host:port that the server reported, PID its backend, and Timeline its WAL timeline.
 	Server   string
 	PID      int
 	Timeline int
-	// LSN is where the server's WAL ended when it ran the statement, in bytes; 0 if not known.
+	// LSN is the end of the server's WAL when it ran the statement, or 0 if unknown.
 	LSN int64
-	// Local: the server warned that the commit may not have been replicated (SQLSTATE 01000).
+	// Local is set if the server warned that the commit may not have been replicated (SQLSTATE 01000).
 	Local bool
 }
 
-// Ledger is what clients were promised. It is safe for concurrent use.
+// Ledger records acknowledged writes. It is safe for concurrent use.
 type Ledger struct {
 	mu       sync.Mutex
 	acks     []Ack
@@ -37,7 +37,7 @@ type Ledger struct {
 	changed  chan struct{} // closed and replaced with each ack
 }
 
-// NewLedger is an empty ledger.
+// NewLedger returns an empty ledger.
 func NewLedger() *Ledger {
 	return &Ledger{failures: map[string]int{}, changed: make(chan struct{})}
 }
@@ -50,7 +50,7 @@ func (l *Ledger) ack(a Ack) {
 	l.changed = make(chan struct{})
 }
 
-// fail records an attempt that got no acknowledgement; unknown if the server may have done it.
+// fail records an unacknowledged attempt. unknown means that the server may have committed it.
 func (l *Ledger) fail(reason string, unknown bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -60,7 +60,7 @@ func (l *Ledger) fail(reason string, unknown bool) {
 	}
 }
 
-// Acks are all acknowledgements so far, by time of arrival.
+// Acks returns all acknowledgements in order of arrival.
 func (l *Ledger) Acks() []Ack {
 	l.mu.Lock()
 	acks := slices.Clone(l.acks)
@@ -69,28 +69,28 @@ func (l *Ledger) Acks() []Ack {
 	return acks
 }
 
-// Count is the number of acknowledgements so far.
+// Count returns the number of acknowledgements.
 func (l *Ledger) Count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.acks)
 }
 
-// Failures is the number of attempts without an acknowledgement, by reason.
+// Failures returns the number of unacknowledged attempts by reason.
 func (l *Ledger) Failures() map[string]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return maps.Clone(l.failures)
 }
 
-// wait is a channel that is closed at the next acknowledgement.
+// wait returns a channel that is closed at the next acknowledgement.
 func (l *Ledger) wait() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.changed
 }
 
-// LeaderEpoch is a span in which one server acknowledged writes on one timeline.
+// LeaderEpoch is a period in which one server acknowledged writes on one timeline.
 type LeaderEpoch struct {
 	Server      string
 	Timeline    int
@@ -98,17 +98,17 @@ type LeaderEpoch struct {
 	First, Last Ack
 }
 
-// Overlap is a breach of "one writer": an older leader epoch acknowledged after a newer one had begun.
+// Overlap is a violation of the single-writer guarantee: an older leader epoch acknowledged a write after a newer one
+// had begun.
 type Overlap struct {
 	Old, New LeaderEpoch
-	// By is the time between the newer leader epoch's first acknowledgement and the older's last, both as
-	// the client received them.
+	// By is the time from the newer epoch's first acknowledgement to the older epoch's last, as received by the client.
 	By time.Duration
-	// Certain: the old server ran a statement after the new server had run its first, and then
-	// acknowledged it. Otherwise the answer may only have been late on its way, as when a cut link
-	// is healed and the dead server's kernel sends again; whether the row was kept says Lost.
+	// Certain is set if the old server ran and acknowledged a statement after the new server had run its first.
+	// Otherwise the response may merely have been delayed, for example retransmitted after a partition healed. Lost
+	// shows whether the row survived.
 	Certain bool
-	// Proof is an acknowledgement that shows it.
+	// Proof is an acknowledgement that shows a certain overlap.
 	Proof Ack
 }
 
@@ -121,21 +121,21 @@ func (o Overlap) String() string {
 		kind, o.By.Round(100*time.Microsecond), o.Old.Server, o.Old.Timeline, o.New.Server, o.New.Timeline)
 }
 
-// Report is the judgement on a ledger.
+// Report is the result of checking a ledger.
 type Report struct {
 	Acks     int
 	Unknown  int
 	Failures map[string]int
-	// LeaderEpochs in the order of their first acknowledgement.
+	// LeaderEpochs is ordered by first acknowledgement.
 	LeaderEpochs []LeaderEpoch
 	Overlaps     []Overlap
-	// Forks names timelines on which more than one server acknowledged: two histories.
+	// Forks lists timelines on which more than one server acknowledged writes.
 	Forks []int
 	// Local counts acknowledgements with the warning that replication was not waited for.
 	Local int
 }
 
-// Report judges the ledger as it is.
+// Report checks the current contents of the ledger.
 func (l *Ledger) Report() Report {
 	acks := l.Acks()
 	r := Report{Acks: len(acks), Failures: l.Failures(), LeaderEpochs: LeaderEpochs(acks)}
@@ -151,7 +151,7 @@ func (l *Ledger) Report() Report {
 	return r
 }
 
-// LeaderEpochs groups acknowledgements by server and timeline, in the order of the first of each.
+// LeaderEpochs groups acknowledgements by server and timeline, ordered by first acknowledgement.
 func LeaderEpochs(acks []Ack) []LeaderEpoch {
 	type key struct {
 		server   string
@@ -179,8 +179,8 @@ func LeaderEpochs(acks []Ack) []LeaderEpoch {
 	return out
 }
 
-// Overlaps finds every pair of leader epochs that were not one after the other, and the timelines on
-// which more than one server acknowledged.
+// Overlaps returns all pairs of overlapping leader epochs, and the timelines on which more than one server acknowledged
+// writes.
 func Overlaps(acks []Ack) (overlaps []Overlap, forks []int) {
 	leaderEpochs := LeaderEpochs(acks)
 	for i, older := range leaderEpochs {
@@ -206,30 +206,30 @@ func Overlaps(acks []Ack) (overlaps []Overlap, forks []int) {
 	return overlaps, forks
 }
 
-// after: a was begun when first was already under way for certain, by either clock.
+// after reports whether a certainly started after first, by the client's or the server's clock.
 func after(a, first Ack) bool {
 	return a.Sent > first.Received || !first.Executed.IsZero() && a.Executed.After(first.Executed)
 }
 
-// Certain are the overlaps that cannot be explained by an answer's late arrival.
+// Certain returns the overlaps that a delayed response cannot explain.
 func (r Report) Certain() []Overlap {
 	return slices.DeleteFunc(slices.Clone(r.Overlaps), func(o Overlap) bool { return !o.Certain })
 }
 
-// Gap is a time without acknowledgements.
+// Gap is a period without acknowledgements.
 type Gap struct {
 	From, To time.Duration
 	// Before and After are the acknowledgements at its ends; zero where there is none.
 	Before, After Ack
-	// Open: no acknowledgement came after it.
+	// Open is set if no acknowledgement followed.
 	Open bool
 }
 
-// Length of the gap.
+// Length returns the duration of the gap.
 func (g Gap) Length() time.Duration { return g.To - g.From }
 
-// Outage is the longest gap between acknowledgements that ends after the fault, up to the moment
-// until. A gap that began before the fault counts whole: what the client saw is what counts.
+// Outage returns the longest gap that ends between fault and until. A gap that began before the fault counts in full,
+// because the client experienced all of it.
 func Outage(acks []Ack, fault, until time.Duration) Gap {
 	worst := Gap{From: fault, To: fault}
 	last := Ack{Received: fault}
@@ -250,10 +250,10 @@ func Outage(acks []Ack, fault, until time.Duration) Gap {
 	return worst
 }
 
-// Outage is the longest gap after a fault until now.
+// Outage returns the longest gap between fault and now.
 func (l *Ledger) Outage(fault time.Duration) Gap { return Outage(l.Acks(), fault, Mono()) }
 
-// String is the report in one line for logs.
+// String returns the report as one line.
 func (r Report) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d acknowledged, %d of unknown outcome", r.Acks, r.Unknown)
@@ -272,8 +272,8 @@ func (r Report) String() string {
 	return b.String()
 }
 
-// Lost are the acknowledged ids that are not among those present. What was acknowledged with the
-// warning that it may be lost (Ack.Local) was no promise.
+// Lost returns the acknowledged IDs that are missing from present. Writes acknowledged with a replication warning
+// (Ack.Local) are not counted.
 func Lost(acks []Ack, present []int64) []int64 {
 	have := make(map[int64]bool, len(present))
 	for _, id := range present {

@@ -8,7 +8,7 @@ import (
 
 const ms = time.Millisecond
 
-// history writes acknowledgements of one server, one every 10 ms.
+// history returns acknowledgements of one server, 10 ms apart.
 func history(server string, timeline int, firstID int64, from, to time.Duration) []Ack {
 	var acks []Ack
 	for at := from; at <= to; at += 10 * ms {
@@ -18,7 +18,7 @@ func history(server string, timeline int, firstID int64, from, to time.Duration)
 	return acks
 }
 
-func TestOverlapsFindsTwoWritersAndOnlyThose(t *testing.T) {
+func TestOverlaps_DetectsOnlyConcurrentWriters(t *testing.T) {
 	old, successor := history("a", 1, 1, 0, 1000*ms), history("b", 2, 1000, 3000*ms, 4000*ms)
 	late := Ack{ID: 500, Sent: 900 * ms, Received: 3500 * ms, Server: "a", Timeline: 1}
 	certain := Ack{ID: 501, Sent: 3400 * ms, Received: 3500 * ms, Server: "a", Timeline: 1}
@@ -33,12 +33,12 @@ func TestOverlapsFindsTwoWritersAndOnlyThose(t *testing.T) {
 		forks   []int
 	}{
 		{"one after the other", slices.Concat(old, successor), 0, false, nil},
-		{"a late answer of the old server", slices.Concat(old, successor, []Ack{late}), 500 * ms, false, nil},
-		{"the old server takes a new request", slices.Concat(old, successor, []Ack{certain}), 500 * ms, true, nil},
-		{"a late answer to a statement that ran too late", slices.Concat(old, successor, []Ack{ranLate}), 500 * ms, true, nil},
-		{"both write at once", slices.Concat(history("a", 1, 1, 0, 4000*ms), successor), 1000 * ms, true, nil},
+		{"delayed response from the old server", slices.Concat(old, successor, []Ack{late}), 500 * ms, false, nil},
+		{"old server accepts a new request", slices.Concat(old, successor, []Ack{certain}), 500 * ms, true, nil},
+		{"delayed response to a statement that ran after the failover", slices.Concat(old, successor, []Ack{ranLate}), 500 * ms, true, nil},
+		{"concurrent writers", slices.Concat(history("a", 1, 1, 0, 4000*ms), successor), 1000 * ms, true, nil},
 		{"both write on one timeline", slices.Concat(old, history("b", 1, 1000, 500*ms, 2000*ms)), 500 * ms, true, []int{1}},
-		{"the old server leads again on its next timeline", slices.Concat(old, successor, history("a", 3, 2000, 5000*ms, 6000*ms)), 0, false, nil},
+		{"old server is promoted again on a new timeline", slices.Concat(old, successor, history("a", 3, 2000, 5000*ms, 6000*ms)), 0, false, nil},
 		{"nothing", nil, 0, false, nil},
 	}
 	for _, test := range tests {
@@ -60,7 +60,7 @@ func TestOverlapsFindsTwoWritersAndOnlyThose(t *testing.T) {
 	}
 }
 
-func TestOutageIsTheLongestGapAfterTheFault(t *testing.T) {
+func TestOutage_LongestGapAfterFault(t *testing.T) {
 	steady := history("a", 1, 1, 0, 1000*ms)
 	resumed := slices.Concat(steady, history("b", 2, 1000, 3200*ms, 4000*ms))
 	tests := []struct {
@@ -70,12 +70,12 @@ func TestOutageIsTheLongestGapAfterTheFault(t *testing.T) {
 		want         time.Duration
 		open         bool
 	}{
-		{"no gap but the period", steady, 500 * ms, 1000 * ms, 10 * ms, false},
-		{"from the last write of the old to the first of the new", resumed, 1003 * ms, 4000 * ms, 2200 * ms, false},
+		{"steady writes", steady, 500 * ms, 1000 * ms, 10 * ms, false},
+		{"failover", resumed, 1003 * ms, 4000 * ms, 2200 * ms, false},
 		{"a gap before the fault does not count", resumed, 3500 * ms, 4000 * ms, 10 * ms, false},
-		{"a gap that the fault falls into counts whole", resumed, 2000 * ms, 4000 * ms, 2200 * ms, false},
-		{"writes never came back", steady, 900 * ms, 9000 * ms, 8000 * ms, true},
-		{"nothing was ever written", nil, 100 * ms, 600 * ms, 500 * ms, true},
+		{"a gap that contains the fault counts in full", resumed, 2000 * ms, 4000 * ms, 2200 * ms, false},
+		{"writes never resume", steady, 900 * ms, 9000 * ms, 8000 * ms, true},
+		{"no writes", nil, 100 * ms, 600 * ms, 500 * ms, true},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestOutageIsTheLongestGapAfterTheFault(t *testing.T) {
 	}
 }
 
-func TestLostFindsARowThatWasPromisedAndIsGone(t *testing.T) {
+func TestLost_FindsMissingAcknowledgedRow(t *testing.T) {
 	acks := history("a", 1, 1, 0, 50*ms) // ids 1 to 6
 	if lost := Lost(acks, []int64{1, 2, 3, 4, 5, 6, 7}); len(lost) != 0 {
 		t.Errorf("nothing is missing, got %v", lost)
@@ -97,6 +97,6 @@ func TestLostFindsARowThatWasPromisedAndIsGone(t *testing.T) {
 	}
 	acks[2].Local = true
 	if lost := Lost(acks, []int64{1, 2, 4, 5, 6}); len(lost) != 0 {
-		t.Errorf("a row acknowledged with a warning was no promise, got %v", lost)
+		t.Errorf("a row acknowledged with a warning must not count as lost, got %v", lost)
 	}
 }

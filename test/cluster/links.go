@@ -11,16 +11,16 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Direction of packets as the member sees them.
+// Direction is the direction of packets relative to the member.
 type Direction string
 
-// Directions, named as the kernel's packet filter names them.
+// Directions, named after the iptables chains.
 const (
 	Incoming Direction = "INPUT"
 	Outgoing Direction = "OUTPUT"
 )
 
-// device is the loopback-free side of a rule: what a member says to itself is never disturbed.
+// device returns the iptables option that selects the interface. Rules use it to exempt loopback traffic.
 func (d Direction) device() string {
 	if d == Incoming {
 		return "-i"
@@ -28,9 +28,8 @@ func (d Direction) device() string {
 	return "-o"
 }
 
-// CutOneWay throws away every packet of one direction: a member that hears nobody (Incoming), or
-// that nobody hears (Outgoing). It returns when the kernel has counted a packet thrown away and no
-// connection gets through. Heal undoes it.
+// CutOneWay drops all packets in one direction. It verifies that the kernel has dropped a packet and that no connection
+// succeeds. Heal reverts it.
 func (m *Member) CutOneWay(ctx context.Context, d Direction) error {
 	if err := m.filter(d); err != nil {
 		return fmt.Errorf("cut %s one way: %w", m.Name, err)
@@ -41,46 +40,46 @@ func (m *Member) CutOneWay(ctx context.Context, d Direction) error {
 	return m.proveDropped(d)
 }
 
-// CutFrom throws away every packet from and to the given addresses (host:port; the port is only
-// used to prove the cut). Heal undoes it.
+// CutFrom drops all packets from and to the hosts of the given host:port addresses. The port is used only for
+// verification. Heal reverts it.
 func (m *Member) CutFrom(ctx context.Context, addresses ...string) error {
 	if m.host == nil {
-		return fmt.Errorf("cut %s off: the cluster is not in network namespaces", m.Name)
+		return fmt.Errorf("isolate %s: the cluster is not in network namespaces", m.Name)
 	}
 	for _, address := range addresses {
 		ip, _, err := net.SplitHostPort(address)
 		if err != nil {
-			return fmt.Errorf("cut %s off: %w", m.Name, err)
+			return fmt.Errorf("isolate %s: %w", m.Name, err)
 		}
 		if err := m.host.drop(ip); err != nil {
-			return fmt.Errorf("cut %s off from %s: %w", m.Name, ip, err)
+			return fmt.Errorf("isolate %s from %s: %w", m.Name, ip, err)
 		}
 		if err := m.silent(ctx, address); err != nil {
-			return fmt.Errorf("cut %s off from %s is not in effect: %w", m.Name, ip, err)
+			return fmt.Errorf("isolation of %s from %s is not in effect: %w", m.Name, ip, err)
 		}
 	}
 	return nil
 }
 
-// Lose throws away each packet, in both directions, with a probability between 0 and 1. It returns
-// when the kernel has counted packets thrown away. Heal undoes it.
+// DropPackets drops packets in both directions with a probability between 0 and 1, and waits until the kernel has
+// dropped some. Heal reverts it.
 func (m *Member) Lose(ctx context.Context, probability float64) error {
 	p := strconv.FormatFloat(probability, 'f', 3, 64)
 	for _, d := range []Direction{Incoming, Outgoing} {
 		if err := m.filter(d, "-m", "statistic", "--mode", "random", "--probability", p); err != nil {
-			return fmt.Errorf("lose packets of %s: %w", m.Name, err)
+			return fmt.Errorf("drop packets of %s: %w", m.Name, err)
 		}
 	}
 	state, ok := poll(ctx, proofTimeout, func(ctx context.Context) (bool, string) {
 		for _, address := range m.peers(FromEveryone) {
-			_ = m.silent(ctx, address) // any attempt will do: packets are what is needed
+			_ = m.silent(ctx, address) // the result does not matter; the attempt generates packets
 		}
 		in, out := m.proveDropped(Incoming), m.proveDropped(Outgoing)
 		err := errors.Join(in, out)
 		return err == nil, fmt.Sprint(err)
 	})
 	if !ok {
-		return fmt.Errorf("lose packets of %s: %s", m.Name, state)
+		return fmt.Errorf("drop packets of %s: %s", m.Name, state)
 	}
 	return nil
 }
@@ -93,7 +92,7 @@ func (m *Member) filter(d Direction, match ...string) error {
 	return m.host.ns.run("iptables", append(args, "-j", "DROP")...)
 }
 
-// proveDropped reads the kernel's counters: at least one packet of the direction was thrown away.
+// verifyDropped checks in the kernel's counters that at least one packet was dropped in the direction.
 func (m *Member) proveDropped(d Direction) error {
 	out, err := m.host.ns.output("iptables", "-w", "-L", string(d), "-v", "-x", "-n")
 	if err != nil {
@@ -105,37 +104,36 @@ func (m *Member) proveDropped(d Direction) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s of %s: no packet has been thrown away", d, m.Name)
+	return fmt.Errorf("%s of %s: no packet was dropped", d, m.Name)
 }
 
-// Narrow limits what the member can send to so many bits a second, with a queue of half a second:
-// answers and WAL become slow without being lost. Widen undoes it, Heal does not.
+// Throttle limits the member's outgoing bandwidth, with a queue of half a second, so that responses and WAL are delayed
+// but not lost. Unthrottle reverts it; Heal does not.
 func (m *Member) Narrow(bitsPerSecond int) error {
 	if m.host == nil {
-		return fmt.Errorf("narrow the link of %s: the cluster is not in network namespaces", m.Name)
+		return fmt.Errorf("throttle %s: the cluster is not in network namespaces", m.Name)
 	}
 	err := m.host.ns.run("tc", "qdisc", "add", "dev", "eth0", "root", "tbf",
 		"rate", strconv.Itoa(bitsPerSecond)+"bit", "burst", "4kb", "latency", "500ms")
 	if err != nil {
-		return fmt.Errorf("narrow the link of %s: %w", m.Name, err)
+		return fmt.Errorf("throttle %s: %w", m.Name, err)
 	}
 	out, err := m.host.ns.output("tc", "qdisc", "show", "dev", "eth0")
 	if err != nil || !strings.Contains(out, "tbf") {
-		return fmt.Errorf("narrow the link of %s is not in effect: %q (error: %w)", m.Name, out, err)
+		return fmt.Errorf("throttling of %s is not in effect: %q (error: %w)", m.Name, out, err)
 	}
 	return nil
 }
 
-// Widen undoes Narrow.
+// Unthrottle reverts Throttle.
 func (m *Member) Widen() error {
 	if err := m.host.ns.run("tc", "qdisc", "del", "dev", "eth0", "root"); err != nil {
-		return fmt.Errorf("widen the link of %s: %w", m.Name, err)
+		return fmt.Errorf("unthrottle %s: %w", m.Name, err)
 	}
 	return nil
 }
 
-// Listen listens on the member's own machine, for a proxy that a test puts between the member and
-// others.
+// Listen listens in the member's network namespace, for example for a proxy in front of the member.
 func (m *Member) Listen(address string) (net.Listener, error) {
 	var l net.Listener
 	err := m.namespace().do(func() (err error) {
@@ -148,13 +146,13 @@ func (m *Member) Listen(address string) (net.Listener, error) {
 	return l, nil
 }
 
-// Dial connects from the member's own machine.
+// Dial connects from the member's network namespace.
 func (m *Member) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return m.localDial(ctx, network, address)
 }
 
-// Client is host:port of the machine of clients and proxy: a port that nobody listens on, which
-// answers all the same (refused) while packets get there.
+// Client returns an address in the client namespace that refuses connections, which shows that it is reachable. It
+// returns "" on loopback.
 func (c *Cluster) Client() string {
 	if c.client == nil {
 		return ""
@@ -162,7 +160,7 @@ func (c *Cluster) Client() string {
 	return c.client.address + ":1"
 }
 
-// Connect opens a session as a client of the cluster would; the DSN may name several hosts.
+// Connect opens a client session. The DSN can name several hosts.
 func (c *Cluster) Connect(ctx context.Context, dsn string, tune func(*pgx.ConnConfig)) (*pgx.Conn, error) {
 	config, err := pgx.ParseConfig(dsn)
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestBrokenLinksAreBrokenAsToldAndProven uses no server: the machines' kernels answer.
-func TestBrokenLinksAreBrokenAsToldAndProven(t *testing.T) {
+// The test needs no server, because the kernels of the namespaces respond.
+func TestLinkFaults_TakeEffectAndAreVerified(t *testing.T) {
 	c := New(t, Options{Idle: true, Network: Namespaces})
 	a, b := c.Members[0], c.Members[1]
 	ctx := t.Context()
@@ -20,17 +20,17 @@ func TestBrokenLinksAreBrokenAsToldAndProven(t *testing.T) {
 	}
 	healthy()
 	if err := a.proveDropped(Incoming); err == nil {
-		t.Error("packets count as thrown away without any rule")
+		t.Error("verifyDropped succeeded without a rule")
 	}
 	if err := a.proveCut(ctx, FromEveryone); err == nil {
-		t.Error("a cut is proven that was never made")
+		t.Error("verifyCut succeeded without a partition")
 	}
 	for _, d := range []Direction{Incoming, Outgoing} {
 		must(t, a.CutOneWay(ctx, d))
 		out, err := a.host.ns.output("iptables", "-S")
 		must(t, err)
 		if n := strings.Count(out, "-j DROP"); n != 1 || !strings.Contains(out, "-A "+string(d)) {
-			t.Errorf("%s: not one rule of one direction:\n%s", d, out)
+			t.Errorf("%s: want exactly one rule for this direction:\n%s", d, out)
 		}
 		if reaches(t, a, b.PG(), false) || reaches(t, b, a.PG(), false) {
 			t.Errorf("%s: a connection got through", d)
@@ -40,7 +40,7 @@ func TestBrokenLinksAreBrokenAsToldAndProven(t *testing.T) {
 	}
 	must(t, a.CutFrom(ctx, b.PG(), c.Client()))
 	if reaches(t, a, b.PG(), false) || reaches(t, a, c.Client(), false) || !reaches(t, a, c.Members[2].PG(), true) {
-		t.Error("cut off from others than those named")
+		t.Error("the wrong links were cut")
 	}
 	must(t, a.Heal(ctx))
 	healthy()
@@ -49,7 +49,7 @@ func TestBrokenLinksAreBrokenAsToldAndProven(t *testing.T) {
 	healthy()
 }
 
-func TestANarrowLinkIsSlowAndLosesNothing(t *testing.T) {
+func TestThrottle_DelaysWithoutLoss(t *testing.T) {
 	c := New(t, Options{Idle: true, Network: Namespaces})
 	a, b := c.Members[0], c.Members[1]
 	l, err := b.Listen(b.PG())
@@ -81,6 +81,6 @@ func TestANarrowLinkIsSlowAndLosesNothing(t *testing.T) {
 	narrow := send()
 	must(t, a.Widen())
 	if again := send(); narrow < time.Second || wide > narrow/2 || again > narrow/2 {
-		t.Errorf("40 kB took %s, narrowed %s, widened %s", wide, narrow, again)
+		t.Errorf("40 kB took %s, throttled %s, unthrottled %s", wide, narrow, again)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// Passwords of the run's PostgreSQL roles. They protect nothing: the servers listen on loopback
-// or in a namespace, for the minutes of a test.
+// Passwords of the PostgreSQL roles. They need not be secret, because the servers listen only on loopback or in a
+// namespace.
 const (
 	superuser           = "postgres"
 	superuserPassword   = "super-secret"
@@ -29,7 +29,7 @@ const (
 // Member is one node: agent, fencer, PostgreSQL and, if embedded, an etcd member.
 type Member struct {
 	Name     string
-	Address  string // literal IP, of PostgreSQL, REST and embedded etcd
+	Address  string // IP address of PostgreSQL, the REST API and the embedded etcd
 	PGPort   int
 	RESTPort int
 
@@ -39,35 +39,35 @@ type Member struct {
 	agent  *child
 	etcd   *EtcdMember // nil without an embedded etcd
 	frozen []Process
-	source string // of the program that was installed
+	source string // path of the program that Install copied
 	volume bool
-	logged int64 // where in the log the present part of the story begins
-	// sessions that SQL uses again.
+	logged int64 // log offset at the last MarkLogs
+	// sessions caches a connection for SQL.
 	sessions sessions
 }
 
-// ConfigFile is the member's YAML file.
+// ConfigFile returns the path of the member's configuration file.
 func (m *Member) ConfigFile() string { return filepath.Join(m.dir, m.Name+".yml") }
 
-// LogFile holds what the agent (and whatever it starts without a log of its own) wrote.
+// LogFile returns the path of the file that receives the output of the agent and its children.
 func (m *Member) LogFile() string { return filepath.Join(m.dir, "agent.log") }
 
-// Dir is everything of the member; removing it is losing the node.
+// Dir returns the directory with all files of the member. Removing it simulates the loss of the host.
 func (m *Member) Dir() string { return m.dir }
 
-// Volume is the directory that holds DataDir: a small file system of its own if asked for.
+// Volume returns the parent of DataDir. With Options.Volumes it is a separate small file system.
 func (m *Member) Volume() string { return filepath.Join(m.dir, "volume") }
 
-// DataDir is PostgreSQL's data directory.
+// DataDir returns PostgreSQL's data directory.
 func (m *Member) DataDir() string { return filepath.Join(m.Volume(), "data") }
 
-// StateDir is where agent and fencer keep their own state.
+// StateDir returns the state directory of the agent and the fencer.
 func (m *Member) StateDir() string { return m.DataDir() + ".pgha" }
 
-// API is the address of the member's REST server.
+// API returns the address of the member's REST API.
 func (m *Member) API() string { return fmt.Sprintf("%s:%d", m.Address, m.RESTPort) }
 
-// PG is the address of the member's PostgreSQL.
+// PG returns the address of the member's PostgreSQL.
 func (m *Member) PG() string { return fmt.Sprintf("%s:%d", m.Address, m.PGPort) }
 
 func (m *Member) namespace() *namespace {
@@ -77,7 +77,7 @@ func (m *Member) namespace() *namespace {
 	return m.host.ns
 }
 
-// prepare makes the member's directories and configuration.
+// prepare creates the member's directories and configuration.
 func (m *Member) prepare() error {
 	if err := os.MkdirAll(m.Volume(), 0o755); err != nil {
 		return fmt.Errorf("prepare %s: %w", m.Name, err)
@@ -111,8 +111,8 @@ func (m *Member) unmount() error {
 	return nil
 }
 
-// openWire removes the fence that the kernel keeps for a member whose processes are all killed: on
-// loopback it would stay. A namespace takes it along when it ends.
+// removeNetworkFence removes the nftables rules of a killed member. They would persist on loopback, whereas a namespace
+// removes them when it ends.
 func (m *Member) openWire() error {
 	if m.host != nil || m.PGPort == 0 || os.Geteuid() != 0 {
 		return nil
@@ -124,8 +124,8 @@ func (m *Member) openWire() error {
 	return errors.Join(conn.Lift(netfence.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
 }
 
-// Install gives the member a program of its own, in the place of the one that it had and while that may run,
-// as a package manager does. The agent's next start is of that program.
+// Install replaces the member's agent binary with source, as a package manager would, even while the agent runs. The
+// next Start uses it.
 func (m *Member) Install(source string) error {
 	content, err := os.ReadFile(source)
 	if err != nil {
@@ -141,7 +141,7 @@ func (m *Member) Install(source string) error {
 
 func (m *Member) installed() string { return filepath.Join(m.dir, "pgha-agent") }
 
-// Source is where the agent's program came from.
+// Source returns the path from which the agent binary was installed.
 func (m *Member) Source() string {
 	if m.source == "" {
 		return m.c.Options.Agent
@@ -149,7 +149,7 @@ func (m *Member) Source() string {
 	return m.source
 }
 
-// Start starts the agent. A member that runs is left alone.
+// Start starts the agent unless it is running.
 func (m *Member) Start() error {
 	if m.agent.running() {
 		return nil
@@ -191,17 +191,17 @@ func (m *Member) PowerOn(ctx context.Context) error {
 	return m.Start()
 }
 
-// Stop sends SIGTERM to the agent and waits until it has ended.
+// Stop sends SIGTERM to the agent and waits for it to exit.
 func (m *Member) Stop(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	return m.agent.terminate(ctx)
 }
 
-// Running is true while the agent runs.
+// Running reports whether the agent is running.
 func (m *Member) Running() bool { return m.agent.running() }
 
-// AgentPID is the process id of the agent, 0 if it does not run.
+// AgentPID returns the agent's PID, or 0 if it is not running.
 func (m *Member) AgentPID() int {
 	if !m.agent.running() {
 		return 0
@@ -209,10 +209,10 @@ func (m *Member) AgentPID() int {
 	return m.agent.proc.PID
 }
 
-// Exited is closed when the agent that was started last has ended.
+// Exited returns a channel that is closed when the most recently started agent has exited.
 func (m *Member) Exited() <-chan struct{} { return m.agent.done }
 
-// PostmasterPID is the id of the running postmaster of this data directory, 0 if there is none.
+// PostmasterPID returns the PID of the data directory's postmaster, or 0 if none is running.
 func (m *Member) PostmasterPID() int {
 	data, err := os.ReadFile(filepath.Join(m.DataDir(), "postmaster.pid"))
 	if err != nil {
@@ -230,7 +230,7 @@ func (m *Member) PostmasterPID() int {
 	return pid
 }
 
-// FencerPID is the id of the member's fencer, 0 if there is none.
+// FencerPID returns the fencer's PID, or 0 if none is running.
 func (m *Member) FencerPID() int {
 	found, err := m.Processes(Fencer)
 	if err != nil || len(found) == 0 {
@@ -239,11 +239,11 @@ func (m *Member) FencerPID() int {
 	return found[0].PID
 }
 
-// SetReadOnly remounts the member's small volume read-only, as a kernel does after a disk error,
-// or writable again. Nothing may have a file there open for writing.
+// SetReadOnly remounts the member's volume read-only, as the kernel does after a disk error, or writable again. No file
+// on it may be open for writing.
 func (m *Member) SetReadOnly(readOnly bool) error {
 	if !m.volume {
-		return fmt.Errorf("remount volume of %s: it has no small volume of its own", m.Name)
+		return fmt.Errorf("remount volume of %s: the member has no separate volume", m.Name)
 	}
 	flags := uintptr(unix.MS_REMOUNT)
 	if readOnly {
@@ -255,7 +255,7 @@ func (m *Member) SetReadOnly(readOnly bool) error {
 	probe := filepath.Join(m.Volume(), "probe")
 	err := os.WriteFile(probe, nil, 0o600)
 	if readOnly != errors.Is(err, unix.EROFS) {
-		return fmt.Errorf("remount volume of %s: asked for read only %t, but a write says otherwise (error: %w)", m.Name, readOnly, err)
+		return fmt.Errorf("remount volume of %s: read-only should be %t, but a test write disagrees (error: %w)", m.Name, readOnly, err)
 	}
 	if readOnly {
 		return nil
@@ -263,10 +263,10 @@ func (m *Member) SetReadOnly(readOnly bool) error {
 	return os.Remove(probe)
 }
 
-// FillVolume writes a file until the member's small volume is full. The second result frees it.
+// FillVolume writes a file until the member's volume is full. The returned function removes the file.
 func (m *Member) FillVolume() (free func() error, err error) {
 	if !m.volume {
-		return nil, fmt.Errorf("fill volume of %s: it has no small volume of its own", m.Name)
+		return nil, fmt.Errorf("fill volume of %s: the member has no separate volume", m.Name)
 	}
 	path := filepath.Join(m.Volume(), "filler")
 	file, err := os.Create(path)

@@ -5,23 +5,22 @@ import (
 	"strings"
 )
 
-// Mode is how commits are replicated in a run.
+// Mode is the replication mode of a run.
 type Mode string
 
 const (
-	// Asynchronous means that a commit waits for the primary's disk alone. What died with it may be lost.
+	// Asynchronous means that a commit waits only for the primary's disk, so a failover can lose it.
 	Asynchronous Mode = "async"
-	// AnyOne means that PostgreSQL itself waits for one of the standbys, by synchronous_standby_names that
-	// the operator set. The agents choose the most advanced standby, so nothing acknowledged is
-	// lost while all the others are there to be asked.
+	// AnyOne means that the operator set synchronous_standby_names to ANY 1. The agents promote the most advanced
+	// standby, so no acknowledged commit is lost while all standbys are reachable.
 	AnyOne Mode = "any"
-	// Synchronous is the agents' own synchronous mode.
+	// Synchronous is synchronous_mode: on.
 	Synchronous Mode = "sync"
-	// Quorum is the agents' own quorum mode.
+	// Quorum is synchronous_mode: quorum.
 	Quorum Mode = "quorum"
 )
 
-// SetMode writes the mode into the options, after Names are set.
+// SetMode configures the replication mode. Call it after setting Names.
 func (o *Options) SetMode(mode Mode) error {
 	if o.DCS == nil {
 		o.DCS = map[string]any{}
@@ -42,7 +41,7 @@ func (o *Options) SetMode(mode Mode) error {
 	case Quorum:
 		o.DCS["synchronous_mode"] = "quorum"
 	default:
-		return fmt.Errorf("replication mode %q: want async, any, sync or quorum", mode)
+		return fmt.Errorf("replication mode %q: expected async, any, sync or quorum", mode)
 	}
 	o.Mode = mode
 	return nil

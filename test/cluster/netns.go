@@ -14,13 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// namespace is a network namespace without a name: it lives as long as this process holds it open
-// or a process runs in it, so a test that dies leaves none behind.
+// namespace is an anonymous network namespace. It exists only while this process holds it open or a process runs in it,
+// so a crashed test leaves none behind.
 type namespace struct {
 	file *os.File
 }
 
-// newNamespace makes an empty namespace with its loopback interface up.
+// newNamespace creates an empty namespace with its loopback interface up.
 func newNamespace() (*namespace, error) {
 	type result struct {
 		file *os.File
@@ -28,7 +28,7 @@ func newNamespace() (*namespace, error) {
 	}
 	done := make(chan result)
 	go func() {
-		// The thread is never unlocked: it changed its namespace, so Go must throw it away.
+		// The thread stays locked, so that Go discards it after it has changed its namespace.
 		runtime.LockOSThread()
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			done <- result{err: fmt.Errorf("new network namespace: %w", err)}
@@ -47,15 +47,15 @@ func newNamespace() (*namespace, error) {
 
 func (n *namespace) close() {
 	if n != nil {
-		_ = n.file.Close() // read-only handle: nothing can be lost
+		_ = n.file.Close() // read-only handle
 	}
 }
 
-// path names the namespace for `ip link set … netns`.
+// path returns the namespace's path for `ip link set … netns`.
 func (n *namespace) path() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), n.file.Fd()) }
 
-// do calls f on a thread inside the namespace. What f starts or opens directly, in its own
-// goroutine, belongs to the namespace. A nil namespace is the machine's own.
+// do calls f on a thread inside the namespace. Processes and sockets that f creates in the calling goroutine belong to
+// the namespace. A nil namespace is the host's.
 func (n *namespace) do(f func() error) error {
 	if n == nil {
 		return f()
@@ -64,7 +64,7 @@ func (n *namespace) do(f func() error) error {
 	home, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		runtime.UnlockOSThread()
-		return fmt.Errorf("own network namespace: %w", err)
+		return fmt.Errorf("open current network namespace: %w", err)
 	}
 	defer func() { _ = home.Close() }()
 	if err := unix.Setns(int(n.file.Fd()), unix.CLONE_NEWNET); err != nil {
@@ -73,14 +73,14 @@ func (n *namespace) do(f func() error) error {
 	}
 	err = f()
 	if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back != nil {
-		// Leave the thread locked: it dies with its goroutine instead of serving others.
+		// Leave the thread locked, so that it exits with its goroutine and is not reused.
 		return errors.Join(err, fmt.Errorf("leave network namespace: %w", back))
 	}
 	runtime.UnlockOSThread()
 	return err
 }
 
-// run runs a program in the namespace to its end.
+// run runs a program in the namespace and waits for it.
 func (n *namespace) run(name string, args ...string) error {
 	_, err := n.output(name, args...)
 	return err
@@ -99,8 +99,8 @@ func (n *namespace) output(name string, args ...string) (string, error) {
 	return out.String(), nil
 }
 
-// dial connects from inside the namespace. The address must be literal: a name would be looked
-// up on another thread, outside.
+// dial connects from inside the namespace. The address must be an IP address, because a name would be resolved on
+// another thread, outside the namespace.
 func (n *namespace) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	var conn net.Conn
 	err := n.do(func() (err error) {
@@ -110,7 +110,7 @@ func (n *namespace) dial(ctx context.Context, network, address string) (net.Conn
 	return conn, err
 }
 
-// fabric is the switch: one bridge in a namespace of its own, one port per attached namespace.
+// fabric is the network switch: a bridge in its own namespace, with one port for each attached namespace.
 type fabric struct {
 	bridge *namespace
 	mu     sync.Mutex
@@ -149,7 +149,7 @@ func (f *fabric) close() {
 	f.bridge.close()
 }
 
-// attach makes a namespace with one interface eth0 at 10.77.0.octet/24.
+// attach creates a namespace with the interface eth0 at 10.77.0.octet/24.
 func (f *fabric) attach(name string, octet int) (*host, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -163,7 +163,7 @@ func (f *fabric) attach(name string, octet int) (*host, error) {
 		ns   *namespace
 		args []string
 	}{
-		// The pair is made inside the bridge's namespace, so no name ever shows up on the machine.
+		// The pair is created inside the bridge's namespace, so that it never appears on the host.
 		{f.bridge, []string{"link", "add", h.port, "type", "veth", "peer", "name", "eth0", "netns", ns.path()}},
 		{f.bridge, []string{"link", "set", h.port, "master", "br0"}},
 		{f.bridge, []string{"link", "set", h.port, "up"}},
@@ -184,13 +184,13 @@ const (
 	portForwarding = "3"
 )
 
-// setPort makes the switch drop (or carry again) every packet of a host. The host's own link
-// stays up, as with a dead switch in between: no error tells its programs.
+// setPort makes the bridge drop or forward all packets of a host. The host's link stays up, as with a failed switch, so
+// its programs get no error.
 func (f *fabric) setPort(h *host, state string) error {
 	return f.bridge.run("bridge", "link", "set", "dev", h.port, "state", state)
 }
 
-// drop makes a host's kernel throw away packets from and to an address.
+// drop makes a host's kernel drop packets from and to an address.
 func (h *host) drop(address string) error {
 	return errors.Join(
 		h.ns.run("iptables", "-w", "-A", "INPUT", "-s", address, "-j", "DROP"),

@@ -8,43 +8,42 @@ import (
 	"time"
 )
 
-// EtcdKind says which program the consensus store is.
+// EtcdKind selects the program that provides etcd.
 type EtcdKind uint8
 
 const (
-	// EtcdExternal is the etcd binary of the machine, on addresses of its own.
+	// EtcdExternal is the system's etcd binary, on separate addresses.
 	EtcdExternal EtcdKind = iota
-	// EtcdEmbedded is `pgha-agent etcd` beside each of the first EtcdMembers members.
+	// EtcdEmbedded is `pgha-agent etcd` on each of the first EtcdMembers members.
 	EtcdEmbedded
-	// EtcdSeparate is `pgha-agent etcd` on addresses of its own: a newer etcd than most machines have.
+	// EtcdSeparate is `pgha-agent etcd` on separate addresses. It is newer than most distributions' etcd.
 	EtcdSeparate
 )
 
-// NetworkKind says how members reach each other.
+// NetworkKind selects how members are connected.
 type NetworkKind uint8
 
 const (
-	// Loopback gives every member an address in 127.0.0.0/8. Needs no privilege.
+	// Loopback gives every member an address in 127.0.0.0/8. It needs no privileges.
 	Loopback NetworkKind = iota
-	// Namespaces puts every member, every external etcd and the clients (this process, HAProxy)
-	// into network namespaces of their own, joined by a bridge in one more. Needs root. Nothing
-	// is visible from the machine's own network, and nothing is left behind.
+	// Namespaces puts each member, each external etcd member and the clients (this process and HAProxy) in separate
+	// network namespaces, connected by a bridge. It needs root, and leaves the host's network untouched.
 	Namespaces
 )
 
-// Options of a cluster. The zero value is a cluster of three members on loopback with one
-// external etcd.
+// Options configures a cluster. The zero value is three members on loopback with one external etcd member.
 type Options struct {
 	// Scope is the cluster's name. Default "it".
 	Scope string
 	// Names of the members. Default a, b, c.
 	Names []string
-	// Etcd program and number of its members. Default: one external member; three if embedded.
+	// Etcd and EtcdMembers select the etcd program and its number of members. Default: one external member, or three if
+	// embedded.
 	Etcd        EtcdKind
 	EtcdMembers int
 	// HAProxy starts a proxy with a primary and a replica port.
 	HAProxy bool
-	// ProxyAddress and the ports are asked for; other ports are taken if these are busy.
+	// ProxyAddress and the ports are preferences. Other ports are used if these are busy.
 	ProxyAddress                       string
 	ProxyPrimaryPort, ProxyReplicaPort int
 	Network                            NetworkKind
@@ -53,24 +52,24 @@ type Options struct {
 	TTL, LoopWait, RetryTimeout time.Duration
 	// DCS is merged over bootstrap.dcs, Parameters over its postgresql.parameters.
 	DCS, Parameters map[string]any
-	// Config has the last word on a member's YAML.
+	// Config can modify a member's configuration before it is written.
 	Config func(member string, config map[string]any)
-	// Env adds variables (NAME=value) to the environment of a member's agent and all that it starts.
+	// Env adds variables (NAME=value) to the environment of a member's agent and its children.
 	Env func(member string) []string
 	// Mode is set by SetMode.
 	Mode Mode
-	// AsPostgres starts the agents as the PostgreSQL user. Without it they start as whoever this
-	// process is, and as root give up its rights by themselves.
+	// AsPostgres starts the agents as the PostgreSQL user. Otherwise they start as this process's user, and drop root
+	// privileges themselves.
 	AsPostgres bool
-	// Volumes gives a member's data a small file system of its own, of so many bytes.
+	// Volumes puts a member's data on a separate file system with the given size in bytes.
 	Volumes map[string]int64
-	// Dir is the parent of the run's directory. Default the temporary directory.
+	// Dir is the parent of the run directory. Default: the temporary directory.
 	Dir string
-	// KeepDir leaves logs and data behind.
+	// KeepDir keeps logs and data after the run.
 	KeepDir bool
-	// Idle prepares everything and starts no agent.
+	// Idle prepares the run but starts no agent.
 	Idle bool
-	// Programs; see findPrograms.
+	// Paths of programs; see findPrograms.
 	Agent, Ctl, Etcdd, Proxy, PostgresBin string
 	// PostgresUser runs PostgreSQL when this process is root.
 	PostgresUser string
@@ -104,7 +103,8 @@ func (o Options) withDefaults() (Options, error) {
 	return o, o.findPrograms()
 }
 
-// findPrograms fails early and by name: a missing program must not show up as a timeout later.
+// findPrograms fills in the paths of programs. It fails early, so that a missing program does not show up later as a
+// timeout.
 func (o *Options) findPrograms() error {
 	if o.Agent == "" || o.Ctl == "" {
 		dir, err := BinDir()
@@ -134,7 +134,7 @@ func (o *Options) findPrograms() error {
 	return nil
 }
 
-// BinDir is where the programs under test are: $PGHA_BIN, or bin/ of the repository.
+// BinDir returns the directory of the programs under test: $PGHA_BIN, or bin/ in the repository.
 func BinDir() (string, error) {
 	if dir := os.Getenv("PGHA_BIN"); dir != "" {
 		return filepath.Abs(dir)
@@ -146,7 +146,7 @@ func BinDir() (string, error) {
 	return filepath.Join(root, "bin"), nil
 }
 
-// RepoRoot is the nearest directory upwards with a go.mod.
+// RepoRoot returns the nearest directory at or above the working directory that has a go.mod.
 func RepoRoot() (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {
@@ -164,7 +164,7 @@ func RepoRoot() (string, error) {
 	}
 }
 
-// postgresBin is $PGHA_PG_BIN or the newest PostgreSQL that Debian has installed.
+// postgresBin returns $PGHA_PG_BIN, or the directory of the newest PostgreSQL from Debian's packages.
 func postgresBin() string {
 	if dir := os.Getenv("PGHA_PG_BIN"); dir != "" {
 		return dir

@@ -7,14 +7,14 @@ import (
 	"strconv"
 )
 
-// Ports are taken below the ephemeral range, so that no outgoing connection can sit on one.
+// Ports are chosen below the ephemeral range, so that no outgoing connection can occupy them.
 const (
 	firstPort = 10000
 	lastPort  = 32000
 )
 
-// ports hands out listening addresses. It proves that each was free by binding it once, and claims it for as long as the run lasts
-// by a name that all processes of the machine see: nobody may listen there at the moment.
+// ports allocates listening ports. It binds each once to check that it is free, and reserves it for the whole run with
+// an abstract Unix socket, because a stopped member does not hold its port.
 type ports struct {
 	claims []net.Listener
 }
@@ -25,7 +25,7 @@ func (p *ports) release() {
 	}
 }
 
-// pick returns preferred on address if it can be bound, else a random free port there.
+// pick returns the preferred port if it is free on address, or else a random free port.
 func (p *ports) pick(address string, preferred int) (int, error) {
 	if preferred != 0 && p.take(address, preferred) {
 		return preferred, nil
@@ -35,7 +35,7 @@ func (p *ports) pick(address string, preferred int) (int, error) {
 			return port, nil
 		}
 	}
-	return 0, fmt.Errorf("free port on %s: none found", address)
+	return 0, fmt.Errorf("no free port on %s", address)
 }
 
 func (p *ports) take(address string, port int) bool {
@@ -52,8 +52,8 @@ func (p *ports) take(address string, port int) bool {
 	return l.Close() == nil
 }
 
-// randomBlock is the first three octets of loopback addresses for one run. Two runs at once
-// differ with high probability, and if not, pick gives them different ports.
+// randomBlock returns the first three octets of a run's loopback addresses. If two runs get the same block, pick still
+// gives them different ports.
 func randomBlock() string {
 	return fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), 1+rand.IntN(254))
 }

@@ -7,24 +7,24 @@ import (
 	"strings"
 )
 
-// Kind of a member's process.
+// Kind classifies a member's processes.
 type Kind uint8
 
 // Kinds of processes. They can be combined.
 const (
 	Agent       Kind = 1 << iota
-	Fencer           // `pgha-agent fencer`, the first of the two
+	Fencer           // the main fencer process
 	Second           // the backup fencer, which kills PostgreSQL if the fencer cannot
 	Postmaster       // the one named in postmaster.pid
-	Backend          // every other process of the server: its children, and orphans of a dead postmaster
+	Backend          // all other server processes, including orphans of a dead postmaster
 	EtcdProcess      // `pgha-agent etcd`
 	Helper           // pg_basebackup, initdb, scripts …
 
-	// Fencers are both processes of the fencer.
+	// Fencers is the fencer and the backup fencer.
 	Fencers = Fencer | Second
-	// Server is PostgreSQL whole.
+	// Server is all PostgreSQL processes.
 	Server = Postmaster | Backend
-	// Node is everything of the member.
+	// Node is all processes of the member.
 	Node = Agent | Fencers | Server | EtcdProcess | Helper
 )
 
@@ -33,7 +33,7 @@ func (k Kind) String() string {
 		return "node"
 	}
 	var out []string
-	for i, name := range []string{"agent", "fencer", "second fencer", "postmaster", "backends", "etcd", "helpers"} {
+	for i, name := range []string{"agent", "fencer", "backup fencer", "postmaster", "backends", "etcd", "helpers"} {
 		if k&(1<<i) != 0 {
 			out = append(out, name)
 		}
@@ -41,13 +41,13 @@ func (k Kind) String() string {
 	return strings.Join(out, "+")
 }
 
-// Processes finds the member's live processes of the given kinds.
+// Processes returns the member's live processes of the given kinds.
 func (m *Member) Processes(kinds Kind) ([]Process, error) {
 	found, err := ours(m.dir)
 	if err != nil {
 		return nil, fmt.Errorf("processes of %s: %w", m.Name, err)
 	}
-	// HAProxy's and other members' processes are elsewhere; what is found here is all the node's.
+	// HAProxy and other members use other directories, so all processes found belong to this member.
 	postmaster := m.PostmasterPID()
 	return slices.DeleteFunc(found, func(p Process) bool { return m.kind(p, postmaster)&kinds == 0 }), nil
 }

@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process is one process as /proc shows it. PID and Start together name it for ever; a PID alone
-// may be another process a moment later.
+// Process describes a process from /proc. PID and Start together identify it, because a PID alone can be reused.
 type Process struct {
 	PID, PPID int
 	Start     uint64 // clock ticks after boot
@@ -29,7 +28,7 @@ func (p Process) String() string {
 	return fmt.Sprintf("%d %c %.120s", p.PID, p.State, strings.Join(p.Args, " "))
 }
 
-// readProcess reads one process. A process that ends while it is read gives fs.ErrNotExist.
+// readProcess reads one process. It returns fs.ErrNotExist if the process exits meanwhile.
 func readProcess(pid int) (Process, error) {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
 	stat, err := os.ReadFile(filepath.Join(dir, "stat"))
@@ -43,7 +42,7 @@ func readProcess(pid int) (Process, error) {
 	if err != nil {
 		return Process{}, fmt.Errorf("process %d: %w", pid, err)
 	}
-	// Kernel threads, zombies and other users' processes have no readable arguments: empty is right.
+	// Kernel threads, zombies and other users' processes have no readable arguments.
 	if args, err := os.ReadFile(filepath.Join(dir, "cmdline")); err == nil && len(args) > 0 {
 		p.Args = strings.Split(strings.TrimRight(string(args), "\x00"), "\x00")
 	}
@@ -51,8 +50,8 @@ func readProcess(pid int) (Process, error) {
 	return p, nil
 }
 
-// parseStat reads /proc/PID/stat. The command may contain blanks and brackets: it ends at the last
-// closing bracket.
+// parseStat parses /proc/PID/stat. The command can contain spaces and parentheses, so it ends at the last closing
+// parenthesis.
 func parseStat(stat []byte) (Process, error) {
 	open, end := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
 	if open < 0 || end < open {
@@ -71,7 +70,7 @@ func parseStat(stat []byte) (Process, error) {
 	return Process{PID: pid, PPID: ppid, Start: start, State: fields[0][0], Comm: string(stat[open+1 : end])}, nil
 }
 
-// processes lists every live process of the machine. Zombies are dead: they are left out.
+// processes lists all processes of the machine except zombies.
 func processes() ([]Process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -85,7 +84,7 @@ func processes() ([]Process, error) {
 		}
 		p, err := readProcess(pid)
 		if err != nil || p.dead() {
-			continue // gone while we read
+			continue // exited meanwhile
 		}
 		all = append(all, p)
 	}
@@ -94,13 +93,13 @@ func processes() ([]Process, error) {
 
 func (p Process) dead() bool { return p.State == 'Z' || p.State == 'X' }
 
-// Alive is true while this very process, not a later one of the same id, can still run.
+// Alive reports whether this process, and not a later one with the same PID, can still run.
 func (p Process) Alive() bool {
 	now, err := readProcess(p.PID)
 	return err == nil && now.Start == p.Start && !now.dead()
 }
 
-// Stopped is true when every thread of the process is stopped: only then does nothing of it run.
+// Stopped reports whether every thread of the process is stopped.
 func (p Process) Stopped() bool {
 	tasks, err := os.ReadDir(filepath.Join("/proc", strconv.Itoa(p.PID), "task"))
 	if err != nil || len(tasks) == 0 {
@@ -119,7 +118,7 @@ func (p Process) Stopped() bool {
 	return true
 }
 
-// Signal sends to exactly this process. A process that is gone is no error.
+// Signal sends a signal to exactly this process. It returns nil if the process has exited.
 func (p Process) Signal(sig unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.PID, 0)
 	if errors.Is(err, unix.ESRCH) {
@@ -129,7 +128,7 @@ func (p Process) Signal(sig unix.Signal) error {
 		return fmt.Errorf("signal %d: %w", p.PID, err)
 	}
 	defer unix.Close(fd)
-	if !p.Alive() { // the pidfd pins whoever has the id now; make sure it is the one we mean
+	if !p.Alive() { // the pidfd refers to the current holder of the PID, which may be another process
 		return nil
 	}
 	if err := unix.PidfdSendSignal(fd, sig, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
@@ -138,15 +137,15 @@ func (p Process) Signal(sig unix.Signal) error {
 	return nil
 }
 
-// CPU is the processor time used so far, and RSS the resident memory in bytes.
+// CPU returns the CPU time used so far.
 func (p Process) CPU() (time.Duration, error) {
 	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(p.PID), "stat"))
 	if err != nil {
-		return 0, fmt.Errorf("processor time of %d: %w", p.PID, err)
+		return 0, fmt.Errorf("CPU time of %d: %w", p.PID, err)
 	}
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 13 {
-		return 0, fmt.Errorf("processor time of %d: stat too short", p.PID)
+		return 0, fmt.Errorf("CPU time of %d: stat too short", p.PID)
 	}
 	user, err1 := strconv.ParseInt(string(fields[11]), 10, 64)
 	system, err2 := strconv.ParseInt(string(fields[12]), 10, 64)
@@ -154,7 +153,7 @@ func (p Process) CPU() (time.Duration, error) {
 	return time.Duration(user+system) * time.Second / ticksPerSecond, errors.Join(err1, err2)
 }
 
-// RSS is the resident memory in bytes.
+// RSS returns the resident memory in bytes.
 func (p Process) RSS() (int64, error) {
 	statm, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(p.PID), "statm"))
 	if err != nil {
@@ -168,7 +167,7 @@ func (p Process) RSS() (int64, error) {
 	return pages * int64(os.Getpagesize()), err
 }
 
-// descendants adds every process below the given ones.
+// withDescendants returns roots and all their descendants.
 func withDescendants(roots, all []Process) []Process {
 	in := map[int]bool{}
 	for _, p := range roots {
@@ -187,8 +186,7 @@ func withDescendants(roots, all []Process) []Process {
 	return out
 }
 
-// mentions is true if the process works in dir, or one of its arguments names dir or something
-// below it.
+// mentions reports whether the process's working directory or one of its arguments is at or below dir.
 func (p Process) mentions(dir string) bool {
 	if within(p.CWD, dir) {
 		return true

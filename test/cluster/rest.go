@@ -14,13 +14,13 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Answer of a REST request.
+// Response is the response to a REST request.
 type Answer struct {
 	Code int
 	Body string
 }
 
-// HTTP sends a request to the member's REST server. Body is sent as JSON unless nil.
+// HTTP sends a request to the member's REST API. A non-nil body is sent as JSON.
 func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Answer, error) {
 	var payload io.Reader
 	if body != nil {
@@ -39,7 +39,7 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Answe
 	if err != nil {
 		return Answer{}, err
 	}
-	defer func() { _ = response.Body.Close() }() // read to its end below
+	defer func() { _ = response.Body.Close() }() // the body is read below
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		return Answer{}, fmt.Errorf("%s %s: %w", method, path, err)
@@ -47,7 +47,7 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Answe
 	return Answer{response.StatusCode, string(text)}, nil
 }
 
-// Code is the status of a GET, 0 if nothing answered within half a second.
+// Code returns the status of a GET request, or 0 if there is no response within half a second.
 func (m *Member) Code(ctx context.Context, path string) int {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
@@ -58,7 +58,7 @@ func (m *Member) Code(ctx context.Context, path string) int {
 	return answer.Code
 }
 
-// Status is the part of GET /patroni that tests look at.
+// Status is the part of GET /patroni that tests use.
 type Status struct {
 	State            string `json:"state"`
 	Role             string `json:"role"`
@@ -73,7 +73,7 @@ type Status struct {
 	DCSLastSeen      int64  `json:"dcs_last_seen"` // by the agent's clock
 }
 
-// Status asks GET /patroni.
+// Status requests GET /patroni.
 func (m *Member) Status(ctx context.Context) (Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -88,13 +88,13 @@ func (m *Member) Status(ctx context.Context) (Status, error) {
 	return s, nil
 }
 
-// Why is the body of GET /pgha/why, or the error as text: it is for people.
+// Why returns the body of GET /pgha/why, or the error as text, for diagnostics.
 func (m *Member) Why(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	answer, err := m.HTTP(ctx, http.MethodGet, "/pgha/why", nil)
 	if err != nil {
-		return "no answer: " + err.Error()
+		return "no response: " + err.Error()
 	}
 	return answer.Body
 }
@@ -108,7 +108,7 @@ type ListedMember struct {
 	Lag      any    `json:"lag"`
 }
 
-// List asks GET /cluster of the first member that answers.
+// List returns GET /cluster from the first member that responds.
 func (c *Cluster) List(ctx context.Context) ([]ListedMember, error) {
 	var last error
 	for _, m := range c.Members {
@@ -128,15 +128,15 @@ func (c *Cluster) List(ctx context.Context) ([]ListedMember, error) {
 		}
 		return body.Members, nil
 	}
-	return nil, fmt.Errorf("list: no member answered: %w", last)
+	return nil, fmt.Errorf("list: no member responded: %w", last)
 }
 
-// DSN of one server, as the superuser.
+// DSN returns the superuser's connection string for this member.
 func (m *Member) DSN() string {
 	return fmt.Sprintf("postgres://%s:%s@%s/postgres?sslmode=disable", superuser, superuserPassword, m.PG())
 }
 
-// ReplicationDSN is for a receiver of this member's log that calls itself as it likes.
+// ReplicationDSN returns a connection string for a WAL receiver with the given application_name.
 func (m *Member) ReplicationDSN(name string) string {
 	return fmt.Sprintf("postgres://replicator:%s@%s/postgres?sslmode=disable&application_name=%s", replicationPassword, m.PG(), url.QueryEscape(name))
 }
@@ -155,7 +155,7 @@ func (c *Cluster) connect(ctx context.Context, dsn string, timeout time.Duration
 	return pgx.ConnectConfig(ctx, config)
 }
 
-// LocalCode is Code as seen from the member's own machine, whatever the network does.
+// LocalCode is like Code but connects from the member's namespace, so partitions do not affect it.
 func (m *Member) LocalCode(ctx context.Context, path string) int {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
@@ -168,7 +168,7 @@ func (m *Member) LocalCode(ctx context.Context, path string) int {
 	if err != nil {
 		return 0
 	}
-	_ = response.Body.Close() // the status line is all that is wanted
+	_ = response.Body.Close() // only the status is needed
 	return response.StatusCode
 }
 

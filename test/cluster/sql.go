@@ -9,16 +9,16 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// sessions keeps one idle session to a server. Tests look at it many times a second, and on a busy machine each
-// connection costs the server more than all that is asked over it.
+// sessions caches one idle session. Tests poll many times a second, and a new connection costs the server more than the
+// query.
 type sessions struct {
 	mu   sync.Mutex
 	idle *pgx.Conn
 }
 
-// SQL runs one statement on the member's server and returns the first column of the first row as text, empty if
-// there is none. Statements that run side by side have a session each. None may change its session's settings: the next
-// one would see them.
+// SQL runs a statement on the member's server and returns the first column of the first row as text, or "" if there is
+// none. Concurrent calls use separate sessions. A statement must not change session settings, because the session is
+// reused.
 func (m *Member) SQL(ctx context.Context, statement string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -37,7 +37,7 @@ func (m *Member) SQL(ctx context.Context, statement string) (string, error) {
 	return "", nil
 }
 
-// session is the idle one if its server still answers, or a new one.
+// session returns the idle session if it still works, or a new one.
 func (m *Member) session(ctx context.Context) (*pgx.Conn, error) {
 	const patience = time.Second
 	if conn := m.sessions.take(); conn != nil {
@@ -59,7 +59,7 @@ func (s *sessions) take() *pgx.Conn {
 	return conn
 }
 
-// keep puts a session back that is as good as new.
+// keep caches a session if it is reusable, and closes it otherwise.
 func (s *sessions) keep(conn *pgx.Conn) {
 	const outsideTransaction = 'I'
 	if !conn.IsClosed() && conn.PgConn().TxStatus() == outsideTransaction {
@@ -75,5 +75,5 @@ func (s *sessions) keep(conn *pgx.Conn) {
 func goodbye(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()
-	_ = conn.Close(ctx) // a session lost here loses nothing
+	_ = conn.Close(ctx) // nothing depends on a clean close
 }

@@ -13,8 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// WaitFor waits until cond is true. cond also describes what it saw; the description of the last
-// look and a dump of the whole cluster are in the error.
+// WaitFor waits until cond returns true. cond also returns the observed state. A timeout error includes the last state
+// and a dump of the cluster.
 func (c *Cluster) WaitFor(ctx context.Context, timeout time.Duration, what string, cond func(context.Context) (bool, string)) error {
 	start := Mono()
 	state, ok := poll(ctx, timeout, cond)
@@ -25,8 +25,8 @@ func (c *Cluster) WaitFor(ctx context.Context, timeout time.Duration, what strin
 		(Mono() - start).Round(time.Millisecond), what, state, c.Dump(context.WithoutCancel(ctx)))
 }
 
-// WaitPrimary waits until a member not in the exclusion answers /primary with 200 and accepts
-// writes, and returns it.
+// WaitPrimary waits until a member other than the excluded ones returns 200 for /primary and accepts writes, and
+// returns it.
 func (c *Cluster) WaitPrimary(ctx context.Context, timeout time.Duration, not ...*Member) (*Member, error) {
 	var primary *Member
 	candidates := c.Others(not...)
@@ -50,7 +50,7 @@ func (c *Cluster) WaitPrimary(ctx context.Context, timeout time.Duration, not ..
 	return primary, err
 }
 
-// Primary is the member that answers /primary with 200 right now, nil if none does.
+// Primary returns the member that currently returns 200 for /primary, or nil.
 func (c *Cluster) Primary(ctx context.Context) *Member {
 	for _, m := range c.Members {
 		if m.Code(ctx, "/primary") == 200 {
@@ -60,8 +60,7 @@ func (c *Cluster) Primary(ctx context.Context) *Member {
 	return nil
 }
 
-// WaitHealthy waits for a primary with n standbys that stream from it and that the store knows of, and returns the
-// primary.
+// WaitHealthy waits for a primary with n streaming standbys that are registered in the store, and returns the primary.
 func (c *Cluster) WaitHealthy(ctx context.Context, n int, timeout time.Duration) (*Member, error) {
 	var primary *Member
 	err := c.WaitFor(ctx, timeout, fmt.Sprintf("a primary with %d streaming standbys", n), func(ctx context.Context) (bool, string) {
@@ -80,19 +79,19 @@ func (c *Cluster) WaitHealthy(ctx context.Context, n int, timeout time.Duration)
 				continue
 			}
 			if value, err := c.Get(ctx, "members/"+other.Name); err != nil || value == "" {
-				lost = append(lost, other.Name) // its lease ran out while it stood still
+				lost = append(lost, other.Name) // its lease expired while it was frozen
 				continue
 			}
 			ready++
 		}
 		primary = m
-		return ready >= n, fmt.Sprintf("%s, of them ready by /replica: %d, not in the store: %v", state, ready, lost)
+		return ready >= n, fmt.Sprintf("%s, passing /replica: %d, not in the store: %v", state, ready, lost)
 	})
 	return primary, err
 }
 
-// WaitSynchronous waits until commits on the primary wait for a standby, where the mode says that
-// they do: before that an acknowledged row is promised to nobody but the primary's disk.
+// WaitSynchronous waits, in the synchronous modes, until commits on the primary wait for a standby. Before that, an
+// acknowledged row may exist only on the primary.
 func (c *Cluster) WaitSynchronous(ctx context.Context, primary *Member, timeout time.Duration) error {
 	if c.Options.Mode == "" || c.Options.Mode == Asynchronous {
 		return nil
@@ -109,7 +108,8 @@ func (c *Cluster) WaitSynchronous(ctx context.Context, primary *Member, timeout 
 	})
 }
 
-// waitQuorumConfig waits until the sync key names as many standbys as the mode makes of the members that run.
+// waitQuorumConfig waits until the sync key lists the number of standbys that the mode requires for the running
+// members.
 func (c *Cluster) waitQuorumConfig(ctx context.Context, timeout time.Duration) error {
 	want := -1
 	for _, m := range c.Members {
@@ -123,7 +123,7 @@ func (c *Cluster) waitQuorumConfig(ctx context.Context, timeout time.Duration) e
 	return c.WaitVoters(ctx, want, timeout)
 }
 
-// WaitVoters waits until the sync key names so many standbys, and nothing of a change that is under way.
+// WaitVoters waits until the sync key lists exactly want standbys.
 func (c *Cluster) WaitVoters(ctx context.Context, want int, timeout time.Duration) error {
 	return c.WaitFor(ctx, timeout, fmt.Sprintf("%d standbys in the sync key", want), func(ctx context.Context) (bool, string) {
 		text, err := c.Get(ctx, "sync")
@@ -138,11 +138,11 @@ func (c *Cluster) WaitVoters(ctx context.Context, want int, timeout time.Duratio
 	})
 }
 
-// WaitRole waits until the member answers the health check of a role (primary, replica, sync …).
+// WaitRole waits until the member passes the health check of a role, such as primary, replica or sync.
 func (c *Cluster) WaitRole(ctx context.Context, m *Member, role string, timeout time.Duration) error {
 	return c.WaitFor(ctx, timeout, m.Name+" to be "+role, func(ctx context.Context) (bool, string) {
 		code := m.Code(ctx, "/"+role)
-		return code == 200, fmt.Sprintf("/%s answers %d", role, code)
+		return code == 200, fmt.Sprintf("/%s returns %d", role, code)
 	})
 }
 
@@ -163,8 +163,7 @@ func (c *Cluster) MarkLogs() {
 	}
 }
 
-// Logged is true if a line of the agent's log since the last MarkLogs contains all of the words,
-// in any case.
+// Logged reports whether a line of the agent's log since the last MarkLogs contains all of the words, ignoring case.
 func (m *Member) Logged(words ...string) bool {
 	text, err := os.ReadFile(m.LogFile())
 	if err != nil {
@@ -182,7 +181,7 @@ func (m *Member) Logged(words ...string) bool {
 	return false
 }
 
-// Dump describes the cluster for a reader who was not there.
+// Dump returns a description of the cluster for diagnosing a failure.
 func (c *Cluster) Dump(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -232,8 +231,7 @@ func (c *Cluster) dumpKeys(ctx context.Context) string {
 	return b.String()
 }
 
-// Holds checks that cond stays true for a while. It is the opposite of WaitFor: the time passes
-// with looking, and the first look that fails ends it.
+// Holds polls cond for the duration d and returns an error as soon as it is false.
 func (c *Cluster) Holds(ctx context.Context, d time.Duration, what string, cond func(context.Context) (bool, string)) error {
 	end := Mono() + d
 	state, broken := poll(ctx, d+proofTimeout, func(ctx context.Context) (bool, string) {
@@ -241,7 +239,7 @@ func (c *Cluster) Holds(ctx context.Context, d time.Duration, what string, cond 
 			return true, ""
 		}
 		ok, now := cond(ctx)
-		return !ok, "broken: " + now
+		return !ok, "violated: " + now
 	})
 	if broken && state == "" {
 		return nil

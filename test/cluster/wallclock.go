@@ -16,13 +16,12 @@ import (
 	"time"
 )
 
-// A node's wall clock is set by changing what its processes read. Programs ask the time of a few functions that
-// the kernel maps into each of them (the vDSO); there they are replaced by ones that ask the kernel and add an
-// offset. That holds for static programs too, while they run, and for what they fork. The monotonic clocks
-// are left alone, as they are when somebody sets the time.
+// A node's wall clock is shifted by patching its processes. Programs read the time through functions that the kernel
+// maps into each process (the vDSO). These are replaced by code that makes the system call and adds an offset. This
+// also works for running static programs and their forks. As with a real change of the time, monotonic clocks are not
+// affected.
 
-// SetClock sets the wall clock of every running process of the member off by so much from the machine's.
-// Programs started later have the machine's.
+// SetClock shifts the wall clock of the member's running processes by offset. Programs started later are not affected.
 func (m *Member) SetClock(ctx context.Context, offset time.Duration) error {
 	seconds := int64(offset / time.Second)
 	if runtime.GOARCH != "amd64" || seconds > math.MaxInt32 || seconds < math.MinInt32 {
@@ -48,7 +47,7 @@ func (m *Member) SetClock(ctx context.Context, offset time.Duration) error {
 	return nil
 }
 
-// clockPatches are the new functions by their place in the vDSO.
+// clockPatches returns the replacement functions by their offset in the vDSO.
 func clockPatches(seconds int32) (map[uint64][]byte, error) {
 	add := binary.LittleEndian.AppendUint32(nil, uint32(seconds))
 	code := map[string][]byte{
@@ -90,7 +89,7 @@ func clockPatches(seconds int32) (map[uint64][]byte, error) {
 	return patches, nil
 }
 
-// patchAll changes stopped processes, unless a thread stands in the very code.
+// patchAll patches stopped processes. It fails if a thread is stopped inside the vDSO.
 func patchAll(stopped []Process, patches map[uint64][]byte) error {
 	for _, p := range stopped {
 		start, end, err := findVDSO(p.PID)
@@ -125,7 +124,7 @@ func withMemory(pid, flag int, f func(*os.File) error) error {
 	return errors.Join(f(file), file.Close())
 }
 
-// findVDSO is where the kernel mapped its functions.
+// findVDSO returns the address range of a process's vDSO.
 func findVDSO(pid int) (start, end uint64, err error) {
 	maps, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "maps"))
 	if err != nil {
@@ -140,7 +139,7 @@ func findVDSO(pid int) (start, end uint64, err error) {
 	return 0, 0, fmt.Errorf("process %d has no vDSO", pid)
 }
 
-// outside says that no thread of a stopped process will go on between two addresses.
+// outside checks that no thread of a stopped process would resume between start and end.
 func outside(pid int, start, end uint64) error {
 	tasks, err := filepath.Glob(filepath.Join("/proc", strconv.Itoa(pid), "task", "*", "syscall"))
 	if err != nil {

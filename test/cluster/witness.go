@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// Witness writes to every server directly and without end, over sessions that it never gives up:
-// the client of the old primary who has not heard that there is a new one. A standby refuses its
-// writes; two servers that both take them are a split brain, whoever the proxy points to.
+// Witness writes directly to every server over sessions that it never abandons, like a client that has missed a
+// failover. A standby rejects its writes. Two servers that both accept them are a split brain, wherever the proxy
+// points.
 type Witness struct {
 	Writers []*Writer
-	Ledger  *Ledger // of all servers together
+	Ledger  *Ledger // shared by all writers
 }
 
 // StartWitness opens the sessions. The ledger's table must exist already.
@@ -19,7 +19,7 @@ func (c *Cluster) StartWitness(ctx context.Context, hz int) (*Witness, error) {
 	for _, m := range c.Members {
 		writer, err := c.StartWriter(ctx, WriterOptions{
 			DSN: m.DSN(), Hz: hz, Sessions: 1, Unreachable: true,
-			// Longer than any fault: what was sent before a freeze must be heard after the thaw.
+			// Longer than any fault, so that the response to a write sent before a freeze is received after the thaw.
 			StatementTimeout: 10 * time.Minute, Retry: 50 * time.Millisecond,
 			Ledger: w.Ledger,
 		})
@@ -32,7 +32,7 @@ func (c *Cluster) StartWitness(ctx context.Context, hz int) (*Witness, error) {
 	return w, nil
 }
 
-// Stop ends all sessions and returns the judgement over all servers.
+// Stop closes all sessions and returns the report for all servers.
 func (w *Witness) Stop() Report {
 	for _, writer := range w.Writers {
 		writer.Stop()

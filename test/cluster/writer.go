@@ -14,31 +14,32 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// WriterOptions of a load. The zero value writes 100 rows a second over two sessions, through the
-// proxy if there is one, else to whichever member takes writes.
+// WriterOptions configures a writer. The zero value writes 100 rows a second over two sessions, through the proxy if
+// there is one, and otherwise to the member that accepts writes.
 type WriterOptions struct {
-	// DSN to write to; default as above. See ProxyDSN, DirectDSN and Member.DSN.
+	// DSN is the connection string. See ProxyDSN, DirectDSN and Member.DSN.
 	DSN string
 	// Hz is the number of writes per second of all sessions together.
 	Hz int
-	// Sessions that write in turn. Two, so that one that hangs does not blind the measurement.
+	// Sessions is the number of sessions. The default is two, so that one hung session does not distort the
+	// measurement.
 	Sessions int
-	// ConnectTimeout of one attempt at one host, StatementTimeout of one insert, both on the
-	// client's clock. A statement that runs out has an unknown outcome and costs the session.
+	// ConnectTimeout limits one attempt on one host, and StatementTimeout one insert, both on the client. After a
+	// statement timeout the outcome is unknown and the session is closed.
 	ConnectTimeout, StatementTimeout time.Duration
-	// Retry is the pause after a failure; default 10 ms, or SeekerRetry.
+	// Retry is the delay after a failure. The default is 10 ms, or MultiHostRetry.
 	Retry time.Duration
-	// Unreachable: nothing need be acknowledged before StartWriter returns.
+	// Unreachable lets StartWriter return before any write is acknowledged.
 	Unreachable bool
-	// Ledger to write into; default a new one.
+	// Ledger receives the acknowledgements. The default is a new ledger.
 	Ledger *Ledger
 }
 
-// SeekerRetry is the pause of a client that asks each server for the one that takes writes. Without a primary a try is three
-// sessions opened in vain: with shorter pauses they take the processors that the takeover needs.
+// MultiHostRetry is the retry delay of a client that searches all servers for the primary. Without a primary each
+// attempt opens three sessions, so a shorter delay would take CPU time from the failover.
 const SeekerRetry = 50 * time.Millisecond
 
-// Writer inserts ids and notes in its Ledger which were acknowledged, when and by whom.
+// Writer inserts IDs and records in its Ledger which server acknowledged them, and when.
 type Writer struct {
 	Ledger *Ledger
 
@@ -49,12 +50,12 @@ type Writer struct {
 	wg     sync.WaitGroup
 }
 
-// ProxyDSN leads to the primary through the proxy.
+// ProxyDSN returns a connection string for the primary through the proxy.
 func (c *Cluster) ProxyDSN() string {
 	return fmt.Sprintf("postgres://%s:%s@%s/postgres?sslmode=disable", superuser, superuserPassword, c.Proxy.PrimaryAddress())
 }
 
-// DirectDSN names every member and asks for the one that takes writes.
+// DirectDSN returns a connection string that lists every member and selects the writable one.
 func (c *Cluster) DirectDSN() string {
 	var hosts []string
 	for _, m := range c.Members {
@@ -66,15 +67,14 @@ func (c *Cluster) DirectDSN() string {
 
 const createLedger = `CREATE TABLE IF NOT EXISTS ledger (id bigint PRIMARY KEY, at timestamptz NOT NULL DEFAULT clock_timestamp())`
 
-// insertRow names the server in its answer, so that a client behind a proxy knows who promised.
-// The answer arrives only after the commit: the driver reads on until the server is ready again.
+// insertRow returns the server's address, so that a client behind a proxy can record which server acknowledged the row.
+// The driver returns only after the commit, because it reads until ReadyForQuery.
 const insertRow = `INSERT INTO ledger (id) VALUES ($1) RETURNING
 	host(inet_server_addr()) || ':' || inet_server_port(), pg_backend_pid(),
 	('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int,
 	(pg_current_wal_insert_lsn() - '0/0')::bigint, clock_timestamp()`
 
-// StartWriter makes the table on the primary and starts writing. It returns after the first
-// acknowledgement. Stop ends it.
+// StartWriter creates the table and starts writing. It returns after the first acknowledgement.
 func (c *Cluster) StartWriter(ctx context.Context, o WriterOptions) (*Writer, error) {
 	if o.DSN == "" && c.Proxy != nil {
 		o.DSN = c.ProxyDSN()
@@ -96,7 +96,7 @@ func (c *Cluster) StartWriter(ctx context.Context, o WriterOptions) (*Writer, er
 		o.Ledger = NewLedger()
 	}
 	w := &Writer{Ledger: o.Ledger, c: c, o: o}
-	// No id is ever used twice in a run: a row of an earlier writer must not stand in for a lost one.
+	// IDs are unique within a run, so that an earlier writer's row cannot hide a lost one.
 	w.next.Store(c.writers.Add(1) << 32)
 	if !o.Unreachable {
 		if err := w.createTable(ctx); err != nil {
@@ -137,14 +137,14 @@ func (w *Writer) createTable(ctx context.Context) error {
 	return nil
 }
 
-// Stop ends the writer and returns its judgement.
+// Stop stops the writer and returns the report of its ledger.
 func (w *Writer) Stop() Report {
 	w.cancel()
 	w.wg.Wait()
 	return w.Ledger.Report()
 }
 
-// WaitAcks waits until n more writes have been acknowledged than now.
+// WaitAcks waits for n further acknowledgements.
 func (w *Writer) WaitAcks(ctx context.Context, n int, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -163,11 +163,11 @@ func (w *Writer) WaitAcks(ctx context.Context, n int, timeout time.Duration) err
 	}
 }
 
-// session is one client: it writes at its share of the rate, and connects again when it must.
+// session writes at its share of the rate and reconnects when necessary.
 func (w *Writer) session(ctx context.Context, number int) {
 	defer w.wg.Done()
 	period := time.Second * time.Duration(w.o.Sessions) / time.Duration(w.o.Hz)
-	// Sessions take turns: each starts a part of the period later than the one before.
+	// Sessions are staggered evenly over the period.
 	timer := time.NewTimer(period * time.Duration(number) / time.Duration(w.o.Sessions))
 	defer timer.Stop()
 	due := time.Now().Add(period * time.Duration(number) / time.Duration(w.o.Sessions))
@@ -185,23 +185,23 @@ func (w *Writer) session(ctx context.Context, number int) {
 			continue
 		}
 		if due = due.Add(period); time.Until(due) < 0 {
-			due = time.Now() // late: do not catch up, that would be another rate
+			due = time.Now() // do not catch up, which would exceed the rate
 		}
 		timer.Reset(time.Until(due))
 	}
 }
 
-// link is a session's connection, open or not.
+// link holds a session's connection, which may be closed.
 type link struct {
 	w      *Writer
 	conn   *pgx.Conn
 	warned bool // the server sent a warning during this statement
-	// timeouts counts the attempts to connect that ran out one after the other.
+	// timeouts counts consecutive connection timeouts.
 	timeouts int
 }
 
-// patience is how long the next attempt to connect may take. Clients that keep giving up early keep a busy server busy with
-// what nobody waits for any more, and a starved machine never recovers.
+// connectTimeout returns the timeout of the next connection attempt. It grows after repeated timeouts, because
+// abandoned attempts keep an overloaded server from recovering.
 func (k *link) patience() time.Duration {
 	const early = 8
 	return k.w.o.ConnectTimeout << min(max(k.timeouts-early, 0), 4)
@@ -215,7 +215,7 @@ func (k *link) close() {
 	k.conn = nil
 }
 
-// write tries one row. True if it was acknowledged.
+// write tries to insert one row and reports whether it was acknowledged.
 func (k *link) write(ctx context.Context) bool {
 	w := k.w
 	if k.conn == nil {
@@ -242,7 +242,7 @@ func (k *link) write(ctx context.Context) bool {
 	}
 	var refused *pgconn.PgError
 	answered := errors.As(err, &refused)
-	// A server that says "read only" is certain; one that went away in the middle is not.
+	// An error from the server is a definite failure. After a lost connection the outcome is unknown.
 	w.failed(ctx, "insert: "+reason(err), !answered || refused.Severity == "FATAL")
 	if !answered || k.conn.IsClosed() {
 		k.close()
@@ -251,7 +251,7 @@ func (k *link) write(ctx context.Context) bool {
 }
 
 func (k *link) tune(config *pgx.ConnConfig) {
-	// Refusals are the writer's daily bread: they are counted here, not in the servers' logs.
+	// Rejected writes are expected. Count them here and keep them out of the server log.
 	config.RuntimeParams["log_min_messages"] = "panic"
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
 		if notice.Code == "01000" {
@@ -261,12 +261,12 @@ func (k *link) tune(config *pgx.ConnConfig) {
 }
 
 func (w *Writer) failed(ctx context.Context, what string, unknown bool) {
-	if ctx.Err() == nil { // what Stop cut short says nothing about the server
+	if ctx.Err() == nil { // an attempt interrupted by Stop is not a failure of the server
 		w.Ledger.fail(what, unknown)
 	}
 }
 
-// reason is the class of an error: few different texts, so that they can be counted.
+// reason maps an error to one of a few texts, so that failures can be counted.
 func reason(err error) string {
 	var refused *pgconn.PgError
 	var timeout net.Error
@@ -281,7 +281,7 @@ func reason(err error) string {
 	case strings.Contains(text, "EOF"), strings.Contains(text, "reset by peer"), strings.Contains(text, "broken pipe"):
 		return "connection lost"
 	case strings.Contains(text, "read only"), strings.Contains(text, "ValidateConnect failed"):
-		return "no server takes writes"
+		return "no writable server"
 	}
 	if i := strings.LastIndex(text, ": "); i >= 0 {
 		text = text[i+2:]
@@ -289,8 +289,7 @@ func reason(err error) string {
 	return text
 }
 
-// Verify reads every id on a server and returns the acknowledged ones that are missing. The
-// server should be the primary of a cluster at rest.
+// Verify returns the acknowledged IDs that are missing on a server, which should be the primary of an idle cluster.
 func (c *Cluster) Verify(ctx context.Context, m *Member, ledgers ...*Ledger) (lost []int64, err error) {
 	present, err := m.ids(ctx)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// WriteConfig writes the member's YAML file as it should be now.
+// WriteConfig writes the member's configuration file from the current options.
 func (m *Member) WriteConfig() error {
 	config := m.config()
 	if m.c.Options.Config != nil {
@@ -18,7 +18,7 @@ func (m *Member) WriteConfig() error {
 	return m.writeYAML(config)
 }
 
-// Reconfigure writes the member's YAML file with a change that lasts until the next WriteConfig.
+// Reconfigure writes the member's configuration file with a change that lasts until the next WriteConfig.
 func (m *Member) Reconfigure(change func(config map[string]any)) error {
 	config := m.config()
 	if m.c.Options.Config != nil {
@@ -39,7 +39,7 @@ func (m *Member) writeYAML(config map[string]any) error {
 	return m.c.chown(m.ConfigFile())
 }
 
-// config is what an operator would write for this member.
+// config returns the member's default configuration.
 func (m *Member) config() map[string]any {
 	o := m.c.Options
 	config := map[string]any{
@@ -81,10 +81,10 @@ func (m *Member) config() map[string]any {
 	return config
 }
 
-// dynamic is bootstrap.dcs: the cluster-wide settings of the first start.
+// dynamic returns bootstrap.dcs, the initial cluster settings.
 func (c *Cluster) dynamic() map[string]any {
 	parameters := map[string]any{
-		// A server that is killed leaves nothing outside its directory then.
+		// With mmap, a killed server leaves nothing outside its directory.
 		"dynamic_shared_memory_type": "mmap",
 		"shared_buffers":             "32MB",
 		"max_connections":            50,

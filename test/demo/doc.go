@@ -1,7 +1,6 @@
-// Program demo shows what pgha is for, on this machine and in about a minute: it starts a cluster
-// of three nodes, writes a hundred rows a second through HAProxy, kills the primary's node the
-// hard way, and tells what clients saw.
+// Command demo shows a failover on the local machine in about a minute. It starts three nodes, writes 100 rows a second
+// through HAProxy, kills the primary's node, and reports what the client observed.
 //
-// It exits with 0 only if every promise was kept: writes came back, every acknowledged row is
-// there, no two servers took writes at once, and the dead node healed.
+// The exit status is 0 only if writes resumed, no acknowledged row was lost, no two servers accepted writes at once,
+// and the failed node rejoined.
 package main

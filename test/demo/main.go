@@ -27,10 +27,10 @@ type options struct {
 func main() {
 	var o options
 	flag.BoolVar(&o.keep, "keep", false, "leave the cluster running at the end")
-	flag.BoolVar(&o.stop, "stop", false, "take the cluster down at the end without asking")
-	flag.StringVar(&o.down, "down", "", "take down the cluster that was left in this `directory`, and do nothing else")
-	flag.StringVar(&o.mode, "mode", string(cluster.Quorum), "replication: quorum, sync, async, or any (commits wait for one standby that pgha does not choose)")
-	flag.DurationVar(&o.ttl, "ttl", 10*time.Second, "lifetime of the leader's lease")
+	flag.BoolVar(&o.stop, "stop", false, "stop the cluster at the end without prompting")
+	flag.StringVar(&o.down, "down", "", "only stop the cluster that was left running in this `directory`")
+	flag.StringVar(&o.mode, "mode", string(cluster.Quorum), "replication mode: quorum, sync, async, or any (synchronous_standby_names set to ANY 1)")
+	flag.DurationVar(&o.ttl, "ttl", 10*time.Second, "duration of the leader lease")
 	flag.IntVar(&o.rate, "rate", 100, "writes per second")
 	flag.Parse()
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -47,7 +47,7 @@ func run(ctx context.Context, o options) error {
 		return cluster.Down(ctx, o.down)
 	}
 	if o.keep && o.stop {
-		return errors.New("--keep and --stop exclude each other")
+		return errors.New("--keep and --stop are mutually exclusive")
 	}
 	options := cluster.Options{
 		Scope: "demo", Etcd: cluster.EtcdEmbedded, HAProxy: true, Block: "127.0.10",
@@ -57,9 +57,9 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	s := newScreen(os.Stdout)
-	s.title("pgha: a PostgreSQL cluster that survives its nodes")
-	s.say("Three nodes on loopback. On each of them: PostgreSQL, its agent, the agent's fencer, and a member of etcd.")
-	s.say("HAProxy in front; a client writes %d rows a second through it. %s", o.rate, modeText(options.Mode))
+	s.title("pgha: automatic failover for PostgreSQL")
+	s.say("Three nodes on loopback, each with PostgreSQL, an agent, a fencer and an etcd member.")
+	s.say("A client writes %d rows a second through HAProxy. %s", o.rate, modeText(options.Mode))
 	begin := time.Now()
 	c, err := cluster.Start(ctx, options)
 	if err != nil {
@@ -76,23 +76,22 @@ func run(ctx context.Context, o options) error {
 		if err := c.Close(); err != nil {
 			return err
 		}
-		s.say("The cluster is down again; nothing of it is left on this machine.")
+		s.say("The cluster has been stopped and removed.")
 		return nil
 	}
 	story.instructions()
 	return c.Release()
 }
 
-// modeText says what an acknowledgement is worth.
+// modeText describes the durability of a commit.
 func modeText(mode cluster.Mode) string {
 	if mode == cluster.Asynchronous {
-		return "Commits wait for the primary's disk alone: the last rows before a crash may be lost."
+		return "Commits do not wait for a standby, so a crash can lose the last rows."
 	}
-	return "Commits wait for one of the standbys."
+	return "Commits wait for one standby."
 }
 
-// leaveRunning asks, if there is somebody to ask. Without a terminal nobody would ever take the
-// cluster down, so it goes.
+// leaveRunning reports whether to keep the cluster. It prompts on a terminal, and otherwise returns false.
 func leaveRunning(s *screen, o options) bool {
 	if o.keep || o.stop {
 		return o.keep
@@ -100,7 +99,7 @@ func leaveRunning(s *screen, o options) bool {
 	if !isTerminal(os.Stdin) || !isTerminal(os.Stdout) {
 		return false
 	}
-	s.ask("Leave the cluster running to play with? [y/N] ")
+	s.ask("Leave the cluster running? [y/N] ")
 	line, err := bufio.NewReader(os.Stdin).ReadString('\n')
 	if err != nil {
 		return false

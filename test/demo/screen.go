@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// screen prints the story, in colour where a person looks at it.
+// screen prints the demo, in color on a terminal.
 type screen struct {
 	w      io.Writer
 	colour bool
@@ -34,7 +34,7 @@ func (s *screen) paint(code, text string) string {
 }
 
 func (s *screen) print(format string, args ...any) {
-	// A terminal that went away is no reason to stop half-way: the cluster must still come down.
+	// Ignore write errors: the cluster must be cleaned up even if the terminal is gone.
 	_, _ = fmt.Fprintf(s.w, format, args...)
 }
 
@@ -62,14 +62,14 @@ func (s *screen) strike(format string, args ...any) {
 
 func (s *screen) ask(text string) { s.print("\n%s", s.paint(bold, text)) }
 
-// block prints many lines indented.
+// block prints indented text.
 func (s *screen) block(text string) {
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
 		s.print("   %s\n", line)
 	}
 }
 
-// command prints something to type.
+// command prints a command and its description.
 func (s *screen) command(text, meaning string) {
 	s.print("   %s\n      %s\n", s.paint(green, text), s.paint(dim, meaning))
 }

@@ -9,8 +9,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// story is the demonstration, chapter by chapter. A chapter returns an error when a promise is
-// broken.
+// demo runs the steps of the demonstration. A step returns an error if a guarantee is violated.
 type story struct {
 	*screen
 	c      *cluster.Cluster
@@ -42,7 +41,7 @@ func (s *story) tell(ctx context.Context) error {
 }
 
 func (s *story) start(ctx context.Context) (*cluster.Member, error) {
-	s.chapter(1, "Three empty nodes become a cluster")
+	s.chapter(1, "Bootstrap a cluster from three empty nodes")
 	primary, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, 90*time.Second)
 	if err != nil {
 		return nil, err
@@ -50,13 +49,13 @@ func (s *story) start(ctx context.Context) (*cluster.Member, error) {
 	if err := s.c.WaitSynchronous(ctx, primary, 30*time.Second); err != nil {
 		return nil, err
 	}
-	s.good("%s initialised the database, the others cloned it: ready in %s", primary.Name, seconds(time.Since(s.begin)))
+	s.good("%s ran initdb and the others cloned it: ready in %s", primary.Name, seconds(time.Since(s.begin)))
 	s.table()
 	return primary, nil
 }
 
 func (s *story) loseNode(ctx context.Context, primary *cluster.Member) (*cluster.Member, error) {
-	s.chapter(2, "The primary's node dies")
+	s.chapter(2, "Kill the primary's node")
 	if err := s.writer.WaitAcks(ctx, 2*s.o.rate, 30*time.Second); err != nil {
 		return nil, err
 	}
@@ -71,7 +70,7 @@ func (s *story) loseNode(ctx context.Context, primary *cluster.Member) (*cluster
 		return nil, err
 	}
 	dead := cluster.Mono()
-	s.strike("kill -9 of all %d processes of node %s at once: %s", len(victims), primary.Name, census(victims))
+	s.strike("kill -9 on all %d processes of node %s: %s", len(victims), primary.Name, census(victims))
 	successor, err := s.c.WaitPrimary(ctx, 60*time.Second, primary)
 	if err != nil {
 		return nil, err
@@ -82,11 +81,11 @@ func (s *story) loseNode(ctx context.Context, primary *cluster.Member) (*cluster
 	events := seen.stop(fault)
 	switch cluster.Mode(s.o.mode) {
 	case cluster.Quorum, cluster.Synchronous:
-		s.say("Its lease would last for up to %s. But what commits wait for can be taken from it: the standbys freeze, vote, and replace it.", s.o.ttl)
+		s.say("The standbys vote and promote a successor without waiting for the lease (%s) to expire.", s.o.ttl)
 	default:
-		s.say("Nobody can tell a dead node from one that is only cut off: its successor waits until its lease (%s) has run out.", s.o.ttl)
+		s.say("The node might only be unreachable, so the standbys wait for its lease (%s) to expire.", s.o.ttl)
 	}
-	s.outage(fault, append([]event{{dead, "nothing of node " + primary.Name + " is left"}}, events...), "Writes stood still for")
+	s.outage(fault, append([]event{{dead, "all processes of node " + primary.Name + " have exited"}}, events...), "Writes were interrupted for")
 	return successor, nil
 }
 
@@ -103,7 +102,7 @@ func (s *story) resumed(ctx context.Context, m *cluster.Member) error {
 	return s.writer.WaitAcks(ctx, s.o.rate, 30*time.Second)
 }
 
-// outage prints what happened when, and how long the client could not write.
+// outage prints the timeline of events and how long the client could not write.
 func (s *story) outage(fault time.Duration, events []event, words string) {
 	gap := s.writer.Ledger.Outage(fault)
 	all := append([]event{
@@ -118,7 +117,7 @@ func (s *story) outage(fault time.Duration, events []event, words string) {
 }
 
 func (s *story) heal(ctx context.Context, dead, primary *cluster.Member) error {
-	s.chapter(3, "The node comes back")
+	s.chapter(3, "Restart the failed node")
 	begin := time.Now()
 	if err := dead.PowerOn(ctx); err != nil {
 		return err
@@ -126,7 +125,7 @@ func (s *story) heal(ctx context.Context, dead, primary *cluster.Member) error {
 	if _, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, 90*time.Second); err != nil {
 		return err
 	}
-	s.good("node %s was started again: it found its successor and follows it, %s after its start", dead.Name, seconds(time.Since(begin)))
+	s.good("%s rejoined as a standby %s after its start", dead.Name, seconds(time.Since(begin)))
 	if err := s.c.WaitRole(ctx, primary, "primary", 10*time.Second); err != nil {
 		return err
 	}
@@ -135,7 +134,7 @@ func (s *story) heal(ctx context.Context, dead, primary *cluster.Member) error {
 }
 
 func (s *story) switchover(ctx context.Context, from, to *cluster.Member) error {
-	s.chapter(4, "A planned switchover, under load")
+	s.chapter(4, "Switch over under load")
 	if err := s.c.WaitSynchronous(ctx, from, 30*time.Second); err != nil {
 		return err
 	}
@@ -152,14 +151,14 @@ func (s *story) switchover(ctx context.Context, from, to *cluster.Member) error 
 	if err := s.resumed(ctx, to); err != nil {
 		return err
 	}
-	s.outage(fault, seen.stop(fault), "Writes stood still for")
+	s.outage(fault, seen.stop(fault), "Writes were interrupted for")
 	_, err = s.c.WaitHealthy(ctx, len(s.c.Members)-1, 60*time.Second)
 	return err
 }
 
-// account checks every promise on what the client wrote down.
+// verify checks the guarantees against the client's ledger.
 func (s *story) account(ctx context.Context) error {
-	s.chapter(5, "The account")
+	s.chapter(5, "Verify the data")
 	report := s.writer.Stop()
 	primary, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, 60*time.Second)
 	if err != nil {
@@ -173,24 +172,24 @@ func (s *story) account(ctx context.Context) error {
 	if len(lost) > 0 {
 		broken = append(broken, fmt.Sprintf("%d of %d acknowledged rows are missing on %s, the first is %d", len(lost), report.Acks, primary.Name, lost[0]))
 	} else {
-		s.good("%d rows were acknowledged, and every one of them is on %s", report.Acks, primary.Name)
+		s.good("all %d acknowledged rows are on %s", report.Acks, primary.Name)
 	}
 	if len(report.Certain()) > 0 || len(report.Forks) > 0 {
-		broken = append(broken, fmt.Sprintf("two servers took writes: %v, timelines %v", report.Certain(), report.Forks))
+		broken = append(broken, fmt.Sprintf("two servers accepted writes: %v, timelines %v", report.Certain(), report.Forks))
 	} else {
-		s.good("never did two servers acknowledge writes at the same time")
+		s.good("no two servers acknowledged writes at the same time")
 	}
 	for _, r := range report.LeaderEpochs {
 		s.say("%s (timeline %d): %d rows", s.nameOf(r.Server), r.Timeline, r.Acks)
 	}
 	s.table()
 	if len(broken) > 0 {
-		return fmt.Errorf("broken promise: %s", strings.Join(broken, "; "))
+		return fmt.Errorf("guarantee violated: %s", strings.Join(broken, "; "))
 	}
 	return nil
 }
 
-// table shows the cluster as the operator's tool does.
+// table prints the output of pghactl list.
 func (s *story) table() {
 	out, err := s.c.Pghactl("list")
 	if err != nil {
@@ -201,14 +200,14 @@ func (s *story) table() {
 
 func (s *story) instructions() {
 	ctl, dir := s.c.Options.Ctl+" -c "+s.c.CtlConfig(), s.c.Dir
-	s.title("The cluster is yours")
-	s.command(ctl+" list", "who is primary, who follows, how far behind")
-	s.command(ctl+" why", "what each agent decides and for what reason")
+	s.title("The cluster is still running")
+	s.command(ctl+" list", "show roles, states and lag")
+	s.command(ctl+" why", "show each agent's current decision and its reason")
 	s.command(ctl+" switchover", "move the primary")
-	s.command("psql '"+s.c.ProxyDSN()+"'", "write, through HAProxy, to whoever is primary")
+	s.command("psql '"+s.c.ProxyDSN()+"'", "connect to the primary through HAProxy")
 	s.command("psql 'postgres://postgres:super-secret@"+s.c.Proxy.ReplicaAddress()+"/postgres'", "read from a replica")
-	s.command("tail -f "+dir+"/*/agent.log", "the agents' logs")
-	s.command("make demo DEMO_ARGS='--down "+dir+"'", "take it down and remove it")
+	s.command("tail -f "+dir+"/*/agent.log", "follow the agents' logs")
+	s.command("make demo DEMO_ARGS='--down "+dir+"'", "stop and remove the cluster")
 }
 
 func (s *story) nameOf(server string) string {

@@ -17,7 +17,7 @@ func sortEvents(events []event) {
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.1f s", d.Seconds()) }
 
-// census says what a list of processes is made of: "agent, fencer, etcd, 9 PostgreSQL".
+// summarize describes a list of processes, for example "agent, etcd, fencer, 9 PostgreSQL".
 func census(all []cluster.Process) string {
 	var parts []string
 	servers := 0

@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestCensusCountsWhatANodeIsMadeOf(t *testing.T) {
+func TestSummarize_CountsProcesses(t *testing.T) {
 	got := census([]cluster.Process{
 		{Comm: "postgres"},
 		{Comm: "pgha-agent", Args: []string{"pgha-agent", "fencer"}},
@@ -21,7 +21,7 @@ func TestCensusCountsWhatANodeIsMadeOf(t *testing.T) {
 	}
 }
 
-func TestAScreenWithoutColourPrintsPlainText(t *testing.T) {
+func TestScreen_PlainTextWithoutColor(t *testing.T) {
 	var b strings.Builder
 	s := &screen{w: &b}
 	s.title("Title")
@@ -32,7 +32,7 @@ func TestAScreenWithoutColourPrintsPlainText(t *testing.T) {
 	}
 }
 
-func TestEventsAreToldInTheOrderInWhichTheyHappened(t *testing.T) {
+func TestSortEvents(t *testing.T) {
 	events := []event{{3 * time.Second, "c"}, {time.Second, "a"}, {2 * time.Second, "b"}}
 	sortEvents(events)
 	if events[0].text != "a" || events[2].text != "c" {

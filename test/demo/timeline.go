@@ -13,14 +13,13 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// event is something that an onlooker saw from outside.
+// event is a change observed from outside the cluster.
 type event struct {
 	at   time.Duration
 	text string
 }
 
-// timeline watches the cluster from outside while a fault happens: the leader key in etcd and the
-// health checks that HAProxy goes by. What the client saw is added from its ledger.
+// timeline records changes of the leader key and the health checks during a fault.
 type timeline struct {
 	mu     sync.Mutex
 	events []event
@@ -45,8 +44,8 @@ func (t *timeline) add(at time.Duration, format string, args ...any) {
 	t.events = append(t.events, event{at, fmt.Sprintf(format, args...)})
 }
 
-// watchLeader follows the leader key. A watch ends when its etcd member dies with the node: it is
-// begun again at the next revision, so nothing is missed.
+// watchLeader watches the leader key. A watch ends when its etcd member is killed, and is restarted at the next
+// revision so that no event is missed.
 func (t *timeline) watchLeader(ctx context.Context, c *cluster.Cluster) {
 	defer t.wg.Done()
 	holder, next := "", int64(0)
@@ -56,7 +55,7 @@ func (t *timeline) watchLeader(ctx context.Context, c *cluster.Cluster) {
 				next = e.Kv.ModRevision + 1
 				switch now := string(e.Kv.Value); {
 				case e.Type == clientv3.EventTypeDelete:
-					t.add(cluster.Mono(), "the leader key is gone from etcd")
+					t.add(cluster.Mono(), "etcd: the leader key was deleted")
 					holder = ""
 				case now != holder:
 					t.add(cluster.Mono(), "etcd: %s holds the leader key", now)
@@ -81,16 +80,16 @@ func (t *timeline) watchHealth(ctx context.Context, m *cluster.Member) {
 		is := m.Code(ctx, "/primary") == 200
 		if is != was && ctx.Err() == nil {
 			if is {
-				t.add(cluster.Mono(), "health check: %s says it is primary", m.Name)
+				t.add(cluster.Mono(), "health check: %s passes /primary", m.Name)
 			} else {
-				t.add(cluster.Mono(), "health check: %s is primary no more", m.Name)
+				t.add(cluster.Mono(), "health check: %s fails /primary", m.Name)
 			}
 		}
 		was = is
 	}
 }
 
-// stop ends the watching and returns what was seen from a moment on, in order.
+// stop ends the watches and returns the events since from, in order.
 func (t *timeline) stop(from time.Duration) []event {
 	t.cancel()
 	t.wg.Wait()

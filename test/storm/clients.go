@@ -8,11 +8,11 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// clients are all who write to the cluster or watch it.
+// clients holds all clients that write to the cluster or monitor it.
 type clients struct {
-	// proxy writes through the proxy, direct to the server that it finds by itself.
+	// proxy writes through the proxy, and direct to the primary that it finds itself.
 	proxy, direct *cluster.Writer
-	// held are the writers with a session to each server that they never give up.
+	// held has one writer for each server, whose session is never abandoned.
 	held    []*cluster.Writer
 	holders *cluster.Ledger
 	lists   *lister
@@ -46,7 +46,7 @@ func startClients(ctx context.Context, c *cluster.Cluster, primary *cluster.Memb
 	for _, m := range c.Members {
 		w, err := c.StartWriter(ctx, cluster.WriterOptions{
 			DSN: m.DSN(), Hz: heldHz, Sessions: 1, Unreachable: true, Ledger: k.holders,
-			// Longer than any fault: what was sent before a freeze must be heard after the thaw.
+			// Longer than any fault, so that the response to a write sent before a freeze is received after the thaw.
 			StatementTimeout: 10 * time.Minute, Retry: 50 * time.Millisecond,
 		})
 		if err != nil {
@@ -60,7 +60,7 @@ func startClients(ctx context.Context, c *cluster.Cluster, primary *cluster.Memb
 	return k, nil
 }
 
-// stop ends all clients. It may be called twice.
+// stop stops all clients. It is safe to call twice.
 func (k *clients) stop() {
 	if k.stopped {
 		return
@@ -77,7 +77,7 @@ func (k *clients) stop() {
 	k.samples = k.watch.stop()
 }
 
-// ledgers of all who insert rows.
+// ledgers returns the ledgers of all row writers.
 func (k *clients) ledgers() []*cluster.Ledger {
 	return []*cluster.Ledger{k.proxy.Ledger, k.direct.Ledger, k.holders}
 }

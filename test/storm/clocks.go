@@ -15,9 +15,8 @@ import (
 // clockStep is the name of the fault.
 const clockStep = "clock step"
 
-// clocks are the wall clocks of the members' PostgreSQL servers, faked by a preloaded library that
-// reads an offset from a file. Agents, fencers and etcd have no library to preload: their clocks
-// are the machine's.
+// clocks controls the wall clocks of the PostgreSQL servers through libfaketime, which reads an offset from a file.
+// Agents, fencers and etcd are static programs and keep the machine's clock.
 type clocks struct {
 	library, dir string
 	steps        []clockChange
@@ -26,16 +25,15 @@ type clocks struct {
 // clockChange is a step of one server's clock.
 type clockChange struct {
 	server string // host:port, as in acknowledgements
-	// from is before the step, until when every process of the server has the new offset.
+	// from is before the step, and until is when every process of the server has the new offset.
 	from, until time.Duration
 	offset      time.Duration
 }
 
-// clockCache is how long a process may go on with an offset that it has read, as told to the
-// library, which counts in whole seconds.
+// clockCache is how long libfaketime caches the offset. It must be whole seconds.
 const clockCache = time.Second
 
-// findClocks is nil if the library is not installed.
+// findClocks returns nil if libfaketime is not installed.
 func findClocks() *clocks {
 	found, err := filepath.Glob("/usr/lib/*/faketime/libfaketime.so.1")
 	if err != nil || len(found) == 0 {
@@ -57,10 +55,10 @@ func (k *clocks) close() { _ = os.RemoveAll(k.dir) } // small files in the tempo
 
 func (k *clocks) file(member string) string { return filepath.Join(k.dir, member) }
 
-// env is what makes a member's server use the library.
+// env returns the environment that makes a member's server use libfaketime.
 func (k *clocks) env(member string) []string {
 	if err := k.set(member, 0); err != nil {
-		return nil // the proof of a step will fail
+		return nil // verifying a step will then fail
 	}
 	return []string{
 		"LD_PRELOAD=" + k.library, "FAKETIME_TIMESTAMP_FILE=" + k.file(member), "DONT_FAKE_MONOTONIC=1",
@@ -68,7 +66,7 @@ func (k *clocks) env(member string) []string {
 	}
 }
 
-// set writes an offset. The file is replaced: a reader must not find half of one.
+// set writes an offset. It replaces the file atomically, so that no reader sees a partial value.
 func (k *clocks) set(member string, offset time.Duration) error {
 	text := fmt.Sprintf("%+d\n", int64(offset.Seconds()))
 	next := k.file(member) + ".next"
@@ -81,7 +79,7 @@ func (k *clocks) set(member string, offset time.Duration) error {
 	return nil
 }
 
-// step sets a member's clock off by so much and proves it with a new session.
+// step shifts a member's clock by offset and verifies the result with a query.
 func (k *clocks) step(ctx context.Context, m *cluster.Member, offset time.Duration) error {
 	k.steps = append(k.steps, clockChange{server: m.PG(), from: cluster.Mono(), offset: offset, until: 1 << 62})
 	now := &k.steps[len(k.steps)-1]
@@ -104,11 +102,11 @@ func (k *clocks) step(ctx context.Context, m *cluster.Member, offset time.Durati
 			return nil
 		}
 	}
-	return fmt.Errorf("clock of %s: it is off by %s, not by %s", m.Name, seen, offset)
+	return fmt.Errorf("clock of %s: the offset is %s, want %s", m.Name, seen, offset)
 }
 
-// correct takes the offsets out of the servers' times in acknowledgements, and those times out
-// that were taken while a clock was being stepped.
+// correct removes the clock offsets from the server times of acknowledgements. It clears times that were read during a
+// step.
 func (k *clocks) correct(acks []cluster.Ack) []cluster.Ack {
 	out := slices.Clone(acks)
 	for i := range out {
@@ -130,15 +128,15 @@ func (k *clocks) correct(acks []cluster.Ack) []cluster.Ack {
 	return out
 }
 
-// stepClock steps the clock of a server, there and back.
+// stepClock shifts the clock of a server and later restores it.
 func stepClock(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	offsets := []time.Duration{-24 * time.Hour, -time.Hour, -5 * time.Second, 5 * time.Second, time.Hour, 24 * time.Hour}
 	offset := offsets[sc.rng.IntN(len(offsets))]
 	sc.what += fmt.Sprintf(", by %s", offset)
 	if sc.second {
-		// Beside another fault the server may not answer to prove it.
-		return fmt.Errorf("%w: clocks are stepped alone or first", errVoid)
+		// During another fault the server may not respond, so the step could not be verified.
+		return fmt.Errorf("%w: a clock step must be the first fault", errVoid)
 	}
 	clocks := sc.s.o.clocks
 	if err := clocks.step(ctx, m, offset); err != nil {

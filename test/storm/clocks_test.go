@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestOffsetsAreTakenOutOfTheServersTimes(t *testing.T) {
+func TestClocks_CorrectServerTimes(t *testing.T) {
 	day := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	k := &clocks{steps: []clockChange{
 		{server: "a", from: 1000 * ms, until: 2000 * ms, offset: time.Hour},
@@ -18,11 +18,11 @@ func TestOffsetsAreTakenOutOfTheServersTimes(t *testing.T) {
 	}
 	acks := []cluster.Ack{
 		at("a", 100*ms, 200*ms),   // before
-		at("a", 900*ms, 1100*ms),  // under way while it was stepped
+		at("a", 900*ms, 1100*ms),  // in flight during the step
 		at("a", 2100*ms, 2200*ms), // an hour ahead
 		at("b", 2100*ms, 2200*ms), // another server
 		at("a", 4900*ms, 5100*ms), // while it was stepped back
-		at("a", 6100*ms, 6200*ms), // right again
+		at("a", 6100*ms, 6200*ms), // restored
 	}
 	want := []time.Time{day, {}, day.Add(-time.Hour), day, {}, day}
 	for i, a := range k.correct(acks) {

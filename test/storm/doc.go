@@ -1,14 +1,13 @@
-// Program storm breaks a cluster of real processes for as long as it is told to, at random but
-// repeatably (a seed gives the same plan of faults), while clients write, and then judges what the
-// clients were promised.
+// Command chaos injects random faults into a cluster of real processes while clients write, and then checks the
+// guarantees. The same seed gives the same plan of faults.
 //
-// Two kinds of clients write. Ledger writers insert rows and note which server acknowledged each of
-// them and when: through the proxy, directly to whichever server takes writes, and over sessions to
-// every server that are never given up. List clients append unique numbers to lists in
-// transactions and read whole lists; their history is checked for consistency.
+// There are two kinds of clients. Ledger writers insert rows and record which server acknowledged each one, and when.
+// They connect through the proxy, directly to the writable server, and to every server over sessions that are never
+// abandoned. List clients append unique numbers to lists in transactions and read whole lists; their history is checked
+// for consistency.
 //
-// A fault that could not be made ends the storm, and it is red: a storm that tested nothing must not
-// pass. Of two faults at once the second may find nothing left to break; it is counted as void.
+// If a fault cannot be injected, the run fails, because a run that tested nothing must not pass. The second of two
+// simultaneous faults may find its target already down; it is counted as skipped.
 //
-// The exit code is 0 if the verdict is green, 1 if it is red, 2 if the storm could not begin.
+// The exit status is 0 if the run passes, 1 if it fails, and 2 if it could not start.
 package main

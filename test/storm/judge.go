@@ -9,35 +9,35 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// record is what became of one step of the plan.
+// record is the result of one step of the plan.
 type record struct {
 	Number int           `json:"number"`
 	Kinds  []string      `json:"kinds"`
-	Void   []string      `json:"void,omitempty"` // second faults that found nothing to break
+	Void   []string      `json:"void,omitempty"` // second faults whose target was already down
 	What   string        `json:"what"`
 	Hold   time.Duration `json:"hold_ns"`
-	// Begin is before the fault, Ended when it was undone, Settled when the cluster was whole again
-	// and clients wrote; all by the machine's monotonic clock.
+	// Begin is before the fault, Ended is when it was reverted, and Settled is when the cluster was healthy and clients
+	// wrote again. All use the monotonic clock.
 	Begin   time.Duration `json:"begin_ns"`
 	Ended   time.Duration `json:"ended_ns"`
 	Settled time.Duration `json:"settled_ns"`
-	// Moves: the fault, or a command, gave a reason for another primary.
+	// Moves is set if the fault or a command justifies a change of primary.
 	Moves bool `json:"moves"`
 	// Moved counts the changes of the primary in the step.
 	Moved int `json:"moved"`
-	// Outage is the longest time without an acknowledgement of the clients behind the proxy, and
-	// Direct that of those who choose a server themselves.
+	// Outage is the longest gap between acknowledgements for clients of the proxy, and Direct for clients that select a
+	// server themselves.
 	Outage time.Duration `json:"outage_ns"`
 	Direct time.Duration `json:"outage_direct_ns"`
-	// Stall is how long the storm's own program was kept waiting by the machine.
+	// Stall is the longest scheduling delay of this program.
 	Stall time.Duration `json:"stall_ns"`
-	// Humans are members that were not well again in time by themselves.
+	// Interventions lists the members that did not recover automatically in time.
 	Humans []string `json:"humans,omitempty"`
-	// Crashed are agents that ended without being killed or asked.
+	// Crashed lists the agents that exited unexpectedly.
 	Crashed []string `json:"crashed,omitempty"`
 }
 
-// falseFailovers are changes of the primary in no step that gave a reason for one.
+// falseFailovers returns the changes of primary that no step justifies.
 func falseFailovers(all []change, records []record) []change {
 	return slices.DeleteFunc(slices.Clone(all), func(c change) bool {
 		return slices.ContainsFunc(records, func(r record) bool {
@@ -46,15 +46,14 @@ func falseFailovers(all []change, records []record) []change {
 	})
 }
 
-// bound is what an asynchronous cluster may lose: what the new primary had not received, which is
-// never more than MaximumLag bytes behind the position that the old one published, and what the
-// old one wrote since it published that, which is at most Stale before its last acknowledgement.
+// bound describes what an asynchronous cluster may lose. The new primary is at most MaximumLag bytes behind the old
+// one's last published position, which was published at most Stale before its last acknowledgement.
 type bound struct {
 	MaximumLag int64
 	Stale      time.Duration
 }
 
-// beyond are the lost rows that were written before the bound of their leader epoch.
+// beyond returns the lost rows that were written before the bound of their leader epoch.
 func (b bound) beyond(acks []cluster.Ack, lost []int64) []int64 {
 	missing := make(map[int64]bool, len(lost))
 	for _, id := range lost {
@@ -69,7 +68,7 @@ func (b bound) beyond(acks []cluster.Ack, lost []int64) []int64 {
 		k := leaderEpoch{a.Server, a.Timeline}
 		end[k] = max(end[k], a.Received)
 	}
-	// The floor is the last position that was surely published when the leader epoch ended, less the lag.
+	// The floor is the last position that was certainly published when the epoch ended, minus the lag.
 	for _, a := range acks {
 		k := leaderEpoch{a.Server, a.Timeline}
 		if a.Received <= end[k]-b.Stale {
@@ -95,7 +94,7 @@ func byArrival(ledgers ...*cluster.Ledger) []cluster.Ack {
 	return all
 }
 
-// overlapOf adds up the overlaps, certain and possible ones apart.
+// overlapOf sums the certain and the possible overlaps separately.
 func overlapOf(overlaps []cluster.Overlap) (certain, possible time.Duration) {
 	for _, o := range overlaps {
 		if o.Certain {
@@ -107,7 +106,7 @@ func overlapOf(overlaps []cluster.Overlap) (certain, possible time.Duration) {
 	return certain, possible
 }
 
-// verdict is empty if the storm is green, else the reasons why it is red.
+// verdict returns the reasons why the run failed. It is empty if the run passed.
 func (r *report) verdict() []string {
 	var red []string
 	bad := func(n int, format string, args ...any) {
@@ -115,27 +114,27 @@ func (r *report) verdict() []string {
 			red = append(red, fmt.Sprintf(format, args...))
 		}
 	}
-	bad(len(r.Certain), "two servers acknowledged at once %d times, for %s in all", len(r.Certain), round(r.Overlap))
+	bad(len(r.Certain), "two servers acknowledged at once %d times, for %s in total", len(r.Certain), round(r.Overlap))
 	bad(len(r.Forks), "two servers acknowledged on the timelines %v", r.Forks)
 	if r.Mode == cluster.Asynchronous {
 		bad(r.LostBeyond, "%d acknowledged rows are lost beyond the bound of asynchronous replication", r.LostBeyond)
 	} else {
 		bad(r.Lost, "%d acknowledged rows are lost", r.Lost)
 		bad(len(r.Lists.Lost), "%d acknowledged appends are lost", len(r.Lists.Lost))
-		bad(r.Lists.Ghosts, "%d transactions built on appends that are gone", r.Lists.Ghosts)
+		bad(r.Lists.Ghosts, "%d transactions depend on appends that were lost", r.Lists.Ghosts)
 	}
 	for _, v := range r.Lists.Violations[:min(len(r.Lists.Violations), 10)] {
 		bad(1, "lists: %s", v)
 	}
-	bad(len(r.Lists.Violations)-10, "lists: and %d violations more", len(r.Lists.Violations)-10)
-	bad(len(r.Diverged), "in the end other rows than the primary's on %v", r.Diverged)
-	bad(r.Humans, "%d times a member needed a human", r.Humans)
+	bad(len(r.Lists.Violations)-10, "lists: and %d more violations", len(r.Lists.Violations)-10)
+	bad(len(r.Diverged), "the final rows differ from the primary's on %v", r.Diverged)
+	bad(r.Humans, "members needed manual intervention %d times", r.Humans)
 	bad(r.Crashes, "%d agents crashed", r.Crashes)
 	if r.Faults == 0 || r.Acknowledged == 0 {
 		red = append(red, fmt.Sprintf("%d faults and %d acknowledgements prove nothing", r.Faults, r.Acknowledged))
 	}
 	if r.Aborted != "" {
-		red = append(red, "the storm ended early: "+r.Aborted)
+		red = append(red, "the run ended early: "+r.Aborted)
 	}
 	return red
 }

@@ -14,7 +14,7 @@ import (
 
 func pgError(severity string) error { return &pgconn.PgError{Severity: severity, Code: "XX000"} }
 
-// answers of a member, one every 50 ms.
+// responses returns samples of one member, 50 ms apart.
 func answers(member string, primary bool, from, to time.Duration) []sample {
 	var out []sample
 	for at := from; at < to; at += pollPeriod {
@@ -23,7 +23,7 @@ func answers(member string, primary bool, from, to time.Duration) []sample {
 	return out
 }
 
-func TestTwoPrimariesAtOnceAreFound(t *testing.T) {
+func TestTwoPrimaries_DetectsOverlap(t *testing.T) {
 	apart := slices.Concat(answers("a", true, 0, 1000*ms), answers("a", false, 1000*ms, 3000*ms), answers("b", true, 1500*ms, 3000*ms))
 	if times, total := twoPrimaries(spans(apart)); times != 0 || total != 0 {
 		t.Errorf("one after the other: got %d times, %s", times, total)
@@ -32,14 +32,14 @@ func TestTwoPrimariesAtOnceAreFound(t *testing.T) {
 	if times, total := twoPrimaries(spans(both)); times != 1 || total != 448*ms {
 		t.Errorf("together from 1502 to 1950 ms: got %d times, %s", times, total)
 	}
-	// One answer alone may have been under way for long: it proves no span of time.
+	// A single response may have been delayed, so it does not establish a span.
 	late := append(apart, sample{Sent: 900 * ms, Received: 2000 * ms, Member: "a", Primary: true})
 	if times, _ := twoPrimaries(spans(late)); times != 0 {
-		t.Errorf("a late answer: got %d times", times)
+		t.Errorf("delayed response: got %d times", times)
 	}
 }
 
-func TestAnUnaskedChangeOfThePrimaryIsFalse(t *testing.T) {
+func TestFalseFailovers_FindsUnjustifiedChange(t *testing.T) {
 	all := changes(spans(slices.Concat(answers("a", true, 0, 1000*ms), answers("b", true, 2000*ms, 3000*ms), answers("a", true, 4000*ms, 5000*ms))))
 	if len(all) != 2 || all[0].To != "b" || all[1].To != "a" {
 		t.Fatalf("got %+v, want to b and back to a", all)
@@ -60,7 +60,7 @@ func TestAnUnaskedChangeOfThePrimaryIsFalse(t *testing.T) {
 	}
 }
 
-// rows are acknowledged every 10 ms, each with 100 bytes of WAL.
+// rows returns acknowledgements 10 ms apart, each with 100 bytes of WAL.
 func rows(server string, timeline int, first int64, from, to time.Duration) []cluster.Ack {
 	var out []cluster.Ack
 	for at := from; at < to; at += 10 * ms {
@@ -70,7 +70,7 @@ func rows(server string, timeline int, first int64, from, to time.Duration) []cl
 	return out
 }
 
-func TestTheBoundOfAsynchronousReplication(t *testing.T) {
+func TestBound_AsynchronousLoss(t *testing.T) {
 	// a writes ids 1 to 1000 in 10 s; then b.
 	acks := slices.Concat(rows("a", 1, 1, 0, 10*time.Second), rows("b", 2, 2000, 12*time.Second, 13*time.Second))
 	b := bound{MaximumLag: 20_000, Stale: 2 * time.Second}
@@ -86,7 +86,7 @@ func TestTheBoundOfAsynchronousReplication(t *testing.T) {
 	}
 }
 
-func TestOverlapsOfDifferentClientsAreAddedUp(t *testing.T) {
+func TestOverlapOf_SumsAcrossClients(t *testing.T) {
 	one, two := cluster.NewLedger(), cluster.NewLedger()
 	if got := byArrival(one, two); len(got) != 0 {
 		t.Fatalf("got %v from nothing", got)
@@ -99,18 +99,18 @@ func TestOverlapsOfDifferentClientsAreAddedUp(t *testing.T) {
 	}
 }
 
-// greenReport is one that nothing is wrong with.
+// passingReport returns a report without violations.
 func greenReport(mode cluster.Mode) *report {
 	return &report{
 		Mode: mode, Faults: 3, Acknowledged: 1000, TTL: 5 * time.Second, Length: time.Minute,
 		Records: []record{
 			{Number: 1, Kinds: []string{"switchover, then kill"}, Outage: 812345 * ms, Direct: 998765 * ms, Settled: 100 * time.Second},
-			{Number: 2, Kinds: []string{"kill node", "cut off"}, Outage: ms, Settled: 60 * time.Second},
+			{Number: 2, Kinds: []string{"kill node", "partition"}, Outage: ms, Settled: 60 * time.Second},
 		},
 	}
 }
 
-func TestTheVerdict(t *testing.T) {
+func TestVerdict(t *testing.T) {
 	async, quorum := cluster.Asynchronous, cluster.Quorum
 	tests := []struct {
 		name   string
@@ -118,19 +118,19 @@ func TestTheVerdict(t *testing.T) {
 		change func(r *report)
 		red    bool
 	}{
-		{"all well", async, func(*report) {}, false},
-		{"all well", quorum, func(*report) {}, false},
+		{"no violations", async, func(*report) {}, false},
+		{"no violations", quorum, func(*report) {}, false},
 		{"lost rows within the bound", async, func(r *report) { r.Lost, r.Lists.Lost, r.Lists.Ghosts = 5, []int64{1}, 2 }, false},
 		{"lost rows beyond the bound", async, func(r *report) { r.Lost, r.LostBeyond = 5, 1 }, true},
 		{"lost rows", quorum, func(r *report) { r.Lost = 1 }, true},
 		{"lost rows", cluster.Synchronous, func(r *report) { r.Lost = 1 }, true},
 		{"lost appends", quorum, func(r *report) { r.Lists.Lost = []int64{1} }, true},
 		{"ghosts", quorum, func(r *report) { r.Lists.Ghosts = 1 }, true},
-		{"readers may see what was never promised", quorum, func(r *report) { r.Lists.GhostReads = 1 }, false},
-		{"inconsistent lists", async, func(r *report) { r.Lists.Violations = []string{"append 2 is there twice"} }, true},
+		{"readers may see unacknowledged appends", quorum, func(r *report) { r.Lists.GhostReads = 1 }, false},
+		{"inconsistent lists", async, func(r *report) { r.Lists.Violations = []string{"append 2 occurs twice"} }, true},
 		{"certain overlap", async, func(r *report) { r.Certain = make([]cluster.Overlap, 1) }, true},
 		{"a timeline with two writers", async, func(r *report) { r.Forks = []int{3} }, true},
-		{"a human", async, func(r *report) { r.Humans = 1 }, true},
+		{"manual intervention", async, func(r *report) { r.Humans = 1 }, true},
 		{"a crash", async, func(r *report) { r.Crashes = 1 }, true},
 		{"diverged standby", async, func(r *report) { r.Diverged = []string{"b"} }, true},
 		{"no fault", async, func(r *report) { r.Faults = 0 }, true},
@@ -141,12 +141,12 @@ func TestTheVerdict(t *testing.T) {
 		r := greenReport(test.mode)
 		test.change(r)
 		if got := r.verdict(); (len(got) > 0) != test.red {
-			t.Errorf("%s (%s): got %q, want red %t", test.name, test.mode, got, test.red)
+			t.Errorf("%s (%s): got %q, want failure %t", test.name, test.mode, got, test.red)
 		}
 	}
 }
 
-func TestTheTableFitsAHundredColumnsAndShowsWhatCounts(t *testing.T) {
+func TestReport_FitsHundredColumns(t *testing.T) {
 	r := greenReport(cluster.Quorum)
 	r.Lost, r.Acknowledged, r.Seed = 7654321, 123456789, 1<<32-1
 	r.Aborted = strings.Repeat("a long reason ", 20)

@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// allKinds are the faults of the storm with their weights.
+// allKinds returns all faults with their weights.
 func allKinds() []kind {
 	return slices.Concat(processKinds(), networkKinds(), storeKinds(), diskKinds(), operatorKinds(), twiceKinds())
 }
@@ -28,7 +28,7 @@ func processKinds() []kind {
 		{name: "kill agent", weight: 4, begin: kill(agent)},
 		{name: "kill agent+server", weight: 3, begin: kill(agent | server)},
 		{name: "kill fencer", weight: 2, begin: kill(cluster.Fencer)},
-		{name: "kill second fencer", weight: 1, begin: kill(cluster.Second)},
+		{name: "kill backup fencer", weight: 1, begin: kill(cluster.Second)},
 		{name: "kill fencers", weight: 2, begin: kill(fencers)},
 		{name: "kill agent+fencer", weight: 2, begin: kill(agent | cluster.Fencer)},
 		{name: "kill agent+fencers", weight: 2, begin: killSupervised},
@@ -52,9 +52,9 @@ func kill(kinds cluster.Kind) func(context.Context, *scene) error {
 	}
 }
 
-// killSupervised kills agent and both fencers of a member whose server lives on. Nobody is left to
-// bring that down, so it is part of the deal that the agent is started again before the lease has
-// run out: here within an eighth of it.
+// killSupervised kills the agent and both fencers of a member while its server keeps running. No process is left to
+// fence the server, so the guarantee assumes that the agent restarts before the lease expires. Here it restarts within
+// ttl/8.
 func killSupervised(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
@@ -67,12 +67,12 @@ func killSupervised(ctx context.Context, sc *scene) error {
 	return sc.endNow(ctx)
 }
 
-// freeze stops processes of one member and lets them run again.
+// freeze stops processes of one member and later resumes them.
 func freeze(kinds cluster.Kind) func(context.Context, *scene) error {
 	return func(ctx context.Context, sc *scene) error {
 		m := sc.victim()
 		if m.Frozen() {
-			return fmt.Errorf("%w: %s is frozen already", errVoid, m.Name)
+			return fmt.Errorf("%w: %s is already frozen", errVoid, m.Name)
 		}
 		if err := sc.lives(m, kinds); err != nil {
 			return err
@@ -91,8 +91,8 @@ func freeze(kinds cluster.Kind) func(context.Context, *scene) error {
 	}
 }
 
-// upgrade makes the agent leave server, fencer and leader key as they are, and starts the next one: of the
-// other version, if the storm has two.
+// upgrade restarts the agent while the server, the fencer and the leader key stay. With -old-bin it switches to the
+// other version.
 func upgrade(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	if err := sc.lives(m, cluster.Agent); err != nil || m.Frozen() {
@@ -123,22 +123,22 @@ func upgrade(ctx context.Context, sc *scene) error {
 	select {
 	case <-m.Exited():
 	case <-time.After(10 * time.Second):
-		return fmt.Errorf("the agent of %s (%d) did not make way for the next one within 10 s", m.Name, agent)
+		return fmt.Errorf("the agent of %s (%d) did not exit within 10 s", m.Name, agent)
 	}
 	if now := m.PostmasterPID(); now != server && !sc.second {
-		return fmt.Errorf("the agent of %s made way, but took the server with it: %d, then %d", m.Name, server, now)
+		return fmt.Errorf("restarting the agent of %s also restarted the server: PID %d, then %d", m.Name, server, now)
 	}
 	return sc.endNow(ctx)
 }
 
-// endNow ends a fault that does not last as long as the others of its step.
+// endNow reverts a fault before the other faults of its step.
 func (sc *scene) endNow(ctx context.Context) error {
 	err := sc.end(ctx)
 	sc.undo, sc.hold = nil, min(sc.hold, sc.s.o.ttl)
 	return err
 }
 
-// stopNode stops the agent, and its server with it, in good order, and starts it again later.
+// stopNode stops the agent and its server cleanly, and starts them again later.
 func stopNode(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	if err := sc.lives(m, cluster.Agent); err != nil || m.Frozen() {
@@ -167,12 +167,12 @@ func operatorKinds() []kind {
 	return []kind{
 		{name: "switchover", weight: 4, begin: switchover},
 		{name: "switchover, then kill", weight: 5, alone: true, begin: switchoverAndKill},
-		{name: "failover by hand", weight: 2, begin: failoverByHand},
+		{name: "manual failover", weight: 2, begin: failoverByHand},
 		{name: "pause", weight: 4, alone: true, begin: pause},
 	}
 }
 
-// switchover asks for another primary and demands to get it.
+// switchover requests a switchover, which must succeed.
 func switchover(ctx context.Context, sc *scene) error {
 	to := sc.candidate(ctx)
 	sc.moves, sc.what, sc.hold = true, "to "+to.Name, 0
@@ -185,15 +185,14 @@ func failoverByHand(ctx context.Context, sc *scene) error {
 	return sc.operate(ctx, to, "/failover", map[string]any{"candidate": to.Name})
 }
 
-// operate sends an operator's command. In a healthy cluster it has to succeed; beside another
-// fault any answer will do.
+// operate sends an operator's request. In a healthy cluster it must succeed; during another fault it may fail.
 func (sc *scene) operate(ctx context.Context, m *cluster.Member, path string, body map[string]any) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	answer, err := m.HTTP(ctx, http.MethodPost, path, body)
 	if sc.second {
 		if err != nil || answer.Code != http.StatusOK {
-			return fmt.Errorf("%w: %s of %s is not answered, or refused", errVoid, path, m.Name)
+			return fmt.Errorf("%w: %s on %s failed or was refused", errVoid, path, m.Name)
 		}
 		return nil
 	}
@@ -211,8 +210,7 @@ func (sc *scene) other() *cluster.Member {
 	return others[sc.rng.IntN(len(others))]
 }
 
-// candidate draws a standby that may become the primary: in the synchronous mode the one that
-// commits wait for.
+// candidate picks a standby that may be promoted. In synchronous mode that is the synchronous standby.
 func (sc *scene) candidate(ctx context.Context) *cluster.Member {
 	if sc.s.o.mode == cluster.Synchronous {
 		for _, m := range sc.s.c.Others(sc.primary) {
@@ -224,11 +222,11 @@ func (sc *scene) candidate(ctx context.Context) *cluster.Member {
 	return sc.other()
 }
 
-// switchoverAndKill kills something of the old primary or of the candidate while they change.
+// switchoverAndKill kills processes of the old primary or the candidate during a switchover.
 func switchoverAndKill(ctx context.Context, sc *scene) error {
 	to := sc.candidate(ctx)
 	victim := []*cluster.Member{sc.primary, to}[sc.rng.IntN(2)]
-	// The hand-over may have the server down at that moment; the agent is always there to be killed.
+	// The server may be down at that moment, so always include the agent.
 	kinds := []cluster.Kind{cluster.Agent, cluster.Agent | cluster.Server, cluster.Node}[sc.rng.IntN(3)]
 	delay := between(sc.rng, 0, 1500*time.Millisecond)
 	sc.moves, sc.what = true, fmt.Sprintf("%s to %s, kill %s of %s after %s", sc.primary.Name, to.Name, kinds, victim.Name, round(delay))
@@ -239,7 +237,7 @@ func switchoverAndKill(ctx context.Context, sc *scene) error {
 	return sc.down(ctx, victim, kinds)
 }
 
-// pause takes the agents' hands off, lets the primary's agent die meanwhile or not, and resumes.
+// pause pauses the cluster, optionally kills the primary's agent or server, and resumes.
 func pause(ctx context.Context, sc *scene) error {
 	sc.what = "nothing else"
 	if err := sc.s.setPause(ctx, true); err != nil {
@@ -258,7 +256,7 @@ func pause(ctx context.Context, sc *scene) error {
 	return nil
 }
 
-// setPause changes the cluster's dynamic configuration and waits until every running agent knows.
+// setPause changes the pause setting and waits until every running agent reports it.
 func (s *storm) setPause(ctx context.Context, value any) error {
 	want := value == true
 	err := s.until(ctx, s.o.heal, func(ctx context.Context) (bool, string) {
@@ -270,7 +268,7 @@ func (s *storm) setPause(ctx context.Context, value any) error {
 				return true, ""
 			}
 		}
-		return false, "no agent took the change"
+		return false, "no agent accepted the change"
 	})
 	if err != nil {
 		return fmt.Errorf("set pause to %v: %w", value, err)
@@ -288,7 +286,7 @@ func (s *storm) setPause(ctx context.Context, value any) error {
 		return true, ""
 	})
 	if err != nil {
-		return fmt.Errorf("pause %t is not known everywhere: %w", want, err)
+		return fmt.Errorf("not all agents report pause %t: %w", want, err)
 	}
 	return nil
 }

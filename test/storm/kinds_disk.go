@@ -20,7 +20,7 @@ func diskKinds() []kind {
 	}
 }
 
-// fillDisk leaves no byte on the volume of a member's data, and makes the server need some.
+// fillDisk fills a member's data volume and makes the server write.
 func fillDisk(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
@@ -30,11 +30,11 @@ func fillDisk(ctx context.Context, sc *scene) error {
 	}
 	sc.undoLater(func(context.Context) error { return free() })
 	if m != sc.primary {
-		return nil // what the primary sends will fill it, or not
+		return nil // a standby writes only the WAL that the primary sends
 	}
 	fill := "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 10000))) FROM generate_series(1, 1000)"
 	failed := false
-	for range 20 { // ten megabytes each; WAL segments kept for later use take the first of them
+	for range 20 { // 10 MB each; recycled WAL segments absorb the first rounds
 		fctx, cancel := context.WithTimeout(ctx, sc.s.o.ttl)
 		_, err := m.SQL(fctx, fill)
 		cancel()
@@ -43,12 +43,12 @@ func fillDisk(ctx context.Context, sc *scene) error {
 		}
 	}
 	if !failed {
-		return fmt.Errorf("the volume of %s is full and its server wrote 200 MB of WAL all the same", m.Name)
+		return fmt.Errorf("the volume of %s is full, but its server still wrote 200 MB of WAL", m.Name)
 	}
 	return nil
 }
 
-// loseDisk takes a node's power and everything on its disk. The new disk is empty.
+// loseDisk powers off a node and erases its disk.
 func loseDisk(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
@@ -57,7 +57,7 @@ func loseDisk(ctx context.Context, sc *scene) error {
 	}
 	entries, err := os.ReadDir(m.Volume())
 	if err != nil || len(entries) == 0 {
-		return fmt.Errorf("the disk of %s holds nothing to lose (error: %w)", m.Name, err)
+		return fmt.Errorf("the disk of %s is already empty (error: %w)", m.Name, err)
 	}
 	for _, e := range entries {
 		if err := os.RemoveAll(filepath.Join(m.Volume(), e.Name())); err != nil {
@@ -67,7 +67,7 @@ func loseDisk(ctx context.Context, sc *scene) error {
 	return nil
 }
 
-// cloneAndKill has a standby cloned anew, and takes its power in the middle.
+// cloneAndKill reinitializes a standby and powers it off during the clone.
 func cloneAndKill(ctx context.Context, sc *scene) error {
 	m := sc.other()
 	delay := between(sc.rng, 0, 1500*time.Millisecond)

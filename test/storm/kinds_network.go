@@ -10,24 +10,23 @@ import (
 
 func networkKinds() []kind {
 	return []kind{
-		{name: "cut off", weight: 6, begin: partition(cluster.FromEveryone)},
-		{name: "cut off from etcd", weight: 4, begin: partition(cluster.FromEtcd)},
-		{name: "cut off from members", weight: 4, begin: partition(cluster.FromMembers)},
-		{name: "hears nobody", weight: 3, begin: oneWay(cluster.Incoming)},
-		{name: "heard by nobody", weight: 3, begin: oneWay(cluster.Outgoing)},
-		{name: "cut off from one", weight: 3, begin: cutFromOne},
-		{name: "cut off from clients", weight: 2, begin: cutFromClients},
+		{name: "partition", weight: 6, begin: partition(cluster.FromEveryone)},
+		{name: "partition from etcd", weight: 4, begin: partition(cluster.FromEtcd)},
+		{name: "partition from members", weight: 4, begin: partition(cluster.FromMembers)},
+		{name: "drop incoming", weight: 3, begin: oneWay(cluster.Incoming)},
+		{name: "drop outgoing", weight: 3, begin: oneWay(cluster.Outgoing)},
+		{name: "partition from one", weight: 3, begin: cutFromOne},
+		{name: "partition from clients", weight: 2, begin: cutFromClients},
 		{name: "packet loss", weight: 4, begin: loss},
 		{name: "slow link", weight: 3, begin: narrow},
 		{name: "slow etcd", weight: 3, begin: slowEtcd},
 	}
 }
 
-// linked notes a fault of a member's links, which Heal undoes. Two at once on one member would be
-// healed together, so the second is void.
+// linked registers a network fault of a member. Heal would revert two such faults together, so a second one is skipped.
 func (sc *scene) linked(m *cluster.Member) error {
 	if sc.s.cut[m] {
-		return fmt.Errorf("%w: the links of %s are broken already", errVoid, m.Name)
+		return fmt.Errorf("%w: %s already has a network fault", errVoid, m.Name)
 	}
 	sc.s.cut[m] = true
 	sc.undoLater(func(ctx context.Context) error {
@@ -66,7 +65,7 @@ func oneWay(d cluster.Direction) func(context.Context, *scene) error {
 	}
 }
 
-// cutFromOne cuts the link between two members, or of a member to one member of etcd.
+// cutFromOne cuts the link from a member to one other member or one etcd member.
 func cutFromOne(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	if err := sc.linked(m); err != nil {
@@ -81,7 +80,7 @@ func cutFromOne(ctx context.Context, sc *scene) error {
 	return m.CutFrom(ctx, far)
 }
 
-// cutFromClients: the cluster is whole, and the proxy and the clients do not reach a member.
+// cutFromClients makes a member unreachable for the proxy and the clients, but not for the cluster.
 func cutFromClients(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	if err := sc.linked(m); err != nil {
@@ -101,12 +100,11 @@ func loss(ctx context.Context, sc *scene) error {
 	return m.Lose(ctx, part)
 }
 
-// narrow makes a member's answers slow: 64 to 256 kbit a second is less than the WAL of the storm's
-// clients.
+// narrow throttles a member's link to between 64 and 256 kbit/s, which is less than the clients' WAL rate.
 func narrow(_ context.Context, sc *scene) error {
 	m := sc.victim()
 	if sc.s.narrow[m] {
-		return fmt.Errorf("%w: the link of %s is narrow already", errVoid, m.Name)
+		return fmt.Errorf("%w: the link of %s is already throttled", errVoid, m.Name)
 	}
 	rate := 64_000 + sc.rng.IntN(192_000)
 	sc.moves = m == sc.primary
@@ -122,11 +120,11 @@ func narrow(_ context.Context, sc *scene) error {
 	return nil
 }
 
-// slowEtcd delays what a member says to etcd and hears from it, through proxies on its own machine.
+// slowEtcd delays the traffic between a member and etcd, using the relays in its namespace.
 func slowEtcd(ctx context.Context, sc *scene) error {
 	m := sc.victim()
 	if sc.s.etcdBroken || sc.s.cut[m] {
-		return fmt.Errorf("%w: etcd is out of reach of %s already", errVoid, m.Name)
+		return fmt.Errorf("%w: etcd is already unreachable for %s", errVoid, m.Name)
 	}
 	relays := sc.s.relays[m]
 	delay := between(sc.rng, 20*time.Millisecond, sc.s.o.ttl/4)

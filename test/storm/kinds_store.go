@@ -17,10 +17,10 @@ func storeKinds() []kind {
 	}
 }
 
-// store notes a fault of etcd, of which there is one at a time: Restore undoes them all.
+// store registers an etcd fault. Only one can be active, because Restore reverts all of them.
 func (sc *scene) store() error {
 	if sc.s.etcdBroken {
-		return fmt.Errorf("%w: etcd is broken already", errVoid)
+		return fmt.Errorf("%w: etcd already has a fault", errVoid)
 	}
 	sc.s.etcdBroken = true
 	sc.undoLater(func(ctx context.Context) error {
@@ -30,7 +30,7 @@ func (sc *scene) store() error {
 	return nil
 }
 
-// oneEtcd takes one member of etcd away: a majority is left.
+// oneEtcd kills or freezes one etcd member, which preserves quorum.
 func oneEtcd(leads, frozen bool) func(context.Context, *scene) error {
 	return func(ctx context.Context, sc *scene) error {
 		if err := sc.store(); err != nil {
@@ -52,7 +52,7 @@ func oneEtcd(leads, frozen bool) func(context.Context, *scene) error {
 	}
 }
 
-// mostEtcd takes so many members of etcd away that the rest cannot decide.
+// mostEtcd kills or freezes enough etcd members to lose quorum.
 func mostEtcd(frozen bool) func(context.Context, *scene) error {
 	return func(ctx context.Context, sc *scene) error {
 		if err := sc.store(); err != nil {

@@ -15,16 +15,16 @@ func twiceKinds() []kind {
 	}
 }
 
-// loss of a whole node in one of three ways.
+// loseNode kills, partitions or freezes a whole node.
 func (sc *scene) loseNode(ctx context.Context, m *cluster.Member) (string, error) {
 	switch sc.rng.IntN(3) {
 	case 0:
 		return "kill", sc.down(ctx, m, cluster.Node)
 	case 1:
 		if err := sc.linked(m); err != nil {
-			return "cut off", err
+			return "partition", err
 		}
-		return "cut off", m.Partition(ctx, cluster.FromEveryone)
+		return "partition", m.Partition(ctx, cluster.FromEveryone)
 	}
 	if err := m.Freeze(ctx, cluster.Node); err != nil {
 		return "freeze", err
@@ -33,8 +33,8 @@ func (sc *scene) loseNode(ctx context.Context, m *cluster.Member) (string, error
 	return "freeze", nil
 }
 
-// lostTwice takes the primary's node away, and its successor's as soon as there is one: before it
-// has told anybody who its standbys are, or a little later.
+// lostTwice fails the primary's node, and then its successor's, before or shortly after the successor publishes its
+// standbys.
 func lostTwice(ctx context.Context, sc *scene) error {
 	sc.moves = true
 	first := sc.primary
@@ -49,7 +49,7 @@ func lostTwice(ctx context.Context, sc *scene) error {
 				second = m
 			}
 		}
-		return second != nil, "nobody has taken over from " + first.Name
+		return second != nil, "no member has replaced " + first.Name
 	})
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func lostTwice(ctx context.Context, sc *scene) error {
 	return err
 }
 
-// allLost takes the power of every node, one shortly after the other, as a data centre loses it.
+// allLost powers off all nodes in quick succession, as in a data center outage.
 func allLost(ctx context.Context, sc *scene) error {
 	sc.moves, sc.what = true, "in the order"
 	order := sc.rng.Perm(len(sc.s.c.Members))

@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// outcome of a transaction as its client knows it.
+// outcome is the result of a transaction from the client's point of view.
 type outcome uint8
 
 const (
-	// failed: certainly not committed. The server said so, or COMMIT was never sent.
+	// failed means certainly not committed: the server reported an error, or COMMIT was never sent.
 	failed outcome = iota
-	// unknown: COMMIT was sent and no answer, or an answer without a promise, came.
+	// unknown means that COMMIT was sent, and there was no response or only one with a warning.
 	unknown
-	// acknowledged: the server confirmed the commit.
+	// acknowledged means that the server confirmed the commit.
 	acknowledged
 )
 
@@ -38,32 +38,32 @@ func (t listTxn) writes() bool {
 	return slices.ContainsFunc(t.Ops, func(op listOp) bool { return op.Append != 0 })
 }
 
-// listVerdict is what the history of the lists says.
+// listVerdict is the result of checking the list history.
 type listVerdict struct {
 	Transactions, Acknowledged, Unknown, Failed int
-	// Appends that were acknowledged, and those of unknown outcome that are there in the end.
+	// Appends counts acknowledged appends, and UnknownPresent those of unknown outcome that are in the final lists.
 	Appends, UnknownThere int
-	// Lost are acknowledged appends that are not there in the end.
+	// Lost lists the acknowledged appends that are missing from the final lists.
 	Lost []int64
-	// Ghosts are reads, by acknowledged transactions that wrote, of appends that are gone in the
-	// end; GhostReads the same by transactions that only read.
+	// Ghosts counts acknowledged writing transactions that read appends that were later lost. GhostReads counts
+	// read-only transactions that did.
 	Ghosts, GhostReads int
-	// Violations that no mode allows: an append twice, one that nobody made, one whose transaction
-	// failed, half a transaction, lists in two orders, an order against time.
+	// Violations lists anomalies that no mode allows: duplicate or unknown appends, appends of failed transactions,
+	// partial transactions, and orders that contradict a read or real time.
 	Violations []string
 }
 
-// listChecker compares a history with the lists as they are in the end.
+// listChecker compares a history with the final lists.
 type listChecker struct {
 	history []listTxn
 	final   map[int64][]int64
-	// where an append is in its final list, and whose it is.
+	// at is an append's index in its final list, and writer is its transaction.
 	at     map[int64]int
 	writer map[int64]*listTxn
 	v      listVerdict
 }
 
-// checkLists judges a history. Final lists are those of the last primary, at rest.
+// checkLists checks a history against the final lists, read from the idle primary.
 func checkLists(history []listTxn, final map[int64][]int64) listVerdict {
 	c := &listChecker{history: history, final: final, at: map[int64]int{}, writer: map[int64]*listTxn{}}
 	c.v.Transactions = len(history)
@@ -97,8 +97,8 @@ func (c *listChecker) violation(format string, args ...any) {
 	c.v.Violations = append(c.v.Violations, fmt.Sprintf(format, args...))
 }
 
-// checkFinal looks at the lists alone: every element once, made by a transaction that may have
-// committed, and in an order that agrees with time.
+// checkFinal checks that each element occurs once, comes from a transaction that may have committed, and is ordered
+// consistently with real time.
 func (c *listChecker) checkFinal() {
 	for _, key := range slices.Sorted(maps.Keys(c.final)) {
 		list := c.final[key]
@@ -107,11 +107,11 @@ func (c *listChecker) checkFinal() {
 			_, twice := c.at[id]
 			switch {
 			case twice:
-				c.violation("append %d is there twice (list %d)", id, key)
+				c.violation("append %d occurs twice (list %d)", id, key)
 			case w == nil:
-				c.violation("list %d has %d, which nobody appended", key, id)
+				c.violation("list %d has %d, which no client appended", key, id)
 			case w.Outcome == failed:
-				c.violation("append %d is there (list %d) although its transaction failed", id, key)
+				c.violation("append %d is present (list %d) although its transaction failed", id, key)
 			case !slices.ContainsFunc(w.Ops, func(op listOp) bool { return op.Append == id && op.Key == key }):
 				c.violation("append %d is in list %d, where it does not belong", id, key)
 			}
@@ -121,16 +121,16 @@ func (c *listChecker) checkFinal() {
 	}
 }
 
-// checkOrder: what was acknowledged before something else was even sent comes before it.
+// checkOrder checks that an append that was acknowledged before another was sent precedes it.
 func (c *listChecker) checkOrder(key int64, list []int64) {
-	var earliest *listTxn // of the acknowledged elements further right
+	var earliest *listTxn // among the acknowledged elements that follow
 	for _, id := range slices.Backward(list) {
 		w := c.writer[id]
 		if w == nil {
 			continue
 		}
 		if earliest != nil && earliest.Received < w.Sent {
-			c.violation("list %d: append %d stands before one that was acknowledged before it was sent", key, id)
+			c.violation("list %d: append %d precedes one that was acknowledged before it was sent", key, id)
 		}
 		if w.Outcome == acknowledged && (earliest == nil || w.Received < earliest.Received) {
 			earliest = w
@@ -138,7 +138,7 @@ func (c *listChecker) checkOrder(key int64, list []int64) {
 	}
 }
 
-// checkAppends: what was acknowledged is there, and a transaction is there whole or not at all.
+// checkAppends checks that acknowledged appends are present and that the transaction is atomic.
 func (c *listChecker) checkAppends(t *listTxn) {
 	there, gone := 0, 0
 	for _, op := range t.Ops {
@@ -162,12 +162,11 @@ func (c *listChecker) checkAppends(t *listTxn) {
 		}
 	}
 	if there > 0 && gone > 0 {
-		c.violation("a transaction of %s is there in half: %d of %d appends", t.Server, there, there+gone)
+		c.violation("a transaction on %s is partially present: %d of %d appends", t.Server, there, there+gone)
 	}
 }
 
-// checkReads: what a transaction saw of a list is a prefix of the list in the end, but for a tail
-// that was lost altogether.
+// checkReads checks that each read is a prefix of the final list, apart from a tail that was lost entirely.
 func (c *listChecker) checkReads(t *listTxn) {
 	ghost := false
 	for _, op := range t.Ops {
@@ -178,7 +177,7 @@ func (c *listChecker) checkReads(t *listTxn) {
 		}
 		for _, id := range op.List[n:] {
 			if _, ok := c.at[id]; ok {
-				c.violation("list %d was read on %s in another order than it has in the end: %d", op.Key, t.Server, id)
+				c.violation("list %d was read on %s in another order than its final one: %d", op.Key, t.Server, id)
 				break
 			}
 			ghost = ghost || !slices.ContainsFunc(t.Ops, func(own listOp) bool { return own.Append == id })

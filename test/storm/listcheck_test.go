@@ -8,7 +8,7 @@ import (
 
 const ms = time.Millisecond
 
-// txn is a transaction sent at a moment and answered 10 ms later.
+// txn returns a transaction that is sent at the given time and completes 10 ms later.
 func txn(at time.Duration, o outcome, ops ...listOp) listTxn {
 	return listTxn{Sent: at, Received: at + 10*ms, Server: "a", Outcome: o, Ops: ops}
 }
@@ -18,8 +18,8 @@ func add(key, id int64, list ...int64) listOp { return listOp{Key: key, Append: 
 
 func look(key int64, list ...int64) listOp { return listOp{Key: key, List: list} }
 
-// goodHistory is one that every check must pass: three acknowledged appends, a failed one, an unknown
-// one that is there and one that is not, and a read.
+// goodHistory returns a valid history: three acknowledged appends, a failed one, two of unknown outcome of which one is
+// present, and a read.
 func goodHistory() []listTxn {
 	return []listTxn{
 		txn(0, acknowledged, add(1, 1, 1)),
@@ -33,36 +33,36 @@ func goodHistory() []listTxn {
 
 func goodFinal() map[int64][]int64 { return map[int64][]int64{1: {1, 2, 5}, 2: {3}} }
 
-func TestAGoodHistoryPasses(t *testing.T) {
+func TestCheckLists_AcceptsValidHistory(t *testing.T) {
 	v := checkLists(goodHistory(), goodFinal())
 	if len(v.Lost)+v.Ghosts+v.GhostReads+len(v.Violations) != 0 {
 		t.Fatalf("got %+v", v)
 	}
 	if v.Acknowledged != 3 || v.Failed != 1 || v.Unknown != 2 || v.Appends != 3 || v.UnknownThere != 1 {
-		t.Errorf("counted wrong: %+v", v)
+		t.Errorf("wrong counts: %+v", v)
 	}
 }
 
-func TestEveryDoctoredHistoryIsFound(t *testing.T) {
+func TestCheckLists_DetectsAnomalies(t *testing.T) {
 	tests := []struct {
 		name   string
 		doctor func(h []listTxn, final map[int64][]int64) []listTxn
 		want   string // part of a violation, or a word for a count
 	}{
-		{"an acknowledged append is gone", func(h []listTxn, f map[int64][]int64) []listTxn {
+		{"lost acknowledged append", func(h []listTxn, f map[int64][]int64) []listTxn {
 			h[5].Ops = nil
 			f[1] = []int64{2, 5}
 			h[1].Ops[0].List, h[3].Ops[0].List = []int64{2}, nil
 			return h
 		}, "lost 1"},
-		{"an append twice", func(h []listTxn, f map[int64][]int64) []listTxn {
+		{"duplicate append", func(h []listTxn, f map[int64][]int64) []listTxn {
 			f[1] = []int64{1, 2, 5, 2}
 			return h
-		}, "append 2 is there twice"},
-		{"an append that nobody made", func(h []listTxn, f map[int64][]int64) []listTxn {
+		}, "append 2 occurs twice"},
+		{"unknown append", func(h []listTxn, f map[int64][]int64) []listTxn {
 			f[1] = []int64{1, 2, 5, 99}
 			return h
-		}, "99, which nobody appended"},
+		}, "99, which no client appended"},
 		{"an append of a failed transaction", func(h []listTxn, f map[int64][]int64) []listTxn {
 			f[1] = []int64{1, 2, 5, 4}
 			return h
@@ -72,17 +72,17 @@ func TestEveryDoctoredHistoryIsFound(t *testing.T) {
 			h[5].Ops = nil
 			return h
 		}, "where it does not belong"},
-		{"half a transaction", func(h []listTxn, f map[int64][]int64) []listTxn {
+		{"partial transaction", func(h []listTxn, f map[int64][]int64) []listTxn {
 			h[1].Outcome = unknown
 			delete(f, 2)
 			return h
-		}, "there in half"},
+		}, "partially present"},
 		{"two orders", func(h []listTxn, f map[int64][]int64) []listTxn {
-			h[3].Sent, h[3].Received = 0, 200*ms // so that time does not say which order is right
+			h[3].Sent, h[3].Received = 0, 200*ms // so that real time allows either order
 			f[1] = []int64{1, 5, 2}
 			return h
 		}, "in another order"},
-		{"an order against time", func(h []listTxn, f map[int64][]int64) []listTxn {
+		{"order contradicts real time", func(h []listTxn, f map[int64][]int64) []listTxn {
 			f[1] = []int64{2, 1, 5}
 			return []listTxn{h[0], txn(20*ms, acknowledged, add(1, 2)), txn(60*ms, unknown, add(1, 5)), h[2], txn(0, unknown, add(2, 3))}
 		}, "was acknowledged before it was sent"},
@@ -90,10 +90,10 @@ func TestEveryDoctoredHistoryIsFound(t *testing.T) {
 			h[1].Ops[0].List = []int64{1}
 			return h
 		}, "without the append 2"},
-		{"a writer saw what is gone", func(h []listTxn, f map[int64][]int64) []listTxn {
+		{"a writer read a lost append", func(h []listTxn, f map[int64][]int64) []listTxn {
 			return append(h, txn(120*ms, acknowledged, add(2, 8, 3, 8), look(1, 1, 2, 6)))
 		}, "seen by a writer"},
-		{"a reader saw what is gone", func(h []listTxn, f map[int64][]int64) []listTxn {
+		{"a reader read a lost append", func(h []listTxn, f map[int64][]int64) []listTxn {
 			return append(h, txn(120*ms, acknowledged, look(1, 1, 2, 6)))
 		}, "seen by a reader"},
 	}
@@ -122,9 +122,8 @@ func TestEveryDoctoredHistoryIsFound(t *testing.T) {
 	}
 }
 
-// An asynchronous failover may lose a tail and go on from there; that is a loss and ghosts, but
-// no inconsistency.
-func TestALostTailIsNoInconsistency(t *testing.T) {
+// An asynchronous failover may lose a tail and continue from there. That is data loss, but not an inconsistency.
+func TestCheckLists_LostTailIsConsistent(t *testing.T) {
 	h := []listTxn{
 		txn(0, acknowledged, add(1, 1, 1)),
 		txn(20*ms, acknowledged, add(1, 2, 1, 2)),
@@ -137,7 +136,7 @@ func TestALostTailIsNoInconsistency(t *testing.T) {
 	}
 }
 
-func TestAnAnswerToCommitIsReadRight(t *testing.T) {
+func TestCommitOutcome(t *testing.T) {
 	tests := []struct {
 		name   string
 		tag    string
@@ -150,7 +149,7 @@ func TestAnAnswerToCommitIsReadRight(t *testing.T) {
 		{"rolled back", "ROLLBACK", nil, false, failed},
 		{"refused", "", pgError("ERROR"), false, failed},
 		{"ended by the server", "", pgError("FATAL"), false, unknown},
-		{"no answer", "", errVoid, false, unknown},
+		{"no response", "", errVoid, false, unknown},
 	}
 	for _, test := range tests {
 		if got := commitOutcome(test.tag, test.err, test.warned); got != test.want {

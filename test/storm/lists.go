@@ -22,8 +22,8 @@ const (
 		ON CONFLICT (k) DO UPDATE SET v = l.v || excluded.v RETURNING v`
 	readList = `SELECT v FROM lists WHERE k = $1`
 
-	// openLists are written at the same time; a list is closed for a new one when it is this long,
-	// since every append returns it whole.
+	// openLists is the number of lists written concurrently. A list is replaced at listLength, because every append
+	// returns the whole list.
 	openLists  = 4
 	listLength = 100
 
@@ -36,7 +36,7 @@ const (
 type lister struct {
 	c      *cluster.Cluster
 	nextID atomic.Int64
-	// appended counts the appends tried to each of the open lists.
+	// appended counts the attempted appends to each open list.
 	appended [openLists]atomic.Int64
 
 	mu      sync.Mutex
@@ -46,8 +46,7 @@ type lister struct {
 	wg     sync.WaitGroup
 }
 
-// startLister makes the table on the primary and starts the clients, each with hz transactions a
-// second, one for every DSN.
+// startLister creates the table and starts one client for each DSN, at hz transactions per second.
 func startLister(ctx context.Context, c *cluster.Cluster, primary *cluster.Member, seed uint64, hz int, dsns ...string) (*lister, error) {
 	if _, err := primary.SQL(ctx, createLists); err != nil {
 		return nil, fmt.Errorf("create the lists' table: %w", err)
@@ -68,11 +67,11 @@ func (l *lister) stop() []listTxn {
 	return l.history
 }
 
-// listSession is a client's connection, open or not.
+// listSession holds a client's connection, which may be closed.
 type listSession struct {
 	conn   *pgx.Conn
 	server string
-	warned bool // the server sent a warning: a commit that was not waited for
+	warned bool // the server warned that a commit was not replicated
 }
 
 func (l *lister) session(ctx context.Context, dsn string, hz int, rng *rand.Rand) {
@@ -108,8 +107,7 @@ func (l *lister) session(ctx context.Context, dsn string, hz int, rng *rand.Rand
 	}
 }
 
-// draw makes up a transaction: one to three steps, in the order of the keys so that transactions
-// do not lock each other out.
+// draw generates a transaction of one to three operations, ordered by key to avoid deadlocks.
 func (l *lister) draw(rng *rand.Rand) []listOp {
 	ops := make([]listOp, 1+rng.IntN(3))
 	for i := range ops {
@@ -129,7 +127,7 @@ func (s *listSession) open(ctx context.Context, c *cluster.Cluster, dsn string) 
 	ctx, cancel := context.WithTimeout(ctx, listConnect)
 	defer cancel()
 	conn, err := c.Connect(ctx, dsn, func(config *pgx.ConnConfig) {
-		config.RuntimeParams["log_min_messages"] = "panic" // refusals are expected, not worth a log
+		config.RuntimeParams["log_min_messages"] = "panic" // errors are expected; keep them out of the server log
 		config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
 			s.warned = s.warned || notice.Code == "01000"
 		}
@@ -151,11 +149,11 @@ func (s *listSession) close() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()
-	_ = s.conn.Close(ctx) // every answer that counts has been read
+	_ = s.conn.Close(ctx) // all relevant responses have been read
 	s.conn = nil
 }
 
-// run runs a transaction and says how it ended.
+// run executes a transaction and sets its outcome.
 func (s *listSession) run(ctx context.Context, t *listTxn) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -184,15 +182,15 @@ func (s *listSession) steps(ctx context.Context, ops []listOp) error {
 			statement, args = appendTo, append(args, op.Append)
 		}
 		err := s.conn.QueryRow(ctx, statement, args...).Scan(&op.List)
-		if err != nil && !errors.Is(err, pgx.ErrNoRows) { // a list that nobody has begun is empty
+		if err != nil && !errors.Is(err, pgx.ErrNoRows) { // a list without a row is empty
 			return err
 		}
 	}
 	return nil
 }
 
-// commitOutcome reads the answer to COMMIT. A refusal is certain; a connection that ended is not,
-// and a warning takes the promise back.
+// commitOutcome interprets the response to COMMIT. An error is a definite failure. After a lost connection or a
+// warning, the outcome is unknown.
 func commitOutcome(tag string, err error, warned bool) outcome {
 	var refused *pgconn.PgError
 	switch {

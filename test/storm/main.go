@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// options of a storm.
+// options configures a run.
 type options struct {
 	length time.Duration
 	mode   cluster.Mode
@@ -26,17 +26,17 @@ type options struct {
 	ttl    time.Duration
 	heal   time.Duration
 	etcd   int
-	// etcdKind says which program etcd is; see cluster.EtcdKind.
+	// etcdKind selects the etcd program.
 	etcdKind cluster.EtcdKind
 	dir      string
 	keep     bool
 	json     string
 	kinds    []kind
-	// clocks are the servers' clocks; nil where they cannot be stepped.
+	// clocks is nil if the servers' clocks cannot be shifted.
 	clocks *clocks
-	// oldAgent is the program of another version, for upgrades to and fro; empty: there is none.
+	// oldAgent is the agent binary of another version, for upgrade and downgrade faults. It can be empty.
 	oldAgent string
-	// sabotage makes the storm do once what the checkers must find.
+	// sabotage selects a deliberate violation that the checkers must detect.
 	sabotage string
 }
 
@@ -72,29 +72,29 @@ func main() {
 func parse(args []string) (options, error) {
 	var o options
 	flags := flag.NewFlagSet("storm", flag.ContinueOnError)
-	minutes := flags.Float64("minutes", 30, "how long to make faults")
+	minutes := flags.Float64("minutes", 30, "how long to inject faults")
 	mode := flags.String("mode", string(cluster.Asynchronous), "replication: async, sync or quorum")
-	flags.Uint64Var(&o.seed, "seed", 0, "seed of the plan of faults; 0: a random one")
-	flags.DurationVar(&o.ttl, "ttl", 5*time.Second, "lifetime of the leader's lease")
-	flags.DurationVar(&o.heal, "heal", 60*time.Second, "after a fault, members that are not well for so long need a human")
+	flags.Uint64Var(&o.seed, "seed", 0, "seed of the fault plan; 0 picks a random one")
+	flags.DurationVar(&o.ttl, "ttl", 5*time.Second, "duration of the leader lease")
+	flags.DurationVar(&o.heal, "heal", 60*time.Second, "how long members may take to recover automatically after a fault")
 	flags.IntVar(&o.etcd, "etcd", 3, "number of etcd members")
-	program := flags.String("etcd-program", "pgha", "etcd is the one that comes with the agent (pgha), or the machine's own (system)")
-	flags.StringVar(&o.dir, "dir", "", "parent `directory` of the run's own; default the temporary directory")
-	flags.BoolVar(&o.keep, "keep", false, "keep logs also when all went well")
-	flags.StringVar(&o.json, "json", "", "also write the figures as JSON to this `file`, - for standard output")
-	only := flags.String("faults", "", "make only the faults whose names contain one of these words, separated by commas")
-	without := flags.String("without", "", "do not make the faults whose names contain one of these words")
-	oldBin := flags.String("old-bin", "", "`directory` with the pgha-agent of another version: upgrades go from one to the other and back")
-	flags.StringVar(&o.sabotage, "sabotage", "", "do what the checkers must find: "+strings.Join(sabotages(), ", "))
+	program := flags.String("etcd-program", "pgha", "use the embedded etcd (pgha) or the installed one (system)")
+	flags.StringVar(&o.dir, "dir", "", "parent `directory` of the run directory (default: the temporary directory)")
+	flags.BoolVar(&o.keep, "keep", false, "keep logs even if the run passes")
+	flags.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
+	only := flags.String("faults", "", "inject only faults whose names contain one of these comma-separated words")
+	without := flags.String("without", "", "exclude faults whose names contain one of these words")
+	oldBin := flags.String("old-bin", "", "`directory` with the pgha-agent of another version, to upgrade from and downgrade to")
+	flags.StringVar(&o.sabotage, "sabotage", "", "cause a violation that the checkers must detect: "+strings.Join(sabotages(), ", "))
 	if err := flags.Parse(args); err != nil {
 		return o, err
 	}
 	o.length, o.mode = time.Duration(*minutes*float64(time.Minute)), cluster.Mode(*mode)
 	if !slices.Contains([]cluster.Mode{cluster.Asynchronous, cluster.Synchronous, cluster.Quorum}, o.mode) {
-		return o, fmt.Errorf("flag -mode: %q: want async, sync or quorum", o.mode)
+		return o, fmt.Errorf("flag -mode: %q: expected async, sync or quorum", o.mode)
 	}
 	if o.sabotage != "" && !slices.Contains(sabotages(), o.sabotage) {
-		return o, fmt.Errorf("flag -sabotage: %q: want one of %v", o.sabotage, sabotages())
+		return o, fmt.Errorf("flag -sabotage: %q: expected one of %v", o.sabotage, sabotages())
 	}
 	switch *program {
 	case "pgha":
@@ -102,7 +102,7 @@ func parse(args []string) (options, error) {
 	case "system":
 		o.etcdKind = cluster.EtcdExternal
 	default:
-		return o, fmt.Errorf("flag -etcd-program: %q: want pgha or system", *program)
+		return o, fmt.Errorf("flag -etcd-program: %q: expected pgha or system", *program)
 	}
 	if *oldBin != "" {
 		path, err := filepath.Abs(filepath.Join(*oldBin, "pgha-agent"))
@@ -115,7 +115,7 @@ func parse(args []string) (options, error) {
 		o.oldAgent = path
 	}
 	if o.etcd < 3 {
-		return o, errors.New("flag -etcd: faults of etcd need at least 3 members")
+		return o, errors.New("flag -etcd: etcd faults require at least 3 members")
 	}
 	for o.seed == 0 {
 		o.seed = rand.Uint64() >> 32
@@ -126,21 +126,21 @@ func parse(args []string) (options, error) {
 		}
 	}
 	if len(o.kinds) == 0 {
-		return o, fmt.Errorf("flag -faults: no fault is named like %q", *only)
+		return o, fmt.Errorf("flag -faults: no fault matches %q", *only)
 	}
 	return o, nil
 }
 
-// named: the name contains one of the words, which commas separate.
+// named reports whether name contains one of the comma-separated words.
 func named(name, words string) bool {
 	return slices.ContainsFunc(strings.Split(words, ","), func(word string) bool { return strings.Contains(name, word) })
 }
 
-// run makes a storm and judges it. The report is nil if the storm could not begin.
+// run executes a chaos test and checks it. The report is nil if the run could not start.
 func run(ctx context.Context, o options, out io.Writer) (*report, error) {
-	fmt.Fprintf(out, "storm: mode %s, ttl %s, seed %d, %s\n", o.mode, o.ttl, o.seed, o.length)
+	fmt.Fprintf(out, "chaos: mode %s, ttl %s, seed %d, %s\n", o.mode, o.ttl, o.seed, o.length)
 	if o.clocks = findClocks(); o.clocks == nil {
-		fmt.Fprintln(out, "storm: no clock steps, because libfaketime is not installed")
+		fmt.Fprintln(out, "chaos: no clock steps, because libfaketime is not installed")
 		o.kinds = slices.DeleteFunc(o.kinds, func(k kind) bool { return k.name == clockStep })
 	} else {
 		defer o.clocks.close()
@@ -149,7 +149,7 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.say("all is well; logs are in %s", s.c.Dir)
+	s.say("cluster is healthy; logs are in %s", s.c.Dir)
 	if o.sabotage != "" {
 		err = s.sabotage(ctx)
 	} else {
@@ -158,12 +158,12 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 	r := s.judge(context.WithoutCancel(ctx), err)
 	err = nil
 	if len(r.Red) > 0 || s.findings > 0 {
-		// Of a sabotage red is what was asked for.
+		// With a sabotage, failure is the expected result.
 		s.c.Options.KeepDir = o.keep || o.sabotage == ""
 	}
 	if s.c.Options.KeepDir {
 		err = s.evidence()
-		fmt.Fprintln(out, "storm: logs are kept in", s.c.Dir)
+		fmt.Fprintln(out, "chaos: logs are kept in", s.c.Dir)
 	}
 	return r, errors.Join(err, s.close())
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// short is a storm of a few seconds on real servers.
+// short runs a chaos test of a few seconds on real servers.
 func short(t *testing.T, args ...string) *report {
 	t.Helper()
 	o, err := parse(append([]string{"-seed", "1"}, args...))
@@ -25,16 +25,16 @@ func short(t *testing.T, args ...string) *report {
 	return r
 }
 
-func TestAStormWithoutSabotageIsGreen(t *testing.T) {
+func TestChaos_PassesWithoutSabotage(t *testing.T) {
 	r := short(t, "-minutes", "0.1", "-faults", "switchover,upgrade agent")
 	if len(r.Red) > 0 {
-		t.Errorf("red: %q", r.Red)
+		t.Errorf("failed: %q", r.Red)
 	}
 }
 
-// Without its fencer a primary whose agent stands still writes on beside its successor. A storm that
-// does not see that sees nothing.
-func TestTheCheckersSeeADisabledFencer(t *testing.T) {
+// Without its fencer, a primary whose agent is frozen keeps writing next to its successor. The checkers must detect
+// that.
+func TestChaos_DetectsDisabledFencer(t *testing.T) {
 	r := short(t, "-sabotage", noFencer, "-mode", string(cluster.Asynchronous))
 	if !strings.Contains(strings.Join(r.Red, "; "), "two servers acknowledged at once") {
 		t.Errorf("the fencer was off, and the verdict is %q", r.Red)
@@ -44,9 +44,9 @@ func TestTheCheckersSeeADisabledFencer(t *testing.T) {
 	}
 }
 
-// A published set of which one vote is enough, although any member may have confirmed the last
-// commits alone, loses those. A storm that does not see that sees nothing.
-func TestTheCheckersSeeAWrongSynchronousSet(t *testing.T) {
+// If one vote suffices although either standby may have confirmed the last commits alone, those commits are lost. The
+// checkers must detect that.
+func TestChaos_DetectsWrongSynchronousSet(t *testing.T) {
 	r := short(t, "-sabotage", wrongSet, "-mode", string(cluster.Quorum))
 	if !strings.Contains(strings.Join(r.Red, "; "), "acknowledged rows are lost") || r.Lost == 0 || len(r.Lists.Lost) == 0 {
 		t.Errorf("the set was wrong, %d rows and %d appends are lost, and the verdict is %q", r.Lost, len(r.Lists.Lost), r.Red)

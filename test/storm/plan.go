@@ -6,22 +6,22 @@ import (
 	"time"
 )
 
-// step is one entry of the plan: a quiet time, one or two faults, and how long they last.
+// step is one entry of the plan: a quiet period, one or two faults, and their duration.
 type step struct {
 	number int
 	gap    time.Duration
-	// kinds has one fault, or two that begin apart from each other and end together.
+	// kinds has one fault, or two that start at different times and end together.
 	kinds []kind
 	apart time.Duration
 	hold  time.Duration
-	// command: an operator's command comes after this part of the hold; negative: none.
+	// command is the fraction of hold after which an operator's request is sent. It is negative if there is none.
 	command float64
 	// rng is the source of every further choice of this step.
 	rng *rand.Rand
 }
 
-// plan gives the steps of a storm, the same ones for the same seed, kinds and ttl. A step does not
-// depend on how earlier ones went.
+// plan generates the steps of a run. They depend only on the seed, the kinds and ttl, not on the results of earlier
+// steps.
 type plan struct {
 	seed  uint64
 	ttl   time.Duration
@@ -29,8 +29,8 @@ type plan struct {
 }
 
 const (
-	twoAtOnce    = 0.25 // part of the steps with two faults
-	withCommand  = 0.2  // part of the steps with an operator's command in the middle
+	twoAtOnce    = 0.25 // fraction of steps with two faults
+	withCommand  = 0.2  // fraction of steps with an operator's request during the fault
 	longestApart = 1500 * time.Millisecond
 )
 
@@ -52,7 +52,7 @@ func (p plan) step(number int) step {
 	return st
 }
 
-// hold draws how long a fault lasts: shorter than any deadline, about the lease, or far longer.
+// hold picks the duration of a fault: shorter than any deadline, about ttl, or much longer.
 func (p plan) hold(rng *rand.Rand) time.Duration {
 	class, length := rng.IntN(3), rng.Float64()
 	from, to := [...]float64{0.04, 0.7, 1.5}[class], [...]float64{0.5, 1.5, 3}[class]
@@ -78,7 +78,7 @@ func between(rng *rand.Rand, from, to time.Duration) time.Duration {
 	return from + time.Duration(rng.Int64N(int64(to-from)))
 }
 
-// names of the kinds of a step, joined for people.
+// name returns the joined names of the step's faults.
 func (st step) name() string {
 	var all []string
 	for _, k := range st.kinds {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// outline of a plan: everything but the functions.
+// outline returns a comparable description of a plan's steps.
 func outline(p plan, steps int) []string {
 	var out []string
 	for n := range steps {
@@ -19,7 +19,7 @@ func outline(p plan, steps int) []string {
 	return out
 }
 
-func TestASeedGivesTheSamePlanAndAnotherSeedAnother(t *testing.T) {
+func TestPlan_DependsOnlyOnSeed(t *testing.T) {
 	p := plan{seed: 7, ttl: 5 * time.Second, kinds: allKinds()}
 	once, again := outline(p, 200), outline(p, 200)
 	p.seed++
@@ -38,7 +38,7 @@ func TestASeedGivesTheSamePlanAndAnotherSeedAnother(t *testing.T) {
 	}
 }
 
-func TestAPlanHasEveryKindAndTwoAtOnceAndCommands(t *testing.T) {
+func TestPlan_CoversAllKindsAndCombinations(t *testing.T) {
 	p := plan{seed: 1, ttl: 5 * time.Second, kinds: allKinds()}
 	seen, two, commands := map[string]bool{}, 0, 0
 	for n := range 1000 {
@@ -69,7 +69,7 @@ func TestAPlanHasEveryKindAndTwoAtOnceAndCommands(t *testing.T) {
 	}
 }
 
-func TestFlagsAreChecked(t *testing.T) {
+func TestParse_ValidatesFlags(t *testing.T) {
 	for _, args := range [][]string{{"-mode", "any"}, {"-faults", "flood"}, {"-etcd", "1"}, {"-sabotage", "x"}} {
 		if _, err := parse(args); err == nil {
 			t.Errorf("%v was accepted", args)
@@ -84,7 +84,7 @@ func TestFlagsAreChecked(t *testing.T) {
 	}
 }
 
-func TestARelayDelaysEachWayAndPassesEverythingOn(t *testing.T) {
+func TestRelay_DelaysBothDirections(t *testing.T) {
 	echo := listen(t)
 	go func() {
 		for {
@@ -115,7 +115,7 @@ func TestARelayDelaysEachWayAndPassesEverythingOn(t *testing.T) {
 			t.Fatalf("got %q, %v", answer, err)
 		}
 		if took := time.Since(begin); took < 2*delay {
-			t.Errorf("delay %s each way: an answer took %s", delay, took)
+			t.Errorf("delay %s each way: a response took %s", delay, took)
 		}
 	}
 }

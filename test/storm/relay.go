@@ -12,8 +12,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// relay passes TCP connections on to a far address and can delay what goes through, each way. The
-// kernels here cannot delay packets.
+// relay forwards TCP connections and can delay traffic in both directions. It is used because not every kernel has
+// netem.
 type relay struct {
 	listener net.Listener
 	dial     func(ctx context.Context) (net.Conn, error)
@@ -31,7 +31,7 @@ func newRelay(ctx context.Context, l net.Listener, dial func(ctx context.Context
 
 func (r *relay) setDelay(d time.Duration) { r.delay.Store(int64(d)) }
 
-// close ends every connection and waits until nothing of the relay runs.
+// close closes all connections and waits for the relay's goroutines.
 func (r *relay) close() {
 	r.cancel()
 	_ = r.listener.Close() // nothing is buffered in a listener
@@ -49,7 +49,7 @@ func (r *relay) accept(ctx context.Context) {
 }
 
 func (r *relay) serve(ctx context.Context, near net.Conn) {
-	defer func() { _ = near.Close() }() // what was read has been passed on, or its reader is gone
+	defer func() { _ = near.Close() }() // all data has been forwarded, or the receiver is gone
 	dctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	far, err := r.dial(dctx)
 	cancel()
@@ -71,7 +71,7 @@ func (r *relay) serve(ctx context.Context, near net.Conn) {
 	both.Wait()
 }
 
-// late is what was read, and when it may be passed on.
+// delayed is a chunk of data and the time at which it is forwarded.
 type late struct {
 	data []byte
 	due  time.Time
@@ -93,7 +93,7 @@ func (r *relay) pass(ctx context.Context, from io.Reader, to io.Writer) {
 				break
 			}
 		}
-		for range queue { // the rest has nowhere to go
+		for range queue { // discard the rest
 		}
 	})
 	for {
@@ -113,7 +113,7 @@ func (r *relay) pass(ctx context.Context, from io.Reader, to io.Writer) {
 // relayBase is the first port of the relays on each member's own loopback interface.
 const relayBase = 23790
 
-// relayAddresses is the list of etcd addresses for the members' configuration: their relays.
+// relayAddresses returns the addresses of the relays, which the members use as etcd endpoints.
 func relayAddresses(etcd int) []string {
 	var out []string
 	for i := range etcd {
@@ -122,7 +122,7 @@ func relayAddresses(etcd int) []string {
 	return out
 }
 
-// startRelays puts a relay before every member of etcd, on the machine of m.
+// startRelays starts a relay to each etcd member in the namespace of m.
 func startRelays(ctx context.Context, c *cluster.Cluster, m *cluster.Member) ([]*relay, error) {
 	var out []*relay
 	near := relayAddresses(len(c.Etcd.Members))
@@ -138,7 +138,7 @@ func startRelays(ctx context.Context, c *cluster.Cluster, m *cluster.Member) ([]
 	return out, nil
 }
 
-// proveDelay measures an answer of etcd through a relay.
+// verifyDelay checks the round-trip time to etcd through a relay.
 func proveDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*delay+5*time.Second)
 	defer cancel()
@@ -156,10 +156,10 @@ func proveDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Dur
 		return fmt.Errorf("delay: %w", err)
 	}
 	if _, err := conn.Read(make([]byte, 1)); err != nil {
-		return fmt.Errorf("delay: no answer through the relay: %w", err)
+		return fmt.Errorf("delay: no response through the relay: %w", err)
 	}
 	if took := time.Since(begin); took < 2*delay {
-		return fmt.Errorf("delay of %s each way is not in effect: an answer took %s", delay, took)
+		return fmt.Errorf("delay of %s each way is not in effect: a response took %s", delay, took)
 	}
 	return nil
 }

@@ -13,29 +13,28 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// report is what a storm found.
+// report holds the results of a run.
 type report struct {
 	Mode   cluster.Mode  `json:"mode"`
 	Seed   uint64        `json:"seed"`
 	TTL    time.Duration `json:"ttl_ns"`
 	Length time.Duration `json:"length_ns"`
-	// Began is the zero of the story's times; all times here are the machine's monotonic clock.
+	// Began is the start of the run. All times use the monotonic clock.
 	Began   time.Duration `json:"began_ns"`
 	Records []record      `json:"faults"`
-	// Faults that were made, void ones not counted.
+	// Faults counts injected faults, excluding skipped ones.
 	Faults int `json:"faults_made"`
 	Voids  int `json:"faults_void"`
 
 	Acknowledged int `json:"acknowledged"`
 	Unknown      int `json:"unknown"`
-	// Local were acknowledged with the server's warning that nobody else may have them.
+	// Local counts rows acknowledged with a warning that they may not be replicated.
 	Local int `json:"acknowledged_locally"`
-	// Lost rows were acknowledged and are not on the last primary; LostBeyond of them were written
-	// before the bound that asynchronous replication gives.
+	// Lost counts acknowledged rows that are missing on the final primary. LostBeyond counts those outside the bound of
+	// asynchronous replication.
 	Lost       int `json:"lost"`
 	LostBeyond int `json:"lost_beyond_bound"`
-	// Overlap is the time in which two servers acknowledged for certain; Possible may only be late
-	// answers.
+	// Overlap is the time in which two servers certainly acknowledged writes. Possible may be due to delayed responses.
 	Overlap  time.Duration     `json:"overlap_ns"`
 	Possible time.Duration     `json:"overlap_possible_ns"`
 	Certain  []cluster.Overlap `json:"overlaps"`
@@ -50,13 +49,13 @@ type report struct {
 	Diverged []string    `json:"diverged"`
 	Humans   int         `json:"humans"`
 	Crashes  int         `json:"crashes"`
-	// Stall is how long the machine kept the storm's own program waiting at worst.
+	// Stall is the longest scheduling delay of this program.
 	Stall   time.Duration `json:"stall_ns"`
 	Aborted string        `json:"aborted,omitempty"`
 	Red     []string      `json:"red"`
 }
 
-// judge ends the clients, waits for rest, and judges everything.
+// evaluate stops the clients, waits for the cluster to become healthy, and runs all checks.
 func (s *storm) judge(ctx context.Context, aborted error) *report {
 	r := &report{Mode: s.o.mode, Seed: s.o.seed, TTL: s.o.ttl, Began: s.began, Records: s.records}
 	s.commands.Wait()
@@ -121,16 +120,16 @@ func (r *report) fromRecords(k *clients) {
 	}
 }
 
-// fromServers compares what was promised with what is there in the end.
+// fromServers compares the acknowledged writes with the final data.
 func (r *report) fromServers(ctx context.Context, s *storm, acks []cluster.Ack) error {
 	if err := s.until(ctx, s.o.heal, s.well); err != nil {
 		r.Humans++
-		s.finding(ctx, "the cluster does not come to rest: "+err.Error())
+		s.finding(ctx, "the cluster did not become healthy: "+err.Error())
 		return err
 	}
 	primary, err := s.c.WaitPrimary(ctx, commandTimeout)
 	if err != nil {
-		return fmt.Errorf("the primary is gone although nothing disturbs it: %w", err)
+		return fmt.Errorf("the primary was lost without a fault: %w", err)
 	}
 	lost, err := s.c.Verify(ctx, primary, s.clients.ledgers()...)
 	if err != nil {
@@ -148,7 +147,7 @@ func (r *report) fromServers(ctx context.Context, s *storm, acks []cluster.Ack) 
 	return r.compare(ctx, s, primary)
 }
 
-// lostRows tells when and where the lost rows were acknowledged.
+// lostRows logs when and where the lost rows were acknowledged.
 func (s *storm) lostRows(acks []cluster.Ack, lost []int64) {
 	missing := map[int64]bool{}
 	for _, id := range lost {
@@ -178,11 +177,11 @@ func (s *storm) lostRows(acks []cluster.Ack, lost []int64) {
 	}
 }
 
-// sum is the content of both tables in one line.
+// sum computes a checksum of both tables.
 const sum = `SELECT (SELECT count(*) || '/' || coalesce(sum(id), 0) FROM ledger) || ' ' ||
 	(SELECT count(*) || '/' || coalesce(sum(hashtext(k || v::text)::bigint), 0) FROM lists)`
 
-// compare finds the standbys that have other rows than the primary when all have replayed its WAL.
+// compare finds standbys whose rows differ from the primary's after they have replayed its WAL.
 func (r *report) compare(ctx context.Context, s *storm, primary *cluster.Member) error {
 	end, err := primary.SQL(ctx, "SELECT pg_current_wal_flush_lsn()")
 	if err != nil {
@@ -206,16 +205,16 @@ func (r *report) compare(ctx context.Context, s *storm, primary *cluster.Member)
 		}
 		if got != want {
 			r.Diverged = append(r.Diverged, m.Name)
-			s.finding(ctx, fmt.Sprintf("%s has other rows than %s: %s, want %s", m.Name, primary.Name, got, want))
+			s.finding(ctx, fmt.Sprintf("the rows on %s differ from those on %s: %s, want %s", m.Name, primary.Name, got, want))
 		}
 	}
 	return nil
 }
 
-// print writes the report for people, within 100 columns.
+// print writes the report as text of at most 100 columns.
 func (r *report) print(w io.Writer) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(t, "fault\tmade\tmoved\toutage ms\tworst\tdirect\theal s\tworst\thuman\n")
+	fmt.Fprintf(t, "fault\tcount\tmoved\toutage ms\tworst\tdirect\theal s\tworst\tmanual\n")
 	groups := map[string][]record{}
 	for _, one := range r.Records {
 		name := "two at once"
@@ -237,25 +236,25 @@ func (r *report) print(w io.Writer) {
 		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%d\n", name, len(outage), moved, cluster.Median(outage).Milliseconds(),
 			slices.Max(outage).Milliseconds(), slices.Max(direct).Milliseconds(), cluster.Median(heal).Seconds(), slices.Max(heal).Seconds(), humans)
 	}
-	_ = t.Flush() // standard output that is gone has no reader to disappoint
+	_ = t.Flush() // a write error on standard output cannot be reported
 	line := func(name, format string, args ...any) {
 		fmt.Fprintf(w, "%-34s %s\n", name, fmt.Sprintf(format, args...))
 	}
 	fmt.Fprintln(w)
 	line("mode, ttl, seed, length", "%s, %s, %d, %s", r.Mode, r.TTL, r.Seed, r.Length.Round(time.Second))
-	line("faults survived", "%d in %d steps (void: %d)", r.Faults, len(r.Records), r.Voids)
+	line("faults survived", "%d in %d steps (skipped: %d)", r.Faults, len(r.Records), r.Voids)
 	line("rows acknowledged / unknown", "%d / %d (with a warning: %d)", r.Acknowledged, r.Unknown, r.Local)
 	line("rows lost", "%d (beyond the bound: %d)", r.Lost, r.LostBeyond)
 	line("two servers acknowledged at once", "%d ms certain, %d ms possible", r.Overlap.Milliseconds(), r.Possible.Milliseconds())
-	line("two members answered as primary", "%d times, %d ms", r.TwoPrimaries, r.TwoFor.Milliseconds())
-	line("changes of primary, false ones", "%d, %d", r.Changes, len(r.FalseFailovers))
+	line("two members passed /primary", "%d times, %d ms", r.TwoPrimaries, r.TwoFor.Milliseconds())
+	line("primary changes, unjustified", "%d, %d", r.Changes, len(r.FalseFailovers))
 	l := r.Lists
 	line("list transactions", "%d acknowledged, %d unknown, %d failed", l.Acknowledged, l.Unknown, l.Failed)
-	line("appends acknowledged, lost", "%d, %d (unknown and there: %d)", l.Appends, len(l.Lost), l.UnknownThere)
-	line("reads of appends that are gone", "%d by writers, %d by readers", l.Ghosts, l.GhostReads)
+	line("appends acknowledged, lost", "%d, %d (unknown and present: %d)", l.Appends, len(l.Lost), l.UnknownThere)
+	line("reads of lost appends", "%d by writers, %d by readers", l.Ghosts, l.GhostReads)
 	line("inconsistencies of the lists", "%d", len(l.Violations))
-	line("members that needed a human", "%d (crashed agents: %d)", r.Humans, r.Crashes)
-	line("longest stall of the storm itself", "%d ms", r.Stall.Milliseconds())
+	line("manual interventions", "%d (crashed agents: %d)", r.Humans, r.Crashes)
+	line("longest stall of this program", "%d ms", r.Stall.Milliseconds())
 	for _, o := range r.Certain {
 		at := func(a cluster.Ack) string {
 			return fmt.Sprintf("row %d sent %.3fs, executed %s, received %.3fs", a.ID, (a.Sent - r.Began).Seconds(),
@@ -278,7 +277,7 @@ func (r *report) print(w io.Writer) {
 	}
 }
 
-// during names what was going on at a moment.
+// during describes the step that was running at a given time.
 func (r *report) during(at time.Duration) string {
 	for _, one := range r.Records {
 		if one.Begin <= at && at <= one.Settled {
@@ -295,7 +294,7 @@ func cutAt(text string, n int) string {
 	return text
 }
 
-// table is print into a string.
+// table returns the output of print.
 func (r *report) table() string {
 	var b strings.Builder
 	r.print(&b)

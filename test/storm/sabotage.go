@@ -10,20 +10,18 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// Sabotages are what the checkers are tried with: a storm that stays green on one of these would be
-// worth nothing. Both are made from outside, with the programs as they are shipped.
+// Sabotages test the checkers: a run with one of them must fail. Both act from outside on the unmodified programs.
 const (
-	// noFencer: the primary's agent stands still, and so do both processes of its fencer, which
-	// would bring the server down.
+	// noFencer freezes the primary's agent and both fencer processes, so that nothing stops the server.
 	noFencer = "fencer"
-	// wrongSet: the published synchronous set promises more than commits waited for, so that one
-	// vote is enough for a takeover although another member alone has the last commits.
+	// wrongSet publishes a quorum configuration that overstates what commits waited for. One vote then suffices for a
+	// quorum failover, although only another member has the last commits.
 	wrongSet = "set"
 )
 
 func sabotages() []string { return []string{noFencer, wrongSet} }
 
-// sabotage makes one step of a storm that is made up, not drawn.
+// sabotage runs one predefined step.
 func (s *storm) sabotage(ctx context.Context) error {
 	st := plan{seed: s.o.seed, ttl: s.o.ttl, kinds: s.o.kinds}.step(1)
 	st.command = -1
@@ -45,22 +43,22 @@ func disableFencer(ctx context.Context, sc *scene) error {
 	return nil
 }
 
-// widenSet lets one standby fall behind, kills the primary and the other one, which has all commits,
-// and then publishes in the dead primary's name that one vote is enough.
+// widenSet lets one standby fall behind, kills the primary and the up-to-date standby, and then publishes a
+// configuration in which one vote suffices.
 func widenSet(ctx context.Context, sc *scene) error {
 	if sc.s.o.mode != cluster.Quorum {
-		return errors.New("this sabotage needs a set of which any member may confirm a commit: -mode quorum")
+		return errors.New("this sabotage requires -mode quorum")
 	}
 	behind := sc.other()
 	ahead := sc.s.c.Others(sc.primary, behind)[0]
-	sc.moves, sc.what = true, fmt.Sprintf("%s leads, %s is up to date, %s is behind", sc.primary.Name, ahead.Name, behind.Name)
+	sc.moves, sc.what = true, fmt.Sprintf("%s is the primary, %s is up to date, %s is behind", sc.primary.Name, ahead.Name, behind.Name)
 	if err := sc.linked(behind); err != nil {
 		return err
 	}
 	if err := sc.s.c.WaitVoters(ctx, 2, sc.s.o.heal); err != nil {
 		return err
 	}
-	// The set as it is now: on a busy machine the primary has time to take out the one that falls behind.
+	// Read the set now. On a busy machine the primary may remove the lagging standby before it is killed.
 	text, err := sc.s.c.Get(ctx, "sync")
 	if err != nil {
 		return err
@@ -68,11 +66,11 @@ func widenSet(ctx context.Context, sc *scene) error {
 	if err := behind.CutFrom(ctx, sc.primary.PG()); err != nil {
 		return err
 	}
-	// What the walsender had in its buffers may still have got there; these rows have not.
+	// WAL buffered by the walsender may still have arrived, but these rows cannot have.
 	if err := sc.s.clients.proxy.WaitAcks(ctx, 20, sc.s.o.heal); err != nil {
 		return err
 	}
-	// In this order: with the primary gone first, the other one could take over before it is killed.
+	// Kill the standby first, or it could be promoted before it is killed.
 	for _, m := range []*cluster.Member{ahead, sc.primary} {
 		if err := sc.down(ctx, m, cluster.Node); err != nil {
 			return err
@@ -89,8 +87,8 @@ func widenSet(ctx context.Context, sc *scene) error {
 	return err
 }
 
-// oneVoteIsEnough changes the content of /sync: every set claims that commits waited for all of its
-// members, so that the vote of any one will do.
+// oneVoteIsEnough rewrites the value of /sync so that every set claims that commits waited for all of its members, and
+// one vote suffices.
 func oneVoteIsEnough(text string) (string, error) {
 	var sync map[string]any
 	if err := json.Unmarshal([]byte(text), &sync); err != nil {
@@ -105,7 +103,7 @@ func oneVoteIsEnough(text string) (string, error) {
 		set, _ := one.(map[string]any)
 		voters, _ := set["voters"].([]any)
 		if len(voters) < 2 || slices.Contains([]any{nil, 1.0}, set["quorum"]) {
-			return "", fmt.Errorf("the published set needs but one vote already: %.200s", text)
+			return "", fmt.Errorf("the published set already needs only one vote: %.200s", text)
 		}
 		set["wait"], set["quorum"] = len(voters), 1
 	}

@@ -2,7 +2,7 @@ package main
 
 import "testing"
 
-func TestTheWrongSetIsWrongOnlyInItsQuorum(t *testing.T) {
+func TestOneVoteIsEnough_ChangesOnlyQuorum(t *testing.T) {
 	good := `{"leader":"a","sync_standby":"b,c","quorum":1,"pgha":{"epoch":3,"leader_data":"x","sets":[` +
 		`{"voters":[{"name":"b","data":"y"},{"name":"c","data":"z"}],"wait":1,"quorum":2}]}}`
 	want := `{"leader":"a","pgha":{"epoch":3,"leader_data":"x","sets":[{"quorum":1,"voters":[{"data":"y","name":"b"},` +

@@ -11,30 +11,30 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// kind is a way to break the cluster.
+// kind is a type of fault.
 type kind struct {
 	name   string
 	weight int
-	// alone: no second fault and no command at the same time.
+	// alone excludes a second fault and an operator's request in the same step.
 	alone bool
-	// begin makes the fault and proves it; what undoes it is left with the scene. errVoid says that
-	// there was nothing to break.
+	// begin injects and verifies the fault, and registers how to revert it. It returns errSkipped if the target is
+	// already down.
 	begin func(ctx context.Context, sc *scene) error
 }
 
-// errVoid is the error of a second fault that found its victim gone already.
-var errVoid = errors.New("nothing left to break")
+// errSkipped is returned by a second fault whose target is already down.
+var errVoid = errors.New("target unavailable")
 
-// scene is one fault on its way.
+// injection is one active fault.
 type scene struct {
 	s   *storm
 	rng *rand.Rand
-	// primary when the step began; it may be none any more by the time of a second fault.
+	// primary is the primary at the start of the step. It may have failed by the time of a second fault.
 	primary *cluster.Member
 	hold    time.Duration
-	// second: another fault is already there.
+	// second is set if another fault is already active.
 	second bool
-	// moves: the fault gives a reason for another primary. what says what was done to whom.
+	// moves is set if the fault justifies a change of primary. what describes the fault and its target.
 	moves bool
 	what  string
 	undo  []func(ctx context.Context) error
@@ -42,7 +42,7 @@ type scene struct {
 
 func (sc *scene) undoLater(f func(ctx context.Context) error) { sc.undo = append(sc.undo, f) }
 
-// end undoes the fault, last thing first.
+// end reverts the fault in reverse order.
 func (sc *scene) end(ctx context.Context) error {
 	var errs []error
 	for _, f := range slices.Backward(sc.undo) {
@@ -51,7 +51,7 @@ func (sc *scene) end(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// victim draws a member, the primary three times in five, and notes who it is.
+// victim picks a member, the primary with a probability of 0.6, and records it.
 func (sc *scene) victim() *cluster.Member {
 	m := sc.primary
 	if sc.rng.Float64() >= 0.6 {
@@ -69,13 +69,13 @@ func (sc *scene) role(m *cluster.Member) string {
 	return "standby " + m.Name
 }
 
-// outlasts: the fault lasts longer than what the cluster sits out without moving the primary.
+// outlasts reports whether the fault lasts long enough to justify a failover.
 func (sc *scene) outlasts() bool { return sc.hold > sc.s.o.ttl/4 }
 
-// synchronous: the members watch each other, and act without waiting for the lease.
+// synchronous reports whether the members can fail over without waiting for the lease.
 func (sc *scene) synchronous() bool { return sc.s.o.mode != cluster.Asynchronous }
 
-// lives fails with errVoid if a second fault's victim is gone already.
+// requireRunning returns an error if the member has no such process. For a second fault that is errSkipped.
 func (sc *scene) lives(m *cluster.Member, kinds cluster.Kind) error {
 	found, err := m.Processes(kinds)
 	if err != nil {
@@ -90,8 +90,7 @@ func (sc *scene) lives(m *cluster.Member, kinds cluster.Kind) error {
 	return nil
 }
 
-// down kills processes and, if the agent was among them, starts it again when the fault ends: the
-// supervisor that every installation has.
+// down kills processes. If the agent is among them, it is restarted when the fault ends, as a supervisor would do.
 func (sc *scene) down(ctx context.Context, m *cluster.Member, kinds cluster.Kind) error {
 	if err := sc.lives(m, kinds); err != nil {
 		return err

@@ -16,17 +16,17 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// Figures of every storm. They are bounds for a busy machine of two cores.
+// Limits of a run, chosen for a busy machine with two cores.
 const (
 	commandTimeout = 20 * time.Second
 	bootTime       = 2 * time.Minute
 	lookEvery      = 100 * time.Millisecond
-	restartDelay   = time.Second // of the supervisor, after an agent has ended by itself
-	volumeSize     = 1 << 30     // for the data, and for retired data
-	maximumLag     = 256 << 10   // bytes; small, so that a failover to a standby far behind shows
+	restartDelay   = time.Second // after an agent has exited unexpectedly
+	volumeSize     = 1 << 30     // for the data directory and preserved data
+	maximumLag     = 256 << 10   // bytes; small, so that the promotion of a lagging standby is detected
 )
 
-// storm is one run.
+// runner holds the state of one run.
 type storm struct {
 	c       *cluster.Cluster
 	o       options
@@ -36,24 +36,24 @@ type storm struct {
 	clients *clients
 	relays  map[*cluster.Member][]*relay
 
-	// What is broken now, so that two faults do not get into each other's way.
+	// Active faults, tracked so that two faults do not interfere.
 	cut, narrow map[*cluster.Member]bool
 	etcdBroken  bool
 
-	// The supervisor: agents that are down on purpose, and when one ended by itself.
+	// Supervisor state: agents that are down on purpose, and the exit times of the others.
 	expected map[*cluster.Member]int
 	ended    map[*cluster.Member]time.Duration
 	crashed  []string // since the step began
 	commands sync.WaitGroup
 	asked    bool // an operator's command was sent in this step
 	findings int
-	// stall is how long this program itself had to wait for the processor at worst, in this step: an
-	// outage of that length says nothing about the cluster.
+	// stall is this program's longest scheduling delay in the step. An outage of that length is not the cluster's
+	// fault.
 	stall   time.Duration
 	records []record
 }
 
-// say writes a line of the storm's story.
+// logf writes a line with the time since the start.
 func (s *storm) say(format string, args ...any) {
 	at := (cluster.Mono() - s.began).Seconds()
 	s.outMu.Lock()
@@ -61,7 +61,7 @@ func (s *storm) say(format string, args ...any) {
 	fmt.Fprintf(s.out, "%8.2fs %s\n", at, fmt.Sprintf(format, args...))
 }
 
-// clusterOptions of a storm.
+// clusterOptions returns the cluster configuration of a run.
 func clusterOptions(o options) (cluster.Options, error) {
 	names := []string{"a", "b", "c"}
 	co := cluster.Options{
@@ -72,7 +72,7 @@ func clusterOptions(o options) (cluster.Options, error) {
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 		Config: func(_ string, config map[string]any) {
 			config["etcd3"] = map[string]any{"hosts": relayAddresses(o.etcd)}
-			if o.sabotage == noFencer { // the kernel's fence would keep what the fencer does not
+			if o.sabotage == noFencer { // the network fence would otherwise stop the writes
 				config["pgha"] = map[string]any{"network_fence": "off"}
 			}
 		},
@@ -86,7 +86,7 @@ func clusterOptions(o options) (cluster.Options, error) {
 	return co, co.SetMode(o.mode)
 }
 
-// newStorm starts a cluster and its clients and waits until everything is well.
+// newRunner starts a cluster and its clients and waits until it is healthy.
 func newStorm(ctx context.Context, o options, out io.Writer) (*storm, error) {
 	co, err := clusterOptions(o)
 	if err != nil {
@@ -142,7 +142,7 @@ func (s *storm) close() error {
 	return err
 }
 
-// rage makes faults until the time is over, or one cannot be made or undone.
+// injectFaults runs steps until the time is over or a step fails.
 func (s *storm) rage(ctx context.Context) error {
 	p := plan{seed: s.o.seed, ttl: s.o.ttl, kinds: s.o.kinds}
 	end := cluster.Mono() + s.o.length
@@ -154,7 +154,7 @@ func (s *storm) rage(ctx context.Context) error {
 	return nil
 }
 
-// step makes the faults of one entry of the plan, undoes them, and waits until all is well.
+// step injects the faults of one step, reverts them, and waits until the cluster is healthy.
 func (s *storm) step(ctx context.Context, st step) error {
 	if err := s.pass(ctx, st.gap); err != nil {
 		return err
@@ -183,11 +183,11 @@ func (s *storm) step(ctx context.Context, st step) error {
 		s.finding(ctx, fmt.Sprintf("step %d, %s: %v", r.Number, r.What, firstLine(err.Error())))
 		return fmt.Errorf("step %d, %s: %w", r.Number, r.What, err)
 	}
-	s.say("  well again after %s", round(r.Settled-r.Ended))
+	s.say("  healthy again after %s", round(r.Settled-r.Ended))
 	return nil
 }
 
-// begin makes the faults of a step, one after the other.
+// begin injects the faults of a step in sequence.
 func (s *storm) begin(ctx context.Context, st step, primary *cluster.Member, r *record) ([]*scene, error) {
 	var scenes []*scene
 	for i, k := range st.kinds {
@@ -198,11 +198,11 @@ func (s *storm) begin(ctx context.Context, st step, primary *cluster.Member, r *
 		}
 		sc := &scene{s: s, rng: st.rng, primary: primary, hold: st.hold, second: i > 0}
 		scenes = append(scenes, sc)
-		// Before the fault: what it moves may have moved before it is proven.
+		// The step's start time was taken earlier, because the primary can change before the fault is verified.
 		err := k.begin(ctx, sc)
 		r.Moves = r.Moves || sc.moves
 		if i > 0 && isVoid(err) {
-			s.say("  void: %s: %v", k.name, err)
+			s.say("  skipped: %s: %v", k.name, err)
 			r.Void = append(r.Void, k.name)
 			continue
 		}
@@ -216,13 +216,13 @@ func (s *storm) begin(ctx context.Context, st step, primary *cluster.Member, r *
 	return scenes, nil
 }
 
-// isVoid: a second fault found that the first had left it nothing.
+// isSkipped reports whether a second fault failed because the first had already removed its target.
 func isVoid(err error) bool {
 	return errors.Is(err, errVoid) || err != nil && (strings.Contains(err.Error(), "no such process") ||
-		strings.Contains(err.Error(), "nothing of it was running"))
+		strings.Contains(err.Error(), "no process was running"))
 }
 
-// hold lets the faults last, with an operator's command in the middle if the plan has one.
+// hold keeps the faults active, and sends an operator's request meanwhile if the plan has one.
 func (s *storm) hold(ctx context.Context, st step, scenes []*scene) error {
 	var length time.Duration
 	for _, sc := range scenes {
@@ -239,7 +239,7 @@ func (s *storm) hold(ctx context.Context, st step, scenes []*scene) error {
 	return s.pass(ctx, length-before)
 }
 
-// badMoment sends what an operator might who sees trouble.
+// randomRequest sends a request that an operator might send during an incident.
 func (s *storm) badMoment(ctx context.Context, st step, primary *cluster.Member) {
 	to := s.c.Members[st.rng.IntN(len(s.c.Members))]
 	asked := s.c.Members[st.rng.IntN(len(s.c.Members))]
@@ -250,7 +250,7 @@ func (s *storm) badMoment(ctx context.Context, st step, primary *cluster.Member)
 		s.command(ctx, to, "/restart", map[string]any{})
 	case 2:
 		if s.o.mode != cluster.Asynchronous {
-			// By hand to a member that is not synchronous: the operator may lose data that way.
+			// A manual failover to an asynchronous standby may legitimately lose data, so use a switchover.
 			s.command(ctx, asked, "/switchover", map[string]any{"leader": primary.Name})
 			return
 		}
@@ -258,7 +258,7 @@ func (s *storm) badMoment(ctx context.Context, st step, primary *cluster.Member)
 	}
 }
 
-// command sends a request and does not wait for the answer.
+// command sends a request without waiting for the response.
 func (s *storm) command(ctx context.Context, m *cluster.Member, path string, body map[string]any) {
 	s.asked = true
 	s.commands.Go(func() {
@@ -273,8 +273,8 @@ func (s *storm) command(ctx context.Context, m *cluster.Member, path string, bod
 	})
 }
 
-// settle waits until the cluster is whole and its clients write. Members that do not get well in
-// time need a human, and get one.
+// settle waits until the cluster is healthy and clients write. If members do not recover in time, it records a manual
+// intervention and applies the remedies.
 func (s *storm) settle(ctx context.Context, r *record) error {
 	s.commands.Wait()
 	err := s.until(ctx, s.o.heal, s.well)
@@ -288,9 +288,9 @@ func (s *storm) settle(ctx context.Context, r *record) error {
 				r.Humans = append(r.Humans, m.Name)
 			}
 		}
-		s.finding(ctx, fmt.Sprintf("a human is needed after %s: %v", r.What, err))
+		s.finding(ctx, fmt.Sprintf("manual intervention needed after %s: %v", r.What, err))
 		if attempt == len(remedies()) {
-			return fmt.Errorf("no human can help: %w", err)
+			return fmt.Errorf("manual intervention failed: %w", err)
 		}
 		if err := remedies()[attempt](ctx, s, sick); err != nil {
 			return err
@@ -300,7 +300,7 @@ func (s *storm) settle(ctx context.Context, r *record) error {
 	return s.clients.proxy.WaitAcks(ctx, 10, s.o.heal)
 }
 
-// remedies are what the human does, one after the other.
+// remedies returns the manual interventions in the order in which they are tried.
 func remedies() []func(ctx context.Context, s *storm, sick []*cluster.Member) error {
 	return []func(ctx context.Context, s *storm, sick []*cluster.Member) error{
 		func(ctx context.Context, s *storm, _ []*cluster.Member) error { return s.c.Repair(ctx) },
@@ -309,8 +309,7 @@ func remedies() []func(ctx context.Context, s *storm, sick []*cluster.Member) er
 	}
 }
 
-// restart power-cycles members, with or without their data. A cluster without any primary keeps
-// its data.
+// restart power-cycles members. With wipe it also erases the data, but only if a single member is affected.
 func restart(ctx context.Context, sick []*cluster.Member, wipe bool) error {
 	for _, m := range sick {
 		if m.Running() {
@@ -330,7 +329,7 @@ func restart(ctx context.Context, sick []*cluster.Member, wipe bool) error {
 	return nil
 }
 
-// well: a primary that takes writes, and all others stream from it and say so.
+// healthy reports whether there is a writable primary from which all other members stream.
 func (s *storm) well(ctx context.Context) (bool, string) {
 	primary, streaming, err := s.view(ctx)
 	if err != nil {
@@ -341,17 +340,17 @@ func (s *storm) well(ctx context.Context) (bool, string) {
 			return false, fmt.Sprintf("%s does not stream from %s", m.Name, primary.Name)
 		}
 		if code := m.Code(ctx, "/replica"); code != http.StatusOK {
-			return false, fmt.Sprintf("/replica of %s answers %d", m.Name, code)
+			return false, fmt.Sprintf("/replica of %s returns %d", m.Name, code)
 		}
-		// Its lease may have run out meanwhile, and an operator could not name it.
+		// Its lease may have expired, and it could then not be named as a candidate.
 		if key, err := s.c.Get(ctx, "members/"+m.Name); err != nil || key == "" {
-			return false, fmt.Sprintf("%s is not published again: %v", m.Name, err)
+			return false, fmt.Sprintf("%s has not republished its member key: %v", m.Name, err)
 		}
 	}
 	return true, ""
 }
 
-// view is the primary and who streams from it.
+// view returns the primary and the members that stream from it.
 func (s *storm) view(ctx context.Context) (*cluster.Member, []string, error) {
 	primary := s.c.Primary(ctx)
 	if primary == nil {
@@ -366,7 +365,7 @@ func (s *storm) view(ctx context.Context) (*cluster.Member, []string, error) {
 	}
 	streaming := strings.Fields(found)
 	if slices.Contains(streaming, "standby") {
-		return primary, nil, fmt.Errorf("%s answers 200 to /primary, and its server is a standby", primary.Name)
+		return primary, nil, fmt.Errorf("%s returns 200 for /primary, but its server is a standby", primary.Name)
 	}
 	if s.o.mode != cluster.Asynchronous && !slices.Contains(streaming, "synchronous") {
 		return primary, streaming, fmt.Errorf("no standby of %s is synchronous", primary.Name)
@@ -374,7 +373,7 @@ func (s *storm) view(ctx context.Context) (*cluster.Member, []string, error) {
 	return primary, streaming, nil
 }
 
-// sick are the members that keep the cluster from being well: all of them without a primary.
+// unhealthy returns the members that have not recovered. Without a primary it returns all.
 func (s *storm) sick(ctx context.Context) []*cluster.Member {
 	primary, streaming, err := s.view(ctx)
 	if primary == nil {
@@ -388,7 +387,7 @@ func (s *storm) sick(ctx context.Context) []*cluster.Member {
 	})
 }
 
-// finding writes down what is known at a moment that somebody will want to look into.
+// finding saves a dump of the cluster for later analysis.
 func (s *storm) finding(ctx context.Context, what string) {
 	s.findings++
 	s.c.Options.KeepDir = true

@@ -13,12 +13,12 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// expect: this member's agent is down on purpose; its fault starts it again.
+// expect records that the member's agent is down on purpose. Its fault restarts it.
 func (s *storm) expect(m *cluster.Member) { s.expected[m]++ }
 
 func (s *storm) unexpect(m *cluster.Member) { s.expected[m]-- }
 
-// supervise starts agents that ended by themselves, as systemd would, and writes that down.
+// supervise restarts agents that exited unexpectedly, as systemd would, and records a finding.
 func (s *storm) supervise(ctx context.Context) error {
 	now := cluster.Mono()
 	for _, m := range s.c.Members {
@@ -30,7 +30,7 @@ func (s *storm) supervise(ctx context.Context) error {
 		if !known {
 			s.ended[m] = now
 			s.crashed = append(s.crashed, m.Name)
-			s.finding(ctx, "the agent of "+m.Name+" ended by itself")
+			s.finding(ctx, "the agent of "+m.Name+" exited unexpectedly")
 			continue
 		}
 		if now-at < restartDelay {
@@ -44,7 +44,7 @@ func (s *storm) supervise(ctx context.Context) error {
 	return nil
 }
 
-// pass lets time pass under supervision.
+// pass waits for d while supervising the agents.
 func (s *storm) pass(ctx context.Context, d time.Duration) error {
 	over := time.NewTimer(d)
 	defer over.Stop()
@@ -67,7 +67,7 @@ func (s *storm) pass(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// until waits for a condition under supervision. The error says what was seen last.
+// until waits for a condition while supervising the agents. The error includes the last observed state.
 func (s *storm) until(ctx context.Context, d time.Duration, cond func(context.Context) (bool, string)) error {
 	end := cluster.Mono() + d
 	for {
@@ -84,8 +84,8 @@ func (s *storm) until(ctx context.Context, d time.Duration, cond func(context.Co
 	}
 }
 
-// evidence keeps what lies on the members' volumes, which are gone with the cluster: logs, states
-// and histories, not the data.
+// evidence copies logs, state files and timeline histories from the members' volumes, which are unmounted with the
+// cluster.
 func (s *storm) evidence() error {
 	var errs []error
 	for _, m := range s.c.Members {

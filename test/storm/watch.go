@@ -15,14 +15,14 @@ const (
 	pollTimeout = 300 * time.Millisecond
 )
 
-// sample is one answer to GET /primary.
+// sample is the result of one request for /primary.
 type sample struct {
 	Sent, Received time.Duration
 	Member         string
-	Primary        bool // 200; everything else, silence too, is no
+	Primary        bool // true for 200; false for any other status or no response
 }
 
-// watcher asks every member 20 times a second whether it is the primary.
+// watcher polls /primary on every member 20 times a second.
 type watcher struct {
 	mu      sync.Mutex
 	samples []sample
@@ -67,26 +67,25 @@ func isPrimary(ctx context.Context, client *http.Client, m *cluster.Member) bool
 	if err != nil {
 		return false
 	}
-	_ = answer.Body.Close() // it has none
+	_ = answer.Body.Close() // a HEAD response has no body
 	return answer.StatusCode == http.StatusOK
 }
 
-// stop ends the questions and returns the answers.
+// stop ends the polling and returns the samples.
 func (w *watcher) stop() []sample {
 	w.cancel()
 	w.wg.Wait()
 	return w.samples
 }
 
-// span is a time in which one member answered 200 without a break. It surely was primary from the
-// first answer's arrival to the last question's sending.
+// span is a period in which one member continuously returned 200. It was certainly primary from the arrival of the
+// first response until the last request was sent.
 type span struct {
 	Member   string
 	From, To time.Duration
 }
 
-// spans finds them, in the order of their beginnings. A question without an answer ends a span,
-// and so does a gap in the asking, as long as a few questions would have taken.
+// spans returns all spans, ordered by start. A failed request ends a span, and so does a gap of several poll periods.
 func spans(samples []sample) []span {
 	open := map[string]*span{}
 	var out []*span
@@ -115,8 +114,7 @@ func spans(samples []sample) []span {
 	return result
 }
 
-// twoPrimaries adds up how long more than one member answered 200 at the same time for certain,
-// and counts how often that was.
+// twoPrimaries returns how often and for how long two members certainly returned 200 at the same time.
 func twoPrimaries(all []span) (times int, total time.Duration) {
 	for i, a := range all {
 		for _, b := range all[i+1:] {
@@ -129,13 +127,13 @@ func twoPrimaries(all []span) (times int, total time.Duration) {
 	return times, total
 }
 
-// change is a primary's appearance after another member was the last one seen.
+// change records that a different member became primary.
 type change struct {
 	At       time.Duration
 	From, To string
 }
 
-// changes of the primary, in order. The first primary is none.
+// changes returns the changes of primary in order. The first primary is not a change.
 func changes(all []span) []change {
 	var out []change
 	for i := 1; i < len(all); i++ {

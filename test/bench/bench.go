@@ -39,7 +39,7 @@ func (b *bench) all(ctx context.Context, r *result) error {
 		return err
 	}
 	if b.o.idle > 0 {
-		for _, measure := range []func(context.Context) (idle, error){b.unasked, b.asked} {
+		for _, measure := range []func(context.Context) (idle, error){b.idleWithoutChecks, b.idleWithChecks} {
 			rest, err := measure(ctx)
 			if err != nil {
 				return err

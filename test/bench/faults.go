@@ -77,12 +77,12 @@ func switchover(ctx context.Context, c *cluster.Cluster, old *cluster.Member) er
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	candidate := c.Others(old)[0]
-	answer, err := old.HTTP(ctx, http.MethodPost, "/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name})
+	response, err := old.HTTP(ctx, http.MethodPost, "/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name})
 	if err != nil {
 		return fmt.Errorf("switchover: %w", err)
 	}
-	if answer.Code != http.StatusOK {
-		return fmt.Errorf("switchover: %d %s", answer.Code, answer.Body)
+	if response.Code != http.StatusOK {
+		return fmt.Errorf("switchover: %d %s", response.Code, response.Body)
 	}
 	return nil
 }

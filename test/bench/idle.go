@@ -55,33 +55,33 @@ func usage(m *cluster.Member, kind cluster.Kind) (cpu time.Duration, rss int64, 
 }
 
 // idleWithoutChecks measures idle usage while health checks are suspended.
-func (b *bench) unasked(ctx context.Context) (idle, error) {
+func (b *bench) idleWithoutChecks(ctx context.Context) (idle, error) {
 	primary, err := b.c.WaitHealthy(ctx, b.standbys(), time.Minute)
 	if err != nil {
 		return idle{}, err
 	}
-	goOn, err := b.c.Proxy.Stand()
+	resume, err := b.c.Proxy.Stand()
 	if err != nil {
 		return idle{}, err
 	}
-	out, err := b.rest(ctx, primary)
-	return out, errors.Join(err, goOn())
+	out, err := b.measureIdle(ctx, primary)
+	return out, errors.Join(err, resume())
 }
 
 // idleWithChecks measures idle usage while HAProxy checks the members.
-func (b *bench) asked(ctx context.Context) (idle, error) {
+func (b *bench) idleWithChecks(ctx context.Context) (idle, error) {
 	primary, err := b.c.WaitHealthy(ctx, b.standbys(), time.Minute)
 	if err != nil {
 		return idle{}, err
 	}
-	out, err := b.rest(ctx, primary)
+	out, err := b.measureIdle(ctx, primary)
 	out.Checked = true
 	return out, err
 }
 
 // waitQuiet waits until etcd has had no writes for a while. A newly started server writes WAL for about a minute, and
 // every position is published.
-func (b *bench) calm(ctx context.Context) error {
+func (b *bench) waitQuiet(ctx context.Context) error {
 	const quiet = 20 * time.Second
 	last, since := int64(0), cluster.Mono()
 	return b.c.WaitFor(ctx, 3*time.Minute, "writes to etcd to stop", func(ctx context.Context) (bool, string) {
@@ -94,9 +94,9 @@ func (b *bench) calm(ctx context.Context) error {
 }
 
 // measureIdle measures one span in which the cluster must not change.
-func (b *bench) rest(ctx context.Context, primary *cluster.Member) (idle, error) {
+func (b *bench) measureIdle(ctx context.Context, primary *cluster.Member) (idle, error) {
 	out := idle{Mode: b.mode, TTL: b.ttl}
-	if err := b.calm(ctx); err != nil {
+	if err := b.waitQuiet(ctx); err != nil {
 		return out, err
 	}
 	start := make(map[string][2]time.Duration)

@@ -17,14 +17,14 @@ func Mono() time.Duration {
 }
 
 // pollInterval is short compared with every timeout, and long enough to use little CPU.
-const pollEvery = 50 * time.Millisecond
+const pollInterval = 50 * time.Millisecond
 
 // poll calls cond until it returns true, ctx ends, or the timeout passes. It always returns the last state that cond
 // reported.
 func poll(ctx context.Context, timeout time.Duration, cond func(context.Context) (bool, string)) (string, bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	tick := time.NewTicker(pollEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	state := "never checked"
 	for {

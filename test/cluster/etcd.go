@@ -290,23 +290,23 @@ func (c *Cluster) Key(name string) string { return "/service/" + c.Options.Scope
 func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	answer, err := c.Etcd.client.Get(ctx, c.Key(name))
+	response, err := c.Etcd.client.Get(ctx, c.Key(name))
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", name, err)
 	}
-	if len(answer.Kvs) == 0 {
+	if len(response.Kvs) == 0 {
 		return "", nil
 	}
-	return string(answer.Kvs[0].Value), nil
+	return string(response.Kvs[0].Value), nil
 }
 
 // Revision returns the store's revision. Each write increments it; a keep-alive does not.
 func (e *Etcd) Revision(ctx context.Context) (int64, error) {
-	answer, err := e.client.Get(ctx, "revision")
+	response, err := e.client.Get(ctx, "revision")
 	if err != nil {
 		return 0, fmt.Errorf("etcd revision: %w", err)
 	}
-	return answer.Header.Revision, nil
+	return response.Header.Revision, nil
 }
 
 func (e *Etcd) closeClient() error {

@@ -74,7 +74,7 @@ func TestVerifyExited_FailsForLiveProcess(t *testing.T) {
 	_, p := sleeper(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if err := proveGone(ctx, []Process{p}); err == nil || !strings.Contains(err.Error(), "still alive") {
+	if err := verifyExited(ctx, []Process{p}); err == nil || !strings.Contains(err.Error(), "still alive") {
 		t.Fatalf("got %v, want an error that names the live process", err)
 	}
 }

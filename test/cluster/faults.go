@@ -163,7 +163,7 @@ func (m *Member) Partition(ctx context.Context, from From) error {
 	if err != nil {
 		return fmt.Errorf("partition %s from %s: %w", m.Name, from, err)
 	}
-	return m.proveCut(ctx, from)
+	return m.verifyCut(ctx, from)
 }
 
 // peers returns the addresses, as host:port, on the far side of a partition.
@@ -186,19 +186,19 @@ func (m *Member) peers(from From) []string {
 
 // verifyCut dials every address on the far side. Only a timeout proves the partition; even a refused connection means
 // that a packet came back.
-func (m *Member) proveCut(ctx context.Context, from From) error {
+func (m *Member) verifyCut(ctx context.Context, from From) error {
 	for _, address := range m.peers(from) {
-		if err := m.silent(ctx, address); err != nil {
+		if err := m.checkUnreachable(ctx, address); err != nil {
 			return fmt.Errorf("partition %s from %s is not in effect: %w", m.Name, from, err)
 		}
 	}
 	return nil
 }
 
-const silence = 100 * time.Millisecond
+const probeTimeout = 100 * time.Millisecond
 
-func (m *Member) silent(ctx context.Context, address string) error {
-	ctx, cancel := context.WithTimeout(ctx, silence)
+func (m *Member) checkUnreachable(ctx context.Context, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := m.namespace().dial(ctx, "tcp", address)
 	if err == nil {
@@ -231,8 +231,8 @@ func (m *Member) Heal(ctx context.Context) error {
 	}
 	// Nothing listens on this port, but the kernel's refusal shows that packets get through.
 	probe := m.c.client.address + ":1"
-	state, ok := poll(ctx, proofTimeout, func(ctx context.Context) (bool, string) {
-		err := m.silent(ctx, probe)
+	state, ok := poll(ctx, verifyTimeout, func(ctx context.Context) (bool, string) {
+		err := m.checkUnreachable(ctx, probe)
 		return err != nil, "no response from " + probe
 	})
 	if !ok {
@@ -349,7 +349,7 @@ func (e *Etcd) KillMajority(ctx context.Context) ([]*EtcdMember, error) {
 			return victims, err
 		}
 	}
-	return victims, e.proveSilent(ctx)
+	return victims, e.verifyUnavailable(ctx)
 }
 
 // FreezeMajority is like KillMajority but freezes the members, which keeps their connections open.
@@ -363,7 +363,7 @@ func (e *Etcd) FreezeMajority(ctx context.Context) ([]*EtcdMember, error) {
 			return victims, err
 		}
 	}
-	return victims, e.proveSilent(ctx)
+	return victims, e.verifyUnavailable(ctx)
 }
 
 func (e *Etcd) majorityOf(ctx context.Context) ([]*EtcdMember, error) {
@@ -381,7 +381,7 @@ func (e *Etcd) majorityOf(ctx context.Context) ([]*EtcdMember, error) {
 }
 
 // verifyUnavailable checks that linearizable reads fail.
-func (e *Etcd) proveSilent(ctx context.Context) error {
+func (e *Etcd) verifyUnavailable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
 	if _, err := e.client.Get(ctx, "proof"); err == nil {

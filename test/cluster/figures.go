@@ -16,11 +16,11 @@ func Median(all []time.Duration) time.Duration {
 }
 
 // WriteJSON writes results to the file at path, or to standard output if path is "-". It does nothing if path is empty.
-func WriteJSON(path string, figures any) error {
+func WriteJSON(path string, results any) error {
 	if path == "" {
 		return nil
 	}
-	data, err := json.MarshalIndent(figures, "", "  ")
+	data, err := json.MarshalIndent(results, "", "  ")
 	if err != nil {
 		return fmt.Errorf("could not encode results: %w", err)
 	}

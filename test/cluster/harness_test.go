@@ -207,12 +207,12 @@ func TestNodeFaults_AffectAllProcessesOfOneMember(t *testing.T) {
 func reaches(t *testing.T, from *Member, address string, expected bool) bool {
 	t.Helper()
 	if !expected {
-		return from.silent(t.Context(), address) != nil
+		return from.checkUnreachable(t.Context(), address) != nil
 	}
-	_, answered := poll(t.Context(), proofTimeout, func(ctx context.Context) (bool, string) {
-		return from.silent(ctx, address) != nil, ""
+	_, responded := poll(t.Context(), verifyTimeout, func(ctx context.Context) (bool, string) {
+		return from.checkUnreachable(ctx, address) != nil, ""
 	})
-	return answered
+	return responded
 }
 
 func TestPartition_DropsPacketsUntilHealed(t *testing.T) {
@@ -251,7 +251,7 @@ func TestPartition_DropsPacketsUntilHealed(t *testing.T) {
 		must(t, w.WaitAcks(t.Context(), 5, 20*time.Second))
 		t.Logf("cut from %s: longest gap of writes %s", test.from, w.Ledger.Outage(fault).Length())
 	}
-	if err := a.proveCut(t.Context(), FromEtcd); err == nil {
+	if err := a.verifyCut(t.Context(), FromEtcd); err == nil {
 		t.Error("verifyCut succeeded for a healed member")
 	}
 	w.Stop()
@@ -273,9 +273,9 @@ func TestEtcdFaults_LeaderAndQuorumLoss(t *testing.T) {
 		t.Fatalf("frozen: %d of 3", len(frozen))
 	}
 	must(t, c.Etcd.Restore(t.Context()))
-	if _, answers := poll(t.Context(), proofTimeout, func(ctx context.Context) (bool, string) {
-		return c.Etcd.proveSilent(ctx) != nil, ""
-	}); !answers {
+	if _, responds := poll(t.Context(), verifyTimeout, func(ctx context.Context) (bool, string) {
+		return c.Etcd.verifyUnavailable(ctx) != nil, ""
+	}); !responds {
 		t.Error("verifyUnavailable succeeded for a working etcd")
 	}
 	_, err = c.Etcd.KillMajority(t.Context())

@@ -14,7 +14,7 @@ import (
 
 // verifyTimeout limits how long a signal may take to have an effect. A process in uninterruptible disk sleep can be
 // slow on a busy machine.
-const proofTimeout = 10 * time.Second
+const verifyTimeout = 10 * time.Second
 
 // ourPrograms lists the programs that a run can start. A search kills only these, never an editor or pager that has a
 // log of the run open.
@@ -53,16 +53,16 @@ func killAll(ctx context.Context, victims []Process) error {
 			return err
 		}
 	}
-	return proveGone(ctx, victims)
+	return verifyExited(ctx, victims)
 }
 
-func proveGone(ctx context.Context, victims []Process) error {
-	state, ok := poll(ctx, proofTimeout, func(context.Context) (bool, string) {
+func verifyExited(ctx context.Context, victims []Process) error {
+	state, ok := poll(ctx, verifyTimeout, func(context.Context) (bool, string) {
 		left := living(victims)
 		return len(left) == 0, describeProcesses(left)
 	})
 	if !ok {
-		return fmt.Errorf("kill: still alive after %s: %s", proofTimeout, state)
+		return fmt.Errorf("kill: still alive after %s: %s", verifyTimeout, state)
 	}
 	return nil
 }
@@ -74,12 +74,12 @@ func stopAll(ctx context.Context, victims []Process) error {
 			return err
 		}
 	}
-	state, ok := poll(ctx, proofTimeout, func(context.Context) (bool, string) {
+	state, ok := poll(ctx, verifyTimeout, func(context.Context) (bool, string) {
 		running := slices.DeleteFunc(living(victims), Process.Stopped)
 		return len(running) == 0, describeProcesses(running)
 	})
 	if !ok {
-		return fmt.Errorf("freeze: still running after %s: %s", proofTimeout, state)
+		return fmt.Errorf("freeze: still running after %s: %s", verifyTimeout, state)
 	}
 	return nil
 }
@@ -91,12 +91,12 @@ func contAll(ctx context.Context, victims []Process) error {
 			return err
 		}
 	}
-	state, ok := poll(ctx, proofTimeout, func(context.Context) (bool, string) {
+	state, ok := poll(ctx, verifyTimeout, func(context.Context) (bool, string) {
 		still := slices.DeleteFunc(living(victims), func(p Process) bool { return !p.Stopped() })
 		return len(still) == 0, describeProcesses(still)
 	})
 	if !ok {
-		return fmt.Errorf("thaw: still stopped after %s: %s", proofTimeout, state)
+		return fmt.Errorf("thaw: still stopped after %s: %s", verifyTimeout, state)
 	}
 	return nil
 }

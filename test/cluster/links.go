@@ -34,10 +34,10 @@ func (m *Member) CutOneWay(ctx context.Context, d Direction) error {
 	if err := m.filter(d); err != nil {
 		return fmt.Errorf("cut %s one way: %w", m.Name, err)
 	}
-	if err := m.proveCut(ctx, FromEveryone); err != nil {
+	if err := m.verifyCut(ctx, FromEveryone); err != nil {
 		return err
 	}
-	return m.proveDropped(d)
+	return m.verifyDropped(d)
 }
 
 // CutFrom drops all packets from and to the hosts of the given host:port addresses. The port is used only for
@@ -54,7 +54,7 @@ func (m *Member) CutFrom(ctx context.Context, addresses ...string) error {
 		if err := m.host.drop(ip); err != nil {
 			return fmt.Errorf("isolate %s from %s: %w", m.Name, ip, err)
 		}
-		if err := m.silent(ctx, address); err != nil {
+		if err := m.checkUnreachable(ctx, address); err != nil {
 			return fmt.Errorf("isolation of %s from %s is not in effect: %w", m.Name, ip, err)
 		}
 	}
@@ -70,11 +70,11 @@ func (m *Member) Lose(ctx context.Context, probability float64) error {
 			return fmt.Errorf("drop packets of %s: %w", m.Name, err)
 		}
 	}
-	state, ok := poll(ctx, proofTimeout, func(ctx context.Context) (bool, string) {
+	state, ok := poll(ctx, verifyTimeout, func(ctx context.Context) (bool, string) {
 		for _, address := range m.peers(FromEveryone) {
-			_ = m.silent(ctx, address) // the result does not matter; the attempt generates packets
+			_ = m.checkUnreachable(ctx, address) // the result does not matter; the attempt generates packets
 		}
-		in, out := m.proveDropped(Incoming), m.proveDropped(Outgoing)
+		in, out := m.verifyDropped(Incoming), m.verifyDropped(Outgoing)
 		err := errors.Join(in, out)
 		return err == nil, fmt.Sprint(err)
 	})
@@ -93,7 +93,7 @@ func (m *Member) filter(d Direction, match ...string) error {
 }
 
 // verifyDropped checks in the kernel's counters that at least one packet was dropped in the direction.
-func (m *Member) proveDropped(d Direction) error {
+func (m *Member) verifyDropped(d Direction) error {
 	out, err := m.host.ns.output("iptables", "-w", "-L", string(d), "-v", "-x", "-n")
 	if err != nil {
 		return fmt.Errorf("packet counters of %s: %w", m.Name, err)

@@ -19,10 +19,10 @@ func TestLinkFaults_TakeEffectAndAreVerified(t *testing.T) {
 		}
 	}
 	healthy()
-	if err := a.proveDropped(Incoming); err == nil {
+	if err := a.verifyDropped(Incoming); err == nil {
 		t.Error("verifyDropped succeeded without a rule")
 	}
-	if err := a.proveCut(ctx, FromEveryone); err == nil {
+	if err := a.verifyCut(ctx, FromEveryone); err == nil {
 		t.Error("verifyCut succeeded without a partition")
 	}
 	for _, d := range []Direction{Incoming, Outgoing} {

@@ -113,7 +113,7 @@ func (m *Member) unmount() error {
 
 // removeNetworkFence removes the nftables rules of a killed member. They would persist on loopback, whereas a namespace
 // removes them when it ends.
-func (m *Member) openWire() error {
+func (m *Member) removeNetworkFence() error {
 	if m.host != nil || m.PGPort == 0 || os.Geteuid() != 0 {
 		return nil
 	}

@@ -51,11 +51,11 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Answe
 func (m *Member) Code(ctx context.Context, path string) int {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	answer, err := m.HTTP(ctx, http.MethodGet, path, nil)
+	response, err := m.HTTP(ctx, http.MethodGet, path, nil)
 	if err != nil {
 		return 0
 	}
-	return answer.Code
+	return response.Code
 }
 
 // Status is the part of GET /patroni that tests use.
@@ -77,13 +77,13 @@ type Status struct {
 func (m *Member) Status(ctx context.Context) (Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	answer, err := m.HTTP(ctx, http.MethodGet, "/patroni", nil)
+	response, err := m.HTTP(ctx, http.MethodGet, "/patroni", nil)
 	if err != nil {
 		return Status{}, err
 	}
 	var s Status
-	if err := json.Unmarshal([]byte(answer.Body), &s); err != nil {
-		return Status{}, fmt.Errorf("status of %s: %w: %.200s", m.Name, err, answer.Body)
+	if err := json.Unmarshal([]byte(response.Body), &s); err != nil {
+		return Status{}, fmt.Errorf("status of %s: %w: %.200s", m.Name, err, response.Body)
 	}
 	return s, nil
 }
@@ -92,11 +92,11 @@ func (m *Member) Status(ctx context.Context) (Status, error) {
 func (m *Member) Why(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	answer, err := m.HTTP(ctx, http.MethodGet, "/pgha/why", nil)
+	response, err := m.HTTP(ctx, http.MethodGet, "/pgha/why", nil)
 	if err != nil {
 		return "no response: " + err.Error()
 	}
-	return answer.Body
+	return response.Body
 }
 
 // ListedMember is a row of GET /cluster.
@@ -113,7 +113,7 @@ func (c *Cluster) List(ctx context.Context) ([]ListedMember, error) {
 	var last error
 	for _, m := range c.Members {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		answer, err := m.HTTP(ctx, http.MethodGet, "/cluster", nil)
+		response, err := m.HTTP(ctx, http.MethodGet, "/cluster", nil)
 		cancel()
 		if err != nil {
 			last = err
@@ -122,8 +122,8 @@ func (c *Cluster) List(ctx context.Context) ([]ListedMember, error) {
 		var body struct {
 			Members []ListedMember `json:"members"`
 		}
-		if err := json.Unmarshal([]byte(answer.Body), &body); err != nil {
-			last = fmt.Errorf("list: %w: %.200s", err, answer.Body)
+		if err := json.Unmarshal([]byte(response.Body), &body); err != nil {
+			last = fmt.Errorf("list: %w: %.200s", err, response.Body)
 			continue
 		}
 		return body.Members, nil

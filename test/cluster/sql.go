@@ -39,16 +39,16 @@ func (m *Member) SQL(ctx context.Context, statement string) (string, error) {
 
 // session returns the idle session if it still works, or a new one.
 func (m *Member) session(ctx context.Context) (*pgx.Conn, error) {
-	const patience = time.Second
+	const timeout = time.Second
 	if conn := m.sessions.take(); conn != nil {
-		limit, cancel := context.WithTimeout(ctx, patience)
+		limit, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		if conn.Ping(limit) == nil {
 			return conn, nil
 		}
-		goodbye(conn)
+		closeConn(conn)
 	}
-	return m.c.connect(ctx, m.DSN(), patience, nil)
+	return m.c.connect(ctx, m.DSN(), timeout, nil)
 }
 
 func (s *sessions) take() *pgx.Conn {
@@ -68,11 +68,11 @@ func (s *sessions) keep(conn *pgx.Conn) {
 		conn, s.idle = s.idle, conn
 	}
 	if conn != nil {
-		goodbye(conn)
+		closeConn(conn)
 	}
 }
 
-func goodbye(conn *pgx.Conn) {
+func closeConn(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()
 	_ = conn.Close(ctx) // nothing depends on a clean close

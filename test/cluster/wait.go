@@ -207,11 +207,11 @@ func (c *Cluster) Dump(ctx context.Context) string {
 func (m *Member) brief(ctx context.Context, path string) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	answer, err := m.HTTP(ctx, "GET", path, nil)
+	response, err := m.HTTP(ctx, "GET", path, nil)
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprintf("%d %s", answer.Code, answer.Body)
+	return fmt.Sprintf("%d %s", response.Code, response.Body)
 }
 
 func (c *Cluster) dumpKeys(ctx context.Context) string {
@@ -220,12 +220,12 @@ func (c *Cluster) dumpKeys(ctx context.Context) string {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	answer, err := c.Etcd.client.Get(ctx, "/service/", clientv3.WithPrefix())
+	response, err := c.Etcd.client.Get(ctx, "/service/", clientv3.WithPrefix())
 	if err != nil {
 		return err.Error() + "\n"
 	}
 	var b strings.Builder
-	for _, kv := range answer.Kvs {
+	for _, kv := range response.Kvs {
 		fmt.Fprintf(&b, "%s (rev %d, lease %x) = %.300s\n", kv.Key, kv.ModRevision, kv.Lease, kv.Value)
 	}
 	return b.String()
@@ -234,7 +234,7 @@ func (c *Cluster) dumpKeys(ctx context.Context) string {
 // Holds polls cond for the duration d and returns an error as soon as it is false.
 func (c *Cluster) Holds(ctx context.Context, d time.Duration, what string, cond func(context.Context) (bool, string)) error {
 	end := Mono() + d
-	state, broken := poll(ctx, d+proofTimeout, func(ctx context.Context) (bool, string) {
+	state, broken := poll(ctx, d+verifyTimeout, func(ctx context.Context) (bool, string) {
 		if Mono() >= end {
 			return true, ""
 		}

@@ -31,7 +31,7 @@ func (m *Member) SetClock(ctx context.Context, offset time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("set the clock of %s: %w", m.Name, err)
 	}
-	state, ok := poll(ctx, proofTimeout, func(ctx context.Context) (bool, string) {
+	state, ok := poll(ctx, verifyTimeout, func(ctx context.Context) (bool, string) {
 		if err := m.Freeze(ctx, Node); err != nil {
 			return false, err.Error()
 		}

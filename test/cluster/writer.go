@@ -202,7 +202,7 @@ type link struct {
 
 // connectTimeout returns the timeout of the next connection attempt. It grows after repeated timeouts, because
 // abandoned attempts keep an overloaded server from recovering.
-func (k *link) patience() time.Duration {
+func (k *link) connectTimeout() time.Duration {
 	const early = 8
 	return k.w.o.ConnectTimeout << min(max(k.timeouts-early, 0), 4)
 }
@@ -211,7 +211,7 @@ func (k *link) close() {
 	if k.conn == nil {
 		return
 	}
-	goodbye(k.conn)
+	closeConn(k.conn)
 	k.conn = nil
 }
 
@@ -219,7 +219,7 @@ func (k *link) close() {
 func (k *link) write(ctx context.Context) bool {
 	w := k.w
 	if k.conn == nil {
-		conn, err := w.c.connect(ctx, w.o.DSN, k.patience(), k.tune)
+		conn, err := w.c.connect(ctx, w.o.DSN, k.connectTimeout(), k.tune)
 		if err != nil {
 			why := reason(err)
 			if k.timeouts++; why != "timeout" {
@@ -241,10 +241,10 @@ func (k *link) write(ctx context.Context) bool {
 		return true
 	}
 	var refused *pgconn.PgError
-	answered := errors.As(err, &refused)
+	responded := errors.As(err, &refused)
 	// An error from the server is a definite failure. After a lost connection the outcome is unknown.
-	w.failed(ctx, "insert: "+reason(err), !answered || refused.Severity == "FATAL")
-	if !answered || k.conn.IsClosed() {
+	w.failed(ctx, "insert: "+reason(err), !responded || refused.Severity == "FATAL")
+	if !responded || k.conn.IsClosed() {
 		k.close()
 	}
 	return false

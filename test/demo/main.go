@@ -58,28 +58,28 @@ func run(ctx context.Context, o options) error {
 	}
 	s := newScreen(os.Stdout)
 	s.title("pgha: automatic failover for PostgreSQL")
-	s.say("Three nodes on loopback, each with PostgreSQL, an agent, a fencer and an etcd member.")
-	s.say("A client writes %d rows a second through HAProxy. %s", o.rate, modeText(options.Mode))
+	s.line("Three nodes on loopback, each with PostgreSQL, an agent, a fencer and an etcd member.")
+	s.line("A client writes %d rows a second through HAProxy. %s", o.rate, modeText(options.Mode))
 	begin := time.Now()
 	c, err := cluster.Start(ctx, options)
 	if err != nil {
 		return err
 	}
-	story := &story{screen: s, c: c, o: o, begin: begin}
-	if err := story.tell(ctx); err != nil {
+	demo := &demo{screen: s, c: c, o: o, begin: begin}
+	if err := demo.run(ctx); err != nil {
 		c.Options.KeepDir = true
 		s.bad("%s", firstLine(err.Error()))
-		s.say("Logs and data are kept in %s", c.Dir)
+		s.line("Logs and data are kept in %s", c.Dir)
 		return errors.Join(err, c.Close())
 	}
 	if !leaveRunning(s, o) {
 		if err := c.Close(); err != nil {
 			return err
 		}
-		s.say("The cluster has been stopped and removed.")
+		s.line("The cluster has been stopped and removed.")
 		return nil
 	}
-	story.instructions()
+	demo.instructions()
 	return c.Release()
 }
 
@@ -99,13 +99,13 @@ func leaveRunning(s *screen, o options) bool {
 	if !isTerminal(os.Stdin) || !isTerminal(os.Stdout) {
 		return false
 	}
-	s.ask("Leave the cluster running? [y/N] ")
+	s.prompt("Leave the cluster running? [y/N] ")
 	line, err := bufio.NewReader(os.Stdin).ReadString('\n')
 	if err != nil {
 		return false
 	}
-	answer := strings.ToLower(strings.TrimSpace(line))
-	return answer == "y" || answer == "yes"
+	response := strings.ToLower(strings.TrimSpace(line))
+	return response == "y" || response == "yes"
 }
 
 func isTerminal(f *os.File) bool {

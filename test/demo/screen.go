@@ -9,12 +9,12 @@ import (
 
 // screen prints the demo, in color on a terminal.
 type screen struct {
-	w      io.Writer
-	colour bool
+	w     io.Writer
+	color bool
 }
 
 func newScreen(f *os.File) *screen {
-	return &screen{w: f, colour: isTerminal(f) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
+	return &screen{w: f, color: isTerminal(f) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
 
 const (
@@ -27,7 +27,7 @@ const (
 )
 
 func (s *screen) paint(code, text string) string {
-	if !s.colour {
+	if !s.color {
 		return text
 	}
 	return "\x1b[" + code + "m" + text + "\x1b[0m"
@@ -42,11 +42,11 @@ func (s *screen) title(text string) {
 	s.print("\n%s\n%s\n", s.paint(bold+";"+cyan, text), s.paint(cyan, strings.Repeat("─", len([]rune(text)))))
 }
 
-func (s *screen) chapter(number int, text string) {
+func (s *screen) step(number int, text string) {
 	s.print("\n%s %s\n", s.paint(bold+";"+cyan, fmt.Sprintf("%d.", number)), s.paint(bold, text))
 }
 
-func (s *screen) say(format string, args ...any) { s.print("   %s\n", fmt.Sprintf(format, args...)) }
+func (s *screen) line(format string, args ...any) { s.print("   %s\n", fmt.Sprintf(format, args...)) }
 
 func (s *screen) good(format string, args ...any) {
 	s.print(" %s %s\n", s.paint(green, "✓"), fmt.Sprintf(format, args...))
@@ -56,11 +56,11 @@ func (s *screen) bad(format string, args ...any) {
 	s.print(" %s %s\n", s.paint(red, "✗"), s.paint(red, fmt.Sprintf(format, args...)))
 }
 
-func (s *screen) strike(format string, args ...any) {
+func (s *screen) action(format string, args ...any) {
 	s.print(" %s %s\n", s.paint(yellow, "⚡"), s.paint(yellow, fmt.Sprintf(format, args...)))
 }
 
-func (s *screen) ask(text string) { s.print("\n%s", s.paint(bold, text)) }
+func (s *screen) prompt(text string) { s.print("\n%s", s.paint(bold, text)) }
 
 // block prints indented text.
 func (s *screen) block(text string) {

@@ -10,7 +10,7 @@ import (
 )
 
 // demo runs the steps of the demonstration. A step returns an error if a guarantee is violated.
-type story struct {
+type demo struct {
 	*screen
 	c      *cluster.Cluster
 	o      options
@@ -18,7 +18,7 @@ type story struct {
 	writer *cluster.Writer
 }
 
-func (s *story) tell(ctx context.Context) error {
+func (s *demo) run(ctx context.Context) error {
 	primary, err := s.start(ctx)
 	if err != nil {
 		return err
@@ -37,11 +37,11 @@ func (s *story) tell(ctx context.Context) error {
 	if err := s.switchover(ctx, successor, primary); err != nil {
 		return err
 	}
-	return s.account(ctx)
+	return s.verify(ctx)
 }
 
-func (s *story) start(ctx context.Context) (*cluster.Member, error) {
-	s.chapter(1, "Bootstrap a cluster from three empty nodes")
+func (s *demo) start(ctx context.Context) (*cluster.Member, error) {
+	s.step(1, "Bootstrap a cluster from three empty nodes")
 	primary, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, 90*time.Second)
 	if err != nil {
 		return nil, err
@@ -54,8 +54,8 @@ func (s *story) start(ctx context.Context) (*cluster.Member, error) {
 	return primary, nil
 }
 
-func (s *story) loseNode(ctx context.Context, primary *cluster.Member) (*cluster.Member, error) {
-	s.chapter(2, "Kill the primary's node")
+func (s *demo) loseNode(ctx context.Context, primary *cluster.Member) (*cluster.Member, error) {
+	s.step(2, "Kill the primary's node")
 	if err := s.writer.WaitAcks(ctx, 2*s.o.rate, 30*time.Second); err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func (s *story) loseNode(ctx context.Context, primary *cluster.Member) (*cluster
 		return nil, err
 	}
 	dead := cluster.Mono()
-	s.strike("kill -9 on all %d processes of node %s: %s", len(victims), primary.Name, census(victims))
+	s.action("kill -9 on all %d processes of node %s: %s", len(victims), primary.Name, summarize(victims))
 	successor, err := s.c.WaitPrimary(ctx, 60*time.Second, primary)
 	if err != nil {
 		return nil, err
@@ -81,16 +81,16 @@ func (s *story) loseNode(ctx context.Context, primary *cluster.Member) (*cluster
 	events := seen.stop(fault)
 	switch cluster.Mode(s.o.mode) {
 	case cluster.Quorum, cluster.Synchronous:
-		s.say("The standbys vote and promote a successor without waiting for the lease (%s) to expire.", s.o.ttl)
+		s.line("The standbys vote and promote a successor without waiting for the lease (%s) to expire.", s.o.ttl)
 	default:
-		s.say("The node might only be unreachable, so the standbys wait for its lease (%s) to expire.", s.o.ttl)
+		s.line("The node might only be unreachable, so the standbys wait for its lease (%s) to expire.", s.o.ttl)
 	}
 	s.outage(fault, append([]event{{dead, "all processes of node " + primary.Name + " have exited"}}, events...), "Writes were interrupted for")
 	return successor, nil
 }
 
 // resumed waits until the client's writes are acknowledged by the new primary.
-func (s *story) resumed(ctx context.Context, m *cluster.Member) error {
+func (s *demo) resumed(ctx context.Context, m *cluster.Member) error {
 	err := s.c.WaitFor(ctx, 60*time.Second, "writes on "+m.Name, func(context.Context) (bool, string) {
 		acks := s.writer.Ledger.Acks()
 		last := acks[len(acks)-1].Server
@@ -103,7 +103,7 @@ func (s *story) resumed(ctx context.Context, m *cluster.Member) error {
 }
 
 // outage prints the timeline of events and how long the client could not write.
-func (s *story) outage(fault time.Duration, events []event, words string) {
+func (s *demo) outage(fault time.Duration, events []event, words string) {
 	gap := s.writer.Ledger.Outage(fault)
 	all := append([]event{
 		{gap.Before.Received, "client: last row acknowledged by " + s.nameOf(gap.Before.Server)},
@@ -116,8 +116,8 @@ func (s *story) outage(fault time.Duration, events []event, words string) {
 	s.good("%s %s", words, s.paint(bold, fmt.Sprintf("%d ms", gap.Length().Milliseconds())))
 }
 
-func (s *story) heal(ctx context.Context, dead, primary *cluster.Member) error {
-	s.chapter(3, "Restart the failed node")
+func (s *demo) heal(ctx context.Context, dead, primary *cluster.Member) error {
+	s.step(3, "Restart the failed node")
 	begin := time.Now()
 	if err := dead.PowerOn(ctx); err != nil {
 		return err
@@ -133,14 +133,14 @@ func (s *story) heal(ctx context.Context, dead, primary *cluster.Member) error {
 	return nil
 }
 
-func (s *story) switchover(ctx context.Context, from, to *cluster.Member) error {
-	s.chapter(4, "Switch over under load")
+func (s *demo) switchover(ctx context.Context, from, to *cluster.Member) error {
+	s.step(4, "Switch over under load")
 	if err := s.c.WaitSynchronous(ctx, from, 30*time.Second); err != nil {
 		return err
 	}
 	seen := watch(ctx, s.c)
 	fault := cluster.Mono()
-	s.strike("pghactl switchover --leader %s --candidate %s --force", from.Name, to.Name)
+	s.action("pghactl switchover --leader %s --candidate %s --force", from.Name, to.Name)
 	out, err := s.c.Pghactl("switchover", s.c.Options.Scope, "--leader", from.Name, "--candidate", to.Name, "--force")
 	if err != nil {
 		return fmt.Errorf("switchover: %w: %s", err, out)
@@ -157,8 +157,8 @@ func (s *story) switchover(ctx context.Context, from, to *cluster.Member) error 
 }
 
 // verify checks the guarantees against the client's ledger.
-func (s *story) account(ctx context.Context) error {
-	s.chapter(5, "Verify the data")
+func (s *demo) verify(ctx context.Context) error {
+	s.step(5, "Verify the data")
 	report := s.writer.Stop()
 	primary, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, 60*time.Second)
 	if err != nil {
@@ -168,29 +168,29 @@ func (s *story) account(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var broken []string
+	var violations []string
 	if len(lost) > 0 {
-		broken = append(broken, fmt.Sprintf("%d of %d acknowledged rows are missing on %s, the first is %d", len(lost), report.Acks, primary.Name, lost[0]))
+		violations = append(violations, fmt.Sprintf("%d of %d acknowledged rows are missing on %s, the first is %d", len(lost), report.Acks, primary.Name, lost[0]))
 	} else {
 		s.good("all %d acknowledged rows are on %s", report.Acks, primary.Name)
 	}
 	if len(report.Certain()) > 0 || len(report.Forks) > 0 {
-		broken = append(broken, fmt.Sprintf("two servers accepted writes: %v, timelines %v", report.Certain(), report.Forks))
+		violations = append(violations, fmt.Sprintf("two servers accepted writes: %v, timelines %v", report.Certain(), report.Forks))
 	} else {
 		s.good("no two servers acknowledged writes at the same time")
 	}
 	for _, r := range report.LeaderEpochs {
-		s.say("%s (timeline %d): %d rows", s.nameOf(r.Server), r.Timeline, r.Acks)
+		s.line("%s (timeline %d): %d rows", s.nameOf(r.Server), r.Timeline, r.Acks)
 	}
 	s.table()
-	if len(broken) > 0 {
-		return fmt.Errorf("guarantee violated: %s", strings.Join(broken, "; "))
+	if len(violations) > 0 {
+		return fmt.Errorf("guarantee violated: %s", strings.Join(violations, "; "))
 	}
 	return nil
 }
 
 // table prints the output of pghactl list.
-func (s *story) table() {
+func (s *demo) table() {
 	out, err := s.c.Pghactl("list")
 	if err != nil {
 		out = "pghactl list: " + err.Error()
@@ -198,7 +198,7 @@ func (s *story) table() {
 	s.block(out)
 }
 
-func (s *story) instructions() {
+func (s *demo) instructions() {
 	ctl, dir := s.c.Options.Ctl+" -c "+s.c.CtlConfig(), s.c.Dir
 	s.title("The cluster is still running")
 	s.command(ctl+" list", "show roles, states and lag")
@@ -210,7 +210,7 @@ func (s *story) instructions() {
 	s.command("make demo DEMO_ARGS='--down "+dir+"'", "stop and remove the cluster")
 }
 
-func (s *story) nameOf(server string) string {
+func (s *demo) nameOf(server string) string {
 	for _, m := range s.c.Members {
 		if m.PG() == server {
 			return m.Name

@@ -18,7 +18,7 @@ func sortEvents(events []event) {
 func seconds(d time.Duration) string { return fmt.Sprintf("%.1f s", d.Seconds()) }
 
 // summarize describes a list of processes, for example "agent, etcd, fencer, 9 PostgreSQL".
-func census(all []cluster.Process) string {
+func summarize(all []cluster.Process) string {
 	var parts []string
 	servers := 0
 	for _, p := range all {

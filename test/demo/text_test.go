@@ -9,7 +9,7 @@ import (
 )
 
 func TestSummarize_CountsProcesses(t *testing.T) {
-	got := census([]cluster.Process{
+	got := summarize([]cluster.Process{
 		{Comm: "postgres"},
 		{Comm: "pgha-agent", Args: []string{"pgha-agent", "fencer"}},
 		{Comm: "postgres"},
@@ -26,7 +26,7 @@ func TestScreen_PlainTextWithoutColor(t *testing.T) {
 	s := &screen{w: &b}
 	s.title("Title")
 	s.good("it took %d ms", 12)
-	s.strike("gone")
+	s.action("gone")
 	if got := b.String(); strings.Contains(got, "\x1b") || !strings.Contains(got, "✓ it took 12 ms") {
 		t.Errorf("got %q", got)
 	}

@@ -50,8 +50,8 @@ func (t *timeline) watchLeader(ctx context.Context, c *cluster.Cluster) {
 	defer t.wg.Done()
 	holder, next := "", int64(0)
 	for ctx.Err() == nil {
-		for answer := range c.Etcd.Client().Watch(ctx, c.Key("leader"), clientv3.WithRev(next)) {
-			for _, e := range answer.Events {
+		for response := range c.Etcd.Client().Watch(ctx, c.Key("leader"), clientv3.WithRev(next)) {
+			for _, e := range response.Events {
 				next = e.Kv.ModRevision + 1
 				switch now := string(e.Kv.Value); {
 				case e.Type == clientv3.EventTypeDelete:

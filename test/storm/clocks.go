@@ -129,14 +129,14 @@ func (k *clocks) correct(acks []cluster.Ack) []cluster.Ack {
 }
 
 // stepClock shifts the clock of a server and later restores it.
-func stepClock(ctx context.Context, sc *scene) error {
+func stepClock(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	offsets := []time.Duration{-24 * time.Hour, -time.Hour, -5 * time.Second, 5 * time.Second, time.Hour, 24 * time.Hour}
 	offset := offsets[sc.rng.IntN(len(offsets))]
 	sc.what += fmt.Sprintf(", by %s", offset)
 	if sc.second {
 		// During another fault the server may not respond, so the step could not be verified.
-		return fmt.Errorf("%w: a clock step must be the first fault", errVoid)
+		return fmt.Errorf("%w: a clock step must be the first fault", errSkipped)
 	}
 	clocks := sc.s.o.clocks
 	if err := clocks.step(ctx, m, offset); err != nil {

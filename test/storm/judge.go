@@ -11,11 +11,11 @@ import (
 
 // record is the result of one step of the plan.
 type record struct {
-	Number int           `json:"number"`
-	Kinds  []string      `json:"kinds"`
-	Void   []string      `json:"void,omitempty"` // second faults whose target was already down
-	What   string        `json:"what"`
-	Hold   time.Duration `json:"hold_ns"`
+	Number  int           `json:"number"`
+	Kinds   []string      `json:"kinds"`
+	Skipped []string      `json:"void,omitempty"` // second faults whose target was already down
+	What    string        `json:"what"`
+	Hold    time.Duration `json:"hold_ns"`
 	// Begin is before the fault, Ended is when it was reverted, and Settled is when the cluster was healthy and clients
 	// wrote again. All use the monotonic clock.
 	Begin   time.Duration `json:"begin_ns"`
@@ -32,7 +32,7 @@ type record struct {
 	// Stall is the longest scheduling delay of this program.
 	Stall time.Duration `json:"stall_ns"`
 	// Interventions lists the members that did not recover automatically in time.
-	Humans []string `json:"humans,omitempty"`
+	Interventions []string `json:"humans,omitempty"`
 	// Crashed lists the agents that exited unexpectedly.
 	Crashed []string `json:"crashed,omitempty"`
 }
@@ -108,10 +108,10 @@ func overlapOf(overlaps []cluster.Overlap) (certain, possible time.Duration) {
 
 // verdict returns the reasons why the run failed. It is empty if the run passed.
 func (r *report) verdict() []string {
-	var red []string
+	var failures []string
 	bad := func(n int, format string, args ...any) {
 		if n > 0 {
-			red = append(red, fmt.Sprintf(format, args...))
+			failures = append(failures, fmt.Sprintf(format, args...))
 		}
 	}
 	bad(len(r.Certain), "two servers acknowledged at once %d times, for %s in total", len(r.Certain), round(r.Overlap))
@@ -128,15 +128,15 @@ func (r *report) verdict() []string {
 	}
 	bad(len(r.Lists.Violations)-10, "lists: and %d more violations", len(r.Lists.Violations)-10)
 	bad(len(r.Diverged), "the final rows differ from the primary's on %v", r.Diverged)
-	bad(r.Humans, "members needed manual intervention %d times", r.Humans)
+	bad(r.Interventions, "members needed manual intervention %d times", r.Interventions)
 	bad(r.Crashes, "%d agents crashed", r.Crashes)
 	if r.Faults == 0 || r.Acknowledged == 0 {
-		red = append(red, fmt.Sprintf("%d faults and %d acknowledgements prove nothing", r.Faults, r.Acknowledged))
+		failures = append(failures, fmt.Sprintf("%d faults and %d acknowledgements prove nothing", r.Faults, r.Acknowledged))
 	}
 	if r.Aborted != "" {
-		red = append(red, "the run ended early: "+r.Aborted)
+		failures = append(failures, "the run ended early: "+r.Aborted)
 	}
-	return red
+	return failures
 }
 
 func round(d time.Duration) time.Duration { return d.Round(time.Millisecond) }

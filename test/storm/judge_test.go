@@ -15,7 +15,7 @@ import (
 func pgError(severity string) error { return &pgconn.PgError{Severity: severity, Code: "XX000"} }
 
 // responses returns samples of one member, 50 ms apart.
-func answers(member string, primary bool, from, to time.Duration) []sample {
+func responses(member string, primary bool, from, to time.Duration) []sample {
 	var out []sample
 	for at := from; at < to; at += pollPeriod {
 		out = append(out, sample{Sent: at, Received: at + 2*ms, Member: member, Primary: primary})
@@ -24,11 +24,11 @@ func answers(member string, primary bool, from, to time.Duration) []sample {
 }
 
 func TestTwoPrimaries_DetectsOverlap(t *testing.T) {
-	apart := slices.Concat(answers("a", true, 0, 1000*ms), answers("a", false, 1000*ms, 3000*ms), answers("b", true, 1500*ms, 3000*ms))
+	apart := slices.Concat(responses("a", true, 0, 1000*ms), responses("a", false, 1000*ms, 3000*ms), responses("b", true, 1500*ms, 3000*ms))
 	if times, total := twoPrimaries(spans(apart)); times != 0 || total != 0 {
 		t.Errorf("one after the other: got %d times, %s", times, total)
 	}
-	both := slices.Concat(answers("a", true, 0, 2000*ms), answers("b", true, 1500*ms, 3000*ms))
+	both := slices.Concat(responses("a", true, 0, 2000*ms), responses("b", true, 1500*ms, 3000*ms))
 	if times, total := twoPrimaries(spans(both)); times != 1 || total != 448*ms {
 		t.Errorf("together from 1502 to 1950 ms: got %d times, %s", times, total)
 	}
@@ -40,7 +40,7 @@ func TestTwoPrimaries_DetectsOverlap(t *testing.T) {
 }
 
 func TestFalseFailovers_FindsUnjustifiedChange(t *testing.T) {
-	all := changes(spans(slices.Concat(answers("a", true, 0, 1000*ms), answers("b", true, 2000*ms, 3000*ms), answers("a", true, 4000*ms, 5000*ms))))
+	all := changes(spans(slices.Concat(responses("a", true, 0, 1000*ms), responses("b", true, 2000*ms, 3000*ms), responses("a", true, 4000*ms, 5000*ms))))
 	if len(all) != 2 || all[0].To != "b" || all[1].To != "a" {
 		t.Fatalf("got %+v, want to b and back to a", all)
 	}
@@ -100,7 +100,7 @@ func TestOverlapOf_SumsAcrossClients(t *testing.T) {
 }
 
 // passingReport returns a report without violations.
-func greenReport(mode cluster.Mode) *report {
+func passingReport(mode cluster.Mode) *report {
 	return &report{
 		Mode: mode, Faults: 3, Acknowledged: 1000, TTL: 5 * time.Second, Length: time.Minute,
 		Records: []record{
@@ -116,7 +116,7 @@ func TestVerdict(t *testing.T) {
 		name   string
 		mode   cluster.Mode
 		change func(r *report)
-		red    bool
+		fails  bool
 	}{
 		{"no violations", async, func(*report) {}, false},
 		{"no violations", quorum, func(*report) {}, false},
@@ -130,7 +130,7 @@ func TestVerdict(t *testing.T) {
 		{"inconsistent lists", async, func(r *report) { r.Lists.Violations = []string{"append 2 occurs twice"} }, true},
 		{"certain overlap", async, func(r *report) { r.Certain = make([]cluster.Overlap, 1) }, true},
 		{"a timeline with two writers", async, func(r *report) { r.Forks = []int{3} }, true},
-		{"manual intervention", async, func(r *report) { r.Humans = 1 }, true},
+		{"manual intervention", async, func(r *report) { r.Interventions = 1 }, true},
 		{"a crash", async, func(r *report) { r.Crashes = 1 }, true},
 		{"diverged standby", async, func(r *report) { r.Diverged = []string{"b"} }, true},
 		{"no fault", async, func(r *report) { r.Faults = 0 }, true},
@@ -138,19 +138,19 @@ func TestVerdict(t *testing.T) {
 		{"ended early", async, func(r *report) { r.Aborted = "why" }, true},
 	}
 	for _, test := range tests {
-		r := greenReport(test.mode)
+		r := passingReport(test.mode)
 		test.change(r)
-		if got := r.verdict(); (len(got) > 0) != test.red {
-			t.Errorf("%s (%s): got %q, want failure %t", test.name, test.mode, got, test.red)
+		if got := r.verdict(); (len(got) > 0) != test.fails {
+			t.Errorf("%s (%s): got %q, want failure %t", test.name, test.mode, got, test.fails)
 		}
 	}
 }
 
 func TestReport_FitsHundredColumns(t *testing.T) {
-	r := greenReport(cluster.Quorum)
+	r := passingReport(cluster.Quorum)
 	r.Lost, r.Acknowledged, r.Seed = 7654321, 123456789, 1<<32-1
 	r.Aborted = strings.Repeat("a long reason ", 20)
-	r.Red = r.verdict()
+	r.Failures = r.verdict()
 	text := r.table()
 	for line := range strings.SplitSeq(text, "\n") {
 		if n := utf8.RuneCountInString(line); n > 100 {

@@ -44,8 +44,8 @@ func processKinds() []kind {
 }
 
 // kill sends SIGKILL to processes of one member.
-func kill(kinds cluster.Kind) func(context.Context, *scene) error {
-	return func(ctx context.Context, sc *scene) error {
+func kill(kinds cluster.Kind) func(context.Context, *injection) error {
+	return func(ctx context.Context, sc *injection) error {
 		m := sc.victim()
 		sc.moves = m == sc.primary && (kinds&cluster.Server != 0 || kinds&cluster.Fencers != 0 || sc.outlasts())
 		return sc.down(ctx, m, kinds)
@@ -55,7 +55,7 @@ func kill(kinds cluster.Kind) func(context.Context, *scene) error {
 // killSupervised kills the agent and both fencers of a member while its server keeps running. No process is left to
 // fence the server, so the guarantee assumes that the agent restarts before the lease expires. Here it restarts within
 // ttl/8.
-func killSupervised(ctx context.Context, sc *scene) error {
+func killSupervised(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
 	if err := sc.down(ctx, m, cluster.Agent|cluster.Fencers); err != nil {
@@ -68,13 +68,13 @@ func killSupervised(ctx context.Context, sc *scene) error {
 }
 
 // freeze stops processes of one member and later resumes them.
-func freeze(kinds cluster.Kind) func(context.Context, *scene) error {
-	return func(ctx context.Context, sc *scene) error {
+func freeze(kinds cluster.Kind) func(context.Context, *injection) error {
+	return func(ctx context.Context, sc *injection) error {
 		m := sc.victim()
 		if m.Frozen() {
-			return fmt.Errorf("%w: %s is already frozen", errVoid, m.Name)
+			return fmt.Errorf("%w: %s is already frozen", errSkipped, m.Name)
 		}
-		if err := sc.lives(m, kinds); err != nil {
+		if err := sc.requireRunning(m, kinds); err != nil {
 			return err
 		}
 		sc.moves = m == sc.primary && (sc.outlasts() || sc.synchronous() && kinds&cluster.Server != 0)
@@ -93,10 +93,10 @@ func freeze(kinds cluster.Kind) func(context.Context, *scene) error {
 
 // upgrade restarts the agent while the server, the fencer and the leader key stay. With -old-bin it switches to the
 // other version.
-func upgrade(ctx context.Context, sc *scene) error {
+func upgrade(ctx context.Context, sc *injection) error {
 	m := sc.victim()
-	if err := sc.lives(m, cluster.Agent); err != nil || m.Frozen() {
-		return orVoid(err, m)
+	if err := sc.requireRunning(m, cluster.Agent); err != nil || m.Frozen() {
+		return orSkipped(err, m)
 	}
 	if old := sc.s.o.oldAgent; old != "" {
 		next, way := old, ", to the other version"
@@ -132,17 +132,17 @@ func upgrade(ctx context.Context, sc *scene) error {
 }
 
 // endNow reverts a fault before the other faults of its step.
-func (sc *scene) endNow(ctx context.Context) error {
+func (sc *injection) endNow(ctx context.Context) error {
 	err := sc.end(ctx)
 	sc.undo, sc.hold = nil, min(sc.hold, sc.s.o.ttl)
 	return err
 }
 
 // stopNode stops the agent and its server cleanly, and starts them again later.
-func stopNode(ctx context.Context, sc *scene) error {
+func stopNode(ctx context.Context, sc *injection) error {
 	m := sc.victim()
-	if err := sc.lives(m, cluster.Agent); err != nil || m.Frozen() {
-		return orVoid(err, m)
+	if err := sc.requireRunning(m, cluster.Agent); err != nil || m.Frozen() {
+		return orSkipped(err, m)
 	}
 	sc.moves = m == sc.primary
 	sc.s.expect(m)
@@ -156,62 +156,62 @@ func stopNode(ctx context.Context, sc *scene) error {
 	return nil
 }
 
-func orVoid(err error, m *cluster.Member) error {
+func orSkipped(err error, m *cluster.Member) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: %s is frozen", errVoid, m.Name)
+	return fmt.Errorf("%w: %s is frozen", errSkipped, m.Name)
 }
 
 func operatorKinds() []kind {
 	return []kind{
 		{name: "switchover", weight: 4, begin: switchover},
 		{name: "switchover, then kill", weight: 5, alone: true, begin: switchoverAndKill},
-		{name: "manual failover", weight: 2, begin: failoverByHand},
+		{name: "manual failover", weight: 2, begin: manualFailover},
 		{name: "pause", weight: 4, alone: true, begin: pause},
 	}
 }
 
 // switchover requests a switchover, which must succeed.
-func switchover(ctx context.Context, sc *scene) error {
+func switchover(ctx context.Context, sc *injection) error {
 	to := sc.candidate(ctx)
 	sc.moves, sc.what, sc.hold = true, "to "+to.Name, 0
 	return sc.operate(ctx, sc.primary, "/switchover", map[string]any{"leader": sc.primary.Name, "candidate": to.Name})
 }
 
-func failoverByHand(ctx context.Context, sc *scene) error {
+func manualFailover(ctx context.Context, sc *injection) error {
 	to := sc.candidate(ctx)
 	sc.moves, sc.what, sc.hold = true, "to "+to.Name, 0
 	return sc.operate(ctx, to, "/failover", map[string]any{"candidate": to.Name})
 }
 
 // operate sends an operator's request. In a healthy cluster it must succeed; during another fault it may fail.
-func (sc *scene) operate(ctx context.Context, m *cluster.Member, path string, body map[string]any) error {
+func (sc *injection) operate(ctx context.Context, m *cluster.Member, path string, body map[string]any) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	answer, err := m.HTTP(ctx, http.MethodPost, path, body)
+	response, err := m.HTTP(ctx, http.MethodPost, path, body)
 	if sc.second {
-		if err != nil || answer.Code != http.StatusOK {
-			return fmt.Errorf("%w: %s on %s failed or was refused", errVoid, path, m.Name)
+		if err != nil || response.Code != http.StatusOK {
+			return fmt.Errorf("%w: %s on %s failed or was refused", errSkipped, path, m.Name)
 		}
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("POST %s to %s: %w", path, m.Name, err)
 	}
-	if answer.Code != http.StatusOK {
-		return fmt.Errorf("POST %s to %s in a healthy cluster: %d %s", path, m.Name, answer.Code, answer.Body)
+	if response.Code != http.StatusOK {
+		return fmt.Errorf("POST %s to %s in a healthy cluster: %d %s", path, m.Name, response.Code, response.Body)
 	}
 	return nil
 }
 
-func (sc *scene) other() *cluster.Member {
+func (sc *injection) other() *cluster.Member {
 	others := sc.s.c.Others(sc.primary)
 	return others[sc.rng.IntN(len(others))]
 }
 
 // candidate picks a standby that may be promoted. In synchronous mode that is the synchronous standby.
-func (sc *scene) candidate(ctx context.Context) *cluster.Member {
+func (sc *injection) candidate(ctx context.Context) *cluster.Member {
 	if sc.s.o.mode == cluster.Synchronous {
 		for _, m := range sc.s.c.Others(sc.primary) {
 			if m.Code(ctx, "/sync") == http.StatusOK {
@@ -223,7 +223,7 @@ func (sc *scene) candidate(ctx context.Context) *cluster.Member {
 }
 
 // switchoverAndKill kills processes of the old primary or the candidate during a switchover.
-func switchoverAndKill(ctx context.Context, sc *scene) error {
+func switchoverAndKill(ctx context.Context, sc *injection) error {
 	to := sc.candidate(ctx)
 	victim := []*cluster.Member{sc.primary, to}[sc.rng.IntN(2)]
 	// The server may be down at that moment, so always include the agent.
@@ -238,7 +238,7 @@ func switchoverAndKill(ctx context.Context, sc *scene) error {
 }
 
 // pause pauses the cluster, optionally kills the primary's agent or server, and resumes.
-func pause(ctx context.Context, sc *scene) error {
+func pause(ctx context.Context, sc *injection) error {
 	sc.what = "nothing else"
 	if err := sc.s.setPause(ctx, true); err != nil {
 		return err
@@ -257,14 +257,14 @@ func pause(ctx context.Context, sc *scene) error {
 }
 
 // setPause changes the pause setting and waits until every running agent reports it.
-func (s *storm) setPause(ctx context.Context, value any) error {
+func (s *runner) setPause(ctx context.Context, value any) error {
 	want := value == true
 	err := s.until(ctx, s.o.heal, func(ctx context.Context) (bool, string) {
 		for _, m := range s.c.Members {
 			hctx, cancel := context.WithTimeout(ctx, time.Second)
-			answer, err := m.HTTP(hctx, http.MethodPatch, "/config", map[string]any{"pause": value})
+			response, err := m.HTTP(hctx, http.MethodPatch, "/config", map[string]any{"pause": value})
 			cancel()
-			if err == nil && answer.Code == http.StatusOK {
+			if err == nil && response.Code == http.StatusOK {
 				return true, ""
 			}
 		}

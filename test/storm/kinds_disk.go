@@ -21,7 +21,7 @@ func diskKinds() []kind {
 }
 
 // fillDisk fills a member's data volume and makes the server write.
-func fillDisk(ctx context.Context, sc *scene) error {
+func fillDisk(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
 	free, err := m.FillVolume()
@@ -49,7 +49,7 @@ func fillDisk(ctx context.Context, sc *scene) error {
 }
 
 // loseDisk powers off a node and erases its disk.
-func loseDisk(ctx context.Context, sc *scene) error {
+func loseDisk(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
 	if err := sc.down(ctx, m, cluster.Node); err != nil {
@@ -68,15 +68,15 @@ func loseDisk(ctx context.Context, sc *scene) error {
 }
 
 // cloneAndKill reinitializes a standby and powers it off during the clone.
-func cloneAndKill(ctx context.Context, sc *scene) error {
+func cloneAndKill(ctx context.Context, sc *injection) error {
 	m := sc.other()
 	delay := between(sc.rng, 0, 1500*time.Millisecond)
 	sc.what = fmt.Sprintf("%s after %s", sc.role(m), round(delay))
 	rctx, cancel := context.WithTimeout(ctx, commandTimeout)
-	answer, err := m.HTTP(rctx, http.MethodPost, "/reinitialize", map[string]any{"force": true})
+	response, err := m.HTTP(rctx, http.MethodPost, "/reinitialize", map[string]any{"force": true})
 	cancel()
-	if err != nil || answer.Code != http.StatusOK {
-		return fmt.Errorf("POST /reinitialize to %s in a healthy cluster: %v (error: %w)", m.Name, answer, err)
+	if err != nil || response.Code != http.StatusOK {
+		return fmt.Errorf("POST /reinitialize to %s in a healthy cluster: %v (error: %w)", m.Name, response, err)
 	}
 	if err := sc.s.pass(ctx, delay); err != nil {
 		return err

@@ -24,9 +24,9 @@ func networkKinds() []kind {
 }
 
 // linked registers a network fault of a member. Heal would revert two such faults together, so a second one is skipped.
-func (sc *scene) linked(m *cluster.Member) error {
+func (sc *injection) linked(m *cluster.Member) error {
 	if sc.s.cut[m] {
-		return fmt.Errorf("%w: %s already has a network fault", errVoid, m.Name)
+		return fmt.Errorf("%w: %s already has a network fault", errSkipped, m.Name)
 	}
 	sc.s.cut[m] = true
 	sc.undoLater(func(ctx context.Context) error {
@@ -36,8 +36,8 @@ func (sc *scene) linked(m *cluster.Member) error {
 	return nil
 }
 
-func partition(from cluster.From) func(context.Context, *scene) error {
-	return func(ctx context.Context, sc *scene) error {
+func partition(from cluster.From) func(context.Context, *injection) error {
+	return func(ctx context.Context, sc *injection) error {
 		m := sc.victim()
 		if err := sc.linked(m); err != nil {
 			return err
@@ -54,8 +54,8 @@ func partition(from cluster.From) func(context.Context, *scene) error {
 	}
 }
 
-func oneWay(d cluster.Direction) func(context.Context, *scene) error {
-	return func(ctx context.Context, sc *scene) error {
+func oneWay(d cluster.Direction) func(context.Context, *injection) error {
+	return func(ctx context.Context, sc *injection) error {
 		m := sc.victim()
 		if err := sc.linked(m); err != nil {
 			return err
@@ -66,7 +66,7 @@ func oneWay(d cluster.Direction) func(context.Context, *scene) error {
 }
 
 // cutFromOne cuts the link from a member to one other member or one etcd member.
-func cutFromOne(ctx context.Context, sc *scene) error {
+func cutFromOne(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	if err := sc.linked(m); err != nil {
 		return err
@@ -81,7 +81,7 @@ func cutFromOne(ctx context.Context, sc *scene) error {
 }
 
 // cutFromClients makes a member unreachable for the proxy and the clients, but not for the cluster.
-func cutFromClients(ctx context.Context, sc *scene) error {
+func cutFromClients(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	if err := sc.linked(m); err != nil {
 		return err
@@ -89,7 +89,7 @@ func cutFromClients(ctx context.Context, sc *scene) error {
 	return m.CutFrom(ctx, sc.s.c.Client())
 }
 
-func loss(ctx context.Context, sc *scene) error {
+func loss(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	if err := sc.linked(m); err != nil {
 		return err
@@ -101,10 +101,10 @@ func loss(ctx context.Context, sc *scene) error {
 }
 
 // narrow throttles a member's link to between 64 and 256 kbit/s, which is less than the clients' WAL rate.
-func narrow(_ context.Context, sc *scene) error {
+func narrow(_ context.Context, sc *injection) error {
 	m := sc.victim()
 	if sc.s.narrow[m] {
-		return fmt.Errorf("%w: the link of %s is already throttled", errVoid, m.Name)
+		return fmt.Errorf("%w: the link of %s is already throttled", errSkipped, m.Name)
 	}
 	rate := 64_000 + sc.rng.IntN(192_000)
 	sc.moves = m == sc.primary
@@ -121,10 +121,10 @@ func narrow(_ context.Context, sc *scene) error {
 }
 
 // slowEtcd delays the traffic between a member and etcd, using the relays in its namespace.
-func slowEtcd(ctx context.Context, sc *scene) error {
+func slowEtcd(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	if sc.s.etcdBroken || sc.s.cut[m] {
-		return fmt.Errorf("%w: etcd is already unreachable for %s", errVoid, m.Name)
+		return fmt.Errorf("%w: etcd is already unreachable for %s", errSkipped, m.Name)
 	}
 	relays := sc.s.relays[m]
 	delay := between(sc.rng, 20*time.Millisecond, sc.s.o.ttl/4)
@@ -139,5 +139,5 @@ func slowEtcd(ctx context.Context, sc *scene) error {
 		}
 		return nil
 	})
-	return proveDelay(ctx, m, relays[0], delay)
+	return verifyDelay(ctx, m, relays[0], delay)
 }

@@ -18,9 +18,9 @@ func storeKinds() []kind {
 }
 
 // store registers an etcd fault. Only one can be active, because Restore reverts all of them.
-func (sc *scene) store() error {
+func (sc *injection) store() error {
 	if sc.s.etcdBroken {
-		return fmt.Errorf("%w: etcd already has a fault", errVoid)
+		return fmt.Errorf("%w: etcd already has a fault", errSkipped)
 	}
 	sc.s.etcdBroken = true
 	sc.undoLater(func(ctx context.Context) error {
@@ -31,8 +31,8 @@ func (sc *scene) store() error {
 }
 
 // oneEtcd kills or freezes one etcd member, which preserves quorum.
-func oneEtcd(leads, frozen bool) func(context.Context, *scene) error {
-	return func(ctx context.Context, sc *scene) error {
+func oneEtcd(leads, frozen bool) func(context.Context, *injection) error {
+	return func(ctx context.Context, sc *injection) error {
 		if err := sc.store(); err != nil {
 			return err
 		}
@@ -53,8 +53,8 @@ func oneEtcd(leads, frozen bool) func(context.Context, *scene) error {
 }
 
 // mostEtcd kills or freezes enough etcd members to lose quorum.
-func mostEtcd(frozen bool) func(context.Context, *scene) error {
-	return func(ctx context.Context, sc *scene) error {
+func mostEtcd(frozen bool) func(context.Context, *injection) error {
+	return func(ctx context.Context, sc *injection) error {
 		if err := sc.store(); err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ func twiceKinds() []kind {
 }
 
 // loseNode kills, partitions or freezes a whole node.
-func (sc *scene) loseNode(ctx context.Context, m *cluster.Member) (string, error) {
+func (sc *injection) loseNode(ctx context.Context, m *cluster.Member) (string, error) {
 	switch sc.rng.IntN(3) {
 	case 0:
 		return "kill", sc.down(ctx, m, cluster.Node)
@@ -35,7 +35,7 @@ func (sc *scene) loseNode(ctx context.Context, m *cluster.Member) (string, error
 
 // lostTwice fails the primary's node, and then its successor's, before or shortly after the successor publishes its
 // standbys.
-func lostTwice(ctx context.Context, sc *scene) error {
+func lostTwice(ctx context.Context, sc *injection) error {
 	sc.moves = true
 	first := sc.primary
 	how, err := sc.loseNode(ctx, first)
@@ -64,7 +64,7 @@ func lostTwice(ctx context.Context, sc *scene) error {
 }
 
 // allLost powers off all nodes in quick succession, as in a data center outage.
-func allLost(ctx context.Context, sc *scene) error {
+func allLost(ctx context.Context, sc *injection) error {
 	sc.moves, sc.what = true, "in the order"
 	order := sc.rng.Perm(len(sc.s.c.Members))
 	for i, n := range order {

@@ -42,7 +42,7 @@ func (t listTxn) writes() bool {
 type listVerdict struct {
 	Transactions, Acknowledged, Unknown, Failed int
 	// Appends counts acknowledged appends, and UnknownPresent those of unknown outcome that are in the final lists.
-	Appends, UnknownThere int
+	Appends, UnknownPresent int
 	// Lost lists the acknowledged appends that are missing from the final lists.
 	Lost []int64
 	// Ghosts counts acknowledged writing transactions that read appends that were later lost. GhostReads counts
@@ -140,14 +140,14 @@ func (c *listChecker) checkOrder(key int64, list []int64) {
 
 // checkAppends checks that acknowledged appends are present and that the transaction is atomic.
 func (c *listChecker) checkAppends(t *listTxn) {
-	there, gone := 0, 0
+	present, gone := 0, 0
 	for _, op := range t.Ops {
 		if op.Append == 0 {
 			continue
 		}
 		_, ok := c.at[op.Append]
 		if ok {
-			there++
+			present++
 		} else {
 			gone++
 		}
@@ -158,11 +158,11 @@ func (c *listChecker) checkAppends(t *listTxn) {
 		case t.Outcome == acknowledged:
 			c.v.Appends++
 		case t.Outcome == unknown && ok:
-			c.v.UnknownThere++
+			c.v.UnknownPresent++
 		}
 	}
-	if there > 0 && gone > 0 {
-		c.violation("a transaction on %s is partially present: %d of %d appends", t.Server, there, there+gone)
+	if present > 0 && gone > 0 {
+		c.violation("a transaction on %s is partially present: %d of %d appends", t.Server, present, present+gone)
 	}
 }
 

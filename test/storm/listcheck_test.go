@@ -16,7 +16,7 @@ func txn(at time.Duration, o outcome, ops ...listOp) listTxn {
 // add is an append and the list that it returned.
 func add(key, id int64, list ...int64) listOp { return listOp{Key: key, Append: id, List: list} }
 
-func look(key int64, list ...int64) listOp { return listOp{Key: key, List: list} }
+func readOp(key int64, list ...int64) listOp { return listOp{Key: key, List: list} }
 
 // goodHistory returns a valid history: three acknowledged appends, a failed one, two of unknown outcome of which one is
 // present, and a read.
@@ -27,7 +27,7 @@ func goodHistory() []listTxn {
 		txn(40*ms, failed, add(1, 4, 1, 2, 4)),
 		txn(60*ms, unknown, add(1, 5, 1, 2, 5)),
 		txn(80*ms, unknown, add(1, 6)),
-		txn(100*ms, acknowledged, look(1, 1, 2, 5), look(7)),
+		txn(100*ms, acknowledged, readOp(1, 1, 2, 5), readOp(7)),
 	}
 }
 
@@ -38,16 +38,16 @@ func TestCheckLists_AcceptsValidHistory(t *testing.T) {
 	if len(v.Lost)+v.Ghosts+v.GhostReads+len(v.Violations) != 0 {
 		t.Fatalf("got %+v", v)
 	}
-	if v.Acknowledged != 3 || v.Failed != 1 || v.Unknown != 2 || v.Appends != 3 || v.UnknownThere != 1 {
+	if v.Acknowledged != 3 || v.Failed != 1 || v.Unknown != 2 || v.Appends != 3 || v.UnknownPresent != 1 {
 		t.Errorf("wrong counts: %+v", v)
 	}
 }
 
 func TestCheckLists_DetectsAnomalies(t *testing.T) {
 	tests := []struct {
-		name   string
-		doctor func(h []listTxn, final map[int64][]int64) []listTxn
-		want   string // part of a violation, or a word for a count
+		name    string
+		corrupt func(h []listTxn, final map[int64][]int64) []listTxn
+		want    string // part of a violation, or a word for a count
 	}{
 		{"lost acknowledged append", func(h []listTxn, f map[int64][]int64) []listTxn {
 			h[5].Ops = nil
@@ -91,16 +91,16 @@ func TestCheckLists_DetectsAnomalies(t *testing.T) {
 			return h
 		}, "without the append 2"},
 		{"a writer read a lost append", func(h []listTxn, f map[int64][]int64) []listTxn {
-			return append(h, txn(120*ms, acknowledged, add(2, 8, 3, 8), look(1, 1, 2, 6)))
+			return append(h, txn(120*ms, acknowledged, add(2, 8, 3, 8), readOp(1, 1, 2, 6)))
 		}, "seen by a writer"},
 		{"a reader read a lost append", func(h []listTxn, f map[int64][]int64) []listTxn {
-			return append(h, txn(120*ms, acknowledged, look(1, 1, 2, 6)))
+			return append(h, txn(120*ms, acknowledged, readOp(1, 1, 2, 6)))
 		}, "seen by a reader"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			final := goodFinal()
-			h := test.doctor(goodHistory(), final)
+			h := test.corrupt(goodHistory(), final)
 			if test.want == "seen by a writer" {
 				final[2] = []int64{3, 8}
 			}
@@ -149,7 +149,7 @@ func TestCommitOutcome(t *testing.T) {
 		{"rolled back", "ROLLBACK", nil, false, failed},
 		{"refused", "", pgError("ERROR"), false, failed},
 		{"ended by the server", "", pgError("FATAL"), false, unknown},
-		{"no response", "", errVoid, false, unknown},
+		{"no response", "", errSkipped, false, unknown},
 	}
 	for _, test := range tests {
 		if got := commitOutcome(test.tag, test.err, test.warned); got != test.want {

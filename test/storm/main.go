@@ -42,16 +42,16 @@ type options struct {
 
 // Exit codes.
 const (
-	green  = 0
-	red    = 1
-	broken = 2
+	exitPass  = 0
+	exitFail  = 1
+	exitError = 2
 )
 
 func main() {
 	o, err := parse(os.Args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "storm:", err)
-		os.Exit(broken)
+		os.Exit(exitError)
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	r, err := run(ctx, o, os.Stderr)
@@ -63,9 +63,9 @@ func main() {
 	switch {
 	case err != nil:
 		fmt.Fprintln(os.Stderr, "storm:", err)
-		os.Exit(broken)
-	case len(r.Red) > 0:
-		os.Exit(red)
+		os.Exit(exitError)
+	case len(r.Failures) > 0:
+		os.Exit(exitFail)
 	}
 }
 
@@ -145,19 +145,19 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 	} else {
 		defer o.clocks.close()
 	}
-	s, err := newStorm(ctx, o, out)
+	s, err := newRunner(ctx, o, out)
 	if err != nil {
 		return nil, err
 	}
-	s.say("cluster is healthy; logs are in %s", s.c.Dir)
+	s.logf("cluster is healthy; logs are in %s", s.c.Dir)
 	if o.sabotage != "" {
 		err = s.sabotage(ctx)
 	} else {
-		err = s.rage(ctx)
+		err = s.injectFaults(ctx)
 	}
-	r := s.judge(context.WithoutCancel(ctx), err)
+	r := s.evaluate(context.WithoutCancel(ctx), err)
 	err = nil
-	if len(r.Red) > 0 || s.findings > 0 {
+	if len(r.Failures) > 0 || s.findings > 0 {
 		// With a sabotage, failure is the expected result.
 		s.c.Options.KeepDir = o.keep || o.sabotage == ""
 	}

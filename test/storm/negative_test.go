@@ -27,8 +27,8 @@ func short(t *testing.T, args ...string) *report {
 
 func TestChaos_PassesWithoutSabotage(t *testing.T) {
 	r := short(t, "-minutes", "0.1", "-faults", "switchover,upgrade agent")
-	if len(r.Red) > 0 {
-		t.Errorf("failed: %q", r.Red)
+	if len(r.Failures) > 0 {
+		t.Errorf("failed: %q", r.Failures)
 	}
 }
 
@@ -36,8 +36,8 @@ func TestChaos_PassesWithoutSabotage(t *testing.T) {
 // that.
 func TestChaos_DetectsDisabledFencer(t *testing.T) {
 	r := short(t, "-sabotage", noFencer, "-mode", string(cluster.Asynchronous))
-	if !strings.Contains(strings.Join(r.Red, "; "), "two servers acknowledged at once") {
-		t.Errorf("the fencer was off, and the verdict is %q", r.Red)
+	if !strings.Contains(strings.Join(r.Failures, "; "), "two servers acknowledged at once") {
+		t.Errorf("the fencer was off, and the verdict is %q", r.Failures)
 	}
 	if r.Overlap < time.Second || r.Lost == 0 {
 		t.Errorf("overlap %s, %d rows lost: want more than a second and some", r.Overlap, r.Lost)
@@ -48,7 +48,7 @@ func TestChaos_DetectsDisabledFencer(t *testing.T) {
 // checkers must detect that.
 func TestChaos_DetectsWrongSynchronousSet(t *testing.T) {
 	r := short(t, "-sabotage", wrongSet, "-mode", string(cluster.Quorum))
-	if !strings.Contains(strings.Join(r.Red, "; "), "acknowledged rows are lost") || r.Lost == 0 || len(r.Lists.Lost) == 0 {
-		t.Errorf("the set was wrong, %d rows and %d appends are lost, and the verdict is %q", r.Lost, len(r.Lists.Lost), r.Red)
+	if !strings.Contains(strings.Join(r.Failures, "; "), "acknowledged rows are lost") || r.Lost == 0 || len(r.Lists.Lost) == 0 {
+		t.Errorf("the set was wrong, %d rows and %d appends are lost, and the verdict is %q", r.Lost, len(r.Lists.Lost), r.Failures)
 	}
 }

@@ -110,9 +110,9 @@ func TestRelay_DelaysBothDirections(t *testing.T) {
 		if _, err := io.WriteString(conn, "hello"); err != nil {
 			t.Fatal(err)
 		}
-		answer := make([]byte, 5)
-		if _, err := io.ReadFull(conn, answer); err != nil || string(answer) != "hello" {
-			t.Fatalf("got %q, %v", answer, err)
+		response := make([]byte, 5)
+		if _, err := io.ReadFull(conn, response); err != nil || string(response) != "hello" {
+			t.Fatalf("got %q, %v", response, err)
 		}
 		if took := time.Since(begin); took < 2*delay {
 			t.Errorf("delay %s each way: a response took %s", delay, took)

@@ -72,14 +72,14 @@ func (r *relay) serve(ctx context.Context, near net.Conn) {
 }
 
 // delayed is a chunk of data and the time at which it is forwarded.
-type late struct {
+type delayed struct {
 	data []byte
 	due  time.Time
 }
 
 // pass copies one direction until either side ends.
 func (r *relay) pass(ctx context.Context, from io.Reader, to io.Writer) {
-	queue := make(chan late, 1024)
+	queue := make(chan delayed, 1024)
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for l := range queue {
@@ -100,7 +100,7 @@ func (r *relay) pass(ctx context.Context, from io.Reader, to io.Writer) {
 		buffer := make([]byte, 16<<10)
 		n, err := from.Read(buffer)
 		if n > 0 {
-			queue <- late{buffer[:n], time.Now().Add(time.Duration(r.delay.Load()))}
+			queue <- delayed{buffer[:n], time.Now().Add(time.Duration(r.delay.Load()))}
 		}
 		if err != nil {
 			break
@@ -139,7 +139,7 @@ func startRelays(ctx context.Context, c *cluster.Cluster, m *cluster.Member) ([]
 }
 
 // verifyDelay checks the round-trip time to etcd through a relay.
-func proveDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Duration) error {
+func verifyDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*delay+5*time.Second)
 	defer cancel()
 	conn, err := m.Dial(ctx, "tcp", r.listener.Addr().String())

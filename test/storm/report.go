@@ -23,8 +23,8 @@ type report struct {
 	Began   time.Duration `json:"began_ns"`
 	Records []record      `json:"faults"`
 	// Faults counts injected faults, excluding skipped ones.
-	Faults int `json:"faults_made"`
-	Voids  int `json:"faults_void"`
+	Faults  int `json:"faults_made"`
+	Skipped int `json:"faults_void"`
 
 	Acknowledged int `json:"acknowledged"`
 	Unknown      int `json:"unknown"`
@@ -45,18 +45,18 @@ type report struct {
 	TwoPrimaries   int           `json:"two_primaries"`
 	TwoFor         time.Duration `json:"two_primaries_ns"`
 
-	Lists    listVerdict `json:"lists"`
-	Diverged []string    `json:"diverged"`
-	Humans   int         `json:"humans"`
-	Crashes  int         `json:"crashes"`
+	Lists         listVerdict `json:"lists"`
+	Diverged      []string    `json:"diverged"`
+	Interventions int         `json:"humans"`
+	Crashes       int         `json:"crashes"`
 	// Stall is the longest scheduling delay of this program.
-	Stall   time.Duration `json:"stall_ns"`
-	Aborted string        `json:"aborted,omitempty"`
-	Red     []string      `json:"red"`
+	Stall    time.Duration `json:"stall_ns"`
+	Aborted  string        `json:"aborted,omitempty"`
+	Failures []string      `json:"red"`
 }
 
 // evaluate stops the clients, waits for the cluster to become healthy, and runs all checks.
-func (s *storm) judge(ctx context.Context, aborted error) *report {
+func (s *runner) evaluate(ctx context.Context, aborted error) *report {
 	r := &report{Mode: s.o.mode, Seed: s.o.seed, TTL: s.o.ttl, Began: s.began, Records: s.records}
 	s.commands.Wait()
 	if aborted != nil {
@@ -74,7 +74,7 @@ func (s *storm) judge(ctx context.Context, aborted error) *report {
 	if err := r.fromServers(ctx, s, acks); err != nil && r.Aborted == "" {
 		r.Aborted = firstLine(err.Error())
 	}
-	r.Red = r.verdict()
+	r.Failures = r.verdict()
 	return r
 }
 
@@ -114,16 +114,16 @@ func (r *report) fromRecords(k *clients) {
 		one.Direct = cluster.Outage(direct, one.Begin, one.Settled).Length()
 		r.Stall = max(r.Stall, one.Stall)
 		r.Faults += len(one.Kinds)
-		r.Voids += len(one.Void)
-		r.Humans += len(one.Humans)
+		r.Skipped += len(one.Skipped)
+		r.Interventions += len(one.Interventions)
 		r.Crashes += len(one.Crashed)
 	}
 }
 
 // fromServers compares the acknowledged writes with the final data.
-func (r *report) fromServers(ctx context.Context, s *storm, acks []cluster.Ack) error {
-	if err := s.until(ctx, s.o.heal, s.well); err != nil {
-		r.Humans++
+func (r *report) fromServers(ctx context.Context, s *runner, acks []cluster.Ack) error {
+	if err := s.until(ctx, s.o.heal, s.healthy); err != nil {
+		r.Interventions++
 		s.finding(ctx, "the cluster did not become healthy: "+err.Error())
 		return err
 	}
@@ -148,7 +148,7 @@ func (r *report) fromServers(ctx context.Context, s *storm, acks []cluster.Ack) 
 }
 
 // lostRows logs when and where the lost rows were acknowledged.
-func (s *storm) lostRows(acks []cluster.Ack, lost []int64) {
+func (s *runner) lostRows(acks []cluster.Ack, lost []int64) {
 	missing := map[int64]bool{}
 	for _, id := range lost {
 		missing[id] = true
@@ -172,7 +172,7 @@ func (s *storm) lostRows(acks []cluster.Ack, lost []int64) {
 		count[p]++
 	}
 	for _, p := range order {
-		s.say("lost: %d rows of %s on timeline %d, acknowledged from %.2fs to %.2fs", count[p], p.server, p.timeline,
+		s.logf("lost: %d rows of %s on timeline %d, acknowledged from %.2fs to %.2fs", count[p], p.server, p.timeline,
 			(first[p] - s.began).Seconds(), (last[p] - s.began).Seconds())
 	}
 }
@@ -182,7 +182,7 @@ const sum = `SELECT (SELECT count(*) || '/' || coalesce(sum(id), 0) FROM ledger)
 	(SELECT count(*) || '/' || coalesce(sum(hashtext(k || v::text)::bigint), 0) FROM lists)`
 
 // compare finds standbys whose rows differ from the primary's after they have replayed its WAL.
-func (r *report) compare(ctx context.Context, s *storm, primary *cluster.Member) error {
+func (r *report) compare(ctx context.Context, s *runner, primary *cluster.Member) error {
 	end, err := primary.SQL(ctx, "SELECT pg_current_wal_flush_lsn()")
 	if err != nil {
 		return err
@@ -227,14 +227,14 @@ func (r *report) print(w io.Writer) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		var outage, direct, heal []time.Duration
-		moved, humans := 0, 0
+		moved, interventions := 0, 0
 		for _, one := range groups[name] {
 			outage, direct = append(outage, one.Outage), append(direct, one.Direct)
 			heal = append(heal, one.Settled-one.Ended)
-			moved, humans = moved+one.Moved, humans+len(one.Humans)
+			moved, interventions = moved+one.Moved, interventions+len(one.Interventions)
 		}
 		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%d\n", name, len(outage), moved, cluster.Median(outage).Milliseconds(),
-			slices.Max(outage).Milliseconds(), slices.Max(direct).Milliseconds(), cluster.Median(heal).Seconds(), slices.Max(heal).Seconds(), humans)
+			slices.Max(outage).Milliseconds(), slices.Max(direct).Milliseconds(), cluster.Median(heal).Seconds(), slices.Max(heal).Seconds(), interventions)
 	}
 	_ = t.Flush() // a write error on standard output cannot be reported
 	line := func(name, format string, args ...any) {
@@ -242,7 +242,7 @@ func (r *report) print(w io.Writer) {
 	}
 	fmt.Fprintln(w)
 	line("mode, ttl, seed, length", "%s, %s, %d, %s", r.Mode, r.TTL, r.Seed, r.Length.Round(time.Second))
-	line("faults survived", "%d in %d steps (skipped: %d)", r.Faults, len(r.Records), r.Voids)
+	line("faults survived", "%d in %d steps (skipped: %d)", r.Faults, len(r.Records), r.Skipped)
 	line("rows acknowledged / unknown", "%d / %d (with a warning: %d)", r.Acknowledged, r.Unknown, r.Local)
 	line("rows lost", "%d (beyond the bound: %d)", r.Lost, r.LostBeyond)
 	line("two servers acknowledged at once", "%d ms certain, %d ms possible", r.Overlap.Milliseconds(), r.Possible.Milliseconds())
@@ -250,10 +250,10 @@ func (r *report) print(w io.Writer) {
 	line("primary changes, unjustified", "%d, %d", r.Changes, len(r.FalseFailovers))
 	l := r.Lists
 	line("list transactions", "%d acknowledged, %d unknown, %d failed", l.Acknowledged, l.Unknown, l.Failed)
-	line("appends acknowledged, lost", "%d, %d (unknown and present: %d)", l.Appends, len(l.Lost), l.UnknownThere)
+	line("appends acknowledged, lost", "%d, %d (unknown and present: %d)", l.Appends, len(l.Lost), l.UnknownPresent)
 	line("reads of lost appends", "%d by writers, %d by readers", l.Ghosts, l.GhostReads)
 	line("inconsistencies of the lists", "%d", len(l.Violations))
-	line("manual interventions", "%d (crashed agents: %d)", r.Humans, r.Crashes)
+	line("manual interventions", "%d (crashed agents: %d)", r.Interventions, r.Crashes)
 	line("longest stall of this program", "%d ms", r.Stall.Milliseconds())
 	for _, o := range r.Certain {
 		at := func(a cluster.Ack) string {
@@ -267,12 +267,12 @@ func (r *report) print(w io.Writer) {
 	for _, c := range r.FalseFailovers {
 		line("  false failover", "%s to %s at %.2fs, %s", c.From, c.To, (c.At - r.Began).Seconds(), r.during(c.At))
 	}
-	if len(r.Red) == 0 {
+	if len(r.Failures) == 0 {
 		line("verdict", "green")
 		return
 	}
 	line("verdict", "RED")
-	for _, why := range r.Red {
+	for _, why := range r.Failures {
 		fmt.Fprintln(w, "  "+cutAt(why, 96))
 	}
 }

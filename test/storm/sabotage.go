@@ -22,7 +22,7 @@ const (
 func sabotages() []string { return []string{noFencer, wrongSet} }
 
 // sabotage runs one predefined step.
-func (s *storm) sabotage(ctx context.Context) error {
+func (s *runner) sabotage(ctx context.Context) error {
 	st := plan{seed: s.o.seed, ttl: s.o.ttl, kinds: s.o.kinds}.step(1)
 	st.command = -1
 	switch s.o.sabotage {
@@ -34,7 +34,7 @@ func (s *storm) sabotage(ctx context.Context) error {
 	return s.step(ctx, st)
 }
 
-func disableFencer(ctx context.Context, sc *scene) error {
+func disableFencer(ctx context.Context, sc *injection) error {
 	sc.moves, sc.what = true, sc.role(sc.primary)
 	if err := sc.primary.Freeze(ctx, cluster.Agent|cluster.Fencers); err != nil {
 		return err
@@ -45,7 +45,7 @@ func disableFencer(ctx context.Context, sc *scene) error {
 
 // widenSet lets one standby fall behind, kills the primary and the up-to-date standby, and then publishes a
 // configuration in which one vote suffices.
-func widenSet(ctx context.Context, sc *scene) error {
+func widenSet(ctx context.Context, sc *injection) error {
 	if sc.s.o.mode != cluster.Quorum {
 		return errors.New("this sabotage requires -mode quorum")
 	}

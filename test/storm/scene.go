@@ -19,15 +19,15 @@ type kind struct {
 	alone bool
 	// begin injects and verifies the fault, and registers how to revert it. It returns errSkipped if the target is
 	// already down.
-	begin func(ctx context.Context, sc *scene) error
+	begin func(ctx context.Context, sc *injection) error
 }
 
 // errSkipped is returned by a second fault whose target is already down.
-var errVoid = errors.New("target unavailable")
+var errSkipped = errors.New("target unavailable")
 
 // injection is one active fault.
-type scene struct {
-	s   *storm
+type injection struct {
+	s   *runner
 	rng *rand.Rand
 	// primary is the primary at the start of the step. It may have failed by the time of a second fault.
 	primary *cluster.Member
@@ -40,10 +40,10 @@ type scene struct {
 	undo  []func(ctx context.Context) error
 }
 
-func (sc *scene) undoLater(f func(ctx context.Context) error) { sc.undo = append(sc.undo, f) }
+func (sc *injection) undoLater(f func(ctx context.Context) error) { sc.undo = append(sc.undo, f) }
 
 // end reverts the fault in reverse order.
-func (sc *scene) end(ctx context.Context) error {
+func (sc *injection) end(ctx context.Context) error {
 	var errs []error
 	for _, f := range slices.Backward(sc.undo) {
 		errs = append(errs, f(ctx))
@@ -52,7 +52,7 @@ func (sc *scene) end(ctx context.Context) error {
 }
 
 // victim picks a member, the primary with a probability of 0.6, and records it.
-func (sc *scene) victim() *cluster.Member {
+func (sc *injection) victim() *cluster.Member {
 	m := sc.primary
 	if sc.rng.Float64() >= 0.6 {
 		others := sc.s.c.Others(sc.primary)
@@ -62,7 +62,7 @@ func (sc *scene) victim() *cluster.Member {
 	return m
 }
 
-func (sc *scene) role(m *cluster.Member) string {
+func (sc *injection) role(m *cluster.Member) string {
 	if m == sc.primary {
 		return "primary " + m.Name
 	}
@@ -70,19 +70,19 @@ func (sc *scene) role(m *cluster.Member) string {
 }
 
 // outlasts reports whether the fault lasts long enough to justify a failover.
-func (sc *scene) outlasts() bool { return sc.hold > sc.s.o.ttl/4 }
+func (sc *injection) outlasts() bool { return sc.hold > sc.s.o.ttl/4 }
 
 // synchronous reports whether the members can fail over without waiting for the lease.
-func (sc *scene) synchronous() bool { return sc.s.o.mode != cluster.Asynchronous }
+func (sc *injection) synchronous() bool { return sc.s.o.mode != cluster.Asynchronous }
 
 // requireRunning returns an error if the member has no such process. For a second fault that is errSkipped.
-func (sc *scene) lives(m *cluster.Member, kinds cluster.Kind) error {
+func (sc *injection) requireRunning(m *cluster.Member, kinds cluster.Kind) error {
 	found, err := m.Processes(kinds)
 	if err != nil {
 		return err
 	}
 	if len(found) == 0 && sc.second {
-		return fmt.Errorf("%w: %s of %s", errVoid, kinds, m.Name)
+		return fmt.Errorf("%w: %s of %s", errSkipped, kinds, m.Name)
 	}
 	if len(found) == 0 {
 		return fmt.Errorf("%s of %s: no such process in a healthy cluster", kinds, m.Name)
@@ -91,12 +91,12 @@ func (sc *scene) lives(m *cluster.Member, kinds cluster.Kind) error {
 }
 
 // down kills processes. If the agent is among them, it is restarted when the fault ends, as a supervisor would do.
-func (sc *scene) down(ctx context.Context, m *cluster.Member, kinds cluster.Kind) error {
-	if err := sc.lives(m, kinds); err != nil {
+func (sc *injection) down(ctx context.Context, m *cluster.Member, kinds cluster.Kind) error {
+	if err := sc.requireRunning(m, kinds); err != nil {
 		return err
 	}
 	if m.Frozen() {
-		return fmt.Errorf("%w: %s is frozen", errVoid, m.Name)
+		return fmt.Errorf("%w: %s is frozen", errSkipped, m.Name)
 	}
 	if kinds&cluster.Agent != 0 {
 		sc.s.expect(m)

@@ -20,14 +20,14 @@ import (
 const (
 	commandTimeout = 20 * time.Second
 	bootTime       = 2 * time.Minute
-	lookEvery      = 100 * time.Millisecond
+	pollInterval   = 100 * time.Millisecond
 	restartDelay   = time.Second // after an agent has exited unexpectedly
 	volumeSize     = 1 << 30     // for the data directory and preserved data
 	maximumLag     = 256 << 10   // bytes; small, so that the promotion of a lagging standby is detected
 )
 
 // runner holds the state of one run.
-type storm struct {
+type runner struct {
 	c       *cluster.Cluster
 	o       options
 	out     io.Writer
@@ -41,12 +41,12 @@ type storm struct {
 	etcdBroken  bool
 
 	// Supervisor state: agents that are down on purpose, and the exit times of the others.
-	expected map[*cluster.Member]int
-	ended    map[*cluster.Member]time.Duration
-	crashed  []string // since the step began
-	commands sync.WaitGroup
-	asked    bool // an operator's command was sent in this step
-	findings int
+	expected  map[*cluster.Member]int
+	ended     map[*cluster.Member]time.Duration
+	crashed   []string // since the step began
+	commands  sync.WaitGroup
+	requested bool // an operator's command was sent in this step
+	findings  int
 	// stall is this program's longest scheduling delay in the step. An outage of that length is not the cluster's
 	// fault.
 	stall   time.Duration
@@ -54,7 +54,7 @@ type storm struct {
 }
 
 // logf writes a line with the time since the start.
-func (s *storm) say(format string, args ...any) {
+func (s *runner) logf(format string, args ...any) {
 	at := (cluster.Mono() - s.began).Seconds()
 	s.outMu.Lock()
 	defer s.outMu.Unlock()
@@ -87,12 +87,12 @@ func clusterOptions(o options) (cluster.Options, error) {
 }
 
 // newRunner starts a cluster and its clients and waits until it is healthy.
-func newStorm(ctx context.Context, o options, out io.Writer) (*storm, error) {
+func newRunner(ctx context.Context, o options, out io.Writer) (*runner, error) {
 	co, err := clusterOptions(o)
 	if err != nil {
 		return nil, err
 	}
-	s := &storm{
+	s := &runner{
 		o: o, out: out, began: cluster.Mono(), relays: map[*cluster.Member][]*relay{},
 		cut: map[*cluster.Member]bool{}, narrow: map[*cluster.Member]bool{},
 		expected: map[*cluster.Member]int{}, ended: map[*cluster.Member]time.Duration{},
@@ -107,7 +107,7 @@ func newStorm(ctx context.Context, o options, out io.Writer) (*storm, error) {
 	return s, nil
 }
 
-func (s *storm) prepare(ctx context.Context) error {
+func (s *runner) prepare(ctx context.Context) error {
 	for _, m := range s.c.Members {
 		relays, err := startRelays(ctx, s.c, m)
 		s.relays[m] = relays
@@ -129,7 +129,7 @@ func (s *storm) prepare(ctx context.Context) error {
 	return err
 }
 
-func (s *storm) close() error {
+func (s *runner) close() error {
 	if s.clients != nil {
 		s.clients.stop()
 	}
@@ -143,7 +143,7 @@ func (s *storm) close() error {
 }
 
 // injectFaults runs steps until the time is over or a step fails.
-func (s *storm) rage(ctx context.Context) error {
+func (s *runner) injectFaults(ctx context.Context) error {
 	p := plan{seed: s.o.seed, ttl: s.o.ttl, kinds: s.o.kinds}
 	end := cluster.Mono() + s.o.length
 	for number := 1; cluster.Mono() < end; number++ {
@@ -155,7 +155,7 @@ func (s *storm) rage(ctx context.Context) error {
 }
 
 // step injects the faults of one step, reverts them, and waits until the cluster is healthy.
-func (s *storm) step(ctx context.Context, st step) error {
+func (s *runner) step(ctx context.Context, st step) error {
 	if err := s.pass(ctx, st.gap); err != nil {
 		return err
 	}
@@ -163,17 +163,17 @@ func (s *storm) step(ctx context.Context, st step) error {
 	if err != nil {
 		return fmt.Errorf("a healthy cluster has lost its primary without a fault: %w", err)
 	}
-	s.crashed, s.asked, s.stall = nil, false, 0
+	s.crashed, s.requested, s.stall = nil, false, 0
 	r := record{Number: st.number, Begin: cluster.Mono(), What: st.name()}
-	scenes, err := s.begin(ctx, st, primary, &r)
+	injections, err := s.begin(ctx, st, primary, &r)
 	if err == nil {
-		err = s.hold(ctx, st, scenes)
+		err = s.hold(ctx, st, injections)
 	}
-	for _, sc := range slices.Backward(scenes) {
+	for _, sc := range slices.Backward(injections) {
 		err = errors.Join(err, sc.end(ctx))
 	}
 	r.Ended = cluster.Mono()
-	r.Hold, r.Moves = r.Ended-r.Begin, r.Moves || s.asked
+	r.Hold, r.Moves = r.Ended-r.Begin, r.Moves || s.requested
 	if err == nil {
 		err = s.settle(ctx, &r)
 	}
@@ -183,49 +183,49 @@ func (s *storm) step(ctx context.Context, st step) error {
 		s.finding(ctx, fmt.Sprintf("step %d, %s: %v", r.Number, r.What, firstLine(err.Error())))
 		return fmt.Errorf("step %d, %s: %w", r.Number, r.What, err)
 	}
-	s.say("  healthy again after %s", round(r.Settled-r.Ended))
+	s.logf("  healthy again after %s", round(r.Settled-r.Ended))
 	return nil
 }
 
 // begin injects the faults of a step in sequence.
-func (s *storm) begin(ctx context.Context, st step, primary *cluster.Member, r *record) ([]*scene, error) {
-	var scenes []*scene
+func (s *runner) begin(ctx context.Context, st step, primary *cluster.Member, r *record) ([]*injection, error) {
+	var injections []*injection
 	for i, k := range st.kinds {
 		if i > 0 {
 			if err := s.pass(ctx, st.apart); err != nil {
-				return scenes, err
+				return injections, err
 			}
 		}
-		sc := &scene{s: s, rng: st.rng, primary: primary, hold: st.hold, second: i > 0}
-		scenes = append(scenes, sc)
+		sc := &injection{s: s, rng: st.rng, primary: primary, hold: st.hold, second: i > 0}
+		injections = append(injections, sc)
 		// The step's start time was taken earlier, because the primary can change before the fault is verified.
 		err := k.begin(ctx, sc)
 		r.Moves = r.Moves || sc.moves
-		if i > 0 && isVoid(err) {
-			s.say("  skipped: %s: %v", k.name, err)
-			r.Void = append(r.Void, k.name)
+		if i > 0 && isSkipped(err) {
+			s.logf("  skipped: %s: %v", k.name, err)
+			r.Skipped = append(r.Skipped, k.name)
 			continue
 		}
-		s.say("%d %s: %s, for %s", st.number, k.name, sc.what, round(sc.hold))
+		s.logf("%d %s: %s, for %s", st.number, k.name, sc.what, round(sc.hold))
 		if err != nil {
-			return scenes, fmt.Errorf("%s: %w", k.name, err)
+			return injections, fmt.Errorf("%s: %w", k.name, err)
 		}
 		r.Kinds = append(r.Kinds, k.name)
 		r.What = strings.TrimSpace(strings.Join(r.Kinds, " + ") + ": " + sc.what)
 	}
-	return scenes, nil
+	return injections, nil
 }
 
 // isSkipped reports whether a second fault failed because the first had already removed its target.
-func isVoid(err error) bool {
-	return errors.Is(err, errVoid) || err != nil && (strings.Contains(err.Error(), "no such process") ||
+func isSkipped(err error) bool {
+	return errors.Is(err, errSkipped) || err != nil && (strings.Contains(err.Error(), "no such process") ||
 		strings.Contains(err.Error(), "no process was running"))
 }
 
 // hold keeps the faults active, and sends an operator's request meanwhile if the plan has one.
-func (s *storm) hold(ctx context.Context, st step, scenes []*scene) error {
+func (s *runner) hold(ctx context.Context, st step, injections []*injection) error {
 	var length time.Duration
-	for _, sc := range scenes {
+	for _, sc := range injections {
 		length = max(length, sc.hold)
 	}
 	if st.command < 0 {
@@ -235,89 +235,93 @@ func (s *storm) hold(ctx context.Context, st step, scenes []*scene) error {
 	if err := s.pass(ctx, before); err != nil {
 		return err
 	}
-	s.badMoment(ctx, st, scenes[0].primary)
+	s.randomRequest(ctx, st, injections[0].primary)
 	return s.pass(ctx, length-before)
 }
 
 // randomRequest sends a request that an operator might send during an incident.
-func (s *storm) badMoment(ctx context.Context, st step, primary *cluster.Member) {
+func (s *runner) randomRequest(ctx context.Context, st step, primary *cluster.Member) {
 	to := s.c.Members[st.rng.IntN(len(s.c.Members))]
-	asked := s.c.Members[st.rng.IntN(len(s.c.Members))]
+	requested := s.c.Members[st.rng.IntN(len(s.c.Members))]
 	switch st.rng.IntN(3) {
 	case 0:
-		s.command(ctx, asked, "/switchover", map[string]any{"leader": primary.Name, "candidate": to.Name})
+		s.command(ctx, requested, "/switchover", map[string]any{"leader": primary.Name, "candidate": to.Name})
 	case 1:
 		s.command(ctx, to, "/restart", map[string]any{})
 	case 2:
 		if s.o.mode != cluster.Asynchronous {
 			// A manual failover to an asynchronous standby may legitimately lose data, so use a switchover.
-			s.command(ctx, asked, "/switchover", map[string]any{"leader": primary.Name})
+			s.command(ctx, requested, "/switchover", map[string]any{"leader": primary.Name})
 			return
 		}
-		s.command(ctx, asked, "/failover", map[string]any{"candidate": to.Name})
+		s.command(ctx, requested, "/failover", map[string]any{"candidate": to.Name})
 	}
 }
 
 // command sends a request without waiting for the response.
-func (s *storm) command(ctx context.Context, m *cluster.Member, path string, body map[string]any) {
-	s.asked = true
+func (s *runner) command(ctx context.Context, m *cluster.Member, path string, body map[string]any) {
+	s.requested = true
 	s.commands.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 		defer cancel()
-		answer, err := m.HTTP(ctx, http.MethodPost, path, body)
-		text := fmt.Sprintf("%d %.80s", answer.Code, strings.TrimSpace(answer.Body))
+		response, err := m.HTTP(ctx, http.MethodPost, path, body)
+		text := fmt.Sprintf("%d %.80s", response.Code, strings.TrimSpace(response.Body))
 		if err != nil {
 			text = firstLine(err.Error())
 		}
-		s.say("  command to %s: %s %v: %s", m.Name, path, body, text)
+		s.logf("  command to %s: %s %v: %s", m.Name, path, body, text)
 	})
 }
 
 // settle waits until the cluster is healthy and clients write. If members do not recover in time, it records a manual
 // intervention and applies the remedies.
-func (s *storm) settle(ctx context.Context, r *record) error {
+func (s *runner) settle(ctx context.Context, r *record) error {
 	s.commands.Wait()
-	err := s.until(ctx, s.o.heal, s.well)
+	err := s.until(ctx, s.o.heal, s.healthy)
 	for attempt := 0; err != nil; attempt++ {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		sick := s.sick(ctx)
-		for _, m := range sick {
-			if !slices.Contains(r.Humans, m.Name) {
-				r.Humans = append(r.Humans, m.Name)
+		unhealthy := s.unhealthy(ctx)
+		for _, m := range unhealthy {
+			if !slices.Contains(r.Interventions, m.Name) {
+				r.Interventions = append(r.Interventions, m.Name)
 			}
 		}
 		s.finding(ctx, fmt.Sprintf("manual intervention needed after %s: %v", r.What, err))
 		if attempt == len(remedies()) {
 			return fmt.Errorf("manual intervention failed: %w", err)
 		}
-		if err := remedies()[attempt](ctx, s, sick); err != nil {
+		if err := remedies()[attempt](ctx, s, unhealthy); err != nil {
 			return err
 		}
-		err = s.until(ctx, s.o.heal, s.well)
+		err = s.until(ctx, s.o.heal, s.healthy)
 	}
 	return s.clients.proxy.WaitAcks(ctx, 10, s.o.heal)
 }
 
 // remedies returns the manual interventions in the order in which they are tried.
-func remedies() []func(ctx context.Context, s *storm, sick []*cluster.Member) error {
-	return []func(ctx context.Context, s *storm, sick []*cluster.Member) error{
-		func(ctx context.Context, s *storm, _ []*cluster.Member) error { return s.c.Repair(ctx) },
-		func(ctx context.Context, _ *storm, sick []*cluster.Member) error { return restart(ctx, sick, false) },
-		func(ctx context.Context, _ *storm, sick []*cluster.Member) error { return restart(ctx, sick, true) },
+func remedies() []func(ctx context.Context, s *runner, unhealthy []*cluster.Member) error {
+	return []func(ctx context.Context, s *runner, unhealthy []*cluster.Member) error{
+		func(ctx context.Context, s *runner, _ []*cluster.Member) error { return s.c.Repair(ctx) },
+		func(ctx context.Context, _ *runner, unhealthy []*cluster.Member) error {
+			return restart(ctx, unhealthy, false)
+		},
+		func(ctx context.Context, _ *runner, unhealthy []*cluster.Member) error {
+			return restart(ctx, unhealthy, true)
+		},
 	}
 }
 
 // restart power-cycles members. With wipe it also erases the data, but only if a single member is affected.
-func restart(ctx context.Context, sick []*cluster.Member, wipe bool) error {
-	for _, m := range sick {
+func restart(ctx context.Context, unhealthy []*cluster.Member, wipe bool) error {
+	for _, m := range unhealthy {
 		if m.Running() {
 			if err := m.PowerOff(ctx); err != nil {
 				return err
 			}
 		}
-		if wipe && len(sick) == 1 {
+		if wipe && len(unhealthy) == 1 {
 			if err := errors.Join(os.RemoveAll(m.DataDir()), os.RemoveAll(m.StateDir())); err != nil {
 				return err
 			}
@@ -330,7 +334,7 @@ func restart(ctx context.Context, sick []*cluster.Member, wipe bool) error {
 }
 
 // healthy reports whether there is a writable primary from which all other members stream.
-func (s *storm) well(ctx context.Context) (bool, string) {
+func (s *runner) healthy(ctx context.Context) (bool, string) {
 	primary, streaming, err := s.view(ctx)
 	if err != nil {
 		return false, err.Error()
@@ -351,7 +355,7 @@ func (s *storm) well(ctx context.Context) (bool, string) {
 }
 
 // view returns the primary and the members that stream from it.
-func (s *storm) view(ctx context.Context) (*cluster.Member, []string, error) {
+func (s *runner) view(ctx context.Context) (*cluster.Member, []string, error) {
 	primary := s.c.Primary(ctx)
 	if primary == nil {
 		return nil, nil, errors.New("no primary")
@@ -374,7 +378,7 @@ func (s *storm) view(ctx context.Context) (*cluster.Member, []string, error) {
 }
 
 // unhealthy returns the members that have not recovered. Without a primary it returns all.
-func (s *storm) sick(ctx context.Context) []*cluster.Member {
+func (s *runner) unhealthy(ctx context.Context) []*cluster.Member {
 	primary, streaming, err := s.view(ctx)
 	if primary == nil {
 		return s.c.Members
@@ -388,14 +392,14 @@ func (s *storm) sick(ctx context.Context) []*cluster.Member {
 }
 
 // finding saves a dump of the cluster for later analysis.
-func (s *storm) finding(ctx context.Context, what string) {
+func (s *runner) finding(ctx context.Context, what string) {
 	s.findings++
 	s.c.Options.KeepDir = true
 	path := filepath.Join(s.c.Dir, fmt.Sprintf("finding-%02d.txt", s.findings))
 	text := what + "\n" + s.c.Dump(context.WithoutCancel(ctx))
-	s.say("FINDING %s (see %s)", firstLine(what), path)
+	s.logf("FINDING %s (see %s)", firstLine(what), path)
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-		s.say("  not written: %v", err)
+		s.logf("  not written: %v", err)
 	}
 }
 

@@ -14,12 +14,12 @@ import (
 )
 
 // expect records that the member's agent is down on purpose. Its fault restarts it.
-func (s *storm) expect(m *cluster.Member) { s.expected[m]++ }
+func (s *runner) expect(m *cluster.Member) { s.expected[m]++ }
 
-func (s *storm) unexpect(m *cluster.Member) { s.expected[m]-- }
+func (s *runner) unexpect(m *cluster.Member) { s.expected[m]-- }
 
 // supervise restarts agents that exited unexpectedly, as systemd would, and records a finding.
-func (s *storm) supervise(ctx context.Context) error {
+func (s *runner) supervise(ctx context.Context) error {
 	now := cluster.Mono()
 	for _, m := range s.c.Members {
 		if m.Running() || s.expected[m] > 0 {
@@ -45,30 +45,30 @@ func (s *storm) supervise(ctx context.Context) error {
 }
 
 // pass waits for d while supervising the agents.
-func (s *storm) pass(ctx context.Context, d time.Duration) error {
+func (s *runner) pass(ctx context.Context, d time.Duration) error {
 	over := time.NewTimer(d)
 	defer over.Stop()
-	look := time.NewTicker(lookEvery)
-	defer look.Stop()
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
 	for last := cluster.Mono(); ; {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-over.C:
 			return nil
-		case <-look.C:
+		case <-ticker.C:
 			if err := s.supervise(ctx); err != nil {
 				return err
 			}
 			now := cluster.Mono()
-			s.stall = max(s.stall, now-last-lookEvery)
+			s.stall = max(s.stall, now-last-pollInterval)
 			last = now
 		}
 	}
 }
 
 // until waits for a condition while supervising the agents. The error includes the last observed state.
-func (s *storm) until(ctx context.Context, d time.Duration, cond func(context.Context) (bool, string)) error {
+func (s *runner) until(ctx context.Context, d time.Duration, cond func(context.Context) (bool, string)) error {
 	end := cluster.Mono() + d
 	for {
 		ok, state := cond(ctx)
@@ -78,7 +78,7 @@ func (s *storm) until(ctx context.Context, d time.Duration, cond func(context.Co
 		if cluster.Mono() > end {
 			return fmt.Errorf("not within %s: %s", d, state)
 		}
-		if err := s.pass(ctx, lookEvery); err != nil {
+		if err := s.pass(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -86,7 +86,7 @@ func (s *storm) until(ctx context.Context, d time.Duration, cond func(context.Co
 
 // evidence copies logs, state files and timeline histories from the members' volumes, which are unmounted with the
 // cluster.
-func (s *storm) evidence() error {
+func (s *runner) evidence() error {
 	var errs []error
 	for _, m := range s.c.Members {
 		to := filepath.Join(s.c.Dir, "evidence", m.Name)

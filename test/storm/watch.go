@@ -63,12 +63,12 @@ func isPrimary(ctx context.Context, client *http.Client, m *cluster.Member) bool
 	if err != nil {
 		return false
 	}
-	answer, err := client.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return false
 	}
-	_ = answer.Body.Close() // a HEAD response has no body
-	return answer.StatusCode == http.StatusOK
+	_ = response.Body.Close() // a HEAD response has no body
+	return response.StatusCode == http.StatusOK
 }
 
 // stop ends the polling and returns the samples.

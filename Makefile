@@ -60,10 +60,10 @@ ifneq ($(PG),)
 export PGHA_PG_BIN := $(or $(shell tools/postgres.sh $(PG)),$(error no PostgreSQL $(PG)))/$(PG)/bin
 endif
 BENCH_ARGS ?=
-# make storm MINUTES=30 MODE=quorum SEED=7 breaks a real cluster at random for so long.
+# make chaos MINUTES=30 MODE=quorum SEED=7 breaks a real cluster at random for so long.
 MINUTES ?= 10
 MODE ?= quorum
-STORM_ARGS ?=
+CHAOS_ARGS ?=
 DEMO_ARGS ?=
 TEST_ARGS ?=
 
@@ -160,7 +160,7 @@ check-model: ## Walk bounded worlds exhaustively, up to STATES states each
 .PHONY: integration
 integration: build ## Run the tests against real PostgreSQL, etcd and HAProxy (as root)
 	@$(IN_MEMORY) $(STAGE) --last integration go test -tags integration -count=1 -p 1 -parallel 5 -timeout 25m \
-		$(if $(LONG),-skip '^($(LONG))$$') $(TEST_ARGS) ./test/storm ./test/integration
+		$(if $(LONG),-skip '^($(LONG))$$') $(TEST_ARGS) ./test/chaos ./test/integration
 
 .PHONY: integration-all
 integration-all: LONG :=
@@ -214,9 +214,9 @@ RUNS ?= 5
 kube-figures: kube-image ## Measure the outage that clients see for each fault on Kubernetes, RUNS times (as root)
 	@PGHA_RUNS='$(RUNS)' $(STAGE) --last kube-figures $(KUBE_TEST) -timeout 4h -run 'Figures|CPULimit' $(TEST_ARGS) .
 
-.PHONY: storm
-storm: deps build ## Break a real cluster at random for MINUTES, in MODE async, sync or quorum
-	@$(STAGE) --last storm go run ./test/storm -minutes $(MINUTES) -mode $(MODE) $(if $(SEED),-seed $(SEED)) $(STORM_ARGS)
+.PHONY: chaos
+chaos: deps build ## Break a real cluster at random for MINUTES, in MODE async, sync or quorum
+	@$(STAGE) --last chaos go run ./test/chaos -minutes $(MINUTES) -mode $(MODE) $(if $(SEED),-seed $(SEED)) $(CHAOS_ARGS)
 
 .PHONY: bench
 bench: deps build ## Measure the outage of each kind of fault, in milliseconds

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"time"
 
@@ -34,7 +35,22 @@ type bench struct {
 
 func (b *bench) standbys() int { return len(b.c.Members) - 1 }
 
+// start starts pgha or Patroni on every member. Both get the same configuration.
+func (b *bench) start() error {
+	if b.o.patroni != "" {
+		for _, m := range b.c.Members {
+			if err := m.Install(b.o.patroni); err != nil {
+				return err
+			}
+		}
+	}
+	return b.c.StartAll()
+}
+
 func (b *bench) all(ctx context.Context, r *result) error {
+	if err := b.start(); err != nil {
+		return err
+	}
 	if _, err := b.c.WaitHealthy(ctx, b.standbys(), 2*time.Minute); err != nil {
 		return err
 	}
@@ -72,6 +88,9 @@ func (b *bench) once(ctx context.Context, f fault, proxy, direct *series) error 
 		return err
 	}
 	if err := b.c.WaitSynchronous(ctx, old, time.Minute); err != nil {
+		return err
+	}
+	if err := b.waitPublished(ctx); err != nil {
 		return err
 	}
 	if _, err := old.SQL(ctx, "DROP TABLE IF EXISTS ledger"); err != nil {
@@ -137,6 +156,20 @@ func (b *bench) waitResumed(ctx context.Context, f fault, old *cluster.Member, w
 			}
 			if after < b.o.hz {
 				return false, fmt.Sprintf("%d writes acknowledged after the fault", after)
+			}
+		}
+		return true, ""
+	})
+}
+
+// waitPublished waits until every member key reports a running server. Patroni updates its key once per loop_wait, and
+// does not accept a member as a candidate before that.
+func (b *bench) waitPublished(ctx context.Context) error {
+	running := regexp.MustCompile(`"state": ?"running"`)
+	return b.c.WaitFor(ctx, time.Minute, "all members to publish their state", func(ctx context.Context) (bool, string) {
+		for _, m := range b.c.Members {
+			if value, err := b.c.Get(ctx, "members/"+m.Name); err != nil || !running.MatchString(value) {
+				return false, fmt.Sprint(m.Name, ": ", value, err)
 			}
 		}
 		return true, ""

@@ -77,6 +77,11 @@ func switchover(ctx context.Context, c *cluster.Cluster, old *cluster.Member) er
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	candidate := c.Others(old)[0]
+	for _, m := range c.Others(old) {
+		if m.Code(ctx, "/sync") == http.StatusOK { // the only valid candidate with synchronous_mode: on
+			candidate = m
+		}
+	}
 	response, err := old.HTTP(ctx, http.MethodPost, "/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name})
 	if err != nil {
 		return fmt.Errorf("switchover: %w", err)

@@ -14,6 +14,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// patroniMinTTL is the shortest ttl that Patroni supports.
+const patroniMinTTL = 20 * time.Second
+
 type options struct {
 	runs   int
 	ttls   []time.Duration
@@ -23,6 +26,8 @@ type options struct {
 	json   string
 	etcd   int
 	hz     int
+	// patroni is the path of a Patroni executable to measure instead of pgha, or empty.
+	patroni string
 }
 
 // result holds all measurements of one invocation.
@@ -55,6 +60,7 @@ func parse() (options, error) {
 	flag.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
 	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
+	flag.StringVar(&o.patroni, "patroni", "", "measure the Patroni `executable` at this path instead of pgha; requires -idle 0 and -ttl 20s or more")
 	flag.Parse()
 	o.modes, o.faults = strings.Split(*modes, ","), strings.Split(*faults, ",")
 	for text := range strings.SplitSeq(*ttls, ",") {
@@ -68,6 +74,9 @@ func parse() (options, error) {
 		if !slices.ContainsFunc(faultTable(), func(f fault) bool { return f.name == name }) {
 			return o, fmt.Errorf("flag -faults: unknown fault %q", name)
 		}
+	}
+	if o.patroni != "" && (o.idle > 0 || slices.Min(o.ttls) < patroniMinTTL) {
+		return o, fmt.Errorf("flag -patroni: requires -idle 0 and a -ttl of at least %s", patroniMinTTL)
 	}
 	if o.runs < 1 {
 		return o, fmt.Errorf("flag -n: expected at least 1")
@@ -93,6 +102,8 @@ func (r *result) measure(ctx context.Context, o options, mode cluster.Mode, ttl 
 	options := cluster.Options{
 		Scope: "bench", Network: cluster.Namespaces, HAProxy: true, EtcdMembers: o.etcd,
 		TTL: ttl, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
+		// Patroni refuses to run as root.
+		AsPostgres: o.patroni != "", Idle: true,
 	}
 	if err := options.SetMode(mode); err != nil {
 		return err

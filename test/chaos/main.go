@@ -50,7 +50,7 @@ const (
 func main() {
 	o, err := parse(os.Args[1:])
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "storm:", err)
+		fmt.Fprintln(os.Stderr, "chaos:", err)
 		os.Exit(exitError)
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -62,7 +62,7 @@ func main() {
 	}
 	switch {
 	case err != nil:
-		fmt.Fprintln(os.Stderr, "storm:", err)
+		fmt.Fprintln(os.Stderr, "chaos:", err)
 		os.Exit(exitError)
 	case len(r.Failures) > 0:
 		os.Exit(exitFail)
@@ -71,7 +71,7 @@ func main() {
 
 func parse(args []string) (options, error) {
 	var o options
-	flags := flag.NewFlagSet("storm", flag.ContinueOnError)
+	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	minutes := flags.Float64("minutes", 30, "how long to inject faults")
 	mode := flags.String("mode", string(cluster.Asynchronous), "replication: async, sync or quorum")
 	flags.Uint64Var(&o.seed, "seed", 0, "seed of the fault plan; 0 picks a random one")

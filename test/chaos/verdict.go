@@ -13,7 +13,7 @@ import (
 type record struct {
 	Number  int           `json:"number"`
 	Kinds   []string      `json:"kinds"`
-	Skipped []string      `json:"void,omitempty"` // second faults whose target was already down
+	Skipped []string      `json:"skipped,omitempty"` // second faults whose target was already down
 	What    string        `json:"what"`
 	Hold    time.Duration `json:"hold_ns"`
 	// Begin is before the fault, Ended is when it was reverted, and Settled is when the cluster was healthy and clients
@@ -32,7 +32,7 @@ type record struct {
 	// Stall is the longest scheduling delay of this program.
 	Stall time.Duration `json:"stall_ns"`
 	// Interventions lists the members that did not recover automatically in time.
-	Interventions []string `json:"humans,omitempty"`
+	Interventions []string `json:"interventions,omitempty"`
 	// Crashed lists the agents that exited unexpectedly.
 	Crashed []string `json:"crashed,omitempty"`
 }

@@ -65,7 +65,7 @@ func (s *runner) logf(format string, args ...any) {
 func clusterOptions(o options) (cluster.Options, error) {
 	names := []string{"a", "b", "c"}
 	co := cluster.Options{
-		Scope: "storm", Names: names, Network: cluster.Namespaces, HAProxy: true, Etcd: o.etcdKind, EtcdMembers: o.etcd,
+		Scope: "chaos", Names: names, Network: cluster.Namespaces, HAProxy: true, Etcd: o.etcdKind, EtcdMembers: o.etcd,
 		TTL: o.ttl, LoopWait: time.Second, RetryTimeout: time.Second, Dir: o.dir, KeepDir: o.keep, Idle: true,
 		Volumes:    map[string]int64{},
 		DCS:        map[string]any{"maximum_lag_on_failover": maximumLag},

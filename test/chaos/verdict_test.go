@@ -157,7 +157,7 @@ func TestReport_FitsHundredColumns(t *testing.T) {
 			t.Errorf("%d columns: %s", n, line)
 		}
 	}
-	for _, want := range []string{"switchover, then kill", "two at once", "812345", "998765", "7654321", "RED"} {
+	for _, want := range []string{"switchover, then kill", "two at once", "812345", "998765", "7654321", "FAIL"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}

@@ -24,7 +24,7 @@ type report struct {
 	Records []record      `json:"faults"`
 	// Faults counts injected faults, excluding skipped ones.
 	Faults  int `json:"faults_made"`
-	Skipped int `json:"faults_void"`
+	Skipped int `json:"faults_skipped"`
 
 	Acknowledged int `json:"acknowledged"`
 	Unknown      int `json:"unknown"`
@@ -47,12 +47,12 @@ type report struct {
 
 	Lists         listVerdict `json:"lists"`
 	Diverged      []string    `json:"diverged"`
-	Interventions int         `json:"humans"`
+	Interventions int         `json:"interventions"`
 	Crashes       int         `json:"crashes"`
 	// Stall is the longest scheduling delay of this program.
 	Stall    time.Duration `json:"stall_ns"`
 	Aborted  string        `json:"aborted,omitempty"`
-	Failures []string      `json:"red"`
+	Failures []string      `json:"failures"`
 }
 
 // evaluate stops the clients, waits for the cluster to become healthy, and runs all checks.
@@ -268,10 +268,10 @@ func (r *report) print(w io.Writer) {
 		line("  false failover", "%s to %s at %.2fs, %s", c.From, c.To, (c.At - r.Began).Seconds(), r.during(c.At))
 	}
 	if len(r.Failures) == 0 {
-		line("verdict", "green")
+		line("verdict", "PASS")
 		return
 	}
-	line("verdict", "RED")
+	line("verdict", "FAIL")
 	for _, why := range r.Failures {
 		fmt.Fprintln(w, "  "+cutAt(why, 96))
 	}

@@ -1,0 +1,85 @@
+# The documentation site. `make docs` builds it in dist/site.
+site_name: pgha
+site_description: High availability for PostgreSQL
+site_dir: dist/site
+use_directory_urls: false
+strict: true
+theme:
+  name: material
+  font: false
+  palette:
+    primary: blue grey
+  features:
+    - navigation.tabs
+    - search.highlight
+plugins:
+  - search
+markdown_extensions:
+  - tables
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+nav:
+  - Home: index.md
+  - Getting started:
+      - getting-started/install.md
+      - getting-started/hosts.md
+      - getting-started/containers.md
+      - getting-started/kubernetes.md
+      - how-to/migrate-from-patroni.md
+  - How-to guides:
+      - how-to/troubleshooting.md
+      - how-to/haproxy.md
+      - how-to/switchover.md
+      - how-to/change-settings.md
+      - how-to/members.md
+      - how-to/monitoring.md
+      - how-to/backups.md
+      - how-to/recover-lost-transactions.md
+      - how-to/upgrade.md
+      - how-to/replication-slots.md
+      - how-to/standby-cluster.md
+      - how-to/etcd.md
+      - how-to/kubernetes.md
+      - how-to/callbacks.md
+      - how-to/watchdog.md
+  - Concepts:
+      - concepts/architecture.md
+      - concepts/replication-modes.md
+      - concepts/rejoining.md
+      - concepts/safety.md
+      - concepts/limitations.md
+      - concepts/glossary.md
+  - Reference:
+      - reference/configuration.md
+      - reference/container-image.md
+      - reference/helm-values.md
+      - reference/pghactl.md
+      - reference/pghactl-output.md
+      - reference/pgha-agent.md
+      - reference/rest-api.md
+      - reference/metrics.md
+      - reference/problems.md
+      - reference/rules.md
+      - reference/timeouts.md
+      - reference/patroni-compatibility.md
+  - Development:
+      - development/code-map.md
+      - development/features.md
+      - development/verification.md
+      - development/releasing.md
+      - Design decisions:
+          - development/decisions/index.md
+          - development/decisions/0001-pure-core.md
+          - development/decisions/0002-fencer-process.md
+          - development/decisions/0003-native-etcd-client.md
+          - development/decisions/0004-embedded-etcd-process.md
+          - development/decisions/0005-lease-arithmetic.md
+          - development/decisions/0006-ownership-by-revision.md
+          - development/decisions/0007-direct-dependencies.md
+          - development/decisions/0008-quorum-configuration.md
+          - development/decisions/0009-failsafe-promises.md
+          - development/decisions/0010-network-fence.md
+          - development/decisions/0011-etcd-on-kubernetes.md
+          - development/decisions/0012-routing-on-kubernetes.md

@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -87,7 +88,7 @@ func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string,
 		})
 	}
 	add("kubernetes events", func(ctx context.Context, _ feature.Env) {
-		api.TellProblems(ctx, c.Name, func() []string { return p.agent.State().Loop.Problems }, log)
+		api.TellProblems(ctx, c.Name, func() []string { return problem.Strings(p.agent.State().Loop.Problems) }, log)
 	})
 }
 

@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -338,28 +339,31 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 	}
 }
 
-// etcdTroubles names the servers that do not answer while others do (when none does, the agent says so itself), and what they report:
-// a store that is full keeps a leader for as long as that lives, and takes no other.
-func etcdTroubles(servers []etcd.EndpointStatus) []string {
-	var silent, out []string
+// etcdTroubles returns the errors that etcd servers report, and the servers that are unreachable while others respond.
+// If all are unreachable, the agent reports that itself.
+func etcdTroubles(servers []etcd.EndpointStatus) []problem.Problem {
+	const remedy = "check that etcd server's log and its network"
+	var unreachable, out []problem.Problem
 	for _, v := range servers {
 		if v.Err != nil {
-			silent = append(silent, fmt.Sprintf("etcd at %s does not answer as etcd does: %v", v.Endpoint, v.Err))
+			unreachable = append(unreachable, problem.New(problem.EtcdEndpointUnhealthy,
+				"etcd at %s does not respond: %v", v.Endpoint, v.Err).WithRemedy(remedy))
 		}
-		for _, p := range v.Problems {
-			what := fmt.Sprintf("etcd at %s reports: %s", v.Endpoint, strings.TrimSpace(p))
-			if strings.Contains(p, "NOSPACE") {
-				what = "etcd is full and takes no writes, so that nobody can take over from a lost primary: compact and defragment it (operations.md " +
-					"has the commands), and then: etcdctl alarm disarm"
+		for _, text := range v.Problems {
+			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s reports: %s", v.Endpoint, strings.TrimSpace(text)).
+				WithRemedy(remedy)
+			if strings.Contains(text, "NOSPACE") {
+				p = problem.New(problem.EtcdFull, "etcd is full and rejects writes, so no failover is possible").
+					WithRemedy("run etcdctl compact and etcdctl defrag, then etcdctl alarm disarm")
 			}
-			if !slices.Contains(out, what) {
-				out = append(out, what)
+			if !slices.ContainsFunc(out, p.Same) {
+				out = append(out, p)
 			}
 		}
 	}
-	if len(silent) < len(servers) {
-		out = append(out, silent...)
+	if len(unreachable) < len(servers) {
+		out = append(out, unreachable...)
 	}
-	slices.Sort(out)
+	slices.SortFunc(out, func(a, b problem.Problem) int { return strings.Compare(a.Summary, b.Summary) })
 	return out
 }

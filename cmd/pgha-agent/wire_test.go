@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -38,10 +39,10 @@ func TestWhatEtcdReportsIsTold(t *testing.T) {
 		{"all is well", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b"}}, nil},
 		{"full, as each of them says", []etcd.EndpointStatus{{Endpoint: "a", Problems: full}, {Endpoint: "b", Problems: full}}, []string{"alarm disarm"}},
 		{"another trouble", []etcd.EndpointStatus{{Endpoint: "a", Problems: []string{"etcdserver: no leader"}}}, []string{"etcd at a reports: etcdserver: no leader"}},
-		{"one is silent", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b", Err: gone}}, []string{"etcd at b does not answer"}},
+		{"one is silent", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b", Err: gone}}, []string{"etcd at b does not respond"}},
 		{"all are, which the agent says itself", []etcd.EndpointStatus{{Endpoint: "a", Err: gone}, {Endpoint: "b", Err: gone}}, nil},
 	} {
-		got := etcdTroubles(c.servers)
+		got := problem.Strings(etcdTroubles(c.servers))
 		if len(got) != len(c.want) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 			continue

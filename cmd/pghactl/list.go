@@ -185,8 +185,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 func printProblems(w io.Writer, problems []cluster.Problem) {
 	for i, p := range problems {
 		same := func(other cluster.Problem) bool {
-			other.Member = p.Member
-			return p.Member != "" && other == p
+			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
 		}
 		if slices.ContainsFunc(problems[:i], same) {
 			continue
@@ -196,8 +195,8 @@ func printProblems(w io.Writer, problems []cluster.Problem) {
 				p.Member += ", " + other.Member
 			}
 		}
-		mark := map[string]string{cluster.SeverityError: "! ", cluster.SeverityWarning: "* ", cluster.SeverityNotice: "- "}[p.Severity]
-		paragraph(w, mark, suffixed(p.Member, ": ")+p.What)
+		text := fmt.Sprintf("%s%s [%s]", suffixed(p.Member, ": "), p.Summary, p.Code)
+		paragraph(w, strings.ToUpper(string(p.Severity))+": ", text)
 		if p.Decision != nil {
 			paragraph(w, "    why: ", fmt.Sprintf("%s (%s)", p.Decision.Reason, p.Decision.Rule))
 			if p.Decision.Change != "" {

@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -65,7 +66,7 @@ func TestList_FitsWidthWithLongNames(t *testing.T) {
 		printCluster(&b, v, opt)
 		assertFits(t, b.String())
 		squeezed := strings.Join(strings.Fields(strings.ReplaceAll(b.String(), "\n", "")), "")
-		if !strings.Contains(squeezed, "customer-orders-database-9:isknowntothecluster") {
+		if !strings.Contains(squeezed, "customer-orders-database-9:isaknownmember") {
 			t.Errorf("a problem is missing in\n%s", b.String())
 		}
 	}
@@ -76,7 +77,7 @@ func TestWhy_FitsWidth(t *testing.T) {
 	long := strings.Repeat("a very long reason that needs wrapping, ", 10)
 	printExplanation(&b, admin.Explanation{
 		Member: "a", Role: "leader", State: "running", Reachable: true,
-		Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []string{long}},
+		Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []problem.Problem{{Summary: long}}},
 		Decisions: []cluster.Decision{{At: time.Unix(0,
 			0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
 	})

@@ -115,7 +115,7 @@ func printExplanation(w io.Writer, e admin.Explanation) {
 		paragraph(w, "  now  ", fmt.Sprintf("%s (for %s)", now.Rule, roundMillis(now.AgeMS)))
 		paragraph(w, "    ", now.Reason)
 		for _, p := range now.Problems {
-			paragraph(w, "    problem: ", p)
+			paragraph(w, "    problem: ", fmt.Sprintf("%s [%s, %s]", p, p.Severity, p.Code))
 		}
 	}
 	printFailoverState(w, e.FailoverState)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -52,7 +53,7 @@ func (busyNode) State() *restapi.State {
 		},
 		Loop: restapi.LoopState{
 			Rule: "newer", Reason: "second", LastAt: time.Hour, Since: time.Hour - time.Second,
-			Problems: []string{"slow disk"},
+			Problems: []problem.Problem{diskFull()},
 		},
 		Upkeeps: []restapi.Upkeep{{Name: "compare settings", Scope: "always", Begun: time.Hour - time.Minute, Failure: "timed out"}, {Name: "check logins"}},
 	}
@@ -93,7 +94,7 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 	wantWhy := Explanation{
 		Member: "c", Role: "replica", State: "creating replica", Reachable: true,
 		Now: &restapi.CurrentRule{
-			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []string{"slow disk"},
+			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []problem.Problem{diskFull()},
 			Upkeep: []restapi.UpkeepStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
 		},
 		FailoverState: FailoverState{
@@ -140,4 +141,8 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 				tc.method, tc.path, r.Status, r.Outcome, r.Text, err, tc.code, tc.outcome, tc.text)
 		}
 	}
+}
+
+func diskFull() problem.Problem {
+	return problem.New(problem.DiskFull, "disk is full").WithRemedy("free some space").WithField("free_bytes", 4096)
 }

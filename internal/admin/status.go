@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -30,7 +31,7 @@ func (c *Client) Status(state *cluster.State) *cluster.View {
 func (c *Client) AddReports(ctx context.Context, v *cluster.View) {
 	timeout := healthyReportTimeout
 	for _, p := range v.Problems {
-		if p.Severity != cluster.SeverityNotice {
+		if p.Severity != problem.Info {
 			timeout = reportTimeout
 		}
 	}

@@ -31,6 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -83,8 +84,6 @@ type Agent struct {
 	wall      wallClock
 	declared  *declared
 	tasks     task.Runner
-	// starved is set while tags.nostream is on and there is no restore_command.
-	starved atomic.Bool
 
 	published atomic.Pointer[publication]
 
@@ -143,6 +142,9 @@ func assemble(ctx context.Context, o Options) *Agent {
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	people.metrics = a.metrics
+	if o.Registry != nil {
+		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // see newMetrics about the error
+	}
 	a.server.Attach(a.m, a.metrics)
 	a.peers.SilentLeader, a.peers.Heartbeat.Heard = a.m.SilentLeader, a.m.Heard
 	a.m.Fencer.Lacks = fencerLacks(o.Config)
@@ -206,7 +208,10 @@ func (a *Agent) ReloadNow() error {
 	}
 	c, err := a.opt.Reload()
 	if err != nil {
-		a.SetProblems("configuration file", "the configuration file is not used, and what was read before stays: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+		a.SetProblems("configuration file", problem.New(problem.ConfigReloadFailed,
+			"could not reload the configuration file, so the previous settings remain: %s",
+			strings.ReplaceAll(err.Error(), "\n", "; ")).
+			WithRemedy("correct the file and run pghactl reload"))
 		return fmt.Errorf("reload: the old configuration stays: %w", err)
 	}
 	a.facts.Reload(c)
@@ -242,7 +247,7 @@ func (a *Agent) tend(v *election.View) {
 	a.server.ReportSlots(v)
 	a.scripts.Notify(a.scripts.FoundRunning(v)...)
 	a.server.ReportBlockedCommits(v)
-	a.endProblems(v)
+	a.Expire(v)
 	a.tasks.Begin(v, false)
 }
 

@@ -1,10 +1,10 @@
 package agent
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // stepAtLeast is by how much the wall clock must be set for anybody to be told.
@@ -50,6 +50,8 @@ func (a *Agent) watchClock() {
 	if step < 0 {
 		way = "back"
 	}
-	a.ReportEvent("clock.set", fmt.Sprintf("the clock of this machine was set %s by %s: no lease depends on it, but scheduled work and the times in logs do",
-		way, step.Abs().Round(time.Second)))
+	a.ReportEvent("clock.set", problem.New(problem.ClockStepped,
+		"the system clock was set %s by %s; leases are not affected, but schedules and log timestamps are",
+		way, step.Abs().Round(time.Second)).
+		WithRemedy("check this host's time synchronization").WithField("step_seconds", step.Seconds()))
 }

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
@@ -12,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -52,8 +52,10 @@ func (d *declared) work(v *election.View) task.Work {
 	for _, m := range v.Store.Cluster.Members {
 		raw, _ := snapshot.Get(dcs.PrefixMembers + m.Name)
 		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != own {
-			d.SetProblems(declaredTopic, fmt.Sprintf("pgha.declared: the files of %s and %s declare different settings, and neither is carried out: "+
-				"give all members the same, then pghactl reload", v.Self.Name, m.Name))
+			d.report(problem.New(problem.DeclaredConfigNotApplied,
+				"pgha.declared: the configuration files of %s and %s declare different settings, so neither is applied",
+				v.Self.Name, m.Name).
+				WithRemedy("give all members the same settings, then run pghactl reload"))
 			return nil
 		}
 	}
@@ -61,11 +63,18 @@ func (d *declared) work(v *election.View) task.Work {
 		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 		if !reply.OK() {
 			why := strings.TrimSpace(reply.Text)
-			d.SetProblems(declaredTopic, "pgha.declared: the declared settings are not in force: "+why)
+			d.report(problem.New(problem.DeclaredConfigNotApplied,
+				"pgha.declared: could not apply the declared settings: %s", why).
+				WithRemedy("correct the settings on all members, then run pghactl reload"))
 			return errors.New(why)
 		}
 		d.SetProblems(declaredTopic)
 		d.Log.Info("the cluster's configuration says now what the files declare (pgha.declared)")
 		return nil
 	}
+}
+
+// report sets a problem that lasts at most as long as this member is the leader.
+func (d *declared) report(p problem.Problem) {
+	d.SetProblemsWhile(declaredTopic, func(v *election.View) bool { return v.Own.Held() }, p)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -63,8 +64,8 @@ func TestOnlyTheLeaderCarriesDeclaredSettingsAndTellsOfThem(t *testing.T) {
 	a := idle(t, Options{})
 	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "apply declared settings" })]
 	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
-		a.SetProblems(declaredTopic, "the files differ")
-		a.endProblems(v)
+		a.declared.report(problem.New(problem.DeclaredConfigNotApplied, "the files differ"))
+		a.Expire(v)
 		if leads := v.Own.Held(); u.While.Active(v) != leads || a.Has(declaredTopic) != leads {
 			t.Errorf("leads: %t, carries them: %t, tells of a problem: %t", leads, u.While.Active(v), a.Has(declaredTopic))
 		}

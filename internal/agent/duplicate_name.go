@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -94,8 +95,10 @@ func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
 	}
 	n.mu.Unlock()
 	if !known {
-		n.ReportEvent("member.namesake", fmt.Sprintf("another agent is called %s, too, and has been refused: the one at %s, a copy of this machine perhaps, or a second container with its volume. "+
-			"Give it another name and its own addresses, or stop it", n.name, from))
+		n.ReportEvent("member.namesake", problem.New(problem.DuplicateMemberName,
+			"another agent at %s also uses the member name %s and was refused; it may run on a copy of this host or volume",
+			from, n.name).
+			WithRemedy("give it its own name and addresses, or stop it"))
 	}
 	return true
 }

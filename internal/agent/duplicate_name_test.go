@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -92,14 +93,14 @@ func TestOneOfTwoNamesakesGivesWay(t *testing.T) {
 func TestANamesakeIsToldOfOnce(t *testing.T) {
 	n := &namesakes{Tracker: agenttest.Tracker(), name: "a", incarnation: "own"}
 	n.askedBy("10.0.0.1", "own") // it found the key of its life before
-	if got := n.AppendTo(nil); len(got) != 0 {
+	if got := problem.Strings(n.Problems()); len(got) != 0 {
 		t.Errorf("this agent takes itself for another: %q", got)
 	}
 	for range 3 { // its service manager starts it again and again
 		n.askedBy("10.0.0.9", "other")
 	}
-	got := n.AppendTo(nil)
-	if len(got) != 1 || !strings.Contains(got[0], "another agent is called a, too") || !strings.Contains(got[0], "10.0.0.9") {
+	got := problem.Strings(n.Problems())
+	if len(got) != 1 || !strings.Contains(got[0], "also uses the member name a ") || !strings.Contains(got[0], "10.0.0.9") {
 		t.Errorf("got %q", got)
 	}
 }

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"errors"
-	"strings"
 	"testing"
 	"time"
 
@@ -10,37 +9,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 )
-
-// Whoever finds a problem looks again and takes it back, but for one whose subject is gone: nobody looks at that.
-func TestAProblemEndsWithWhatItIsAbout(t *testing.T) {
-	const all = "archiver clients initdb postgresql replay senders settings in force writes"
-	leader := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
-	silent, down, standby, made := leader, leader, leader, leader
-	silent.Local.Server = election.ServerSilent
-	down.Local.Server = election.ServerDown
-	standby.Own, standby.Local.Role = election.Own{}, election.RoleStandby
-	made.Store.Cluster.Initialize.State = election.BootstrapDone
-	for _, tc := range []struct {
-		name string
-		view election.View
-		left string
-	}{
-		{"a leader whose server runs", leader, all},
-		{"one that does not answer", silent, all},
-		{"one whose server is down", down, "initdb"},
-		{"a standby", standby, "archiver initdb postgresql replay senders settings in force"},
-		{"somebody has made the cluster", made, strings.Replace(all, " initdb", "", 1)},
-	} {
-		a := idle(t, Options{})
-		for _, topic := range []string{"archiver", "clients", "initdb", "postgresql", "replay", "senders", "settings in force", "writes"} {
-			a.SetProblems(topic, topic)
-		}
-		a.endProblems(&tc.view)
-		if got := strings.Join(a.AppendTo(nil), " "); got != tc.left {
-			t.Errorf("%s: %q is left, want %q", tc.name, got, tc.left)
-		}
-	}
-}
 
 // Whoever asks the agent something has it publish anew. That says nothing of its loop, which may hang: then the agent is to be ended.
 func TestOnlyTheLoopShowsThatItLives(t *testing.T) {

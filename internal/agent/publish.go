@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -61,7 +62,7 @@ func (a *Agent) publish() {
 	var last election.Plan
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
-	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.troubleWords(last), a.takesNoWrites(v), a.tasks.State()
+	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.currentProblems(last), a.takesNoWrites(v), a.tasks.State()
 	a.published.Store(&publication{state: st})
 }
 
@@ -273,9 +274,10 @@ func (a *Agent) tellConfig(c *config.Config) {
 	for _, s := range c.Ignored {
 		a.Log.Warn("setting without effect", zap.String("setting", s))
 	}
-	mistakes := make([]string, len(c.Mistakes))
+	mistakes := make([]problem.Problem, len(c.Mistakes))
 	for i, m := range c.Mistakes {
-		mistakes[i] = "configuration file: " + m.Error()
+		mistakes[i] = problem.New(problem.ConfigFileInvalidKey, "configuration file: %v", m).
+			WithRemedy("correct the file and run pghactl reload")
 	}
 	a.SetProblems("configuration file", mistakes...)
 }

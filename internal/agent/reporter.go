@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // people are told what a member does: by the log, `pghactl why`, metrics and scripts.
@@ -25,11 +26,19 @@ type people struct {
 
 var _ member.People = (*people)(nil)
 
-func (p *people) Happened(id, what string)         { p.Tracker.ReportEvent(id, what) }
 func (p *people) Result(what string)               { p.Journal.Result(what) }
 func (p *people) Refused(why string)               { p.Journal.Refused(why) }
 func (p *people) Publish()                         { p.publish() }
 func (p *people) Answer(id uint64, outcome string) { p.outcomes.give(id, outcome) }
+
+// Happened reports an event of the member as a problem.
+func (p *people) Happened(id, what string) {
+	if id == "etcd.stray_leader" {
+		p.ReportEvent(id, problem.New(problem.EtcdKeyInvalid, "%s", what).WithRemedy("find out what wrote this key"))
+		return
+	}
+	p.ReportEvent(id, problem.New(problem.RequestFailed, "%s", what).WithRemedy("fix the cause and repeat the request"))
+}
 
 func (p *people) JobStarts(job election.Job) {
 	p.progress.Begin()

@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -222,12 +223,16 @@ func (r *restarts) work(v *election.View) task.Work {
 			return err
 		}
 		if drop != "" {
-			r.ReportEvent("restart.dropped", fmt.Sprintf("the restart scheduled for %s is not done: %s", at, drop))
+			r.ReportEvent("restart.dropped",
+				problem.New(problem.RequestFailed, "skipped the restart scheduled for %s: %s", at, drop).
+					WithRemedy("if it is still needed, run pghactl restart"))
 			return nil
 		}
 		r.Log.Info("scheduled restart begins", zap.String("schedule", at))
 		if why := r.restart(ctx, s.Request.Timeout); why != "" {
-			r.ReportEvent("restart.failed", fmt.Sprintf("the restart scheduled for %s failed: %s", at, why))
+			r.ReportEvent("restart.failed",
+				problem.New(problem.RequestFailed, "the restart scheduled for %s failed: %s", at, why).
+					WithRemedy("fix the cause and run pghactl restart"))
 		}
 		return nil
 	}

@@ -1,16 +1,15 @@
 package agent
 
 import (
-	"fmt"
-
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // takesNoWrites says that the server of this leader runs, and that no client can write to it.
 func (a *Agent) takesNoWrites(v *election.View) bool {
-	known := a.Has("writes")
+	known := a.Has(server.SourceWrites)
 	st, _ := a.m.Fencer.State()
 	a.facts.With(func(f *server.Facts) {
 		known = known || f.Local.Server == election.ServerSilent && !f.Serves(st.Postmaster, f.Clock())
@@ -19,23 +18,27 @@ func (a *Agent) takesNoWrites(v *election.View) bool {
 }
 
 // stalled says what has been going on for long without an end in sight: nothing here is cut off for that alone.
-func (a *Agent) stalled() []string {
-	var out []string
+func (a *Agent) stalled() []problem.Problem {
+	var out []problem.Problem
 	job, p := a.view().Job, a.progress.View()
 	endless := job.Kind != election.JobNone && job.Kind != election.JobPromote // which ends when its replay stands still
 	if now := a.Now(); endless && now-max(job.Since, p.Moved) > agentproblem.StalledAfter {
-		what := string(job.Kind)
+		what, idle := string(job.Kind), now-max(job.Since, p.Moved)
 		if job.Detail != "" {
 			what += " (" + job.Detail + ")"
 		}
-		out = append(out, fmt.Sprintf("the %s has been running for %s, and has shown no progress for %s%s",
-			what, agentproblem.Minutes(now-job.Since), agentproblem.Minutes(now-max(job.Since, p.Moved)), waitsFor(job.Kind)))
+		out = append(out, problem.New(problem.JobStalled, "the %s has been running for %s, and has shown no progress for %s",
+			what, agentproblem.Minutes(now-job.Since), agentproblem.Minutes(idle)).
+			WithRemedy("%s", stalledRemedy(job.Kind)).
+			WithField("running_seconds", (now-job.Since).Seconds()).WithField("stalled_seconds", idle.Seconds()))
 	}
 	var since election.Instant
 	a.facts.With(func(f *server.Facts) {
 		if still := a.Now() - f.Restored.Since; f.RestoreSince != 0 && still > agentproblem.StalledAfter {
-			out = append(out, fmt.Sprintf("restore_command has been running for %s, and nothing is replayed meanwhile: "+
-				"it hangs, or the archive is slow", agentproblem.Minutes(still)))
+			out = append(out, problem.New(problem.RestoreCommandSlow,
+				"restore_command has been running for %s, and no WAL is replayed meanwhile", agentproblem.Minutes(still)).
+				WithRemedy("check whether the command hangs or the archive is slow").WithField("stalled_seconds",
+				still.Seconds()))
 		}
 		if f.Local.Server == election.ServerStarting {
 			since = f.Local.Since
@@ -43,25 +46,27 @@ func (a *Agent) stalled() []string {
 	})
 	if since != 0 && a.Now()-since > agentproblem.StalledAfter {
 		st, _ := a.m.Fencer.State()
-		doing := "its log says why"
+		doing := ""
 		if words := a.pg.Recovering(st.Postmaster); words != "" {
-			doing = "it is " + words
+			doing = "; it is " + words
 		}
-		out = append(out, fmt.Sprintf("PostgreSQL has been starting for %s: %s", agentproblem.Minutes(a.Now()-since), doing))
+		out = append(out, problem.New(problem.StartupSlow,
+			"PostgreSQL has been starting for %s%s", agentproblem.Minutes(a.Now()-since), doing).
+			WithRemedy("check PostgreSQL's log").WithField("running_seconds", (a.Now()-since).Seconds()))
 	}
 	return out
 }
 
-// waitsFor names what such a job usually waits for.
-func waitsFor(kind election.JobKind) string {
+// stalledRemedy names what a job of this kind usually waits for.
+func stalledRemedy(kind election.JobKind) string {
 	switch kind {
 	case election.JobClone:
-		return ": the source writes a checkpoint first; after that it is the network or a disk"
+		return "wait for the checkpoint on the source; if that is done, check the network and the disks"
 	case election.JobRewind:
-		return ": a server that crashed recovers first, then the WAL since the fork is read"
+		return "wait for crash recovery, and for pg_rewind to read the WAL since the timelines diverged"
 	case election.JobBootstrap:
-		return ": it waits for initdb or bootstrap.post_bootstrap"
+		return "check initdb and bootstrap.post_bootstrap"
 	default:
-		return ""
+		return "check the agent's log"
 	}
 }

@@ -9,13 +9,14 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 func TestAnArchiveThatHangsIsToldOf(t *testing.T) {
 	a := idle(t, Options{})
 	for since, says := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
 		a.facts.With(func(f *server.Facts) { f.RestoreSince, f.Restored.Since = a.Now()-time.Hour, a.Now()-since })
-		if got := strings.Join(a.stalled(), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
+		if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
 			t.Errorf("after %s: %q, want %q", since, got, says)
 		}
 	}
@@ -36,12 +37,13 @@ func TestALongJobIsToldOf(t *testing.T) {
 		},
 		"one that stands still": {
 			job: election.Job{Kind: election.JobClone, Detail: "b", Since: a.Now() - time.Hour - time.Second}, moved: 5*time.Minute + time.Second,
-			says: "the clone (b) has been running for 60 min, and has shown no progress for 5 min: ",
+			says: "the clone (b) has been running for 60 min, and has shown no progress for 5 min; ",
 		},
 		"a promotion that replays": {job: election.Job{Kind: election.JobPromote, Since: a.Now() - time.Hour}},
 		"a script of the operator's": {
-			job:  election.Job{Kind: election.JobBootstrap, Detail: "roles", Since: a.Now() - 3*time.Minute - time.Second},
-			says: "the bootstrap (roles) has been running for 3 min, and has shown no progress for 3 min: it waits for initdb or bootstrap.post_bootstrap",
+			job: election.Job{Kind: election.JobBootstrap, Detail: "roles", Since: a.Now() - 3*time.Minute - time.Second},
+			says: "the bootstrap (roles) has been running for 3 min, and has shown no progress for 3 " +
+				"min; check initdb and bootstrap.post_bootstrap",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -49,7 +51,7 @@ func TestALongJobIsToldOf(t *testing.T) {
 			if c.moved != 0 {
 				a.progress.Moved = a.Now() - c.moved
 			}
-			if got := strings.Join(a.stalled(), "\n"); !strings.HasPrefix(got, c.says) || c.says == "" && got != "" {
+			if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, c.says) || c.says == "" && got != "" {
 				t.Errorf("got %q, want %q", got, c.says)
 			}
 		})

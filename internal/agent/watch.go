@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // watchStore turns what the store delivers into facts. It waits until it is settled whether the
@@ -75,7 +76,7 @@ func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	if back {
 		a.tellBack(lost, leads)
 	}
-	a.SetUnreadableKeys(dcs.FindGarbled(s))
+	a.SetInvalidKeys(dcs.FindGarbled(s))
 }
 
 // Paused says that the cluster is paused as far as this agent knows. Before it has heard of the store it goes by what the
@@ -101,7 +102,7 @@ func lostWords(f *server.Facts, before *election.Cluster) (lost []string) {
 		what string
 		is   bool
 	}{
-		{"who leads (" + before.Leader.Name + ", and " + c.Leader.Name + " in the copy)", before.Leader.Name != c.Leader.Name},
+		{"who leads (" + before.Leader.Name + ", and " + c.Leader.Name + " in the snapshot)", before.Leader.Name != c.Leader.Name},
 		{"the dynamic configuration", f.Known.OldConfig},
 		{"the synchronous standbys", before.Sync.Active() != c.Sync.Active() || strings.Join(before.Sync.Standbys, ",") != strings.Join(c.Sync.Standbys, ",")},
 	} {
@@ -114,7 +115,7 @@ func lostWords(f *server.Facts, before *election.Cluster) (lost []string) {
 
 // tellBack is for people: the leader says it in `list`, every member in its log.
 func (a *Agent) tellBack(lost []string, leads bool) {
-	what := "etcd went back in time: it was restored from an older copy"
+	what := "etcd was restored from an older snapshot"
 	if !leads {
 		a.Log.Error(what)
 		return
@@ -122,5 +123,7 @@ func (a *Agent) tellBack(lost []string, leads bool) {
 	if len(lost) > 0 {
 		what += "; the leader writes back " + strings.Join(lost, ", ")
 	}
-	a.ReportEvent("etcd.went_back", what+". Requests and changes that others wrote since then are gone")
+	a.ReportEvent("etcd.went_back",
+		problem.New(problem.EtcdRolledBack, "%s; other changes since the snapshot are lost", what).
+			WithRemedy("check pghactl show-config, and repeat any scheduled switchover"))
 }

@@ -12,26 +12,18 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 )
 
-// Severities of a problem.
-const (
-	SeverityError   = "error"   // writes are refused, or data is at risk
-	SeverityWarning = "warning" // works, but without its reserve
-	SeverityNotice  = "notice"  // somebody should know
-)
-
-// Problem is one thing that is not as it should be, and what to do about it.
+// Problem is a problem of the cluster or of one member.
 type Problem struct {
-	Severity string    `json:"severity"`
-	Member   string    `json:"member,omitempty"`
-	What     string    `json:"what"`
-	Remedy   string    `json:"remedy,omitempty"`
+	problem.Problem
+	Member string `json:"member,omitempty"` // empty for the cluster as a whole
+	// Decision is the member's latest decision, which often explains the problem.
 	Decision *Decision `json:"decision,omitempty"`
 }
 
-// Decision is one entry of a member's history of decisions: which rule, why, and what would have
-// to be different for another one.
+// Decision is one entry in a member's journal: the rule that applied, why, and what would lead to another decision.
 type Decision struct {
 	At      time.Time `json:"at"`
 	Rule    string    `json:"rule"`
@@ -41,8 +33,7 @@ type Decision struct {
 	Result  string    `json:"result,omitempty"`
 }
 
-// Problems looks at the stored state alone. What each member itself says about it (its last
-// decision) is added by View.AddReports.
+// Problems returns the problems that the keys in the store show. View.AddReports adds those that the members report.
 func Problems(c *State) []Problem {
 	f := &finder{State: c}
 	f.inCluster()
@@ -61,108 +52,124 @@ type finder struct {
 	found []Problem
 }
 
-func (f *finder) add(severity, member, what, remedy string) {
-	f.found = append(f.found, Problem{Severity: severity, Member: member, What: what, Remedy: remedy})
+func (f *finder) add(member string, p problem.Problem) {
+	f.found = append(f.found, Problem{Problem: p, Member: member})
 }
 
 func (f *finder) inCluster() {
 	switch init := f.Initialize; {
 	case init.State == election.BootstrapNever && len(election.HoldersOfData(f.Cluster, "")) > 0:
-		f.add(SeverityError, "", "etcd knows of no cluster, and members have the data of one: etcd's own data were lost",
-			"start whoever led last, or if it is gone for good: pghactl failover "+f.Scope+" --candidate M")
+		f.add("", problem.New(problem.EtcdDataLost,
+			"etcd has lost the cluster's keys: members have data, but no cluster is recorded").
+			WithRemedy("start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
+				f.Scope))
 	case init.State == election.BootstrapNever:
-		f.add(SeverityError, "", "the cluster was never bootstrapped", "start an agent whose configuration has a bootstrap section")
+		f.add("", problem.New(problem.NotBootstrapped, "the cluster was never bootstrapped").
+			WithRemedy("start an agent whose configuration has a bootstrap section"))
 	case init.State == election.BootstrapRunning && init.RunnerEver && init.Runner == "":
-		f.add(SeverityError, "", "the bootstrap was begun but the member that did it is gone",
-			"another member with a bootstrap section takes over by itself; otherwise start that member again")
+		f.add("", problem.New(problem.BootstrapAbandoned, "the member that began the bootstrap has disappeared").
+			WithRemedy("start that member again, or wait for another member with a bootstrap section to take over"))
 	case init.State == election.BootstrapRunning:
-		f.add(SeverityWarning, "", "the first member is being bootstrapped", "wait for it, or look at the agents' logs")
+		f.add("", problem.New(problem.BootstrapRunning, "the first member is being bootstrapped").
+			WithRemedy("wait, or check the agents' logs"))
 	case init.State == election.BootstrapDone && !f.Leader.Present:
-		f.add(SeverityError, "", "there is no leader: nobody accepts writes", "see what each member waits for with: pghactl why "+f.Scope)
+		f.add("", problem.New(problem.NoLeader, "there is no leader: no member accepts writes").
+			WithRemedy("run pghactl why %s to see what each member is waiting for", f.Scope))
 	}
 	if _, ok := f.LeadingMember(); f.Leader.Present && !ok {
-		f.add(SeverityError, f.Leader.Name, "holds the leader key but publishes nothing about itself",
-			"look at the agent's log on that machine; the key expires by itself if the agent is dead")
+		f.add(f.Leader.Name, problem.New(problem.LeaderNotRegistered, "holds the leader key, but has no member key").
+			WithRemedy("check the agent's log on that host; if the agent is dead, the leader key expires"))
 	}
 	if err := f.Config.refused; err != nil {
-		f.add(SeverityWarning, "", "the agents refuse the stored dynamic configuration and keep what they had: "+err.Error(), "correct it with: pghactl edit-config "+f.Scope)
+		f.add("", problem.New(problem.DynamicConfigRejected,
+			"the dynamic configuration in etcd was rejected, so the previous one remains in effect: %v", err).
+			WithRemedy("correct it with pghactl edit-config %s", f.Scope))
 	}
 	if f.Config.Pause {
-		f.add(SeverityNotice, "", "maintenance mode is on: no automatic failover", "end it with: pghactl resume "+f.Scope)
+		f.add("", problem.New(problem.Paused, "maintenance mode is on: no automatic failover").
+			WithRemedy("end it with pghactl resume %s", f.Scope))
 	}
 }
 
-// GarbledKeys are about keys that somebody else than an agent wrote. The leader's own key is the only one
-// without which nobody writes.
+// GarbledKeys returns a problem for each key that cannot be decoded. base is the path of the cluster's keys. Only an
+// invalid leader key is critical, because no member can become the leader while it exists.
 func GarbledKeys(c *State, base string) []Problem {
 	var out []Problem
 	for _, g := range dcs.FindGarbled(c.Snapshot) {
-		p := Problem{
-			Severity: SeverityWarning, What: "in the consensus store, " + g.String(),
-			Remedy: "agents read it as an empty one, and the leader writes what it needs anew; if it stays: etcdctl del " + base + g.Key,
-		}
+		p := problem.New(problem.EtcdKeyInvalid, "invalid key in etcd: %s", g).
+			WithRemedy("agents treat it as empty, and the leader rewrites it; if it remains, run etcdctl del %s", base+g.Key)
 		switch g.Key {
 		case dcs.KeyConfig:
-			continue // said by its own rules
+			continue // reported as DynamicConfigRejected
 		case dcs.KeyLeader:
-			p.Severity, p.Remedy = SeverityError, "nobody leads while it stands, and it never expires. The agents delete it, unless the cluster is paused; else: etcdctl del "+base+g.Key
+			p = p.WithSeverity(problem.Critical).WithRemedy("this key blocks elections and never expires; "+
+				"the agents delete it, but in maintenance mode run etcdctl del %s", base+g.Key)
 		}
-		out = append(out, p)
+		out = append(out, Problem{Problem: p})
 	}
 	return out
 }
 
 func (f *finder) inSync() {
 	if old := f.IgnoringQuorum(); f.Config.SyncMode == config.SyncQuorum.String() && len(old) > 0 {
-		f.add(SeverityWarning, old[0], "runs a Patroni that reads quorum commit as off: if it leads, commits are acknowledged that no standby has",
-			"pghactl edit-config "+f.Scope+" -s synchronous_mode=true")
+		f.add(old[0], problem.New(problem.PatroniIgnoresQuorum,
+			"runs a Patroni that treats quorum commit as off: as the leader it would not wait for any standby").
+			WithRemedy("pghactl edit-config %s -s synchronous_mode=true", f.Scope))
 	}
 	if f.Config.SyncMode == "" || !f.Leader.Present || f.hasVoters() {
 		return
 	}
-	severity, what := SeverityWarning, "synchronous mode is on but there is no synchronous standby: a failover may lose commits"
+	const remedy = "make sure that a standby without the nosync tag is streaming"
 	if f.Config.syncStrict {
-		severity, what = SeverityError, "strict synchronous mode is on and there is no synchronous standby: commits wait"
+		f.add("", problem.New(problem.CommitsBlocked,
+			"all commits are blocked: synchronous_mode_strict is on, and there is no synchronous standby").
+			WithRemedy(remedy+", or allow commits without one: pghactl edit-config %s -s synchronous_mode_strict=false",
+				f.Scope))
+		return
 	}
-	f.add(severity, "", what, "bring a standby without the nosync tag to streaming")
+	f.add("", problem.New(problem.NoSyncStandby,
+		"synchronous mode is on, but there is no synchronous standby: a failover may lose commits").WithRemedy(remedy))
 }
 
 func (f *finder) inMember(m Member) {
 	if m.CannotStart != "" {
-		f.add(SeverityWarning, m.Name, "its agent cannot start: "+m.CannotStart, "mend that on its machine; the agent tries again by itself")
+		f.add(m.Name, problem.New(problem.AgentCannotStart, "its agent cannot start: %s", m.CannotStart).
+			WithRemedy("fix that on its host; the agent retries automatically"))
 		return
 	}
-	leads := f.IsLeader(m)
-	if !leads && IsPrimaryRole(m.Role) && m.State == election.StateRunning {
-		remedy := "look at its agent at once; it should have been stopped"
+	isLeader := f.IsLeader(m)
+	if !isLeader && IsPrimaryRole(m.Role) && m.State == election.StateRunning {
+		p := problem.New(problem.PrimaryWithoutLeaderKey, "is running as a primary without holding the leader key").
+			WithRemedy("check its agent immediately; this server should have been stopped")
 		if f.Config.Pause {
-			remedy = fmt.Sprintf("the end of the pause may stop it, and what is written there is lost then: pghactl why %s says how to keep it", m.Name)
+			p = p.WithRemedy("resuming may stop it and discard its writes; pghactl why %s explains how to keep them", m.Name)
 		}
-		f.add(SeverityError, m.Name, "says that it is a primary, without holding the leader key", remedy)
+		f.add(m.Name, p)
 	}
-	if what, remedy := stateProblem(f.State, m); what != "" {
-		severity := SeverityWarning
-		if leads {
-			severity = SeverityError
+	if m.State != election.StateRunning {
+		p := stateProblem(f.State, m)
+		if isLeader {
+			p.Severity = problem.Critical
 		}
-		f.add(severity, m.Name, what, remedy)
-	} else if what, remedy := replicationProblem(f.State, m); what != "" && !leads {
-		f.add(SeverityWarning, m.Name, what, remedy)
+		f.add(m.Name, p)
+	} else if p, found := replicationProblem(f.State, m); found && !isLeader {
+		f.add(m.Name, p)
 	}
 	if m.PendingRestart {
-		what := "needs a restart for changed settings"
+		reasons := ""
 		if len(m.PendingReason) > 0 {
-			what += ": " + PendingReasons(m.PendingReason, 0, ", ")
+			reasons = ": " + PendingReasons(m.PendingReason, 0, ", ")
 		}
-		f.add(SeverityNotice, m.Name, what, fmt.Sprintf("pghactl restart %s %s --pending", f.Scope, m.Name))
+		f.add(m.Name, problem.New(problem.PendingRestart, "needs a restart for changed settings%s", reasons).
+			WithRemedy("pghactl restart %s %s --pending", f.Scope, m.Name))
 	}
 }
 
-// absent finds members that the cluster counts on but that publish nothing (any more).
+// absent finds members that the failsafe set or the sync key names, but that have no member key.
 func (f *finder) absent() {
 	expected := map[string]string{}
 	for _, m := range f.Failsafe {
-		expected[m.Name] = "is known to the cluster"
+		expected[m.Name] = "is a known member"
 	}
 	if f.Config.SyncMode != "" {
 		for _, name := range f.syncStandbys() {
@@ -171,66 +178,79 @@ func (f *finder) absent() {
 	}
 	for _, name := range slices.Sorted(maps.Keys(expected)) {
 		if _, ok := f.Find(name); !ok && name != f.Leader.Name {
-			f.add(SeverityWarning, name, expected[name]+" but publishes nothing",
-				"its agent is stopped or cut off from the consensus store: look at that machine")
+			f.add(name, problem.New(problem.MemberMissing, "%s, but is not registered in etcd", expected[name]).
+				WithRemedy("check that its agent is running and can reach etcd"))
 		}
 	}
 }
 
-// IsPrimaryRole says whether a published role is that of a primary; an old Patroni calls it master.
+// IsPrimaryRole reports whether a published role is that of a primary. Patroni before version 4 publishes "master".
 func IsPrimaryRole(role string) bool { return role == "primary" || role == "master" }
 
-// stateProblem explains a server that does not run.
-func stateProblem(c *State, m Member) (what, remedy string) {
+// stateProblem describes a member whose state is not "running".
+func stateProblem(c *State, m Member) problem.Problem {
 	switch m.State {
-	case election.StateRunning:
-		return "", ""
 	case election.StateCreating:
-		return "is being copied from another member", fmt.Sprintf("watch it with: pghactl reinit %s %s --wait-only", c.Scope, m.Name)
+		return problem.New(problem.MemberCloning, "is being cloned from another member").
+			WithRemedy("follow the progress with pghactl reinit %s %s --wait-only", c.Scope, m.Name)
 	case election.StateStarting, election.StateRestarting:
-		return fmt.Sprintf("PostgreSQL is %s", m.State), "wait; crash recovery may take minutes"
+		return problem.New(problem.PostgresStarting, "PostgreSQL is %s", m.State).
+			WithRemedy("wait; crash recovery may take minutes")
 	case election.StateStopped, election.StateCrashed:
+		p := problem.New(problem.PostgresStopped, "PostgreSQL is stopped").
+			WithRemedy("the agent starts it unless it was stopped on purpose")
+		if m.State == election.StateCrashed {
+			p = problem.New(problem.PostgresCrashed, "PostgreSQL crashed").
+				WithRemedy("check PostgreSQL's log; if the agent does not restart it, run pghactl why")
+		}
 		if c.Config.Pause {
-			return fmt.Sprintf("PostgreSQL does not run (%s), and no agent starts it: the cluster is paused", m.State),
-				fmt.Sprintf("pghactl resume %s", c.Scope)
+			p.Summary += ", and no agent starts it: the cluster is paused"
+			return p.WithRemedy("pghactl resume %s", c.Scope)
 		}
-		if m.State == election.StateStopped {
-			return "PostgreSQL is stopped", "the agent starts it unless it was stopped on purpose"
-		}
-		return "PostgreSQL ended without a shutdown", "the agent starts it again, or says why not: pghactl why; PostgreSQL's log says what happened"
+		return p
 	case election.StateStopping:
-		return "PostgreSQL is stopping", "wait; a clean end may take a while"
+		return problem.New(problem.PostgresStopping, "PostgreSQL is stopping").
+			WithRemedy("wait; a clean shutdown may take a while")
 	case election.StateStartFailed, election.StateInitFailed, election.StateRestoreFailed:
-		return fmt.Sprintf("PostgreSQL does not run (%s)", m.State),
-			fmt.Sprintf("mend that, and it starts by itself. Only if the data is beyond repair: pghactl reinit %s %s", c.Scope, m.Name)
+		return problem.New(problem.PostgresStartFailed, "PostgreSQL is not running (%s)", m.State).
+			WithRemedy("fix the cause; the agent retries. Only if the data is beyond repair: pghactl reinit %s %s",
+				c.Scope, m.Name)
 	case "", election.StateUnknown:
-		return "its state is not known", "look at the agent's log"
+		return problem.New(problem.PostgresStateUnknown,
+			"the state of PostgreSQL is unknown").WithRemedy("check the agent's log")
 	default:
-		return fmt.Sprintf("PostgreSQL is in the state %q", m.State), "look at the agent's log"
+		return problem.New(problem.PostgresStateUnknown,
+			"PostgreSQL is in the state %q", m.State).WithRemedy("check the agent's log")
 	}
 }
 
-// replicationProblem explains a standby that runs but could not take over.
-func replicationProblem(c *State, m Member) (what, remedy string) {
+// replicationProblem returns a problem if a running standby does not keep up with the leader.
+func replicationProblem(c *State, m Member) (p problem.Problem, found bool) {
 	lead, haveLeader := c.LeadingMember()
 	switch {
 	case !haveLeader || IsPrimaryRole(m.Role):
-		return "", ""
+		return p, false
 	case m.Timeline != 0 && lead.Timeline != 0 && m.Timeline < lead.Timeline && m.ReplicationState != "streaming":
-		return fmt.Sprintf("is on timeline %d while the leader is on %d, and does not stream", m.Timeline, lead.Timeline),
-			fmt.Sprintf("if it does not come back by itself: pghactl reinit %s %s", c.Scope, m.Name)
+		return problem.New(problem.TimelineBehind,
+			"is on timeline %d while the leader is on %d, and is not streaming", m.Timeline, lead.Timeline).
+			WithRemedy("if it does not recover automatically, run pghactl reinit %s %s", c.Scope, m.Name).
+			WithField("timeline", float64(m.Timeline)).WithField("leader_timeline", float64(lead.Timeline)), true
 	case m.ReplicationState == "" && m.IsPgha():
-		return "does not receive from the leader", "see its last decisions, and its log"
+		return problem.New(problem.NotStreaming, "is not streaming from the leader").
+			WithRemedy("check pghactl why %s %s and PostgreSQL's log", c.Scope, m.Name), true
 	}
 	if lag, ok := c.Lag(m.Received()); ok && lag > c.Config.maximumLag && c.Config.SyncMode == "" {
-		return fmt.Sprintf("is %s behind, more than maximum_lag_on_failover (%s): it cannot take over",
-			humanize.IBytes(lag), humanize.IBytes(c.Config.maximumLag)), "check its network and disk"
+		return problem.New(problem.ReplicationLag,
+			"is %s behind, more than maximum_lag_on_failover (%s), so it cannot be promoted",
+			humanize.IBytes(lag), humanize.IBytes(c.Config.maximumLag)).
+			WithRemedy("check its network and disk").
+			WithField("lag_bytes", float64(lag)).WithField("maximum_lag_bytes", float64(c.Config.maximumLag)), true
 	}
-	return "", ""
+	return p, false
 }
 
-// PendingReasons writes the reasons of a pending restart as "name: old->new" (row L-14). Text
-// longer than limit is hidden; zero is no limit.
+// PendingReasons formats the reasons for a pending restart as "name: old->new" (row L-14), separated by sep. A reason
+// that is longer than limit is hidden. A limit of 0 means no limit.
 func PendingReasons(reasons map[string]dcs.ParameterChange, limit int, sep string) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(reasons)) {

@@ -2,37 +2,47 @@ package cluster
 
 import (
 	"slices"
-	"strings"
 
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Report is what one member says of itself when it is asked why.
+// Report is a member's response to GET /pgha/why.
 type Report struct {
 	Member    string
-	Error     string               // why it did not answer; empty: it did
-	Now       *restapi.CurrentRule // the plan in force; nil: it has none
+	Error     string               // why the request failed; empty on success
+	Now       *restapi.CurrentRule // the plan in effect; nil if there is none
 	Decisions []Decision           // newest first
 }
 
-// AddReports adds a member's last decision to its first problem that is more than a notice. Without a leader, every member
-// says why it does not take over. What the members themselves find wrong is added, too.
+// AddReports merges the members' reports into v.Problems. It attaches each member's latest decision to its first
+// warning or critical problem. If there is no leader, every member gets a problem that shows why it is not promoted.
+// A problem that a member reports is added unless the store already shows one with the same code.
 func (v *View) AddReports(reports []Report) {
-	byMember, told := map[string]Report{}, map[string]bool{}
+	stored := slices.Clone(v.Problems)
 	for _, r := range reports {
-		byMember[r.Member] = r
-	}
-	for i, p := range v.Problems {
-		if r, ok := byMember[p.Member]; ok && p.Severity != SeverityNotice && !told[p.Member] {
-			told[p.Member], v.Problems[i] = true, r.explain(p)
+		i := slices.IndexFunc(v.Problems, func(p Problem) bool { return p.Member == r.Member && p.Severity != problem.Info })
+		if i < 0 && v.Leader == "" && (len(r.Decisions) > 0 || r.Error != "") {
+			i = len(v.Problems)
+			v.Problems = append(v.Problems,
+				Problem{Member: r.Member, Problem: problem.New(problem.NotPromoting, "is not being promoted")})
 		}
-	}
-	for _, r := range reports {
-		if v.Leader == "" && !told[r.Member] && (len(r.Decisions) > 0 || r.Error != "") {
-			v.Problems = append(v.Problems, r.explain(Problem{Severity: SeverityWarning, Member: r.Member, What: "does not take over"}))
+		if i >= 0 {
+			v.Problems[i] = r.explain(v.Problems[i])
 		}
-		if r.Now != nil {
-			v.addOwnWords(r.Member, r.Now)
+		if r.Now == nil {
+			continue
+		}
+		decisionShown := i >= 0 && v.Problems[i].Decision != nil
+		for _, p := range r.Now.Problems {
+			if !hasCode(stored, r.Member, p.Code) && !(p.Code == problem.DecisionBlocked && decisionShown) {
+				v.Problems = append(v.Problems, Problem{Problem: p, Member: r.Member})
+			}
+		}
+		for i := range v.Members {
+			if m := &v.Members[i]; r.Now.NoWrites && m.Name == r.Member {
+				m.State = "takes no writes"
+			}
 		}
 	}
 }
@@ -40,26 +50,34 @@ func (v *View) AddReports(reports []Report) {
 func (r Report) explain(p Problem) Problem {
 	switch {
 	case r.Error != "":
-		p.What += "; its agent does not answer: " + r.Error
+		p.Summary += "; its agent does not respond: " + r.Error
 	case len(r.Decisions) > 0:
 		p.Decision = &r.Decisions[0]
 	}
 	return p
 }
 
-// addOwnWords adds what a member itself finds wrong and nothing has said yet.
-func (v *View) addOwnWords(member string, now *restapi.CurrentRule) {
-	for i := range v.Members {
-		if m := &v.Members[i]; now.NoWrites && m.Name == member {
-			m.State = "takes no writes"
+// hasCode reports whether problems has one with this code, for member or for the cluster as a whole.
+func hasCode(problems []Problem, member string, code problem.Code) bool {
+	return slices.ContainsFunc(problems,
+		func(p Problem) bool { return p.Code == code && (p.Member == "" || p.Member == member) })
+}
+
+// ProblemsOf returns the problems that one member exports: those that the store shows for it and for the cluster, and
+// those in reported with any other code. The leader also gets those of members that have no working agent to export them.
+func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.Problem {
+	var out []problem.Problem
+	stored := append(Problems(c), GarbledKeys(c, "")...)
+	for _, p := range stored {
+		noAgent := p.Code == problem.MemberMissing || p.Code == problem.AgentCannotStart
+		if p.Member == "" || p.Member == member || noAgent && c.Leader.Name == member {
+			out = append(out, p.Problem)
 		}
 	}
-	for _, what := range now.Problems {
-		said := slices.ContainsFunc(v.Problems, func(p Problem) bool {
-			return (p.Member == "" || p.Member == member) && (strings.Contains(p.What, what) || p.Decision != nil && p.Decision.Reason == what)
-		})
-		if !said {
-			v.Problems = append(v.Problems, Problem{Severity: SeverityWarning, Member: member, What: what})
+	for _, p := range reported {
+		if !hasCode(stored, member, p.Code) {
+			out = append(out, p)
 		}
 	}
+	return out
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -89,8 +90,10 @@ func (f *finder) inVotes() {
 		against = "against " + f.Leader.Name
 	}
 	for _, vote := range standingVotes(f.State) {
-		f.add(SeverityWarning, vote.Member, fmt.Sprintf("has frozen and voted %s; its WAL ends at %s on timeline %d", against, vote.LSN, vote.Timeline),
-			fmt.Sprintf("it takes over, follows the next leader or goes back to this one by itself; if not, see: pghactl why %s %s", f.Scope, vote.Member))
+		f.add(vote.Member, problem.New(problem.FailoverVote,
+			"has frozen and voted %s; its WAL ends at %s on timeline %d", against, vote.LSN, vote.Timeline).
+			WithRemedy("it is promoted, follows the next leader or thaws automatically; if not, run pghactl why %s %s",
+				f.Scope, vote.Member))
 	}
 }
 

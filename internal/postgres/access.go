@@ -3,11 +3,12 @@ package postgres
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // rewindFunctions returns the functions that pg_rewind calls on its source.
@@ -21,7 +22,7 @@ func rewindFunctions() []string {
 // CheckAccess logs in the way a future base backup and pg_rewind would, and returns the problems that would make them
 // fail. src is the leader. If this server is the leader, itself is true and pg_hba.conf rejections are ignored, because
 // a host need not accept connections from itself. An unreachable source is not reported.
-func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool) (problems []string) {
+func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool) (problems []problem.Problem) {
 	refused := func(role, setting, purpose string, err error) {
 		var pg *pgconn.PgError
 		if !errors.As(err, &pg) {
@@ -29,13 +30,16 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 		}
 		switch {
 		case pg.Code == codeWrongPassword:
-			problems = append(problems, fmt.Sprintf("password authentication failed for role %s (%s), so %s would "+
-				"fail. The password is wrong or expired, or the role does not exist. Correct the password in this "+
-				"member's configuration and reload the agent, or run as a superuser: ALTER ROLE %s PASSWORD '…' "+
-				"VALID UNTIL 'infinity' (CREATE ROLE if it is missing)",
-				role, setting, purpose, pgx.Identifier{role}.Sanitize()))
+			problems = append(problems, problem.New(problem.RoleAccessDenied,
+				"password authentication failed for role %s (%s), so %s would fail: "+
+					"the password is wrong or expired, or the role does not exist", role, setting, purpose).
+				WithRemedy("correct the password in this member's configuration and reload the agent, or run "+
+					"ALTER ROLE %s PASSWORD '…' VALID UNTIL 'infinity' (CREATE ROLE if it is missing)",
+					pgx.Identifier{role}.Sanitize()))
 		case pg.Code == "42501", pg.Code == "28000" && !itself:
-			problems = append(problems, fmt.Sprintf("role %s (%s) is not allowed to connect to %s, so %s would fail: %s", role, setting, src, purpose, pg.Message))
+			problems = append(problems, problem.New(problem.RoleAccessDenied,
+				"role %s (%s) is not allowed to connect to %s, so %s would fail: %s", role, setting, src, purpose, pg.Message).
+				WithRemedy("check pg_hba.conf and the role's attributes on that server"))
 		}
 	}
 	if conn, err := s.connectReplication(ctx, src); err != nil {
@@ -60,9 +64,10 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 	defer closeConn(conn)
 	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
 		list, role := strings.Join(missing, ", "), pgx.Identifier{s.now.Load().Rewind.Username}.Sanitize()
-		problems = append(problems, fmt.Sprintf("pg_rewind would fail because its role lacks privileges. Run on the "+
-			"primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
-			conn.Config().Database, list, role))
+		problems = append(problems, problem.New(problem.RoleAccessDenied,
+			"pg_rewind would fail because its role lacks privileges").
+			WithRemedy("on the primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
+				conn.Config().Database, list, role))
 	}
 	return problems
 }
@@ -104,15 +109,16 @@ const passwordNotice = "14 days"
 
 // FailoverRisks returns the conditions that would make a failover to or from this server harmful. rewinds is true if
 // use_pg_rewind is enabled.
-func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, err error) {
+func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []problem.Problem, err error) {
 	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		var torn bool
 		if err := conn.QueryRow(ctx, "SELECT NOT pg_catalog.current_setting('full_page_writes')::bool").Scan(&torn); err != nil {
 			return err
 		}
 		if torn && rewinds {
-			problems = append(problems, "full_page_writes is off, so pg_rewind cannot be used and a former primary "+
-				"needs a full base backup after every failover. Enable full_page_writes, or disable use_pg_rewind")
+			problems = append(problems, problem.New(problem.RewindUnavailable,
+				"full_page_writes is off, so pg_rewind fails and a former primary needs a base backup after each failover").
+				WithRemedy("enable full_page_writes, or disable use_pg_rewind"))
 		}
 		if s.major() < 15 { // earlier versions do not record the collation version
 			return nil
@@ -121,10 +127,11 @@ func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, e
 		err := conn.QueryRow(ctx, `SELECT pg_catalog.string_agg(pg_catalog.quote_ident(datname), ', ' ORDER BY datname) FROM pg_catalog.pg_database
 			WHERE datallowconn AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid)`).Scan(&names)
 		if err == nil && names != nil {
-			problems = append(problems, "collation version mismatch: the C library or ICU on this host differs from "+
-				"the one that built the indexes in these databases: "+*names+
-				". Queries may miss rows while this server is the primary. After it is promoted, run in each "+
-				"database: REINDEX DATABASE …; ALTER DATABASE … REFRESH COLLATION VERSION")
+			problems = append(problems, problem.New(problem.CollationMismatch,
+				"the C library or ICU on this host differs from the one that built the indexes, "+
+					"so queries may miss rows in these databases: %s", *names).
+				WithRemedy("while this server is the primary, run in each: "+
+					"REINDEX DATABASE …; ALTER DATABASE … REFRESH COLLATION VERSION"))
 		}
 		return err
 	})
@@ -133,7 +140,7 @@ func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []string, e
 
 // ExpiringPasswords reports the agent's roles whose passwords expire soon. After expiry, no standby could reconnect at
 // the next failover.
-func (s *Server) RunningOut(ctx context.Context) (problems []string, err error) {
+func (s *Server) RunningOut(ctx context.Context) (problems []problem.Problem, err error) {
 	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
@@ -143,8 +150,9 @@ func (s *Server) RunningOut(ctx context.Context) (problems []string, err error) 
 		}
 		var role, end string
 		_, err = pgx.ForEachRow(rows, []any{&role, &end}, func() error {
-			problems = append(problems, fmt.Sprintf("the password of role %s, which members use to connect to each "+
-				"other, expires at %s: run ALTER ROLE %[1]s VALID UNTIL 'infinity'", role, end))
+			problems = append(problems, problem.New(problem.PasswordExpiring,
+				"the password of role %s, which members use to connect to each other, expires at %s", role, end).
+				WithRemedy("ALTER ROLE %s VALID UNTIL 'infinity'", role))
 			return nil
 		})
 		return err

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // archiverQuery returns whether archiving is active and the result of the last attempt. The agent counts the pending
@@ -43,58 +44,63 @@ type archiverStatus struct {
 	Late    bool       `json:"-"` // the oldest pending file is older than archiveLate
 }
 
-// ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns "" if archiving works.
+// ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns nil if archiving works.
 // log is the path of the server's stderr, which may contain the cause.
-func (s *Server) ArchiverTrouble(ctx context.Context, log string) (string, error) {
+func (s *Server) ArchiverTrouble(ctx context.Context, log string) ([]problem.Problem, error) {
 	var a archiverStatus
 	if err := s.queryRow(ctx, archiverQuery, &a); err != nil {
-		return "", fmt.Errorf("could not check the WAL archiver: %w", err)
+		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
-		return "", nil
+		return nil, nil
 	}
 	names, err := s.readyToArchive()
 	if err != nil {
-		return "", fmt.Errorf("could not check the WAL archiver: %w", err)
+		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if a.Waiting = int64(len(names)); a.Waiting > 0 {
 		first, err := os.Stat(s.Data.Path("pg_wal", "archive_status", names[0]+readySuffix))
 		a.Late = err == nil && time.Since(first.ModTime()) > archiveLate
 	}
 	if a.Waiting == 0 || a.Command && !a.Failing && !a.Late || !a.Command && a.Waiting < 2 {
-		return "", nil
+		return nil, nil
 	}
 	files := StartLog{path: log, data: s.opt.DataDir}
 	logged := []string{tailOf(log, 0)}
 	for _, path := range files.collected() {
 		logged = append(logged, tailOf(path, 0))
 	}
-	return a.describe(lastArchiveFailure(strings.Join(logged, "\n"))), nil
+	return []problem.Problem{a.describe(lastArchiveFailure(strings.Join(logged, "\n")))}, nil
 }
 
-// describe returns the problem text. The backlog is rounded down to a power of two, because every change of the text is
-// logged.
-func (a archiverStatus) describe(failure string) string {
+// describe returns the problem of an archiver that makes no progress. The summary rounds the backlog down to a power of
+// two, because every new summary is logged. The fields have the exact values.
+func (a archiverStatus) describe(failure string) problem.Problem {
 	size := a.Segment
 	for size*2 <= a.Waiting*a.Segment {
 		size *= 2
-	}
-	space := fmt.Sprintf("at least %s of WAL is waiting to be archived and will keep filling the disk", conf.FormatBytes(size))
-	if !a.Command {
-		return "archive_mode is on but archive_command is not set: " + space + ". Set it with: pghactl edit-config -p archive_command=…"
 	}
 	since := "nothing has been archived yet"
 	if a.Last != nil {
 		since = "nothing has been archived since " + a.Last.UTC().Format(time.RFC3339)
 	}
-	if !a.Failing {
-		return "archive_command is hanging or cannot keep up: " + since + ", " + space
-	}
 	if failure != "" {
 		failure = " (" + failure + ")"
 	}
-	return fmt.Sprintf("archive_command is failing for %s%s: %s, %s. Run the command manually as the PostgreSQL "+
-		"user to find the cause", a.File, failure, since, space)
+	var cause string
+	remedy := "run the command manually as the PostgreSQL user to find the cause"
+	switch {
+	case !a.Command:
+		cause, remedy = "archive_mode is on but archive_command is not set", "pghactl edit-config -p archive_command=…"
+	case !a.Failing:
+		cause = "archive_command is hanging or cannot keep up: " + since
+	default:
+		cause = fmt.Sprintf("archive_command is failing for %s%s: %s", a.File, failure, since)
+	}
+	return problem.New(problem.ArchivingFailed,
+		"%s; at least %s of WAL is waiting to be archived and will keep filling the disk", cause, conf.FormatBytes(size)).
+		WithRemedy("%s", remedy).
+		WithField("waiting_files", float64(a.Waiting)).WithField("waiting_bytes", float64(a.Waiting*a.Segment))
 }
 
 // lastArchiveFailure returns the exit status of the last failed archive_command in a server log. It omits the command
@@ -228,9 +234,9 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 	if !a.On {
 		return errors.New("archive_mode is not in effect until PostgreSQL is restarted")
 	}
-	problem, err := s.ArchiverTrouble(ctx, log)
-	if problem != "" {
-		return errors.New(problem)
+	found, err := s.ArchiverTrouble(ctx, log)
+	if len(found) > 0 {
+		return errors.New(found[0].String())
 	}
 	return err
 }

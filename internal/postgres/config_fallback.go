@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // PostgreSQL validates some parameters only at startup: memory for shared_buffers, a certificate for ssl, a directory
@@ -89,7 +89,7 @@ func (w *configWriter) release() {
 }
 
 // HeldBack describes the parameters that are not applied, and why.
-func (s *Server) HeldBack() []string {
+func (s *Server) HeldBack() []problem.Problem {
 	out := s.describeRevert()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,11 +99,13 @@ func (s *Server) HeldBack() []string {
 		if !r.held && s.wanted[name] != r.value || s.given[name] == r.value {
 			continue
 		}
-		refuses, instead, until := "refuses", cmp.Or(s.given[name], "the default"), "the value is changed"
+		verb, remedy := "rejects", "correct the value"
 		if r.held { // the cause may have been a missing file that exists by now
-			refuses, until = "failed to start with", "the value is changed or the agent is restarted"
+			verb, remedy = "failed to start with", "correct the value, or fix the cause and restart the agent"
 		}
-		out = append(out, fmt.Sprintf("postgresql.parameters.%s: PostgreSQL %s %s and uses %s until %s: %s", name, refuses, r.value, instead, until, r.why))
+		out = append(out, problem.New(problem.ParameterRejected,
+			"postgresql.parameters.%s: PostgreSQL %s %s and uses %s instead: %s",
+			name, verb, r.value, cmp.Or(s.given[name], "the default"), r.why).WithRemedy("%s", remedy))
 	}
 	return out
 }
@@ -200,13 +202,16 @@ func (s *Server) restoreAutoConf() {
 }
 
 // describeRevert describes the reverted ALTER SYSTEM settings.
-func (s *Server) describeRevert() []string {
+func (s *Server) describeRevert() []problem.Problem {
 	held := s.activeRevert()
 	if held == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("PostgreSQL failed to start with these ALTER SYSTEM settings, so they were "+
-		"reverted: %s. Run ALTER SYSTEM SET with a valid value; the original file is saved as %s", strings.Join(held.changed, ", "), s.Data.StatePath(refusedAutoConf))}
+	return []problem.Problem{problem.New(problem.ParameterRejected,
+		"PostgreSQL failed to start with these ALTER SYSTEM settings, so they were reverted: %s",
+		strings.Join(held.changed, ", ")).
+		WithRemedy("run ALTER SYSTEM SET with a valid value; the original file is saved as %s",
+			s.Data.StatePath(refusedAutoConf))}
 }
 
 // ForceEnglish makes the next WriteConfig set lc_messages to C if a start failed with unrecognized, possibly localized,

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // PostgreSQL accepts these values when parsing the configuration, but fails to start with them.
@@ -49,7 +50,7 @@ func TestHoldBack_RevertsParametersThatPreventStartup(t *testing.T) {
 		}
 		a.configure(ConfigSpec{Parameters: p})
 		a.launch()
-		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(got, " "), name+": PostgreSQL failed to start with "+value) {
+		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(problem.Strings(got), " "), name+": PostgreSQL failed to start with "+value) {
 			t.Errorf("%s = %s: %q", name, value, got)
 		}
 		if got := a.sql("SHOW work_mem"); got != "7MB" {
@@ -97,7 +98,7 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	if got := a.sql("SELECT current_setting('max_files_per_process') || current_setting('work_mem')"); got != "9007MB" {
 		t.Errorf("the server has %s", got)
 	}
-	if got := strings.Join(a.HeldBack(), " "); !strings.Contains(got, "shared_buffers = '7TB'") || strings.Contains(got, "work_mem") {
+	if got := strings.Join(problem.Strings(a.HeldBack()), " "); !strings.Contains(got, "shared_buffers = '7TB'") || strings.Contains(got, "work_mem") {
 		t.Errorf("HeldBack() = %q", got)
 	}
 	a.sql("ALTER SYSTEM SET max_files_per_process = 700")
@@ -159,7 +160,7 @@ func TestHoldBack_KeepsMinimumsRequiredByPrimary(t *testing.T) {
 		if err != nil || !slices.Contains(args, "--max_worker_processes=60") || !strings.Contains(string(text), "\nmax_worker_processes = '60'\n") {
 			t.Errorf("%q before, %s now: the start gets %q and\n%s%v", before, given, args, text, err)
 		}
-		held := strings.Join(n.HeldBack(), "\n")
+		held := strings.Join(problem.Strings(n.HeldBack()), "\n")
 		if strings.Contains(held, "start with 70 and uses 60") != (given == "70") || !strings.Contains(held, "huge_pages") || strings.Contains(held, "start with 60") {
 			t.Errorf("%q before, %s now: %s", before, given, held)
 		}

@@ -11,14 +11,20 @@ import (
 
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // Overridden describes where the effective parameters differ from the configuration.
 type Overridden struct {
-	// Standing are messages about server-wide overrides: the effective value, its source, and the remedy.
-	Standing []string
-	// Scoped are messages about overrides for single databases and roles, by parameter. They may be intentional.
-	Elsewhere map[string][]string
+	// Standing holds the server-wide overrides and errors, and Names the parameters that are overridden.
+	Standing []problem.Problem
+	Names    []string
+	// Scoped holds the overrides for single databases and roles, by parameter. They may be intentional.
+	Elsewhere map[string][]problem.Problem
+}
+
+func (o *Overridden) add(name string, p problem.Problem) {
+	o.Standing, o.Names = append(o.Standing, p), append(o.Names, name)
 }
 
 // settingsQuery reads all sources of parameter values. pg_settings alone is not enough, because pgha's session
@@ -77,8 +83,7 @@ func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 // compare finds the overrides. isGenerated identifies pgha's file, and given lists the parameters that pgha passes on
 // the command line.
 func (a settingsResult) compare(isGenerated func(file string) bool, given []string) Overridden {
-	out := Overridden{Elsewhere: map[string][]string{}}
-	report := func(format string, args ...any) { out.Standing = append(out.Standing, fmt.Sprintf(format, args...)) }
+	out := Overridden{Elsewhere: map[string][]problem.Problem{}}
 	configured, others, altered, generated := map[string]settingLine{}, map[string]settingLine{}, map[string]settingLine{}, map[string]bool{}
 	for _, l := range a.Lines {
 		mine, known := generated[l.File]
@@ -88,8 +93,9 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		}
 		switch {
 		case l.Error != "" && !a.Settings[l.Name].Pending:
-			report("%s: %s; fix this line: some errors make PostgreSQL ignore all configuration changes", l,
-				strings.TrimPrefix(l.Name+": "+l.Error, ": "))
+			out.Standing = append(out.Standing, problem.New(problem.ParameterRejected,
+				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).
+				WithRemedy("fix this line: some errors make PostgreSQL ignore all configuration changes"))
 		case mine:
 			configured[l.Name] = l
 		case strings.HasSuffix(l.File, "/postgresql.auto.conf"): // read last, so it takes precedence
@@ -113,19 +119,24 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		}
 		switch {
 		case isAltered && !same(alter.Value) && slices.Contains(given, name):
-			report("%s: the value %q from ALTER SYSTEM has no effect, because pgha passes the cluster-wide value %q on "+
-				"the command line. Run ALTER SYSTEM RESET %s; to change the value, run pghactl edit-config -p %s=…", name, show(alter.Value), show(want.Value), name, name)
+			out.add(name, problem.New(problem.ParameterOverridden,
+				"%s: the value %q from ALTER SYSTEM has no effect: pgha passes the cluster-wide value %q on the command line",
+				name, show(alter.Value), show(want.Value)).
+				WithRemedy("ALTER SYSTEM RESET %s; to change the value, run pghactl edit-config -p %[1]s=…", name))
 		case isAltered && !same(alter.Value):
-			report("%s: the configured value %q is overridden by %q from ALTER SYSTEM (%s). To apply the configured "+
-				"value: ALTER SYSTEM RESET %s; SELECT pg_reload_conf()",
-				name, show(want.Value), show(alter.Value), alter, name)
+			out.add(name, problem.New(problem.ParameterOverridden,
+				"%s: the configured value %q is overridden by %q from ALTER SYSTEM (%s)",
+				name, show(want.Value), show(alter.Value), alter).
+				WithRemedy("ALTER SYSTEM RESET %s; SELECT pg_reload_conf()", name))
 		case held.Source == "command line" && !slices.Contains(given, name) && !same(held.Value):
-			report("%s: the configured value %q is overridden by %q on the command line of a server that was started "+
-				"outside pgha: run pghactl restart", name, show(want.Value), show(held.Value+held.Unit))
+			out.add(name, problem.New(problem.ParameterOverridden,
+				"%s: the configured value %q is overridden by %q on the command line of a server started outside pgha",
+				name, show(want.Value), show(held.Value+held.Unit)).WithRemedy("pghactl restart"))
 		case exceeds(others[name].Value, want.Value) && isSharedDefault(name, want.Value):
-			report("%s: %s sets %q, but the cluster-wide default %q is in effect. To apply the former, run pghactl "+
-				"edit-config -p %s=%s and restart",
-				name, others[name], others[name].Value, want.Value, name, others[name].Value)
+			out.add(name, problem.New(problem.ParameterOverridden,
+				"%s: %s sets %q, but the cluster-wide default %q is in effect",
+				name, others[name], others[name].Value, want.Value).
+				WithRemedy("run pghactl edit-config -p %s=%s and restart", name, others[name].Value))
 		}
 		a.findScoped(&out, want, same)
 	}
@@ -150,13 +161,14 @@ func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(
 			if o.Role != "" && o.Database != "" {
 				of += " IN DATABASE " + pgx.Identifier{o.Database}.Sanitize()
 			}
-			text := fmt.Sprintf("%s: the configured value %q is overridden by %q from ALTER %s. To apply the "+
-				"configured value: ALTER %s RESET %s", want.Name, want.Value, value, of, of, want.Name)
+			p := problem.New(problem.ParameterOverridden,
+				"%s: the configured value %q is overridden by %q from ALTER %s", want.Name, want.Value, value, of).
+				WithRemedy("ALTER %s RESET %s", of, want.Name)
 			if of == "ROLE ALL" {
-				out.Standing = append(out.Standing, text)
+				out.add(want.Name, p)
 				continue
 			}
-			out.Elsewhere[want.Name] = append(out.Elsewhere[want.Name], text)
+			out.Elsewhere[want.Name] = append(out.Elsewhere[want.Name], p)
 		}
 	}
 }

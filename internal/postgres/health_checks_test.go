@@ -5,12 +5,12 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // The subtests share one server and cover the periodic checks of parameters, archiving and logins.
@@ -24,13 +24,13 @@ func TestHealthChecks_ReportLatentProblems(t *testing.T) {
 
 // wantFinding waits until find returns exactly one message that contains all the substrings. Without substrings, it
 // waits until there is no message.
-func wantFinding(t *testing.T, find func() ([]string, error), words ...string) {
+func wantFinding(t *testing.T, find func() ([]problem.Problem, error), words ...string) {
 	t.Helper()
 	pgtest.Wait(t, fmt.Sprintf("one finding with %q", words), func() (bool, string) {
 		found, err := find()
 		ok := err == nil && len(found) == min(1, len(words))
 		for _, w := range words {
-			ok = ok && strings.Contains(found[0], w)
+			ok = ok && strings.Contains(found[0].String(), w)
 		}
 		return ok, fmt.Sprintf("%q, %v", found, err)
 	})
@@ -43,7 +43,7 @@ func (n *node) overridden(t *testing.T) {
 	})
 	n.configure(ConfigSpec{Parameters: p})
 	n.pm.Reload()
-	standing := func() ([]string, error) {
+	standing := func() ([]problem.Problem, error) {
 		o, err := n.Overridden(t.Context())
 		return o.Standing, err
 	}
@@ -66,7 +66,7 @@ func (n *node) overridden(t *testing.T) {
 	n.sql("ALTER ROLE ALL RESET ALL")
 	n.sql("ALTER DATABASE template1 SET work_mem = '6MB'")
 	wantFinding(t, standing)
-	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 || !strings.Contains(o.Elsewhere["work_mem"][0], `ALTER DATABASE "template1" RESET work_mem`) {
+	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 || !strings.Contains(o.Elsewhere["work_mem"][0].String(), `ALTER DATABASE "template1" RESET work_mem`) {
 		t.Errorf("per-database override: %v, %v", o.Elsewhere, err)
 	}
 	original, err := os.OpenFile(n.Data.Path("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
@@ -98,18 +98,17 @@ func (n *node) archiverFails(t *testing.T) {
 	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("while test -e %q; do sleep 0.1; done; test -e %q", n.Data.Path("hang"), n.Data.Path("archive"))
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
-	problem := func() ([]string, error) {
-		words, err := n.ArchiverTrouble(t.Context(), n.pm.LogFile())
-		return slices.DeleteFunc([]string{words}, func(s string) bool { return s == "" }), err
+	archiver := func() ([]problem.Problem, error) {
+		return n.ArchiverTrouble(t.Context(), n.pm.LogFile())
 	}
-	wantFinding(t, problem)
+	wantFinding(t, archiver)
 	n.sql("SELECT pg_switch_wal()")
-	wantFinding(t, problem, "archive_command is failing for 0000", "it failed with exit code 1", "at least 1MB of WAL")
+	wantFinding(t, archiver, "archive_command is failing for 0000", "it failed with exit code 1", "at least 1MB of WAL")
 	if err := os.WriteFile(n.Data.Path("archive"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	n.fillSegment() // after repeated failures, the archiver sleeps until the next file
-	wantFinding(t, problem)
+	wantFinding(t, archiver)
 	// archive_command blocks while this file exists.
 	if err := os.WriteFile(n.Data.Path("hang"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -126,7 +125,7 @@ func (n *node) archiverFails(t *testing.T) {
 	if err := os.Chtimes(left, old, old); err != nil {
 		t.Fatal(err)
 	}
-	wantFinding(t, problem, "archive_command is hanging or cannot keep up", "nothing has been archived since")
+	wantFinding(t, archiver, "archive_command is hanging or cannot keep up", "nothing has been archived since")
 	for _, path := range []string{left, n.Data.Path("hang")} {
 		if err := os.RemoveAll(path); err != nil {
 			t.Fatal(err)
@@ -137,7 +136,7 @@ func (n *node) archiverFails(t *testing.T) {
 	n.pm.Reload()
 	n.fillSegment()
 	n.fillSegment()
-	wantFinding(t, problem, "archive_command is not set", "at least 2MB of WAL")
+	wantFinding(t, archiver, "archive_command is not set", "at least 2MB of WAL")
 }
 
 func (n *node) fillSegment() {
@@ -152,7 +151,7 @@ func (n *node) loginsFail(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.pm.Reload()
-	access := func() ([]string, error) { return n.TryAccess(t.Context(), n.source(), true, true), nil }
+	access := func() ([]problem.Problem, error) { return n.TryAccess(t.Context(), n.source(), true, true), nil }
 	wantFinding(t, access)
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
 	wantFinding(t, access, "pg_rewind would fail", "GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), pg_catalog.pg_read_binary_file(text) TO \"rewinder\"")
@@ -170,8 +169,8 @@ func (n *node) loginsFail(t *testing.T) {
 			wantFinding(t, access, step.words...)
 		}
 	}
-	wantFinding(t, func() ([]string, error) { return n.RunningOut(t.Context()) })
-	risks := func() ([]string, error) { return n.Doubts(t.Context(), true) }
+	wantFinding(t, func() ([]problem.Problem, error) { return n.RunningOut(t.Context()) })
+	risks := func() ([]problem.Problem, error) { return n.Doubts(t.Context(), true) }
 	wantFinding(t, risks)
 	if n.major() >= 15 {
 		n.sql("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE_PROVIDER icu ICU_LOCALE 'en' LOCALE 'C'")
@@ -180,7 +179,8 @@ func (n *node) loginsFail(t *testing.T) {
 		n.sql("DROP DATABASE sorted")
 	}
 	n.sql("ALTER ROLE repl VALID UNTIL '2001-02-03'")
-	wantFinding(t, func() ([]string, error) { return n.RunningOut(t.Context()) }, "role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
+	wantFinding(t, func() ([]problem.Problem, error) { return n.RunningOut(t.Context()) },
+		"role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
 	wantFinding(t, access, "password authentication failed for role repl ", "wrong or expired", "VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl NOREPLICATION")

@@ -10,28 +10,30 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/problem"
 )
 
-// leastSpace is what PostgreSQL needs at once when a WAL file is full: the next one.
-const leastSpace = 16 << 20
+// minFreeSpace is the default size of a WAL segment, which PostgreSQL must be able to create at any time.
+const minFreeSpace = 16 << 20
 
-// Obstacles is what keeps clients of a primary from writing although it answers, in sentences.
+// Obstacles lists the reasons why clients cannot write to a primary that is running.
 type Obstacles struct {
-	// Writes: nobody can write, or no commit ends.
-	Writes []string
-	// Else is what concerns some clients only.
-	Else []string
-	// Waits are the commits that wait for their standbys, for the next look.
+	// Writes holds the problems that make all writes fail or block.
+	Writes []problem.Problem
+	// Else holds the problems that affect only some clients.
+	Else []problem.Problem
+	// Waits lists the commits that are waiting for a synchronous standby. Pass it to the next call.
 	Waits []CommitWait
 }
 
-// CommitWait is one commit that waits.
+// CommitWait identifies a commit that is waiting for a synchronous standby.
 type CommitWait struct {
 	PID   int
 	Query time.Time // start of the statement
 }
 
-// Obstacles looks for them. A commit counts as waiting if it did so at the look before already.
+// Obstacles checks whether clients can write. A commit counts as blocked if it is also in before, the result of the
+// previous call. Disk problems are returned even if the query fails.
 func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles, error) {
 	out := Obstacles{Writes: s.FullDisks()}
 	o := &s.obs
@@ -49,19 +51,24 @@ func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles,
 	err := o.conn.QueryRow(ctx, obstacleQuery, applicationName).Scan(&everywhere, &databases, &old, &names, &pids, &begun)
 	if err != nil {
 		o.drop()
-		return out, fmt.Errorf("look for what keeps clients from writing: %w", err)
+		return out, fmt.Errorf("could not check whether clients can write: %w", err)
 	}
 	if everywhere != nil && conf.SameValue(*everywhere, "on", "bool", "") {
-		out.Writes = append(out.Writes, "default_transaction_read_only is on: clients cannot write unless they ask for it: take it out of "+
-			"postgresql.parameters (pghactl edit-config), or ALTER SYSTEM RESET default_transaction_read_only")
+		out.Writes = append(out.Writes, problem.New(problem.PrimaryReadOnly,
+			"default_transaction_read_only is on, so writes fail unless a client overrides it").
+			WithRemedy("remove it from postgresql.parameters (pghactl edit-config), or ALTER SYSTEM "+
+				"RESET default_transaction_read_only"))
 	}
 	if old != nil {
-		out.Writes = append(out.Writes, "PostgreSQL gives no more transaction numbers, so that no write succeeds, until the oldest ones are free: VACUUM in the database "+*old+
-			", and look for old prepared transactions and replication slots")
+		out.Writes = append(out.Writes, problem.New(problem.TransactionIDExhausted,
+			"no write succeeds: PostgreSQL assigns no more transaction IDs, to prevent wraparound").
+			WithRemedy("run VACUUM in the database %s, and check for old prepared transactions and replication slots", *old))
 	}
 	if databases != nil {
-		out.Else = append(out.Else, "default_transaction_read_only is on for the database "+*databases+
-			": its clients cannot write unless they ask for it: ALTER DATABASE … RESET default_transaction_read_only")
+		out.Else = append(out.Else, problem.New(problem.DatabaseReadOnly,
+			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
+			*databases).
+			WithRemedy("ALTER DATABASE … RESET default_transaction_read_only"))
 	}
 	n := 0
 	for i := range pids {
@@ -72,13 +79,15 @@ func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles,
 		}
 	}
 	if n > 0 {
-		out.Writes = append(out.Writes, fmt.Sprintf("%d commits wait for a standby that does not confirm them: synchronous_standby_names is %q", n, names))
+		out.Writes = append(out.Writes, problem.New(problem.CommitsBlocked,
+			"%d commits wait for a standby that does not confirm them: synchronous_standby_names is %q", n, names).
+			WithRemedy("bring that standby back, or change synchronous_standby_names").WithField("waiting_commits", float64(n)))
 	}
 	return out, nil
 }
 
-// obstacleQuery reads settings where they are written: the session that asks has its own. Who waits is read once: a second look
-// would find others.
+// obstacleQuery reads settings from the files and catalogs, because the agent's session overrides them. It scans
+// pg_stat_activity only once, so that the PIDs and the start times describe the same commits.
 const obstacleQuery = `SELECT
  (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
  (SELECT string_agg(b.datname, ', ') FROM pg_db_role_setting d JOIN pg_database b ON b.oid = d.setdatabase, unnest(d.setconfig) c
@@ -88,10 +97,10 @@ const obstacleQuery = `SELECT
  FROM (SELECT coalesce(array_agg(a.pid), '{}') AS pids, coalesce(array_agg(a.query_start), '{}') AS begun
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> $1 AND a.query_start IS NOT NULL) w`
 
-// FullDisks says which file systems of the server take no more data, in sentences.
-func (s *Server) FullDisks() (out []string) {
+// FullDisks returns a problem for each file system of the server that is full or read-only.
+func (s *Server) FullDisks() (out []problem.Problem) {
 	dirs := []string{s.opt.DataDir, s.Data.Path("pg_wal")}
-	spaces, _ := filepath.Glob(s.Data.Path("pg_tblspc", "*")) // the pattern is ours
+	spaces, _ := filepath.Glob(s.Data.Path("pg_tblspc", "*")) // the pattern is valid
 	seen := map[uint64]bool{}
 	for _, dir := range append(dirs, spaces...) {
 		var st, beside unix.Stat_t
@@ -99,32 +108,40 @@ func (s *Server) FullDisks() (out []string) {
 			continue
 		}
 		seen[st.Dev] = true
-		why := noSpaceToWrite(dir)
-		if why == "" {
+		p, found := checkWritable(dir)
+		if !found {
 			continue
 		}
 		if old, _ := s.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil && beside.Dev == st.Dev {
-			why += ". " + old[0].Path + " is old data that PostgreSQL does not need: move it away"
+			p.Remedy += "; " + old[0].Path + " is preserved old data that PostgreSQL does not need, and can be moved away"
 		}
-		out = append(out, why)
+		out = append(out, p)
 	}
 	return out
 }
 
-// noSpaceToWrite says that nothing can be written to the file system of a directory; empty: it can, or that is not known.
-func noSpaceToWrite(dir string) string {
+// checkWritable returns a problem if the file system of dir is known to be full or read-only.
+func checkWritable(dir string) (p problem.Problem, found bool) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
-		return ""
+		return p, false
 	}
 	free := int64(st.Bavail) * st.Bsize
 	switch {
 	case st.Flags&unix.ST_RDONLY != 0:
-		return "the file system of " + dir + " is read-only: no write succeeds. The kernel's log says why (dmesg); pghactl switchover moves the primary"
+		return problem.New(problem.DiskReadOnly, "the file system of %s is read-only: no write succeeds", dir).
+			WithRemedy("check the kernel log (dmesg); if this is the primary, run pghactl switchover"), true
 	case st.Files > 0 && st.Ffree == 0:
-		return "the file system of " + dir + " has no inodes left: PostgreSQL can make no file, and ends when it needs one. Delete small files there, but nothing in pg_wal"
-	case free < leastSpace:
-		return fmt.Sprintf("the file system of %s is full (%d MB are free): PostgreSQL ends when it needs a new WAL file. Free some space, but delete nothing in pg_wal, or enlarge the volume", dir, free>>20)
+		return problem.New(problem.DiskFull,
+			"the file system of %s has no inodes left: PostgreSQL shuts down when it cannot create a file", dir).
+			WithRemedy("delete small files there, but nothing in pg_wal").
+			WithField("free_inodes", 0).WithField("free_bytes", float64(free)), true
+	case free < minFreeSpace:
+		return problem.New(problem.DiskFull,
+			"the file system of %s is full (%d MB are free): PostgreSQL shuts down when it needs a new WAL file",
+			dir, free>>20).
+			WithRemedy("free some space or enlarge the volume, but delete nothing in pg_wal").
+			WithField("free_bytes", float64(free)), true
 	}
-	return ""
+	return p, false
 }

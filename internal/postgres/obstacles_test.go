@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // A primary that answers every question, and whose clients cannot write all the same.
@@ -19,15 +20,16 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	var found Obstacles
-	wantText := func(where func() []string, words string) {
+	wantText := func(where func() []problem.Problem, words string) {
 		t.Helper()
 		pgtest.Wait(t, words, func() (bool, string) {
 			var err error
 			found, err = n.Obstacles(t.Context(), found.Waits)
-			return err == nil && strings.Contains(strings.Join(where(), "\n"), words), fmt.Sprintf("%+v, %v", found, err)
+			return err == nil && strings.Contains(strings.Join(problem.Strings(where()),
+				"\n"), words), fmt.Sprintf("%+v, %v", found, err)
 		})
 	}
-	writes, others := func() []string { return found.Writes }, func() []string { return found.Else }
+	writes, others := func() []problem.Problem { return found.Writes }, func() []problem.Problem { return found.Else }
 	var err error
 	if found, err = n.Obstacles(t.Context(), nil); err != nil || len(found.Writes)+len(found.Else) > 0 {
 		t.Errorf("of a healthy primary: %+v, %v", found, err)
@@ -45,6 +47,9 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 
 	n.sql("ALTER SYSTEM SET default_transaction_read_only = on")
 	wantText(writes, "default_transaction_read_only is on")
+	if p := found.Writes[0]; p.Code != problem.PrimaryReadOnly || p.Severity != problem.Critical {
+		t.Errorf("got %+v, want a critical primary_read_only", p)
+	}
 	n.sql("ALTER DATABASE postgres SET default_transaction_read_only = on")
 	wantText(others, "for the database postgres")
 }

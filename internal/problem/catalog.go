@@ -11,7 +11,7 @@ import (
 type Definition struct {
 	Code        Code
 	Severity    Severity // the default; an occurrence may have another
-	Title       string   // a few words, used as a heading
+	Title       string   // a few words; also the log message
 	Explanation string   // what the problem means for the cluster, in Markdown
 	Action      string   // what an operator should do, in Markdown
 }
@@ -67,5 +67,8 @@ func New(code Code, format string, args ...any) Problem {
 
 // Builtin returns the definitions of all codes that pgha reports.
 func Builtin() Catalog {
-	return slices.Concat(featureCatalog(), kubernetesCatalog())
+	return slices.Concat(
+		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
+		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
+	)
 }

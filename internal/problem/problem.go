@@ -87,3 +87,17 @@ type Reporter interface {
 	// Clear removes all problems of source.
 	Clear(source string)
 }
+
+// Strings returns the String of each problem.
+func Strings(problems []Problem) []string {
+	out := make([]string, len(problems))
+	for i, p := range problems {
+		out[i] = p.String()
+	}
+	return out
+}
+
+// Same reports whether p and other differ at most in their measurements.
+func (p Problem) Same(other Problem) bool {
+	return p.Code == other.Code && p.Severity == other.Severity && p.Summary == other.Summary && p.Remedy == other.Remedy
+}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // Observer is the part of the agent that health checks use. Its methods must not run SQL, call the consensus store or
@@ -314,7 +315,7 @@ type LoopState struct {
 	Since    election.Instant
 	Rule     string // of the current plan
 	Reason   string
-	Problems []string
+	Problems []problem.Problem
 	// NoWrites is true if this leader's server is running but accepts no writes. Problems gives the cause.
 	NoWrites bool
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // apiError is the format of all errors under /pgha/.
@@ -99,11 +100,11 @@ func (m snapshot) sync() *SyncStatus {
 
 // CurrentRule describes the current plan.
 type CurrentRule struct {
-	Rule     string   `json:"rule"`
-	Reason   string   `json:"reason"`
-	AgeMS    int64    `json:"age_ms"`
-	Problems []string `json:"problems,omitempty"`
-	NoWrites bool     `json:"no_writes,omitempty"`
+	Rule     string            `json:"rule"`
+	Reason   string            `json:"reason"`
+	AgeMS    int64             `json:"age_ms"`
+	Problems []problem.Problem `json:"problems,omitempty"`
+	NoWrites bool              `json:"no_writes,omitempty"`
 	// Tasks lists the background tasks.
 	Upkeep []UpkeepStatus `json:"tasks,omitempty"`
 }
@@ -183,12 +184,12 @@ type fencerStatus struct {
 }
 
 type loopStatus struct {
-	Count    uint64   `json:"count"`
-	AgeMS    int64    `json:"age_ms"`
-	NextInMS int64    `json:"next_in_ms"`
-	Rule     string   `json:"rule"`
-	Reason   string   `json:"reason"`
-	Problems []string `json:"problems,omitempty"`
+	Count    uint64            `json:"count"`
+	AgeMS    int64             `json:"age_ms"`
+	NextInMS int64             `json:"next_in_ms"`
+	Rule     string            `json:"rule"`
+	Reason   string            `json:"reason"`
+	Problems []problem.Problem `json:"problems,omitempty"`
 }
 
 type viewStatus struct {

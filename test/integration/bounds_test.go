@@ -99,7 +99,7 @@ func TestLifeOfWaitsThatEnd(t *testing.T) {
 		h.hang(s, "pg_basebackup")
 		_, err := s.Pghactl("reinit", s.Options.Scope, standby.Name, "--force")
 		s.ok(err)
-		s.tells("the source writes a checkpoint first", "list")
+		s.tells("wait for the checkpoint on the source", "list")
 		h.ended(s, "pg_basebackup")
 		s.settle()
 		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job done", `"clone"`) {
@@ -156,12 +156,12 @@ func (s *story) waitsAtTheStart(h hung, a, b, c *cluster.Member) {
 	s.Helper()
 	h.hang(s, "post_bootstrap")
 	s.ok(a.Start())
-	s.tells("it waits for initdb or bootstrap.post_bootstrap", "list")
+	s.tells("check initdb and bootstrap.post_bootstrap", "list")
 	s.ok(a.Stop(s.ctx))
 	h.ended(s, "post_bootstrap")
 	h.hang(s, "initdb")
 	s.ok(b.Start())
-	s.tells("it waits for initdb or bootstrap.post_bootstrap", "list")
+	s.tells("check initdb and bootstrap.post_bootstrap", "list")
 	s.ok(c.Start())
 	h.ended(s, "initdb")
 	primary, err := s.WaitPrimary(s.ctx, bootTime)
@@ -208,7 +208,7 @@ func TestLifeOfAPrimaryThatIsWaitedFor(t *testing.T) {
 	}
 	s.ok(leader.Start())
 	s.tells("the start has been running for", "list")
-	s.tells("did not get to the archive", "list")
+	s.tells("[archive_gap]", "list")
 	s.ok(os.Remove(hold))
 	s.settle()
 }

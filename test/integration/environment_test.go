@@ -77,18 +77,18 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 	})
 	s.chapter("a value that the server refuses", func(s *story) {
 		s.patch(parameters(map[string]any{"bgwriter_delay": "1h"}))
-		s.tells("bgwriter_delay: postgresql refuses", "list")
+		s.tells("bgwriter_delay: postgresql rejects", "list")
 		s.patch(parameters(map[string]any{"bgwriter_delay": "100ms"}))
-		silent("bgwriter_delay: postgresql refuses")
+		silent("bgwriter_delay: postgresql rejects")
 	})
 	s.chapter("an archive that takes nothing", func(s *story) {
 		s.patch(parameters(map[string]any{"archive_command": "false"}))
 		s.shows(primary, "archive_command", "false")
 		do(primary, "CREATE TABLE to_archive ()")
 		do(primary, "SELECT pg_switch_wal()")
-		s.tells("archive_command fails for", "list")
+		s.tells("archive_command is failing for", "list")
 		s.patch(parameters(map[string]any{"archive_command": "true"}))
-		silent("archive_command fails for")
+		silent("archive_command is failing for")
 	})
 	s.chapter("a right that pg_rewind needs, and a password that a copy needs", func(s *story) {
 		secret, err := primary.SQL(s.ctx, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'")
@@ -98,7 +98,7 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 		for _, m := range s.Members {
 			s.reload(m)
 		}
-		s.tells("the password of role replicator", "list")
+		s.tells("password authentication failed for role replicator", "list")
 		s.tells("grant execute on function pg_catalog.pg_read_binary_file(text) to", "list")
 		do(primary, "ALTER ROLE replicator PASSWORD '"+secret+"'")
 		do(primary, "GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO rewinder")

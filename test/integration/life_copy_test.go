@@ -25,7 +25,7 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 		fault := cluster.Mono()
 		s.ok(spare.Start())
 		s.oneStays(leader, spare)
-		s.tells("another agent is called "+leader.Name+", too", "list")
+		s.tells("also uses the member name "+leader.Name, "list")
 		s.unfailing(w)
 		s.judge(nothingLost, fault, w, nil)
 	})
@@ -51,7 +51,7 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 		s.tells("data directory is locked by another agent", "list")
 		spare.Name = leader.Name // as a container that has the volume of another one
 		shares()
-		s.tells("another agent is called "+leader.Name+", too", "list")
+		s.tells("also uses the member name "+leader.Name, "list")
 		s.unfailing(w)
 		if now := leader.PostmasterPID(); now != server {
 			s.Errorf("the leader's server was %d, and is %d", server, now)

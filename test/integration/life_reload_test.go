@@ -46,7 +46,7 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 			pg["connect_address"] = pg["listen"]
 		}))
 		s.reload(leader)
-		s.tells("only when the agent is restarted (postgresql runs on): name, scope", "list", s.Options.Scope)
+		s.tells("only when the agent is restarted: name, scope", "list", s.Options.Scope)
 		told("postgres://"+leader.PG(), "conn_url")
 		s.staysPrimary(leader, 2*s.Options.TTL)
 		s.ok(leader.WriteConfig())
@@ -69,7 +69,7 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 			s.Fatalf("%v", taken.Addr())
 		}
 		move(address.Port)
-		s.tells("restapi: what the configuration file says now is not in force", "list")
+		s.tells("restapi: could not apply the changes from the configuration file", "list")
 		told("http://"+leader.API(), "api_url")
 		s.ok(taken.Close())
 	})
@@ -106,7 +106,7 @@ func TestLifeOfAReload(t *testing.T) {
 	}
 	s.chapter("the log moves to a file, in another format", func(s *story) {
 		reload(s, func(config, _ map[string]any) { config["log"] = map[string]any{"dir": "/proc/nowhere"} })
-		s.tells("log: what the configuration file says now is not all in force", "list")
+		s.tells("log: could not apply all changes from the configuration file", "list")
 		dir := filepath.Join(primary.Dir(), "log")
 		reload(s, func(config, _ map[string]any) {
 			config["log"] = map[string]any{"dir": dir, "type": "json", "dateformat": "%s", "format": []any{map[string]any{"asctime": "at"}, "levelname", "message"}}
@@ -146,7 +146,8 @@ func TestLifeOfAReload(t *testing.T) {
 		has(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, primary.PGPort))
 		s.settle()
 	})
-	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "in force") {
+	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "[agent_restart_required]") ||
+		strings.Contains(out, "[config_reload_failed]") {
 		t.Errorf("agent %d, before %d: %s %v", primary.AgentPID(), agent, out, err)
 	}
 }

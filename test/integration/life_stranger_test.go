@@ -43,7 +43,7 @@ func TestLifeWithAStrangerOfAMembersName(t *testing.T) {
 		primary, voter := s.settle(), s.chosen()
 		s.receive(primary, voter.Name)
 		s.problem(primary, "which is the name of a member")
-		s.problem(primary, "its confirmations do not count")
+		s.problem(primary, "its confirmations are ignored")
 		s.voters(1) // the member stays, under a name of its own
 		if now := s.chosen(); now != voter {
 			s.Errorf("%s left the set for a stranger's sake, %s is in it", voter.Name, now.Name)

@@ -130,7 +130,7 @@ func TestTroubles(t *testing.T) {
 			}))
 			s.ok(m.Kill9(s.ctx, cluster.Agent))
 			s.ok(m.Start())
-			s.says(m, "etcd at "+rubbish+" does not answer as etcd does")
+			s.says(m, "etcd at "+rubbish+" does not respond")
 		}
 		s.steady(w, fault)
 		if now := s.settle(); now != primary {
@@ -147,7 +147,7 @@ func TestTroubles(t *testing.T) {
 		} {
 			s.MarkLogs()
 			s.garble(key)
-			s.says(primary, "consensus store, "+key+": the value")
+			s.says(primary, "invalid key in etcd: "+key+": the value")
 		}
 		s.staysPrimary(primary, 2*s.Options.TTL)
 		for _, m := range s.Members {

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -77,7 +78,7 @@ type buildsStatus struct {
 		Wire    string `json:"network_fence"`
 	} `json:"fencer"`
 	Loop struct {
-		Problems []string `json:"problems"`
+		Problems []problem.Problem `json:"problems"`
 	} `json:"loop"`
 }
 
@@ -90,7 +91,8 @@ func (s *story) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsSta
 		if err != nil || json.Unmarshal([]byte(answer.Body), &g) != nil {
 			return false, fmt.Sprint(answer, err)
 		}
-		told := strings.Contains(strings.Join(g.Loop.Problems, "\n"), "another build than its agent ("+fencer+")")
+		told := strings.Contains(strings.Join(problem.Strings(g.Loop.Problems),
+			"\n"), "another build than its agent ("+fencer+")")
 		return g.Pgha.Version == agent && g.Fencer.Version == fencer && told == (agent != fencer), answer.Body
 	}))
 	return g

@@ -15,6 +15,7 @@ import (
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // Clock returns a lease clock that advances with the wall clock, so that testing/synctest controls it.
@@ -28,8 +29,10 @@ func Tracker() *agentproblem.Tracker {
 	return agentproblem.NewTracker(zap.NewNop(), Clock(), func() {})
 }
 
-// Problems returns the text of all problems in t.
-func Problems(t *agentproblem.Tracker) string { return strings.Join(t.AppendTo(nil), "; ") }
+// Problems returns the summaries and remedies of all problems in t.
+func Problems(t *agentproblem.Tracker) string {
+	return strings.Join(problem.Strings(t.Problems()), "; ")
+}
 
 // Runtime returns a runtime that ends with the test.
 func Runtime(t *testing.T) host.Runtime { return host.New(t.Context(), Clock()) }

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -17,6 +16,7 @@ import (
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -222,14 +222,19 @@ func (c *Runner) script(ctx context.Context, e Event) {
 	if command == "" || ctx.Err() != nil {
 		return
 	}
-	ended := c.ReportWhile("callbacks", agentproblem.StalledAfter, fmt.Sprintf("the callback %s has been running for more than %s, and keeps back those that follow: "+
-		"it is ended after %s", e.Action, agentproblem.Minutes(agentproblem.StalledAfter), agentproblem.Minutes(callbackTime)))
+	ended := c.ReportSlow("callbacks", agentproblem.StalledAfter, problem.New(problem.ScriptSlow,
+		"the callback %s has been running for more than %s, and delays later callbacks",
+		e.Action, agentproblem.Minutes(agentproblem.StalledAfter)).
+		WithRemedy("check the script; it is killed after %s", agentproblem.Minutes(callbackTime)).
+		WithField("timeout_seconds", callbackTime.Seconds()))
 	cctx, cancel := context.WithTimeout(ctx, callbackTime)
 	defer cancel()
 	err := c.Run(cctx, e.Action, command, e.Action, e.Role, c.Scope)
 	ended()
 	if err != nil && !errors.Is(err, context.Canceled) {
-		c.ReportEvent("callback.failed", fmt.Sprintf("the callback for %s %s failed: %v", e.Action, e.Role, err))
+		c.ReportEvent("callback.failed",
+			problem.New(problem.CallbackFailed, "the callback for %s %s failed: %v", e.Action, e.Role, err).
+				WithRemedy("fix the script; it is not retried for this event"))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -103,8 +104,10 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	}
 	p.mu.Unlock()
 	if tell {
-		p.ReportEvent("patroni.writes_on", fmt.Sprintf("the Patroni on %s has lost its lease, and its server still takes writes, so nobody else may lead: "+
-			"if it does not end by itself, stop Patroni and PostgreSQL there (%s)", gone.Name, gone.APIURL))
+		p.ReportEvent("patroni.writes_on", problem.New(problem.PatroniPrimaryNotFenced,
+			"Patroni on %s has lost its lease, but its server still accepts writes, so no other member can be promoted",
+			gone.Name).
+			WithRemedy("if this persists, stop Patroni and PostgreSQL there (%s)", gone.APIURL))
 	}
 	return answers
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -65,7 +66,7 @@ func TestAPatroniWithoutALeaseIsHeardOut(t *testing.T) {
 				t.Errorf("after %s: got %+v, want a primary", slow, p)
 			}
 		}
-		if got := logs.FilterMessageSnippet("stop Patroni").Len(); got != 1 {
+		if got := logs.FilterField(zap.String("code", string(problem.PatroniPrimaryNotFenced))).Len(); got != 1 {
 			t.Errorf("an operator was told %d times, want once", got)
 		}
 	})

@@ -2,6 +2,7 @@
 package problem
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,19 +16,42 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// Tracker holds what this member has to say about its surroundings, whatever it decides: GET /pgha/why
-// and `pghactl list` show them for as long as they last.
+const (
+	// StalledAfter is how long an activity may show no progress before it is reported as a problem.
+	StalledAfter = election.Minute
+
+	eventLifetime = 10 * time.Minute // how long a past event is listed as a problem
+	maxEvents     = 10
+)
+
+// Tracker holds the problems of this member, which the REST API, pghactl and the metrics show. It is safe for
+// concurrent use. Parts of the agent embed it, and use its logger and clock too.
 type Tracker struct {
 	Log     *zap.Logger
 	Clock   func() election.Instant
 	Journal *Journal
-	// Changed has the member publish what is said by now.
+	// Changed wakes the decision loop, which publishes the current problems.
 	Changed func()
 
-	mu       sync.Mutex
-	garbled  []dcs.Garbled       // keys in the store that nobody can read
-	standing map[string][]string // by topic: what is wrong until setProblems says otherwise
-	lately   []incident          // what happened and is over
+	mu          sync.Mutex
+	invalidKeys []dcs.Garbled
+	sources     map[string]source
+	events      []event
+}
+
+// Condition reports whether the subject of a problem, such as a running server, still exists.
+type Condition func(*election.View) bool
+
+// source is the latest result of one check.
+type source struct {
+	problems []problem.Problem
+	while    Condition // nil: until the check replaces them
+}
+
+// event is a problem that is over, and is listed until it expires.
+type event struct {
+	problem.Problem
+	expires election.Instant
 }
 
 // NewTracker returns an empty Tracker. It calls changed when the set of problems changes.
@@ -35,118 +59,156 @@ func NewTracker(log *zap.Logger, clock func() election.Instant, changed func()) 
 	return &Tracker{Log: log, Clock: clock, Journal: new(Journal), Changed: changed}
 }
 
-// SetProblems replaces what is wrong with a topic, such as "etcd"; without any, all is well there. `list` and `why` show each
-// sentence as it stands, so it names the value, the field and the remedy. A new one is logged once.
-func (t *Tracker) SetProblems(topic string, problems ...string) {
-	fresh, changed := t.Record(topic, problems...)
-	for _, p := range fresh {
-		t.Log.Warn("problem", zap.String("topic", topic), zap.String("problem", p))
+// SetProblems replaces the problems of a source, such as "etcd". Without problems it clears the source. Each new
+// problem is logged once.
+func (t *Tracker) SetProblems(name string, problems ...problem.Problem) {
+	t.SetProblemsWhile(name, nil, problems...)
+}
+
+// SetProblemsWhile is like SetProblems, but Expire also clears the source when while no longer holds. It is for checks
+// that stop running at that point, and so cannot clear their own problems.
+func (t *Tracker) SetProblemsWhile(name string, while Condition, problems ...problem.Problem) {
+	added, changed := t.replace(name, source{slices.Clone(problems), while})
+	for _, p := range added {
+		t.log(p, zap.String("source", name))
 	}
 	if changed && len(problems) == 0 {
-		t.Log.Info("no problem any more", zap.String("topic", topic))
+		t.Log.Info("problem resolved", zap.String("source", name))
 	}
 	if changed {
 		t.Changed()
 	}
 }
 
-// Record is setProblems for who says it in the log himself. It returns the new ones, and whether anything changed.
-func (t *Tracker) Record(topic string, problems ...string) (fresh []string, changed bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	before := t.standing[topic]
-	if slices.Equal(before, problems) {
-		return nil, false
-	}
-	if t.standing == nil {
-		t.standing = map[string][]string{}
-	}
-	t.standing[topic] = slices.Clone(problems)
-	return slices.DeleteFunc(slices.Clone(problems), func(p string) bool { return slices.Contains(before, p) }), true
+// Record is like SetProblems, but neither logs nor calls Changed. It returns the problems that are new.
+func (t *Tracker) Record(name string, problems ...problem.Problem) (added []problem.Problem) {
+	added, _ = t.replace(name, source{problems: slices.Clone(problems)})
+	return added
 }
 
-// Has says that something is wrong with a topic.
-func (t *Tracker) Has(topic string) bool {
+// replace stores next. A problem whose measurements alone differ is neither new nor a change.
+func (t *Tracker) replace(name string, next source) (added []problem.Problem, changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.standing[topic]) > 0
+	before := t.sources[name].problems
+	if len(next.problems) == 0 {
+		delete(t.sources, name)
+		return nil, len(before) > 0
+	}
+	if t.sources == nil {
+		t.sources = map[string]source{}
+	}
+	t.sources[name] = next
+	for _, p := range next.problems {
+		if !slices.ContainsFunc(before, p.Same) {
+			added = append(added, p)
+		}
+	}
+	return added, !slices.EqualFunc(before, next.problems, problem.Problem.Same)
 }
 
-// ReportWhile says a sentence in `list` if something has not ended after a while, and until it has.
-func (t *Tracker) ReportWhile(topic string, after time.Duration, words string) (ended func()) {
-	told := make(chan struct{})
-	late := time.AfterFunc(after, func() {
-		defer close(told)
-		t.SetProblems(topic, words)
+// log uses the title of the code as the message, so that each code has one constant message.
+func (t *Tracker) log(p problem.Problem, origin zap.Field) {
+	d, _ := problem.Builtin().Lookup(p.Code)
+	level := zap.WarnLevel
+	if p.Severity == problem.Info {
+		level = zap.InfoLevel
+	}
+	fields := []zap.Field{
+		zap.String("problem", p.Summary), zap.String("code", string(p.Code)), zap.String("severity", string(p.Severity)),
+	}
+	if p.Remedy != "" {
+		fields = append(fields, zap.String("remedy", p.Remedy))
+	}
+	t.Log.Log(level, cmp.Or(d.Title, "problem detected"), append(fields, origin)...)
+}
+
+// Expire clears every source whose condition does not hold in v.
+func (t *Tracker) Expire(v *election.View) {
+	var expired []string
+	t.mu.Lock()
+	for name, s := range t.sources {
+		if s.while != nil && !s.while(v) {
+			expired = append(expired, name)
+		}
+	}
+	t.mu.Unlock()
+	for _, name := range expired {
+		t.SetProblems(name)
+	}
+}
+
+// Has reports whether a source has problems.
+func (t *Tracker) Has(name string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.sources[name].problems) > 0
+}
+
+// ReportSlow reports p if done has not been called after the delay, and clears it when done is called.
+func (t *Tracker) ReportSlow(name string, delay time.Duration, p problem.Problem) (done func()) {
+	reported := make(chan struct{})
+	timer := time.AfterFunc(delay, func() {
+		defer close(reported)
+		t.SetProblems(name, p)
 	})
 	return func() {
-		if !late.Stop() {
-			<-told
-			t.SetProblems(topic)
+		if !timer.Stop() {
+			<-reported
+			t.SetProblems(name)
 		}
 	}
 }
 
-// incident is something that people should know of although it is over, until then.
-type incident struct {
-	what  string
-	until election.Instant
-}
-
-// How long, and how many of them, `why` and `list` show.
-const (
-	incidentShown = 10 * time.Minute
-	incidentsKept = 10
-)
-
-// ReportEvent tells of an incident: in the log, in the journal of `why`, and for a while as a trouble.
-func (t *Tracker) ReportEvent(id, what string) {
-	t.Log.Warn(what, zap.String("event", id))
-	t.Journal.Event(id, what)
+// ReportEvent logs something that is already over, adds it to the journal under id, and lists it for ten minutes.
+func (t *Tracker) ReportEvent(id string, p problem.Problem) {
+	t.log(p, zap.String("event", id))
+	t.Journal.Event(id, p.String())
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.Clock()
-	l := slices.DeleteFunc(t.lately, func(i incident) bool { return i.what == what || i.until < now })
-	l = append(l, incident{what, now + incidentShown})
-	t.lately = l[max(0, len(l)-incidentsKept):]
+	events := slices.DeleteFunc(t.events, func(e event) bool { return e.Same(p) || e.expires < now })
+	events = append(events, event{p, now + eventLifetime})
+	t.events = events[max(0, len(events)-maxEvents):]
 }
 
-func garbledWords(g dcs.Garbled) string { return "in the consensus store, " + g.String() }
+func invalidKey(g dcs.Garbled) problem.Problem {
+	return problem.New(problem.EtcdKeyInvalid, "invalid key in etcd: %s", g).
+		WithRemedy("find out what writes this key; the leader normally repairs it")
+}
 
-// SetUnreadableKeys takes up which keys cannot be read. The leader repairs most of them within moments:
-// a look at the present would miss them.
-func (t *Tracker) SetUnreadableKeys(now []dcs.Garbled) {
+// SetInvalidKeys records the keys in etcd that cannot be decoded. Each is also reported as an event, because the leader
+// repairs most of them before an operator could see them.
+func (t *Tracker) SetInvalidKeys(keys []dcs.Garbled) {
 	t.mu.Lock()
-	before := t.garbled
-	t.garbled = now
+	before := t.invalidKeys
+	t.invalidKeys = keys
 	t.mu.Unlock()
-	for _, g := range now {
+	for _, g := range keys {
 		if !slices.Contains(before, g) {
-			t.ReportEvent("etcd.garbled", garbledWords(g))
+			t.ReportEvent("etcd.garbled", invalidKey(g))
 		}
 	}
 }
 
-// AppendTo says all of them after what was said already.
-func (t *Tracker) AppendTo(said []string) []string {
+// Problems returns the current problems, followed by the recent events.
+func (t *Tracker) Problems() []problem.Problem {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, g := range t.garbled {
-		said = append(said, garbledWords(g))
+	var all []problem.Problem
+	for _, g := range t.invalidKeys {
+		all = append(all, invalidKey(g))
 	}
-	for _, topic := range slices.Sorted(maps.Keys(t.standing)) {
-		said = append(said, t.standing[topic]...)
+	for _, name := range slices.Sorted(maps.Keys(t.sources)) {
+		all = append(all, t.sources[name].problems...)
 	}
-	for _, i := range t.lately {
-		if t.Clock() < i.until && !slices.Contains(said, i.what) {
-			said = append(said, i.what)
+	for _, e := range t.events {
+		if t.Clock() < e.expires && !slices.ContainsFunc(all, e.Same) {
+			all = append(all, e.Problem)
 		}
 	}
-	return said
+	return all
 }
-
-// StalledAfter is how long an activity may show no progress before it is reported as a problem.
-const StalledAfter = election.Minute
 
 // Minutes formats d in whole minutes, such as "5 min".
 func Minutes(d time.Duration) string { return fmt.Sprintf("%d min", int(d/election.Minute)) }
@@ -156,12 +218,5 @@ func (t *Tracker) Reporter() problem.Reporter { return reporter{t} }
 
 type reporter struct{ t *Tracker }
 
-func (r reporter) Clear(source string) { r.t.SetProblems(source) }
-
-func (r reporter) Set(source string, problems ...problem.Problem) {
-	texts := make([]string, len(problems))
-	for i, p := range problems {
-		texts[i] = p.String()
-	}
-	r.t.SetProblems(source, texts...)
-}
+func (r reporter) Set(name string, problems ...problem.Problem) { r.t.SetProblems(name, problems...) }
+func (r reporter) Clear(name string)                            { r.t.SetProblems(name) }

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // listening is where a server is reached that was started with an earlier configuration, perhaps.
@@ -80,14 +81,16 @@ func (f *Facts) ServerURL() string {
 
 // unheard names addresses of postgresql.listen at which nobody answers although the server runs: it goes without one that was missing when it
 // started, and nobody would notice before it leads.
-func unheard(p config.PostgreSQL, dial func(address string) error) (out []string) {
+func unheard(p config.PostgreSQL, dial func(address string) error) (out []problem.Problem) {
 	hosts, port := p.ListenAddresses()
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip == nil || ip.IsUnspecified() || len(hosts) < 2 {
 			continue
 		}
 		if err := dial(net.JoinHostPort(host, strconv.Itoa(port))); err != nil {
-			out = append(out, "PostgreSQL does not listen on "+host+": this address was missing when it started, or is new in postgresql.listen: pghactl restart MEMBER")
+			out = append(out, problem.New(problem.AddressNotListening,
+				"PostgreSQL does not listen on %s: the address was missing at startup, or is new in postgresql.listen", host).
+				WithRemedy("pghactl restart MEMBER"))
 		}
 	}
 	return out
@@ -95,7 +98,7 @@ func unheard(p config.PostgreSQL, dial func(address string) error) (out []string
 
 // onlyHere names settings by which this member listens where no other machine gets through, although its file has a name for it:
 // Debian's /etc/hosts says "127.0.1.1 HOST".
-func onlyHere(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error)) (out []string) {
+func onlyHere(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error)) (out []problem.Problem) {
 	hosts, _ := p.ListenAddresses()
 	rest, _, _ := net.SplitHostPort(r.Listen)
 	for _, l := range []struct {
@@ -117,7 +120,9 @@ func onlyHere(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([
 			}
 		}
 		if name != "" && !reached {
-			out = append(out, l.setting+": "+name+" on this machine (/etc/hosts), where no other member gets through: give its address, or 0.0.0.0")
+			out = append(out, problem.New(problem.ListenLoopback,
+				"%s: %s on this host (/etc/hosts), which other members cannot reach", l.setting, name).
+				WithRemedy("use the host's IP address, or 0.0.0.0"))
 		}
 	}
 	return out

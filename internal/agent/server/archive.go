@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // archiveTime is how long the cluster does without this member for the sake of its archive.
@@ -35,8 +36,11 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (tell fu
 		return nothing
 	}
 	return func() {
-		s.SetProblems("archive gap", fmt.Sprintf("of the WAL of this member's time as the primary %d files did not get to the archive (%v): "+
-			"make a new base backup, no recovery from an older one gets past them. (This stays until the agent is restarted)", left, err))
+		s.SetProblems("archive gap", problem.New(problem.ArchiveGap,
+			"could not archive %d WAL files of this former primary, so recovery from an older base backup stops there: %v",
+			left, err).
+			WithRemedy("take a new base backup; this problem is shown until the agent is restarted").
+			WithField("missing_files", float64(left)))
 	}
 }
 
@@ -79,8 +83,10 @@ func (s *serverData) owedWork(v *election.View) task.Work {
 	}
 	return func(ctx context.Context) error {
 		if err := s.pg.ArchiveOwed(ctx); err != nil {
-			s.SetProblems(topic, fmt.Sprintf("the archive has every commit, but not the shutdown checkpoint of this former primary (%v): "+
-				"mend archive_command before the other cluster is promoted, or this one cannot follow it by the archive", err))
+			s.SetProblems(topic, problem.New(problem.ArchiveIncomplete,
+				"the archive has every commit, but not the shutdown checkpoint of this former primary: %v", err).
+				WithRemedy("fix archive_command before you promote the other cluster, or this one cannot "+
+					"follow it through the archive"))
 		} else {
 			s.SetProblems(topic)
 		}

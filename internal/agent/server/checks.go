@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // What nobody notices while all is well is looked at now and then: whether the server has the settings that it was given, whether
@@ -54,14 +54,14 @@ type checkups struct {
 // examined is the server that they ask (internal/postgres).
 type examined interface {
 	Options() postgres.Options
-	ArchiverTrouble(ctx context.Context, log string) (string, error)
+	ArchiverTrouble(ctx context.Context, log string) ([]problem.Problem, error)
 	Overridden(ctx context.Context) (postgres.Overridden, error)
-	RunningOut(ctx context.Context) (problems []string, err error)
-	Doubts(ctx context.Context, rewinds bool) (problems []string, err error)
+	RunningOut(ctx context.Context) (problems []problem.Problem, err error)
+	Doubts(ctx context.Context, rewinds bool) (problems []problem.Problem, err error)
 	Renewed(ctx context.Context) (file string, err error)
 	CanStart(ctx context.Context) error
-	TryAccess(ctx context.Context, src postgres.Source, itself, rewind bool) (problems []string)
-	FullDisks() []string
+	TryAccess(ctx context.Context, src postgres.Source, itself, rewind bool) (problems []problem.Problem)
+	FullDisks() []problem.Problem
 	Obstacles(ctx context.Context, before []postgres.CommitWait) (postgres.Obstacles, error)
 }
 
@@ -111,15 +111,11 @@ func (c *checkups) accessWork(v *election.View) task.Work {
 }
 
 func (c *checkups) checkArchiver(ctx context.Context) error {
-	trouble, err := c.pg.ArchiverTrouble(ctx, logFile(c.pg.Options()))
-	switch {
-	case err != nil:
+	found, err := c.pg.ArchiverTrouble(ctx, logFile(c.pg.Options()))
+	if err != nil {
 		return err
-	case trouble != "":
-		c.SetProblems("archiver", trouble)
-	default:
-		c.SetProblems("archiver")
 	}
+	c.SetProblemsWhile("archiver", whileServerUp, found...)
 	return nil
 }
 
@@ -129,12 +125,12 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.SetProblems("settings in force", o.Standing...)
+	c.SetProblemsWhile("settings in effect", whileServerUp, o.Standing...)
 	if ending, err := c.pg.RunningOut(ctx); err == nil {
 		c.SetProblems("passwords", ending...)
 	}
 	if doubts, err := c.pg.Doubts(ctx, c.settings().Effective.UsePgRewind); err == nil {
-		c.SetProblems("doubts", doubts...)
+		c.SetProblems("database settings", doubts...)
 	}
 	file, err := c.pg.Renewed(ctx)
 	if err == nil && file != "" {
@@ -149,7 +145,9 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil: // it keeps the old one
-			c.SetProblems("certificate", fmt.Sprintf("since a certificate was renewed PostgreSQL would not start again: %v", err))
+			c.SetProblems("certificate", problem.New(problem.CertificateInvalid,
+				"PostgreSQL would not start again with the renewed certificate: %v", err).
+				WithRemedy("fix the certificate or key file before the next restart"))
 		default:
 			c.SetProblems("certificate")
 		}
@@ -165,9 +163,13 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 			c.ReportEvent("setting.elsewhere", own)
 		}
 	}
-	c.SetProblems("copies", c.settings().whyNoCopy()...)
+	c.SetProblems("replica methods", c.settings().whyNoCopy()...)
 	cfg := c.settings().Config
-	c.SetProblems("own name", onlyHere(cfg.PostgreSQL, cfg.RestAPI, func(host string) ([]string, error) { return net.DefaultResolver.LookupHost(ctx, host) })...)
+	c.SetProblems("listen host",
+		onlyHere(cfg.PostgreSQL, cfg.RestAPI, func(host string) ([]string,
+			error) {
+			return net.DefaultResolver.LookupHost(ctx, host)
+		})...)
 	c.SetProblems("listen", unheard(cfg.PostgreSQL, func(address string) error {
 		conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", address)
 		if err != nil {
@@ -185,7 +187,7 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 // inForce are those of the changed settings that the server and its sessions have now.
 func inForce(changed []string, o postgres.Overridden, waiting []postgres.PendingSetting) []string {
 	return slices.DeleteFunc(changed, func(name string) bool {
-		return slices.ContainsFunc(o.Standing, func(problem string) bool { return strings.HasPrefix(problem, name+":") }) ||
+		return slices.Contains(o.Names, name) ||
 			slices.ContainsFunc(waiting, func(p postgres.PendingSetting) bool { return p.Name == name })
 	})
 }
@@ -210,7 +212,11 @@ func (c *checkups) checkAccess(ctx context.Context, v *election.View, leader ele
 
 // findFullDisks is for a standby, which would only seem to lag.
 func (c *checkups) findFullDisks(context.Context) error {
-	c.SetProblems("disk", c.pg.FullDisks()...)
+	found := c.pg.FullDisks()
+	for i := range found {
+		found[i].Severity = problem.Warning // clients can still write to the primary
+	}
+	c.SetProblemsWhile("disk", whileStandbyUp, found...)
 	return nil
 }
 
@@ -221,7 +227,7 @@ func (c *checkups) findObstacles(ctx context.Context) error {
 		return err // what was found before stands
 	}
 	c.waits = found.Waits
-	c.SetProblems("writes", found.Writes...)
-	c.SetProblems("clients", found.Else...)
+	c.SetProblemsWhile(SourceWrites, whileServingClients, found.Writes...)
+	c.SetProblemsWhile("clients", whileServingClients, found.Else...)
 	return err
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // The log said "configuration applied" of a max_connections that waited for a restart.
 func TestASettingIsAppliedWhenTheServerHasIt(t *testing.T) {
-	o := postgres.Overridden{Standing: []string{`work_mem: the configuration says "64MB", and "4MB" counts`}}
+	o := postgres.Overridden{Names: []string{"work_mem"}}
 	waiting := []postgres.PendingSetting{{Name: "max_connections"}}
 	changed := []string{"work_mem", "max_connections", "log_statement", "work"}
 	if got := inForce(changed, o, waiting); !slices.Equal(got, []string{"log_statement", "work"}) {
@@ -64,8 +65,8 @@ type patient struct {
 	seen               postgres.Observation
 	overridden         postgres.Overridden
 	obstacles          postgres.Obstacles
-	archiver, renewed  string
-	full               []string
+	renewed            string
+	archiver, full     []problem.Problem
 	failure, wontStart error
 }
 
@@ -78,17 +79,17 @@ func checkedUp() (*checkups, *patient) {
 	}, p
 }
 
-func (*patient) Options() postgres.Options                      { return postgres.Options{} }
-func (*patient) RunningOut(context.Context) ([]string, error)   { return nil, nil }
-func (*patient) Doubts(context.Context, bool) ([]string, error) { return nil, nil }
-func (p *patient) FullDisks() []string                          { return p.full }
-func (p *patient) Renewed(context.Context) (string, error)      { return p.renewed, nil }
-func (p *patient) CanStart(context.Context) error               { return p.wontStart }
+func (*patient) Options() postgres.Options                               { return postgres.Options{} }
+func (*patient) RunningOut(context.Context) ([]problem.Problem, error)   { return nil, nil }
+func (*patient) Doubts(context.Context, bool) ([]problem.Problem, error) { return nil, nil }
+func (p *patient) FullDisks() []problem.Problem                          { return p.full }
+func (p *patient) Renewed(context.Context) (string, error)               { return p.renewed, nil }
+func (p *patient) CanStart(context.Context) error                        { return p.wontStart }
 func (p *patient) Overridden(context.Context) (postgres.Overridden, error) {
 	return p.overridden, p.failure
 }
 
-func (p *patient) ArchiverTrouble(context.Context, string) (string, error) {
+func (p *patient) ArchiverTrouble(context.Context, string) ([]problem.Problem, error) {
 	return p.archiver, p.failure
 }
 
@@ -104,11 +105,11 @@ func TestAProblemStandsUntilALookFindsItMended(t *testing.T) {
 		breaks func(*patient)
 		fails  bool // the look can fail
 	}{
-		"the archiver": {(*checkups).checkArchiver, func(p *patient) { p.archiver = "wrong" }, true},
-		"all writes":   {(*checkups).findObstacles, func(p *patient) { p.obstacles.Writes = []string{"wrong"} }, true},
-		"some clients": {(*checkups).findObstacles, func(p *patient) { p.obstacles.Else = []string{"wrong"} }, true},
-		"a setting":    {(*checkups).checkSettings, func(p *patient) { p.overridden.Standing = []string{"wrong"} }, true},
-		"a disk":       {(*checkups).findFullDisks, func(p *patient) { p.full = []string{"wrong"} }, false},
+		"the archiver": {(*checkups).checkArchiver, func(p *patient) { p.archiver = found("wrong") }, true},
+		"all writes":   {(*checkups).findObstacles, func(p *patient) { p.obstacles.Writes = found("wrong") }, true},
+		"some clients": {(*checkups).findObstacles, func(p *patient) { p.obstacles.Else = found("wrong") }, true},
+		"a setting":    {(*checkups).checkSettings, func(p *patient) { p.overridden.Standing = found("wrong") }, true},
+		"a disk":       {(*checkups).findFullDisks, func(p *patient) { p.full = found("wrong") }, false},
 	} {
 		c, p := checkedUp()
 		says := func(when, want string) {
@@ -130,8 +131,8 @@ func TestAProblemStandsUntilALookFindsItMended(t *testing.T) {
 // A server with a full disk may answer nobody.
 func TestWhatStopsWritesIsToldAlthoughTheServerDoesNotAnswer(t *testing.T) {
 	c, p := checkedUp()
-	p.obstacles, p.failure = postgres.Obstacles{Writes: []string{"the disk is full"}}, errBroken
-	if err := c.findObstacles(t.Context()); err == nil || !c.Has("writes") {
+	p.obstacles, p.failure = postgres.Obstacles{Writes: found("the disk is full")}, errBroken
+	if err := c.findObstacles(t.Context()); err == nil || !c.Has(SourceWrites) {
 		t.Errorf("%v, list says %q", err, agenttest.Problems(c.Tracker))
 	}
 }
@@ -187,5 +188,24 @@ func TestARenewedCertificateIsLoadedAndABadOneIsToldOfUntilItIsMended(t *testing
 		if did := p.Take(); err != nil || did != step.did || c.Has("certificate") != (step.wontStart != nil) {
 			t.Errorf("%s: %v, did %q, list says %q", step.name, err, did, agenttest.Problems(c.Tracker))
 		}
+	}
+}
+
+func found(summary string) []problem.Problem {
+	return []problem.Problem{problem.New(problem.DiskFull, "%s", summary)}
+}
+
+func TestFullDisk_IsCriticalOnlyOnPrimary(t *testing.T) {
+	c, p := checkedUp()
+	p.full, p.obstacles.Writes = found("standby"), found("primary")
+	if err := errors.Join(c.findFullDisks(t.Context()), c.findObstacles(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	got := map[string]problem.Severity{}
+	for _, p := range c.Problems() {
+		got[p.Summary] = p.Severity
+	}
+	if got["standby"] != problem.Warning || got["primary"] != problem.Critical {
+		t.Errorf("got severities %v", got)
 	}
 }

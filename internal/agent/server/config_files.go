@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // serverFiles is the configuration of the own server.
@@ -42,7 +43,7 @@ type serverFiles struct {
 type configFiles interface {
 	StateKeeper
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
-	HeldBack() []string
+	HeldBack() []problem.Problem
 	ReserveTimeline(ctx context.Context, current, next election.Timeline, reload postgres.Reload) error
 	ArchiveReserved(ctx context.Context, restore string) error
 	Freeze(ctx context.Context, rec postgres.FreezeRecord, reload postgres.Reload) (postgres.Frozen, error)

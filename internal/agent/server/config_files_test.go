@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // writtenFiles remember what was to be written last.
@@ -18,7 +19,7 @@ type writtenFiles struct {
 	postgres.ConfigSpec
 }
 
-func (w *writtenFiles) HeldBack() []string { return nil }
+func (w *writtenFiles) HeldBack() []problem.Problem { return nil }
 
 func (w *writtenFiles) WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error) {
 	w.ConfigSpec = spec

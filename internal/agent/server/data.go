@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 const (
@@ -149,7 +150,8 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 		return nil
 	}
 	err = fmt.Errorf("%s could not follow %s afterwards: %w; to move the primary all the same: pghactl failover --candidate %s", v.Self.Name, m.Name, err, m.Name)
-	s.ReportEvent("switchover.refused", err.Error())
+	s.ReportEvent("switchover.refused", problem.New(problem.RequestFailed, "%v", err).
+		WithRemedy("fix the cause and repeat the switchover"))
 	return err
 }
 
@@ -358,7 +360,7 @@ func (s *serverData) CanInit(ctx context.Context) error {
 		err = methodOf(name, m).CanRun()
 	}
 	if err != nil {
-		s.SetProblems("initdb", "this member cannot make the new cluster: "+err.Error())
+		s.reportBootstrapFailure(err)
 		return fmt.Errorf("make a new cluster: %w", err)
 	}
 	s.SetProblems("initdb")

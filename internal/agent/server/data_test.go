@@ -170,12 +170,12 @@ func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
 		"it fits, and nothing is lost":  {change: func(r *replaced) { r.volume.Free = 100; r.nothingLost() }, left: "older old nothing-lost"},
 		"it fits without retired data":  {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "space.prune"},
 		"spare data supersedes none":    {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "space.prune"},
-		"commits would be lost":         {change: func(*replaced) {}, left: untouched, fails: "holds transactions"},
-		"the data cannot be compared":   {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may hold"},
+		"commits would be lost":         {change: func(*replaced) {}, left: untouched, fails: "data contains transactions"},
+		"the data cannot be compared":   {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may contain"},
 		"the leader has everything":     {change: (*replaced).nothingLost, left: "older old", rule: "space.nothing_lost"},
 		"an operator gave it up":        {change: (*replaced).reinit, left: "older old", rule: "space.operator", did: keeps},
 		"the lost WAL cannot be kept":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "space.operator", did: keeps},
-		"the copy would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "does not fit"},
+		"the copy would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "even without the old data"},
 		"retired data must go, too": {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "space.operator", did: "keep the WAL and leave 30",
 		},
@@ -231,7 +231,7 @@ func TestACloneThatFoundNoSpaceIsTriedAgainOnceItWouldFindSome(t *testing.T) {
 			r := toBeReplaced(t)
 			r.volume.Need, r.volume.Own = row.need, row.need
 			err := r.checkSpace(t.Context(), r.view, postgres.Source{Name: "b"})
-			if _, pause := new(Server).Classify(err); pause != spacePause || r.NoSpace() == "" {
+			if _, pause := new(Server).Classify(err); pause != spacePause || len(r.CloneSpaceProblems()) == 0 {
 				t.Fatalf("not refused for want of space: %v", err)
 			}
 			r.view.Results = election.Results{{Kind: election.JobClone, Err: err.Error()}}
@@ -241,8 +241,8 @@ func TestACloneThatFoundNoSpaceIsTriedAgainOnceItWouldFindSome(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if did := r.Take(); did != row.did || (r.NoSpace() != "") != row.stillOn || r.left() != untouched {
-				t.Errorf("did %q, says %q, left %q", did, r.NoSpace(), r.left())
+			if did := r.Take(); did != row.did || (len(r.CloneSpaceProblems()) > 0) != row.stillOn || r.left() != untouched {
+				t.Errorf("did %q, says %q, left %q", did, r.CloneSpaceProblems(), r.left())
 			}
 		})
 	}

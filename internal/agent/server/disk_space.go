@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // A fresh copy needs space that the old data may take. What goes, if anything, election.MakeSpace decides;
@@ -47,14 +49,23 @@ func (s *serverData) refusedSpace(space election.Space, plan election.SpacePlan)
 	return classified{election.ClassEnv, noSpaceError{plan}}
 }
 
-// NoSpace says why the last clone was refused, if it was for want of space.
-func (s *serverData) NoSpace() string {
+// CloneSpaceProblems returns a problem if the last clone was refused for lack of disk space.
+func (s *serverData) CloneSpaceProblems() []problem.Problem {
 	var space *election.Space
 	s.with(func() { space = s.wanted })
 	if space == nil {
-		return ""
+		return nil
 	}
-	return election.MakeSpace(*space).Reason
+	p := problem.New(problem.CloneNoSpace, "%s", election.MakeSpace(*space).Reason).
+		WithRemedy("free some space or enlarge the volume; the clone then starts automatically")
+	if len(space.Volumes) > 0 {
+		tightest := slices.MaxFunc(space.Volumes, func(a,
+			b election.Volume) int {
+			return cmp.Compare(a.Need-a.Free, b.Need-b.Free)
+		})
+		p = p.WithField("needed_bytes", float64(tightest.Need)).WithField("free_bytes", float64(tightest.Free))
+	}
+	return []problem.Problem{p}
 }
 
 // makeSpace clears the data directory for a copy. The server is down.

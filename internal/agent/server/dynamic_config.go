@@ -9,6 +9,7 @@ import (
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -52,20 +53,25 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
 	if err != nil {
 		f.Known.ConfigUnread = f.Dynamic.StandbyCluster == nil && (len(f.RawConfig) == 0 || config.NamesStandbyCluster(kv.Value))
 		tell.Log.Error("dynamic configuration rejected, the old one stays", zap.Error(err))
-		tell.Record("configuration", "the agents refuse the stored dynamic configuration and keep what they had: "+err.Error())
+		tell.Record("configuration", problem.New(problem.DynamicConfigRejected,
+			"the dynamic configuration in etcd was rejected, so the previous one remains in effect: %v", err).
+			WithRemedy("correct it with pghactl edit-config"))
 		return false
 	}
 	leader, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name) // who joined later does not know what the section had
 	f.Known.ConfigUnread = d.StandbyUnclear && f.Dynamic.StandbyCluster == nil && leader.Role == restapi.RoleStandbyLeader
 	if f.Known.ConfigUnread || d.StandbyUnclear && f.Dynamic.StandbyCluster != nil {
-		tell.Record("configuration", "standby_cluster in the dynamic configuration: "+config.WhyUnclear)
+		tell.Record("configuration", problem.New(problem.DynamicConfigRejected,
+			"standby_cluster in the dynamic configuration: %s", config.WhyUnclear).
+			WithRemedy("correct it with pghactl edit-config"))
 		return false
 	}
-	var standing []string
+	var standing []problem.Problem
 	for _, w := range warnings {
 		tell.Log.Warn("dynamic configuration", zap.String("warning", w.String()))
 		if w.Refuse || w.Unknown {
-			standing = append(standing, "dynamic configuration: "+w.String()+" (pghactl edit-config)")
+			standing = append(standing, problem.New(problem.DynamicConfigInvalidKey, "dynamic configuration: %s", w).
+				WithRemedy("correct it with pghactl edit-config"))
 		}
 	}
 	tell.Record("configuration", standing...)

@@ -9,6 +9,7 @@ import (
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // lifeWatch notices a life of the server that the agent did not begin.
@@ -38,11 +39,15 @@ func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
 	w.unknownServer.Store(false)
 	switch {
 	case byHand:
-		w.ReportEvent("server.by_hand", "somebody else has started this server, and the agent goes on with it")
+		w.ReportEvent("server.by_hand", problem.New(problem.PostgresControlledExternally,
+			"PostgreSQL was started outside pgha; the agent now manages it").
+			WithRemedy("disable any other service that starts this server"))
 	case !known || before.Checkpointer == now.Checkpointer || !before.Start.Equal(now.Start):
 		return
 	default:
-		w.ReportEvent("server.restarted", "PostgreSQL restarted by itself, which ended all its sessions: "+cmp.Or(w.pg.WhyEnded(logFile(w.pg.Options()), true), "see its log"))
+		cause := cmp.Or(w.pg.WhyEnded(logFile(w.pg.Options()), true), "cause unknown")
+		w.ReportEvent("server.restarted", problem.New(problem.PostgresRestarted,
+			"PostgreSQL restarted after a crash, which ended all sessions: %s", cause).WithRemedy("check PostgreSQL's log"))
 	}
 	if o.Role != election.RoleStandby {
 		return

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 const (
@@ -156,21 +158,23 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 	}
 }
 
-// OtherBuild says in words that the fencer is not of this agent's build, and what ends that. Empty: it is.
-func OtherBuild(st fencer.State, alive bool) string {
-	if !alive || !st.Outdated() {
-		return ""
+// FencerProblems returns the problems that the fencer's state shows. connected is false if that state is out of date.
+func FencerProblems(st fencer.State, connected bool) (out []problem.Problem) {
+	if st.Wire == fencer.WireFailed {
+		out = append(out, problem.New(problem.NetworkFenceFailed, "could not set up the network fence (pgha.network_fence)").
+			WithRemedy("check the fencer's log; it needs CAP_NET_ADMIN and nftables"))
 	}
-	version := st.Version
-	if version == "" {
-		version = "an older version"
+	if !connected || !st.Outdated() {
+		return out
 	}
-	until := "the next restart of PostgreSQL (pghactl restart)"
+	when := "the next restart of PostgreSQL (pghactl restart)"
 	switch {
 	case st.PID == 1:
-		until = "the restart of the container, whose first process it is"
+		when = "the next restart of the container, in which it is PID 1"
 	case !st.Replaceable():
-		until = "the next stop of agent and server together (systemctl stop, then start)"
+		when = "the next stop of both agent and PostgreSQL (systemctl stop, then start)"
 	}
-	return fmt.Sprintf("the fencer is of another build than its agent (%s), until %s", version, until)
+	return append(out, problem.New(problem.FencerOutdated,
+		"the fencer is from another build than its agent (%s)", cmp.Or(st.Version, "an older version")).
+		WithRemedy("it is replaced at %s", when))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // oldFencer is one from before an upgrade. It leaves when it is asked to, and another one comes.
@@ -60,12 +61,13 @@ func TestAFencerOfAnotherBuildIsNamedWithWhatEndsIt(t *testing.T) {
 		alive bool
 		want  string
 	}{
-		{fencer.State{PID: 5, Program: "0:0", Version: "0.9"}, true, "(0.9), until the next restart of PostgreSQL"},
-		{fencer.State{PID: 1, Program: "0:0", Version: "0.9"}, true, "(0.9), until the restart of the container"},
-		{fencer.State{PID: 5}, true, "(an older version), until the next stop of agent and server"},
+		{fencer.State{PID: 5, Program: "0:0", Version: "0.9"}, true, "(0.9); it is replaced at the next restart of PostgreSQL"},
+		{fencer.State{PID: 1, Program: "0:0", Version: "0.9"}, true, "(0.9); it is replaced at the next restart of the container"},
+		{fencer.State{PID: 5}, true, "(an older version); it is replaced at the next stop of both agent and PostgreSQL"},
 		{fencer.State{}, false, ""},
 	} {
-		if got := OtherBuild(tc.st, tc.alive); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
+		got := strings.Join(problem.Strings(FencerProblems(tc.st, tc.alive)), "")
+		if !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("%+v: got %q, want %q", tc.st, got, tc.want)
 		}
 	}

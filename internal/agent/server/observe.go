@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 const (
@@ -128,7 +129,7 @@ func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 	octx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
 	o, err := w.pg.Observe(octx)
-	w.SetProblems("postgresql", refusalWords(err)...)
+	w.SetProblemsWhile("postgresql", whileServerUp, refusalProblems(err)...)
 	if err != nil {
 		w.askWhy(ctx, err, l)
 		return
@@ -182,8 +183,9 @@ func (w *serverLook) readControl(l *member.Seen) {
 func (w *serverLook) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
 	if o.Role != election.RoleStandby || o.ReplayPaused != "paused" {
 		if why := replayWaits(o); why != "" {
-			w.SetProblems("replay", "its connection has ended, and this standby begins another when it has replayed what it has. That waits for "+why+
-				". It goes on by itself: no reinit is needed")
+			w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayDelayed,
+				"this standby reconnects only after it has replayed its WAL, and replay waits for %s", why).
+				WithRemedy("wait; no reinit is needed"))
 			return
 		}
 		w.SetProblems("replay")
@@ -192,11 +194,13 @@ func (w *serverLook) examinePause(ctx context.Context, o postgres.Observation, l
 	var err error
 	switch l.Outgrown, err = w.pg.Outgrown(ctx); {
 	case l.Outgrown != "":
-		w.SetProblems("replay", "PostgreSQL has paused the replay, because the primary has a larger "+l.Outgrown+". The agent restarts this standby for that, in a pause "+
-			"you do: pghactl restart")
+		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
+			"PostgreSQL has paused WAL replay because the primary has a larger %s", l.Outgrown).
+			WithRemedy("the agent restarts this standby; in maintenance mode, run pghactl restart"))
 	case err == nil:
-		w.SetProblems("replay", "somebody paused the replay by pg_wal_replay_pause(): this standby shows old data, and receives nothing "+
-			"from a new leader. To go on: SELECT pg_wal_replay_resume()")
+		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
+			"WAL replay was paused by pg_wal_replay_pause(): this standby serves stale data and cannot follow a new leader").
+			WithRemedy("SELECT pg_wal_replay_resume()"))
 	}
 }
 
@@ -207,7 +211,7 @@ func replayWaits(o postgres.Observation) string {
 	case o.StartupWait == "RecoveryApplyDelay":
 		return "recovery_min_apply_delay"
 	case strings.HasPrefix(o.StartupWait, "RecoveryConflict"):
-		return "sessions here that read what it removes (max_standby_streaming_delay)"
+		return "sessions with a recovery conflict (max_standby_streaming_delay)"
 	}
 	return ""
 }
@@ -249,14 +253,15 @@ func (w *serverLook) refused(ctx context.Context, err error) *postgres.Observati
 	return &o
 }
 
-// refusalWords is what list and why say of it.
-func refusalWords(err error) []string {
+// refusalProblems returns a problem if err is an error response from PostgreSQL.
+func refusalProblems(err error) []problem.Problem {
 	why, refused := postgres.Refusal(err)
 	if !refused {
 		return nil
 	}
-	return []string{"PostgreSQL answers this agent with an error: " + why + ". Until it does not, positions come from the files alone, and slots and " +
-		"synchronous standbys stay as they are: see that postgresql.authentication.superuser can log in at the local address"}
+	return []problem.Problem{problem.New(problem.AgentLoginFailed,
+		"could not query PostgreSQL, so replication slots and synchronous standbys are not updated: %s", why).
+		WithRemedy("make sure that postgresql.authentication.superuser can log in on the local address")}
 }
 
 // NextObservation returns a channel that is closed when the next observation of the server is complete.

@@ -7,6 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // After a failover it looks broken for hours, and a fresh copy would lose what such a standby is kept for.
@@ -15,7 +16,7 @@ func TestADelayedStandbyOfANewLeaderIsExplained(t *testing.T) {
 	for _, tc := range []struct{ receiver, startup, says string }{
 		{"waiting", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},
 		{"streaming", "RecoveryApplyDelay", ""},
-		{"waiting", "RecoveryConflictSnapshot", "sessions here"},
+		{"waiting", "RecoveryConflictSnapshot", "sessions with a recovery conflict"},
 		{"", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},
 		{"waiting", "RecoveryWalStream", ""},
 	} {
@@ -24,7 +25,7 @@ func TestADelayedStandbyOfANewLeaderIsExplained(t *testing.T) {
 			o.WalReceiver = &postgres.WalReceiver{Status: tc.receiver}
 		}
 		w.examinePause(t.Context(), o, &election.Local{})
-		if said := strings.Join(w.AppendTo(nil), " "); (said == "") != (tc.says == "") || !strings.Contains(said, tc.says) {
+		if said := strings.Join(problem.Strings(w.Problems()), " "); (said == "") != (tc.says == "") || !strings.Contains(said, tc.says) {
 			t.Errorf("%s, %s: %q", tc.receiver, tc.startup, said)
 		}
 	}

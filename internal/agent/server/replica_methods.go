@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // Copies and clusters made by commands of the user's: from a backup of pgBackRest, WAL-G or Barman, say.
@@ -45,7 +46,7 @@ func (s *Settings) replicaMethods(v *election.View, source string) []config.Repl
 
 // whyNoCopy says that none of the methods can run here. Their programs may have gone with another manager, and nobody would hear of it before a copy is
 // needed.
-func (s *Settings) whyNoCopy() []string {
+func (s *Settings) whyNoCopy() []problem.Problem {
 	var errs []error
 	for _, m := range s.Effective.ReplicaMethods {
 		err := methodOf(m.Name, m.Method).CanRun()
@@ -54,8 +55,9 @@ func (s *Settings) whyNoCopy() []string {
 		}
 		errs = append(errs, err)
 	}
-	return []string{fmt.Sprintf("postgresql.create_replica_methods: this member could not be copied anew (%v): install what is missing, or add basebackup to the list",
-		errors.Join(errs...))}
+	return []problem.Problem{problem.New(problem.CloneMethodUnavailable,
+		"postgresql.create_replica_methods: no method could clone this member: %v", errors.Join(errs...)).
+		WithRemedy("install the missing program, or add basebackup to the list")}
 }
 
 // canMake says why none of the methods could make a copy here.

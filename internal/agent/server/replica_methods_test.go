@@ -26,7 +26,7 @@ func TestACopyThatDoesNotStartMakesWayForABaseBackup(t *testing.T) {
 func TestMethodsThatWentWithTheirProgramAreNamed(t *testing.T) {
 	gone := config.ReplicaMethod{Name: "pg_clonecluster", Method: config.Method{Command: "/nowhere/pg_clonecluster_patroni"}}
 	s := &Settings{Effective: config.EffectivePostgres{ReplicaMethods: []config.ReplicaMethod{gone}}}
-	if got := s.whyNoCopy(); len(got) != 1 || !strings.Contains(got[0], "pg_clonecluster_patroni") || !strings.Contains(got[0], "add basebackup") {
+	if got := s.whyNoCopy(); len(got) != 1 || !strings.Contains(got[0].String(), "pg_clonecluster_patroni") || !strings.Contains(got[0].String(), "add basebackup") {
 		t.Errorf("got %q", got)
 	}
 	s.Effective.ReplicaMethods = append(s.Effective.ReplicaMethods, config.ReplicaMethod{Name: config.BaseBackupMethod})

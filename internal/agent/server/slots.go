@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/pgoptions"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // slotFacts is what is remembered of slots from one look to the next.
@@ -193,13 +194,13 @@ func (k *serverSlots) tellSlots(err error) {
 	case err == nil:
 		k.SetProblems("slots")
 	case !errors.Is(err, postgres.ErrNotRunning) && !errors.Is(err, context.Canceled):
-		k.SetProblems("slots", fmt.Sprintf("replication slots cannot be set (%v): that is tried again; until then a member may lack "+
-			"its WAL, and WAL is kept for slots that nobody needs", err))
+		k.SetProblems("slots", problem.New(problem.SlotUpdateFailed, "could not update replication slots: %v", err).
+			WithRemedy("fix the cause; until a retry succeeds, a member may miss WAL and obsolete slots retain WAL"))
 	}
 }
 
 // sharedSlots names members whose names make the same slot, by which only one can stream at a time.
-func sharedSlots(v *election.View) (out []string) {
+func sharedSlots(v *election.View) (out []problem.Problem) {
 	if !v.Own.Held() {
 		return nil
 	}
@@ -207,7 +208,9 @@ func sharedSlots(v *election.View) (out []string) {
 	for _, m := range v.Store.Cluster.Members {
 		slot := election.SlotName(m.Name)
 		if other := users[slot]; other != "" {
-			out = append(out, fmt.Sprintf("%s and %s have one replication slot, %s: when both follow another member, one of them receives nothing. Rename one", other, m.Name, slot))
+			out = append(out, problem.New(problem.SlotNameConflict,
+				"%s and %s share the replication slot %s, so only one of them can stream at a time", other, m.Name, slot).
+				WithRemedy("rename one of the members"))
 		}
 		users[slot] = m.Name
 	}
@@ -216,19 +219,19 @@ func sharedSlots(v *election.View) (out []string) {
 
 // ReportSlots says what a person must do about slots, once for each look at them.
 func (k *serverSlots) ReportSlots(v *election.View) {
-	var guests []string
+	var guests []problem.Problem
 	fresh := false
 	k.facts.With(func(f *Facts) {
 		f.noteFresh(v)
 		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.told != v.Local.At; fresh {
 			f.slots.told = v.Local.At
-			guests = f.guestWords(v.Own.Held(), v.SlotsTaken(), v.Now)
+			guests = f.slotProblems(v.Own.Held(), v.SlotsTaken(), v.Now)
 		}
 	})
 	if !fresh {
 		return
 	}
-	k.SetProblems("slots of others", guests...)
+	k.SetProblems("unmanaged slots", guests...)
 	k.SetProblems("slot names", sharedSlots(v)...)
 	if c := v.SlotChanges(); c.Nothing() {
 		k.tellSlots(nil)

@@ -9,6 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // GivesFeedback says that the primary must hear what the logical slots of this standby need to be read, or those of one that streams from here: else it
@@ -46,7 +47,10 @@ func (k *serverSlots) copy(ctx context.Context, v *election.View) {
 		k.facts.With(func(f *Facts) { f.slots.fresh = member.SlotNames{Names: copied, At: f.Clock()} })
 	}
 	if err != nil {
-		k.SetProblems("logical slots", "logical replication slots are not copied from "+leader.Name+", and would be missing if this member led: "+err.Error()+". Then: pghactl restart")
+		k.SetProblems("logical slots", problem.New(problem.LogicalSlotCopyFailed,
+			"could not copy logical replication slots from %s, so they would be missing after a promotion: %v",
+			leader.Name, err).
+			WithRemedy("fix the cause, then run pghactl restart"))
 		return
 	}
 	k.SetProblems("logical slots")

@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // Rows D-64 and D-65: a Patroni that follows frees its log only up to what the leader publishes, and so does whoever has a permanent slot.
@@ -78,7 +79,7 @@ func TestSlotsThatCannotBeSetAreToldOf(t *testing.T) {
 		{nil, 0},
 	} {
 		k.tellSlots(c.err)
-		if told := k.AppendTo(nil); len(told) != c.says {
+		if told := problem.Strings(k.Problems()); len(told) != c.says {
 			t.Errorf("after %v: %q", c.err, told)
 		}
 	}
@@ -89,11 +90,11 @@ func TestMembersWithOneSlotAreNamed(t *testing.T) {
 	for _, name := range []string{"pg-1", "pg-2", "pg_1"} {
 		v.Store.Cluster.Members = append(v.Store.Cluster.Members, election.Member{Name: name})
 	}
-	if got := sharedSlots(&v); len(got) != 0 {
+	if got := problem.Strings(sharedSlots(&v)); len(got) != 0 {
 		t.Errorf("a standby says it, too: %q", got)
 	}
 	v.Own.Revision = 7
-	if got := sharedSlots(&v); len(got) != 1 || !strings.Contains(got[0], "pg-1 and pg_1 have one replication slot, pg_1") {
+	if got := problem.Strings(sharedSlots(&v)); len(got) != 1 || !strings.Contains(got[0], "pg-1 and pg_1 share the replication slot pg_1") {
 		t.Errorf("got %q", got)
 	}
 }
@@ -112,8 +113,8 @@ func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
 		now   election.Instant
 		says  []string
 	}{
-		{"missing", nil, true, 1, []string{"missing here: barman, debezium."}},
-		{"one was made anew", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman."}},
+		{"missing", nil, true, 1, []string{"missing here: barman, debezium;"}},
+		{"one was made anew", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman;"}},
 		{"after a day", nil, true, member.MissedFor, nil},
 		{"a standby needs none", nil, false, 1, nil},
 		{"left behind", slots(postgres.Slot{Name: "barman", RestartLSN: 1}), false, 1, []string{"pg_drop_replication_slot('barman')"}},
@@ -123,7 +124,7 @@ func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
 		{"outrun", slots(postgres.Slot{Name: "barman", WALStatus: "lost"}), false, 1, []string{"barman has lost its WAL"}},
 	} {
 		f.Local.Slots = c.slots
-		got := f.guestWords(c.leads, nil, c.now)
+		got := problem.Strings(f.slotProblems(c.leads, nil, c.now))
 		if len(got) != len(c.says) || len(got) > 0 && !strings.Contains(got[0], c.says[0]) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.says)
 		}
@@ -178,12 +179,12 @@ func TestALeaderTellsOfSlotsThatHadJustBeenCopied(t *testing.T) {
 		f := newFacts()
 		f.slots.fresh = member.SlotNames{Names: []string{"cdc"}, At: 1}
 		f.noteFresh(&election.View{Now: 1 + after})
-		if got := f.guestWords(false, nil, 1+after); len(got) != 0 {
+		if got := problem.Strings(f.slotProblems(false, nil, 1+after)); len(got) != 0 {
 			t.Errorf("a standby says %q", got)
 		}
 		v := election.View{Now: 1 + 2*slotFresh, Own: election.Own{Revision: 7}}
 		f.noteFresh(&v)
-		if got := f.guestWords(true, nil, v.Now); (len(got) == 1 && strings.Contains(got[0], "cdc")) != told || !told && len(got) != 0 {
+		if got := problem.Strings(f.slotProblems(true, nil, v.Now)); (len(got) == 1 && strings.Contains(got[0], "cdc")) != told || !told && len(got) != 0 {
 			t.Errorf("copied %s before it led: %q", after, got)
 		}
 	}

@@ -1,13 +1,13 @@
 package server
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // Guests are slots that are no member's: a subscriber's, a backup tool's. The agent makes and drops only those that the configuration
@@ -32,33 +32,46 @@ func (f *Facts) unused(s *postgres.Slot) bool {
 	return !s.Active && !s.Synced && s.RestartLSN != 0 && f.Local.LSN > s.RestartLSN+guestKeeps
 }
 
-// guestWords say what is wrong with them. Callers hold the facts.
-func (f *Facts) guestWords(leads bool, taken []string, now election.Instant) (out []string) {
+// slotProblems returns the problems with slots that need an operator. Callers hold the lock.
+func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instant) (out []problem.Problem) {
 	if missing := f.MissingSlots(now); leads && len(missing) > 0 {
-		out = append(out, fmt.Sprintf("the primary before this one had replication slots that are missing here: %s. Whoever reads by one receives nothing: "+
-			"make it anew, and copy anew what was written since. Not needed any more: nothing to do", strings.Join(missing, ", ")))
+		out = append(out, problem.New(problem.SlotMissingAfterFailover,
+			"the previous primary had replication slots that are missing here: %s", strings.Join(missing, ", ")).
+			WithRemedy("if they are still needed, recreate them and resynchronize their consumers").
+			WithField("slots", float64(len(missing))))
 	}
-	if names := strings.Join(f.slots.fresh.Names, ", "); leads && names != "" && now-f.slots.fresh.At < member.MissedFor {
-		out = append(out, "replication slots were copied here less than a minute before this member led, and may lack what their readers need: "+names+
-			". If a reader fails, or misses something: make its slot anew, and copy anew what it reads")
+	if names := f.slots.fresh.Names; leads && len(names) > 0 && now-f.slots.fresh.At < member.MissedFor {
+		out = append(out, problem.New(problem.LogicalSlotUnsafe,
+			"logical replication slots were copied less than a minute before the promotion, and may be incomplete: %s",
+			strings.Join(names, ", ")).
+			WithRemedy("if a consumer fails or misses changes, recreate its slot and resynchronize it").
+			WithField("slots", float64(len(names))))
 	}
-	for _, name := range taken {
-		out = append(out, fmt.Sprintf("slots: %s: there is a replication slot of this name that is of another kind, and not pgha's: drop it, or take another name", name))
+	for _, name := range conflicts {
+		out = append(out, problem.New(problem.SlotNameConflict,
+			"slots: %s: an unmanaged replication slot of another type already has this name", name).
+			WithRemedy("drop that slot, or configure another name"))
 	}
 	for _, s := range f.Local.Slots {
 		if m, _ := f.Known.SlotUser(s.Name); leads && m != nil && f.unused(&s) {
-			out = append(out, fmt.Sprintf("pg_wal grows for %s, which does not stream: pghactl why %[1]s. To free the space, after which %[1]s is copied anew: "+
-				"SELECT pg_drop_replication_slot('%s')", m.Name, s.Name))
+			out = append(out, problem.New(problem.SlotInactive, "pg_wal grows for %s, which does not stream", m.Name).
+				WithRemedy("run pghactl why %s; to free the space, which forces a new clone of %[1]s: "+
+					"SELECT pg_drop_replication_slot('%s')", m.Name, s.Name).
+				WithField("retained_bytes", float64(f.Local.LSN-s.RestartLSN)))
 		}
 	}
 	for _, s := range f.GuestSlots() {
 		switch {
-		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name): // its reader is elsewhere, and it moves on with that
+		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name): // it advances with the leader's slot
 		case s.WALStatus == "lost":
-			out = append(out, fmt.Sprintf("replication slot %s has lost its WAL (max_slot_wal_keep_size): whoever reads by it must begin anew, with a new slot", s.Name))
+			out = append(out, problem.New(problem.SlotInvalidated,
+				"replication slot %s has lost its WAL (max_slot_wal_keep_size)", s.Name).
+				WithRemedy("recreate the slot and resynchronize its consumer"))
 		case f.unused(&s):
-			out = append(out, fmt.Sprintf("replication slot %s is used by nobody, and pg_wal grows for it. Start whoever reads by it, "+
-				"or: SELECT pg_drop_replication_slot('%[1]s')", s.Name))
+			out = append(out, problem.New(problem.SlotInactive,
+				"replication slot %s is inactive, and pg_wal grows for it", s.Name).
+				WithRemedy("start its consumer, or drop it: SELECT pg_drop_replication_slot('%s')", s.Name).
+				WithField("retained_bytes", float64(f.Local.LSN-s.RestartLSN)))
 		}
 	}
 	return out

@@ -113,7 +113,7 @@ func (s *serverData) canCopyRemote(ctx context.Context, from election.Source) er
 	}
 	if err != nil {
 		err = fmt.Errorf("the remote cluster cannot be copied: %w", proc.WithHint(err))
-		s.SetProblems("initdb", err.Error())
+		s.reportBootstrapFailure(err)
 		return err
 	}
 	s.SetProblems("initdb")

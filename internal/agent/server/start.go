@@ -23,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 const (
@@ -73,7 +74,8 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 	spec.Bin, spec.Args, spec.Env = bin, append([]string{bin}, args...), env
 	spec.LogFile = logFile(s.pg.Options())
 	if why := s.pg.WhyEnded(spec.LogFile, false); why != "" {
-		s.ReportEvent("server.ended", "PostgreSQL ended by itself, and is started again: "+why)
+		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
+			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
 		s.pg.MakeTablespace(why)
 	}
 	logs := s.pg.MarkLogs(spec.LogFile)
@@ -201,8 +203,10 @@ func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile st
 	if patience == s.settings().Dynamic.PrimaryStopTimeout {
 		setting = "primary_stop_timeout"
 	}
-	defer s.ReportWhile(name, scriptSoon, fmt.Sprintf("%s has been running for more than %s, and %s: it is ended after %s (%s)",
-		name, scriptSoon, meanwhile, patience, setting))()
+	defer s.ReportSlow(name, scriptSoon, problem.New(problem.ScriptSlow,
+		"%s has been running for more than %s, and %s", name, scriptSoon, meanwhile).
+		WithRemedy("check the script; it is killed after %s (%s)", patience, setting).
+		WithField("timeout_seconds", patience.Seconds()))()
 	sctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	err := s.pg.RunCommand(sctx, name, command)
@@ -301,6 +305,7 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 		return nil
 	}
 	err = fmt.Errorf("restart refused, the server runs on: it would not start again: %w", err)
-	s.ReportEvent("restart.refused", err.Error())
+	s.ReportEvent("restart.refused", problem.New(problem.RequestFailed, "%v", err).
+		WithRemedy("fix the cause and repeat the restart"))
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 const (
@@ -111,7 +112,10 @@ func (s *serverStop) endSmartStop(ctx context.Context) error {
 	if !s.pg.Stopping() {
 		return nil
 	}
-	s.ReportEvent("server.told_to_stop", "somebody told PostgreSQL to shut down as soon as all clients have left, and it takes no new ones: it is stopped now, and the agent goes on from there")
+	s.ReportEvent("server.told_to_stop", problem.New(problem.PostgresControlledExternally,
+		"a smart shutdown was requested outside pgha, so PostgreSQL refuses new connections; the "+
+			"agent changed it to a fast shutdown").
+		WithRemedy("use pghactl restart, or run pghactl pause before you stop PostgreSQL manually"))
 	return s.fencer.Stop(ctx, fencer.Fast)
 }
 

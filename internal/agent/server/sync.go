@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // serverSync is synchronous_standby_names of the own server: for whom its commits wait.
@@ -107,8 +108,10 @@ func (s *serverSync) ReportBlockedCommits(v *election.View) {
 		s.SetProblems("strict mode")
 		return
 	}
-	s.SetProblems("strict mode", "synchronous_mode_strict is on, and no standby streams that commits could wait for: none ends. Bring a standby back, "+
-		"or let clients write without one: pghactl edit-config -s synchronous_mode_strict=false")
+	s.SetProblems("strict mode", problem.New(problem.CommitsBlocked,
+		"all commits are blocked: synchronous_mode_strict is on, and no synchronous standby is connected").
+		WithRemedy("bring a standby back, or allow commits without one: pghactl edit-config -s "+
+			"synchronous_mode_strict=false"))
 }
 
 // LastObservation implements member.ServerSync, as do the methods below.

@@ -125,7 +125,7 @@ func TestSyncTasks_RecoverFromPanic(t *testing.T) {
 	s.part.pg = nil
 	_, _ = s.part.Admit(t.Context(), s.seen)
 	proof, _ := s.part.Preload(t.Context(), election.SyncSetting{})
-	if problems := s.part.AppendTo(nil); proof.Loaded || proof.InForce || len(problems) != 2 {
+	if problems := s.part.Problems(); proof.Loaded || proof.InForce || len(problems) != 2 {
 		t.Errorf("got %+v and problems %v", proof, problems)
 	}
 }

@@ -1,7 +1,7 @@
 package server
 
 import (
-	"fmt"
+	"cmp"
 	"maps"
 	"net"
 	"slices"
@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // strangerAge is how long a sender must have been seen before it is called a stranger: slots and senders are not read at one moment.
@@ -95,24 +96,23 @@ func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m electi
 	return true
 }
 
-// strangerWords say of each name that several have who they are.
-func strangerWords(strangers []stranger, apart map[string]string, managed bool) []string {
-	var out []string
+// unknownStandbyProblems returns a problem for each WAL sender that uses a member's name without being that member.
+func unknownStandbyProblems(strangers []stranger, apart map[string]string, managed bool) []problem.Problem {
+	var out []problem.Problem
 	for _, s := range strangers {
-		from := s.ClientAddr
-		if from == "" {
-			from = "this machine"
-		}
-		text := fmt.Sprintf("a stranger streams from this server as %q, which is the name of a member: process %d, user %s, from %s", s.ApplicationName, s.PID, s.User, from)
+		effect := ""
 		switch {
 		case managed && apart[s.member] != "":
-			text += "; its confirmations do not count"
+			effect = "; its confirmations are ignored"
 		case managed && s.FlushLSN != 0:
-			text += "; no commit waits for " + s.member + " as long as it does"
+			effect = "; no commit waits for " + s.member + " while it is connected"
 		}
-		out = append(out, text+": give it another application_name")
+		out = append(out, problem.New(problem.UnknownStandby,
+			"an unknown standby streams from this server as %q, which is the name of a member: process %d, user %s, from %s%s",
+			s.ApplicationName, s.PID, s.User, cmp.Or(s.ClientAddr, "this host"), effect).
+			WithRemedy("give it another application_name"))
 	}
-	slices.Sort(out)
+	slices.SortFunc(out, func(a, b problem.Problem) int { return cmp.Compare(a.Summary, b.Summary) })
 	return out
 }
 
@@ -158,7 +158,7 @@ func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, 
 		named = strings.Join(w.pg.ToldApart(), "\n")
 	}
 	w.facts.With(func(f *Facts) { f.senders.apart, f.senders.named = apart, named })
-	w.SetProblems("senders", strangerWords(strangers, apart, managed)...)
+	w.SetProblemsWhile("senders", whileServerUp, unknownStandbyProblems(strangers, apart, managed)...)
 	slices.Sort(cannotTell)
 	return cannotTell, unsure
 }

@@ -3,7 +3,6 @@ package task
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"go.uber.org/zap"
@@ -12,6 +11,7 @@ import (
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -116,9 +116,10 @@ func Recovering(t *agentproblem.Tracker, name string, do Work) Work {
 				t.SetProblems(name)
 				return
 			}
-			mistake := fmt.Sprintf("a mistake in pgha keeps this agent from one of its checks (%s): %v. The agent's log says where: please report it", name, what)
-			if fresh, _ := t.Record(name, mistake); len(fresh) > 0 {
-				t.Log.Error(mistake, zap.Stack("stack"))
+			p := problem.New(problem.FeaturePanicked, "internal error in task %q: %v", name, what).
+				WithRemedy("report this bug with the stack trace from the agent's log")
+			if added := t.Record(name, p); len(added) > 0 {
+				t.Log.Error("task panicked", zap.String("task", name), zap.Any("panic", what), zap.Stack("stack"))
 			}
 		}()
 		return do(ctx)

@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 func TestRunner_RecoversFromPanic(t *testing.T) {
@@ -26,15 +27,15 @@ func TestRunner_RecoversFromPanic(t *testing.T) {
 		})(t.Context())
 	}
 	_, _ = run(3), run(3)
-	if problems := a.AppendTo(nil); len(problems) != 1 || !strings.Contains(problems[0], "index out of range [3]") {
+	if problems := problem.Strings(a.Problems()); len(problems) != 1 || !strings.Contains(problems[0], "index out of range [3]") {
 		t.Errorf("got problems %q", problems)
 	}
 	if all := logs.All(); len(all) != 1 || !strings.Contains(all[0].ContextMap()["stack"].(string), "TestRunner_RecoversFromPanic") {
 		t.Errorf("want one log entry with the stack trace, got: %v", all)
 	}
 	waits = append(waits, "")
-	if err := run(0); err != nil || len(a.AppendTo(nil)) != 0 {
-		t.Errorf("after a successful run, got problems %q", a.AppendTo(nil))
+	if err := run(0); err != nil || len(problem.Strings(a.Problems())) != 0 {
+		t.Errorf("after a successful run, got problems %q", problem.Strings(a.Problems()))
 	}
 }
 

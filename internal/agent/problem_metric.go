@@ -1,0 +1,51 @@
+package agent
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// problemCollector exports pgha_problem. A series exists only while its problem does.
+type problemCollector struct {
+	desc     *prometheus.Desc
+	problems func() []problem.Problem
+}
+
+func newProblemCollector(problems func() []problem.Problem) problemCollector {
+	help := "Current problems of this member and of the cluster as a whole, by code and severity."
+	return problemCollector{prometheus.NewDesc("pgha_problem", help, []string{"code", "severity"}, nil), problems}
+}
+
+// Describe implements prometheus.Collector.
+func (c problemCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
+
+// Collect implements prometheus.Collector.
+func (c problemCollector) Collect(ch chan<- prometheus.Metric) {
+	counts := map[[2]string]float64{}
+	for _, p := range c.problems() {
+		counts[[2]string{string(p.Code), string(p.Severity)}]++
+	}
+	for labels, n := range counts {
+		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, n, labels[:]...)
+	}
+}
+
+// exportedProblems returns the problems that this member reports, and those that the keys in etcd show for it and for
+// the cluster. The latter are left out while etcd is unreachable, because the last snapshot may be out of date.
+func (a *Agent) exportedProblems() []problem.Problem {
+	var reported []problem.Problem
+	if p := a.published.Load(); p != nil {
+		reported = p.state.Loop.Problems
+	}
+	var snapshot dcs.Snapshot
+	current := false
+	a.facts.With(func(f *server.Facts) { snapshot, current = f.Snapshot, f.Known.Seen && f.StoreErr == "" })
+	if !current {
+		return reported
+	}
+	return cluster.ProblemsOf(cluster.Decode(snapshot, a.opt.Config.Scope), a.name(), reported)
+}

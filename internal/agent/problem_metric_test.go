@@ -1,0 +1,49 @@
+package agent
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	a := idle(t, Options{Registry: registry})
+	expect := func(want string) {
+		t.Helper()
+		a.publish()
+		families, err := registry.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, family := range families {
+			for _, m := range family.GetMetric() {
+				if l := m.GetLabel(); family.GetName() == "pgha_problem" {
+					got = append(got, fmt.Sprintf("%s=%s,%s=%s %v",
+						l[0].GetName(), l[0].GetValue(), l[1].GetName(), l[1].GetValue(), m.GetGauge().GetValue()))
+				}
+			}
+		}
+		if got := strings.Join(got, "; "); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	expect("")
+
+	a.tellConfig(&config.Config{Mistakes: config.Problems{{Path: "nmae"}, {Path: "scpoe"}}})
+	a.SetProblems(server.SourceWrites, problem.New(problem.DiskReadOnly, "read-only"))
+	expect("code=config_file_invalid_key,severity=warning 2; code=disk_read_only,severity=critical 1")
+
+	a.tellConfig(new(config.Config))
+	a.SetProblems(server.SourceWrites)
+	a.takeSnapshot(dcs.Snapshot{Revision: 1, KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("7321456789012345678"), ModRevision: 1}}}, nil)
+	expect("code=no_leader,severity=critical 1")
+}

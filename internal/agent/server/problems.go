@@ -1,0 +1,33 @@
+package server
+
+import (
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// SourceWrites is the source of the problems that make all writes on the leader fail.
+const SourceWrites = "writes"
+
+// The conditions under which the result of a check remains valid.
+
+func whileServerUp(v *election.View) bool { return v.Local.Server != election.ServerDown }
+
+// whileStandbyUp ends at a promotion, after which SourceWrites covers the same problems.
+func whileStandbyUp(v *election.View) bool {
+	return whileServerUp(v) && v.Local.Role != election.RolePrimary
+}
+
+// whileServingClients includes an unresponsive server, because a full disk may be the reason for that.
+func whileServingClients(v *election.View) bool {
+	return election.LeadsRunning(v) || v.Local.Server == election.ServerSilent
+}
+
+func untilBootstrapped(v *election.View) bool {
+	return v.Store.Cluster.Initialize.State != election.BootstrapDone
+}
+
+func (s *serverData) reportBootstrapFailure(err error) {
+	s.SetProblemsWhile("initdb",
+		untilBootstrapped, problem.New(problem.BootstrapFailed, "could not bootstrap the cluster: %v", err).
+			WithRemedy("check the bootstrap section of this member's configuration file"))
+}

@@ -1,0 +1,52 @@
+package server
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// A check that no longer runs cannot clear its own problems.
+func TestProblems_ExpireWithTheirSubject(t *testing.T) {
+	const all = "archiver clients initdb postgresql replay settings in effect writes"
+	leader := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
+	silent, down, standby, made := leader, leader, leader, leader
+	silent.Local.Server = election.ServerSilent
+	down.Local.Server = election.ServerDown
+	standby.Own, standby.Local.Role = election.Own{}, election.RoleStandby
+	made.Store.Cluster.Initialize.State = election.BootstrapDone
+	for _, tc := range []struct {
+		name string
+		view election.View
+		want string
+	}{
+		{"running leader", leader, all},
+		{"unresponsive leader", silent, all},
+		{"server is down", down, "initdb"},
+		{"standby", standby, "archiver disk initdb postgresql replay settings in effect"},
+		{"cluster is bootstrapped", made, strings.Replace(all, " initdb", "", 1)},
+	} {
+		c, p := checkedUp()
+		p.archiver, p.full, p.overridden.Standing = found("x"), found("x"), found("x")
+		p.obstacles = postgres.Obstacles{Writes: found("x"), Else: found("x")}
+		ctx := t.Context()
+		if err := errors.Join(c.checkArchiver(ctx), c.findFullDisks(ctx), c.checkSettings(ctx), c.findObstacles(ctx)); err != nil {
+			t.Fatal(err)
+		}
+		(&serverData{Tracker: c.Tracker}).reportBootstrapFailure(errBroken)
+		delayed := postgres.Observation{Role: election.RoleStandby, StartupWait: "RecoveryApplyDelay"}
+		(&serverLook{Tracker: c.Tracker}).examinePause(ctx, delayed, new(election.Local))
+		c.SetProblemsWhile("postgresql", whileServerUp, found("x")...)
+
+		c.Expire(&tc.view)
+		sources := []string{"archiver", "clients", "disk", "initdb", "postgresql", "replay", "settings in effect", SourceWrites}
+		remaining := slices.DeleteFunc(sources, func(name string) bool { return !c.Has(name) })
+		if got := strings.Join(remaining, " "); got != tc.want {
+			t.Errorf("%s: got sources %q, want %q", tc.name, got, tc.want)
+		}
+	}
+}

@@ -1,0 +1,197 @@
+package problem
+
+// Codes of problems with etcd and the dynamic configuration.
+const (
+	EtcdUnreachable          Code = "etcd_unreachable"
+	EtcdEndpointUnhealthy    Code = "etcd_endpoint_unhealthy"
+	EtcdFull                 Code = "etcd_full"
+	EtcdDataLost             Code = "etcd_data_lost"
+	EtcdRolledBack           Code = "etcd_rolled_back"
+	EtcdKeyInvalid           Code = "etcd_key_invalid"
+	DynamicConfigRejected    Code = "dynamic_config_rejected"
+	DynamicConfigInvalidKey  Code = "dynamic_config_invalid_key"
+	DeclaredConfigNotApplied Code = "declared_config_not_applied"
+)
+
+func storeCatalog() Catalog {
+	return Catalog{
+		{
+			Code: EtcdUnreachable, Severity: Warning, Title: "could not reach etcd",
+			Explanation: "This member gets no response from etcd. A leader is demoted when its lease ends, unless " +
+				"failsafe mode applies.",
+			Action: "Check etcd's health and the network between this host and etcd.",
+		},
+		{
+			Code: EtcdEndpointUnhealthy, Severity: Warning, Title: "etcd endpoint is unhealthy",
+			Explanation: "One etcd server is unreachable or reports an error, so etcd tolerates fewer further " +
+				"failures.",
+			Action: "Check that server, for example with `etcdctl endpoint status`.",
+		},
+		{
+			Code: EtcdFull, Severity: Critical, Title: "etcd is out of space",
+			Explanation: "etcd raised its `NOSPACE` alarm and rejects writes. The current leader continues, but no " +
+				"failover is possible.",
+			Action: "Compact and defragment etcd, then run `etcdctl alarm disarm`.",
+		},
+		{
+			Code: EtcdDataLost, Severity: Critical, Title: "etcd has lost the cluster's keys",
+			Explanation: "Members have data of a cluster that etcd has no record of.",
+			Action: "Start the member that was the leader last. If it is lost, run `pghactl failover --candidate " +
+				"NAME`.",
+		},
+		{
+			Code: EtcdRolledBack, Severity: Warning, Title: "etcd was restored from an older snapshot",
+			Explanation: "The leader writes its state back. Other changes made since the snapshot are lost. Shown for " +
+				"ten minutes.",
+			Action: "Check `pghactl show-config`, and repeat any scheduled switchover.",
+		},
+		{
+			Code: EtcdKeyInvalid, Severity: Warning, Title: "etcd key is invalid",
+			Explanation: "Something other than an agent wrote one of the cluster's keys. Agents treat it as empty. " +
+				"Critical for the leader key, which then blocks elections.",
+			Action: "The agents normally repair or delete the key. If it remains, delete it with `etcdctl del`.",
+		},
+		{
+			Code: DynamicConfigRejected, Severity: Warning, Title: "dynamic configuration was rejected",
+			Explanation: "The agents cannot use the configuration in etcd, and keep the previous one.",
+			Action:      "Correct it with `pghactl edit-config`.",
+		},
+		{
+			Code: DynamicConfigInvalidKey, Severity: Warning, Title: "dynamic configuration has an invalid setting",
+			Explanation: "A key is unknown, for example misspelled, or has a value that cannot work.",
+			Action:      "Correct it with `pghactl edit-config`.",
+		},
+		{
+			Code: DeclaredConfigNotApplied, Severity: Warning, Title: "declared settings were not applied",
+			Explanation: "The members' files disagree on `pgha.declared`, or the leader could not write the settings " +
+				"to etcd.",
+			Action: "Give all members the same valid settings, and run `pghactl reload`.",
+		},
+	}
+}
+
+// Codes of problems with the agent itself.
+const (
+	ConfigFileInvalidKey Code = "config_file_invalid_key"
+	ConfigReloadFailed   Code = "config_reload_failed"
+	AgentRestartRequired Code = "agent_restart_required"
+	DecisionBlocked      Code = "decision_blocked"
+	JobStalled           Code = "job_stalled"
+	StartupSlow          Code = "startup_slow"
+	RestoreCommandSlow   Code = "restore_command_slow"
+	ScriptSlow           Code = "script_slow"
+	NetworkFenceFailed   Code = "network_fence_failed"
+	FencerOutdated       Code = "fencer_outdated"
+	DuplicateMemberName  Code = "duplicate_member_name"
+)
+
+func agentCatalog() Catalog {
+	return Catalog{
+		{
+			Code: ConfigFileInvalidKey, Severity: Warning, Title: "configuration file has an invalid setting",
+			Explanation: "A key is unknown, for example misspelled, or has a value that cannot be used.",
+			Action:      "Correct the file, and run `pghactl reload`.",
+		},
+		{
+			Code: ConfigReloadFailed, Severity: Warning, Title: "could not reload the configuration file",
+			Explanation: "The file, or one section of it, could not be applied. The previous values remain in effect.",
+			Action:      "Correct the file, and run `pghactl reload`.",
+		},
+		{
+			Code: AgentRestartRequired, Severity: Info, Title: "agent needs a restart",
+			Explanation: "Some changed settings take effect only when the agent restarts.",
+			Action:      "Restart the agent. PostgreSQL keeps running.",
+		},
+		{
+			Code: DecisionBlocked, Severity: Warning, Title: "agent cannot proceed normally",
+			Explanation: "The agent's current decision waits for something that needs attention, or retries a job that " +
+				"has failed. The summary is the reason for that decision.",
+			Action: "Run `pghactl why NAME`, which shows the rule and what would change the decision.",
+		},
+		{
+			Code: JobStalled, Severity: Warning, Title: "job shows no progress",
+			Explanation: "A clone, rewind, bootstrap or other job has shown no progress for over a minute. It is not " +
+				"canceled for that.",
+			Action: "Check what the summary says that the job is waiting for.",
+		},
+		{
+			Code: StartupSlow, Severity: Warning, Title: "PostgreSQL takes long to start",
+			Explanation: "The server has been starting for over a minute, usually because of crash recovery.",
+			Action:      "Check PostgreSQL's log.",
+		},
+		{
+			Code: RestoreCommandSlow, Severity: Warning, Title: "restore_command is not returning",
+			Explanation: "Replay has waited for `restore_command` for over a minute.",
+			Action:      "Check the command and the WAL archive.",
+		},
+		{
+			Code: ScriptSlow, Severity: Warning, Title: "script is not returning",
+			Explanation: "A callback, `pre_promote` or `before_stop` script delays what comes after it. It is killed " +
+				"when it times out.",
+			Action: "Check the script.",
+		},
+		{
+			Code: NetworkFenceFailed, Severity: Warning, Title: "could not set up the network fence",
+			Explanation: "The fencer could not install its nftables rules. It still kills PostgreSQL at the lease " +
+				"deadline, but the port stays open if the fencer processes die too.",
+			Action: "Check the fencer's log. It needs `CAP_NET_ADMIN` and nftables support in the kernel.",
+		},
+		{
+			Code: FencerOutdated, Severity: Info, Title: "fencer is from another version",
+			Explanation: "The agent was upgraded. The fencer is replaced only while PostgreSQL is down.",
+			Action:      "Restart as the remedy describes, at a convenient time.",
+		},
+		{
+			Code: DuplicateMemberName, Severity: Warning, Title: "another agent uses this member's name",
+			Explanation: "A second agent with the same name was refused. It may run on a copy of this host or volume. " +
+				"Shown for ten minutes.",
+			Action: "Give it its own name and addresses, or stop it.",
+		},
+	}
+}
+
+// Codes of past events. Each is shown for ten minutes.
+const (
+	PostgresRestarted            Code = "postgres_restarted"
+	PostgresControlledExternally Code = "postgres_controlled_externally"
+	RequestFailed                Code = "request_failed"
+	CallbackFailed               Code = "callback_failed"
+	ClockStepped                 Code = "clock_stepped"
+)
+
+func eventCatalog() Catalog {
+	return Catalog{
+		{
+			Code: PostgresRestarted, Severity: Warning, Title: "PostgreSQL restarted unexpectedly",
+			Explanation: "A server process crashed or the server exited, which ended all sessions. Shown for ten " +
+				"minutes.",
+			Action: "Check PostgreSQL's log, and the kernel's log for the OOM killer.",
+		},
+		{
+			Code: PostgresControlledExternally, Severity: Warning, Title: "PostgreSQL was started or stopped outside pgha",
+			Explanation: "The agent adopted a server that it did not start, or completed a smart shutdown that it did " +
+				"not request. Shown for ten minutes.",
+			Action: "Use `pghactl restart`, or `pghactl pause` before manual work. Disable any other service that " +
+				"manages this server.",
+		},
+		{
+			Code: RequestFailed, Severity: Warning, Title: "could not carry out a request",
+			Explanation: "A switchover, restart, reinitialization or conversion to a standby cluster was refused, " +
+				"skipped or failed. Shown for ten minutes.",
+			Action: "Fix the cause that the summary names, and repeat the request.",
+		},
+		{
+			Code: CallbackFailed, Severity: Warning, Title: "callback failed",
+			Explanation: "A script in `postgresql.callbacks` failed or timed out. It is not retried. Shown for ten " +
+				"minutes.",
+			Action: "Fix the script, and check whether its work, such as moving an address, must be done " +
+				"manually.",
+		},
+		{
+			Code: ClockStepped, Severity: Info, Title: "system clock was stepped",
+			Explanation: "Leases do not depend on the wall clock, but schedules and log timestamps do. Shown for ten " +
+				"minutes.",
+			Action: "Check the host's time synchronization.",
+		},
+	}
+}

@@ -1,0 +1,161 @@
+package problem
+
+// Codes of problems with the leader and the bootstrap.
+const (
+	NoLeader                Code = "no_leader"
+	NotPromoting            Code = "not_promoting"
+	LeaderNotRegistered     Code = "leader_not_registered"
+	PrimaryWithoutLeaderKey Code = "primary_without_leader_key"
+	PatroniPrimaryNotFenced Code = "patroni_primary_not_fenced"
+	FailoverVote            Code = "failover_vote"
+	Paused                  Code = "paused"
+	NotBootstrapped         Code = "not_bootstrapped"
+	BootstrapRunning        Code = "bootstrap_running"
+	BootstrapAbandoned      Code = "bootstrap_abandoned"
+	BootstrapFailed         Code = "bootstrap_failed"
+)
+
+func leadershipCatalog() Catalog {
+	return Catalog{
+		{
+			Code: NoLeader, Severity: Critical, Title: "the cluster has no leader",
+			Explanation: "No member holds the leader key, so no member accepts writes. This is normal for a few " +
+				"seconds during a failover.",
+			Action: "Run `pghactl why` to see what each member is waiting for.",
+		},
+		{
+			Code: NotPromoting, Severity: Warning, Title: "member does not become the leader",
+			Explanation: "The cluster has no leader, and this member has not acquired the leader key. Its last " +
+				"decision gives the reason.",
+			Action: "Fix what the decision names. To choose a leader manually, run `pghactl failover --candidate " +
+				"NAME`; this can lose commits.",
+		},
+		{
+			Code: LeaderNotRegistered, Severity: Critical, Title: "the leader has no member key",
+			Explanation: "A member holds the leader key but has not published its address or state, so standbys cannot " +
+				"follow it.",
+			Action: "Check the agent's log on that host. If the agent is dead, the leader key expires and a " +
+				"failover follows.",
+		},
+		{
+			Code: PrimaryWithoutLeaderKey, Severity: Critical, Title: "primary is running without the leader key",
+			Explanation: "A member that is not the leader reports a running primary. This risks a split brain: writes " +
+				"to it are lost when it rejoins.",
+			Action: "Stop sending clients to that member, and check its agent. In maintenance mode, run `pghactl " +
+				"why NAME` before you resume.",
+		},
+		{
+			Code: PatroniPrimaryNotFenced, Severity: Critical, Title: "Patroni primary accepts writes without a lease",
+			Explanation: "A member that is managed by Patroni lost its lease, but its server is still writable. No " +
+				"other member is promoted until it stops.",
+			Action: "Stop Patroni and PostgreSQL on that host.",
+		},
+		{
+			Code: FailoverVote, Severity: Warning, Title: "standby voted for a failover",
+			Explanation: "The standby lost its heartbeat to the leader, froze its WAL receiver and voted. It confirms " +
+				"no commits while it is frozen.",
+			Action: "Usually nothing: it is promoted, follows the new leader, or thaws. If the problem persists, " +
+				"run `pghactl why`.",
+		},
+		{
+			Code: Paused, Severity: Info, Title: "maintenance mode is on",
+			Explanation: "Automatic failover is disabled, and the agents do not start or stop PostgreSQL on their own.",
+			Action:      "Run `pghactl resume` when the maintenance is done.",
+		},
+		{
+			Code: NotBootstrapped, Severity: Critical, Title: "the cluster is not bootstrapped",
+			Explanation: "No member has initialized the cluster yet.",
+			Action:      "Start an agent whose configuration file has a `bootstrap` section.",
+		},
+		{
+			Code: BootstrapRunning, Severity: Warning, Title: "bootstrap is in progress",
+			Explanation: "The first member is initializing the cluster, which does not accept connections yet.",
+			Action:      "Wait. If it takes too long, check that member's log.",
+		},
+		{
+			Code: BootstrapAbandoned, Severity: Critical, Title: "bootstrap was interrupted",
+			Explanation: "The member that began to initialize the cluster has disappeared.",
+			Action: "Start that member again. Any other member with a `bootstrap` section also restarts the " +
+				"bootstrap automatically.",
+		},
+		{
+			Code: BootstrapFailed, Severity: Warning, Title: "could not bootstrap the cluster",
+			Explanation: "This member's `bootstrap` section cannot be used: `initdb` rejects its options, the " +
+				"bootstrap method cannot run, or the source of a standby cluster cannot be cloned.",
+			Action: "Fix the cause that the summary names, and reload the agent.",
+		},
+	}
+}
+
+// Codes of problems with the state of a member.
+const (
+	MemberMissing        Code = "member_missing"
+	AgentCannotStart     Code = "agent_cannot_start"
+	MemberCloning        Code = "member_cloning"
+	PostgresStarting     Code = "postgres_starting"
+	PostgresStopping     Code = "postgres_stopping"
+	PostgresStopped      Code = "postgres_stopped"
+	PostgresCrashed      Code = "postgres_crashed"
+	PostgresStartFailed  Code = "postgres_start_failed"
+	PostgresStateUnknown Code = "postgres_state_unknown"
+	PendingRestart       Code = "pending_restart"
+)
+
+func memberCatalog() Catalog {
+	return Catalog{
+		{
+			Code: MemberMissing, Severity: Warning, Title: "member is missing",
+			Explanation: "The failsafe set or the list of synchronous standbys names a member that has no member key.",
+			Action:      "Check that its agent is running and can reach etcd.",
+		},
+		{
+			Code: AgentCannotStart, Severity: Warning, Title: "agent cannot start",
+			Explanation: "The agent is running, but an error keeps it from managing PostgreSQL. It retries " +
+				"automatically.",
+			Action: "Fix the cause that the summary names on that host.",
+		},
+		{
+			Code: MemberCloning, Severity: Warning, Title: "member is being cloned",
+			Explanation: "The member is taking a base backup, and cannot be promoted until it has finished.",
+			Action:      "Wait. `pghactl reinit NAME --wait-only` shows the progress.",
+		},
+		{
+			Code: PostgresStarting, Severity: Warning, Title: "PostgreSQL is starting",
+			Explanation: "The server does not accept connections yet. Critical on the leader.",
+			Action:      "Wait. Crash recovery can take several minutes.",
+		},
+		{
+			Code: PostgresStopping, Severity: Warning, Title: "PostgreSQL is stopping",
+			Explanation: "The server is shutting down. Critical on the leader.",
+			Action:      "Wait. The shutdown checkpoint can take a while.",
+		},
+		{
+			Code: PostgresStopped, Severity: Warning, Title: "PostgreSQL is stopped",
+			Explanation: "The server is not running. Critical on the leader.",
+			Action:      "The agent starts it, except in maintenance mode or after the agent itself was stopped.",
+		},
+		{
+			Code: PostgresCrashed, Severity: Warning, Title: "PostgreSQL crashed",
+			Explanation: "The server exited without a clean shutdown. Critical on the leader.",
+			Action:      "The agent restarts it, except in maintenance mode. PostgreSQL's log shows the cause.",
+		},
+		{
+			Code: PostgresStartFailed, Severity: Warning, Title: "could not start PostgreSQL",
+			Explanation: "The start, the bootstrap or the restore failed. The agent keeps retrying. Critical on the " +
+				"leader.",
+			Action: "Fix the cause that `pghactl why` shows. Run `pghactl reinit` only if the data is beyond " +
+				"repair.",
+		},
+		{
+			Code: PostgresStateUnknown, Severity: Warning, Title: "state of PostgreSQL is unknown",
+			Explanation: "The member publishes no state, or one that this version of pgha does not recognize. Critical " +
+				"on the leader.",
+			Action: "Check the agent's log.",
+		},
+		{
+			Code: PendingRestart, Severity: Info, Title: "PostgreSQL needs a restart",
+			Explanation: "Changed parameters take effect only after a restart.",
+			Action:      "Run `pghactl restart NAME --pending`.",
+		},
+	}
+}

@@ -1,0 +1,157 @@
+package problem
+
+// Codes of problems with writes, disks and the WAL archive.
+const (
+	DiskFull               Code = "disk_full"
+	DiskReadOnly           Code = "disk_read_only"
+	TransactionIDExhausted Code = "transaction_id_exhausted"
+	PrimaryReadOnly        Code = "primary_read_only"
+	DatabaseReadOnly       Code = "database_read_only"
+	CloneNoSpace           Code = "clone_no_space"
+	CloneMethodUnavailable Code = "clone_method_unavailable"
+	ArchivingFailed        Code = "archiving_failed"
+	ArchiveGap             Code = "archive_gap"
+	ArchiveIncomplete      Code = "archive_incomplete"
+)
+
+func storageCatalog() Catalog {
+	return Catalog{
+		{
+			Code: DiskFull, Severity: Critical, Title: "disk is full",
+			Explanation: "A file system of the server has less than 16 MiB, or no inodes, left. PostgreSQL shuts down " +
+				"when it cannot create a WAL file. A warning on a standby.",
+			Action: "Free some space or enlarge the volume. Never delete files in `pg_wal`.",
+		},
+		{
+			Code: DiskReadOnly, Severity: Critical, Title: "file system is read-only",
+			Explanation: "No write succeeds. The kernel usually remounts a file system read-only after I/O errors. A " +
+				"warning on a standby.",
+			Action: "Check `dmesg`. Move the primary away with `pghactl switchover`.",
+		},
+		{
+			Code: TransactionIDExhausted, Severity: Critical, Title: "transaction IDs are exhausted",
+			Explanation: "PostgreSQL rejects all writes to prevent transaction ID wraparound.",
+			Action: "End old prepared transactions, drop stale replication slots, and run `VACUUM` in the " +
+				"database that the summary names.",
+		},
+		{
+			Code: PrimaryReadOnly, Severity: Critical, Title: "the primary is read-only",
+			Explanation: "`default_transaction_read_only` is on for the whole server, so writes fail unless a client " +
+				"overrides it.",
+			Action: "Remove it from `postgresql.parameters`, or run `ALTER SYSTEM RESET " +
+				"default_transaction_read_only`.",
+		},
+		{
+			Code: DatabaseReadOnly, Severity: Warning, Title: "database is read-only",
+			Explanation: "`default_transaction_read_only` is on for some databases.",
+			Action:      "If that is not intended, run `ALTER DATABASE name RESET default_transaction_read_only`.",
+		},
+		{
+			Code: CloneNoSpace, Severity: Warning, Title: "not enough disk space for a base backup",
+			Explanation: "The member needs to be cloned, but the base backup does not fit beside the old data, which " +
+				"pgha may not delete.",
+			Action: "Free some space or enlarge the volume. The clone then starts automatically.",
+		},
+		{
+			Code: CloneMethodUnavailable, Severity: Warning, Title: "no method can clone this member",
+			Explanation: "None of the programs in `create_replica_methods` can run, so a reinitialization would fail.",
+			Action:      "Install the missing program, or add `basebackup` to the list.",
+		},
+		{
+			Code: ArchivingFailed, Severity: Warning, Title: "WAL archiving is failing",
+			Explanation: "`archive_command` fails, hangs or is not set. WAL accumulates in `pg_wal`, and point-in-time " +
+				"recovery cannot reach recent commits.",
+			Action: "Run the command manually as the PostgreSQL user to find the cause.",
+		},
+		{
+			Code: ArchiveGap, Severity: Critical, Title: "the WAL archive has a gap",
+			Explanation: "WAL of a former primary could not be archived before it was discarded. Recovery from an " +
+				"older base backup stops at the gap.",
+			Action: "Take a new base backup. The problem is shown until the agent restarts.",
+		},
+		{
+			Code: ArchiveIncomplete, Severity: Warning, Title: "could not archive the shutdown checkpoint",
+			Explanation: "The former primary of a demoted cluster archived all commits, but not its last WAL segment.",
+			Action: "Fix `archive_command` before you promote the other cluster. Otherwise this one cannot follow " +
+				"it through the archive.",
+		},
+	}
+}
+
+// Codes of problems with PostgreSQL's settings and roles.
+const (
+	ParameterOverridden Code = "parameter_overridden"
+	ParameterRejected   Code = "parameter_rejected"
+	CertificateInvalid  Code = "certificate_invalid"
+	AddressNotListening Code = "address_not_listening"
+	ListenLoopback      Code = "listen_loopback"
+	AgentLoginFailed    Code = "agent_login_failed"
+	RoleAccessDenied    Code = "role_access_denied"
+	PasswordExpiring    Code = "password_expiring"
+	RewindUnavailable   Code = "rewind_unavailable"
+	CollationMismatch   Code = "collation_mismatch"
+)
+
+func settingsCatalog() Catalog {
+	return Catalog{
+		{
+			Code: ParameterOverridden, Severity: Warning, Title: "PostgreSQL parameter is overridden",
+			Explanation: "The value in effect is not the configured one, because of `ALTER SYSTEM`, `ALTER ROLE`, " +
+				"`ALTER DATABASE`, a command line or another file.",
+			Action: "Remove one of the two values. The remedy gives the command.",
+		},
+		{
+			Code: ParameterRejected, Severity: Warning, Title: "PostgreSQL rejected a parameter",
+			Explanation: "A parameter is invalid, or the server did not start with it. The server runs with an earlier " +
+				"value or the default.",
+			Action: "Correct the value where the summary says that it is set.",
+		},
+		{
+			Code: CertificateInvalid, Severity: Warning, Title: "renewed certificate is not usable",
+			Explanation: "The server keeps its old certificate for now, but it would fail to start again.",
+			Action:      "Fix the certificate or key file, including its owner and mode.",
+		},
+		{
+			Code: AddressNotListening, Severity: Warning, Title: "PostgreSQL does not listen on a configured address",
+			Explanation: "An address in `postgresql.listen` did not exist when the server started, or was added later.",
+			Action:      "Run `pghactl restart NAME`.",
+		},
+		{
+			Code: ListenLoopback, Severity: Warning, Title: "listen address is a loopback address",
+			Explanation: "A host name in a `listen` setting resolves to a loopback address, as Debian's `/etc/hosts` " +
+				"does with `127.0.1.1`. Other members cannot connect.",
+			Action: "Use the host's IP address, or `0.0.0.0`.",
+		},
+		{
+			Code: AgentLoginFailed, Severity: Warning, Title: "agent could not query PostgreSQL",
+			Explanation: "PostgreSQL is running, but returns an error to the agent. WAL positions are read from files; " +
+				"slots and synchronous standbys are not updated.",
+			Action: "Make sure that `postgresql.authentication.superuser` can log in on the local address.",
+		},
+		{
+			Code: RoleAccessDenied, Severity: Warning, Title: "role cannot log in or lacks a privilege",
+			Explanation: "A test login failed. Replication, a base backup or `pg_rewind` would fail in the same way " +
+				"when needed.",
+			Action: "Correct the password, `pg_hba.conf` or the role's privileges.",
+		},
+		{
+			Code: PasswordExpiring, Severity: Warning, Title: "password of a pgha role expires",
+			Explanation: "A role that the members use to connect to each other has a `VALID UNTIL` date that is near " +
+				"or past.",
+			Action: "Run `ALTER ROLE name VALID UNTIL 'infinity'`.",
+		},
+		{
+			Code: RewindUnavailable, Severity: Warning, Title: "pg_rewind cannot be used",
+			Explanation: "`pg_rewind` requires `full_page_writes`. Without it, a former primary is cloned in full " +
+				"after every failover.",
+			Action: "Turn on `full_page_writes`, or turn off `use_pg_rewind`.",
+		},
+		{
+			Code: CollationMismatch, Severity: Warning, Title: "collation version mismatch",
+			Explanation: "The C library or ICU on this host differs from the version that built the indexes. Queries " +
+				"may miss rows.",
+			Action: "Install the same version on all hosts, or run `REINDEX DATABASE` and `ALTER DATABASE name " +
+				"REFRESH COLLATION VERSION` on the primary.",
+		},
+	}
+}

@@ -1,0 +1,133 @@
+package problem
+
+// Codes of problems with replication.
+const (
+	CommitsBlocked       Code = "commits_blocked"
+	NoSyncStandby        Code = "no_sync_standby"
+	PatroniIgnoresQuorum Code = "patroni_ignores_quorum"
+	NotStreaming         Code = "not_streaming"
+	TimelineBehind       Code = "timeline_behind"
+	ReplicationLag       Code = "replication_lag"
+	ReplayPaused         Code = "replay_paused"
+	ReplayDelayed        Code = "replay_delayed"
+	UnknownStandby       Code = "unknown_standby"
+	NoWALSource          Code = "no_wal_source"
+)
+
+func replicationCatalog() Catalog {
+	return Catalog{
+		{
+			Code: CommitsBlocked, Severity: Critical, Title: "commits are blocked",
+			Explanation: "Commits wait for a synchronous standby that is not connected or does not confirm them.",
+			Action: "Bring a standby back. With `synchronous_mode_strict`, you can allow commits without one: " +
+				"`pghactl edit-config -s synchronous_mode_strict=false`.",
+		},
+		{
+			Code: NoSyncStandby, Severity: Warning, Title: "no synchronous standby",
+			Explanation: "Synchronous mode is on, but commits are not waiting for any standby. If the primary is lost, " +
+				"its latest commits may be lost too.",
+			Action: "Make sure that a standby without the `nosync` tag is streaming.",
+		},
+		{
+			Code: PatroniIgnoresQuorum, Severity: Warning, Title: "Patroni member does not support quorum commit",
+			Explanation: "This version of Patroni treats `synchronous_mode: quorum` as off. If it becomes the leader, " +
+				"commits do not wait for any standby.",
+			Action: "Set `synchronous_mode: true` until the member is migrated to pgha.",
+		},
+		{
+			Code: NotStreaming, Severity: Warning, Title: "standby is not streaming",
+			Explanation: "The standby receives no WAL from the leader.",
+			Action:      "Check `pghactl why NAME` and PostgreSQL's log on the standby.",
+		},
+		{
+			Code: TimelineBehind, Severity: Warning, Title: "standby is on an old timeline",
+			Explanation: "The standby has not followed the leader to its current timeline.",
+			Action:      "The agent normally rewinds or clones it. If it does not, run `pghactl reinit NAME`.",
+		},
+		{
+			Code: ReplicationLag, Severity: Warning, Title: "standby lags too far behind",
+			Explanation: "Its lag exceeds `maximum_lag_on_failover`, so an automatic failover will not promote it.",
+			Action:      "Check the standby's network and disk.",
+		},
+		{
+			Code: ReplayPaused, Severity: Warning, Title: "WAL replay is paused",
+			Explanation: "Replay was paused by `pg_wal_replay_pause()`, or by PostgreSQL because a parameter is lower " +
+				"than on the primary. The standby serves stale data.",
+			Action: "Run `SELECT pg_wal_replay_resume()`. For a parameter the agent restarts the standby, except " +
+				"in maintenance mode.",
+		},
+		{
+			Code: ReplayDelayed, Severity: Info, Title: "standby waits for replay before it reconnects",
+			Explanation: "PostgreSQL opens a new replication connection only after it has replayed the WAL that it " +
+				"has. An apply delay or a recovery conflict holds that up.",
+			Action: "Nothing. Do not reinitialize the standby.",
+		},
+		{
+			Code: UnknownStandby, Severity: Warning, Title: "unknown standby uses a member's name",
+			Explanation: "A replication client that is not a member has a member's name as its `application_name`. " +
+				"pgha keeps it from confirming commits for that member.",
+			Action: "Give that client a different `application_name`.",
+		},
+		{
+			Code: NoWALSource, Severity: Warning, Title: "standby has no source of WAL",
+			Explanation: "The `nostream` tag disables streaming, and no `restore_command` is set.",
+			Action:      "Set `postgresql.recovery_conf.restore_command`, or remove the tag.",
+		},
+	}
+}
+
+// Codes of problems with replication slots.
+const (
+	SlotUpdateFailed         Code = "slot_update_failed"
+	SlotNameConflict         Code = "slot_name_conflict"
+	SlotInactive             Code = "slot_inactive"
+	SlotInvalidated          Code = "slot_invalidated"
+	SlotMissingAfterFailover Code = "slot_missing_after_failover"
+	LogicalSlotCopyFailed    Code = "logical_slot_copy_failed"
+	LogicalSlotUnsafe        Code = "logical_slot_unsafe"
+)
+
+func slotCatalog() Catalog {
+	return Catalog{
+		{
+			Code: SlotUpdateFailed, Severity: Warning, Title: "could not update replication slots",
+			Explanation: "Creating, advancing or dropping a slot failed. A member may miss WAL, or WAL is kept " +
+				"needlessly. The agent retries.",
+			Action: "Fix the cause that the summary names.",
+		},
+		{
+			Code: SlotNameConflict, Severity: Warning, Title: "replication slot name is in use",
+			Explanation: "Two member names map to the same slot name, or a slot of another type already has a " +
+				"configured name.",
+			Action: "Rename the member or the slot, or drop the existing slot.",
+		},
+		{
+			Code: SlotInactive, Severity: Warning, Title: "inactive replication slot retains WAL",
+			Explanation: "A slot without a consumer retains more than 1 GiB of WAL, and `pg_wal` keeps growing.",
+			Action:      "Start the consumer, or drop the slot with `pg_drop_replication_slot()`.",
+		},
+		{
+			Code: SlotInvalidated, Severity: Warning, Title: "replication slot has lost its WAL",
+			Explanation: "The slot exceeded `max_slot_wal_keep_size` and cannot be used any more.",
+			Action:      "Recreate the slot, and resynchronize its consumer.",
+		},
+		{
+			Code: SlotMissingAfterFailover, Severity: Warning, Title: "replication slots were lost in a failover",
+			Explanation: "The previous primary had slots that pgha does not manage. They do not exist on the new " +
+				"primary.",
+			Action: "Recreate them and resynchronize their consumers. List slots under `slots` to keep them " +
+				"across failovers.",
+		},
+		{
+			Code: LogicalSlotCopyFailed, Severity: Warning, Title: "could not copy logical replication slots",
+			Explanation: "This standby lacks logical slots of the leader. They would be missing after its promotion.",
+			Action:      "Fix the cause that the summary names, and run `pghactl restart NAME`.",
+		},
+		{
+			Code: LogicalSlotUnsafe, Severity: Warning, Title: "logical replication slots may be incomplete",
+			Explanation: "The slots were copied less than a minute before this member was promoted. Catalog rows that " +
+				"they need may have been removed.",
+			Action: "If a consumer fails or misses changes, recreate its slot and resynchronize it.",
+		},
+	}
+}

@@ -105,6 +105,10 @@ linters:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]
           allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/problem]
+        setup:
+          list-mode: strict
+          files: ["**/internal/setup/*.go", "!$test"]
+          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres]
         config-alone:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]

@@ -46,8 +46,8 @@ func newPlan(ctx context.Context, o Options, m machine) (*plan, error) {
 	case p.Address == o.Hosts[0]:
 		p.token = newToken()
 	default:
-		return nil, &FlagError{"token", "", "required, because this host (" + p.Address + ") is not the first in --hosts",
-			"run pgha-agent init on " + o.Hosts[0] + " first, then run the command that it prints on this host"}
+		return nil, flagError("token", "", "required, because this host ("+p.Address+") is not the first in --hosts",
+			"run pgha-agent init on "+o.Hosts[0]+" first, then run the command that it prints on this host")
 	}
 	shortName, _, _ := strings.Cut(m.hostname, ".")
 	p.Name = cmp.Or(o.Name, shortName)
@@ -65,20 +65,20 @@ func (p *plan) validate() error {
 	const notAName = "must start with a letter or digit and contain only letters, digits, '_', '.' and '-'"
 	switch {
 	case !isName(p.Cluster):
-		return &FlagError{"cluster", p.Cluster, notAName, "use a name such as --cluster orders"}
+		return flagError("cluster", p.Cluster, notAName, "use a name such as --cluster orders")
 	case !isName(p.Name):
-		return &FlagError{"name", p.Name, notAName, "use a name such as --name db1"}
+		return flagError("name", p.Name, notAName, "use a name such as --name db1")
 	case p.Name == "localhost":
-		return &FlagError{"name", p.Name, "member names must be unique", "set the host name, or use --name db1"}
+		return flagError("name", p.Name, "member names must be unique", "set the host name, or use --name db1")
 	case p.Port < 1024 || p.Port > 65535 || slices.Contains([]int{restPort, etcdClientPort, etcdPeerPort}, p.Port):
-		return &FlagError{"port", strconv.Itoa(p.Port), "not a usable port for PostgreSQL",
-			"use a port from 1024 to 65535 other than 2379, 2380 and 8008"}
+		return flagError("port", strconv.Itoa(p.Port), "not a usable port for PostgreSQL",
+			"use a port from 1024 to 65535 other than 2379, 2380 and 8008")
 	case !slices.Contains([]string{"off", "on", "quorum"}, p.SynchronousMode):
-		return &FlagError{"synchronous-mode", p.SynchronousMode, "unknown mode", "use off, on or quorum"}
+		return flagError("synchronous-mode", p.SynchronousMode, "unknown mode", "use off, on or quorum")
 	case p.DataDir != "" && !filepath.IsAbs(p.DataDir):
-		return &FlagError{"data-dir", p.DataDir, "not an absolute path", "use a path such as /srv/postgresql/main"}
+		return flagError("data-dir", p.DataDir, "not an absolute path", "use a path such as /srv/postgresql/main")
 	case p.BinDir != "" && !filepath.IsAbs(p.BinDir):
-		return &FlagError{"bin-dir", p.BinDir, "not an absolute path", "use a path such as /usr/lib/postgresql/17/bin"}
+		return flagError("bin-dir", p.BinDir, "not an absolute path", "use a path such as /usr/lib/postgresql/17/bin")
 	}
 	return nil
 }
@@ -86,25 +86,25 @@ func (p *plan) validate() error {
 func tokenFlag(text string) (token, error) {
 	t, err := parseToken(text)
 	if err != nil {
-		return t, &FlagError{"token", "", err.Error(), "copy the token from the top of " + DefaultOutput + " on the first host"}
+		return t, flagError("token", "", err.Error(), "copy the token from the top of "+DefaultOutput+" on the first host")
 	}
 	return t, nil
 }
 
 func validateHosts(hosts []string) error {
 	if len(hosts) == 0 {
-		return &FlagError{"hosts", "", "required", hostsHint}
+		return flagError("hosts", "", "required", hostsHint)
 	}
 	for i, host := range hosts {
 		ip, err := netip.ParseAddr(host)
 		numeric := strings.Trim(host, "0123456789.") == ""
 		switch {
 		case err != nil && (numeric || !isName(host)), ip.Zone() != "":
-			return &FlagError{"hosts", host, "not an IP address or a host name (without a port)", hostsHint}
+			return flagError("hosts", host, "not an IP address or a host name (without a port)", hostsHint)
 		case ip.IsUnspecified(), len(hosts) > 1 && (ip.IsLoopback() || host == "localhost"):
-			return &FlagError{"hosts", host, "the other members cannot connect to this address", hostsHint}
+			return flagError("hosts", host, "the other members cannot connect to this address", hostsHint)
 		case slices.Contains(hosts[:i], host):
-			return &FlagError{"hosts", host, "listed twice", hostsHint}
+			return flagError("hosts", host, "listed twice", hostsHint)
 		}
 	}
 	return nil
@@ -118,14 +118,14 @@ func locate(ctx context.Context, o Options, m machine) (address, listen string, 
 	}
 	list := strings.Join(o.Hosts, ",")
 	if o.Address != "" && !slices.Contains(o.Hosts, o.Address) {
-		return "", "", &FlagError{"address", o.Address, "not one of --hosts " + list, "use this host's entry in --hosts"}
+		return "", "", flagError("address", o.Address, "not one of --hosts "+list, "use this host's entry in --hosts")
 	}
 	local := map[string]string{}
 	for _, host := range o.Hosts {
 		ips, err := m.lookup(ctx, host)
 		if err != nil {
-			return "", "", &FlagError{"hosts", host, "could not resolve the name: " + err.Error(),
-				"add the name to DNS or /etc/hosts, or use IP addresses"}
+			return "", "", flagError("hosts", host, "could not resolve the name: "+err.Error(),
+				"add the name to DNS or /etc/hosts, or use IP addresses")
 		}
 		for _, ip := range ips {
 			switch ip = ip.Unmap(); {
@@ -144,8 +144,8 @@ func locate(ctx context.Context, o Options, m machine) (address, listen string, 
 	case len(matches) == 1:
 		return matches[0], local[matches[0]], nil
 	case len(matches) > 1:
-		return "", "", &FlagError{"hosts", list, "several entries refer to this host: " + strings.Join(matches, ", "),
-			"list each host once"}
+		return "", "", flagError("hosts", list, "several entries refer to this host: "+strings.Join(matches, ", "),
+			"list each host once")
 	}
 	var own []string
 	for _, ip := range m.addresses {
@@ -153,9 +153,9 @@ func locate(ctx context.Context, o Options, m machine) (address, listen string, 
 			own = append(own, ip.String())
 		}
 	}
-	return "", "", &FlagError{"hosts", list,
-		"none of these is an address of this host (" + cmp.Or(strings.Join(own, ", "), "it has none") + ")",
-		"add this host to the list; behind NAT, select its entry with --address"}
+	return "", "", flagError("hosts", list,
+		"none of these is an address of this host ("+cmp.Or(strings.Join(own, ", "), "it has none")+")",
+		"add this host to the list; behind NAT, select its entry with --address")
 }
 
 // findPostgres returns the directory and major version of the PostgreSQL programs to use.
@@ -164,7 +164,7 @@ func findPostgres(ctx context.Context, o Options, m machine) (dir string, major 
 	if o.BinDir != "" {
 		major, err := proc.MajorVersion(ctx, filepath.Join(o.BinDir, "postgres"))
 		if err != nil {
-			return "", 0, &FlagError{"bin-dir", o.BinDir, err.Error(), "use the directory that contains postgres and initdb"}
+			return "", 0, flagError("bin-dir", o.BinDir, err.Error(), "use the directory that contains postgres and initdb")
 		}
 		installed[major] = o.BinDir
 	} else {
@@ -181,20 +181,20 @@ func findPostgres(ctx context.Context, o Options, m machine) (dir string, major 
 	found := strings.ReplaceAll(strings.Trim(fmt.Sprint(majors), "[]"), " ", ", ")
 	switch {
 	case len(majors) == 0:
-		return "", 0, &FlagError{"bin-dir", "", "no PostgreSQL server was found in " + strings.Join(m.binPatterns, ", "),
-			"install the PostgreSQL server package, or set --bin-dir"}
+		return "", 0, flagError("bin-dir", "", "no PostgreSQL server was found in "+strings.Join(m.binPatterns, ", "),
+			"install the PostgreSQL server package, or set --bin-dir")
 	case o.PGVersion == 0 && len(majors) > 1:
-		return "", 0, &FlagError{"pg-version", "", "required, because several versions are installed: " + found,
-			fmt.Sprintf("choose one, for example --pg-version %d", slices.Max(majors))}
+		return "", 0, flagError("pg-version", "", "required, because several versions are installed: "+found,
+			fmt.Sprintf("choose one, for example --pg-version %d", slices.Max(majors)))
 	}
 	major = cmp.Or(o.PGVersion, majors[0])
 	switch {
 	case installed[major] == "":
-		return "", 0, &FlagError{"pg-version", strconv.Itoa(major), "this version is not installed (found: " + found + ")",
-			"install it, or set --bin-dir; all members need the same major version"}
+		return "", 0, flagError("pg-version", strconv.Itoa(major), "this version is not installed (found: "+found+")",
+			"install it, or set --bin-dir; all members need the same major version")
 	case major < postgres.OldestMajor:
-		return "", 0, &FlagError{"pg-version", strconv.Itoa(major), "this version is not supported",
-			fmt.Sprintf("install PostgreSQL %d or later", postgres.OldestMajor)}
+		return "", 0, flagError("pg-version", strconv.Itoa(major), "this version is not supported",
+			fmt.Sprintf("install PostgreSQL %d or later", postgres.OldestMajor))
 	}
 	return installed[major], major, nil
 }

@@ -68,6 +68,10 @@ type FlagError struct {
 	Hint    string
 }
 
+func flagError(flag, value, problem, hint string) error {
+	return &FlagError{Flag: flag, Value: value, Problem: problem, Hint: hint}
+}
+
 // Error returns the flag, its value and the problem on one line, and the hint on a second line.
 func (e *FlagError) Error() string {
 	name := "--" + e.Flag
@@ -143,8 +147,8 @@ func Run(ctx context.Context, o Options, console Console) error {
 
 func checkOutput(path string) error {
 	if _, err := os.Lstat(path); err == nil {
-		return &FlagError{"output", path, "the file already exists and is never overwritten",
-			"move it away to start again, or use --dry-run to print a new configuration"}
+		return flagError("output", path, "the file already exists and is never overwritten",
+			"move it away to start again, or use --dry-run to print a new configuration")
 	}
 	return nil
 }
@@ -193,8 +197,8 @@ func postgresGroup() (int, error) {
 // checkEmpty refuses existing data, which would not match the new passwords or could belong to another cluster.
 func checkEmpty(p *plan) error {
 	if hasFiles(p.DataDir) {
-		return &FlagError{"data-dir", p.DataDir, "the directory is not empty",
-			"choose an empty directory; to manage an existing server, run pgha-agent --generate-config instead"}
+		return flagError("data-dir", p.DataDir, "the directory is not empty",
+			"choose an empty directory; to manage an existing server, run pgha-agent --generate-config instead")
 	}
 	if hasFiles(p.EtcdDir) {
 		return fmt.Errorf("%s contains etcd data from an earlier installation\n"+

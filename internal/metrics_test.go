@@ -1,0 +1,32 @@
+package internal_test
+
+import (
+	"path"
+	"regexp"
+	"testing"
+)
+
+// Metrics are defined in files named metrics.go. The reference must list exactly those.
+func TestDocs_ListEveryMetric(t *testing.T) {
+	const page = "docs/reference/metrics.md"
+	documented := map[string]bool{}
+	for _, m := range regexp.MustCompile("(?m)^\\| `(\\w+)` \\|").FindAllSubmatch(read(t, page), -1) {
+		documented[string(m[1])] = true
+	}
+	defined := map[string]bool{}
+	for _, file := range files(t, func(name string) bool { return path.Base(name) == "metrics.go" }) {
+		for _, m := range regexp.MustCompile(`"((?:pgha|patroni)_[a-z_]+)"`).FindAllSubmatch(read(t, file), -1) {
+			defined[string(m[1])] = true
+		}
+	}
+	for name := range defined {
+		if !documented[name] {
+			t.Errorf("%s does not list %s", page, name)
+		}
+	}
+	for name := range documented {
+		if !defined[name] {
+			t.Errorf("%s lists %s, which does not exist", page, name)
+		}
+	}
+}

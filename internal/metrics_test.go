@@ -3,10 +3,11 @@ package internal_test
 import (
 	"path"
 	"regexp"
+	"strings"
 	"testing"
 )
 
-// Metrics are defined in files named metrics.go. The reference must list exactly those.
+// Metrics are defined in files with "metric" in their name. The reference must list exactly those.
 func TestDocs_ListEveryMetric(t *testing.T) {
 	const page = "docs/reference/metrics.md"
 	documented := map[string]bool{}
@@ -14,7 +15,7 @@ func TestDocs_ListEveryMetric(t *testing.T) {
 		documented[string(m[1])] = true
 	}
 	defined := map[string]bool{}
-	for _, file := range files(t, func(name string) bool { return path.Base(name) == "metrics.go" }) {
+	for _, file := range files(t, func(name string) bool { return isCode(name) && strings.Contains(path.Base(name), "metric") }) {
 		for _, m := range regexp.MustCompile(`"((?:pgha|patroni)_[a-z_]+)"`).FindAllSubmatch(read(t, file), -1) {
 			defined[string(m[1])] = true
 		}

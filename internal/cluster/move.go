@@ -12,15 +12,15 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Move is a switchover or a failover that somebody asks for.
+// Move is a requested switchover or manual failover.
 type Move struct {
-	Leader    string // that leads now, of a switchover
-	Candidate string // to lead next; empty: the best one
+	Leader    string // the current leader; switchover only
+	Candidate string // the next leader; empty selects the best standby
 	At        time.Time
-	Failover  bool // by hand: it may choose a member that lacks commits
+	Failover  bool // a manual failover, which may promote a member that lacks commits
 }
 
-// Word is what it is called.
+// Kind returns "switchover" or "failover".
 func (m Move) Word() string {
 	if m.Failover {
 		return "failover"
@@ -28,52 +28,54 @@ func (m Move) Word() string {
 	return "switchover"
 }
 
-// NotPossible is how the REST interface says that the move cannot be done.
+// NotPossible returns the REST API's response for a move that is refused for the given reason.
 func (m Move) NotPossible(why string) string { return m.Word() + " is not possible: " + why }
 
-// noGoodCandidates is the reason that programs look for when no member would lead (row R-107).
+// noGoodCandidates is Patroni's text for a move without a usable candidate. Clients match it (row R-107).
 const noGoodCandidates = "no good candidates have been found"
 
-// Level says what a check means for a move.
+// Level is the severity of a Check.
 type Level string
 
 // The levels of a check.
 const (
 	OK   Level = "ok"
-	Warn Level = "warn" // worth knowing
-	Stop Level = "stop" // it cannot be done
+	Warn Level = "warn" // the move can proceed, but the operator should be informed
+	Stop Level = "stop" // the move is refused
 )
 
-// Check is one thing that was looked at before a move.
+// Check is the result of one check before a move.
 type Check struct {
 	Level Level
 	Text  string
-	Hint  string // what to do about a Stop
-	// Reply is how the REST interface says it: programs look for these words (rows ). Empty: it leaves that to the agents.
+	Hint  string // the remedy for a Stop
+	// Reply is the REST API's response text, which clients match (rows ). If it is empty, the API
+	// accepts the request and the agents decide.
 	Reply string
-	// Now: it speaks against asking at all, also for something that is to be done later.
-	Now bool
+	// BadRequest is true if the request itself is invalid, even when it is scheduled for later.
+	BadRequest bool
 }
 
-func good(format string, args ...any) Check {
+func passed(format string, args ...any) Check {
 	return Check{Level: OK, Text: fmt.Sprintf(format, args...)}
 }
 
-func worth(format string, args ...any) Check {
+func warning(format string, args ...any) Check {
 	return Check{Level: Warn, Text: fmt.Sprintf(format, args...)}
 }
 
-func impossible(reply, hint, format string, args ...any) Check {
+func refused(reply, hint, format string, args ...any) Check {
 	return Check{Level: Stop, Text: fmt.Sprintf(format, args...), Hint: hint, Reply: reply}
 }
 
-// Refusal is how the REST interface refuses a move, empty: it does not. now: it may not even be asked for. What is scheduled is
-// judged when its time has come: by then all may be different. wouldLead asks one member; the eligible ones are asked until one would.
-func (c *State) Refusal(m Move, wouldLead func(Member) bool) (reply string, now bool) {
+// Refusal returns the text with which the REST API refuses m, or "" if it accepts m. badRequest is true if the request
+// itself is invalid. A scheduled move is otherwise validated only when it is due, because the cluster may change until
+// then. wouldLead queries one member; eligible members are queried until one accepts.
+func (c *State) Refusal(m Move, wouldLead func(Member) bool) (reply string, badRequest bool) {
 	later := !m.At.IsZero() && m.Leader == c.Leader.Name
-	for _, check := range c.Judge(m) {
-		if check.Reply != "" && (check.Now || !later) {
-			return check.Reply, check.Now
+	for _, check := range c.Validate(m) {
+		if check.Reply != "" && (check.BadRequest || !later) {
+			return check.Reply, check.BadRequest
 		}
 	}
 	if m.At.IsZero() && !slices.ContainsFunc(c.Eligible(m), wouldLead) {
@@ -82,74 +84,82 @@ func (c *State) Refusal(m Move, wouldLead func(Member) bool) (reply string, now 
 	return "", false
 }
 
-// Judge says by what the store holds whether a move can be done, and what is worth knowing of it. The leader's rules judge it again
-// when they carry it out (election: switchover.refused).
-func (c *State) Judge(m Move) []Check {
-	checks := c.judgePause(m)
+// Validate checks m against the keys in the store. The leader's rules validate it again when they execute it (rule
+// switchover.refused).
+func (c *State) Validate(m Move) []Check {
+	checks := c.checkPause(m)
 	if !c.Failover.IsZero() && !c.Failover.ScheduledAt.IsZero() {
-		checks = append(checks, worth("a switchover is scheduled for %s already; this request takes its place",
+		checks = append(checks, warning("this request replaces the switchover that is scheduled for %s",
 			c.Failover.ScheduledAt.UTC().Format(time.RFC3339)))
 	}
 	lead, known := c.LeadingMember()
 	switch {
 	case m.Failover && known && lead.State == election.StateRunning:
-		checks = append(checks, worth("the leader %s runs: switchover would lose nothing, failover may", lead.Name))
+		checks = append(checks, warning("the leader %s is running: a switchover loses no commits, but a failover may",
+			lead.Name))
 	case m.Failover:
 	case m.Leader != c.Leader.Name:
-		return append(checks, impossible("leader name does not match", "the leader is "+c.Leader.Name, "member %s is not the leader of cluster %s", m.Leader, c.Scope))
+		return append(checks, refused("leader name does not match",
+			"the leader is "+c.Leader.Name, "member %s is not the leader of cluster %s", m.Leader, c.Scope))
 	case !known:
-		checks = append(checks, impossible("", "its agent is probably dead; the key expires by itself, then a standby takes over",
-			"the leader %s publishes nothing about itself", c.Leader.Name))
+		checks = append(checks, refused("",
+			"its agent is probably dead; wait for the leader key to expire, which starts a failover",
+			"the leader %s is not registered in etcd", c.Leader.Name))
 	case lead.State != election.StateRunning:
-		checks = append(checks, worth("the leader's server does not run normally: %s", lead.State))
+		checks = append(checks, warning("the leader's server is not running: %s", lead.State))
 	}
 	if m.Candidate == "" {
-		return append(checks, c.judgeStandbys(m))
+		return append(checks, c.checkStandbys(m))
 	}
-	return append(checks, c.judgeCandidate(m)...)
+	return append(checks, c.checkCandidate(m)...)
 }
 
-func (c *State) judgePause(m Move) []Check {
+func (c *State) checkPause(m Move) []Check {
 	var stop Check
 	switch {
 	case !c.Config.Pause:
 		return nil
 	case !m.At.IsZero():
-		stop = impossible("Can't schedule switchover in the paused state", "do it now, or end maintenance mode first: pghactl resume "+c.Scope,
+		stop = refused("Can't schedule switchover in the paused state",
+			"switch over now, or end maintenance mode first: pghactl resume "+c.Scope,
 			"can't schedule switchover in the paused state")
 	case m.Candidate == "":
-		stop = impossible("Switchover is possible only to a specific candidate in a paused state", "name it with --candidate",
+		stop = refused("Switchover is possible only to a specific candidate in a paused state",
+			"specify one with --candidate",
 			"in maintenance mode a switchover needs a candidate")
 	default:
-		return []Check{worth("maintenance mode is on")}
+		return []Check{warning("maintenance mode is on")}
 	}
-	stop.Now = true
+	stop.BadRequest = true
 	return []Check{stop}
 }
 
-// judgeStandbys says who can be chosen when nobody is named: in synchronous mode only a member that has every commit (row H-193).
-func (c *State) judgeStandbys(m Move) Check {
-	all, fit := c.Candidates(), c.Eligible(m)
+// checkStandbys reports which members can be chosen if no candidate is given. In synchronous mode, only members that
+// have every commit qualify (row H-193).
+func (c *State) checkStandbys(m Move) Check {
+	all, eligible := c.Candidates(), c.Eligible(m)
 	switch {
 	case len(c.Members) < 2:
-		return impossible(m.NotPossible("cluster does not have members except leader"), "see: pghactl list "+c.Scope, "cluster %s has no other member", c.Scope)
+		return refused(m.NotPossible("cluster does not have members except leader"),
+			"see: pghactl list "+c.Scope, "cluster %s has no other member", c.Scope)
 	case len(all) == 0:
-		return impossible(m.NotPossible(noGoodCandidates), "see: pghactl list "+c.Scope+" -e",
+		return refused(m.NotPossible(noGoodCandidates), "see: pghactl list "+c.Scope+" -e",
 			"all other members of cluster %s are tagged nofailover", c.Scope)
-	case len(fit) == 0:
-		return impossible(m.NotPossible("can not find sync_standby"), "bring a standby to streaming, or choose what may be lost: pghactl failover",
+	case len(eligible) == 0:
+		return refused(m.NotPossible("can not find sync_standby"),
+			"wait for a synchronous standby, or run pghactl failover, which may lose commits",
 			"there is no synchronous standby to switch over to")
-	case len(fit) < len(all):
-		return good("one of the synchronous standbys takes over: %s", JoinNames(fit))
+	case len(eligible) < len(all):
+		return passed("one of the synchronous standbys will be promoted: %s", JoinNames(eligible))
 	}
 	var parts []string
-	for _, s := range fit {
+	for _, s := range eligible {
 		parts = append(parts, fmt.Sprintf("%s (%s)", s.Name, c.progress(s)))
 	}
-	return good("the agents choose the best of: %s", strings.Join(parts, ", "))
+	return passed("the agents choose the best of: %s", strings.Join(parts, ", "))
 }
 
-// progress is how far a standby is.
+// progress describes the lag of a standby, or its state if it is not running.
 func (c *State) progress(m Member) string {
 	lag, known := c.Lag(m.Received())
 	switch {
@@ -161,69 +171,71 @@ func (c *State) progress(m Member) string {
 	return humanize.IBytes(lag) + " behind"
 }
 
-func (c *State) judgeCandidate(move Move) []Check {
+func (c *State) checkCandidate(move Move) []Check {
 	m, ok := c.Find(move.Candidate)
 	switch {
 	case !ok:
-		return []Check{impossible("candidate does not exists", "its members are: "+JoinNames(c.Members),
+		return []Check{refused("candidate does not exists", "its members are: "+JoinNames(c.Members),
 			"cluster %s has no member %q", c.Scope, move.Candidate)}
 	case c.IsLeader(m):
-		return []Check{impossible(move.NotPossible("cluster does not have members except leader"),
+		return []Check{refused(move.NotPossible("cluster does not have members except leader"),
 			"choose another candidate: "+JoinNames(c.Candidates()), "member %s is already the leader of cluster %s", m.Name, c.Scope)}
 	case m.Member.Tags.NoFailover:
-		return []Check{impossible(move.NotPossible(noGoodCandidates),
-			"choose another candidate, or take the tag off and reload its agent", "member %s is tagged nofailover", m.Name)}
+		return []Check{refused(move.NotPossible(noGoodCandidates),
+			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover", m.Name)}
 	}
 	var checks []Check
-	switch barred := election.SyncBars(c.Sync, m.Name); {
-	case barred && !move.Failover:
-		return []Check{impossible("candidate name does not match with sync_standby",
+	switch excluded := election.SyncBars(c.Sync, m.Name); {
+	case excluded && !move.Failover:
+		return []Check{refused("candidate name does not match with sync_standby",
 			"choose one of: "+cmp.Or(strings.Join(c.syncStandbys(), ", "), "(there is none)")+"; only pghactl failover may lose commits", "member %s is not a synchronous standby", m.Name)}
-	case barred || move.Failover && c.Config.SyncMode != "" && !c.InSync(m.Name):
-		checks = append(checks, worth("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))
+	case excluded || move.Failover && c.Config.SyncMode != "" && !c.InSync(m.Name):
+		checks = append(checks, warning("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))
 	}
 	if m.State != election.StateRunning {
-		checks = append(checks, worth("the candidate's server does not run normally: %s", m.State))
+		checks = append(checks, warning("the candidate's server is not running: %s", m.State))
 	}
 	if lead, ok := c.LeadingMember(); ok && m.Timeline != 0 && lead.Timeline != 0 && m.Timeline != lead.Timeline {
-		checks = append(checks, worth("the candidate is on timeline %d, the leader on %d", m.Timeline, lead.Timeline))
+		checks = append(checks, warning("the candidate is on timeline %d, the leader on %d", m.Timeline, lead.Timeline))
 	}
-	return append(checks, c.judgeLag(m, move))
+	return append(checks, c.checkLag(m, move))
 }
 
-func (c *State) judgeLag(m Member, move Move) Check {
+func (c *State) checkLag(m Member, move Move) Check {
 	lag, known := c.Lag(m.Received())
-	todo := uint64(0)
+	unreplayed := uint64(0)
 	if m.ReplayLSN != 0 {
-		todo = uint64(m.Received() - m.ReplayLSN)
+		unreplayed = uint64(m.Received() - m.ReplayLSN)
 	}
 	switch {
-	case todo > c.Config.maximumLag:
-		return worth("%s has %s of WAL to replay before it can lead, and nobody can write meanwhile", m.Name, humanize.IBytes(todo))
+	case unreplayed > c.Config.maximumLag:
+		return warning("%s must replay %s of WAL before it is promoted, and writes are unavailable until then",
+			m.Name, humanize.IBytes(unreplayed))
 	case !known:
-		return worth("how far %s is behind is not known", m.Name)
+		return warning("the replication lag of %s is unknown", m.Name)
 	case move.Failover && lag > 0:
-		return worth("%s is %s (%d bytes) behind the last published position: so much may be lost", m.Name, humanize.IBytes(lag), lag)
+		return warning("%s is %s (%d bytes) behind the last published position: this WAL may be lost",
+			m.Name, humanize.IBytes(lag), lag)
 	case lag > c.Config.maximumLag:
-		return worth("%s is %s behind: the switchover takes as long as it needs to catch up", m.Name, humanize.IBytes(lag))
+		return warning("%s is %s behind: the switchover waits until it has caught up", m.Name, humanize.IBytes(lag))
 	}
-	return good("%s is %s behind", m.Name, humanize.IBytes(lag))
+	return passed("%s is %s behind", m.Name, humanize.IBytes(lag))
 }
 
-// Candidates are the members that may lead next.
+// Candidates returns the members other than the leader that are not tagged nofailover.
 func (c *State) Candidates() []Member {
 	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return c.IsLeader(m) || m.Member.Tags.NoFailover })
 }
 
-// Eligible are those that a move may end at, by what the store says: a switchover stays within the synchronous set, a failover by
-// hand need not (row H-193).
+// Eligible returns the candidates that m may promote, according to the store. A switchover is limited to the
+// synchronous standbys; a manual failover is not (row H-193).
 func (c *State) Eligible(m Move) []Member {
 	return slices.DeleteFunc(c.Candidates(), func(s Member) bool {
 		return m.Candidate != "" && s.Name != m.Candidate || !m.Failover && election.SyncBars(c.Sync, s.Name)
 	})
 }
 
-// JoinNames writes the names of members with commas.
+// JoinNames returns the names of members, separated by commas.
 func JoinNames(members []Member) string {
 	var names []string
 	for _, m := range members {

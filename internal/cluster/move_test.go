@@ -8,8 +8,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// What the sync key bars is refused before anything is written, in the words that programs look for (row R-107).
-func TestWhoMayLeadNext(t *testing.T) {
+// A candidate that the sync key excludes is refused before anything is written, with the text that clients match (row
+//
+func TestValidate_EligibleCandidates(t *testing.T) {
 	named := func(standbys ...string) election.SyncState {
 		return election.SyncState{ModRevision: 3, Leader: "a", Standbys: standbys}
 	}
@@ -17,26 +18,26 @@ func TestWhoMayLeadNext(t *testing.T) {
 		Sets: []election.VoterSet{{Voters: []election.Voter{{Name: "b", Data: "d"}}, Wait: 1, Quorum: 1}},
 	}}
 	for _, r := range []struct {
-		name  string
-		sync  election.SyncState
-		move  Move
-		fit   string
-		reply string
+		name     string
+		sync     election.SyncState
+		move     Move
+		eligible string
+		reply    string
 	}{
-		{"asynchronous, to anybody", election.SyncState{}, Move{Leader: "a"}, "b, c", ""},
-		{"asynchronous, to one", election.SyncState{}, Move{Leader: "a", Candidate: "c"}, "c", ""},
-		{"from somebody else", election.SyncState{}, Move{Leader: "b", Candidate: "c"}, "c", "leader name does not match"},
-		{"to nobody of this cluster", election.SyncState{}, Move{Leader: "a", Candidate: "x"}, "", "candidate does not exists"},
-		{"to one that must not lead", election.SyncState{}, Move{Leader: "a", Candidate: "d"}, "", "switchover is not possible: no good candidates have been found"},
-		{"to a synchronous standby", named("b"), Move{Leader: "a", Candidate: "b"}, "b", ""},
-		{"to another", named("b"), Move{Leader: "a", Candidate: "c"}, "", "candidate name does not match with sync_standby"},
-		{"to whoever is synchronous", named("b"), Move{Leader: "a"}, "b", ""},
-		{"whose synchronous standby is gone", named("x"), Move{Leader: "a"}, "", "switchover is not possible: can not find sync_standby"},
-		{"strict, and nobody is synchronous", named(election.StrictPlaceholder), Move{Leader: "a"}, "", "switchover is not possible: can not find sync_standby"},
-		{"while the set changes", changing, Move{Leader: "a", Candidate: "c"}, "", "candidate name does not match with sync_standby"},
-		{"while there is no set yet", named(), Move{Leader: "a", Candidate: "c"}, "c", ""},
-		{"a failover by hand goes anywhere", named("b"), Move{Candidate: "c", Failover: true}, "c", ""},
-		{"but not to the leader", named("b"), Move{Candidate: "a", Failover: true}, "", "failover is not possible: cluster does not have members except leader"},
+		{"asynchronous, no candidate", election.SyncState{}, Move{Leader: "a"}, "b, c", ""},
+		{"asynchronous, named candidate", election.SyncState{}, Move{Leader: "a", Candidate: "c"}, "c", ""},
+		{"wrong leader", election.SyncState{}, Move{Leader: "b", Candidate: "c"}, "c", "leader name does not match"},
+		{"unknown candidate", election.SyncState{}, Move{Leader: "a", Candidate: "x"}, "", "candidate does not exists"},
+		{"candidate tagged nofailover", election.SyncState{}, Move{Leader: "a", Candidate: "d"}, "", "switchover is not possible: no good candidates have been found"},
+		{"synchronous candidate", named("b"), Move{Leader: "a", Candidate: "b"}, "b", ""},
+		{"asynchronous candidate", named("b"), Move{Leader: "a", Candidate: "c"}, "", "candidate name does not match with sync_standby"},
+		{"synchronous, no candidate", named("b"), Move{Leader: "a"}, "b", ""},
+		{"synchronous standby is missing", named("x"), Move{Leader: "a"}, "", "switchover is not possible: can not find sync_standby"},
+		{"strict mode without a standby", named(election.StrictPlaceholder), Move{Leader: "a"}, "", "switchover is not possible: can not find sync_standby"},
+		{"voter set is changing", changing, Move{Leader: "a", Candidate: "c"}, "", "candidate name does not match with sync_standby"},
+		{"no synchronous standby yet", named(), Move{Leader: "a", Candidate: "c"}, "c", ""},
+		{"manual failover to an asynchronous standby", named("b"), Move{Candidate: "c", Failover: true}, "c", ""},
+		{"manual failover to the leader", named("b"), Move{Candidate: "a", Failover: true}, "", "failover is not possible: cluster does not have members except leader"},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			c := &State{Scope: "demo", Cluster: election.Cluster{Leader: election.Leader{Present: true, Name: "a"}, Sync: r.sync}}
@@ -44,54 +45,54 @@ func TestWhoMayLeadNext(t *testing.T) {
 				c.Members = append(c.Members, Member{Member: election.Member{Name: name, State: election.StateRunning, Tags: election.Tags{NoFailover: name == "d"}}})
 			}
 			reply := ""
-			for _, check := range c.Judge(r.move) {
+			for _, check := range c.Validate(r.move) {
 				if check.Level == Stop {
 					reply = check.Reply
 					break
 				}
 			}
-			if fit := JoinNames(c.Eligible(r.move)); fit != r.fit || reply != r.reply {
-				t.Errorf("got %q, %q; want %q, %q", fit, reply, r.fit, r.reply)
+			if eligible := JoinNames(c.Eligible(r.move)); eligible != r.eligible || reply != r.reply {
+				t.Errorf("got %q, %q; want %q, %q", eligible, reply, r.eligible, r.reply)
 			}
 		})
 	}
 }
 
-// Programs look for the words and for whether it may be asked at all (rows ).
-func TestHowAMoveIsRefused(t *testing.T) {
+// Clients depend on the response text and on the status code (rows ).
+func TestRefusal_TextAndStatus(t *testing.T) {
 	later := time.Unix(9000, 0)
 	for _, r := range []struct {
-		name  string
-		pause bool
-		move  Move
-		reply string
-		now   bool
+		name       string
+		pause      bool
+		move       Move
+		reply      string
+		badRequest bool
 	}{
 		{"now", false, Move{Leader: "a", Candidate: "b"}, "", false},
-		{"to nobody of this cluster", false, Move{Leader: "a", Candidate: "x"}, "candidate does not exists", false},
-		{"to one that would not lead", false, Move{Leader: "a", Candidate: "unwilling"}, "switchover is not possible: no good candidates have been found", false},
-		{"to anybody, and one would lead", false, Move{Leader: "a"}, "", false},
-		{"later, to one that would not lead now", false, Move{Leader: "a", Candidate: "unwilling", At: later}, "", false},
-		{"later, by when it may be one", false, Move{Leader: "a", Candidate: "x", At: later}, "", false},
-		{"later, from somebody else", false, Move{Leader: "b", At: later}, "leader name does not match", false},
-		{"later, in a pause", true, Move{Leader: "a", Candidate: "b", At: later}, "Can't schedule switchover in the paused state", true},
-		{"to anybody, in a pause", true, Move{Leader: "a"}, "Switchover is possible only to a specific candidate in a paused state", true},
-		{"to one, in a pause", true, Move{Leader: "a", Candidate: "b"}, "", false},
+		{"unknown candidate", false, Move{Leader: "a", Candidate: "x"}, "candidate does not exists", false},
+		{"candidate refuses", false, Move{Leader: "a", Candidate: "unwilling"}, "switchover is not possible: no good candidates have been found", false},
+		{"no candidate, one member accepts", false, Move{Leader: "a"}, "", false},
+		{"scheduled, candidate refuses now", false, Move{Leader: "a", Candidate: "unwilling", At: later}, "", false},
+		{"scheduled, candidate may join later", false, Move{Leader: "a", Candidate: "x", At: later}, "", false},
+		{"scheduled, wrong leader", false, Move{Leader: "b", At: later}, "leader name does not match", false},
+		{"scheduled while paused", true, Move{Leader: "a", Candidate: "b", At: later}, "Can't schedule switchover in the paused state", true},
+		{"no candidate while paused", true, Move{Leader: "a"}, "Switchover is possible only to a specific candidate in a paused state", true},
+		{"named candidate while paused", true, Move{Leader: "a", Candidate: "b"}, "", false},
 	} {
 		c := ledByA()
 		c.Members = append(c.Members, Member{Member: election.Member{Name: "unwilling"}})
 		c.Config.Pause = r.pause
-		if reply, now := c.Refusal(r.move, func(m Member) bool { return m.Name != "unwilling" }); reply != r.reply || now != r.now {
-			t.Errorf("%s: got %q, at once: %t", r.name, reply, now)
+		if reply, badRequest := c.Refusal(r.move, func(m Member) bool { return m.Name != "unwilling" }); reply != r.reply || badRequest != r.badRequest {
+			t.Errorf("%s: got %q, bad request: %t", r.name, reply, badRequest)
 		}
 	}
 }
 
-func TestALongReasonForARestartIsHiddenInATable(t *testing.T) {
+func TestPendingReasons_HidesLongValues(t *testing.T) {
 	why := map[string]dcs.ParameterChange{"shared_preload_libraries": {OldValue: "pg_stat_statements", NewValue: "timescaledb"}}
 	for limit, want := range map[int]string{0: "shared_preload_libraries: pg_stat_statements->timescaledb", 50: "shared_preload_libraries: [hidden - too long]"} {
 		if got := PendingReasons(why, limit, "\n"); got != want {
-			t.Errorf("at most %d: %q, want %q", limit, got, want)
+			t.Errorf("limit %d: got %q, want %q", limit, got, want)
 		}
 	}
 }

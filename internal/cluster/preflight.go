@@ -8,51 +8,53 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// Preflight looks for what would make a move slow, lossy or impossible. If the store holds nothing against the move,
-// it asks the leader and the candidate at the same time.
-func (c *State) Preflight(move Move, ask func(Member) (client.PeerStatus, error)) []Check {
-	checks := c.Judge(move)
+// Preflight checks whether a move would be slow, lose data or fail. If Validate finds no reason to refuse the move, it
+// also queries the leader and the candidate concurrently.
+func (c *State) Preflight(move Move, query func(Member) (client.PeerStatus, error)) []Check {
+	checks := c.Validate(move)
 	if slices.ContainsFunc(checks, func(check Check) bool { return check.Level == Stop }) {
 		return checks
 	}
-	var asked []Member
+	var targets []Member
 	if lead, ok := c.LeadingMember(); ok {
-		asked = append(asked, lead)
+		targets = append(targets, lead)
 	}
 	if m, ok := c.Find(move.Candidate); ok {
-		asked = append(asked, m)
+		targets = append(targets, m)
 	}
-	answers := make([]Check, len(asked))
+	results := make([]Check, len(targets))
 	var all sync.WaitGroup
-	for i, m := range asked {
+	for i, m := range targets {
 		all.Go(func() {
-			status, err := ask(m)
-			answers[i] = c.judgeAnswer(move, m, status, err)
+			status, err := query(m)
+			results[i] = c.checkResponse(move, m, status, err)
 		})
 	}
 	all.Wait()
-	return append(checks, answers...)
+	return append(checks, results...)
 }
 
-// judgeAnswer stops a move only if the candidate itself refuses. The agent that takes the request asks the candidate again.
-func (c *State) judgeAnswer(move Move, m Member, status client.PeerStatus, err error) Check {
-	answer := status.AsCandidate()
-	switch why := answer.Refusal(move.Failover); {
+// checkResponse refuses a move only if the candidate itself refuses it. An unreachable agent is only a warning, because
+// the agent that receives the request queries the candidate again.
+func (c *State) checkResponse(move Move, m Member, status client.PeerStatus, err error) Check {
+	candidate := status.AsCandidate()
+	switch why := candidate.Refusal(move.Failover); {
 	case err != nil:
-		return worth("the agent of %s does not answer: %s", m.Name, err)
+		return warning("the agent of %s does not respond: %s", m.Name, err)
 	case why != "" && !c.IsLeader(m):
-		hint := "mend that, or choose another candidate"
-		if answer.Refusal(true) == "" {
-			hint = "choose another candidate; pghactl failover --candidate " + m.Name + " asks for less, and may lose transactions"
+		hint := "fix the cause, or choose another candidate"
+		if candidate.Refusal(true) == "" {
+			hint = "choose another candidate; pghactl failover --candidate " + m.Name + " has fewer " +
+				"preconditions, but may lose transactions"
 		}
-		return impossible("", hint, "member %s cannot lead: %s", m.Name, why)
+		return refused("", hint, "member %s cannot become the leader: %s", m.Name, why)
 	case status.Pgha.Job.Kind != "":
-		return worth("member %s is busy: %s", m.Name, JobLabel(m, status.Pgha.Job))
+		return warning("member %s is busy: %s", m.Name, JobLabel(m, status.Pgha.Job))
 	}
-	return good("the agent of %s answers: %s, %s", m.Name, status.Role, status.State)
+	return passed("the agent of %s responds: %s, %s", m.Name, status.Role, status.State)
 }
 
-// JobLabel names a member and its long work.
+// JobLabel returns a label for a member's running job, such as "member b: clone from a".
 func JobLabel(m Member, j client.PeerJob) string {
 	label := fmt.Sprintf("member %s: %s", m.Name, j.Kind)
 	if j.Detail != "" {

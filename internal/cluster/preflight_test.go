@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// ledByA is a cluster of two members that run.
+// ledByA returns a cluster of two running members in which a is the leader.
 func ledByA() *State {
 	c := &State{Scope: "demo", Cluster: election.Cluster{Leader: election.Leader{Present: true, Name: "a"}}}
 	for _, name := range []string{"a", "b"} {
@@ -17,34 +17,35 @@ func ledByA() *State {
 	return c
 }
 
-func TestThePreflightEndsWithWhatTheLastMemberSays(t *testing.T) {
-	const mend, askLess = "mend that, or choose another candidate", "choose another candidate; pghactl failover --candidate b asks for less, and may lose transactions"
+func TestPreflight_ReportsMemberResponses(t *testing.T) {
+	const fix, useFailover = "fix the cause, or choose another candidate", "choose another candidate; pghactl failover " +
+		"--candidate b has fewer preconditions, but may lose transactions"
 	switchover, failover := Move{Leader: "a", Candidate: "b"}, Move{Candidate: "b", Failover: true}
 	notInSet := client.PeerPgha{RefusesSwitchover: "not in the set"}
 	for _, r := range []struct {
-		name string
-		move Move
-		says client.PeerPgha
-		err  error
-		want Check
+		name   string
+		move   Move
+		status client.PeerPgha
+		err    error
+		want   Check
 	}{
-		{"it would lead", switchover, client.PeerPgha{}, nil, good("the agent of b answers: replica, running")},
-		{"it is silent", switchover, client.PeerPgha{}, errors.New("timeout"), worth("the agent of b does not answer: timeout")},
-		{"it is busy", switchover, client.PeerPgha{Job: client.PeerJob{Kind: "clone", Detail: "from a"}}, nil, worth("member b is busy: member b: clone from a")},
-		{"it refuses a switchover only", switchover, notInSet, nil, impossible("", askLess, "member b cannot lead: not in the set")},
-		{"and is asked for a failover", failover, notInSet, nil, good("the agent of b answers: replica, running")},
-		{"it refuses a failover", failover, client.PeerPgha{RefusesFailover: "no fencer"}, nil, impossible("", mend, "member b cannot lead: no fencer")},
-		{"the leader is no candidate", Move{Leader: "a"}, notInSet, nil, good("the agent of a answers: replica, running")},
+		{"candidate accepts", switchover, client.PeerPgha{}, nil, passed("the agent of b responds: replica, running")},
+		{"candidate is unreachable", switchover, client.PeerPgha{}, errors.New("timeout"), warning("the agent of b does not respond: timeout")},
+		{"candidate is busy", switchover, client.PeerPgha{Job: client.PeerJob{Kind: "clone", Detail: "from a"}}, nil, warning("member b is busy: member b: clone from a")},
+		{"candidate refuses only a switchover", switchover, notInSet, nil, refused("", useFailover, "member b cannot become the leader: not in the set")},
+		{"failover to that candidate", failover, notInSet, nil, passed("the agent of b responds: replica, running")},
+		{"candidate refuses a failover", failover, client.PeerPgha{RefusesFailover: "no fencer"}, nil, refused("", fix, "member b cannot become the leader: no fencer")},
+		{"the leader's refusal is ignored", Move{Leader: "a"}, notInSet, nil, passed("the agent of a responds: replica, running")},
 		{
-			"nobody is asked after a stop",
+			"no member is queried after a stop",
 			Move{Leader: "b"},
 			client.PeerPgha{},
 			nil,
-			impossible("leader name does not match", "the leader is a", "member b is not the leader of cluster demo"),
+			refused("leader name does not match", "the leader is a", "member b is not the leader of cluster demo"),
 		},
 	} {
 		checks := ledByA().Preflight(r.move, func(Member) (client.PeerStatus, error) {
-			return client.PeerStatus{Role: "replica", State: election.StateRunning, Pgha: r.says}, r.err
+			return client.PeerStatus{Role: "replica", State: election.StateRunning, Pgha: r.status}, r.err
 		})
 		if got := checks[len(checks)-1]; got != r.want {
 			t.Errorf("%s: got %+v, want %+v", r.name, got, r.want)

@@ -91,7 +91,7 @@ func (f *finder) inCluster() {
 	}
 }
 
-// GarbledKeys returns a problem for each key that cannot be decoded. base is the path of the cluster's keys. Only an
+// InvalidKeyProblems returns a problem for each key that cannot be decoded. base is the path of the cluster's keys. Only an
 // invalid leader key is critical, because no member can become the leader while it exists.
 func GarbledKeys(c *State, base string) []Problem {
 	var out []Problem

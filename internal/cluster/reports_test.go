@@ -70,7 +70,7 @@ func TestProblemsOf_OnlyLeaderExportsMissingMembers(t *testing.T) {
 	}
 }
 
-func TestAMemberThatTakesNoWritesIsShownSo(t *testing.T) {
+func TestAddReports_MarksLeaderThatRejectsWrites(t *testing.T) {
 	v := ViewOf(ledByA(), "")
 	v.AddReports([]Report{{Member: "a", Now: &restapi.CurrentRule{NoWrites: true}}})
 	if a, b := v.Members[0].State, v.Members[1].State; a != "takes no writes" || b != "running" {

@@ -1,6 +1,6 @@
-// Package cluster is what people are told about a cluster: its members with their roles, what is wrong with a remedy for each, and
-// whether a switchover may be done. It reads what the consensus store holds, and what members answer.
-// pghactl and the REST interface share it.
+// Package cluster describes a cluster for operators: its members and their roles, its problems, and whether a
+// switchover or failover is possible. It performs no I/O. The agent and pghactl share it, so that both reach the same
+// conclusions.
 package cluster
 
 import (
@@ -14,8 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// State is what the store says about one cluster: decoded, with the fields of the raw values
-// that only an operator looks at.
+// State is the decoded content of the store for one cluster, including the fields that are only displayed.
 type State struct {
 	election.Cluster
 	Scope    string
@@ -25,16 +24,16 @@ type State struct {
 	Config  Config
 }
 
-// Member is one member with the fields that no decision rests on.
+// Member extends election.Member with the fields that decisions do not depend on.
 type Member struct {
 	election.Member
 	Tags             map[string]any // as published, custom ones included
 	PendingReason    map[string]dcs.ParameterChange
 	ScheduledRestart *ScheduledRestart
-	CannotStart      string // what keeps its agent from starting; empty: nothing
+	CannotStart      string // the error that keeps its agent from starting, if any
 }
 
-// ScheduledRestart is a restart that waits for its hour (row D-41).
+// ScheduledRestart is a restart that is scheduled for a later time (row D-41).
 type ScheduledRestart struct {
 	Schedule        string `json:"schedule"`
 	Role            string `json:"role,omitempty"`
@@ -42,12 +41,12 @@ type ScheduledRestart struct {
 	RestartPending  bool   `json:"restart_pending,omitempty"`
 }
 
-// Config is the key with the dynamic configuration: as stored, and as the agents understand it.
+// Config is the dynamic configuration, both as stored and as the agents interpret it.
 type Config struct {
 	Exists      bool
 	Raw         []byte
 	ModRevision int64
-	// refused says why the agents do not take the text, and keep what they had; nil if they do.
+	// refused is the error with which the agents reject the stored value, or nil if they accept it.
 	refused error
 
 	LoopWait       time.Duration
@@ -58,7 +57,7 @@ type Config struct {
 	StandbyCluster bool
 }
 
-// Decode reads one cluster from what the store holds below its path.
+// Decode returns the state of the cluster whose keys are in snap.
 func Decode(snap dcs.Snapshot, scope string) *State {
 	c := &State{Cluster: dcs.Decode(snap), Scope: scope, Snapshot: snap}
 	for _, m := range c.Cluster.Members {
@@ -82,8 +81,8 @@ func decodeMember(m election.Member, kv dcs.KV) Member {
 	return out
 }
 
-// decodeConfig reads the config key as the agents do. A text that they would refuse as a whole says
-// nothing: they keep what they had.
+// decodeConfig parses the config key as the agents do. For a value that they reject it returns the defaults, because
+// the previous configuration, which they keep using, is not in the store.
 func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	out := Config{Exists: exists, Raw: kv.Value, ModRevision: kv.ModRevision}
 	d := config.DefaultDynamic()
@@ -108,15 +107,15 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	return out
 }
 
-// syncStandbys are the standbys that the sync key names. In a strictly synchronous cluster that has none it names nobody's name.
+// syncStandbys returns the standbys in the sync key, without the placeholder that strict mode uses when there is none.
 func (c *State) syncStandbys() []string {
 	return slices.DeleteFunc(slices.Clone(c.Sync.Standbys), func(name string) bool { return name == election.StrictPlaceholder })
 }
 
-// WithoutStore says that the members are known from elsewhere.
+// WithoutStore reports whether the members were discovered through the REST API instead of the store.
 func (c *State) WithoutStore() bool { return len(c.Snapshot.KVs) == 0 }
 
-// LeadingMember returns the owner of the leader key, if it has a member key.
+// LeadingMember returns the holder of the leader key, if it has a member key.
 func (c *State) LeadingMember() (Member, bool) {
 	if !c.Leader.Present {
 		return Member{}, false
@@ -124,7 +123,7 @@ func (c *State) LeadingMember() (Member, bool) {
 	return c.Find(c.Leader.Name)
 }
 
-// Find looks a member up by its name.
+// Find returns the member with the given name.
 func (c *State) Find(name string) (Member, bool) {
 	i := slices.IndexFunc(c.Members, func(m Member) bool { return m.Name == name })
 	if i < 0 {
@@ -133,15 +132,15 @@ func (c *State) Find(name string) (Member, bool) {
 	return c.Members[i], true
 }
 
-// IsLeader says that a member holds the leader key.
+// IsLeader reports whether m holds the leader key.
 func (c *State) IsLeader(m Member) bool { return c.Leader.Present && c.Leader.Name == m.Name }
 
-// PatroniMembers are the names of the members that pgha does not run.
+// PatroniMembers returns the names of the members that are managed by Patroni.
 func (c *State) PatroniMembers() []string {
 	return c.names(func(m Member) bool { return !m.IsPgha() })
 }
 
-// IgnoringQuorum are the names of the members that would lead as if quorum commit were off.
+// IgnoringQuorum returns the names of the members whose Patroni version treats quorum commit as off.
 func (c *State) IgnoringQuorum() []string {
 	return c.names(func(m Member) bool { return dcs.IgnoresQuorum(m.Member) })
 }
@@ -155,12 +154,12 @@ func (c *State) names(of func(Member) bool) (names []string) {
 	return names
 }
 
-// DisplayRole is the role word of row R-064.
+// DisplayRole returns the role to display for m (row R-064).
 func (c *State) DisplayRole(m Member) string {
 	return restapi.ClusterRole(restapi.ClusterView{Cluster: c.Cluster, SynchronousMode: c.Config.SyncMode, StandbyCluster: c.Config.StandbyCluster}, m.Member)
 }
 
-// DisplayState is the state word of row R-065: of a standby that runs, how it is fed.
+// DisplayState returns the state to display for m (row R-065). For a running standby it is the replication state.
 func (c *State) DisplayState(m Member) string {
 	if !c.IsLeader(m) && m.ReplicationState != "" {
 		return m.ReplicationState
@@ -168,8 +167,8 @@ func (c *State) DisplayState(m Member) string {
 	return string(m.State)
 }
 
-// Lag is how many bytes lsn is behind the leader's last published position. The second result is
-// false if either is not known.
+// Lag returns how many bytes lsn is behind the leader's last published position. It returns false if either position is
+// unknown.
 func (c *State) Lag(lsn election.LSN) (uint64, bool) {
 	if lsn == 0 || c.Status.Optime == 0 {
 		return 0, false
@@ -177,12 +176,12 @@ func (c *State) Lag(lsn election.LSN) (uint64, bool) {
 	return election.Behind(c.Status.Optime, lsn), true
 }
 
-// Received is the position that failover decisions look at: what a member has, applied or not.
+// Received returns the end of the WAL that m has, whether replayed or not. Failover decisions compare this position.
 func (m Member) Received() election.LSN {
 	return max(m.ReceiveLSN, m.ReplayLSN, m.XlogLocation)
 }
 
-// HostPort takes the server's address out of conn_url. The port is empty if it is not there.
+// HostPort returns the server's address from conn_url. The port is empty if the URL has none.
 func (m Member) HostPort() (host, port string) {
 	u, err := url.Parse(m.ConnURL)
 	if err != nil || u.Host == "" {

@@ -8,10 +8,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// The types of this file are the documented output of "list" and of everything that shows a
-// cluster (docs/reference/pghactl-output.md). Fields are only ever added.
+// The types in this file are the documented JSON and YAML output of pghactl (docs/reference/pghactl-output.md). Fields
+// may be added, but not removed or renamed.
 
-// View is one cluster.
+// View is a cluster as pghactl displays it.
 type View struct {
 	Cluster       string               `json:"cluster"`
 	Namespace     string               `json:"namespace"`
@@ -32,7 +32,7 @@ type View struct {
 	Source        *State               `json:"-"`
 }
 
-// MemberView is one member of it.
+// MemberView is one member in a View.
 type MemberView struct {
 	Name             string                         `json:"name"`
 	Host             string                         `json:"host,omitempty"`
@@ -54,21 +54,20 @@ type MemberView struct {
 	PghaVersion      string                         `json:"pgha_version,omitempty"`
 }
 
-// ScheduledSwitchover is one that waits for its hour.
+// ScheduledSwitchover is a switchover that is scheduled for a later time.
 type ScheduledSwitchover struct {
 	At   time.Time `json:"at"`
 	From string    `json:"from,omitempty"`
 	To   string    `json:"to,omitempty"`
 }
 
-// ViewOf prepares a cluster for showing. The lag of a member is counted against the leader's last
-// published position, which is what failover decisions look at too.
+// ViewOf returns the View of c. Lag is measured against the leader's last published position, as in failover decisions.
 func ViewOf(c *State, namespace string) *View {
 	v := &View{
 		Cluster:       c.Scope,
 		Namespace:     namespace,
 		SystemID:      c.Initialize.SystemID,
-		Bootstrap:     bootstrapWord(c.Initialize.State),
+		Bootstrap:     bootstrapState(c.Initialize.State),
 		Pause:         c.Config.Pause,
 		Synchronous:   c.Config.SyncMode,
 		Members:       []MemberView{},
@@ -83,7 +82,7 @@ func ViewOf(c *State, namespace string) *View {
 		v.SyncStandbys = c.syncStandbys()
 		v.QuorumConfig = viewOfQuorumConfig(c)
 	}
-	v.Votes = standingVotes(c)
+	v.Votes = activeVotes(c)
 	if c.Leader.Present {
 		v.Leader = c.Leader.Name
 	}
@@ -116,7 +115,7 @@ func viewOfMember(c *State, m Member) MemberView {
 		return v
 	}
 	receive, replay := m.ReceiveLSN, m.ReplayLSN
-	if receive == 0 && replay == 0 { // a member that publishes only the old field (row L-14)
+	if receive == 0 && replay == 0 { // the member publishes only xlog_location (row L-14)
 		if m.ReplicationState == "streaming" {
 			receive = m.XlogLocation
 		} else {
@@ -139,7 +138,7 @@ func lsnAndLag(c *State, lsn election.LSN) (string, *uint64) {
 	return lsn.String(), &lag
 }
 
-func bootstrapWord(s election.BootstrapState) string {
+func bootstrapState(s election.BootstrapState) string {
 	switch s {
 	case election.BootstrapNever:
 		return "never"
@@ -152,7 +151,7 @@ func bootstrapWord(s election.BootstrapState) string {
 	}
 }
 
-// Identity is what stands in brackets behind the cluster's name (row L-13).
+// Identity returns the text that is shown in parentheses after the cluster's name (row L-13).
 func (v *View) Identity() string {
 	switch v.Bootstrap {
 	case "done":

@@ -9,20 +9,20 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// QuorumConfig says whose votes a takeover needs, as the leader published it.
+// QuorumConfig lists the votes that a quorum failover needs, as published by the leader.
 type QuorumConfig struct {
 	Epoch uint64     `json:"epoch"`
 	Sets  []VoterSet `json:"sets"`
 }
 
-// VoterSet is one set of voters. Of several, a takeover needs the votes of each.
+// VoterSet is one set of voters. If there are several, a quorum failover needs a quorum of each.
 type VoterSet struct {
 	Voters []string `json:"voters"`
 	Wait   int      `json:"wait"`
 	Quorum int      `json:"quorum"`
 }
 
-// Vote is a vote that counts against the present leader, or for the next one while there is none.
+// Vote is a vote against the current leader, or for the next leader while there is none.
 type Vote struct {
 	Member         string            `json:"member"`
 	Epoch          uint64            `json:"epoch"`
@@ -47,8 +47,8 @@ func viewOfQuorumConfig(c *State) *QuorumConfig {
 	return v
 }
 
-// standingVotes are those that were not withdrawn and are not against a leader of the past.
-func standingVotes(c *State) []Vote {
+// activeVotes returns the votes that were not withdrawn and are not against an earlier leader.
+func activeVotes(c *State) []Vote {
 	var out []Vote
 	for _, vote := range c.Votes {
 		if vote.LeaderRevision == 0 || c.Leader.Present && vote.LeaderRevision != c.Leader.ModRevision {
@@ -61,20 +61,21 @@ func standingVotes(c *State) []Vote {
 	return out
 }
 
-// Sentence says in words what a commit waits for and what a takeover needs.
+// Describe returns a sentence that states what a commit waits for and how many votes a failover needs.
 func (e QuorumConfig) Sentence() string {
 	switch len(e.Sets) {
 	case 0:
-		return "nobody but the leader may lead: no standby is known to hold every commit"
+		return "no standby can be promoted: none is known to have every commit"
 	case 1:
 		s := e.Sets[0]
-		return fmt.Sprintf("a commit waits for %d of %s; a takeover needs %s", s.Wait, strings.Join(s.Voters, ", "), plural(s.Quorum, "vote"))
+		return fmt.Sprintf("a commit waits for %d of %s; a quorum failover needs %s",
+			s.Wait, strings.Join(s.Voters, ", "), plural(s.Quorum, "vote"))
 	}
 	var needs []string
 	for _, s := range e.Sets {
 		needs = append(needs, fmt.Sprintf("%d of %s", s.Quorum, strings.Join(s.Voters, ", ")))
 	}
-	return "the set of voters is changing: a takeover needs the votes of " + strings.Join(needs, " and of ")
+	return "the set of voters is changing: a quorum failover needs the votes of " + strings.Join(needs, " and of ")
 }
 
 func plural(n int, word string) string {
@@ -89,7 +90,7 @@ func (f *finder) inVotes() {
 	if f.Leader.Present {
 		against = "against " + f.Leader.Name
 	}
-	for _, vote := range standingVotes(f.State) {
+	for _, vote := range activeVotes(f.State) {
 		f.add(vote.Member, problem.New(problem.FailoverVote,
 			"has frozen and voted %s; its WAL ends at %s on timeline %d", against, vote.LSN, vote.Timeline).
 			WithRemedy("it is promoted, follows the next leader or thaws automatically; if not, run pghactl why %s %s",
@@ -97,7 +98,7 @@ func (f *finder) inVotes() {
 	}
 }
 
-// hasVoters says that some standby counts for commits, or is about to.
+// hasVoters reports whether any standby confirms commits, or is about to.
 func (c *State) hasVoters() bool {
 	if c.Sync.Leader == "" {
 		return false
@@ -108,5 +109,5 @@ func (c *State) hasVoters() bool {
 	return len(c.syncStandbys()) > 0
 }
 
-// InSync says whether the sync key makes the member a synchronous standby.
+// InSync reports whether the sync key lists the member as a synchronous standby.
 func (c *State) InSync(name string) bool { return restapi.InSync(c.Sync, name) }

@@ -17,9 +17,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAServerWithoutAManagerGetsOne: pgha-agent writes the configuration for a server that runs, takes it up as it runs, and another member follows with the
-// same settings (row C-014).
-func TestAServerWithoutAManagerGetsOne(t *testing.T) {
+// TestAdopt_UnmanagedServer checks that pgha-agent generates a configuration from a running server and adopts the
+// server without a restart, and that a second member joins with the same settings (row C-014).
+func TestAdopt_UnmanagedServer(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{Names: []string{"a", "b"}, Idle: true})
 	a := s.Member("a")
@@ -48,7 +48,7 @@ func TestAServerWithoutAManagerGetsOne(t *testing.T) {
 	s.ok(yaml.Unmarshal(run(s.Options.Agent, "--generate-config", "--dsn", fmt.Sprintf("host=%s port=%d", sockets, a.PGPort)), &file))
 	made := file["postgresql"].(map[string]any)
 	if made["data_dir"] != a.DataDir() || !strings.HasSuffix(made["listen"].(string), fmt.Sprint(":", a.PGPort)) {
-		t.Errorf("got %v", made)
+		t.Errorf("generated postgresql section has the wrong data_dir or listen: %v", made)
 	}
 	for _, m := range s.Members {
 		s.ok(m.Reconfigure(func(config map[string]any) {
@@ -59,13 +59,13 @@ func TestAServerWithoutAManagerGetsOne(t *testing.T) {
 	s.ok(s.StartAll())
 	s.settle()
 	if now := a.PostmasterPID(); now != postmaster {
-		t.Errorf("the server was restarted: postmaster %d, then %d", postmaster, now)
+		t.Errorf("PostgreSQL was restarted: postmaster PID changed from %d to %d", postmaster, now)
 	}
 	for _, m := range s.Members {
 		s.shows(m, "max_connections", "77")
 		s.shows(m, "work_mem", "7MB")
 	}
 	if config, err := s.Get(s.ctx, "config"); err != nil || !strings.Contains(config, `"max_connections":"77"`) {
-		t.Errorf("/config says %s, %v", config, err)
+		t.Errorf("/config = %s, %v; want max_connections 77", config, err)
 	}
 }

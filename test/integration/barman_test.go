@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// barman is a server of Barman's, which everybody reaches by an ssh that only runs what it is told.
+// barman is a Barman server. It is reached through a stub ssh that runs the command locally.
 type barman struct{ dir, file string }
 
 func newBarman(t *testing.T) barman {
@@ -30,11 +30,11 @@ func newBarman(t *testing.T) barman {
 	b.backsUp(t, "127.0.0.1:1")
 	cmd := exec.Command("barman", "--config", b.file, "check", "pg")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: pgtest.Credential(t)}
-	_ = cmd.Run() // it makes the directories, and finds no server yet
+	_ = cmd.Run() // creates the directories; fails because no server is running yet
 	return b
 }
 
-// backsUp writes its configuration for a server at an address.
+// configure writes the Barman configuration for the PostgreSQL server at address.
 func (b barman) backsUp(t *testing.T, address string) {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(address)
@@ -57,7 +57,7 @@ path_prefix = %[4]s
 	}
 }
 
-// options are for a cluster that it backs up, or that is made from its backup.
+// options returns the options for a cluster that Barman backs up or that is restored from a Barman backup.
 func (b barman) options() cluster.Options {
 	return cluster.Options{
 		HAProxy: true, DCS: map[string]any{"slots": map[string]any{"barman": map[string]any{"type": "physical"}}},
@@ -71,31 +71,33 @@ func (b barman) options() cluster.Options {
 	}
 }
 
-// restores are recovery settings by which a server gets what is archived.
+// recoveryConf returns recovery settings that fetch archived WAL from Barman.
 func (b barman) restores() map[string]any {
 	return map[string]any{"restore_command": "barman-wal-restore --user postgres --config " + b.file + " localhost pg %f %p"}
 }
 
-// run has Barman do something as PostgreSQL's user.
+// run runs a barman command as the postgres user.
 func (b barman) run(t *testing.T, args ...string) {
 	t.Helper()
 	t.Log(pgtest.Run(t, "barman", append([]string{"--config", b.file}, args...)...))
 }
 
-// receives has Barman receive the log from the primary, as `barman cron` does, until it is stopped.
+// receiveWAL streams WAL from the primary into Barman, as `barman cron` does, until stop is called.
 func (b barman) receives(s *story) (stop func()) {
 	s.Helper()
 	cmd := exec.Command("barman", "--config", b.file, "receive-wal", "pg")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: pgtest.Credential(s.T), Setpgid: true}
 	s.ok(cmd.Start())
-	stop = func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); _ = cmd.Wait() } // an error is that of the kill
+	// the only expected error is the kill itself
+	stop = func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); _ = cmd.Wait() }
 	s.Cleanup(stop)
 	s.slot(s.settle(), "barman", "active")
 	return stop
 }
 
-// TestBarman: it has the log of whoever leads, and its backups make replicas and clusters.
-func TestBarman(t *testing.T) {
+// TestBarman_BackupAndRestore checks that Barman receives WAL across a failover, and that its backups can create
+// replicas and new clusters.
+func TestBarman_BackupAndRestore(t *testing.T) {
 	b := newBarman(t)
 	o := b.options()
 	o.TTL = 8 * time.Second
@@ -103,12 +105,12 @@ func TestBarman(t *testing.T) {
 	s := begin(t, o)
 	b.backsUp(t, s.Proxy.PrimaryAddress())
 	stop := b.receives(s)
-	s.chapter("it backs up the cluster", func(s *story) {
+	s.chapter("back up the cluster", func(s *story) {
 		b.run(s.T, "switch-wal", "--force", "--archive", "--archive-timeout", "60", "pg")
 		b.run(s.T, "backup", "--wait", "pg")
 		b.run(s.T, "check", "pg")
 	})
-	s.chapter("a replica is made from the backup", func(s *story) {
+	s.chapter("create a replica from the backup", func(s *story) {
 		s.sql(s.settle(), "CREATE TABLE later AS SELECT 'than the backup' AS line")
 		m := s.wipe(s.standby())
 		s.ok(m.Reconfigure(func(file map[string]any) {
@@ -118,7 +120,7 @@ func TestBarman(t *testing.T) {
 		s.ok(m.Start())
 		s.settle()
 	})
-	s.chapter("it goes on with the next leader, by its slot", func(s *story) {
+	s.chapter("streaming resumes from the slot after a failover", func(s *story) {
 		old := s.settle()
 		s.ok(old.PowerOff(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, promoteTime, old)
@@ -138,9 +140,9 @@ func TestBarman(t *testing.T) {
 	}
 	restored := begin(t, o)
 	s.ok(restored.StartAll())
-	m, err := restored.WaitPrimary(s.ctx, 3*healTime) // it asks Barman for each file of the log
+	m, err := restored.WaitPrimary(s.ctx, 3*healTime) // each WAL segment is a separate request to Barman
 	s.ok(err)
 	if got := restored.sql(m, "SELECT line FROM later"); got != "than the backup" {
-		t.Errorf("a cluster made from the backup has %q", got)
+		t.Errorf("restored cluster contains %q", got)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestThreeEmptyNodesBecomeOneCluster(t *testing.T) {
+func TestBootstrap_ThreeEmptyNodes(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Etcd: cluster.EtcdEmbedded})
 	s.oneSystem()
@@ -22,10 +22,12 @@ func TestThreeEmptyNodesBecomeOneCluster(t *testing.T) {
 	t.Log(out)
 }
 
-// TestMembersJoinByTheRulesOfTheBootstrap: without postgresql.pg_hba, those of bootstrap.pg_hba let the others in (row C-044).
-func TestMembersJoinByTheRulesOfTheBootstrap(t *testing.T) {
+// TestBootstrap_UsesBootstrapPgHBA checks that bootstrap.pg_hba admits the other members when postgresql.pg_hba is not
+// set (row C-044).
+func TestBootstrap_UsesBootstrapPgHBA(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, Network: cluster.Namespaces}) // initdb's own rules let this very machine in
+	// initdb's default rules would admit loopback connections
+	s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, Network: cluster.Namespaces})
 	for _, m := range s.Members {
 		s.ok(m.Reconfigure(func(config map[string]any) {
 			server, first := config["postgresql"].(map[string]any), config["bootstrap"].(map[string]any)
@@ -38,7 +40,7 @@ func TestMembersJoinByTheRulesOfTheBootstrap(t *testing.T) {
 	s.oneSystem()
 }
 
-// oneSystem checks that all members carry the same database, the one that etcd names.
+// checkSystemID checks that every member has the system identifier that is stored in etcd.
 func (s *story) oneSystem() {
 	s.Helper()
 	want, err := s.Get(s.ctx, "initialize")
@@ -47,12 +49,12 @@ func (s *story) oneSystem() {
 		got, err := m.SQL(s.ctx, "SELECT system_identifier FROM pg_control_system()")
 		s.ok(err)
 		if got != want || want == "" {
-			s.Errorf("%s carries system %s, etcd says %q", m.Name, got, want)
+			s.Errorf("%s has system identifier %s, etcd has %q", m.Name, got, want)
 		}
 	}
 }
 
-// runs is true while the member has a helper process of that name.
+// hasProcess reports whether the named program is running on the member's node.
 func runs(m *cluster.Member, program string) bool {
 	found, err := m.Processes(cluster.Node)
 	if err != nil {
@@ -66,16 +68,15 @@ func runs(m *cluster.Member, program string) bool {
 	return false
 }
 
-// TestBootstrapSurvivesPowerLossAtAnyMoment takes the power from a node in the middle of each step
-// of the first start, and gives it back.
-func TestBootstrapSurvivesPowerLossAtAnyMoment(t *testing.T) {
+// TestBootstrap_PowerLossInEachPhase powers a node off and on again during each phase of the bootstrap.
+func TestBootstrap_PowerLossInEachPhase(t *testing.T) {
 	t.Parallel()
 	moments := []struct {
 		name string
 		when func(ctx context.Context, m *cluster.Member) bool
 	}{
 		{"initdb is running", func(_ context.Context, m *cluster.Member) bool { return runs(m, "initdb") }},
-		{"the new server runs but is no primary yet", func(ctx context.Context, m *cluster.Member) bool {
+		{"the new server is running but is not yet the primary", func(ctx context.Context, m *cluster.Member) bool {
 			return m.PostmasterPID() != 0 && m.Code(ctx, "/primary") != 200
 		}},
 		{"a base backup is running", func(_ context.Context, m *cluster.Member) bool { return runs(m, "pg_basebackup") }},
@@ -84,7 +85,8 @@ func TestBootstrapSurvivesPowerLossAtAnyMoment(t *testing.T) {
 		t.Run(moment.name, func(t *testing.T) {
 			s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
 			for _, m := range s.Members {
-				s.ok(m.Reconfigure(func(config map[string]any) { // on a busy machine a base backup is over before anybody has looked
+				// throttle the base backup, or it may finish between two polls on a busy machine
+				s.ok(m.Reconfigure(func(config map[string]any) {
 					config["postgresql"].(map[string]any)["basebackup"] = map[string]any{"max-rate": "10M"}
 				}))
 			}
@@ -100,7 +102,7 @@ func TestBootstrapSurvivesPowerLossAtAnyMoment(t *testing.T) {
 				return false, "not yet"
 			}))
 			s.ok(victim.PowerOff(s.ctx))
-			t.Logf("power taken from %s", victim.Name)
+			t.Logf("powered off %s", victim.Name)
 			s.ok(victim.Start())
 			s.settle()
 			s.oneSystem()
@@ -108,8 +110,8 @@ func TestBootstrapSurvivesPowerLossAtAnyMoment(t *testing.T) {
 	}
 }
 
-// TestBootstrapSurvivesRandomPowerLoss does the same at moments that nobody chose.
-func TestBootstrapSurvivesRandomPowerLoss(t *testing.T) {
+// TestBootstrap_RandomPowerLoss powers nodes off at random times during the bootstrap.
+func TestBootstrap_RandomPowerLoss(t *testing.T) {
 	t.Parallel()
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -119,15 +121,15 @@ func TestBootstrapSurvivesRandomPowerLoss(t *testing.T) {
 		s.ok(s.StartAll())
 		victim := s.Members[random.IntN(len(s.Members))]
 		after := time.Duration(random.IntN(2500)) * time.Millisecond
-		s.ok(s.Holds(s.ctx, after, "agents run", func(context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, after, "all agents keep running", func(context.Context) (bool, string) {
 			for _, m := range s.Members {
 				if !m.Running() {
-					return false, fmt.Sprintf("the agent of %s ended by itself", m.Name)
+					return false, fmt.Sprintf("the agent of %s exited unexpectedly", m.Name)
 				}
 			}
 			return true, ""
 		}))
-		t.Logf("round %d: power taken from %s after %s", round, victim.Name, after)
+		t.Logf("round %d: powered off %s after %s", round, victim.Name, after)
 		s.ok(victim.PowerOff(s.ctx))
 	}
 	s.ok(s.StartAll())

@@ -19,8 +19,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// quickAgent builds an agent whose minutes take three seconds, so that the waits of the table "How long things may take" end
-// while somebody looks.
+// quickAgent builds an agent in which a minute lasts three seconds, so that its long timeouts expire within a test.
 func quickAgent(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pgha-agent")
@@ -30,10 +29,11 @@ func quickAgent(t *testing.T) string {
 	return path
 }
 
-// hung are programs that hang: each for as long as a file of its name lies there.
+// hangScripts creates wrapper scripts in dir. A script hangs when it finds a trigger file with its name.
 type hung struct{ dir string }
 
-// script is a program that hangs once when it is told to and called with arguments of that pattern, and else is what follows.
+// script writes a wrapper and returns its path. After a call to hang, the wrapper blocks once, on the first invocation
+// whose arguments match the pattern args. All other invocations run the shell code in otherwise.
 func (h hung) script(s *story, name, args, otherwise string) string {
 	s.Helper()
 	path := filepath.Join(h.dir, name)
@@ -47,27 +47,27 @@ func (h hung) hang(s *story, name string) {
 	s.ok(os.WriteFile(filepath.Join(h.dir, name+".hangs"), nil, 0o666))
 }
 
-// ended waits until the one that hung is gone.
+// waitKilled waits until the named script has started to hang and has been terminated.
 func (h hung) ended(s *story, name string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, name+" to be ended", func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, name+" to be terminated", func(context.Context) (bool, string) {
 		pid, err := os.ReadFile(filepath.Join(h.dir, name+".pid"))
 		if err != nil {
-			return false, "it has not begun"
+			return false, "not started yet"
 		}
 		_, err = os.Stat("/proc/" + strings.TrimSpace(string(pid)))
-		return os.IsNotExist(err), "it runs"
+		return os.IsNotExist(err), "still running"
 	}))
 }
 
-// TestLifeOfWaitsThatEnd has the programs hang that an agent waits for longest: each ends at its bound, the next step is taken, and
-// meanwhile `list` says what is waited for.
-func TestLifeOfWaitsThatEnd(t *testing.T) {
+// TestTimeouts_HungPrograms makes each external program with a long timeout hang. The agent must terminate the program
+// when the timeout expires and continue, and `pghactl list` must show the wait in the meantime.
+func TestTimeouts_HungPrograms(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{Idle: true, TTL: 6 * time.Second, Agent: quickAgent(t)})
 	h := hung{filepath.Join(s.Dir, "hung")}
 	s.ok(errors.Join(os.Mkdir(h.dir, 0o777), os.Chmod(h.dir, 0o777)))
-	// pg_basebackup is asked first, as nobody, whether it would take its options.
+	// The agent first validates the options with a trial run of pg_basebackup as user nobody, which must not hang.
 	copies := h.script(s, "pg_basebackup", "*user=nobody*) ;; *--no-clean*", "exec "+filepath.Join(s.Options.PostgresBin, "pg_basebackup")+` "$@"`)
 	initdb := h.script(s, "initdb", "*/data*", "exec "+filepath.Join(s.Options.PostgresBin, "initdb")+` "$@"`)
 	for _, m := range s.Members {
@@ -86,7 +86,7 @@ func TestLifeOfWaitsThatEnd(t *testing.T) {
 	}
 	a, b, c := s.Members[0], s.Members[1], s.Members[2]
 	s.waitsAtTheStart(h, a, b, c)
-	s.chapter("a callback", func(s *story) {
+	s.chapter("callback", func(s *story) {
 		h.hang(s, "on_restart")
 		_, err := s.Pghactl("restart", s.Options.Scope, b.Name, "--force")
 		s.ok(err)
@@ -94,7 +94,7 @@ func TestLifeOfWaitsThatEnd(t *testing.T) {
 		h.ended(s, "on_restart")
 		s.tells("the callback for on_restart", "list")
 	})
-	s.chapter("a copy without a byte", func(s *story) {
+	s.chapter("base backup that makes no progress", func(s *story) {
 		standby := s.Others(s.settle())[0]
 		h.hang(s, "pg_basebackup")
 		_, err := s.Pghactl("reinit", s.Options.Scope, standby.Name, "--force")
@@ -103,10 +103,10 @@ func TestLifeOfWaitsThatEnd(t *testing.T) {
 		h.ended(s, "pg_basebackup")
 		s.settle()
 		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job done", `"clone"`) {
-			s.Errorf("%s was not copied anew\n%s", standby.Name, s.Dump(s.ctx))
+			s.Errorf("%s did not retry the base backup\n%s", standby.Name, s.Dump(s.ctx))
 		}
 	})
-	s.chapter("a restart that takes longer than its operator waits", func(s *story) {
+	s.chapter("restart that outlasts the timeout of pghactl", func(s *story) {
 		standby := s.Others(s.settle())[0]
 		h.hang(s, "before_stop")
 		out, err := s.Pghactl("restart", s.Options.Scope, standby.Name, "--timeout", "2", "--force")
@@ -115,20 +115,20 @@ func TestLifeOfWaitsThatEnd(t *testing.T) {
 		}
 		s.ok(s.WaitLog(s.ctx, standby, healTime, "job done", `"restart"`))
 	})
-	s.chapter("the checkpoint before a switchover", func(s *story) {
+	s.chapter("checkpoint before a switchover", func(s *story) {
 		leader := s.settle()
 		writer := s.serverProcess(leader, "checkpointer")
 		s.ok(writer.Signal(unix.SIGSTOP))
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", leader.Name, "--force")
 		s.ok(writer.Signal(unix.SIGCONT))
 		if err == nil || !strings.Contains(out+err.Error(), "the checkpoint before it takes longer than") {
-			s.Errorf("the switchover was not refused for its checkpoint: %v\n%s", err, out)
+			s.Errorf("the switchover was not rejected because of the slow checkpoint: %v\n%s", err, out)
 		}
 		if now := s.settle(); now != leader {
-			s.Errorf("%s leads, not %s", now.Name, leader.Name)
+			s.Errorf("leader is %s, want %s", now.Name, leader.Name)
 		}
 	})
-	s.chapter("before_stop, and pre_promote of the first who would lead", func(s *story) {
+	s.chapter("before_stop, then pre_promote on the first candidate", func(s *story) {
 		leader := s.settle()
 		h.hang(s, "before_stop")
 		h.hang(s, "pre_promote")
@@ -146,12 +146,13 @@ func TestLifeOfWaitsThatEnd(t *testing.T) {
 			}
 		}
 		if refused != 1 {
-			s.Errorf("%d members gave the lead up for their pre_promote, want 1\n%s", refused, s.Dump(s.ctx))
+			s.Errorf("%d members abandoned the promotion because pre_promote timed out, want 1\n%s", refused, s.Dump(s.ctx))
 		}
 	})
 }
 
-// waitsAtTheStart has the first member hang in post_bootstrap, which ends with the agent alone, the second in initdb.
+// hangDuringBootstrap makes the first member hang in post_bootstrap, which is terminated only when the agent stops, and
+// the second member hang in initdb.
 func (s *story) waitsAtTheStart(h hung, a, b, c *cluster.Member) {
 	s.Helper()
 	h.hang(s, "post_bootstrap")
@@ -167,20 +168,22 @@ func (s *story) waitsAtTheStart(h hung, a, b, c *cluster.Member) {
 	primary, err := s.WaitPrimary(s.ctx, bootTime)
 	s.ok(err)
 	if !b.Logged("initdb has not ended within") || primary == a {
-		s.Errorf("%s leads, and b did not give initdb up\n%s", primary.Name, s.Dump(s.ctx))
+		s.Errorf("primary is %s; want b's initdb to time out and a not to be the primary\n%s", primary.Name, s.Dump(s.ctx))
 	}
 	s.ok(a.Start())
 	s.settle()
 }
 
-// TestLifeOfAPrimaryThatIsWaitedFor: the replay of a successor, and the archive of a former primary, stand still.
-func TestLifeOfAPrimaryThatIsWaitedFor(t *testing.T) {
+// TestTimeouts_StalledReplayAndArchiver stalls WAL replay on the promotion candidates and the archiver on the former
+// primary.
+func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 6 * time.Second, Agent: quickAgent(t), Parameters: map[string]any{
-		"archive_mode": "on", "archive_command": "while test -e ../hold; do sleep 0.1; done", // beside the data directory
+		// relative to the data directory
+		"archive_mode": "on", "archive_command": "while test -e ../hold; do sleep 0.1; done",
 	}, Config: func(_ string, config map[string]any) {
 		pg, _ := config["postgresql"].(map[string]any)
-		pg["pg_ctl_timeout"] = 90 // nobody has to wait for a clean shutdown of a standby that was to lead
+		pg["pg_ctl_timeout"] = 90 // the failover must not wait for a clean shutdown of the failed candidate
 	}})
 	leader := s.settle()
 	hold := filepath.Join(leader.Volume(), "hold")
@@ -193,14 +196,14 @@ func TestLifeOfAPrimaryThatIsWaitedFor(t *testing.T) {
 		s.ok(standing[m].Signal(unix.SIGSTOP))
 	}
 	s.ok(leader.PowerOff(s.ctx))
-	s.ok(s.WaitFor(s.ctx, healTime, "a successor to give up", func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, "a candidate to abandon its promotion", func(context.Context) (bool, string) {
 		for m := range standing {
 			if m.Logged("promotion failed", "recovery stands still") {
 				delete(standing, m)
 				return true, m.Name
 			}
 		}
-		return false, "none does"
+		return false, "no promotion has failed"
 	}))
 	for m, p := range standing {
 		s.ok(p.Signal(unix.SIGCONT))

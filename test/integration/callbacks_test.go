@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestCallbacksTellWhatBecameOfTheServer: scripts that move an address to the primary rely on being told of both
-// ends of a change, in order and to the end (rows H-211 to H-213).
-func TestCallbacksTellWhatBecameOfTheServer(t *testing.T) {
+// TestCallbacks_RunInOrder checks that callbacks run on both the old and the new primary, in order and to completion.
+// Scripts that move a virtual IP address depend on this (rows H-211 to H-213).
+func TestCallbacks_RunInOrder(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "pgha-callbacks-")
 	if err != nil {
@@ -41,20 +41,20 @@ func TestCallbacksTellWhatBecameOfTheServer(t *testing.T) {
 	told := func(m *cluster.Member, want ...string) {
 		s.Helper()
 		all := strings.Join(want, " it\ndone\n") + " it\ndone\n"
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the scripts of "+m.Name, func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the expected callbacks on "+m.Name, func(context.Context) (bool, string) {
 			got, err := os.ReadFile(script + "." + m.Name)
 			return err == nil && string(got) == all, string(got)
 		}))
 	}
 	forget := func(m *cluster.Member) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, noticeTime, "a script of "+m.Name, func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "a callback to finish on "+m.Name, func(context.Context) (bool, string) {
 			got, err := os.ReadFile(script + "." + m.Name)
 			return strings.HasSuffix(string(got), "done\n"), fmt.Sprint(string(got), err)
 		}))
 		s.ok(os.Remove(script + "." + m.Name))
 	}
-	s.chapter("the first start, a restart, and another agent", func(s *story) {
+	s.chapter("first start, PostgreSQL restart and agent restart", func(s *story) {
 		primary := s.settle()
 		replica := s.Others(primary)[0]
 		told(primary, "on_start primary")
@@ -67,7 +67,7 @@ func TestCallbacksTellWhatBecameOfTheServer(t *testing.T) {
 		s.ok(primary.Start())
 		told(primary, "on_start primary")
 	})
-	s.chapter("a switchover", func(s *story) {
+	s.chapter("switchover", func(s *story) {
 		old := s.settle()
 		candidate := s.Others(old)[0]
 		forget(old)
@@ -77,7 +77,7 @@ func TestCallbacksTellWhatBecameOfTheServer(t *testing.T) {
 		told(old, "on_stop primary", "on_role_change replica")
 		told(candidate, "on_role_change primary")
 	})
-	s.chapter("the end of an agent in order", func(s *story) {
+	s.chapter("clean agent shutdown", func(s *story) {
 		primary := s.settle()
 		s.ok(os.Remove(script + "." + primary.Name))
 		s.ok(primary.Stop(s.ctx))

@@ -17,20 +17,20 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestConfiguration(t *testing.T) {
+func TestConfig_DynamicChanges(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
 	s := begin(t, cluster.Options{TTL: 8 * time.Second, Parameters: archiveTo(t, archive)})
-	s.chapter("a member reads the archive alone", func(s *story) { s.archiveOnly(archive) })
-	s.chapter("what a primary had not archived when it died gets to the archive", func(s *story) { s.backlog(archive) })
-	s.chapter("a setting reaches every server by reload", func(s *story) {
+	s.chapter("a nostream member replays from the archive only", func(s *story) { s.archiveOnly(archive) })
+	s.chapter("unarchived WAL of a failed primary reaches the archive", func(s *story) { s.backlog(archive) })
+	s.chapter("a reloadable setting is applied on every server", func(s *story) {
 		s.patch(parameters(map[string]any{"work_mem": "7MB"}))
 		for _, m := range s.Members {
 			s.shows(m, "work_mem", "7MB")
 		}
 	})
-	s.chapter("what the files declare is carried out once all declare the same", func(s *story) { s.declared() })
-	s.chapter("a setting that needs a restart waits for one, and says so", func(s *story) {
+	s.chapter("declared settings are applied once all members agree", func(s *story) { s.declared() })
+	s.chapter("a setting that requires a restart is reported as pending", func(s *story) {
 		s.patch(parameters(map[string]any{"max_connections": 60}))
 		for _, m := range s.Members {
 			s.ok(s.WaitFor(s.ctx, noticeTime, "pending restart of "+m.Name, func(ctx context.Context) (bool, string) {
@@ -39,7 +39,7 @@ func TestConfiguration(t *testing.T) {
 			}))
 			s.shows(m, "max_connections", "50")
 		}
-		// A standby with less than the primary could not replay its log, and follows by itself.
+		// A standby with a lower value than the primary cannot replay its WAL, so it restarts automatically.
 		primary := s.settle()
 		out, err := s.Pghactl("restart", s.Options.Scope, primary.Name, "--force")
 		s.ok(err)
@@ -51,12 +51,12 @@ func TestConfiguration(t *testing.T) {
 			s.Errorf("the restart moved the primary from %s to %s", primary.Name, now.Name)
 		}
 	})
-	s.chapter("pause keeps hands off, resume takes them back", func(s *story) {
+	s.chapter("pause disables failover and resume enables it", func(s *story) {
 		primary := s.settle()
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 		s.ok(primary.Kill9(s.ctx, cluster.Server))
-		s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "no failover in pause", func(ctx context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "no failover while paused", func(ctx context.Context) (bool, string) {
 			for _, m := range s.Others(primary) {
 				if m.Code(ctx, "/primary") == 200 {
 					return false, m.Name + " is primary"
@@ -65,28 +65,28 @@ func TestConfiguration(t *testing.T) {
 			return true, ""
 		}))
 		s.patch(map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "no pause anywhere", s.paused(false)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
 		s.settle()
 	})
-	s.chapter("the agent of a paused primary is stopped and started: its server never hears of it", func(s *story) {
+	s.chapter("restarting the agent of a paused primary does not affect PostgreSQL", func(s *story) {
 		primary := s.settle()
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 		server := primary.PostmasterPID()
 		s.ok(primary.Stop(s.ctx))
-		s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "the server runs on without its agent", func(ctx context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "PostgreSQL keeps running without its agent", func(ctx context.Context) (bool, string) {
 			_, err := primary.SQL(ctx, "CREATE TABLE IF NOT EXISTS paused_writes ()")
 			return !primary.Running() && primary.PostmasterPID() == server && server != 0 && err == nil, fmt.Sprint(err)
 		}))
 		s.ok(primary.Start())
 		s.ok(s.WaitRole(s.ctx, primary, "primary", noticeTime))
 		s.patch(map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "no pause anywhere", s.paused(false)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
 		if now := s.settle(); now != primary || now.PostmasterPID() != server {
-			s.Errorf("primary %s with server %d, now %s with server %d", primary.Name, server, now.Name, now.PostmasterPID())
+			s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d", primary.Name, server, now.Name, now.PostmasterPID())
 		}
 	})
-	s.chapter("a copy is made of the replica tagged clonefrom, and follows the primary", func(s *story) {
+	s.chapter("a member cloned from the clonefrom replica streams from the primary", func(s *story) {
 		primary := s.settle()
 		source, m := s.Others(primary)[0], s.Others(primary)[1]
 		s.ok(source.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"clonefrom": true} }))
@@ -110,7 +110,8 @@ func TestConfiguration(t *testing.T) {
 	})
 }
 
-// declared changes the declared settings of the members' files (pgha.declared), and one by hand in between.
+// changeDeclaredSettings changes pgha.declared in the members' configuration files, with a manual change of the same
+// setting in between.
 func (s *story) declared() {
 	s.Helper()
 	declare := func(value string, members ...*cluster.Member) {
@@ -134,7 +135,7 @@ func (s *story) declared() {
 	s.patch(parameters(map[string]any{"work_mem": "10MB"}))
 	s.shows(primary, "work_mem", "10MB")
 	declare("11MB", primary)
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the difference to be told", func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the mismatch to be reported", func(context.Context) (bool, string) {
 		out, err := s.Pghactl("list")
 		return err == nil && strings.Contains(out, "declare different settings"), out
 	}))
@@ -143,7 +144,7 @@ func (s *story) declared() {
 	s.shows(primary, "work_mem", "11MB")
 }
 
-// archiveTo makes a directory that PostgreSQL may write to, and the settings that make it the archive.
+// archiveTo creates a directory that PostgreSQL can write to, and returns the parameters that archive WAL there.
 func archiveTo(t *testing.T, dir string) map[string]any {
 	t.Helper()
 	for d, mode := range map[string]os.FileMode{dir: 0o777, filepath.Dir(dir): 0o755, filepath.Dir(filepath.Dir(dir)): 0o755} {
@@ -154,7 +155,8 @@ func archiveTo(t *testing.T, dir string) map[string]any {
 	return map[string]any{"archive_mode": "on", "archive_command": "cp %p " + dir + "/%f"}
 }
 
-// backlog has a primary die that could not reach the archive. Its successor takes for archived what it received.
+// failWithArchiveBacklog powers off a primary that has unarchived WAL and checks that the WAL still reaches the
+// archive. The new primary does not archive it, because it considers the segments it received as already archived.
 func (s *story) backlog(archive string) {
 	s.Helper()
 	gate, primary := archive+".gate", s.settle()
@@ -181,7 +183,7 @@ func (s *story) backlog(archive string) {
 		return true, ""
 	}
 	if all, _ := has(s.ctx); all {
-		s.Fatalf("%v are archived already", names)
+		s.Fatalf("segments %v are already archived", names)
 	}
 	s.ok(primary.PowerOff(s.ctx))
 	_, err := s.WaitPrimary(s.ctx, promoteTime, primary)
@@ -189,25 +191,25 @@ func (s *story) backlog(archive string) {
 	s.ok(os.Remove(gate))
 	s.ok(primary.PowerOn(s.ctx))
 	s.settle()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the backlog in the archive", has))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the backlog to be archived", has))
 }
 
-// archiveOnly tags a standby nostream while it runs, has it follow a switchover by the archive, and takes the
-// tag away again.
+// followArchiveOnly tags a running standby nostream, checks that it follows a switchover through the archive, and
+// removes the tag.
 func (s *story) archiveOnly(archive string) {
 	s.Helper()
 	primary := s.settle()
 	next, m := s.Others(primary)[0], s.Others(primary)[1]
 	s.ok(m.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nostream": true} }))
 	s.reload(m)
-	// Without an archive to read nothing arrives, and it says so.
+	// Without a restore_command the standby receives no WAL, which the agent must report.
 	s.says(m, "no restore_command is set")
 	s.ok(m.Reconfigure(func(config map[string]any) {
 		config["tags"] = map[string]any{"nostream": true}
 		config["postgresql"].(map[string]any)["recovery_conf"] = map[string]any{"restore_command": "cp " + archive + "/%f %p"}
 	}))
 	s.reload(m)
-	s.ok(s.WaitFor(s.ctx, noticeTime, "no slot for "+m.Name, func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "removal of the slot of "+m.Name, func(ctx context.Context) (bool, string) {
 		slots, err := primary.SQL(ctx, "SELECT coalesce(string_agg(slot_name, ','), '') FROM pg_replication_slots")
 		return err == nil && !strings.Contains(slots, m.Name), fmt.Sprint(slots, err)
 	}))
@@ -216,14 +218,14 @@ func (s *story) archiveOnly(archive string) {
 	s.ok(s.WaitRole(s.ctx, next, "primary", promoteTime))
 	s.arrives(next, m, "after the switchover")
 	if streams, err := m.SQL(s.ctx, "SELECT count(*) FROM pg_stat_wal_receiver"); err != nil || streams != "0" {
-		s.Errorf("%s has %s streams, error %v", m.Name, streams, err)
+		s.Errorf("%s has %s WAL receivers, want 0; error: %v", m.Name, streams, err)
 	}
 	s.ok(m.WriteConfig())
 	s.reload(m)
-	s.settle() // it streams again
+	s.settle() // the standby streams again
 }
 
-// arrives writes a row, has its log archived and waits until the member has it.
+// writeAndWaitArchived inserts a row on the primary, switches the WAL segment and waits until m has replayed the row.
 func (s *story) arrives(primary, m *cluster.Member, text string) {
 	s.Helper()
 	for _, statement := range []string{
@@ -238,7 +240,7 @@ func (s *story) arrives(primary, m *cluster.Member, text string) {
 	}))
 }
 
-// reload has a member's agent read its file again.
+// reload makes the member's agent reload its configuration file.
 func (s *story) reload(m *cluster.Member) {
 	s.Helper()
 	answer, err := m.HTTP(s.ctx, http.MethodPost, "/reload", nil)
@@ -252,7 +254,7 @@ func parameters(values map[string]any) map[string]any {
 	return map[string]any{"postgresql": map[string]any{"parameters": values}}
 }
 
-// shows waits until a server has a setting in force.
+// waitSetting waits until SHOW returns the wanted value on the member.
 func (s *story) shows(m *cluster.Member, name, want string) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("%s = %s on %s", name, want, m.Name), func(ctx context.Context) (bool, string) {

@@ -1,8 +1,8 @@
-// Package integration tells one story per promise, with real agents, PostgreSQL, etcd and HAProxy,
-// and real faults: kill -9, SIGSTOP, cut links, full disks. Each story proves that its fault
-// happened, and what the clients were promised is judged by what they wrote down.
+// Package integration tests pgha's guarantees end to end, with real agents, PostgreSQL, etcd and HAProxy, and with real
+// faults: kill -9, SIGSTOP, network partitions and full disks. Each scenario checks that its fault took effect, and
+// verifies the result against the writes that the clients recorded as acknowledged.
 //
-// Run it with `make integration`, as root: PostgreSQL then runs as the user postgres, and links can
-// be cut in network namespaces. The programs under test are those of $PGHA_BIN or bin/; without
-// either they are built.
+// Run `make integration` as root, which is needed to run PostgreSQL as the postgres user and to create network
+// namespaces. That target skips the tests listed in long.txt; `make integration-all` includes them. The binaries under
+// test are taken from $PGHA_BIN or bin/, and are built if they are missing.
 package integration

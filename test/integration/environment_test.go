@@ -14,9 +14,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeEnvironment: what the operator gives the service reaches the server, its archive_command and a new cluster. PGHOST
-// reaches scripts alone.
-func TestLifeEnvironment(t *testing.T) {
+// TestEnvironment_IsInherited checks that the agent's environment is passed to PostgreSQL, archive_command and initdb,
+// except for PGHOST, which is passed to scripts only.
+func TestEnvironment_IsInherited(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
 	parameters := archiveTo(t, archive)
@@ -28,7 +28,7 @@ func TestLifeEnvironment(t *testing.T) {
 		config["postgresql"].(map[string]any)["callbacks"] = map[string]any{"on_start": `sh -c 'touch ` + archive + `/"started.$PGHOST"'`}
 	}})
 	primary := s.settle()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "a callback that has PGHOST", func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "a callback to run with PGHOST set", func(context.Context) (bool, string) {
 		_, err := os.Stat(filepath.Join(archive, "started.nowhere"))
 		return err == nil, fmt.Sprint(err)
 	}))
@@ -47,9 +47,10 @@ func TestLifeEnvironment(t *testing.T) {
 	}
 }
 
-// TestLifeOfWhatNobodyTries: a setting that another source decides, an archive that takes nothing, a password and a right that only
-// the next failover needs are named by `pghactl list` while all is well, with the remedy, and no more once that was applied.
-func TestLifeOfWhatNobodyTries(t *testing.T) {
+// TestProblems_LatentMisconfiguration checks that `pghactl list` reports problems that a healthy cluster would not
+// otherwise reveal: an overridden setting, a failing archive, and a password and a privilege that only the next
+// failover needs. Each report must include the remedy and disappear once the remedy is applied.
+func TestProblems_LatentMisconfiguration(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
 	s := begin(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}, Parameters: archiveTo(t, archive)})
@@ -61,12 +62,12 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 	}
 	silent := func(words string) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, 90*time.Second, fmt.Sprintf("pghactl list no longer to say %q", words), func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, 90*time.Second, fmt.Sprintf("pghactl list to stop reporting %q", words), func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
 			return err == nil && !strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), words), fmt.Sprint(out, err)
 		}))
 	}
-	s.chapter("a setting that ALTER SYSTEM decides", func(s *story) {
+	s.chapter("setting overridden by ALTER SYSTEM", func(s *story) {
 		do(primary, "ALTER SYSTEM SET work_mem = '5MB'")
 		s.patch(parameters(map[string]any{"work_mem": "64MB"}))
 		s.tells("alter system reset work_mem", "list")
@@ -75,13 +76,13 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 		silent("alter system reset work_mem")
 		s.shows(primary, "work_mem", "64MB")
 	})
-	s.chapter("a value that the server refuses", func(s *story) {
+	s.chapter("value rejected by PostgreSQL", func(s *story) {
 		s.patch(parameters(map[string]any{"bgwriter_delay": "1h"}))
 		s.tells("bgwriter_delay: postgresql rejects", "list")
 		s.patch(parameters(map[string]any{"bgwriter_delay": "100ms"}))
 		silent("bgwriter_delay: postgresql rejects")
 	})
-	s.chapter("an archive that takes nothing", func(s *story) {
+	s.chapter("failing archive_command", func(s *story) {
 		s.patch(parameters(map[string]any{"archive_command": "false"}))
 		s.shows(primary, "archive_command", "false")
 		do(primary, "CREATE TABLE to_archive ()")
@@ -90,7 +91,7 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 		s.patch(parameters(map[string]any{"archive_command": "true"}))
 		silent("archive_command is failing for")
 	})
-	s.chapter("a right that pg_rewind needs, and a password that a copy needs", func(s *story) {
+	s.chapter("missing privilege for pg_rewind and wrong replication password", func(s *story) {
 		secret, err := primary.SQL(s.ctx, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'")
 		s.ok(err)
 		do(primary, "ALTER ROLE replicator PASSWORD 'another'")
@@ -104,7 +105,7 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 		do(primary, "GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO rewinder")
 		silent("would fail")
 	})
-	s.chapter("a new password for replication, taken over by a reload", func(s *story) {
+	s.chapter("a reload applies a new replication password", func(s *story) {
 		standby := s.Others(primary)[0]
 		do(primary, "ALTER ROLE replicator PASSWORD 'a new one'")
 		for _, m := range s.Members {
@@ -121,7 +122,7 @@ func TestLifeOfWhatNobodyTries(t *testing.T) {
 			now, err := primary.SQL(ctx, streams)
 			return err == nil && now != "" && now != before, fmt.Sprint(now, err)
 		}))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "nothing to wait for a restart of the agent", func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "no pending agent restart to be reported", func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
 			return err == nil && !strings.Contains(out, "password") && !strings.Contains(out, "authentication"), fmt.Sprint(out, err)
 		}))

@@ -19,11 +19,11 @@ import (
 
 var failsafeOff = regexp.MustCompile(`(?m)^patroni_failsafe_mode_enabled\{.*\} 0$`)
 
-// TestLossOfEtcd takes etcd away in degrees.
-func TestLossOfEtcd(t *testing.T) {
+// TestEtcd_Outages checks etcd outages of increasing severity.
+func TestEtcd_Outages(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{HAProxy: true, EtcdMembers: 3, TTL: 7 * time.Second})
-	s.chapter("its leader", func(s *story) {
+	s.chapter("etcd leader is killed", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		old := s.settle()
 		fault := cluster.Mono()
@@ -33,19 +33,19 @@ func TestLossOfEtcd(t *testing.T) {
 		s.ok(s.Etcd.Restore(s.ctx))
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("its majority, for less than the lease", func(s *story) {
+	s.chapter("quorum is lost for less than the TTL", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		old := s.settle()
 		fault := cluster.Mono()
 		_, err := s.Etcd.FreezeMajority(s.ctx)
 		s.ok(err)
-		// The lease may be a third of its ttl old at that moment, and etcd counts on while it is frozen.
+		// Up to a third of the TTL may already have elapsed, and the lease keeps aging while etcd is frozen.
 		s.undisturbed(w, old, fault, s.Options.TTL/2)
 		s.ok(s.Etcd.Restore(s.ctx))
 		s.undisturbed(w, old, fault, s.Options.TTL)
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("its majority, for longer, with failsafe mode off: read only until it is back", func(s *story) {
+	s.chapter("quorum is lost for longer without failsafe mode: read-only until it returns", func(s *story) {
 		s.failsafeOff()
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
@@ -53,7 +53,7 @@ func TestLossOfEtcd(t *testing.T) {
 		_, err := s.Etcd.KillMajority(s.ctx)
 		s.ok(err)
 		gone := cluster.Mono()
-		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "no member to call itself primary", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "no member to report itself as primary", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			return p == nil, fmt.Sprint("primary: ", p)
 		}))
@@ -66,12 +66,12 @@ func TestLossOfEtcd(t *testing.T) {
 	})
 }
 
-// TestARestartUnderAFullStore: an etcd whose quota is used up answers, and takes no writes. A primary whose agent is restarted
-// then has nobody who could follow it.
-func TestARestartUnderAFullStore(t *testing.T) {
+// TestEtcd_AgentRestartWithQuotaExceeded restarts the primary's agent while etcd has exceeded its quota and serves
+// reads but rejects writes. No other member could take over in that state, so the primary must keep running.
+func TestEtcd_AgentRestartWithQuotaExceeded(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second})
-	s.chapter("the primary's agent is killed and started", func(s *story) {
+	s.chapter("the primary's agent is killed and restarted", func(s *story) {
 		primary := s.settle()
 		alarm := func(action pb.AlarmRequest_AlarmAction) {
 			_, err := pb.NewMaintenanceClient(s.Etcd.Client().ActiveConnection()).Alarm(s.ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE})
@@ -79,16 +79,16 @@ func TestARestartUnderAFullStore(t *testing.T) {
 		}
 		alarm(pb.AlarmRequest_ACTIVATE)
 		if _, err := s.Etcd.Client().Put(s.ctx, "/full", ""); err == nil {
-			s.Fatalf("the store takes writes")
+			s.Fatalf("etcd accepts writes despite the NOSPACE alarm")
 		}
 		w := s.load(cluster.WriterOptions{})
 		fault := cluster.Mono()
 		server := primary.PostmasterPID()
 		s.ok(primary.Kill9(s.ctx, cluster.Agent))
 		s.ok(primary.Start())
-		s.ok(s.Holds(s.ctx, 3*s.Options.TTL, "the server runs on", func(context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 3*s.Options.TTL, "PostgreSQL keeps running", func(context.Context) (bool, string) {
 			now := primary.PostmasterPID()
-			return server != 0 && now == server, fmt.Sprintf("process %d, before %d", now, server)
+			return server != 0 && now == server, fmt.Sprintf("postmaster PID is %d, was %d", now, server)
 		}))
 		s.ok(s.WaitRole(s.ctx, primary, "primary", noticeTime))
 		s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
@@ -98,11 +98,11 @@ func TestARestartUnderAFullStore(t *testing.T) {
 	})
 }
 
-// failsafeOff switches failsafe mode off and waits until every member knows.
+// disableFailsafe turns failsafe mode off and waits until every member has applied the change.
 func (s *story) failsafeOff() {
 	s.Helper()
 	s.patch(map[string]any{"failsafe_mode": false})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "failsafe mode to be off everywhere", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "failsafe mode to be off on all members", func(ctx context.Context) (bool, string) {
 		for _, m := range s.Members {
 			answer, err := m.HTTP(ctx, "GET", "/metrics", nil)
 			if err != nil || !failsafeOff.MatchString(answer.Body) {
@@ -113,7 +113,7 @@ func (s *story) failsafeOff() {
 	}))
 }
 
-// undisturbed checks for a while that the primary stays and no write fails.
+// checkUndisturbed checks that the primary keeps its role for d and continues to accept writes.
 func (s *story) undisturbed(w *cluster.Writer, primary *cluster.Member, fault, d time.Duration) {
 	s.Helper()
 	s.staysPrimary(primary, d)
@@ -135,12 +135,12 @@ func (s *story) patchBy(m *cluster.Member, change map[string]any) {
 	}))
 }
 
-// TestALostStoreFoundsNoNewCluster: an empty etcd and a member without data look like a cluster that is to be made, but
-// another member has the data.
-func TestALostStoreFoundsNoNewCluster(t *testing.T) {
+// TestEtcd_DataLossDoesNotBootstrap checks that a member without data does not bootstrap a new cluster in an empty etcd
+// while another member still has the data.
+func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 4 * time.Second})
-	s.chapter("a standby survived: it leads when an operator names it", func(s *story) {
+	s.chapter("a surviving standby is promoted by a manual failover", func(s *story) {
 		primary := s.settle()
 		survivor, empty := s.Others(primary)[0], s.Others(primary)[1]
 		_, err := primary.SQL(s.ctx, "CREATE TABLE precious AS SELECT 1 AS id")
@@ -156,14 +156,14 @@ func TestALostStoreFoundsNoNewCluster(t *testing.T) {
 		s.ok(err)
 		s.ok(os.RemoveAll(empty.DataDir()))
 		s.ok(survivor.PowerOn(s.ctx))
-		s.ok(s.WaitFor(s.ctx, noticeTime, survivor.Name+" to be known", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, survivor.Name+" to register in etcd", func(ctx context.Context) (bool, string) {
 			value, err := s.Get(ctx, "members/"+survivor.Name)
 			return value != "", fmt.Sprint(value, err)
 		}))
 		s.ok(empty.PowerOn(s.ctx))
 		s.ok(s.WaitLog(s.ctx, empty, noticeTime, "make a new cluster", survivor.Name+" has data"))
 		if value, err := s.Get(s.ctx, "leader"); err != nil || value != "" {
-			s.Errorf("somebody leads: %q, %v", value, err)
+			s.Errorf("leader key = %q, %v; want none", value, err)
 		}
 		out, err := s.Pghactl("failover", s.Options.Scope, "--candidate", survivor.Name, "--force")
 		s.Log(out)
@@ -171,12 +171,12 @@ func TestALostStoreFoundsNoNewCluster(t *testing.T) {
 		leader, err := s.WaitHealthy(s.ctx, 1, healTime)
 		s.ok(err)
 		if n, err := leader.SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || leader != survivor || n != "1" {
-			s.Errorf("%s leads, and has %s rows, %v", leader.Name, n, err)
+			s.Errorf("leader is %s with %s rows, error %v; want the survivor with 1 row", leader.Name, n, err)
 		}
 		s.ok(primary.PowerOn(s.ctx))
 		s.settle()
 	})
-	s.chapter("a former primary comes back first: another may have led since", func(s *story) {
+	s.chapter("a former primary that returns first waits for the other members", func(s *story) {
 		old := s.settle()
 		s.ok(old.PowerOff(s.ctx))
 		primary, err := s.WaitPrimary(s.ctx, promoteTime, old)
@@ -189,7 +189,7 @@ func TestALostStoreFoundsNoNewCluster(t *testing.T) {
 		_, err = s.Etcd.Client().Delete(s.ctx, s.Key(""), clientv3.WithPrefix())
 		s.ok(err)
 		s.ok(old.PowerOn(s.ctx))
-		s.ok(s.WaitFor(s.ctx, noticeTime, old.Name+" to wait for the others", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, old.Name+" to wait for the other members", func(ctx context.Context) (bool, string) {
 			why := old.Why(ctx)
 			return strings.Contains(why, "may have led after this member"), why
 		}))
@@ -197,7 +197,7 @@ func TestALostStoreFoundsNoNewCluster(t *testing.T) {
 			s.ok(m.PowerOn(s.ctx))
 		}
 		if n, err := s.settle().SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || n != "2" {
-			s.Errorf("%s rows, %v: want what the last primary had", n, err)
+			s.Errorf("got %s rows, error %v; want the 2 rows of the last primary", n, err)
 		}
 	})
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeFileOfAPatroni: a file as it has grown over the years makes a cluster, and copies of it, and goes on with a setting that
-// this version does not carry out.
-func TestLifeFileOfAPatroni(t *testing.T) {
+// TestConfig_LegacyPatroniFile checks that a Patroni configuration file with years of accumulated options and mistakes
+// can bootstrap a cluster and clone replicas, and that a setting that cannot be applied does not disrupt the cluster.
+func TestConfig_LegacyPatroniFile(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{Config: func(_ string, file map[string]any) {
 		pg, _ := file["postgresql"].(map[string]any)
@@ -30,25 +30,25 @@ func TestLifeFileOfAPatroni(t *testing.T) {
 		}
 		pg["rewind"] = []any{"progress", "debug"}
 	}})
-	s.chapter("mistakes of the file are shown", func(s *story) {
+	s.chapter("mistakes in the file are reported", func(s *story) {
 		for _, m := range s.Members {
 			why := m.Why(s.ctx)
 			for _, word := range []string{"postgresql.cluster_name", "it belongs under postgresql.parameters"} {
 				if !strings.Contains(why, word) {
-					s.Errorf("%s does not say %q: %s", m.Name, word, why)
+					s.Errorf("%s does not report %q: %s", m.Name, word, why)
 				}
 			}
 		}
 	})
-	s.chapter("a standby cluster of nobody takes no writes away", func(s *story) {
+	s.chapter("an unreachable standby_cluster host does not demote the primary", func(s *story) {
 		primary := s.settle()
 		s.patch(map[string]any{"standby_cluster": map[string]any{"host": "10.9.0.1", "port": 5432}})
-		s.ok(s.WaitFor(s.ctx, bootTime, "the end of that section", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, bootTime, "the standby_cluster section to be removed", func(ctx context.Context) (bool, string) {
 			if code := primary.Code(ctx, "/primary"); code != http.StatusOK {
 				s.Errorf("/primary: %d", code)
 			}
 			answer, err := primary.HTTP(ctx, http.MethodGet, "/config", nil)
-			why := primary.Why(ctx) // without it the section has not arrived yet
+			why := primary.Why(ctx) // distinguishes a removed section from one that has not arrived yet
 			return err == nil && !strings.Contains(answer.Body, "standby_cluster") && strings.Contains(why, "does not become a standby cluster"),
 				fmt.Sprint(answer.Body, err, why)
 		}))

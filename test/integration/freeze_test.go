@@ -11,13 +11,14 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestFreezes stops processes without killing them: what a starved or paused machine looks like.
-func TestFreezes(t *testing.T) {
+// TestFreeze_PrimaryProcesses suspends processes with SIGSTOP to simulate a starved or paused machine.
+func TestFreeze_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
 	o := durable(t)
-	o.TTL = 12 * time.Second // one chapter stops an agent for a part of it, which a busy machine must not make the whole
+	// one step freezes the agent for part of the TTL, and a busy machine must not stretch that to a full TTL
+	o.TTL = 12 * time.Second
 	s := begin(t, o)
-	s.chapter("the primary's agent, for longer than the lease", func(s *story) {
+	s.chapter("agent frozen for longer than the TTL", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
 		old := s.settle()
@@ -29,7 +30,7 @@ func TestFreezes(t *testing.T) {
 		if !old.Frozen() {
 			s.Fatal("the agent did not stay frozen")
 		}
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the fencer to bring the old server down", func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the fencer to kill the old primary", func(context.Context) (bool, string) {
 			pid := old.PostmasterPID()
 			return pid != server, fmt.Sprintf("postmaster %d", pid)
 		}))
@@ -38,24 +39,24 @@ func TestFreezes(t *testing.T) {
 		s.ok(old.Thaw(s.ctx))
 		s.judge(nothingLost, fault, w, witness)
 	})
-	s.chapter("the primary's agent, for shorter than the lease", func(s *story) {
+	s.chapter("agent frozen for less than the TTL", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		old := s.settle()
 		server := old.PostmasterPID()
 		fault := cluster.Mono()
 		s.ok(old.Freeze(s.ctx, cluster.Agent))
-		s.ok(s.Holds(s.ctx, s.Options.TTL/5, "the old server runs", func(context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, s.Options.TTL/5, "PostgreSQL keeps running", func(context.Context) (bool, string) {
 			return old.PostmasterPID() == server && old.Frozen(), fmt.Sprint(old.PostmasterPID())
 		}))
 		s.ok(old.Thaw(s.ctx))
-		s.ok(s.Holds(s.ctx, s.Options.TTL, "the primary stays", func(context.Context) (bool, string) {
-			return old.PostmasterPID() == server, "the server was restarted"
+		s.ok(s.Holds(s.ctx, s.Options.TTL, "the primary is not restarted", func(context.Context) (bool, string) {
+			return old.PostmasterPID() == server, "PostgreSQL was restarted"
 		}))
 		s.ok(s.WaitRole(s.ctx, old, "primary", noticeTime))
 		s.outage(w, fault)
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("the primary's whole node", func(s *story) {
+	s.chapter("whole node frozen", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
 		old := s.settle()
@@ -71,15 +72,15 @@ func TestFreezes(t *testing.T) {
 		s.ok(old.Thaw(s.ctx))
 		s.judge(nothingLost, fault, w, witness)
 	})
-	s.chapter("the fencer alone", func(s *story) {
+	s.chapter("only the fencer frozen", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
 		old := s.settle()
 		fault := cluster.Mono()
 		s.ok(old.Freeze(s.ctx, cluster.Fencer))
-		// A primary whose fencer gives no answer must not go on for ever: it steps down or
-		// gets a new fencer. Either way writes are served in the end.
-		s.ok(s.WaitFor(s.ctx, promoteTime, "another primary or another fencer", func(ctx context.Context) (bool, string) {
+		// A primary with an unresponsive fencer must either step down or replace the fencer. In both cases writes
+		// resume.
+		s.ok(s.WaitFor(s.ctx, promoteTime, "a new primary or a new fencer", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			if p != nil && p != old {
 				return true, p.Name
@@ -93,10 +94,11 @@ func TestFreezes(t *testing.T) {
 	})
 }
 
-// TestAHungServerWaitsForAnOperator: nobody can tell it from one that is busy, so nothing is done by itself.
-func TestAHungServerWaitsForAnOperator(t *testing.T) {
+// TestHungServer_RequiresOperator checks that there is no automatic failover from a hung server, which cannot be
+// distinguished from a busy one, and that an operator can recover from it.
+func TestHungServer_RequiresOperator(t *testing.T) {
 	t.Parallel()
 	s := begin(t, durable(t))
-	s.chapter("who names another leader", failoverFromAHungServer(tailLost))
-	s.chapter("who restarts it", restartOfAHungServer)
+	s.chapter("manual failover", failoverFromAHungServer(tailLost))
+	s.chapter("manual restart", restartOfAHungServer)
 }

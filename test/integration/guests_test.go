@@ -13,16 +13,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeWithReceiversThatHang: an archive host stands still, a subscriber takes nothing any more. PostgreSQL waits for both when it
-// shuts down, and the cluster must not.
-func TestLifeWithReceiversThatHang(t *testing.T) {
+// TestShutdown_StalledWALReceivers checks that a stalled WAL archiver host or logical subscriber does not delay a
+// handover, although PostgreSQL waits for both during shutdown.
+func TestShutdown_StalledWALReceivers(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
 	for name, goes := range map[string]func(*cluster.Member){
-		"a switchover": func(old *cluster.Member) {
+		"switchover": func(old *cluster.Member) {
 			s.post("/switchover", map[string]any{"leader": old.Name}, 200, "witched over")
 		},
-		"the leader's service ends": func(old *cluster.Member) { s.ok(old.Stop(s.ctx)) },
+		"the leader's agent is stopped": func(old *cluster.Member) { s.ok(old.Stop(s.ctx)) },
 	} {
 		for _, logical := range []bool{false, true} {
 			s.chapter(fmt.Sprintf("%s, logical: %t", name, logical), func(s *story) {
@@ -35,7 +35,7 @@ func TestLifeWithReceiversThatHang(t *testing.T) {
 				s.ok(err)
 				s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
 				if got := s.outage(w, fault); got > s.Options.TTL {
-					s.Errorf("writes stood still for %s: the cluster waited for the receiver", got)
+					s.Errorf("writes were blocked for %s: the handover waited for the receiver", got)
 				}
 				if logical {
 					s.tells("slots that are missing here: feed_", "list")
@@ -49,8 +49,8 @@ func TestLifeWithReceiversThatHang(t *testing.T) {
 	}
 }
 
-// deafReceiver asks for more of a member's log than its connection holds, and does not read it. It comes at the last moment, as a subscriber
-// does that fails and tries again: the agent has hardly looked at its server since.
+// startStalledReceiver requests more WAL from a member than the socket buffers can hold and never reads it. It connects
+// just before the fault, like a subscriber in a retry loop, so the agent may not have observed it yet.
 func (s *story) deafReceiver(from *cluster.Member, logical bool) {
 	s.Helper()
 	conn, err := s.Connect(s.ctx, from.DSN(), func(c *pgx.ConnConfig) {
@@ -60,7 +60,7 @@ func (s *story) deafReceiver(from *cluster.Member, logical bool) {
 	s.Cleanup(func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
-		_ = conn.Close(ctx) // there is no goodbye in the middle of a stream
+		_ = conn.Close(ctx) // the connection cannot be closed cleanly while it is streaming
 	})
 	start := "START_REPLICATION PHYSICAL " + s.sql(from, "SELECT pg_current_wal_lsn()")
 	if logical {
@@ -71,7 +71,7 @@ func (s *story) deafReceiver(from *cluster.Member, logical bool) {
 	s.sql(from, "DROP TABLE IF EXISTS filler")
 	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
 	conn.PgConn().Exec(s.ctx, start)
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the receiver to be behind", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the receiver to fall behind", func(ctx context.Context) (bool, string) {
 		behind, err := from.SQL(ctx, "SELECT pg_current_wal_lsn() - sent_lsn > 1000000 FROM pg_stat_replication WHERE application_name = 'archive'")
 		return behind == "t" || behind == "true", fmt.Sprint(behind, err)
 	}))

@@ -12,11 +12,11 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeHabits does what people do to a database without a thought of its replicas.
-func TestLifeHabits(t *testing.T) {
+// TestReplica_DisruptiveAdministration performs routine database operations that can disrupt replicas.
+func TestReplica_DisruptiveAdministration(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"max_standby_streaming_delay": -1, "autovacuum": "off"}})
-	s.chapter("a long report runs on every standby, and the primary dies", func(s *story) {
+	s.chapter("failover while a long query blocks replay on every standby", func(s *story) {
 		old := s.settle()
 		s.sql(old, "CREATE TABLE stock AS SELECT generate_series(1, 10000) AS item")
 		for _, m := range s.Others(old) {
@@ -26,11 +26,11 @@ func TestLifeHabits(t *testing.T) {
 			}))
 			s.report(m, "SELECT count(*) FROM stock")
 		}
-		// The log removes rows that the reports may still read, so the replay waits for them.
+		// The WAL removes rows that are still visible to the open transactions, so replay waits for them.
 		s.sql(old, "DELETE FROM stock")
 		s.sql(old, "VACUUM stock")
 		for _, m := range s.Others(old) {
-			s.ok(s.WaitFor(s.ctx, noticeTime, "the replay of "+m.Name+" to wait for the report", func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, noticeTime, "replay on "+m.Name+" to wait for the query", func(ctx context.Context) (bool, string) {
 				wait, err := m.SQL(ctx, "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'")
 				return wait == "RecoveryConflictSnapshot", fmt.Sprint(wait, err)
 			}))
@@ -40,22 +40,22 @@ func TestLifeHabits(t *testing.T) {
 		s.ok(err)
 		s.ok(old.Start())
 	})
-	s.chapter("a larger max_connections reaches the primary first", func(s *story) {
+	s.chapter("max_connections is raised on the primary first", func(s *story) {
 		primary := s.settle()
 		s.patch(map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"max_connections": 250}}})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the primary to want a restart", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "a pending restart on the primary", func(ctx context.Context) (bool, string) {
 			out, err := primary.SQL(ctx, "SELECT count(*) FROM pg_settings WHERE pending_restart AND name = 'max_connections'")
 			return out == "1", fmt.Sprint(out, err)
 		}))
 		s.wants(primary, "POST", nil, http.StatusOK)
 		for _, m := range s.Others(primary) {
-			s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to take it over by itself", func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to apply the setting automatically", func(ctx context.Context) (bool, string) {
 				out, err := m.SQL(ctx, "SELECT current_setting('max_connections') || pg_get_wal_replay_pause_state()")
 				return out == "250not paused", fmt.Sprint(out, err)
 			}))
 		}
 	})
-	s.chapter("ALTER SYSTEM has left what no server starts with, and a machine is started anew", func(s *story) {
+	s.chapter("reboot after ALTER SYSTEM set a value that prevents startup", func(s *story) {
 		m := s.standby()
 		s.sql(m, "ALTER SYSTEM SET shared_buffers = '7TB'")
 		s.ok(m.PowerOff(s.ctx))
@@ -63,7 +63,7 @@ func TestLifeHabits(t *testing.T) {
 		s.settle()
 		s.tells("'7tb'", "list")
 	})
-	s.chapter("somebody pauses the replay and forgets it", func(s *story) {
+	s.chapter("replay is left paused", func(s *story) {
 		m := s.standby()
 		s.sql(m, "SELECT pg_wal_replay_pause()")
 		s.tells("pg_wal_replay_resume()", "list")
@@ -71,7 +71,7 @@ func TestLifeHabits(t *testing.T) {
 	})
 }
 
-// sql runs a statement on a member.
+// sql runs a statement on a member and returns the result. An error fails the test.
 func (s *story) sql(m *cluster.Member, statement string) string {
 	s.Helper()
 	out, err := m.SQL(s.ctx, statement)
@@ -79,12 +79,12 @@ func (s *story) sql(m *cluster.Member, statement string) string {
 	return out
 }
 
-// report opens a transaction that keeps what it read for as long as the test lasts.
+// holdSnapshot runs query in a repeatable read transaction that stays open until the test ends.
 func (s *story) report(m *cluster.Member, query string) {
 	s.Helper()
 	conn, err := s.Connect(s.ctx, m.DSN(), nil)
 	s.ok(err)
-	s.Cleanup(func() { _ = conn.Close(context.Background()) }) // the server may have ended it
+	s.Cleanup(func() { _ = conn.Close(context.Background()) }) // the server may already have closed the connection
 	for _, q := range []string{"BEGIN ISOLATION LEVEL REPEATABLE READ", query} {
 		_, err := conn.Exec(s.ctx, q)
 		s.ok(err)

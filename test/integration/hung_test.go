@@ -10,29 +10,31 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// hangs stops the primary's server, all of it, and waits until its agent says so: nothing more is done by itself.
+// hangPrimary freezes all PostgreSQL processes of the primary, waits until the agent reports it, and checks that no
+// automatic failover follows.
 func (s *story) hangs(w *cluster.Writer) (old *cluster.Member) {
 	s.Helper()
 	old = s.settle()
 	s.ok(old.Freeze(s.ctx, cluster.Server))
-	s.ok(s.WaitFor(s.ctx, noticeTime, "why to say that the server does not answer", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the agent to report that PostgreSQL is unresponsive", func(ctx context.Context) (bool, string) {
 		why := old.Why(ctx)
 		return strings.Contains(why, "leader.unresponsive"), why
 	}))
 	before := w.Ledger.Count()
-	// A takeover by votes would not take a third of a long lease, and one by time no more than a short one.
-	s.ok(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "nobody takes over from a server that may only be slow", func(ctx context.Context) (bool, string) {
+	// A quorum failover would happen within a third of a long TTL, and a failover by lease expiry within one short TTL.
+	s.ok(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no failover from a server that may only be slow", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return err != nil || strings.Contains(leader, old.Name), leader
 	}))
 	if now := w.Ledger.Count(); now != before || !old.Frozen() {
-		s.Fatalf("the server of %s does not hang: %d rows were written meanwhile", old.Name, now-before)
+		s.Fatalf("PostgreSQL on %s is not frozen: %d rows were written in the meantime", old.Name, now-before)
 	}
 	return old
 }
 
-// furthest is the standby that received most, the last of those if several did. The votes give the lead to nobody
-// else where commits wait for a standby, whoever was asked for: a row may be there alone.
+// mostAdvanced returns the standby that has received the most WAL, or the last such standby in a tie. With synchronous
+// replication the vote elects this standby regardless of the requested candidate, because it may hold the only copy of
+// a committed row.
 func (s *story) furthest(standbys []*cluster.Member) (best *cluster.Member) {
 	s.Helper()
 	most := int64(-1)
@@ -48,7 +50,8 @@ func (s *story) furthest(standbys []*cluster.Member) (best *cluster.Member) {
 	return best
 }
 
-// failoverFromAHungServer makes another member the leader by an operator's word, and has the old one back.
+// failoverFromHungServer returns a step that performs a manual failover from a hung primary and checks that the old
+// primary rejoins.
 func failoverFromAHungServer(p promise) func(*story) {
 	return func(s *story) {
 		w := s.load(cluster.WriterOptions{})
@@ -61,13 +64,13 @@ func failoverFromAHungServer(p promise) func(*story) {
 		s.ok(err)
 		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
 		s.resumed(w, candidate)
-		s.Logf("writable again %s after the request", cluster.Mono()-asked)
+		s.Logf("writes resumed %s after the request", cluster.Mono()-asked)
 		s.ok(old.Thaw(s.ctx))
 		s.judge(p, fault, w, nil)
 	}
 }
 
-// restartOfAHungServer makes the same member writable again.
+// restartHungServer checks that a restart makes a hung primary writable again.
 func restartOfAHungServer(s *story) {
 	w := s.load(cluster.WriterOptions{})
 	fault := cluster.Mono()

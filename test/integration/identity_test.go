@@ -15,46 +15,46 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeIdentity: members are renamed and moved, and the store comes back with old data. After a restart of the
-// agent alone there is one leader, and nothing of the old name is left.
-func TestLifeIdentity(t *testing.T) {
+// TestIdentity_RenameMoveAndEtcdRestore renames members, changes a port and restores etcd from an old backup. After a
+// restart of the agent only, there must be one leader and no key under the old name.
+func TestIdentity_RenameMoveAndEtcdRestore(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second})
-	s.chapter("the leader is renamed: it leads on", func(s *story) { s.renamed(s.settle(), "primus") })
+	s.chapter("a renamed leader keeps its role", func(s *story) { s.renamed(s.settle(), "primus") })
 	s.chapter("a standby is renamed", func(s *story) { s.renamed(s.Others(s.settle())[0], "secunda") })
-	s.chapter("the leader is renamed in a pause", theLeaderIsRenamedInAPause)
-	s.chapter("the leader's port is changed: its standbys stay", theLeadersPortIsChanged)
-	s.chapter("a switchover in a pause: the old leader comes back as a standby", aSwitchoverInAPause)
-	s.chapter("etcd is restored from an older copy: the primary leads on", etcdIsRestored)
+	s.chapter("the leader is renamed while paused", theLeaderIsRenamedInAPause)
+	s.chapter("standbys keep streaming after the leader's port setting changes", theLeadersPortIsChanged)
+	s.chapter("the old leader rejoins after a switchover while paused", aSwitchoverInAPause)
+	s.chapter("the primary keeps its role after etcd is restored from a backup", etcdIsRestored)
 }
 
-// renew restarts the agent alone, as a service manager does.
+// restartAgent restarts the agent without PostgreSQL, as a service manager does.
 func (s *story) renew(m *cluster.Member) {
 	s.Helper()
 	s.ok(syscall.Kill(m.AgentPID(), syscall.SIGUSR1))
 	select {
 	case <-m.Exited():
 	case <-time.After(noticeTime):
-		s.Fatalf("the agent of %s does not end", m.Name)
+		s.Fatalf("the agent of %s did not exit", m.Name)
 	}
 	s.ok(m.Start())
 }
 
-// renamed gives a member another name and wants the same primary, and no key of the old name, within a ttl.
+// rename renames a member and checks that the primary is unchanged and that the old member key disappears within a TTL.
 func (s *story) renamed(m *cluster.Member, name string) {
 	s.Helper()
 	primary, server, old := s.settle(), s.settle().PostmasterPID(), m.Name
 	m.Name = name
 	s.ok(m.WriteConfig())
 	s.renew(m)
-	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "one leader and no ghost of "+old, func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "an unchanged leader and no member key for "+old, func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		ghost, gerr := s.Get(ctx, "members/"+old)
 		code := primary.Code(ctx, "/primary")
 		return err == nil && gerr == nil && leader == primary.Name && ghost == "" && code == 200, fmt.Sprintf("leader %s, /primary %d, old key %q", leader, code, ghost)
 	}))
 	if primary.PostmasterPID() != server {
-		s.Error("the server of the leader was restarted")
+		s.Error("PostgreSQL on the leader was restarted")
 	}
 	s.settle()
 }
@@ -62,7 +62,7 @@ func (s *story) renamed(m *cluster.Member, name string) {
 func theLeaderIsRenamedInAPause(s *story) {
 	primary := s.settle()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 	s.renamed(primary, "tertia")
 	s.leadsOn(primary, primary.PostmasterPID())
 }
@@ -91,16 +91,16 @@ func aSwitchoverInAPause(s *story) {
 	old := s.settle()
 	next := s.Others(old)[0]
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 	answer, err := old.HTTP(s.ctx, "POST", "/switchover", map[string]any{"leader": old.Name, "candidate": next.Name})
 	if err != nil || answer.Code != 200 {
 		s.Fatalf("switchover: %v, %v", answer, err)
 	}
-	if now := s.settle(); now != next { // with both standbys, the old leader among them
-		s.Errorf("%s leads, not %s", now.Name, next.Name)
+	if now := s.settle(); now != next { // both standbys are streaming, including the old leader
+		s.Errorf("leader is %s, want %s", now.Name, next.Name)
 	}
 	s.patch(map[string]any{"pause": nil})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "no pause anywhere", s.paused(false)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
 }
 
 func etcdIsRestored(s *story) {
@@ -129,24 +129,24 @@ func etcdIsRestored(s *story) {
 	server := next.PostmasterPID()
 	w := s.load(cluster.WriterOptions{})
 	each(func(e *cluster.EtcdMember) error { return e.RestoreFrom(copied) })
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key put back", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to be restored", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return leader == next.Name, fmt.Sprint(leader, err)
 	}))
 	if now := s.settle(); now != next || now.PostmasterPID() != server {
-		s.Errorf("%s leads with server %d, not %s with %d", now.Name, now.PostmasterPID(), next.Name, server)
+		s.Errorf("leader is %s with postmaster %d, want %s with %d", now.Name, now.PostmasterPID(), next.Name, server)
 	}
 	w.Stop()
 	lost, err := s.Verify(s.ctx, next, w.Ledger)
 	s.ok(err)
 	if len(lost) > 0 {
-		s.Errorf("%d acknowledged rows are lost", len(lost))
+		s.Errorf("%d acknowledged rows were lost", len(lost))
 	}
 }
 
-// TestLifeOfAServerThatIsRenamedAndMoved: nobody but this server stands in the failsafe list, under a name and an address that it has no
-// more when it comes back.
-func TestLifeOfAServerThatIsRenamedAndMoved(t *testing.T) {
+// TestIdentity_SingleMemberRenamedAndMoved restarts the only member of a cluster under a new name and address, while
+// the failsafe list still contains the old ones.
+func TestIdentity_SingleMemberRenamedAndMoved(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{Names: []string{"a"}, TTL: 5 * time.Second})
 	m := s.settle()
@@ -158,22 +158,22 @@ func TestLifeOfAServerThatIsRenamedAndMoved(t *testing.T) {
 		s.ok(m.WriteConfig())
 		s.ok(m.Start())
 	}
-	s.chapter("after a shutdown", func(s *story) {
+	s.chapter("after a clean shutdown", func(s *story) {
 		s.ok(m.Stop(s.ctx))
 		comesBack(s, "nova")
 		s.settle()
 	})
-	s.chapter("after a kill, and after its lease", func(s *story) {
+	s.chapter("after a crash and lease expiry", func(s *story) {
 		s.ok(m.PowerOff(s.ctx))
-		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "the leader key to go", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err == nil && leader == "", fmt.Sprint(leader, err)
 		}))
 		comesBack(s, "stella")
 		s.settle()
 	})
-	s.chapter("a copy proves nothing, until it is started with the former name", func(s *story) {
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the failsafe list of "+m.Name, func(ctx context.Context) (bool, string) {
+	s.chapter("a copied state directory is trusted only under the previous name", func(s *story) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the failsafe list to contain "+m.Name, func(ctx context.Context) (bool, string) {
 			list, err := s.Get(ctx, "failsafe")
 			return err == nil && strings.Contains(list, m.Name), fmt.Sprint(list, err)
 		}))
@@ -181,12 +181,12 @@ func TestLifeOfAServerThatIsRenamedAndMoved(t *testing.T) {
 		original := m.StateDir() + ".original"
 		s.ok(os.Rename(m.StateDir(), original))
 		if out, err := s.Cluster.Run("cp", "-a", original, m.StateDir()); err != nil {
-			s.Fatalf("copy: %v\n%s", err, out)
+			s.Fatalf("could not copy the state directory: %v\n%s", err, out)
 		}
 		comesBack(s, "luna")
 		s.tells("not in the failsafe list", "why", s.Options.Scope, m.Name)
-		s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "it does not lead", func(ctx context.Context) (bool, string) {
-			leader, err := s.Get(ctx, "leader") // that of its former name may not be over yet
+		s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "the member does not become the leader", func(ctx context.Context) (bool, string) {
+			leader, err := s.Get(ctx, "leader") // the lease of the previous name may not have expired yet
 			return leader != m.Name, fmt.Sprint(leader, err)
 		}))
 		s.ok(m.Stop(s.ctx))

@@ -10,9 +10,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestKills kills every process of the primary's node, alone and together, in a cluster that
-// promises to lose nothing.
-func TestKills(t *testing.T) {
+// TestKill_PrimaryProcesses kills the processes on the primary's node, individually and in combination, in a
+// synchronous cluster that must not lose any commit.
+func TestKill_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
 	s := begin(t, durable(t))
 	for _, kinds := range []cluster.Kind{
@@ -33,8 +33,8 @@ func TestKills(t *testing.T) {
 			fault := cluster.Mono()
 			s.ok(old.Kill9(s.ctx, kinds))
 			if kinds&cluster.Server == 0 {
-				// The server lives, and somebody must watch over it before the lease has run out:
-				// an agent that died is started again by whatever supervises it.
+				// PostgreSQL is still running and needs an agent before the lease expires. Restart the agent, as a
+				// service manager would.
 				s.ok(old.Start())
 			}
 			if kinds&cluster.Agent == 0 || kinds&cluster.Server == 0 {
@@ -48,7 +48,7 @@ func TestKills(t *testing.T) {
 			s.ok(old.PowerOn(s.ctx))
 			s.judge(nothingLost, fault, w, witness)
 			if kinds&cluster.Fencers != 0 && old.FencerPID() == 0 {
-				s.Errorf("%s has no fencer any more", old.Name)
+				s.Errorf("the fencer of %s was not restarted", old.Name)
 			}
 		})
 	}
@@ -65,20 +65,19 @@ func TestKills(t *testing.T) {
 	})
 }
 
-// stillServed waits for writes, wherever they are taken now: on the same server, on the same
-// one restarted, or on another.
+// waitWritable waits until writes succeed again, whether on the same server, after its restart, or on a new primary.
 func (s *story) stillServed(w *cluster.Writer, old *cluster.Member) {
 	s.Helper()
 	s.ok(w.WaitAcks(s.ctx, 100, promoteTime))
 	_, err := s.WaitPrimary(s.ctx, promoteTime)
 	s.ok(err)
 	acks := w.Ledger.Acks()
-	s.Logf("written to %s before and %s after", old.PG(), acks[len(acks)-1].Server)
+	s.Logf("writes went to %s before the fault and to %s after it", old.PG(), acks[len(acks)-1].Server)
 }
 
-// TestAnOrphanedBackendCannotKeepWriting: a dead postmaster's backend with an agent that lives is
-// brought down by the fencer, so no writer of the past stays.
-func TestAnOrphanedBackendCannotKeepWriting(t *testing.T) {
+// TestKill_OrphanedBackendIsFenced kills the postmaster while the agent keeps running, and checks that the fencer kills
+// a backend that would otherwise continue to write.
+func TestKill_OrphanedBackendIsFenced(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{HAProxy: true})
 	w := s.load(cluster.WriterOptions{})
@@ -86,9 +85,9 @@ func TestAnOrphanedBackendCannotKeepWriting(t *testing.T) {
 	old := s.settle()
 	_, err := old.SQL(s.ctx, "CREATE TABLE busy AS SELECT 0 AS n")
 	s.ok(err)
-	// A backend that waits for its client ends by itself when it finds its postmaster dead. One in the middle of work does not.
+	// An idle backend exits when it detects that the postmaster has died. A busy one does not.
 	go func() { _, _ = old.SQL(s.ctx, "DO $$ BEGIN LOOP UPDATE busy SET n = n + 1; COMMIT; END LOOP; END $$") }()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "a backend to write without end", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "a backend to write in an endless loop", func(ctx context.Context) (bool, string) {
 		n, err := old.SQL(ctx, "SELECT n > 10 FROM busy")
 		return n == "t", fmt.Sprint(n, err)
 	}))
@@ -96,7 +95,7 @@ func TestAnOrphanedBackendCannotKeepWriting(t *testing.T) {
 	s.ok(err)
 	fault := cluster.Mono()
 	s.ok(old.Kill9(s.ctx, cluster.Postmaster))
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the orphaned backends to be gone", func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the orphaned backends to exit", func(context.Context) (bool, string) {
 		alive := 0
 		for _, p := range before {
 			if p.Alive() {

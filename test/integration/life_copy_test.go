@@ -12,15 +12,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeOfACopiedMachine: somebody makes a new machine out of a copy of one that is in use, with its data, its state directory and its
-// configuration file, changes the addresses, and forgets the name.
-func TestLifeOfACopiedMachine(t *testing.T) {
+// TestDuplicateName_ClonedMachine starts a copy of a running machine, including its data directory, state directory and
+// configuration file, with new addresses but the same member name.
+func TestDuplicateName_ClonedMachine(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second})
 	spare := s.standby()
-	s.chapter("a copy of the leader is started beside it: it is refused", func(s *story) {
+	s.chapter("a copy of the running leader is rejected", func(s *story) {
 		leader := s.settle()
-		s.becomes(spare, leader) // the leader stands still meanwhile, which on a busy machine a client would notice
+		// before the writer starts: the copy freezes the leader, which a client could notice on a busy machine
+		s.becomes(spare, leader)
 		w := s.load(cluster.WriterOptions{})
 		fault := cluster.Mono()
 		s.ok(spare.Start())
@@ -29,13 +30,13 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 		s.unfailing(w)
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("it gets a name of its own: it is a standby like any other", func(s *story) {
+	s.chapter("the copy joins as a standby under a unique name", func(s *story) {
 		spare.Name = "d"
 		s.ok(spare.WriteConfig())
 		s.ok(spare.Start())
 		s.settle()
 	})
-	s.chapter("its file names the leader's data: it waits, and says for what", func(s *story) {
+	s.chapter("an agent configured with the leader's data directory waits and reports it", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		leader := s.settle()
 		server := leader.PostmasterPID()
@@ -49,12 +50,12 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 		}
 		shares()
 		s.tells("data directory is locked by another agent", "list")
-		spare.Name = leader.Name // as a container that has the volume of another one
+		spare.Name = leader.Name // like a container that mounts another container's volume
 		shares()
 		s.tells("also uses the member name "+leader.Name, "list")
 		s.unfailing(w)
 		if now := leader.PostmasterPID(); now != server {
-			s.Errorf("the leader's server was %d, and is %d", server, now)
+			s.Errorf("the leader's postmaster PID changed from %d to %d", server, now)
 		}
 		s.ok(spare.Stop(s.ctx))
 		spare.Name = "d"
@@ -62,7 +63,7 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 		s.ok(spare.Start())
 		s.settle()
 	})
-	s.chapter("a standby and its copy are started at one moment", func(s *story) {
+	s.chapter("a standby and its copy start simultaneously", func(s *story) {
 		b := s.Others(s.settle(), spare)[0]
 		s.becomes(spare, b)
 		s.ok(b.Stop(s.ctx))
@@ -71,7 +72,7 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 		s.oneStays(b, spare)
 		s.settle()
 	})
-	s.chapter("the leader's machine sleeps, its copy takes its place, and it wakes", func(s *story) {
+	s.chapter("the leader's machine is suspended, replaced by its copy, and resumed", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		leader := s.settle()
 		s.becomes(spare, leader)
@@ -89,7 +90,7 @@ func TestLifeOfACopiedMachine(t *testing.T) {
 	})
 }
 
-// becomes makes a machine a copy of another one, which is in use: as it is on disk at one moment, but for the addresses.
+// cloneMachine turns m into a point-in-time disk copy of a running member. Only the addresses differ.
 func (s *story) becomes(m, of *cluster.Member) {
 	s.Helper()
 	s.wipe(m)
@@ -97,20 +98,20 @@ func (s *story) becomes(m, of *cluster.Member) {
 	out, err := exec.CommandContext(s.ctx, "cp", "-a", of.DataDir(), of.StateDir(), m.Volume()).CombinedOutput()
 	s.ok(of.Thaw(s.ctx))
 	if err != nil {
-		s.Fatalf("copy the machine: %v: %s", err, out)
+		s.Fatalf("could not copy the machine: %v: %s", err, out)
 	}
 	m.Name = of.Name
 	s.ok(m.WriteConfig())
 }
 
-// oneStays waits until the agent of one of two machines of one name has ended, which says why.
+// waitOneSurvivor waits until exactly one of two agents with the same name has exited and logged the reason.
 func (s *story) oneStays(a, b *cluster.Member) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "one of two members of one name to give way", func(context.Context) (bool, string) {
-		return a.Running() != b.Running(), fmt.Sprintf("run: %t, %t", a.Running(), b.Running())
+	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "one of the two members with the same name to exit", func(context.Context) (bool, string) {
+		return a.Running() != b.Running(), fmt.Sprintf("running: %t, %t", a.Running(), b.Running())
 	}))
-	s.ok(s.Holds(s.ctx, 3*time.Second, "one of them stays", func(context.Context) (bool, string) {
-		return a.Running() != b.Running(), "both ended"
+	s.ok(s.Holds(s.ctx, 3*time.Second, "exactly one agent keeps running", func(context.Context) (bool, string) {
+		return a.Running() != b.Running(), "both exited"
 	}))
 	gone := a
 	if a.Running() {

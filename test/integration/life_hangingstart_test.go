@@ -14,10 +14,10 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeAStartThatHangsForASetting: a restore_command that never ends shows at the next start of a standby, which does not come up. To take
-// the setting back is all that it takes, whether one member is down for it or the whole cluster. Nor does a standby wait for ever that was
-// started with nobody to get log from.
-func TestLifeAStartThatHangsForASetting(t *testing.T) {
+// TestStartup_HangingRestoreCommand checks recovery from a restore_command that never returns and therefore blocks the
+// next start of a standby. Reverting the setting must be sufficient, whether one member or the whole cluster is down. A
+// standby that was started without a source of WAL must not wait forever either.
+func TestStartup_HangingRestoreCommand(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second})
 	archive := func(command any) {
@@ -27,16 +27,16 @@ func TestLifeAStartThatHangsForASetting(t *testing.T) {
 	hangs := func(s *story, all ...*cluster.Member) {
 		s.Helper()
 		for _, m := range all {
-			s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to hang in its start", func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to hang during startup", func(ctx context.Context) (bool, string) {
 				st, err := m.Status(ctx)
 				return st.State == "starting", fmt.Sprintf("%+v, %v", st, err)
 			}))
 		}
-		// Longer than the job of the start: nothing but the setting ends it.
-		s.ok(s.Holds(s.ctx, 8*time.Second, "the start goes on", func(ctx context.Context) (bool, string) {
+		// Wait longer than the start job runs, so that only the configuration change can end the hang.
+		s.ok(s.Holds(s.ctx, 8*time.Second, "startup is still in progress", func(ctx context.Context) (bool, string) {
 			for _, m := range all {
 				if code := m.Code(ctx, "/replica"); code == http.StatusOK {
-					return false, m.Name + " serves"
+					return false, m.Name + " is accepting connections"
 				}
 			}
 			return true, ""
@@ -51,7 +51,7 @@ func TestLifeAStartThatHangsForASetting(t *testing.T) {
 		archive(nil)
 		s.settle()
 	})
-	s.chapter("a standby that lacks log was started while nobody led", func(s *story) {
+	s.chapter("a standby with missing WAL starts while there is no leader", func(s *story) {
 		primary := s.settle()
 		m := s.Others(primary)[0]
 		kept := s.sql(primary, "SELECT pg_walfile_name(pg_current_wal_lsn())")
@@ -62,7 +62,7 @@ func TestLifeAStartThatHangsForASetting(t *testing.T) {
 			n, err := m.SQL(ctx, "SELECT count(*) FROM later")
 			return n == "1000", fmt.Sprint(n, err)
 		}))
-		s.sql(m, "CHECKPOINT") // it is not consistent any more without that log
+		s.sql(m, "CHECKPOINT") // after this the standby needs the later WAL to reach consistency
 		for _, m := range s.Members {
 			s.ok(m.PowerOff(s.ctx))
 		}
@@ -74,7 +74,7 @@ func TestLifeAStartThatHangsForASetting(t *testing.T) {
 				s.ok(os.Remove(filepath.Join(log, e.Name())))
 			}
 		}
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to run out", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to expire", func(ctx context.Context) (bool, string) {
 			text, err := s.Get(ctx, "leader")
 			return text == "" && err == nil, fmt.Sprint(text, err)
 		}))

@@ -17,9 +17,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeAnotherIdentityIsReloaded: the leader's file gets another name, scope or address, and is only reloaded. What needs a restart of the
-// agent waits for that, and is told; nothing happens to the cluster.
-func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
+// TestReload_IdentityChanges reloads the leader's configuration with a different name, scope or address. Settings that
+// require an agent restart must be reported as pending and must not affect the cluster.
+func TestReload_IdentityChanges(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 4 * time.Second})
 	leader := s.settle()
@@ -33,12 +33,12 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 	}
 	told := func(section, key string) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, noticeTime, key+" to name "+section, func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, key+" to be "+section, func(ctx context.Context) (bool, string) {
 			text, err := s.Get(ctx, "members/"+leader.Name)
 			return strings.Contains(text, key+`":"`+section), fmt.Sprint(text, err)
 		}))
 	}
-	s.chapter("a name, a scope, an address of PostgreSQL", func(s *story) {
+	s.chapter("name, scope and PostgreSQL address", func(s *story) {
 		s.ok(leader.Reconfigure(func(config map[string]any) {
 			config["name"], config["scope"] = "other", "elsewhere"
 			pg := section(config, "postgresql")
@@ -61,7 +61,7 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 		}))
 		s.reload(leader)
 	}
-	s.chapter("an address of the REST API that is taken: the old one stays", func(s *story) {
+	s.chapter("the REST API keeps its address if the new one is in use", func(s *story) {
 		taken, err := leader.Listen(net.JoinHostPort(leader.Address, "0"))
 		s.ok(err)
 		address, ok := taken.Addr().(*net.TCPAddr)
@@ -73,7 +73,7 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 		told("http://"+leader.API(), "api_url")
 		s.ok(taken.Close())
 	})
-	s.chapter("one that is free: the API answers there, and the others know it", func(s *story) {
+	s.chapter("the REST API moves to a free address and publishes it", func(s *story) {
 		old := leader.RESTPort
 		move(old + 1)
 		leader.RESTPort++
@@ -83,12 +83,13 @@ func TestLifeAnotherIdentityIsReloaded(t *testing.T) {
 		leader.RESTPort = old
 	})
 	if now := s.settle(); now != leader || now.PostmasterPID() != server {
-		t.Errorf("%s leads, and not %s with the server that it had", now.Name, leader.Name)
+		t.Errorf("leader is %s, want %s with an unchanged postmaster", now.Name, leader.Name)
 	}
 }
 
-// TestLifeOfAReload: what Patroni takes over at a reload needs no restart of the agent (row C-012).
-func TestLifeOfAReload(t *testing.T) {
+// TestReload_PatroniReloadableSettings checks that settings that Patroni applies on reload do not require an agent
+// restart (row C-012).
+func TestReload_PatroniReloadableSettings(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}})
 	primary := s.settle()
@@ -99,12 +100,12 @@ func TestLifeOfAReload(t *testing.T) {
 	}
 	has := func(s *story, path, pattern string) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, noticeTime, path+" to have "+pattern, func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, path+" to match "+pattern, func(context.Context) (bool, string) {
 			text, err := os.ReadFile(path)
 			return regexp.MustCompile(pattern).Match(text), fmt.Sprint(string(text), err)
 		}))
 	}
-	s.chapter("the log moves to a file, in another format", func(s *story) {
+	s.chapter("log destination and format", func(s *story) {
 		reload(s, func(config, _ map[string]any) { config["log"] = map[string]any{"dir": "/proc/nowhere"} })
 		s.tells("log: could not apply all changes from the configuration file", "list")
 		dir := filepath.Join(primary.Dir(), "log")
@@ -114,7 +115,7 @@ func TestLifeOfAReload(t *testing.T) {
 		})
 		has(s, filepath.Join(dir, "patroni.log"), `(?m)^{"at":"\d+","levelname":"INFO","message":"no action. I am \(.\), the leader with the lock"}$`)
 	})
-	s.chapter("the server moves to another port, and is started by another name", func(s *story) {
+	s.chapter("PostgreSQL port and binary name", func(s *story) {
 		port, program := primary.PGPort+1, filepath.Join(primary.Dir(), "started-so")
 		s.ok(os.Symlink(filepath.Join(s.Options.PostgresBin, "postgres"), program))
 		reload(s, func(_, postgresql map[string]any) {
@@ -128,7 +129,8 @@ func TestLifeOfAReload(t *testing.T) {
 				from, err := s.Others(primary)[0].SQL(ctx, "SELECT sender_port::text FROM pg_stat_wal_receiver WHERE status = 'streaming'")
 				return from == fmt.Sprint(port), fmt.Sprint(from, err)
 			}))
-			has(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, port)) // which the fencer would close
+			// the port that the fencer would block
+			has(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, port))
 		}
 		follows(primary.PGPort)
 		if out, err := s.Pghactl("restart", s.Options.Scope, primary.Name, "--force"); err != nil {
@@ -137,7 +139,7 @@ func TestLifeOfAReload(t *testing.T) {
 		follows(port)
 		has(s, fmt.Sprintf("/proc/%d/cmdline", primary.PostmasterPID()), "started-so")
 
-		s.Log("it moves back, by hand in a pause")
+		s.Log("move back to the original port with a manual restart while paused")
 		s.pause(true)
 		reload(s, func(_, _ map[string]any) {})
 		has(s, filepath.Join(primary.DataDir(), "postgresql.conf"), fmt.Sprintf(`port = '%d'`, primary.PGPort))
@@ -146,8 +148,7 @@ func TestLifeOfAReload(t *testing.T) {
 		has(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, primary.PGPort))
 		s.settle()
 	})
-	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "[agent_restart_required]") ||
-		strings.Contains(out, "[config_reload_failed]") {
-		t.Errorf("agent %d, before %d: %s %v", primary.AgentPID(), agent, out, err)
+	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "in force") {
+		t.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent, out, err)
 	}
 }

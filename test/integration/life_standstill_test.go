@@ -20,15 +20,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// standStill stops everything, the standbys first and etcd last, for longer than a lease, and lets all run on: a laptop's lid, a
-// paused project, suspended hosts. What the primary acknowledged last nobody else has.
+// suspendCluster freezes the standbys, the primary and etcd, in that order, for longer than the TTL, and then resumes
+// them all, as when a laptop or a group of virtual machines is suspended. The last acknowledged commits exist only on
+// the primary. It returns the time at which the fault began.
 func (s *story) standStill(primary *cluster.Member, w *cluster.Writer) (begin time.Duration) {
 	s.Helper()
 	all := append(s.Others(primary), primary)
 	begin = cluster.Mono()
 	for _, m := range all {
 		if m == primary {
-			// More than the kernels of the standbys take for them while they stand still.
+			// Write more WAL than the socket buffers of the frozen standbys can hold.
 			_, err := m.SQL(s.ctx, "SELECT count(pg_logical_emit_message(true, 'test', repeat('x', 8000))) FROM generate_series(1, 4000)")
 			s.ok(err)
 			s.ok(w.WaitAcks(s.ctx, 10, noticeTime))
@@ -38,8 +39,8 @@ func (s *story) standStill(primary *cluster.Member, w *cluster.Writer) (begin ti
 	for _, e := range s.Etcd.Members {
 		s.ok(e.Freeze(s.ctx))
 	}
-	s.ok(s.Holds(s.ctx, s.Options.TTL+4*time.Second, "everything stands still", func(context.Context) (bool, string) {
-		return !slices.ContainsFunc(all, func(m *cluster.Member) bool { return !m.Frozen() }), "a member runs"
+	s.ok(s.Holds(s.ctx, s.Options.TTL+4*time.Second, "all members stay frozen", func(context.Context) (bool, string) {
+		return !slices.ContainsFunc(all, func(m *cluster.Member) bool { return !m.Frozen() }), "a member is running"
 	}))
 	for _, m := range all {
 		s.ok(m.Thaw(s.ctx))
@@ -50,7 +51,7 @@ func (s *story) standStill(primary *cluster.Member, w *cluster.Writer) (begin ti
 	return begin
 }
 
-// copyOf names a member's copy of its data, which is another one after a rewind.
+// dataIncarnation returns the ID of the member's data directory, which changes after a rewind or a clone.
 func (s *story) copyOf(m *cluster.Member) string {
 	s.Helper()
 	a, err := m.HTTP(s.ctx, http.MethodGet, "/patroni", nil)
@@ -62,16 +63,16 @@ func (s *story) copyOf(m *cluster.Member) string {
 	}
 	s.ok(json.Unmarshal([]byte(a.Body), &body))
 	if body.Pgha.Copy == "" {
-		s.Fatalf("%s does not name its copy of the data: %s", m.Name, a.Body)
+		s.Fatalf("%s reports no data_incarnation: %s", m.Name, a.Body)
 	}
 	return body.Pgha.Copy
 }
 
-func TestLifeOfAClusterThatStoodStill(t *testing.T) {
+func TestSuspend_WholeCluster(t *testing.T) {
 	t.Parallel()
-	// What is written beside frozen standbys is more than a cluster may lose by the default.
+	// The WAL written while the standbys are frozen exceeds the default maximum_lag_on_failover.
 	s := begin(t, cluster.Options{HAProxy: true, DCS: map[string]any{"maximum_lag_on_failover": 1 << 30}})
-	s.chapter("asynchronous: nothing is lost, as no member was lost", func(s *story) {
+	s.chapter("an asynchronous cluster loses nothing when all members return", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
 		copies := map[*cluster.Member]string{}
@@ -84,11 +85,11 @@ func TestLifeOfAClusterThatStoodStill(t *testing.T) {
 		s.judge(nothingLost, fault, w, nil)
 		for m, was := range copies {
 			if s.copyOf(m) != was {
-				s.Errorf("%s was rewound or copied anew\n%s", m.Name, s.Dump(s.ctx))
+				s.Errorf("%s was rewound or recloned\n%s", m.Name, s.Dump(s.ctx))
 			}
 		}
 	})
-	s.chapter("who led must not lead again: only that one is rewound", func(s *story) {
+	s.chapter("only the former leader is rewound when it is tagged nofailover", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
 		s.ok(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))
@@ -98,18 +99,19 @@ func TestLifeOfAClusterThatStoodStill(t *testing.T) {
 		s.ok(err)
 		s.judge(tailLost, fault, w, nil)
 		for _, m := range s.Others(primary) {
-			// What lay in its kernel's buffers at the thaw, some megabytes at most, it may have to give up. The former leader's tail is
-			// far more.
+			// A standby may have to discard the few megabytes that were in its socket buffers when it resumed. The
+			// former leader's diverged WAL is much larger.
 			if lost := s.givenUp(m); lost > 16<<20 {
-				s.Errorf("%s, a bystander, took %d bytes from the former leader and gave them up\n%s", m.Name, lost, s.Dump(s.ctx))
+				s.Errorf("standby %s received %d bytes from the former leader and had to discard them\n%s", m.Name, lost, s.Dump(s.ctx))
 			}
 		}
 	})
 }
 
-// A receiver that is no member of pgha's (for an archive, a Patroni's standby) would follow a former primary into the end of a log that
-// the next leader does not have.
-func TestLifeAFormerPrimaryKeepsItsLogUntilItIsCompared(t *testing.T) {
+// A former primary must reject replication connections until its history has been compared with the leader's. A
+// receiver that pgha does not manage, such as a WAL archiver or a Patroni standby, would otherwise stream WAL that the
+// next leader does not have.
+func TestRejoin_FormerPrimaryWithholdsWAL(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 4 * time.Second})
 	primary := s.settle()
@@ -119,14 +121,14 @@ func TestLifeAFormerPrimaryKeepsItsLogUntilItIsCompared(t *testing.T) {
 		s.ok(m.Stop(s.ctx))
 	}
 	s.ok(primary.PowerOff(s.ctx))
-	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "nobody to lead", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "the leader key to expire", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return leader == "" && err == nil, fmt.Sprint(leader, err)
 	}))
 	s.ok(primary.PowerOn(s.ctx))
 	answers := func(words string) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, promoteTime, "a receiver of the log to hear: "+words, func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, promoteTime, "a replication connection to return: "+words, func(ctx context.Context) (bool, string) {
 			out, err := exec.CommandContext(ctx, filepath.Join(postgresBin, "psql"), "-XAtc", "IDENTIFY_SYSTEM", primary.ReplicationDSN("archive")+"&replication=yes").CombinedOutput()
 			return strings.Contains(string(out), words), fmt.Sprintf("%s: %v", out, err)
 		}))
@@ -136,12 +138,12 @@ func TestLifeAFormerPrimaryKeepsItsLogUntilItIsCompared(t *testing.T) {
 		s.ok(m.Start())
 	}
 	if now := s.settle(); now == primary {
-		s.Errorf("%s leads, which must not", now.Name)
+		s.Errorf("%s is the leader despite nofailover", now.Name)
 	}
 	answers(s.sql(primary, "SELECT system_identifier FROM pg_control_system()"))
 }
 
-// givenUp is how much log a member had that the new leader had not, by its own word.
+// lostBytes returns the largest amount of diverged WAL that the member has logged.
 func (s *story) givenUp(m *cluster.Member) (most int) {
 	s.Helper()
 	log, err := os.ReadFile(m.LogFile())

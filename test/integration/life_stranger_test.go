@@ -13,40 +13,41 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// receive starts a receiver of the log under an application_name, as people run one for their archive, and waits until it confirms.
+// startReceiver starts pg_receivewal with the given application_name and waits until it has confirmed WAL.
 func (s *story) receive(from *cluster.Member, name string) {
 	s.Helper()
 	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--synchronous", "-D", s.TempDir(), "-d", from.ReplicationDSN(name))
 	s.ok(cmd.Start())
-	s.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }) // an error is that of the kill
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the stranger to confirm log", func(ctx context.Context) (bool, string) {
+	s.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }) // the only expected error is the kill itself
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the unknown standby to confirm WAL", func(ctx context.Context) (bool, string) {
 		n, err := from.SQL(ctx, "SELECT count(*) FROM pg_stat_replication WHERE application_name = '"+name+"' AND flush_lsn IS NOT NULL AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)")
 		return err == nil && n != "0", fmt.Sprint(n, err)
 	}))
 }
 
-// problem waits until an agent says something of its surroundings.
+// waitProblem waits until the member's explanation of its state contains text.
 func (s *story) problem(m *cluster.Member, words string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, m.Name+" to say: "+words, func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, m.Name+" to report: "+words, func(ctx context.Context) (bool, string) {
 		why := m.Why(ctx)
 		return strings.Contains(why, words), why
 	}))
 }
 
-// A receiver of the log has a member's name, and PostgreSQL lets it confirm commits for that one.
-func TestLifeWithAStrangerOfAMembersName(t *testing.T) {
+// PostgreSQL accepts confirmations from any WAL receiver that uses the name of a synchronous standby. They must not
+// count as confirmations from that member.
+func TestSync_UnknownStandbyWithMemberName(t *testing.T) {
 	t.Parallel()
 	s := begin(t, synchronous(t, cluster.Synchronous, 0))
-	s.chapter("what only the stranger has confirmed is not acknowledged", func(s *story) {
+	s.chapter("a commit confirmed only by the unknown standby is not acknowledged", func(s *story) {
 		s.voters(1)
 		primary, voter := s.settle(), s.chosen()
 		s.receive(primary, voter.Name)
 		s.problem(primary, "which is the name of a member")
-		s.problem(primary, "its confirmations are ignored")
-		s.voters(1) // the member stays, under a name of its own
+		s.problem(primary, "its confirmations do not count")
+		s.voters(1) // the member remains a voter, under a unique application_name
 		if now := s.chosen(); now != voter {
-			s.Errorf("%s left the set for a stranger's sake, %s is in it", voter.Name, now.Name)
+			s.Errorf("the unknown standby caused %s to be replaced by %s as synchronous standby", voter.Name, now.Name)
 		}
 		w := s.load(cluster.WriterOptions{})
 		fault := cluster.Mono()

@@ -16,24 +16,24 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeThePrimaryOfAPausedPatroni: a Patroni is stopped in a pause, which leaves its server running as the primary, and an agent takes its
-// place.
-func TestLifeThePrimaryOfAPausedPatroni(t *testing.T) {
+// TestAdopt_PrimaryOfPausedPatroni starts an agent in place of a Patroni that was stopped while paused and left its
+// primary running.
+func TestAdopt_PrimaryOfPausedPatroni(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 20 * time.Second, LoopWait: 2 * time.Second})
-	s.chapter("the pause ends as soon as the agent answers", func(s *story) {
+	s.chapter("resume as soon as the agent responds", func(s *story) {
 		primary, server := s.leftByAPatroni()
 		s.ok(primary.Start())
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the agent to answer", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the agent to respond", func(ctx context.Context) (bool, string) {
 			a, err := primary.HTTP(ctx, http.MethodGet, "/patroni", nil)
 			return err == nil && a.Code == http.StatusOK, fmt.Sprint(a, err)
 		}))
 		s.leadsOn(primary, server)
 	})
-	s.chapter("the agent comes when the leader key is gone, and the pause ends when it leads", func(s *story) {
+	s.chapter("the agent starts after the leader key expired, and acquires it before the resume", func(s *story) {
 		primary, server := s.leftByAPatroni()
 		leads := func(name string) {
-			s.ok(s.WaitFor(s.ctx, 2*s.Options.TTL+noticeTime, "the leader key to name "+strconv.Quote(name), func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, 2*s.Options.TTL+noticeTime, "the leader key to be "+strconv.Quote(name), func(ctx context.Context) (bool, string) {
 				leader, err := s.Get(ctx, "leader")
 				return err == nil && leader == name, leader
 			}))
@@ -45,14 +45,14 @@ func TestLifeThePrimaryOfAPausedPatroni(t *testing.T) {
 	})
 }
 
-// leftByAPatroni leaves of a paused leader what a Patroni does that was stopped: a server that runs, with nobody to watch it, and keys on a
-// lease that runs out.
+// simulateStoppedPatroni puts the leader into the state that a Patroni stopped during a pause leaves behind: an
+// unsupervised running server, and keys attached to a lease that is no longer renewed.
 func (s *story) leftByAPatroni() (m *cluster.Member, server int) {
 	s.Helper()
 	m = s.settle()
 	server = m.PostmasterPID()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 	s.ok(m.Kill9(s.ctx, cluster.Agent|cluster.Fencers))
 	s.ok(os.RemoveAll(m.StateDir()))
 	etcd := s.Etcd.Client()

@@ -34,10 +34,11 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// postgresBin has PostgreSQL's programs, with an initdb that takes no time. Tests of the first start use those of the system.
+// postgresBin is a directory of PostgreSQL binaries with a fast replacement for initdb. The bootstrap tests use the
+// installed binaries instead.
 var postgresBin string
 
-// programs makes sure that the programs under test exist, and builds them if not.
+// ensureBinaries builds the binaries under test if they do not exist. clean removes the binaries it built.
 func programs() (clean func(), err error) {
 	dir, err := cluster.BinDir()
 	if err != nil {
@@ -51,7 +52,7 @@ func programs() (clean func(), err error) {
 	if dir, err = os.MkdirTemp("", "pgha-bin-"); err != nil {
 		return nil, err
 	}
-	clean = func() { _ = os.RemoveAll(dir) } // a leftover in the temporary directory harms nobody
+	clean = func() { _ = os.RemoveAll(dir) } // a leftover temporary directory is harmless
 	if err := os.Chmod(dir, 0o755); err != nil {
 		clean()
 		return nil, err
@@ -64,7 +65,7 @@ func programs() (clean func(), err error) {
 	return clean, os.Setenv("PGHA_BIN", dir)
 }
 
-// Times that stories wait for. They are bounds for a busy machine of two cores, not expectations.
+// Timeouts for the scenarios. They are upper bounds for a busy two-core machine, not expected durations.
 const (
 	bootTime    = 60 * time.Second
 	healTime    = 60 * time.Second
@@ -72,16 +73,16 @@ const (
 	noticeTime  = 20 * time.Second
 )
 
-// story is one cluster and the test that uses it at the moment.
+// scenario combines a cluster with the test or subtest that currently uses it.
 type story struct {
 	*testing.T
 	*cluster.Cluster
 	ctx context.Context
-	// servers are the postmasters by the addresses that clients see, from before the last load.
+	// servers maps each PostgreSQL address to its postmaster PID at the last call of startWriter.
 	servers map[string]int
 }
 
-// begin starts a cluster and waits until all standbys stream.
+// newScenario creates a cluster and, unless o.Idle is set, waits until all standbys are streaming.
 func begin(t *testing.T, o cluster.Options) *story {
 	t.Helper()
 	if o.PostgresBin == "" {
@@ -94,7 +95,7 @@ func begin(t *testing.T, o cluster.Options) *story {
 	return s
 }
 
-// durable are options for a cluster whose commits wait for a standby.
+// durableOptions returns the options for a cluster whose commits wait for one standby.
 func durable(t *testing.T) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
@@ -104,9 +105,8 @@ func durable(t *testing.T) cluster.Options {
 	return o
 }
 
-// chapter runs a part of the story. It begins with a settled cluster. After a failed chapter the
-// faults are undone first, so that the rest of the story is told too; if the cluster does not
-// settle by that, the next chapter fails at its start.
+// step runs f as a subtest once the cluster is healthy. If an earlier step failed, its faults are undone first so that
+// the remaining steps can still run. The step fails immediately if the cluster does not recover.
 func (s *story) chapter(name string, f func(s *story)) {
 	s.T.Helper()
 	broken := s.T.Failed()
@@ -123,7 +123,7 @@ func (s *story) chapter(name string, f func(s *story)) {
 	})
 }
 
-// ok ends the test on an error.
+// must fails the test immediately if err is not nil.
 func (s *story) ok(err error) {
 	s.T.Helper()
 	if err != nil {
@@ -131,8 +131,8 @@ func (s *story) ok(err error) {
 	}
 }
 
-// settle waits for a primary that all other running members follow, and returns it. In a
-// synchronous mode commits wait for a standby by then.
+// waitStable waits until all other running members stream from one primary, and returns that primary. In a synchronous
+// mode it also waits until commits require a standby.
 func (s *story) settle() *cluster.Member {
 	s.T.Helper()
 	running := 0
@@ -149,10 +149,10 @@ func (s *story) settle() *cluster.Member {
 	return primary
 }
 
-// load starts the writer of a client.
+// startWriter starts a client that writes continuously, and waits for its first acknowledgements.
 func (s *story) load(o cluster.WriterOptions) *cluster.Writer {
 	s.T.Helper()
-	// No bound here is finer than a part of a lease, and the clusters share two processors.
+	// A low rate is enough, because no assertion is finer than a fraction of the TTL, and all clusters share two cores.
 	if o.Hz == 0 {
 		o.Hz = 50
 	}
@@ -170,7 +170,8 @@ func (s *story) load(o cluster.WriterOptions) *cluster.Writer {
 	return w
 }
 
-// witness starts the clients that never let go of any server. A load must be running.
+// startWitness starts clients that stay connected to every server and keep trying to write, in order to detect split
+// brain. A writer must already be running.
 func (s *story) witness() *cluster.Witness {
 	s.T.Helper()
 	w, err := s.StartWitness(s.ctx, 20)
@@ -183,7 +184,7 @@ func (s *story) witness() *cluster.Witness {
 	return w
 }
 
-// resumed waits until writes are acknowledged by this member.
+// waitWritesOn waits until m acknowledges the writer's writes.
 func (s *story) resumed(w *cluster.Writer, m *cluster.Member) {
 	s.T.Helper()
 	s.ok(s.WaitFor(s.ctx, promoteTime, "writes on "+m.Name, func(context.Context) (bool, string) {
@@ -194,7 +195,7 @@ func (s *story) resumed(w *cluster.Writer, m *cluster.Member) {
 	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
 }
 
-// outage logs and returns the longest gap that the client saw after the fault.
+// outage logs and returns the longest gap between acknowledgements after the fault.
 func (s *story) outage(w *cluster.Writer, fault time.Duration) time.Duration {
 	s.T.Helper()
 	gap := w.Ledger.Outage(fault)
@@ -202,22 +203,21 @@ func (s *story) outage(w *cluster.Writer, fault time.Duration) time.Duration {
 	return gap.Length()
 }
 
-// soon checks that writes stood still for no longer than half a lease. Whoever leads renews it in time, so more than half
-// is left of it at any moment: nobody waited for its end.
+// checkShortOutage checks that writes were blocked for at most half the TTL. The leader renews its lease while more
+// than half of it remains, so a shorter outage proves that the cluster did not wait for the lease to expire.
 func (s *story) soon(w *cluster.Writer, fault time.Duration) {
 	s.Helper()
 	if got := s.outage(w, fault); got > s.Options.TTL/2 {
-		s.Errorf("writes stood still for %s with a ttl of %s: somebody waited for the lease", got, s.Options.TTL)
+		s.Errorf("writes were blocked for %s with a TTL of %s: the cluster waited for the lease to expire", got, s.Options.TTL)
 	}
 }
 
-// steady checks that a fault left the writers alone: the server that took their writes before takes them now, without a
-// restart. How long a write took at worst says more about a busy machine than about the fault, so it is bounded by the
-// lease alone.
+// checkSameServer checks that the server that accepted writes before the fault still does, and was not restarted. The
+// worst write latency depends more on machine load than on the fault, so it is bounded only by the TTL.
 func (s *story) steady(w *cluster.Writer, fault time.Duration) {
 	s.Helper()
 	if got, most := s.outage(w, fault), min(s.Options.TTL, longTTL/2); got > most {
-		s.Errorf("writes stood still for %s, more than %s", got, most)
+		s.Errorf("writes were blocked for %s, want at most %s", got, most)
 	}
 	acks := w.Ledger.Acks()
 	first, last := acks[0], acks[len(acks)-1]
@@ -231,25 +231,25 @@ func (s *story) steady(w *cluster.Writer, fault time.Duration) {
 	}
 }
 
-// unfailing checks that no write of a client with a connection to the server itself ever failed.
+// checkNoFailedWrites checks that none of the writer's writes failed.
 func (s *story) unfailing(w *cluster.Writer) {
 	s.Helper()
 	if failures := w.Ledger.Failures(); len(failures) > 0 {
-		s.Errorf("a session to the server was disturbed: %v", failures)
+		s.Errorf("writes failed: %v", failures)
 	}
 }
 
-// promise says what may be missing after a fault.
+// lossPolicy specifies which acknowledged rows may be missing after a fault.
 type promise uint8
 
 const (
 	nothingLost promise = iota
-	// tailLost: an asynchronous cluster may lose the last rows before the fault.
+	// tailLoss allows an asynchronous cluster to lose the last rows written before the fault.
 	tailLost
 )
 
-// judge ends the clients and checks what they were promised: one writer at a time, and no
-// acknowledged row missing (but for the tail, where that is the mode).
+// verify stops the clients and checks that only one server accepted writes at a time, and that no acknowledged row is
+// missing except as p allows.
 func (s *story) judge(p promise, fault time.Duration, w *cluster.Writer, witness *cluster.Witness) {
 	s.T.Helper()
 	primary := s.settle()
@@ -275,13 +275,14 @@ func (s *story) oneWriter(who string, r cluster.Report) {
 	s.T.Helper()
 	s.T.Logf("%s: %s", who, r)
 	if len(r.Certain()) > 0 || len(r.Forks) > 0 {
-		s.T.Errorf("%s: two servers took writes: %v, timelines %v\n%s", who, r.Certain(), r.Forks, s.Dump(s.ctx))
+		s.T.Errorf("%s: split brain, two servers accepted writes: %v, timelines %v\n%s", who, r.Certain(), r.Forks, s.Dump(s.ctx))
 	}
 }
 
-// beforeTail drops from lost what an asynchronous cluster may lose: what the server that the fault hit acknowledged on the
-// timeline of that moment, in the last half of a lease before it or later. The bound that such a cluster gives is in bytes,
-// and at a hundred small rows a second these seconds are far below it. What the successor acknowledged is no tail.
+// excludeTail removes from lost the rows that an asynchronous cluster may lose: those that the failed server
+// acknowledged on its timeline at the time of the fault, no earlier than half a TTL before it. The cluster's actual
+// bound is in bytes, and at a hundred small rows per second this window is far below it. Rows acknowledged by the new
+// primary are never excluded.
 func (s *story) beforeTail(acks []cluster.Ack, lost []int64, fault time.Duration) []int64 {
 	var hit cluster.Ack
 	for _, a := range acks {
@@ -299,25 +300,26 @@ func (s *story) beforeTail(acks []cluster.Ack, lost []int64, fault time.Duration
 	return out
 }
 
-// staysPrimary checks for a while that a member never says that it is not the primary, and that it says so in the end. No
-// answer within half a second is that of a busy machine.
+// checkStaysPrimary checks that m never denies being the primary during d, and confirms the role afterwards. A request
+// that gets no response within half a second is attributed to machine load.
 func (s *story) staysPrimary(m *cluster.Member, d time.Duration) {
 	s.Helper()
 	s.ok(s.Holds(s.ctx, d, m.Name+" stays the primary", func(ctx context.Context) (bool, string) {
 		code := m.Code(ctx, "/primary")
-		return code == http.StatusOK || code == 0, fmt.Sprintf("/primary answers %d", code)
+		return code == http.StatusOK || code == 0, fmt.Sprintf("/primary returned %d", code)
 	}))
 	s.ok(s.WaitRole(s.ctx, m, "primary", noticeTime))
 }
 
-// nobodyWrites checks that no server acknowledged what a client sent after a moment, until two seconds after it at least.
+// checkNoWritesAfter checks that no write sent after the given time is acknowledged. It observes the ledgers until at
+// least two seconds after that time.
 func (s *story) nobodyWrites(after time.Duration, ledgers ...*cluster.Ledger) {
 	s.Helper()
-	s.ok(s.Holds(s.ctx, max(0, after-cluster.Mono())+2*time.Second, "nobody writes", func(context.Context) (bool, string) {
+	s.ok(s.Holds(s.ctx, max(0, after-cluster.Mono())+2*time.Second, "no server accepts writes", func(context.Context) (bool, string) {
 		for _, l := range ledgers {
 			for _, a := range l.Acks() {
 				if a.Sent > after {
-					return false, fmt.Sprintf("%s took a write that was sent %s too late", a.Server, a.Sent-after)
+					return false, fmt.Sprintf("%s accepted a write that was sent %s after the deadline", a.Server, a.Sent-after)
 				}
 			}
 		}

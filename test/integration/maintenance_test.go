@@ -9,14 +9,14 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeOfAClusterThatIsShutDown: all members are stopped in good order, the leader last, and started again. What was written after the
-// standbys had gone is on the leader alone.
-func TestLifeOfAClusterThatIsShutDown(t *testing.T) {
+// TestShutdown_WholeCluster stops all members cleanly, the leader last, and starts them again. Rows written after the
+// standbys stopped exist only on the leader and must survive.
+func TestShutdown_WholeCluster(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 8 * time.Second})
 	s.sql(s.settle(), "CREATE TABLE late (i int)")
 	for name, back := range map[string]func(leader *cluster.Member, others []*cluster.Member){
-		"all start at once": func(leader *cluster.Member, others []*cluster.Member) {
+		"all members start together": func(leader *cluster.Member, others []*cluster.Member) {
 			for _, m := range append(others, leader) {
 				s.ok(m.Start())
 			}
@@ -25,7 +25,7 @@ func TestLifeOfAClusterThatIsShutDown(t *testing.T) {
 			for _, m := range others {
 				s.ok(m.Start())
 			}
-			for _, m := range others { // they could lead
+			for _, m := range others { // the standbys are now able to become the leader
 				s.ok(s.WaitRole(s.ctx, m, "replica", healTime))
 			}
 			s.ok(leader.Start())
@@ -42,7 +42,7 @@ func TestLifeOfAClusterThatIsShutDown(t *testing.T) {
 			s.ok(leader.Stop(s.ctx))
 			back(leader, others)
 			if got := s.sql(s.settle(), "SELECT count(*) FROM late"); got != "1000" {
-				s.Errorf("%s of 1000 acknowledged rows are left, and nothing was broken", got)
+				s.Errorf("only %s of 1000 acknowledged rows survived a clean restart", got)
 			}
 		})
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// backedUp is a cluster that is gone: what is left are a backup, its archive, and the point "here" between two rows.
+// backupFixture holds a base backup and the WAL archive of a stopped server. The archive contains the restore point
+// "here" between two inserts.
 type backedUp struct{ dir, backup, archive string }
 
 func backUp(t *testing.T) backedUp {
@@ -23,7 +24,8 @@ func backUp(t *testing.T) backedUp {
 	b := backedUp{dir: pgtest.Dir(t)}
 	b.backup, b.archive = filepath.Join(b.dir, "backup"), filepath.Join(b.dir, "archive")
 	pgtest.Run(t, "mkdir", b.archive)
-	old := pgtest.Start(t, "archive_mode=on", "archive_command=cp %p "+b.archive+"/%f", "max_connections=70") // more than the new one has
+	// higher than in the restored cluster
+	old := pgtest.Start(t, "archive_mode=on", "archive_command=cp %p "+b.archive+"/%f", "max_connections=70")
 	pgtest.Run(t, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+b.backup, "--dbname="+old.DSN(), "--wal-method=none", "--checkpoint=fast", "--no-sync")
 	for _, statement := range []string{
 		"CREATE TABLE restored AS SELECT 'in time' AS line", "SELECT pg_create_restore_point('here')", "INSERT INTO restored VALUES ('too late')", "SELECT pg_switch_wal()",
@@ -34,7 +36,8 @@ func backUp(t *testing.T) backedUp {
 	return b
 }
 
-// script is a method: $datadir and $connstring are what it was told, and its arguments are kept beside it.
+// script writes a bootstrap or replica creation script and returns its path. The script appends its arguments to a
+// file, and sets $datadir and $connstring from them before it runs text.
 func (b backedUp) script(t *testing.T, name, text string) string {
 	t.Helper()
 	path := filepath.Join(b.dir, name)
@@ -46,20 +49,20 @@ func (b backedUp) script(t *testing.T, name, text string) string {
 	return path
 }
 
-// told checks what a script got.
+// checkArgs checks that the named script was called with the given arguments.
 func (b backedUp) told(s *story, name string, words ...string) {
 	s.Helper()
 	args, err := os.ReadFile(filepath.Join(b.dir, name+".args"))
 	for _, word := range words {
 		if !strings.Contains(string(args), word) {
-			s.Errorf("%s was not told %s: %q, error %v", name, word, args, err)
+			s.Errorf("%s was not called with %s: got %q, error %v", name, word, args, err)
 		}
 	}
 }
 
-// TestLifeFromABackup: a cluster is restored up to a point, its replicas are made by commands, and one that is made anew gets
-// its old data to work on.
-func TestLifeFromABackup(t *testing.T) {
+// TestMethods_CustomBootstrapAndReplicas bootstraps a cluster by point-in-time recovery, creates its replicas with
+// custom commands, and reinitializes a replica on top of its existing data.
+func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 	t.Parallel()
 	b := backUp(t)
 	restore := b.script(t, "restore", "cp -a "+b.backup+"/. $datadir")
@@ -79,12 +82,12 @@ func TestLifeFromABackup(t *testing.T) {
 	s.oneSystem()
 	for _, m := range s.Members {
 		if rows := s.sql(m, "SELECT string_agg(line, ', ') FROM restored"); rows != "in time" {
-			s.Errorf("%s has %q", m.Name, rows)
+			s.Errorf("%s contains %q", m.Name, rows)
 		}
 	}
 	b.told(s, "restore", "--scope="+s.Options.Scope, "--datadir=/", "--stanza=main")
 	b.told(s, "copies", "--scope="+s.Options.Scope, "--role=replica", "--datadir=/", "--connstring=", "--retries=2", "--fast=True")
-	s.chapter("a method that refuses its work leaves a replica that works", func(s *story) {
+	s.chapter("a failing method leaves the replica intact", func(s *story) {
 		m := s.Others(s.settle())[0]
 		refuses := b.script(s.T, "refuses", "exit 1")
 		s.ok(m.Reconfigure(func(file map[string]any) {
@@ -98,10 +101,10 @@ func TestLifeFromABackup(t *testing.T) {
 		s.ok(s.WaitLog(s.ctx, m, healTime, "job failed", `"clone"`, "refuses"))
 		s.settle()
 		if after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(before, after) {
-			s.Errorf("%s has other data than before, %v", m.Name, err)
+			s.Errorf("the data directory of %s was replaced; error: %v", m.Name, err)
 		}
 	})
-	s.chapter("a replica is made anew over its old data", func(s *story) {
+	s.chapter("keep_data reinitializes a replica in place", func(s *story) {
 		m := s.Others(s.settle())[0]
 		delta := b.script(s.T, "delta", fmt.Sprintf("test -e %s/global/pg_control\nrm -r %[1]s/*\n%s --datadir=%[1]s --connstring=\"%[3]s\"", m.DataDir(), copies, s.settle().ReplicationDSN("delta")))
 		s.ok(m.Reconfigure(func(file map[string]any) {
@@ -115,23 +118,23 @@ func TestLifeFromABackup(t *testing.T) {
 		b.told(s, "delta", "--stanza=main")
 		args, _ := os.ReadFile(filepath.Join(b.dir, "delta.args"))
 		if words := strings.Fields(string(args)); !slices.Equal(words, []string{"--stanza=main"}) {
-			s.Errorf("without parameters the method got %q", words)
+			s.Errorf("with no_params the method was called with %q", words)
 		}
 		if retired, _ := os.ReadDir(filepath.Join(m.StateDir(), "preserved")); len(retired) > 0 {
-			s.Errorf("the old data was moved aside: %v", retired)
+			s.Errorf("the old data was moved to the preserved directory: %v", retired)
 		}
 	})
-	s.chapter("a copy that is too old to follow makes way for another", func(s *story) {
+	s.chapter("the next method is used when a backup is too old to catch up", func(s *story) {
 		p := s.settle()
 		m, stale := s.Others(p)[0], filepath.Join(b.dir, "stale")
 		pgtest.Run(s.T, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+stale, "--dbname="+p.ReplicationDSN("stale"), "--wal-method=none", "--checkpoint=fast", "--no-sync")
 		first := s.sql(p, "SELECT pg_walfile_name(pg_current_wal_lsn())")
-		s.ok(s.WaitFor(s.ctx, healTime, "the log of the backup to be gone", func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, healTime, "the WAL needed by the backup to be removed", func(context.Context) (bool, string) {
 			s.sql(p, "INSERT INTO restored VALUES ('later')")
 			s.sql(p, "SELECT pg_switch_wal()")
 			s.sql(p, "CHECKPOINT")
 			_, err := os.Stat(filepath.Join(p.DataDir(), "pg_wal", first))
-			return os.IsNotExist(err), first + " is there"
+			return os.IsNotExist(err), first + " still exists"
 		}))
 		s.ok(m.Reconfigure(func(file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
@@ -141,7 +144,7 @@ func TestLifeFromABackup(t *testing.T) {
 		s.reload(m)
 		s.reinit(m)
 		if !m.Logged("its backup is too old") || !m.Logged("clone started") {
-			s.Errorf("%s was not copied by the second method", m.Name)
+			s.Errorf("%s was not cloned by the second method", m.Name)
 		}
 	})
 }

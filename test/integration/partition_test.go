@@ -14,12 +14,12 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestPartitionsInAsynchronousMode cuts the links of a primary whose only fence is time.
-func TestPartitionsInAsynchronousMode(t *testing.T) {
+// TestPartition_AsynchronousMode partitions a primary that is fenced only by its lease deadline.
+func TestPartition_AsynchronousMode(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true, TTL: 8 * time.Second})
-	s.chapter("from everyone", func(s *story) { s.cutFromEveryone(tailLost) })
-	s.chapter("from etcd alone: every member promises it not to race, so it leads on", func(s *story) {
+	s.chapter("primary isolated completely", func(s *story) { s.cutFromEveryone(tailLost) })
+	s.chapter("primary cut off from etcd keeps its role in failsafe mode", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		old := s.settle()
 		fault := cluster.Mono()
@@ -28,7 +28,7 @@ func TestPartitionsInAsynchronousMode(t *testing.T) {
 		s.ok(old.Heal(s.ctx))
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("from etcd alone, failsafe mode off: it cannot prove that it leads, so another one does", func(s *story) {
+	s.chapter("primary cut off from etcd is replaced without failsafe mode", func(s *story) {
 		s.failsafeOff()
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
@@ -42,7 +42,7 @@ func TestPartitionsInAsynchronousMode(t *testing.T) {
 		s.ok(old.Heal(s.ctx))
 		s.judge(tailLost, fault, w, witness)
 	})
-	s.chapter("from the standbys alone: it still has etcd and its clients", func(s *story) {
+	s.chapter("primary cut off from the standbys keeps its role", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		old := s.settle()
 		fault := cluster.Mono()
@@ -52,14 +52,14 @@ func TestPartitionsInAsynchronousMode(t *testing.T) {
 		s.ok(old.Heal(s.ctx))
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("a standby from everyone", func(s *story) {
+	s.chapter("standby isolated completely", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
 		standby := s.Others(primary)[0]
 		fault := cluster.Mono()
 		s.ok(standby.Partition(s.ctx, cluster.FromEveryone))
-		s.ok(s.Holds(s.ctx, s.Options.TTL, "the standby remains one", func(ctx context.Context) (bool, string) {
-			return standby.LocalCode(ctx, "/primary") != http.StatusOK, "it calls itself primary"
+		s.ok(s.Holds(s.ctx, s.Options.TTL, "the standby is not promoted", func(ctx context.Context) (bool, string) {
+			return standby.LocalCode(ctx, "/primary") != http.StatusOK, "it reports itself as primary"
 		}))
 		s.staysPrimary(primary, 0)
 		s.steady(w, fault)
@@ -68,13 +68,13 @@ func TestPartitionsInAsynchronousMode(t *testing.T) {
 	})
 }
 
-// TestPartitionWhereCommitsWaitForAStandby cuts off a primary whose commits wait for a standby.
-func TestPartitionWhereCommitsWaitForAStandby(t *testing.T) {
+// TestPartition_UserManagedSyncReplication partitions a primary whose synchronous_standby_names is set by the user.
+func TestPartition_UserManagedSyncReplication(t *testing.T) {
 	t.Parallel()
 	o := durable(t)
 	o.Network = cluster.Namespaces
 	s := begin(t, o)
-	s.chapter("nobody but the user changes the setting", func(s *story) {
+	s.chapter("the agent does not change synchronous_standby_names", func(s *story) {
 		primary := s.settle()
 		var err error
 		shown := func(ctx context.Context) (bool, string) {
@@ -82,17 +82,17 @@ func TestPartitionWhereCommitsWaitForAStandby(t *testing.T) {
 			text, err = primary.SQL(ctx, "SHOW synchronous_standby_names")
 			return err == nil && text == o.Parameters["synchronous_standby_names"], fmt.Sprint(text, err)
 		}
-		s.ok(s.Holds(s.ctx, 2*time.Second, "the user's own setting", func(ctx context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 2*time.Second, "the user's synchronous_standby_names", func(ctx context.Context) (bool, string) {
 			is, what := shown(ctx)
 			return is || pgconn.Timeout(err), what
 		}))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the user's own setting", shown))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the user's synchronous_standby_names", shown))
 	})
-	s.chapter("from everyone", func(s *story) { s.cutFromEveryone(nothingLost) })
+	s.chapter("primary isolated completely", func(s *story) { s.cutFromEveryone(nothingLost) })
 }
 
-// cutFromEveryone isolates the primary: another one takes over, and the old one has stopped by its
-// own clock, without hearing from anybody.
+// isolatePrimary partitions the primary from all other hosts. Another member must take over, and by then the old
+// primary must have stepped down based on its local clock alone.
 func (s *story) cutFromEveryone(p promise) {
 	s.Helper()
 	w := s.load(cluster.WriterOptions{})
@@ -103,7 +103,7 @@ func (s *story) cutFromEveryone(p promise) {
 	successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
 	s.ok(err)
 	if code := old.LocalCode(s.ctx, "/primary"); code == http.StatusOK {
-		s.Errorf("%s calls itself primary beside %s, seen from its own machine", old.Name, successor.Name)
+		s.Errorf("%s still reports itself as primary locally after %s was promoted", old.Name, successor.Name)
 	}
 	s.resumed(w, successor)
 	s.outage(w, fault)

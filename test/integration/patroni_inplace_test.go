@@ -20,7 +20,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// patroni is one of its programs: that of the clone in $PATRONI_REPO, or else Debian's.
+// patroni returns the path of a Patroni program, from the checkout in $PATRONI_REPO if set and from the Debian package
+// otherwise.
 func patroni(t *testing.T, program string) string {
 	t.Helper()
 	repo := os.Getenv("PATRONI_REPO")
@@ -36,7 +37,7 @@ func patroni(t *testing.T, program string) string {
 	return path
 }
 
-// knowsQuorum is false of a Patroni before 4.0, Debian's for one.
+// supportsQuorum reports whether Patroni is version 4.0 or later. The Debian package is older.
 func knowsQuorum(t *testing.T) bool {
 	t.Helper()
 	out, err := exec.Command(patroni(t, "patroni"), "--version").Output()
@@ -46,7 +47,7 @@ func knowsQuorum(t *testing.T) bool {
 	return string(out) >= "patroni 4"
 }
 
-// underPatroni begins a story with a cluster that Patroni runs.
+// newPatroniScenario starts a cluster that is managed by Patroni.
 func underPatroni(t *testing.T, o cluster.Options) (s *story, program string) {
 	t.Helper()
 	o.HAProxy, o.AsPostgres, o.Idle = true, true, true
@@ -59,8 +60,9 @@ func underPatroni(t *testing.T, o cluster.Options) (s *story, program string) {
 	return s, program
 }
 
-// TestServersChangeHandsInAPausedPatroniCluster types what docs/how-to/migrate-from-patroni.md has for it, and the same with the names exchanged, under a client that notices nothing.
-func TestServersChangeHandsInAPausedPatroniCluster(t *testing.T) {
+// TestPatroni_InPlaceMigration runs the commands in docs/how-to/migrate-from-patroni.md, in both directions, and checks
+// that a connected client is not affected.
+func TestPatroni_InPlaceMigration(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Synchronous} {
 		t.Run(string(mode), func(t *testing.T) {
 			o := cluster.Options{Scope: "main", DCS: map[string]any{"slots": map[string]any{"archive": map[string]any{"type": "physical"}}}}
@@ -70,9 +72,9 @@ func TestServersChangeHandsInAPausedPatroniCluster(t *testing.T) {
 			s, patroni := underPatroni(t, o)
 			agent := s.Options.Agent
 			s.chapter("from Patroni to pgha", func(s *story) { s.changeHands(agent, 0) })
-			s.chapter("and back", func(s *story) {
+			s.chapter("from pgha back to Patroni", func(s *story) {
 				s.changeHands(patroni, 0)
-				s.ok(s.WaitFor(s.ctx, noticeTime, "the fencers to leave Patroni's servers", func(context.Context) (bool, string) {
+				s.ok(s.WaitFor(s.ctx, noticeTime, "the fencers to exit", func(context.Context) (bool, string) {
 					left := 0
 					for _, m := range s.Members {
 						fencers, err := m.Processes(cluster.Fencers)
@@ -82,22 +84,24 @@ func TestServersChangeHandsInAPausedPatroniCluster(t *testing.T) {
 					return left == 0, fmt.Sprint(left, " processes")
 				}))
 			})
-			s.chapter("and to pgha for good, when another leads, and not before its key has expired", func(s *story) {
+			s.chapter("to pgha again, with a different leader whose key expires first", func(s *story) {
 				s.switchTo(nil)
 				s.changeHands(agent, s.Options.TTL)
 			})
-			s.chapter("which leads as ever", func(s *story) { s.switchTo(nil) })
+			s.chapter("switchover after the migration", func(s *story) { s.switchTo(nil) })
 		})
 	}
 }
 
-// changeHands puts another manager beside the running servers. The leader's comes last; not before its key has expired, if its host is to be without
-// one for so long.
+// migrateInPlace replaces the manager of each running server by program, the leader last. If gap is positive, the
+// leader's new manager starts only after the leader key has expired, which may take up to gap.
 func (s *story) changeHands(program string, without time.Duration) {
 	s.Helper()
 	primary := s.settle()
-	s.Options.AsPostgres = program != s.Options.Agent                                            // as their units start them
-	w := s.load(cluster.WriterOptions{ConnectTimeout: noticeTime, StatementTimeout: noticeTime}) // through HAProxy, as clients do
+	// the same user as in their systemd units
+	s.Options.AsPostgres = program != s.Options.Agent
+	// through HAProxy, like a real client
+	w := s.load(cluster.WriterOptions{ConnectTimeout: noticeTime, StatementTimeout: noticeTime})
 	fault := cluster.Mono()
 	way := s.way(primary, program)
 	s.types(way[0], nil, program)
@@ -109,7 +113,7 @@ func (s *story) changeHands(program string, without time.Duration) {
 				return err == nil && leader == "", leader
 			}))
 			s.types(way[1][2:3], m, program)
-			break // the pause may end before it answers
+			break // the cluster may be resumed before the new manager responds
 		}
 		s.types(way[1], m, program)
 	}
@@ -117,7 +121,7 @@ func (s *story) changeHands(program string, without time.Duration) {
 	s.settle()
 	s.types(way[3], nil, program)
 	s.unfailing(w)
-	s.steady(w, fault) // by the same server, without a restart of any
+	s.steady(w, fault) // same server, no restart
 	for _, m := range s.Members {
 		if now, err := m.Status(s.ctx); err != nil || now.PendingRestart {
 			s.Errorf("%s: %+v, %v", m.Name, now, err)
@@ -127,7 +131,7 @@ func (s *story) changeHands(program string, without time.Duration) {
 	s.judge(nothingLost, fault, w, nil)
 }
 
-// way are the paragraphs of commands in docs/how-to/migrate-from-patroni.md.
+// migrationCommands returns the groups of commands in docs/how-to/migrate-from-patroni.md.
 func (s *story) way(primary *cluster.Member, program string) (paragraphs [][]string) {
 	s.Helper()
 	text, err := os.ReadFile("../../docs/how-to/migrate-from-patroni.md")
@@ -143,12 +147,14 @@ func (s *story) way(primary *cluster.Member, program string) (paragraphs [][]str
 		paragraphs = append(paragraphs, strings.Split(p, "\n"))
 	}
 	if len(paragraphs) != 4 || len(paragraphs[1]) != 4 {
-		s.Fatalf("docs/how-to/migrate-from-patroni.md has other steps than before each host, on each, after them, and at the end:\n%s", block)
+		s.Fatalf("docs/how-to/migrate-from-patroni.md must have four groups of commands (before, per host, after, "+
+			"final), the second with four lines:\n%s", block)
 	}
 	return paragraphs
 }
 
-// types has a shell do the lines on a member's host, with stand-ins for the programs of a machine, and does what those were asked for.
+// runCommands runs lines in a shell on behalf of a member's host. systemctl and socat are replaced by stubs that record
+// the request, which is then applied to the test cluster.
 func (s *story) types(lines []string, m *cluster.Member, program string) {
 	s.Helper()
 	dir := s.TempDir()
@@ -193,7 +199,7 @@ func (s *story) ctl(command ...string) {
 	}
 }
 
-// haproxy says something to HAProxy's socket.
+// haproxy sends a command to HAProxy's admin socket.
 func (s *story) haproxy(command string) {
 	s.Helper()
 	conn, err := net.Dial("unix", filepath.Join(s.Dir, "haproxy.sock"))
@@ -202,6 +208,6 @@ func (s *story) haproxy(command string) {
 	_, err = fmt.Fprintln(conn, command)
 	s.ok(err)
 	if said, err := io.ReadAll(conn); err != nil || strings.TrimSpace(string(said)) != "" {
-		s.Fatalf("HAProxy answers to %s: %q, %v", command, said, err)
+		s.Fatalf("HAProxy command %s returned %q, %v", command, said, err)
 	}
 }

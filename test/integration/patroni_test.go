@@ -13,12 +13,12 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAPatroniClusterMovesOverMemberByMember goes the way that the README describes, with the configuration that Patroni had,
-// under a client that writes, and back again.
-func TestAPatroniClusterMovesOverMemberByMember(t *testing.T) {
+// TestPatroni_RollingMigration migrates a cluster to pgha and back, one member at a time, under write load and with the
+// unchanged Patroni configuration.
+func TestPatroni_RollingMigration(t *testing.T) {
 	s, patroni := underPatroni(t, cluster.Options{})
 	agent := s.Options.Agent
-	s.chapter("the replicas, one after the other", func(s *story) {
+	s.chapter("migrate the replicas one by one", func(s *story) {
 		primary := s.settle()
 		w := s.load(cluster.WriterOptions{})
 		fault := cluster.Mono()
@@ -29,11 +29,11 @@ func TestAPatroniClusterMovesOverMemberByMember(t *testing.T) {
 		s.judge(nothingLost, fault, w, nil)
 	})
 	var last *cluster.Member
-	s.chapter("from the Patroni that leads to a member of ours, without waiting for the lease", func(s *story) {
+	s.chapter("switchover from Patroni to pgha does not wait for the lease", func(s *story) {
 		last = s.settle()
 		s.switchTo(s.Others(last)[0])
 	})
-	s.chapter("a Patroni leads once more, and gives way to whoever is fit", func(s *story) {
+	s.chapter("switchover to Patroni and back without a named candidate", func(s *story) {
 		s.switchTo(last)
 		s.switchTo(nil)
 		s.ok(s.WaitFor(s.ctx, healTime, "the request to be cleared", func(ctx context.Context) (bool, string) {
@@ -41,7 +41,7 @@ func TestAPatroniClusterMovesOverMemberByMember(t *testing.T) {
 			return err == nil && !strings.Contains(text, last.Name), fmt.Sprint(text, err)
 		}))
 	})
-	s.chapter("the last one, and a failover among our own", func(s *story) {
+	s.chapter("migrate the last member, then fail over between pgha members", func(s *story) {
 		s.runBy(last, agent)
 		old := s.settle()
 		w := s.load(cluster.WriterOptions{})
@@ -54,7 +54,7 @@ func TestAPatroniClusterMovesOverMemberByMember(t *testing.T) {
 		s.ok(old.PowerOn(s.ctx))
 		s.judge(tailLost, fault, w, nil)
 	})
-	s.chapter("the way back", func(s *story) {
+	s.chapter("migrate back to Patroni", func(s *story) {
 		primary := s.settle()
 		for _, m := range s.Others(primary) {
 			s.runBy(m, patroni)
@@ -64,7 +64,7 @@ func TestAPatroniClusterMovesOverMemberByMember(t *testing.T) {
 	})
 }
 
-// runBy stops a member, server and all, and starts it under another manager.
+// restartUnder stops a member, including PostgreSQL, and starts it under the given manager.
 func (s *story) runBy(m *cluster.Member, program string) {
 	s.Helper()
 	s.ok(m.Stop(s.ctx))
@@ -73,8 +73,8 @@ func (s *story) runBy(m *cluster.Member, program string) {
 	s.settle()
 }
 
-// switchTo asks whoever leads, by the interface that both managers have, under a client that writes. Without a candidate
-// any member will do.
+// switchTo performs a switchover under write load, through the REST API that Patroni and pgha share. If candidate is
+// nil, the leader chooses one.
 func (s *story) switchTo(candidate *cluster.Member) {
 	s.Helper()
 	old := s.settle()
@@ -92,57 +92,59 @@ func (s *story) switchTo(candidate *cluster.Member) {
 		candidate = successor
 	}
 	s.resumed(w, candidate)
-	// Whoever waits for the lease of a Patroni waits for longer than it lasts.
+	// Waiting for a Patroni lease to expire would take longer than the TTL.
 	if got := s.outage(w, fault); got > s.Options.TTL {
-		s.Errorf("writes stood still for %s with a ttl of %s: the switchover waited for the lease", got, s.Options.TTL)
+		s.Errorf("writes were blocked for %s with a TTL of %s: the switchover waited for the lease to expire", got, s.Options.TTL)
 	}
 	s.judge(nothingLost, fault, w, nil)
 }
 
-// published waits until a member says that its server runs. A Patroni says so at its next loop, and is refused as a candidate before.
+// waitPublishedRunning waits until the member key reports the state running. Patroni updates the key in its next loop
+// and is rejected as a candidate until then.
 func (s *story) published(m *cluster.Member) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to say that it runs", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to publish the state running", func(ctx context.Context) (bool, string) {
 		text, err := s.Get(ctx, "members/"+m.Name)
 		return err == nil && regexp.MustCompile(`"state": ?"running"`).MatchString(text), fmt.Sprint(text, err)
 	}))
 }
 
-// TestASynchronousClusterOfBothLosesNothing kills whoever leads, with commits that wait for a member of the other kind.
-func TestASynchronousClusterOfBothLosesNothing(t *testing.T) {
+// TestPatroni_SynchronousMixedClusterLosesNothing kills a Patroni leader with a pgha synchronous standby, and the
+// reverse.
+func TestPatroni_SynchronousMixedClusterLosesNothing(t *testing.T) {
 	var o cluster.Options
 	if err := o.SetMode(cluster.Synchronous); err != nil {
 		t.Fatal(err)
 	}
 	s, _ := underPatroni(t, o)
 	theirs := s.settle()
-	s.chapter("ours join Patroni's set", func(s *story) {
+	s.chapter("pgha members become synchronous standbys of Patroni", func(s *story) {
 		for _, m := range s.Others(theirs) {
 			s.runBy(m, s.Options.Agent)
 		}
 	})
-	s.chapter("the Patroni that leads dies with its node", func(s *story) {
+	s.chapter("the Patroni leader's node fails", func(s *story) {
 		if now := s.settle(); now != theirs {
-			s.Fatalf("%s leads, and not the Patroni %s", now.Name, theirs.Name)
+			s.Fatalf("leader is %s, want the Patroni member %s", now.Name, theirs.Name)
 		}
 		s.leaderDies()
 	})
-	s.chapter("one of ours leads, and dies while commits wait for a Patroni alone", func(s *story) {
+	s.chapter("a pgha leader fails while Patroni is the only synchronous standby", func(s *story) {
 		other := s.Others(s.settle(), theirs)[0]
 		s.ok(other.Stop(s.ctx))
-		s.ok(s.WaitFor(s.ctx, healTime, "commits to wait for the Patroni", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, healTime, "the Patroni member to become the synchronous standby", func(ctx context.Context) (bool, string) {
 			text, err := s.Get(ctx, "sync")
 			return strings.Contains(text, fmt.Sprintf(`"sync_standby":%q`, theirs.Name)), fmt.Sprint(text, err)
 		}))
 		if successor := s.leaderDies(); successor != theirs {
-			s.Errorf("%s took over, not %s, for which commits waited", successor.Name, theirs.Name)
+			s.Errorf("new leader is %s, want the synchronous standby %s", successor.Name, theirs.Name)
 		}
 		s.ok(other.Start())
 		s.settle()
 	})
 }
 
-// leaderDies takes the leader's power under a client that writes, and returns its successor.
+// crashLeader powers the leader off under write load and returns the new leader.
 func (s *story) leaderDies() *cluster.Member {
 	s.Helper()
 	old := s.settle()
@@ -151,20 +153,21 @@ func (s *story) leaderDies() *cluster.Member {
 	s.ok(old.PowerOff(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, healTime, old)
 	s.ok(err)
-	s.ok(old.PowerOn(s.ctx)) // a lone synchronous leader may wait for a standby
+	s.ok(old.PowerOn(s.ctx)) // the new leader may block commits until it has a standby
 	s.resumed(w, successor)
 	s.outage(w, fault)
 	s.judge(nothingLost, fault, w, nil)
 	return successor
 }
 
-// TestAPrimaryOfBothOutlivesItsStore: in failsafe mode each leader goes on by the word of members of the other kind.
-func TestAPrimaryOfBothOutlivesItsStore(t *testing.T) {
+// TestPatroni_MixedClusterSurvivesEtcdOutage checks that, in failsafe mode, a Patroni leader keeps its role with
+// confirmations from pgha members, and the reverse.
+func TestPatroni_MixedClusterSurvivesEtcdOutage(t *testing.T) {
 	s, _ := underPatroni(t, cluster.Options{DCS: map[string]any{"failsafe_mode": true}})
 	s.settle()
 	s.runBy(s.Member("c"), s.Options.Agent)
 	for _, leader := range []*cluster.Member{s.Member("a"), s.Member("c")} {
-		s.chapter(leader.Name+" leads", func(s *story) {
+		s.chapter(leader.Name+" is the leader", func(s *story) {
 			if s.settle() != leader {
 				s.switchTo(leader)
 			}

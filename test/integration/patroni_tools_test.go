@@ -13,15 +13,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAClusterOfBothIsTheSameToBothTools: patronictl and pghactl show the same of it, whoever leads and whichever changed it last.
-func TestAClusterOfBothIsTheSameToBothTools(t *testing.T) {
+// TestPatroni_CLIsAgreeOnMixedCluster checks that patronictl and pghactl show the same cluster state, regardless of
+// which member is the leader and which tool made the last change.
+func TestPatroni_CLIsAgreeOnMixedCluster(t *testing.T) {
 	s, _ := underPatroni(t, cluster.Options{})
 	theirs, ours := patroni(t, "patronictl"), s.Options.Ctl
 	s.settle()
 	s.runBy(s.Member("c"), s.Options.Agent)
 	buffers := 32
 	for _, leader := range []*cluster.Member{s.Member("a"), s.Member("c")} {
-		s.chapter(leader.Name+" leads", func(s *story) {
+		s.chapter(leader.Name+" is the leader", func(s *story) {
 			if s.settle() != leader {
 				s.switchTo(leader)
 			}
@@ -52,7 +53,7 @@ func TestAClusterOfBothIsTheSameToBothTools(t *testing.T) {
 	})
 }
 
-// say has a tool do something, which must succeed.
+// runTool runs patronictl or pghactl and returns its output. An error fails the test.
 func (s *story) say(tool string, args ...string) string {
 	s.Helper()
 	out, err := s.Cluster.Run(tool, append([]string{"-c", s.CtlConfig()}, args...)...)
@@ -62,7 +63,8 @@ func (s *story) say(tool string, args ...string) string {
 	return out
 }
 
-// listed waits until both tools list the same, and a restart is pending on every member or on none. An old patronictl has fewer columns.
+// waitSameList waits until both tools list the same members, and a restart is pending on all members or on none. For an
+// old patronictl, only the columns that it has are compared.
 func (s *story) listed(theirs, ours string, pending bool) {
 	s.Helper()
 	rows := func(tool string) (all []map[string]any) {
@@ -73,7 +75,7 @@ func (s *story) listed(theirs, ours string, pending bool) {
 		return all
 	}
 	whole := knowsQuorum(s.T)
-	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("both tools to list the same, a pending restart: %t", pending), func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("both tools to list the same members with pending restart %t", pending), func(context.Context) (bool, string) {
 		a, b := rows(theirs), rows(ours)
 		same := len(a) == len(b)
 		for i := range min(len(a), len(b)) {

@@ -21,9 +21,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestPause: hands off (row H-174). What becomes of the primary's agent meanwhile is no reason to stop its
-// server, and no reason for another primary afterwards.
-func TestPause(t *testing.T) {
+// TestPause_AgentFailures checks that a failure of the primary's agent during a pause neither stops PostgreSQL nor
+// causes a failover after the resume (row H-174).
+func TestPause_AgentFailures(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Quorum} {
 		t.Run(string(mode), func(t *testing.T) {
@@ -33,51 +33,52 @@ func TestPause(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := begin(t, o)
-			s.chapter("the fencer is told of a pause and of its end", theFencerIsToldOfAPause)
-			s.chapter("somebody restarts the servers of a paused cluster with pg_ctl: the primary leads on", serversAreRestartedByHand)
-			s.chapter("the agent of a paused primary is killed: its server leads on", theAgentOfAPausedPrimaryIsKilled)
-			s.chapter("the agent of a paused primary is frozen: its server leads on", theAgentOfAPausedPrimaryIsFrozen)
-			s.chapter("the pause ends while the primary's agent is dead: another leads", thePauseEndsWithoutTheAgent)
+			s.chapter("the fencer policy follows pause and resume", theFencerIsToldOfAPause)
+			s.chapter("the primary keeps its role after pg_ctl restart", serversAreRestartedByHand)
+			s.chapter("the primary keeps its role after its agent is killed", theAgentOfAPausedPrimaryIsKilled)
+			s.chapter("the primary keeps its role after its agent is frozen", theAgentOfAPausedPrimaryIsFrozen)
+			s.chapter("resuming while the primary's agent is down causes a failover", thePauseEndsWithoutTheAgent)
 		})
 	}
 }
 
-// pausedWithout pauses, takes the primary's agent away until the leader key is long gone, and shows that the server
-// does not care.
+// pauseWithoutAgent pauses the cluster, disables the primary's agent until well after the leader key has expired, and
+// checks that PostgreSQL keeps accepting writes.
 func (s *story) pausedWithout(away func(*cluster.Member)) (primary *cluster.Member, server int) {
 	s.Helper()
 	primary = s.settle()
 	server = primary.PostmasterPID()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 	away(primary)
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to go", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return err == nil && leader == "", leader
 	}))
 	const write = "CREATE TABLE IF NOT EXISTS paused_writes ()"
-	s.ok(s.Holds(s.ctx, s.Options.TTL, "the server runs on without its agent", func(ctx context.Context) (bool, string) {
-		_, err := primary.SQL(ctx, write) // a busy machine may answer late
+	s.ok(s.Holds(s.ctx, s.Options.TTL, "PostgreSQL keeps running without its agent", func(ctx context.Context) (bool, string) {
+		_, err := primary.SQL(ctx, write) // may time out on a busy machine
 		return primary.PostmasterPID() == server && server != 0 && (err == nil || pgconn.Timeout(err)), fmt.Sprint(err)
 	}))
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the server to take a write", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "PostgreSQL to accept a write", func(ctx context.Context) (bool, string) {
 		_, err := primary.SQL(ctx, write)
 		return err == nil, fmt.Sprint(err)
 	}))
 	return primary, server
 }
 
-// leadsOn ends the pause at once and wants the same server to lead.
+// resumeWithSamePrimary resumes the cluster and checks that the primary and its postmaster are unchanged.
 func (s *story) leadsOn(primary *cluster.Member, server int) {
 	s.Helper()
 	s.patch(map[string]any{"pause": nil})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "no pause anywhere", s.paused(false)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
 	if now := s.settle(); now != primary || now.PostmasterPID() != server {
-		s.Errorf("primary %s with server %d, now %s with server %d\n%s", primary.Name, server, now.Name, now.PostmasterPID(), s.Dump(s.ctx))
+		s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d\n%s", primary.Name, server, now.Name, now.PostmasterPID(), s.Dump(s.ctx))
 	}
 }
 
-// theFencerIsToldOfAPause: what it is not told after the pause it would not do for ever.
+// fencerPolicyFollowsPause checks that the fencer is disabled by a pause and enabled by a resume. A fencer that missed
+// the resume would never fence again.
 func theFencerIsToldOfAPause(s *story) {
 	policy := func(want fencer.Policy) func(context.Context) (bool, string) {
 		return func(context.Context) (bool, string) {
@@ -96,17 +97,18 @@ func theFencerIsToldOfAPause(s *story) {
 	}
 	for range 2 {
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to let its server be", policy(fencer.PolicyObserve)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to have the observe policy", policy(fencer.PolicyObserve)))
 		s.patch(map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to be ready to kill", policy(fencer.PolicyKill)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to have the kill policy", policy(fencer.PolicyKill)))
 	}
 }
 
-// serversAreRestartedByHand: an agent that took such a server for down would leave it writing beside the next primary.
+// restartServersManually checks that the agent detects a server that was restarted with pg_ctl. If it considered the
+// server down, the server could keep accepting writes alongside the next primary.
 func serversAreRestartedByHand(s *story) {
 	primary := s.settle()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 	for _, m := range []*cluster.Member{primary, s.Others(primary)[0]} {
 		before := m.PostmasterPID()
 		cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_ctl"), "-D", m.DataDir(), "-w", "-m", "fast", "-l", filepath.Join(m.Dir(), "by-hand.log"), "restart")
@@ -115,7 +117,7 @@ func serversAreRestartedByHand(s *story) {
 			s.Fatalf("%s: %v: %s", cmd, err, out)
 		}
 	}
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the primary to lead on", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the primary to keep its role", func(ctx context.Context) (bool, string) {
 		code := primary.Code(ctx, "/primary")
 		return code == http.StatusOK, fmt.Sprint(code)
 	}))
@@ -134,17 +136,18 @@ func theAgentOfAPausedPrimaryIsFrozen(s *story) {
 	s.leadsOn(primary, server)
 }
 
-// thePauseEndsWithoutTheAgent: somebody has to lead, and nobody is left to hold up the old server's claim.
+// resumeWithoutAgent checks that another member takes over when the old primary has no agent to reacquire the leader
+// key.
 func thePauseEndsWithoutTheAgent(s *story) {
 	old, _ := s.pausedWithout(func(m *cluster.Member) { s.ok(m.Kill9(s.ctx, cluster.Agent)) })
 	s.patchBy(s.Others(old)[0], map[string]any{"pause": nil})
-	s.ok(s.WaitFor(s.ctx, healTime, "another primary", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, "a new primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)
 		return p != nil && p != old, fmt.Sprint(p)
 	}))
 	s.ok(old.Start())
 	s.ok(s.WaitRole(s.ctx, old, "replica", healTime))
 	if now := s.settle(); now == old {
-		s.Errorf("%s leads again", old.Name)
+		s.Errorf("%s is the leader again", old.Name)
 	}
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// backRest is a repository of pgBackRest's, and what docs/configuration.md says of it: only paths and the point in time are filled in.
+// backRest is a pgBackRest repository, configured with the example in the documentation. Only the paths and the
+// recovery target are substituted.
 type backRest struct{ dir, conf, recipe string }
 
 func newBackRest(t *testing.T) backRest {
@@ -33,7 +34,7 @@ func newBackRest(t *testing.T) backRest {
 	block := func(language string) string {
 		_, rest, found := strings.Cut(text, "```"+language+"\n")
 		if !found {
-			t.Fatalf("docs/configuration.md has no %s about pgBackRest", language)
+			t.Fatalf("docs/configuration.md has no %s block for pgBackRest", language)
 		}
 		inside, _, _ := strings.Cut(rest, "```")
 		return inside
@@ -41,11 +42,11 @@ func newBackRest(t *testing.T) backRest {
 	return backRest{dir: pgtest.Dir(t), conf: block("ini"), recipe: block("yaml")}
 }
 
-// replaced fails the test if the document does not have what is to be filled in.
+// mustReplace replaces a placeholder in the documented example, and fails the test if the placeholder is missing.
 func replaced(t *testing.T, text, old, by string) string {
 	t.Helper()
 	if !strings.Contains(text, old) {
-		t.Fatalf("the recipe has no %q:\n%s", old, text)
+		t.Fatalf("the documented example does not contain %q:\n%s", old, text)
 	}
 	return strings.ReplaceAll(text, old, by)
 }
@@ -54,7 +55,8 @@ func (b backRest) file(scope, member string) string {
 	return filepath.Join(b.dir, scope+"-"+member+".conf")
 }
 
-// options are for a cluster by the recipe. Without a point in time it is a new one, and not restored.
+// options returns the options for a cluster that uses the documented example. If point is empty, the cluster is created
+// with initdb instead of being restored.
 func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 	return cluster.Options{
 		Scope: scope, Env: func(member string) []string { return []string{"PGBACKREST_CONFIG=" + b.file(scope, member)} },
@@ -81,7 +83,7 @@ func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 	}
 }
 
-// lay lays settings over others.
+// mergeInto recursively merges src into dst.
 func lay(under, over map[string]any) {
 	for key, value := range over {
 		a, isMap := under[key].(map[string]any)
@@ -93,26 +95,27 @@ func lay(under, over map[string]any) {
 	}
 }
 
-// run has pgBackRest do something on a member, as PostgreSQL's user.
+// run runs a pgbackrest command for a member as the postgres user.
 func (b backRest) run(s *story, m *cluster.Member, args ...string) {
 	s.Helper()
 	s.Log(pgtest.Run(s.T, "pgbackrest", append([]string{"--config=" + b.file(s.Options.Scope, m.Name), "--stanza=main", "--log-level-console=info"}, args...)...))
 }
 
-// TestPgBackRest: by the recipe of the documentation it makes replicas, works on old data, and takes a cluster back to a point in time.
-func TestPgBackRest(t *testing.T) {
+// TestPgBackRest_BackupAndRestore uses the documented example to create replicas, restore in place and perform
+// point-in-time recovery.
+func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	b := newBackRest(t)
 	s := begin(t, b.options(t, "lost", ""))
 	b.run(s, s.settle(), "stanza-create")
 	b.run(s, s.settle(), "backup")
-	s.chapter("a replica is made from the backup", func(s *story) {
+	s.chapter("create a replica from the backup", func(s *story) {
 		s.sql(s.settle(), "CREATE TABLE rows AS SELECT 'than the backup' AS line")
 		m := s.wipe(s.standby())
 		s.ok(m.Start())
 		s.settle()
 		b.made(s, m, `"in_place": false`)
 	})
-	s.chapter("it works on the old data of a replica", func(s *story) {
+	s.chapter("reinitialize a replica in place", func(s *story) {
 		m := s.standby()
 		before, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
 		s.ok(err)
@@ -123,13 +126,13 @@ func TestPgBackRest(t *testing.T) {
 		s.settle()
 		b.made(s, m, `"in_place": true`)
 		if after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(before, after) {
-			s.Errorf("%s has other data than before, error %v", m.Name, err)
+			s.Errorf("the data directory of %s was replaced; error: %v", m.Name, err)
 		}
 	})
-	s.chapter("with no_leader a cluster that has lost all data comes back", func(s *story) {
+	s.chapter("no_leader restores a cluster that has lost all its data", func(s *story) {
 		p := s.settle()
 		s.sql(p, "CREATE TABLE archived AS SELECT 1")
-		b.run(s, p, "check") // which waits for the archive
+		b.run(s, p, "check") // waits until the WAL is archived
 		for _, m := range append(s.Others(p), p) {
 			s.wipe(m)
 		}
@@ -148,7 +151,7 @@ func TestPgBackRest(t *testing.T) {
 	s.sql(p, "INSERT INTO rows VALUES ('in time')")
 	point := s.sql(p, "SELECT clock_timestamp()")
 	s.sql(p, "INSERT INTO rows VALUES ('too late')")
-	b.run(s, p, "backup") // nobody has noticed yet
+	b.run(s, p, "backup") // a backup taken after the recovery target must not be used
 	for _, m := range s.Members {
 		s.ok(m.PowerOff(s.ctx))
 	}
@@ -168,20 +171,21 @@ func TestPgBackRest(t *testing.T) {
 	restored.oneSystem()
 	for _, m := range restored.Members {
 		if got := restored.sql(m, "SELECT string_agg(line, ', ') FROM rows"); got != "than the backup, in time" {
-			t.Errorf("%s has %q", m.Name, got)
+			t.Errorf("%s contains %q", m.Name, got)
 		}
 	}
 }
 
-// made checks how a replica was made.
+// checkRestored checks that m was created by pgBackRest rather than pg_basebackup, and that the log entry contains how.
 func (b backRest) made(s *story, m *cluster.Member, how string) {
 	s.Helper()
 	if !m.Logged("filled by a command", `"pgbackrest"`, how) || m.Logged("clone started") {
-		s.Errorf("%s was not made by pgBackRest:\n%s", m.Name, s.Dump(s.ctx))
+		s.Errorf("%s was not created by pgBackRest:\n%s", m.Name, s.Dump(s.ctx))
 	}
 }
 
-// refuses starts the members with a bootstrap that cannot work: they say so, and there is no cluster.
+// checkBootstrapFails starts the members with an invalid bootstrap configuration, and checks that they report the error
+// and do not create a cluster.
 func (s *story) refuses(words string, change func(first map[string]any)) {
 	s.Helper()
 	s.MarkLogs()
@@ -193,11 +197,11 @@ func (s *story) refuses(words string, change func(first map[string]any)) {
 		s.ok(s.WaitLog(s.ctx, m, healTime, words))
 		s.tells(words, "why", s.Options.Scope, m.Name)
 	}
-	s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "no cluster is made", func(ctx context.Context) (bool, string) {
+	s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "no cluster is bootstrapped", func(ctx context.Context) (bool, string) {
 		system, err := s.Get(ctx, "initialize")
 		for _, m := range s.Members {
 			if _, there := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); there == nil || m.PostmasterPID() != 0 {
-				return false, m.Name + " has a database"
+				return false, m.Name + " has a data directory"
 			}
 		}
 		return err == nil && system == "", fmt.Sprint(system, err)

@@ -19,15 +19,15 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestADivergedPrimaryComesBack: rows that only the old primary has are an asynchronous cluster's
-// accepted loss, but not a silent one.
-func TestADivergedPrimaryComesBack(t *testing.T) {
+// TestRejoin_DivergedPrimary checks that a diverged former primary rejoins. An asynchronous cluster may lose rows that
+// exist only on the old primary, but the loss must be reported.
+func TestRejoin_DivergedPrimary(t *testing.T) {
 	t.Parallel()
-	// Without autovacuum nobody but the clients commits anything.
+	// Disable autovacuum so that only the clients commit transactions.
 	s := begin(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
-	s.chapter("by pg_rewind, and says and keeps what was lost", func(s *story) {
+	s.chapter("pg_rewind, with the diverged WAL reported and saved", func(s *story) {
 		l := s.diverge()
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the new leader to keep its log for the old one", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the new leader to have a slot for the old one", func(ctx context.Context) (bool, string) {
 			slots, err := l.successor.SQL(ctx, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
 			return err == nil && slices.Contains(strings.Split(slots, ","), l.old.Name), fmt.Sprint(slots, err)
 		}))
@@ -35,11 +35,11 @@ func TestADivergedPrimaryComesBack(t *testing.T) {
 		s.settle()
 		s.follows(l)
 		if !l.old.Logged("job done", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
-			s.Errorf("%s did not come back by a rewind alone\n%s", l.old.Name, s.Dump(s.ctx))
+			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 		s.keptWAL(l)
 	})
-	s.chapter("by a clone, where pg_rewind cannot", func(s *story) {
+	s.chapter("clone after pg_rewind fails", func(s *story) {
 		l := s.diverge()
 		s.ok(l.old.Reconfigure(func(config map[string]any) {
 			config["postgresql"].(map[string]any)["bin_dir"] = s.withoutRewind(l.old)
@@ -48,10 +48,10 @@ func TestADivergedPrimaryComesBack(t *testing.T) {
 		s.settle()
 		s.follows(l)
 		if !l.old.Logged("job failed", `"rewind"`) || !l.old.Logged("job done", `"clone"`) {
-			s.Errorf("%s did not come back by a clone after a failed rewind", l.old.Name)
+			s.Errorf("%s was not cloned after pg_rewind failed", l.old.Name)
 		}
 	})
-	s.chapter("by a clone, after pg_rewind died over its work", func(s *story) {
+	s.chapter("clone after pg_rewind crashes midway", func(s *story) {
 		l := s.diverge()
 		s.ok(l.old.Reconfigure(func(config map[string]any) {
 			config["postgresql"].(map[string]any)["bin_dir"] = s.dyingRewind(l.old)
@@ -63,28 +63,29 @@ func TestADivergedPrimaryComesBack(t *testing.T) {
 		s.ok(err)
 		_, after, died := strings.Cut(string(log), "died after its first write")
 		if next := regexp.MustCompile(`job started.*`).FindString(after); !died || !strings.Contains(next, `"clone"`) {
-			s.Errorf("after half a rewind (%t) came: %s", died, next) // a start, for instance
+			s.Errorf("pg_rewind crashed: %t; want a clone as the next job, got: %s", died, next) // a start would be wrong here
 		}
-		// It may be gone by now: of what is kept, the log that nobody else has counts for more.
+		// Check the log, because the directory may already have been pruned in favor of the diverged WAL.
 		if !l.old.Logged("data directory moved aside", "-nothing-lost") {
-			s.Errorf("%s did not move the half-rewound directory aside", l.old.Name)
+			s.Errorf("%s did not preserve the partially rewound data directory", l.old.Name)
 		}
 	})
 }
 
-// TestAStandbyThatWasOutrunComesBack: without a slot the leader removes what an absent standby needs next. Nothing
-// is lost, but the standby would ask for it for ever.
-func TestAStandbyThatWasOutrunComesBack(t *testing.T) {
+// TestRejoin_RequiredWALRemoved removes WAL from the leader that an offline standby without a slot still needs. No data
+// is lost, but the standby must be recloned, or it would request the WAL forever.
+func TestRejoin_RequiredWALRemoved(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
-	s.chapter("by a clone", func(s *story) {
+	s.chapter("clone", func(s *story) {
 		s.patch(map[string]any{"member_slots_ttl": 0})
 		primary := s.settle()
 		absent := s.Others(primary)[0]
 		s.ok(absent.PowerOff(s.ctx))
-		last, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))") // the segment of its end
+		// the segment that contains the standby's last record
+		last, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
 		s.ok(err)
-		s.ok(s.WaitFor(s.ctx, healTime, "the leader to remove its log", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, healTime, "the leader to remove the WAL", func(ctx context.Context) (bool, string) {
 			for _, sql := range []string{"SELECT pg_logical_emit_message(false, 'x', 'y')", "SELECT pg_switch_wal()", "CHECKPOINT"} {
 				if _, err := primary.SQL(ctx, sql); err != nil {
 					return false, err.Error()
@@ -96,12 +97,12 @@ func TestAStandbyThatWasOutrunComesBack(t *testing.T) {
 		s.ok(absent.PowerOn(s.ctx))
 		s.settle()
 		if !absent.Logged("history compared", "has removed the WAL") || !absent.Logged("job done", `"clone"`) {
-			s.Errorf("%s did not find out why it does not stream\n%s", absent.Name, s.Dump(s.ctx))
+			s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 		}
 	})
 }
 
-// withoutRewind makes a directory with PostgreSQL's programs in which pg_rewind fails.
+// failingRewind creates a PostgreSQL binary directory in which pg_rewind always fails.
 func (s *story) withoutRewind(m *cluster.Member) string {
 	s.Helper()
 	dir := filepath.Join(m.Dir(), "bin")
@@ -122,8 +123,8 @@ func (s *story) replaceRewind(dir, script string) {
 	s.ok(pgtest.WriteProgram(filepath.Join(dir, "pg_rewind"), []byte("#!/bin/sh\n"+script)))
 }
 
-// dyingRewind is such a directory in which pg_rewind says what the real one says before its first write,
-// makes a mess of the data directory, and dies.
+// crashingRewind creates a binary directory in which pg_rewind prints the real program's last message before its first
+// write, corrupts the data directory and kills itself.
 func (s *story) dyingRewind(m *cluster.Member) string {
 	s.Helper()
 	dir := s.withoutRewind(m)
@@ -136,21 +137,21 @@ kill -9 $$
 	return dir
 }
 
-// loss is what an old primary has and nobody else.
+// divergence describes the commits that exist only on a former primary.
 type loss struct {
 	old, successor *cluster.Member
-	rows           []int64          // acknowledged
-	unknown        int              // how many more the client does not know the outcome of
-	xids           map[int64]string // of some of the rows, the transactions that made them
+	rows           []int64          // IDs of the acknowledged rows that were lost
+	unknown        int              // number of writes whose outcome the client never learned
+	xids           map[int64]string // transaction IDs of some of the lost rows
 }
 
-// diverge makes a primary acknowledge rows that no standby gets, and takes its power.
+// diverge makes the primary acknowledge rows that no standby receives, and then powers it off.
 func (s *story) diverge() loss {
 	s.Helper()
 	l := loss{old: s.settle(), xids: map[int64]string{}}
 	w := s.load(cluster.WriterOptions{DSN: l.old.DSN()})
 	s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
-	// Rows from here on stay with the old primary.
+	// From here on, rows exist only on the old primary.
 	s.ok(l.old.Partition(s.ctx, cluster.FromMembers))
 	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
 	made, err := l.old.SQL(s.ctx, "SELECT string_agg(id || ' ' || xmin, ',') FROM ledger")
@@ -159,7 +160,7 @@ func (s *story) diverge() loss {
 	l.unknown = w.Stop().Unknown
 	l.successor, err = s.WaitPrimary(s.ctx, promoteTime, l.old)
 	s.ok(err)
-	s.ok(l.old.Heal(s.ctx)) // sooner, the kernel, which has kept its power, would still send what the dead server left it
+	s.ok(l.old.Heal(s.ctx)) // not earlier: the kernel is still running and would deliver the dead server's buffered WAL
 	l.rows, err = s.Verify(s.ctx, l.successor, w.Ledger)
 	s.ok(err)
 	if len(l.rows) < 20 {
@@ -177,29 +178,30 @@ func (s *story) diverge() loss {
 	return l
 }
 
-// keptWAL checks that the loss was reported as the clients know it, and that its WAL can be read.
+// checkDivergedWAL checks that the reported loss matches the clients' records and that pg_waldump can read the saved
+// WAL.
 func (s *story) keptWAL(l loss) {
 	s.Helper()
 	log, err := os.ReadFile(l.old.LogFile())
 	s.ok(err)
 	said := regexp.MustCompile(`the WAL of what is lost is kept.*"lost_transactions": ?(\d+)`).FindSubmatch(log)
 	if said == nil {
-		s.Fatalf("the log of %s does not say what was lost and kept\n%s", l.old.Name, s.Dump(s.ctx))
+		s.Fatalf("%s did not log the lost transactions and the saved WAL\n%s", l.old.Name, s.Dump(s.ctx))
 	}
 	n, err := strconv.Atoi(string(said[1]))
 	s.ok(err)
 	if n < len(l.rows) || n > len(l.rows)+l.unknown {
-		s.Errorf("%d transactions were reported as lost; clients miss %d, and do not know of %d", n, len(l.rows), l.unknown)
+		s.Errorf("%d transactions were reported as lost; clients lost %d, and %d have an unknown outcome", n, len(l.rows), l.unknown)
 	}
 	readme, err := filepath.Glob(filepath.Join(l.old.StateDir(), "preserved", "*-rewound-wal-*", "README"))
 	if err != nil || len(readme) != 1 {
-		s.Fatalf("kept WAL: %q, %v", readme, err)
+		s.Fatalf("want one README for the saved WAL, got %q, %v", readme, err)
 	}
 	text, err := os.ReadFile(readme[0])
 	s.ok(err)
 	var dump strings.Builder
 	for _, command := range regexp.MustCompile(`(?m)^ +(pg_waldump .*)$`).FindAllSubmatch(text, -1) {
-		// It ends with an error where the log ends.
+		// pg_waldump always fails at the end of the WAL.
 		out, _ := exec.Command("/bin/sh", "-c", s.Options.PostgresBin+"/"+string(command[1])).Output()
 		dump.Write(out)
 	}
@@ -209,20 +211,20 @@ func (s *story) keptWAL(l loss) {
 	}
 	for id, xid := range l.xids {
 		if !committed[xid] {
-			s.Errorf("row %d was lost, and its transaction %s is not in the WAL that was kept", id, xid)
+			s.Errorf("row %d was lost, but its transaction %s is not in the saved WAL", id, xid)
 		}
 	}
 	if len(committed) != n || len(l.xids) < 20 {
-		s.Errorf("%d commits are in the WAL that was kept, %d were reported as lost, %d looked for", len(committed), n, len(l.xids))
+		s.Errorf("the saved WAL contains %d commits, %d were reported as lost, %d were checked", len(committed), n, len(l.xids))
 	}
 }
 
-// follows checks that the member streams and has the successor's rows, not its own.
+// checkRejoined waits until the former primary has the same rows as the new primary.
 func (s *story) follows(l loss) {
 	s.Helper()
-	s.Logf("%d acknowledged rows were on %s alone", len(l.rows), l.old.Name)
+	s.Logf("%d acknowledged rows existed only on %s", len(l.rows), l.old.Name)
 	var last [2]string
-	s.ok(s.WaitFor(s.ctx, noticeTime, "equal tables", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the tables to be equal", func(ctx context.Context) (bool, string) {
 		for i, m := range []*cluster.Member{l.old, l.successor} {
 			count, err := m.SQL(ctx, "SELECT count(*) || ' rows, sum ' || sum(id) FROM ledger")
 			if err != nil {

@@ -13,12 +13,12 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAnAgentsRestartIsNotNoticed: agents can die and be started again under a running cluster.
-func TestAnAgentsRestartIsNotNoticed(t *testing.T) {
+// TestRestart_AgentOnly checks that killing and restarting agents does not affect a running cluster.
+func TestRestart_AgentOnly(t *testing.T) {
 	t.Parallel()
 	s := begin(t, durable(t))
 	for _, role := range []string{"primary", "replica"} {
-		s.chapter("the "+role+"'s agent is killed and started again", func(s *story) {
+		s.chapter("the "+role+"'s agent is killed and restarted", func(s *story) {
 			w := s.load(cluster.WriterOptions{})
 			primary := s.settle()
 			m := primary
@@ -38,21 +38,21 @@ func TestAnAgentsRestartIsNotNoticed(t *testing.T) {
 				s.Fatal("the agent was not restarted")
 			}
 			s.ok(s.WaitRole(s.ctx, m, role, noticeTime))
-			s.ok(s.Holds(s.ctx, s.Options.TTL, "the server runs on", func(context.Context) (bool, string) {
+			s.ok(s.Holds(s.ctx, s.Options.TTL, "PostgreSQL keeps running", func(context.Context) (bool, string) {
 				return m.PostmasterPID() == server && m.FencerPID() == fencer,
 					fmt.Sprintf("postmaster %d → %d, fencer %d → %d", server, m.PostmasterPID(), fencer, m.FencerPID())
 			}))
 			if now := s.settle(); now != primary {
 				s.Errorf("the primary moved from %s to %s", primary.Name, now.Name)
 			}
-			// Leadership, server and clients' sessions all survive. The proxy may cut sessions when
-			// the health check has no listener for a moment; more than that would be an outage.
+			// The leader, the server and the client sessions all survive. HAProxy may drop sessions while the health
+			// check has no listener, but anything more would be an outage.
 			s.steady(w, fault)
 			s.Logf("failures before: %s, after: %v", failures, w.Ledger.Failures())
 			s.judge(nothingLost, fault, w, nil)
 		})
 	}
-	s.chapter("an upgrade of all agents, one after the other, seen by a client without a proxy", func(s *story) {
+	s.chapter("a rolling agent restart does not affect a direct connection", func(s *story) {
 		primary := s.settle()
 		w := s.load(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: noticeTime, StatementTimeout: noticeTime})
 		fault := cluster.Mono()
@@ -67,11 +67,12 @@ func TestAnAgentsRestartIsNotNoticed(t *testing.T) {
 	})
 }
 
-// TestScheduledRestarts: an operator is asleep at the time, and the agent that he asked may be another by then.
-func TestScheduledRestarts(t *testing.T) {
+// TestRestart_Scheduled checks that a scheduled restart runs unattended, even if the agent is restarted in the
+// meantime.
+func TestRestart_Scheduled(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second})
-	s.chapter("by a new agent, once", func(s *story) {
+	s.chapter("runs exactly once after an agent restart", func(s *story) {
 		m := s.standby()
 		server, at := m.PostmasterPID(), time.Now().Add(12*time.Second).Truncate(time.Second)
 		s.schedule(m, at)
@@ -80,12 +81,12 @@ func TestScheduledRestarts(t *testing.T) {
 		s.ok(m.Kill9(s.ctx, cluster.Agent))
 		s.ok(m.Start())
 		s.tells("restart of "+m.Name+" scheduled at", "list")
-		s.ok(s.WaitFor(s.ctx, healTime, "another postmaster", func(context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, healTime, "a new postmaster", func(context.Context) (bool, string) {
 			now := m.PostmasterPID()
 			return now != 0 && now != server, fmt.Sprintf("%d, was %d", now, server)
 		}))
 		if early := time.Until(at); early > 0 {
-			s.Errorf("it happened %s too early", early)
+			s.Errorf("the scheduled action ran %s too early", early)
 		}
 		s.settle()
 		server = m.PostmasterPID()
@@ -94,7 +95,7 @@ func TestScheduledRestarts(t *testing.T) {
 		}))
 		s.wants(m, http.MethodDelete, nil, http.StatusNotFound)
 	})
-	s.chapter("dropped by hand, or because its condition does not hold", func(s *story) {
+	s.chapter("is canceled by flush or by an unmet condition", func(s *story) {
 		m := s.standby()
 		server := m.PostmasterPID()
 		s.schedule(m, time.Now().Add(time.Hour))
@@ -109,22 +110,22 @@ func TestScheduledRestarts(t *testing.T) {
 		}, http.StatusAccepted)
 		s.says(m, "is not done: its conditions")
 		if now := m.PostmasterPID(); now != server {
-			s.Errorf("it was restarted: %d, was %d", now, server)
+			s.Errorf("PostgreSQL was restarted: postmaster PID is %d, was %d", now, server)
 		}
 	})
 }
 
-// schedule has a member restarted later, as an operator does it.
+// scheduleRestart schedules a restart of the member with pghactl.
 func (s *story) schedule(m *cluster.Member, at time.Time) {
 	s.Helper()
 	out, err := s.Pghactl("restart", s.Options.Scope, m.Name, "--force", "--scheduled", at.UTC().Format("2006-01-02T15:04:05.999999Z"))
 	s.ok(err)
 	if !strings.Contains(out, "scheduled") {
-		s.Fatalf("schedule a restart: %s", out)
+		s.Fatalf("could not schedule a restart: %s", out)
 	}
 }
 
-// wants asks /restart of a member and checks the code.
+// requestRestart sends a request to the member's /restart endpoint and checks the status code.
 func (s *story) wants(m *cluster.Member, method string, body any, code int) {
 	s.Helper()
 	answer, err := m.HTTP(s.ctx, method, "/restart", body)

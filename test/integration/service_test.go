@@ -14,31 +14,31 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestEtcdIsTheServiceManagers plays deploy/systemd: the etcd members are services of their own, beside
-// agents that run with the environment of their unit.
-func TestEtcdIsTheServiceManagers(t *testing.T) {
+// TestEtcd_RunsAsSeparateService reproduces the setup in deploy/systemd: the etcd members are separate services, and
+// the agents run with the environment from their unit file.
+func TestEtcd_RunsAsSeparateService(t *testing.T) {
 	t.Parallel()
 	environment := unitEnvironment(t)
 	s := begin(t, cluster.Options{
 		Etcd: cluster.EtcdEmbedded, TTL: 10 * time.Second, Env: func(string) []string { return environment },
 	})
 	first, second := s.Etcd.Members[0], s.Etcd.Members[1]
-	s.chapter("a member that is stopped stays stopped, and starts again", func(s *story) {
+	s.chapter("a stopped member stays down until it is started", func(s *story) {
 		s.ok(first.Terminate())
 		s.etcdEnds(first)
-		s.ok(s.Holds(s.ctx, 4*time.Second, "nobody else starts an etcd", func(context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 4*time.Second, "etcd is not restarted by an agent", func(context.Context) (bool, string) {
 			runs, err := first.Runs()
-			return err == nil && !runs, fmt.Sprint("runs: ", runs, ", error: ", err)
+			return err == nil && !runs, fmt.Sprint("running: ", runs, ", error: ", err)
 		}))
 		s.ok(first.Start(s.ctx))
 	})
-	s.chapter("a stop that would take the majority away waits until it does not", func(s *story) {
+	s.chapter("a stop is delayed while it would break the quorum", func(s *story) {
 		s.ok(first.Terminate())
 		s.etcdEnds(first)
 		s.ok(second.Terminate())
-		s.ok(s.Holds(s.ctx, 4*time.Second, "the second goes on", func(context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 4*time.Second, "the second member keeps running", func(context.Context) (bool, string) {
 			runs, err := second.Runs()
-			return err == nil && runs, fmt.Sprint("runs: ", runs, ", error: ", err)
+			return err == nil && runs, fmt.Sprint("running: ", runs, ", error: ", err)
 		}))
 		s.ok(first.Start(s.ctx))
 		s.etcdEnds(second)
@@ -49,13 +49,13 @@ func TestEtcdIsTheServiceManagers(t *testing.T) {
 
 func (s *story) etcdEnds(e *cluster.EtcdMember) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the end of etcd member "+e.Name, func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the exit of etcd member "+e.Name, func(context.Context) (bool, string) {
 		runs, err := e.Runs()
-		return err == nil && !runs, fmt.Sprint("runs: ", runs, ", error: ", err)
+		return err == nil && !runs, fmt.Sprint("running: ", runs, ", error: ", err)
 	}))
 }
 
-// unitEnvironment is what the agent's unit sets.
+// unitEnvironment returns the environment variables set in the agent's systemd unit.
 func unitEnvironment(t *testing.T) []string {
 	t.Helper()
 	root, err := cluster.RepoRoot()

@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// addresses are those of all members' servers, as standby_cluster.host has them.
+// addresses returns the hosts of all members in the format of standby_cluster.host.
 func (s *story) addresses() string {
 	var all []string
 	for _, m := range s.Members {
@@ -26,8 +26,9 @@ func (s *story) addresses() string {
 	return strings.Join(all, ",")
 }
 
-// TestTwoSitesTakeTheWritesInTurn: nobody loses a row, nobody is copied anew, and there is one primary in both together (rows H-187, L-35 and L-36).
-func TestTwoSitesTakeTheWritesInTurn(t *testing.T) {
+// TestSites_SwitchoverAndBack switches the primary role between two clusters. No row may be lost, no member may be
+// recloned, and only one of the clusters may have a primary (rows H-187, L-35 and L-36).
+func TestSites_SwitchoverAndBack(t *testing.T) {
 	t.Parallel()
 	near := begin(t, cluster.Options{Scope: "near", Names: []string{"a", "b"}})
 	primary := near.settle()
@@ -40,19 +41,19 @@ func TestTwoSitesTakeTheWritesInTurn(t *testing.T) {
 	far.standbyLeader(2, 1)
 	data := near.data()
 
-	t.Log("a cluster that cannot be followed changes nothing")
+	t.Log("demotion is rejected if the remote cluster is unreachable")
 	out, err := near.Pghactl("demote-cluster", "--host", near.Etcd.Members[0].Address, "--port", "1", "--force")
 	if err == nil || !strings.Contains(out+err.Error(), "remains the primary cluster") {
-		t.Fatalf("demoted for nobody: %s %v", out, err)
+		t.Fatalf("demotion to an unreachable cluster was not rejected: %s %v", out, err)
 	}
 	if now := near.settle(); now != primary {
-		t.Fatalf("%s leads in the place of %s", now.Name, primary.Name)
+		t.Fatalf("leader is %s, want %s", now.Name, primary.Name)
 	}
 
 	w := near.load(cluster.WriterOptions{DSN: near.anyOf(far), ConnectTimeout: time.Second})
 	near.leadsOnWithout(far, w)
 
-	t.Log("and while a client writes they change places, and back")
+	t.Log("switch sites and back under write load")
 	rows := 1
 	for _, turn := range []struct{ from, to *story }{{near, far}, {far, near}} {
 		last := turn.from.settle()
@@ -71,11 +72,11 @@ func TestTwoSitesTakeTheWritesInTurn(t *testing.T) {
 	near.judge(nothingLost, 0, w, nil)
 	for i, now := range near.data() {
 		if !os.SameFile(now, data[i]) {
-			t.Errorf("%s was copied anew", near.Members[i].Name)
+			t.Errorf("%s was recloned", near.Members[i].Name)
 		}
 	}
 
-	t.Log("the far site is promoted while the near one, lost, writes on")
+	t.Log("promote the far site while the near site still accepts writes")
 	out, err = far.Pghactl("promote-cluster", "--force")
 	t.Log(out)
 	near.ok(err)
@@ -87,7 +88,7 @@ func TestTwoSitesTakeTheWritesInTurn(t *testing.T) {
 	near.ok(err)
 	out, err = near.Pghactl("demote-cluster", "--host", far.addresses(), "--force")
 	if err == nil || !strings.Contains(out+err.Error(), "--give-up-commits") {
-		t.Fatalf("commits were given up unasked: %s %v", out, err)
+		t.Fatalf("diverged commits were discarded without --give-up-commits: %s %v", out, err)
 	}
 	near.settle()
 	out, err = near.Pghactl("demote-cluster", "--host", far.addresses(), "--give-up-commits", "--force")
@@ -96,7 +97,7 @@ func TestTwoSitesTakeTheWritesInTurn(t *testing.T) {
 	near.standbyLeader(2, rows+2)
 }
 
-// anyOf has the servers of both sites, of which a client takes the one that writes.
+// multiSiteDSN returns a connection string that lists the servers of both sites and selects the writable one.
 func (s *story) anyOf(other *story) string {
 	also := ""
 	for _, m := range other.Members {
@@ -105,10 +106,11 @@ func (s *story) anyOf(other *story) string {
 	return strings.Replace(s.DirectDSN(), "/postgres?", also+"/postgres?", 1)
 }
 
-// leadsOnWithout has the other site stand still when this one has stepped down: it does not get there in time, and this one takes the writes again.
+// checkSwitchoverRollsBack freezes the other site during a site switchover. That site cannot catch up in time, so this
+// site must become writable again.
 func (s *story) leadsOnWithout(other *story, w *cluster.Writer) {
 	s.Helper()
-	s.Log("the other site stands still when this one has stepped down")
+	s.Log("the other site is frozen when this site is demoted")
 	out, err := s.Pghactl("demote-cluster", "--host", other.addresses(), "--force")
 	s.Log(out)
 	s.ok(err)
@@ -118,7 +120,7 @@ func (s *story) leadsOnWithout(other *story, w *cluster.Writer) {
 	}
 	out, err = s.Pghactl("demote-cluster", "--promote", other.CtlConfig(), "--wait-timeout", "5s", "--force")
 	if err == nil || !strings.Contains(out, "accepts writes again") {
-		s.Fatalf("the writes went to a site that stands still: %s %v", out, err)
+		s.Fatalf("the switchover to a frozen site was not rolled back: %s %v", out, err)
 	}
 	s.resumed(w, s.settle())
 	for _, m := range other.Members {
@@ -127,9 +129,9 @@ func (s *story) leadsOnWithout(other *story, w *cluster.Writer) {
 	other.standbyLeader(2, 1)
 }
 
-// TestAStandbyClusterFollowsAFailoverThatLostLog: it had the log that the remote cluster went on without, gives it up, and its members follow, by
-// pg_rewind or by a copy.
-func TestAStandbyClusterFollowsAFailoverThatLostLog(t *testing.T) {
+// TestStandbyCluster_FollowsLossyFailover checks that a standby cluster discards WAL that the remote cluster lost in a
+// failover, and that its members follow the new timeline by pg_rewind or by a clone.
+func TestStandbyCluster_FollowsLossyFailover(t *testing.T) {
 	t.Parallel()
 	far := begin(t, cluster.Options{Scope: "far", Names: []string{"d", "f"}, HAProxy: true})
 	primary := far.settle()
@@ -162,7 +164,7 @@ func TestAStandbyClusterFollowsAFailoverThatLostLog(t *testing.T) {
 		near.standbyLeader(2, rows)
 		for i, now := range near.data() {
 			if os.SameFile(now, data[i]) != rewinds {
-				t.Errorf("pg_rewind may be used: %t, and the data directory of %s says otherwise", rewinds, near.Members[i].Name)
+				t.Errorf("use_pg_rewind is %t, but %s rejoined by the other method", rewinds, near.Members[i].Name)
 			}
 		}
 		far.ok(primary.Start())
@@ -170,7 +172,7 @@ func TestAStandbyClusterFollowsAFailoverThatLostLog(t *testing.T) {
 	}
 }
 
-// data are the members' data directories.
+// dataDirs returns the file information of each member's data directory.
 func (s *story) data() (all []os.FileInfo) {
 	s.Helper()
 	for _, m := range s.Members {
@@ -181,12 +183,14 @@ func (s *story) data() (all []os.FileInfo) {
 	return all
 }
 
-// TestLifeOfTwoSitesThatShareAnArchive: they take the writes in turn though neither can reach the other (row L-35).
-func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
+// TestSites_SwitchoverThroughSharedArchive switches the primary role between two clusters that share a WAL archive but
+// cannot reach each other (row L-35).
+func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
 	settings, restore := archiveTo(t, archive), "cp "+archive+"/%f %p"
-	works := "cmp -s %p " + archive + "/%f || { test ! -e " + archive + "/%f && cp %p " + archive + "/.%f && mv " + archive + "/.%f " + archive + "/%f; }" // a name is for one content
+	// never overwrites a file with different content
+	works := "cmp -s %p " + archive + "/%f || { test ! -e " + archive + "/%f && cp %p " + archive + "/.%f && mv " + archive + "/.%f " + archive + "/%f; }"
 	settings["archive_command"] = works
 	o := cluster.Options{Scope: "near", Names: []string{"a", "b"}, Parameters: settings}
 	if err := o.SetMode(cluster.Quorum); err != nil {
@@ -214,12 +218,12 @@ func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
 		return out
 	}
 
-	t.Log("an archive that does not get everything changes nothing")
+	t.Log("demotion is rejected while archiving fails")
 	near.patch(parameters(map[string]any{"archive_command": "false"}))
 	near.shows(near.settle(), "archive_command", "false")
 	insert(near)
 	if out, err := near.Pghactl("demote-cluster", "--restore-command", restore, "--force"); err == nil || !strings.Contains(out+err.Error(), "archive") {
-		t.Fatalf("demoted for nothing: %s %v", out, err)
+		t.Fatalf("demotion with a failing archive was not rejected: %s %v", out, err)
 	}
 	near.patch(parameters(map[string]any{"archive_command": works}))
 	near.shows(near.settle(), "archive_command", works)
@@ -228,16 +232,16 @@ func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
 		return left == "0", fmt.Sprint(left, err)
 	}))
 
-	t.Log("a cluster that takes the writes back finds no name taken in the archive")
+	t.Log("promoting the cluster again causes no name conflict in the archive")
 	ctl(near, "demote-cluster", "--restore-command", restore)
 	ctl(near, "promote-cluster")
 
 	for _, turn := range []struct{ from, to *story }{{near, far}, {far, near}} {
-		t.Log(turn.to.Options.Scope, " takes the writes")
+		t.Log(turn.to.Options.Scope, " becomes the primary site")
 		insert(turn.from)
 		_, end, _ := strings.Cut(ctl(turn.from, "demote-cluster", "--restore-command", restore), "has replayed to ")
 		next := turn.to.standbyLeader(len(turn.to.Members), rows)
-		turn.to.ok(turn.to.WaitFor(near.ctx, healTime, "the other site to come to "+end, func(ctx context.Context) (bool, string) {
+		turn.to.ok(turn.to.WaitFor(near.ctx, healTime, "the other site to replay to "+end, func(ctx context.Context) (bool, string) {
 			at, err := next.SQL(ctx, "SELECT pg_last_wal_replay_lsn()::text")
 			return at == strings.TrimSpace(end), fmt.Sprint(at, err)
 		}))
@@ -245,20 +249,21 @@ func TestLifeOfTwoSitesThatShareAnArchive(t *testing.T) {
 		insert(turn.to)
 		turn.to.sql(turn.to.settle(), "SELECT pg_switch_wal()")
 		turn.from.standbyLeader(len(turn.from.Members), rows)
-		turn.from.ok(turn.from.WaitFor(near.ctx, noticeTime, "no synchronous set in a standby cluster", func(ctx context.Context) (bool, string) {
+		turn.from.ok(turn.from.WaitFor(near.ctx, noticeTime, "the sync key of the standby cluster to be removed", func(ctx context.Context) (bool, string) {
 			set, err := turn.from.Get(ctx, "sync")
 			return err == nil && set == "", fmt.Sprint(set, err)
 		}))
 	}
 	for i, now := range near.data() {
 		if !os.SameFile(now, data[i]) {
-			t.Errorf("%s was copied anew", near.Members[i].Name)
+			t.Errorf("%s was recloned", near.Members[i].Name)
 		}
 	}
 }
 
-// TestLifeOfAPrimaryThatDiesBeforeItsArchiveHasAll: its successor has the last commit, the archive has not, and nobody is told to promote the other site.
-func TestLifeOfAPrimaryThatDiesBeforeItsArchiveHasAll(t *testing.T) {
+// TestSites_PrimaryFailsBeforeArchivingCompletes kills the primary during a demotion. The new leader has the last
+// commit but the archive does not, so pghactl must warn against promoting the other site.
+func TestSites_PrimaryFailsBeforeArchivingCompletes(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
 	o := cluster.Options{TTL: 4 * time.Second, Parameters: archiveTo(t, archive)}
@@ -272,7 +277,8 @@ func TestLifeOfAPrimaryThatDiesBeforeItsArchiveHasAll(t *testing.T) {
 	s.ok(os.WriteFile(filepath.Join(archive, "hang"), nil, 0o644))
 	said := make(chan string, 1)
 	go func() {
-		// By a standby's file: a process that names the primary's counts as one of that machine, and dies with it.
+		// Use a standby's configuration file. A process with the primary's file in its arguments counts as part of that
+		// node and would be killed with it.
 		out, err := s.Cluster.Run(s.Options.Ctl, "-c", s.Others(primary)[0].ConfigFile(), "demote-cluster", "--restore-command", "cp "+archive+"/%f %p", "--force")
 		said <- fmt.Sprint(out, err)
 	}()

@@ -14,8 +14,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAStandbyThatWasAwayFollowsTheNextLeader: what it lacks is still there when its leader is gone, too.
-func TestAStandbyThatWasAwayFollowsTheNextLeader(t *testing.T) {
+// TestSlots_OfflineStandbyFollowsNewLeader checks that the WAL needed by an offline standby is still available after a
+// failover.
+func TestSlots_OfflineStandbyFollowsNewLeader(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
 	old := s.settle()
@@ -26,14 +27,14 @@ func TestAStandbyThatWasAwayFollowsTheNextLeader(t *testing.T) {
 	s.MarkLogs()
 	s.ok(away.PowerOff(s.ctx))
 	at := s.sql(old, "SELECT pg_current_wal_lsn()")
-	for range 3 { // a server keeps its log from the last checkpoint but one
+	for range 3 { // PostgreSQL keeps WAL back to the second most recent checkpoint
 		s.sql(old, "SELECT pg_logical_emit_message(false, 'x', 'y')")
 		s.sql(old, "SELECT pg_switch_wal()")
 		s.sql(old, "CHECKPOINT")
 		s.slot(next, old.Name, "pg_last_wal_replay_lsn() >= '"+s.sql(old, "SELECT pg_current_wal_lsn()")+"'")
 		s.sql(next, "CHECKPOINT")
 	}
-	s.slot(next, old.Name, "restart_lsn > '"+at+"'") // nothing is kept for the one that has it
+	s.slot(next, old.Name, "restart_lsn > '"+at+"'") // no WAL is retained for a member that already has it
 	s.ok(old.PowerOff(s.ctx))
 	_, err := s.WaitPrimary(s.ctx, promoteTime, old)
 	s.ok(err)
@@ -43,17 +44,18 @@ func TestAStandbyThatWasAwayFollowsTheNextLeader(t *testing.T) {
 	s.settle()
 	for _, m := range []*cluster.Member{old, away} {
 		if m.Logged("job started", `"clone"`) {
-			s.Errorf("%s was copied anew\n%s", m.Name, s.Dump(s.ctx))
+			s.Errorf("%s was recloned\n%s", m.Name, s.Dump(s.ctx))
 		}
 	}
 }
 
-// TestPermanentSlots: whoever reads by a slot that the configuration asks for goes on after a failover, from where it was.
-func TestPermanentSlots(t *testing.T) {
+// TestSlots_PermanentPhysical checks that the consumer of a configured physical slot resumes from its position after a
+// failover.
+func TestSlots_PermanentPhysical(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_keep_size": "16MB", "max_wal_size": "64MB"}})
 	dir := t.TempDir()
-	s.chapter("a physical one is on every member, and moves on with its reader", func(s *story) {
+	s.chapter("the slot exists on every member and advances with its consumer", func(s *story) {
 		s.patch(map[string]any{"slots": map[string]any{"archive": map[string]any{"type": "physical"}}})
 		primary := s.settle()
 		for _, m := range s.Members {
@@ -62,15 +64,15 @@ func TestPermanentSlots(t *testing.T) {
 		stop := s.archive(primary, dir)
 		s.sql(primary, "CREATE TABLE archived AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 300000) AS i")
 		at := s.sql(primary, "SELECT pg_current_wal_lsn()")
-		s.sql(primary, "SELECT pg_switch_wal()") // the receiver confirms whole segments
+		s.sql(primary, "SELECT pg_switch_wal()") // the receiver confirms only complete segments
 		for _, m := range s.Members {
 			s.slot(m, "archive", "restart_lsn >= '"+at+"'")
 		}
 		stop()
 	})
-	s.chapter("what its reader missed is on the next primary", func(s *story) {
+	s.chapter("the new primary retains the unconsumed WAL", func(s *story) {
 		primary := s.settle()
-		for range 8 { // more than a server keeps by itself
+		for range 8 { // more than PostgreSQL retains without a slot
 			s.sql(primary, "CREATE TABLE missed AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 150000) AS i; DROP TABLE missed")
 			s.sql(primary, "SELECT pg_switch_wal()")
 		}
@@ -80,7 +82,7 @@ func TestPermanentSlots(t *testing.T) {
 		s.ok(primary.PowerOff(s.ctx))
 		next, err := s.WaitPrimary(s.ctx, promoteTime, primary)
 		s.ok(err)
-		stop := s.archive(next, dir) // fails if a segment is gone
+		stop := s.archive(next, dir) // fails if a segment is missing
 		at := s.sql(next, "SELECT pg_current_wal_lsn()")
 		s.sql(next, "SELECT pg_switch_wal()")
 		s.slot(next, "archive", "restart_lsn >= '"+at+"'")
@@ -89,12 +91,12 @@ func TestPermanentSlots(t *testing.T) {
 		s.slot(primary, "archive", "restart_lsn >= '"+at+"'")
 		stop()
 	})
-	s.chapter("it goes with the configuration, and a stranger's stays", func(s *story) {
+	s.chapter("the slot is dropped with its configuration and an unmanaged slot is kept", func(s *story) {
 		primary := s.settle()
 		s.sql(primary, "SELECT pg_create_physical_replication_slot('stranger', true)")
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
-			s.ok(s.WaitFor(s.ctx, noticeTime, "the slot to go from "+m.Name, func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, noticeTime, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'")
 				return err == nil && n == "0", fmt.Sprint(n, err)
 			}))
@@ -103,14 +105,15 @@ func TestPermanentSlots(t *testing.T) {
 	})
 }
 
-// TestPermanentLogicalSlots: a reader of changes gets each of them, whoever leads.
-func TestPermanentLogicalSlots(t *testing.T) {
+// TestSlots_PermanentLogical checks that the consumer of a configured logical slot receives every change across a
+// failover.
+func TestSlots_PermanentLogical(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
 	read := func(from *cluster.Member) string {
 		return s.sql(from, "SELECT coalesce(string_agg(data, ' '), '') FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'")
 	}
-	s.chapter("it comes to every member, and moves on with its reader", func(s *story) {
+	s.chapter("the slot is copied to every member and advances with its consumer", func(s *story) {
 		primary := s.settle()
 		s.sql(primary, "CREATE TABLE changes (what text)")
 		s.patch(map[string]any{"slots": map[string]any{"cdc": map[string]any{"type": "logical", "database": "postgres", "plugin": "test_decoding"}}})
@@ -123,14 +126,14 @@ func TestPermanentLogicalSlots(t *testing.T) {
 		s.settle()
 		s.sql(primary, "INSERT INTO changes VALUES ('first')")
 		if got := read(primary); !strings.Contains(got, "first") {
-			s.Errorf("read %q", got)
+			s.Errorf("unexpected changes from the slot: %q", got)
 		}
 		at := s.sql(primary, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'cdc'")
 		for _, m := range s.Members {
 			s.slot(m, "cdc", "confirmed_flush_lsn >= '"+at+"'")
 		}
 	})
-	s.chapter("the next primary has what was not read", func(s *story) {
+	s.chapter("the new primary delivers the unconsumed changes", func(s *story) {
 		primary := s.settle()
 		s.sql(primary, "INSERT INTO changes VALUES ('second')")
 		for _, m := range s.Others(primary) {
@@ -144,15 +147,15 @@ func TestPermanentLogicalSlots(t *testing.T) {
 		s.ok(err)
 		s.sql(next, "INSERT INTO changes VALUES ('third')")
 		if got := read(next); strings.Contains(got, "first") || !strings.Contains(got, "second") || !strings.Contains(got, "third") {
-			s.Errorf("read %q", got)
+			s.Errorf("unexpected changes from the slot: %q", got)
 		}
 		s.ok(primary.PowerOn(s.ctx))
 		s.settle()
 	})
-	s.chapter("it goes with the configuration", func(s *story) {
+	s.chapter("the slot is dropped with its configuration", func(s *story) {
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
-			s.ok(s.WaitFor(s.ctx, noticeTime, "the slot to go from "+m.Name, func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, noticeTime, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'")
 				return err == nil && n == "0", fmt.Sprint(n, err)
 			}))
@@ -160,7 +163,7 @@ func TestPermanentLogicalSlots(t *testing.T) {
 	})
 }
 
-// slot waits until a member has a slot of which something is true.
+// waitSlot waits until the member has the named slot and the SQL condition holds for it.
 func (s *story) slot(m *cluster.Member, name, condition string) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, noticeTime, "slot "+name+" on "+m.Name+": "+condition, func(ctx context.Context) (bool, string) {
@@ -170,12 +173,12 @@ func (s *story) slot(m *cluster.Member, name, condition string) {
 	}))
 }
 
-// archive has pg_receivewal go on in a directory, by the slot of that name, until it is stopped.
+// startArchiver runs pg_receivewal with the slot "archive", writing to dir, until stop is called.
 func (s *story) archive(from *cluster.Member, dir string) (stop func()) {
 	s.Helper()
 	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--no-loop", "--slot", "archive", "-D", dir, "-d", from.ReplicationDSN("archive"))
 	s.ok(cmd.Start())
-	stop = func() { _ = cmd.Process.Kill(); _ = cmd.Wait() } // an error is that of the kill
+	stop = func() { _ = cmd.Process.Kill(); _ = cmd.Wait() } // the only expected error is the kill itself
 	s.Cleanup(stop)
 	s.slot(from, "archive", "active")
 	return stop

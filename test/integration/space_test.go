@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestMembersHealWhereThereIsNoSpaceForTwoCopies: on volumes that the data fills by more than half a fresh copy
-// takes the place of the old one, unless that would lose something that nobody gave up.
-func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
+// TestDiskSpace_CloneReplacesOldData checks that, on a volume that is more than half full, the old data is deleted to
+// make space for a clone, unless that would lose commits without the operator's consent.
+func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 	t.Parallel()
 	const size = 480 << 20
 	s := begin(t, cluster.Options{
@@ -27,15 +27,15 @@ func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
 	})
 	_, err := s.settle().SQL(s.ctx, "CREATE TABLE big AS SELECT i, repeat('y', 1000) AS v FROM generate_series(1, 200000) i")
 	s.ok(err)
-	s.chapter("an operator wants a fresh copy", func(s *story) {
+	s.chapter("manual reinit", func(s *story) {
 		m := s.standby()
 		s.moreThanHalfFull(m)
 		s.reinit(m)
 		if !m.Logged("old data removed", "space.nothing_lost") {
-			s.Errorf("the old data of %s was not removed for the copy", m.Name)
+			s.Errorf("the old data of %s was not deleted before the clone", m.Name)
 		}
 	})
-	s.chapter("a primary with rows of its own, and no pg_rewind", func(s *story) {
+	s.chapter("diverged primary without pg_rewind", func(s *story) {
 		l := s.diverge()
 		s.moreThanHalfFull(l.old)
 		s.ok(l.old.Reconfigure(func(config map[string]any) {
@@ -44,7 +44,7 @@ func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
 		s.ok(l.old.Start())
 		s.says(l.old, "holds transactions that the leader does not have, and there is no room for a fresh copy")
 		if l.old.Logged("clone started") || l.old.Logged("old data removed") {
-			s.Errorf("%s gave its data up, or loaded its source, for nothing", l.old.Name)
+			s.Errorf("%s deleted its data or started a clone that cannot fit", l.old.Name)
 		}
 		out, err := s.Pghactl("edit-config", s.Options.Scope, "--force", "-s", "postgresql.remove_data_directory_on_diverged_timelines=true")
 		s.Logf("%s", out)
@@ -52,29 +52,29 @@ func TestMembersHealWhereThereIsNoSpaceForTwoCopies(t *testing.T) {
 		s.settle()
 		s.follows(l)
 		if !l.old.Logged("old data removed", "space.setting") || !l.old.Logged("the WAL of what is lost is kept") {
-			s.Errorf("%s did not do as the setting says, or kept nothing of what was lost", l.old.Name)
+			s.Errorf("%s did not delete its data as configured, or did not save the diverged WAL", l.old.Name)
 		}
 	})
-	s.chapter("a data directory that is a mount point", func(s *story) {
+	s.chapter("data directory is a mount point", func(s *story) {
 		m := s.wipe(s.standby())
 		s.ok(os.Mkdir(m.DataDir(), 0o700))
 		var owner unix.Stat_t
 		s.ok(unix.Stat(m.Volume(), &owner))
 		s.ok(unix.Mount("tmpfs", m.DataDir(), "tmpfs", 0, fmt.Sprintf("size=%d,mode=0700,uid=%d,gid=%d", 3*size, owner.Uid, owner.Gid)))
 		s.Cleanup(func() {
-			s.ok(m.PowerOff(context.Background())) // the test's own context has ended
+			s.ok(m.PowerOff(context.Background())) // the test's context is already canceled
 			s.ok(unix.Unmount(m.DataDir(), unix.MNT_DETACH))
 		})
 		s.ok(m.Start())
 		s.settle()
 		s.reinit(m)
 		if !m.Logged("old data removed", "different file systems") {
-			s.Errorf("the data in the mount point of %s was not removed for the copy", m.Name)
+			s.Errorf("the data in the mount point of %s was not deleted before the clone", m.Name)
 		}
 	})
 }
 
-// moreThanHalfFull checks that a second copy could not fit.
+// checkMoreThanHalfFull checks that a second copy of the data would not fit on the member's volume.
 func (s *story) moreThanHalfFull(m *cluster.Member) {
 	s.Helper()
 	var fs unix.Statfs_t
@@ -84,7 +84,7 @@ func (s *story) moreThanHalfFull(m *cluster.Member) {
 	}
 }
 
-// reinit has a member cloned anew and waits until it streams again.
+// reinit reinitializes a member and waits until it is streaming again.
 func (s *story) reinit(m *cluster.Member) {
 	s.Helper()
 	before, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
@@ -98,6 +98,6 @@ func (s *story) reinit(m *cluster.Member) {
 	after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
 	s.ok(err)
 	if os.SameFile(before, after) {
-		s.Errorf("%s has the data that it had", m.Name)
+		s.Errorf("the data directory of %s was not replaced", m.Name)
 	}
 }

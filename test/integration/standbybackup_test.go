@@ -11,9 +11,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAStandbyClusterIsMadeByTheUsersCommands: from a backup and its archive, where nobody reaches the remote cluster, and by a copy of the running one
-// (rows C-166 and C-167).
-func TestAStandbyClusterIsMadeByTheUsersCommands(t *testing.T) {
+// TestStandbyCluster_CustomReplicaMethods creates one standby cluster from a backup and its archive, without access to
+// the remote cluster, and another with a command that clones the running cluster (rows C-166 and C-167).
+func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 	t.Parallel()
 	b := backedUp{dir: pgtest.Dir(t)}
 	b.backup, b.archive = filepath.Join(b.dir, "backup"), filepath.Join(b.dir, "archive")
@@ -42,11 +42,11 @@ func TestAStandbyClusterIsMadeByTheUsersCommands(t *testing.T) {
 	write()
 	s.standbyLeader(2, 3)
 
-	t.Log(leader.Name, " leads and dies")
+	t.Log(leader.Name, " is the leader and is powered off")
 	s.ok(leader.PowerOff(s.ctx))
 	write()
 	if next := s.standbyLeader(1, 4); next == leader {
-		t.Fatal("a dead member leads")
+		t.Fatal("the powered-off member is still the leader")
 	}
 	s.ok(leader.Start())
 	s.standbyLeader(2, 4)
@@ -55,7 +55,7 @@ func TestAStandbyClusterIsMadeByTheUsersCommands(t *testing.T) {
 	s.ok(err)
 	s.sql(s.settle(), "INSERT INTO copied VALUES (5)")
 
-	t.Log("a command copies the running cluster")
+	t.Log("clone the running cluster with a custom command")
 	copies := b.script(t, "copies", `pg_basebackup --no-password --pgdata="$datadir" --dbname="$connstring" --checkpoint=fast --no-sync`)
 	third := begin(t, cluster.Options{
 		Scope: "third", Names: []string{"g", "h"}, Idle: true,

@@ -12,8 +12,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAStandbyClusterFollowsAnotherOneUntilItIsPromoted: nobody in it takes writes before that, whoever leads it (rows H-182 and H-186).
-func TestAStandbyClusterFollowsAnotherOneUntilItIsPromoted(t *testing.T) {
+// TestStandbyCluster_FollowsUntilPromoted checks that no member of a standby cluster accepts writes before the
+// promotion, even across leader changes (rows H-182 and H-186).
+func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	t.Parallel()
 	far := begin(t, cluster.Options{Scope: "far", Names: []string{"d", "f"}, HAProxy: true})
 	primary := far.settle()
@@ -21,40 +22,41 @@ func TestAStandbyClusterFollowsAnotherOneUntilItIsPromoted(t *testing.T) {
 	far.ok(err)
 
 	s := begin(t, cluster.Options{Scope: "near", Names: []string{"d", "e"}, Idle: true, TTL: 3 * time.Second, DCS: map[string]any{
-		"synchronous_mode": true, // of no effect until the promotion
+		"synchronous_mode": true, // has no effect until the promotion
 		"standby_cluster":  map[string]any{"host": far.Proxy.Address, "port": far.Proxy.PrimaryPort, "primary_slot_name": "near"},
 	}})
 	s.ok(s.StartAll())
 	leader := s.standbyLeader(2, 1)
 
-	// The remote cluster has a member d, too: by that name its primary would wait for a standby of another cluster.
-	s.ok(s.WaitFor(s.ctx, noticeTime, "its stream to bear a name that no member there can have", func(ctx context.Context) (bool, string) {
+	// The remote cluster also has a member d. If the standby leader streamed under that name, the remote primary could
+	// take it for its synchronous standby.
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the standby leader to stream under a name qualified by its scope", func(ctx context.Context) (bool, string) {
 		name, err := primary.SQL(ctx, "SELECT application_name FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = 'near'")
 		return name == "near/"+leader.Name, fmt.Sprintf("%q, %v", name, err)
 	}))
 
-	t.Logf("%s leads and dies", leader.Name)
+	t.Logf("power off the leader %s", leader.Name)
 	s.ok(leader.PowerOff(s.ctx))
 	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
 	s.ok(err)
 	if next := s.standbyLeader(1, 2); next == leader {
-		t.Fatal("a dead member leads")
+		t.Fatal("the powered-off member is still the leader")
 	}
 	s.ok(leader.Start())
 	s.standbyLeader(2, 2)
 
-	t.Log("etcd is away for longer than the lease")
+	t.Log("etcd is unavailable for longer than the TTL")
 	servers := [2]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID()}
 	_, err = s.Etcd.FreezeMajority(s.ctx)
 	s.ok(err)
-	s.ok(s.Holds(s.ctx, 3*s.Options.TTL, "both standbys run on", func(context.Context) (bool, string) {
+	s.ok(s.Holds(s.ctx, 3*s.Options.TTL, "both standbys keep running", func(context.Context) (bool, string) {
 		now := [2]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID()}
-		return now == servers, fmt.Sprint(now, " were ", servers)
+		return now == servers, fmt.Sprint(now, ", previously ", servers)
 	}))
 	s.ok(s.Repair(s.ctx))
 	s.standbyLeader(2, 2)
 
-	t.Log("another member leads the remote cluster, on another timeline and without the slot")
+	t.Log("the remote cluster switches to a new leader, with a new timeline and without the slot")
 	_, err = far.Pghactl("switchover", "--force")
 	s.ok(err)
 	primary = far.settle()
@@ -69,11 +71,12 @@ func TestAStandbyClusterFollowsAnotherOneUntilItIsPromoted(t *testing.T) {
 	_, err = own.SQL(s.ctx, "INSERT INTO copied VALUES (3)")
 	s.ok(err)
 	if n, err := primary.SQL(s.ctx, "SELECT count(*) FROM copied"); err != nil || n != "3" {
-		t.Errorf("the remote cluster has %s rows, want its own three: %v", n, err)
+		t.Errorf("the remote cluster has %s rows, want 3; error: %v", n, err)
 	}
 }
 
-// standbyLeader waits until one of the running members leads as a standby, all of them have the rows, and none says that it is a primary.
+// waitStandbyLeader waits until there is one standby leader and all running members have the given number of rows. It
+// fails the test if a member reports itself as primary.
 func (s *story) standbyLeader(running, rows int) (leader *cluster.Member) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, bootTime, "a standby leader", func(ctx context.Context) (bool, string) {
@@ -88,7 +91,7 @@ func (s *story) standbyLeader(running, rows int) (leader *cluster.Member) {
 			has, _ := m.SQL(ctx, "SELECT count(*) || ' ' || pg_is_in_recovery() FROM copied")
 			seen += fmt.Sprintf("%s: %d %d %q; ", m.Name, lead, writes, has)
 			if writes == 200 {
-				s.Fatalf("a member of a standby cluster is shown as the primary: %s", seen)
+				s.Fatalf("a member of a standby cluster reports itself as primary: %s", seen)
 			}
 			if lead == 200 {
 				leader = m

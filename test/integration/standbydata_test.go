@@ -16,8 +16,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAStandbyClusterIsMadeOfDataThatIsThere: what a member of the remote cluster left is taken up without a copy, if that one has all of it (row H-185).
-func TestAStandbyClusterIsMadeOfDataThatIsThere(t *testing.T) {
+// TestStandbyCluster_AdoptsExistingData checks that a data directory from a former member of the remote cluster is
+// adopted without a clone, provided that it has not diverged (row H-185).
+func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	t.Parallel()
 	far := begin(t, cluster.Options{Scope: "far", Names: []string{"d", "f"}})
 	old := far.settle()
@@ -36,10 +37,10 @@ func TestAStandbyClusterIsMadeOfDataThatIsThere(t *testing.T) {
 	near.ok(b.Start())
 	near.standbyLeader(2, 2)
 	if now, err := os.Stat(filepath.Join(a.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) {
-		t.Errorf("%s was copied anew: %v", a.Name, err)
+		t.Errorf("%s was recloned; error: %v", a.Name, err)
 	}
 
-	t.Log("etcd forgets the standby cluster while its machines are off")
+	t.Log("the standby cluster's keys are deleted while its nodes are off")
 	near.ok(a.PowerOff(near.ctx))
 	near.ok(b.PowerOff(near.ctx))
 	_, err = near.Etcd.Client().Delete(near.ctx, near.Key(""), clientv3.WithPrefix())
@@ -49,7 +50,7 @@ func TestAStandbyClusterIsMadeOfDataThatIsThere(t *testing.T) {
 	near.ok(b.PowerOn(near.ctx))
 	near.standbyLeader(2, 3)
 
-	t.Log("data that went its own way is left alone")
+	t.Log("diverged data is not modified")
 	_, err = near.Pghactl("promote-cluster", "--force")
 	near.ok(err)
 	near.sql(near.settle(), "INSERT INTO copied VALUES (4)")
@@ -58,14 +59,14 @@ func TestAStandbyClusterIsMadeOfDataThatIsThere(t *testing.T) {
 	g := third.Members[0]
 	version = takeData(third, a, g)
 	third.ok(g.Start())
-	third.ok(third.WaitFor(third.ctx, bootTime, "a refusal", func(ctx context.Context) (bool, string) {
+	third.ok(third.WaitFor(third.ctx, bootTime, "the data to be rejected", func(ctx context.Context) (bool, string) {
 		return g.Logged("the remote cluster does not have all of it"), g.Why(ctx)
 	}))
 	if now, err := os.Stat(filepath.Join(g.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) || g.PostmasterPID() != 0 {
-		t.Errorf("%s did something with its data: %v", g.Name, err)
+		t.Errorf("%s replaced or started its data directory; error: %v", g.Name, err)
 	}
 
-	t.Log("a primary that crashed comes back to a standby cluster")
+	t.Log("a crashed primary joins a standby cluster")
 	crashed, err := near.WaitPrimary(near.ctx, bootTime)
 	near.ok(err)
 	near.sql(crashed, "INSERT INTO copied VALUES (5)")
@@ -76,19 +77,19 @@ func TestAStandbyClusterIsMadeOfDataThatIsThere(t *testing.T) {
 	fourth.standbyLeader(1, 3)
 	version = takeData(fourth, crashed, i)
 	fourth.ok(i.Start())
-	fourth.ok(fourth.WaitFor(fourth.ctx, bootTime, "a word about the data", func(ctx context.Context) (bool, string) {
+	fourth.ok(fourth.WaitFor(fourth.ctx, bootTime, "the divergence to be reported", func(ctx context.Context) (bool, string) {
 		out, err := fourth.Pghactl("list")
 		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "the remote cluster went on without some of them"), out + i.Why(ctx)
 	}))
 	if now, err := os.Stat(filepath.Join(i.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) || i.PostmasterPID() != 0 {
-		t.Errorf("%s did something with its data: %v", i.Name, err)
+		t.Errorf("%s replaced or started its data directory; error: %v", i.Name, err)
 	}
 	_, err = fourth.Pghactl("reinit", fourth.Options.Scope, i.Name, "--force")
 	fourth.ok(err)
 	fourth.standbyLeader(2, 3)
 }
 
-// takeData gives a member the data directory that another one left, without what pgha keeps beside it.
+// copyDataDir copies the data directory of one member to another, without pgha's state directory.
 func takeData(s *story, from, to *cluster.Member) os.FileInfo {
 	s.Helper()
 	pgtest.Run(s.T, "mkdir", "-p", filepath.Dir(to.DataDir()))

@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestAStopWaitsForNobodyWhoIsGone: all machines may go down at the same time, and first of all etcd and the servers that know their
-// names. A stop then takes little more than PostgreSQL's own.
-func TestAStopWaitsForNobodyWhoIsGone(t *testing.T) {
+// TestShutdown_EtcdAndDNSUnavailable checks that stopping a member takes little longer than stopping PostgreSQL when
+// etcd and DNS are already down, as can happen when all machines shut down together.
+func TestShutdown_EtcdAndDNSUnavailable(t *testing.T) {
 	t.Parallel()
 	names := privateNames(t)
 	s := begin(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second, Agent: names.agent, Config: func(name string, config map[string]any) {
@@ -38,16 +38,17 @@ func TestAStopWaitsForNobodyWhoIsGone(t *testing.T) {
 		s.ok(m.Stop(s.ctx))
 		took := time.Since(begun)
 		if took > s.Options.TTL/2 {
-			s.Errorf("the stop of %s took %s\n%s", m.Name, took, s.Dump(s.ctx))
+			s.Errorf("stopping %s took %s\n%s", m.Name, took, s.Dump(s.ctx))
 		}
-		s.Logf("the stop of %s took %s", m.Name, took)
+		s.Logf("stopping %s took %s", m.Name, took)
 		if left, err := m.Processes(cluster.Server); err != nil || len(left) > 0 {
-			s.Errorf("the server of %s still runs: %v, %v", m.Name, left, err)
+			s.Errorf("PostgreSQL on %s is still running: %v, %v", m.Name, left, err)
 		}
 	}
 }
 
-// nameService is what agents, and all that they start, know of names: a file, and a server that never answers.
+// nameService provides name resolution for the agents and their child processes: a private hosts file and a DNS server
+// that never responds.
 type nameService struct {
 	t            *testing.T
 	agent, hosts string
@@ -89,7 +90,7 @@ func (n nameService) add(addr, name string) {
 	}
 }
 
-// forget leaves the names to the server that does not answer.
+// removeAll removes the members' names from the hosts file, so that lookups go to the unresponsive DNS server.
 func (n nameService) forget() {
 	known, err := os.ReadFile(n.hosts)
 	if err == nil {

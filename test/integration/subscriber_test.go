@@ -20,14 +20,14 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestLifeWithASubscriber(t *testing.T) {
+func TestSubscriber_SurvivesLeaderChanges(t *testing.T) {
 	t.Parallel()
 	o := subscribed(t)
 	o.TTL = 4 * time.Second
 	begin(t, o).keepsSubscriber(false)
 }
 
-// subscribed are options for a cluster whose changes somebody reads.
+// logicalOptions returns the options for a cluster with logical replication consumers.
 func subscribed(t *testing.T) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second, Parameters: map[string]any{"wal_level": "logical"}}
@@ -37,8 +37,9 @@ func subscribed(t *testing.T) cluster.Options {
 	return o
 }
 
-// keepsSubscriber has a logical subscriber and a reader of changes go on from each primary to the next one. $PGHA_ROUNDS is how often it hands over,
-// and how often it dies. copied: PostgreSQL copies the slots to the standbys, and not pgha.
+// checkLogicalConsumers checks that a subscriber and pg_recvlogical continue across leader changes. $PGHA_ROUNDS sets
+// the number of rounds, each with one switchover and one failover. If nativeSync is set, PostgreSQL rather than pgha
+// synchronizes the slots to the standbys.
 func (s *story) keepsSubscriber(copied bool) {
 	t := s.T
 	rounds, err := strconv.Atoi(os.Getenv("PGHA_ROUNDS"))
@@ -50,12 +51,13 @@ func (s *story) keepsSubscriber(copied bool) {
 	first, err := strconv.ParseInt(s.sql(s.settle(), "SELECT max(id) FROM ledger"), 10, 64)
 	s.ok(err)
 	changes, soFar := s.readChanges("reader")
-	confirmed := map[int]int64{} // by how many rows the reader had: the id up to which every member's slot was then
+	// number of rows received by the reader -> ID confirmed by the slot on every member at that time
+	confirmed := map[int]int64{}
 	sub := pgtest.Start(t)
 	sub.SQL(t, "CREATE TABLE ledger (id bigint PRIMARY KEY, at timestamptz)")
 	sub.SQL(t, "CREATE SUBSCRIPTION feed CONNECTION '"+s.ProxyDSN()+"' PUBLICATION feed WITH (create_slot = false)")
 	for i := range rounds {
-		for _, dies := range []bool{false, true} { // whoever made the slot hands over first
+		for _, dies := range []bool{false, true} { // the member that created the slot switches over first
 			old := s.settle()
 			everywhere()
 			id := s.confirmedEverywhere(old)
@@ -69,10 +71,10 @@ func (s *story) keepsSubscriber(copied bool) {
 			s.ok(err)
 			s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
 			if copied {
-				s.ok(old.PowerOn(s.ctx)) // consumers get what all standbys have
+				s.ok(old.PowerOn(s.ctx)) // consumers receive only changes that all standbys have
 			}
 			newest := s.sql(next, "SELECT max(id) FROM ledger")
-			s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("round %d: news of %s", i+1, next.Name), func(ctx context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("round %d: the subscriber to receive rows from %s", i+1, next.Name), func(ctx context.Context) (bool, string) {
 				got, err := pgtest.Query(ctx, sub.DSN(), "SELECT max(id) >= "+newest+" FROM ledger")
 				return err == nil && got == "t", fmt.Sprintf("%s, %v\n%s", got, err, sub.Log())
 			}))
@@ -88,21 +90,22 @@ func (s *story) keepsSubscriber(copied bool) {
 	got, err := pgtest.Query(s.ctx, sub.DSN(), "SELECT json_agg(id) FROM ledger")
 	s.ok(err)
 	subscriber, reader := s.compare(s.numbers(got), s.numbers(rows), 0), s.compare(changes(), s.numbers(rows), first)
-	t.Logf("%d changes of the primary\nsubscriber: %s\nreader: %s", 2*rounds, subscriber, reader)
-	// Before PostgreSQL 17 both get what no standby has yet. If the primary dies then, the subscriber, who knows where it was, goes on from there.
+	t.Logf("%d leader changes\nsubscriber: %s\nreader: %s", 2*rounds, subscriber, reader)
+	// Before PostgreSQL 17, both consumers can receive changes that no standby has yet. If the primary then fails, the
+	// subscriber resumes from its recorded position and can skip rows.
 	if len(reader.missed) > 0 || len(subscriber.missed) > 0 && len(subscriber.gone) == 0 || copied && len(subscriber.gone)+len(reader.gone) > 0 {
-		t.Errorf("somebody missed rows, or has some that are gone\n%s", s.Dump(s.ctx))
+		t.Errorf("a consumer missed rows or received rows that were lost\n%s", s.Dump(s.ctx))
 	}
 	for had, id := range confirmed {
 		if again := slices.Min(soFar()[had:]); again <= id {
-			t.Errorf("the reader got row %d again, though every slot was past row %d", again, id)
+			t.Errorf("the reader received row %d again, although every slot was past row %d", again, id)
 		}
 	}
 	s.judge(nothingLost, 0, w, nil)
 }
 
-// confirmedEverywhere waits until the reader's slot is past the newest row on every member, and returns its id. What is older PostgreSQL does
-// not send again.
+// waitReaderConfirmed waits until the reader's slot is past the newest row on every member, and returns the ID of that
+// row. PostgreSQL does not resend older rows.
 func (s *story) confirmedEverywhere(primary *cluster.Member) int64 {
 	s.Helper()
 	id, err := strconv.ParseInt(s.sql(primary, "SELECT max(id) FROM ledger"), 10, 64)
@@ -114,21 +117,23 @@ func (s *story) confirmedEverywhere(primary *cluster.Member) int64 {
 	return id
 }
 
-// consumerSlots makes a slot for a subscriber and one for a reader of changes. The result waits until every member has both.
+// createConsumerSlots creates slots for a subscriber and for pg_recvlogical. The returned function waits until every
+// member has both.
 func (s *story) consumerSlots(copied bool) (everywhere func()) {
 	s.Helper()
 	primary, there := s.settle(), ""
-	s.sql(primary, "CREATE PUBLICATION feed FOR TABLE ledger") // before the slot, from which on PostgreSQL looks for it
+	// must exist before the slot, because decoding looks it up from the slot's position
+	s.sql(primary, "CREATE PUBLICATION feed FOR TABLE ledger")
 	everywhere = func() {
 		s.Helper()
-		for _, m := range s.Members { // PostgreSQL looks for what to copy twice a minute
+		for _, m := range s.Members { // PostgreSQL may check for slots to synchronize only every 30 seconds
 			s.ok(s.WaitFor(s.ctx, healTime, "the slots on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE "+there+"slot_name IN ('feed', 'reader')")
 				return err == nil && n == "2", fmt.Sprint(n, err)
 			}))
 		}
 	}
-	if copied { // that begins when somebody reads by them
+	if copied { // synchronization starts once the slots are consumed
 		s.sql(primary, "SELECT pg_create_logical_replication_slot('feed', 'pgoutput', failover => true)")
 		s.sql(primary, "SELECT pg_create_logical_replication_slot('reader', 'test_decoding', failover => true)")
 		there = "failover AND (synced OR NOT pg_is_in_recovery()) AND NOT temporary AND "
@@ -142,15 +147,16 @@ func (s *story) consumerSlots(copied bool) (everywhere func()) {
 	return everywhere
 }
 
-// readChanges has pg_recvlogical read by a slot from whoever is primary, and starts it again whenever it ends. It goes on from where the slot is, and
-// not, as a subscriber does, from where it was itself. The results are the ids of the rows; all ends it first.
+// readChanges runs pg_recvlogical against the current primary and restarts it whenever it exits. Unlike a subscriber,
+// it resumes from the slot's position rather than from a position that it recorded. Both returned functions return the
+// received row IDs; all stops the reader first.
 func (s *story) readChanges(slot string) (all, soFar func() []int64) {
 	file, done := filepath.Join(s.TempDir(), "changes"), make(chan struct{})
 	ctx, stop := context.WithCancel(s.ctx)
 	go func() {
 		defer close(done)
 		for ctx.Err() == nil {
-			// an error is that of a server that ended, or of the end
+			// Errors are expected when the server stops or the context is canceled.
 			_ = exec.CommandContext(ctx, filepath.Join(postgresBin, "pg_recvlogical"), "--start", "--no-loop", "--slot", slot, "-d", s.ProxyDSN(),
 				"--status-interval", "1", "--fsync-interval", "1", "--file", file).Run()
 			select {
@@ -173,23 +179,24 @@ func (s *story) readChanges(slot string) (all, soFar func() []int64) {
 	return func() []int64 { end(); return soFar() }, soFar
 }
 
-// numbers reads a list in JSON.
+// parseIDs parses a JSON array of row IDs.
 func (s *story) numbers(list string) (ids []int64) {
 	s.ok(json.Unmarshal([]byte(list), &ids))
 	return ids
 }
 
-// consumed is what somebody got of the rows there are: what not, what besides, and how many again, at once at most.
+// consumerReport compares the rows that a consumer received with the rows in the table. longestRun is the largest
+// number of consecutive duplicates, and phantom lists received rows that the table does not contain.
 type consumed struct {
 	rows, again, atOnce int
 	missed, gone        []int64
 }
 
 func (c consumed) String() string {
-	return fmt.Sprintf("%d rows, %d of them again, at most %d at once; missed %v, has %v that are gone", c.rows, c.again, c.atOnce, c.missed, c.gone)
+	return fmt.Sprintf("%d rows, %d duplicates, at most %d consecutive; missed %v, phantom %v", c.rows, c.again, c.atOnce, c.missed, c.gone)
 }
 
-// compare takes lists of ids. Rows up to the first id need not be there.
+// compare compares the received ids with the rows in the table. Rows up to and including first may be missing.
 func (s *story) compare(ids, rows []int64, first int64) (c consumed) {
 	there, seen, run := map[int64]bool{}, map[int64]bool{}, 0
 	for _, id := range rows {

@@ -14,10 +14,10 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func TestSwitchovers(t *testing.T) {
+func TestSwitchover_Variants(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{HAProxy: true, TTL: 12 * time.Second})
-	s.chapter("under load, there and back, loses nothing", func(s *story) {
+	s.chapter("two switchovers under load lose nothing", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
 		start := cluster.Mono()
@@ -32,7 +32,7 @@ func TestSwitchovers(t *testing.T) {
 		}
 		s.judge(nothingLost, start, w, witness)
 	})
-	s.chapter("to whom the agents choose", func(s *story) {
+	s.chapter("without a named candidate", func(s *story) {
 		old := s.settle()
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", old.Name, "--force")
 		s.ok(err)
@@ -43,7 +43,7 @@ func TestSwitchovers(t *testing.T) {
 		}
 		s.queries(now, old)
 	})
-	s.chapter("at a time", func(s *story) {
+	s.chapter("scheduled", func(s *story) {
 		old := s.settle()
 		candidate := s.Others(old)[1]
 		at := time.Now().Add(3 * time.Second)
@@ -52,10 +52,10 @@ func TestSwitchovers(t *testing.T) {
 		}, http.StatusAccepted, "scheduled")
 		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
 		if early := time.Until(at); early > 0 {
-			s.Errorf("it happened %s too early", early)
+			s.Errorf("the scheduled action ran %s too early", early)
 		}
 	})
-	s.chapter("a schedule can be withdrawn", func(s *story) {
+	s.chapter("a scheduled switchover can be canceled", func(s *story) {
 		old := s.settle()
 		s.post("/switchover", map[string]any{
 			"leader": old.Name, "scheduled_at": time.Now().Add(time.Hour).Format(time.RFC3339Nano),
@@ -63,10 +63,10 @@ func TestSwitchovers(t *testing.T) {
 		answer, err := old.HTTP(s.ctx, http.MethodDelete, "/switchover", nil)
 		s.ok(err)
 		if answer.Code != http.StatusOK {
-			s.Errorf("withdraw: got %v, want 200", answer)
+			s.Errorf("DELETE /switchover: got %v, want 200", answer)
 		}
 	})
-	s.chapter("refused before anything is touched", func(s *story) {
+	s.chapter("invalid requests are rejected without side effects", func(s *story) {
 		old := s.settle()
 		other := s.Others(old)[0]
 		epoch, err := s.Get(s.ctx, "pgha/epoch")
@@ -77,20 +77,20 @@ func TestSwitchovers(t *testing.T) {
 		s.post("/switchover", map[string]any{"candidate": other.Name}, http.StatusBadRequest, "leader")
 		s.post("/failover", map[string]any{}, http.StatusBadRequest, "")
 		if now, err := s.Get(s.ctx, "pgha/epoch"); err != nil || now != epoch {
-			s.Errorf("a refused request began a new leader epoch: %s → %s (%v)", epoch, now, err)
+			s.Errorf("a rejected request started a new leader epoch: %s → %s (%v)", epoch, now, err)
 		}
 	})
-	s.chapter("failover by hand while there is a leader", func(s *story) {
+	s.chapter("manual failover with a leader", func(s *story) {
 		old := s.settle()
 		candidate := s.Others(old)[0]
 		s.post("/failover", map[string]any{"candidate": candidate.Name}, http.StatusOK, candidate.Name)
 		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
 	})
-	s.chapter("in a pause, after which the former primary streams", func(s *story) {
+	s.chapter("the former primary streams after a switchover while paused", func(s *story) {
 		old := s.settle()
 		candidate := s.Others(old)[0]
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
 		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
 		s.ok(s.WaitFor(s.ctx, healTime, old.Name+" to stream", func(ctx context.Context) (bool, string) {
@@ -98,20 +98,20 @@ func TestSwitchovers(t *testing.T) {
 			return state == "streaming", fmt.Sprint(state, err)
 		}))
 		s.patchBy(candidate, map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the end of the pause everywhere", s.paused(false)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
 	})
-	s.chapter("failover by hand while there is none", func(s *story) {
+	s.chapter("manual failover without a leader", func(s *story) {
 		old := s.settle()
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "pause everywhere", s.paused(true)))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
 		s.ok(old.PowerOff(s.ctx))
 		candidate := s.Others(old)[0]
-		// Nobody takes over by itself in pause, however long the lease is gone.
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to go", func(ctx context.Context) (bool, string) {
+		// There is no automatic failover while paused, even after the lease has expired.
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err == nil && leader == "", leader
 		}))
-		s.ok(s.Holds(s.ctx, s.Options.TTL, "no primary in pause", func(ctx context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, s.Options.TTL, "no primary while paused", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			return p == nil, fmt.Sprint(p)
 		}))
@@ -125,7 +125,8 @@ func TestSwitchovers(t *testing.T) {
 	})
 }
 
-// queries asks a replica and the leader by `pghactl query`. What the server refuses is a row, too, and the exit status is 0.
+// checkQuery runs `pghactl query` against the leader and a replica. An SQL error is printed as a row, with exit status
+// 0.
 func (s *story) queries(leader, replica *cluster.Member) {
 	s.Helper()
 	const sql = "SELECT pg_is_in_recovery() AS standby, host(inet_server_addr()) AS at, 7 AS n, NULL AS none"
@@ -147,11 +148,11 @@ func (s *story) queries(leader, replica *cluster.Member) {
 	}
 }
 
-// post sends a request to the primary's agent and checks code and text of the answer.
+// post sends a request to the primary's agent and checks the status code and body of the response.
 func (s *story) post(path string, body map[string]any, code int, text string) {
 	s.Helper()
 	var primary *cluster.Member
-	s.ok(s.WaitFor(s.ctx, noticeTime, "a primary to ask", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "a primary", func(ctx context.Context) (bool, string) {
 		primary = s.Primary(ctx)
 		return primary != nil, "none"
 	}))
@@ -162,7 +163,7 @@ func (s *story) post(path string, body map[string]any, code int, text string) {
 	}
 }
 
-// paused is the condition that every running member knows whether the cluster is paused.
+// paused returns a condition that holds when every running member reports the wanted pause state.
 func (s *story) paused(want bool) func(context.Context) (bool, string) {
 	return func(ctx context.Context) (bool, string) {
 		for _, m := range s.Members {

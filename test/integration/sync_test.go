@@ -14,10 +14,10 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// longTTL is a lease that no test waits for: what happens within a third of it did not wait for its end.
+// longTTL is long enough that an event within a third of it cannot have waited for the lease to expire.
 const longTTL = 30 * time.Second
 
-// synchronous are options for a cluster whose agents keep the synchronous set.
+// syncOptions returns the options for a cluster whose agents manage synchronous_standby_names.
 func synchronous(t *testing.T, mode cluster.Mode, ttl time.Duration) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: ttl}
@@ -27,13 +27,13 @@ func synchronous(t *testing.T, mode cluster.Mode, ttl time.Duration) cluster.Opt
 	return o
 }
 
-// voters waits until the sync key tells so many standbys, and nothing of a change that is under way.
+// waitVoters waits until the sync key lists n standbys and no change is in progress.
 func (s *story) voters(n int) {
 	s.Helper()
 	s.ok(s.WaitVoters(s.ctx, n, healTime))
 }
 
-// chosen is the standby that the sync key names, where it names one.
+// syncStandby returns the only standby in the sync key.
 func (s *story) chosen() *cluster.Member {
 	s.Helper()
 	text, err := s.Get(s.ctx, "sync")
@@ -43,20 +43,20 @@ func (s *story) chosen() *cluster.Member {
 			return m
 		}
 	}
-	s.Fatalf("the sync key names no standby alone: %s", text)
+	s.Fatalf("the sync key does not list exactly one standby: %s", text)
 	return nil
 }
 
-// strike does something to a member, or undoes it.
+// faultFunc injects a fault into a member, or undoes one.
 type strike func(*cluster.Member, context.Context) error
 
 func cutOff(from cluster.From) strike {
 	return func(m *cluster.Member, ctx context.Context) error { return m.Partition(ctx, from) }
 }
 
-// takenFrom strikes the primary under load, waits for its successor to be written to, undoes the fault, and
-// judges: no wait for the lease, one writer, nothing lost. By the time that the successor shows itself as the
-// primary, the old one must not any more, even to those on its own machine.
+// checkQuorumFailover injects a fault into the primary under load, waits for writes on the new primary and undoes the
+// fault. The failover must not wait for the lease, cause split brain or lose a commit. By the time the new primary
+// reports its role, the old one must no longer do so, even to local clients.
 func (s *story) takenFrom(fault, undo strike) {
 	s.Helper()
 	s.voters(2)
@@ -68,7 +68,7 @@ func (s *story) takenFrom(fault, undo strike) {
 	successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
 	s.ok(err)
 	if code := old.LocalCode(s.ctx, "/primary"); code == http.StatusOK {
-		s.Errorf("%s calls itself primary beside %s", old.Name, successor.Name)
+		s.Errorf("%s still reports itself as primary after %s was promoted", old.Name, successor.Name)
 	}
 	s.resumed(w, successor)
 	s.soon(w, begin)
@@ -76,26 +76,26 @@ func (s *story) takenFrom(fault, undo strike) {
 	s.judge(nothingLost, begin, w, witness)
 }
 
-// TestTakeoverByVotes takes the primary away from a cluster in quorum mode, whose standbys then need not
-// wait for its lease.
-func TestTakeoverByVotes(t *testing.T) {
+// TestQuorumFailover_Faults checks that in quorum mode the standbys replace a failed primary without waiting for its
+// lease to expire.
+func TestQuorumFailover_Faults(t *testing.T) {
 	t.Parallel()
 	o := synchronous(t, cluster.Quorum, longTTL)
 	o.Network = cluster.Namespaces
 	s := begin(t, o)
-	s.chapter("the primary's node dies", func(s *story) {
+	s.chapter("the primary's node fails", func(s *story) {
 		s.takenFrom((*cluster.Member).PowerOff, (*cluster.Member).PowerOn)
 	})
-	s.chapter("the primary is cut off from everyone", func(s *story) {
+	s.chapter("the primary is isolated completely", func(s *story) {
 		s.takenFrom(cutOff(cluster.FromEveryone), (*cluster.Member).Heal)
 	})
-	s.chapter("the primary is cut off from its standbys, and has etcd and its clients", func(s *story) {
+	s.chapter("the primary is cut off from its standbys only", func(s *story) {
 		s.takenFrom(cutOff(cluster.FromMembers), (*cluster.Member).Heal)
 	})
-	s.chapter("the primary's whole node stands still, and runs on later", func(s *story) {
+	s.chapter("the primary's node is frozen and later resumes", func(s *story) {
 		s.takenFrom(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) }, (*cluster.Member).Thaw)
 	})
-	s.chapter("a voter is cut off: the primary stays", func(s *story) {
+	s.chapter("isolating a voter does not cause a failover", func(s *story) {
 		s.voters(2)
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
@@ -108,8 +108,8 @@ func TestTakeoverByVotes(t *testing.T) {
 		s.ok(voter.Heal(s.ctx))
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("the primary's server hangs until an operator names another leader", failoverFromAHungServer(nothingLost))
-	s.chapter("a switchover under load", func(s *story) {
+	s.chapter("manual failover from a hung primary", failoverFromAHungServer(nothingLost))
+	s.chapter("switchover under load", func(s *story) {
 		s.voters(2)
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
@@ -128,9 +128,9 @@ func TestTakeoverByVotes(t *testing.T) {
 	})
 }
 
-// TestKillsInQuorumMode kills the processes of the primary's node, alone and together. An agent that lives
-// gives the key up when its server is gone, and the standbys take over without any silence.
-func TestKillsInQuorumMode(t *testing.T) {
+// TestKill_QuorumMode kills the processes on the primary's node, individually and in combination. A surviving agent
+// releases the leader key when its server is down, so the standbys take over without waiting for the failover timeout.
+func TestKill_QuorumMode(t *testing.T) {
 	t.Parallel()
 	s := begin(t, synchronous(t, cluster.Quorum, longTTL))
 	for _, kinds := range []cluster.Kind{
@@ -159,24 +159,24 @@ func TestKillsInQuorumMode(t *testing.T) {
 	}
 }
 
-// TestVotesOutliveRestarts kills agents and servers of voters while they are frozen: a vote that was cast
-// against the leader must neither be forgotten nor block its caster for ever.
-func TestVotesOutliveRestarts(t *testing.T) {
+// TestQuorumFailover_VoterRestart kills a voter's agent while its WAL receiver is frozen. A vote against the leader
+// must survive the restart, but must not block the voter forever.
+func TestQuorumFailover_VoterRestart(t *testing.T) {
 	t.Parallel()
 	o := synchronous(t, cluster.Quorum, longTTL)
 	o.Network = cluster.Namespaces
 	s := begin(t, o)
-	s.chapter("one voter froze alone, and its agent dies: it follows the leader again", func(s *story) {
+	s.chapter("a lone voter follows the leader again after its agent restarts", func(s *story) {
 		s.voters(2)
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
 		fault := cluster.Mono()
 		lone := s.Others(primary)[0]
 		other := s.Others(primary)[1]
-		// With the other voter gone there are too few for a takeover, however often this one tries.
+		// With the other voter down, this one can never reach a quorum.
 		s.ok(other.PowerOff(s.ctx))
 		s.ok(primary.Freeze(s.ctx, cluster.Node))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the voter to notice", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the voter to detect the loss of the leader", func(ctx context.Context) (bool, string) {
 			answer, err := lone.HTTP(ctx, http.MethodGet, "/patroni", nil)
 			return err == nil && strings.Contains(answer.Body, "lost_leader"), fmt.Sprint(answer, err)
 		}))
@@ -189,14 +189,14 @@ func TestVotesOutliveRestarts(t *testing.T) {
 	})
 }
 
-// TestSynchronousModeOfChosenStandbys: one standby is chosen, and commits wait for it alone.
-func TestSynchronousModeOfChosenStandbys(t *testing.T) {
+// TestSync_SingleStandby checks synchronous mode, in which commits wait for one selected standby.
+func TestSync_SingleStandby(t *testing.T) {
 	t.Parallel()
 	o := synchronous(t, cluster.Synchronous, longTTL)
 	o.DCS["synchronous_mode_strict"] = true
 	s := begin(t, o)
 	leaves := func(what string, leave, back func(*cluster.Member)) {
-		s.chapter("the synchronous standby "+what+": commits wait for another one", func(s *story) {
+		s.chapter("the synchronous standby "+what+" and is replaced", func(s *story) {
 			s.settle()
 			s.voters(1)
 			w := s.load(cluster.WriterOptions{})
@@ -204,9 +204,9 @@ func TestSynchronousModeOfChosenStandbys(t *testing.T) {
 			chosen := s.chosen()
 			leave(chosen)
 			s.voters(1)
-			// A restart may be over before the primary has chosen another one.
+			// A restart may finish before the primary selects another standby.
 			if now := s.chosen(); now == chosen && !now.Running() {
-				s.Errorf("%s is the synchronous standby still", now.Name)
+				s.Errorf("%s is still the synchronous standby", now.Name)
 			}
 			s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
 			s.steady(w, fault)
@@ -221,10 +221,10 @@ func TestSynchronousModeOfChosenStandbys(t *testing.T) {
 			s.Fatalf("/restart: %v %v", a, err)
 		}
 		if m.PostmasterPID() == before {
-			s.Error("its server was not restarted")
+			s.Error("PostgreSQL was not restarted")
 		}
 	}, func(*cluster.Member) {})
-	s.chapter("the primary's node dies", func(s *story) {
+	s.chapter("the primary's node fails", func(s *story) {
 		s.voters(1)
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
@@ -234,16 +234,16 @@ func TestSynchronousModeOfChosenStandbys(t *testing.T) {
 		successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
 		s.ok(err)
 		if took := cluster.Mono() - fault; took > s.Options.TTL/2 {
-			s.Errorf("%s leads after %s with a ttl of %s: the takeover waited for the lease", successor.Name, took, s.Options.TTL)
+			s.Errorf("%s was promoted after %s with a TTL of %s: the failover waited for the lease to expire", successor.Name, took, s.Options.TTL)
 		}
-		// Commits may wait for longer: the third member, which was not asked to confirm any, can have received what
-		// the new leader never did, and is rewound first.
+		// Commits may be blocked for longer. The asynchronous third member may have received WAL that the new leader
+		// lacks, and must then be rewound first.
 		s.resumed(w, successor)
 		s.outage(w, fault)
 		s.ok(old.PowerOn(s.ctx))
 		s.judge(nothingLost, fault, w, witness)
 	})
-	s.chapter("both standbys' nodes die: commits wait, and nothing is lost", func(s *story) {
+	s.chapter("commits block without data loss when both standbys fail", func(s *story) {
 		s.voters(1)
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
@@ -255,7 +255,7 @@ func TestSynchronousModeOfChosenStandbys(t *testing.T) {
 		s.ok(s.Holds(s.ctx, s.Options.TTL/6, "no commit is acknowledged", func(context.Context) (bool, string) {
 			acks := w.Ledger.Acks()
 			last := acks[len(acks)-1]
-			return last.Sent < gone, fmt.Sprintf("one was that a client asked for %s after the last standby died", last.Sent-gone)
+			return last.Sent < gone, fmt.Sprintf("a commit sent %s after the last standby failed was acknowledged", last.Sent-gone)
 		}))
 		for _, m := range s.Others(primary) {
 			s.ok(m.PowerOn(s.ctx))
@@ -265,9 +265,9 @@ func TestSynchronousModeOfChosenStandbys(t *testing.T) {
 	})
 }
 
-// TestSynchronousModesChangeUnderLoad switches between the modes while a client writes, and checks what each
-// of them is for: with both standbys gone commits wait, or go on, as the mode says.
-func TestSynchronousModesChangeUnderLoad(t *testing.T) {
+// TestSync_ModeChangesUnderLoad switches between the synchronous modes under write load, and checks that commits
+// continue without standbys when the mode is not strict.
+func TestSync_ModeChangesUnderLoad(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{HAProxy: true, TTL: longTTL})
 	s.chapter("off, quorum, on, off: no write fails", func(s *story) {
@@ -283,7 +283,7 @@ func TestSynchronousModesChangeUnderLoad(t *testing.T) {
 		s.patch(map[string]any{"synchronous_mode": true})
 		s.voters(1)
 		s.patch(map[string]any{"synchronous_mode": false})
-		s.ok(s.WaitFor(s.ctx, healTime, "the sync key to go", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, healTime, "the sync key to be removed", func(ctx context.Context) (bool, string) {
 			text, err := s.Get(ctx, "sync")
 			return err == nil && text == "", fmt.Sprint(text, err)
 		}))
@@ -293,7 +293,7 @@ func TestSynchronousModesChangeUnderLoad(t *testing.T) {
 		s.unfailing(w)
 		s.judge(nothingLost, begin, w, nil)
 	})
-	s.chapter("not strict, and a synchronous standby stops: it signs off first", func(s *story) {
+	s.chapter("non-strict: a synchronous standby announces its shutdown", func(s *story) {
 		s.patch(map[string]any{"synchronous_mode": "quorum"})
 		s.voters(2)
 		w := s.load(cluster.WriterOptions{})
@@ -301,7 +301,7 @@ func TestSynchronousModesChangeUnderLoad(t *testing.T) {
 		fault := cluster.Mono()
 		s.ok(leaving.Stop(s.ctx))
 		if !leaving.Logged("stop.announce") {
-			s.Errorf("%s stopped while commits waited for it", leaving.Name)
+			s.Errorf("%s stopped without announcing it while commits depended on it", leaving.Name)
 		}
 		s.voters(1)
 		s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
@@ -309,7 +309,7 @@ func TestSynchronousModesChangeUnderLoad(t *testing.T) {
 		s.ok(leaving.Start())
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("not strict, and both standbys die: commits go on before long", func(s *story) {
+	s.chapter("non-strict: commits resume soon after both standbys fail", func(s *story) {
 		s.voters(2)
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
@@ -328,22 +328,23 @@ func TestSynchronousModesChangeUnderLoad(t *testing.T) {
 	})
 }
 
-// waitsFor waits until the primary's synchronous_standby_names begins like this; empty: it is empty.
+// waitSyncNames waits until the primary's synchronous_standby_names starts with prefix. An empty prefix requires an
+// empty setting.
 func (s *story) waitsFor(primary *cluster.Member, prefix string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("synchronous_standby_names of %q", prefix), func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("synchronous_standby_names to start with %q", prefix), func(ctx context.Context) (bool, string) {
 		text, err := primary.SQL(ctx, "SHOW synchronous_standby_names")
 		return err == nil && strings.HasPrefix(text, prefix) && (prefix != "" || text == ""), fmt.Sprint(text, err)
 	}))
 }
 
-// TestFailsafe takes etcd away from a cluster whose members promise the primary not to race.
-func TestFailsafe(t *testing.T) {
+// TestFailsafe_EtcdOutage stops etcd in a cluster whose members promise the primary not to compete for the leader key.
+func TestFailsafe_EtcdOutage(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true, TTL: 7 * time.Second, DCS: map[string]any{"failsafe_mode": true},
 	})
-	s.chapter("etcd is gone for two leases, and all members are there", func(s *story) {
+	s.chapter("etcd is down for two TTLs and all members are reachable", func(s *story) {
 		s.failsafeOf(len(s.Members))
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
@@ -356,7 +357,7 @@ func TestFailsafe(t *testing.T) {
 		s.undisturbed(w, old, fault, s.Options.TTL)
 		s.judge(nothingLost, fault, w, witness)
 	})
-	s.chapter("etcd is gone, and a member is cut off: read only until either is back", func(s *story) {
+	s.chapter("the primary is demoted when etcd is down and a member is unreachable", func(s *story) {
 		s.failsafeOf(len(s.Members))
 		w := s.load(cluster.WriterOptions{})
 		witness := s.witness()
@@ -369,7 +370,7 @@ func TestFailsafe(t *testing.T) {
 		gone := cluster.Mono()
 		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "the primary to step down", func(ctx context.Context) (bool, string) {
 			code := primary.Code(ctx, "/primary")
-			return code != http.StatusOK, fmt.Sprintf("/primary answers %d", code)
+			return code != http.StatusOK, fmt.Sprintf("/primary returned %d", code)
 		}))
 		s.nobodyWrites(gone+s.Options.TTL, w.Ledger, witness.Ledger)
 		s.ok(missing.Heal(s.ctx))
@@ -381,7 +382,7 @@ func TestFailsafe(t *testing.T) {
 	})
 }
 
-// failsafeOf waits until the failsafe key names so many members.
+// waitFailsafeMembers waits until the failsafe key lists n members.
 func (s *story) failsafeOf(n int) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("%d members in the failsafe key", n), func(ctx context.Context) (bool, string) {
@@ -394,9 +395,9 @@ func (s *story) failsafeOf(n int) {
 	}))
 }
 
-// TestARestartedPrimaryHidesWhatNobodyConfirmed: after a crash the rows of a commit that still waited are there for whoever
-// reads. /primary leads nobody to them before the standbys have them.
-func TestARestartedPrimaryHidesWhatNobodyConfirmed(t *testing.T) {
+// TestSync_RestartedPrimaryHidesUnconfirmedCommits checks that /primary fails after a crash until the standbys have
+// caught up. Crash recovery makes commits visible that were still waiting for confirmation.
+func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	t.Parallel()
 	s := begin(t, synchronous(t, cluster.Quorum, longTTL))
 	s.patch(map[string]any{"synchronous_mode_strict": true})
@@ -416,15 +417,15 @@ func TestARestartedPrimaryHidesWhatNobodyConfirmed(t *testing.T) {
 	}))
 	s.ok(primary.Kill9(s.ctx, cluster.Postmaster))
 	if err := <-answer; err == nil {
-		s.Fatal("a commit was acknowledged that no standby can have")
+		s.Fatal("a commit was acknowledged although all standbys are frozen")
 	}
-	s.ok(s.WaitFor(s.ctx, healTime, "the server is back, with the table", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, "PostgreSQL to restart with the table", func(ctx context.Context) (bool, string) {
 		n, err := primary.SQL(ctx, "SELECT count(*) FROM unconfirmed")
 		return n == "1", fmt.Sprint(n, err)
 	}))
-	s.ok(s.Holds(s.ctx, 2*time.Second, "/primary stays red", func(ctx context.Context) (bool, string) {
+	s.ok(s.Holds(s.ctx, 2*time.Second, "/primary keeps failing", func(ctx context.Context) (bool, string) {
 		code := primary.Code(ctx, "/primary")
-		return code != http.StatusOK, fmt.Sprintf("/primary answers %d", code)
+		return code != http.StatusOK, fmt.Sprintf("/primary returned %d", code)
 	}))
 	for _, m := range s.Others(primary) {
 		s.ok(m.Thaw(s.ctx))
@@ -432,9 +433,10 @@ func TestARestartedPrimaryHidesWhatNobodyConfirmed(t *testing.T) {
 	s.settle()
 }
 
-// TestAnOldDeadlineStrikesNoStandby: whoever was replaced by votes and comes back before its lease would have ended finds the
-// fencer armed for the leader lease that is over.
-func TestAnOldDeadlineStrikesNoStandby(t *testing.T) {
+// TestFencer_StaleDeadlineSparesStandby restarts a primary that was replaced by a quorum failover before its lease
+// would have expired. Its fencer is still armed with the old deadline and must not kill the server, which is now a
+// standby.
+func TestFencer_StaleDeadlineSparesStandby(t *testing.T) {
 	t.Parallel()
 	s := begin(t, synchronous(t, cluster.Quorum, longTTL))
 	s.voters(2)
@@ -447,11 +449,11 @@ func TestAnOldDeadlineStrikesNoStandby(t *testing.T) {
 	s.ok(s.WaitRole(s.ctx, old, "replica", healTime))
 	left := deadline - cluster.Mono()
 	if left < 0 {
-		s.Fatalf("the member came back %s after the old deadline, so nothing is shown", -left)
+		s.Fatalf("inconclusive: the member rejoined %s after the old deadline", -left)
 	}
 	server := old.PostmasterPID()
-	s.ok(s.Holds(s.ctx, left+2*time.Second, "the standby runs on", func(context.Context) (bool, string) {
+	s.ok(s.Holds(s.ctx, left+2*time.Second, "the standby keeps running", func(context.Context) (bool, string) {
 		now := old.PostmasterPID()
-		return now == server, fmt.Sprintf("its postmaster was %d and is %d", server, now)
+		return now == server, fmt.Sprintf("postmaster PID changed from %d to %d", server, now)
 	}))
 }

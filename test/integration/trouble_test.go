@@ -19,9 +19,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestTroubles breaks the surroundings of one member. Each time the cluster must go on, and the
-// member must say what is wrong: in its log, in `pghactl list` and in `why`.
-func TestTroubles(t *testing.T) {
+// TestProblems_HostAndEtcdFaults injects faults into the environment of one member. The cluster must stay available,
+// and the member must report the problem in its log, in `pghactl list` and in `pghactl why`.
+func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	t.Parallel()
 	const small = 400 << 20
 	s := begin(t, cluster.Options{
@@ -43,18 +43,18 @@ func TestTroubles(t *testing.T) {
 		s.ok(free())
 		s.judge(tailLost, fault, w, nil)
 	})
-	s.chapter("a clone's directory cannot be written", func(s *story) {
+	s.chapter("the volume of a new member is read-only", func(s *story) {
 		m := s.wipe(s.standby())
 		s.ok(m.SetReadOnly(true))
 		s.Cleanup(func() { s.ok(m.SetReadOnly(false)) })
 		s.ok(m.Start())
-		// Without a place for its own state the agent does not even start.
+		// The agent cannot complete its startup without a writable state directory.
 		s.says(m, "read-only file system")
 		s.unharmed(m)
 		s.ok(m.SetReadOnly(false))
-		s.settle() // by itself
+		s.settle() // recovers without a restart
 	})
-	s.chapter("the agent's own port is taken", func(s *story) {
+	s.chapter("the REST API port is in use", func(s *story) {
 		m := s.standby()
 		s.ok(m.Kill9(s.ctx, cluster.Agent))
 		squatter, err := net.Listen("tcp", m.API())
@@ -76,7 +76,7 @@ func TestTroubles(t *testing.T) {
 		s.unharmed(m)
 		s.recovers(m)
 	})
-	s.chapter("PostgreSQL's port is taken", func(s *story) {
+	s.chapter("the PostgreSQL port is in use", func(s *story) {
 		m := s.standby()
 		s.ok(m.PowerOff(s.ctx))
 		squatter, err := net.Listen("tcp", m.PG())
@@ -87,7 +87,7 @@ func TestTroubles(t *testing.T) {
 		s.ok(squatter.Close())
 		s.recovers(m)
 	})
-	s.chapter("PostgreSQL's programs are missing", func(s *story) {
+	s.chapter("the PostgreSQL binaries are missing", func(s *story) {
 		m := s.standby()
 		s.ok(m.PowerOff(s.ctx))
 		s.ok(m.Reconfigure(func(config map[string]any) {
@@ -116,11 +116,11 @@ func TestTroubles(t *testing.T) {
 		}
 		s.steady(w, fault)
 		if now, err := s.Get(s.ctx, "pgha/epoch"); err != nil || now != epoch {
-			s.Errorf("somebody else leads because of a clock: %s → %s (%v)", epoch, now, err)
+			s.Errorf("a clock change started a new leader epoch: %s → %s (%v)", epoch, now, err)
 		}
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("one of etcd's addresses answers rubbish", func(s *story) {
+	s.chapter("an etcd endpoint returns garbage", func(s *story) {
 		w, primary := s.load(cluster.WriterOptions{}), s.settle()
 		fault := cluster.Mono()
 		rubbish := s.babble()
@@ -134,11 +134,11 @@ func TestTroubles(t *testing.T) {
 		}
 		s.steady(w, fault)
 		if now := s.settle(); now != primary {
-			s.Errorf("%s leads instead of %s", now.Name, primary.Name)
+			s.Errorf("leader is %s, want %s", now.Name, primary.Name)
 		}
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("garbage in etcd", func(s *story) {
+	s.chapter("invalid values in etcd", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		primary := s.settle()
 		fault := cluster.Mono()
@@ -152,26 +152,26 @@ func TestTroubles(t *testing.T) {
 		s.staysPrimary(primary, 2*s.Options.TTL)
 		for _, m := range s.Members {
 			if !m.Running() {
-				s.Errorf("the agent of %s ended", m.Name)
+				s.Errorf("the agent of %s exited", m.Name)
 			}
 		}
 		s.steady(w, fault)
 		s.judge(nothingLost, fault, w, nil)
 	})
-	s.chapter("garbage in the place of the leader", func(s *story) {
+	s.chapter("invalid leader key", func(s *story) {
 		w := s.load(cluster.WriterOptions{})
 		fault := cluster.Mono()
 		s.garble("leader")
-		// Whoever sees it first deletes it at once, so that the others may never see it.
+		// The first member to see the key deletes it, so the other members may never see it.
 		s.tells("deleted a leader key that named", "why", s.Options.Scope, "--last", "20")
 		s.tells("deleted a leader key that named", "list")
 		s.ok(w.WaitAcks(s.ctx, 25, promoteTime))
 		s.outage(w, fault)
-		s.judge(tailLost, fault, w, nil) // another member may lead now
+		s.judge(tailLost, fault, w, nil) // the leader may have changed
 	})
 }
 
-// babble listens where etcd should, and answers everybody with what no program understands.
+// startGarbageServer starts a TCP server that responds to every connection with garbage, and returns its address.
 func (s *story) babble() string {
 	s.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -181,23 +181,23 @@ func (s *story) babble() string {
 		for {
 			conn, err := l.Accept()
 			if err != nil {
-				return // closed at the end of the test
+				return // the listener is closed when the test ends
 			}
-			_, _ = conn.Write([]byte(strings.Repeat("\xffrubbish\x00", 100))) // whoever went away needs none
+			_, _ = conn.Write([]byte(strings.Repeat("\xffrubbish\x00", 100))) // the client may already have disconnected
 			_ = conn.Close()
 		}
 	}()
 	return l.Addr().String()
 }
 
-// garble writes what no agent would.
+// corruptKey writes an invalid value to a key in etcd.
 func (s *story) garble(key string) {
 	s.Helper()
 	_, err := s.Etcd.Client().Put(s.ctx, s.Key(key), "{garbage \xff\x00")
 	s.ok(err)
 }
 
-// clockIs proves that server and agent of a member read another time than this process.
+// waitClockOffset waits until the clocks of the member's server and agent differ from the test's clock by offset.
 func (s *story) clockIs(m *cluster.Member, offset time.Duration) {
 	s.Helper()
 	near := func(seconds float64) bool { return math.Abs(seconds-float64(time.Now().Unix())-offset.Seconds()) < 60 }
@@ -215,24 +215,23 @@ func (s *story) clockIs(m *cluster.Member, offset time.Duration) {
 	}))
 }
 
-// fillWAL makes the server write log until it finds no space for it and panics. A table that
-// cannot grow is an error of one statement; log that cannot be written is the end of the server.
+// fillWAL writes WAL until the server runs out of disk space and panics. Filling a table would only fail one statement.
 func (s *story) fillWAL(m *cluster.Member) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, "the server to run out of space for its log", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, "PostgreSQL to run out of space for WAL", func(ctx context.Context) (bool, string) {
 		_, err := m.SQL(ctx, "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 10000))) FROM generate_series(1, 1000)")
 		var refused *pgconn.PgError
-		return err != nil && !errors.As(err, &refused), fmt.Sprint("it still works, error ", err)
+		return err != nil && !errors.As(err, &refused), fmt.Sprint("still running, error: ", err)
 	}))
 }
 
-// standby is some standby of a settled cluster.
+// standby waits for a healthy cluster and returns one of its standbys.
 func (s *story) standby() *cluster.Member {
 	s.Helper()
 	return s.Others(s.settle())[0]
 }
 
-// wipe takes a member's power and its disk.
+// wipe powers a member off and deletes its data and state directories.
 func (s *story) wipe(m *cluster.Member) *cluster.Member {
 	s.Helper()
 	s.ok(m.PowerOff(s.ctx))
@@ -241,7 +240,7 @@ func (s *story) wipe(m *cluster.Member) *cluster.Member {
 	return m
 }
 
-// says waits until the trouble can be read where people look: the log, `pghactl why` and `pghactl list`.
+// waitReported waits until text appears in the member's log, in `pghactl why` and in `pghactl list`.
 func (s *story) says(m *cluster.Member, words string) {
 	s.Helper()
 	s.ok(s.WaitLog(s.ctx, m, noticeTime, words))
@@ -249,26 +248,27 @@ func (s *story) says(m *cluster.Member, words string) {
 	s.tells(words, "list")
 }
 
-// tells waits until a command of pghactl, which wraps long lines, has the words.
+// waitOutput waits until the output of a pghactl command contains text. The output is unwrapped and converted to lower
+// case first, so text must be in lower case.
 func (s *story) tells(words string, command ...string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("pghactl %s to say %q", command[0], words), func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("pghactl %s to print %q", command[0], words), func(context.Context) (bool, string) {
 		out, err := s.Pghactl(command...)
 		return strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), words), fmt.Sprint(out, err)
 	}))
 }
 
-// unharmed checks that the others have a primary that one of them follows.
+// checkOthersHealthy checks that the remaining members form a primary with a streaming standby.
 func (s *story) unharmed(sick *cluster.Member) {
 	s.Helper()
 	primary, err := s.WaitHealthy(s.ctx, len(s.Members)-2, healTime)
 	s.ok(err)
 	if primary == sick {
-		s.Errorf("%s is sick and primary", sick.Name)
+		s.Errorf("the faulty member %s is the primary", sick.Name)
 	}
 }
 
-// recovers restores the member's configuration, starts its agent anew and waits for health.
+// repairMember restores the member's configuration, restarts its agent and waits for a healthy cluster.
 func (s *story) recovers(m *cluster.Member) {
 	s.Helper()
 	if m.Running() {

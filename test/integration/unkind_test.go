@@ -18,24 +18,26 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeUnkindSettings gives a cluster legal values that nobody would call friendly, many at a time. Its members must go on being
-// observed, it must get over the death of its primary, and that one must come back. What fails is found by halves.
-func TestLifeUnkindSettings(t *testing.T) {
+// TestSettings_ExtremeValues applies valid but extreme PostgreSQL settings, many at a time. The agents must still
+// observe their servers, the cluster must fail over, and the old primary must rejoin. A failure is bisected to the
+// responsible settings.
+func TestSettings_ExtremeValues(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 8 * time.Second})
 	for _, part := range []struct {
 		name     string
 		contexts []string
 	}{
-		{"by reload", []string{"sighup", "user", "superuser", "superuser-backend", "backend"}},
-		{"by restart", []string{"postmaster"}},
+		{"reload", []string{"sighup", "user", "superuser", "superuser-backend", "backend"}},
+		{"restart", []string{"postmaster"}},
 	} {
 		all := pgtest.Settings(t, s.settle().DSN(), part.contexts...)
 		all = slices.DeleteFunc(all, func(p pgtest.Setting) bool {
-			// The one has an effect in builds for tests only. With the other no role but a superuser can log in anywhere.
+			// debug_discard_caches works only in debug builds, and an invalid session_preload_libraries locks out every
+			// role except superusers.
 			return p.Name == "debug_discard_caches" || p.Name == "session_preload_libraries"
 		})
-		w := walk{refused: map[string]string{}, restart: part.name == "by restart"}
+		w := walk{refused: map[string]string{}, restart: part.name == "restart"}
 		for i, round := range apart(t, pgtest.Rounds(all)) {
 			if len(round) == 0 {
 				continue
@@ -49,11 +51,12 @@ func TestLifeUnkindSettings(t *testing.T) {
 				}
 			})
 		}
-		t.Logf("%s: %d values of %d settings, %d refused: %v", part.name, w.tried, len(all), len(w.refused), w.refused)
+		t.Logf("%s: %d values of %d settings, %d rejected: %v", part.name, w.tried, len(all), len(w.refused), w.refused)
 	}
 }
 
-// apart splits each round into what a server starts with and what it does not: those would be held back, and the others with them.
+// splitByStartable splits each round into the settings that PostgreSQL starts with and those that it does not. The
+// agent would hold back the latter, and the rest of the round with them.
 func apart(t *testing.T, rounds []map[string]string) (out []map[string]string) {
 	t.Helper()
 	server := pgtest.Start(t)
@@ -65,29 +68,29 @@ func apart(t *testing.T, rounds []map[string]string) (out []map[string]string) {
 				break
 			}
 			for what := range culprits {
-				name, _, _ := strings.Cut(what, "=") // of those that fail only together one is enough
+				name, _, _ := strings.Cut(what, "=") // if settings fail only in combination, removing one is enough
 				bad[name] = good[name]
 				delete(good, name)
 			}
 		}
-		t.Logf("a server does not start with %v", bad)
+		t.Logf("PostgreSQL does not start with %v", bad)
 		out = append(out, good, bad)
 	}
 	return out
 }
 
-// walk goes through settings.
+// settingsTrial holds the state of a test run over many settings.
 type walk struct {
 	*story
 	restart bool
-	// heldBack: no server starts with the settings, so each member must go on with those it had.
+	// heldBack is set if PostgreSQL cannot start with the settings, so that each member must keep its previous ones.
 	heldBack bool
 	tried    int
 	step     int
-	refused  map[string]string // values that the agents do not take, and why
+	refused  map[string]string // values that the agents rejected, with the reason
 }
 
-// endures says what went wrong with a cluster that has some settings.
+// try applies the settings, performs a failover and reverts the settings. It returns the first failure.
 func (w *walk) endures(some map[string]string) error {
 	begun := cluster.Mono()
 	defer func() { w.Logf("%d settings took %s", len(some), (cluster.Mono() - begun).Round(time.Second)) }()
@@ -98,7 +101,7 @@ func (w *walk) endures(some map[string]string) error {
 	for _, m := range w.Members {
 		const held = "did not start with"
 		if why := m.Why(w.ctx); err == nil && !w.heldBack && strings.Contains(why, held) {
-			err = fmt.Errorf("%s has other settings: %s", m.Name, why[strings.Index(why, held):])
+			err = fmt.Errorf("%s fell back to previous settings: %s", m.Name, why[strings.Index(why, held):])
 		}
 	}
 	none := map[string]any{}
@@ -112,7 +115,7 @@ func (w *walk) endures(some map[string]string) error {
 	return err
 }
 
-// set has all members take some settings over, but for those that the agents refuse.
+// apply applies the settings on all members, except for those that the agents reject.
 func (w *walk) set(some map[string]string) error {
 	w.step++
 	mark := fmt.Sprintf("unkind.step = '%d'", w.step)
@@ -138,7 +141,7 @@ func (w *walk) set(some map[string]string) error {
 		}
 	}
 	var text []byte
-	err := w.WaitFor(w.ctx, noticeTime, "the files of all members", func(context.Context) (ok bool, state string) {
+	err := w.WaitFor(w.ctx, noticeTime, "postgresql.conf to be updated on all members", func(context.Context) (ok bool, state string) {
 		for _, m := range w.Members {
 			var err error
 			if text, err = os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil || !strings.Contains(string(text), mark) {
@@ -149,19 +152,19 @@ func (w *walk) set(some map[string]string) error {
 	})
 	for name := range values {
 		if !strings.Contains(string(text), "\n"+strings.ToLower(name)+" = ") {
-			w.refused[fmt.Sprintf("%s=%v", name, values[name])] = "left out of the files"
+			w.refused[fmt.Sprintf("%s=%v", name, values[name])] = "omitted from postgresql.conf"
 		}
 	}
 	if err == nil && w.restart {
 		var out string
-		w.ok(w.WaitFor(w.ctx, healTime, "the restarts that members do by themselves to end", func(context.Context) (bool, string) {
+		w.ok(w.WaitFor(w.ctx, healTime, "automatic restarts to finish", func(context.Context) (bool, string) {
 			out, err = w.Pghactl("restart", w.Options.Scope, "--force")
 			return err == nil || !strings.Contains(err.Error()+out, "restart already in progress"), out
 		}))
 		switch {
 		case err == nil:
 		case w.heldBack && strings.Contains(err.Error()+out, "would not start again"):
-			err = nil // as it should be: the death of a member shows what it starts with
+			err = nil // expected; the failover that follows tests which settings a member starts with
 		default:
 			err = fmt.Errorf("%w: %s", err, out)
 		}
@@ -169,7 +172,7 @@ func (w *walk) set(some map[string]string) error {
 	return err
 }
 
-// getsOverADeath has the primary's machine die, and come back.
+// failOver powers the primary off, waits for a new primary and checks that the old one rejoins.
 func (w *walk) getsOverADeath() error {
 	primary, err := w.whole()
 	if err != nil {
@@ -178,7 +181,7 @@ func (w *walk) getsOverADeath() error {
 	if err := primary.PowerOff(w.ctx); err != nil {
 		return err
 	}
-	err = w.WaitFor(w.ctx, promoteTime, "another primary", func(ctx context.Context) (bool, string) { return w.Primary(ctx) != nil, "none" })
+	err = w.WaitFor(w.ctx, promoteTime, "a new primary", func(ctx context.Context) (bool, string) { return w.Primary(ctx) != nil, "none" })
 	if err := primary.PowerOn(w.ctx); err != nil {
 		return err
 	}
@@ -188,7 +191,8 @@ func (w *walk) getsOverADeath() error {
 	return err
 }
 
-// whole waits until one member leads and the others stream, by what the agents say: a client's session has the settings, too.
+// waitStreaming waits until there is a primary and all other members are streaming. It queries the agents, because the
+// settings would also affect an SQL session.
 func (w *walk) whole() (primary *cluster.Member, err error) {
 	err = w.WaitFor(w.ctx, healTime, "a primary and its replicas", func(ctx context.Context) (bool, string) {
 		if primary = w.Primary(ctx); primary == nil {
@@ -197,7 +201,7 @@ func (w *walk) whole() (primary *cluster.Member, err error) {
 		for _, m := range w.Others(primary) {
 			st, err := m.Status(ctx)
 			if code := m.Code(ctx, "/replica"); code != http.StatusOK || st.ReplicationState != "streaming" {
-				return false, fmt.Sprintf("%s leads, /replica of %s: %d, %+v, %v", primary.Name, m.Name, code, st, err)
+				return false, fmt.Sprintf("leader is %s, /replica on %s: %d, %+v, %v", primary.Name, m.Name, code, st, err)
 			}
 		}
 		return true, ""

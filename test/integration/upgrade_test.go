@@ -19,7 +19,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// installed is a program that a cluster runs, and that can be replaced while it does.
+// installation is an agent binary that can be replaced while a cluster is running it.
 type installed struct {
 	*testing.T
 	path, version string
@@ -41,7 +41,7 @@ func install(t *testing.T) *installed {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover in the temporary directory harms nobody
+	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover temporary directory is harmless
 	p := &installed{T: t, path: filepath.Join(dir, "pgha-agent")}
 	p.version = strings.TrimPrefix(strings.TrimSpace(string(said)), "pgha-agent ")
 	if p.content, err = os.ReadFile(source); err != nil {
@@ -53,7 +53,8 @@ func install(t *testing.T) *installed {
 	return p
 }
 
-// put installs the program with another version stamp of the same length, as a package manager does.
+// put installs the binary with a different version string of the same length. It replaces the file by renaming, as a
+// package manager does.
 func (p *installed) put(mark string) (version string) {
 	p.Helper()
 	version = mark + p.version[len(mark):]
@@ -67,7 +68,7 @@ func (p *installed) put(mark string) (version string) {
 	return version
 }
 
-// buildsStatus is what a member says of its agent and of its fencer.
+// buildsStatus is the part of /pgha/status that describes the agent and fencer builds.
 type buildsStatus struct {
 	Pgha struct {
 		Version string `json:"version"`
@@ -82,7 +83,8 @@ type buildsStatus struct {
 	} `json:"loop"`
 }
 
-// waitBuilds waits until agent and fencer are of these builds, and the agent says so if they differ.
+// waitBuilds waits until the agent and the fencer have the given versions, and the agent reports a problem exactly if
+// they differ.
 func (s *story) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsStatus) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("agent %s and fencer %s on %s", agent, fencer, m.Name), func(ctx context.Context) (bool, string) {
@@ -98,9 +100,9 @@ func (s *story) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsSta
 	return g
 }
 
-// TestAnUpgradeReachesTheFencer: a new agent leaves the old fencer and its server alone, and the next
-// restart of PostgreSQL brings the new one.
-func TestAnUpgradeReachesTheFencer(t *testing.T) {
+// TestUpgrade_FencerReplacedOnRestart checks that an upgraded agent leaves the old fencer and PostgreSQL running, and
+// that the next PostgreSQL restart replaces the fencer.
+func TestUpgrade_FencerReplacedOnRestart(t *testing.T) {
 	t.Parallel()
 	program := install(t)
 	before := program.put("1")
@@ -110,7 +112,7 @@ func TestAnUpgradeReachesTheFencer(t *testing.T) {
 	var after string
 	s.chapter("the agents are upgraded", func(s *story) {
 		primary := s.settle()
-		after = program.put("2") // which is work for this very process, whose writers are not to wait for it
+		after = program.put("2") // before the writer starts, because copying the binary could delay it
 		w := s.load(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: noticeTime, StatementTimeout: noticeTime})
 		fault := cluster.Mono()
 		for _, m := range s.Members {
@@ -119,7 +121,7 @@ func TestAnUpgradeReachesTheFencer(t *testing.T) {
 			s.ok(m.Start())
 			s.settle()
 			if now := s.waitBuilds(m, after, before); now.Fencer.PID != old.Fencer.PID {
-				s.Errorf("the fencer of %s did not stay: %+v, then %+v", m.Name, old.Fencer, now.Fencer)
+				s.Errorf("the fencer of %s was replaced: %+v, then %+v", m.Name, old.Fencer, now.Fencer)
 			}
 		}
 		s.unfailing(w)
@@ -139,9 +141,9 @@ func TestAnUpgradeReachesTheFencer(t *testing.T) {
 				s.Fatalf("restart of %s: %v %v", m.Name, answer, err)
 			}
 			if now := s.waitBuilds(m, after, after); now.Fencer.Wire == "failed" {
-				s.Errorf("the new fencer of %s has fewer rights than the old one: %+v", m.Name, now.Fencer)
+				s.Errorf("the new fencer of %s could not install the network fence: %+v", m.Name, now.Fencer)
 			}
-			s.ok(s.WaitFor(s.ctx, noticeTime, "both processes of the old fencer to be gone", func(context.Context) (bool, string) {
+			s.ok(s.WaitFor(s.ctx, noticeTime, "both processes of the old fencer to exit", func(context.Context) (bool, string) {
 				now, err := m.Processes(cluster.Fencers)
 				return err == nil && len(now) == 2 && !same(old, now), fmt.Sprint(old, now, err)
 			}))
@@ -155,7 +157,7 @@ func TestAnUpgradeReachesTheFencer(t *testing.T) {
 	})
 }
 
-// same says that a process is in both lists.
+// sharePID reports whether the two lists have a process in common.
 func same(a, b []cluster.Process) bool {
 	for _, x := range a {
 		for _, y := range b {

@@ -15,12 +15,13 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestEachVersion lives through copies, a switchover, the death of a primary that had more than the others, and a restart, with each version
-// below $PGHA_VERSIONS.
-func TestEachVersion(t *testing.T) { eachVersion(t, livesWith) }
+// TestVersions_Lifecycle tests cloning, a switchover, a failover with divergence and a restart with each PostgreSQL
+// version under $PGHA_VERSIONS.
+func TestVersions_Lifecycle(t *testing.T) { eachVersion(t, livesWith) }
 
-// TestEachVersionKeepsASubscriber: from 17 on PostgreSQL copies the subscriber's slot to the standbys, before that pgha.
-func TestEachVersionKeepsASubscriber(t *testing.T) {
+// TestVersions_Subscriber tests logical slot failover with each version. From version 17, PostgreSQL synchronizes the
+// slots to the standbys; before that, pgha does.
+func TestVersions_Subscriber(t *testing.T) {
 	eachVersion(t, func(t *testing.T, bin string) {
 		o := subscribed(t)
 		o.PostgresBin = bin
@@ -36,7 +37,7 @@ func eachVersion(t *testing.T, live func(t *testing.T, bin string)) {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(os.Getenv("PGHA_VERSIONS"), "*", "bin"))
 	if err != nil || len(found) == 0 {
-		t.Fatalf("no servers below $PGHA_VERSIONS (make versions): %v", err)
+		t.Fatalf("no PostgreSQL installations under $PGHA_VERSIONS (run make versions): %v", err)
 	}
 	for _, bin := range found {
 		t.Run(filepath.Base(filepath.Dir(bin)), func(t *testing.T) { live(t, bin) })
@@ -47,26 +48,26 @@ func livesWith(t *testing.T, bin string) {
 	t.Helper()
 	s := begin(t, cluster.Options{
 		PostgresBin: bin, HAProxy: true, Network: cluster.Namespaces, TTL: 8 * time.Second,
-		Parameters: map[string]any{"autovacuum": "off"}, // nobody but the clients commits anything
+		Parameters: map[string]any{"autovacuum": "off"}, // so that only the clients commit transactions
 	})
-	s.chapter("a switchover", func(s *story) { s.switchTo(s.Others(s.settle())[0]) })
-	s.chapter("the primary dies with rows that nobody else has, and comes back", func(s *story) {
+	s.chapter("switchover", func(s *story) { s.switchTo(s.Others(s.settle())[0]) })
+	s.chapter("a diverged primary fails and rejoins", func(s *story) {
 		l := s.diverge()
 		s.ok(l.old.Start())
 		s.settle()
 		s.follows(l)
 		if !l.old.Logged("job done", `"rewind"`) {
-			s.Errorf("%s did not come back by a rewind\n%s", l.old.Name, s.Dump(s.ctx))
+			s.Errorf("%s did not rejoin with pg_rewind\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
-	s.chapter("a setting that needs a restart", func(s *story) {
+	s.chapter("a setting that requires a restart", func(s *story) {
 		s.patch(parameters(map[string]any{"max_connections": 60}))
 		s.ctl("restart", "--force", "--wait")
 		for _, m := range s.Members {
 			s.shows(m, "max_connections", "60")
 		}
 	})
-	s.chapter("the programs of another version, for a while", func(s *story) {
+	s.chapter("bin_dir temporarily points to another major version", func(s *story) {
 		m, version, other := s.Others(s.settle())[0], filepath.Base(filepath.Dir(bin)), "15"
 		if version == other {
 			other = "17"
@@ -82,14 +83,14 @@ func livesWith(t *testing.T, bin string) {
 		programs(bin)
 		s.settle()
 		if m.Logged("job started", `"clone"`) || m.Logged("job started", `"rewind"`) {
-			s.Errorf("%s did not keep its data\n%s", m.Name, s.Dump(s.ctx))
+			s.Errorf("%s was recloned or rewound\n%s", m.Name, s.Dump(s.ctx))
 		}
 	})
-	for _, m := range s.Members { // a view or a function that this version does not have
+	for _, m := range s.Members { // look for queries that use a view or function that this version lacks
 		log, err := os.ReadFile(filepath.Join(m.StateDir(), "postgres.log"))
 		s.ok(err)
 		if refused := regexp.MustCompile(`ERROR:.*(does not exist|syntax|unrecognized|denied).*\n.*`).FindAllString(string(log), -1); len(refused) > 0 {
-			t.Errorf("the server of %s refused: %q", m.Name, slices.Compact(refused))
+			t.Errorf("PostgreSQL on %s rejected queries: %q", m.Name, slices.Compact(refused))
 		}
 	}
 }

@@ -17,11 +17,12 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestLifeARejoinTakesTheWayThatWorks: pg_rewind is tried while that may help, and no longer.
-func TestLifeARejoinTakesTheWayThatWorks(t *testing.T) {
+// TestRejoin_RewindRetriedOnlyWhenUseful checks that the agent waits for pg_rewind while it can still succeed, and
+// clones otherwise.
+func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
-	s.chapter("pg_rewind goes by the leader's first checkpoint, which may take long", func(s *story) {
+	s.chapter("pg_rewind waits for a slow first checkpoint on the leader", func(s *story) {
 		var held []cluster.Process
 		for _, m := range s.Others(s.settle()) {
 			held = append(held, s.serverProcess(m, "checkpointer"))
@@ -31,13 +32,13 @@ func TestLifeARejoinTakesTheWayThatWorks(t *testing.T) {
 		}
 		defer func() {
 			for _, p := range held {
-				_ = p.Signal(unix.SIGCONT) // also of a server that is gone by now
+				_ = p.Signal(unix.SIGCONT) // the process may already have exited
 			}
 		}()
 		l := s.diverge()
 		s.ok(l.old.Start())
 		s.ok(s.WaitLog(s.ctx, l.old, noticeTime, "first checkpoint"))
-		s.ok(s.Holds(s.ctx, 5*time.Second, "nothing is done to the data meanwhile", func(context.Context) (bool, string) {
+		s.ok(s.Holds(s.ctx, 5*time.Second, "no rewind or clone starts before the checkpoint", func(context.Context) (bool, string) {
 			return !l.old.Logged("job started", `"rewind"`) && !l.old.Logged("job started", `"clone"`), "a job was started"
 		}))
 		for _, p := range held {
@@ -46,10 +47,10 @@ func TestLifeARejoinTakesTheWayThatWorks(t *testing.T) {
 		s.settle()
 		s.follows(l)
 		if !l.old.Logged("job done", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
-			s.Errorf("%s did not come back by a rewind alone\n%s", l.old.Name, s.Dump(s.ctx))
+			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
-	s.chapter("a right that is missing does not come by waiting", func(s *story) {
+	s.chapter("a missing privilege leads to a clone", func(s *story) {
 		l := s.diverge()
 		_, err := l.successor.SQL(s.ctx, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 		s.ok(err)
@@ -57,14 +58,14 @@ func TestLifeARejoinTakesTheWayThatWorks(t *testing.T) {
 		s.settle()
 		s.follows(l)
 		if !l.old.Logged("job failed", `"rewind"`, "permission denied") || !l.old.Logged("job done", `"clone"`) {
-			s.Errorf("%s did not come back by a clone after a rewind that was refused", l.old.Name)
+			s.Errorf("%s was not cloned after pg_rewind was denied permission", l.old.Name)
 		}
 	})
 }
 
-// TestLifeAStopDoesNotWaitForTheArchive is `systemctl stop`, or a reboot. Once the shutdown checkpoint is written nothing can
-// write any more, and nobody is kept waiting by an archive that takes its time.
-func TestLifeAStopDoesNotWaitForTheArchive(t *testing.T) {
+// TestShutdown_DoesNotWaitForArchiver simulates `systemctl stop` or a reboot. No write is possible after the shutdown
+// checkpoint, so a slow archiver must not delay the handover.
+func TestShutdown_DoesNotWaitForArchiver(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
 	set, hold := archiveTo(t, archive), archive+".hold"
@@ -80,33 +81,35 @@ func TestLifeAStopDoesNotWaitForTheArchive(t *testing.T) {
 	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
 	s.soon(w, fault)
 	if left, err := primary.Processes(cluster.Server); err != nil || len(left) > 0 {
-		s.Errorf("the server still runs: %v, %v", left, err)
+		s.Errorf("PostgreSQL is still running: %v, %v", left, err)
 	}
 	s.ok(os.Remove(hold))
 	s.ok(primary.Start())
 	s.judge(nothingLost, start, w, witness)
 }
 
-// TestLifeASlowDiskIsNoDeadPrimary: a walreceiver that waits for its disk hears nothing meanwhile, and keeps its stream.
-func TestLifeASlowDiskIsNoDeadPrimary(t *testing.T) {
+// TestReplica_SlowDiskKeepsStreaming checks that a WAL receiver that is blocked on disk I/O, and so receives no
+// messages, keeps its connection.
+func TestReplica_SlowDiskKeepsStreaming(t *testing.T) {
 	t.Parallel()
 	s := begin(t, cluster.Options{TTL: 8 * time.Second})
 	standby := s.Others(s.settle())[0]
 	before := s.serverProcess(standby, "walreceiver")
 	for range 3 {
 		s.ok(before.Signal(unix.SIGSTOP))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the receiver to stand still", func(context.Context) (bool, string) { return before.Stopped(), "it runs" }))
-		s.ok(s.Holds(s.ctx, 3*time.Second, "the receiver to stand still", func(context.Context) (bool, string) { return before.Stopped(), "it runs" }))
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
+		s.ok(s.Holds(s.ctx, 3*time.Second, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
 		s.ok(before.Signal(unix.SIGCONT))
 		s.settle()
 	}
 	if now := s.serverProcess(standby, "walreceiver"); now.PID != before.PID {
-		s.Errorf("the stream broke off: walreceiver %d → %d", before.PID, now.PID)
+		s.Errorf("streaming was interrupted: WAL receiver PID %d → %d", before.PID, now.PID)
 	}
 }
 
-// TestLifeWhoCannotWriteIsNotCalledRunning: the server of the leader answers, and nobody can write to it.
-func TestLifeWhoCannotWriteIsNotCalledRunning(t *testing.T) {
+// TestProblems_UnwritableLeader checks that `pghactl list` does not show a leader as running while it cannot accept
+// writes.
+func TestProblems_UnwritableLeader(t *testing.T) {
 	t.Parallel()
 	const small = 400 << 20
 	s := begin(t, cluster.Options{TTL: 8 * time.Second, Volumes: map[string]int64{"a": small, "b": small, "c": small}})
@@ -122,7 +125,7 @@ func TestLifeWhoCannotWriteIsNotCalledRunning(t *testing.T) {
 			func() { s.patch(parameters(map[string]any{"default_transaction_read_only": nil})) },
 		},
 		{
-			"its disk is full", "is full",
+			"the disk is full", "is full",
 			func() {
 				var err error
 				free, err = leader.FillVolume()
@@ -131,7 +134,7 @@ func TestLifeWhoCannotWriteIsNotCalledRunning(t *testing.T) {
 			func() { s.ok(free()) },
 		},
 		{
-			"the server hangs", "has not answered",
+			"PostgreSQL hangs", "has not answered",
 			func() { s.ok(leader.Freeze(s.ctx, cluster.Server)) }, func() { s.ok(leader.Thaw(s.ctx)) },
 		},
 	} {
@@ -146,12 +149,12 @@ func TestLifeWhoCannotWriteIsNotCalledRunning(t *testing.T) {
 				return ""
 			}
 			c.begin()
-			part.ok(s.WaitFor(part.ctx, healTime, "list to say so", func(context.Context) (bool, string) {
+			part.ok(s.WaitFor(part.ctx, healTime, "pghactl list to report the problem", func(context.Context) (bool, string) {
 				out, err := s.Pghactl("list")
 				return err == nil && strings.Contains(row(out), "takes no writes") && strings.Contains(strings.Join(strings.Fields(out), " "), c.says), out
 			}))
 			c.end()
-			part.ok(s.WaitFor(part.ctx, healTime, "list to call it running", func(context.Context) (bool, string) {
+			part.ok(s.WaitFor(part.ctx, healTime, "pghactl list to show the leader as running", func(context.Context) (bool, string) {
 				out, err := s.Pghactl("list")
 				return err == nil && strings.Contains(row(out), "running"), out
 			}))
@@ -159,7 +162,7 @@ func TestLifeWhoCannotWriteIsNotCalledRunning(t *testing.T) {
 	}
 }
 
-// serverProcess finds one of PostgreSQL's own processes by the title that it gives itself, which takes it a moment.
+// serverProcess finds a PostgreSQL process by its title, waiting until the process has set it.
 func (s *story) serverProcess(m *cluster.Member, title string) (found cluster.Process) {
 	s.Helper()
 	s.ok(s.WaitFor(s.ctx, noticeTime, "the "+title+" of "+m.Name, func(context.Context) (bool, string) {

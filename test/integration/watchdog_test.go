@@ -14,9 +14,10 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestNobodyLeadsWithoutTheWatchdogThatIsRequired: rows C-125 to C-128. The device is a pipe, as in Patroni's own tests. Whoever watches the log
-// for heartbeats sees all that (row H-008).
-func TestNobodyLeadsWithoutTheWatchdogThatIsRequired(t *testing.T) {
+// TestWatchdog_RequiredForLeadership checks that a member without a watchdog device does not become the leader in
+// required mode (rows C-125 to C-128). The device is a pipe, as in Patroni's tests. It also checks Patroni's heartbeat
+// log lines (row H-008).
+func TestWatchdog_RequiredForLeadership(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "pgha-watchdog-")
 	if err != nil {
@@ -49,7 +50,7 @@ func TestNobodyLeadsWithoutTheWatchdogThatIsRequired(t *testing.T) {
 	}})
 	primary := s.settle()
 	if primary.Name != "a" {
-		t.Fatalf("%s leads without its device", primary.Name)
+		t.Fatalf("%s is the leader without a watchdog device", primary.Name)
 	}
 	b := s.Others(primary)[0]
 	heartbeat := func(m *cluster.Member, words string) {
@@ -61,16 +62,16 @@ func TestNobodyLeadsWithoutTheWatchdogThatIsRequired(t *testing.T) {
 	s.ok(primary.PowerOff(s.ctx))
 	s.problem(b, "watchdog.mode: required")
 	if code := b.Code(s.ctx, "/primary"); code == 200 {
-		t.Fatal("b leads without its device")
+		t.Fatal("b is the leader without a watchdog device")
 	}
 	pipe := device("b")
-	s.ok(s.WaitFor(s.ctx, healTime, "b to lead", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, healTime, "b to become the leader", func(ctx context.Context) (bool, string) {
 		return b.Code(ctx, "/primary") == 200, ""
 	}))
 	said := make([]byte, 64)
 	n, err := pipe.Read(said)
 	if err != nil || !strings.HasPrefix(string(said[:n]), "Ctimeout=2\n1") {
-		t.Errorf("b leads, and its device heard %q, %v", said[:n], err)
+		t.Errorf("b is the leader, but its watchdog device received %q, %v", said[:n], err)
 	}
 	heartbeat(b, "promoted self to leader by acquiring session lock")
 	heartbeat(b, "no action. I am (b), the leader with the lock")

@@ -20,8 +20,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// wired are options for an asynchronous cluster, in which nothing but time keeps a second server from
-// acknowledging, with or without the fence on the wire.
+// netFenceOptions returns the options for an asynchronous cluster with the given network_fence mode. In such a cluster
+// only the lease deadline prevents two servers from acknowledging writes.
 func wired(fence string) cluster.Options {
 	return cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true, TTL: 8 * time.Second,
@@ -29,10 +29,10 @@ func wired(fence string) cluster.Options {
 	}
 }
 
-// TestTheWireIsClosedWhenNoProcessIsLeftToFence kills agent and both fencer processes of the primary
-// together, and starts none of them again; and it freezes the node and lets the server run on before
-// its fencer. Without the fence on the wire the same faults show two servers that acknowledge.
-func TestTheWireIsClosedWhenNoProcessIsLeftToFence(t *testing.T) {
+// TestNetFence_BlocksWithoutFencerProcess kills the primary's agent and both fencer processes without restarting them.
+// It also freezes the node and resumes PostgreSQL before its fencer. With the network fence off, the same faults must
+// cause split brain.
+func TestNetFence_BlocksWithoutFencerProcess(t *testing.T) {
 	t.Parallel()
 	for _, fence := range []string{"required", "off"} {
 		t.Run("network_fence "+fence, func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestTheWireIsClosedWhenNoProcessIsLeftToFence(t *testing.T) {
 					func(*cluster.Member) {},
 					func(old *cluster.Member) { s.ok(old.Start()) })
 			})
-			s.chapter("the node stands still, and the server goes on before its fencer", func(s *story) {
+			s.chapter("the node is frozen and PostgreSQL resumes before its fencer", func(s *story) {
 				s.wireStory(fence, func(old *cluster.Member) { s.ok(old.Freeze(s.ctx, cluster.Node)) },
 					func(old *cluster.Member) { s.ok(old.ThawOnly(s.ctx, cluster.Server)) },
 					func(old *cluster.Member) { s.ok(old.Thaw(s.ctx)) })
@@ -52,8 +52,8 @@ func TestTheWireIsClosedWhenNoProcessIsLeftToFence(t *testing.T) {
 	}
 }
 
-// wireStory tells one fault of the primary: it begins, another member leads, the old server is given
-// the time to acknowledge beside it, and the fault ends.
+// checkNetFence injects a fault into the primary and waits for a new primary. It then calls wake, gives the old server
+// time to acknowledge writes, and undoes the fault.
 func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) {
 	s.Helper()
 	w := s.load(cluster.WriterOptions{})
@@ -67,12 +67,12 @@ func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) 
 	s.resumed(w, successor)
 	wake(old)
 	woken := cluster.Mono()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the old server to have had its chance", func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, "the old primary to have had time to acknowledge writes", func(context.Context) (bool, string) {
 		late := lateAcks(witness.Ledger, old, successor)
 		return cluster.Mono()-woken > time.Second && (late > 0 || fence != "off"), fmt.Sprint(late, " late acknowledgements")
 	}))
 	if pid := old.PostmasterPID(); pid != server {
-		s.Fatalf("the old server is not there any more (process %d, it was %d): nothing is shown", pid, server)
+		s.Fatalf("inconclusive: the old primary is no longer running (postmaster PID is %d, was %d)", pid, server)
 	}
 	late := lateAcks(witness.Ledger, old, successor)
 	end(old)
@@ -80,15 +80,15 @@ func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) 
 	s.settle()
 	clients, sessions := w.Stop(), witness.Stop()
 	if fence == "off" {
-		// The deliberate gap: a test that finds nothing here would find nothing above.
+		// This is the control case: it proves that the test can detect split brain.
 		if late == 0 || len(sessions.Overlaps) == 0 {
-			s.Errorf("without the fence no second writer was seen, so this test shows nothing: %s", sessions)
+			s.Errorf("inconclusive: no split brain was detected with the network fence off: %s", sessions)
 		}
-		s.Logf("without the fence: %d acknowledgements of the old server after the new one's first; %s", late, sessions)
+		s.Logf("network fence off: the old primary acknowledged %d writes after the new primary's first; %s", late, sessions)
 		return
 	}
 	if late = lateAcks(witness.Ledger, old, successor); late > 0 || len(sessions.Overlaps)+len(clients.Overlaps) > 0 {
-		s.Errorf("%d acknowledgements of the old server after the new one's first: %s", late, sessions)
+		s.Errorf("the old primary acknowledged %d writes after the new primary's first: %s", late, sessions)
 	}
 	s.Logf("client: %s; witness: %s", clients, sessions)
 	if lost, err := s.Verify(s.ctx, successor, w.Ledger); err != nil || len(s.beforeTail(w.Ledger.Acks(), lost, fault)) > 0 {
@@ -96,7 +96,7 @@ func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) 
 	}
 }
 
-// lateAcks counts what the old server acknowledged after the new one's first acknowledgement.
+// lateAcks counts the writes that the old primary acknowledged after the new primary's first acknowledgement.
 func lateAcks(l *cluster.Ledger, old, successor *cluster.Member) int {
 	late, led := 0, false
 	for _, a := range l.Acks() {
@@ -112,9 +112,9 @@ func lateAcks(l *cluster.Ledger, old, successor *cluster.Member) int {
 	return late
 }
 
-// TestTheWireIsClosedWithoutRoot: in a container the program file bears the right, and only the fencer
-// may keep it.
-func TestTheWireIsClosedWithoutRoot(t *testing.T) {
+// TestNetFence_WithoutRoot gives the binary CAP_NET_ADMIN as a file capability, as in the container image, and checks
+// that only the fencer keeps it.
+func TestNetFence_WithoutRoot(t *testing.T) {
 	t.Parallel()
 	o := wired("required")
 	o.AsPostgres, o.Names, o.Agent = true, []string{"a", "b"}, withRight(t)
@@ -129,7 +129,7 @@ func TestTheWireIsClosedWithoutRoot(t *testing.T) {
 	s.chapter("the fencer is replaced", func(s *story) {
 		old := s.settle()
 		s.ok(old.Kill9(s.ctx, cluster.Fencers))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the next fencer to keep the wire", func(ctx context.Context) (bool, string) {
+		s.ok(s.WaitFor(s.ctx, noticeTime, "the new fencer to maintain the network fence", func(ctx context.Context) (bool, string) {
 			answer, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
 			next := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, old.FencerPID())
 			return err == nil && strings.Contains(answer.Body, next) && strings.Contains(answer.Body, `"network_fence":"up"`), fmt.Sprint(answer, err)
@@ -137,16 +137,17 @@ func TestTheWireIsClosedWithoutRoot(t *testing.T) {
 	})
 }
 
-// mayClose checks who may close the wire among the member's processes of a kind. It looks at one of them at least.
+// checkNetAdmin checks whether the member's processes of the given kind have CAP_NET_ADMIN. It inspects at least one
+// process.
 func (s *story) mayClose(m *cluster.Member, kind cluster.Kind, want bool) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("a look at the %s of %s", kind, m.Name), func(context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("a running %s process on %s", kind, m.Name), func(context.Context) (bool, string) {
 		found, err := m.Processes(kind)
 		looked := 0
 		for _, p := range found {
 			got, err := mayCloseWires(p)
 			if !p.Alive() {
-				continue // a backend may have lived for milliseconds, and its files are gone
+				continue // a short-lived backend may have exited, taking its /proc files with it
 			}
 			looked++
 			if err != nil || got != want {
@@ -157,7 +158,8 @@ func (s *story) mayClose(m *cluster.Member, kind cluster.Kind, want bool) {
 	}))
 }
 
-// withRight is a copy of the agent's program that bears CAP_NET_ADMIN, as in the image.
+// agentWithNetAdmin returns the path of a copy of the agent binary with the file capability CAP_NET_ADMIN, as in the
+// image.
 func withRight(t *testing.T) string {
 	t.Helper()
 	dir, err := cluster.BinDir()
@@ -175,25 +177,25 @@ func withRight(t *testing.T) string {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "pgha-agent")
-	// Version 2, permitted only: a file that also made it effective could not be started where the
-	// container has not been given the right.
+	// Revision 2, permitted set only. With the effective bit set, the binary could not be executed in a container that
+	// lacks the capability.
 	right := binary.LittleEndian.AppendUint32(nil, 0x02000000)
 	for _, word := range []uint32{1 << unix.CAP_NET_ADMIN, 0, 0, 0} {
 		right = binary.LittleEndian.AppendUint32(right, word)
 	}
 	if err := unix.Setxattr(path, "security.capability", right, 0); err != nil {
-		t.Fatalf("give the program CAP_NET_ADMIN: %v", err)
+		t.Fatalf("could not set CAP_NET_ADMIN on the binary: %v", err)
 	}
 	return path
 }
 
-// mayCloseWires reads from the kernel whether any thread of a process has the right or may take it.
+// hasNetAdmin reports whether any thread of the process has CAP_NET_ADMIN or can acquire it.
 func mayCloseWires(p cluster.Process) (bool, error) {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", p.PID))
 	var all uint64
 	read := 0
 	for _, status := range threads {
-		content, _ := os.ReadFile(status) // a thread may have ended
+		content, _ := os.ReadFile(status) // the thread may have exited
 		for line := range strings.Lines(string(content)) {
 			name, value, _ := strings.Cut(line, ":")
 			if name == "CapPrm" || name == "CapInh" || name == "CapAmb" {
@@ -205,22 +207,23 @@ func mayCloseWires(p cluster.Process) (bool, error) {
 		}
 	}
 	if read == 0 {
-		err = errors.Join(err, fmt.Errorf("process %d shows no rights", p.PID))
+		err = errors.Join(err, fmt.Errorf("no capability sets found for process %d", p.PID))
 	}
 	return all&(1<<unix.CAP_NET_ADMIN) != 0, err
 }
 
-// TestNoLeaderWithoutARequiredFence: a member that may not close the wire stands back, and says why.
-func TestNoLeaderWithoutARequiredFence(t *testing.T) {
+// TestNetFence_RequiredForLeadership checks that a member that cannot install a required network fence does not become
+// the leader, and reports the reason.
+func TestNetFence_RequiredForLeadership(t *testing.T) {
 	t.Parallel()
 	o := wired("required")
 	o.Network, o.AsPostgres, o.Names = cluster.Loopback, true, []string{"a"}
 	s := &story{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
-	s.ok(s.WaitFor(s.ctx, bootTime, "the member to say what it lacks", func(ctx context.Context) (bool, string) {
+	s.ok(s.WaitFor(s.ctx, bootTime, "the member to report the missing network fence", func(ctx context.Context) (bool, string) {
 		out, err := s.Pghactl("why")
 		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.network_fence: required"), fmt.Sprint(out, err)
 	}))
-	s.ok(s.Holds(s.ctx, s.Options.TTL, "nobody leads", func(ctx context.Context) (bool, string) {
+	s.ok(s.Holds(s.ctx, s.Options.TTL, "no member becomes the primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)
 		return p == nil, fmt.Sprint(p)
 	}))

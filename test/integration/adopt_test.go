@@ -21,7 +21,7 @@ import (
 // server without a restart, and that a second member joins with the same settings (row C-014).
 func TestAdopt_UnmanagedServer(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{Names: []string{"a", "b"}, Idle: true})
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Idle: true})
 	a := s.Member("a")
 	sockets := filepath.Join(a.Dir(), "s")
 	run := func(program string, args ...string) []byte {
@@ -37,33 +37,33 @@ func TestAdopt_UnmanagedServer(t *testing.T) {
 	run(filepath.Join(postgresBin, "initdb"), "-D", a.DataDir(), "-U", "postgres", "-A", "trust")
 	conf := filepath.Join(a.DataDir(), "postgresql.conf")
 	text, err := os.ReadFile(conf)
-	s.ok(err)
-	s.ok(os.WriteFile(conf, fmt.Appendf(text, "\nlisten_addresses='%s'\nport=%d\nunix_socket_directories='%s'\nmax_connections=77\nwork_mem='7MB'\n",
+	s.must(err)
+	s.must(os.WriteFile(conf, fmt.Appendf(text, "\nlisten_addresses='%s'\nport=%d\nunix_socket_directories='%s'\nmax_connections=77\nwork_mem='7MB'\n",
 		a.Address, a.PGPort, sockets), 0o600))
 	run(filepath.Join(postgresBin, "pg_ctl"), "-D", a.DataDir(), "-w", "-l", filepath.Join(a.Dir(), "first.log"), "start")
 	postmaster := a.PostmasterPID()
 	s.sql(a, "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'replication-secret'")
 
 	var file map[string]any
-	s.ok(yaml.Unmarshal(run(s.Options.Agent, "--generate-config", "--dsn", fmt.Sprintf("host=%s port=%d", sockets, a.PGPort)), &file))
-	made := file["postgresql"].(map[string]any)
-	if made["data_dir"] != a.DataDir() || !strings.HasSuffix(made["listen"].(string), fmt.Sprint(":", a.PGPort)) {
-		t.Errorf("generated postgresql section has the wrong data_dir or listen: %v", made)
+	s.must(yaml.Unmarshal(run(s.Options.Agent, "--generate-config", "--dsn", fmt.Sprintf("host=%s port=%d", sockets, a.PGPort)), &file))
+	generated := file["postgresql"].(map[string]any)
+	if generated["data_dir"] != a.DataDir() || !strings.HasSuffix(generated["listen"].(string), fmt.Sprint(":", a.PGPort)) {
+		t.Errorf("generated postgresql section has the wrong data_dir or listen: %v", generated)
 	}
 	for _, m := range s.Members {
-		s.ok(m.Reconfigure(func(config map[string]any) {
+		s.must(m.Reconfigure(func(config map[string]any) {
 			server := config["postgresql"].(map[string]any)
-			config["bootstrap"], server["pg_hba"] = file["bootstrap"], made["pg_hba"]
+			config["bootstrap"], server["pg_hba"] = file["bootstrap"], generated["pg_hba"]
 		}))
 	}
-	s.ok(s.StartAll())
-	s.settle()
+	s.must(s.StartAll())
+	s.waitStable()
 	if now := a.PostmasterPID(); now != postmaster {
 		t.Errorf("PostgreSQL was restarted: postmaster PID changed from %d to %d", postmaster, now)
 	}
 	for _, m := range s.Members {
-		s.shows(m, "max_connections", "77")
-		s.shows(m, "work_mem", "7MB")
+		s.waitSetting(m, "max_connections", "77")
+		s.waitSetting(m, "work_mem", "7MB")
 	}
 	if config, err := s.Get(s.ctx, "config"); err != nil || !strings.Contains(config, `"max_connections":"77"`) {
 		t.Errorf("/config = %s, %v; want max_connections 77", config, err)

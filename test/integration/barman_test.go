@@ -27,7 +27,7 @@ func newBarman(t *testing.T) barman {
 		t.Fatal(err)
 	}
 	b := barman{dir: dir, file: filepath.Join(dir, "barman.conf")}
-	b.backsUp(t, "127.0.0.1:1")
+	b.configure(t, "127.0.0.1:1")
 	cmd := exec.Command("barman", "--config", b.file, "check", "pg")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: pgtest.Credential(t)}
 	_ = cmd.Run() // creates the directories; fails because no server is running yet
@@ -35,7 +35,7 @@ func newBarman(t *testing.T) barman {
 }
 
 // configure writes the Barman configuration for the PostgreSQL server at address.
-func (b barman) backsUp(t *testing.T, address string) {
+func (b barman) configure(t *testing.T, address string) {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(address)
 	text := fmt.Sprintf(`[barman]
@@ -66,13 +66,13 @@ func (b barman) options() cluster.Options {
 			pg, first := file["postgresql"].(map[string]any), file["bootstrap"].(map[string]any)
 			restored := fmt.Sprintf("barman --config %s recover --get-wal pg latest %s", b.file, pg["data_dir"])
 			pg["barman"] = map[string]any{"command": restored, "no_params": true}
-			first["barman"] = map[string]any{"command": restored, "no_params": true, "recovery_conf": b.restores()}
+			first["barman"] = map[string]any{"command": restored, "no_params": true, "recovery_conf": b.recoveryConf()}
 		},
 	}
 }
 
 // recoveryConf returns recovery settings that fetch archived WAL from Barman.
-func (b barman) restores() map[string]any {
+func (b barman) recoveryConf() map[string]any {
 	return map[string]any{"restore_command": "barman-wal-restore --user postgres --config " + b.file + " localhost pg %f %p"}
 }
 
@@ -83,15 +83,15 @@ func (b barman) run(t *testing.T, args ...string) {
 }
 
 // receiveWAL streams WAL from the primary into Barman, as `barman cron` does, until stop is called.
-func (b barman) receives(s *story) (stop func()) {
+func (b barman) receiveWAL(s *scenario) (stop func()) {
 	s.Helper()
 	cmd := exec.Command("barman", "--config", b.file, "receive-wal", "pg")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: pgtest.Credential(s.T), Setpgid: true}
-	s.ok(cmd.Start())
+	s.must(cmd.Start())
 	// the only expected error is the kill itself
 	stop = func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); _ = cmd.Wait() }
 	s.Cleanup(stop)
-	s.slot(s.settle(), "barman", "active")
+	s.waitSlot(s.waitStable(), "barman", "active")
 	return stop
 }
 
@@ -102,32 +102,32 @@ func TestBarman_BackupAndRestore(t *testing.T) {
 	o := b.options()
 	o.TTL = 8 * time.Second
 	o.Parameters = map[string]any{"archive_mode": "on", "archive_command": "barman-wal-archive --user postgres --config " + b.file + " localhost pg %p"}
-	s := begin(t, o)
-	b.backsUp(t, s.Proxy.PrimaryAddress())
-	stop := b.receives(s)
-	s.chapter("back up the cluster", func(s *story) {
+	s := newScenario(t, o)
+	b.configure(t, s.Proxy.PrimaryAddress())
+	stop := b.receiveWAL(s)
+	s.step("back up the cluster", func(s *scenario) {
 		b.run(s.T, "switch-wal", "--force", "--archive", "--archive-timeout", "60", "pg")
 		b.run(s.T, "backup", "--wait", "pg")
 		b.run(s.T, "check", "pg")
 	})
-	s.chapter("create a replica from the backup", func(s *story) {
-		s.sql(s.settle(), "CREATE TABLE later AS SELECT 'than the backup' AS line")
+	s.step("create a replica from the backup", func(s *scenario) {
+		s.sql(s.waitStable(), "CREATE TABLE later AS SELECT 'than the backup' AS line")
 		m := s.wipe(s.standby())
-		s.ok(m.Reconfigure(func(file map[string]any) {
+		s.must(m.Reconfigure(func(file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
-			pg["create_replica_methods"], pg["recovery_conf"] = []any{"barman"}, b.restores()
+			pg["create_replica_methods"], pg["recovery_conf"] = []any{"barman"}, b.recoveryConf()
 		}))
-		s.ok(m.Start())
-		s.settle()
+		s.must(m.Start())
+		s.waitStable()
 	})
-	s.chapter("streaming resumes from the slot after a failover", func(s *story) {
-		old := s.settle()
-		s.ok(old.PowerOff(s.ctx))
-		_, err := s.WaitPrimary(s.ctx, promoteTime, old)
-		s.ok(err)
-		s.ok(old.PowerOn(s.ctx))
+	s.step("streaming resumes from the slot after a failover", func(s *scenario) {
+		old := s.waitStable()
+		s.must(old.PowerOff(s.ctx))
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
+		s.must(old.PowerOn(s.ctx))
 		stop()
-		b.receives(s)
+		b.receiveWAL(s)
 		b.run(s.T, "switch-wal", "--force", "--archive", "--archive-timeout", "60", "pg")
 		b.run(s.T, "check", "pg")
 	})
@@ -138,10 +138,10 @@ func TestBarman_BackupAndRestore(t *testing.T) {
 		config(name, file)
 		file["bootstrap"].(map[string]any)["method"] = "barman"
 	}
-	restored := begin(t, o)
-	s.ok(restored.StartAll())
-	m, err := restored.WaitPrimary(s.ctx, 3*healTime) // each WAL segment is a separate request to Barman
-	s.ok(err)
+	restored := newScenario(t, o)
+	s.must(restored.StartAll())
+	m, err := restored.WaitPrimary(s.ctx, 3*recoveryTimeout) // each WAL segment is a separate request to Barman
+	s.must(err)
 	if got := restored.sql(m, "SELECT line FROM later"); got != "than the backup" {
 		t.Errorf("restored cluster contains %q", got)
 	}

@@ -15,10 +15,10 @@ import (
 
 func TestBootstrap_ThreeEmptyNodes(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Etcd: cluster.EtcdEmbedded})
-	s.oneSystem()
+	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Etcd: cluster.EtcdEmbedded})
+	s.checkSystemID()
 	out, err := s.Pghactl("list", "-o", "json")
-	s.ok(err)
+	s.must(err)
 	t.Log(out)
 }
 
@@ -27,27 +27,27 @@ func TestBootstrap_ThreeEmptyNodes(t *testing.T) {
 func TestBootstrap_UsesBootstrapPgHBA(t *testing.T) {
 	t.Parallel()
 	// initdb's default rules would admit loopback connections
-	s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, Network: cluster.Namespaces})
+	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, Network: cluster.Namespaces})
 	for _, m := range s.Members {
-		s.ok(m.Reconfigure(func(config map[string]any) {
+		s.must(m.Reconfigure(func(config map[string]any) {
 			server, first := config["postgresql"].(map[string]any), config["bootstrap"].(map[string]any)
 			first["pg_hba"] = server["pg_hba"]
 			delete(server, "pg_hba")
 		}))
 	}
-	s.ok(s.StartAll())
-	s.settle()
-	s.oneSystem()
+	s.must(s.StartAll())
+	s.waitStable()
+	s.checkSystemID()
 }
 
 // checkSystemID checks that every member has the system identifier that is stored in etcd.
-func (s *story) oneSystem() {
+func (s *scenario) checkSystemID() {
 	s.Helper()
 	want, err := s.Get(s.ctx, "initialize")
-	s.ok(err)
+	s.must(err)
 	for _, m := range s.Members {
 		got, err := m.SQL(s.ctx, "SELECT system_identifier FROM pg_control_system()")
-		s.ok(err)
+		s.must(err)
 		if got != want || want == "" {
 			s.Errorf("%s has system identifier %s, etcd has %q", m.Name, got, want)
 		}
@@ -55,7 +55,7 @@ func (s *story) oneSystem() {
 }
 
 // hasProcess reports whether the named program is running on the member's node.
-func runs(m *cluster.Member, program string) bool {
+func hasProcess(m *cluster.Member, program string) bool {
 	found, err := m.Processes(cluster.Node)
 	if err != nil {
 		return false
@@ -71,41 +71,41 @@ func runs(m *cluster.Member, program string) bool {
 // TestBootstrap_PowerLossInEachPhase powers a node off and on again during each phase of the bootstrap.
 func TestBootstrap_PowerLossInEachPhase(t *testing.T) {
 	t.Parallel()
-	moments := []struct {
+	phases := []struct {
 		name string
 		when func(ctx context.Context, m *cluster.Member) bool
 	}{
-		{"initdb is running", func(_ context.Context, m *cluster.Member) bool { return runs(m, "initdb") }},
+		{"initdb is running", func(_ context.Context, m *cluster.Member) bool { return hasProcess(m, "initdb") }},
 		{"the new server is running but is not yet the primary", func(ctx context.Context, m *cluster.Member) bool {
 			return m.PostmasterPID() != 0 && m.Code(ctx, "/primary") != 200
 		}},
-		{"a base backup is running", func(_ context.Context, m *cluster.Member) bool { return runs(m, "pg_basebackup") }},
+		{"a base backup is running", func(_ context.Context, m *cluster.Member) bool { return hasProcess(m, "pg_basebackup") }},
 	}
-	for _, moment := range moments {
-		t.Run(moment.name, func(t *testing.T) {
-			s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
+	for _, phase := range phases {
+		t.Run(phase.name, func(t *testing.T) {
+			s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
 			for _, m := range s.Members {
 				// throttle the base backup, or it may finish between two polls on a busy machine
-				s.ok(m.Reconfigure(func(config map[string]any) {
+				s.must(m.Reconfigure(func(config map[string]any) {
 					config["postgresql"].(map[string]any)["basebackup"] = map[string]any{"max-rate": "10M"}
 				}))
 			}
-			s.ok(s.StartAll())
+			s.must(s.StartAll())
 			var victim *cluster.Member
-			s.ok(s.WaitFor(s.ctx, bootTime, moment.name, func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, bootTimeout, phase.name, func(ctx context.Context) (bool, string) {
 				for _, m := range s.Members {
-					if m.Running() && moment.when(ctx, m) {
+					if m.Running() && phase.when(ctx, m) {
 						victim = m
 						return true, m.Name
 					}
 				}
 				return false, "not yet"
 			}))
-			s.ok(victim.PowerOff(s.ctx))
+			s.must(victim.PowerOff(s.ctx))
 			t.Logf("powered off %s", victim.Name)
-			s.ok(victim.Start())
-			s.settle()
-			s.oneSystem()
+			s.must(victim.Start())
+			s.waitStable()
+			s.checkSystemID()
 		})
 	}
 }
@@ -116,12 +116,12 @@ func TestBootstrap_RandomPowerLoss(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
-	s := begin(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
+	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
 	for round := range 4 {
-		s.ok(s.StartAll())
+		s.must(s.StartAll())
 		victim := s.Members[random.IntN(len(s.Members))]
 		after := time.Duration(random.IntN(2500)) * time.Millisecond
-		s.ok(s.Holds(s.ctx, after, "all agents keep running", func(context.Context) (bool, string) {
+		s.must(s.Holds(s.ctx, after, "all agents keep running", func(context.Context) (bool, string) {
 			for _, m := range s.Members {
 				if !m.Running() {
 					return false, fmt.Sprintf("the agent of %s exited unexpectedly", m.Name)
@@ -130,9 +130,9 @@ func TestBootstrap_RandomPowerLoss(t *testing.T) {
 			return true, ""
 		}))
 		t.Logf("round %d: powered off %s after %s", round, victim.Name, after)
-		s.ok(victim.PowerOff(s.ctx))
+		s.must(victim.PowerOff(s.ctx))
 	}
-	s.ok(s.StartAll())
-	s.settle()
-	s.oneSystem()
+	s.must(s.StartAll())
+	s.waitStable()
+	s.checkSystemID()
 }

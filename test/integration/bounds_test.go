@@ -30,27 +30,27 @@ func quickAgent(t *testing.T) string {
 }
 
 // hangScripts creates wrapper scripts in dir. A script hangs when it finds a trigger file with its name.
-type hung struct{ dir string }
+type hangScripts struct{ dir string }
 
 // script writes a wrapper and returns its path. After a call to hang, the wrapper blocks once, on the first invocation
 // whose arguments match the pattern args. All other invocations run the shell code in otherwise.
-func (h hung) script(s *story, name, args, otherwise string) string {
+func (h hangScripts) script(s *scenario, name, args, otherwise string) string {
 	s.Helper()
 	path := filepath.Join(h.dir, name)
-	s.ok(pgtest.WriteProgram(path, fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in %s) if rm %s.hangs 2>/dev/null; then echo $$ >%[2]s.pid; exec sleep 1000; fi;; esac\n%s\n",
+	s.must(pgtest.WriteProgram(path, fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in %s) if rm %s.hangs 2>/dev/null; then echo $$ >%[2]s.pid; exec sleep 1000; fi;; esac\n%s\n",
 		args, path, otherwise)))
 	return path
 }
 
-func (h hung) hang(s *story, name string) {
+func (h hangScripts) hang(s *scenario, name string) {
 	s.Helper()
-	s.ok(os.WriteFile(filepath.Join(h.dir, name+".hangs"), nil, 0o666))
+	s.must(os.WriteFile(filepath.Join(h.dir, name+".hangs"), nil, 0o666))
 }
 
 // waitKilled waits until the named script has started to hang and has been terminated.
-func (h hung) ended(s *story, name string) {
+func (h hangScripts) waitKilled(s *scenario, name string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, name+" to be terminated", func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, name+" to be terminated", func(context.Context) (bool, string) {
 		pid, err := os.ReadFile(filepath.Join(h.dir, name+".pid"))
 		if err != nil {
 			return false, "not started yet"
@@ -64,14 +64,14 @@ func (h hung) ended(s *story, name string) {
 // when the timeout expires and continue, and `pghactl list` must show the wait in the meantime.
 func TestTimeouts_HungPrograms(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{Idle: true, TTL: 6 * time.Second, Agent: quickAgent(t)})
-	h := hung{filepath.Join(s.Dir, "hung")}
-	s.ok(errors.Join(os.Mkdir(h.dir, 0o777), os.Chmod(h.dir, 0o777)))
+	s := newScenario(t, cluster.Options{Idle: true, TTL: 6 * time.Second, Agent: quickAgent(t)})
+	h := hangScripts{filepath.Join(s.Dir, "hung")}
+	s.must(errors.Join(os.Mkdir(h.dir, 0o777), os.Chmod(h.dir, 0o777)))
 	// The agent first validates the options with a trial run of pg_basebackup as user nobody, which must not hang.
 	copies := h.script(s, "pg_basebackup", "*user=nobody*) ;; *--no-clean*", "exec "+filepath.Join(s.Options.PostgresBin, "pg_basebackup")+` "$@"`)
 	initdb := h.script(s, "initdb", "*/data*", "exec "+filepath.Join(s.Options.PostgresBin, "initdb")+` "$@"`)
 	for _, m := range s.Members {
-		s.ok(m.Reconfigure(func(config map[string]any) {
+		s.must(m.Reconfigure(func(config map[string]any) {
 			pg, first := config["postgresql"].(map[string]any), config["bootstrap"].(map[string]any)
 			pg["pg_ctl_timeout"] = 8
 			pg["pre_promote"], pg["before_stop"] = h.script(s, "pre_promote", "*", ""), h.script(s, "before_stop", "*", "")
@@ -85,60 +85,60 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		}))
 	}
 	a, b, c := s.Members[0], s.Members[1], s.Members[2]
-	s.waitsAtTheStart(h, a, b, c)
-	s.chapter("callback", func(s *story) {
+	s.hangDuringBootstrap(h, a, b, c)
+	s.step("callback", func(s *scenario) {
 		h.hang(s, "on_restart")
 		_, err := s.Pghactl("restart", s.Options.Scope, b.Name, "--force")
-		s.ok(err)
-		s.tells("callback on_restart has been running", "list")
-		h.ended(s, "on_restart")
-		s.tells("the callback for on_restart", "list")
+		s.must(err)
+		s.waitOutput("callback on_restart has been running", "list")
+		h.waitKilled(s, "on_restart")
+		s.waitOutput("the callback for on_restart", "list")
 	})
-	s.chapter("base backup that makes no progress", func(s *story) {
-		standby := s.Others(s.settle())[0]
+	s.step("base backup that makes no progress", func(s *scenario) {
+		standby := s.Others(s.waitStable())[0]
 		h.hang(s, "pg_basebackup")
 		_, err := s.Pghactl("reinit", s.Options.Scope, standby.Name, "--force")
-		s.ok(err)
-		s.tells("wait for the checkpoint on the source", "list")
-		h.ended(s, "pg_basebackup")
-		s.settle()
+		s.must(err)
+		s.waitOutput("the source writes a checkpoint first", "list")
+		h.waitKilled(s, "pg_basebackup")
+		s.waitStable()
 		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job done", `"clone"`) {
 			s.Errorf("%s did not retry the base backup\n%s", standby.Name, s.Dump(s.ctx))
 		}
 	})
-	s.chapter("restart that outlasts the timeout of pghactl", func(s *story) {
-		standby := s.Others(s.settle())[0]
+	s.step("restart that outlasts the timeout of pghactl", func(s *scenario) {
+		standby := s.Others(s.waitStable())[0]
 		h.hang(s, "before_stop")
 		out, err := s.Pghactl("restart", s.Options.Scope, standby.Name, "--timeout", "2", "--force")
 		if standby.Logged("job done", `"restart"`) {
 			s.Errorf("the command waited for the restart: %v\n%s", err, out)
 		}
-		s.ok(s.WaitLog(s.ctx, standby, healTime, "job done", `"restart"`))
+		s.must(s.WaitLog(s.ctx, standby, recoveryTimeout, "job done", `"restart"`))
 	})
-	s.chapter("checkpoint before a switchover", func(s *story) {
-		leader := s.settle()
+	s.step("checkpoint before a switchover", func(s *scenario) {
+		leader := s.waitStable()
 		writer := s.serverProcess(leader, "checkpointer")
-		s.ok(writer.Signal(unix.SIGSTOP))
+		s.must(writer.Signal(unix.SIGSTOP))
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", leader.Name, "--force")
-		s.ok(writer.Signal(unix.SIGCONT))
+		s.must(writer.Signal(unix.SIGCONT))
 		if err == nil || !strings.Contains(out+err.Error(), "the checkpoint before it takes longer than") {
 			s.Errorf("the switchover was not rejected because of the slow checkpoint: %v\n%s", err, out)
 		}
-		if now := s.settle(); now != leader {
+		if now := s.waitStable(); now != leader {
 			s.Errorf("leader is %s, want %s", now.Name, leader.Name)
 		}
 	})
-	s.chapter("before_stop, then pre_promote on the first candidate", func(s *story) {
-		leader := s.settle()
+	s.step("before_stop, then pre_promote on the first candidate", func(s *scenario) {
+		leader := s.waitStable()
 		h.hang(s, "before_stop")
 		h.hang(s, "pre_promote")
-		s.ok(unix.Kill(leader.AgentPID(), unix.SIGTERM))
-		s.tells("before_stop has been running", "list")
-		h.ended(s, "before_stop")
-		s.tells("pre_promote has been running", "list")
-		h.ended(s, "pre_promote")
-		_, err := s.WaitPrimary(s.ctx, promoteTime, leader)
-		s.ok(err)
+		s.must(unix.Kill(leader.AgentPID(), unix.SIGTERM))
+		s.waitOutput("before_stop has been running", "list")
+		h.waitKilled(s, "before_stop")
+		s.waitOutput("pre_promote has been running", "list")
+		h.waitKilled(s, "pre_promote")
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, leader)
+		s.must(err)
 		refused := 0
 		for _, m := range s.Others(leader) {
 			if m.Logged("job failed", "promote", "pre_promote has not ended within") {
@@ -153,65 +153,65 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 
 // hangDuringBootstrap makes the first member hang in post_bootstrap, which is terminated only when the agent stops, and
 // the second member hang in initdb.
-func (s *story) waitsAtTheStart(h hung, a, b, c *cluster.Member) {
+func (s *scenario) hangDuringBootstrap(h hangScripts, a, b, c *cluster.Member) {
 	s.Helper()
 	h.hang(s, "post_bootstrap")
-	s.ok(a.Start())
-	s.tells("check initdb and bootstrap.post_bootstrap", "list")
-	s.ok(a.Stop(s.ctx))
-	h.ended(s, "post_bootstrap")
+	s.must(a.Start())
+	s.waitOutput("it waits for initdb or bootstrap.post_bootstrap", "list")
+	s.must(a.Stop(s.ctx))
+	h.waitKilled(s, "post_bootstrap")
 	h.hang(s, "initdb")
-	s.ok(b.Start())
-	s.tells("check initdb and bootstrap.post_bootstrap", "list")
-	s.ok(c.Start())
-	h.ended(s, "initdb")
-	primary, err := s.WaitPrimary(s.ctx, bootTime)
-	s.ok(err)
+	s.must(b.Start())
+	s.waitOutput("it waits for initdb or bootstrap.post_bootstrap", "list")
+	s.must(c.Start())
+	h.waitKilled(s, "initdb")
+	primary, err := s.WaitPrimary(s.ctx, bootTimeout)
+	s.must(err)
 	if !b.Logged("initdb has not ended within") || primary == a {
 		s.Errorf("primary is %s; want b's initdb to time out and a not to be the primary\n%s", primary.Name, s.Dump(s.ctx))
 	}
-	s.ok(a.Start())
-	s.settle()
+	s.must(a.Start())
+	s.waitStable()
 }
 
 // TestTimeouts_StalledReplayAndArchiver stalls WAL replay on the promotion candidates and the archiver on the former
 // primary.
 func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 6 * time.Second, Agent: quickAgent(t), Parameters: map[string]any{
+	s := newScenario(t, cluster.Options{TTL: 6 * time.Second, Agent: quickAgent(t), Parameters: map[string]any{
 		// relative to the data directory
 		"archive_mode": "on", "archive_command": "while test -e ../hold; do sleep 0.1; done",
 	}, Config: func(_ string, config map[string]any) {
 		pg, _ := config["postgresql"].(map[string]any)
 		pg["pg_ctl_timeout"] = 90 // the failover must not wait for a clean shutdown of the failed candidate
 	}})
-	leader := s.settle()
+	leader := s.waitStable()
 	hold := filepath.Join(leader.Volume(), "hold")
-	s.ok(os.WriteFile(hold, nil, 0o600))
+	s.must(os.WriteFile(hold, nil, 0o600))
 	_, err := leader.SQL(s.ctx, "CREATE TABLE to_archive AS SELECT pg_switch_wal()")
-	s.ok(err)
-	standing := map[*cluster.Member]cluster.Process{}
+	s.must(err)
+	stalled := map[*cluster.Member]cluster.Process{}
 	for _, m := range s.Others(leader) {
-		standing[m] = s.serverProcess(m, "startup")
-		s.ok(standing[m].Signal(unix.SIGSTOP))
+		stalled[m] = s.serverProcess(m, "startup")
+		s.must(stalled[m].Signal(unix.SIGSTOP))
 	}
-	s.ok(leader.PowerOff(s.ctx))
-	s.ok(s.WaitFor(s.ctx, healTime, "a candidate to abandon its promotion", func(context.Context) (bool, string) {
-		for m := range standing {
+	s.must(leader.PowerOff(s.ctx))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a candidate to abandon its promotion", func(context.Context) (bool, string) {
+		for m := range stalled {
 			if m.Logged("promotion failed", "recovery stands still") {
-				delete(standing, m)
+				delete(stalled, m)
 				return true, m.Name
 			}
 		}
 		return false, "no promotion has failed"
 	}))
-	for m, p := range standing {
-		s.ok(p.Signal(unix.SIGCONT))
-		s.ok(s.WaitRole(s.ctx, m, "primary", promoteTime))
+	for m, p := range stalled {
+		s.must(p.Signal(unix.SIGCONT))
+		s.must(s.WaitRole(s.ctx, m, "primary", promoteTimeout))
 	}
-	s.ok(leader.Start())
-	s.tells("the start has been running for", "list")
-	s.tells("[archive_gap]", "list")
-	s.ok(os.Remove(hold))
-	s.settle()
+	s.must(leader.Start())
+	s.waitOutput("the start has been running for", "list")
+	s.waitOutput("did not get to the archive", "list")
+	s.must(os.Remove(hold))
+	s.waitStable()
 }

@@ -32,55 +32,55 @@ func TestCallbacks_RunInOrder(t *testing.T) {
 	if err := os.Chmod(dir, 0o777); err != nil {
 		t.Fatal(err)
 	}
-	s := begin(t, cluster.Options{TTL: 5 * time.Second, Config: func(name string, config map[string]any) {
+	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Config: func(name string, config map[string]any) {
 		command := script + " " + name
 		config["postgresql"].(map[string]any)["callbacks"] = map[string]any{
 			"on_start": command, "on_stop": command, "on_restart": command, "on_role_change": command,
 		}
 	}})
-	told := func(m *cluster.Member, want ...string) {
+	expect := func(m *cluster.Member, want ...string) {
 		s.Helper()
 		all := strings.Join(want, " it\ndone\n") + " it\ndone\n"
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the expected callbacks on "+m.Name, func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the expected callbacks on "+m.Name, func(context.Context) (bool, string) {
 			got, err := os.ReadFile(script + "." + m.Name)
 			return err == nil && string(got) == all, string(got)
 		}))
 	}
-	forget := func(m *cluster.Member) {
+	reset := func(m *cluster.Member) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, noticeTime, "a callback to finish on "+m.Name, func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "a callback to finish on "+m.Name, func(context.Context) (bool, string) {
 			got, err := os.ReadFile(script + "." + m.Name)
 			return strings.HasSuffix(string(got), "done\n"), fmt.Sprint(string(got), err)
 		}))
-		s.ok(os.Remove(script + "." + m.Name))
+		s.must(os.Remove(script + "." + m.Name))
 	}
-	s.chapter("first start, PostgreSQL restart and agent restart", func(s *story) {
-		primary := s.settle()
+	s.step("first start, PostgreSQL restart and agent restart", func(s *scenario) {
+		primary := s.waitStable()
 		replica := s.Others(primary)[0]
-		told(primary, "on_start primary")
-		told(replica, "on_start replica")
-		forget(replica)
-		s.wants(replica, "POST", nil, 200)
-		told(replica, "on_restart replica")
-		forget(primary)
-		s.ok(primary.Kill9(s.ctx, cluster.Agent))
-		s.ok(primary.Start())
-		told(primary, "on_start primary")
+		expect(primary, "on_start primary")
+		expect(replica, "on_start replica")
+		reset(replica)
+		s.requestRestart(replica, "POST", nil, 200)
+		expect(replica, "on_restart replica")
+		reset(primary)
+		s.must(primary.Kill9(s.ctx, cluster.Agent))
+		s.must(primary.Start())
+		expect(primary, "on_start primary")
 	})
-	s.chapter("switchover", func(s *story) {
-		old := s.settle()
+	s.step("switchover", func(s *scenario) {
+		old := s.waitStable()
 		candidate := s.Others(old)[0]
-		forget(old)
-		forget(candidate)
+		reset(old)
+		reset(candidate)
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, 200, candidate.Name)
-		s.settle()
-		told(old, "on_stop primary", "on_role_change replica")
-		told(candidate, "on_role_change primary")
+		s.waitStable()
+		expect(old, "on_stop primary", "on_role_change replica")
+		expect(candidate, "on_role_change primary")
 	})
-	s.chapter("clean agent shutdown", func(s *story) {
-		primary := s.settle()
-		s.ok(os.Remove(script + "." + primary.Name))
-		s.ok(primary.Stop(s.ctx))
-		told(primary, "on_stop primary")
+	s.step("clean agent shutdown", func(s *scenario) {
+		primary := s.waitStable()
+		s.must(os.Remove(script + "." + primary.Name))
+		s.must(primary.Stop(s.ctx))
+		expect(primary, "on_stop primary")
 	})
 }

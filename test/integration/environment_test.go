@@ -21,27 +21,27 @@ func TestEnvironment_IsInherited(t *testing.T) {
 	archive := filepath.Join(t.TempDir(), "archive")
 	parameters := archiveTo(t, archive)
 	parameters["archive_command"] = `cp %p ` + archive + `/"$PGBACKREST_STANZA.$PGHOST.%f"`
-	s := begin(t, cluster.Options{TTL: 5 * time.Second, Names: []string{"a", "b"}, Parameters: parameters, Env: func(string) []string {
+	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Names: []string{"a", "b"}, Parameters: parameters, Env: func(string) []string {
 		return []string{"PGBACKREST_STANZA=main", "PGHOST=nowhere", "PGSSLROOTCERT=/nowhere", "LC_ALL=C.UTF-8"}
 	}, Config: func(_ string, config map[string]any) {
 		config["bootstrap"].(map[string]any)["initdb"] = []any{map[string]any{"encoding": "UTF8"}, "data-checksums"}
 		config["postgresql"].(map[string]any)["callbacks"] = map[string]any{"on_start": `sh -c 'touch ` + archive + `/"started.$PGHOST"'`}
 	}})
-	primary := s.settle()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "a callback to run with PGHOST set", func(context.Context) (bool, string) {
+	primary := s.waitStable()
+	s.must(s.WaitFor(s.ctx, shortTimeout, "a callback to run with PGHOST set", func(context.Context) (bool, string) {
 		_, err := os.Stat(filepath.Join(archive, "started.nowhere"))
 		return err == nil, fmt.Sprint(err)
 	}))
 	for _, statement := range []string{"CREATE TABLE to_archive ()", "SELECT pg_switch_wal()"} {
 		_, err := primary.SQL(s.ctx, statement)
-		s.ok(err)
+		s.must(err)
 	}
-	s.ok(s.WaitFor(s.ctx, noticeTime, "a file in the archive", func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "a file in the archive", func(context.Context) (bool, string) {
 		names, err := filepath.Glob(filepath.Join(archive, "*"))
 		return err == nil && len(names) > 0 && strings.HasPrefix(filepath.Base(names[0]), "main..0000"), strings.Join(names, " ")
 	}))
 	locale, err := primary.SQL(s.ctx, "SELECT datcollate || ' ' || datctype || ' ' || current_setting('lc_messages') FROM pg_database WHERE datname = 'postgres'")
-	s.ok(err)
+	s.must(err)
 	if want := "C.UTF-8 C.UTF-8 C"; locale != want {
 		s.Errorf("the new cluster has locale %q, want %q", locale, want)
 	}
@@ -53,63 +53,63 @@ func TestEnvironment_IsInherited(t *testing.T) {
 func TestProblems_LatentMisconfiguration(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
-	s := begin(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}, Parameters: archiveTo(t, archive)})
-	primary := s.settle()
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}, Parameters: archiveTo(t, archive)})
+	primary := s.waitStable()
 	do := func(m *cluster.Member, statement string) {
 		s.Helper()
 		_, err := m.SQL(s.ctx, statement)
-		s.ok(err)
+		s.must(err)
 	}
-	silent := func(words string) {
+	waitCleared := func(want string) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, 90*time.Second, fmt.Sprintf("pghactl list to stop reporting %q", words), func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, 90*time.Second, fmt.Sprintf("pghactl list to stop reporting %q", want), func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
-			return err == nil && !strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), words), fmt.Sprint(out, err)
+			return err == nil && !strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), want), fmt.Sprint(out, err)
 		}))
 	}
-	s.chapter("setting overridden by ALTER SYSTEM", func(s *story) {
+	s.step("setting overridden by ALTER SYSTEM", func(s *scenario) {
 		do(primary, "ALTER SYSTEM SET work_mem = '5MB'")
 		s.patch(parameters(map[string]any{"work_mem": "64MB"}))
-		s.tells("alter system reset work_mem", "list")
+		s.waitOutput("alter system reset work_mem", "list")
 		do(primary, "ALTER SYSTEM RESET work_mem")
 		do(primary, "SELECT pg_reload_conf()")
-		silent("alter system reset work_mem")
-		s.shows(primary, "work_mem", "64MB")
+		waitCleared("alter system reset work_mem")
+		s.waitSetting(primary, "work_mem", "64MB")
 	})
-	s.chapter("value rejected by PostgreSQL", func(s *story) {
+	s.step("value rejected by PostgreSQL", func(s *scenario) {
 		s.patch(parameters(map[string]any{"bgwriter_delay": "1h"}))
-		s.tells("bgwriter_delay: postgresql rejects", "list")
+		s.waitOutput("bgwriter_delay: postgresql refuses", "list")
 		s.patch(parameters(map[string]any{"bgwriter_delay": "100ms"}))
-		silent("bgwriter_delay: postgresql rejects")
+		waitCleared("bgwriter_delay: postgresql refuses")
 	})
-	s.chapter("failing archive_command", func(s *story) {
+	s.step("failing archive_command", func(s *scenario) {
 		s.patch(parameters(map[string]any{"archive_command": "false"}))
-		s.shows(primary, "archive_command", "false")
+		s.waitSetting(primary, "archive_command", "false")
 		do(primary, "CREATE TABLE to_archive ()")
 		do(primary, "SELECT pg_switch_wal()")
-		s.tells("archive_command is failing for", "list")
+		s.waitOutput("archive_command fails for", "list")
 		s.patch(parameters(map[string]any{"archive_command": "true"}))
-		silent("archive_command is failing for")
+		waitCleared("archive_command fails for")
 	})
-	s.chapter("missing privilege for pg_rewind and wrong replication password", func(s *story) {
+	s.step("missing privilege for pg_rewind and wrong replication password", func(s *scenario) {
 		secret, err := primary.SQL(s.ctx, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'")
-		s.ok(err)
+		s.must(err)
 		do(primary, "ALTER ROLE replicator PASSWORD 'another'")
 		do(primary, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 		for _, m := range s.Members {
 			s.reload(m)
 		}
-		s.tells("password authentication failed for role replicator", "list")
-		s.tells("grant execute on function pg_catalog.pg_read_binary_file(text) to", "list")
+		s.waitOutput("the password of role replicator", "list")
+		s.waitOutput("grant execute on function pg_catalog.pg_read_binary_file(text) to", "list")
 		do(primary, "ALTER ROLE replicator PASSWORD '"+secret+"'")
 		do(primary, "GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO rewinder")
-		silent("would fail")
+		waitCleared("would fail")
 	})
-	s.chapter("a reload applies a new replication password", func(s *story) {
+	s.step("a reload applies a new replication password", func(s *scenario) {
 		standby := s.Others(primary)[0]
 		do(primary, "ALTER ROLE replicator PASSWORD 'a new one'")
 		for _, m := range s.Members {
-			s.ok(m.Reconfigure(func(config map[string]any) {
+			s.must(m.Reconfigure(func(config map[string]any) {
 				authentication := config["postgresql"].(map[string]any)["authentication"].(map[string]any)
 				authentication["replication"].(map[string]any)["password"] = "a new one"
 			}))
@@ -118,11 +118,11 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 		streams := "SELECT coalesce(string_agg(pid::text, ','), '') FROM pg_stat_replication WHERE application_name = '" + standby.Name + "'"
 		before := s.sql(primary, streams)
 		do(primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
-		s.ok(s.WaitFor(s.ctx, healTime, standby.Name+" to stream again", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, standby.Name+" to stream again", func(ctx context.Context) (bool, string) {
 			now, err := primary.SQL(ctx, streams)
 			return err == nil && now != "" && now != before, fmt.Sprint(now, err)
 		}))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "no pending agent restart to be reported", func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "no pending agent restart to be reported", func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
 			return err == nil && !strings.Contains(out, "password") && !strings.Contains(out, "authentication"), fmt.Sprint(out, err)
 		}))

@@ -22,47 +22,47 @@ var failsafeOff = regexp.MustCompile(`(?m)^patroni_failsafe_mode_enabled\{.*\} 0
 // TestEtcd_Outages checks etcd outages of increasing severity.
 func TestEtcd_Outages(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{HAProxy: true, EtcdMembers: 3, TTL: 7 * time.Second})
-	s.chapter("etcd leader is killed", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		old := s.settle()
+	s := newScenario(t, cluster.Options{HAProxy: true, EtcdMembers: 3, TTL: 7 * time.Second})
+	s.step("etcd leader is killed", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		old := s.waitStable()
 		fault := cluster.Mono()
 		_, err := s.Etcd.KillLeader(s.ctx)
-		s.ok(err)
-		s.undisturbed(w, old, fault, s.Options.TTL)
-		s.ok(s.Etcd.Restore(s.ctx))
-		s.judge(nothingLost, fault, w, nil)
+		s.must(err)
+		s.checkUndisturbed(w, old, fault, s.Options.TTL)
+		s.must(s.Etcd.Restore(s.ctx))
+		s.verify(noLoss, fault, w, nil)
 	})
-	s.chapter("quorum is lost for less than the TTL", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		old := s.settle()
+	s.step("quorum is lost for less than the TTL", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		old := s.waitStable()
 		fault := cluster.Mono()
 		_, err := s.Etcd.FreezeMajority(s.ctx)
-		s.ok(err)
+		s.must(err)
 		// Up to a third of the TTL may already have elapsed, and the lease keeps aging while etcd is frozen.
-		s.undisturbed(w, old, fault, s.Options.TTL/2)
-		s.ok(s.Etcd.Restore(s.ctx))
-		s.undisturbed(w, old, fault, s.Options.TTL)
-		s.judge(nothingLost, fault, w, nil)
+		s.checkUndisturbed(w, old, fault, s.Options.TTL/2)
+		s.must(s.Etcd.Restore(s.ctx))
+		s.checkUndisturbed(w, old, fault, s.Options.TTL)
+		s.verify(noLoss, fault, w, nil)
 	})
-	s.chapter("quorum is lost for longer without failsafe mode: read-only until it returns", func(s *story) {
-		s.failsafeOff()
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
+	s.step("quorum is lost for longer without failsafe mode: read-only until it returns", func(s *scenario) {
+		s.disableFailsafe()
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
 		fault := cluster.Mono()
 		_, err := s.Etcd.KillMajority(s.ctx)
-		s.ok(err)
+		s.must(err)
 		gone := cluster.Mono()
-		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "no member to report itself as primary", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "no member to report itself as primary", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			return p == nil, fmt.Sprint("primary: ", p)
 		}))
-		s.nobodyWrites(gone+s.Options.TTL, w.Ledger, witness.Ledger)
-		s.ok(s.Etcd.Restore(s.ctx))
-		s.settle()
-		s.ok(w.WaitAcks(s.ctx, 25, promoteTime))
+		s.checkNoWritesAfter(gone+s.Options.TTL, w.Ledger, witness.Ledger)
+		s.must(s.Etcd.Restore(s.ctx))
+		s.waitStable()
+		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
 		s.outage(w, fault)
-		s.judge(nothingLost, fault, w, witness)
+		s.verify(noLoss, fault, w, witness)
 	})
 }
 
@@ -70,42 +70,42 @@ func TestEtcd_Outages(t *testing.T) {
 // reads but rejects writes. No other member could take over in that state, so the primary must keep running.
 func TestEtcd_AgentRestartWithQuotaExceeded(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second})
-	s.chapter("the primary's agent is killed and restarted", func(s *story) {
-		primary := s.settle()
+	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second})
+	s.step("the primary's agent is killed and restarted", func(s *scenario) {
+		primary := s.waitStable()
 		alarm := func(action pb.AlarmRequest_AlarmAction) {
 			_, err := pb.NewMaintenanceClient(s.Etcd.Client().ActiveConnection()).Alarm(s.ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE})
-			s.ok(err)
+			s.must(err)
 		}
 		alarm(pb.AlarmRequest_ACTIVATE)
 		if _, err := s.Etcd.Client().Put(s.ctx, "/full", ""); err == nil {
 			s.Fatalf("etcd accepts writes despite the NOSPACE alarm")
 		}
-		w := s.load(cluster.WriterOptions{})
+		w := s.startWriter(cluster.WriterOptions{})
 		fault := cluster.Mono()
 		server := primary.PostmasterPID()
-		s.ok(primary.Kill9(s.ctx, cluster.Agent))
-		s.ok(primary.Start())
-		s.ok(s.Holds(s.ctx, 3*s.Options.TTL, "PostgreSQL keeps running", func(context.Context) (bool, string) {
+		s.must(primary.Kill9(s.ctx, cluster.Agent))
+		s.must(primary.Start())
+		s.must(s.Holds(s.ctx, 3*s.Options.TTL, "PostgreSQL keeps running", func(context.Context) (bool, string) {
 			now := primary.PostmasterPID()
 			return server != 0 && now == server, fmt.Sprintf("postmaster PID is %d, was %d", now, server)
 		}))
-		s.ok(s.WaitRole(s.ctx, primary, "primary", noticeTime))
-		s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
+		s.must(s.WaitRole(s.ctx, primary, "primary", shortTimeout))
+		s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
 		alarm(pb.AlarmRequest_DEACTIVATE)
-		s.settle()
-		s.judge(nothingLost, fault, w, nil)
+		s.waitStable()
+		s.verify(noLoss, fault, w, nil)
 	})
 }
 
 // disableFailsafe turns failsafe mode off and waits until every member has applied the change.
-func (s *story) failsafeOff() {
+func (s *scenario) disableFailsafe() {
 	s.Helper()
 	s.patch(map[string]any{"failsafe_mode": false})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "failsafe mode to be off on all members", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "failsafe mode to be off on all members", func(ctx context.Context) (bool, string) {
 		for _, m := range s.Members {
-			answer, err := m.HTTP(ctx, "GET", "/metrics", nil)
-			if err != nil || !failsafeOff.MatchString(answer.Body) {
+			resp, err := m.HTTP(ctx, "GET", "/metrics", nil)
+			if err != nil || !failsafeOff.MatchString(resp.Body) {
 				return false, fmt.Sprint(m.Name, err)
 			}
 		}
@@ -114,24 +114,24 @@ func (s *story) failsafeOff() {
 }
 
 // checkUndisturbed checks that the primary keeps its role for d and continues to accept writes.
-func (s *story) undisturbed(w *cluster.Writer, primary *cluster.Member, fault, d time.Duration) {
+func (s *scenario) checkUndisturbed(w *cluster.Writer, primary *cluster.Member, fault, d time.Duration) {
 	s.Helper()
-	s.staysPrimary(primary, d)
-	s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
-	s.steady(w, fault)
+	s.checkStaysPrimary(primary, d)
+	s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
+	s.checkSameServer(w, fault)
 }
 
 // patch changes the cluster's dynamic configuration through the first member.
-func (s *story) patch(change map[string]any) {
+func (s *scenario) patch(change map[string]any) {
 	s.Helper()
-	s.patchBy(s.Members[0], change)
+	s.patchVia(s.Members[0], change)
 }
 
-func (s *story) patchBy(m *cluster.Member, change map[string]any) {
+func (s *scenario) patchVia(m *cluster.Member, change map[string]any) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "PATCH /config", func(ctx context.Context) (bool, string) {
-		answer, err := m.HTTP(ctx, "PATCH", "/config", change)
-		return err == nil && answer.Code == 200, fmt.Sprint(answer, err)
+	s.must(s.WaitFor(s.ctx, shortTimeout, "PATCH /config", func(ctx context.Context) (bool, string) {
+		resp, err := m.HTTP(ctx, "PATCH", "/config", change)
+		return err == nil && resp.Code == 200, fmt.Sprint(resp, err)
 	}))
 }
 
@@ -139,64 +139,64 @@ func (s *story) patchBy(m *cluster.Member, change map[string]any) {
 // while another member still has the data.
 func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 4 * time.Second})
-	s.chapter("a surviving standby is promoted by a manual failover", func(s *story) {
-		primary := s.settle()
+	s := newScenario(t, cluster.Options{TTL: 4 * time.Second})
+	s.step("a surviving standby is promoted by a manual failover", func(s *scenario) {
+		primary := s.waitStable()
 		survivor, empty := s.Others(primary)[0], s.Others(primary)[1]
 		_, err := primary.SQL(s.ctx, "CREATE TABLE precious AS SELECT 1 AS id")
-		s.ok(err)
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the table on "+survivor.Name, func(ctx context.Context) (bool, string) {
+		s.must(err)
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the table on "+survivor.Name, func(ctx context.Context) (bool, string) {
 			n, err := survivor.SQL(ctx, "SELECT count(*) FROM precious")
 			return n == "1", fmt.Sprint(n, err)
 		}))
 		for _, m := range s.Members {
-			s.ok(m.PowerOff(s.ctx))
+			s.must(m.PowerOff(s.ctx))
 		}
 		_, err = s.Etcd.Client().Delete(s.ctx, s.Key(""), clientv3.WithPrefix())
-		s.ok(err)
-		s.ok(os.RemoveAll(empty.DataDir()))
-		s.ok(survivor.PowerOn(s.ctx))
-		s.ok(s.WaitFor(s.ctx, noticeTime, survivor.Name+" to register in etcd", func(ctx context.Context) (bool, string) {
+		s.must(err)
+		s.must(os.RemoveAll(empty.DataDir()))
+		s.must(survivor.PowerOn(s.ctx))
+		s.must(s.WaitFor(s.ctx, shortTimeout, survivor.Name+" to register in etcd", func(ctx context.Context) (bool, string) {
 			value, err := s.Get(ctx, "members/"+survivor.Name)
 			return value != "", fmt.Sprint(value, err)
 		}))
-		s.ok(empty.PowerOn(s.ctx))
-		s.ok(s.WaitLog(s.ctx, empty, noticeTime, "make a new cluster", survivor.Name+" has data"))
+		s.must(empty.PowerOn(s.ctx))
+		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "make a new cluster", survivor.Name+" has data"))
 		if value, err := s.Get(s.ctx, "leader"); err != nil || value != "" {
 			s.Errorf("leader key = %q, %v; want none", value, err)
 		}
 		out, err := s.Pghactl("failover", s.Options.Scope, "--candidate", survivor.Name, "--force")
 		s.Log(out)
-		s.ok(err)
-		leader, err := s.WaitHealthy(s.ctx, 1, healTime)
-		s.ok(err)
+		s.must(err)
+		leader, err := s.WaitHealthy(s.ctx, 1, recoveryTimeout)
+		s.must(err)
 		if n, err := leader.SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || leader != survivor || n != "1" {
 			s.Errorf("leader is %s with %s rows, error %v; want the survivor with 1 row", leader.Name, n, err)
 		}
-		s.ok(primary.PowerOn(s.ctx))
-		s.settle()
+		s.must(primary.PowerOn(s.ctx))
+		s.waitStable()
 	})
-	s.chapter("a former primary that returns first waits for the other members", func(s *story) {
-		old := s.settle()
-		s.ok(old.PowerOff(s.ctx))
-		primary, err := s.WaitPrimary(s.ctx, promoteTime, old)
-		s.ok(err)
+	s.step("a former primary that returns first waits for the other members", func(s *scenario) {
+		old := s.waitStable()
+		s.must(old.PowerOff(s.ctx))
+		primary, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
 		_, err = primary.SQL(s.ctx, "INSERT INTO precious VALUES (2)")
-		s.ok(err)
+		s.must(err)
 		for _, m := range s.Others(old) {
-			s.ok(m.PowerOff(s.ctx))
+			s.must(m.PowerOff(s.ctx))
 		}
 		_, err = s.Etcd.Client().Delete(s.ctx, s.Key(""), clientv3.WithPrefix())
-		s.ok(err)
-		s.ok(old.PowerOn(s.ctx))
-		s.ok(s.WaitFor(s.ctx, noticeTime, old.Name+" to wait for the other members", func(ctx context.Context) (bool, string) {
+		s.must(err)
+		s.must(old.PowerOn(s.ctx))
+		s.must(s.WaitFor(s.ctx, shortTimeout, old.Name+" to wait for the other members", func(ctx context.Context) (bool, string) {
 			why := old.Why(ctx)
 			return strings.Contains(why, "may have led after this member"), why
 		}))
 		for _, m := range s.Others(old) {
-			s.ok(m.PowerOn(s.ctx))
+			s.must(m.PowerOn(s.ctx))
 		}
-		if n, err := s.settle().SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || n != "2" {
+		if n, err := s.waitStable().SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || n != "2" {
 			s.Errorf("got %s rows, error %v; want the 2 rows of the last primary", n, err)
 		}
 	})

@@ -16,7 +16,7 @@ import (
 // can bootstrap a cluster and clone replicas, and that a setting that cannot be applied does not disrupt the cluster.
 func TestConfig_LegacyPatroniFile(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{Config: func(_ string, file map[string]any) {
+	s := newScenario(t, cluster.Options{Config: func(_ string, file map[string]any) {
 		pg, _ := file["postgresql"].(map[string]any)
 		delete(pg, "bin_dir")
 		pg["cluster_name"], pg["work_mem"] = "main", "64MB"
@@ -30,27 +30,27 @@ func TestConfig_LegacyPatroniFile(t *testing.T) {
 		}
 		pg["rewind"] = []any{"progress", "debug"}
 	}})
-	s.chapter("mistakes in the file are reported", func(s *story) {
+	s.step("mistakes in the file are reported", func(s *scenario) {
 		for _, m := range s.Members {
 			why := m.Why(s.ctx)
-			for _, word := range []string{"postgresql.cluster_name", "it belongs under postgresql.parameters"} {
-				if !strings.Contains(why, word) {
-					s.Errorf("%s does not report %q: %s", m.Name, word, why)
+			for _, want := range []string{"postgresql.cluster_name", "it belongs under postgresql.parameters"} {
+				if !strings.Contains(why, want) {
+					s.Errorf("%s does not report %q: %s", m.Name, want, why)
 				}
 			}
 		}
 	})
-	s.chapter("an unreachable standby_cluster host does not demote the primary", func(s *story) {
-		primary := s.settle()
+	s.step("an unreachable standby_cluster host does not demote the primary", func(s *scenario) {
+		primary := s.waitStable()
 		s.patch(map[string]any{"standby_cluster": map[string]any{"host": "10.9.0.1", "port": 5432}})
-		s.ok(s.WaitFor(s.ctx, bootTime, "the standby_cluster section to be removed", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, bootTimeout, "the standby_cluster section to be removed", func(ctx context.Context) (bool, string) {
 			if code := primary.Code(ctx, "/primary"); code != http.StatusOK {
 				s.Errorf("/primary: %d", code)
 			}
-			answer, err := primary.HTTP(ctx, http.MethodGet, "/config", nil)
+			resp, err := primary.HTTP(ctx, http.MethodGet, "/config", nil)
 			why := primary.Why(ctx) // distinguishes a removed section from one that has not arrived yet
-			return err == nil && !strings.Contains(answer.Body, "standby_cluster") && strings.Contains(why, "does not become a standby cluster"),
-				fmt.Sprint(answer.Body, err, why)
+			return err == nil && !strings.Contains(resp.Body, "standby_cluster") && strings.Contains(why, "does not become a standby cluster"),
+				fmt.Sprint(resp.Body, err, why)
 		}))
 		s.sql(primary, "CREATE TABLE written AS SELECT 1")
 	})

@@ -14,83 +14,83 @@ import (
 // TestFreeze_PrimaryProcesses suspends processes with SIGSTOP to simulate a starved or paused machine.
 func TestFreeze_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
-	o := durable(t)
+	o := durableOptions(t)
 	// one step freezes the agent for part of the TTL, and a busy machine must not stretch that to a full TTL
 	o.TTL = 12 * time.Second
-	s := begin(t, o)
-	s.chapter("agent frozen for longer than the TTL", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		old := s.settle()
+	s := newScenario(t, o)
+	s.step("agent frozen for longer than the TTL", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		old := s.waitStable()
 		server := old.PostmasterPID()
 		fault := cluster.Mono()
-		s.ok(old.Freeze(s.ctx, cluster.Agent))
-		successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
-		s.ok(err)
+		s.must(old.Freeze(s.ctx, cluster.Agent))
+		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
 		if !old.Frozen() {
 			s.Fatal("the agent did not stay frozen")
 		}
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the fencer to kill the old primary", func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the fencer to kill the old primary", func(context.Context) (bool, string) {
 			pid := old.PostmasterPID()
 			return pid != server, fmt.Sprintf("postmaster %d", pid)
 		}))
-		s.resumed(w, successor)
+		s.waitWritesOn(w, successor)
 		s.outage(w, fault)
-		s.ok(old.Thaw(s.ctx))
-		s.judge(nothingLost, fault, w, witness)
+		s.must(old.Thaw(s.ctx))
+		s.verify(noLoss, fault, w, witness)
 	})
-	s.chapter("agent frozen for less than the TTL", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		old := s.settle()
+	s.step("agent frozen for less than the TTL", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		old := s.waitStable()
 		server := old.PostmasterPID()
 		fault := cluster.Mono()
-		s.ok(old.Freeze(s.ctx, cluster.Agent))
-		s.ok(s.Holds(s.ctx, s.Options.TTL/5, "PostgreSQL keeps running", func(context.Context) (bool, string) {
+		s.must(old.Freeze(s.ctx, cluster.Agent))
+		s.must(s.Holds(s.ctx, s.Options.TTL/5, "PostgreSQL keeps running", func(context.Context) (bool, string) {
 			return old.PostmasterPID() == server && old.Frozen(), fmt.Sprint(old.PostmasterPID())
 		}))
-		s.ok(old.Thaw(s.ctx))
-		s.ok(s.Holds(s.ctx, s.Options.TTL, "the primary is not restarted", func(context.Context) (bool, string) {
+		s.must(old.Thaw(s.ctx))
+		s.must(s.Holds(s.ctx, s.Options.TTL, "the primary is not restarted", func(context.Context) (bool, string) {
 			return old.PostmasterPID() == server, "PostgreSQL was restarted"
 		}))
-		s.ok(s.WaitRole(s.ctx, old, "primary", noticeTime))
+		s.must(s.WaitRole(s.ctx, old, "primary", shortTimeout))
 		s.outage(w, fault)
-		s.judge(nothingLost, fault, w, nil)
+		s.verify(noLoss, fault, w, nil)
 	})
-	s.chapter("whole node frozen", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		old := s.settle()
+	s.step("whole node frozen", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		old := s.waitStable()
 		fault := cluster.Mono()
-		s.ok(old.Freeze(s.ctx, cluster.Node))
-		successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
-		s.ok(err)
-		s.resumed(w, successor)
+		s.must(old.Freeze(s.ctx, cluster.Node))
+		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
+		s.waitWritesOn(w, successor)
 		s.outage(w, fault)
 		if !old.Frozen() {
 			s.Fatal("the node did not stay frozen")
 		}
-		s.ok(old.Thaw(s.ctx))
-		s.judge(nothingLost, fault, w, witness)
+		s.must(old.Thaw(s.ctx))
+		s.verify(noLoss, fault, w, witness)
 	})
-	s.chapter("only the fencer frozen", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		old := s.settle()
+	s.step("only the fencer frozen", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		old := s.waitStable()
 		fault := cluster.Mono()
-		s.ok(old.Freeze(s.ctx, cluster.Fencer))
+		s.must(old.Freeze(s.ctx, cluster.Fencer))
 		// A primary with an unresponsive fencer must either step down or replace the fencer. In both cases writes
 		// resume.
-		s.ok(s.WaitFor(s.ctx, promoteTime, "a new primary or a new fencer", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, promoteTimeout, "a new primary or a new fencer", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			if p != nil && p != old {
 				return true, p.Name
 			}
 			return !old.Frozen(), "neither"
 		}))
-		s.stillServed(w, old)
+		s.waitWritable(w, old)
 		s.outage(w, fault)
-		s.ok(old.Thaw(s.ctx))
-		s.judge(nothingLost, fault, w, witness)
+		s.must(old.Thaw(s.ctx))
+		s.verify(noLoss, fault, w, witness)
 	})
 }
 
@@ -98,7 +98,7 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 // distinguished from a busy one, and that an operator can recover from it.
 func TestHungServer_RequiresOperator(t *testing.T) {
 	t.Parallel()
-	s := begin(t, durable(t))
-	s.chapter("manual failover", failoverFromAHungServer(tailLost))
-	s.chapter("manual restart", restartOfAHungServer)
+	s := newScenario(t, durableOptions(t))
+	s.step("manual failover", failoverFromHungServer(tailLoss))
+	s.step("manual restart", restartHungServer)
 }

@@ -17,33 +17,33 @@ import (
 // handover, although PostgreSQL waits for both during shutdown.
 func TestShutdown_StalledWALReceivers(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
-	for name, goes := range map[string]func(*cluster.Member){
+	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
+	for name, handOver := range map[string]func(*cluster.Member){
 		"switchover": func(old *cluster.Member) {
 			s.post("/switchover", map[string]any{"leader": old.Name}, 200, "witched over")
 		},
-		"the leader's agent is stopped": func(old *cluster.Member) { s.ok(old.Stop(s.ctx)) },
+		"the leader's agent is stopped": func(old *cluster.Member) { s.must(old.Stop(s.ctx)) },
 	} {
 		for _, logical := range []bool{false, true} {
-			s.chapter(fmt.Sprintf("%s, logical: %t", name, logical), func(s *story) {
-				old := s.settle()
-				w := s.load(cluster.WriterOptions{})
-				s.deafReceiver(old, logical)
+			s.step(fmt.Sprintf("%s, logical: %t", name, logical), func(s *scenario) {
+				old := s.waitStable()
+				w := s.startWriter(cluster.WriterOptions{})
+				s.startStalledReceiver(old, logical)
 				fault := cluster.Mono()
-				goes(old)
-				_, err := s.WaitPrimary(s.ctx, healTime, old)
-				s.ok(err)
-				s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
+				handOver(old)
+				_, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
+				s.must(err)
+				s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 				if got := s.outage(w, fault); got > s.Options.TTL {
 					s.Errorf("writes were blocked for %s: the handover waited for the receiver", got)
 				}
 				if logical {
-					s.tells("slots that are missing here: feed_", "list")
+					s.waitOutput("slots that are missing here: feed_", "list")
 				}
 				if !old.Running() {
-					s.ok(old.Start())
+					s.must(old.Start())
 				}
-				s.judge(nothingLost, fault, w, nil)
+				s.verify(noLoss, fault, w, nil)
 			})
 		}
 	}
@@ -51,12 +51,12 @@ func TestShutdown_StalledWALReceivers(t *testing.T) {
 
 // startStalledReceiver requests more WAL from a member than the socket buffers can hold and never reads it. It connects
 // just before the fault, like a subscriber in a retry loop, so the agent may not have observed it yet.
-func (s *story) deafReceiver(from *cluster.Member, logical bool) {
+func (s *scenario) startStalledReceiver(from *cluster.Member, logical bool) {
 	s.Helper()
 	conn, err := s.Connect(s.ctx, from.DSN(), func(c *pgx.ConnConfig) {
 		c.RuntimeParams["application_name"], c.RuntimeParams["replication"] = "archive", "database"
 	})
-	s.ok(err)
+	s.must(err)
 	s.Cleanup(func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
@@ -71,7 +71,7 @@ func (s *story) deafReceiver(from *cluster.Member, logical bool) {
 	s.sql(from, "DROP TABLE IF EXISTS filler")
 	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
 	conn.PgConn().Exec(s.ctx, start)
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the receiver to fall behind", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the receiver to fall behind", func(ctx context.Context) (bool, string) {
 		behind, err := from.SQL(ctx, "SELECT pg_current_wal_lsn() - sent_lsn > 1000000 FROM pg_stat_replication WHERE application_name = 'archive'")
 		return behind == "t" || behind == "true", fmt.Sprint(behind, err)
 	}))

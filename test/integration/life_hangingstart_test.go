@@ -19,21 +19,21 @@ import (
 // standby that was started without a source of WAL must not wait forever either.
 func TestStartup_HangingRestoreCommand(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 5 * time.Second})
+	s := newScenario(t, cluster.Options{TTL: 5 * time.Second})
 	archive := func(command any) {
 		s.Helper()
 		s.patch(map[string]any{"postgresql": map[string]any{"recovery_conf": map[string]any{"restore_command": command}}})
 	}
-	hangs := func(s *story, all ...*cluster.Member) {
+	waitHanging := func(s *scenario, all ...*cluster.Member) {
 		s.Helper()
 		for _, m := range all {
-			s.ok(s.WaitFor(s.ctx, healTime, m.Name+" to hang during startup", func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, m.Name+" to hang during startup", func(ctx context.Context) (bool, string) {
 				st, err := m.Status(ctx)
 				return st.State == "starting", fmt.Sprintf("%+v, %v", st, err)
 			}))
 		}
 		// Wait longer than the start job runs, so that only the configuration change can end the hang.
-		s.ok(s.Holds(s.ctx, 8*time.Second, "startup is still in progress", func(ctx context.Context) (bool, string) {
+		s.must(s.Holds(s.ctx, 8*time.Second, "startup is still in progress", func(ctx context.Context) (bool, string) {
 			for _, m := range all {
 				if code := m.Code(ctx, "/replica"); code == http.StatusOK {
 					return false, m.Name + " is accepting connections"
@@ -42,59 +42,59 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 			return true, ""
 		}))
 	}
-	s.chapter("one standby", func(s *story) {
-		m := s.Others(s.settle())[0]
+	s.step("one standby", func(s *scenario) {
+		m := s.Others(s.waitStable())[0]
 		archive("sleep 10000")
-		s.ok(m.PowerOff(s.ctx))
-		s.ok(m.PowerOn(s.ctx))
-		hangs(s, m)
+		s.must(m.PowerOff(s.ctx))
+		s.must(m.PowerOn(s.ctx))
+		waitHanging(s, m)
 		archive(nil)
-		s.settle()
+		s.waitStable()
 	})
-	s.chapter("a standby with missing WAL starts while there is no leader", func(s *story) {
-		primary := s.settle()
+	s.step("a standby with missing WAL starts while there is no leader", func(s *scenario) {
+		primary := s.waitStable()
 		m := s.Others(primary)[0]
 		kept := s.sql(primary, "SELECT pg_walfile_name(pg_current_wal_lsn())")
 		s.sql(primary, "SELECT pg_switch_wal()")
 		s.sql(primary, "CREATE TABLE later AS SELECT generate_series(1, 1000) AS id")
 		s.sql(primary, "CHECKPOINT")
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the table to reach "+m.Name, func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the table to reach "+m.Name, func(ctx context.Context) (bool, string) {
 			n, err := m.SQL(ctx, "SELECT count(*) FROM later")
 			return n == "1000", fmt.Sprint(n, err)
 		}))
 		s.sql(m, "CHECKPOINT") // after this the standby needs the later WAL to reach consistency
 		for _, m := range s.Members {
-			s.ok(m.PowerOff(s.ctx))
+			s.must(m.PowerOff(s.ctx))
 		}
 		log := filepath.Join(m.DataDir(), "pg_wal")
 		entries, err := os.ReadDir(log)
-		s.ok(err)
+		s.must(err)
 		for _, e := range entries {
 			if len(e.Name()) == len(kept) && e.Name() > kept {
-				s.ok(os.Remove(filepath.Join(log, e.Name())))
+				s.must(os.Remove(filepath.Join(log, e.Name())))
 			}
 		}
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to expire", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
 			text, err := s.Get(ctx, "leader")
 			return text == "" && err == nil, fmt.Sprint(text, err)
 		}))
-		s.ok(m.PowerOn(s.ctx))
-		hangs(s, m)
+		s.must(m.PowerOn(s.ctx))
+		waitHanging(s, m)
 		for _, other := range s.Others(m) {
-			s.ok(other.PowerOn(s.ctx))
+			s.must(other.PowerOn(s.ctx))
 		}
-		s.settle()
+		s.waitStable()
 	})
-	s.chapter("all members", func(s *story) {
+	s.step("all members", func(s *scenario) {
 		archive("sleep 10000")
 		for _, m := range s.Members {
-			s.ok(m.PowerOff(s.ctx))
+			s.must(m.PowerOff(s.ctx))
 		}
 		for _, m := range s.Members {
-			s.ok(m.PowerOn(s.ctx))
+			s.must(m.PowerOn(s.ctx))
 		}
-		hangs(s, s.Members...)
+		waitHanging(s, s.Members...)
 		archive(nil)
-		s.settle()
+		s.waitStable()
 	})
 }

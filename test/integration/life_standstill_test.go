@@ -23,7 +23,7 @@ import (
 // suspendCluster freezes the standbys, the primary and etcd, in that order, for longer than the TTL, and then resumes
 // them all, as when a laptop or a group of virtual machines is suspended. The last acknowledged commits exist only on
 // the primary. It returns the time at which the fault began.
-func (s *story) standStill(primary *cluster.Member, w *cluster.Writer) (begin time.Duration) {
+func (s *scenario) suspendCluster(primary *cluster.Member, w *cluster.Writer) (begin time.Duration) {
 	s.Helper()
 	all := append(s.Others(primary), primary)
 	begin = cluster.Mono()
@@ -31,77 +31,77 @@ func (s *story) standStill(primary *cluster.Member, w *cluster.Writer) (begin ti
 		if m == primary {
 			// Write more WAL than the socket buffers of the frozen standbys can hold.
 			_, err := m.SQL(s.ctx, "SELECT count(pg_logical_emit_message(true, 'test', repeat('x', 8000))) FROM generate_series(1, 4000)")
-			s.ok(err)
-			s.ok(w.WaitAcks(s.ctx, 10, noticeTime))
+			s.must(err)
+			s.must(w.WaitAcks(s.ctx, 10, shortTimeout))
 		}
-		s.ok(m.Freeze(s.ctx, cluster.Node))
+		s.must(m.Freeze(s.ctx, cluster.Node))
 	}
 	for _, e := range s.Etcd.Members {
-		s.ok(e.Freeze(s.ctx))
+		s.must(e.Freeze(s.ctx))
 	}
-	s.ok(s.Holds(s.ctx, s.Options.TTL+4*time.Second, "all members stay frozen", func(context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, s.Options.TTL+4*time.Second, "all members stay frozen", func(context.Context) (bool, string) {
 		return !slices.ContainsFunc(all, func(m *cluster.Member) bool { return !m.Frozen() }), "a member is running"
 	}))
 	for _, m := range all {
-		s.ok(m.Thaw(s.ctx))
+		s.must(m.Thaw(s.ctx))
 	}
 	for _, e := range s.Etcd.Members {
-		s.ok(e.Thaw(s.ctx))
+		s.must(e.Thaw(s.ctx))
 	}
 	return begin
 }
 
 // dataIncarnation returns the ID of the member's data directory, which changes after a rewind or a clone.
-func (s *story) copyOf(m *cluster.Member) string {
+func (s *scenario) dataIncarnation(m *cluster.Member) string {
 	s.Helper()
 	a, err := m.HTTP(s.ctx, http.MethodGet, "/patroni", nil)
-	s.ok(err)
+	s.must(err)
 	var body struct {
 		Pgha struct {
-			Copy string `json:"data_incarnation"`
+			Incarnation string `json:"data_incarnation"`
 		} `json:"pgha"`
 	}
-	s.ok(json.Unmarshal([]byte(a.Body), &body))
-	if body.Pgha.Copy == "" {
+	s.must(json.Unmarshal([]byte(a.Body), &body))
+	if body.Pgha.Incarnation == "" {
 		s.Fatalf("%s reports no data_incarnation: %s", m.Name, a.Body)
 	}
-	return body.Pgha.Copy
+	return body.Pgha.Incarnation
 }
 
 func TestSuspend_WholeCluster(t *testing.T) {
 	t.Parallel()
 	// The WAL written while the standbys are frozen exceeds the default maximum_lag_on_failover.
-	s := begin(t, cluster.Options{HAProxy: true, DCS: map[string]any{"maximum_lag_on_failover": 1 << 30}})
-	s.chapter("an asynchronous cluster loses nothing when all members return", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		primary := s.settle()
+	s := newScenario(t, cluster.Options{HAProxy: true, DCS: map[string]any{"maximum_lag_on_failover": 1 << 30}})
+	s.step("an asynchronous cluster loses nothing when all members return", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
 		copies := map[*cluster.Member]string{}
 		for _, m := range s.Members {
-			copies[m] = s.copyOf(m)
+			copies[m] = s.dataIncarnation(m)
 		}
-		fault := s.standStill(primary, w)
-		_, err := s.WaitPrimary(s.ctx, promoteTime)
-		s.ok(err)
-		s.judge(nothingLost, fault, w, nil)
+		fault := s.suspendCluster(primary, w)
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout)
+		s.must(err)
+		s.verify(noLoss, fault, w, nil)
 		for m, was := range copies {
-			if s.copyOf(m) != was {
+			if s.dataIncarnation(m) != was {
 				s.Errorf("%s was rewound or recloned\n%s", m.Name, s.Dump(s.ctx))
 			}
 		}
 	})
-	s.chapter("only the former leader is rewound when it is tagged nofailover", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		primary := s.settle()
-		s.ok(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))
+	s.step("only the former leader is rewound when it is tagged nofailover", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
+		s.must(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))
 		s.reload(primary)
-		fault := s.standStill(primary, w)
-		_, err := s.WaitPrimary(s.ctx, promoteTime, primary)
-		s.ok(err)
-		s.judge(tailLost, fault, w, nil)
+		fault := s.suspendCluster(primary, w)
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
+		s.must(err)
+		s.verify(tailLoss, fault, w, nil)
 		for _, m := range s.Others(primary) {
 			// A standby may have to discard the few megabytes that were in its socket buffers when it resumed. The
 			// former leader's diverged WAL is much larger.
-			if lost := s.givenUp(m); lost > 16<<20 {
+			if lost := s.lostBytes(m); lost > 16<<20 {
 				s.Errorf("standby %s received %d bytes from the former leader and had to discard them\n%s", m.Name, lost, s.Dump(s.ctx))
 			}
 		}
@@ -113,45 +113,45 @@ func TestSuspend_WholeCluster(t *testing.T) {
 // next leader does not have.
 func TestRejoin_FormerPrimaryWithholdsWAL(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 4 * time.Second})
-	primary := s.settle()
+	s := newScenario(t, cluster.Options{TTL: 4 * time.Second})
+	primary := s.waitStable()
 	others := s.Others(primary)
-	s.ok(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))
+	s.must(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))
 	for _, m := range others {
-		s.ok(m.Stop(s.ctx))
+		s.must(m.Stop(s.ctx))
 	}
-	s.ok(primary.PowerOff(s.ctx))
-	s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "the leader key to expire", func(ctx context.Context) (bool, string) {
+	s.must(primary.PowerOff(s.ctx))
+	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return leader == "" && err == nil, fmt.Sprint(leader, err)
 	}))
-	s.ok(primary.PowerOn(s.ctx))
-	answers := func(words string) {
+	s.must(primary.PowerOn(s.ctx))
+	waitResponse := func(want string) {
 		s.Helper()
-		s.ok(s.WaitFor(s.ctx, promoteTime, "a replication connection to return: "+words, func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, promoteTimeout, "a replication connection to return: "+want, func(ctx context.Context) (bool, string) {
 			out, err := exec.CommandContext(ctx, filepath.Join(postgresBin, "psql"), "-XAtc", "IDENTIFY_SYSTEM", primary.ReplicationDSN("archive")+"&replication=yes").CombinedOutput()
-			return strings.Contains(string(out), words), fmt.Sprintf("%s: %v", out, err)
+			return strings.Contains(string(out), want), fmt.Sprintf("%s: %v", out, err)
 		}))
 	}
-	answers("rejects replication connection")
+	waitResponse("rejects replication connection")
 	for _, m := range others {
-		s.ok(m.Start())
+		s.must(m.Start())
 	}
-	if now := s.settle(); now == primary {
+	if now := s.waitStable(); now == primary {
 		s.Errorf("%s is the leader despite nofailover", now.Name)
 	}
-	answers(s.sql(primary, "SELECT system_identifier FROM pg_control_system()"))
+	waitResponse(s.sql(primary, "SELECT system_identifier FROM pg_control_system()"))
 }
 
 // lostBytes returns the largest amount of diverged WAL that the member has logged.
-func (s *story) givenUp(m *cluster.Member) (most int) {
+func (s *scenario) lostBytes(m *cluster.Member) (limit int) {
 	s.Helper()
 	log, err := os.ReadFile(m.LogFile())
-	s.ok(err)
+	s.must(err)
 	for _, found := range regexp.MustCompile(`"lost_bytes": (\d+)`).FindAllStringSubmatch(string(log), -1) {
 		n, err := strconv.Atoi(found[1])
-		s.ok(err)
-		most = max(most, n)
+		s.must(err)
+		limit = max(limit, n)
 	}
-	return most
+	return limit
 }

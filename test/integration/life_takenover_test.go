@@ -20,50 +20,50 @@ import (
 // primary running.
 func TestAdopt_PrimaryOfPausedPatroni(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 20 * time.Second, LoopWait: 2 * time.Second})
-	s.chapter("resume as soon as the agent responds", func(s *story) {
-		primary, server := s.leftByAPatroni()
-		s.ok(primary.Start())
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the agent to respond", func(ctx context.Context) (bool, string) {
+	s := newScenario(t, cluster.Options{TTL: 20 * time.Second, LoopWait: 2 * time.Second})
+	s.step("resume as soon as the agent responds", func(s *scenario) {
+		primary, server := s.simulateStoppedPatroni()
+		s.must(primary.Start())
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to respond", func(ctx context.Context) (bool, string) {
 			a, err := primary.HTTP(ctx, http.MethodGet, "/patroni", nil)
 			return err == nil && a.Code == http.StatusOK, fmt.Sprint(a, err)
 		}))
-		s.leadsOn(primary, server)
+		s.resumeWithSamePrimary(primary, server)
 	})
-	s.chapter("the agent starts after the leader key expired, and acquires it before the resume", func(s *story) {
-		primary, server := s.leftByAPatroni()
-		leads := func(name string) {
-			s.ok(s.WaitFor(s.ctx, 2*s.Options.TTL+noticeTime, "the leader key to be "+strconv.Quote(name), func(ctx context.Context) (bool, string) {
+	s.step("the agent starts after the leader key expired, and acquires it before the resume", func(s *scenario) {
+		primary, server := s.simulateStoppedPatroni()
+		waitLeaderKey := func(name string) {
+			s.must(s.WaitFor(s.ctx, 2*s.Options.TTL+shortTimeout, "the leader key to be "+strconv.Quote(name), func(ctx context.Context) (bool, string) {
 				leader, err := s.Get(ctx, "leader")
 				return err == nil && leader == name, leader
 			}))
 		}
-		leads("")
-		s.ok(primary.Start())
-		leads(primary.Name)
-		s.leadsOn(primary, server)
+		waitLeaderKey("")
+		s.must(primary.Start())
+		waitLeaderKey(primary.Name)
+		s.resumeWithSamePrimary(primary, server)
 	})
 }
 
 // simulateStoppedPatroni puts the leader into the state that a Patroni stopped during a pause leaves behind: an
 // unsupervised running server, and keys attached to a lease that is no longer renewed.
-func (s *story) leftByAPatroni() (m *cluster.Member, server int) {
+func (s *scenario) simulateStoppedPatroni() (m *cluster.Member, server int) {
 	s.Helper()
-	m = s.settle()
+	m = s.waitStable()
 	server = m.PostmasterPID()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
-	s.ok(m.Kill9(s.ctx, cluster.Agent|cluster.Fencers))
-	s.ok(os.RemoveAll(m.StateDir()))
+	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
+	s.must(m.Kill9(s.ctx, cluster.Agent|cluster.Fencers))
+	s.must(os.RemoveAll(m.StateDir()))
 	etcd := s.Etcd.Client()
 	lease, err := etcd.Grant(s.ctx, int64(s.Options.TTL/time.Second))
-	s.ok(err)
+	s.must(err)
 	for key, value := range map[string]string{
 		"members/" + m.Name: fmt.Sprintf(`{"conn_url":"postgres://%s/postgres","api_url":"http://%s/patroni","state":"running","role":"master","version":"3.0.2"}`, m.PG(), m.API()),
 		"leader":            m.Name,
 	} {
 		_, err := etcd.Put(s.ctx, s.Key(key), value, clientv3.WithLease(lease.ID))
-		s.ok(err)
+		s.must(err)
 	}
 	return m, server
 }

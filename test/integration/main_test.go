@@ -19,7 +19,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	clean, err := programs()
+	clean, err := ensureBinaries()
 	var remove func()
 	if err == nil {
 		postgresBin, remove, err = pgtest.Programs()
@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 var postgresBin string
 
 // ensureBinaries builds the binaries under test if they do not exist. clean removes the binaries it built.
-func programs() (clean func(), err error) {
+func ensureBinaries() (clean func(), err error) {
 	dir, err := cluster.BinDir()
 	if err != nil {
 		return nil, err
@@ -67,14 +67,14 @@ func programs() (clean func(), err error) {
 
 // Timeouts for the scenarios. They are upper bounds for a busy two-core machine, not expected durations.
 const (
-	bootTime    = 60 * time.Second
-	healTime    = 60 * time.Second
-	promoteTime = 40 * time.Second
-	noticeTime  = 20 * time.Second
+	bootTimeout     = 60 * time.Second
+	recoveryTimeout = 60 * time.Second
+	promoteTimeout  = 40 * time.Second
+	shortTimeout    = 20 * time.Second
 )
 
 // scenario combines a cluster with the test or subtest that currently uses it.
-type story struct {
+type scenario struct {
 	*testing.T
 	*cluster.Cluster
 	ctx context.Context
@@ -83,20 +83,20 @@ type story struct {
 }
 
 // newScenario creates a cluster and, unless o.Idle is set, waits until all standbys are streaming.
-func begin(t *testing.T, o cluster.Options) *story {
+func newScenario(t *testing.T, o cluster.Options) *scenario {
 	t.Helper()
 	if o.PostgresBin == "" {
 		o.PostgresBin = postgresBin
 	}
-	s := &story{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
+	s := &scenario{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
 	if !o.Idle {
-		s.settle()
+		s.waitStable()
 	}
 	return s
 }
 
 // durableOptions returns the options for a cluster whose commits wait for one standby.
-func durable(t *testing.T) cluster.Options {
+func durableOptions(t *testing.T) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
 	if err := o.SetMode(cluster.AnyOne); err != nil {
@@ -107,15 +107,15 @@ func durable(t *testing.T) cluster.Options {
 
 // step runs f as a subtest once the cluster is healthy. If an earlier step failed, its faults are undone first so that
 // the remaining steps can still run. The step fails immediately if the cluster does not recover.
-func (s *story) chapter(name string, f func(s *story)) {
+func (s *scenario) step(name string, f func(s *scenario)) {
 	s.T.Helper()
 	broken := s.T.Failed()
 	s.T.Run(name, func(t *testing.T) {
-		part := &story{T: t, Cluster: s.Cluster, ctx: t.Context()}
+		part := &scenario{T: t, Cluster: s.Cluster, ctx: t.Context()}
 		if broken {
-			part.ok(s.Repair(t.Context()))
+			part.must(s.Repair(t.Context()))
 		}
-		part.settle()
+		part.waitStable()
 		s.MarkLogs()
 		begin := cluster.Mono()
 		f(part)
@@ -124,7 +124,7 @@ func (s *story) chapter(name string, f func(s *story)) {
 }
 
 // must fails the test immediately if err is not nil.
-func (s *story) ok(err error) {
+func (s *scenario) must(err error) {
 	s.T.Helper()
 	if err != nil {
 		s.T.Fatal(err)
@@ -133,7 +133,7 @@ func (s *story) ok(err error) {
 
 // waitStable waits until all other running members stream from one primary, and returns that primary. In a synchronous
 // mode it also waits until commits require a standby.
-func (s *story) settle() *cluster.Member {
+func (s *scenario) waitStable() *cluster.Member {
 	s.T.Helper()
 	running := 0
 	for _, m := range s.Members {
@@ -141,16 +141,16 @@ func (s *story) settle() *cluster.Member {
 			running++
 		}
 	}
-	primary, err := s.WaitHealthy(s.ctx, running-1, healTime)
-	s.ok(err)
+	primary, err := s.WaitHealthy(s.ctx, running-1, recoveryTimeout)
+	s.must(err)
 	if running > 1 {
-		s.ok(s.WaitSynchronous(s.ctx, primary, healTime))
+		s.must(s.WaitSynchronous(s.ctx, primary, recoveryTimeout))
 	}
 	return primary
 }
 
 // startWriter starts a client that writes continuously, and waits for its first acknowledgements.
-func (s *story) load(o cluster.WriterOptions) *cluster.Writer {
+func (s *scenario) startWriter(o cluster.WriterOptions) *cluster.Writer {
 	s.T.Helper()
 	// A low rate is enough, because no assertion is finer than a fraction of the TTL, and all clusters share two cores.
 	if o.Hz == 0 {
@@ -164,20 +164,20 @@ func (s *story) load(o cluster.WriterOptions) *cluster.Writer {
 		s.servers[m.PG()] = m.PostmasterPID()
 	}
 	w, err := s.StartWriter(s.ctx, o)
-	s.ok(err)
+	s.must(err)
 	s.T.Cleanup(func() { w.Stop() })
-	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 	return w
 }
 
 // startWitness starts clients that stay connected to every server and keep trying to write, in order to detect split
 // brain. A writer must already be running.
-func (s *story) witness() *cluster.Witness {
+func (s *scenario) startWitness() *cluster.Witness {
 	s.T.Helper()
 	w, err := s.StartWitness(s.ctx, 20)
-	s.ok(err)
+	s.must(err)
 	s.T.Cleanup(func() { w.Stop() })
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the witness to write", func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the witness to write", func(context.Context) (bool, string) {
 		n := w.Ledger.Count()
 		return n > 10, fmt.Sprint(n, " rows")
 	}))
@@ -185,18 +185,18 @@ func (s *story) witness() *cluster.Witness {
 }
 
 // waitWritesOn waits until m acknowledges the writer's writes.
-func (s *story) resumed(w *cluster.Writer, m *cluster.Member) {
+func (s *scenario) waitWritesOn(w *cluster.Writer, m *cluster.Member) {
 	s.T.Helper()
-	s.ok(s.WaitFor(s.ctx, promoteTime, "writes on "+m.Name, func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, promoteTimeout, "writes on "+m.Name, func(context.Context) (bool, string) {
 		acks := w.Ledger.Acks()
 		last := acks[len(acks)-1].Server
 		return last == m.PG(), "last acknowledged by " + last
 	}))
-	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 }
 
 // outage logs and returns the longest gap between acknowledgements after the fault.
-func (s *story) outage(w *cluster.Writer, fault time.Duration) time.Duration {
+func (s *scenario) outage(w *cluster.Writer, fault time.Duration) time.Duration {
 	s.T.Helper()
 	gap := w.Ledger.Outage(fault)
 	s.T.Logf("outage %s (%s to %s)", gap.Length().Round(time.Millisecond), gap.Before.Server, gap.After.Server)
@@ -205,7 +205,7 @@ func (s *story) outage(w *cluster.Writer, fault time.Duration) time.Duration {
 
 // checkShortOutage checks that writes were blocked for at most half the TTL. The leader renews its lease while more
 // than half of it remains, so a shorter outage proves that the cluster did not wait for the lease to expire.
-func (s *story) soon(w *cluster.Writer, fault time.Duration) {
+func (s *scenario) checkShortOutage(w *cluster.Writer, fault time.Duration) {
 	s.Helper()
 	if got := s.outage(w, fault); got > s.Options.TTL/2 {
 		s.Errorf("writes were blocked for %s with a TTL of %s: the cluster waited for the lease to expire", got, s.Options.TTL)
@@ -214,10 +214,10 @@ func (s *story) soon(w *cluster.Writer, fault time.Duration) {
 
 // checkSameServer checks that the server that accepted writes before the fault still does, and was not restarted. The
 // worst write latency depends more on machine load than on the fault, so it is bounded only by the TTL.
-func (s *story) steady(w *cluster.Writer, fault time.Duration) {
+func (s *scenario) checkSameServer(w *cluster.Writer, fault time.Duration) {
 	s.Helper()
-	if got, most := s.outage(w, fault), min(s.Options.TTL, longTTL/2); got > most {
-		s.Errorf("writes were blocked for %s, want at most %s", got, most)
+	if got, limit := s.outage(w, fault), min(s.Options.TTL, longTTL/2); got > limit {
+		s.Errorf("writes were blocked for %s, want at most %s", got, limit)
 	}
 	acks := w.Ledger.Acks()
 	first, last := acks[0], acks[len(acks)-1]
@@ -232,7 +232,7 @@ func (s *story) steady(w *cluster.Writer, fault time.Duration) {
 }
 
 // checkNoFailedWrites checks that none of the writer's writes failed.
-func (s *story) unfailing(w *cluster.Writer) {
+func (s *scenario) checkNoFailedWrites(w *cluster.Writer) {
 	s.Helper()
 	if failures := w.Ledger.Failures(); len(failures) > 0 {
 		s.Errorf("writes failed: %v", failures)
@@ -240,30 +240,30 @@ func (s *story) unfailing(w *cluster.Writer) {
 }
 
 // lossPolicy specifies which acknowledged rows may be missing after a fault.
-type promise uint8
+type lossPolicy uint8
 
 const (
-	nothingLost promise = iota
+	noLoss lossPolicy = iota
 	// tailLoss allows an asynchronous cluster to lose the last rows written before the fault.
-	tailLost
+	tailLoss
 )
 
 // verify stops the clients and checks that only one server accepted writes at a time, and that no acknowledged row is
 // missing except as p allows.
-func (s *story) judge(p promise, fault time.Duration, w *cluster.Writer, witness *cluster.Witness) {
+func (s *scenario) verify(p lossPolicy, fault time.Duration, w *cluster.Writer, witness *cluster.Witness) {
 	s.T.Helper()
-	primary := s.settle()
+	primary := s.waitStable()
 	ledgers := []*cluster.Ledger{w.Ledger}
-	s.oneWriter("client", w.Stop())
+	s.checkSingleWriter("client", w.Stop())
 	if witness != nil {
-		s.oneWriter("witness", witness.Stop())
+		s.checkSingleWriter("witness", witness.Stop())
 		ledgers = append(ledgers, witness.Ledger)
 	}
 	for _, l := range ledgers {
 		lost, err := s.Verify(s.ctx, primary, l)
-		s.ok(err)
-		if p == tailLost {
-			lost = s.beforeTail(l.Acks(), lost, fault)
+		s.must(err)
+		if p == tailLoss {
+			lost = s.excludeTail(l.Acks(), lost, fault)
 		}
 		if len(lost) > 0 {
 			s.T.Errorf("%d acknowledged rows are missing on %s: %v …\n%s", len(lost), primary.Name, lost[:min(len(lost), 10)], s.Dump(s.ctx))
@@ -271,7 +271,7 @@ func (s *story) judge(p promise, fault time.Duration, w *cluster.Writer, witness
 	}
 }
 
-func (s *story) oneWriter(who string, r cluster.Report) {
+func (s *scenario) checkSingleWriter(who string, r cluster.Report) {
 	s.T.Helper()
 	s.T.Logf("%s: %s", who, r)
 	if len(r.Certain()) > 0 || len(r.Forks) > 0 {
@@ -283,7 +283,7 @@ func (s *story) oneWriter(who string, r cluster.Report) {
 // acknowledged on its timeline at the time of the fault, no earlier than half a TTL before it. The cluster's actual
 // bound is in bytes, and at a hundred small rows per second this window is far below it. Rows acknowledged by the new
 // primary are never excluded.
-func (s *story) beforeTail(acks []cluster.Ack, lost []int64, fault time.Duration) []int64 {
+func (s *scenario) excludeTail(acks []cluster.Ack, lost []int64, fault time.Duration) []int64 {
 	var hit cluster.Ack
 	for _, a := range acks {
 		if a.Received <= fault {
@@ -302,20 +302,20 @@ func (s *story) beforeTail(acks []cluster.Ack, lost []int64, fault time.Duration
 
 // checkStaysPrimary checks that m never denies being the primary during d, and confirms the role afterwards. A request
 // that gets no response within half a second is attributed to machine load.
-func (s *story) staysPrimary(m *cluster.Member, d time.Duration) {
+func (s *scenario) checkStaysPrimary(m *cluster.Member, d time.Duration) {
 	s.Helper()
-	s.ok(s.Holds(s.ctx, d, m.Name+" stays the primary", func(ctx context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, d, m.Name+" stays the primary", func(ctx context.Context) (bool, string) {
 		code := m.Code(ctx, "/primary")
 		return code == http.StatusOK || code == 0, fmt.Sprintf("/primary returned %d", code)
 	}))
-	s.ok(s.WaitRole(s.ctx, m, "primary", noticeTime))
+	s.must(s.WaitRole(s.ctx, m, "primary", shortTimeout))
 }
 
 // checkNoWritesAfter checks that no write sent after the given time is acknowledged. It observes the ledgers until at
 // least two seconds after that time.
-func (s *story) nobodyWrites(after time.Duration, ledgers ...*cluster.Ledger) {
+func (s *scenario) checkNoWritesAfter(after time.Duration, ledgers ...*cluster.Ledger) {
 	s.Helper()
-	s.ok(s.Holds(s.ctx, max(0, after-cluster.Mono())+2*time.Second, "no server accepts writes", func(context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, max(0, after-cluster.Mono())+2*time.Second, "no server accepts writes", func(context.Context) (bool, string) {
 		for _, l := range ledgers {
 			for _, a := range l.Acks() {
 				if a.Sent > after {

@@ -13,35 +13,35 @@ import (
 // standbys stopped exist only on the leader and must survive.
 func TestShutdown_WholeCluster(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 8 * time.Second})
-	s.sql(s.settle(), "CREATE TABLE late (i int)")
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
+	s.sql(s.waitStable(), "CREATE TABLE late (i int)")
 	for name, back := range map[string]func(leader *cluster.Member, others []*cluster.Member){
 		"all members start together": func(leader *cluster.Member, others []*cluster.Member) {
 			for _, m := range append(others, leader) {
-				s.ok(m.Start())
+				s.must(m.Start())
 			}
 		},
 		"the leader starts last": func(leader *cluster.Member, others []*cluster.Member) {
 			for _, m := range others {
-				s.ok(m.Start())
+				s.must(m.Start())
 			}
 			for _, m := range others { // the standbys are now able to become the leader
-				s.ok(s.WaitRole(s.ctx, m, "replica", healTime))
+				s.must(s.WaitRole(s.ctx, m, "replica", recoveryTimeout))
 			}
-			s.ok(leader.Start())
+			s.must(leader.Start())
 		},
 	} {
-		s.chapter(name, func(s *story) {
-			leader := s.settle()
+		s.step(name, func(s *scenario) {
+			leader := s.waitStable()
 			others := s.Others(leader)
 			for _, m := range others {
-				s.ok(m.Stop(s.ctx))
+				s.must(m.Stop(s.ctx))
 			}
 			s.sql(leader, "TRUNCATE late")
 			s.sql(leader, "INSERT INTO late SELECT generate_series(1, 1000)")
-			s.ok(leader.Stop(s.ctx))
+			s.must(leader.Stop(s.ctx))
 			back(leader, others)
-			if got := s.sql(s.settle(), "SELECT count(*) FROM late"); got != "1000" {
+			if got := s.sql(s.waitStable(), "SELECT count(*) FROM late"); got != "1000" {
 				s.Errorf("only %s of 1000 acknowledged rows survived a clean restart", got)
 			}
 		})

@@ -17,11 +17,11 @@ import (
 
 // backupFixture holds a base backup and the WAL archive of a stopped server. The archive contains the restore point
 // "here" between two inserts.
-type backedUp struct{ dir, backup, archive string }
+type backupFixture struct{ dir, backup, archive string }
 
-func backUp(t *testing.T) backedUp {
+func newBackupFixture(t *testing.T) backupFixture {
 	t.Helper()
-	b := backedUp{dir: pgtest.Dir(t)}
+	b := backupFixture{dir: pgtest.Dir(t)}
 	b.backup, b.archive = filepath.Join(b.dir, "backup"), filepath.Join(b.dir, "archive")
 	pgtest.Run(t, "mkdir", b.archive)
 	// higher than in the restored cluster
@@ -38,7 +38,7 @@ func backUp(t *testing.T) backedUp {
 
 // script writes a bootstrap or replica creation script and returns its path. The script appends its arguments to a
 // file, and sets $datadir and $connstring from them before it runs text.
-func (b backedUp) script(t *testing.T, name, text string) string {
+func (b backupFixture) script(t *testing.T, name, text string) string {
 	t.Helper()
 	path := filepath.Join(b.dir, name)
 	text = "#!/bin/sh\nset -e\nPATH=" + postgresBin + ":$PATH\necho \"$@\" >>" + path + ".args\n" +
@@ -50,12 +50,12 @@ func (b backedUp) script(t *testing.T, name, text string) string {
 }
 
 // checkArgs checks that the named script was called with the given arguments.
-func (b backedUp) told(s *story, name string, words ...string) {
+func (b backupFixture) checkArgs(s *scenario, name string, want ...string) {
 	s.Helper()
 	args, err := os.ReadFile(filepath.Join(b.dir, name+".args"))
-	for _, word := range words {
-		if !strings.Contains(string(args), word) {
-			s.Errorf("%s was not called with %s: got %q, error %v", name, word, args, err)
+	for _, arg := range want {
+		if !strings.Contains(string(args), arg) {
+			s.Errorf("%s was not called with %s: got %q, error %v", name, arg, args, err)
 		}
 	}
 }
@@ -64,12 +64,12 @@ func (b backedUp) told(s *story, name string, words ...string) {
 // custom commands, and reinitializes a replica on top of its existing data.
 func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 	t.Parallel()
-	b := backUp(t)
+	b := newBackupFixture(t)
 	restore := b.script(t, "restore", "cp -a "+b.backup+"/. $datadir")
 	broken := b.script(t, "broken", "echo half >$datadir/PG_VERSION; exit 3")
 	other := b.script(t, "other", "initdb --no-sync -D $datadir >/dev/null")
 	copies := b.script(t, "copies", `pg_basebackup --no-password --pgdata="$datadir" --dbname="$connstring" --checkpoint=fast --no-sync`)
-	s := begin(t, cluster.Options{Config: func(_ string, file map[string]any) {
+	s := newScenario(t, cluster.Options{Config: func(_ string, file map[string]any) {
 		first, pg := file["bootstrap"].(map[string]any), file["postgresql"].(map[string]any)
 		first["method"] = "restore"
 		first["restore"] = map[string]any{"command": restore, "stanza": "main", "recovery_conf": map[string]any{
@@ -79,64 +79,64 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 		pg["broken"], pg["other"] = map[string]any{"command": broken}, map[string]any{"command": other}
 		pg["copies"] = map[string]any{"command": copies, "retries": 2, "fast": true}
 	}})
-	s.oneSystem()
+	s.checkSystemID()
 	for _, m := range s.Members {
 		if rows := s.sql(m, "SELECT string_agg(line, ', ') FROM restored"); rows != "in time" {
 			s.Errorf("%s contains %q", m.Name, rows)
 		}
 	}
-	b.told(s, "restore", "--scope="+s.Options.Scope, "--datadir=/", "--stanza=main")
-	b.told(s, "copies", "--scope="+s.Options.Scope, "--role=replica", "--datadir=/", "--connstring=", "--retries=2", "--fast=True")
-	s.chapter("a failing method leaves the replica intact", func(s *story) {
-		m := s.Others(s.settle())[0]
+	b.checkArgs(s, "restore", "--scope="+s.Options.Scope, "--datadir=/", "--stanza=main")
+	b.checkArgs(s, "copies", "--scope="+s.Options.Scope, "--role=replica", "--datadir=/", "--connstring=", "--retries=2", "--fast=True")
+	s.step("a failing method leaves the replica intact", func(s *scenario) {
+		m := s.Others(s.waitStable())[0]
 		refuses := b.script(s.T, "refuses", "exit 1")
-		s.ok(m.Reconfigure(func(file map[string]any) {
+		s.must(m.Reconfigure(func(file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
 			pg["create_replica_methods"], pg["refuses"] = []any{"refuses"}, map[string]any{"command": refuses, "keep_data": true}
 		}))
 		s.reload(m)
 		before, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
-		s.ok(err)
+		s.must(err)
 		_, _ = s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
-		s.ok(s.WaitLog(s.ctx, m, healTime, "job failed", `"clone"`, "refuses"))
-		s.settle()
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job failed", `"clone"`, "refuses"))
+		s.waitStable()
 		if after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(before, after) {
 			s.Errorf("the data directory of %s was replaced; error: %v", m.Name, err)
 		}
 	})
-	s.chapter("keep_data reinitializes a replica in place", func(s *story) {
-		m := s.Others(s.settle())[0]
-		delta := b.script(s.T, "delta", fmt.Sprintf("test -e %s/global/pg_control\nrm -r %[1]s/*\n%s --datadir=%[1]s --connstring=\"%[3]s\"", m.DataDir(), copies, s.settle().ReplicationDSN("delta")))
-		s.ok(m.Reconfigure(func(file map[string]any) {
+	s.step("keep_data reinitializes a replica in place", func(s *scenario) {
+		m := s.Others(s.waitStable())[0]
+		delta := b.script(s.T, "delta", fmt.Sprintf("test -e %s/global/pg_control\nrm -r %[1]s/*\n%s --datadir=%[1]s --connstring=\"%[3]s\"", m.DataDir(), copies, s.waitStable().ReplicationDSN("delta")))
+		s.must(m.Reconfigure(func(file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
 			pg["create_replica_methods"] = []any{"delta"}
 			pg["delta"] = map[string]any{"command": delta, "no_params": true, "keep_data": true, "stanza": "main"}
 		}))
 		s.reload(m)
 		s.reinit(m)
-		s.settle()
-		b.told(s, "delta", "--stanza=main")
+		s.waitStable()
+		b.checkArgs(s, "delta", "--stanza=main")
 		args, _ := os.ReadFile(filepath.Join(b.dir, "delta.args"))
-		if words := strings.Fields(string(args)); !slices.Equal(words, []string{"--stanza=main"}) {
-			s.Errorf("with no_params the method was called with %q", words)
+		if got := strings.Fields(string(args)); !slices.Equal(got, []string{"--stanza=main"}) {
+			s.Errorf("with no_params the method was called with %q", got)
 		}
-		if retired, _ := os.ReadDir(filepath.Join(m.StateDir(), "preserved")); len(retired) > 0 {
-			s.Errorf("the old data was moved to the preserved directory: %v", retired)
+		if preserved, _ := os.ReadDir(filepath.Join(m.StateDir(), "preserved")); len(preserved) > 0 {
+			s.Errorf("the old data was moved to the preserved directory: %v", preserved)
 		}
 	})
-	s.chapter("the next method is used when a backup is too old to catch up", func(s *story) {
-		p := s.settle()
+	s.step("the next method is used when a backup is too old to catch up", func(s *scenario) {
+		p := s.waitStable()
 		m, stale := s.Others(p)[0], filepath.Join(b.dir, "stale")
 		pgtest.Run(s.T, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+stale, "--dbname="+p.ReplicationDSN("stale"), "--wal-method=none", "--checkpoint=fast", "--no-sync")
 		first := s.sql(p, "SELECT pg_walfile_name(pg_current_wal_lsn())")
-		s.ok(s.WaitFor(s.ctx, healTime, "the WAL needed by the backup to be removed", func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the WAL needed by the backup to be removed", func(context.Context) (bool, string) {
 			s.sql(p, "INSERT INTO restored VALUES ('later')")
 			s.sql(p, "SELECT pg_switch_wal()")
 			s.sql(p, "CHECKPOINT")
 			_, err := os.Stat(filepath.Join(p.DataDir(), "pg_wal", first))
 			return os.IsNotExist(err), first + " still exists"
 		}))
-		s.ok(m.Reconfigure(func(file map[string]any) {
+		s.must(m.Reconfigure(func(file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
 			pg["create_replica_methods"] = []any{"old", "basebackup"}
 			pg["old"] = map[string]any{"command": b.script(s.T, "old", "cp -a "+stale+"/. $datadir")}

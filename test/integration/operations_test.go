@@ -15,16 +15,16 @@ import (
 // No kind of operation ships yet, so the test writes the record that an agent leaves behind when it is killed.
 func TestOperations_InterruptedByAgentRestart(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{})
-	primary := s.settle()
+	s := newScenario(t, cluster.Options{})
+	primary := s.waitStable()
 	standby := s.Others(primary)[0]
-	s.ok(standby.Kill9(s.ctx, cluster.Agent))
+	s.must(standby.Kill9(s.ctx, cluster.Agent))
 	record := fmt.Sprintf(`{"kind":"example","member":%q,"status":"running","attempts":1}`, standby.Name)
 	_, err := s.Etcd.Client().Put(s.ctx, s.Key("pgha/operations/1"), record)
-	s.ok(err)
-	s.ok(standby.Start())
+	s.must(err)
+	s.must(standby.Start())
 
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the operation is recorded as interrupted", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the operation is recorded as interrupted", func(ctx context.Context) (bool, string) {
 		a, err := primary.HTTP(ctx, http.MethodGet, "/pgha/operations/1", nil)
 		return strings.Contains(a.Body, `"status":"interrupted"`), fmt.Sprint(a, err)
 	}))

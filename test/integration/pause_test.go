@@ -32,35 +32,35 @@ func TestPause_AgentFailures(t *testing.T) {
 			if err := o.SetMode(mode); err != nil {
 				t.Fatal(err)
 			}
-			s := begin(t, o)
-			s.chapter("the fencer policy follows pause and resume", theFencerIsToldOfAPause)
-			s.chapter("the primary keeps its role after pg_ctl restart", serversAreRestartedByHand)
-			s.chapter("the primary keeps its role after its agent is killed", theAgentOfAPausedPrimaryIsKilled)
-			s.chapter("the primary keeps its role after its agent is frozen", theAgentOfAPausedPrimaryIsFrozen)
-			s.chapter("resuming while the primary's agent is down causes a failover", thePauseEndsWithoutTheAgent)
+			s := newScenario(t, o)
+			s.step("the fencer policy follows pause and resume", fencerPolicyFollowsPause)
+			s.step("the primary keeps its role after pg_ctl restart", restartServersManually)
+			s.step("the primary keeps its role after its agent is killed", killAgentWhilePaused)
+			s.step("the primary keeps its role after its agent is frozen", freezeAgentWhilePaused)
+			s.step("resuming while the primary's agent is down causes a failover", resumeWithoutAgent)
 		})
 	}
 }
 
 // pauseWithoutAgent pauses the cluster, disables the primary's agent until well after the leader key has expired, and
 // checks that PostgreSQL keeps accepting writes.
-func (s *story) pausedWithout(away func(*cluster.Member)) (primary *cluster.Member, server int) {
+func (s *scenario) pauseWithoutAgent(disable func(*cluster.Member)) (primary *cluster.Member, server int) {
 	s.Helper()
-	primary = s.settle()
+	primary = s.waitStable()
 	server = primary.PostmasterPID()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
-	away(primary)
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to disappear", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
+	disable(primary)
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return err == nil && leader == "", leader
 	}))
 	const write = "CREATE TABLE IF NOT EXISTS paused_writes ()"
-	s.ok(s.Holds(s.ctx, s.Options.TTL, "PostgreSQL keeps running without its agent", func(ctx context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, s.Options.TTL, "PostgreSQL keeps running without its agent", func(ctx context.Context) (bool, string) {
 		_, err := primary.SQL(ctx, write) // may time out on a busy machine
 		return primary.PostmasterPID() == server && server != 0 && (err == nil || pgconn.Timeout(err)), fmt.Sprint(err)
 	}))
-	s.ok(s.WaitFor(s.ctx, noticeTime, "PostgreSQL to accept a write", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "PostgreSQL to accept a write", func(ctx context.Context) (bool, string) {
 		_, err := primary.SQL(ctx, write)
 		return err == nil, fmt.Sprint(err)
 	}))
@@ -68,18 +68,18 @@ func (s *story) pausedWithout(away func(*cluster.Member)) (primary *cluster.Memb
 }
 
 // resumeWithSamePrimary resumes the cluster and checks that the primary and its postmaster are unchanged.
-func (s *story) leadsOn(primary *cluster.Member, server int) {
+func (s *scenario) resumeWithSamePrimary(primary *cluster.Member, server int) {
 	s.Helper()
 	s.patch(map[string]any{"pause": nil})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
-	if now := s.settle(); now != primary || now.PostmasterPID() != server {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
+	if now := s.waitStable(); now != primary || now.PostmasterPID() != server {
 		s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d\n%s", primary.Name, server, now.Name, now.PostmasterPID(), s.Dump(s.ctx))
 	}
 }
 
 // fencerPolicyFollowsPause checks that the fencer is disabled by a pause and enabled by a resume. A fencer that missed
 // the resume would never fence again.
-func theFencerIsToldOfAPause(s *story) {
+func fencerPolicyFollowsPause(s *scenario) {
 	policy := func(want fencer.Policy) func(context.Context) (bool, string) {
 		return func(context.Context) (bool, string) {
 			for _, m := range s.Members {
@@ -97,18 +97,18 @@ func theFencerIsToldOfAPause(s *story) {
 	}
 	for range 2 {
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to have the observe policy", policy(fencer.PolicyObserve)))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "every fencer to have the observe policy", policy(fencer.PolicyObserve)))
 		s.patch(map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "every fencer to have the kill policy", policy(fencer.PolicyKill)))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "every fencer to have the kill policy", policy(fencer.PolicyKill)))
 	}
 }
 
 // restartServersManually checks that the agent detects a server that was restarted with pg_ctl. If it considered the
 // server down, the server could keep accepting writes alongside the next primary.
-func serversAreRestartedByHand(s *story) {
-	primary := s.settle()
+func restartServersManually(s *scenario) {
+	primary := s.waitStable()
 	s.patch(map[string]any{"pause": true})
-	s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
+	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
 	for _, m := range []*cluster.Member{primary, s.Others(primary)[0]} {
 		before := m.PostmasterPID()
 		cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_ctl"), "-D", m.DataDir(), "-w", "-m", "fast", "-l", filepath.Join(m.Dir(), "by-hand.log"), "restart")
@@ -117,37 +117,37 @@ func serversAreRestartedByHand(s *story) {
 			s.Fatalf("%s: %v: %s", cmd, err, out)
 		}
 	}
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the primary to keep its role", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the primary to keep its role", func(ctx context.Context) (bool, string) {
 		code := primary.Code(ctx, "/primary")
 		return code == http.StatusOK, fmt.Sprint(code)
 	}))
-	s.leadsOn(primary, primary.PostmasterPID())
+	s.resumeWithSamePrimary(primary, primary.PostmasterPID())
 }
 
-func theAgentOfAPausedPrimaryIsKilled(s *story) {
-	primary, server := s.pausedWithout(func(m *cluster.Member) { s.ok(m.Kill9(s.ctx, cluster.Agent)) })
-	s.ok(primary.Start())
-	s.leadsOn(primary, server)
+func killAgentWhilePaused(s *scenario) {
+	primary, server := s.pauseWithoutAgent(func(m *cluster.Member) { s.must(m.Kill9(s.ctx, cluster.Agent)) })
+	s.must(primary.Start())
+	s.resumeWithSamePrimary(primary, server)
 }
 
-func theAgentOfAPausedPrimaryIsFrozen(s *story) {
-	primary, server := s.pausedWithout(func(m *cluster.Member) { s.ok(m.Freeze(s.ctx, cluster.Agent)) })
-	s.ok(primary.Thaw(s.ctx))
-	s.leadsOn(primary, server)
+func freezeAgentWhilePaused(s *scenario) {
+	primary, server := s.pauseWithoutAgent(func(m *cluster.Member) { s.must(m.Freeze(s.ctx, cluster.Agent)) })
+	s.must(primary.Thaw(s.ctx))
+	s.resumeWithSamePrimary(primary, server)
 }
 
 // resumeWithoutAgent checks that another member takes over when the old primary has no agent to reacquire the leader
 // key.
-func thePauseEndsWithoutTheAgent(s *story) {
-	old, _ := s.pausedWithout(func(m *cluster.Member) { s.ok(m.Kill9(s.ctx, cluster.Agent)) })
-	s.patchBy(s.Others(old)[0], map[string]any{"pause": nil})
-	s.ok(s.WaitFor(s.ctx, healTime, "a new primary", func(ctx context.Context) (bool, string) {
+func resumeWithoutAgent(s *scenario) {
+	old, _ := s.pauseWithoutAgent(func(m *cluster.Member) { s.must(m.Kill9(s.ctx, cluster.Agent)) })
+	s.patchVia(s.Others(old)[0], map[string]any{"pause": nil})
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)
 		return p != nil && p != old, fmt.Sprint(p)
 	}))
-	s.ok(old.Start())
-	s.ok(s.WaitRole(s.ctx, old, "replica", healTime))
-	if now := s.settle(); now == old {
+	s.must(old.Start())
+	s.must(s.WaitRole(s.ctx, old, "replica", recoveryTimeout))
+	if now := s.waitStable(); now == old {
 		s.Errorf("%s is the leader again", old.Name)
 	}
 }

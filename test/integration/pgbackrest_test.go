@@ -18,7 +18,7 @@ import (
 
 // backRest is a pgBackRest repository, configured with the example in the documentation. Only the paths and the
 // recovery target are substituted.
-type backRest struct{ dir, conf, recipe string }
+type backRest struct{ dir, conf, example string }
 
 func newBackRest(t *testing.T) backRest {
 	t.Helper()
@@ -39,11 +39,11 @@ func newBackRest(t *testing.T) backRest {
 		inside, _, _ := strings.Cut(rest, "```")
 		return inside
 	}
-	return backRest{dir: pgtest.Dir(t), conf: block("ini"), recipe: block("yaml")}
+	return backRest{dir: pgtest.Dir(t), conf: block("ini"), example: block("yaml")}
 }
 
 // mustReplace replaces a placeholder in the documented example, and fails the test if the placeholder is missing.
-func replaced(t *testing.T, text, old, by string) string {
+func mustReplace(t *testing.T, text, old, by string) string {
 	t.Helper()
 	if !strings.Contains(text, old) {
 		t.Fatalf("the documented example does not contain %q:\n%s", old, text)
@@ -63,40 +63,40 @@ func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 		Config: func(member string, file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
 			_, port, _ := strings.Cut(pg["listen"].(string), ":")
-			text := replaced(t, b.conf, "/var/lib/pgbackrest", b.dir+"/repo")
-			text = replaced(t, text, "/var/lib/postgresql/15/main", pg["data_dir"].(string))
-			text = replaced(t, text, "[global]\n", fmt.Sprintf("[global]\nlock-path=%s/lock\nlog-path=%[1]s\n", b.dir))
+			text := mustReplace(t, b.conf, "/var/lib/pgbackrest", b.dir+"/repo")
+			text = mustReplace(t, text, "/var/lib/postgresql/15/main", pg["data_dir"].(string))
+			text = mustReplace(t, text, "[global]\n", fmt.Sprintf("[global]\nlock-path=%s/lock\nlog-path=%[1]s\n", b.dir))
 			text += fmt.Sprintf("pg1-port=%s\npg1-socket-path=%s\n", port, pg["parameters"].(map[string]any)["unix_socket_directories"])
 			if err := os.WriteFile(b.file(scope, member), []byte(text), 0o644); err != nil {
 				t.Error(err)
 			}
-			recipe := map[string]any{}
-			if err := yaml.Unmarshal([]byte(replaced(t, b.recipe, "2026-05-04 12:00:00+02", point)), &recipe); err != nil {
+			example := map[string]any{}
+			if err := yaml.Unmarshal([]byte(mustReplace(t, b.example, "2026-05-04 12:00:00+02", point)), &example); err != nil {
 				t.Error(err)
 			}
 			if point == "" {
-				delete(recipe["bootstrap"].(map[string]any), "method")
+				delete(example["bootstrap"].(map[string]any), "method")
 			}
-			lay(file, recipe)
+			mergeInto(file, example)
 			pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
 		},
 	}
 }
 
 // mergeInto recursively merges src into dst.
-func lay(under, over map[string]any) {
-	for key, value := range over {
-		a, isMap := under[key].(map[string]any)
-		if b, too := value.(map[string]any); isMap && too {
-			lay(a, b)
+func mergeInto(dst, src map[string]any) {
+	for key, value := range src {
+		a, isMap := dst[key].(map[string]any)
+		if b, bothMaps := value.(map[string]any); isMap && bothMaps {
+			mergeInto(a, b)
 		} else {
-			under[key] = value
+			dst[key] = value
 		}
 	}
 }
 
 // run runs a pgbackrest command for a member as the postgres user.
-func (b backRest) run(s *story, m *cluster.Member, args ...string) {
+func (b backRest) run(s *scenario, m *cluster.Member, args ...string) {
 	s.Helper()
 	s.Log(pgtest.Run(s.T, "pgbackrest", append([]string{"--config=" + b.file(s.Options.Scope, m.Name), "--stanza=main", "--log-level-console=info"}, args...)...))
 }
@@ -105,70 +105,70 @@ func (b backRest) run(s *story, m *cluster.Member, args ...string) {
 // point-in-time recovery.
 func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	b := newBackRest(t)
-	s := begin(t, b.options(t, "lost", ""))
-	b.run(s, s.settle(), "stanza-create")
-	b.run(s, s.settle(), "backup")
-	s.chapter("create a replica from the backup", func(s *story) {
-		s.sql(s.settle(), "CREATE TABLE rows AS SELECT 'than the backup' AS line")
+	s := newScenario(t, b.options(t, "lost", ""))
+	b.run(s, s.waitStable(), "stanza-create")
+	b.run(s, s.waitStable(), "backup")
+	s.step("create a replica from the backup", func(s *scenario) {
+		s.sql(s.waitStable(), "CREATE TABLE rows AS SELECT 'than the backup' AS line")
 		m := s.wipe(s.standby())
-		s.ok(m.Start())
-		s.settle()
-		b.made(s, m, `"in_place": false`)
+		s.must(m.Start())
+		s.waitStable()
+		b.checkRestored(s, m, `"in_place": false`)
 	})
-	s.chapter("reinitialize a replica in place", func(s *story) {
+	s.step("reinitialize a replica in place", func(s *scenario) {
 		m := s.standby()
 		before, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
-		s.ok(err)
+		s.must(err)
 		out, err := s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
 		s.Log(out)
-		s.ok(err)
-		s.ok(s.WaitLog(s.ctx, m, healTime, "job done", `"clone"`))
-		s.settle()
-		b.made(s, m, `"in_place": true`)
+		s.must(err)
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job done", `"clone"`))
+		s.waitStable()
+		b.checkRestored(s, m, `"in_place": true`)
 		if after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(before, after) {
 			s.Errorf("the data directory of %s was replaced; error: %v", m.Name, err)
 		}
 	})
-	s.chapter("no_leader restores a cluster that has lost all its data", func(s *story) {
-		p := s.settle()
+	s.step("no_leader restores a cluster that has lost all its data", func(s *scenario) {
+		p := s.waitStable()
 		s.sql(p, "CREATE TABLE archived AS SELECT 1")
 		b.run(s, p, "check") // waits until the WAL is archived
 		for _, m := range append(s.Others(p), p) {
 			s.wipe(m)
 		}
 		for _, m := range s.Members {
-			s.ok(m.Reconfigure(func(file map[string]any) {
-				lay(file, map[string]any{"postgresql": map[string]any{"pgbackrest": map[string]any{"no_leader": true}}})
+			s.must(m.Reconfigure(func(file map[string]any) {
+				mergeInto(file, map[string]any{"postgresql": map[string]any{"pgbackrest": map[string]any{"no_leader": true}}})
 			}))
 		}
 		s.MarkLogs()
-		s.ok(s.StartAll())
-		p = s.settle()
-		b.made(s, p, `"in_place": false`)
+		s.must(s.StartAll())
+		p = s.waitStable()
+		b.checkRestored(s, p, `"in_place": false`)
 		s.sql(p, "SELECT count(*) FROM archived")
 	})
-	p := s.settle()
+	p := s.waitStable()
 	s.sql(p, "INSERT INTO rows VALUES ('in time')")
 	point := s.sql(p, "SELECT clock_timestamp()")
 	s.sql(p, "INSERT INTO rows VALUES ('too late')")
 	b.run(s, p, "backup") // a backup taken after the recovery target must not be used
 	for _, m := range s.Members {
-		s.ok(m.PowerOff(s.ctx))
+		s.must(m.PowerOff(s.ctx))
 	}
 
 	o := b.options(t, "restored", point)
 	o.Names, o.Idle = []string{"d", "e"}, true
-	restored := begin(t, o)
-	restored.refuses("command does not say how", func(first map[string]any) { first["method"] = "nowhere" })
-	restored.refuses("restore command requires option", func(first map[string]any) {
+	restored := newScenario(t, o)
+	restored.checkBootstrapFails("command does not say how", func(first map[string]any) { first["method"] = "nowhere" })
+	restored.checkBootstrapFails("restore command requires option", func(first map[string]any) {
 		first["restore"].(map[string]any)["command"] = "pgbackrest --stanza=other restore"
 	})
 	for _, m := range restored.Members {
-		restored.ok(m.WriteConfig())
+		restored.must(m.WriteConfig())
 	}
-	restored.ok(restored.StartAll())
-	restored.settle()
-	restored.oneSystem()
+	restored.must(restored.StartAll())
+	restored.waitStable()
+	restored.checkSystemID()
 	for _, m := range restored.Members {
 		if got := restored.sql(m, "SELECT string_agg(line, ', ') FROM rows"); got != "than the backup, in time" {
 			t.Errorf("%s contains %q", m.Name, got)
@@ -177,7 +177,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 }
 
 // checkRestored checks that m was created by pgBackRest rather than pg_basebackup, and that the log entry contains how.
-func (b backRest) made(s *story, m *cluster.Member, how string) {
+func (b backRest) checkRestored(s *scenario, m *cluster.Member, how string) {
 	s.Helper()
 	if !m.Logged("filled by a command", `"pgbackrest"`, how) || m.Logged("clone started") {
 		s.Errorf("%s was not created by pgBackRest:\n%s", m.Name, s.Dump(s.ctx))
@@ -186,27 +186,27 @@ func (b backRest) made(s *story, m *cluster.Member, how string) {
 
 // checkBootstrapFails starts the members with an invalid bootstrap configuration, and checks that they report the error
 // and do not create a cluster.
-func (s *story) refuses(words string, change func(first map[string]any)) {
+func (s *scenario) checkBootstrapFails(want string, change func(first map[string]any)) {
 	s.Helper()
 	s.MarkLogs()
 	for _, m := range s.Members {
-		s.ok(m.Reconfigure(func(file map[string]any) { change(file["bootstrap"].(map[string]any)) }))
+		s.must(m.Reconfigure(func(file map[string]any) { change(file["bootstrap"].(map[string]any)) }))
 	}
-	s.ok(s.StartAll())
+	s.must(s.StartAll())
 	for _, m := range s.Members {
-		s.ok(s.WaitLog(s.ctx, m, healTime, words))
-		s.tells(words, "why", s.Options.Scope, m.Name)
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, want))
+		s.waitOutput(want, "why", s.Options.Scope, m.Name)
 	}
-	s.ok(s.Holds(s.ctx, 2*s.Options.TTL, "no cluster is bootstrapped", func(ctx context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, 2*s.Options.TTL, "no cluster is bootstrapped", func(ctx context.Context) (bool, string) {
 		system, err := s.Get(ctx, "initialize")
 		for _, m := range s.Members {
-			if _, there := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); there == nil || m.PostmasterPID() != 0 {
+			if _, statErr := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); statErr == nil || m.PostmasterPID() != 0 {
 				return false, m.Name + " has a data directory"
 			}
 		}
 		return err == nil && system == "", fmt.Sprint(system, err)
 	}))
 	for _, m := range s.Members {
-		s.ok(m.PowerOff(s.ctx))
+		s.must(m.PowerOff(s.ctx))
 	}
 }

@@ -19,27 +19,27 @@ import (
 // apply configuration changes and fail over, and `pghactl list` must report the problem.
 func TestLogin_SuperuserRejected(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 8 * time.Second})
-	primary := s.settle()
-	const hangUp = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'pgha'"
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
+	primary := s.waitStable()
+	const terminateAgentSessions = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'pgha'"
 	for _, m := range s.Members { // open the test's sessions first; they survive the change
 		_, err := m.SQL(s.ctx, "SELECT 1")
-		s.ok(err)
+		s.must(err)
 	}
 	_, err := primary.SQL(s.ctx, "ALTER ROLE CURRENT_USER NOLOGIN")
-	s.ok(err)
+	s.must(err)
 	for _, m := range s.Members {
-		s.ok(s.WaitFor(s.ctx, noticeTime, "NOLOGIN to be replayed on "+m.Name, func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "NOLOGIN to be replayed on "+m.Name, func(ctx context.Context) (bool, string) {
 			got, err := m.SQL(ctx, "SELECT rolcanlogin FROM pg_roles WHERE rolname = CURRENT_USER")
 			return got == "f", fmt.Sprint(got, err)
 		}))
-		_, err := m.SQL(s.ctx, hangUp)
-		s.ok(err)
+		_, err := m.SQL(s.ctx, terminateAgentSessions)
+		s.must(err)
 	}
-	s.tells("is not permitted to log in", "list")
-	s.tells("is not permitted to log in", "why", s.Options.Scope, primary.Name)
+	s.waitOutput("is not permitted to log in", "list")
+	s.waitOutput("is not permitted to log in", "why", s.Options.Scope, primary.Name)
 	s.patch(parameters(map[string]any{"work_mem": "9MB"}))
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the new setting in every postgresql.conf", func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the new setting in every postgresql.conf", func(context.Context) (bool, string) {
 		for _, m := range s.Members {
 			if text, err := os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil || !strings.Contains(string(text), "work_mem = '9MB'") {
 				return false, m.Name
@@ -47,22 +47,22 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 		}
 		return true, ""
 	}))
-	s.staysPrimary(primary, 12*time.Second) // longer than an unresponsive server is still reported as the primary
-	s.ok(primary.PowerOff(s.ctx))
+	s.checkStaysPrimary(primary, 12*time.Second) // longer than an unresponsive server is still reported as the primary
+	s.must(primary.PowerOff(s.ctx))
 	var next *cluster.Member
-	s.ok(s.WaitFor(s.ctx, promoteTime, "a new primary", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, promoteTimeout, "a new primary", func(ctx context.Context) (bool, string) {
 		next = s.Primary(ctx)
 		return next != nil, "none"
 	}))
 	if other := s.Others(primary, next)[0]; other.Code(s.ctx, "/replica") != http.StatusOK {
 		s.Errorf("/replica on %s did not return 200", other.Name)
 	}
-	s.ok(s.WaitFor(s.ctx, healTime, "a standby to stream from the new primary, whose agent cannot create slots", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a standby to stream from the new primary, whose agent cannot create slots", func(ctx context.Context) (bool, string) {
 		n, err := next.SQL(ctx, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")
 		return n == "1", fmt.Sprint(n, err)
 	}))
 	_, err = next.SQL(s.ctx, "ALTER ROLE CURRENT_USER LOGIN")
-	s.ok(err)
-	s.ok(primary.PowerOn(s.ctx))
-	s.settle()
+	s.must(err)
+	s.must(primary.PowerOn(s.ctx))
+	s.waitStable()
 }

@@ -24,43 +24,43 @@ import (
 func TestRejoin_DivergedPrimary(t *testing.T) {
 	t.Parallel()
 	// Disable autovacuum so that only the clients commit transactions.
-	s := begin(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
-	s.chapter("pg_rewind, with the diverged WAL reported and saved", func(s *story) {
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
+	s.step("pg_rewind, with the diverged WAL reported and saved", func(s *scenario) {
 		l := s.diverge()
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the new leader to have a slot for the old one", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the new leader to have a slot for the old one", func(ctx context.Context) (bool, string) {
 			slots, err := l.successor.SQL(ctx, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
 			return err == nil && slices.Contains(strings.Split(slots, ","), l.old.Name), fmt.Sprint(slots, err)
 		}))
-		s.ok(l.old.Start())
-		s.settle()
-		s.follows(l)
+		s.must(l.old.Start())
+		s.waitStable()
+		s.checkRejoined(l)
 		if !l.old.Logged("job done", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
-		s.keptWAL(l)
+		s.checkDivergedWAL(l)
 	})
-	s.chapter("clone after pg_rewind fails", func(s *story) {
+	s.step("clone after pg_rewind fails", func(s *scenario) {
 		l := s.diverge()
-		s.ok(l.old.Reconfigure(func(config map[string]any) {
-			config["postgresql"].(map[string]any)["bin_dir"] = s.withoutRewind(l.old)
+		s.must(l.old.Reconfigure(func(config map[string]any) {
+			config["postgresql"].(map[string]any)["bin_dir"] = s.failingRewind(l.old)
 		}))
-		s.ok(l.old.Start())
-		s.settle()
-		s.follows(l)
+		s.must(l.old.Start())
+		s.waitStable()
+		s.checkRejoined(l)
 		if !l.old.Logged("job failed", `"rewind"`) || !l.old.Logged("job done", `"clone"`) {
 			s.Errorf("%s was not cloned after pg_rewind failed", l.old.Name)
 		}
 	})
-	s.chapter("clone after pg_rewind crashes midway", func(s *story) {
+	s.step("clone after pg_rewind crashes midway", func(s *scenario) {
 		l := s.diverge()
-		s.ok(l.old.Reconfigure(func(config map[string]any) {
-			config["postgresql"].(map[string]any)["bin_dir"] = s.dyingRewind(l.old)
+		s.must(l.old.Reconfigure(func(config map[string]any) {
+			config["postgresql"].(map[string]any)["bin_dir"] = s.crashingRewind(l.old)
 		}))
-		s.ok(l.old.Start())
-		s.settle()
-		s.follows(l)
+		s.must(l.old.Start())
+		s.waitStable()
+		s.checkRejoined(l)
 		log, err := os.ReadFile(l.old.LogFile())
-		s.ok(err)
+		s.must(err)
 		_, after, died := strings.Cut(string(log), "died after its first write")
 		if next := regexp.MustCompile(`job started.*`).FindString(after); !died || !strings.Contains(next, `"clone"`) {
 			s.Errorf("pg_rewind crashed: %t; want a clone as the next job, got: %s", died, next) // a start would be wrong here
@@ -76,16 +76,16 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 // is lost, but the standby must be recloned, or it would request the WAL forever.
 func TestRejoin_RequiredWALRemoved(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
-	s.chapter("clone", func(s *story) {
+	s := newScenario(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
+	s.step("clone", func(s *scenario) {
 		s.patch(map[string]any{"member_slots_ttl": 0})
-		primary := s.settle()
+		primary := s.waitStable()
 		absent := s.Others(primary)[0]
-		s.ok(absent.PowerOff(s.ctx))
+		s.must(absent.PowerOff(s.ctx))
 		// the segment that contains the standby's last record
 		last, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
-		s.ok(err)
-		s.ok(s.WaitFor(s.ctx, healTime, "the leader to remove the WAL", func(ctx context.Context) (bool, string) {
+		s.must(err)
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader to remove the WAL", func(ctx context.Context) (bool, string) {
 			for _, sql := range []string{"SELECT pg_logical_emit_message(false, 'x', 'y')", "SELECT pg_switch_wal()", "CHECKPOINT"} {
 				if _, err := primary.SQL(ctx, sql); err != nil {
 					return false, err.Error()
@@ -94,8 +94,8 @@ func TestRejoin_RequiredWALRemoved(t *testing.T) {
 			kept, err := primary.SQL(ctx, fmt.Sprintf("SELECT count(*) FROM pg_ls_waldir() WHERE name <= '%s'", last))
 			return err == nil && kept == "0", fmt.Sprint(kept, err)
 		}))
-		s.ok(absent.PowerOn(s.ctx))
-		s.settle()
+		s.must(absent.PowerOn(s.ctx))
+		s.waitStable()
 		if !absent.Logged("history compared", "has removed the WAL") || !absent.Logged("job done", `"clone"`) {
 			s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 		}
@@ -103,31 +103,31 @@ func TestRejoin_RequiredWALRemoved(t *testing.T) {
 }
 
 // failingRewind creates a PostgreSQL binary directory in which pg_rewind always fails.
-func (s *story) withoutRewind(m *cluster.Member) string {
+func (s *scenario) failingRewind(m *cluster.Member) string {
 	s.Helper()
 	dir := filepath.Join(m.Dir(), "bin")
-	s.ok(os.MkdirAll(dir, 0o755))
+	s.must(os.MkdirAll(dir, 0o755))
 	programs, err := os.ReadDir(s.Options.PostgresBin)
-	s.ok(err)
+	s.must(err)
 	for _, p := range programs {
 		if p.Name() != "pg_rewind" {
-			s.ok(os.Symlink(filepath.Join(s.Options.PostgresBin, p.Name()), filepath.Join(dir, p.Name())))
+			s.must(os.Symlink(filepath.Join(s.Options.PostgresBin, p.Name()), filepath.Join(dir, p.Name())))
 		}
 	}
 	s.replaceRewind(dir, "echo 'pg_rewind: error: told to fail by the test' >&2\nexit 1\n")
 	return dir
 }
 
-func (s *story) replaceRewind(dir, script string) {
+func (s *scenario) replaceRewind(dir, script string) {
 	s.Helper()
-	s.ok(pgtest.WriteProgram(filepath.Join(dir, "pg_rewind"), []byte("#!/bin/sh\n"+script)))
+	s.must(pgtest.WriteProgram(filepath.Join(dir, "pg_rewind"), []byte("#!/bin/sh\n"+script)))
 }
 
 // crashingRewind creates a binary directory in which pg_rewind prints the real program's last message before its first
 // write, corrupts the data directory and kills itself.
-func (s *story) dyingRewind(m *cluster.Member) string {
+func (s *scenario) crashingRewind(m *cluster.Member) string {
 	s.Helper()
-	dir := s.withoutRewind(m)
+	dir := s.failingRewind(m)
 	s.replaceRewind(dir, fmt.Sprintf(`echo 'pg_rewind: need to copy 99 MB (total source directory size is 99 MB)' >&2
 touch %[1]s/half-rewound
 : > %[1]s/global/pg_filenode.map
@@ -138,7 +138,7 @@ kill -9 $$
 }
 
 // divergence describes the commits that exist only on a former primary.
-type loss struct {
+type divergence struct {
 	old, successor *cluster.Member
 	rows           []int64          // IDs of the acknowledged rows that were lost
 	unknown        int              // number of writes whose outcome the client never learned
@@ -146,31 +146,31 @@ type loss struct {
 }
 
 // diverge makes the primary acknowledge rows that no standby receives, and then powers it off.
-func (s *story) diverge() loss {
+func (s *scenario) diverge() divergence {
 	s.Helper()
-	l := loss{old: s.settle(), xids: map[int64]string{}}
-	w := s.load(cluster.WriterOptions{DSN: l.old.DSN()})
-	s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
+	l := divergence{old: s.waitStable(), xids: map[int64]string{}}
+	w := s.startWriter(cluster.WriterOptions{DSN: l.old.DSN()})
+	s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
 	// From here on, rows exist only on the old primary.
-	s.ok(l.old.Partition(s.ctx, cluster.FromMembers))
-	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
-	made, err := l.old.SQL(s.ctx, "SELECT string_agg(id || ' ' || xmin, ',') FROM ledger")
-	s.ok(err)
-	s.ok(l.old.PowerOff(s.ctx))
+	s.must(l.old.Partition(s.ctx, cluster.FromMembers))
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	rowXIDs, err := l.old.SQL(s.ctx, "SELECT string_agg(id || ' ' || xmin, ',') FROM ledger")
+	s.must(err)
+	s.must(l.old.PowerOff(s.ctx))
 	l.unknown = w.Stop().Unknown
-	l.successor, err = s.WaitPrimary(s.ctx, promoteTime, l.old)
-	s.ok(err)
-	s.ok(l.old.Heal(s.ctx)) // not earlier: the kernel is still running and would deliver the dead server's buffered WAL
+	l.successor, err = s.WaitPrimary(s.ctx, promoteTimeout, l.old)
+	s.must(err)
+	s.must(l.old.Heal(s.ctx)) // not earlier: the kernel is still running and would deliver the dead server's buffered WAL
 	l.rows, err = s.Verify(s.ctx, l.successor, w.Ledger)
-	s.ok(err)
+	s.must(err)
 	if len(l.rows) < 20 {
 		s.Fatalf("no divergence: only %d rows are missing on %s", len(l.rows), l.successor.Name)
 	}
-	for row := range strings.SplitSeq(made, ",") {
+	for row := range strings.SplitSeq(rowXIDs, ",") {
 		var id int64
 		var xid string
 		_, err := fmt.Sscan(row, &id, &xid)
-		s.ok(err)
+		s.must(err)
 		if slices.Contains(l.rows, id) {
 			l.xids[id] = xid
 		}
@@ -180,16 +180,16 @@ func (s *story) diverge() loss {
 
 // checkDivergedWAL checks that the reported loss matches the clients' records and that pg_waldump can read the saved
 // WAL.
-func (s *story) keptWAL(l loss) {
+func (s *scenario) checkDivergedWAL(l divergence) {
 	s.Helper()
 	log, err := os.ReadFile(l.old.LogFile())
-	s.ok(err)
-	said := regexp.MustCompile(`the WAL of what is lost is kept.*"lost_transactions": ?(\d+)`).FindSubmatch(log)
-	if said == nil {
+	s.must(err)
+	output := regexp.MustCompile(`the WAL of what is lost is kept.*"lost_transactions": ?(\d+)`).FindSubmatch(log)
+	if output == nil {
 		s.Fatalf("%s did not log the lost transactions and the saved WAL\n%s", l.old.Name, s.Dump(s.ctx))
 	}
-	n, err := strconv.Atoi(string(said[1]))
-	s.ok(err)
+	n, err := strconv.Atoi(string(output[1]))
+	s.must(err)
 	if n < len(l.rows) || n > len(l.rows)+l.unknown {
 		s.Errorf("%d transactions were reported as lost; clients lost %d, and %d have an unknown outcome", n, len(l.rows), l.unknown)
 	}
@@ -198,7 +198,7 @@ func (s *story) keptWAL(l loss) {
 		s.Fatalf("want one README for the saved WAL, got %q, %v", readme, err)
 	}
 	text, err := os.ReadFile(readme[0])
-	s.ok(err)
+	s.must(err)
 	var dump strings.Builder
 	for _, command := range regexp.MustCompile(`(?m)^ +(pg_waldump .*)$`).FindAllSubmatch(text, -1) {
 		// pg_waldump always fails at the end of the WAL.
@@ -220,11 +220,11 @@ func (s *story) keptWAL(l loss) {
 }
 
 // checkRejoined waits until the former primary has the same rows as the new primary.
-func (s *story) follows(l loss) {
+func (s *scenario) checkRejoined(l divergence) {
 	s.Helper()
 	s.Logf("%d acknowledged rows existed only on %s", len(l.rows), l.old.Name)
 	var last [2]string
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the tables to be equal", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the tables to be equal", func(ctx context.Context) (bool, string) {
 		for i, m := range []*cluster.Member{l.old, l.successor} {
 			count, err := m.SQL(ctx, "SELECT count(*) || ' rows, sum ' || sum(id) FROM ledger")
 			if err != nil {

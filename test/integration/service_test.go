@@ -19,39 +19,39 @@ import (
 func TestEtcd_RunsAsSeparateService(t *testing.T) {
 	t.Parallel()
 	environment := unitEnvironment(t)
-	s := begin(t, cluster.Options{
+	s := newScenario(t, cluster.Options{
 		Etcd: cluster.EtcdEmbedded, TTL: 10 * time.Second, Env: func(string) []string { return environment },
 	})
 	first, second := s.Etcd.Members[0], s.Etcd.Members[1]
-	s.chapter("a stopped member stays down until it is started", func(s *story) {
-		s.ok(first.Terminate())
-		s.etcdEnds(first)
-		s.ok(s.Holds(s.ctx, 4*time.Second, "etcd is not restarted by an agent", func(context.Context) (bool, string) {
-			runs, err := first.Runs()
-			return err == nil && !runs, fmt.Sprint("running: ", runs, ", error: ", err)
+	s.step("a stopped member stays down until it is started", func(s *scenario) {
+		s.must(first.Terminate())
+		s.waitEtcdExit(first)
+		s.must(s.Holds(s.ctx, 4*time.Second, "etcd is not restarted by an agent", func(context.Context) (bool, string) {
+			running, err := first.Runs()
+			return err == nil && !running, fmt.Sprint("running: ", running, ", error: ", err)
 		}))
-		s.ok(first.Start(s.ctx))
+		s.must(first.Start(s.ctx))
 	})
-	s.chapter("a stop is delayed while it would break the quorum", func(s *story) {
-		s.ok(first.Terminate())
-		s.etcdEnds(first)
-		s.ok(second.Terminate())
-		s.ok(s.Holds(s.ctx, 4*time.Second, "the second member keeps running", func(context.Context) (bool, string) {
-			runs, err := second.Runs()
-			return err == nil && runs, fmt.Sprint("running: ", runs, ", error: ", err)
+	s.step("a stop is delayed while it would break the quorum", func(s *scenario) {
+		s.must(first.Terminate())
+		s.waitEtcdExit(first)
+		s.must(second.Terminate())
+		s.must(s.Holds(s.ctx, 4*time.Second, "the second member keeps running", func(context.Context) (bool, string) {
+			running, err := second.Runs()
+			return err == nil && running, fmt.Sprint("running: ", running, ", error: ", err)
 		}))
-		s.ok(first.Start(s.ctx))
-		s.etcdEnds(second)
-		s.ok(second.Start(s.ctx))
-		s.settle()
+		s.must(first.Start(s.ctx))
+		s.waitEtcdExit(second)
+		s.must(second.Start(s.ctx))
+		s.waitStable()
 	})
 }
 
-func (s *story) etcdEnds(e *cluster.EtcdMember) {
+func (s *scenario) waitEtcdExit(e *cluster.EtcdMember) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the exit of etcd member "+e.Name, func(context.Context) (bool, string) {
-		runs, err := e.Runs()
-		return err == nil && !runs, fmt.Sprint("running: ", runs, ", error: ", err)
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the exit of etcd member "+e.Name, func(context.Context) (bool, string) {
+		running, err := e.Runs()
+		return err == nil && !running, fmt.Sprint("running: ", running, ", error: ", err)
 	}))
 }
 

@@ -18,31 +18,31 @@ import (
 // failover.
 func TestSlots_OfflineStandbyFollowsNewLeader(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
-	old := s.settle()
-	away, next := s.Others(old)[0], s.Others(old)[1]
-	for _, m := range []*cluster.Member{old, away} {
-		s.slot(next, m.Name, "NOT active AND restart_lsn IS NOT NULL")
+	s := newScenario(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
+	old := s.waitStable()
+	offline, next := s.Others(old)[0], s.Others(old)[1]
+	for _, m := range []*cluster.Member{old, offline} {
+		s.waitSlot(next, m.Name, "NOT active AND restart_lsn IS NOT NULL")
 	}
 	s.MarkLogs()
-	s.ok(away.PowerOff(s.ctx))
+	s.must(offline.PowerOff(s.ctx))
 	at := s.sql(old, "SELECT pg_current_wal_lsn()")
 	for range 3 { // PostgreSQL keeps WAL back to the second most recent checkpoint
 		s.sql(old, "SELECT pg_logical_emit_message(false, 'x', 'y')")
 		s.sql(old, "SELECT pg_switch_wal()")
 		s.sql(old, "CHECKPOINT")
-		s.slot(next, old.Name, "pg_last_wal_replay_lsn() >= '"+s.sql(old, "SELECT pg_current_wal_lsn()")+"'")
+		s.waitSlot(next, old.Name, "pg_last_wal_replay_lsn() >= '"+s.sql(old, "SELECT pg_current_wal_lsn()")+"'")
 		s.sql(next, "CHECKPOINT")
 	}
-	s.slot(next, old.Name, "restart_lsn > '"+at+"'") // no WAL is retained for a member that already has it
-	s.ok(old.PowerOff(s.ctx))
-	_, err := s.WaitPrimary(s.ctx, promoteTime, old)
-	s.ok(err)
+	s.waitSlot(next, old.Name, "restart_lsn > '"+at+"'") // no WAL is retained for a member that already has it
+	s.must(old.PowerOff(s.ctx))
+	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+	s.must(err)
 	s.sql(next, "CHECKPOINT")
-	s.ok(away.PowerOn(s.ctx))
-	s.ok(old.PowerOn(s.ctx))
-	s.settle()
-	for _, m := range []*cluster.Member{old, away} {
+	s.must(offline.PowerOn(s.ctx))
+	s.must(old.PowerOn(s.ctx))
+	s.waitStable()
+	for _, m := range []*cluster.Member{old, offline} {
 		if m.Logged("job started", `"clone"`) {
 			s.Errorf("%s was recloned\n%s", m.Name, s.Dump(s.ctx))
 		}
@@ -53,25 +53,25 @@ func TestSlots_OfflineStandbyFollowsNewLeader(t *testing.T) {
 // failover.
 func TestSlots_PermanentPhysical(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_keep_size": "16MB", "max_wal_size": "64MB"}})
+	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_keep_size": "16MB", "max_wal_size": "64MB"}})
 	dir := t.TempDir()
-	s.chapter("the slot exists on every member and advances with its consumer", func(s *story) {
+	s.step("the slot exists on every member and advances with its consumer", func(s *scenario) {
 		s.patch(map[string]any{"slots": map[string]any{"archive": map[string]any{"type": "physical"}}})
-		primary := s.settle()
+		primary := s.waitStable()
 		for _, m := range s.Members {
-			s.slot(m, "archive", "restart_lsn IS NOT NULL")
+			s.waitSlot(m, "archive", "restart_lsn IS NOT NULL")
 		}
-		stop := s.archive(primary, dir)
+		stop := s.startArchiver(primary, dir)
 		s.sql(primary, "CREATE TABLE archived AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 300000) AS i")
 		at := s.sql(primary, "SELECT pg_current_wal_lsn()")
 		s.sql(primary, "SELECT pg_switch_wal()") // the receiver confirms only complete segments
 		for _, m := range s.Members {
-			s.slot(m, "archive", "restart_lsn >= '"+at+"'")
+			s.waitSlot(m, "archive", "restart_lsn >= '"+at+"'")
 		}
 		stop()
 	})
-	s.chapter("the new primary retains the unconsumed WAL", func(s *story) {
-		primary := s.settle()
+	s.step("the new primary retains the unconsumed WAL", func(s *scenario) {
+		primary := s.waitStable()
 		for range 8 { // more than PostgreSQL retains without a slot
 			s.sql(primary, "CREATE TABLE missed AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 150000) AS i; DROP TABLE missed")
 			s.sql(primary, "SELECT pg_switch_wal()")
@@ -79,29 +79,29 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 		for _, m := range s.Members {
 			s.sql(m, "CHECKPOINT")
 		}
-		s.ok(primary.PowerOff(s.ctx))
-		next, err := s.WaitPrimary(s.ctx, promoteTime, primary)
-		s.ok(err)
-		stop := s.archive(next, dir) // fails if a segment is missing
+		s.must(primary.PowerOff(s.ctx))
+		next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
+		s.must(err)
+		stop := s.startArchiver(next, dir) // fails if a segment is missing
 		at := s.sql(next, "SELECT pg_current_wal_lsn()")
 		s.sql(next, "SELECT pg_switch_wal()")
-		s.slot(next, "archive", "restart_lsn >= '"+at+"'")
-		s.ok(primary.PowerOn(s.ctx))
-		s.settle()
-		s.slot(primary, "archive", "restart_lsn >= '"+at+"'")
+		s.waitSlot(next, "archive", "restart_lsn >= '"+at+"'")
+		s.must(primary.PowerOn(s.ctx))
+		s.waitStable()
+		s.waitSlot(primary, "archive", "restart_lsn >= '"+at+"'")
 		stop()
 	})
-	s.chapter("the slot is dropped with its configuration and an unmanaged slot is kept", func(s *story) {
-		primary := s.settle()
+	s.step("the slot is dropped with its configuration and an unmanaged slot is kept", func(s *scenario) {
+		primary := s.waitStable()
 		s.sql(primary, "SELECT pg_create_physical_replication_slot('stranger', true)")
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
-			s.ok(s.WaitFor(s.ctx, noticeTime, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, shortTimeout, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'")
 				return err == nil && n == "0", fmt.Sprint(n, err)
 			}))
 		}
-		s.slot(primary, "stranger", "true")
+		s.waitSlot(primary, "stranger", "true")
 	})
 }
 
@@ -109,53 +109,53 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 // failover.
 func TestSlots_PermanentLogical(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
+	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
 	read := func(from *cluster.Member) string {
 		return s.sql(from, "SELECT coalesce(string_agg(data, ' '), '') FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'")
 	}
-	s.chapter("the slot is copied to every member and advances with its consumer", func(s *story) {
-		primary := s.settle()
+	s.step("the slot is copied to every member and advances with its consumer", func(s *scenario) {
+		primary := s.waitStable()
 		s.sql(primary, "CREATE TABLE changes (what text)")
 		s.patch(map[string]any{"slots": map[string]any{"cdc": map[string]any{"type": "logical", "database": "postgres", "plugin": "test_decoding"}}})
 		for _, m := range s.Members {
-			s.ok(s.WaitFor(s.ctx, healTime, "the slot on "+m.Name, func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, "the slot on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'")
 				return err == nil && n == "1", fmt.Sprint(n, err)
 			}))
 		}
-		s.settle()
+		s.waitStable()
 		s.sql(primary, "INSERT INTO changes VALUES ('first')")
 		if got := read(primary); !strings.Contains(got, "first") {
 			s.Errorf("unexpected changes from the slot: %q", got)
 		}
 		at := s.sql(primary, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'cdc'")
 		for _, m := range s.Members {
-			s.slot(m, "cdc", "confirmed_flush_lsn >= '"+at+"'")
+			s.waitSlot(m, "cdc", "confirmed_flush_lsn >= '"+at+"'")
 		}
 	})
-	s.chapter("the new primary delivers the unconsumed changes", func(s *story) {
-		primary := s.settle()
+	s.step("the new primary delivers the unconsumed changes", func(s *scenario) {
+		primary := s.waitStable()
 		s.sql(primary, "INSERT INTO changes VALUES ('second')")
 		for _, m := range s.Others(primary) {
-			s.ok(s.WaitFor(s.ctx, noticeTime, "the row on "+m.Name, func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, shortTimeout, "the row on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM changes")
 				return err == nil && n == "2", fmt.Sprint(n, err)
 			}))
 		}
-		s.ok(primary.PowerOff(s.ctx))
-		next, err := s.WaitPrimary(s.ctx, promoteTime, primary)
-		s.ok(err)
+		s.must(primary.PowerOff(s.ctx))
+		next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
+		s.must(err)
 		s.sql(next, "INSERT INTO changes VALUES ('third')")
 		if got := read(next); strings.Contains(got, "first") || !strings.Contains(got, "second") || !strings.Contains(got, "third") {
 			s.Errorf("unexpected changes from the slot: %q", got)
 		}
-		s.ok(primary.PowerOn(s.ctx))
-		s.settle()
+		s.must(primary.PowerOn(s.ctx))
+		s.waitStable()
 	})
-	s.chapter("the slot is dropped with its configuration", func(s *story) {
+	s.step("the slot is dropped with its configuration", func(s *scenario) {
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
-			s.ok(s.WaitFor(s.ctx, noticeTime, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, shortTimeout, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
 				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'")
 				return err == nil && n == "0", fmt.Sprint(n, err)
 			}))
@@ -164,9 +164,9 @@ func TestSlots_PermanentLogical(t *testing.T) {
 }
 
 // waitSlot waits until the member has the named slot and the SQL condition holds for it.
-func (s *story) slot(m *cluster.Member, name, condition string) {
+func (s *scenario) waitSlot(m *cluster.Member, name, condition string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "slot "+name+" on "+m.Name+": "+condition, func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "slot "+name+" on "+m.Name+": "+condition, func(ctx context.Context) (bool, string) {
 		n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+name+"' AND "+condition)
 		has, _ := m.SQL(ctx, "SELECT string_agg(slot_name || ' ' || coalesce(restart_lsn::text, '-'), ', ') FROM pg_replication_slots")
 		return err == nil && n == "1", fmt.Sprint(has, err)
@@ -174,12 +174,12 @@ func (s *story) slot(m *cluster.Member, name, condition string) {
 }
 
 // startArchiver runs pg_receivewal with the slot "archive", writing to dir, until stop is called.
-func (s *story) archive(from *cluster.Member, dir string) (stop func()) {
+func (s *scenario) startArchiver(from *cluster.Member, dir string) (stop func()) {
 	s.Helper()
 	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--no-loop", "--slot", "archive", "-D", dir, "-d", from.ReplicationDSN("archive"))
-	s.ok(cmd.Start())
+	s.must(cmd.Start())
 	stop = func() { _ = cmd.Process.Kill(); _ = cmd.Wait() } // the only expected error is the kill itself
 	s.Cleanup(stop)
-	s.slot(from, "archive", "active")
+	s.waitSlot(from, "archive", "active")
 	return stop
 }

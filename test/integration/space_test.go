@@ -20,53 +20,53 @@ import (
 func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 	t.Parallel()
 	const size = 480 << 20
-	s := begin(t, cluster.Options{
+	s := newScenario(t, cluster.Options{
 		Network: cluster.Namespaces, TTL: 4 * time.Second,
 		Volumes:    map[string]int64{"a": size, "b": size, "c": size},
 		Parameters: map[string]any{"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 	})
-	_, err := s.settle().SQL(s.ctx, "CREATE TABLE big AS SELECT i, repeat('y', 1000) AS v FROM generate_series(1, 200000) i")
-	s.ok(err)
-	s.chapter("manual reinit", func(s *story) {
+	_, err := s.waitStable().SQL(s.ctx, "CREATE TABLE big AS SELECT i, repeat('y', 1000) AS v FROM generate_series(1, 200000) i")
+	s.must(err)
+	s.step("manual reinit", func(s *scenario) {
 		m := s.standby()
-		s.moreThanHalfFull(m)
+		s.checkMoreThanHalfFull(m)
 		s.reinit(m)
 		if !m.Logged("old data removed", "space.nothing_lost") {
 			s.Errorf("the old data of %s was not deleted before the clone", m.Name)
 		}
 	})
-	s.chapter("diverged primary without pg_rewind", func(s *story) {
+	s.step("diverged primary without pg_rewind", func(s *scenario) {
 		l := s.diverge()
-		s.moreThanHalfFull(l.old)
-		s.ok(l.old.Reconfigure(func(config map[string]any) {
-			config["postgresql"].(map[string]any)["bin_dir"] = s.withoutRewind(l.old)
+		s.checkMoreThanHalfFull(l.old)
+		s.must(l.old.Reconfigure(func(config map[string]any) {
+			config["postgresql"].(map[string]any)["bin_dir"] = s.failingRewind(l.old)
 		}))
-		s.ok(l.old.Start())
-		s.says(l.old, "holds transactions that the leader does not have, and there is no room for a fresh copy")
+		s.must(l.old.Start())
+		s.waitReported(l.old, "holds transactions that the leader does not have, and there is no room for a fresh copy")
 		if l.old.Logged("clone started") || l.old.Logged("old data removed") {
 			s.Errorf("%s deleted its data or started a clone that cannot fit", l.old.Name)
 		}
 		out, err := s.Pghactl("edit-config", s.Options.Scope, "--force", "-s", "postgresql.remove_data_directory_on_diverged_timelines=true")
 		s.Logf("%s", out)
-		s.ok(err)
-		s.settle()
-		s.follows(l)
+		s.must(err)
+		s.waitStable()
+		s.checkRejoined(l)
 		if !l.old.Logged("old data removed", "space.setting") || !l.old.Logged("the WAL of what is lost is kept") {
 			s.Errorf("%s did not delete its data as configured, or did not save the diverged WAL", l.old.Name)
 		}
 	})
-	s.chapter("data directory is a mount point", func(s *story) {
+	s.step("data directory is a mount point", func(s *scenario) {
 		m := s.wipe(s.standby())
-		s.ok(os.Mkdir(m.DataDir(), 0o700))
+		s.must(os.Mkdir(m.DataDir(), 0o700))
 		var owner unix.Stat_t
-		s.ok(unix.Stat(m.Volume(), &owner))
-		s.ok(unix.Mount("tmpfs", m.DataDir(), "tmpfs", 0, fmt.Sprintf("size=%d,mode=0700,uid=%d,gid=%d", 3*size, owner.Uid, owner.Gid)))
+		s.must(unix.Stat(m.Volume(), &owner))
+		s.must(unix.Mount("tmpfs", m.DataDir(), "tmpfs", 0, fmt.Sprintf("size=%d,mode=0700,uid=%d,gid=%d", 3*size, owner.Uid, owner.Gid)))
 		s.Cleanup(func() {
-			s.ok(m.PowerOff(context.Background())) // the test's context is already canceled
-			s.ok(unix.Unmount(m.DataDir(), unix.MNT_DETACH))
+			s.must(m.PowerOff(context.Background())) // the test's context is already canceled
+			s.must(unix.Unmount(m.DataDir(), unix.MNT_DETACH))
 		})
-		s.ok(m.Start())
-		s.settle()
+		s.must(m.Start())
+		s.waitStable()
 		s.reinit(m)
 		if !m.Logged("old data removed", "different file systems") {
 			s.Errorf("the data in the mount point of %s was not deleted before the clone", m.Name)
@@ -75,28 +75,28 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 }
 
 // checkMoreThanHalfFull checks that a second copy of the data would not fit on the member's volume.
-func (s *story) moreThanHalfFull(m *cluster.Member) {
+func (s *scenario) checkMoreThanHalfFull(m *cluster.Member) {
 	s.Helper()
 	var fs unix.Statfs_t
-	s.ok(unix.Statfs(m.Volume(), &fs))
+	s.must(unix.Statfs(m.Volume(), &fs))
 	if fs.Bavail > fs.Blocks/2 {
 		s.Fatalf("the volume of %s is not half full: %d of %d blocks are free", m.Name, fs.Bavail, fs.Blocks)
 	}
 }
 
 // reinit reinitializes a member and waits until it is streaming again.
-func (s *story) reinit(m *cluster.Member) {
+func (s *scenario) reinit(m *cluster.Member) {
 	s.Helper()
 	before, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
-	s.ok(err)
+	s.must(err)
 	s.MarkLogs()
 	out, err := s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
 	s.Logf("%s", out)
-	s.ok(err)
-	s.ok(s.WaitLog(s.ctx, m, healTime, "job done", `"clone"`))
-	s.settle()
+	s.must(err)
+	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job done", `"clone"`))
+	s.waitStable()
 	after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
-	s.ok(err)
+	s.must(err)
 	if os.SameFile(before, after) {
 		s.Errorf("the data directory of %s was not replaced", m.Name)
 	}

@@ -15,11 +15,11 @@ import (
 // the remote cluster, and another with a command that clones the running cluster (rows C-166 and C-167).
 func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 	t.Parallel()
-	b := backedUp{dir: pgtest.Dir(t)}
+	b := backupFixture{dir: pgtest.Dir(t)}
 	b.backup, b.archive = filepath.Join(b.dir, "backup"), filepath.Join(b.dir, "archive")
 	pgtest.Run(t, "mkdir", b.archive)
-	far := begin(t, cluster.Options{Scope: "far", Names: []string{"f"}, Parameters: map[string]any{"archive_mode": "on", "archive_command": "cp %p " + b.archive + "/%f"}})
-	primary := far.settle()
+	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"f"}, Parameters: map[string]any{"archive_mode": "on", "archive_command": "cp %p " + b.archive + "/%f"}})
+	primary := far.waitStable()
 	far.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")
 	pgtest.Run(t, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+b.backup, "--dbname="+primary.ReplicationDSN("backup"), "--wal-method=none", "--checkpoint=fast", "--no-sync")
 	write := func() {
@@ -29,42 +29,42 @@ func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 	write()
 
 	restore := b.script(t, "restore", "cp -a "+b.backup+"/. $datadir")
-	s := begin(t, cluster.Options{
+	s := newScenario(t, cluster.Options{
 		Scope: "near", Names: []string{"d", "e"}, Idle: true, TTL: 3 * time.Second,
 		DCS: map[string]any{"standby_cluster": map[string]any{"restore_command": "cp " + b.archive + "/%f %p", "create_replica_methods": []any{"restore"}}},
 		Config: func(_ string, file map[string]any) {
 			file["postgresql"].(map[string]any)["restore"] = map[string]any{"command": restore, "no_leader": true}
 		},
 	})
-	s.ok(s.StartAll())
-	leader := s.standbyLeader(2, 2)
-	b.told(s, "restore", "--scope=near", "--role=replica")
+	s.must(s.StartAll())
+	leader := s.waitStandbyLeader(2, 2)
+	b.checkArgs(s, "restore", "--scope=near", "--role=replica")
 	write()
-	s.standbyLeader(2, 3)
+	s.waitStandbyLeader(2, 3)
 
 	t.Log(leader.Name, " is the leader and is powered off")
-	s.ok(leader.PowerOff(s.ctx))
+	s.must(leader.PowerOff(s.ctx))
 	write()
-	if next := s.standbyLeader(1, 4); next == leader {
+	if next := s.waitStandbyLeader(1, 4); next == leader {
 		t.Fatal("the powered-off member is still the leader")
 	}
-	s.ok(leader.Start())
-	s.standbyLeader(2, 4)
+	s.must(leader.Start())
+	s.waitStandbyLeader(2, 4)
 	out, err := s.Pghactl("promote-cluster", "--force")
 	t.Log(out)
-	s.ok(err)
-	s.sql(s.settle(), "INSERT INTO copied VALUES (5)")
+	s.must(err)
+	s.sql(s.waitStable(), "INSERT INTO copied VALUES (5)")
 
 	t.Log("clone the running cluster with a custom command")
 	copies := b.script(t, "copies", `pg_basebackup --no-password --pgdata="$datadir" --dbname="$connstring" --checkpoint=fast --no-sync`)
-	third := begin(t, cluster.Options{
+	third := newScenario(t, cluster.Options{
 		Scope: "third", Names: []string{"g", "h"}, Idle: true,
 		DCS: map[string]any{"standby_cluster": map[string]any{"host": primary.Address, "port": primary.PGPort, "create_replica_methods": []any{"copies"}}},
 		Config: func(_ string, file map[string]any) {
 			file["postgresql"].(map[string]any)["copies"] = map[string]any{"command": copies, "retries": 2}
 		},
 	})
-	third.ok(third.StartAll())
-	third.standbyLeader(2, 4)
-	b.told(third, "copies", "--scope=third", "--role=replica", "--connstring=", "host="+primary.Address, "--retries=2")
+	third.must(third.StartAll())
+	third.waitStandbyLeader(2, 4)
+	b.checkArgs(third, "copies", "--scope=third", "--role=replica", "--connstring=", "host="+primary.Address, "--retries=2")
 }

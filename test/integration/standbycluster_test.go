@@ -16,60 +16,60 @@ import (
 // promotion, even across leader changes (rows H-182 and H-186).
 func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	t.Parallel()
-	far := begin(t, cluster.Options{Scope: "far", Names: []string{"d", "f"}, HAProxy: true})
-	primary := far.settle()
+	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d", "f"}, HAProxy: true})
+	primary := far.waitStable()
 	_, err := primary.SQL(t.Context(), "CREATE TABLE copied AS SELECT 1 AS n")
-	far.ok(err)
+	far.must(err)
 
-	s := begin(t, cluster.Options{Scope: "near", Names: []string{"d", "e"}, Idle: true, TTL: 3 * time.Second, DCS: map[string]any{
+	s := newScenario(t, cluster.Options{Scope: "near", Names: []string{"d", "e"}, Idle: true, TTL: 3 * time.Second, DCS: map[string]any{
 		"synchronous_mode": true, // has no effect until the promotion
 		"standby_cluster":  map[string]any{"host": far.Proxy.Address, "port": far.Proxy.PrimaryPort, "primary_slot_name": "near"},
 	}})
-	s.ok(s.StartAll())
-	leader := s.standbyLeader(2, 1)
+	s.must(s.StartAll())
+	leader := s.waitStandbyLeader(2, 1)
 
 	// The remote cluster also has a member d. If the standby leader streamed under that name, the remote primary could
 	// take it for its synchronous standby.
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the standby leader to stream under a name qualified by its scope", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the standby leader to stream under a name qualified by its scope", func(ctx context.Context) (bool, string) {
 		name, err := primary.SQL(ctx, "SELECT application_name FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = 'near'")
 		return name == "near/"+leader.Name, fmt.Sprintf("%q, %v", name, err)
 	}))
 
 	t.Logf("power off the leader %s", leader.Name)
-	s.ok(leader.PowerOff(s.ctx))
+	s.must(leader.PowerOff(s.ctx))
 	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
-	s.ok(err)
-	if next := s.standbyLeader(1, 2); next == leader {
+	s.must(err)
+	if next := s.waitStandbyLeader(1, 2); next == leader {
 		t.Fatal("the powered-off member is still the leader")
 	}
-	s.ok(leader.Start())
-	s.standbyLeader(2, 2)
+	s.must(leader.Start())
+	s.waitStandbyLeader(2, 2)
 
 	t.Log("etcd is unavailable for longer than the TTL")
 	servers := [2]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID()}
 	_, err = s.Etcd.FreezeMajority(s.ctx)
-	s.ok(err)
-	s.ok(s.Holds(s.ctx, 3*s.Options.TTL, "both standbys keep running", func(context.Context) (bool, string) {
+	s.must(err)
+	s.must(s.Holds(s.ctx, 3*s.Options.TTL, "both standbys keep running", func(context.Context) (bool, string) {
 		now := [2]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID()}
 		return now == servers, fmt.Sprint(now, ", previously ", servers)
 	}))
-	s.ok(s.Repair(s.ctx))
-	s.standbyLeader(2, 2)
+	s.must(s.Repair(s.ctx))
+	s.waitStandbyLeader(2, 2)
 
 	t.Log("the remote cluster switches to a new leader, with a new timeline and without the slot")
 	_, err = far.Pghactl("switchover", "--force")
-	s.ok(err)
-	primary = far.settle()
+	s.must(err)
+	primary = far.waitStable()
 	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
-	s.ok(err)
-	s.standbyLeader(2, 3)
+	s.must(err)
+	s.waitStandbyLeader(2, 3)
 
 	out, err := s.Pghactl("promote-cluster", "--force")
-	s.ok(err)
+	s.must(err)
 	t.Log(out)
-	own := s.settle()
-	_, err = own.SQL(s.ctx, "INSERT INTO copied VALUES (3)")
-	s.ok(err)
+	promoted := s.waitStable()
+	_, err = promoted.SQL(s.ctx, "INSERT INTO copied VALUES (3)")
+	s.must(err)
 	if n, err := primary.SQL(s.ctx, "SELECT count(*) FROM copied"); err != nil || n != "3" {
 		t.Errorf("the remote cluster has %s rows, want 3; error: %v", n, err)
 	}
@@ -77,9 +77,9 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 
 // waitStandbyLeader waits until there is one standby leader and all running members have the given number of rows. It
 // fails the test if a member reports itself as primary.
-func (s *story) standbyLeader(running, rows int) (leader *cluster.Member) {
+func (s *scenario) waitStandbyLeader(running, rows int) (leader *cluster.Member) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, bootTime, "a standby leader", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, bootTimeout, "a standby leader", func(ctx context.Context) (bool, string) {
 		leader = nil
 		seen := ""
 		ready, leaders := 0, 0

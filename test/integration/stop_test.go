@@ -19,8 +19,8 @@ import (
 // etcd and DNS are already down, as can happen when all machines shut down together.
 func TestShutdown_EtcdAndDNSUnavailable(t *testing.T) {
 	t.Parallel()
-	names := privateNames(t)
-	s := begin(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second, Agent: names.agent, Config: func(name string, config map[string]any) {
+	names := newNameService(t)
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second, Agent: names.agent, Config: func(name string, config map[string]any) {
 		pg, _ := config["postgresql"].(map[string]any)
 		addr, port, err := net.SplitHostPort(fmt.Sprint(pg["connect_address"]))
 		if err != nil {
@@ -29,14 +29,14 @@ func TestShutdown_EtcdAndDNSUnavailable(t *testing.T) {
 		names.add(addr, name+".test")
 		pg["connect_address"] = name + ".test:" + port
 	}})
-	leader := s.settle()
+	leader := s.waitStable()
 	_, err := s.Etcd.FreezeMajority(s.ctx)
-	s.ok(err)
-	names.forget()
+	s.must(err)
+	names.removeAll()
 	for _, m := range append([]*cluster.Member{leader}, s.Others(leader)...) {
-		begun := time.Now()
-		s.ok(m.Stop(s.ctx))
-		took := time.Since(begun)
+		started := time.Now()
+		s.must(m.Stop(s.ctx))
+		took := time.Since(started)
 		if took > s.Options.TTL/2 {
 			s.Errorf("stopping %s took %s\n%s", m.Name, took, s.Dump(s.ctx))
 		}
@@ -54,14 +54,14 @@ type nameService struct {
 	agent, hosts string
 }
 
-func privateNames(t *testing.T) nameService {
+func newNameService(t *testing.T) nameService {
 	t.Helper()
 	dir := t.TempDir()
-	silent, err := net.ListenPacket("udp", "127.87.53.1:53")
+	dns, err := net.ListenPacket("udp", "127.87.53.1:53")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = silent.Close() })
+	t.Cleanup(func() { _ = dns.Close() })
 	bin, err := cluster.BinDir()
 	if err != nil {
 		t.Fatal(err)
@@ -91,7 +91,7 @@ func (n nameService) add(addr, name string) {
 }
 
 // removeAll removes the members' names from the hosts file, so that lookups go to the unresponsive DNS server.
-func (n nameService) forget() {
+func (n nameService) removeAll() {
 	known, err := os.ReadFile(n.hosts)
 	if err == nil {
 		err = os.WriteFile(n.hosts, []byte(strings.ReplaceAll(string(known), ".test", ".gone")), 0o644)

@@ -22,13 +22,13 @@ import (
 
 func TestSubscriber_SurvivesLeaderChanges(t *testing.T) {
 	t.Parallel()
-	o := subscribed(t)
+	o := logicalOptions(t)
 	o.TTL = 4 * time.Second
-	begin(t, o).keepsSubscriber(false)
+	newScenario(t, o).checkLogicalConsumers(false)
 }
 
 // logicalOptions returns the options for a cluster with logical replication consumers.
-func subscribed(t *testing.T) cluster.Options {
+func logicalOptions(t *testing.T) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second, Parameters: map[string]any{"wal_level": "logical"}}
 	if err := o.SetMode(cluster.Quorum); err != nil {
@@ -40,16 +40,16 @@ func subscribed(t *testing.T) cluster.Options {
 // checkLogicalConsumers checks that a subscriber and pg_recvlogical continue across leader changes. $PGHA_ROUNDS sets
 // the number of rounds, each with one switchover and one failover. If nativeSync is set, PostgreSQL rather than pgha
 // synchronizes the slots to the standbys.
-func (s *story) keepsSubscriber(copied bool) {
+func (s *scenario) checkLogicalConsumers(nativeSync bool) {
 	t := s.T
 	rounds, err := strconv.Atoi(os.Getenv("PGHA_ROUNDS"))
 	if err != nil {
 		rounds = 2
 	}
-	w := s.load(cluster.WriterOptions{})
-	everywhere := s.consumerSlots(copied)
-	first, err := strconv.ParseInt(s.sql(s.settle(), "SELECT max(id) FROM ledger"), 10, 64)
-	s.ok(err)
+	w := s.startWriter(cluster.WriterOptions{})
+	waitSlots := s.createConsumerSlots(nativeSync)
+	first, err := strconv.ParseInt(s.sql(s.waitStable(), "SELECT max(id) FROM ledger"), 10, 64)
+	s.must(err)
 	changes, soFar := s.readChanges("reader")
 	// number of rows received by the reader -> ID confirmed by the slot on every member at that time
 	confirmed := map[int]int64{}
@@ -57,43 +57,43 @@ func (s *story) keepsSubscriber(copied bool) {
 	sub.SQL(t, "CREATE TABLE ledger (id bigint PRIMARY KEY, at timestamptz)")
 	sub.SQL(t, "CREATE SUBSCRIPTION feed CONNECTION '"+s.ProxyDSN()+"' PUBLICATION feed WITH (create_slot = false)")
 	for i := range rounds {
-		for _, dies := range []bool{false, true} { // the member that created the slot switches over first
-			old := s.settle()
-			everywhere()
-			id := s.confirmedEverywhere(old)
+		for _, crash := range []bool{false, true} { // the member that created the slot switches over first
+			old := s.waitStable()
+			waitSlots()
+			id := s.waitReaderConfirmed(old)
 			confirmed[len(soFar())] = id
-			if dies {
-				s.ok(old.PowerOff(s.ctx))
+			if crash {
+				s.must(old.PowerOff(s.ctx))
 			} else {
 				s.post("/switchover", map[string]any{"leader": old.Name}, 200, "witched over")
 			}
-			next, err := s.WaitPrimary(s.ctx, promoteTime, old)
-			s.ok(err)
-			s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
-			if copied {
-				s.ok(old.PowerOn(s.ctx)) // consumers receive only changes that all standbys have
+			next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+			s.must(err)
+			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+			if nativeSync {
+				s.must(old.PowerOn(s.ctx)) // consumers receive only changes that all standbys have
 			}
 			newest := s.sql(next, "SELECT max(id) FROM ledger")
-			s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("round %d: the subscriber to receive rows from %s", i+1, next.Name), func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("round %d: the subscriber to receive rows from %s", i+1, next.Name), func(ctx context.Context) (bool, string) {
 				got, err := pgtest.Query(ctx, sub.DSN(), "SELECT max(id) >= "+newest+" FROM ledger")
 				return err == nil && got == "t", fmt.Sprintf("%s, %v\n%s", got, err, sub.Log())
 			}))
-			s.slot(next, "reader", "confirmed_flush_lsn > '"+s.sql(next, "SELECT pg_current_wal_lsn()")+"'")
-			s.ok(old.PowerOn(s.ctx))
+			s.waitSlot(next, "reader", "confirmed_flush_lsn > '"+s.sql(next, "SELECT pg_current_wal_lsn()")+"'")
+			s.must(old.PowerOn(s.ctx))
 		}
 	}
 	w.Stop()
-	last := s.settle()
+	last := s.waitStable()
 	rows, end := s.sql(last, "SELECT json_agg(id) FROM ledger"), s.sql(last, "SELECT pg_logical_emit_message(true, 'the', 'end')")
-	s.slot(last, "feed", "confirmed_flush_lsn > '"+end+"'")
-	s.slot(last, "reader", "confirmed_flush_lsn > '"+end+"'")
+	s.waitSlot(last, "feed", "confirmed_flush_lsn > '"+end+"'")
+	s.waitSlot(last, "reader", "confirmed_flush_lsn > '"+end+"'")
 	got, err := pgtest.Query(s.ctx, sub.DSN(), "SELECT json_agg(id) FROM ledger")
-	s.ok(err)
-	subscriber, reader := s.compare(s.numbers(got), s.numbers(rows), 0), s.compare(changes(), s.numbers(rows), first)
+	s.must(err)
+	subscriber, reader := s.compare(s.parseIDs(got), s.parseIDs(rows), 0), s.compare(changes(), s.parseIDs(rows), first)
 	t.Logf("%d leader changes\nsubscriber: %s\nreader: %s", 2*rounds, subscriber, reader)
 	// Before PostgreSQL 17, both consumers can receive changes that no standby has yet. If the primary then fails, the
 	// subscriber resumes from its recorded position and can skip rows.
-	if len(reader.missed) > 0 || len(subscriber.missed) > 0 && len(subscriber.gone) == 0 || copied && len(subscriber.gone)+len(reader.gone) > 0 {
+	if len(reader.missed) > 0 || len(subscriber.missed) > 0 && len(subscriber.phantom) == 0 || nativeSync && len(subscriber.phantom)+len(reader.phantom) > 0 {
 		t.Errorf("a consumer missed rows or received rows that were lost\n%s", s.Dump(s.ctx))
 	}
 	for had, id := range confirmed {
@@ -101,56 +101,56 @@ func (s *story) keepsSubscriber(copied bool) {
 			t.Errorf("the reader received row %d again, although every slot was past row %d", again, id)
 		}
 	}
-	s.judge(nothingLost, 0, w, nil)
+	s.verify(noLoss, 0, w, nil)
 }
 
 // waitReaderConfirmed waits until the reader's slot is past the newest row on every member, and returns the ID of that
 // row. PostgreSQL does not resend older rows.
-func (s *story) confirmedEverywhere(primary *cluster.Member) int64 {
+func (s *scenario) waitReaderConfirmed(primary *cluster.Member) int64 {
 	s.Helper()
 	id, err := strconv.ParseInt(s.sql(primary, "SELECT max(id) FROM ledger"), 10, 64)
-	s.ok(err)
+	s.must(err)
 	at := s.sql(primary, "SELECT pg_current_wal_lsn()")
 	for _, m := range s.Members {
-		s.slot(m, "reader", "confirmed_flush_lsn > '"+at+"'")
+		s.waitSlot(m, "reader", "confirmed_flush_lsn > '"+at+"'")
 	}
 	return id
 }
 
 // createConsumerSlots creates slots for a subscriber and for pg_recvlogical. The returned function waits until every
 // member has both.
-func (s *story) consumerSlots(copied bool) (everywhere func()) {
+func (s *scenario) createConsumerSlots(nativeSync bool) (waitSlots func()) {
 	s.Helper()
-	primary, there := s.settle(), ""
+	primary, present := s.waitStable(), ""
 	// must exist before the slot, because decoding looks it up from the slot's position
 	s.sql(primary, "CREATE PUBLICATION feed FOR TABLE ledger")
-	everywhere = func() {
+	waitSlots = func() {
 		s.Helper()
 		for _, m := range s.Members { // PostgreSQL may check for slots to synchronize only every 30 seconds
-			s.ok(s.WaitFor(s.ctx, healTime, "the slots on "+m.Name, func(ctx context.Context) (bool, string) {
-				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE "+there+"slot_name IN ('feed', 'reader')")
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, "the slots on "+m.Name, func(ctx context.Context) (bool, string) {
+				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE "+present+"slot_name IN ('feed', 'reader')")
 				return err == nil && n == "2", fmt.Sprint(n, err)
 			}))
 		}
 	}
-	if copied { // synchronization starts once the slots are consumed
+	if nativeSync { // synchronization starts once the slots are consumed
 		s.sql(primary, "SELECT pg_create_logical_replication_slot('feed', 'pgoutput', failover => true)")
 		s.sql(primary, "SELECT pg_create_logical_replication_slot('reader', 'test_decoding', failover => true)")
-		there = "failover AND (synced OR NOT pg_is_in_recovery()) AND NOT temporary AND "
-		return everywhere
+		present = "failover AND (synced OR NOT pg_is_in_recovery()) AND NOT temporary AND "
+		return waitSlots
 	}
 	s.patch(map[string]any{"slots": map[string]any{
 		"feed":   map[string]any{"type": "logical", "database": "postgres", "plugin": "pgoutput"},
 		"reader": map[string]any{"type": "logical", "database": "postgres", "plugin": "test_decoding"},
 	}})
-	everywhere()
-	return everywhere
+	waitSlots()
+	return waitSlots
 }
 
 // readChanges runs pg_recvlogical against the current primary and restarts it whenever it exits. Unlike a subscriber,
 // it resumes from the slot's position rather than from a position that it recorded. Both returned functions return the
 // received row IDs; all stops the reader first.
-func (s *story) readChanges(slot string) (all, soFar func() []int64) {
+func (s *scenario) readChanges(slot string) (all, soFar func() []int64) {
 	file, done := filepath.Join(s.TempDir(), "changes"), make(chan struct{})
 	ctx, stop := context.WithCancel(s.ctx)
 	go func() {
@@ -169,49 +169,49 @@ func (s *story) readChanges(slot string) (all, soFar func() []int64) {
 	s.Cleanup(end)
 	soFar = func() []int64 {
 		text, err := os.ReadFile(file)
-		s.ok(err)
+		s.must(err)
 		var ids []string
 		for _, id := range regexp.MustCompile(`INSERT: id\[bigint\]:(\d+) `).FindAllStringSubmatch(string(text), -1) {
 			ids = append(ids, id[1])
 		}
-		return s.numbers("[" + strings.Join(ids, ",") + "]")
+		return s.parseIDs("[" + strings.Join(ids, ",") + "]")
 	}
 	return func() []int64 { end(); return soFar() }, soFar
 }
 
 // parseIDs parses a JSON array of row IDs.
-func (s *story) numbers(list string) (ids []int64) {
-	s.ok(json.Unmarshal([]byte(list), &ids))
+func (s *scenario) parseIDs(list string) (ids []int64) {
+	s.must(json.Unmarshal([]byte(list), &ids))
 	return ids
 }
 
 // consumerReport compares the rows that a consumer received with the rows in the table. longestRun is the largest
 // number of consecutive duplicates, and phantom lists received rows that the table does not contain.
-type consumed struct {
-	rows, again, atOnce int
-	missed, gone        []int64
+type consumerReport struct {
+	rows, duplicates, longestRun int
+	missed, phantom              []int64
 }
 
-func (c consumed) String() string {
-	return fmt.Sprintf("%d rows, %d duplicates, at most %d consecutive; missed %v, phantom %v", c.rows, c.again, c.atOnce, c.missed, c.gone)
+func (c consumerReport) String() string {
+	return fmt.Sprintf("%d rows, %d duplicates, at most %d consecutive; missed %v, phantom %v", c.rows, c.duplicates, c.longestRun, c.missed, c.phantom)
 }
 
 // compare compares the received ids with the rows in the table. Rows up to and including first may be missing.
-func (s *story) compare(ids, rows []int64, first int64) (c consumed) {
-	there, seen, run := map[int64]bool{}, map[int64]bool{}, 0
+func (s *scenario) compare(ids, rows []int64, first int64) (c consumerReport) {
+	present, seen, run := map[int64]bool{}, map[int64]bool{}, 0
 	for _, id := range rows {
-		there[id] = true
+		present[id] = true
 	}
 	for _, id := range ids {
 		if run++; !seen[id] {
 			run = 0
 		}
 		if run > 0 {
-			c.again++
-		} else if !there[id] {
-			c.gone = append(c.gone, id)
+			c.duplicates++
+		} else if !present[id] {
+			c.phantom = append(c.phantom, id)
 		}
-		seen[id], c.atOnce = true, max(c.atOnce, run)
+		seen[id], c.longestRun = true, max(c.longestRun, run)
 	}
 	for _, id := range rows {
 		if id > first && !seen[id] {

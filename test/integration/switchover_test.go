@@ -16,61 +16,61 @@ import (
 
 func TestSwitchover_Variants(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{HAProxy: true, TTL: 12 * time.Second})
-	s.chapter("two switchovers under load lose nothing", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
+	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 12 * time.Second})
+	s.step("two switchovers under load lose nothing", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
 		start := cluster.Mono()
 		for range 2 {
-			old := s.settle()
+			old := s.waitStable()
 			candidate := s.Others(old)[0]
 			fault := cluster.Mono()
 			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
-			s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
-			s.resumed(w, candidate)
-			s.soon(w, fault)
+			s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
+			s.waitWritesOn(w, candidate)
+			s.checkShortOutage(w, fault)
 		}
-		s.judge(nothingLost, start, w, witness)
+		s.verify(noLoss, start, w, witness)
 	})
-	s.chapter("without a named candidate", func(s *story) {
-		old := s.settle()
+	s.step("without a named candidate", func(s *scenario) {
+		old := s.waitStable()
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", old.Name, "--force")
-		s.ok(err)
+		s.must(err)
 		s.Log(out)
-		now := s.settle()
+		now := s.waitStable()
 		if now == old {
 			s.Errorf("%s is still the primary", old.Name)
 		}
-		s.queries(now, old)
+		s.checkQuery(now, old)
 	})
-	s.chapter("scheduled", func(s *story) {
-		old := s.settle()
+	s.step("scheduled", func(s *scenario) {
+		old := s.waitStable()
 		candidate := s.Others(old)[1]
 		at := time.Now().Add(3 * time.Second)
 		s.post("/switchover", map[string]any{
 			"leader": old.Name, "candidate": candidate.Name, "scheduled_at": at.Format(time.RFC3339Nano),
 		}, http.StatusAccepted, "scheduled")
-		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
+		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
 		if early := time.Until(at); early > 0 {
 			s.Errorf("the scheduled action ran %s too early", early)
 		}
 	})
-	s.chapter("a scheduled switchover can be canceled", func(s *story) {
-		old := s.settle()
+	s.step("a scheduled switchover can be canceled", func(s *scenario) {
+		old := s.waitStable()
 		s.post("/switchover", map[string]any{
 			"leader": old.Name, "scheduled_at": time.Now().Add(time.Hour).Format(time.RFC3339Nano),
 		}, http.StatusAccepted, "scheduled")
-		answer, err := old.HTTP(s.ctx, http.MethodDelete, "/switchover", nil)
-		s.ok(err)
-		if answer.Code != http.StatusOK {
-			s.Errorf("DELETE /switchover: got %v, want 200", answer)
+		resp, err := old.HTTP(s.ctx, http.MethodDelete, "/switchover", nil)
+		s.must(err)
+		if resp.Code != http.StatusOK {
+			s.Errorf("DELETE /switchover: got %v, want 200", resp)
 		}
 	})
-	s.chapter("invalid requests are rejected without side effects", func(s *story) {
-		old := s.settle()
+	s.step("invalid requests are rejected without side effects", func(s *scenario) {
+		old := s.waitStable()
 		other := s.Others(old)[0]
 		epoch, err := s.Get(s.ctx, "pgha/epoch")
-		s.ok(err)
+		s.must(err)
 		s.post("/switchover", map[string]any{"leader": other.Name}, http.StatusPreconditionFailed, "leader name does not match")
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": "nobody"}, http.StatusPreconditionFailed, "candidate does not exist")
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": old.Name}, http.StatusBadRequest, "same")
@@ -80,58 +80,58 @@ func TestSwitchover_Variants(t *testing.T) {
 			s.Errorf("a rejected request started a new leader epoch: %s → %s (%v)", epoch, now, err)
 		}
 	})
-	s.chapter("manual failover with a leader", func(s *story) {
-		old := s.settle()
+	s.step("manual failover with a leader", func(s *scenario) {
+		old := s.waitStable()
 		candidate := s.Others(old)[0]
 		s.post("/failover", map[string]any{"candidate": candidate.Name}, http.StatusOK, candidate.Name)
-		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
+		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
 	})
-	s.chapter("the former primary streams after a switchover while paused", func(s *story) {
-		old := s.settle()
+	s.step("the former primary streams after a switchover while paused", func(s *scenario) {
+		old := s.waitStable()
 		candidate := s.Others(old)[0]
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
-		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
-		s.ok(s.WaitFor(s.ctx, healTime, old.Name+" to stream", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, old.Name+" to stream", func(ctx context.Context) (bool, string) {
 			state, err := candidate.SQL(ctx, "SELECT state FROM pg_stat_replication WHERE application_name = '"+old.Name+"'")
 			return state == "streaming", fmt.Sprint(state, err)
 		}))
-		s.patchBy(candidate, map[string]any{"pause": nil})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be resumed", s.paused(false)))
+		s.patchVia(candidate, map[string]any{"pause": nil})
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
 	})
-	s.chapter("manual failover without a leader", func(s *story) {
-		old := s.settle()
+	s.step("manual failover without a leader", func(s *scenario) {
+		old := s.waitStable()
 		s.patch(map[string]any{"pause": true})
-		s.ok(s.WaitFor(s.ctx, noticeTime, "all members to be paused", s.paused(true)))
-		s.ok(old.PowerOff(s.ctx))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
+		s.must(old.PowerOff(s.ctx))
 		candidate := s.Others(old)[0]
 		// There is no automatic failover while paused, even after the lease has expired.
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the leader key to disappear", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err == nil && leader == "", leader
 		}))
-		s.ok(s.Holds(s.ctx, s.Options.TTL, "no primary while paused", func(ctx context.Context) (bool, string) {
+		s.must(s.Holds(s.ctx, s.Options.TTL, "no primary while paused", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			return p == nil, fmt.Sprint(p)
 		}))
-		answer, err := candidate.HTTP(s.ctx, http.MethodPost, "/failover", map[string]any{"candidate": candidate.Name})
-		s.ok(err)
-		s.Log(answer)
-		s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
-		s.patchBy(candidate, map[string]any{"pause": nil})
-		s.ok(old.Start())
-		s.settle()
+		resp, err := candidate.HTTP(s.ctx, http.MethodPost, "/failover", map[string]any{"candidate": candidate.Name})
+		s.must(err)
+		s.Log(resp)
+		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
+		s.patchVia(candidate, map[string]any{"pause": nil})
+		s.must(old.Start())
+		s.waitStable()
 	})
 }
 
 // checkQuery runs `pghactl query` against the leader and a replica. An SQL error is printed as a row, with exit status
 // 0.
-func (s *story) queries(leader, replica *cluster.Member) {
+func (s *scenario) checkQuery(leader, replica *cluster.Member) {
 	s.Helper()
 	const sql = "SELECT pg_is_in_recovery() AS standby, host(inet_server_addr()) AS at, 7 AS n, NULL AS none"
 	login, err := url.Parse(leader.DSN())
-	s.ok(err)
+	s.must(err)
 	password, _ := login.User.Password()
 	for _, c := range []struct {
 		flags []string
@@ -149,22 +149,22 @@ func (s *story) queries(leader, replica *cluster.Member) {
 }
 
 // post sends a request to the primary's agent and checks the status code and body of the response.
-func (s *story) post(path string, body map[string]any, code int, text string) {
+func (s *scenario) post(path string, body map[string]any, code int, text string) {
 	s.Helper()
 	var primary *cluster.Member
-	s.ok(s.WaitFor(s.ctx, noticeTime, "a primary", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "a primary", func(ctx context.Context) (bool, string) {
 		primary = s.Primary(ctx)
 		return primary != nil, "none"
 	}))
-	answer, err := primary.HTTP(s.ctx, http.MethodPost, path, body)
-	s.ok(err)
-	if answer.Code != code || !strings.Contains(answer.Body, text) {
-		s.Errorf("POST %s %v: got %d %q, want %d with %q", path, body, answer.Code, answer.Body, code, text)
+	resp, err := primary.HTTP(s.ctx, http.MethodPost, path, body)
+	s.must(err)
+	if resp.Code != code || !strings.Contains(resp.Body, text) {
+		s.Errorf("POST %s %v: got %d %q, want %d with %q", path, body, resp.Code, resp.Body, code, text)
 	}
 }
 
 // paused returns a condition that holds when every running member reports the wanted pause state.
-func (s *story) paused(want bool) func(context.Context) (bool, string) {
+func (s *scenario) paused(want bool) func(context.Context) (bool, string) {
 	return func(ctx context.Context) (bool, string) {
 		for _, m := range s.Members {
 			if !m.Running() {

@@ -18,7 +18,7 @@ import (
 const longTTL = 30 * time.Second
 
 // syncOptions returns the options for a cluster whose agents manage synchronous_standby_names.
-func synchronous(t *testing.T, mode cluster.Mode, ttl time.Duration) cluster.Options {
+func syncOptions(t *testing.T, mode cluster.Mode, ttl time.Duration) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: ttl}
 	if err := o.SetMode(mode); err != nil {
@@ -28,16 +28,16 @@ func synchronous(t *testing.T, mode cluster.Mode, ttl time.Duration) cluster.Opt
 }
 
 // waitVoters waits until the sync key lists n standbys and no change is in progress.
-func (s *story) voters(n int) {
+func (s *scenario) waitVoters(n int) {
 	s.Helper()
-	s.ok(s.WaitVoters(s.ctx, n, healTime))
+	s.must(s.WaitVoters(s.ctx, n, recoveryTimeout))
 }
 
 // syncStandby returns the only standby in the sync key.
-func (s *story) chosen() *cluster.Member {
+func (s *scenario) syncStandby() *cluster.Member {
 	s.Helper()
 	text, err := s.Get(s.ctx, "sync")
-	s.ok(err)
+	s.must(err)
 	for _, m := range s.Members {
 		if strings.Contains(text, fmt.Sprintf("%q:%q", "sync_standby", m.Name)) {
 			return m
@@ -48,83 +48,83 @@ func (s *story) chosen() *cluster.Member {
 }
 
 // faultFunc injects a fault into a member, or undoes one.
-type strike func(*cluster.Member, context.Context) error
+type faultFunc func(*cluster.Member, context.Context) error
 
-func cutOff(from cluster.From) strike {
+func cutOff(from cluster.From) faultFunc {
 	return func(m *cluster.Member, ctx context.Context) error { return m.Partition(ctx, from) }
 }
 
 // checkQuorumFailover injects a fault into the primary under load, waits for writes on the new primary and undoes the
 // fault. The failover must not wait for the lease, cause split brain or lose a commit. By the time the new primary
 // reports its role, the old one must no longer do so, even to local clients.
-func (s *story) takenFrom(fault, undo strike) {
+func (s *scenario) checkQuorumFailover(fault, undo faultFunc) {
 	s.Helper()
-	s.voters(2)
-	w := s.load(cluster.WriterOptions{})
-	witness := s.witness()
-	old := s.settle()
+	s.waitVoters(2)
+	w := s.startWriter(cluster.WriterOptions{})
+	witness := s.startWitness()
+	old := s.waitStable()
 	begin := cluster.Mono()
-	s.ok(fault(old, s.ctx))
-	successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
-	s.ok(err)
+	s.must(fault(old, s.ctx))
+	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+	s.must(err)
 	if code := old.LocalCode(s.ctx, "/primary"); code == http.StatusOK {
 		s.Errorf("%s still reports itself as primary after %s was promoted", old.Name, successor.Name)
 	}
-	s.resumed(w, successor)
-	s.soon(w, begin)
-	s.ok(undo(old, s.ctx))
-	s.judge(nothingLost, begin, w, witness)
+	s.waitWritesOn(w, successor)
+	s.checkShortOutage(w, begin)
+	s.must(undo(old, s.ctx))
+	s.verify(noLoss, begin, w, witness)
 }
 
 // TestQuorumFailover_Faults checks that in quorum mode the standbys replace a failed primary without waiting for its
 // lease to expire.
 func TestQuorumFailover_Faults(t *testing.T) {
 	t.Parallel()
-	o := synchronous(t, cluster.Quorum, longTTL)
+	o := syncOptions(t, cluster.Quorum, longTTL)
 	o.Network = cluster.Namespaces
-	s := begin(t, o)
-	s.chapter("the primary's node fails", func(s *story) {
-		s.takenFrom((*cluster.Member).PowerOff, (*cluster.Member).PowerOn)
+	s := newScenario(t, o)
+	s.step("the primary's node fails", func(s *scenario) {
+		s.checkQuorumFailover((*cluster.Member).PowerOff, (*cluster.Member).PowerOn)
 	})
-	s.chapter("the primary is isolated completely", func(s *story) {
-		s.takenFrom(cutOff(cluster.FromEveryone), (*cluster.Member).Heal)
+	s.step("the primary is isolated completely", func(s *scenario) {
+		s.checkQuorumFailover(cutOff(cluster.FromEveryone), (*cluster.Member).Heal)
 	})
-	s.chapter("the primary is cut off from its standbys only", func(s *story) {
-		s.takenFrom(cutOff(cluster.FromMembers), (*cluster.Member).Heal)
+	s.step("the primary is cut off from its standbys only", func(s *scenario) {
+		s.checkQuorumFailover(cutOff(cluster.FromMembers), (*cluster.Member).Heal)
 	})
-	s.chapter("the primary's node is frozen and later resumes", func(s *story) {
-		s.takenFrom(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) }, (*cluster.Member).Thaw)
+	s.step("the primary's node is frozen and later resumes", func(s *scenario) {
+		s.checkQuorumFailover(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) }, (*cluster.Member).Thaw)
 	})
-	s.chapter("isolating a voter does not cause a failover", func(s *story) {
-		s.voters(2)
-		w := s.load(cluster.WriterOptions{})
-		primary := s.settle()
+	s.step("isolating a voter does not cause a failover", func(s *scenario) {
+		s.waitVoters(2)
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
 		voter := s.Others(primary)[0]
 		fault := cluster.Mono()
-		s.ok(voter.Partition(s.ctx, cluster.FromEveryone))
-		s.staysPrimary(primary, s.Options.TTL/3)
-		s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
-		s.soon(w, fault)
-		s.ok(voter.Heal(s.ctx))
-		s.judge(nothingLost, fault, w, nil)
+		s.must(voter.Partition(s.ctx, cluster.FromEveryone))
+		s.checkStaysPrimary(primary, s.Options.TTL/3)
+		s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+		s.checkShortOutage(w, fault)
+		s.must(voter.Heal(s.ctx))
+		s.verify(noLoss, fault, w, nil)
 	})
-	s.chapter("manual failover from a hung primary", failoverFromAHungServer(nothingLost))
-	s.chapter("switchover under load", func(s *story) {
-		s.voters(2)
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
+	s.step("manual failover from a hung primary", failoverFromHungServer(noLoss))
+	s.step("switchover under load", func(s *scenario) {
+		s.waitVoters(2)
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
 		start := cluster.Mono()
 		for range 2 {
-			old := s.settle()
-			s.voters(2)
+			old := s.waitStable()
+			s.waitVoters(2)
 			candidate := s.Others(old)[0]
 			fault := cluster.Mono()
 			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
-			s.ok(s.WaitRole(s.ctx, candidate, "primary", promoteTime))
-			s.resumed(w, candidate)
-			s.soon(w, fault)
+			s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
+			s.waitWritesOn(w, candidate)
+			s.checkShortOutage(w, fault)
 		}
-		s.judge(nothingLost, start, w, witness)
+		s.verify(noLoss, start, w, witness)
 	})
 }
 
@@ -132,7 +132,7 @@ func TestQuorumFailover_Faults(t *testing.T) {
 // releases the leader key when its server is down, so the standbys take over without waiting for the failover timeout.
 func TestKill_QuorumMode(t *testing.T) {
 	t.Parallel()
-	s := begin(t, synchronous(t, cluster.Quorum, longTTL))
+	s := newScenario(t, syncOptions(t, cluster.Quorum, longTTL))
 	for _, kinds := range []cluster.Kind{
 		cluster.Postmaster,
 		cluster.Server,
@@ -141,20 +141,20 @@ func TestKill_QuorumMode(t *testing.T) {
 		cluster.Agent | cluster.Fencers,
 		cluster.Agent | cluster.Fencers | cluster.Server,
 	} {
-		s.chapter(fmt.Sprintf("kill -9 of %s", kinds), func(s *story) {
-			s.voters(2)
-			w := s.load(cluster.WriterOptions{})
-			witness := s.witness()
-			old := s.settle()
+		s.step(fmt.Sprintf("kill -9 of %s", kinds), func(s *scenario) {
+			s.waitVoters(2)
+			w := s.startWriter(cluster.WriterOptions{})
+			witness := s.startWitness()
+			old := s.waitStable()
 			fault := cluster.Mono()
-			s.ok(old.Kill9(s.ctx, kinds))
+			s.must(old.Kill9(s.ctx, kinds))
 			if kinds&cluster.Server == 0 {
-				s.ok(old.Start())
+				s.must(old.Start())
 			}
-			s.stillServed(w, old)
-			s.soon(w, fault)
-			s.ok(old.PowerOn(s.ctx))
-			s.judge(nothingLost, fault, w, witness)
+			s.waitWritable(w, old)
+			s.checkShortOutage(w, fault)
+			s.must(old.PowerOn(s.ctx))
+			s.verify(noLoss, fault, w, witness)
 		})
 	}
 }
@@ -163,59 +163,59 @@ func TestKill_QuorumMode(t *testing.T) {
 // must survive the restart, but must not block the voter forever.
 func TestQuorumFailover_VoterRestart(t *testing.T) {
 	t.Parallel()
-	o := synchronous(t, cluster.Quorum, longTTL)
+	o := syncOptions(t, cluster.Quorum, longTTL)
 	o.Network = cluster.Namespaces
-	s := begin(t, o)
-	s.chapter("a lone voter follows the leader again after its agent restarts", func(s *story) {
-		s.voters(2)
-		w := s.load(cluster.WriterOptions{})
-		primary := s.settle()
+	s := newScenario(t, o)
+	s.step("a lone voter follows the leader again after its agent restarts", func(s *scenario) {
+		s.waitVoters(2)
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
 		fault := cluster.Mono()
 		lone := s.Others(primary)[0]
 		other := s.Others(primary)[1]
 		// With the other voter down, this one can never reach a quorum.
-		s.ok(other.PowerOff(s.ctx))
-		s.ok(primary.Freeze(s.ctx, cluster.Node))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the voter to detect the loss of the leader", func(ctx context.Context) (bool, string) {
-			answer, err := lone.HTTP(ctx, http.MethodGet, "/patroni", nil)
-			return err == nil && strings.Contains(answer.Body, "lost_leader"), fmt.Sprint(answer, err)
+		s.must(other.PowerOff(s.ctx))
+		s.must(primary.Freeze(s.ctx, cluster.Node))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the voter to detect the loss of the leader", func(ctx context.Context) (bool, string) {
+			resp, err := lone.HTTP(ctx, http.MethodGet, "/patroni", nil)
+			return err == nil && strings.Contains(resp.Body, "lost_leader"), fmt.Sprint(resp, err)
 		}))
-		s.ok(lone.Kill9(s.ctx, cluster.Agent))
-		s.ok(lone.Start())
-		s.ok(primary.Thaw(s.ctx))
-		s.ok(other.PowerOn(s.ctx))
-		s.ok(w.WaitAcks(s.ctx, 25, promoteTime))
-		s.judge(nothingLost, fault, w, nil)
+		s.must(lone.Kill9(s.ctx, cluster.Agent))
+		s.must(lone.Start())
+		s.must(primary.Thaw(s.ctx))
+		s.must(other.PowerOn(s.ctx))
+		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
+		s.verify(noLoss, fault, w, nil)
 	})
 }
 
 // TestSync_SingleStandby checks synchronous mode, in which commits wait for one selected standby.
 func TestSync_SingleStandby(t *testing.T) {
 	t.Parallel()
-	o := synchronous(t, cluster.Synchronous, longTTL)
+	o := syncOptions(t, cluster.Synchronous, longTTL)
 	o.DCS["synchronous_mode_strict"] = true
-	s := begin(t, o)
-	leaves := func(what string, leave, back func(*cluster.Member)) {
-		s.chapter("the synchronous standby "+what+" and is replaced", func(s *story) {
-			s.settle()
-			s.voters(1)
-			w := s.load(cluster.WriterOptions{})
+	s := newScenario(t, o)
+	replaceStandby := func(what string, leave, back func(*cluster.Member)) {
+		s.step("the synchronous standby "+what+" and is replaced", func(s *scenario) {
+			s.waitStable()
+			s.waitVoters(1)
+			w := s.startWriter(cluster.WriterOptions{})
 			fault := cluster.Mono()
-			chosen := s.chosen()
+			chosen := s.syncStandby()
 			leave(chosen)
-			s.voters(1)
+			s.waitVoters(1)
 			// A restart may finish before the primary selects another standby.
-			if now := s.chosen(); now == chosen && !now.Running() {
+			if now := s.syncStandby(); now == chosen && !now.Running() {
 				s.Errorf("%s is still the synchronous standby", now.Name)
 			}
-			s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
-			s.steady(w, fault)
+			s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
+			s.checkSameServer(w, fault)
 			back(chosen)
-			s.judge(nothingLost, fault, w, nil)
+			s.verify(noLoss, fault, w, nil)
 		})
 	}
-	leaves("stops", func(m *cluster.Member) { s.ok(m.Stop(s.ctx)) }, func(m *cluster.Member) { s.ok(m.Start()) })
-	leaves("is restarted", func(m *cluster.Member) {
+	replaceStandby("stops", func(m *cluster.Member) { s.must(m.Stop(s.ctx)) }, func(m *cluster.Member) { s.must(m.Start()) })
+	replaceStandby("is restarted", func(m *cluster.Member) {
 		before := m.PostmasterPID()
 		if a, err := m.HTTP(s.ctx, http.MethodPost, "/restart", map[string]any{}); err != nil || a.Code != http.StatusOK {
 			s.Fatalf("/restart: %v %v", a, err)
@@ -224,44 +224,44 @@ func TestSync_SingleStandby(t *testing.T) {
 			s.Error("PostgreSQL was not restarted")
 		}
 	}, func(*cluster.Member) {})
-	s.chapter("the primary's node fails", func(s *story) {
-		s.voters(1)
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		old := s.settle()
+	s.step("the primary's node fails", func(s *scenario) {
+		s.waitVoters(1)
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		old := s.waitStable()
 		fault := cluster.Mono()
-		s.ok(old.PowerOff(s.ctx))
-		successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
-		s.ok(err)
+		s.must(old.PowerOff(s.ctx))
+		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
 		if took := cluster.Mono() - fault; took > s.Options.TTL/2 {
 			s.Errorf("%s was promoted after %s with a TTL of %s: the failover waited for the lease to expire", successor.Name, took, s.Options.TTL)
 		}
 		// Commits may be blocked for longer. The asynchronous third member may have received WAL that the new leader
 		// lacks, and must then be rewound first.
-		s.resumed(w, successor)
+		s.waitWritesOn(w, successor)
 		s.outage(w, fault)
-		s.ok(old.PowerOn(s.ctx))
-		s.judge(nothingLost, fault, w, witness)
+		s.must(old.PowerOn(s.ctx))
+		s.verify(noLoss, fault, w, witness)
 	})
-	s.chapter("commits block without data loss when both standbys fail", func(s *story) {
-		s.voters(1)
-		w := s.load(cluster.WriterOptions{})
-		primary := s.settle()
+	s.step("commits block without data loss when both standbys fail", func(s *scenario) {
+		s.waitVoters(1)
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
 		fault := cluster.Mono()
 		for _, m := range s.Others(primary) {
-			s.ok(m.PowerOff(s.ctx))
+			s.must(m.PowerOff(s.ctx))
 		}
 		gone := cluster.Mono()
-		s.ok(s.Holds(s.ctx, s.Options.TTL/6, "no commit is acknowledged", func(context.Context) (bool, string) {
+		s.must(s.Holds(s.ctx, s.Options.TTL/6, "no commit is acknowledged", func(context.Context) (bool, string) {
 			acks := w.Ledger.Acks()
 			last := acks[len(acks)-1]
 			return last.Sent < gone, fmt.Sprintf("a commit sent %s after the last standby failed was acknowledged", last.Sent-gone)
 		}))
 		for _, m := range s.Others(primary) {
-			s.ok(m.PowerOn(s.ctx))
+			s.must(m.PowerOn(s.ctx))
 		}
-		s.ok(w.WaitAcks(s.ctx, 25, promoteTime))
-		s.judge(nothingLost, fault, w, nil)
+		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
+		s.verify(noLoss, fault, w, nil)
 	})
 }
 
@@ -269,70 +269,70 @@ func TestSync_SingleStandby(t *testing.T) {
 // continue without standbys when the mode is not strict.
 func TestSync_ModeChangesUnderLoad(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{HAProxy: true, TTL: longTTL})
-	s.chapter("off, quorum, on, off: no write fails", func(s *story) {
-		primary := s.settle()
-		w := s.load(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: noticeTime, StatementTimeout: noticeTime})
+	s := newScenario(t, cluster.Options{HAProxy: true, TTL: longTTL})
+	s.step("off, quorum, on, off: no write fails", func(s *scenario) {
+		primary := s.waitStable()
+		w := s.startWriter(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: shortTimeout, StatementTimeout: shortTimeout})
 		begin := cluster.Mono()
 		s.patch(map[string]any{"synchronous_mode": "quorum"})
-		s.voters(2)
+		s.waitVoters(2)
 		s.patch(map[string]any{"synchronous_node_count": 2})
-		s.waitsFor(primary, "ANY 2")
+		s.waitSyncNames(primary, "ANY 2")
 		s.patch(map[string]any{"synchronous_node_count": nil})
-		s.waitsFor(primary, "ANY 1")
+		s.waitSyncNames(primary, "ANY 1")
 		s.patch(map[string]any{"synchronous_mode": true})
-		s.voters(1)
+		s.waitVoters(1)
 		s.patch(map[string]any{"synchronous_mode": false})
-		s.ok(s.WaitFor(s.ctx, healTime, "the sync key to be removed", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the sync key to be removed", func(ctx context.Context) (bool, string) {
 			text, err := s.Get(ctx, "sync")
 			return err == nil && text == "", fmt.Sprint(text, err)
 		}))
-		s.waitsFor(primary, "")
-		s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
-		s.steady(w, begin)
-		s.unfailing(w)
-		s.judge(nothingLost, begin, w, nil)
+		s.waitSyncNames(primary, "")
+		s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
+		s.checkSameServer(w, begin)
+		s.checkNoFailedWrites(w)
+		s.verify(noLoss, begin, w, nil)
 	})
-	s.chapter("non-strict: a synchronous standby announces its shutdown", func(s *story) {
+	s.step("non-strict: a synchronous standby announces its shutdown", func(s *scenario) {
 		s.patch(map[string]any{"synchronous_mode": "quorum"})
-		s.voters(2)
-		w := s.load(cluster.WriterOptions{})
+		s.waitVoters(2)
+		w := s.startWriter(cluster.WriterOptions{})
 		leaving := s.standby()
 		fault := cluster.Mono()
-		s.ok(leaving.Stop(s.ctx))
+		s.must(leaving.Stop(s.ctx))
 		if !leaving.Logged("stop.announce") {
 			s.Errorf("%s stopped without announcing it while commits depended on it", leaving.Name)
 		}
-		s.voters(1)
-		s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
-		s.steady(w, fault)
-		s.ok(leaving.Start())
-		s.judge(nothingLost, fault, w, nil)
+		s.waitVoters(1)
+		s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
+		s.checkSameServer(w, fault)
+		s.must(leaving.Start())
+		s.verify(noLoss, fault, w, nil)
 	})
-	s.chapter("non-strict: commits resume soon after both standbys fail", func(s *story) {
-		s.voters(2)
-		w := s.load(cluster.WriterOptions{})
-		primary := s.settle()
+	s.step("non-strict: commits resume soon after both standbys fail", func(s *scenario) {
+		s.waitVoters(2)
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
 		fault := cluster.Mono()
 		for _, m := range s.Others(primary) {
-			s.ok(m.PowerOff(s.ctx))
+			s.must(m.PowerOff(s.ctx))
 		}
-		s.waitsFor(primary, "")
-		s.ok(w.WaitAcks(s.ctx, 20, noticeTime))
-		s.soon(w, fault)
+		s.waitSyncNames(primary, "")
+		s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
+		s.checkShortOutage(w, fault)
 		for _, m := range s.Others(primary) {
-			s.ok(m.PowerOn(s.ctx))
+			s.must(m.PowerOn(s.ctx))
 		}
-		s.voters(2)
-		s.judge(nothingLost, fault, w, nil)
+		s.waitVoters(2)
+		s.verify(noLoss, fault, w, nil)
 	})
 }
 
 // waitSyncNames waits until the primary's synchronous_standby_names starts with prefix. An empty prefix requires an
 // empty setting.
-func (s *story) waitsFor(primary *cluster.Member, prefix string) {
+func (s *scenario) waitSyncNames(primary *cluster.Member, prefix string) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("synchronous_standby_names to start with %q", prefix), func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("synchronous_standby_names to start with %q", prefix), func(ctx context.Context) (bool, string) {
 		text, err := primary.SQL(ctx, "SHOW synchronous_standby_names")
 		return err == nil && strings.HasPrefix(text, prefix) && (prefix != "" || text == ""), fmt.Sprint(text, err)
 	}))
@@ -341,51 +341,51 @@ func (s *story) waitsFor(primary *cluster.Member, prefix string) {
 // TestFailsafe_EtcdOutage stops etcd in a cluster whose members promise the primary not to compete for the leader key.
 func TestFailsafe_EtcdOutage(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{
+	s := newScenario(t, cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true, TTL: 7 * time.Second, DCS: map[string]any{"failsafe_mode": true},
 	})
-	s.chapter("etcd is down for two TTLs and all members are reachable", func(s *story) {
-		s.failsafeOf(len(s.Members))
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		old := s.settle()
+	s.step("etcd is down for two TTLs and all members are reachable", func(s *scenario) {
+		s.waitFailsafeMembers(len(s.Members))
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		old := s.waitStable()
 		fault := cluster.Mono()
 		_, err := s.Etcd.KillMajority(s.ctx)
-		s.ok(err)
-		s.undisturbed(w, old, fault, 2*s.Options.TTL)
-		s.ok(s.Etcd.Restore(s.ctx))
-		s.undisturbed(w, old, fault, s.Options.TTL)
-		s.judge(nothingLost, fault, w, witness)
+		s.must(err)
+		s.checkUndisturbed(w, old, fault, 2*s.Options.TTL)
+		s.must(s.Etcd.Restore(s.ctx))
+		s.checkUndisturbed(w, old, fault, s.Options.TTL)
+		s.verify(noLoss, fault, w, witness)
 	})
-	s.chapter("the primary is demoted when etcd is down and a member is unreachable", func(s *story) {
-		s.failsafeOf(len(s.Members))
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		primary := s.settle()
+	s.step("the primary is demoted when etcd is down and a member is unreachable", func(s *scenario) {
+		s.waitFailsafeMembers(len(s.Members))
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		primary := s.waitStable()
 		missing := s.Others(primary)[0]
-		s.ok(missing.Partition(s.ctx, cluster.FromEveryone))
+		s.must(missing.Partition(s.ctx, cluster.FromEveryone))
 		fault := cluster.Mono()
 		_, err := s.Etcd.KillMajority(s.ctx)
-		s.ok(err)
+		s.must(err)
 		gone := cluster.Mono()
-		s.ok(s.WaitFor(s.ctx, s.Options.TTL+noticeTime, "the primary to step down", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the primary to step down", func(ctx context.Context) (bool, string) {
 			code := primary.Code(ctx, "/primary")
 			return code != http.StatusOK, fmt.Sprintf("/primary returned %d", code)
 		}))
-		s.nobodyWrites(gone+s.Options.TTL, w.Ledger, witness.Ledger)
-		s.ok(missing.Heal(s.ctx))
-		s.ok(s.Etcd.Restore(s.ctx))
-		s.settle()
-		s.ok(w.WaitAcks(s.ctx, 25, promoteTime))
+		s.checkNoWritesAfter(gone+s.Options.TTL, w.Ledger, witness.Ledger)
+		s.must(missing.Heal(s.ctx))
+		s.must(s.Etcd.Restore(s.ctx))
+		s.waitStable()
+		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
 		s.outage(w, fault)
-		s.judge(nothingLost, fault, w, witness)
+		s.verify(noLoss, fault, w, witness)
 	})
 }
 
 // waitFailsafeMembers waits until the failsafe key lists n members.
-func (s *story) failsafeOf(n int) {
+func (s *scenario) waitFailsafeMembers(n int) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, healTime, fmt.Sprintf("%d members in the failsafe key", n), func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("%d members in the failsafe key", n), func(ctx context.Context) (bool, string) {
 		text, err := s.Get(ctx, "failsafe")
 		members := map[string]string{}
 		if err == nil {
@@ -399,38 +399,38 @@ func (s *story) failsafeOf(n int) {
 // caught up. Crash recovery makes commits visible that were still waiting for confirmation.
 func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	t.Parallel()
-	s := begin(t, synchronous(t, cluster.Quorum, longTTL))
+	s := newScenario(t, syncOptions(t, cluster.Quorum, longTTL))
 	s.patch(map[string]any{"synchronous_mode_strict": true})
-	s.voters(2)
-	primary := s.settle()
+	s.waitVoters(2)
+	primary := s.waitStable()
 	for _, m := range s.Others(primary) {
-		s.ok(m.Freeze(s.ctx, cluster.Server))
+		s.must(m.Freeze(s.ctx, cluster.Server))
 	}
-	answer := make(chan error, 1)
+	resp := make(chan error, 1)
 	go func() {
 		_, err := primary.SQL(s.ctx, "CREATE TABLE unconfirmed AS SELECT 1 AS id")
-		answer <- err
+		resp <- err
 	}()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the commit to wait for a standby", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the commit to wait for a standby", func(ctx context.Context) (bool, string) {
 		n, err := primary.SQL(ctx, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'CREATE TABLE unconfirmed%'")
 		return n == "1", fmt.Sprint(n, err)
 	}))
-	s.ok(primary.Kill9(s.ctx, cluster.Postmaster))
-	if err := <-answer; err == nil {
+	s.must(primary.Kill9(s.ctx, cluster.Postmaster))
+	if err := <-resp; err == nil {
 		s.Fatal("a commit was acknowledged although all standbys are frozen")
 	}
-	s.ok(s.WaitFor(s.ctx, healTime, "PostgreSQL to restart with the table", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "PostgreSQL to restart with the table", func(ctx context.Context) (bool, string) {
 		n, err := primary.SQL(ctx, "SELECT count(*) FROM unconfirmed")
 		return n == "1", fmt.Sprint(n, err)
 	}))
-	s.ok(s.Holds(s.ctx, 2*time.Second, "/primary keeps failing", func(ctx context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, 2*time.Second, "/primary keeps failing", func(ctx context.Context) (bool, string) {
 		code := primary.Code(ctx, "/primary")
 		return code != http.StatusOK, fmt.Sprintf("/primary returned %d", code)
 	}))
 	for _, m := range s.Others(primary) {
-		s.ok(m.Thaw(s.ctx))
+		s.must(m.Thaw(s.ctx))
 	}
-	s.settle()
+	s.waitStable()
 }
 
 // TestFencer_StaleDeadlineSparesStandby restarts a primary that was replaced by a quorum failover before its lease
@@ -438,21 +438,21 @@ func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 // standby.
 func TestFencer_StaleDeadlineSparesStandby(t *testing.T) {
 	t.Parallel()
-	s := begin(t, synchronous(t, cluster.Quorum, longTTL))
-	s.voters(2)
-	old := s.settle()
-	s.ok(old.PowerOff(s.ctx))
+	s := newScenario(t, syncOptions(t, cluster.Quorum, longTTL))
+	s.waitVoters(2)
+	old := s.waitStable()
+	s.must(old.PowerOff(s.ctx))
 	deadline := cluster.Mono() + s.Options.TTL
-	_, err := s.WaitPrimary(s.ctx, promoteTime, old)
-	s.ok(err)
-	s.ok(old.PowerOn(s.ctx))
-	s.ok(s.WaitRole(s.ctx, old, "replica", healTime))
+	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+	s.must(err)
+	s.must(old.PowerOn(s.ctx))
+	s.must(s.WaitRole(s.ctx, old, "replica", recoveryTimeout))
 	left := deadline - cluster.Mono()
 	if left < 0 {
 		s.Fatalf("inconclusive: the member rejoined %s after the old deadline", -left)
 	}
 	server := old.PostmasterPID()
-	s.ok(s.Holds(s.ctx, left+2*time.Second, "the standby keeps running", func(context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, left+2*time.Second, "the standby keeps running", func(context.Context) (bool, string) {
 		now := old.PostmasterPID()
 		return now == server, fmt.Sprintf("postmaster PID changed from %d to %d", server, now)
 	}))

@@ -23,7 +23,7 @@ import (
 // responsible settings.
 func TestSettings_ExtremeValues(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 8 * time.Second})
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
 	for _, part := range []struct {
 		name     string
 		contexts []string
@@ -31,22 +31,22 @@ func TestSettings_ExtremeValues(t *testing.T) {
 		{"reload", []string{"sighup", "user", "superuser", "superuser-backend", "backend"}},
 		{"restart", []string{"postmaster"}},
 	} {
-		all := pgtest.Settings(t, s.settle().DSN(), part.contexts...)
+		all := pgtest.Settings(t, s.waitStable().DSN(), part.contexts...)
 		all = slices.DeleteFunc(all, func(p pgtest.Setting) bool {
 			// debug_discard_caches works only in debug builds, and an invalid session_preload_libraries locks out every
 			// role except superusers.
 			return p.Name == "debug_discard_caches" || p.Name == "session_preload_libraries"
 		})
-		w := walk{refused: map[string]string{}, restart: part.name == "restart"}
-		for i, round := range apart(t, pgtest.Rounds(all)) {
+		w := settingsTrial{refused: map[string]string{}, restart: part.name == "restart"}
+		for i, round := range splitByStartable(t, pgtest.Rounds(all)) {
 			if len(round) == 0 {
 				continue
 			}
 			t.Run(fmt.Sprintf("%s, round %d", part.name, i), func(t *testing.T) {
-				w.story = &story{T: t, Cluster: s.Cluster, ctx: t.Context()}
+				w.scenario = &scenario{T: t, Cluster: s.Cluster, ctx: t.Context()}
 				w.tried += len(round)
 				w.heldBack = i%2 == 1
-				for what, err := range pgtest.Culprits(round, w.endures) {
+				for what, err := range pgtest.Culprits(round, w.try) {
 					t.Errorf("%s: %v", what, err)
 				}
 			})
@@ -57,7 +57,7 @@ func TestSettings_ExtremeValues(t *testing.T) {
 
 // splitByStartable splits each round into the settings that PostgreSQL starts with and those that it does not. The
 // agent would hold back the latter, and the rest of the round with them.
-func apart(t *testing.T, rounds []map[string]string) (out []map[string]string) {
+func splitByStartable(t *testing.T, rounds []map[string]string) (out []map[string]string) {
 	t.Helper()
 	server := pgtest.Start(t)
 	for _, good := range rounds {
@@ -80,23 +80,23 @@ func apart(t *testing.T, rounds []map[string]string) (out []map[string]string) {
 }
 
 // settingsTrial holds the state of a test run over many settings.
-type walk struct {
-	*story
+type settingsTrial struct {
+	*scenario
 	restart bool
 	// heldBack is set if PostgreSQL cannot start with the settings, so that each member must keep its previous ones.
 	heldBack bool
 	tried    int
-	step     int
+	revision int
 	refused  map[string]string // values that the agents rejected, with the reason
 }
 
 // try applies the settings, performs a failover and reverts the settings. It returns the first failure.
-func (w *walk) endures(some map[string]string) error {
-	begun := cluster.Mono()
-	defer func() { w.Logf("%d settings took %s", len(some), (cluster.Mono() - begun).Round(time.Second)) }()
-	err := w.set(some)
+func (w *settingsTrial) try(some map[string]string) error {
+	started := cluster.Mono()
+	defer func() { w.Logf("%d settings took %s", len(some), (cluster.Mono() - started).Round(time.Second)) }()
+	err := w.apply(some)
 	if err == nil {
-		err = w.getsOverADeath()
+		err = w.failOver()
 	}
 	for _, m := range w.Members {
 		const held = "did not start with"
@@ -110,38 +110,38 @@ func (w *walk) endures(some map[string]string) error {
 	}
 	w.patch(parameters(none))
 	if err != nil {
-		w.ok(w.Repair(w.ctx))
+		w.must(w.Repair(w.ctx))
 	}
 	return err
 }
 
 // apply applies the settings on all members, except for those that the agents reject.
-func (w *walk) set(some map[string]string) error {
-	w.step++
-	mark := fmt.Sprintf("unkind.step = '%d'", w.step)
-	values := map[string]any{"unkind.step": w.step}
+func (w *settingsTrial) apply(some map[string]string) error {
+	w.revision++
+	mark := fmt.Sprintf("unkind.step = '%d'", w.revision)
+	values := map[string]any{"unkind.step": w.revision}
 	for name, v := range some {
 		values[name] = v
 	}
 	for {
-		answer, err := w.Members[0].HTTP(w.ctx, http.MethodPatch, "/config", parameters(values))
+		resp, err := w.Members[0].HTTP(w.ctx, http.MethodPatch, "/config", parameters(values))
 		if err != nil {
 			return err
 		}
-		if answer.Code == http.StatusOK {
+		if resp.Code == http.StatusOK {
 			break
 		}
-		names := slices.DeleteFunc(slices.Collect(maps.Keys(values)), func(n string) bool { return !strings.Contains(answer.Body, "parameters."+n+":") })
+		names := slices.DeleteFunc(slices.Collect(maps.Keys(values)), func(n string) bool { return !strings.Contains(resp.Body, "parameters."+n+":") })
 		if len(names) == 0 {
-			return fmt.Errorf("PATCH /config: %v", answer)
+			return fmt.Errorf("PATCH /config: %v", resp)
 		}
 		for _, n := range names {
-			w.refused[fmt.Sprintf("%s=%v", n, values[n])] = answer.Body
+			w.refused[fmt.Sprintf("%s=%v", n, values[n])] = resp.Body
 			delete(values, n)
 		}
 	}
 	var text []byte
-	err := w.WaitFor(w.ctx, noticeTime, "postgresql.conf to be updated on all members", func(context.Context) (ok bool, state string) {
+	err := w.WaitFor(w.ctx, shortTimeout, "postgresql.conf to be updated on all members", func(context.Context) (ok bool, state string) {
 		for _, m := range w.Members {
 			var err error
 			if text, err = os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil || !strings.Contains(string(text), mark) {
@@ -157,7 +157,7 @@ func (w *walk) set(some map[string]string) error {
 	}
 	if err == nil && w.restart {
 		var out string
-		w.ok(w.WaitFor(w.ctx, healTime, "automatic restarts to finish", func(context.Context) (bool, string) {
+		w.must(w.WaitFor(w.ctx, recoveryTimeout, "automatic restarts to finish", func(context.Context) (bool, string) {
 			out, err = w.Pghactl("restart", w.Options.Scope, "--force")
 			return err == nil || !strings.Contains(err.Error()+out, "restart already in progress"), out
 		}))
@@ -173,28 +173,28 @@ func (w *walk) set(some map[string]string) error {
 }
 
 // failOver powers the primary off, waits for a new primary and checks that the old one rejoins.
-func (w *walk) getsOverADeath() error {
-	primary, err := w.whole()
+func (w *settingsTrial) failOver() error {
+	primary, err := w.waitStreaming()
 	if err != nil {
 		return err
 	}
 	if err := primary.PowerOff(w.ctx); err != nil {
 		return err
 	}
-	err = w.WaitFor(w.ctx, promoteTime, "a new primary", func(ctx context.Context) (bool, string) { return w.Primary(ctx) != nil, "none" })
+	err = w.WaitFor(w.ctx, promoteTimeout, "a new primary", func(ctx context.Context) (bool, string) { return w.Primary(ctx) != nil, "none" })
 	if err := primary.PowerOn(w.ctx); err != nil {
 		return err
 	}
 	if err == nil {
-		_, err = w.whole()
+		_, err = w.waitStreaming()
 	}
 	return err
 }
 
 // waitStreaming waits until there is a primary and all other members are streaming. It queries the agents, because the
 // settings would also affect an SQL session.
-func (w *walk) whole() (primary *cluster.Member, err error) {
-	err = w.WaitFor(w.ctx, healTime, "a primary and its replicas", func(ctx context.Context) (bool, string) {
+func (w *settingsTrial) waitStreaming() (primary *cluster.Member, err error) {
+	err = w.WaitFor(w.ctx, recoveryTimeout, "a primary and its replicas", func(ctx context.Context) (bool, string) {
 		if primary = w.Primary(ctx); primary == nil {
 			return false, "no primary"
 		}

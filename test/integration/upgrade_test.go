@@ -20,20 +20,20 @@ import (
 )
 
 // installation is an agent binary that can be replaced while a cluster is running it.
-type installed struct {
+type installation struct {
 	*testing.T
 	path, version string
 	content       []byte
 }
 
-func install(t *testing.T) *installed {
+func install(t *testing.T) *installation {
 	t.Helper()
 	bin, err := cluster.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	source := filepath.Join(bin, "pgha-agent")
-	said, err := exec.CommandContext(t.Context(), source, "--version").Output()
+	output, err := exec.CommandContext(t.Context(), source, "--version").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,8 +42,8 @@ func install(t *testing.T) *installed {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover temporary directory is harmless
-	p := &installed{T: t, path: filepath.Join(dir, "pgha-agent")}
-	p.version = strings.TrimPrefix(strings.TrimSpace(string(said)), "pgha-agent ")
+	p := &installation{T: t, path: filepath.Join(dir, "pgha-agent")}
+	p.version = strings.TrimPrefix(strings.TrimSpace(string(output)), "pgha-agent ")
 	if p.content, err = os.ReadFile(source); err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func install(t *testing.T) *installed {
 
 // put installs the binary with a different version string of the same length. It replaces the file by renaming, as a
 // package manager does.
-func (p *installed) put(mark string) (version string) {
+func (p *installation) put(mark string) (version string) {
 	p.Helper()
 	version = mark + p.version[len(mark):]
 	stamped := bytes.ReplaceAll(p.content, []byte(p.version), []byte(version))
@@ -74,9 +74,9 @@ type buildsStatus struct {
 		Version string `json:"version"`
 	} `json:"pgha"`
 	Fencer struct {
-		Version string `json:"version"`
-		PID     int    `json:"pid"`
-		Wire    string `json:"network_fence"`
+		Version  string `json:"version"`
+		PID      int    `json:"pid"`
+		NetFence string `json:"network_fence"`
 	} `json:"fencer"`
 	Loop struct {
 		Problems []problem.Problem `json:"problems"`
@@ -85,17 +85,16 @@ type buildsStatus struct {
 
 // waitBuilds waits until the agent and the fencer have the given versions, and the agent reports a problem exactly if
 // they differ.
-func (s *story) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsStatus) {
+func (s *scenario) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsStatus) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("agent %s and fencer %s on %s", agent, fencer, m.Name), func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("agent %s and fencer %s on %s", agent, fencer, m.Name), func(ctx context.Context) (bool, string) {
 		g = buildsStatus{}
-		answer, err := m.HTTP(ctx, http.MethodGet, "/pgha/status", nil)
-		if err != nil || json.Unmarshal([]byte(answer.Body), &g) != nil {
-			return false, fmt.Sprint(answer, err)
+		resp, err := m.HTTP(ctx, http.MethodGet, "/pgha/status", nil)
+		if err != nil || json.Unmarshal([]byte(resp.Body), &g) != nil {
+			return false, fmt.Sprint(resp, err)
 		}
-		told := strings.Contains(strings.Join(problem.Strings(g.Loop.Problems),
-			"\n"), "another build than its agent ("+fencer+")")
-		return g.Pgha.Version == agent && g.Fencer.Version == fencer && told == (agent != fencer), answer.Body
+		reported := strings.Contains(strings.Join(g.Loop.Problems, "\n"), "another build than its agent ("+fencer+")")
+		return g.Pgha.Version == agent && g.Fencer.Version == fencer && reported == (agent != fencer), resp.Body
 	}))
 	return g
 }
@@ -106,59 +105,59 @@ func TestUpgrade_FencerReplacedOnRestart(t *testing.T) {
 	t.Parallel()
 	program := install(t)
 	before := program.put("1")
-	o := durable(t)
+	o := durableOptions(t)
 	o.Agent = program.path
-	s := begin(t, o)
+	s := newScenario(t, o)
 	var after string
-	s.chapter("the agents are upgraded", func(s *story) {
-		primary := s.settle()
+	s.step("the agents are upgraded", func(s *scenario) {
+		primary := s.waitStable()
 		after = program.put("2") // before the writer starts, because copying the binary could delay it
-		w := s.load(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: noticeTime, StatementTimeout: noticeTime})
+		w := s.startWriter(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: shortTimeout, StatementTimeout: shortTimeout})
 		fault := cluster.Mono()
 		for _, m := range s.Members {
 			old := s.waitBuilds(m, before, before)
-			s.ok(m.Kill9(s.ctx, cluster.Agent))
-			s.ok(m.Start())
-			s.settle()
+			s.must(m.Kill9(s.ctx, cluster.Agent))
+			s.must(m.Start())
+			s.waitStable()
 			if now := s.waitBuilds(m, after, before); now.Fencer.PID != old.Fencer.PID {
 				s.Errorf("the fencer of %s was replaced: %+v, then %+v", m.Name, old.Fencer, now.Fencer)
 			}
 		}
-		s.unfailing(w)
-		s.steady(w, fault)
-		s.judge(nothingLost, fault, w, nil)
+		s.checkNoFailedWrites(w)
+		s.checkSameServer(w, fault)
+		s.verify(noLoss, fault, w, nil)
 	})
-	s.chapter("PostgreSQL is restarted", func(s *story) {
-		w := s.load(cluster.WriterOptions{})
-		witness := s.witness()
-		primary := s.settle()
+	s.step("PostgreSQL is restarted", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		primary := s.waitStable()
 		fault := cluster.Mono()
 		for _, m := range append(s.Others(primary), primary) {
 			old, err := m.Processes(cluster.Fencers)
-			s.ok(err)
-			answer, err := m.HTTP(s.ctx, http.MethodPost, "/restart", map[string]any{})
-			if err != nil || answer.Code != http.StatusOK {
-				s.Fatalf("restart of %s: %v %v", m.Name, answer, err)
+			s.must(err)
+			resp, err := m.HTTP(s.ctx, http.MethodPost, "/restart", map[string]any{})
+			if err != nil || resp.Code != http.StatusOK {
+				s.Fatalf("restart of %s: %v %v", m.Name, resp, err)
 			}
-			if now := s.waitBuilds(m, after, after); now.Fencer.Wire == "failed" {
+			if now := s.waitBuilds(m, after, after); now.Fencer.NetFence == "failed" {
 				s.Errorf("the new fencer of %s could not install the network fence: %+v", m.Name, now.Fencer)
 			}
-			s.ok(s.WaitFor(s.ctx, noticeTime, "both processes of the old fencer to exit", func(context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, shortTimeout, "both processes of the old fencer to exit", func(context.Context) (bool, string) {
 				now, err := m.Processes(cluster.Fencers)
-				return err == nil && len(now) == 2 && !same(old, now), fmt.Sprint(old, now, err)
+				return err == nil && len(now) == 2 && !sharePID(old, now), fmt.Sprint(old, now, err)
 			}))
-			s.settle()
+			s.waitStable()
 		}
-		if now := s.settle(); now != primary {
+		if now := s.waitStable(); now != primary {
 			s.Errorf("the primary moved from %s to %s", primary.Name, now.Name)
 		}
 		s.outage(w, fault)
-		s.judge(nothingLost, fault, w, witness)
+		s.verify(noLoss, fault, w, witness)
 	})
 }
 
 // sharePID reports whether the two lists have a process in common.
-func same(a, b []cluster.Process) bool {
+func sharePID(a, b []cluster.Process) bool {
 	for _, x := range a {
 		for _, y := range b {
 			if x.PID == y.PID {

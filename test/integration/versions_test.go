@@ -17,78 +17,78 @@ import (
 
 // TestVersions_Lifecycle tests cloning, a switchover, a failover with divergence and a restart with each PostgreSQL
 // version under $PGHA_VERSIONS.
-func TestVersions_Lifecycle(t *testing.T) { eachVersion(t, livesWith) }
+func TestVersions_Lifecycle(t *testing.T) { eachVersion(t, runLifecycle) }
 
 // TestVersions_Subscriber tests logical slot failover with each version. From version 17, PostgreSQL synchronizes the
 // slots to the standbys; before that, pgha does.
 func TestVersions_Subscriber(t *testing.T) {
 	eachVersion(t, func(t *testing.T, bin string) {
-		o := subscribed(t)
+		o := logicalOptions(t)
 		o.PostgresBin = bin
-		copied := filepath.Base(filepath.Dir(bin)) >= "17"
-		if copied {
+		nativeSync := filepath.Base(filepath.Dir(bin)) >= "17"
+		if nativeSync {
 			maps.Copy(o.Parameters, map[string]any{"sync_replication_slots": "on", "hot_standby_feedback": "on", "synchronized_standby_slots": "a,b,c"})
 		}
-		begin(t, o).keepsSubscriber(copied)
+		newScenario(t, o).checkLogicalConsumers(nativeSync)
 	})
 }
 
-func eachVersion(t *testing.T, live func(t *testing.T, bin string)) {
+func eachVersion(t *testing.T, run func(t *testing.T, bin string)) {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(os.Getenv("PGHA_VERSIONS"), "*", "bin"))
 	if err != nil || len(found) == 0 {
 		t.Fatalf("no PostgreSQL installations under $PGHA_VERSIONS (run make versions): %v", err)
 	}
 	for _, bin := range found {
-		t.Run(filepath.Base(filepath.Dir(bin)), func(t *testing.T) { live(t, bin) })
+		t.Run(filepath.Base(filepath.Dir(bin)), func(t *testing.T) { run(t, bin) })
 	}
 }
 
-func livesWith(t *testing.T, bin string) {
+func runLifecycle(t *testing.T, bin string) {
 	t.Helper()
-	s := begin(t, cluster.Options{
+	s := newScenario(t, cluster.Options{
 		PostgresBin: bin, HAProxy: true, Network: cluster.Namespaces, TTL: 8 * time.Second,
 		Parameters: map[string]any{"autovacuum": "off"}, // so that only the clients commit transactions
 	})
-	s.chapter("switchover", func(s *story) { s.switchTo(s.Others(s.settle())[0]) })
-	s.chapter("a diverged primary fails and rejoins", func(s *story) {
+	s.step("switchover", func(s *scenario) { s.switchTo(s.Others(s.waitStable())[0]) })
+	s.step("a diverged primary fails and rejoins", func(s *scenario) {
 		l := s.diverge()
-		s.ok(l.old.Start())
-		s.settle()
-		s.follows(l)
+		s.must(l.old.Start())
+		s.waitStable()
+		s.checkRejoined(l)
 		if !l.old.Logged("job done", `"rewind"`) {
 			s.Errorf("%s did not rejoin with pg_rewind\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
-	s.chapter("a setting that requires a restart", func(s *story) {
+	s.step("a setting that requires a restart", func(s *scenario) {
 		s.patch(parameters(map[string]any{"max_connections": 60}))
 		s.ctl("restart", "--force", "--wait")
 		for _, m := range s.Members {
-			s.shows(m, "max_connections", "60")
+			s.waitSetting(m, "max_connections", "60")
 		}
 	})
-	s.chapter("bin_dir temporarily points to another major version", func(s *story) {
-		m, version, other := s.Others(s.settle())[0], filepath.Base(filepath.Dir(bin)), "15"
+	s.step("bin_dir temporarily points to another major version", func(s *scenario) {
+		m, version, other := s.Others(s.waitStable())[0], filepath.Base(filepath.Dir(bin)), "15"
 		if version == other {
 			other = "17"
 		}
-		programs := func(dir string) {
-			s.ok(m.Stop(s.ctx))
-			s.ok(m.Reconfigure(func(file map[string]any) { file["postgresql"].(map[string]any)["bin_dir"] = dir }))
-			s.ok(m.Start())
+		useBinDir := func(dir string) {
+			s.must(m.Stop(s.ctx))
+			s.must(m.Reconfigure(func(file map[string]any) { file["postgresql"].(map[string]any)["bin_dir"] = dir }))
+			s.must(m.Start())
 		}
 		dir := filepath.Join(os.Getenv("PGHA_VERSIONS"), other, "bin")
-		programs(dir)
-		s.problem(m, fmt.Sprintf("it is of PostgreSQL %s, and %s/postgres is of %s: name the programs of %[1]s in postgresql.bin_dir", version, dir, other))
-		programs(bin)
-		s.settle()
+		useBinDir(dir)
+		s.waitProblem(m, fmt.Sprintf("it is of PostgreSQL %s, and %s/postgres is of %s: name the programs of %[1]s in postgresql.bin_dir", version, dir, other))
+		useBinDir(bin)
+		s.waitStable()
 		if m.Logged("job started", `"clone"`) || m.Logged("job started", `"rewind"`) {
 			s.Errorf("%s was recloned or rewound\n%s", m.Name, s.Dump(s.ctx))
 		}
 	})
 	for _, m := range s.Members { // look for queries that use a view or function that this version lacks
 		log, err := os.ReadFile(filepath.Join(m.StateDir(), "postgres.log"))
-		s.ok(err)
+		s.must(err)
 		if refused := regexp.MustCompile(`ERROR:.*(does not exist|syntax|unrecognized|denied).*\n.*`).FindAllString(string(log), -1); len(refused) > 0 {
 			t.Errorf("PostgreSQL on %s rejected queries: %q", m.Name, slices.Compact(refused))
 		}

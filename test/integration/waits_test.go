@@ -21,14 +21,14 @@ import (
 // clones otherwise.
 func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
-	s.chapter("pg_rewind waits for a slow first checkpoint on the leader", func(s *story) {
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
+	s.step("pg_rewind waits for a slow first checkpoint on the leader", func(s *scenario) {
 		var held []cluster.Process
-		for _, m := range s.Others(s.settle()) {
+		for _, m := range s.Others(s.waitStable()) {
 			held = append(held, s.serverProcess(m, "checkpointer"))
 		}
 		for _, p := range held {
-			s.ok(p.Signal(unix.SIGSTOP))
+			s.must(p.Signal(unix.SIGSTOP))
 		}
 		defer func() {
 			for _, p := range held {
@@ -36,27 +36,27 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 			}
 		}()
 		l := s.diverge()
-		s.ok(l.old.Start())
-		s.ok(s.WaitLog(s.ctx, l.old, noticeTime, "first checkpoint"))
-		s.ok(s.Holds(s.ctx, 5*time.Second, "no rewind or clone starts before the checkpoint", func(context.Context) (bool, string) {
+		s.must(l.old.Start())
+		s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "first checkpoint"))
+		s.must(s.Holds(s.ctx, 5*time.Second, "no rewind or clone starts before the checkpoint", func(context.Context) (bool, string) {
 			return !l.old.Logged("job started", `"rewind"`) && !l.old.Logged("job started", `"clone"`), "a job was started"
 		}))
 		for _, p := range held {
-			s.ok(p.Signal(unix.SIGCONT))
+			s.must(p.Signal(unix.SIGCONT))
 		}
-		s.settle()
-		s.follows(l)
+		s.waitStable()
+		s.checkRejoined(l)
 		if !l.old.Logged("job done", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
-	s.chapter("a missing privilege leads to a clone", func(s *story) {
+	s.step("a missing privilege leads to a clone", func(s *scenario) {
 		l := s.diverge()
 		_, err := l.successor.SQL(s.ctx, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
-		s.ok(err)
-		s.ok(l.old.Start())
-		s.settle()
-		s.follows(l)
+		s.must(err)
+		s.must(l.old.Start())
+		s.waitStable()
+		s.checkRejoined(l)
 		if !l.old.Logged("job failed", `"rewind"`, "permission denied") || !l.old.Logged("job done", `"clone"`) {
 			s.Errorf("%s was not cloned after pg_rewind was denied permission", l.old.Name)
 		}
@@ -70,37 +70,37 @@ func TestShutdown_DoesNotWaitForArchiver(t *testing.T) {
 	archive := filepath.Join(t.TempDir(), "archive")
 	set, hold := archiveTo(t, archive), archive+".hold"
 	set["archive_command"] = "while test -e " + hold + "; do sleep 0.1; done"
-	s := begin(t, cluster.Options{HAProxy: true, TTL: 15 * time.Second, Parameters: set})
-	primary := s.settle()
-	w, witness, start := s.load(cluster.WriterOptions{}), s.witness(), cluster.Mono()
-	s.ok(os.WriteFile(hold, nil, 0o600))
+	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 15 * time.Second, Parameters: set})
+	primary := s.waitStable()
+	w, witness, start := s.startWriter(cluster.WriterOptions{}), s.startWitness(), cluster.Mono()
+	s.must(os.WriteFile(hold, nil, 0o600))
 	_, err := primary.SQL(s.ctx, "SELECT pg_switch_wal()")
-	s.ok(err)
+	s.must(err)
 	fault := cluster.Mono()
-	s.ok(primary.Stop(s.ctx))
-	s.ok(w.WaitAcks(s.ctx, 25, noticeTime))
-	s.soon(w, fault)
+	s.must(primary.Stop(s.ctx))
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	s.checkShortOutage(w, fault)
 	if left, err := primary.Processes(cluster.Server); err != nil || len(left) > 0 {
 		s.Errorf("PostgreSQL is still running: %v, %v", left, err)
 	}
-	s.ok(os.Remove(hold))
-	s.ok(primary.Start())
-	s.judge(nothingLost, start, w, witness)
+	s.must(os.Remove(hold))
+	s.must(primary.Start())
+	s.verify(noLoss, start, w, witness)
 }
 
 // TestReplica_SlowDiskKeepsStreaming checks that a WAL receiver that is blocked on disk I/O, and so receives no
 // messages, keeps its connection.
 func TestReplica_SlowDiskKeepsStreaming(t *testing.T) {
 	t.Parallel()
-	s := begin(t, cluster.Options{TTL: 8 * time.Second})
-	standby := s.Others(s.settle())[0]
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
+	standby := s.Others(s.waitStable())[0]
 	before := s.serverProcess(standby, "walreceiver")
 	for range 3 {
-		s.ok(before.Signal(unix.SIGSTOP))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
-		s.ok(s.Holds(s.ctx, 3*time.Second, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
-		s.ok(before.Signal(unix.SIGCONT))
-		s.settle()
+		s.must(before.Signal(unix.SIGSTOP))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
+		s.must(s.Holds(s.ctx, 3*time.Second, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
+		s.must(before.Signal(unix.SIGCONT))
+		s.waitStable()
 	}
 	if now := s.serverProcess(standby, "walreceiver"); now.PID != before.PID {
 		s.Errorf("streaming was interrupted: WAL receiver PID %d → %d", before.PID, now.PID)
@@ -112,11 +112,11 @@ func TestReplica_SlowDiskKeepsStreaming(t *testing.T) {
 func TestProblems_UnwritableLeader(t *testing.T) {
 	t.Parallel()
 	const small = 400 << 20
-	s := begin(t, cluster.Options{TTL: 8 * time.Second, Volumes: map[string]int64{"a": small, "b": small, "c": small}})
-	leader := s.settle()
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Volumes: map[string]int64{"a": small, "b": small, "c": small}})
+	leader := s.waitStable()
 	var free func() error
 	for _, c := range []struct {
-		name, says string
+		name, want string
 		begin, end func()
 	}{
 		{
@@ -129,17 +129,17 @@ func TestProblems_UnwritableLeader(t *testing.T) {
 			func() {
 				var err error
 				free, err = leader.FillVolume()
-				s.ok(err)
+				s.must(err)
 			},
-			func() { s.ok(free()) },
+			func() { s.must(free()) },
 		},
 		{
 			"PostgreSQL hangs", "has not answered",
-			func() { s.ok(leader.Freeze(s.ctx, cluster.Server)) }, func() { s.ok(leader.Thaw(s.ctx)) },
+			func() { s.must(leader.Freeze(s.ctx, cluster.Server)) }, func() { s.must(leader.Thaw(s.ctx)) },
 		},
 	} {
 		s.T.Run(c.name, func(t *testing.T) {
-			part := &story{T: t, Cluster: s.Cluster, ctx: t.Context()}
+			part := &scenario{T: t, Cluster: s.Cluster, ctx: t.Context()}
 			row := func(out string) string {
 				for line := range strings.SplitSeq(out, "\n") {
 					if strings.Contains(line, "Leader") {
@@ -149,12 +149,12 @@ func TestProblems_UnwritableLeader(t *testing.T) {
 				return ""
 			}
 			c.begin()
-			part.ok(s.WaitFor(part.ctx, healTime, "pghactl list to report the problem", func(context.Context) (bool, string) {
+			part.must(s.WaitFor(part.ctx, recoveryTimeout, "pghactl list to report the problem", func(context.Context) (bool, string) {
 				out, err := s.Pghactl("list")
-				return err == nil && strings.Contains(row(out), "takes no writes") && strings.Contains(strings.Join(strings.Fields(out), " "), c.says), out
+				return err == nil && strings.Contains(row(out), "takes no writes") && strings.Contains(strings.Join(strings.Fields(out), " "), c.want), out
 			}))
 			c.end()
-			part.ok(s.WaitFor(part.ctx, healTime, "pghactl list to show the leader as running", func(context.Context) (bool, string) {
+			part.must(s.WaitFor(part.ctx, recoveryTimeout, "pghactl list to show the leader as running", func(context.Context) (bool, string) {
 				out, err := s.Pghactl("list")
 				return err == nil && strings.Contains(row(out), "running"), out
 			}))
@@ -163,9 +163,9 @@ func TestProblems_UnwritableLeader(t *testing.T) {
 }
 
 // serverProcess finds a PostgreSQL process by its title, waiting until the process has set it.
-func (s *story) serverProcess(m *cluster.Member, title string) (found cluster.Process) {
+func (s *scenario) serverProcess(m *cluster.Member, title string) (found cluster.Process) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the "+title+" of "+m.Name, func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the "+title+" of "+m.Name, func(context.Context) (bool, string) {
 		all, err := m.Processes(cluster.Server)
 		i := slices.IndexFunc(all, func(p cluster.Process) bool { return strings.Contains(strings.Join(p.Args, " "), title) })
 		if i >= 0 {

@@ -44,34 +44,34 @@ func TestWatchdog_RequiredForLeadership(t *testing.T) {
 		return pipe
 	}
 	device("a")
-	s := begin(t, cluster.Options{Names: []string{"a", "b"}, TTL: 5 * time.Second, Config: func(name string, config map[string]any) {
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 5 * time.Second, Config: func(name string, config map[string]any) {
 		config["watchdog"] = map[string]any{"mode": "required", "driver": "testing", "device": filepath.Join(dir, name)}
 		config["pgha"] = map[string]any{"heartbeat_log": true}
 	}})
-	primary := s.settle()
+	primary := s.waitStable()
 	if primary.Name != "a" {
 		t.Fatalf("%s is the leader without a watchdog device", primary.Name)
 	}
 	b := s.Others(primary)[0]
-	heartbeat := func(m *cluster.Member, words string) {
+	heartbeat := func(m *cluster.Member, want string) {
 		t.Helper()
-		s.ok(s.WaitFor(s.ctx, noticeTime, m.Name+" to log: "+words, func(context.Context) (bool, string) { return m.Logged(words), "" }))
+		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to log: "+want, func(context.Context) (bool, string) { return m.Logged(want), "" }))
 	}
 	heartbeat(primary, "no action. I am (a), the leader with the lock")
 	heartbeat(b, "no action. I am (b), a secondary, and following a leader (a)")
-	s.ok(primary.PowerOff(s.ctx))
-	s.problem(b, "watchdog.mode: required")
+	s.must(primary.PowerOff(s.ctx))
+	s.waitProblem(b, "watchdog.mode: required")
 	if code := b.Code(s.ctx, "/primary"); code == 200 {
 		t.Fatal("b is the leader without a watchdog device")
 	}
 	pipe := device("b")
-	s.ok(s.WaitFor(s.ctx, healTime, "b to become the leader", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "b to become the leader", func(ctx context.Context) (bool, string) {
 		return b.Code(ctx, "/primary") == 200, ""
 	}))
-	said := make([]byte, 64)
-	n, err := pipe.Read(said)
-	if err != nil || !strings.HasPrefix(string(said[:n]), "Ctimeout=2\n1") {
-		t.Errorf("b is the leader, but its watchdog device received %q, %v", said[:n], err)
+	output := make([]byte, 64)
+	n, err := pipe.Read(output)
+	if err != nil || !strings.HasPrefix(string(output[:n]), "Ctimeout=2\n1") {
+		t.Errorf("b is the leader, but its watchdog device received %q, %v", output[:n], err)
 	}
 	heartbeat(b, "promoted self to leader by acquiring session lock")
 	heartbeat(b, "no action. I am (b), the leader with the lock")

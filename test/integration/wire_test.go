@@ -22,7 +22,7 @@ import (
 
 // netFenceOptions returns the options for an asynchronous cluster with the given network_fence mode. In such a cluster
 // only the lease deadline prevents two servers from acknowledging writes.
-func wired(fence string) cluster.Options {
+func netFenceOptions(fence string) cluster.Options {
 	return cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true, TTL: 8 * time.Second,
 		Config: func(_ string, config map[string]any) { config["pgha"] = map[string]any{"network_fence": fence} },
@@ -37,16 +37,16 @@ func TestNetFence_BlocksWithoutFencerProcess(t *testing.T) {
 	for _, fence := range []string{"required", "off"} {
 		t.Run("network_fence "+fence, func(t *testing.T) {
 			t.Parallel()
-			s := begin(t, wired(fence))
-			s.chapter("agent and both fencer processes are killed", func(s *story) {
-				s.wireStory(fence, func(old *cluster.Member) { s.ok(old.Kill9(s.ctx, cluster.Agent|cluster.Fencers)) },
+			s := newScenario(t, netFenceOptions(fence))
+			s.step("agent and both fencer processes are killed", func(s *scenario) {
+				s.checkNetFence(fence, func(old *cluster.Member) { s.must(old.Kill9(s.ctx, cluster.Agent|cluster.Fencers)) },
 					func(*cluster.Member) {},
-					func(old *cluster.Member) { s.ok(old.Start()) })
+					func(old *cluster.Member) { s.must(old.Start()) })
 			})
-			s.chapter("the node is frozen and PostgreSQL resumes before its fencer", func(s *story) {
-				s.wireStory(fence, func(old *cluster.Member) { s.ok(old.Freeze(s.ctx, cluster.Node)) },
-					func(old *cluster.Member) { s.ok(old.ThawOnly(s.ctx, cluster.Server)) },
-					func(old *cluster.Member) { s.ok(old.Thaw(s.ctx)) })
+			s.step("the node is frozen and PostgreSQL resumes before its fencer", func(s *scenario) {
+				s.checkNetFence(fence, func(old *cluster.Member) { s.must(old.Freeze(s.ctx, cluster.Node)) },
+					func(old *cluster.Member) { s.must(old.ThawOnly(s.ctx, cluster.Server)) },
+					func(old *cluster.Member) { s.must(old.Thaw(s.ctx)) })
 			})
 		})
 	}
@@ -54,20 +54,20 @@ func TestNetFence_BlocksWithoutFencerProcess(t *testing.T) {
 
 // checkNetFence injects a fault into the primary and waits for a new primary. It then calls wake, gives the old server
 // time to acknowledge writes, and undoes the fault.
-func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) {
+func (s *scenario) checkNetFence(fence string, begin, wake, end func(*cluster.Member)) {
 	s.Helper()
-	w := s.load(cluster.WriterOptions{})
-	witness := s.witness()
-	old := s.settle()
+	w := s.startWriter(cluster.WriterOptions{})
+	witness := s.startWitness()
+	old := s.waitStable()
 	server := old.PostmasterPID()
 	fault := cluster.Mono()
 	begin(old)
-	successor, err := s.WaitPrimary(s.ctx, promoteTime, old)
-	s.ok(err)
-	s.resumed(w, successor)
+	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+	s.must(err)
+	s.waitWritesOn(w, successor)
 	wake(old)
 	woken := cluster.Mono()
-	s.ok(s.WaitFor(s.ctx, noticeTime, "the old primary to have had time to acknowledge writes", func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the old primary to have had time to acknowledge writes", func(context.Context) (bool, string) {
 		late := lateAcks(witness.Ledger, old, successor)
 		return cluster.Mono()-woken > time.Second && (late > 0 || fence != "off"), fmt.Sprint(late, " late acknowledgements")
 	}))
@@ -77,7 +77,7 @@ func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) 
 	late := lateAcks(witness.Ledger, old, successor)
 	end(old)
 	s.outage(w, fault)
-	s.settle()
+	s.waitStable()
 	clients, sessions := w.Stop(), witness.Stop()
 	if fence == "off" {
 		// This is the control case: it proves that the test can detect split brain.
@@ -91,7 +91,7 @@ func (s *story) wireStory(fence string, begin, wake, end func(*cluster.Member)) 
 		s.Errorf("the old primary acknowledged %d writes after the new primary's first: %s", late, sessions)
 	}
 	s.Logf("client: %s; witness: %s", clients, sessions)
-	if lost, err := s.Verify(s.ctx, successor, w.Ledger); err != nil || len(s.beforeTail(w.Ledger.Acks(), lost, fault)) > 0 {
+	if lost, err := s.Verify(s.ctx, successor, w.Ledger); err != nil || len(s.excludeTail(w.Ledger.Acks(), lost, fault)) > 0 {
 		s.Errorf("rows are missing: %v, %v", lost, err)
 	}
 }
@@ -116,51 +116,51 @@ func lateAcks(l *cluster.Ledger, old, successor *cluster.Member) int {
 // that only the fencer keeps it.
 func TestNetFence_WithoutRoot(t *testing.T) {
 	t.Parallel()
-	o := wired("required")
-	o.AsPostgres, o.Names, o.Agent = true, []string{"a", "b"}, withRight(t)
-	s := begin(t, o)
+	o := netFenceOptions("required")
+	o.AsPostgres, o.Names, o.Agent = true, []string{"a", "b"}, agentWithNetAdmin(t)
+	s := newScenario(t, o)
 	for _, m := range s.Members {
 		for kind, want := range map[cluster.Kind]bool{
 			cluster.Agent: false, cluster.Postmaster: false, cluster.Backend: false, cluster.Fencers: true,
 		} {
-			s.mayClose(m, kind, want)
+			s.checkNetAdmin(m, kind, want)
 		}
 	}
-	s.chapter("the fencer is replaced", func(s *story) {
-		old := s.settle()
-		s.ok(old.Kill9(s.ctx, cluster.Fencers))
-		s.ok(s.WaitFor(s.ctx, noticeTime, "the new fencer to maintain the network fence", func(ctx context.Context) (bool, string) {
-			answer, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
+	s.step("the fencer is replaced", func(s *scenario) {
+		old := s.waitStable()
+		s.must(old.Kill9(s.ctx, cluster.Fencers))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the new fencer to maintain the network fence", func(ctx context.Context) (bool, string) {
+			resp, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
 			next := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, old.FencerPID())
-			return err == nil && strings.Contains(answer.Body, next) && strings.Contains(answer.Body, `"network_fence":"up"`), fmt.Sprint(answer, err)
+			return err == nil && strings.Contains(resp.Body, next) && strings.Contains(resp.Body, `"network_fence":"up"`), fmt.Sprint(resp, err)
 		}))
 	})
 }
 
 // checkNetAdmin checks whether the member's processes of the given kind have CAP_NET_ADMIN. It inspects at least one
 // process.
-func (s *story) mayClose(m *cluster.Member, kind cluster.Kind, want bool) {
+func (s *scenario) checkNetAdmin(m *cluster.Member, kind cluster.Kind, want bool) {
 	s.Helper()
-	s.ok(s.WaitFor(s.ctx, noticeTime, fmt.Sprintf("a running %s process on %s", kind, m.Name), func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("a running %s process on %s", kind, m.Name), func(context.Context) (bool, string) {
 		found, err := m.Processes(kind)
-		looked := 0
+		inspected := 0
 		for _, p := range found {
-			got, err := mayCloseWires(p)
+			got, err := hasNetAdmin(p)
 			if !p.Alive() {
 				continue // a short-lived backend may have exited, taking its /proc files with it
 			}
-			looked++
+			inspected++
 			if err != nil || got != want {
 				s.Errorf("%s of %s: has CAP_NET_ADMIN: %v, %v", kind, m.Name, got, err)
 			}
 		}
-		return looked > 0, fmt.Sprint(found, err)
+		return inspected > 0, fmt.Sprint(found, err)
 	}))
 }
 
 // agentWithNetAdmin returns the path of a copy of the agent binary with the file capability CAP_NET_ADMIN, as in the
 // image.
-func withRight(t *testing.T) string {
+func agentWithNetAdmin(t *testing.T) string {
 	t.Helper()
 	dir, err := cluster.BinDir()
 	if err == nil {
@@ -179,18 +179,18 @@ func withRight(t *testing.T) string {
 	path := filepath.Join(dir, "pgha-agent")
 	// Revision 2, permitted set only. With the effective bit set, the binary could not be executed in a container that
 	// lacks the capability.
-	right := binary.LittleEndian.AppendUint32(nil, 0x02000000)
+	capability := binary.LittleEndian.AppendUint32(nil, 0x02000000)
 	for _, word := range []uint32{1 << unix.CAP_NET_ADMIN, 0, 0, 0} {
-		right = binary.LittleEndian.AppendUint32(right, word)
+		capability = binary.LittleEndian.AppendUint32(capability, word)
 	}
-	if err := unix.Setxattr(path, "security.capability", right, 0); err != nil {
+	if err := unix.Setxattr(path, "security.capability", capability, 0); err != nil {
 		t.Fatalf("could not set CAP_NET_ADMIN on the binary: %v", err)
 	}
 	return path
 }
 
 // hasNetAdmin reports whether any thread of the process has CAP_NET_ADMIN or can acquire it.
-func mayCloseWires(p cluster.Process) (bool, error) {
+func hasNetAdmin(p cluster.Process) (bool, error) {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", p.PID))
 	var all uint64
 	read := 0
@@ -199,8 +199,8 @@ func mayCloseWires(p cluster.Process) (bool, error) {
 		for line := range strings.Lines(string(content)) {
 			name, value, _ := strings.Cut(line, ":")
 			if name == "CapPrm" || name == "CapInh" || name == "CapAmb" {
-				bits, wrong := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
-				err = errors.Join(err, wrong)
+				bits, parseErr := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
+				err = errors.Join(err, parseErr)
 				all |= bits
 				read++
 			}
@@ -216,14 +216,14 @@ func mayCloseWires(p cluster.Process) (bool, error) {
 // the leader, and reports the reason.
 func TestNetFence_RequiredForLeadership(t *testing.T) {
 	t.Parallel()
-	o := wired("required")
+	o := netFenceOptions("required")
 	o.Network, o.AsPostgres, o.Names = cluster.Loopback, true, []string{"a"}
-	s := &story{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
-	s.ok(s.WaitFor(s.ctx, bootTime, "the member to report the missing network fence", func(ctx context.Context) (bool, string) {
+	s := &scenario{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
+	s.must(s.WaitFor(s.ctx, bootTimeout, "the member to report the missing network fence", func(ctx context.Context) (bool, string) {
 		out, err := s.Pghactl("why")
 		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.network_fence: required"), fmt.Sprint(out, err)
 	}))
-	s.ok(s.Holds(s.ctx, s.Options.TTL, "no member becomes the primary", func(ctx context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, s.Options.TTL, "no member becomes the primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)
 		return p == nil, fmt.Sprint(p)
 	}))

@@ -44,16 +44,8 @@ SEED ?=
 FIRST ?= $(shell h=$$(git rev-parse --short=12 HEAD:internal 2>/dev/null) && echo $$((0x$$h >> 4)))
 FUZZTIME ?= 30s
 STATES ?= 1000000
-# Long stories of how a cluster is made, and of an operator's settings and troubles: `make test` has ten minutes, and leaves them
-# to `make integration-all`, with all whose name begins with TestLife: what ordinary settings, files and habits do to a cluster.
-LONG := TestLife.*|TestTroubles|TestConfiguration|TestBootstrapSurvivesPowerLossAtAnyMoment|TestMembersJoinByTheRulesOfTheBootstrap|$\
-	TestSynchronousModeOfChosenStandbys|TestARestartUnderAFullStore|TestAStandbyThatWasOutrunComesBack|$\
-	TestMembersHealWhereThereIsNoSpaceForTwoCopies|TestScheduledRestarts|$\
-	TestEtcdIsTheServiceManagers|TestAnUpgradeReachesTheFencer|TestCallbacksTellWhatBecameOfTheServer|$\
-	TestBootstrapSurvivesRandomPowerLoss|TestPermanent.*|TestAStandbyThatWasAwayFollowsTheNextLeader|TestASlowArchiveKeepsNobodyFromLeading|TestAnArchiveThatHangsKeepsNobodyFromVoting|$\
-	TestAStandbyCluster.*|TestTwoSitesTakeTheWritesInTurn|$\
-	TestNobodyLeadsWithoutTheWatchdogThatIsRequired|$\
-	TestAHungServerWaitsForAnOperator|TestAnOldDeadlineStrikesNoStandby|TestPartitionWhereCommitsWaitForAStandby
+# The integration tests that `make integration` skips, as a regular expression. `make integration-all` runs them.
+LONG := $(shell grep -o '^Test[A-Za-z0-9_]*' test/integration/long.txt | paste -sd '|')
 # make integration PG=17 has that version in place of the system's, as has each other target with servers.
 PG ?=
 ifneq ($(PG),)
@@ -171,13 +163,13 @@ PATRONI_REPO ?=
 .PHONY: interop
 interop: build ## Live with real Patronis in one cluster, move it over to pgha and back, and back it up with Barman and pgBackRest (as root)
 	@tools/deps.sh interop
-	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run 'Patroni|OfBoth|Barman|PgBackRest' -v $(TEST_ARGS) ./test/integration
+	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: versions
 versions: build ## Live through a failover with each PostgreSQL from 14 to 18 (as root)
 	@tools/deps.sh
 	@dir=$$(tools/postgres.sh); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last versions \
-		go test -tags 'integration interop' -count=1 -timeout 40m -run EachVersion -v $(TEST_ARGS) ./test/integration
+		go test -tags 'integration interop' -count=1 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
 .PHONY: acceptance

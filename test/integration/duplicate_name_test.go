@@ -26,7 +26,7 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 		fault := cluster.Mono()
 		s.must(spare.Start())
 		s.waitOneSurvivor(leader, spare)
-		s.waitOutput("another agent is called "+leader.Name+", too", "list")
+		s.waitOutput("also uses the member name "+leader.Name, "list")
 		s.checkNoFailedWrites(w)
 		s.verify(noLoss, fault, w, nil)
 	})
@@ -52,7 +52,7 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 		s.waitOutput("data directory is locked by another agent", "list")
 		spare.Name = leader.Name // like a container that mounts another container's volume
 		startOnLeaderData()
-		s.waitOutput("another agent is called "+leader.Name+", too", "list")
+		s.waitOutput("also uses the member name "+leader.Name, "list")
 		s.checkNoFailedWrites(w)
 		if now := leader.PostmasterPID(); now != server {
 			s.Errorf("the leader's postmaster PID changed from %d to %d", server, now)

@@ -78,18 +78,18 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 	})
 	s.step("value rejected by PostgreSQL", func(s *scenario) {
 		s.patch(parameters(map[string]any{"bgwriter_delay": "1h"}))
-		s.waitOutput("bgwriter_delay: postgresql refuses", "list")
+		s.waitOutput("bgwriter_delay: postgresql rejects", "list")
 		s.patch(parameters(map[string]any{"bgwriter_delay": "100ms"}))
-		waitCleared("bgwriter_delay: postgresql refuses")
+		waitCleared("bgwriter_delay: postgresql rejects")
 	})
 	s.step("failing archive_command", func(s *scenario) {
 		s.patch(parameters(map[string]any{"archive_command": "false"}))
 		s.waitSetting(primary, "archive_command", "false")
 		do(primary, "CREATE TABLE to_archive ()")
 		do(primary, "SELECT pg_switch_wal()")
-		s.waitOutput("archive_command fails for", "list")
+		s.waitOutput("archive_command is failing for", "list")
 		s.patch(parameters(map[string]any{"archive_command": "true"}))
-		waitCleared("archive_command fails for")
+		waitCleared("archive_command is failing for")
 	})
 	s.step("missing privilege for pg_rewind and wrong replication password", func(s *scenario) {
 		secret, err := primary.SQL(s.ctx, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'")
@@ -99,7 +99,7 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 		for _, m := range s.Members {
 			s.reload(m)
 		}
-		s.waitOutput("the password of role replicator", "list")
+		s.waitOutput("password authentication failed for role replicator", "list")
 		s.waitOutput("grant execute on function pg_catalog.pg_read_binary_file(text) to", "list")
 		do(primary, "ALTER ROLE replicator PASSWORD '"+secret+"'")
 		do(primary, "GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO rewinder")

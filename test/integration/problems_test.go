@@ -130,7 +130,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 			}))
 			s.must(m.Kill9(s.ctx, cluster.Agent))
 			s.must(m.Start())
-			s.waitReported(m, "etcd at "+garbageAddr+" does not answer as etcd does")
+			s.waitReported(m, "etcd at "+garbageAddr+" does not respond")
 		}
 		s.checkSameServer(w, fault)
 		if now := s.waitStable(); now != primary {
@@ -147,7 +147,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		} {
 			s.MarkLogs()
 			s.corruptKey(key)
-			s.waitReported(primary, "consensus store, "+key+": the value")
+			s.waitReported(primary, "invalid key in etcd: "+key+": the value")
 		}
 		s.checkStaysPrimary(primary, 2*s.Options.TTL)
 		for _, m := range s.Members {

@@ -46,7 +46,7 @@ func TestReload_IdentityChanges(t *testing.T) {
 			pg["connect_address"] = pg["listen"]
 		}))
 		s.reload(leader)
-		s.waitOutput("only when the agent is restarted (postgresql runs on): name, scope", "list", s.Options.Scope)
+		s.waitOutput("only when the agent is restarted: name, scope", "list", s.Options.Scope)
 		waitPublished("postgres://"+leader.PG(), "conn_url")
 		s.checkStaysPrimary(leader, 2*s.Options.TTL)
 		s.must(leader.WriteConfig())
@@ -69,7 +69,7 @@ func TestReload_IdentityChanges(t *testing.T) {
 			s.Fatalf("%v", taken.Addr())
 		}
 		move(address.Port)
-		s.waitOutput("restapi: what the configuration file says now is not in force", "list")
+		s.waitOutput("restapi: could not apply the changes from the configuration file", "list")
 		waitPublished("http://"+leader.API(), "api_url")
 		s.must(taken.Close())
 	})
@@ -107,7 +107,7 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 	}
 	s.step("log destination and format", func(s *scenario) {
 		reload(s, func(config, _ map[string]any) { config["log"] = map[string]any{"dir": "/proc/nowhere"} })
-		s.waitOutput("log: what the configuration file says now is not all in force", "list")
+		s.waitOutput("log: could not apply all changes from the configuration file", "list")
 		dir := filepath.Join(primary.Dir(), "log")
 		reload(s, func(config, _ map[string]any) {
 			config["log"] = map[string]any{"dir": dir, "type": "json", "dateformat": "%s", "format": []any{map[string]any{"asctime": "at"}, "levelname", "message"}}
@@ -148,7 +148,8 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 		waitMatch(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, primary.PGPort))
 		s.waitStable()
 	})
-	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "in force") {
+	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "[agent_restart_required]") ||
+		strings.Contains(out, "[config_reload_failed]") {
 		t.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent, out, err)
 	}
 }

@@ -99,7 +99,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		h.hang(s, "pg_basebackup")
 		_, err := s.Pghactl("reinit", s.Options.Scope, standby.Name, "--force")
 		s.must(err)
-		s.waitOutput("the source writes a checkpoint first", "list")
+		s.waitOutput("wait for the checkpoint on the source", "list")
 		h.waitKilled(s, "pg_basebackup")
 		s.waitStable()
 		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job done", `"clone"`) {
@@ -157,12 +157,12 @@ func (s *scenario) hangDuringBootstrap(h hangScripts, a, b, c *cluster.Member) {
 	s.Helper()
 	h.hang(s, "post_bootstrap")
 	s.must(a.Start())
-	s.waitOutput("it waits for initdb or bootstrap.post_bootstrap", "list")
+	s.waitOutput("check initdb and bootstrap.post_bootstrap", "list")
 	s.must(a.Stop(s.ctx))
 	h.waitKilled(s, "post_bootstrap")
 	h.hang(s, "initdb")
 	s.must(b.Start())
-	s.waitOutput("it waits for initdb or bootstrap.post_bootstrap", "list")
+	s.waitOutput("check initdb and bootstrap.post_bootstrap", "list")
 	s.must(c.Start())
 	h.waitKilled(s, "initdb")
 	primary, err := s.WaitPrimary(s.ctx, bootTimeout)
@@ -211,7 +211,7 @@ func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	}
 	s.must(leader.Start())
 	s.waitOutput("the start has been running for", "list")
-	s.waitOutput("did not get to the archive", "list")
+	s.waitOutput("[archive_gap]", "list")
 	s.must(os.Remove(hold))
 	s.waitStable()
 }

@@ -44,7 +44,7 @@ func TestSync_UnknownStandbyWithMemberName(t *testing.T) {
 		primary, voter := s.waitStable(), s.syncStandby()
 		s.startReceiver(primary, voter.Name)
 		s.waitProblem(primary, "which is the name of a member")
-		s.waitProblem(primary, "its confirmations do not count")
+		s.waitProblem(primary, "its confirmations are ignored")
 		s.waitVoters(1) // the member remains a voter, under a unique application_name
 		if now := s.syncStandby(); now != voter {
 			s.Errorf("the unknown standby caused %s to be replaced by %s as synchronous standby", voter.Name, now.Name)

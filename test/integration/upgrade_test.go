@@ -93,7 +93,8 @@ func (s *scenario) waitBuilds(m *cluster.Member, agent, fencer string) (g builds
 		if err != nil || json.Unmarshal([]byte(resp.Body), &g) != nil {
 			return false, fmt.Sprint(resp, err)
 		}
-		reported := strings.Contains(strings.Join(g.Loop.Problems, "\n"), "another build than its agent ("+fencer+")")
+		problems := strings.Join(problem.Strings(g.Loop.Problems), "\n")
+		reported := strings.Contains(problems, "another build than its agent ("+fencer+")")
 		return g.Pgha.Version == agent && g.Fencer.Version == fencer && reported == (agent != fencer), resp.Body
 	}))
 	return g

@@ -5,7 +5,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// effectKind is what an action comes to in the world.
+// effectKind classifies the effect of an action on the model.
 type effectKind uint8
 
 const (
@@ -25,7 +25,7 @@ const (
 	effRelease
 )
 
-// effect is an action, compiled once for each view that leads to it.
+// effect is a compiled action. It is computed once for each distinct view.
 type effect struct {
 	kind  effectKind
 	txn   ref
@@ -37,23 +37,23 @@ type effect struct {
 	job   job
 }
 
-// planned is a decision, kept for the next time that the same is known.
+// planned is a cached decision.
 type planned struct {
 	plan    election.Plan
 	effects []effect
-	// asks: a round of probes is wanted.
+	// wantsProbes is set if the plan requests a round of probes.
 	asks bool
-	// atOnce: some effect happens in the moment of the decision and cannot be late.
+	// immediate is set if an effect takes place at the time of the decision and cannot be delayed.
 	atOnce bool
-	// barred: this member could not lead, as peers are told.
+	// barred is set if the member reports to its peers that it cannot lead.
 	barred bool
-	// lost is the revision of the leader key that peers are told this member has lost.
+	// lost is the revision of the leader key whose holder this member reports as lost.
 	lost revision
-	// refused: the core's own second look found the plan wrong.
+	// refused is set if the guard rejected the plan.
 	refused bool
 }
 
-// plan asks the real core, once for each distinct knowledge.
+// plan calls the production election.Decide, once for each distinct view.
 func (w *world) plan(k viewKey) *planned {
 	if p, ok := w.plans[k]; ok {
 		return p
@@ -77,9 +77,9 @@ func (w *world) plan(k viewKey) *planned {
 	return p
 }
 
-// compile turns an action into its effect. What is left out here the world does not have: slots,
-// configuration files, checkpoints, bootstrap, commands, and the two keys status and history, which
-// decisions may not rest on being fresh.
+// compile converts an action to its effect. It ignores actions that the model does not cover: slots, configuration
+// files, checkpoints, bootstrap, commands, and writes of the status and history keys, which no decision may assume to
+// be current.
 func (w *world) compile(k *viewKey, v *election.View, a election.Action) effect {
 	switch a := a.(type) {
 	case election.ProbePeers:
@@ -104,7 +104,7 @@ func (w *world) compile(k *viewKey, v *election.View, a election.Action) effect 
 		return effect{kind: effPromises}
 	case election.ReleaseLeader:
 		return effect{kind: effRelease}
-	default: // a job, a transaction, or nothing that this world has
+	default: // a job, a transaction, or an action that is not modeled
 	}
 	if j := w.compileJob(v, a); j.kind != jobNone {
 		j.decided = k.snap
@@ -142,7 +142,7 @@ func (w *world) compileJob(v *election.View, a election.Action) job {
 	}
 }
 
-// build makes the transaction of an action by the real builders.
+// build creates the transaction for an action with the production builders.
 func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
 	c, own := v.Store.Cluster, v.Own.Revision
 	t := transaction{owner: indexOf(v.Self.Name), name: election.ActionText(a)}
@@ -178,15 +178,15 @@ func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
 	return t, true
 }
 
-// decide is one decision of a member and what it sets off.
+// decide makes one decision for a member and applies its effects.
 func (w *world) decide(s *State, i int, what sight) bool {
 	return w.carry(s, i, w.sees(s, i, what))
 }
 
-// acts says that anything follows from a plan, were it only that it is wrong.
+// acts reports whether a plan has effects or was rejected by the guard.
 func (p *planned) acts() bool { return p.refused || len(p.effects) > 0 }
 
-// carry sets off what a member planned.
+// applyPlan applies the effects of a plan.
 func (w *world) carry(s *State, i int, p *planned) bool {
 	if p.refused {
 		s.broken = uint8(violRefused)
@@ -203,7 +203,7 @@ func (w *world) perform(s *State, i int, e *effect) {
 	switch e.kind {
 	case effAskLease:
 		if m.gap.lease == e.lease {
-			// That it is still there is no news: it is asked again.
+			// If the lease still exists, the state is unchanged and the check is repeated later.
 			if !s.leaseAlive(e.lease) {
 				m.gap.gone = uint8(election.Yes)
 			}
@@ -237,11 +237,11 @@ func (w *world) perform(s *State, i int, e *effect) {
 		}
 	case effRelease:
 		w.startRelease(s, i)
-	default: // asked for by a step of its own
+	default: // handled by a separate step
 	}
 }
 
-// send hands a transaction to the store, unless the same is under way or just done.
+// send submits a transaction, unless an identical one is in flight or has just completed.
 func (w *world) send(s *State, i int, t ref) {
 	m, tx := &s.m[i], w.txn(t)
 	free := -1
@@ -257,11 +257,11 @@ func (w *world) send(s *State, i int, t ref) {
 		}
 	}
 	if free < 0 {
-		w.clipped["requests under way"]++
+		w.clipped["requests in flight"]++
 		return
 	}
 	if tx.kind == txnAcquire || tx.kind == txnTakeOver {
-		// The lease is kept alive right before it is put under a key.
+		// The lease is renewed immediately before a key is attached to it.
 		if !s.leaseAlive(m.lease) || m.lease == 0 {
 			return
 		}
@@ -280,24 +280,24 @@ func (w *world) send(s *State, i int, t ref) {
 	m.req[free] = request{txn: t, status: reqSent}
 }
 
-// exclude: a vote and its withdrawal are never under way at once, or the answer to an older withdrawal
-// would be taken for one to a newer vote.
+// exclude reports whether two transactions must not be in flight together. This applies to votes and withdrawals: the
+// response to an older withdrawal could be mistaken for the withdrawal of a newer vote.
 func (w *world) exclude(a, b *transaction) bool {
 	about := func(t *transaction) bool { return t.kind == txnVote || t.kind == txnWithdraw }
 	return about(a) && about(b) && w.cfg.Bug != BugVotesOverlap
 }
 
-// adopt takes up a key that hangs on the own lease, after a proof of its own.
+// adopt adopts a leader key that is attached to the member's lease, after verifying it in the store.
 func (w *world) adopt(s *State, i int, rev revision) {
 	m, l := &s.m[i], w.content(s.store).leader
 	if w.cfg.Bug == BugStaleLease && int(l.name) == i+1 {
-		l.lease = m.lease // by value
+		l.lease = m.lease // match by value
 	}
 	if l.rev != rev || l.lease != m.lease || m.lease == 0 || !s.leaseAlive(l.lease) {
 		return
 	}
 	if m.giving != 0 {
-		return // it is not known yet whether it was given away
+		return // the outcome of a release or handover is still unknown
 	}
 	s.leases[i].age[l.lease.generation()] = fresh
 	m.own = leaderLease{rev: rev, lease: l.lease, promised: over}
@@ -307,7 +307,7 @@ func (w *world) adopt(s *State, i int, rev revision) {
 	w.arm(s, i)
 }
 
-// arm gives the fencer the present leader lease.
+// arm arms the fencer with the current leader lease.
 func (w *world) arm(s *State, i int) bool {
 	m := &s.m[i]
 	a := min(m.own.age, m.own.promised)
@@ -318,7 +318,7 @@ func (w *world) arm(s *State, i int) bool {
 	return true
 }
 
-// drop forgets the leader lease. The fencer refuses to be disarmed while the server may be writable.
+// drop discards the leader lease. The fencer refuses to disarm while the server may be writable.
 func (w *world) drop(s *State, i int) {
 	m := &s.m[i]
 	m.own = leaderLease{promised: over}
@@ -334,7 +334,7 @@ func (s *State) leaseAlive(l leaseID) bool {
 	return l != 0 && s.leases[l.member()].alive&(1<<l.generation()) != 0
 }
 
-// startRelease begins to give the leader key up: disarmed first, then one transaction.
+// startRelease disarms the fencer and then sends the transaction that releases the leader key.
 func (w *world) startRelease(s *State, i int) {
 	m := &s.m[i]
 	if m.own.rev == 0 || m.giving != 0 || m.server != serverDown && w.cfg.Bug != BugDownEarly {
@@ -353,9 +353,9 @@ func (w *world) startRelease(s *State, i int) {
 	w.send(s, i, w.internTxn(t))
 }
 
-// atOnce says of a job that its decision may as well come when it takes effect: decisions are made at any
-// moment anyway. What may make a server writable, or destroys data, can be overtaken by events between
-// the two, and takes its time where there are any that matter.
+// immediate reports whether a job can be merged with its decision, which is possible because decisions may be made at
+// any time. Jobs that make a server writable or destroy data remain separate steps if a relevant event can occur
+// between the decision and its effect.
 func (w *world) atOnce(s *State, k jobKind) bool {
 	switch k {
 	case jobStandby, jobCompare, jobDemote:

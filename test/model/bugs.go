@@ -9,102 +9,103 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Bug is a deliberate defect of a plan, a transaction, the shell or the world. Each shows that the
-// check it is meant for can fail. The numbers in the comments are those of the list of bugs that the
-// model must be shown to catch.
+// Bug is a seeded defect in a plan, a transaction, the agent or its environment. Each bug proves that an invariant
+// check can fail. The B-numbers refer to the list of bugs that the model checker must find.
 type Bug uint8
 
-// The defects.
+// The seeded bugs.
 const (
 	NoBug Bug = iota
-	// BugVotesNotCompared: the takeover does not compare the votes that it counts (1).
+	// BugVotesNotCompared makes a quorum failover skip the comparison of the votes that it counts (B1).
 	BugVotesNotCompared
-	// BugUnfreezeOnRestart: a new agent forgets that its server is frozen (2).
+	// BugUnfreezeOnRestart makes a restarted agent forget that its server is frozen (B2).
 	BugUnfreezeOnRestart
-	// BugNoBarrier: the new quorum configuration is published before it holds the old commits (3).
+	// BugNoBarrier publishes a new quorum configuration before its voters have the old commits (B3).
 	BugNoBarrier
-	// BugNoWaitAtPromotion: a new primary's commits wait for nobody (4).
+	// BugNoWaitAtPromotion promotes a server without synchronous standbys (B4).
 	BugNoWaitAtPromotion
-	// BugKeepAliveAlone: a living lease is taken for ownership (5).
+	// BugKeepAliveAlone accepts a live lease as proof of owning the leader key (B5).
 	BugKeepAliveAlone
-	// BugAcquireOnDelete: a key that is gone is taken without word that its lease is over (6).
+	// BugAcquireOnDelete acquires a deleted key without confirming that its lease has expired (B6).
 	BugAcquireOnDelete
-	// BugSentAtReceive: a proof counts from when its answer arrives (7).
+	// BugSentAtReceive dates a renewal from its response instead of its request (B7).
 	BugSentAtReceive
-	// BugDownEarly: a server is down when its postmaster is (8).
+	// BugDownEarly considers a server down as soon as its postmaster exits (B8).
 	BugDownEarly
-	// BugAdoptByValue: a leader key that bears the own name is the own one (9).
+	// BugAdoptByValue adopts any leader key that contains the member's name (B9).
 	BugAdoptByValue
-	// BugVoteAfterRestart: a vote is cast before replay came to the end of what is there (10).
+	// BugVoteAfterRestart casts a vote before all local WAL is replayed (B10).
 	BugVoteAfterRestart
-	// BugVoteBeforeStopped: a vote is cast while the walreceiver still runs (10).
+	// BugVoteBeforeStopped casts a vote while the WAL receiver is still running (B10).
 	BugVoteBeforeStopped
-	// BugSameData: a fresh copy keeps the name of the data it replaces (11).
+	// BugSameData gives a new clone the data ID of the directory that it replaces (B11).
 	BugSameData
-	// BugTwinTimelines: a promotion takes the next free number, reserved or not (12).
+	// BugDuplicateTimelines promotes to the next free timeline and ignores the reservation (B12).
 	BugTwinTimelines
-	// BugSameNumber: equal timeline numbers are taken for one history (12).
+	// BugSameNumber assumes that equal timeline numbers mean equal histories (B12).
 	BugSameNumber
-	// BugLoosenFirst: the setting is loosened before the quorum configuration says so (13).
+	// BugLoosenFirst relaxes the setting before the quorum configuration allows it (B13).
 	BugLoosenFirst
-	// BugShowIsForce: a setting counts as in force when it was written (13).
+	// BugWrittenIsApplied considers a setting applied as soon as it is written (B13).
 	BugShowIsForce
-	// BugOneStep: the set is replaced in one step (14).
+	// BugOneStep replaces the synchronous set in one step (B14).
 	BugOneStep
-	// BugPromoteLate: a promotion goes through without an armed fencer (15).
+	// BugPromoteLate promotes without an armed fencer (B15).
 	BugPromoteLate
-	// BugDisarmEarly: the fencer is disarmed before the server is down (15).
+	// BugDisarmEarly disarms the fencer before the server is down (B15).
 	BugDisarmEarly
-	// BugFencerDeaf: the deadline passes and nothing happens (15).
+	// BugFencerIgnoresDeadline makes the fencer do nothing when the deadline passes (B15).
 	BugFencerDeaf
-	// BugPromiseForgotten: a promise does not outlive the agent (16).
+	// BugPromiseForgotten loses a promise when the agent restarts (B16).
 	BugPromiseForgotten
-	// BugRestoreEarly: the archive is read again before the member streams from the winner (19).
+	// BugRestoreEarly re-enables archive recovery before the member streams from the new leader (B19).
 	BugRestoreEarly
-	// BugHandOverEarly: the key is handed over before the candidate has everything (17).
+	// BugHandOverEarly hands the key over before the candidate has all WAL (B17).
 	BugHandOverEarly
-	// BugWinnerBehind: a member with a higher priority leads although a counted vote is further (18).
+	// BugWinnerBehind lets a member with a higher priority win although a counted vote is ahead of it (B18).
 	BugWinnerBehind
-	// BugQuorumByConfig: the quorum is computed from the configuration (20).
+	// BugQuorumByConfig computes the quorum from the configuration (B20).
 	BugQuorumByConfig
-	// BugUnknownThaws: a withdrawal of unknown outcome thaws (21).
+	// BugUnknownThaws thaws after a withdrawal with an unknown outcome (B21).
 	BugUnknownThaws
-	// BugUnknownFails: a hand-over of unknown outcome counts as not done (21).
+	// BugUnknownFails treats a handover with an unknown outcome as failed (B21).
 	BugUnknownFails
-	// BugTimeOnly: a takeover by time in a synchronous mode, of a primary whose clock stood still (22).
+	// BugTimeOnly fails over by lease expiry in a synchronous mode, although the primary's clock may have stopped
+	// (B22).
 	BugTimeOnly
-	// BugSetWhileWriting: the setting is changed while a write of the quorum configuration is on its way (13, 21).
+	// BugSetWhileWriting changes the setting while a write of the quorum configuration is in flight (B13, B21).
 	BugSetWhileWriting
-	// BugTokenProven: a leader lease is taken up after a restart of the agent without writing the key anew, so
-	// that requests of the earlier life may still be carried out (17, 21).
+	// BugTokenProven adopts the leader lease after an agent restart without rewriting the key, so that requests of the
+	// previous incarnation can still commit (B17, B21).
 	BugTokenProven
-	// BugCloneKeepsVote: a directory is replaced while a vote for it stands or is on its way (11).
+	// BugCloneKeepsVote replaces a data directory while its vote is active or in flight (B11).
 	BugCloneKeepsVote
-	// BugOldBarrier: nobody remembers whose copies the barrier was proven with (11, 14).
+	// BugOldBarrier forgets the data IDs for which the barrier was verified (B11, B14).
 	BugOldBarrier
-	// BugNeverThaw: a freeze that came to nothing does not end. No state is wrong; one is stuck.
+	// BugNeverThaw never ends an abandoned freeze. It violates liveness, not safety.
 	BugNeverThaw
-	// BugVotesOverlap: a vote is cast while the withdrawal of an older one is on its way (1, 21).
+	// BugVotesOverlap casts a vote while the withdrawal of an older vote is in flight (B1, B21).
 	BugVotesOverlap
-	// BugSettingsOverlap: the quorum configuration is published while another setting is on its way (13).
+	// BugSettingsOverlap publishes the quorum configuration while a change of the setting is pending (B13).
 	BugSettingsOverlap
-	// BugReleaseForgotten: a leader lease that is dropped takes with it that its release is on its way (21).
+	// BugReleaseForgotten forgets a release that is in flight when the leader lease is dropped (B21).
 	BugReleaseForgotten
-	// BugPromiseRacing: a promise is given by a member whose own attempt to take the key may yet succeed (16).
+	// BugPromiseRacing makes a promise while the member's own acquisition may still succeed (B16).
 	BugPromiseRacing
-	// BugPromiseAndRace: and such an attempt does not compare the leader epoch that it was decided in, either (16).
+	// BugPromiseAndRace extends BugPromiseRacing: the acquisition also does not compare the leader epoch (B16).
 	BugPromiseAndRace
-	// BugStaleLease: the key is handed to a lease that the candidate keeps alive no more, and the candidate
-	// takes it for its own by value, with the time of its new lease (17).
+	// BugStaleLease hands the key to a lease that the candidate no longer renews. The candidate adopts the key by value
+	// and uses the expiry of its new lease (B17).
 	BugStaleLease
-	// BugTakesBack: a leader whose hand-over had an unknown outcome takes the key back by value (17).
+	// BugTakesBack makes a leader reclaim the key by value after a handover with an unknown outcome (B17).
 	BugTakesBack
-	// BugAlwaysDeaf: voters freeze against a leader that they hear. No state is wrong; the key never rests.
+	// BugIgnoreHeartbeats makes voters freeze against a responsive leader. This is safe, but the leader changes
+	// forever.
 	BugAlwaysDeaf
 	lastBug
 )
 
-// bendView changes what the core is told.
+// injectView alters the input of the election rules according to the seeded bug.
 func (w *world) bendView(v *election.View) {
 	c := &v.Store.Cluster
 	switch w.cfg.Bug {
@@ -138,11 +139,11 @@ func (w *world) bendView(v *election.View) {
 		}
 	case BugTimeOnly:
 		v.Policy.Sync.TimeOnly = true
-	default: // elsewhere
+	default: // injected elsewhere
 	}
 }
 
-// leasesByName: whatever bears a member's name is taken to hang on the lease that it lives by.
+// leasesByName pretends that every key with a member's name is attached to that member's current lease.
 func leasesByName(v *election.View) {
 	c := &v.Store.Cluster
 	if c.Leader.Name == v.Self.Name {
@@ -155,7 +156,7 @@ func leasesByName(v *election.View) {
 	}
 }
 
-// bendPlan changes what the core said.
+// injectPlan alters the plan according to the seeded bug.
 func (w *world) bendPlan(v *election.View, p *election.Plan) {
 	for n, a := range p.Actions {
 		switch a := a.(type) {
@@ -168,12 +169,12 @@ func (w *world) bendPlan(v *election.View, p *election.Plan) {
 			}
 		case election.WriteSync:
 			w.bendWriteSync(p, n, a)
-		default: // stays as it is
+		default: // unchanged
 		}
 	}
 }
 
-// whoStreams is the set without the former leader, whose node is gone.
+// withoutLeader returns the set without the failed former leader.
 func whoStreams(set election.VoterSet, former string) election.VoterSet {
 	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(o election.Voter) bool { return o.Name == former })
 	set.Wait = min(set.Wait, len(set.Voters))
@@ -193,7 +194,7 @@ func (w *world) bendWriteSync(p *election.Plan, n int, a election.WriteSync) {
 	}
 }
 
-// bendTxn changes a transaction on its way to the store.
+// injectTxn alters a transaction according to the seeded bug.
 func (w *world) bendTxn(t *transaction) {
 	var skip []string // prefixes of keys that are not compared
 	switch {

@@ -1,12 +1,12 @@
 package model
 
-// calm is the time after the last fault, if it has come: who hears each other from then on, and how often one of
-// those has lost the leader key since. That is L3: a leader that is heard by as many members as its commits wait
-// for loses the key at most once more, by votes that were cast before, and never again. (It may be to a member
-// that the others do not hear, and those take it back.)
+// stable describes the period after the last fault, once it has begun. who is the set of members that can reach each
+// other, and lost counts how often one of them has lost the leader key since. L3 states that a leader which is
+// reachable by as many members as its commits wait for loses the key at most once more, through votes that were cast
+// earlier. The key may pass to a member that is unreachable, and the connected members may then reclaim it.
 type calm struct{ who, lost uint8 }
 
-// fault says of a kind of event that it is one of those that a bound on all faults together is about.
+// fault reports whether events of this kind count against the total fault budget.
 func (b budget) fault() bool {
 	switch b {
 	case budAgentKill, budServerCrash, budUnknown, budFreezeNode, budApart, budStuck, budReclone:
@@ -16,9 +16,9 @@ func (b budget) fault() bool {
 	}
 }
 
-// mayLose says that a member may lose sight of the leader now. In most worlds it may at any time. Where every
-// loss has a cause, the leader's node stands still, or nothing gets through to it or from here, or neither its
-// agent nor its server runs. After the last fault those hear each other that it left together.
+// mayLose reports whether member i may lose contact with the leader now. Most configurations allow this at any time.
+// With Config.Caused it requires a fault: the leader's node is frozen, either node is partitioned, or neither the
+// leader's agent nor its server is running. In the stable period, connected members stay connected.
 func (w *world) mayLose(s *State, i int) bool {
 	c := w.content(s.m[i].snap)
 	h := int(c.leader.name) - 1
@@ -32,8 +32,8 @@ func (w *world) mayLose(s *State, i int) bool {
 	return s.m[i].cut == 2 || o.cut == 2 || o.frozen != 0 || o.agent == 0 && !o.runs()
 }
 
-// calmSteps begin the time without faults: for each set of members that includes a healthy leader and, of each
-// published set, as many as its commits wait for.
+// stabilizeSteps starts the stable period, once for each set of members that contains a healthy leader and, from each
+// published set, as many members as commits wait for.
 func (x *walk) calmSteps() {
 	w, s := x.w, x.s
 	c := w.content(s.store)

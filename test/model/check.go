@@ -2,10 +2,10 @@ package model
 
 import "fmt"
 
-// violation is an invariant that does not hold in a state.
+// violation identifies a violated invariant.
 type violation uint8
 
-// The invariants, by their numbers in doc.go.
+// The invariants. doc.go lists their numbers.
 const (
 	violNone violation = iota
 	violRefused
@@ -35,56 +35,56 @@ const (
 func (v violation) String() string {
 	switch v {
 	case violNone:
-		return "nothing is wrong"
+		return "no violation"
 	case violRefused:
-		return "the core made a plan that its own second look refuses"
+		return "the guard rejected a plan"
 	case violFollowFrozen:
-		return "I-07: a frozen member is pointed at the holder it voted against"
+		return "I-07: a frozen member follows the leader that it voted against"
 	case violDivergence:
-		return "I-17: a standby streams across a divergence that nobody noticed"
+		return "I-17: a standby streams across an undetected divergence"
 	case violDestroyed:
-		return "I-18: data is overwritten that holds an acknowledged commit its source lacks"
+		return "I-18: a rewind or clone overwrites an acknowledged commit that its source lacks"
 	case violAuthority:
-		return "I-01: the leader key changed hands without a new epoch"
+		return "I-01: the leader changed without a new epoch"
 	case violFence:
-		return "I-02: the fencer's deadline lies behind the end of the lease"
+		return "I-02: the fencer's deadline is later than the lease expiry"
 	case violTwoWriters:
-		return "I-03: two servers can acknowledge at the same time"
+		return "I-03: two servers can acknowledge commits at the same time"
 	case violAckLost:
-		return "I-04: a new holder does not have a commit that was acknowledged"
+		return "I-04: a new leader lacks an acknowledged commit"
 	case violHolderLacks:
-		return "I-04: a new primary does not have a commit that was acknowledged"
+		return "I-04: a new primary lacks an acknowledged commit"
 	case violAckAfter:
-		return "I-05: a commit is acknowledged that the present holder does not have"
+		return "I-05: a commit is acknowledged that the current leader lacks"
 	case violVote:
-		return "I-06: a vote says less than its member has"
+		return "I-06: a vote reports less WAL than the voter has"
 	case violFrozenMoved:
-		return "I-07: a member whose vote stands took up more of the log"
+		return "I-07: a member with an active vote received more WAL"
 	case violQuorum:
-		return "I-08: commits can be acknowledged by members that no takeover need ask"
+		return "I-08: commits can be confirmed by standbys that a failover quorum need not include"
 	case violInherit:
-		return "I-09: a takeover that the published quorum configuration allows would lose an acknowledged commit"
+		return "I-09: the published quorum configuration allows a failover that would lose an acknowledged commit"
 	case violStaleSync:
-		return "I-10: the quorum configuration of an earlier holder was published in a later leader epoch"
+		return "I-10: a previous leader's quorum configuration was published in a later leader epoch"
 	case violUnarmed:
 		return "I-12: a server is writable and its fencer is not armed"
 	case violDown:
-		return "I-13: the key was given away while a process of the server could still write"
+		return "I-13: the key was released or handed over while a server process could still write"
 	case violHealth:
-		return "I-14: two servers answer as the primary"
+		return "I-14: two servers pass the primary health check"
 	case violEarlyAcquire:
-		return "I-16: the key was taken by time while another server could still write"
+		return "I-16: the key was acquired by lease expiry while another server could still write"
 	case violRestored:
-		return "I-17: a member that follows the new holder took records of the old timeline past the fork"
+		return "I-17: a member that follows the new leader restored WAL of the old timeline beyond the fork"
 	case violRestless:
-		return "L3: the leader changes again and again although nothing goes wrong any more"
+		return "L3: the leader keeps changing after the last fault"
 	case violHandOver:
-		return "I-04: a hand-over lost a commit that was acknowledged"
+		return "I-04: a handover lost an acknowledged commit"
 	}
 	return fmt.Sprintf("violation %d", uint8(v))
 }
 
-// check looks at a state. Zero: nothing is wrong.
+// check returns the invariant that a state violates, or violNone.
 func (w *world) check(s *State) violation {
 	if s.broken != 0 {
 		return violation(s.broken)
@@ -98,7 +98,7 @@ func (w *world) check(s *State) violation {
 	return violNone
 }
 
-// canWrite says that a server may acknowledge at this moment or as soon as its node goes on.
+// canWrite reports whether a server can acknowledge commits now or as soon as its node thaws.
 func (w *world) canWrite(s *State, i int) bool {
 	m := &s.m[i]
 	if !m.writable() {
@@ -107,7 +107,7 @@ func (w *world) canWrite(s *State, i int) bool {
 	return m.frozen == 0 || m.tok.armed == 0 || m.tok.age < strikes
 }
 
-// checkWriters: I-02, I-03, I-12, I-14.
+// checkWriters checks I-02, I-03, I-12 and I-14.
 func (w *world) checkWriters(s *State) violation {
 	writers, healthy := 0, 0
 	c := w.content(s.store)
@@ -133,7 +133,7 @@ func (w *world) checkWriters(s *State) violation {
 	}
 	switch {
 	case w.sync():
-		return violNone // time alone does not part writers there, votes do
+		return violNone // in the synchronous modes, votes exclude a second writer, not time
 	case writers > 1:
 		return violTwoWriters
 	case healthy > 1:
@@ -142,7 +142,7 @@ func (w *world) checkWriters(s *State) violation {
 	return violNone
 }
 
-// checkTxn looks at a transaction right before the store carries it out, if its conditions hold.
+// checkTxn checks a transaction immediately before the store commits it. It ignores transactions whose conditions fail.
 func (w *world) checkTxn(s *State, id ref) {
 	if a := w.try(s.store, id); !a.done || !a.fits || s.broken != 0 {
 		return
@@ -157,7 +157,7 @@ func (w *world) checkTxn(s *State, id ref) {
 	case txnAcquire:
 		for j := range w.n {
 			if w.sync() && s.m[j].tok.rev != w.content(s.store).gone.rev {
-				continue // replaced by votes: what it writes is never confirmed
+				continue // deposed by votes, so its commits are never confirmed
 			}
 			if j != t.owner && w.canWrite(s, j) && !w.cfg.ClockStops {
 				s.broken = uint8(violEarlyAcquire)
@@ -166,11 +166,11 @@ func (w *world) checkTxn(s *State, id ref) {
 		if s.ghost.active != 0 && s.ghost.age < strikes {
 			s.broken = uint8(violEarlyAcquire)
 		}
-	default: // neither gives the key away nor takes it by time
+	default: // neither gives the key away nor acquires it by lease expiry
 	}
 }
 
-// checkDone looks at the store right after a transaction.
+// checkDone checks the state immediately after a transaction has committed.
 func (w *world) checkDone(s *State, t *transaction) {
 	if s.broken != 0 {
 		return
@@ -184,10 +184,10 @@ func (w *world) checkDone(s *State, t *transaction) {
 		return
 	}
 	if !w.sync() && t.kind == txnAcquire {
-		return // bounded loss is what the asynchronous mode promises
+		return // asynchronous mode guarantees only bounded loss
 	}
 	if k := &w.content(s.store).sync; s.m[holder].wal.n == 0 || k.has != 0 && k.data != s.m[holder].data {
-		return // its disk was replaced since it asked: whether it serves all the same is checked on its own
+		return // its disk was replaced after the request; a separate check covers its promotion
 	}
 	for c := range s.commits {
 		if s.commits[c].state == commitAcked && s.m[holder].wal.position(c) == 0 {
@@ -199,8 +199,8 @@ func (w *world) checkDone(s *State, t *transaction) {
 	}
 }
 
-// checkAck looks at a commit that was just acknowledged: the present holder must have it, and in the
-// synchronous modes every later one will.
+// checkAck verifies, in the synchronous modes, that the current leader has a commit that was just acknowledged. Other
+// checks cover later leaders.
 func (w *world) checkAck(s *State, i, c int) {
 	holder := w.content(s.store).leader.name
 	if !w.sync() || holder == 0 || int(holder) == i+1 {

@@ -1,12 +1,12 @@
 package model
 
-// checkSync: I-04, I-06, I-07, I-08, I-09, I-10.
+// checkSync checks I-04, I-06, I-07, I-08, I-09 and I-10.
 func (w *world) checkSync(s *State) violation {
 	c := w.content(s.store)
 	for i := range w.n {
 		v := &c.votes[i]
 		if v.of == 0 || v.data != s.m[i].data || v.of != c.leaderEpoch.rev || v.epoch != c.leaderEpoch.epoch {
-			continue // it is against a leader epoch, or a writing of its key, that is over: no takeover can count it
+			continue // the vote is against an earlier epoch or key revision, so no failover can count it
 		}
 		if s.m[i].wal.n > v.pos {
 			return violFrozenMoved
@@ -24,7 +24,7 @@ func (w *world) checkSync(s *State) violation {
 	return w.checkInherit(s, c)
 }
 
-// holderLacks: the holder runs as a primary and lacks an acknowledged commit.
+// holderLacks reports whether the leader runs as a primary and lacks an acknowledged commit.
 func (w *world) holderLacks(s *State, c *content) bool {
 	if c.leader.name == 0 {
 		return false
@@ -41,7 +41,7 @@ func (w *world) holderLacks(s *State, c *content) bool {
 	return false
 }
 
-// satisfied says that a set of members has the votes that a takeover needs.
+// satisfied reports whether a set of members has enough votes for a quorum failover.
 func (k *syncKey) satisfied(s *State, mask uint8) bool {
 	if k.has == 0 || k.sets == 0 {
 		return false
@@ -61,8 +61,8 @@ func (k *syncKey) satisfied(s *State, mask uint8) bool {
 	return true
 }
 
-// checkQuorum: for each setting that a process of the holder may go by, whoever acknowledges by it
-// leaves no takeover that asks none of them.
+// checkQuorum verifies, for each setting that a process of the leader may be using, that every failover quorum includes
+// one of the standbys that confirm a commit.
 func (w *world) checkQuorum(s *State, c *content) violation {
 	if c.leader.name == 0 {
 		return violNone
@@ -94,8 +94,8 @@ func bits(x uint8) uint8 {
 	return n
 }
 
-// checkInherit: whichever members froze now with enough votes, the best of them has every commit that
-// was acknowledged. It speaks of the next takeover before it happens.
+// checkInherit verifies that the next quorum failover would be safe: in every set of members with enough votes, the
+// most advanced member has all acknowledged commits.
 func (w *world) checkInherit(s *State, c *content) violation {
 	if c.sync.has == 0 {
 		return violNone

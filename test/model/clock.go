@@ -31,12 +31,12 @@ func (x *walk) clockSteps(i int) {
 	}
 }
 
-// ages says that anything rests on the clocks of a member: a leader lease, an armed fencer, or a lease that a key
-// hangs on that others look at. The lease of anybody else is kept alive as a matter of course.
+// ages reports whether anything depends on a member's clocks: a leader lease, an armed fencer, or a lease with an
+// attached key that other members read. All other leases are assumed to be renewed in time.
 func (w *world) ages(s *State, i int) bool {
 	m := &s.m[i]
 	if l := w.content(s.store).leader; s.left[budLeaderEpochs] == 0 && l.lease != 0 && l.lease.member() == i && (m.own.rev == l.rev || m.own.rev == 0) {
-		return false // the last change of the leader that the bounds allow: nobody comes after it
+		return false // the bounds allow no further leader change
 	}
 	if m.own.rev != 0 || m.tok.armed != 0 || m.kept.status != reqNone || s.ghost.active != 0 && int(s.ghost.member) == i {
 		return true
@@ -50,7 +50,7 @@ func (w *world) ages(s *State, i int) bool {
 	return c.leader.lease != 0 && c.leader.lease.member() == i || c.offers[i].present != 0
 }
 
-// hangsOn says that a key that matters hangs on a lease.
+// isAttached reports whether a relevant key is attached to a lease.
 func (w *world) hangsOn(s *State, l leaseID) bool {
 	c := w.content(s.store)
 	o := c.offers[l.member()]
@@ -66,9 +66,9 @@ func (w *world) grow(a *age) {
 	}
 }
 
-// tick lets time pass for one member: its leases, its leader lease, its fencer's deadline and its requests
-// under way all grow older by the same step. A deadline that is reached is kept at once, unless the
-// node stands still: then it is kept before anything else when it goes on.
+// tick advances time for one member: its leases, leader lease, fencer deadline and requests in flight all age by one
+// step. The fencer enforces an expired deadline immediately or, if the node is frozen, as the first action after the
+// thaw.
 func (w *world) tick(s *State, i int) bool {
 	m := &s.m[i]
 	if g := &s.ghost; g.active != 0 && int(g.member) == i {
@@ -103,7 +103,7 @@ func (w *world) tick(s *State, i int) bool {
 	return true
 }
 
-// growRequests: what takes the key counts from when its lease was kept alive.
+// growRequests ages the acquisitions in flight, which are dated from the renewal of their lease.
 func (w *world) growRequests(m *member) {
 	for r := range m.req {
 		if q := &m.req[r]; q.status != reqNone && q.status != reqEcho && w.txn(q.txn).kind.takes() {
@@ -123,22 +123,22 @@ func (w *world) deadline(s *State, i int) {
 	}
 }
 
-// allOver says that every leader lease that was proven before now is over: as much time has passed as a member
-// waits that saw the key vanish. The present holder may have proven its leader lease since.
+// allOver reports whether every leader lease that was renewed before now has ended, which corresponds to the wait of a
+// member that saw the key deleted. The current leader may have renewed its lease since.
 func (w *world) allOver(s *State) bool {
 	for j := range w.n {
 		t := s.m[j].tok
 		if own := s.m[j].own; own.rev == t.rev && own.promised < over && own.age >= strikes {
-			continue // it lives on by promises
+			continue // extended by failsafe promises
 		}
 		for _, q := range s.m[j].req {
-			// It took the key that vanished, and does not know it yet.
+			// This member acquired the deleted key but has not received the response yet.
 			if q.status == reqDone && q.age < strikes && w.txn(q.txn).kind.takes() && q.rev != w.content(s.store).leader.rev {
 				return false
 			}
 		}
 		if w.cfg.Bug == BugKeepAliveAlone {
-			continue // its leader lease is never proven again, however young it looks
+			continue // its leader lease is never really verified again, regardless of its age
 		}
 		if t.armed != 0 && t.age < strikes && t.rev != w.content(s.store).leader.rev {
 			return false
@@ -147,7 +147,7 @@ func (w *world) allOver(s *State) bool {
 	return s.ghost.active == 0 || s.ghost.age >= strikes
 }
 
-// expire ends a lease and deletes what hangs on it.
+// expire ends a lease and deletes the attached keys.
 func (w *world) expire(s *State, l leaseID) {
 	s.leases[l.member()].alive &^= 1 << l.generation()
 	c := w.content(s.store)
@@ -165,13 +165,13 @@ func (w *world) expire(s *State, l leaseID) {
 	}
 }
 
-// provable says that a round of proof would confirm the leader lease now.
+// provable reports whether a renewal would confirm the leader lease now.
 func (w *world) provable(s *State, i int) bool {
 	m, l := &s.m[i], w.content(s.store).leader
 	return l.rev == m.own.rev && (l.lease == m.own.lease || w.cfg.Bug == BugStaleLease) || w.cfg.Bug == BugKeepAliveAlone
 }
 
-// mayRenew says that a round of proof can be begun.
+// mayRenew reports whether a renewal can start.
 func (w *world) mayRenew(s *State, i int) bool {
 	m := &s.m[i]
 	if m.lease == 0 || !s.leaseAlive(m.lease) || w.cfg.NoRenew {
@@ -180,7 +180,7 @@ func (w *world) mayRenew(s *State, i int) bool {
 	return m.own.rev == 0 || min(m.own.age, m.own.promised) < giveUp && m.own.lease == m.lease && w.provable(s, i)
 }
 
-// renew is a round of proof that nothing else comes between. Its age counts from when it was begun.
+// renew performs a renewal as one atomic step. The lease is dated from the start of the renewal.
 func (w *world) renew(s *State, i int) bool {
 	if !w.mayRenew(s, i) {
 		return false
@@ -213,7 +213,7 @@ func (w *world) renewed(s *State, i int) {
 	}
 }
 
-// extend moves the fencer's deadline and, once it has taken it, the leader lease's time.
+// extend extends the fencer's deadline and then the leader lease.
 func (w *world) extend(s *State, i int, a age) {
 	m := &s.m[i]
 	if m.own.rev == 0 {
@@ -240,7 +240,7 @@ func (w *world) grant(s *State, i int) bool {
 	return true
 }
 
-// usedLease says that a lease's name is still about, so that it cannot be given out again.
+// usedLease reports whether a lease ID is still referenced and therefore cannot be reused.
 func (s *State) usedLease(l leaseID, w *world) bool {
 	for i := range w.n {
 		m := &s.m[i]
@@ -267,8 +267,8 @@ func (s *State) lateUses(l leaseID, w *world) bool {
 	return false
 }
 
-// startAgent begins a new life of an agent. A token that the fencer kept becomes the leader lease again if the
-// store confirms it; nothing else does.
+// startAgent starts a new incarnation of an agent. It recovers a leader lease only from the fencer's token, and only if
+// the store confirms that token.
 func (w *world) startAgent(s *State, i int) bool {
 	m := &s.m[i]
 	m.agent, m.snap = 1, w.shown(s, i)
@@ -302,8 +302,8 @@ func (w *world) startAgent(s *State, i int) bool {
 	return true
 }
 
-// rewrite puts the own leader key anew under its lease. Whatever was sent before and compares the key's
-// revision can never be carried out any more.
+// rewrite rewrites the member's leader key with the same lease. Earlier requests that compare the key's revision can
+// then no longer commit.
 func (w *world) rewrite(s *State, i int, rev revision) {
 	m := &s.m[i]
 	c := w.content(s.store).cluster()
@@ -317,7 +317,7 @@ func (w *world) rewrite(s *State, i int, rev revision) {
 	}
 }
 
-// killAgent ends an agent's process. What it asked of the store may still arrive.
+// killAgent kills an agent. Its requests in flight may still reach the store.
 func (w *world) killAgent(s *State, i int) bool {
 	m := &s.m[i]
 	if m.agent == 0 || !w.spend(s, budAgentKill) {
@@ -327,7 +327,7 @@ func (w *world) killAgent(s *State, i int) bool {
 	return true
 }
 
-// endAgent is what the end of an agent's process means.
+// endAgent discards the state that does not survive the agent's process.
 func (w *world) endAgent(s *State, i int) {
 	m := &s.m[i]
 	for _, q := range m.req {

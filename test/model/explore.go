@@ -8,37 +8,37 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Result is what a walk came to.
+// Result is the outcome of an exploration.
 type Result struct {
 	Config      Config
 	States      int
 	Transitions int
 	Depth       int
-	// Complete: every state within the bounds was visited.
+	// Complete is set if every state within the bounds was visited.
 	Complete bool
 	Decides  int
 	Plans    int
 	Contents int
 	Rules    int
-	// Clipped counts what the world's own bounds cut off, by kind.
+	// Truncated counts, by kind, the transitions that the model's size limits omitted.
 	Clipped map[string]int
-	// Violation that was found, with the shortest way to it. Zero: none.
+	// Violation is the violation that was found, or violNone. Trace is a shortest path to it.
 	Violation violation
 	Trace     []step
 	world     *world
 }
 
-// walker is a breadth-first walk: the first violation that it meets is one with a shortest trace.
+// explorer performs a breadth-first search, so the first violation that it finds has a shortest trace.
 type walker struct {
 	w     *world
 	seen  visited
 	edges *graph
-	at    State // the state that is expanded, and what it is kept as
+	at    State // the state being expanded; vec is its packed form
 	vec   vector
 }
 
-// Explore walks a world breadth first until it is exhausted, a violation is met, or the bound on
-// states is reached.
+// Explore searches a configuration breadth first until it has visited all states, finds a violation, or reaches the
+// state limit.
 func Explore(cfg Config) Result {
 	r, _ := exploreWith(cfg, nil)
 	return r
@@ -72,7 +72,7 @@ func exploreWith(cfg Config, g *graph) (Result, *walker) {
 	return r, x
 }
 
-// full says that the bound on states is reached.
+// full reports whether the state limit is reached.
 func (x *walker) full() bool { return x.w.cfg.MaxStates > 0 && x.seen.n >= x.w.cfg.MaxStates }
 
 func (x *walker) expand(id uint32, r *Result) {
@@ -96,7 +96,7 @@ func (x *walker) expand(id uint32, r *Result) {
 	})
 }
 
-// trace is the way from the first state.
+// trace returns the path from the initial state.
 func (x *walker) trace(id uint32) []step {
 	var steps []step
 	for id != 0 {
@@ -108,16 +108,16 @@ func (x *walker) trace(id uint32) []step {
 	return steps
 }
 
-// String is the line that a walk prints.
+// String returns a one-line summary.
 func (r Result) String() string {
 	end := "exhausted"
 	switch {
 	case r.Violation != violNone:
 		end = "VIOLATION"
 	case !r.Complete:
-		end = "stopped at the bound on states"
+		end = "stopped at the state limit"
 	}
-	line := fmt.Sprintf("%s: %d states, %d transitions, depth %d, %s; %d decisions asked, %d store contents, %d rules",
+	line := fmt.Sprintf("%s: %d states, %d transitions, depth %d, %s; %d distinct decisions, %d store contents, %d rules",
 		r.Config.Name, r.States, r.Transitions, r.Depth, end, r.Decides, r.Contents, r.Rules)
 	if len(r.Clipped) > 0 {
 		var cut []string
@@ -125,16 +125,16 @@ func (r Result) String() string {
 			cut = append(cut, fmt.Sprintf("%s %d", what, n))
 		}
 		slices.Sort(cut)
-		line += "; cut off: " + strings.Join(cut, ", ")
+		line += "; truncated: " + strings.Join(cut, ", ")
 	}
 	return line
 }
 
-// Row is the walk as a row of a table.
+// Row formats the result as a row of a Markdown table.
 func (r Result) Row() string {
-	end := "to its end"
+	end := "yes"
 	if !r.Complete {
-		end = "bound on states"
+		end = "no"
 	}
 	var cut []string
 	for what, n := range r.Clipped {
@@ -144,8 +144,8 @@ func (r Result) Row() string {
 	return fmt.Sprintf("| %s | %d | %d | %s | %s |", r.Config.Name, r.States, r.Depth, end, strings.Join(cut, ", "))
 }
 
-// Key names the size and bounds of a world: how many members, whom commits wait for, what else is in it, and how
-// often each kind of event happens.
+// Key describes a configuration: the number of members, the standbys that commits wait for, the enabled features, and
+// the maximum number of each event.
 func (c Config) Key() string {
 	mode := "async"
 	switch c.Mode {
@@ -159,7 +159,7 @@ func (c Config) Key() string {
 	for _, x := range []struct {
 		on   bool
 		name string
-	}{{c.Clock, "time"}, {c.Split, "late answers"}, {c.Failsafe, "failsafe"}, {c.ClockStops, "clocks stop"}, {c.Strict, "strict"}, {c.Prompt, "prompt watches"}, {c.NoRenew, "no renewals"}, {c.Tail, "rejoining"}, {c.OldCopies, "old copies"}, {c.Dead != 0, "dead agents"}, {c.OldRace, "an old race"}, {c.Caused, "nothing is lost without a fault"}, {c.Calm, "until all is calm"}} {
+	}{{c.Clock, "time"}, {c.Split, "late responses"}, {c.Failsafe, "failsafe"}, {c.ClockStops, "clocks stop"}, {c.Strict, "strict"}, {c.Prompt, "prompt watches"}, {c.NoRenew, "no renewals"}, {c.Tail, "rejoining"}, {c.OldCopies, "old data directories"}, {c.Dead != 0, "dead agents"}, {c.OldRace, "stale acquisition"}, {c.Caused, "fault budget"}, {c.Calm, "until stable"}} {
 		if x.on {
 			extra.WriteString(", " + x.name)
 		}
@@ -167,7 +167,7 @@ func (c Config) Key() string {
 	return fmt.Sprintf("%d, %s%s; %s", c.Members, mode, extra.String(), c.Bounds())
 }
 
-// Bounds lists how often each kind of event may happen in a world.
+// Bounds lists the maximum number of events of each kind.
 func (c Config) Bounds() string {
 	var parts, kinds []string
 	all := true

@@ -2,8 +2,8 @@ package model
 
 import "github.com/pgha/pgha/internal/election"
 
-// promiseSteps are the answers to a leader that cannot reach the store. Answers may come late: a round
-// counts from when it was begun.
+// promiseSteps generates the responses to a leader that cannot reach the store. Responses may be late, so a round is
+// dated from its start.
 func (x *walk) promiseSteps(i int) {
 	w, m := x.w, &x.s.m[i]
 	if m.promise != 0 && w.promiseOver(x.s, i) {
@@ -24,12 +24,12 @@ func (x *walk) promiseSteps(i int) {
 	}
 }
 
-// givePromise: the member asks the core whether it may, and has its fencer keep the promise before it
-// answers. A refusal ends nothing: the leader lease runs into its margin.
+// givePromise checks election.MayPromise and records the promise in the fencer before responding. A refusal does not
+// end the round; the leader lease simply runs into its margin.
 func (w *world) givePromise(s *State, j, asker int) bool {
 	m := &s.m[j]
 	if m.promise != 0 && int(m.promise) != asker+1 {
-		return false // one at a time is all that this world keeps apart
+		return false // the model tracks only one promise per member
 	}
 	k := w.key(s, j)
 	v := w.view(&k)
@@ -44,7 +44,7 @@ func (w *world) givePromise(s *State, j, asker int) bool {
 	return true
 }
 
-// roundDone: everybody promised. The leader lease lives on from when the round was begun.
+// roundDone completes a round in which all members promised. The leader lease is extended from the start of the round.
 func (w *world) roundDone(s *State, i int) {
 	m := &s.m[i]
 	a := m.round.age
@@ -58,22 +58,22 @@ func (w *world) roundDone(s *State, i int) {
 	}
 }
 
-// promiseOver says that a promise may have run out. It lasts for the time to live from its receipt, which
-// is no earlier than the beginning of the round it was given in: so not before a leader lease that rests on it
-// is over, nor while a round that counts it could still give one.
+// promiseOver reports whether a promise may have expired. A promise lasts one TTL from its receipt, which is no earlier
+// than the start of its round. It therefore outlasts a leader lease that depends on it, and any round that could still
+// produce such a lease.
 func (w *world) promiseOver(s *State, j int) bool {
 	i := int(s.m[j].promise) - 1
 	a := &s.m[i]
 	if a.round.asking != 0 && a.round.given&(1<<j) != 0 && a.round.age < strikes {
 		return false
 	}
-	if a.own.rev == 0 { // the agent is gone; the token may rest on the promise
+	if a.own.rev == 0 { // the agent has exited, but the token may depend on the promise
 		return a.tok.armed == 0 || a.tok.age >= strikes
 	}
 	return a.own.promised >= strikes || a.own.age <= a.own.promised
 }
 
-// keptPromise is what is left of a promise when the agent's process ends: the fencer keeps it.
+// keptPromise returns the promise that survives an agent's exit. The fencer stores it.
 func (w *world) keptPromise(p uint8) uint8 {
 	if w.cfg.Bug == BugPromiseForgotten {
 		return 0

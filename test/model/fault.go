@@ -5,7 +5,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// memberFaults are what may go wrong with one node.
+// memberFaults generates the faults of one node.
 func (x *walk) memberFaults(i int) {
 	w, m := x.w, &x.s.m[i]
 	if m.agent != 0 && m.frozen == 0 {
@@ -47,8 +47,8 @@ func (x *walk) memberFaults(i int) {
 	x.dataFaults(i)
 }
 
-// crash is the sudden death of a postmaster. That a primary's other processes live on for a moment is
-// the same as a later death, as long as nobody takes the server for down before they are gone.
+// crash kills a postmaster. A primary's backends may briefly survive it. That is equivalent to a later crash, provided
+// that the server is not considered down before they exit.
 func (w *world) crash(s *State, i int) bool {
 	m := &s.m[i]
 	if !m.runs() && m.server != serverPromoting || !w.spend(s, budServerCrash) {
@@ -71,7 +71,7 @@ func (x *walk) dataFaults(i int) {
 				return false
 			}
 			w.kill(s, i)
-			w.endAgent(s, i) // what the agent knew was on that disk, or goes with its node
+			w.endAgent(s, i) // the agent's state was on that disk, or is lost with the node
 			m.wal, m.frz, m.conn, m.up = log{}, freeze{}, 0, 0
 			return true
 		})
@@ -99,8 +99,8 @@ func (x *walk) dataFaults(i int) {
 	}
 }
 
-// double: a primary's node is cut off, and a new node of the same name starts from a copy of its disk.
-// Of the old one only the time for which it can still write is kept.
+// duplicate partitions a primary's node and starts a node with the same name from a copy of its disk. For the old node,
+// the model keeps only how long it can still write.
 func (w *world) double(s *State, i int) bool {
 	m := &s.m[i]
 	if m.server != serverPrimary || m.tok.armed == 0 || m.agent == 0 || !w.spend(s, budGhost) {
@@ -114,7 +114,7 @@ func (w *world) double(s *State, i int) bool {
 	return true
 }
 
-// operatorSteps are what a person asks for.
+// operatorSteps generates an operator's requests.
 func (x *walk) operatorSteps() {
 	w := x.w
 	c := w.content(x.s.store)

@@ -5,7 +5,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Phases of the jobs that have more than one.
+// Phases of multi-step jobs.
 const (
 	phaseBegin uint8 = iota
 	phaseStop
@@ -15,7 +15,7 @@ const (
 	phaseFailed
 )
 
-// jobStep takes the job of a member one step further. It says whether there was anything to do.
+// jobStep advances a member's job by one step and reports whether a step was possible.
 func (w *world) jobStep(s *State, i int) bool {
 	m := &s.m[i]
 	switch m.job.kind {
@@ -45,7 +45,7 @@ func (w *world) jobStep(s *State, i int) bool {
 	return true
 }
 
-// cancelJob calls a job off. One that already gave its order to the server cannot take it back.
+// cancelJob cancels a job. A command that the job has already sent to the server is not revoked.
 func (w *world) cancelJob(s *State, i int) {
 	m := &s.m[i]
 	switch m.job.kind {
@@ -82,7 +82,7 @@ func (w *world) jobStartStandby(s *State, i int) {
 	}
 	if m.frz.recorded != 0 && up != 0 {
 		if w.content(m.snap).leader.rev == m.frz.rev {
-			up = 0 // the settings stay frozen whatever was asked for
+			up = 0 // the server stays frozen regardless of the requested upstream
 		} else {
 			m.frz = freeze{restoreOff: 1}
 		}
@@ -91,7 +91,7 @@ func (w *world) jobStartStandby(s *State, i int) {
 	w.startServer(s, i, serverStandby)
 }
 
-// jobPromote writes the setting, then gives the signal; the server becomes writable by itself.
+// jobPromote writes the setting and signals the server, which becomes writable in a separate step.
 func (w *world) jobPromote(s *State, i int) {
 	m := &s.m[i]
 	set := m.job.set
@@ -106,11 +106,11 @@ func (w *world) jobPromote(s *State, i int) {
 	m.frz, m.voteSent = freeze{}, 0
 	m.server, m.up, m.recv = serverPromoting, 0, 0
 	if s.left[budServerCrash] == 0 && s.left[budAgentKill] == 0 {
-		w.finishPromotion(s, i) // nothing can come between that would make a difference
+		w.finishPromotion(s, i) // no relevant event can intervene
 	}
 }
 
-// finishPromotion is the server's own step: recovery ends, the new timeline begins.
+// finishPromotion ends recovery and starts the new timeline.
 func (w *world) finishPromotion(s *State, i int) {
 	m := &s.m[i]
 	next := max(m.own.next, m.wal.timeline()+1)
@@ -125,7 +125,7 @@ func (w *world) finishPromotion(s *State, i int) {
 	m.server, m.signal, m.conn = serverPrimary, 0, 0
 }
 
-// jobDemote silences the server and forgets the leader lease when nothing is left of it.
+// jobDemote kills the server and drops the leader lease once no process remains.
 func (w *world) jobDemote(s *State, i int) bool {
 	m := &s.m[i]
 	if m.server == serverPrimary && w.cfg.Bug == BugDownEarly {
@@ -159,8 +159,8 @@ func (w *world) jobStop(s *State, i int) bool {
 	return true
 }
 
-// jobHandOver is a planned change: clean shutdown, the candidate has all of it, the key is given to the
-// lease that it offered.
+// jobHandOver performs a switchover: it shuts the server down cleanly, waits until the candidate has all WAL, and
+// attaches the key to the lease that the candidate offered.
 func (w *world) jobHandOver(s *State, i int) bool {
 	m := &s.m[i]
 	c := int(m.job.arg) - 1
@@ -205,7 +205,7 @@ func (w *world) handOverFailed(s *State, i int) {
 	m.job = job{}
 }
 
-// giveKey sends the transaction.
+// giveKey sends the handover transaction.
 func (w *world) giveKey(s *State, i, candidate int) bool {
 	m := &s.m[i]
 	var v election.View
@@ -216,7 +216,7 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 		return true
 	}
 	end, act := lsnOf(m.job.end), election.HandOver{Candidate: offer.Name, OfferRevision: offer.ModRevision, Sync: w.syncOf(m.job.sync)}
-	txn, _ := dcs.HandOverTo(&v, act, end, end, election.Timeline(m.wal.timeline())) // it fails only for another offer
+	txn, _ := dcs.HandOverTo(&v, act, end, end, election.Timeline(m.wal.timeline())) // fails only if the offer differs
 	t := transaction{kind: txnHandOver, owner: i, name: "hand over", txn: txn}
 	w.bendTxn(&t)
 	free := -1
@@ -233,8 +233,8 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 	return true
 }
 
-// invalidate resolves a hand-over or release whose outcome is not known: the key is written anew under
-// the same lease, so that the old request can never be carried out, or it turns out to be gone.
+// invalidate resolves a handover or release with an unknown outcome. It rewrites the key with the same lease so that
+// the old request can no longer commit, or finds that the key has already changed.
 func (w *world) invalidate(s *State, i int) {
 	m := &s.m[i]
 	c := w.content(s.store)
@@ -262,7 +262,7 @@ func (w *world) invalidate(s *State, i int) {
 	}
 }
 
-// jobCompare compares the own history with that of the member that led when it was decided.
+// jobCompare compares the member's history with that of the leader at the time of the decision.
 func (w *world) jobCompare(s *State, i int) bool {
 	m := &s.m[i]
 	src := &s.m[m.job.arg-1]
@@ -281,8 +281,8 @@ func (w *world) jobCompare(s *State, i int) bool {
 	return true
 }
 
-// jobCopy is a rewind or a clone: the server is down, the store confirms the leader, the source serves,
-// and the directory becomes a copy of it, with a new name for its data.
+// jobCopy performs a rewind or clone. Once the server is down, the store confirms the leader and the source is running,
+// the data directory becomes a copy of the source with a new data ID.
 func (w *world) jobCopy(s *State, i int) bool {
 	m := &s.m[i]
 	if m.server != serverDown {
@@ -302,7 +302,7 @@ func (w *world) jobCopy(s *State, i int) bool {
 		return true
 	}
 	if w.sync() && w.cfg.Bug != BugCloneKeepsVote {
-		// A vote for the copy that goes, standing or on its way, must not count for the one that comes.
+		// An active or in-flight vote for the old data directory must not count for the new one.
 		w.execute(s, dcs.WithdrawVote(nameOf(i), int64(w.content(s.store).votes[i].rev), 0))
 	}
 	m.wal, m.clean, m.signal = src.wal, 0, 1
@@ -320,7 +320,7 @@ func (w *world) jobCopy(s *State, i int) bool {
 	return true
 }
 
-// destroys says that a copy from src would remove an acknowledged commit that src does not have.
+// destroys reports whether cloning src would remove an acknowledged commit that src lacks.
 func (w *world) destroys(s *State, m, src *member) bool {
 	for c := range s.commits {
 		if s.commits[c].state == commitAcked && m.wal.position(c) != 0 && src.wal.position(c) == 0 {
@@ -330,7 +330,7 @@ func (w *world) destroys(s *State, m, src *member) bool {
 	return false
 }
 
-// syncOf is the sync key of a number.
+// syncOf returns the sync key with number n, or nil for zero.
 func (w *world) syncOf(n uint8) *election.SyncState {
 	if n == 0 {
 		return nil

@@ -2,12 +2,11 @@ package model
 
 import "fmt"
 
-// Liveness is checked on a world that was walked to its end: from every state in which no more faults
-// happen, a good state can be reached by steps that are no faults. As the world is finite, this says that
-// with fair scheduling (a step that stays possible again and again is taken some day) a good state is
-// reached from everywhere. It says nothing about how long that takes.
+// Liveness is checked on completely explored configurations: from every state, a good state must be reachable without
+// further faults. Because the state space is finite, a good state is then always reached under fair scheduling, in
+// which a repeatedly enabled step is eventually taken. This does not bound the time.
 
-// graph keeps the steps between states that are no faults, and which states are good.
+// graph stores the fault-free transitions and marks the good states.
 type graph struct {
 	from, to []uint32
 	good     []bool
@@ -31,9 +30,9 @@ func (g *graph) add(from, to uint32, t step) {
 	g.from, g.to = append(g.from, from), append(g.to, to)
 }
 
-// stuck lists the states from which no good one can be reached.
+// stuck returns the states from which no good state is reachable.
 func (g *graph) stuck() []uint32 {
-	// Steps into each state, as one array cut in pieces.
+	// Build the reverse edges in compressed sparse row format.
 	first := make([]uint32, len(g.good)+1)
 	for _, t := range g.to {
 		first[t+1]++
@@ -73,8 +72,8 @@ func (g *graph) stuck() []uint32 {
 	return out
 }
 
-// Liveness walks a world to its end and says how many of its states are good and from how many no good
-// one can be reached. Stuck is the shortest way to one of those.
+// Liveness is the result of a liveness check. Good is the number of good states, and Bad is the number of states from
+// which none is reachable. Stuck is a shortest path to such a state.
 type Liveness struct {
 	Result
 	Good, Bad int
@@ -82,10 +81,10 @@ type Liveness struct {
 }
 
 func (l Liveness) String() string {
-	return fmt.Sprintf("%s; %d good states, %d from which none can be reached", l.Result, l.Good, l.Bad)
+	return fmt.Sprintf("%s; %d good states, %d from which none is reachable", l.Result, l.Good, l.Bad)
 }
 
-// ExploreLiveness does that. A world that is not exhausted says nothing.
+// ExploreLiveness explores a configuration and checks liveness. The result is meaningful only if it is complete.
 func ExploreLiveness(cfg Config, goal func(*world, *State) bool) Liveness {
 	g := &graph{goal: goal}
 	r, x := exploreWith(cfg, g)
@@ -106,8 +105,8 @@ func ExploreLiveness(cfg Config, goal func(*world, *State) bool) Liveness {
 	return l
 }
 
-// led is a state with exactly one writable primary, which holds the leader key, whose clients are
-// answered, and that every other member follows; nobody is frozen.
+// converged reports whether exactly one primary is writable and holds the leader key, no commit is waiting, all other
+// members follow it, and no member is frozen.
 func led(w *world, s *State) bool {
 	c := w.content(s.store)
 	if c.leader.name == 0 {
@@ -134,7 +133,7 @@ func led(w *world, s *State) bool {
 	if !w.sync() {
 		return true
 	}
-	// The published set is the only one, and what commits wait for; or nobody is left to wait for.
+	// Either exactly one set is published and commits wait for it, or no standby is available.
 	k, m := &c.sync, &s.m[h]
 	return k.leader == c.leader.name &&
 		(k.sets == 1 && m.inForce != 0 && k.set[0].wait == m.now.wait && k.set[0].mask == m.now.mask || k.sets == 0 && m.now.wait == 0)

@@ -2,7 +2,7 @@ package model
 
 import "testing"
 
-// liveWorlds are small enough to be walked to their ends.
+// livenessConfigs returns configurations that are small enough to be explored completely.
 func liveWorlds() []Config {
 	return []Config{
 		async(2, map[budget]int{budServerCrash: 1}),
@@ -17,8 +17,8 @@ func liveWorlds() []Config {
 	}
 }
 
-// From everywhere the cluster can come back to one primary that everybody follows.
-func TestEveryStateCanBecomeAGoodOne(t *testing.T) {
+// From every state, the cluster can converge to one primary that all members follow.
+func TestLiveness_EveryStateCanConverge(t *testing.T) {
 	for _, c := range liveWorlds() {
 		c.Name = c.Key()
 		t.Run(c.Name, func(t *testing.T) {
@@ -29,30 +29,29 @@ func TestEveryStateCanBecomeAGoodOne(t *testing.T) {
 			case l.Violation != violNone:
 				t.Fatal(l.Story())
 			case !l.Complete:
-				t.Fatal("not walked to its end: this says nothing")
+				t.Fatal("the exploration is incomplete, so liveness cannot be checked")
 			case l.Good == 0:
-				t.Fatal("no good state at all")
+				t.Fatal("no good state was found")
 			case l.Bad > 0:
 				l.Trace = l.Stuck
-				t.Fatal("from here no good state can be reached: " + l.Story())
+				t.Fatal("no good state is reachable after this trace: " + l.Story())
 			}
 		})
 	}
 }
 
-// A freeze that never ends makes no state wrong, but leaves some from which nothing good comes.
-func TestAStuckClusterIsNoticed(t *testing.T) {
+// A freeze that never ends violates no invariant, but produces states from which the cluster cannot converge.
+func TestLiveness_DetectsStuckCluster(t *testing.T) {
 	c := quorum(3, 1, map[budget]int{budFreeze: 1})
 	c.Bug, c.Tail, c.MaxStates = BugNeverThaw, true, 300_000
 	l := ExploreLiveness(c, led)
 	t.Log(l)
 	if !l.Complete || l.Good == 0 || l.Bad == 0 {
-		t.Fatal("not noticed")
+		t.Fatal("the stuck states were not detected")
 	}
 }
 
-// restless are the worlds in which something goes wrong for a while, and then nothing any more. One more change of
-// the leader than L3 allows fits into each.
+// stabilizing returns configurations in which faults eventually end. Each allows one more leader change than L3 does.
 func restless() []Config {
 	calm := func(c *Config) { c.Prompt, c.Calm = true, true }
 	return []Config{
@@ -61,8 +60,9 @@ func restless() []Config {
 	}
 }
 
-// L3: a leader that is heard by as many members as its commits wait for is not replaced again and again.
-func TestAHealthyLeaderIsLeftAlone(t *testing.T) {
+// This test checks L3: a leader that is reachable by as many members as its commits wait for is not replaced
+// repeatedly.
+func TestLiveness_HealthyLeaderIsKept(t *testing.T) {
 	for _, c := range restless() {
 		t.Run(c.Name, func(t *testing.T) {
 			c.MaxStates = maxStates(t, 40_000)
@@ -75,15 +75,14 @@ func TestAHealthyLeaderIsLeftAlone(t *testing.T) {
 	}
 }
 
-// A key that wanders for ever makes no state wrong either. Voters that do not care whether they hear their leader
-// bring that about.
-func TestAKeyThatNeverRestsIsNoticed(t *testing.T) {
+// Voters that ignore heartbeats cause endless leader changes, which violate no safety invariant.
+func TestLiveness_DetectsLeaderFlapping(t *testing.T) {
 	for _, c := range restless() {
 		c.Bug, c.MaxStates = BugAlwaysDeaf, max(maxStates(t, 0), 100_000)
 		r := Explore(c)
 		t.Log(r.String())
 		if r.Violation != violRestless {
-			t.Errorf("not noticed in %s", c.Name)
+			t.Errorf("leader flapping was not detected in %s", c.Name)
 		}
 	}
 }

@@ -2,10 +2,10 @@ package model
 
 import "github.com/pgha/pgha/internal/dcs"
 
-// What makes worlds smaller without leaving anything out. Config.Full does without all of it, and a test
-// compares the two. Members are not taken for interchangeable, because the core breaks ties by name.
+// This file implements state space reductions that preserve all behavior. Config.Full disables them, and a test
+// compares the results. There is no symmetry reduction, because the rules break ties by member name.
 
-// reduce gives states the same form that nobody can ever tell apart.
+// reduce maps indistinguishable states to one canonical form.
 func (w *world) reduce(s *State) {
 	if w.cfg.Full {
 		return
@@ -19,17 +19,17 @@ func (w *world) reduce(s *State) {
 	}
 	if !w.askable(s) {
 		for i := range w.n {
-			s.m[i].conn = 0 // whose answer counts for whom: no commit asks any more
+			s.m[i].conn = 0 // irrelevant, because no commit can wait for a confirmation
 		}
 	}
 	if w.cfg.Left[budFaults] > 0 && s.left[budFaults] == 0 || s.calm.who != 0 {
 		for b := range s.left {
 			if budget(b).fault() || s.calm.who != 0 && budget(b) != budFreeze && budget(b) != budVote && budget(b) != budLeaderEpochs {
-				s.left[b] = 0 // which of them it was means nothing any more
+				s.left[b] = 0 // the remaining budget can no longer be used
 			}
 		}
 	}
-	// Requests of unknown outcome that can never be carried out any more are none; their order means nothing.
+	// Remove requests with an unknown outcome that can no longer commit, and sort the rest.
 	for n := range s.late {
 		if !s.late[n].zero() && w.void(s, s.late[n]) {
 			s.late[n] = ref{}
@@ -39,13 +39,12 @@ func (w *world) reduce(s *State) {
 		s.late[0], s.late[1] = s.late[1], s.late[0]
 	}
 	if s.left[budLeaderEpochs] == 0 && !w.cfg.Tail {
-		// Nobody freezes against the last leader that the bounds allow, so nobody votes.
+		// No member freezes against the last leader that the bounds allow, so no member votes.
 		s.left[budFreeze], s.left[budVote] = 0, 0
 	}
 }
 
-// sortRequests: which of its places a request has means nothing. The steps name the place, and are told
-// apart by what is in it.
+// sortRequests puts the request slots in canonical order. Steps refer to a slot by index, but only its content matters.
 func sortRequests(r *[2]request) {
 	a, b := &r[0], &r[1]
 	if x, y := a.txn.index(), b.txn.index(); x < y || x == y && a.status < b.status {
@@ -53,8 +52,8 @@ func sortRequests(r *[2]request) {
 	}
 }
 
-// void says that a transaction can never be carried out any more: a revision that it compares is past, and
-// revisions only grow. Absence may come back, and a lease may be compared with later.
+// void reports whether a transaction can never commit because it compares an outdated revision; revisions only
+// increase. A comparison with an absent key or with a lease may still become true.
 func (w *world) void(s *State, t ref) bool {
 	k := [2]ref{s.store, t}
 	v, ok := w.voids[k]
@@ -68,18 +67,17 @@ func (w *world) void(s *State, t ref) bool {
 	return v
 }
 
-// mayBe says that a key has a revision now, or may have it yet.
+// mayBe reports whether a key has, or can still have, the given revision.
 func (c *content) mayBe(key string, rev revision) bool {
 	if at, _ := c.revisionOf(key); at != 0 {
 		return at == rev
 	}
-	return false // it is absent, and whoever writes it gives it a new one
+	return false // the key is absent, and any write assigns a new revision
 }
 
-// resolve answers a request that can never be carried out any more at once. Its sender alone learns anything by
-// that, namely that it may send the same again, and whether that is sent or lies with it unsent makes no
-// difference to anybody else. Where more follows from an answer (the set, a release, a hand-over) it comes
-// when it comes.
+// resolve immediately fails a request that can no longer commit. Only the sender is affected: it may send the request
+// again, and other members cannot observe whether it does. Requests whose response has further effects (a sync key
+// write, a release or a handover) are not resolved early.
 func (w *world) resolve(s *State, i int) {
 	m := &s.m[i]
 	for r := range m.req {
@@ -96,13 +94,12 @@ func (w *world) resolve(s *State, i int) {
 	}
 }
 
-// quiet kinds are those of whose refusal nothing follows.
+// quiet reports whether a failure of this kind of transaction has no further effect.
 func (k txnKind) quiet() bool {
 	return k == txnPlain || k == txnAcquire || k == txnTakeOver || k == txnVote || k == txnWithdraw
 }
 
-// forget clears what an agent knows that takes no decision any more. Its server, its fencer and its requests
-// go on.
+// forget clears the state of an agent that makes no more decisions. Its server, fencer and requests remain active.
 func (w *world) forget(s *State, i int) {
 	m := &s.m[i]
 	if !w.retired(s, i) || m.agent == 0 || w.cfg.Failsafe {
@@ -118,8 +115,8 @@ func (w *world) forget(s *State, i int) {
 	}
 }
 
-// settle clears what is known of the settings of a server that is no primary: nobody waits by them, and the next
-// start or promotion begins anew with what the files say.
+// settle clears the tracked settings of a server that is not a primary. No commit waits for them, and the next start or
+// promotion reads the files again.
 func (w *world) settle(m *member) {
 	if m.server == serverPrimary || m.server == serverPromoting || m.server == serverOrphan {
 		return
@@ -128,8 +125,8 @@ func (w *world) settle(m *member) {
 	m.before = [2]setting{m.now, m.now}
 }
 
-// idle leases do not age: nothing hangs on them and no leader lease, so that their member keeps them alive as a matter of
-// course, and what is hung on one later finds it fresh.
+// idle resets the age of leases that back neither a key nor a leader lease. Their members renew them routinely, so they
+// are fresh when a key is attached later.
 func (w *world) idle(s *State, i int) {
 	own := s.m[i].own
 	for g := range s.leases[i].age {
@@ -139,14 +136,14 @@ func (w *world) idle(s *State, i int) {
 	}
 }
 
-// glance is a store's content as a certain member looks at it.
+// projection is the cache key for the store's content as seen by one member.
 type glance struct {
 	store  ref
 	member uint8
 	holds  bool
 }
 
-// shown is what a member's snapshot keeps of the store's content.
+// shown returns the part of the store's content that a member's snapshot retains.
 func (w *world) shown(s *State, i int) ref {
 	c := w.content(s.store)
 	g := glance{s.store, uint8(i), s.m[i].own.rev != 0 && s.m[i].own.rev == c.leader.rev}
@@ -165,11 +162,11 @@ func (w *world) shown(s *State, i int) ref {
 	return r
 }
 
-// stale says that the store holds something new to a member.
+// stale reports whether the store has changes that a member has not seen.
 func (w *world) stale(s *State, i int) bool { return s.m[i].snap != w.shown(s, i) }
 
-// withoutVotes leaves out what the others voted. It is what a holder of the leader key sees: it takes no
-// notice of votes against it, but for a longer patience with those that cast them.
+// withoutVotes removes the other members' votes, which gives the leader's view. The real leader ignores votes against
+// it, except that it allows the voters a longer timeout.
 func (c content) withoutVotes(but int) content {
 	for j := range c.votes {
 		if j != but {
@@ -179,9 +176,9 @@ func (c content) withoutVotes(but int) content {
 	return c
 }
 
-// shownTo leaves out what the core cannot see (when an absent key was last written, which key was deleted before
-// the present one) and what it never looks at: another's vote that is not against the present leader epoch
-// (View.againstThisLeaderEpoch stands before every use of one).
+// shownTo removes data that the rules cannot see (the last write of an absent key, and the previously deleted leader
+// key) or never read (other members' votes that are not against the current leader epoch, which the rules filter out
+// before every use).
 func (c content) shownTo(i int) content {
 	for j := range c.votes {
 		v := &c.votes[j]
@@ -199,7 +196,7 @@ func (c content) shownTo(i int) content {
 	return c
 }
 
-// askable says that some commit waits, or may yet be made to wait, for an answer of a standby.
+// mayWaitForStandby reports whether a commit is waiting, or may later wait, for a standby's confirmation.
 func (w *world) askable(s *State) bool {
 	if s.left[budCommit] > 0 || w.cfg.Full {
 		return true

@@ -2,9 +2,9 @@ package model
 
 import "testing"
 
-// TestNothingIsReducedAway compares walks with and without what makes worlds smaller: the same bugs are found, by
-// traces that are no longer, and worlds that are walked to their ends are as sound and as live.
-func TestNothingIsReducedAway(t *testing.T) {
+// This test compares explorations with and without the reductions. The reduced model must find the same bugs with
+// traces that are no longer, and complete explorations must agree on safety and liveness.
+func TestReduce_PreservesResults(t *testing.T) {
 	both := func(c Config) (full, small Liveness) {
 		c.MaxStates = maxStates(t, 3_000)
 		small = ExploreLiveness(c, led)
@@ -19,11 +19,11 @@ func TestNothingIsReducedAway(t *testing.T) {
 		c.cfg.Bug, c.cfg.Name = c.bug, c.name
 		full, small := both(c.cfg)
 		if small.Violation == violNone || full.Violation == violNone {
-			continue // the bounds of this test are too narrow for it
+			continue // not found within this test's state limit
 		}
 		compared++
 		if small.Violation != full.Violation || len(small.Trace) > len(full.Trace) {
-			t.Errorf("%s: %s\nand in full: %s", c.name, small.Story(), full.Story())
+			t.Errorf("%s: %s\nwithout reductions: %s", c.name, small.Story(), full.Story())
 		}
 	}
 	for _, c := range liveWorlds() {
@@ -35,11 +35,11 @@ func TestNothingIsReducedAway(t *testing.T) {
 		compared++
 		t.Logf("%s: %d states of %d", c.Name, small.States, full.States)
 		if small.Violation != full.Violation || (small.Good == 0) != (full.Good == 0) || (small.Bad == 0) != (full.Bad == 0) {
-			t.Errorf("%s\nand in full: %s", small, full)
+			t.Errorf("%s\nwithout reductions: %s", small, full)
 		}
 	}
-	t.Logf("%d worlds compared", compared)
+	t.Logf("%d configurations compared", compared)
 	if compared < 20 {
-		t.Errorf("only %d worlds compared", compared)
+		t.Errorf("only %d configurations compared", compared)
 	}
 }

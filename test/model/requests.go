@@ -2,7 +2,7 @@ package model
 
 import "github.com/pgha/pgha/internal/election"
 
-// process carries a request out in the store; the agent has no answer yet.
+// process executes a request in the store. The response has not reached the agent yet.
 func (w *world) process(s *State, i, r int) bool {
 	q := &s.m[i].req[r]
 	tx := w.txn(q.txn)
@@ -19,7 +19,7 @@ func (w *world) process(s *State, i, r int) bool {
 	return s.broken != outOfBounds
 }
 
-// answered gives the agent the store's answer.
+// responded delivers the store's response to the agent.
 func (w *world) answered(s *State, i, r int) bool {
 	m := &s.m[i]
 	q := m.req[r]
@@ -57,7 +57,7 @@ func (w *world) answered(s *State, i, r int) bool {
 		if !done && m.writing == 1 {
 			m.writing = 0
 		}
-	default: // nothing but the snapshot tells
+	default: // the result is visible only in the next snapshot
 	}
 	if done && w.stale(s, i) {
 		m.req[r] = request{txn: q.txn, status: reqEcho}
@@ -65,8 +65,8 @@ func (w *world) answered(s *State, i, r int) bool {
 	return true
 }
 
-// unknown tells the agent that the outcome is not known. Of most requests nothing follows: the next
-// snapshot shows. Of giving the key away everything follows, so its old revision is invalidated.
+// unknown reports an unknown outcome to the agent. For most requests the next snapshot reveals the result. For a
+// release or handover the outcome is critical, so the agent invalidates the old revision.
 func (w *world) unknown(s *State, i, r int) bool {
 	m := &s.m[i]
 	kind := w.txn(m.req[r].txn).kind
@@ -83,12 +83,12 @@ func (w *world) unknown(s *State, i, r int) bool {
 			m.voteSent = 0
 			w.thaw(s, i)
 		}
-	default: // the next snapshot shows
+	default: // the next snapshot reveals the result
 	}
 	return true
 }
 
-// later keeps a request that may be carried out at any time from now on, or never.
+// later stores a request that may be executed at any later time, or never.
 func (w *world) later(s *State, t ref) bool {
 	for n := range s.late {
 		if s.late[n].zero() {
@@ -131,7 +131,7 @@ func (x *walk) storeSteps() {
 	}
 }
 
-// refresh gives the agent the newest snapshot.
+// refresh delivers the latest snapshot to the agent.
 func (w *world) refresh(s *State, i int) {
 	m := &s.m[i]
 	before, after := w.content(m.snap), w.content(s.store)
@@ -142,7 +142,7 @@ func (w *world) refresh(s *State, i int) {
 		}
 	}
 	if before.leaderEpoch.rev != after.leaderEpoch.rev {
-		m.racing = 0 // it compares the leader epoch
+		m.racing = 0 // the acquisition compares the leader epoch and can no longer commit
 	}
 	if m.over != after.sync.seen() {
 		m.writing, m.over = 0, 0
@@ -156,7 +156,7 @@ func (w *world) refresh(s *State, i int) {
 	}
 }
 
-// gapAfter follows the vacancy from one snapshot to the next, as the agent's watch does.
+// gapAfter updates the vacancy from one snapshot to the next, as the agent's watch does.
 func (w *world) gapAfter(was gap, before, after *content) gap {
 	if after.leader.rev != 0 {
 		return gap{}
@@ -179,7 +179,7 @@ func (w *world) gapAfter(was gap, before, after *content) gap {
 	return next
 }
 
-// tidy drops what nothing can ever look at again, so that states which differ in it are one.
+// tidy clears data that is never read again, so that states which differ only in that data are merged.
 func (w *world) tidy(s *State) {
 	for i := range w.n {
 		m := &s.m[i]
@@ -187,7 +187,7 @@ func (w *world) tidy(s *State) {
 			m.recv = 0
 		}
 		if m.server == serverStandby {
-			m.now, m.before = setting{}, [2]setting{} // without effect there, and written anew before a promotion
+			m.now, m.before = setting{}, [2]setting{} // unused on a standby, and rewritten before a promotion
 		}
 		if w.cfg.Prompt && m.stuck == 0 && m.agentUp() && w.stale(s, i) {
 			w.refresh(s, i)
@@ -196,12 +196,12 @@ func (w *world) tidy(s *State) {
 			m.absent = 0
 		}
 		if m.lease != 0 && m.agentUp() && !s.leaseAlive(m.lease) {
-			// That a lease is gone makes an agent that does not know it yet fail, and nothing else.
+			// An expired lease only makes requests fail until the agent notices, so replace it now.
 			m.lease = 0
 			w.grant(s, i)
 		}
 		if w.cfg.Clock && !w.ages(s, i) {
-			s.leases[i].age = [4]age{} // nothing rests on them
+			s.leases[i].age = [4]age{} // nothing depends on these leases
 		}
 	}
 }

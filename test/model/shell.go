@@ -1,9 +1,9 @@
 package model
 
-// What the shell does to the server and its files, by the agreement between the core and the shell.
+// This file models the agent's operations on the server and its configuration files.
 
-// follow points the running standby at another member. A server that is frozen for a vote is never
-// pointed at the holder that the vote is against, whoever asks; towards another holder the record goes.
+// follow sets the upstream of a running standby. A frozen server must never follow the leader that it voted against.
+// Following another leader removes the freeze record.
 func (w *world) follow(s *State, i int, to uint8) {
 	m := &s.m[i]
 	if m.server != serverStandby {
@@ -22,7 +22,7 @@ func (w *world) follow(s *State, i int, to uint8) {
 	}
 }
 
-// freeze writes the record and the frozen settings; the walreceiver is gone when that is proven.
+// freeze writes the freeze record and the frozen settings. The WAL receiver may run until proveFrozen.
 func (w *world) freeze(s *State, i int, epoch uint8, rev revision) {
 	m := &s.m[i]
 	if m.frz.recorded != 0 && m.frz.rev == rev || m.server != serverStandby ||
@@ -36,8 +36,8 @@ func (w *world) freeze(s *State, i int, epoch uint8, rev revision) {
 	}
 }
 
-// proveFrozen: no walreceiver runs any more, the startup process has read the empty setting, and replay
-// has come to the end of what is there.
+// proveFrozen completes a freeze: the WAL receiver has exited, the startup process has read the empty setting, and all
+// local WAL is replayed.
 func (w *world) proveFrozen(s *State, i int) {
 	m := &s.m[i]
 	m.frz.proven, m.recv = 1, 0
@@ -51,7 +51,7 @@ func (w *world) thaw(s *State, i int) {
 	m.frz, m.voteSent = freeze{}, 0
 }
 
-// changeSync begins to make a setting the one in force.
+// changeSync starts a change of synchronous_standby_names.
 func (w *world) changeSync(s *State, i int, set setting) {
 	m := &s.m[i]
 	if m.server != serverPrimary || m.changing.phase != 0 {
@@ -65,8 +65,8 @@ func (w *world) changeSync(s *State, i int, set setting) {
 	}
 }
 
-// setSync writes the setting and reloads, unless the sync key that it was decided from is out of date by
-// now. Until it is proven to be in force, a process may go by any of those before it.
+// setSync writes the setting and reloads, unless the decision was based on an outdated sync key. Until the setting is
+// verified as applied, a process may still use any earlier setting.
 func (w *world) setSync(s *State, i int) bool {
 	m := &s.m[i]
 	set := m.changing.next
@@ -86,7 +86,7 @@ func (w *world) setSync(s *State, i int) bool {
 	case m.before[1] == m.before[0] || m.before[1] == m.now:
 		m.before[1] = m.now
 	default:
-		w.clipped["settings not in force at once"]++
+		w.clipped["pending settings"]++
 		s.broken = outOfBounds
 		return true
 	}
@@ -99,8 +99,8 @@ func (w *world) setSync(s *State, i int) bool {
 	return true
 }
 
-// proveSync: a canary waited by the present setting and every walsender has answered since, so that
-// no process goes by an older one. What was written until then lies before the barrier.
+// proveSync verifies the setting: a canary commit has waited under it and every walsender has replied since, so no
+// process uses an older setting. All WAL written so far precedes the barrier.
 func (w *world) proveSync(s *State, i int) {
 	m := &s.m[i]
 	m.before = [2]setting{m.now, m.now}
@@ -108,7 +108,7 @@ func (w *world) proveSync(s *State, i int) {
 	m.copies, m.changing = m.changing.copies, changing{}
 }
 
-// changeSteps carry a change of the setting further, or give the proof up for now.
+// changeSteps advances a change of the setting, or abandons its verification for now.
 func (x *walk) changeSteps(i int) {
 	w := x.w
 	switch x.s.m[i].changing.phase {
@@ -126,8 +126,7 @@ func (x *walk) changeSteps(i int) {
 	}
 }
 
-// startServer starts the processes of a server. Which timeline and position a standby reports before
-// its replay has come to the end is less than what it has.
+// startServer starts a server. Until replay completes, a standby reports an earlier timeline and position than it has.
 func (w *world) startServer(s *State, i int, as serverState) {
 	m := &s.m[i]
 	m.server, m.clean, m.recv = as, 0, 0
@@ -143,11 +142,11 @@ func (w *world) startServer(s *State, i int, as serverState) {
 	m.signal, m.lag, m.conn, m.up = 0, 0, 0, 0
 }
 
-// kill ends all processes of a server. Clients that waited get no answer.
+// kill terminates all processes of a server. Waiting clients get no response.
 func (w *world) kill(s *State, i int) {
 	m := &s.m[i]
 	if m.server == serverPromoting {
-		m.signal = flag(m.wal.e[m.wal.n-1].what() != recPromoted+uint8(i)) // ended before or after
+		m.signal = flag(m.wal.e[m.wal.n-1].what() != recPromoted+uint8(i)) // depends on whether the promotion completed
 	}
 	if m.server != serverStopping {
 		m.clean = 0
@@ -164,7 +163,7 @@ func (w *world) endSessions(s *State, i int) {
 	}
 }
 
-// shutDown is the first half of a fast shutdown: clients are gone, the shutdown checkpoint is written.
+// shutDown performs the first half of a fast shutdown: it disconnects clients and writes the shutdown checkpoint.
 func (w *world) shutDown(s *State, i int) {
 	m := &s.m[i]
 	switch m.server {
@@ -181,12 +180,12 @@ func (w *world) shutDown(s *State, i int) {
 	case serverStandby:
 		w.kill(s, i)
 		m.clean = 1
-	default: // down, or on its way
+	default: // already down or stopping
 	}
 }
 
-// restore takes the next record from the archive, to which every server that was a primary has sent its
-// log. Past the point where the present holder went its own way that is a history nobody follows.
+// restore restores the next record from the archive, which has the WAL of every former primary. A record beyond the
+// current leader's fork point belongs to an abandoned history.
 func (w *world) restore(s *State, i int) bool {
 	m := &s.m[i]
 	for j := range w.n {

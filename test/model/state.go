@@ -4,8 +4,8 @@ import (
 	"unsafe"
 )
 
-// Sizes of the largest world. Every field below is one byte, so that a state has no padding and can
-// be hashed and compared as it lies in memory.
+// Size limits of the model. Every field below is one byte, so a state has no padding and can be hashed and compared as
+// raw memory.
 const (
 	maxMembers = 4
 	maxLog     = 12
@@ -14,36 +14,36 @@ const (
 	maxLate    = 2
 )
 
-// ref is a number of an interned store content or transaction, little endian.
+// ref is the little-endian ID of an interned store content or transaction.
 type ref [3]uint8
 
 func mkRef(n int) ref    { return ref{uint8(n), uint8(n >> 8), uint8(n >> 16)} }
 func (r ref) index() int { return int(r[0]) | int(r[1])<<8 | int(r[2])<<16 }
 func (r ref) zero() bool { return r == ref{} }
 
-// revision of a key: the high half counts writes of the keys whose order matters, the low half the
-// writes of one other key between two of those. Zero: none.
+// revision is a key's revision, or zero for none. The high four bits count writes of the ordered keys, and the low four
+// bits count the writes of one other key between two of those.
 type revision uint8
 
-// leaseID names a lease: member*4 + generation + 1. Zero: none.
+// leaseID is member*4 + generation + 1, or zero for none.
 type leaseID uint8
 
 func mkLease(member, generation int) leaseID { return leaseID(member*4 + generation + 1) }
 func (l leaseID) member() int                { return int(l-1) / 4 }
 func (l leaseID) generation() int            { return int(l-1) % 4 }
 
-// age is how far a span of time to live has run: see the package comment.
+// age is the abstract elapsed part of a TTL. See the package comment.
 type age uint8
 
 const (
 	fresh   age = iota
-	overdue     // a renewal should have come by now; only where failsafe mode looks at that
-	giveUp      // the agent gives up by itself
-	strikes     // the fencer strikes
-	over        // the store may end the lease
+	overdue     // a renewal is overdue; used only in failsafe mode
+	giveUp      // the agent demotes
+	strikes     // the fencer kills the server
+	over        // the store may expire the lease
 )
 
-// record is one entry of a log: timeline and what it is.
+// record is a WAL record: a timeline and a type.
 type record uint8
 
 const (
@@ -56,7 +56,7 @@ func mkRecord(timeline, what uint8) record { return record(timeline<<5 | what) }
 func (r record) timeline() uint8           { return uint8(r) >> 5 }
 func (r record) what() uint8               { return uint8(r) & 31 }
 
-// log is a server's write-ahead log.
+// walLog is a server's WAL.
 type log struct {
 	n uint8
 	e [maxLog]record
@@ -78,8 +78,7 @@ func (l *log) timeline() uint8 {
 	return l.e[l.n-1].timeline()
 }
 
-// end is where a timeline ends in this history: its last record if that is the newest, else the switch
-// to the next one. Zero: the timeline is not in it.
+// end returns the position of the last record of a timeline, or zero if the history does not include that timeline.
 func (l *log) end(timeline uint8) uint8 {
 	for i := l.n; i > 0; i-- {
 		if l.e[i-1].timeline() == timeline {
@@ -89,7 +88,7 @@ func (l *log) end(timeline uint8) uint8 {
 	return 0
 }
 
-// common is the length of the history that two logs share.
+// common returns the length of the common prefix of l and o.
 func (l *log) common(o *log) uint8 {
 	n := min(l.n, o.n)
 	for i := range n {
@@ -102,7 +101,7 @@ func (l *log) common(o *log) uint8 {
 
 func (l *log) prefixOf(o *log) bool { return l.n <= o.n && l.common(o) == l.n }
 
-// position of a commit, plus one; zero: not there.
+// position returns the index of a commit plus one, or zero if it is absent.
 func (l *log) position(commit int) uint8 {
 	for i := range l.n {
 		if int(l.e[i].what()) == commit {
@@ -112,7 +111,7 @@ func (l *log) position(commit int) uint8 {
 	return 0
 }
 
-// serverState is what the processes of a server can do.
+// serverState is the state of a server's processes.
 type serverState uint8
 
 const (
@@ -120,14 +119,14 @@ const (
 	serverStandby
 	serverPromoting
 	serverPrimary
-	serverStopping // shutdown checkpoint written: only walsenders are left
-	serverOrphan   // no postmaster, but processes that can still answer their clients
+	serverStopping // the shutdown checkpoint is written, and only walsenders remain
+	serverOrphan   // the postmaster is dead, but backends can still respond to clients
 )
 
 // setting is synchronous_standby_names.
 type setting struct{ anyOf, wait, mask uint8 }
 
-// gap is what an agent knows of a vacancy.
+// gap is an agent's view of a vacancy.
 type gap struct {
 	open   uint8
 	rev    revision
@@ -136,33 +135,33 @@ type gap struct {
 	waited uint8
 }
 
-// leaderLease is election.Own.
+// leaderLease models election.LeaderLease.
 type leaderLease struct {
 	rev      revision
 	lease    leaseID
 	epoch    uint8
 	age      age
-	next     uint8 // the timeline that was reserved
-	promised age   // of the last round of promises; over: none
+	next     uint8 // the reserved timeline
+	promised age   // age of the last failsafe round, or expired if there is none
 }
 
-// request is a transaction under way.
+// request is a transaction in flight.
 type request struct {
 	txn    ref
 	status uint8
-	age    age      // since its lease was kept alive
-	rev    revision // of the leader key, when it is carried out and not answered yet
+	age    age      // since the renewal of its lease
+	rev    revision // revision of the leader key, between execution and response
 }
 
 const (
 	reqNone uint8 = iota
 	reqSent
-	reqDone // carried out, the answer is on its way
-	reqNot  // refused, the answer is on its way
-	reqEcho // done and answered, and the agent's snapshot does not show it yet
+	reqDone // committed; the response is in flight
+	reqNot  // failed; the response is in flight
+	reqEcho // committed and acknowledged, but not yet in the agent's snapshot
 )
 
-// jobKind mirrors the jobs that the world knows.
+// jobKind lists the modeled jobs.
 type jobKind uint8
 
 const (
@@ -186,41 +185,41 @@ type job struct {
 	flag    uint8
 	forRev  revision
 	cancel  uint8
-	decided ref // the snapshot it was decided from
+	decided ref // the snapshot on which the decision was based
 	end     uint8
 	set     setting
-	sync    uint8 // the sync key that a hand-over writes, by its number
+	sync    uint8 // number of the sync key that a handover writes
 }
 
-// answer is one answer of a round of probes.
+// probeResponse is one response in a round of probes.
 type answer struct {
 	ok, role, timeline, length, barred uint8
 	lost                               revision
 }
 
-// changing is a change of the setting under way.
+// changing is a pending change of the setting.
 type changing struct {
 	phase   uint8
 	next    setting
-	copies  [maxMembers]uint8 // whose data those in it had when it was decided
-	over    revision          // the sync key that it was decided from
+	copies  [maxMembers]uint8 // data IDs of the listed members at the time of the decision
+	over    revision          // revision of the sync key on which the decision was based
 	writing uint8
 }
 
-// round is a round of failsafe promises that a leader asks for.
+// round is a leader's round of requests for failsafe promises.
 type round struct {
 	asking uint8
-	given  uint8 // who promised
-	age    age   // since it was begun
+	given  uint8 // bitmask of the members that promised
+	age    age   // since the start of the round
 }
 
-// probes is the last round.
+// probes is the last round of probes.
 type probes struct {
-	state uint8 // 1: there are answers
+	state uint8 // 1 if there are responses
 	ans   [maxMembers]answer
 }
 
-// token is what the fencer keeps.
+// token is the fencer's state.
 type token struct {
 	armed uint8
 	rev   revision
@@ -228,68 +227,68 @@ type token struct {
 	age   age
 }
 
-// freeze is the local side of a vote.
+// freeze is the local state of a vote.
 type freeze struct {
 	recorded, epoch, proven uint8
 	rev                     revision
-	old                     uint8 // longer than the bound for a fruitless freeze; only within a step
+	old                     uint8 // older than the timeout for abandoning a freeze; set only within a step
 	restoreOff              uint8
 }
 
 // member is one node: agent, fencer, server and disk.
 type member struct {
-	// The agent: all of this is lost when its process ends.
+	// The agent's state, which is lost when its process exits.
 	agent    uint8
 	snap     ref
 	gap      gap
 	own      leaderLease
 	lease    leaseID
-	kept     request // a round of proof under way; only status and age are used
+	kept     request // a renewal in flight; only status and age are used
 	job      job
 	req      [2]request
-	probes   probes   // only within a step
-	lost     revision // the leader key whose holder it has lost sight of; only within a step
-	handFail revision // the failover request whose hand-over failed
+	probes   probes   // set only within a step
+	lost     revision // the leader key whose holder is unreachable; set only within a step
+	handFail revision // the failover request whose handover failed
 	div      uint8    // election.Divergence
 	divFor   revision
 	giving   uint8
-	gave     revision // the leader key that a release or hand-over on its way is about
-	// changing: a change of the setting is under way: decided (1), in the files (2).
+	gave     revision // the leader key that a pending release or handover refers to
+	// changing is a pending change of the setting, which is decided (phase 1) or written to the files (phase 2).
 	changing changing
-	// writing: an own write of the sync key over the revision `over` was sent (1), perhaps more than once
-	// (2), and the snapshot does not show yet what became of it.
+	// writing is nonzero if a write of the sync key that replaces the revision in over was sent once (1) or possibly
+	// more than once (2), and the snapshot does not show its outcome yet.
 	writing uint8
 	over    revision
-	inForce uint8 // the setting is proven to be in force
+	inForce uint8 // the setting is verified as applied
 	barrier uint8
-	copies  [maxMembers]uint8 // whose data those in the setting had when the barrier was read
+	copies  [maxMembers]uint8 // data IDs of the listed members when the barrier was read
 	round   round
-	stuck   uint8 // its watch brings nothing new; only where that is a fault
-	racing  uint8 // a transaction that takes the key was sent, and its fate is not known
+	stuck   uint8 // the watch delivers nothing; used only if that counts as a fault
+	racing  uint8 // an acquisition was sent and its outcome is unknown
 	// The fencer.
 	tok     token
-	promise uint8 // to whom it promised not to race, plus one; zero: to nobody
+	promise uint8 // recipient of the failsafe promise plus one, or zero
 	// The node.
 	frozen uint8
-	cut    uint8 // no replication to this member (1), or nothing at all between it and the others (2)
+	cut    uint8 // 1: replication to this member is cut; 2: the member is fully partitioned
 	// The server and its disk.
 	server serverState
 	clean  uint8
 	signal uint8
-	lag    uint8 // replay has not reached the end since the start
+	lag    uint8 // replay has not completed since the start
 	wal    log
 	up     uint8 // configured upstream, plus one
-	recv   uint8 // where its walreceiver streams from, plus one; zero: none runs
-	conn   uint8 // the member that knows how far it has flushed, plus one
+	recv   uint8 // the WAL receiver's upstream plus one, or zero if none is running
+	conn   uint8 // the member that has this standby's flush position, plus one
 	data   uint8
-	pub    uint8      // the data that members/ shows for it
-	now    setting    // what the files say
-	before [2]setting // what some process may still go by
+	pub    uint8      // the data ID published in the member key
+	now    setting    // the setting in the files
+	before [2]setting // earlier settings that a process may still use
 	frz    freeze
-	// voteSent: a vote of this freeze was sent, or may have been, and is not known to be withdrawn.
+	// voteSent is set if a vote for this freeze may have been sent and its withdrawal is not confirmed.
 	voteSent uint8
 	noSync   uint8
-	// absent: it has not streamed for so long that the set does without it.
+	// absent is set if the member has not streamed for so long that it is dropped from the synchronous set.
 	absent uint8
 }
 
@@ -299,7 +298,7 @@ type leases struct {
 	age   [4]age
 }
 
-// commit is the life of one client transaction.
+// commit is the state of one client transaction.
 type commit struct {
 	state  uint8
 	origin uint8
@@ -309,10 +308,10 @@ const (
 	commitNone uint8 = iota
 	commitWaits
 	commitAcked
-	commitGone // its session is over without an answer
+	commitGone // the session ended without a response
 )
 
-// ghost is an earlier node of a member's name that nobody can reach.
+// ghost is an unreachable earlier node with the same name as a member.
 type ghost struct {
 	active uint8
 	member uint8
@@ -320,17 +319,17 @@ type ghost struct {
 	age    age
 }
 
-// State is one state of the world.
+// State is one global state of the model.
 type State struct {
 	store   ref
 	m       [maxMembers]member
 	leases  [maxMembers]leases
 	commits [maxCommits]commit
-	late    [maxLate]ref // transactions that may yet be carried out
+	late    [maxLate]ref // transactions that may still be executed
 	ghost   ghost
 	calm    calm
 	left    [numBudgets]uint8
-	broken  uint8 // a check that a step itself made failed (a violation number)
+	broken  uint8 // a violation that a step detected
 }
 
 // budget names a kind of event that happens a bounded number of times.
@@ -365,18 +364,18 @@ const (
 func (b budget) String() string {
 	return [...]string{
 		"commits", "agent restarts", "server crashes", "unknown outcomes", "node freezes",
-		"replication cuts", "switchovers", "failovers by hand", "deleted leader keys", "doubled nodes", "re-clones",
-		"freezes for a vote", "changes of the leader", "unanswered probes", "changes of the set", "voters given up", "records from the archive", "rounds of promises", "votes",
-		"nodes apart", "watches stuck", "faults of any kind",
+		"replication cuts", "switchovers", "manual failovers", "deleted leader keys", "duplicated nodes", "re-clones",
+		"voter freezes", "leader changes", "lost probes", "set changes", "dropped voters", "archived records", "failsafe rounds", "votes",
+		"partitions", "stuck watches", "faults",
 	}[b]
 }
 
-// bytes are the member as it lies in memory: it holds nothing but single bytes.
+// bytes returns the raw memory of a member, which consists only of single bytes.
 func (m *member) bytes() []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(m)), unsafe.Sizeof(*m))
 }
 
-// rest is all of a state but the store and the members.
+// rest returns the raw memory of a state without the store and the members.
 func (s *State) rest() []byte {
 	from := unsafe.Offsetof(s.leases)
 	return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(s), from)), unsafe.Sizeof(*s)-from)

@@ -1,6 +1,6 @@
 package model
 
-// stepKind is what may happen next.
+// stepKind is the type of a transition.
 type stepKind uint8
 
 const (
@@ -8,18 +8,18 @@ const (
 	stRefresh
 	stSee
 	stJob
-	stCarryOut // a request is carried out and answered
-	stProcess  // a request is carried out, its answer is under way
-	stAnswer   // the answer arrives
-	stLostDone // carried out, but the agent only learns that the outcome is unknown
-	stLostLate // not carried out yet; the agent learns that the outcome is unknown
-	stLate     // a request of unknown outcome is carried out after all
+	stCarryOut // a request is executed and its response delivered
+	stProcess  // a request is executed; its response is in flight
+	stAnswer   // the response arrives
+	stLostDone // executed, but the agent sees an unknown outcome
+	stLostLate // not executed yet, and the agent sees an unknown outcome
+	stLate     // a request with an unknown outcome is executed late
 	stInvalidate
-	stAnswers // a round of probes ends and is decided upon: arg is the set of members that answered
+	stAnswers // a round of probes ends in a decision; arg is the set of responders
 	stReplicate
 	stPromoted
 	stStopped
-	stCleared // what was left of a dead server is gone
+	stCleared // the remaining processes of a crashed server exit
 	stReplayed
 	stProveFrozen
 	stSetSync
@@ -49,17 +49,17 @@ const (
 	stNoSync
 	stAbsent
 	stPublish
-	stPromise // who promises arg not to race
+	stPromise // member who makes a failsafe promise to member arg
 	stPromiseOver
 	stRoundDone
 	stRestore
 	stApart
 	stStuck
-	stCalm // arg: who hears each other from now on
+	stCalm // arg is the set of members that stay connected from now on
 	numSteps
 )
 
-// step is one event: what, who, and a parameter.
+// step is a transition: its kind, the acting member and an argument.
 type step struct {
 	kind     stepKind
 	who, arg uint8
@@ -69,8 +69,7 @@ func (t step) pack() uint32 { return uint32(t.kind) | uint32(t.who)<<8 | uint32(
 
 func unpack(x uint32) step { return step{stepKind(x), uint8(x >> 8), uint8(x >> 16)} }
 
-// fault says that a step is something that goes wrong, or that somebody outside asks for. Liveness is
-// demanded when no more of these happen.
+// fault reports whether a step is a fault or an operator's request. Liveness is required once these steps stop.
 func (t step) fault() bool {
 	switch t.kind {
 	case stLostDone, stLostLate, stKillAgent, stCrash, stFreezeNode, stCut, stSwitchover, stFailover, stDelete, stGhost,
@@ -81,7 +80,7 @@ func (t step) fault() bool {
 	}
 }
 
-// walk lists the successors of a state.
+// expansion generates the successors of a state.
 type walk struct {
 	w    *world
 	s    *State
@@ -111,7 +110,7 @@ func (w *world) successors(s *State, emit func(step, *State)) {
 	}
 }
 
-// do makes a successor by a change of a copy; a change that refuses leaves none.
+// do applies change to a copy of the state and emits the result, unless change returns false.
 func (x *walk) do(kind stepKind, who, arg int, change func(*State) bool) {
 	if x.s.calm.who != 0 && (step{kind: kind}).fault() {
 		return
@@ -129,7 +128,7 @@ func (x *walk) do(kind stepKind, who, arg int, change func(*State) bool) {
 func (x *walk) agentSteps(i int) {
 	w, m := x.w, &x.s.m[i]
 	if !m.agentUp() {
-		if m.agent != 0 { // its node stands still, its requests do not
+		if m.agent != 0 { // the node is frozen, but its requests are still in flight
 			for r := range m.req {
 				if m.req[r].status == reqSent {
 					x.do(stProcess, i, r, func(s *State) bool { return w.process(s, i, r) })
@@ -180,7 +179,7 @@ func (x *walk) agentSteps(i int) {
 	x.changeSteps(i)
 }
 
-// retired says that a member has no part any more in what the bounds leave.
+// inactive reports whether a member has no further role within the remaining bounds.
 func (w *world) retired(s *State, i int) bool {
 	most := w.cfg.Left[budLeaderEpochs]
 	return !w.cfg.Tail && most > 0 && s.left[budLeaderEpochs] == 0 && int(w.content(s.store).leader.name) != i+1
@@ -212,18 +211,18 @@ func (x *walk) requestSteps(i int) {
 	}
 }
 
-// sight is what a member sees of the leader at the moment of a decision. Any of it is possible at any
-// moment, so it is no part of the state.
+// leaderStatus is a member's view of the leader's health at the time of a decision. Any value is possible at any time,
+// so it is not part of the state.
 type sight uint8
 
 const (
 	sightGood sight = 0
-	sightLost sight = 1 // no answer for the silence
-	sightLong sight = 2 // and frozen for longer than a voter stays frozen
+	sightLost sight = 1 // no response within the failover timeout
+	sightLong sight = 2 // in addition, frozen for longer than the freeze timeout
 )
 
-// sights lists what makes a difference to a member. Nobody takes over from the last leader epoch that the
-// bounds allow, so losing sight of it changes nothing.
+// leaderStatuses returns the statuses that can affect a member's decision. No failover follows the last leader epoch
+// that the bounds allow, so losing that leader has no effect.
 func (w *world) sights(s *State, i int) []sight {
 	m := &s.m[i]
 	switch {
@@ -246,7 +245,7 @@ func (w *world) seeing(s *State, i int, what sight) {
 	}
 }
 
-// sees is what a member plans that sees the leader like that.
+// planFor returns a member's plan for the given leader status.
 func (w *world) sees(s *State, i int, what sight) *planned {
 	w.seeing(s, i, what)
 	p := w.plan(w.key(s, i))
@@ -254,8 +253,7 @@ func (w *world) sees(s *State, i int, what sight) *planned {
 	return p
 }
 
-// actsAtOnce says that what a member would decide now takes effect in the moment of the decision, so
-// that it makes a difference when it decides.
+// actsImmediately reports whether a member's next decision would take effect immediately, so that its timing matters.
 func (w *world) actsAtOnce(s *State, i int) bool {
 	for _, what := range w.sights(s, i) {
 		if w.sees(s, i, what).atOnce {
@@ -265,9 +263,9 @@ func (w *world) actsAtOnce(s *State, i int) bool {
 	return false
 }
 
-// answerSteps end a round of probes with every set of answers that is possible, and decide by them. A
-// member that could answer but does not counts against a bound. While somebody leads, the answers only
-// say who has lost the leader.
+// probeSteps ends a round of probes with every possible set of responses, each followed by a decision. A reachable
+// member that does not respond consumes a budget. While there is a leader, responses report only whether the responder
+// has lost it.
 func (x *walk) answerSteps(i int, what sight) {
 	w := x.w
 	could, lose := 0, 0
@@ -287,7 +285,7 @@ func (x *walk) answerSteps(i int, what sight) {
 				}
 				w.answers(s, i, set, lost)
 				w.decide(s, i, what)
-				s.m[i].probes = probes{} // in a moment they are too old, and another round is made
+				s.m[i].probes = probes{} // the responses expire immediately, and a later decision probes again
 				return true
 			})
 			if lost == 0 || !w.sync() {
@@ -325,7 +323,7 @@ func (w *world) answers(s *State, i, set, lost int) {
 			a.role = 1
 		case serverStandby:
 			a.barred = flag(w.plan(k).barred)
-		default: // it answers, and has no server to speak of
+		default: // the agent responds, but its server is not running
 		}
 	}
 	s.m[i].probes = p
@@ -357,8 +355,8 @@ func (x *walk) serverSteps(i int) {
 	}
 }
 
-// replicate brings the next record to a standby. A server accepts a standby by timeline number and
-// position; that the histories agree is what the rules must see to.
+// replicate delivers the next record to a standby. PostgreSQL checks only the timeline number and position, so the
+// rules must ensure that the histories agree.
 func (w *world) replicate(s *State, i int) bool {
 	m := &s.m[i]
 	src := &s.m[m.recv-1]
@@ -371,7 +369,7 @@ func (w *world) replicate(s *State, i int) bool {
 		m.wal.append(src.wal.e[m.wal.n])
 	}
 	if src.server == serverPrimary && m.wal.timeline() == src.wal.timeline() {
-		m.frz.restoreOff = m.frz.recorded // it streams from the leader that it was pointed at, on its timeline
+		m.frz.restoreOff = m.frz.recorded // it streams from its new leader, on that leader's timeline
 	}
 	return true
 }
@@ -412,9 +410,8 @@ func (w *world) write(s *State, i, c int) bool {
 	return true
 }
 
-// acks answers every client that can be answered. A commit that may be acknowledged counts as acknowledged:
-// what is demanded of those that are only grows with them, so that the earliest moment is the worst. Any
-// process may go by any setting that is not proven to be replaced.
+// acks acknowledges every commit that can be acknowledged. More acknowledged commits only strengthen the invariants, so
+// the earliest time is the worst case. Any process may use any setting that is not verified as replaced.
 func (w *world) acks(s *State) {
 	for c := range s.commits {
 		k := &s.commits[c]
@@ -434,7 +431,7 @@ func (w *world) acks(s *State) {
 	}
 }
 
-// confirmed says that as many standbys as a setting asks for are known to have flushed a position.
+// confirmed reports whether as many standbys as a setting requires have confirmed a position.
 func (w *world) confirmed(s *State, i int, set setting, pos uint8) bool {
 	n := uint8(0)
 	for j := range w.n {

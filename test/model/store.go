@@ -8,9 +8,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// content is everything in the store, decoded to bytes and comparable, so that equal contents are one.
+// content is the decoded content of the store. It is comparable, so equal contents can be interned.
 type content struct {
-	major       uint8 // counts writes of the keys whose order matters
+	major       uint8 // number of writes of the ordered keys
 	leader      leaderKey
 	gone        leaderKey // the last leader key that was deleted
 	leaderEpoch epochKey
@@ -24,7 +24,7 @@ type content struct {
 }
 
 type leaderKey struct {
-	name  uint8 // plus one; zero: absent
+	name  uint8 // plus one, or zero if absent
 	rev   revision
 	lease leaseID
 }
@@ -82,7 +82,7 @@ type voteKey struct {
 	rev                            revision
 }
 
-// txnKind says what an agent does with the answer.
+// txnKind determines how the agent handles the response.
 type txnKind uint8
 
 const (
@@ -96,10 +96,10 @@ const (
 	txnSync
 )
 
-// takes says that a request takes the key for its sender.
+// takes reports whether the transaction acquires the leader key for its sender.
 func (k txnKind) takes() bool { return k == txnAcquire || k == txnTakeOver }
 
-// transaction is an interned dcs.Txn with what belongs to it.
+// transaction is an interned dcs.Txn with its metadata.
 type transaction struct {
 	kind  txnKind
 	owner int
@@ -109,7 +109,7 @@ type transaction struct {
 	epoch uint8
 }
 
-// names of the members, and what they are called in addresses.
+// nameOf returns the name of member i, which is also its host name.
 func nameOf(i int) string { return string(rune('a' + i)) }
 
 func indexOf(name string) int {
@@ -119,10 +119,10 @@ func indexOf(name string) int {
 	return int(name[0] - 'a')
 }
 
-// plusOne is indexOf with zero for nobody.
+// plusOne returns indexOf plus one, so that zero means no member.
 func plusOne(name string) uint8 { return uint8(indexOf(name) + 1) }
 
-// Positions and copies of the data in the terms of the core. The unit of a position is arbitrary.
+// These constants map model positions to LSNs. The unit is arbitrary.
 const (
 	lsnBase = 0x1000
 	lsnUnit = 0x10
@@ -156,7 +156,7 @@ func dataOf(id string) uint8 {
 	return id[1] - '0'
 }
 
-// compare says whether a condition holds.
+// compare reports whether a condition holds.
 func (c *content) compare(cmp dcs.Cmp) bool {
 	rev, lease := c.revisionOf(cmp.Key)
 	switch cmp.Kind {
@@ -165,11 +165,11 @@ func (c *content) compare(cmp dcs.Cmp) bool {
 	case dcs.CmpLease:
 		return rev != 0 && election.LeaseID(lease) == cmp.Lease
 	default:
-		panic("model: comparison of a value")
+		panic("model: value comparisons are not supported")
 	}
 }
 
-// revisionOf is the mod revision of a key that exists, and the lease that it hangs on.
+// revisionOf returns the mod revision and the lease of a key, or zeros if it is absent.
 func (c *content) revisionOf(key string) (revision, leaseID) {
 	switch key {
 	case dcs.KeyLeader:
@@ -202,16 +202,16 @@ func (c *content) revisionOf(key string) (revision, leaseID) {
 		}
 		return 0, 0
 	}
-	panic("model: comparison of " + key)
+	panic("model: unsupported comparison of " + key)
 }
 
-// minor says that the order of a key's writes against other keys' is never looked at.
+// minor reports whether a key's revision is never ordered against those of other keys.
 func minor(key string) bool {
 	return key == dcs.KeySync || key == dcs.KeyFailsafe || strings.HasPrefix(key, dcs.PrefixOffer) ||
 		strings.HasPrefix(key, dcs.PrefixVote)
 }
 
-// last is the revision of the last write or deletion of a minor key.
+// last returns the revision of the last write or deletion of a minor key.
 func (c *content) last(key string) *revision {
 	switch key {
 	case dcs.KeySync:
@@ -226,8 +226,7 @@ func (c *content) last(key string) *revision {
 	return &c.votes[indexOf(name)].rev
 }
 
-// apply carries a transaction out, whole or not at all. The third result is false when the world's
-// bound on revisions is reached.
+// apply executes a transaction atomically. fits is false if the result exceeds the model's size limits.
 func (c content) apply(t dcs.Txn) (after content, done, fits bool) {
 	for _, cmp := range t.If {
 		if !c.compare(cmp) {
@@ -289,11 +288,11 @@ func (c *content) remove(key string, rev revision) {
 			c.votes[indexOf(name)] = voteKey{rev: rev}
 			return
 		}
-		panic("model: deletion of " + key)
+		panic("model: unsupported deletion of " + key)
 	}
 }
 
-// put reads a value by the real decoder.
+// put decodes a value with the production decoder and stores it.
 func (c *content) put(op dcs.Op, rev revision) {
 	kv := dcs.KV{Key: op.Key, Value: op.Value, ModRevision: int64(rev), Lease: op.Lease}
 	switch op.Key {
@@ -337,11 +336,11 @@ func (c *content) putNamed(kv dcs.KV, rev revision) {
 			of: revision(v.LeaderRevision), rev: rev,
 		}
 	default:
-		panic("model: write of " + kv.Key)
+		panic("model: unsupported write of " + kv.Key)
 	}
 }
 
-// nobody is the bit of the name that strict mode waits for when there is no standby.
+// placeholderBit represents the name that strict mode waits for when there is no standby.
 const nobody = 1 << 7
 
 func maskOf(names []string) uint8 {
@@ -380,7 +379,7 @@ func packSync(s election.SyncState, rev revision) syncKey {
 	k.has, k.epoch, k.data, k.sets = 1, uint8(e.Epoch), dataOf(e.LeaderData), uint8(len(e.Sets))
 	for i, set := range e.Sets {
 		if i >= maxSets {
-			break // the caller sees by the number that it does not fit
+			break // the caller detects the overflow from k.sets
 		}
 		k.set[i].wait, k.set[i].quorum = uint8(set.Wait), uint8(set.Quorum)
 		for _, v := range set.Voters {
@@ -391,7 +390,7 @@ func packSync(s election.SyncState, rev revision) syncKey {
 	return k
 }
 
-// cluster is the content as the core sees it.
+// cluster converts the content to an election.Cluster.
 func (c *content) cluster() election.Cluster {
 	out := election.Cluster{
 		Revision: int64(c.major)<<4 | 15, ClusterID: 1, ConfigRev: 1,
@@ -442,7 +441,7 @@ func (c *content) cluster() election.Cluster {
 	return out
 }
 
-// seen is the revision of the key; zero: it is absent.
+// seen returns the revision of the key, or zero if it is absent.
 func (k *syncKey) seen() revision {
 	if k.present == 0 {
 		return 0

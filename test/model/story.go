@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Story tells the trace of a violation in plain words.
+// Counterexample formats the trace of a violation as numbered steps.
 func (r Result) Story() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n", r.Violation)
@@ -17,7 +17,7 @@ func (r Result) Story() string {
 	for _, t := range r.Trace {
 		next, ok := w.follow1(&s, t)
 		if !ok {
-			fmt.Fprintf(&b, "the trace breaks off at %v\n", t)
+			fmt.Fprintf(&b, "the trace cannot be replayed at %v\n", t)
 			break
 		}
 		n++
@@ -27,18 +27,18 @@ func (r Result) Story() string {
 	return b.String()
 }
 
-// acked says which commits a step let be acknowledged.
+// acked describes the commits that a step acknowledged.
 func acked(s, next *State) string {
 	var out strings.Builder
 	for c := range s.commits {
 		if s.commits[c].state != commitAcked && next.commits[c].state == commitAcked {
-			fmt.Fprintf(&out, "; %s tells the client that commit %d is safe", nameOf(int(next.commits[c].origin)), c+1)
+			fmt.Fprintf(&out, "; %s acknowledges commit %d", nameOf(int(next.commits[c].origin)), c+1)
 		}
 	}
 	return out.String()
 }
 
-// follow1 repeats one step.
+// replayStep repeats one step.
 func (w *world) follow1(s *State, t step) (next State, found bool) {
 	w.successors(s, func(u step, n *State) {
 		if u == t && !found {
@@ -65,29 +65,29 @@ func (w *world) tell(s, next *State, t step) string {
 	case stJob:
 		return fmt.Sprintf("%s's job %s goes on%s", who, jobName(m.job.kind), w.serverChange(m, n))
 	case stCarryOut:
-		return fmt.Sprintf("the store carries out %q of %s%s and answers", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
+		return fmt.Sprintf("the store executes %q of %s%s and responds", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
 	case stProcess:
-		return fmt.Sprintf("the store carries out %q of %s%s; the answer is on its way", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
+		return fmt.Sprintf("the store executes %q of %s%s; the response is in flight", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
 	case stAnswer:
-		return fmt.Sprintf("%s gets the answer to %q", who, w.txn(m.req[t.arg].txn).name)
+		return fmt.Sprintf("%s receives the response to %q", who, w.txn(m.req[t.arg].txn).name)
 	case stLostDone:
-		return fmt.Sprintf("the store carries out %q of %s%s, but the answer is lost", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
+		return fmt.Sprintf("the store executes %q of %s%s, but the response is lost", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
 	case stLostLate:
-		return fmt.Sprintf("%q of %s hangs on its way; %s gives up waiting and does not know the outcome", w.txn(m.req[t.arg].txn).name, who, who)
+		return fmt.Sprintf("%q of %s is delayed; %s times out with an unknown outcome", w.txn(m.req[t.arg].txn).name, who, who)
 	case stLate:
 		tx := w.txn(s.late[t.arg])
 		return fmt.Sprintf("the late %q of %s arrives%s", tx.name, nameOf(tx.owner), w.outcome(s, next))
 	case stAnswers:
 		what := sight(t.who >> 4)
 		w.answers(&then, i, int(t.arg&15), int(t.arg>>4))
-		return fmt.Sprintf("%s asks the others; %s answered%s, and it %sdecides: %s%s", who, list(namesOf(t.arg&15)), alsoLost(t.arg>>4), what,
+		return fmt.Sprintf("%s probes its peers; %s responded%s, and it %sdecides: %s%s", who, list(namesOf(t.arg&15)), alsoLost(t.arg>>4), what,
 			w.decision(&then, i, what), w.serverChange(m, n))
 	case stWrite:
 		return fmt.Sprintf("a client writes commit %d on %s", t.arg+1, who)
 	case stPromise:
-		return fmt.Sprintf("%s promises %s not to race", who, nameOf(int(t.arg)))
+		return fmt.Sprintf("%s makes a failsafe promise to %s", who, nameOf(int(t.arg)))
 	case stReplicate:
-		return fmt.Sprintf("%s gets a record from %s and has %s now", who, nameOrNone(m.recv), n.wal.String())
+		return fmt.Sprintf("%s receives a record from %s and now has %s", who, nameOrNone(m.recv), n.wal.String())
 	default:
 	}
 	if text := tellFault(t, who); text != "" {
@@ -99,9 +99,9 @@ func (w *world) tell(s, next *State, t step) string {
 func (x sight) String() string {
 	switch {
 	case x&sightLong != 0:
-		return "has been frozen for a while, hears nothing from the leader and "
+		return "has been frozen for a while, has lost the leader and "
 	case x&sightLost != 0:
-		return "hears nothing from the leader and "
+		return "has lost the leader and "
 	}
 	return ""
 }
@@ -110,10 +110,10 @@ func alsoLost(mask uint8) string {
 	if mask == 0 {
 		return ""
 	}
-	return " (" + list(namesOf(mask)) + " lost the leader, too)"
+	return " (" + list(namesOf(mask)) + " also lost the leader)"
 }
 
-// decision is the plan that a member makes.
+// decision returns the plan that a member makes.
 func (w *world) decision(s *State, i int, what sight) election.Plan {
 	w.seeing(s, i, what)
 	return w.plan(w.key(s, i)).plan
@@ -122,15 +122,15 @@ func (w *world) decision(s *State, i int, what sight) election.Plan {
 func tellFault(t step, who string) string {
 	switch t.kind {
 	case stSwitchover:
-		return fmt.Sprintf("an operator asks for a switchover to %s", who)
+		return fmt.Sprintf("an operator requests a switchover to %s", who)
 	case stFailover:
-		return fmt.Sprintf("an operator asks for a failover to %s", who)
+		return fmt.Sprintf("an operator requests a failover to %s", who)
 	case stReclone:
 		if t.arg != 0 {
-			return fmt.Sprintf("%s's disk is replaced by an old copy", who)
+			return fmt.Sprintf("%s's disk is replaced by an old backup", who)
 		}
 	case stCalm:
-		return fmt.Sprintf("from now on nothing goes wrong any more, and %s hear each other", list(namesOf(t.arg)))
+		return fmt.Sprintf("faults end, and %s stay connected", list(namesOf(t.arg)))
 	case stDelete:
 		return "an operator deletes the leader key"
 	default:
@@ -138,26 +138,26 @@ func tellFault(t step, who string) string {
 	return ""
 }
 
-// stepText is what the simple steps are called.
+// stepText returns the format string for a simple step.
 func stepText(k stepKind) string {
 	text := map[stepKind]string{
-		stInvalidate: "%s writes its key anew, so that the request of unknown outcome can never be carried out",
-		stPromoted:   "%s's server ends its recovery", stStopped: "%s's server has shut down", stCleared: "what was left of %s's server is gone",
-		stReplayed: "%s's server has replayed all it has", stProveFrozen: "%s's server is proven frozen",
-		stSetSync: "%s's server is told its new setting", stUnproven: "%s's setting is not proven in time", stProveSync: "%s's setting is proven to be in force", stTick: "time passes for %s",
-		stRenew: "%s proves its leader lease or lease anew", stRenewSent: "the store answers %s's proof; the answer is on its way",
-		stRenewed: "%s gets the answer to its proof", stExpire: "a lease of %s is over", stWaited: "%s has waited out the vanished key",
-		stLeaseLost: "%s learns that its lease is gone", stGrant: "%s gets a new lease", stKillAgent: "%s's agent is killed",
-		stStartAgent: "%s's agent starts", stCrash: "%s's postmaster is killed", stFreezeNode: "%s's node stands still",
-		stThawNode: "%s's node goes on", stCut: "replication to %s is cut", stHeal: "replication to %s is possible again",
-		stGhost:   "%s's node is cut off for good, and another of the same name starts",
-		stReclone: "%s's disk is replaced by an empty one", stNoSync: "%s's nosync tag is turned over", stAbsent: "%s has not streamed for a while", stPublish: "%s publishes the name of its new data", stRoundDone: "%s's round of promises ends", stPromiseOver: "%s's promise is over", stRestore: "%s takes a record from the archive",
-		stApart: "nothing gets through any more between %s and the others", stStuck: "%s's watch is stuck",
+		stInvalidate: "%s rewrites its key so that the request with an unknown outcome cannot commit",
+		stPromoted:   "%s's server ends recovery", stStopped: "%s's server has shut down", stCleared: "the remaining processes of %s's server exit",
+		stReplayed: "%s's server has replayed all local WAL", stProveFrozen: "%s's freeze is verified",
+		stSetSync: "%s's server reloads the new setting", stUnproven: "the verification of %s's setting times out", stProveSync: "%s's setting is verified as applied", stTick: "time passes for %s",
+		stRenew: "%s renews its lease", stRenewSent: "the store executes %s's renewal; the response is in flight",
+		stRenewed: "%s receives the response to its renewal", stExpire: "a lease of %s expires", stWaited: "%s's wait after the key deletion ends",
+		stLeaseLost: "%s detects that its lease has expired", stGrant: "%s gets a new lease", stKillAgent: "%s's agent is killed",
+		stStartAgent: "%s's agent starts", stCrash: "%s's postmaster is killed", stFreezeNode: "%s's node freezes",
+		stThawNode: "%s's node thaws", stCut: "replication to %s is cut", stHeal: "replication to %s is restored",
+		stGhost:   "%s's node is partitioned permanently, and another node with the same name starts",
+		stReclone: "%s's disk is replaced by an empty one", stNoSync: "%s's nosync tag is toggled", stAbsent: "%s has not streamed for a while", stPublish: "%s publishes its new data ID", stRoundDone: "%s's failsafe round ends", stPromiseOver: "%s's promise expires", stRestore: "%s restores a record from the archive",
+		stApart: "%s is partitioned from the other members", stStuck: "%s's watch is stuck",
 	}
 	if s, ok := text[k]; ok {
 		return s
 	}
-	return "%s: something"
+	return "%s: unknown step"
 }
 
 func jobName(k jobKind) string {
@@ -167,14 +167,14 @@ func jobName(k jobKind) string {
 func (w *world) serverChange(m, n *member) string {
 	var out string
 	if m.server != n.server {
-		out += fmt.Sprintf("; its server is %s now", serverName(n.server))
+		out += fmt.Sprintf("; its server is now %s", serverName(n.server))
 	}
 	if m.tok.armed != n.tok.armed {
 		out += "; its fencer is " + map[bool]string{true: "armed", false: "disarmed"}[n.tok.armed != 0]
 	}
 	if m.own.rev != n.own.rev {
 		if n.own.rev == 0 {
-			out += "; it forgets its leader lease"
+			out += "; it drops its leader lease"
 		} else {
 			out += fmt.Sprintf("; it holds the leader lease of revision %d", n.own.rev)
 		}
@@ -183,13 +183,13 @@ func (w *world) serverChange(m, n *member) string {
 }
 
 func serverName(k serverState) string {
-	return [...]string{"down", "a standby", "being promoted", "a primary", "shutting down", "dead but for some processes"}[k]
+	return [...]string{"down", "a standby", "being promoted", "a primary", "shutting down", "dead, with orphaned backends"}[k]
 }
 
-// outcome says what a transaction changed.
+// outcome describes the changes that a transaction made.
 func (w *world) outcome(s, next *State) string {
 	if s.store == next.store {
-		return ", whose conditions do not hold,"
+		return " (its conditions fail)"
 	}
 	return " (now " + w.describe(next.store) + ")"
 }
@@ -235,12 +235,12 @@ func (k *syncKey) String() string {
 		out += fmt.Sprintf(" {%s wait %d quorum %d}", strings.Join(namesOf(k.set[i].mask), ","), k.set[i].wait, k.set[i].quorum)
 	}
 	if k.sets == 0 {
-		out += " nobody else"
+		out += " with no voters"
 	}
 	return out
 }
 
-// String lists a log's records.
+// String lists the WAL records.
 func (l *log) String() string {
 	var b strings.Builder
 	for i := range l.n {

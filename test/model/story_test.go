@@ -6,16 +6,16 @@ import (
 	"testing"
 )
 
-// TestStories compares the shortest traces of a few deliberate bugs, told in plain words, with those on
-// file. Set PGHA_MODEL_UPDATE=1 to write them anew.
-func TestStories(t *testing.T) {
+// This test compares the counterexamples of several seeded bugs with golden files. Set PGHA_MODEL_UPDATE=1 to
+// regenerate them.
+func TestCounterexample_MatchesGolden(t *testing.T) {
 	files := map[string]string{
-		"B1 votes not compared":                   "votes-not-compared.txt",
-		"B2 unfrozen by a restart of the agent":   "unfrozen-by-restart.txt",
-		"B6 acquired on the deletion":             "acquired-on-deletion.txt",
-		"B13 in force because it was written":     "in-force-because-written.txt",
-		"B21 thawed by an unknown outcome":        "thawed-by-unknown-outcome.txt",
-		"a token taken up without a new revision": "token-without-new-revision.txt",
+		"B1 votes not compared":                  "votes-not-compared.txt",
+		"B2 unfrozen by an agent restart":        "unfrozen-by-restart.txt",
+		"B6 acquired on the deletion":            "acquired-on-deletion.txt",
+		"B13 written setting considered applied": "in-force-because-written.txt",
+		"B21 thawed by an unknown outcome":       "thawed-by-unknown-outcome.txt",
+		"token adopted without a new revision":   "token-without-new-revision.txt",
 	}
 	told := 0
 	for _, c := range bugCases() {
@@ -38,11 +38,11 @@ func TestStories(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got != string(want) {
-				t.Errorf("the shortest trace is another one:\n%s", got)
+				t.Errorf("the counterexample differs from the golden file:\n%s", got)
 			}
 		})
 	}
 	if told != len(files) {
-		t.Errorf("%d of %d stories belong to no bug", len(files)-told, len(files))
+		t.Errorf("%d of %d golden files match no bug", len(files)-told, len(files))
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// peer is what the store says of another member's own data.
+// peer is the content of another member's key.
 type peer struct {
 	up, role, data uint8
 	lease          leaseID
 }
 
-// viewKey is everything that one decision of one member rests on. Equal keys give equal plans.
+// viewKey holds all inputs of one decision. Equal keys produce equal plans.
 type viewKey struct {
 	self     uint8
 	snap     ref
@@ -38,8 +38,8 @@ type viewKey struct {
 	server   serverState
 	clean    uint8
 	signal   uint8
-	end      uint8 // of the log as the agent sees it
-	whole    uint8 // end of the log, and its timeline
+	end      uint8 // end of the WAL as the agent sees it
+	whole    uint8 // the actual end of the WAL; tip is its timeline
 	tip      uint8
 	timeline uint8
 	streams  uint8
@@ -54,8 +54,8 @@ type viewKey struct {
 	absent   uint8
 }
 
-// streams says that a standby's walreceiver is connected to a server that accepts it. A server looks
-// at the number of the timeline and the position only, not at the whole history.
+// streams reports whether a standby's WAL receiver is connected to a server that accepts it. The server checks only the
+// timeline number and the position, not the full history.
 func (s *State) streams(i int) bool {
 	m := &s.m[i]
 	if m.server != serverStandby || m.recv == 0 || m.cut != 0 || m.frozen != 0 || m.wal.n == 0 {
@@ -68,7 +68,7 @@ func (s *State) streams(i int) bool {
 	return m.wal.n <= u.wal.end(m.wal.timeline())
 }
 
-// key is what member i knows.
+// key returns the viewKey of member i.
 func (w *world) key(s *State, i int) viewKey {
 	m := &s.m[i]
 	k := viewKey{
@@ -103,7 +103,7 @@ func (w *world) key(s *State, i int) viewKey {
 	return k
 }
 
-// view builds the real View from what a member knows.
+// view builds the election.View for a viewKey.
 func (w *world) view(k *viewKey) election.View {
 	c := w.content(k.snap).cluster()
 	i := int(k.self)
@@ -152,7 +152,7 @@ func (w *world) tags(k *viewKey, i int) election.Tags {
 	return election.Tags{FailoverPriority: 1, NoSync: k.noSync&(1<<i) != 0}
 }
 
-// instant is a moment of the given age.
+// instant returns a point in time that has the given age.
 func (w *world) instant(a age) election.Instant {
 	switch a {
 	case fresh:

@@ -6,7 +6,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// setting as the core names it.
+// election converts the setting to an election.SyncSetting.
 func (g setting) election() election.SyncSetting {
 	if g.wait == 0 {
 		return election.SyncSetting{}
@@ -18,11 +18,11 @@ func packSetting(g election.SyncSetting) setting {
 	return setting{anyOf: flag(g.Any), wait: uint8(g.Wait), mask: maskOf(g.Names)}
 }
 
-// viewSync adds what belongs to the synchronous modes.
+// viewSync adds the state of the synchronous modes.
 func (w *world) viewSync(k *viewKey, l *election.Local) {
 	l.Sync = election.LocalSync{Known: true, Setting: k.now.election(), InForce: k.inForce != 0, Barrier: lsnOf(k.barrier)}
 	if k.changing.phase != 0 && w.cfg.Bug != BugSettingsOverlap {
-		// While another setting is on its way nothing is known: it may be the one in force at any moment.
+		// While a change is pending the setting is unknown, because the new one may take effect at any time.
 		l.Sync.Known, l.Sync.InForce = k.changing.phase == 2 || k.changing.next == k.now, false
 	}
 	for j, data := range k.copies {
@@ -46,7 +46,7 @@ func (w *world) viewSync(k *viewKey, l *election.Local) {
 	}
 }
 
-// viewLeaderHeartbeat says whether the leader was heard of late.
+// viewLeaderHeartbeat records whether the leader has responded recently.
 func (w *world) viewLeaderHeartbeat(k *viewKey, v *election.View) {
 	if !w.sync() {
 		return

@@ -5,12 +5,11 @@ import (
 	"unsafe"
 )
 
-// vector is a state in parts: the store's content, each member, and the rest, each by its number in a pool of
-// all that were met. Parts are few and states many, so that a state takes little room and is still told apart
-// from every other exactly: no two states are taken for one by chance.
+// vector is a packed state: the pool IDs of the store's content, of each member, and of the rest. There are far fewer
+// parts than states, so a state needs little memory and is still compared exactly, without hash collisions.
 type vector [maxMembers + 2]uint32
 
-// entry is a state that was visited, and how.
+// entry is a visited state and the transition that reached it.
 type entry struct {
 	vec         vector
 	parent, via uint32
@@ -18,13 +17,12 @@ type entry struct {
 
 const chunkBits = 16
 
-// visited keeps the states of a walk in the order in which they were met, so that a breadth-first walk needs no
-// other queue.
+// visited stores states in discovery order, so it also serves as the queue of the breadth-first search.
 type visited struct {
 	seed    maphash.Seed
 	n       int
 	chunks  []*[1 << chunkBits]entry
-	table   []uint64 // 32 bits of hash, 32 of number plus one
+	table   []uint64 // 32 bits of hash, and 32 bits of ID plus one
 	members pool
 	rests   pool
 }
@@ -40,7 +38,7 @@ func newVisited() visited {
 
 func (v *visited) at(id uint32) *entry { return &v.chunks[id>>chunkBits][id&(1<<chunkBits-1)] }
 
-// pack finds the parts of a state. What it shares with the state it comes from need not be looked up.
+// pack converts a state to a vector. It reuses the IDs of parts that are unchanged from the predecessor.
 func (v *visited) pack(s, from *State, as *vector) vector {
 	var out vector
 	out[0] = uint32(s.store.index())
@@ -63,7 +61,7 @@ func (v *visited) unpack(vec *vector, s *State) {
 	copy(s.rest(), v.rests.get(vec[1+maxMembers]))
 }
 
-// add gives a state a number. The second result is false if it was seen before.
+// add returns the ID of a state and reports whether the state is new.
 func (v *visited) add(vec vector, parent uint32, via step) (uint32, bool) {
 	h := uint64(uint32(maphash.Comparable(v.seed, vec)))
 	mask := uint64(len(v.table) - 1)
@@ -88,7 +86,7 @@ func (v *visited) add(vec vector, parent uint32, via step) (uint32, bool) {
 	return id, true
 }
 
-// doubled is a table of twice the size. The hash of each entry is the upper half of it.
+// doubled returns a rehashed table of twice the size. The upper half of each entry is its hash.
 func doubled(old []uint64) []uint64 {
 	table := make([]uint64, 2*len(old))
 	mask := uint64(len(table) - 1)
@@ -105,7 +103,7 @@ func doubled(old []uint64) []uint64 {
 	return table
 }
 
-// pool numbers byte strings of one size.
+// pool interns byte strings of a fixed size.
 type pool struct {
 	seed  maphash.Seed
 	size  int

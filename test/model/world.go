@@ -14,48 +14,48 @@ const (
 	silence  = 700 * time.Millisecond
 )
 
-// Config is one bounded world.
+// Config is one bounded configuration of the model.
 type Config struct {
 	Name    string
 	Members int
-	// Mode and Nodes are synchronous_mode and synchronous_node_count; Wait is what they come to in
-	// the first state: how many standbys a commit waits for.
+	// Mode and Nodes are synchronous_mode and synchronous_node_count. They determine how many standbys a commit waits
+	// for in the initial state.
 	Mode   election.SyncMode
 	Nodes  int
 	Strict bool
-	// Clock lets time pass. Without it leases never end and leader leases never age.
+	// Clock enables time. Without it, leases never expire and leader leases never age.
 	Clock bool
-	// Split lets a proof of ownership be under way while time passes.
+	// Split separates the execution of a request or renewal from its response, so that time can pass in between.
 	Split    bool
 	Failsafe bool
-	// ClockStops: a node that stands still has a clock that stands still as well, as under a hypervisor.
+	// ClockStops stops the clock of a frozen node, as a hypervisor may.
 	ClockStops bool
-	// Tail: what the others do after the last change of the leader that the bounds allow (they rejoin) is
-	// walked as well. Without it only the last holder acts from then on, and whoever is a primary still.
+	// Tail also explores how the other members rejoin after the last leader change that the bounds allow. Without it,
+	// only the last leader and any remaining primary act after that change.
 	Tail bool
-	// OldCopies: a disk that is replaced may also come back with an old copy of the data.
+	// OldCopies allows a replaced disk to contain an old backup of the data.
 	OldCopies bool
-	// Caused: who loses sight of the leader has a reason for it, which is a fault: see mayLose.
+	// Caused lets a member lose contact with the leader only because of a fault. See mayLose.
 	Caused bool
-	// Calm: at some moment all goes well from then on: see calmSteps.
+	// Stabilize lets faults end permanently at an arbitrary time. See stabilizeSteps.
 	Calm bool
-	// Prompt: watches never lag, but for those that are stuck. NoRenew: no leader lease is ever proven again. Dead: the members, by bit, whose
-	// agents never run. They make worlds small in which a certain bug is looked for.
+	// These options shrink a configuration that targets a specific bug. With Prompt, watches never lag unless they are
+	// stuck. With NoRenew, no leader lease is renewed. Dead is a bitmask of the members whose agents never run.
 	Prompt  bool
 	NoRenew bool
 	Dead    uint8
-	// OldRace: an attempt of b to take the key is still under way, from an earlier vacancy that a filled.
+	// OldRace starts with an acquisition by member b still in flight, from an earlier vacancy that member a filled.
 	OldRace bool
-	// Left bounds how often each kind of event happens.
+	// Left limits the number of events of each kind.
 	Left map[budget]int
-	// Full: nothing of what makes a world smaller (reduce.go) is done.
+	// Full disables the reductions in reduce.go.
 	Full bool
-	// MaxStates bounds the walk; zero: none.
+	// MaxStates limits the number of states. Zero means no limit.
 	MaxStates int
 	Bug       Bug
 }
 
-// world walks one Config.
+// world holds the interned values and caches for the exploration of one Config.
 type world struct {
 	cfg      Config
 	n        int
@@ -69,10 +69,10 @@ type world struct {
 	voids    map[[2]ref]bool
 	views    map[glance]ref
 	syncs    []election.SyncState
-	// decides counts calls of the real Decide, rules those of each rule's plans.
+	// decides counts the calls of election.Decide, and rules counts the resulting plans by rule.
 	decides int
 	rules   map[election.RuleID]int
-	clipped map[string]int // what the bounds cut off
+	clipped map[string]int // transitions omitted because of the size limits
 }
 
 func newWorld(cfg Config) *world {
@@ -86,7 +86,7 @@ func newWorld(cfg Config) *world {
 
 func (w *world) sync() bool { return w.cfg.Mode != election.SyncOff }
 
-// intern gives a content its number.
+// intern returns the ID of a content.
 func (w *world) intern(c content) ref {
 	id, ok := w.known[c]
 	if !ok {
@@ -99,7 +99,7 @@ func (w *world) intern(c content) ref {
 
 func (w *world) content(r ref) *content { return &w.contents[r.index()] }
 
-// internTxn gives a transaction its number.
+// internTxn returns the ID of a transaction.
 func (w *world) internTxn(t transaction) ref {
 	key := txnKey(t)
 	id, ok := w.txnIDs[key]
@@ -129,13 +129,13 @@ func txnKey(t transaction) string {
 	return string(b)
 }
 
-// applied is what a transaction comes to on a content.
+// applied is the result of a transaction on a content.
 type applied struct {
 	after      ref
 	done, fits bool
 }
 
-// try says what an interned transaction comes to: each is carried out once on each content.
+// try returns the result of an interned transaction on a content. Results are cached.
 func (w *world) try(store, txn ref) applied {
 	k := [2]ref{store, txn}
 	a, ok := w.tries[k]
@@ -148,7 +148,7 @@ func (w *world) try(store, txn ref) applied {
 	return a
 }
 
-// execute carries a transaction out on the store. done is the store's answer.
+// execute runs a transaction on the store and reports whether it committed.
 func (w *world) execute(s *State, t dcs.Txn) (done bool) {
 	var a applied
 	var c content
@@ -157,7 +157,7 @@ func (w *world) execute(s *State, t dcs.Txn) (done bool) {
 	return w.commit(s, t, a)
 }
 
-// commit makes what a transaction comes to the content of the store.
+// commit makes the result of a transaction the store's content.
 func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 	for _, op := range t.Then {
 		if op.Lease != 0 && !s.leaseAlive(leaseID(op.Lease)) {
@@ -175,7 +175,7 @@ func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 			s.broken = uint8(violAuthority)
 		}
 		if after.leaderEpoch.epoch > before.leaderEpoch.epoch && !w.spend(s, budLeaderEpochs) {
-			w.clipped["changes of the leader"]++
+			w.clipped["leader changes"]++
 			s.broken = outOfBounds
 			return false
 		}
@@ -189,7 +189,7 @@ func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 	return a.done
 }
 
-// keepSync gives a sync key that a hand-over writes a number; zero: it leaves the key.
+// keepSync interns the sync key that a handover writes. It returns zero if the key is unchanged.
 func (w *world) keepSync(s *election.SyncState) uint8 {
 	if s == nil {
 		return 0
@@ -204,7 +204,7 @@ func (w *world) keepSync(s *election.SyncState) uint8 {
 	return uint8(len(w.syncs))
 }
 
-// outOfBounds marks a state that lies beyond the bounds: it is dropped.
+// outOfBounds marks a state that exceeds the size limits and is discarded.
 const outOfBounds = 255
 
 func (w *world) spend(s *State, b budget) bool {
@@ -221,7 +221,7 @@ func (w *world) spend(s *State, b budget) bool {
 	return true
 }
 
-// first is the initial state: a leads, the others stream, everything is steady.
+// first returns the initial state, in which member a is the leader and all other members are streaming.
 func (w *world) first() State {
 	var s State
 	c := content{major: 1}
@@ -264,12 +264,12 @@ func (w *world) first() State {
 		s.left[b] = uint8(n)
 	}
 	if _, set := w.cfg.Left[budVote]; !set {
-		s.left[budVote] = s.left[budFreeze] // one for each freeze
+		s.left[budVote] = s.left[budFreeze] // one vote per freeze
 	}
 	return s
 }
 
-// oldRace puts the attempt of b under way that lost against a's, before it was carried out.
+// oldRace adds an acquisition by member b that lost to member a and is still in flight.
 func (w *world) oldRace(s *State, c content) {
 	c.leader, c.leaderEpoch, c.failsafe, c.sync = leaderKey{}, epochKey{}, failsafeKey{}, syncKey{}
 	m := &s.m[1]
@@ -280,7 +280,7 @@ func (w *world) oldRace(s *State, c content) {
 	m.req[0], m.racing = request{txn: w.internTxn(t), status: reqSent}, 1
 }
 
-// firstSync publishes the steady quorum configuration of the first state and says the setting that goes with it.
+// firstSync publishes the initial quorum configuration and returns the matching setting.
 func (w *world) firstSync(c *content) setting {
 	if !w.sync() {
 		return setting{}

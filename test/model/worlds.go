@@ -7,27 +7,27 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// async is a world without synchronous replication, in which time decides.
+// async returns a configuration without synchronous replication, in which failover depends on lease expiry.
 func async(members int, left map[budget]int) Config {
 	return with(Config{Members: members, Clock: true}, left)
 }
 
-// quorum is a world in which commits wait for any wait of the standbys. No time passes in it.
+// quorum returns a configuration without time, in which commits wait for any wait standbys.
 func quorum(members, wait int, left map[budget]int) Config {
 	return with(Config{Members: members, Mode: election.SyncQuorum, Nodes: wait}, left)
 }
 
-// chosen is a world of three members in which commits wait for a chosen standby.
+// chosen returns a configuration of three members in which commits wait for one designated standby.
 func chosen(left map[budget]int) Config {
 	return quorum(3, 1, left).but(func(c *Config) { c.Mode = election.SyncOn })
 }
 
-// failsafe is an asynchronous world in which a leader lives on by promises.
+// failsafe returns an asynchronous configuration in which promises can extend the leader lease.
 func failsafe(members int, left map[budget]int) Config {
 	return async(members, left).but(func(c *Config) { c.Failsafe = true })
 }
 
-// faulty are the worlds with all faults at once.
+// faulty returns the configurations with a fault budget.
 func faulty() []Config {
 	return []Config{
 		everything(1, 1, nil),
@@ -38,22 +38,22 @@ func faulty() []Config {
 		everything(2, 2, map[budget]int{budCommit: 0}),
 		everything(1, 2, nil),
 		everything(2, 2, nil),
-		// An operator interferes: a switchover, members that leave the set and come back. (A failover by hand may cost
-		// commits, which is the operator's word against the votes'.)
+		// An operator intervenes with a switchover, or by removing members from the set and adding them again. A manual
+		// failover is excluded because it overrides the votes and may lose commits.
 		everything(1, 1, map[budget]int{budSwitchover: 1}),
 		everything(1, 1, map[budget]int{budNoSync: 2}),
-		// Three faults: two successive takeovers, each of a fault of its own, and one more.
+		// Three faults: one for each of two successive failovers, and one more.
 		everything(1, 3, map[budget]int{budCommit: 3}),
-		// With time, and with nothing but time.
+		// With time, in synchronous and in asynchronous mode.
 		everything(1, 1, nil).but(func(c *Config) { c.Clock = true }),
 		everything(0, 1, nil).but(func(c *Config) { c.Clock, c.Mode = true, election.SyncOff }),
 	}
 }
 
-// everything is a world of three members with all faults in it, at most so many in all, in which a commit waits for
-// any wait of the standbys and the leader changes up to twice. Faults are node freezes, nodes cut off from the
-// others, crashes of an agent or a server, outcomes unknown, a watch that is stuck, a replaced disk. Watches are prompt unless one is stuck, and
-// who loses sight of the leader has a reason: the fault is there, or it is counted.
+// allFaults returns a configuration of three members with at most the given total of faults. Commits wait for any wait
+// standbys, and the leader changes at most twice. The faults are node freezes, partitions, agent and server crashes,
+// unknown outcomes, a stuck watch and a replaced disk. Watches are prompt unless stuck, and a member loses contact with
+// the leader only because of a counted fault.
 func everything(wait, faults int, left map[budget]int) Config {
 	c := quorum(3, wait, map[budget]int{
 		budFaults: faults, budAgentKill: 1, budServerCrash: 1, budUnknown: 1, budFreezeNode: faults, budApart: faults, budStuck: 1,
@@ -63,7 +63,7 @@ func everything(wait, faults int, left map[budget]int) Config {
 	return c.but(func(c *Config) { c.Prompt, c.Caused = true, true })
 }
 
-// only leaves out all faults but some.
+// only disables all faults except the given kinds.
 func only(kinds ...budget) map[budget]int {
 	left := map[budget]int{}
 	for b := range numBudgets {
@@ -86,13 +86,13 @@ func (c Config) but(change func(*Config)) Config {
 	return c
 }
 
-// Worlds are those that the safety argument asks for. Each is walked as far as there is room.
+// Configs returns the configurations that the safety argument requires. Each is explored up to the state limit.
 func Worlds() []Config {
 	tail := func(c *Config) { c.Tail = true }
 	split := func(c *Config) { c.Split = true }
 	time := func(c *Config) { c.Clock = true }
 	all := []Config{
-		// Votes, each against each, with nothing else going wrong.
+		// Concurrent votes, without other faults.
 		quorum(2, 1, map[budget]int{budCommit: 3, budFreeze: 2, budLeaderEpochs: 2, budAgentKill: 1}).but(tail),
 		quorum(3, 2, map[budget]int{budFreeze: 1}).but(tail),
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2}),
@@ -100,12 +100,13 @@ func Worlds() []Config {
 		chosen(map[budget]int{budCommit: 1, budFreeze: 2}),
 		quorum(4, 2, map[budget]int{budFreeze: 2}),
 		quorum(4, 2, map[budget]int{budCommit: 1, budFreeze: 1}),
-		// Late answers: a request may be carried out long before its sender hears of it. Votes twice in a freeze.
+		// Late responses: a request may commit long before its sender is notified. A member may vote twice in one
+		// freeze.
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2}).but(split),
 		quorum(2, 1, map[budget]int{budCommit: 1, budFreeze: 2, budVote: 3, budUnknown: 1}).but(split),
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 1, budVote: 2}).but(split),
 		quorum(3, 1, map[budget]int{budNoSync: 2, budCommit: 1}).but(func(c *Config) { c.Split, c.Tail = true, true }),
-		// One fault of each kind on top.
+		// One additional fault of each kind.
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budUnknown: 1}),
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budAgentKill: 1}),
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budServerCrash: 1}),
@@ -115,13 +116,14 @@ func Worlds() []Config {
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 1, budUnknown: 1}),
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 1, budAgentKill: 1}),
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 1, budServerCrash: 1}),
-		// Two takeovers one after the other; the second needs what the first inherited.
+		// Two successive failovers. The second depends on the sets that the first inherited.
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 2, budLeaderEpochs: 2}),
-		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 3, budLeaderEpochs: 2}), // the second takeover may need one vote only
+		// the second failover may need only one vote
+		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 3, budLeaderEpochs: 2}),
 		quorum(3, 1, map[budget]int{budCommit: 2, budFreeze: 4, budLeaderEpochs: 2}),
 		// Three commits.
 		quorum(3, 1, map[budget]int{budCommit: 3, budFreeze: 2}),
-		// The set changes: members come and go, the mode is not strict, or strict.
+		// Members join and leave the set, with and without strict mode.
 		quorum(3, 1, map[budget]int{budNoSync: 2, budCommit: 1}).but(tail),
 		quorum(3, 1, map[budget]int{budNoSync: 2, budUnknown: 1, budCommit: 1}).but(tail),
 		quorum(3, 1, map[budget]int{budNoSync: 1, budAgentKill: 1, budCommit: 1}).but(tail),
@@ -129,13 +131,13 @@ func Worlds() []Config {
 		quorum(3, 1, map[budget]int{budCut: 2, budAbsent: 2, budCommit: 1}).but(tail),
 		chosen(map[budget]int{budCut: 1, budAbsent: 1, budCommit: 1, budFreeze: 1}),
 		chosen(map[budget]int{budCut: 2, budAbsent: 2, budCommit: 1}).but(func(c *Config) { c.Strict, c.Tail = true, true }),
-		// Switchover against takeover and failover, with time.
+		// A switchover that races with a quorum failover, also with time.
 		quorum(3, 2, map[budget]int{budSwitchover: 1, budFreeze: 1}),
 		quorum(2, 1, map[budget]int{budSwitchover: 1, budFreeze: 1, budCommit: 1}).but(time),
 		quorum(2, 1, map[budget]int{budFreeze: 1, budCommit: 1, budFreezeNode: 1}).but(func(c *Config) { c.Clock, c.ClockStops = true, true }),
-		// An operator deletes the key of one that took over, while the one before does not know of it.
+		// An operator deletes the new leader's key before the previous leader has noticed the failover.
 		quorum(3, 2, map[budget]int{budDelete: 1, budFreeze: 1, budLeaderEpochs: 2}).but(time),
-		// The asynchronous world.
+		// Asynchronous mode.
 		async(2, map[budget]int{budServerCrash: 1, budSilent: 1}).but(tail),
 		async(2, map[budget]int{budLeaderEpochs: 2, budSilent: 1}),
 		async(2, map[budget]int{budAgentKill: 1, budSilent: 1}),

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestWorlds walks each world as far as PGHA_MODEL_STATES allows. With PGHA_MODEL_TABLE set it also appends a row
-// for each to that file.
-func TestWorlds(t *testing.T) {
+// This test explores each configuration up to PGHA_MODEL_STATES states. If PGHA_MODEL_TABLE is set, it appends a table
+// row for each configuration to that file.
+func TestConfigs_KeepInvariants(t *testing.T) {
 	for _, c := range Worlds() {
 		t.Run(c.Name, func(t *testing.T) {
 			c.MaxStates = maxStates(t, 5_000)

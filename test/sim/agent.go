@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// Times of the shell, as the real one has them.
+// These timeouts and intervals match those of the real agent.
 const (
 	fencerRetry      = 100 * time.Millisecond
 	probeTime        = 300 * time.Millisecond
@@ -22,16 +22,16 @@ const (
 	pollEvery        = 25 * time.Millisecond
 )
 
-// agent is one life of an agent process: the member that ships, and round it what the real agent has round it (shell).
+// agent is one incarnation of the agent process: the production member.Member and its simulated environment.
 type agent struct {
 	*member.Member
 	proc
 	store *storeClient
 	inc   string
 
-	leaderSince election.Instant // the leader key as it is now was first seen
+	leaderSince election.Instant // when the current leader key was first seen
 	set         settings
-	era         int // of the store that was seen last
+	era         int // the store's era in the last snapshot
 	proof       syncProof
 	observed    postgres.Observation // the latest response of the server
 	preloaded   postgres.Life        // the run of the server that has loaded a non-empty setting
@@ -40,24 +40,25 @@ type agent struct {
 	isSettled   bool
 	connected   bool // to the fencer
 	portrait    portrait
-	quiet       []byte // the portrait as it is published, without positions
+	quiet       []byte // cached member key, without WAL positions
 
 	watchBroken, fencerGone signal
-	said                    string         // by the last decision
-	last                    *election.View // what the last decision rested on
-	// decider, looker and keeper stand still until hungUntil, while the part of the process that answers health checks runs.
+	said                    string         // summary of the last decision
+	last                    *election.View // input of the last decision
+	// These three tasks stall until hungUntil, while the process continues to serve health checks.
 	decider, looker, keeper *task
 	hungUntil               election.Instant
 
-	// What deliberate bugs remember: until when /primary was to answer 200, how many arms got no answer, and the last claim to make the
-	// cluster that the fencer was armed for.
+	// State for seeded bugs: the time until which /primary keeps returning 200, the number of Arm calls that timed out,
+	// and the last bootstrap claim for which the fencer was armed.
 	early      election.Instant
 	unheard    uint64
 	claim      election.Own
 	claimArmed uint64
 }
 
-// syncProof is the last proof that a setting is in force. It holds for one life of the server and one version of the files.
+// syncProof records that synchronous_standby_names is applied. It is valid for one postmaster and one version of the
+// configuration files.
 type syncProof struct {
 	pid, gen int
 	barrier  election.LSN
@@ -80,7 +81,7 @@ func newAgent(n *node) *agent {
 	a.configure()
 	a.Upstream = n.kept
 	a.Known.Cluster.LeaderEpoch, a.Known.Revision = n.leaderEpoch, n.leaderEpoch.ModRevision
-	a.Unread = true // the agent before may have died between writing the files and having the server read them
+	a.Unread = true // the previous agent may have crashed between writing the files and the reload
 	if rec := n.bound; rec != nil && !a.w.bug(BugForgetFreeze) {
 		since := rec.Since
 		if n.boundIn != n.boots {
@@ -88,11 +89,11 @@ func newAgent(n *node) *agent {
 		}
 		a.Freeze = election.FoundFrozen(rec.Epoch, rec.LeaderRevision, since, rec.Fruitless)
 	}
-	a.NoVote = true // the state directory is that of the life before, so a record of a freeze would be there
+	a.NoVote = true // the state directory survived the restart, so it would contain any freeze record
 	return a
 }
 
-// configure makes the settings that were read last the ones in force.
+// configure applies the most recently read settings.
 func (a *agent) configure() {
 	cfg := &a.w.cfg
 	own := a.set
@@ -122,7 +123,7 @@ func (a *agent) begin() {
 	a.decider = a.spawn(func(*task) { _ = a.Decide(a.ctx()) })
 }
 
-// meet begins what has to wait for the fencer's first word.
+// startLoops starts the loops that require a connection to the fencer.
 func (a *agent) meet() {
 	a.keeper = a.spawn(func(*task) {
 		_ = a.KeepLease(a.ctx(), func() {
@@ -137,7 +138,7 @@ func (a *agent) note(format string, args ...any) { a.w.note(a.n.index, format, a
 
 func (a *agent) tell(format string, args ...any) { a.w.tell(a.n.index, format, args...) }
 
-// Decided is also where deliberate bugs change what the core is told, and what it says.
+// Decided records and checks a decision. Seeded bugs alter the view and the plan here.
 func (s shell) Decided(v *election.View, p *election.Plan) {
 	if s.w.cfg.Bug != NoBug {
 		s.bend(v)
@@ -151,18 +152,18 @@ func (s shell) Decided(v *election.View, p *election.Plan) {
 
 func (s shell) Begun(_ context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	if epoch, current := election.LeaderEpochToKeep(v); current {
-		s.n.leaderEpoch = epoch // for the next life
+		s.n.leaderEpoch = epoch // persists across agent restarts
 	}
 	if p.Rule != "stop.done" || s.Job.Kind != election.JobNone {
 		return 0, nil
 	}
-	s.note("agent stopped in order")
+	s.note("agent stopped cleanly")
 	s.w.after(0, s.kill)
 	s.n.superviseAgent(s.w.between(5*time.Second, 20*time.Second))
 	return 0, errors.New("stopped")
 }
 
-// stalls is what a deadlock or a starved scheduler does to whoever goes on after a wait.
+// stall delays a task after a wait, to simulate a deadlock or CPU starvation.
 func (a *agent) stalls(t *task) {
 	if t != a.decider && t != a.looker && t != a.keeper {
 		return
@@ -175,12 +176,12 @@ func (a *agent) stalls(t *task) {
 	}
 }
 
-// remember tells a decision if it differs from the one before.
+// recordDecision counts a decision, and traces it if it differs from the previous one.
 func (a *agent) remember(p *election.Plan) {
 	a.w.Rules[string(p.Rule)]++
 	said := string(p.Rule)
 	if i := slices.IndexFunc(p.Actions, election.IsJob); i >= 0 {
-		said += reflect.TypeOf(p.Actions[i]).Name() // there is one at most
+		said += reflect.TypeOf(p.Actions[i]).Name() // a plan has at most one job
 	}
 	if said == a.said {
 		return
@@ -194,13 +195,13 @@ func (a *agent) remember(p *election.Plan) {
 	}
 }
 
-// runWatch keeps a watch on the store.
+// runWatch maintains a watch on the store.
 func (a *agent) runWatch(t *task) {
 	for {
 		a.watchBroken.raised = false
 		since, blind := a.Known.Revision, a.w.chance(a.w.cfg.Compaction)
 		if !a.Known.Seen {
-			since = 0 // a new watch knows of nothing that went before it
+			since = 0 // a new watch receives no earlier events
 		}
 		wt, err := call(a.ctx(), a.store, false, func(s *store) (*watcher, error) { return s.open(a, since, blind), nil })
 		if err == nil {
@@ -212,7 +213,7 @@ func (a *agent) runWatch(t *task) {
 	}
 }
 
-// takeSnapshot makes a snapshot the present one.
+// takeSnapshot applies a snapshot from the watch, unless it is outdated.
 func (a *agent) takeSnapshot(d delivery) {
 	if d.era == a.era && d.cluster.Revision < a.Known.Revision || d.era < a.era {
 		return
@@ -221,7 +222,7 @@ func (a *agent) takeSnapshot(d delivery) {
 	seen := a.Known.Revision
 	a.Snapshot(d.cluster, d.config, d.vanished, func(is member.Stored) bool {
 		if is.Back {
-			a.note("the store went back in time, from revision %d to %d", seen, d.cluster.Revision)
+			a.note("the store was rolled back from revision %d to %d", seen, d.cluster.Revision)
 		}
 		if is.Before.Leader != a.Known.Cluster.Leader {
 			a.leaderSince = a.now()

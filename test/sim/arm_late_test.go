@@ -8,9 +8,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// TestAFencerThatHearsLateOfTheLongerLease: a new leader arms a frozen fencer and gives up waiting, and somebody shortens the ttl.
-// Thawed, the fencer takes the deadline of the longer lease, by which the server outlives a shorter one: the key must not hang on one by then.
-func TestAFencerThatHearsLateOfTheLongerLease(t *testing.T) {
+// A new leader arms a frozen fencer and times out, and then an operator shortens the ttl. When the fencer thaws, it
+// accepts the deadline of the longer lease, with which the server would outlive a shorter lease. The key must therefore
+// not have moved to a shorter lease by then.
+func TestFencer_DelayedArmKeepsLongerLease(t *testing.T) {
 	t.Parallel()
 	for _, bug := range []Bug{NoBug, BugLateArm} {
 		t.Run("bug: "+string(bug), func(t *testing.T) {
@@ -20,17 +21,17 @@ func TestAFencerThatHearsLateOfTheLongerLease(t *testing.T) {
 			w := NewWorld(5, cfg, true)
 			defer w.Close()
 			if !w.runUntil(bootPatience, func() bool { return w.checks.lively() == "" }) {
-				t.Fatal("not whole: " + w.checks.lively())
+				t.Fatal("not converged: " + w.checks.lively())
 			}
 			p := w.node(w.checks.holder)
 			q := w.nodes[(p.index+1)%len(w.nodes)]
 			thaw := q.freezeFencer()
 			w.request(election.FailoverRequest{Leader: p.name, Candidate: q.name})
 			if !w.runUntil(time.Minute, func() bool { return q.agent.Own.Held() }) {
-				t.Fatalf("%s does not lead\n%s", q.name, strings.Join(w.story, "\n"))
+				t.Fatalf("%s did not become the leader\n%s", q.name, strings.Join(w.story, "\n"))
 			}
 			lease := q.agent.Own.Lease
-			w.cfg.SlowAgent = 1 // its lease is looked after between two tries to promote
+			w.cfg.SlowAgent = 1 // lets the lease loop run between two promotion attempts
 			w.change("a shorter ttl", func(s *settings) { s.TTL = 5 * time.Second })
 			shorter := w.runUntil(30*time.Second, func() bool { return w.store.decoded().Leader.Lease != lease })
 			if shorter != (bug != NoBug) {
@@ -38,7 +39,7 @@ func TestAFencerThatHearsLateOfTheLongerLease(t *testing.T) {
 			}
 			thaw()
 			w.runUntil(time.Minute, q.pg.canAck)
-			q.freezeAgent() // its lease ends, and only the fencer can end its server
+			q.freezeAgent() // the lease expires, and only the fencer can stop the server
 			w.runUntil(time.Minute, func() bool { return w.violation != nil })
 			if caught := w.violation != nil; caught != (bug != NoBug) {
 				t.Errorf("violation: %v\n%s", w.violation, strings.Join(w.story, "\n"))

@@ -7,81 +7,128 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Bug names a deliberate defect, in the simulated shell or by bending what the core is given. It shows that the check it is meant for can fail.
+// Bug identifies a seeded defect, injected into the adapter or into the input of the election rules. Each bug proves
+// that an invariant check can fail.
 type Bug string
 
-// The defects. Each is what a careless reading of the design would do.
+// The seeded bugs. Each is a plausible mistake in implementing the design.
 const (
-	NoBug                 Bug = ""
-	BugNoMargin           Bug = "no margin"                 // the fencer's deadline is the end of the lease itself
-	BugFencerIgnoresT     Bug = "fencer ignores T"          // the deadline passes and nothing happens
-	BugSentAtReceive      Bug = "sent = receive time"       // a proof counts from the arrival of its answer
-	BugKeepAliveAlone     Bug = "keep-alive alone"          // a keep-alive is taken for a proof of ownership
-	BugIgnoreTerm         Bug = "ignore the raft term"      // a keep-alive answered by a former etcd leader counts
-	BugAdoptByValue       Bug = "adopt by value"            // a leader key that bears the own name is taken for the own one
-	BugAcquireOnDelete    Bug = "acquire on delete"         // a key that is gone is taken without proof that its lease is over
-	BugPromoteUnarmed     Bug = "promote unarmed"           // start and promotion go through without an armed fencer
-	BugPromoteAfterT      Bug = "promote after T"           // the fencer does not look at the deadline before a promotion or a start
-	BugForgetBeforeDown   Bug = "forget before down"        // the leader lease is dropped and the fencer disarmed before the server is down
-	BugReleaseRunning     Bug = "release while running"     // the leader key is released while the server still stops
-	BugDownAtExit         Bug = "down at exit"              // the server counts as down as soon as its postmaster has exited
-	BugHandOverEarly      Bug = "hand over early"           // the key is handed over before the shutdown checkpoint has arrived
-	BugUnknownIsFailure   Bug = "unknown is failure"        // a hand-over of unknown outcome counts as not done
-	BugReadOutcome        Bug = "read the outcome"          // a read decides whether a request was carried out that may still be on its way
-	BugSameTimelineNumber Bug = "same timeline number"      // equal timeline numbers count as one history, and are not kept apart
-	BugCloneOnGuess       Bug = "clone on a guess"          // a member without a leader clones from the first other member that answers
-	BugIgnoreOthers       Bug = "ignore others"             // a candidate does not stand back behind one that is further, nor look at how far the leader was
-	BugEarlyHealth        Bug = "early health"              // /primary answers 200 for as long as the lease, whatever became of it since
-	BugNeverStart         Bug = "never start"               // a member that is down is never started again
-	BugShortLeaseKeepsT   Bug = "short lease keeps T"       // the key moves to a shorter lease while the fencer keeps the deadline that the longer one gave
-	BugFreshWithoutTerm   Bug = "fresh without term"        // a leader lease just won counts from a keep-alive that a former leader of the store answered
-	BugBootstrapUnknown   Bug = "bootstrap unknown"         // a bootstrap whose publication has an unknown outcome counts as failed, and is not recognized later
-	BugStaleServer        Bug = "stale server"              // a start that was not answered in time leaves the server down in the agent's eyes
-	BugOvertakenStart     Bug = "overtaken start"           // a fencer that is asked how things stand says "down" although a start was asked for before
-	BugTwinTimelines      Bug = "twin timelines"            // a promotion takes the next number that is free in the own directory
-	BugStaleEpoch         Bug = "stale epoch"               // an arm that was not answered in time is never heard of again
-	BugStaleSource        Bug = "stale source"              // data is moved away on the word of a late watch, and before the source answers
-	BugShortVacancy       Bug = "short vacancy"             // the wait for a vanished key is as long as the ttl that is asked for by now, not as its lease
-	BugForgetFreeze       Bug = "forget the freeze"         // an agent that starts does not look whether its server is frozen
-	BugVoteReceiveLSN     Bug = "vote with the receive LSN" // the vote names what the walreceiver received in this life, before it is proven to be stopped
-	BugKeepData           Bug = "keep the data's name"      // a new copy of the data keeps the name, and so the vote, of the one before
-	BugThawUnknown        Bug = "unknown thaw"              // a withdrawal of unknown outcome counts as done
-	BugShowIsInForce      Bug = "SHOW is in force"          // a setting counts as in force as soon as the server says that it has read it
-	BugPromoteAlone       Bug = "promote alone"             // a server is promoted with commits that wait for nobody
-	BugOverlappingSet     Bug = "overlapping set"           // a setting that is just being changed counts as in force
-	BugSyncUnknown        Bug = "unknown sync write"        // a write of the sync key of unknown outcome counts as not done
-	BugForgetPromise      Bug = "forget the promise"        // a promise does not outlive the process that gave it
-	BugEarlierLife        Bug = "earlier life"              // a leader lease of an earlier life is taken up while a request of that life may still be on its way
-	BugLateRed            Bug = "late red"                  // /primary answers 200 although the voters may have replaced this leader
-	BugPublishEarly       Bug = "publish early"             // the new set is published alone before its members hold what was acknowledged
-	BugLoosenFirst        Bug = "loosen first"              // commits wait no more before it is published that nobody else may lead
-	BugReplaceAtOnce      Bug = "replace at once"           // commits wait for other standbys before those are published
-	BugWinnerBehind       Bug = "winner behind"             // a frozen member takes over although another vote lies beyond its log
-	BugQuorumByConfig     Bug = "quorum by configuration"   // the votes needed are computed from the configuration
-	BugSetGivenUp         Bug = "set given up"              // a failsafe set changes whose promises are relied on, and a round counts by the set that was asked
-	BugSetUnderWay        Bug = "set under way"             // a failsafe set is written while promises are asked for, or while the leader lease rests on them
-	BugKeepClaim          Bug = "keep the claim"            // a bootstrap claim that nobody came to use is held for ever
-	BugFullFreeze         Bug = "freeze on a full disk"     // a freeze counts that could not be written down
-	BugLaterUnread        Bug = "later version unread"      // what a later version wrote reads as nothing
-	BugLateArm            Bug = "late arm"                  // a fencer that gave no answer counts as armed, and is told nothing more
-	BugAwaitNobody        Bug = "await nobody"              // a candidate does not wait for one that has more log and could lead soon
-	BugLingeringStream    Bug = "lingering stream"          // a standby follows its old source until the new leader can be followed
-	BugStrangerCounts     Bug = "stranger counts"           // a receiver of the log that has a member's name counts as that member
-	BugForeignName        Bug = "foreign name"              // an agent that was renamed does not take its own leader key for its own, and keeps it alive
-	BugOldKey             Bug = "old key"                   // a member leads by a key from before the store went back in time
-	BugLendsLog           Bug = "lends log"                 // a former primary that nobody has compared gives its log to whoever asks
-	BugLeaveEarly         Bug = "leave early"               // a leader that stops gives its key up before its successor has everything
-	BugOutsider           Bug = "outsider"                  // a member leads that is not in the failsafe list, by whose promises the last leader may go on
-	BugPromoteStandby     Bug = "promote a standby cluster" // a member does not know that it leads a standby cluster
-	BugBlindStep          Bug = "blind step"                // nobody looks whether a remote cluster that is to take the writes has everything
-	BugSlotAnew           Bug = "slot made anew"            // a leader makes a logical slot anew that the leader before it had
-	BugSlotAhead          Bug = "slot moved ahead"          // a standby moves its copy of a logical slot on to the end of its own WAL
-	BugUnconfirmed        Bug = "unconfirmed rows"          // /primary answers 200 before the standbys have confirmed the log of a new primary
+	NoBug             Bug = ""
+	BugNoMargin       Bug = "no margin"               // The fencer's deadline equals the lease expiry.
+	BugFencerIgnoresT Bug = "fencer ignores deadline" // The fencer does nothing when the deadline passes.
+	BugSentAtReceive  Bug = "sent = receive time"     // A renewal is dated from its response instead of its request.
+	BugKeepAliveAlone Bug = "keep-alive alone"        // A keep-alive is accepted as proof of owning the leader key.
+	BugIgnoreTerm     Bug = "ignore the raft term"    // A keep-alive response from a deposed etcd leader is accepted.
+	BugAdoptByValue   Bug = "adopt by value"          // A member adopts any leader key that contains its name.
+	// A deleted leader key is acquired without proof that its lease expired.
+	BugAcquireOnDelete Bug = "acquire on delete"
+	BugPromoteUnarmed  Bug = "promote unarmed" // Start and promotion proceed without an armed fencer.
+	// The fencer does not check the deadline before a promotion or start.
+	BugPromoteAfterT Bug = "promote after deadline"
+	// The leader lease is dropped and the fencer disarmed before the server is down.
+	BugForgetBeforeDown Bug = "disarm before down"
+	// The leader key is released while the server is still stopping.
+	BugReleaseRunning Bug = "release while running"
+	// The server is considered down as soon as the postmaster exits.
+	BugDownAtExit Bug = "down at exit"
+	// The key is handed over before the candidate has the shutdown checkpoint.
+	BugHandOverEarly    Bug = "hand over early"
+	BugUnknownIsFailure Bug = "unknown is failure" // A handover with an unknown outcome is treated as failed.
+	// A read determines the outcome of a request that may still be in flight.
+	BugReadOutcome Bug = "read the outcome"
+	// Equal timeline numbers are assumed to mean equal histories, and none is reserved.
+	BugSameTimelineNumber Bug = "same timeline number"
+	// Without a leader, a member clones from the first member that responds.
+	BugCloneOnGuess Bug = "clone on a guess"
+	// A candidate ignores members with more WAL and the leader's last position.
+	BugIgnoreOthers Bug = "ignore other candidates"
+	// /primary returns 200 until the lease would expire, regardless of later events.
+	BugEarlyHealth Bug = "early health"
+	BugNeverStart  Bug = "never start" // A server that is down is never restarted.
+	// The key moves to a shorter lease, but the fencer keeps the old deadline.
+	BugShortLeaseKeepsT Bug = "short lease keeps deadline"
+	// A new leader lease is dated from a keep-alive that a deposed etcd leader served.
+	BugFreshWithoutTerm Bug = "fresh without term"
+	// A bootstrap published with an unknown outcome is treated as failed permanently.
+	BugBootstrapUnknown Bug = "bootstrap unknown"
+	// After a start request times out, the agent considers the server down.
+	BugStaleServer Bug = "stale server"
+	// The fencer reports the server as down although a start is pending.
+	BugOvertakenStart Bug = "overtaken start"
+	// A promotion uses the next timeline number that is free locally.
+	BugTwinTimelines Bug = "duplicate timelines"
+	BugStaleEpoch    Bug = "stale epoch" // The number of an Arm call that timed out is reused.
+	// Data is moved away based on a stale watch, before the source responds.
+	BugStaleSource Bug = "stale source"
+	// The wait after a key deletion uses the current ttl, not the lease's.
+	BugShortVacancy Bug = "short vacancy"
+	// A starting agent does not check whether its standby is frozen.
+	BugForgetFreeze Bug = "forget the freeze"
+	// The vote uses the receive LSN before the WAL receiver is proven stopped.
+	BugVoteReceiveLSN Bug = "vote with the receive LSN"
+	// A new clone inherits the data ID, and thus the vote, of the old data.
+	BugKeepData Bug = "keep the data ID"
+	// A vote withdrawal with an unknown outcome is treated as committed.
+	BugThawUnknown   Bug = "unknown thaw"
+	BugShowIsInForce Bug = "SHOW means applied" // A setting is considered applied as soon as SHOW returns it.
+	BugPromoteAlone  Bug = "promote alone"      // A server is promoted without synchronous standbys.
+	// A setting is considered applied while it is still being changed.
+	BugOverlappingSet Bug = "overlapping set"
+	// A sync key write with an unknown outcome is treated as failed.
+	BugSyncUnknown   Bug = "unknown sync write"
+	BugForgetPromise Bug = "forget the promise" // A promise does not survive a restart of the fencer.
+	// A restarted agent adopts its lease while an old request may be in flight.
+	BugEarlierLife Bug = "previous incarnation"
+	// /primary returns 200 although the voters may have replaced this leader.
+	BugLateRed Bug = "late 503"
+	// The new set alone is published before its members have all acknowledged commits.
+	BugPublishEarly  Bug = "publish early"
+	BugLoosenFirst   Bug = "loosen first"              // Commits stop waiting before the sync key forbids a failover.
+	BugReplaceAtOnce Bug = "replace before publishing" // Commits wait for new standbys before those are published.
+	// A frozen member acquires the key although another vote is ahead of its WAL.
+	BugWinnerBehind Bug = "winner behind"
+	// The required number of votes is computed from the configuration.
+	BugQuorumByConfig Bug = "quorum by configuration"
+	// A failsafe set in use is changed, and a round is evaluated against the old set.
+	BugSetGivenUp Bug = "failsafe set replaced"
+	// The failsafe set is written during a round or while the lease depends on it.
+	BugSetUnderWay Bug = "failsafe set in use"
+	BugKeepClaim   Bug = "keep the claim"           // An unused bootstrap claim is never released.
+	BugFullFreeze  Bug = "freeze on a full disk"    // A freeze takes effect although it could not be recorded.
+	BugLaterUnread Bug = "newer version unreadable" // Values written by a newer version are decoded as empty.
+	// After Arm times out, the fencer is assumed armed and gets no further updates.
+	BugLateArm Bug = "late arm"
+	// A candidate does not wait for a member with more WAL that is eligible soon.
+	BugAwaitNobody Bug = "ignore pending candidate"
+	// A standby keeps its old upstream until it can follow the new leader.
+	BugLingeringStream Bug = "lingering stream"
+	// Any WAL receiver that uses a member's name is counted as that member.
+	BugStrangerCounts Bug = "unknown standby counts"
+	// A renamed agent does not recognize its leader key, yet keeps it alive.
+	BugForeignName Bug = "key with previous name"
+	// A member leads with a key that predates a rollback of the store.
+	BugOldKey Bug = "key from before rollback"
+	// A former primary serves WAL before its history was compared with the leader's.
+	BugLendsLog Bug = "serves unchecked WAL"
+	// A stopping leader releases its key before its successor has all WAL.
+	BugLeaveEarly Bug = "release early"
+	// A member outside the failsafe set, on which the last leader relies, becomes leader.
+	BugOutsider Bug = "outsider"
+	// The leader of a standby cluster acts as if the cluster were a normal one.
+	BugPromoteStandby Bug = "promote a standby cluster"
+	// The cluster is demoted without checking that the remote cluster has all WAL.
+	BugBlindStep Bug = "unchecked demotion"
+	// A leader recreates a logical slot that the previous leader had.
+	BugSlotAnew Bug = "slot recreated"
+	// A standby advances its copy of a logical slot to the end of its WAL.
+	BugSlotAhead Bug = "slot advanced too far"
+	// /primary returns 200 before the standbys have confirmed a new primary's WAL.
+	BugUnconfirmed Bug = "unconfirmed rows"
 )
 
 func (w *World) bug(b Bug) bool { return w.cfg.Bug == b }
 
-// bend changes what the core is told, for the bugs that live there.
+// injectView alters the input of the election rules according to the seeded bug.
 func (a *agent) bend(v *election.View) {
 	c := &v.Store.Cluster
 	switch a.w.cfg.Bug {
@@ -104,12 +151,12 @@ func (a *agent) bend(v *election.View) {
 		v.Local.Sync.Known, v.Local.Sync.InForce = a.Local.Sync.Known, a.Local.Sync.InForce
 	case BugLaterUnread:
 		a.w.ignorant(c)
-	case BugAwaitNobody, BugLingeringStream: // who is waited for leads, and hands on what is its own
+	case BugAwaitNobody, BugLingeringStream: // otherwise the awaited member would lead, and its WAL would be valid
 		v.Probes.Answers = slices.Clone(v.Probes.Answers)
 		for i := range v.Probes.Answers {
 			v.Probes.Answers[i].Soon = election.Soon{}
 		}
-	case BugOutsider: // a token that was written elsewhere counts
+	case BugOutsider: // accept a token that was written on another node
 		if v.Local.Role == election.RoleStandby && !v.Own.Held() {
 			v.Fencer.Revision, v.Fencer.Lease = c.LeaderEpoch.ModRevision, c.LeaderEpoch.Lease
 		}
@@ -125,7 +172,7 @@ func (a *agent) bend(v *election.View) {
 	}
 }
 
-// byConfiguration is a quorum configuration with the quorums that the present configuration would have.
+// byConfiguration returns a copy of e whose quorums are recomputed from the policy p.
 func byConfiguration(p election.SyncPolicy, e *election.QuorumConfig) *election.QuorumConfig {
 	if e == nil {
 		return nil
@@ -142,7 +189,7 @@ func byConfiguration(p election.SyncPolicy, e *election.QuorumConfig) *election.
 	return &bent
 }
 
-// bendPlan changes what the core said.
+// injectPlan alters the plan according to the seeded bug.
 func (a *agent) bendPlan(v *election.View, p *election.Plan) {
 	idle, leader := v.Job.Kind == election.JobNone, v.Store.Cluster.Leader
 	switch a.w.cfg.Bug {
@@ -181,7 +228,7 @@ func (a *agent) bendPlan(v *election.View, p *election.Plan) {
 	}
 }
 
-// bendAction does something besides, or gives another action.
+// injectAction adds a side effect to an action, or returns a replacement for it.
 func (a *agent) bendAction(v *election.View, act election.Action) election.Action {
 	w := a.w
 	switch act := act.(type) {
@@ -204,7 +251,7 @@ func (a *agent) applyBeside(txn dcs.Txn) {
 	a.spawn(func(*task) { _, _ = a.store.Apply(a.ctx(), txn) })
 }
 
-// bendWrite turns one step of a change of the set into another.
+// injectWrite replaces one step of a change of the synchronous set.
 func (w *World) bendWrite(v *election.View, write election.WriteSync) election.Action {
 	e := write.State.QuorumConfig
 	switch {
@@ -222,7 +269,7 @@ func (w *World) bendWrite(v *election.View, write election.WriteSync) election.A
 	return write
 }
 
-// anyWinner is a takeover by whoever counts enough votes, however far the others are.
+// anyWinner returns a quorum failover for any member that has enough votes, regardless of their WAL positions.
 func anyWinner(v *election.View, lease election.LeaseID) (election.TakeOver, bool) {
 	votes := election.CountVotes(*v)
 	e, ok := election.VotingQuorumConfig(*v)

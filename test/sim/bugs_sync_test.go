@@ -6,7 +6,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// quorum makes a world of a synchronous cluster.
+// quorum returns an option that configures a synchronous cluster.
 func quorum(mode election.SyncMode, nodes, members int) func(*Config) {
 	return func(c *Config) {
 		c.Sync = election.SyncPolicy{Mode: mode, Nodes: nodes, Silence: 300 * time.Millisecond}
@@ -15,10 +15,10 @@ func quorum(mode election.SyncMode, nodes, members int) func(*Config) {
 	}
 }
 
-// often lets faults be short and dense.
+// often makes faults short and frequent.
 func often(c *Config) { c.FaultEvery, c.TTL = time.Second, 5*time.Second }
 
-// then joins changes of a world.
+// then combines options.
 func then(fns ...func(*Config)) func(*Config) {
 	return func(c *Config) {
 		for _, fn := range fns {
@@ -39,15 +39,15 @@ func syncControls() []deliberate {
 		{bug: BugVoteReceiveLSN, from: 19, check: lost, kinds: append([]string{"restart", "kill postmaster"}, cuts...), tune: quorum(election.SyncQuorum, 1, 3)},
 		{bug: BugKeepData, from: 11, check: lost, kinds: []string{"restore backup", "restore backup", "cut pair", "power off"}, tune: quorum(election.SyncQuorum, 1, 4)},
 		{bug: BugThawUnknown, from: 390, check: lost, kinds: []string{"cut pair", "cut from store one way", "cut pair", "isolate from members"}, tune: then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter = 0.2 })},
-		{bug: BugShowIsInForce, check: lost, kinds: append([]string{"kill postmaster", "mute replication"}, cuts...), tune: quorum(election.SyncQuorum, 1, 4)},
+		{bug: BugShowIsInForce, check: lost, kinds: append([]string{"kill postmaster", "block replication"}, cuts...), tune: quorum(election.SyncQuorum, 1, 4)},
 		{bug: BugPromoteAlone, from: 28, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 3)},
-		{bug: BugOverlappingSet, from: 671, check: lost, kinds: []string{"mute replication", "hang loop"}, tune: then(quorum(election.SyncOn, 1, 2), func(c *Config) {
+		{bug: BugOverlappingSet, from: 671, check: lost, kinds: []string{"block replication", "hang loop"}, tune: then(quorum(election.SyncOn, 1, 2), func(c *Config) {
 			c.FaultEvery, c.LoopWait, c.SlowAgent, c.WatchLag = 1500*time.Millisecond, time.Second, 0.3, 0
 		})},
-		{bug: BugSyncUnknown, from: 121, check: lost, kinds: []string{"mute replication", "cut from store one way", "change mode", "kill postmaster"}, tune: then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter, c.WatchLag = 0.2, 15*time.Second })},
+		{bug: BugSyncUnknown, from: 121, check: lost, kinds: []string{"block replication", "cut from store one way", "change mode", "kill postmaster"}, tune: then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter, c.WatchLag = 0.2, 15*time.Second })},
 		{bug: BugPublishEarly, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 4)},
-		{bug: BugLoosenFirst, check: lost, kinds: []string{"mute replication", "kill postmaster", "cut pair"}, tune: quorum(election.SyncQuorum, 1, 3)},
-		{bug: BugReplaceAtOnce, check: lost, kinds: []string{"mute replication", "kill postmaster", "power off"}, tune: quorum(election.SyncOn, 1, 4)},
+		{bug: BugLoosenFirst, check: lost, kinds: []string{"block replication", "kill postmaster", "cut pair"}, tune: quorum(election.SyncQuorum, 1, 3)},
+		{bug: BugReplaceAtOnce, check: lost, kinds: []string{"block replication", "kill postmaster", "power off"}, tune: quorum(election.SyncOn, 1, 4)},
 		{bug: BugWinnerBehind, check: lost, kinds: cuts, tune: then(quorum(election.SyncQuorum, 1, 4), func(c *Config) { c.ReplicationLag = 500 * time.Millisecond })},
 		{bug: BugQuorumByConfig, check: lost, kinds: append([]string{"change mode", "change mode"}, cuts...), tune: quorum(election.SyncQuorum, 1, 4)},
 		{bug: BugForgetPromise, from: 10, check: []string{PromiseKept, ExpiryRelease, OneWriter, TimeFence}, kinds: []string{"cut from store", "cut from store", "kill agent and fencer", "kill everything"}, tune: failsafe},

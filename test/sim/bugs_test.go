@@ -8,17 +8,16 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// deliberate is one deliberate bug, the checks that may catch it, and the kind of world in which a few
-// seeds suffice.
+// seededBug describes a seeded bug, the checks that may detect it, and a configuration in which few seeds suffice.
 type deliberate struct {
 	bug   Bug
 	check []string
-	// kinds are the faults that happen, besides those that the seed draws.
+	// kinds, if set, replaces the kinds of faults that the seed selects.
 	kinds []string
 	tune  func(*Config)
-	// from is the first seed tried: where it was last caught, to save time.
+	// from is the first seed to try. To save time, it is the seed that last detected the bug.
 	from uint64
-	// drawn: the world is the seed's own, as it is.
+	// drawn uses the seed's configuration without changes.
 	drawn bool
 }
 
@@ -43,7 +42,7 @@ func controls() []deliberate {
 		{bug: BugReadOutcome, from: 211, check: []string{ExpiryRelease, OneWriter, OneHistory, NothingLost}, kinds: []string{"switchover", "restart"}, tune: lateAnswers},
 		{bug: BugSameTimelineNumber, from: 45, check: []string{OneHistory}, kinds: []string{"isolate", "power off", "kill everything"}},
 		{bug: BugCloneOnGuess, check: []string{NoGuess}, kinds: []string{"power off", "kill postmaster", "isolate"}},
-		{bug: BugIgnoreOthers, check: []string{LagBound, NothingLost}, kinds: []string{"isolate", "mute replication", "power off"}},
+		{bug: BugIgnoreOthers, check: []string{LagBound, NothingLost}, kinds: []string{"isolate", "block replication", "power off"}},
 		{bug: BugEarlyHealth, from: 40, check: []string{OneHealthy}, kinds: []string{"hang loop", "hang loop", "isolate"}, tune: func(c *Config) { c.Drift, c.TTL, c.Tags = 256, 15*time.Second, nil }},
 		{bug: BugAwaitNobody, check: []string{NotGivenUp}, kinds: []string{"freeze node", "freeze node", "cut from store"}, tune: func(c *Config) { c.TTL = 5 * time.Second }},
 		{bug: BugLingeringStream, from: 2735, check: []string{NotLedAstray}, kinds: []string{"freeze node", "freeze node", "isolate", "kill everything"}, tune: func(c *Config) { c.TTL, c.PromoteMax, c.Prompt = 5*time.Second, 10*time.Second, true }},
@@ -67,7 +66,7 @@ func controls() []deliberate {
 		{bug: BugOldKey, check: []string{LagBound, NothingLost, OneHistory, ExpiryRelease, OneWriter, NoGuess, Lively}, kinds: []string{"switchover", "restore store"}},
 		{bug: BugPromoteStandby, check: []string{NobodyWrites}, tune: func(c *Config) { c.Standby = true }},
 		{bug: BugBlindStep, check: []string{NothingLost}, tune: func(c *Config) { c.Sites, c.ReplicationLag = true, 3*time.Second }},
-		{bug: BugSlotAnew, check: []string{ReadsOn}, kinds: []string{"reinit", "power off", "mute replication"}, tune: withSlots},
+		{bug: BugSlotAnew, check: []string{ReadsOn}, kinds: []string{"reinit", "power off", "block replication"}, tune: withSlots},
 		{bug: BugSlotAhead, check: []string{ReadsOn}, kinds: []string{"switchover"}, tune: withSlots},
 		{bug: BugTwinTimelines, from: 623, check: []string{OneHistory}, kinds: []string{"isolate", "power off", "kill everything"}},
 	}
@@ -75,7 +74,7 @@ func controls() []deliberate {
 
 func withSlots(c *Config) { c.Habits, c.KeepSlots = true, time.Minute }
 
-// lateAnswers is a network in which many messages come after the caller's patience.
+// lateResponses configures a network in which many messages arrive after the caller's timeout.
 func lateAnswers(c *Config) {
 	c.Jitter, c.Loss, c.Early, c.FaultTime, c.FaultEvery = 0.3, 0, true, 200*time.Second, 6*time.Second
 	c.Tags, c.ReplicationLag, c.StartFails, c.SlowAgent = nil, time.Millisecond, 0, 0
@@ -102,8 +101,8 @@ func (c deliberate) config(seed uint64) Config {
 	return cfg
 }
 
-// TestDeliberateBugsAreCaught runs each bug until the check that is meant for it fails.
-func TestDeliberateBugsAreCaught(t *testing.T) {
+// Each bug runs with successive seeds until one of its expected checks fails.
+func TestSeededBugs_AreDetected(t *testing.T) {
 	t.Parallel()
 	const most = 300
 	for _, c := range append(controls(), syncControls()...) {
@@ -126,7 +125,7 @@ func TestDeliberateBugsAreCaught(t *testing.T) {
 				}
 				other[r.Violation.Check]++
 			}
-			t.Errorf("not caught by %v in %d seeds; others: %v", c.check, most, other)
+			t.Errorf("not detected by %v in %d seeds; other violations: %v", c.check, most, other)
 		})
 	}
 }

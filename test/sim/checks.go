@@ -10,30 +10,30 @@ import (
 	real "github.com/pgha/pgha/internal/fencer"
 )
 
-// Names of the invariants. The I-numbers are those of docs/safety.md.
+// Names of the invariants. The I-numbers refer to docs/concepts/safety.md.
 const (
 	OneLeaderEpoch = "I-01 one authority"
 	TimeFence      = "I-02 time fence"
 	OneWriter      = "I-03 disjoint writers"
-	NothingLost    = "I-04 nothing acknowledged is lost"
+	NothingLost    = "I-04 no acknowledged commit is lost"
 	LagBound       = "I-04 loss beyond maximum_lag_on_failover"
 	ArmedFirst     = "I-12 arm before writable"
 	DownIsDown     = "I-13 down is down"
-	NobodyWrites   = "nobody writes in a standby cluster"
+	NobodyWrites   = "no writes in a standby cluster"
 	OneHealthy     = "I-14 health disjoint"
 	ExpiryRelease  = "I-16 expiry or release"
 	OneHistory     = "I-17 unique histories"
 	NoGuess        = "I-18 no destruction on a guess"
 	GuardSilent    = "guard: no plan is refused"
-	NotGivenUp     = "I-19 nothing is given up that somebody is about to bring"
-	NothingShown   = "I-21 nothing that clients were shown is lost"
-	NotLedAstray   = "I-20 nobody takes log from a former primary that was not compared"
-	ReadsOn        = "I-22 the reader of a logical slot skips nothing"
-	NoNeedless     = "L2 no demotion right after a proof"
+	NotGivenUp     = "I-19 no commit is lost that a pending candidate has"
+	NothingShown   = "I-21 no row that clients could read is lost"
+	NotLedAstray   = "I-20 no standby receives unchecked WAL from a former primary"
+	ReadsOn        = "I-22 a logical slot consumer skips no change"
+	NoNeedless     = "L2 no demotion right after a renewal"
 	Lively         = "L1 one writable primary, all members streaming"
 )
 
-// Violation is a broken invariant.
+// Violation describes a violated invariant.
 type Violation struct {
 	Check string
 	At    time.Duration
@@ -45,55 +45,55 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s violated at %s on %s: %s", v.Check, v.At.Round(time.Millisecond), v.Node, v.What)
 }
 
-// ack is a commit that a client was told of.
+// ack is a commit that was acknowledged to a client.
 type ack struct {
 	rec  record
 	node int
 	at   time.Duration
 }
 
-// epochKind says how the present holder of the leader key came to it.
+// epochKind describes how the current holder acquired the leader key.
 type epochKind uint8
 
 const (
-	epochFirst epochKind = iota // nobody led before, or the same member
+	epochFirst epochKind = iota // the first leader, or the same member again
 	epochRace
 	epochHandOver
 	epochRehang
 	epochVotes
 )
 
-// checks watches the world for broken invariants. It sees true time and all nodes at once, which nobody in the world does.
+// checks verifies the invariants. Unlike any simulated process, it has access to true time and to all nodes.
 type checks struct {
 	*World
-	acks []ack // the acknowledged commits that are not lost, oldest first
-	// The leader key.
+	acks []ack // acknowledged commits that have not been lost, oldest first
+	// State of the leader key.
 	holder  string
 	lastMod int64
 	kind    epochKind
 	epoch   uint64
-	// The holder was named by an operator: in any request, or in a failover by hand.
+	// named is set if an operator's request chose the holder, and byHand if that request was a manual failover.
 	named, byHand bool
-	byTime        bool  // it took the key of a cluster that was not synchronous (any more), or after a Patroni
-	patroni       int64 // the revision of the last leader key that a Patroni wrote
+	byTime        bool  // the key was acquired in asynchronous mode, or after Patroni held it
+	patroni       int64 // revision of the last leader key written by Patroni
 	optime        election.LSN
-	// status is the revision of the status key at the last takeover, fork where the last leader that was
-	// promoted left the older timeline, with the status that was known when it took over.
+	// status is the revision of the status key at the last leader change. fork is the position at which the last
+	// promoted leader left the previous timeline, with the status revision at that time.
 	status int64
 	fork   struct {
 		tl     election.Timeline
 		at     election.LSN
 		status int64
 	}
-	shown ack // the end of the last log by which a server became a primary that clients were sent to
+	shown ack // end of WAL at promotion of the last primary that received clients
 	sync  syncChecks
 }
 
-// deadlineSlack is how long after T a server may still be there: the second strikes a little later,
-// and killing takes its time. The margin covers it.
+// deadlineSlack is how long a server may outlive its deadline: the backup fencer acts slightly later, and killing takes
+// time. The safety margin covers this delay.
 const deadlineSlack = 200 * time.Millisecond
 
-// writable looks at a server whose writability may have changed.
+// writable checks a server whose writability may have changed.
 func (c *checks) writable(n *node) {
 	if !n.pg.canAck() {
 		return
@@ -120,8 +120,8 @@ func (c *checks) armed(n *node) {
 	}
 }
 
-// deadline looks at a deadline that the fencer has just taken over: it must lie before the moment
-// at which the store may give the key to another.
+// deadline checks that a deadline which the fencer has just accepted precedes the earliest time at which another member
+// can acquire the key.
 func (c *checks) deadline(n *node, t real.Token) {
 	s := c.store
 	k, ok := s.get(dcs.KeyLeader)
@@ -133,15 +133,15 @@ func (c *checks) deadline(n *node, t real.Token) {
 		return
 	}
 	if at, end := n.trueAt(t.Until), s.lease[i].expires; at+deadlineSlack/2 > end && !c.promisedAll(n, at) {
-		c.fail(TimeFence, n, "the deadline lies %s after the end of the lease", at-end)
+		c.fail(TimeFence, n, "the deadline is %s after the lease expiry", at-end)
 	}
 }
 
-// leaderKey sees every change of the leader key, in the store, at the moment it is true.
+// leaderKey is called for every change of the leader key, when the store commits it.
 func (c *checks) leaderKey(before dcs.KV, had bool, after dcs.KV, has bool) {
 	switch {
 	case !has:
-		c.note(-1, "leader key of %s (revision %d) is gone", before.Value, before.ModRevision)
+		c.note(-1, "leader key of %s (revision %d) was deleted", before.Value, before.ModRevision)
 	case after.Lease == 0:
 		c.note(-1, "an operator writes %s into the leader key", after.Value)
 	default:
@@ -149,14 +149,14 @@ func (c *checks) leaderKey(before dcs.KV, had bool, after dcs.KV, has bool) {
 	}
 }
 
-// newHolder looks at a leader key that an agent wrote. Had: it took the place of another.
+// newHolder checks a leader key written by an agent. had reports whether it replaced an existing key.
 func (c *checks) newHolder(had bool, after dcs.KV) {
 	s := c.store
 	leaderEpoch := s.decoded().LeaderEpoch
 	name, last, ended := string(after.Value), c.holder, c.lastMod
 	n := c.node(name)
 	if n != nil {
-		name = n.name // a late write of an earlier life may bear an earlier name
+		name = n.name // a delayed write from a previous incarnation may use an old name
 	}
 	c.note(-1, "leader key: %s at revision %d, epoch %d", name, after.ModRevision, leaderEpoch.Epoch)
 	switch {
@@ -185,7 +185,7 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 	c.sync.leaderEpochs[name] = leaderEpoch.Epoch
 	c.optime, c.status = s.decoded().Status.Optime, s.decoded().Status.ModRevision
 	if c.fork.status == c.status && n != nil && n.disk.on(c.fork.tl) {
-		c.optime = min(c.optime, c.fork.at) // nothing was published of that timeline
+		c.optime = min(c.optime, c.fork.at) // no position was published for that timeline
 	}
 	if c.kind == epochRace || c.kind == epochVotes {
 		c.byTime = c.kind == epochRace && (!c.sync.on || ended == c.patroni)
@@ -193,9 +193,9 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 		c.named = f.Candidate == name
 		c.byHand = c.named && !f.IsSwitchover() && c.kind == epochRace
 		if c.byHand && n != nil && n.pg.canAck() {
-			n.pg.leaderEpoch = leaderEpoch.Epoch // an operator brings back a server that was left behind, as it is
+			n.pg.leaderEpoch = leaderEpoch.Epoch // the operator chose an outdated primary and accepts its state
 			if missing, _, _ := c.forget(&n.disk); missing > 0 {
-				c.note(n.index, "%d acknowledged commits are given up by that", missing)
+				c.note(n.index, "this discards %d acknowledged commits", missing)
 			}
 		}
 	}
@@ -214,7 +214,7 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 	}
 }
 
-// primary looks at a server that has just left recovery, or was started again as the primary.
+// primary checks a server that was just promoted or restarted as a primary.
 func (c *checks) primary(n *node, promoted bool) {
 	if n.pg.local {
 		return
@@ -229,14 +229,14 @@ func (c *checks) primary(n *node, promoted bool) {
 		c.fork.tl, c.fork.at, c.fork.status = d.tl, before, c.status
 	}
 	if c.votedOut(n) {
-		return // a leader that does not know yet that it is none: its commits wait for ever
+		return // a deposed leader that has not noticed yet; its commits block forever
 	}
 	if n.name != c.holder && c.handsOff(n) {
-		return // it was starting, or being promoted, when the cluster was paused, and is the operator's who did that
+		return // it was starting or promoting when the pause began, so the operator is responsible
 	}
 	if s := c.shown; s.rec.id != 0 && !d.holds(s.rec) {
 		if c.shown = (ack{}); c.promisedToLast(s) {
-			c.fail(NothingShown, n, "leads without rows that clients were shown on %s at %s", c.nodes[s.node].name, line(s.at))
+			c.fail(NothingShown, n, "leads without rows that clients could read on %s at %s", c.nodes[s.node].name, line(s.at))
 		}
 	}
 	missing, first, broken := c.forget(d)
@@ -250,7 +250,7 @@ func (c *checks) primary(n *node, promoted bool) {
 	switch {
 	case broken && promoted:
 		c.fail(NothingLost, n, "%d commits that were acknowledged by a synchronous cluster are lost", missing)
-	case c.byHand && n.name == c.holder: // an operator brought back a server that was left behind, as it is
+	case c.byHand && n.name == c.holder: // the operator chose an outdated primary and accepts its state
 	case !promoted:
 		c.fail(NothingLost, n, "a start in place lost %d acknowledged commits", missing)
 	case c.kind == epochHandOver:
@@ -260,7 +260,8 @@ func (c *checks) primary(n *node, promoted bool) {
 	}
 }
 
-// noteOffers keeps who has told a member that takes the key by time that it could lead soon, and was not given the time for it.
+// noteOffers records the members that had reported to be eligible soon when n acquired the key by lease expiry without
+// waiting the full time for them.
 func (c *checks) noteOffers(n *node, v *election.View) {
 	n.offers = nil
 	gap, rel := v.Store.Vacancy, v.Store.Cluster.Release
@@ -275,17 +276,18 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 	}
 }
 
-// offered looks whether one of these had a commit then that the new leader lacks. What it received after that it could not tell.
+// offered fails if one of those members had, at the time of its response, a commit that the new leader lacks. WAL that
+// the member received later does not count.
 func (c *checks) offered(n *node, lacks record) {
 	for _, o := range n.offers {
 		if lacks.end <= n.answered[o] && o.disk.holds(lacks) {
-			c.fail(NotGivenUp, n, "%s leads without what %s has, which had said that it could lead soon", n.name, o.name)
+			c.fail(NotGivenUp, n, "%s leads without a commit of %s, which had reported to be eligible soon", n.name, o.name)
 		}
 	}
 }
 
-// forget drops the acknowledged commits that a new leader's log lacks. It returns their number, the first of them, and whether
-// a synchronous cluster had promised one.
+// forget drops the acknowledged commits that a new leader's WAL lacks. It returns their number, the oldest one, and
+// whether synchronous mode guaranteed any of them.
 func (c *checks) forget(d *disk) (missing int, first ack, broken bool) {
 	for i := len(c.acks) - 1; i >= 0 && !d.holds(c.acks[i].rec); i-- {
 		missing++
@@ -297,11 +299,11 @@ func (c *checks) forget(d *disk) (missing int, first ack, broken bool) {
 	return missing, first, broken
 }
 
-// acked records a commit that a client was told of.
+// acked records a commit that was acknowledged to a client.
 func (c *checks) acked(n *node, r record) {
 	c.Acked++
 	twin := n.name != c.holder && c.handsOff(n) && (c.byHand || c.byTime || n.pg.sync.setting.Wait == 0)
-	if !twin { // else it is the operator's who paused the cluster
+	if !twin { // a second primary during a pause is the operator's responsibility
 		c.acks = append(c.acks, ack{r, n.index, c.now})
 		c.above(n, r)
 	}
@@ -309,44 +311,46 @@ func (c *checks) acked(n *node, r record) {
 	c.mix(r.id)
 }
 
-// A standby may still take log from a former leader for a moment after its agent has heard of the new one, and for a little longer
-// after its own start: that may have been asked for before, with the files of then.
+// A standby may receive WAL from a former leader briefly after its agent has seen the new leader. The grace period is
+// longer after a server start, which may have been requested earlier, with the old configuration files.
 const (
 	astrayAfter      = 500 * time.Millisecond
 	astrayAfterStart = 5 * time.Second
 )
 
-// handsOn looks at log that a standby gives to another one: what the leader went another way without leads both astray.
+// cascaded checks WAL that one standby sends to another. If the leader has diverged from that WAL, both standbys
+// diverge.
 func (c *checks) handsOn(n, from *node, last record) {
 	leader, a := c.node(c.holder), n.agent
 	if !c.cfg.Prompt || leader == nil || leader == from || leader == n || a == nil || from.pg.state != srvStandby || c.handsOff(n) || leader.disk.end() < last.end || leader.disk.holds(last) {
 		return
 	}
 	if a.alive && !a.halted() && a.Known.Cluster.Leader.Name == c.holder && a.now()-a.leaderSince > astrayAfter && c.now-n.pg.since > astrayAfterStart {
-		c.fail(NotLedAstray, n, "%s takes log from %s, which %s lacks and has led without for %s", n.name, from.name, leader.name, a.now()-a.leaderSince)
+		c.fail(NotLedAstray, n, "%s receives WAL from %s that %s lacks, although it has been the leader for %s", n.name, from.name, leader.name, a.now()-a.leaderSince)
 	}
 }
 
-// leaves looks at a leader that stops, and gives its key up while its archiver goes on: the successor has everything. One that has lost
-// the key meanwhile has none to give.
+// released checks that the successor has all WAL when a stopping leader releases the key while its archiver is still
+// running. The check does not apply if the leader has already lost the key.
 func (c *checks) leaves(n, successor *node) {
 	if last := n.disk.wal[len(n.disk.wal)-1]; c.holder == n.name && !successor.disk.holds(last) {
-		c.fail(NothingLost, n, "%s gives the leader key up, and %s lacks the end of its log", n.name, successor.name)
+		c.fail(NothingLost, n, "%s releases the leader key, but %s lacks the end of its WAL", n.name, successor.name)
 	}
 }
 
-// astray looks, when a leader is promoted, who has log that it lacks and that a former primary gave away before anybody had compared it.
+// uncheckedWAL is called at a promotion. It fails if a member has WAL that the new leader lacks and that a former
+// primary served before its history was compared.
 func (c *checks) astray(leader *node) {
 	for _, n := range c.nodes {
 		lent := n.lent
 		n.lent = record{}
 		if n != leader && lent.id != 0 && n.disk.holds(lent) && !leader.disk.holds(lent) {
-			c.fail(NotLedAstray, n, "%s has log of a former primary, which %s leads without", n.name, leader.name)
+			c.fail(NotLedAstray, n, "%s has WAL from a former primary that the leader %s lacks", n.name, leader.name)
 		}
 	}
 }
 
-// sameHistory sees whether a standby's log is really the beginning of its upstream's.
+// sameHistory checks that a standby's WAL is a prefix of its upstream's WAL.
 func (c *checks) sameHistory(n, up *node) bool {
 	if n.disk.prefixOf(&up.disk) {
 		return true
@@ -356,7 +360,7 @@ func (c *checks) sameHistory(n, up *node) bool {
 	return false
 }
 
-// destroy looks at data that is about to be overwritten or moved aside for a copy of another.
+// destroy checks a data directory that is about to be rewound or replaced by a clone of src.
 func (c *checks) destroy(n, src *node, what string) {
 	if n.disk.kind != election.DataCluster {
 		return
@@ -368,50 +372,50 @@ func (c *checks) destroy(n, src *node, what string) {
 		if !src.disk.holds(a.rec) {
 			c.fail(NoGuess, n, "%s of %s from %s would drop a commit that was acknowledged at %s", what, n.name, src.name, line(a.at))
 		}
-		// Logs are beginnings of one another up to here: what lies before is in both.
+		// Both nodes have this record, so they also have all earlier ones.
 		break
 	}
 	if src.disk.kind != election.DataCluster {
-		c.fail(NoGuess, n, "%s of %s from %s, which has no whole copy itself", what, n.name, src.name)
+		c.fail(NoGuess, n, "%s of %s from %s, which has no complete data directory", what, n.name, src.name)
 	}
 	if c.holder == n.name && n.pg.canAck() {
-		c.fail(NoGuess, n, "%s of the holder's own data", what)
+		c.fail(NoGuess, n, "%s of the leader's data directory", what)
 	}
 }
 
-// reportedDown looks whether a server that is said to be down is so.
+// reportedDown checks that a server which the fencer reports as down has no processes.
 func (c *checks) reportedDown(n *node) {
 	if n.pg.open || n.pg.running() {
 		c.fail(DownIsDown, n, "the server is reported down while it has processes")
 	}
 }
 
-// seenDown looks whether an agent takes the server for down rightly; one that it asks for just now may
-// run before it is told. So may one that somebody else started: an agent before it, or a former life of it.
+// seenDown checks a server that the agent considers down. The server may be running if the agent's start request is
+// still pending, or if a previous incarnation of the agent started it.
 func (c *checks) seenDown(a *agent) {
 	if pg := &a.n.pg; pg.running() && !a.Fencer.Asking() && a.n.fencer.agent == a && c.now-pg.since > 100*time.Millisecond {
-		c.fail(DownIsDown, a.n, "the agent takes the server for down while it runs")
+		c.fail(DownIsDown, a.n, "the agent considers a running server down")
 	}
 }
 
-// healthy says whether /primary of a node answers 200 at this very moment.
+// healthy reports whether /primary of a node currently returns 200.
 func (c *checks) healthy(n *node) bool {
 	a := n.agent
 	if a == nil || !a.alive || a.halted() || !n.power {
 		return false
 	}
-	// One that has not heard of the end of a pause does not know either that votes may end its leader epoch.
+	// An agent that has not seen the end of a pause does not expect a quorum failover either.
 	return !a.set.Pause && a.serveUntil() > a.now()
 }
 
-// health looks at all health checks at once.
+// health checks that at most one node passes the /primary health check.
 func (c *checks) health(n *node) {
 	if !c.healthy(n) {
 		return
 	}
 	for _, o := range c.nodes {
 		if o != n && c.healthy(o) {
-			c.fail(OneHealthy, n, "/primary of %s and %s both answer 200", n.name, o.name)
+			c.fail(OneHealthy, n, "/primary returns 200 on both %s and %s", n.name, o.name)
 		}
 	}
 	if n.pg.canAck() && n.pg.began != c.shown.rec {
@@ -419,10 +423,10 @@ func (c *checks) health(n *node) {
 	}
 }
 
-// plan looks at every plan.
+// plan checks the result of a decision.
 func (c *checks) plan(n *node, v *election.View, p election.Plan) {
 	if age := v.Now - v.Own.Sent; p.Rule == "lease.expiring" && age < v.Own.TTL/3 {
-		c.fail(NoNeedless, n, "a leader lease proven %s ago, for %s, is given up", age, v.Own.TTL)
+		c.fail(NoNeedless, n, "demotes although the leader lease was renewed %s ago for %s", age, v.Own.TTL)
 	}
 	if p.Rule == "race.acquire" {
 		c.noteOffers(n, v)
@@ -432,7 +436,7 @@ func (c *checks) plan(n *node, v *election.View, p election.Plan) {
 	}
 }
 
-// lively says whether the cluster is as it should be; otherwise what is missing.
+// unconverged returns the reason why the cluster is not fully operational, or "" if it is.
 func (c *checks) lively() string {
 	if c.handed {
 		return c.livelyStandby()
@@ -448,14 +452,14 @@ func (c *checks) lively() string {
 	}
 	k, ok := c.store.get(dcs.KeyLeader)
 	if !ok || string(k.Value) != primary.name {
-		return fmt.Sprintf("%s is writable and the leader key says %q", primary.name, k.Value)
+		return fmt.Sprintf("%s is writable, but the leader key contains %q", primary.name, k.Value)
 	}
 	for _, n := range c.nodes {
 		if n == primary {
 			continue
 		}
 		if n.pg.state != srvStandby || n.pg.stream == nil || n.pg.stream.closed {
-			return n.name + " does not stream"
+			return n.name + " is not streaming"
 		}
 		if end := primary.disk.end(); n.disk.end()+1_000_000 < end {
 			return n.name + " has not caught up"
@@ -465,7 +469,7 @@ func (c *checks) lively() string {
 		return why
 	}
 	if len(c.acks) == 0 || c.now-c.acks[len(c.acks)-1].at > 5*time.Second {
-		return "nothing is acknowledged"
+		return "no recent commit was acknowledged"
 	}
 	return ""
 }

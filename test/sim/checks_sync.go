@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Names of the invariants of the synchronous modes. The I-numbers are those of docs/safety.md.
+// Names of the invariants of the synchronous modes. The I-numbers refer to docs/concepts/safety.md.
 const (
 	NoAckAboveCut  = "I-05 no acknowledgement above the cut"
 	VoteFaithful   = "I-06 vote faithful"
@@ -21,25 +21,25 @@ const (
 	WinnerHasVotes = "I-05 the winner holds every vote"
 )
 
-// cut is where a leader epoch was ended by votes: what its successor held then.
+// cut is the WAL that the winner of a quorum failover had when it ended a leader epoch.
 type cut struct {
 	epoch  uint64
 	log    disk
 	winner string
 }
 
-// syncChecks watch what the synchronous modes and failsafe rest on.
+// syncChecks holds the state for the invariants of the synchronous modes and of failsafe mode.
 type syncChecks struct {
-	since time.Duration // when the sync key came to say that the cluster is synchronous; zero: it is not
+	since time.Duration // when the sync key last became active
 	on    bool
-	// ended are the leader epochs that votes ended, by epoch. holders are those who led them, by revision of the leader key.
+	// ended has the leader epochs that a quorum failover ended. holders maps revisions of the leader key to leaders.
 	ended   map[uint64]*cut
 	holders map[int64]string
-	// leader epochs are the last epoch in which each member led.
+	// leaderEpochs has the last epoch in which each member was the leader.
 	leaderEpochs map[string]uint64
 }
 
-// syncKeys looks at a revision in which the sync key or a vote may have changed.
+// syncKeys checks a revision that may have changed the sync key or a vote.
 func (c *checks) syncKeys(ops []dcs.Op) {
 	for _, op := range ops {
 		if name, ofVote := strings.CutPrefix(op.Key, dcs.PrefixVote); ofVote {
@@ -63,10 +63,10 @@ func (c *checks) syncKey() {
 	}
 	n := c.node(s.Leader)
 	if s.Active() && s.Leader != c.holder {
-		c.fail(NoStaleSync, n, "the sync key says that %q leads, the leader key %q", s.Leader, c.holder)
+		c.fail(NoStaleSync, n, "the leader is %q in the sync key and %q in the leader key", s.Leader, c.holder)
 	}
 	if e := s.QuorumConfig; e != nil && e.Epoch > leaderEpoch.Epoch {
-		c.fail(NoStaleSync, n, "the sync key is of epoch %d in epoch %d", e.Epoch, leaderEpoch.Epoch)
+		c.fail(NoStaleSync, n, "the sync key has epoch %d during epoch %d", e.Epoch, leaderEpoch.Epoch)
 	}
 	if n != nil {
 		c.crossing(n)
@@ -84,7 +84,7 @@ func quorumConfig(e *election.QuorumConfig) string {
 	return fmt.Sprintf("epoch %d, %s", e.Epoch, strings.Join(sets, ", "))
 }
 
-// voteKey looks at a vote that was just cast: it must name all that its copy of the data ever confirmed.
+// voteKey checks that a new vote covers all WAL that the voter's data directory has ever confirmed.
 func (c *checks) voteKey(name string) {
 	vote, ok := c.store.decoded().Vote(name)
 	n := c.node(name)
@@ -96,17 +96,17 @@ func (c *checks) voteKey(name string) {
 	}
 }
 
-// replied looks at a reply of a standby to its upstream.
+// replied checks a standby's status reply to its upstream.
 func (c *checks) replied(n, up *node) {
 	now := c.store.decoded()
 	vote, _ := now.Vote(n.name)
 	if vote.Standing() && vote.LeaderRevision == now.LeaderEpoch.ModRevision && c.sync.holders[vote.LeaderRevision] == up.name && vote.Data == n.disk.data {
-		c.fail(FrozenCounted, n, "confirms log to %s while its vote against it stands", up.name)
+		c.fail(FrozenCounted, n, "confirms WAL to %s while its vote against that leader is active", up.name)
 	}
 }
 
-// crossing looks whether every set of standbys by which a commit may be acknowledged meets every set of
-// members by which the leader may be replaced. It is asked whenever either changes.
+// crossing checks that every set of standbys that can confirm a commit intersects every set of voters that can replace
+// the leader. It is called whenever either changes.
 func (c *checks) crossing(n *node) {
 	s := c.store.decoded().Sync
 	if n.name != c.holder || s.Leader != n.name || !n.pg.open || n.pg.local || c.now == 0 {
@@ -125,11 +125,12 @@ func (c *checks) crossing(n *node) {
 				return
 			}
 		}
-		c.fail(QuorumCross, n, "a commit by %q (%s) may be missed by the quorums published: %s", set, what, quorumConfig(s.QuorumConfig))
+		c.fail(QuorumCross, n, "a commit under %q (%s) may be missed by the published quorums: %s", set, what, quorumConfig(s.QuorumConfig))
 	}
-	// The checkpointer's copy says only whether commits wait at all, a walsender's by whom.
+	// The checkpointer's setting determines whether commits wait. Each walsender's setting determines for which
+	// standbys.
 	if n.pg.sync.setting.Wait == 0 {
-		try("whether commits wait", n.pg.sync.setting)
+		try("the checkpointer", n.pg.sync.setting)
 		return
 	}
 	for _, st := range n.pg.senders {
@@ -139,7 +140,7 @@ func (c *checks) crossing(n *node) {
 	}
 }
 
-// readQuorums are the sets whose quorums a takeover needs; none: nobody may take over.
+// readQuorums returns the sets in which a failover needs a quorum. An empty result means that no failover is allowed.
 func readQuorums(s election.SyncState) []election.VoterSet {
 	if s.QuorumConfig != nil {
 		return s.QuorumConfig.Sets
@@ -154,8 +155,8 @@ func readQuorums(s election.SyncState) []election.VoterSet {
 	return []election.VoterSet{q}
 }
 
-// crosses says that whichever standbys release a commit, too few voters are left that know nothing of it.
-// The leader itself may be a voter of a set that it inherited; it knows.
+// crosses reports whether, for any standbys that confirm a commit, the voters without that commit are fewer than a
+// quorum. The leader may be a voter in an inherited set, and always has the commit.
 func crosses(set election.SyncSetting, q election.VoterSet, leader string) bool {
 	voters := len(q.Voters)
 	if _, in := q.Voter(leader); in {
@@ -164,21 +165,21 @@ func crosses(set election.SyncSetting, q election.VoterSet, leader string) bool 
 	if set.Wait == 0 {
 		return voters < q.Quorum
 	}
-	strangers := 0 // of the standbys named, those that are no voters
+	strangers := 0 // listed standbys that are not voters
 	for _, name := range set.Names {
 		if _, in := q.Voter(name); !in {
 			strangers++
 		}
 	}
-	// In the worst case the commit has reached all strangers first.
+	// In the worst case the non-voters confirm the commit first.
 	know := max(0, min(set.Wait, len(set.Names))-strangers)
 	if len(set.Names) < set.Wait {
-		return true // nothing is ever released by it
+		return true // this setting never releases a commit
 	}
 	return voters-know < q.Quorum
 }
 
-// tookOver looks at a takeover by votes at the moment it is true.
+// quorumFailover checks a quorum failover when the store commits it.
 func (c *checks) tookOver(n *node, epoch uint64) {
 	c.sync.ended[epoch] = &cut{epoch, copyOf(&n.disk), n.name}
 	for _, vote := range c.store.votes {
@@ -187,12 +188,12 @@ func (c *checks) tookOver(n *node, epoch uint64) {
 			continue
 		}
 		if r, ok := o.disk.at(vote.LSN); ok && !n.disk.holds(r) && n.disk.end() <= vote.LSN {
-			c.fail(WinnerHasVotes, n, "takes over at %s on timeline %d by a vote of %s at %s", n.disk.end(), n.disk.tl, o.name, vote.LSN)
+			c.fail(WinnerHasVotes, n, "acquires the key at %s on timeline %d with a vote of %s at %s", n.disk.end(), n.disk.tl, o.name, vote.LSN)
 		}
 	}
 }
 
-// endOf is how votes ended the leader epoch of a server; nil: they did not.
+// endOf returns the cut that ended a server's leader epoch, or nil if there was no quorum failover.
 func (c *checks) endOf(n *node) *cut {
 	for epoch := n.pg.leaderEpoch; epoch < c.epoch; epoch++ {
 		if end := c.sync.ended[epoch]; end != nil {
@@ -202,32 +203,33 @@ func (c *checks) endOf(n *node) *cut {
 	return nil
 }
 
-// above looks at a commit that a server of an ended leader epoch acknowledges.
+// above checks that a deposed primary acknowledges no commit beyond the cut.
 func (c *checks) above(n *node, r record) {
 	if end := c.endOf(n); end != nil && !end.log.holds(r) {
 		c.fail(NoAckAboveCut, n, "acknowledges a commit at %s of epoch %d, which %s does not hold", r.end, end.epoch, end.winner)
 	}
 }
 
-// votedOut says that a server's leader epoch was ended by votes: it may be writable for a while, and its commits wait for ever.
+// votedOut reports whether a quorum failover ended a server's leader epoch. Such a server may stay writable for a
+// while, but its commits block forever.
 func (c *checks) votedOut(n *node) bool { return c.endOf(n) != nil }
 
-// promisedToLast says that a missing commit was promised to outlive its leader: the cluster has been synchronous
-// since before it was acknowledged.
+// guaranteed reports whether a commit must survive a failover, because the cluster has been synchronous since before it
+// was acknowledged.
 func (c *checks) promisedToLast(a ack) bool {
 	return c.sync.on && a.at >= c.sync.since && !c.byHand
 }
 
-// outside looks at a member that took the key by time while a failsafe set names others. They are asked by the last leader for nothing
-// that still counts, once its key, of the revision ended, was released.
+// outside fails if a member that is not in the failsafe set acquires the key by lease expiry. This is allowed if the
+// previous leader released its key, which had revision ended, because it then no longer relies on promises.
 func (c *checks) outside(n *node, before election.Cluster, ended int64) {
 	if len(before.Failsafe) == 0 || ended != 0 && before.Release.LeaderRevision == ended || slices.ContainsFunc(before.Failsafe, func(m election.FailsafeMember) bool { return c.node(m.Name) == n }) {
 		return
 	}
-	c.fail(PromiseKept, n, "takes the key and is not in the failsafe set")
+	c.fail(PromiseKept, n, "acquires the key but is not in the failsafe set")
 }
 
-// settled says what a healed synchronous cluster still lacks; empty: nothing.
+// settled returns the reason why the synchronous state of a healed cluster has not converged, or "" if it has.
 func (c *checks) settled(primary *node) string {
 	for _, n := range c.nodes {
 		if n.bound != nil {
@@ -239,7 +241,7 @@ func (c *checks) settled(primary *node) string {
 	have, _ := c.config.read(k.Value)
 	switch {
 	case have.Mode == election.SyncOff && s.Active():
-		return "the sync key is still there"
+		return "the sync key is still active"
 	case have.Mode == election.SyncOff || len(c.nodes) < 2:
 		return ""
 	case s.Leader != primary.name:
@@ -250,8 +252,8 @@ func (c *checks) settled(primary *node) string {
 	return ""
 }
 
-// promisedAll says that no other member of the failsafe set can race before a moment: it has promised so,
-// durably, or has no power, or has just got it back and waits out whatever it may have promised before.
+// promisedAll reports whether no other member of the failsafe set can acquire the key before until. Each must have a
+// durable promise, be powered off, or be waiting after a reboot for any earlier promise to expire.
 func (c *checks) promisedAll(n *node, until time.Duration) bool {
 	cluster := c.store.decoded()
 	for _, m := range cluster.Failsafe {

@@ -12,11 +12,11 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// storeClient is one agent's way to the store. Its methods have the outcomes of dcs.Store: done, certainly not done, or unknown, and then
-// either. Some deliberate bugs live here: what a careless agent would make of an answer.
+// storeClient is an agent's client for the simulated store. As with dcs.Store, a request succeeds, fails definitely, or
+// has an unknown outcome. Seeded bugs that misinterpret a response are injected here.
 type storeClient struct {
 	a *agent
-	// term and took are of the last keep-alive: the raft term in which it was answered, and how long that took.
+	// term and took are the Raft term and the round-trip time of the last keep-alive.
 	term   uint64
 	took   time.Duration
 	voting bool // a vote is being cast or withdrawn
@@ -24,7 +24,7 @@ type storeClient struct {
 
 var _ member.Store = (*storeClient)(nil)
 
-// call sends a request. Do runs at the store; its error is the store's own answer.
+// call sends a request. do runs in the store, and its error is the store's response.
 func call[T any](ctx context.Context, c *storeClient, write bool, do func(*store) (T, error)) (got T, err error) {
 	w, s := c.a.w, c.a.w.store
 	left, era := min(endOf(ctx)-c.a.now(), member.StoreCall), s.era
@@ -35,7 +35,7 @@ func call[T any](ctx context.Context, c *storeClient, write bool, do func(*store
 	switch o := w.net.request(w.running, s.index(), left, func(answer func(outcome)) {
 		switch {
 		case s.up:
-			if err = dcs.ErrUnavailable; s.era == era { // else it was sent to a process that is gone, and got lost
+			if err = dcs.ErrUnavailable; s.era == era { // otherwise the store process was replaced and the request is lost
 				said, err = do(s)
 			}
 			answer(answered)
@@ -68,7 +68,7 @@ func (c *storeClient) Load(ctx context.Context) (election.Cluster, error) {
 
 func (c *storeClient) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error) {
 	if st, connected := c.a.Fencer.State(); c.a.w.bug(BugShortLeaseKeepsT) && connected && c.a.Own.Held() {
-		st.Token.Until = c.a.now() // as if there were nothing to bring forward
+		st.Token.Until = c.a.now() // pretend that the deadline needs no shortening
 		c.a.Fencer.Connected(fencerClient{c.a}, st)
 	}
 	return call(ctx, c, true, func(s *store) (dcs.Grant, error) { return s.grant(ttl), nil })
@@ -104,7 +104,7 @@ func (c *storeClient) Prove(ctx context.Context) (dcs.Proof, error) {
 }
 
 func (c *storeClient) WhyNot(context.Context, dcs.Txn) error {
-	return errNot("something changed meanwhile")
+	return errNot("a compared key has changed")
 }
 
 func (c *storeClient) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
@@ -134,22 +134,22 @@ func (c *storeClient) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, er
 	return res, err
 }
 
-// writes says that a transaction writes a key, or one that begins like that.
+// writes reports whether a transaction writes a key with the given prefix.
 func writes(txn dcs.Txn, prefix string) bool {
 	return slices.ContainsFunc(txn.Then, func(op dcs.Op) bool { return strings.HasPrefix(op.Key, prefix) })
 }
 
-// rewrites says that a transaction writes the leader key anew that was of a revision.
+// rewrites reports whether a transaction rewrites the leader key that has the given revision.
 func rewrites(txn dcs.Txn, revision int64) bool {
 	return revision != 0 && slices.ContainsFunc(txn.Then, func(op dcs.Op) bool { return op.Key == dcs.KeyLeader && !op.Delete }) &&
 		slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool { return c.Key == dcs.KeyLeader && c.Revision == revision }) && !writes(txn, dcs.KeyRelease)
 }
 
-// readOutcome is what nobody must do: a read decides whether a request was carried out that may still be on its way.
+// readOutcome implements BugReadOutcome: it uses a read to decide the outcome of a request that may still be in flight.
 func (c *storeClient) readOutcome(ctx context.Context, revision int64) (dcs.TxnResult, error) {
 	p, err := c.Prove(ctx)
 	return dcs.TxnResult{Done: err == nil && p.Present && p.Leader.ModRevision == revision, Revision: revision, RaftTerm: p.RaftTerm}, err
 }
 
-// errNot is the error of a step whose condition does not hold.
+// errNot returns the error for a step whose precondition is not met.
 func errNot(what string) error { return errors.New(what) }

@@ -7,12 +7,12 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Config is the shape of one world. Random draws it from a seed.
+// Config holds the parameters of one simulation. Random derives a Config from a seed.
 type Config struct {
 	Members      int
 	TTL          time.Duration
-	Extra        float64 // what the safety margin has beyond its floor, as a part of the ttl
-	Drift        int64   // the most by which a clock may run fast or slow, in 1/4096
+	Extra        float64 // safety margin above its minimum, as a fraction of the ttl
+	Drift        int64   // maximum clock drift, in units of 1/4096
 	LoopWait     time.Duration
 	MaximumLag   uint64
 	StartTimeout time.Duration
@@ -21,53 +21,55 @@ type Config struct {
 
 	CommitEvery    time.Duration
 	ReplicationLag time.Duration
-	KeepWAL        election.LSN // how much of its log a server keeps for standbys, in bytes; zero: all of it
-	// KeepSlots is how long members keep log for one that is away, on standbys as well; zero: only the leader has slots.
+	KeepWAL        election.LSN // bytes of WAL retained for standbys; zero means all
+	// KeepSlots is how long all members retain WAL for an absent member. If it is zero, only the leader has slots.
 	KeepSlots   time.Duration
-	CatchUp     int // how many records a standby gets at a time until it has had all; zero: everything at once
+	CatchUp     int // records per batch while a standby catches up; zero means no limit
 	WalTimeout  time.Duration
 	WatchLag    time.Duration
 	RecoveryMax time.Duration
 	PromoteMax  time.Duration
 	CopyTime    time.Duration
-	PrePromote  time.Duration // the most that a script before the promotion takes
+	PrePromote  time.Duration // maximum duration of the pre_promote script
 
-	// Probabilities, for each occasion.
+	// Probabilities per occurrence.
 	Loss, Jitter, SlowAgent, Compaction, StartFails, RewindFails float64
 
-	// FaultEvery is the mean time between faults; Kinds are those that happen, with weights. Outage is how
-	// long some of them last, at most; zero: a few times the ttl.
+	// FaultEvery is the mean time between faults, and Kinds lists the enabled faults with their weights. Outage is the
+	// maximum duration of long faults; if it is zero, faults last up to a few times the ttl.
 	FaultEvery time.Duration
 	Outage     time.Duration
 	FaultTime  time.Duration
 	Kinds      []weighted
-	Unhealed   bool // the run ends with the faults, and liveness is not looked at
-	KeepFencer bool // the agent may not kill a fencer that hangs (it belongs to another user)
-	Prompt     bool // nothing that happens here keeps an agent for long from what it has decided
-	Early      bool // faults begin before the cluster exists
+	Unhealed   bool // end the run after the fault phase and skip the liveness check
+	KeepFencer bool // the agent cannot kill a hung fencer, which runs as another user
+	Prompt     bool // no enabled fault delays an agent's actions for long
+	Early      bool // faults begin before bootstrap
 
-	Sync     election.SyncPolicy // the synchronous mode that the cluster is made with
+	Sync     election.SyncPolicy // the initial synchronous mode
 	Failsafe bool
-	Versions bool // agents are of several versions, and of another one after each start
-	// Standby: it is made as a standby cluster. Stays: nobody promotes it. Lossy: failovers in the remote cluster lose log.
+	Versions bool // each agent start picks one of several versions
+	// Standby bootstraps a standby cluster, which is never promoted if Stays is set. Lossy makes failovers in the
+	// remote cluster lose WAL.
 	Standby, Stays, Lossy bool
-	Sites                 bool // it has a copy elsewhere, to which it gives the writes one day
-	ByArchive             bool // the section names no host then; that site is never promoted, and this one takes the writes back
-	Habits                bool // see the mark of that name
-	// Brisk: checkpoints, archives and catching up take no time, so nobody waits for them, and a former primary lends its log. The
-	// seeds of rare bugs are from such worlds.
+	Sites                 bool // a replica at a second site eventually takes over the writes
+	// standby_cluster has no host; the second site is never promoted, and this one is promoted again
+	ByArchive bool
+	Habits    bool // see the seed flag of the same name
+	// Instant makes checkpoints, archiving and catch-up take no time, and lets a former primary serve its WAL. The
+	// recorded seeds of rare bugs were found with this setting.
 	Brisk     bool
-	SyncTasks bool // see the mark of that name
+	SyncTasks bool // see the seed flag of the same name
 
 	Bug Bug
 }
 
-// settings is the dynamic configuration that the cluster is made with.
+// settings returns the initial dynamic configuration.
 func (c Config) settings() settings {
 	return settings{TTL: c.TTL, SyncPolicy: c.Sync, Failsafe: c.Failsafe, Standby: c.Standby}
 }
 
-// Calm is a cluster without faults, for stories.
+// FaultFree returns a configuration without random faults, for scripted scenarios.
 func Calm(members int) Config {
 	return Config{
 		Members: members, TTL: 10 * time.Second, LoopWait: 3 * time.Second,
@@ -78,10 +80,10 @@ func Calm(members int) Config {
 	}
 }
 
-// pick draws one of several values.
+// pick returns one of the values at random.
 func pick[T any](e *engine, values ...T) T { return values[e.rng.IntN(len(values))] }
 
-// some draws a probability that is zero more often than not.
+// some returns a random probability up to limit, which is zero in 60% of the cases.
 func some(e *engine, most float64) float64 {
 	if e.chance(0.6) {
 		return 0
@@ -89,22 +91,22 @@ func some(e *engine, most float64) float64 {
 	return e.rng.Float64() * most
 }
 
-// Marks in a seed say what is special in its world.
+// The high bits of a seed are flags that enable special configurations.
 const (
-	Rough   = 1 << 63 // faults follow one another within seconds: what needs three of them at once is found sooner there
-	Long    = 1 << 62 // half a day under the settings that a cluster mostly has, minutes between faults: for what waits long, or grows
-	Paused  = 1 << 61 // operators pause the cluster as well
-	Moved   = 1 << 60 // members are renamed, and the store is put back to an older copy of itself
-	Standby = 1 << 59 // it begins as a standby cluster
-	Slots   = 1 << 58 // members keep log for one another
-	Sites   = 1 << 57 // it becomes a standby cluster
-	Habits  = 1 << 56 // it has permanent slots with a reader, backups, and a Patroni now and then
-	// SyncTasks lets the tasks in member/synctasks.go find work. All fresh seeds have this mark. The recorded seeds of
-	// past failures and of deliberate bugs lack it, because additional steps would change the schedule that they replay.
+	Rough   = 1 << 63 // faults are seconds apart, to find bugs that need three simultaneous faults
+	Long    = 1 << 62 // hours with typical settings and rare faults, to find long waits and unbounded growth
+	Paused  = 1 << 61 // operators also pause the cluster
+	Moved   = 1 << 60 // members are renamed, and the store is restored from a backup
+	Standby = 1 << 59 // the cluster starts as a standby cluster
+	Slots   = 1 << 58 // members retain WAL for each other
+	Sites   = 1 << 57 // the cluster is demoted to a standby cluster
+	Habits  = 1 << 56 // permanent slots with a consumer, backups, and an occasional Patroni leader
+	// SyncTasks enables the tasks in member/synctasks.go. All fresh seeds have this flag. The recorded seeds of past
+	// failures and of seeded bugs lack it, because additional steps would change the schedule that they replay.
 	SyncTasks = 1 << 55
 )
 
-// roughen has more kinds of faults happen, and happen more often.
+// roughen enables more kinds of faults and makes them more frequent.
 func (c *Config) roughen(e *engine) {
 	c.FaultEvery = pick[time.Duration](e, 1, 2, 4) * time.Second
 	c.FaultTime = pick[time.Duration](e, 60, 120) * time.Second
@@ -118,7 +120,7 @@ func (c *Config) roughen(e *engine) {
 	}
 }
 
-// lengthen makes it the life of a cluster in use.
+// lengthen configures a long run with production-like settings.
 func (c *Config) lengthen(e *engine) {
 	c.TTL, c.LoopWait = pick[time.Duration](e, 10, 30, 30, 60)*time.Second, 10*time.Second
 	c.CommitEvery = pick[time.Duration](e, 1, 5, 20) * time.Second
@@ -128,7 +130,7 @@ func (c *Config) lengthen(e *engine) {
 	c.Outage = pick(e, 0, time.Hour)
 }
 
-// mark does what the marks in the seed say.
+// applyFlags applies the flags in the seed.
 func (c *Config) mark(e *engine, seed uint64) {
 	c.SyncTasks = seed&SyncTasks != 0
 	if seed&Rough != 0 {
@@ -142,7 +144,7 @@ func (c *Config) mark(e *engine, seed uint64) {
 	}
 	if seed&Habits != 0 {
 		c.Habits, c.KeepSlots = true, time.Minute
-		for _, kind := range []string{"take backup", "raise setting", "unclear configuration", "patroni", "stray key", "archive hangs", "reinit"} {
+		for _, kind := range []string{"take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs", "reinit"} {
 			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 		}
 	}
@@ -150,48 +152,49 @@ func (c *Config) mark(e *engine, seed uint64) {
 		c.Kinds = append(c.Kinds, weighted{"pause", 3 + e.rng.IntN(6)})
 	}
 	if seed&Standby != 0 {
-		c.Standby, c.Versions = true, false // the versions before led none
-		c.KeepWAL = 0                       // what its leader has missed for good nobody brings back
+		c.Standby, c.Versions = true, false // earlier versions did not support standby clusters
+		c.KeepWAL = 0                       // WAL that the standby leader has missed could not be recovered
 		c.Stays = newEngine(seed ^ 0x3131313131313131).chance(0.5)
 	}
-	if seed&Sites != 0 && seed&Moved == 0 { // whose agents take a configuration as they find it
+	if seed&Sites != 0 && seed&Moved == 0 { // after a rollback, agents accept whatever configuration they find
 		c.Sites, c.Versions, c.KeepWAL = true, false, 0
 	}
 	c.ByArchive = c.Sites && !c.Stays && newEngine(seed^0x4141414141414141).chance(0.3)
 	c.Lossy = (c.Standby || c.Sites) && newEngine(seed^0x3737313137373131).chance(0.5)
-	if c.Stays && !c.Lossy && seed&Moved == 0 { // else a person decides what is given up, or who is gone
+	if c.Stays && !c.Lossy && seed&Moved == 0 { // otherwise an operator must decide which data or member to drop
 		c.Kinds = append(c.Kinds, weighted{"lose store", 1})
 	}
 	if seed&Moved != 0 {
-		// In a synchronous cluster the copy may name voters of another time, and who is renamed is none while nobody leads
-		// (docs/safety.md, section 5).
+		// In a synchronous cluster the backup may list outdated voters, and a renamed member cannot vote while there is
+		// no leader. See the limits in docs/concepts/safety.md.
 		c.Sync.Mode = election.SyncOff
 		c.Kinds = slices.DeleteFunc(c.Kinds, func(k weighted) bool { return k.kind == "change mode" })
 		c.Kinds = append(c.Kinds, weighted{"rename", 2 + e.rng.IntN(5)}, weighted{"restore store", 2 + e.rng.IntN(5)})
 	}
 }
 
-// add draws what came later. Each draws by itself, so that the other worlds are what they were.
+// add draws the parameters that were added later. They use separate generators so that existing seeds keep their
+// configurations.
 func (c *Config) add(seed uint64) {
-	if e := newEngine(seed ^ 0x2727272727272727); e.chance(0.25) { // others are copied from some members
+	if e := newEngine(seed ^ 0x2727272727272727); e.chance(0.25) { // some members have the clonefrom tag
 		for i := range c.Tags {
 			c.Tags[i].CloneFrom = e.chance(0.6)
 		}
 	}
 	e := newEngine(seed ^ 0x7272727272727272)
-	if e.chance(0.125) { // a leader whose server crashed lets others lead at once
+	if e.chance(0.125) { // a leader whose server crashed releases the key immediately
 		c.StartTimeout = 0
 	}
-	if e.chance(0.125) { // the log is removed under standbys that fell behind
+	if e.chance(0.125) { // WAL that lagging standbys need is removed
 		c.KeepWAL = 64 << 10
 	}
 	if e := newEngine(seed ^ 0x4747474747474747); e.chance(0.25) { // standbys take seconds to catch up
 		c.CatchUp = pick(e, 2, 10)
 	}
-	c.Versions = newEngine(seed ^ 0x1717171717171717).chance(0.25) // the cluster is upgraded, and taken back, all the time
+	c.Versions = newEngine(seed ^ 0x1717171717171717).chance(0.25) // members are upgraded and downgraded continually
 }
 
-// Random draws a whole configuration.
+// Random derives a complete configuration from a seed.
 func Random(seed uint64) Config {
 	e := newEngine(seed ^ 0x5151515151515151)
 	c := Config{
@@ -229,7 +232,8 @@ func Random(seed uint64) Config {
 		Mode:   pick(e, election.SyncOff, election.SyncOn, election.SyncQuorum, election.SyncQuorum),
 		Strict: e.chance(0.4), Nodes: pick(e, 1, 1, 2), Silence: pick[time.Duration](e, 300, 700, 700, 2000) * time.Millisecond,
 	}
-	// Takeover by time alone (Sync.TimeOnly) is left out (docs/safety.md, hole 9). The draw is made, so that every seed keeps its world.
+	// Failover by lease expiry alone (Sync.TimeOnly) is not simulated (docs/concepts/safety.md, hazard 9). The random
+	// number is still drawn so that existing seeds keep their configurations.
 	_ = e.chance(0.1)
 	c.Failsafe = e.chance(0.5)
 	for range c.Members {

@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// The own data directory as a member's code meets it.
+// This file implements the data directory operations of member.Server.
 
 func (s shell) Control() (member.Control, error) {
 	d := &s.n.disk
@@ -45,11 +45,11 @@ func (s shell) MayFollow(ctx context.Context, v *election.View, act election.Fol
 	return member.MayFollow(v, act.Upstream, d)
 }
 
-// divergence compares the lists of timelines, and where those agree the logs themselves.
+// divergence compares the timeline histories and, if they agree, the WAL records.
 func (s shell) divergence(with string) (d postgres.Divergence, err error) {
 	src := s.w.node(with)
 	if !s.n.reads(src) {
-		return d, failure{election.ClassPeer, with + " cannot be asked"}
+		return d, failure{election.ClassPeer, with + " is unreachable"}
 	}
 	mine, its := &s.n.disk, &src.disk
 	d = postgres.CompareHistories(
@@ -76,18 +76,18 @@ func (s shell) divergence(with string) (d postgres.Divergence, err error) {
 
 func (s shell) CanRewind(_ context.Context, v *election.View, act election.Rewind) error {
 	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby {
-		return errNot("nobody allowed it to give up commits")
+		return errNot("discarding commits was not authorized")
 	}
 	return nil
 }
 
-// reads says that a node can connect to another one's server, which serves.
+// reads reports whether n can connect to the server of o.
 func (n *node) reads(o *node) bool {
 	return o != nil && o != n && o.power && !o.pg.halted() && n.w.net.both(n.index, o.index) && (o.pg.state == srvPrimary && !o.pg.local || o.pg.state == srvStandby)
 }
 
-// copyFrom makes the own directory a copy of another one, which takes its time, as long as the source serves. The data have a name of their
-// own, which has no vote that those before had.
+// copyFrom replaces the data directory with a base backup of src. It takes time and fails if the source becomes
+// unavailable. The result has a new data ID, so earlier votes do not apply to it.
 func (s shell) copyFrom(ctx context.Context, src *node, least time.Duration) error {
 	w, n, pid := s.w, s.n, src.pg.pid
 	for end := s.now() + w.between(least, w.cfg.CopyTime); s.now() < end; {
@@ -95,7 +95,7 @@ func (s shell) copyFrom(ctx context.Context, src *node, least time.Duration) err
 		case !s.Sleep(ctx, min(500*time.Millisecond, end-s.now())):
 			return ctx.Err()
 		case !n.reads(src) || src.pg.pid != pid:
-			return failure{election.ClassPeer, "the source " + src.name + " is gone"}
+			return failure{election.ClassPeer, "the source " + src.name + " became unavailable"}
 		case n.full():
 			return errFull
 		}
@@ -111,8 +111,8 @@ func (s shell) copyFrom(ctx context.Context, src *node, least time.Duration) err
 	return nil
 }
 
-// errSource is for a source that cannot be copied.
-var errSource = failure{election.ClassPeer, "the source does not serve"}
+// errSource is returned when the source of a clone or rewind is unavailable.
+var errSource = failure{election.ClassPeer, "the source does not accept connections"}
 
 func (s shell) Rewind(ctx context.Context, v *election.View, act election.Rewind) error {
 	w, n, src := s.w, s.n, s.w.node(act.Source)
@@ -122,7 +122,7 @@ func (s shell) Rewind(ctx context.Context, v *election.View, act election.Rewind
 	case w.chance(w.cfg.RewindFails):
 		return failure{election.ClassData, "could not find a common checkpoint"}
 	case src.disk.ctl.Timeline != src.disk.tl && !w.cfg.Brisk:
-		return errNot("pg_rewind finds nothing to do") // it goes by the source's last checkpoint
+		return errNot("pg_rewind reports that no rewind is required") // it uses the source's last checkpoint
 	}
 	w.checks.destroy(n, src, "rewind")
 	begin := n.disk.ctl.Timeline
@@ -145,7 +145,7 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 	if act.Source == "" && w.cfg.Habits {
 		return s.restore(ctx)
 	}
-	if act.Source == "" { // nobody has a backup here
+	if act.Source == "" { // this configuration has no backups
 		act.Source = election.RemoteCluster
 	}
 	src := w.node(act.Source)
@@ -154,10 +154,10 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 		return errSource
 	}
 	if serves && act.Source == leader && src.pg.state != srvPrimary && !v.Policy.StandbyCluster && !w.bug(BugCloneOnGuess) {
-		return failure{election.ClassPeer, "clone: the leader is no primary yet"}
+		return failure{election.ClassPeer, "clone: the leader is not a primary yet"}
 	}
 	if serves && act.Source != election.RemoteCluster && act.Source != leader && !w.bug(BugCloneOnGuess) {
-		judge = w.node(leader) // what the replica lacks lives on there
+		judge = w.node(leader) // commits that the replica lacks survive on the leader
 		if !n.reads(judge) || judge.pg.state != srvPrimary && !v.Policy.StandbyCluster || judge.disk.tl != src.disk.tl || !slices.Equal(judge.disk.hist, src.disk.hist) {
 			return failure{election.ClassPeer, "clone: " + act.Source + " does not follow the leader"}
 		}
@@ -183,7 +183,7 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 	return nil
 }
 
-// clear makes space for the data of a new cluster.
+// clear prepares the data directory for a bootstrap.
 func (n *node) clear() {
 	if n.disk.kind == election.DataPartial {
 		n.retire()
@@ -200,7 +200,7 @@ func (s shell) CopyRemote(ctx context.Context, _ election.Source) error {
 		return err
 	}
 	s.n.disk.kind = election.DataPartial
-	s.note("copied from the remote cluster: timeline %d at %s", s.n.disk.tl, s.n.disk.end())
+	s.note("cloned from the remote cluster: timeline %d at %s", s.n.disk.tl, s.n.disk.end())
 	return nil
 }
 

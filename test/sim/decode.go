@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// decoded is the present content as the codec reads it. Snapshots share what did not change.
+// decoded returns the current content as decoded by the production codec. Snapshots share unchanged parts.
 func (s *store) decoded() *election.Cluster {
 	if s.cluster != nil && s.cluster.Revision == s.rev {
 		return s.cluster
@@ -27,8 +27,8 @@ func (s *store) decoded() *election.Cluster {
 	return c
 }
 
-// refresh reads one key anew. One that is gone reads as one that never was. Those that are not named here change too seldom to be worth
-// it, or change the reading of others.
+// refresh decodes one changed or deleted key into c. Keys that rarely change, or that affect the decoding of other
+// keys, cause a full decode.
 func (s *store) refresh(c *election.Cluster, key string) {
 	var alone dcs.Snapshot
 	if k, ok := s.get(key); ok {
@@ -43,7 +43,7 @@ func (s *store) refresh(c *election.Cluster, key string) {
 	case key == dcs.KeyStatus:
 		c.Status = is.Status
 	case key == dcs.KeySync:
-		c.Sync = is.Sync // with names that are spelled as the members spell theirs
+		c.Sync = is.Sync // the names already have the members' spelling
 	case key == dcs.KeyFailsafe:
 		c.Failsafe, c.FailsafeRev = is.Failsafe, is.FailsafeRev
 	case key == dcs.KeyEpoch:
@@ -65,7 +65,7 @@ func (s *store) refresh(c *election.Cluster, key string) {
 	}
 }
 
-// replaced gives a sorted list with another element of a name, or none. The list itself stays as it is.
+// replaced returns a copy of a sorted list in which the element with the given name is replaced or removed.
 func replaced[T any](list, now []T, name string, nameOf func(T) string) []T {
 	i, had := slices.BinarySearchFunc(list, name, func(x T, name string) int { return strings.Compare(nameOf(x), name) })
 	end := i

@@ -10,41 +10,41 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// event is something that happens at a moment of true time: a function, or the end of a task's wait of a number.
+// event is a scheduled function call, or the wake-up of a task from the wait numbered gen.
 type event struct {
 	fn      func()
 	t       *task
 	gen     uint64
-	timeout bool // the wait ends because its time is over
+	timeout bool // the wait timed out
 }
 
-// engine is the event queue and the one source of time and chance.
+// engine is the event queue and the only source of time and randomness.
 type engine struct {
 	now     time.Duration
 	seq     uint64
 	queue   queue
-	free    []*event // for others to come
+	free    []*event // events available for reuse
 	idle    []*coroutine
 	rng     *rand.Rand
 	hash    uint64
 	steps   uint64
-	running *task // the task that runs at this moment
-	still   int   // counts the events of one moment
+	running *task // the currently running task
+	still   int   // number of events at the current instant
 }
 
-// stillMost is how many events may happen at one moment: more are a loop that never ends.
+// maxEventsPerInstant limits the events at one instant, to detect infinite loops.
 const stillMost = 100_000
 
 func newEngine(seed uint64) *engine {
 	return &engine{rng: rand.New(rand.NewPCG(seed, seed^0x9e3779b97f4a7c15)), hash: 14695981039346656037}
 }
 
-// at schedules an event. Events of one moment run in the order in which they were scheduled.
+// at schedules an event. Events with the same time run in the order in which they were scheduled.
 func (e *engine) at(when time.Duration, fn func()) { e.schedule(when, event{fn: fn}) }
 
 func (e *engine) after(d time.Duration, fn func()) { e.schedule(e.now+d, event{fn: fn}) }
 
-// wake schedules the end of a task's wait.
+// wake schedules the wake-up of a task.
 func (e *engine) wake(d time.Duration, t *task, gen uint64, timeout bool) {
 	e.schedule(e.now+d, event{t: t, gen: gen, timeout: timeout})
 }
@@ -61,7 +61,7 @@ func (e *engine) schedule(when time.Duration, ev event) {
 	e.queue.push(entry{max(when, e.now), e.seq, p})
 }
 
-// step runs the next event, if it is due before the limit.
+// step runs the next event and reports whether one was due by limit.
 func (e *engine) step(limit time.Duration) bool {
 	for len(e.queue) > 0 && e.queue[0].at <= limit {
 		next := e.queue.pop()
@@ -69,13 +69,13 @@ func (e *engine) step(limit time.Duration) bool {
 		*next.ev = event{}
 		e.free = append(e.free, next.ev)
 		if ev.t != nil && !ev.t.waits(ev.gen) {
-			continue // something else has ended that wait
+			continue // the wait has already ended
 		}
 		if next.at > e.now {
 			e.still = 0
 		}
 		if e.still++; e.still > stillMost {
-			panic("sim: the world does not move on")
+			panic("sim: livelock: simulated time does not advance")
 		}
 		e.now = next.at
 		e.steps++
@@ -90,16 +90,16 @@ func (e *engine) step(limit time.Duration) bool {
 	return false
 }
 
-// mix adds a number to the hash that tells two runs apart.
+// mix adds v to the hash that is used to verify determinism.
 func (e *engine) mix(v uint64) {
 	e.hash = (e.hash ^ v) * 1099511628211
 	e.hash ^= e.hash >> 29
 }
 
-// chance is true with a probability.
+// chance returns true with probability p.
 func (e *engine) chance(p float64) bool { return e.rng.Float64() < p }
 
-// between draws a duration, evenly.
+// between returns a uniformly distributed duration.
 func (e *engine) between(lo, hi time.Duration) time.Duration {
 	if hi <= lo {
 		return lo
@@ -107,21 +107,21 @@ func (e *engine) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(e.rng.Int64N(int64(hi-lo)+1))
 }
 
-// tail draws a duration that is mostly near lo, and seldom up to hi.
+// tail returns a long-tailed duration: usually near lo, rarely near hi.
 func (e *engine) tail(lo, hi time.Duration) time.Duration {
 	f := e.rng.Float64()
 	f = f * f * f * f
 	return lo + time.Duration(f*float64(hi-lo))
 }
 
-// proc is one process of a node. What happens to it while it is frozen waits until it thaws.
+// proc is a process on a node. While it is frozen, its events are deferred until it thaws.
 type proc struct {
 	w       *World
 	n       *node
 	name    string
 	alive   bool
-	pid     int // numbers its lives
-	frozen  int // how many reasons there are for it to stand still, besides the node's own
+	pid     int // incremented at each start
+	frozen  int // number of active freezes, excluding those of the node
 	pending []func()
 	tasks   []*task
 }
@@ -130,7 +130,7 @@ func (p *proc) now() election.Instant { return p.n.now() }
 
 func (p *proc) halted() bool { return p.frozen > 0 || p.n.frozen > 0 }
 
-// run does something in the process: now, after the thaw, or never.
+// run calls fn in the process. The call is deferred if the process is frozen, and dropped if it is dead.
 func (p *proc) run(fn func()) {
 	switch {
 	case !p.alive:
@@ -141,13 +141,13 @@ func (p *proc) run(fn func()) {
 	}
 }
 
-// begin makes the process live.
+// begin starts the process.
 func (p *proc) begin() {
 	p.pid++
 	p.alive, p.frozen, p.pending = true, 0, nil
 }
 
-// freeze stops the process until the result is called.
+// freeze suspends the process until thaw is called.
 func (p *proc) freeze() (thaw func()) {
 	p.w.note(p.n.index, "%s frozen", p.name)
 	p.frozen++
@@ -161,7 +161,7 @@ func (p *proc) freeze() (thaw func()) {
 	}
 }
 
-// flush lets happen what has waited for the thaw.
+// flush schedules the events that were deferred during a freeze.
 func (p *proc) flush() {
 	if p.halted() {
 		return
@@ -173,7 +173,7 @@ func (p *proc) flush() {
 	}
 }
 
-// kill ends the process at once: nothing of it runs any more, not even cleaning up.
+// kill terminates the process immediately, without cleanup.
 func (p *proc) kill() {
 	p.alive, p.frozen, p.pending = false, 0, nil
 	list := p.tasks
@@ -183,24 +183,24 @@ func (p *proc) kill() {
 	}
 }
 
-// task is a sequential part of a process: code that waits. It is a coroutine, resumed only by events of the queue.
+// task is the equivalent of a goroutine: a coroutine that only the event queue resumes.
 type task struct {
 	*proc
 	co       *coroutine
-	gen      uint64 // numbers the waits, so that a wake-up meant for an earlier one is ignored
+	gen      uint64 // numbers the waits, so that stale wake-ups are ignored
 	done     bool
 	timedOut bool
 }
 
-// coroutine runs one task after another, because to make one is dear.
+// coroutine is reused for successive tasks, because creating one is expensive.
 type coroutine struct {
 	next func() (struct{}, bool)
 	stop func()
 	park func(struct{}) bool
-	work func() // nil: nothing
+	work func() // nil when idle
 }
 
-// ended is what unwinds a task whose process was killed.
+// ended is the panic value that unwinds a task whose process was killed.
 type ended struct{}
 
 func (e *engine) coroutine() *coroutine {
@@ -234,10 +234,10 @@ func (p *proc) spawn(fn func(*task)) *task {
 	return t
 }
 
-// waits says that a wait has not ended yet.
+// waits reports whether the task is still in the wait numbered gen.
 func (t *task) waits(gen uint64) bool { return !t.done && t.gen == gen && t.alive }
 
-// fire ends the wait of a number, if that is still the one.
+// fire resumes the task if it is still in the wait numbered gen.
 func (t *task) fire(gen uint64, timeout bool) {
 	switch {
 	case !t.waits(gen):
@@ -255,7 +255,7 @@ func (t *task) fire(gen uint64, timeout bool) {
 	}
 }
 
-// in has something run in the task.
+// in calls run with t as the running task.
 func (t *task) in(run func()) {
 	before := t.w.running
 	t.w.running = t
@@ -270,8 +270,7 @@ func (t *task) end() {
 	}
 }
 
-// wait parks until something fires this wait. It returns false if the time ran out, or the context
-// in which the task waits was called off.
+// wait parks the task until it is resumed. It returns false after a timeout or a context cancellation.
 func (t *task) wait() bool {
 	if !t.co.park(struct{}{}) {
 		panic(ended{})
@@ -279,19 +278,19 @@ func (t *task) wait() bool {
 	return !t.timedOut
 }
 
-// sleep waits for a time of the node's own clock, or until something else ends the wait. Then it returns true.
+// sleep waits for d on the node's clock. It returns true if the task was woken earlier.
 func (t *task) sleep(d time.Duration) (woken bool) {
 	t.w.wake(t.n.trueTime(d), t, t.gen, true)
 	return t.wait()
 }
 
-// signal wakes the tasks that wait for it. A raised signal that nobody waits for stays raised.
+// signal wakes waiting tasks. If no task is waiting, it stays raised.
 type signal struct {
 	raised bool
 	queue  []event
 }
 
-// raise wakes everybody who waits, or the next one to come.
+// raise wakes all waiting tasks or, if there are none, the next task that waits.
 func (s *signal) raise() {
 	s.raised = true
 	for _, end := range s.queue {
@@ -303,7 +302,7 @@ func (s *signal) raise() {
 	s.queue = s.queue[:0]
 }
 
-// on waits for a signal, at most d of the node's clock. Zero or less: without bound.
+// on waits for a signal for at most d on the node's clock. If d is not positive, there is no timeout.
 func (t *task) on(s *signal, d time.Duration) bool {
 	if s.raised {
 		s.raised = false
@@ -316,11 +315,11 @@ func (t *task) on(s *signal, d time.Duration) bool {
 	return t.wait()
 }
 
-// clock is a node's own boottime: it runs a little faster or slower than true time.
+// clock is a node's CLOCK_BOOTTIME, which drifts relative to true time.
 type clock struct {
-	since time.Duration // true time of the last start
-	base  time.Duration // what it showed then
-	rate  int64         // in 1/4096; 4096 is true
+	since time.Duration // true time of the last boot
+	base  time.Duration // clock value at that time
+	rate  int64         // in units of 1/4096; 4096 means no drift
 }
 
 const trueRate = 4096
@@ -329,10 +328,10 @@ func (c *clock) read(now time.Duration) time.Duration {
 	return c.base + time.Duration(int64(now-c.since)*c.rate/trueRate)
 }
 
-// duration says how much true time passes while the clock moves on by d.
+// duration converts a duration on this clock to true time.
 func (c *clock) duration(d time.Duration) time.Duration {
 	return time.Duration((int64(d)*trueRate + c.rate - 1) / c.rate)
 }
 
-// line formats a moment of true time for a story.
+// line formats a true time for the trace.
 func line(at time.Duration) string { return fmt.Sprintf("%9.3fs", at.Seconds()) }

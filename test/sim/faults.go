@@ -9,24 +9,24 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// weighted is a kind of fault and how often it is drawn.
+// weighted is a kind of fault and its relative frequency.
 type weighted struct {
 	kind   string
 	weight int
 }
 
-// faultKinds are the kinds of faults, in a fixed order.
+// faultKinds returns the standard kinds of faults, in a fixed order.
 func faultKinds() []string {
 	return []string{
 		"kill agent", "kill fencer", "kill postmaster", "kill agent and fencer", "kill agent and postmaster", "kill everything",
 		"kill postmaster, freeze fencer", "power off", "freeze agent", "hang loop", "freeze fencer", "freeze server", "freeze node",
 		"cut from store", "cut from store one way", "cut pair", "cut pair one way", "isolate", "isolate from members",
 		"store down", "store leader", "delete leader", "switchover", "failover", "restart", "reinit", "stop agent",
-		"slow disk", "disk full", "mute replication", "slow network", "change ttl", "change mode", "change failsafe",
+		"slow disk", "disk full", "block replication", "slow network", "change ttl", "change mode", "change failsafe",
 	}
 }
 
-// faultStep causes one fault and schedules the next.
+// faultStep injects one fault and schedules the next.
 func (w *World) faultStep() {
 	if w.healed {
 		return
@@ -48,7 +48,7 @@ func (w *World) faultStep() {
 	}
 }
 
-// victim draws a node, the holder of the leader key more often than others.
+// victim picks a random node, with a bias towards the leader.
 func (w *World) victim() *node {
 	if n := w.node(w.checks.holder); n != nil && w.chance(0.4) {
 		return n
@@ -56,7 +56,7 @@ func (w *World) victim() *node {
 	return w.nodes[w.rng.IntN(len(w.nodes))]
 }
 
-// spell is how long a fault lasts: often near the times that matter, ttl and its parts.
+// faultDuration returns a random duration, biased towards critical values around the ttl.
 func (w *World) spell() time.Duration {
 	if most := w.cfg.Outage; most > 0 && w.chance(0.25) {
 		return w.between(time.Minute, most)
@@ -74,7 +74,7 @@ func (w *World) spell() time.Duration {
 	}
 }
 
-// cause makes one fault happen.
+// inject injects one fault.
 func (w *World) cause(kind string, n *node) {
 	w.Faults[kind]++
 	other := w.nodes[w.rng.IntN(len(w.nodes))]
@@ -96,7 +96,7 @@ func (w *World) cause(kind string, n *node) {
 	case "hang loop":
 		if a := n.agent; a != nil {
 			w.note(n.index, "agent's loop hangs")
-			a.hungUntil = a.now() + min(w.spell(), 5*w.cfg.TTL) // a loop that hangs is not mended, it ends
+			a.hungUntil = a.now() + min(w.spell(), 5*w.cfg.TTL) // the hang ends without a repair
 		}
 	case "freeze agent":
 		w.mending(w.spell(), n.freezeAgent())
@@ -127,7 +127,7 @@ func (w *World) cause(kind string, n *node) {
 	}
 }
 
-// kill ends the processes that a text names, or everything. An agent is started again by its supervisor.
+// kill kills the processes named in target, or all of them for "everything". The supervisor restarts the agent.
 func (n *node) kill(what string, again time.Duration) {
 	all := strings.Contains(what, "everything")
 	if all || strings.Contains(what, "agent") {
@@ -145,10 +145,10 @@ func (w *World) causeMore(kind string, n, other *node) {
 	switch kind {
 	case "store down":
 		if w.store.up {
-			w.note(-1, "store loses its majority")
+			w.note(-1, "store loses its quorum")
 			w.store.up = false
 			w.mending(w.spell(), func() {
-				w.note(-1, "store is back")
+				w.note(-1, "store recovers")
 				w.store.recover()
 			})
 		}
@@ -168,7 +168,7 @@ func (w *World) causeMore(kind string, n, other *node) {
 	case "stop agent":
 		if n.agent != nil {
 			n.agent.run(func() {
-				w.note(n.index, "agent is told to stop")
+				w.note(n.index, "agent receives a stop request")
 				if n.agent.set.Pause {
 					n.agent.leavePaused()
 					return
@@ -183,21 +183,21 @@ func (w *World) causeMore(kind string, n, other *node) {
 		w.note(n.index, "disk full")
 		n.fullUntil = w.now + w.spell()
 		n.pg.overflow()
-	case "mute replication":
-		w.note(n.index, "no replication")
+	case "block replication":
+		w.note(n.index, "replication blocked")
 		n.mutedUntil = w.now + w.spell()
 		n.pg.hangUp()
 	case "slow network":
 		d := w.tail(10*time.Millisecond, 2*time.Second)
 		w.net.slow[n.index] += d
-		w.note(n.index, "network slow by %s", d)
+		w.note(n.index, "network latency increases by %s", d)
 		w.mending(w.spell(), func() { w.net.slow[n.index] -= d })
 	default:
 		w.causeRare(kind, n, other)
 	}
 }
 
-// causeRare are the changes of the configuration, and faults that are made for one deliberate bug.
+// injectRare injects configuration changes and the faults that target a single seeded bug.
 func (w *World) causeRare(kind string, n, other *node) {
 	switch kind {
 	case "change ttl":
@@ -229,7 +229,7 @@ func (w *World) causeRare(kind string, n, other *node) {
 		w.change(fmt.Sprintf("synchronous mode %d, strict %t, %d nodes", mode, strict, nodes), func(s *settings) {
 			s.Mode, s.Strict, s.Nodes = mode, strict, nodes
 		})
-	case "take backup", "raise setting", "unclear configuration", "patroni", "stray key", "archive hangs":
+	case "take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs":
 		w.causeHabit(kind)
 	case "pause":
 		w.pause()
@@ -244,17 +244,18 @@ func (w *World) causeRare(kind string, n, other *node) {
 		on := w.chance(0.6)
 		w.change(fmt.Sprintf("failsafe mode %t", on), func(s *settings) { s.Failsafe = on })
 	default:
-		w.fail("sim", n, "no such fault: %s", kind)
+		w.fail("sim", n, "unknown fault: %s", kind)
 	}
 }
 
-// blink has the others lose sight of the leader for little longer than the voters' silence, and freeze at different times.
+// briefPartition disconnects the standbys from the leader for slightly longer than the failover timeout, so that they
+// freeze at different times.
 func (w *World) blink() {
 	leader := w.node(w.checks.holder)
 	if leader == nil {
 		return
 	}
-	w.note(leader.index, "is out of sight for a moment")
+	w.note(leader.index, "is briefly unreachable")
 	for _, n := range w.nodes {
 		if n == leader {
 			continue
@@ -266,7 +267,7 @@ func (w *World) blink() {
 	}
 }
 
-// killAmidst kills an agent as soon as it is doing something. Then there is space on the disk again.
+// killWhen kills the agent as soon as doing returns true, and then clears a full disk.
 func (n *node) killAmidst(until, again time.Duration, doing func(*agent) bool) {
 	switch {
 	case n.w.now > until || n.agent == nil:
@@ -278,9 +279,9 @@ func (n *node) killAmidst(until, again time.Duration, doing func(*agent) bool) {
 	}
 }
 
-// request is an operator's switchover or failover.
+// request submits a switchover or failover request as an operator would.
 func (w *World) request(r election.FailoverRequest) {
-	w.note(-1, "an operator asks: leader %q, candidate %q", r.Leader, r.Candidate)
+	w.note(-1, "an operator requests a leader change: leader %q, candidate %q", r.Leader, r.Candidate)
 	t := dcs.WriteFailover(r)
 	w.store.write(t.Then)
 }
@@ -294,7 +295,7 @@ func (n *node) command(kind election.CommandKind) {
 		if kind == election.CommandReinit && (a.Own.Held() || !a.Known.Cluster.Leader.Present || a.Known.Cluster.Leader.Name == n.name) {
 			return
 		}
-		n.w.note(n.index, "an operator asks for %s", kind)
+		n.w.note(n.index, "an operator requests %s", kind)
 		a.command++
 		a.Commands = append(a.Commands, election.Command{Kind: kind, ID: a.command, Asked: a.now()})
 		a.News()
@@ -308,12 +309,13 @@ func (w *World) cut(kind string, from, to int, sever func(from, to int) (mend fu
 	w.note(-1, "%s: %s to %s", kind, w.place(from), w.place(to))
 	mend := sever(from, to)
 	w.mending(w.spell(), func() {
-		w.note(-1, "mended: %s to %s", w.place(from), w.place(to))
+		w.note(-1, "reconnected: %s to %s", w.place(from), w.place(to))
 		mend()
 	})
 }
 
-// isolate cuts a node from the first places of the network, which are the members, and the store.
+// isolate disconnects a node from all network endpoints below the given index. The members come first, followed by the
+// store.
 func (w *World) isolate(kind string, n *node, places int) {
 	w.note(n.index, "%s", kind)
 	var mends []func()
@@ -323,7 +325,7 @@ func (w *World) isolate(kind string, n *node, places int) {
 		}
 	}
 	w.mending(w.spell(), func() {
-		w.note(n.index, "is connected again")
+		w.note(n.index, "is reconnected")
 		for _, m := range mends {
 			m()
 		}
@@ -337,8 +339,8 @@ func (w *World) place(i int) string {
 	return w.nodes[i].name
 }
 
-// newStoreLeader moves the store's leadership: a short silence, and perhaps a former leader that
-// goes on answering the keep-alives of some nodes.
+// newStoreLeader simulates an etcd leader election: a short outage, after which the deposed leader may continue to
+// serve the keep-alives of some nodes.
 func (w *World) newStoreLeader() {
 	if !w.store.up {
 		return

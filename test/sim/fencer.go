@@ -8,40 +8,42 @@ import (
 	real "github.com/pgha/pgha/internal/fencer"
 )
 
-// fencerMemory is what the fencer knows; a copy of it lies on disk, a little behind.
+// fencerMemory is the fencer's state. The copy on disk may lag slightly.
 type fencerMemory struct {
 	real.State
-	ended uint64 // the greatest arm that a strike ended
+	ended uint64 // the highest arm that ended in fencing
 	boot  int
 }
 
-// letsBe: a writable server without a token, or whose deadline passes, runs on (pause mode).
+// observeOnly reports whether the fencer is in pause mode, in which it does not kill a writable server that has no
+// token or whose deadline has passed.
 func (m *fencerMemory) letsBe() bool { return m.Policy == real.PolicyObserve }
 
-// fencer is the process that alone starts and promotes the server, and silences it when the deadline passes. Its second process shares
-// the memory and strikes a little later if the fencer itself is dead or frozen.
+// fencer is the only process that starts and promotes the server. It kills the server when the deadline passes. The
+// backup fencer shares its memory and acts slightly later if the fencer is dead or frozen.
 type fencer struct {
 	proc
 	mem  fencerMemory
 	file fencerMemory
-	// longest is the latest deadline of this arm, which the second process knows even when a new fencer has read an older one from the file.
+	// longest is the latest deadline of the current arm. The backup fencer retains it even if a restarted fencer has
+	// read an older deadline from the file.
 	longest    election.Instant
 	gen        uint64
 	busy       bool
-	postmaster int           // that it watches
-	spared     time.Duration // until when the end of a pause explains a writer without a lease, in true time
-	starting   *int          // counts the starts that were asked for and are not done; another process counts anew
-	wire       time.Duration // when the last thing that was said arrives
-	agent      *agent        // the connected one; only the newest is listened to
+	postmaster int           // PID of the monitored postmaster
+	spared     time.Duration // true time until which a recent pause excuses a writer without a lease
+	starting   *int          // number of pending start requests; each process has its own counter
+	wire       time.Duration // arrival time of the last message sent
+	agent      *agent        // the most recently connected agent; older connections are rejected
 }
 
-// comes: a server may come up by a start that was asked for.
+// startPending reports whether a pending request may still start the server.
 func (f *fencer) comes() bool { return *f.starting > 0 && !f.w.bug(BugOvertakenStart) }
 
-// goes: the server does not count as down yet.
+// notDown reports whether the server must not be considered down yet.
 func (f *fencer) goes() bool { return f.busy || f.comes() }
 
-// saveSoon writes the file, for which there is always space; nobody waits for that.
+// saveSoon writes the state file asynchronously. The write succeeds even on a full disk.
 func (f *fencer) saveSoon() {
 	f.w.after(5*time.Millisecond, func() {
 		if f.alive && f.n.power {
@@ -111,7 +113,7 @@ func (f *fencer) renew(arm uint64, rev int64, until election.Instant) error {
 	return nil
 }
 
-// mayWrite says that the server may be made writable at this very moment.
+// mayWrite returns an error unless the server may be made writable now.
 func (f *fencer) mayWrite(arm uint64) error {
 	if f.w.bug(BugPromoteUnarmed) {
 		return nil
@@ -150,7 +152,7 @@ func (f *fencer) disarm(arm uint64) error {
 	return nil
 }
 
-// localOnly is the argument of a server that nobody outside can reach.
+// localOnly is the start argument for a server that accepts only local connections.
 const localOnly = "local"
 
 func (f *fencer) start(spec real.StartSpec) error {
@@ -171,7 +173,7 @@ func (f *fencer) start(spec real.StartSpec) error {
 	f.n.disk.signal = !spec.Primary
 	f.mem.Primary, f.mem.Promoted = spec.Primary, false
 	f.file = f.mem
-	pg.start(f.n.upstream, local) // what the files say by now
+	pg.start(f.n.upstream, local) // use the current configuration files
 	f.postmaster = pg.pid
 	return nil
 }
@@ -189,7 +191,7 @@ func (f *fencer) promote(arm uint64) error {
 	return nil
 }
 
-// watch has the deadline pass on the node's own clock.
+// watch schedules the expiry of the deadline on the node's clock.
 func (f *fencer) watch() {
 	f.gen++
 	gen := f.gen
@@ -218,10 +220,10 @@ func (f *fencer) expire() {
 	}
 }
 
-// strike ends the arm and the server with it.
+// fence ends the arm and kills the server.
 func (f *fencer) strike() {
 	w := f.w
-	w.note(f.n.index, "fencer strikes: deadline of epoch %d passed", f.mem.Token.Arm)
+	w.note(f.n.index, "fencer kills the server: deadline of epoch %d passed", f.mem.Token.Arm)
 	f.mem.Armed, f.mem.ended = false, f.mem.Token.Arm
 	f.gen++
 	f.file = f.mem
@@ -229,24 +231,24 @@ func (f *fencer) strike() {
 	f.down()
 }
 
-// afterThaw is the first thing that runs when a whole node goes on.
+// afterThaw runs first when a frozen node resumes.
 func (f *fencer) afterThaw() {
 	if f.mem.Armed && f.now() >= f.mem.Token.Until && !f.w.bug(BugFencerIgnoresT) {
 		if !f.mem.letsBe() {
-			f.n.pg.exit("struck at the thaw")
+			f.n.pg.exit("fenced at thaw")
 		}
 		f.expire()
 		return
 	}
-	if f.busy { // the freeze came in the middle of it
-		f.n.pg.exit("struck at the thaw")
+	if f.busy { // the node froze during fencing
+		f.n.pg.exit("fenced at thaw")
 	}
 	if f.mem.Armed {
 		f.watch()
 	}
 }
 
-// down is the procedure that leaves no process, and says so then.
+// down kills all server processes and then reports the server as down.
 func (f *fencer) down() {
 	if f.busy {
 		return
@@ -276,7 +278,7 @@ func (f *fencer) reportDown(pid int) {
 	f.tell(real.Event{Kind: real.EventDown, Pid: pid})
 }
 
-// exited is the end of the postmaster, as the kernel reports it.
+// exited handles the kernel's notification that the postmaster has exited.
 func (f *fencer) exited(pid int) {
 	f.run(func() {
 		if f.busy || f.postmaster != pid || f.n.pg.pid != pid {
@@ -292,7 +294,7 @@ func (f *fencer) exited(pid int) {
 	})
 }
 
-// sawWritable looks after a grace whether a server is writable without a token.
+// sawWritable kills the server if it is still writable without a token after a grace period.
 func (f *fencer) sawWritable() {
 	if f.w.bug(BugPromoteUnarmed) || f.w.bug(BugForgetBeforeDown) {
 		return
@@ -307,13 +309,13 @@ func (f *fencer) sawWritable() {
 	})
 }
 
-// says is when something that is sent now arrives: what the fencer says comes in the order in which it said it, answers and events alike.
+// sendDelay returns the delay of a message sent now. Responses and events arrive in the order in which they were sent.
 func (f *fencer) says(took time.Duration) time.Duration {
 	f.wire = max(f.wire, f.w.now+took)
 	return f.wire - f.w.now
 }
 
-// tell sends word to the connected agent.
+// notify sends an event to the connected agent.
 func (f *fencer) tell(ev real.Event) {
 	f.run(func() {
 		a := f.agent
@@ -325,7 +327,7 @@ func (f *fencer) tell(ev real.Event) {
 	})
 }
 
-// begin starts the process anew, with what its predecessor left on disk.
+// begin starts the process with the state that its predecessor saved.
 func (f *fencer) begin() {
 	f.proc.begin()
 	f.mem, f.agent, f.starting = f.file, nil, new(int)
@@ -364,7 +366,7 @@ func (f *fencer) kill() {
 	}
 }
 
-// state is what the fencer says of itself.
+// state returns the fencer's response to a state request.
 func (f *fencer) state() real.State {
 	st := f.mem.State
 	st.Postmaster, st.Busy, st.Starting, st.PID = f.postmaster, f.goes(), f.comes(), 2+f.pid

@@ -16,7 +16,7 @@ type fencerClient struct{ a *agent }
 
 var _ member.FencerClient = fencerClient{}
 
-// runFencer owns the connection to the fencer: it starts one if none lives, and connects again when the connection breaks.
+// runFencer maintains the connection to the fencer. It starts the fencer if necessary and reconnects after a failure.
 func (a *agent) runFencer(t *task) {
 	for f := &a.n.fencer; ; t.sleep(fencerRetry) {
 		if !f.alive {
@@ -51,7 +51,8 @@ func (a *agent) fencerLost() {
 	a.fencerGone.raise()
 }
 
-// ask sends the fencer one request and waits for its answer. A frozen fencer takes it up when it thaws, whether anybody waits or not.
+// rpc sends a request to the fencer and waits for the response. A frozen fencer executes the request when it thaws,
+// even if the caller has timed out.
 func (a *agent) ask(t *task, bound time.Duration, do func(*fencer) error) error {
 	f, gen := &a.n.fencer, t.gen
 	if !f.alive {
@@ -68,7 +69,7 @@ func (a *agent) ask(t *task, bound time.Duration, do func(*fencer) error) error 
 	return err
 }
 
-// do is ask on this connection.
+// do is like rpc, but fails if this connection has been superseded.
 func (c fencerClient) do(ctx context.Context, do func(*fencer) error) error {
 	left := endOf(ctx) - c.a.now()
 	if left <= 0 {
@@ -87,7 +88,7 @@ func (c fencerClient) State(ctx context.Context) (st real.State, err error) {
 	return st, err
 }
 
-// late is by how much a deadline is later than it should be, for the bugs that make it so.
+// late returns the amount by which a seeded bug postpones the deadline.
 func (c fencerClient) late(lease int64) time.Duration {
 	own := c.a.Own
 	switch {
@@ -130,7 +131,7 @@ func (c fencerClient) Renew(ctx context.Context, arm uint64, revision int64, unt
 	until += c.late(int64(c.a.Lease.ID))
 	paused := c.a.Policy.Pause
 	return c.do(ctx, func(f *fencer) error {
-		if paused { // there may be no lease behind it
+		if paused { // the deadline may not be backed by a lease
 			f.spared = max(f.spared, f.n.trueAt(until)+deadlineSlack)
 		}
 		return f.renew(arm, revision, until)
@@ -152,7 +153,7 @@ func (c fencerClient) Start(ctx context.Context, spec real.StartSpec) (pid int, 
 	if !c.a.n.fencer.alive {
 		return 0, real.ErrClosed
 	}
-	// It counts as asked for from now on: requests arrive in order, though they are carried out in any.
+	// The start is pending from now on: requests arrive in order, although they may be executed in any order.
 	starting, taken := c.a.n.fencer.starting, false
 	*starting++
 	err = c.a.ask(c.a.w.running, endOf(ctx)-c.a.now(), func(f *fencer) error {
@@ -220,7 +221,7 @@ func (c fencerClient) Kill(ctx context.Context) error {
 }
 
 func (c fencerClient) Replace(context.Context) error { return real.ErrUnsupported }
-func (c fencerClient) Adopt(context.Context) error   { return nil } // nobody starts a server by hand
+func (c fencerClient) Adopt(context.Context) error   { return nil } // manual server starts are not simulated
 
 func (c fencerClient) Promise(ctx context.Context, until time.Duration) error {
 	return c.do(ctx, func(f *fencer) error {
@@ -234,7 +235,7 @@ func (c fencerClient) SetPolicy(ctx context.Context, p real.Policy) error {
 	return c.do(ctx, func(f *fencer) error { return f.obey(p) })
 }
 
-// serveUntil is until when /primary answers 200.
+// serveUntil returns the time until which /primary returns 200.
 func (a *agent) serveUntil() election.Instant {
 	own := a.Leader()
 	until := a.ServeUntil()

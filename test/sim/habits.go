@@ -9,10 +9,11 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// Some worlds have what Patroni's users bring along (Habits): backups to copy from, an archive, settings that grow, keys that are edited by hand,
-// and a Patroni that takes the leader's place for a while. Their permanent slots are in slots.go.
+// This file simulates features common in Patroni deployments (the Features flag): restores from backups, a WAL archive,
+// increased settings, manually edited keys, and a Patroni that temporarily replaces the leader's agent. Permanent slots
+// are in slots.go.
 
-// causeHabit makes one of these happen.
+// injectFeature injects one of these events.
 func (w *World) causeHabit(kind string) {
 	leader := w.node(w.checks.holder)
 	if leader == nil || leader.pg.state != srvPrimary {
@@ -27,10 +28,10 @@ func (w *World) causeHabit(kind string) {
 		for _, st := range leader.pg.senders {
 			st.to.outgrown = st.to.outgrown || st.valid()
 		}
-	case "unclear configuration":
-		w.change("nobody can tell whether it asks for a standby cluster", func(s *settings) { s.Unclear = true })
-		w.mending(w.spell(), func() { w.change("it is clear again", func(s *settings) { s.Unclear = false }) })
-	case "stray key":
+	case "ambiguous configuration":
+		w.change("standby_cluster is ambiguous", func(s *settings) { s.Unclear = true })
+		w.mending(w.spell(), func() { w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false }) })
+	case "key without lease":
 		w.store.write([]dcs.Op{{Key: dcs.KeyLeader, Value: []byte(w.victim().name)}})
 	case "archive hangs":
 		w.note(-1, "the archive hangs")
@@ -42,18 +43,19 @@ func (w *World) causeHabit(kind string) {
 	}
 }
 
-// goOn ends the pause of a standby's replay, as a freeze or a promotion does. If a setting is too small for what follows, PostgreSQL ends.
+// resumeReplay resumes paused WAL replay, as a freeze or promotion does. It returns true if PostgreSQL exits because a
+// setting is too low for the remaining WAL.
 func (s *server) goOn() (ends bool) {
 	if s.outgrown {
-		s.later(time.Millisecond, func() { s.exit("its settings are too small for the WAL") })
+		s.later(time.Millisecond, func() { s.exit("insufficient parameter settings") })
 	}
 	return s.outgrown
 }
 
-// restoring says that a standby whose stream has ended waits for a restore_command that hangs. It does nothing else meanwhile.
+// restoring reports whether a disconnected standby is blocked in a hung restore_command.
 func (s *server) restoring() bool { return s.asksArchive != 0 && s.w.archiveHangs > 0 }
 
-// restore makes the data of the last backup, which may be from a timeline that was given up since.
+// restore restores the last backup, which may belong to a timeline that has since been abandoned.
 func (s shell) restore(ctx context.Context) error {
 	w, n := s.w, s.n
 	n.retire()
@@ -72,8 +74,8 @@ func (s shell) restore(ctx context.Context) error {
 	return nil
 }
 
-// patroniVisits has the leader's agent end in a pause. A Patroni of its name puts the keys on its own lease, and ends too. Then the agent is
-// started again, before that lease is over or after it.
+// runPatroni stops the leader's agent during a pause. A Patroni with the same name attaches the keys to its own lease
+// and exits. The agent then restarts, before or after that lease expires.
 func (n *node) patroniVisits() {
 	w, a := n.w, n.agent
 	if w.healed || !w.wanted.Pause || a == nil || !a.alive || a.halted() || !a.set.Pause || !a.Own.Held() {
@@ -85,7 +87,7 @@ func (n *node) patroniVisits() {
 		if n.agent.alive || !w.store.up || !w.wanted.Pause || string(k.Value) != n.name || !n.pg.canAck() {
 			return
 		}
-		w.note(n.index, "a Patroni leads with this server, and ends")
+		w.note(n.index, "Patroni takes over the leader key and exits")
 		lease := w.store.grant(max(w.wanted.TTL, 20*time.Second)).ID
 		key := dcs.EncodeMember(dcs.MemberData{Member: election.Member{
 			ConnURL: "postgres://" + n.name + ":5432/postgres", APIURL: n.api, State: election.StateRunning, Role: "primary", Version: "4.1.4",

@@ -10,8 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// shell is what is round the member that ships: time, the server with its files and data, the other members, and people. Its waits are
-// those of the task that runs at the moment.
+// adapter implements the interfaces that member.Member depends on: the runtime, the server, the peers and the reporter.
+// Its blocking methods suspend the currently running task.
 type shell struct{ *agent }
 
 var _ interface {
@@ -30,10 +30,10 @@ func (s shell) NewLock() member.Lock     { return &latch{w: s.w} }
 
 func (a *agent) ctx() context.Context { return &bounded{n: a.n, until: math.MaxInt64} }
 
-// bounded is a context by a node's clock. Whoever waits in it is woken when it is called off.
+// bounded is a context whose deadline uses a node's clock. Canceling it wakes its owner.
 type bounded struct {
 	n      *node
-	parent context.Context // nil: none
+	parent context.Context // may be nil
 	until  election.Instant
 	over   bool
 	owner  *task
@@ -65,7 +65,7 @@ func (b *bounded) callOff() {
 	b.over = true
 }
 
-// endOf is when a context ends by itself.
+// endOf returns the deadline of a context, or the maximum time if it has none.
 func endOf(ctx context.Context) election.Instant {
 	if at, bounded := ctx.Deadline(); bounded {
 		return election.Instant(at.UnixNano())
@@ -101,13 +101,13 @@ func (s shell) Go(work func(context.Context)) context.CancelFunc {
 
 func (s shell) EndFencer(int) error {
 	if s.w.cfg.KeepFencer {
-		return errors.New("it belongs to another user")
+		return errors.New("the fencer runs as another user")
 	}
 	s.n.killFencer()
 	return nil
 }
 
-// bell is a signal as a member has it.
+// memberSignal implements member.Signal.
 type bell struct {
 	*agent
 	signal
@@ -117,7 +117,7 @@ func (b *bell) Raise() { b.raise() }
 
 func (b *bell) Wait(ctx context.Context, d time.Duration) bool {
 	t := b.w.running
-	if t == b.looker { // the health check goes by what it has just seen
+	if t == b.looker { // the health check depends on the observation that just finished
 		b.w.checks.health(b.n)
 	}
 	rung := false
@@ -128,7 +128,7 @@ func (b *bell) Wait(ctx context.Context, d time.Duration) bool {
 	return rung
 }
 
-// latch is a lock that a task may hold while it waits.
+// latch is a lock that a task may hold while it is suspended.
 type latch struct {
 	w    *World
 	held bool

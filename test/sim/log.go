@@ -7,7 +7,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// logger makes what an agent logs a part of the story.
+// logger returns a logger that writes to the trace.
 func (a *agent) logger() *zap.Logger {
 	if !a.w.recording {
 		return zap.NewNop()

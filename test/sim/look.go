@@ -10,17 +10,17 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// See looks at directory and server.
+// Observe inspects the data directory and the server.
 func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 	w, n, d, pg := s.w, s.n, &s.n.disk, &s.n.pg
-	if found.Postmaster == 0 && !found.Dying { // at this moment; by the end of the look it may run
+	if found.Postmaster == 0 && !found.Dying { // check now, because the server may start during the observation
 		w.checks.seenDown(s.agent)
 	}
-	if w.chance(0.25) { // mostly the answer is there within the moment
+	if w.chance(0.25) { // most observations take no simulated time
 		w.running.sleep(w.tail(500*time.Microsecond, 20*time.Millisecond))
 	}
 	if in := s.Known.Cluster.Initialize; !w.bug(BugBootstrapUnknown) && d.made && d.kind == election.DataPartial && in.SystemID == d.systemID() && s.Job.Kind == election.JobNone {
-		// The cluster was published, and whoever did that died before it could take the mark away.
+		// The cluster was published, but the agent crashed before it removed the bootstrap marker.
 		d.kind = election.DataCluster
 	}
 	if found.Data = d.kind; found.Data == election.DataCluster {
@@ -47,7 +47,8 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		return complete
 	}
 	found.Ready = pg.ready()
-	if found.Ready != postgres.Accepting || w.now < n.slowUntil && w.chance(0.2) { // who reads the control file waits for the disk
+	// reading pg_control blocks on a slow disk
+	if found.Ready != postgres.Accepting || w.now < n.slowUntil && w.chance(0.2) {
 		return complete
 	}
 	found.Said = pg.says()
@@ -73,7 +74,7 @@ func (s shell) LogEnd(ctx context.Context, _ election.LSN) (election.LSN, error)
 
 func (d *disk) systemID() string { return strconv.FormatUint(d.ctl.SystemID, 10) }
 
-// ready is how a postmaster answers a new connection.
+// ready returns the postmaster's response to a new connection.
 func (s *server) ready() postgres.Readiness {
 	switch {
 	case s.halted():
@@ -88,10 +89,10 @@ func (s *server) ready() postgres.Readiness {
 	return postgres.NoAnswer
 }
 
-// started tells one life of a server from another.
+// started returns a start time that is unique to this postmaster.
 func (s *server) started() time.Time { return time.Unix(int64(s.pid), 0) }
 
-// says is what it answers when it is asked everything.
+// observation returns the result of the monitoring query.
 func (s *server) says() *postgres.Observation {
 	d := s.disk()
 	o := &postgres.Observation{
@@ -116,10 +117,10 @@ func (s *server) says() *postgres.Observation {
 	return o
 }
 
-// replication are the standbys as the server's own view shows them.
+// replication returns the rows of pg_stat_replication.
 func (s *server) replication() (out []postgres.WalSender) {
 	end := s.disk().end()
-	if s.w.bug(BugStrangerCounts) { // each has the name of a member, and everything at once
+	if s.w.bug(BugStrangerCounts) { // unknown standbys use the members' names and have no lag
 		for _, n := range s.w.nodes {
 			if n != s.n {
 				out = append(out, postgres.WalSender{ApplicationName: n.name, State: "streaming", SentLSN: end, FlushLSN: end})
@@ -134,7 +135,7 @@ func (s *server) replication() (out []postgres.WalSender) {
 		if st.behind {
 			w.State = "catchup"
 		}
-		if st.stuck == 0 { // it replies, whether there is news or not
+		if st.stuck == 0 { // a connected standby replies even without new WAL
 			w.ReplyTime = time.Unix(0, int64(s.w.now))
 		}
 		out = append(out, w)

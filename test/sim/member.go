@@ -5,17 +5,17 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// portrait is what a member key says that changes with time.
+// memberInfo holds the fields of a member key that change over time.
 type portrait struct {
 	state           election.MemberState
 	role, data, api string
 	tl              election.Timeline
 	lsn             election.LSN
-	// unchecked: promoted, and without a checkpoint since.
+	// unchecked is set between a promotion and the next checkpoint.
 	answering, standby, streaming, leaving, unchecked, hasData bool
 }
 
-// Describe is the value of the own member key. Without positions it is mostly what it was.
+// Describe returns the value of this member's key. The value without WAL positions rarely changes and is cached.
 func (s shell) Describe(v *election.View, positions bool) []byte {
 	l, held := &s.Local, v.Own.Held()
 	is := portrait{
@@ -47,7 +47,7 @@ func (is portrait) encode(a *agent) []byte {
 	m.Timeline, m.XlogLocation = is.tl, is.lsn
 	if is.standby {
 		m.ReceiveLSN, m.ReplayLSN = is.lsn, is.lsn
-		if is.streaming && a.n.tags.CloneFrom { // others may copy from it
+		if is.streaming && a.n.tags.CloneFrom { // other members may clone from it
 			m.ReplicationState = "streaming"
 		}
 	} else if is.unchecked {

@@ -8,9 +8,10 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// Members that are renamed in their files, and a store that is put back to an older copy of itself.
+// This file simulates renamed members and a store that is restored from a backup.
 
-// rename gives a member the name that its file has by now, when its agent starts. One whose vote may stand keeps the old one for that life.
+// rename applies the configured name when the agent starts. A member whose vote may be active keeps its old name for
+// this incarnation.
 func (n *node) rename() {
 	name := n.name[:1]
 	if n.names > 0 {
@@ -19,7 +20,7 @@ func (n *node) rename() {
 	if name == n.name || n.bound != nil {
 		return
 	}
-	n.w.note(n.index, "is called %s from now on", name)
+	n.w.note(n.index, "is renamed to %s", name)
 	c := n.w.checks
 	if c.holder == n.name {
 		c.holder = name
@@ -32,20 +33,20 @@ func (n *node) rename() {
 	c.sync.leaderEpochs[name] = c.sync.leaderEpochs[n.name]
 	n.name = name
 	if n.names%2 == 0 && !n.w.healed {
-		n.api = apiURL(name) // every other new name comes with a new address
+		n.api = apiURL(name) // every second rename also changes the address
 	}
-	n.pg.hangUp() // its walreceiver connects anew, under that name
+	n.pg.hangUp() // the WAL receiver reconnects with the new name
 }
 
 func apiURL(host string) string { return "http://" + host + ":8008/patroni" }
 
-// atFormerAddresses is what people do for machines that have nothing left to prove who they were, after a loss of power above all,
-// or before an older copy of the store (docs/safety.md, section 5): they start them once where they were.
+// atFormerAddresses restarts members at their previous addresses. Operators must do this for nodes that cannot prove
+// their identity, typically after a power loss or a rollback of the store (see the limits in docs/concepts/safety.md).
 func (w *World) atFormerAddresses() {
 	c := w.store.decoded()
 	older := w.store.era > 0
 	if !older && c.Release.ModRevision > c.LeaderEpoch.ModRevision && c.Release.Checkpoint != 0 {
-		return // the data prove it
+		return // the data proves the identity
 	}
 	for _, m := range c.Failsafe {
 		if n := w.node(m.Name); n != nil && (older || n.fencer.mem.Token.Lease != int64(c.LeaderEpoch.Lease)) {
@@ -54,32 +55,33 @@ func (w *World) atFormerAddresses() {
 	}
 }
 
-// restoreStore takes a copy of the store, and some time later puts it in the place of what there is then.
+// restoreStore takes a backup of the store and restores it some time later.
 func (w *World) restoreStore() {
 	s := w.store
 	if !s.decoded().Leader.Present {
 		return
 	}
 	old, failsafe := content{s.rev, slices.Clone(s.keys), slices.Clone(s.lease)}, s.decoded().Failsafe
-	w.note(-1, "the store is copied at revision %d", s.rev)
+	w.note(-1, "the store is backed up at revision %d", s.rev)
 	w.mending(w.spell()+w.tail(w.cfg.TTL, 4*w.cfg.TTL), func() {
 		if s.era > 0 && (old.rev > s.rev || w.now < s.restored+2*time.Minute) {
-			return // an older one took its place since, or one did a moment ago: operators are no faster
+			return // an older backup was restored since, or the last restore was too recent
 		}
 		if !w.informed() || !slices.Equal(failsafe, s.decoded().Failsafe) {
-			return // what an older failsafe set costs is said in docs/safety.md, section 5
+			return // an outdated failsafe set is a documented limit (docs/concepts/safety.md)
 		}
-		w.note(-1, "the store is restored from the copy of revision %d, it was at %d", old.rev, s.rev)
+		w.note(-1, "the store is rolled back to revision %d from %d", old.rev, s.rev)
 		s.restore(old)
-		w.after(w.between(time.Second, 20*time.Second), func() { // where no leader has written it back
-			w.note(-1, "an operator writes the configuration as it should be")
+		w.after(w.between(time.Second, 20*time.Second), func() { // in case no leader has rewritten it
+			w.note(-1, "an operator rewrites the current configuration")
 			w.store.write(dcs.PutConfig(w.wanted.encode()).Then)
 		})
 	})
 }
 
-// informed says that every agent runs and has seen who leads. One that stood still since it led itself would find its old key, on its old
-// lease, and one that was away since before knows nothing of the last leader: neither can know better (docs/safety.md, section 5).
+// informed reports whether every agent is running and has seen the current leader epoch. Other agents cannot detect a
+// rollback: one that has been frozen since it was the leader would find its old key and lease, and one that was down
+// never saw the last leader (see the limits in docs/concepts/safety.md).
 func (w *World) informed() bool {
 	return !slices.ContainsFunc(w.nodes, func(n *node) bool {
 		return n.agent == nil || !n.agent.alive || n.agent.halted() || n.agent.Known.Cluster.LeaderEpoch.Epoch != w.store.decoded().LeaderEpoch.Epoch
@@ -103,7 +105,7 @@ func (s *store) restore(old content) {
 	}
 }
 
-// wentBack has the checks forget what the store has forgotten.
+// rolledBack resets the state of the checks to match the restored store.
 func (c *checks) wentBack() {
 	d := c.store.decoded()
 	c.epoch = d.LeaderEpoch.Epoch

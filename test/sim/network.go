@@ -2,12 +2,12 @@ package sim
 
 import "time"
 
-// network joins the nodes (0 to n-1) with one another and with the store, whose index is n, and with a remote cluster behind it. Links
-// are cut one way. What is sent on a cut link is lost, or held back by the kernel's retries until the link is whole again.
+// network connects the nodes (0 to n-1), the store (n) and a remote cluster (n+1). Links are cut per direction. A
+// message on a cut link is lost, or retransmitted until the link is restored.
 type network struct {
 	w    *World
-	cut  [][]int         // reasons for the link from → to to be cut
-	slow []time.Duration // adds to the delay of each message from or to a node
+	cut  [][]int         // number of active cuts of each link, indexed by sender and receiver
+	slow []time.Duration // extra latency for messages from or to each node
 }
 
 func newNetwork(w *World, nodes int) *network {
@@ -20,7 +20,7 @@ func newNetwork(w *World, nodes int) *network {
 
 func (n *network) open(from, to int) bool { return n.cut[from][to] == 0 }
 
-// both says whether a connection between two can live.
+// both reports whether the link between a and b works in both directions.
 func (n *network) both(a, b int) bool { return n.open(a, b) && n.open(b, a) }
 
 func (n *network) delay(from, to int) time.Duration {
@@ -32,21 +32,21 @@ func (n *network) delay(from, to int) time.Duration {
 	return d
 }
 
-// outcome is what a caller learns of a request.
+// outcome is the result of a request as seen by the caller.
 type outcome uint8
 
 const (
 	answered outcome = iota
-	// refused: it was certainly not carried out.
+	// refused means that the request was definitely not executed.
 	refused
-	// silent: no answer came. It may have been carried out, or be so later.
+	// timedOutRequest means that no response arrived. The request may have been executed, or may be executed later.
 	silent
 )
 
-// linkPatience is how long the kernel tries to get something over a link.
+// retransmitTimeout is how long the kernel retransmits a message.
 const linkPatience = 15 * time.Second
 
-// send brings something from one place to another after a time. On a cut link it is lost, or tried again.
+// send delivers a message after d. On a cut link the message is lost or retransmitted.
 func (n *network) send(d time.Duration, from, to int, patience time.Duration, arrive func()) {
 	n.w.after(d, func() {
 		switch {
@@ -61,8 +61,8 @@ func (n *network) send(d time.Duration, from, to int, patience time.Duration, ar
 	})
 }
 
-// request waits for an answer, and says how that went. Serve runs at the other end and answers there, or never does. Only after answered may
-// the caller look at what it found.
+// request sends a request and waits for its outcome. serve runs at the destination and may never respond. The caller
+// may use the results of serve only if the outcome is responded.
 func (n *network) request(t *task, to int, timeout time.Duration, serve func(answer func(outcome))) outcome {
 	from, gen, result := t.n.index, t.gen, silent
 	n.send(n.delay(from, to), from, to, linkPatience, func() {
@@ -81,13 +81,13 @@ func (n *network) request(t *task, to int, timeout time.Duration, serve func(ans
 	return result
 }
 
-// sever cuts a link one way and gives what mends it.
+// sever cuts a link in one direction and returns a function that restores it.
 func (n *network) sever(from, to int) (mend func()) {
 	n.cut[from][to]++
 	return func() { n.cut[from][to]-- }
 }
 
-// severBoth cuts both ways.
+// severBoth cuts a link in both directions.
 func (n *network) severBoth(a, b int) (mend func()) {
 	x, y := n.sever(a, b), n.sever(b, a)
 	return func() { x(); y() }

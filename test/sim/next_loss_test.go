@@ -8,9 +8,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// TestTheLossOfANewLeaderFindsTheNext: both voters had all of the lost leader's log. One took over and is lost in the same moment,
-// before anything is known of the other: that one leads, and nobody comes back for it.
-func TestTheLossOfANewLeaderFindsTheNext(t *testing.T) {
+// Both voters have all WAL of the failed leader. One acquires the key and fails immediately, before it has observed the
+// other. The remaining member must become the leader although neither failed node returns.
+func TestQuorumFailover_NewLeaderFailsImmediately(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
 		cfg := Calm(3)
@@ -19,7 +19,7 @@ func TestTheLossOfANewLeaderFindsTheNext(t *testing.T) {
 		w := NewWorld(seed, cfg, true)
 		defer w.Close()
 		if !w.runUntil(bootPatience, func() bool { return w.checks.lively() == "" }) {
-			t.Fatal("not whole: " + w.checks.lively())
+			t.Fatal("not converged: " + w.checks.lively())
 		}
 		level := func() bool {
 			e := w.store.decoded().Sync.QuorumConfig
@@ -28,11 +28,11 @@ func TestTheLossOfANewLeaderFindsTheNext(t *testing.T) {
 		for lost := range 2 {
 			p := w.node(w.checks.holder)
 			if lost == 0 && !w.runUntil(time.Minute, level) {
-				t.Fatal("never level")
+				t.Fatal("the standbys never caught up")
 			}
 			p.powerOff()
 			if !w.runUntil(time.Minute, func() bool { return w.checks.holder != p.name }) {
-				t.Errorf("seed %d: nobody follows %s\n%s", seed, p.name, strings.Join(w.story, "\n"))
+				t.Errorf("seed %d: no member replaced the leader %s\n%s", seed, p.name, strings.Join(w.story, "\n"))
 				return
 			}
 		}

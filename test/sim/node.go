@@ -11,11 +11,12 @@ import (
 
 // node is one machine with its disk and processes.
 type node struct {
-	// keepsLog: its server gives its log to nobody. lent is the last that a server gave this one which should have kept it.
+	// withholdsWAL is set while the server refuses to serve WAL. uncheckedWAL is the last record that this node
+	// received from a server that should have withheld it.
 	keepsLog bool
 	lent     record
-	// offers are those that could have led soon when this node last took the key. Answered is where the log of each other node ended
-	// when it last answered this one.
+	// offers are the members that were eligible soon when this node last acquired the key. probedLSN is the end of each
+	// other node's WAL when it last responded to this node.
 	offers   []*node
 	answered map[*node]election.LSN
 	w        *World
@@ -30,41 +31,41 @@ type node struct {
 
 	disk     disk
 	retired  []disk
-	newestTL election.Timeline // the highest timeline whose history file lies here
-	// upstream is whom the files follow, kept the state directory's word on that. The files were written for a synchronous mode, and for a
-	// revision of the configuration.
+	newestTL election.Timeline // the highest timeline with a local history file
+	// upstream is the upstream in the configuration files, and kept is the upstream recorded in the state directory.
+	// written and config are the synchronous mode and the configuration revision for which the files were written.
 	upstream string
 	kept     member.Upstream
 	members  []string // see election.Local.Members
 	written  election.SyncMode
 	config   int64
 	slots    []election.Slot
-	sync     syncFiles        // what the files say of synchronous replication
-	bound    *member.Freezing // the durable record of a freeze, of the boot boundIn
+	sync     syncFiles        // the synchronous replication settings in the files
+	bound    *member.Freezing // the durable freeze record, written during boot freezeBoot
 	boundIn  int
-	reserved election.Timeline // the timeline that the next promotion begins
+	reserved election.Timeline // the timeline for the next promotion
 	pg       server
 	fencer   fencer
 	agent    *agent
-	lives    int // of the agent
-	// leader epoch is the newest that an agent saw here.
+	lives    int // number of agent starts
+	// leaderEpoch is the newest leader epoch that an agent on this node has seen.
 	leaderEpoch election.LeaderEpoch
-	names       int     // counts how often the file was given another name
-	api         string  // where its agent answers
-	dialect     dialect // the version that is installed
+	names       int     // number of renames in the configuration file
+	api         string  // the agent's REST API URL
+	dialect     dialect // the installed version
 
 	slowUntil, mutedUntil, fullUntil time.Duration
 
-	checkpointAfter time.Duration // a checkpoint that the agent asks for ends no sooner
+	checkpointAfter time.Duration // earliest completion of a checkpoint that the agent requests
 	restartGen      int
 }
 
 func (n *node) now() election.Instant { return n.clock.read(n.w.now) }
 
-// trueTime says how much true time passes while the node's clock moves on by d.
+// trueTime converts a duration on the node's clock to true time.
 func (n *node) trueTime(d time.Duration) time.Duration { return n.clock.duration(max(d, 0)) }
 
-// trueAt is the first moment at which the node's clock shows at least t.
+// trueAt returns the first true time at which the node's clock shows at least t.
 func (n *node) trueAt(t election.Instant) time.Duration {
 	at := n.clock.since + n.clock.duration(t-n.clock.base)
 	for n.clock.read(at) < t {
@@ -75,7 +76,7 @@ func (n *node) trueAt(t election.Instant) time.Duration {
 
 func (n *node) learn(tl election.Timeline) { n.newestTL = max(n.newestTL, tl) }
 
-// branch begins a timeline at the end of the log.
+// branch starts a new timeline at the end of the WAL.
 func (n *node) branch(next election.Timeline) {
 	d := &n.disk
 	d.hist = append(slices.Clone(d.hist), election.HistoryEntry{Timeline: d.tl, Switch: d.end()})
@@ -83,7 +84,7 @@ func (n *node) branch(next election.Timeline) {
 	n.learn(next)
 }
 
-// slowDisk is what a slow disk adds to an operation.
+// slowDisk returns the extra latency of a disk operation.
 func (n *node) slowDisk() time.Duration {
 	if n.w.now < n.slowUntil {
 		return n.w.tail(100*time.Millisecond, 15*time.Second)
@@ -91,10 +92,10 @@ func (n *node) slowDisk() time.Duration {
 	return 0
 }
 
-// errFull is what every write on a full disk comes to.
+// errFull is returned by every write to a full disk.
 var errFull = failure{election.ClassEnv, "no space left on device"}
 
-// full says that nothing more can be written here.
+// full reports whether the disk is full.
 func (n *node) full() bool { return n.w.now < n.fullUntil }
 
 func (n *node) startAgent() {
@@ -108,7 +109,7 @@ func (n *node) startAgent() {
 	n.agent.begin()
 }
 
-// killAgent kills the agent; its supervisor starts another one later.
+// killAgent kills the agent. Its supervisor restarts it later.
 func (n *node) killAgent(again time.Duration) {
 	if n.agent == nil || !n.agent.alive {
 		return
@@ -130,7 +131,7 @@ func (n *node) superviseAgent(again time.Duration) {
 	})
 }
 
-// strike counts the long jobs that a death comes into the midst of.
+// countInterrupted counts the job, if any, that a crash interrupts.
 func (n *node) strike() {
 	if n.agent != nil && n.agent.alive && n.agent.Job.Kind != election.JobNone {
 		n.w.Struck[string(n.agent.Job.Kind)]++
@@ -160,14 +161,14 @@ func (n *node) freezeFencer() (thaw func()) {
 	}
 	goOn, pid := f.freeze(), f.pid
 	return func() {
-		if f.pid == pid && f.frozen == 1 { // else another one stands still, or this one for another reason
+		if f.pid == pid && f.frozen == 1 { // otherwise the fencer was replaced, or another freeze is active
 			f.takeOver()
 		}
 		goOn()
 	}
 }
 
-// freeze stops everything on the node; its clock goes on.
+// freeze suspends all processes on the node. Its clock keeps running.
 func (n *node) freeze() (thaw func()) {
 	if !n.power {
 		return func() {}
@@ -186,7 +187,7 @@ func (n *node) freeze() (thaw func()) {
 		if n.frozen > 0 {
 			return
 		}
-		// The fencer is first: it stops the backends before they can run on.
+		// The fencer runs first, so it kills the backends before they resume.
 		n.fencer.goOn()
 		n.fencer.afterThaw()
 		n.pg.flush()
@@ -199,7 +200,7 @@ func (n *node) freeze() (thaw func()) {
 	}
 }
 
-// powerOff ends everything at once. What was flushed stays.
+// powerOff terminates all processes immediately. Flushed data survives.
 func (n *node) powerOff() {
 	if !n.power {
 		return
@@ -222,7 +223,7 @@ func (n *node) powerOff() {
 	n.w.checks.health(n)
 }
 
-// powerOn boots the machine: another boot id, a clock that begins anew.
+// powerOn boots the machine with a new boot ID and a reset clock.
 func (n *node) powerOn() {
 	if n.power {
 		return
@@ -238,14 +239,14 @@ func (n *node) powerOn() {
 	n.superviseAgent(n.w.between(time.Second, 3*time.Second))
 }
 
-// restoreBackup replaces the data of a standby by an older copy of itself, as a person might.
+// restoreBackup replaces a standby's data directory with an older backup of it, as an operator might.
 func (n *node) restoreBackup() {
 	d := &n.disk
 	keep := len(d.wal) - 1 - n.w.rng.IntN(40)
 	if d.kind != election.DataCluster || !n.power || keep < 1 || d.wal[keep-1].tl != d.tl || d.wal[keep-1].tl == 0 {
 		return
 	}
-	n.w.note(n.index, "an older copy of the data is restored, which ends at %s", d.wal[keep-1].end)
+	n.w.note(n.index, "an older backup is restored, which ends at %s", d.wal[keep-1].end)
 	n.killAgent(n.w.between(100*time.Millisecond, time.Second))
 	n.killFencer()
 	n.pg.exit("restored")

@@ -12,9 +12,9 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// The own server as a member's code meets it: its files and its processes.
+// This file implements the configuration and process operations of member.Server.
 
-// failure is an error whose class is known where it arose.
+// failure is an error with a known failure class.
 type failure struct {
 	class election.FailureClass
 	what  string
@@ -50,7 +50,8 @@ func (s shell) OwnConfig() ([]byte, error) {
 	return set.encode(), nil
 }
 
-// Configure writes the files. A member that is frozen follows nobody for the sake of the leader key that it froze against.
+// Configure writes the configuration files. It refuses to set an upstream while the member is frozen against the
+// current leader key.
 func (s shell) Configure(v *election.View, standby bool, up member.Upstream) (member.Changed, error) {
 	n, config, mode := s.n, s.Known.Cluster.ConfigRev, s.Policy.Sync.Mode
 	rev := v.Store.Cluster.Leader.ModRevision
@@ -65,7 +66,7 @@ func (s shell) Configure(v *election.View, standby bool, up member.Upstream) (me
 	changed := member.Changed{Files: n.upstream != up.Name || mode != n.written, RestartNeeded: config%2 == 0 && config != n.config}
 	n.upstream, n.written, n.config = up.Name, mode, config
 	if s.w.cfg.SyncTasks && standby && !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
-		// The setting is the user's again, so the rewritten files no longer have what was preloaded.
+		// pgha no longer manages the setting, so the rewritten files drop the preloaded value.
 		changed.Files = changed.Files || n.sync.setting.Wait > 0
 		n.writeSync(election.SyncSetting{})
 		s.preloaded = postgres.Life{}
@@ -84,7 +85,8 @@ func (s shell) KeepUpstream(up member.Upstream) error {
 	return nil
 }
 
-// write puts a setting into the files and has the server read it. A reload that comes late finds what the files say by then.
+// write writes a setting to the files and requests a reload. A delayed reload reads whatever the files contain at that
+// time.
 func (s shell) write(ctx context.Context, setting election.SyncSetting) error {
 	if s.n.full() {
 		return errFull
@@ -99,7 +101,7 @@ func (s shell) SetSync(ctx context.Context, setting election.SyncSetting) (membe
 	if s.w.bug(BugPromoteAlone) && s.Job.Kind == election.JobPromote {
 		setting = election.SyncSetting{}
 	}
-	prepared := pg.sync.setting.Wait > 0 // from one that is not empty to another nothing goes unconfirmed
+	prepared := pg.sync.setting.Wait > 0 // commits keep waiting during a change between non-empty settings
 	if err := s.write(ctx, setting); err != nil {
 		return member.SyncProof{}, err
 	}
@@ -107,21 +109,21 @@ func (s shell) SetSync(ctx context.Context, setting election.SyncSetting) (membe
 	for limit := s.now() + 2*time.Second; ; {
 		switch {
 		case pg.pid != pid || files.gen != gen || !pg.running():
-			return member.SyncProof{}, errNot("the server or its files changed meanwhile")
+			return member.SyncProof{}, errNot("the server restarted or its configuration changed")
 		case pg.state == srvStandby && (prepared || pg.sync.gen == gen):
 			return member.SyncProof{Loaded: true}, nil
 		case pg.state == srvPrimary && !pg.halted() && (pg.proven() || s.w.bug(BugShowIsInForce) && pg.master.gen == gen):
 			s.proof = syncProof{pid, gen, s.n.disk.end()}
-			s.note("synchronous standbys in force: %s, barrier %s", setting, s.proof.barrier)
+			s.note("synchronous standbys applied: %s, barrier %s", setting, s.proof.barrier)
 			return member.SyncProof{InForce: true}, nil
 		}
 		if s.now() > limit || !s.Sleep(ctx, 20*time.Millisecond) {
-			return member.SyncProof{Why: "too slow"}, nil
+			return member.SyncProof{Why: "timed out"}, nil
 		}
 	}
 }
 
-// Freeze records, stops the walreceiver, and waits until all that was received has been replayed.
+// Freeze records the freeze, stops the WAL receiver, and waits until all received WAL is replayed.
 func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen, recorded bool, err error) {
 	n := s.n
 	s.Sleep(ctx, s.w.between(time.Millisecond, 20*time.Millisecond)+n.slowDisk())
@@ -136,11 +138,11 @@ func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen
 		return f, true, err
 	}
 	if n.pg.goOn() {
-		return f, true, errNot("the server ends")
+		return f, true, errNot("the server is exiting")
 	}
 	for pid := n.pg.pid; !n.pg.stands(); {
 		if n.pg.pid != pid || !s.Sleep(ctx, 10*time.Millisecond) {
-			return f, true, errNot("not proven")
+			return f, true, errNot("could not verify the freeze")
 		}
 	}
 	f = member.Frozen{Timeline: n.disk.tl, LSN: n.disk.end(), Since: n.pg.started()}
@@ -150,7 +152,8 @@ func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen
 	return f, true, nil
 }
 
-// stands says that no walreceiver runs and that everything received has been replayed: the log moves no more.
+// walStable reports whether the WAL receiver has stopped and all received WAL is replayed, so that the end of the WAL
+// is final.
 func (s *server) stands() bool {
 	return s.state == srvStandby && !s.halted() && !s.restoring() && s.stream == nil && s.upstream == "" && (s.replayed >= s.disk().end() || s.w.bug(BugVoteReceiveLSN))
 }
@@ -183,7 +186,7 @@ func (s shell) Accepts(context.Context) bool {
 }
 
 func (s shell) StartFailure() error {
-	return failure{election.ClassEnv, "the server exited at its start"}
+	return failure{election.ClassEnv, "the server exited during startup"}
 }
 
 func (s shell) BeforeStandby(_ context.Context, v *election.View, up member.Upstream) error {
@@ -208,11 +211,11 @@ func (s shell) AwaitPromotion(ctx context.Context) error {
 	for limit := s.now() + promotePatience; !s.Accepts(ctx) || s.n.pg.state != srvPrimary; {
 		switch {
 		case s.Stopping:
-			return errNot("the agent is told to stop")
+			return errNot("the agent is stopping")
 		case s.Fencer.IsDown():
 			return errNot("the server exited")
 		case s.now() > limit:
-			return errNot("recovery does not end")
+			return errNot("timed out waiting for the end of recovery")
 		case !s.Sleep(ctx, pollEvery):
 			return ctx.Err()
 		}
@@ -233,7 +236,7 @@ func (s shell) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(ctx
 func (s shell) StopPatience() time.Duration           { return time.Minute }
 func (s shell) Answers(ctx context.Context) bool      { return s.Accepts(ctx) }
 
-// What the real agent looks at or does besides, and nothing here depends on.
+// The remaining methods of the real agent have no effect on the simulation.
 
 func (s shell) Applied(member.Changed)                                             {}
 func (s shell) CallMe(string) string                                               { return "" }

@@ -7,27 +7,27 @@ import (
 	real "github.com/pgha/pgha/internal/fencer"
 )
 
-// A paused cluster is the operator's: its agents promote, start and stop nothing, and its fencers let a
-// writable server be, whose deadline passes or who never had one. So while a fencer has that policy, and
-// for a moment after, the checks of one writer do not speak of its server.
+// The operator is responsible for a paused cluster. Its agents do not promote, start or stop servers, and its fencers
+// do not kill a writable server whose deadline has passed or that never had one. The single-writer checks therefore
+// exclude a server while its fencer has that policy, and briefly afterwards.
 
-// unarmedGrace is how long a writable server may run without a token before the fencer ends it.
+// unarmedGrace is how long a writable server may run without a token before the fencer kills it.
 const unarmedGrace = time.Second
 
-// pause has an operator pause the cluster, for as long as a fault lasts.
+// pause pauses the cluster for the duration of a fault.
 func (w *World) pause() {
 	if w.wanted.Pause {
 		return
 	}
 	w.change("pause", func(s *settings) { s.Pause = true })
-	w.mending(w.spell(), func() { w.change("end of the pause", func(s *settings) { s.Pause = false }) })
+	w.mending(w.spell(), func() { w.change("resume", func(s *settings) { s.Pause = false }) })
 }
 
-// obey takes over the policy towards a writable server that no deadline speaks for.
+// setPolicy sets the policy for a writable server that has no valid deadline.
 func (f *fencer) obey(p real.Policy) error {
 	if f.mem.letsBe() && p != real.PolicyObserve {
 		f.spared = f.w.now + unarmedGrace + deadlineSlack
-		if f.mem.Armed { // perhaps by a word given during the pause, behind which there is no lease
+		if f.mem.Armed { // a deadline set during the pause may not be backed by a lease
 			f.spared = max(f.spared, f.n.trueAt(f.mem.Token.Until)+deadlineSlack)
 		}
 	}
@@ -37,7 +37,7 @@ func (f *fencer) obey(p real.Policy) error {
 	return nil
 }
 
-// lapse ends the token and lets the server run on.
+// lapse invalidates the token without killing the server.
 func (f *fencer) lapse() {
 	f.w.note(f.n.index, "fencer: deadline of epoch %d passed, and the cluster is paused", f.mem.Token.Arm)
 	arm := f.mem.Token.Arm
@@ -47,37 +47,37 @@ func (f *fencer) lapse() {
 	f.tell(real.Event{Kind: real.EventLapsed, Arm: arm})
 }
 
-// leaveBehind is the death, or the standing still, of a fencer that was about to end what a pause had left
-// writable: that is up to the next one now, or to it when it runs again, with the same time.
+// suspendGrace is called when the fencer dies or freezes before it has killed a server that a pause left writable. The
+// grace period restarts when a fencer runs again.
 func (f *fencer) leaveBehind() {
 	if !f.mem.Armed && f.bound() {
 		f.spared = math.MaxInt64
 	}
 }
 
-// goOn is the same for a fencer that stood still with its node.
+// extendGrace restarts the grace period for a fencer that was frozen with its node.
 func (f *fencer) goOn() {
 	if !f.mem.Armed && f.bound() {
 		f.spared = max(f.spared, f.w.now+unarmedGrace+deadlineSlack)
 	}
 }
 
-// takeOver begins that time.
+// resumeGrace restarts a suspended grace period.
 func (f *fencer) takeOver() {
 	if f.spared == math.MaxInt64 {
 		f.spared = f.w.now + unarmedGrace + deadlineSlack
 	}
 }
 
-// handsOff says that the server of a node is left to the operator, or was until a moment ago.
+// exempt reports whether a node's server is, or was until recently, the operator's responsibility.
 func (c *checks) handsOff(n *node) bool { return n.fencer.mem.letsBe() || c.now < n.fencer.spared }
 
-// bound says that the server is writable, or was told to become so.
+// mayBeWritable reports whether the server is writable or has been requested to become writable.
 func (f *fencer) bound() bool {
 	return f.n.pg.open || f.n.pg.running() && (f.mem.Primary || f.mem.Promoted)
 }
 
-// leavePaused is the end in order of an agent of a paused cluster: its server runs on without it.
+// leavePaused stops the agent of a paused cluster cleanly. Its server keeps running.
 func (a *agent) leavePaused() {
 	a.spawn(func(t *task) {
 		a.HandsOff(a.ctx())

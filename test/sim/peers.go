@@ -9,22 +9,22 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// The other members, and people, as a member's code meets them.
+// This file implements member.Peers and member.Reporter.
 
-// Ask is answered within a moment, by the agent or by the server, or not at all.
+// Heartbeat probes the leader. Its agent or server responds immediately or not at all.
 func (s shell) Ask(_ context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
 	n := s.w.node(leader.Name)
 	if n == nil || !s.w.answersHeartbeat(s.n, n, within) {
 		return 0, false
 	}
 	if b := n.agent; b != nil && !b.halted() && b.alive && (!mute || s.w.bug(BugLateRed)) {
-		b.HeardBy(s.n.name, revision, b.now()) // the answer was given now
+		b.HeardBy(s.n.name, revision, b.now()) // the response is sent now
 		s.w.checks.health(n)
 	}
 	return s.now(), true
 }
 
-// answersHeartbeat says whether a question gets an answer in time: from the agent, or from the server.
+// respondsToHeartbeat reports whether the agent or the server of a node responds within the time limit.
 func (w *World) answersHeartbeat(from, to *node, bound time.Duration) bool {
 	if !to.power || to.frozen > 0 || !w.net.both(from.index, to.index) || w.cfg.Loss > 0 && w.chance(2*w.cfg.Loss) ||
 		w.net.delay(from.index, to.index)+w.net.delay(to.index, from.index) > bound {
@@ -33,7 +33,7 @@ func (w *World) answersHeartbeat(from, to *node, bound time.Duration) bool {
 	return to.agent != nil && to.agent.alive && !to.agent.halted() || to.pg.running() && !to.pg.halted()
 }
 
-// ask puts a question to another member's agent, and says whether it was answered.
+// rpc sends a request to the agent of n and reports whether it responded.
 func (n *node) ask(t *task, patience time.Duration, serve func(b *agent, reply func())) bool {
 	return answered == n.w.net.request(t, n.index, patience, func(answer func(outcome)) {
 		if b := n.agent; b != nil && b.alive {
@@ -44,7 +44,8 @@ func (n *node) ask(t *task, patience time.Duration, serve func(b *agent, reply f
 	})
 }
 
-// askEach asks others, each beside the rest, until all have answered or the time is over. It gives the answers by name.
+// requestAll queries the named members concurrently, until all have responded or the timeout expires. It returns the
+// responses by name.
 func askEach[T any](ctx context.Context, s shell, names []string, patience time.Duration, answer func(t *task, b *agent, name string) T) map[string]T {
 	heard, open := map[string]T{}, 0
 	for _, name := range names {
@@ -98,7 +99,7 @@ func (s shell) Probe(ctx context.Context, others []election.Member) (answers []e
 	return answers
 }
 
-// probed says what the own server is, to whoever asks for a member of a name.
+// probed returns this agent's response to a probe for the member with the given name.
 func (a *agent) probed(name string) election.Probe {
 	var v election.View
 	a.View(&v)
@@ -110,14 +111,14 @@ func (a *agent) probed(name string) election.Probe {
 	return pr
 }
 
-// AskPromises asks each of them. Nobody promises for another, whose name he had.
+// RequestPromises requests a promise from each member. A renamed member does not promise under its previous name.
 func (s shell) AskPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember, patience time.Duration) string {
 	var names []string
 	for _, m := range members {
 		names = append(names, m.Name)
 	}
 	heard := askEach(ctx, s, names, patience, func(_ *task, b *agent, name string) election.PromiseAnswer {
-		why := "it is another"
+		why := "the member has a different name"
 		if b.n.name == name {
 			_, why = b.Promise(b.ctx(), s.n.name, b.now(), max(v.Own.TTL, v.Policy.TTL))
 		}
@@ -126,14 +127,14 @@ func (s shell) AskPromises(ctx context.Context, v *election.View, _ uint64, memb
 	if why := election.MissingPromise(s.n.name, members, heard); why != "" {
 		return why
 	}
-	if s.w.bug(BugSetGivenUp) { // the set that was asked counts, whatever there is by now
+	if s.w.bug(BugSetGivenUp) { // evaluate the round against the set that was queried, not the current one
 		s.Known.Cluster.Failsafe = append(slices.Clip(members), election.FailsafeMember{Name: s.n.name, APIURL: s.n.api})
 		s.Promises.Last.Unsettled, s.Promises.Last.Opening = nil, false
 	}
 	return ""
 }
 
-// Candidate is answered by what the other agent saw at its last look.
+// Candidate checks a candidate against its agent's last observation.
 func (s shell) Candidate(_ context.Context, m election.Member, byHand bool) error {
 	var answer election.CandidateAnswer
 	if n := s.w.node(m.Name); n == nil || !n.ask(s.w.running, 4*probeTime, func(b *agent, reply func()) {
@@ -142,12 +143,12 @@ func (s shell) Candidate(_ context.Context, m election.Member, byHand bool) erro
 		answer = election.OwnAnswer(v, b.Lives())
 		reply()
 	}) {
-		return errNot("the candidate does not answer")
+		return errNot("the candidate does not respond")
 	}
 	return election.JudgeCandidate(m.Name, answer, byHand)
 }
 
-// CaughtUp waits until the candidate says that it has received the log up to end.
+// CaughtUp waits until the candidate reports that it has received WAL up to end.
 func (s shell) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	n := s.w.node(m.Name)
 	switch {

@@ -7,73 +7,73 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// serverState is where a server is in its life.
+// serverState is the lifecycle state of a server.
 type serverState uint8
 
 const (
 	srvDown     serverState = iota
-	srvStarting             // recovering, no connections
+	srvStarting             // in recovery, not accepting connections
 	srvStandby
 	srvPrimary
-	srvStopping // told to stop; how far it is, is in the fields
-	srvOrphaned // the postmaster is dead, its backends are not
+	srvStopping // shutdown was requested
+	srvOrphaned // the postmaster is dead, but backends are still running
 )
 
-// server is one PostgreSQL server: processes, not data.
+// server models the processes of one PostgreSQL server. Its data is in disk.
 type server struct {
 	proc
 	state       serverState
-	failed      int              // how many starts in a row failed by chance
-	since       time.Duration    // when it was started
-	open        bool             // there are backends that can acknowledge a commit
-	local       bool             // it listens to nobody outside (bootstrap)
+	failed      int              // consecutive random start failures
+	since       time.Duration    // start time
+	open        bool             // backends exist that can acknowledge a commit
+	local       bool             // accepts only local connections (during bootstrap)
 	asked       bool             // promotion was requested
-	replayed    election.LSN     // how far a standby has replayed
-	outgrown    bool             // its replay is paused: the primary has a larger setting
-	received    bool             // a walreceiver ran in this life
-	asksArchive election.Instant // when its stream ended while the archive hung; zero: it did not
+	replayed    election.LSN     // a standby's replay position
+	outgrown    bool             // replay is paused because the primary has a higher setting
+	received    bool             // a WAL receiver has run since the start
+	asksArchive election.Instant // when streaming ended while the archive was hung, or zero
 	upstream    string
 	stream      *stream
 	dials       int
-	senders     []*stream // the streams to standbys, in the order in which they came
-	served      int       // counts them
-	// What the postmaster and the checkpointer have loaded.
+	senders     []*stream // streams to standbys, in connection order
+	served      int       // number of walsenders started
+	// The settings that the postmaster and the checkpointer have loaded.
 	master, sync syncFiles
 	waiters      []record     // commits that have not been acknowledged yet
-	released     election.LSN // up to there their backends may answer the clients
-	// leader epoch is the epoch in which this server was made writable.
+	released     election.LSN // commits up to this LSN may be acknowledged
+	// leaderEpoch is the epoch in which this server became writable.
 	leaderEpoch uint64
-	began       record // the end of its log when it became a primary
+	began       record // the last WAL record when it became a primary
 }
 
 // stream is a replication connection.
 type stream struct {
 	from, to *server
-	number   int // of its walsender
+	number   int // PID of the walsender
 	fromPid  int
 	toPid    int
-	acked    election.LSN // as the primary knows
+	acked    election.LSN // the flush position known to the primary
 	busy     bool
-	behind   bool // it has not had all the log yet, and confirms nothing before (PostgreSQL's state "catchup")
+	behind   bool // in state "catchup", in which confirmations do not count
 	stuck    time.Duration
-	// closed at the standby's end, ended at the primary's: its walsender is gone.
+	// closed is set when the standby's end is closed, and ended when the walsender has exited.
 	closed, ended bool
-	wire          time.Duration // when the last thing sent to the primary arrives
-	sync          syncFiles     // what the walsender has loaded
+	wire          time.Duration // arrival time of the last message to the primary
+	sync          syncFiles     // the settings that the walsender has loaded
 }
 
 func (s *server) disk() *disk { return &s.n.disk }
 
-// running says that there is a postmaster.
+// running reports whether the postmaster is alive.
 func (s *server) running() bool { return s.state != srvDown && s.state != srvOrphaned }
 
-// canAck says whether a client's commit could be acknowledged at this very moment.
+// canAck reports whether the server could acknowledge a commit now.
 func (s *server) canAck() bool { return s.open && !s.local && !s.halted() && s.n.power }
 
-// settle tells the checks that writability may have changed.
+// settle runs the checks after writability may have changed.
 func (s *server) settle() { s.w.checks.writable(s.n) }
 
-// setOpen lets backends acknowledge, or no longer.
+// setOpen sets whether backends can acknowledge commits.
 func (s *server) setOpen(open bool) {
 	if s.open == open {
 		return
@@ -82,12 +82,12 @@ func (s *server) setOpen(open bool) {
 	if open {
 		s.client()
 	} else {
-		s.waiters = nil // whoever waits is cut off without an answer
+		s.waiters = nil // waiting clients are disconnected without a response
 	}
 	s.settle()
 }
 
-// client commits as long as this life of the server takes commits.
+// client generates commits for as long as this postmaster accepts them.
 func (s *server) client() {
 	w, pid := s.w, s.pid
 	w.after(w.between(w.cfg.CommitEvery/2, w.cfg.CommitEvery*3/2), func() {
@@ -98,7 +98,7 @@ func (s *server) client() {
 	})
 }
 
-// later runs a step of the server's own life, unless that life is over by then.
+// later runs step after d, unless this postmaster has exited by then.
 func (s *server) later(d time.Duration, step func()) {
 	pid := s.pid
 	s.w.after(d, func() {
@@ -110,11 +110,11 @@ func (s *server) later(d time.Duration, step func()) {
 	})
 }
 
-// mostFailures is how often in a row a start fails by chance: the pause after it doubles each time, and bad luck alone
-// would outlast every bound.
+// maxStartFailures limits consecutive random start failures. The backoff doubles after each, so an unlucky sequence
+// could otherwise exceed any liveness bound.
 const mostFailures = 5
 
-// start makes a postmaster. What it becomes is decided by what lies on disk.
+// start starts a postmaster. The data directory determines its role.
 func (s *server) start(upstream string, local bool) {
 	w, d := s.w, s.disk()
 	s.begin()
@@ -150,7 +150,7 @@ func (s *server) start(upstream string, local bool) {
 	})
 }
 
-// lead lets a server write.
+// lead makes the server a writable primary.
 func (s *server) lead(promoted bool) {
 	d := s.disk()
 	d.ctl.State, d.signal = wal.InProduction, false
@@ -159,7 +159,7 @@ func (s *server) lead(promoted bool) {
 	s.setOpen(true)
 }
 
-// overflow ends a server whose disk is full at the moment at which it needs another piece of log.
+// overflow crashes a server with a full disk when it needs a new WAL segment.
 func (s *server) overflow() {
 	if !s.n.full() {
 		return
@@ -180,7 +180,7 @@ func (s *server) becomeStandby() {
 	w.note(s.n.index, "server is a standby on timeline %d at %s", d.tl, d.end())
 }
 
-// catchUpReplay replays what lies in the local log, in steps.
+// catchUpReplay replays the local WAL after a delay.
 func (s *server) catchUpReplay() {
 	d := s.disk()
 	if s.state != srvStandby || s.replayed >= d.end() {
@@ -199,8 +199,8 @@ func (s *server) noteReplay() {
 	d.ctl.MinRecoveryEndTimeline, d.ctl.MinRecoveryEnd = d.tl, s.replayed
 }
 
-// promote ends recovery: everything in the local log is replayed first, then a new timeline begins. Numbers below the one that the leader
-// epoch reserved may have been used by others: their history files were put here so that PostgreSQL passes them over.
+// promote replays all local WAL, ends recovery and starts a new timeline. Other members may have used the numbers below
+// the timeline that the leader epoch reserved, so placeholder history files make PostgreSQL skip them.
 func (s *server) promote() {
 	if s.state != srvStandby || s.asked || s.goOn() {
 		return
@@ -217,8 +217,8 @@ func (s *server) promote() {
 		s.n.branch(next)
 		d.append(w.newRecord(next, d.end(), 200))
 		d.ctl.MinRecoveryEndTimeline, d.ctl.MinRecoveryEnd = next, d.end()
-		// The walsender of a standby that streams already loads the files before it begins the new timeline,
-		// and confirms nothing of that before.
+		// The walsender of a cascading standby reloads the configuration before it switches to the new timeline, and
+		// confirms no WAL of that timeline earlier.
 		for _, st := range s.senders {
 			st.sync = s.master
 		}
@@ -227,7 +227,7 @@ func (s *server) promote() {
 	})
 }
 
-// checkpoint writes a checkpoint record. That of a standby rests on one that it has received.
+// checkpoint writes a checkpoint record. On a standby it performs a restartpoint instead.
 func (s *server) checkpoint() {
 	d := s.disk()
 	if s.state == srvStandby && len(d.wal) > 0 {
@@ -241,8 +241,8 @@ func (s *server) checkpoint() {
 	s.push()
 }
 
-// stopFast shuts down cleanly: backends go first, then the shutdown checkpoint is written and sent
-// to the standbys that are connected, then the postmaster exits.
+// stopFast performs a fast shutdown: the backends exit, the shutdown checkpoint is written and sent to the connected
+// standbys, and the postmaster exits.
 func (s *server) stopFast() {
 	w := s.w
 	switch s.state {
@@ -272,7 +272,7 @@ func (s *server) stopFast() {
 	}
 }
 
-// drain waits until the connected standbys have everything.
+// drain waits until the connected standbys have confirmed all WAL.
 func (s *server) drain(limit time.Duration) {
 	w := s.w
 	for _, st := range s.senders {
@@ -288,17 +288,17 @@ func (s *server) drain(limit time.Duration) {
 	s.later(w.tail(2*time.Millisecond, 2*time.Second)+archiver, func() { s.exit("shut down") })
 }
 
-// stopImmediate ends all backends without a checkpoint.
+// stopImmediate terminates all backends without a checkpoint.
 func (s *server) stopImmediate() {
 	if !s.running() {
 		return
 	}
 	w := s.w
 	s.state = srvStopping
-	s.later(w.tail(time.Millisecond, 300*time.Millisecond), func() { s.exit("stopped at once") })
+	s.later(w.tail(time.Millisecond, 300*time.Millisecond), func() { s.exit("immediate shutdown") })
 }
 
-// killPostmaster is kill -9 of the postmaster alone: backends live on until they notice.
+// killPostmaster sends SIGKILL to the postmaster only.
 func (s *server) killPostmaster() {
 	if !s.running() {
 		return
@@ -307,14 +307,14 @@ func (s *server) killPostmaster() {
 	if !s.open {
 		s.end("postmaster killed")
 	} else {
-		// Backends and walsenders go on until they notice.
-		w.note(s.n.index, "server ends: postmaster killed")
+		// Backends and walsenders keep running until they detect the postmaster's death.
+		w.note(s.n.index, "server exits: postmaster killed")
 		s.hangUp()
 		s.state = srvOrphaned
 		pid := s.pid
 		w.after(w.between(500*time.Millisecond, 8*time.Second), func() {
 			if s.pid == pid && s.state == srvOrphaned {
-				s.end("orphans notice")
+				s.end("orphaned backends exit")
 				s.setOpen(false)
 			}
 		})
@@ -322,7 +322,7 @@ func (s *server) killPostmaster() {
 	s.n.fencer.exited(s.pid)
 }
 
-// exit leaves no process.
+// exit terminates all server processes.
 func (s *server) exit(why string) {
 	ran := s.running()
 	s.end(why)
@@ -334,7 +334,7 @@ func (s *server) exit(why string) {
 
 func (s *server) end(why string) {
 	if s.state != srvDown {
-		s.w.note(s.n.index, "server ends: %s", why)
+		s.w.note(s.n.index, "server exits: %s", why)
 	}
 	s.hangUp()
 	for _, st := range s.senders {
@@ -345,7 +345,7 @@ func (s *server) end(why string) {
 	s.kill()
 }
 
-// freeze stops the processes of the server until the result is called.
+// freeze suspends the server's processes until thaw is called.
 func (s *server) freeze() (thaw func()) {
 	goOn := s.proc.freeze()
 	s.settle()

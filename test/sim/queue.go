@@ -2,10 +2,10 @@ package sim
 
 import "time"
 
-// queue has the events to come, the earliest first, and of one moment the one that was scheduled first. It is a heap of four children each.
+// queue is a 4-ary min-heap of events, ordered by time and then by scheduling order.
 type queue []entry
 
-// entry is an event in it. Its time is beside it, because that is looked at most.
+// entry is an element of the queue. The time is stored inline because comparisons read it frequently.
 type entry struct {
 	at  time.Duration
 	seq uint64
@@ -29,7 +29,7 @@ func (q *queue) push(n entry) {
 	h[i] = n
 }
 
-// pop takes the first entry out.
+// pop removes and returns the earliest entry.
 func (q *queue) pop() entry {
 	h := *q
 	first, last := h[0], len(h)-1

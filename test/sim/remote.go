@@ -9,8 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Some worlds begin as a standby cluster (Standby): the members follow a remote cluster until an operator promotes them. Of that one there
-// is a single server, which nothing happens to but that another one takes its place now and then. That may lack the last of the log.
+// addRemote adds the remote cluster that a standby cluster follows until an operator promotes it. The remote cluster is
+// modeled as a single server. Its only fault is an occasional failover, which may lose the most recent WAL.
 
 func (w *World) addRemote(d disk, state serverState) {
 	n := w.newNode(len(w.nodes)+1, "remote", clock{rate: trueRate})
@@ -19,9 +19,9 @@ func (w *World) addRemote(d disk, state serverState) {
 	w.remote = n
 }
 
-// remoteWrites goes on until the members go their own way.
+// remoteWrites generates WAL in the remote cluster until the standby cluster is promoted.
 func (w *World) remoteWrites() {
-	if !w.handed || w.healed && w.cfg.Stays { // what was lost there is not made up for by more
+	if !w.handed || w.healed && w.cfg.Stays { // further WAL must not mask WAL that was lost there
 		return
 	}
 	n := w.remote
@@ -40,7 +40,7 @@ func (w *World) remoteFailsOver() {
 	d := &n.disk
 	if w.cfg.Lossy {
 		for i := w.rng.IntN(6); i > 0 && len(d.wal) > 1 && d.wal[len(d.wal)-2].tl == d.tl; i-- {
-			d.wal = slices.Clip(d.wal[:len(d.wal)-1]) // others share what comes after
+			d.wal = slices.Clip(d.wal[:len(d.wal)-1]) // other nodes share the rest of the array
 		}
 		w.checks.forget(d)
 	}
@@ -48,10 +48,10 @@ func (w *World) remoteFailsOver() {
 		st.close()
 	}
 	n.branch(d.tl + 1)
-	w.note(-1, "the remote cluster goes on on timeline %d at %s", d.tl, d.end())
+	w.note(-1, "the remote cluster fails over to timeline %d at %s", d.tl, d.end())
 }
 
-// loseStore has a standby cluster lose all its keys while no agent runs: what the members have on their disks is all there is then.
+// loseStore deletes all keys of a standby cluster while no agent is running, so that only the members' disks remain.
 func (w *World) loseStore() {
 	if !w.handed || !w.wanted.Standby {
 		return
@@ -65,7 +65,7 @@ func (w *World) loseStore() {
 	})
 }
 
-// promoteCluster has an operator make the members a cluster of their own, as soon as their leader has data that are not too old to lead.
+// promoteCluster promotes the standby cluster as an operator would, once its leader's data is recent enough.
 func (w *World) promoteCluster() {
 	if !w.handed && !w.wanted.Standby {
 		return
@@ -75,7 +75,8 @@ func (w *World) promoteCluster() {
 	past, _ := dcs.DecodeHistory(h.Value)
 	leader := w.node(string(k.Value))
 	unfit := leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
-	// Rule remote.keep_data advises to take the writes back where nobody leads. By an archive nobody can copy from elsewhere either.
+	// Rule remote.keep_data recommends promoting the cluster again if it has no leader. A cluster that follows an
+	// archive cannot clone from the remote cluster either.
 	advised := w.cfg.ByArchive || w.healed && !w.handed && leader == nil && slices.ContainsFunc(w.nodes, (*node).keepsData)
 	if unfit && !advised {
 		w.giveUpKept()
@@ -83,11 +84,11 @@ func (w *World) promoteCluster() {
 		return
 	}
 	w.handed = false
-	w.change("the end of the standby cluster", func(s *settings) { s.Standby = false })
+	w.change("remove standby_cluster", func(s *settings) { s.Standby = false })
 }
 
-// giveUpKept has an operator follow the advice of rule remote.keep_data where nothing else helps: the other site has the writes, and the
-// only data here are a former primary's that went another way.
+// discardDiverged applies the last resort that rule remote.keep_data recommends: if the other site takes the writes and
+// the only local data belongs to a diverged former primary, an operator deletes it.
 func (w *World) giveUpKept() {
 	holders := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.disk.kind != election.DataCluster })
 	if !w.healed || !w.handed || len(holders) != 1 {
@@ -103,17 +104,17 @@ func (n *node) keepsData() bool {
 	return n.agent != nil && n.agent.last != nil && election.DecideOn(n.agent.last).Rule == "remote.keep_data"
 }
 
-// livelyStandby says whether a standby cluster is as it should be; otherwise what is missing.
+// unconvergedStandby is the equivalent of unconverged for a standby cluster.
 func (c *checks) livelyStandby() string {
 	k, ok := c.store.get(dcs.KeyLeader)
 	leader := c.node(string(k.Value))
 	if !ok || leader == nil {
-		return "nobody leads the standby cluster"
+		return "the standby cluster has no leader"
 	}
 	for _, n := range c.nodes {
 		switch st := n.pg.stream; {
 		case n.pg.state != srvStandby || st == nil || st.closed:
-			return n.name + " does not stream"
+			return n.name + " is not streaming"
 		case (n == leader) != (st.from.n == c.remote):
 			return fmt.Sprintf("%s leads, and %s streams from %s", leader.name, n.name, st.from.n.name)
 		}

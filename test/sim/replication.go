@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// follow points a running standby at another upstream, by reload.
+// follow changes the upstream of a running standby, as a reload does.
 func (s *server) follow(upstream string) {
 	if s.upstream == upstream {
 		return
@@ -17,14 +17,14 @@ func (s *server) follow(upstream string) {
 	s.dial(20 * time.Millisecond)
 }
 
-// hangUp ends the own stream.
+// hangUp disconnects the WAL receiver.
 func (s *server) hangUp() {
 	if s.stream != nil {
 		s.stream.close()
 	}
 }
 
-// close ends a stream; the standby dials again, if it still is one.
+// close ends a stream. The receiver reconnects if it is still a standby.
 func (st *stream) close() {
 	if st.closed {
 		return
@@ -39,7 +39,7 @@ func (st *stream) close() {
 	}
 }
 
-// dial tries to connect to the upstream, again and again while this life lasts.
+// dial retries connecting to the upstream for as long as this postmaster is a standby.
 func (s *server) dial(d time.Duration) {
 	if s.state != srvStandby {
 		return
@@ -56,7 +56,7 @@ func (s *server) dial(d time.Duration) {
 	})
 }
 
-// connect begins to stream, if PostgreSQL would.
+// connect starts streaming if PostgreSQL would allow it.
 func (s *server) connect() bool {
 	w := s.w
 	n := w.node(s.upstream)
@@ -65,7 +65,7 @@ func (s *server) connect() bool {
 		return false
 	}
 	up := &n.pg
-	s.n.keepsLog = false // it follows
+	s.n.keepsLog = false // it now follows an upstream
 	up.served++
 	st := &stream{from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master, behind: w.cfg.CatchUp > 0 && !w.cfg.Brisk}
 	s.stream, s.received = st, true
@@ -77,7 +77,7 @@ func (s *server) connect() bool {
 	return true
 }
 
-// push sends what is new to all standbys.
+// push sends new WAL to all standbys.
 func (s *server) push() {
 	s.senders = slices.DeleteFunc(s.senders, (*stream).over)
 	for _, st := range s.senders {
@@ -96,7 +96,7 @@ func (st *stream) push() {
 	w.after(d, st.deliver)
 }
 
-// valid says that both ends still live the life in which the stream began.
+// valid reports whether the postmasters at both ends of the stream are still running.
 func (st *stream) valid() bool {
 	return !st.closed && st.from.pid == st.fromPid && st.to.pid == st.toPid && st.from.state != srvDown && st.from.state != srvStarting &&
 		st.to.state == srvStandby && st.to.n.power && st.from.n.power
@@ -134,7 +134,7 @@ func (st *stream) deliver() {
 		if st.busy {
 			w.after(w.between(20*time.Millisecond, 100*time.Millisecond), st.deliver)
 		} else if n == end {
-			st.reply() // which counts now
+			st.reply() // confirmations count from now on
 		}
 	}
 	if n < end {
@@ -161,7 +161,8 @@ func (st *stream) deliver() {
 	}
 }
 
-// receivedLSN is what the standby says it has: what it received in this life, or else only what it has replayed.
+// receivedLSN returns the position that a standby reports: the receive LSN if a WAL receiver has run since the start,
+// and otherwise the replay LSN.
 func (s *server) receivedLSN() election.LSN {
 	if s.received {
 		return s.disk().end()

@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Result is what came of one run.
+// Result is the outcome of one run.
 type Result struct {
 	Seed      uint64
 	Config    Config
@@ -16,15 +16,16 @@ type Result struct {
 	Hash      uint64
 	Virtual   time.Duration
 	Events    uint64
-	Recovery  time.Duration // how long the cluster needed after everything was healed
+	Recovery  time.Duration // time to converge after all faults were healed
 	Story     []string
 	Counts
 }
 
-// Counts are what one run came to, or many.
+// Counts holds the statistics of one or more runs.
 type Counts struct {
 	Acked, Lost, Failovers, HandOvers int
-	// Rules are how often each decided, Faults those of each kind, Struck the jobs of each kind in whose midst an agent or its machine died.
+	// Rules counts decisions by rule, Faults counts faults by kind, and Interrupted counts, by kind, the jobs during
+	// which an agent or its node crashed.
 	Rules, Faults, Struck map[string]int
 }
 
@@ -41,21 +42,21 @@ func (c *Counts) add(o Counts) {
 	}
 }
 
-// bootPatience is how long a cluster may take to be made: each of two members may fail to start five times in a row, and the
-// other one hear of that most of a minute later. Where a network loses so much that a short lease never lasts for a whole copy,
-// the cluster must be made when the network is healed.
+// bootstrapTimeout limits the initial bootstrap. Each of two members may fail to start five times in a row, and the
+// other may detect that almost a minute later. If packet loss prevents a short lease from lasting through a clone, the
+// bootstrap must succeed after the network is healed.
 const bootPatience = 10 * time.Minute
 
-// patience is how long a healed cluster may take until it is as it should be: what is left of a lease and the waits for it, one pause
-// after repeated failures, and two rounds of recovery and copying.
+// recoveryTimeout returns the time in which a healed cluster must converge. It allows for the remaining lease and the
+// waits for it, one backoff after repeated failures, and two rounds of recovery and cloning.
 func patience(c Config) time.Duration {
 	return 4*c.TTL + 2*time.Minute + 2*c.RecoveryMax + 2*c.CopyTime + c.StartTimeout/10 + 2*c.WalTimeout
 }
 
-// Run lives through one seed.
+// Run simulates one seed.
 func Run(seed uint64, record bool) Result { return RunConfig(seed, Random(seed), record) }
 
-// RunConfig lives through one seed in a given configuration.
+// RunConfig simulates one seed with the given configuration.
 func RunConfig(seed uint64, cfg Config, record bool) Result {
 	w := NewWorld(seed, cfg, record)
 	defer w.Close()
@@ -81,7 +82,7 @@ func RunConfig(seed uint64, cfg Config, record bool) Result {
 	}
 }
 
-// liveliness demands that a healed cluster becomes whole, and stays so for a while.
+// checkLiveness verifies that a healed cluster converges and remains stable for three seconds.
 func (w *World) liveliness(healed time.Duration) {
 	bound := patience(w.cfg)
 	since := w.now
@@ -99,14 +100,14 @@ func (w *World) liveliness(healed time.Duration) {
 					a.tell("still decides %s", election.DecideOn(a.last))
 				}
 			}
-			w.fail(Lively, nil, "%s after everything was healed: %s", bound.Round(time.Second), why)
+			w.fail(Lively, nil, "%s after all faults were healed: %s", bound.Round(time.Second), why)
 			return
 		}
 		w.run(500 * time.Millisecond)
 	}
 }
 
-// Tell gives the end of the story of a run, and how to see it again.
+// Report returns the last lines of the trace and the command that replays the run.
 func (r Result) Tell(lines int) string {
 	c, before := r.Config, max(0, len(r.Story)-lines)
 	return fmt.Sprintf("seed %d: %s\n%d members, ttl %s, margin floor + %.2f ttl, drift %d/4096, bug %q\n… %d lines before\n%s\nreplay: make sim SEED=%d\n",

@@ -9,12 +9,12 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// settings are the dynamic configuration, as far as the simulation knows it.
+// settings is the simulated subset of the dynamic configuration.
 type settings struct {
 	TTL time.Duration
 	election.SyncPolicy
 	Failsafe, Pause, Standby bool
-	Unclear                  bool `json:",omitempty"` // whether it asks for a standby cluster
+	Unclear                  bool `json:",omitempty"` // standby_cluster is ambiguous
 }
 
 func (s settings) encode() []byte {
@@ -22,7 +22,7 @@ func (s settings) encode() []byte {
 	return b
 }
 
-// settingsRead remembers what the last value read as: it is asked for much more often than it changes.
+// settingsRead caches the last decoded value, which is read far more often than it changes.
 type settingsRead struct {
 	value []byte
 	set   settings
@@ -45,9 +45,9 @@ func (s settings) sync() election.SyncPolicy {
 	return s.SyncPolicy
 }
 
-// change has an operator change the configuration.
+// change edits the dynamic configuration as an operator would.
 func (w *World) change(what string, edit func(*settings)) {
-	if k, ok := w.store.get(dcs.KeyConfig); ok { // a leader may have ended the standby cluster
+	if k, ok := w.store.get(dcs.KeyConfig); ok { // a leader may have removed standby_cluster
 		if now, ok := new(settingsRead).read(k.Value); ok {
 			w.wanted.Standby = now.Standby
 		}

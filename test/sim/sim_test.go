@@ -17,23 +17,24 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// The environment says how much to try: PGHA_SIM_SEEDS is a number of new seeds, beside which a quarter as many
-// have pauses, PGHA_SIM_LIVES how many long lives there are besides, PGHA_SIM_FIRST the first of both (otherwise
-// drawn; from 9223372036854775808 on they are rough), PGHA_SIM_SEED one seed to replay with its whole story.
+// These environment variables control the tests. PGHA_SIM_SEEDS is the number of fresh seeds; fractions of that number
+// are run with each seed flag in addition. PGHA_SIM_LONG_RUNS is the number of long runs. PGHA_SIM_FIRST is the first
+// seed of both, and is random by default; seeds from 9223372036854775808 have the Rough flag. PGHA_SIM_SEED replays one
+// seed with its full trace.
 const (
 	seedsVariable = "PGHA_SIM_SEEDS"
-	livesVariable = "PGHA_SIM_LIVES"
+	livesVariable = "PGHA_SIM_LONG_RUNS"
 	seedVariable  = "PGHA_SIM_SEED"
 	firstVariable = "PGHA_SIM_FIRST"
 	freshSeeds    = 150
 	freshLives    = 2
-	// storyLines is how much of a failing seed's story is shown.
+	// traceLines is the number of trace lines printed for a failing seed.
 	storyLines = 120
-	// tellEvery is how often a long run says how far it is.
+	// progressInterval is the interval between progress reports.
 	tellEvery = 10 * time.Second
 )
 
-// corpus are the seeds that are always tried: the first ones, and those that once failed.
+// corpus returns the seeds that always run: the lowest ones and those that have failed in the past.
 func corpus() []uint64 {
 	seeds := []uint64{
 		144118488121032933, 144115188075860960, 144115188075861028,
@@ -49,7 +50,8 @@ func corpus() []uint64 {
 		Paused + 60000539987, Paused + 60000587783, Paused + 165, Paused + 990, 6493905487185, 2305849503119165418, 2305844022365048149, 30001445, 7004674, Sites + 100369, 26, 82, 1059, 2024,
 		1152931198860939450, 1152921505506862384, 2305845349244339785,
 		629, 693, Moved + 15, Paused + 295, Paused + 511, 576472013441140708, 576460752308425483, Paused + 33, Standby + 1941, 17077637435298,
-		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680, // the remote cluster loses log
+		// the remote cluster loses WAL
+		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680,
 		229, 246, 576460761403425271,
 		Habits, Habits + 8, Habits + 28, Habits + 83, Habits + 159, Habits + 588, Habits + 111, Habits + 1418, Habits + 1510, Rough + Habits + 31, Rough + Habits + 45,
 		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, Sites + 10806, 1152921545606851078, 2377900644251632702,
@@ -70,9 +72,8 @@ func try(t *testing.T, seed uint64) Result {
 	return r
 }
 
-// TestSeedsOfTheCorpusKeepTheInvariants also shows that the worlds are rough enough: most rules are
-// reached, and every long job is cut short by a death now and then.
-func TestSeedsOfTheCorpusKeepTheInvariants(t *testing.T) {
+// This test also verifies coverage: the corpus must reach most rules and interrupt every long job with a crash.
+func TestCorpus_KeepsInvariants(t *testing.T) {
 	t.Parallel()
 	reached, struck := map[string]int{}, map[string]int{}
 	for _, seed := range corpus() {
@@ -88,7 +89,7 @@ func TestSeedsOfTheCorpusKeepTheInvariants(t *testing.T) {
 		election.JobStart, election.JobPromote, election.JobDemote, election.JobHandOver, election.JobRewind, election.JobClone, election.JobCompare,
 	} {
 		if struck[string(kind)] == 0 {
-			t.Errorf("nobody died during a %s job: %v", kind, struck)
+			t.Errorf("no crash interrupted a %s job: %v", kind, struck)
 		}
 	}
 	for _, id := range []string{
@@ -109,8 +110,8 @@ func TestSeedsOfTheCorpusKeepTheInvariants(t *testing.T) {
 	}
 }
 
-// TestReplay tells the whole story of one seed, when one is asked for.
-func TestReplay(t *testing.T) {
+// This test prints the full trace of PGHA_SIM_SEED, if it is set.
+func TestReplay_PrintsTrace(t *testing.T) {
 	seed, err := strconv.ParseUint(os.Getenv(seedVariable), 10, 64)
 	if err != nil {
 		return
@@ -122,26 +123,25 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-// TestFreshSeedsKeepTheInvariants tries new seeds, on all processors. A simulated cluster-hour is an hour
-// of the simulated time of one whole cluster, its making, faults and healing included; CPU time is user
-// and system time of this process, the collector's included.
-func TestFreshSeedsKeepTheInvariants(t *testing.T) {
+// This test runs new seeds on all processors. A cluster-hour is one simulated hour of one cluster, including bootstrap,
+// faults and recovery. CPU time is the user and system time of this process, including garbage collection.
+func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	first := firstSeed(t) | SyncTasks
-	// A world is small: the collector's work is in how often it begins. Much more than this, and the memory
-	// in use leaves the caches.
+	// The heap is small, so the cost of garbage collection depends on its frequency. With a much higher percentage the
+	// working set would no longer fit in the CPU caches.
 	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	seeds := asked(seedsVariable, freshSeeds)
 	used := cpuTime(t)
 	all := tryFresh(t, "seeds", first, seeds)
 	all += tryFresh(t, "seeds with pauses", first|Paused, seeds/4)
-	all += tryFresh(t, "seeds with renames and an older store", first|Moved, seeds/8)
+	all += tryFresh(t, "seeds with renames and store rollbacks", first|Moved, seeds/8)
 	all += tryFresh(t, "seeds of standby clusters", first|Standby, seeds/8)
 	all += tryFresh(t, "seeds with slots on standbys", first|Slots|Moved, seeds/8)
-	all += tryFresh(t, "seeds of clusters that become one", first|Sites, seeds/16)
-	all += tryFresh(t, "seeds of paused clusters that become one", first|Sites|Paused, seeds/16)
-	all += tryFresh(t, "seeds with the habits of Patroni's users", first|Habits, seeds/8)
-	all += tryFresh(t, "long lives", first|Long|Paused, asked(livesVariable, freshLives))
-	fmt.Printf("sim: all of them: %.0f simulated cluster-hours, %.0f a CPU minute\n", all.Hours(), all.Hours()/(cpuTime(t)-used).Minutes())
+	all += tryFresh(t, "seeds with demotion to a standby cluster", first|Sites, seeds/16)
+	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
+	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Habits, seeds/8)
+	all += tryFresh(t, "long runs", first|Long|Paused, asked(livesVariable, freshLives))
+	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(), all.Hours()/(cpuTime(t)-used).Minutes())
 }
 
 func asked(variable string, otherwise int) int {
@@ -151,10 +151,10 @@ func asked(variable string, otherwise int) int {
 	return otherwise
 }
 
-// tryFresh returns how much time was simulated.
+// tryFresh runs a sweep and returns the total simulated time.
 func tryFresh(t *testing.T, what string, first uint64, want int) time.Duration {
 	t.Helper()
-	wall := time.Now //nolint:forbidigo // how long the sweep takes, not what happens in it
+	wall := time.Now //nolint:forbidigo // measures the duration of the sweep; no run depends on it
 	begin, used := wall(), cpuTime(t)
 	told := begin
 	sum := Sweep(first, want, func(sum Totals) {
@@ -172,17 +172,17 @@ func tryFresh(t *testing.T, what string, first uint64, want int) time.Duration {
 	return sum.Virtual
 }
 
-// pace is how much was simulated for the processor time that it took.
+// throughput formats the amount of simulation per unit of CPU time.
 func pace(sum Totals, used time.Duration) string {
 	faults := 0
 	for _, n := range sum.Faults {
 		faults += n
 	}
-	return fmt.Sprintf("%.1f seeds a CPU second, %.0f simulated cluster-hours and %.0f faults a CPU minute",
+	return fmt.Sprintf("%.1f seeds per CPU second, %.0f simulated cluster-hours and %.0f faults per CPU minute",
 		float64(sum.Seeds)/used.Seconds(), sum.Virtual.Hours()/used.Minutes(), float64(faults)/used.Minutes())
 }
 
-// firstSeed is where to begin: as asked, else at random, so that each run tries others.
+// firstSeed returns PGHA_SIM_FIRST, or a random seed if it is not set.
 func firstSeed(t *testing.T) uint64 {
 	t.Helper()
 	if n, err := strconv.ParseUint(os.Getenv(firstVariable), 10, 64); err == nil {
@@ -204,16 +204,16 @@ func cpuTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func TestAReplayIsIdentical(t *testing.T) {
+func TestReplay_IsDeterministic(t *testing.T) {
 	t.Parallel()
 	for _, seed := range []uint64{1, 7, 46, 121} {
 		first, second := Run(seed, false), Run(seed, true)
 		if first.Hash != second.Hash || first.Events != second.Events || first.Acked != second.Acked {
-			t.Errorf("seed %d: got hash %x after %d events, and %x after %d when told", seed, first.Hash, first.Events, second.Hash, second.Events)
+			t.Errorf("seed %d: got hash %x after %d events, but %x after %d with tracing", seed, first.Hash, first.Events, second.Hash, second.Events)
 		}
 		third := Run(seed, true)
 		if !slices.Equal(second.Story, third.Story) {
-			t.Errorf("seed %d: two stories:\n%s\n---\n%s", seed, strings.Join(second.Story, "\n"), strings.Join(third.Story, "\n"))
+			t.Errorf("seed %d: the traces differ:\n%s\n---\n%s", seed, strings.Join(second.Story, "\n"), strings.Join(third.Story, "\n"))
 		}
 	}
 }

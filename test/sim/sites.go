@@ -8,9 +8,10 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Some worlds have a copy of the cluster at another site (Sites). Operators have the members follow that one, and promote it once they do.
+// This file simulates a replica at a second site (the Sites flag). Operators demote the cluster to follow that site,
+// and then promote the site.
 
-// switchSites is what operators do, one step at a time: the state alone says which is next.
+// switchSites performs the operator's next step, which depends only on the current state.
 func (w *World) switchSites() {
 	if w.healed {
 		return
@@ -26,12 +27,12 @@ func (w *World) switchSites() {
 		d := copyOf(&leader.disk)
 		d.data = w.newData()
 		w.addRemote(d, srvStandby)
-		w.note(-1, "there is a copy of the cluster at another site")
+		w.note(-1, "a replica is created at the second site")
 	case r == nil:
 	case writes:
-		r.pg.follow(leader.name) // as a proxy has it
+		r.pg.follow(leader.name) // as if through a proxy
 		if r.pg.stream != nil && w.chance(0.3) {
-			w.change("it is to follow the other site", func(s *settings) { s.Standby = true })
+			w.change("follow the second site", func(s *settings) { s.Standby = true })
 		}
 	case w.cfg.ByArchive:
 		if w.chance(0.3) {
@@ -41,17 +42,17 @@ func (w *World) switchSites() {
 	case leader.disk.prefixOf(&r.disk) || w.bug(BugBlindStep):
 		w.handSite(leader)
 	case w.chance(0.2):
-		w.promoteCluster() // the other site does not get there
+		w.promoteCluster() // the second site does not catch up
 	}
 }
 
-// handSite promotes the other site.
+// promoteSite promotes the second site.
 func (w *World) handSite(leader *node) {
 	r := w.remote
-	w.note(-1, "the other site is promoted at %s, and has the writes", r.disk.end())
+	w.note(-1, "the second site is promoted at %s and takes the writes", r.disk.end())
 	missing, first, broken := w.checks.forget(&r.disk)
 	if broken || missing > 0 && leader.disk.holds(first.rec) {
-		w.fail(NothingLost, leader, "the other site lacks acknowledged commits")
+		w.fail(NothingLost, leader, "the second site lacks acknowledged commits")
 	}
 	r.pg.upstream = ""
 	r.pg.hangUp()
@@ -65,13 +66,14 @@ func (w *World) handSite(leader *node) {
 	w.after(w.between(w.cfg.FaultTime/4, 2*w.cfg.FaultTime), w.promoteCluster)
 }
 
-// leadsStandbys looks at a new leader that nobody will promote, which would tell what it lacks.
+// leadsStandbys checks a new standby leader for lost commits. It is never promoted, so the check at promotion does not
+// cover it.
 func (c *checks) leadsStandbys(n *node) {
 	if c.kind != epochRace && c.kind != epochVotes || !c.wanted.Standby || n == nil || n.pg.state != srvStandby {
 		return
 	}
 	if _, _, broken := c.forget(&n.disk); broken {
-		c.fail(NothingLost, n, "it leads a standby cluster without commits that a synchronous cluster had acknowledged")
+		c.fail(NothingLost, n, "the standby leader lacks commits that were acknowledged in synchronous mode")
 	}
 }
 
@@ -81,7 +83,7 @@ func (s shell) ArchiveAll(_ context.Context, last bool) error {
 	if last {
 		s.n.disk.signal = true
 	} else if s.n.w.chance(0.1) {
-		return errors.New("the archive fails")
+		return errors.New("archive_command failed")
 	}
 	return nil
 }

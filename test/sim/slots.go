@@ -9,12 +9,12 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// feed is the permanent logical slot of worlds with Habits.
+// feed is the name of the permanent logical slot that the Features flag adds.
 const feed = "feed"
 
-// SetSlots changes the slots as they are by now. Nobody is seen to use one.
+// SetSlots applies changes to the current slots. Slots never appear as active.
 func (s shell) SetSlots(_ context.Context, c election.SlotChanges) error {
-	var slots []election.Slot // looks refer to the one before
+	var slots []election.Slot // earlier observations share the old slice
 	end := s.n.disk.end()
 	for _, slot := range s.n.slots {
 		if i := slices.IndexFunc(c.Advance, func(w election.WantedSlot) bool { return w.Name == slot.Name }); i >= 0 {
@@ -31,7 +31,7 @@ func (s shell) SetSlots(_ context.Context, c election.SlotChanges) error {
 		slot := election.Slot{Name: w.Name, Physical: !w.Logical(), Database: w.Database, Plugin: w.Plugin, RestartLSN: max(s.n.disk.ctl.Checkpoint, 1), ConfirmedLSN: end}
 		if w.Logical() {
 			s.w.Rules["reconcile.logical_slots"]++
-			s.note("makes the logical slot at %s", end)
+			s.note("creates the logical slot at %s", end)
 		}
 		slots = append(slots, slot)
 	}
@@ -51,7 +51,7 @@ func (n *node) slot(name string) int {
 	return slices.IndexFunc(n.slots, func(s election.Slot) bool { return s.Name == name })
 }
 
-// copySlots brings the leader's logical slots to a standby that is about to start.
+// copySlots copies the leader's logical slots to a standby that is about to start.
 func (s shell) copySlots(v *election.View) {
 	leader := s.w.node(v.Store.Cluster.Leader.Name)
 	for _, w := range s.TrySlots() {
@@ -62,8 +62,9 @@ func (s shell) copySlots(v *election.View) {
 	}
 }
 
-// readChanges is who reads by the logical slot, at whichever primary clients are sent to. It begins when the leader sees the slot published. It may get changes
-// twice, and it may find no slot: people are told of that. But a slot that is ahead of it leaves changes out, and nobody would know.
+// readChanges simulates the consumer of the logical slot, which connects to the healthy primary. It starts once the
+// leader sees the slot published. Duplicate changes are acceptable, and so is a missing slot, which is reported to the
+// operator. A slot that is ahead of the consumer is a violation, because it skips changes silently.
 func (w *World) readChanges() {
 	w.after(w.between(200*time.Millisecond, 2*time.Second), w.readChanges)
 	for _, n := range w.nodes {
@@ -72,7 +73,7 @@ func (w *World) readChanges() {
 			continue
 		}
 		if at := n.slots[i].ConfirmedLSN; w.read != 0 && at > w.read {
-			w.fail(ReadsOn, n, "the slot is at %s, and its reader has come to %s", at, w.read)
+			w.fail(ReadsOn, n, "the slot is at %s, but its consumer is at %s", at, w.read)
 		}
 		n.slots = slices.Clone(n.slots)
 		n.slots[i].ConfirmedLSN, w.read = n.disk.end(), max(w.read, n.disk.end())

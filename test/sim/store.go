@@ -9,45 +9,45 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// store is the consensus store as its clients see it: linearizable, with one revision for each transaction, leases that delete their keys
-// some time after they ran out, and the weaknesses that etcd has: a new leader gives every lease its full time again, and an old one may
-// go on answering keep-alives for a while (docs/safety.md, hole 6).
+// store models etcd as seen by clients. It is linearizable, has one revision per transaction, and deletes the keys of a
+// lease some time after the lease expires. It also has etcd's weaknesses: a new leader resets every lease to its full
+// TTL, and a deposed leader may serve keep-alives for a while (docs/concepts/safety.md, hazard 6).
 type store struct {
 	w        *World
 	clock    clock
 	up       bool
-	era      int           // counts how often an older copy was put in its place
-	restored time.Duration // when that was last
+	era      int           // number of restores from a backup
+	restored time.Duration // time of the last restore
 	term     uint64
 	content
 	last election.LeaseID
-	// stale keep-alives: until then the node at that place reaches the former leader.
+	// staleUntil is, for each node, the time until which its keep-alives reach a deposed leader.
 	staleUntil []time.Duration
 
-	cluster  *election.Cluster // as it was last decoded
-	dirty    []string          // the keys that changed since then
-	tries    int               // counts the transactions that were asked for
-	votes    []election.Vote   // on which the present transaction rests, if it takes the leader key
-	gone     []deletion        // of the leader key, for watches
+	cluster  *election.Cluster // the last decoded content
+	dirty    []string          // keys changed since the last decoding
+	tries    int               // number of transactions received
+	votes    []election.Vote   // votes compared by the current transaction, if it acquires the leader key
+	gone     []deletion        // deletions of the leader key, for watches
 	watchers []*watcher
 }
 
-// content is what a backup has.
+// content is the state that a backup contains.
 type content struct {
 	rev   int64
 	keys  []dcs.KV // sorted by key
 	lease []storeLease
 }
 
-// clusterID is that of the store. An older copy of it has the same.
+// clusterID is the store's cluster ID. A restore preserves it.
 const clusterID = 1
 
 type storeLease struct {
 	id      election.LeaseID
 	ttl     time.Duration
 	expires time.Duration // true time
-	grace   time.Duration // how much later the store looks
-	watched bool          // it is going to
+	grace   time.Duration // delay until the store detects the expiry
+	watched bool          // an expiry check is scheduled
 }
 
 type deletion struct {
@@ -75,7 +75,7 @@ func (s *store) leaseAt(id election.LeaseID) int {
 	return slices.IndexFunc(s.lease, func(l storeLease) bool { return l.id == id })
 }
 
-// grant makes a lease, in whole seconds like etcd.
+// grant creates a lease. As in etcd, the TTL is in whole seconds.
 func (s *store) grant(ttl time.Duration) dcs.Grant {
 	s.last++
 	g := dcs.Grant{ID: s.last, TTL: max((ttl+time.Second-1)/time.Second, 1) * time.Second}
@@ -84,7 +84,7 @@ func (s *store) grant(ttl time.Duration) dcs.Grant {
 	return g
 }
 
-// extend gives a lease its full time.
+// extend resets a lease to its full TTL.
 func (s *store) extend(i int) {
 	l := &s.lease[i]
 	l.expires = s.w.now + s.clock.duration(l.ttl)
@@ -95,7 +95,7 @@ func (s *store) extend(i int) {
 	}
 }
 
-// watchLease ends the lease when it has run out; etcd looks every half second.
+// watchLease revokes a lease after it expires. etcd checks for expired leases every 500 ms.
 func (s *store) watchLease(id election.LeaseID, at time.Duration) {
 	s.w.at(at, func() {
 		i := s.leaseAt(id)
@@ -108,11 +108,11 @@ func (s *store) watchLease(id election.LeaseID, at time.Duration) {
 			s.watchLease(id, end)
 			return
 		case !s.up:
-			l.watched = false // the next leader of the store gives every lease its time again
+			l.watched = false // the next store leader resets every lease
 			return
 		}
 		s.lease = slices.Delete(s.lease, i, i+1)
-		s.w.note(-1, "store: lease %d ran out", id)
+		s.w.note(-1, "store: lease %d expired", id)
 		var ops []dcs.Op
 		for _, kv := range s.keys {
 			if kv.Lease == id {
@@ -142,7 +142,7 @@ func (s *store) prove() dcs.Proof {
 	return p
 }
 
-// apply carries out a transaction.
+// apply executes a transaction.
 func (s *store) apply(t dcs.Txn) (dcs.TxnResult, error) {
 	s.tries++
 	for _, c := range t.If {
@@ -168,7 +168,7 @@ func (s *store) apply(t dcs.Txn) (dcs.TxnResult, error) {
 	return dcs.TxnResult{Done: true, Revision: s.rev, RaftTerm: s.term}, nil
 }
 
-// write makes changes in one revision, shows them to the checks and to the watches.
+// write commits changes as one revision and notifies the checks and the watches.
 func (s *store) write(ops []dcs.Op) {
 	effect := slices.ContainsFunc(ops, func(op dcs.Op) bool {
 		_, there := s.find(op.Key)
@@ -193,14 +193,14 @@ func (s *store) write(ops []dcs.Op) {
 	}
 	s.w.checks.syncKeys(ops)
 	for _, wt := range s.watchers {
-		// Positions that moved are often shown with the next change only.
+		// Changes that only update WAL positions are often delivered with the next change.
 		if !s.moved(ops, last) || s.w.chance(0.3) {
 			wt.push(false)
 		}
 	}
 }
 
-// moved says that nothing but a position differs from what there was.
+// moved reports whether ops changed only WAL positions.
 func (s *store) moved(ops []dcs.Op, last *election.Cluster) bool {
 	name, ofMember := strings.CutPrefix(ops[0].Key, dcs.PrefixMembers)
 	if len(ops) > 1 || !ofMember {
@@ -228,18 +228,18 @@ func (s *store) change(op dcs.Op) {
 	}
 }
 
-// snapshot is everything at the present revision.
+// snapshot returns all keys at the current revision.
 func (s *store) snapshot() dcs.Snapshot {
 	return dcs.Snapshot{Revision: s.rev, ClusterID: clusterID, RaftTerm: s.term, KVs: slices.Clone(s.keys)}
 }
 
-// recover gives the store its majority back, under a new leader.
+// recover restores the store's quorum, with a new leader.
 func (s *store) recover() {
 	s.up = true
 	s.newLeader()
 }
 
-// newLeader counts the term up and gives every lease its full time again.
+// newLeader increments the Raft term and resets every lease to its full TTL.
 func (s *store) newLeader() {
 	s.term++
 	for i := range s.lease {
@@ -247,17 +247,17 @@ func (s *store) newLeader() {
 	}
 }
 
-// watchRetry is how often the network tries to deliver what the watch sent.
+// watchRetry is the retransmission interval for watch events.
 const watchRetry = 500 * time.Millisecond
 
-// watcher is the stream of changes to one agent, in order and perhaps late.
+// watcher delivers changes to one agent, in order but possibly late.
 type watcher struct {
 	s       *store
 	a       *agent
 	lag     time.Duration
 	queue   []delivery
-	busy    bool          // it is scheduled to deliver the head of the queue
-	stuck   time.Duration // how long that could not be done
+	busy    bool          // delivery of the first entry is scheduled
+	stuck   time.Duration // how long delivery has been failing
 	broken  bool
 	seenRev int64
 }
@@ -270,7 +270,7 @@ type delivery struct {
 	vanished []election.Leader
 }
 
-// open starts a watch with the present state. Since is the revision that the agent knows.
+// open starts a watch with the current state. since is the last revision that the agent has seen.
 func (s *store) open(a *agent, since int64, blind bool) *watcher {
 	wt := &watcher{s: s, a: a, seenRev: since}
 	s.watchers = slices.DeleteFunc(s.watchers, func(o *watcher) bool { return o.a == a })
@@ -279,7 +279,8 @@ func (s *store) open(a *agent, since int64, blind bool) *watcher {
 	return wt
 }
 
-// push queues the present state. A blind one lists deletions without their leases, as a watch does whose history was compacted meanwhile.
+// push queues the current state. If compacted is set, deletions are listed without their leases, as after a compaction
+// of the watch history.
 func (wt *watcher) push(blind bool) {
 	if wt.broken {
 		return
@@ -336,7 +337,7 @@ func (wt *watcher) deliver() {
 	wt.pump()
 }
 
-// fail ends the stream; the agent's client notices and lists again.
+// fail closes the stream. The agent's client detects this and lists the keys again.
 func (wt *watcher) fail() {
 	wt.broken = true
 	wt.queue = nil

@@ -15,9 +15,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// TestSnapshotsReadAsTheCodecReadsThem compares, at each revision of some runs, what is put together
-// from what changed with what the codec makes of the whole.
-func TestSnapshotsReadAsTheCodecReadsThem(t *testing.T) {
+// This test compares the incrementally decoded snapshot with a full decode, at each revision of several runs.
+func TestStore_IncrementalDecodeMatchesCodec(t *testing.T) {
 	t.Parallel()
 	compared := 0
 	for seed := range uint64(6) {
@@ -32,7 +31,7 @@ func TestSnapshotsReadAsTheCodecReadsThem(t *testing.T) {
 			rev = w.store.rev
 			got, want := *w.store.decoded(), dcs.Decode(w.store.snapshot())
 			if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
-				t.Fatalf("seed %d, revision %d: (-codec +put together)\n%s", seed, rev, diff)
+				t.Fatalf("seed %d, revision %d: (-codec +incremental)\n%s", seed, rev, diff)
 			}
 			compared++
 		}
@@ -43,8 +42,8 @@ func TestSnapshotsReadAsTheCodecReadsThem(t *testing.T) {
 	}
 }
 
-// TestStoreAgreesWithTheOneInMemory gives both the same random transactions.
-func TestStoreAgreesWithTheOneInMemory(t *testing.T) {
+// This test applies the same random transactions to the simulated store and the in-memory store.
+func TestStore_MatchesMemoryStore(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	w := NewWorld(1, Calm(1), false)
 	defer w.Close()
@@ -100,16 +99,15 @@ func TestStoreAgreesWithTheOneInMemory(t *testing.T) {
 	}
 }
 
-// TestAWatchThatIsBehindCausesNoFloodOfWrites: what was written and is not shown yet is not written again
-// and again.
-func TestAWatchThatIsBehindCausesNoFloodOfWrites(t *testing.T) {
+// An agent must not repeat a write merely because its watch has not delivered that write yet.
+func TestWatch_LagCausesNoRepeatedWrites(t *testing.T) {
 	t.Parallel()
 	cfg := Calm(3)
 	cfg.Failsafe = true
 	w := NewWorld(1, cfg, false)
 	defer w.Close()
 	if !w.runUntil(bootPatience, func() bool { return w.checks.lively() == "" }) {
-		t.Fatalf("the cluster is not made: %s", w.checks.lively())
+		t.Fatalf("the cluster did not bootstrap: %s", w.checks.lively())
 	}
 	for _, wt := range w.store.watchers {
 		wt.lag = 5 * time.Second

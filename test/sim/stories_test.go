@@ -13,32 +13,32 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// TestStories runs the scripts of testdata: one cluster each, in a calm world where only that
-// happens which the script says. Every command fails the test if an invariant breaks.
+// This test runs the scripts in testdata. Each script drives one cluster without random faults. A violation during any
+// command fails the test.
 //
-//	new [empty] members=3 ttl=10   a cluster that has been made and is whole, or is yet to be made
-//	new … failsafe=1 sync=1        with failsafe_mode; with synchronous_mode: quorum
+//	new [empty] members=3 ttl=10   create a converged cluster, or one that is not bootstrapped yet
+//	new … failsafe=1 sync=1        enable failsafe_mode or synchronous_mode: quorum
 //	kill p agent|fencer|postmaster|everything [for=1s]
 //	power p off|on
 //	freeze p agent|fencer|server|node for=12s
-//	hold-checkpoint p for=1m       none of its checkpoints ends before that
-//	partition p | q,r,store        nothing passes between the two sides
-//	heal                           ends all partitions
+//	hold-checkpoint p for=1m       delay the completion of checkpoints
+//	partition p | q,r,store        drop all traffic between the two sides
+//	heal                           end all partitions
 //	store down for=5s, store leader, store delete-leader
 //	switchover p q, failover q, restart p, reinit q, stop p
 //	fail rewind|clone q            (clone: the disk is full for 10 s)
-//	run 60s                        tells who is writable afterwards, and how long nobody was
-//	settle 120s                    waits until the cluster is whole
+//	run 60s                        print the writable node and the longest write outage
+//	settle 120s                    wait until the cluster has converged
 //	status
 //
-// Nodes are p (who led when the cluster was made), q, r and so on.
+// The nodes are named p (the initial leader), q, r and so on.
 //
-// A script is a row of blocks: comments, a command, a line of four dashes, and what came of it. With
-// PGHA_SIM_REWRITE set the outcomes are written anew.
-func TestStories(t *testing.T) {
+// A script is a sequence of blocks, each with optional comments, a command, a line of four dashes and the expected
+// output. Set PGHA_SIM_REWRITE to regenerate the expected output.
+func TestScenarios_MatchExpectedOutput(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
-		t.Fatalf("no stories: %v", err)
+		t.Fatalf("no scenarios found: %v", err)
 	}
 	for _, path := range paths {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
@@ -86,8 +86,7 @@ func lastLines(story []string, n int) string {
 
 type stage struct {
 	t *testing.T
-	// cast are the nodes in the order of their names in the script: p is who led when the cluster
-	// was made, then q, r and so on.
+	// ordered lists the nodes in the order of their script names: p (the initial leader), q, r and so on.
 	cast  []*node
 	w     *World
 	mends []func()
@@ -154,7 +153,7 @@ func (s *stage) begin(words []string, options map[string]string) string {
 		return "ok"
 	}
 	if !s.w.runUntil(bootPatience, func() bool { return s.w.checks.lively() == "" }) {
-		return "not whole: " + s.w.checks.lively()
+		return "not converged: " + s.w.checks.lively()
 	}
 	leader := s.node(string(rune('p' + s.w.node(s.w.checks.holder).index)))
 	s.cast = []*node{leader}
@@ -176,7 +175,7 @@ func (s *stage) node(name string) *node {
 	return nil
 }
 
-// alias is the name of a node in the script.
+// alias returns the script name of a node.
 func (s *stage) alias(n *node) string {
 	for i, c := range s.cast {
 		if c == n {
@@ -268,7 +267,7 @@ func (s *stage) store(what string, d time.Duration) string {
 	case "delete-leader":
 		s.w.store.write([]dcs.Op{{Key: dcs.KeyLeader, Delete: true}})
 	default:
-		s.t.Fatalf("store cannot %q", what)
+		s.t.Fatalf("unknown store command %q", what)
 	}
 	return ""
 }
@@ -287,7 +286,7 @@ func (s *stage) partition(sides []string) {
 	}
 }
 
-// run moves on, and tells in round numbers how long no commit was acknowledged.
+// run advances the simulation and reports the longest write outage, in coarse steps.
 func (s *stage) run(d time.Duration) string {
 	w := s.w
 	begin, n := w.now, w.Acked
@@ -304,7 +303,7 @@ func (s *stage) run(d time.Duration) string {
 }
 
 func (s *stage) writable(gap, whole time.Duration) string {
-	who := "nobody is writable"
+	who := "no node is writable"
 	for _, n := range s.w.nodes {
 		if n.pg.canAck() {
 			who = fmt.Sprintf("%s is writable on timeline %d", s.alias(n), n.disk.tl)
@@ -312,7 +311,7 @@ func (s *stage) writable(gap, whole time.Duration) string {
 	}
 	switch {
 	case gap >= whole-time.Second:
-		return who + "; no commit all the time"
+		return who + "; no commit succeeded"
 	case gap <= 100*time.Millisecond:
 		return who + "; no outage"
 	}
@@ -335,7 +334,7 @@ func (s *stage) losses() string {
 
 func (s *stage) settle(d time.Duration) string {
 	if !s.w.runUntil(d, func() bool { return s.w.checks.lively() == "" }) {
-		return "not whole: " + s.w.checks.lively()
+		return "not converged: " + s.w.checks.lively()
 	}
 	return s.status()
 }
@@ -353,13 +352,13 @@ func (s *stage) status() string {
 func (s *stage) describe(n *node) string {
 	switch {
 	case !n.power:
-		return "without power"
+		return "powered off"
 	case n.pg.canAck():
 		return fmt.Sprintf("primary, timeline %d", n.disk.tl)
 	case n.pg.state == srvStandby && n.pg.stream != nil:
 		aside := ""
 		if len(n.retired) > 0 {
-			aside = ", old data aside"
+			aside = ", old data preserved"
 		}
 		return fmt.Sprintf("standby, timeline %d, streams from %s%s", n.disk.tl, s.alias(n.pg.stream.from.n), aside)
 	case n.pg.state == srvStandby:
@@ -369,5 +368,5 @@ func (s *stage) describe(n *node) string {
 	case n.disk.kind != election.DataCluster:
 		return "without data"
 	}
-	return "on its way"
+	return "starting or stopping"
 }

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// Totals is what many runs came to.
+// Totals aggregates the results of many runs.
 type Totals struct {
 	Counts
 	Seeds            int
 	Virtual, Slowest time.Duration
-	Failed           *Result // the run with the lowest seed that broke an invariant; nil: none
+	Failed           *Result // the failed run with the lowest seed, or nil
 }
 
 func (t *Totals) add(r Result) {
@@ -25,9 +25,8 @@ func (t *Totals) add(r Result) {
 	}
 }
 
-// Sweep runs n seeds from the first on all processors. Each run has one thread of control, so what it
-// comes to does not depend on the others. No new run is begun after one that broke an invariant. Tell, if
-// there is one, is told after each run what all have come to so far.
+// Sweep runs n consecutive seeds on all processors. Each run is single-threaded and independent of the other runs. No
+// run is started after a violation. If progress is not nil, it is called with the totals after each run.
 func Sweep(first uint64, n int, tell func(Totals)) Totals {
 	total := Totals{Counts: newCounts()}
 	var (

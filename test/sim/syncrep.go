@@ -7,21 +7,22 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Synchronous replication, the way PostgreSQL does it. Whether a commit waits at all is what the checkpointer has loaded; which standbys
-// release it is what each walsender has loaded, at its own time (docs/safety.md, hole 13).
+// This file models PostgreSQL's synchronous replication. The checkpointer's setting determines whether a commit waits.
+// Each walsender reloads independently, and its setting determines which standbys release the commit
+// (docs/concepts/safety.md, hazard 13).
 
-// waitersMost is how many sessions wait at a time; more do not begin a transaction.
+// maxWaiters limits the number of sessions that wait for confirmation. Further sessions start no transaction.
 const waitersMost = 6
 
-// syncFiles is what the configuration says that pgha writes.
+// syncFiles is the synchronous replication configuration that pgha writes.
 type syncFiles struct {
 	setting election.SyncSetting
-	gen     int // counts the versions
-	// excluded are the standbys whose confirmations do not count yet (docs/safety.md, hazard 21).
+	gen     int // version of the files
+	// excluded are the standbys whose confirmations do not count yet (docs/concepts/safety.md, hazard 21).
 	excluded []string
 }
 
-// writeSync changes the file. The server goes by it after a reload only.
+// writeSync changes the file. The change takes effect after a reload.
 func (n *node) writeSync(s election.SyncSetting) {
 	if n.sync.setting.Equal(s) {
 		return
@@ -31,7 +32,7 @@ func (n *node) writeSync(s election.SyncSetting) {
 	n.w.note(n.index, "synchronous_standby_names becomes %s", s)
 }
 
-// reload has every process of the server read the files, each when it comes to it.
+// reload makes each server process read the files after an independent delay.
 func (s *server) reload() {
 	if !s.running() {
 		return
@@ -40,7 +41,7 @@ func (s *server) reload() {
 	s.master = s.n.sync
 	s.later(w.tail(time.Millisecond, 2*time.Second), s.load)
 	s.later(w.tail(time.Millisecond, 500*time.Millisecond), func() {
-		s.follow(s.n.upstream) // what the files say by then
+		s.follow(s.n.upstream) // use the files' content at that time
 		s.catchUpReplay()
 	})
 	for _, st := range s.senders {
@@ -52,7 +53,8 @@ func (s *server) reload() {
 	}
 }
 
-// load is the checkpointer: it says whether commits wait. When they need not any more, those that do are let go.
+// load applies the setting in the checkpointer, which determines whether commits wait. An empty setting releases all
+// waiting commits.
 func (s *server) load() {
 	if s.sync.gen == s.master.gen {
 		return
@@ -64,13 +66,13 @@ func (s *server) load() {
 	}
 }
 
-// proven says that every process of the server goes by the files.
+// proven reports whether every server process has loaded the current files.
 func (s *server) proven() bool {
 	return s.sync.gen == s.n.sync.gen && !slices.ContainsFunc(s.senders, func(st *stream) bool { return !st.over() && st.sync.gen != s.n.sync.gen })
 }
 
-// release is what a walsender does with a reply: it computes, by the setting that it has loaded itself,
-// how far the commits are confirmed, if its own standby counts at all.
+// release processes a standby's reply in its walsender. If the standby is listed in the setting that this walsender has
+// loaded, it computes the confirmed position from that setting.
 func (s *server) release(st *stream) {
 	set := st.sync.setting
 	if s.state == srvStandby || st.behind || set.Wait == 0 || !slices.Contains(set.Names, st.to.n.name) {
@@ -103,13 +105,13 @@ func (s *server) release(st *stream) {
 	s.letGo(slices.Min(at[:set.Wait]))
 }
 
-// letGo releases the commits up to a position.
+// releaseUpTo releases the commits up to lsn.
 func (s *server) letGo(lsn election.LSN) {
 	s.released = max(s.released, lsn)
 	s.answer()
 }
 
-// answer lets the released backends tell their clients, if they run.
+// ackReleased acknowledges released commits to their clients, unless the backends are suspended.
 func (s *server) answer() {
 	for s.canAck() && len(s.waiters) > 0 && s.waiters[0].end <= s.released {
 		s.w.checks.acked(s.n, s.waiters[0])
@@ -117,7 +119,7 @@ func (s *server) answer() {
 	}
 }
 
-// commit is one client's transaction. It is acknowledged at once, or waits for its standbys.
+// commit runs one client transaction, which is acknowledged immediately or waits for standbys.
 func (s *server) commit() {
 	if !s.canAck() || len(s.waiters) >= waitersMost {
 		return
@@ -133,10 +135,10 @@ func (s *server) commit() {
 	s.push()
 }
 
-// over says that the primary's end of a stream is closed.
+// over reports whether the primary's end of the stream is closed.
 func (st *stream) over() bool { return st.ended || st.from.pid != st.fromPid }
 
-// reply is what the standby says it has made durable.
+// reply reports the standby's flush position to its upstream.
 func (st *stream) reply() {
 	n, lsn := st.to.n, st.to.disk().end()
 	n.disk.told = max(n.disk.told, lsn)
@@ -147,8 +149,8 @@ func (st *stream) reply() {
 	})
 }
 
-// send brings something to the primary's end, in the order in which it was sent: what was sent before
-// the standby hung up still arrives, late perhaps.
+// send delivers a message to the primary, in order. A message sent before the standby disconnected still arrives,
+// possibly late.
 func (st *stream) send(take func()) {
 	w := st.from.w
 	st.wire = max(st.wire, w.now+w.net.delay(st.to.n.index, st.from.n.index))
@@ -167,7 +169,7 @@ func (st *stream) carry(d, patience time.Duration, take func()) {
 			take()
 		case patience <= 0:
 			st.ended = true
-			w.after(w.cfg.WalTimeout, st.close) // the standby hears nothing more
+			w.after(w.cfg.WalTimeout, st.close) // the standby times out as well
 		default:
 			st.wire = max(st.wire, w.now+again)
 			st.carry(st.wire-w.now, patience-again, take)

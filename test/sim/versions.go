@@ -9,38 +9,39 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// dialect is the version of an agent, as far as the others can tell: by what it writes. The rules are those of
-// this version in all of them.
+// version is an agent version. Versions differ only in the values that they write; all use the current rules.
 type dialect uint8
 
 const (
 	dialectPresent dialect = iota
-	// dialectEarlier writes what internal/dcs/testdata/versions/1.txt shows, and loses what came since whenever it writes a value anew.
+	// versionOlder writes the format in internal/dcs/testdata/versions/1.txt, and drops newer fields when it rewrites a
+	// value.
 	dialectEarlier
-	// dialectLater writes fields and a key that this version does not know.
+	// versionNewer writes fields and a key that are unknown to the current version.
 	dialectLater
 )
 
 func (d dialect) String() string { return [...]string{"this", "an earlier", "a later"}[d] }
 
-// laterField stands in every object that a later version writes.
+// The newer version adds laterField to every object, and writes laterKey.
 const (
 	laterField = `"later":{"x":[1]}`
 	laterKey   = "pgha/later"
 )
 
-// upgrade installs a version, which the next agent here is of. It draws by itself, so that clusters of one version are what they were.
+// upgrade installs a random version for the next agent on n. It uses a separate generator so that single-version runs
+// are unaffected.
 func (w *World) upgrade(n *node) {
 	if w.versions == nil {
 		return
 	}
 	if d := pick(w.versions, dialectPresent, dialectEarlier, dialectLater); d != n.dialect {
 		n.dialect = d
-		w.note(n.index, "agent is of %s version", d)
+		w.note(n.index, "agent runs %s version", d)
 	}
 }
 
-// words is how the version of this member's agent writes a transaction.
+// encodeTxn returns a transaction as the installed version would write it.
 func (n *node) words(txn dcs.Txn) dcs.Txn {
 	if n.dialect == dialectPresent {
 		return txn
@@ -69,7 +70,7 @@ func (d dialect) write(op dcs.Op) []byte {
 	return op.Value
 }
 
-// addLater puts the field first into the object, and into pgha's part of one that Patroni reads too.
+// addLater inserts laterField at the start of a JSON object, and into its "pgha" object if there is one.
 func addLater(value []byte) []byte {
 	if !bytes.HasPrefix(value, []byte(`{"`)) {
 		return value
@@ -78,7 +79,7 @@ func addLater(value []byte) []byte {
 	return slices.Concat([]byte("{"+laterField+","), value[1:])
 }
 
-// ignorant reads as nothing what a later version wrote, for a deliberate bug.
+// dropNewer implements BugNewerUnreadable: it discards a leader epoch that a newer version wrote.
 func (w *World) ignorant(c *election.Cluster) {
 	if k, _ := w.store.get(dcs.KeyEpoch); bytes.Contains(k.Value, []byte(laterField)) {
 		c.LeaderEpoch = election.LeaderEpoch{ModRevision: c.LeaderEpoch.ModRevision}

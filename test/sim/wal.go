@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// record is one entry of the write-ahead log. Its id is unique in the world, so two logs are on one
-// history exactly if their records are the same ones.
+// record is a WAL record. Its id is unique within a run, so two nodes share a history exactly if they have the same
+// records.
 type record struct {
 	tl  election.Timeline
 	end election.LSN
@@ -19,16 +19,16 @@ type record struct {
 // disk is a data directory.
 type disk struct {
 	kind   election.DataState
-	fresh  bool // it is unfinished, and was to be a new cluster
-	made   bool // a bootstrap has finished it, and only the mark of an unfinished directory is left to go
+	fresh  bool // an unfinished directory that was created for a bootstrap
+	made   bool // the bootstrap is complete except for removing the marker
 	wal    []record
 	tl     election.Timeline
 	hist   election.History
 	signal bool // standby.signal
 	ctl    wal.ControlData
-	shut   election.LSN // the end of the last shutdown checkpoint's record
-	data   string       // names this copy
-	told   election.LSN // the furthest position that a reply of this copy has named
+	shut   election.LSN // end of the last shutdown checkpoint record
+	data   string       // the data ID
+	told   election.LSN // the highest position that this directory has confirmed
 }
 
 func (d *disk) end() election.LSN {
@@ -38,12 +38,12 @@ func (d *disk) end() election.LSN {
 	return d.wal[len(d.wal)-1].end
 }
 
-// on says that the log goes through a timeline.
+// on reports whether the WAL history includes a timeline.
 func (d *disk) on(tl election.Timeline) bool {
 	return d.tl == tl || slices.ContainsFunc(d.hist, func(h election.HistoryEntry) bool { return h.Timeline == tl })
 }
 
-// at finds the record that ends at a position.
+// at returns the record that ends at lsn.
 func (d *disk) at(lsn election.LSN) (record, bool) {
 	i, ok := slices.BinarySearchFunc(d.wal, lsn, func(r record, l election.LSN) int { return cmp.Compare(r.end, l) })
 	if !ok {
@@ -52,23 +52,23 @@ func (d *disk) at(lsn election.LSN) (record, bool) {
 	return d.wal[i], true
 }
 
-// holds says whether a log contains a record.
+// holds reports whether the WAL contains a record.
 func (d *disk) holds(r record) bool {
 	got, ok := d.at(r.end)
 	return ok && got.id == r.id
 }
 
-// prefixOf says whether the whole log is the beginning of another one.
+// prefixOf reports whether the WAL of d is a prefix of the WAL of o.
 func (d *disk) prefixOf(o *disk) bool {
 	if len(d.wal) > len(o.wal) {
 		return false
 	}
-	// Ids are unique and logs only ever grow by appending to a common beginning, so equal last records mean equal logs.
+	// IDs are unique and WAL is append-only, so it suffices to compare the last record.
 	n := len(d.wal)
 	return n == 0 || d.wal[n-1] == o.wal[n-1]
 }
 
-// copyOf is a data directory copied from a running server.
+// copyOf returns a base backup of a data directory.
 func copyOf(src *disk) disk {
 	c := *src
 	c.kind = election.DataCluster
@@ -81,7 +81,7 @@ func copyOf(src *disk) disk {
 	return c
 }
 
-// retire keeps the directory under another name; the newest two are kept.
+// preserve moves the data directory away. The two newest preserved directories are kept.
 func (n *node) retire() {
 	if n.disk.kind != election.DataEmpty {
 		n.retired = append(n.retired, n.disk)
@@ -92,18 +92,19 @@ func (n *node) retire() {
 	n.disk = disk{kind: election.DataEmpty}
 }
 
-// append writes a record. The slice may be shared with copies, which never see what comes after their own length.
+// append writes a record. Clones may share the array, but never read beyond their own length.
 func (d *disk) append(r record) {
 	d.wal = append(d.wal, r)
 }
 
-// removed says that the upstream does not have what the standby needs next any more.
+// removed reports whether the upstream has removed WAL that the standby needs.
 func (w *World) removed(standby, upstream *disk) bool {
 	return w.cfg.KeepWAL > 0 && standby.end()+w.cfg.KeepWAL < upstream.end()
 }
 
-// streamable is PostgreSQL's own test when a standby asks to stream: its timeline is one of the upstream's, and its position not beyond
-// where the upstream left it. PostgreSQL compares numbers; that the logs are the same is for others to know.
+// streamable is PostgreSQL's check of a streaming request: the standby's timeline must be in the upstream's history,
+// and its position must not be beyond the switch point. PostgreSQL compares only numbers and does not verify that the
+// WAL is identical.
 func streamable(standby, upstream *disk) bool {
 	if standby.ctl.SystemID != upstream.ctl.SystemID {
 		return false

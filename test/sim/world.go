@@ -10,15 +10,15 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// World is one simulated cluster and everything round it.
+// World is one simulated cluster and its environment.
 type World struct {
 	*engine
 	Counts
 	cfg    Config
 	nodes  []*node
 	store  *store
-	remote *node // of a standby cluster, and no member; nil: there is none
-	handed bool  // it has the writes, and nobody may write here
+	remote *node // the remote cluster of a standby cluster, or nil
+	handed bool  // the remote cluster takes the writes, so no member may be writable
 	net    *network
 	checks *checks
 
@@ -29,16 +29,16 @@ type World struct {
 	mends        []func()
 	records      uint64
 	systems      uint64
-	wanted       settings // the configuration as the operators left it last
+	wanted       settings // the configuration that the operators last wrote
 	config       settingsRead
 	copies       int
-	backup       disk         // the last one
-	archiveHangs int          // for how many reasons
-	read         election.LSN // how far the reader of the logical slot has come; zero: it has not begun
-	versions     *engine      // draws what version an agent is of; nil: all are of this one
+	backup       disk         // the latest backup
+	archiveHangs int          // number of active archive faults
+	read         election.LSN // position of the logical slot's consumer; zero before it starts
+	versions     *engine      // picks agent versions; nil if all run the current version
 }
 
-// NewWorld makes a cluster whose nodes are all switched on and whose disks are empty.
+// NewWorld creates a cluster whose nodes are powered on and have empty disks.
 func NewWorld(seed uint64, cfg Config, record bool) *World {
 	w := &World{engine: newEngine(seed), Counts: newCounts(), cfg: cfg, recording: record}
 	if cfg.Versions {
@@ -81,7 +81,7 @@ func (w *World) newNode(index int, name string, c clock) *node {
 	return n
 }
 
-// Close ends all tasks.
+// Close terminates all tasks.
 func (w *World) Close() {
 	for _, n := range w.nodes {
 		if n.agent != nil {
@@ -93,7 +93,7 @@ func (w *World) Close() {
 	}
 }
 
-// node finds a member by the name that it has, or had: the first letter stays.
+// node returns the member with the given current or previous name. A rename preserves the first letter.
 func (w *World) node(name string) *node {
 	switch {
 	case name == election.RemoteCluster:
@@ -109,13 +109,13 @@ func (w *World) newRecord(tl election.Timeline, after, size election.LSN) record
 	return record{tl: tl, end: after + size, id: w.records}
 }
 
-// newData names a copy of the data.
+// newData returns a new data ID.
 func (w *World) newData() string {
 	w.copies++
 	return "copy-" + strconv.Itoa(w.copies)
 }
 
-// newDisk is the data of a new cluster.
+// newDisk returns the data directory of a new cluster.
 func (w *World) newDisk() disk {
 	w.systems++
 	d := disk{kind: election.DataCluster, data: w.newData(), tl: 1, ctl: wal.ControlData{SystemID: 7_000_000_000_000_010_000 + w.systems, Timeline: 1}}
@@ -123,13 +123,13 @@ func (w *World) newDisk() disk {
 	return d
 }
 
-// note tells a line of the story. Node -1 is nobody in particular.
+// note adds an event to the trace and to the determinism hash. Node -1 means no particular node.
 func (w *World) note(node int, format string, args ...any) {
 	w.mix(uint64(len(format)*8 + node + 2))
 	w.tell(node, format, args...)
 }
 
-// tell is note for what is told only, and told only when somebody listens.
+// tracef adds a line to the trace, if tracing is enabled. It does not affect the hash.
 func (w *World) tell(node int, format string, args ...any) {
 	if !w.recording {
 		return
@@ -141,7 +141,7 @@ func (w *World) tell(node int, format string, args ...any) {
 	w.story = append(w.story, line(w.now)+" "+who+fmt.Sprintf(format, args...))
 }
 
-// fail records a broken invariant; the first one ends the run.
+// fail records a violation. The first violation ends the run.
 func (w *World) fail(check string, n *node, format string, args ...any) {
 	if w.violation != nil {
 		return
@@ -154,7 +154,7 @@ func (w *World) fail(check string, n *node, format string, args ...any) {
 	w.note(-1, "VIOLATION: %s", v)
 }
 
-// run moves on for a time, or until an invariant breaks.
+// run advances the simulation by d, or until a violation occurs.
 func (w *World) run(d time.Duration) {
 	limit := w.now + d
 	for more := true; more && w.violation == nil; {
@@ -165,7 +165,7 @@ func (w *World) run(d time.Duration) {
 	}
 }
 
-// runUntil moves on until something holds.
+// runUntil advances the simulation for at most d until a condition holds, and reports whether it does.
 func (w *World) runUntil(d time.Duration, holds func() bool) bool {
 	for end := w.now + d; w.now < end && w.violation == nil; {
 		if holds() {
@@ -176,16 +176,16 @@ func (w *World) runUntil(d time.Duration, holds func() bool) bool {
 	return w.violation == nil && holds()
 }
 
-// mending registers the end of a fault, after a time.
+// repairAfter schedules the end of a fault. heal may end it earlier.
 func (w *World) mending(d time.Duration, fn func()) {
 	once := sync.OnceFunc(fn)
 	w.mends = append(w.mends, once)
 	w.after(d, once)
 }
 
-// heal ends all faults: everything is repaired, started and connected.
+// heal ends all faults, and restarts and reconnects all nodes.
 func (w *World) heal() {
-	w.note(-1, "-- everything is healed --")
+	w.note(-1, "-- all faults healed --")
 	w.healed = true
 	if !w.cfg.Stays {
 		w.promoteCluster()

@@ -34,13 +34,13 @@ SIM_PKGS := ./test/sim/...
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 	if [ "$${free:-0}" -gt 8000000 ]; then export TMPDIR=/dev/shm; fi;
 
-# make sim SEEDS=1000 tries that many new seeds; make sim SEED=8123 replays one. LIVES is how many clusters are
-# followed through half a day besides: one costs as much as a hundred others, and so there is one for each hundred.
+# make sim SEEDS=1000 runs that many new seeds, and make sim SEED=8123 replays one. LONG_RUNS is the number of additional
+# runs that simulate about half a day. Each costs as much as a hundred seeds, so the default is one per hundred seeds.
 SEEDS ?= 1000
-LIVES ?= $(shell echo $$((($(SEEDS) + 99) / 100)))
+LONG_RUNS ?= $(shell echo $$((($(SEEDS) + 99) / 100)))
 SEED ?=
-# The new seeds begin at a number drawn from the committed sources: each change of them tries others, and whoever runs
-# the same sources again finds what was found. Without git, and with FIRST= (nothing), at random.
+# The first new seed is derived from the committed sources, so each change tests new seeds and a run is reproducible.
+# Without git, or with an empty FIRST, it is random.
 FIRST ?= $(shell h=$$(git rev-parse --short=12 HEAD:internal 2>/dev/null) && echo $$((0x$$h >> 4)))
 FUZZTIME ?= 30s
 STATES ?= 1000000
@@ -64,7 +64,7 @@ help: ## Show this help
 	@echo 'pgha $(VERSION): targets'
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sort | \
 		awk -F ':.*## ' '{printf "  %-14s %s\n", $$1, $$2}'
-	@echo 'Variables: PG=$(PG) SEEDS=$(SEEDS) LIVES=$(LIVES) SEED= FUZZTIME=$(FUZZTIME) MINUTES=$(MINUTES) MODE=$(MODE) BENCH_ARGS= DEMO_ARGS= TEST_ARGS='
+	@echo 'Variables: PG=$(PG) SEEDS=$(SEEDS) LONG_RUNS=$(LONG_RUNS) SEED= FUZZTIME=$(FUZZTIME) MINUTES=$(MINUTES) MODE=$(MODE) BENCH_ARGS= DEMO_ARGS= TEST_ARGS='
 
 .PHONY: deps
 deps: ## Install the missing system packages (Debian 12, as root)
@@ -137,13 +137,13 @@ race: ## Run the tests of the core and the shell with the race detector
 	@CGO_ENABLED=1 $(STAGE) race go test -race -timeout 8m $(TEST_ARGS) $(RACE_PKGS)
 
 .PHONY: sim
-sim: ## Simulate whole clusters: the kept seeds, SEEDS new ones and LIVES long ones, or one SEED
-	@PGHA_SIM_SEEDS='$(SEEDS)' PGHA_SIM_LIVES='$(LIVES)' PGHA_SIM_SEED='$(SEED)' PGHA_SIM_FIRST='$(FIRST)' \
+sim: ## Simulate whole clusters: the seed corpus, SEEDS new seeds and LONG_RUNS long runs, or one SEED
+	@PGHA_SIM_SEEDS='$(SEEDS)' PGHA_SIM_LONG_RUNS='$(LONG_RUNS)' PGHA_SIM_SEED='$(SEED)' PGHA_SIM_FIRST='$(FIRST)' \
 		$(STAGE) sim go test -v -count=1 -timeout 24h $(TEST_ARGS) $(SIM_PKGS) | \
 		grep --line-buffered -Ev '^(=== (RUN|PAUSE|CONT|NAME)| *--- PASS|    [a-z]*_test\.go:[0-9]+: seed [0-9]+: [IL][-0-9])'
 
 .PHONY: check-model
-check-model: ## Walk bounded worlds exhaustively, up to STATES states each
+check-model: ## Run the model checker, with up to STATES states per configuration
 	@PGHA_MODEL_STATES='$(STATES)' $(STAGE) check-model go test -v -count=1 -timeout 24h $(TEST_ARGS) ./test/model
 
 # The last stage of `make test`: nothing is printed after Go's own result lines. Its clusters mostly wait, so

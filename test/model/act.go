@@ -11,7 +11,7 @@ type effectKind uint8
 const (
 	effNothing effectKind = iota
 	effProbe
-	effAskLease
+	effCheckLease
 	effSend
 	effAdopt
 	effForget
@@ -42,9 +42,9 @@ type planned struct {
 	plan    election.Plan
 	effects []effect
 	// wantsProbes is set if the plan requests a round of probes.
-	asks bool
+	wantsProbes bool
 	// immediate is set if an effect takes place at the time of the decision and cannot be delayed.
-	atOnce bool
+	immediate bool
 	// barred is set if the member reports to its peers that it cannot lead.
 	barred bool
 	// lost is the revision of the leader key whose holder this member reports as lost.
@@ -59,18 +59,18 @@ func (w *world) plan(k viewKey) *planned {
 		return p
 	}
 	v := w.view(&k)
-	w.bendView(&v)
+	w.injectView(&v)
 	w.decides++
 	p := &planned{plan: election.Decide(v), barred: election.CannotLead(v) != "", lost: revision(election.LostLeader(v))}
 	p.refused = p.plan.Rule == "guard.refused" || p.plan.Rule == "decide.none"
-	w.bendPlan(&v, &p.plan)
+	w.injectPlan(&v, &p.plan)
 	w.rules[p.plan.Rule]++
 	for _, a := range p.plan.Actions {
 		e := w.compile(&k, &v, a)
-		p.asks = p.asks || e.kind == effProbe
+		p.wantsProbes = p.wantsProbes || e.kind == effProbe
 		if e.kind != effNothing && e.kind != effProbe {
 			p.effects = append(p.effects, e)
-			p.atOnce = p.atOnce || e.kind != effSend && e.kind != effJob && e.kind != effAskLease
+			p.immediate = p.immediate || e.kind != effSend && e.kind != effJob && e.kind != effCheckLease
 		}
 	}
 	w.plans[k] = p
@@ -85,7 +85,7 @@ func (w *world) compile(k *viewKey, v *election.View, a election.Action) effect 
 	case election.ProbePeers:
 		return effect{kind: effProbe}
 	case election.AskLease:
-		return effect{kind: effAskLease, lease: leaseID(a.Lease)}
+		return effect{kind: effCheckLease, lease: leaseID(a.Lease)}
 	case election.AdoptHandOver:
 		return effect{kind: effAdopt, rev: revision(a.Revision)}
 	case election.ForgetLeader:
@@ -144,7 +144,7 @@ func (w *world) compileJob(v *election.View, a election.Action) job {
 
 // build creates the transaction for an action with the production builders.
 func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
-	c, own := v.Store.Cluster, v.Own.Revision
+	c, leaderLease := v.Store.Cluster, v.Own.Revision
 	t := transaction{owner: indexOf(v.Self.Name), name: election.ActionText(a)}
 	switch a := a.(type) {
 	case election.AcquireLeader:
@@ -153,7 +153,7 @@ func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
 		leaderEpoch.Lease = v.Lease
 		t.txn = dcs.AcquireLeader(v.Self.Name, v.Lease, c, leaderEpoch, a.Sync)
 	case election.TakeOver:
-		t.kind, t.next, t.epoch = txnTakeOver, uint8(a.LeaderEpoch.NextTimeline), uint8(a.LeaderEpoch.Epoch)
+		t.kind, t.next, t.epoch = txnQuorumFailover, uint8(a.LeaderEpoch.NextTimeline), uint8(a.LeaderEpoch.Epoch)
 		a.LeaderEpoch.Lease = v.Lease
 		t.txn = dcs.TakeOver(v.Self.Name, v.Lease, c, a)
 	case election.CastVote:
@@ -161,33 +161,33 @@ func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
 	case election.WithdrawVote:
 		t.kind, t.txn = txnWithdraw, dcs.WithdrawVote(v.Self.Name, a.Revision, a.LeaderRevision)
 	case election.WriteSync:
-		t.kind, t.txn = txnSync, dcs.WriteSync(own, c.Sync.ModRevision, a.State)
+		t.kind, t.txn = txnSync, dcs.WriteSync(leaderLease, c.Sync.ModRevision, a.State)
 	case election.DeleteSync:
-		t.kind, t.txn = txnSync, dcs.DeleteSync(own, c.Sync.ModRevision)
+		t.kind, t.txn = txnSync, dcs.DeleteSync(leaderLease, c.Sync.ModRevision)
 	case election.OfferLease:
 		t.txn = dcs.PutOffer(election.Offer{Name: v.Self.Name, Lease: v.Lease, Incarnation: "1", For: a.For})
 	case election.WriteFailsafe:
-		t.txn = dcs.WriteFailsafe(own, c.FailsafeRev, a.Members)
+		t.txn = dcs.WriteFailsafe(leaderLease, c.FailsafeRev, a.Members)
 	default:
 		var plain bool
 		if t.txn, plain = dcs.ForAction(v, a); !plain {
 			return t, false
 		}
 	}
-	w.bendTxn(&t)
+	w.injectTxn(&t)
 	return t, true
 }
 
 // decide makes one decision for a member and applies its effects.
-func (w *world) decide(s *State, i int, what sight) bool {
-	return w.carry(s, i, w.sees(s, i, what))
+func (w *world) decide(s *State, i int, status leaderStatus) bool {
+	return w.applyPlan(s, i, w.planFor(s, i, status))
 }
 
 // acts reports whether a plan has effects or was rejected by the guard.
 func (p *planned) acts() bool { return p.refused || len(p.effects) > 0 }
 
 // applyPlan applies the effects of a plan.
-func (w *world) carry(s *State, i int, p *planned) bool {
+func (w *world) applyPlan(s *State, i int, p *planned) bool {
 	if p.refused {
 		s.broken = uint8(violRefused)
 		return true
@@ -201,7 +201,7 @@ func (w *world) carry(s *State, i int, p *planned) bool {
 func (w *world) perform(s *State, i int, e *effect) {
 	m := &s.m[i]
 	switch e.kind {
-	case effAskLease:
+	case effCheckLease:
 		if m.gap.lease == e.lease {
 			// If the lease still exists, the state is unchanged and the check is repeated later.
 			if !s.leaseAlive(e.lease) {
@@ -221,7 +221,7 @@ func (w *world) perform(s *State, i int, e *effect) {
 	case effJob:
 		if m.job.kind == jobNone {
 			m.job = e.job
-			if w.atOnce(s, e.job.kind) {
+			if w.immediate(s, e.job.kind) {
 				w.jobStep(s, i)
 			}
 		}
@@ -232,8 +232,8 @@ func (w *world) perform(s *State, i int, e *effect) {
 	case effSetSync:
 		w.changeSync(s, i, e.set)
 	case effPromises:
-		if m.round.asking == 0 && w.spend(s, budRounds) {
-			m.round = round{asking: 1}
+		if m.round.active == 0 && w.spend(s, budRounds) {
+			m.round = round{active: 1}
 		}
 	case effRelease:
 		w.startRelease(s, i)
@@ -257,10 +257,10 @@ func (w *world) send(s *State, i int, t ref) {
 		}
 	}
 	if free < 0 {
-		w.clipped["requests in flight"]++
+		w.truncated["requests in flight"]++
 		return
 	}
-	if tx.kind == txnAcquire || tx.kind == txnTakeOver {
+	if tx.kind == txnAcquire || tx.kind == txnQuorumFailover {
 		// The lease is renewed immediately before a key is attached to it.
 		if !s.leaseAlive(m.lease) || m.lease == 0 {
 			return
@@ -274,8 +274,8 @@ func (w *world) send(s *State, i int, t ref) {
 		}
 		m.voteSent = 1
 	}
-	if over := w.content(m.snap).sync.seen(); tx.kind == txnSync && (m.writing == 0 || m.over != over) {
-		m.writing, m.over = 1, over
+	if syncRev := w.content(m.snap).sync.seen(); tx.kind == txnSync && (m.writing == 0 || m.syncRev != syncRev) {
+		m.writing, m.syncRev = 1, syncRev
 	}
 	m.req[free] = request{txn: t, status: reqSent}
 }
@@ -300,9 +300,9 @@ func (w *world) adopt(s *State, i int, rev revision) {
 		return // the outcome of a release or handover is still unknown
 	}
 	s.leases[i].age[l.lease.generation()] = fresh
-	m.own = leaderLease{rev: rev, lease: l.lease, promised: over}
+	m.leaderLease = leaderLease{rev: rev, lease: l.lease, promised: expired}
 	if r := w.content(m.snap).leaderEpoch; int(r.holder) == i+1 {
-		m.own.next = r.next
+		m.leaderLease.next = r.next
 	}
 	w.arm(s, i)
 }
@@ -310,18 +310,18 @@ func (w *world) adopt(s *State, i int, rev revision) {
 // arm arms the fencer with the current leader lease.
 func (w *world) arm(s *State, i int) bool {
 	m := &s.m[i]
-	a := min(m.own.age, m.own.promised)
-	if a >= strikes {
+	a := min(m.leaderLease.age, m.leaderLease.promised)
+	if a >= fenceDue {
 		return false
 	}
-	m.tok = token{armed: 1, rev: m.own.rev, lease: m.own.lease, age: a}
+	m.tok = token{armed: 1, rev: m.leaderLease.rev, lease: m.leaderLease.lease, age: a}
 	return true
 }
 
 // drop discards the leader lease. The fencer refuses to disarm while the server may be writable.
 func (w *world) drop(s *State, i int) {
 	m := &s.m[i]
-	m.own = leaderLease{promised: over}
+	m.leaderLease = leaderLease{promised: expired}
 	if w.cfg.Bug == BugReleaseForgotten {
 		m.giving = 0
 	}
@@ -337,7 +337,7 @@ func (s *State) leaseAlive(l leaseID) bool {
 // startRelease disarms the fencer and then sends the transaction that releases the leader key.
 func (w *world) startRelease(s *State, i int) {
 	m := &s.m[i]
-	if m.own.rev == 0 || m.giving != 0 || m.server != serverDown && w.cfg.Bug != BugDownEarly {
+	if m.leaderLease.rev == 0 || m.giving != 0 || m.server != serverDown && w.cfg.Bug != BugDownEarly {
 		return
 	}
 	rec := election.Release{Name: nameOf(i), Reason: "released"}
@@ -347,16 +347,16 @@ func (w *world) startRelease(s *State, i int) {
 		st := dcs.WithOptime(w.content(m.snap).cluster().Status, lsnOf(m.wal.n))
 		status = &st
 	}
-	t := transaction{kind: txnRelease, owner: i, name: "release leader", txn: dcs.ReleaseLeader(int64(m.own.rev), rec, status)}
+	t := transaction{kind: txnRelease, owner: i, name: "release leader", txn: dcs.ReleaseLeader(int64(m.leaderLease.rev), rec, status)}
 	m.tok = token{}
-	m.giving, m.gave = 1, m.own.rev
+	m.giving, m.gave = 1, m.leaderLease.rev
 	w.send(s, i, w.internTxn(t))
 }
 
 // immediate reports whether a job can be merged with its decision, which is possible because decisions may be made at
 // any time. Jobs that make a server writable or destroy data remain separate steps if a relevant event can occur
 // between the decision and its effect.
-func (w *world) atOnce(s *State, k jobKind) bool {
+func (w *world) immediate(s *State, k jobKind) bool {
 	switch k {
 	case jobStandby, jobCompare, jobDemote:
 		return true

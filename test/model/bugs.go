@@ -41,13 +41,13 @@ const (
 	// BugSameData gives a new clone the data ID of the directory that it replaces (B11).
 	BugSameData
 	// BugDuplicateTimelines promotes to the next free timeline and ignores the reservation (B12).
-	BugTwinTimelines
+	BugDuplicateTimelines
 	// BugSameNumber assumes that equal timeline numbers mean equal histories (B12).
 	BugSameNumber
 	// BugLoosenFirst relaxes the setting before the quorum configuration allows it (B13).
 	BugLoosenFirst
 	// BugWrittenIsApplied considers a setting applied as soon as it is written (B13).
-	BugShowIsForce
+	BugWrittenIsApplied
 	// BugOneStep replaces the synchronous set in one step (B14).
 	BugOneStep
 	// BugPromoteLate promotes without an armed fencer (B15).
@@ -55,7 +55,7 @@ const (
 	// BugDisarmEarly disarms the fencer before the server is down (B15).
 	BugDisarmEarly
 	// BugFencerIgnoresDeadline makes the fencer do nothing when the deadline passes (B15).
-	BugFencerDeaf
+	BugFencerIgnoresDeadline
 	// BugPromiseForgotten loses a promise when the agent restarts (B16).
 	BugPromiseForgotten
 	// BugRestoreEarly re-enables archive recovery before the member streams from the new leader (B19).
@@ -101,12 +101,12 @@ const (
 	BugTakesBack
 	// BugIgnoreHeartbeats makes voters freeze against a responsive leader. This is safe, but the leader changes
 	// forever.
-	BugAlwaysDeaf
+	BugIgnoreHeartbeats
 	lastBug
 )
 
 // injectView alters the input of the election rules according to the seeded bug.
-func (w *world) bendView(v *election.View) {
+func (w *world) injectView(v *election.View) {
 	c := &v.Store.Cluster
 	switch w.cfg.Bug {
 	case BugVoteAfterRestart:
@@ -133,7 +133,7 @@ func (w *world) bendView(v *election.View) {
 		v.Local.Sync.Copies = nil
 	case BugStaleLease:
 		leasesByName(v)
-	case BugAlwaysDeaf:
+	case BugIgnoreHeartbeats:
 		if v.LeaderHeartbeat.Silent == 0 {
 			v.LeaderHeartbeat.HeardAt, v.LeaderHeartbeat.Silent = worldNow-10*time.Second, 10
 		}
@@ -157,32 +157,32 @@ func leasesByName(v *election.View) {
 }
 
 // injectPlan alters the plan according to the seeded bug.
-func (w *world) bendPlan(v *election.View, p *election.Plan) {
+func (w *world) injectPlan(v *election.View, p *election.Plan) {
 	for n, a := range p.Actions {
 		switch a := a.(type) {
 		case election.TakeOver:
 			if e := a.Sync.QuorumConfig; w.cfg.Bug == BugNoBarrier && e != nil {
 				a.Sync.QuorumConfig = &election.QuorumConfig{Epoch: e.Epoch, LeaderData: e.LeaderData, Sets: []election.VoterSet{
-					whoStreams(e.Sets[len(e.Sets)-1], v.Store.Cluster.Sync.Leader),
+					withoutLeader(e.Sets[len(e.Sets)-1], v.Store.Cluster.Sync.Leader),
 				}}
 				p.Actions[n] = a
 			}
 		case election.WriteSync:
-			w.bendWriteSync(p, n, a)
+			w.injectWriteSync(p, n, a)
 		default: // unchanged
 		}
 	}
 }
 
 // withoutLeader returns the set without the failed former leader.
-func whoStreams(set election.VoterSet, former string) election.VoterSet {
+func withoutLeader(set election.VoterSet, former string) election.VoterSet {
 	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(o election.Voter) bool { return o.Name == former })
 	set.Wait = min(set.Wait, len(set.Voters))
 	set.Quorum = len(set.Voters) - set.Wait + 1
 	return set
 }
 
-func (w *world) bendWriteSync(p *election.Plan, n int, a election.WriteSync) {
+func (w *world) injectWriteSync(p *election.Plan, n int, a election.WriteSync) {
 	e := a.State.QuorumConfig
 	switch {
 	case e == nil:
@@ -195,10 +195,10 @@ func (w *world) bendWriteSync(p *election.Plan, n int, a election.WriteSync) {
 }
 
 // injectTxn alters a transaction according to the seeded bug.
-func (w *world) bendTxn(t *transaction) {
+func (w *world) injectTxn(t *transaction) {
 	var skip []string // prefixes of keys that are not compared
 	switch {
-	case w.cfg.Bug == BugVotesNotCompared && t.kind == txnTakeOver:
+	case w.cfg.Bug == BugVotesNotCompared && t.kind == txnQuorumFailover:
 		skip = []string{dcs.PrefixVote}
 	case w.cfg.Bug == BugPromiseAndRace && t.kind == txnAcquire:
 		skip = []string{dcs.KeyEpoch, dcs.KeySync, dcs.KeyFailsafe}

@@ -15,40 +15,40 @@ type bugCase struct {
 }
 
 func bugCases() []bugCase {
-	oneTakeover := map[budget]int{budCommit: 1, budFreeze: 2}
+	oneFailover := map[budget]int{budCommit: 1, budFreeze: 2}
 	lost := []violation{violAckLost, violAckAfter, violHolderLacks, violInherit, violFrozenMoved}
 	return []bugCase{
-		{"B1 votes not compared", BugVotesNotCompared, quorum(3, 1, oneTakeover), lost},
+		{"B1 votes not compared", BugVotesNotCompared, quorum(3, 1, oneFailover), lost},
 		{"B2 unfrozen by an agent restart", BugUnfreezeOnRestart, quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budAgentKill: 1}), lost},
 		{"B1 vote concurrent with an older withdrawal", BugVotesOverlap, quorum(2, 1, map[budget]int{budCommit: 1, budFreeze: 1, budVote: 2}).but(func(c *Config) { c.Split = true }), lost},
-		{"B3 published before the barrier", BugNoBarrier, quorum(3, 1, oneTakeover), []violation{violInherit, violQuorum}},
+		{"B3 published before the barrier", BugNoBarrier, quorum(3, 1, oneFailover), []violation{violInherit, violQuorum}},
 		{"B4 no wait after the promotion", BugNoWaitAtPromotion, quorum(3, 2, map[budget]int{budFreeze: 1}), []violation{violQuorum}},
 		{"B5 keep-alive alone", BugKeepAliveAlone, async(2, map[budget]int{budDelete: 1}), []violation{violEarlyAcquire, violTwoWriters, violFence}},
 		{"B6 acquired on the deletion", BugAcquireOnDelete, async(2, map[budget]int{budDelete: 1}), []violation{violEarlyAcquire}},
 		{"B7 renewal dated from the response", BugSentAtReceive, async(2, nil).but(func(c *Config) { c.Split = true }), []violation{violFence}},
-		{"B8 down with a remaining process", BugDownEarly, async(2, map[budget]int{budSilent: 1}), []violation{violEarlyAcquire, violTwoWriters, violDown}},
+		{"B8 down with a remaining process", BugDownEarly, async(2, map[budget]int{budLostProbe: 1}), []violation{violEarlyAcquire, violTwoWriters, violDown}},
 		{"B9 adopted by value", BugAdoptByValue, async(2, map[budget]int{budGhost: 1}), []violation{violTwoWriters, violFence, violEarlyAcquire}},
 		{"B10 voted before replay ended", BugVoteAfterRestart, quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budServerCrash: 1}), lost},
-		{"B10 voted before the WAL receiver stopped", BugVoteBeforeStopped, quorum(3, 1, oneTakeover), lost},
+		{"B10 voted before the WAL receiver stopped", BugVoteBeforeStopped, quorum(3, 1, oneFailover), lost},
 		{"B11 new clone with the old data ID", BugSameData, quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budReclone: 1}).but(func(c *Config) { c.OldCopies = true }), lost},
 		{"B11 clone while a vote is in flight", BugCloneKeepsVote, quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budReclone: 1}), lost},
-		{"B12 duplicate timelines compared by number", BugTwinTimelines, async(2, map[budget]int{budLeaderEpochs: 2, budSilent: 2, budCommit: 1}).but(func(c *Config) { c.Prompt, c.NoRenew, c.Tail = true, true, true }), []violation{violDivergence}},
+		{"B12 duplicate timelines compared by number", BugDuplicateTimelines, async(2, map[budget]int{budLeaderEpochs: 2, budLostProbe: 2, budCommit: 1}).but(func(c *Config) { c.Prompt, c.NoRenew, c.Tail = true, true, true }), []violation{violDivergence}},
 		{"B11 data replaced without a new barrier", BugOldBarrier, quorum(3, 1, map[budget]int{budCommit: 1, budReclone: 1}).but(func(c *Config) { c.OldCopies = true }), lost},
 		{"B13 loosened before it was published", BugLoosenFirst, quorum(2, 1, map[budget]int{budCut: 1, budAbsent: 1}), []violation{violQuorum}},
-		{"B13 written setting considered applied", BugShowIsForce, quorum(3, 1, map[budget]int{budNoSync: 1}), []violation{violQuorum}},
+		{"B13 written setting considered applied", BugWrittenIsApplied, quorum(3, 1, map[budget]int{budNoSync: 1}), []violation{violQuorum}},
 		{"B13 published while the setting changes", BugSettingsOverlap, quorum(2, 1, map[budget]int{budCut: 1, budAbsent: 1}).but(func(c *Config) { c.Tail = true }), []violation{violQuorum, violInherit}},
 		{"B14 replaced in one step", BugOneStep, quorum(3, 1, map[budget]int{budNoSync: 1}), []violation{violQuorum}},
 		{"B15 promoted without the fencer", BugPromoteLate, async(2, nil), []violation{violUnarmed}},
 		{"B15 disarmed before it was down", BugDisarmEarly, async(2, nil), []violation{violUnarmed}},
-		{"B15 deadline not enforced", BugFencerDeaf, async(2, map[budget]int{budSilent: 1}), []violation{violEarlyAcquire, violTwoWriters}},
-		{"B16 promise forgotten", BugPromiseForgotten, failsafe(2, map[budget]int{budAgentKill: 1, budRounds: 2, budSilent: 1}), []violation{violEarlyAcquire, violTwoWriters}},
+		{"B15 deadline not enforced", BugFencerIgnoresDeadline, async(2, map[budget]int{budLostProbe: 1}), []violation{violEarlyAcquire, violTwoWriters}},
+		{"B16 promise forgotten", BugPromiseForgotten, failsafe(2, map[budget]int{budAgentKill: 1, budRounds: 2, budLostProbe: 1}), []violation{violEarlyAcquire, violTwoWriters}},
 		{"B17 handed over before the candidate had all WAL", BugHandOverEarly, async(2, map[budget]int{budSwitchover: 1, budCommit: 1}), []violation{violHandOver}},
 		{"B16 promise during an unconditional acquisition", BugPromiseAndRace, failsafe(2, map[budget]int{budRounds: 2}).but(func(c *Config) { c.OldRace, c.NoRenew = true, true }), []violation{violEarlyAcquire}},
 		{"B17 handed over to an abandoned lease", BugStaleLease, async(2, map[budget]int{budSwitchover: 1, budAgentKill: 1}), []violation{violFence}},
 		{"B17 reclaimed by value", BugTakesBack, async(2, map[budget]int{budSwitchover: 1, budUnknown: 1}).but(func(c *Config) { c.Tail = true }), []violation{violAuthority}},
-		{"B18 winner with less WAL", BugWinnerBehind, quorum(3, 1, oneTakeover), lost},
+		{"B18 winner with less WAL", BugWinnerBehind, quorum(3, 1, oneFailover), lost},
 		{"B19 archive read too early", BugRestoreEarly, quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budArchive: 1}).but(func(c *Config) { c.Dead, c.Prompt, c.Tail = 1, true, true }), []violation{violRestored}},
-		{"B20 quorum computed from the configuration", BugQuorumByConfig, quorum(3, 1, oneTakeover), lost},
+		{"B20 quorum computed from the configuration", BugQuorumByConfig, quorum(3, 1, oneFailover), lost},
 		{"B21 thawed by an unknown outcome", BugUnknownThaws, quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budUnknown: 1}), lost},
 		{"B21 handover with an unknown outcome", BugUnknownFails, async(2, map[budget]int{budSwitchover: 1, budUnknown: 1}), []violation{violDown, violTwoWriters, violEarlyAcquire}},
 		{"B21 setting changed during a sync key write", BugSetWhileWriting, quorum(3, 1, map[budget]int{budNoSync: 2}), []violation{violQuorum}},
@@ -79,9 +79,9 @@ func TestSeededBugs_AreFound(t *testing.T) {
 			if r.Violation == violNone {
 				t.Fatalf("the bug was not found")
 			}
-			t.Log(r.Story())
+			t.Log(r.Counterexample())
 			if !slices.Contains(c.want, r.Violation) {
-				t.Fatalf("found an unexpected violation:\n%s", r.Story())
+				t.Fatalf("found an unexpected violation:\n%s", r.Counterexample())
 			}
 		})
 	}
@@ -97,7 +97,7 @@ func TestStaleAcquisition_IsHarmlessDespitePromise(t *testing.T) {
 	r := Explore(c)
 	t.Log(r.String())
 	if r.Violation != violNone {
-		t.Fatal(r.Story())
+		t.Fatal(r.Counterexample())
 	}
 }
 
@@ -116,7 +116,7 @@ func TestSeededBugs_ConfigsPassWithoutBug(t *testing.T) {
 			r := Explore(c.cfg)
 			t.Log(r.String())
 			if r.Violation != violNone {
-				t.Fatal(r.Story())
+				t.Fatal(r.Counterexample())
 			}
 		})
 	}

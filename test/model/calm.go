@@ -4,12 +4,12 @@ package model
 // other, and lost counts how often one of them has lost the leader key since. L3 states that a leader which is
 // reachable by as many members as its commits wait for loses the key at most once more, through votes that were cast
 // earlier. The key may pass to a member that is unreachable, and the connected members may then reclaim it.
-type calm struct{ who, lost uint8 }
+type stable struct{ who, lost uint8 }
 
 // fault reports whether events of this kind count against the total fault budget.
 func (b budget) fault() bool {
 	switch b {
-	case budAgentKill, budServerCrash, budUnknown, budFreezeNode, budApart, budStuck, budReclone:
+	case budAgentKill, budServerCrash, budUnknown, budFreezeNode, budPartition, budStuck, budReclone:
 		return true
 	default:
 		return false
@@ -22,7 +22,7 @@ func (b budget) fault() bool {
 func (w *world) mayLose(s *State, i int) bool {
 	c := w.content(s.m[i].snap)
 	h := int(c.leader.name) - 1
-	if s.calm.who != 0 && h >= 0 && s.calm.who&(1<<i) != 0 && s.calm.who&(1<<h) != 0 {
+	if s.stable.who != 0 && h >= 0 && s.stable.who&(1<<i) != 0 && s.stable.who&(1<<h) != 0 {
 		return false
 	}
 	if !w.cfg.Caused || h < 0 || h == i {
@@ -34,7 +34,7 @@ func (w *world) mayLose(s *State, i int) bool {
 
 // stabilizeSteps starts the stable period, once for each set of members that contains a healthy leader and, from each
 // published set, as many members as commits wait for.
-func (x *walk) calmSteps() {
+func (x *expansion) stabilizeSteps() {
 	w, s := x.w, x.s
 	c := w.content(s.store)
 	h := int(c.leader.name) - 1
@@ -42,7 +42,7 @@ func (x *walk) calmSteps() {
 		return
 	}
 	l := &s.m[h]
-	if !l.agentUp() || l.own.rev != c.leader.rev || l.server != serverPrimary {
+	if !l.agentUp() || l.leaderLease.rev != c.leader.rev || l.server != serverPrimary {
 		return
 	}
 	for who := 1; who < 1<<w.n; who++ {
@@ -55,7 +55,7 @@ func (x *walk) calmSteps() {
 			enough = enough && (who&(1<<i) == 0 || s.m[i].agentUp() && s.m[i].cut == 0)
 		}
 		if enough {
-			x.do(stCalm, 0, who, func(s *State) bool { s.calm.who = uint8(who); return true })
+			x.do(stStabilize, 0, who, func(s *State) bool { s.stable.who = uint8(who); return true })
 		}
 	}
 }

@@ -29,7 +29,7 @@ const (
 	violEarlyAcquire
 	violHandOver
 	violRestored
-	violRestless
+	violFlapping
 )
 
 func (v violation) String() string {
@@ -76,7 +76,7 @@ func (v violation) String() string {
 		return "I-16: the key was acquired by lease expiry while another server could still write"
 	case violRestored:
 		return "I-17: a member that follows the new leader restored WAL of the old timeline beyond the fork"
-	case violRestless:
+	case violFlapping:
 		return "L3: the leader keeps changing after the last fault"
 	case violHandOver:
 		return "I-04: a handover lost an acknowledged commit"
@@ -104,7 +104,7 @@ func (w *world) canWrite(s *State, i int) bool {
 	if !m.writable() {
 		return false
 	}
-	return m.frozen == 0 || m.tok.armed == 0 || m.tok.age < strikes
+	return m.frozen == 0 || m.tok.armed == 0 || m.tok.age < fenceDue
 }
 
 // checkWriters checks I-02, I-03, I-12 and I-14.
@@ -123,12 +123,12 @@ func (w *world) checkWriters(s *State) violation {
 			s.leases[c.leader.lease.member()].age[c.leader.lease.generation()] > m.tok.age && !w.cfg.ClockStops {
 			return violFence
 		}
-		if m.agentUp() && m.own.rev != 0 && m.own.age == fresh && m.tok.armed != 0 && m.server == serverPrimary &&
+		if m.agentUp() && m.leaderLease.rev != 0 && m.leaderLease.age == fresh && m.tok.armed != 0 && m.server == serverPrimary &&
 			m.job.kind == jobNone {
 			healthy++
 		}
 	}
-	if s.ghost.active != 0 && s.ghost.age < strikes {
+	if s.ghost.active != 0 && s.ghost.age < fenceDue {
 		writers++
 	}
 	switch {
@@ -163,7 +163,7 @@ func (w *world) checkTxn(s *State, id ref) {
 				s.broken = uint8(violEarlyAcquire)
 			}
 		}
-		if s.ghost.active != 0 && s.ghost.age < strikes {
+		if s.ghost.active != 0 && s.ghost.age < fenceDue {
 			s.broken = uint8(violEarlyAcquire)
 		}
 	default: // neither gives the key away nor acquires it by lease expiry
@@ -177,7 +177,7 @@ func (w *world) checkDone(s *State, t *transaction) {
 	}
 	holder := t.owner
 	switch t.kind {
-	case txnAcquire, txnTakeOver:
+	case txnAcquire, txnQuorumFailover:
 	case txnHandOver:
 		holder = int(w.content(s.store).leader.name) - 1
 	default:

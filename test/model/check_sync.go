@@ -69,7 +69,7 @@ func (w *world) checkQuorum(s *State, c *content) violation {
 	}
 	h := int(c.leader.name) - 1
 	m := &s.m[h]
-	if m.server != serverPrimary || m.own.rev != c.leader.rev {
+	if m.server != serverPrimary || m.leaderLease.rev != c.leader.rev {
 		return violNone
 	}
 	all := uint8(1<<w.n-1) &^ (1 << h)
@@ -127,7 +127,7 @@ func (w *world) checkInherit(s *State, c *content) violation {
 	return violNone
 }
 
-func further(a, b *log) bool {
+func further(a, b *walLog) bool {
 	if a.timeline() != b.timeline() {
 		return a.timeline() > b.timeline()
 	}

@@ -5,13 +5,13 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func (x *walk) clockSteps(i int) {
+func (x *expansion) clockSteps(i int) {
 	w, m := x.w, &x.s.m[i]
 	if x.w.ages(x.s, i) {
 		x.do(stTick, i, 0, func(s *State) bool { return w.tick(s, i) })
 	}
 	for g := range 4 {
-		if x.s.leases[i].alive&(1<<g) != 0 && x.s.leases[i].age[g] == over && w.hangsOn(x.s, mkLease(i, g)) {
+		if x.s.leases[i].alive&(1<<g) != 0 && x.s.leases[i].age[g] == expired && w.isAttached(x.s, mkLease(i, g)) {
 			x.do(stExpire, i, g, func(s *State) bool { w.expire(s, mkLease(i, g)); return true })
 		}
 	}
@@ -26,7 +26,7 @@ func (x *walk) clockSteps(i int) {
 			x.do(stRenewed, i, 0, func(s *State) bool { w.renewed(s, i); return true })
 		}
 	}
-	if m.gap.open != 0 && m.gap.waited == 0 && w.allOver(x.s) {
+	if m.gap.open != 0 && m.gap.waited == 0 && w.allExpired(x.s) {
 		x.do(stWaited, i, 0, func(s *State) bool { s.m[i].gap.waited = 1; return true })
 	}
 }
@@ -35,10 +35,10 @@ func (x *walk) clockSteps(i int) {
 // attached key that other members read. All other leases are assumed to be renewed in time.
 func (w *world) ages(s *State, i int) bool {
 	m := &s.m[i]
-	if l := w.content(s.store).leader; s.left[budLeaderEpochs] == 0 && l.lease != 0 && l.lease.member() == i && (m.own.rev == l.rev || m.own.rev == 0) {
+	if l := w.content(s.store).leader; s.left[budLeaderEpochs] == 0 && l.lease != 0 && l.lease.member() == i && (m.leaderLease.rev == l.rev || m.leaderLease.rev == 0) {
 		return false // the bounds allow no further leader change
 	}
-	if m.own.rev != 0 || m.tok.armed != 0 || m.kept.status != reqNone || s.ghost.active != 0 && int(s.ghost.member) == i {
+	if m.leaderLease.rev != 0 || m.tok.armed != 0 || m.kept.status != reqNone || s.ghost.active != 0 && int(s.ghost.member) == i {
 		return true
 	}
 	for _, q := range m.req {
@@ -51,18 +51,18 @@ func (w *world) ages(s *State, i int) bool {
 }
 
 // isAttached reports whether a relevant key is attached to a lease.
-func (w *world) hangsOn(s *State, l leaseID) bool {
+func (w *world) isAttached(s *State, l leaseID) bool {
 	c := w.content(s.store)
 	o := c.offers[l.member()]
 	return c.leader.lease == l || o.present != 0 && o.lease == l
 }
 
 func (w *world) grow(a *age) {
-	if *a < over {
+	if *a < expired {
 		*a++
 	}
 	if *a == overdue && !w.cfg.Failsafe {
-		*a = giveUp
+		*a = demoteDue
 	}
 }
 
@@ -72,22 +72,22 @@ func (w *world) grow(a *age) {
 func (w *world) tick(s *State, i int) bool {
 	m := &s.m[i]
 	if g := &s.ghost; g.active != 0 && int(g.member) == i {
-		if w.grow(&g.age); g.age == over {
+		if w.grow(&g.age); g.age == expired {
 			*g = ghost{}
 		}
 	}
 	for g := range s.leases[i].age {
 		l := mkLease(i, g)
-		if s.leaseAlive(l) && (w.hangsOn(s, l) || l == m.lease && m.own.rev != 0) {
+		if s.leaseAlive(l) && (w.isAttached(s, l) || l == m.lease && m.leaderLease.rev != 0) {
 			w.grow(&s.leases[i].age[g])
 		}
 	}
 	stopped := m.frozen != 0 && w.cfg.ClockStops
-	if m.own.rev != 0 && !stopped {
-		w.grow(&m.own.age)
-		w.grow(&m.own.promised)
+	if m.leaderLease.rev != 0 && !stopped {
+		w.grow(&m.leaderLease.age)
+		w.grow(&m.leaderLease.promised)
 	}
-	if m.round.asking != 0 {
+	if m.round.active != 0 {
 		w.grow(&m.round.age)
 	}
 	if m.kept.status != reqNone {
@@ -114,7 +114,7 @@ func (w *world) growRequests(m *member) {
 
 func (w *world) deadline(s *State, i int) {
 	m := &s.m[i]
-	if m.tok.armed == 0 || m.tok.age < strikes || w.cfg.Bug == BugFencerDeaf {
+	if m.tok.armed == 0 || m.tok.age < fenceDue || w.cfg.Bug == BugFencerIgnoresDeadline {
 		return
 	}
 	m.tok = token{}
@@ -123,28 +123,28 @@ func (w *world) deadline(s *State, i int) {
 	}
 }
 
-// allOver reports whether every leader lease that was renewed before now has ended, which corresponds to the wait of a
+// allExpired reports whether every leader lease that was renewed before now has ended, which corresponds to the wait of a
 // member that saw the key deleted. The current leader may have renewed its lease since.
-func (w *world) allOver(s *State) bool {
+func (w *world) allExpired(s *State) bool {
 	for j := range w.n {
 		t := s.m[j].tok
-		if own := s.m[j].own; own.rev == t.rev && own.promised < over && own.age >= strikes {
+		if leaderLease := s.m[j].leaderLease; leaderLease.rev == t.rev && leaderLease.promised < expired && leaderLease.age >= fenceDue {
 			continue // extended by failsafe promises
 		}
 		for _, q := range s.m[j].req {
 			// This member acquired the deleted key but has not received the response yet.
-			if q.status == reqDone && q.age < strikes && w.txn(q.txn).kind.takes() && q.rev != w.content(s.store).leader.rev {
+			if q.status == reqDone && q.age < fenceDue && w.txn(q.txn).kind.takes() && q.rev != w.content(s.store).leader.rev {
 				return false
 			}
 		}
 		if w.cfg.Bug == BugKeepAliveAlone {
 			continue // its leader lease is never really verified again, regardless of its age
 		}
-		if t.armed != 0 && t.age < strikes && t.rev != w.content(s.store).leader.rev {
+		if t.armed != 0 && t.age < fenceDue && t.rev != w.content(s.store).leader.rev {
 			return false
 		}
 	}
-	return s.ghost.active == 0 || s.ghost.age >= strikes
+	return s.ghost.active == 0 || s.ghost.age >= fenceDue
 }
 
 // expire ends a lease and deletes the attached keys.
@@ -168,7 +168,7 @@ func (w *world) expire(s *State, l leaseID) {
 // provable reports whether a renewal would confirm the leader lease now.
 func (w *world) provable(s *State, i int) bool {
 	m, l := &s.m[i], w.content(s.store).leader
-	return l.rev == m.own.rev && (l.lease == m.own.lease || w.cfg.Bug == BugStaleLease) || w.cfg.Bug == BugKeepAliveAlone
+	return l.rev == m.leaderLease.rev && (l.lease == m.leaderLease.lease || w.cfg.Bug == BugStaleLease) || w.cfg.Bug == BugKeepAliveAlone
 }
 
 // mayRenew reports whether a renewal can start.
@@ -177,7 +177,7 @@ func (w *world) mayRenew(s *State, i int) bool {
 	if m.lease == 0 || !s.leaseAlive(m.lease) || w.cfg.NoRenew {
 		return false
 	}
-	return m.own.rev == 0 || min(m.own.age, m.own.promised) < giveUp && m.own.lease == m.lease && w.provable(s, i)
+	return m.leaderLease.rev == 0 || min(m.leaderLease.age, m.leaderLease.promised) < demoteDue && m.leaderLease.lease == m.lease && w.provable(s, i)
 }
 
 // renew performs a renewal as one atomic step. The lease is dated from the start of the renewal.
@@ -192,12 +192,12 @@ func (w *world) renew(s *State, i int) bool {
 }
 
 func (w *world) renewSent(s *State, i int) bool {
-	if !w.mayRenew(s, i) || s.m[i].own.rev == 0 {
+	if !w.mayRenew(s, i) || s.m[i].leaderLease.rev == 0 {
 		return false
 	}
 	m := &s.m[i]
 	s.leases[i].age[m.lease.generation()] = fresh
-	m.kept = request{status: reqSent, rev: m.own.rev}
+	m.kept = request{status: reqSent, rev: m.leaderLease.rev}
 	return true
 }
 
@@ -208,7 +208,7 @@ func (w *world) renewed(s *State, i int) {
 	if w.cfg.Bug == BugSentAtReceive {
 		a = fresh
 	}
-	if m.own.rev == rev {
+	if m.leaderLease.rev == rev {
 		w.extend(s, i, a)
 	}
 }
@@ -216,13 +216,13 @@ func (w *world) renewed(s *State, i int) {
 // extend extends the fencer's deadline and then the leader lease.
 func (w *world) extend(s *State, i int, a age) {
 	m := &s.m[i]
-	if m.own.rev == 0 {
+	if m.leaderLease.rev == 0 {
 		return
 	}
-	if m.tok.armed != 0 && m.tok.rev == m.own.rev && a < strikes {
+	if m.tok.armed != 0 && m.tok.rev == m.leaderLease.rev && a < fenceDue {
 		m.tok.age = min(m.tok.age, a)
 	}
-	m.own.age = min(m.own.age, a)
+	m.leaderLease.age = min(m.leaderLease.age, a)
 }
 
 func (w *world) grant(s *State, i int) bool {
@@ -231,7 +231,7 @@ func (w *world) grant(s *State, i int) bool {
 		g++
 	}
 	if g == 4 {
-		w.clipped["leases"]++
+		w.truncated["leases"]++
 		return false
 	}
 	s.leases[i].alive |= 1 << g
@@ -245,7 +245,7 @@ func (s *State) usedLease(l leaseID, w *world) bool {
 	for i := range w.n {
 		m := &s.m[i]
 		c := w.content(m.snap)
-		if m.tok.lease == l || m.own.lease == l || m.gap.lease == l || c.leader.lease == l || c.leaderEpoch.lease == l {
+		if m.tok.lease == l || m.leaderLease.lease == l || m.gap.lease == l || c.leader.lease == l || c.leaderEpoch.lease == l {
 			return true
 		}
 		for _, o := range c.offers {
@@ -278,25 +278,25 @@ func (w *world) startAgent(s *State, i int) bool {
 	if w.cfg.Bug == BugUnfreezeOnRestart && m.frz.recorded != 0 {
 		m.frz, m.voteSent = freeze{}, 0
 	}
-	m.own.promised = over
+	m.leaderLease.promised = expired
 	t := m.tok
-	if t.armed != 0 && t.age < strikes && c.leader.rev == t.rev && c.leader.lease == t.lease && s.leaseAlive(t.lease) {
+	if t.armed != 0 && t.age < fenceDue && c.leader.rev == t.rev && c.leader.lease == t.lease && s.leaseAlive(t.lease) {
 		s.leases[t.lease.member()].age[t.lease.generation()] = fresh
 		m.lease, m.tok.age = t.lease, fresh
-		m.own = leaderLease{rev: t.rev, lease: t.lease, promised: over}
+		m.leaderLease = leaderLease{rev: t.rev, lease: t.lease, promised: expired}
 		if int(c.leaderEpoch.holder) == i+1 {
-			m.own.next = c.leaderEpoch.next
+			m.leaderLease.next = c.leaderEpoch.next
 		}
 		if w.cfg.Bug != BugTokenProven {
 			w.rewrite(s, i, t.rev)
 			m.snap = w.shown(s, i)
 		}
-		m.writing, m.over = 2, w.content(s.store).sync.seen()
+		m.writing, m.syncRev = 2, w.content(s.store).sync.seen()
 		return true
 	}
 	if w.cfg.Bug == BugAdoptByValue && int(c.leader.name) == i+1 && s.leaseAlive(c.leader.lease) {
 		m.lease = c.leader.lease
-		m.own = leaderLease{rev: c.leader.rev, lease: c.leader.lease, promised: over}
+		m.leaderLease = leaderLease{rev: c.leader.rev, lease: c.leader.lease, promised: expired}
 		w.arm(s, i)
 	}
 	return true
@@ -307,13 +307,13 @@ func (w *world) startAgent(s *State, i int) bool {
 func (w *world) rewrite(s *State, i int, rev revision) {
 	m := &s.m[i]
 	c := w.content(s.store).cluster()
-	own := election.Own{Revision: int64(rev), Lease: c.Leader.Lease}
-	if !w.execute(s, dcs.RewriteLeader(c, own, nameOf(i))) || m.own.rev != rev {
+	leaderLease := election.Own{Revision: int64(rev), Lease: c.Leader.Lease}
+	if !w.execute(s, dcs.RewriteLeader(c, leaderLease, nameOf(i))) || m.leaderLease.rev != rev {
 		return
 	}
-	m.own.rev = w.content(s.store).leader.rev
+	m.leaderLease.rev = w.content(s.store).leader.rev
 	if m.tok.armed != 0 {
-		m.tok.rev = m.own.rev
+		m.tok.rev = m.leaderLease.rev
 	}
 }
 
@@ -341,5 +341,5 @@ func (w *world) endAgent(s *State, i int) {
 		signal: keep.signal, lag: keep.lag, wal: keep.wal, up: keep.up, recv: keep.recv, conn: keep.conn, data: keep.data, pub: keep.pub,
 		now: keep.now, before: keep.before, frz: keep.frz, noSync: keep.noSync,
 	}
-	m.own.promised = over
+	m.leaderLease.promised = expired
 }

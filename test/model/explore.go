@@ -21,7 +21,7 @@ type Result struct {
 	Contents int
 	Rules    int
 	// Truncated counts, by kind, the transitions that the model's size limits omitted.
-	Clipped map[string]int
+	Truncated map[string]int
 	// Violation is the violation that was found, or violNone. Trace is a shortest path to it.
 	Violation violation
 	Trace     []step
@@ -29,7 +29,7 @@ type Result struct {
 }
 
 // explorer performs a breadth-first search, so the first violation that it finds has a shortest trace.
-type walker struct {
+type explorer struct {
 	w     *world
 	seen  visited
 	edges *graph
@@ -44,10 +44,10 @@ func Explore(cfg Config) Result {
 	return r
 }
 
-func exploreWith(cfg Config, g *graph) (Result, *walker) {
+func exploreWith(cfg Config, g *graph) (Result, *explorer) {
 	w := newWorld(cfg)
-	x := &walker{w: w, seen: newVisited(), edges: g}
-	r := Result{Config: cfg, Clipped: w.clipped, world: w}
+	x := &explorer{w: w, seen: newVisited(), edges: g}
+	r := Result{Config: cfg, Truncated: w.truncated, world: w}
 	first := w.first()
 	w.tidy(&first)
 	w.reduce(&first)
@@ -73,9 +73,9 @@ func exploreWith(cfg Config, g *graph) (Result, *walker) {
 }
 
 // full reports whether the state limit is reached.
-func (x *walker) full() bool { return x.w.cfg.MaxStates > 0 && x.seen.n >= x.w.cfg.MaxStates }
+func (x *explorer) full() bool { return x.w.cfg.MaxStates > 0 && x.seen.n >= x.w.cfg.MaxStates }
 
-func (x *walker) expand(id uint32, r *Result) {
+func (x *explorer) expand(id uint32, r *Result) {
 	x.vec = x.seen.at(id).vec
 	x.seen.unpack(&x.vec, &x.at)
 	x.edges.visit(id, &x.at, x.w)
@@ -97,7 +97,7 @@ func (x *walker) expand(id uint32, r *Result) {
 }
 
 // trace returns the path from the initial state.
-func (x *walker) trace(id uint32) []step {
+func (x *explorer) trace(id uint32) []step {
 	var steps []step
 	for id != 0 {
 		e := x.seen.at(id)
@@ -119,10 +119,10 @@ func (r Result) String() string {
 	}
 	line := fmt.Sprintf("%s: %d states, %d transitions, depth %d, %s; %d distinct decisions, %d store contents, %d rules",
 		r.Config.Name, r.States, r.Transitions, r.Depth, end, r.Decides, r.Contents, r.Rules)
-	if len(r.Clipped) > 0 {
+	if len(r.Truncated) > 0 {
 		var cut []string
-		for what, n := range r.Clipped {
-			cut = append(cut, fmt.Sprintf("%s %d", what, n))
+		for kind, n := range r.Truncated {
+			cut = append(cut, fmt.Sprintf("%s %d", kind, n))
 		}
 		slices.Sort(cut)
 		line += "; truncated: " + strings.Join(cut, ", ")
@@ -137,8 +137,8 @@ func (r Result) Row() string {
 		end = "no"
 	}
 	var cut []string
-	for what, n := range r.Clipped {
-		cut = append(cut, fmt.Sprintf("%s %d", what, n))
+	for kind, n := range r.Truncated {
+		cut = append(cut, fmt.Sprintf("%s %d", kind, n))
 	}
 	slices.Sort(cut)
 	return fmt.Sprintf("| %s | %d | %d | %s | %s |", r.Config.Name, r.States, r.Depth, end, strings.Join(cut, ", "))
@@ -159,7 +159,7 @@ func (c Config) Key() string {
 	for _, x := range []struct {
 		on   bool
 		name string
-	}{{c.Clock, "time"}, {c.Split, "late responses"}, {c.Failsafe, "failsafe"}, {c.ClockStops, "clocks stop"}, {c.Strict, "strict"}, {c.Prompt, "prompt watches"}, {c.NoRenew, "no renewals"}, {c.Tail, "rejoining"}, {c.OldCopies, "old data directories"}, {c.Dead != 0, "dead agents"}, {c.OldRace, "stale acquisition"}, {c.Caused, "fault budget"}, {c.Calm, "until stable"}} {
+	}{{c.Clock, "time"}, {c.Split, "late responses"}, {c.Failsafe, "failsafe"}, {c.ClockStops, "clocks stop"}, {c.Strict, "strict"}, {c.Prompt, "prompt watches"}, {c.NoRenew, "no renewals"}, {c.Tail, "rejoining"}, {c.OldCopies, "old data directories"}, {c.Dead != 0, "dead agents"}, {c.OldRace, "stale acquisition"}, {c.Caused, "fault budget"}, {c.Stabilize, "until stable"}} {
 		if x.on {
 			extra.WriteString(", " + x.name)
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 // memberFaults generates the faults of one node.
-func (x *walk) memberFaults(i int) {
+func (x *expansion) memberFaults(i int) {
 	w, m := x.w, &x.s.m[i]
 	if m.agent != 0 && m.frozen == 0 {
 		x.do(stKillAgent, i, 0, func(s *State) bool { return w.killAgent(s, i) })
@@ -38,8 +38,8 @@ func (x *walk) memberFaults(i int) {
 	if m.absent == 0 && m.server != serverPrimary && !x.s.streams(i) {
 		x.do(stAbsent, i, 0, func(s *State) bool { s.m[i].absent = 1; return w.spend(s, budAbsent) })
 	}
-	if x.s.left[budApart] > 0 && m.cut == 0 {
-		x.do(stApart, i, 0, func(s *State) bool { s.m[i].cut = 2; return w.spend(s, budApart) })
+	if x.s.left[budPartition] > 0 && m.cut == 0 {
+		x.do(stPartition, i, 0, func(s *State) bool { s.m[i].cut = 2; return w.spend(s, budPartition) })
 	}
 	if x.s.left[budStuck] > 0 && m.agentUp() && m.stuck == 0 {
 		x.do(stStuck, i, 0, func(s *State) bool { s.m[i].stuck = 1; return w.spend(s, budStuck) })
@@ -62,29 +62,29 @@ func (w *world) crash(s *State, i int) bool {
 	return true
 }
 
-func (x *walk) dataFaults(i int) {
+func (x *expansion) dataFaults(i int) {
 	w := x.w
 	if x.s.left[budReclone] > 0 {
 		x.do(stReclone, i, 0, func(s *State) bool {
 			m := &s.m[i]
-			if m.server != serverStandby && m.server != serverDown || m.own.rev != 0 || m.wal.n == 0 || !w.spend(s, budReclone) {
+			if m.server != serverStandby && m.server != serverDown || m.leaderLease.rev != 0 || m.wal.n == 0 || !w.spend(s, budReclone) {
 				return false
 			}
 			w.kill(s, i)
 			w.endAgent(s, i) // the agent's state was on that disk, or is lost with the node
-			m.wal, m.frz, m.conn, m.up = log{}, freeze{}, 0, 0
+			m.wal, m.frz, m.conn, m.up = walLog{}, freeze{}, 0, 0
 			return true
 		})
 	}
 	if x.s.left[budReclone] > 0 && w.cfg.OldCopies {
 		x.do(stReclone, i, 1, func(s *State) bool {
 			m := &s.m[i]
-			if m.server != serverStandby && m.server != serverDown || m.own.rev != 0 || m.wal.n < 2 || !w.spend(s, budReclone) {
+			if m.server != serverStandby && m.server != serverDown || m.leaderLease.rev != 0 || m.wal.n < 2 || !w.spend(s, budReclone) {
 				return false
 			}
 			w.kill(s, i)
 			w.endAgent(s, i)
-			m.wal, m.frz, m.conn, m.up, m.signal = log{n: 1, e: [maxLog]record{m.wal.e[0]}}, freeze{}, 0, 0, 1
+			m.wal, m.frz, m.conn, m.up, m.signal = walLog{n: 1, e: [maxLog]record{m.wal.e[0]}}, freeze{}, 0, 0, 1
 			if w.cfg.Bug != BugSameData {
 				m.data++
 			}
@@ -92,7 +92,7 @@ func (x *walk) dataFaults(i int) {
 		})
 	}
 	if x.s.left[budGhost] > 0 && x.s.ghost.active == 0 {
-		x.do(stGhost, i, 0, func(s *State) bool { return w.double(s, i) })
+		x.do(stGhost, i, 0, func(s *State) bool { return w.duplicate(s, i) })
 	}
 	if x.s.left[budNoSync] > 0 {
 		x.do(stNoSync, i, 0, func(s *State) bool { s.m[i].noSync ^= 1; return w.spend(s, budNoSync) })
@@ -101,7 +101,7 @@ func (x *walk) dataFaults(i int) {
 
 // duplicate partitions a primary's node and starts a node with the same name from a copy of its disk. For the old node,
 // the model keeps only how long it can still write.
-func (w *world) double(s *State, i int) bool {
+func (w *world) duplicate(s *State, i int) bool {
 	m := &s.m[i]
 	if m.server != serverPrimary || m.tok.armed == 0 || m.agent == 0 || !w.spend(s, budGhost) {
 		return false
@@ -115,7 +115,7 @@ func (w *world) double(s *State, i int) bool {
 }
 
 // operatorSteps generates an operator's requests.
-func (x *walk) operatorSteps() {
+func (x *expansion) operatorSteps() {
 	w := x.w
 	c := w.content(x.s.store)
 	for j := range w.n {

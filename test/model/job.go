@@ -62,13 +62,13 @@ func (w *world) cancelJob(s *State, i int) {
 func (w *world) ensureArmed(s *State, i int) bool {
 	m := &s.m[i]
 	if w.cfg.Bug == BugPromoteLate {
-		return m.own.rev != 0
+		return m.leaderLease.rev != 0
 	}
-	if m.own.rev == 0 || m.giving != 0 {
+	if m.leaderLease.rev == 0 || m.giving != 0 {
 		return false
 	}
-	if m.tok.armed != 0 && m.tok.rev == m.own.rev {
-		return m.tok.age < strikes
+	if m.tok.armed != 0 && m.tok.rev == m.leaderLease.rev {
+		return m.tok.age < fenceDue
 	}
 	return w.arm(s, i)
 }
@@ -102,7 +102,7 @@ func (w *world) jobPromote(s *State, i int) {
 	if w.cfg.Bug == BugNoWaitAtPromotion {
 		set = setting{}
 	}
-	m.now, m.before, m.inForce, m.barrier, m.copies = set, [2]setting{set, set}, 0, 0, [maxMembers]uint8{}
+	m.now, m.before, m.isApplied, m.barrier, m.dataIDs = set, [2]setting{set, set}, 0, 0, [maxMembers]uint8{}
 	m.frz, m.voteSent = freeze{}, 0
 	m.server, m.up, m.recv = serverPromoting, 0, 0
 	if s.left[budServerCrash] == 0 && s.left[budAgentKill] == 0 {
@@ -113,12 +113,12 @@ func (w *world) jobPromote(s *State, i int) {
 // finishPromotion ends recovery and starts the new timeline.
 func (w *world) finishPromotion(s *State, i int) {
 	m := &s.m[i]
-	next := max(m.own.next, m.wal.timeline()+1)
-	if w.cfg.Bug == BugTwinTimelines || m.own.rev == 0 {
+	next := max(m.leaderLease.next, m.wal.timeline()+1)
+	if w.cfg.Bug == BugDuplicateTimelines || m.leaderLease.rev == 0 {
 		next = m.wal.timeline() + 1
 	}
 	if next > 7 || !m.wal.append(mkRecord(next, recPromoted+uint8(i))) {
-		w.clipped["log"]++
+		w.truncated["log"]++
 		s.broken = outOfBounds
 		return
 	}
@@ -130,7 +130,7 @@ func (w *world) jobDemote(s *State, i int) bool {
 	m := &s.m[i]
 	if m.server == serverPrimary && w.cfg.Bug == BugDownEarly {
 		m.server = serverOrphan
-	} else if m.own.rev != 0 && m.server == serverPrimary && w.cfg.Bug == BugDisarmEarly {
+	} else if m.leaderLease.rev != 0 && m.server == serverPrimary && w.cfg.Bug == BugDisarmEarly {
 		w.drop(s, i)
 		return true
 	} else if m.server != serverDown {
@@ -177,7 +177,7 @@ func (w *world) jobHandOver(s *State, i int) bool {
 		if !has && w.cfg.Bug != BugHandOverEarly {
 			return false
 		}
-		if m.server != serverStopping && m.server != serverDown || m.own.rev == 0 {
+		if m.server != serverStopping && m.server != serverDown || m.leaderLease.rev == 0 {
 			m.job.phase = phaseFailed
 			return true
 		}
@@ -209,7 +209,7 @@ func (w *world) handOverFailed(s *State, i int) {
 func (w *world) giveKey(s *State, i, candidate int) bool {
 	m := &s.m[i]
 	var v election.View
-	v.Self.Name, v.Own.Revision, v.Store.Cluster = nameOf(i), int64(m.own.rev), w.content(m.job.decided).cluster()
+	v.Self.Name, v.Own.Revision, v.Store.Cluster = nameOf(i), int64(m.leaderLease.rev), w.content(m.job.decided).cluster()
 	offer, ok := v.Store.Cluster.Offer(nameOf(candidate))
 	if !ok {
 		m.job.phase = phaseFailed
@@ -218,7 +218,7 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 	end, act := lsnOf(m.job.end), election.HandOver{Candidate: offer.Name, OfferRevision: offer.ModRevision, Sync: w.syncOf(m.job.sync)}
 	txn, _ := dcs.HandOverTo(&v, act, end, end, election.Timeline(m.wal.timeline())) // fails only if the offer differs
 	t := transaction{kind: txnHandOver, owner: i, name: "hand over", txn: txn}
-	w.bendTxn(&t)
+	w.injectTxn(&t)
 	free := -1
 	for n := range m.req {
 		if m.req[n].status != reqSent && m.req[n].status != reqDone && m.req[n].status != reqNot {
@@ -229,7 +229,7 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 		return false
 	}
 	m.req[free] = request{txn: w.internTxn(t), status: reqSent}
-	m.giving, m.gave, m.job.phase = 1, m.own.rev, phaseSent
+	m.giving, m.gave, m.job.phase = 1, m.leaderLease.rev, phaseSent
 	return true
 }
 
@@ -243,16 +243,16 @@ func (w *world) invalidate(s *State, i int) {
 		w.rewrite(s, i, m.gave)
 	}
 	m.giving, m.gave = 0, 0
-	if w.cfg.Bug == BugTakesBack && !kept && m.job.kind == jobHandOver && s.leaseAlive(m.own.lease) {
-		w.execute(s, dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte(nameOf(i)), Lease: election.LeaseID(m.own.lease)}}})
-		m.own.rev, m.job.phase = w.content(s.store).leader.rev, phaseFailed
+	if w.cfg.Bug == BugTakesBack && !kept && m.job.kind == jobHandOver && s.leaseAlive(m.leaderLease.lease) {
+		w.execute(s, dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte(nameOf(i)), Lease: election.LeaseID(m.leaderLease.lease)}}})
+		m.leaderLease.rev, m.job.phase = w.content(s.store).leader.rev, phaseFailed
 		return
 	}
 	switch {
 	case kept && m.job.kind == jobHandOver:
 		m.job.phase = phaseFailed
 	case kept:
-		if m.own.rev != 0 {
+		if m.leaderLease.rev != 0 {
 			w.arm(s, i)
 		}
 	case m.job.kind == jobHandOver:
@@ -270,7 +270,7 @@ func (w *world) jobCompare(s *State, i int) bool {
 		return false
 	}
 	same := m.wal.prefixOf(&src.wal)
-	if (w.cfg.Bug == BugSameNumber || w.cfg.Bug == BugTwinTimelines) && m.wal.timeline() == src.wal.timeline() {
+	if (w.cfg.Bug == BugSameNumber || w.cfg.Bug == BugDuplicateTimelines) && m.wal.timeline() == src.wal.timeline() {
 		same = true
 	}
 	m.div, m.divFor = uint8(election.DivergenceRewind), m.job.forRev
@@ -290,7 +290,7 @@ func (w *world) jobCopy(s *State, i int) bool {
 		return true
 	}
 	src := &s.m[m.job.arg-1]
-	if w.content(s.store).leader.rev != m.job.forRev || m.own.rev != 0 {
+	if w.content(s.store).leader.rev != m.job.forRev || m.leaderLease.rev != 0 {
 		m.job = job{}
 		return true
 	}

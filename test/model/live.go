@@ -107,7 +107,7 @@ func ExploreLiveness(cfg Config, goal func(*world, *State) bool) Liveness {
 
 // converged reports whether exactly one primary is writable and holds the leader key, no commit is waiting, all other
 // members follow it, and no member is frozen.
-func led(w *world, s *State) bool {
+func converged(w *world, s *State) bool {
 	c := w.content(s.store)
 	if c.leader.name == 0 {
 		return false
@@ -116,7 +116,7 @@ func led(w *world, s *State) bool {
 	for i := range w.n {
 		m := &s.m[i]
 		if i == h {
-			if m.server != serverPrimary || m.own.rev != c.leader.rev || min(m.own.age, m.own.promised) >= giveUp {
+			if m.server != serverPrimary || m.leaderLease.rev != c.leader.rev || min(m.leaderLease.age, m.leaderLease.promised) >= demoteDue {
 				return false
 			}
 			continue
@@ -136,5 +136,5 @@ func led(w *world, s *State) bool {
 	// Either exactly one set is published and commits wait for it, or no standby is available.
 	k, m := &c.sync, &s.m[h]
 	return k.leader == c.leader.name &&
-		(k.sets == 1 && m.inForce != 0 && k.set[0].wait == m.now.wait && k.set[0].mask == m.now.mask || k.sets == 0 && m.now.wait == 0)
+		(k.sets == 1 && m.isApplied != 0 && k.set[0].wait == m.now.wait && k.set[0].mask == m.now.mask || k.sets == 0 && m.now.wait == 0)
 }

@@ -3,7 +3,7 @@ package model
 import "testing"
 
 // livenessConfigs returns configurations that are small enough to be explored completely.
-func liveWorlds() []Config {
+func livenessConfigs() []Config {
 	return []Config{
 		async(2, map[budget]int{budServerCrash: 1}),
 		quorum(2, 1, map[budget]int{budCommit: 1, budCut: 1, budAbsent: 1}),
@@ -19,22 +19,22 @@ func liveWorlds() []Config {
 
 // From every state, the cluster can converge to one primary that all members follow.
 func TestLiveness_EveryStateCanConverge(t *testing.T) {
-	for _, c := range liveWorlds() {
+	for _, c := range livenessConfigs() {
 		c.Name = c.Key()
 		t.Run(c.Name, func(t *testing.T) {
 			c.MaxStates, c.Tail = 300_000, true
-			l := ExploreLiveness(c, led)
+			l := ExploreLiveness(c, converged)
 			t.Log(l)
 			switch {
 			case l.Violation != violNone:
-				t.Fatal(l.Story())
+				t.Fatal(l.Counterexample())
 			case !l.Complete:
 				t.Fatal("the exploration is incomplete, so liveness cannot be checked")
 			case l.Good == 0:
 				t.Fatal("no good state was found")
 			case l.Bad > 0:
 				l.Trace = l.Stuck
-				t.Fatal("no good state is reachable after this trace: " + l.Story())
+				t.Fatal("no good state is reachable after this trace: " + l.Counterexample())
 			}
 		})
 	}
@@ -44,7 +44,7 @@ func TestLiveness_EveryStateCanConverge(t *testing.T) {
 func TestLiveness_DetectsStuckCluster(t *testing.T) {
 	c := quorum(3, 1, map[budget]int{budFreeze: 1})
 	c.Bug, c.Tail, c.MaxStates = BugNeverThaw, true, 300_000
-	l := ExploreLiveness(c, led)
+	l := ExploreLiveness(c, converged)
 	t.Log(l)
 	if !l.Complete || l.Good == 0 || l.Bad == 0 {
 		t.Fatal("the stuck states were not detected")
@@ -52,24 +52,24 @@ func TestLiveness_DetectsStuckCluster(t *testing.T) {
 }
 
 // stabilizing returns configurations in which faults eventually end. Each allows one more leader change than L3 does.
-func restless() []Config {
-	calm := func(c *Config) { c.Prompt, c.Calm = true, true }
+func stabilizing() []Config {
+	stable := func(c *Config) { c.Prompt, c.Stabilize = true, true }
 	return []Config{
-		quorum(3, 2, map[budget]int{budFreeze: 2, budLeaderEpochs: 2}).but(calm),
-		quorum(3, 1, map[budget]int{budFreeze: 4, budLeaderEpochs: 2}).but(calm),
+		quorum(3, 2, map[budget]int{budFreeze: 2, budLeaderEpochs: 2}).but(stable),
+		quorum(3, 1, map[budget]int{budFreeze: 4, budLeaderEpochs: 2}).but(stable),
 	}
 }
 
 // This test checks L3: a leader that is reachable by as many members as its commits wait for is not replaced
 // repeatedly.
 func TestLiveness_HealthyLeaderIsKept(t *testing.T) {
-	for _, c := range restless() {
+	for _, c := range stabilizing() {
 		t.Run(c.Name, func(t *testing.T) {
 			c.MaxStates = maxStates(t, 40_000)
 			r := Explore(c)
 			t.Log(r.String())
 			if r.Violation != violNone {
-				t.Fatal(r.Story())
+				t.Fatal(r.Counterexample())
 			}
 		})
 	}
@@ -77,11 +77,11 @@ func TestLiveness_HealthyLeaderIsKept(t *testing.T) {
 
 // Voters that ignore heartbeats cause endless leader changes, which violate no safety invariant.
 func TestLiveness_DetectsLeaderFlapping(t *testing.T) {
-	for _, c := range restless() {
-		c.Bug, c.MaxStates = BugAlwaysDeaf, max(maxStates(t, 0), 100_000)
+	for _, c := range stabilizing() {
+		c.Bug, c.MaxStates = BugIgnoreHeartbeats, max(maxStates(t, 0), 100_000)
 		r := Explore(c)
 		t.Log(r.String())
-		if r.Violation != violRestless {
+		if r.Violation != violFlapping {
 			t.Errorf("leader flapping was not detected in %s", c.Name)
 		}
 	}

@@ -17,14 +17,14 @@ func (w *world) reduce(s *State) {
 		w.settle(&s.m[i])
 		w.idle(s, i)
 	}
-	if !w.askable(s) {
+	if !w.mayWaitForStandby(s) {
 		for i := range w.n {
 			s.m[i].conn = 0 // irrelevant, because no commit can wait for a confirmation
 		}
 	}
-	if w.cfg.Left[budFaults] > 0 && s.left[budFaults] == 0 || s.calm.who != 0 {
+	if w.cfg.Left[budFaults] > 0 && s.left[budFaults] == 0 || s.stable.who != 0 {
 		for b := range s.left {
-			if budget(b).fault() || s.calm.who != 0 && budget(b) != budFreeze && budget(b) != budVote && budget(b) != budLeaderEpochs {
+			if budget(b).fault() || s.stable.who != 0 && budget(b) != budFreeze && budget(b) != budVote && budget(b) != budLeaderEpochs {
 				s.left[b] = 0 // the remaining budget can no longer be used
 			}
 		}
@@ -96,18 +96,18 @@ func (w *world) resolve(s *State, i int) {
 
 // quiet reports whether a failure of this kind of transaction has no further effect.
 func (k txnKind) quiet() bool {
-	return k == txnPlain || k == txnAcquire || k == txnTakeOver || k == txnVote || k == txnWithdraw
+	return k == txnPlain || k == txnAcquire || k == txnQuorumFailover || k == txnVote || k == txnWithdraw
 }
 
 // forget clears the state of an agent that makes no more decisions. Its server, fencer and requests remain active.
 func (w *world) forget(s *State, i int) {
 	m := &s.m[i]
-	if !w.retired(s, i) || m.agent == 0 || w.cfg.Failsafe {
+	if !w.inactive(s, i) || m.agent == 0 || w.cfg.Failsafe {
 		return
 	}
 	m.snap, m.gap, m.div, m.divFor, m.handFail = w.shown(s, i), gap{}, 0, 0, 0
-	m.copies, m.barrier, m.writing, m.over = [maxMembers]uint8{}, 0, 0, 0
-	m.inForce, m.changing, m.job = 0, changing{}, job{kind: m.job.kind}
+	m.dataIDs, m.barrier, m.writing, m.syncRev = [maxMembers]uint8{}, 0, 0, 0
+	m.isApplied, m.changing, m.job = 0, changing{}, job{kind: m.job.kind}
 	for r := range m.req {
 		if q := &m.req[r]; q.status == reqEcho {
 			*q = request{}
@@ -121,23 +121,23 @@ func (w *world) settle(m *member) {
 	if m.server == serverPrimary || m.server == serverPromoting || m.server == serverOrphan {
 		return
 	}
-	m.inForce, m.barrier, m.copies, m.changing = 0, 0, [maxMembers]uint8{}, changing{}
+	m.isApplied, m.barrier, m.dataIDs, m.changing = 0, 0, [maxMembers]uint8{}, changing{}
 	m.before = [2]setting{m.now, m.now}
 }
 
 // idle resets the age of leases that back neither a key nor a leader lease. Their members renew them routinely, so they
 // are fresh when a key is attached later.
 func (w *world) idle(s *State, i int) {
-	own := s.m[i].own
+	leaderLease := s.m[i].leaderLease
 	for g := range s.leases[i].age {
-		if l := mkLease(i, g); !s.leaseAlive(l) || !w.hangsOn(s, l) && (own.rev == 0 || l != s.m[i].lease && l != own.lease) {
+		if l := mkLease(i, g); !s.leaseAlive(l) || !w.isAttached(s, l) && (leaderLease.rev == 0 || l != s.m[i].lease && l != leaderLease.lease) {
 			s.leases[i].age[g] = fresh
 		}
 	}
 }
 
 // projection is the cache key for the store's content as seen by one member.
-type glance struct {
+type projection struct {
 	store  ref
 	member uint8
 	holds  bool
@@ -146,7 +146,7 @@ type glance struct {
 // shown returns the part of the store's content that a member's snapshot retains.
 func (w *world) shown(s *State, i int) ref {
 	c := w.content(s.store)
-	g := glance{s.store, uint8(i), s.m[i].own.rev != 0 && s.m[i].own.rev == c.leader.rev}
+	g := projection{s.store, uint8(i), s.m[i].leaderLease.rev != 0 && s.m[i].leaderLease.rev == c.leader.rev}
 	r, ok := w.views[g]
 	if !ok {
 		kept := *c
@@ -197,7 +197,7 @@ func (c content) shownTo(i int) content {
 }
 
 // mayWaitForStandby reports whether a commit is waiting, or may later wait, for a standby's confirmation.
-func (w *world) askable(s *State) bool {
+func (w *world) mayWaitForStandby(s *State) bool {
 	if s.left[budCommit] > 0 || w.cfg.Full {
 		return true
 	}

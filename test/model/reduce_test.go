@@ -7,10 +7,10 @@ import "testing"
 func TestReduce_PreservesResults(t *testing.T) {
 	both := func(c Config) (full, small Liveness) {
 		c.MaxStates = maxStates(t, 3_000)
-		small = ExploreLiveness(c, led)
+		small = ExploreLiveness(c, converged)
 		c.Full, c.MaxStates = true, 10*c.MaxStates
 		if small.Violation != violNone || small.Complete {
-			full = ExploreLiveness(c, led)
+			full = ExploreLiveness(c, converged)
 		}
 		return full, small
 	}
@@ -23,10 +23,10 @@ func TestReduce_PreservesResults(t *testing.T) {
 		}
 		compared++
 		if small.Violation != full.Violation || len(small.Trace) > len(full.Trace) {
-			t.Errorf("%s: %s\nwithout reductions: %s", c.name, small.Story(), full.Story())
+			t.Errorf("%s: %s\nwithout reductions: %s", c.name, small.Counterexample(), full.Counterexample())
 		}
 	}
-	for _, c := range liveWorlds() {
+	for _, c := range livenessConfigs() {
 		c.Tail, c.Name = true, c.Key()
 		full, small := both(c)
 		if !small.Complete || !full.Complete {

@@ -20,24 +20,24 @@ func (w *world) process(s *State, i, r int) bool {
 }
 
 // responded delivers the store's response to the agent.
-func (w *world) answered(s *State, i, r int) bool {
+func (w *world) responded(s *State, i, r int) bool {
 	m := &s.m[i]
 	q := m.req[r]
 	tx := w.txn(q.txn)
 	done := q.status == reqDone
 	m.req[r] = request{}
 	switch tx.kind {
-	case txnAcquire, txnTakeOver:
+	case txnAcquire, txnQuorumFailover:
 		m.racing = 0
 		if done {
-			m.own = leaderLease{rev: q.rev, lease: leaseOf(tx), epoch: tx.epoch, age: q.age, next: tx.next, promised: over}
+			m.leaderLease = leaderLease{rev: q.rev, lease: leaseOf(tx), epoch: tx.epoch, age: q.age, next: tx.next, promised: expired}
 			if w.cfg.Bug == BugSentAtReceive {
-				m.own.age = fresh
+				m.leaderLease.age = fresh
 			}
 			w.arm(s, i)
 		}
 	case txnRelease:
-		if m.own.rev == m.gave {
+		if m.leaderLease.rev == m.gave {
 			w.drop(s, i)
 		}
 		m.giving, m.gave = 0, 0
@@ -96,7 +96,7 @@ func (w *world) later(s *State, t ref) bool {
 			return true
 		}
 	}
-	w.clipped["late requests"]++
+	w.truncated["late requests"]++
 	return false
 }
 
@@ -109,7 +109,7 @@ func leaseOf(t *transaction) leaseID {
 	return 0
 }
 
-func (x *walk) storeSteps() {
+func (x *expansion) storeSteps() {
 	w := x.w
 	for n := range x.s.late {
 		if x.s.late[n].zero() {
@@ -144,8 +144,8 @@ func (w *world) refresh(s *State, i int) {
 	if before.leaderEpoch.rev != after.leaderEpoch.rev {
 		m.racing = 0 // the acquisition compares the leader epoch and can no longer commit
 	}
-	if m.over != after.sync.seen() {
-		m.writing, m.over = 0, 0
+	if m.syncRev != after.sync.seen() {
+		m.writing, m.syncRev = 0, 0
 	}
 	m.gap = w.gapAfter(m.gap, before, after)
 	if m.divFor != after.leader.rev {

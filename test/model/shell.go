@@ -57,10 +57,10 @@ func (w *world) changeSync(s *State, i int, set setting) {
 	if m.server != serverPrimary || m.changing.phase != 0 {
 		return
 	}
-	m.changing = changing{phase: 1, next: set, over: w.content(m.snap).sync.seen(), writing: m.writing}
+	m.changing = changing{phase: 1, next: set, syncRev: w.content(m.snap).sync.seen(), writing: m.writing}
 	for j := range w.n {
 		if set.mask&(1<<j) != 0 {
-			m.changing.copies[j] = s.m[j].pub
+			m.changing.dataIDs[j] = s.m[j].pub
 		}
 	}
 }
@@ -70,28 +70,28 @@ func (w *world) changeSync(s *State, i int, set setting) {
 func (w *world) setSync(s *State, i int) bool {
 	m := &s.m[i]
 	set := m.changing.next
-	late := m.changing.over != w.content(m.snap).sync.seen() || m.changing.writing != m.writing
+	late := m.changing.syncRev != w.content(m.snap).sync.seen() || m.changing.writing != m.writing
 	if m.server != serverPrimary || late && w.cfg.Bug != BugSetWhileWriting && w.cfg.Bug != BugSettingsOverlap {
 		m.changing = changing{}
 		return true
 	}
 	m.changing.phase = 2
 	if m.now == set {
-		m.inForce = 0
+		m.isApplied = 0
 		return true
 	}
 	switch {
-	case m.inForce != 0 || m.before[0] == m.now && m.before[1] == m.now:
+	case m.isApplied != 0 || m.before[0] == m.now && m.before[1] == m.now:
 		m.before = [2]setting{m.now, m.now}
 	case m.before[1] == m.before[0] || m.before[1] == m.now:
 		m.before[1] = m.now
 	default:
-		w.clipped["pending settings"]++
+		w.truncated["pending settings"]++
 		s.broken = outOfBounds
 		return true
 	}
-	m.now, m.inForce, m.barrier = set, 0, 0
-	if w.cfg.Bug == BugShowIsForce {
+	m.now, m.isApplied, m.barrier = set, 0, 0
+	if w.cfg.Bug == BugWrittenIsApplied {
 		before := m.before
 		w.proveSync(s, i)
 		m.before = before
@@ -104,12 +104,12 @@ func (w *world) setSync(s *State, i int) bool {
 func (w *world) proveSync(s *State, i int) {
 	m := &s.m[i]
 	m.before = [2]setting{m.now, m.now}
-	m.inForce, m.barrier = 1, m.wal.n
-	m.copies, m.changing = m.changing.copies, changing{}
+	m.isApplied, m.barrier = 1, m.wal.n
+	m.dataIDs, m.changing = m.changing.dataIDs, changing{}
 }
 
 // changeSteps advances a change of the setting, or abandons its verification for now.
-func (x *walk) changeSteps(i int) {
+func (x *expansion) changeSteps(i int) {
 	w := x.w
 	switch x.s.m[i].changing.phase {
 	case 1:
@@ -131,7 +131,7 @@ func (w *world) startServer(s *State, i int, as serverState) {
 	m := &s.m[i]
 	m.server, m.clean, m.recv = as, 0, 0
 	m.before = [2]setting{m.now, m.now}
-	m.inForce, m.barrier, m.copies = 0, 0, [maxMembers]uint8{}
+	m.isApplied, m.barrier, m.dataIDs = 0, 0, [maxMembers]uint8{}
 	if as == serverStandby {
 		m.signal, m.lag, m.recv = 1, flag(w.sync()), m.up
 		if m.up != 0 {
@@ -146,7 +146,7 @@ func (w *world) startServer(s *State, i int, as serverState) {
 func (w *world) kill(s *State, i int) {
 	m := &s.m[i]
 	if m.server == serverPromoting {
-		m.signal = flag(m.wal.e[m.wal.n-1].what() != recPromoted+uint8(i)) // depends on whether the promotion completed
+		m.signal = flag(m.wal.e[m.wal.n-1].kind() != recPromoted+uint8(i)) // depends on whether the promotion completed
 	}
 	if m.server != serverStopping {
 		m.clean = 0
@@ -170,7 +170,7 @@ func (w *world) shutDown(s *State, i int) {
 	case serverPrimary:
 		w.endSessions(s, i)
 		if !m.wal.append(mkRecord(m.wal.timeline(), recShutdown+uint8(i))) {
-			w.clipped["log"]++
+			w.truncated["log"]++
 			s.broken = outOfBounds
 			return
 		}

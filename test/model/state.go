@@ -36,11 +36,11 @@ func (l leaseID) generation() int            { return int(l-1) % 4 }
 type age uint8
 
 const (
-	fresh   age = iota
-	overdue     // a renewal is overdue; used only in failsafe mode
-	giveUp      // the agent demotes
-	strikes     // the fencer kills the server
-	over        // the store may expire the lease
+	fresh     age = iota
+	overdue       // a renewal is overdue; used only in failsafe mode
+	demoteDue     // the agent demotes
+	fenceDue      // the fencer kills the server
+	expired       // the store may expire the lease
 )
 
 // record is a WAL record: a timeline and a type.
@@ -52,17 +52,17 @@ const (
 	recShutdown = 16 // plus member: shutdown checkpoint
 )
 
-func mkRecord(timeline, what uint8) record { return record(timeline<<5 | what) }
+func mkRecord(timeline, kind uint8) record { return record(timeline<<5 | kind) }
 func (r record) timeline() uint8           { return uint8(r) >> 5 }
-func (r record) what() uint8               { return uint8(r) & 31 }
+func (r record) kind() uint8               { return uint8(r) & 31 }
 
 // walLog is a server's WAL.
-type log struct {
+type walLog struct {
 	n uint8
 	e [maxLog]record
 }
 
-func (l *log) append(r record) bool {
+func (l *walLog) append(r record) bool {
 	if int(l.n) >= maxLog {
 		return false
 	}
@@ -71,7 +71,7 @@ func (l *log) append(r record) bool {
 	return true
 }
 
-func (l *log) timeline() uint8 {
+func (l *walLog) timeline() uint8 {
 	if l.n == 0 {
 		return 0
 	}
@@ -79,7 +79,7 @@ func (l *log) timeline() uint8 {
 }
 
 // end returns the position of the last record of a timeline, or zero if the history does not include that timeline.
-func (l *log) end(timeline uint8) uint8 {
+func (l *walLog) end(timeline uint8) uint8 {
 	for i := l.n; i > 0; i-- {
 		if l.e[i-1].timeline() == timeline {
 			return i
@@ -89,7 +89,7 @@ func (l *log) end(timeline uint8) uint8 {
 }
 
 // common returns the length of the common prefix of l and o.
-func (l *log) common(o *log) uint8 {
+func (l *walLog) common(o *walLog) uint8 {
 	n := min(l.n, o.n)
 	for i := range n {
 		if l.e[i] != o.e[i] {
@@ -99,12 +99,12 @@ func (l *log) common(o *log) uint8 {
 	return n
 }
 
-func (l *log) prefixOf(o *log) bool { return l.n <= o.n && l.common(o) == l.n }
+func (l *walLog) prefixOf(o *walLog) bool { return l.n <= o.n && l.common(o) == l.n }
 
 // position returns the index of a commit plus one, or zero if it is absent.
-func (l *log) position(commit int) uint8 {
+func (l *walLog) position(commit int) uint8 {
 	for i := range l.n {
-		if int(l.e[i].what()) == commit {
+		if int(l.e[i].kind()) == commit {
 			return i + 1
 		}
 	}
@@ -192,7 +192,7 @@ type job struct {
 }
 
 // probeResponse is one response in a round of probes.
-type answer struct {
+type probeResponse struct {
 	ok, role, timeline, length, barred uint8
 	lost                               revision
 }
@@ -201,14 +201,14 @@ type answer struct {
 type changing struct {
 	phase   uint8
 	next    setting
-	copies  [maxMembers]uint8 // data IDs of the listed members at the time of the decision
-	over    revision          // revision of the sync key on which the decision was based
+	dataIDs [maxMembers]uint8 // data IDs of the listed members at the time of the decision
+	syncRev revision          // revision of the sync key on which the decision was based
 	writing uint8
 }
 
 // round is a leader's round of requests for failsafe promises.
 type round struct {
-	asking uint8
+	active uint8
 	given  uint8 // bitmask of the members that promised
 	age    age   // since the start of the round
 }
@@ -216,7 +216,7 @@ type round struct {
 // probes is the last round of probes.
 type probes struct {
 	state uint8 // 1 if there are responses
-	ans   [maxMembers]answer
+	ans   [maxMembers]probeResponse
 }
 
 // token is the fencer's state.
@@ -238,33 +238,33 @@ type freeze struct {
 // member is one node: agent, fencer, server and disk.
 type member struct {
 	// The agent's state, which is lost when its process exits.
-	agent    uint8
-	snap     ref
-	gap      gap
-	own      leaderLease
-	lease    leaseID
-	kept     request // a renewal in flight; only status and age are used
-	job      job
-	req      [2]request
-	probes   probes   // set only within a step
-	lost     revision // the leader key whose holder is unreachable; set only within a step
-	handFail revision // the failover request whose handover failed
-	div      uint8    // election.Divergence
-	divFor   revision
-	giving   uint8
-	gave     revision // the leader key that a pending release or handover refers to
+	agent       uint8
+	snap        ref
+	gap         gap
+	leaderLease leaderLease
+	lease       leaseID
+	kept        request // a renewal in flight; only status and age are used
+	job         job
+	req         [2]request
+	probes      probes   // set only within a step
+	lost        revision // the leader key whose holder is unreachable; set only within a step
+	handFail    revision // the failover request whose handover failed
+	div         uint8    // election.Divergence
+	divFor      revision
+	giving      uint8
+	gave        revision // the leader key that a pending release or handover refers to
 	// changing is a pending change of the setting, which is decided (phase 1) or written to the files (phase 2).
 	changing changing
-	// writing is nonzero if a write of the sync key that replaces the revision in over was sent once (1) or possibly
+	// writing is nonzero if a write of the sync key that replaces the revision syncRev was sent once (1) or possibly
 	// more than once (2), and the snapshot does not show its outcome yet.
-	writing uint8
-	over    revision
-	inForce uint8 // the setting is verified as applied
-	barrier uint8
-	copies  [maxMembers]uint8 // data IDs of the listed members when the barrier was read
-	round   round
-	stuck   uint8 // the watch delivers nothing; used only if that counts as a fault
-	racing  uint8 // an acquisition was sent and its outcome is unknown
+	writing   uint8
+	syncRev   revision
+	isApplied uint8 // the setting is verified as applied
+	barrier   uint8
+	dataIDs   [maxMembers]uint8 // data IDs of the listed members when the barrier was read
+	round     round
+	stuck     uint8 // the watch delivers nothing; used only if that counts as a fault
+	racing    uint8 // an acquisition was sent and its outcome is unknown
 	// The fencer.
 	tok     token
 	promise uint8 // recipient of the failsafe promise plus one, or zero
@@ -276,7 +276,7 @@ type member struct {
 	clean  uint8
 	signal uint8
 	lag    uint8 // replay has not completed since the start
-	wal    log
+	wal    walLog
 	up     uint8 // configured upstream, plus one
 	recv   uint8 // the WAL receiver's upstream plus one, or zero if none is running
 	conn   uint8 // the member that has this standby's flush position, plus one
@@ -327,7 +327,7 @@ type State struct {
 	commits [maxCommits]commit
 	late    [maxLate]ref // transactions that may still be executed
 	ghost   ghost
-	calm    calm
+	stable  stable
 	left    [numBudgets]uint8
 	broken  uint8 // a violation that a step detected
 }
@@ -349,13 +349,13 @@ const (
 	budReclone
 	budFreeze
 	budLeaderEpochs
-	budSilent
+	budLostProbe
 	budNoSync
 	budAbsent
 	budArchive
 	budRounds
 	budVote
-	budApart
+	budPartition
 	budStuck
 	budFaults
 	numBudgets

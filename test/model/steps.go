@@ -8,14 +8,14 @@ const (
 	stRefresh
 	stSee
 	stJob
-	stCarryOut // a request is executed and its response delivered
+	stExecute  // a request is executed and its response delivered
 	stProcess  // a request is executed; its response is in flight
-	stAnswer   // the response arrives
+	stResponse // the response arrives
 	stLostDone // executed, but the agent sees an unknown outcome
 	stLostLate // not executed yet, and the agent sees an unknown outcome
 	stLate     // a request with an unknown outcome is executed late
 	stInvalidate
-	stAnswers // a round of probes ends in a decision; arg is the set of responders
+	stProbes // a round of probes ends in a decision; arg is the set of responders
 	stReplicate
 	stPromoted
 	stStopped
@@ -50,12 +50,12 @@ const (
 	stAbsent
 	stPublish
 	stPromise // member who makes a failsafe promise to member arg
-	stPromiseOver
+	stPromiseExpired
 	stRoundDone
 	stRestore
-	stApart
+	stPartition
 	stStuck
-	stCalm // arg is the set of members that stay connected from now on
+	stStabilize // arg is the set of members that stay connected from now on
 	numSteps
 )
 
@@ -73,7 +73,7 @@ func unpack(x uint32) step { return step{stepKind(x), uint8(x >> 8), uint8(x >> 
 func (t step) fault() bool {
 	switch t.kind {
 	case stLostDone, stLostLate, stKillAgent, stCrash, stFreezeNode, stCut, stSwitchover, stFailover, stDelete, stGhost,
-		stReclone, stNoSync, stAbsent, stTick, stRestore, stApart, stStuck:
+		stReclone, stNoSync, stAbsent, stTick, stRestore, stPartition, stStuck:
 		return true
 	default:
 		return false
@@ -81,7 +81,7 @@ func (t step) fault() bool {
 }
 
 // expansion generates the successors of a state.
-type walk struct {
+type expansion struct {
 	w    *world
 	s    *State
 	next State
@@ -89,7 +89,7 @@ type walk struct {
 }
 
 func (w *world) successors(s *State, emit func(step, *State)) {
-	x := &walk{w: w, s: s, emit: emit}
+	x := &expansion{w: w, s: s, emit: emit}
 	for i := range w.n {
 		x.agentSteps(i)
 		x.serverSteps(i)
@@ -105,14 +105,14 @@ func (w *world) successors(s *State, emit func(step, *State)) {
 	x.clientSteps()
 	x.storeSteps()
 	x.operatorSteps()
-	if w.cfg.Calm && s.calm.who == 0 {
-		x.calmSteps()
+	if w.cfg.Stabilize && s.stable.who == 0 {
+		x.stabilizeSteps()
 	}
 }
 
 // do applies change to a copy of the state and emits the result, unless change returns false.
-func (x *walk) do(kind stepKind, who, arg int, change func(*State) bool) {
-	if x.s.calm.who != 0 && (step{kind: kind}).fault() {
+func (x *expansion) do(kind stepKind, who, arg int, change func(*State) bool) {
+	if x.s.stable.who != 0 && (step{kind: kind}).fault() {
 		return
 	}
 	x.next = *x.s
@@ -125,7 +125,7 @@ func (x *walk) do(kind stepKind, who, arg int, change func(*State) bool) {
 	x.emit(step{kind, uint8(who), uint8(arg)}, &x.next)
 }
 
-func (x *walk) agentSteps(i int) {
+func (x *expansion) agentSteps(i int) {
 	w, m := x.w, &x.s.m[i]
 	if !m.agentUp() {
 		if m.agent != 0 { // the node is frozen, but its requests are still in flight
@@ -137,30 +137,30 @@ func (x *walk) agentSteps(i int) {
 		}
 		return
 	}
-	if w.retired(x.s, i) {
+	if w.inactive(x.s, i) {
 		x.requestSteps(i)
 		return
 	}
 	stale := w.stale(x.s, i)
-	for _, sight := range w.sights(x.s, i) {
-		p := w.sees(x.s, i, sight)
+	for _, leaderStatus := range w.leaderStatuses(x.s, i) {
+		p := w.planFor(x.s, i, leaderStatus)
 		if p.acts() {
-			x.do(stDecide, i, int(sight), func(s *State) bool { return w.carry(s, i, p) })
+			x.do(stDecide, i, int(leaderStatus), func(s *State) bool { return w.applyPlan(s, i, p) })
 		}
 		if stale {
-			x.do(stRefresh, i, int(sight), func(s *State) bool {
+			x.do(stRefresh, i, int(leaderStatus), func(s *State) bool {
 				w.refresh(s, i)
-				return w.decide(s, i, sight)
+				return w.decide(s, i, leaderStatus)
 			})
 		}
-		if p.asks {
-			x.answerSteps(i, sight)
+		if p.wantsProbes {
+			x.probeSteps(i, leaderStatus)
 		}
 	}
 	if stale {
 		x.do(stSee, i, 0, func(s *State) bool {
 			w.refresh(s, i)
-			return w.actsAtOnce(s, i)
+			return w.actsImmediately(s, i)
 		})
 	}
 	if m.job.kind != jobNone {
@@ -180,17 +180,17 @@ func (x *walk) agentSteps(i int) {
 }
 
 // inactive reports whether a member has no further role within the remaining bounds.
-func (w *world) retired(s *State, i int) bool {
-	most := w.cfg.Left[budLeaderEpochs]
-	return !w.cfg.Tail && most > 0 && s.left[budLeaderEpochs] == 0 && int(w.content(s.store).leader.name) != i+1
+func (w *world) inactive(s *State, i int) bool {
+	limit := w.cfg.Left[budLeaderEpochs]
+	return !w.cfg.Tail && limit > 0 && s.left[budLeaderEpochs] == 0 && int(w.content(s.store).leader.name) != i+1
 }
 
-func (x *walk) requestSteps(i int) {
+func (x *expansion) requestSteps(i int) {
 	w := x.w
 	for r := range x.s.m[i].req {
 		switch q := x.s.m[i].req[r]; q.status {
 		case reqSent:
-			x.do(stCarryOut, i, r, func(s *State) bool { return w.process(s, i, r) && w.answered(s, i, r) })
+			x.do(stExecute, i, r, func(s *State) bool { return w.process(s, i, r) && w.responded(s, i, r) })
 			if w.cfg.Split {
 				x.do(stProcess, i, r, func(s *State) bool { return w.process(s, i, r) })
 			}
@@ -203,7 +203,7 @@ func (x *walk) requestSteps(i int) {
 				})
 			}
 		case reqDone, reqNot:
-			x.do(stAnswer, i, r, func(s *State) bool { return w.answered(s, i, r) })
+			x.do(stResponse, i, r, func(s *State) bool { return w.responded(s, i, r) })
 			if x.s.left[budUnknown] > 0 {
 				x.do(stLostDone, i, r, func(s *State) bool { return w.spend(s, budUnknown) && w.unknown(s, i, r) })
 			}
@@ -213,50 +213,50 @@ func (x *walk) requestSteps(i int) {
 
 // leaderStatus is a member's view of the leader's health at the time of a decision. Any value is possible at any time,
 // so it is not part of the state.
-type sight uint8
+type leaderStatus uint8
 
 const (
-	sightGood sight = 0
-	sightLost sight = 1 // no response within the failover timeout
-	sightLong sight = 2 // in addition, frozen for longer than the freeze timeout
+	leaderOK   leaderStatus = 0
+	leaderLost leaderStatus = 1 // no response within the failover timeout
+	frozenLong leaderStatus = 2 // in addition, frozen for longer than the freeze timeout
 )
 
 // leaderStatuses returns the statuses that can affect a member's decision. No failover follows the last leader epoch
 // that the bounds allow, so losing that leader has no effect.
-func (w *world) sights(s *State, i int) []sight {
+func (w *world) leaderStatuses(s *State, i int) []leaderStatus {
 	m := &s.m[i]
 	switch {
-	case !w.sync() || m.own.rev != 0 || s.left[budLeaderEpochs] == 0 && m.frz.recorded == 0 || !w.mayLose(s, i):
-		return []sight{sightGood}
+	case !w.sync() || m.leaderLease.rev != 0 || s.left[budLeaderEpochs] == 0 && m.frz.recorded == 0 || !w.mayLose(s, i):
+		return []leaderStatus{leaderOK}
 	case m.frz.recorded != 0:
-		return []sight{sightGood, sightLost, sightLost | sightLong}
+		return []leaderStatus{leaderOK, leaderLost, leaderLost | frozenLong}
 	}
-	return []sight{sightGood, sightLost}
+	return []leaderStatus{leaderOK, leaderLost}
 }
 
-func (w *world) seeing(s *State, i int, what sight) {
+func (w *world) setLeaderStatus(s *State, i int, status leaderStatus) {
 	m := &s.m[i]
 	m.lost, m.frz.old = 0, 0
-	if what&sightLost != 0 {
+	if status&leaderLost != 0 {
 		m.lost = w.content(m.snap).leaderEpoch.rev
 	}
-	if what&sightLong != 0 {
+	if status&frozenLong != 0 {
 		m.frz.old = 1
 	}
 }
 
 // planFor returns a member's plan for the given leader status.
-func (w *world) sees(s *State, i int, what sight) *planned {
-	w.seeing(s, i, what)
+func (w *world) planFor(s *State, i int, status leaderStatus) *planned {
+	w.setLeaderStatus(s, i, status)
 	p := w.plan(w.key(s, i))
-	w.seeing(s, i, sightGood)
+	w.setLeaderStatus(s, i, leaderOK)
 	return p
 }
 
 // actsImmediately reports whether a member's next decision would take effect immediately, so that its timing matters.
-func (w *world) actsAtOnce(s *State, i int) bool {
-	for _, what := range w.sights(s, i) {
-		if w.sees(s, i, what).atOnce {
+func (w *world) actsImmediately(s *State, i int) bool {
+	for _, status := range w.leaderStatuses(s, i) {
+		if w.planFor(s, i, status).immediate {
 			return true
 		}
 	}
@@ -266,7 +266,7 @@ func (w *world) actsAtOnce(s *State, i int) bool {
 // probeSteps ends a round of probes with every possible set of responses, each followed by a decision. A reachable
 // member that does not respond consumes a budget. While there is a leader, responses report only whether the responder
 // has lost it.
-func (x *walk) answerSteps(i int, what sight) {
+func (x *expansion) probeSteps(i int, status leaderStatus) {
 	w := x.w
 	could, lose := 0, 0
 	for j := range w.n {
@@ -279,12 +279,12 @@ func (x *walk) answerSteps(i int, what sight) {
 	}
 	for set := could; ; set = (set - 1) & could {
 		for lost := set & lose; ; lost = (lost - 1) & set & lose {
-			x.do(stAnswers, i|int(what)<<4, set|lost<<4, func(s *State) bool {
-				if set != could && !w.spend(s, budSilent) {
+			x.do(stProbes, i|int(status)<<4, set|lost<<4, func(s *State) bool {
+				if set != could && !w.spend(s, budLostProbe) {
 					return false
 				}
-				w.answers(s, i, set, lost)
-				w.decide(s, i, what)
+				w.collectResponses(s, i, set, lost)
+				w.decide(s, i, status)
 				s.m[i].probes = probes{} // the responses expire immediately, and a later decision probes again
 				return true
 			})
@@ -298,7 +298,7 @@ func (x *walk) answerSteps(i int, what sight) {
 	}
 }
 
-func (w *world) answers(s *State, i, set, lost int) {
+func (w *world) collectResponses(s *State, i, set, lost int) {
 	var p probes
 	p.state = 1
 	leads := w.content(s.m[i].snap).leader.rev != 0
@@ -307,10 +307,10 @@ func (w *world) answers(s *State, i, set, lost int) {
 			continue
 		}
 		o := &s.m[j]
-		if w.sync() && o.own.rev == 0 {
-			p.ans[j].lost = w.sees(s, j, sightLost*sight(lost>>j&1)).lost
+		if w.sync() && o.leaderLease.rev == 0 {
+			p.ans[j].lost = w.planFor(s, j, leaderLost*leaderStatus(lost>>j&1)).lost
 		}
-		w.seeing(s, j, sightGood)
+		w.setLeaderStatus(s, j, leaderOK)
 		a := &p.ans[j]
 		a.ok = 1
 		if leads {
@@ -329,14 +329,14 @@ func (w *world) answers(s *State, i, set, lost int) {
 	s.m[i].probes = p
 }
 
-func (x *walk) serverSteps(i int) {
+func (x *expansion) serverSteps(i int) {
 	w, m := x.w, &x.s.m[i]
 	if m.frozen != 0 {
 		return
 	}
 	switch m.server {
 	case serverStandby:
-		if x.s.streams(i) && (m.recv != m.conn && x.w.askable(x.s) || m.wal.n < x.s.m[m.recv-1].wal.n) {
+		if x.s.streams(i) && (m.recv != m.conn && x.w.mayWaitForStandby(x.s) || m.wal.n < x.s.m[m.recv-1].wal.n) {
 			x.do(stReplicate, i, 0, func(s *State) bool { return w.replicate(s, i) })
 		}
 		if x.s.left[budArchive] > 0 && m.up != 0 && m.frz.restoreOff == 0 {
@@ -374,7 +374,7 @@ func (w *world) replicate(s *State, i int) bool {
 	return true
 }
 
-func (x *walk) voteSteps(i int) {
+func (x *expansion) voteSteps(i int) {
 	w, m := x.w, &x.s.m[i]
 	if !w.sync() || !m.agentUp() || m.frz.recorded == 0 {
 		return
@@ -384,7 +384,7 @@ func (x *walk) voteSteps(i int) {
 	}
 }
 
-func (x *walk) clientSteps() {
+func (x *expansion) clientSteps() {
 	w := x.w
 	for c := range x.s.commits {
 		if x.s.commits[c].state == commitNone {
@@ -403,7 +403,7 @@ func (w *world) write(s *State, i, c int) bool {
 		return false
 	}
 	if !m.wal.append(mkRecord(m.wal.timeline(), uint8(c))) {
-		w.clipped["log"]++
+		w.truncated["log"]++
 		return false
 	}
 	s.commits[c] = commit{state: commitWaits, origin: uint8(i)}

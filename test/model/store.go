@@ -88,7 +88,7 @@ type txnKind uint8
 const (
 	txnPlain txnKind = iota
 	txnAcquire
-	txnTakeOver
+	txnQuorumFailover
 	txnRelease
 	txnHandOver
 	txnVote
@@ -97,7 +97,7 @@ const (
 )
 
 // takes reports whether the transaction acquires the leader key for its sender.
-func (k txnKind) takes() bool { return k == txnAcquire || k == txnTakeOver }
+func (k txnKind) takes() bool { return k == txnAcquire || k == txnQuorumFailover }
 
 // transaction is an interned dcs.Txn with its metadata.
 type transaction struct {
@@ -341,13 +341,13 @@ func (c *content) putNamed(kv dcs.KV, rev revision) {
 }
 
 // placeholderBit represents the name that strict mode waits for when there is no standby.
-const nobody = 1 << 7
+const placeholderBit = 1 << 7
 
 func maskOf(names []string) uint8 {
 	mask := uint8(0)
 	for _, n := range names {
 		if n == election.StrictPlaceholder {
-			mask |= nobody
+			mask |= placeholderBit
 			continue
 		}
 		mask |= 1 << indexOf(n)
@@ -362,7 +362,7 @@ func namesOf(mask uint8) []string {
 			out = append(out, nameOf(i))
 		}
 	}
-	if mask&nobody != 0 {
+	if mask&placeholderBit != 0 {
 		out = append([]string{election.StrictPlaceholder}, out...)
 	}
 	return out

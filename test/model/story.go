@@ -8,20 +8,20 @@ import (
 )
 
 // Counterexample formats the trace of a violation as numbered steps.
-func (r Result) Story() string {
+func (r Result) Counterexample() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n", r.Violation)
 	w := newWorld(r.Config)
 	s := w.first()
 	n := 0
 	for _, t := range r.Trace {
-		next, ok := w.follow1(&s, t)
+		next, ok := w.replayStep(&s, t)
 		if !ok {
 			fmt.Fprintf(&b, "the trace cannot be replayed at %v\n", t)
 			break
 		}
 		n++
-		fmt.Fprintf(&b, "%3d. %s%s\n", n, w.tell(&s, &next, t), acked(&s, &next))
+		fmt.Fprintf(&b, "%3d. %s%s\n", n, w.describeStep(&s, &next, t), acked(&s, &next))
 		s = next
 	}
 	return b.String()
@@ -39,7 +39,7 @@ func acked(s, next *State) string {
 }
 
 // replayStep repeats one step.
-func (w *world) follow1(s *State, t step) (next State, found bool) {
+func (w *world) replayStep(s *State, t step) (next State, found bool) {
 	w.successors(s, func(u step, n *State) {
 		if u == t && !found {
 			next, found = *n, true
@@ -48,27 +48,27 @@ func (w *world) follow1(s *State, t step) (next State, found bool) {
 	return next, found
 }
 
-func (w *world) tell(s, next *State, t step) string {
+func (w *world) describeStep(s, next *State, t step) string {
 	i := int(t.who & 15)
 	who := nameOf(i)
 	m, n := &s.m[i], &next.m[i]
 	then := *s
 	switch t.kind {
 	case stDecide:
-		return fmt.Sprintf("%s %sdecides: %s%s", who, sight(t.arg), w.decision(&then, i, sight(t.arg)), w.serverChange(m, n))
+		return fmt.Sprintf("%s %sdecides: %s%s", who, leaderStatus(t.arg), w.decision(&then, i, leaderStatus(t.arg)), w.serverChange(m, n))
 	case stRefresh:
 		w.refresh(&then, i)
-		return fmt.Sprintf("%s sees %s; it %sdecides: %s%s", who, w.describe(next.store), sight(t.arg),
-			w.decision(&then, i, sight(t.arg)), w.serverChange(m, n))
+		return fmt.Sprintf("%s sees %s; it %sdecides: %s%s", who, w.describe(next.store), leaderStatus(t.arg),
+			w.decision(&then, i, leaderStatus(t.arg)), w.serverChange(m, n))
 	case stSee:
 		return fmt.Sprintf("%s sees %s", who, w.describe(next.store))
 	case stJob:
-		return fmt.Sprintf("%s's job %s goes on%s", who, jobName(m.job.kind), w.serverChange(m, n))
-	case stCarryOut:
+		return fmt.Sprintf("%s's job (%s) advances%s", who, jobName(m.job.kind), w.serverChange(m, n))
+	case stExecute:
 		return fmt.Sprintf("the store executes %q of %s%s and responds", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
 	case stProcess:
 		return fmt.Sprintf("the store executes %q of %s%s; the response is in flight", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
-	case stAnswer:
+	case stResponse:
 		return fmt.Sprintf("%s receives the response to %q", who, w.txn(m.req[t.arg].txn).name)
 	case stLostDone:
 		return fmt.Sprintf("the store executes %q of %s%s, but the response is lost", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
@@ -77,11 +77,11 @@ func (w *world) tell(s, next *State, t step) string {
 	case stLate:
 		tx := w.txn(s.late[t.arg])
 		return fmt.Sprintf("the late %q of %s arrives%s", tx.name, nameOf(tx.owner), w.outcome(s, next))
-	case stAnswers:
-		what := sight(t.who >> 4)
-		w.answers(&then, i, int(t.arg&15), int(t.arg>>4))
-		return fmt.Sprintf("%s probes its peers; %s responded%s, and it %sdecides: %s%s", who, list(namesOf(t.arg&15)), alsoLost(t.arg>>4), what,
-			w.decision(&then, i, what), w.serverChange(m, n))
+	case stProbes:
+		status := leaderStatus(t.who >> 4)
+		w.collectResponses(&then, i, int(t.arg&15), int(t.arg>>4))
+		return fmt.Sprintf("%s probes its peers; %s responded%s, and it %sdecides: %s%s", who, list(namesOf(t.arg&15)), alsoLost(t.arg>>4), status,
+			w.decision(&then, i, status), w.serverChange(m, n))
 	case stWrite:
 		return fmt.Sprintf("a client writes commit %d on %s", t.arg+1, who)
 	case stPromise:
@@ -90,17 +90,17 @@ func (w *world) tell(s, next *State, t step) string {
 		return fmt.Sprintf("%s receives a record from %s and now has %s", who, nameOrNone(m.recv), n.wal.String())
 	default:
 	}
-	if text := tellFault(t, who); text != "" {
+	if text := describeFault(t, who); text != "" {
 		return text + w.serverChange(m, n)
 	}
 	return fmt.Sprintf("%s%s", fmt.Sprintf(stepText(t.kind), who), w.serverChange(m, n))
 }
 
-func (x sight) String() string {
+func (x leaderStatus) String() string {
 	switch {
-	case x&sightLong != 0:
+	case x&frozenLong != 0:
 		return "has been frozen for a while, has lost the leader and "
-	case x&sightLost != 0:
+	case x&leaderLost != 0:
 		return "has lost the leader and "
 	}
 	return ""
@@ -114,12 +114,12 @@ func alsoLost(mask uint8) string {
 }
 
 // decision returns the plan that a member makes.
-func (w *world) decision(s *State, i int, what sight) election.Plan {
-	w.seeing(s, i, what)
+func (w *world) decision(s *State, i int, status leaderStatus) election.Plan {
+	w.setLeaderStatus(s, i, status)
 	return w.plan(w.key(s, i)).plan
 }
 
-func tellFault(t step, who string) string {
+func describeFault(t step, who string) string {
 	switch t.kind {
 	case stSwitchover:
 		return fmt.Sprintf("an operator requests a switchover to %s", who)
@@ -129,7 +129,7 @@ func tellFault(t step, who string) string {
 		if t.arg != 0 {
 			return fmt.Sprintf("%s's disk is replaced by an old backup", who)
 		}
-	case stCalm:
+	case stStabilize:
 		return fmt.Sprintf("faults end, and %s stay connected", list(namesOf(t.arg)))
 	case stDelete:
 		return "an operator deletes the leader key"
@@ -151,8 +151,8 @@ func stepText(k stepKind) string {
 		stStartAgent: "%s's agent starts", stCrash: "%s's postmaster is killed", stFreezeNode: "%s's node freezes",
 		stThawNode: "%s's node thaws", stCut: "replication to %s is cut", stHeal: "replication to %s is restored",
 		stGhost:   "%s's node is partitioned permanently, and another node with the same name starts",
-		stReclone: "%s's disk is replaced by an empty one", stNoSync: "%s's nosync tag is toggled", stAbsent: "%s has not streamed for a while", stPublish: "%s publishes its new data ID", stRoundDone: "%s's failsafe round ends", stPromiseOver: "%s's promise expires", stRestore: "%s restores a record from the archive",
-		stApart: "%s is partitioned from the other members", stStuck: "%s's watch is stuck",
+		stReclone: "%s's disk is replaced by an empty one", stNoSync: "%s's nosync tag is toggled", stAbsent: "%s has not streamed for a while", stPublish: "%s publishes its new data ID", stRoundDone: "%s's failsafe round ends", stPromiseExpired: "%s's promise expires", stRestore: "%s restores a record from the archive",
+		stPartition: "%s is partitioned from the other members", stStuck: "%s's watch is stuck",
 	}
 	if s, ok := text[k]; ok {
 		return s
@@ -172,11 +172,11 @@ func (w *world) serverChange(m, n *member) string {
 	if m.tok.armed != n.tok.armed {
 		out += "; its fencer is " + map[bool]string{true: "armed", false: "disarmed"}[n.tok.armed != 0]
 	}
-	if m.own.rev != n.own.rev {
-		if n.own.rev == 0 {
+	if m.leaderLease.rev != n.leaderLease.rev {
+		if n.leaderLease.rev == 0 {
 			out += "; it drops its leader lease"
 		} else {
-			out += fmt.Sprintf("; it holds the leader lease of revision %d", n.own.rev)
+			out += fmt.Sprintf("; it holds the leader lease of revision %d", n.leaderLease.rev)
 		}
 	}
 	return out
@@ -211,7 +211,7 @@ func (w *world) describe(r ref) string {
 		}
 	}
 	if f := c.failover; f.candidate != 0 || f.leader != 0 {
-		parts = append(parts, "failover to "+orAnybody(nameOrNone(f.candidate)))
+		parts = append(parts, "failover to "+orAny(nameOrNone(f.candidate)))
 	}
 	if c.release.of != 0 {
 		parts = append(parts, fmt.Sprintf("release of %d", c.release.of))
@@ -219,7 +219,7 @@ func (w *world) describe(r ref) string {
 	return strings.Join(parts, "; ")
 }
 
-func orAnybody(s string) string {
+func orAny(s string) string {
 	if s == "" {
 		return "anybody"
 	}
@@ -227,7 +227,7 @@ func orAnybody(s string) string {
 }
 
 func (k *syncKey) String() string {
-	out := fmt.Sprintf("of %s", orAnybody(nameOrNone(k.leader)))
+	out := fmt.Sprintf("of %s", orAny(nameOrNone(k.leader)))
 	if k.has == 0 {
 		return out + " without votes"
 	}
@@ -241,22 +241,22 @@ func (k *syncKey) String() string {
 }
 
 // String lists the WAL records.
-func (l *log) String() string {
+func (l *walLog) String() string {
 	var b strings.Builder
 	for i := range l.n {
 		r := l.e[i]
 		if i > 0 {
 			b.WriteByte(' ')
 		}
-		switch what := r.what(); {
-		case what < maxCommits:
-			fmt.Fprintf(&b, "%d:x%d", r.timeline(), what+1)
-		case what == recFirst:
+		switch status := r.kind(); {
+		case status < maxCommits:
+			fmt.Fprintf(&b, "%d:x%d", r.timeline(), status+1)
+		case status == recFirst:
 			fmt.Fprintf(&b, "%d:first", r.timeline())
-		case what >= recShutdown:
-			fmt.Fprintf(&b, "%d:shutdown(%s)", r.timeline(), nameOf(int(what-recShutdown)))
+		case status >= recShutdown:
+			fmt.Fprintf(&b, "%d:shutdown(%s)", r.timeline(), nameOf(int(status-recShutdown)))
 		default:
-			fmt.Fprintf(&b, "%d:new(%s)", r.timeline(), nameOf(int(what-recPromoted)))
+			fmt.Fprintf(&b, "%d:new(%s)", r.timeline(), nameOf(int(status-recPromoted)))
 		}
 	}
 	return b.String()

@@ -13,20 +13,20 @@ func TestCounterexample_MatchesGolden(t *testing.T) {
 		"B1 votes not compared":                  "votes-not-compared.txt",
 		"B2 unfrozen by an agent restart":        "unfrozen-by-restart.txt",
 		"B6 acquired on the deletion":            "acquired-on-deletion.txt",
-		"B13 written setting considered applied": "in-force-because-written.txt",
+		"B13 written setting considered applied": "written-considered-applied.txt",
 		"B21 thawed by an unknown outcome":       "thawed-by-unknown-outcome.txt",
 		"token adopted without a new revision":   "token-without-new-revision.txt",
 	}
-	told := 0
+	matched := 0
 	for _, c := range bugCases() {
 		file, ok := files[c.name]
 		if !ok {
 			continue
 		}
-		told++
+		matched++
 		t.Run(file, func(t *testing.T) {
 			c.cfg.Bug, c.cfg.MaxStates = c.bug, 400_000
-			got := Explore(c.cfg).Story()
+			got := Explore(c.cfg).Counterexample()
 			path := filepath.Join("testdata", file)
 			if os.Getenv("PGHA_MODEL_UPDATE") != "" {
 				if err := os.WriteFile(path, []byte(got), 0o600); err != nil {
@@ -42,7 +42,7 @@ func TestCounterexample_MatchesGolden(t *testing.T) {
 			}
 		})
 	}
-	if told != len(files) {
-		t.Errorf("%d of %d golden files match no bug", len(files)-told, len(files))
+	if matched != len(files) {
+		t.Errorf("%d of %d golden files match no bug", len(files)-matched, len(files))
 	}
 }

@@ -14,44 +14,44 @@ type peer struct {
 
 // viewKey holds all inputs of one decision. Equal keys produce equal plans.
 type viewKey struct {
-	self     uint8
-	snap     ref
-	gap      gap
-	own      leaderLease
-	lease    leaseID
-	job      job
-	probes   probes
-	lost     revision
-	handFail revision
-	div      uint8
-	divFor   revision
-	inForce  uint8
-	barrier  uint8
-	copies   [maxMembers]uint8
-	round    round
-	racing   uint8
-	writing  uint8
-	over     revision
-	changing changing
-	tok      token
-	promise  uint8
-	server   serverState
-	clean    uint8
-	signal   uint8
-	end      uint8 // end of the WAL as the agent sees it
-	whole    uint8 // the actual end of the WAL; tip is its timeline
-	tip      uint8
-	timeline uint8
-	streams  uint8
-	up       uint8
-	data     uint8
-	now      setting
-	frz      freeze
-	voteSent uint8
-	senders  [maxMembers]uint8
-	peers    [maxMembers]peer
-	noSync   uint8
-	absent   uint8
+	self        uint8
+	snap        ref
+	gap         gap
+	leaderLease leaderLease
+	lease       leaseID
+	job         job
+	probes      probes
+	lost        revision
+	handFail    revision
+	div         uint8
+	divFor      revision
+	isApplied   uint8
+	barrier     uint8
+	dataIDs     [maxMembers]uint8
+	round       round
+	racing      uint8
+	writing     uint8
+	syncRev     revision
+	changing    changing
+	tok         token
+	promise     uint8
+	server      serverState
+	clean       uint8
+	signal      uint8
+	end         uint8 // end of the WAL as the agent sees it
+	whole       uint8 // the actual end of the WAL; tip is its timeline
+	tip         uint8
+	timeline    uint8
+	streams     uint8
+	up          uint8
+	data        uint8
+	now         setting
+	frz         freeze
+	voteSent    uint8
+	senders     [maxMembers]uint8
+	peers       [maxMembers]peer
+	noSync      uint8
+	absent      uint8
 }
 
 // streams reports whether a standby's WAL receiver is connected to a server that accepts it. The server checks only the
@@ -72,8 +72,8 @@ func (s *State) streams(i int) bool {
 func (w *world) key(s *State, i int) viewKey {
 	m := &s.m[i]
 	k := viewKey{
-		self: uint8(i), snap: m.snap, gap: m.gap, own: m.own, lease: m.lease, job: m.job, probes: m.probes, lost: m.lost,
-		handFail: m.handFail, div: m.div, divFor: m.divFor, inForce: m.inForce, barrier: m.barrier, copies: m.copies, round: m.round, racing: m.racing, writing: m.writing, over: m.over, changing: m.changing,
+		self: uint8(i), snap: m.snap, gap: m.gap, leaderLease: m.leaderLease, lease: m.lease, job: m.job, probes: m.probes, lost: m.lost,
+		handFail: m.handFail, div: m.div, divFor: m.divFor, isApplied: m.isApplied, barrier: m.barrier, dataIDs: m.dataIDs, round: m.round, racing: m.racing, writing: m.writing, syncRev: m.syncRev, changing: m.changing,
 		tok: m.tok, promise: m.promise, server: m.server, clean: m.clean, signal: m.signal, end: m.wal.n, whole: m.wal.n, tip: m.wal.timeline(),
 		timeline: m.wal.timeline(), up: m.up, data: m.data, now: m.now, frz: m.frz, voteSent: m.voteSent,
 	}
@@ -114,7 +114,7 @@ func (w *world) view(k *viewKey) election.View {
 		Policy: election.Policy{
 			TTL: worldTTL, Margin: w.margin, LoopWait: 10 * time.Second, MaximumLag: 1 << 40, UseRewind: true,
 			PrimaryStartTimeout: 300 * time.Second, FailsafeMode: w.cfg.Failsafe,
-			Sync: election.SyncPolicy{Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes, Silence: silence},
+			Sync: election.SyncPolicy{Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes, Silence: failoverTimeout},
 		},
 		Fencer: election.Fencer{Alive: true, Armed: k.tok.armed != 0},
 	}
@@ -127,20 +127,20 @@ func (w *world) view(k *viewKey) election.View {
 	}
 	w.viewMembers(k, &v)
 	w.viewVacancy(k, &v)
-	if k.own.rev != 0 {
+	if k.leaderLease.rev != 0 {
 		v.Own = election.Own{
-			Revision: int64(k.own.rev), Lease: election.LeaseID(k.own.lease), TTL: worldTTL,
-			Sent: w.instant(k.own.age),
+			Revision: int64(k.leaderLease.rev), Lease: election.LeaseID(k.leaderLease.lease), TTL: worldTTL,
+			Sent: w.instant(k.leaderLease.age),
 		}
-		if k.own.promised < over {
-			v.Own.Promised = w.instant(k.own.promised)
+		if k.leaderLease.promised < expired {
+			v.Own.Promised = w.instant(k.leaderLease.promised)
 		}
 	}
 	v.Racing = k.racing != 0
 	if k.writing != 0 && w.cfg.Bug != BugSetWhileWriting {
-		v.Store.SyncWrite = election.SyncWrite{Sent: true, Over: int64(k.over)}
+		v.Store.SyncWrite = election.SyncWrite{Sent: true, Over: int64(k.syncRev)}
 	}
-	v.Failsafe.Asking = k.round.asking != 0
+	v.Failsafe.Asking = k.round.active != 0
 	w.viewLocal(k, &v)
 	w.viewJob(k, &v)
 	w.viewProbes(k, &v)
@@ -159,9 +159,9 @@ func (w *world) instant(a age) election.Instant {
 		return worldNow - 100*time.Millisecond
 	case overdue:
 		return worldNow - worldTTL/2
-	case giveUp:
+	case demoteDue:
 		return worldNow - (worldTTL - 2*w.margin) - 100*time.Millisecond
-	case strikes:
+	case fenceDue:
 		return worldNow - (worldTTL - w.margin) - 100*time.Millisecond
 	default:
 		return worldNow - worldTTL - 100*time.Millisecond

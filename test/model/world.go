@@ -8,10 +8,10 @@ import (
 )
 
 const (
-	systemID = "7000000000000000001"
-	worldTTL = 30 * time.Second
-	worldNow = 1000 * time.Second
-	silence  = 700 * time.Millisecond
+	systemID        = "7000000000000000001"
+	worldTTL        = 30 * time.Second
+	worldNow        = 1000 * time.Second
+	failoverTimeout = 700 * time.Millisecond
 )
 
 // Config is one bounded configuration of the model.
@@ -38,7 +38,7 @@ type Config struct {
 	// Caused lets a member lose contact with the leader only because of a fault. See mayLose.
 	Caused bool
 	// Stabilize lets faults end permanently at an arbitrary time. See stabilizeSteps.
-	Calm bool
+	Stabilize bool
 	// These options shrink a configuration that targets a specific bug. With Prompt, watches never lag unless they are
 	// stuck. With NoRenew, no leader lease is renewed. Dead is a bitmask of the members whose agents never run.
 	Prompt  bool
@@ -67,20 +67,20 @@ type world struct {
 	plans    map[viewKey]*planned
 	tries    map[[2]ref]applied
 	voids    map[[2]ref]bool
-	views    map[glance]ref
+	views    map[projection]ref
 	syncs    []election.SyncState
 	// decides counts the calls of election.Decide, and rules counts the resulting plans by rule.
-	decides int
-	rules   map[election.RuleID]int
-	clipped map[string]int // transitions omitted because of the size limits
+	decides   int
+	rules     map[election.RuleID]int
+	truncated map[string]int // transitions omitted because of the size limits
 }
 
 func newWorld(cfg Config) *world {
 	return &world{
 		cfg: cfg, n: cfg.Members, margin: election.MarginFloor(worldTTL),
-		known: map[content]int{}, txnIDs: map[string]int{}, plans: map[viewKey]*planned{}, tries: map[[2]ref]applied{}, voids: map[[2]ref]bool{}, views: map[glance]ref{},
+		known: map[content]int{}, txnIDs: map[string]int{}, plans: map[viewKey]*planned{}, tries: map[[2]ref]applied{}, voids: map[[2]ref]bool{}, views: map[projection]ref{},
 		contents: make([]content, 1), txns: make([]transaction, 1),
-		rules: map[election.RuleID]int{}, clipped: map[string]int{},
+		rules: map[election.RuleID]int{}, truncated: map[string]int{},
 	}
 }
 
@@ -165,7 +165,7 @@ func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 		}
 	}
 	if !a.fits {
-		w.clipped["revisions or sets"]++
+		w.truncated["revisions or sets"]++
 		s.broken = outOfBounds
 		return false
 	}
@@ -175,13 +175,13 @@ func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 			s.broken = uint8(violAuthority)
 		}
 		if after.leaderEpoch.epoch > before.leaderEpoch.epoch && !w.spend(s, budLeaderEpochs) {
-			w.clipped["leader changes"]++
+			w.truncated["leader changes"]++
 			s.broken = outOfBounds
 			return false
 		}
-		if h := before.leader.name; after.leaderEpoch.epoch > before.leaderEpoch.epoch && h != 0 && s.calm.who&(1<<(h-1)) != 0 {
-			if s.calm.lost++; s.calm.lost > 1 {
-				s.broken = uint8(violRestless)
+		if h := before.leader.name; after.leaderEpoch.epoch > before.leaderEpoch.epoch && h != 0 && s.stable.who&(1<<(h-1)) != 0 {
+			if s.stable.lost++; s.stable.lost > 1 {
+				s.broken = uint8(violFlapping)
 			}
 		}
 		s.store = a.after
@@ -234,14 +234,14 @@ func (w *world) first() State {
 	for i := range w.n {
 		m := &s.m[i]
 		m.agent, m.lease, m.server = 1, mkLease(i, 0), serverStandby
-		m.own.promised = over
+		m.leaderLease.promised = expired
 		m.up, m.recv, m.conn, m.signal, m.data, m.pub = 1, 1, 1, 1, 1, 1
 		m.wal.append(mkRecord(1, recFirst))
 		s.leases[i].alive = 1
 	}
 	a := &s.m[0]
 	a.server, a.up, a.recv, a.conn, a.signal = serverPrimary, 0, 0, 0, 0
-	a.own = leaderLease{rev: 16, lease: a.lease, epoch: 1, promised: over}
+	a.leaderLease = leaderLease{rev: 16, lease: a.lease, epoch: 1, promised: expired}
 	a.tok = token{armed: 1, rev: 16, lease: a.lease}
 	a.now, a.before = set, [2]setting{set, set}
 	if w.sync() {
@@ -254,7 +254,7 @@ func (w *world) first() State {
 	}
 	for i := range w.n {
 		if w.cfg.Dead&(1<<i) != 0 {
-			s.m[i].agent, s.m[i].own = 0, leaderLease{promised: over}
+			s.m[i].agent, s.m[i].leaderLease = 0, leaderLease{promised: expired}
 		}
 	}
 	if w.cfg.OldRace {

@@ -30,23 +30,23 @@ func failsafe(members int, left map[budget]int) Config {
 // faulty returns the configurations with a fault budget.
 func faulty() []Config {
 	return []Config{
-		everything(1, 1, nil),
-		everything(2, 1, nil),
-		everything(1, 1, map[budget]int{budCommit: 3}),
-		everything(1, 2, only(budFreezeNode, budApart)),
-		everything(1, 2, map[budget]int{budCommit: 0}),
-		everything(2, 2, map[budget]int{budCommit: 0}),
-		everything(1, 2, nil),
-		everything(2, 2, nil),
+		allFaults(1, 1, nil),
+		allFaults(2, 1, nil),
+		allFaults(1, 1, map[budget]int{budCommit: 3}),
+		allFaults(1, 2, only(budFreezeNode, budPartition)),
+		allFaults(1, 2, map[budget]int{budCommit: 0}),
+		allFaults(2, 2, map[budget]int{budCommit: 0}),
+		allFaults(1, 2, nil),
+		allFaults(2, 2, nil),
 		// An operator intervenes with a switchover, or by removing members from the set and adding them again. A manual
 		// failover is excluded because it overrides the votes and may lose commits.
-		everything(1, 1, map[budget]int{budSwitchover: 1}),
-		everything(1, 1, map[budget]int{budNoSync: 2}),
+		allFaults(1, 1, map[budget]int{budSwitchover: 1}),
+		allFaults(1, 1, map[budget]int{budNoSync: 2}),
 		// Three faults: one for each of two successive failovers, and one more.
-		everything(1, 3, map[budget]int{budCommit: 3}),
+		allFaults(1, 3, map[budget]int{budCommit: 3}),
 		// With time, in synchronous and in asynchronous mode.
-		everything(1, 1, nil).but(func(c *Config) { c.Clock = true }),
-		everything(0, 1, nil).but(func(c *Config) { c.Clock, c.Mode = true, election.SyncOff }),
+		allFaults(1, 1, nil).but(func(c *Config) { c.Clock = true }),
+		allFaults(0, 1, nil).but(func(c *Config) { c.Clock, c.Mode = true, election.SyncOff }),
 	}
 }
 
@@ -54,9 +54,9 @@ func faulty() []Config {
 // standbys, and the leader changes at most twice. The faults are node freezes, partitions, agent and server crashes,
 // unknown outcomes, a stuck watch and a replaced disk. Watches are prompt unless stuck, and a member loses contact with
 // the leader only because of a counted fault.
-func everything(wait, faults int, left map[budget]int) Config {
+func allFaults(wait, faults int, left map[budget]int) Config {
 	c := quorum(3, wait, map[budget]int{
-		budFaults: faults, budAgentKill: 1, budServerCrash: 1, budUnknown: 1, budFreezeNode: faults, budApart: faults, budStuck: 1,
+		budFaults: faults, budAgentKill: 1, budServerCrash: 1, budUnknown: 1, budFreezeNode: faults, budPartition: faults, budStuck: 1,
 		budReclone: 1, budFreeze: 2 * (3 - wait), budLeaderEpochs: 2, budCommit: 1,
 	})
 	maps.Copy(c.Left, left)
@@ -87,7 +87,7 @@ func (c Config) but(change func(*Config)) Config {
 }
 
 // Configs returns the configurations that the safety argument requires. Each is explored up to the state limit.
-func Worlds() []Config {
+func Configs() []Config {
 	tail := func(c *Config) { c.Tail = true }
 	split := func(c *Config) { c.Split = true }
 	time := func(c *Config) { c.Clock = true }
@@ -138,20 +138,20 @@ func Worlds() []Config {
 		// An operator deletes the new leader's key before the previous leader has noticed the failover.
 		quorum(3, 2, map[budget]int{budDelete: 1, budFreeze: 1, budLeaderEpochs: 2}).but(time),
 		// Asynchronous mode.
-		async(2, map[budget]int{budServerCrash: 1, budSilent: 1}).but(tail),
-		async(2, map[budget]int{budLeaderEpochs: 2, budSilent: 1}),
-		async(2, map[budget]int{budAgentKill: 1, budSilent: 1}),
-		async(2, map[budget]int{budDelete: 1, budSilent: 1}).but(func(c *Config) { c.Split = true }),
-		async(2, map[budget]int{budGhost: 1, budSilent: 1}),
-		async(2, map[budget]int{budFreezeNode: 1, budSilent: 1}),
-		async(2, map[budget]int{budFreezeNode: 1, budDelete: 1, budLeaderEpochs: 2, budSilent: 1}),
+		async(2, map[budget]int{budServerCrash: 1, budLostProbe: 1}).but(tail),
+		async(2, map[budget]int{budLeaderEpochs: 2, budLostProbe: 1}),
+		async(2, map[budget]int{budAgentKill: 1, budLostProbe: 1}),
+		async(2, map[budget]int{budDelete: 1, budLostProbe: 1}).but(func(c *Config) { c.Split = true }),
+		async(2, map[budget]int{budGhost: 1, budLostProbe: 1}),
+		async(2, map[budget]int{budFreezeNode: 1, budLostProbe: 1}),
+		async(2, map[budget]int{budFreezeNode: 1, budDelete: 1, budLeaderEpochs: 2, budLostProbe: 1}),
 		async(2, map[budget]int{budSwitchover: 1, budCommit: 1}),
 		async(2, map[budget]int{budSwitchover: 1, budUnknown: 1, budAgentKill: 1}),
 		async(2, map[budget]int{budSwitchover: 1, budFailover: 1}),
-		async(3, map[budget]int{budSilent: 1}),
+		async(3, map[budget]int{budLostProbe: 1}),
 		async(3, map[budget]int{budSwitchover: 1}),
-		failsafe(2, map[budget]int{budRounds: 2, budSilent: 1, budAgentKill: 1}),
-		failsafe(3, map[budget]int{budRounds: 2, budSilent: 1}),
+		failsafe(2, map[budget]int{budRounds: 2, budLostProbe: 1, budAgentKill: 1}),
+		failsafe(3, map[budget]int{budRounds: 2, budLostProbe: 1}),
 	}
 	all = append(all, faulty()...)
 	for i := range all {

@@ -15,11 +15,11 @@ import (
 
 // These timeouts and intervals match those of the real agent.
 const (
-	fencerRetry      = 100 * time.Millisecond
-	probeTime        = 300 * time.Millisecond
-	caughtUpPatience = 5 * time.Second
-	promotePatience  = time.Minute
-	pollEvery        = 25 * time.Millisecond
+	fencerRetry     = 100 * time.Millisecond
+	probeTime       = 300 * time.Millisecond
+	caughtUpTimeout = 5 * time.Second
+	promoteTimeout  = time.Minute
+	pollInterval    = 25 * time.Millisecond
 )
 
 // agent is one incarnation of the agent process: the production member.Member and its simulated environment.
@@ -39,22 +39,22 @@ type agent struct {
 	command     uint64
 	isSettled   bool
 	connected   bool // to the fencer
-	portrait    portrait
-	quiet       []byte // cached member key, without WAL positions
+	memberInfo  memberInfo
+	cachedKey   []byte // cached member key, without WAL positions
 
-	watchBroken, fencerGone signal
-	said                    string         // summary of the last decision
-	last                    *election.View // input of the last decision
+	watchBroken, fencerDisconnected signal
+	lastDecision                    string         // summary of the last decision
+	last                            *election.View // input of the last decision
 	// These three tasks stall until hungUntil, while the process continues to serve health checks.
-	decider, looker, keeper *task
-	hungUntil               election.Instant
+	decider, observer, leaseTask *task
+	hungUntil                    election.Instant
 
 	// State for seeded bugs: the time until which /primary keeps returning 200, the number of Arm calls that timed out,
 	// and the last bootstrap claim for which the fencer was armed.
-	early      election.Instant
-	unheard    uint64
-	claim      election.Own
-	claimArmed uint64
+	early       election.Instant
+	armTimeouts uint64
+	claim       election.Own
+	claimArmed  uint64
 }
 
 // syncProof records that synchronous_standby_names is applied. It is valid for one postmaster and one version of the
@@ -65,14 +65,14 @@ type syncProof struct {
 }
 
 func newAgent(n *node) *agent {
-	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.SoonSaid{}, inc: n.name + "-" + strconv.Itoa(n.lives)}
+	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.SoonSaid{}, inc: n.name + "-" + strconv.Itoa(n.agentStarts)}
 	a.store = &storeClient{a: a}
-	s := shell{a}
+	s := adapter{a}
 	a.Member = member.New(member.Options{
 		Name: n.name, Incarnation: a.inc, World: s, Store: a.store, Server: s, Peers: s, People: s, Upkeep: s, Log: a.logger(),
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
-	if n.w.cfg.Habits {
+	if n.w.cfg.Features {
 		a.Self.APIURL = n.api
 	}
 	a.SafetyMargin = func(ttl time.Duration) time.Duration {
@@ -82,9 +82,9 @@ func newAgent(n *node) *agent {
 	a.Upstream = n.kept
 	a.Known.Cluster.LeaderEpoch, a.Known.Revision = n.leaderEpoch, n.leaderEpoch.ModRevision
 	a.Unread = true // the previous agent may have crashed between writing the files and the reload
-	if rec := n.bound; rec != nil && !a.w.bug(BugForgetFreeze) {
+	if rec := n.freezeRecord; rec != nil && !a.w.bug(BugForgetFreeze) {
 		since := rec.Since
-		if n.boundIn != n.boots {
+		if n.freezeBoot != n.boots {
 			since = a.now()
 		}
 		a.Freeze = election.FoundFrozen(rec.Epoch, rec.LeaderRevision, since, rec.Fruitless)
@@ -101,9 +101,9 @@ func (a *agent) configure() {
 	p := election.Policy{
 		TTL: a.set.TTL, LoopWait: cfg.LoopWait, MaximumLag: cfg.MaximumLag, PrimaryStartTimeout: cfg.StartTimeout,
 		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots}, Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause,
-		MayRestore: cfg.Habits,
+		MayRestore: cfg.Features,
 	}
-	if cfg.Habits {
+	if cfg.Features {
 		p.Slots.Logical, p.Slots.Permanent = true, []election.WantedSlot{{Name: "archive", Permanent: true}, {Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true}}
 	}
 	if a.set.Standby {
@@ -124,33 +124,33 @@ func (a *agent) begin() {
 }
 
 // startLoops starts the loops that require a connection to the fencer.
-func (a *agent) meet() {
-	a.keeper = a.spawn(func(*task) {
+func (a *agent) startLoops() {
+	a.leaseTask = a.spawn(func(*task) {
 		_ = a.KeepLease(a.ctx(), func() {
 			a.isSettled = true
 			a.spawn(a.runWatch)
 		})
 	})
-	a.looker = a.spawn(func(*task) { _ = a.KeepLooking(a.ctx()) })
+	a.observer = a.spawn(func(*task) { _ = a.KeepLooking(a.ctx()) })
 }
 
 func (a *agent) note(format string, args ...any) { a.w.note(a.n.index, format, args...) }
 
-func (a *agent) tell(format string, args ...any) { a.w.tell(a.n.index, format, args...) }
+func (a *agent) tracef(format string, args ...any) { a.w.tracef(a.n.index, format, args...) }
 
 // Decided records and checks a decision. Seeded bugs alter the view and the plan here.
-func (s shell) Decided(v *election.View, p *election.Plan) {
+func (s adapter) Decided(v *election.View, p *election.Plan) {
 	if s.w.cfg.Bug != NoBug {
-		s.bend(v)
+		s.injectView(v)
 		*p = election.DecideOn(v)
-		s.bendPlan(v, p)
+		s.injectPlan(v, p)
 	}
-	s.remember(p)
+	s.recordDecision(p)
 	s.last = v
 	s.w.checks.plan(s.n, v, *p)
 }
 
-func (s shell) Begun(_ context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
+func (s adapter) Begun(_ context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	if epoch, current := election.LeaderEpochToKeep(v); current {
 		s.n.leaderEpoch = epoch // persists across agent restarts
 	}
@@ -164,8 +164,8 @@ func (s shell) Begun(_ context.Context, v *election.View, p *election.Plan) (tim
 }
 
 // stall delays a task after a wait, to simulate a deadlock or CPU starvation.
-func (a *agent) stalls(t *task) {
-	if t != a.decider && t != a.looker && t != a.keeper {
+func (a *agent) stall(t *task) {
+	if t != a.decider && t != a.observer && t != a.leaseTask {
 		return
 	}
 	for a.now() < a.hungUntil {
@@ -177,18 +177,18 @@ func (a *agent) stalls(t *task) {
 }
 
 // recordDecision counts a decision, and traces it if it differs from the previous one.
-func (a *agent) remember(p *election.Plan) {
+func (a *agent) recordDecision(p *election.Plan) {
 	a.w.Rules[string(p.Rule)]++
 	said := string(p.Rule)
 	if i := slices.IndexFunc(p.Actions, election.IsJob); i >= 0 {
 		said += reflect.TypeOf(p.Actions[i]).Name() // a plan has at most one job
 	}
-	if said == a.said {
+	if said == a.lastDecision {
 		return
 	}
-	a.said = said
+	a.lastDecision = said
 	if a.w.recording {
-		a.tell("decides %s", *p)
+		a.tracef("decides %s", *p)
 	}
 	for _, letter := range p.Rule {
 		a.w.mix(uint64(letter))
@@ -199,11 +199,11 @@ func (a *agent) remember(p *election.Plan) {
 func (a *agent) runWatch(t *task) {
 	for {
 		a.watchBroken.raised = false
-		since, blind := a.Known.Revision, a.w.chance(a.w.cfg.Compaction)
+		since, compacted := a.Known.Revision, a.w.chance(a.w.cfg.Compaction)
 		if !a.Known.Seen {
 			since = 0 // a new watch receives no earlier events
 		}
-		wt, err := call(a.ctx(), a.store, false, func(s *store) (*watcher, error) { return s.open(a, since, blind), nil })
+		wt, err := call(a.ctx(), a.store, false, func(s *store) (*watcher, error) { return s.open(a, since, compacted), nil })
 		if err == nil {
 			wt.lag = a.w.tail(0, a.w.cfg.WatchLag)
 			t.on(&a.watchBroken, 0)

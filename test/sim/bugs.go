@@ -13,20 +13,20 @@ type Bug string
 
 // The seeded bugs. Each is a plausible mistake in implementing the design.
 const (
-	NoBug             Bug = ""
-	BugNoMargin       Bug = "no margin"               // The fencer's deadline equals the lease expiry.
-	BugFencerIgnoresT Bug = "fencer ignores deadline" // The fencer does nothing when the deadline passes.
-	BugSentAtReceive  Bug = "sent = receive time"     // A renewal is dated from its response instead of its request.
-	BugKeepAliveAlone Bug = "keep-alive alone"        // A keep-alive is accepted as proof of owning the leader key.
-	BugIgnoreTerm     Bug = "ignore the raft term"    // A keep-alive response from a deposed etcd leader is accepted.
-	BugAdoptByValue   Bug = "adopt by value"          // A member adopts any leader key that contains its name.
+	NoBug                    Bug = ""
+	BugNoMargin              Bug = "no margin"               // The fencer's deadline equals the lease expiry.
+	BugFencerIgnoresDeadline Bug = "fencer ignores deadline" // The fencer does nothing when the deadline passes.
+	BugSentAtReceive         Bug = "sent = receive time"     // A renewal is dated from its response instead of its request.
+	BugKeepAliveAlone        Bug = "keep-alive alone"        // A keep-alive is accepted as proof of owning the leader key.
+	BugIgnoreTerm            Bug = "ignore the raft term"    // A keep-alive response from a deposed etcd leader is accepted.
+	BugAdoptByValue          Bug = "adopt by value"          // A member adopts any leader key that contains its name.
 	// A deleted leader key is acquired without proof that its lease expired.
 	BugAcquireOnDelete Bug = "acquire on delete"
 	BugPromoteUnarmed  Bug = "promote unarmed" // Start and promotion proceed without an armed fencer.
 	// The fencer does not check the deadline before a promotion or start.
-	BugPromoteAfterT Bug = "promote after deadline"
+	BugPromoteAfterDeadline Bug = "promote after deadline"
 	// The leader lease is dropped and the fencer disarmed before the server is down.
-	BugForgetBeforeDown Bug = "disarm before down"
+	BugDisarmBeforeDown Bug = "disarm before down"
 	// The leader key is released while the server is still stopping.
 	BugReleaseRunning Bug = "release while running"
 	// The server is considered down as soon as the postmaster exits.
@@ -46,7 +46,7 @@ const (
 	BugEarlyHealth Bug = "early health"
 	BugNeverStart  Bug = "never start" // A server that is down is never restarted.
 	// The key moves to a shorter lease, but the fencer keeps the old deadline.
-	BugShortLeaseKeepsT Bug = "short lease keeps deadline"
+	BugShortLeaseKeepsDeadline Bug = "short lease keeps deadline"
 	// A new leader lease is dated from a keep-alive that a deposed etcd leader served.
 	BugFreshWithoutTerm Bug = "fresh without term"
 	// A bootstrap published with an unknown outcome is treated as failed permanently.
@@ -56,8 +56,8 @@ const (
 	// The fencer reports the server as down although a start is pending.
 	BugOvertakenStart Bug = "overtaken start"
 	// A promotion uses the next timeline number that is free locally.
-	BugTwinTimelines Bug = "duplicate timelines"
-	BugStaleEpoch    Bug = "stale epoch" // The number of an Arm call that timed out is reused.
+	BugDuplicateTimelines Bug = "duplicate timelines"
+	BugStaleEpoch         Bug = "stale epoch" // The number of an Arm call that timed out is reused.
 	// Data is moved away based on a stale watch, before the source responds.
 	BugStaleSource Bug = "stale source"
 	// The wait after a key deletion uses the current ttl, not the lease's.
@@ -67,59 +67,59 @@ const (
 	// The vote uses the receive LSN before the WAL receiver is proven stopped.
 	BugVoteReceiveLSN Bug = "vote with the receive LSN"
 	// A new clone inherits the data ID, and thus the vote, of the old data.
-	BugKeepData Bug = "keep the data ID"
+	BugKeepDataID Bug = "keep the data ID"
 	// A vote withdrawal with an unknown outcome is treated as committed.
-	BugThawUnknown   Bug = "unknown thaw"
-	BugShowIsInForce Bug = "SHOW means applied" // A setting is considered applied as soon as SHOW returns it.
-	BugPromoteAlone  Bug = "promote alone"      // A server is promoted without synchronous standbys.
+	BugThawUnknown      Bug = "unknown thaw"
+	BugShowMeansApplied Bug = "SHOW means applied" // A setting is considered applied as soon as SHOW returns it.
+	BugPromoteAlone     Bug = "promote alone"      // A server is promoted without synchronous standbys.
 	// A setting is considered applied while it is still being changed.
 	BugOverlappingSet Bug = "overlapping set"
 	// A sync key write with an unknown outcome is treated as failed.
 	BugSyncUnknown   Bug = "unknown sync write"
 	BugForgetPromise Bug = "forget the promise" // A promise does not survive a restart of the fencer.
 	// A restarted agent adopts its lease while an old request may be in flight.
-	BugEarlierLife Bug = "previous incarnation"
+	BugPreviousIncarnation Bug = "previous incarnation"
 	// /primary returns 200 although the voters may have replaced this leader.
-	BugLateRed Bug = "late 503"
+	BugLate503 Bug = "late 503"
 	// The new set alone is published before its members have all acknowledged commits.
-	BugPublishEarly  Bug = "publish early"
-	BugLoosenFirst   Bug = "loosen first"              // Commits stop waiting before the sync key forbids a failover.
-	BugReplaceAtOnce Bug = "replace before publishing" // Commits wait for new standbys before those are published.
+	BugPublishEarly       Bug = "publish early"
+	BugLoosenFirst        Bug = "loosen first"              // Commits stop waiting before the sync key forbids a failover.
+	BugReplaceUnpublished Bug = "replace before publishing" // Commits wait for new standbys before those are published.
 	// A frozen member acquires the key although another vote is ahead of its WAL.
 	BugWinnerBehind Bug = "winner behind"
 	// The required number of votes is computed from the configuration.
 	BugQuorumByConfig Bug = "quorum by configuration"
 	// A failsafe set in use is changed, and a round is evaluated against the old set.
-	BugSetGivenUp Bug = "failsafe set replaced"
+	BugFailsafeSetReplaced Bug = "failsafe set replaced"
 	// The failsafe set is written during a round or while the lease depends on it.
-	BugSetUnderWay Bug = "failsafe set in use"
-	BugKeepClaim   Bug = "keep the claim"           // An unused bootstrap claim is never released.
-	BugFullFreeze  Bug = "freeze on a full disk"    // A freeze takes effect although it could not be recorded.
-	BugLaterUnread Bug = "newer version unreadable" // Values written by a newer version are decoded as empty.
+	BugFailsafeSetInUse Bug = "failsafe set in use"
+	BugKeepClaim        Bug = "keep the claim"           // An unused bootstrap claim is never released.
+	BugFullFreeze       Bug = "freeze on a full disk"    // A freeze takes effect although it could not be recorded.
+	BugNewerUnreadable  Bug = "newer version unreadable" // Values written by a newer version are decoded as empty.
 	// After Arm times out, the fencer is assumed armed and gets no further updates.
 	BugLateArm Bug = "late arm"
 	// A candidate does not wait for a member with more WAL that is eligible soon.
-	BugAwaitNobody Bug = "ignore pending candidate"
+	BugIgnorePending Bug = "ignore pending candidate"
 	// A standby keeps its old upstream until it can follow the new leader.
 	BugLingeringStream Bug = "lingering stream"
 	// Any WAL receiver that uses a member's name is counted as that member.
-	BugStrangerCounts Bug = "unknown standby counts"
+	BugUnknownStandby Bug = "unknown standby counts"
 	// A renamed agent does not recognize its leader key, yet keeps it alive.
-	BugForeignName Bug = "key with previous name"
+	BugPreviousName Bug = "key with previous name"
 	// A member leads with a key that predates a rollback of the store.
 	BugOldKey Bug = "key from before rollback"
 	// A former primary serves WAL before its history was compared with the leader's.
-	BugLendsLog Bug = "serves unchecked WAL"
+	BugServesUncheckedWAL Bug = "serves unchecked WAL"
 	// A stopping leader releases its key before its successor has all WAL.
-	BugLeaveEarly Bug = "release early"
+	BugReleaseEarly Bug = "release early"
 	// A member outside the failsafe set, on which the last leader relies, becomes leader.
 	BugOutsider Bug = "outsider"
 	// The leader of a standby cluster acts as if the cluster were a normal one.
 	BugPromoteStandby Bug = "promote a standby cluster"
 	// The cluster is demoted without checking that the remote cluster has all WAL.
-	BugBlindStep Bug = "unchecked demotion"
+	BugUncheckedDemotion Bug = "unchecked demotion"
 	// A leader recreates a logical slot that the previous leader had.
-	BugSlotAnew Bug = "slot recreated"
+	BugSlotRecreated Bug = "slot recreated"
 	// A standby advances its copy of a logical slot to the end of its WAL.
 	BugSlotAhead Bug = "slot advanced too far"
 	// /primary returns 200 before the standbys have confirmed a new primary's WAL.
@@ -129,19 +129,19 @@ const (
 func (w *World) bug(b Bug) bool { return w.cfg.Bug == b }
 
 // injectView alters the input of the election rules according to the seeded bug.
-func (a *agent) bend(v *election.View) {
+func (a *agent) injectView(v *election.View) {
 	c := &v.Store.Cluster
 	switch a.w.cfg.Bug {
 	case BugAcquireOnDelete:
 		if gap := &v.Store.Vacancy; gap.Since != 0 {
 			gap.LeaseGone, gap.Lease = election.Yes, max(gap.Lease, 1)
 		}
-	case BugSetGivenUp, BugSetUnderWay:
+	case BugFailsafeSetReplaced, BugFailsafeSetInUse:
 		v.Failsafe.Asking, v.Failsafe.Unanswered = false, false
 		v.Own.Sent = max(v.Own.Sent, v.Own.Promised)
 	case BugPromoteStandby:
 		v.Policy.StandbyCluster = v.Policy.StandbyCluster && c.Initialize.State != election.BootstrapDone
-	case BugSlotAnew:
+	case BugSlotRecreated:
 		v.Local.SlotsMissed = nil
 	case BugOldKey:
 		v.Store.Back = election.Back{}
@@ -149,9 +149,9 @@ func (a *agent) bend(v *election.View) {
 		c.LeaderEpoch.TTL = 0
 	case BugOverlappingSet:
 		v.Local.Sync.Known, v.Local.Sync.InForce = a.Local.Sync.Known, a.Local.Sync.InForce
-	case BugLaterUnread:
-		a.w.ignorant(c)
-	case BugAwaitNobody, BugLingeringStream: // otherwise the awaited member would lead, and its WAL would be valid
+	case BugNewerUnreadable:
+		a.w.dropNewer(c)
+	case BugIgnorePending, BugLingeringStream: // otherwise the awaited member would lead, and its WAL would be valid
 		v.Probes.Answers = slices.Clone(v.Probes.Answers)
 		for i := range v.Probes.Answers {
 			v.Probes.Answers[i].Soon = election.Soon{}
@@ -177,20 +177,20 @@ func byConfiguration(p election.SyncPolicy, e *election.QuorumConfig) *election.
 	if e == nil {
 		return nil
 	}
-	bent := *e
-	bent.Sets = slices.Clone(e.Sets)
+	altered := *e
+	altered.Sets = slices.Clone(e.Sets)
 	for i, s := range e.Sets {
 		wait := min(max(p.Nodes, 1), len(s.Voters))
 		if p.Mode == election.SyncOn {
 			wait = len(s.Voters)
 		}
-		bent.Sets[i].Quorum = len(s.Voters) - wait + 1
+		altered.Sets[i].Quorum = len(s.Voters) - wait + 1
 	}
-	return &bent
+	return &altered
 }
 
 // injectPlan alters the plan according to the seeded bug.
-func (a *agent) bendPlan(v *election.View, p *election.Plan) {
+func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 	idle, leader := v.Job.Kind == election.JobNone, v.Store.Cluster.Leader
 	switch a.w.cfg.Bug {
 	case BugAdoptByValue:
@@ -200,7 +200,7 @@ func (a *agent) bendPlan(v *election.View, p *election.Plan) {
 	case BugCloneOnGuess:
 		i := slices.IndexFunc(v.Probes.Answers, func(o election.Probe) bool { return o.Answered })
 		if i >= 0 && !leader.Present && idle && v.Local.Data == election.DataCluster && !v.Own.Held() && v.Store.Cluster.Initialize.State == election.BootstrapDone {
-			a.spawn(func(*task) { _ = shell{a}.Clone(a.ctx(), v, election.Clone{Source: v.Probes.Answers[i].Name}) })
+			a.spawn(func(*task) { _ = adapter{a}.Clone(a.ctx(), v, election.Clone{Source: v.Probes.Answers[i].Name}) })
 		}
 	case BugNeverStart:
 		p.Actions = slices.DeleteFunc(p.Actions, func(act election.Action) bool {
@@ -214,45 +214,45 @@ func (a *agent) bendPlan(v *election.View, p *election.Plan) {
 				p.Actions = []election.Action{act}
 			}
 		}
-	case BugSetUnderWay, BugSetGivenUp:
+	case BugFailsafeSetInUse, BugFailsafeSetReplaced:
 		for _, act := range p.Actions {
 			if write, ok := act.(election.WriteFailsafe); ok {
-				a.applyBeside(dcs.WriteFailsafe(v.Own.Revision, v.Store.Cluster.FailsafeRev, write.Members))
+				a.applyAsync(dcs.WriteFailsafe(v.Own.Revision, v.Store.Cluster.FailsafeRev, write.Members))
 				p.Actions = nil
 			}
 		}
 	default:
 		for i, act := range p.Actions {
-			p.Actions[i] = a.bendAction(v, act)
+			p.Actions[i] = a.injectAction(v, act)
 		}
 	}
 }
 
 // injectAction adds a side effect to an action, or returns a replacement for it.
-func (a *agent) bendAction(v *election.View, act election.Action) election.Action {
+func (a *agent) injectAction(v *election.View, act election.Action) election.Action {
 	w := a.w
 	switch act := act.(type) {
 	case election.Demote:
-		if armed := a.Armed; w.bug(BugForgetBeforeDown) && v.Own.Held() {
+		if armed := a.Armed; w.bug(BugDisarmBeforeDown) && v.Own.Held() {
 			a.Drop(false)
 			a.spawn(func(*task) { _ = fencerClient{a}.Disarm(a.ctx(), armed) })
 		}
 	case election.StopServer:
 		if w.bug(BugReleaseRunning) && act.ReleaseAfter {
-			a.applyBeside(dcs.ReleaseLeader(v.Own.Revision, election.Release{Name: a.n.name}, nil))
+			a.applyAsync(dcs.ReleaseLeader(v.Own.Revision, election.Release{Name: a.n.name}, nil))
 		}
 	case election.WriteSync:
-		return w.bendWrite(v, act)
+		return w.injectWrite(v, act)
 	}
 	return act
 }
 
-func (a *agent) applyBeside(txn dcs.Txn) {
+func (a *agent) applyAsync(txn dcs.Txn) {
 	a.spawn(func(*task) { _, _ = a.store.Apply(a.ctx(), txn) })
 }
 
 // injectWrite replaces one step of a change of the synchronous set.
-func (w *World) bendWrite(v *election.View, write election.WriteSync) election.Action {
+func (w *World) injectWrite(v *election.View, write election.WriteSync) election.Action {
 	e := write.State.QuorumConfig
 	switch {
 	case e == nil:
@@ -262,7 +262,7 @@ func (w *World) bendWrite(v *election.View, write election.WriteSync) election.A
 		write.State.QuorumConfig = &next
 	case w.bug(BugLoosenFirst) && len(e.Sets) == 0 && v.Local.Sync.Setting.Wait > 0:
 		return election.SetSync{}
-	case w.bug(BugReplaceAtOnce) && len(e.Sets) > 1:
+	case w.bug(BugReplaceUnpublished) && len(e.Sets) > 1:
 		last := e.Sets[len(e.Sets)-1]
 		return election.SetSync{Setting: election.SyncSetting{Any: v.Policy.Sync.Mode == election.SyncQuorum, Wait: last.Wait, Names: last.Names()}}
 	}

@@ -12,37 +12,37 @@ import (
 
 // Names of the invariants. The I-numbers refer to docs/concepts/safety.md.
 const (
-	OneLeaderEpoch = "I-01 one authority"
-	TimeFence      = "I-02 time fence"
-	OneWriter      = "I-03 disjoint writers"
-	NothingLost    = "I-04 no acknowledged commit is lost"
-	LagBound       = "I-04 loss beyond maximum_lag_on_failover"
-	ArmedFirst     = "I-12 arm before writable"
-	DownIsDown     = "I-13 down is down"
-	NobodyWrites   = "no writes in a standby cluster"
-	OneHealthy     = "I-14 health disjoint"
-	ExpiryRelease  = "I-16 expiry or release"
-	OneHistory     = "I-17 unique histories"
-	NoGuess        = "I-18 no destruction on a guess"
-	GuardSilent    = "guard: no plan is refused"
-	NotGivenUp     = "I-19 no commit is lost that a pending candidate has"
-	NothingShown   = "I-21 no row that clients could read is lost"
-	NotLedAstray   = "I-20 no standby receives unchecked WAL from a former primary"
-	ReadsOn        = "I-22 a logical slot consumer skips no change"
-	NoNeedless     = "L2 no demotion right after a renewal"
-	Lively         = "L1 one writable primary, all members streaming"
+	OneLeaderEpoch     = "I-01 one authority"
+	TimeFence          = "I-02 time fence"
+	OneWriter          = "I-03 disjoint writers"
+	NoCommitLost       = "I-04 no acknowledged commit is lost"
+	LagBound           = "I-04 loss beyond maximum_lag_on_failover"
+	ArmedFirst         = "I-12 arm before writable"
+	DownIsDown         = "I-13 down is down"
+	NoStandbyWrites    = "no writes in a standby cluster"
+	OneHealthy         = "I-14 health disjoint"
+	ExpiryRelease      = "I-16 expiry or release"
+	OneHistory         = "I-17 unique histories"
+	NoGuess            = "I-18 no destruction on a guess"
+	GuardAccepts       = "guard: no plan is refused"
+	PendingAwaited     = "I-19 no commit is lost that a pending candidate has"
+	NoVisibleRowLost   = "I-21 no row that clients could read is lost"
+	NoUncheckedWAL     = "I-20 no standby receives unchecked WAL from a former primary"
+	SlotSkipsNothing   = "I-22 a logical slot consumer skips no change"
+	NoNeedlessDemotion = "L2 no demotion right after a renewal"
+	Liveness           = "L1 one writable primary, all members streaming"
 )
 
 // Violation describes a violated invariant.
 type Violation struct {
-	Check string
-	At    time.Duration
-	Node  string
-	What  string
+	Check  string
+	At     time.Duration
+	Node   string
+	Detail string
 }
 
 func (v Violation) String() string {
-	return fmt.Sprintf("%s violated at %s on %s: %s", v.Check, v.At.Round(time.Millisecond), v.Node, v.What)
+	return fmt.Sprintf("%s violated at %s on %s: %s", v.Check, v.At.Round(time.Millisecond), v.Node, v.Detail)
 }
 
 // ack is a commit that was acknowledged to a client.
@@ -59,7 +59,7 @@ const (
 	epochFirst epochKind = iota // the first leader, or the same member again
 	epochRace
 	epochHandOver
-	epochRehang
+	epochReattach
 	epochVotes
 )
 
@@ -72,8 +72,8 @@ type checks struct {
 	lastMod int64
 	kind    epochKind
 	epoch   uint64
-	// named is set if an operator's request chose the holder, and byHand if that request was a manual failover.
-	named, byHand bool
+	// named is set if an operator's request chose the holder, and manual if that request was a manual failover.
+	named, manual bool
 	byTime        bool  // the key was acquired in asynchronous mode, or after Patroni held it
 	patroni       int64 // revision of the last leader key written by Patroni
 	optime        election.LSN
@@ -98,11 +98,11 @@ func (c *checks) writable(n *node) {
 	if !n.pg.canAck() {
 		return
 	}
-	if c.handed && !c.votedOut(n) && !c.handsOff(n) {
-		c.fail(NobodyWrites, n, "%s can acknowledge commits", n.name)
+	if c.remoteHasWrites && !c.votedOut(n) && !c.exempt(n) {
+		c.fail(NoStandbyWrites, n, "%s can acknowledge commits", n.name)
 	}
 	for _, o := range c.nodes {
-		if o != n && o.pg.canAck() && !c.votedOut(n) && !c.votedOut(o) && !c.handsOff(n) && !c.handsOff(o) {
+		if o != n && o.pg.canAck() && !c.votedOut(n) && !c.votedOut(o) && !c.exempt(n) && !c.exempt(o) {
 			c.fail(OneWriter, n, "%s and %s can both acknowledge commits", n.name, o.name)
 		}
 	}
@@ -112,7 +112,7 @@ func (c *checks) writable(n *node) {
 func (c *checks) armed(n *node) {
 	m := n.fencer.mem
 	switch {
-	case c.handsOff(n):
+	case c.exempt(n):
 	case !m.Armed && !n.fencer.busy:
 		c.fail(ArmedFirst, n, "the server is writable and the fencer is not armed")
 	case m.Armed && n.now() > max(m.Token.Until, n.fencer.longest)+deadlineSlack:
@@ -129,7 +129,7 @@ func (c *checks) deadline(n *node, t real.Token) {
 		return
 	}
 	i := s.leaseAt(k.Lease)
-	if i < 0 || !s.up || c.handsOff(n) {
+	if i < 0 || !s.up || c.exempt(n) {
 		return
 	}
 	if at, end := n.trueAt(t.Until), s.lease[i].expires; at+deadlineSlack/2 > end && !c.promisedAll(n, at) {
@@ -163,7 +163,7 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 	case last == "", !had && last == name && s.votes == nil:
 		c.kind = epochFirst
 	case had && last == name:
-		c.kind = epochRehang
+		c.kind = epochReattach
 	case s.votes != nil:
 		c.kind = epochVotes
 	case had:
@@ -173,14 +173,14 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 		c.kind = epochRace
 		c.Failovers++
 	}
-	if c.kind != epochRehang && leaderEpoch.Epoch <= c.epoch && c.epoch != 0 {
+	if c.kind != epochReattach && leaderEpoch.Epoch <= c.epoch && c.epoch != 0 {
 		c.fail(OneLeaderEpoch, n, "epoch %d follows epoch %d", leaderEpoch.Epoch, c.epoch)
 	}
 	if after.ModRevision <= c.lastMod {
 		c.fail(OneLeaderEpoch, n, "leader revision %d follows %d", after.ModRevision, c.lastMod)
 	}
 	c.sync.holders[after.ModRevision] = name
-	epoched := c.epoch
+	previousEpoch := c.epoch
 	c.holder, c.lastMod, c.epoch = name, after.ModRevision, leaderEpoch.Epoch
 	c.sync.leaderEpochs[name] = leaderEpoch.Epoch
 	c.optime, c.status = s.decoded().Status.Optime, s.decoded().Status.ModRevision
@@ -191,8 +191,8 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 		c.byTime = c.kind == epochRace && (!c.sync.on || ended == c.patroni)
 		f := s.decoded().Failover
 		c.named = f.Candidate == name
-		c.byHand = c.named && !f.IsSwitchover() && c.kind == epochRace
-		if c.byHand && n != nil && n.pg.canAck() {
+		c.manual = c.named && !f.IsSwitchover() && c.kind == epochRace
+		if c.manual && n != nil && n.pg.canAck() {
 			n.pg.leaderEpoch = leaderEpoch.Epoch // the operator chose an outdated primary and accepts its state
 			if missing, _, _ := c.forget(&n.disk); missing > 0 {
 				c.note(n.index, "this discards %d acknowledged commits", missing)
@@ -201,14 +201,14 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 	}
 	c.leadsStandbys(n)
 	if c.kind == epochVotes {
-		c.tookOver(n, epoched)
+		c.quorumFailover(n, previousEpoch)
 		return
 	}
 	if c.kind == epochRace {
 		c.outside(n, *s.decoded(), ended)
 	}
 	for _, o := range c.nodes {
-		if o.name != name && o.pg.canAck() && !c.votedOut(o) && !c.handsOff(o) {
+		if o.name != name && o.pg.canAck() && !c.votedOut(o) && !c.exempt(o) {
 			c.fail(ExpiryRelease, n, "%s becomes the holder while %s can acknowledge commits", name, o.name)
 		}
 	}
@@ -224,19 +224,19 @@ func (c *checks) primary(n *node, promoted bool) {
 	c.crossing(n)
 	before := d.end()
 	if promoted {
-		c.astray(n)
+		c.uncheckedWAL(n)
 		before = d.hist[len(d.hist)-1].Switch
 		c.fork.tl, c.fork.at, c.fork.status = d.tl, before, c.status
 	}
 	if c.votedOut(n) {
 		return // a deposed leader that has not noticed yet; its commits block forever
 	}
-	if n.name != c.holder && c.handsOff(n) {
+	if n.name != c.holder && c.exempt(n) {
 		return // it was starting or promoting when the pause began, so the operator is responsible
 	}
 	if s := c.shown; s.rec.id != 0 && !d.holds(s.rec) {
-		if c.shown = (ack{}); c.promisedToLast(s) {
-			c.fail(NothingShown, n, "leads without rows that clients could read on %s at %s", c.nodes[s.node].name, line(s.at))
+		if c.shown = (ack{}); c.guaranteed(s) {
+			c.fail(NoVisibleRowLost, n, "leads without rows that clients could read on %s at %s", c.nodes[s.node].name, line(s.at))
 		}
 	}
 	missing, first, broken := c.forget(d)
@@ -249,12 +249,12 @@ func (c *checks) primary(n *node, promoted bool) {
 	}
 	switch {
 	case broken && promoted:
-		c.fail(NothingLost, n, "%d commits that were acknowledged by a synchronous cluster are lost", missing)
-	case c.byHand && n.name == c.holder: // the operator chose an outdated primary and accepts its state
+		c.fail(NoCommitLost, n, "%d commits that were acknowledged by a synchronous cluster are lost", missing)
+	case c.manual && n.name == c.holder: // the operator chose an outdated primary and accepts its state
 	case !promoted:
-		c.fail(NothingLost, n, "a start in place lost %d acknowledged commits", missing)
+		c.fail(NoCommitLost, n, "a start in place lost %d acknowledged commits", missing)
 	case c.kind == epochHandOver:
-		c.fail(NothingLost, n, "a switchover lost %d acknowledged commits", missing)
+		c.fail(NoCommitLost, n, "a switchover lost %d acknowledged commits", missing)
 	case !c.named && before+election.LSN(c.cfg.MaximumLag) < c.optime:
 		c.fail(LagBound, n, "the new primary ends at %s, the last known position was %s", before, c.optime)
 	}
@@ -280,8 +280,8 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 // the member received later does not count.
 func (c *checks) offered(n *node, lacks record) {
 	for _, o := range n.offers {
-		if lacks.end <= n.answered[o] && o.disk.holds(lacks) {
-			c.fail(NotGivenUp, n, "%s leads without a commit of %s, which had reported to be eligible soon", n.name, o.name)
+		if lacks.end <= n.probedLSN[o] && o.disk.holds(lacks) {
+			c.fail(PendingAwaited, n, "%s leads without a commit of %s, which had reported to be eligible soon", n.name, o.name)
 		}
 	}
 }
@@ -292,7 +292,7 @@ func (c *checks) forget(d *disk) (missing int, first ack, broken bool) {
 	for i := len(c.acks) - 1; i >= 0 && !d.holds(c.acks[i].rec); i-- {
 		missing++
 		first = c.acks[i]
-		broken = broken || c.promisedToLast(first)
+		broken = broken || c.guaranteed(first)
 	}
 	c.acks = c.acks[:len(c.acks)-missing]
 	c.Lost += missing
@@ -302,8 +302,8 @@ func (c *checks) forget(d *disk) (missing int, first ack, broken bool) {
 // acked records a commit that was acknowledged to a client.
 func (c *checks) acked(n *node, r record) {
 	c.Acked++
-	twin := n.name != c.holder && c.handsOff(n) && (c.byHand || c.byTime || n.pg.sync.setting.Wait == 0)
-	if !twin { // a second primary during a pause is the operator's responsibility
+	secondPrimary := n.name != c.holder && c.exempt(n) && (c.manual || c.byTime || n.pg.sync.setting.Wait == 0)
+	if !secondPrimary { // a second primary during a pause is the operator's responsibility
 		c.acks = append(c.acks, ack{r, n.index, c.now})
 		c.above(n, r)
 	}
@@ -314,38 +314,38 @@ func (c *checks) acked(n *node, r record) {
 // A standby may receive WAL from a former leader briefly after its agent has seen the new leader. The grace period is
 // longer after a server start, which may have been requested earlier, with the old configuration files.
 const (
-	astrayAfter      = 500 * time.Millisecond
-	astrayAfterStart = 5 * time.Second
+	staleWALGrace           = 500 * time.Millisecond
+	staleWALGraceAfterStart = 5 * time.Second
 )
 
 // cascaded checks WAL that one standby sends to another. If the leader has diverged from that WAL, both standbys
 // diverge.
-func (c *checks) handsOn(n, from *node, last record) {
+func (c *checks) cascaded(n, from *node, last record) {
 	leader, a := c.node(c.holder), n.agent
-	if !c.cfg.Prompt || leader == nil || leader == from || leader == n || a == nil || from.pg.state != srvStandby || c.handsOff(n) || leader.disk.end() < last.end || leader.disk.holds(last) {
+	if !c.cfg.Prompt || leader == nil || leader == from || leader == n || a == nil || from.pg.state != srvStandby || c.exempt(n) || leader.disk.end() < last.end || leader.disk.holds(last) {
 		return
 	}
-	if a.alive && !a.halted() && a.Known.Cluster.Leader.Name == c.holder && a.now()-a.leaderSince > astrayAfter && c.now-n.pg.since > astrayAfterStart {
-		c.fail(NotLedAstray, n, "%s receives WAL from %s that %s lacks, although it has been the leader for %s", n.name, from.name, leader.name, a.now()-a.leaderSince)
+	if a.alive && !a.halted() && a.Known.Cluster.Leader.Name == c.holder && a.now()-a.leaderSince > staleWALGrace && c.now-n.pg.since > staleWALGraceAfterStart {
+		c.fail(NoUncheckedWAL, n, "%s receives WAL from %s that %s lacks, although it has been the leader for %s", n.name, from.name, leader.name, a.now()-a.leaderSince)
 	}
 }
 
 // released checks that the successor has all WAL when a stopping leader releases the key while its archiver is still
 // running. The check does not apply if the leader has already lost the key.
-func (c *checks) leaves(n, successor *node) {
+func (c *checks) released(n, successor *node) {
 	if last := n.disk.wal[len(n.disk.wal)-1]; c.holder == n.name && !successor.disk.holds(last) {
-		c.fail(NothingLost, n, "%s releases the leader key, but %s lacks the end of its WAL", n.name, successor.name)
+		c.fail(NoCommitLost, n, "%s releases the leader key, but %s lacks the end of its WAL", n.name, successor.name)
 	}
 }
 
 // uncheckedWAL is called at a promotion. It fails if a member has WAL that the new leader lacks and that a former
 // primary served before its history was compared.
-func (c *checks) astray(leader *node) {
+func (c *checks) uncheckedWAL(leader *node) {
 	for _, n := range c.nodes {
-		lent := n.lent
-		n.lent = record{}
+		lent := n.uncheckedWAL
+		n.uncheckedWAL = record{}
 		if n != leader && lent.id != 0 && n.disk.holds(lent) && !leader.disk.holds(lent) {
-			c.fail(NotLedAstray, n, "%s has WAL from a former primary that the leader %s lacks", n.name, leader.name)
+			c.fail(NoUncheckedWAL, n, "%s has WAL from a former primary that the leader %s lacks", n.name, leader.name)
 		}
 	}
 }
@@ -426,20 +426,20 @@ func (c *checks) health(n *node) {
 // plan checks the result of a decision.
 func (c *checks) plan(n *node, v *election.View, p election.Plan) {
 	if age := v.Now - v.Own.Sent; p.Rule == "lease.expiring" && age < v.Own.TTL/3 {
-		c.fail(NoNeedless, n, "demotes although the leader lease was renewed %s ago for %s", age, v.Own.TTL)
+		c.fail(NoNeedlessDemotion, n, "demotes although the leader lease was renewed %s ago for %s", age, v.Own.TTL)
 	}
 	if p.Rule == "race.acquire" {
 		c.noteOffers(n, v)
 	}
 	if p.Rule == "guard.refused" || p.Rule == "decide.none" {
-		c.fail(GuardSilent, n, "%s", p.Reason)
+		c.fail(GuardAccepts, n, "%s", p.Reason)
 	}
 }
 
 // unconverged returns the reason why the cluster is not fully operational, or "" if it is.
-func (c *checks) lively() string {
-	if c.handed {
-		return c.livelyStandby()
+func (c *checks) unconverged() string {
+	if c.remoteHasWrites {
+		return c.unconvergedStandby()
 	}
 	var primary *node
 	for _, n := range c.nodes {

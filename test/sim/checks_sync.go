@@ -24,7 +24,7 @@ const (
 // cut is the WAL that the winner of a quorum failover had when it ended a leader epoch.
 type cut struct {
 	epoch  uint64
-	log    disk
+	wal    disk
 	winner string
 }
 
@@ -91,8 +91,8 @@ func (c *checks) voteKey(name string) {
 	if !ok || n == nil || !vote.Standing() || vote.Data != n.disk.data {
 		return
 	}
-	if vote.LSN < n.disk.told {
-		c.fail(VoteFaithful, n, "votes with %s and has confirmed %s", vote.LSN, n.disk.told)
+	if vote.LSN < n.disk.confirmed {
+		c.fail(VoteFaithful, n, "votes with %s and has confirmed %s", vote.LSN, n.disk.confirmed)
 	}
 }
 
@@ -165,22 +165,22 @@ func crosses(set election.SyncSetting, q election.VoterSet, leader string) bool 
 	if set.Wait == 0 {
 		return voters < q.Quorum
 	}
-	strangers := 0 // listed standbys that are not voters
+	nonVoters := 0 // listed standbys that are not voters
 	for _, name := range set.Names {
 		if _, in := q.Voter(name); !in {
-			strangers++
+			nonVoters++
 		}
 	}
 	// In the worst case the non-voters confirm the commit first.
-	know := max(0, min(set.Wait, len(set.Names))-strangers)
+	informedVoters := max(0, min(set.Wait, len(set.Names))-nonVoters)
 	if len(set.Names) < set.Wait {
 		return true // this setting never releases a commit
 	}
-	return voters-know < q.Quorum
+	return voters-informedVoters < q.Quorum
 }
 
 // quorumFailover checks a quorum failover when the store commits it.
-func (c *checks) tookOver(n *node, epoch uint64) {
+func (c *checks) quorumFailover(n *node, epoch uint64) {
 	c.sync.ended[epoch] = &cut{epoch, copyOf(&n.disk), n.name}
 	for _, vote := range c.store.votes {
 		o := c.node(vote.Name)
@@ -205,7 +205,7 @@ func (c *checks) endOf(n *node) *cut {
 
 // above checks that a deposed primary acknowledges no commit beyond the cut.
 func (c *checks) above(n *node, r record) {
-	if end := c.endOf(n); end != nil && !end.log.holds(r) {
+	if end := c.endOf(n); end != nil && !end.wal.holds(r) {
 		c.fail(NoAckAboveCut, n, "acknowledges a commit at %s of epoch %d, which %s does not hold", r.end, end.epoch, end.winner)
 	}
 }
@@ -216,8 +216,8 @@ func (c *checks) votedOut(n *node) bool { return c.endOf(n) != nil }
 
 // guaranteed reports whether a commit must survive a failover, because the cluster has been synchronous since before it
 // was acknowledged.
-func (c *checks) promisedToLast(a ack) bool {
-	return c.sync.on && a.at >= c.sync.since && !c.byHand
+func (c *checks) guaranteed(a ack) bool {
+	return c.sync.on && a.at >= c.sync.since && !c.manual
 }
 
 // outside fails if a member that is not in the failsafe set acquires the key by lease expiry. This is allowed if the
@@ -232,7 +232,7 @@ func (c *checks) outside(n *node, before election.Cluster, ended int64) {
 // settled returns the reason why the synchronous state of a healed cluster has not converged, or "" if it has.
 func (c *checks) settled(primary *node) string {
 	for _, n := range c.nodes {
-		if n.bound != nil {
+		if n.freezeRecord != nil {
 			return n.name + " is still frozen"
 		}
 	}

@@ -31,21 +31,21 @@ func call[T any](ctx context.Context, c *storeClient, write bool, do func(*store
 	if ctx.Err() != nil || left <= 0 {
 		return got, dcs.ErrUnavailable
 	}
-	var said T
-	switch o := w.net.request(w.running, s.index(), left, func(answer func(outcome)) {
+	var response T
+	switch o := w.net.request(w.running, s.index(), left, func(respond func(outcome)) {
 		switch {
 		case s.up:
 			if err = dcs.ErrUnavailable; s.era == era { // otherwise the store process was replaced and the request is lost
-				said, err = do(s)
+				response, err = do(s)
 			}
-			answer(answered)
+			respond(responded)
 		case w.chance(0.5):
-			answer(refused)
+			respond(refused)
 		}
 	}); {
-	case o == answered:
-		return said, err
-	case o == silent && write:
+	case o == responded:
+		return response, err
+	case o == timedOutRequest && write:
 		return got, dcs.ErrUnknownOutcome
 	default:
 		return got, dcs.ErrUnavailable
@@ -54,7 +54,7 @@ func call[T any](ctx context.Context, c *storeClient, write bool, do func(*store
 
 func (c *storeClient) Load(ctx context.Context) (election.Cluster, error) {
 	cluster, err := call(ctx, c, false, func(s *store) (election.Cluster, error) { return *s.decoded(), nil })
-	if l := &cluster.Leader; c.a.w.bug(BugForeignName) && l.Present && l.Name != c.a.n.name {
+	if l := &cluster.Leader; c.a.w.bug(BugPreviousName) && l.Present && l.Name != c.a.n.name {
 		id := l.Lease
 		*l = election.Leader{}
 		c.a.spawn(func(t *task) {
@@ -67,7 +67,7 @@ func (c *storeClient) Load(ctx context.Context) (election.Cluster, error) {
 }
 
 func (c *storeClient) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error) {
-	if st, connected := c.a.Fencer.State(); c.a.w.bug(BugShortLeaseKeepsT) && connected && c.a.Own.Held() {
+	if st, connected := c.a.Fencer.State(); c.a.w.bug(BugShortLeaseKeepsDeadline) && connected && c.a.Own.Held() {
 		st.Token.Until = c.a.now() // pretend that the deadline needs no shortening
 		c.a.Fencer.Connected(fencerClient{c.a}, st)
 	}
@@ -112,13 +112,13 @@ func (c *storeClient) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, er
 	switch {
 	case w.bug(BugReadOutcome) && rewrites(txn, c.a.Releasing):
 		return c.readOutcome(ctx, c.a.Releasing)
-	case w.bug(BugEarlierLife) && !c.a.isSettled && rewrites(txn, c.a.Releasing):
+	case w.bug(BugPreviousIncarnation) && !c.a.isSettled && rewrites(txn, c.a.Releasing):
 		return dcs.TxnResult{Done: true, Revision: c.a.Releasing, RaftTerm: c.term}, nil
-	case w.bug(BugKeepData) && writes(txn, dcs.PrefixVote) && c.a.Job.Kind != election.JobNone:
+	case w.bug(BugKeepDataID) && writes(txn, dcs.PrefixVote) && c.a.Job.Kind != election.JobNone:
 		return dcs.TxnResult{Done: true}, nil
 	}
 	c.voting = writes(txn, dcs.PrefixVote)
-	res, err := call(ctx, c, true, func(s *store) (dcs.TxnResult, error) { return s.apply(c.a.n.words(txn)) })
+	res, err := call(ctx, c, true, func(s *store) (dcs.TxnResult, error) { return s.apply(c.a.n.encodeTxn(txn)) })
 	c.voting = false
 	if w.bug(BugFreshWithoutTerm) {
 		res.RaftTerm = c.term

@@ -55,10 +55,10 @@ type Config struct {
 	Sites                 bool // a replica at a second site eventually takes over the writes
 	// standby_cluster has no host; the second site is never promoted, and this one is promoted again
 	ByArchive bool
-	Habits    bool // see the seed flag of the same name
+	Features  bool // see the seed flag of the same name
 	// Instant makes checkpoints, archiving and catch-up take no time, and lets a former primary serve its WAL. The
 	// recorded seeds of rare bugs were found with this setting.
-	Brisk     bool
+	Instant   bool
 	SyncTasks bool // see the seed flag of the same name
 
 	Bug Bug
@@ -70,7 +70,7 @@ func (c Config) settings() settings {
 }
 
 // FaultFree returns a configuration without random faults, for scripted scenarios.
-func Calm(members int) Config {
+func FaultFree(members int) Config {
 	return Config{
 		Members: members, TTL: 10 * time.Second, LoopWait: 3 * time.Second,
 		MaximumLag: 1 << 20, StartTimeout: 300 * time.Second, UseRewind: true,
@@ -84,23 +84,23 @@ func Calm(members int) Config {
 func pick[T any](e *engine, values ...T) T { return values[e.rng.IntN(len(values))] }
 
 // some returns a random probability up to limit, which is zero in 60% of the cases.
-func some(e *engine, most float64) float64 {
+func some(e *engine, limit float64) float64 {
 	if e.chance(0.6) {
 		return 0
 	}
-	return e.rng.Float64() * most
+	return e.rng.Float64() * limit
 }
 
 // The high bits of a seed are flags that enable special configurations.
 const (
-	Rough   = 1 << 63 // faults are seconds apart, to find bugs that need three simultaneous faults
-	Long    = 1 << 62 // hours with typical settings and rare faults, to find long waits and unbounded growth
-	Paused  = 1 << 61 // operators also pause the cluster
-	Moved   = 1 << 60 // members are renamed, and the store is restored from a backup
-	Standby = 1 << 59 // the cluster starts as a standby cluster
-	Slots   = 1 << 58 // members retain WAL for each other
-	Sites   = 1 << 57 // the cluster is demoted to a standby cluster
-	Habits  = 1 << 56 // permanent slots with a consumer, backups, and an occasional Patroni leader
+	Rough    = 1 << 63 // faults are seconds apart, to find bugs that need three simultaneous faults
+	Long     = 1 << 62 // hours with typical settings and rare faults, to find long waits and unbounded growth
+	Paused   = 1 << 61 // operators also pause the cluster
+	Moved    = 1 << 60 // members are renamed, and the store is restored from a backup
+	Standby  = 1 << 59 // the cluster starts as a standby cluster
+	Slots    = 1 << 58 // members retain WAL for each other
+	Sites    = 1 << 57 // the cluster is demoted to a standby cluster
+	Features = 1 << 56 // permanent slots with a consumer, backups, and an occasional Patroni leader
 	// SyncTasks enables the tasks in member/synctasks.go. All fresh seeds have this flag. The recorded seeds of past
 	// failures and of seeded bugs lack it, because additional steps would change the schedule that they replay.
 	SyncTasks = 1 << 55
@@ -131,7 +131,7 @@ func (c *Config) lengthen(e *engine) {
 }
 
 // applyFlags applies the flags in the seed.
-func (c *Config) mark(e *engine, seed uint64) {
+func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.SyncTasks = seed&SyncTasks != 0
 	if seed&Rough != 0 {
 		c.roughen(e)
@@ -142,8 +142,8 @@ func (c *Config) mark(e *engine, seed uint64) {
 	if seed&Slots != 0 {
 		c.KeepSlots = time.Minute
 	}
-	if seed&Habits != 0 {
-		c.Habits, c.KeepSlots = true, time.Minute
+	if seed&Features != 0 {
+		c.Features, c.KeepSlots = true, time.Minute
 		for _, kind := range []string{"take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs", "reinit"} {
 			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 		}
@@ -254,6 +254,6 @@ func Random(seed uint64) Config {
 			c.Kinds = append(c.Kinds, weighted{k, 1 + e.rng.IntN(4)})
 		}
 	}
-	c.mark(e, seed)
+	c.applyFlags(e, seed)
 	return c
 }

@@ -13,7 +13,7 @@ import (
 
 // This file implements the data directory operations of member.Server.
 
-func (s shell) Control() (member.Control, error) {
+func (s adapter) Control() (member.Control, error) {
 	d := &s.n.disk
 	if s.w.bug(BugHandOverEarly) && s.Doing == election.StateStopping {
 		return member.Control{ShutDown: true, Checkpoint: d.end() + 1, Timeline: d.tl}, nil
@@ -21,14 +21,14 @@ func (s shell) Control() (member.Control, error) {
 	return member.Control{ShutDown: d.ctl.State == wal.ShutDown, Checkpoint: d.ctl.Checkpoint, Timeline: d.ctl.Timeline}, nil
 }
 
-func (s shell) ShutdownEnd() (election.LSN, error) {
+func (s adapter) ShutdownEnd() (election.LSN, error) {
 	if s.w.bug(BugHandOverEarly) {
 		return s.n.disk.end(), nil
 	}
 	return s.n.disk.shut, nil
 }
 
-func (s shell) Compare(ctx context.Context, _ *election.View, with election.Member) (member.Comparison, error) {
+func (s adapter) Compare(ctx context.Context, _ *election.View, with election.Member) (member.Comparison, error) {
 	if !s.Sleep(ctx, s.w.tail(20*time.Millisecond, 3*time.Second)) {
 		return member.Comparison{}, ctx.Err()
 	}
@@ -36,7 +36,7 @@ func (s shell) Compare(ctx context.Context, _ *election.View, with election.Memb
 	return member.Compared(d), err
 }
 
-func (s shell) MayFollow(ctx context.Context, v *election.View, act election.Follow) (member.Comparison, error) {
+func (s adapter) MayFollow(ctx context.Context, v *election.View, act election.Follow) (member.Comparison, error) {
 	s.Sleep(ctx, s.w.tail(time.Millisecond, 2*time.Second))
 	d, err := s.divergence(act.Upstream)
 	if err != nil {
@@ -46,35 +46,35 @@ func (s shell) MayFollow(ctx context.Context, v *election.View, act election.Fol
 }
 
 // divergence compares the timeline histories and, if they agree, the WAL records.
-func (s shell) divergence(with string) (d postgres.Divergence, err error) {
+func (s adapter) divergence(with string) (d postgres.Divergence, err error) {
 	src := s.w.node(with)
 	if !s.n.reads(src) {
 		return d, failure{election.ClassPeer, with + " is unreachable"}
 	}
-	mine, its := &s.n.disk, &src.disk
+	local, source := &s.n.disk, &src.disk
 	d = postgres.CompareHistories(
-		postgres.Position{SystemID: mine.ctl.SystemID, Timeline: mine.tl, LSN: mine.end(), History: mine.hist, Clean: mine.ctl.State == wal.ShutDown},
-		postgres.SourceInfo{SystemID: its.ctl.SystemID, Timeline: its.tl, LSN: its.end(), History: its.hist, InRecovery: election.KnownBool(src.pg.state == srvStandby)},
+		postgres.Position{SystemID: local.ctl.SystemID, Timeline: local.tl, LSN: local.end(), History: local.hist, Clean: local.ctl.State == wal.ShutDown},
+		postgres.SourceInfo{SystemID: source.ctl.SystemID, Timeline: source.tl, LSN: source.end(), History: source.hist, InRecovery: election.KnownBool(src.pg.state == srvStandby)},
 	)
-	same := mine.prefixOf(its) || its.prefixOf(mine)
+	same := local.prefixOf(source) || source.prefixOf(local)
 	switch {
 	case s.w.bug(BugSameTimelineNumber):
-		if mine.tl == its.tl {
+		if local.tl == source.tl {
 			d.Verdict = postgres.VerdictStreamable
 		}
-	case d.Verdict == postgres.VerdictStreamable && (!same || s.w.removed(mine, its)):
+	case d.Verdict == postgres.VerdictStreamable && (!same || s.w.removed(local, source)):
 		d.Verdict = postgres.VerdictNeedsClone
 	case d.Verdict == postgres.VerdictNeedsClone && d.LostBytes == 0 && same:
 		d.Verdict = postgres.VerdictStreamable
 	}
-	if s.w.bug(BugBlindStep) {
+	if s.w.bug(BugUncheckedDemotion) {
 		d.LocalLSN = min(d.LocalLSN, d.SourceLSN)
 	}
 	s.note("history compared with %s: %s, %d bytes beyond the fork", with, d.Verdict, d.LostBytes)
 	return d, nil
 }
 
-func (s shell) CanRewind(_ context.Context, v *election.View, act election.Rewind) error {
+func (s adapter) CanRewind(_ context.Context, v *election.View, act election.Rewind) error {
 	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby {
 		return errNot("discarding commits was not authorized")
 	}
@@ -88,7 +88,7 @@ func (n *node) reads(o *node) bool {
 
 // copyFrom replaces the data directory with a base backup of src. It takes time and fails if the source becomes
 // unavailable. The result has a new data ID, so earlier votes do not apply to it.
-func (s shell) copyFrom(ctx context.Context, src *node, least time.Duration) error {
+func (s adapter) copyFrom(ctx context.Context, src *node, least time.Duration) error {
 	w, n, pid := s.w, s.n, src.pg.pid
 	for end := s.now() + w.between(least, w.cfg.CopyTime); s.now() < end; {
 		switch {
@@ -102,7 +102,7 @@ func (s shell) copyFrom(ctx context.Context, src *node, least time.Duration) err
 	}
 	before := n.disk.data
 	n.disk, n.newestTL = copyOf(&src.disk), src.newestTL
-	if n.disk.data = w.newData(); w.bug(BugKeepData) && before != "" {
+	if n.disk.data = w.newData(); w.bug(BugKeepDataID) && before != "" {
 		n.disk.data = before
 	}
 	if w.cfg.KeepSlots > 0 {
@@ -114,42 +114,42 @@ func (s shell) copyFrom(ctx context.Context, src *node, least time.Duration) err
 // errSource is returned when the source of a clone or rewind is unavailable.
 var errSource = failure{election.ClassPeer, "the source does not accept connections"}
 
-func (s shell) Rewind(ctx context.Context, v *election.View, act election.Rewind) error {
+func (s adapter) Rewind(ctx context.Context, v *election.View, act election.Rewind) error {
 	w, n, src := s.w, s.n, s.w.node(act.Source)
 	switch {
 	case !n.reads(src) || src.pg.state != srvPrimary && !v.Policy.StandbyCluster:
 		return errSource
 	case w.chance(w.cfg.RewindFails):
 		return failure{election.ClassData, "could not find a common checkpoint"}
-	case src.disk.ctl.Timeline != src.disk.tl && !w.cfg.Brisk:
+	case src.disk.ctl.Timeline != src.disk.tl && !w.cfg.Instant:
 		return errNot("pg_rewind reports that no rewind is required") // it uses the source's last checkpoint
 	}
 	w.checks.destroy(n, src, "rewind")
 	begin := n.disk.ctl.Timeline
 	n.disk.kind, n.disk.made, n.disk.fresh = election.DataPartial, false, false
-	if !w.bug(BugKeepData) {
+	if !w.bug(BugKeepDataID) {
 		n.disk.data = ""
 	}
 	if err := s.copyFrom(ctx, src, 200*time.Millisecond); err != nil {
 		return err
 	}
-	if !w.cfg.Brisk {
+	if !w.cfg.Instant {
 		n.disk.ctl.Timeline = begin // until its next checkpoint
 	}
 	s.note("rewound to timeline %d at %s", n.disk.tl, n.disk.end())
 	return nil
 }
 
-func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) error {
+func (s adapter) Clone(ctx context.Context, v *election.View, act election.Clone) error {
 	w, n, leader := s.w, s.n, v.Store.Cluster.Leader.Name
-	if act.Source == "" && w.cfg.Habits {
+	if act.Source == "" && w.cfg.Features {
 		return s.restore(ctx)
 	}
 	if act.Source == "" { // this configuration has no backups
 		act.Source = election.RemoteCluster
 	}
 	src := w.node(act.Source)
-	serves, judge := n.reads(src), src
+	serves, reference := n.reads(src), src
 	if !serves && !w.bug(BugStaleSource) {
 		return errSource
 	}
@@ -157,17 +157,17 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 		return failure{election.ClassPeer, "clone: the leader is not a primary yet"}
 	}
 	if serves && act.Source != election.RemoteCluster && act.Source != leader && !w.bug(BugCloneOnGuess) {
-		judge = w.node(leader) // commits that the replica lacks survive on the leader
-		if !n.reads(judge) || judge.pg.state != srvPrimary && !v.Policy.StandbyCluster || judge.disk.tl != src.disk.tl || !slices.Equal(judge.disk.hist, src.disk.hist) {
+		reference = w.node(leader) // commits that the replica lacks survive on the leader
+		if !n.reads(reference) || reference.pg.state != srvPrimary && !v.Policy.StandbyCluster || reference.disk.tl != src.disk.tl || !slices.Equal(reference.disk.hist, src.disk.hist) {
 			return failure{election.ClassPeer, "clone: " + act.Source + " does not follow the leader"}
 		}
 	}
-	if judge != nil {
-		w.checks.destroy(n, judge, "clone")
+	if reference != nil {
+		w.checks.destroy(n, reference, "clone")
 	}
 	data := n.disk.data
-	n.retire()
-	if w.bug(BugKeepData) {
+	n.preserve()
+	if w.bug(BugKeepDataID) {
 		n.disk.data = data
 	}
 	n.upstream, n.kept = "", member.Upstream{}
@@ -186,12 +186,12 @@ func (s shell) Clone(ctx context.Context, v *election.View, act election.Clone) 
 // clear prepares the data directory for a bootstrap.
 func (n *node) clear() {
 	if n.disk.kind == election.DataPartial {
-		n.retire()
+		n.preserve()
 	}
 	n.disk = disk{kind: election.DataPartial, fresh: true}
 }
 
-func (s shell) CopyRemote(ctx context.Context, _ election.Source) error {
+func (s adapter) CopyRemote(ctx context.Context, _ election.Source) error {
 	if !s.n.reads(s.w.remote) {
 		return errSource
 	}
@@ -204,7 +204,7 @@ func (s shell) CopyRemote(ctx context.Context, _ election.Source) error {
 	return nil
 }
 
-func (s shell) Init(ctx context.Context) error {
+func (s adapter) Init(ctx context.Context) error {
 	w, n := s.w, s.n
 	n.clear()
 	if !s.Sleep(ctx, w.between(500*time.Millisecond, 3*time.Second)+n.slowDisk()) {
@@ -217,13 +217,13 @@ func (s shell) Init(ctx context.Context) error {
 	return nil
 }
 
-func (s shell) NewCluster() (member.NewCluster, error) {
+func (s adapter) NewCluster() (member.NewCluster, error) {
 	d := &s.n.disk
 	d.made = true
 	return member.NewCluster{SystemID: d.systemID(), Timeline: d.tl, Config: s.set.encode(), ConfigRevision: s.Known.Cluster.ConfigRev}, nil
 }
 
-func (s shell) Finish() error {
+func (s adapter) Finish() error {
 	s.n.disk.kind = election.DataCluster
 	return nil
 }

@@ -20,20 +20,20 @@ type event struct {
 
 // engine is the event queue and the only source of time and randomness.
 type engine struct {
-	now     time.Duration
-	seq     uint64
-	queue   queue
-	free    []*event // events available for reuse
-	idle    []*coroutine
-	rng     *rand.Rand
-	hash    uint64
-	steps   uint64
-	running *task // the currently running task
-	still   int   // number of events at the current instant
+	now         time.Duration
+	seq         uint64
+	queue       queue
+	free        []*event // events available for reuse
+	idle        []*coroutine
+	rng         *rand.Rand
+	hash        uint64
+	steps       uint64
+	running     *task // the currently running task
+	sameInstant int   // number of events at the current instant
 }
 
 // maxEventsPerInstant limits the events at one instant, to detect infinite loops.
-const stillMost = 100_000
+const maxEventsPerInstant = 100_000
 
 func newEngine(seed uint64) *engine {
 	return &engine{rng: rand.New(rand.NewPCG(seed, seed^0x9e3779b97f4a7c15)), hash: 14695981039346656037}
@@ -72,9 +72,9 @@ func (e *engine) step(limit time.Duration) bool {
 			continue // the wait has already ended
 		}
 		if next.at > e.now {
-			e.still = 0
+			e.sameInstant = 0
 		}
-		if e.still++; e.still > stillMost {
+		if e.sameInstant++; e.sameInstant > maxEventsPerInstant {
 			panic("sim: livelock: simulated time does not advance")
 		}
 		e.now = next.at

@@ -42,7 +42,7 @@ func (w *World) faultStep() {
 	draw := w.rng.IntN(total)
 	for _, k := range w.cfg.Kinds {
 		if draw -= k.weight; draw < 0 {
-			w.cause(k.kind, w.victim())
+			w.inject(k.kind, w.victim())
 			return
 		}
 	}
@@ -57,9 +57,9 @@ func (w *World) victim() *node {
 }
 
 // faultDuration returns a random duration, biased towards critical values around the ttl.
-func (w *World) spell() time.Duration {
-	if most := w.cfg.Outage; most > 0 && w.chance(0.25) {
-		return w.between(time.Minute, most)
+func (w *World) faultDuration() time.Duration {
+	if limit := w.cfg.Outage; limit > 0 && w.chance(0.25) {
+		return w.between(time.Minute, limit)
 	}
 	ttl, margin := w.cfg.TTL, election.MarginFloor(w.cfg.TTL)
 	switch w.rng.IntN(4) {
@@ -75,7 +75,7 @@ func (w *World) spell() time.Duration {
 }
 
 // inject injects one fault.
-func (w *World) cause(kind string, n *node) {
+func (w *World) inject(kind string, n *node) {
 	w.Faults[kind]++
 	other := w.nodes[w.rng.IntN(len(w.nodes))]
 	again := w.tail(100*time.Millisecond, 3*w.cfg.TTL)
@@ -87,25 +87,25 @@ func (w *World) cause(kind string, n *node) {
 		n.pg.killPostmaster()
 		w.after(w.between(0, 150*time.Millisecond), func() {
 			if n.fencer.alive && !w.healed {
-				w.mending(w.spell(), n.freezeFencer())
+				w.repairAfter(w.faultDuration(), n.freezeFencer())
 			}
 		})
 	case "power off":
 		n.powerOff()
-		w.mending(w.spell(), n.powerOn)
+		w.repairAfter(w.faultDuration(), n.powerOn)
 	case "hang loop":
 		if a := n.agent; a != nil {
 			w.note(n.index, "agent's loop hangs")
-			a.hungUntil = a.now() + min(w.spell(), 5*w.cfg.TTL) // the hang ends without a repair
+			a.hungUntil = a.now() + min(w.faultDuration(), 5*w.cfg.TTL) // the hang ends without a repair
 		}
 	case "freeze agent":
-		w.mending(w.spell(), n.freezeAgent())
+		w.repairAfter(w.faultDuration(), n.freezeAgent())
 	case "freeze fencer":
-		w.mending(w.spell(), n.freezeFencer())
+		w.repairAfter(w.faultDuration(), n.freezeFencer())
 	case "freeze server":
-		w.mending(w.spell(), n.pg.freeze())
+		w.repairAfter(w.faultDuration(), n.pg.freeze())
 	case "freeze node":
-		w.mending(w.spell(), n.freeze())
+		w.repairAfter(w.faultDuration(), n.freeze())
 	case "cut from store":
 		w.cut(kind, n.index, store, w.net.severBoth)
 	case "cut from store one way":
@@ -123,31 +123,31 @@ func (w *World) cause(kind string, n *node) {
 	case "isolate from members":
 		w.isolate(kind, n, store)
 	default:
-		w.causeMore(kind, n, other)
+		w.injectMore(kind, n, other)
 	}
 }
 
 // kill kills the processes named in target, or all of them for "everything". The supervisor restarts the agent.
-func (n *node) kill(what string, again time.Duration) {
-	all := strings.Contains(what, "everything")
-	if all || strings.Contains(what, "agent") {
+func (n *node) kill(target string, again time.Duration) {
+	all := strings.Contains(target, "everything")
+	if all || strings.Contains(target, "agent") {
 		n.killAgent(again)
 	}
-	if all || strings.Contains(what, "fencer") {
+	if all || strings.Contains(target, "fencer") {
 		n.killFencer()
 	}
-	if all || strings.Contains(what, "postmaster") {
+	if all || strings.Contains(target, "postmaster") {
 		n.pg.killPostmaster()
 	}
 }
 
-func (w *World) causeMore(kind string, n, other *node) {
+func (w *World) injectMore(kind string, n, other *node) {
 	switch kind {
 	case "store down":
 		if w.store.up {
 			w.note(-1, "store loses its quorum")
 			w.store.up = false
-			w.mending(w.spell(), func() {
+			w.repairAfter(w.faultDuration(), func() {
 				w.note(-1, "store recovers")
 				w.store.recover()
 			})
@@ -178,27 +178,27 @@ func (w *World) causeMore(kind string, n, other *node) {
 			})
 		}
 	case "slow disk":
-		n.slowUntil = w.now + w.spell()
+		n.slowUntil = w.now + w.faultDuration()
 	case "disk full":
 		w.note(n.index, "disk full")
-		n.fullUntil = w.now + w.spell()
+		n.fullUntil = w.now + w.faultDuration()
 		n.pg.overflow()
 	case "block replication":
 		w.note(n.index, "replication blocked")
-		n.mutedUntil = w.now + w.spell()
+		n.mutedUntil = w.now + w.faultDuration()
 		n.pg.hangUp()
 	case "slow network":
 		d := w.tail(10*time.Millisecond, 2*time.Second)
 		w.net.slow[n.index] += d
 		w.note(n.index, "network latency increases by %s", d)
-		w.mending(w.spell(), func() { w.net.slow[n.index] -= d })
+		w.repairAfter(w.faultDuration(), func() { w.net.slow[n.index] -= d })
 	default:
-		w.causeRare(kind, n, other)
+		w.injectRare(kind, n, other)
 	}
 }
 
 // injectRare injects configuration changes and the faults that target a single seeded bug.
-func (w *World) causeRare(kind string, n, other *node) {
+func (w *World) injectRare(kind string, n, other *node) {
 	switch kind {
 	case "change ttl":
 		ttl := pick[time.Duration](w.engine, 3, 5, 10, 20) * time.Second
@@ -212,13 +212,13 @@ func (w *World) causeRare(kind string, n, other *node) {
 	case "voter with a full disk":
 		if n.name != w.checks.holder {
 			n.fullUntil = w.now + 10*time.Second
-			w.blink()
-			n.killAmidst(n.fullUntil, 20*time.Millisecond, func(a *agent) bool { return a.store.voting })
+			w.briefPartition()
+			n.killWhen(n.fullUntil, 20*time.Millisecond, func(a *agent) bool { return a.store.voting })
 		}
 	case "switchover, kill agent":
 		w.request(election.FailoverRequest{Leader: w.checks.holder, Candidate: other.name})
 		if o := w.node(w.checks.holder); o != nil {
-			o.killAmidst(w.now+8*time.Second, 50*time.Millisecond, func(a *agent) bool { return a.Releasing != 0 })
+			o.killWhen(w.now+8*time.Second, 50*time.Millisecond, func(a *agent) bool { return a.Releasing != 0 })
 		}
 	case "restore backup":
 		if n.name != w.checks.holder {
@@ -230,7 +230,7 @@ func (w *World) causeRare(kind string, n, other *node) {
 			s.Mode, s.Strict, s.Nodes = mode, strict, nodes
 		})
 	case "take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs":
-		w.causeHabit(kind)
+		w.injectFeature(kind)
 	case "pause":
 		w.pause()
 	case "rename":
@@ -250,7 +250,7 @@ func (w *World) causeRare(kind string, n, other *node) {
 
 // briefPartition disconnects the standbys from the leader for slightly longer than the failover timeout, so that they
 // freeze at different times.
-func (w *World) blink() {
+func (w *World) briefPartition() {
 	leader := w.node(w.checks.holder)
 	if leader == nil {
 		return
@@ -268,14 +268,14 @@ func (w *World) blink() {
 }
 
 // killWhen kills the agent as soon as doing returns true, and then clears a full disk.
-func (n *node) killAmidst(until, again time.Duration, doing func(*agent) bool) {
+func (n *node) killWhen(until, again time.Duration, doing func(*agent) bool) {
 	switch {
 	case n.w.now > until || n.agent == nil:
 	case doing(n.agent):
 		n.killAgent(again)
 		n.fullUntil = 0
 	default:
-		n.w.after(time.Millisecond, func() { n.killAmidst(until, again, doing) })
+		n.w.after(time.Millisecond, func() { n.killWhen(until, again, doing) })
 	}
 }
 
@@ -302,15 +302,15 @@ func (n *node) command(kind election.CommandKind) {
 	})
 }
 
-func (w *World) cut(kind string, from, to int, sever func(from, to int) (mend func())) {
+func (w *World) cut(kind string, from, to int, sever func(from, to int) (repair func())) {
 	if from == to {
 		return
 	}
 	w.note(-1, "%s: %s to %s", kind, w.place(from), w.place(to))
-	mend := sever(from, to)
-	w.mending(w.spell(), func() {
+	repair := sever(from, to)
+	w.repairAfter(w.faultDuration(), func() {
 		w.note(-1, "reconnected: %s to %s", w.place(from), w.place(to))
-		mend()
+		repair()
 	})
 }
 
@@ -318,15 +318,15 @@ func (w *World) cut(kind string, from, to int, sever func(from, to int) (mend fu
 // store.
 func (w *World) isolate(kind string, n *node, places int) {
 	w.note(n.index, "%s", kind)
-	var mends []func()
+	var repairs []func()
 	for i := range places {
 		if i != n.index {
-			mends = append(mends, w.net.severBoth(n.index, i))
+			repairs = append(repairs, w.net.severBoth(n.index, i))
 		}
 	}
-	w.mending(w.spell(), func() {
+	w.repairAfter(w.faultDuration(), func() {
 		w.note(n.index, "is reconnected")
-		for _, m := range mends {
+		for _, m := range repairs {
 			m()
 		}
 	})
@@ -347,11 +347,11 @@ func (w *World) newStoreLeader() {
 	}
 	w.note(-1, "store elects a new leader")
 	w.store.up = false
-	w.mending(w.between(100*time.Millisecond, 1500*time.Millisecond), func() {
+	w.repairAfter(w.between(100*time.Millisecond, 1500*time.Millisecond), func() {
 		w.store.recover()
 		for i := range w.nodes {
 			if w.chance(0.3) && !w.healed {
-				w.store.staleUntil[i] = w.now + w.spell()
+				w.store.staleUntil[i] = w.now + w.faultDuration()
 			}
 		}
 	})

@@ -17,7 +17,7 @@ type fencerMemory struct {
 
 // observeOnly reports whether the fencer is in pause mode, in which it does not kill a writable server that has no
 // token or whose deadline has passed.
-func (m *fencerMemory) letsBe() bool { return m.Policy == real.PolicyObserve }
+func (m *fencerMemory) observeOnly() bool { return m.Policy == real.PolicyObserve }
 
 // fencer is the only process that starts and promotes the server. It kills the server when the deadline passes. The
 // backup fencer shares its memory and acts slightly later if the fencer is dead or frozen.
@@ -27,21 +27,21 @@ type fencer struct {
 	file fencerMemory
 	// longest is the latest deadline of the current arm. The backup fencer retains it even if a restarted fencer has
 	// read an older deadline from the file.
-	longest    election.Instant
-	gen        uint64
-	busy       bool
-	postmaster int           // PID of the monitored postmaster
-	spared     time.Duration // true time until which a recent pause excuses a writer without a lease
-	starting   *int          // number of pending start requests; each process has its own counter
-	wire       time.Duration // arrival time of the last message sent
-	agent      *agent        // the most recently connected agent; older connections are rejected
+	longest     election.Instant
+	gen         uint64
+	busy        bool
+	postmaster  int           // PID of the monitored postmaster
+	exemptUntil time.Duration // true time until which a recent pause excuses a writer without a lease
+	starting    *int          // number of pending start requests; each process has its own counter
+	lastArrival time.Duration // arrival time of the last message sent
+	agent       *agent        // the most recently connected agent; older connections are rejected
 }
 
 // startPending reports whether a pending request may still start the server.
-func (f *fencer) comes() bool { return *f.starting > 0 && !f.w.bug(BugOvertakenStart) }
+func (f *fencer) startPending() bool { return *f.starting > 0 && !f.w.bug(BugOvertakenStart) }
 
 // notDown reports whether the server must not be considered down yet.
-func (f *fencer) goes() bool { return f.busy || f.comes() }
+func (f *fencer) notDown() bool { return f.busy || f.startPending() }
 
 // saveSoon writes the state file asynchronously. The write succeeds even on a full disk.
 func (f *fencer) saveSoon() {
@@ -118,10 +118,10 @@ func (f *fencer) mayWrite(arm uint64) error {
 	if f.w.bug(BugPromoteUnarmed) {
 		return nil
 	}
-	if err := f.check(arm); err != nil && !f.w.bug(BugPromoteAfterT) {
+	if err := f.check(arm); err != nil && !f.w.bug(BugPromoteAfterDeadline) {
 		return err
 	}
-	if f.mem.Token.Until <= f.now() && !f.w.bug(BugPromoteAfterT) {
+	if f.mem.Token.Until <= f.now() && !f.w.bug(BugPromoteAfterDeadline) {
 		return real.ErrPast
 	}
 	return nil
@@ -135,11 +135,11 @@ func (f *fencer) disarm(arm uint64) error {
 		return err
 	}
 	pg := &f.n.pg
-	if !f.w.bug(BugForgetBeforeDown) {
+	if !f.w.bug(BugDisarmBeforeDown) {
 		if f.busy || pg.state == srvOrphaned && f.postmaster != 0 {
 			return real.ErrBusy
 		}
-		if f.bound() && !f.mem.letsBe() {
+		if f.mayBeWritable() && !f.mem.observeOnly() {
 			return real.ErrWritable
 		}
 	}
@@ -197,7 +197,7 @@ func (f *fencer) watch() {
 	gen := f.gen
 	due := func() bool { return gen == f.gen && f.mem.Armed && f.n.power && f.n.frozen == 0 }
 	f.w.at(f.n.trueAt(f.mem.Token.Until), func() {
-		if !due() || f.w.bug(BugFencerIgnoresT) {
+		if !due() || f.w.bug(BugFencerIgnoresDeadline) {
 			return
 		}
 		lag := f.w.between(0, 3*time.Millisecond)
@@ -213,28 +213,28 @@ func (f *fencer) watch() {
 }
 
 func (f *fencer) expire() {
-	if f.mem.letsBe() {
+	if f.mem.observeOnly() {
 		f.lapse()
 	} else {
-		f.strike()
+		f.fence()
 	}
 }
 
 // fence ends the arm and kills the server.
-func (f *fencer) strike() {
+func (f *fencer) fence() {
 	w := f.w
 	w.note(f.n.index, "fencer kills the server: deadline of epoch %d passed", f.mem.Token.Arm)
 	f.mem.Armed, f.mem.ended = false, f.mem.Token.Arm
 	f.gen++
 	f.file = f.mem
-	f.tell(real.Event{Kind: real.EventFenced, Arm: f.mem.ended, At: f.now()})
+	f.notify(real.Event{Kind: real.EventFenced, Arm: f.mem.ended, At: f.now()})
 	f.down()
 }
 
 // afterThaw runs first when a frozen node resumes.
 func (f *fencer) afterThaw() {
-	if f.mem.Armed && f.now() >= f.mem.Token.Until && !f.w.bug(BugFencerIgnoresT) {
-		if !f.mem.letsBe() {
+	if f.mem.Armed && f.now() >= f.mem.Token.Until && !f.w.bug(BugFencerIgnoresDeadline) {
+		if !f.mem.observeOnly() {
 			f.n.pg.exit("fenced at thaw")
 		}
 		f.expire()
@@ -275,7 +275,7 @@ func (f *fencer) downDone() {
 
 func (f *fencer) reportDown(pid int) {
 	f.w.checks.reportedDown(f.n)
-	f.tell(real.Event{Kind: real.EventDown, Pid: pid})
+	f.notify(real.Event{Kind: real.EventDown, Pid: pid})
 }
 
 // exited handles the kernel's notification that the postmaster has exited.
@@ -284,7 +284,7 @@ func (f *fencer) exited(pid int) {
 		if f.busy || f.postmaster != pid || f.n.pg.pid != pid {
 			return
 		}
-		f.tell(real.Event{Kind: real.EventExited, Pid: pid})
+		f.notify(real.Event{Kind: real.EventExited, Pid: pid})
 		if f.w.bug(BugDownAtExit) {
 			f.postmaster = 0
 			f.reportDown(pid)
@@ -296,12 +296,12 @@ func (f *fencer) exited(pid int) {
 
 // sawWritable kills the server if it is still writable without a token after a grace period.
 func (f *fencer) sawWritable() {
-	if f.w.bug(BugPromoteUnarmed) || f.w.bug(BugForgetBeforeDown) {
+	if f.w.bug(BugPromoteUnarmed) || f.w.bug(BugDisarmBeforeDown) {
 		return
 	}
 	f.w.after(unarmedGrace, func() {
 		f.run(func() {
-			if f.bound() && !f.mem.Armed && !f.busy && !f.mem.letsBe() {
+			if f.mayBeWritable() && !f.mem.Armed && !f.busy && !f.mem.observeOnly() {
 				f.w.note(f.n.index, "fencer: writable without a token")
 				f.down()
 			}
@@ -310,16 +310,16 @@ func (f *fencer) sawWritable() {
 }
 
 // sendDelay returns the delay of a message sent now. Responses and events arrive in the order in which they were sent.
-func (f *fencer) says(took time.Duration) time.Duration {
-	f.wire = max(f.wire, f.w.now+took)
-	return f.wire - f.w.now
+func (f *fencer) sendDelay(took time.Duration) time.Duration {
+	f.lastArrival = max(f.lastArrival, f.w.now+took)
+	return f.lastArrival - f.w.now
 }
 
 // notify sends an event to the connected agent.
-func (f *fencer) tell(ev real.Event) {
+func (f *fencer) notify(ev real.Event) {
 	f.run(func() {
 		a := f.agent
-		f.w.after(f.says(time.Millisecond), func() {
+		f.w.after(f.sendDelay(time.Millisecond), func() {
 			if a != nil && f.agent == a {
 				a.run(func() { a.Fencer.Event(ev) })
 			}
@@ -338,7 +338,7 @@ func (f *fencer) begin() {
 	if f.w.bug(BugForgetPromise) {
 		f.mem.PromiseUntil, f.mem.LostAt = 0, 0
 	}
-	f.takeOver()
+	f.resumeGrace()
 	pg := &f.n.pg
 	f.w.note(f.n.index, "fencer starts (armed %t)", f.mem.Armed)
 	f.gen++
@@ -369,7 +369,7 @@ func (f *fencer) kill() {
 // state returns the fencer's response to a state request.
 func (f *fencer) state() real.State {
 	st := f.mem.State
-	st.Postmaster, st.Busy, st.Starting, st.PID = f.postmaster, f.goes(), f.comes(), 2+f.pid
+	st.Postmaster, st.Busy, st.Starting, st.PID = f.postmaster, f.notDown(), f.startPending(), 2+f.pid
 	if f.w.bug(BugForgetPromise) {
 		st.LostAt = 0
 	}

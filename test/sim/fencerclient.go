@@ -25,9 +25,9 @@ func (a *agent) runFencer(t *task) {
 				f.begin()
 			}
 		}
-		a.fencerGone.raised = false
+		a.fencerDisconnected.raised = false
 		var st real.State
-		err := a.ask(t, 5*time.Second, func(f *fencer) error {
+		err := a.rpc(t, 5*time.Second, func(f *fencer) error {
 			f.agent, st = a, f.state()
 			return nil
 		})
@@ -35,12 +35,12 @@ func (a *agent) runFencer(t *task) {
 			continue
 		}
 		a.Fencer.Connected(fencerClient{a}, st)
-		if a.connected = true; a.keeper == nil {
-			a.meet()
+		if a.connected = true; a.leaseTask == nil {
+			a.startLoops()
 		}
 		a.Reconnected(a.ctx())
 		for a.connected {
-			t.on(&a.fencerGone, 0)
+			t.on(&a.fencerDisconnected, 0)
 		}
 	}
 }
@@ -48,12 +48,12 @@ func (a *agent) runFencer(t *task) {
 func (a *agent) fencerLost() {
 	a.connected = false
 	a.Fencer.Disconnected()
-	a.fencerGone.raise()
+	a.fencerDisconnected.raise()
 }
 
 // rpc sends a request to the fencer and waits for the response. A frozen fencer executes the request when it thaws,
 // even if the caller has timed out.
-func (a *agent) ask(t *task, bound time.Duration, do func(*fencer) error) error {
+func (a *agent) rpc(t *task, bound time.Duration, do func(*fencer) error) error {
 	f, gen := &a.n.fencer, t.gen
 	if !f.alive {
 		return real.ErrClosed
@@ -62,7 +62,7 @@ func (a *agent) ask(t *task, bound time.Duration, do func(*fencer) error) error 
 	a.w.after(a.w.between(50*time.Microsecond, time.Millisecond), func() {
 		f.run(func() {
 			err = do(f)
-			a.w.wake(f.says(100*time.Microsecond), t, gen, false)
+			a.w.wake(f.sendDelay(100*time.Microsecond), t, gen, false)
 		})
 	})
 	t.sleep(bound)
@@ -75,7 +75,7 @@ func (c fencerClient) do(ctx context.Context, do func(*fencer) error) error {
 	if left <= 0 {
 		return context.DeadlineExceeded
 	}
-	return c.a.ask(c.a.w.running, min(left, time.Hour), func(f *fencer) error {
+	return c.a.rpc(c.a.w.running, min(left, time.Hour), func(f *fencer) error {
 		if f.agent != c.a {
 			return real.ErrSuperseded
 		}
@@ -109,14 +109,14 @@ func (c fencerClient) Arm(ctx context.Context, t real.Token) error {
 	}
 	t.Until += c.late(t.Lease)
 	switch {
-	case c.a.unheard > 0 && c.a.w.bug(BugLateArm):
+	case c.a.armTimeouts > 0 && c.a.w.bug(BugLateArm):
 		return nil
 	case c.a.w.bug(BugStaleEpoch):
-		t.Arm -= c.a.unheard
+		t.Arm -= c.a.armTimeouts
 	}
 	err := c.do(ctx, func(f *fencer) error { return f.arm(t) })
 	if errors.Is(err, context.DeadlineExceeded) {
-		c.a.unheard++
+		c.a.armTimeouts++
 		if c.a.w.bug(BugLateArm) {
 			return nil
 		}
@@ -125,14 +125,14 @@ func (c fencerClient) Arm(ctx context.Context, t real.Token) error {
 }
 
 func (c fencerClient) Renew(ctx context.Context, arm uint64, revision int64, until time.Duration) error {
-	if c.a.unheard > 0 && c.a.w.bug(BugLateArm) {
+	if c.a.armTimeouts > 0 && c.a.w.bug(BugLateArm) {
 		return nil
 	}
 	until += c.late(int64(c.a.Lease.ID))
 	paused := c.a.Policy.Pause
 	return c.do(ctx, func(f *fencer) error {
 		if paused { // the deadline may not be backed by a lease
-			f.spared = max(f.spared, f.n.trueAt(until)+deadlineSlack)
+			f.exemptUntil = max(f.exemptUntil, f.n.trueAt(until)+deadlineSlack)
 		}
 		return f.renew(arm, revision, until)
 	})
@@ -156,7 +156,7 @@ func (c fencerClient) Start(ctx context.Context, spec real.StartSpec) (pid int, 
 	// The start is pending from now on: requests arrive in order, although they may be executed in any order.
 	starting, taken := c.a.n.fencer.starting, false
 	*starting++
-	err = c.a.ask(c.a.w.running, endOf(ctx)-c.a.now(), func(f *fencer) error {
+	err = c.a.rpc(c.a.w.running, endOf(ctx)-c.a.now(), func(f *fencer) error {
 		*starting--
 		taken = true
 		if f.agent != c.a {
@@ -210,7 +210,7 @@ func (c fencerClient) Kill(ctx context.Context) error {
 		return err
 	}
 	for f := &c.a.n.fencer; f.alive && f.busy; {
-		if !(shell{c.a}).Sleep(ctx, pollEvery) {
+		if !(adapter{c.a}).Sleep(ctx, pollInterval) {
 			return ctx.Err()
 		}
 	}
@@ -232,14 +232,14 @@ func (c fencerClient) Promise(ctx context.Context, until time.Duration) error {
 }
 
 func (c fencerClient) SetPolicy(ctx context.Context, p real.Policy) error {
-	return c.do(ctx, func(f *fencer) error { return f.obey(p) })
+	return c.do(ctx, func(f *fencer) error { return f.setPolicy(p) })
 }
 
 // serveUntil returns the time until which /primary returns 200.
 func (a *agent) serveUntil() election.Instant {
 	own := a.Leader()
 	until := a.ServeUntil()
-	blind := a.w.bug(BugLateRed) || a.w.bug(BugUnconfirmed) && a.now()-a.Local.Since < 5*time.Second
+	blind := a.w.bug(BugLate503) || a.w.bug(BugUnconfirmed) && a.now()-a.Local.Since < 5*time.Second
 	if f := a.Fencer.View(); blind && a.Answering && a.Local.Server == election.ServerRunning && own.Held() && f.Armed {
 		until = min(own.DemoteAt(a.MarginOf(own)), f.Until)
 	}

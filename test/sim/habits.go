@@ -14,7 +14,7 @@ import (
 // are in slots.go.
 
 // injectFeature injects one of these events.
-func (w *World) causeHabit(kind string) {
+func (w *World) injectFeature(kind string) {
 	leader := w.node(w.checks.holder)
 	if leader == nil || leader.pg.state != srvPrimary {
 		return
@@ -26,39 +26,39 @@ func (w *World) causeHabit(kind string) {
 	case "raise setting":
 		w.note(leader.index, "has a larger max_connections than its standbys")
 		for _, st := range leader.pg.senders {
-			st.to.outgrown = st.to.outgrown || st.valid()
+			st.to.settingsTooLow = st.to.settingsTooLow || st.valid()
 		}
 	case "ambiguous configuration":
 		w.change("standby_cluster is ambiguous", func(s *settings) { s.Unclear = true })
-		w.mending(w.spell(), func() { w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false }) })
+		w.repairAfter(w.faultDuration(), func() { w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false }) })
 	case "key without lease":
 		w.store.write([]dcs.Op{{Key: dcs.KeyLeader, Value: []byte(w.victim().name)}})
 	case "archive hangs":
 		w.note(-1, "the archive hangs")
 		w.archiveHangs++
-		w.mending(10*time.Second+w.spell(), func() { w.archiveHangs-- })
+		w.repairAfter(10*time.Second+w.faultDuration(), func() { w.archiveHangs-- })
 	case "patroni":
 		w.pause()
-		w.after(w.between(time.Second, 5*time.Second), leader.patroniVisits)
+		w.after(w.between(time.Second, 5*time.Second), leader.runPatroni)
 	}
 }
 
 // resumeReplay resumes paused WAL replay, as a freeze or promotion does. It returns true if PostgreSQL exits because a
 // setting is too low for the remaining WAL.
-func (s *server) goOn() (ends bool) {
-	if s.outgrown {
+func (s *server) resumeReplay() (ends bool) {
+	if s.settingsTooLow {
 		s.later(time.Millisecond, func() { s.exit("insufficient parameter settings") })
 	}
-	return s.outgrown
+	return s.settingsTooLow
 }
 
 // restoring reports whether a disconnected standby is blocked in a hung restore_command.
-func (s *server) restoring() bool { return s.asksArchive != 0 && s.w.archiveHangs > 0 }
+func (s *server) restoring() bool { return s.restoringSince != 0 && s.w.archiveHangs > 0 }
 
 // restore restores the last backup, which may belong to a timeline that has since been abandoned.
-func (s shell) restore(ctx context.Context) error {
+func (s adapter) restore(ctx context.Context) error {
 	w, n := s.w, s.n
-	n.retire()
+	n.preserve()
 	n.upstream, n.kept, n.disk.kind = "", member.Upstream{}, election.DataPartial
 	switch {
 	case !s.Sleep(ctx, w.between(500*time.Millisecond, w.cfg.CopyTime)):
@@ -76,7 +76,7 @@ func (s shell) restore(ctx context.Context) error {
 
 // runPatroni stops the leader's agent during a pause. A Patroni with the same name attaches the keys to its own lease
 // and exits. The agent then restarts, before or after that lease expires.
-func (n *node) patroniVisits() {
+func (n *node) runPatroni() {
 	w, a := n.w, n.agent
 	if w.healed || !w.wanted.Pause || a == nil || !a.alive || a.halted() || !a.set.Pause || !a.Own.Held() {
 		return

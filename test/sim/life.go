@@ -12,7 +12,7 @@ import (
 
 // adapter implements the interfaces that member.Member depends on: the runtime, the server, the peers and the reporter.
 // Its blocking methods suspend the currently running task.
-type shell struct{ *agent }
+type adapter struct{ *agent }
 
 var _ interface {
 	member.World
@@ -20,13 +20,13 @@ var _ interface {
 	member.Peers
 	member.People
 	member.Upkeep
-} = shell{}
+} = adapter{}
 
-func (s shell) Now() election.Instant    { return s.now() }
-func (s shell) Wall() time.Time          { return time.Unix(0, 0).Add(s.w.now) }
-func (s shell) Life() context.Context    { return s.ctx() }
-func (s shell) NewSignal() member.Signal { return &bell{agent: s.agent} }
-func (s shell) NewLock() member.Lock     { return &latch{w: s.w} }
+func (s adapter) Now() election.Instant    { return s.now() }
+func (s adapter) Wall() time.Time          { return time.Unix(0, 0).Add(s.w.now) }
+func (s adapter) Life() context.Context    { return s.ctx() }
+func (s adapter) NewSignal() member.Signal { return &memberSignal{agent: s.agent} }
+func (s adapter) NewLock() member.Lock     { return &latch{w: s.w} }
 
 func (a *agent) ctx() context.Context { return &bounded{n: a.n, until: math.MaxInt64} }
 
@@ -58,7 +58,7 @@ func (b *bounded) Err() error {
 	return nil
 }
 
-func (b *bounded) callOff() {
+func (b *bounded) cancel() {
 	if t := b.owner; !b.over && t != nil && t != t.w.running {
 		t.w.wake(0, t, t.gen, true)
 	}
@@ -73,17 +73,17 @@ func endOf(ctx context.Context) election.Instant {
 	return math.MaxInt64
 }
 
-func (s shell) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (s adapter) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	b := &bounded{n: s.n, parent: ctx, until: min(endOf(ctx), s.now()+d), owner: s.w.running}
-	return b, b.callOff
+	return b, b.cancel
 }
 
-func (s shell) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (s adapter) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	b := &bounded{n: s.n, until: min(endOf(ctx), s.now()+d), owner: s.w.running}
-	return b, b.callOff
+	return b, b.cancel
 }
 
-func (s shell) Sleep(ctx context.Context, d time.Duration) bool {
+func (s adapter) Sleep(ctx context.Context, d time.Duration) bool {
 	for end := s.now() + d; ctx.Err() == nil; {
 		if s.now() >= end {
 			return true
@@ -93,13 +93,13 @@ func (s shell) Sleep(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-func (s shell) Go(work func(context.Context)) context.CancelFunc {
+func (s adapter) Go(work func(context.Context)) context.CancelFunc {
 	b := &bounded{n: s.n, until: math.MaxInt64}
 	b.owner = s.spawn(func(*task) { work(b) })
-	return b.callOff
+	return b.cancel
 }
 
-func (s shell) EndFencer(int) error {
+func (s adapter) EndFencer(int) error {
 	if s.w.cfg.KeepFencer {
 		return errors.New("the fencer runs as another user")
 	}
@@ -108,24 +108,24 @@ func (s shell) EndFencer(int) error {
 }
 
 // memberSignal implements member.Signal.
-type bell struct {
+type memberSignal struct {
 	*agent
 	signal
 }
 
-func (b *bell) Raise() { b.raise() }
+func (b *memberSignal) Raise() { b.raise() }
 
-func (b *bell) Wait(ctx context.Context, d time.Duration) bool {
+func (b *memberSignal) Wait(ctx context.Context, d time.Duration) bool {
 	t := b.w.running
-	if t == b.looker { // the health check depends on the observation that just finished
+	if t == b.observer { // the health check depends on the observation that just finished
 		b.w.checks.health(b.n)
 	}
-	rung := false
-	for end := b.now() + d; !rung && ctx.Err() == nil && b.now() < end; {
-		rung = t.on(&b.signal, min(end, endOf(ctx))-b.now())
+	raised := false
+	for end := b.now() + d; !raised && ctx.Err() == nil && b.now() < end; {
+		raised = t.on(&b.signal, min(end, endOf(ctx))-b.now())
 	}
-	b.stalls(t)
-	return rung
+	b.stall(t)
+	return raised
 }
 
 // latch is a lock that a task may hold while it is suspended.

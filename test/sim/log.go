@@ -12,13 +12,13 @@ func (a *agent) logger() *zap.Logger {
 	if !a.w.recording {
 		return zap.NewNop()
 	}
-	words := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "message", EncodeDuration: zapcore.StringDurationEncoder})
-	return zap.New(zapcore.NewCore(words, zapcore.AddSync(told{a}), zapcore.DebugLevel))
+	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "message", EncodeDuration: zapcore.StringDurationEncoder})
+	return zap.New(zapcore.NewCore(encoder, zapcore.AddSync(traceWriter{a}), zapcore.DebugLevel))
 }
 
-type told struct{ a *agent }
+type traceWriter struct{ a *agent }
 
-func (t told) Write(line []byte) (int, error) {
-	t.a.tell("%s", bytes.TrimSpace(line))
+func (t traceWriter) Write(line []byte) (int, error) {
+	t.a.tracef("%s", bytes.TrimSpace(line))
 	return len(line), nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Observe inspects the data directory and the server.
-func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
+func (s adapter) See(_ context.Context, found *member.Seen) (complete func()) {
 	w, n, d, pg := s.w, s.n, &s.n.disk, &s.n.pg
 	if found.Postmaster == 0 && !found.Dying { // check now, because the server may start during the observation
 		w.checks.seenDown(s.agent)
@@ -39,7 +39,7 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 		if found.Said != nil {
 			s.observed = *found.Said
 		}
-		if w.cfg.Habits {
+		if w.cfg.Features {
 			s.SeeSlots(found, s.now())
 		}
 	}
@@ -51,12 +51,12 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 	if found.Ready != postgres.Accepting || w.now < n.slowUntil && w.chance(0.2) {
 		return complete
 	}
-	found.Said = pg.says()
-	if pg.outgrown && pg.state == srvStandby {
+	found.Said = pg.observation()
+	if pg.settingsTooLow && pg.state == srvStandby {
 		found.Outgrown = "max_connections"
 	}
 	if pg.restoring() && pg.state == srvStandby {
-		found.RestoringSince = pg.asksArchive
+		found.RestoringSince = pg.restoringSince
 	}
 	found.Sync = election.LocalSync{Known: true, Setting: n.sync.setting}
 	if p := s.proof; pg.state == srvPrimary && p.pid == pg.pid && p.gen == n.sync.gen && p.barrier != 0 {
@@ -65,7 +65,7 @@ func (s shell) See(_ context.Context, found *member.Seen) (complete func()) {
 	return complete
 }
 
-func (s shell) LogEnd(ctx context.Context, _ election.LSN) (election.LSN, error) {
+func (s adapter) LogEnd(ctx context.Context, _ election.LSN) (election.LSN, error) {
 	if !s.Sleep(ctx, s.w.tail(time.Millisecond, 500*time.Millisecond)+s.n.slowDisk()) {
 		return 0, ctx.Err()
 	}
@@ -93,7 +93,7 @@ func (s *server) ready() postgres.Readiness {
 func (s *server) started() time.Time { return time.Unix(int64(s.pid), 0) }
 
 // observation returns the result of the monitoring query.
-func (s *server) says() *postgres.Observation {
+func (s *server) observation() *postgres.Observation {
 	d := s.disk()
 	o := &postgres.Observation{
 		Role: election.RolePrimary, Timeline: d.tl, SystemID: d.ctl.SystemID, StartTime: s.started(),
@@ -120,7 +120,7 @@ func (s *server) says() *postgres.Observation {
 // replication returns the rows of pg_stat_replication.
 func (s *server) replication() (out []postgres.WalSender) {
 	end := s.disk().end()
-	if s.w.bug(BugStrangerCounts) { // unknown standbys use the members' names and have no lag
+	if s.w.bug(BugUnknownStandby) { // unknown standbys use the members' names and have no lag
 		for _, n := range s.w.nodes {
 			if n != s.n {
 				out = append(out, postgres.WalSender{ApplicationName: n.name, State: "streaming", SentLSN: end, FlushLSN: end})

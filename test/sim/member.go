@@ -6,7 +6,7 @@ import (
 )
 
 // memberInfo holds the fields of a member key that change over time.
-type portrait struct {
+type memberInfo struct {
 	state           election.MemberState
 	role, data, api string
 	tl              election.Timeline
@@ -16,24 +16,24 @@ type portrait struct {
 }
 
 // Describe returns the value of this member's key. The value without WAL positions rarely changes and is cached.
-func (s shell) Describe(v *election.View, positions bool) []byte {
+func (s adapter) Describe(v *election.View, positions bool) []byte {
 	l, held := &s.Local, v.Own.Held()
-	is := portrait{
+	is := memberInfo{
 		state: s.Policy.StateWord(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held), data: v.Local.DataID, api: s.n.api, tl: l.Timeline,
 		answering: s.Answering, standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.LeavingOn(v),
-		hasData: l.Data == election.DataCluster, unchecked: !s.w.cfg.Brisk && held && v.Local.PromotedCheckpoint == election.No,
+		hasData: l.Data == election.DataCluster, unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
 	}
 	if positions {
 		is.lsn = l.LSN
 		return is.encode(s.agent)
 	}
-	if s.quiet == nil || s.portrait != is {
-		s.portrait, s.quiet = is, is.encode(s.agent)
+	if s.cachedKey == nil || s.memberInfo != is {
+		s.memberInfo, s.cachedKey = is, is.encode(s.agent)
 	}
-	return s.quiet
+	return s.cachedKey
 }
 
-func (is portrait) encode(a *agent) []byte {
+func (is memberInfo) encode(a *agent) []byte {
 	m := dcs.MemberData{Tags: publishedTags(a.n.tags, is.leaving), Member: election.Member{
 		ConnURL: "postgres://" + a.n.name + ":5432/postgres", APIURL: is.api, State: is.state, Role: is.role,
 		Version: "4.1.4", PghaVersion: "1", Incarnation: a.inc, DataID: is.data,

@@ -17,7 +17,7 @@ func (n *node) rename() {
 	if n.names > 0 {
 		name += strconv.Itoa(n.names)
 	}
-	if name == n.name || n.bound != nil {
+	if name == n.name || n.freezeRecord != nil {
 		return
 	}
 	n.w.note(n.index, "is renamed to %s", name)
@@ -63,7 +63,7 @@ func (w *World) restoreStore() {
 	}
 	old, failsafe := content{s.rev, slices.Clone(s.keys), slices.Clone(s.lease)}, s.decoded().Failsafe
 	w.note(-1, "the store is backed up at revision %d", s.rev)
-	w.mending(w.spell()+w.tail(w.cfg.TTL, 4*w.cfg.TTL), func() {
+	w.repairAfter(w.faultDuration()+w.tail(w.cfg.TTL, 4*w.cfg.TTL), func() {
 		if s.era > 0 && (old.rev > s.rev || w.now < s.restored+2*time.Minute) {
 			return // an older backup was restored since, or the last restore was too recent
 		}
@@ -92,21 +92,21 @@ func (s *store) restore(old content) {
 	s.era++
 	s.restored = s.w.now
 	s.content = old
-	s.cluster, s.gone = nil, nil
+	s.cluster, s.deletions = nil, nil
 	s.up = true
 	s.newLeader()
 	for i := range s.lease {
 		s.lease[i].watched = false
 		s.extend(i)
 	}
-	s.w.checks.wentBack()
+	s.w.checks.rolledBack()
 	for _, wt := range s.watchers {
 		wt.fail()
 	}
 }
 
 // rolledBack resets the state of the checks to match the restored store.
-func (c *checks) wentBack() {
+func (c *checks) rolledBack() {
 	d := c.store.decoded()
 	c.epoch = d.LeaderEpoch.Epoch
 	if n := c.node(d.Leader.Name); n != nil {

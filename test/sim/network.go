@@ -36,38 +36,38 @@ func (n *network) delay(from, to int) time.Duration {
 type outcome uint8
 
 const (
-	answered outcome = iota
+	responded outcome = iota
 	// refused means that the request was definitely not executed.
 	refused
 	// timedOutRequest means that no response arrived. The request may have been executed, or may be executed later.
-	silent
+	timedOutRequest
 )
 
 // retransmitTimeout is how long the kernel retransmits a message.
-const linkPatience = 15 * time.Second
+const retransmitTimeout = 15 * time.Second
 
 // send delivers a message after d. On a cut link the message is lost or retransmitted.
-func (n *network) send(d time.Duration, from, to int, patience time.Duration, arrive func()) {
+func (n *network) send(d time.Duration, from, to int, timeout time.Duration, arrive func()) {
 	n.w.after(d, func() {
 		switch {
 		case n.open(from, to):
 			if n.w.cfg.Loss == 0 || !n.w.chance(n.w.cfg.Loss) {
 				arrive()
 			}
-		case patience > 0 && !n.w.chance(0.2):
+		case timeout > 0 && !n.w.chance(0.2):
 			again := n.w.between(200*time.Millisecond, 2*time.Second)
-			n.send(again, from, to, patience-again, arrive)
+			n.send(again, from, to, timeout-again, arrive)
 		}
 	})
 }
 
 // request sends a request and waits for its outcome. serve runs at the destination and may never respond. The caller
 // may use the results of serve only if the outcome is responded.
-func (n *network) request(t *task, to int, timeout time.Duration, serve func(answer func(outcome))) outcome {
-	from, gen, result := t.n.index, t.gen, silent
-	n.send(n.delay(from, to), from, to, linkPatience, func() {
+func (n *network) request(t *task, to int, timeout time.Duration, serve func(respond func(outcome))) outcome {
+	from, gen, result := t.n.index, t.gen, timedOutRequest
+	n.send(n.delay(from, to), from, to, retransmitTimeout, func() {
 		serve(func(o outcome) {
-			n.send(n.delay(to, from), to, from, linkPatience, func() {
+			n.send(n.delay(to, from), to, from, retransmitTimeout, func() {
 				if !t.done && t.gen == gen {
 					result = o
 					t.fire(gen, false)
@@ -76,19 +76,19 @@ func (n *network) request(t *task, to int, timeout time.Duration, serve func(ans
 		})
 	})
 	if !t.sleep(timeout) {
-		return silent
+		return timedOutRequest
 	}
 	return result
 }
 
 // sever cuts a link in one direction and returns a function that restores it.
-func (n *network) sever(from, to int) (mend func()) {
+func (n *network) sever(from, to int) (repair func()) {
 	n.cut[from][to]++
 	return func() { n.cut[from][to]-- }
 }
 
 // severBoth cuts a link in both directions.
-func (n *network) severBoth(a, b int) (mend func()) {
+func (n *network) severBoth(a, b int) (repair func()) {
 	x, y := n.sever(a, b), n.sever(b, a)
 	return func() { x(); y() }
 }

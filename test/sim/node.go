@@ -13,46 +13,46 @@ import (
 type node struct {
 	// withholdsWAL is set while the server refuses to serve WAL. uncheckedWAL is the last record that this node
 	// received from a server that should have withheld it.
-	keepsLog bool
-	lent     record
+	withholdsWAL bool
+	uncheckedWAL record
 	// offers are the members that were eligible soon when this node last acquired the key. probedLSN is the end of each
 	// other node's WAL when it last responded to this node.
-	offers   []*node
-	answered map[*node]election.LSN
-	w        *World
-	index    int
-	name     string
-	clock    clock
-	tags     election.Tags
+	offers    []*node
+	probedLSN map[*node]election.LSN
+	w         *World
+	index     int
+	name      string
+	clock     clock
+	tags      election.Tags
 
 	power  bool
 	frozen int
 	boots  int
 
-	disk     disk
-	retired  []disk
-	newestTL election.Timeline // the highest timeline with a local history file
+	disk      disk
+	preserved []disk
+	newestTL  election.Timeline // the highest timeline with a local history file
 	// upstream is the upstream in the configuration files, and kept is the upstream recorded in the state directory.
 	// written and config are the synchronous mode and the configuration revision for which the files were written.
-	upstream string
-	kept     member.Upstream
-	members  []string // see election.Local.Members
-	written  election.SyncMode
-	config   int64
-	slots    []election.Slot
-	sync     syncFiles        // the synchronous replication settings in the files
-	bound    *member.Freezing // the durable freeze record, written during boot freezeBoot
-	boundIn  int
-	reserved election.Timeline // the timeline for the next promotion
-	pg       server
-	fencer   fencer
-	agent    *agent
-	lives    int // number of agent starts
+	upstream     string
+	kept         member.Upstream
+	members      []string // see election.Local.Members
+	written      election.SyncMode
+	config       int64
+	slots        []election.Slot
+	sync         syncFiles        // the synchronous replication settings in the files
+	freezeRecord *member.Freezing // the durable freeze record, written during boot freezeBoot
+	freezeBoot   int
+	reserved     election.Timeline // the timeline for the next promotion
+	pg           server
+	fencer       fencer
+	agent        *agent
+	agentStarts  int // number of agent starts
 	// leaderEpoch is the newest leader epoch that an agent on this node has seen.
 	leaderEpoch election.LeaderEpoch
 	names       int     // number of renames in the configuration file
 	api         string  // the agent's REST API URL
-	dialect     dialect // the installed version
+	version     version // the installed version
 
 	slowUntil, mutedUntil, fullUntil time.Duration
 
@@ -102,7 +102,7 @@ func (n *node) startAgent() {
 	if !n.power || n.agent != nil && n.agent.alive {
 		return
 	}
-	n.lives++
+	n.agentStarts++
 	n.w.upgrade(n)
 	n.rename()
 	n.agent = newAgent(n)
@@ -115,7 +115,7 @@ func (n *node) killAgent(again time.Duration) {
 		return
 	}
 	n.w.note(n.index, "agent killed")
-	n.strike()
+	n.countInterrupted()
 	n.agent.kill()
 	n.w.checks.health(n)
 	n.superviseAgent(again)
@@ -132,16 +132,16 @@ func (n *node) superviseAgent(again time.Duration) {
 }
 
 // countInterrupted counts the job, if any, that a crash interrupts.
-func (n *node) strike() {
+func (n *node) countInterrupted() {
 	if n.agent != nil && n.agent.alive && n.agent.Job.Kind != election.JobNone {
-		n.w.Struck[string(n.agent.Job.Kind)]++
+		n.w.Interrupted[string(n.agent.Job.Kind)]++
 	}
 }
 
 func (n *node) killFencer() {
 	if n.fencer.alive {
 		n.w.note(n.index, "fencer killed")
-		n.fencer.leaveBehind()
+		n.fencer.suspendGrace()
 		n.fencer.kill()
 	}
 }
@@ -156,15 +156,15 @@ func (n *node) freezeAgent() (thaw func()) {
 
 func (n *node) freezeFencer() (thaw func()) {
 	f := &n.fencer
-	if n.w.now < f.spared {
-		f.leaveBehind()
+	if n.w.now < f.exemptUntil {
+		f.suspendGrace()
 	}
-	goOn, pid := f.freeze(), f.pid
+	resume, pid := f.freeze(), f.pid
 	return func() {
 		if f.pid == pid && f.frozen == 1 { // otherwise the fencer was replaced, or another freeze is active
-			f.takeOver()
+			f.resumeGrace()
 		}
-		goOn()
+		resume()
 	}
 }
 
@@ -188,11 +188,11 @@ func (n *node) freeze() (thaw func()) {
 			return
 		}
 		// The fencer runs first, so it kills the backends before they resume.
-		n.fencer.goOn()
+		n.fencer.extendGrace()
 		n.fencer.afterThaw()
 		n.pg.flush()
 		n.pg.settle()
-		n.pg.answer()
+		n.pg.ackReleased()
 		n.fencer.flush()
 		if n.agent != nil {
 			n.agent.flush()
@@ -207,7 +207,7 @@ func (n *node) powerOff() {
 	}
 	n.w.note(n.index, "power off")
 	n.restartGen++
-	n.strike()
+	n.countInterrupted()
 	if n.agent != nil {
 		n.agent.kill()
 	}
@@ -253,8 +253,8 @@ func (n *node) restoreBackup() {
 	old := copyOf(d)
 	old.wal = slices.Clip(old.wal[:keep])
 	old.ctl.MinRecoveryEnd, old.ctl.Checkpoint = old.end(), min(old.ctl.Checkpoint, old.end())
-	if !n.w.bug(BugKeepData) {
+	if !n.w.bug(BugKeepDataID) {
 		old.data = n.w.newData()
 	}
-	n.disk, n.bound = old, nil
+	n.disk, n.freezeRecord = old, nil
 }

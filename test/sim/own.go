@@ -16,13 +16,13 @@ import (
 
 // failure is an error with a known failure class.
 type failure struct {
-	class election.FailureClass
-	what  string
+	class   election.FailureClass
+	message string
 }
 
-func (f failure) Error() string { return f.what }
+func (f failure) Error() string { return f.message }
 
-func (s shell) Classify(err error) (election.FailureClass, time.Duration) {
+func (s adapter) Classify(err error) (election.FailureClass, time.Duration) {
 	var f failure
 	switch {
 	case errors.As(err, &f):
@@ -35,16 +35,16 @@ func (s shell) Classify(err error) (election.FailureClass, time.Duration) {
 	return election.ClassOther, 0
 }
 
-func (s shell) History(*election.View) (rows []election.TimelineRecord, err error) {
+func (s adapter) History(*election.View) (rows []election.TimelineRecord, err error) {
 	for _, h := range s.n.disk.hist {
 		rows = append(rows, election.TimelineRecord{Timeline: h.Timeline, Switch: h.Switch, Reason: "no recovery target specified"})
 	}
 	return rows, nil
 }
 
-func (s shell) Config() ([]byte, int64) { return s.set.encode(), s.Known.Cluster.ConfigRev }
+func (s adapter) Config() ([]byte, int64) { return s.set.encode(), s.Known.Cluster.ConfigRev }
 
-func (s shell) OwnConfig() ([]byte, error) {
+func (s adapter) OwnConfig() ([]byte, error) {
 	set := s.set
 	set.Standby = false
 	return set.encode(), nil
@@ -52,10 +52,10 @@ func (s shell) OwnConfig() ([]byte, error) {
 
 // Configure writes the configuration files. It refuses to set an upstream while the member is frozen against the
 // current leader key.
-func (s shell) Configure(v *election.View, standby bool, up member.Upstream) (member.Changed, error) {
+func (s adapter) Configure(v *election.View, standby bool, up member.Upstream) (member.Changed, error) {
 	n, config, mode := s.n, s.Known.Cluster.ConfigRev, s.Policy.Sync.Mode
 	rev := v.Store.Cluster.Leader.ModRevision
-	switch rec := n.bound; {
+	switch rec := n.freezeRecord; {
 	case up.Name != "" && rec != nil && !s.w.bug(BugForgetFreeze) && (rev == 0 || rev == rec.LeaderRevision):
 		return member.Changed{}, errNot("frozen")
 	case n.full():
@@ -72,7 +72,7 @@ func (s shell) Configure(v *election.View, standby bool, up member.Upstream) (me
 		s.preloaded = postgres.Life{}
 	}
 	if !standby {
-		n.keepsLog = false
+		n.withholdsWAL = false
 		if want := election.MustStartWith(v, n.sync.setting); want.Wait > 0 {
 			n.writeSync(want)
 		}
@@ -80,14 +80,14 @@ func (s shell) Configure(v *election.View, standby bool, up member.Upstream) (me
 	return changed, nil
 }
 
-func (s shell) KeepUpstream(up member.Upstream) error {
+func (s adapter) KeepUpstream(up member.Upstream) error {
 	s.n.kept = up
 	return nil
 }
 
 // write writes a setting to the files and requests a reload. A delayed reload reads whatever the files contain at that
 // time.
-func (s shell) write(ctx context.Context, setting election.SyncSetting) error {
+func (s adapter) write(ctx context.Context, setting election.SyncSetting) error {
 	if s.n.full() {
 		return errFull
 	}
@@ -95,7 +95,7 @@ func (s shell) write(ctx context.Context, setting election.SyncSetting) error {
 	return s.Fencer.Reload(ctx)
 }
 
-func (s shell) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+func (s adapter) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
 	pg, files := &s.n.pg, &s.n.sync
 	s.Sleep(ctx, s.w.between(time.Millisecond, 20*time.Millisecond))
 	if s.w.bug(BugPromoteAlone) && s.Job.Kind == election.JobPromote {
@@ -112,7 +112,7 @@ func (s shell) SetSync(ctx context.Context, setting election.SyncSetting) (membe
 			return member.SyncProof{}, errNot("the server restarted or its configuration changed")
 		case pg.state == srvStandby && (prepared || pg.sync.gen == gen):
 			return member.SyncProof{Loaded: true}, nil
-		case pg.state == srvPrimary && !pg.halted() && (pg.proven() || s.w.bug(BugShowIsInForce) && pg.master.gen == gen):
+		case pg.state == srvPrimary && !pg.halted() && (pg.proven() || s.w.bug(BugShowMeansApplied) && pg.master.gen == gen):
 			s.proof = syncProof{pid, gen, s.n.disk.end()}
 			s.note("synchronous standbys applied: %s, barrier %s", setting, s.proof.barrier)
 			return member.SyncProof{InForce: true}, nil
@@ -124,23 +124,23 @@ func (s shell) SetSync(ctx context.Context, setting election.SyncSetting) (membe
 }
 
 // Freeze records the freeze, stops the WAL receiver, and waits until all received WAL is replayed.
-func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen, recorded bool, err error) {
+func (s adapter) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen, recorded bool, err error) {
 	n := s.n
 	s.Sleep(ctx, s.w.between(time.Millisecond, 20*time.Millisecond)+n.slowDisk())
 	if n.full() && !s.w.bug(BugFullFreeze) {
-		return f, n.bound != nil && n.bound.LeaderRevision == rec.LeaderRevision, errFull
+		return f, n.freezeRecord != nil && n.freezeRecord.LeaderRevision == rec.LeaderRevision, errFull
 	}
 	if !n.full() {
-		n.bound, n.boundIn = &rec, n.boots
+		n.freezeRecord, n.freezeBoot = &rec, n.boots
 	}
 	n.upstream, n.kept = "", member.Upstream{}
 	if err := s.Fencer.Reload(ctx); err != nil {
 		return f, true, err
 	}
-	if n.pg.goOn() {
+	if n.pg.resumeReplay() {
 		return f, true, errNot("the server is exiting")
 	}
-	for pid := n.pg.pid; !n.pg.stands(); {
+	for pid := n.pg.pid; !n.pg.walStable(); {
 		if n.pg.pid != pid || !s.Sleep(ctx, 10*time.Millisecond) {
 			return f, true, errNot("could not verify the freeze")
 		}
@@ -154,61 +154,61 @@ func (s shell) Freeze(ctx context.Context, rec member.Freezing) (f member.Frozen
 
 // walStable reports whether the WAL receiver has stopped and all received WAL is replayed, so that the end of the WAL
 // is final.
-func (s *server) stands() bool {
+func (s *server) walStable() bool {
 	return s.state == srvStandby && !s.halted() && !s.restoring() && s.stream == nil && s.upstream == "" && (s.replayed >= s.disk().end() || s.w.bug(BugVoteReceiveLSN))
 }
 
-func (s shell) Unfreeze() error {
+func (s adapter) Unfreeze() error {
 	if s.n.full() {
 		return errFull
 	}
-	s.n.bound = nil
+	s.n.freezeRecord = nil
 	return nil
 }
 
-func (s shell) ReserveTimeline(_ context.Context, _, next election.Timeline) error {
-	if !s.w.bug(BugTwinTimelines) && !s.w.bug(BugSameTimelineNumber) {
+func (s adapter) ReserveTimeline(_ context.Context, _, next election.Timeline) error {
+	if !s.w.bug(BugDuplicateTimelines) && !s.w.bug(BugSameTimelineNumber) {
 		s.n.reserved = next
 	}
 	return nil
 }
 
-func (s shell) StartSpec(spec real.StartSpec, local bool) (real.StartSpec, error) {
+func (s adapter) StartSpec(spec real.StartSpec, local bool) (real.StartSpec, error) {
 	if local {
 		spec.Args = []string{localOnly}
 	}
 	return spec, nil
 }
 
-func (s shell) Accepts(context.Context) bool {
+func (s adapter) Accepts(context.Context) bool {
 	pg := &s.n.pg
 	return (pg.state == srvPrimary || pg.state == srvStandby) && !pg.halted()
 }
 
-func (s shell) StartFailure() error {
+func (s adapter) StartFailure() error {
 	return failure{election.ClassEnv, "the server exited during startup"}
 }
 
-func (s shell) BeforeStandby(_ context.Context, v *election.View, up member.Upstream) error {
+func (s adapter) BeforeStandby(_ context.Context, v *election.View, up member.Upstream) error {
 	if up.ConnURL != "" {
 		s.copySlots(v)
 	}
-	if !s.w.cfg.Brisk || s.w.bug(BugLendsLog) {
-		s.n.keepsLog = election.KeepsOwnLog(*v, s.n.keepsLog)
+	if !s.w.cfg.Instant || s.w.bug(BugServesUncheckedWAL) {
+		s.n.withholdsWAL = election.KeepsOwnLog(*v, s.n.withholdsWAL)
 	}
 	return nil
 }
 
-func (s shell) BeforePromotion(ctx context.Context) error {
-	s.n.keepsLog = false
-	if most := s.w.cfg.PrePromote; most > 0 && !s.Sleep(ctx, s.w.tail(0, most)) {
+func (s adapter) BeforePromotion(ctx context.Context) error {
+	s.n.withholdsWAL = false
+	if limit := s.w.cfg.PrePromote; limit > 0 && !s.Sleep(ctx, s.w.tail(0, limit)) {
 		return ctx.Err()
 	}
 	return nil
 }
 
-func (s shell) AwaitPromotion(ctx context.Context) error {
-	for limit := s.now() + promotePatience; !s.Accepts(ctx) || s.n.pg.state != srvPrimary; {
+func (s adapter) AwaitPromotion(ctx context.Context) error {
+	for limit := s.now() + promoteTimeout; !s.Accepts(ctx) || s.n.pg.state != srvPrimary; {
 		switch {
 		case s.Stopping:
 			return errNot("the agent is stopping")
@@ -216,14 +216,14 @@ func (s shell) AwaitPromotion(ctx context.Context) error {
 			return errNot("the server exited")
 		case s.now() > limit:
 			return errNot("timed out waiting for the end of recovery")
-		case !s.Sleep(ctx, pollEvery):
+		case !s.Sleep(ctx, pollInterval):
 			return ctx.Err()
 		}
 	}
 	return nil
 }
 
-func (s shell) Checkpoint(ctx context.Context) error {
+func (s adapter) Checkpoint(ctx context.Context) error {
 	n := s.n
 	if !s.Sleep(ctx, max(s.w.tail(10*time.Millisecond, 2*time.Second)+n.slowDisk(), n.checkpointAfter-s.w.now)) {
 		return ctx.Err()
@@ -232,22 +232,22 @@ func (s shell) Checkpoint(ctx context.Context) error {
 	return nil
 }
 
-func (s shell) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(ctx, real.Fast) }
-func (s shell) StopPatience() time.Duration           { return time.Minute }
-func (s shell) Answers(ctx context.Context) bool      { return s.Accepts(ctx) }
+func (s adapter) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(ctx, real.Fast) }
+func (s adapter) StopPatience() time.Duration           { return time.Minute }
+func (s adapter) Answers(ctx context.Context) bool      { return s.Accepts(ctx) }
 
 // The remaining methods of the real agent have no effect on the simulation.
 
-func (s shell) Applied(member.Changed)                                             {}
-func (s shell) CallMe(string) string                                               { return "" }
-func (s shell) RenewFencer(context.Context)                                        {}
-func (s shell) StartAnyhow(_ context.Context, start, _ func() error) error         { return start() }
-func (s shell) Started()                                                           {}
-func (s shell) BeforeStop(context.Context)                                         {}
-func (s shell) StopHangs() bool                                                    { return false }
-func (s shell) CanRestart(context.Context, *election.View) error                   { return nil }
-func (s shell) CouldFollow(context.Context, *election.View, election.Member) error { return nil }
-func (s shell) CanClone(context.Context, *election.View, election.Clone) error     { return nil }
-func (s shell) ArchiveLeft(context.Context, *election.View) func()                 { return func() {} }
-func (s shell) CanInit(context.Context) error                                      { return nil }
-func (s shell) Populate(context.Context) error                                     { return nil }
+func (s adapter) Applied(member.Changed)                                             {}
+func (s adapter) CallMe(string) string                                               { return "" }
+func (s adapter) RenewFencer(context.Context)                                        {}
+func (s adapter) StartAnyhow(_ context.Context, start, _ func() error) error         { return start() }
+func (s adapter) Started()                                                           {}
+func (s adapter) BeforeStop(context.Context)                                         {}
+func (s adapter) StopHangs() bool                                                    { return false }
+func (s adapter) CanRestart(context.Context, *election.View) error                   { return nil }
+func (s adapter) CouldFollow(context.Context, *election.View, election.Member) error { return nil }
+func (s adapter) CanClone(context.Context, *election.View, election.Clone) error     { return nil }
+func (s adapter) ArchiveLeft(context.Context, *election.View) func()                 { return func() {} }
+func (s adapter) CanInit(context.Context) error                                      { return nil }
+func (s adapter) Populate(context.Context) error                                     { return nil }

@@ -20,15 +20,15 @@ func (w *World) pause() {
 		return
 	}
 	w.change("pause", func(s *settings) { s.Pause = true })
-	w.mending(w.spell(), func() { w.change("resume", func(s *settings) { s.Pause = false }) })
+	w.repairAfter(w.faultDuration(), func() { w.change("resume", func(s *settings) { s.Pause = false }) })
 }
 
 // setPolicy sets the policy for a writable server that has no valid deadline.
-func (f *fencer) obey(p real.Policy) error {
-	if f.mem.letsBe() && p != real.PolicyObserve {
-		f.spared = f.w.now + unarmedGrace + deadlineSlack
+func (f *fencer) setPolicy(p real.Policy) error {
+	if f.mem.observeOnly() && p != real.PolicyObserve {
+		f.exemptUntil = f.w.now + unarmedGrace + deadlineSlack
 		if f.mem.Armed { // a deadline set during the pause may not be backed by a lease
-			f.spared = max(f.spared, f.n.trueAt(f.mem.Token.Until)+deadlineSlack)
+			f.exemptUntil = max(f.exemptUntil, f.n.trueAt(f.mem.Token.Until)+deadlineSlack)
 		}
 	}
 	f.mem.Policy = p
@@ -44,36 +44,38 @@ func (f *fencer) lapse() {
 	f.mem.Armed = false
 	f.gen++
 	f.saveSoon()
-	f.tell(real.Event{Kind: real.EventLapsed, Arm: arm})
+	f.notify(real.Event{Kind: real.EventLapsed, Arm: arm})
 }
 
 // suspendGrace is called when the fencer dies or freezes before it has killed a server that a pause left writable. The
 // grace period restarts when a fencer runs again.
-func (f *fencer) leaveBehind() {
-	if !f.mem.Armed && f.bound() {
-		f.spared = math.MaxInt64
+func (f *fencer) suspendGrace() {
+	if !f.mem.Armed && f.mayBeWritable() {
+		f.exemptUntil = math.MaxInt64
 	}
 }
 
 // extendGrace restarts the grace period for a fencer that was frozen with its node.
-func (f *fencer) goOn() {
-	if !f.mem.Armed && f.bound() {
-		f.spared = max(f.spared, f.w.now+unarmedGrace+deadlineSlack)
+func (f *fencer) extendGrace() {
+	if !f.mem.Armed && f.mayBeWritable() {
+		f.exemptUntil = max(f.exemptUntil, f.w.now+unarmedGrace+deadlineSlack)
 	}
 }
 
 // resumeGrace restarts a suspended grace period.
-func (f *fencer) takeOver() {
-	if f.spared == math.MaxInt64 {
-		f.spared = f.w.now + unarmedGrace + deadlineSlack
+func (f *fencer) resumeGrace() {
+	if f.exemptUntil == math.MaxInt64 {
+		f.exemptUntil = f.w.now + unarmedGrace + deadlineSlack
 	}
 }
 
 // exempt reports whether a node's server is, or was until recently, the operator's responsibility.
-func (c *checks) handsOff(n *node) bool { return n.fencer.mem.letsBe() || c.now < n.fencer.spared }
+func (c *checks) exempt(n *node) bool {
+	return n.fencer.mem.observeOnly() || c.now < n.fencer.exemptUntil
+}
 
 // mayBeWritable reports whether the server is writable or has been requested to become writable.
-func (f *fencer) bound() bool {
+func (f *fencer) mayBeWritable() bool {
 	return f.n.pg.open || f.n.pg.running() && (f.mem.Primary || f.mem.Promoted)
 }
 

@@ -12,12 +12,12 @@ import (
 // This file implements member.Peers and member.Reporter.
 
 // Heartbeat probes the leader. Its agent or server responds immediately or not at all.
-func (s shell) Ask(_ context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
+func (s adapter) Ask(_ context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
 	n := s.w.node(leader.Name)
-	if n == nil || !s.w.answersHeartbeat(s.n, n, within) {
+	if n == nil || !s.w.respondsToHeartbeat(s.n, n, within) {
 		return 0, false
 	}
-	if b := n.agent; b != nil && !b.halted() && b.alive && (!mute || s.w.bug(BugLateRed)) {
+	if b := n.agent; b != nil && !b.halted() && b.alive && (!mute || s.w.bug(BugLate503)) {
 		b.HeardBy(s.n.name, revision, b.now()) // the response is sent now
 		s.w.checks.health(n)
 	}
@@ -25,7 +25,7 @@ func (s shell) Ask(_ context.Context, leader election.Member, revision int64, mu
 }
 
 // respondsToHeartbeat reports whether the agent or the server of a node responds within the time limit.
-func (w *World) answersHeartbeat(from, to *node, bound time.Duration) bool {
+func (w *World) respondsToHeartbeat(from, to *node, bound time.Duration) bool {
 	if !to.power || to.frozen > 0 || !w.net.both(from.index, to.index) || w.cfg.Loss > 0 && w.chance(2*w.cfg.Loss) ||
 		w.net.delay(from.index, to.index)+w.net.delay(to.index, from.index) > bound {
 		return false
@@ -34,10 +34,10 @@ func (w *World) answersHeartbeat(from, to *node, bound time.Duration) bool {
 }
 
 // rpc sends a request to the agent of n and reports whether it responded.
-func (n *node) ask(t *task, patience time.Duration, serve func(b *agent, reply func())) bool {
-	return answered == n.w.net.request(t, n.index, patience, func(answer func(outcome)) {
+func (n *node) rpc(t *task, timeout time.Duration, serve func(b *agent, reply func())) bool {
+	return responded == n.w.net.request(t, n.index, timeout, func(answer func(outcome)) {
 		if b := n.agent; b != nil && b.alive {
-			b.run(func() { serve(b, func() { answer(answered) }) })
+			b.run(func() { serve(b, func() { answer(responded) }) })
 		} else if n.power {
 			answer(refused)
 		}
@@ -46,8 +46,8 @@ func (n *node) ask(t *task, patience time.Duration, serve func(b *agent, reply f
 
 // requestAll queries the named members concurrently, until all have responded or the timeout expires. It returns the
 // responses by name.
-func askEach[T any](ctx context.Context, s shell, names []string, patience time.Duration, answer func(t *task, b *agent, name string) T) map[string]T {
-	heard, open := map[string]T{}, 0
+func requestAll[T any](ctx context.Context, s adapter, names []string, timeout time.Duration, answer func(t *task, b *agent, name string) T) map[string]T {
+	responses, open := map[string]T{}, 0
 	for _, name := range names {
 		n := s.w.node(name)
 		if n == nil || n == s.n {
@@ -56,43 +56,43 @@ func askEach[T any](ctx context.Context, s shell, names []string, patience time.
 		open++
 		s.spawn(func(t *task) {
 			var got T
-			if n.ask(t, patience, func(b *agent, reply func()) {
+			if n.rpc(t, timeout, func(b *agent, reply func()) {
 				b.spawn(func(t *task) {
 					got = answer(t, b, name)
 					reply()
 				})
 			}) {
-				heard[name] = got
+				responses[name] = got
 			}
 			open--
 		})
 	}
-	for limit := s.now() + patience; open > 0 && s.now() < limit; {
+	for limit := s.now() + timeout; open > 0 && s.now() < limit; {
 		s.Sleep(ctx, min(20*time.Millisecond, limit-s.now()))
 	}
-	return heard
+	return responses
 }
 
-func (s shell) Probe(ctx context.Context, others []election.Member) (answers []election.Probe) {
+func (s adapter) Probe(ctx context.Context, others []election.Member) (answers []election.Probe) {
 	var names []string
 	for _, m := range others {
 		if m.APIURL != "" {
 			names = append(names, m.Name)
 		}
 	}
-	heard := askEach(ctx, s, names, probeTime, func(t *task, b *agent, name string) election.Probe {
+	responses := requestAll(ctx, s, names, probeTime, func(t *task, b *agent, name string) election.Probe {
 		t.sleep(b.w.tail(time.Millisecond, 50*time.Millisecond))
 		b.LookAgain(b.ctx())
-		s.n.answered[b.n] = b.n.disk.end()
+		s.n.probedLSN[b.n] = b.n.disk.end()
 		return b.probed(name)
 	})
 	for _, m := range others {
-		pr := heard[m.Name]
+		pr := responses[m.Name]
 		pr.Name = m.Name
 		answers = append(answers, pr)
 	}
 	s.soon.Keep(s.now(), answers, func(i int) bool {
-		_, answered := heard[answers[i].Name]
+		_, answered := responses[answers[i].Name]
 		return answered
 	})
 	slices.SortFunc(answers, func(x, y election.Probe) int { return cmp.Compare(x.Name, y.Name) })
@@ -112,22 +112,22 @@ func (a *agent) probed(name string) election.Probe {
 }
 
 // RequestPromises requests a promise from each member. A renamed member does not promise under its previous name.
-func (s shell) AskPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember, patience time.Duration) string {
+func (s adapter) AskPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember, timeout time.Duration) string {
 	var names []string
 	for _, m := range members {
 		names = append(names, m.Name)
 	}
-	heard := askEach(ctx, s, names, patience, func(_ *task, b *agent, name string) election.PromiseAnswer {
+	responses := requestAll(ctx, s, names, timeout, func(_ *task, b *agent, name string) election.PromiseAnswer {
 		why := "the member has a different name"
 		if b.n.name == name {
 			_, why = b.Promise(b.ctx(), s.n.name, b.now(), max(v.Own.TTL, v.Policy.TTL))
 		}
 		return election.PromiseAnswer{Promised: why == "", Words: why}
 	})
-	if why := election.MissingPromise(s.n.name, members, heard); why != "" {
+	if why := election.MissingPromise(s.n.name, members, responses); why != "" {
 		return why
 	}
-	if s.w.bug(BugSetGivenUp) { // evaluate the round against the set that was queried, not the current one
+	if s.w.bug(BugFailsafeSetReplaced) { // evaluate the round against the set that was queried, not the current one
 		s.Known.Cluster.Failsafe = append(slices.Clip(members), election.FailsafeMember{Name: s.n.name, APIURL: s.n.api})
 		s.Promises.Last.Unsettled, s.Promises.Last.Opening = nil, false
 	}
@@ -135,9 +135,9 @@ func (s shell) AskPromises(ctx context.Context, v *election.View, _ uint64, memb
 }
 
 // Candidate checks a candidate against its agent's last observation.
-func (s shell) Candidate(_ context.Context, m election.Member, byHand bool) error {
+func (s adapter) Candidate(_ context.Context, m election.Member, manual bool) error {
 	var answer election.CandidateAnswer
-	if n := s.w.node(m.Name); n == nil || !n.ask(s.w.running, 4*probeTime, func(b *agent, reply func()) {
+	if n := s.w.node(m.Name); n == nil || !n.rpc(s.w.running, 4*probeTime, func(b *agent, reply func()) {
 		var v election.View
 		b.View(&v)
 		answer = election.OwnAnswer(v, b.Lives())
@@ -145,30 +145,30 @@ func (s shell) Candidate(_ context.Context, m election.Member, byHand bool) erro
 	}) {
 		return errNot("the candidate does not respond")
 	}
-	return election.JudgeCandidate(m.Name, answer, byHand)
+	return election.JudgeCandidate(m.Name, answer, manual)
 }
 
 // CaughtUp waits until the candidate reports that it has received WAL up to end.
-func (s shell) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
+func (s adapter) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	n := s.w.node(m.Name)
 	switch {
 	case s.w.bug(BugHandOverEarly):
 		return nil
 	case n == nil:
 		return errNot("no such member")
-	case s.Stopping && s.w.bug(BugLeaveEarly):
-		s.w.checks.leaves(s.n, n)
+	case s.Stopping && s.w.bug(BugReleaseEarly):
+		s.w.checks.released(s.n, n)
 		return nil
 	}
-	for limit := s.now() + caughtUpPatience; s.now() < limit; {
+	for limit := s.now() + caughtUpTimeout; s.now() < limit; {
 		got := election.LSN(0)
-		if n.ask(s.w.running, time.Second, func(_ *agent, reply func()) {
+		if n.rpc(s.w.running, time.Second, func(_ *agent, reply func()) {
 			if n.pg.state == srvStandby {
 				got = n.pg.receivedLSN()
 			}
 			reply()
 		}) && got >= end {
-			s.w.checks.leaves(s.n, n)
+			s.w.checks.released(s.n, n)
 			return nil
 		}
 		if !s.Sleep(ctx, 5*time.Millisecond) {
@@ -178,12 +178,12 @@ func (s shell) CaughtUp(ctx context.Context, m election.Member, end election.LSN
 	return errNot("the candidate did not receive the shutdown checkpoint")
 }
 
-func (s shell) Result(what string)         { s.tell("%s", what) }
-func (s shell) Happened(_, what string)    { s.tell("%s", what) }
-func (s shell) Refused(why string)         { s.tell("refused: %s", why) }
-func (s shell) Answer(uint64, string)      {}
-func (s shell) Publish()                   {}
-func (s shell) JobStarts(job election.Job) { s.tell("job %s begins", job.Kind) }
-func (s shell) JobEnds(job election.Job, _ election.Role, _ time.Duration, err error) {
-	s.tell("job %s ends: %v", job.Kind, err)
+func (s adapter) Result(what string)         { s.tracef("%s", what) }
+func (s adapter) Happened(_, what string)    { s.tracef("%s", what) }
+func (s adapter) Refused(why string)         { s.tracef("refused: %s", why) }
+func (s adapter) Answer(uint64, string)      {}
+func (s adapter) Publish()                   {}
+func (s adapter) JobStarts(job election.Job) { s.tracef("job %s begins", job.Kind) }
+func (s adapter) JobEnds(job election.Job, _ election.Role, _ time.Duration, err error) {
+	s.tracef("job %s ends: %v", job.Kind, err)
 }

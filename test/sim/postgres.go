@@ -22,21 +22,21 @@ const (
 // server models the processes of one PostgreSQL server. Its data is in disk.
 type server struct {
 	proc
-	state       serverState
-	failed      int              // consecutive random start failures
-	since       time.Duration    // start time
-	open        bool             // backends exist that can acknowledge a commit
-	local       bool             // accepts only local connections (during bootstrap)
-	asked       bool             // promotion was requested
-	replayed    election.LSN     // a standby's replay position
-	outgrown    bool             // replay is paused because the primary has a higher setting
-	received    bool             // a WAL receiver has run since the start
-	asksArchive election.Instant // when streaming ended while the archive was hung, or zero
-	upstream    string
-	stream      *stream
-	dials       int
-	senders     []*stream // streams to standbys, in connection order
-	served      int       // number of walsenders started
+	state          serverState
+	failed         int              // consecutive random start failures
+	since          time.Duration    // start time
+	open           bool             // backends exist that can acknowledge a commit
+	local          bool             // accepts only local connections (during bootstrap)
+	promoting      bool             // promotion was requested
+	replayed       election.LSN     // a standby's replay position
+	settingsTooLow bool             // replay is paused because the primary has a higher setting
+	received       bool             // a WAL receiver has run since the start
+	restoringSince election.Instant // when streaming ended while the archive was hung, or zero
+	upstream       string
+	stream         *stream
+	dials          int
+	senders        []*stream // streams to standbys, in connection order
+	served         int       // number of walsenders started
 	// The settings that the postmaster and the checkpointer have loaded.
 	master, sync syncFiles
 	waiters      []record     // commits that have not been acknowledged yet
@@ -58,7 +58,7 @@ type stream struct {
 	stuck    time.Duration
 	// closed is set when the standby's end is closed, and ended when the walsender has exited.
 	closed, ended bool
-	wire          time.Duration // arrival time of the last message to the primary
+	lastArrival   time.Duration // arrival time of the last message to the primary
 	sync          syncFiles     // the settings that the walsender has loaded
 }
 
@@ -112,7 +112,7 @@ func (s *server) later(d time.Duration, step func()) {
 
 // maxStartFailures limits consecutive random start failures. The backoff doubles after each, so an unlucky sequence
 // could otherwise exceed any liveness bound.
-const mostFailures = 5
+const maxStartFailures = 5
 
 // start starts a postmaster. The data directory determines its role.
 func (s *server) start(upstream string, local bool) {
@@ -120,16 +120,16 @@ func (s *server) start(upstream string, local bool) {
 	s.begin()
 	s.since = w.now
 	w.note(s.n.index, "postmaster %d starts (standby %t, timeline %d, %s)", s.pid, d.signal, d.tl, d.end())
-	s.state, s.asked, s.local, s.received, s.outgrown = srvStarting, false, local, false, false
+	s.state, s.promoting, s.local, s.received, s.settingsTooLow = srvStarting, false, local, false, false
 	s.master, s.sync, s.waiters, s.released = s.n.sync, s.n.sync, nil, 0
-	s.upstream, s.asksArchive = upstream, 0
+	s.upstream, s.restoringSince = upstream, 0
 	s.replayed = d.ctl.Checkpoint
 	took := w.between(50*time.Millisecond, 400*time.Millisecond)
 	if d.ctl.State == wal.InProduction && !d.signal {
 		took += w.tail(0, w.cfg.RecoveryMax)
 	}
 	took += s.n.slowDisk()
-	if w.cfg.StartFails > 0 && w.chance(w.cfg.StartFails) && !w.healed && s.failed < mostFailures {
+	if w.cfg.StartFails > 0 && w.chance(w.cfg.StartFails) && !w.healed && s.failed < maxStartFailures {
 		s.failed++
 		s.later(took, func() { s.exit("could not start") })
 		return
@@ -202,10 +202,10 @@ func (s *server) noteReplay() {
 // promote replays all local WAL, ends recovery and starts a new timeline. Other members may have used the numbers below
 // the timeline that the leader epoch reserved, so placeholder history files make PostgreSQL skip them.
 func (s *server) promote() {
-	if s.state != srvStandby || s.asked || s.goOn() {
+	if s.state != srvStandby || s.promoting || s.resumeReplay() {
 		return
 	}
-	s.asked = true
+	s.promoting = true
 	w, reserved := s.w, s.n.reserved
 	s.later(w.tail(20*time.Millisecond, w.cfg.PromoteMax)+s.n.slowDisk(), func() {
 		if s.state != srvStandby {
@@ -282,7 +282,7 @@ func (s *server) drain(limit time.Duration) {
 		}
 	}
 	archiver := time.Duration(0)
-	if !w.cfg.Brisk {
+	if !w.cfg.Instant {
 		archiver = s.n.slowDisk()
 	}
 	s.later(w.tail(2*time.Millisecond, 2*time.Second)+archiver, func() { s.exit("shut down") })
@@ -347,11 +347,11 @@ func (s *server) end(why string) {
 
 // freeze suspends the server's processes until thaw is called.
 func (s *server) freeze() (thaw func()) {
-	goOn := s.proc.freeze()
+	resume := s.proc.freeze()
 	s.settle()
 	return func() {
-		goOn()
+		resume()
 		s.settle()
-		s.answer()
+		s.ackReleased()
 	}
 }

@@ -21,7 +21,7 @@ func (w *World) addRemote(d disk, state serverState) {
 
 // remoteWrites generates WAL in the remote cluster until the standby cluster is promoted.
 func (w *World) remoteWrites() {
-	if !w.handed || w.healed && w.cfg.Stays { // further WAL must not mask WAL that was lost there
+	if !w.remoteHasWrites || w.healed && w.cfg.Stays { // further WAL must not mask WAL that was lost there
 		return
 	}
 	n := w.remote
@@ -53,7 +53,7 @@ func (w *World) remoteFailsOver() {
 
 // loseStore deletes all keys of a standby cluster while no agent is running, so that only the members' disks remain.
 func (w *World) loseStore() {
-	if !w.handed || !w.wanted.Standby {
+	if !w.remoteHasWrites || !w.wanted.Standby {
 		return
 	}
 	for _, n := range w.nodes {
@@ -67,7 +67,7 @@ func (w *World) loseStore() {
 
 // promoteCluster promotes the standby cluster as an operator would, once its leader's data is recent enough.
 func (w *World) promoteCluster() {
-	if !w.handed && !w.wanted.Standby {
+	if !w.remoteHasWrites && !w.wanted.Standby {
 		return
 	}
 	k, _ := w.store.get(dcs.KeyLeader)
@@ -77,21 +77,21 @@ func (w *World) promoteCluster() {
 	unfit := leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
 	// Rule remote.keep_data recommends promoting the cluster again if it has no leader. A cluster that follows an
 	// archive cannot clone from the remote cluster either.
-	advised := w.cfg.ByArchive || w.healed && !w.handed && leader == nil && slices.ContainsFunc(w.nodes, (*node).keepsData)
+	advised := w.cfg.ByArchive || w.healed && !w.remoteHasWrites && leader == nil && slices.ContainsFunc(w.nodes, (*node).keepsData)
 	if unfit && !advised {
-		w.giveUpKept()
+		w.discardDiverged()
 		w.after(w.cfg.TTL, w.promoteCluster)
 		return
 	}
-	w.handed = false
+	w.remoteHasWrites = false
 	w.change("remove standby_cluster", func(s *settings) { s.Standby = false })
 }
 
 // discardDiverged applies the last resort that rule remote.keep_data recommends: if the other site takes the writes and
 // the only local data belongs to a diverged former primary, an operator deletes it.
-func (w *World) giveUpKept() {
+func (w *World) discardDiverged() {
 	holders := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.disk.kind != election.DataCluster })
-	if !w.healed || !w.handed || len(holders) != 1 {
+	if !w.healed || !w.remoteHasWrites || len(holders) != 1 {
 		return
 	}
 	if n := holders[0]; n.keepsData() && n.agent.last.Local.Remote.Parted {
@@ -105,7 +105,7 @@ func (n *node) keepsData() bool {
 }
 
 // unconvergedStandby is the equivalent of unconverged for a standby cluster.
-func (c *checks) livelyStandby() string {
+func (c *checks) unconvergedStandby() string {
 	k, ok := c.store.get(dcs.KeyLeader)
 	leader := c.node(string(k.Value))
 	if !ok || leader == nil {

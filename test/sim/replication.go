@@ -32,8 +32,8 @@ func (st *stream) close() {
 	st.closed = true
 	st.send(func() { st.ended = true })
 	if st.to.stream == st {
-		if st.to.stream, st.to.asksArchive = nil, 0; st.to.w.archiveHangs > 0 {
-			st.to.asksArchive = st.to.n.now()
+		if st.to.stream, st.to.restoringSince = nil, 0; st.to.w.archiveHangs > 0 {
+			st.to.restoringSince = st.to.n.now()
 		}
 		st.to.dial(st.to.w.between(20*time.Millisecond, time.Second))
 	}
@@ -47,7 +47,7 @@ func (s *server) dial(d time.Duration) {
 	s.dials++
 	turn := s.dials
 	s.later(d, func() {
-		if s.state != srvStandby || turn != s.dials || s.asked || s.stream != nil {
+		if s.state != srvStandby || turn != s.dials || s.promoting || s.stream != nil {
 			return
 		}
 		if s.upstream == "" || s.restoring() || !s.connect() {
@@ -61,13 +61,13 @@ func (s *server) connect() bool {
 	w := s.w
 	n := w.node(s.upstream)
 	if !s.n.reads(n) || !streamable(s.disk(), &n.disk) || w.removed(s.disk(), &n.disk) ||
-		w.now < s.n.mutedUntil || n.keepsLog && !w.bug(BugLendsLog) && !w.bug(BugLingeringStream) {
+		w.now < s.n.mutedUntil || n.withholdsWAL && !w.bug(BugServesUncheckedWAL) && !w.bug(BugLingeringStream) {
 		return false
 	}
 	up := &n.pg
-	s.n.keepsLog = false // it now follows an upstream
+	s.n.withholdsWAL = false // it now follows an upstream
 	up.served++
-	st := &stream{from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master, behind: w.cfg.CatchUp > 0 && !w.cfg.Brisk}
+	st := &stream{from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master, behind: w.cfg.CatchUp > 0 && !w.cfg.Instant}
 	s.stream, s.received = st, true
 	up.senders = append(up.senders, st)
 	w.note(s.n.index, "streams from %s at timeline %d, %s", n.name, s.disk().tl, s.disk().end())
@@ -139,9 +139,9 @@ func (st *stream) deliver() {
 	}
 	if n < end {
 		last := from.wal[end-1]
-		w.checks.handsOn(st.to.n, st.from.n, last)
-		if st.from.n.keepsLog && !w.bug(BugLingeringStream) {
-			st.to.n.lent = last
+		w.checks.cascaded(st.to.n, st.from.n, last)
+		if st.from.n.withholdsWAL && !w.bug(BugLingeringStream) {
+			st.to.n.uncheckedWAL = last
 		}
 		to.wal = append(to.wal, from.wal[n:end]...)
 		if to.tl != last.tl {
@@ -152,7 +152,7 @@ func (st *stream) deliver() {
 			to.tl, to.hist = last.tl, from.hist[:i]
 			st.to.n.learn(last.tl)
 		}
-		if !st.to.outgrown {
+		if !st.to.settingsTooLow {
 			st.to.replayed = to.end()
 			st.to.noteReplay()
 		}

@@ -17,7 +17,7 @@ type Result struct {
 	Virtual   time.Duration
 	Events    uint64
 	Recovery  time.Duration // time to converge after all faults were healed
-	Story     []string
+	Trace     []string
 	Counts
 }
 
@@ -26,16 +26,16 @@ type Counts struct {
 	Acked, Lost, Failovers, HandOvers int
 	// Rules counts decisions by rule, Faults counts faults by kind, and Interrupted counts, by kind, the jobs during
 	// which an agent or its node crashed.
-	Rules, Faults, Struck map[string]int
+	Rules, Faults, Interrupted map[string]int
 }
 
 func newCounts() Counts {
-	return Counts{Rules: map[string]int{}, Faults: map[string]int{}, Struck: map[string]int{}}
+	return Counts{Rules: map[string]int{}, Faults: map[string]int{}, Interrupted: map[string]int{}}
 }
 
 func (c *Counts) add(o Counts) {
 	c.Acked, c.Lost, c.Failovers, c.HandOvers = c.Acked+o.Acked, c.Lost+o.Lost, c.Failovers+o.Failovers, c.HandOvers+o.HandOvers
-	for _, m := range [][2]map[string]int{{c.Rules, o.Rules}, {c.Faults, o.Faults}, {c.Struck, o.Struck}} {
+	for _, m := range [][2]map[string]int{{c.Rules, o.Rules}, {c.Faults, o.Faults}, {c.Interrupted, o.Interrupted}} {
 		for what, n := range m[1] {
 			m[0][what] += n
 		}
@@ -45,11 +45,11 @@ func (c *Counts) add(o Counts) {
 // bootstrapTimeout limits the initial bootstrap. Each of two members may fail to start five times in a row, and the
 // other may detect that almost a minute later. If packet loss prevents a short lease from lasting through a clone, the
 // bootstrap must succeed after the network is healed.
-const bootPatience = 10 * time.Minute
+const bootstrapTimeout = 10 * time.Minute
 
 // recoveryTimeout returns the time in which a healed cluster must converge. It allows for the remaining lease and the
 // waits for it, one backoff after repeated failures, and two rounds of recovery and cloning.
-func patience(c Config) time.Duration {
+func recoveryTimeout(c Config) time.Duration {
 	return 4*c.TTL + 2*time.Minute + 2*c.RecoveryMax + 2*c.CopyTime + c.StartTimeout/10 + 2*c.WalTimeout
 }
 
@@ -60,7 +60,7 @@ func Run(seed uint64, record bool) Result { return RunConfig(seed, Random(seed),
 func RunConfig(seed uint64, cfg Config, record bool) Result {
 	w := NewWorld(seed, cfg, record)
 	defer w.Close()
-	made := cfg.Early || w.runUntil(bootPatience, func() bool { return w.checks.lively() == "" })
+	made := cfg.Early || w.runUntil(bootstrapTimeout, func() bool { return w.checks.unconverged() == "" })
 	if made && w.violation == nil {
 		w.faultStep()
 		if cfg.Standby && !cfg.Stays {
@@ -74,20 +74,20 @@ func RunConfig(seed uint64, cfg Config, record bool) Result {
 	healed := w.now
 	if w.violation == nil && (!cfg.Unhealed || !made) {
 		w.heal()
-		w.liveliness(healed)
+		w.checkLiveness(healed)
 	}
 	return Result{
 		Seed: seed, Config: cfg, Violation: w.violation, Hash: w.hash, Virtual: w.now, Events: w.steps,
-		Recovery: w.now - healed, Story: w.story, Counts: w.Counts,
+		Recovery: w.now - healed, Trace: w.trace, Counts: w.Counts,
 	}
 }
 
 // checkLiveness verifies that a healed cluster converges and remains stable for three seconds.
-func (w *World) liveliness(healed time.Duration) {
-	bound := patience(w.cfg)
+func (w *World) checkLiveness(healed time.Duration) {
+	bound := recoveryTimeout(w.cfg)
 	since := w.now
 	for w.violation == nil {
-		why := w.checks.lively()
+		why := w.checks.unconverged()
 		if why != "" {
 			since = w.now
 		}
@@ -97,10 +97,10 @@ func (w *World) liveliness(healed time.Duration) {
 		case w.now-healed > bound:
 			for _, n := range w.nodes {
 				if a := n.agent; a != nil && a.last != nil {
-					a.tell("still decides %s", election.DecideOn(a.last))
+					a.tracef("still decides %s", election.DecideOn(a.last))
 				}
 			}
-			w.fail(Lively, nil, "%s after all faults were healed: %s", bound.Round(time.Second), why)
+			w.fail(Liveness, nil, "%s after all faults were healed: %s", bound.Round(time.Second), why)
 			return
 		}
 		w.run(500 * time.Millisecond)
@@ -108,8 +108,8 @@ func (w *World) liveliness(healed time.Duration) {
 }
 
 // Report returns the last lines of the trace and the command that replays the run.
-func (r Result) Tell(lines int) string {
-	c, before := r.Config, max(0, len(r.Story)-lines)
+func (r Result) Report(lines int) string {
+	c, before := r.Config, max(0, len(r.Trace)-lines)
 	return fmt.Sprintf("seed %d: %s\n%d members, ttl %s, margin floor + %.2f ttl, drift %d/4096, bug %q\n… %d lines before\n%s\nreplay: make sim SEED=%d\n",
-		r.Seed, r.Violation, c.Members, c.TTL, c.Extra, c.Drift, c.Bug, before, strings.Join(r.Story[before:], "\n"), r.Seed)
+		r.Seed, r.Violation, c.Members, c.TTL, c.Extra, c.Drift, c.Bug, before, strings.Join(r.Trace[before:], "\n"), r.Seed)
 }

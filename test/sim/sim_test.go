@@ -22,16 +22,16 @@ import (
 // seed of both, and is random by default; seeds from 9223372036854775808 have the Rough flag. PGHA_SIM_SEED replays one
 // seed with its full trace.
 const (
-	seedsVariable = "PGHA_SIM_SEEDS"
-	livesVariable = "PGHA_SIM_LONG_RUNS"
-	seedVariable  = "PGHA_SIM_SEED"
-	firstVariable = "PGHA_SIM_FIRST"
-	freshSeeds    = 150
-	freshLives    = 2
+	seedsVariable    = "PGHA_SIM_SEEDS"
+	longRunsVariable = "PGHA_SIM_LONG_RUNS"
+	seedVariable     = "PGHA_SIM_SEED"
+	firstVariable    = "PGHA_SIM_FIRST"
+	freshSeeds       = 150
+	freshLongRuns    = 2
 	// traceLines is the number of trace lines printed for a failing seed.
-	storyLines = 120
+	traceLines = 120
 	// progressInterval is the interval between progress reports.
-	tellEvery = 10 * time.Second
+	progressInterval = 10 * time.Second
 )
 
 // corpus returns the seeds that always run: the lowest ones and those that have failed in the past.
@@ -53,7 +53,7 @@ func corpus() []uint64 {
 		// the remote cluster loses WAL
 		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680,
 		229, 246, 576460761403425271,
-		Habits, Habits + 8, Habits + 28, Habits + 83, Habits + 159, Habits + 588, Habits + 111, Habits + 1418, Habits + 1510, Rough + Habits + 31, Rough + Habits + 45,
+		Features, Features + 8, Features + 28, Features + 83, Features + 159, Features + 588, Features + 111, Features + 1418, Features + 1510, Rough + Features + 31, Rough + Features + 45,
 		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, Sites + 10806, 1152921545606851078, 2377900644251632702,
 	}
 	for s := range uint64(20) {
@@ -67,7 +67,7 @@ func try(t *testing.T, seed uint64) Result {
 	t.Helper()
 	r := Run(seed, false)
 	if r.Violation != nil {
-		t.Error(Run(seed, true).Tell(storyLines))
+		t.Error(Run(seed, true).Report(traceLines))
 	}
 	return r
 }
@@ -75,21 +75,21 @@ func try(t *testing.T, seed uint64) Result {
 // This test also verifies coverage: the corpus must reach most rules and interrupt every long job with a crash.
 func TestCorpus_KeepsInvariants(t *testing.T) {
 	t.Parallel()
-	reached, struck := map[string]int{}, map[string]int{}
+	reached, interrupted := map[string]int{}, map[string]int{}
 	for _, seed := range corpus() {
 		r := try(t, seed)
 		for id, n := range r.Rules {
 			reached[id] += n
 		}
-		for kind, n := range r.Struck {
-			struck[kind] += n
+		for kind, n := range r.Interrupted {
+			interrupted[kind] += n
 		}
 	}
 	for _, kind := range []election.JobKind{
 		election.JobStart, election.JobPromote, election.JobDemote, election.JobHandOver, election.JobRewind, election.JobClone, election.JobCompare,
 	} {
-		if struck[string(kind)] == 0 {
-			t.Errorf("no crash interrupted a %s job: %v", kind, struck)
+		if interrupted[string(kind)] == 0 {
+			t.Errorf("no crash interrupted a %s job: %v", kind, interrupted)
 		}
 	}
 	for _, id := range []string{
@@ -117,7 +117,7 @@ func TestReplay_PrintsTrace(t *testing.T) {
 		return
 	}
 	r := Run(seed, true)
-	fmt.Println(r.Tell(1 << 30))
+	fmt.Println(r.Report(1 << 30))
 	if r.Violation != nil {
 		t.Errorf("seed %d: %s", seed, r.Violation)
 	}
@@ -130,7 +130,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	// The heap is small, so the cost of garbage collection depends on its frequency. With a much higher percentage the
 	// working set would no longer fit in the CPU caches.
 	defer debug.SetGCPercent(debug.SetGCPercent(400))
-	seeds := asked(seedsVariable, freshSeeds)
+	seeds := envInt(seedsVariable, freshSeeds)
 	used := cpuTime(t)
 	all := tryFresh(t, "seeds", first, seeds)
 	all += tryFresh(t, "seeds with pauses", first|Paused, seeds/4)
@@ -139,12 +139,12 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with slots on standbys", first|Slots|Moved, seeds/8)
 	all += tryFresh(t, "seeds with demotion to a standby cluster", first|Sites, seeds/16)
 	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
-	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Habits, seeds/8)
-	all += tryFresh(t, "long runs", first|Long|Paused, asked(livesVariable, freshLives))
+	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
+	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(), all.Hours()/(cpuTime(t)-used).Minutes())
 }
 
-func asked(variable string, otherwise int) int {
+func envInt(variable string, otherwise int) int {
 	if n, err := strconv.Atoi(os.Getenv(variable)); err == nil {
 		return n
 	}
@@ -156,24 +156,24 @@ func tryFresh(t *testing.T, what string, first uint64, want int) time.Duration {
 	t.Helper()
 	wall := time.Now //nolint:forbidigo // measures the duration of the sweep; no run depends on it
 	begin, used := wall(), cpuTime(t)
-	told := begin
+	lastReport := begin
 	sum := Sweep(first, want, func(sum Totals) {
-		if now := wall(); now.Sub(told) >= tellEvery {
-			told = now
-			fmt.Printf("sim: %d of %d %s in %s: %s\n", sum.Seeds, want, what, now.Sub(begin).Round(time.Second), pace(sum, cpuTime(t)-used))
+		if now := wall(); now.Sub(lastReport) >= progressInterval {
+			lastReport = now
+			fmt.Printf("sim: %d of %d %s in %s: %s\n", sum.Seeds, want, what, now.Sub(begin).Round(time.Second), throughput(sum, cpuTime(t)-used))
 		}
 	})
 	fmt.Printf("sim: %d %s from %d in %s on %d processors: %s; %d commits, %d lost, %d failovers, %d switchovers, slowest recovery %s\n",
-		sum.Seeds, what, first, wall().Sub(begin).Round(100*time.Millisecond), runtime.GOMAXPROCS(0), pace(sum, cpuTime(t)-used),
+		sum.Seeds, what, first, wall().Sub(begin).Round(100*time.Millisecond), runtime.GOMAXPROCS(0), throughput(sum, cpuTime(t)-used),
 		sum.Acked, sum.Lost, sum.Failovers, sum.HandOvers, sum.Slowest)
 	if sum.Failed != nil {
-		t.Error(Run(sum.Failed.Seed, true).Tell(storyLines))
+		t.Error(Run(sum.Failed.Seed, true).Report(traceLines))
 	}
 	return sum.Virtual
 }
 
 // throughput formats the amount of simulation per unit of CPU time.
-func pace(sum Totals, used time.Duration) string {
+func throughput(sum Totals, used time.Duration) string {
 	faults := 0
 	for _, n := range sum.Faults {
 		faults += n
@@ -212,8 +212,8 @@ func TestReplay_IsDeterministic(t *testing.T) {
 			t.Errorf("seed %d: got hash %x after %d events, but %x after %d with tracing", seed, first.Hash, first.Events, second.Hash, second.Events)
 		}
 		third := Run(seed, true)
-		if !slices.Equal(second.Story, third.Story) {
-			t.Errorf("seed %d: the traces differ:\n%s\n---\n%s", seed, strings.Join(second.Story, "\n"), strings.Join(third.Story, "\n"))
+		if !slices.Equal(second.Trace, third.Trace) {
+			t.Errorf("seed %d: the traces differ:\n%s\n---\n%s", seed, strings.Join(second.Trace, "\n"), strings.Join(third.Trace, "\n"))
 		}
 	}
 }

@@ -18,7 +18,7 @@ func (w *World) switchSites() {
 	}
 	w.after(w.between(time.Second, 5*time.Second), w.switchSites)
 	leader := w.node(w.checks.holder)
-	if leader == nil || w.handed {
+	if leader == nil || w.remoteHasWrites {
 		return
 	}
 	r, writes := w.remote, leader.pg.state == srvPrimary
@@ -39,26 +39,26 @@ func (w *World) switchSites() {
 			w.promoteCluster()
 		}
 	case !w.wanted.Standby || leader.pg.state != srvStandby || leader.upstream != election.RemoteCluster:
-	case leader.disk.prefixOf(&r.disk) || w.bug(BugBlindStep):
-		w.handSite(leader)
+	case leader.disk.prefixOf(&r.disk) || w.bug(BugUncheckedDemotion):
+		w.promoteSite(leader)
 	case w.chance(0.2):
 		w.promoteCluster() // the second site does not catch up
 	}
 }
 
 // promoteSite promotes the second site.
-func (w *World) handSite(leader *node) {
+func (w *World) promoteSite(leader *node) {
 	r := w.remote
 	w.note(-1, "the second site is promoted at %s and takes the writes", r.disk.end())
 	missing, first, broken := w.checks.forget(&r.disk)
 	if broken || missing > 0 && leader.disk.holds(first.rec) {
-		w.fail(NothingLost, leader, "the second site lacks acknowledged commits")
+		w.fail(NoCommitLost, leader, "the second site lacks acknowledged commits")
 	}
 	r.pg.upstream = ""
 	r.pg.hangUp()
 	r.branch(r.disk.tl + election.ForeignTimelines + 1)
 	r.disk.signal, r.pg.state = false, srvPrimary
-	w.handed = true
+	w.remoteHasWrites = true
 	for _, n := range w.nodes {
 		w.checks.writable(n)
 	}
@@ -73,13 +73,13 @@ func (c *checks) leadsStandbys(n *node) {
 		return
 	}
 	if _, _, broken := c.forget(&n.disk); broken {
-		c.fail(NothingLost, n, "the standby leader lacks commits that were acknowledged in synchronous mode")
+		c.fail(NoCommitLost, n, "the standby leader lacks commits that were acknowledged in synchronous mode")
 	}
 }
 
-func (s shell) CanArchive(ctx context.Context) error { return s.ArchiveAll(ctx, false) }
+func (s adapter) CanArchive(ctx context.Context) error { return s.ArchiveAll(ctx, false) }
 
-func (s shell) ArchiveAll(_ context.Context, last bool) error {
+func (s adapter) ArchiveAll(_ context.Context, last bool) error {
 	if last {
 		s.n.disk.signal = true
 	} else if s.n.w.chance(0.1) {

@@ -13,7 +13,7 @@ import (
 const feed = "feed"
 
 // SetSlots applies changes to the current slots. Slots never appear as active.
-func (s shell) SetSlots(_ context.Context, c election.SlotChanges) error {
+func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
 	var slots []election.Slot // earlier observations share the old slice
 	end := s.n.disk.end()
 	for _, slot := range s.n.slots {
@@ -39,9 +39,9 @@ func (s shell) SetSlots(_ context.Context, c election.SlotChanges) error {
 	return nil
 }
 
-func (s shell) Status(v *election.View, optime election.LSN) election.Status {
+func (s adapter) Status(v *election.View, optime election.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
-	if s.w.cfg.Habits {
+	if s.w.cfg.Features {
 		s.PublishSlots(&status, v.Now)
 	}
 	return status
@@ -52,7 +52,7 @@ func (n *node) slot(name string) int {
 }
 
 // copySlots copies the leader's logical slots to a standby that is about to start.
-func (s shell) copySlots(v *election.View) {
+func (s adapter) copySlots(v *election.View) {
 	leader := s.w.node(v.Store.Cluster.Leader.Name)
 	for _, w := range s.TrySlots() {
 		if s.n.slot(w.Name) < 0 && s.n.reads(leader) && leader.slot(w.Name) >= 0 {
@@ -73,7 +73,7 @@ func (w *World) readChanges() {
 			continue
 		}
 		if at := n.slots[i].ConfirmedLSN; w.read != 0 && at > w.read {
-			w.fail(ReadsOn, n, "the slot is at %s, but its consumer is at %s", at, w.read)
+			w.fail(SlotSkipsNothing, n, "the slot is at %s, but its consumer is at %s", at, w.read)
 		}
 		n.slots = slices.Clone(n.slots)
 		n.slots[i].ConfirmedLSN, w.read = n.disk.end(), max(w.read, n.disk.end())

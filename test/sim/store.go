@@ -24,12 +24,12 @@ type store struct {
 	// staleUntil is, for each node, the time until which its keep-alives reach a deposed leader.
 	staleUntil []time.Duration
 
-	cluster  *election.Cluster // the last decoded content
-	dirty    []string          // keys changed since the last decoding
-	tries    int               // number of transactions received
-	votes    []election.Vote   // votes compared by the current transaction, if it acquires the leader key
-	gone     []deletion        // deletions of the leader key, for watches
-	watchers []*watcher
+	cluster   *election.Cluster // the last decoded content
+	dirty     []string          // keys changed since the last decoding
+	tries     int               // number of transactions received
+	votes     []election.Vote   // votes compared by the current transaction, if it acquires the leader key
+	deletions []deletion        // deletions of the leader key, for watches
+	watchers  []*watcher
 }
 
 // content is the state that a backup contains.
@@ -63,12 +63,12 @@ func (s *store) find(key string) (int, bool) {
 	return slices.BinarySearchFunc(s.keys, key, func(kv dcs.KV, key string) int { return strings.Compare(kv.Key, key) })
 }
 
-func (s *store) get(key string) (kv dcs.KV, there bool) {
-	i, there := s.find(key)
-	if there {
+func (s *store) get(key string) (kv dcs.KV, exists bool) {
+	i, exists := s.find(key)
+	if exists {
 		kv = s.keys[i]
 	}
-	return kv, there
+	return kv, exists
 }
 
 func (s *store) leaseAt(id election.LeaseID) int {
@@ -171,8 +171,8 @@ func (s *store) apply(t dcs.Txn) (dcs.TxnResult, error) {
 // write commits changes as one revision and notifies the checks and the watches.
 func (s *store) write(ops []dcs.Op) {
 	effect := slices.ContainsFunc(ops, func(op dcs.Op) bool {
-		_, there := s.find(op.Key)
-		return !op.Delete || there
+		_, exists := s.find(op.Key)
+		return !op.Delete || exists
 	})
 	if !effect {
 		return
@@ -187,7 +187,7 @@ func (s *store) write(ops []dcs.Op) {
 	after, has := s.get(dcs.KeyLeader)
 	if before.ModRevision != after.ModRevision {
 		if had && before.CreateRevision != after.CreateRevision {
-			s.gone = append(s.gone, deletion{s.rev, dcs.DecodeLeader(before)})
+			s.deletions = append(s.deletions, deletion{s.rev, dcs.DecodeLeader(before)})
 		}
 		s.w.checks.leaderKey(before, had, after, has)
 	}
@@ -214,13 +214,13 @@ func (s *store) moved(ops []dcs.Op, last *election.Cluster) bool {
 
 func (s *store) change(op dcs.Op) {
 	s.dirty = append(s.dirty, op.Key)
-	i, there := s.find(op.Key)
+	i, exists := s.find(op.Key)
 	is := dcs.KV{Key: op.Key, Value: op.Value, CreateRevision: s.rev, ModRevision: s.rev, Lease: op.Lease}
 	switch {
-	case op.Delete && there:
+	case op.Delete && exists:
 		s.keys = slices.Delete(s.keys, i, i+1)
 	case op.Delete:
-	case there:
+	case exists:
 		is.CreateRevision = s.keys[i].CreateRevision
 		s.keys[i] = is
 	default:
@@ -271,28 +271,28 @@ type delivery struct {
 }
 
 // open starts a watch with the current state. since is the last revision that the agent has seen.
-func (s *store) open(a *agent, since int64, blind bool) *watcher {
+func (s *store) open(a *agent, since int64, compacted bool) *watcher {
 	wt := &watcher{s: s, a: a, seenRev: since}
 	s.watchers = slices.DeleteFunc(s.watchers, func(o *watcher) bool { return o.a == a })
 	s.watchers = append(s.watchers, wt)
-	wt.push(blind)
+	wt.push(compacted)
 	return wt
 }
 
 // push queues the current state. If compacted is set, deletions are listed without their leases, as after a compaction
 // of the watch history.
-func (wt *watcher) push(blind bool) {
+func (wt *watcher) push(compacted bool) {
 	if wt.broken {
 		return
 	}
 	s := wt.s
 	config, _ := s.get(dcs.KeyConfig)
 	d := delivery{era: s.era, cluster: s.decoded(), config: config.Value}
-	for _, g := range s.gone {
+	for _, g := range s.deletions {
 		if wt.seenRev == 0 || g.rev <= wt.seenRev {
 			continue
 		}
-		if blind {
+		if compacted {
 			g.leader = election.Leader{}
 		}
 		d.vanished = append(d.vanished, g.leader)

@@ -45,7 +45,7 @@ func TestStore_IncrementalDecodeMatchesCodec(t *testing.T) {
 // This test applies the same random transactions to the simulated store and the in-memory store.
 func TestStore_MatchesMemoryStore(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	w := NewWorld(1, Calm(1), false)
+	w := NewWorld(1, FaultFree(1), false)
 	defer w.Close()
 	other := memory.NewServer(func() time.Duration { return 0 }).Store("/service/demo")
 	var leases []election.LeaseID
@@ -54,8 +54,8 @@ func TestStore_MatchesMemoryStore(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if mine := w.store.grant(10 * time.Second); mine != g {
-			t.Fatalf("got lease %v, want %v", mine, g)
+		if local := w.store.grant(10 * time.Second); local != g {
+			t.Fatalf("got lease %v, want %v", local, g)
 		}
 		leases = append(leases, g.ID)
 	}
@@ -102,12 +102,12 @@ func TestStore_MatchesMemoryStore(t *testing.T) {
 // An agent must not repeat a write merely because its watch has not delivered that write yet.
 func TestWatch_LagCausesNoRepeatedWrites(t *testing.T) {
 	t.Parallel()
-	cfg := Calm(3)
+	cfg := FaultFree(3)
 	cfg.Failsafe = true
 	w := NewWorld(1, cfg, false)
 	defer w.Close()
-	if !w.runUntil(bootPatience, func() bool { return w.checks.lively() == "" }) {
-		t.Fatalf("the cluster did not bootstrap: %s", w.checks.lively())
+	if !w.runUntil(bootstrapTimeout, func() bool { return w.checks.unconverged() == "" }) {
+		t.Fatalf("the cluster did not bootstrap: %s", w.checks.unconverged())
 	}
 	for _, wt := range w.store.watchers {
 		wt.lag = 5 * time.Second

@@ -43,20 +43,20 @@ func TestScenarios_MatchExpectedOutput(t *testing.T) {
 	for _, path := range paths {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
 			t.Parallel()
-			tellStory(t, path)
+			runScenario(t, path)
 		})
 	}
 }
 
 const dashes = "----"
 
-func tellStory(t *testing.T, path string) {
+func runScenario(t *testing.T, path string) {
 	t.Helper()
 	script, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &stage{t: t}
+	s := &scenario{t: t}
 	defer s.close()
 	var out []string
 	for block := range strings.SplitSeq(strings.TrimSpace(string(script)), "\n\n") {
@@ -68,7 +68,7 @@ func tellStory(t *testing.T, path string) {
 		command := lines[len(lines)-1]
 		got := s.command(command)
 		if got != strings.TrimSpace(want) && os.Getenv("PGHA_SIM_REWRITE") == "" {
-			t.Errorf("%s: %s\ngot:\n%s\nwant:\n%s\n%s", path, command, got, want, lastLines(s.w.story, 60))
+			t.Errorf("%s: %s\ngot:\n%s\nwant:\n%s\n%s", path, command, got, want, lastLines(s.w.trace, 60))
 			return
 		}
 		out = append(out, head+"\n"+dashes+"\n"+got+"\n")
@@ -80,45 +80,45 @@ func tellStory(t *testing.T, path string) {
 	}
 }
 
-func lastLines(story []string, n int) string {
-	return strings.Join(story[max(0, len(story)-n):], "\n")
+func lastLines(trace []string, n int) string {
+	return strings.Join(trace[max(0, len(trace)-n):], "\n")
 }
 
-type stage struct {
+type scenario struct {
 	t *testing.T
 	// ordered lists the nodes in the order of their script names: p (the initial leader), q, r and so on.
-	cast  []*node
-	w     *World
-	mends []func()
-	lost  int
+	ordered []*node
+	w       *World
+	repairs []func()
+	lost    int
 }
 
-func (s *stage) close() {
+func (s *scenario) close() {
 	if s.w != nil {
 		s.w.Close()
 	}
 }
 
-func (s *stage) command(line string) string {
-	var words []string
+func (s *scenario) command(line string) string {
+	var args []string
 	options := map[string]string{}
 	for f := range strings.FieldsSeq(line) {
 		if key, value, ok := strings.Cut(f, "="); ok {
 			options[key] = value
 		} else {
-			words = append(words, f)
+			args = append(args, f)
 		}
 	}
-	if words[0] == "new" {
-		return s.begin(words, options)
+	if args[0] == "new" {
+		return s.begin(args, options)
 	}
 	d, err := time.ParseDuration(options["for"])
 	if err != nil {
 		d = time.Second
 	}
-	out := s.do(words[0], words[1:], d)
+	out := s.do(args[0], args[1:], d)
 	if s.w.violation != nil {
-		s.t.Errorf("%s: %s\n%s", line, s.w.violation, strings.Join(s.w.story, "\n"))
+		s.t.Errorf("%s: %s\n%s", line, s.w.violation, strings.Join(s.w.trace, "\n"))
 		return "VIOLATION: " + s.w.violation.String()
 	}
 	if out == "" {
@@ -127,7 +127,7 @@ func (s *stage) command(line string) string {
 	return out
 }
 
-func (s *stage) number(options map[string]string, key string, usual int) int {
+func (s *scenario) number(options map[string]string, key string, usual int) int {
 	if options[key] == "" {
 		return usual
 	}
@@ -138,37 +138,37 @@ func (s *stage) number(options map[string]string, key string, usual int) int {
 	return n
 }
 
-func (s *stage) begin(words []string, options map[string]string) string {
+func (s *scenario) begin(args []string, options map[string]string) string {
 	s.close()
-	cfg := Calm(s.number(options, "members", 3))
+	cfg := FaultFree(s.number(options, "members", 3))
 	cfg.TTL = time.Duration(s.number(options, "ttl", 10)) * time.Second
 	cfg.Failsafe = options["failsafe"] != ""
 	if options["sync"] != "" {
 		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, Silence: 700 * time.Millisecond}
 	}
 	cfg.ReplicationLag = time.Duration(s.number(options, "lag", 5)) * time.Millisecond
-	*s = stage{t: s.t, w: NewWorld(54, cfg, true)}
-	s.cast = s.w.nodes
-	if len(words) > 1 && words[1] == "empty" {
+	*s = scenario{t: s.t, w: NewWorld(54, cfg, true)}
+	s.ordered = s.w.nodes
+	if len(args) > 1 && args[1] == "empty" {
 		return "ok"
 	}
-	if !s.w.runUntil(bootPatience, func() bool { return s.w.checks.lively() == "" }) {
-		return "not converged: " + s.w.checks.lively()
+	if !s.w.runUntil(bootstrapTimeout, func() bool { return s.w.checks.unconverged() == "" }) {
+		return "not converged: " + s.w.checks.unconverged()
 	}
 	leader := s.node(string(rune('p' + s.w.node(s.w.checks.holder).index)))
-	s.cast = []*node{leader}
+	s.ordered = []*node{leader}
 	for _, n := range s.w.nodes {
 		if n != leader {
-			s.cast = append(s.cast, n)
+			s.ordered = append(s.ordered, n)
 		}
 	}
 	return s.status()
 }
 
-func (s *stage) node(name string) *node {
+func (s *scenario) node(name string) *node {
 	if len(name) == 1 {
-		if i := int(name[0]) - 'p'; i >= 0 && i < len(s.cast) {
-			return s.cast[i]
+		if i := int(name[0]) - 'p'; i >= 0 && i < len(s.ordered) {
+			return s.ordered[i]
 		}
 	}
 	s.t.Fatalf("no node %q", name)
@@ -176,8 +176,8 @@ func (s *stage) node(name string) *node {
 }
 
 // alias returns the script name of a node.
-func (s *stage) alias(n *node) string {
-	for i, c := range s.cast {
+func (s *scenario) alias(n *node) string {
+	for i, c := range s.ordered {
 		if c == n {
 			return string(rune('p' + i))
 		}
@@ -185,47 +185,47 @@ func (s *stage) alias(n *node) string {
 	return "nobody"
 }
 
-func (s *stage) do(cmd string, words []string, lasts time.Duration) string {
+func (s *scenario) do(cmd string, args []string, lasts time.Duration) string {
 	w := s.w
 	switch cmd {
 	case "run":
-		return s.run(s.duration(words[0]))
+		return s.run(s.duration(args[0]))
 	case "settle":
-		return s.settle(s.duration(words[0]))
+		return s.settle(s.duration(args[0]))
 	case "status":
 		return s.status()
 	case "kill":
-		s.node(words[0]).kill(words[1], lasts)
+		s.node(args[0]).kill(args[1], lasts)
 	case "power":
-		if words[1] == "off" {
-			s.node(words[0]).powerOff()
+		if args[1] == "off" {
+			s.node(args[0]).powerOff()
 		} else {
-			s.node(words[0]).powerOn()
+			s.node(args[0]).powerOn()
 		}
 	case "freeze":
-		n := s.node(words[0])
+		n := s.node(args[0])
 		thaw := map[string]func() func(){
 			"agent": n.freezeAgent, "fencer": n.freezeFencer, "server": n.pg.freeze, "node": n.freeze,
-		}[words[1]]()
+		}[args[1]]()
 		w.after(lasts, thaw)
 	case "hold-checkpoint":
-		s.node(words[0]).checkpointAfter = w.now + lasts
+		s.node(args[0]).checkpointAfter = w.now + lasts
 	case "partition":
-		s.partition(strings.Split(strings.Join(words, ""), "|"))
+		s.partition(strings.Split(strings.Join(args, ""), "|"))
 	case "heal":
-		for _, m := range s.mends {
+		for _, m := range s.repairs {
 			m()
 		}
-		s.mends = nil
+		s.repairs = nil
 	case "store":
-		return s.store(words[0], lasts)
+		return s.store(args[0], lasts)
 	default:
-		return s.ask(cmd, words)
+		return s.operate(cmd, args)
 	}
 	return ""
 }
 
-func (s *stage) duration(text string) time.Duration {
+func (s *scenario) duration(text string) time.Duration {
 	d, err := time.ParseDuration(text)
 	if err != nil {
 		s.t.Fatal(err)
@@ -233,23 +233,23 @@ func (s *stage) duration(text string) time.Duration {
 	return d
 }
 
-func (s *stage) ask(cmd string, words []string) string {
+func (s *scenario) operate(cmd string, args []string) string {
 	switch cmd {
 	case "switchover":
-		s.w.request(election.FailoverRequest{Leader: s.node(words[0]).name, Candidate: s.node(words[1]).name})
+		s.w.request(election.FailoverRequest{Leader: s.node(args[0]).name, Candidate: s.node(args[1]).name})
 	case "failover":
-		s.w.request(election.FailoverRequest{Candidate: s.node(words[0]).name})
+		s.w.request(election.FailoverRequest{Candidate: s.node(args[0]).name})
 	case "restart":
-		s.node(words[0]).command(election.CommandRestart)
+		s.node(args[0]).command(election.CommandRestart)
 	case "reinit":
-		s.node(words[0]).command(election.CommandReinit)
+		s.node(args[0]).command(election.CommandReinit)
 	case "stop":
-		s.w.cause("stop agent", s.node(words[0]))
+		s.w.inject("stop agent", s.node(args[0]))
 	case "fail":
-		if words[0] == "rewind" {
+		if args[0] == "rewind" {
 			s.w.cfg.RewindFails = 1
 		} else {
-			s.node(words[1]).fullUntil = s.w.now + 10*time.Second
+			s.node(args[1]).fullUntil = s.w.now + 10*time.Second
 		}
 	default:
 		s.t.Fatalf("unknown command %q", cmd)
@@ -257,7 +257,7 @@ func (s *stage) ask(cmd string, words []string) string {
 	return ""
 }
 
-func (s *stage) store(what string, d time.Duration) string {
+func (s *scenario) store(what string, d time.Duration) string {
 	switch what {
 	case "down":
 		s.w.store.up = false
@@ -272,7 +272,7 @@ func (s *stage) store(what string, d time.Duration) string {
 	return ""
 }
 
-func (s *stage) partition(sides []string) {
+func (s *scenario) partition(sides []string) {
 	index := func(name string) int {
 		if name == "store" {
 			return s.w.store.index()
@@ -281,13 +281,13 @@ func (s *stage) partition(sides []string) {
 	}
 	for x := range strings.SplitSeq(sides[0], ",") {
 		for y := range strings.SplitSeq(sides[1], ",") {
-			s.mends = append(s.mends, s.w.net.severBoth(index(x), index(y)))
+			s.repairs = append(s.repairs, s.w.net.severBoth(index(x), index(y)))
 		}
 	}
 }
 
 // run advances the simulation and reports the longest write outage, in coarse steps.
-func (s *stage) run(d time.Duration) string {
+func (s *scenario) run(d time.Duration) string {
 	w := s.w
 	begin, n := w.now, w.Acked
 	gap, last := time.Duration(0), w.now
@@ -302,7 +302,7 @@ func (s *stage) run(d time.Duration) string {
 	return fmt.Sprintf("%s\nlost: %s", s.writable(gap, w.now-begin), s.losses())
 }
 
-func (s *stage) writable(gap, whole time.Duration) string {
+func (s *scenario) writable(gap, whole time.Duration) string {
 	who := "no node is writable"
 	for _, n := range s.w.nodes {
 		if n.pg.canAck() {
@@ -323,7 +323,7 @@ func (s *stage) writable(gap, whole time.Duration) string {
 	return who + "; outage above 30s"
 }
 
-func (s *stage) losses() string {
+func (s *scenario) losses() string {
 	lost := s.w.Lost - s.lost
 	s.lost = s.w.Lost
 	if lost == 0 {
@@ -332,35 +332,35 @@ func (s *stage) losses() string {
 	return "some, within the bound"
 }
 
-func (s *stage) settle(d time.Duration) string {
-	if !s.w.runUntil(d, func() bool { return s.w.checks.lively() == "" }) {
-		return "not converged: " + s.w.checks.lively()
+func (s *scenario) settle(d time.Duration) string {
+	if !s.w.runUntil(d, func() bool { return s.w.checks.unconverged() == "" }) {
+		return "not converged: " + s.w.checks.unconverged()
 	}
 	return s.status()
 }
 
-func (s *stage) status() string {
+func (s *scenario) status() string {
 	var b strings.Builder
 	k, _ := s.w.store.get(dcs.KeyLeader)
 	fmt.Fprintf(&b, "leader key: %s\n", s.alias(s.w.node(string(k.Value))))
-	for _, n := range s.cast {
+	for _, n := range s.ordered {
 		fmt.Fprintf(&b, "%s: %s\n", s.alias(n), s.describe(n))
 	}
 	return strings.TrimSpace(b.String())
 }
 
-func (s *stage) describe(n *node) string {
+func (s *scenario) describe(n *node) string {
 	switch {
 	case !n.power:
 		return "powered off"
 	case n.pg.canAck():
 		return fmt.Sprintf("primary, timeline %d", n.disk.tl)
 	case n.pg.state == srvStandby && n.pg.stream != nil:
-		aside := ""
-		if len(n.retired) > 0 {
-			aside = ", old data preserved"
+		preserved := ""
+		if len(n.preserved) > 0 {
+			preserved = ", old data preserved"
 		}
-		return fmt.Sprintf("standby, timeline %d, streams from %s%s", n.disk.tl, s.alias(n.pg.stream.from.n), aside)
+		return fmt.Sprintf("standby, timeline %d, streams from %s%s", n.disk.tl, s.alias(n.pg.stream.from.n), preserved)
 	case n.pg.state == srvStandby:
 		return fmt.Sprintf("standby, timeline %d", n.disk.tl)
 	case n.pg.state == srvDown && n.disk.kind == election.DataCluster:

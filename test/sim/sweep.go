@@ -27,7 +27,7 @@ func (t *Totals) add(r Result) {
 
 // Sweep runs n consecutive seeds on all processors. Each run is single-threaded and independent of the other runs. No
 // run is started after a violation. If progress is not nil, it is called with the totals after each run.
-func Sweep(first uint64, n int, tell func(Totals)) Totals {
+func Sweep(first uint64, n int, progress func(Totals)) Totals {
 	total := Totals{Counts: newCounts()}
 	var (
 		mu     sync.Mutex
@@ -43,8 +43,8 @@ func Sweep(first uint64, n int, tell func(Totals)) Totals {
 				failed.Store(failed.Load() || r.Violation != nil)
 				mu.Lock()
 				total.add(r)
-				if tell != nil {
-					tell(total)
+				if progress != nil {
+					progress(total)
 				}
 				mu.Unlock()
 			}

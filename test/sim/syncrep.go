@@ -12,7 +12,7 @@ import (
 // (docs/concepts/safety.md, hazard 13).
 
 // maxWaiters limits the number of sessions that wait for confirmation. Further sessions start no transaction.
-const waitersMost = 6
+const maxWaiters = 6
 
 // syncFiles is the synchronous replication configuration that pgha writes.
 type syncFiles struct {
@@ -62,7 +62,7 @@ func (s *server) load() {
 	s.sync = s.master
 	s.w.checks.crossing(s.n)
 	if s.sync.setting.Wait == 0 {
-		s.letGo(s.disk().end())
+		s.releaseUpTo(s.disk().end())
 	}
 }
 
@@ -99,20 +99,20 @@ func (s *server) release(st *stream) {
 	}
 	if set.Any {
 		slices.Sort(at)
-		s.letGo(at[len(at)-set.Wait])
+		s.releaseUpTo(at[len(at)-set.Wait])
 		return
 	}
-	s.letGo(slices.Min(at[:set.Wait]))
+	s.releaseUpTo(slices.Min(at[:set.Wait]))
 }
 
 // releaseUpTo releases the commits up to lsn.
-func (s *server) letGo(lsn election.LSN) {
+func (s *server) releaseUpTo(lsn election.LSN) {
 	s.released = max(s.released, lsn)
-	s.answer()
+	s.ackReleased()
 }
 
 // ackReleased acknowledges released commits to their clients, unless the backends are suspended.
-func (s *server) answer() {
+func (s *server) ackReleased() {
 	for s.canAck() && len(s.waiters) > 0 && s.waiters[0].end <= s.released {
 		s.w.checks.acked(s.n, s.waiters[0])
 		s.waiters = s.waiters[1:]
@@ -121,7 +121,7 @@ func (s *server) answer() {
 
 // commit runs one client transaction, which is acknowledged immediately or waits for standbys.
 func (s *server) commit() {
-	if !s.canAck() || len(s.waiters) >= waitersMost {
+	if !s.canAck() || len(s.waiters) >= maxWaiters {
 		return
 	}
 	w, d := s.w, s.disk()
@@ -141,7 +141,7 @@ func (st *stream) over() bool { return st.ended || st.from.pid != st.fromPid }
 // reply reports the standby's flush position to its upstream.
 func (st *stream) reply() {
 	n, lsn := st.to.n, st.to.disk().end()
-	n.disk.told = max(n.disk.told, lsn)
+	n.disk.confirmed = max(n.disk.confirmed, lsn)
 	st.from.w.checks.replied(n, st.from.n)
 	st.send(func() {
 		st.acked = max(st.acked, lsn)
@@ -153,26 +153,26 @@ func (st *stream) reply() {
 // possibly late.
 func (st *stream) send(take func()) {
 	w := st.from.w
-	st.wire = max(st.wire, w.now+w.net.delay(st.to.n.index, st.from.n.index))
-	st.carry(st.wire-w.now, w.cfg.WalTimeout, take)
+	st.lastArrival = max(st.lastArrival, w.now+w.net.delay(st.to.n.index, st.from.n.index))
+	st.carry(st.lastArrival-w.now, w.cfg.WalTimeout, take)
 }
 
-func (st *stream) carry(d, patience time.Duration, take func()) {
+func (st *stream) carry(d, timeout time.Duration, take func()) {
 	const again = 300 * time.Millisecond
 	w := st.from.w
 	w.after(d, func() {
 		switch {
 		case st.over() || !st.from.n.power:
 		case st.from.halted():
-			st.carry(again, patience, take)
+			st.carry(again, timeout, take)
 		case w.net.open(st.to.n.index, st.from.n.index):
 			take()
-		case patience <= 0:
+		case timeout <= 0:
 			st.ended = true
 			w.after(w.cfg.WalTimeout, st.close) // the standby times out as well
 		default:
-			st.wire = max(st.wire, w.now+again)
-			st.carry(st.wire-w.now, patience-again, take)
+			st.lastArrival = max(st.lastArrival, w.now+again)
+			st.carry(st.lastArrival-w.now, timeout-again, take)
 		}
 	})
 }

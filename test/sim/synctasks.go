@@ -21,19 +21,19 @@ const (
 )
 
 // LoadSync excludes the standbys that may be ahead. It never takes the shortcut: SetSync loads the setting.
-func (s shell) LoadSync(_ context.Context, _ election.SyncSetting, ahead []string) (bool, error) {
+func (s adapter) LoadSync(_ context.Context, _ election.SyncSetting, ahead []string) (bool, error) {
 	if s.w.cfg.SyncTasks {
 		s.n.sync.excluded = slices.Clone(ahead)
 	}
 	return false, nil
 }
 
-func (s shell) LastObservation() *postgres.Observation { return &s.observed }
+func (s adapter) LastObservation() *postgres.Observation { return &s.observed }
 
-func (s shell) CanAdmit(o postgres.Observation) bool { return len(s.admissible(o)) > 0 }
+func (s adapter) CanAdmit(o postgres.Observation) bool { return len(s.admissible(o)) > 0 }
 
 // admissible returns the excluded standbys of the setting that have flushed WAL of the primary's own timeline.
-func (s shell) admissible(o postgres.Observation) (names []string) {
+func (s adapter) admissible(o postgres.Observation) (names []string) {
 	if o.Role != election.RolePrimary {
 		return nil
 	}
@@ -52,7 +52,7 @@ func (s shell) admissible(o postgres.Observation) (names []string) {
 }
 
 // Admit keeps the version of the files, because the proof of the setting remains valid.
-func (s shell) Admit(ctx context.Context, o postgres.Observation) ([]string, error) {
+func (s adapter) Admit(ctx context.Context, o postgres.Observation) ([]string, error) {
 	s.Sleep(ctx, s.w.between(time.Millisecond, 20*time.Millisecond))
 	if s.n.full() {
 		return nil, errFull
@@ -67,13 +67,13 @@ func (s shell) Admit(ctx context.Context, o postgres.Observation) ([]string, err
 	return names, s.Fencer.Reload(ctx)
 }
 
-func (s shell) Preload(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+func (s adapter) Preload(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
 	return s.SetSync(ctx, setting)
 }
 
-func (s shell) SetPreloaded(run postgres.Life) {
+func (s adapter) SetPreloaded(run postgres.Life) {
 	s.preloaded = run
 	s.w.Rules[ranPreload]++
 }
 
-func (s shell) Preloaded(run postgres.Life) bool { return !s.w.cfg.SyncTasks || s.preloaded == run }
+func (s adapter) Preloaded(run postgres.Life) bool { return !s.w.cfg.SyncTasks || s.preloaded == run }

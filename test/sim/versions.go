@@ -10,18 +10,18 @@ import (
 )
 
 // version is an agent version. Versions differ only in the values that they write; all use the current rules.
-type dialect uint8
+type version uint8
 
 const (
-	dialectPresent dialect = iota
+	versionCurrent version = iota
 	// versionOlder writes the format in internal/dcs/testdata/versions/1.txt, and drops newer fields when it rewrites a
 	// value.
-	dialectEarlier
+	versionOlder
 	// versionNewer writes fields and a key that are unknown to the current version.
-	dialectLater
+	versionNewer
 )
 
-func (d dialect) String() string { return [...]string{"this", "an earlier", "a later"}[d] }
+func (d version) String() string { return [...]string{"this", "an earlier", "a later"}[d] }
 
 // The newer version adds laterField to every object, and writes laterKey.
 const (
@@ -35,36 +35,36 @@ func (w *World) upgrade(n *node) {
 	if w.versions == nil {
 		return
 	}
-	if d := pick(w.versions, dialectPresent, dialectEarlier, dialectLater); d != n.dialect {
-		n.dialect = d
+	if d := pick(w.versions, versionCurrent, versionOlder, versionNewer); d != n.version {
+		n.version = d
 		w.note(n.index, "agent runs %s version", d)
 	}
 }
 
 // encodeTxn returns a transaction as the installed version would write it.
-func (n *node) words(txn dcs.Txn) dcs.Txn {
-	if n.dialect == dialectPresent {
+func (n *node) encodeTxn(txn dcs.Txn) dcs.Txn {
+	if n.version == versionCurrent {
 		return txn
 	}
 	ops := slices.Clone(txn.Then)
 	for i := range ops {
-		ops[i].Value = n.dialect.write(ops[i])
+		ops[i].Value = n.version.write(ops[i])
 	}
-	if n.dialect == dialectLater && slices.ContainsFunc(ops, func(op dcs.Op) bool { return op.Key == dcs.KeyEpoch }) {
+	if n.version == versionNewer && slices.ContainsFunc(ops, func(op dcs.Op) bool { return op.Key == dcs.KeyEpoch }) {
 		ops = append(ops, dcs.Op{Key: laterKey, Value: []byte("{" + laterField + "}")})
 	}
 	txn.Then = ops
 	return txn
 }
 
-func (d dialect) write(op dcs.Op) []byte {
+func (d version) write(op dcs.Op) []byte {
 	switch {
 	case op.Delete || len(op.Value) == 0:
-	case d == dialectEarlier && op.Key == dcs.KeyEpoch:
+	case d == versionOlder && op.Key == dcs.KeyEpoch:
 		r := dcs.DecodeLeaderEpoch(dcs.KV{Value: op.Value})
 		r.StatusRevision = 0
 		return dcs.EncodeLeaderEpoch(r)
-	case d == dialectLater && op.Key != dcs.KeyFailsafe && !strings.HasPrefix(op.Key, dcs.KeyConfig):
+	case d == versionNewer && op.Key != dcs.KeyFailsafe && !strings.HasPrefix(op.Key, dcs.KeyConfig):
 		return addLater(op.Value)
 	}
 	return op.Value
@@ -80,7 +80,7 @@ func addLater(value []byte) []byte {
 }
 
 // dropNewer implements BugNewerUnreadable: it discards a leader epoch that a newer version wrote.
-func (w *World) ignorant(c *election.Cluster) {
+func (w *World) dropNewer(c *election.Cluster) {
 	if k, _ := w.store.get(dcs.KeyEpoch); bytes.Contains(k.Value, []byte(laterField)) {
 		c.LeaderEpoch = election.LeaderEpoch{ModRevision: c.LeaderEpoch.ModRevision}
 	}

@@ -18,17 +18,17 @@ type record struct {
 
 // disk is a data directory.
 type disk struct {
-	kind   election.DataState
-	fresh  bool // an unfinished directory that was created for a bootstrap
-	made   bool // the bootstrap is complete except for removing the marker
-	wal    []record
-	tl     election.Timeline
-	hist   election.History
-	signal bool // standby.signal
-	ctl    wal.ControlData
-	shut   election.LSN // end of the last shutdown checkpoint record
-	data   string       // the data ID
-	told   election.LSN // the highest position that this directory has confirmed
+	kind      election.DataState
+	fresh     bool // an unfinished directory that was created for a bootstrap
+	made      bool // the bootstrap is complete except for removing the marker
+	wal       []record
+	tl        election.Timeline
+	hist      election.History
+	signal    bool // standby.signal
+	ctl       wal.ControlData
+	shut      election.LSN // end of the last shutdown checkpoint record
+	data      string       // the data ID
+	confirmed election.LSN // the highest position that this directory has confirmed
 }
 
 func (d *disk) end() election.LSN {
@@ -77,16 +77,16 @@ func copyOf(src *disk) disk {
 	c.signal = true
 	c.ctl.State = wal.InArchiveRecovery
 	c.ctl.MinRecoveryEndTimeline, c.ctl.MinRecoveryEnd = src.tl, src.end()
-	c.told, c.made, c.fresh = 0, false, false
+	c.confirmed, c.made, c.fresh = 0, false, false
 	return c
 }
 
 // preserve moves the data directory away. The two newest preserved directories are kept.
-func (n *node) retire() {
+func (n *node) preserve() {
 	if n.disk.kind != election.DataEmpty {
-		n.retired = append(n.retired, n.disk)
-		if len(n.retired) > 2 {
-			n.retired = n.retired[len(n.retired)-2:]
+		n.preserved = append(n.preserved, n.disk)
+		if len(n.preserved) > 2 {
+			n.preserved = n.preserved[len(n.preserved)-2:]
 		}
 	}
 	n.disk = disk{kind: election.DataEmpty}

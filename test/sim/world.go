@@ -14,19 +14,19 @@ import (
 type World struct {
 	*engine
 	Counts
-	cfg    Config
-	nodes  []*node
-	store  *store
-	remote *node // the remote cluster of a standby cluster, or nil
-	handed bool  // the remote cluster takes the writes, so no member may be writable
-	net    *network
-	checks *checks
+	cfg             Config
+	nodes           []*node
+	store           *store
+	remote          *node // the remote cluster of a standby cluster, or nil
+	remoteHasWrites bool  // the remote cluster takes the writes, so no member may be writable
+	net             *network
+	checks          *checks
 
 	recording    bool
-	story        []string
+	trace        []string
 	violation    *Violation
 	healed       bool
-	mends        []func()
+	repairs      []func()
 	records      uint64
 	systems      uint64
 	wanted       settings // the configuration that the operators last wrote
@@ -61,12 +61,12 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 		}
 		w.nodes = append(w.nodes, n)
 	}
-	if cfg.Habits {
+	if cfg.Features {
 		w.readChanges()
 	}
 	if cfg.Standby {
 		w.addRemote(w.newDisk(), srvPrimary)
-		w.handed = true
+		w.remoteHasWrites = true
 		w.remoteWrites()
 	}
 	for _, n := range w.nodes {
@@ -76,7 +76,7 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 }
 
 func (w *World) newNode(index int, name string, c clock) *node {
-	n := &node{w: w, index: index, name: name, api: apiURL(name), power: true, clock: c, disk: disk{kind: election.DataEmpty}, answered: map[*node]election.LSN{}}
+	n := &node{w: w, index: index, name: name, api: apiURL(name), power: true, clock: c, disk: disk{kind: election.DataEmpty}, probedLSN: map[*node]election.LSN{}}
 	n.pg.proc, n.fencer.proc = proc{w: w, n: n, name: "server"}, proc{w: w, n: n, name: "fencer"}
 	return n
 }
@@ -126,11 +126,11 @@ func (w *World) newDisk() disk {
 // note adds an event to the trace and to the determinism hash. Node -1 means no particular node.
 func (w *World) note(node int, format string, args ...any) {
 	w.mix(uint64(len(format)*8 + node + 2))
-	w.tell(node, format, args...)
+	w.tracef(node, format, args...)
 }
 
 // tracef adds a line to the trace, if tracing is enabled. It does not affect the hash.
-func (w *World) tell(node int, format string, args ...any) {
+func (w *World) tracef(node int, format string, args ...any) {
 	if !w.recording {
 		return
 	}
@@ -138,7 +138,7 @@ func (w *World) tell(node int, format string, args ...any) {
 	if node >= 0 && node < len(w.nodes) {
 		who = w.nodes[node].name + " "
 	}
-	w.story = append(w.story, line(w.now)+" "+who+fmt.Sprintf(format, args...))
+	w.trace = append(w.trace, line(w.now)+" "+who+fmt.Sprintf(format, args...))
 }
 
 // fail records a violation. The first violation ends the run.
@@ -146,7 +146,7 @@ func (w *World) fail(check string, n *node, format string, args ...any) {
 	if w.violation != nil {
 		return
 	}
-	v := Violation{Check: check, At: w.now, What: fmt.Sprintf(format, args...)}
+	v := Violation{Check: check, At: w.now, Detail: fmt.Sprintf(format, args...)}
 	if n != nil {
 		v.Node = n.name
 	}
@@ -177,9 +177,9 @@ func (w *World) runUntil(d time.Duration, holds func() bool) bool {
 }
 
 // repairAfter schedules the end of a fault. heal may end it earlier.
-func (w *World) mending(d time.Duration, fn func()) {
+func (w *World) repairAfter(d time.Duration, fn func()) {
 	once := sync.OnceFunc(fn)
-	w.mends = append(w.mends, once)
+	w.repairs = append(w.repairs, once)
 	w.after(d, once)
 }
 
@@ -190,10 +190,10 @@ func (w *World) heal() {
 	if !w.cfg.Stays {
 		w.promoteCluster()
 	}
-	for _, m := range w.mends {
+	for _, m := range w.repairs {
 		m()
 	}
-	w.mends = nil
+	w.repairs = nil
 	if !w.store.up {
 		w.store.recover()
 	}

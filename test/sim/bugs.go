@@ -81,7 +81,7 @@ const (
 	BugPreviousIncarnation Bug = "previous incarnation"
 	// /primary returns 200 although the voters may have replaced this leader.
 	BugLate503 Bug = "late 503"
-	// The new set alone is published before its members have all acknowledged commits.
+	// The old set is dropped before the new one has all acknowledged commits.
 	BugPublishEarly       Bug = "publish early"
 	BugLoosenFirst        Bug = "loosen first"              // Commits stop waiting before the sync key forbids a failover.
 	BugReplaceUnpublished Bug = "replace before publishing" // Commits wait for new standbys before those are published.

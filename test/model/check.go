@@ -123,7 +123,8 @@ func (w *world) checkWriters(s *State) violation {
 			s.leases[c.leader.lease.member()].age[c.leader.lease.generation()] > m.tok.age && !w.cfg.ClockStops {
 			return violFence
 		}
-		if m.agentUp() && m.leaderLease.rev != 0 && m.leaderLease.age == fresh && m.tok.armed != 0 && m.server == serverPrimary &&
+		if m.agentUp() && m.leaderLease.rev != 0 && m.leaderLease.age == fresh && m.tok.armed != 0 &&
+			m.server == serverPrimary &&
 			m.job.kind == jobNone {
 			healthy++
 		}

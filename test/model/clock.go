@@ -35,10 +35,12 @@ func (x *expansion) clockSteps(i int) {
 // attached key that other members read. All other leases are assumed to be renewed in time.
 func (w *world) ages(s *State, i int) bool {
 	m := &s.m[i]
-	if l := w.content(s.store).leader; s.left[budLeaderEpochs] == 0 && l.lease != 0 && l.lease.member() == i && (m.leaderLease.rev == l.rev || m.leaderLease.rev == 0) {
+	if l := w.content(s.store).leader; s.left[budLeaderEpochs] == 0 && l.lease != 0 && l.lease.member() == i &&
+		(m.leaderLease.rev == l.rev || m.leaderLease.rev == 0) {
 		return false // the bounds allow no further leader change
 	}
-	if m.leaderLease.rev != 0 || m.tok.armed != 0 || m.kept.status != reqNone || s.ghost.active != 0 && int(s.ghost.member) == i {
+	if m.leaderLease.rev != 0 || m.tok.armed != 0 || m.kept.status != reqNone ||
+		s.ghost.active != 0 && int(s.ghost.member) == i {
 		return true
 	}
 	for _, q := range m.req {
@@ -128,12 +130,14 @@ func (w *world) deadline(s *State, i int) {
 func (w *world) allExpired(s *State) bool {
 	for j := range w.n {
 		t := s.m[j].tok
-		if leaderLease := s.m[j].leaderLease; leaderLease.rev == t.rev && leaderLease.promised < expired && leaderLease.age >= fenceDue {
+		if leaderLease := s.m[j].leaderLease; leaderLease.rev == t.rev && leaderLease.promised < expired &&
+			leaderLease.age >= fenceDue {
 			continue // extended by failsafe promises
 		}
 		for _, q := range s.m[j].req {
 			// This member acquired the deleted key but has not received the response yet.
-			if q.status == reqDone && q.age < fenceDue && w.txn(q.txn).kind.takes() && q.rev != w.content(s.store).leader.rev {
+			if q.status == reqDone && q.age < fenceDue && w.txn(q.txn).kind.takes() &&
+				q.rev != w.content(s.store).leader.rev {
 				return false
 			}
 		}
@@ -168,7 +172,8 @@ func (w *world) expire(s *State, l leaseID) {
 // provable reports whether a renewal would confirm the leader lease now.
 func (w *world) provable(s *State, i int) bool {
 	m, l := &s.m[i], w.content(s.store).leader
-	return l.rev == m.leaderLease.rev && (l.lease == m.leaderLease.lease || w.cfg.Bug == BugStaleLease) || w.cfg.Bug == BugKeepAliveAlone
+	return l.rev == m.leaderLease.rev && (l.lease == m.leaderLease.lease || w.cfg.Bug == BugStaleLease) ||
+		w.cfg.Bug == BugKeepAliveAlone
 }
 
 // mayRenew reports whether a renewal can start.
@@ -177,7 +182,8 @@ func (w *world) mayRenew(s *State, i int) bool {
 	if m.lease == 0 || !s.leaseAlive(m.lease) || w.cfg.NoRenew {
 		return false
 	}
-	return m.leaderLease.rev == 0 || min(m.leaderLease.age, m.leaderLease.promised) < demoteDue && m.leaderLease.lease == m.lease && w.provable(s, i)
+	return m.leaderLease.rev == 0 ||
+		min(m.leaderLease.age, m.leaderLease.promised) < demoteDue && m.leaderLease.lease == m.lease && w.provable(s, i)
 }
 
 // renew performs a renewal as one atomic step. The lease is dated from the start of the renewal.
@@ -245,7 +251,8 @@ func (s *State) usedLease(l leaseID, w *world) bool {
 	for i := range w.n {
 		m := &s.m[i]
 		c := w.content(m.snap)
-		if m.tok.lease == l || m.leaderLease.lease == l || m.gap.lease == l || c.leader.lease == l || c.leaderEpoch.lease == l {
+		if m.tok.lease == l || m.leaderLease.lease == l || m.gap.lease == l || c.leader.lease == l ||
+			c.leaderEpoch.lease == l {
 			return true
 		}
 		for _, o := range c.offers {
@@ -337,9 +344,10 @@ func (w *world) endAgent(s *State, i int) {
 	}
 	keep := *m
 	*m = member{
-		tok: keep.tok, promise: w.keptPromise(keep.promise), frozen: keep.frozen, cut: keep.cut, server: keep.server, clean: keep.clean,
-		signal: keep.signal, lag: keep.lag, wal: keep.wal, up: keep.up, recv: keep.recv, conn: keep.conn, data: keep.data, pub: keep.pub,
-		now: keep.now, before: keep.before, frz: keep.frz, noSync: keep.noSync,
+		tok: keep.tok, promise: w.keptPromise(keep.promise), frozen: keep.frozen, cut: keep.cut, server: keep.server,
+		clean: keep.clean, signal: keep.signal, lag: keep.lag, wal: keep.wal, up: keep.up, recv: keep.recv,
+		conn: keep.conn, data: keep.data, pub: keep.pub, now: keep.now, before: keep.before, frz: keep.frz,
+		noSync: keep.noSync,
 	}
 	m.leaderLease.promised = expired
 }

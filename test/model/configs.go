@@ -56,8 +56,8 @@ func faulty() []Config {
 // the leader only because of a counted fault.
 func allFaults(wait, faults int, left map[budget]int) Config {
 	c := quorum(3, wait, map[budget]int{
-		budFaults: faults, budAgentKill: 1, budServerCrash: 1, budUnknown: 1, budFreezeNode: faults, budPartition: faults, budStuck: 1,
-		budReclone: 1, budFreeze: 2 * (3 - wait), budLeaderEpochs: 2, budCommit: 1,
+		budFaults: faults, budAgentKill: 1, budServerCrash: 1, budUnknown: 1, budFreezeNode: faults,
+		budPartition: faults, budStuck: 1, budReclone: 1, budFreeze: 2 * (3 - wait), budLeaderEpochs: 2, budCommit: 1,
 	})
 	maps.Copy(c.Left, left)
 	return c.but(func(c *Config) { c.Prompt, c.Caused = true, true })
@@ -111,7 +111,9 @@ func Configs() []Config {
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budAgentKill: 1}),
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budServerCrash: 1}),
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budFreezeNode: 1}),
-		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budReclone: 1}).but(func(c *Config) { c.OldCopies = true }),
+		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budReclone: 1}).but(func(c *Config) {
+			c.OldCopies = true
+		}),
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 3}),
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 1, budUnknown: 1}),
 		quorum(3, 2, map[budget]int{budCommit: 1, budFreeze: 1, budAgentKill: 1}),
@@ -130,11 +132,15 @@ func Configs() []Config {
 		quorum(3, 1, map[budget]int{budNoSync: 1, budFreeze: 2}),
 		quorum(3, 1, map[budget]int{budCut: 2, budAbsent: 2, budCommit: 1}).but(tail),
 		chosen(map[budget]int{budCut: 1, budAbsent: 1, budCommit: 1, budFreeze: 1}),
-		chosen(map[budget]int{budCut: 2, budAbsent: 2, budCommit: 1}).but(func(c *Config) { c.Strict, c.Tail = true, true }),
+		chosen(map[budget]int{budCut: 2, budAbsent: 2, budCommit: 1}).but(func(c *Config) {
+			c.Strict, c.Tail = true, true
+		}),
 		// A switchover that races with a quorum failover, also with time.
 		quorum(3, 2, map[budget]int{budSwitchover: 1, budFreeze: 1}),
 		quorum(2, 1, map[budget]int{budSwitchover: 1, budFreeze: 1, budCommit: 1}).but(time),
-		quorum(2, 1, map[budget]int{budFreeze: 1, budCommit: 1, budFreezeNode: 1}).but(func(c *Config) { c.Clock, c.ClockStops = true, true }),
+		quorum(2, 1, map[budget]int{budFreeze: 1, budCommit: 1, budFreezeNode: 1}).but(func(c *Config) {
+			c.Clock, c.ClockStops = true, true
+		}),
 		// An operator deletes the new leader's key before the previous leader has noticed the failover.
 		quorum(3, 2, map[budget]int{budDelete: 1, budFreeze: 1, budLeaderEpochs: 2}).but(time),
 		// Asynchronous mode.

@@ -55,7 +55,8 @@ func (w *world) describeStep(s, next *State, t step) string {
 	then := *s
 	switch t.kind {
 	case stDecide:
-		return fmt.Sprintf("%s %sdecides: %s%s", who, leaderStatus(t.arg), w.decision(&then, i, leaderStatus(t.arg)), w.serverChange(m, n))
+		return fmt.Sprintf("%s %sdecides: %s%s", who, leaderStatus(t.arg), w.decision(&then, i, leaderStatus(t.arg)),
+			w.serverChange(m, n))
 	case stRefresh:
 		w.refresh(&then, i)
 		return fmt.Sprintf("%s sees %s; it %sdecides: %s%s", who, w.describe(next.store), leaderStatus(t.arg),
@@ -65,22 +66,27 @@ func (w *world) describeStep(s, next *State, t step) string {
 	case stJob:
 		return fmt.Sprintf("%s's job (%s) advances%s", who, jobName(m.job.kind), w.serverChange(m, n))
 	case stExecute:
-		return fmt.Sprintf("the store executes %q of %s%s and responds", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
+		return fmt.Sprintf("the store executes %q of %s%s and responds", w.txn(m.req[t.arg].txn).name, who,
+			w.outcome(s, next))
 	case stProcess:
-		return fmt.Sprintf("the store executes %q of %s%s; the response is in flight", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
+		return fmt.Sprintf("the store executes %q of %s%s; the response is in flight", w.txn(m.req[t.arg].txn).name,
+			who, w.outcome(s, next))
 	case stResponse:
 		return fmt.Sprintf("%s receives the response to %q", who, w.txn(m.req[t.arg].txn).name)
 	case stLostDone:
-		return fmt.Sprintf("the store executes %q of %s%s, but the response is lost", w.txn(m.req[t.arg].txn).name, who, w.outcome(s, next))
+		return fmt.Sprintf("the store executes %q of %s%s, but the response is lost", w.txn(m.req[t.arg].txn).name, who,
+			w.outcome(s, next))
 	case stLostLate:
-		return fmt.Sprintf("%q of %s is delayed; %s times out with an unknown outcome", w.txn(m.req[t.arg].txn).name, who, who)
+		return fmt.Sprintf("%q of %s is delayed; %s times out with an unknown outcome", w.txn(m.req[t.arg].txn).name,
+			who, who)
 	case stLate:
 		tx := w.txn(s.late[t.arg])
 		return fmt.Sprintf("the late %q of %s arrives%s", tx.name, nameOf(tx.owner), w.outcome(s, next))
 	case stProbes:
 		status := leaderStatus(t.who >> 4)
 		w.collectResponses(&then, i, int(t.arg&15), int(t.arg>>4))
-		return fmt.Sprintf("%s probes its peers; %s responded%s, and it %sdecides: %s%s", who, list(namesOf(t.arg&15)), alsoLost(t.arg>>4), status,
+		return fmt.Sprintf("%s probes its peers; %s responded%s, and it %sdecides: %s%s", who, list(namesOf(t.arg&15)),
+			alsoLost(t.arg>>4), status,
 			w.decision(&then, i, status), w.serverChange(m, n))
 	case stWrite:
 		return fmt.Sprintf("a client writes commit %d on %s", t.arg+1, who)
@@ -141,18 +147,40 @@ func describeFault(t step, who string) string {
 // stepText returns the format string for a simple step.
 func stepText(k stepKind) string {
 	text := map[stepKind]string{
-		stInvalidate: "%s rewrites its key so that the request with an unknown outcome cannot commit",
-		stPromoted:   "%s's server ends recovery", stStopped: "%s's server has shut down", stCleared: "the remaining processes of %s's server exit",
-		stReplayed: "%s's server has replayed all local WAL", stProveFrozen: "%s's freeze is verified",
-		stSetSync: "%s's server reloads the new setting", stUnproven: "the verification of %s's setting times out", stProveSync: "%s's setting is verified as applied", stTick: "time passes for %s",
-		stRenew: "%s renews its lease", stRenewSent: "the store executes %s's renewal; the response is in flight",
-		stRenewed: "%s receives the response to its renewal", stExpire: "a lease of %s expires", stWaited: "%s's wait after the key deletion ends",
-		stLeaseLost: "%s detects that its lease has expired", stGrant: "%s gets a new lease", stKillAgent: "%s's agent is killed",
-		stStartAgent: "%s's agent starts", stCrash: "%s's postmaster is killed", stFreezeNode: "%s's node freezes",
-		stThawNode: "%s's node thaws", stCut: "replication to %s is cut", stHeal: "replication to %s is restored",
-		stGhost:   "%s's node is partitioned permanently, and another node with the same name starts",
-		stReclone: "%s's disk is replaced by an empty one", stNoSync: "%s's nosync tag is toggled", stAbsent: "%s has not streamed for a while", stPublish: "%s publishes its new data ID", stRoundDone: "%s's failsafe round ends", stPromiseExpired: "%s's promise expires", stRestore: "%s restores a record from the archive",
-		stPartition: "%s is partitioned from the other members", stStuck: "%s's watch is stuck",
+		stInvalidate:     "%s rewrites its key so that the request with an unknown outcome cannot commit",
+		stPromoted:       "%s's server ends recovery",
+		stStopped:        "%s's server has shut down",
+		stCleared:        "the remaining processes of %s's server exit",
+		stReplayed:       "%s's server has replayed all local WAL",
+		stProveFrozen:    "%s's freeze is verified",
+		stSetSync:        "%s's server reloads the new setting",
+		stUnproven:       "the verification of %s's setting times out",
+		stProveSync:      "%s's setting is verified as applied",
+		stTick:           "time passes for %s",
+		stRenew:          "%s renews its lease",
+		stRenewSent:      "the store executes %s's renewal; the response is in flight",
+		stRenewed:        "%s receives the response to its renewal",
+		stExpire:         "a lease of %s expires",
+		stWaited:         "%s's wait after the key deletion ends",
+		stLeaseLost:      "%s detects that its lease has expired",
+		stGrant:          "%s gets a new lease",
+		stKillAgent:      "%s's agent is killed",
+		stStartAgent:     "%s's agent starts",
+		stCrash:          "%s's postmaster is killed",
+		stFreezeNode:     "%s's node freezes",
+		stThawNode:       "%s's node thaws",
+		stCut:            "replication to %s is cut",
+		stHeal:           "replication to %s is restored",
+		stGhost:          "%s's node is partitioned permanently, and another node with the same name starts",
+		stReclone:        "%s's disk is replaced by an empty one",
+		stNoSync:         "%s's nosync tag is toggled",
+		stAbsent:         "%s has not streamed for a while",
+		stPublish:        "%s publishes its new data ID",
+		stRoundDone:      "%s's failsafe round ends",
+		stPromiseExpired: "%s's promise expires",
+		stRestore:        "%s restores a record from the archive",
+		stPartition:      "%s is partitioned from the other members",
+		stStuck:          "%s's watch is stuck",
 	}
 	if s, ok := text[k]; ok {
 		return s
@@ -161,7 +189,8 @@ func stepText(k stepKind) string {
 }
 
 func jobName(k jobKind) string {
-	return [...]string{"nothing", "start as standby", "start as primary", "promote", "demote", "stop", "hand over", "compare", "rewind", "clone"}[k]
+	return [...]string{"nothing", "start as standby", "start as primary", "promote", "demote", "stop", "hand over",
+		"compare", "rewind", "clone"}[k]
 }
 
 func (w *world) serverChange(m, n *member) string {
@@ -183,7 +212,8 @@ func (w *world) serverChange(m, n *member) string {
 }
 
 func serverName(k serverState) string {
-	return [...]string{"down", "a standby", "being promoted", "a primary", "shutting down", "dead, with orphaned backends"}[k]
+	return [...]string{"down", "a standby", "being promoted", "a primary", "shutting down",
+		"dead, with orphaned backends"}[k]
 }
 
 // outcome describes the changes that a transaction made.
@@ -198,7 +228,8 @@ func (w *world) describe(r ref) string {
 	c := w.content(r)
 	var parts []string
 	if c.leader.name != 0 {
-		parts = append(parts, fmt.Sprintf("leader %s at revision %d, epoch %d", nameOrNone(c.leader.name), c.leader.rev, c.leaderEpoch.epoch))
+		parts = append(parts, fmt.Sprintf("leader %s at revision %d, epoch %d", nameOrNone(c.leader.name), c.leader.rev,
+			c.leaderEpoch.epoch))
 	} else {
 		parts = append(parts, "no leader")
 	}
@@ -232,7 +263,8 @@ func (k *syncKey) String() string {
 		return out + " without votes"
 	}
 	for i := range k.sets {
-		out += fmt.Sprintf(" {%s wait %d quorum %d}", strings.Join(namesOf(k.set[i].mask), ","), k.set[i].wait, k.set[i].quorum)
+		out += fmt.Sprintf(" {%s wait %d quorum %d}", strings.Join(namesOf(k.set[i].mask), ","), k.set[i].wait,
+			k.set[i].quorum)
 	}
 	if k.sets == 0 {
 		out += " with no voters"

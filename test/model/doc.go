@@ -66,7 +66,7 @@
 //
 // # Invariants
 //
-// The numbers refer to docs/concepts/safety.md. These invariants are checked in every state:
+// The simulator uses the same numbers. These invariants are checked in every state:
 //
 //   - I-01: each new leader has a new epoch.
 //   - I-02: the fencer's deadline is no later than the lease expiry.

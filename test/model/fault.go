@@ -67,7 +67,8 @@ func (x *expansion) dataFaults(i int) {
 	if x.s.left[budReclone] > 0 {
 		x.do(stReclone, i, 0, func(s *State) bool {
 			m := &s.m[i]
-			if m.server != serverStandby && m.server != serverDown || m.leaderLease.rev != 0 || m.wal.n == 0 || !w.spend(s, budReclone) {
+			if m.server != serverStandby && m.server != serverDown || m.leaderLease.rev != 0 || m.wal.n == 0 ||
+				!w.spend(s, budReclone) {
 				return false
 			}
 			w.kill(s, i)
@@ -79,7 +80,8 @@ func (x *expansion) dataFaults(i int) {
 	if x.s.left[budReclone] > 0 && w.cfg.OldCopies {
 		x.do(stReclone, i, 1, func(s *State) bool {
 			m := &s.m[i]
-			if m.server != serverStandby && m.server != serverDown || m.leaderLease.rev != 0 || m.wal.n < 2 || !w.spend(s, budReclone) {
+			if m.server != serverStandby && m.server != serverDown || m.leaderLease.rev != 0 || m.wal.n < 2 ||
+				!w.spend(s, budReclone) {
 				return false
 			}
 			w.kill(s, i)

@@ -215,7 +215,8 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 		m.job.phase = phaseFailed
 		return true
 	}
-	end, act := lsnOf(m.job.end), election.HandOver{Candidate: offer.Name, OfferRevision: offer.ModRevision, Sync: w.syncOf(m.job.sync)}
+	end, act := lsnOf(m.job.end),
+		election.HandOver{Candidate: offer.Name, OfferRevision: offer.ModRevision, Sync: w.syncOf(m.job.sync)}
 	txn, _ := dcs.HandOverTo(&v, act, end, end, election.Timeline(m.wal.timeline())) // fails only if the offer differs
 	t := transaction{kind: txnHandOver, owner: i, name: "hand over", txn: txn}
 	w.injectTxn(&t)
@@ -244,7 +245,8 @@ func (w *world) invalidate(s *State, i int) {
 	}
 	m.giving, m.gave = 0, 0
 	if w.cfg.Bug == BugTakesBack && !kept && m.job.kind == jobHandOver && s.leaseAlive(m.leaderLease.lease) {
-		w.execute(s, dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte(nameOf(i)), Lease: election.LeaseID(m.leaderLease.lease)}}})
+		w.execute(s, dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte(nameOf(i)),
+			Lease: election.LeaseID(m.leaderLease.lease)}}})
 		m.leaderLease.rev, m.job.phase = w.content(s.store).leader.rev, phaseFailed
 		return
 	}

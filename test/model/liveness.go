@@ -116,7 +116,8 @@ func converged(w *world, s *State) bool {
 	for i := range w.n {
 		m := &s.m[i]
 		if i == h {
-			if m.server != serverPrimary || m.leaderLease.rev != c.leader.rev || min(m.leaderLease.age, m.leaderLease.promised) >= demoteDue {
+			if m.server != serverPrimary || m.leaderLease.rev != c.leader.rev ||
+				min(m.leaderLease.age, m.leaderLease.promised) >= demoteDue {
 				return false
 			}
 			continue
@@ -136,5 +137,6 @@ func converged(w *world, s *State) bool {
 	// Either exactly one set is published and commits wait for it, or no standby is available.
 	k, m := &c.sync, &s.m[h]
 	return k.leader == c.leader.name &&
-		(k.sets == 1 && m.isApplied != 0 && k.set[0].wait == m.now.wait && k.set[0].mask == m.now.mask || k.sets == 0 && m.now.wait == 0)
+		(k.sets == 1 && m.isApplied != 0 && k.set[0].wait == m.now.wait && k.set[0].mask == m.now.mask ||
+			k.sets == 0 && m.now.wait == 0)
 }

@@ -24,7 +24,8 @@ func (w *world) reduce(s *State) {
 	}
 	if w.cfg.Left[budFaults] > 0 && s.left[budFaults] == 0 || s.stable.who != 0 {
 		for b := range s.left {
-			if budget(b).fault() || s.stable.who != 0 && budget(b) != budFreeze && budget(b) != budVote && budget(b) != budLeaderEpochs {
+			if budget(b).fault() ||
+				s.stable.who != 0 && budget(b) != budFreeze && budget(b) != budVote && budget(b) != budLeaderEpochs {
 				s.left[b] = 0 // the remaining budget can no longer be used
 			}
 		}
@@ -130,7 +131,8 @@ func (w *world) settle(m *member) {
 func (w *world) idle(s *State, i int) {
 	leaderLease := s.m[i].leaderLease
 	for g := range s.leases[i].age {
-		if l := mkLease(i, g); !s.leaseAlive(l) || !w.isAttached(s, l) && (leaderLease.rev == 0 || l != s.m[i].lease && l != leaderLease.lease) {
+		if l := mkLease(i, g); !s.leaseAlive(l) ||
+			!w.isAttached(s, l) && (leaderLease.rev == 0 || l != s.m[i].lease && l != leaderLease.lease) {
 			s.leases[i].age[g] = fresh
 		}
 	}

@@ -34,7 +34,8 @@ func TestReduce_PreservesResults(t *testing.T) {
 		}
 		compared++
 		t.Logf("%s: %d states of %d", c.Name, small.States, full.States)
-		if small.Violation != full.Violation || (small.Good == 0) != (full.Good == 0) || (small.Bad == 0) != (full.Bad == 0) {
+		if small.Violation != full.Violation || (small.Good == 0) != (full.Good == 0) ||
+			(small.Bad == 0) != (full.Bad == 0) {
 			t.Errorf("%s\nwithout reductions: %s", small, full)
 		}
 	}

@@ -365,7 +365,8 @@ func (b budget) String() string {
 	return [...]string{
 		"commits", "agent restarts", "server crashes", "unknown outcomes", "node freezes",
 		"replication cuts", "switchovers", "manual failovers", "deleted leader keys", "duplicated nodes", "re-clones",
-		"voter freezes", "leader changes", "lost probes", "set changes", "dropped voters", "archived records", "failsafe rounds", "votes",
+		"voter freezes", "leader changes", "lost probes", "set changes", "dropped voters", "archived records",
+		"failsafe rounds", "votes",
 		"partitions", "stuck watches", "faults",
 	}[b]
 }

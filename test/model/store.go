@@ -301,12 +301,13 @@ func (c *content) put(op dcs.Op, rev revision) {
 	case dcs.KeyEpoch:
 		r := dcs.DecodeLeaderEpoch(kv)
 		c.leaderEpoch = epochKey{
-			epoch: uint8(r.Epoch), holder: plusOne(r.Holder), parent: uint8(r.ParentTimeline), next: uint8(r.NextTimeline),
-			pos: posOf(r.LSN), lease: leaseID(r.Lease), rev: rev,
+			epoch: uint8(r.Epoch), holder: plusOne(r.Holder), parent: uint8(r.ParentTimeline),
+			next: uint8(r.NextTimeline), pos: posOf(r.LSN), lease: leaseID(r.Lease), rev: rev,
 		}
 	case dcs.KeyRelease:
 		r := dcs.DecodeRelease(kv)
-		c.release = releaseKey{of: revision(r.LeaderRevision), name: plusOne(r.Name), pos: posOf(r.Checkpoint), tli: uint8(r.Timeline), rev: rev}
+		c.release = releaseKey{of: revision(r.LeaderRevision), name: plusOne(r.Name), pos: posOf(r.Checkpoint),
+			tli: uint8(r.Timeline), rev: rev}
 	case dcs.KeyFailover:
 		f := dcs.DecodeFailover(kv)
 		c.failover = failoverKey{leader: plusOne(f.Leader), candidate: plusOne(f.Candidate), rev: rev}
@@ -413,7 +414,8 @@ func (c *content) cluster() election.Cluster {
 		Timeline: election.Timeline(c.release.tli), ModRevision: int64(c.release.rev),
 	}
 	out.Failover = election.FailoverRequest{
-		Leader: nameOrNone(c.failover.leader), Candidate: nameOrNone(c.failover.candidate), ModRevision: int64(c.failover.rev),
+		Leader: nameOrNone(c.failover.leader), Candidate: nameOrNone(c.failover.candidate),
+		ModRevision: int64(c.failover.rev),
 	}
 	out.Status = election.Status{Optime: lsnOf(c.status.pos), ModRevision: int64(c.status.rev)}
 	if c.sync.present != 0 {

@@ -62,7 +62,8 @@ func (s *State) streams(i int) bool {
 		return false
 	}
 	u := &s.m[m.recv-1]
-	if u.frozen != 0 || u.cut == 2 || u.server != serverPrimary && u.server != serverStandby && u.server != serverStopping {
+	if u.frozen != 0 || u.cut == 2 ||
+		u.server != serverPrimary && u.server != serverStandby && u.server != serverStopping {
 		return false
 	}
 	return m.wal.n <= u.wal.end(m.wal.timeline())
@@ -72,10 +73,12 @@ func (s *State) streams(i int) bool {
 func (w *world) key(s *State, i int) viewKey {
 	m := &s.m[i]
 	k := viewKey{
-		self: uint8(i), snap: m.snap, gap: m.gap, leaderLease: m.leaderLease, lease: m.lease, job: m.job, probes: m.probes, lost: m.lost,
-		handFail: m.handFail, div: m.div, divFor: m.divFor, isApplied: m.isApplied, barrier: m.barrier, dataIDs: m.dataIDs, round: m.round, racing: m.racing, writing: m.writing, syncRev: m.syncRev, changing: m.changing,
-		tok: m.tok, promise: m.promise, server: m.server, clean: m.clean, signal: m.signal, end: m.wal.n, whole: m.wal.n, tip: m.wal.timeline(),
-		timeline: m.wal.timeline(), up: m.up, data: m.data, now: m.now, frz: m.frz, voteSent: m.voteSent,
+		self: uint8(i), snap: m.snap, gap: m.gap, leaderLease: m.leaderLease, lease: m.lease, job: m.job,
+		probes: m.probes, lost: m.lost, handFail: m.handFail, div: m.div, divFor: m.divFor, isApplied: m.isApplied,
+		barrier: m.barrier, dataIDs: m.dataIDs, round: m.round, racing: m.racing, writing: m.writing,
+		syncRev: m.syncRev, changing: m.changing, tok: m.tok, promise: m.promise, server: m.server, clean: m.clean,
+		signal: m.signal, end: m.wal.n, whole: m.wal.n, tip: m.wal.timeline(), timeline: m.wal.timeline(), up: m.up,
+		data: m.data, now: m.now, frz: m.frz, voteSent: m.voteSent,
 	}
 	if m.lag != 0 && k.end > 1 {
 		k.end--
@@ -114,7 +117,8 @@ func (w *world) view(k *viewKey) election.View {
 		Policy: election.Policy{
 			TTL: worldTTL, Margin: w.margin, LoopWait: 10 * time.Second, MaximumLag: 1 << 40, UseRewind: true,
 			PrimaryStartTimeout: 300 * time.Second, FailsafeMode: w.cfg.Failsafe,
-			Sync: election.SyncPolicy{Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes, Silence: failoverTimeout},
+			Sync: election.SyncPolicy{Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes,
+				Silence: failoverTimeout},
 		},
 		Fencer: election.Fencer{Alive: true, Armed: k.tok.armed != 0},
 	}
@@ -176,9 +180,9 @@ func (w *world) viewMembers(k *viewKey, v *election.View) {
 			p.role = flag(k.server == serverPrimary)
 		}
 		m := election.Member{
-			Name: nameOf(j), ConnURL: connURL(nameOf(j)), APIURL: apiURL(nameOf(j)), State: election.StateStopped, Role: "replica",
-			Version: "4.1.4", PghaVersion: "1", DataID: dataID(j, p.data), Lease: election.LeaseID(p.lease),
-			Tags: w.tags(k, j), ModRevision: 1,
+			Name: nameOf(j), ConnURL: connURL(nameOf(j)), APIURL: apiURL(nameOf(j)), State: election.StateStopped,
+			Role: "replica", Version: "4.1.4", PghaVersion: "1", DataID: dataID(j, p.data),
+			Lease: election.LeaseID(p.lease), Tags: w.tags(k, j), ModRevision: 1,
 		}
 		if p.up != 0 {
 			m.State = election.StateRunning
@@ -207,8 +211,8 @@ func (w *world) viewLocal(k *viewKey, v *election.View) {
 	l := election.Local{
 		Data: election.DataCluster, SystemID: systemID, At: worldNow, Since: worldNow - time.Minute,
 		Signal: k.signal != 0, CleanShutdown: election.KnownBool(k.clean != 0), Timeline: election.Timeline(k.timeline),
-		LSN: lsnOf(k.end), Upstream: nameOrNone(k.up), UpstreamConnURL: connURL(nameOrNone(k.up)), Streaming: k.streams != 0,
-		Divergence: election.Divergence(k.div), DivergenceFor: int64(k.divFor), ConfigRev: 1,
+		LSN: lsnOf(k.end), Upstream: nameOrNone(k.up), UpstreamConnURL: connURL(nameOrNone(k.up)),
+		Streaming: k.streams != 0, Divergence: election.Divergence(k.div), DivergenceFor: int64(k.divFor), ConfigRev: 1,
 		DataID: dataID(int(k.self), k.data), PromotedCheckpoint: election.Yes,
 	}
 	switch k.server {
@@ -232,7 +236,8 @@ func (w *world) viewLocal(k *viewKey, v *election.View) {
 	if k.server == serverPrimary {
 		for j := range w.n {
 			if k.senders[j] != 0 {
-				l.Walsenders = append(l.Walsenders, election.Walsender{Name: nameOf(j), State: "streaming", LSN: lsnOf(k.senders[j])})
+				l.Walsenders = append(l.Walsenders,
+					election.Walsender{Name: nameOf(j), State: "streaming", LSN: lsnOf(k.senders[j])})
 			}
 			if j != int(k.self) && k.absent&(1<<j) == 0 {
 				l.Streamed = append(l.Streamed, election.Streamed{Name: nameOf(j), At: worldNow - 100*time.Millisecond})
@@ -248,14 +253,15 @@ func (w *world) viewLocal(k *viewKey, v *election.View) {
 
 func (w *world) viewJob(k *viewKey, v *election.View) {
 	kinds := map[jobKind]election.JobKind{
-		jobStandby: election.JobStart, jobStart: election.JobStart, jobPromote: election.JobPromote, jobDemote: election.JobDemote,
-		jobStop: election.JobStop, jobHandOver: election.JobHandOver, jobCompare: election.JobCompare, jobRewind: election.JobRewind,
-		jobClone: election.JobClone,
+		jobStandby: election.JobStart, jobStart: election.JobStart, jobPromote: election.JobPromote,
+		jobDemote: election.JobDemote, jobStop: election.JobStop, jobHandOver: election.JobHandOver,
+		jobCompare: election.JobCompare, jobRewind: election.JobRewind, jobClone: election.JobClone,
 	}
 	if k.job.kind != jobNone {
 		v.Job = election.Job{
-			Kind: kinds[k.job.kind], Since: worldNow - time.Second, Writable: k.job.kind == jobStart || k.job.kind == jobPromote,
-			Cancelling: k.job.cancel != 0, For: int64(k.job.forRev),
+			Kind: kinds[k.job.kind], Since: worldNow - time.Second,
+			Writable: k.job.kind == jobStart || k.job.kind == jobPromote, Cancelling: k.job.cancel != 0,
+			For: int64(k.job.forRev),
 		}
 		if k.job.kind == jobClone {
 			v.Job.Detail = nameOrNone(k.job.arg)
@@ -263,8 +269,8 @@ func (w *world) viewJob(k *viewKey, v *election.View) {
 	}
 	if k.handFail != 0 {
 		v.Results = append(v.Results, election.JobResult{
-			Kind: election.JobHandOver, At: worldNow - time.Second, Err: "failed", Class: election.ClassOther, Failures: 1,
-			For: int64(k.handFail),
+			Kind: election.JobHandOver, At: worldNow - time.Second, Err: "failed", Class: election.ClassOther,
+			Failures: 1, For: int64(k.handFail),
 		})
 	}
 }

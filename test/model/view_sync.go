@@ -20,7 +20,8 @@ func packSetting(g election.SyncSetting) setting {
 
 // viewSync adds the state of the synchronous modes.
 func (w *world) viewSync(k *viewKey, l *election.Local) {
-	l.Sync = election.LocalSync{Known: true, Setting: k.now.election(), InForce: k.isApplied != 0, Barrier: lsnOf(k.barrier)}
+	l.Sync = election.LocalSync{Known: true, Setting: k.now.election(), InForce: k.isApplied != 0,
+		Barrier: lsnOf(k.barrier)}
 	if k.changing.phase != 0 && w.cfg.Bug != BugSettingsOverlap {
 		// While a change is pending the setting is unknown, because the new one may take effect at any time.
 		l.Sync.Known, l.Sync.InForce = k.changing.phase == 2 || k.changing.next == k.now, false
@@ -35,8 +36,8 @@ func (w *world) viewSync(k *viewKey, l *election.Local) {
 		return
 	}
 	l.Freeze = election.Freeze{
-		Recorded: true, Epoch: uint64(f.epoch), LeaderRevision: int64(f.rev), Proven: f.proven != 0, RestoreOff: f.restoreOff != 0,
-		VoteSent: k.voteSent != 0, Since: worldNow - 100*time.Millisecond,
+		Recorded: true, Epoch: uint64(f.epoch), LeaderRevision: int64(f.rev), Proven: f.proven != 0,
+		RestoreOff: f.restoreOff != 0, VoteSent: k.voteSent != 0, Since: worldNow - 100*time.Millisecond,
 	}
 	if f.old != 0 {
 		l.Freeze.Since = worldNow - 5*time.Second

@@ -78,8 +78,8 @@ type world struct {
 func newWorld(cfg Config) *world {
 	return &world{
 		cfg: cfg, n: cfg.Members, margin: election.MarginFloor(worldTTL),
-		known: map[content]int{}, txnIDs: map[string]int{}, plans: map[viewKey]*planned{}, tries: map[[2]ref]applied{}, voids: map[[2]ref]bool{}, views: map[projection]ref{},
-		contents: make([]content, 1), txns: make([]transaction, 1),
+		known: map[content]int{}, txnIDs: map[string]int{}, plans: map[viewKey]*planned{}, tries: map[[2]ref]applied{},
+		voids: map[[2]ref]bool{}, views: map[projection]ref{}, contents: make([]content, 1), txns: make([]transaction, 1),
 		rules: map[election.RuleID]int{}, truncated: map[string]int{},
 	}
 }
@@ -171,7 +171,8 @@ func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 	}
 	if before, after := w.content(s.store), w.content(a.after); a.done {
 		taken := after.leader.name != before.leader.name && after.leader.name != 0
-		if (after.leaderEpoch.epoch < before.leaderEpoch.epoch || taken && after.leaderEpoch.epoch <= before.leaderEpoch.epoch) && w.cfg.Bug != BugPromiseAndRace {
+		if (after.leaderEpoch.epoch < before.leaderEpoch.epoch ||
+			taken && after.leaderEpoch.epoch <= before.leaderEpoch.epoch) && w.cfg.Bug != BugPromiseAndRace {
 			s.broken = uint8(violAuthority)
 		}
 		if after.leaderEpoch.epoch > before.leaderEpoch.epoch && !w.spend(s, budLeaderEpochs) {
@@ -179,7 +180,8 @@ func (w *world) commit(s *State, t dcs.Txn, a applied) (done bool) {
 			s.broken = outOfBounds
 			return false
 		}
-		if h := before.leader.name; after.leaderEpoch.epoch > before.leaderEpoch.epoch && h != 0 && s.stable.who&(1<<(h-1)) != 0 {
+		if h := before.leader.name; after.leaderEpoch.epoch > before.leaderEpoch.epoch && h != 0 &&
+			s.stable.who&(1<<(h-1)) != 0 {
 			if s.stable.lost++; s.stable.lost > 1 {
 				s.broken = uint8(violFlapping)
 			}
@@ -274,9 +276,11 @@ func (w *world) oldRace(s *State, c content) {
 	c.leader, c.leaderEpoch, c.failsafe, c.sync = leaderKey{}, epochKey{}, failsafeKey{}, syncKey{}
 	m := &s.m[1]
 	v := election.View{
-		Self: election.Self{Name: nameOf(1)}, Lease: election.LeaseID(m.lease), Store: election.Store{Cluster: c.cluster()},
+		Self: election.Self{Name: nameOf(1)}, Lease: election.LeaseID(m.lease),
+		Store: election.Store{Cluster: c.cluster()},
 	}
-	t, _ := w.build(&v, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: nameOf(1), ParentTimeline: 1, NextTimeline: 2}})
+	t, _ := w.build(&v, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: nameOf(1),
+		ParentTimeline: 1, NextTimeline: 2}})
 	m.req[0], m.racing = request{txn: w.internTxn(t), status: reqSent}, 1
 }
 

@@ -65,11 +65,13 @@ type syncProof struct {
 }
 
 func newAgent(n *node) *agent {
-	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.SoonSaid{}, inc: n.name + "-" + strconv.Itoa(n.agentStarts)}
+	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.SoonSaid{},
+		inc: n.name + "-" + strconv.Itoa(n.agentStarts)}
 	a.store = &storeClient{a: a}
 	s := adapter{a}
 	a.Member = member.New(member.Options{
-		Name: n.name, Incarnation: a.inc, World: s, Store: a.store, Server: s, Peers: s, People: s, Upkeep: s, Log: a.logger(),
+		Name: n.name, Incarnation: a.inc, World: s, Store: a.store, Server: s, Peers: s, People: s, Upkeep: s,
+		Log: a.logger(),
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
 	if n.w.cfg.Features {
@@ -100,14 +102,17 @@ func (a *agent) configure() {
 	own.Standby = false
 	p := election.Policy{
 		TTL: a.set.TTL, LoopWait: cfg.LoopWait, MaximumLag: cfg.MaximumLag, PrimaryStartTimeout: cfg.StartTimeout,
-		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots}, Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause,
-		MayRestore: cfg.Features,
+		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots},
+		Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause, MayRestore: cfg.Features,
 	}
 	if cfg.Features {
-		p.Slots.Logical, p.Slots.Permanent = true, []election.WantedSlot{{Name: "archive", Permanent: true}, {Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true}}
+		p.Slots.Logical, p.Slots.Permanent = true,
+			[]election.WantedSlot{{Name: "archive", Permanent: true},
+				{Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true}}
 	}
 	if a.set.Standby {
-		p.StandbyCluster, p.Remote = true, election.Source{Name: election.RemoteCluster, ConnURL: "postgres://remote:5432"}
+		p.StandbyCluster, p.Remote = true,
+			election.Source{Name: election.RemoteCluster, ConnURL: "postgres://remote:5432"}
 	}
 	if cfg.ByArchive {
 		p.Remote = election.Source{}
@@ -203,7 +208,8 @@ func (a *agent) runWatch(t *task) {
 		if !a.Known.Seen {
 			since = 0 // a new watch receives no earlier events
 		}
-		wt, err := call(a.ctx(), a.store, false, func(s *store) (*watcher, error) { return s.open(a, since, compacted), nil })
+		wt, err := call(a.ctx(), a.store, false,
+			func(s *store) (*watcher, error) { return s.open(a, since, compacted), nil })
 		if err == nil {
 			wt.lag = a.w.tail(0, a.w.cfg.WatchLag)
 			t.on(&a.watchBroken, 0)

@@ -166,7 +166,9 @@ func (a *agent) injectView(v *election.View) {
 			v.Probes.Answers[i].Answered = false
 		}
 	case BugForgetFreeze:
-		c.Votes = slices.DeleteFunc(slices.Clone(c.Votes), func(o election.Vote) bool { return o.Name == v.Self.Name && !v.Local.Freeze.Recorded })
+		c.Votes = slices.DeleteFunc(slices.Clone(c.Votes), func(o election.Vote) bool {
+			return o.Name == v.Self.Name && !v.Local.Freeze.Recorded
+		})
 	case BugQuorumByConfig:
 		c.Sync.QuorumConfig = byConfiguration(v.Policy.Sync, c.Sync.QuorumConfig)
 	}
@@ -195,11 +197,13 @@ func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 	switch a.w.cfg.Bug {
 	case BugAdoptByValue:
 		if !v.Own.Held() && leader.Present && leader.Name == v.Self.Name && idle && a.Lease.ID != 0 {
-			a.Won(election.Own{Revision: leader.ModRevision, Lease: leader.Lease, Sent: a.now(), TTL: a.Policy.TTL}, false)
+			a.Won(election.Own{Revision: leader.ModRevision, Lease: leader.Lease, Sent: a.now(), TTL: a.Policy.TTL},
+				false)
 		}
 	case BugCloneOnGuess:
 		i := slices.IndexFunc(v.Probes.Answers, func(o election.Probe) bool { return o.Answered })
-		if i >= 0 && !leader.Present && idle && v.Local.Data == election.DataCluster && !v.Own.Held() && v.Store.Cluster.Initialize.State == election.BootstrapDone {
+		if i >= 0 && !leader.Present && idle && v.Local.Data == election.DataCluster && !v.Own.Held() &&
+			v.Store.Cluster.Initialize.State == election.BootstrapDone {
 			a.spawn(func(*task) { _ = adapter{a}.Clone(a.ctx(), v, election.Clone{Source: v.Probes.Answers[i].Name}) })
 		}
 	case BugNeverStart:
@@ -209,7 +213,8 @@ func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 			return standby || primary
 		})
 	case BugWinnerBehind:
-		if v.Local.Freeze.Proven && !v.Own.Held() && (p.Rule == "freeze.wait_votes" || p.Rule == "freeze.yield" || p.Rule == "race.wait_votes") {
+		if v.Local.Freeze.Proven && !v.Own.Held() &&
+			(p.Rule == "freeze.wait_votes" || p.Rule == "freeze.yield" || p.Rule == "race.wait_votes") {
 			if act, ok := anyWinner(v, a.Lease.ID); ok {
 				p.Actions = []election.Action{act}
 			}
@@ -264,7 +269,8 @@ func (w *World) injectWrite(v *election.View, write election.WriteSync) election
 		return election.SetSync{}
 	case w.bug(BugReplaceUnpublished) && len(e.Sets) > 1:
 		last := e.Sets[len(e.Sets)-1]
-		return election.SetSync{Setting: election.SyncSetting{Any: v.Policy.Sync.Mode == election.SyncQuorum, Wait: last.Wait, Names: last.Names()}}
+		return election.SetSync{Setting: election.SyncSetting{Any: v.Policy.Sync.Mode == election.SyncQuorum,
+			Wait: last.Wait, Names: last.Names()}}
 	}
 	return write
 }
@@ -273,7 +279,8 @@ func (w *World) injectWrite(v *election.View, write election.WriteSync) election
 func anyWinner(v *election.View, lease election.LeaseID) (election.TakeOver, bool) {
 	votes := election.CountVotes(*v)
 	e, ok := election.VotingQuorumConfig(*v)
-	if !ok || lease == 0 || !e.Satisfied(votes) || !slices.ContainsFunc(votes, func(o election.Vote) bool { return o.Name == v.Self.Name }) {
+	if !ok || lease == 0 || !e.Satisfied(votes) ||
+		!slices.ContainsFunc(votes, func(o election.Vote) bool { return o.Name == v.Self.Name }) {
 		return election.TakeOver{}, false
 	}
 	c := &v.Store.Cluster
@@ -283,6 +290,7 @@ func anyWinner(v *election.View, lease election.LeaseID) (election.TakeOver, boo
 	}
 	next := election.QuorumConfig{Epoch: leaderEpoch.Epoch, LeaderData: v.Local.DataID}
 	return election.TakeOver{
-		LeaderEpoch: leaderEpoch, Over: c.Leader.ModRevision, Votes: votes, Sync: election.SyncState{Leader: v.Self.Name, QuorumConfig: &next},
+		LeaderEpoch: leaderEpoch, Over: c.Leader.ModRevision, Votes: votes,
+		Sync: election.SyncState{Leader: v.Self.Name, QuorumConfig: &next},
 	}, true
 }

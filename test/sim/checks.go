@@ -10,20 +10,20 @@ import (
 	real "github.com/pgha/pgha/internal/fencer"
 )
 
-// Names of the invariants. The I-numbers refer to docs/concepts/safety.md.
+// Names of the invariants. The model checker uses the same I-numbers (test/model/doc.go).
 const (
-	OneLeaderEpoch     = "I-01 one authority"
+	OneLeaderEpoch     = "I-01 one leader per epoch"
 	TimeFence          = "I-02 time fence"
 	OneWriter          = "I-03 disjoint writers"
 	NoCommitLost       = "I-04 no acknowledged commit is lost"
 	LagBound           = "I-04 loss beyond maximum_lag_on_failover"
 	ArmedFirst         = "I-12 arm before writable"
-	DownIsDown         = "I-13 down is down"
+	DownIsDown         = "I-13 no process survives a down report"
 	NoStandbyWrites    = "no writes in a standby cluster"
 	OneHealthy         = "I-14 health disjoint"
 	ExpiryRelease      = "I-16 expiry or release"
 	OneHistory         = "I-17 unique histories"
-	NoGuess            = "I-18 no destruction on a guess"
+	NoGuess            = "I-18 no unverified rewind or clone"
 	GuardAccepts       = "guard: no plan is refused"
 	PendingAwaited     = "I-19 no commit is lost that a pending candidate has"
 	NoVisibleRowLost   = "I-21 no row that clients could read is lost"
@@ -236,14 +236,16 @@ func (c *checks) primary(n *node, promoted bool) {
 	}
 	if s := c.shown; s.rec.id != 0 && !d.holds(s.rec) {
 		if c.shown = (ack{}); c.guaranteed(s) {
-			c.fail(NoVisibleRowLost, n, "leads without rows that clients could read on %s at %s", c.nodes[s.node].name, line(s.at))
+			c.fail(NoVisibleRowLost, n, "leads without rows that clients could read on %s at %s", c.nodes[s.node].name,
+				line(s.at))
 		}
 	}
 	missing, first, broken := c.forget(d)
 	if missing == 0 {
 		return
 	}
-	c.note(n.index, "%d acknowledged commits are missing, the first from %s at %s", missing, c.nodes[first.node].name, line(first.at))
+	c.note(n.index, "%d acknowledged commits are missing, the first from %s at %s", missing, c.nodes[first.node].name,
+		line(first.at))
 	if promoted && c.kind == epochRace && !c.named {
 		c.offered(n, first.rec)
 	}
@@ -266,7 +268,8 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 	n.offers = nil
 	gap, rel := v.Store.Vacancy, v.Store.Cluster.Release
 	released := rel.LeaderRevision != 0 && (gap.Revision == 0 || rel.LeaderRevision == gap.Revision)
-	if v.Now-gap.Since >= 5*time.Second || v.Now-gap.Since >= v.Policy.TTL || released || !v.Store.Cluster.Failover.IsZero() {
+	if v.Now-gap.Since >= 5*time.Second || v.Now-gap.Since >= v.Policy.TTL || released ||
+		!v.Store.Cluster.Failover.IsZero() {
 		return
 	}
 	for _, p := range n.agent.Probes.Answers {
@@ -281,7 +284,8 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 func (c *checks) offered(n *node, lacks record) {
 	for _, o := range n.offers {
 		if lacks.end <= n.probedLSN[o] && o.disk.holds(lacks) {
-			c.fail(PendingAwaited, n, "%s leads without a commit of %s, which had reported to be eligible soon", n.name, o.name)
+			c.fail(PendingAwaited, n, "%s leads without a commit of %s, which had reported to be eligible soon", n.name,
+				o.name)
 		}
 	}
 }
@@ -322,11 +326,14 @@ const (
 // diverge.
 func (c *checks) cascaded(n, from *node, last record) {
 	leader, a := c.node(c.holder), n.agent
-	if !c.cfg.Prompt || leader == nil || leader == from || leader == n || a == nil || from.pg.state != srvStandby || c.exempt(n) || leader.disk.end() < last.end || leader.disk.holds(last) {
+	if !c.cfg.Prompt || leader == nil || leader == from || leader == n || a == nil || from.pg.state != srvStandby ||
+		c.exempt(n) || leader.disk.end() < last.end || leader.disk.holds(last) {
 		return
 	}
-	if a.alive && !a.halted() && a.Known.Cluster.Leader.Name == c.holder && a.now()-a.leaderSince > staleWALGrace && c.now-n.pg.since > staleWALGraceAfterStart {
-		c.fail(NoUncheckedWAL, n, "%s receives WAL from %s that %s lacks, although it has been the leader for %s", n.name, from.name, leader.name, a.now()-a.leaderSince)
+	if a.alive && !a.halted() && a.Known.Cluster.Leader.Name == c.holder && a.now()-a.leaderSince > staleWALGrace &&
+		c.now-n.pg.since > staleWALGraceAfterStart {
+		c.fail(NoUncheckedWAL, n, "%s receives WAL from %s that %s lacks, although it has been the leader for %s",
+			n.name, from.name, leader.name, a.now()-a.leaderSince)
 	}
 }
 
@@ -370,7 +377,8 @@ func (c *checks) destroy(n, src *node, what string) {
 			continue
 		}
 		if !src.disk.holds(a.rec) {
-			c.fail(NoGuess, n, "%s of %s from %s would drop a commit that was acknowledged at %s", what, n.name, src.name, line(a.at))
+			c.fail(NoGuess, n, "%s of %s from %s would drop a commit that was acknowledged at %s", what, n.name,
+				src.name, line(a.at))
 		}
 		// Both nodes have this record, so they also have all earlier ones.
 		break
@@ -393,7 +401,8 @@ func (c *checks) reportedDown(n *node) {
 // seenDown checks a server that the agent considers down. The server may be running if the agent's start request is
 // still pending, or if a previous incarnation of the agent started it.
 func (c *checks) seenDown(a *agent) {
-	if pg := &a.n.pg; pg.running() && !a.Fencer.Asking() && a.n.fencer.agent == a && c.now-pg.since > 100*time.Millisecond {
+	if pg := &a.n.pg; pg.running() && !a.Fencer.Asking() && a.n.fencer.agent == a &&
+		c.now-pg.since > 100*time.Millisecond {
 		c.fail(DownIsDown, a.n, "the agent considers a running server down")
 	}
 }

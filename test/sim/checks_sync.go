@@ -10,12 +10,12 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Names of the invariants of the synchronous modes. The I-numbers refer to docs/concepts/safety.md.
+// Names of the invariants of the synchronous modes and of failsafe mode.
 const (
 	NoAckAboveCut  = "I-05 no acknowledgement above the cut"
-	VoteFaithful   = "I-06 vote faithful"
+	VoteFaithful   = "I-06 a vote covers all confirmed WAL"
 	FrozenCounted  = "I-07 frozen while counted"
-	QuorumCross    = "I-08 quorums cross"
+	QuorumCross    = "I-08 quorums intersect"
 	NoStaleSync    = "I-10 no stale sync key"
 	PromiseKept    = "I-15 promise"
 	WinnerHasVotes = "I-05 the winner holds every vote"
@@ -100,7 +100,8 @@ func (c *checks) voteKey(name string) {
 func (c *checks) replied(n, up *node) {
 	now := c.store.decoded()
 	vote, _ := now.Vote(n.name)
-	if vote.Standing() && vote.LeaderRevision == now.LeaderEpoch.ModRevision && c.sync.holders[vote.LeaderRevision] == up.name && vote.Data == n.disk.data {
+	if vote.Standing() && vote.LeaderRevision == now.LeaderEpoch.ModRevision &&
+		c.sync.holders[vote.LeaderRevision] == up.name && vote.Data == n.disk.data {
 		c.fail(FrozenCounted, n, "confirms WAL to %s while its vote against that leader is active", up.name)
 	}
 }
@@ -125,7 +126,8 @@ func (c *checks) crossing(n *node) {
 				return
 			}
 		}
-		c.fail(QuorumCross, n, "a commit under %q (%s) may be missed by the published quorums: %s", set, what, quorumConfig(s.QuorumConfig))
+		c.fail(QuorumCross, n, "a commit under %q (%s) may be missed by the published quorums: %s", set, what,
+			quorumConfig(s.QuorumConfig))
 	}
 	// The checkpointer's setting determines whether commits wait. Each walsender's setting determines for which
 	// standbys.
@@ -188,7 +190,8 @@ func (c *checks) quorumFailover(n *node, epoch uint64) {
 			continue
 		}
 		if r, ok := o.disk.at(vote.LSN); ok && !n.disk.holds(r) && n.disk.end() <= vote.LSN {
-			c.fail(WinnerHasVotes, n, "acquires the key at %s on timeline %d with a vote of %s at %s", n.disk.end(), n.disk.tl, o.name, vote.LSN)
+			c.fail(WinnerHasVotes, n, "acquires the key at %s on timeline %d with a vote of %s at %s", n.disk.end(),
+				n.disk.tl, o.name, vote.LSN)
 		}
 	}
 }
@@ -206,7 +209,8 @@ func (c *checks) endOf(n *node) *cut {
 // above checks that a deposed primary acknowledges no commit beyond the cut.
 func (c *checks) above(n *node, r record) {
 	if end := c.endOf(n); end != nil && !end.wal.holds(r) {
-		c.fail(NoAckAboveCut, n, "acknowledges a commit at %s of epoch %d, which %s does not hold", r.end, end.epoch, end.winner)
+		c.fail(NoAckAboveCut, n, "acknowledges a commit at %s of epoch %d, which %s does not hold", r.end, end.epoch,
+			end.winner)
 	}
 }
 
@@ -223,7 +227,8 @@ func (c *checks) guaranteed(a ack) bool {
 // outside fails if a member that is not in the failsafe set acquires the key by lease expiry. This is allowed if the
 // previous leader released its key, which had revision ended, because it then no longer relies on promises.
 func (c *checks) outside(n *node, before election.Cluster, ended int64) {
-	if len(before.Failsafe) == 0 || ended != 0 && before.Release.LeaderRevision == ended || slices.ContainsFunc(before.Failsafe, func(m election.FailsafeMember) bool { return c.node(m.Name) == n }) {
+	if len(before.Failsafe) == 0 || ended != 0 && before.Release.LeaderRevision == ended ||
+		slices.ContainsFunc(before.Failsafe, func(m election.FailsafeMember) bool { return c.node(m.Name) == n }) {
 		return
 	}
 	c.fail(PromiseKept, n, "acquires the key but is not in the failsafe set")

@@ -94,7 +94,8 @@ func (c *storeClient) Prove(ctx context.Context) (dcs.Proof, error) {
 		return dcs.Proof{Present: true, Leader: leader, RaftTerm: c.term}, nil
 	}
 	if l := c.a.Known.Cluster.Leader; c.a.w.bug(BugStaleSource) && !own.Held() && c.a.Job.Kind != election.JobNone {
-		return dcs.Proof{Present: l.Present, Leader: dcs.KV{Key: dcs.KeyLeader, Value: []byte(l.Name), ModRevision: l.ModRevision, Lease: l.Lease}}, nil
+		return dcs.Proof{Present: l.Present,
+			Leader: dcs.KV{Key: dcs.KeyLeader, Value: []byte(l.Name), ModRevision: l.ModRevision, Lease: l.Lease}}, nil
 	}
 	p, err := call(ctx, c, false, func(s *store) (dcs.Proof, error) { return s.prove(), nil })
 	if c.a.w.bug(BugIgnoreTerm) {
@@ -125,7 +126,8 @@ func (c *storeClient) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, er
 	}
 	if errors.Is(err, dcs.ErrUnknownOutcome) {
 		switch {
-		case w.bug(BugUnknownIsFailure) && c.a.Releasing != 0 && writes(txn, dcs.KeyLeader), w.bug(BugSyncUnknown) && writes(txn, dcs.KeySync):
+		case w.bug(BugUnknownIsFailure) && c.a.Releasing != 0 && writes(txn, dcs.KeyLeader),
+			w.bug(BugSyncUnknown) && writes(txn, dcs.KeySync):
 			return res, dcs.ErrUnavailable
 		case w.bug(BugThawUnknown) && writes(txn, dcs.PrefixVote) && len(txn.Then[0].Value) < len(`{"epoch":1}`):
 			return dcs.TxnResult{Done: true}, nil
@@ -141,14 +143,17 @@ func writes(txn dcs.Txn, prefix string) bool {
 
 // rewrites reports whether a transaction rewrites the leader key that has the given revision.
 func rewrites(txn dcs.Txn, revision int64) bool {
-	return revision != 0 && slices.ContainsFunc(txn.Then, func(op dcs.Op) bool { return op.Key == dcs.KeyLeader && !op.Delete }) &&
-		slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool { return c.Key == dcs.KeyLeader && c.Revision == revision }) && !writes(txn, dcs.KeyRelease)
+	return revision != 0 && slices.ContainsFunc(txn.Then,
+		func(op dcs.Op) bool { return op.Key == dcs.KeyLeader && !op.Delete }) &&
+		slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool { return c.Key == dcs.KeyLeader && c.Revision == revision }) &&
+		!writes(txn, dcs.KeyRelease)
 }
 
 // readOutcome implements BugReadOutcome: it uses a read to decide the outcome of a request that may still be in flight.
 func (c *storeClient) readOutcome(ctx context.Context, revision int64) (dcs.TxnResult, error) {
 	p, err := c.Prove(ctx)
-	return dcs.TxnResult{Done: err == nil && p.Present && p.Leader.ModRevision == revision, Revision: revision, RaftTerm: p.RaftTerm}, err
+	return dcs.TxnResult{Done: err == nil && p.Present && p.Leader.ModRevision == revision, Revision: revision,
+		RaftTerm: p.RaftTerm}, err
 }
 
 // errNot returns the error for a step whose precondition is not met.

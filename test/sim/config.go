@@ -144,7 +144,8 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 	}
 	if seed&Features != 0 {
 		c.Features, c.KeepSlots = true, time.Minute
-		for _, kind := range []string{"take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs", "reinit"} {
+		for _, kind := range []string{"take backup", "raise setting", "ambiguous configuration", "patroni",
+			"key without lease", "archive hangs", "reinit"} {
 			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 		}
 	}
@@ -230,7 +231,8 @@ func Random(seed uint64) Config {
 	}
 	c.Sync = election.SyncPolicy{
 		Mode:   pick(e, election.SyncOff, election.SyncOn, election.SyncQuorum, election.SyncQuorum),
-		Strict: e.chance(0.4), Nodes: pick(e, 1, 1, 2), Silence: pick[time.Duration](e, 300, 700, 700, 2000) * time.Millisecond,
+		Strict: e.chance(0.4), Nodes: pick(e, 1, 1, 2),
+		Silence: pick[time.Duration](e, 300, 700, 700, 2000) * time.Millisecond,
 	}
 	// Failover by lease expiry alone (Sync.TimeOnly) is not simulated (docs/concepts/safety.md, hazard 9). The random
 	// number is still drawn so that existing seeds keep their configurations.

@@ -18,7 +18,8 @@ func (s adapter) Control() (member.Control, error) {
 	if s.w.bug(BugHandOverEarly) && s.Doing == election.StateStopping {
 		return member.Control{ShutDown: true, Checkpoint: d.end() + 1, Timeline: d.tl}, nil
 	}
-	return member.Control{ShutDown: d.ctl.State == wal.ShutDown, Checkpoint: d.ctl.Checkpoint, Timeline: d.ctl.Timeline}, nil
+	return member.Control{ShutDown: d.ctl.State == wal.ShutDown, Checkpoint: d.ctl.Checkpoint,
+		Timeline: d.ctl.Timeline}, nil
 }
 
 func (s adapter) ShutdownEnd() (election.LSN, error) {
@@ -53,8 +54,10 @@ func (s adapter) divergence(with string) (d postgres.Divergence, err error) {
 	}
 	local, source := &s.n.disk, &src.disk
 	d = postgres.CompareHistories(
-		postgres.Position{SystemID: local.ctl.SystemID, Timeline: local.tl, LSN: local.end(), History: local.hist, Clean: local.ctl.State == wal.ShutDown},
-		postgres.SourceInfo{SystemID: source.ctl.SystemID, Timeline: source.tl, LSN: source.end(), History: source.hist, InRecovery: election.KnownBool(src.pg.state == srvStandby)},
+		postgres.Position{SystemID: local.ctl.SystemID, Timeline: local.tl, LSN: local.end(), History: local.hist,
+			Clean: local.ctl.State == wal.ShutDown},
+		postgres.SourceInfo{SystemID: source.ctl.SystemID, Timeline: source.tl, LSN: source.end(), History: source.hist,
+			InRecovery: election.KnownBool(src.pg.state == srvStandby)},
 	)
 	same := local.prefixOf(source) || source.prefixOf(local)
 	switch {
@@ -83,7 +86,8 @@ func (s adapter) CanRewind(_ context.Context, v *election.View, act election.Rew
 
 // reads reports whether n can connect to the server of o.
 func (n *node) reads(o *node) bool {
-	return o != nil && o != n && o.power && !o.pg.halted() && n.w.net.both(n.index, o.index) && (o.pg.state == srvPrimary && !o.pg.local || o.pg.state == srvStandby)
+	return o != nil && o != n && o.power && !o.pg.halted() && n.w.net.both(n.index, o.index) &&
+		(o.pg.state == srvPrimary && !o.pg.local || o.pg.state == srvStandby)
 }
 
 // copyFrom replaces the data directory with a base backup of src. It takes time and fails if the source becomes
@@ -153,12 +157,14 @@ func (s adapter) Clone(ctx context.Context, v *election.View, act election.Clone
 	if !serves && !w.bug(BugStaleSource) {
 		return errSource
 	}
-	if serves && act.Source == leader && src.pg.state != srvPrimary && !v.Policy.StandbyCluster && !w.bug(BugCloneOnGuess) {
+	if serves && act.Source == leader && src.pg.state != srvPrimary && !v.Policy.StandbyCluster &&
+		!w.bug(BugCloneOnGuess) {
 		return failure{election.ClassPeer, "clone: the leader is not a primary yet"}
 	}
 	if serves && act.Source != election.RemoteCluster && act.Source != leader && !w.bug(BugCloneOnGuess) {
 		reference = w.node(leader) // commits that the replica lacks survive on the leader
-		if !n.reads(reference) || reference.pg.state != srvPrimary && !v.Policy.StandbyCluster || reference.disk.tl != src.disk.tl || !slices.Equal(reference.disk.hist, src.disk.hist) {
+		if !n.reads(reference) || reference.pg.state != srvPrimary && !v.Policy.StandbyCluster ||
+			reference.disk.tl != src.disk.tl || !slices.Equal(reference.disk.hist, src.disk.hist) {
 			return failure{election.ClassPeer, "clone: " + act.Source + " does not follow the leader"}
 		}
 	}
@@ -220,7 +226,8 @@ func (s adapter) Init(ctx context.Context) error {
 func (s adapter) NewCluster() (member.NewCluster, error) {
 	d := &s.n.disk
 	d.made = true
-	return member.NewCluster{SystemID: d.systemID(), Timeline: d.tl, Config: s.set.encode(), ConfigRevision: s.Known.Cluster.ConfigRev}, nil
+	return member.NewCluster{SystemID: d.systemID(), Timeline: d.tl, Config: s.set.encode(),
+		ConfigRevision: s.Known.Cluster.ConfigRev}, nil
 }
 
 func (s adapter) Finish() error {

@@ -18,8 +18,10 @@ type weighted struct {
 // faultKinds returns the standard kinds of faults, in a fixed order.
 func faultKinds() []string {
 	return []string{
-		"kill agent", "kill fencer", "kill postmaster", "kill agent and fencer", "kill agent and postmaster", "kill everything",
-		"kill postmaster, freeze fencer", "power off", "freeze agent", "hang loop", "freeze fencer", "freeze server", "freeze node",
+		"kill agent", "kill fencer", "kill postmaster", "kill agent and fencer", "kill agent and postmaster",
+		"kill everything",
+		"kill postmaster, freeze fencer", "power off", "freeze agent", "hang loop", "freeze fencer", "freeze server",
+		"freeze node",
 		"cut from store", "cut from store one way", "cut pair", "cut pair one way", "isolate", "isolate from members",
 		"store down", "store leader", "delete leader", "switchover", "failover", "restart", "reinit", "stop agent",
 		"slow disk", "disk full", "block replication", "slow network", "change ttl", "change mode", "change failsafe",
@@ -81,7 +83,8 @@ func (w *World) inject(kind string, n *node) {
 	again := w.tail(100*time.Millisecond, 3*w.cfg.TTL)
 	store := w.store.index()
 	switch kind {
-	case "kill agent", "kill fencer", "kill postmaster", "kill agent and fencer", "kill agent and postmaster", "kill everything":
+	case "kill agent", "kill fencer", "kill postmaster", "kill agent and fencer", "kill agent and postmaster",
+		"kill everything":
 		n.kill(kind, again)
 	case "kill postmaster, freeze fencer":
 		n.pg.killPostmaster()
@@ -225,7 +228,8 @@ func (w *World) injectRare(kind string, n, other *node) {
 			n.restoreBackup()
 		}
 	case "change mode":
-		mode, strict, nodes := pick(w.engine, election.SyncOff, election.SyncOn, election.SyncQuorum), w.chance(0.4), 1+w.rng.IntN(2)
+		mode, strict, nodes := pick(w.engine, election.SyncOff, election.SyncOn, election.SyncQuorum), w.chance(0.4),
+			1+w.rng.IntN(2)
 		w.change(fmt.Sprintf("synchronous mode %d, strict %t, %d nodes", mode, strict, nodes), func(s *settings) {
 			s.Mode, s.Strict, s.Nodes = mode, strict, nodes
 		})
@@ -292,7 +296,8 @@ func (n *node) command(kind election.CommandKind) {
 		return
 	}
 	a.run(func() {
-		if kind == election.CommandReinit && (a.Own.Held() || !a.Known.Cluster.Leader.Present || a.Known.Cluster.Leader.Name == n.name) {
+		if kind == election.CommandReinit &&
+			(a.Own.Held() || !a.Known.Cluster.Leader.Present || a.Known.Cluster.Leader.Name == n.name) {
 			return
 		}
 		n.w.note(n.index, "an operator requests %s", kind)

@@ -30,7 +30,9 @@ func (w *World) injectFeature(kind string) {
 		}
 	case "ambiguous configuration":
 		w.change("standby_cluster is ambiguous", func(s *settings) { s.Unclear = true })
-		w.repairAfter(w.faultDuration(), func() { w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false }) })
+		w.repairAfter(w.faultDuration(), func() {
+			w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false })
+		})
 	case "key without lease":
 		w.store.write([]dcs.Op{{Key: dcs.KeyLeader, Value: []byte(w.victim().name)}})
 	case "archive hangs":
@@ -90,9 +92,11 @@ func (n *node) runPatroni() {
 		w.note(n.index, "Patroni takes over the leader key and exits")
 		lease := w.store.grant(max(w.wanted.TTL, 20*time.Second)).ID
 		key := dcs.EncodeMember(dcs.MemberData{Member: election.Member{
-			ConnURL: "postgres://" + n.name + ":5432/postgres", APIURL: n.api, State: election.StateRunning, Role: "primary", Version: "4.1.4",
+			ConnURL: "postgres://" + n.name + ":5432/postgres", APIURL: n.api, State: election.StateRunning,
+			Role: "primary", Version: "4.1.4",
 		}})
-		w.store.write(append(dcs.PutMember(n.name, lease, key).Then, dcs.Op{Key: dcs.KeyLeader, Value: k.Value, Lease: lease}))
+		w.store.write(append(dcs.PutMember(n.name, lease, key).Then,
+			dcs.Op{Key: dcs.KeyLeader, Value: k.Value, Lease: lease}))
 		w.checks.patroni = w.store.rev
 	})
 }

@@ -28,7 +28,8 @@ func TestFencer_DelayedStartIsNotSeenAsDown(t *testing.T) {
 			repair := w.net.severBoth(p.index, w.store.index())
 			p.killAgent(time.Second)
 			p.pg.killPostmaster()
-			if !w.runUntil(5*time.Second, func() bool { return p.agent != nil && p.agent.alive && p.agent.Fencer.IsDown() }) {
+			if !w.runUntil(5*time.Second,
+				func() bool { return p.agent != nil && p.agent.alive && p.agent.Fencer.IsDown() }) {
 				t.Fatalf("no restarted agent detected that the server is down\n%s", strings.Join(w.trace, "\n"))
 			}
 			thaw := p.freezeFencer()

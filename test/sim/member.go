@@ -19,9 +19,11 @@ type memberInfo struct {
 func (s adapter) Describe(v *election.View, positions bool) []byte {
 	l, held := &s.Local, v.Own.Held()
 	is := memberInfo{
-		state: s.Policy.StateWord(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held), data: v.Local.DataID, api: s.n.api, tl: l.Timeline,
-		answering: s.Answering, standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.LeavingOn(v),
-		hasData: l.Data == election.DataCluster, unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
+		state: s.Policy.StateWord(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held),
+		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, answering: s.Answering,
+		standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.LeavingOn(v),
+		hasData:   l.Data == election.DataCluster,
+		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
 	}
 	if positions {
 		is.lsn = l.LSN

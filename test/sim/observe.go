@@ -19,7 +19,8 @@ func (s adapter) See(_ context.Context, found *member.Seen) (complete func()) {
 	if w.chance(0.25) { // most observations take no simulated time
 		w.running.sleep(w.tail(500*time.Microsecond, 20*time.Millisecond))
 	}
-	if in := s.Known.Cluster.Initialize; !w.bug(BugBootstrapUnknown) && d.made && d.kind == election.DataPartial && in.SystemID == d.systemID() && s.Job.Kind == election.JobNone {
+	if in := s.Known.Cluster.Initialize; !w.bug(BugBootstrapUnknown) && d.made && d.kind == election.DataPartial &&
+		in.SystemID == d.systemID() && s.Job.Kind == election.JobNone {
 		// The cluster was published, but the agent crashed before it removed the bootstrap marker.
 		d.kind = election.DataCluster
 	}
@@ -30,7 +31,8 @@ func (s adapter) See(_ context.Context, found *member.Seen) (complete func()) {
 	if found.Data == election.DataPartial {
 		found.OfCluster, found.NewCluster = !d.fresh, d.fresh
 	}
-	if c := &s.Known.Cluster; c.Leader.Present && found.Data == election.DataCluster && c.Initialize.SystemID == d.systemID() {
+	if c := &s.Known.Cluster; c.Leader.Present && found.Data == election.DataCluster &&
+		c.Initialize.SystemID == d.systemID() {
 		n.members = election.HoldersOfData(*c, n.name)
 	}
 	found.Members = n.members
@@ -123,7 +125,8 @@ func (s *server) replication() (out []postgres.WalSender) {
 	if s.w.bug(BugUnknownStandby) { // unknown standbys use the members' names and have no lag
 		for _, n := range s.w.nodes {
 			if n != s.n {
-				out = append(out, postgres.WalSender{ApplicationName: n.name, State: "streaming", SentLSN: end, FlushLSN: end})
+				out = append(out,
+					postgres.WalSender{ApplicationName: n.name, State: "streaming", SentLSN: end, FlushLSN: end})
 			}
 		}
 	}
@@ -131,7 +134,8 @@ func (s *server) replication() (out []postgres.WalSender) {
 		if st.over() {
 			continue
 		}
-		w := postgres.WalSender{PID: st.number, ApplicationName: st.to.n.name, State: "streaming", SentLSN: end, FlushLSN: st.acked}
+		w := postgres.WalSender{PID: st.number, ApplicationName: st.to.n.name, State: "streaming", SentLSN: end,
+			FlushLSN: st.acked}
 		if st.behind {
 			w.State = "catchup"
 		}

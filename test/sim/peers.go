@@ -12,7 +12,8 @@ import (
 // This file implements member.Peers and member.Reporter.
 
 // Heartbeat probes the leader. Its agent or server responds immediately or not at all.
-func (s adapter) Ask(_ context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
+func (s adapter) Ask(_ context.Context, leader election.Member, revision int64, mute bool,
+	within time.Duration) (election.Instant, bool) {
 	n := s.w.node(leader.Name)
 	if n == nil || !s.w.respondsToHeartbeat(s.n, n, within) {
 		return 0, false
@@ -46,7 +47,8 @@ func (n *node) rpc(t *task, timeout time.Duration, serve func(b *agent, reply fu
 
 // requestAll queries the named members concurrently, until all have responded or the timeout expires. It returns the
 // responses by name.
-func requestAll[T any](ctx context.Context, s adapter, names []string, timeout time.Duration, answer func(t *task, b *agent, name string) T) map[string]T {
+func requestAll[T any](ctx context.Context, s adapter, names []string, timeout time.Duration,
+	answer func(t *task, b *agent, name string) T) map[string]T {
 	responses, open := map[string]T{}, 0
 	for _, name := range names {
 		n := s.w.node(name)
@@ -103,7 +105,8 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (answers [
 func (a *agent) probed(name string) election.Probe {
 	var v election.View
 	a.View(&v)
-	pr := election.Probe{Name: name, Answered: a.Answering, Lost: election.LostLeader(v), WatchdogFailed: election.CannotLead(v) != "", Soon: election.CouldLeadSoon(v)}
+	pr := election.Probe{Name: name, Answered: a.Answering, Lost: election.LostLeader(v),
+		WatchdogFailed: election.CannotLead(v) != "", Soon: election.CouldLeadSoon(v)}
 	if l := &v.Local; a.Answering {
 		pr.NoFailover, pr.Priority = a.n.tags.NoFailover, a.n.tags.FailoverPriority
 		pr.Role, pr.Timeline, pr.LSN, pr.Streaming = l.Role, l.Timeline, l.LSN, l.Streaming
@@ -112,7 +115,8 @@ func (a *agent) probed(name string) election.Probe {
 }
 
 // RequestPromises requests a promise from each member. A renamed member does not promise under its previous name.
-func (s adapter) AskPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember, timeout time.Duration) string {
+func (s adapter) AskPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember,
+	timeout time.Duration) string {
 	var names []string
 	for _, m := range members {
 		names = append(names, m.Name)

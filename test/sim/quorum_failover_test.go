@@ -23,7 +23,8 @@ func TestQuorumFailover_NewLeaderFailsImmediately(t *testing.T) {
 		}
 		caughtUp := func() bool {
 			e := w.store.decoded().Sync.QuorumConfig
-			return len(e.Sets) == 1 && len(e.Sets[0].Voters) == 2 && w.nodes[0].disk.end() == w.nodes[1].disk.end() && w.nodes[1].disk.end() == w.nodes[2].disk.end()
+			return len(e.Sets) == 1 && len(e.Sets[0].Voters) == 2 && w.nodes[0].disk.end() == w.nodes[1].disk.end() &&
+				w.nodes[1].disk.end() == w.nodes[2].disk.end()
 		}
 		for lost := range 2 {
 			p := w.node(w.checks.holder)

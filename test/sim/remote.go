@@ -74,10 +74,12 @@ func (w *World) promoteCluster() {
 	h, _ := w.store.get(dcs.KeyHistory)
 	past, _ := dcs.DecodeHistory(h.Value)
 	leader := w.node(string(k.Value))
-	unfit := leader == nil || leader.disk.kind != election.DataCluster || len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
+	unfit := leader == nil || leader.disk.kind != election.DataCluster ||
+		len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
 	// Rule remote.keep_data recommends promoting the cluster again if it has no leader. A cluster that follows an
 	// archive cannot clone from the remote cluster either.
-	advised := w.cfg.ByArchive || w.healed && !w.remoteHasWrites && leader == nil && slices.ContainsFunc(w.nodes, (*node).keepsData)
+	advised := w.cfg.ByArchive ||
+		w.healed && !w.remoteHasWrites && leader == nil && slices.ContainsFunc(w.nodes, (*node).keepsData)
 	if unfit && !advised {
 		w.discardDiverged()
 		w.after(w.cfg.TTL, w.promoteCluster)

@@ -84,7 +84,8 @@ func (w *World) restoreStore() {
 // never saw the last leader (see the limits in docs/concepts/safety.md).
 func (w *World) informed() bool {
 	return !slices.ContainsFunc(w.nodes, func(n *node) bool {
-		return n.agent == nil || !n.agent.alive || n.agent.halted() || n.agent.Known.Cluster.LeaderEpoch.Epoch != w.store.decoded().LeaderEpoch.Epoch
+		return n.agent == nil || !n.agent.alive || n.agent.halted() ||
+			n.agent.Known.Cluster.LeaderEpoch.Epoch != w.store.decoded().LeaderEpoch.Epoch
 	})
 }
 

@@ -67,7 +67,8 @@ func (s *server) connect() bool {
 	up := &n.pg
 	s.n.withholdsWAL = false // it now follows an upstream
 	up.served++
-	st := &stream{from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master, behind: w.cfg.CatchUp > 0 && !w.cfg.Instant}
+	st := &stream{from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master,
+		behind: w.cfg.CatchUp > 0 && !w.cfg.Instant}
 	s.stream, s.received = st, true
 	up.senders = append(up.senders, st)
 	w.note(s.n.index, "streams from %s at timeline %d, %s", n.name, s.disk().tl, s.disk().end())
@@ -98,7 +99,8 @@ func (st *stream) push() {
 
 // valid reports whether the postmasters at both ends of the stream are still running.
 func (st *stream) valid() bool {
-	return !st.closed && st.from.pid == st.fromPid && st.to.pid == st.toPid && st.from.state != srvDown && st.from.state != srvStarting &&
+	return !st.closed && st.from.pid == st.fromPid && st.to.pid == st.toPid && st.from.state != srvDown &&
+		st.from.state != srvStarting &&
 		st.to.state == srvStandby && st.to.n.power && st.from.n.power
 }
 

@@ -34,7 +34,8 @@ func newCounts() Counts {
 }
 
 func (c *Counts) add(o Counts) {
-	c.Acked, c.Lost, c.Failovers, c.HandOvers = c.Acked+o.Acked, c.Lost+o.Lost, c.Failovers+o.Failovers, c.HandOvers+o.HandOvers
+	c.Acked, c.Lost, c.Failovers, c.HandOvers = c.Acked+o.Acked, c.Lost+o.Lost, c.Failovers+o.Failovers,
+		c.HandOvers+o.HandOvers
 	for _, m := range [][2]map[string]int{{c.Rules, o.Rules}, {c.Faults, o.Faults}, {c.Interrupted, o.Interrupted}} {
 		for what, n := range m[1] {
 			m[0][what] += n
@@ -110,6 +111,8 @@ func (w *World) checkLiveness(healed time.Duration) {
 // Report returns the last lines of the trace and the command that replays the run.
 func (r Result) Report(lines int) string {
 	c, before := r.Config, max(0, len(r.Trace)-lines)
-	return fmt.Sprintf("seed %d: %s\n%d members, ttl %s, margin floor + %.2f ttl, drift %d/4096, bug %q\n… %d lines before\n%s\nreplay: make sim SEED=%d\n",
-		r.Seed, r.Violation, c.Members, c.TTL, c.Extra, c.Drift, c.Bug, before, strings.Join(r.Trace[before:], "\n"), r.Seed)
+	return fmt.Sprintf("seed %d: %s\n%d members, ttl %s, margin floor + %.2f ttl, drift %d/4096, bug %q\n"+
+		"… %d lines before\n%s\nreplay: make sim SEED=%d\n",
+		r.Seed, r.Violation, c.Members, c.TTL, c.Extra, c.Drift, c.Bug, before, strings.Join(r.Trace[before:], "\n"),
+		r.Seed)
 }

@@ -37,7 +37,8 @@ func (s adapter) Classify(err error) (election.FailureClass, time.Duration) {
 
 func (s adapter) History(*election.View) (rows []election.TimelineRecord, err error) {
 	for _, h := range s.n.disk.hist {
-		rows = append(rows, election.TimelineRecord{Timeline: h.Timeline, Switch: h.Switch, Reason: "no recovery target specified"})
+		rows = append(rows, election.TimelineRecord{Timeline: h.Timeline, Switch: h.Switch,
+			Reason: "no recovery target specified"})
 	}
 	return rows, nil
 }
@@ -63,7 +64,8 @@ func (s adapter) Configure(v *election.View, standby bool, up member.Upstream) (
 	case s.w.bug(BugLingeringStream) && standby && up.Name == "" && n.pg.state == srvStandby:
 		return member.Changed{}, nil
 	}
-	changed := member.Changed{Files: n.upstream != up.Name || mode != n.written, RestartNeeded: config%2 == 0 && config != n.config}
+	changed := member.Changed{Files: n.upstream != up.Name || mode != n.written,
+		RestartNeeded: config%2 == 0 && config != n.config}
 	n.upstream, n.written, n.config = up.Name, mode, config
 	if s.w.cfg.SyncTasks && standby && !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
 		// pgha no longer manages the setting, so the rewritten files drop the preloaded value.
@@ -112,7 +114,8 @@ func (s adapter) SetSync(ctx context.Context, setting election.SyncSetting) (mem
 			return member.SyncProof{}, errNot("the server restarted or its configuration changed")
 		case pg.state == srvStandby && (prepared || pg.sync.gen == gen):
 			return member.SyncProof{Loaded: true}, nil
-		case pg.state == srvPrimary && !pg.halted() && (pg.proven() || s.w.bug(BugShowMeansApplied) && pg.master.gen == gen):
+		case pg.state == srvPrimary && !pg.halted() &&
+			(pg.proven() || s.w.bug(BugShowMeansApplied) && pg.master.gen == gen):
 			s.proof = syncProof{pid, gen, s.n.disk.end()}
 			s.note("synchronous standbys applied: %s, barrier %s", setting, s.proof.barrier)
 			return member.SyncProof{InForce: true}, nil
@@ -155,7 +158,8 @@ func (s adapter) Freeze(ctx context.Context, rec member.Freezing) (f member.Froz
 // walStable reports whether the WAL receiver has stopped and all received WAL is replayed, so that the end of the WAL
 // is final.
 func (s *server) walStable() bool {
-	return s.state == srvStandby && !s.halted() && !s.restoring() && s.stream == nil && s.upstream == "" && (s.replayed >= s.disk().end() || s.w.bug(BugVoteReceiveLSN))
+	return s.state == srvStandby && !s.halted() && !s.restoring() && s.stream == nil && s.upstream == "" &&
+		(s.replayed >= s.disk().end() || s.w.bug(BugVoteReceiveLSN))
 }
 
 func (s adapter) Unfreeze() error {

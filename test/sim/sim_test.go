@@ -39,22 +39,30 @@ func corpus() []uint64 {
 	seeds := []uint64{
 		144118488121032933, 144115188075860960, 144115188075861028,
 		5035642170741, 11512820437985, 12590728319010, 652056379066, 2840392579720, 30820480972, 77000513, 79001531,
-		80000074, 80001904, 80001981, 81000582, 17180865305736, 16270046738950, 46, 81, 88, 97, 100, 104, 119, 121, 165, 175, 253, 270, 316, 336,
+		80000074, 80001904, 80001981, 81000582, 17180865305736, 16270046738950, 46, 81, 88, 97, 100, 104, 119, 121, 165,
+		175, 253, 270, 316, 336,
 		411001177, 411010021, 512000007676, 613000006470, 613000007993, 613000014246, 815000003429, 917000006872,
 		918000004389, 921000001394, 931000010439, 932000054678, 932000067900, 932000126742,
 		Rough + 2225, Rough + 6918, Rough + 932049237, Rough + 932076958,
-		Paused + 59, Paused + 2034, Paused + 2211, Paused + 2390, Paused + 4038, Paused + 6624, Paused + 7377, Paused + 8801003637, 9902002342,
+		Paused + 59, Paused + 2034, Paused + 2211, Paused + 2390, Paused + 4038, Paused + 6624, Paused + 7377,
+		Paused + 8801003637, 9902002342,
 		100148456, 500051523, 600296402, 600589615, Paused + 100000015, 300133842,
-		Paused + 700003185, Paused + 700021358, Paused + 800011059, Paused + 800018779, Paused + 900001485, Paused + 1000011075, Paused + 1100002013, Paused + 1400010517, Paused + 1400023390, Paused + 4000020273,
-		Paused + 8000051780, Paused + 430037582, Paused + 440027071, Paused + 700162889, Paused + 600438639, Paused + 500027436, 900009308, 2100072255, 2500040235, 61, 339, 353, 4000231237, 5000036371, 40000317881,
-		Paused + 60000539987, Paused + 60000587783, Paused + 165, Paused + 990, 6493905487185, 2305849503119165418, 2305844022365048149, 30001445, 7004674, Sites + 100369, 26, 82, 1059, 2024,
+		Paused + 700003185, Paused + 700021358, Paused + 800011059, Paused + 800018779, Paused + 900001485,
+		Paused + 1000011075, Paused + 1100002013, Paused + 1400010517, Paused + 1400023390, Paused + 4000020273,
+		Paused + 8000051780, Paused + 430037582, Paused + 440027071, Paused + 700162889, Paused + 600438639,
+		Paused + 500027436, 900009308, 2100072255, 2500040235, 61, 339, 353, 4000231237, 5000036371, 40000317881,
+		Paused + 60000539987, Paused + 60000587783, Paused + 165, Paused + 990, 6493905487185, 2305849503119165418,
+		2305844022365048149, 30001445, 7004674, Sites + 100369, 26, 82, 1059, 2024,
 		1152931198860939450, 1152921505506862384, 2305845349244339785,
-		629, 693, Moved + 15, Paused + 295, Paused + 511, 576472013441140708, 576460752308425483, Paused + 33, Standby + 1941, 17077637435298,
+		629, 693, Moved + 15, Paused + 295, Paused + 511, 576472013441140708, 576460752308425483, Paused + 33,
+		Standby + 1941, 17077637435298,
 		// the remote cluster loses WAL
 		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680,
 		229, 246, 576460761403425271,
-		Features, Features + 8, Features + 28, Features + 83, Features + 159, Features + 588, Features + 111, Features + 1418, Features + 1510, Rough + Features + 31, Rough + Features + 45,
-		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, Sites + 10806, 1152921545606851078, 2377900644251632702,
+		Features, Features + 8, Features + 28, Features + 83, Features + 159, Features + 588, Features + 111,
+		Features + 1418, Features + 1510, Rough + Features + 31, Rough + Features + 45,
+		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, Sites + 10806, 1152921545606851078,
+		2377900644251632702,
 	}
 	for s := range uint64(20) {
 		seeds = append(seeds, s, Moved+s, Standby+s, Sites+s)
@@ -86,23 +94,30 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		}
 	}
 	for _, kind := range []election.JobKind{
-		election.JobStart, election.JobPromote, election.JobDemote, election.JobHandOver, election.JobRewind, election.JobClone, election.JobCompare,
+		election.JobStart, election.JobPromote, election.JobDemote, election.JobHandOver, election.JobRewind,
+		election.JobClone, election.JobCompare,
 	} {
 		if interrupted[string(kind)] == 0 {
 			t.Errorf("no crash interrupted a %s job: %v", kind, interrupted)
 		}
 	}
 	for _, id := range []string{
-		"lease.expiring", "lease.key_deleted", "leader.restart_in_place", "leader.promote", "leader.steady", "leader.wait_backends",
+		"lease.expiring", "lease.key_deleted", "leader.restart_in_place", "leader.promote", "leader.steady",
+		"leader.wait_backends",
 		"member.follow", "member.clone", "member.compare", "member.steady", "member.down_diverged", "race.acquire",
 		"race.wait_lease", "race.yield", "race.not_eligible", "bootstrap.claim", "bootstrap.run", "switchover.hand_over",
-		"switchover.refused", "stop.done", "freeze.freeze", "freeze.vote", "freeze.acquire", "freeze.withdraw", "freeze.thaw",
+		"switchover.refused", "stop.done", "freeze.freeze", "freeze.vote", "freeze.acquire", "freeze.withdraw",
+		"freeze.thaw",
 		"leader.failsafe", "leader.crash_release", "race.wait_votes",
-		"lease.lost_in_pause", "pause.take_free_key", "pause.release", "pause.primary_without_key", "pause.no_leader", "race.wait_resumed", "store.restore_leader_key", "store.wait_after_rollback",
+		"lease.lost_in_pause", "pause.take_free_key", "pause.release", "pause.primary_without_key", "pause.no_leader",
+		"race.wait_resumed", "store.restore_leader_key", "store.wait_after_rollback",
 		"lease.lost_as_standby", "remote.start", "remote.hand_over", "remote.follow", "remote.steady", "leader.reserve",
-		"remote.step_down", "remote.stay_primary", "remote.diverged", "remote.keep_data", "remote.restart", "remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
-		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.restart_for_settings", "member.copy_slots", "reconcile.logical_slots",
-		"vacant.restore", "leader.wait_config", "store.key_without_lease", "freeze.restore_hangs", "freeze.start", "stop.announce",
+		"remote.step_down", "remote.stay_primary", "remote.diverged", "remote.keep_data", "remote.restart",
+		"remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
+		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.restart_for_settings",
+		"member.copy_slots", "reconcile.logical_slots",
+		"vacant.restore", "leader.wait_config", "store.key_without_lease", "freeze.restore_hangs", "freeze.start",
+		"stop.announce",
 	} {
 		if reached[id] == 0 {
 			t.Errorf("rule %s was never reached", id)
@@ -141,7 +156,8 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
 	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
-	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(), all.Hours()/(cpuTime(t)-used).Minutes())
+	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
+		all.Hours()/(cpuTime(t)-used).Minutes())
 }
 
 func envInt(variable string, otherwise int) int {
@@ -160,11 +176,14 @@ func tryFresh(t *testing.T, what string, first uint64, want int) time.Duration {
 	sum := Sweep(first, want, func(sum Totals) {
 		if now := wall(); now.Sub(lastReport) >= progressInterval {
 			lastReport = now
-			fmt.Printf("sim: %d of %d %s in %s: %s\n", sum.Seeds, want, what, now.Sub(begin).Round(time.Second), throughput(sum, cpuTime(t)-used))
+			fmt.Printf("sim: %d of %d %s in %s: %s\n", sum.Seeds, want, what, now.Sub(begin).Round(time.Second),
+				throughput(sum, cpuTime(t)-used))
 		}
 	})
-	fmt.Printf("sim: %d %s from %d in %s on %d processors: %s; %d commits, %d lost, %d failovers, %d switchovers, slowest recovery %s\n",
-		sum.Seeds, what, first, wall().Sub(begin).Round(100*time.Millisecond), runtime.GOMAXPROCS(0), throughput(sum, cpuTime(t)-used),
+	fmt.Printf("sim: %d %s from %d in %s on %d processors: %s; "+
+		"%d commits, %d lost, %d failovers, %d switchovers, slowest recovery %s\n",
+		sum.Seeds, what, first, wall().Sub(begin).Round(100*time.Millisecond), runtime.GOMAXPROCS(0),
+		throughput(sum, cpuTime(t)-used),
 		sum.Acked, sum.Lost, sum.Failovers, sum.HandOvers, sum.Slowest)
 	if sum.Failed != nil {
 		t.Error(Run(sum.Failed.Seed, true).Report(traceLines))
@@ -209,11 +228,13 @@ func TestReplay_IsDeterministic(t *testing.T) {
 	for _, seed := range []uint64{1, 7, 46, 121} {
 		first, second := Run(seed, false), Run(seed, true)
 		if first.Hash != second.Hash || first.Events != second.Events || first.Acked != second.Acked {
-			t.Errorf("seed %d: got hash %x after %d events, but %x after %d with tracing", seed, first.Hash, first.Events, second.Hash, second.Events)
+			t.Errorf("seed %d: got hash %x after %d events, but %x after %d with tracing", seed, first.Hash,
+				first.Events, second.Hash, second.Events)
 		}
 		third := Run(seed, true)
 		if !slices.Equal(second.Trace, third.Trace) {
-			t.Errorf("seed %d: the traces differ:\n%s\n---\n%s", seed, strings.Join(second.Trace, "\n"), strings.Join(third.Trace, "\n"))
+			t.Errorf("seed %d: the traces differ:\n%s\n---\n%s", seed, strings.Join(second.Trace, "\n"),
+				strings.Join(third.Trace, "\n"))
 		}
 	}
 }

@@ -56,7 +56,8 @@ type deletion struct {
 }
 
 func newStore(w *World, nodes int, rate int64) *store {
-	return &store{w: w, up: true, content: content{rev: 1}, term: 1, last: 1000, clock: clock{rate: rate}, staleUntil: make([]time.Duration, nodes)}
+	return &store{w: w, up: true, content: content{rev: 1}, term: 1, last: 1000, clock: clock{rate: rate},
+		staleUntil: make([]time.Duration, nodes)}
 }
 
 func (s *store) find(key string) (int, bool) {
@@ -208,7 +209,8 @@ func (s *store) moved(ops []dcs.Op, last *election.Cluster) bool {
 	}
 	was, had := last.Member(name)
 	is, _ := s.decoded().Member(name)
-	was.XlogLocation, was.ReceiveLSN, was.ReplayLSN, was.ModRevision = is.XlogLocation, is.ReceiveLSN, is.ReplayLSN, is.ModRevision
+	was.XlogLocation, was.ReceiveLSN, was.ReplayLSN, was.ModRevision = is.XlogLocation, is.ReceiveLSN, is.ReplayLSN,
+		is.ModRevision
 	return had && was == is
 }
 

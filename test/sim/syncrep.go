@@ -68,7 +68,9 @@ func (s *server) load() {
 
 // proven reports whether every server process has loaded the current files.
 func (s *server) proven() bool {
-	return s.sync.gen == s.n.sync.gen && !slices.ContainsFunc(s.senders, func(st *stream) bool { return !st.over() && st.sync.gen != s.n.sync.gen })
+	return s.sync.gen == s.n.sync.gen && !slices.ContainsFunc(s.senders, func(st *stream) bool {
+		return !st.over() && st.sync.gen != s.n.sync.gen
+	})
 }
 
 // release processes a standby's reply in its walsender. If the standby is listed in the setting that this walsender has

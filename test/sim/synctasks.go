@@ -62,7 +62,9 @@ func (s adapter) Admit(ctx context.Context, o postgres.Observation) ([]string, e
 		return nil, nil
 	}
 	// The server's processes share the old slice until they reload.
-	files.excluded = slices.DeleteFunc(slices.Clone(files.excluded), func(n string) bool { return slices.Contains(names, n) })
+	files.excluded = slices.DeleteFunc(slices.Clone(files.excluded), func(n string) bool {
+		return slices.Contains(names, n)
+	})
 	s.w.Rules[ranAdmit]++
 	return names, s.Fencer.Reload(ctx)
 }

@@ -24,7 +24,7 @@ func TestCallbacks_RunInOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	script := filepath.Join(dir, "tell")
+	script := filepath.Join(dir, "callback")
 	text := "#!/bin/sh\necho \"$2 $3 $4\" >> \"$0.$1\"\nsleep 0.3\necho done >> \"$0.$1\"\n"
 	if err := pgtest.WriteProgram(script, []byte(text)); err != nil {
 		t.Fatal(err)

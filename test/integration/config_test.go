@@ -100,7 +100,7 @@ func TestConfig_DynamicChanges(t *testing.T) {
 		out, err = s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
 		s.Log(out)
 		s.must(err)
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "clone started", source.PG()))
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "base backup started", source.PG()))
 		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job done", "clone"))
 		s.waitStable()
 		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to stream from "+primary.Name, func(ctx context.Context) (bool, string) {

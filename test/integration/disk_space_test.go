@@ -42,8 +42,8 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 			config["postgresql"].(map[string]any)["bin_dir"] = s.failingRewind(l.old)
 		}))
 		s.must(l.old.Start())
-		s.waitReported(l.old, "holds transactions that the leader does not have, and there is no room for a fresh copy")
-		if l.old.Logged("clone started") || l.old.Logged("old data removed") {
+		s.waitReported(l.old, "contains transactions that the leader does not have, and it cannot be preserved during a clone")
+		if l.old.Logged("base backup started") || l.old.Logged("old data removed") {
 			s.Errorf("%s deleted its data or started a clone that cannot fit", l.old.Name)
 		}
 		out, err := s.Pghactl("edit-config", s.Options.Scope, "--force", "-s", "postgresql.remove_data_directory_on_diverged_timelines=true")

@@ -161,7 +161,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 			return value != "", fmt.Sprint(value, err)
 		}))
 		s.must(empty.PowerOn(s.ctx))
-		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "make a new cluster", survivor.Name+" has data"))
+		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "refusing to bootstrap a new cluster", survivor.Name+" already has data"))
 		if value, err := s.Get(s.ctx, "leader"); err != nil || value != "" {
 			s.Errorf("leader key = %q, %v; want none", value, err)
 		}
@@ -191,7 +191,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 		s.must(old.PowerOn(s.ctx))
 		s.must(s.WaitFor(s.ctx, shortTimeout, old.Name+" to wait for the other members", func(ctx context.Context) (bool, string) {
 			why := old.Why(ctx)
-			return strings.Contains(why, "may have led after this member"), why
+			return strings.Contains(why, "may have been the leader after this member"), why
 		}))
 		for _, m := range s.Others(old) {
 			s.must(m.PowerOn(s.ctx))

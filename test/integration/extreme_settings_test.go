@@ -99,7 +99,7 @@ func (w *settingsTrial) try(some map[string]string) error {
 		err = w.failOver()
 	}
 	for _, m := range w.Members {
-		const held = "did not start with"
+		const held = "failed to start with"
 		if why := m.Why(w.ctx); err == nil && !w.heldBack && strings.Contains(why, held) {
 			err = fmt.Errorf("%s fell back to previous settings: %s", m.Name, why[strings.Index(why, held):])
 		}
@@ -118,8 +118,8 @@ func (w *settingsTrial) try(some map[string]string) error {
 // apply applies the settings on all members, except for those that the agents reject.
 func (w *settingsTrial) apply(some map[string]string) error {
 	w.revision++
-	mark := fmt.Sprintf("unkind.step = '%d'", w.revision)
-	values := map[string]any{"unkind.step": w.revision}
+	mark := fmt.Sprintf("trial.step = '%d'", w.revision)
+	values := map[string]any{"trial.step": w.revision}
 	for name, v := range some {
 		values[name] = v
 	}

@@ -49,13 +49,13 @@ func TestManual_ServerControl(t *testing.T) {
 		s.pause(true)
 		s.runScript(primary, `pg_ctl -D . -w -m fast stop`)
 		s.runScript(next, `pg_ctl -D . -w promote`)
-		s.sql(next, "CREATE TABLE written_by_hand ()")
+		s.sql(next, "CREATE TABLE written_manually ()")
 		s.waitLeader(next)
 		s.pause(false)
 		if now := s.waitStable(); now != next {
 			s.Errorf("leader is %s, want %s", now.Name, next.Name)
 		}
-		s.sql(next, "SELECT FROM written_by_hand")
+		s.sql(next, "SELECT FROM written_manually")
 	})
 }
 
@@ -77,7 +77,7 @@ func (s *scenario) waitLeader(m *cluster.Member) {
 // path of a log file.
 func (s *scenario) runScript(m *cluster.Member, script string) {
 	s.Helper()
-	cmd := exec.CommandContext(s.ctx, "sh", "-c", script, "sh", filepath.Join(m.Dir(), "by-hand.log"))
+	cmd := exec.CommandContext(s.ctx, "sh", "-c", script, "sh", filepath.Join(m.Dir(), "manual.log"))
 	cmd.Dir, cmd.Env = m.DataDir(), []string{"PATH=" + postgresBin + ":/usr/bin:/bin"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: pgtest.Credential(s.T), Setsid: true}
 	if out, err := cmd.CombinedOutput(); err != nil {

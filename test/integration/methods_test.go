@@ -143,7 +143,7 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 		}))
 		s.reload(m)
 		s.reinit(m)
-		if !m.Logged("its backup is too old") || !m.Logged("clone started") {
+		if !m.Logged("the backup is too old") || !m.Logged("base backup started") {
 			s.Errorf("%s was not cloned by the second method", m.Name)
 		}
 	})

@@ -166,7 +166,7 @@ func agentWithNetAdmin(t *testing.T) string {
 	if err == nil {
 		var content []byte
 		if content, err = os.ReadFile(filepath.Join(dir, "pgha-agent")); err == nil {
-			dir, err = os.MkdirTemp("", "pgha-right-")
+			dir, err = os.MkdirTemp("", "pgha-netadmin-")
 		}
 		if err == nil {
 			t.Cleanup(func() { _ = os.RemoveAll(dir) })

@@ -158,7 +158,7 @@ func (s *scenario) migrationCommands(primary *cluster.Member, program string) (g
 func (s *scenario) runCommands(lines []string, m *cluster.Member, program string) {
 	s.Helper()
 	dir := s.TempDir()
-	requestFile := filepath.Join(dir, "asked")
+	requestFile := filepath.Join(dir, "request")
 	for name, body := range map[string]string{
 		"pghactl":    fmt.Sprintf(`exec %s -c %s "$@"`, s.Options.Ctl, s.CtlConfig()),
 		"patronictl": fmt.Sprintf(`exec %s -c %s "$@"`, patroni(s.T, "patronictl"), s.CtlConfig()),

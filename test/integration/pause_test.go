@@ -111,7 +111,7 @@ func restartServersManually(s *scenario) {
 	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
 	for _, m := range []*cluster.Member{primary, s.Others(primary)[0]} {
 		before := m.PostmasterPID()
-		cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_ctl"), "-D", m.DataDir(), "-w", "-m", "fast", "-l", filepath.Join(m.Dir(), "by-hand.log"), "restart")
+		cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_ctl"), "-D", m.DataDir(), "-w", "-m", "fast", "-l", filepath.Join(m.Dir(), "manual.log"), "restart")
 		cmd.Dir, cmd.SysProcAttr = m.Dir(), &syscall.SysProcAttr{Credential: pgtest.Credential(s.T)}
 		if out, err := cmd.CombinedOutput(); err != nil || m.PostmasterPID() == before {
 			s.Fatalf("%s: %v: %s", cmd, err, out)

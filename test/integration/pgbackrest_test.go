@@ -18,7 +18,7 @@ import (
 
 // backRest is a pgBackRest repository, configured with the example in the documentation. Only the paths and the
 // recovery target are substituted.
-type backRest struct{ dir, conf, example string }
+type backRest struct{ dir, conf, example, restoreExample string }
 
 func newBackRest(t *testing.T) backRest {
 	t.Helper()
@@ -26,20 +26,23 @@ func newBackRest(t *testing.T) backRest {
 	if err != nil {
 		t.Fatal(err)
 	}
-	document, err := os.ReadFile(filepath.Join(root, "docs", "configuration.md"))
+	document, err := os.ReadFile(filepath.Join(root, "docs", "how-to", "backups.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, text, _ := strings.Cut(string(document), "\n**pgBackRest**")
-	block := func(language string) string {
+	_, text, _ := strings.Cut(string(document), "\n## pgBackRest\n")
+	nextBlock := func(language string) string {
 		_, rest, found := strings.Cut(text, "```"+language+"\n")
 		if !found {
-			t.Fatalf("docs/configuration.md has no %s block for pgBackRest", language)
+			t.Fatalf("docs/how-to/backups.md has no %s block for pgBackRest", language)
 		}
-		inside, _, _ := strings.Cut(rest, "```")
+		inside, rest, _ := strings.Cut(rest, "```")
+		text = rest
 		return inside
 	}
-	return backRest{dir: pgtest.Dir(t), conf: block("ini"), example: block("yaml")}
+	return backRest{
+		dir: pgtest.Dir(t), conf: nextBlock("ini"), example: nextBlock("yaml"), restoreExample: nextBlock("yaml"),
+	}
 }
 
 // mustReplace replaces a placeholder in the documented example, and fails the test if the placeholder is missing.
@@ -71,8 +74,13 @@ func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 				t.Error(err)
 			}
 			example := map[string]any{}
-			if err := yaml.Unmarshal([]byte(mustReplace(t, b.example, "2026-05-04 12:00:00+02", point)), &example); err != nil {
-				t.Error(err)
+			restore := mustReplace(t, b.restoreExample, "2026-05-04 12:00:00+02", point)
+			for _, block := range []string{b.example, restore} {
+				part := map[string]any{}
+				if err := yaml.Unmarshal([]byte(block), &part); err != nil {
+					t.Error(err)
+				}
+				mergeInto(example, part)
 			}
 			if point == "" {
 				delete(example["bootstrap"].(map[string]any), "method")
@@ -179,7 +187,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 // checkRestored checks that m was created by pgBackRest rather than pg_basebackup, and that the log entry contains how.
 func (b backRest) checkRestored(s *scenario, m *cluster.Member, how string) {
 	s.Helper()
-	if !m.Logged("filled by a command", `"pgbackrest"`, how) || m.Logged("clone started") {
+	if !m.Logged("populating the data directory with a custom method", `"pgbackrest"`, how) || m.Logged("base backup started") {
 		s.Errorf("%s was not created by pgBackRest:\n%s", m.Name, s.Dump(s.ctx))
 	}
 }

@@ -96,7 +96,7 @@ func TestBootstrap_ExistingClusterInParentDirectory(t *testing.T) {
 		s.must(os.WriteFile(path, []byte("14\n"), 0o644))
 	}
 	s.must(a.Start())
-	s.waitReported(a, "above it is a cluster of postgresql 14: name that to take it up")
+	s.waitReported(a, "is a postgresql 14 data directory: point data_dir at it")
 	if created, err := filepath.Glob(filepath.Join(a.DataDir(), "*")); err != nil || len(created) != 0 {
 		s.Errorf("want an empty data directory, got %v, %v", created, err)
 	}

@@ -82,7 +82,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		listener, err := net.Listen("tcp", m.PG())
 		s.must(err)
 		s.must(m.Start())
-		s.waitReported(m, "uses the port")
+		s.waitReported(m, "the port is in use")
 		s.checkOthersHealthy(m)
 		s.must(listener.Close())
 		s.repairMember(m)
@@ -163,8 +163,8 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		fault := cluster.Mono()
 		s.corruptKey("leader")
 		// The first member to see the key deletes it, so the other members may never see it.
-		s.waitOutput("deleted a leader key that named", "why", s.Options.Scope, "--last", "20")
-		s.waitOutput("deleted a leader key that named", "list")
+		s.waitOutput("deleted a leader key for", "why", s.Options.Scope, "--last", "20")
+		s.waitOutput("deleted a leader key for", "list")
 		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
 		s.outage(w, fault)
 		s.verify(tailLoss, fault, w, nil) // the leader may have changed
@@ -183,7 +183,7 @@ func (s *scenario) startGarbageServer() string {
 			if err != nil {
 				return // the listener is closed when the test ends
 			}
-			_, _ = conn.Write([]byte(strings.Repeat("\xffrubbish\x00", 100))) // the client may already have disconnected
+			_, _ = conn.Write([]byte(strings.Repeat("\xffgarbage\x00", 100))) // the client may already have disconnected
 			_ = conn.Close()
 		}
 	}()

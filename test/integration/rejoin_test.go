@@ -96,7 +96,7 @@ func TestRejoin_RequiredWALRemoved(t *testing.T) {
 		}))
 		s.must(absent.PowerOn(s.ctx))
 		s.waitStable()
-		if !absent.Logged("history compared", "has removed the WAL") || !absent.Logged("job done", `"clone"`) {
+		if !absent.Logged("history compared", "has already removed the WAL") || !absent.Logged("job done", `"clone"`) {
 			s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 		}
 	})
@@ -114,7 +114,7 @@ func (s *scenario) failingRewind(m *cluster.Member) string {
 			s.must(os.Symlink(filepath.Join(s.Options.PostgresBin, p.Name()), filepath.Join(dir, p.Name())))
 		}
 	}
-	s.replaceRewind(dir, "echo 'pg_rewind: error: told to fail by the test' >&2\nexit 1\n")
+	s.replaceRewind(dir, "echo 'pg_rewind: error: failure injected by the test' >&2\nexit 1\n")
 	return dir
 }
 

@@ -116,7 +116,7 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 		waitMatch(s, filepath.Join(dir, "patroni.log"), `(?m)^{"at":"\d+","levelname":"INFO","message":"no action. I am \(.\), the leader with the lock"}$`)
 	})
 	s.step("PostgreSQL port and binary name", func(s *scenario) {
-		port, program := primary.PGPort+1, filepath.Join(primary.Dir(), "started-so")
+		port, program := primary.PGPort+1, filepath.Join(primary.Dir(), "renamed-postgres")
 		s.must(os.Symlink(filepath.Join(s.Options.PostgresBin, "postgres"), program))
 		reload(s, func(_, postgresql map[string]any) {
 			address := fmt.Sprint(primary.Address, ":", port)
@@ -137,7 +137,7 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 			s.Fatal(out, err)
 		}
 		waitStreamingFrom(port)
-		waitMatch(s, fmt.Sprintf("/proc/%d/cmdline", primary.PostmasterPID()), "started-so")
+		waitMatch(s, fmt.Sprintf("/proc/%d/cmdline", primary.PostmasterPID()), "renamed-postgres")
 
 		s.Log("move back to the original port with a manual restart while paused")
 		s.pause(true)

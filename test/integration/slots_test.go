@@ -93,7 +93,7 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 	})
 	s.step("the slot is dropped with its configuration and an unmanaged slot is kept", func(s *scenario) {
 		primary := s.waitStable()
-		s.sql(primary, "SELECT pg_create_physical_replication_slot('stranger', true)")
+		s.sql(primary, "SELECT pg_create_physical_replication_slot('unmanaged', true)")
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
 			s.must(s.WaitFor(s.ctx, shortTimeout, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
@@ -101,7 +101,7 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 				return err == nil && n == "0", fmt.Sprint(n, err)
 			}))
 		}
-		s.waitSlot(primary, "stranger", "true")
+		s.waitSlot(primary, "unmanaged", "true")
 	})
 }
 

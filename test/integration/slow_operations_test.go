@@ -134,7 +134,7 @@ func TestProblems_UnwritableLeader(t *testing.T) {
 			func() { s.must(free()) },
 		},
 		{
-			"PostgreSQL hangs", "has not answered",
+			"PostgreSQL hangs", "has not responded",
 			func() { s.must(leader.Freeze(s.ctx, cluster.Server)) }, func() { s.must(leader.Thaw(s.ctx)) },
 		},
 	} {

@@ -60,7 +60,7 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	version = copyDataDir(third, a, g)
 	third.must(g.Start())
 	third.must(third.WaitFor(third.ctx, bootTimeout, "the data to be rejected", func(ctx context.Context) (bool, string) {
-		return g.Logged("the remote cluster does not have all of it"), g.Why(ctx)
+		return g.Logged("the remote cluster lacks some of its WAL"), g.Why(ctx)
 	}))
 	if now, err := os.Stat(filepath.Join(g.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) || g.PostmasterPID() != 0 {
 		t.Errorf("%s replaced or started its data directory; error: %v", g.Name, err)
@@ -79,7 +79,7 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	fourth.must(i.Start())
 	fourth.must(fourth.WaitFor(fourth.ctx, bootTimeout, "the divergence to be reported", func(ctx context.Context) (bool, string) {
 		out, err := fourth.Pghactl("list")
-		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "the remote cluster went on without some of them"), out + i.Why(ctx)
+		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "the remote cluster has diverged and lacks some of its WAL"), out + i.Why(ctx)
 	}))
 	if now, err := os.Stat(filepath.Join(i.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) || i.PostmasterPID() != 0 {
 		t.Errorf("%s replaced or started its data directory; error: %v", i.Name, err)

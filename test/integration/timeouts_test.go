@@ -121,7 +121,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		s.must(writer.Signal(unix.SIGSTOP))
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", leader.Name, "--force")
 		s.must(writer.Signal(unix.SIGCONT))
-		if err == nil || !strings.Contains(out+err.Error(), "the checkpoint before it takes longer than") {
+		if err == nil || !strings.Contains(out+err.Error(), "the preceding checkpoint takes longer than") {
 			s.Errorf("the switchover was not rejected because of the slow checkpoint: %v\n%s", err, out)
 		}
 		if now := s.waitStable(); now != leader {
@@ -167,7 +167,7 @@ func (s *scenario) hangDuringBootstrap(h hangScripts, a, b, c *cluster.Member) {
 	h.waitKilled(s, "initdb")
 	primary, err := s.WaitPrimary(s.ctx, bootTimeout)
 	s.must(err)
-	if !b.Logged("initdb has not ended within") || primary == a {
+	if !b.Logged("initdb timed out after") || primary == a {
 		s.Errorf("primary is %s; want b's initdb to time out and a not to be the primary\n%s", primary.Name, s.Dump(s.ctx))
 	}
 	s.must(a.Start())

@@ -79,7 +79,7 @@ func runLifecycle(t *testing.T, bin string) {
 		}
 		dir := filepath.Join(os.Getenv("PGHA_VERSIONS"), other, "bin")
 		useBinDir(dir)
-		s.waitProblem(m, fmt.Sprintf("it is of PostgreSQL %s, and %s/postgres is of %s: name the programs of %[1]s in postgresql.bin_dir", version, dir, other))
+		s.waitProblem(m, fmt.Sprintf("it requires PostgreSQL %s, but %s/postgres is version %s: point postgresql.bin_dir at version %[1]s", version, dir, other))
 		useBinDir(bin)
 		s.waitStable()
 		if m.Logged("job started", `"clone"`) || m.Logged("job started", `"rewind"`) {

@@ -33,10 +33,11 @@ func TestAdopt_PrimaryOfPausedPatroni(t *testing.T) {
 	s.step("the agent starts after the leader key expired, and acquires it before the resume", func(s *scenario) {
 		primary, server := s.simulateStoppedPatroni()
 		waitLeaderKey := func(name string) {
-			s.must(s.WaitFor(s.ctx, 2*s.Options.TTL+shortTimeout, "the leader key to be "+strconv.Quote(name), func(ctx context.Context) (bool, string) {
-				leader, err := s.Get(ctx, "leader")
-				return err == nil && leader == name, leader
-			}))
+			s.must(s.WaitFor(s.ctx, 2*s.Options.TTL+shortTimeout, "the leader key to be "+strconv.Quote(name),
+				func(ctx context.Context) (bool, string) {
+					leader, err := s.Get(ctx, "leader")
+					return err == nil && leader == name, leader
+				}))
 		}
 		waitLeaderKey("")
 		s.must(primary.Start())

@@ -38,14 +38,16 @@ func TestAdopt_UnmanagedServer(t *testing.T) {
 	conf := filepath.Join(a.DataDir(), "postgresql.conf")
 	text, err := os.ReadFile(conf)
 	s.must(err)
-	s.must(os.WriteFile(conf, fmt.Appendf(text, "\nlisten_addresses='%s'\nport=%d\nunix_socket_directories='%s'\nmax_connections=77\nwork_mem='7MB'\n",
+	s.must(os.WriteFile(conf, fmt.Appendf(text,
+		"\nlisten_addresses='%s'\nport=%d\nunix_socket_directories='%s'\nmax_connections=77\nwork_mem='7MB'\n",
 		a.Address, a.PGPort, sockets), 0o600))
 	run(filepath.Join(postgresBin, "pg_ctl"), "-D", a.DataDir(), "-w", "-l", filepath.Join(a.Dir(), "first.log"), "start")
 	postmaster := a.PostmasterPID()
 	s.sql(a, "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'replication-secret'")
 
 	var file map[string]any
-	s.must(yaml.Unmarshal(run(s.Options.Agent, "--generate-config", "--dsn", fmt.Sprintf("host=%s port=%d", sockets, a.PGPort)), &file))
+	s.must(yaml.Unmarshal(run(s.Options.Agent, "--generate-config", "--dsn",
+		fmt.Sprintf("host=%s port=%d", sockets, a.PGPort)), &file))
 	generated := file["postgresql"].(map[string]any)
 	if generated["data_dir"] != a.DataDir() || !strings.HasSuffix(generated["listen"].(string), fmt.Sprint(":", a.PGPort)) {
 		t.Errorf("generated postgresql section has the wrong data_dir or listen: %v", generated)

@@ -22,7 +22,8 @@ func TestConfig_DynamicChanges(t *testing.T) {
 	archive := filepath.Join(t.TempDir(), "archive")
 	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Parameters: archiveTo(t, archive)})
 	s.step("a nostream member replays from the archive only", func(s *scenario) { s.followArchiveOnly(archive) })
-	s.step("unarchived WAL of a failed primary reaches the archive", func(s *scenario) { s.failWithArchiveBacklog(archive) })
+	s.step("unarchived WAL of a failed primary reaches the archive",
+		func(s *scenario) { s.failWithArchiveBacklog(archive) })
 	s.step("a reloadable setting is applied on every server", func(s *scenario) {
 		s.patch(parameters(map[string]any{"work_mem": "7MB"}))
 		for _, m := range s.Members {
@@ -74,16 +75,18 @@ func TestConfig_DynamicChanges(t *testing.T) {
 		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
 		server := primary.PostmasterPID()
 		s.must(primary.Stop(s.ctx))
-		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "PostgreSQL keeps running without its agent", func(ctx context.Context) (bool, string) {
-			_, err := primary.SQL(ctx, "CREATE TABLE IF NOT EXISTS paused_writes ()")
-			return !primary.Running() && primary.PostmasterPID() == server && server != 0 && err == nil, fmt.Sprint(err)
-		}))
+		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "PostgreSQL keeps running without its agent",
+			func(ctx context.Context) (bool, string) {
+				_, err := primary.SQL(ctx, "CREATE TABLE IF NOT EXISTS paused_writes ()")
+				return !primary.Running() && primary.PostmasterPID() == server && server != 0 && err == nil, fmt.Sprint(err)
+			}))
 		s.must(primary.Start())
 		s.must(s.WaitRole(s.ctx, primary, "primary", shortTimeout))
 		s.patch(map[string]any{"pause": nil})
 		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
 		if now := s.waitStable(); now != primary || now.PostmasterPID() != server {
-			s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d", primary.Name, server, now.Name, now.PostmasterPID())
+			s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d", primary.Name, server, now.Name,
+				now.PostmasterPID())
 		}
 	})
 	s.step("a member cloned from the clonefrom replica streams from the primary", func(s *scenario) {
@@ -104,7 +107,8 @@ func TestConfig_DynamicChanges(t *testing.T) {
 		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job done", "clone"))
 		s.waitStable()
 		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to stream from "+primary.Name, func(ctx context.Context) (bool, string) {
-			names, err := primary.SQL(ctx, "SELECT string_agg(application_name, ' ') FROM pg_stat_replication WHERE state = 'streaming'")
+			names, err := primary.SQL(ctx,
+				"SELECT string_agg(application_name, ' ') FROM pg_stat_replication WHERE state = 'streaming'")
 			return err == nil && slices.Contains(strings.Fields(names), m.Name), fmt.Sprint(names, err)
 		}))
 	})
@@ -257,8 +261,9 @@ func parameters(values map[string]any) map[string]any {
 // waitSetting waits until SHOW returns the wanted value on the member.
 func (s *scenario) waitSetting(m *cluster.Member, name, want string) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("%s = %s on %s", name, want, m.Name), func(ctx context.Context) (bool, string) {
-		got, err := m.SQL(ctx, "SHOW "+name)
-		return err == nil && got == want, fmt.Sprint(got, err)
-	}))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("%s = %s on %s", name, want, m.Name),
+		func(ctx context.Context) (bool, string) {
+			got, err := m.SQL(ctx, "SHOW "+name)
+			return err == nil && got == want, fmt.Sprint(got, err)
+		}))
 }

@@ -46,7 +46,8 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		if l.old.Logged("base backup started") || l.old.Logged("old data removed") {
 			s.Errorf("%s deleted its data or started a clone that cannot fit", l.old.Name)
 		}
-		out, err := s.Pghactl("edit-config", s.Options.Scope, "--force", "-s", "postgresql.remove_data_directory_on_diverged_timelines=true")
+		out, err := s.Pghactl("edit-config", s.Options.Scope, "--force", "-s",
+			"postgresql.remove_data_directory_on_diverged_timelines=true")
 		s.Logf("%s", out)
 		s.must(err)
 		s.waitStable()
@@ -60,7 +61,8 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		s.must(os.Mkdir(m.DataDir(), 0o700))
 		var owner unix.Stat_t
 		s.must(unix.Stat(m.Volume(), &owner))
-		s.must(unix.Mount("tmpfs", m.DataDir(), "tmpfs", 0, fmt.Sprintf("size=%d,mode=0700,uid=%d,gid=%d", 3*size, owner.Uid, owner.Gid)))
+		s.must(unix.Mount("tmpfs", m.DataDir(), "tmpfs", 0,
+			fmt.Sprintf("size=%d,mode=0700,uid=%d,gid=%d", 3*size, owner.Uid, owner.Gid)))
 		s.Cleanup(func() {
 			s.must(m.PowerOff(context.Background())) // the test's context is already canceled
 			s.must(unix.Unmount(m.DataDir(), unix.MNT_DETACH))

@@ -107,9 +107,10 @@ func (s *scenario) cloneMachine(m, of *cluster.Member) {
 // waitOneSurvivor waits until exactly one of two agents with the same name has exited and logged the reason.
 func (s *scenario) waitOneSurvivor(a, b *cluster.Member) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "one of the two members with the same name to exit", func(context.Context) (bool, string) {
-		return a.Running() != b.Running(), fmt.Sprintf("running: %t, %t", a.Running(), b.Running())
-	}))
+	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "one of the two members with the same name to exit",
+		func(context.Context) (bool, string) {
+			return a.Running() != b.Running(), fmt.Sprintf("running: %t, %t", a.Running(), b.Running())
+		}))
 	s.must(s.Holds(s.ctx, 3*time.Second, "exactly one agent keeps running", func(context.Context) (bool, string) {
 		return a.Running() != b.Running(), "both exited"
 	}))

@@ -38,7 +38,8 @@ func TestEnvironment_IsInherited(t *testing.T) {
 	}
 	s.must(s.WaitFor(s.ctx, shortTimeout, "a file in the archive", func(context.Context) (bool, string) {
 		names, err := filepath.Glob(filepath.Join(archive, "*"))
-		return err == nil && len(names) > 0 && strings.HasPrefix(filepath.Base(names[0]), "main..0000"), strings.Join(names, " ")
+		return err == nil && len(names) > 0 && strings.HasPrefix(filepath.Base(names[0]), "main..0000"),
+			strings.Join(names, " ")
 	}))
 	locale, err := primary.SQL(s.ctx, "SELECT datcollate || ' ' || datctype || ' ' || current_setting('lc_messages') FROM pg_database WHERE datname = 'postgres'")
 	s.must(err)
@@ -62,10 +63,12 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 	}
 	waitCleared := func(want string) {
 		s.Helper()
-		s.must(s.WaitFor(s.ctx, 90*time.Second, fmt.Sprintf("pghactl list to stop reporting %q", want), func(context.Context) (bool, string) {
-			out, err := s.Pghactl("list")
-			return err == nil && !strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), want), fmt.Sprint(out, err)
-		}))
+		s.must(s.WaitFor(s.ctx, 90*time.Second, fmt.Sprintf("pghactl list to stop reporting %q", want),
+			func(context.Context) (bool, string) {
+				out, err := s.Pghactl("list")
+				return err == nil && !strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), want),
+					fmt.Sprint(out, err)
+			}))
 	}
 	s.step("setting overridden by ALTER SYSTEM", func(s *scenario) {
 		do(primary, "ALTER SYSTEM SET work_mem = '5MB'")
@@ -124,7 +127,8 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 		}))
 		s.must(s.WaitFor(s.ctx, shortTimeout, "no pending agent restart to be reported", func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
-			return err == nil && !strings.Contains(out, "password") && !strings.Contains(out, "authentication"), fmt.Sprint(out, err)
+			return err == nil && !strings.Contains(out, "password") && !strings.Contains(out, "authentication"),
+				fmt.Sprint(out, err)
 		}))
 	})
 }

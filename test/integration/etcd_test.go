@@ -53,10 +53,11 @@ func TestEtcd_Outages(t *testing.T) {
 		_, err := s.Etcd.KillMajority(s.ctx)
 		s.must(err)
 		gone := cluster.Mono()
-		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "no member to report itself as primary", func(ctx context.Context) (bool, string) {
-			p := s.Primary(ctx)
-			return p == nil, fmt.Sprint("primary: ", p)
-		}))
+		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "no member to report itself as primary",
+			func(ctx context.Context) (bool, string) {
+				p := s.Primary(ctx)
+				return p == nil, fmt.Sprint("primary: ", p)
+			}))
 		s.checkNoWritesAfter(gone+s.Options.TTL, w.Ledger, witness.Ledger)
 		s.must(s.Etcd.Restore(s.ctx))
 		s.waitStable()
@@ -74,7 +75,8 @@ func TestEtcd_AgentRestartWithQuotaExceeded(t *testing.T) {
 	s.step("the primary's agent is killed and restarted", func(s *scenario) {
 		primary := s.waitStable()
 		alarm := func(action pb.AlarmRequest_AlarmAction) {
-			_, err := pb.NewMaintenanceClient(s.Etcd.Client().ActiveConnection()).Alarm(s.ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE})
+			_, err := pb.NewMaintenanceClient(s.Etcd.Client().ActiveConnection()).Alarm(s.ctx,
+				&pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE})
 			s.must(err)
 		}
 		alarm(pb.AlarmRequest_ACTIVATE)
@@ -161,7 +163,8 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 			return value != "", fmt.Sprint(value, err)
 		}))
 		s.must(empty.PowerOn(s.ctx))
-		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "refusing to bootstrap a new cluster", survivor.Name+" already has data"))
+		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "refusing to bootstrap a new cluster",
+			survivor.Name+" already has data"))
 		if value, err := s.Get(s.ctx, "leader"); err != nil || value != "" {
 			s.Errorf("leader key = %q, %v; want none", value, err)
 		}

@@ -131,7 +131,8 @@ func (w *settingsTrial) apply(some map[string]string) error {
 		if resp.Code == http.StatusOK {
 			break
 		}
-		names := slices.DeleteFunc(slices.Collect(maps.Keys(values)), func(n string) bool { return !strings.Contains(resp.Body, "parameters."+n+":") })
+		names := slices.DeleteFunc(slices.Collect(maps.Keys(values)),
+			func(n string) bool { return !strings.Contains(resp.Body, "parameters."+n+":") })
 		if len(names) == 0 {
 			return fmt.Errorf("PATCH /config: %v", resp)
 		}
@@ -141,15 +142,17 @@ func (w *settingsTrial) apply(some map[string]string) error {
 		}
 	}
 	var text []byte
-	err := w.WaitFor(w.ctx, shortTimeout, "postgresql.conf to be updated on all members", func(context.Context) (ok bool, state string) {
-		for _, m := range w.Members {
-			var err error
-			if text, err = os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil || !strings.Contains(string(text), mark) {
-				return false, m.Name
+	err := w.WaitFor(w.ctx, shortTimeout, "postgresql.conf to be updated on all members",
+		func(context.Context) (ok bool, state string) {
+			for _, m := range w.Members {
+				var err error
+				if text, err = os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil ||
+					!strings.Contains(string(text), mark) {
+					return false, m.Name
+				}
 			}
-		}
-		return true, ""
-	})
+			return true, ""
+		})
 	for name := range values {
 		if !strings.Contains(string(text), "\n"+strings.ToLower(name)+" = ") {
 			w.refused[fmt.Sprintf("%s=%v", name, values[name])] = "omitted from postgresql.conf"
@@ -181,7 +184,8 @@ func (w *settingsTrial) failOver() error {
 	if err := primary.PowerOff(w.ctx); err != nil {
 		return err
 	}
-	err = w.WaitFor(w.ctx, promoteTimeout, "a new primary", func(ctx context.Context) (bool, string) { return w.Primary(ctx) != nil, "none" })
+	err = w.WaitFor(w.ctx, promoteTimeout, "a new primary",
+		func(ctx context.Context) (bool, string) { return w.Primary(ctx) != nil, "none" })
 	if err := primary.PowerOn(w.ctx); err != nil {
 		return err
 	}

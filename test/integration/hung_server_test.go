@@ -16,16 +16,18 @@ func (s *scenario) hangPrimary(w *cluster.Writer) (old *cluster.Member) {
 	s.Helper()
 	old = s.waitStable()
 	s.must(old.Freeze(s.ctx, cluster.Server))
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to report that PostgreSQL is unresponsive", func(ctx context.Context) (bool, string) {
-		why := old.Why(ctx)
-		return strings.Contains(why, "leader.unresponsive"), why
-	}))
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to report that PostgreSQL is unresponsive",
+		func(ctx context.Context) (bool, string) {
+			why := old.Why(ctx)
+			return strings.Contains(why, "leader.unresponsive"), why
+		}))
 	before := w.Ledger.Count()
 	// A quorum failover would happen within a third of a long TTL, and a failover by lease expiry within one short TTL.
-	s.must(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no failover from a server that may only be slow", func(ctx context.Context) (bool, string) {
-		leader, err := s.Get(ctx, "leader")
-		return err != nil || strings.Contains(leader, old.Name), leader
-	}))
+	s.must(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no failover from a server that may only be slow",
+		func(ctx context.Context) (bool, string) {
+			leader, err := s.Get(ctx, "leader")
+			return err != nil || strings.Contains(leader, old.Name), leader
+		}))
 	if now := w.Ledger.Count(); now != before || !old.Frozen() {
 		s.Fatalf("PostgreSQL on %s is not frozen: %d rows were written in the meantime", old.Name, now-before)
 	}

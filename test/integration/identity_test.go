@@ -47,12 +47,14 @@ func (s *scenario) rename(m *cluster.Member, name string) {
 	m.Name = name
 	s.must(m.WriteConfig())
 	s.restartAgent(m)
-	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "an unchanged leader and no member key for "+old, func(ctx context.Context) (bool, string) {
-		leader, err := s.Get(ctx, "leader")
-		staleKey, gerr := s.Get(ctx, "members/"+old)
-		code := primary.Code(ctx, "/primary")
-		return err == nil && gerr == nil && leader == primary.Name && staleKey == "" && code == 200, fmt.Sprintf("leader %s, /primary %d, old key %q", leader, code, staleKey)
-	}))
+	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "an unchanged leader and no member key for "+old,
+		func(ctx context.Context) (bool, string) {
+			leader, err := s.Get(ctx, "leader")
+			staleKey, gerr := s.Get(ctx, "members/"+old)
+			code := primary.Code(ctx, "/primary")
+			return err == nil && gerr == nil && leader == primary.Name && staleKey == "" && code == 200,
+				fmt.Sprintf("leader %s, /primary %d, old key %q", leader, code, staleKey)
+		}))
 	if primary.PostmasterPID() != server {
 		s.Error("PostgreSQL on the leader was restarted")
 	}

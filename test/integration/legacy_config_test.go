@@ -49,7 +49,8 @@ func TestConfig_LegacyPatroniFile(t *testing.T) {
 			}
 			resp, err := primary.HTTP(ctx, http.MethodGet, "/config", nil)
 			why := primary.Why(ctx) // distinguishes a removed section from one that has not arrived yet
-			return err == nil && !strings.Contains(resp.Body, "standby_cluster") && strings.Contains(why, "refused to convert this cluster to a standby cluster"),
+			return err == nil && !strings.Contains(resp.Body, "standby_cluster") &&
+					strings.Contains(why, "refused to convert this cluster to a standby cluster"),
 				fmt.Sprint(resp.Body, err, why)
 		}))
 		s.sql(primary, "CREATE TABLE written AS SELECT 1")

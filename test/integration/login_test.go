@@ -41,7 +41,8 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 	s.patch(parameters(map[string]any{"work_mem": "9MB"}))
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the new setting in every postgresql.conf", func(context.Context) (bool, string) {
 		for _, m := range s.Members {
-			if text, err := os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil || !strings.Contains(string(text), "work_mem = '9MB'") {
+			if text, err := os.ReadFile(filepath.Join(m.DataDir(), "postgresql.conf")); err != nil ||
+				!strings.Contains(string(text), "work_mem = '9MB'") {
 				return false, m.Name
 			}
 		}

@@ -57,7 +57,8 @@ func ensureBinaries() (clean func(), err error) {
 		clean()
 		return nil, err
 	}
-	build := exec.Command("go", "build", "-o", dir+"/", "github.com/pgha/pgha/cmd/pgha-agent", "github.com/pgha/pgha/cmd/pghactl")
+	build := exec.Command("go", "build", "-o", dir+"/", "github.com/pgha/pgha/cmd/pgha-agent",
+		"github.com/pgha/pgha/cmd/pghactl")
 	if out, err := build.CombinedOutput(); err != nil {
 		clean()
 		return nil, fmt.Errorf("build: %w: %s", err, out)
@@ -208,7 +209,8 @@ func (s *scenario) outage(w *cluster.Writer, fault time.Duration) time.Duration 
 func (s *scenario) checkShortOutage(w *cluster.Writer, fault time.Duration) {
 	s.Helper()
 	if got := s.outage(w, fault); got > s.Options.TTL/2 {
-		s.Errorf("writes were blocked for %s with a TTL of %s: the cluster waited for the lease to expire", got, s.Options.TTL)
+		s.Errorf("writes were blocked for %s with a TTL of %s: the cluster waited for the lease to expire", got,
+			s.Options.TTL)
 	}
 }
 
@@ -222,7 +224,8 @@ func (s *scenario) checkSameServer(w *cluster.Writer, fault time.Duration) {
 	acks := w.Ledger.Acks()
 	first, last := acks[0], acks[len(acks)-1]
 	if last.Server != first.Server || last.Timeline != first.Timeline {
-		s.Errorf("writes moved from %s (timeline %d) to %s (timeline %d)", first.Server, first.Timeline, last.Server, last.Timeline)
+		s.Errorf("writes moved from %s (timeline %d) to %s (timeline %d)", first.Server, first.Timeline, last.Server,
+			last.Timeline)
 	}
 	for _, m := range s.Members {
 		if now := m.PostmasterPID(); m.PG() == last.Server && now != s.servers[m.PG()] {
@@ -266,7 +269,8 @@ func (s *scenario) verify(p lossPolicy, fault time.Duration, w *cluster.Writer, 
 			lost = s.excludeTail(l.Acks(), lost, fault)
 		}
 		if len(lost) > 0 {
-			s.T.Errorf("%d acknowledged rows are missing on %s: %v …\n%s", len(lost), primary.Name, lost[:min(len(lost), 10)], s.Dump(s.ctx))
+			s.T.Errorf("%d acknowledged rows are missing on %s: %v …\n%s", len(lost), primary.Name,
+				lost[:min(len(lost), 10)], s.Dump(s.ctx))
 		}
 	}
 }
@@ -275,7 +279,8 @@ func (s *scenario) checkSingleWriter(who string, r cluster.Report) {
 	s.T.Helper()
 	s.T.Logf("%s: %s", who, r)
 	if len(r.Certain()) > 0 || len(r.Forks) > 0 {
-		s.T.Errorf("%s: split brain, two servers accepted writes: %v, timelines %v\n%s", who, r.Certain(), r.Forks, s.Dump(s.ctx))
+		s.T.Errorf("%s: split brain, two servers accepted writes: %v, timelines %v\n%s", who, r.Certain(), r.Forks,
+			s.Dump(s.ctx))
 	}
 }
 
@@ -315,14 +320,16 @@ func (s *scenario) checkStaysPrimary(m *cluster.Member, d time.Duration) {
 // least two seconds after that time.
 func (s *scenario) checkNoWritesAfter(after time.Duration, ledgers ...*cluster.Ledger) {
 	s.Helper()
-	s.must(s.Holds(s.ctx, max(0, after-cluster.Mono())+2*time.Second, "no server accepts writes", func(context.Context) (bool, string) {
-		for _, l := range ledgers {
-			for _, a := range l.Acks() {
-				if a.Sent > after {
-					return false, fmt.Sprintf("%s accepted a write that was sent %s after the deadline", a.Server, a.Sent-after)
+	s.must(s.Holds(s.ctx, max(0, after-cluster.Mono())+2*time.Second, "no server accepts writes",
+		func(context.Context) (bool, string) {
+			for _, l := range ledgers {
+				for _, a := range l.Acks() {
+					if a.Sent > after {
+						return false, fmt.Sprintf("%s accepted a write that was sent %s after the deadline", a.Server,
+							a.Sent-after)
+					}
 				}
 			}
-		}
-		return true, ""
-	}))
+			return true, ""
+		}))
 }

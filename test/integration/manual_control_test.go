@@ -38,9 +38,10 @@ func TestManual_ServerControl(t *testing.T) {
 		primary := s.waitStable()
 		w := s.startWriter(cluster.WriterOptions{})
 		s.must(syscall.Kill(primary.PostmasterPID(), syscall.SIGTERM))
-		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the agent to detect the shutdown request", func(ctx context.Context) (bool, string) {
-			return primary.Logged("server.told_to_stop"), ""
-		}))
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the agent to detect the shutdown request",
+			func(ctx context.Context) (bool, string) {
+				return primary.Logged("server.told_to_stop"), ""
+			}))
 		s.waitWritesOn(w, s.waitStable())
 	})
 	s.step("the primary is stopped and a standby is promoted while paused", func(s *scenario) {

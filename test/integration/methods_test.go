@@ -26,7 +26,8 @@ func newBackupFixture(t *testing.T) backupFixture {
 	pgtest.Run(t, "mkdir", b.archive)
 	// higher than in the restored cluster
 	old := pgtest.Start(t, "archive_mode=on", "archive_command=cp %p "+b.archive+"/%f", "max_connections=70")
-	pgtest.Run(t, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+b.backup, "--dbname="+old.DSN(), "--wal-method=none", "--checkpoint=fast", "--no-sync")
+	pgtest.Run(t, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+b.backup, "--dbname="+old.DSN(),
+		"--wal-method=none", "--checkpoint=fast", "--no-sync")
 	for _, statement := range []string{
 		"CREATE TABLE restored AS SELECT 'in time' AS line", "SELECT pg_create_restore_point('here')", "INSERT INTO restored VALUES ('too late')", "SELECT pg_switch_wal()",
 	} {
@@ -86,7 +87,8 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 		}
 	}
 	b.checkArgs(s, "restore", "--scope="+s.Options.Scope, "--datadir=/", "--stanza=main")
-	b.checkArgs(s, "copies", "--scope="+s.Options.Scope, "--role=replica", "--datadir=/", "--connstring=", "--retries=2", "--fast=True")
+	b.checkArgs(s, "copies", "--scope="+s.Options.Scope, "--role=replica", "--datadir=/", "--connstring=",
+		"--retries=2", "--fast=True")
 	s.step("a failing method leaves the replica intact", func(s *scenario) {
 		m := s.Others(s.waitStable())[0]
 		refuses := b.script(s.T, "refuses", "exit 1")
@@ -127,7 +129,8 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 	s.step("the next method is used when a backup is too old to catch up", func(s *scenario) {
 		p := s.waitStable()
 		m, stale := s.Others(p)[0], filepath.Join(b.dir, "stale")
-		pgtest.Run(s.T, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+stale, "--dbname="+p.ReplicationDSN("stale"), "--wal-method=none", "--checkpoint=fast", "--no-sync")
+		pgtest.Run(s.T, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+stale,
+			"--dbname="+p.ReplicationDSN("stale"), "--wal-method=none", "--checkpoint=fast", "--no-sync")
 		first := s.sql(p, "SELECT pg_walfile_name(pg_current_wal_lsn())")
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the WAL needed by the backup to be removed", func(context.Context) (bool, string) {
 			s.sql(p, "INSERT INTO restored VALUES ('later')")

@@ -67,10 +67,12 @@ func (s *scenario) checkNetFence(fence string, begin, wake, end func(*cluster.Me
 	s.waitWritesOn(w, successor)
 	wake(old)
 	woken := cluster.Mono()
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the old primary to have had time to acknowledge writes", func(context.Context) (bool, string) {
-		late := lateAcks(witness.Ledger, old, successor)
-		return cluster.Mono()-woken > time.Second && (late > 0 || fence != "off"), fmt.Sprint(late, " late acknowledgements")
-	}))
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the old primary to have had time to acknowledge writes",
+		func(context.Context) (bool, string) {
+			late := lateAcks(witness.Ledger, old, successor)
+			return cluster.Mono()-woken > time.Second && (late > 0 || fence != "off"),
+				fmt.Sprint(late, " late acknowledgements")
+		}))
 	if pid := old.PostmasterPID(); pid != server {
 		s.Fatalf("inconclusive: the old primary is no longer running (postmaster PID is %d, was %d)", pid, server)
 	}
@@ -84,14 +86,16 @@ func (s *scenario) checkNetFence(fence string, begin, wake, end func(*cluster.Me
 		if late == 0 || len(sessions.Overlaps) == 0 {
 			s.Errorf("inconclusive: no split brain was detected with the network fence off: %s", sessions)
 		}
-		s.Logf("network fence off: the old primary acknowledged %d writes after the new primary's first; %s", late, sessions)
+		s.Logf("network fence off: the old primary acknowledged %d writes after the new primary's first; %s", late,
+			sessions)
 		return
 	}
 	if late = lateAcks(witness.Ledger, old, successor); late > 0 || len(sessions.Overlaps)+len(clients.Overlaps) > 0 {
 		s.Errorf("the old primary acknowledged %d writes after the new primary's first: %s", late, sessions)
 	}
 	s.Logf("client: %s; witness: %s", clients, sessions)
-	if lost, err := s.Verify(s.ctx, successor, w.Ledger); err != nil || len(s.excludeTail(w.Ledger.Acks(), lost, fault)) > 0 {
+	if lost, err := s.Verify(s.ctx, successor, w.Ledger); err != nil ||
+		len(s.excludeTail(w.Ledger.Acks(), lost, fault)) > 0 {
 		s.Errorf("rows are missing: %v, %v", lost, err)
 	}
 }
@@ -129,11 +133,13 @@ func TestNetFence_WithoutRoot(t *testing.T) {
 	s.step("the fencer is replaced", func(s *scenario) {
 		old := s.waitStable()
 		s.must(old.Kill9(s.ctx, cluster.Fencers))
-		s.must(s.WaitFor(s.ctx, shortTimeout, "the new fencer to maintain the network fence", func(ctx context.Context) (bool, string) {
-			resp, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
-			next := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, old.FencerPID())
-			return err == nil && strings.Contains(resp.Body, next) && strings.Contains(resp.Body, `"network_fence":"up"`), fmt.Sprint(resp, err)
-		}))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the new fencer to maintain the network fence",
+			func(ctx context.Context) (bool, string) {
+				resp, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
+				next := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, old.FencerPID())
+				return err == nil && strings.Contains(resp.Body, next) &&
+					strings.Contains(resp.Body, `"network_fence":"up"`), fmt.Sprint(resp, err)
+			}))
 	})
 }
 
@@ -141,21 +147,22 @@ func TestNetFence_WithoutRoot(t *testing.T) {
 // process.
 func (s *scenario) checkNetAdmin(m *cluster.Member, kind cluster.Kind, want bool) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("a running %s process on %s", kind, m.Name), func(context.Context) (bool, string) {
-		found, err := m.Processes(kind)
-		inspected := 0
-		for _, p := range found {
-			got, err := hasNetAdmin(p)
-			if !p.Alive() {
-				continue // a short-lived backend may have exited, taking its /proc files with it
+	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("a running %s process on %s", kind, m.Name),
+		func(context.Context) (bool, string) {
+			found, err := m.Processes(kind)
+			inspected := 0
+			for _, p := range found {
+				got, err := hasNetAdmin(p)
+				if !p.Alive() {
+					continue // a short-lived backend may have exited, taking its /proc files with it
+				}
+				inspected++
+				if err != nil || got != want {
+					s.Errorf("%s of %s: has CAP_NET_ADMIN: %v, %v", kind, m.Name, got, err)
+				}
 			}
-			inspected++
-			if err != nil || got != want {
-				s.Errorf("%s of %s: has CAP_NET_ADMIN: %v, %v", kind, m.Name, got, err)
-			}
-		}
-		return inspected > 0, fmt.Sprint(found, err)
-	}))
+			return inspected > 0, fmt.Sprint(found, err)
+		}))
 }
 
 // agentWithNetAdmin returns the path of a copy of the agent binary with the file capability CAP_NET_ADMIN, as in the
@@ -221,7 +228,8 @@ func TestNetFence_RequiredForLeadership(t *testing.T) {
 	s := &scenario{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
 	s.must(s.WaitFor(s.ctx, bootTimeout, "the member to report the missing network fence", func(ctx context.Context) (bool, string) {
 		out, err := s.Pghactl("why")
-		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.network_fence: required"), fmt.Sprint(out, err)
+		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.network_fence: required"),
+			fmt.Sprint(out, err)
 	}))
 	s.must(s.Holds(s.ctx, s.Options.TTL, "no member becomes the primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)

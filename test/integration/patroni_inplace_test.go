@@ -141,7 +141,8 @@ func (s *scenario) migrationCommands(primary *cluster.Member, program string) (g
 	block, _, _ = strings.Cut(block, "\n```\n")
 	block = strings.ReplaceAll(block, "primary/a", "primary/"+primary.Name)
 	if program != s.Options.Agent {
-		block = strings.NewReplacer("patronictl", "pghactl", "pghactl", "patronictl", "pgha-agent", "patroni", "patroni", "pgha-agent").Replace(block)
+		block = strings.NewReplacer("patronictl", "pghactl", "pghactl", "patronictl", "pgha-agent", "patroni",
+			"patroni", "pgha-agent").Replace(block)
 	}
 	for p := range strings.SplitSeq(block, "\n\n") {
 		groups = append(groups, strings.Split(p, "\n"))
@@ -176,7 +177,8 @@ func (s *scenario) runCommands(lines []string, m *cluster.Member, program string
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, line, func(context.Context) (bool, string) {
 			out, err := s.Cluster.Run("env", "PATH="+dir+":"+os.Getenv("PATH"), "sh", "-c", line)
 			s.must(err)
-			return !strings.Contains(line, " version ") || regexp.MustCompile(`(?m)^`+m.Name+`: (pgha|Patroni) .* PostgreSQL \d`).MatchString(out), out
+			return !strings.Contains(line, " version ") ||
+				regexp.MustCompile(`(?m)^`+m.Name+`: (pgha|Patroni) .* PostgreSQL \d`).MatchString(out), out
 		}))
 		request, err := os.ReadFile(requestFile)
 		s.must(err)

@@ -100,7 +100,8 @@ func (s *scenario) changeLeader(next leaderChange) {
 	s.must(from.PowerOn(s.ctx))
 	s.waitWritesOn(w, successor)
 	if got := s.outage(w, fault); !next.crash && got > s.Options.TTL {
-		s.Errorf("writes were blocked for %s with a TTL of %s: the switchover waited for the lease to expire", got, s.Options.TTL)
+		s.Errorf("writes were blocked for %s with a TTL of %s: the switchover waited for the lease to expire", got,
+			s.Options.TTL)
 	}
 	s.verify(noLoss, fault, w, nil)
 	if supportsQuorum(s.T) {

@@ -94,7 +94,8 @@ func (s *scenario) switchTo(candidate *cluster.Member) {
 	s.waitWritesOn(w, candidate)
 	// Waiting for a Patroni lease to expire would take longer than the TTL.
 	if got := s.outage(w, fault); got > s.Options.TTL {
-		s.Errorf("writes were blocked for %s with a TTL of %s: the switchover waited for the lease to expire", got, s.Options.TTL)
+		s.Errorf("writes were blocked for %s with a TTL of %s: the switchover waited for the lease to expire", got,
+			s.Options.TTL)
 	}
 	s.verify(noLoss, fault, w, nil)
 }
@@ -132,10 +133,11 @@ func TestPatroni_SynchronousMixedClusterLosesNothing(t *testing.T) {
 	s.step("a pgha leader fails while Patroni is the only synchronous standby", func(s *scenario) {
 		other := s.Others(s.waitStable(), patroniMember)[0]
 		s.must(other.Stop(s.ctx))
-		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the Patroni member to become the synchronous standby", func(ctx context.Context) (bool, string) {
-			text, err := s.Get(ctx, "sync")
-			return strings.Contains(text, fmt.Sprintf(`"sync_standby":%q`, patroniMember.Name)), fmt.Sprint(text, err)
-		}))
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the Patroni member to become the synchronous standby",
+			func(ctx context.Context) (bool, string) {
+				text, err := s.Get(ctx, "sync")
+				return strings.Contains(text, fmt.Sprintf(`"sync_standby":%q`, patroniMember.Name)), fmt.Sprint(text, err)
+			}))
 		if successor := s.crashLeader(); successor != patroniMember {
 			s.Errorf("new leader is %s, want the synchronous standby %s", successor.Name, patroniMember.Name)
 		}

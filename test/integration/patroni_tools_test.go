@@ -75,7 +75,8 @@ func (s *scenario) waitSameList(patronictl, pghactl string, pending bool) {
 		return all
 	}
 	allColumns := supportsQuorum(s.T)
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("both tools to list the same members with pending restart %t", pending), func(context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("both tools to list the same members with pending restart %t",
+		pending), func(context.Context) (bool, string) {
 		a, b := rows(patronictl), rows(pghactl)
 		same := len(a) == len(b)
 		for i := range min(len(a), len(b)) {

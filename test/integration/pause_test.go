@@ -73,7 +73,8 @@ func (s *scenario) resumeWithSamePrimary(primary *cluster.Member, server int) {
 	s.patch(map[string]any{"pause": nil})
 	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
 	if now := s.waitStable(); now != primary || now.PostmasterPID() != server {
-		s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d\n%s", primary.Name, server, now.Name, now.PostmasterPID(), s.Dump(s.ctx))
+		s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d\n%s", primary.Name, server, now.Name,
+			now.PostmasterPID(), s.Dump(s.ctx))
 	}
 }
 
@@ -111,7 +112,8 @@ func restartServersManually(s *scenario) {
 	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
 	for _, m := range []*cluster.Member{primary, s.Others(primary)[0]} {
 		before := m.PostmasterPID()
-		cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_ctl"), "-D", m.DataDir(), "-w", "-m", "fast", "-l", filepath.Join(m.Dir(), "manual.log"), "restart")
+		cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_ctl"), "-D", m.DataDir(), "-w", "-m", "fast",
+			"-l", filepath.Join(m.Dir(), "manual.log"), "restart")
 		cmd.Dir, cmd.SysProcAttr = m.Dir(), &syscall.SysProcAttr{Credential: pgtest.Credential(s.T)}
 		if out, err := cmd.CombinedOutput(); err != nil || m.PostmasterPID() == before {
 			s.Fatalf("%s: %v: %s", cmd, err, out)

@@ -69,7 +69,8 @@ func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 			text := mustReplace(t, b.conf, "/var/lib/pgbackrest", b.dir+"/repo")
 			text = mustReplace(t, text, "/var/lib/postgresql/15/main", pg["data_dir"].(string))
 			text = mustReplace(t, text, "[global]\n", fmt.Sprintf("[global]\nlock-path=%s/lock\nlog-path=%[1]s\n", b.dir))
-			text += fmt.Sprintf("pg1-port=%s\npg1-socket-path=%s\n", port, pg["parameters"].(map[string]any)["unix_socket_directories"])
+			text += fmt.Sprintf("pg1-port=%s\npg1-socket-path=%s\n", port,
+				pg["parameters"].(map[string]any)["unix_socket_directories"])
 			if err := os.WriteFile(b.file(scope, member), []byte(text), 0o644); err != nil {
 				t.Error(err)
 			}
@@ -187,7 +188,8 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 // checkRestored checks that m was created by pgBackRest rather than pg_basebackup, and that the log entry contains how.
 func (b backRest) checkRestored(s *scenario, m *cluster.Member, how string) {
 	s.Helper()
-	if !m.Logged("populating the data directory with a custom method", `"pgbackrest"`, how) || m.Logged("base backup started") {
+	if !m.Logged("populating the data directory with a custom method", `"pgbackrest"`, how) ||
+		m.Logged("base backup started") {
 		s.Errorf("%s was not created by pgBackRest:\n%s", m.Name, s.Dump(s.ctx))
 	}
 }

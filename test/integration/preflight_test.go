@@ -54,7 +54,8 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 			_, err := b.SQL(ctx, "SELECT pg_create_physical_replication_slot('t' || n) FROM generate_series(1, 4) n WHERE 't' || n NOT IN (SELECT slot_name FROM pg_replication_slots)")
 			return err == nil, fmt.Sprint(err)
 		}))
-		s.checkRejected(leader, "all replication slots are in use", "switchover", s.Options.Scope, "--candidate", b.Name, "--force")
+		s.checkRejected(leader, "all replication slots are in use", "switchover", s.Options.Scope, "--candidate",
+			b.Name, "--force")
 		_, err := b.SQL(s.ctx, "SELECT pg_drop_replication_slot('t' || n) FROM generate_series(1, 4) n")
 		s.must(err)
 	})

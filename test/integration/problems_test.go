@@ -201,18 +201,20 @@ func (s *scenario) corruptKey(key string) {
 func (s *scenario) waitClockOffset(m *cluster.Member, offset time.Duration) {
 	s.Helper()
 	near := func(seconds float64) bool { return math.Abs(seconds-float64(time.Now().Unix())-offset.Seconds()) < 60 }
-	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("the clocks of %s to be off by %s", m.Name, offset), func(ctx context.Context) (bool, string) {
-		text, err := m.SQL(ctx, "SELECT extract(epoch FROM clock_timestamp())")
-		if err != nil {
-			return false, err.Error()
-		}
-		server, err := strconv.ParseFloat(text, 64)
-		if err != nil {
-			return false, err.Error()
-		}
-		status, err := m.Status(ctx)
-		return err == nil && near(server) && near(float64(status.DCSLastSeen)), fmt.Sprintf("server %s, agent %d, %v", text, status.DCSLastSeen, err)
-	}))
+	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("the clocks of %s to be off by %s", m.Name, offset),
+		func(ctx context.Context) (bool, string) {
+			text, err := m.SQL(ctx, "SELECT extract(epoch FROM clock_timestamp())")
+			if err != nil {
+				return false, err.Error()
+			}
+			server, err := strconv.ParseFloat(text, 64)
+			if err != nil {
+				return false, err.Error()
+			}
+			status, err := m.Status(ctx)
+			return err == nil && near(server) && near(float64(status.DCSLastSeen)),
+				fmt.Sprintf("server %s, agent %d, %v", text, status.DCSLastSeen, err)
+		}))
 }
 
 // fillWAL writes WAL until the server runs out of disk space and panics. Filling a table would only fail one statement.
@@ -252,10 +254,11 @@ func (s *scenario) waitReported(m *cluster.Member, want string) {
 // case first, so want must be in lower case.
 func (s *scenario) waitOutput(want string, command ...string) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("pghactl %s to print %q", command[0], want), func(context.Context) (bool, string) {
-		out, err := s.Pghactl(command...)
-		return strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), want), fmt.Sprint(out, err)
-	}))
+	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("pghactl %s to print %q", command[0], want),
+		func(context.Context) (bool, string) {
+			out, err := s.Pghactl(command...)
+			return strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), want), fmt.Sprint(out, err)
+		}))
 }
 
 // checkOthersHealthy checks that the remaining members form a primary with a streaming standby.

@@ -27,10 +27,11 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
 	s.step("pg_rewind, with the diverged WAL reported and saved", func(s *scenario) {
 		l := s.diverge()
-		s.must(s.WaitFor(s.ctx, shortTimeout, "the new leader to have a slot for the old one", func(ctx context.Context) (bool, string) {
-			slots, err := l.successor.SQL(ctx, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
-			return err == nil && slices.Contains(strings.Split(slots, ","), l.old.Name), fmt.Sprint(slots, err)
-		}))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the new leader to have a slot for the old one",
+			func(ctx context.Context) (bool, string) {
+				slots, err := l.successor.SQL(ctx, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
+				return err == nil && slices.Contains(strings.Split(slots, ","), l.old.Name), fmt.Sprint(slots, err)
+			}))
 		s.must(l.old.Start())
 		s.waitStable()
 		s.checkRejoined(l)
@@ -191,7 +192,8 @@ func (s *scenario) checkDivergedWAL(l divergence) {
 	n, err := strconv.Atoi(string(output[1]))
 	s.must(err)
 	if n < len(l.rows) || n > len(l.rows)+l.unknown {
-		s.Errorf("%d transactions were reported as lost; clients lost %d, and %d have an unknown outcome", n, len(l.rows), l.unknown)
+		s.Errorf("%d transactions were reported as lost; clients lost %d, and %d have an unknown outcome", n,
+			len(l.rows), l.unknown)
 	}
 	readme, err := filepath.Glob(filepath.Join(l.old.StateDir(), "preserved", "*-rewound-wal-*", "README"))
 	if err != nil || len(readme) != 1 {
@@ -215,7 +217,8 @@ func (s *scenario) checkDivergedWAL(l divergence) {
 		}
 	}
 	if len(committed) != n || len(l.xids) < 20 {
-		s.Errorf("the saved WAL contains %d commits, %d were reported as lost, %d were checked", len(committed), n, len(l.xids))
+		s.Errorf("the saved WAL contains %d commits, %d were reported as lost, %d were checked", len(committed), n,
+			len(l.xids))
 	}
 }
 

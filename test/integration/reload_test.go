@@ -113,7 +113,8 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 			config["log"] = map[string]any{"dir": dir, "type": "json", "dateformat": "%s", "format": []any{map[string]any{"asctime": "at"}, "levelname", "message"}}
 			config["pgha"] = map[string]any{"heartbeat_log": true}
 		})
-		waitMatch(s, filepath.Join(dir, "patroni.log"), `(?m)^{"at":"\d+","levelname":"INFO","message":"no action. I am \(.\), the leader with the lock"}$`)
+		waitMatch(s, filepath.Join(dir, "patroni.log"),
+			`(?m)^{"at":"\d+","levelname":"INFO","message":"no action. I am \(.\), the leader with the lock"}$`)
 	})
 	s.step("PostgreSQL port and binary name", func(s *scenario) {
 		port, program := primary.PGPort+1, filepath.Join(primary.Dir(), "renamed-postgres")
@@ -125,10 +126,12 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 		s.waitOutput(fmt.Sprintf("port: %d->%d", primary.PGPort, port), "list", "-f", "pretty")
 		waitStreamingFrom := func(port int) {
 			s.Helper()
-			s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprint("the standby to stream from port ", port), func(ctx context.Context) (bool, string) {
-				from, err := s.Others(primary)[0].SQL(ctx, "SELECT sender_port::text FROM pg_stat_wal_receiver WHERE status = 'streaming'")
-				return from == fmt.Sprint(port), fmt.Sprint(from, err)
-			}))
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprint("the standby to stream from port ", port),
+				func(ctx context.Context) (bool, string) {
+					from, err := s.Others(primary)[0].SQL(ctx,
+						"SELECT sender_port::text FROM pg_stat_wal_receiver WHERE status = 'streaming'")
+					return from == fmt.Sprint(port), fmt.Sprint(from, err)
+				}))
 			// the port that the fencer would block
 			waitMatch(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, port))
 		}
@@ -148,8 +151,10 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 		waitMatch(s, filepath.Join(primary.StateDir(), "fencer.json"), fmt.Sprintf(`"port": ?%d\b`, primary.PGPort))
 		s.waitStable()
 	})
-	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent || strings.Contains(out, "[agent_restart_required]") ||
+	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent ||
+		strings.Contains(out, "[agent_restart_required]") ||
 		strings.Contains(out, "[config_reload_failed]") {
-		t.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent, out, err)
+		t.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent,
+			out, err)
 	}
 }

@@ -30,10 +30,11 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 		s.sql(old, "DELETE FROM stock")
 		s.sql(old, "VACUUM stock")
 		for _, m := range s.Others(old) {
-			s.must(s.WaitFor(s.ctx, shortTimeout, "replay on "+m.Name+" to wait for the query", func(ctx context.Context) (bool, string) {
-				wait, err := m.SQL(ctx, "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'")
-				return wait == "RecoveryConflictSnapshot", fmt.Sprint(wait, err)
-			}))
+			s.must(s.WaitFor(s.ctx, shortTimeout, "replay on "+m.Name+" to wait for the query",
+				func(ctx context.Context) (bool, string) {
+					wait, err := m.SQL(ctx, "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'")
+					return wait == "RecoveryConflictSnapshot", fmt.Sprint(wait, err)
+				}))
 		}
 		s.must(old.PowerOff(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
@@ -49,10 +50,11 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 		}))
 		s.requestRestart(primary, "POST", nil, http.StatusOK)
 		for _, m := range s.Others(primary) {
-			s.must(s.WaitFor(s.ctx, recoveryTimeout, m.Name+" to apply the setting automatically", func(ctx context.Context) (bool, string) {
-				out, err := m.SQL(ctx, "SELECT current_setting('max_connections') || pg_get_wal_replay_pause_state()")
-				return out == "250not paused", fmt.Sprint(out, err)
-			}))
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, m.Name+" to apply the setting automatically",
+				func(ctx context.Context) (bool, string) {
+					out, err := m.SQL(ctx, "SELECT current_setting('max_connections') || pg_get_wal_replay_pause_state()")
+					return out == "250not paused", fmt.Sprint(out, err)
+				}))
 		}
 	})
 	s.step("reboot after ALTER SYSTEM set a value that prevents startup", func(s *scenario) {

@@ -76,7 +76,8 @@ func TestRestart_Scheduled(t *testing.T) {
 		m := s.standby()
 		server, at := m.PostmasterPID(), time.Now().Add(12*time.Second).Truncate(time.Second)
 		s.scheduleRestart(m, at)
-		s.requestRestart(m, http.MethodPost, map[string]any{"schedule": at.Add(time.Hour).Format(time.RFC3339)}, http.StatusConflict)
+		s.requestRestart(m, http.MethodPost, map[string]any{"schedule": at.Add(time.Hour).Format(time.RFC3339)},
+			http.StatusConflict)
 		s.waitOutput("restart of "+m.Name+" scheduled at", "list")
 		s.must(m.Kill9(s.ctx, cluster.Agent))
 		s.must(m.Start())
@@ -118,7 +119,8 @@ func TestRestart_Scheduled(t *testing.T) {
 // scheduleRestart schedules a restart of the member with pghactl.
 func (s *scenario) scheduleRestart(m *cluster.Member, at time.Time) {
 	s.Helper()
-	out, err := s.Pghactl("restart", s.Options.Scope, m.Name, "--force", "--scheduled", at.UTC().Format("2006-01-02T15:04:05.999999Z"))
+	out, err := s.Pghactl("restart", s.Options.Scope, m.Name, "--force", "--scheduled",
+		at.UTC().Format("2006-01-02T15:04:05.999999Z"))
 	s.must(err)
 	if !strings.Contains(out, "scheduled") {
 		s.Fatalf("could not schedule a restart: %s", out)

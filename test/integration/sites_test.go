@@ -222,7 +222,8 @@ func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 	near.patch(parameters(map[string]any{"archive_command": "false"}))
 	near.waitSetting(near.waitStable(), "archive_command", "false")
 	insert(near)
-	if out, err := near.Pghactl("demote-cluster", "--restore-command", restore, "--force"); err == nil || !strings.Contains(out+err.Error(), "archive") {
+	if out, err := near.Pghactl("demote-cluster", "--restore-command", restore, "--force"); err == nil ||
+		!strings.Contains(out+err.Error(), "archive") {
 		t.Fatalf("demotion with a failing archive was not rejected: %s %v", out, err)
 	}
 	near.patch(parameters(map[string]any{"archive_command": archiveCommand}))
@@ -241,18 +242,20 @@ func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 		insert(move.from)
 		_, end, _ := strings.Cut(ctl(move.from, "demote-cluster", "--restore-command", restore), "has replayed to ")
 		next := move.to.waitStandbyLeader(len(move.to.Members), rows)
-		move.to.must(move.to.WaitFor(near.ctx, recoveryTimeout, "the other site to replay to "+end, func(ctx context.Context) (bool, string) {
-			at, err := next.SQL(ctx, "SELECT pg_last_wal_replay_lsn()::text")
-			return at == strings.TrimSpace(end), fmt.Sprint(at, err)
-		}))
+		move.to.must(move.to.WaitFor(near.ctx, recoveryTimeout, "the other site to replay to "+end,
+			func(ctx context.Context) (bool, string) {
+				at, err := next.SQL(ctx, "SELECT pg_last_wal_replay_lsn()::text")
+				return at == strings.TrimSpace(end), fmt.Sprint(at, err)
+			}))
 		ctl(move.to, "promote-cluster")
 		insert(move.to)
 		move.to.sql(move.to.waitStable(), "SELECT pg_switch_wal()")
 		move.from.waitStandbyLeader(len(move.from.Members), rows)
-		move.from.must(move.from.WaitFor(near.ctx, shortTimeout, "the sync key of the standby cluster to be removed", func(ctx context.Context) (bool, string) {
-			set, err := move.from.Get(ctx, "sync")
-			return err == nil && set == "", fmt.Sprint(set, err)
-		}))
+		move.from.must(move.from.WaitFor(near.ctx, shortTimeout, "the sync key of the standby cluster to be removed",
+			func(ctx context.Context) (bool, string) {
+				set, err := move.from.Get(ctx, "sync")
+				return err == nil && set == "", fmt.Sprint(set, err)
+			}))
 	}
 	for i, now := range near.dataDirs() {
 		if !os.SameFile(now, data[i]) {
@@ -279,7 +282,8 @@ func TestSites_PrimaryFailsBeforeArchivingCompletes(t *testing.T) {
 	go func() {
 		// Use a standby's configuration file. A process with the primary's file in its arguments counts as part of that
 		// node and would be killed with it.
-		out, err := s.Cluster.Run(s.Options.Ctl, "-c", s.Others(primary)[0].ConfigFile(), "demote-cluster", "--restore-command", "cp "+archive+"/%f %p", "--force")
+		out, err := s.Cluster.Run(s.Options.Ctl, "-c", s.Others(primary)[0].ConfigFile(), "demote-cluster",
+			"--restore-command", "cp "+archive+"/%f %p", "--force")
 		output <- fmt.Sprint(out, err)
 	}()
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the archiver to hang", func(context.Context) (bool, string) {

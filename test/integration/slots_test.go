@@ -146,7 +146,8 @@ func TestSlots_PermanentLogical(t *testing.T) {
 		next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 		s.must(err)
 		s.sql(next, "INSERT INTO changes VALUES ('third')")
-		if got := read(next); strings.Contains(got, "first") || !strings.Contains(got, "second") || !strings.Contains(got, "third") {
+		if got := read(next); strings.Contains(got, "first") || !strings.Contains(got, "second") ||
+			!strings.Contains(got, "third") {
 			s.Errorf("unexpected changes from the slot: %q", got)
 		}
 		s.must(primary.PowerOn(s.ctx))
@@ -176,7 +177,8 @@ func (s *scenario) waitSlot(m *cluster.Member, name, condition string) {
 // startArchiver runs pg_receivewal with the slot "archive", writing to dir, until stop is called.
 func (s *scenario) startArchiver(from *cluster.Member, dir string) (stop func()) {
 	s.Helper()
-	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--no-loop", "--slot", "archive", "-D", dir, "-d", from.ReplicationDSN("archive"))
+	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--no-loop", "--slot", "archive",
+		"-D", dir, "-d", from.ReplicationDSN("archive"))
 	s.must(cmd.Start())
 	stop = func() { _ = cmd.Process.Kill(); _ = cmd.Wait() } // the only expected error is the kill itself
 	s.Cleanup(stop)

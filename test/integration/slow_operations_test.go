@@ -97,8 +97,10 @@ func TestReplica_SlowDiskKeepsStreaming(t *testing.T) {
 	before := s.serverProcess(standby, "walreceiver")
 	for range 3 {
 		s.must(before.Signal(unix.SIGSTOP))
-		s.must(s.WaitFor(s.ctx, shortTimeout, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
-		s.must(s.Holds(s.ctx, 3*time.Second, "the WAL receiver to be suspended", func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the WAL receiver to be suspended",
+			func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
+		s.must(s.Holds(s.ctx, 3*time.Second, "the WAL receiver to be suspended",
+			func(context.Context) (bool, string) { return before.Stopped(), "still running" }))
 		s.must(before.Signal(unix.SIGCONT))
 		s.waitStable()
 	}
@@ -149,15 +151,18 @@ func TestProblems_UnwritableLeader(t *testing.T) {
 				return ""
 			}
 			c.begin()
-			part.must(s.WaitFor(part.ctx, recoveryTimeout, "pghactl list to report the problem", func(context.Context) (bool, string) {
-				out, err := s.Pghactl("list")
-				return err == nil && strings.Contains(row(out), "takes no writes") && strings.Contains(strings.Join(strings.Fields(out), " "), c.want), out
-			}))
+			part.must(s.WaitFor(part.ctx, recoveryTimeout, "pghactl list to report the problem",
+				func(context.Context) (bool, string) {
+					out, err := s.Pghactl("list")
+					return err == nil && strings.Contains(row(out), "takes no writes") &&
+						strings.Contains(strings.Join(strings.Fields(out), " "), c.want), out
+				}))
 			c.end()
-			part.must(s.WaitFor(part.ctx, recoveryTimeout, "pghactl list to show the leader as running", func(context.Context) (bool, string) {
-				out, err := s.Pghactl("list")
-				return err == nil && strings.Contains(row(out), "running"), out
-			}))
+			part.must(s.WaitFor(part.ctx, recoveryTimeout, "pghactl list to show the leader as running",
+				func(context.Context) (bool, string) {
+					out, err := s.Pghactl("list")
+					return err == nil && strings.Contains(row(out), "running"), out
+				}))
 		})
 	}
 }

@@ -62,7 +62,8 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	third.must(third.WaitFor(third.ctx, bootTimeout, "the data to be rejected", func(ctx context.Context) (bool, string) {
 		return g.Logged("the remote cluster lacks some of its WAL"), g.Why(ctx)
 	}))
-	if now, err := os.Stat(filepath.Join(g.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) || g.PostmasterPID() != 0 {
+	if now, err := os.Stat(filepath.Join(g.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) ||
+		g.PostmasterPID() != 0 {
 		t.Errorf("%s replaced or started its data directory; error: %v", g.Name, err)
 	}
 
@@ -79,9 +80,11 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	fourth.must(i.Start())
 	fourth.must(fourth.WaitFor(fourth.ctx, bootTimeout, "the divergence to be reported", func(ctx context.Context) (bool, string) {
 		out, err := fourth.Pghactl("list")
-		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "the remote cluster has diverged and lacks some of its WAL"), out + i.Why(ctx)
+		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "),
+			"the remote cluster has diverged and lacks some of its WAL"), out + i.Why(ctx)
 	}))
-	if now, err := os.Stat(filepath.Join(i.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) || i.PostmasterPID() != 0 {
+	if now, err := os.Stat(filepath.Join(i.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(now, version) ||
+		i.PostmasterPID() != 0 {
 		t.Errorf("%s replaced or started its data directory; error: %v", i.Name, err)
 	}
 	_, err = fourth.Pghactl("reinit", fourth.Options.Scope, i.Name, "--force")

@@ -30,10 +30,11 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 
 	// The remote cluster also has a member d. If the standby leader streamed under that name, the remote primary could
 	// take it for its synchronous standby.
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the standby leader to stream under a name qualified by its scope", func(ctx context.Context) (bool, string) {
-		name, err := primary.SQL(ctx, "SELECT application_name FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = 'near'")
-		return name == "near/"+leader.Name, fmt.Sprintf("%q, %v", name, err)
-	}))
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the standby leader to stream under a name qualified by its scope",
+		func(ctx context.Context) (bool, string) {
+			name, err := primary.SQL(ctx, "SELECT application_name FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = 'near'")
+			return name == "near/"+leader.Name, fmt.Sprintf("%q, %v", name, err)
+		}))
 
 	t.Logf("power off the leader %s", leader.Name)
 	s.must(leader.PowerOff(s.ctx))

@@ -74,7 +74,8 @@ func (s *scenario) checkLogicalConsumers(nativeSync bool) {
 				s.must(old.PowerOn(s.ctx)) // consumers receive only changes that all standbys have
 			}
 			newest := s.sql(next, "SELECT max(id) FROM ledger")
-			s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("round %d: the subscriber to receive rows from %s", i+1, next.Name), func(ctx context.Context) (bool, string) {
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("round %d: the subscriber to receive rows from %s",
+				i+1, next.Name), func(ctx context.Context) (bool, string) {
 				got, err := pgtest.Query(ctx, sub.DSN(), "SELECT max(id) >= "+newest+" FROM ledger")
 				return err == nil && got == "t", fmt.Sprintf("%s, %v\n%s", got, err, sub.Log())
 			}))
@@ -84,7 +85,8 @@ func (s *scenario) checkLogicalConsumers(nativeSync bool) {
 	}
 	w.Stop()
 	last := s.waitStable()
-	rows, end := s.sql(last, "SELECT json_agg(id) FROM ledger"), s.sql(last, "SELECT pg_logical_emit_message(true, 'the', 'end')")
+	rows, end := s.sql(last, "SELECT json_agg(id) FROM ledger"), s.sql(last,
+		"SELECT pg_logical_emit_message(true, 'the', 'end')")
 	s.waitSlot(last, "feed", "confirmed_flush_lsn > '"+end+"'")
 	s.waitSlot(last, "reader", "confirmed_flush_lsn > '"+end+"'")
 	got, err := pgtest.Query(s.ctx, sub.DSN(), "SELECT json_agg(id) FROM ledger")
@@ -93,7 +95,8 @@ func (s *scenario) checkLogicalConsumers(nativeSync bool) {
 	t.Logf("%d leader changes\nsubscriber: %s\nreader: %s", 2*rounds, subscriber, reader)
 	// Before PostgreSQL 17, both consumers can receive changes that no standby has yet. If the primary then fails, the
 	// subscriber resumes from its recorded position and can skip rows.
-	if len(reader.missed) > 0 || len(subscriber.missed) > 0 && len(subscriber.phantom) == 0 || nativeSync && len(subscriber.phantom)+len(reader.phantom) > 0 {
+	if len(reader.missed) > 0 || len(subscriber.missed) > 0 && len(subscriber.phantom) == 0 || nativeSync &&
+		len(subscriber.phantom)+len(reader.phantom) > 0 {
 		t.Errorf("a consumer missed rows or received rows that were lost\n%s", s.Dump(s.ctx))
 	}
 	for had, id := range confirmed {
@@ -157,7 +160,8 @@ func (s *scenario) readChanges(slot string) (all, soFar func() []int64) {
 		defer close(done)
 		for ctx.Err() == nil {
 			// Errors are expected when the server stops or the context is canceled.
-			_ = exec.CommandContext(ctx, filepath.Join(postgresBin, "pg_recvlogical"), "--start", "--no-loop", "--slot", slot, "-d", s.ProxyDSN(),
+			_ = exec.CommandContext(ctx, filepath.Join(postgresBin, "pg_recvlogical"), "--start", "--no-loop", "--slot",
+				slot, "-d", s.ProxyDSN(),
 				"--status-interval", "1", "--fsync-interval", "1", "--file", file).Run()
 			select {
 			case <-time.After(time.Second):
@@ -193,7 +197,8 @@ type consumerReport struct {
 }
 
 func (c consumerReport) String() string {
-	return fmt.Sprintf("%d rows, %d duplicates, at most %d consecutive; missed %v, phantom %v", c.rows, c.duplicates, c.longestRun, c.missed, c.phantom)
+	return fmt.Sprintf("%d rows, %d duplicates, at most %d consecutive; missed %v, phantom %v", c.rows, c.duplicates,
+		c.longestRun, c.missed, c.phantom)
 }
 
 // compare compares the received ids with the rows in the table. Rows up to and including first may be missing.

@@ -102,7 +102,8 @@ func TestSuspend_WholeCluster(t *testing.T) {
 			// A standby may have to discard the few megabytes that were in its socket buffers when it resumed. The
 			// former leader's diverged WAL is much larger.
 			if lost := s.lostBytes(m); lost > 16<<20 {
-				s.Errorf("standby %s received %d bytes from the former leader and had to discard them\n%s", m.Name, lost, s.Dump(s.ctx))
+				s.Errorf("standby %s received %d bytes from the former leader and had to discard them\n%s", m.Name,
+					lost, s.Dump(s.ctx))
 			}
 		}
 	})
@@ -128,10 +129,12 @@ func TestRejoin_FormerPrimaryWithholdsWAL(t *testing.T) {
 	s.must(primary.PowerOn(s.ctx))
 	waitResponse := func(want string) {
 		s.Helper()
-		s.must(s.WaitFor(s.ctx, promoteTimeout, "a replication connection to return: "+want, func(ctx context.Context) (bool, string) {
-			out, err := exec.CommandContext(ctx, filepath.Join(postgresBin, "psql"), "-XAtc", "IDENTIFY_SYSTEM", primary.ReplicationDSN("archive")+"&replication=yes").CombinedOutput()
-			return strings.Contains(string(out), want), fmt.Sprintf("%s: %v", out, err)
-		}))
+		s.must(s.WaitFor(s.ctx, promoteTimeout, "a replication connection to return: "+want,
+			func(ctx context.Context) (bool, string) {
+				out, err := exec.CommandContext(ctx, filepath.Join(postgresBin, "psql"), "-XAtc", "IDENTIFY_SYSTEM",
+					primary.ReplicationDSN("archive")+"&replication=yes").CombinedOutput()
+				return strings.Contains(string(out), want), fmt.Sprintf("%s: %v", out, err)
+			}))
 	}
 	waitResponse("rejects replication connection")
 	for _, m := range others {

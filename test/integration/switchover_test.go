@@ -25,7 +25,8 @@ func TestSwitchover_Variants(t *testing.T) {
 			old := s.waitStable()
 			candidate := s.Others(old)[0]
 			fault := cluster.Mono()
-			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
+			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK,
+				candidate.Name)
 			s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
 			s.waitWritesOn(w, candidate)
 			s.checkShortOutage(w, fault)
@@ -71,8 +72,10 @@ func TestSwitchover_Variants(t *testing.T) {
 		other := s.Others(old)[0]
 		epoch, err := s.Get(s.ctx, "pgha/epoch")
 		s.must(err)
-		s.post("/switchover", map[string]any{"leader": other.Name}, http.StatusPreconditionFailed, "leader name does not match")
-		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": "nobody"}, http.StatusPreconditionFailed, "candidate does not exist")
+		s.post("/switchover", map[string]any{"leader": other.Name}, http.StatusPreconditionFailed,
+			"leader name does not match")
+		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": "nobody"}, http.StatusPreconditionFailed,
+			"candidate does not exist")
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": old.Name}, http.StatusBadRequest, "same")
 		s.post("/switchover", map[string]any{"candidate": other.Name}, http.StatusBadRequest, "leader")
 		s.post("/failover", map[string]any{}, http.StatusBadRequest, "")
@@ -91,10 +94,12 @@ func TestSwitchover_Variants(t *testing.T) {
 		candidate := s.Others(old)[0]
 		s.patch(map[string]any{"pause": true})
 		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
-		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
+		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK,
+			candidate.Name)
 		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, old.Name+" to stream", func(ctx context.Context) (bool, string) {
-			state, err := candidate.SQL(ctx, "SELECT state FROM pg_stat_replication WHERE application_name = '"+old.Name+"'")
+			state, err := candidate.SQL(ctx,
+				"SELECT state FROM pg_stat_replication WHERE application_name = '"+old.Name+"'")
 			return state == "streaming", fmt.Sprint(state, err)
 		}))
 		s.patchVia(candidate, map[string]any{"pause": nil})

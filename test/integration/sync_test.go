@@ -93,7 +93,8 @@ func TestQuorumFailover_Faults(t *testing.T) {
 		s.checkQuorumFailover(cutOff(cluster.FromMembers), (*cluster.Member).Heal)
 	})
 	s.step("the primary's node is frozen and later resumes", func(s *scenario) {
-		s.checkQuorumFailover(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) }, (*cluster.Member).Thaw)
+		s.checkQuorumFailover(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) },
+			(*cluster.Member).Thaw)
 	})
 	s.step("isolating a voter does not cause a failover", func(s *scenario) {
 		s.waitVoters(2)
@@ -119,7 +120,8 @@ func TestQuorumFailover_Faults(t *testing.T) {
 			s.waitVoters(2)
 			candidate := s.Others(old)[0]
 			fault := cluster.Mono()
-			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
+			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK,
+				candidate.Name)
 			s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
 			s.waitWritesOn(w, candidate)
 			s.checkShortOutage(w, fault)
@@ -214,7 +216,8 @@ func TestSync_SingleStandby(t *testing.T) {
 			s.verify(noLoss, fault, w, nil)
 		})
 	}
-	replaceStandby("stops", func(m *cluster.Member) { s.must(m.Stop(s.ctx)) }, func(m *cluster.Member) { s.must(m.Start()) })
+	replaceStandby("stops", func(m *cluster.Member) { s.must(m.Stop(s.ctx)) },
+		func(m *cluster.Member) { s.must(m.Start()) })
 	replaceStandby("is restarted", func(m *cluster.Member) {
 		before := m.PostmasterPID()
 		if a, err := m.HTTP(s.ctx, http.MethodPost, "/restart", map[string]any{}); err != nil || a.Code != http.StatusOK {
@@ -234,7 +237,8 @@ func TestSync_SingleStandby(t *testing.T) {
 		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		if took := cluster.Mono() - fault; took > s.Options.TTL/2 {
-			s.Errorf("%s was promoted after %s with a TTL of %s: the failover waited for the lease to expire", successor.Name, took, s.Options.TTL)
+			s.Errorf("%s was promoted after %s with a TTL of %s: the failover waited for the lease to expire",
+				successor.Name, took, s.Options.TTL)
 		}
 		// Commits may be blocked for longer. The asynchronous third member may have received WAL that the new leader
 		// lacks, and must then be rewound first.
@@ -255,7 +259,8 @@ func TestSync_SingleStandby(t *testing.T) {
 		s.must(s.Holds(s.ctx, s.Options.TTL/6, "no commit is acknowledged", func(context.Context) (bool, string) {
 			acks := w.Ledger.Acks()
 			last := acks[len(acks)-1]
-			return last.Sent < gone, fmt.Sprintf("a commit sent %s after the last standby failed was acknowledged", last.Sent-gone)
+			return last.Sent < gone, fmt.Sprintf("a commit sent %s after the last standby failed was acknowledged",
+				last.Sent-gone)
 		}))
 		for _, m := range s.Others(primary) {
 			s.must(m.PowerOn(s.ctx))
@@ -332,10 +337,11 @@ func TestSync_ModeChangesUnderLoad(t *testing.T) {
 // empty setting.
 func (s *scenario) waitSyncNames(primary *cluster.Member, prefix string) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("synchronous_standby_names to start with %q", prefix), func(ctx context.Context) (bool, string) {
-		text, err := primary.SQL(ctx, "SHOW synchronous_standby_names")
-		return err == nil && strings.HasPrefix(text, prefix) && (prefix != "" || text == ""), fmt.Sprint(text, err)
-	}))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("synchronous_standby_names to start with %q", prefix),
+		func(ctx context.Context) (bool, string) {
+			text, err := primary.SQL(ctx, "SHOW synchronous_standby_names")
+			return err == nil && strings.HasPrefix(text, prefix) && (prefix != "" || text == ""), fmt.Sprint(text, err)
+		}))
 }
 
 // TestFailsafe_EtcdOutage stops etcd in a cluster whose members promise the primary not to compete for the leader key.
@@ -385,14 +391,15 @@ func TestFailsafe_EtcdOutage(t *testing.T) {
 // waitFailsafeMembers waits until the failsafe key lists n members.
 func (s *scenario) waitFailsafeMembers(n int) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("%d members in the failsafe key", n), func(ctx context.Context) (bool, string) {
-		text, err := s.Get(ctx, "failsafe")
-		members := map[string]string{}
-		if err == nil {
-			err = json.Unmarshal([]byte(text), &members)
-		}
-		return err == nil && len(members) == n, fmt.Sprint(text, err)
-	}))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("%d members in the failsafe key", n),
+		func(ctx context.Context) (bool, string) {
+			text, err := s.Get(ctx, "failsafe")
+			members := map[string]string{}
+			if err == nil {
+				err = json.Unmarshal([]byte(text), &members)
+			}
+			return err == nil && len(members) == n, fmt.Sprint(text, err)
+		}))
 }
 
 // TestSync_RestartedPrimaryHidesUnconfirmedCommits checks that /primary fails after a crash until the standbys have

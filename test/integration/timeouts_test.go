@@ -23,7 +23,8 @@ import (
 func quickAgent(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pgha-agent")
-	if out, err := exec.Command("go", "build", "-tags", "quickminutes", "-o", path, "github.com/pgha/pgha/cmd/pgha-agent").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-tags", "quickminutes", "-o", path,
+		"github.com/pgha/pgha/cmd/pgha-agent").CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
 	return path
@@ -68,7 +69,8 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 	h := hangScripts{filepath.Join(s.Dir, "hung")}
 	s.must(errors.Join(os.Mkdir(h.dir, 0o777), os.Chmod(h.dir, 0o777)))
 	// The agent first validates the options with a trial run of pg_basebackup as user nobody, which must not hang.
-	copies := h.script(s, "pg_basebackup", "*user=nobody*) ;; *--no-clean*", "exec "+filepath.Join(s.Options.PostgresBin, "pg_basebackup")+` "$@"`)
+	copies := h.script(s, "pg_basebackup", "*user=nobody*) ;; *--no-clean*",
+		"exec "+filepath.Join(s.Options.PostgresBin, "pg_basebackup")+` "$@"`)
 	initdb := h.script(s, "initdb", "*/data*", "exec "+filepath.Join(s.Options.PostgresBin, "initdb")+` "$@"`)
 	for _, m := range s.Members {
 		s.must(m.Reconfigure(func(config map[string]any) {

@@ -16,7 +16,8 @@ import (
 // startReceiver starts pg_receivewal with the given application_name and waits until it has confirmed WAL.
 func (s *scenario) startReceiver(from *cluster.Member, name string) {
 	s.Helper()
-	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--synchronous", "-D", s.TempDir(), "-d", from.ReplicationDSN(name))
+	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--synchronous", "-D", s.TempDir(),
+		"-d", from.ReplicationDSN(name))
 	s.must(cmd.Start())
 	s.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }) // the only expected error is the kill itself
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the unknown standby to confirm WAL", func(ctx context.Context) (bool, string) {

@@ -87,16 +87,17 @@ type buildsStatus struct {
 // they differ.
 func (s *scenario) waitBuilds(m *cluster.Member, agent, fencer string) (g buildsStatus) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("agent %s and fencer %s on %s", agent, fencer, m.Name), func(ctx context.Context) (bool, string) {
-		g = buildsStatus{}
-		resp, err := m.HTTP(ctx, http.MethodGet, "/pgha/status", nil)
-		if err != nil || json.Unmarshal([]byte(resp.Body), &g) != nil {
-			return false, fmt.Sprint(resp, err)
-		}
-		problems := strings.Join(problem.Strings(g.Loop.Problems), "\n")
-		reported := strings.Contains(problems, "another build than its agent ("+fencer+")")
-		return g.Pgha.Version == agent && g.Fencer.Version == fencer && reported == (agent != fencer), resp.Body
-	}))
+	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("agent %s and fencer %s on %s", agent, fencer, m.Name),
+		func(ctx context.Context) (bool, string) {
+			g = buildsStatus{}
+			resp, err := m.HTTP(ctx, http.MethodGet, "/pgha/status", nil)
+			if err != nil || json.Unmarshal([]byte(resp.Body), &g) != nil {
+				return false, fmt.Sprint(resp, err)
+			}
+			problems := strings.Join(problem.Strings(g.Loop.Problems), "\n")
+			reported := strings.Contains(problems, "another build than its agent ("+fencer+")")
+			return g.Pgha.Version == agent && g.Fencer.Version == fencer && reported == (agent != fencer), resp.Body
+		}))
 	return g
 }
 

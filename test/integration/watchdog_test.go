@@ -55,7 +55,8 @@ func TestWatchdog_RequiredForLeadership(t *testing.T) {
 	b := s.Others(primary)[0]
 	heartbeat := func(m *cluster.Member, want string) {
 		t.Helper()
-		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to log: "+want, func(context.Context) (bool, string) { return m.Logged(want), "" }))
+		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to log: "+want,
+			func(context.Context) (bool, string) { return m.Logged(want), "" }))
 	}
 	heartbeat(primary, "no action. I am (a), the leader with the lock")
 	heartbeat(b, "no action. I am (b), a secondary, and following a leader (a)")

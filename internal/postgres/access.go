@@ -43,7 +43,8 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 		}
 	}
 	if conn, err := s.connectReplication(ctx, src); err != nil {
-		refused(s.now.Load().Replication.Username, "postgresql.authentication.replication", "base backups and replication", err)
+		refused(s.now.Load().Replication.Username, "postgresql.authentication.replication",
+			"base backups and replication", err)
 	} else {
 		_ = conn.Close(ctx)
 	}
@@ -76,7 +77,8 @@ func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool)
 func missingPrivileges(ctx context.Context, conn *pgx.Conn) (missing []string) {
 	for _, f := range rewindFunctions() {
 		may := true
-		if err := conn.QueryRow(ctx, "SELECT pg_catalog.has_function_privilege($1, 'EXECUTE')", "pg_catalog."+f).Scan(&may); err == nil && !may {
+		if err := conn.QueryRow(ctx, "SELECT pg_catalog.has_function_privilege($1, 'EXECUTE')",
+			"pg_catalog."+f).Scan(&may); err == nil && !may {
 			missing = append(missing, "pg_catalog."+f)
 		}
 	}
@@ -144,7 +146,9 @@ func (s *Server) RunningOut(ctx context.Context) (problems []problem.Problem, er
 	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
-			[]string{s.now.Load().Superuser.Username, s.now.Load().Replication.Username, s.now.Load().Rewind.Username}, passwordNotice)
+			[]string{
+				s.now.Load().Superuser.Username, s.now.Load().Replication.Username, s.now.Load().Rewind.Username,
+			}, passwordNotice)
 		if err != nil {
 			return err
 		}

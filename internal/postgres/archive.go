@@ -174,7 +174,8 @@ func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) 
 	if err != nil {
 		return 0, fmt.Errorf("could not archive the former primary's WAL: %w", err)
 	}
-	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !commonWAL(name, d, election.LSN(c.WALSegmentSize)) })
+	names = slices.DeleteFunc(slices.Clone(names),
+		func(name string) bool { return !commonWAL(name, d, election.LSN(c.WALSegmentSize)) })
 	if len(names) == 0 {
 		return 0, nil
 	}
@@ -264,7 +265,8 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		if err := s.Data.WriteFile(status+owedSuffix, nil, s.Data.FileMode()); err != nil {
 			return err
 		}
-		if err := fsutil.Sequence(s.WriteStandbySignal, func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
+		if err := fsutil.Sequence(s.WriteStandbySignal,
+			func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
 			return err
 		}
 	}
@@ -323,7 +325,9 @@ func (s *Server) archive(ctx context.Context, command, name string, env ...strin
 			}
 		}
 		actx, cancel := context.WithTimeout(ctx, archiveTimeout)
-		err = s.runner.RunScript(actx, proc.Cmd{Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env})
+		err = s.runner.RunScript(actx, proc.Cmd{
+			Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env,
+		})
 		cancel()
 		if err == nil {
 			return nil
@@ -373,7 +377,8 @@ type missingSegment struct {
 // archiveLacks reports whether restore_command has failed for all of names for longer than archiveMissingTimeout. names
 // are the files of one segment, one per timeline.
 func (s *Server) archiveLacks(ctx context.Context, command string, names []string) bool {
-	if slices.ContainsFunc(names, func(name string) bool { return s.canRestore(ctx, command, name) }) || ctx.Err() != nil || len(names) == 0 {
+	if slices.ContainsFunc(names, func(name string) bool { return s.canRestore(ctx, command, name) }) ||
+		ctx.Err() != nil || len(names) == 0 {
 		s.lacking = missingSegment{}
 		return false
 	}
@@ -390,5 +395,7 @@ func (s *Server) canRestore(ctx context.Context, command, name string) bool {
 	defer func() { _ = os.Remove(s.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands delete archived files older than %r
 	line := strings.NewReplacer("%%", "%", "%p", to, "%f", name, "%r", none).Replace(command)
-	return s.runner.RunScript(ctx, proc.Cmd{Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir}) == nil
+	return s.runner.RunScript(ctx, proc.Cmd{
+		Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir,
+	}) == nil
 }

@@ -135,7 +135,8 @@ func (s *Server) revertAutoConf() bool {
 		return false
 	}
 	atStart := s.restartSettings()
-	next, changed := revertSettings(string(now), string(then), func(name string) bool { return atStart[name] || checkedAtStart(name) })
+	next, changed := revertSettings(string(now), string(then),
+		func(name string) bool { return atStart[name] || checkedAtStart(name) })
 	if len(changed) == 0 {
 		return false
 	}
@@ -196,7 +197,8 @@ func (s *Server) restoreAutoConf() {
 		return
 	}
 	if err := s.Data.WriteFile(s.Data.Path(autoConf), held.refused, s.Data.FileMode()); err != nil {
-		s.log.Warn("could not restore the reverted ALTER SYSTEM settings; copy the saved file to postgresql.auto.conf", zap.String("kept", s.Data.StatePath(refusedAutoConf)), zap.Error(err))
+		s.log.Warn("could not restore the reverted ALTER SYSTEM settings; copy the saved file to postgresql.auto.conf",
+			zap.String("kept", s.Data.StatePath(refusedAutoConf)), zap.Error(err))
 	}
 	s.altered.Store(nil)
 }

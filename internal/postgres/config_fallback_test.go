@@ -50,7 +50,8 @@ func TestHoldBack_RevertsParametersThatPreventStartup(t *testing.T) {
 		}
 		a.configure(ConfigSpec{Parameters: p})
 		a.launch()
-		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(problem.Strings(got), " "), name+": PostgreSQL failed to start with "+value) {
+		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(problem.Strings(got), " "),
+			name+": PostgreSQL failed to start with "+value) {
 			t.Errorf("%s = %s: %q", name, value, got)
 		}
 		if got := a.sql("SHOW work_mem"); got != "7MB" {
@@ -90,7 +91,8 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 		t.Fatalf("nothing is held back after %s", a.pm.Log())
 	}
 	a.HoldNothingBack()
-	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) || len(a.HeldBack()) != 0 {
+	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) ||
+		len(a.HeldBack()) != 0 {
 		t.Errorf("the operator's file was not restored: %s %v %q", b, err, a.HeldBack())
 	}
 	a.HoldBack(failure)
@@ -98,7 +100,8 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	if got := a.sql("SELECT current_setting('max_files_per_process') || current_setting('work_mem')"); got != "9007MB" {
 		t.Errorf("the server has %s", got)
 	}
-	if got := strings.Join(problem.Strings(a.HeldBack()), " "); !strings.Contains(got, "shared_buffers = '7TB'") || strings.Contains(got, "work_mem") {
+	if got := strings.Join(problem.Strings(a.HeldBack()), " "); !strings.Contains(got, "shared_buffers = '7TB'") ||
+		strings.Contains(got, "work_mem") {
 		t.Errorf("HeldBack() = %q", got)
 	}
 	a.sql("ALTER SYSTEM SET max_files_per_process = 700")
@@ -157,11 +160,13 @@ func TestHoldBack_KeepsMinimumsRequiredByPrimary(t *testing.T) {
 		n.configure(ConfigSpec{Standby: true, Parameters: p})
 		_, args, _ := n.StartArgs()
 		text, err := os.ReadFile(n.mainFile())
-		if err != nil || !slices.Contains(args, "--max_worker_processes=60") || !strings.Contains(string(text), "\nmax_worker_processes = '60'\n") {
+		if err != nil || !slices.Contains(args, "--max_worker_processes=60") ||
+			!strings.Contains(string(text), "\nmax_worker_processes = '60'\n") {
 			t.Errorf("%q before, %s now: the start gets %q and\n%s%v", before, given, args, text, err)
 		}
 		held := strings.Join(problem.Strings(n.HeldBack()), "\n")
-		if strings.Contains(held, "start with 70 and uses 60") != (given == "70") || !strings.Contains(held, "huge_pages") || strings.Contains(held, "start with 60") {
+		if strings.Contains(held, "start with 70 and uses 60") != (given == "70") ||
+			!strings.Contains(held, "huge_pages") || strings.Contains(held, "start with 60") {
 			t.Errorf("%q before, %s now: %s", before, given, held)
 		}
 	}

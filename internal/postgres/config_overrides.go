@@ -16,7 +16,7 @@ import (
 
 // Overridden describes where the effective parameters differ from the configuration.
 type Overridden struct {
-	// Standing holds the server-wide overrides and errors, and Names the parameters that are overridden.
+	// Global holds the server-wide overrides and errors, and Names the parameters that are overridden.
 	Standing []problem.Problem
 	Names    []string
 	// Scoped holds the overrides for single databases and roles, by parameter. They may be intentional.
@@ -175,7 +175,8 @@ func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(
 
 // isSharedDefault reports whether value is merely the default of a cluster-wide parameter.
 func isSharedDefault(name, value string) bool {
-	return slices.ContainsFunc(pgoptions.SharedSettings(), func(c pgoptions.Shared) bool { return c.Name == name && c.Default == value })
+	return slices.ContainsFunc(pgoptions.SharedSettings(),
+		func(c pgoptions.Shared) bool { return c.Name == name && c.Default == value })
 }
 
 // exceeds reports whether a server that was set up for the value given would be limited by the value have.
@@ -185,5 +186,6 @@ func exceeds(given, have string) bool {
 		_, err := fmt.Sscan(have, &b)
 		return err == nil && a > b
 	}
-	return strings.EqualFold(given, "logical") && have == "replica" || conf.SameValue(given, "on", "bool", "") && have == "off"
+	return strings.EqualFold(given, "logical") && have == "replica" ||
+		conf.SameValue(given, "on", "bool", "") && have == "off"
 }

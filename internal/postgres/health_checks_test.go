@@ -39,7 +39,8 @@ func wantFinding(t *testing.T, find func() ([]problem.Problem, error), words ...
 func (n *node) overridden(t *testing.T) {
 	p := n.parameters()
 	maps.Copy(p, map[string]string{
-		"work_mem": "64MB", "archive_command": "false", "deadlock_timeout": "2s", "track_io_timing": "yes", "random_page_cost": "1.50", "wal_compression": "true", "effective_cache_size": "1GB",
+		"work_mem": "64MB", "archive_command": "false", "deadlock_timeout": "2s", "track_io_timing": "yes",
+		"random_page_cost": "1.50", "wal_compression": "true", "effective_cache_size": "1GB",
 	})
 	n.configure(ConfigSpec{Parameters: p})
 	n.pm.Reload()
@@ -48,25 +49,31 @@ func (n *node) overridden(t *testing.T) {
 		return o.Standing, err
 	}
 	wantFinding(t, standing)
-	for _, same := range []string{"work_mem = '65536kB'", "deadlock_timeout = 2000", "track_io_timing = on", "random_page_cost = 1.5", "wal_compression = on", "effective_cache_size = 131072"} {
+	for _, same := range []string{
+		"work_mem = '65536kB'", "deadlock_timeout = 2000", "track_io_timing = on", "random_page_cost = 1.5",
+		"wal_compression = on", "effective_cache_size = 131072",
+	} {
 		n.sql("ALTER SYSTEM SET " + same)
 	}
 	wantFinding(t, standing)
 	n.sql("ALTER SYSTEM SET work_mem = '4MB'")
-	wantFinding(t, standing, `work_mem: the configured value "64MB" is overridden by "4MB"`, "postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
+	wantFinding(t, standing, `work_mem: the configured value "64MB" is overridden by "4MB"`,
+		"postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET archive_command = 'KEY=secret send %p'")
 	wantFinding(t, standing, `archive_command: the configured value "…" is overridden by "…"`)
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET max_connections = 77")
-	wantFinding(t, standing, `max_connections: the value "77" from ALTER SYSTEM has no effect`, "edit-config -p max_connections=")
+	wantFinding(t, standing, `max_connections: the value "77" from ALTER SYSTEM has no effect`,
+		"edit-config -p max_connections=")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER ROLE ALL SET work_mem = '5MB'")
 	wantFinding(t, standing, "work_mem", `"5MB"`, "ALTER ROLE ALL RESET work_mem")
 	n.sql("ALTER ROLE ALL RESET ALL")
 	n.sql("ALTER DATABASE template1 SET work_mem = '6MB'")
 	wantFinding(t, standing)
-	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 || !strings.Contains(o.Elsewhere["work_mem"][0].String(), `ALTER DATABASE "template1" RESET work_mem`) {
+	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 ||
+		!strings.Contains(o.Elsewhere["work_mem"][0].String(), `ALTER DATABASE "template1" RESET work_mem`) {
 		t.Errorf("per-database override: %v, %v", o.Elsewhere, err)
 	}
 	original, err := os.OpenFile(n.Data.Path("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
@@ -78,7 +85,9 @@ func (n *node) overridden(t *testing.T) {
 		line  string
 		words []string
 	}{
-		{"max_worker_processes = 31", []string{"max_worker_processes", "postgresql.base.conf, line ", `"31"`, "edit-config -p max_worker_processes=31"}},
+		{"max_worker_processes = 31", []string{
+			"max_worker_processes", "postgresql.base.conf, line ", `"31"`, "edit-config -p max_worker_processes=31",
+		}},
 		{"max_worker_processes = 3", nil},
 		{"no_such_setting = 3", []string{"no_such_setting", "postgresql.base.conf, line ", "ignore all configuration changes"}},
 	} {
@@ -95,7 +104,8 @@ func (n *node) archiverFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := n.parameters()
-	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("while test -e %q; do sleep 0.1; done; test -e %q", n.Data.Path("hang"), n.Data.Path("archive"))
+	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("while test -e %q; do sleep 0.1; done; test -e %q",
+		n.Data.Path("hang"), n.Data.Path("archive"))
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
 	archiver := func() ([]problem.Problem, error) {
@@ -154,9 +164,13 @@ func (n *node) loginsFail(t *testing.T) {
 	access := func() ([]problem.Problem, error) { return n.TryAccess(t.Context(), n.source(), true, true), nil }
 	wantFinding(t, access)
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
-	wantFinding(t, access, "pg_rewind would fail", "GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), pg_catalog.pg_read_binary_file(text) TO \"rewinder\"")
+	wantFinding(t, access, "pg_rewind would fail",
+		"GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), "+
+			"pg_catalog.pg_read_binary_file(text) TO \"rewinder\"")
 	n.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) TO rewinder")
-	for role, words := range map[string]string{"repl": "base backups and replication", "rewinder": "pg_rewind", "postgres": "TCP connections"} {
+	for role, words := range map[string]string{
+		"repl": "base backups and replication", "rewinder": "pg_rewind", "postgres": "TCP connections",
+	} {
 		was := n.sql("SELECT rolpassword FROM pg_authid WHERE rolname = '" + role + "'")
 		local := "host=" + filepath.Dir(n.opt.DataDir) + " port=" + fmt.Sprint(n.Options().Port) + " user=postgres dbname=postgres"
 		for _, step := range []struct {

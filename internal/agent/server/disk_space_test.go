@@ -87,7 +87,7 @@ func TestWhatWasLeftHalfDone(t *testing.T) {
 	}{
 		"a copy":                      {mark: `{"operation":"clone"}`, rule: "space.unfinished"},
 		"a rewind":                    {mark: `{"operation":"rewind"}`, keptAs: "replaced"},
-		"a rewind that loses nothing": {mark: `{"operation":"rewind","spare":true}`, keptAs: "nothing-lost"},
+		"a rewind that loses nothing": {mark: `{"operation":"rewind","redundant":true}`, keptAs: "nothing-lost"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			files := map[string]string{"data/base/1": "x", "data/PG_VERSION": "17"}

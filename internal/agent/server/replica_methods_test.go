@@ -59,7 +59,7 @@ func TestAMethodWorksOnOldDataOnlyIfNothingIsLost(t *testing.T) {
 		"the source is another system":   {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "serves system 43"},
 		"there is no data":               {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
 		"half a rewind":                  {disk: marked(`{"operation":"rewind"}`)},
-		"half a rewind that lost none":   {disk: marked(`{"operation":"rewind","spare":true}`), mayOverwrite: true},
+		"half a rewind that lost none":   {disk: marked(`{"operation":"rewind","redundant":true}`), mayOverwrite: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := toBeReplaced(t)

@@ -44,7 +44,7 @@ type Marker struct {
 	Started   time.Time `json:"started"`
 	DataDir   string    `json:"data_dir"`
 	// Redundant is true if the directory contained no unique data when the operation began.
-	Spare bool `json:"spare,omitempty"`
+	Spare bool `json:"redundant,omitempty"`
 	// Custom is true if a user-defined command populates the directory. The targets of its symbolic links may be shared
 	// with other servers.
 	Foreign bool `json:"foreign,omitempty"`

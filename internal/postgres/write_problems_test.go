@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// A primary that answers every question, and whose clients cannot write all the same.
-func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
+// A primary can respond to every query while its clients cannot write.
+func TestWriteProblems_DetectsBlockedAndReadOnlyPrimary(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "a")
 	n.sql("CREATE TABLE t (i int)")
@@ -32,7 +32,7 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 	writes, others := func() []problem.Problem { return found.Writes }, func() []problem.Problem { return found.Else }
 	var err error
 	if found, err = n.Obstacles(t.Context(), nil); err != nil || len(found.Writes)+len(found.Else) > 0 {
-		t.Errorf("of a healthy primary: %+v, %v", found, err)
+		t.Errorf("healthy primary: %+v, %v", found, err)
 	}
 
 	n.sql("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
@@ -54,8 +54,8 @@ func TestWhatKeepsClientsFromWritingIsFound(t *testing.T) {
 	wantText(others, "for the database postgres")
 }
 
-// Commits begin and end to wait while the agent looks.
-func TestWaitsThatComeAndGoAreSeenAtOneMoment(t *testing.T) {
+// Commits start and stop waiting while the query runs, so it must read them from one snapshot.
+func TestWriteProblems_ConsistentUnderConcurrentCommits(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("CREATE TABLE t (i int)")
@@ -87,12 +87,12 @@ func TestWaitsThatComeAndGoAreSeenAtOneMoment(t *testing.T) {
 		seen += len(found.Waits)
 	}
 	if seen == 0 {
-		t.Error("no commit waited: the case that this is about did not happen")
+		t.Error("test precondition failed: no commit waited")
 	}
 }
 
-// A server that recovers for hours says what it reads.
-func TestWhatAServerRecoversIsSeen(t *testing.T) {
+// During a long recovery, the process title shows the current WAL segment.
+func TestRecoveryActivity_NamesCurrentSegment(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -101,6 +101,6 @@ func TestWhatAServerRecoversIsSeen(t *testing.T) {
 		return strings.HasPrefix(words, "recovering 0000000"), words
 	})
 	if words := a.Recovering(a.pm.Pid()); words != "" {
-		t.Errorf("a primary is %q", words)
+		t.Errorf("got %q for a primary, want no activity", words)
 	}
 }

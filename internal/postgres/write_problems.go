@@ -16,11 +16,11 @@ import (
 // minFreeSpace is the default size of a WAL segment, which PostgreSQL must be able to create at any time.
 const minFreeSpace = 16 << 20
 
-// Obstacles lists the reasons why clients cannot write to a primary that is running.
+// WriteProblems lists the reasons why clients cannot write to a primary that is running.
 type Obstacles struct {
 	// Writes holds the problems that make all writes fail or block.
 	Writes []problem.Problem
-	// Else holds the problems that affect only some clients.
+	// Partial holds the problems that affect only some clients.
 	Else []problem.Problem
 	// Waits lists the commits that are waiting for a synchronous standby. Pass it to the next call.
 	Waits []CommitWait
@@ -32,7 +32,7 @@ type CommitWait struct {
 	Query time.Time // start of the statement
 }
 
-// Obstacles checks whether clients can write. A commit counts as blocked if it is also in before, the result of the
+// WriteProblems checks whether clients can write. A commit counts as blocked if it is also in before, the result of the
 // previous call. Disk problems are returned even if the query fails.
 func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles, error) {
 	out := Obstacles{Writes: s.FullDisks()}
@@ -48,7 +48,8 @@ func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles,
 	var names string
 	var pids []int32
 	var begun []time.Time
-	err := o.conn.QueryRow(ctx, obstacleQuery, applicationName).Scan(&everywhere, &databases, &old, &names, &pids, &begun)
+	err := o.conn.QueryRow(ctx, writeProblemsQuery, applicationName).Scan(&everywhere, &databases, &old, &names, &pids,
+		&begun)
 	if err != nil {
 		o.drop()
 		return out, fmt.Errorf("could not check whether clients can write: %w", err)
@@ -62,7 +63,8 @@ func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles,
 	if old != nil {
 		out.Writes = append(out.Writes, problem.New(problem.TransactionIDExhausted,
 			"no write succeeds: PostgreSQL assigns no more transaction IDs, to prevent wraparound").
-			WithRemedy("run VACUUM in the database %s, and check for old prepared transactions and replication slots", *old))
+			WithRemedy("run VACUUM in the database %s, and check for old prepared transactions and replication slots",
+				*old))
 	}
 	if databases != nil {
 		out.Else = append(out.Else, problem.New(problem.DatabaseReadOnly,
@@ -81,14 +83,15 @@ func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles,
 	if n > 0 {
 		out.Writes = append(out.Writes, problem.New(problem.CommitsBlocked,
 			"%d commits wait for a standby that does not confirm them: synchronous_standby_names is %q", n, names).
-			WithRemedy("bring that standby back, or change synchronous_standby_names").WithField("waiting_commits", float64(n)))
+			WithRemedy("bring that standby back, or change synchronous_standby_names").WithField("waiting_commits",
+			float64(n)))
 	}
 	return out, nil
 }
 
-// obstacleQuery reads settings from the files and catalogs, because the agent's session overrides them. It scans
+// writeProblemsQuery reads settings from the files and catalogs, because the agent's session overrides them. It scans
 // pg_stat_activity only once, so that the PIDs and the start times describe the same commits.
-const obstacleQuery = `SELECT
+const writeProblemsQuery = `SELECT
  (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
  (SELECT string_agg(b.datname, ', ') FROM pg_db_role_setting d JOIN pg_database b ON b.oid = d.setdatabase, unnest(d.setconfig) c
    WHERE d.setrole = 0 AND c ~* '^default_transaction_read_only=(on|true|yes|1)$'),
@@ -112,7 +115,8 @@ func (s *Server) FullDisks() (out []problem.Problem) {
 		if !found {
 			continue
 		}
-		if old, _ := s.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil && beside.Dev == st.Dev {
+		if old, _ := s.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil &&
+			beside.Dev == st.Dev {
 			p.Remedy += "; " + old[0].Path + " is preserved old data that PostgreSQL does not need, and can be moved away"
 		}
 		out = append(out, p)

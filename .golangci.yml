@@ -44,7 +44,7 @@ linters:
   settings:
     depguard:
       rules:
-        # The core decides by values alone: no context, sync, os, net, log.
+        # The decision core is pure, so it must not import context, sync, os, net or log.
         election-pure:
           list-mode: strict
           files: ["**/internal/election/*.go", "!$test"]
@@ -53,7 +53,7 @@ linters:
           list-mode: strict
           files: ["**/internal/election/lease/*.go", "!$test"]
           allow: [cmp, errors, slices, time, github.com/pgha/pgha/internal/election$]
-        # What a member does goes through interfaces, so that the simulation can drive it.
+        # A member performs all I/O through interfaces, so that the simulator can run it.
         member-steps:
           list-mode: strict
           files: ["**/internal/member/*.go", "!$test"]
@@ -80,7 +80,7 @@ linters:
           list-mode: strict
           files: ["**/internal/fencer/**", "!$test"]
           allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer]
-        problem-alone:
+        problem-imports:
           list-mode: strict
           files: ["**/internal/problem/*.go", "!$test"]
           allow: [$gostd]
@@ -101,7 +101,7 @@ linters:
             - {pkg: github.com/spf13/cobra, desc: "command-line parsing belongs in cmd/pghactl"}
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "the agent imports admin"}
             - {pkg: github.com/pgha/pgha/internal/member, desc: "admin reaches members only through the REST API"}
-        kube-alone:
+        kube-imports:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]
           allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/problem]
@@ -109,11 +109,11 @@ linters:
           list-mode: strict
           files: ["**/internal/setup/*.go", "!$test"]
           allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres]
-        config-alone:
+        config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
           allow: [$gostd, go.yaml.in/yaml/v3, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat]
-        logging-alone:
+        logging-imports:
           list-mode: strict
           files: ["**/internal/logging/*.go", "!$test"]
           allow:
@@ -126,49 +126,49 @@ linters:
           list-mode: lax
           files: ["**/internal/dcs/**", "**/internal/postgres/**", "**/internal/restapi/**", "**/internal/fencer/**"]
           deny:
-            - {pkg: github.com/pgha/pgha/internal/agent, desc: "adapters never import the shell"}
-            - {pkg: github.com/pgha/pgha/internal/member, desc: "a member uses adapters, which know nothing of it"}
+            - {pkg: github.com/pgha/pgha/internal/agent, desc: "adapters must not import the agent"}
+            - {pkg: github.com/pgha/pgha/internal/member, desc: "member depends on the adapters, not the reverse"}
             - {pkg: github.com/pgha/pgha/internal/config, desc: "cmd maps the configuration to options"}
         agent-any-store:
           list-mode: lax
           files: ["**/internal/agent/**"]
           deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs/etcd, desc: "the agent knows a dcs.Store"}
-        dcs-alone:
+            - {pkg: github.com/pgha/pgha/internal/dcs/etcd, desc: "use the dcs.Store interface"}
+        dcs-isolated:
           list-mode: lax
           files: ["**/internal/dcs/**"]
-          allow: [github.com/pgha/pgha/internal/postgres/pgtest] # imports nothing of this project
+          allow: [github.com/pgha/pgha/internal/postgres/pgtest] # imports no other pgha package
           deny:
-            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters never import one another"}
-        postgres-alone:
+            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters must not import each other"}
+        postgres-isolated:
           list-mode: lax
           files: ["**/internal/postgres/**"]
           deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters never import one another"}
-        restapi-alone:
+            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters must not import each other"}
+        restapi-isolated:
           list-mode: lax
           files: ["**/internal/restapi/**"]
           deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters never import one another"}
-        fencer-alone:
+            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters must not import each other"}
+        fencer-isolated:
           list-mode: lax
           files: ["**/internal/fencer/**"]
-          allow: [github.com/pgha/pgha/internal/postgres/pgtest] # imports nothing of this project
+          allow: [github.com/pgha/pgha/internal/postgres/pgtest] # imports no other pgha package
           deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters never import one another"}
-            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters never import one another"}
+            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
         etcd-in-one-place:
           list-mode: lax
           files: ["**/*.go", "!**/internal/dcs/etcd/*.go", "!**/internal/dcs/etcdserver/*.go", "!**/test/**", "!$test"]
           deny:
-            - {pkg: go.etcd.io/etcd, desc: "only internal/dcs/etcd and etcdserver speak to etcd"}
+            - {pkg: go.etcd.io/etcd, desc: "only internal/dcs/etcd and etcdserver may import etcd"}
         one-yaml:
           list-mode: lax
           files: ["**/*.go"]
@@ -176,7 +176,7 @@ linters:
             - {pkg: gopkg.in/yaml, desc: "use go.yaml.in/yaml/v3"}
             - {pkg: io/ioutil, desc: "use io and os"}
     errcheck:
-      # Words for a person: a terminal that is gone has nobody to be told.
+      # A failed write to the terminal cannot be reported anywhere.
       exclude-functions: [fmt.Fprint, fmt.Fprintf, fmt.Fprintln]
     exhaustive:
       default-signifies-exhaustive: true
@@ -187,45 +187,45 @@ linters:
       forbid:
         - {pattern: '^time\.(Now|Since|Until|After|AfterFunc|Tick|Sleep|NewTimer|NewTicker)$', pkg: '^time$', msg: "wall clock in the core: use View.Now"}
         - {pattern: '^os\.Exit$', msg: "exit only in main"}
-        - {pattern: '^exec\.CommandContext$', msg: "SIGKILLs on cancel: helpers of internal/postgres set Cancel, the fencer starts servers"}
+        - {pattern: '^exec\.CommandContext$', msg: "SIGKILLs on cancel: run programs through internal/postgres, and start servers through the fencer"}
         - {pattern: '^zap\.(L|S|ReplaceGlobals)$', msg: "pass a *zap.Logger"}
         - {pattern: '^prometheus\.(MustRegister|DefaultRegisterer)$', msg: "pass a Registerer"}
     gocognit:
       min-complexity: 25
     gosec:
       excludes:
-        - G204 # programs named by the configuration are what this project runs
-        - G304 # and so are the files
-        - G703 # and the paths made from them
+        - G204 # pgha runs programs named in the configuration
+        - G304 # pgha opens files named in the configuration
+        - G703 # pgha builds paths from the configuration
         - G103 # pidfd, ppoll and shared memory need unsafe; the fencer's tests cover each use
-        - G301 # directories follow the data directory's own mode
-        - G702 # a process that starts itself anew is no injection
-        - G115 # positions and process ids are converted knowingly; the types say what they hold
-        - G705 # answers of the REST interface are JSON, or texts that a browser is told not to read as pages
+        - G301 # directories inherit the mode of the data directory
+        - G702 # re-executing the current binary is not command injection
+        - G115 # conversions of WAL positions and PIDs are intentional, and their types document the range
+        - G705 # REST responses are JSON, or text with headers that stop browsers from rendering it as HTML
     govet:
       enable: [nilness, unusedwrite]
     nolintlint:
       require-explanation: true
       require-specific: true
     staticcheck:
-      # Quick fixes of taste (De Morgan, embedded selectors) and comment forms are for the author.
+      # Disable the purely stylistic checks, such as De Morgan's laws, embedded selectors and comment form.
       checks: [all, -QF1001, -QF1008, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]
     thelper:
-      # Cases of a table are functions of their own, and not helpers of each other.
+      # Functions in test tables are test cases, not helpers.
       test: {begin: false}
       benchmark: {begin: false}
       tb: {begin: false, name: false}
   exclusions:
     generated: lax
     rules:
-      # A rule of the core may look at nothing of its View; a callback keeps its parameters' names.
+      # A rule may ignore its View, and callbacks keep their parameter names for readability.
       - {linters: [revive], text: unused-parameter}
-      # A problem in a configuration is a value that happens to be an error.
+      # A configuration problem is primarily a value, although it implements error.
       - {linters: [errname], path: '^internal/config/problem\.go$'}
       - {linters: [forbidigo], text: wall clock, path-except: '^internal/(election|member)/'}
-      - {linters: [forbidigo], text: wall clock, path: '^internal/member/.*_test\.go$'} # whose clock is a bubble's
+      - {linters: [forbidigo], text: wall clock, path: '^internal/member/.*_test\.go$'} # synctest's fake clock
       - {linters: [forbidigo], text: exit only, path: '^(cmd|test)/([^/]+/)?main\.go$'}
-      # The two places that own child processes; noctx would demand CommandContext there.
+      # These packages manage child processes directly, where noctx would require CommandContext.
       - {linters: [forbidigo, noctx], text: '(?i)(sigkills on cancel|os/exec)', path: '^(internal/postgres|internal/fencer|test)/'}
       - {linters: [gochecknoglobals, gosec, noctx, gocognit, unparam, containedctx, gochecksumtype, durationcheck, exhaustive, usetesting], path: '(_test\.go$|^test/|/sim/|/dcstest/|/pgtest/)'}
       - {linters: [forbidigo], text: '(?i)(sigkills on cancel|exit only)', path: '(_test\.go$|/pgtest/)'}
@@ -241,7 +241,7 @@ formatters:
     goimports:
       local-prefixes: [github.com/pgha/pgha]
 
-# Show everything at once: a hidden issue costs another run.
+# Report all issues, so that a single run is enough.
 issues:
   uniq-by-line: false
   max-issues-per-linter: 0

@@ -1,51 +1,52 @@
 #!/usr/bin/env bash
-# Installs what the tests and the demonstration need, and only what is missing.
+# Installs the missing dependencies of the tests and the demo.
 #
-# On Debian 12 as root it installs packages; elsewhere it says what is needed. No daemon is started
-# by it, and no service that was there before is touched: PostgreSQL and etcd are wanted as
-# programs that the tests start themselves.
+#     tools/deps.sh [interop|acceptance|image|kube]
+#
+# The script installs packages only as root on Debian 12. Elsewhere it lists the requirements. It starts no daemon and
+# changes no existing service, because the tests start PostgreSQL and etcd themselves.
 set -euo pipefail
 
-# package|a program that proves it is there|what it is for
+# Format: package|program or file that shows it is installed|purpose
 readonly NEEDED='
-postgresql-15|/usr/lib/postgresql/15/bin/postgres|the server that pgha runs
+postgresql-15|/usr/lib/postgresql/15/bin/postgres|the database server
 postgresql-client-15|/usr/lib/postgresql/15/bin/pg_basebackup|pg_basebackup, pg_rewind, psql
 etcd-server|etcd|the consensus store
 haproxy|haproxy|routing clients to the primary
-iproute2|ip|members in network namespaces
-iptables|iptables|cutting and resetting connections
-strace|strace|slow and failing disks
-libfaketime|/usr/lib/*/faketime/libfaketime.so.1|clocks that are set back and forward
+iproute2|ip|network namespaces for members
+iptables|iptables|dropping and resetting connections
+strace|strace|injecting disk delays and errors
+libfaketime|/usr/lib/*/faketime/libfaketime.so.1|simulating clock jumps
 ca-certificates|/etc/ssl/certs/ca-certificates.crt|fetching Go modules
-git|git|the version that is stamped into the programs
-make|make|this build
+git|git|determining the build version
+make|make|running the build
 gcc|gcc|the race detector
 libc6-dev|/usr/include/stdio.h|the race detector
 '
-# What `tools/deps.sh interop` installs besides.
+# Additional packages for `tools/deps.sh interop`.
 readonly INTEROP='
-patroni|patroni|the other manager, in one cluster with ours
-python3-etcd|/usr/lib/python3/dist-packages/etcd/__init__.py|its client of etcd
+patroni|patroni|mixed clusters of Patroni and pgha
+python3-etcd|/usr/lib/python3/dist-packages/etcd/__init__.py|the etcd client of Patroni
 '
 readonly BACKUPS='
-barman|barman|backups of a cluster of ours
-barman-cli|barman-wal-archive|and its archive
-rsync|rsync|what it restores with
-pgbackrest|pgbackrest|the same by another program
+barman|barman|backup tests with Barman
+barman-cli|barman-wal-archive|WAL archiving to Barman
+rsync|rsync|restoring Barman backups
+pgbackrest|pgbackrest|backup tests with pgBackRest
 '
-# What `tools/deps.sh acceptance` installs besides.
+# Additional packages for `tools/deps.sh acceptance`.
 readonly ACCEPTANCE='
 python3-behave|behave|Patroni'"'"'s acceptance tests
-openssl|openssl|their certificates
+openssl|openssl|certificates for the acceptance tests
 '
-# What `tools/deps.sh image` installs besides.
+# Additional packages for `tools/deps.sh image`.
 readonly IMAGE='
 podman|podman|building and running the image
 runc|runc|starting containers
-netavark|/usr/lib/podman/netavark|their network
-aardvark-dns|/usr/lib/podman/aardvark-dns|their names
-podman-compose|podman-compose|the compose file
-debootstrap|debootstrap|a base image where none can be pulled
+netavark|/usr/lib/podman/netavark|container networking
+aardvark-dns|/usr/lib/podman/aardvark-dns|DNS for containers
+podman-compose|podman-compose|running the Compose file
+debootstrap|debootstrap|building a base image without a registry
 '
 # Additional packages for `tools/deps.sh kube`.
 readonly KUBE='
@@ -62,7 +63,7 @@ readonly POLICY=/usr/sbin/policy-rc.d
 readonly POLICY_SAVED=$POLICY.before-pgha
 readonly NO_MAIN_CLUSTER=/etc/postgresql-common/createcluster.d/pgha-no-main-cluster.conf
 
-present() { # program, file, or pattern of files
+present() { # program, file or glob
     case $1 in
         /*) compgen -G "$1" >/dev/null ;;
         *) command -v "$1" >/dev/null ;;
@@ -73,22 +74,22 @@ report() { printf '  %-22s %s\n' "$1" "$2"; }
 
 check_go() {
     if ! command -v go >/dev/null; then
-        report go "MISSING: version $GO_MINIMUM or later, from go.dev; Debian's own is too old"
+        report go "MISSING: install version $GO_MINIMUM or later, from go.dev; the Debian package is too old"
         return 1
     fi
     local version
     version=$(go env GOVERSION)
     version=${version#go}
     if [ "$(printf '%s\n' "$GO_MINIMUM" "$version" | sort -V | head -n 1)" != "$GO_MINIMUM" ]; then
-        report go "TOO OLD: $version, needed is $GO_MINIMUM or later"
+        report go "TOO OLD: found $version, need $GO_MINIMUM or later"
         return 1
     fi
     report "go $version" present
 }
 
-# While packages are installed, no service may start: the ports belong to the tests.
-forbid_starts() {
-    trap restore_starts EXIT
+# Prevents packages from starting their services during installation, because the tests need the ports.
+block_service_starts() {
+    trap unblock_service_starts EXIT
     if [ -e "$POLICY" ] && [ ! -e "$POLICY_SAVED" ]; then
         mv "$POLICY" "$POLICY_SAVED"
     fi
@@ -96,7 +97,7 @@ forbid_starts() {
     chmod 755 "$POLICY"
 }
 
-restore_starts() {
+unblock_service_starts() {
     rm -f "$POLICY"
     if [ -e "$POLICY_SAVED" ]; then
         mv "$POLICY_SAVED" "$POLICY"
@@ -108,11 +109,11 @@ apt_install() {
 }
 
 install_packages() { # package...
-    forbid_starts
+    block_service_starts
     apt-get update -q </dev/null
     case " $* " in
         *" postgresql-15 "*)
-            # The package makes a cluster of its own unless it is told not to beforehand.
+            # The package creates a default cluster unless this is disabled first.
             apt_install postgresql-common
             mkdir -p "$(dirname "$NO_MAIN_CLUSTER")"
             echo 'create_main_cluster = false' >"$NO_MAIN_CLUSTER"
@@ -132,21 +133,21 @@ install_packages() { # package...
             patroni) service=patroni ;;
             *) continue ;;
         esac
-        update-rc.d "$service" disable # and the systemd unit, where there is a systemctl
+        update-rc.d "$service" disable # also disables the systemd unit if systemctl is installed
     done
 }
 
 main() {
-    local missing=() package proof purpose needed=$NEEDED
+    local missing=() package marker purpose needed=$NEEDED
     case ${1:-} in
         interop) needed+=$INTEROP$BACKUPS ;;
-        acceptance) needed+=$INTEROP$ACCEPTANCE ;; # with what Patroni itself needs
+        acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
         image) needed+=$IMAGE ;;
         kube) needed+=$IMAGE$KUBE ;;
     esac
-    while IFS='|' read -r package proof purpose; do
+    while IFS='|' read -r package marker purpose; do
         [ -n "$package" ] || continue
-        if present "$proof"; then
+        if present "$marker"; then
             report "$package" present
         else
             missing+=("$package")
@@ -157,7 +158,7 @@ main() {
         local release
         release=$(. /etc/os-release 2>/dev/null && echo "${ID:-}-${VERSION_ID:-}" || true)
         if [ "$release" != debian-12 ]; then
-            echo 'This is not Debian 12, so nothing is installed. Needed are:' >&2
+            echo 'Automatic installation is supported only on Debian 12. Install the equivalents of these packages:' >&2
             printf '%s\n' "$needed" | awk -F '|' 'NF {printf "  %-22s %s\n", $1, $3}' >&2
             echo "Missing: ${missing[*]}" >&2
             exit 1

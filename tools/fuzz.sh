@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs every fuzz function of the module for the given time, one after the other.
+# Runs the fuzz tests of the module sequentially, each for the given duration (default 30s).
 set -euo pipefail
 
 fuzztime=${1:-30s}
@@ -13,7 +13,7 @@ while read -r package; do
 done < <(grep -rlE '^func Fuzz[A-Z]' --include='*_test.go' . | xargs -r -n 1 dirname | sort -u)
 
 if [ "$found" -eq 0 ]; then
-    echo 'no fuzz function found' >&2
+    echo 'no fuzz tests found' >&2
     exit 1
 fi
 printf '%d fuzzers ran for %s each\n' "$found" "$fuzztime"

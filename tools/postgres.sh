@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
-# Fetches the versions of PostgreSQL that `make versions` tests with, once, and prints the directory that has them: <major>/bin. Majors as
-# arguments: only those. 15 is the system's, the others are the builds of conda-forge.
+# Installs the PostgreSQL versions for `make versions` into a cache, and prints the cache directory, which contains
+# <major>/bin for each version.
+#
+#     tools/postgres.sh [MAJOR...]
+#
+# The default is all supported versions. Version 15 is the system package, and the others come from conda-forge.
 set -euo pipefail
 
 cache=${PGHA_POSTGRES_CACHE:-/var/cache/pgha-postgres}
@@ -22,12 +26,12 @@ for major; do
                 echo "$0: PostgreSQL $major comes from conda-forge: install micromamba (https://mamba.readthedocs.io) and run this again" >&2
                 exit 1
             fi
-            echo "fetching PostgreSQL $major, once" >&2
-            # With a root of its own, and without the user's settings: other channels have other builds.
-            micromamba create --yes --quiet --no-rc --root-prefix "$cache/packages" --prefix "$dir" --override-channels --channel conda-forge \
-                "postgresql=$major" >&2
+            echo "downloading PostgreSQL $major" >&2
+            # Use a separate root and ignore the user's settings, because other channels provide different builds.
+            micromamba create --yes --quiet --no-rc --root-prefix "$cache/packages" --prefix "$dir" \
+                --override-channels --channel conda-forge "postgresql=$major" >&2
             ;;
-        *) echo "$0: no PostgreSQL $major" >&2 && exit 2 ;;
+        *) echo "$0: unsupported PostgreSQL version: $major" >&2 && exit 2 ;;
     esac
 done
 echo "$cache"

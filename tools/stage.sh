@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs one stage of the build: says what runs, how it ended and how long it took.
+# Runs one stage of the build: prints the command, its result and its duration.
 #
 #     stage.sh [--last] NAME COMMAND [ARG...]
 #
-# With --last nothing is printed after a success, so that the output closes with the command's own
-# words (Go's result lines, for the last stage of `make test`).
+# --last omits the success line, so that the output ends with the command's output (for example, the results of
+# `go test` in the last stage of `make test`).
 set -euo pipefail
 
 last=no
@@ -19,11 +19,11 @@ printf '=== %s: %s\n' "$name" "$*"
 started=$SECONDS
 status=0
 "$@" </dev/null || status=$?
-took=$((SECONDS - started))
+elapsed=$((SECONDS - started))
 if [ "$status" -ne 0 ]; then
-    printf '=== %s: FAILED after %d s (exit status %d)\n' "$name" "$took" "$status"
+    printf '=== %s: FAILED after %d s (exit status %d)\n' "$name" "$elapsed" "$status"
     exit "$status"
 fi
 if [ "$last" = no ]; then
-    printf '=== %s: ok, %d s\n' "$name" "$took"
+    printf '=== %s: ok, %d s\n' "$name" "$elapsed"
 fi

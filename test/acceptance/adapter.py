@@ -1,85 +1,104 @@
-"""What Patroni's acceptance suite is told otherwise about pgha. The copy of its environment.py calls install()."""
+"""Adapts Patroni's acceptance suite to pgha. The copy of the suite's environment.py calls install()."""
 import os
 import re
 
-# pgha says the same in other words: what it logs, and the text that the suite looks for. The levels are pgha's own.
+# Pairs of a pgha log message and the equivalent Patroni message that the suite expects. Log levels are not compared.
 LOG = [
-    (r"another member of this name is running: (\S+) answers", r"Can't start; there is already a node named '\1' running"),
-    (r"nobody leads, and this member must not: it is tagged nofailover", "following a different leader because I am not allowed to promote"),
-    (r"(\S+) has as much WAL, and the higher failover_priority", r"\1 has equally tolerable WAL position and priority 2, while this node has priority 1"),
+    (r"another member of this name is running: (\S+) answers",
+     r"Can't start; there is already a node named '\1' running"),
+    (r"the cluster has no leader, and this member is not eligible: it is tagged nofailover",
+     "following a different leader because I am not allowed to promote"),
+    (r"(\S+) has the same WAL position and a higher failover_priority",
+     r"\1 has equally tolerable WAL position and priority 2, while this node has priority 1"),
     (r"(\S+) is \d+ bytes ahead", r"Wal position of \1 is ahead of my wal position"),
-    (r"tags\.(\w+): (\d+) contradicts tags\.(\w+): true, which wins", r"Conflicting configuration between \3: True and \1: \2. Defaulting to \3: True"),
-    (r"tags\.(\w+): (\d+) contradicts tags\.(\w+): false, which wins", r"Conflicting configuration between \3: False and \1: \2. Defaulting to \3: False"),
-    (r"synchronous_mode_strict is on, and no standby streams that commits could wait for",
+    (r"tags\.(\w+): (\d+) contradicts tags\.(\w+): true, which takes precedence",
+     r"Conflicting configuration between \3: True and \1: \2. Defaulting to \3: True"),
+    (r"tags\.(\w+): (\d+) contradicts tags\.(\w+): false, which takes precedence",
+     r"Conflicting configuration between \3: False and \1: \2. Defaulting to \3: False"),
+    (r"all commits are blocked: synchronous_mode_strict is on, and no synchronous standby is connected",
      "No active replication connections from Patroni members and synchronous_mode_strict is requested"),
 ]
 
-# What pgha does otherwise, and why: by feature, the scenario and how the steps begin that are left out,
-# or replaced by another one.
-KEPT = ('commits wait as there, but the old leader is named only when it streams from the new one: '
-        'until then it may have WAL of its own, and must neither confirm a commit nor count for the next failover')
+STRICT_MODE_REASON = (
+    'commits wait as in Patroni, but the former leader is listed only once it streams from the new leader; '
+    'until then it may have diverged WAL, so it must not acknowledge commits or vote in the next failover')
+
+# Intentional differences from Patroni, by feature, as (scenario prefix, steps, reason). A step is either the prefix of
+# a step to omit, or a pair of such a prefix and the replacement step.
 DIFFERS = {
     'basic_replication': [
-        ('check that synchronous_mode_strict forces primary to keep old', ['sync key in DCS has sync_standby=postgres-2', 'synchronous_standby_names on postgres-1'], KEPT),
+        ('check that synchronous_mode_strict forces primary to keep old',
+         ['sync key in DCS has sync_standby=postgres-2', 'synchronous_standby_names on postgres-1'],
+         STRICT_MODE_REASON),
     ],
     'dcs_failsafe_mode': [
         ('check primary is demoted when one replica is shut down', ['postgres-0 role is the replica'],
-         'the promises of the other members hold for the ttl: one that is back by then costs no outage'),
+         'failsafe promises are valid for ttl, so a member that returns within that time causes no outage'),
     ],
     'frozen_patroni': [
         ('watchdog is triggered if patroni primary stops', ['postgres-0 watchdog is triggered'],
-         'the fencer ends the server in time and then stops the device: the machine need not be reset'),
+         'the fencer kills PostgreSQL in time and then disables the watchdog, so the host needs no reset'),
         ('check primary race backoff', ['primary race backoff is triggered', 'postgres-1 is promoted'],
-         'the fencer ends the server of a primary whose agent hangs before anybody else leads: nothing is written any more that could be waited for'),
+         'if the agent hangs, the fencer kills the primary before a failover, so there is no further WAL to wait for'),
     ],
     'ignored_slots': [
         ("check ignored slots aren't removed", ['postgres-1 does not have a replication slot named dummy_slot'],
-         'pgha drops no slot that it did not make; `pghactl list` says when one holds back log'),
+         'pgha does not drop unmanaged slots; `pghactl list` reports those that retain WAL'),
     ],
     'permanent_slots': [
         ('check that permanent slots are created on replicas',
-         [('Logical slot test_logical is in sync between postgres-0 and postgres-3', 'Logical slot test_logical is in sync between postgres-0 and postgres-3 after 30 seconds')],
-         'it has 20 s more: standbys restart for a new logical slot one after the other, so that one of them always serves and could lead'),
+         [('Logical slot test_logical is in sync between postgres-0 and postgres-3',
+           'Logical slot test_logical is in sync between postgres-0 and postgres-3 after 30 seconds')],
+         'the timeout is 20 s longer: standbys restart one at a time for a new logical slot, '
+         'so that one of them is always available for queries and failover'),
     ],
     'priority_failover': [
-        ('check higher failover priority is respected', ['there is one of ["postgres-3 has equally tolerable'], 'postgres-3 may lead before postgres-2 has asked it'),
+        ('check higher failover priority is respected', ['there is one of ["postgres-3 has equally tolerable'],
+         'postgres-3 may become the leader before postgres-2 has probed it'),
     ],
     'quorum_commit': [
-        ('check that synchronous_mode_strict forces primary to keep old', ['sync key in DCS has sync_standby=postgres-0', 'synchronous_standby_names on postgres-1'], KEPT),
+        ('check that synchronous_mode_strict forces primary to keep old',
+         ['sync key in DCS has sync_standby=postgres-0', 'synchronous_standby_names on postgres-1'],
+         STRICT_MODE_REASON),
     ],
     'standby_cluster': [
-        ('check failover', [('postgres-1 is replicating from postgres-0', 'Status code on GET http://127.0.0.1:8009/standby_leader is 200 after 32 seconds')],
-         'it does, as batman1/postgres-1: the remote cluster may have a member of the same name, for which commits wait'),
+        ('check failover',
+         [('postgres-1 is replicating from postgres-0',
+           'Status code on GET http://127.0.0.1:8009/standby_leader is 200 after 32 seconds')],
+         'the member streams as batman1/postgres-1, '
+         'because the remote cluster may have a synchronous standby with the same name'),
     ],
 }
 
 
 def install(suite):
-    """puts the above into the names of the suite's environment.py."""
+    """Installs the log translation and the step changes into suite, the globals of environment.py."""
     def read_log(self, _level):
         with open(os.path.join(self._output_dir, self._name + '.log'), errors='replace') as log:
-            return [found.expand(text) for line in log for pattern, text in LOG for found in [re.search(pattern, line)] if found]
+            return [found.expand(text) for line in log for pattern, text in LOG
+                    for found in [re.search(pattern, line)] if found]
 
     def unlink(path, *, dir_fd=None, remove=os.unlink):
-        # So the suite makes a member's data part of a new standby cluster. pgha keeps that file beside the data.
+        # The suite deletes patroni.dynamic.json to reuse a member's data in a new standby cluster. pgha keeps the
+        # equivalent file in its state directory.
         data, name = os.path.split(str(path))
         remove(data + '.pgha/dynamic.json' if name == 'patroni.dynamic.json' else path, dir_fd=dir_fd)
 
     before_feature = suite['before_feature']
 
-    def leave_out(context, feature):
+    def omit_steps(context, feature):
         before_feature(context, feature)
-        for name, steps, why in DIFFERS.get(os.path.basename(feature.filename)[:-len('.feature')], []):
+        for name, steps, reason in DIFFERS.get(os.path.basename(feature.filename)[:-len('.feature')], []):
             scenario = next(s for s in feature.walk_scenarios() if s.name.startswith(name))
-            for begin in steps:
-                begin, instead = begin if isinstance(begin, tuple) else (begin, None)
-                step = next(s for s in scenario.steps if s.name.startswith(begin))
-                print('left out of "{0}": {1}: {2}'.format(scenario.name, step.name, why))
-                if instead:
-                    step.name = instead
+            for prefix in steps:
+                prefix, replacement = prefix if isinstance(prefix, tuple) else (prefix, None)
+                step = next(s for s in scenario.steps if s.name.startswith(prefix))
+                print('omitted from "{0}": {1}: {2}'.format(scenario.name, step.name, reason))
+                if replacement:
+                    step.name = replacement
                 else:
                     scenario.steps.remove(step)
 
     os.unlink = unlink
     suite['PatroniController'].read_patroni_log = read_log
-    suite['before_feature'] = leave_out
+    suite['before_feature'] = omit_steps

@@ -1,4 +1,4 @@
-"""Patroni's suite starts its programs through the module coverage. This one starts pgha's in their place."""
+"""Replaces the coverage module, through which Patroni's suite starts its programs, and starts pgha's instead."""
 import os
 import sys
 

@@ -20,41 +20,40 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Runner runs the user's scripts after events: command, action, role, cluster name (row H-211).
-// The rules do not wait for them, and new ones end what still runs of the old (row H-212).
+// Runner runs the user's callbacks with the action, role and cluster name as arguments (row H-211). Decisions do not
+// wait for them, and a new callback cancels the previous one (row H-212).
 type Runner struct {
 	host.Runtime
 	*agentproblem.Tracker
 	Run func(ctx context.Context, name, command string, args ...string) error
-	// Commands are the scripts that the configuration has, role is what others are told of a server.
+	// Commands returns the configured callbacks. Role returns the published role of a server.
 	Commands func() config.Callbacks
 	Role     func(*election.Local) string
 	Scope    string
 
 	mu     sync.Mutex
 	cancel context.CancelFunc
-	ended  chan struct{} // closed when the last ones have ended; nil: there were none
-	last   string        // the action that these were told of last
-	// stopped: they have heard on_stop, and the job that stops the server goes on.
+	ended  chan struct{} // closed when the last callbacks have finished; nil if none has run
+	last   string        // action of the last callback
+	// stopped is set if on_stop has run while the stopping job is still in progress.
 	stopped bool
-	// demoted: the next start belongs to a demotion, of which the scripts have been told.
+	// demoted is set if the next start is part of a demotion that has already been announced.
 	demoted bool
-	// told is the role that they heard of last; empty: this agent has told them nothing yet.
+	// lastRole is the role passed to the last callback, or "" if this agent has run none.
 	told   string
-	rights sync.Once // says that they can gain none
+	rights sync.Once // limits the NoNewPrivileges warning to one
 }
 
-// Event is what a script is told.
+// Event holds the arguments of a callback.
 type Event struct{ Action, Role string }
 
-// ShutdownTimeout is how long the end of the agent waits for scripts that were told of the server's end: one of
-// them may have to take an address off this machine.
+// ShutdownTimeout is how long an exiting agent waits for callbacks, which may have to remove a virtual IP address.
 const ShutdownTimeout = 10 * time.Second
 
-// callbackTime is what one script may take.
+// callbackTimeout limits one callback.
 const callbackTime = 10 * election.Minute
 
-// AfterJob tells the scripts what a finished job changed (row H-213). The server has not been looked at since.
+// AfterJob runs the callbacks for a finished job (row H-213). It is called before the server is observed again.
 func (c *Runner) AfterJob(job election.Job, before election.Role, err error) {
 	if err != nil {
 		c.with(func(c *Runner) { c.stopped = false })
@@ -67,7 +66,7 @@ func (c *Runner) AfterJob(job election.Job, before election.Role, err error) {
 	c.Notify(c.after(job.Kind, before.String(), c.Role(&now))...)
 }
 
-// after says which events a job makes.
+// after returns the events for a finished job.
 func (c *Runner) after(kind election.JobKind, before, role string) (events []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -80,7 +79,8 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 	case election.JobStart, election.JobClone:
 		switch {
 		case c.demoted:
-		case role != restapi.RolePrimary && (c.told == restapi.RolePrimary || c.told == demotedRole): // it crashed, or was fenced
+		// it crashed or was fenced
+		case role != restapi.RolePrimary && (c.told == restapi.RolePrimary || c.told == demotedRole):
 			events = []Event{{"on_role_change", role}}
 		default:
 			events = []Event{{"on_start", role}}
@@ -88,7 +88,7 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 		c.demoted = false
 	case election.JobPromote:
 		if c.told == role {
-			return nil // when it began
+			return nil // announced when the promotion began
 		}
 		events = []Event{{"on_role_change", role}}
 	case election.JobStop:
@@ -117,8 +117,8 @@ func (c *Runner) with(fn func(*Runner)) {
 	fn(c)
 }
 
-// ShutDown says that a leader's server has shut down cleanly, and another member is about to get the leader key: whoever takes an address
-// off this machine can do so before that one has it.
+// ShutDown returns the event for a leader's clean shutdown during a handover. It lets a callback remove a virtual IP
+// address before another member acquires the leader key.
 func (c *Runner) ShutDown() []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,12 +126,12 @@ func (c *Runner) ShutDown() []Event {
 	return []Event{{"on_stop", cmp.Or(c.told, restapi.RolePrimary)}}
 }
 
-// demotedRole is what scripts are told of a leader that gave up, and whose server is down.
+// demotedRole is the role of a former leader whose server is down.
 const demotedRole = "demoted"
 
-// WithoutJob says what changed without a job (row H-213). A leader whose server is down gives up the leader key, or is about to: whoever moves an
-// address must not wait until that server is up again, nor until another member leads. Or a member of a standby cluster came to lead it, or
-// does so no more.
+// WithoutJob returns the events for role changes that involve no job (row H-213). One is a leader that releases its key
+// while its server is down; a virtual IP address must be removed before another member is promoted. The other is a
+// change of the standby leader.
 func (c *Runner) WithoutJob(v *election.View, p *election.Plan) []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,7 +154,7 @@ func releasesLeader(p *election.Plan) bool {
 	return slices.ContainsFunc(p.Actions, func(a election.Action) bool { _, ok := a.(election.ReleaseLeader); return ok })
 }
 
-// FoundRunning says which event it is that a new agent takes over a server.
+// FoundRunning returns the event for a running server that a new agent takes over.
 func (c *Runner) FoundRunning(v *election.View) []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,19 +167,22 @@ func (c *Runner) FoundRunning(v *election.View) []Event {
 	return []Event{{"on_start", c.told}}
 }
 
-// CheckPrivileges says once that scripts cannot use sudo, if there are any: they would fail when they are needed.
+// CheckPrivileges warns once if scripts are configured and cannot use sudo, so that they do not first fail during a
+// failover.
 func (c *Runner) CheckPrivileges(e config.EffectivePostgres) {
 	scripts := e.Callbacks != (config.Callbacks{}) || e.PrePromote != "" || e.BeforeStop != ""
 	if on, err := unix.PrctlRetInt(unix.PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0); !scripts || err != nil || on == 0 {
 		return
 	}
 	c.rights.Do(func() {
-		c.Log.Warn("callbacks cannot gain rights: the service has NoNewPrivileges, so sudo and other setuid programs fail in them; if one " +
-			"needs that: `systemctl edit pgha-agent`, add the lines [Service] and NoNewPrivileges=no, and restart the agent")
+		c.Log.Warn("callbacks cannot use sudo or other setuid programs because the service has NoNewPrivileges; if " +
+			"they need to, run `systemctl edit pgha-agent`, add [Service] and NoNewPrivileges=no, and restart the " +
+			"agent")
 	})
 }
 
-// Notify runs the configured scripts for these events, one after the other. A change of the role does not end what was told of the stop before it.
+// Notify runs the callbacks for the events in order. It cancels earlier callbacks, except that on_role_change waits for
+// a preceding on_stop.
 func (c *Runner) Notify(events ...Event) {
 	if len(events) == 0 {
 		return
@@ -187,7 +190,7 @@ func (c *Runner) Notify(events ...Event) {
 	ctx, cancel := context.WithCancel(c.Life())
 	ended := make(chan struct{})
 	var before chan struct{}
-	if events[0].Action != "on_reload" { // which has a slot of its own
+	if events[0].Action != "on_reload" { // on_reload neither cancels nor is canceled
 		c.with(func(c *Runner) {
 			stop := cancel
 			switch {
@@ -238,7 +241,8 @@ func (c *Runner) script(ctx context.Context, e Event) {
 	}
 }
 
-// Await lets the scripts finish before the agent ends, and them with it. alive shows meanwhile that the agent lives: else it is ended.
+// Await waits for running callbacks before the agent exits. It calls alive every second, so that the supervisor does
+// not kill the agent.
 func (c *Runner) Await(ctx context.Context, alive func()) {
 	var ended chan struct{}
 	if c.with(func(c *Runner) { ended = c.ended }); ended == nil {
@@ -254,5 +258,5 @@ func (c *Runner) Await(ctx context.Context, alive func()) {
 			alive()
 		}
 	}
-	c.Log.Warn("callbacks still run, and end with the agent", zap.Duration("after", ShutdownTimeout))
+	c.Log.Warn("timed out waiting for callbacks at shutdown; terminating them", zap.Duration("after", ShutdownTimeout))
 }

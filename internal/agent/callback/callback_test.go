@@ -19,8 +19,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// TestScriptsAreToldTheRoleThatTheServerHas goes through lives of a server: who moves an address relies on each role.
-func TestScriptsAreToldTheRoleThatTheServerHas(t *testing.T) {
+// Callbacks that move an IP address depend on the correct role at every step.
+func TestAfter_RolesThroughLifecycle(t *testing.T) {
 	const p, r = election.RolePrimary, election.RoleStandby
 	type step struct {
 		kind     election.JobKind
@@ -35,7 +35,7 @@ func TestScriptsAreToldTheRoleThatTheServerHas(t *testing.T) {
 			{election.JobRestart, true, p, "[{on_restart primary}]"},
 			{election.JobStop, false, p, "[{on_stop primary}]"},
 		},
-		"a standby is made, restarts and is promoted": {
+		"a standby is cloned, restarts and is promoted": {
 			{election.JobClone, false, election.RoleUnknown, "[{on_start replica}]"},
 			{election.JobRestart, false, r, "[{on_restart replica}]"},
 			{election.JobPromote, true, r, "[{on_role_change primary}]"},
@@ -46,7 +46,7 @@ func TestScriptsAreToldTheRoleThatTheServerHas(t *testing.T) {
 			{election.JobStart, false, election.RoleUnknown, "[]"},
 			{election.JobRestart, false, r, "[{on_restart replica}]"},
 		},
-		"a primary crashes and comes back as a standby": {
+		"a primary crashes and rejoins as a standby": {
 			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
 			{election.JobRewind, false, p, "[]"},
 			{election.JobStart, false, p, "[{on_role_change replica}]"},
@@ -66,7 +66,7 @@ func TestScriptsAreToldTheRoleThatTheServerHas(t *testing.T) {
 	}
 }
 
-func TestScriptsAreToldOfAServerThatANewAgentFinds(t *testing.T) {
+func TestFoundRunning(t *testing.T) {
 	running := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
 	own := running
 	own.Own = election.Own{Revision: 1, Lease: 1}
@@ -79,20 +79,20 @@ func TestScriptsAreToldOfAServerThatANewAgentFinds(t *testing.T) {
 		want string
 	}{
 		"nothing is known": {election.View{}, "[]"}, "a primary without the key": {running, "[]"}, "the leader": {own, "[{on_start primary}]"},
-		"a standby": {standby, "[{on_start replica}]"}, "a job that will tell": {busy, "[]"},
+		"a standby": {standby, "[{on_start replica}]"}, "a job is running": {busy, "[]"},
 	} {
 		var c Runner
 		if got := fmt.Sprint(c.FoundRunning(&test.view)); got != test.want {
 			t.Errorf("%s: %s, want %s", name, got, test.want)
 		}
 		if again := c.FoundRunning(&test.view); again != nil {
-			t.Errorf("%s: told twice: %v", name, again)
+			t.Errorf("%s: announced twice: %v", name, again)
 		}
 	}
 }
 
-// An address is taken off the old primary before the next one has it, and both ends of the change are told to the end.
-func TestScriptsHearOfAStopBeforeTheLeaderKeyGoes(t *testing.T) {
+// The old primary must release a virtual IP address before the new one takes it.
+func TestShutDown_PrecedesRoleChange(t *testing.T) {
 	const p, r = "primary", "replica"
 	c := Runner{told: p}
 	for i, step := range []struct {
@@ -103,10 +103,10 @@ func TestScriptsHearOfAStopBeforeTheLeaderKeyGoes(t *testing.T) {
 		{c.after(election.JobHandOver, p, r), "[{on_role_change replica}]"},
 		{c.after(election.JobStart, r, r), "[]"},
 		{c.after(election.JobPromote, r, p), "[{on_role_change primary}]"},
-		{c.after(election.JobPromote, r, p), "[]"}, // told when it began
+		{c.after(election.JobPromote, r, p), "[]"}, // announced when it began
 		{c.ShutDown(), "[{on_stop primary}]"},
 		{c.after(election.JobStop, p, r), "[]"},
-		{c.after(election.JobStop, p, r), "[{on_stop primary}]"}, // of another life
+		{c.after(election.JobStop, p, r), "[{on_stop primary}]"}, // a later stop
 	} {
 		if got := fmt.Sprint(step.got); got != step.want {
 			t.Errorf("step %d: %s, want %s", i+1, got, step.want)
@@ -114,8 +114,8 @@ func TestScriptsHearOfAStopBeforeTheLeaderKeyGoes(t *testing.T) {
 	}
 }
 
-// An address that was moved here must go before another member leads, not when this server is up again.
-func TestScriptsAreToldOfWhatChangesWithoutAJob(t *testing.T) {
+// A virtual IP address must be removed before another member is promoted, not when this server restarts.
+func TestWithoutJob(t *testing.T) {
 	down := election.View{Local: election.Local{Server: election.ServerDown}}
 	standby := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RoleStandby}, Policy: election.Policy{StandbyCluster: true}}
 	copies := standby
@@ -130,15 +130,15 @@ func TestScriptsAreToldOfWhatChangesWithoutAJob(t *testing.T) {
 		act  election.Action
 		want string
 	}{
-		"it crashed and gave the key up":   {"primary", down, nil, "[{on_role_change demoted}]"},
-		"it crashed and gives the key up":  {"primary", leads, election.ReleaseLeader{}, "[{on_role_change demoted}]"},
-		"it may come back":                 {"primary", leads, election.StartPrimary{}, "[]"},
-		"it stops, which they heard":       {"primary", stopping, nil, "[]"},
+		"crashed and released the key":     {"primary", down, nil, "[{on_role_change demoted}]"},
+		"crashed and is releasing the key": {"primary", leads, election.ReleaseLeader{}, "[{on_role_change demoted}]"},
+		"restarting in place":              {"primary", leads, election.StartPrimary{}, "[]"},
+		"stopping":                         {"primary", stopping, nil, "[]"},
 		"a standby":                        {"replica", down, nil, "[]"},
-		"it leads a standby cluster now":   {"replica", copies, nil, "[{on_role_change standby_leader}]"},
-		"it leads a standby cluster still": {"standby_leader", copies, nil, "[]"},
-		"another one leads it":             {"standby_leader", standby, nil, "[{on_role_change replica}]"},
-		"nothing was told yet":             {"", copies, nil, "[]"},
+		"became standby leader":            {"replica", copies, nil, "[{on_role_change standby_leader}]"},
+		"still standby leader":             {"standby_leader", copies, nil, "[]"},
+		"no longer standby leader":         {"standby_leader", standby, nil, "[{on_role_change replica}]"},
+		"no earlier callback":              {"", copies, nil, "[]"},
 	} {
 		c := Runner{told: test.told}
 		plan := election.Plan{Actions: []election.Action{test.act}}
@@ -146,13 +146,13 @@ func TestScriptsAreToldOfWhatChangesWithoutAJob(t *testing.T) {
 			t.Errorf("%s: %s, want %s", name, got, test.want)
 		}
 		if again := c.WithoutJob(&test.view, &plan); again != nil {
-			t.Errorf("%s: told twice: %v", name, again)
+			t.Errorf("%s: announced twice: %v", name, again)
 		}
 	}
 }
 
-// TestCallbacksWithoutRightsAreNamed runs itself once more as the packaged unit runs the agent.
-func TestCallbacksWithoutRightsAreNamed(t *testing.T) {
+// The test reruns itself with NoNewPrivileges, as set by the packaged unit.
+func TestCheckPrivileges_WarnsOnce(t *testing.T) {
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		t.Fatal(err)
@@ -169,17 +169,17 @@ func TestCallbacksWithoutRightsAreNamed(t *testing.T) {
 	var effective config.EffectivePostgres
 	c.CheckPrivileges(effective)
 	if logs.Len() != 0 {
-		t.Errorf("no callback is configured, and said: %v", logs.All())
+		t.Errorf("warned without any callback: %v", logs.All())
 	}
 	effective.Callbacks.OnStart = "/usr/local/bin/address"
 	c.CheckPrivileges(effective)
 	c.CheckPrivileges(effective)
 	if got := logs.FilterMessageSnippet("NoNewPrivileges=no").Len(); got != want {
-		t.Errorf("said %d times, want %d", got, want)
+		t.Errorf("warned %d times, want %d", got, want)
 	}
 }
 
-func TestANewCallbackEndsTheOneBefore(t *testing.T) {
+func TestNotify_CancelsPreviousCallback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		running := map[string]bool{}

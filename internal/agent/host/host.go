@@ -11,17 +11,17 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// Runtime is the machine that the member lives on: its clocks, and work beside work, all of which ends with the agent's life.
+// Runtime implements member.Runtime with real clocks and goroutines. Its goroutines end when the agent exits.
 type Runtime struct {
-	// clock is that of the lease, CLOCK_BOOTTIME: it counts suspended time, and nobody can set it.
+	// clock is the lease clock, CLOCK_BOOTTIME. It includes suspended time and cannot be set.
 	clock func() election.Instant
-	life  context.Context //nolint:containedctx // the agent's own life, for work that no plan owns
+	life  context.Context //nolint:containedctx // ends when the agent exits
 	wg    *sync.WaitGroup
 }
 
 var _ member.World = Runtime{}
 
-// New returns a Runtime whose goroutines are cancelled when life ends.
+// New returns a Runtime whose goroutines are canceled when ctx ends.
 func New(life context.Context, clock func() election.Instant) Runtime {
 	return Runtime{clock, life, new(sync.WaitGroup)}
 }
@@ -38,10 +38,10 @@ func (w Runtime) Wall() time.Time { return time.Now() }
 // Sleep waits for d. It returns false if ctx ends first.
 func (w Runtime) Sleep(ctx context.Context, d time.Duration) bool { return Sleep(ctx, d) }
 
-// Life returns the context that ends when the agent exits.
+// Context returns the context that ends when the agent exits.
 func (w Runtime) Life() context.Context { return w.life }
 
-// EndFencer kills an unresponsive fencer.
+// KillFencer kills an unresponsive fencer.
 func (w Runtime) EndFencer(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) }
 
 // NewLock returns a mutex.
@@ -50,12 +50,12 @@ func (w Runtime) NewLock() member.Lock { return new(sync.Mutex) }
 // NewSignal returns a wake-up signal.
 func (w Runtime) NewSignal() member.Signal { return make(bell, 1) }
 
-// Within returns a context that times out after d.
+// WithTimeout returns a context that times out after d.
 func (w Runtime) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, d)
 }
 
-// Insist is like Within, but keeps only ctx's deadline and ignores its cancellation.
+// Uninterruptible is like WithTimeout, but keeps only ctx's deadline and ignores its cancellation.
 func (w Runtime) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	end := time.Now().Add(d)
 	if at, bounded := ctx.Deadline(); bounded && at.Before(end) {
@@ -74,7 +74,7 @@ func (w Runtime) Go(work func(context.Context)) context.CancelFunc {
 	return cancel
 }
 
-// bell holds one signal that nobody has waited for yet.
+// wakeup holds at most one pending signal.
 type bell chan struct{}
 
 func (b bell) Raise() {

@@ -10,13 +10,13 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// What must not be left half done goes on although its caller has given up, but for no longer than that one had.
-func TestWhatIsInsistedOnEndsInTime(t *testing.T) {
+// The context ignores the caller's cancellation but keeps its deadline.
+func TestUninterruptible_KeepsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := Runtime{clock: testClock()}
 		for name, c := range map[string]struct{ callers, own, want time.Duration }{
-			"its own bound":       {time.Hour, time.Minute, time.Minute},
-			"that of the caller":  {time.Minute, time.Hour, time.Minute},
+			"own timeout":         {time.Hour, time.Minute, time.Minute},
+			"caller's deadline":   {time.Minute, time.Hour, time.Minute},
 			"the caller has none": {0, time.Minute, time.Minute},
 		} {
 			ctx, giveUp := context.WithCancel(t.Context())
@@ -29,7 +29,7 @@ func TestWhatIsInsistedOnEndsInTime(t *testing.T) {
 			defer done()
 			giveUp()
 			if err := insists.Err(); err != nil {
-				t.Errorf("%s: called off with its caller: %v", name, err)
+				t.Errorf("%s: canceled with its caller: %v", name, err)
 			}
 			begun := w.Now()
 			if <-insists.Done(); w.Now()-begun != c.want {
@@ -39,17 +39,17 @@ func TestWhatIsInsistedOnEndsInTime(t *testing.T) {
 	})
 }
 
-func TestWorkEndsWithTheLifeOfTheAgent(t *testing.T) {
+func TestGo_EndsWithRuntime(t *testing.T) {
 	life, end := context.WithCancel(t.Context())
 	w := Runtime{clock: testClock(), life: life, wg: new(sync.WaitGroup)}
 	ended := make(chan string, 2)
 	wait := func(name string) func(context.Context) {
 		return func(ctx context.Context) { <-ctx.Done(); ended <- name }
 	}
-	callOff := w.Go(wait("called off"))
+	callOff := w.Go(wait("canceled"))
 	w.Go(wait("outlived"))
-	if callOff(); <-ended != "called off" {
-		t.Error("the wrong one was called off")
+	if callOff(); <-ended != "canceled" {
+		t.Error("the wrong goroutine was canceled")
 	}
 	end()
 	if w.wg.Wait(); <-ended != "outlived" {
@@ -57,7 +57,7 @@ func TestWorkEndsWithTheLifeOfTheAgent(t *testing.T) {
 	}
 }
 
-// testClock is a clock of the lease that goes with the one on the wall, and so stands still with it in a bubble (testing/synctest).
+// testClock returns a lease clock that advances with the wall clock, so that testing/synctest controls it.
 func testClock() func() election.Instant {
 	begun := time.Now()
 	return func() election.Instant { return 24*time.Hour + time.Since(begun) }

@@ -11,17 +11,17 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// farthestAnswer is what one question may take at all, whatever the silence is.
+// maxHeartbeatTime limits one request, regardless of the failover timeout.
 const farthestAnswer = 5 * time.Second
 
-// LeaderHeartbeat puts questions to the leader.
+// LeaderHeartbeat sends heartbeats to the leader.
 type LeaderHeartbeat struct {
 	now func() election.Instant
-	// askAgent returns when the question was sent that the leader's agent answered.
+	// pingAgent returns the send time of the request to which the leader's agent responded.
 	askAgent func(ctx context.Context, apiURL string, revision int64) (election.Instant, error)
-	// askServer returns nil if the server at host:port answered anything.
+	// pingServer returns nil if the server at host:port sent any response.
 	askServer func(ctx context.Context, addr string) error
-	// Heard is told each answer, however late: whose, by the revision of the leader key, and when the question was sent.
+	// OnResponse is called for each response, however late, with the leader key's revision and the request's send time.
 	Heard func(revision int64, sent election.Instant)
 }
 
@@ -40,7 +40,8 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 	return c
 }
 
-// Ask sends one heartbeat to the leader. It returns when the request that got a response was sent, or false if none did.
+// Heartbeat sends one heartbeat to the leader. It returns the send time of the request that got a response, or false if
+// none did.
 func (p *Peers) Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
 	server := ""
 	if src, err := postgres.ParseSource(leader.Name, leader.ConnURL); err == nil {
@@ -49,9 +50,9 @@ func (p *Peers) Ask(ctx context.Context, leader election.Member, revision int64,
 	return p.Heartbeat.ask(ctx, leader.APIURL, server, revision, mute, within)
 }
 
-// ask puts one question to the leader's agent, and if that has not answered by half the time, or has
-// refused, to its server as well. It returns when the answered question was sent. Who is far away
-// answers after the next question was asked, and is heard all the same.
+// send sends a request to the leader's agent. If that fails or takes half of the time, it also pings the leader's
+// server. It returns the send time of the first request that got a response. A distant leader may respond after send
+// has returned; OnResponse still records that.
 func (c *LeaderHeartbeat) ask(ctx context.Context, apiURL, addr string, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
 	type answer struct {
 		sent election.Instant

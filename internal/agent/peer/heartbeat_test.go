@@ -14,9 +14,9 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-var errSilent = errors.New("no answer")
+var errSilent = errors.New("no response")
 
-// fakeLeader answers as told.
+// fakeLeader has configurable responses.
 type fakeLeader struct {
 	agent, server func(ctx context.Context) error
 }
@@ -39,10 +39,10 @@ func hangs(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func TestAskTakesAnyAnswerAndWaitsForNoMoreThanTheBound(t *testing.T) {
+func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 	const bound = 200 * time.Millisecond
 	unexpected := func(context.Context) error {
-		t.Error("the server is asked although the agent answered")
+		t.Error("the server was pinged although the agent responded")
 		return nil
 	}
 	rows := []struct {
@@ -50,28 +50,28 @@ func TestAskTakesAnyAnswerAndWaitsForNoMoreThanTheBound(t *testing.T) {
 		leader fakeLeader
 		heard  bool
 	}{
-		{"the agent answers", fakeLeader{answers, unexpected}, true},
-		{"the agent is gone, the server answers", fakeLeader{refuses, answers}, true},
-		{"the agent hangs, the server answers", fakeLeader{hangs, answers}, true},
+		{"agent responds", fakeLeader{answers, unexpected}, true},
+		{"agent down, server responds", fakeLeader{refuses, answers}, true},
+		{"agent hangs, server responds", fakeLeader{hangs, answers}, true},
 		{"both are gone", fakeLeader{refuses, refuses}, false},
 		{"both hang", fakeLeader{hangs, hangs}, false},
-		{"the server is gone, the agent answers late", fakeLeader{func(ctx context.Context) error {
+		{"server down, agent responds late", fakeLeader{func(ctx context.Context) error {
 			host.Sleep(ctx, bound*3/4)
 			return ctx.Err()
 		}, refuses}, true},
 	}
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
-			// The bubble's clock moves only when all wait, so that a busy machine makes nothing late.
+			// synctest's clock advances only when all goroutines are blocked, so machine load has no effect.
 			synctest.Test(t, func(t *testing.T) {
 				leader := r.leader.LeaderHeartbeat(func(int64, election.Instant) {})
 				begun, clock := leader.now(), time.Now()
 				sent, heard := leader.ask(t.Context(), "http://a/patroni", "a:5432", 7, false, bound)
 				if heard != r.heard {
-					t.Errorf("heard %t, want %t", heard, r.heard)
+					t.Errorf("responded %t, want %t", heard, r.heard)
 				}
 				if heard && sent < begun {
-					t.Errorf("heard at %s, asked at %s", sent, begun)
+					t.Errorf("send time %s is before the start %s", sent, begun)
 				}
 				if took := time.Since(clock); took > bound {
 					t.Errorf("took %s with a bound of %s", took, bound)
@@ -81,8 +81,8 @@ func TestAskTakesAnyAnswerAndWaitsForNoMoreThanTheBound(t *testing.T) {
 	}
 }
 
-// A leader whose answers take longer than the pace of the questions is heard all the same; one that is dead is lost.
-func TestADistantLeaderIsHeard(t *testing.T) {
+// A leader whose round-trip time exceeds the heartbeat interval is not considered lost, but a dead one is.
+func TestHeartbeat_DistantLeader(t *testing.T) {
 	const silence = 700 * time.Millisecond
 	for _, r := range []struct {
 		away time.Duration

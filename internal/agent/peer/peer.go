@@ -19,42 +19,43 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// ProbeTimeout is how long one round of questions may take: an answer that never comes costs this
-// much and no more. Where members are far apart, which the silence then says, it is a third of that.
+// ProbeTimeout limits one round of probes. If a third of the failover timeout is longer, as with distant members, that
+// applies instead.
 const ProbeTimeout = 300 * time.Millisecond
 
-// patroniTime is that of a round that decides whether a Patroni that led last is dead: the others of its kind wait as long
-// for it (row H-024). Whether its lease is over is found out meanwhile.
+// patroniProbeTimeout applies when the last leader was a Patroni member. It equals Patroni's own timeout (row H-024).
+// The lease is checked concurrently.
 const patroniTime = 2 * time.Second
 
-// errMoved is the answer of somebody else at the address that a member had.
-var errMoved = errors.New("another member answers at its address")
+// errMoved marks a response from a different member at a former member's address.
+var errMoved = errors.New("another member responds at this address")
 
-// Peers are the other members, as this one asks them.
+// Peers implements member.Peers over the REST API of the other members.
 type Peers struct {
 	*agentproblem.Tracker
 	Client    Requester
 	Heartbeat LeaderHeartbeat
 	Scope     string
-	// View is what this member knows, silentLeader the one that it lost sight of; empty: none.
+	// View returns the current view. UnresponsiveLeader returns the name of a leader that has missed its heartbeats, or
+	// "".
 	View         func() *election.View
 	SilentLeader func() string
-	// FailsafeCall asks for promises, promised is told who gave one.
+	// FailsafeCall builds the request for promises. Promised receives the responses.
 	FailsafeCall func(v *election.View, round uint64) client.FailsafeCall
 	Promised     func([]client.FailsafeAnswer)
-	// ShutDown is told that the own server has shut down, and another member is about to lead.
+	// ShutDown is called when the local server has shut down for a handover.
 	ShutDown func()
 
 	mu sync.Mutex
-	// rogue is the vacancy of which it was told that the Patroni that led last still takes writes.
+	// unfencedAt is the start of the vacancy for which an unfenced Patroni primary was last reported.
 	rogue election.Instant
-	// soon is what members said last that could lead soon.
+	// eligibility caches the last responses of members that will soon be eligible.
 	soon member.SoonSaid
 }
 
 var _ member.Peers = (*Peers)(nil)
 
-// Requester puts questions to other members (internal/restapi/client).
+// Requester is the part of client.Client that Peers uses.
 type Requester interface {
 	Peer(ctx context.Context, apiURL string) (client.PeerStatus, error)
 	ProbeAll(ctx context.Context, targets []client.Target, timeout time.Duration) []client.Probe
@@ -62,8 +63,9 @@ type Requester interface {
 	CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration) (received election.LSN, ok bool, err error)
 }
 
-// Probe asks the others in parallel. The leader that was just found silent is left out: waiting for it once more would only cost the whole
-// time allowed. The loop of a Patroni that led last may hang while its server takes writes.
+// Probe queries the other members in parallel. It skips a leader that has just missed its heartbeats, which would only
+// cost the full timeout. A former Patroni leader is probed even without its keys, because its loop may hang while its
+// server accepts writes.
 func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.Probe {
 	v := p.View()
 	limit, present, gap := max(ProbeTimeout, v.Policy.Sync.Silence/3), v.Store.Cluster.Members, v.Store.Vacancy
@@ -140,21 +142,22 @@ func probeOf(p client.Probe) election.Probe {
 	return out
 }
 
-// caughtUpPatience is how long a leader that has shut down waits for its successor to have everything.
+// caughtUpTimeout is how long a stopped leader waits for its successor to receive all WAL.
 const caughtUpPatience = 5 * time.Second
 
-// Candidate refuses before anything is touched if the candidate does not answer, or would not lead.
+// Candidate returns an error if m does not respond or is not eligible. It is called before anything is changed.
 func (p *Peers) Candidate(ctx context.Context, m election.Member, byHand bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
 	defer cancel()
 	s, err := p.Client.Peer(ctx, m.APIURL)
 	if err != nil {
-		return fmt.Errorf("candidate %s does not answer: %w", m.Name, err)
+		return fmt.Errorf("candidate %s does not respond: %w", m.Name, err)
 	}
 	return election.JudgeCandidate(m.Name, s.AsCandidate(), byHand)
 }
 
-// CaughtUp asks a Patroni again and again; a pgha member answers when it is there. The own server has shut down.
+// CaughtUp waits until m has received the WAL up to end, after the local server has shut down. It polls a Patroni
+// member, and long-polls a pgha member.
 func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	p.ShutDown()
 	if m.IsPgha() {
@@ -163,7 +166,7 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 			return fmt.Errorf("candidate %s: %w", m.Name, err)
 		}
 		if !ok {
-			return fmt.Errorf("candidate %s received WAL up to %s only, the shutdown checkpoint ends at %s", m.Name, got, end)
+			return fmt.Errorf("candidate %s received WAL only up to %s, but the shutdown checkpoint ends at %s", m.Name, got, end)
 		}
 		return nil
 	}
@@ -180,7 +183,7 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 	}
 }
 
-// AskPromises puts one round to the members of the failsafe set.
+// RequestPromises sends one round of requests to the failsafe members. It returns why a promise is missing, or "".
 func (p *Peers) AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, patience time.Duration) string {
 	var targets []client.Target
 	for _, m := range members {

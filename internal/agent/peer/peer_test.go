@@ -23,7 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// asking are the others of main as a member asks them that knows what v says.
+// newPeers returns Peers for cluster main, and the view that it uses.
 func asking(t *testing.T) (p *Peers, v *election.View) {
 	t.Helper()
 	others, err := client.New(client.Options{})
@@ -37,7 +37,7 @@ func asking(t *testing.T) (p *Peers, v *election.View) {
 	}, v
 }
 
-// slowPatroni is a primary that takes its time to answer.
+// slowPatroni is a primary that responds slowly.
 type slowPatroni struct {
 	Requester
 	takes time.Duration
@@ -51,9 +51,9 @@ func (p *slowPatroni) ProbeAll(ctx context.Context, targets []client.Target, lim
 	return []client.Probe{{Target: targets[0], Status: status}}
 }
 
-// A Patroni whose loop hangs loses its keys while its server takes writes. It gets the time that others of its kind
-// give it, before the store has said that its lease is over.
-func TestAPatroniWithoutALeaseIsHeardOut(t *testing.T) {
+// A Patroni whose loop hangs loses its keys while its server accepts writes. It gets Patroni's probe timeout, even
+// before the store confirms that its lease has expired.
+func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen, logs := observer.New(zap.WarnLevel)
 		p, v := asking(t)
@@ -67,13 +67,13 @@ func TestAPatroniWithoutALeaseIsHeardOut(t *testing.T) {
 			}
 		}
 		if got := logs.FilterField(zap.String("code", string(problem.PatroniPrimaryNotFenced))).Len(); got != 1 {
-			t.Errorf("an operator was told %d times, want once", got)
+			t.Errorf("reported %d times, want once", got)
 		}
 	})
 }
 
-// Simulation seed 2305843010613704469: another member led by such a position, and acknowledged rows were lost.
-func TestAStandbyThatStillReadsItsLogHasNoPosition(t *testing.T) {
+// Simulation seed 2305843010613704469: such a position let another member win, and acknowledged rows were lost.
+func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
 	answer := client.Probe{Status: client.PeerStatus{Answering: true, Role: "replica", Received: 100, Replayed: 100}}
 	if got := probeOf(answer); got.LSN != 100 {
 		t.Errorf("got %s", got.LSN)
@@ -84,8 +84,8 @@ func TestAStandbyThatStillReadsItsLogHasNoPosition(t *testing.T) {
 	}
 }
 
-// Nothing but that its server is down for certain makes a standby of a Patroni that does not know its positions.
-func TestAPatroniWhoseServerIsDownIsNoPrimary(t *testing.T) {
+// A Patroni without positions counts as a standby only if its server is certainly down.
+func TestProbeOf_StoppedPatroni(t *testing.T) {
 	for body, want := range map[string]election.Role{
 		`{"state":"stopped","role":"demoted"}`:                          election.RoleStandby,
 		`{"state":"stopped","role":"replica"}`:                          election.RoleStandby,
@@ -101,9 +101,9 @@ func TestAPatroniWhoseServerIsDownIsNoPrimary(t *testing.T) {
 	}
 }
 
-// A member reads its own tags in its configuration, and the others read them as it publishes them: all must
-// come to the same, or two members rank each other differently.
-func TestTagsMeanTheSameToEverybody(t *testing.T) {
+// A member reads its tags from its configuration, and the others read the published ones. The results must agree, or
+// members would rank each other differently.
+func TestTags_DecodeConsistently(t *testing.T) {
 	plain := election.Tags{FailoverPriority: 1, SyncPriority: 1}
 	for _, r := range []struct {
 		tags config.Tags
@@ -136,7 +136,7 @@ func TestTagsMeanTheSameToEverybody(t *testing.T) {
 		{config.Tags{"replicatefrom": "b"}, func(e *election.Tags) { e.ReplicateFrom = "b" }},
 		{config.Tags{"replicatefrom": ""}, func(*election.Tags) {}},
 		{config.Tags{"replicatefrom": false}, func(*election.Tags) {}},
-		{config.Tags{"replicatefrom": int64(1)}, func(e *election.Tags) { e.ReplicateFrom = "1" }}, // a member may be called so
+		{config.Tags{"replicatefrom": int64(1)}, func(e *election.Tags) { e.ReplicateFrom = "1" }}, // a valid member name
 	} {
 		want := plain
 		r.want(&want)
@@ -154,7 +154,7 @@ func TestTagsMeanTheSameToEverybody(t *testing.T) {
 	}
 }
 
-func TestAMemberThatSignsOffIsNoSynchronousStandby(t *testing.T) {
+func TestTags_SignedOffMemberIsNoSync(t *testing.T) {
 	for _, own := range []config.Tags{nil, {}, {"nosync": false, "sync_priority": 3}, {"nofailover": true}} {
 		got, before := dcs.DecodeTags(own.SignedOff()), dcs.DecodeTags(own)
 		if !got.NoSync || got.NoFailover != before.NoFailover {
@@ -166,8 +166,8 @@ func TestAMemberThatSignsOffIsNoSynchronousStandby(t *testing.T) {
 	}
 }
 
-// All nodes were cut off from the store until their keys had gone. The first that comes back asks those that it knew.
-func TestWhoseKeysAreGoneIsAskedAllTheSame(t *testing.T) {
+// All members lost their keys during a store outage. The first to reconnect probes the members that it knew.
+func TestProbe_IncludesMembersWithoutKeys(t *testing.T) {
 	answering := func(scope, name string) election.Member {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"state":"stopped","role":"demoted","patroni":{"version":"4.1.4","scope":"`+scope+`","name":"`+name+`"},

@@ -9,16 +9,16 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// listening is where a server is reached that was started with an earlier configuration, perhaps.
+// listening holds the addresses of the running server, which may have been started with an earlier configuration.
 type listening struct {
 	postmaster int
 	hosts      []string
 	port       string
-	// told is its address by the configuration in which postgresql.listen was listen.
+	// published is the connect address under the configuration in which postgresql.listen was listen.
 	listen, told string
 }
 
-// noteAddress takes up where the server listens, once for each server.
+// recordAddress records the server's listen addresses, once for each postmaster.
 func (w *serverLook) noteAddress(postmaster int, answering bool) {
 	known := false
 	w.facts.With(func(f *Facts) {
@@ -37,17 +37,17 @@ func (w *serverLook) noteAddress(postmaster int, answering bool) {
 	})
 }
 
-// keep remembers what others are told by a configuration, before another one takes its place.
+// keep saves the published address of a configuration before it is replaced.
 func (l *listening) keep(p config.PostgreSQL) {
 	if l.postmaster != 0 && (l.told == "" || l.listen == p.Listen) {
 		l.listen, l.told = p.Listen, connectAddress(p, *l)
 	}
 }
 
-// connectAddress is what others are told to connect to. Where postgresql.listen was changed while the server runs on, that
-// is the old address until the server restarts: nobody answers at the new one, and every standby would lose its stream. An agent
-// that began after the change knows the old address from the server alone: what connect_address has from elsewhere (a name, a forwarded
-// port) stays then.
+// connectAddress returns the address to publish. If postgresql.listen changed while the server is running, it returns
+// the old address until the restart, because standbys could not connect to the new one. An agent that started after the
+// change gets the old address from the server, and keeps the parts of connect_address that do not come from listen,
+// such as a host name or a forwarded port.
 func connectAddress(p config.PostgreSQL, now listening) string {
 	if now.told != "" && now.listen != p.Listen && !now.is(p) {
 		return now.told
@@ -61,26 +61,27 @@ func connectAddress(p config.PostgreSQL, now listening) string {
 		port = now.port
 	}
 	answers := func(at string) bool { return slices.Contains([]string{host, "", "*", "0.0.0.0", "::"}, at) }
-	firstAlone := len(now.hosts) == 1 && slices.Contains(hosts, now.hosts[0]) // no more is known of a server that was started by hand
+	// only the first address is known for a server started outside pgha
+	firstAlone := len(now.hosts) == 1 && slices.Contains(hosts, now.hosts[0])
 	if len(now.hosts) > 0 && !firstAlone && !slices.ContainsFunc(now.hosts, answers) && slices.Contains(hosts, host) {
 		host = now.hosts[max(0, slices.IndexFunc(now.hosts, func(at string) bool { return at != "localhost" && !net.ParseIP(at).IsLoopback() }))]
 	}
 	return net.JoinHostPort(host, port)
 }
 
-// is says that the server listens as a configuration has it.
+// is reports whether the server listens on the addresses that p configures.
 func (l listening) is(p config.PostgreSQL) bool {
 	hosts, port := p.ListenAddresses()
 	return slices.Equal(hosts, l.hosts) && strconv.Itoa(port) == l.port
 }
 
-// ServerURL is the connection address that members/<name> shows. Callers hold the facts.
+// ServerURL returns the connection URL for the member key. The caller must hold the lock.
 func (f *Facts) ServerURL() string {
 	return "postgres://" + connectAddress(f.Config.PostgreSQL, f.listens) + "/" + f.Config.PostgreSQL.Database
 }
 
-// unheard names addresses of postgresql.listen at which nobody answers although the server runs: it goes without one that was missing when it
-// started, and nobody would notice before it leads.
+// missingListeners reports addresses in postgresql.listen on which the running server does not listen. PostgreSQL skips
+// an address that is missing at startup, which would otherwise go unnoticed until this member is promoted.
 func unheard(p config.PostgreSQL, dial func(address string) error) (out []problem.Problem) {
 	hosts, port := p.ListenAddresses()
 	for _, host := range hosts {
@@ -96,8 +97,8 @@ func unheard(p config.PostgreSQL, dial func(address string) error) (out []proble
 	return out
 }
 
-// onlyHere names settings by which this member listens where no other machine gets through, although its file has a name for it:
-// Debian's /etc/hosts says "127.0.1.1 HOST".
+// loopbackOnly reports listen settings whose host name resolves only to a loopback address. Debian's /etc/hosts maps
+// the host name to 127.0.1.1.
 func onlyHere(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error)) (out []problem.Problem) {
 	hosts, _ := p.ListenAddresses()
 	rest, _, _ := net.SplitHostPort(r.Listen)

@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-func TestOthersAreToldWhereTheServerReallyListens(t *testing.T) {
+func TestConnectAddress_MatchesRunningServer(t *testing.T) {
 	for _, tc := range []struct {
 		name, listen, connect string
 		now                   listening
@@ -16,15 +16,15 @@ func TestOthersAreToldWhereTheServerReallyListens(t *testing.T) {
 	}{
 		{"as configured", "0.0.0.0:5432", "10.0.0.1:5432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
 		{"no server yet", "0.0.0.0:5432", "10.0.0.1:5432", listening{}, "10.0.0.1:5432"},
-		{"another port from the next start on", "0.0.0.0:6432", "10.0.0.1:6432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
+		{"new port pending a restart", "0.0.0.0:6432", "10.0.0.1:6432", on("5432", "0.0.0.0"), "10.0.0.1:5432"},
 		{"a forwarded port", "0.0.0.0:6432", "db.example.org:15432", on("5432", "*"), "db.example.org:15432"},
-		{"another address from the next start on", "10.0.0.9:5432", "10.0.0.9:5432", on("5432", "10.0.0.1"), "10.0.0.1:5432"},
-		{"another name for the same", "0.0.0.0:5432", "new.example.org:5432", on("5432", "0.0.0.0"), "new.example.org:5432"},
+		{"new address pending a restart", "10.0.0.9:5432", "10.0.0.9:5432", on("5432", "10.0.0.1"), "10.0.0.1:5432"},
+		{"new host name for the same address", "0.0.0.0:5432", "new.example.org:5432", on("5432", "0.0.0.0"), "new.example.org:5432"},
 		{"one of several", "10.0.0.1,127.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
-		{"started by hand, so that only the first of several is known", "127.0.0.1,10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1"), "10.0.0.1:5432"},
-		{"the first of several goes", "10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
+		{"started outside pgha, only the first address known", "127.0.0.1,10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1"), "10.0.0.1:5432"},
+		{"the first of several is removed", "10.0.0.1:5432", "10.0.0.1:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
 		{"the second of several changes", "127.0.0.1,10.0.0.2:5432", "10.0.0.2:5432", on("5432", "127.0.0.1", "10.0.0.1"), "10.0.0.1:5432"},
-		{"version 6", "[::1]:6432", "[::1]:6432", on("5432", "::1"), "[::1]:5432"},
+		{"IPv6", "[::1]:6432", "[::1]:6432", on("5432", "::1"), "[::1]:5432"},
 	} {
 		if got := connectAddress(config.PostgreSQL{Listen: tc.listen, ConnectAddress: tc.connect}, tc.now); got != tc.want {
 			t.Errorf("%s: %s, want %s", tc.name, got, tc.want)
@@ -36,7 +36,7 @@ func on(port string, hosts ...string) listening {
 	return listening{postmaster: 1, hosts: hosts, port: port}
 }
 
-func TestAReloadTellsNoAddressAtWhichTheServerDoesNotListenYet(t *testing.T) {
+func TestReload_KeepsPublishedAddressUntilRestart(t *testing.T) {
 	f := newFacts()
 	file := &config.Config{PostgreSQL: config.PostgreSQL{Listen: "10.0.0.1:5432", ConnectAddress: "10.0.0.1:5432"}}
 	f.SetConfig(file, config.DefaultDynamic())
@@ -55,8 +55,8 @@ func TestAReloadTellsNoAddressAtWhichTheServerDoesNotListenYet(t *testing.T) {
 	}
 }
 
-// Debian and Ubuntu install a machine with its own name at 127.0.1.1: a cluster by names would never get a replica.
-func TestANameThatLeadsNowhereElseIsToldOf(t *testing.T) {
+// Debian and Ubuntu map the host name to 127.0.1.1, so a cluster configured by names would never get a replica.
+func TestLoopbackOnly_ReportsHostName(t *testing.T) {
 	lookup := func(host string) ([]string, error) {
 		at, known := map[string][]string{"pg1": {"127.0.1.1"}, "db.example.org": {"10.0.0.1"}, "localhost": {"127.0.0.1", "::1"}}[host]
 		if !known {
@@ -75,8 +75,8 @@ func TestANameThatLeadsNowhereElseIsToldOf(t *testing.T) {
 	}
 }
 
-// A server starts if it gets one of its addresses, and a clustered one is seldom reached by the other.
-func TestAnAddressThatNobodyListensOnIsToldOf(t *testing.T) {
+// PostgreSQL starts if it can bind any one of its addresses.
+func TestMissingListeners_ReportsAddress(t *testing.T) {
 	dial := func(address string) error {
 		if address == "10.0.0.2:5432" {
 			return errors.New("connection refused")

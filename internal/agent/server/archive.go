@@ -13,17 +13,18 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// archiveTime is how long the cluster does without this member for the sake of its archive.
+// archiveTimeout limits how long archiving may delay this member's start.
 const archiveTime = 5 * election.Minute
 
-// ArchiveLeft brings to the archive what the own archiver had not done when this server, which is down, ended as a primary:
-// whatever comes next removes it here, and the leader takes it for archived. A leader that goes, or a stop of the agent,
-// is more urgent. The result tells what is missing, once it is certain that the files go: a job that ends before that tries again.
+// ArchiveLeft archives the WAL that this stopped server had not archived when it was primary. The next step removes
+// that WAL, and the leader assumes that it was archived. The work is canceled if the leader changes or the agent stops.
+// The returned function reports the missing files; call it once it is certain that they will be removed, because a job
+// that ends earlier retries.
 func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (tell func()) {
 	nothing := func() {}
 	names, err := s.pg.Unarchived()
 	if err != nil {
-		s.Log.Warn("not known whether there is WAL to archive", zap.Error(err))
+		s.Log.Warn("could not check for unarchived WAL", zap.Error(err))
 	}
 	leader, ok := judge(v)
 	if len(names) == 0 || !ok {
@@ -58,23 +59,23 @@ func (s *serverData) archiveCommon(ctx context.Context, names []string, leader e
 
 func (s *serverData) CanArchive(ctx context.Context) error {
 	if section := s.settings().Dynamic.StandbyCluster; section == nil || section.RestoreCommand == "" {
-		return errors.New("standby_cluster names neither a host nor a restore_command")
+		return errors.New("standby_cluster has neither a host nor a restore_command")
 	}
 	if err := s.pg.CanArchive(ctx, logFile(s.pg.Options())); err != nil {
-		return fmt.Errorf("standby_cluster names no host, so the other cluster needs the archive: %w", err)
+		return fmt.Errorf("standby_cluster has no host, so the other cluster depends on the WAL archive: %w", err)
 	}
 	return nil
 }
 
 func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
 	err := s.pg.ArchiveAll(ctx, last)
-	if err == nil || last && s.pg.HasStandbySignal() { // there is no way back: owedWork goes on with it
+	if err == nil || last && s.pg.HasStandbySignal() { // the demotion cannot be undone; finalArchiveWork retries
 		return nil
 	}
-	return fmt.Errorf("the archive lacks some of the WAL: %w", err)
+	return fmt.Errorf("could not archive all WAL: %w", err)
 }
 
-// owedWork brings the last segment of a primary that has stepped down to the archive, where that failed or its agent died.
+// finalArchiveWork archives the last segment of a demoted primary, if that failed or the agent died before it.
 func (s *serverData) owedWork(v *election.View) task.Work {
 	const topic = "archive end"
 	if !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Local.Role != election.RoleStandby {

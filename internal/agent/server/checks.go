@@ -17,41 +17,41 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// What nobody notices while all is well is looked at now and then: whether the server has the settings that it was given, whether
-// log gets to the archive, whether a rewind and a fresh copy would be let in. What is wrong is a problem until it is mended.
+// Periodic checks detect faults that would otherwise go unnoticed: settings that did not take effect, a failing
+// archiver, and logins that a rewind or clone would need. Each is reported as a problem until it is fixed.
 const (
 	archiverLook = 10 * time.Second
-	obstacleLook = 10 * time.Second // whether clients can write
+	obstacleLook = 10 * time.Second // check for blocked writes
 	settingsLook = 5 * time.Minute
-	// A login is a line in many a server's log, and one that fails is always.
+	// Logins are tested rarely, because failed ones, and often successful ones, are logged by the server.
 	accessLook  = time.Hour
 	accessAgain = time.Minute
-	// accessCalm is how long a change must be over before logins are tried: a failover has more urgent ones.
+	// accessDelay postpones the login test after a change, so that it does not compete with a failover.
 	accessCalm = 5 * time.Second
 	checkTime  = 10 * time.Second
 )
 
-// checkups do that for the own server.
+// checks runs the periodic checks of the local server.
 type checkups struct {
 	*agentproblem.Tracker
 	pg       examined
 	settings func() *Settings
 	seen     func() *postgres.Observation
-	// reload has the server read its files, lookAgain looks at it.
+	// reload makes the server reload its configuration. observeNow observes it again.
 	reload    func(context.Context) error
 	lookAgain func(context.Context)
 
-	waits []postgres.CommitWait // at the last look for what keeps clients from writing, one at a time
+	waits []postgres.CommitWait // from the last check for blocked writes; such checks do not overlap
 
 	mu        sync.Mutex
-	loaded    time.Time // the server's configuration that was looked at
+	loaded    time.Time // load time of the configuration that was checked
 	lookedAt  election.Instant
-	changed   []string // settings that were changed since
-	accessFor string   // the leader and the configuration for which logins are tried
+	changed   []string // settings changed since then
+	accessFor string   // the leader and revision for which logins are tested
 	accessAt  election.Instant
 }
 
-// examined is the server that they ask (internal/postgres).
+// checkedServer is the part of postgres.Server that the checks use.
 type examined interface {
 	Options() postgres.Options
 	ArchiverTrouble(ctx context.Context, log string) ([]problem.Problem, error)
@@ -65,7 +65,7 @@ type examined interface {
 	Obstacles(ctx context.Context, before []postgres.CommitWait) (postgres.Obstacles, error)
 }
 
-// recheck has settings compared and logins tried soon.
+// recheck schedules a settings check and a login test.
 func (c *checkups) recheck(changed []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -73,14 +73,14 @@ func (c *checkups) recheck(changed []string) {
 	c.changed = append(c.changed, changed...)
 }
 
-// calm says that the server answers and nothing is being done to it.
+// idle reports whether the server responds and no job is running.
 func (f *Facts) calm(v *election.View) bool {
 	f.Lock()
 	defer f.Unlock()
 	return f.Answering && !f.Unread && v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
 }
 
-// settingsWork compares settings after each reload, and now and then.
+// settingsWork checks the settings after each reload and periodically.
 func (c *checkups) settingsWork(v *election.View) task.Work {
 	loaded := c.seen().ConfLoadTime
 	c.mu.Lock()
@@ -92,7 +92,7 @@ func (c *checkups) settingsWork(v *election.View) task.Work {
 	return c.checkSettings
 }
 
-// accessWork tries logins when somebody else leads or the configuration changed, and now and then.
+// accessWork tests logins after a change of leader or configuration, and periodically.
 func (c *checkups) accessWork(v *election.View) task.Work {
 	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	if !known || leader.ConnURL == "" || leader.Name == v.Self.Name && !v.Own.Held() {
@@ -119,7 +119,7 @@ func (c *checkups) checkArchiver(ctx context.Context) error {
 	return nil
 }
 
-// checkSettings says of a change that it is applied when the server has it, and only then.
+// checkSettings reports settings that are not in effect. It logs a change as applied only when the server uses it.
 func (c *checkups) checkSettings(ctx context.Context) error {
 	o, err := c.pg.Overridden(ctx)
 	if err != nil {
@@ -134,7 +134,7 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 	}
 	file, err := c.pg.Renewed(ctx)
 	if err == nil && file != "" {
-		c.Log.Info("a certificate was renewed: the server reads it", zap.String("file", file))
+		c.Log.Info("reloading PostgreSQL to use a renewed certificate", zap.String("file", file))
 		if err := c.reload(ctx); err != nil {
 			return err
 		}
@@ -144,7 +144,7 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil: // it keeps the old one
+		case err != nil: // PostgreSQL keeps the old certificate
 			c.SetProblems("certificate", problem.New(problem.CertificateInvalid,
 				"PostgreSQL would not start again with the renewed certificate: %v", err).
 				WithRemedy("fix the certificate or key file before the next restart"))
@@ -184,7 +184,7 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 	return nil
 }
 
-// inForce are those of the changed settings that the server and its sessions have now.
+// appliedSettings returns the changed settings that are in effect in the server and its sessions.
 func inForce(changed []string, o postgres.Overridden, waiting []postgres.PendingSetting) []string {
 	return slices.DeleteFunc(changed, func(name string) bool {
 		return slices.Contains(o.Names, name) ||
@@ -199,7 +199,7 @@ func (c *checkups) checkAccess(ctx context.Context, v *election.View, leader ele
 	}
 	problems := c.pg.TryAccess(ctx, src, leader.Name == v.Self.Name, v.Policy.UseRewind)
 	if ctx.Err() != nil {
-		return ctx.Err() // called off, which says nothing of logins
+		return ctx.Err() // canceled; the result is meaningless
 	}
 	c.SetProblems("access", problems...)
 	if len(problems) > 0 {
@@ -210,7 +210,7 @@ func (c *checkups) checkAccess(ctx context.Context, v *election.View, leader ele
 	return nil
 }
 
-// findFullDisks is for a standby, which would only seem to lag.
+// findFullDisks checks the disks of a standby, where a full disk would only show as lag.
 func (c *checkups) findFullDisks(context.Context) error {
 	found := c.pg.FullDisks()
 	for i := range found {
@@ -220,11 +220,11 @@ func (c *checkups) findFullDisks(context.Context) error {
 	return nil
 }
 
-// findObstacles finds out why clients of a leader cannot write although its server answers.
+// findObstacles checks whether clients can write to a leader whose server responds.
 func (c *checkups) findObstacles(ctx context.Context) error {
 	found, err := c.pg.Obstacles(ctx, c.waits)
 	if err != nil && len(found.Writes) == 0 {
-		return err // what was found before stands
+		return err // keep the previous result
 	}
 	c.waits = found.Waits
 	c.SetProblemsWhile(SourceWrites, whileServingClients, found.Writes...)

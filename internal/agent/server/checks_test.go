@@ -14,8 +14,8 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// The log said "configuration applied" of a max_connections that waited for a restart.
-func TestASettingIsAppliedWhenTheServerHasIt(t *testing.T) {
+// Regression: "configuration applied" was logged for a max_connections that was pending a restart.
+func TestAppliedSettings_ExcludesPendingAndOverridden(t *testing.T) {
 	o := postgres.Overridden{Names: []string{"work_mem"}}
 	waiting := []postgres.PendingSetting{{Name: "max_connections"}}
 	changed := []string{"work_mem", "max_connections", "log_statement", "work"}
@@ -24,8 +24,8 @@ func TestASettingIsAppliedWhenTheServerHasIt(t *testing.T) {
 	}
 }
 
-// Logins are tried when they may have come to fail, and seldom besides: each is a line in the log of a server.
-func TestWhenLoginsAreTried(t *testing.T) {
+// Logins are tested after relevant changes and otherwise rarely, because each one is logged by the server.
+func TestAccessWork_Schedule(t *testing.T) {
 	c, v := new(checkups), &election.View{Now: time.Hour}
 	v.Store.Cluster.Members = []election.Member{{Name: "b", ConnURL: "postgres://b/"}, {Name: "c", ConnURL: "postgres://c/"}}
 	lead := func(by string) func() {
@@ -39,15 +39,15 @@ func TestWhenLoginsAreTried(t *testing.T) {
 		change func()
 		tried  bool
 	}{
-		{name: "nobody leads"},
-		{name: "b has just come to lead", change: lead("b")},
-		{name: "the change is over", after: accessCalm, tried: true},
+		{name: "no leader"},
+		{name: "b has just become leader", change: lead("b")},
+		{name: "after the delay", after: accessCalm, tried: true},
 		{name: "a while later", after: accessLook - 1},
 		{name: "an hour later", after: 1, tried: true},
-		{name: "c leads", change: lead("c")},
-		{name: "that is over", after: accessCalm, tried: true},
+		{name: "c becomes leader", change: lead("c")},
+		{name: "after the second delay", after: accessCalm, tried: true},
 		{name: "the configuration changed", change: func() { c.recheck(nil) }},
-		{name: "and has settled", after: accessCalm, tried: true},
+		{name: "after the third delay", after: accessCalm, tried: true},
 	} {
 		if v.Now += step.after; step.change != nil {
 			step.change()
@@ -58,7 +58,7 @@ func TestWhenLoginsAreTried(t *testing.T) {
 	}
 }
 
-// patient is a server that says what is wrong with it.
+// checkedFake is a server with configurable check results.
 type patient struct {
 	examined
 	agenttest.Calls
@@ -98,12 +98,12 @@ func (p *patient) Obstacles(_ context.Context, before []postgres.CommitWait) (po
 	return p.obstacles, p.failure
 }
 
-// A look that fails says nothing of the problem.
-func TestAProblemStandsUntilALookFindsItMended(t *testing.T) {
+// A failed check must not clear a problem.
+func TestChecks_ProblemPersistsUntilFixed(t *testing.T) {
 	for name, r := range map[string]struct {
 		look   func(*checkups, context.Context) error
 		breaks func(*patient)
-		fails  bool // the look can fail
+		fails  bool // the check can fail
 	}{
 		"the archiver": {(*checkups).checkArchiver, func(p *patient) { p.archiver = found("wrong") }, true},
 		"all writes":   {(*checkups).findObstacles, func(p *patient) { p.obstacles.Writes = found("wrong") }, true},
@@ -115,38 +115,38 @@ func TestAProblemStandsUntilALookFindsItMended(t *testing.T) {
 		says := func(when, want string) {
 			t.Helper()
 			if err := r.look(c, t.Context()); !errors.Is(err, p.failure) || agenttest.Problems(c.Tracker) != want {
-				t.Errorf("%s, %s: %v, list says %q", name, when, err, agenttest.Problems(c.Tracker))
+				t.Errorf("%s, %s: error %v, problems %q", name, when, err, agenttest.Problems(c.Tracker))
 			}
 		}
 		r.breaks(p)
 		says("broken", "wrong")
 		if *p = (patient{failure: errBroken}); r.fails {
-			says("no answer", "wrong")
+			says("no response", "wrong")
 		}
 		p.failure = nil
-		says("mended", "")
+		says("fixed", "")
 	}
 }
 
-// A server with a full disk may answer nobody.
-func TestWhatStopsWritesIsToldAlthoughTheServerDoesNotAnswer(t *testing.T) {
+// A server with a full disk may not respond.
+func TestFindObstacles_ReportsDespiteQueryFailure(t *testing.T) {
 	c, p := checkedUp()
 	p.obstacles, p.failure = postgres.Obstacles{Writes: found("the disk is full")}, errBroken
 	if err := c.findObstacles(t.Context()); err == nil || !c.Has(SourceWrites) {
-		t.Errorf("%v, list says %q", err, agenttest.Problems(c.Tracker))
+		t.Errorf("error %v, problems %q", err, agenttest.Problems(c.Tracker))
 	}
 }
 
-func TestCommitsThatWaitAreKnownAtTheNextLook(t *testing.T) {
+func TestFindObstacles_PassesPreviousWaits(t *testing.T) {
 	c, p := checkedUp()
 	p.obstacles.Waits = []postgres.CommitWait{{PID: 11}}
 	err := errors.Join(c.findObstacles(t.Context()), c.findObstacles(t.Context()))
 	if did := p.Take(); err != nil || did != "0 waited, 1 waited" {
-		t.Errorf("%v, asked with %q", err, did)
+		t.Errorf("error %v, calls %q", err, did)
 	}
 }
 
-func TestSettingsAreComparedAfterEachReloadAndNowAndThen(t *testing.T) {
+func TestSettingsWork_Schedule(t *testing.T) {
 	c, p := checkedUp()
 	v := &election.View{Now: time.Hour}
 	reload := func() { p.seen.ConfLoadTime = time.Unix(0, int64(v.Now)) }
@@ -159,7 +159,7 @@ func TestSettingsAreComparedAfterEachReloadAndNowAndThen(t *testing.T) {
 		{name: "the server has started", change: reload, compared: true},
 		{name: "a while later", after: settingsLook - 1},
 		{name: "five minutes later", after: 1, compared: true},
-		{name: "somebody reloaded", after: 1, change: reload, compared: true},
+		{name: "after a reload", after: 1, change: reload, compared: true},
 		{name: "the agent wrote the files", change: func() { c.recheck(nil) }, compared: true},
 		{name: "nothing happened"},
 	} {
@@ -172,21 +172,21 @@ func TestSettingsAreComparedAfterEachReloadAndNowAndThen(t *testing.T) {
 	}
 }
 
-func TestARenewedCertificateIsLoadedAndABadOneIsToldOfUntilItIsMended(t *testing.T) {
+func TestCheckSettings_RenewedCertificate(t *testing.T) {
 	c, p := checkedUp()
 	for _, step := range []struct {
 		name, renewed string
 		wontStart     error
 		did           string
 	}{
-		{"a bad one has come", "server.crt", errBroken, "reload"},
-		{"it is still there", "", errBroken, ""},
-		{"somebody mended its rights", "", nil, ""},
+		{"invalid certificate installed", "server.crt", errBroken, "reload"},
+		{"still invalid", "", errBroken, ""},
+		{"permissions fixed", "", nil, ""},
 	} {
 		p.renewed, p.wontStart = step.renewed, step.wontStart
 		err := c.checkSettings(t.Context())
 		if did := p.Take(); err != nil || did != step.did || c.Has("certificate") != (step.wontStart != nil) {
-			t.Errorf("%s: %v, did %q, list says %q", step.name, err, did, agenttest.Problems(c.Tracker))
+			t.Errorf("%s: error %v, calls %q, problems %q", step.name, err, did, agenttest.Problems(c.Tracker))
 		}
 	}
 }

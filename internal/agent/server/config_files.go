@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// serverFiles is the configuration of the own server.
+// serverFiles manages the configuration files of the local server.
 type serverFiles struct {
 	*agentproblem.Tracker
 	sync     *serverSync
@@ -25,21 +25,23 @@ type serverFiles struct {
 	known    func() *election.View
 	scripts  *callback.Runner
 	reload   func(context.Context) error
-	// feedback says that the primary must hear what is read here, reloaded what scripts are told of a reload.
+	// feedback reports whether hot_standby_feedback is required. reloaded returns the callback events for a reload.
 	feedback func() bool
 	reloaded func(changed bool) []callback.Event
 	recheck  func(changed []string)
 
-	// lastRestore is the restore_command that this server had as a standby. That of a standby cluster goes with its promotion.
+	// lastRestore is the restore_command that this server had as a standby. A standby cluster's setting is removed by
+	// its promotion.
 	lastRestore atomic.Pointer[string]
-	// reserved is since when the server is on its timeline, and when reservedWork was last due. The decisions alone use it.
+	// reserved records when the server entered its timeline and when reservedWork last ran. Only the decision loop uses
+	// it.
 	reserved struct {
 		timeline    election.Timeline
 		since, last election.Instant
 	}
 }
 
-// configFiles are the files themselves (internal/postgres).
+// configFiles is the part of postgres.Server that writes the files.
 type configFiles interface {
 	StateKeeper
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
@@ -51,7 +53,7 @@ type configFiles interface {
 	RemoveFreezeRecord() error
 }
 
-// Configure renders the configuration for a role, with an upstream or none.
+// Configure writes the configuration for a role and an optional upstream.
 func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstream) (member.Changed, error) {
 	set := s.settings()
 	eff := set.Effective
@@ -65,7 +67,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	}
 	const retry = "wal_retrieve_retry_interval"
 	if c := set.Dynamic.StandbyCluster; standby && c != nil && c.Host == "" && up.ConnURL == "" && spec.Parameters[retry] == "" {
-		spec.Parameters[retry] = "2s" // each try runs restore_command, and may copy a whole segment again
+		spec.Parameters[retry] = "2s" // each attempt runs restore_command and may fetch a whole segment again
 	}
 	if standby && s.feedback() { // row C-186
 		spec.Parameters["hot_standby_feedback"] = "on"
@@ -86,7 +88,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if v.Store.Cluster.Leader.Present {
 		spec.LeaderRevision = v.Store.Cluster.Leader.ModRevision
 	}
-	if up.ConnURL != "" && !v.Self.Tags.NoStream { // else the archive is its only source (row H-098)
+	if up.ConnURL != "" && !v.Self.Tags.NoStream { // with nostream, the archive is the only source (row H-098)
 		src, err := postgres.ParseSource(up.Name, up.ConnURL)
 		if err != nil {
 			return member.Changed{}, err
@@ -107,7 +109,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
 }
 
-// CallMe is the name under which this member streams from another; empty: its plain one.
+// StreamName returns the application_name for streaming from upstream, or "" for the member's plain name.
 func (s *serverFiles) CallMe(upstream string) string {
 	return StreamName(s.settings().Config, &s.known().Store.Cluster, upstream)
 }
@@ -120,7 +122,7 @@ func (s *serverFiles) Applied(changed member.Changed) {
 	s.scripts.CheckPrivileges(s.settings().Effective) // callbacks may come from /config
 	s.scripts.Notify(s.reloaded(changed.Files)...)
 	if changed.Files {
-		s.Log.Info("configuration written, the server reads it", zap.Strings("settings", changed.Settings), zap.Bool("restart_needed", changed.RestartNeeded))
+		s.Log.Info("wrote the PostgreSQL configuration and requested a reload", zap.Strings("settings", changed.Settings), zap.Bool("restart_needed", changed.RestartNeeded))
 	}
 	s.recheck(changed.Settings)
 }
@@ -146,8 +148,9 @@ func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next electio
 	return s.pg.ReserveTimeline(ctx, current, next, s.reload)
 }
 
-// reservedWork keeps recoveries from the archive from ending at a timeline number that was left out. Another cluster may be waiting for
-// that, so it is due all through the first minute of a timeline, and then once a minute.
+// reservedWork archives history files for skipped timeline numbers, so that archive recovery does not stop at the gap.
+// Another cluster may be waiting for them, so the work is due continuously in the first minute of a timeline, and then
+// once a minute.
 func (s *serverFiles) reservedWork(v *election.View) task.Work {
 	r := &s.reserved
 	if r.timeline != v.Local.Timeline {

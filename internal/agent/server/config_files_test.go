@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// writtenFiles remember what was to be written last.
+// writtenFiles records the last ConfigSpec.
 type writtenFiles struct {
 	configFiles
 	postgres.ConfigSpec
@@ -26,9 +26,9 @@ func (w *writtenFiles) WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, 
 	return postgres.Changed{}, nil
 }
 
-// A standby follows its source by its own slot, unless it reads the archive alone, and gives feedback where a logical slot needs it. A leader follows
-// nobody, and waits for no slot of its own.
-func TestWhatTheFilesAreToSay(t *testing.T) {
+// A standby streams through its slot unless it only reads the archive, and sends feedback if a logical slot needs it. A
+// leader has no upstream and does not wait for its own slot.
+func TestConfigure_SpecByRole(t *testing.T) {
 	c := &config.Config{Name: "a", Scope: "main"}
 	d, _, err := config.ParseDynamic([]byte(`{"postgresql": {"use_slots": true, "parameters": {"synchronized_standby_slots": "a,b"}}}`))
 	if err != nil {
@@ -42,10 +42,10 @@ func TestWhatTheFilesAreToSay(t *testing.T) {
 		up                   member.Upstream
 		source, slot, waits  string
 	}{
-		"a standby":                     {standby: true, up: source, source: "b", slot: "a", waits: "b"},
-		"one that reads the archive":    {standby: true, fromArchive: true, up: source, waits: "b"},
-		"one that has nobody to follow": {standby: true, waits: "b"},
-		"a leader":                      {waits: "b"},
+		"a standby":                {standby: true, up: source, source: "b", slot: "a", waits: "b"},
+		"archive-only standby":     {standby: true, fromArchive: true, up: source, waits: "b"},
+		"standby without upstream": {standby: true, waits: "b"},
+		"a leader":                 {waits: "b"},
 	} {
 		v := &election.View{Self: election.Self{Name: "a", Tags: election.Tags{NoStream: r.fromArchive}}, Policy: election.Policy{UseSlots: true}}
 		if _, err := s.Configure(v, r.standby, r.up); err != nil {
@@ -64,7 +64,7 @@ func TestWhatTheFilesAreToSay(t *testing.T) {
 	}
 }
 
-// archive remembers by which command it was to be read.
+// archive records the restore command that it was given.
 type archive struct {
 	configFiles
 	restore string
@@ -75,12 +75,12 @@ func (a *archive) ArchiveReserved(_ context.Context, restore string) error {
 	return errBroken
 }
 
-// The archive may have a real timeline of that number, so it is read first. `pghactl why` shows a failure.
-func TestTimelinesThatWereLeftOutAreArchivedWithTheRestoreCommandAtHand(t *testing.T) {
+// The archive may contain a real timeline with that number, so it is checked first. `pghactl why` shows a failure.
+func TestReservedWork_UsesRestoreCommand(t *testing.T) {
 	pg, set := new(archive), new(Settings)
 	set.Effective.RecoveryConf = map[string]string{"restore_command": "fetch %f %p"}
 	s := &serverFiles{pg: pg, settings: func() *Settings { return set }}
 	if err := s.reservedWork(&election.View{})(t.Context()); !errors.Is(err, errBroken) || pg.restore != "fetch %f %p" {
-		t.Errorf("%v, read by %q", err, pg.restore)
+		t.Errorf("error %v, restore command %q", err, pg.restore)
 	}
 }

@@ -20,17 +20,17 @@ import (
 )
 
 const (
-	// possibleTime bounds one look whether something can be done.
+	// preflightTimeout limits one check of whether an operation can succeed.
 	possibleTime = 20 * time.Second
-	// initCheck is how long initdb may take to look at its options.
+	// initCheck limits the validation of initdb's options.
 	initCheck = 10 * time.Second
 	// InitdbMethod is the bootstrap.method that needs no section.
 	InitdbMethod = "initdb"
-	// rewindSpace stays free for pg_rewind and the WAL that it brings.
+	// rewindSpace is the disk space reserved for pg_rewind and the WAL that it copies.
 	rewindSpace = 64 << 20
 )
 
-// serverData is the data directory: how the history in it stands to others', and how it is replaced.
+// serverData manages the data directory: it compares its history with other servers and replaces it.
 type serverData struct {
 	*agentproblem.Tracker
 	pg       *postgres.Server
@@ -40,15 +40,15 @@ type serverData struct {
 	steps    dataSteps
 	metrics  Metrics
 	progress *Progress
-	doing    func(string)           // says of the running job what it does
-	retry    func(election.JobKind) // has the next job of a kind begin at once, although the last one failed
+	doing    func(string)           // sets the detail text of the running job
+	retry    func(election.JobKind) // lets the next job of a kind start without waiting after a failure
 
 	mu        sync.Mutex
-	wanted    *election.Space // what a clone that was refused for want of space found; nil: none was
-	copyTakes int64           // what the source said a copy takes, when one failed half-way
+	wanted    *election.Space // measurements of a clone that was refused for lack of space, or nil
+	copyTakes int64           // size of the base backup as reported by the source in a failed attempt
 }
 
-// comparer sets the data here against a source's, and keeps the WAL that the source lacks (internal/postgres).
+// comparer is the part of postgres.Server that compares the local data with a source and saves diverged WAL.
 type comparer interface {
 	IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error)
 	Divergence(ctx context.Context, src postgres.Source) (postgres.Divergence, error)
@@ -56,15 +56,15 @@ type comparer interface {
 	KeepWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
 }
 
-// dataSteps are what the member does for whoever replaces its data.
+// dataSteps is the part of member.Member that is needed to replace the data.
 type dataSteps interface {
-	// StillDestructive looks again whether the data may go.
+	// ConfirmDestructive checks again that the data may be replaced.
 	StillDestructive(ctx context.Context, v *election.View) error
-	// WhileLed ends a context when the leader changes.
+	// WhileSameLeader returns a context that ends when the leader changes.
 	WhileLed(ctx context.Context, v *election.View, most time.Duration) (context.Context, context.CancelFunc)
 }
 
-// detail says what the running job does at the moment.
+// detail sets the text that describes the current step of the running job.
 func (s *serverData) detail(what string) {
 	s.doing(what)
 	s.progress.news()
@@ -102,10 +102,10 @@ func (s *serverData) Compare(ctx context.Context, v *election.View, with electio
 	return s.compared(with.Name, d), nil
 }
 
-// compared tells of a comparison.
+// compared logs and counts the result of a comparison.
 func (s *serverData) compared(with string, d postgres.Divergence) member.Comparison {
 	found := member.Compared(d)
-	s.Log.Info("history compared", zap.String("with", with), zap.String("outcome", d.Why),
+	s.Log.Info("compared timelines", zap.String("with", with), zap.String("outcome", d.Why),
 		zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions),
 		zap.Uint32("own_timeline", uint32(d.LocalTimeline)), zap.Stringer("own_lsn", d.LocalLSN), zap.Stringer("fork", d.ForkLSN))
 	if with != election.RemoteCluster && (found.Verdict == election.DivergenceRewind || found.Verdict == election.DivergenceClone) {
@@ -134,7 +134,7 @@ func (s *serverData) MayFollow(ctx context.Context, v *election.View, act electi
 	return found, err
 }
 
-// CouldFollow looks whether this server, which leads, could follow the member that a switchover makes the leader.
+// CouldFollow checks that this primary could stream from the switchover candidate m.
 func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m election.Member) error {
 	if v.Self.Tags.NoStream || v.Self.Tags.ReplicateFrom != "" {
 		return nil
@@ -149,16 +149,18 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("%s could not follow %s afterwards: %w; to move the primary all the same: pghactl failover --candidate %s", v.Self.Name, m.Name, err, m.Name)
+	err = fmt.Errorf("%s could not replicate from %s after a switchover: %w; to move the primary anyway, run "+
+		"pghactl failover --candidate %s", v.Self.Name, m.Name, err, m.Name)
 	s.ReportEvent("switchover.refused", problem.New(problem.RequestFailed, "%v", err).
 		WithRemedy("fix the cause and repeat the switchover"))
 	return err
 }
 
-// CanRewind looks whether pg_rewind can do its work and the result follow the source.
+// CanRewind checks that pg_rewind can run and that the server could then follow the source.
 func (s *serverData) CanRewind(ctx context.Context, v *election.View, act election.Rewind) error {
 	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby && (v.Local.Timeline == 0 || v.Policy.GivesUp != v.Local.Timeline) {
-		return errors.New("it lacks commits that were acknowledged here: to give them up, pghactl demote-cluster --give-up-commits")
+		return errors.New("the remote cluster lacks commits that were acknowledged here; to discard them, run " +
+			"pghactl demote-cluster --give-up-commits")
 	}
 	src, err := postgres.ParseSource(act.Source, act.ConnURL)
 	if err != nil {
@@ -167,12 +169,12 @@ func (s *serverData) CanRewind(ctx context.Context, v *election.View, act electi
 	ctx, cancel := context.WithTimeout(ctx, possibleTime)
 	defer cancel()
 	if err := s.pg.CanRewind(ctx, src, v.Policy.UseSlots); err != nil {
-		return fmt.Errorf("rewind from %s: not begun: %w", src, err)
+		return fmt.Errorf("could not start pg_rewind from %s: %w", src, err)
 	}
 	return nil
 }
 
-// Rewind keeps the WAL that it gives up, where there is space for it, and runs pg_rewind.
+// Rewind saves the diverged WAL, if there is disk space, and runs pg_rewind.
 func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.Rewind) error {
 	src, err := postgres.ParseSource(act.Source, act.ConnURL)
 	if err != nil {
@@ -187,15 +189,16 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 		return err
 	}
 	if !done {
-		// A promotion that died right after it had begun its timeline looks like that, and can follow nobody.
-		return errors.New("pg_rewind finds nothing to do, although the histories part")
+		// This happens when a promotion crashed right after starting its timeline. Such a server cannot follow any
+		// other.
+		return errors.New("pg_rewind found nothing to rewind, although the timelines have diverged")
 	}
 	return nil
 }
 
-// keepLost copies the WAL that the rewind gives up, which nobody else has, to where it can be read later.
-// spare says that nothing is lost with the directory any more. Without space for it the rewind goes on: the
-// member is needed, and what is lost was counted and reported.
+// saveBeforeRewind saves the WAL that the rewind will discard. redundant reports that the directory then holds nothing
+// unique. If there is no disk space, the rewind still proceeds: the cluster needs the member, and the loss has been
+// counted and reported.
 func (s *serverData) keepLost(ctx context.Context, leader postgres.Source) (spare bool, err error) {
 	d, err := s.against.Divergence(ctx, leader)
 	if err != nil {
@@ -207,7 +210,7 @@ func (s *serverData) keepLost(ctx context.Context, leader postgres.Source) (spar
 	return s.keepWAL(d, rewindSpace+d.LostBytes), nil
 }
 
-// CanClone proves the source before anything here is touched: moved aside, this member could not even stand for election.
+// CanClone verifies the source before any local change, because a member without its data cannot be elected.
 func (s *serverData) CanClone(ctx context.Context, v *election.View, act election.Clone) error {
 	src, err := s.settings().sourceOf(act.Source, act.ConnURL)
 	if err != nil {
@@ -227,20 +230,20 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 	return s.canMake(ctx, v, src)
 }
 
-// canCopy looks whether a copy of the source can be made and used here. streams: the server that is to go streams from there.
-// It gives the source as it is to be copied from. Where there is no data that works, nothing can be taken away: pg_basebackup is
-// left to say what is wrong.
+// canClone checks that a base backup of the source can be taken and used here, and returns the source to use. streams
+// means that the local server streams from it. Without usable local data there is nothing to protect, so errors are
+// left to pg_basebackup.
 func (s *serverData) canCopy(ctx context.Context, v *election.View, src postgres.Source, streams bool) (postgres.Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, possibleTime)
 	defer cancel()
 	found, err := s.pg.CanCopy(ctx, src, s.settings().Effective.BaseBackup, streams)
 	if err != nil && v.Local.Data == election.DataCluster {
-		return src, fmt.Errorf("clone from %s: not begun: %w", src, err)
+		return src, fmt.Errorf("could not start a base backup from %s: %w", src, err)
 	}
 	return found, nil
 }
 
-// Clone tries the methods in turn.
+// Clone tries the replica methods in order.
 func (s *serverData) Clone(ctx context.Context, v *election.View, act election.Clone) error {
 	if act.Source == "" {
 		return s.restore(ctx, v)
@@ -261,12 +264,12 @@ func (s *serverData) Clone(ctx context.Context, v *election.View, act election.C
 		if ctx.Err() != nil {
 			break
 		}
-		s.Log.Warn("no copy by this method", zap.String("method", m.Name), zap.Error(err))
+		s.Log.Warn("could not clone this member with this replica method", zap.String("method", m.Name), zap.Error(err))
 	}
 	return errors.Join(errs...)
 }
 
-// baseBackup makes space, and copies. What was there is moved aside where there is space for both.
+// baseBackup frees the data directory and runs pg_basebackup. The old data is preserved if there is space for both.
 func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postgres.Source) error {
 	src, err := s.canCopy(ctx, v, src, false)
 	if err != nil {
@@ -278,15 +281,16 @@ func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postg
 	err = s.copyFrom(ctx, src, false)
 	takes := int64(0)
 	if err != nil {
-		takes = s.progress.View().Total // the source's own word, for the next try
-		err = fmt.Errorf("clone from %s: %w", src.Name, err)
+		takes = s.progress.View().Total // the source's estimate, for the next attempt
+		err = fmt.Errorf("could not take a base backup from %s: %w", src.Name, err)
 	}
 	s.with(func() { s.copyTakes = takes })
 	return err
 }
 
-// copyFrom runs pg_basebackup. What a copy that failed has made is removed at once: the space is needed. One that was called off leaves
-// that to the next. made: it becomes a new cluster, which is unfinished until Finish.
+// runBaseBackup runs pg_basebackup. The files of a failed backup are removed immediately to free the space; those of a
+// canceled one are removed by the next attempt. bootstrap means that the backup becomes a new cluster, which stays
+// unfinished until Finish.
 func (s *serverData) copyFrom(ctx context.Context, src postgres.Source, made bool) error {
 	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMark: made}, s.progress.set)
 	if err == nil || ctx.Err() != nil {
@@ -298,8 +302,9 @@ func (s *serverData) copyFrom(ctx context.Context, src postgres.Source, made boo
 	return err
 }
 
-// proveSources asks the source who it is: it must answer, and serve this cluster's system. So must the leader,
-// where the source is another: what is replaced here, and the last that a replica lacks, must live on there.
+// verifySources checks that the source responds and has this cluster's system identifier. If the source is a standby,
+// the leader is checked too, because it must hold the data that is replaced here and the WAL that the standby still
+// lacks.
 func (s *serverData) proveSources(ctx context.Context, v *election.View, src postgres.Source) error {
 	info, err := s.proveSource(ctx, v, src)
 	leader, ok := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
@@ -307,7 +312,7 @@ func (s *serverData) proveSources(ctx context.Context, v *election.View, src pos
 	case err != nil || src.Name == election.RemoteCluster:
 		return err
 	case ok && leader.Name == src.Name && info.InRecovery == election.Yes && !v.Policy.StandbyCluster:
-		return classified{election.ClassPeer, fmt.Errorf("clone from %s: the leader is no primary yet", src)}
+		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: the leader has not been promoted yet", src)}
 	case ok && leader.Name == src.Name:
 		return nil
 	}
@@ -320,9 +325,9 @@ func (s *serverData) proveSources(ctx context.Context, v *election.View, src pos
 	case err != nil:
 		return err
 	case lead.InRecovery == election.Yes && !v.Policy.StandbyCluster:
-		return classified{election.ClassPeer, fmt.Errorf("clone from %s: the leader %s is no primary", src, from)}
+		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: the leader %s is not a primary", src, from)}
 	case info.Timeline != lead.Timeline || !info.History.SameBranch(lead.History):
-		return classified{election.ClassPeer, fmt.Errorf("clone from %s: it is on timeline %d and does not follow the leader %s on %d", src, info.Timeline, from, lead.Timeline)}
+		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: it is on timeline %d and does not follow the leader %s on timeline %d", src, info.Timeline, from, lead.Timeline)}
 	}
 	return nil
 }
@@ -332,15 +337,15 @@ func (s *serverData) proveSource(ctx context.Context, v *election.View, src post
 	defer cancel()
 	info, err := s.against.IdentifySource(ctx, src)
 	if err != nil {
-		return info, classified{election.ClassPeer, fmt.Errorf("clone: the source does not let us in: %w", proc.WithHint(err))}
+		return info, classified{election.ClassPeer, fmt.Errorf("could not connect to the clone source: %w", proc.WithHint(err))}
 	}
 	if id := strconv.FormatUint(info.SystemID, 10); id != v.Store.Cluster.Initialize.SystemID {
-		return info, classified{election.ClassPeer, fmt.Errorf("clone: %s serves system %s, the cluster is %s", src, id, v.Store.Cluster.Initialize.SystemID)}
+		return info, classified{election.ClassPeer, fmt.Errorf("could not clone: %s has system identifier %s, but the cluster has %s", src, id, v.Store.Cluster.Initialize.SystemID)}
 	}
 	return info, nil
 }
 
-// CanInit says whether initdb would work.
+// CanInit checks that the bootstrap method can run.
 func (s *serverData) CanInit(ctx context.Context) error {
 	cfg := s.settings().Config
 	if cfg.Bootstrap == nil {
@@ -354,14 +359,14 @@ func (s *serverData) CanInit(ctx context.Context) error {
 	var err error
 	if name := cfg.Bootstrap.Method; name == InitdbMethod {
 		err = s.pg.CheckInit(ctx, cfg.Bootstrap.InitDB)
-	} else if m := cfg.Bootstrap.Methods[name]; m.Command == "" { // this must not end in an empty database
-		err = fmt.Errorf("bootstrap.method is %q, and bootstrap.%s.command does not say how", name, name)
+	} else if m := cfg.Bootstrap.Methods[name]; m.Command == "" { // never fall back to an empty database
+		err = fmt.Errorf("bootstrap.method is %q, but bootstrap.%s.command is not set", name, name)
 	} else {
 		err = methodOf(name, m).CanRun()
 	}
 	if err != nil {
 		s.reportBootstrapFailure(err)
-		return fmt.Errorf("make a new cluster: %w", err)
+		return fmt.Errorf("could not bootstrap the cluster: %w", err)
 	}
 	s.SetProblems("initdb")
 	return nil
@@ -382,6 +387,6 @@ func (s *serverData) Init(ctx context.Context) error {
 
 func (s *serverData) Populate(ctx context.Context) error {
 	err := s.pg.PostBootstrap(ctx, s.settings().Config.Bootstrap.PostBootstrap)
-	s.detail("stop after the roles")
+	s.detail("stopping after the creation of roles")
 	return err
 }

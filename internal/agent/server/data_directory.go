@@ -11,14 +11,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// directoryLook finds out what the data directory holds.
+// directoryObserver determines the state of the data directory.
 type directoryLook struct {
 	pg    initializer
 	dir   dataDirectory
 	facts *Facts
 }
 
-// dataDirectory is the directory itself (internal/postgres).
+// dataDirectory is the part of datadir.Dir that directoryObserver uses.
 type dataDirectory interface {
 	State() (datadir.State, error)
 	DescribeConflict(clone bool) string
@@ -61,13 +61,14 @@ func (w *directoryLook) dataState() (election.DataState, string) {
 	}
 }
 
-// hadData says that this member has had a server on its data directory: what lies beside is known to whoever set that up.
+// hadData reports whether this member has run a server on its data directory before. In that case, data in neighboring
+// directories is not a configuration mistake.
 func (w *directoryLook) hadData() bool {
 	_, err := os.Stat(filepath.Join(w.pg.Options().StateDir, upstreamFile))
 	return err == nil
 }
 
-// begun says what the unfinished directory was to be.
+// unfinishedKind reports which operation left the directory unfinished.
 func (w *directoryLook) begun() (aCopy, newCluster bool) {
 	mark, err := w.dir.Unfinished()
 	if err != nil || mark == nil {
@@ -76,8 +77,8 @@ func (w *directoryLook) begun() (aCopy, newCluster bool) {
 	return mark.Operation == "clone" || mark.Operation == "rewind", mark.Operation == "initdb"
 }
 
-// publishedAlready ends a bootstrap whose cluster is published and whose directory is still declared
-// unfinished: the agent died, or the answer was lost, between the two.
+// finishIfPublished completes a bootstrap whose cluster is published but whose directory is still marked unfinished.
+// That happens if the agent died or etcd's response was lost between the two steps.
 func (w *directoryLook) publishedAlready() bool {
 	var job election.Job
 	var in election.Initialize

@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// halfMade is a data directory that is declared unfinished.
+// unfinishedDir is a data directory that is marked unfinished.
 type halfMade struct {
 	dataDirectory
 	initializer
@@ -25,23 +25,23 @@ func (h *halfMade) Control() (wal.ControlData, error)    { return h.control, h.u
 func (h *halfMade) HasStandbySignal() bool               { return h.signal }
 func (h *halfMade) FinishInit() error                    { h.finished = h.unwritten == nil; return h.unwritten }
 
-// An unfinished directory is removed. One whose cluster is published is the only copy of that cluster.
-func TestABootstrapIsFinishedOnlyWhenItsOwnClusterIsPublished(t *testing.T) {
+// An unfinished directory is normally removed, but one whose cluster is published is the only copy of that cluster.
+func TestDataState_FinishesOnlyPublishedBootstrap(t *testing.T) {
 	recovers := func(h *halfMade) { h.control.State, h.signal = wal.InArchiveRecovery, true }
 	for name, r := range map[string]struct {
 		change   func(*halfMade, *Facts)
 		finished bool
 	}{
-		"the agent died after it had published": {func(*halfMade, *Facts) {}, true},
-		"so did that of a standby cluster":      {func(h *halfMade, _ *Facts) { recovers(h) }, true},
-		"its copy did not get to the end":       {func(h *halfMade, _ *Facts) { recovers(h); h.mark.SystemID = 0 }, false},
-		"the bootstrap still runs":              {func(_ *halfMade, f *Facts) { f.Job.Kind = election.JobBootstrap }, false},
-		"nothing is published":                  {func(_ *halfMade, f *Facts) { f.Known.Cluster.Initialize = election.Initialize{SystemID: "42"} }, false},
-		"another member's cluster is published": {func(_ *halfMade, f *Facts) { f.Known.Cluster.Initialize.SystemID = "43" }, false},
-		"it is half a copy of that cluster":     {func(h *halfMade, _ *Facts) { h.mark.Operation = "clone" }, false},
-		"its server was not shut down":          {func(h *halfMade, _ *Facts) { h.control.State = wal.InProduction }, false},
-		"pg_control cannot be read":             {func(h *halfMade, _ *Facts) { h.unread = errBroken }, false},
-		"the mark cannot be removed":            {func(h *halfMade, _ *Facts) { h.unwritten = errBroken }, false},
+		"agent died after publishing":                      {func(*halfMade, *Facts) {}, true},
+		"agent of a standby cluster died after publishing": {func(h *halfMade, _ *Facts) { recovers(h) }, true},
+		"incomplete base backup":                           {func(h *halfMade, _ *Facts) { recovers(h); h.mark.SystemID = 0 }, false},
+		"the bootstrap still runs":                         {func(_ *halfMade, f *Facts) { f.Job.Kind = election.JobBootstrap }, false},
+		"nothing is published":                             {func(_ *halfMade, f *Facts) { f.Known.Cluster.Initialize = election.Initialize{SystemID: "42"} }, false},
+		"another member's cluster is published":            {func(_ *halfMade, f *Facts) { f.Known.Cluster.Initialize.SystemID = "43" }, false},
+		"partial clone of that cluster":                    {func(h *halfMade, _ *Facts) { h.mark.Operation = "clone" }, false},
+		"its server was not shut down":                     {func(h *halfMade, _ *Facts) { h.control.State = wal.InProduction }, false},
+		"pg_control cannot be read":                        {func(h *halfMade, _ *Facts) { h.unread = errBroken }, false},
+		"the mark cannot be removed":                       {func(h *halfMade, _ *Facts) { h.unwritten = errBroken }, false},
 	} {
 		pg := &halfMade{mark: datadir.Marker{Operation: "initdb", SystemID: 42}, control: wal.ControlData{SystemID: 42, State: wal.ShutDown}}
 		f := &Facts{Facts: new(member.Facts)}

@@ -13,16 +13,16 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// sources are the other members, and the volume that a copy would go to.
+// sources is a fake for the other members and the data volume.
 type sources struct {
 	dataSteps
 	agenttest.Calls
-	info   map[string]postgres.SourceInfo // who is missing does not answer
+	info   map[string]postgres.SourceInfo // a missing member does not respond
 	lost   postgres.Divergence
 	volume election.Volume
-	// uncompared and unkept are failures of the comparison and of keeping the WAL.
+	// compareErr and saveErr are returned by Divergence and SaveDivergedWAL.
 	uncompared, unkept error
-	// calledOff is the first of the looks at the leader that fails, counted from one; zero: none does.
+	// failAt is the first leader check that fails, counted from one. Zero means none.
 	calledOff, looks int
 	afterKeeping     func()
 }
@@ -58,7 +58,7 @@ func (s *sources) StillDestructive(context.Context, *election.View) error {
 	return nil
 }
 
-// ledByB is cluster 42 as member a sees it. Member b leads on timeline 2, and c follows it.
+// ledByB returns the view of member a on cluster 42, in which b is the leader on timeline 2 and c follows it.
 func ledByB() (*election.View, *sources) {
 	v := &election.View{Self: election.Self{Name: "a"}}
 	v.Store.Cluster.Initialize = election.Initialize{State: election.BootstrapDone, SystemID: "42"}
@@ -71,7 +71,7 @@ func ledByB() (*election.View, *sources) {
 	}}
 }
 
-func TestDataIsReplacedOnlyFromASourceThatHasTheLeadersHistory(t *testing.T) {
+func TestVerifySources_RequiresLeadersHistory(t *testing.T) {
 	recovers := func(i *postgres.SourceInfo) { i.InRecovery = election.Yes }
 	foreign := func(i *postgres.SourceInfo) { i.SystemID = 43 }
 	for name, r := range map[string]struct {
@@ -80,17 +80,17 @@ func TestDataIsReplacedOnlyFromASourceThatHasTheLeadersHistory(t *testing.T) {
 		standbyCluster        bool
 		refused               string
 	}{
-		"the leader":                      {from: "b"},
-		"a standby that follows it":       {from: "c"},
-		"a silent source":                 {from: "c", silent: "c", refused: "does not let us in"},
-		"a standby of a silent leader":    {from: "c", silent: "b", refused: "does not let us in"},
-		"another system":                  {from: "b", changed: "b", change: foreign, refused: "serves system 43"},
-		"a leader of another system":      {from: "c", changed: "b", change: foreign, refused: "serves system 43"},
-		"a leader before its promotion":   {from: "b", changed: "b", change: recovers, refused: "no primary yet"},
-		"a standby of such a leader":      {from: "c", changed: "b", change: recovers, refused: "is no primary"},
-		"the leader of a standby cluster": {from: "b", changed: "b", change: recovers, standbyCluster: true},
-		"a standby of a standby cluster":  {from: "c", changed: "b", change: recovers, standbyCluster: true},
-		"a standby on an old timeline":    {from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.Timeline = 1 }, refused: "does not follow"},
+		"the leader":                        {from: "b"},
+		"a standby that follows it":         {from: "c"},
+		"unresponsive source":               {from: "c", silent: "c", refused: "could not connect"},
+		"standby of an unresponsive leader": {from: "c", silent: "b", refused: "could not connect"},
+		"another system":                    {from: "b", changed: "b", change: foreign, refused: "has system identifier 43"},
+		"a leader of another system":        {from: "c", changed: "b", change: foreign, refused: "has system identifier 43"},
+		"a leader before its promotion":     {from: "b", changed: "b", change: recovers, refused: "not been promoted yet"},
+		"a standby of such a leader":        {from: "c", changed: "b", change: recovers, refused: "is not a primary"},
+		"the leader of a standby cluster":   {from: "b", changed: "b", change: recovers, standbyCluster: true},
+		"a standby of a standby cluster":    {from: "c", changed: "b", change: recovers, standbyCluster: true},
+		"a standby on an old timeline":      {from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.Timeline = 1 }, refused: "does not follow"},
 		"another timeline of that number": {
 			from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.History = election.History{{Timeline: 1, Switch: 99}} }, refused: "does not follow",
 		},
@@ -114,7 +114,8 @@ func TestDataIsReplacedOnlyFromASourceThatHasTheLeadersHistory(t *testing.T) {
 	}
 }
 
-// replaced is a member whose data is to make way for a copy of 100 bytes. The data takes as much, and has commits that the leader lacks.
+// replaced is a member whose 100 bytes of data are to be replaced by a clone of the same size. The data has commits
+// that the leader lacks.
 type replaced struct {
 	*serverData
 	*sources
@@ -140,7 +141,7 @@ func toBeReplaced(t *testing.T) *replaced {
 	return r
 }
 
-// left names what is on the disk: the data if it is in its place, then the reasons of the retired data, oldest first.
+// left lists the directories on disk: "data" if it is in place, then the reasons of the preserved data, oldest first.
 func (r *replaced) left() string {
 	var names []string
 	if _, err := os.Stat(filepath.Join(r.dir, "data/base/1")); err == nil {
@@ -159,35 +160,35 @@ func (r *replaced) nothingLost() { r.lost.LostBytes = 0 }
 
 const untouched = "data older old"
 
-func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
+func TestMakeSpace_FollowsRules(t *testing.T) {
 	const keeps = "keep the WAL and leave 0"
 	for name, row := range map[string]struct {
 		change          func(*replaced)
 		left, rule, did string
 		fails           string
 	}{
-		"the copy fits beside it":       {change: func(r *replaced) { r.volume.Free = 100 }, left: "older old replaced"},
-		"it fits, and nothing is lost":  {change: func(r *replaced) { r.volume.Free = 100; r.nothingLost() }, left: "older old nothing-lost"},
-		"it fits without retired data":  {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "space.prune"},
-		"spare data supersedes none":    {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "space.prune"},
-		"commits would be lost":         {change: func(*replaced) {}, left: untouched, fails: "data contains transactions"},
-		"the data cannot be compared":   {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may contain"},
-		"the leader has everything":     {change: (*replaced).nothingLost, left: "older old", rule: "space.nothing_lost"},
-		"an operator gave it up":        {change: (*replaced).reinit, left: "older old", rule: "space.operator", did: keeps},
-		"the lost WAL cannot be kept":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "space.operator", did: keeps},
-		"the copy would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "even without the old data"},
-		"retired data must go, too": {
+		"both fit":                       {change: func(r *replaced) { r.volume.Free = 100 }, left: "older old replaced"},
+		"it fits, and nothing is lost":   {change: func(r *replaced) { r.volume.Free = 100; r.nothingLost() }, left: "older old nothing-lost"},
+		"fits after pruning":             {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "space.prune"},
+		"redundant data supersedes none": {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "space.prune"},
+		"commits would be lost":          {change: func(*replaced) {}, left: untouched, fails: "data contains transactions"},
+		"the data cannot be compared":    {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may contain"},
+		"the leader has everything":      {change: (*replaced).nothingLost, left: "older old", rule: "space.nothing_lost"},
+		"operator requested reinit":      {change: (*replaced).reinit, left: "older old", rule: "space.operator", did: keeps},
+		"diverged WAL cannot be saved":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "space.operator", did: keeps},
+		"the clone would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "even without the old data"},
+		"preserved data must also be removed": {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "space.operator", did: "keep the WAL and leave 30",
 		},
-		"the leader goes during the measuring": {change: func(r *replaced) { r.volume.Free, r.calledOff = 100, 1 }, left: untouched, fails: "broken"},
-		"the leader goes while WAL is kept": {
+		"leader lost during measurement": {change: func(r *replaced) { r.volume.Free, r.calledOff = 100, 1 }, left: untouched, fails: "broken"},
+		"leader lost while WAL is saved": {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old, r.calledOff = 130, 30, 2 }, left: untouched, did: "keep the WAL and leave 30", fails: "broken",
 		},
-		"the source changes while WAL is kept": {
+		"source changes while WAL is saved": {
 			change: func(r *replaced) {
 				r.reinit()
 				r.afterKeeping = func() { r.info["b"] = postgres.SourceInfo{SystemID: 43} }
-			}, left: untouched, did: keeps, fails: "serves system 43",
+			}, left: untouched, did: keeps, fails: "has system identifier 43",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -204,8 +205,8 @@ func TestOldDataMakesWayForACopyOnlyAsTheRulesSay(t *testing.T) {
 	}
 }
 
-// A rule that is wrong must not cost anything, not even retired data.
-func TestTheGuardKeepsDataThatNobodyGaveUp(t *testing.T) {
+// A wrong plan must not remove anything, not even preserved data.
+func TestDiscardData_GuardProtectsUniqueData(t *testing.T) {
 	r := toBeReplaced(t)
 	wrong := election.SpacePlan{Fate: election.DataRemoved, DropOld: true}
 	err := r.giveUpData(t.Context(), r.view, postgres.Source{Name: "b"}, election.Space{Unique: election.Yes}, wrong, r.lost)
@@ -214,25 +215,25 @@ func TestTheGuardKeepsDataThatNobodyGaveUp(t *testing.T) {
 	}
 }
 
-func TestACloneThatFoundNoSpaceIsTriedAgainOnceItWouldFindSome(t *testing.T) {
+func TestSpaceWork_RetriesCloneWhenSpaceAppears(t *testing.T) {
 	const huge = 1 << 60
 	for name, row := range map[string]struct {
 		need    int64
 		change  func(*replaced)
 		did     string
-		stillOn bool // `list` goes on saying that there is no space
+		stillOn bool // the problem is still reported
 	}{
-		"nothing has changed":    {need: huge, change: func(*replaced) {}, stillOn: true},
-		"somebody freed space":   {need: 1, change: func(*replaced) {}, did: "retry the clone"},
-		"an operator gave it up": {need: huge, change: (*replaced).reinit, did: "retry the clone"},
-		"another way was found":  {need: 1, change: func(r *replaced) { r.view.Results = nil }},
+		"nothing has changed":       {need: huge, change: func(*replaced) {}, stillOn: true},
+		"space was freed":           {need: 1, change: func(*replaced) {}, did: "retry the clone"},
+		"operator requested reinit": {need: huge, change: (*replaced).reinit, did: "retry the clone"},
+		"clone no longer failing":   {need: 1, change: func(r *replaced) { r.view.Results = nil }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := toBeReplaced(t)
 			r.volume.Need, r.volume.Own = row.need, row.need
 			err := r.checkSpace(t.Context(), r.view, postgres.Source{Name: "b"})
 			if _, pause := new(Server).Classify(err); pause != spacePause || len(r.CloneSpaceProblems()) == 0 {
-				t.Fatalf("not refused for want of space: %v", err)
+				t.Fatalf("not refused for lack of space: %v", err)
 			}
 			r.view.Results = election.Results{{Kind: election.JobClone, Err: err.Error()}}
 			row.change(r)
@@ -242,7 +243,7 @@ func TestACloneThatFoundNoSpaceIsTriedAgainOnceItWouldFindSome(t *testing.T) {
 				}
 			}
 			if did := r.Take(); did != row.did || (len(r.CloneSpaceProblems()) > 0) != row.stillOn || r.left() != untouched {
-				t.Errorf("did %q, says %q, left %q", did, r.CloneSpaceProblems(), r.left())
+				t.Errorf("calls %q, problems %q, left %q", did, r.CloneSpaceProblems(), r.left())
 			}
 		})
 	}

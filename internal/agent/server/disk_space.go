@@ -18,20 +18,20 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// A fresh copy needs space that the old data may take. What goes, if anything, election.MakeSpace decides;
-// here the sizes are found, and the outcome is carried out.
+// A base backup may need the disk space that the old data occupies. election.PlanSpace decides what to remove; this
+// file measures the sizes and executes the plan.
 
-// spacePause is how much longer than after any other failure a clone waits that found no space. It ends
-// when there is space (spaceWork).
+// spaceRetryDelay is the additional delay after a clone that lacked disk space. spaceWork ends it when space becomes
+// available.
 const spacePause = 10 * time.Minute
 
-// noSpaceError is the refusal to touch the old data for a copy that has no space beside it.
+// noSpaceError reports that a base backup does not fit and the old data must be kept.
 type noSpaceError struct{ plan election.SpacePlan }
 
-func (e noSpaceError) Error() string { return "clone: " + e.plan.Reason }
+func (e noSpaceError) Error() string { return "could not clone: " + e.plan.Reason }
 
-// checkSpace finds out whether the clone would be refused for want of space. A server that runs is not
-// stopped for such a clone, and the source is not asked for a copy.
+// checkSpace checks whether a clone would be refused for lack of disk space, before the server is stopped or the source
+// is contacted for a backup.
 func (s *serverData) checkSpace(ctx context.Context, v *election.View, src postgres.Source) error {
 	space, _, err := s.measureSpace(ctx, v, src)
 	if err != nil {
@@ -68,7 +68,7 @@ func (s *serverData) CloneSpaceProblems() []problem.Problem {
 	return []problem.Problem{p}
 }
 
-// makeSpace clears the data directory for a copy. The server is down.
+// makeSpace empties the data directory for a clone. The server must be down.
 func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgres.Source) error {
 	leftover, err := s.pg.Data.IsLeftover()
 	if err != nil {
@@ -83,9 +83,9 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 	if err != nil {
 		return err
 	}
-	// Measuring took a while. Without a leader that lives, this may be the last member that can lead.
+	// Measuring took time. If the leader has failed meanwhile, this may be the last member that can be promoted.
 	if err := s.stillToReplace(ctx, v, src); err != nil {
-		return fmt.Errorf("clone: %w", err)
+		return fmt.Errorf("could not clone: %w", err)
 	}
 	for {
 		plan := election.MakeSpace(space)
@@ -96,30 +96,30 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 			return s.giveUpData(ctx, v, src, space, plan, lost)
 		}
 		old, superseded := s.surplus(space.Unique)
-		if err = s.retire(space.Unique); err == nil && plan.DropOld { // not before: a rename needs no space
+		if err = s.retire(space.Unique); err == nil && plan.DropOld { // prune afterwards, because the rename needs no space
 			return s.dropRetired(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: append(old, superseded...)})
 		}
 		if err == nil || space.Stuck != "" {
 			return err
 		}
-		// Only trying shows some obstacles, a bind mount for instance. Nothing was moved.
+		// Some obstacles, such as a bind mount, show only on an attempt. Nothing was moved.
 		space.Stuck = err.Error()
 	}
 }
 
-// stillToReplace looks again right before data is touched.
+// confirmReplace repeats the checks immediately before the data is changed.
 func (s *serverData) stillToReplace(ctx context.Context, v *election.View, src postgres.Source) error {
 	if err := s.steps.StillDestructive(ctx, v); err != nil {
-		return err // whatever has become of the source: another leader is asked soon
+		return err // regardless of the source; the next leader will be checked soon
 	}
 	return s.proveSources(ctx, v, src)
 }
 
-// giveUpData removes the data for the sake of a copy that does not fit beside it.
+// discardData removes the data to make space for a base backup.
 func (s *serverData) giveUpData(ctx context.Context, v *election.View, src postgres.Source, space election.Space, plan election.SpacePlan, lost postgres.Divergence) error {
 	if why := election.RemovalViolation(space); why != "" {
 		s.metrics.GuardRefused()
-		return fmt.Errorf("clone: removal of the old data refused: %s", why)
+		return fmt.Errorf("the guard refused to remove the old data: %s", why)
 	}
 	if lost.LostBytes > 0 {
 		reserve := int64(0)
@@ -128,39 +128,39 @@ func (s *serverData) giveUpData(ctx context.Context, v *election.View, src postg
 		}
 		s.keepWAL(lost, reserve)
 	}
-	// Keeping it took a while. Without a leader that lives, this may be the last copy there is.
+	// Saving the WAL took time. If the leader has failed meanwhile, this may be the last copy of the data.
 	if err := s.stillToReplace(ctx, v, src); err != nil {
-		return fmt.Errorf("clone: %w", err)
+		return fmt.Errorf("could not clone: %w", err)
 	}
 	if plan.DropOld {
 		old, _ := s.surplus(election.No)
 		if err := s.dropRetired(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: old}); err != nil {
-			return fmt.Errorf("clone: %w", err)
+			return fmt.Errorf("could not clone: %w", err)
 		}
 	}
 	return s.removeData(space, plan)
 }
 
-// removeData empties the data directory, unless the guard objects.
+// removeData empties the data directory unless the guard refuses.
 func (s *serverData) removeData(space election.Space, plan election.SpacePlan) error {
 	if why := election.RemovalViolation(space); why != "" {
 		s.metrics.GuardRefused()
-		return fmt.Errorf("removal of the data refused: %s", why)
+		return fmt.Errorf("the guard refused to remove the data directory: %s", why)
 	}
 	if err := s.pg.Data.Clear(); err != nil {
-		return classified{election.ClassEnv, fmt.Errorf("remove the data: %w", err)}
+		return classified{election.ClassEnv, fmt.Errorf("could not remove the data directory: %w", err)}
 	}
-	s.tellRemoved("old data", plan.Rule, plan.Reason, s.pg.Options().DataDir)
+	s.tellRemoved("the old data directory", plan.Rule, plan.Reason, s.pg.Options().DataDir)
 	return nil
 }
 
-// tellRemoved says in the log and in `pghactl why` what is gone.
+// logRemoval records a removal in the log and for `pghactl why`.
 func (s *serverData) tellRemoved(what string, rule election.RuleID, reason string, paths ...string) {
-	s.Log.Warn(what+" removed", zap.Strings("paths", paths), zap.String("rule", string(rule)), zap.String("reason", reason))
+	s.Log.Warn("deleted data to free disk space or limit retention", zap.String("kind", what), zap.Strings("paths", paths), zap.String("rule", string(rule)), zap.String("reason", reason))
 	s.Journal.Event(string(rule), fmt.Sprintf("removed %s: %s", strings.Join(paths, ", "), reason))
 }
 
-// measureSpace collects what the decision needs. The divergence is that from the leader, if there is any data.
+// measureSpace collects the inputs of election.PlanSpace. If there is local data, d is its divergence from the leader.
 func (s *serverData) measureSpace(ctx context.Context, v *election.View, src postgres.Source) (space election.Space, d postgres.Divergence, err error) {
 	opt := s.pg.Options()
 	space = election.Space{Member: v.Self.Name, DataDir: opt.DataDir, Unique: election.No}
@@ -186,20 +186,20 @@ func (s *serverData) measureSpace(ctx context.Context, v *election.View, src pos
 	copied.Options = allowed.BaseBackup
 	s.with(func() { copied.AtLeast = s.copyTakes })
 	if space.Volumes, err = s.against.Volumes(ctx, copied); err != nil {
-		return space, d, classified{election.ClassEnv, fmt.Errorf("clone: %w", err)}
+		return space, d, classified{election.ClassEnv, fmt.Errorf("could not clone: %w", err)}
 	}
 	space.Consent(*v, allowed.RemoveDataDirectoryOnDivergedTimelines, allowed.RemoveDataDirectoryOnRewindFailure)
 	return space, d, nil
 }
 
-// unique says whether the data has something that the leader does not have.
+// unique reports whether the data contains anything that the leader lacks.
 func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.Tristate, halfRewound bool, d postgres.Divergence, err error) {
 	mark, err := s.pg.Data.Unfinished()
 	if err != nil {
 		return election.Unknown, false, d, err
 	}
 	if mark != nil {
-		// Half of it is the leader's: its own histories say nothing any more.
+		// The directory is partly the leader's, so its timeline history is no longer reliable.
 		halfRewound = mark.Operation == "rewind"
 		if mark.Spare {
 			return election.No, halfRewound, d, nil
@@ -216,31 +216,31 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 	}
 	d, err = s.against.Divergence(ctx, leader)
 	if err != nil {
-		// Damaged data cannot be compared. It is then treated as the only copy of something.
-		s.Log.Warn("old data not compared with the leader's", zap.Error(err))
+		// Damaged data cannot be compared, so assume that it contains something unique.
+		s.Log.Warn("could not compare the old data with the leader; treating it as possibly unique", zap.Error(err))
 		return election.Unknown, false, postgres.Divergence{}, nil
 	}
 	return d.Unique(), false, d, nil
 }
 
-// keepWAL copies what is about to be lost; false: it could not.
+// saveDivergedWAL saves the WAL that is about to be discarded, and reports whether it succeeded.
 func (s *serverData) keepWAL(d postgres.Divergence, reserve int64) bool {
 	path, howto, err := s.against.KeepWAL(d, reserve)
 	if err != nil {
-		s.Log.Warn("the WAL of what is lost is not kept", zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions), zap.Error(err))
+		s.Log.Warn("could not save diverged WAL; its transactions cannot be recovered after this member rejoins", zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions), zap.Error(err))
 		return false
 	}
-	s.Log.Warn("the WAL of what is lost is kept", zap.String("path", path), zap.Int64("lost_bytes", d.LostBytes),
+	s.Log.Warn("saved diverged WAL: its transactions are not on the current leader", zap.String("path", path), zap.Int64("lost_bytes", d.LostBytes),
 		zap.Int("lost_transactions", d.LostTransactions), zap.Strings("read_with", howto))
 	return true
 }
 
-// spaceWork ends the pause of a clone that found no space as soon as it would find some.
+// spaceWork retries a clone that lacked disk space as soon as there is enough.
 func (s *serverData) spaceWork(v *election.View) task.Work {
 	var space *election.Space
 	s.with(func() {
 		if !slices.ContainsFunc(v.Results, func(r election.JobResult) bool { return r.Kind == election.JobClone && r.Err != "" }) {
-			s.wanted = nil // another way was found meanwhile
+			s.wanted = nil // the clone is no longer failing
 		}
 		space = s.wanted
 	})
@@ -261,7 +261,7 @@ func (s *serverData) spaceWork(v *election.View) task.Work {
 			return nil
 		}
 		s.with(func() {
-			if s.wanted == space { // else a clone has looked since
+			if s.wanted == space { // otherwise a newer clone attempt has measured again
 				s.wanted = nil
 				s.retry(election.JobClone)
 			}
@@ -270,7 +270,7 @@ func (s *serverData) spaceWork(v *election.View) task.Work {
 	}
 }
 
-// clearPartial makes space for a copy where something was left half done.
+// clearPartial removes or preserves the result of an unfinished operation.
 func (s *serverData) clearPartial() error {
 	st, err := s.pg.Data.State()
 	if err != nil || st != datadir.Partial {
@@ -285,7 +285,7 @@ func (s *serverData) clearPartial() error {
 	if mark != nil {
 		space.HalfRewound = mark.Operation == "rewind"
 		if mark.Spare {
-			space.Unique = election.No // a restore that failed must not push out what may be the only copy
+			space.Unique = election.No // a failed restore must not displace preserved data that may be unique
 		}
 	}
 	if plan := election.MakeSpace(space); plan.Fate == election.DataRemoved {
@@ -294,7 +294,8 @@ func (s *serverData) clearPartial() error {
 	return s.retire(space.Unique)
 }
 
-// retire retires the data. unique: the leader may lack something that is in it.
+// preserve moves the data directory to the preserved data. unique states whether it contains anything that the leader
+// lacks.
 func (s *serverData) retire(unique election.Tristate) error {
 	reason := "replaced"
 	if unique == election.No {
@@ -302,15 +303,15 @@ func (s *serverData) retire(unique election.Tristate) error {
 	}
 	path, err := s.pg.Data.Preserve(reason)
 	if err != nil {
-		return classified{election.ClassEnv, fmt.Errorf("move the data directory aside: %w", err)}
+		return classified{election.ClassEnv, fmt.Errorf("could not preserve the old data directory: %w", err)}
 	}
 	if path != "" {
-		s.Log.Warn("data directory moved aside", zap.String("path", path))
+		s.Log.Warn("moved the old data directory to the state directory before replacing it", zap.String("path", path))
 	}
 	return nil
 }
 
-// retired lists the retired data as the rules see it, newest first. Torn WAL comes last.
+// listPreserved returns the preserved data, newest first, followed by torn WAL segments.
 func (s *serverData) retired() ([]election.Retired, error) {
 	all, err := s.pg.Data.ListPreserved()
 	out := make([]election.Retired, len(all))
@@ -323,11 +324,12 @@ func (s *serverData) retired() ([]election.Retired, error) {
 	return out, err
 }
 
-// surplus is what may go of retired data if a copy needs space: at once, and in addition once the present data is retired, too.
+// surplus returns the preserved data that may be removed for a clone: old immediately, and superseded once the current
+// data has been preserved too.
 func (s *serverData) surplus(unique election.Tristate) (old, superseded []string) {
 	all, err := s.retired()
 	if err != nil {
-		s.Log.Warn("retired data is not known", zap.Error(err))
+		s.Log.Warn("could not list preserved data directories", zap.Error(err))
 		return nil, nil
 	}
 	old = election.SurplusOf(all, true).Paths
@@ -336,7 +338,8 @@ func (s *serverData) surplus(unique election.Tristate) (old, superseded []string
 	return old, superseded
 }
 
-// retiredWork prunes retired data that lies beside a whole directory. Between two tries of a clone it may be the only copy here.
+// pruneWork prunes preserved data, but only while the data directory is complete. Between clone attempts it may be the
+// only local copy.
 func (s *serverData) retiredWork(v *election.View) task.Work {
 	if v.Local.Data != election.DataCluster {
 		return nil
@@ -344,7 +347,7 @@ func (s *serverData) retiredWork(v *election.View) task.Work {
 	return s.pruneRetired
 }
 
-// pruneRetired removes what is surplus of retired data.
+// prunePreserved removes preserved data beyond the retention limits.
 func (s *serverData) pruneRetired(context.Context) error {
 	tight, err := s.pg.Data.LowOnSpace()
 	all, err2 := s.retired()
@@ -354,7 +357,7 @@ func (s *serverData) pruneRetired(context.Context) error {
 	return errors.Join(s.dropRetired(election.SurplusOf(all, tight)), s.dropRetired(election.TornSurplusOf(all)))
 }
 
-// dropRetired removes retired data, unless the guard objects.
+// removePreserved removes preserved data unless the guard refuses.
 func (s *serverData) dropRetired(gone election.Removal) error {
 	if len(gone.Paths) == 0 {
 		return nil
@@ -365,11 +368,11 @@ func (s *serverData) dropRetired(gone election.Removal) error {
 	}
 	if why := election.SurplusViolation(all, gone.Paths); why != "" {
 		s.metrics.GuardRefused()
-		return fmt.Errorf("removal of retired data refused: %s", why)
+		return fmt.Errorf("the guard refused to remove preserved data: %s", why)
 	}
 	if err := s.pg.Data.RemovePreserved(gone.Paths...); err != nil {
 		return err
 	}
-	s.tellRemoved("retired data", gone.Rule, gone.Reason, gone.Paths...)
+	s.tellRemoved("preserved data", gone.Rule, gone.Reason, gone.Paths...)
 	return nil
 }

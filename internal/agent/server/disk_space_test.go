@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestRetiredDataIsPruned(t *testing.T) {
+func TestPrunePreserved(t *testing.T) {
 	const aside = "data.pgha/preserved/"
 	pg, dir := agenttest.OnDisk(t, map[string]string{
 		aside + "20260101T000000.000Z-replaced/PG_VERSION": "17", aside + "20260102T000000.000Z-replaced/PG_VERSION": "17",
@@ -32,15 +32,15 @@ func TestRetiredDataIsPruned(t *testing.T) {
 		}
 	}
 	if rule := agenttest.FirstRule(s.Tracker); !strings.HasPrefix(rule, "preserved.") {
-		t.Errorf("why names rule %q", rule)
+		t.Errorf("journal has rule %q", rule)
 	}
 	*s.Journal = agentproblem.Journal{}
 	if err := s.dropRetired(surplusFor(dir, "20260103T000000.000Z-replaced")); err == nil || agenttest.FirstRule(s.Tracker) != "" {
-		t.Errorf("the guard lets the newest go: %v", err)
+		t.Errorf("the guard allowed removing the newest entry: %v", err)
 	}
 }
 
-func TestTornWALIsRemovedAfterAWeekByARule(t *testing.T) {
+func TestPrunePreserved_RemovesTornWALAfterWeek(t *testing.T) {
 	const segment = "000000020000000000000003"
 	pg, dir := agenttest.OnDisk(t, map[string]string{
 		"data.pgha/torn_wal/" + segment: "x", "data/pg_wal/" + segment + ".torn": "x", "data/pg_wal/" + segment: "x", "data.pgha/torn_wal/notes/my.txt": "mine",
@@ -62,14 +62,14 @@ func TestTornWALIsRemovedAfterAWeekByARule(t *testing.T) {
 			t.Errorf("after six days: left %q, logged %v", left, logs.All())
 		}
 		if err := s.dropRetired(election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/torn_wal", segment)}}); err == nil {
-			t.Error("the guard lets it go early")
+			t.Error("the guard allowed an early removal")
 		}
 		left := leftAfter(8)
 		if len(left) != 2 || filepath.Base(left[0]) != segment || filepath.Base(left[1]) != "notes" {
 			t.Errorf("after eight days: left %q", left)
 		}
 		if agenttest.FirstRule(s.Tracker) != "preserved.torn" || logs.FilterField(zap.String("rule", "preserved.torn")).Len() != 1 {
-			t.Errorf("why names rule %q, logged %v", agenttest.FirstRule(s.Tracker), logs.All())
+			t.Errorf("journal has rule %q, logged %v", agenttest.FirstRule(s.Tracker), logs.All())
 		}
 	})
 }
@@ -78,14 +78,14 @@ func surplusFor(dir, name string) election.Removal {
 	return election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/preserved", name)}}
 }
 
-// What pgha left half done is removed. What somebody's data may be part of is kept.
-func TestWhatWasLeftHalfDone(t *testing.T) {
+// An unfinished clone is removed. A directory that may contain user data is preserved.
+func TestClearPartial(t *testing.T) {
 	for name, r := range map[string]struct {
 		mark   string
 		rule   string
-		keptAs string // the reason in the name of the retired data
+		keptAs string // the reason in the name of the preserved directory
 	}{
-		"a copy":                      {mark: `{"operation":"clone"}`, rule: "space.unfinished"},
+		"a clone":                     {mark: `{"operation":"clone"}`, rule: "space.unfinished"},
 		"a rewind":                    {mark: `{"operation":"rewind"}`, keptAs: "replaced"},
 		"a rewind that loses nothing": {mark: `{"operation":"rewind","redundant":true}`, keptAs: "nothing-lost"},
 	} {

@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// firstDynamic is what counts until the store has shown something that can be used: what counted last, or what this
-// member would write for a new cluster, so that its first lease has the right time to live.
+// firstDynamic returns the dynamic configuration to use until a valid one is read from the store: the cached one, or
+// else bootstrap.dcs, so that the first lease has the right ttl.
 func firstDynamic(c *config.Config, kept json.RawMessage) config.Dynamic {
 	if d, _, err := config.ParseDynamic(kept); err == nil && len(kept) > 0 {
 		return d
@@ -27,8 +27,8 @@ func firstDynamic(c *config.Config, kept json.RawMessage) config.Dynamic {
 	return config.DefaultDynamic()
 }
 
-// ForgetPause is for a store without a configuration: what was kept of an earlier one counts, but for a pause that nobody
-// could see there, or end.
+// ForgetPause clears pause in the cached configuration when the store has none. An operator could neither see nor end
+// that pause.
 func (f *Facts) ForgetPause() {
 	raw, changed, err := config.Patch(f.RawConfig, map[string]any{"pause": nil})
 	if len(f.RawConfig) == 0 || err != nil || !changed {
@@ -40,8 +40,8 @@ func (f *Facts) ForgetPause() {
 	}
 }
 
-// ApplyDynamic reads the dynamic configuration; a version that cannot be used leaves the old one
-// in force (row C-008).
+// ApplyDynamic applies the dynamic configuration from s and reports whether it did. An invalid one leaves the previous
+// one in effect (row C-008).
 func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
 	kv, ok := s.Get(dcs.KeyConfig)
 	f.Known.ConfigUnread = false
@@ -52,13 +52,15 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
 	d, warnings, err := config.ParseDynamic(kv.Value)
 	if err != nil {
 		f.Known.ConfigUnread = f.Dynamic.StandbyCluster == nil && (len(f.RawConfig) == 0 || config.NamesStandbyCluster(kv.Value))
-		tell.Log.Error("dynamic configuration rejected, the old one stays", zap.Error(err))
+		tell.Log.Error("rejected an invalid dynamic configuration; the previous one remains in effect; correct it "+
+			"with pghactl edit-config", zap.Error(err))
 		tell.Record("configuration", problem.New(problem.DynamicConfigRejected,
 			"the dynamic configuration in etcd was rejected, so the previous one remains in effect: %v", err).
 			WithRemedy("correct it with pghactl edit-config"))
 		return false
 	}
-	leader, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name) // who joined later does not know what the section had
+	// a member that joined later has never seen the valid section
+	leader, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name)
 	f.Known.ConfigUnread = d.StandbyUnclear && f.Dynamic.StandbyCluster == nil && leader.Role == restapi.RoleStandbyLeader
 	if f.Known.ConfigUnread || d.StandbyUnclear && f.Dynamic.StandbyCluster != nil {
 		tell.Record("configuration", problem.New(problem.DynamicConfigRejected,
@@ -68,7 +70,7 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
 	}
 	var standing []problem.Problem
 	for _, w := range warnings {
-		tell.Log.Warn("dynamic configuration", zap.String("warning", w.String()))
+		tell.Log.Warn("dynamic configuration has an invalid or adjusted setting; review it with pghactl edit-config", zap.String("warning", w.String()))
 		if w.Refuse || w.Unknown {
 			standing = append(standing, problem.New(problem.DynamicConfigInvalidKey, "dynamic configuration: %s", w).
 				WithRemedy("correct it with pghactl edit-config"))
@@ -76,26 +78,26 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
 	}
 	tell.Record("configuration", standing...)
 	for _, s := range unsupportedDynamic(d) {
-		tell.Log.Warn("a setting has no effect in this version", zap.String("setting", s))
+		tell.Log.Warn("a setting in the dynamic configuration has no effect", zap.String("setting", s))
 	}
 	f.SetConfig(f.Config, d)
 	for _, w := range f.Effective.Warnings {
-		tell.Log.Warn("a setting does not have the value that was given", zap.String("warning", w.String()))
+		tell.Log.Warn("a configured PostgreSQL setting was ignored or adjusted", zap.String("warning", w.String()))
 	}
 	f.RawConfig = kv.Value
 	return true
 }
 
-// unsupportedDynamic names what was asked for in the dynamic configuration and is not done, so that nobody relies on it unawares.
+// unsupportedDynamic returns the dynamic settings that have no effect, with the reasons.
 func unsupportedDynamic(d config.Dynamic) []string {
 	var out []string
 	for _, s := range d.Slots {
 		if s.Plugin != "" && !strings.EqualFold(d.PostgreSQL.Parameters["wal_level"], "logical") {
-			out = append(out, "slots: "+s.Name+": a logical slot needs wal_level: logical")
+			out = append(out, "slots: "+s.Name+": a logical slot requires wal_level: logical")
 		}
 	}
 	if d.RetryTimeout != config.DefaultDynamic().RetryTimeout {
-		out = append(out, "retry_timeout: a request to etcd is given up after two or three seconds whatever it says")
+		out = append(out, "retry_timeout: requests to etcd always time out after 2 to 3 seconds")
 	}
 	return out
 }

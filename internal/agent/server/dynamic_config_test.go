@@ -15,8 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// What is asked for and not done is named, and nothing else is.
-func TestWhatIsNotDoneIsNamed(t *testing.T) {
+func TestUnsupportedDynamic(t *testing.T) {
 	d, _, err := config.ParseDynamic([]byte(`{"slots": {"keep": {"type": "physical"}, "cdc": {"database": "app", "plugin": "pgoutput"}}, "ttl": 30, "retry_timeout": 10}`))
 	if err != nil {
 		t.Fatal(err)
@@ -31,12 +30,12 @@ func TestWhatIsNotDoneIsNamed(t *testing.T) {
 		t.Errorf("a physical slot is named: %q", named)
 	}
 	if quiet := unsupportedDynamic(config.DefaultDynamic()); len(quiet) > 0 {
-		t.Errorf("named without reason: %q", quiet)
+		t.Errorf("reported for the defaults: %q", quiet)
 	}
 }
 
-// The mode of a cluster must not change because an agent was restarted while /config is of no use.
-func TestARestartUnderAConfigurationThatNobodyCanReadChangesNothing(t *testing.T) {
+// The replication mode must not change when an agent restarts while /config is invalid.
+func TestApplyDynamic_InvalidAfterRestartKeepsCached(t *testing.T) {
 	for _, file := range []string{dynamicFile, patroniDynamicFile} {
 		o := postgres.Options{StateDir: t.TempDir(), DataDir: t.TempDir()}
 		dir := map[string]string{dynamicFile: o.StateDir, patroniDynamicFile: o.DataDir}[file]
@@ -47,7 +46,7 @@ func TestARestartUnderAConfigurationThatNobodyCanReadChangesNothing(t *testing.T
 		f.SetConfig(&config.Config{Name: "a"}, firstDynamic(&config.Config{Name: "a"}, keptDynamic(o)))
 		s := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl": "20s"}`), ModRevision: 5}}}
 		if said := agenttest.Tracker(); f.ApplyDynamic(s, said) || !said.Has("configuration") {
-			t.Error("it was taken")
+			t.Error("the invalid configuration was applied or not reported")
 		}
 		if f.Dynamic.SynchronousMode != config.SyncQuorum || f.Dynamic.TTL != 25*time.Second {
 			t.Errorf("%s: %+v", file, f.Dynamic)
@@ -55,24 +54,26 @@ func TestARestartUnderAConfigurationThatNobodyCanReadChangesNothing(t *testing.T
 	}
 }
 
-// A member that has never read a usable configuration, or does not know of a section that stands in one of no use, might promote a standby cluster.
-func TestAConfigurationThatNobodyCanReadMayAskForAStandbyCluster(t *testing.T) {
+// A member that has never read a valid configuration, or misses a standby_cluster section in an invalid one, could
+// wrongly promote a standby cluster.
+func TestApplyDynamic_InvalidMayHideStandbyCluster(t *testing.T) {
 	for text, known := range map[string]string{`{"ttl":`: "", `{"ttl": "x", "standby_cluster": {"host": "h"}}`: `{"ttl":10}`} {
 		f := newFacts()
 		f.RawConfig = []byte(known)
 		f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(text), ModRevision: 5}}}, agenttest.Tracker())
 		if !f.Known.ConfigUnread {
-			t.Errorf("after %q it goes by %q", known, text)
+			t.Errorf("with cached %q, ConfigUnread is not set for %q", known, text)
 		}
 		f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl":10}`), ModRevision: 6}}}, agenttest.Tracker())
 		if f.Known.ConfigUnread {
-			t.Error("the next one can be read")
+			t.Error("ConfigUnread is still set after a valid configuration")
 		}
 	}
 }
 
-// Written past pgha, the section may lose its source: nobody is promoted for that, not after a restart either. Only without the section is there a primary.
-func TestAStandbyClusterWhoseSourceIsGoneStaysOne(t *testing.T) {
+// A direct write to etcd can remove the section's source. That must not cause a promotion, even after a restart. Only
+// removing the section does.
+func TestApplyDynamic_StandbyClusterWithoutSource(t *testing.T) {
 	const known = `{"standby_cluster":{"host":"10.9.0.1"}}`
 	o := postgres.Options{StateDir: t.TempDir(), DataDir: t.TempDir()}
 	if err := os.WriteFile(filepath.Join(o.StateDir, dynamicFile), []byte(known), 0o600); err != nil {
@@ -85,32 +86,32 @@ func TestAStandbyClusterWhoseSourceIsGoneStaysOne(t *testing.T) {
 	for revision, text := range []string{`{"standby_cluster":{"primary_slot_name":"dr"}}`, `{"standby_cluster":{"host":""},"ttl":25}`, `{"standby_cluster":{"host":null,"port":0}}`} {
 		s := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(text), ModRevision: int64(revision + 5)}}}
 		if f.ApplyDynamic(s, said) || !said.Has("configuration") {
-			t.Errorf("%s was taken, or nobody is told", text)
+			t.Errorf("%s was applied or not reported", text)
 		}
 		if section := f.Dynamic.StandbyCluster; section == nil || section.Host != "10.9.0.1" || string(f.RawConfig) != known {
 			t.Errorf("%s: it follows %+v, and keeps %s", text, section, f.RawConfig)
 		}
 	}
 	if !f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl":25}`), ModRevision: 9}}}, said) || f.Dynamic.StandbyCluster != nil || said.Has("configuration") {
-		t.Errorf("without the section it is to have a primary: %+v", f.Dynamic)
+		t.Errorf("removing the section did not end standby mode: %+v", f.Dynamic)
 	}
 }
 
-// A member that joined after that has never known a source, and goes by who leads.
-func TestAMemberThatFindsNoSourceIsNotPromotedWhereAStandbyLeads(t *testing.T) {
+// A member that joined later has never seen a source, and relies on the leader's role.
+func TestApplyDynamic_NewMemberUsesLeaderRole(t *testing.T) {
 	for role, unread := range map[string]bool{"standby_leader": true, "primary": false} {
 		f := newFacts()
 		f.Known.Cluster.Leader.Name, f.Known.Cluster.Members = "b", []election.Member{{Name: "b", Role: role}}
 		said := agenttest.Tracker()
 		took := f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"standby_cluster":{"primary_slot_name":"dr"}}`), ModRevision: 5}}}, said)
 		if f.Known.ConfigUnread != unread || took == unread || said.Has("configuration") != unread {
-			t.Errorf("a %s leads: may be promoted %t, took it %t", role, !f.Known.ConfigUnread, took)
+			t.Errorf("leader role %s: may be promoted %t, applied %t", role, !f.Known.ConfigUnread, took)
 		}
 	}
 }
 
-// A pause that is nowhere to be seen could not be ended, and nobody would lead: a store that was emptied in a pause.
-func TestAPauseEndsWithTheStoreThatSaidIt(t *testing.T) {
+// If the store is emptied during a pause, a cached pause could never be ended and no leader would be elected.
+func TestForgetPause(t *testing.T) {
 	f := newFacts()
 	f.RawConfig = []byte(`{"pause": true, "ttl": 25}`)
 	f.SetConfig(&config.Config{Name: "a"}, firstDynamic(&config.Config{Name: "a"}, f.RawConfig))

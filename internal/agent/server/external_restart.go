@@ -12,24 +12,25 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// lifeWatch notices a life of the server that the agent did not begin.
+// restartDetector detects starts of the server that the agent did not request.
 type lifeWatch struct {
 	*agentproblem.Tracker
 	pg      restarted
 	resetID func() error // gives the data directory a new ID
 	facts   *Facts
 
-	unknownServer atomic.Bool // the last look without a server of the fencer's found one all the same
+	unknownServer atomic.Bool // the last observation found a server that the fencer did not start
 }
 
-// restarted is such a server (internal/postgres).
+// restartedServer is the part of postgres.Server that restartDetector uses.
 type restarted interface {
 	Options() postgres.Options
 	WhyEnded(path string, runs bool) string
 }
 
-// noteRestartByItself: a server begins anew under the same postmaster when one of its processes dies. A standby, which may do that in a pause, has
-// done so past MendWAL, and may say less than it has acknowledged. So has one that somebody started by hand. Such a copy of the data has no vote.
+// detectRestart detects a crash restart under the same postmaster, and a start outside pgha. Both bypass RepairWAL, so
+// a standby may then report less WAL than it has acknowledged. Its data ID is reset, which invalidates its vote. A
+// standby can restart in this way during a pause.
 func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
 	var before postgres.Life
 	now := o.Life()
@@ -39,7 +40,7 @@ func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
 	w.unknownServer.Store(false)
 	switch {
 	case byHand:
-		w.ReportEvent("server.by_hand", problem.New(problem.PostgresControlledExternally,
+		w.ReportEvent("server.started_externally", problem.New(problem.PostgresControlledExternally,
 			"PostgreSQL was started outside pgha; the agent now manages it").
 			WithRemedy("disable any other service that starts this server"))
 	case !known || before.Checkpointer == now.Checkpointer || !before.Start.Equal(now.Start):
@@ -53,6 +54,7 @@ func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
 		return
 	}
 	if err := w.resetID(); err != nil {
-		w.Log.Error("data not disowned", zap.Error(err))
+		w.Log.Error("could not reset the data ID after an unexpected restart; check that the state directory is "+
+			"writable", zap.Error(err))
 	}
 }

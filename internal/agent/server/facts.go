@@ -14,38 +14,38 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// Facts is what the observers found beyond what the member knows, under the same lock, which is never held across I/O.
+// Facts extends member.Facts with the agent's observations. Both share one lock, which is never held during I/O.
 type Facts struct {
 	*member.Facts
 	Clock func() election.Instant
 
 	Settings
-	RawConfig json.RawMessage // the dynamic configuration that counts
+	RawConfig json.RawMessage // the dynamic configuration in effect
 	Snapshot  dcs.Snapshot    // of the store
 	kept      kept
 
-	// Observation is the own server at the last look, optime what the leader had published then.
+	// Observation is the last observation of the local server. Optime is the leader's published position at that time.
 	Observation postgres.Observation
-	said        postgres.Observation // its last answer
+	said        postgres.Observation // the last successful observation
 	Optime      election.LSN
-	listens     listening // of AnsweredBy
-	// RestoreSince is the first look in a row that found the startup process in its restore_command; zero: the last did not.
+	listens     listening // of the postmaster in RespondedBy
+	// RestoreSince is the first of consecutive observations that found the startup process in restore_command, or zero.
 	RestoreSince election.Instant
-	Restored     Standstill // of a standby that reads the archive
-	// reloadAsked: somebody asked for a reload, and the server has not done it yet.
+	Restored     Standstill // replay progress of a standby that reads the archive
+	// reloadRequested is set from an operator's reload request until the server has reloaded.
 	reloadAsked bool
 	senders     senders
 	slots       slotFacts
 }
 
-// Settings are the configuration in force: this member's file, the cluster's document, and what both come to for the server.
+// Settings holds the local configuration, the dynamic configuration, and the PostgreSQL settings that result from both.
 type Settings struct {
 	Config    *config.Config
 	Dynamic   config.Dynamic
 	Effective config.EffectivePostgres
 }
 
-// CurrentSettings is a copy of them.
+// CurrentSettings returns a copy of the settings in effect.
 func (f *Facts) CurrentSettings() *Settings {
 	f.Lock()
 	defer f.Unlock()
@@ -60,7 +60,7 @@ func (f *Facts) With(fn func(*Facts)) {
 	fn(f)
 }
 
-// seen is the server at the last look.
+// lastObservation returns the last observation of the server.
 func (f *Facts) seen() *postgres.Observation {
 	f.Lock()
 	defer f.Unlock()
@@ -68,67 +68,67 @@ func (f *Facts) seen() *postgres.Observation {
 	return &o
 }
 
-// answers says that the server answered then.
+// responds reports whether the server responded to the last observation.
 func (f *Facts) answers() bool {
 	f.Lock()
 	defer f.Unlock()
 	return f.Answering
 }
 
-// Alive says that the server answers, be it with an error.
+// Alive reports whether the server responds, even if only with an error.
 func (f *Facts) Alive() bool {
 	f.Lock()
 	defer f.Unlock()
 	return f.Lives()
 }
 
-// StoreSnapshot is the store as it was last seen.
+// StoreSnapshot returns the last snapshot of the store.
 func (f *Facts) StoreSnapshot() dcs.Snapshot {
 	f.Lock()
 	defer f.Unlock()
 	return f.Snapshot
 }
 
-// detail says what the running job does at the moment.
+// detail sets the text that describes the current step of the running job.
 func (f *Facts) detail(what string) {
 	f.Lock()
 	defer f.Unlock()
 	f.Job.Detail = what
 }
 
-// MemberKeyRevision is that of the own member key as it was written last.
+// MemberKeyRevision returns the revision of the last write of this member's key.
 func (f *Facts) MemberKeyRevision() int64 {
 	f.Lock()
 	defer f.Unlock()
 	return f.KeyRevision
 }
 
-// StopUnlessPaused has the agent stop its server, unless that is paused, before it ends.
+// StopUnlessPaused makes the agent stop its server before it exits, unless the cluster is paused.
 func (f *Facts) StopUnlessPaused() {
 	f.Lock()
 	defer f.Unlock()
 	f.Stopping = !f.Dynamic.Pause
 }
 
-// retry forgets how the last job of a kind came out: what it failed by is mended.
+// retry discards the last result of a job kind, after the cause of its failure has been fixed.
 func (f *Facts) retry(kind election.JobKind) {
 	f.Lock()
 	defer f.Unlock()
 	f.ForgetResult(kind)
 }
 
-// SetConfig makes a local or a dynamic configuration, or both, the ones in force.
+// SetConfig applies a local and a dynamic configuration.
 func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 	f.Config, f.Dynamic = c, d
 	f.Effective = config.Effective(c, d)
 	f.Self = selfOf(c)
-	own := d // it may lead on, with the slots that it has
+	own := d // a primary may have to continue as one, with its mode and slots
 	own.SynchronousMode, own.FailsafeMode, own.StandbyCluster = d.WrittenMode, d.WrittenFailsafe, nil
 	f.Configure(policyOf(c, d, f.Effective), member.Kept{
 		Sync: ownSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode, Slots: slotPolicy(own, f.Effective.Parameters),
 	}, f.Clock())
 	if c.Bootstrap != nil && c.Bootstrap.StandbyCluster && !f.Policy.StandbyCluster {
-		f.Self.MayBootstrap = false // an empty cluster in place of the copy that the file describes
+		f.Self.MayBootstrap = false // do not create an empty cluster instead of the configured standby cluster
 	}
 	f.SafetyMargin = func(ttl time.Duration) time.Duration { return config.Margin(ttl, c.Pgha.SafetyMargin) }
 }
@@ -141,7 +141,7 @@ func selfOf(c *config.Config) election.Self {
 	return s
 }
 
-// policyOf is the effective configuration as decisions see it.
+// policyOf converts the configuration to the input of the rules.
 func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) election.Policy {
 	methods := e.ReplicaMethods
 	if archiveAlone(d) {
@@ -167,16 +167,16 @@ func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) el
 	}
 }
 
-// ownSync adds the user's own setting, which counts where there is no synchronous mode.
+// withUserSync adds the user's synchronous_standby_names, which applies when synchronous_mode is off.
 func ownSync(p election.SyncPolicy, e config.EffectivePostgres) election.SyncPolicy {
 	if p.Mode == election.SyncOff {
-		// What cannot be read shows as foreign in the server, and is left alone for that.
+		// A value that cannot be parsed appears as a foreign setting in the server, and is therefore left unchanged.
 		p.Own, _ = postgres.ParseSyncText(e.Parameters[postgres.SyncNamesSetting])
 	}
 	return p
 }
 
-// syncPolicyOf is the part of the synchronous modes.
+// syncPolicyOf returns the policy of the synchronous modes.
 func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 	p := election.SyncPolicy{
 		Strict: d.SynchronousModeStrict, Nodes: d.SynchronousNodeCount,
@@ -192,7 +192,7 @@ func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 	return p
 }
 
-// reloaded says which event it is that the server has read its files: they changed, or somebody asked for a reload.
+// reloaded returns the on_reload event if the files changed or an operator requested a reload.
 func (f *Facts) reloaded(changed bool) []callback.Event {
 	f.Lock()
 	defer f.Unlock()
@@ -204,13 +204,13 @@ func (f *Facts) reloaded(changed bool) []callback.Event {
 	return []callback.Event{{Action: "on_reload", Role: f.Policy.PublishedRole(&f.Local, f.Leader().Held())}}
 }
 
-// Standstill is since when replay has not moved.
+// ReplayStall records since when replay has not advanced.
 type Standstill struct {
 	at    election.LSN
 	Since election.Instant
 }
 
-// APIURL is where a member's REST interface is, as members/<name> shows it.
+// APIURL returns the URL of the member's REST API for the member key.
 func APIURL(c *config.Config) string {
 	scheme := "http"
 	if c.RestAPI.TLS() {
@@ -219,22 +219,22 @@ func APIURL(c *config.Config) string {
 	return scheme + "://" + c.RestAPI.ConnectAddress + "/patroni"
 }
 
-// keepIdentity is a configuration that was read again, with what a life of the agent never changes: who it is, for its lease,
-// its keys and its server go by that. The next life does, and takes along what bears the old name (dcs.RewriteLeader).
+// keepIdentity returns next with the identity settings of old. The lease, the keys and the server depend on them, so
+// they change only with a restart of the agent, which then migrates the leader key (dcs.RewriteLeader).
 func keepIdentity(old, next *config.Config) *config.Config {
 	c := *next
 	c.Name, c.Scope, c.Namespace, c.PostgreSQL.DataDir = old.Name, old.Scope, old.Namespace, old.PostgreSQL.DataDir
-	c.RestAPI = old.RestAPI // until NoteRest
+	c.RestAPI = old.RestAPI // until the REST server has applied the new settings
 	return &c
 }
 
-// Reload applies a configuration file that was read again, and has the server's files and the member key rewritten.
+// Reload applies a reloaded configuration file and schedules a rewrite of the server's files and the member key.
 func (f *Facts) Reload(c *config.Config) {
 	f.Lock()
 	defer f.Unlock()
 	f.listens.keep(f.Config.PostgreSQL)
 	f.SetConfig(keepIdentity(f.Config, c), f.Dynamic)
-	f.RequestReload() // its certificates and included files may have changed, too
+	f.RequestReload() // certificates and included files may also have changed
 	f.reloadAsked = f.Local.Server == election.ServerRunning
 	f.InvalidateMemberKey()
 }

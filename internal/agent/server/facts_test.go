@@ -8,8 +8,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// A primary that is to follow another cluster may lead on. Its commits are promised what they were, and it keeps its slots.
-func TestAPrimaryKeepsItsModeWhateverStandbyClusterSays(t *testing.T) {
+// A primary that is configured to follow another cluster may have to stay primary, so it keeps its replication mode and
+// slots.
+func TestSetConfig_PrimaryKeepsModeWithStandbyCluster(t *testing.T) {
 	d, _, err := config.ParseDynamic([]byte(`{"synchronous_mode": true, "failsafe_mode": true, "standby_cluster": {"host": "h"}, "slots": {"cdc": {"database": "app", "plugin": "pgoutput"}}}`))
 	if err != nil {
 		t.Fatal(err)
@@ -24,17 +25,17 @@ func TestAPrimaryKeepsItsModeWhateverStandbyClusterSays(t *testing.T) {
 	}
 }
 
-// Scripts hear of each reload that somebody asks for, whether the files changed or not (row H-213).
-func TestScriptsHearOfAReload(t *testing.T) {
+// on_reload runs for every requested reload, even if no file changed (row H-213).
+func TestReloaded_Events(t *testing.T) {
 	f := newFacts()
 	f.Local.Server, f.Local.Role = election.ServerRunning, election.RoleStandby
 	if got := f.reloaded(false); got != nil {
-		t.Errorf("nothing changed, and nobody asked: %v", got)
+		t.Errorf("no change and no request: %v", got)
 	}
 	f.Reload(f.Config)
 	for i, want := range []string{"[{on_reload replica}]", "[]"} {
 		if got := fmt.Sprint(f.reloaded(false)); got != want {
-			t.Errorf("look %d after a reload: %s, want %s", i+1, got, want)
+			t.Errorf("call %d after a reload: %s, want %s", i+1, got, want)
 		}
 	}
 	f.Policy.StandbyCluster, f.Own = true, election.Own{Revision: 1}

@@ -25,30 +25,30 @@ const (
 	// FencerConnectTimeout bounds one attempt to connect to the fencer.
 	FencerConnectTimeout = 5 * time.Second
 	fencerRetry          = 100 * time.Millisecond
-	// secondPatience is what the second of a killed fencer gets to start another.
+	// backupRelaunchTimeout is how long the backup fencer gets to replace a killed fencer.
 	secondPatience = 500 * time.Millisecond
-	// successorPatience is what a fencer that was asked to make way gets for that, and the next one to be there.
+	// replacementTimeout is how long an outdated fencer gets to exit and start its replacement.
 	successorPatience = 3 * time.Second
 )
 
-// fencerLink keeps the connection to the fencer, and puts a new one in the place of an old one.
+// fencerLink maintains the connection to the fencer and replaces an outdated one.
 type fencerLink struct {
 	*agentproblem.Tracker
 	opt    fencer.Options
 	hello  fencer.Hello
 	fencer linkedFencer
-	// reconnected has the member say again what the fencer must know.
+	// reconnected makes the member resend its state to the fencer.
 	reconnected func(context.Context)
-	// FencerReached is closed when the fencer has been reached once.
+	// FencerReached is closed after the first successful connection.
 	FencerReached chan struct{}
-	// makesWay is the fencer that was asked to leave to another one, which it starts.
+	// replacing is the PID of the fencer that was requested to start its replacement.
 	makesWay atomic.Int64
-	// started is where the server listens that this agent started last; nil: as in opt.
+	// started is the endpoint of the last server that this agent started. If it is nil, opt applies.
 	started atomic.Pointer[netfence.Endpoint]
 }
 
-// wireOf is the port that the fencer is to close for a server that is started with these arguments. The configuration does not say so: a
-// reload may have changed it since they were made.
+// endpointOf returns the endpoint that the network fence must close for a server started with args. It does not use the
+// configuration, which a reload may have changed since.
 func (l *fencerLink) wireOf(args []string) netfence.Endpoint {
 	e := fencer.ListensAt(postgres.ListensBy(args))
 	if l.opt.Wire.IsZero() || e.IsZero() {
@@ -58,7 +58,7 @@ func (l *fencerLink) wireOf(args []string) netfence.Endpoint {
 	return e
 }
 
-// linkedFencer takes up what the fencer says (internal/member).
+// linkedFencer is the part of member.Fencer that receives the fencer's state and events.
 type linkedFencer interface {
 	Connected(c member.FencerClient, st fencer.State)
 	Event(ev fencer.Event)
@@ -68,7 +68,7 @@ type linkedFencer interface {
 	Replace(ctx context.Context) error
 }
 
-// KeepFencerConnected connects to the fencer, listens, and connects again when that breaks. It ends with ctx.
+// KeepFencerConnected connects to the fencer, forwards its events, and reconnects after a failure, until ctx ends.
 func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 	reached := l.FencerReached
 	for {
@@ -80,9 +80,9 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 			}
 			return ctx.Err()
 		case errors.Is(err, fencer.ErrSuperseded):
-			return fmt.Errorf("another agent of this member is running: %w", err)
+			return fmt.Errorf("another agent is already running for this member: %w", err)
 		case err != nil:
-			l.Log.Error("fencer not reachable", zap.Error(err))
+			l.Log.Error("could not connect to the fencer process; retrying; see fencer.log in the state directory", zap.Error(err))
 			if !host.Sleep(ctx, fencerRetry) {
 				return ctx.Err()
 			}
@@ -93,11 +93,11 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 			close(reached)
 			reached = nil
 		}
-		l.Log.Info("fencer connected", zap.Int("fencer_pid", st.PID), zap.Bool("armed", st.Armed),
+		l.Log.Info("connected to the fencer", zap.Int("fencer_pid", st.PID), zap.Bool("armed", st.Armed),
 			zap.Int("postmaster", st.Postmaster), zap.String("priority", st.Priority),
-			zap.String("kill_method", st.KillMethod), zap.String("wire", string(st.Wire)), zap.Strings("problems", st.Problems))
+			zap.String("kill_method", st.KillMethod), zap.String("network_fence", string(st.Wire)), zap.Strings("problems", st.Problems))
 		l.reconnected(ctx)
-		// Events ends with the connection: by the fencer's death, or by ours.
+		// Events is closed with the connection.
 		unhook := context.AfterFunc(ctx, func() { _ = c.Close() })
 		for ev := range c.Events() {
 			l.fencer.Event(ev)
@@ -122,15 +122,15 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 	if makesWay := int(l.makesWay.Load()); makesWay != 0 && makesWay == last.PID {
 		opts.Patience = successorPatience
 	}
-	// Its second may be root, which this process is not any more.
+	// Prefer a replacement by the backup fencer, which may still be root.
 	if last.SecondPID > 0 && !errors.Is(syscall.Kill(last.SecondPID, 0), syscall.ESRCH) {
 		opts.Patience = max(opts.Patience, secondPatience)
 	}
 	return fencer.Connect(ctx, opts, l.hello)
 }
 
-// RenewFencer puts a fencer of this agent's build in the place of one from before an upgrade. At no other time may there be no fencer. What
-// fails here is no reason not to start: the old one, or whichever is there by then, does its work too.
+// RenewFencer replaces a fencer from before an upgrade. It acts only while the server is down, the only time when there
+// may be no fencer. A failure does not prevent the start, because either fencer can do the work.
 func (l *fencerLink) RenewFencer(ctx context.Context) {
 	f := l.fencer
 	old, alive := f.State()
@@ -140,19 +140,19 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 	l.makesWay.Store(int64(old.PID))
 	if err := f.Replace(ctx); err != nil {
 		l.makesWay.Store(0)
-		l.Log.Warn("the fencer from before the upgrade stays", zap.String("version", old.Version), zap.Error(err))
+		l.Log.Warn("could not replace the fencer after an upgrade; the old fencer keeps running", zap.String("version", old.Version), zap.Error(err))
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, FencerConnectTimeout)
 	defer cancel()
 	for {
 		if now, alive := f.State(); alive && now.PID != old.PID {
-			l.Log.Info("fencer replaced", zap.String("from", old.Version), zap.String("to", now.Version),
+			l.Log.Info("replaced the fencer", zap.String("from", old.Version), zap.String("to", now.Version),
 				zap.Int("fencer_pid", now.PID), zap.Bool("outdated", now.Outdated()))
 			return
 		}
 		if !host.Sleep(ctx, member.PollEvery) {
-			l.Log.Error("the next fencer does not answer yet", zap.Int("old_pid", old.PID))
+			l.Log.Error("timed out waiting for the replacement fencer; see fencer.log in the state directory", zap.Int("old_pid", old.PID))
 			return
 		}
 	}

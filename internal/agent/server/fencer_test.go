@@ -13,11 +13,11 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// oldFencer is one from before an upgrade. It leaves when it is asked to, and another one comes.
+// oldFencer is a fencer from before an upgrade. It is replaced on request.
 type oldFencer struct {
 	linkedFencer
 	st    atomic.Pointer[fencer.State]
-	runs  bool // the server does
+	runs  bool // the server is running
 	asked int
 }
 
@@ -30,8 +30,8 @@ func (f *oldFencer) Replace(context.Context) error {
 	return nil
 }
 
-// Without a fencer nobody would silence a primary: it is replaced at no other time than while the server is down.
-func TestWhenAFencerIsReplaced(t *testing.T) {
+// Without a fencer a primary could not be fenced, so the fencer is replaced only while the server is down.
+func TestRenewFencer_OnlyWhileServerIsDown(t *testing.T) {
 	old := fencer.State{PID: 7, Program: "0:0", Version: "0.9"}
 	for name, c := range map[string]struct {
 		st    fencer.State
@@ -49,13 +49,13 @@ func TestWhenAFencerIsReplaced(t *testing.T) {
 			begun := time.Now()
 			l.RenewFencer(t.Context())
 			if now, _ := f.State(); f.asked != c.asked || (now.PID == 99) != (c.asked > 0) || time.Since(begun) > 2*time.Second {
-				t.Errorf("%s: asked to leave %d times, now %d after %s", name, f.asked, now.PID, time.Since(begun))
+				t.Errorf("%s: %d replace requests, PID %d after %s", name, f.asked, now.PID, time.Since(begun))
 			}
 		})
 	}
 }
 
-func TestAFencerOfAnotherBuildIsNamedWithWhatEndsIt(t *testing.T) {
+func TestFencerProblems_OutdatedFencer(t *testing.T) {
 	for _, tc := range []struct {
 		st    fencer.State
 		alive bool
@@ -73,7 +73,7 @@ func TestAFencerOfAnotherBuildIsNamedWithWhatEndsIt(t *testing.T) {
 	}
 }
 
-func TestTheFencerClosesThePortThatTheServerIsStartedWith(t *testing.T) {
+func TestEndpointOf_UsesStartArguments(t *testing.T) {
 	configured, moved := fencer.ListensAt([]string{"10.0.0.1"}, 5432), fencer.ListensAt([]string{"10.0.0.2", "localhost"}, 6432)
 	args := []string{"-D", "/data", "--listen_addresses=10.0.0.2,localhost", "--max_connections=100", "--port=6432"}
 	l := &fencerLink{opt: fencer.Options{Wire: configured}}

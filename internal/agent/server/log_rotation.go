@@ -10,19 +10,19 @@ import (
 )
 
 const (
-	// serverLogMost is how long the file of the server's standard error may grow, in bytes. One that is longer is
-	// kept once as postgres.log.1 and begun anew: it lies beside the data, and must not fill its volume.
+	// maxLogSize is the size in bytes above which a log is copied to a file with the suffix .1 and truncated. The logs
+	// share the data volume and must not fill it.
 	serverLogMost = 64 << 20
 )
 
-// rotateLog keeps the server's log from growing without end, and those of the fencer and of an etcd that the agent keeps.
+// rotateLog limits the size of the logs of PostgreSQL, the fencer and the embedded etcd.
 func (s *Server) rotateLog(context.Context) error {
 	state := s.pg.Options().StateDir
 	return errors.Join(rotate(logFile(s.pg.Options()), serverLogMost), rotate(filepath.Join(state, "fencer.log"), serverLogMost), rotate(filepath.Join(state, "etcd.log"), serverLogMost))
 }
 
-// rotate copies the end of a file that is too long and empties it: the server has it open, and goes on in it. What
-// it writes in between is lost.
+// rotate saves the end of a file that is too large and truncates it, because the writer keeps it open. Lines written in
+// between are lost.
 func rotate(path string, most int64) (err error) {
 	st, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) || err == nil && st.Size() <= most {
@@ -45,7 +45,7 @@ func rotate(path string, most int64) (err error) {
 		_, err = io.Copy(to, io.LimitReader(from, most))
 	}
 	if err = errors.Join(err, to.Close()); err != nil {
-		// Without space for a copy the log is what has to go.
+		// If there is no space for a copy, truncate the log anyway.
 		err = fmt.Errorf("copy: %w", errors.Join(err, os.Remove(path+".1")))
 	}
 	return errors.Join(err, os.Truncate(path, 0))

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestTheServersLogIsBegunAnew(t *testing.T) {
+func TestRotate(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "postgres.log")
 	if err := rotate(path, 8); err != nil {
 		t.Fatalf("without a log: %v", err)

@@ -22,7 +22,7 @@ const (
 	readyTimeout = 500 * time.Millisecond
 )
 
-// serverLook is how the own server is looked at.
+// serverObserver observes the local server.
 type serverLook struct {
 	*agentproblem.Tracker
 	pg    *postgres.Server
@@ -31,8 +31,8 @@ type serverLook struct {
 	directory directoryLook
 	lives     lifeWatch
 
-	naming chan struct{} // holds one token while the copy of the data is being named
-	looked broadcaster   // after each look
+	naming chan struct{} // holds a token while the data ID is being read or written
+	looked broadcaster   // signaled after each observation
 	// CancelledWaits counts commits that were acknowledged without their standbys.
 	CancelledWaits atomic.Uint64
 }
@@ -44,7 +44,7 @@ func newServerLook(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *serv
 	return w
 }
 
-// See looks at the directory and asks the server.
+// Observe inspects the data directory and queries the server. The returned function must be called with the lock held.
 func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) {
 	var optime election.LSN
 	w.facts.With(func(f *Facts) { optime = f.Known.Cluster.Status.Optime })
@@ -57,9 +57,9 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 	}
 	answering := l.Said != nil && !l.Refused
 	if answering && l.Data == election.DataUnreadable {
-		l.Data, l.DataDetail = election.DataCluster, "" // for want of file handles, say: the server has its data
+		l.Data, l.DataDetail = election.DataCluster, "" // for example EMFILE; a responding server has its data
 	}
-	// A script that makes the data may run a server of its own; they are partial until it is done.
+	// A restore script may run its own server. The data is partial until it finishes.
 	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Data.Running(); l.UnknownServer {
 		w.lives.unknownServer.Store(true)
 	}
@@ -77,7 +77,7 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 	}
 }
 
-// complete adds to a look what is known beside, and keeps what people are told of it. Callers hold the lock.
+// complete adds stored facts to an observation and saves the parts that are reported. The caller must hold the lock.
 func (f *Facts) complete(l *member.Seen, answering bool) {
 	now, o := f.Clock(), postgres.Observation{}
 	if l.Said != nil {
@@ -93,15 +93,15 @@ func (f *Facts) complete(l *member.Seen, answering bool) {
 	}
 	l.RestoringSince = f.RestoreSince
 	l.Members = f.kept.members
-	if len(f.RawConfig) > 0 { // else it is not known what the configuration asks for
+	if len(f.RawConfig) > 0 { // otherwise the configured slots are unknown
 		l.SlotsMade = f.slots.made
 	}
 	f.SeeSlots(l, now)
 	f.Observation = o
 }
 
-// dataID names this copy of the data; without a name it has no vote. To remember it is a write now and then, and the disk
-// may hang: a leader that does not look at its server any more would lead for ever.
+// dataID returns the ID of this copy of the data, or "", in which case it cannot vote. The call can write to disk, so
+// it has a timeout: a leader whose observations hang would never step down.
 func (w *serverLook) dataID(postmaster int) string {
 	t := time.NewTimer(lookTimeout)
 	defer t.Stop()
@@ -124,7 +124,7 @@ func (w *serverLook) dataID(postmaster int) string {
 	}
 }
 
-// askServer asks a server that has a postmaster.
+// queryServer queries a server whose postmaster is running.
 func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 	octx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
@@ -138,7 +138,8 @@ func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 	l.Strangers, l.Unsure = w.lookSenders(&o)
 	if o.CancelledWaits > 0 {
 		w.CancelledWaits.Add(uint64(o.CancelledWaits))
-		w.Log.Warn("commits were acknowledged without their standbys: a wait was cancelled", zap.Int("commits", o.CancelledWaits))
+		w.Log.Warn("commits were acknowledged before they were replicated, because their synchronous wait was "+
+			"canceled; a failover could lose them", zap.Int("commits", o.CancelledWaits))
 	}
 	if o.Role == election.RoleStandby {
 		l.Relaxed = w.pg.Relaxed()
@@ -146,15 +147,15 @@ func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 	w.lives.noteRestartByItself(o, l.Adopted)
 	if o.Role == election.RoleStandby && o.WalReceiver == nil {
 		if wal, err := w.pg.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
-			o.Timeline = max(o.Timeline, wal) // that of the log which it holds at its position
+			o.Timeline = max(o.Timeline, wal) // the timeline of the WAL at its position
 		}
 	}
-	// Nothing known is what an error leaves, too: no decision rests on it.
+	// An error leaves the setting unknown, and no decision depends on an unknown setting.
 	l.Sync, _ = w.pg.SyncNow(o)
 	w.examinePause(octx, o, &l.Local)
 }
 
-// askWhy finds out how a server is that gave no answer to the question.
+// diagnose determines the state of a server whose query failed.
 func (w *serverLook) askWhy(ctx context.Context, err error, l *member.Seen) {
 	if l.Said = w.refused(ctx, err); l.Said != nil {
 		l.Refused = true
@@ -167,7 +168,7 @@ func (w *serverLook) askWhy(ctx context.Context, err error, l *member.Seen) {
 	}
 }
 
-// readControl reads what pg_control and the signal file say of a server that does not answer.
+// readControl reads pg_control and the signal file of a server that does not respond.
 func (w *serverLook) readControl(l *member.Seen) {
 	l.Signal = w.pg.HasStandbySignal()
 	c, err := w.pg.Data.Control()
@@ -178,8 +179,9 @@ func (w *serverLook) readControl(l *member.Seen) {
 	l.Control = &c
 }
 
-// examinePause finds out why a standby's replay is paused: for settings, which a restart mends, or by somebody's word, which is
-// left to stand. Where it only waits, no new receiver is started, after a failover for one.
+// examinePause determines why a standby's replay is paused: insufficient settings, which a restart fixes, or an
+// operator's request, which is respected. It also reports delayed replay, during which PostgreSQL starts no new WAL
+// receiver, for example after a failover.
 func (w *serverLook) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
 	if o.Role != election.RoleStandby || o.ReplayPaused != "paused" {
 		if why := replayWaits(o); why != "" {
@@ -216,7 +218,7 @@ func replayWaits(o postgres.Observation) string {
 	return ""
 }
 
-// broadcaster wakes everybody who waits for the next look at the server.
+// broadcaster wakes all goroutines that wait for the next observation.
 type broadcaster struct {
 	mu sync.Mutex
 	ch chan struct{}
@@ -237,8 +239,9 @@ func (b *broadcaster) wake() {
 	b.ch = make(chan struct{})
 }
 
-// refused is what the files say of a server that answers, but with an error; nil: it is another error, or they do not say it. Such a server lives: it is
-// configured, serves, and may lead.
+// observeRefusing returns an observation from the files of a server that responds with an error, or nil for other
+// errors or if the files are insufficient. Such a server is running: it is configured, serves clients, and can be the
+// leader.
 func (w *serverLook) refused(ctx context.Context, err error) *postgres.Observation {
 	if _, refused := postgres.Refusal(err); !refused {
 		return nil
@@ -247,7 +250,7 @@ func (w *serverLook) refused(ctx context.Context, err error) *postgres.Observati
 	w.facts.With(func(f *Facts) { reached = f.Local.LSN })
 	o, err := w.pg.ObserveFiles(ctx, reached)
 	if err != nil {
-		w.Log.Debug("a server refuses the agent, and its files do not say how far it is", zap.Error(err))
+		w.Log.Debug("PostgreSQL rejects the agent's query, and its WAL position could not be read from its files", zap.Error(err))
 		return nil
 	}
 	return &o

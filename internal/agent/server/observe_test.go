@@ -10,8 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// After a failover it looks broken for hours, and a fresh copy would lose what such a standby is kept for.
-func TestADelayedStandbyOfANewLeaderIsExplained(t *testing.T) {
+// After a failover a delayed standby appears broken for hours, and a reinit would defeat its purpose.
+func TestExaminePause_ReportsDelayedReplay(t *testing.T) {
 	w := &serverLook{Tracker: agenttest.Tracker()}
 	for _, tc := range []struct{ receiver, startup, says string }{
 		{"waiting", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},

@@ -6,7 +6,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Progress is how far a copy is that a job makes.
+// Progress tracks the progress of a job that copies data.
 type Progress struct {
 	Clock func() election.Instant
 	mu    sync.Mutex
@@ -16,7 +16,7 @@ type Progress struct {
 // Copied is a snapshot of a Progress.
 type Copied struct {
 	Done, Total int64            // bytes
-	Moved       election.Instant // when there was news of it
+	Moved       election.Instant // time of the last progress
 }
 
 // Begin resets p for a new job.
@@ -35,7 +35,7 @@ func (p *Progress) set(done, total int64) {
 	p.Done, p.Total = done, total
 }
 
-// news says that the job came on, whatever it has copied.
+// touch records progress that is not measured in bytes.
 func (p *Progress) news() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

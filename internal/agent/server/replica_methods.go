@@ -16,20 +16,21 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// Copies and clusters made by commands of the user's: from a backup of pgBackRest, WAL-G or Barman, say.
+// This file runs the user's commands for cloning and bootstrap, such as a restore with pgBackRest, WAL-G or Barman.
 
 func methodOf(name string, m config.Method) postgres.Method {
 	return postgres.Method{Name: name, Command: m.Command, NoParams: m.NoParams, Args: m.Args}
 }
 
-// replicaMethods are the ways to make a copy of a source, in the order in which they are tried (row H-101). If the last copy was of no use,
-// such as one from a backup that is too old, pg_basebackup comes first.
+// replicaMethods returns the clone methods for a source in the order to try (row H-101). If the last clone was
+// unusable, for example because its backup was too old, pg_basebackup comes first.
 func (s *Settings) replicaMethods(v *election.View, source string) []config.ReplicaMethod {
 	methods := s.Effective.ReplicaMethods
 	if source == election.RemoteCluster || source == "" && archiveAlone(s.Dynamic) {
 		methods = s.Effective.RemoteMethods
 	}
-	// The latest backup may be younger than the point in time that the cluster was taken back to: no server starts on a copy of that.
+	// After point-in-time recovery, the latest backup may be newer than the recovery target, and no server can start
+	// from it.
 	if !v.CopyWasUseless() && v.Result(election.JobClone).Class != election.ClassData {
 		return methods
 	}
@@ -44,8 +45,8 @@ func (s *Settings) replicaMethods(v *election.View, source string) []config.Repl
 	return append(first, rest...)
 }
 
-// whyNoCopy says that none of the methods can run here. Their programs may have gone with another manager, and nobody would hear of it before a copy is
-// needed.
+// cloneMethodProblems returns a problem if no replica method can run here. Its program may have been uninstalled with
+// Patroni, which would otherwise go unnoticed until a clone is needed.
 func (s *Settings) whyNoCopy() []problem.Problem {
 	var errs []error
 	for _, m := range s.Effective.ReplicaMethods {
@@ -60,7 +61,7 @@ func (s *Settings) whyNoCopy() []problem.Problem {
 		WithRemedy("install the missing program, or add basebackup to the list")}
 }
 
-// canMake says why none of the methods could make a copy here.
+// canRunAnyMethod returns an error if no replica method could clone from src.
 func (s *serverData) canMake(ctx context.Context, v *election.View, src postgres.Source) error {
 	var errs []error
 	for _, m := range s.settings().replicaMethods(v, src.Name) {
@@ -76,7 +77,7 @@ func (s *serverData) canMake(ctx context.Context, v *election.View, src postgres
 	return errors.Join(errs...)
 }
 
-// copyBy makes the copy by one method.
+// cloneWith clones the member with one method.
 func (s *serverData) copyBy(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) error {
 	if m.Name == config.BaseBackupMethod {
 		return s.baseBackup(ctx, v, src)
@@ -107,7 +108,7 @@ func (s *serverData) cloneBy(ctx context.Context, src postgres.Source, system ui
 	return s.pg.CloneBy(ctx, src, system, method)
 }
 
-// restore makes a copy while nobody leads: by the methods that need no leader, or of the remote cluster.
+// restore clones the member while there is no leader, with a no_leader method or from the remote cluster.
 func (s *serverData) restore(ctx context.Context, v *election.View) error {
 	system, err := systemOf(v)
 	if err != nil {
@@ -129,17 +130,17 @@ func (s *serverData) restore(ctx context.Context, v *election.View) error {
 	return s.fillFrom(ctx, src, system, methods, false)
 }
 
-// systemOf is the system identifier of this cluster.
+// systemOf returns the cluster's system identifier.
 func systemOf(v *election.View) (uint64, error) {
 	system, err := strconv.ParseUint(v.Store.Cluster.Initialize.SystemID, 10, 64)
 	if err != nil {
-		err = fmt.Errorf("the cluster's system: %w", err)
+		err = fmt.Errorf("invalid system identifier of the cluster: %w", err)
 	}
 	return system, err
 }
 
-// mayWorkOnOld says that a method gets the old data to work on (keep_data): it saves most of the transfer, and is the end of that data. Where
-// something could be lost with it, it is moved aside as for any other copy.
+// mayReuseData reports whether a keep_data method may work on the old data. That saves most of the transfer but
+// overwrites the data, so data that may be unique is preserved instead.
 func (s *serverData) mayWorkOnOld(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
 	st, err := s.pg.Data.State()
 	if err != nil || !m.KeepData || st != datadir.Cluster && st != datadir.Partial {
@@ -147,18 +148,19 @@ func (s *serverData) mayWorkOnOld(ctx context.Context, v *election.View, src pos
 	}
 	unique, _, _, err := s.unique(ctx, v)
 	if err != nil || unique != election.No {
-		s.Log.Warn("the old data may have something that the leader lacks: it is moved aside, and not kept for the method", zap.String("method", m.Name), zap.Error(err))
+		s.Log.Warn("ignoring keep_data: the old data may contain transactions that the leader lacks, so it is "+
+			"preserved before the clone", zap.String("method", m.Name), zap.Error(err))
 		return false, err
 	}
 	return true, errors.Join(s.steps.StillDestructive(ctx, v), s.proveSources(ctx, v, src))
 }
 
-// initBy makes the new cluster by the method that bootstrap.method names.
+// initWithMethod bootstraps the cluster with bootstrap.method.
 func (s *serverData) initBy(ctx context.Context, b *config.Bootstrap) error {
 	m := b.Methods[b.Method]
 	s.detail("method " + b.Method)
-	if err := s.pruneRetired(ctx); err != nil { // of earlier tries
-		s.Log.Warn("old data not removed", zap.Error(err))
+	if err := s.pruneRetired(ctx); err != nil { // left by earlier attempts
+		s.Log.Warn("could not remove data preserved by earlier bootstrap attempts", zap.Error(err))
 	}
 	return s.pg.InitBy(ctx, methodOf(b.Method, m), postgres.Recovery{Settings: m.RecoveryConf, AsLeft: m.KeepExistingRecoveryConf})
 }

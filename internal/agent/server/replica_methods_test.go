@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A backup from after the point in time that the cluster was taken back to makes copies that never start: pg_basebackup is next.
-func TestACopyThatDoesNotStartMakesWayForABaseBackup(t *testing.T) {
+// A backup newer than the cluster's recovery target produces clones that never start.
+func TestReplicaMethods_BaseBackupFirstAfterUnusableClone(t *testing.T) {
 	s := &Settings{Effective: config.EffectivePostgres{ReplicaMethods: []config.ReplicaMethod{{Name: "pgbackrest"}, {Name: config.BaseBackupMethod}}}}
 	for class, want := range map[election.FailureClass]string{election.ClassPeer: "pgbackrest", election.ClassData: config.BaseBackupMethod} {
 		v := &election.View{Results: election.Results{{Kind: election.JobClone, At: 1, Err: "failed", Class: class, Failures: 1}}}
@@ -22,8 +22,8 @@ func TestACopyThatDoesNotStartMakesWayForABaseBackup(t *testing.T) {
 	}
 }
 
-// Debian's file of Patroni copies by a script of Patroni's package, which goes with it.
-func TestMethodsThatWentWithTheirProgramAreNamed(t *testing.T) {
+// Debian's Patroni configuration clones with a script that is removed with the package.
+func TestCloneMethodProblems_MissingProgram(t *testing.T) {
 	gone := config.ReplicaMethod{Name: "pg_clonecluster", Method: config.Method{Command: "/nowhere/pg_clonecluster_patroni"}}
 	s := &Settings{Effective: config.EffectivePostgres{ReplicaMethods: []config.ReplicaMethod{gone}}}
 	if got := s.whyNoCopy(); len(got) != 1 || !strings.Contains(got[0].String(), "pg_clonecluster_patroni") || !strings.Contains(got[0].String(), "add basebackup") {
@@ -35,31 +35,31 @@ func TestMethodsThatWentWithTheirProgramAreNamed(t *testing.T) {
 	}
 }
 
-// A method with keep_data overwrites the data, and no retired data is left of it.
-func TestAMethodWorksOnOldDataOnlyIfNothingIsLost(t *testing.T) {
+// A keep_data method overwrites the data without preserving it.
+func TestMayReuseData_OnlyIfNothingIsLost(t *testing.T) {
 	marked := func(mark string) func(*replaced) error {
 		return func(r *replaced) error {
 			return os.WriteFile(filepath.Join(r.dir, "data.pgha/unfinished.json"), []byte(mark), 0o600)
 		}
 	}
 	for name, row := range map[string]struct {
-		change       func(*replaced)       // of a member whose leader has everything
-		disk         func(*replaced) error // the same, on its disk
+		change       func(*replaced)       // applied to a member whose data is redundant
+		disk         func(*replaced) error // applied to its disk
 		noKeepData   bool
 		mayOverwrite bool
 		fails        string
 	}{
-		"the leader has everything":      {mayOverwrite: true},
-		"the method does not ask for it": {noKeepData: true},
-		"commits would be lost":          {change: func(r *replaced) { r.lost.LostBytes = 10 }},
-		"also when an operator asked":    {change: func(r *replaced) { r.lost.LostBytes = 10; r.reinit() }},
-		"the data cannot be compared":    {change: func(r *replaced) { r.uncompared = errBroken }},
-		"nobody leads":                   {change: func(r *replaced) { r.view.Store.Cluster.Leader = election.Leader{} }},
-		"the leader goes meanwhile":      {change: func(r *replaced) { r.calledOff = 1 }, fails: "broken"},
-		"the source is another system":   {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "serves system 43"},
-		"there is no data":               {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
-		"half a rewind":                  {disk: marked(`{"operation":"rewind"}`)},
-		"half a rewind that lost none":   {disk: marked(`{"operation":"rewind","redundant":true}`), mayOverwrite: true},
+		"the leader has everything":                    {mayOverwrite: true},
+		"method without keep_data":                     {noKeepData: true},
+		"commits would be lost":                        {change: func(r *replaced) { r.lost.LostBytes = 10 }},
+		"commits would be lost after a reinit request": {change: func(r *replaced) { r.lost.LostBytes = 10; r.reinit() }},
+		"the data cannot be compared":                  {change: func(r *replaced) { r.uncompared = errBroken }},
+		"no leader":                                    {change: func(r *replaced) { r.view.Store.Cluster.Leader = election.Leader{} }},
+		"leader lost meanwhile":                        {change: func(r *replaced) { r.calledOff = 1 }, fails: "broken"},
+		"the source is another system":                 {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "has system identifier 43"},
+		"there is no data":                             {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
+		"unfinished rewind":                            {disk: marked(`{"operation":"rewind"}`)},
+		"unfinished rewind of redundant data":          {disk: marked(`{"operation":"rewind","spare":true}`), mayOverwrite: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := toBeReplaced(t)

@@ -24,7 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// Server is the own PostgreSQL server as the steps of the member need it. Most parts have a file of their name.
+// Server implements member.Server for the local PostgreSQL server. Each embedded part has its own file.
 type Server struct {
 	*serverLook
 	*serverFiles
@@ -103,7 +103,7 @@ func New(o Options) *Server {
 	}
 }
 
-// Attach has the parts ask the member what they need of it, and of its fencer.
+// Attach connects the parts to the member and its fencer.
 func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.serverFiles.reload, s.serverSync.reload, s.ownLog.reload = m.Fencer.Reload, m.Fencer.Reload, m.Fencer.Reload
 	s.ownLog.write = m.ChangeFiles
@@ -113,7 +113,7 @@ func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
 }
 
-// Describe is the value of members/<name>.
+// Describe returns the value of the member key.
 func (s *Server) Describe(v *election.View, positions bool) []byte { return s.describe(v, positions) }
 
 // Classify returns the class of a failed job, and how much longer than usual to wait before the next attempt.
@@ -124,7 +124,7 @@ func (s *Server) Classify(err error) (election.FailureClass, time.Duration) {
 	return Classify(err), 0
 }
 
-// classified is an error whose class is known where it arose.
+// classified is an error with an explicit failure class.
 type classified struct {
 	class election.FailureClass
 	err   error
@@ -160,14 +160,14 @@ func Classify(err error) election.FailureClass {
 	}
 }
 
-// Status is what a leader publishes of itself.
+// Status returns the value of the status key that the leader publishes.
 func (s *Server) Status(v *election.View, optime election.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
 	s.facts.With(func(f *Facts) { f.PublishSlots(&status, v.Now) })
 	return status
 }
 
-// History is the timeline history with what is known about the last switch.
+// History returns the timeline history, with the time and the leader of the last switch.
 func (s *Server) History(v *election.View) ([]election.TimelineRecord, error) {
 	hist, err := s.pg.TimelineHistory(v.Local.Timeline)
 	if err != nil {
@@ -198,10 +198,10 @@ func (s *Server) Config() (raw []byte, over int64) {
 	s.facts.With(func(f *Facts) {
 		raw = f.RawConfig
 		if kv, ok := f.Snapshot.Get(dcs.KeyConfig); ok {
-			over = kv.ModRevision // that of one that nobody can read, perhaps
+			over = kv.ModRevision // even if that value is invalid
 		}
 	})
-	if len(raw) == 0 && over == 0 { // the data was there before any agent: what counts here is to count for all
+	if len(raw) == 0 && over == 0 { // the data predates pgha, so this member's settings become the cluster's
 		raw, _ = s.facts.CurrentSettings().Config.InitialDynamic()
 	}
 	return raw, over
@@ -214,7 +214,7 @@ func (s *Server) OwnConfig() ([]byte, error) {
 	return raw, err
 }
 
-// NewCluster is what a new cluster is published with.
+// NewCluster returns the values with which a new cluster is published.
 func (s *Server) NewCluster() (made member.NewCluster, err error) {
 	c, err := s.pg.Data.Control()
 	if err != nil {
@@ -232,7 +232,7 @@ func (s *Server) NewCluster() (made member.NewCluster, err error) {
 	return made, nil
 }
 
-// Finish ends the making of a new cluster. Its configuration counts from now on.
+// Finish completes a bootstrap and applies the new cluster's configuration.
 func (s *Server) Finish() error {
 	if err := s.pg.FinishInit(); err != nil {
 		return err
@@ -243,9 +243,9 @@ func (s *Server) Finish() error {
 	return nil
 }
 
-// LogEnd reads a log that a crash may have left in any state.
+// WALEnd finds the end of the WAL. It recovers from panics, because a crash can leave the WAL in any state.
 func (s *Server) LogEnd(ctx context.Context, known election.LSN) (end election.LSN, err error) {
-	err = errors.New("the end of the log was not found") // by a mistake of ours
+	err = errors.New("could not find the end of the WAL") // returned after a panic
 	_ = task.Recovering(s.Tracker, "find the end of the WAL", func(ctx context.Context) error {
 		end, err = s.pg.LogEnd(ctx, known)
 		return err
@@ -253,21 +253,24 @@ func (s *Server) LogEnd(ctx context.Context, known election.LSN) (end election.L
 	return end, err
 }
 
-// logFile is where the server's own first words go, before its logging is set up.
+// logFile returns the path of the file that receives the server's standard error.
 func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "postgres.log") }
 
-// BeforeStandby settles who may have the log of a server that is down, has it archived, and mends its end.
+// BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, archives
+// the remaining WAL, and repairs a torn last segment.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
-	if _, err := s.ownLog.keep(election.KeepsOwnLog(*v, s.pg.KeepsLog())); err != nil { // no reason not to start
-		s.Log.Warn("cannot restrict in pg_hba.conf who may receive WAL from this server; it starts anyway", zap.Error(err))
+	if _, err := s.ownLog.keep(election.KeepsOwnLog(*v, s.pg.KeepsLog())); err != nil { // this does not prevent the start
+		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
+			"it anyway", zap.Error(err))
 	}
 	if up.ConnURL != "" && up.Name != election.RemoteCluster {
 		s.ArchiveLeft(ctx, v)()
 		s.serverSlots.copy(ctx, v)
 	}
 	if err := s.pg.MendWAL(); err != nil {
-		// The server may do without, and then say less than it has acknowledged: such a copy has no vote.
-		s.Log.Warn("cannot look for damaged WAL segments; this copy of the data counts as a new one, and does not vote on commits that it confirmed before", zap.Error(err))
+		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.
+		s.Log.Warn("could not check for torn WAL segments; this standby cannot vote in a failover until it is a "+
+			"synchronous standby again", zap.Error(err))
 		return s.pg.Data.ResetID()
 	}
 	return nil

@@ -17,16 +17,16 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-func TestAFailureIsSortedByWhatCanBeDoneAboutIt(t *testing.T) {
+func TestClassify(t *testing.T) {
 	for _, tc := range []struct {
 		err  error
 		want election.FailureClass
 	}{
-		{errors.New("no idea"), election.ClassOther},
+		{errors.New("unknown"), election.ClassOther},
 		{fmt.Errorf("rewind: %w", context.Canceled), election.ClassCanceled},
 		{fmt.Errorf("clone: void the own vote: %w", dcs.ErrUnavailable), election.ClassStore},
 		{fmt.Errorf("clone: void the own vote: %w", dcs.ErrUnknownOutcome), election.ClassStore},
-		{fmt.Errorf("clone: %w", classified{election.ClassPeer, dcs.ErrUnavailable}), election.ClassPeer},
+		{fmt.Errorf("could not clone: %w", classified{election.ClassPeer, dcs.ErrUnavailable}), election.ClassPeer},
 	} {
 		if got := Classify(tc.err); got != tc.want {
 			t.Errorf("%v: %q, want %q", tc.err, got, tc.want)
@@ -34,8 +34,8 @@ func TestAFailureIsSortedByWhatCanBeDoneAboutIt(t *testing.T) {
 	}
 }
 
-// A history that is written anew says why and when, as the server's own file does (row D-71).
-func TestTheHistoryIsThatOfTheServersFile(t *testing.T) {
+// A rewritten history has the reasons and times from the server's history file (row D-71).
+func TestHistory_MatchesHistoryFile(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "data", "pg_wal"), 0o700); err != nil {
 		t.Fatal(err)

@@ -21,35 +21,35 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// slotFacts is what is remembered of slots from one look to the next.
+// slotFacts holds the state of replication slots between observations.
 type slotFacts struct {
-	uses  map[string]slotUse // of the members with slots, as the state directory has them
-	made  []string           // those here that the configuration asked for, as the state directory has them
-	told  election.Instant   // the look at the slots that was last told of
-	fresh member.SlotNames   // the logical ones that were copied here a moment ago
+	uses  map[string]slotUse // members with slots, as saved in the state directory
+	made  []string           // permanent slots created here, as saved in the state directory
+	told  election.Instant   // time of the last observation that was reported
+	fresh member.SlotNames   // logical slots that were copied recently
 }
 
-// serverSlots are the replication slots of the own server.
+// serverSlots manages the replication slots of the local server.
 type serverSlots struct {
 	*agentproblem.Tracker
 	pg    slotKeeper
 	facts *Facts
-	// noting is held while the list of the slots that were made is written.
+	// saving is held while the list of created slots is written.
 	noting sync.Mutex
 }
 
-// slotKeeper changes the slots themselves (internal/postgres).
+// slotManager is the part of postgres.Server that changes slots.
 type slotKeeper interface {
 	StateKeeper
 	SetSlots(ctx context.Context, c election.SlotChanges) (postgres.SlotChanges, error)
 	CopySlots(ctx context.Context, src postgres.Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error)
 }
 
-// slotPolicy is what the configuration says of replication slots. A permanent one for a cluster of the other kind would keep log for nobody, and a standby
-// cluster has no logical ones (row H-113).
+// slotPolicy returns the configured slots. It omits permanent slots for the other cluster type, which would retain WAL
+// without a consumer, and logical slots in a standby cluster (row H-113).
 func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.SlotPolicy) {
 	p.KeepFor = d.MemberSlotsTTL
-	p.Synced, _ = pgoptions.ParseBool(parameters["sync_replication_slots"]) // what it is not reads as off
+	p.Synced, _ = pgoptions.ParseBool(parameters["sync_replication_slots"]) // an invalid value counts as off
 	p.Logical = strings.EqualFold(parameters["wal_level"], "logical")
 	for _, s := range d.IgnoreSlots {
 		p.Ignore = append(p.Ignore, election.SlotPattern(s))
@@ -64,18 +64,19 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 	return p
 }
 
-// standbySlots is a value of synchronized_standby_slots without the own slot: a leader has none, and would send logical subscribers nothing until it had.
+// standbySlots removes this member's slot from a value of synchronized_standby_slots. The leader has no slot for
+// itself, and would otherwise block its logical subscribers.
 func standbySlots(list, self string) string {
 	return strings.Join(slices.DeleteFunc(strings.Split(list, ","), func(name string) bool {
 		return strings.Trim(name, ` "`) == election.SlotName(self)
 	}), ",")
 }
 
-// slotUse is what the state directory has of a member with a slot.
+// slotUse is the saved state of a member that has a slot.
 type slotUse struct{ Here, Never bool }
 
-// recallSlotUsers counts those who are known from before as gone just now: an agent that starts must not take the slot of a member that is away for a
-// stranger's, which it would keep for ever.
+// loadSlotUsers treats the saved members as having just departed. Otherwise a restarted agent would mistake the slot of
+// an absent member for an unmanaged one, and never drop it.
 func (f *Facts) recallSlotUsers(stateDir, self string) {
 	f.slots.uses = loadState[map[string]slotUse](stateDir, slotUsersFile)
 	for name, use := range f.slots.uses {
@@ -87,8 +88,8 @@ func (f *Facts) recallSlotUsers(stateDir, self string) {
 	}
 }
 
-// slotUsers are the members that the next life must know, by slot. Those that are long gone, and have no slot here any more, are forgotten. Callers
-// hold the facts.
+// slotUsers returns the members to save, by slot name. It omits those that departed long ago and no longer have a slot.
+// The caller must hold the lock.
 func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 	users := map[string]slotUse{}
 	note := func(m *election.Member) {
@@ -106,14 +107,14 @@ func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 	return users
 }
 
-// unsaved writes who has slots here, and which were made because the configuration asked for them, where that changed.
+// unsaved saves the slot users and the created permanent slots if they have changed.
 func (k *serverSlots) unsaved(v *election.View) task.Work {
 	var users map[string]slotUse
 	found := v.SlotsFound()
 	same := true
 	k.facts.With(func(f *Facts) {
 		if len(f.RawConfig) == 0 {
-			found = nil // bootstrap.dcs may be years old
+			found = nil // bootstrap.dcs may be outdated
 		}
 		if f.Answering {
 			users = f.slotUsers(k.Clock())
@@ -133,7 +134,8 @@ func (k *serverSlots) unsaved(v *election.View) task.Work {
 	}
 }
 
-// SetSlots keeps first which slots are made because the configuration asks for them, so that none is taken for a stranger's.
+// SetSlots applies slot changes. It first records the permanent slots that it creates, so that none is later mistaken
+// for an unmanaged one.
 func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) error {
 	var permanent []string
 	for _, w := range c.Make {
@@ -148,17 +150,17 @@ func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) erro
 	}
 	k.tellSlots(err)
 	if done.Any() {
-		k.Log.Info("replication slots", zap.Strings("created", done.Created), zap.Strings("dropped", done.Dropped))
+		k.Log.Info("updated replication slots", zap.Strings("created", done.Created), zap.Strings("dropped", done.Dropped))
 	}
 	if err != nil {
-		return fmt.Errorf("set replication slots: %w", err)
+		return fmt.Errorf("could not update replication slots: %w", err)
 	}
 	return nil
 }
 
-// noteSlotsMade keeps for the next life which slots were made because the configuration asked for them.
+// saveCreatedSlots adds names to the saved list of created permanent slots.
 func (k *serverSlots) noteSlotsMade(names []string) error {
-	k.noting.Lock() // logical ones are made beside the others
+	k.noting.Lock() // logical slots are created concurrently
 	defer k.noting.Unlock()
 	var made, before []string
 	k.facts.With(func(f *Facts) { made, before = append(f.slotsStillMade(), names...), f.slots.made })
@@ -173,14 +175,15 @@ func (k *serverSlots) noteSlotsMade(names []string) error {
 	return nil
 }
 
-// slotsStillMade leaves out those that are neither here nor asked for any more: the next one of that name is somebody else's. Callers hold the facts.
+// slotsStillCreated returns the created slots that still exist or are still configured. A later slot with one of the
+// other names is unmanaged. The caller must hold the lock.
 func (f *Facts) slotsStillMade() []string {
 	known := f.Answering && len(f.RawConfig) > 0
 	return slices.DeleteFunc(slices.Clone(f.slots.made), func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) })
 }
 
-// slotAtSource is the slot that this member streams by; empty: none. It makes sure of it itself: the agent of a source whose server
-// refuses the superuser makes none.
+// slotAtSource returns the slot that this member streams from, or "". The member creates it itself, because the
+// source's agent cannot if its server rejects the superuser.
 func slotAtSource(v *election.View) string {
 	if !v.Policy.UseSlots || v.Self.Tags.NoStream || v.Local.Server != election.ServerRunning {
 		return ""
@@ -188,7 +191,7 @@ func slotAtSource(v *election.View) string {
 	return election.SlotName(v.Self.Name)
 }
 
-// tellSlots says what keeps slots from being what they should: a member may lack its log, or a disk fills.
+// reportUpdate reports a failure to update slots, which can cost a member its WAL or fill a disk.
 func (k *serverSlots) tellSlots(err error) {
 	switch {
 	case err == nil:
@@ -199,7 +202,7 @@ func (k *serverSlots) tellSlots(err error) {
 	}
 }
 
-// sharedSlots names members whose names make the same slot, by which only one can stream at a time.
+// sharedSlots reports members whose names map to the same slot. Only one of them can stream at a time.
 func sharedSlots(v *election.View) (out []problem.Problem) {
 	if !v.Own.Held() {
 		return nil
@@ -217,7 +220,7 @@ func sharedSlots(v *election.View) (out []problem.Problem) {
 	return out
 }
 
-// ReportSlots says what a person must do about slots, once for each look at them.
+// ReportSlots reports the slot problems that need an operator, once for each observation.
 func (k *serverSlots) ReportSlots(v *election.View) {
 	var guests []problem.Problem
 	fresh := false

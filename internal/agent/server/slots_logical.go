@@ -12,22 +12,22 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// GivesFeedback says that the primary must hear what the logical slots of this standby need to be read, or those of one that streams from here: else it
-// removes that (row H-116). Callers hold the facts.
+// GivesFeedback reports whether hot_standby_feedback is required, because this standby or one that streams from it has
+// logical slots. The primary would otherwise vacuum rows that they need (row H-116). The caller must hold the lock.
 func (f *Facts) GivesFeedback() bool {
 	return len(f.LogicalSlots(f.Self.Tags)) > 0 || slices.ContainsFunc(f.Known.Cluster.Members, func(m election.Member) bool {
 		return m.Tags.ReplicateFrom == f.Self.Name && len(f.LogicalSlots(m.Tags)) > 0
 	})
 }
 
-// feedback is givesFeedback for who does not hold the facts.
+// feedback is like GivesFeedback but acquires the lock.
 func (f *Facts) feedback() bool {
 	f.Lock()
 	defer f.Unlock()
 	return f.GivesFeedback()
 }
 
-// copy brings the leader's logical slots to a standby that is about to start. Without them it starts all the same.
+// copy copies the leader's logical slots to a standby that is about to start. A failure does not prevent the start.
 func (k *serverSlots) copy(ctx context.Context, v *election.View) {
 	var want []election.WantedSlot
 	k.facts.With(func(f *Facts) { want = f.TrySlots() })
@@ -40,10 +40,11 @@ func (k *serverSlots) copy(ctx context.Context, v *election.View) {
 	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
 	var copied []string
 	if err == nil {
-		copied, err = k.pg.CopySlots(ctx, src, want, k.noteSlotsMade) // first, so that none is taken for a stranger's
+		// recorded first, so that none is mistaken for an unmanaged slot
+		copied, err = k.pg.CopySlots(ctx, src, want, k.noteSlotsMade)
 	}
 	if len(copied) > 0 {
-		k.Log.Info("logical replication slots copied", zap.Strings("slots", copied), zap.String("from", leader.Name))
+		k.Log.Info("copied logical replication slots", zap.Strings("slots", copied), zap.String("from", leader.Name))
 		k.facts.With(func(f *Facts) { f.slots.fresh = member.SlotNames{Names: copied, At: f.Clock()} })
 	}
 	if err != nil {

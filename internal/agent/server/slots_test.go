@@ -18,8 +18,9 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// Rows D-64 and D-65: a Patroni that follows frees its log only up to what the leader publishes, and so does whoever has a permanent slot.
-func TestALeaderPublishesHowFarItsSlotsAre(t *testing.T) {
+// Rows D-64 and D-65: Patroni standbys and permanent slots release WAL only up to the positions that the leader
+// publishes.
+func TestSlotPositions(t *testing.T) {
 	f := newFacts()
 	f.Self.Name = "a"
 	f.Dynamic.Slots = []config.Slot{{Name: "archive"}, {Name: "cdc", Database: "app", Plugin: "pgoutput"}, {Name: "c"}}
@@ -42,8 +43,8 @@ func TestALeaderPublishesHowFarItsSlotsAre(t *testing.T) {
 	}
 }
 
-// An agent that starts knows whose the slots of members are that left before, until their time is over.
-func TestTheNextLifeKnowsWhoHasSlots(t *testing.T) {
+// A restarted agent recognizes the slots of departed members until they expire.
+func TestSlotUsers_SurviveRestart(t *testing.T) {
 	f := newFacts()
 	f.Self.Name, f.Answering = "a", true
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b-1"}, {Name: "fed", Tags: election.Tags{ReplicateFrom: "a"}}}
@@ -67,7 +68,7 @@ func TestTheNextLifeKnowsWhoHasSlots(t *testing.T) {
 	}
 }
 
-func TestSlotsThatCannotBeSetAreToldOf(t *testing.T) {
+func TestReportUpdate_FailureIsProblem(t *testing.T) {
 	k := &serverSlots{Tracker: agenttest.Tracker()}
 	for _, c := range []struct {
 		err  error
@@ -75,7 +76,7 @@ func TestSlotsThatCannotBeSetAreToldOf(t *testing.T) {
 	}{
 		{postgres.ErrNotRunning, 0},
 		{errors.New("slot gone: drop: replication slot is active"), 1},
-		{postgres.ErrNotRunning, 1}, // that says nothing of them
+		{postgres.ErrNotRunning, 1}, // does not clear the problem
 		{nil, 0},
 	} {
 		k.tellSlots(c.err)
@@ -85,13 +86,13 @@ func TestSlotsThatCannotBeSetAreToldOf(t *testing.T) {
 	}
 }
 
-func TestMembersWithOneSlotAreNamed(t *testing.T) {
+func TestSharedSlots(t *testing.T) {
 	v := election.View{Self: election.Self{Name: "pg-1"}}
 	for _, name := range []string{"pg-1", "pg-2", "pg_1"} {
 		v.Store.Cluster.Members = append(v.Store.Cluster.Members, election.Member{Name: name})
 	}
 	if got := problem.Strings(sharedSlots(&v)); len(got) != 0 {
-		t.Errorf("a standby says it, too: %q", got)
+		t.Errorf("reported on a standby: %q", got)
 	}
 	v.Own.Revision = 7
 	if got := problem.Strings(sharedSlots(&v)); len(got) != 1 || !strings.Contains(got[0], "pg-1 and pg_1 share the replication slot pg_1") {
@@ -99,8 +100,8 @@ func TestMembersWithOneSlotAreNamed(t *testing.T) {
 	}
 }
 
-// What pgha does not make is not on the next primary, and what it does not drop fills a volume.
-func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
+// An unmanaged slot is missing on the next primary, and can fill the old one's volume.
+func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 	f := newFacts()
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
 	f.SlotMemory.Missed.Names = []string{"barman", "debezium"}
@@ -114,7 +115,7 @@ func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
 		says  []string
 	}{
 		{"missing", nil, true, 1, []string{"missing here: barman, debezium;"}},
-		{"one was made anew", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman;"}},
+		{"one was recreated", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman;"}},
 		{"after a day", nil, true, member.MissedFor, nil},
 		{"a standby needs none", nil, false, 1, nil},
 		{"left behind", slots(postgres.Slot{Name: "barman", RestartLSN: 1}), false, 1, []string{"pg_drop_replication_slot('barman')"}},
@@ -132,11 +133,11 @@ func TestWhatBecomesOfOthersSlotsIsToldOf(t *testing.T) {
 	f.Local.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
 	var status election.Status
 	if f.PublishSlots(&status, 1); !slices.Equal(status.GuestSlots, []string{"barman", "debezium", "sub"}) {
-		t.Errorf("the next leader reads of %q", status.GuestSlots)
+		t.Errorf("published %q", status.GuestSlots)
 	}
 }
 
-func TestALeaderWaitsForNoSlotOfItsOwn(t *testing.T) {
+func TestStandbySlots_OmitsOwnSlot(t *testing.T) {
 	for list, want := range map[string]string{"a,b": "b", `b, "pg_1" ,c`: "b,c", "pg_1": "", "pg_10": "pg_10"} {
 		self := "pg-1"
 		if list == "a,b" {
@@ -148,8 +149,8 @@ func TestALeaderWaitsForNoSlotOfItsOwn(t *testing.T) {
 	}
 }
 
-// The primary removes what a logical slot needs to be read, unless each standby on the way tells it not to.
-func TestWhoFeedsALogicalSlotGivesFeedback(t *testing.T) {
+// The primary vacuums rows that a logical slot needs unless every standby in the chain sends feedback.
+func TestGivesFeedback(t *testing.T) {
 	f := newFacts()
 	f.Dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
 	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "logical"})
@@ -160,38 +161,38 @@ func TestWhoFeedsALogicalSlotGivesFeedback(t *testing.T) {
 			t.Errorf("%s: %t", when, got)
 		}
 	}
-	gives("it may lead", true)
+	gives("eligible", true)
 	f.Self.Tags.NoFailover = true
-	gives("it may not", false)
+	gives("nofailover", false)
 	f.Known.Cluster.Members = []election.Member{{Name: "b", Tags: election.Tags{ReplicateFrom: "a"}}}
-	gives("one that may streams from it", true)
+	gives("an eligible member streams from it", true)
 	f.Known.Cluster.Members[0].Tags.NoFailover = true
-	gives("so does one that may not", false)
+	gives("a nofailover member streams from it", false)
 	f.Known.Cluster.Members[0].Tags.NoFailover, f.Self.Tags.NoStream = false, true
 	f.Known.Cluster.Members = append(f.Known.Cluster.Members, election.Member{Name: "a", Tags: f.Self.Tags})
-	gives("it reads the archive alone", false)
+	gives("nostream", false)
 	f.Self.Tags, f.Known.Cluster.Members[1].Tags = election.Tags{ReplicateFrom: "b"}, election.Tags{ReplicateFrom: "b"}
 	gives("two that follow each other", true)
 }
 
-func TestALeaderTellsOfSlotsThatHadJustBeenCopied(t *testing.T) {
+func TestSlotProblems_RecentlyCopiedSlots(t *testing.T) {
 	for after, told := range map[election.Instant]bool{slotFresh - 1: true, slotFresh: false} {
 		f := newFacts()
 		f.slots.fresh = member.SlotNames{Names: []string{"cdc"}, At: 1}
 		f.noteFresh(&election.View{Now: 1 + after})
 		if got := problem.Strings(f.slotProblems(false, nil, 1+after)); len(got) != 0 {
-			t.Errorf("a standby says %q", got)
+			t.Errorf("reported on a standby: %q", got)
 		}
 		v := election.View{Now: 1 + 2*slotFresh, Own: election.Own{Revision: 7}}
 		f.noteFresh(&v)
 		if got := problem.Strings(f.slotProblems(true, nil, v.Now)); (len(got) == 1 && strings.Contains(got[0], "cdc")) != told || !told && len(got) != 0 {
-			t.Errorf("copied %s before it led: %q", after, got)
+			t.Errorf("copied %s before the promotion: %q", after, got)
 		}
 	}
 }
 
-// A standby restarts for a logical slot, and not again if that did not bring it.
-func TestAStandbyRestartsOnceForALogicalSlot(t *testing.T) {
+// A standby restarts once for a logical slot, and not again if the copy failed.
+func TestObserveSlots_RestartsOnceForLogicalSlot(t *testing.T) {
 	f := newFacts()
 	f.Dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
 	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "logical"})
@@ -209,8 +210,8 @@ func TestAStandbyRestartsOnceForALogicalSlot(t *testing.T) {
 	lacks("the leader has it", nil, 2, 2)
 	lacks("still", nil, 3, 2)
 	f.TrySlots()
-	lacks("a start did not bring it", nil, 4, 0)
-	lacks("the next one did", cdc, 5, 0)
+	lacks("the copy at startup failed", nil, 4, 0)
+	lacks("the next copy succeeded", cdc, 5, 0)
 	lacks("it is gone again", nil, 6, 6)
 	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "replica"})
 	lacks("no server would start with it", nil, 7, 0)
@@ -233,8 +234,8 @@ func (s *slotServer) SetSlots(context.Context, election.SlotChanges) (postgres.S
 	return postgres.SlotChanges{}, nil
 }
 
-// Otherwise the next agent would take it for a stranger's, and keep WAL for it for ever.
-func TestAPermanentSlotIsNotedOnDiskBeforeItIsMade(t *testing.T) {
+// Otherwise the next agent would treat it as unmanaged and retain WAL for it forever.
+func TestSetSlots_SavesPermanentSlotBeforeCreating(t *testing.T) {
 	pg := new(slotServer)
 	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: &Facts{Facts: new(member.Facts)}}
 	changes := election.SlotChanges{Make: []election.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
@@ -245,27 +246,27 @@ func TestAPermanentSlotIsNotedOnDiskBeforeItIsMade(t *testing.T) {
 		pg.unwritten = step.unwritten
 		err := k.SetSlots(t.Context(), changes)
 		if did := pg.Take(); !errors.Is(err, step.unwritten) || did != step.did || k.Has("slots") != (err != nil) {
-			t.Errorf("%v, did %q, want %q; list says %q", err, did, step.did, agenttest.Problems(k.Tracker))
+			t.Errorf("error %v, calls %q, want %q; problems %q", err, did, step.did, agenttest.Problems(k.Tracker))
 		}
 	}
 }
 
-func TestAPermanentSlotOfAPatroniIsNotedToo(t *testing.T) {
+func TestUnsaved_AdoptsPatronisPermanentSlot(t *testing.T) {
 	pg, f := new(slotServer), &Facts{Facts: new(member.Facts), Clock: func() election.Instant { return 1 }}
 	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: f}
 	f.Answering = true
 	v := &election.View{Local: election.Local{Slots: []election.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
 	v.Policy.Slots.Permanent = []election.WantedSlot{{Name: "barman", Permanent: true}}
 	if k.unsaved(v) != nil {
-		t.Error("noted before /config was read")
+		t.Error("saved before /config was read")
 	}
 	f.RawConfig = []byte("{}")
 	f.Policy, f.Local = v.Policy, v.Local
 	save := k.unsaved(v)
 	if save == nil {
-		t.Fatal("nothing is to be noted")
+		t.Fatal("nothing to save")
 	}
 	if err := save(t.Context()); err != nil || !slices.Equal(f.slots.made, []string{"barman"}) || k.unsaved(v) != nil {
-		t.Errorf("noted %q, %v", f.slots.made, err)
+		t.Errorf("saved %q, %v", f.slots.made, err)
 	}
 }

@@ -10,24 +10,24 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// Guests are slots that are no member's: a subscriber's, a backup tool's. The agent makes and drops only those that the configuration
-// asks for, so it says what becomes of the others.
+// Unmanaged slots belong to subscribers or backup tools and are not listed in the configuration. The agent neither
+// creates nor drops them, but reports their problems.
 const (
-	// guestKeeps is how much log a slot that nobody uses may hold back before that is told.
+	// inactiveSlotLimit is how many bytes of WAL an inactive slot may retain before it is reported.
 	guestKeeps = 1 << 30
-	// slotFresh is how long after its copying a logical slot may not be safe to read by (row H-115): until the primary has heard what it needs, and the
-	// slot has moved past what was removed before that.
+	// slotFresh is how long a copied logical slot may be unsafe to decode from (row H-115): until the primary has
+	// received the feedback, and the slot has advanced past rows that were vacuumed before that.
 	slotFresh = time.Minute
 )
 
-// noteFresh forgets the slots that were copied here once they are safe to read by. Callers hold the facts.
+// expireFresh forgets copied slots once they are safe. The caller must hold the lock.
 func (f *Facts) noteFresh(v *election.View) {
 	if !v.Own.Held() && v.Now-f.slots.fresh.At >= slotFresh {
 		f.slots.fresh.Names = nil
 	}
 }
 
-// unused says that nobody uses a slot, and that it holds back much log. Callers hold the facts.
+// unused reports whether a slot is inactive and retains too much WAL. The caller must hold the lock.
 func (f *Facts) unused(s *postgres.Slot) bool {
 	return !s.Active && !s.Synced && s.RestartLSN != 0 && f.Local.LSN > s.RestartLSN+guestKeeps
 }

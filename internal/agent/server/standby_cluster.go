@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// The remote cluster that a standby cluster is a copy of. Its roles and passwords are those of this one.
+// remoteOf returns the remote cluster of a standby cluster. It has the same roles and passwords as this one.
 
 func remoteOf(s *config.StandbyCluster) election.Source {
 	if s == nil || s.Host == "" {
@@ -23,7 +23,7 @@ func remoteOf(s *config.StandbyCluster) election.Source {
 	return election.Source{Name: election.RemoteCluster, ConnURL: "postgres://" + net.JoinHostPort(s.Host, strconv.Itoa(s.Port))}
 }
 
-// remoteSlot is the slot to use there; empty: none (row C-165).
+// remoteSlot returns the slot to use on the remote cluster, or "" (row C-165).
 func (s *Settings) remoteSlot() string {
 	if c := s.Dynamic.StandbyCluster; c != nil && c.PrimarySlotName != "" {
 		return election.SlotName(c.PrimarySlotName)
@@ -31,7 +31,8 @@ func (s *Settings) remoteSlot() string {
 	return ""
 }
 
-// givesUp is the timeline of the primary that somebody who knew it allowed to give up what the remote cluster lacks; zero: none.
+// discardTimeline returns the timeline on which an operator has allowed the primary to discard commits that the remote
+// cluster lacks, or zero.
 func givesUp(s *config.StandbyCluster) election.Timeline {
 	if s == nil {
 		return 0
@@ -39,7 +40,7 @@ func givesUp(s *config.StandbyCluster) election.Timeline {
 	return election.Timeline(max(0, s.GivesUp))
 }
 
-// slotAt is the slot to use at a source; empty: none.
+// slotAt returns the slot to use on a source, or "".
 func (s *Settings) slotAt(v *election.View, source string) string {
 	if source == election.RemoteCluster {
 		return s.remoteSlot()
@@ -47,7 +48,7 @@ func (s *Settings) slotAt(v *election.View, source string) string {
 	return slotAtSource(v)
 }
 
-// fileRole is the role that the files are written for.
+// fileRole returns the role for which the configuration files are written.
 func fileRole(v *election.View, standby bool) config.ServerRole {
 	switch {
 	case !standby:
@@ -59,7 +60,7 @@ func fileRole(v *election.View, standby bool) config.ServerRole {
 	}
 }
 
-// recoveryConf is restore_command and the like, with the delay that the leader of a standby cluster alone has (row C-169).
+// recoveryConf returns the recovery settings. Only the standby leader gets standby_cluster's apply delay (row C-169).
 func (s *Settings) recoveryConf(v *election.View) map[string]string {
 	all, c := s.Effective.RecoveryConf, s.Dynamic.StandbyCluster
 	if c == nil || c.RecoveryMinApplyDelay == "" || fileRole(v, true) != config.RoleStandbyLeader {
@@ -70,7 +71,7 @@ func (s *Settings) recoveryConf(v *election.View) map[string]string {
 	return all
 }
 
-// sourceOf is a server to copy from or to compare with. At the remote cluster that is done with the slot there.
+// sourceOf returns a server to clone from or compare with. For the remote cluster it includes the slot.
 func (s *Settings) sourceOf(name, connURL string) (postgres.Source, error) {
 	src, err := postgres.ParseSource(name, connURL)
 	if name == election.RemoteCluster {
@@ -79,7 +80,8 @@ func (s *Settings) sourceOf(name, connURL string) (postgres.Source, error) {
 	return src, err
 }
 
-// judge is whose history counts: the leader's, and for the leader of a standby cluster the remote cluster's.
+// referenceSource returns the server whose history is authoritative: the leader, or the remote cluster for a standby
+// leader.
 func judge(v *election.View) (src election.Source, ok bool) {
 	if v.Own.Held() && v.Policy.StandbyCluster {
 		return v.Policy.Remote, v.Policy.Remote.ConnURL != ""
@@ -88,19 +90,19 @@ func judge(v *election.View) (src election.Source, ok bool) {
 	return election.Source{Name: m.Name, ConnURL: m.ConnURL}, ok
 }
 
-// stillParted looks again whether the remote cluster cannot be followed, before the data here is given up for a copy of it.
+// confirmDiverged checks again that the remote cluster cannot be followed, before the local data is replaced.
 func (s *serverData) stillParted(ctx context.Context, src postgres.Source) error {
 	d, err := s.against.Divergence(ctx, src)
 	if err == nil && d.Verdict != postgres.VerdictNeedsRewind && d.Verdict != postgres.VerdictNeedsClone {
 		err = errors.New(d.Why)
 	}
 	if err != nil {
-		return classified{election.ClassPeer, fmt.Errorf("the remote cluster is not copied: %w", err)}
+		return classified{election.ClassPeer, fmt.Errorf("could not confirm that a clone of the remote cluster is needed: %w", err)}
 	}
 	return nil
 }
 
-// canCopyRemote says why no copy of the remote cluster could be made here.
+// canCloneRemote checks that the remote cluster can be cloned.
 func (s *serverData) canCopyRemote(ctx context.Context, from election.Source) error {
 	ctx, cancel := context.WithTimeout(ctx, initCheck)
 	defer cancel()
@@ -112,7 +114,7 @@ func (s *serverData) canCopyRemote(ctx context.Context, from election.Source) er
 		}
 	}
 	if err != nil {
-		err = fmt.Errorf("the remote cluster cannot be copied: %w", proc.WithHint(err))
+		err = fmt.Errorf("could not clone the remote cluster: %w", proc.WithHint(err))
 		s.reportBootstrapFailure(err)
 		return err
 	}
@@ -135,14 +137,14 @@ func (s *serverData) CopyRemote(ctx context.Context, from election.Source) error
 	return s.fillFrom(ctx, src, info.SystemID, s.settings().Effective.RemoteMethods, true)
 }
 
-// archiveAlone says that a standby cluster gets its log from the archive of the remote one, and its data from a backup.
+// archiveOnly reports whether a standby cluster uses only the remote cluster's WAL archive and backups.
 func archiveAlone(d config.Dynamic) bool {
 	return d.StandbyCluster != nil && d.StandbyCluster.Host == ""
 }
 
-var errNoRestore = errors.New("no method of create_replica_methods can do without a source (no_leader)")
+var errNoRestore = errors.New("create_replica_methods has no method with no_leader, which is required without a source server")
 
-// canRestore says why no method could make a copy of the remote cluster from its backup.
+// canRestore checks that a method can restore a backup of the remote cluster.
 func (s *Settings) canRestore() error {
 	errs := []error{errNoRestore}
 	for _, m := range s.Effective.RemoteMethods {
@@ -158,8 +160,8 @@ func (s *Settings) canRestore() error {
 	return errors.Join(errs...)
 }
 
-// fillFrom fills a directory that holds nothing of worth with a copy, by the first method that can. made: it is a new cluster, which is unfinished
-// until Finish. Without a source only those count that need none.
+// fillFrom clones into a directory without valuable data, using the first method that succeeds. bootstrap means that
+// the result is a new cluster, which stays unfinished until Finish. Without a source, only no_leader methods are used.
 func (s *serverData) fillFrom(ctx context.Context, src postgres.Source, system uint64, methods []config.ReplicaMethod, made bool) error {
 	var errs []error
 	for _, m := range methods {

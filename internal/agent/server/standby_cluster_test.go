@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestPermanentSlotsGoByTheKindOfTheCluster(t *testing.T) {
+func TestSlotPolicy_ByClusterType(t *testing.T) {
 	const slots = `"slots": {"both": {"type": "physical"}, "p": {"type": "physical", "cluster_type": "primary"},
 		"s": {"type": "physical", "cluster_type": "standby"}, "feed": {"database": "d", "plugin": "pgoutput"}}`
 	for more, want := range map[string][]string{"": {"both", "feed", "p"}, `, "standby_cluster": {"host": "far"}`: {"both", "s"}} {
@@ -23,8 +23,8 @@ func TestPermanentSlotsGoByTheKindOfTheCluster(t *testing.T) {
 	}
 }
 
-// The others stream from it, and would be late twice.
-func TestOnlyTheLeaderOfAStandbyClusterDelaysItsReplay(t *testing.T) {
+// The other members stream from the standby leader, and would be delayed twice.
+func TestRecoveryConf_OnlyStandbyLeaderIsDelayed(t *testing.T) {
 	d, _, err := config.ParseDynamic([]byte(`{"standby_cluster": {"host": "far", "recovery_min_apply_delay": "1h"}}`))
 	if err != nil {
 		t.Fatal(err)

@@ -28,28 +28,28 @@ import (
 
 const (
 	promotePatience = election.Minute
-	// freeReplayEvery is how often a promotion ends the sessions that its replay waits for.
+	// unblockReplayInterval is how often a promotion terminates the sessions that block replay.
 	freeReplayEvery = 200 * time.Millisecond
 )
 
-// serverRun is how the own server is started and promoted, and what comes before a stop. The fencer does it; these are the things round that.
+// serverRun prepares starts, promotions and stops of the local server, which the fencer executes.
 type serverRun struct {
 	host.Runtime
 	*agentproblem.Tracker
 	pg       *postgres.Server
 	settings func() *Settings
 	known    func() *election.View
-	// seen is the server at the last look.
+	// lastObservation returns the last observation of the server.
 	seen    func() *postgres.Observation
 	scripts *callback.Runner
 	ownLog  *ownLog
 	fencer  runFencer
 	wire    func(args []string) netfence.Endpoint
 
-	starting atomic.Pointer[postgres.StartLog] // of the last start
+	starting atomic.Pointer[postgres.StartLog] // log positions at the last start
 }
 
-// runFencer is what the fencer is asked for beside the steps of the member.
+// runFencer is the part of member.Fencer that this package calls.
 type runFencer interface {
 	Server() (postmaster int, dying, known bool)
 	IsDown() bool
@@ -83,7 +83,7 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 	return spec, nil
 }
 
-// appendHBA adds the lines of bootstrap.pg_hba where nothing else says what the file has.
+// appendHBA appends bootstrap.pg_hba unless postgresql.pg_hba is set.
 func (s *serverRun) appendHBA() error {
 	lines, eff := s.settings().Config.Bootstrap.PgHBA, s.settings().Effective
 	if !eff.ManageHBA || eff.For(config.RolePrimary).PgHBA != nil || len(lines) == 0 {
@@ -92,7 +92,8 @@ func (s *serverRun) appendHBA() error {
 	return s.pg.AppendHBA(lines)
 }
 
-// StartAnyhow tries again with the settings of the last start where the server does not start with its new ones.
+// StartWithFallback starts the server. If it fails with new settings, it retries with those of the last successful
+// start.
 func (s *serverRun) StartAnyhow(ctx context.Context, start, write func() error) error {
 	err := start()
 	if s.pg.InEnglish(err) {
@@ -104,19 +105,19 @@ func (s *serverRun) StartAnyhow(ctx context.Context, start, write func() error) 
 	if !s.pg.HoldBack(err) {
 		return err
 	}
-	s.Log.Warn("the server does not start with its new settings, those of its last start are tried", zap.Error(err))
+	s.Log.Warn("PostgreSQL failed to start with the new settings; retrying with those of the last successful start", zap.Error(err))
 	again := write()
 	if again == nil {
 		again = start()
 	}
 	if again != nil {
-		s.pg.HoldNothingBack() // the cause is another one
+		s.pg.HoldNothingBack() // the settings are not the cause
 		return err
 	}
 	return nil
 }
 
-// startInEnglish tries once more after a failure that nobody here could read.
+// startInEnglish retries a start with English messages, so that the failure can be classified.
 func (s *serverRun) startInEnglish(ctx context.Context, start, write func() error, failure error) error {
 	err := write()
 	if err == nil {
@@ -137,17 +138,17 @@ func (s *serverRun) Accepts(ctx context.Context) bool {
 	return ready == postgres.Accepting
 }
 
-// lastStart remembers the settings with which the server has started.
+// lastStart saves the settings of the last successful start.
 type lastStart struct {
 	*agentproblem.Tracker
 	write   func() error
-	started atomic.Bool // they are yet to be written
+	started atomic.Bool // the settings have not been saved yet
 }
 
-// Started has the settings of this start remembered.
+// Started schedules saving the settings of this start.
 func (s *lastStart) Started() { s.started.Store(true) }
 
-// startedWork does that beside whoever says so: the disk may hang, and the server must be looked at all the same.
+// startedWork saves them in a task, so that a hung disk does not block the observer.
 func (s *lastStart) startedWork(*election.View) task.Work {
 	if !s.started.Load() {
 		return nil
@@ -156,26 +157,28 @@ func (s *lastStart) startedWork(*election.View) task.Work {
 		s.started.Store(false)
 		err := s.write()
 		if err != nil {
-			s.Log.Warn("the settings of this start are not kept", zap.Error(err))
+			s.Log.Warn("could not save the settings of this successful start as a fallback; check that the state "+
+				"directory is writable", zap.Error(err))
 		}
 		return err
 	}
 }
 
 func (s *serverRun) StartFailure() error {
-	// The programs of another version may stumble over a setting first, which would say nothing of the cause.
+	// Check the version first. Programs of another version may fail on a setting, which would hide the cause.
 	if _, err := s.pg.MatchingMajor(s.Life()); errors.Is(err, datadir.ErrWrongState) {
 		return err
 	}
 	logs := s.starting.Load()
 	if logs == nil {
-		return errors.New("the server exited")
+		return errors.New("PostgreSQL exited")
 	}
 	return s.foreignTimeline(logs.Failure())
 }
 
-// foreignTimeline: a standby takes the newest timeline of the archive for its own future. One above the cluster's own is another cluster's, made from a
-// backup of this one, which archives to the same place. No copy mends that.
+// foreignTimeline explains a start failure caused by a timeline in the archive that is newer than the cluster's. A
+// standby follows the newest archived timeline. Such a timeline comes from another cluster that was restored from this
+// one's backup and shares its archive, so cloning again would not help.
 func (s *serverRun) foreignTimeline(err error) error {
 	c := &s.known().Store.Cluster
 	lead, _ := c.Member(c.Leader.Name)
@@ -187,14 +190,15 @@ func (s *serverRun) foreignTimeline(err error) error {
 	if bad != nil || election.Timeline(tl) <= lead.Timeline {
 		return err
 	}
-	return classified{election.ClassEnv, fmt.Errorf("the archive has timeline %s, and this cluster is on %d: another cluster archives there, or a server was promoted by hand. "+
-		"Give another cluster a place of its own, and remove %08[3]X.history and the files that begin with %08[3]X from this one: %[4]w", asked[1], lead.Timeline, tl, err)}
+	return classified{election.ClassEnv, fmt.Errorf("the WAL archive has timeline %s, but this cluster is on "+
+		"timeline %d: another cluster shares the archive, or a server was promoted manually. Give the other cluster "+
+		"its own archive, and remove %08[3]X.history and the files that begin with %08[3]X from this one: %[4]w", asked[1], lead.Timeline, tl, err)}
 }
 
-// scriptSoon is how long a script that the cluster waits for may take before `list` says so.
+// slowScriptThreshold is how long a blocking script may run before it is reported.
 const scriptSoon = 5 * time.Second
 
-// awaitScript runs a script that the cluster waits for, if there is one, for as long as a clean shutdown may take.
+// awaitScript runs a blocking script, if one is configured, with the timeout of a clean shutdown.
 func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile string) error {
 	if command == "" {
 		return nil
@@ -211,15 +215,16 @@ func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile st
 	defer cancel()
 	err := s.pg.RunCommand(sctx, name, command)
 	if sctx.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%s has not ended within %s (%s)", name, patience, setting)
+		return fmt.Errorf("%s timed out after %s (%s)", name, patience, setting)
 	}
 	return err
 }
 
-// BeforePromotion runs the user's script, if there is one (row H-055). One that fails or hangs does so again: it has refused.
+// BeforePromotion runs pre_promote (row H-055). A failure or timeout counts as a refusal, because a retry would fail
+// too.
 func (s *serverRun) BeforePromotion(ctx context.Context) error {
 	if err := s.ownLog.lend(ctx); err != nil {
-		s.Log.Warn("pg_hba.conf does not let other members receive WAL from this server yet; the agent tries again", zap.Error(err))
+		s.Log.Warn("could not update pg_hba.conf to allow replication connections again; retrying", zap.Error(err))
 	}
 	if err := s.awaitScript(ctx, "pre_promote", s.settings().Effective.PrePromote, "there is no primary until it ends"); err != nil {
 		return classified{election.ClassRefused, err}
@@ -227,31 +232,33 @@ func (s *serverRun) BeforePromotion(ctx context.Context) error {
 	return nil
 }
 
-// AwaitPromotion waits for the end of recovery, for as long as it comes on: all log that was received is replayed first.
+// AwaitPromotion waits for the end of recovery as long as replay makes progress, because all received WAL is replayed
+// first.
 func (s *serverRun) AwaitPromotion(ctx context.Context) error {
-	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, election.RoleStandby, nil) // an address may move meanwhile
+	// lets a callback move an IP address meanwhile
+	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, election.RoleStandby, nil)
 	var replayed election.LSN
 	postmaster, _, _ := s.fencer.Server()
-	written := "" // by the replay, when it had stood still for a moment
+	written := "" // the replay's write counter when it first stalled
 	for moved, freed := s.Now(), s.Now(); ; {
 		octx, cancel := context.WithTimeout(ctx, lookTimeout)
 		o, err := s.pg.ObserveOrRead(octx)
 		cancel()
 		switch {
 		case s.known().Stopping:
-			return errors.New("the agent is told to stop")
+			return errors.New("the agent is stopping")
 		case err == nil && o.Role == election.RolePrimary:
 			return nil
 		case s.fencer.IsDown():
-			return errors.New("the server exited")
+			return errors.New("PostgreSQL exited")
 		case err == nil && o.ReplayLSN != replayed:
 			replayed, moved, written = o.ReplayLSN, s.Now(), ""
 		case s.Now()-moved > promotePatience:
 			now := s.pg.ReplayWrote(postmaster)
 			if now == written {
-				return fmt.Errorf("recovery stands still at %s", replayed)
+				return fmt.Errorf("WAL replay is stalled at %s", replayed)
 			}
-			written, moved = now, s.Now() // one record may have it copy a whole database
+			written, moved = now, s.Now() // replaying one record can copy a whole database
 		case s.Now()-max(moved, freed) > freeReplayEvery:
 			if written == "" {
 				written = s.pg.ReplayWrote(postmaster)
@@ -265,17 +272,17 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	}
 }
 
-// BeforeStop runs the user's script before the server is told to stop; its outcome does not matter (row H-214).
+// BeforeStop runs before_stop. The stop proceeds even if the script fails (row H-214).
 func (s *serverRun) BeforeStop(ctx context.Context) {
 	if err := s.awaitScript(ctx, "before_stop", s.settings().Effective.BeforeStop, "the server is not stopped until it ends"); err != nil {
-		s.Log.Warn("before_stop failed", zap.Error(err))
+		s.Log.Warn("the before_stop script failed; stopping PostgreSQL anyway", zap.Error(err))
 	}
 }
 
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
-// StopPatience is the user's pg_ctl_timeout, which is a minute if not given. A synchronous cluster loses nothing when its primary
-// is killed, and so may have a shorter time for that one.
+// StopTimeout returns pg_ctl_timeout, one minute by default. A synchronous cluster loses nothing when its primary is
+// killed, so a shorter primary_stop_timeout applies there.
 func (s *serverRun) StopPatience() time.Duration {
 	set := s.settings()
 	d := cmp.Or(set.Effective.PgCtlTimeout, member.FastPatience)
@@ -285,7 +292,7 @@ func (s *serverRun) StopPatience() time.Duration {
 	return d
 }
 
-// Answers asks a server once more that gave no answer a while ago.
+// Responds queries a previously unresponsive server again.
 func (s *serverRun) Answers(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -293,7 +300,7 @@ func (s *serverRun) Answers(ctx context.Context) bool {
 	return err == nil
 }
 
-// CanRestart looks whether a server that runs would start again. One that hangs has to go in any case.
+// CanRestart checks that a running server would start again. A hung server is always restarted.
 func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	if v.Local.Server != election.ServerRunning {
 		return nil
@@ -304,7 +311,7 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("restart refused, the server runs on: it would not start again: %w", err)
+	err = fmt.Errorf("restart refused because PostgreSQL would not start again; it keeps running: %w", err)
 	s.ReportEvent("restart.refused", problem.New(problem.RequestFailed, "%v", err).
 		WithRemedy("fix the cause and repeat the restart"))
 	return err

@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-func TestACleanShutdownMayTakeAsLongAsPgCtlTimeoutSays(t *testing.T) {
+func TestStopTimeout(t *testing.T) {
 	set, o, seven := &Settings{}, &postgres.Observation{}, 7*time.Second
 	s := &serverRun{settings: func() *Settings { return set }, seen: func() *postgres.Observation { return o }}
 	if got := s.StopPatience(); got != time.Minute {
@@ -34,8 +34,8 @@ func TestACleanShutdownMayTakeAsLongAsPgCtlTimeoutSays(t *testing.T) {
 	}
 }
 
-// A script that fails before a promotion has refused it, and another member is to lead.
-func TestAScriptMayRefuseAPromotion(t *testing.T) {
+// A failed pre_promote refuses the promotion, so that another member can be promoted.
+func TestBeforePromotion_ScriptCanRefuse(t *testing.T) {
 	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 	set := &Settings{}
 	s := &serverRun{
@@ -51,15 +51,15 @@ func TestAScriptMayRefuseAPromotion(t *testing.T) {
 	}
 }
 
-// A copy does not help against another cluster's timeline in the archive, and would be made again and again.
-func TestATimelineOfAnotherClusterIsNoFaultOfTheData(t *testing.T) {
+// Cloning does not fix another cluster's timeline in the archive, and would be repeated forever.
+func TestForeignTimeline_IsEnvironmentFailure(t *testing.T) {
 	v := &election.View{}
 	v.Store.Cluster.Leader = election.Leader{Present: true, Name: "a"}
 	v.Store.Cluster.Members = []election.Member{{Name: "a", Timeline: 4}}
 	s := &serverRun{known: func() *election.View { return v }}
 	for text, want := range map[string]bool{
 		"FATAL:  requested timeline 5 is not a child of this server's history": true,
-		"FATAL:  requested timeline 4 is not a child of this server's history": false, // this server's data have parted
+		"FATAL:  requested timeline 4 is not a child of this server's history": false, // the local data has diverged
 		"FATAL:  could not locate a valid checkpoint record":                   false,
 	} {
 		var c classified
@@ -69,7 +69,7 @@ func TestATimelineOfAnotherClusterIsNoFaultOfTheData(t *testing.T) {
 	}
 }
 
-func TestTheSettingsOfEachStartAreRememberedOnce(t *testing.T) {
+func TestStartedWork_SavesEachStartOnce(t *testing.T) {
 	s := &lastStart{Tracker: agenttest.Tracker()}
 	if s.startedWork(nil) != nil {
 		t.Error("due before any start")
@@ -79,7 +79,7 @@ func TestTheSettingsOfEachStartAreRememberedOnce(t *testing.T) {
 	if err := s.startedWork(nil)(t.Context()); err != nil || s.startedWork(nil) == nil {
 		t.Fatalf("the second start is forgotten: %v", err)
 	}
-	s.write = func() error { return errBroken } // by a later try the files may have settings with which no server has started
+	s.write = func() error { return errBroken } // do not retry: the files may by then have untested settings
 	if err := s.startedWork(nil)(t.Context()); !errors.Is(err, errBroken) || s.startedWork(nil) != nil {
 		t.Errorf("%v, due again: %t", err, s.startedWork(nil) != nil)
 	}

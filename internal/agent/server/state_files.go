@@ -18,22 +18,22 @@ import (
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
-// What the agent keeps in its state directory.
+// Files in the state directory.
 const (
 	upstreamFile = "upstream.json"
 	membersFile  = "members.json"
-	storeFile    = "store.json" // the id of the etcd that was used last
+	storeFile    = "store.json" // ID of the last etcd cluster used
 	dynamicFile  = "dynamic.json"
-	epochFile    = "reign.json"
+	epochFile    = "leader_epoch.json"
 	// patroniDynamicFile is Patroni's, in the data directory (row C-011).
 	patroniDynamicFile = "patroni.dynamic.json"
-	// slotUsersFile has the members that have replication slots.
+	// slotUsersFile lists the members that have replication slots.
 	slotUsersFile = "slot_users.json"
-	// slotsMadeFile has the slots here that were made because the configuration asked for them.
+	// createdSlotsFile lists the permanent slots created here.
 	slotsMadeFile = "permanent_slots.json"
 )
 
-// loadState reads one of those files; anything unreadable is "not known".
+// loadState reads a state file. It returns the zero value if the file cannot be read.
 func loadState[T any](stateDir, name string) (known T) {
 	b, err := os.ReadFile(filepath.Join(stateDir, name))
 	if err != nil || json.Unmarshal(b, &known) != nil {
@@ -43,15 +43,15 @@ func loadState[T any](stateDir, name string) (known T) {
 	return known
 }
 
-// KnownStore is the id of the etcd cluster that an agent with this state directory used last; zero: not known.
+// KnownStore returns the ID of the etcd cluster last used with this state directory, or zero.
 func KnownStore(stateDir string) uint64 { return loadState[uint64](stateDir, storeFile) }
 
-// StateKeeper writes a file of the state directory durably (internal/postgres).
+// StateKeeper writes a file in the state directory durably.
 type StateKeeper interface {
 	SaveState(name string, content []byte) error
 }
 
-// saveState writes what loadState reads.
+// saveState writes a state file.
 func saveState(pg StateKeeper, name string, known any) error {
 	b, err := json.Marshal(known)
 	if err != nil {
@@ -60,27 +60,27 @@ func saveState(pg StateKeeper, name string, known any) error {
 	return pg.SaveState(name, b)
 }
 
-// keptDynamic is the dynamic configuration that counted last, here or for the Patroni before; empty: not known. Without it
-// a document that cannot be read would switch synchronous replication off at the next restart of the agent.
+// cachedDynamic returns the last dynamic configuration used by pgha or Patroni on this host, or nil. Without it, an
+// invalid /config would turn synchronous replication off when the agent restarts.
 func keptDynamic(o postgres.Options) json.RawMessage {
 	if raw := loadState[json.RawMessage](o.StateDir, dynamicFile); len(raw) > 0 {
 		return raw
 	}
 	if KnownStore(o.StateDir) != 0 {
-		return nil // Patroni's file is from before the first agent, and somebody has removed ours
+		return nil // ours was removed deliberately, and Patroni's file is older
 	}
 	return loadState[json.RawMessage](o.DataDir, patroniDynamicFile)
 }
 
-// kept is what the state directory has for the next life.
+// savedState mirrors the state files.
 type kept struct {
 	config  json.RawMessage
-	store   uint64 // the id of the etcd
+	store   uint64 // etcd cluster ID
 	epoch   election.LeaderEpoch
 	members []string // see election.Local.Members
 }
 
-// keptLeaderEpoch is the newest leader epoch that an agent with this state directory saw, and under which keys.
+// savedLeaderEpoch is the newest leader epoch seen with this state directory, and its key prefix.
 type keptLeaderEpoch struct {
 	Path        string               `json:"path"`
 	LeaderEpoch election.LeaderEpoch `json:"leader_epoch"`
@@ -88,16 +88,16 @@ type keptLeaderEpoch struct {
 
 func epochPath(c *config.Config) string { return c.Namespace + "/" + c.Scope }
 
-// recallLeaderEpoch has the first look at the store compared with what the life before saw.
+// loadLeaderEpoch restores the saved epoch, so that the first snapshot of the store is checked for a rollback.
 func (f *Facts) recallLeaderEpoch(stateDir string, c *config.Config) {
 	if kept := loadState[keptLeaderEpoch](stateDir, epochFile); kept.Path == epochPath(c) {
 		f.kept.epoch, f.Known.Cluster.LeaderEpoch, f.Known.Revision = kept.LeaderEpoch, kept.LeaderEpoch, kept.LeaderEpoch.ModRevision
 	}
 }
 
-// unsavedState writes what changed of that which the next life of the agent must know: the configuration that counts; which etcd this is, for another
-// one must not be taken for it; the newest leader epoch; and which others have data while somebody leads, for if the store is lost one day, one of them
-// may have led after this member.
+// unsavedState saves the changed state that the next agent process needs: the dynamic configuration, the etcd cluster
+// ID, the newest leader epoch, and the other members that have data. If the store is lost, one of those members may
+// have been leader after this one.
 func (s *Server) unsavedState(v *election.View) task.Work {
 	type file struct {
 		name  string
@@ -131,7 +131,7 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 			if err := saveState(s.pg, f.name, f.known); err != nil {
 				return err
 			}
-			if f.name == dynamicFile { // else a backup that is restored years later brings the settings of this day
+			if f.name == dynamicFile { // otherwise restoring a backup would bring back these settings
 				_ = os.Remove(filepath.Join(s.pg.Options().DataDir, patroniDynamicFile))
 			}
 			s.facts.With(f.saved)
@@ -140,20 +140,22 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 	}
 }
 
-// loadFreeze takes up a freeze that an earlier life of the agent began, before anything may write the
-// server's configuration (docs/safety.md, hole 2). Whether it voted is not known, so it counts as having.
+// loadFreeze restores a freeze by an earlier agent process. It must run before the server's configuration is written
+// (docs/concepts/safety.md, hazard 2). It assumes that the vote was sent.
 func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 	rec, err := pg.FreezeRecord()
 	if _, serr := os.Stat(filepath.Join(pg.Options().StateDir, "data_id.json")); serr == nil {
-		// The state directory is that of the life before, so a record of a freeze would be here.
+		// The state directory survived, so any freeze record would be present.
 		f.NoVote = true
 	}
 	switch {
 	case err != nil:
-		log.Error("freeze record cannot be read, the server stays frozen", zap.Error(err))
+		log.Error("could not read the freeze record in the state directory; the standby stays disconnected from the "+
+			"primary as a precaution", zap.Error(err))
 		f.Freeze = election.Freeze{Recorded: true, VoteSent: true, RestoreOff: true, Since: f.Clock()}
 	case rec != nil:
-		log.Warn("this member froze its server and may have voted", zap.String("against", rec.Leader),
+		log.Warn("this standby had stopped streaming to vote in a failover before the agent restarted; it stays "+
+			"frozen until that is resolved", zap.String("against", rec.Leader),
 			zap.Int64("leader_revision", rec.LeaderRevision), zap.Uint64("epoch", rec.Epoch))
 		since := rec.Since
 		if since == 0 {
@@ -166,11 +168,12 @@ func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 // Restore applies c and loads what the previous agent process saved in the state directory. Call it before Run.
 func (s *Server) Restore(c *config.Config) {
 	f, stateDir := s.facts, s.pg.Options().StateDir
-	if held, err := s.pg.Data.State(); err == nil && held == datadir.Cluster { // else it was another cluster's
+	// otherwise the saved state belongs to another cluster
+	if held, err := s.pg.Data.State(); err == nil && held == datadir.Cluster {
 		f.RawConfig = keptDynamic(s.pg.Options())
-		f.kept.config = loadState[json.RawMessage](stateDir, dynamicFile) // a Patroni's is yet to be kept as ours
+		f.kept.config = loadState[json.RawMessage](stateDir, dynamicFile) // Patroni's file has yet to be saved as ours
 		if len(loadState[json.RawMessage](s.pg.Options().DataDir, patroniDynamicFile)) > 0 {
-			f.kept.config = nil // and to be removed then
+			f.kept.config = nil // force a save, which removes Patroni's file
 		}
 	}
 	f.SetConfig(c, firstDynamic(c, f.RawConfig))
@@ -181,10 +184,11 @@ func (s *Server) Restore(c *config.Config) {
 	f.kept.store = KnownStore(stateDir)
 	f.recallLeaderEpoch(stateDir, c)
 	if len(f.RawConfig) > 0 || f.Dynamic.StandbyCluster == nil {
-		// Whoever makes a standby cluster of this data removes the configuration that is kept here: nobody of the former cluster is waited for.
+		// To convert this data to a standby cluster, the operator removes the cached configuration. Members of the
+		// former cluster are then not waited for.
 		f.kept.members = loadState[[]string](stateDir, membersFile)
 	}
-	// The agent before may have died between writing the files and having the server read them.
+	// The previous agent may have died between writing the files and reloading the server.
 	f.Unread = true
 	f.loadFreeze(s.pg, s.Log)
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// The next life of an agent must know the configuration that counts, which etcd this is, and who else has data. An idle cluster writes nothing.
-func TestWhatTheNextLifeMustKnowIsWrittenOnce(t *testing.T) {
+// The next agent process needs the dynamic configuration, the etcd cluster ID and the members with data. An idle
+// cluster writes nothing.
+func TestUnsavedState_WritesOnlyChanges(t *testing.T) {
 	pg, dir := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 	state := filepath.Join(dir, "data.pgha")
 	s := &Server{pg: pg, facts: newFacts()}
@@ -38,25 +39,25 @@ func TestWhatTheNextLifeMustKnowIsWrittenOnce(t *testing.T) {
 	save("nothing is on disk", true)
 	save("nothing changed", false)
 	if got := KnownStore(state); got != 5 {
-		t.Errorf("the next life takes etcd %d for its own", got)
+		t.Errorf("saved etcd cluster ID %d", got)
 	}
 	if got := keptDynamic(pg.Options()); string(got) != `{"ttl":25}` {
-		t.Errorf("the next life goes by %s", got)
+		t.Errorf("cached configuration %s", got)
 	}
-	// Who removes it means the configuration of the file, and not what a Patroni had before the first agent.
+	// Removing the cached file selects bootstrap.dcs, not Patroni's older file.
 	o := pg.Options()
 	if err := errors.Join(os.MkdirAll(o.DataDir, 0o700), os.WriteFile(filepath.Join(o.DataDir, patroniDynamicFile), []byte(`{"ttl":30}`), 0o600), os.Remove(filepath.Join(state, dynamicFile))); err != nil {
 		t.Fatal(err)
 	}
 	if got := keptDynamic(o); got != nil {
-		t.Errorf("without it the next life goes by %s", got)
+		t.Errorf("after removal, cached configuration %s", got)
 	}
 	o.StateDir = t.TempDir()
 	if got := keptDynamic(o); string(got) != `{"ttl":30}` {
-		t.Errorf("the first agent after a Patroni goes by %s", got)
+		t.Errorf("first agent after Patroni: cached configuration %s", got)
 	}
 	if got, want := loadState[[]string](state, membersFile), election.HoldersOfData(*c, "a"); !slices.Equal(got, want) || len(want) == 0 {
-		t.Errorf("the next life knows that %q have data, want %q", got, want)
+		t.Errorf("saved members %q, want %q", got, want)
 	}
 	c.ClusterID = 6
 	save("another etcd", true)

@@ -18,31 +18,32 @@ import (
 )
 
 const (
-	// guestPatience is how long a shutdown may wait for receivers of log that are no members.
+	// externalReceiverTimeout is how long a shutdown waits for WAL receivers that are not members.
 	guestPatience = 500 * time.Millisecond
-	// remotePatience is that where one of them is the cluster to which this one steps down, which must have everything.
+	// remoteReceiverTimeout applies instead during a demotion to a standby cluster, because the remote cluster must
+	// receive all WAL.
 	remotePatience = 10 * time.Second
 )
 
-// serverStop shuts the own server down, and ends those of its processes that would wait for too long.
+// serverStop shuts down the local server and terminates processes that would delay it.
 type serverStop struct {
 	*agentproblem.Tracker
 	pg     processes
 	fencer runFencer
 	known  func() *election.View
-	// seen is the server at the last look, guests are those who receive log from it and are no members.
+	// lastObservation returns the last observation. externalSenders returns the WAL senders that serve non-members.
 	seen   func() *postgres.Observation
 	guests func([]postgres.WalSender) []int
 
-	left atomic.Pointer[leftStreams] // of a shutdown under way
-	// connecting is the walreceiver that had no connection at the last look.
+	left atomic.Pointer[leftStreams] // of the shutdown in progress
+	// connecting is the WAL receiver that was still connecting at the last check.
 	connecting struct {
 		pid   int
 		since election.Instant
 	}
 }
 
-// processes are those of the server (internal/postgres).
+// processes is the part of postgres.Server that inspects and terminates its processes.
 type processes interface {
 	Observe(ctx context.Context) (postgres.Observation, error)
 	Stopping() bool
@@ -50,13 +51,13 @@ type processes interface {
 	EndBackend(postmaster, pid int) (ended bool, err error)
 }
 
-// StopCleanly asks the server for a clean shutdown. PostgreSQL writes the last checkpoint only when every walsender has got rid of
-// what it has to send: one archive host that hangs, or a subscriber that is far behind, keeps the cluster without a primary for
-// wal_sender_timeout, a minute, or as long as it likes. The members' streams end by themselves; the others' are ended after a moment,
-// and begin anew elsewhere.
+// StopCleanly requests a fast shutdown. PostgreSQL writes the shutdown checkpoint only after every WAL sender has
+// caught up, so a hung archive host or a lagging subscriber could leave the cluster without a primary for
+// wal_sender_timeout or longer. Senders for non-members are therefore terminated after a short delay; their clients
+// reconnect elsewhere.
 func (s *serverStop) StopCleanly(ctx context.Context) error {
 	octx, cancel := context.WithTimeout(ctx, guestPatience)
-	now, _ := s.pg.Observe(octx) // one may have come since the last look; without an answer that look counts
+	now, _ := s.pg.Observe(octx) // one may have connected since the last observation, which is the fallback
 	cancel()
 	guests := s.guests(now.Replication)
 	postmaster, _, _ := s.fencer.Server()
@@ -72,14 +73,14 @@ func (s *serverStop) StopCleanly(ctx context.Context) error {
 	return nil
 }
 
-// leftStreams are those for which a shutdown may not wait for longer than a moment.
+// pendingSenders are the WAL senders that a shutdown waits for only briefly.
 type leftStreams struct {
 	postmaster int
 	pids       []int
 	patience   time.Duration
 }
 
-// streamsWork ends them.
+// streamsWork terminates the pending senders.
 func (s *serverStop) streamsWork(*election.View) task.Work {
 	left := s.left.Load()
 	if left == nil {
@@ -87,7 +88,7 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 	}
 	return func(ctx context.Context) error {
 		defer s.left.CompareAndSwap(left, nil)
-		shutsDown := func() bool { // and is not another server by now, whose shutdown would find nobody
+		shutsDown := func() bool { // false once another postmaster is running
 			postmaster, _, _ := s.fencer.Server()
 			return postmaster == left.postmaster
 		}
@@ -98,7 +99,7 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 					return err
 				}
 				if ended {
-					s.Log.Info("the shutdown waited for a receiver of WAL that is no member: its stream was ended", zap.Int("pid", pid))
+					s.Log.Info("terminated the WAL sender of a non-member that delayed the shutdown", zap.Int("pid", pid))
 				}
 			}
 		}
@@ -106,31 +107,32 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 	}
 }
 
-// endSmartStop ends a shutdown that waits for clients, which a plain kill of the postmaster begins. New ones are refused meanwhile, and one client is
-// this agent.
+// endSmartStop turns a smart shutdown, which a plain kill of the postmaster starts, into a fast one. A smart shutdown
+// refuses new connections and would wait forever for the agent's own session.
 func (s *serverStop) endSmartStop(ctx context.Context) error {
 	if !s.pg.Stopping() {
 		return nil
 	}
-	s.ReportEvent("server.told_to_stop", problem.New(problem.PostgresControlledExternally,
+	s.ReportEvent("server.stopped_externally", problem.New(problem.PostgresControlledExternally,
 		"a smart shutdown was requested outside pgha, so PostgreSQL refuses new connections; the "+
 			"agent changed it to a fast shutdown").
 		WithRemedy("use pghactl restart, or run pghactl pause before you stop PostgreSQL manually"))
 	return s.fencer.Stop(ctx, fencer.Fast)
 }
 
-// StopHangs says that a standby's shutdown waits for a walreceiver that looks up the name of its source, and hears nothing
-// until the resolver gives up: half a minute where no name server answers. It has received nothing that could be lost.
+// StopHangs reports whether a standby's shutdown waits for a WAL receiver that is blocked in a DNS lookup, which can
+// take 30 seconds. That receiver has received nothing that could be lost.
 func (s *serverStop) StopHangs() bool {
 	pid, _, _ := s.fencer.Server()
 	return s.seen().WalReceiver == nil && s.pg.ReceiverConnects(pid) != 0
 }
 
-// connectMost is how long a walreceiver may take for a connection to one host. PostgreSQL sets it no limit, and where an answer got lost it waits for
-// two hours. The kernel gives a silent host up after little more than two minutes, and the next one has its turn then.
+// receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and waits
+// two hours after a lost packet. The kernel abandons an unreachable host after about two minutes, and libpq then tries
+// the next one.
 const connectMost = 150 * time.Second
 
-// endHungReceiver ends one that takes longer. PostgreSQL starts another.
+// endHungReceiver terminates a WAL receiver that exceeds receiverConnectTimeout. PostgreSQL starts a new one.
 func (s *serverStop) endHungReceiver(context.Context) error {
 	postmaster, _, _ := s.fencer.Server()
 	pid := 0
@@ -146,7 +148,7 @@ func (s *serverStop) endHungReceiver(context.Context) error {
 	if now-s.connecting.since < time.Duration(hosts)*connectMost {
 		return nil
 	}
-	s.Log.Warn("the walreceiver has been connecting for too long, and is ended: PostgreSQL starts another", zap.Int("pid", pid))
+	s.Log.Warn("terminating a WAL receiver that timed out connecting to its upstream; PostgreSQL starts a new one", zap.Int("pid", pid))
 	_, err := s.pg.EndBackend(postmaster, pid)
 	return err
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// nextServer is a fencer whose server was started again.
+// nextServer is a fencer whose server has been restarted.
 type nextServer struct{ runFencer }
 
 func (nextServer) Server() (postmaster int, dying, known bool) { return 8, false, true }
 
-// What ends the streams of a shutdown must be free for the next one: a leader that led again soon was down for most of a minute.
-func TestTheStreamsOfAShutdownAreLeftWithItsServer(t *testing.T) {
+// Regression: the task kept running for the previous shutdown, which delayed the next one by most of a minute.
+func TestStreamsWork_EndsWithItsPostmaster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &serverStop{fencer: nextServer{}}
 		s.left.Store(&leftStreams{postmaster: 7, patience: guestPatience})
@@ -32,18 +32,18 @@ func TestTheStreamsOfAShutdownAreLeftWithItsServer(t *testing.T) {
 	})
 }
 
-// stopped is the server of postmaster 7 with its fencer, and the part of the agent that stops it. Member b may stream from it.
+// stopped is a fake server with postmaster 7, its fencer, and the serverStop under test. Member b may stream from it.
 type stopped struct {
 	runFencer
 	agenttest.Calls
 	part  *serverStop
 	facts Facts
 	view  election.View
-	// senders are those of this moment. A server that is busy does not tell of them.
+	// senders are the current WAL senders. A busy server does not return them.
 	senders        []postgres.WalSender
 	busy, stopping bool
 	postmaster     int
-	receiver       int // the one that connects
+	receiver       int // PID of a connecting WAL receiver
 	refusal        error
 	begun          time.Time
 }
@@ -75,14 +75,14 @@ func (s *stopped) Observe(ctx context.Context) (postgres.Observation, error) {
 	return postgres.Observation{Replication: s.senders}, nil
 }
 
-// EndBackend ends the last process that a shutdown waits for.
+// TerminateBackend terminates the last process that the shutdown waits for.
 func (s *stopped) EndBackend(postmaster, pid int) (bool, error) {
 	s.Record("end %d of %d at %s", pid, postmaster, time.Since(s.begun))
 	s.postmaster = 0
 	return true, nil
 }
 
-func TestAShutdownWaitsForMembersButNotForOtherReceivers(t *testing.T) {
+func TestStopCleanly_TerminatesOnlyExternalSenders(t *testing.T) {
 	members := []postgres.WalSender{{PID: 11, ApplicationName: "b"}}
 	all := []postgres.WalSender{members[0], {PID: 12, ApplicationName: "pg_receivewal"}}
 	for name, r := range map[string]struct {
@@ -92,13 +92,13 @@ func TestAShutdownWaitsForMembersButNotForOtherReceivers(t *testing.T) {
 		refusal     error
 		did         string
 	}{
-		"only members receive":             {before: members, now: members, did: "stop at 0s"},
-		"another receives":                 {before: all, now: all, did: "stop at 0s, end 12 of 7 at 500ms"},
-		"another came after the last look": {before: members, now: all, did: "stop at 0s, end 12 of 7 at 500ms"},
-		"another left after the last look": {before: all, now: members, did: "stop at 0s"},
-		"the server is too busy to say":    {before: all, busy: true, did: "stop at 500ms, end 12 of 7 at 1s"},
-		"the remote cluster is to lead":    {now: all, to: election.RemoteCluster, did: "stop at 0s, end 12 of 7 at 10s"},
-		"the fencer does not stop it":      {now: all, refusal: errBroken, did: "stop at 0s"},
+		"only members":                            {before: members, now: members, did: "stop at 0s"},
+		"external receiver":                       {before: all, now: all, did: "stop at 0s, end 12 of 7 at 500ms"},
+		"connected after the last observation":    {before: members, now: all, did: "stop at 0s, end 12 of 7 at 500ms"},
+		"disconnected after the last observation": {before: all, now: members, did: "stop at 0s"},
+		"server too busy to respond":              {before: all, busy: true, did: "stop at 500ms, end 12 of 7 at 1s"},
+		"demotion to a standby cluster":           {now: all, to: election.RemoteCluster, did: "stop at 0s, end 12 of 7 at 10s"},
+		"fencer refuses the stop":                 {now: all, refusal: errBroken, did: "stop at 0s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := toBeStopped()
@@ -114,20 +114,20 @@ func TestAShutdownWaitsForMembersButNotForOtherReceivers(t *testing.T) {
 	}
 }
 
-func TestOnlyAShutdownThatWaitsForClientsIsEnded(t *testing.T) {
+func TestEndSmartStop_OnlyDuringShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := toBeStopped()
 		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "" || agenttest.Problems(s.part.Tracker) != "" {
-			t.Errorf("a server that runs is stopped: %v", err)
+			t.Errorf("a running server was stopped: %v", err)
 		}
 		s.stopping = true
-		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "stop at 0s" || agenttest.FirstRule(s.part.Tracker) != "server.told_to_stop" {
-			t.Errorf("%v, told %q", err, agenttest.FirstRule(s.part.Tracker))
+		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "stop at 0s" || agenttest.FirstRule(s.part.Tracker) != "server.stopped_externally" {
+			t.Errorf("error %v, event %q", err, agenttest.FirstRule(s.part.Tracker))
 		}
 	})
 }
 
-func TestAReceiverIsEndedWhenEachHostHasHadItsTime(t *testing.T) {
+func TestEndHungReceiver_TimeoutPerHost(t *testing.T) {
 	for name, r := range map[string]struct {
 		after100s func(*stopped)
 		did       string
@@ -136,7 +136,7 @@ func TestAReceiverIsEndedWhenEachHostHasHadItsTime(t *testing.T) {
 		"it has two hosts":    {func(s *stopped) { s.view.Local.UpstreamConnURL = "postgres://b,c/" }, "end 11 of 7 at 5m0s"},
 		"another one hangs":   {func(s *stopped) { s.receiver = 12 }, "end 12 of 7 at 4m10s"},
 		"it has a connection": {func(s *stopped) { s.facts.Observation.WalReceiver = new(postgres.WalReceiver) }, ""},
-		"it has given up":     {func(s *stopped) { s.receiver = 0 }, ""},
+		"it has exited":       {func(s *stopped) { s.receiver = 0 }, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := toBeStopped()

@@ -14,21 +14,21 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// serverSync is synchronous_standby_names of the own server: for whom its commits wait.
+// serverSync manages synchronous_standby_names of the local server.
 type serverSync struct {
 	*agentproblem.Tracker
 	pg     syncSetter
 	reload func(context.Context) error
-	// seen is the server at the last look, answers says that it gave an answer then.
+	// lastObservation returns the last observation, and responds reports whether it succeeded.
 	seen    func() *postgres.Observation
 	answers func() bool
 
 	mu sync.Mutex
-	// prepared is the life of the standby that is known to have loaded a setting that is not empty.
+	// prepared is the incarnation of the standby that is known to have loaded a non-empty setting.
 	prepared postgres.Life
 }
 
-// syncSetter reads and changes the setting itself (internal/postgres).
+// syncSetter is the part of postgres.Server that reads and changes the setting.
 type syncSetter interface {
 	SyncNow(o postgres.Observation) (election.LocalSync, error)
 	SetSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.SyncResult, error)
@@ -52,7 +52,8 @@ func (s *serverSync) Preloaded(life postgres.Life) bool {
 	return s.prepared == life
 }
 
-// commitsWait says that of the present one: from one such setting to another there is no moment in which commits wait for nobody.
+// commitsWait reports whether the current incarnation is preloaded. A change between two non-empty settings has no
+// moment in which commits do not wait.
 func (s *serverSync) commitsWait() bool {
 	life := s.seen().Life()
 	return life.Checkpointer != 0 && s.answers() && s.Preloaded(life)
@@ -70,25 +71,25 @@ func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting,
 	}
 	life, err := s.pg.LoadSync(ctx, setting, s.reload)
 	if done = err == nil && s.Preloaded(life); !done {
-		s.Log.Info("checks the synchronous standbys in a new session", zap.Error(err))
+		s.Log.Info("verifying synchronous_standby_names in a new session", zap.Error(err))
 	}
 	return done, nil
 }
 
-// spec says what becomes of synchronous_standby_names when the files are written. In the synchronous
-// modes only SetSync changes it, but for a primary whose configuration has lost it.
+// spec determines synchronous_standby_names for a rewrite of the files. In the synchronous modes only SetSync changes
+// it, unless a primary's files have lost it.
 func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigSpec) error {
 	published := v.Store.Cluster.Sync
 	if !member.Managed(v.Policy.Sync.Mode, published) || v.Store.Cluster.Initialize.State != election.BootstrapDone {
-		// What a standby had loaded for a promotion (Preload) may go with the files.
+		// The rewrite may remove a preloaded setting.
 		s.SetPreloaded(postgres.Life{})
-		return nil // in a directory that was just made there is nothing to keep
+		return nil // a new directory has no setting to keep
 	}
 	spec.KeepSync = true
 	if standby {
 		return nil
 	}
-	has, _ := s.pg.SyncNow(postgres.Observation{}) // what cannot be read is lost
+	has, _ := s.pg.SyncNow(postgres.Observation{}) // an unreadable setting counts as lost
 	want := election.MustStartWith(v, has.Setting)
 	if want.Wait == 0 {
 		return nil
@@ -97,12 +98,13 @@ func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigS
 	if err != nil {
 		return err
 	}
-	s.Log.Warn("synchronous_standby_names is missing in the configuration files; the server starts with the published standbys", zap.Stringer("setting", want))
+	s.Log.Warn("synchronous_standby_names is missing from the configuration files; restoring it from the sync key "+
+		"in etcd", zap.Stringer("setting", want))
 	spec.KeepSync, spec.SyncNames = false, &text
 	return nil
 }
 
-// ReportBlockedCommits says that strict mode lets nobody write.
+// ReportBlockedCommits reports a problem while strict mode blocks all commits.
 func (s *serverSync) ReportBlockedCommits(v *election.View) {
 	if !election.CommitsWait(*v) {
 		s.SetProblems("strict mode")

@@ -28,13 +28,13 @@ func TestCommitsWait_OnlyInPreloadedRunThatResponds(t *testing.T) {
 	check("after a restart", false)
 }
 
-// syncServer is a server of a synchronous cluster, and the part of the agent that sets for whom its commits wait.
+// syncServer is a fake server in a synchronous cluster, with the serverSync under test.
 type syncServer struct {
 	syncSetter
 	agenttest.Calls
 	part *serverSync
 	seen postgres.Observation
-	// loadedBy, result, proven and failure are what the server answers.
+	// loadedBy, result, proven and failure are the values that the fake returns.
 	loadedBy postgres.Life
 	result   postgres.SyncResult
 	proven   bool
@@ -68,8 +68,8 @@ func (s *syncServer) AdmitProven(context.Context, postgres.Observation, postgres
 	return []string{"b"}, s.failure
 }
 
-// Otherwise the first commits of the new primary could wait for nobody.
-func TestAPromotionSkipsTheProofOnlyInAServerThatWasPrepared(t *testing.T) {
+// Otherwise the new primary's first commits might not wait for any standby.
+func TestLoadSync_SkipsProofOnlyIfPreloaded(t *testing.T) {
 	const loads = "doubt [c], load [b]"
 	for name, r := range map[string]struct {
 		change func(*syncServer, *election.SyncSetting)

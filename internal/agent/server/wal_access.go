@@ -8,22 +8,22 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// ownLog says who may receive the log of the own server: nobody, while it may have what the leader lacks.
+// walAccess blocks replication connections while the local WAL may have diverged from the leader's.
 type ownLog struct {
 	pg logKeeper
-	// write has nobody else write the server's files meanwhile, reload has the server read them.
+	// write serializes changes to the server's files. reload makes the server read them.
 	write  func(func() error) error
 	reload func(context.Context) error
-	kept   atomic.Bool // nobody receives it
+	kept   atomic.Bool // replication connections are blocked
 }
 
-// logKeeper keeps the log from others by pg_hba.conf (internal/postgres).
+// walWithholder is the part of postgres.Server that blocks replication connections in pg_hba.conf.
 type logKeeper interface {
 	KeepLog(keep bool) (changed bool, err error)
 	KeepsLog() bool
 }
 
-// keep has the server that is started next, or runs, give its log to nobody, or to whoever may have it.
+// withhold blocks or allows replication connections from the next start or reload.
 func (l *ownLog) keep(keep bool) (changed bool, err error) {
 	err = l.write(func() (err error) {
 		changed, err = l.pg.KeepLog(keep)
@@ -33,7 +33,7 @@ func (l *ownLog) keep(keep bool) (changed bool, err error) {
 	return changed, err
 }
 
-// lend ends it, in a server that runs: it leads now, or follows who does.
+// allow unblocks replication connections on a running server that is now the leader or follows it.
 func (l *ownLog) lend(ctx context.Context) error {
 	if !l.kept.Load() {
 		return nil
@@ -45,7 +45,7 @@ func (l *ownLog) lend(ctx context.Context) error {
 	return err
 }
 
-// work lends the log as soon as the server may give it to others.
+// work unblocks replication connections as soon as that is safe.
 func (l *ownLog) work(v *election.View) task.Work {
 	if !l.kept.Load() || v.Local.Server != election.ServerRunning || !v.Local.Streaming && v.Local.Role != election.RolePrimary {
 		return nil

@@ -15,28 +15,32 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// strangerAge is how long a sender must have been seen before it is called a stranger: slots and senders are not read at one moment.
+// unknownSenderAge is how long a sender must have been observed before it is reported, because slots and senders are
+// not read atomically.
 const strangerAge = 50 * time.Millisecond
 
-// senders tell from one look to the next whose the streams from the own primary are. A name proves nothing.
+// senders tracks which member each WAL sender of the primary serves. application_name alone is no proof.
 type senders struct {
-	owner map[int]string           // by process: the member whose stream it is known to be
-	seen  map[int]election.Instant // the others that have a member's name: since when
-	told  map[string]string        // by member: the receiver that its agent had told of when a stream was last taken for its own
-	// apart are the members that the setting is to name by names of their own; nil: not looked at yet. named are those that it does.
+	owner map[int]string           // by PID: the member that the sender is proven to serve
+	seen  map[int]election.Instant // by PID: when an unproven sender with a member's name was first observed
+	// by member: the receiver PID that its agent had published when a sender was last attributed to it
+	told map[string]string
+	// uniqueNames holds the members that the setting must list by their unique names, or nil before the first
+	// observation. named holds those that it does.
 	apart map[string]string
 	named string
 }
 
-// stranger is a sender that has a member's name.
+// unknownSender is an unproven WAL sender that uses a member's name.
 type stranger struct {
 	member string
 	postgres.WalSender
 }
 
-// judge marks the senders that have a member's name and are not known to be its own, and returns them once they have been there for a
-// moment. A member's is who uses its slot, or has the name that only it has. One that uses no slot is believed its agent's word, which
-// must be about this very stream: a stranger may come when the member has gone.
+// classify marks the senders that use a member's name without proof, and returns those that have existed for
+// unknownSenderAge. A sender is proven if it uses the member's slot or unique name. Without a slot, the member's agent
+// must have published a receiver that no earlier sender was matched to, because another client may connect after the
+// member has gone.
 func (s *senders) judge(o *postgres.Observation, members []election.Member, useSlots bool, now election.Instant) (strangers []stranger, unsure bool) {
 	owner, seen := map[int]string{}, map[int]election.Instant{}
 	for i := range o.Replication {
@@ -64,7 +68,8 @@ func (s *senders) judge(o *postgres.Observation, members []election.Member, useS
 	return strangers, unsure
 }
 
-// namedMember is the member of a name, which PostgreSQL compares without regard to case. One whose agent is gone is known by the setting.
+// namedMember returns the member with a name, ignoring case as PostgreSQL does. A member whose agent is gone is found
+// in the setting.
 func namedMember(members []election.Member, setting, name string) (election.Member, bool) {
 	same := func(n string) bool { return strings.EqualFold(n, name) }
 	if i := slices.IndexFunc(members, func(m election.Member) bool { return same(m.Name) }); i >= 0 {
@@ -116,7 +121,8 @@ func unknownStandbyProblems(strangers []stranger, apart map[string]string, manag
 	return out
 }
 
-// lookSenders sees to it that nobody confirms commits in a member's name. It marks the strangers in the observation.
+// observeSenders ensures that no other client confirms commits under a member's name. It marks unknown senders in o,
+// and returns the members that cannot be distinguished from one.
 func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, unsure bool) {
 	if o.Role != election.RolePrimary {
 		w.facts.With(func(f *Facts) { f.senders = senders{} })
@@ -135,7 +141,7 @@ func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, 
 			own[m.Name] = m.Stream.OwnName
 		}
 	})
-	if apart == nil { // the agent before may have seen strangers
+	if apart == nil { // the previous agent may have detected unknown senders
 		apart = w.pg.Apart()
 	}
 	for m := range apart {
@@ -145,7 +151,7 @@ func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, 
 	}
 	for _, s := range strangers {
 		switch {
-		case !managed || s.FlushLSN == 0: // PostgreSQL counts nobody who has never made anything durable
+		case !managed || s.FlushLSN == 0: // PostgreSQL ignores a standby that has never flushed WAL
 		case own[s.member] != "":
 			apart[s.member] = own[s.member]
 		case apart[s.member] == "" && !slices.Contains(cannotTell, s.member):
@@ -163,7 +169,8 @@ func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, 
 	return cannotTell, unsure
 }
 
-// Stream is what this member tells of its own stream, and as a leader of the names that it goes by.
+// Stream returns the published description of this member's stream, and on the leader the members that must use unique
+// names.
 func (f *Facts) Stream() election.Stream {
 	address := f.Config.PostgreSQL.ConnectAddress
 	s := election.Stream{OwnName: postgres.OwnName(f.Config.Name, address), Slot: f.Effective.UseSlots}
@@ -174,16 +181,16 @@ func (f *Facts) Stream() election.Stream {
 	case f.Local.Role != election.RolePrimary:
 	case f.Answering && f.Local.Sync.InForce:
 		s.Apart = f.senders.named
-	case f.Managed(): // the setting is in doubt for a moment: who took another name now would confirm nothing
+	case f.Managed(): // the setting is briefly unconfirmed; a member that changed its name now could not confirm commits
 		s.Apart = told.Stream.Apart
 	}
 	return s
 }
 
-// StreamName is the name under which this member streams from another; empty: its plain one.
+// StreamName returns the application_name for streaming from upstream, or "" for the member's plain name.
 func StreamName(c *config.Config, cluster *election.Cluster, upstream string) string {
 	if upstream == election.RemoteCluster {
-		return c.Scope + "/" + c.Name // which no member there can be called
+		return c.Scope + "/" + c.Name // cannot collide with a member of the remote cluster
 	}
 	m, ok := cluster.Member(upstream)
 	if !ok || upstream != cluster.Leader.Name || !slices.Contains(strings.Split(m.Stream.Apart, "\n"), c.Name) {
@@ -195,7 +202,8 @@ func StreamName(c *config.Config, cluster *election.Cluster, upstream string) st
 	return postgres.OwnName(c.Name, c.PostgreSQL.ConnectAddress)
 }
 
-// guests are those of the walsenders whose receiver is no member. If none are given, those of the server's last answer count: it may be too busy for another.
+// externalSenders returns the PIDs of the WAL senders that serve non-members. If senders is empty, it uses the last
+// successful observation, because the server may be too busy to respond.
 func (f *Facts) guests(senders []postgres.WalSender) (pids []int) {
 	f.Lock()
 	defer f.Unlock()

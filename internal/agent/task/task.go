@@ -49,7 +49,7 @@ type Stepper interface {
 	Once(s *member.Step, timeout time.Duration, do func(context.Context) error)
 	MayBegin(s *member.Step) bool
 	Last(s *member.Step) (begun election.Instant, failure string)
-	// Tended returns the member's own tasks.
+	// Tasks returns the member's own tasks.
 	Tended() []member.Tended
 }
 
@@ -106,8 +106,8 @@ func (r *Runner) within(scopeCtx context.Context, name string, do Work) Work {
 	}
 }
 
-// Recovering tells of a panic in work, and the agent goes on: what is kept in order here is not worth an outage. In any
-// other step a panic ends the agent, and the next one starts from what store, fencer and disk say.
+// Recovering wraps do so that a panic is reported as a problem, because no task is worth an outage. A panic anywhere
+// else ends the agent, and the next one recovers from the store, the fencer and the disk.
 func Recovering(t *agentproblem.Tracker, name string, do Work) Work {
 	return func(ctx context.Context) error {
 		defer func() {

@@ -40,8 +40,8 @@ type Runner struct {
 	// demoted is set if the next start is part of a demotion that has already been announced.
 	demoted bool
 	// lastRole is the role passed to the last callback, or "" if this agent has run none.
-	told   string
-	rights sync.Once // limits the NoNewPrivileges warning to one
+	lastRole string
+	warnOnce sync.Once // limits the NoNewPrivileges warning to one
 }
 
 // Event holds the arguments of a callback.
@@ -51,7 +51,7 @@ type Event struct{ Action, Role string }
 const ShutdownTimeout = 10 * time.Second
 
 // callbackTimeout limits one callback.
-const callbackTime = 10 * election.Minute
+const callbackTimeout = 10 * election.Minute
 
 // AfterJob runs the callbacks for a finished job (row H-213). It is called before the server is observed again.
 func (c *Runner) AfterJob(job election.Job, before election.Role, err error) {
@@ -70,8 +70,8 @@ func (c *Runner) AfterJob(job election.Job, before election.Role, err error) {
 func (c *Runner) after(kind election.JobKind, before, role string) (events []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.told == restapi.RoleStandbyLeader && before == restapi.RoleReplica {
-		before = c.told
+	if c.lastRole == restapi.RoleStandbyLeader && before == restapi.RoleReplica {
+		before = c.lastRole
 	}
 	stopped := c.stopped
 	c.stopped = false
@@ -80,14 +80,14 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 		switch {
 		case c.demoted:
 		// it crashed or was fenced
-		case role != restapi.RolePrimary && (c.told == restapi.RolePrimary || c.told == demotedRole):
+		case role != restapi.RolePrimary && (c.lastRole == restapi.RolePrimary || c.lastRole == demotedRole):
 			events = []Event{{"on_role_change", role}}
 		default:
 			events = []Event{{"on_start", role}}
 		}
 		c.demoted = false
 	case election.JobPromote:
-		if c.told == role {
+		if c.lastRole == role {
 			return nil // announced when the promotion began
 		}
 		events = []Event{{"on_role_change", role}}
@@ -107,7 +107,7 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 	case election.JobNone, election.JobBootstrap, election.JobRewind, election.JobCompare:
 		return nil
 	}
-	c.told = role
+	c.lastRole = role
 	return events
 }
 
@@ -123,7 +123,7 @@ func (c *Runner) ShutDown() []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
-	return []Event{{"on_stop", cmp.Or(c.told, restapi.RolePrimary)}}
+	return []Event{{"on_stop", cmp.Or(c.lastRole, restapi.RolePrimary)}}
 }
 
 // demotedRole is the role of a former leader whose server is down.
@@ -140,14 +140,14 @@ func (c *Runner) WithoutJob(v *election.View, p *election.Plan) []Event {
 	}
 	standbyRoles := []string{restapi.RoleStandbyLeader, restapi.RoleReplica}
 	switch now := v.Policy.PublishedRole(&v.Local, v.Own.Held()); {
-	case c.told == restapi.RolePrimary && v.Local.Server == election.ServerDown && (!v.Own.Held() || releasesLeader(p)):
-		c.told = demotedRole
-	case v.Local.Server == election.ServerRunning && now != c.told && slices.Contains(standbyRoles, now) && slices.Contains(standbyRoles, c.told):
-		c.told = now
+	case c.lastRole == restapi.RolePrimary && v.Local.Server == election.ServerDown && (!v.Own.Held() || releasesLeader(p)):
+		c.lastRole = demotedRole
+	case v.Local.Server == election.ServerRunning && now != c.lastRole && slices.Contains(standbyRoles, now) && slices.Contains(standbyRoles, c.lastRole):
+		c.lastRole = now
 	default:
 		return nil
 	}
-	return []Event{{"on_role_change", c.told}}
+	return []Event{{"on_role_change", c.lastRole}}
 }
 
 func releasesLeader(p *election.Plan) bool {
@@ -159,12 +159,12 @@ func (c *Runner) FoundRunning(v *election.View) []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l := v.Local
-	if c.told != "" || v.Job.Kind != election.JobNone || l.Server != election.ServerRunning || l.Role == election.RoleUnknown ||
+	if c.lastRole != "" || v.Job.Kind != election.JobNone || l.Server != election.ServerRunning || l.Role == election.RoleUnknown ||
 		l.Role == election.RolePrimary && !v.Own.Held() {
 		return nil
 	}
-	c.told = v.Policy.PublishedRole(&l, v.Own.Held())
-	return []Event{{"on_start", c.told}}
+	c.lastRole = v.Policy.PublishedRole(&l, v.Own.Held())
+	return []Event{{"on_start", c.lastRole}}
 }
 
 // CheckPrivileges warns once if scripts are configured and cannot use sudo, so that they do not first fail during a
@@ -174,7 +174,7 @@ func (c *Runner) CheckPrivileges(e config.EffectivePostgres) {
 	if on, err := unix.PrctlRetInt(unix.PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0); !scripts || err != nil || on == 0 {
 		return
 	}
-	c.rights.Do(func() {
+	c.warnOnce.Do(func() {
 		c.Log.Warn("callbacks cannot use sudo or other setuid programs because the service has NoNewPrivileges; if " +
 			"they need to, run `systemctl edit pgha-agent`, add [Service] and NoNewPrivileges=no, and restart the " +
 			"agent")
@@ -228,9 +228,9 @@ func (c *Runner) script(ctx context.Context, e Event) {
 	ended := c.ReportSlow("callbacks", agentproblem.StalledAfter, problem.New(problem.ScriptSlow,
 		"the callback %s has been running for more than %s, and delays later callbacks",
 		e.Action, agentproblem.Minutes(agentproblem.StalledAfter)).
-		WithRemedy("check the script; it is killed after %s", agentproblem.Minutes(callbackTime)).
-		WithField("timeout_seconds", callbackTime.Seconds()))
-	cctx, cancel := context.WithTimeout(ctx, callbackTime)
+		WithRemedy("check the script; it is killed after %s", agentproblem.Minutes(callbackTimeout)).
+		WithField("timeout_seconds", callbackTimeout.Seconds()))
+	cctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
 	err := c.Run(cctx, e.Action, command, e.Action, e.Role, c.Scope)
 	ended()

@@ -28,7 +28,7 @@ func TestAfter_RolesThroughLifecycle(t *testing.T) {
 		before   election.Role
 		want     string
 	}
-	for name, life := range map[string][]step{
+	for name, steps := range map[string][]step{
 		"a primary starts, restarts and stops": {
 			{election.JobBootstrap, false, election.RoleUnknown, "[]"},
 			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
@@ -54,7 +54,7 @@ func TestAfter_RolesThroughLifecycle(t *testing.T) {
 		},
 	} {
 		var c Runner
-		for i, s := range life {
+		for i, s := range steps {
 			role := r
 			if s.writable {
 				role = p
@@ -94,7 +94,7 @@ func TestFoundRunning(t *testing.T) {
 // The old primary must release a virtual IP address before the new one takes it.
 func TestShutDown_PrecedesRoleChange(t *testing.T) {
 	const p, r = "primary", "replica"
-	c := Runner{told: p}
+	c := Runner{lastRole: p}
 	for i, step := range []struct {
 		got  []Event
 		want string
@@ -125,10 +125,10 @@ func TestWithoutJob(t *testing.T) {
 	stopping := down
 	stopping.Stopping = true
 	for name, test := range map[string]struct {
-		told string
-		view election.View
-		act  election.Action
-		want string
+		lastRole string
+		view     election.View
+		act      election.Action
+		want     string
 	}{
 		"crashed and released the key":     {"primary", down, nil, "[{on_role_change demoted}]"},
 		"crashed and is releasing the key": {"primary", leads, election.ReleaseLeader{}, "[{on_role_change demoted}]"},
@@ -140,7 +140,7 @@ func TestWithoutJob(t *testing.T) {
 		"no longer standby leader":         {"standby_leader", standby, nil, "[{on_role_change replica}]"},
 		"no earlier callback":              {"", copies, nil, "[]"},
 	} {
-		c := Runner{told: test.told}
+		c := Runner{lastRole: test.lastRole}
 		plan := election.Plan{Actions: []election.Action{test.act}}
 		if got := fmt.Sprint(c.WithoutJob(&test.view, &plan)); got != test.want {
 			t.Errorf("%s: %s, want %s", name, got, test.want)

@@ -15,7 +15,7 @@ import (
 type Runtime struct {
 	// clock is the lease clock, CLOCK_BOOTTIME. It includes suspended time and cannot be set.
 	clock func() election.Instant
-	life  context.Context //nolint:containedctx // ends when the agent exits
+	ctx   context.Context //nolint:containedctx // ends when the agent exits
 	wg    *sync.WaitGroup
 }
 
@@ -39,7 +39,7 @@ func (w Runtime) Wall() time.Time { return time.Now() }
 func (w Runtime) Sleep(ctx context.Context, d time.Duration) bool { return Sleep(ctx, d) }
 
 // Context returns the context that ends when the agent exits.
-func (w Runtime) Life() context.Context { return w.life }
+func (w Runtime) Life() context.Context { return w.ctx }
 
 // KillFencer kills an unresponsive fencer.
 func (w Runtime) EndFencer(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) }
@@ -48,7 +48,7 @@ func (w Runtime) EndFencer(pid int) error { return syscall.Kill(pid, syscall.SIG
 func (w Runtime) NewLock() member.Lock { return new(sync.Mutex) }
 
 // NewSignal returns a wake-up signal.
-func (w Runtime) NewSignal() member.Signal { return make(bell, 1) }
+func (w Runtime) NewSignal() member.Signal { return make(wakeup, 1) }
 
 // WithTimeout returns a context that times out after d.
 func (w Runtime) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
@@ -66,7 +66,7 @@ func (w Runtime) Insist(ctx context.Context, d time.Duration) (context.Context, 
 
 // Go runs work in a goroutine and returns a function that cancels it.
 func (w Runtime) Go(work func(context.Context)) context.CancelFunc {
-	ctx, cancel := context.WithCancel(w.life)
+	ctx, cancel := context.WithCancel(w.ctx)
 	w.wg.Go(func() {
 		defer cancel()
 		work(ctx)
@@ -75,16 +75,16 @@ func (w Runtime) Go(work func(context.Context)) context.CancelFunc {
 }
 
 // wakeup holds at most one pending signal.
-type bell chan struct{}
+type wakeup chan struct{}
 
-func (b bell) Raise() {
+func (b wakeup) Raise() {
 	select {
 	case b <- struct{}{}:
 	default:
 	}
 }
 
-func (b bell) Wait(ctx context.Context, d time.Duration) bool {
+func (b wakeup) Wait(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

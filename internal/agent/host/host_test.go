@@ -19,20 +19,20 @@ func TestUninterruptible_KeepsDeadline(t *testing.T) {
 			"caller's deadline":   {time.Minute, time.Hour, time.Minute},
 			"the caller has none": {0, time.Minute, time.Minute},
 		} {
-			ctx, giveUp := context.WithCancel(t.Context())
+			ctx, cancelCaller := context.WithCancel(t.Context())
 			if c.callers != 0 {
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, c.callers)
 				defer cancel()
 			}
-			insists, done := w.Insist(ctx, c.own)
+			detached, done := w.Insist(ctx, c.own)
 			defer done()
-			giveUp()
-			if err := insists.Err(); err != nil {
+			cancelCaller()
+			if err := detached.Err(); err != nil {
 				t.Errorf("%s: canceled with its caller: %v", name, err)
 			}
 			begun := w.Now()
-			if <-insists.Done(); w.Now()-begun != c.want {
+			if <-detached.Done(); w.Now()-begun != c.want {
 				t.Errorf("%s: ended after %s, want %s", name, w.Now()-begun, c.want)
 			}
 		}
@@ -41,14 +41,14 @@ func TestUninterruptible_KeepsDeadline(t *testing.T) {
 
 func TestGo_EndsWithRuntime(t *testing.T) {
 	life, end := context.WithCancel(t.Context())
-	w := Runtime{clock: testClock(), life: life, wg: new(sync.WaitGroup)}
+	w := Runtime{clock: testClock(), ctx: life, wg: new(sync.WaitGroup)}
 	ended := make(chan string, 2)
 	wait := func(name string) func(context.Context) {
 		return func(ctx context.Context) { <-ctx.Done(); ended <- name }
 	}
-	callOff := w.Go(wait("canceled"))
+	cancel := w.Go(wait("canceled"))
 	w.Go(wait("outlived"))
-	if callOff(); <-ended != "canceled" {
+	if cancel(); <-ended != "canceled" {
 		t.Error("the wrong goroutine was canceled")
 	}
 	end()

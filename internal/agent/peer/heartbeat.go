@@ -12,15 +12,15 @@ import (
 )
 
 // maxHeartbeatTime limits one request, regardless of the failover timeout.
-const farthestAnswer = 5 * time.Second
+const maxHeartbeatTime = 5 * time.Second
 
 // LeaderHeartbeat sends heartbeats to the leader.
 type LeaderHeartbeat struct {
 	now func() election.Instant
 	// pingAgent returns the send time of the request to which the leader's agent responded.
-	askAgent func(ctx context.Context, apiURL string, revision int64) (election.Instant, error)
+	pingAgent func(ctx context.Context, apiURL string, revision int64) (election.Instant, error)
 	// pingServer returns nil if the server at host:port sent any response.
-	askServer func(ctx context.Context, addr string) error
+	pingServer func(ctx context.Context, addr string) error
 	// OnResponse is called for each response, however late, with the leader key's revision and the request's send time.
 	Heard func(revision int64, sent election.Instant)
 }
@@ -31,9 +31,9 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 	if others == nil {
 		return c
 	}
-	heartbeats := others.Heartbeats(client.HeartbeatOptions{Name: self, Now: now, Timeout: farthestAnswer})
-	c.askServer = func(ctx context.Context, addr string) error { return postgres.Ask(ctx, "tcp", addr) }
-	c.askAgent = func(ctx context.Context, apiURL string, revision int64) (election.Instant, error) {
+	heartbeats := others.Heartbeats(client.HeartbeatOptions{Name: self, Now: now, Timeout: maxHeartbeatTime})
+	c.pingServer = func(ctx context.Context, addr string) error { return postgres.Ask(ctx, "tcp", addr) }
+	c.pingAgent = func(ctx context.Context, apiURL string, revision int64) (election.Instant, error) {
 		heartbeat, err := heartbeats.Ask(ctx, apiURL, revision)
 		return heartbeat.Sent, err
 	}
@@ -47,38 +47,38 @@ func (p *Peers) Ask(ctx context.Context, leader election.Member, revision int64,
 	if src, err := postgres.ParseSource(leader.Name, leader.ConnURL); err == nil {
 		server = net.JoinHostPort(src.Host, src.Port)
 	}
-	return p.Heartbeat.ask(ctx, leader.APIURL, server, revision, mute, within)
+	return p.Heartbeat.send(ctx, leader.APIURL, server, revision, mute, within)
 }
 
 // send sends a request to the leader's agent. If that fails or takes half of the time, it also pings the leader's
 // server. It returns the send time of the first request that got a response. A distant leader may respond after send
 // has returned; OnResponse still records that.
-func (c *LeaderHeartbeat) ask(ctx context.Context, apiURL, addr string, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
-	type answer struct {
+func (c *LeaderHeartbeat) send(ctx context.Context, apiURL, addr string, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
+	type response struct {
 		sent election.Instant
 		err  error
 	}
-	answers := make(chan answer, 2)
+	responses := make(chan response, 2)
 	open := 0
-	put := func(question func(context.Context) (election.Instant, error)) {
+	put := func(request func(context.Context) (election.Instant, error)) {
 		open++
 		go func() {
 			lctx, cancel := context.WithTimeout(ctx, member.PaceOfSilence*within)
 			defer cancel()
-			sent, err := question(lctx)
+			sent, err := request(lctx)
 			if err == nil {
 				c.Heard(revision, sent)
 			}
-			answers <- answer{sent, err}
+			responses <- response{sent, err}
 		}()
 	}
-	asked := addr == ""
+	pinged := addr == ""
 	server := func() {
-		if !asked {
-			asked = true
+		if !pinged {
+			pinged = true
 			put(func(ctx context.Context) (election.Instant, error) {
 				sent := c.now()
-				return sent, c.askServer(ctx, addr)
+				return sent, c.pingServer(ctx, addr)
 			})
 		}
 	}
@@ -89,14 +89,14 @@ func (c *LeaderHeartbeat) ask(ctx context.Context, apiURL, addr string, revision
 		if mute {
 			named = 0
 		}
-		put(func(ctx context.Context) (election.Instant, error) { return c.askAgent(ctx, apiURL, named) })
+		put(func(ctx context.Context) (election.Instant, error) { return c.pingAgent(ctx, apiURL, named) })
 	}
 	half, whole := time.NewTimer(within/2), time.NewTimer(within)
 	defer half.Stop()
 	defer whole.Stop()
 	for open > 0 {
 		select {
-		case got := <-answers:
+		case got := <-responses:
 			if got.err == nil {
 				return got.sent, true
 			}

@@ -14,25 +14,25 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-var errSilent = errors.New("no response")
+var errNoResponse = errors.New("no response")
 
 // fakeLeader has configurable responses.
 type fakeLeader struct {
 	agent, server func(ctx context.Context) error
 }
 
-func (l fakeLeader) LeaderHeartbeat(heard func(int64, election.Instant)) *LeaderHeartbeat {
-	c := &LeaderHeartbeat{now: agenttest.Clock(), Heard: heard}
-	c.askAgent = func(ctx context.Context, _ string, _ int64) (election.Instant, error) {
+func (l fakeLeader) LeaderHeartbeat(received func(int64, election.Instant)) *LeaderHeartbeat {
+	c := &LeaderHeartbeat{now: agenttest.Clock(), Heard: received}
+	c.pingAgent = func(ctx context.Context, _ string, _ int64) (election.Instant, error) {
 		sent := c.now()
 		return sent, l.agent(ctx)
 	}
-	c.askServer = func(ctx context.Context, _ string) error { return l.server(ctx) }
+	c.pingServer = func(ctx context.Context, _ string) error { return l.server(ctx) }
 	return c
 }
 
-func answers(context.Context) error { return nil }
-func refuses(context.Context) error { return errSilent }
+func responses(context.Context) error { return nil }
+func refuses(context.Context) error   { return errNoResponse }
 
 func hangs(ctx context.Context) error {
 	<-ctx.Done()
@@ -46,13 +46,13 @@ func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 		return nil
 	}
 	rows := []struct {
-		name   string
-		leader fakeLeader
-		heard  bool
+		name     string
+		leader   fakeLeader
+		received bool
 	}{
-		{"agent responds", fakeLeader{answers, unexpected}, true},
-		{"agent down, server responds", fakeLeader{refuses, answers}, true},
-		{"agent hangs, server responds", fakeLeader{hangs, answers}, true},
+		{"agent responds", fakeLeader{responses, unexpected}, true},
+		{"agent down, server responds", fakeLeader{refuses, responses}, true},
+		{"agent hangs, server responds", fakeLeader{hangs, responses}, true},
 		{"both are gone", fakeLeader{refuses, refuses}, false},
 		{"both hang", fakeLeader{hangs, hangs}, false},
 		{"server down, agent responds late", fakeLeader{func(ctx context.Context) error {
@@ -66,11 +66,11 @@ func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				leader := r.leader.LeaderHeartbeat(func(int64, election.Instant) {})
 				begun, clock := leader.now(), time.Now()
-				sent, heard := leader.ask(t.Context(), "http://a/patroni", "a:5432", 7, false, bound)
-				if heard != r.heard {
-					t.Errorf("responded %t, want %t", heard, r.heard)
+				sent, received := leader.send(t.Context(), "http://a/patroni", "a:5432", 7, false, bound)
+				if received != r.received {
+					t.Errorf("responded %t, want %t", received, r.received)
 				}
-				if heard && sent < begun {
+				if received && sent < begun {
 					t.Errorf("send time %s is before the start %s", sent, begun)
 				}
 				if took := time.Since(clock); took > bound {
@@ -83,7 +83,7 @@ func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 
 // A leader whose round-trip time exceeds the heartbeat interval is not considered lost, but a dead one is.
 func TestHeartbeat_DistantLeader(t *testing.T) {
-	const silence = 700 * time.Millisecond
+	const timeout = 700 * time.Millisecond
 	for _, r := range []struct {
 		away time.Duration
 		lost bool
@@ -102,12 +102,12 @@ func TestHeartbeat_DistantLeader(t *testing.T) {
 			state.Ask(7, c.now())
 			lost := false
 			for range 12 {
-				_, ok := c.ask(t.Context(), "http://a/patroni", "a:5432", 7, false, silence/member.PaceOfSilence)
+				_, ok := c.send(t.Context(), "http://a/patroni", "a:5432", 7, false, timeout/member.PaceOfSilence)
 				with(func() {
 					if !ok {
 						state.Unanswered()
 					}
-					lost = lost || state.Lost(c.now(), silence)
+					lost = lost || state.Lost(c.now(), timeout)
 				})
 			}
 			if lost != r.lost {

@@ -25,7 +25,7 @@ const ProbeTimeout = 300 * time.Millisecond
 
 // patroniProbeTimeout applies when the last leader was a Patroni member. It equals Patroni's own timeout (row H-024).
 // The lease is checked concurrently.
-const patroniTime = 2 * time.Second
+const patroniProbeTimeout = 2 * time.Second
 
 // errMoved marks a response from a different member at a former member's address.
 var errMoved = errors.New("another member responds at this address")
@@ -48,9 +48,9 @@ type Peers struct {
 
 	mu sync.Mutex
 	// unfencedAt is the start of the vacancy for which an unfenced Patroni primary was last reported.
-	rogue election.Instant
+	unfencedAt election.Instant
 	// eligibility caches the last responses of members that will soon be eligible.
-	soon member.SoonSaid
+	eligibility member.SoonSaid
 }
 
 var _ member.Peers = (*Peers)(nil)
@@ -70,13 +70,13 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	v := p.View()
 	limit, present, gap := max(ProbeTimeout, v.Policy.Sync.Silence/3), v.Store.Cluster.Members, v.Store.Vacancy
 	if gap.Patroni != "" {
-		limit = patroniTime
+		limit = patroniProbeTimeout
 	}
 	var targets []client.Target
 	var gone election.Member // a Patroni whose keys are gone
-	silent := p.SilentLeader()
+	unresponsive := p.SilentLeader()
 	for _, m := range others {
-		if m.Name != silent && m.APIURL != "" {
+		if m.Name != unresponsive && m.APIURL != "" {
 			targets = append(targets, client.Target{Name: m.Name, APIURL: m.APIURL})
 		}
 	}
@@ -86,32 +86,32 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	if i := slices.IndexFunc(others, func(m election.Member) bool { return m.Name == gap.Patroni }); i >= 0 && !here(gap.Patroni) {
 		gone = others[i]
 	}
-	var answers []election.Probe
+	var responses []election.Probe
 	probes := p.Client.ProbeAll(ctx, targets, limit)
 	for _, got := range probes {
 		if name := got.Target.Name; !here(name) && name != gone.Name && (got.Status.Name != name || got.Status.Scope != p.Scope) {
 			got.Err = errors.Join(got.Err, errMoved)
 		}
-		answers = append(answers, probeOf(got))
+		responses = append(responses, probeOf(got))
 	}
 	p.mu.Lock()
-	if p.soon == nil {
-		p.soon = member.SoonSaid{}
+	if p.eligibility == nil {
+		p.eligibility = member.SoonSaid{}
 	}
-	p.soon.Keep(p.Clock(), answers, func(i int) bool { return probes[i].Err == nil })
-	led, _ := election.Probes{Answers: answers}.Answer(gone.Name)
-	tell := led.Answered && led.Role == election.RolePrimary && p.rogue != gap.Since
-	if tell {
-		p.rogue = gap.Since
+	p.eligibility.Keep(p.Clock(), responses, func(i int) bool { return probes[i].Err == nil })
+	led, _ := election.Probes{Answers: responses}.Answer(gone.Name)
+	report := led.Answered && led.Role == election.RolePrimary && p.unfencedAt != gap.Since
+	if report {
+		p.unfencedAt = gap.Since
 	}
 	p.mu.Unlock()
-	if tell {
+	if report {
 		p.ReportEvent("patroni.writes_on", problem.New(problem.PatroniPrimaryNotFenced,
 			"Patroni on %s has lost its lease, but its server still accepts writes, so no other member can be promoted",
 			gone.Name).
 			WithRemedy("if this persists, stop Patroni and PostgreSQL there (%s)", gone.APIURL))
 	}
-	return answers
+	return responses
 }
 
 func probeOf(p client.Probe) election.Probe {
@@ -143,17 +143,17 @@ func probeOf(p client.Probe) election.Probe {
 }
 
 // caughtUpTimeout is how long a stopped leader waits for its successor to receive all WAL.
-const caughtUpPatience = 5 * time.Second
+const caughtUpTimeout = 5 * time.Second
 
 // Candidate returns an error if m does not respond or is not eligible. It is called before anything is changed.
-func (p *Peers) Candidate(ctx context.Context, m election.Member, byHand bool) error {
+func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
 	defer cancel()
 	s, err := p.Client.Peer(ctx, m.APIURL)
 	if err != nil {
 		return fmt.Errorf("candidate %s does not respond: %w", m.Name, err)
 	}
-	return election.JudgeCandidate(m.Name, s.AsCandidate(), byHand)
+	return election.JudgeCandidate(m.Name, s.AsCandidate(), manual)
 }
 
 // CaughtUp waits until m has received the WAL up to end, after the local server has shut down. It polls a Patroni
@@ -161,7 +161,7 @@ func (p *Peers) Candidate(ctx context.Context, m election.Member, byHand bool) e
 func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	p.ShutDown()
 	if m.IsPgha() {
-		got, ok, err := p.Client.CaughtUp(ctx, m.APIURL, end, caughtUpPatience)
+		got, ok, err := p.Client.CaughtUp(ctx, m.APIURL, end, caughtUpTimeout)
 		if err != nil {
 			return fmt.Errorf("candidate %s: %w", m.Name, err)
 		}
@@ -170,7 +170,7 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 		}
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, caughtUpPatience)
+	ctx, cancel := context.WithTimeout(ctx, caughtUpTimeout)
 	defer cancel()
 	for {
 		s, err := p.Client.Peer(ctx, m.APIURL)
@@ -184,18 +184,18 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 }
 
 // RequestPromises sends one round of requests to the failsafe members. It returns why a promise is missing, or "".
-func (p *Peers) AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, patience time.Duration) string {
+func (p *Peers) AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) string {
 	var targets []client.Target
 	for _, m := range members {
 		if m.Name != v.Self.Name {
 			targets = append(targets, client.Target{Name: m.Name, APIURL: m.APIURL})
 		}
 	}
-	answers := p.Client.FailsafeAll(ctx, targets, p.FailsafeCall(v, round), patience)
-	p.Promised(answers)
-	heard := map[string]election.PromiseAnswer{}
-	for _, got := range answers {
-		heard[got.Name] = election.PromiseAnswer{Promised: got.Accepted, Words: got.Text, Err: got.Err}
+	responses := p.Client.FailsafeAll(ctx, targets, p.FailsafeCall(v, round), timeout)
+	p.Promised(responses)
+	received := map[string]election.PromiseAnswer{}
+	for _, got := range responses {
+		received[got.Name] = election.PromiseAnswer{Promised: got.Accepted, Words: got.Text, Err: got.Err}
 	}
-	return election.MissingPromise(v.Self.Name, members, heard)
+	return election.MissingPromise(v.Self.Name, members, received)
 }

@@ -24,7 +24,7 @@ import (
 )
 
 // newPeers returns Peers for cluster main, and the view that it uses.
-func asking(t *testing.T) (p *Peers, v *election.View) {
+func newPeers(t *testing.T) (p *Peers, v *election.View) {
 	t.Helper()
 	others, err := client.New(client.Options{})
 	if err != nil {
@@ -46,7 +46,7 @@ type slowPatroni struct {
 func (p *slowPatroni) ProbeAll(ctx context.Context, targets []client.Target, limit time.Duration) (all []client.Probe) {
 	status, _ := client.ParsePeer([]byte(`{"state":"running","role":"master","server_version":150004,"timeline":1,"xlog":{"location":100},"patroni":{"version":"3.0.2","name":"p"}}`))
 	if host.Sleep(ctx, min(limit, p.takes)); p.takes > limit {
-		return []client.Probe{{Target: targets[0], Err: errSilent}}
+		return []client.Probe{{Target: targets[0], Err: errNoResponse}}
 	}
 	return []client.Probe{{Target: targets[0], Status: status}}
 }
@@ -56,13 +56,13 @@ func (p *slowPatroni) ProbeAll(ctx context.Context, targets []client.Target, lim
 func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen, logs := observer.New(zap.WarnLevel)
-		p, v := asking(t)
+		p, v := newPeers(t)
 		p.Log = zap.New(seen)
 		v.Store.Vacancy = election.Vacancy{Since: 1, Patroni: "p", LeaseGone: election.Unknown}
 		for _, slow := range []time.Duration{2 * ProbeTimeout, 0} {
 			p.Client = &slowPatroni{takes: slow}
-			heard := election.Probes{Answers: p.Probe(t.Context(), []election.Member{{Name: "p", APIURL: "http://p/patroni"}})}
-			if p, _ := heard.Answer("p"); !p.Answered || p.Role != election.RolePrimary {
+			received := election.Probes{Answers: p.Probe(t.Context(), []election.Member{{Name: "p", APIURL: "http://p/patroni"}})}
+			if p, _ := received.Answer("p"); !p.Answered || p.Role != election.RolePrimary {
 				t.Errorf("after %s: got %+v, want a primary", slow, p)
 			}
 		}
@@ -74,12 +74,12 @@ func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 
 // Simulation seed 2305843010613704469: such a position let another member win, and acknowledged rows were lost.
 func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
-	answer := client.Probe{Status: client.PeerStatus{Answering: true, Role: "replica", Received: 100, Replayed: 100}}
-	if got := probeOf(answer); got.LSN != 100 {
+	response := client.Probe{Status: client.PeerStatus{Answering: true, Role: "replica", Received: 100, Replayed: 100}}
+	if got := probeOf(response); got.LSN != 100 {
 		t.Errorf("got %s", got.LSN)
 	}
-	answer.Status.Pgha.ReadingLog = true
-	if got := probeOf(answer); got.LSN != 0 || !got.Answered {
+	response.Status.Pgha.ReadingLog = true
+	if got := probeOf(response); got.LSN != 0 || !got.Answered {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -168,7 +168,7 @@ func TestTags_SignedOffMemberIsNoSync(t *testing.T) {
 
 // All members lost their keys during a store outage. The first to reconnect probes the members that it knew.
 func TestProbe_IncludesMembersWithoutKeys(t *testing.T) {
-	answering := func(scope, name string) election.Member {
+	serve := func(scope, name string) election.Member {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"state":"stopped","role":"demoted","patroni":{"version":"4.1.4","scope":"`+scope+`","name":"`+name+`"},
 				"pgha":{"version":"1","eligible_soon":{"timeline":3,"location":200,"without_store":true}}}`)
@@ -176,16 +176,16 @@ func TestProbe_IncludesMembersWithoutKeys(t *testing.T) {
 		t.Cleanup(srv.Close)
 		return election.Member{Name: name, APIURL: srv.URL + "/patroni"}
 	}
-	p, _ := asking(t)
-	knows := &member.Facts{Self: election.Self{Name: "a"}}
-	stranger := answering("other", "d")
-	knows.Known.LastMembers = []election.Member{answering("main", "b"), stranger, {Name: "a", APIURL: "http://a"}}
-	c := answering("main", "c")
-	knows.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "c", APIURL: c.APIURL}, {Name: "b", APIURL: "http://elsewhere"}}
-	heard := election.Probes{Answers: p.Probe(t.Context(), knows.Everybody())}
+	p, _ := newPeers(t)
+	facts := &member.Facts{Self: election.Self{Name: "a"}}
+	foreign := serve("other", "d")
+	facts.Known.LastMembers = []election.Member{serve("main", "b"), foreign, {Name: "a", APIURL: "http://a"}}
+	c := serve("main", "c")
+	facts.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "c", APIURL: c.APIURL}, {Name: "b", APIURL: "http://elsewhere"}}
+	received := election.Probes{Answers: p.Probe(t.Context(), facts.Everybody())}
 	want := election.Soon{Expected: true, Timeline: 3, LSN: 200, NoStore: true}
 	for name, want := range map[string]election.Soon{"b": want, "c": want, "d": {}, "a": {}} {
-		if p, _ := heard.Answer(name); p.Answered || p.Soon != want {
+		if p, _ := received.Answer(name); p.Answered || p.Soon != want {
 			t.Errorf("%s: got %+v, want %+v", name, p, want)
 		}
 	}

@@ -15,11 +15,11 @@ type listening struct {
 	hosts      []string
 	port       string
 	// published is the connect address under the configuration in which postgresql.listen was listen.
-	listen, told string
+	listen, published string
 }
 
 // recordAddress records the server's listen addresses, once for each postmaster.
-func (w *serverLook) noteAddress(postmaster int, answering bool) {
+func (w *serverObserver) recordAddress(postmaster int, responding bool) {
 	known := false
 	w.facts.With(func(f *Facts) {
 		if postmaster == 0 {
@@ -27,7 +27,7 @@ func (w *serverLook) noteAddress(postmaster int, answering bool) {
 		}
 		known = f.listens.postmaster == postmaster
 	})
-	if known || !answering {
+	if known || !responding {
 		return
 	}
 	hosts, port := w.pg.ListensOn()
@@ -39,8 +39,8 @@ func (w *serverLook) noteAddress(postmaster int, answering bool) {
 
 // keep saves the published address of a configuration before it is replaced.
 func (l *listening) keep(p config.PostgreSQL) {
-	if l.postmaster != 0 && (l.told == "" || l.listen == p.Listen) {
-		l.listen, l.told = p.Listen, connectAddress(p, *l)
+	if l.postmaster != 0 && (l.published == "" || l.listen == p.Listen) {
+		l.listen, l.published = p.Listen, connectAddress(p, *l)
 	}
 }
 
@@ -49,8 +49,8 @@ func (l *listening) keep(p config.PostgreSQL) {
 // change gets the old address from the server, and keeps the parts of connect_address that do not come from listen,
 // such as a host name or a forwarded port.
 func connectAddress(p config.PostgreSQL, now listening) string {
-	if now.told != "" && now.listen != p.Listen && !now.is(p) {
-		return now.told
+	if now.published != "" && now.listen != p.Listen && !now.is(p) {
+		return now.published
 	}
 	host, port, err := net.SplitHostPort(p.ConnectAddress)
 	if err != nil {
@@ -60,10 +60,10 @@ func connectAddress(p config.PostgreSQL, now listening) string {
 	if now.port != "" && port == strconv.Itoa(listen) {
 		port = now.port
 	}
-	answers := func(at string) bool { return slices.Contains([]string{host, "", "*", "0.0.0.0", "::"}, at) }
+	covers := func(at string) bool { return slices.Contains([]string{host, "", "*", "0.0.0.0", "::"}, at) }
 	// only the first address is known for a server started outside pgha
 	firstAlone := len(now.hosts) == 1 && slices.Contains(hosts, now.hosts[0])
-	if len(now.hosts) > 0 && !firstAlone && !slices.ContainsFunc(now.hosts, answers) && slices.Contains(hosts, host) {
+	if len(now.hosts) > 0 && !firstAlone && !slices.ContainsFunc(now.hosts, covers) && slices.Contains(hosts, host) {
 		host = now.hosts[max(0, slices.IndexFunc(now.hosts, func(at string) bool { return at != "localhost" && !net.ParseIP(at).IsLoopback() }))]
 	}
 	return net.JoinHostPort(host, port)
@@ -82,7 +82,7 @@ func (f *Facts) ServerURL() string {
 
 // missingListeners reports addresses in postgresql.listen on which the running server does not listen. PostgreSQL skips
 // an address that is missing at startup, which would otherwise go unnoticed until this member is promoted.
-func unheard(p config.PostgreSQL, dial func(address string) error) (out []problem.Problem) {
+func missingListeners(p config.PostgreSQL, dial func(address string) error) (out []problem.Problem) {
 	hosts, port := p.ListenAddresses()
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip == nil || ip.IsUnspecified() || len(hosts) < 2 {
@@ -99,7 +99,7 @@ func unheard(p config.PostgreSQL, dial func(address string) error) (out []proble
 
 // loopbackOnly reports listen settings whose host name resolves only to a loopback address. Debian's /etc/hosts maps
 // the host name to 127.0.1.1.
-func onlyHere(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error)) (out []problem.Problem) {
+func loopbackOnly(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error)) (out []problem.Problem) {
 	hosts, _ := p.ListenAddresses()
 	rest, _, _ := net.SplitHostPort(r.Listen)
 	for _, l := range []struct {

@@ -68,7 +68,7 @@ func TestLoopbackOnly_ReportsHostName(t *testing.T) {
 		"pg1": 2, "localhost,pg1": 2, "pg1,10.0.0.1": 0, "localhost": 0, "127.0.1.1": 0, "*": 0, "0.0.0.0": 0, "db.example.org": 0, "nowhere": 0, "[::1]": 0,
 	} {
 		rest := listen[strings.Index(listen, ",")+1:]
-		got := onlyHere(config.PostgreSQL{Listen: listen + ":5432"}, config.RestAPI{Listen: rest + ":8008"}, lookup)
+		got := loopbackOnly(config.PostgreSQL{Listen: listen + ":5432"}, config.RestAPI{Listen: rest + ":8008"}, lookup)
 		if len(got) != want || want > 0 && !strings.Contains(got[0].String(), "postgresql.listen: pg1 is 127.0.1.1") {
 			t.Errorf("%s: %q", listen, got)
 		}
@@ -84,7 +84,7 @@ func TestMissingListeners_ReportsAddress(t *testing.T) {
 		return nil
 	}
 	for listen, want := range map[string]int{"127.0.0.1,10.0.0.2": 1, "127.0.0.1,10.0.0.1": 0, "10.0.0.2": 0, "0.0.0.0,::": 0, "localhost,db2": 0} {
-		if got := unheard(config.PostgreSQL{Listen: listen + ":5432"}, dial); len(got) != want || want > 0 && !strings.Contains(got[0].String(), "10.0.0.2") {
+		if got := missingListeners(config.PostgreSQL{Listen: listen + ":5432"}, dial); len(got) != want || want > 0 && !strings.Contains(got[0].String(), "10.0.0.2") {
 			t.Errorf("%s: %q", listen, got)
 		}
 	}

@@ -14,23 +14,23 @@ import (
 )
 
 // archiveTimeout limits how long archiving may delay this member's start.
-const archiveTime = 5 * election.Minute
+const archiveTimeout = 5 * election.Minute
 
 // ArchiveLeft archives the WAL that this stopped server had not archived when it was primary. The next step removes
 // that WAL, and the leader assumes that it was archived. The work is canceled if the leader changes or the agent stops.
 // The returned function reports the missing files; call it once it is certain that they will be removed, because a job
 // that ends earlier retries.
-func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (tell func()) {
+func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report func()) {
 	nothing := func() {}
 	names, err := s.pg.Unarchived()
 	if err != nil {
 		s.Log.Warn("could not check for unarchived WAL", zap.Error(err))
 	}
-	leader, ok := judge(v)
+	leader, ok := referenceSource(v)
 	if len(names) == 0 || !ok {
 		return nothing
 	}
-	ctx, done := s.steps.WhileLed(ctx, v, archiveTime)
+	ctx, done := s.steps.WhileLed(ctx, v, archiveTimeout)
 	defer done()
 	left, err := s.archiveCommon(ctx, names, leader)
 	if left == 0 && err == nil {
@@ -76,7 +76,7 @@ func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
 }
 
 // finalArchiveWork archives the last segment of a demoted primary, if that failed or the agent died before it.
-func (s *serverData) owedWork(v *election.View) task.Work {
+func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 	const topic = "archive end"
 	if !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Local.Role != election.RoleStandby {
 		s.SetProblems(topic)

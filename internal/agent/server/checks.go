@@ -20,39 +20,39 @@ import (
 // Periodic checks detect faults that would otherwise go unnoticed: settings that did not take effect, a failing
 // archiver, and logins that a rewind or clone would need. Each is reported as a problem until it is fixed.
 const (
-	archiverLook = 10 * time.Second
-	obstacleLook = 10 * time.Second // check for blocked writes
-	settingsLook = 5 * time.Minute
+	archiverInterval = 10 * time.Second
+	obstacleInterval = 10 * time.Second // check for blocked writes
+	settingsInterval = 5 * time.Minute
 	// Logins are tested rarely, because failed ones, and often successful ones, are logged by the server.
-	accessLook  = time.Hour
-	accessAgain = time.Minute
+	accessInterval      = time.Hour
+	accessRetryInterval = time.Minute
 	// accessDelay postpones the login test after a change, so that it does not compete with a failover.
-	accessCalm = 5 * time.Second
-	checkTime  = 10 * time.Second
+	accessDelay  = 5 * time.Second
+	checkTimeout = 10 * time.Second
 )
 
 // checks runs the periodic checks of the local server.
-type checkups struct {
+type checks struct {
 	*agentproblem.Tracker
-	pg       examined
-	settings func() *Settings
-	seen     func() *postgres.Observation
+	pg              checkedServer
+	settings        func() *Settings
+	lastObservation func() *postgres.Observation
 	// reload makes the server reload its configuration. observeNow observes it again.
-	reload    func(context.Context) error
-	lookAgain func(context.Context)
+	reload     func(context.Context) error
+	observeNow func(context.Context)
 
 	waits []postgres.CommitWait // from the last check for blocked writes; such checks do not overlap
 
 	mu        sync.Mutex
 	loaded    time.Time // load time of the configuration that was checked
-	lookedAt  election.Instant
+	checkedAt election.Instant
 	changed   []string // settings changed since then
 	accessFor string   // the leader and revision for which logins are tested
 	accessAt  election.Instant
 }
 
 // checkedServer is the part of postgres.Server that the checks use.
-type examined interface {
+type checkedServer interface {
 	Options() postgres.Options
 	ArchiverTrouble(ctx context.Context, log string) ([]problem.Problem, error)
 	Overridden(ctx context.Context) (postgres.Overridden, error)
@@ -66,7 +66,7 @@ type examined interface {
 }
 
 // recheck schedules a settings check and a login test.
-func (c *checkups) recheck(changed []string) {
+func (c *checks) recheck(changed []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.loaded, c.accessFor = time.Time{}, ""
@@ -74,26 +74,26 @@ func (c *checkups) recheck(changed []string) {
 }
 
 // idle reports whether the server responds and no job is running.
-func (f *Facts) calm(v *election.View) bool {
+func (f *Facts) idle(v *election.View) bool {
 	f.Lock()
 	defer f.Unlock()
 	return f.Answering && !f.Unread && v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
 }
 
 // settingsWork checks the settings after each reload and periodically.
-func (c *checkups) settingsWork(v *election.View) task.Work {
-	loaded := c.seen().ConfLoadTime
+func (c *checks) settingsWork(v *election.View) task.Work {
+	loaded := c.lastObservation().ConfLoadTime
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if loaded.Equal(c.loaded) && v.Now-c.lookedAt < settingsLook {
+	if loaded.Equal(c.loaded) && v.Now-c.checkedAt < settingsInterval {
 		return nil
 	}
-	c.loaded, c.lookedAt = loaded, v.Now
+	c.loaded, c.checkedAt = loaded, v.Now
 	return c.checkSettings
 }
 
 // accessWork tests logins after a change of leader or configuration, and periodically.
-func (c *checkups) accessWork(v *election.View) task.Work {
+func (c *checks) accessWork(v *election.View) task.Work {
 	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	if !known || leader.ConnURL == "" || leader.Name == v.Self.Name && !v.Own.Held() {
 		return nil
@@ -101,16 +101,16 @@ func (c *checkups) accessWork(v *election.View) task.Work {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now := fmt.Sprint(leader.ConnURL, v.Store.Cluster.Leader.ModRevision); now != c.accessFor {
-		c.accessFor, c.accessAt = now, v.Now+accessCalm
+		c.accessFor, c.accessAt = now, v.Now+accessDelay
 	}
 	if v.Now < c.accessAt {
 		return nil
 	}
-	c.accessAt = v.Now + accessLook
+	c.accessAt = v.Now + accessInterval
 	return func(ctx context.Context) error { return c.checkAccess(ctx, v, leader) }
 }
 
-func (c *checkups) checkArchiver(ctx context.Context) error {
+func (c *checks) checkArchiver(ctx context.Context) error {
 	found, err := c.pg.ArchiverTrouble(ctx, logFile(c.pg.Options()))
 	if err != nil {
 		return err
@@ -120,7 +120,7 @@ func (c *checkups) checkArchiver(ctx context.Context) error {
 }
 
 // checkSettings reports settings that are not in effect. It logs a change as applied only when the server uses it.
-func (c *checkups) checkSettings(ctx context.Context) error {
+func (c *checks) checkSettings(ctx context.Context) error {
 	o, err := c.pg.Overridden(ctx)
 	if err != nil {
 		return err
@@ -129,8 +129,8 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 	if ending, err := c.pg.RunningOut(ctx); err == nil {
 		c.SetProblems("passwords", ending...)
 	}
-	if doubts, err := c.pg.Doubts(ctx, c.settings().Effective.UsePgRewind); err == nil {
-		c.SetProblems("database settings", doubts...)
+	if risks, err := c.pg.Doubts(ctx, c.settings().Effective.UsePgRewind); err == nil {
+		c.SetProblems("database settings", risks...)
 	}
 	file, err := c.pg.Renewed(ctx)
 	if err == nil && file != "" {
@@ -163,36 +163,36 @@ func (c *checkups) checkSettings(ctx context.Context) error {
 			c.ReportEvent("setting.elsewhere", own)
 		}
 	}
-	c.SetProblems("replica methods", c.settings().whyNoCopy()...)
+	c.SetProblems("replica methods", c.settings().cloneMethodProblems()...)
 	cfg := c.settings().Config
 	c.SetProblems("listen host",
-		onlyHere(cfg.PostgreSQL, cfg.RestAPI, func(host string) ([]string,
+		loopbackOnly(cfg.PostgreSQL, cfg.RestAPI, func(host string) ([]string,
 			error) {
 			return net.DefaultResolver.LookupHost(ctx, host)
 		})...)
-	c.SetProblems("listen", unheard(cfg.PostgreSQL, func(address string) error {
+	c.SetProblems("listen", missingListeners(cfg.PostgreSQL, func(address string) error {
 		conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}
 		return conn.Close()
 	})...)
-	c.lookAgain(ctx)
-	if applied := inForce(changed, o, c.seen().PendingRestart); len(applied) > 0 {
+	c.observeNow(ctx)
+	if applied := appliedSettings(changed, o, c.lastObservation().PendingRestart); len(applied) > 0 {
 		c.Log.Info("configuration applied", zap.Strings("settings", applied))
 	}
 	return nil
 }
 
 // appliedSettings returns the changed settings that are in effect in the server and its sessions.
-func inForce(changed []string, o postgres.Overridden, waiting []postgres.PendingSetting) []string {
+func appliedSettings(changed []string, o postgres.Overridden, waiting []postgres.PendingSetting) []string {
 	return slices.DeleteFunc(changed, func(name string) bool {
 		return slices.Contains(o.Names, name) ||
 			slices.ContainsFunc(waiting, func(p postgres.PendingSetting) bool { return p.Name == name })
 	})
 }
 
-func (c *checkups) checkAccess(ctx context.Context, v *election.View, leader election.Member) error {
+func (c *checks) checkAccess(ctx context.Context, v *election.View, leader election.Member) error {
 	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
 	if err != nil {
 		return err
@@ -204,14 +204,14 @@ func (c *checkups) checkAccess(ctx context.Context, v *election.View, leader ele
 	c.SetProblems("access", problems...)
 	if len(problems) > 0 {
 		c.mu.Lock()
-		c.accessAt = c.Clock() + accessAgain
+		c.accessAt = c.Clock() + accessRetryInterval
 		c.mu.Unlock()
 	}
 	return nil
 }
 
 // findFullDisks checks the disks of a standby, where a full disk would only show as lag.
-func (c *checkups) findFullDisks(context.Context) error {
+func (c *checks) findFullDisks(context.Context) error {
 	found := c.pg.FullDisks()
 	for i := range found {
 		found[i].Severity = problem.Warning // clients can still write to the primary
@@ -221,7 +221,7 @@ func (c *checkups) findFullDisks(context.Context) error {
 }
 
 // findObstacles checks whether clients can write to a leader whose server responds.
-func (c *checkups) findObstacles(ctx context.Context) error {
+func (c *checks) findObstacles(ctx context.Context) error {
 	found, err := c.pg.Obstacles(ctx, c.waits)
 	if err != nil && len(found.Writes) == 0 {
 		return err // keep the previous result

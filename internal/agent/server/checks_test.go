@@ -19,14 +19,14 @@ func TestAppliedSettings_ExcludesPendingAndOverridden(t *testing.T) {
 	o := postgres.Overridden{Names: []string{"work_mem"}}
 	waiting := []postgres.PendingSetting{{Name: "max_connections"}}
 	changed := []string{"work_mem", "max_connections", "log_statement", "work"}
-	if got := inForce(changed, o, waiting); !slices.Equal(got, []string{"log_statement", "work"}) {
+	if got := appliedSettings(changed, o, waiting); !slices.Equal(got, []string{"log_statement", "work"}) {
 		t.Errorf("got %q", got)
 	}
 }
 
 // Logins are tested after relevant changes and otherwise rarely, because each one is logged by the server.
 func TestAccessWork_Schedule(t *testing.T) {
-	c, v := new(checkups), &election.View{Now: time.Hour}
+	c, v := new(checks), &election.View{Now: time.Hour}
 	v.Store.Cluster.Members = []election.Member{{Name: "b", ConnURL: "postgres://b/"}, {Name: "c", ConnURL: "postgres://c/"}}
 	lead := func(by string) func() {
 		return func() {
@@ -41,13 +41,13 @@ func TestAccessWork_Schedule(t *testing.T) {
 	}{
 		{name: "no leader"},
 		{name: "b has just become leader", change: lead("b")},
-		{name: "after the delay", after: accessCalm, tried: true},
-		{name: "a while later", after: accessLook - 1},
+		{name: "after the delay", after: accessDelay, tried: true},
+		{name: "a while later", after: accessInterval - 1},
 		{name: "an hour later", after: 1, tried: true},
 		{name: "c becomes leader", change: lead("c")},
-		{name: "after the second delay", after: accessCalm, tried: true},
+		{name: "after the second delay", after: accessDelay, tried: true},
 		{name: "the configuration changed", change: func() { c.recheck(nil) }},
-		{name: "after the third delay", after: accessCalm, tried: true},
+		{name: "after the third delay", after: accessDelay, tried: true},
 	} {
 		if v.Now += step.after; step.change != nil {
 			step.change()
@@ -59,8 +59,8 @@ func TestAccessWork_Schedule(t *testing.T) {
 }
 
 // checkedFake is a server with configurable check results.
-type patient struct {
-	examined
+type checkedFake struct {
+	checkedServer
 	agenttest.Calls
 	seen               postgres.Observation
 	overridden         postgres.Overridden
@@ -70,30 +70,30 @@ type patient struct {
 	failure, wontStart error
 }
 
-func checkedUp() (*checkups, *patient) {
-	p, set := new(patient), &Settings{Config: new(config.Config)}
+func newChecks() (*checks, *checkedFake) {
+	p, set := new(checkedFake), &Settings{Config: new(config.Config)}
 	set.Effective = config.Effective(set.Config, config.DefaultDynamic())
-	return &checkups{
-		Tracker: agenttest.Tracker(), pg: p, settings: func() *Settings { return set }, seen: func() *postgres.Observation { return &p.seen },
-		reload: func(context.Context) error { p.Record("reload"); return nil }, lookAgain: func(context.Context) {},
+	return &checks{
+		Tracker: agenttest.Tracker(), pg: p, settings: func() *Settings { return set }, lastObservation: func() *postgres.Observation { return &p.seen },
+		reload: func(context.Context) error { p.Record("reload"); return nil }, observeNow: func(context.Context) {},
 	}, p
 }
 
-func (*patient) Options() postgres.Options                               { return postgres.Options{} }
-func (*patient) RunningOut(context.Context) ([]problem.Problem, error)   { return nil, nil }
-func (*patient) Doubts(context.Context, bool) ([]problem.Problem, error) { return nil, nil }
-func (p *patient) FullDisks() []problem.Problem                          { return p.full }
-func (p *patient) Renewed(context.Context) (string, error)               { return p.renewed, nil }
-func (p *patient) CanStart(context.Context) error                        { return p.wontStart }
-func (p *patient) Overridden(context.Context) (postgres.Overridden, error) {
+func (*checkedFake) Options() postgres.Options                               { return postgres.Options{} }
+func (*checkedFake) RunningOut(context.Context) ([]problem.Problem, error)   { return nil, nil }
+func (*checkedFake) Doubts(context.Context, bool) ([]problem.Problem, error) { return nil, nil }
+func (p *checkedFake) FullDisks() []problem.Problem                          { return p.full }
+func (p *checkedFake) Renewed(context.Context) (string, error)               { return p.renewed, nil }
+func (p *checkedFake) CanStart(context.Context) error                        { return p.wontStart }
+func (p *checkedFake) Overridden(context.Context) (postgres.Overridden, error) {
 	return p.overridden, p.failure
 }
 
-func (p *patient) ArchiverTrouble(context.Context, string) ([]problem.Problem, error) {
+func (p *checkedFake) ArchiverTrouble(context.Context, string) ([]problem.Problem, error) {
 	return p.archiver, p.failure
 }
 
-func (p *patient) Obstacles(_ context.Context, before []postgres.CommitWait) (postgres.Obstacles, error) {
+func (p *checkedFake) Obstacles(_ context.Context, before []postgres.CommitWait) (postgres.Obstacles, error) {
 	p.Record("%d waited", len(before))
 	return p.obstacles, p.failure
 }
@@ -101,36 +101,36 @@ func (p *patient) Obstacles(_ context.Context, before []postgres.CommitWait) (po
 // A failed check must not clear a problem.
 func TestChecks_ProblemPersistsUntilFixed(t *testing.T) {
 	for name, r := range map[string]struct {
-		look   func(*checkups, context.Context) error
-		breaks func(*patient)
+		check  func(*checks, context.Context) error
+		breaks func(*checkedFake)
 		fails  bool // the check can fail
 	}{
-		"the archiver": {(*checkups).checkArchiver, func(p *patient) { p.archiver = found("wrong") }, true},
-		"all writes":   {(*checkups).findObstacles, func(p *patient) { p.obstacles.Writes = found("wrong") }, true},
-		"some clients": {(*checkups).findObstacles, func(p *patient) { p.obstacles.Else = found("wrong") }, true},
-		"a setting":    {(*checkups).checkSettings, func(p *patient) { p.overridden.Standing = found("wrong") }, true},
-		"a disk":       {(*checkups).findFullDisks, func(p *patient) { p.full = found("wrong") }, false},
+		"the archiver": {(*checks).checkArchiver, func(p *checkedFake) { p.archiver = found("wrong") }, true},
+		"all writes":   {(*checks).findObstacles, func(p *checkedFake) { p.obstacles.Writes = found("wrong") }, true},
+		"some clients": {(*checks).findObstacles, func(p *checkedFake) { p.obstacles.Else = found("wrong") }, true},
+		"a setting":    {(*checks).checkSettings, func(p *checkedFake) { p.overridden.Standing = found("wrong") }, true},
+		"a disk":       {(*checks).findFullDisks, func(p *checkedFake) { p.full = found("wrong") }, false},
 	} {
-		c, p := checkedUp()
-		says := func(when, want string) {
+		c, p := newChecks()
+		expect := func(when, want string) {
 			t.Helper()
-			if err := r.look(c, t.Context()); !errors.Is(err, p.failure) || agenttest.Problems(c.Tracker) != want {
+			if err := r.check(c, t.Context()); !errors.Is(err, p.failure) || agenttest.Problems(c.Tracker) != want {
 				t.Errorf("%s, %s: error %v, problems %q", name, when, err, agenttest.Problems(c.Tracker))
 			}
 		}
 		r.breaks(p)
-		says("broken", "wrong")
-		if *p = (patient{failure: errBroken}); r.fails {
-			says("no response", "wrong")
+		expect("broken", "wrong")
+		if *p = (checkedFake{failure: errBroken}); r.fails {
+			expect("no response", "wrong")
 		}
 		p.failure = nil
-		says("fixed", "")
+		expect("fixed", "")
 	}
 }
 
 // A server with a full disk may not respond.
 func TestFindObstacles_ReportsDespiteQueryFailure(t *testing.T) {
-	c, p := checkedUp()
+	c, p := newChecks()
 	p.obstacles, p.failure = postgres.Obstacles{Writes: found("the disk is full")}, errBroken
 	if err := c.findObstacles(t.Context()); err == nil || !c.Has(SourceWrites) {
 		t.Errorf("error %v, problems %q", err, agenttest.Problems(c.Tracker))
@@ -138,7 +138,7 @@ func TestFindObstacles_ReportsDespiteQueryFailure(t *testing.T) {
 }
 
 func TestFindObstacles_PassesPreviousWaits(t *testing.T) {
-	c, p := checkedUp()
+	c, p := newChecks()
 	p.obstacles.Waits = []postgres.CommitWait{{PID: 11}}
 	err := errors.Join(c.findObstacles(t.Context()), c.findObstacles(t.Context()))
 	if did := p.Take(); err != nil || did != "0 waited, 1 waited" {
@@ -147,7 +147,7 @@ func TestFindObstacles_PassesPreviousWaits(t *testing.T) {
 }
 
 func TestSettingsWork_Schedule(t *testing.T) {
-	c, p := checkedUp()
+	c, p := newChecks()
 	v := &election.View{Now: time.Hour}
 	reload := func() { p.seen.ConfLoadTime = time.Unix(0, int64(v.Now)) }
 	for _, step := range []struct {
@@ -157,7 +157,7 @@ func TestSettingsWork_Schedule(t *testing.T) {
 		compared bool
 	}{
 		{name: "the server has started", change: reload, compared: true},
-		{name: "a while later", after: settingsLook - 1},
+		{name: "a while later", after: settingsInterval - 1},
 		{name: "five minutes later", after: 1, compared: true},
 		{name: "after a reload", after: 1, change: reload, compared: true},
 		{name: "the agent wrote the files", change: func() { c.recheck(nil) }, compared: true},
@@ -173,7 +173,7 @@ func TestSettingsWork_Schedule(t *testing.T) {
 }
 
 func TestCheckSettings_RenewedCertificate(t *testing.T) {
-	c, p := checkedUp()
+	c, p := newChecks()
 	for _, step := range []struct {
 		name, renewed string
 		wontStart     error
@@ -196,7 +196,7 @@ func found(summary string) []problem.Problem {
 }
 
 func TestFullDisk_IsCriticalOnlyOnPrimary(t *testing.T) {
-	c, p := checkedUp()
+	c, p := newChecks()
 	p.full, p.obstacles.Writes = found("standby"), found("primary")
 	if err := errors.Join(c.findFullDisks(t.Context()), c.findObstacles(t.Context())); err != nil {
 		t.Fatal(err)

@@ -21,7 +21,7 @@ import (
 
 const (
 	// preflightTimeout limits one check of whether an operation can succeed.
-	possibleTime = 20 * time.Second
+	preflightTimeout = 20 * time.Second
 	// initCheck limits the validation of initdb's options.
 	initCheck = 10 * time.Second
 	// InitdbMethod is the bootstrap.method that needs no section.
@@ -43,9 +43,9 @@ type serverData struct {
 	doing    func(string)           // sets the detail text of the running job
 	retry    func(election.JobKind) // lets the next job of a kind start without waiting after a failure
 
-	mu        sync.Mutex
-	wanted    *election.Space // measurements of a clone that was refused for lack of space, or nil
-	copyTakes int64           // size of the base backup as reported by the source in a failed attempt
+	mu         sync.Mutex
+	wanted     *election.Space // measurements of a clone that was refused for lack of space, or nil
+	backupSize int64           // size of the base backup as reported by the source in a failed attempt
 }
 
 // comparer is the part of postgres.Server that compares the local data with a source and saves diverged WAL.
@@ -61,13 +61,13 @@ type dataSteps interface {
 	// ConfirmDestructive checks again that the data may be replaced.
 	StillDestructive(ctx context.Context, v *election.View) error
 	// WhileSameLeader returns a context that ends when the leader changes.
-	WhileLed(ctx context.Context, v *election.View, most time.Duration) (context.Context, context.CancelFunc)
+	WhileLed(ctx context.Context, v *election.View, limit time.Duration) (context.Context, context.CancelFunc)
 }
 
 // detail sets the text that describes the current step of the running job.
 func (s *serverData) detail(what string) {
 	s.doing(what)
-	s.progress.news()
+	s.progress.touch()
 }
 
 func (s *serverData) with(fn func()) {
@@ -143,7 +143,7 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, possibleTime/4)
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout/4)
 	defer cancel()
 	err = s.pg.CanStream(ctx, src, v.Policy.UseSlots)
 	if err == nil {
@@ -166,7 +166,7 @@ func (s *serverData) CanRewind(ctx context.Context, v *election.View, act electi
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, possibleTime)
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	if err := s.pg.CanRewind(ctx, src, v.Policy.UseSlots); err != nil {
 		return fmt.Errorf("could not start pg_rewind from %s: %w", src, err)
@@ -180,11 +180,11 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 	if err != nil {
 		return err
 	}
-	spare, err := s.keepLost(ctx, src)
+	redundant, err := s.saveBeforeRewind(ctx, src)
 	if err != nil {
 		return err
 	}
-	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{Options: s.settings().Effective.Rewind, Spare: spare}, s.progress.set)
+	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{Options: s.settings().Effective.Rewind, Spare: redundant}, s.progress.set)
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 // saveBeforeRewind saves the WAL that the rewind will discard. redundant reports that the directory then holds nothing
 // unique. If there is no disk space, the rewind still proceeds: the cluster needs the member, and the loss has been
 // counted and reported.
-func (s *serverData) keepLost(ctx context.Context, leader postgres.Source) (spare bool, err error) {
+func (s *serverData) saveBeforeRewind(ctx context.Context, leader postgres.Source) (redundant bool, err error) {
 	d, err := s.against.Divergence(ctx, leader)
 	if err != nil {
 		return false, err
@@ -207,7 +207,7 @@ func (s *serverData) keepLost(ctx context.Context, leader postgres.Source) (spar
 	if d.LostBytes <= 0 {
 		return d.Unique() == election.No, nil
 	}
-	return s.keepWAL(d, rewindSpace+d.LostBytes), nil
+	return s.saveDivergedWAL(d, rewindSpace+d.LostBytes), nil
 }
 
 // CanClone verifies the source before any local change, because a member without its data cannot be elected.
@@ -216,25 +216,25 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 	if err != nil {
 		return err
 	}
-	if err := s.proveSources(ctx, v, src); err != nil {
+	if err := s.verifySources(ctx, v, src); err != nil {
 		return err
 	}
 	if act.Source == election.RemoteCluster {
-		if err := s.stillParted(ctx, src); err != nil {
+		if err := s.confirmDiverged(ctx, src); err != nil {
 			return err
 		}
 	}
 	if err := s.checkSpace(ctx, v, src); err != nil {
 		return err
 	}
-	return s.canMake(ctx, v, src)
+	return s.canRunAnyMethod(ctx, v, src)
 }
 
 // canClone checks that a base backup of the source can be taken and used here, and returns the source to use. streams
 // means that the local server streams from it. Without usable local data there is nothing to protect, so errors are
 // left to pg_basebackup.
-func (s *serverData) canCopy(ctx context.Context, v *election.View, src postgres.Source, streams bool) (postgres.Source, error) {
-	ctx, cancel := context.WithTimeout(ctx, possibleTime)
+func (s *serverData) canClone(ctx context.Context, v *election.View, src postgres.Source, streams bool) (postgres.Source, error) {
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	found, err := s.pg.CanCopy(ctx, src, s.settings().Effective.BaseBackup, streams)
 	if err != nil && v.Local.Data == election.DataCluster {
@@ -252,12 +252,12 @@ func (s *serverData) Clone(ctx context.Context, v *election.View, act election.C
 	if err != nil {
 		return err
 	}
-	if err := s.proveSources(ctx, v, src); err != nil {
+	if err := s.verifySources(ctx, v, src); err != nil {
 		return err
 	}
 	var errs []error
 	for _, m := range s.settings().replicaMethods(v, src.Name) {
-		if err = s.copyBy(ctx, v, src, m); err == nil {
+		if err = s.cloneWith(ctx, v, src, m); err == nil {
 			return nil
 		}
 		errs = append(errs, err)
@@ -271,28 +271,28 @@ func (s *serverData) Clone(ctx context.Context, v *election.View, act election.C
 
 // baseBackup frees the data directory and runs pg_basebackup. The old data is preserved if there is space for both.
 func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postgres.Source) error {
-	src, err := s.canCopy(ctx, v, src, false)
+	src, err := s.canClone(ctx, v, src, false)
 	if err != nil {
 		return err
 	}
 	if err := s.makeSpace(ctx, v, src); err != nil {
 		return err
 	}
-	err = s.copyFrom(ctx, src, false)
+	err = s.runBaseBackup(ctx, src, false)
 	takes := int64(0)
 	if err != nil {
 		takes = s.progress.View().Total // the source's estimate, for the next attempt
 		err = fmt.Errorf("could not take a base backup from %s: %w", src.Name, err)
 	}
-	s.with(func() { s.copyTakes = takes })
+	s.with(func() { s.backupSize = takes })
 	return err
 }
 
 // runBaseBackup runs pg_basebackup. The files of a failed backup are removed immediately to free the space; those of a
 // canceled one are removed by the next attempt. bootstrap means that the backup becomes a new cluster, which stays
 // unfinished until Finish.
-func (s *serverData) copyFrom(ctx context.Context, src postgres.Source, made bool) error {
-	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMark: made}, s.progress.set)
+func (s *serverData) runBaseBackup(ctx context.Context, src postgres.Source, bootstrap bool) error {
+	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMark: bootstrap}, s.progress.set)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
@@ -305,8 +305,8 @@ func (s *serverData) copyFrom(ctx context.Context, src postgres.Source, made boo
 // verifySources checks that the source responds and has this cluster's system identifier. If the source is a standby,
 // the leader is checked too, because it must hold the data that is replaced here and the WAL that the standby still
 // lacks.
-func (s *serverData) proveSources(ctx context.Context, v *election.View, src postgres.Source) error {
-	info, err := s.proveSource(ctx, v, src)
+func (s *serverData) verifySources(ctx context.Context, v *election.View, src postgres.Source) error {
+	info, err := s.verifySource(ctx, v, src)
 	leader, ok := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	switch {
 	case err != nil || src.Name == election.RemoteCluster:
@@ -320,7 +320,7 @@ func (s *serverData) proveSources(ctx context.Context, v *election.View, src pos
 	if err != nil {
 		return err
 	}
-	lead, err := s.proveSource(ctx, v, from)
+	lead, err := s.verifySource(ctx, v, from)
 	switch {
 	case err != nil:
 		return err
@@ -332,7 +332,7 @@ func (s *serverData) proveSources(ctx context.Context, v *election.View, src pos
 	return nil
 }
 
-func (s *serverData) proveSource(ctx context.Context, v *election.View, src postgres.Source) (postgres.SourceInfo, error) {
+func (s *serverData) verifySource(ctx context.Context, v *election.View, src postgres.Source) (postgres.SourceInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	info, err := s.against.IdentifySource(ctx, src)
@@ -352,7 +352,7 @@ func (s *serverData) CanInit(ctx context.Context) error {
 		return nil
 	}
 	if policy := s.known().Policy; policy.StandbyCluster {
-		return s.canCopyRemote(ctx, policy.Remote)
+		return s.canCloneRemote(ctx, policy.Remote)
 	}
 	ctx, cancel := context.WithTimeout(ctx, initCheck)
 	defer cancel()
@@ -378,7 +378,7 @@ func (s *serverData) Init(ctx context.Context) error {
 		return err
 	}
 	if cfg.Bootstrap.Method != InitdbMethod {
-		return s.initBy(ctx, cfg.Bootstrap)
+		return s.initWithMethod(ctx, cfg.Bootstrap)
 	}
 	err := s.pg.InitDB(ctx, cfg.Bootstrap.InitDB, s.progress.set)
 	s.detail("roles")

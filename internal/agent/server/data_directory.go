@@ -12,7 +12,7 @@ import (
 )
 
 // directoryObserver determines the state of the data directory.
-type directoryLook struct {
+type directoryObserver struct {
 	pg    initializer
 	dir   dataDirectory
 	facts *Facts
@@ -33,7 +33,7 @@ type initializer interface {
 	FinishInit() error
 }
 
-func (w *directoryLook) dataState() (election.DataState, string) {
+func (w *directoryObserver) dataState() (election.DataState, string) {
 	st, err := w.dir.State()
 	detail := ""
 	if err != nil {
@@ -50,7 +50,7 @@ func (w *directoryLook) dataState() (election.DataState, string) {
 	case datadir.Cluster:
 		return election.DataCluster, detail
 	case datadir.Partial:
-		if w.publishedAlready() {
+		if w.finishIfPublished() {
 			return election.DataCluster, detail
 		}
 		return election.DataPartial, detail
@@ -63,13 +63,13 @@ func (w *directoryLook) dataState() (election.DataState, string) {
 
 // hadData reports whether this member has run a server on its data directory before. In that case, data in neighboring
 // directories is not a configuration mistake.
-func (w *directoryLook) hadData() bool {
+func (w *directoryObserver) hadData() bool {
 	_, err := os.Stat(filepath.Join(w.pg.Options().StateDir, upstreamFile))
 	return err == nil
 }
 
 // unfinishedKind reports which operation left the directory unfinished.
-func (w *directoryLook) begun() (aCopy, newCluster bool) {
+func (w *directoryObserver) unfinishedKind() (aCopy, newCluster bool) {
 	mark, err := w.dir.Unfinished()
 	if err != nil || mark == nil {
 		return false, false
@@ -79,7 +79,7 @@ func (w *directoryLook) begun() (aCopy, newCluster bool) {
 
 // finishIfPublished completes a bootstrap whose cluster is published but whose directory is still marked unfinished.
 // That happens if the agent died or etcd's response was lost between the two steps.
-func (w *directoryLook) publishedAlready() bool {
+func (w *directoryObserver) finishIfPublished() bool {
 	var job election.Job
 	var in election.Initialize
 	w.facts.With(func(f *Facts) { job, in = f.Job, f.Known.Cluster.Initialize })

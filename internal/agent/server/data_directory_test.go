@@ -10,7 +10,7 @@ import (
 )
 
 // unfinishedDir is a data directory that is marked unfinished.
-type halfMade struct {
+type unfinishedDir struct {
 	dataDirectory
 	initializer
 	mark              datadir.Marker
@@ -19,35 +19,35 @@ type halfMade struct {
 	unread, unwritten error
 }
 
-func (*halfMade) State() (datadir.State, error)          { return datadir.Partial, nil }
-func (h *halfMade) Unfinished() (*datadir.Marker, error) { return &h.mark, nil }
-func (h *halfMade) Control() (wal.ControlData, error)    { return h.control, h.unread }
-func (h *halfMade) HasStandbySignal() bool               { return h.signal }
-func (h *halfMade) FinishInit() error                    { h.finished = h.unwritten == nil; return h.unwritten }
+func (*unfinishedDir) State() (datadir.State, error)          { return datadir.Partial, nil }
+func (h *unfinishedDir) Unfinished() (*datadir.Marker, error) { return &h.mark, nil }
+func (h *unfinishedDir) Control() (wal.ControlData, error)    { return h.control, h.unread }
+func (h *unfinishedDir) HasStandbySignal() bool               { return h.signal }
+func (h *unfinishedDir) FinishInit() error                    { h.finished = h.unwritten == nil; return h.unwritten }
 
 // An unfinished directory is normally removed, but one whose cluster is published is the only copy of that cluster.
 func TestDataState_FinishesOnlyPublishedBootstrap(t *testing.T) {
-	recovers := func(h *halfMade) { h.control.State, h.signal = wal.InArchiveRecovery, true }
+	recovers := func(h *unfinishedDir) { h.control.State, h.signal = wal.InArchiveRecovery, true }
 	for name, r := range map[string]struct {
-		change   func(*halfMade, *Facts)
+		change   func(*unfinishedDir, *Facts)
 		finished bool
 	}{
-		"agent died after publishing":                      {func(*halfMade, *Facts) {}, true},
-		"agent of a standby cluster died after publishing": {func(h *halfMade, _ *Facts) { recovers(h) }, true},
-		"incomplete base backup":                           {func(h *halfMade, _ *Facts) { recovers(h); h.mark.SystemID = 0 }, false},
-		"the bootstrap still runs":                         {func(_ *halfMade, f *Facts) { f.Job.Kind = election.JobBootstrap }, false},
-		"nothing is published":                             {func(_ *halfMade, f *Facts) { f.Known.Cluster.Initialize = election.Initialize{SystemID: "42"} }, false},
-		"another member's cluster is published":            {func(_ *halfMade, f *Facts) { f.Known.Cluster.Initialize.SystemID = "43" }, false},
-		"partial clone of that cluster":                    {func(h *halfMade, _ *Facts) { h.mark.Operation = "clone" }, false},
-		"its server was not shut down":                     {func(h *halfMade, _ *Facts) { h.control.State = wal.InProduction }, false},
-		"pg_control cannot be read":                        {func(h *halfMade, _ *Facts) { h.unread = errBroken }, false},
-		"the mark cannot be removed":                       {func(h *halfMade, _ *Facts) { h.unwritten = errBroken }, false},
+		"agent died after publishing":                      {func(*unfinishedDir, *Facts) {}, true},
+		"agent of a standby cluster died after publishing": {func(h *unfinishedDir, _ *Facts) { recovers(h) }, true},
+		"incomplete base backup":                           {func(h *unfinishedDir, _ *Facts) { recovers(h); h.mark.SystemID = 0 }, false},
+		"the bootstrap still runs":                         {func(_ *unfinishedDir, f *Facts) { f.Job.Kind = election.JobBootstrap }, false},
+		"nothing is published":                             {func(_ *unfinishedDir, f *Facts) { f.Known.Cluster.Initialize = election.Initialize{SystemID: "42"} }, false},
+		"another member's cluster is published":            {func(_ *unfinishedDir, f *Facts) { f.Known.Cluster.Initialize.SystemID = "43" }, false},
+		"partial clone of that cluster":                    {func(h *unfinishedDir, _ *Facts) { h.mark.Operation = "clone" }, false},
+		"its server was not shut down":                     {func(h *unfinishedDir, _ *Facts) { h.control.State = wal.InProduction }, false},
+		"pg_control cannot be read":                        {func(h *unfinishedDir, _ *Facts) { h.unread = errBroken }, false},
+		"the mark cannot be removed":                       {func(h *unfinishedDir, _ *Facts) { h.unwritten = errBroken }, false},
 	} {
-		pg := &halfMade{mark: datadir.Marker{Operation: "initdb", SystemID: 42}, control: wal.ControlData{SystemID: 42, State: wal.ShutDown}}
+		pg := &unfinishedDir{mark: datadir.Marker{Operation: "initdb", SystemID: 42}, control: wal.ControlData{SystemID: 42, State: wal.ShutDown}}
 		f := &Facts{Facts: new(member.Facts)}
 		f.Known.Cluster.Initialize = election.Initialize{State: election.BootstrapDone, SystemID: "42"}
 		r.change(pg, f)
-		if state, _ := (&directoryLook{pg, pg, f}).dataState(); pg.finished != r.finished || (state == election.DataCluster) != r.finished {
+		if state, _ := (&directoryObserver{pg, pg, f}).dataState(); pg.finished != r.finished || (state == election.DataCluster) != r.finished {
 			t.Errorf("%s: %v, finished: %t", name, state, pg.finished)
 		}
 	}

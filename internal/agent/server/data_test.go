@@ -21,10 +21,10 @@ type sources struct {
 	lost   postgres.Divergence
 	volume election.Volume
 	// compareErr and saveErr are returned by Divergence and SaveDivergedWAL.
-	uncompared, unkept error
+	compareErr, saveErr error
 	// failAt is the first leader check that fails, counted from one. Zero means none.
-	calledOff, looks int
-	afterKeeping     func()
+	failAt, calls int
+	afterKeeping  func()
 }
 
 func (s *sources) IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error) {
@@ -36,7 +36,7 @@ func (s *sources) IdentifySource(ctx context.Context, src postgres.Source) (post
 }
 
 func (s *sources) Divergence(context.Context, postgres.Source) (postgres.Divergence, error) {
-	return s.lost, s.uncompared
+	return s.lost, s.compareErr
 }
 
 func (s *sources) Volumes(context.Context, postgres.CopyPlan) ([]election.Volume, error) {
@@ -48,11 +48,11 @@ func (s *sources) KeepWAL(_ postgres.Divergence, reserve int64) (path string, ho
 	if s.afterKeeping != nil {
 		s.afterKeeping()
 	}
-	return "", nil, s.unkept
+	return "", nil, s.saveErr
 }
 
 func (s *sources) StillDestructive(context.Context, *election.View) error {
-	if s.looks++; s.calledOff != 0 && s.looks >= s.calledOff {
+	if s.calls++; s.failAt != 0 && s.calls >= s.failAt {
 		return errBroken
 	}
 	return nil
@@ -75,15 +75,15 @@ func TestVerifySources_RequiresLeadersHistory(t *testing.T) {
 	recovers := func(i *postgres.SourceInfo) { i.InRecovery = election.Yes }
 	foreign := func(i *postgres.SourceInfo) { i.SystemID = 43 }
 	for name, r := range map[string]struct {
-		from, silent, changed string
-		change                func(*postgres.SourceInfo)
-		standbyCluster        bool
-		refused               string
+		from, unresponsive, changed string
+		change                      func(*postgres.SourceInfo)
+		standbyCluster              bool
+		refused                     string
 	}{
 		"the leader":                        {from: "b"},
 		"a standby that follows it":         {from: "c"},
-		"unresponsive source":               {from: "c", silent: "c", refused: "could not connect"},
-		"standby of an unresponsive leader": {from: "c", silent: "b", refused: "could not connect"},
+		"unresponsive source":               {from: "c", unresponsive: "c", refused: "could not connect"},
+		"standby of an unresponsive leader": {from: "c", unresponsive: "b", refused: "could not connect"},
 		"another system":                    {from: "b", changed: "b", change: foreign, refused: "has system identifier 43"},
 		"a leader of another system":        {from: "c", changed: "b", change: foreign, refused: "has system identifier 43"},
 		"a leader before its promotion":     {from: "b", changed: "b", change: recovers, refused: "not been promoted yet"},
@@ -95,7 +95,7 @@ func TestVerifySources_RequiresLeadersHistory(t *testing.T) {
 			from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.History = election.History{{Timeline: 1, Switch: 99}} }, refused: "does not follow",
 		},
 		"the remote cluster needs no leader": {
-			from: election.RemoteCluster, silent: "b", changed: election.RemoteCluster, change: func(i *postgres.SourceInfo) { i.SystemID = 42 },
+			from: election.RemoteCluster, unresponsive: "b", changed: election.RemoteCluster, change: func(i *postgres.SourceInfo) { i.SystemID = 42 },
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -105,8 +105,8 @@ func TestVerifySources_RequiresLeadersHistory(t *testing.T) {
 				r.change(&info)
 				others.info[r.changed] = info
 			}
-			delete(others.info, r.silent)
-			err := (&serverData{against: others}).proveSources(t.Context(), v, postgres.Source{Name: r.from})
+			delete(others.info, r.unresponsive)
+			err := (&serverData{against: others}).verifySources(t.Context(), v, postgres.Source{Name: r.from})
 			if (err != nil) != (r.refused != "") || err != nil && (!strings.Contains(err.Error(), r.refused) || Classify(err) != election.ClassPeer) {
 				t.Errorf("%s: %v, want %q", name, err, r.refused)
 			}
@@ -147,8 +147,8 @@ func (r *replaced) left() string {
 	if _, err := os.Stat(filepath.Join(r.dir, "data/base/1")); err == nil {
 		names = append(names, "data")
 	}
-	aside, _ := filepath.Glob(filepath.Join(r.dir, "data.pgha/preserved/*"))
-	for _, path := range aside {
+	preserved, _ := filepath.Glob(filepath.Join(r.dir, "data.pgha/preserved/*"))
+	for _, path := range preserved {
 		_, reason, _ := strings.Cut(filepath.Base(path), "Z-")
 		names = append(names, reason)
 	}
@@ -172,17 +172,17 @@ func TestMakeSpace_FollowsRules(t *testing.T) {
 		"fits after pruning":             {change: func(r *replaced) { r.volume.Old, r.volume.Superseded = 50, 50 }, left: "replaced", rule: "space.prune"},
 		"redundant data supersedes none": {change: func(r *replaced) { r.volume.Old = 100; r.nothingLost() }, left: "old nothing-lost", rule: "space.prune"},
 		"commits would be lost":          {change: func(*replaced) {}, left: untouched, fails: "data contains transactions"},
-		"the data cannot be compared":    {change: func(r *replaced) { r.nothingLost(); r.uncompared = errBroken }, left: untouched, fails: "may contain"},
+		"the data cannot be compared":    {change: func(r *replaced) { r.nothingLost(); r.compareErr = errBroken }, left: untouched, fails: "may contain"},
 		"the leader has everything":      {change: (*replaced).nothingLost, left: "older old", rule: "space.nothing_lost"},
 		"operator requested reinit":      {change: (*replaced).reinit, left: "older old", rule: "space.operator", did: keeps},
-		"diverged WAL cannot be saved":   {change: func(r *replaced) { r.reinit(); r.unkept = errBroken }, left: "older old", rule: "space.operator", did: keeps},
+		"diverged WAL cannot be saved":   {change: func(r *replaced) { r.reinit(); r.saveErr = errBroken }, left: "older old", rule: "space.operator", did: keeps},
 		"the clone would not fit anyway": {change: func(r *replaced) { r.reinit(); r.volume.Need++ }, left: untouched, fails: "even without the old data"},
 		"preserved data must also be removed": {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "space.operator", did: "keep the WAL and leave 30",
 		},
-		"leader lost during measurement": {change: func(r *replaced) { r.volume.Free, r.calledOff = 100, 1 }, left: untouched, fails: "broken"},
+		"leader lost during measurement": {change: func(r *replaced) { r.volume.Free, r.failAt = 100, 1 }, left: untouched, fails: "broken"},
 		"leader lost while WAL is saved": {
-			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old, r.calledOff = 130, 30, 2 }, left: untouched, did: "keep the WAL and leave 30", fails: "broken",
+			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old, r.failAt = 130, 30, 2 }, left: untouched, did: "keep the WAL and leave 30", fails: "broken",
 		},
 		"source changes while WAL is saved": {
 			change: func(r *replaced) {
@@ -209,7 +209,7 @@ func TestMakeSpace_FollowsRules(t *testing.T) {
 func TestDiscardData_GuardProtectsUniqueData(t *testing.T) {
 	r := toBeReplaced(t)
 	wrong := election.SpacePlan{Fate: election.DataRemoved, DropOld: true}
-	err := r.giveUpData(t.Context(), r.view, postgres.Source{Name: "b"}, election.Space{Unique: election.Yes}, wrong, r.lost)
+	err := r.discardData(t.Context(), r.view, postgres.Source{Name: "b"}, election.Space{Unique: election.Yes}, wrong, r.lost)
 	if err == nil || r.left() != untouched {
 		t.Errorf("%v, left %q", err, r.left())
 	}
@@ -232,7 +232,7 @@ func TestSpaceWork_RetriesCloneWhenSpaceAppears(t *testing.T) {
 			r := toBeReplaced(t)
 			r.volume.Need, r.volume.Own = row.need, row.need
 			err := r.checkSpace(t.Context(), r.view, postgres.Source{Name: "b"})
-			if _, pause := new(Server).Classify(err); pause != spacePause || len(r.CloneSpaceProblems()) == 0 {
+			if _, pause := new(Server).Classify(err); pause != spaceRetryDelay || len(r.CloneSpaceProblems()) == 0 {
 				t.Fatalf("not refused for lack of space: %v", err)
 			}
 			r.view.Results = election.Results{{Kind: election.JobClone, Err: err.Error()}}

@@ -23,7 +23,7 @@ import (
 
 // spaceRetryDelay is the additional delay after a clone that lacked disk space. spaceWork ends it when space becomes
 // available.
-const spacePause = 10 * time.Minute
+const spaceRetryDelay = 10 * time.Minute
 
 // noSpaceError reports that a base backup does not fit and the old data must be kept.
 type noSpaceError struct{ plan election.SpacePlan }
@@ -84,7 +84,7 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 		return err
 	}
 	// Measuring took time. If the leader has failed meanwhile, this may be the last member that can be promoted.
-	if err := s.stillToReplace(ctx, v, src); err != nil {
+	if err := s.confirmReplace(ctx, v, src); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
 	for {
@@ -93,11 +93,11 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 			return err
 		}
 		if plan.Fate == election.DataRemoved {
-			return s.giveUpData(ctx, v, src, space, plan, lost)
+			return s.discardData(ctx, v, src, space, plan, lost)
 		}
 		old, superseded := s.surplus(space.Unique)
-		if err = s.retire(space.Unique); err == nil && plan.DropOld { // prune afterwards, because the rename needs no space
-			return s.dropRetired(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: append(old, superseded...)})
+		if err = s.preserve(space.Unique); err == nil && plan.DropOld { // prune afterwards, because the rename needs no space
+			return s.removePreserved(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: append(old, superseded...)})
 		}
 		if err == nil || space.Stuck != "" {
 			return err
@@ -108,15 +108,15 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 }
 
 // confirmReplace repeats the checks immediately before the data is changed.
-func (s *serverData) stillToReplace(ctx context.Context, v *election.View, src postgres.Source) error {
+func (s *serverData) confirmReplace(ctx context.Context, v *election.View, src postgres.Source) error {
 	if err := s.steps.StillDestructive(ctx, v); err != nil {
 		return err // regardless of the source; the next leader will be checked soon
 	}
-	return s.proveSources(ctx, v, src)
+	return s.verifySources(ctx, v, src)
 }
 
 // discardData removes the data to make space for a base backup.
-func (s *serverData) giveUpData(ctx context.Context, v *election.View, src postgres.Source, space election.Space, plan election.SpacePlan, lost postgres.Divergence) error {
+func (s *serverData) discardData(ctx context.Context, v *election.View, src postgres.Source, space election.Space, plan election.SpacePlan, lost postgres.Divergence) error {
 	if why := election.RemovalViolation(space); why != "" {
 		s.metrics.GuardRefused()
 		return fmt.Errorf("the guard refused to remove the old data: %s", why)
@@ -126,15 +126,15 @@ func (s *serverData) giveUpData(ctx context.Context, v *election.View, src postg
 		for _, vol := range space.Volumes {
 			reserve = max(reserve, vol.Need-vol.Own)
 		}
-		s.keepWAL(lost, reserve)
+		s.saveDivergedWAL(lost, reserve)
 	}
 	// Saving the WAL took time. If the leader has failed meanwhile, this may be the last copy of the data.
-	if err := s.stillToReplace(ctx, v, src); err != nil {
+	if err := s.confirmReplace(ctx, v, src); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
 	if plan.DropOld {
 		old, _ := s.surplus(election.No)
-		if err := s.dropRetired(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: old}); err != nil {
+		if err := s.removePreserved(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: old}); err != nil {
 			return fmt.Errorf("could not clone: %w", err)
 		}
 	}
@@ -150,12 +150,12 @@ func (s *serverData) removeData(space election.Space, plan election.SpacePlan) e
 	if err := s.pg.Data.Clear(); err != nil {
 		return classified{election.ClassEnv, fmt.Errorf("could not remove the data directory: %w", err)}
 	}
-	s.tellRemoved("the old data directory", plan.Rule, plan.Reason, s.pg.Options().DataDir)
+	s.logRemoval("the old data directory", plan.Rule, plan.Reason, s.pg.Options().DataDir)
 	return nil
 }
 
 // logRemoval records a removal in the log and for `pghactl why`.
-func (s *serverData) tellRemoved(what string, rule election.RuleID, reason string, paths ...string) {
+func (s *serverData) logRemoval(what string, rule election.RuleID, reason string, paths ...string) {
 	s.Log.Warn("deleted data to free disk space or limit retention", zap.String("kind", what), zap.Strings("paths", paths), zap.String("rule", string(rule)), zap.String("reason", reason))
 	s.Journal.Event(string(rule), fmt.Sprintf("removed %s: %s", strings.Join(paths, ", "), reason))
 }
@@ -184,7 +184,7 @@ func (s *serverData) measureSpace(ctx context.Context, v *election.View, src pos
 	copied.Old, copied.Superseded = s.surplus(space.Unique)
 	allowed := s.settings().Effective
 	copied.Options = allowed.BaseBackup
-	s.with(func() { copied.AtLeast = s.copyTakes })
+	s.with(func() { copied.AtLeast = s.backupSize })
 	if space.Volumes, err = s.against.Volumes(ctx, copied); err != nil {
 		return space, d, classified{election.ClassEnv, fmt.Errorf("could not clone: %w", err)}
 	}
@@ -206,7 +206,7 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 		}
 		return election.Unknown, halfRewound, d, nil
 	}
-	whose, ok := judge(v)
+	whose, ok := referenceSource(v)
 	if !ok {
 		return election.Unknown, false, d, nil
 	}
@@ -224,7 +224,7 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 }
 
 // saveDivergedWAL saves the WAL that is about to be discarded, and reports whether it succeeded.
-func (s *serverData) keepWAL(d postgres.Divergence, reserve int64) bool {
+func (s *serverData) saveDivergedWAL(d postgres.Divergence, reserve int64) bool {
 	path, howto, err := s.against.KeepWAL(d, reserve)
 	if err != nil {
 		s.Log.Warn("could not save diverged WAL; its transactions cannot be recovered after this member rejoins", zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions), zap.Error(err))
@@ -291,12 +291,12 @@ func (s *serverData) clearPartial() error {
 	if plan := election.MakeSpace(space); plan.Fate == election.DataRemoved {
 		return s.removeData(space, plan)
 	}
-	return s.retire(space.Unique)
+	return s.preserve(space.Unique)
 }
 
 // preserve moves the data directory to the preserved data. unique states whether it contains anything that the leader
 // lacks.
-func (s *serverData) retire(unique election.Tristate) error {
+func (s *serverData) preserve(unique election.Tristate) error {
 	reason := "replaced"
 	if unique == election.No {
 		reason = datadir.ReasonRedundant
@@ -312,7 +312,7 @@ func (s *serverData) retire(unique election.Tristate) error {
 }
 
 // listPreserved returns the preserved data, newest first, followed by torn WAL segments.
-func (s *serverData) retired() ([]election.Retired, error) {
+func (s *serverData) listPreserved() ([]election.Retired, error) {
 	all, err := s.pg.Data.ListPreserved()
 	out := make([]election.Retired, len(all))
 	for i, m := range all {
@@ -327,7 +327,7 @@ func (s *serverData) retired() ([]election.Retired, error) {
 // surplus returns the preserved data that may be removed for a clone: old immediately, and superseded once the current
 // data has been preserved too.
 func (s *serverData) surplus(unique election.Tristate) (old, superseded []string) {
-	all, err := s.retired()
+	all, err := s.listPreserved()
 	if err != nil {
 		s.Log.Warn("could not list preserved data directories", zap.Error(err))
 		return nil, nil
@@ -340,29 +340,29 @@ func (s *serverData) surplus(unique election.Tristate) (old, superseded []string
 
 // pruneWork prunes preserved data, but only while the data directory is complete. Between clone attempts it may be the
 // only local copy.
-func (s *serverData) retiredWork(v *election.View) task.Work {
+func (s *serverData) pruneWork(v *election.View) task.Work {
 	if v.Local.Data != election.DataCluster {
 		return nil
 	}
-	return s.pruneRetired
+	return s.prunePreserved
 }
 
 // prunePreserved removes preserved data beyond the retention limits.
-func (s *serverData) pruneRetired(context.Context) error {
+func (s *serverData) prunePreserved(context.Context) error {
 	tight, err := s.pg.Data.LowOnSpace()
-	all, err2 := s.retired()
+	all, err2 := s.listPreserved()
 	if err := errors.Join(err, err2); err != nil {
 		return err
 	}
-	return errors.Join(s.dropRetired(election.SurplusOf(all, tight)), s.dropRetired(election.TornSurplusOf(all)))
+	return errors.Join(s.removePreserved(election.SurplusOf(all, tight)), s.removePreserved(election.TornSurplusOf(all)))
 }
 
 // removePreserved removes preserved data unless the guard refuses.
-func (s *serverData) dropRetired(gone election.Removal) error {
+func (s *serverData) removePreserved(gone election.Removal) error {
 	if len(gone.Paths) == 0 {
 		return nil
 	}
-	all, err := s.retired()
+	all, err := s.listPreserved()
 	if err != nil {
 		return err
 	}
@@ -373,6 +373,6 @@ func (s *serverData) dropRetired(gone election.Removal) error {
 	if err := s.pg.Data.RemovePreserved(gone.Paths...); err != nil {
 		return err
 	}
-	s.tellRemoved("preserved data", gone.Rule, gone.Reason, gone.Paths...)
+	s.logRemoval("preserved data", gone.Rule, gone.Reason, gone.Paths...)
 	return nil
 }

@@ -17,17 +17,17 @@ import (
 )
 
 func TestPrunePreserved(t *testing.T) {
-	const aside = "data.pgha/preserved/"
+	const preserved = "data.pgha/preserved/"
 	pg, dir := agenttest.OnDisk(t, map[string]string{
-		aside + "20260101T000000.000Z-replaced/PG_VERSION": "17", aside + "20260102T000000.000Z-replaced/PG_VERSION": "17",
-		aside + "20260103T000000.000Z-replaced/PG_VERSION": "17", aside + "notes/my.txt": "mine",
+		preserved + "20260101T000000.000Z-replaced/PG_VERSION": "17", preserved + "20260102T000000.000Z-replaced/PG_VERSION": "17",
+		preserved + "20260103T000000.000Z-replaced/PG_VERSION": "17", preserved + "notes/my.txt": "mine",
 	})
 	s := &serverData{Tracker: agenttest.Tracker(), pg: pg, metrics: noMetrics{}}
-	if err := s.pruneRetired(t.Context()); err != nil {
+	if err := s.prunePreserved(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for name, stays := range map[string]bool{"20260101T000000.000Z-replaced": false, "20260103T000000.000Z-replaced": true, "notes": true} {
-		if _, err := os.Stat(filepath.Join(dir, aside, name)); (err == nil) != stays {
+		if _, err := os.Stat(filepath.Join(dir, preserved, name)); (err == nil) != stays {
 			t.Errorf("%s: %v, want it to stay: %t", name, err, stays)
 		}
 	}
@@ -35,7 +35,7 @@ func TestPrunePreserved(t *testing.T) {
 		t.Errorf("journal has rule %q", rule)
 	}
 	*s.Journal = agentproblem.Journal{}
-	if err := s.dropRetired(surplusFor(dir, "20260103T000000.000Z-replaced")); err == nil || agenttest.FirstRule(s.Tracker) != "" {
+	if err := s.removePreserved(surplusFor(dir, "20260103T000000.000Z-replaced")); err == nil || agenttest.FirstRule(s.Tracker) != "" {
 		t.Errorf("the guard allowed removing the newest entry: %v", err)
 	}
 }
@@ -52,7 +52,7 @@ func TestPrunePreserved_RemovesTornWALAfterWeek(t *testing.T) {
 		s.Log = zap.New(core)
 		leftAfter := func(days time.Duration) []string {
 			<-time.After(time.Until(moved.Add(days * 24 * time.Hour)))
-			if err := s.pruneRetired(t.Context()); err != nil {
+			if err := s.prunePreserved(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			left, _ := filepath.Glob(filepath.Join(dir, "*/*_wal/*"))
@@ -61,7 +61,7 @@ func TestPrunePreserved_RemovesTornWALAfterWeek(t *testing.T) {
 		if left := leftAfter(6); len(left) != 4 || logs.Len() != 0 {
 			t.Errorf("after six days: left %q, logged %v", left, logs.All())
 		}
-		if err := s.dropRetired(election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/torn_wal", segment)}}); err == nil {
+		if err := s.removePreserved(election.Removal{Paths: []string{filepath.Join(dir, "data.pgha/torn_wal", segment)}}); err == nil {
 			t.Error("the guard allowed an early removal")
 		}
 		left := leftAfter(8)

@@ -42,19 +42,19 @@ func (f *Facts) ForgetPause() {
 
 // ApplyDynamic applies the dynamic configuration from s and reports whether it did. An invalid one leaves the previous
 // one in effect (row C-008).
-func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
+func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *agentproblem.Tracker) bool {
 	kv, ok := s.Get(dcs.KeyConfig)
 	f.Known.ConfigUnread = false
 	if !ok {
-		tell.Record("configuration")
+		tracker.Record("configuration")
 		return false
 	}
 	d, warnings, err := config.ParseDynamic(kv.Value)
 	if err != nil {
 		f.Known.ConfigUnread = f.Dynamic.StandbyCluster == nil && (len(f.RawConfig) == 0 || config.NamesStandbyCluster(kv.Value))
-		tell.Log.Error("rejected an invalid dynamic configuration; the previous one remains in effect; correct it "+
+		tracker.Log.Error("rejected an invalid dynamic configuration; the previous one remains in effect; correct it "+
 			"with pghactl edit-config", zap.Error(err))
-		tell.Record("configuration", problem.New(problem.DynamicConfigRejected,
+		tracker.Record("configuration", problem.New(problem.DynamicConfigRejected,
 			"the dynamic configuration in etcd was rejected, so the previous one remains in effect: %v", err).
 			WithRemedy("correct it with pghactl edit-config"))
 		return false
@@ -63,26 +63,26 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tell *agentproblem.Tracker) bool {
 	leader, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name)
 	f.Known.ConfigUnread = d.StandbyUnclear && f.Dynamic.StandbyCluster == nil && leader.Role == restapi.RoleStandbyLeader
 	if f.Known.ConfigUnread || d.StandbyUnclear && f.Dynamic.StandbyCluster != nil {
-		tell.Record("configuration", problem.New(problem.DynamicConfigRejected,
+		tracker.Record("configuration", problem.New(problem.DynamicConfigRejected,
 			"standby_cluster in the dynamic configuration: %s", config.WhyUnclear).
 			WithRemedy("correct it with pghactl edit-config"))
 		return false
 	}
 	var standing []problem.Problem
 	for _, w := range warnings {
-		tell.Log.Warn("dynamic configuration has an invalid or adjusted setting; review it with pghactl edit-config", zap.String("warning", w.String()))
+		tracker.Log.Warn("dynamic configuration has an invalid or adjusted setting; review it with pghactl edit-config", zap.String("warning", w.String()))
 		if w.Refuse || w.Unknown {
 			standing = append(standing, problem.New(problem.DynamicConfigInvalidKey, "dynamic configuration: %s", w).
 				WithRemedy("correct it with pghactl edit-config"))
 		}
 	}
-	tell.Record("configuration", standing...)
+	tracker.Record("configuration", standing...)
 	for _, s := range unsupportedDynamic(d) {
-		tell.Log.Warn("a setting in the dynamic configuration has no effect", zap.String("setting", s))
+		tracker.Log.Warn("a setting in the dynamic configuration has no effect", zap.String("setting", s))
 	}
 	f.SetConfig(f.Config, d)
 	for _, w := range f.Effective.Warnings {
-		tell.Log.Warn("a configured PostgreSQL setting was ignored or adjusted", zap.String("warning", w.String()))
+		tracker.Log.Warn("a configured PostgreSQL setting was ignored or adjusted", zap.String("warning", w.String()))
 	}
 	f.RawConfig = kv.Value
 	return true

@@ -43,9 +43,9 @@ func TestApplyDynamic_InvalidAfterRestartKeepsCached(t *testing.T) {
 			t.Fatal(err)
 		}
 		f := newFacts()
-		f.SetConfig(&config.Config{Name: "a"}, firstDynamic(&config.Config{Name: "a"}, keptDynamic(o)))
+		f.SetConfig(&config.Config{Name: "a"}, firstDynamic(&config.Config{Name: "a"}, cachedDynamic(o)))
 		s := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl": "20s"}`), ModRevision: 5}}}
-		if said := agenttest.Tracker(); f.ApplyDynamic(s, said) || !said.Has("configuration") {
+		if got := agenttest.Tracker(); f.ApplyDynamic(s, got) || !got.Has("configuration") {
 			t.Error("the invalid configuration was applied or not reported")
 		}
 		if f.Dynamic.SynchronousMode != config.SyncQuorum || f.Dynamic.TTL != 25*time.Second {
@@ -80,19 +80,19 @@ func TestApplyDynamic_StandbyClusterWithoutSource(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := newFacts()
-	f.RawConfig = keptDynamic(o)
+	f.RawConfig = cachedDynamic(o)
 	f.SetConfig(&config.Config{Name: "a"}, firstDynamic(&config.Config{Name: "a"}, f.RawConfig))
-	said := agenttest.Tracker()
+	got := agenttest.Tracker()
 	for revision, text := range []string{`{"standby_cluster":{"primary_slot_name":"dr"}}`, `{"standby_cluster":{"host":""},"ttl":25}`, `{"standby_cluster":{"host":null,"port":0}}`} {
 		s := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(text), ModRevision: int64(revision + 5)}}}
-		if f.ApplyDynamic(s, said) || !said.Has("configuration") {
+		if f.ApplyDynamic(s, got) || !got.Has("configuration") {
 			t.Errorf("%s was applied or not reported", text)
 		}
 		if section := f.Dynamic.StandbyCluster; section == nil || section.Host != "10.9.0.1" || string(f.RawConfig) != known {
 			t.Errorf("%s: it follows %+v, and keeps %s", text, section, f.RawConfig)
 		}
 	}
-	if !f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl":25}`), ModRevision: 9}}}, said) || f.Dynamic.StandbyCluster != nil || said.Has("configuration") {
+	if !f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl":25}`), ModRevision: 9}}}, got) || f.Dynamic.StandbyCluster != nil || got.Has("configuration") {
 		t.Errorf("removing the section did not end standby mode: %+v", f.Dynamic)
 	}
 }
@@ -102,9 +102,9 @@ func TestApplyDynamic_NewMemberUsesLeaderRole(t *testing.T) {
 	for role, unread := range map[string]bool{"standby_leader": true, "primary": false} {
 		f := newFacts()
 		f.Known.Cluster.Leader.Name, f.Known.Cluster.Members = "b", []election.Member{{Name: "b", Role: role}}
-		said := agenttest.Tracker()
-		took := f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"standby_cluster":{"primary_slot_name":"dr"}}`), ModRevision: 5}}}, said)
-		if f.Known.ConfigUnread != unread || took == unread || said.Has("configuration") != unread {
+		got := agenttest.Tracker()
+		took := f.ApplyDynamic(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"standby_cluster":{"primary_slot_name":"dr"}}`), ModRevision: 5}}}, got)
+		if f.Known.ConfigUnread != unread || took == unread || got.Has("configuration") != unread {
 			t.Errorf("leader role %s: may be promoted %t, applied %t", role, !f.Known.ConfigUnread, took)
 		}
 	}

@@ -13,9 +13,9 @@ import (
 )
 
 // restartDetector detects starts of the server that the agent did not request.
-type lifeWatch struct {
+type restartDetector struct {
 	*agentproblem.Tracker
-	pg      restarted
+	pg      restartedServer
 	resetID func() error // gives the data directory a new ID
 	facts   *Facts
 
@@ -23,7 +23,7 @@ type lifeWatch struct {
 }
 
 // restartedServer is the part of postgres.Server that restartDetector uses.
-type restarted interface {
+type restartedServer interface {
 	Options() postgres.Options
 	WhyEnded(path string, runs bool) string
 }
@@ -31,15 +31,15 @@ type restarted interface {
 // detectRestart detects a crash restart under the same postmaster, and a start outside pgha. Both bypass RepairWAL, so
 // a standby may then report less WAL than it has acknowledged. Its data ID is reset, which invalidates its vote. A
 // standby can restart in this way during a pause.
-func (w *lifeWatch) noteRestartByItself(o postgres.Observation, adopted bool) {
+func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
 	var before postgres.Life
 	now := o.Life()
-	w.facts.With(func(f *Facts) { before, f.said = f.said.Life(), o })
+	w.facts.With(func(f *Facts) { before, f.lastResponse = f.lastResponse.Life(), o })
 	known := before.Checkpointer != 0 && now.Checkpointer != 0
-	byHand := adopted && (w.unknownServer.Load() || known && !before.Start.Equal(now.Start))
+	external := adopted && (w.unknownServer.Load() || known && !before.Start.Equal(now.Start))
 	w.unknownServer.Store(false)
 	switch {
-	case byHand:
+	case external:
 		w.ReportEvent("server.started_externally", problem.New(problem.PostgresControlledExternally,
 			"PostgreSQL was started outside pgha; the agent now manages it").
 			WithRemedy("disable any other service that starts this server"))

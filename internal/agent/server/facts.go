@@ -22,20 +22,20 @@ type Facts struct {
 	Settings
 	RawConfig json.RawMessage // the dynamic configuration in effect
 	Snapshot  dcs.Snapshot    // of the store
-	kept      kept
+	saved     kept
 
 	// Observation is the last observation of the local server. Optime is the leader's published position at that time.
-	Observation postgres.Observation
-	said        postgres.Observation // the last successful observation
-	Optime      election.LSN
-	listens     listening // of the postmaster in RespondedBy
+	Observation  postgres.Observation
+	lastResponse postgres.Observation // the last successful observation
+	Optime       election.LSN
+	listens      listening // of the postmaster in RespondedBy
 	// RestoreSince is the first of consecutive observations that found the startup process in restore_command, or zero.
 	RestoreSince election.Instant
-	Restored     Standstill // replay progress of a standby that reads the archive
+	Restored     ReplayStall // replay progress of a standby that reads the archive
 	// reloadRequested is set from an operator's reload request until the server has reloaded.
-	reloadAsked bool
-	senders     senders
-	slots       slotFacts
+	reloadRequested bool
+	senders         senders
+	slots           slotFacts
 }
 
 // Settings holds the local configuration, the dynamic configuration, and the PostgreSQL settings that result from both.
@@ -61,7 +61,7 @@ func (f *Facts) With(fn func(*Facts)) {
 }
 
 // lastObservation returns the last observation of the server.
-func (f *Facts) seen() *postgres.Observation {
+func (f *Facts) lastObservation() *postgres.Observation {
 	f.Lock()
 	defer f.Unlock()
 	o := f.Observation
@@ -69,7 +69,7 @@ func (f *Facts) seen() *postgres.Observation {
 }
 
 // responds reports whether the server responded to the last observation.
-func (f *Facts) answers() bool {
+func (f *Facts) responds() bool {
 	f.Lock()
 	defer f.Unlock()
 	return f.Answering
@@ -125,7 +125,7 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 	own := d // a primary may have to continue as one, with its mode and slots
 	own.SynchronousMode, own.FailsafeMode, own.StandbyCluster = d.WrittenMode, d.WrittenFailsafe, nil
 	f.Configure(policyOf(c, d, f.Effective), member.Kept{
-		Sync: ownSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode, Slots: slotPolicy(own, f.Effective.Parameters),
+		Sync: withUserSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode, Slots: slotPolicy(own, f.Effective.Parameters),
 	}, f.Clock())
 	if c.Bootstrap != nil && c.Bootstrap.StandbyCluster && !f.Policy.StandbyCluster {
 		f.Self.MayBootstrap = false // do not create an empty cluster instead of the configured standby cluster
@@ -144,7 +144,7 @@ func selfOf(c *config.Config) election.Self {
 // policyOf converts the configuration to the input of the rules.
 func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) election.Policy {
 	methods := e.ReplicaMethods
-	if archiveAlone(d) {
+	if archiveOnly(d) {
 		methods = e.RemoteMethods
 	}
 	return election.Policy{
@@ -159,16 +159,16 @@ func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) el
 		Pause:               d.Pause,
 		StandbyCluster:      d.StandbyCluster != nil,
 		Remote:              remoteOf(d.StandbyCluster),
-		GivesUp:             givesUp(d.StandbyCluster),
+		GivesUp:             discardTimeline(d.StandbyCluster),
 		UseSlots:            e.UseSlots,
 		Slots:               slotPolicy(d, e.Parameters),
 		FailsafeMode:        d.FailsafeMode,
-		Sync:                ownSync(syncPolicyOf(d), e),
+		Sync:                withUserSync(syncPolicyOf(d), e),
 	}
 }
 
 // withUserSync adds the user's synchronous_standby_names, which applies when synchronous_mode is off.
-func ownSync(p election.SyncPolicy, e config.EffectivePostgres) election.SyncPolicy {
+func withUserSync(p election.SyncPolicy, e config.EffectivePostgres) election.SyncPolicy {
 	if p.Mode == election.SyncOff {
 		// A value that cannot be parsed appears as a foreign setting in the server, and is therefore left unchanged.
 		p.Own, _ = postgres.ParseSyncText(e.Parameters[postgres.SyncNamesSetting])
@@ -196,16 +196,16 @@ func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 func (f *Facts) reloaded(changed bool) []callback.Event {
 	f.Lock()
 	defer f.Unlock()
-	asked := f.reloadAsked
-	f.reloadAsked = false
-	if !changed && !asked {
+	requested := f.reloadRequested
+	f.reloadRequested = false
+	if !changed && !requested {
 		return nil
 	}
 	return []callback.Event{{Action: "on_reload", Role: f.Policy.PublishedRole(&f.Local, f.Leader().Held())}}
 }
 
 // ReplayStall records since when replay has not advanced.
-type Standstill struct {
+type ReplayStall struct {
 	at    election.LSN
 	Since election.Instant
 }
@@ -235,6 +235,6 @@ func (f *Facts) Reload(c *config.Config) {
 	f.listens.keep(f.Config.PostgreSQL)
 	f.SetConfig(keepIdentity(f.Config, c), f.Dynamic)
 	f.RequestReload() // certificates and included files may also have changed
-	f.reloadAsked = f.Local.Server == election.ServerRunning
+	f.reloadRequested = f.Local.Server == election.ServerRunning
 	f.InvalidateMemberKey()
 }

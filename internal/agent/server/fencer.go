@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	fencerCall = 2 * time.Second
+	fencerTimeout = 2 * time.Second
 	// FencerConnectTimeout bounds one attempt to connect to the fencer.
 	FencerConnectTimeout = 5 * time.Second
 	fencerRetry          = 100 * time.Millisecond
 	// backupRelaunchTimeout is how long the backup fencer gets to replace a killed fencer.
-	secondPatience = 500 * time.Millisecond
+	backupRelaunchTimeout = 500 * time.Millisecond
 	// replacementTimeout is how long an outdated fencer gets to exit and start its replacement.
-	successorPatience = 3 * time.Second
+	replacementTimeout = 3 * time.Second
 )
 
 // fencerLink maintains the connection to the fencer and replaces an outdated one.
@@ -42,14 +42,14 @@ type fencerLink struct {
 	// FencerReached is closed after the first successful connection.
 	FencerReached chan struct{}
 	// replacing is the PID of the fencer that was requested to start its replacement.
-	makesWay atomic.Int64
+	replacing atomic.Int64
 	// started is the endpoint of the last server that this agent started. If it is nil, opt applies.
 	started atomic.Pointer[netfence.Endpoint]
 }
 
 // endpointOf returns the endpoint that the network fence must close for a server started with args. It does not use the
 // configuration, which a reload may have changed since.
-func (l *fencerLink) wireOf(args []string) netfence.Endpoint {
+func (l *fencerLink) endpointOf(args []string) netfence.Endpoint {
 	e := fencer.ListensAt(postgres.ListensBy(args))
 	if l.opt.Wire.IsZero() || e.IsZero() {
 		return l.opt.Wire
@@ -119,12 +119,12 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 		opts.Wire = *e
 	}
 	last, _ := l.fencer.State()
-	if makesWay := int(l.makesWay.Load()); makesWay != 0 && makesWay == last.PID {
-		opts.Patience = successorPatience
+	if replacing := int(l.replacing.Load()); replacing != 0 && replacing == last.PID {
+		opts.Patience = replacementTimeout
 	}
 	// Prefer a replacement by the backup fencer, which may still be root.
 	if last.SecondPID > 0 && !errors.Is(syscall.Kill(last.SecondPID, 0), syscall.ESRCH) {
-		opts.Patience = max(opts.Patience, secondPatience)
+		opts.Patience = max(opts.Patience, backupRelaunchTimeout)
 	}
 	return fencer.Connect(ctx, opts, l.hello)
 }
@@ -137,9 +137,9 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 	if !alive || !old.Outdated() || !old.Replaceable() || !f.IsDown() {
 		return
 	}
-	l.makesWay.Store(int64(old.PID))
+	l.replacing.Store(int64(old.PID))
 	if err := f.Replace(ctx); err != nil {
-		l.makesWay.Store(0)
+		l.replacing.Store(0)
 		l.Log.Warn("could not replace the fencer after an upgrade; the old fencer keeps running", zap.String("version", old.Version), zap.Error(err))
 		return
 	}

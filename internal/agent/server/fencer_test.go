@@ -16,16 +16,16 @@ import (
 // oldFencer is a fencer from before an upgrade. It is replaced on request.
 type oldFencer struct {
 	linkedFencer
-	st    atomic.Pointer[fencer.State]
-	runs  bool // the server is running
-	asked int
+	st        atomic.Pointer[fencer.State]
+	runs      bool // the server is running
+	requested int
 }
 
 func (f *oldFencer) State() (fencer.State, bool) { return *f.st.Load(), true }
 func (f *oldFencer) IsDown() bool                { return !f.runs }
 
 func (f *oldFencer) Replace(context.Context) error {
-	f.asked++
+	f.requested++
 	time.AfterFunc(time.Second, func() { f.st.Store(&fencer.State{PID: 99}) })
 	return nil
 }
@@ -34,11 +34,11 @@ func (f *oldFencer) Replace(context.Context) error {
 func TestRenewFencer_OnlyWhileServerIsDown(t *testing.T) {
 	old := fencer.State{PID: 7, Program: "0:0", Version: "0.9"}
 	for name, c := range map[string]struct {
-		st    fencer.State
-		runs  bool
-		asked int
+		st        fencer.State
+		runs      bool
+		requested int
 	}{
-		"an old one, the server is down": {st: old, asked: 1},
+		"an old one, the server is down": {st: old, requested: 1},
 		"an old one, the server runs":    {st: old, runs: true},
 		"the container's first process":  {st: fencer.State{PID: 1, Program: "0:0", Version: "0.9"}},
 	} {
@@ -48,8 +48,8 @@ func TestRenewFencer_OnlyWhileServerIsDown(t *testing.T) {
 			l := &fencerLink{Tracker: agenttest.Tracker(), fencer: f}
 			begun := time.Now()
 			l.RenewFencer(t.Context())
-			if now, _ := f.State(); f.asked != c.asked || (now.PID == 99) != (c.asked > 0) || time.Since(begun) > 2*time.Second {
-				t.Errorf("%s: %d replace requests, PID %d after %s", name, f.asked, now.PID, time.Since(begun))
+			if now, _ := f.State(); f.requested != c.requested || (now.PID == 99) != (c.requested > 0) || time.Since(begun) > 2*time.Second {
+				t.Errorf("%s: %d replace requests, PID %d after %s", name, f.requested, now.PID, time.Since(begun))
 			}
 		})
 	}
@@ -77,10 +77,10 @@ func TestEndpointOf_UsesStartArguments(t *testing.T) {
 	configured, moved := fencer.ListensAt([]string{"10.0.0.1"}, 5432), fencer.ListensAt([]string{"10.0.0.2", "localhost"}, 6432)
 	args := []string{"-D", "/data", "--listen_addresses=10.0.0.2,localhost", "--max_connections=100", "--port=6432"}
 	l := &fencerLink{opt: fencer.Options{Wire: configured}}
-	if got := l.wireOf(args); !got.Equal(moved) || !l.started.Load().Equal(moved) {
+	if got := l.endpointOf(args); !got.Equal(moved) || !l.started.Load().Equal(moved) {
 		t.Errorf("got %v, and for the next fencer %v, want %v", got, l.started.Load(), moved)
 	}
-	if got := new(fencerLink).wireOf(args); !got.IsZero() {
+	if got := new(fencerLink).endpointOf(args); !got.IsZero() {
 		t.Errorf("with network_fence off: got %v", got)
 	}
 }

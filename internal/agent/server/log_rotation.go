@@ -12,20 +12,20 @@ import (
 const (
 	// maxLogSize is the size in bytes above which a log is copied to a file with the suffix .1 and truncated. The logs
 	// share the data volume and must not fill it.
-	serverLogMost = 64 << 20
+	maxLogSize = 64 << 20
 )
 
 // rotateLog limits the size of the logs of PostgreSQL, the fencer and the embedded etcd.
 func (s *Server) rotateLog(context.Context) error {
 	state := s.pg.Options().StateDir
-	return errors.Join(rotate(logFile(s.pg.Options()), serverLogMost), rotate(filepath.Join(state, "fencer.log"), serverLogMost), rotate(filepath.Join(state, "etcd.log"), serverLogMost))
+	return errors.Join(rotate(logFile(s.pg.Options()), maxLogSize), rotate(filepath.Join(state, "fencer.log"), maxLogSize), rotate(filepath.Join(state, "etcd.log"), maxLogSize))
 }
 
 // rotate saves the end of a file that is too large and truncates it, because the writer keeps it open. Lines written in
 // between are lost.
-func rotate(path string, most int64) (err error) {
+func rotate(path string, limit int64) (err error) {
 	st, err := os.Stat(path)
-	if errors.Is(err, os.ErrNotExist) || err == nil && st.Size() <= most {
+	if errors.Is(err, os.ErrNotExist) || err == nil && st.Size() <= limit {
 		return nil
 	}
 	if err != nil {
@@ -40,9 +40,9 @@ func rotate(path string, most int64) (err error) {
 	if err != nil {
 		return err
 	}
-	_, err = from.Seek(-most, io.SeekEnd)
+	_, err = from.Seek(-limit, io.SeekEnd)
 	if err == nil {
-		_, err = io.Copy(to, io.LimitReader(from, most))
+		_, err = io.Copy(to, io.LimitReader(from, limit))
 	}
 	if err = errors.Join(err, to.Close()); err != nil {
 		// If there is no space for a copy, truncate the log anyway.

@@ -18,50 +18,50 @@ import (
 )
 
 const (
-	lookTimeout  = 3 * time.Second
-	readyTimeout = 500 * time.Millisecond
+	observeTimeout = 3 * time.Second
+	readyTimeout   = 500 * time.Millisecond
 )
 
 // serverObserver observes the local server.
-type serverLook struct {
+type serverObserver struct {
 	*agentproblem.Tracker
 	pg    *postgres.Server
 	facts *Facts
 
-	directory directoryLook
-	lives     lifeWatch
+	directory directoryObserver
+	restarts  restartDetector
 
-	naming chan struct{} // holds a token while the data ID is being read or written
-	looked broadcaster   // signaled after each observation
+	naming   chan struct{} // holds a token while the data ID is being read or written
+	observed broadcaster   // signaled after each observation
 	// CancelledWaits counts commits that were acknowledged without their standbys.
 	CancelledWaits atomic.Uint64
 }
 
-func newServerLook(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *serverLook {
-	w := &serverLook{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
-	w.directory, w.lives = directoryLook{pg, pg.Data, f}, lifeWatch{Tracker: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
-	w.looked.init()
+func newServerObserver(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
+	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
+	w.directory, w.restarts = directoryObserver{pg, pg.Data, f}, restartDetector{Tracker: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
+	w.observed.init()
 	return w
 }
 
 // Observe inspects the data directory and queries the server. The returned function must be called with the lock held.
-func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) {
+func (w *serverObserver) See(ctx context.Context, l *member.Seen) (complete func()) {
 	var optime election.LSN
 	w.facts.With(func(f *Facts) { optime = f.Known.Cluster.Status.Optime })
 	l.Data, l.DataDetail = w.directory.dataState()
 	if l.Data == election.DataPartial {
-		l.OfCluster, l.NewCluster = w.directory.begun()
+		l.OfCluster, l.NewCluster = w.directory.unfinishedKind()
 	}
 	if l.Postmaster != 0 {
-		w.askServer(ctx, l)
+		w.queryServer(ctx, l)
 	}
-	answering := l.Said != nil && !l.Refused
-	if answering && l.Data == election.DataUnreadable {
+	responding := l.Said != nil && !l.Refused
+	if responding && l.Data == election.DataUnreadable {
 		l.Data, l.DataDetail = election.DataCluster, "" // for example EMFILE; a responding server has its data
 	}
 	// A restore script may run its own server. The data is partial until it finishes.
 	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Data.Running(); l.UnknownServer {
-		w.lives.unknownServer.Store(true)
+		w.restarts.unknownServer.Store(true)
 	}
 	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {
 		l.DataID = w.dataID(l.Postmaster)
@@ -69,32 +69,32 @@ func (w *serverLook) See(ctx context.Context, l *member.Seen) (complete func()) 
 			w.readControl(l)
 		}
 	}
-	w.noteAddress(l.Postmaster, answering)
+	w.recordAddress(l.Postmaster, responding)
 	return func() {
-		w.facts.complete(l, answering)
+		w.facts.complete(l, responding)
 		w.facts.Optime = optime
-		w.looked.wake()
+		w.observed.wake()
 	}
 }
 
 // complete adds stored facts to an observation and saves the parts that are reported. The caller must hold the lock.
-func (f *Facts) complete(l *member.Seen, answering bool) {
+func (f *Facts) complete(l *member.Seen, responding bool) {
 	now, o := f.Clock(), postgres.Observation{}
 	if l.Said != nil {
 		o = *l.Said
 	}
-	if !answering || o.StartupWait != "RestoreCommand" {
+	if !responding || o.StartupWait != "RestoreCommand" {
 		f.RestoreSince = 0
 	} else if f.RestoreSince == 0 {
 		f.RestoreSince = now
 	}
 	if f.RestoreSince == 0 || o.ReplayLSN != f.Restored.at {
-		f.Restored = Standstill{o.ReplayLSN, now}
+		f.Restored = ReplayStall{o.ReplayLSN, now}
 	}
 	l.RestoringSince = f.RestoreSince
-	l.Members = f.kept.members
+	l.Members = f.saved.members
 	if len(f.RawConfig) > 0 { // otherwise the configured slots are unknown
-		l.SlotsMade = f.slots.made
+		l.SlotsMade = f.slots.created
 	}
 	f.SeeSlots(l, now)
 	f.Observation = o
@@ -102,8 +102,8 @@ func (f *Facts) complete(l *member.Seen, answering bool) {
 
 // dataID returns the ID of this copy of the data, or "", in which case it cannot vote. The call can write to disk, so
 // it has a timeout: a leader whose observations hang would never step down.
-func (w *serverLook) dataID(postmaster int) string {
-	t := time.NewTimer(lookTimeout)
+func (w *serverObserver) dataID(postmaster int) string {
+	t := time.NewTimer(observeTimeout)
 	defer t.Stop()
 	select {
 	case w.naming <- struct{}{}:
@@ -125,17 +125,17 @@ func (w *serverLook) dataID(postmaster int) string {
 }
 
 // queryServer queries a server whose postmaster is running.
-func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
-	octx, cancel := context.WithTimeout(ctx, lookTimeout)
+func (w *serverObserver) queryServer(ctx context.Context, l *member.Seen) {
+	octx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	o, err := w.pg.Observe(octx)
 	w.SetProblemsWhile("postgresql", whileServerUp, refusalProblems(err)...)
 	if err != nil {
-		w.askWhy(ctx, err, l)
+		w.diagnose(ctx, err, l)
 		return
 	}
 	l.Said = &o
-	l.Strangers, l.Unsure = w.lookSenders(&o)
+	l.Strangers, l.Unsure = w.observeSenders(&o)
 	if o.CancelledWaits > 0 {
 		w.CancelledWaits.Add(uint64(o.CancelledWaits))
 		w.Log.Warn("commits were acknowledged before they were replicated, because their synchronous wait was "+
@@ -144,7 +144,7 @@ func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 	if o.Role == election.RoleStandby {
 		l.Relaxed = w.pg.Relaxed()
 	}
-	w.lives.noteRestartByItself(o, l.Adopted)
+	w.restarts.detectRestart(o, l.Adopted)
 	if o.Role == election.RoleStandby && o.WalReceiver == nil {
 		if wal, err := w.pg.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
 			o.Timeline = max(o.Timeline, wal) // the timeline of the WAL at its position
@@ -156,8 +156,8 @@ func (w *serverLook) askServer(ctx context.Context, l *member.Seen) {
 }
 
 // diagnose determines the state of a server whose query failed.
-func (w *serverLook) askWhy(ctx context.Context, err error, l *member.Seen) {
-	if l.Said = w.refused(ctx, err); l.Said != nil {
+func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Seen) {
+	if l.Said = w.observeRefusing(ctx, err); l.Said != nil {
 		l.Refused = true
 		return
 	}
@@ -169,7 +169,7 @@ func (w *serverLook) askWhy(ctx context.Context, err error, l *member.Seen) {
 }
 
 // readControl reads pg_control and the signal file of a server that does not respond.
-func (w *serverLook) readControl(l *member.Seen) {
+func (w *serverObserver) readControl(l *member.Seen) {
 	l.Signal = w.pg.HasStandbySignal()
 	c, err := w.pg.Data.Control()
 	if err != nil {
@@ -182,7 +182,7 @@ func (w *serverLook) readControl(l *member.Seen) {
 // examinePause determines why a standby's replay is paused: insufficient settings, which a restart fixes, or an
 // operator's request, which is respected. It also reports delayed replay, during which PostgreSQL starts no new WAL
 // receiver, for example after a failover.
-func (w *serverLook) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
+func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
 	if o.Role != election.RoleStandby || o.ReplayPaused != "paused" {
 		if why := replayWaits(o); why != "" {
 			w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayDelayed,
@@ -242,7 +242,7 @@ func (b *broadcaster) wake() {
 // observeRefusing returns an observation from the files of a server that responds with an error, or nil for other
 // errors or if the files are insufficient. Such a server is running: it is configured, serves clients, and can be the
 // leader.
-func (w *serverLook) refused(ctx context.Context, err error) *postgres.Observation {
+func (w *serverObserver) observeRefusing(ctx context.Context, err error) *postgres.Observation {
 	if _, refused := postgres.Refusal(err); !refused {
 		return nil
 	}
@@ -268,4 +268,4 @@ func refusalProblems(err error) []problem.Problem {
 }
 
 // NextObservation returns a channel that is closed when the next observation of the server is complete.
-func (w *serverLook) NextObservation() <-chan struct{} { return w.looked.wait() }
+func (w *serverObserver) NextObservation() <-chan struct{} { return w.observed.wait() }

@@ -12,8 +12,8 @@ import (
 
 // After a failover a delayed standby appears broken for hours, and a reinit would defeat its purpose.
 func TestExaminePause_ReportsDelayedReplay(t *testing.T) {
-	w := &serverLook{Tracker: agenttest.Tracker()}
-	for _, tc := range []struct{ receiver, startup, says string }{
+	w := &serverObserver{Tracker: agenttest.Tracker()}
+	for _, tc := range []struct{ receiver, startup, want string }{
 		{"waiting", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},
 		{"streaming", "RecoveryApplyDelay", ""},
 		{"waiting", "RecoveryConflictSnapshot", "sessions with a recovery conflict"},
@@ -25,8 +25,8 @@ func TestExaminePause_ReportsDelayedReplay(t *testing.T) {
 			o.WalReceiver = &postgres.WalReceiver{Status: tc.receiver}
 		}
 		w.examinePause(t.Context(), o, &election.Local{})
-		if said := strings.Join(problem.Strings(w.Problems()), " "); (said == "") != (tc.says == "") || !strings.Contains(said, tc.says) {
-			t.Errorf("%s, %s: %q", tc.receiver, tc.startup, said)
+		if got := strings.Join(problem.Strings(w.Problems()), " "); (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
+			t.Errorf("%s, %s: %q", tc.receiver, tc.startup, got)
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 	const all = "archiver clients initdb postgresql replay settings in effect writes"
 	leader := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
-	silent, down, standby, made := leader, leader, leader, leader
-	silent.Local.Server = election.ServerSilent
+	unresponsive, down, standby, made := leader, leader, leader, leader
+	unresponsive.Local.Server = election.ServerSilent
 	down.Local.Server = election.ServerDown
 	standby.Own, standby.Local.Role = election.Own{}, election.RoleStandby
 	made.Store.Cluster.Initialize.State = election.BootstrapDone
@@ -25,12 +25,12 @@ func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 		want string
 	}{
 		{"running leader", leader, all},
-		{"unresponsive leader", silent, all},
+		{"unresponsive leader", unresponsive, all},
 		{"server is down", down, "initdb"},
 		{"standby", standby, "archiver disk initdb postgresql replay settings in effect"},
 		{"cluster is bootstrapped", made, strings.Replace(all, " initdb", "", 1)},
 	} {
-		c, p := checkedUp()
+		c, p := newChecks()
 		p.archiver, p.full, p.overridden.Standing = found("x"), found("x"), found("x")
 		p.obstacles = postgres.Obstacles{Writes: found("x"), Else: found("x")}
 		ctx := t.Context()
@@ -39,7 +39,7 @@ func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 		}
 		(&serverData{Tracker: c.Tracker}).reportBootstrapFailure(errBroken)
 		delayed := postgres.Observation{Role: election.RoleStandby, StartupWait: "RecoveryApplyDelay"}
-		(&serverLook{Tracker: c.Tracker}).examinePause(ctx, delayed, new(election.Local))
+		(&serverObserver{Tracker: c.Tracker}).examinePause(ctx, delayed, new(election.Local))
 		c.SetProblemsWhile("postgresql", whileServerUp, found("x")...)
 
 		c.Expire(&tc.view)

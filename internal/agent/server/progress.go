@@ -36,7 +36,7 @@ func (p *Progress) set(done, total int64) {
 }
 
 // touch records progress that is not measured in bytes.
-func (p *Progress) news() {
+func (p *Progress) touch() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.Moved = p.Clock()

@@ -26,7 +26,7 @@ func methodOf(name string, m config.Method) postgres.Method {
 // unusable, for example because its backup was too old, pg_basebackup comes first.
 func (s *Settings) replicaMethods(v *election.View, source string) []config.ReplicaMethod {
 	methods := s.Effective.ReplicaMethods
-	if source == election.RemoteCluster || source == "" && archiveAlone(s.Dynamic) {
+	if source == election.RemoteCluster || source == "" && archiveOnly(s.Dynamic) {
 		methods = s.Effective.RemoteMethods
 	}
 	// After point-in-time recovery, the latest backup may be newer than the recovery target, and no server can start
@@ -47,7 +47,7 @@ func (s *Settings) replicaMethods(v *election.View, source string) []config.Repl
 
 // cloneMethodProblems returns a problem if no replica method can run here. Its program may have been uninstalled with
 // Patroni, which would otherwise go unnoticed until a clone is needed.
-func (s *Settings) whyNoCopy() []problem.Problem {
+func (s *Settings) cloneMethodProblems() []problem.Problem {
 	var errs []error
 	for _, m := range s.Effective.ReplicaMethods {
 		err := methodOf(m.Name, m.Method).CanRun()
@@ -62,12 +62,12 @@ func (s *Settings) whyNoCopy() []problem.Problem {
 }
 
 // canRunAnyMethod returns an error if no replica method could clone from src.
-func (s *serverData) canMake(ctx context.Context, v *election.View, src postgres.Source) error {
+func (s *serverData) canRunAnyMethod(ctx context.Context, v *election.View, src postgres.Source) error {
 	var errs []error
 	for _, m := range s.settings().replicaMethods(v, src.Name) {
 		err := methodOf(m.Name, m.Method).CanRun()
 		if m.Name == config.BaseBackupMethod {
-			_, err = s.canCopy(ctx, v, src, v.Local.Streaming && v.Local.Upstream == src.Name)
+			_, err = s.canClone(ctx, v, src, v.Local.Streaming && v.Local.Upstream == src.Name)
 		}
 		if err == nil {
 			return nil
@@ -78,7 +78,7 @@ func (s *serverData) canMake(ctx context.Context, v *election.View, src postgres
 }
 
 // cloneWith clones the member with one method.
-func (s *serverData) copyBy(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) error {
+func (s *serverData) cloneWith(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) error {
 	if m.Name == config.BaseBackupMethod {
 		return s.baseBackup(ctx, v, src)
 	}
@@ -87,7 +87,7 @@ func (s *serverData) copyBy(ctx context.Context, v *election.View, src postgres.
 		return classified{election.ClassEnv, err}
 	}
 	var err error
-	if method.InPlace, err = s.mayWorkOnOld(ctx, v, src, m); err != nil {
+	if method.InPlace, err = s.mayReuseData(ctx, v, src, m); err != nil {
 		return err
 	}
 	if !method.InPlace {
@@ -99,10 +99,10 @@ func (s *serverData) copyBy(ctx context.Context, v *election.View, src postgres.
 	if err != nil {
 		return err
 	}
-	return s.cloneBy(ctx, src, system, method)
+	return s.runMethod(ctx, src, system, method)
 }
 
-func (s *serverData) cloneBy(ctx context.Context, src postgres.Source, system uint64, method postgres.Method) error {
+func (s *serverData) runMethod(ctx context.Context, src postgres.Source, system uint64, method postgres.Method) error {
 	method.Archive = s.settings().Effective.RecoveryConf["restore_command"] != ""
 	s.detail("method " + method.Name)
 	return s.pg.CloneBy(ctx, src, system, method)
@@ -119,7 +119,7 @@ func (s *serverData) restore(ctx context.Context, v *election.View) error {
 	if r := v.Policy.Remote; r.ConnURL != "" {
 		remote, err := s.settings().sourceOf(r.Name, r.ConnURL)
 		if err == nil {
-			_, err = s.proveSource(ctx, v, remote)
+			_, err = s.verifySource(ctx, v, remote)
 		}
 		if err == nil {
 			src, methods = remote, slices.Concat(s.settings().Effective.RemoteMethods, methods)
@@ -141,7 +141,7 @@ func systemOf(v *election.View) (uint64, error) {
 
 // mayReuseData reports whether a keep_data method may work on the old data. That saves most of the transfer but
 // overwrites the data, so data that may be unique is preserved instead.
-func (s *serverData) mayWorkOnOld(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
+func (s *serverData) mayReuseData(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
 	st, err := s.pg.Data.State()
 	if err != nil || !m.KeepData || st != datadir.Cluster && st != datadir.Partial {
 		return false, err
@@ -152,14 +152,14 @@ func (s *serverData) mayWorkOnOld(ctx context.Context, v *election.View, src pos
 			"preserved before the clone", zap.String("method", m.Name), zap.Error(err))
 		return false, err
 	}
-	return true, errors.Join(s.steps.StillDestructive(ctx, v), s.proveSources(ctx, v, src))
+	return true, errors.Join(s.steps.StillDestructive(ctx, v), s.verifySources(ctx, v, src))
 }
 
 // initWithMethod bootstraps the cluster with bootstrap.method.
-func (s *serverData) initBy(ctx context.Context, b *config.Bootstrap) error {
+func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) error {
 	m := b.Methods[b.Method]
 	s.detail("method " + b.Method)
-	if err := s.pruneRetired(ctx); err != nil { // left by earlier attempts
+	if err := s.prunePreserved(ctx); err != nil { // left by earlier attempts
 		s.Log.Warn("could not remove data preserved by earlier bootstrap attempts", zap.Error(err))
 	}
 	return s.pg.InitBy(ctx, methodOf(b.Method, m), postgres.Recovery{Settings: m.RecoveryConf, AsLeft: m.KeepExistingRecoveryConf})

@@ -26,11 +26,11 @@ func TestReplicaMethods_BaseBackupFirstAfterUnusableClone(t *testing.T) {
 func TestCloneMethodProblems_MissingProgram(t *testing.T) {
 	gone := config.ReplicaMethod{Name: "pg_clonecluster", Method: config.Method{Command: "/nowhere/pg_clonecluster_patroni"}}
 	s := &Settings{Effective: config.EffectivePostgres{ReplicaMethods: []config.ReplicaMethod{gone}}}
-	if got := s.whyNoCopy(); len(got) != 1 || !strings.Contains(got[0].String(), "pg_clonecluster_patroni") || !strings.Contains(got[0].String(), "add basebackup") {
+	if got := s.cloneMethodProblems(); len(got) != 1 || !strings.Contains(got[0].String(), "pg_clonecluster_patroni") || !strings.Contains(got[0].String(), "add basebackup") {
 		t.Errorf("got %q", got)
 	}
 	s.Effective.ReplicaMethods = append(s.Effective.ReplicaMethods, config.ReplicaMethod{Name: config.BaseBackupMethod})
-	if got := s.whyNoCopy(); got != nil {
+	if got := s.cloneMethodProblems(); got != nil {
 		t.Errorf("with basebackup after it: got %q", got)
 	}
 }
@@ -53,9 +53,9 @@ func TestMayReuseData_OnlyIfNothingIsLost(t *testing.T) {
 		"method without keep_data":                     {noKeepData: true},
 		"commits would be lost":                        {change: func(r *replaced) { r.lost.LostBytes = 10 }},
 		"commits would be lost after a reinit request": {change: func(r *replaced) { r.lost.LostBytes = 10; r.reinit() }},
-		"the data cannot be compared":                  {change: func(r *replaced) { r.uncompared = errBroken }},
+		"the data cannot be compared":                  {change: func(r *replaced) { r.compareErr = errBroken }},
 		"no leader":                                    {change: func(r *replaced) { r.view.Store.Cluster.Leader = election.Leader{} }},
-		"leader lost meanwhile":                        {change: func(r *replaced) { r.calledOff = 1 }, fails: "broken"},
+		"leader lost meanwhile":                        {change: func(r *replaced) { r.failAt = 1 }, fails: "broken"},
 		"the source is another system":                 {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "has system identifier 43"},
 		"there is no data":                             {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
 		"unfinished rewind":                            {disk: marked(`{"operation":"rewind"}`)},
@@ -73,7 +73,7 @@ func TestMayReuseData_OnlyIfNothingIsLost(t *testing.T) {
 				}
 			}
 			m := config.ReplicaMethod{Name: "pgbackrest", Method: config.Method{KeepData: !row.noKeepData}}
-			may, err := r.mayWorkOnOld(t.Context(), r.view, postgres.Source{Name: "b"}, m)
+			may, err := r.mayReuseData(t.Context(), r.view, postgres.Source{Name: "b"}, m)
 			if (err != nil) != (row.fails != "") || err != nil && !strings.Contains(err.Error(), row.fails) {
 				t.Errorf("got %v, want %q", err, row.fails)
 			}

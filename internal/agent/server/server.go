@@ -26,7 +26,7 @@ import (
 
 // Server implements member.Server for the local PostgreSQL server. Each embedded part has its own file.
 type Server struct {
-	*serverLook
+	*serverObserver
 	*serverFiles
 	*serverSync
 	*serverRun
@@ -34,7 +34,7 @@ type Server struct {
 	*serverStop
 	*serverData
 	*serverSlots
-	*checkups
+	*checks
 	*fencerLink
 
 	*agentproblem.Tracker
@@ -73,41 +73,41 @@ type Metrics interface {
 // New returns a Server. Call Attach before using it.
 func New(o Options) *Server {
 	f, pg := o.Facts, o.Postgres
-	log := &ownLog{pg: pg}
-	checks := &checkups{Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, seen: f.seen}
-	sync := &serverSync{Tracker: o.Tracker, pg: pg, seen: f.seen, answers: f.answers}
+	log := &walAccess{pg: pg}
+	periodic := &checks{Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, lastObservation: f.lastObservation}
+	sync := &serverSync{Tracker: o.Tracker, pg: pg, lastObservation: f.lastObservation, responds: f.responds}
 	link := &fencerLink{
 		Tracker: o.Tracker, opt: o.Fencer, hello: o.Hello,
 		FencerReached: make(chan struct{}),
 	}
 	return &Server{
 		Tracker: o.Tracker, pg: pg, facts: f, describe: o.Describe,
-		serverLook: newServerLook(o.Tracker, pg, f),
+		serverObserver: newServerObserver(o.Tracker, pg, f),
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
-			feedback: f.feedback, reloaded: f.reloaded, recheck: checks.recheck,
+			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck,
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
-			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, seen: f.seen,
-			scripts: o.Callbacks, ownLog: log, wire: link.wireOf,
+			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
+			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf,
 		},
 		lastStart:  &lastStart{Tracker: o.Tracker, write: pg.NoteStarted},
-		serverStop: &serverStop{Tracker: o.Tracker, pg: pg, known: o.View, seen: f.seen, guests: f.guests},
+		serverStop: &serverStop{Tracker: o.Tracker, pg: pg, known: o.View, lastObservation: f.lastObservation, externalSenders: f.externalSenders},
 		serverData: &serverData{
 			Tracker: o.Tracker, pg: pg, against: pg, settings: f.CurrentSettings, known: o.View, progress: o.Progress, doing: f.detail, retry: f.retry,
 		},
 		serverSlots: &serverSlots{Tracker: o.Tracker, pg: pg, facts: f},
-		checkups:    checks,
+		checks:      periodic,
 		fencerLink:  link,
 	}
 }
 
 // Attach connects the parts to the member and its fencer.
 func (s *Server) Attach(m *member.Member, seen Metrics) {
-	s.serverFiles.reload, s.serverSync.reload, s.ownLog.reload = m.Fencer.Reload, m.Fencer.Reload, m.Fencer.Reload
-	s.ownLog.write = m.ChangeFiles
-	s.checkups.reload, s.checkups.lookAgain = m.Fencer.Reload, m.LookAgain
+	s.serverFiles.reload, s.serverSync.reload, s.walAccess.reload = m.Fencer.Reload, m.Fencer.Reload, m.Fencer.Reload
+	s.walAccess.write = m.ChangeFiles
+	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.LookAgain
 	s.steps, s.metrics = m, seen
 	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
@@ -119,7 +119,7 @@ func (s *Server) Describe(v *election.View, positions bool) []byte { return s.de
 // Classify returns the class of a failed job, and how much longer than usual to wait before the next attempt.
 func (s *Server) Classify(err error) (election.FailureClass, time.Duration) {
 	if _, ok := errors.AsType[noSpaceError](err); ok {
-		return Classify(err), spacePause
+		return Classify(err), spaceRetryDelay
 	}
 	return Classify(err), 0
 }
@@ -187,8 +187,8 @@ func (s *Server) History(v *election.View) ([]election.TimelineRecord, error) {
 		}
 		rows = append(rows, r)
 	}
-	if most := s.facts.CurrentSettings().Dynamic.MaxTimelinesHistory; most > 0 && len(rows) > most {
-		rows = rows[len(rows)-most:]
+	if limit := s.facts.CurrentSettings().Dynamic.MaxTimelinesHistory; limit > 0 && len(rows) > limit {
+		rows = rows[len(rows)-limit:]
 	}
 	return rows, nil
 }
@@ -259,7 +259,7 @@ func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "post
 // BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, archives
 // the remaining WAL, and repairs a torn last segment.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
-	if _, err := s.ownLog.keep(election.KeepsOwnLog(*v, s.pg.KeepsLog())); err != nil { // this does not prevent the start
+	if _, err := s.walAccess.withhold(election.KeepsOwnLog(*v, s.pg.KeepsLog())); err != nil { // this does not prevent the start
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
 			"it anyway", zap.Error(err))
 	}

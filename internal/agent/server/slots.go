@@ -23,23 +23,23 @@ import (
 
 // slotFacts holds the state of replication slots between observations.
 type slotFacts struct {
-	uses  map[string]slotUse // members with slots, as saved in the state directory
-	made  []string           // permanent slots created here, as saved in the state directory
-	told  election.Instant   // time of the last observation that was reported
-	fresh member.SlotNames   // logical slots that were copied recently
+	uses       map[string]slotUse // members with slots, as saved in the state directory
+	created    []string           // permanent slots created here, as saved in the state directory
+	reportedAt election.Instant   // time of the last observation that was reported
+	fresh      member.SlotNames   // logical slots that were copied recently
 }
 
 // serverSlots manages the replication slots of the local server.
 type serverSlots struct {
 	*agentproblem.Tracker
-	pg    slotKeeper
+	pg    slotManager
 	facts *Facts
 	// saving is held while the list of created slots is written.
-	noting sync.Mutex
+	saving sync.Mutex
 }
 
 // slotManager is the part of postgres.Server that changes slots.
-type slotKeeper interface {
+type slotManager interface {
 	StateKeeper
 	SetSlots(ctx context.Context, c election.SlotChanges) (postgres.SlotChanges, error)
 	CopySlots(ctx context.Context, src postgres.Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error)
@@ -77,7 +77,7 @@ type slotUse struct{ Here, Never bool }
 
 // loadSlotUsers treats the saved members as having just departed. Otherwise a restarted agent would mistake the slot of
 // an absent member for an unmanaged one, and never drop it.
-func (f *Facts) recallSlotUsers(stateDir, self string) {
+func (f *Facts) loadSlotUsers(stateDir, self string) {
 	f.slots.uses = loadState[map[string]slotUse](stateDir, slotUsersFile)
 	for name, use := range f.slots.uses {
 		m := election.Member{Name: name, Tags: election.Tags{NoStream: use.Never}}
@@ -118,15 +118,15 @@ func (k *serverSlots) unsaved(v *election.View) task.Work {
 		}
 		if f.Answering {
 			users = f.slotUsers(k.Clock())
-			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillMade()) == len(f.slots.made) &&
-				!slices.ContainsFunc(found, func(name string) bool { return !slices.Contains(f.slots.made, name) })
+			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillCreated()) == len(f.slots.created) &&
+				!slices.ContainsFunc(found, func(name string) bool { return !slices.Contains(f.slots.created, name) })
 		}
 	})
 	if same {
 		return nil
 	}
 	return func(context.Context) error {
-		if err := errors.Join(k.noteSlotsMade(found), saveState(k.pg, slotUsersFile, users)); err != nil {
+		if err := errors.Join(k.saveCreatedSlots(found), saveState(k.pg, slotUsersFile, users)); err != nil {
 			return err
 		}
 		k.facts.With(func(f *Facts) { f.slots.uses = users })
@@ -143,12 +143,12 @@ func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) erro
 			permanent = append(permanent, w.Name)
 		}
 	}
-	err := k.noteSlotsMade(permanent)
+	err := k.saveCreatedSlots(permanent)
 	var done postgres.SlotChanges
 	if err == nil {
 		done, err = k.pg.SetSlots(ctx, c)
 	}
-	k.tellSlots(err)
+	k.reportUpdate(err)
 	if done.Any() {
 		k.Log.Info("updated replication slots", zap.Strings("created", done.Created), zap.Strings("dropped", done.Dropped))
 	}
@@ -159,27 +159,27 @@ func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) erro
 }
 
 // saveCreatedSlots adds names to the saved list of created permanent slots.
-func (k *serverSlots) noteSlotsMade(names []string) error {
-	k.noting.Lock() // logical slots are created concurrently
-	defer k.noting.Unlock()
+func (k *serverSlots) saveCreatedSlots(names []string) error {
+	k.saving.Lock() // logical slots are created concurrently
+	defer k.saving.Unlock()
 	var made, before []string
-	k.facts.With(func(f *Facts) { made, before = append(f.slotsStillMade(), names...), f.slots.made })
+	k.facts.With(func(f *Facts) { made, before = append(f.slotsStillCreated(), names...), f.slots.created })
 	slices.Sort(made)
 	if made = slices.Compact(made); slices.Equal(made, before) {
 		return nil
 	}
-	if err := saveState(k.pg, slotsMadeFile, made); err != nil {
+	if err := saveState(k.pg, createdSlotsFile, made); err != nil {
 		return err
 	}
-	k.facts.With(func(f *Facts) { f.slots.made = made })
+	k.facts.With(func(f *Facts) { f.slots.created = made })
 	return nil
 }
 
 // slotsStillCreated returns the created slots that still exist or are still configured. A later slot with one of the
 // other names is unmanaged. The caller must hold the lock.
-func (f *Facts) slotsStillMade() []string {
+func (f *Facts) slotsStillCreated() []string {
 	known := f.Answering && len(f.RawConfig) > 0
-	return slices.DeleteFunc(slices.Clone(f.slots.made), func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) })
+	return slices.DeleteFunc(slices.Clone(f.slots.created), func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) })
 }
 
 // slotAtSource returns the slot that this member streams from, or "". The member creates it itself, because the
@@ -192,7 +192,7 @@ func slotAtSource(v *election.View) string {
 }
 
 // reportUpdate reports a failure to update slots, which can cost a member its WAL or fill a disk.
-func (k *serverSlots) tellSlots(err error) {
+func (k *serverSlots) reportUpdate(err error) {
 	switch {
 	case err == nil:
 		k.SetProblems("slots")
@@ -222,21 +222,21 @@ func sharedSlots(v *election.View) (out []problem.Problem) {
 
 // ReportSlots reports the slot problems that need an operator, once for each observation.
 func (k *serverSlots) ReportSlots(v *election.View) {
-	var guests []problem.Problem
+	var problems []problem.Problem
 	fresh := false
 	k.facts.With(func(f *Facts) {
-		f.noteFresh(v)
-		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.told != v.Local.At; fresh {
-			f.slots.told = v.Local.At
-			guests = f.slotProblems(v.Own.Held(), v.SlotsTaken(), v.Now)
+		f.expireFresh(v)
+		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.reportedAt != v.Local.At; fresh {
+			f.slots.reportedAt = v.Local.At
+			problems = f.slotProblems(v.Own.Held(), v.SlotsTaken(), v.Now)
 		}
 	})
 	if !fresh {
 		return
 	}
-	k.SetProblems("unmanaged slots", guests...)
+	k.SetProblems("unmanaged slots", problems...)
 	k.SetProblems("slot names", sharedSlots(v)...)
 	if c := v.SlotChanges(); c.Nothing() {
-		k.tellSlots(nil)
+		k.reportUpdate(nil)
 	}
 }

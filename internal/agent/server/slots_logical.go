@@ -35,13 +35,13 @@ func (k *serverSlots) copy(ctx context.Context, v *election.View) {
 	if len(want) == 0 || !known {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
 	var copied []string
 	if err == nil {
 		// recorded first, so that none is mistaken for an unmanaged slot
-		copied, err = k.pg.CopySlots(ctx, src, want, k.noteSlotsMade)
+		copied, err = k.pg.CopySlots(ctx, src, want, k.saveCreatedSlots)
 	}
 	if len(copied) > 0 {
 		k.Log.Info("copied logical replication slots", zap.Strings("slots", copied), zap.String("from", leader.Name))

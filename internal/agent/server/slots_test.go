@@ -60,7 +60,7 @@ func TestSlotUsers_SurviveRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := newFacts()
-	next.recallSlotUsers(dir, "a")
+	next.loadSlotUsers(dir, "a")
 	for slot, want := range map[string]bool{"a": true, "b_1": true, "fed": true, "left": true, "still_here": true, "gone": false} {
 		if m, _ := next.Known.SlotUser(slot); (m != nil) != want || slot == "fed" && m.Tags.ReplicateFrom != "a" || slot == "a" && !m.Tags.NoStream {
 			t.Errorf("%s: %+v", slot, m)
@@ -72,16 +72,16 @@ func TestReportUpdate_FailureIsProblem(t *testing.T) {
 	k := &serverSlots{Tracker: agenttest.Tracker()}
 	for _, c := range []struct {
 		err  error
-		says int
+		want int
 	}{
 		{postgres.ErrNotRunning, 0},
 		{errors.New("slot gone: drop: replication slot is active"), 1},
 		{postgres.ErrNotRunning, 1}, // does not clear the problem
 		{nil, 0},
 	} {
-		k.tellSlots(c.err)
-		if told := problem.Strings(k.Problems()); len(told) != c.says {
-			t.Errorf("after %v: %q", c.err, told)
+		k.reportUpdate(c.err)
+		if reported := problem.Strings(k.Problems()); len(reported) != c.want {
+			t.Errorf("after %v: %q", c.err, reported)
 		}
 	}
 }
@@ -105,14 +105,14 @@ func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 	f := newFacts()
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
 	f.SlotMemory.Missed.Names = []string{"barman", "debezium"}
-	f.Local.LSN = 3 * guestKeeps
+	f.Local.LSN = 3 * inactiveSlotLimit
 	slots := func(s ...postgres.Slot) []postgres.Slot { return s }
 	for _, c := range []struct {
 		name  string
 		slots []postgres.Slot
 		leads bool
 		now   election.Instant
-		says  []string
+		want  []string
 	}{
 		{"missing", nil, true, 1, []string{"missing here: barman, debezium;"}},
 		{"one was recreated", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman;"}},
@@ -126,8 +126,8 @@ func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 	} {
 		f.Local.Slots = c.slots
 		got := problem.Strings(f.slotProblems(c.leads, nil, c.now))
-		if len(got) != len(c.says) || len(got) > 0 && !strings.Contains(got[0], c.says[0]) {
-			t.Errorf("%s: got %q, want %q", c.name, got, c.says)
+		if len(got) != len(c.want) || len(got) > 0 && !strings.Contains(got[0], c.want[0]) {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
 	}
 	f.Local.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
@@ -176,16 +176,16 @@ func TestGivesFeedback(t *testing.T) {
 }
 
 func TestSlotProblems_RecentlyCopiedSlots(t *testing.T) {
-	for after, told := range map[election.Instant]bool{slotFresh - 1: true, slotFresh: false} {
+	for after, reported := range map[election.Instant]bool{slotFresh - 1: true, slotFresh: false} {
 		f := newFacts()
 		f.slots.fresh = member.SlotNames{Names: []string{"cdc"}, At: 1}
-		f.noteFresh(&election.View{Now: 1 + after})
+		f.expireFresh(&election.View{Now: 1 + after})
 		if got := problem.Strings(f.slotProblems(false, nil, 1+after)); len(got) != 0 {
 			t.Errorf("reported on a standby: %q", got)
 		}
 		v := election.View{Now: 1 + 2*slotFresh, Own: election.Own{Revision: 7}}
-		f.noteFresh(&v)
-		if got := problem.Strings(f.slotProblems(true, nil, v.Now)); (len(got) == 1 && strings.Contains(got[0], "cdc")) != told || !told && len(got) != 0 {
+		f.expireFresh(&v)
+		if got := problem.Strings(f.slotProblems(true, nil, v.Now)); (len(got) == 1 && strings.Contains(got[0], "cdc")) != reported || !reported && len(got) != 0 {
 			t.Errorf("copied %s before the promotion: %q", after, got)
 		}
 	}
@@ -219,7 +219,7 @@ func TestObserveSlots_RestartsOnceForLogicalSlot(t *testing.T) {
 
 // slotServer is a server with its state directory.
 type slotServer struct {
-	slotKeeper
+	slotManager
 	agenttest.Calls
 	unwritten error
 }
@@ -266,7 +266,7 @@ func TestUnsaved_AdoptsPatronisPermanentSlot(t *testing.T) {
 	if save == nil {
 		t.Fatal("nothing to save")
 	}
-	if err := save(t.Context()); err != nil || !slices.Equal(f.slots.made, []string{"barman"}) || k.unsaved(v) != nil {
-		t.Errorf("saved %q, %v", f.slots.made, err)
+	if err := save(t.Context()); err != nil || !slices.Equal(f.slots.created, []string{"barman"}) || k.unsaved(v) != nil {
+		t.Errorf("saved %q, %v", f.slots.created, err)
 	}
 }

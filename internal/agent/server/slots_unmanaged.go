@@ -14,14 +14,14 @@ import (
 // creates nor drops them, but reports their problems.
 const (
 	// inactiveSlotLimit is how many bytes of WAL an inactive slot may retain before it is reported.
-	guestKeeps = 1 << 30
+	inactiveSlotLimit = 1 << 30
 	// slotFresh is how long a copied logical slot may be unsafe to decode from (row H-115): until the primary has
 	// received the feedback, and the slot has advanced past rows that were vacuumed before that.
 	slotFresh = time.Minute
 )
 
 // expireFresh forgets copied slots once they are safe. The caller must hold the lock.
-func (f *Facts) noteFresh(v *election.View) {
+func (f *Facts) expireFresh(v *election.View) {
 	if !v.Own.Held() && v.Now-f.slots.fresh.At >= slotFresh {
 		f.slots.fresh.Names = nil
 	}
@@ -29,7 +29,7 @@ func (f *Facts) noteFresh(v *election.View) {
 
 // unused reports whether a slot is inactive and retains too much WAL. The caller must hold the lock.
 func (f *Facts) unused(s *postgres.Slot) bool {
-	return !s.Active && !s.Synced && s.RestartLSN != 0 && f.Local.LSN > s.RestartLSN+guestKeeps
+	return !s.Active && !s.Synced && s.RestartLSN != 0 && f.Local.LSN > s.RestartLSN+inactiveSlotLimit
 }
 
 // slotProblems returns the problems with slots that need an operator. Callers hold the lock.

@@ -33,7 +33,7 @@ func (s *Settings) remoteSlot() string {
 
 // discardTimeline returns the timeline on which an operator has allowed the primary to discard commits that the remote
 // cluster lacks, or zero.
-func givesUp(s *config.StandbyCluster) election.Timeline {
+func discardTimeline(s *config.StandbyCluster) election.Timeline {
 	if s == nil {
 		return 0
 	}
@@ -82,7 +82,7 @@ func (s *Settings) sourceOf(name, connURL string) (postgres.Source, error) {
 
 // referenceSource returns the server whose history is authoritative: the leader, or the remote cluster for a standby
 // leader.
-func judge(v *election.View) (src election.Source, ok bool) {
+func referenceSource(v *election.View) (src election.Source, ok bool) {
 	if v.Own.Held() && v.Policy.StandbyCluster {
 		return v.Policy.Remote, v.Policy.Remote.ConnURL != ""
 	}
@@ -91,7 +91,7 @@ func judge(v *election.View) (src election.Source, ok bool) {
 }
 
 // confirmDiverged checks again that the remote cluster cannot be followed, before the local data is replaced.
-func (s *serverData) stillParted(ctx context.Context, src postgres.Source) error {
+func (s *serverData) confirmDiverged(ctx context.Context, src postgres.Source) error {
 	d, err := s.against.Divergence(ctx, src)
 	if err == nil && d.Verdict != postgres.VerdictNeedsRewind && d.Verdict != postgres.VerdictNeedsClone {
 		err = errors.New(d.Why)
@@ -103,7 +103,7 @@ func (s *serverData) stillParted(ctx context.Context, src postgres.Source) error
 }
 
 // canCloneRemote checks that the remote cluster can be cloned.
-func (s *serverData) canCopyRemote(ctx context.Context, from election.Source) error {
+func (s *serverData) canCloneRemote(ctx context.Context, from election.Source) error {
 	ctx, cancel := context.WithTimeout(ctx, initCheck)
 	defer cancel()
 	err := s.settings().canRestore()
@@ -138,7 +138,7 @@ func (s *serverData) CopyRemote(ctx context.Context, from election.Source) error
 }
 
 // archiveOnly reports whether a standby cluster uses only the remote cluster's WAL archive and backups.
-func archiveAlone(d config.Dynamic) bool {
+func archiveOnly(d config.Dynamic) bool {
 	return d.StandbyCluster != nil && d.StandbyCluster.Host == ""
 }
 
@@ -162,7 +162,7 @@ func (s *Settings) canRestore() error {
 
 // fillFrom clones into a directory without valuable data, using the first method that succeeds. bootstrap means that
 // the result is a new cluster, which stays unfinished until Finish. Without a source, only no_leader methods are used.
-func (s *serverData) fillFrom(ctx context.Context, src postgres.Source, system uint64, methods []config.ReplicaMethod, made bool) error {
+func (s *serverData) fillFrom(ctx context.Context, src postgres.Source, system uint64, methods []config.ReplicaMethod, bootstrap bool) error {
 	var errs []error
 	for _, m := range methods {
 		if src.Host == "" && !m.Sourceless() || ctx.Err() != nil {
@@ -170,11 +170,11 @@ func (s *serverData) fillFrom(ctx context.Context, src postgres.Source, system u
 		}
 		err := s.clearPartial()
 		if err == nil && m.Name == config.BaseBackupMethod {
-			err = s.copyFrom(ctx, src, made)
+			err = s.runBaseBackup(ctx, src, bootstrap)
 		} else if err == nil {
 			method := methodOf(m.Name, m.Method)
-			method.KeepMark = made
-			err = s.cloneBy(ctx, src, system, method)
+			method.KeepMark = bootstrap
+			err = s.runMethod(ctx, src, system, method)
 		}
 		if err == nil {
 			return nil

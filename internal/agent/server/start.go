@@ -27,9 +27,9 @@ import (
 )
 
 const (
-	promotePatience = election.Minute
+	promoteTimeout = election.Minute
 	// unblockReplayInterval is how often a promotion terminates the sessions that block replay.
-	freeReplayEvery = 200 * time.Millisecond
+	unblockReplayInterval = 200 * time.Millisecond
 )
 
 // serverRun prepares starts, promotions and stops of the local server, which the fencer executes.
@@ -40,11 +40,11 @@ type serverRun struct {
 	settings func() *Settings
 	known    func() *election.View
 	// lastObservation returns the last observation of the server.
-	seen    func() *postgres.Observation
-	scripts *callback.Runner
-	ownLog  *ownLog
-	fencer  runFencer
-	wire    func(args []string) netfence.Endpoint
+	lastObservation func() *postgres.Observation
+	scripts         *callback.Runner
+	walAccess       *walAccess
+	fencer          runFencer
+	endpoint        func(args []string) netfence.Endpoint
 
 	starting atomic.Pointer[postgres.StartLog] // log positions at the last start
 }
@@ -59,7 +59,7 @@ type runFencer interface {
 
 func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSpec, error) {
 	bin, args, env := s.pg.StartArgs()
-	spec.Wire = s.wire(args)
+	spec.Wire = s.endpoint(args)
 	if local {
 		var err error
 		if bin, args, env, err = s.pg.LocalStartArgs(); err != nil {
@@ -182,40 +182,40 @@ func (s *serverRun) StartFailure() error {
 func (s *serverRun) foreignTimeline(err error) error {
 	c := &s.known().Store.Cluster
 	lead, _ := c.Member(c.Leader.Name)
-	asked := regexp.MustCompile(`requested timeline (\d+) `).FindStringSubmatch(fmt.Sprint(err))
-	if asked == nil || lead.Timeline == 0 {
+	requested := regexp.MustCompile(`requested timeline (\d+) `).FindStringSubmatch(fmt.Sprint(err))
+	if requested == nil || lead.Timeline == 0 {
 		return err
 	}
-	tl, bad := strconv.ParseUint(asked[1], 10, 32)
+	tl, bad := strconv.ParseUint(requested[1], 10, 32)
 	if bad != nil || election.Timeline(tl) <= lead.Timeline {
 		return err
 	}
 	return classified{election.ClassEnv, fmt.Errorf("the WAL archive has timeline %s, but this cluster is on "+
 		"timeline %d: another cluster shares the archive, or a server was promoted manually. Give the other cluster "+
-		"its own archive, and remove %08[3]X.history and the files that begin with %08[3]X from this one: %[4]w", asked[1], lead.Timeline, tl, err)}
+		"its own archive, and remove %08[3]X.history and the files that begin with %08[3]X from this one: %[4]w", requested[1], lead.Timeline, tl, err)}
 }
 
 // slowScriptThreshold is how long a blocking script may run before it is reported.
-const scriptSoon = 5 * time.Second
+const slowScriptThreshold = 5 * time.Second
 
 // awaitScript runs a blocking script, if one is configured, with the timeout of a clean shutdown.
 func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile string) error {
 	if command == "" {
 		return nil
 	}
-	patience, setting := s.StopPatience(), "postgresql.pg_ctl_timeout"
-	if patience == s.settings().Dynamic.PrimaryStopTimeout {
+	timeout, setting := s.StopPatience(), "postgresql.pg_ctl_timeout"
+	if timeout == s.settings().Dynamic.PrimaryStopTimeout {
 		setting = "primary_stop_timeout"
 	}
-	defer s.ReportSlow(name, scriptSoon, problem.New(problem.ScriptSlow,
-		"%s has been running for more than %s, and %s", name, scriptSoon, meanwhile).
-		WithRemedy("check the script; it is killed after %s (%s)", patience, setting).
-		WithField("timeout_seconds", patience.Seconds()))()
-	sctx, cancel := context.WithTimeout(ctx, patience)
+	defer s.ReportSlow(name, slowScriptThreshold, problem.New(problem.ScriptSlow,
+		"%s has been running for more than %s, and %s", name, slowScriptThreshold, meanwhile).
+		WithRemedy("check the script; it is killed after %s (%s)", timeout, setting).
+		WithField("timeout_seconds", timeout.Seconds()))()
+	sctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := s.pg.RunCommand(sctx, name, command)
 	if sctx.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%s timed out after %s (%s)", name, patience, setting)
+		return fmt.Errorf("%s timed out after %s (%s)", name, timeout, setting)
 	}
 	return err
 }
@@ -223,7 +223,7 @@ func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile st
 // BeforePromotion runs pre_promote (row H-055). A failure or timeout counts as a refusal, because a retry would fail
 // too.
 func (s *serverRun) BeforePromotion(ctx context.Context) error {
-	if err := s.ownLog.lend(ctx); err != nil {
+	if err := s.walAccess.allow(ctx); err != nil {
 		s.Log.Warn("could not update pg_hba.conf to allow replication connections again; retrying", zap.Error(err))
 	}
 	if err := s.awaitScript(ctx, "pre_promote", s.settings().Effective.PrePromote, "there is no primary until it ends"); err != nil {
@@ -241,7 +241,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	postmaster, _, _ := s.fencer.Server()
 	written := "" // the replay's write counter when it first stalled
 	for moved, freed := s.Now(), s.Now(); ; {
-		octx, cancel := context.WithTimeout(ctx, lookTimeout)
+		octx, cancel := context.WithTimeout(ctx, observeTimeout)
 		o, err := s.pg.ObserveOrRead(octx)
 		cancel()
 		switch {
@@ -253,13 +253,13 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 			return errors.New("PostgreSQL exited")
 		case err == nil && o.ReplayLSN != replayed:
 			replayed, moved, written = o.ReplayLSN, s.Now(), ""
-		case s.Now()-moved > promotePatience:
+		case s.Now()-moved > promoteTimeout:
 			now := s.pg.ReplayWrote(postmaster)
 			if now == written {
 				return fmt.Errorf("WAL replay is stalled at %s", replayed)
 			}
 			written, moved = now, s.Now() // replaying one record can copy a whole database
-		case s.Now()-max(moved, freed) > freeReplayEvery:
+		case s.Now()-max(moved, freed) > unblockReplayInterval:
 			if written == "" {
 				written = s.pg.ReplayWrote(postmaster)
 			}
@@ -286,8 +286,8 @@ func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoi
 func (s *serverRun) StopPatience() time.Duration {
 	set := s.settings()
 	d := cmp.Or(set.Effective.PgCtlTimeout, member.FastPatience)
-	if most := set.Dynamic.PrimaryStopTimeout; most > 0 && set.Dynamic.SynchronousMode != config.SyncOff && s.seen().Role == election.RolePrimary {
-		d = min(d, most)
+	if limit := set.Dynamic.PrimaryStopTimeout; limit > 0 && set.Dynamic.SynchronousMode != config.SyncOff && s.lastObservation().Role == election.RolePrimary {
+		d = min(d, limit)
 	}
 	return d
 }
@@ -305,7 +305,7 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	if v.Local.Server != election.ServerRunning {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, possibleTime)
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	err := s.pg.CanStart(ctx)
 	if err == nil {

@@ -13,7 +13,7 @@ import (
 
 func TestStopTimeout(t *testing.T) {
 	set, o, seven := &Settings{}, &postgres.Observation{}, 7*time.Second
-	s := &serverRun{settings: func() *Settings { return set }, seen: func() *postgres.Observation { return o }}
+	s := &serverRun{settings: func() *Settings { return set }, lastObservation: func() *postgres.Observation { return o }}
 	if got := s.StopPatience(); got != time.Minute {
 		t.Errorf("by default: got %s, want a minute", got)
 	}
@@ -39,8 +39,8 @@ func TestBeforePromotion_ScriptCanRefuse(t *testing.T) {
 	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 	set := &Settings{}
 	s := &serverRun{
-		Tracker: agenttest.Tracker(), pg: pg, settings: func() *Settings { return set }, seen: func() *postgres.Observation { return new(postgres.Observation) },
-		ownLog: &ownLog{},
+		Tracker: agenttest.Tracker(), pg: pg, settings: func() *Settings { return set }, lastObservation: func() *postgres.Observation { return new(postgres.Observation) },
+		walAccess: &walAccess{},
 	}
 	for script, want := range map[string]election.FailureClass{"": "", "true": "", "false": election.ClassRefused} {
 		set.Effective.PrePromote = script

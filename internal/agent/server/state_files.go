@@ -30,7 +30,7 @@ const (
 	// slotUsersFile lists the members that have replication slots.
 	slotUsersFile = "slot_users.json"
 	// createdSlotsFile lists the permanent slots created here.
-	slotsMadeFile = "permanent_slots.json"
+	createdSlotsFile = "permanent_slots.json"
 )
 
 // loadState reads a state file. It returns the zero value if the file cannot be read.
@@ -62,7 +62,7 @@ func saveState(pg StateKeeper, name string, known any) error {
 
 // cachedDynamic returns the last dynamic configuration used by pgha or Patroni on this host, or nil. Without it, an
 // invalid /config would turn synchronous replication off when the agent restarts.
-func keptDynamic(o postgres.Options) json.RawMessage {
+func cachedDynamic(o postgres.Options) json.RawMessage {
 	if raw := loadState[json.RawMessage](o.StateDir, dynamicFile); len(raw) > 0 {
 		return raw
 	}
@@ -81,7 +81,7 @@ type kept struct {
 }
 
 // savedLeaderEpoch is the newest leader epoch seen with this state directory, and its key prefix.
-type keptLeaderEpoch struct {
+type savedLeaderEpoch struct {
 	Path        string               `json:"path"`
 	LeaderEpoch election.LeaderEpoch `json:"leader_epoch"`
 }
@@ -89,9 +89,9 @@ type keptLeaderEpoch struct {
 func epochPath(c *config.Config) string { return c.Namespace + "/" + c.Scope }
 
 // loadLeaderEpoch restores the saved epoch, so that the first snapshot of the store is checked for a rollback.
-func (f *Facts) recallLeaderEpoch(stateDir string, c *config.Config) {
-	if kept := loadState[keptLeaderEpoch](stateDir, epochFile); kept.Path == epochPath(c) {
-		f.kept.epoch, f.Known.Cluster.LeaderEpoch, f.Known.Revision = kept.LeaderEpoch, kept.LeaderEpoch, kept.LeaderEpoch.ModRevision
+func (f *Facts) loadLeaderEpoch(stateDir string, c *config.Config) {
+	if kept := loadState[savedLeaderEpoch](stateDir, epochFile); kept.Path == epochPath(c) {
+		f.saved.epoch, f.Known.Cluster.LeaderEpoch, f.Known.Revision = kept.LeaderEpoch, kept.LeaderEpoch, kept.LeaderEpoch.ModRevision
 	}
 }
 
@@ -108,19 +108,19 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 	c := &v.Store.Cluster
 	leaderEpoch, current := election.LeaderEpochToKeep(v)
 	s.facts.With(func(f *Facts) {
-		if raw := f.RawConfig; !bytes.Equal(raw, f.kept.config) {
-			files = append(files, file{dynamicFile, raw, func(f *Facts) { f.kept.config = raw }})
+		if raw := f.RawConfig; !bytes.Equal(raw, f.saved.config) {
+			files = append(files, file{dynamicFile, raw, func(f *Facts) { f.saved.config = raw }})
 		}
-		if c.ClusterID != 0 && c.ClusterID != f.kept.store {
-			files = append(files, file{storeFile, c.ClusterID, func(f *Facts) { f.kept.store = c.ClusterID }})
+		if c.ClusterID != 0 && c.ClusterID != f.saved.store {
+			files = append(files, file{storeFile, c.ClusterID, func(f *Facts) { f.saved.store = c.ClusterID }})
 		}
-		if current && leaderEpoch != f.kept.epoch {
-			files = append(files, file{epochFile, keptLeaderEpoch{epochPath(f.Config), leaderEpoch}, func(f *Facts) { f.kept.epoch = leaderEpoch }})
+		if current && leaderEpoch != f.saved.epoch {
+			files = append(files, file{epochFile, savedLeaderEpoch{epochPath(f.Config), leaderEpoch}, func(f *Facts) { f.saved.epoch = leaderEpoch }})
 		}
 	})
 	if c.Leader.Present && v.Local.SystemID != "" && c.Initialize.SystemID == v.Local.SystemID {
 		if names := election.HoldersOfData(*c, v.Self.Name); v.Local.Members == nil || !slices.Equal(names, v.Local.Members) {
-			files = append(files, file{membersFile, names, func(f *Facts) { f.kept.members, f.Local.Members = names, names }})
+			files = append(files, file{membersFile, names, func(f *Facts) { f.saved.members, f.Local.Members = names, names }})
 		}
 	}
 	if len(files) == 0 {
@@ -170,23 +170,23 @@ func (s *Server) Restore(c *config.Config) {
 	f, stateDir := s.facts, s.pg.Options().StateDir
 	// otherwise the saved state belongs to another cluster
 	if held, err := s.pg.Data.State(); err == nil && held == datadir.Cluster {
-		f.RawConfig = keptDynamic(s.pg.Options())
-		f.kept.config = loadState[json.RawMessage](stateDir, dynamicFile) // Patroni's file has yet to be saved as ours
+		f.RawConfig = cachedDynamic(s.pg.Options())
+		f.saved.config = loadState[json.RawMessage](stateDir, dynamicFile) // Patroni's file has yet to be saved as ours
 		if len(loadState[json.RawMessage](s.pg.Options().DataDir, patroniDynamicFile)) > 0 {
-			f.kept.config = nil // force a save, which removes Patroni's file
+			f.saved.config = nil // force a save, which removes Patroni's file
 		}
 	}
 	f.SetConfig(c, firstDynamic(c, f.RawConfig))
 	f.Upstream = loadState[member.Upstream](stateDir, upstreamFile)
-	f.recallSlotUsers(stateDir, c.Name)
-	f.slots.made = loadState[[]string](stateDir, slotsMadeFile)
-	s.ownLog.kept.Store(s.pg.KeepsLog())
-	f.kept.store = KnownStore(stateDir)
-	f.recallLeaderEpoch(stateDir, c)
+	f.loadSlotUsers(stateDir, c.Name)
+	f.slots.created = loadState[[]string](stateDir, createdSlotsFile)
+	s.walAccess.withheld.Store(s.pg.KeepsLog())
+	f.saved.store = KnownStore(stateDir)
+	f.loadLeaderEpoch(stateDir, c)
 	if len(f.RawConfig) > 0 || f.Dynamic.StandbyCluster == nil {
 		// To convert this data to a standby cluster, the operator removes the cached configuration. Members of the
 		// former cluster are then not waited for.
-		f.kept.members = loadState[[]string](stateDir, membersFile)
+		f.saved.members = loadState[[]string](stateDir, membersFile)
 	}
 	// The previous agent may have died between writing the files and reloading the server.
 	f.Unread = true

@@ -41,7 +41,7 @@ func TestUnsavedState_WritesOnlyChanges(t *testing.T) {
 	if got := KnownStore(state); got != 5 {
 		t.Errorf("saved etcd cluster ID %d", got)
 	}
-	if got := keptDynamic(pg.Options()); string(got) != `{"ttl":25}` {
+	if got := cachedDynamic(pg.Options()); string(got) != `{"ttl":25}` {
 		t.Errorf("cached configuration %s", got)
 	}
 	// Removing the cached file selects bootstrap.dcs, not Patroni's older file.
@@ -49,11 +49,11 @@ func TestUnsavedState_WritesOnlyChanges(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(o.DataDir, 0o700), os.WriteFile(filepath.Join(o.DataDir, patroniDynamicFile), []byte(`{"ttl":30}`), 0o600), os.Remove(filepath.Join(state, dynamicFile))); err != nil {
 		t.Fatal(err)
 	}
-	if got := keptDynamic(o); got != nil {
+	if got := cachedDynamic(o); got != nil {
 		t.Errorf("after removal, cached configuration %s", got)
 	}
 	o.StateDir = t.TempDir()
-	if got := keptDynamic(o); string(got) != `{"ttl":30}` {
+	if got := cachedDynamic(o); string(got) != `{"ttl":30}` {
 		t.Errorf("first agent after Patroni: cached configuration %s", got)
 	}
 	if got, want := loadState[[]string](state, membersFile), election.HoldersOfData(*c, "a"); !slices.Equal(got, want) || len(want) == 0 {

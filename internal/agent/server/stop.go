@@ -19,10 +19,10 @@ import (
 
 const (
 	// externalReceiverTimeout is how long a shutdown waits for WAL receivers that are not members.
-	guestPatience = 500 * time.Millisecond
+	externalReceiverTimeout = 500 * time.Millisecond
 	// remoteReceiverTimeout applies instead during a demotion to a standby cluster, because the remote cluster must
 	// receive all WAL.
-	remotePatience = 10 * time.Second
+	remoteReceiverTimeout = 10 * time.Second
 )
 
 // serverStop shuts down the local server and terminates processes that would delay it.
@@ -32,10 +32,10 @@ type serverStop struct {
 	fencer runFencer
 	known  func() *election.View
 	// lastObservation returns the last observation. externalSenders returns the WAL senders that serve non-members.
-	seen   func() *postgres.Observation
-	guests func([]postgres.WalSender) []int
+	lastObservation func() *postgres.Observation
+	externalSenders func([]postgres.WalSender) []int
 
-	left atomic.Pointer[leftStreams] // of the shutdown in progress
+	left atomic.Pointer[pendingSenders] // of the shutdown in progress
 	// connecting is the WAL receiver that was still connecting at the last check.
 	connecting struct {
 		pid   int
@@ -56,17 +56,17 @@ type processes interface {
 // wal_sender_timeout or longer. Senders for non-members are therefore terminated after a short delay; their clients
 // reconnect elsewhere.
 func (s *serverStop) StopCleanly(ctx context.Context) error {
-	octx, cancel := context.WithTimeout(ctx, guestPatience)
+	octx, cancel := context.WithTimeout(ctx, externalReceiverTimeout)
 	now, _ := s.pg.Observe(octx) // one may have connected since the last observation, which is the fallback
 	cancel()
-	guests := s.guests(now.Replication)
+	externalSenders := s.externalSenders(now.Replication)
 	postmaster, _, _ := s.fencer.Server()
-	if err := s.fencer.Stop(ctx, fencer.Fast); err != nil || len(guests) == 0 || postmaster == 0 {
+	if err := s.fencer.Stop(ctx, fencer.Fast); err != nil || len(externalSenders) == 0 || postmaster == 0 {
 		return err
 	}
-	left := &leftStreams{postmaster, guests, guestPatience}
+	left := &pendingSenders{postmaster, externalSenders, externalReceiverTimeout}
 	if s.known().Job.Detail == election.RemoteCluster {
-		left.patience = remotePatience
+		left.timeout = remoteReceiverTimeout
 	}
 	s.left.Store(left)
 	s.Changed()
@@ -74,10 +74,10 @@ func (s *serverStop) StopCleanly(ctx context.Context) error {
 }
 
 // pendingSenders are the WAL senders that a shutdown waits for only briefly.
-type leftStreams struct {
+type pendingSenders struct {
 	postmaster int
 	pids       []int
-	patience   time.Duration
+	timeout    time.Duration
 }
 
 // streamsWork terminates the pending senders.
@@ -92,7 +92,7 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 			postmaster, _, _ := s.fencer.Server()
 			return postmaster == left.postmaster
 		}
-		for host.Sleep(ctx, left.patience) && shutsDown() {
+		for host.Sleep(ctx, left.timeout) && shutsDown() {
 			for _, pid := range left.pids {
 				ended, err := s.pg.EndBackend(left.postmaster, pid)
 				if err != nil {
@@ -124,19 +124,19 @@ func (s *serverStop) endSmartStop(ctx context.Context) error {
 // take 30 seconds. That receiver has received nothing that could be lost.
 func (s *serverStop) StopHangs() bool {
 	pid, _, _ := s.fencer.Server()
-	return s.seen().WalReceiver == nil && s.pg.ReceiverConnects(pid) != 0
+	return s.lastObservation().WalReceiver == nil && s.pg.ReceiverConnects(pid) != 0
 }
 
 // receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and waits
 // two hours after a lost packet. The kernel abandons an unreachable host after about two minutes, and libpq then tries
 // the next one.
-const connectMost = 150 * time.Second
+const receiverConnectTimeout = 150 * time.Second
 
 // endHungReceiver terminates a WAL receiver that exceeds receiverConnectTimeout. PostgreSQL starts a new one.
 func (s *serverStop) endHungReceiver(context.Context) error {
 	postmaster, _, _ := s.fencer.Server()
 	pid := 0
-	if s.seen().WalReceiver == nil {
+	if s.lastObservation().WalReceiver == nil {
 		pid = s.pg.ReceiverConnects(postmaster)
 	}
 	now := s.Clock()
@@ -145,7 +145,7 @@ func (s *serverStop) endHungReceiver(context.Context) error {
 		return nil
 	}
 	hosts := 1 + strings.Count(s.known().Local.UpstreamConnURL, ",")
-	if now-s.connecting.since < time.Duration(hosts)*connectMost {
+	if now-s.connecting.since < time.Duration(hosts)*receiverConnectTimeout {
 		return nil
 	}
 	s.Log.Warn("terminating a WAL receiver that timed out connecting to its upstream; PostgreSQL starts a new one", zap.Int("pid", pid))

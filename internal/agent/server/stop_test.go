@@ -24,9 +24,9 @@ func (nextServer) Server() (postmaster int, dying, known bool) { return 8, false
 func TestStreamsWork_EndsWithItsPostmaster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &serverStop{fencer: nextServer{}}
-		s.left.Store(&leftStreams{postmaster: 7, patience: guestPatience})
+		s.left.Store(&pendingSenders{postmaster: 7, timeout: externalReceiverTimeout})
 		begun := time.Now()
-		if err := s.streamsWork(nil)(t.Context()); err != nil || time.Since(begun) > 2*guestPatience || s.left.Load() != nil {
+		if err := s.streamsWork(nil)(t.Context()); err != nil || time.Since(begun) > 2*externalReceiverTimeout || s.left.Load() != nil {
 			t.Errorf("%v after %s, left %v", err, time.Since(begun), s.left.Load())
 		}
 	})
@@ -51,7 +51,7 @@ type stopped struct {
 func toBeStopped() *stopped {
 	s := &stopped{facts: Facts{Facts: new(member.Facts)}, postmaster: 7, begun: time.Now()}
 	s.facts.Known.Cluster.Members = []election.Member{{Name: "b"}}
-	s.part = &serverStop{Tracker: agenttest.Tracker(), pg: s, fencer: s, known: func() *election.View { return &s.view }, seen: s.facts.seen, guests: s.facts.guests}
+	s.part = &serverStop{Tracker: agenttest.Tracker(), pg: s, fencer: s, known: func() *election.View { return &s.view }, lastObservation: s.facts.lastObservation, externalSenders: s.facts.externalSenders}
 	return s
 }
 
@@ -102,7 +102,7 @@ func TestStopCleanly_TerminatesOnlyExternalSenders(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := toBeStopped()
-			s.facts.said.Replication, s.senders, s.busy, s.view.Job.Detail, s.refusal = r.before, r.now, r.busy, r.to, r.refusal
+			s.facts.lastResponse.Replication, s.senders, s.busy, s.view.Job.Detail, s.refusal = r.before, r.now, r.busy, r.to, r.refusal
 			err := s.part.StopCleanly(t.Context())
 			if do := s.part.streamsWork(nil); do != nil {
 				err = errors.Join(err, do(t.Context()))

@@ -20,8 +20,8 @@ type serverSync struct {
 	pg     syncSetter
 	reload func(context.Context) error
 	// lastObservation returns the last observation, and responds reports whether it succeeded.
-	seen    func() *postgres.Observation
-	answers func() bool
+	lastObservation func() *postgres.Observation
+	responds        func() bool
 
 	mu sync.Mutex
 	// prepared is the incarnation of the standby that is known to have loaded a non-empty setting.
@@ -39,24 +39,24 @@ type syncSetter interface {
 }
 
 // SetPreloaded records that a run of the server has loaded a non-empty setting.
-func (s *serverSync) SetPreloaded(life postgres.Life) {
+func (s *serverSync) SetPreloaded(incarnation postgres.Life) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.prepared = life
+	s.prepared = incarnation
 }
 
 // Preloaded reports whether that was recorded for this run of the server.
-func (s *serverSync) Preloaded(life postgres.Life) bool {
+func (s *serverSync) Preloaded(incarnation postgres.Life) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.prepared == life
+	return s.prepared == incarnation
 }
 
 // commitsWait reports whether the current incarnation is preloaded. A change between two non-empty settings has no
 // moment in which commits do not wait.
 func (s *serverSync) commitsWait() bool {
-	life := s.seen().Life()
-	return life.Checkpointer != 0 && s.answers() && s.Preloaded(life)
+	incarnation := s.lastObservation().Life()
+	return incarnation.Checkpointer != 0 && s.responds() && s.Preloaded(incarnation)
 }
 
 func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
@@ -69,8 +69,8 @@ func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting,
 	if setting.Wait == 0 || !s.commitsWait() {
 		return false, nil
 	}
-	life, err := s.pg.LoadSync(ctx, setting, s.reload)
-	if done = err == nil && s.Preloaded(life); !done {
+	incarnation, err := s.pg.LoadSync(ctx, setting, s.reload)
+	if done = err == nil && s.Preloaded(incarnation); !done {
 		s.Log.Info("verifying synchronous_standby_names in a new session", zap.Error(err))
 	}
 	return done, nil
@@ -117,7 +117,7 @@ func (s *serverSync) ReportBlockedCommits(v *election.View) {
 }
 
 // LastObservation implements member.ServerSync, as do the methods below.
-func (s *serverSync) LastObservation() *postgres.Observation { return s.seen() }
+func (s *serverSync) LastObservation() *postgres.Observation { return s.lastObservation() }
 
 func (s *serverSync) CanAdmit(o postgres.Observation) bool { return s.pg.HasProven(o) }
 

@@ -12,7 +12,7 @@ import (
 
 func TestCommitsWait_OnlyInPreloadedRunThatResponds(t *testing.T) {
 	o, responds := &postgres.Observation{CheckpointerPID: 7}, true
-	s := &serverSync{seen: func() *postgres.Observation { return o }, answers: func() bool { return responds }}
+	s := &serverSync{lastObservation: func() *postgres.Observation { return o }, responds: func() bool { return responds }}
 	check := func(when string, want bool) {
 		t.Helper()
 		if got := s.commitsWait(); got != want {
@@ -45,7 +45,7 @@ func synchronous() *syncServer {
 	s := &syncServer{seen: postgres.Observation{CheckpointerPID: 7}}
 	s.loadedBy = s.seen.Life()
 	s.part = &serverSync{
-		Tracker: agenttest.Tracker(), pg: s, seen: func() *postgres.Observation { return &s.seen }, answers: func() bool { return true },
+		Tracker: agenttest.Tracker(), pg: s, lastObservation: func() *postgres.Observation { return &s.seen }, responds: func() bool { return true },
 	}
 	return s
 }

@@ -12,10 +12,10 @@ import (
 func (s *Server) Tasks() []*task.Task {
 	always := task.Always()
 	writable := task.Scope{Name: "while this member is the leader and PostgreSQL is running", Active: election.LeadsRunning}
-	responding := task.Scope{Name: "while PostgreSQL responds and no job is running", Active: s.facts.calm}
+	responding := task.Scope{Name: "while PostgreSQL responds and no job is running", Active: s.facts.idle}
 	unpaused := task.Scope{
 		Name:   "while PostgreSQL responds, no job is running and the cluster is not paused",
-		Active: func(v *election.View) bool { return s.facts.calm(v) && !v.Policy.Pause },
+		Active: func(v *election.View) bool { return s.facts.idle(v) && !v.Policy.Pause },
 	}
 	idle := task.Scope{
 		Name:   "while no job is running",
@@ -29,23 +29,23 @@ func (s *Server) Tasks() []*task.Task {
 		Active: func(*election.View) bool { return s.left.Load() != nil },
 	}
 	return []*task.Task{
-		{Step: task.Named("save the agent state"), While: always, Timeout: fencerCall, Due: s.unsavedState},
+		{Step: task.Named("save the agent state"), While: always, Timeout: fencerTimeout, Due: s.unsavedState},
 		{
 			Step:  task.Named("save the replication slot state"),
-			While: always, Timeout: fencerCall, Due: s.serverSlots.unsaved,
+			While: always, Timeout: fencerTimeout, Due: s.serverSlots.unsaved,
 		},
 		{
 			Step:  task.Named("save the startup settings"),
-			While: always, Timeout: fencerCall, Due: s.startedWork, First: true,
+			While: always, Timeout: fencerTimeout, Due: s.startedWork, First: true,
 		},
 		{
 			Step:  task.Named("terminate WAL senders of non-members"),
 			While: stopping, Timeout: member.FastPatience, Due: s.streamsWork,
 		},
-		{Step: task.Named("allow replication connections again"), While: always, Timeout: fencerCall, Due: s.ownLog.work},
+		{Step: task.Named("allow replication connections again"), While: always, Timeout: fencerTimeout, Due: s.walAccess.work},
 		{
 			Step:  task.Named("maintain the password file"),
-			While: standby, Interval: 10 * time.Second, Timeout: lookTimeout, Due: task.Whenever(s.pg.KeepPassFile),
+			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.KeepPassFile),
 		},
 		{
 			Step:  task.Named("archive the history files of skipped timelines"),
@@ -53,7 +53,7 @@ func (s *Server) Tasks() []*task.Task {
 		},
 		{
 			Step:  task.Named("archive the remaining WAL of a former primary"),
-			While: responding, Interval: 5 * time.Second, Timeout: archiveTime, Due: s.owedWork,
+			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.finalArchiveWork,
 		},
 		{
 			Step:  task.Named("rotate the PostgreSQL log"),
@@ -61,29 +61,29 @@ func (s *Server) Tasks() []*task.Task {
 		},
 		{
 			Step:  task.Named("check for blocked writes"),
-			While: writable, Interval: obstacleLook, Timeout: lookTimeout, Due: task.Whenever(s.findObstacles),
+			While: writable, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findObstacles),
 		},
 		{
 			Step:  task.Named("complete a smart shutdown that waits for clients"),
-			While: unpaused, Interval: 5 * time.Second, Timeout: fencerCall, Due: task.Whenever(s.endSmartStop),
+			While: unpaused, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endSmartStop),
 		},
 		{
 			Step:  task.Named("terminate a hung WAL receiver"),
-			While: standby, Interval: 5 * time.Second, Timeout: fencerCall, Due: task.Whenever(s.endHungReceiver),
+			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
 		},
 		{
 			Step:  task.Named("check for full file systems"),
-			While: standby, Interval: obstacleLook, Timeout: lookTimeout, Due: task.Whenever(s.findFullDisks),
+			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
 		},
 		{
 			Step:  task.Named("check the WAL archiver"),
-			While: responding, Interval: archiverLook, Timeout: checkTime, Due: task.Whenever(s.checkArchiver),
+			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
 		},
-		{Step: task.Named("compare settings"), While: responding, Timeout: checkTime, Due: s.settingsWork},
-		{Step: task.Named("test logins"), While: responding, Timeout: checkTime, Due: s.accessWork},
+		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
+		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 		{
 			Step:  task.Named("remove expired preserved data"),
-			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.retiredWork,
+			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.pruneWork,
 		},
 		{
 			Step:  task.Named("check disk space for a base backup"),

@@ -9,36 +9,36 @@ import (
 )
 
 // walAccess blocks replication connections while the local WAL may have diverged from the leader's.
-type ownLog struct {
-	pg logKeeper
+type walAccess struct {
+	pg walWithholder
 	// write serializes changes to the server's files. reload makes the server read them.
-	write  func(func() error) error
-	reload func(context.Context) error
-	kept   atomic.Bool // replication connections are blocked
+	write    func(func() error) error
+	reload   func(context.Context) error
+	withheld atomic.Bool // replication connections are blocked
 }
 
 // walWithholder is the part of postgres.Server that blocks replication connections in pg_hba.conf.
-type logKeeper interface {
+type walWithholder interface {
 	KeepLog(keep bool) (changed bool, err error)
 	KeepsLog() bool
 }
 
 // withhold blocks or allows replication connections from the next start or reload.
-func (l *ownLog) keep(keep bool) (changed bool, err error) {
+func (l *walAccess) withhold(keep bool) (changed bool, err error) {
 	err = l.write(func() (err error) {
 		changed, err = l.pg.KeepLog(keep)
 		return err
 	})
-	l.kept.Store(l.pg.KeepsLog())
+	l.withheld.Store(l.pg.KeepsLog())
 	return changed, err
 }
 
 // allow unblocks replication connections on a running server that is now the leader or follows it.
-func (l *ownLog) lend(ctx context.Context) error {
-	if !l.kept.Load() {
+func (l *walAccess) allow(ctx context.Context) error {
+	if !l.withheld.Load() {
 		return nil
 	}
-	changed, err := l.keep(false)
+	changed, err := l.withhold(false)
 	if err == nil && changed {
 		err = l.reload(ctx)
 	}
@@ -46,9 +46,9 @@ func (l *ownLog) lend(ctx context.Context) error {
 }
 
 // work unblocks replication connections as soon as that is safe.
-func (l *ownLog) work(v *election.View) task.Work {
-	if !l.kept.Load() || v.Local.Server != election.ServerRunning || !v.Local.Streaming && v.Local.Role != election.RolePrimary {
+func (l *walAccess) work(v *election.View) task.Work {
+	if !l.withheld.Load() || v.Local.Server != election.ServerRunning || !v.Local.Streaming && v.Local.Role != election.RolePrimary {
 		return nil
 	}
-	return l.lend
+	return l.allow
 }

@@ -17,22 +17,22 @@ import (
 
 // unknownSenderAge is how long a sender must have been observed before it is reported, because slots and senders are
 // not read atomically.
-const strangerAge = 50 * time.Millisecond
+const unknownSenderAge = 50 * time.Millisecond
 
 // senders tracks which member each WAL sender of the primary serves. application_name alone is no proof.
 type senders struct {
 	owner map[int]string           // by PID: the member that the sender is proven to serve
 	seen  map[int]election.Instant // by PID: when an unproven sender with a member's name was first observed
 	// by member: the receiver PID that its agent had published when a sender was last attributed to it
-	told map[string]string
+	published map[string]string
 	// uniqueNames holds the members that the setting must list by their unique names, or nil before the first
 	// observation. named holds those that it does.
-	apart map[string]string
-	named string
+	uniqueNames map[string]string
+	named       string
 }
 
 // unknownSender is an unproven WAL sender that uses a member's name.
-type stranger struct {
+type unknownSender struct {
 	member string
 	postgres.WalSender
 }
@@ -41,7 +41,7 @@ type stranger struct {
 // unknownSenderAge. A sender is proven if it uses the member's slot or unique name. Without a slot, the member's agent
 // must have published a receiver that no earlier sender was matched to, because another client may connect after the
 // member has gone.
-func (s *senders) judge(o *postgres.Observation, members []election.Member, useSlots bool, now election.Instant) (strangers []stranger, unsure bool) {
+func (s *senders) classify(o *postgres.Observation, members []election.Member, useSlots bool, now election.Instant) (unknown []unknownSender, unsure bool) {
 	owner, seen := map[int]string{}, map[int]election.Instant{}
 	for i := range o.Replication {
 		w := &o.Replication[i]
@@ -58,14 +58,14 @@ func (s *senders) judge(o *postgres.Observation, members []election.Member, useS
 		if since, known := s.seen[w.PID]; known {
 			seen[w.PID] = since
 		}
-		if now-seen[w.PID] < strangerAge {
+		if now-seen[w.PID] < unknownSenderAge {
 			unsure = true
 			continue
 		}
-		strangers = append(strangers, stranger{m.Name, *w})
+		unknown = append(unknown, unknownSender{m.Name, *w})
 	}
 	s.owner, s.seen = owner, seen
-	return strangers, unsure
+	return unknown, unsure
 }
 
 // namedMember returns the member with a name, ignoring case as PostgreSQL does. A member whose agent is gone is found
@@ -91,23 +91,23 @@ func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m electi
 		slotted = m.Stream.Slot
 	}
 	alone := len(slices.DeleteFunc(slices.Clone(o.Replication), func(x postgres.WalSender) bool { return !strings.EqualFold(x.Member(), m.Name) })) == 1
-	if slotted || !alone || m.ModRevision == 0 || m.Stream.Receiver != "" && s.told[m.Name] == m.Stream.Receiver {
+	if slotted || !alone || m.ModRevision == 0 || m.Stream.Receiver != "" && s.published[m.Name] == m.Stream.Receiver {
 		return false
 	}
-	if s.told == nil {
-		s.told = map[string]string{}
+	if s.published == nil {
+		s.published = map[string]string{}
 	}
-	s.told[m.Name] = m.Stream.Receiver
+	s.published[m.Name] = m.Stream.Receiver
 	return true
 }
 
 // unknownStandbyProblems returns a problem for each WAL sender that uses a member's name without being that member.
-func unknownStandbyProblems(strangers []stranger, apart map[string]string, managed bool) []problem.Problem {
+func unknownStandbyProblems(unknown []unknownSender, uniqueNames map[string]string, managed bool) []problem.Problem {
 	var out []problem.Problem
-	for _, s := range strangers {
+	for _, s := range unknown {
 		effect := ""
 		switch {
-		case managed && apart[s.member] != "":
+		case managed && uniqueNames[s.member] != "":
 			effect = "; its confirmations are ignored"
 		case managed && s.FlushLSN != 0:
 			effect = "; no commit waits for " + s.member + " while it is connected"
@@ -123,50 +123,50 @@ func unknownStandbyProblems(strangers []stranger, apart map[string]string, manag
 
 // observeSenders ensures that no other client confirms commits under a member's name. It marks unknown senders in o,
 // and returns the members that cannot be distinguished from one.
-func (w *serverLook) lookSenders(o *postgres.Observation) (cannotTell []string, unsure bool) {
+func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []string, unsure bool) {
 	if o.Role != election.RolePrimary {
 		w.facts.With(func(f *Facts) { f.senders = senders{} })
 		w.pg.TellApart(map[string]string{})
 		w.SetProblems("senders")
 		return nil, false
 	}
-	var strangers []stranger
-	var apart map[string]string
+	var unknown []unknownSender
+	var uniqueNames map[string]string
 	managed := false
 	own := map[string]string{}
 	w.facts.With(func(f *Facts) {
-		strangers, unsure = f.senders.judge(o, f.Known.Cluster.Members, f.Effective.UseSlots, w.Clock())
-		managed, apart = f.Managed(), maps.Clone(f.senders.apart)
+		unknown, unsure = f.senders.classify(o, f.Known.Cluster.Members, f.Effective.UseSlots, w.Clock())
+		managed, uniqueNames = f.Managed(), maps.Clone(f.senders.uniqueNames)
 		for _, m := range f.Known.Cluster.Members {
 			own[m.Name] = m.Stream.OwnName
 		}
 	})
-	if apart == nil { // the previous agent may have detected unknown senders
-		apart = w.pg.Apart()
+	if uniqueNames == nil { // the previous agent may have detected unknown senders
+		uniqueNames = w.pg.Apart()
 	}
-	for m := range apart {
+	for m := range uniqueNames {
 		if own[m] != "" {
-			apart[m] = own[m] // its address may have changed
+			uniqueNames[m] = own[m] // its address may have changed
 		}
 	}
-	for _, s := range strangers {
+	for _, s := range unknown {
 		switch {
 		case !managed || s.FlushLSN == 0: // PostgreSQL ignores a standby that has never flushed WAL
 		case own[s.member] != "":
-			apart[s.member] = own[s.member]
-		case apart[s.member] == "" && !slices.Contains(cannotTell, s.member):
-			cannotTell = append(cannotTell, s.member)
+			uniqueNames[s.member] = own[s.member]
+		case uniqueNames[s.member] == "" && !slices.Contains(ambiguous, s.member):
+			ambiguous = append(ambiguous, s.member)
 		}
 	}
-	w.pg.TellApart(apart)
+	w.pg.TellApart(uniqueNames)
 	named := ""
-	if len(apart) > 0 {
+	if len(uniqueNames) > 0 {
 		named = strings.Join(w.pg.ToldApart(), "\n")
 	}
-	w.facts.With(func(f *Facts) { f.senders.apart, f.senders.named = apart, named })
-	w.SetProblemsWhile("senders", whileServerUp, unknownStandbyProblems(strangers, apart, managed)...)
-	slices.Sort(cannotTell)
-	return cannotTell, unsure
+	w.facts.With(func(f *Facts) { f.senders.uniqueNames, f.senders.named = uniqueNames, named })
+	w.SetProblemsWhile("senders", whileServerUp, unknownStandbyProblems(unknown, uniqueNames, managed)...)
+	slices.Sort(ambiguous)
+	return ambiguous, unsure
 }
 
 // Stream returns the published description of this member's stream, and on the leader the members that must use unique
@@ -177,12 +177,12 @@ func (f *Facts) Stream() election.Stream {
 	if r := f.Observation.WalReceiver; r != nil && f.Answering {
 		s.Receiver = strconv.Itoa(r.PID)
 	}
-	switch told, _ := f.Known.Cluster.Member(f.Config.Name); {
+	switch published, _ := f.Known.Cluster.Member(f.Config.Name); {
 	case f.Local.Role != election.RolePrimary:
 	case f.Answering && f.Local.Sync.InForce:
 		s.Apart = f.senders.named
 	case f.Managed(): // the setting is briefly unconfirmed; a member that changed its name now could not confirm commits
-		s.Apart = told.Stream.Apart
+		s.Apart = published.Stream.Apart
 	}
 	return s
 }
@@ -204,11 +204,11 @@ func StreamName(c *config.Config, cluster *election.Cluster, upstream string) st
 
 // externalSenders returns the PIDs of the WAL senders that serve non-members. If senders is empty, it uses the last
 // successful observation, because the server may be too busy to respond.
-func (f *Facts) guests(senders []postgres.WalSender) (pids []int) {
+func (f *Facts) externalSenders(senders []postgres.WalSender) (pids []int) {
 	f.Lock()
 	defer f.Unlock()
 	if len(senders) == 0 {
-		senders = f.said.Replication
+		senders = f.lastResponse.Replication
 	}
 	for _, w := range senders {
 		if _, member := namedMember(f.Known.Cluster.Members, f.Observation.SyncNames, w.Member()); !member || f.senders.seen[w.PID] != 0 {

@@ -28,7 +28,7 @@ func TestSenders_Classify(t *testing.T) {
 	patroni := election.Member{Name: "b", ModRevision: 1}
 	again := plain
 	again.Stream.Receiver = "8"
-	type look struct {
+	type observation struct {
 		member  election.Member
 		senders []postgres.WalSender
 		slots   []postgres.Slot
@@ -38,41 +38,41 @@ func TestSenders_Classify(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		noSlot bool // use_slots is off
-		looks  []look
+		calls  []observation
 	}{
-		{"a member by its slot", false, []look{{member: slotted, senders: []postgres.WalSender{sending(1, "b")}, slots: []postgres.Slot{slotOf("b", 1)}}}},
-		{"a second receiver with its name", false, []look{{member: slotted, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 1)}, want: []int{2}}}},
-		{"only the receiver is left", false, []look{{member: slotted, senders: []postgres.WalSender{sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 0)}, want: []int{2}}}},
-		{"a receiver with the name in another case", false, []look{{member: slotted, senders: []postgres.WalSender{sending(2, "B")}, slots: []postgres.Slot{slotOf("b", 0)}, want: []int{2}}}},
-		{"a receiver with a slot of its own", false, []look{{member: slotted, senders: []postgres.WalSender{sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 0), slotOf("archive", 2)}, want: []int{2}}}},
-		{"a receiver with another name is ignored", false, []look{{member: slotted, senders: []postgres.WalSender{sending(2, "archive")}}}},
-		{"a Patroni by its slot", false, []look{{member: patroni, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 1)}, want: []int{2}}}},
-		{"a member by its unique name", true, []look{{member: plain, senders: []postgres.WalSender{sending(1, ownB), sending(2, "b")}, want: []int{2}}}},
-		{"without slots: published receiver", true, []look{{member: plain, senders: []postgres.WalSender{sending(1, "b")}}}},
-		{"without slots: a later sender is not covered", true, []look{
+		{"a member by its slot", false, []observation{{member: slotted, senders: []postgres.WalSender{sending(1, "b")}, slots: []postgres.Slot{slotOf("b", 1)}}}},
+		{"a second receiver with its name", false, []observation{{member: slotted, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 1)}, want: []int{2}}}},
+		{"only the receiver is left", false, []observation{{member: slotted, senders: []postgres.WalSender{sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 0)}, want: []int{2}}}},
+		{"a receiver with the name in another case", false, []observation{{member: slotted, senders: []postgres.WalSender{sending(2, "B")}, slots: []postgres.Slot{slotOf("b", 0)}, want: []int{2}}}},
+		{"a receiver with a slot of its own", false, []observation{{member: slotted, senders: []postgres.WalSender{sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 0), slotOf("archive", 2)}, want: []int{2}}}},
+		{"a receiver with another name is ignored", false, []observation{{member: slotted, senders: []postgres.WalSender{sending(2, "archive")}}}},
+		{"a Patroni by its slot", false, []observation{{member: patroni, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 1)}, want: []int{2}}}},
+		{"a member by its unique name", true, []observation{{member: plain, senders: []postgres.WalSender{sending(1, ownB), sending(2, "b")}, want: []int{2}}}},
+		{"without slots: published receiver", true, []observation{{member: plain, senders: []postgres.WalSender{sending(1, "b")}}}},
+		{"without slots: a later sender is not covered", true, []observation{
 			{member: plain, senders: []postgres.WalSender{sending(1, "b")}}, {member: plain, senders: []postgres.WalSender{sending(2, "b")}, want: []int{2}},
 		}},
-		{"without slots: the member reconnected", true, []look{
+		{"without slots: the member reconnected", true, []observation{
 			{member: plain, senders: []postgres.WalSender{sending(1, "b")}}, {member: again, senders: []postgres.WalSender{sending(2, "b")}},
 		}},
-		{"without slots: a proven sender stays proven", true, []look{
+		{"without slots: a proven sender stays proven", true, []observation{
 			{member: plain, senders: []postgres.WalSender{sending(1, "b")}}, {member: plain, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, want: []int{2}},
 		}},
-		{"without slots: two senders are ambiguous", true, []look{{member: plain, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, want: []int{1, 2}}}},
-		{"a member without slots in a cluster with them", false, []look{{member: plain, senders: []postgres.WalSender{sending(1, "b")}, slots: []postgres.Slot{slotOf("b", 0)}}}},
-		{"the agent is gone, its server is not", false, []look{{senders: []postgres.WalSender{sending(1, "b")}, slots: []postgres.Slot{slotOf("b", 1)}, setting: "b"}}},
-		{"agent and server are gone", false, []look{{senders: []postgres.WalSender{sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 0)}, setting: "b", want: []int{2}}}},
+		{"without slots: two senders are ambiguous", true, []observation{{member: plain, senders: []postgres.WalSender{sending(1, "b"), sending(2, "b")}, want: []int{1, 2}}}},
+		{"a member without slots in a cluster with them", false, []observation{{member: plain, senders: []postgres.WalSender{sending(1, "b")}, slots: []postgres.Slot{slotOf("b", 0)}}}},
+		{"the agent is gone, its server is not", false, []observation{{senders: []postgres.WalSender{sending(1, "b")}, slots: []postgres.Slot{slotOf("b", 1)}, setting: "b"}}},
+		{"agent and server are gone", false, []observation{{senders: []postgres.WalSender{sending(2, "b")}, slots: []postgres.Slot{slotOf("b", 0)}, setting: "b", want: []int{2}}}},
 	} {
 		var s senders
-		for n, l := range tc.looks {
+		for n, l := range tc.calls {
 			members := []election.Member{l.member}
 			if l.member.Name == "" {
 				members = nil
 			}
 			var got []int
-			for _, at := range []time.Duration{time.Hour, time.Hour + strangerAge} { // slots and senders are not read at one moment
+			for _, at := range []time.Duration{time.Hour, time.Hour + unknownSenderAge} { // slots and senders are not read at one moment
 				o := postgres.Observation{Role: election.RolePrimary, SyncNames: l.setting, Replication: slices.Clone(l.senders), Slots: l.slots}
-				found, unsure := s.judge(&o, members, !tc.noSlot, at+time.Duration(n)*time.Minute)
+				found, unsure := s.classify(&o, members, !tc.noSlot, at+time.Duration(n)*time.Minute)
 				got = nil
 				for _, x := range found {
 					got = append(got, x.PID)
@@ -99,17 +99,17 @@ func TestStream_KeepsNamesWhileSettingIsUnconfirmed(t *testing.T) {
 	f.Policy.Sync.Mode, f.senders.named = election.SyncOn, "b"
 	f.Known.Cluster.Members = []election.Member{{Name: "a", Stream: election.Stream{Apart: "c"}}}
 	for _, tc := range []struct {
-		name               string
-		role               election.Role
-		answering, inForce bool
-		want               string
+		name                        string
+		role                        election.Role
+		responding, appliedSettings bool
+		want                        string
 	}{
 		{"the setting is applied", election.RolePrimary, true, true, "b"},
 		{"it is being changed, or the agent has just started", election.RolePrimary, true, false, "c"},
 		{"the server does not respond", election.RolePrimary, false, true, "c"},
 		{"standby", election.RoleStandby, true, false, ""},
 	} {
-		f.Local.Role, f.Answering, f.Local.Sync.InForce = tc.role, tc.answering, tc.inForce
+		f.Local.Role, f.Answering, f.Local.Sync.InForce = tc.role, tc.responding, tc.appliedSettings
 		if got := f.Stream().Apart; got != tc.want {
 			t.Errorf("%s: members with unique names: %q, want %q", tc.name, got, tc.want)
 		}

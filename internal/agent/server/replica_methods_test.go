@@ -59,7 +59,7 @@ func TestMayReuseData_OnlyIfNothingIsLost(t *testing.T) {
 		"the source is another system":                 {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "has system identifier 43"},
 		"there is no data":                             {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
 		"unfinished rewind":                            {disk: marked(`{"operation":"rewind"}`)},
-		"unfinished rewind of redundant data":          {disk: marked(`{"operation":"rewind","spare":true}`), mayOverwrite: true},
+		"unfinished rewind of redundant data":          {disk: marked(`{"operation":"rewind","redundant":true}`), mayOverwrite: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := toBeReplaced(t)

@@ -31,7 +31,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		m := s.standby()
 		s.checkMoreThanHalfFull(m)
 		s.reinit(m)
-		if !m.Logged("old data removed", "space.nothing_lost") {
+		if !m.Logged("deleted data", `"the old data directory"`, "space.nothing_lost") {
 			s.Errorf("the old data of %s was not deleted before the clone", m.Name)
 		}
 	})
@@ -43,7 +43,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		}))
 		s.must(l.old.Start())
 		s.waitReported(l.old, "contains transactions that the leader does not have, and it cannot be preserved during a clone")
-		if l.old.Logged("base backup started") || l.old.Logged("old data removed") {
+		if l.old.Logged("base backup started") || l.old.Logged("deleted data", `"the old data directory"`) {
 			s.Errorf("%s deleted its data or started a clone that cannot fit", l.old.Name)
 		}
 		out, err := s.Pghactl("edit-config", s.Options.Scope, "--force", "-s",
@@ -52,7 +52,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		s.must(err)
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("old data removed", "space.setting") || !l.old.Logged("the WAL of what is lost is kept") {
+		if !l.old.Logged("deleted data", `"the old data directory"`, "space.setting") || !l.old.Logged("saved diverged WAL") {
 			s.Errorf("%s did not delete its data as configured, or did not save the diverged WAL", l.old.Name)
 		}
 	})
@@ -70,7 +70,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		s.must(m.Start())
 		s.waitStable()
 		s.reinit(m)
-		if !m.Logged("old data removed", "different file systems") {
+		if !m.Logged("deleted data", `"the old data directory"`, "different file systems") {
 			s.Errorf("the data in the mount point of %s was not deleted before the clone", m.Name)
 		}
 	})

@@ -40,7 +40,7 @@ func TestManual_ServerControl(t *testing.T) {
 		s.must(syscall.Kill(primary.PostmasterPID(), syscall.SIGTERM))
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the agent to detect the shutdown request",
 			func(ctx context.Context) (bool, string) {
-				return primary.Logged("server.told_to_stop"), ""
+				return primary.Logged("server.stopped_externally"), ""
 			}))
 		s.waitWritesOn(w, s.waitStable())
 	})

@@ -168,7 +168,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	o := b.options(t, "restored", point)
 	o.Names, o.Idle = []string{"d", "e"}, true
 	restored := newScenario(t, o)
-	restored.checkBootstrapFails("command does not say how", func(first map[string]any) { first["method"] = "nowhere" })
+	restored.checkBootstrapFails("bootstrap.nowhere.command is not set", func(first map[string]any) { first["method"] = "nowhere" })
 	restored.checkBootstrapFails("restore command requires option", func(first map[string]any) {
 		first["restore"].(map[string]any)["command"] = "pgbackrest --stanza=other restore"
 	})

@@ -67,7 +67,7 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 			s.Errorf("pg_rewind crashed: %t; want a clone as the next job, got: %s", died, next) // a start would be wrong here
 		}
 		// Check the log, because the directory may already have been pruned in favor of the diverged WAL.
-		if !l.old.Logged("data directory moved aside", "-nothing-lost") {
+		if !l.old.Logged("moved the old data directory", "-nothing-lost") {
 			s.Errorf("%s did not preserve the partially rewound data directory", l.old.Name)
 		}
 	})
@@ -97,7 +97,7 @@ func TestRejoin_RequiredWALRemoved(t *testing.T) {
 		}))
 		s.must(absent.PowerOn(s.ctx))
 		s.waitStable()
-		if !absent.Logged("history compared", "has already removed the WAL") || !absent.Logged("job done", `"clone"`) {
+		if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Logged("job done", `"clone"`) {
 			s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 		}
 	})
@@ -185,7 +185,7 @@ func (s *scenario) checkDivergedWAL(l divergence) {
 	s.Helper()
 	log, err := os.ReadFile(l.old.LogFile())
 	s.must(err)
-	output := regexp.MustCompile(`the WAL of what is lost is kept.*"lost_transactions": ?(\d+)`).FindSubmatch(log)
+	output := regexp.MustCompile(`saved diverged WAL.*"lost_transactions": ?(\d+)`).FindSubmatch(log)
 	if output == nil {
 		s.Fatalf("%s did not log the lost transactions and the saved WAL\n%s", l.old.Name, s.Dump(s.ctx))
 	}

@@ -143,7 +143,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		s.must(err)
 		refused := 0
 		for _, m := range s.Others(leader) {
-			if m.Logged("job failed", "promote", "pre_promote has not ended within") {
+			if m.Logged("job failed", "promote", "pre_promote timed out after") {
 				refused++
 			}
 		}
@@ -200,7 +200,7 @@ func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	s.must(leader.PowerOff(s.ctx))
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a candidate to abandon its promotion", func(context.Context) (bool, string) {
 		for m := range stalled {
-			if m.Logged("promotion failed", "recovery stands still") {
+			if m.Logged("promotion failed", "WAL replay is stalled") {
 				delete(stalled, m)
 				return true, m.Name
 			}

@@ -1,6 +1,6 @@
-# pgha: build, test and show. `make` alone prints what there is.
+# Builds and tests pgha. Run `make` for a list of targets.
 #
-# `make test` and `make demo` do all set-up themselves and need nothing but a Debian 12 with Go.
+# `make test` and `make demo` install what they need on Debian 12 with Go.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -8,10 +8,10 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory --no-builtin-rules
 .NOTPARALLEL:
 
-# Root's PATH often lacks Go's own directory and the administrators' ones.
+# Root's PATH often lacks Go and the sbin directories.
 export PATH := $(PATH):/usr/local/go/bin:/usr/local/sbin:/usr/sbin:/sbin
 
-# One set of flags for everything, so that build, tests and linter share one build cache. Nobody debugs what runs here once.
+# The build, the tests and the linter use the same flags, so that they share the build cache.
 export GOFLAGS := -trimpath -buildvcs=false -ldflags=-w
 export CGO_ENABLED := 0
 
@@ -21,16 +21,14 @@ COMMANDS := pgha-agent pghactl
 LINT := go tool -modfile=tools/go.mod golangci-lint
 STAGE := tools/stage.sh
 
-# The race detector costs a second compilation of every dependency, so `make test` runs it where
-# goroutines meet in one process: the core, the shell around it, the API. The simulation is a stage
-# of its own, and all other packages run without. For all of them: make race RACE_PKGS=./...
-RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./internal/restapi/... \
+# The race detector recompiles every dependency, so by default it covers only the packages with the most concurrency.
+# For all packages: make race RACE_PKGS=./...
+RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./internal/restapi/... ./internal/feature \
 	./internal/config/... ./internal/dcs ./internal/dcs/memory/...
-# These take the longest, and go tests packages in the order given.
+# go test starts packages in the order given, so list the slowest first.
 LONGEST_PKGS := ./internal/postgres ./internal/fencer/daemon ./internal/dcs/etcd
 SIM_PKGS := ./test/sim/...
-# Tests with real servers keep their data in memory where there is enough: each fresh copy has the kernel write out
-# the file system that it shares with all others.
+# Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 	if [ "$${free:-0}" -gt 8000000 ]; then export TMPDIR=/dev/shm; fi;
 
@@ -44,15 +42,18 @@ SEED ?=
 FIRST ?= $(shell h=$$(git rev-parse --short=12 HEAD:internal 2>/dev/null) && echo $$((0x$$h >> 4)))
 FUZZTIME ?= 30s
 STATES ?= 1000000
-# The integration tests that `make integration` skips, as a regular expression. `make integration-all` runs them.
-LONG := $(shell grep -o '^Test[A-Za-z0-9_]*' test/integration/long.txt | paste -sd '|')
-# make integration PG=17 has that version in place of the system's, as has each other target with servers.
+# Integration tests are split into three sets: main.txt for `make test`, long.txt for `make integration-all` only, and
+# the rest for `make ci`.
+test-list = $(shell grep -o '^Test[A-Za-z0-9_]*' test/integration/$(1).txt | paste -sd '|')
+MAIN := $(call test-list,main)
+LONG := $(call test-list,long)
+# PG=17 runs any target that starts servers with that version of PostgreSQL instead of the installed one.
 PG ?=
 ifneq ($(PG),)
 export PGHA_PG_BIN := $(or $(shell tools/postgres.sh $(PG)),$(error no PostgreSQL $(PG)))/$(PG)/bin
 endif
 BENCH_ARGS ?=
-# make chaos MINUTES=30 MODE=quorum SEED=7 breaks a real cluster at random for so long.
+# make chaos MINUTES=30 MODE=quorum SEED=7 injects random faults into a real cluster.
 MINUTES ?= 10
 MODE ?= quorum
 CHAOS_ARGS ?=
@@ -63,7 +64,7 @@ TEST_ARGS ?=
 help: ## Show this help
 	@echo 'pgha $(VERSION): targets'
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sort | \
-		awk -F ':.*## ' '{printf "  %-14s %s\n", $$1, $$2}'
+		awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
 	@echo 'Variables: PG=$(PG) SEEDS=$(SEEDS) LONG_RUNS=$(LONG_RUNS) SEED= FUZZTIME=$(FUZZTIME) MINUTES=$(MINUTES) MODE=$(MODE) BENCH_ARGS= DEMO_ARGS= TEST_ARGS='
 
 .PHONY: deps
@@ -75,30 +76,24 @@ build: ## Build bin/pgha-agent and bin/pghactl
 	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' \
 		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
 
-# What tells most in the least time comes first. The linter is as large as all the rest together: on a fresh machine it is compiled
-# beside the tests, which wait for their servers much of the time.
 .PHONY: test
-test: deps build linter tidy-check check-gen race unit-and-sim chart lint integration ## Everything that CI runs
+test: deps build unit-and-sim integration-main ## Build, then run unit tests, a short simulation and the main scenarios (as root)
 
-# Unit tests wait for their servers half of the time, and the simulation takes what they leave of the processors.
+# The unit tests often wait for servers, so the simulation runs concurrently at the lowest priority.
 .PHONY: unit-and-sim
 unit-and-sim:
-	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim >"$$log" 2>&1 & \
+	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 >"$$log" 2>&1 & \
 	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
-.PHONY: linter
-linter:
-	@(nice -n 19 $(LINT) version >/dev/null 2>&1 &)
-
 .PHONY: ci
-ci: test ## The same as test
+ci: tidy-check check-gen lint lint-workflows docs race sim chart kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
 
 .PHONY: tidy
-tidy: ## Write go.mod and go.sum anew
+tidy: ## Update go.mod and go.sum
 	@go mod tidy
 
 .PHONY: tidy-check
-tidy-check: ## Fail if go.mod or go.sum is not what the imports need
+tidy-check: ## Fail if go.mod or go.sum is not tidy
 	@$(STAGE) tidy-check go mod tidy -diff
 
 .PHONY: fmt
@@ -110,7 +105,7 @@ fmt-check: ## Fail if Go code is not formatted
 	@$(STAGE) fmt-check $(LINT) fmt --diff
 
 .PHONY: fix
-fix: ## Let the linter mend what it can, and format
+fix: ## Apply the linter's automatic fixes
 	@$(LINT) run --fix ./...
 
 .PHONY: vet
@@ -118,12 +113,12 @@ vet: ## Run go vet on everything, integration tests included
 	@$(STAGE) vet go vet -tags 'integration interop image' ./...
 
 .PHONY: lint
-lint: ## Run golangci-lint, at the version pinned in tools/go.mod; it tells of unformatted files too
+lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the format check
 	@$(STAGE) lint $(LINT) run ./...
 
 .PHONY: unit
-unit: ## Run the unit tests of the packages that race and sim leave out
-	@$(IN_MEMORY) all=$$(go list ./...); others=$$(go list $(RACE_PKGS) $(SIM_PKGS)); \
+unit: ## Run the unit tests
+	@$(IN_MEMORY) all=$$(go list ./...); others=$$(go list $(SIM_PKGS)); \
 	$(STAGE) unit go test -p 4 -parallel 3 -timeout 8m $(TEST_ARGS) $(LONGEST_PKGS) $$(comm -23 <(sort <<<"$$all") <(sort <<<"$$others"))
 
 # deploy/helm is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
@@ -133,7 +128,7 @@ chart: ## Lint and render the Helm chart with helm, and validate the manifests a
 	@helm=$$(tools/kube-tools.sh helm); PATH=$${helm%/*}:$$PATH $(STAGE) chart go test -C deploy/helm $(TEST_ARGS) .
 
 .PHONY: race
-race: ## Run the tests of the core and the shell with the race detector
+race: ## Run the tests of RACE_PKGS with the race detector
 	@CGO_ENABLED=1 $(STAGE) race go test -race -timeout 8m $(TEST_ARGS) $(RACE_PKGS)
 
 .PHONY: sim
@@ -146,34 +141,43 @@ sim: ## Simulate whole clusters: the seed corpus, SEEDS new seeds and LONG_RUNS 
 check-model: ## Run the model checker, with up to STATES states per configuration
 	@PGHA_MODEL_STATES='$(STATES)' $(STAGE) check-model go test -v -count=1 -timeout 24h $(TEST_ARGS) ./test/model
 
-# The last stage of `make test`: nothing is printed after Go's own result lines. Its clusters mostly wait, so
-# there are more of them at once than processors. The storms have the machine for themselves: their
-# clients do not give up when it is slow.
+# Test clusters mostly wait, so more of them run at once than there are CPUs. The chaos tests run alone (-p 1), because
+# their clients keep up their load on a slow machine.
+INTEGRATION = $(IN_MEMORY) $(STAGE) --last $@ go test -tags integration -count=1 -p 1 -parallel 5 -timeout 40m
+INTEGRATION_PKGS := ./test/chaos ./test/integration
+
+.PHONY: integration-main
+integration-main: build
+	@$(INTEGRATION) -run '^($(MAIN))$$' $(TEST_ARGS) ./test/integration
+
+.PHONY: integration-rest
+integration-rest: build
+	@$(INTEGRATION) -skip '^($(MAIN)|$(LONG))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
+
 .PHONY: integration
-integration: build ## Run the tests against real PostgreSQL, etcd and HAProxy (as root)
-	@$(IN_MEMORY) $(STAGE) --last integration go test -tags integration -count=1 -p 1 -parallel 5 -timeout 25m \
-		$(if $(LONG),-skip '^($(LONG))$$') $(TEST_ARGS) ./test/chaos ./test/integration
+integration: build ## Run the tests against real PostgreSQL, etcd and HAProxy, except the long ones (as root)
+	@$(INTEGRATION) -skip '^($(LONG))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 .PHONY: integration-all
-integration-all: LONG :=
-integration-all: integration ## The same with the stories that take too long for each change
+integration-all: build ## Run all integration tests (as root)
+	@$(INTEGRATION) $(TEST_ARGS) $(INTEGRATION_PKGS)
 
-# make interop PATRONI_REPO=/src/patroni takes the Patroni of a clone, and not Debian's.
+# make interop PATRONI_REPO=/src/patroni uses that clone instead of Debian's Patroni.
 PATRONI_REPO ?=
 .PHONY: interop
-interop: build ## Live with real Patronis in one cluster, move it over to pgha and back, and back it up with Barman and pgBackRest (as root)
+interop: build ## Test mixed clusters and migration with Patroni, and backups with Barman and pgBackRest (as root)
 	@tools/deps.sh interop
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: versions
-versions: build ## Live through a failover with each PostgreSQL from 14 to 18 (as root)
+versions: build ## Test failover with each PostgreSQL version from 14 to 18 (as root)
 	@tools/deps.sh
 	@dir=$$(tools/postgres.sh); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last versions \
 		go test -tags 'integration interop' -count=1 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
 .PHONY: acceptance
-acceptance: build ## Run Patroni's own acceptance tests, from a clone of it at PATRONI_REPO, against pgha (as root)
+acceptance: build ## Run Patroni's acceptance tests from the clone at PATRONI_REPO against pgha (as root)
 	@tools/deps.sh acceptance
 	@PATRONI_REPO='$(PATRONI_REPO)' FEATURES='$(FEATURES)' JOBS='$(JOBS)' SLOW='$(SLOW)' $(STAGE) --last acceptance test/acceptance/run
 
@@ -207,7 +211,7 @@ kube-figures: kube-image ## Measure the outage that clients see for each fault o
 	@PGHA_RUNS='$(RUNS)' $(STAGE) --last kube-figures $(KUBE_TEST) -timeout 4h -run 'Figures|CPULimit' $(TEST_ARGS) .
 
 .PHONY: chaos
-chaos: deps build ## Break a real cluster at random for MINUTES, in MODE async, sync or quorum
+chaos: deps build ## Inject random faults into a real cluster for MINUTES, in MODE async, sync or quorum
 	@$(STAGE) --last chaos go run ./test/chaos -minutes $(MINUTES) -mode $(MODE) $(if $(SEED),-seed $(SEED)) $(CHAOS_ARGS)
 
 .PHONY: bench
@@ -215,23 +219,29 @@ bench: deps build ## Measure the outage of each kind of fault, in milliseconds
 	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
 
 .PHONY: demo
-demo: deps build ## Start three members, break them, and show what clients see
+demo: deps build ## Start a cluster, kill its primary, and show what a client sees
 	@go run ./test/demo $(DEMO_ARGS)
 
 .PHONY: gen
-gen: ## Write the generated files anew (docs/rules.md and the like)
+gen: ## Regenerate the generated references and man pages
 	@$(STAGE) gen go generate ./...
 
 .PHONY: check-gen
 check-gen: ## Fail if a generated file differs from what the code generates
 	@$(STAGE) check-gen tools/check-gen.sh
 
+.PHONY: docs
+docs: ## Build the documentation site in dist/site; fail on broken links
+	@tools/deps.sh docs >/dev/null
+	@$(STAGE) docs mkdocs build --quiet --strict
+	@$(STAGE) docs-links go test ./internal -run '^TestDocs_'
+
 .PHONY: fuzz
 fuzz: ## Run every fuzzer for FUZZTIME
 	@$(STAGE) fuzz tools/fuzz.sh $(FUZZTIME)
 
 .PHONY: clean
-clean: ## Remove what was built
+clean: ## Remove build output
 	rm -rf bin dist
 
 # Releases and hosted CI. The tools are pinned in two modules, because nFPM and actionlint need different YAML versions.

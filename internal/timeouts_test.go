@@ -39,19 +39,19 @@ func waits() []wait {
 		{row: "External WAL receivers"},
 		{row: "Crash recovery of a primary", test: "TestDecide"},
 		{row: "Crash recovery of a standby", test: "TestWhatAServerRecoversIsSeen"},
-		{row: "Reading the end of WAL", limits: "member.walEndTimeout", test: "TestTheLogOfAKilledServerEndsWhereItsRecoveryWillEnd"},
+		{row: "Reading the end of WAL", limits: "member.walEndTimeout", test: "TestWALEnd_MatchesEndOfCrashRecovery"},
 		{row: "Promotion", limits: "server.promoteTimeout", test: stalled},
 		{row: "`initdb`", limits: "postgres.initTimeout", programs: "initdb", test: hung},
 		{row: "`pg_basebackup`", limits: "postgres.backupStallTimeout", programs: "pg_basebackup", test: hung},
 		{row: "`pg_rewind`", programs: "pg_rewind", test: "TestALongJobIsToldOf"},
-		{row: "First checkpoint", limits: "election.checkpointTimeout member.checkpointTimeout", test: "TestLifeARejoinTakesTheWayThatWorks"},
+		{row: "First checkpoint", limits: "election.checkpointTimeout member.checkpointTimeout", test: "TestRejoin_RewindRetriedOnlyWhenUseful"},
 		{row: "Timeline comparison"},
 		{row: "`--version`", programs: "postgres --version"},
-		{row: "Connection attempt"},
+		{row: "Connection attempt", limits: "server.receiverConnectTimeout"},
 		{row: "Unresponsive replication"},
 		{row: "Synchronous standby", test: "TestWaitsThatComeAndGoAreSeenAtOneMoment"},
 		{row: "Creating a logical slot", limits: "member.logicalSlotTimeout"},
-		{row: "Dropping an unused slot", test: "TestSlotsThatCannotBeSetAreToldOf"},
+		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: hung},
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: hung},
@@ -79,7 +79,11 @@ func TestDocs_ListEveryTimeout(t *testing.T) {
 		row := rows[i]
 		rows = slices.Delete(rows, i, i+1)
 		for name := range strings.FieldsSeq(w.limits) {
-			if text := fmt.Sprintf("%d min", limits[name]/time.Minute); limits[name] == 0 || !strings.Contains(row, text) {
+			text := fmt.Sprintf("%d min", limits[name]/time.Minute)
+			if limits[name]%time.Minute != 0 {
+				text = fmt.Sprintf("%d s", limits[name]/time.Second)
+			}
+			if limits[name] == 0 || !strings.Contains(row, text) {
 				t.Errorf("%s is %s, but its row does not contain %q: %s", name, limits[name], text, row)
 			}
 			delete(limits, name)
@@ -125,10 +129,11 @@ func testNames(t *testing.T) map[string]bool {
 	return names
 }
 
-// isAgent reports whether a file belongs to the running agent, as opposed to test helpers and interactive commands.
+// isAgent reports whether a file belongs to the running agent, as opposed to test helpers, interactive commands and
+// the limits that the REST server puts on its clients.
 func isAgent(path string) bool {
 	return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/pgha-agent/")) &&
-		!regexp.MustCompile(`/(pgtest|dcstest|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$`).MatchString(path)
+		!regexp.MustCompile(`/(pgtest|dcstest|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$`).MatchString(path)
 }
 
 // longTimeouts returns the constants of a minute or more whose names end in Timeout.

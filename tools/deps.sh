@@ -57,6 +57,12 @@ ipset|ipset|NetworkPolicy enforcement
 openssl|openssl|certificates for the API server
 procps|pgrep|finding the processes of a node
 '
+# Packages for `tools/deps.sh docs`, which needs no others.
+readonly DOCS='
+mkdocs|mkdocs|building the documentation site
+mkdocs-material|/usr/share/doc/mkdocs-material|its theme
+python3-pymdownx|/usr/lib/python3/dist-packages/pymdownx|its Markdown extensions
+'
 readonly GO_MINIMUM=1.26
 
 readonly POLICY=/usr/sbin/policy-rc.d
@@ -143,6 +149,7 @@ main() {
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
         image) needed+=$IMAGE ;;
+        docs) needed=$DOCS ;;
         kube) needed+=$IMAGE$KUBE ;;
     esac
     while IFS='|' read -r package marker purpose; do

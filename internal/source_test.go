@@ -48,7 +48,8 @@ func TestSource_ExecutablesUseWriteProgram(t *testing.T) {
 
 func TestSource_NoDeveloperPaths(t *testing.T) {
 	paths := regexp.MustCompile(`(^|[\s"'=(` + "`" + `])(/wo` + `rk/|/tmp/pg` + `ha\b)|shared/ref` + `erence`)
-	text := regexp.MustCompile(`\.(go|md|sh|yml|yaml|toml|txt|txtar|json|service|cfg|conf)$|(^|/)(Makefile|Dockerfile[^/]*|\.gitignore)$`)
+	text := regexp.MustCompile(`\.(go|md|sh|yml|yaml|toml|txt|txtar|json|service|cfg|conf)$|` +
+		`(^|/)(Makefile|Dockerfile[^/]*|\.gitignore)$`)
 	for _, path := range files(t, text.MatchString) {
 		for i, line := range strings.Split(string(read(t, path)), "\n") {
 			if m := paths.FindString(line); m != "" {
@@ -62,7 +63,8 @@ func TestSource_NoDeveloperPaths(t *testing.T) {
 func TestSource_AgentReadsEverySetting(t *testing.T) {
 	unread := []string{"Raw"} // the unparsed document
 	var agent bytes.Buffer
-	for _, path := range files(t, func(path string) bool { return isCode(path) && strings.HasPrefix(path, "internal/agent/") }) {
+	inAgent := func(path string) bool { return isCode(path) && strings.HasPrefix(path, "internal/agent/") }
+	for _, path := range files(t, inAgent) {
 		agent.Write(read(t, path))
 	}
 	for _, typ := range []reflect.Type{reflect.TypeFor[config.EffectivePostgres](), reflect.TypeFor[config.Dynamic]()} {

@@ -4,7 +4,7 @@ import re
 
 # Pairs of a pgha log message and the equivalent Patroni message that the suite expects. Log levels are not compared.
 LOG = [
-    (r"another member of this name is running: (\S+) answers",
+    (r"another member with this name is already running: (\S+) responds at",
      r"Can't start; there is already a node named '\1' running"),
     (r"the cluster has no leader, and this member is not eligible: it is tagged nofailover",
      "following a different leader because I am not allowed to promote"),
